@@ -14,7 +14,6 @@ import (
 	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
 )
 
 // eventFilter selects the events to show.
@@ -183,82 +182,4 @@ func eventText(e cluster.Event) string {
 		text += " (" + e.By + ")"
 	}
 	return text
-}
-
-func newExplain(o *options) *cobra.Command {
-	var without []string
-	cmd := &cobra.Command{
-		Use:   "explain [VOLUME | GROUP]",
-		Short: "Explain the state of a volume or a failover group",
-		Long: `Explain why a volume or failover group is on its node or on none, what prevents other nodes from
-taking over, and what the cluster will do next. The latest events follow.
-
-With --without, show step by step what would happen to a failover group if those nodes failed now.
-Nothing is changed.
-
-Exit code: 0 if the node responded, 1 otherwise.`,
-		Example:           "  holdfast explain main\n  holdfast explain web --without a",
-		Args:              cobra.MaximumNArgs(1),
-		ValidArgsFunction: o.complete(volumeAndGroupNames),
-		RunE: o.withVolumeOrGroup(func(cmd *cobra.Command, v *config.VolumeSpec) error {
-			switch {
-			case len(without) > 0 && v.Group == "":
-				return usagef("--without applies to failover groups; `holdfast explain %s` lists the nodes that can take over", v.Name)
-			case len(without) > 0:
-				return o.explainGroup(cmd, v.Group, without)
-			}
-			x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Explanation, error) { return c.Explain(ctx, v.Name) })
-			if err != nil {
-				return err
-			}
-			return o.print(x, func() error { printExplanation(o, x); return nil })
-		}, func(cmd *cobra.Command, name string) error { return o.explainGroup(cmd, name, without) }),
-	}
-	cmd.Flags().StringSliceVar(&without, "without", nil, "simulate the failure of these `nodes`")
-	o.completeFlag(cmd, "without", nodeNames)
-	return cmd
-}
-
-// successorText describes whether a node could take over a volume, given the reasons against it.
-func successorText(node string, reasons []api.Reason) string {
-	if len(reasons) == 0 {
-		return node + " can take over"
-	}
-	verdict, texts := " can take over, but ", make([]string, len(reasons))
-	for i, r := range reasons {
-		texts[i] = r.Text
-		if r.Effect == api.EffectUnable {
-			verdict = " cannot take over: "
-		} else if r.Effect == api.EffectLastResort && i == 0 {
-			verdict = " takes over only if the leader fails: "
-		}
-	}
-	return node + verdict + strings.Join(texts, ", and ")
-}
-
-func printExplanation(o *options, x api.Explanation) {
-	leader := "no node is serving it"
-	if x.Leader != "" {
-		leader = "served by " + x.Leader
-	}
-	if !x.Since.IsZero() {
-		leader += " since " + timeText(x.Since)
-	}
-	fmt.Fprintf(o.out, "volume %s: %s\n", x.Volume, leader)
-	if x.Placement != "" {
-		fmt.Fprintf(o.out, "reason:     %s\n", x.Placement)
-	}
-	fmt.Fprintf(o.out, "copies on:  %s\n", strings.Join(x.Members, ", "))
-	for _, s := range x.Successors {
-		fmt.Fprintf(o.out, "successor:  %s\n", successorText(s.Node, s.Reasons))
-	}
-	if x.Plan != "" {
-		fmt.Fprintf(o.out, "next:       %s\n", x.Plan)
-	}
-	if len(x.Events) > 0 {
-		fmt.Fprintln(o.out, "\nrecent events:")
-	}
-	for _, e := range x.Events {
-		fmt.Fprintln(o.out, "  "+eventText(e))
-	}
 }

@@ -365,7 +365,7 @@ func (f *fakeNode) Explain(_ context.Context, _, volume string) (api.Explanation
 	if v == nil {
 		return api.Explanation{}, api.Errorf(http.StatusNotFound, "there is no volume %q", volume)
 	}
-	x := api.Explanation{Volume: volume, Leader: "a", Since: began, Placement: "no node that is able to lead is preferred to a", Members: f.volume(s, v).Members, Plan: "nothing"}
+	x := api.Explanation{Volume: volume, Leader: "a", Since: began, Placement: "no available node has a higher preference", Members: f.volume(s, v).Members, Plan: "nothing"}
 	for _, e := range s.Events {
 		if e.Volume == volume {
 			x.Events = append(x.Events, e)
@@ -498,9 +498,6 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 }
 
 func (f *fakeNode) ExplainGroup(_ context.Context, name string, without []string) (api.GroupExplanation, error) {
-	if f.machine.State().FailoverGroup(name) == nil {
-		return api.GroupExplanation{}, api.NotFound("failover group", name, nil)
-	}
 	return api.GroupExplanation{Status: api.GroupStatus{Name: name}, Without: without}, f.err
 }
 

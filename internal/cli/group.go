@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -123,49 +122,4 @@ func groupCells(g api.GroupStatus) []any {
 		guard.style = bad
 	}
 	return []any{g.Name, state, cmp.Or(g.Node, "-"), guard, strings.Join(g.Resources, ", ")}
-}
-
-func (o *options) explainGroup(cmd *cobra.Command, name string, without []string) error {
-	x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.GroupExplanation, error) {
-		return c.ExplainGroup(ctx, name, without)
-	})
-	if err != nil {
-		return err
-	}
-	return o.print(x, func() error {
-		if len(without) > 0 {
-			fmt.Fprintf(o.out, "group %s without %s:\n", name, api.List(without))
-			for _, step := range x.Then {
-				fmt.Fprintln(o.out, "  "+step)
-			}
-			return nil
-		}
-		g := &x.Status
-		t := &table{}
-		t.row(cell{"group", header}, g.Name)
-		t.row(cell{"state", header}, groupCells(*g)[1])
-		t.row(cell{"node", header}, cmp.Or(g.Node, "-"))
-		t.row(cell{"problem", header}, cell{g.Problem, bad})
-		t.row(cell{"next", header}, g.Plan)
-		t.row(cell{"guard", header}, groupCells(*g)[3])
-		rows := func(title string, lines []string) {
-			for _, line := range lines {
-				t.row(cell{title, header}, line)
-				title = ""
-			}
-		}
-		rows("resources", g.Resources)
-		rows("monitors", g.Monitors)
-		rows("obstacles", g.Obstacles)
-		if err := t.print(o.out, o.painter()); err != nil {
-			return err
-		}
-		if len(x.Events) > 0 {
-			fmt.Fprintln(o.out, "\nrecent events:")
-		}
-		for _, e := range x.Events {
-			fmt.Fprintln(o.out, "  "+eventText(e))
-		}
-		return nil
-	})
 }

@@ -2,8 +2,6 @@ package cli
 
 import (
 	"context"
-	"errors"
-	"net/http"
 
 	"github.com/spf13/cobra"
 
@@ -36,32 +34,13 @@ func (o *options) volumeArg(cmd *cobra.Command, args []string) (string, error) {
 	return pick(volumeNames(cfg), nil)
 }
 
-// withVolumeOrGroup returns a command function for a command that takes a volume or a failover
-// group. Without a name it picks the only volume or, if there is no volume, the only group.
-func (o *options) withVolumeOrGroup(volume func(*cobra.Command, *config.VolumeSpec) error, group func(*cobra.Command, string) error) func(*cobra.Command, []string) error {
-	return func(cmd *cobra.Command, args []string) error {
-		cfg, err := ask(cmd, o, o.config)
-		if err != nil {
-			return err
-		}
-		names := volumeNames(cfg)
-		if len(names) == 0 {
-			names = groupNames(cfg)
-		}
-		name, err := pick(names, args)
-		if err != nil {
-			return err
-		}
-		if v := cfg.Spec.Volume(name); v != nil {
-			return volume(cmd, v)
-		}
-		// The configuration omits a group that is being deleted.
-		err = group(cmd, name)
-		if e, ok := errors.AsType[*api.Error](err); ok && e.Status == http.StatusNotFound && cfg.Spec.Group(name) == nil {
-			return api.NotFound("name", name, volumeAndGroupNames(cfg))
-		}
-		return err
+// pickVolumeOrGroup returns the name in args. Without one, it picks the only volume or, if there is
+// no volume, the only failover group.
+func pickVolumeOrGroup(volumes, groups, args []string) (string, error) {
+	if len(volumes) == 0 {
+		return pick(groups, args)
 	}
+	return pick(volumes, args)
 }
 
 func newMove(o *options) *cobra.Command {
@@ -82,13 +61,24 @@ Exit code: 0 if the other node serves the volume or runs the group, 1 otherwise.
   holdfast move main            # to the best node`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
-		RunE: o.withVolumeOrGroup(
-			func(cmd *cobra.Command, v *config.VolumeSpec) error { return o.moveVolume(cmd, v, to) },
-			func(cmd *cobra.Command, name string) error {
+		RunE: func(cmd *cobra.Command, args []string) error {
+			cfg, err := ask(cmd, o, o.config)
+			if err != nil {
+				return err
+			}
+			switch name, err := pickVolumeOrGroup(volumeNames(cfg), groupNames(cfg), args); {
+			case err != nil:
+				return err
+			case cfg.Spec.Volume(name) != nil:
+				return o.moveVolume(cmd, cfg.Spec.Volume(name), to)
+			case cfg.Spec.Group(name) == nil:
+				return api.NotFound("name", name, volumeAndGroupNames(cfg))
+			default:
 				return o.awaitGroup(cmd, "has moved and", func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 					return c.MoveGroup(ctx, name, to)
 				})
-			}),
+			}
+		},
 	}
 	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best one)")
 	o.completeFlag(cmd, "to", dataNodeNames)

@@ -338,6 +338,8 @@ func TestStatus(t *testing.T) {
 	})
 	s.run(ExitDown, "status")
 	s.run(nagiosCritical, "status", "--nagios")
+	s.run(ExitOK, "explain", "b")
+	s.run(ExitOK, "explain", "db")
 	f.tweakWith(func(s *api.Status) {
 		down(s)
 		s.Time, s.Quorum.Leaderless = began.Add(time.Hour), 10*time.Minute

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -136,6 +137,10 @@ func printStatus(o *options, s api.Status) error {
 	for i := range s.Alerts {
 		a := &s.Alerts[i]
 		fmt.Fprintln(o.out, p.paint(verdictStyle(a.Severity), "  ! ")+a.String())
+	}
+	if i := slices.IndexFunc(s.Alerts, func(a api.Alert) bool { return a.Detail != "" }); i >= 0 {
+		a := &s.Alerts[i]
+		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", cmp.Or(a.Volume, a.Group, a.Node, s.Node))
 	}
 	if len(s.Volumes) > 0 {
 		fmt.Fprintln(o.out)

@@ -373,7 +373,7 @@ func TestRunnersNotReporting(t *testing.T) {
 	b.join("b", RoleData)
 	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("x")}})
 	p := b.m.State().PlanGroups(&Runners{Now: b.now, UnknownSilence: time.Hour})[0]
-	if !p.Stuck || !strings.Contains(p.Why, "on a and b; start it there with `systemctl enable --now holdfast-groups`") {
+	if !p.Stuck || !strings.Contains(p.Why, "from a and b, where the machine is down or holdfast-groups.service is not running (`systemctl enable --now holdfast-groups`)") {
 		t.Error(p.Why)
 	}
 }

@@ -89,7 +89,7 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				t.Helper()
 				await(t, testTimeout, func() bool {
 					found := c.alerts(n, "replica-damaged")
-					return len(found) == 1 && strings.Contains(found[0].Text, "injected fault")
+					return len(found) == 1 && strings.Contains(found[0].Detail, "injected fault")
 				}, func() string { return "no alert names the fault" })
 				c.mustWrite(good, "f", content)
 				c.mustRead(good, "f", content)

@@ -81,7 +81,7 @@ func (c *testCluster) awaitNoSpace(what string) {
 	await(c.t, testTimeout, func() bool {
 		_, v, err := c.view(c.nodes[0])
 		said = c.alerts(c.nodes[0], "no-space")
-		return err == nil && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy: ")
+		return err == nil && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], what) && len(said) == 1 && strings.Contains(said[0].Text, "node b has too little disk space for a copy")
 	}, func() string { return fmt.Sprintf("status does not say that there is no room: %v", said) })
 }
 

@@ -2,5 +2,6 @@
 // group, a server for each volume of which the node is a member (package volumeserver), their
 // shared resources, and the API. It applies the cluster state to this node.
 //
-// Run opens and starts everything, reconcile follows the state, and Node implements publicapi.Leaders.
+// Run opens and starts everything, reconcile follows the state, and Node implements
+// publicapi.Leaders.
 package node

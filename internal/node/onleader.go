@@ -139,8 +139,8 @@ func (n *Node) Explain(ctx context.Context, by, name string) (api.Explanation, e
 		func(c *peerapi.Client) (api.Explanation, error) { return c.Explain(ctx, name) })
 }
 
-// Check implements publicapi.Leaders. If leadership moves or the leader dies during a check, the check
-// restarts on the next leader.
+// Check implements publicapi.Leaders. If leadership moves or the leader dies during a check, the
+// check restarts on the next leader.
 func (n *Node) Check(ctx context.Context, by, name string) (api.CheckResult, error) {
 	began := time.Now()
 	var silent time.Time // when the leader stopped responding

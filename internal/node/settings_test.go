@@ -31,7 +31,7 @@ func (c *testCluster) awaitAlert(code, text string) {
 	await(c.t, testTimeout, func() bool {
 		s, _ = c.nodes[0].api().Status(c.context(), false)
 		for _, a := range s.Alerts {
-			if a.Code == code && strings.Contains(a.Text, text) {
+			if a.Code == code && strings.Contains(a.Text+": "+a.Detail, text) {
 				return true
 			}
 		}

@@ -5,6 +5,9 @@
 // returns the resulting alerts and the verdict, which has the severity of the worst alert. The
 // facts include durations, so that a brief condition raises no alert (Rule.After).
 //
+// An alert is one short sentence of fact and one of remedy. Causes that other code has put into
+// words, such as errors and plans, belong in its Detail.
+//
 // To add an alert, have the code that detects the condition record it in the status (a new kind of
 // api.Fault reaches this package without further code). Then add a rule to the list, which is
 // ordered worst first, and an example to the test. `go test ./internal/admin/alert -update`
@@ -13,6 +16,7 @@ package alert
 
 import (
 	"slices"
+	"strings"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -61,7 +65,7 @@ func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
 				return
 			}
 			a.Code = r.Code
-			if slices.ContainsFunc(v.alerts, func(b api.Alert) bool { return b.Code == a.Code && b.String() == a.String() }) {
+			if slices.ContainsFunc(v.alerts, func(b api.Alert) bool { return b.Code == a.Code && b.String() == a.String() && b.Detail == a.Detail }) {
 				return // already reported by another node
 			}
 			if a.Severity == "" {
@@ -78,7 +82,7 @@ func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
 	return v.alerts, v.verdict()
 }
 
-// Fill stores the result of Judge in the status, including the fields used by the previous release.
+// Fill stores the result of Judge in the status.
 func Fill(s *api.Status) {
 	s.Alerts, s.Verdict = Judge(s)
 	for i := range s.Volumes {
@@ -87,7 +91,7 @@ func Fill(s *api.Status) {
 	}
 	s.Warnings, s.Removed = nil, ""
 	for i := range s.Alerts {
-		s.Warnings = append(s.Warnings, s.Alerts[i].String())
+		s.Warnings = append(s.Warnings, strings.TrimSuffix(s.Alerts[i].String()+". "+s.Alerts[i].Detail, ". "))
 	}
 	if s.Verdict.Severity == api.SeverityRemoved {
 		s.Removed = s.Warnings[0]

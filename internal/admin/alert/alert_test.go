@@ -82,19 +82,19 @@ func pairFault(kind api.FaultKind) func(s *api.Status) {
 var examples = []struct {
 	code    string
 	is, not func(s *api.Status)
-	text    string // substring of the alert
+	text    string // substring of the alert and its detail, with $ for the end
 }{
 	{"node-removed", func(s *api.Status) { s.Revoked = true }, func(s *api.Status) { state(s, api.NodeRefuses, api.NodeSilent, api.NodeSilent) }, "node a was removed"},
-	{"not-contacted", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "Ask again in a moment"},
+	{"not-contacted", func(s *api.Status) { s.Nodes, s.Volumes, s.ClusterLeader = nil, nil, "" }, func(s *api.Status) { s.Volumes = nil }, "`peer_address`"},
 	{"clock-wrong",
 		func(s *api.Status) {
 			state(s, api.NodeRefuses, api.NodeRefuses, api.NodeSilent)
 			s.NewestEvent = s.Time.AddDate(9, 0, 0)
 		},
-		func(s *api.Status) { s.NewestEvent = s.Time.AddDate(9, 0, 0) }, "it says 2026-07-01 12:00:00"},
+		func(s *api.Status) { s.NewestEvent = s.Time.AddDate(9, 0, 0) }, "it reads 2026-07-01 12:00:00"},
 	{"own-certificate-expired",
 		func(s *api.Status) { s.Nodes[0].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeRefuses) },
-		func(s *api.Status) { state(s, api.NodeRefuses) }, "is refused by b"},
+		func(s *api.Status) { state(s, api.NodeRefuses) }, "is rejected by b"},
 	{"certificate-expired",
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1); state(s, api.NodeExpired) },
 		func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, -1) }, "2026-06-30"},
@@ -105,7 +105,7 @@ var examples = []struct {
 	{"pair-split", pairFault(api.FaultPairSplit), nil, "--as-is"},
 	{"pair-waits", pairFault(api.FaultPairWaits), nil, "confirm-off b"},
 	{"pair-behind", pairFault(api.FaultPairBehind), nil, "holdfast recover"},
-	{"pair-fencing", pairFault(api.FaultPairFencing), nil, "the way to why"},
+	{"pair-fencing", pairFault(api.FaultPairFencing), nil, "the path to why"},
 	{"pair-stuck", pairFault(api.FaultPairStuck), nil, "confirm-off b"},
 	{"pair-alone", pairFault(api.FaultPairAlone), nil, "Bring node b back"},
 	{"pair-unready", pairFault(api.FaultPairUnready), nil, "why"},
@@ -126,12 +126,12 @@ var examples = []struct {
 			leaderlessFor(s, time.Minute)
 			silence(s, "b", "w")
 		}, "Start node b"},
-	{"volume-down", func(s *api.Status) { leaderlessFor(s, time.Minute) }, func(s *api.Status) { leaderlessFor(s, time.Second) }, "Most of a, b and c"},
+	{"volume-down", func(s *api.Status) { leaderlessFor(s, time.Minute) }, func(s *api.Status) { leaderlessFor(s, time.Second) }, "Check that a, b and c are up"},
 	{"volume-down", func(s *api.Status) {
 		leaderlessFor(s, time.Minute)
 		s.Volumes[0].Members = []string{"c"}
 		silence(s, "c")
-	}, nil, "Its only copy is on node c, which does not answer. Start node c. If its disk is lost for good, only a backup is left"},
+	}, nil, "node c, which has the only copy, is not responding. Start node c. If the loss is permanent, restore from a backup"},
 	{"volume-takeover", func(s *api.Status) { leaderlessFor(s, time.Second) }, func(s *api.Status) { leaderlessFor(s, time.Minute) }, ""},
 	{"leader-unseen",
 		func(s *api.Status) {
@@ -158,7 +158,7 @@ var examples = []struct {
 		},
 		func(s *api.Status) {
 			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second}, {By: "c", For: time.Minute}}
-		}, "node c asks"},
+		}, "probes from node c"},
 	{"address-unanswered", // the previous leader did not respond either
 		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}} },
 		func(s *api.Status) {
@@ -168,7 +168,7 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}, {By: "b", For: time.Minute}}
 		},
-		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}} }, "clients that are connected are served"},
+		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}} }, "connected clients are served"},
 	{"address-shared",
 		func(s *api.Status) {
 			s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049", Rival: "02:00:00:00:00:66"}}
@@ -189,7 +189,7 @@ var examples = []struct {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLeftover, Node: "b", Detail: "group disk: denied"}}
 	}, nil, "denied"},
 	{"replica-ahead", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultAhead, Node: "c"}} }, nil, "--as-is"},
-	{"replica-rolled-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "gets that from the others"},
+	{"replica-rolled-back", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}} }, nil, "Wait for it to catch up"},
 	{"replica-rolled-back", func(s *api.Status) {
 		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
 	}, nil, "`holdfast recover main`"},
@@ -217,14 +217,14 @@ var examples = []struct {
 	}, nil, "port 2049"},
 	{"cannot-serve", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultCannotServe, Node: s.Volumes[0].Leader, Detail: "its interface has no carrier"}}
-	}, nil, "no client gets an answer"},
+	}, nil, "cannot serve any clients"},
 	{"foreign-address", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultForeign, Node: "b", Detail: "10.0.0.99:7420"}}
 	}, nil, "`peer_address`"},
 	{"large-packets-lost", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLargeLost, Node: "b", Peer: "c"}} }, nil, "MTU"},
 	{"packets-lost", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLossy, Node: "b", Peer: "c", Percent: 20}}
-	}, nil, "20 % of the packets"},
+	}, nil, "20% of packets"},
 	{"one-way", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultOneWay, Node: "b", Peer: "c"}} }, nil, "packets from node b do not reach node c"},
 	{"no-link", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}} }, func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}}
@@ -239,24 +239,24 @@ var examples = []struct {
 		}, "of node c"},
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space, s.Volumes[0].UsedBytes = api.SpaceStatus{Full: true, Low: []string{"b"}}, 5<<20
-	}, nil, "The volume takes 5 MiB; `du -x` shows what else does. Or stop holdfast there"},
+	}, nil, "uses 5 MiB, and `du -x` shows the rest. Until there is space, `systemctl stop holdfast`"},
 	{"volume-full", func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} }, nil, "the disk of node b is full"},
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, Low: []string{"b", "c"}, FewInodes: []string{"c"}}
-	}, nil, "the disks of nodes b and c are full: node c has few free inodes"},
+	}, nil, "node c is low on inodes"},
 	{"nearly-full",
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}
 		},
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 2 << 30, ReserveBytes: 1 << 30}
-		}, "another 512 MiB"},
+		}, "only 512 MiB"},
 	{"names-unknown", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknownHosts, Node: "a", Detail: "nosuchhost"}}
 	}, nil, "allow nosuchhost"},
 	{"client-path", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultClientPath, Node: "a", Detail: "node a has no route to some clients"}}
-	}, nil, "clients may wait: node a has no route"},
+	}, nil, "node a has no route"},
 	{"must-answer", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultMustAnswer, Node: "a", Detail: "10.0.0.1"}}
 	}, nil, "cannot reach 10.0.0.1"},
@@ -279,14 +279,14 @@ var examples = []struct {
 	}, nil, "node b has 200 volumes"},
 	{"v3-locks-elsewhere", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultLockers, Node: "b", Detail: "the lock manager"}}
-	}, nil, "node b runs the lock manager"},
+	}, nil, "node b runs its own copy of the lock manager"},
 	{"few-copies", func(s *api.Status) { s.Volumes[0].Copies = 5 }, nil, "it has 3 copies instead of 5"},
 	{"volume-weak",
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced },
 		func(s *api.Status) { s.Volumes[0].Safety = api.SafetyReduced; s.Volumes[0].Replicas[1].Active = false }, "volume show main"},
 	{"no-quorum",
 		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", 10*time.Second },
-		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", time.Second }, "not elected a leader"},
+		func(s *api.Status) { s.ClusterLeader, s.Quorum.Leaderless = "", time.Second }, "has no leader"},
 	{"node-silent", func(s *api.Status) { silence(s, "c") }, func(s *api.Status) { state(s, api.NodeRefuses) }, "`holdfast node replace c`"},
 	{"clocks-differ",
 		func(s *api.Status) { s.Nodes[1].ClockOffset = ptr(3 * time.Second) },
@@ -309,11 +309,11 @@ var examples = []struct {
 	{"clients-refused",
 		func(s *api.Status) {
 			s.Volumes[0].Refused = []api.Refused{{Limit: "waits for locks", Address: "10.0.0.7", Times: 3, Last: s.Time}}
-		}, nil, "mounts of version 4"},
+		}, nil, "mount with NFSv4"},
 	{"clients-refused",
 		func(s *api.Status) {
 			s.Volumes[0].Refused = []api.Refused{{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time}}
-		}, nil, "`limits: {connections: N}`"},
+		}, nil, "`limits.connections`"},
 	{"duplicate-client-name",
 		func(s *api.Status) {
 			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time}}
@@ -355,15 +355,38 @@ var examples = []struct {
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
-		}, "--without a"},
+		}, "holdfast explain web"},
 	{"near-limit", func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 96 }, func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 95 }, "resize main"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},
 	{"group-unsettled",
-		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupUnknown}} },
-		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "cannot be asked"},
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupStarting}} },
+		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "Check again shortly"},
+	{"group-stopped", // the plan of a group that is starting only explains its placement
+		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", Down: time.Hour, Plan: "no node is preferred to a"}),
+		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", Down: time.Minute, Plan: "no node is preferred to a"}), "still starting on node a. Wait, or check `journalctl -u holdfast-groups` on node a. $"},
+	{"group-stopped", onGroup(api.GroupStatus{State: api.GroupSilent, Node: "b", Down: time.Minute, Stuck: true, Plan: "why"}), nil, "confirm-off b"},
+	{"volume-down", onGroup(api.GroupStatus{State: api.GroupWaiting, Down: time.Minute, Stuck: true, Plan: "why"}), nil, "group web is not running. Start node b. why"},
+	{"volume-weak", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSuccessor, Node: "a", Detail: "why"}}
+	}, nil, "stops if node a fails"},
+	{"no-quorum", func(s *api.Status) { silence(s, "b", "c"); s.Quorum.Leaderless = time.Minute }, nil, "Start nodes b and c"},
+	{"node-alone", func(s *api.Status) {
+		pairFault(api.FaultPairFencing)(s)
+		state(s, api.NodeSilent, api.NodeSilent, api.NodeSilent)
+	}, nil, "Wait for the fencing"},
 	{"maintenance", func(s *api.Status) { s.Maintenance = "new switches" }, nil, "new switches"},
+}
+
+// onGroup puts the first volume on a group of nodes a and b that is not running, and silences b.
+func onGroup(g api.GroupStatus) func(s *api.Status) {
+	return func(s *api.Status) {
+		g.Name, g.Nodes = "web", []string{"a", "b"}
+		s.Groups, s.Volumes[0].Group = []api.GroupStatus{g}, g.Name
+		leaderlessFor(s, time.Minute)
+		silence(s, "b")
+	}
 }
 
 func settingFault(kind api.FaultKind, lasts time.Duration) func(s *api.Status) {
@@ -435,7 +458,7 @@ func TestRules(t *testing.T) {
 			if a == nil {
 				t.Fatal("there is no alert")
 			}
-			if text := a.String(); !strings.Contains(text, e.text) || r != nil && !messagePattern(r.Message).MatchString(text) {
+			if text := a.String() + ". " + a.Detail + "$"; !strings.Contains(text, e.text) || r != nil && !messagePattern(r.Message).MatchString(text) {
 				t.Errorf("%q, want %q and what the table says", text, e.text)
 			}
 			if e.not == nil {
@@ -469,7 +492,7 @@ func TestFullDisks(t *testing.T) {
 		v.Space = api.SpaceStatus{Full: true, Low: tt.low}
 		s.Volumes = []api.VolumeStatus{v}
 		alerts, verdict := Judge(s)
-		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Remedy, "stop holdfast") != tt.stop {
+		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Detail, "stop holdfast") != tt.stop {
 			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
 		}
 		if !strings.Contains(verdict.Text, "clients cannot write to volume main") {
@@ -497,10 +520,10 @@ func TestSeveralAddresses(t *testing.T) {
 		"": func(v *api.VolumeStatus) {
 			v.Answers = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}, {Address: two, OK: true}}
 		},
-		"at 10.1.0.50:2049 (eth1 is down)": func(v *api.VolumeStatus) {
+		"10.1.0.50:2049 (eth1 is down)": func(v *api.VolumeStatus) {
 			v.Addresses[1].Problem, v.Addresses[1].Gone = "eth1 is down", time.Minute
 		},
-		"its address 10.1.0.50:2049 does not answer": func(v *api.VolumeStatus) {
+		"its address 10.1.0.50:2049 is not responding": func(v *api.VolumeStatus) {
 			v.Answers = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}}
 		},
 	} {
@@ -510,7 +533,7 @@ func TestSeveralAddresses(t *testing.T) {
 		var texts []string
 		alerts, _ := Judge(s)
 		for i := range alerts {
-			texts = append(texts, alerts[i].String())
+			texts = append(texts, alerts[i].String()+". "+alerts[i].Detail)
 		}
 		if all := strings.Join(texts, "\n"); len(texts) > 1 || (want == "") != (all == "") || !strings.Contains(all, want) {
 			t.Errorf("%q, want %q", all, want)
@@ -559,5 +582,66 @@ func TestDiskOfWitnessHangs(t *testing.T) {
 	diskHangs(&view{Status: s}, func(a api.Alert) { got = append(got, a.Severity) })
 	if !slices.Equal(got, []api.Severity{api.SeverityRisk}) {
 		t.Errorf("severities %q", got)
+	}
+}
+
+// withLongReasons replaces each reason in s that other code puts into words with a chain of
+// clauses.
+func withLongReasons(s *api.Status) {
+	long := func(reason *string) {
+		if *reason != "" {
+			*reason = "open the store: read a file: input/output error; the disk is slow. Check it"
+		}
+	}
+	// The detail of these faults is a name, an address or a number.
+	named := []api.FaultKind{
+		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept, api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
+	}
+	faults := func(all []api.Fault) {
+		for i := range all {
+			if !slices.Contains(named, all[i].Kind) {
+				long(&all[i].Detail)
+			}
+		}
+	}
+	for i := range s.Nodes {
+		faults(s.Nodes[i].Faults)
+	}
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		faults(v.Faults)
+		long(&v.AddressProblem)
+		for k := range v.Answers {
+			long(&v.Answers[k].Detail)
+		}
+	}
+	for i := range s.Groups {
+		g := &s.Groups[i]
+		for _, reason := range []*string{&g.Plan, &g.Problem, &g.Fencing, &g.Unguarded} {
+			long(reason)
+		}
+		for k := range g.Failures {
+			long(&g.Failures[k].Why)
+		}
+	}
+}
+
+// TestAlertsAreShort checks that the fact and the remedy of every alert in the examples are one
+// short sentence each.
+func TestAlertsAreShort(t *testing.T) {
+	const most = 120
+	chain := regexp.MustCompile(`[.:;!?]( |$)|\n`)
+	for _, e := range examples {
+		s := healthy()
+		e.is(s)
+		withLongReasons(s)
+		alerts, _ := Judge(s)
+		for _, a := range alerts {
+			for _, sentence := range []string{a.Text, a.Remedy} {
+				if sentence == "" || len(sentence) > most || chain.MatchString(sentence) {
+					t.Errorf("%s: %q is not one sentence of at most %d characters", a.Code, sentence, most)
+				}
+			}
+		}
 	}
 }

@@ -90,7 +90,7 @@ func clocksDiffer(s *view, found func(api.Alert)) {
 		found(api.Alert{
 			Node:   c.node,
 			Text:   "the clock of node " + c.node + " is " + c.relativeTo(right) + ", compared with " + beside,
-			Remedy: "Synchronize all nodes with the same time servers (`chronyc sources`, `timedatectl`), because file times and certificates depend on the clocks",
+			Remedy: "Synchronize all nodes with the same time servers (`chronyc sources`, `timedatectl`)",
 		})
 	}
 }

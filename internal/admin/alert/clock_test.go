@@ -23,7 +23,7 @@ func clockStatus(uncertainty time.Duration, offsets ...time.Duration) *api.Statu
 func TestClockWarning(t *testing.T) {
 	const ms, sec = time.Millisecond, time.Second
 	type offsets []time.Duration
-	const most, differ = ", compared with most nodes'", ", compared with that of node a, where it cannot be told which is right"
+	const most, differ = ", compared with most nodes", ", compared with node a (either may be wrong)"
 	for _, tt := range []struct {
 		name        string
 		uncertainty time.Duration
@@ -57,7 +57,7 @@ func TestClockWarning(t *testing.T) {
 		})
 	}
 	s := clockStatus(ms, 5*sec, 5*sec)
-	s.Nodes[1].ClockOffset = nil // runs an earlier release, which leaves two known clocks
+	s.Nodes[1].ClockOffset = nil // did not report its time, which leaves two known clocks
 	if got := texts(s, "clocks-differ"); len(got) != 1 || !strings.HasSuffix(got[0], differ) {
 		t.Errorf("%q", got)
 	}
@@ -88,7 +88,7 @@ func TestClockAndCertificates(t *testing.T) {
 			s.Nodes[i].Expires = s.Time.Add(7 * 24 * time.Hour)
 		}
 		got := strings.Join(texts(s, ""), "\n")
-		if strings.Contains(got, "node a is 80 days ahead") != wrong || strings.Contains(got, "was not renewed") == wrong {
+		if strings.Contains(got, "node a is 80 days ahead") != wrong || strings.Contains(got, "has not been renewed") == wrong {
 			t.Errorf("%v: %s", wrong, got)
 		}
 	}

@@ -7,22 +7,62 @@ import (
 	"holdfast/internal/admin/api"
 )
 
+// explain returns the remedy for an alert whose cause is in its detail.
+func explain(name string) string { return "Fix the cause that `holdfast explain " + name + "` shows" }
+
+// startOrConfirm returns the remedy for a node that may be running without responding.
+func startOrConfirm(node string) string {
+	return "Start node " + node + " or, if you are sure that it is powered off, run `holdfast node confirm-off " + node + "`"
+}
+
+// groupRemedy returns the remedy for a failover group that is not running.
+func (s *view) groupRemedy(g *api.GroupStatus) string {
+	silent := slices.DeleteFunc(s.nodesIn(api.NodeSilent), func(n string) bool { return !slices.Contains(g.Nodes, n) })
+	switch {
+	case g.State == api.GroupOff:
+		return "Run `holdfast group start " + g.Name + "`"
+	case g.State == api.GroupUnknown:
+		return "Start a majority of the nodes and check the network between them"
+	case g.State == api.GroupSilent && g.Stuck:
+		return startOrConfirm(g.Node)
+	case inTransition(g):
+		return "Wait, or check `journalctl -u holdfast-groups` on node " + g.Node
+	case g.State == api.GroupWaiting && len(silent) > 0:
+		return "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
+	case g.State == api.GroupWaiting && len(g.Failures) > 0:
+		return explain(g.Name) + ", then run `holdfast group retry " + g.Name + "`"
+	}
+	return explain(g.Name)
+}
+
+// inTransition reports whether a group is starting or stopping, and nothing is known to be wrong.
+// Its plan then only explains its placement.
+func inTransition(g *api.GroupStatus) bool {
+	return (g.State == api.GroupStarting || g.State == api.GroupStopping) && g.Problem == "" && !g.Stuck
+}
+
+// groupCause returns the reason that a group is not running, if there is one.
+func groupCause(g *api.GroupStatus) string {
+	if inTransition(g) || g.State == api.GroupRunning {
+		return g.Problem
+	}
+	return cmp.Or(g.Problem, g.Plan)
+}
+
 // groupStopped reports failover groups that should be running but are not.
 func groupStopped(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		if g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated {
-			found(api.Alert{Group: g.Name, Node: g.Node, For: s.Quorum.Leaderless, Text: "failover group " + g.Name + " is not running because the cluster has no leader"})
-		}
-		if g.Down == 0 {
+		a := api.Alert{Group: g.Name, Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " is not running", Remedy: s.groupRemedy(g), Detail: groupCause(g)}
+		switch {
+		case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
+			a.For, a.Text = s.Quorum.Leaderless, a.Text+" because the cluster has no leader"
+		case g.Down == 0, g.State == api.GroupStarting && inTransition(g) && g.Down < groupStartGrace:
 			continue
-		}
-		a := api.Alert{Group: g.Name, Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " is not running"}
-		if g.Stuck {
-			a.For = 0 // it will not recover automatically
-		}
-		if why := cmp.Or(g.Problem, g.Plan); why != "" {
-			a.Text += ": " + why
+		case g.Stuck:
+			a.For, a.Detail = 0, cmp.Or(g.Problem, g.Plan) // it will not recover automatically
+		case inTransition(g):
+			a.Text += " because it is still " + string(g.State) + " on node " + g.Node
 		}
 		found(a)
 	}
@@ -31,15 +71,18 @@ func groupStopped(s *view, found func(api.Alert)) {
 // groupUnsettled reports failover groups that should be running but are not known to be, until the
 // condition has lasted long enough for groupStopped.
 func groupUnsettled(s *view, found func(api.Alert)) {
-	why := map[api.GroupState]string{
-		api.GroupStarting: "it is starting", api.GroupStopping: "it is stopping", api.GroupWaiting: "it is waiting for a node",
-		api.GroupSilent: "its node is not responding", api.GroupUnknown: "the cluster's leader is unreachable",
-	}
 	for i := range s.Groups {
 		g := &s.Groups[i]
+		text := map[api.GroupState]string{
+			api.GroupStarting: "is starting on node " + g.Node,
+			api.GroupStopping: "is stopping on node " + g.Node,
+			api.GroupWaiting:  "is waiting for a node",
+			api.GroupSilent:   "is on node " + g.Node + ", which is not responding",
+			api.GroupUnknown:  "is in an unknown state because the cluster's leader is unreachable",
+		}[g.State]
 		stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
-		if why[g.State] != "" && !stopped && !s.isolated {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " may not be running: " + why[g.State], Remedy: "Check again shortly"})
+		if text != "" && !stopped && !s.isolated {
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " " + text, Remedy: "Check again shortly"})
 		}
 	}
 }
@@ -52,14 +95,10 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 		if g.Guard != api.GuardManual {
 			continue
 		}
-		a := api.Alert{
-			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node,
-			Remedy: "To allow automatic failover, load a watchdog there (`modprobe softdog`) and restart the group with `holdfast move " + g.Name + "`",
-		}
-		if g.Unguarded != "" {
-			a.Text += ": " + g.Unguarded
-		}
-		found(a)
+		found(api.Alert{
+			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node + ", so it cannot fail over automatically",
+			Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + g.Name + "`", Detail: g.Unguarded,
+		})
 	}
 }
 
@@ -68,10 +107,10 @@ func groupFence(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
 		for _, f := range g.Unfenceable {
-			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name + ": " + f.Why})
+			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: explain(f.Node), Detail: f.Why})
 		}
 		if g.Fencing != "" {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name + ": " + g.Fencing})
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: explain(g.Node), Detail: g.Fencing})
 		}
 	}
 }
@@ -83,7 +122,7 @@ func groupSingleNode(s *view, found func(api.Alert)) {
 		if g.Alone() {
 			found(api.Alert{
 				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " can run only on node " + g.Node,
-				Remedy: "Run `holdfast explain " + g.Name + " --without " + g.Node + "` to see why",
+				Remedy: "Run `holdfast explain " + g.Name + "` to see why",
 			})
 		}
 	}
@@ -102,25 +141,22 @@ func groupFailed(s *view, found func(api.Alert)) {
 				then = " and was restarted"
 			}
 			found(api.Alert{
-				Group: g.Name, Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then + ": " + f.Why,
-				Remedy: "Wait ten minutes for the failure to expire, or clear it with `holdfast group retry " + g.Name + "`",
+				Group: g.Name, Node: f.Node, Text: "failover group " + g.Name + " failed on node " + f.Node + then, Detail: f.Why,
+				Remedy: explain(g.Name) + ", then run `holdfast group retry " + g.Name + "`",
 			})
 		}
 	}
 }
 
-// groupVolumeDown explains why a volume on a failover group's storage is not served, and gives the
-// remedy.
-func groupVolumeDown(g *api.GroupStatus) (why, remedy string) {
-	on := "Its storage belongs to group " + g.Name
-	show := "For details, run `holdfast explain " + g.Name + "`"
+// groupVolumeDown describes the group of a volume that is not being served.
+func groupVolumeDown(g *api.GroupStatus) string {
 	switch g.State {
 	case api.GroupOff:
-		return on + ", which was stopped", "Run `holdfast group start " + g.Name + "`"
-	case api.GroupRunning, api.GroupStarting, api.GroupStopping:
-		return on + ", which " + string(g.State) + " on node " + g.Node, show
-	case api.GroupUnknown:
-		return on + ", which cannot run without a cluster leader", "Make sure that a majority of the nodes are up and connected"
+		return "it is not being served because group " + g.Name + " was stopped"
+	case api.GroupStarting, api.GroupStopping:
+		return "it is not being served while group " + g.Name + " is " + string(g.State) + " on node " + g.Node
+	case api.GroupRunning:
+		return "it is not being served although group " + g.Name + " is running on node " + g.Node
 	}
-	return on + ": " + cmp.Or(g.Problem, g.Plan), show
+	return "it is not being served because group " + g.Name + " is not running"
 }

@@ -3,7 +3,6 @@ package alert
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -46,7 +45,7 @@ func clusterUnknown(s *view, found func(api.Alert)) {
 		found(api.Alert{
 			Node:   s.Node,
 			Text:   "node " + s.Node + " has not been contacted by the cluster yet",
-			Remedy: "Retry shortly or query another node; if this persists, check that the other nodes can reach its `peer_address`",
+			Remedy: "If this persists, check that the other nodes can reach its `peer_address`",
 		})
 	}
 }
@@ -66,11 +65,13 @@ func nodeIsolated(s *view, found func(api.Alert)) {
 			down = append(down, s.Volumes[i].Name)
 		}
 	}
-	if !slices.ContainsFunc(s.self().Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairFencing }) {
-		a.Remedy = "Query another node, which may still be serving"
-	}
-	if len(down) > 0 && !s.Quorum.Pair { // a pair has alerts of its own
-		a.Remedy += "; if none responds, start them to restore service for " + list(down) + ", or run `holdfast recover` if they are permanently lost"
+	a.Remedy = "Query another node, which may still be serving"
+	switch {
+	case slices.ContainsFunc(s.self().Faults, func(f api.Fault) bool { return f.Kind == api.FaultPairFencing }):
+		a.Remedy = "Wait for the fencing to complete"
+	case len(down) > 0 && !s.Quorum.Pair: // a pair has alerts of its own
+		a.Remedy = "Query another node, or start the other nodes if none responds"
+		a.Detail = "This node cannot serve " + api.List(down) + " alone. If the other nodes are permanently lost, run `holdfast recover`"
 	}
 	found(a)
 }
@@ -87,11 +88,11 @@ var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)
 	a := api.Alert{Text: "node " + n.Name + " is not responding at " + n.Peer}
 	switch {
 	case n.Leaving:
-		a.Text = "node " + n.Name + " is not responding and is being removed"
+		a.Text, a.Remedy = "node "+n.Name+" is not responding and is being removed", "Wait for the removal to complete"
 	case holdsUnserved(s, n.Name):
-		a.Remedy = "Check its service (`systemctl status holdfast`) and network, but do not replace it while its disk is readable, because volumes need its data"
+		a.Remedy = "Start the node, and do not replace it, because volumes need its data"
 	default:
-		a.Remedy = "Check its service (`systemctl status holdfast`) and network or, if it is permanently lost, run `holdfast node replace " + n.Name + "`"
+		a.Remedy = "Start the node or, if it is permanently lost, run `holdfast node replace " + n.Name + "`"
 	}
 	found(a)
 })
@@ -99,7 +100,8 @@ var nodeSilent = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)
 var foreignAddress = eachNodeFault(api.FaultForeign, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "other nodes expect node " + f.Node + " at " + f.Detail + ", but its machine does not have that address",
-		Remedy: "Assign that address to the machine, or stop holdfast there and correct `peer_address` in `identity/node.json` in its data directory",
+		Remedy: "Assign that address to the machine, or correct the node's `peer_address`",
+		Detail: "To correct it, stop holdfast there and edit `identity/node.json` in its data directory",
 	}
 })
 
@@ -123,7 +125,7 @@ var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Aler
 
 var diskSlow = eachNodeFault(api.FaultDiskSlow, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "the disk of node " + f.Node + " is slow: a write takes " + f.Detail,
+		Text:   "the disk of node " + f.Node + " is slow (a write takes " + f.Detail + ")",
 		Remedy: "Check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	}
 })
@@ -144,15 +146,17 @@ var crowded = eachNodeFault(api.FaultCrowded, func(f *api.Fault) api.Alert {
 
 var kernelLockServices = eachNodeFault(api.FaultLockers, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "the kernel of node " + f.Node + " runs its own copy of " + f.Detail + " for NFSv3, so NFSv3 locking does not work correctly while this node is the leader",
-		Remedy: "On that machine, remove NFSv3 mounts (or use `nolock` or version 4), stop any kernel NFS server, and run `systemctl stop rpc-statd`",
+		Text:   "the kernel of node " + f.Node + " runs its own copy of " + f.Detail + " for NFSv3, which breaks NFSv3 locking",
+		Remedy: "Stop that machine's own NFSv3 mounts, NFS server and `rpc-statd`",
+		Detail: "Locking is affected while this node is the leader. Mounts with `nolock` or version 4 are harmless",
 	}
 })
 
 var returned = eachNodeFault(api.FaultReturned, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "node " + f.Peer + ", which was removed by `holdfast recover`, is running again at " + f.Detail + " and may be serving clients",
-		Remedy: "Stop holdfast there, save any data that only it has (`holdfast backup VOLUME FILE --as-is`), and rejoin it with an empty data directory",
+		Text:   "node " + f.Peer + ", which was removed by `holdfast recover`, is running again at " + f.Detail,
+		Remedy: "Stop holdfast there immediately, because it may be serving clients",
+		Detail: "Save any data that only it has (`holdfast backup VOLUME FILE --as-is`), and rejoin it with an empty data directory",
 	}
 })
 
@@ -165,15 +169,17 @@ var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
 
 var strayVolumes = eachNodeFault(api.FaultStray, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "unknown volumes were found on the storage of " + f.Detail,
-		Remedy: "To retrieve their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
+		Text:   "unknown volumes were found on a failover group's storage on node " + f.Node,
+		Remedy: "Retrieve their files with `holdfast volume release --from`, or delete them",
+		Detail: f.Detail + ". To retrieve their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
 	}
 })
 
 var leftoverFiles = eachNodeFault(api.FaultLeftover, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "node " + f.Node + " cannot clean up the files of a deleted or released volume of " + f.Detail,
-		Remedy: "Fix the cause (the node keeps retrying), then repeat any pending `holdfast volume release`",
+		Text:   "node " + f.Node + " cannot clean up the files of a deleted or released volume",
+		Detail: f.Detail,
+		Remedy: explain(f.Node) + ", then repeat any pending `holdfast volume release`",
 	}
 })
 
@@ -260,7 +266,7 @@ var certificateExpiring = eachNode(func(s *view, n *api.NodeStatus, found func(a
 func maintenance(s *view, found func(api.Alert)) {
 	if s.Maintenance != "" {
 		found(api.Alert{
-			Text:   "the cluster is in maintenance mode (" + s.Maintenance + "), so volumes do not move to their preferred nodes automatically",
+			Text:   "the cluster is in maintenance mode (" + s.Maintenance + ")",
 			Remedy: "Run `holdfast maintenance off` when you have finished",
 		})
 	}
@@ -283,7 +289,7 @@ func noQuorum(s *view, found func(api.Alert)) {
 	if len(all) == 0 || len(s.Nodes) == 0 || s.isolated { // the group is being created, or its state is unknown
 		return
 	}
-	must := fmt.Sprintf("%d of %s must be up and connected", s.Quorum.Majority, list(all))
+	start := fmt.Sprintf("Make sure that %d of %s are up and connected", s.Quorum.Majority, api.List(all))
 	switch {
 	case len(all)-len(silent) < s.Quorum.Majority:
 		others := "Volumes that have their own majority are still served"
@@ -292,20 +298,21 @@ func noQuorum(s *view, found func(api.Alert)) {
 		}
 		found(api.Alert{
 			For:    s.Quorum.Leaderless,
-			Text:   "the configuration cannot be changed without a majority of the nodes, and " + list(silent) + plural(silent, " does", " do") + " not respond",
-			Remedy: strings.ToUpper(must[:1]) + must[1:] + ". " + others + ". If the nodes are permanently lost, run `holdfast recover`",
+			Text:   "the configuration cannot be changed because too few nodes are up",
+			Remedy: "Start " + plural(silent, "node ", "nodes ") + api.List(silent) + ", or run `holdfast recover` if the loss is permanent",
+			Detail: start + ". " + others,
 		})
 	case s.ClusterLeader == "" && len(all) == 3 && len(silent) == 1 && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return isWitness(&n) && n.Name != silent[0] }):
 		found(api.Alert{
 			For:    s.Quorum.Leaderless,
-			Text:   "the configuration cannot be changed because node " + silent[0] + " is not responding and may be the only data node with the latest changes",
+			Text:   "the configuration cannot be changed because node " + silent[0] + ", which may have the latest changes, is not responding",
 			Remedy: "Start node " + silent[0] + ", or run `holdfast recover` if it is permanently lost",
 		})
 	case s.ClusterLeader == "":
 		found(api.Alert{
 			For:    s.Quorum.Leaderless,
 			Text:   "the configuration cannot be changed because the cluster has no leader",
-			Remedy: strings.ToUpper(must[:1]) + must[1:] + " to elect one",
+			Remedy: start,
 		})
 	}
 }
@@ -315,8 +322,8 @@ func noQuorum(s *view, found func(api.Alert)) {
 func twoVoters(s *view, found func(api.Alert)) {
 	if all, _ := s.voters(); len(all) == 2 && !s.Quorum.Changing && !s.Quorum.Pair {
 		found(api.Alert{
-			Text:   "only two nodes can vote (" + list(all) + "), so losing either blocks configuration changes and volume moves",
-			Remedy: "Add a third data node (`holdfast node add`) or, if both are data nodes, a witness (`holdfast node add --role witness`)",
+			Text:   "only two nodes can vote (" + api.List(all) + "), so losing either blocks configuration changes and volume moves",
+			Remedy: "Add a third data node, or a witness if both are data nodes (`holdfast node add`)",
 		})
 	}
 }
@@ -332,9 +339,10 @@ func nodeRemoved(s *view, found func(api.Alert)) {
 	}
 	found(api.Alert{
 		Node: s.Node,
-		Text: "this node's certificate is rejected because node " + s.Node + " was removed from the cluster or its certificate was revoked",
+		Text: "node " + s.Node + " was removed from the cluster or its certificate was revoked",
 		Remedy: "Stop it and delete its data directory " + s.Data +
-			" if you no longer need the data; rejoining (`holdfast join`) requires an empty data directory",
+			" if you no longer need the data",
+		Detail: "Rejoining (`holdfast join`) requires an empty data directory",
 	})
 }
 

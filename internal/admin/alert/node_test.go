@@ -22,11 +22,11 @@ func TestVoters(t *testing.T) {
 		{"one", "a", []api.NodeState{here}, false, "", false},
 		{"two", "a", []api.NodeState{here, here}, false, "", true},
 		{"two on their way to three", "a", []api.NodeState{here, here}, true, "", false},
-		{"one of two", "", []api.NodeState{here, gone}, false, "majority of the nodes: b does not answer", true},
+		{"one of two", "", []api.NodeState{here, gone}, false, "too few nodes are up", true},
 		{"three", "a", []api.NodeState{here, here, here}, false, "", false},
 		{"two of three", "a", []api.NodeState{here, here, gone}, false, "", false},
-		{"three without a leader", "", []api.NodeState{here, here, here}, false, "not elected a leader", false},
-		{"one of three", "", []api.NodeState{here, gone, gone}, false, "majority of the nodes: b and c do not answer", false},
+		{"three without a leader", "", []api.NodeState{here, here, here}, false, "has no leader", false},
+		{"one of three", "", []api.NodeState{here, gone, gone}, false, "too few nodes are up", false},
 		{"four", "a", []api.NodeState{here, here, here, here}, false, "", false},
 		{"five", "a", []api.NodeState{here, here, here, gone, gone}, false, "", false},
 	} {
@@ -51,7 +51,7 @@ func TestGroupWaitsForDataNode(t *testing.T) {
 		Nodes:  []api.NodeStatus{{Name: "a", ID: 1}, {Name: "b", ID: 2}, {Name: "w", ID: 3, Role: "witness"}},
 		Quorum: api.Quorum{Majority: 2, Voters: []api.VoterStatus{{Node: "a", ID: 1, State: api.NodeSilent}, {Node: "b", ID: 2}, {Node: "w", ID: 3}}},
 	}
-	if down := texts(s, "no-quorum"); len(down) != 1 || !strings.Contains(down[0], "node a does not answer and may be the only") {
+	if down := texts(s, "no-quorum"); len(down) != 1 || !strings.Contains(down[0], "node a, which may have the latest changes, is not responding") {
 		t.Errorf("%q", down)
 	}
 }

@@ -5,27 +5,30 @@ import "holdfast/internal/admin/api"
 var pairSplit = eachNodeFault(api.FaultPairSplit, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "nodes " + min(f.Node, f.Peer) + " and " + max(f.Node, f.Peer) + " have both continued alone, so their data may have diverged",
-		Remedy: "On one of them, immediately stop holdfast-groups, save its volumes (`holdfast backup --as-is`) and stop holdfast; then run `holdfast node replace` on the other",
+		Remedy: "Immediately stop holdfast-groups on one of them, and follow `holdfast explain " + f.Node + "`",
+		Detail: "On one node, stop holdfast-groups, save its volumes (`holdfast backup --as-is`) and stop holdfast. Then run `holdfast node replace` on the other",
 	}
 })
 
 var pairWaits = eachNodeFault(api.FaultPairWaits, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " was alone before it restarted and is waiting for node " + f.Peer,
-		Remedy: "Start node " + f.Peer + " or, if you are sure that it is powered off, run `holdfast node confirm-off " + f.Peer + "`",
+		Remedy: startOrConfirm(f.Peer),
 	}
 })
 
 var pairBehind = eachNodeFault(api.FaultPairBehind, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "node " + f.Node + " cannot continue alone because node " + f.Peer + " may have newer data for " + f.Detail,
+		Text:   "node " + f.Node + " cannot continue alone because node " + f.Peer + " may have newer data",
+		Detail: "It may have newer data for " + f.Detail,
 		Remedy: "Start node " + f.Peer + " or repair the network to it, and run `holdfast recover` only if it is permanently lost",
 	}
 })
 
 var pairStuck = eachNodeFault(api.FaultPairStuck, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "node " + f.Node + " cannot fence node " + f.Peer + ", which is not responding: " + f.Detail,
+		Text:   "node " + f.Node + " cannot fence node " + f.Peer + ", which is not responding",
+		Detail: f.Detail,
 		Remedy: "Wait for a retry or, if you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`",
 	}
 })
@@ -34,13 +37,13 @@ const codeFencing = "pair-fencing"
 
 func pairFencing(s *view, found func(api.Alert)) {
 	eachNodeFault(api.FaultPairFencing, func(f *api.Fault) api.Alert {
-		remedy := "you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`"
+		remedy := "Wait or, if you are sure that the machine is powered off, run `holdfast node confirm-off " + f.Peer + "`"
 		if f.Detail != "" {
-			remedy = "nothing changes, check the path to " + f.Detail // an administrator's confirmation cannot replace fencing a disk
+			remedy = "Wait or, if nothing changes, check the path to " + f.Detail // an administrator's confirmation cannot replace fencing a disk
 		}
 		return api.Alert{
 			Text:   "node " + f.Node + " is fencing node " + f.Peer + ", which has not responded since " + date(s.Time.Add(-f.For)),
-			Remedy: "Wait for the fencing delay and the device; if that takes too long and " + remedy,
+			Remedy: remedy,
 		}
 	})(s, found)
 }
@@ -48,10 +51,10 @@ func pairFencing(s *view, found func(api.Alert)) {
 var pairAlone = eachNodeFault(api.FaultPairAlone, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " is running without node " + f.Peer,
-		Remedy: "Bring node " + f.Peer + " back and let it catch up before you restart node " + f.Node + "",
+		Remedy: "Bring node " + f.Peer + " back and let it catch up before you restart node " + f.Node,
 	}
 })
 
 var pairUnready = eachNodeFault(api.FaultPairUnready, func(f *api.Fault) api.Alert {
-	return api.Alert{Text: "node " + f.Node + " could not continue if node " + f.Peer + " failed: " + f.Detail}
+	return api.Alert{Text: "node " + f.Node + " could not continue if node " + f.Peer + " failed", Remedy: explain(f.Node), Detail: f.Detail}
 })

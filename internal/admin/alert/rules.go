@@ -23,6 +23,8 @@ const (
 	dnsGrace = 10 * time.Second
 	// groupMoveGrace is how long a failover group may take to move between nodes.
 	groupMoveGrace = 30 * time.Second
+	// groupStartGrace replaces groupMoveGrace while a group is starting without a known problem.
+	groupStartGrace = 5 * time.Minute
 	// leaderlessGrace is how long the cluster's Raft group may have no leader.
 	leaderlessGrace = 3 * time.Second
 )
@@ -63,13 +65,13 @@ var rules = []Rule{
 	},
 	{
 		Code: "own-certificate-expired", Severity: api.SeverityAttention, find: ownCertificateExpired, Local: true,
-		Message: "this node's certificate expired on DATE according to its own clock",
+		Message: "this node's certificate expired on DATE",
 		Meaning: "a clock is wrong, or the node was offline for longer than its certificate's lifetime",
 		Action:  "compare `date` on this node and another, and correct the wrong clock. If both are right, check the log or, if the node is a witness, replace it",
 	},
 	{
 		Code: "certificate-expired", Severity: api.SeverityAttention, find: peerCertificateExpired, Local: true,
-		Message: "the certificate of node X expired on DATE according to this node's clock",
+		Message: "the certificate of node X expired on DATE",
 		Meaning: "as above, for another node",
 		Action:  "as above",
 	},
@@ -173,7 +175,7 @@ var rules = []Rule{
 		Code: codeFull, Severity: api.SeverityAttention, find: volumeFull,
 		Message: "volume V: clients cannot write because the disk of node X is full",
 		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, so the volume cannot grow. Other programs may have used the space",
-		Action:  "free space on that disk (`du -x` shows what is using it), or enlarge it. If the alert suggests it, run `systemctl stop holdfast` there so that clients can write again immediately",
+		Action:  "free space on that disk (`du -x` shows what is using it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that clients can write again immediately",
 	},
 	{
 		Code: "one-copy", Severity: api.SeverityRisk, find: oneCopy,
@@ -215,7 +217,7 @@ var rules = []Rule{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
 		Message: "volume V: the copy on node X has acknowledged data that the other copies are missing",
 		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
-		Action:  "back it up on that node (`holdfast backup main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with the command in the alert",
+		Action:  "back it up on that node (`holdfast backup main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast check main --repair --wrong NODE`",
 	},
 	{
 		Code: "replica-rolled-back", Severity: api.SeverityReduced, find: rolledBack,
@@ -389,8 +391,8 @@ var rules = []Rule{
 	},
 	{
 		Code: "group-unsettled", Severity: api.SeverityAttention, find: groupUnsettled, Local: true,
-		Message: "failover group X may not be running",
-		Meaning: "it is starting or moving, its node is not responding, or the cluster's leader is unreachable",
+		Message: "failover group X is starting on node Y",
+		Meaning: "it is not known to be running. Similar messages say that it is stopping or waiting for a node, its node is not responding, or the cluster's leader is unreachable",
 		Action:  "check again shortly; `holdfast explain web` shows details",
 	},
 	{
@@ -421,7 +423,7 @@ var rules = []Rule{
 		Code: "group-alone", Severity: api.SeverityAttention, After: groupMoveGrace, find: groupSingleNode,
 		Message: "failover group X can run only on node Y",
 		Meaning: "the other nodes are not responding, their holdfast-groups.service is not running, or the group has failed on them",
-		Action:  "run `holdfast explain web --without a` to see why",
+		Action:  "run `holdfast explain web` to see why",
 	},
 	{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
@@ -461,7 +463,7 @@ var rules = []Rule{
 	},
 	{
 		Code: "stray-volumes", Severity: api.SeverityAttention, find: strayVolumes, Benign: true,
-		Message: "unknown volumes were found on the storage of group X",
+		Message: "unknown volumes were found on a failover group's storage on node X",
 		Meaning: "the cluster was recovered from a state that does not include them. They are neither served nor deleted",
 		Action:  "retrieve their files with `holdfast volume release --from`, or delete their directories if you do not need them",
 	},

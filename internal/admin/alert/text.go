@@ -2,18 +2,8 @@ package alert
 
 import (
 	"fmt"
-	"strings"
 	"time"
 )
-
-// list joins names as in English prose: "a", "a and b", "a, b and c".
-func list(names []string) string {
-	if len(names) < 2 {
-		return strings.Join(names, "")
-	}
-	last := len(names) - 1
-	return strings.Join(names[:last], ", ") + " and " + names[last]
-}
 
 // plural returns its second argument for a single name and its third otherwise.
 func plural(names []string, one, more string) string {

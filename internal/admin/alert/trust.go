@@ -1,7 +1,6 @@
 package alert
 
 import (
-	"strings"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -28,12 +27,15 @@ func clockBehind(s *view) time.Time {
 	return time.Time{}
 }
 
-// These fragments form the remedies for clocks that prevent nodes from connecting.
-const (
-	compareClocks = "Compare the two clocks (`date`)"
-	setClock      = "set it (`chronyc tracking`, `timedatectl`)"
-	readLog       = " (`journalctl -u holdfast`)"
-)
+// expiredRemedy returns the remedy for a node's expired certificate. Only a witness is unable to
+// renew its certificate after a long absence.
+func expiredRemedy(n *api.NodeStatus) string {
+	const compare = "Compare the clocks (`date`) and, if they agree, "
+	if isWitness(n) {
+		return compare + "run `holdfast node replace " + n.Name + "`"
+	}
+	return compare + "check the log of node " + n.Name + " for why renewal failed"
+}
 
 // suspectsClock reports whether this node's clock is probably wrong, which would explain the other
 // symptoms.
@@ -48,15 +50,17 @@ func clockWrong(s *view, found func(api.Alert)) {
 	case !newest.IsZero():
 		found(api.Alert{
 			Node:   s.Node,
-			Text:   "this node's clock is wrong: it reads " + here + ", but the cluster's latest event was at " + date(newest),
-			Remedy: "If the clock does not correct itself shortly, " + setClock,
+			Text:   "this node's clock is wrong (it reads " + here + ")",
+			Detail: "The cluster's latest event was at " + date(newest),
+			Remedy: "If the clock does not correct itself shortly, set it (`timedatectl`)",
 		})
 	default:
 		found(api.Alert{
 			Node: s.Node,
-			Text: "this node's clock is probably wrong: at " + here + ", the certificates of nodes " + list(s.nodesIn(api.NodeExpired)) +
+			Text: "this node's clock is probably wrong (it reads " + here + ")",
+			Detail: "The certificates of nodes " + api.List(s.nodesIn(api.NodeExpired)) +
 				" appear to have expired",
-			Remedy: "Compare it with their clocks (`date`) and " + setClock,
+			Remedy: "Compare it with the other nodes' clocks (`date`) and set it (`timedatectl`)",
 		})
 	}
 }
@@ -75,19 +79,15 @@ func ownCertificateExpired(s *view, found func(api.Alert)) {
 	if suspectsClock(s) || len(refuse) == 0 || !certExpired(s, own) {
 		return
 	}
-	remedy := "Compare the clocks (`date`) and, if they agree, check the log for why renewal failed" + readLog
-	if isWitness(own) {
-		remedy = "Compare the clocks (`date`) and, if they agree, replace this node, which was offline for too long (`holdfast node replace " + own.Name + "`)"
-	}
 	found(api.Alert{
 		Node: own.Name, Severity: certSeverity(s),
-		Text:   "this node's certificate expired on " + date(own.Expires) + " according to its own clock (now " + date(s.Time) + ") and is rejected by " + strings.Join(refuse, ", "),
-		Remedy: remedy,
+		Text:   "this node's certificate expired on " + date(own.Expires),
+		Detail: "Its clock reads " + date(s.Time) + ", and it is rejected by " + api.List(refuse),
+		Remedy: expiredRemedy(own),
 	})
 }
 
-// peerCertificateExpired reports other nodes' expired certificates. Only a witness is unable to
-// renew its certificate after a long absence.
+// peerCertificateExpired reports other nodes' expired certificates.
 var peerCertificateExpired = eachNode(func(s *view, n *api.NodeStatus, found func(api.Alert)) {
 	if suspectsClock(s) || n.State != api.NodeExpired {
 		return
@@ -96,13 +96,10 @@ var peerCertificateExpired = eachNode(func(s *view, n *api.NodeStatus, found fun
 	if certExpired(s, n) {
 		when = "expired on " + date(n.Expires)
 	}
-	remedy := compareClocks + " and, if they agree, check that node's log for why renewal failed" + readLog
-	if isWitness(n) {
-		remedy = compareClocks + " and, if they agree, replace node " + n.Name + ", which was offline for too long (`holdfast node replace " + n.Name + "`)"
-	}
 	found(api.Alert{
-		Severity: certSeverity(s), Remedy: remedy,
-		Text: "the certificate of node " + n.Name + " " + when + " according to this node's clock (now " + date(s.Time) + "), so this node does not connect to it",
+		Severity: certSeverity(s), Remedy: expiredRemedy(n),
+		Text:   "the certificate of node " + n.Name + " " + when,
+		Detail: "This node's clock reads " + date(s.Time) + ", so this node does not connect to it",
 	})
 })
 
@@ -112,8 +109,9 @@ var certificateRefused = eachNode(func(s *view, n *api.NodeStatus, found func(ap
 	}
 	found(api.Alert{
 		Severity: certSeverity(s),
-		Text:     "node " + n.Name + " rejects this node's certificate, so this node " + perhapsRemoved,
-		Remedy:   "If `holdfast status` on node " + n.Name + " does not list this node, stop holdfast here immediately; otherwise compare the two clocks (`date`)",
+		Text:     "node " + n.Name + " rejects this node's certificate, so this node may have been removed",
+		Remedy:   "If `holdfast status` on node " + n.Name + " does not list this node, stop holdfast here immediately",
+		Detail:   "`holdfast recover` removes nodes without notifying them. If this node is still listed, compare the two clocks (`date`)",
 	})
 })
 
@@ -127,6 +125,6 @@ func (s *view) rejectedVerdict() string {
 	if len(refuse) == 0 || suspectsClock(s) {
 		return ""
 	}
-	return "node " + s.Node + " " + perhapsRemoved + " and, if so, must be stopped: " + plural(refuse, "node ", "nodes ") + list(refuse) +
+	return "node " + s.Node + " " + perhapsRemoved + " and, if so, must be stopped: " + plural(refuse, "node ", "nodes ") + api.List(refuse) +
 		plural(refuse, " rejects", " reject") + " it. The status below may be out of date, so query node " + refuse[0] + "."
 }

@@ -29,22 +29,22 @@ func TestTrustWarnings(t *testing.T) {
 	}{
 		{"all is well", states{here, here}, cluster.RoleData, day, -day, nil, "", false},
 		{"silence", states{silent, silent}, cluster.RoleData, day, -day, nil, "", false},
-		{"one refuses", states{refuses, here}, cluster.RoleData, day, -day, []string{"node b refuses this node's certificate: this node may have been given up"}, "delete", false},
-		{"the only one refuses", states{refuses}, cluster.RoleData, day, -day, []string{"otherwise compare the clocks"}, "delete", false},
+		{"one refuses", states{refuses, here}, cluster.RoleData, day, -day, []string{"node b rejects this node's certificate, so this node may have been removed"}, "delete", false},
+		{"the only one refuses", states{refuses}, cluster.RoleData, day, -day, []string{"compare the two clocks"}, "delete", false},
 		{"one refuses, one is silent", states{refuses, silent}, cluster.RoleData, day, -day, []string{"on node b does not list this node, stop holdfast here"}, "delete", false},
 		{"all refuse", states{refuses, refuses}, cluster.RoleData, day, -day, nil, "", true},
 		{"all refuse what has ended", states{refuses, refuses}, cluster.RoleData, -day, -day,
-			[]string{"the certificate of this node expired on 2026-06-30 12:00:00 by its own clock, which says 2026-07-01 12:00:00, and is refused by b, c. Compare the clocks (`date`). If they agree, the log says"}, "replace", false},
+			[]string{"this node's certificate expired on 2026-06-30 12:00:00. Compare the clocks (`date`) and, if they agree, check the log of node a"}, "replace", false},
 		{"a witness's has ended", states{refuses, refuses}, cluster.RoleWitness, -day, -day, []string{"`holdfast node replace a`"}, "", false},
 		{"all refuse a node with a dead clock", states{refuses, refuses}, cluster.RoleData, 20 * 365 * day, 9 * 365 * day,
-			[]string{"this node's clock is wrong, and no other node accepts it: it says 2026-07-01 12:00:00, and"}, "removed", false},
-		{"a dead clock, and one answers", states{refuses, here}, cluster.RoleData, day, 9 * 365 * day, []string{"node b refuses"}, "is wrong", false},
+			[]string{"this node's clock is wrong (it reads 2026-07-01 12:00:00)"}, "removed", false},
+		{"a dead clock, and one answers", states{refuses, here}, cluster.RoleData, day, 9 * 365 * day, []string{"node b rejects"}, "is wrong", false},
 		{"leaders' clocks differ a little", states{refuses, refuses}, cluster.RoleData, day, time.Minute, nil, "", true},
 		{"all others' have ended", states{expired, expired}, cluster.RoleData, -day, -day,
-			[]string{"this node's clock is probably wrong: it says 2026-07-01 12:00:00, and by this time the certificates of nodes b and c have expired"}, "replace", false},
-		{"the only other's has ended", states{expired}, cluster.RoleData, day, -day, []string{"the certificate of node b expired on 2026-06-29 12:00:00 by this node's clock, which says 2026-07-01 12:00:00, so that this node does not"}, "replace", false},
+			[]string{"The certificates of nodes b and c appear to have expired"}, "replace", false},
+		{"the only other's has ended", states{expired}, cluster.RoleData, day, -day, []string{"the certificate of node b expired on 2026-06-29 12:00:00. Compare the clocks"}, "replace", false},
 		{"one of two has ended", states{expired, here}, cluster.RoleData, day, -day, []string{"the certificate of node b expired"}, "node c", false},
-		{"that of a witness has ended", states{expired, here}, cluster.RoleWitness, day, -day, []string{"If they agree, node b was away for too long: get it a new one (`holdfast node replace b`)"}, "", false},
+		{"that of a witness has ended", states{expired, here}, cluster.RoleWitness, day, -day, []string{"if they agree, run `holdfast node replace b`"}, "", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := &api.Status{Node: "a", ID: 1, Time: now, Nodes: []api.NodeStatus{{Name: "a", ID: 1, Role: string(tt.role), State: api.NodeSelf, Expires: now.Add(tt.own)}}}
@@ -63,7 +63,7 @@ func TestTrustWarnings(t *testing.T) {
 			var got []string
 			for i := range alerts {
 				if slices.Contains([]string{"clock-wrong", "own-certificate-expired", "certificate-expired", "certificate-refused"}, alerts[i].Code) {
-					got = append(got, alerts[i].String())
+					got = append(got, alerts[i].String()+". "+alerts[i].Detail)
 				}
 			}
 			if len(got) != len(tt.want) {
@@ -86,11 +86,12 @@ func TestIsolatedByCertificates(t *testing.T) {
 		{Name: "w", ID: 3, Role: string(cluster.RoleWitness), State: api.NodeAnswers},
 	}}
 	got := texts(s, "")
-	if want := "Only node d may have the newest data, and it cannot be reached because of a certificate"; len(got) == 0 || !strings.Contains(got[0], want) || strings.Contains(got[0], "start it") {
+	alerts, _ := Judge(s)
+	if want := "only node d may have the latest data"; len(got) == 0 || !strings.Contains(got[0], want) || !strings.Contains(alerts[0].Remedy, "certificate problem") {
 		t.Errorf("%q, want %q first", got, want)
 	}
 	s.Nodes[2].State = api.NodeSilent
-	if got := texts(s, ""); len(got) == 0 || !strings.HasPrefix(got[0], "node d refuses this node's certificate") {
+	if got := texts(s, ""); len(got) == 0 || !strings.HasPrefix(got[0], "node d rejects this node's certificate") {
 		t.Errorf("%q", got)
 	}
 }
@@ -115,7 +116,7 @@ func TestRemovedByRecover(t *testing.T) {
 			s.Nodes[2].State = api.NodeRefuses
 			change(s)
 			_, verdict := Judge(s)
-			const want = "node a may have been given up by `holdfast recover`, or removed, and must then be stopped: node c refuses it. What follows may be out of date: ask node c."
+			const want = "node a may have been removed (for example by `holdfast recover`) and, if so, must be stopped: node c rejects it. The status below may be out of date, so query node c."
 			if verdict.Text != want || verdict.Severity == api.SeverityOK {
 				t.Errorf("the verdict is %+v", verdict)
 			}

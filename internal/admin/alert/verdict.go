@@ -63,7 +63,7 @@ func (s *view) summary(worst api.Severity) string {
 		return "there are no volumes yet. Create one with `holdfast volume create`."
 	}
 	if single := s.single(); len(single) > 0 {
-		return "all volumes are served. " + plural(single, "Volume ", "Volumes ") + list(single) + plural(single, " has", " have") +
+		return "all volumes are served. " + plural(single, "Volume ", "Volumes ") + api.List(single) + plural(single, " has", " have") +
 			" one copy, as configured. If that disk fails, the data is lost."
 	}
 	return "all volumes are safe and served. Nothing to do."
@@ -114,7 +114,7 @@ func (s *view) unwritable() string {
 			names = append(names, s.alerts[i].Volume)
 		}
 	}
-	return plural(names, "volume ", "volumes ") + list(names)
+	return plural(names, "volume ", "volumes ") + api.List(names)
 }
 
 // unresponsive returns a sentence that names the nodes that are not responding, or "".
@@ -123,7 +123,7 @@ func (s *view) unresponsive() string {
 	if len(silent) == 0 {
 		return ""
 	}
-	return plural(silent, " Node ", " Nodes ") + list(silent) + plural(silent, " does", " do") + " not respond."
+	return plural(silent, " Node ", " Nodes ") + api.List(silent) + plural(silent, " is", " are") + " not responding."
 }
 
 // volumesWith lists the volumes that have an alert of the given severity.
@@ -144,7 +144,7 @@ func (s *view) volumes(severity api.Severity) string {
 	if len(names) == 0 {
 		return ""
 	}
-	return plural(names, "volume ", "volumes ") + list(names)
+	return plural(names, "volume ", "volumes ") + api.List(names)
 }
 
 // single lists the volumes that are configured with only one copy.

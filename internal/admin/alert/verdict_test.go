@@ -9,8 +9,8 @@ import (
 // TestNextLoss checks that the verdict does not warn of data loss if all acknowledged data is on
 // two disks.
 func TestNextLoss(t *testing.T) {
-	const stops, costs = "volume main is served, but the next failure stops it until a node is back. Node c does not answer.",
-		"volume main is served, but the next failure stops it or loses the newest data. Node c does not answer."
+	const stops, costs = "volume main is being served, but another failure would stop it until a node returns. Node c is not responding.",
+		"volume main is being served, but another failure would stop it or lose the latest data. Node c is not responding."
 	for _, tt := range []struct {
 		name, want string
 		down       []int

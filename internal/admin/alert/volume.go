@@ -3,7 +3,6 @@ package alert
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -75,12 +74,21 @@ func repair(v *api.VolumeStatus, node string) string {
 	return "`holdfast check " + v.Name + " --repair --wrong " + node + "`"
 }
 
-// recovery returns the remedy for the permanent loss of most replicas.
+// recovery returns the advice for the permanent loss of most replicas.
 func recovery(s *view, v *api.VolumeStatus) string {
 	if len(s.unreachableCopies(v)) > 0 {
-		return "restore from a backup (`holdfast restore`)"
+		return "If the loss is permanent, restore from a backup (`holdfast restore`)"
 	}
-	return "run `holdfast recover " + v.Name + "` to continue with the best remaining copy"
+	return "If the loss is permanent, run `holdfast recover " + v.Name + "` to continue with the best remaining copy"
+}
+
+// startMembers returns the remedy for a volume that has too few nodes.
+func (s *view) startMembers(v *api.VolumeStatus) string {
+	silent := slices.DeleteFunc(s.nodesIn(api.NodeSilent), func(n string) bool { return !slices.Contains(v.Members, n) })
+	if len(silent) == 0 {
+		return "Check that " + api.List(v.Members) + " are up and can reach each other"
+	}
+	return "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
 }
 
 // unreachableCopies lists the nodes that hold a volume's data if none of them is responding, and
@@ -107,16 +115,16 @@ var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 	case 2*len(gone) > len(v.Members):
 		found(api.Alert{
 			For: v.Unserved,
-			Text: "the files of most copies are missing (on " + list(gone) +
+			Text: "the files of most copies are missing (on " + api.List(gone) +
 				"), so the volume is not being served",
-			Remedy: fmt.Sprintf("Stop holdfast there, remount or move back volumes/v-%d in the data directories, "+
-				"and restart it on a majority of %s; if the files are permanently lost, %s", v.ID, list(v.Members), recovery(s, v)),
+			Remedy: fmt.Sprintf("Stop holdfast there, remount or move back volumes/v-%d in the data directories, and start it again", v.ID),
+			Detail: "A majority of " + api.List(v.Members) + " must have their files. " + recovery(s, v),
 		})
 	default:
 		found(api.Alert{
 			For:    v.Unserved,
-			Text:   "the files of a copy are missing (on " + list(gone) + "), and the volume is not being served",
-			Remedy: "Bring up and connect all other nodes among " + list(v.Members) + "; if they are permanently lost, " + recovery(s, v),
+			Text:   "the files of a copy are missing (on " + api.List(gone) + "), and the volume is not being served",
+			Remedy: s.startMembers(v), Detail: recovery(s, v),
 		})
 	}
 })
@@ -154,13 +162,14 @@ var latestDataUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found 
 	case alone.State == api.NodeSilent:
 		found(api.Alert{
 			Node: alone.Name, For: v.Unserved,
-			Text:   "it is not being served because only node " + alone.Name + " may have the latest data, and that node is not responding",
-			Remedy: "Start node " + alone.Name + " or, if its disk is permanently lost, " + recovery(s, v),
+			Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
+			Remedy: "Start node " + alone.Name, Detail: recovery(s, v),
 		})
 	default:
 		found(api.Alert{
 			Node: alone.Name, For: v.Unserved,
-			Text: "it is not being served because only node " + alone.Name + " may have the latest data, and a certificate problem makes that node unreachable",
+			Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
+			Remedy: "Fix the certificate problem that makes that node unreachable",
 		})
 	}
 })
@@ -172,14 +181,12 @@ var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	a := api.Alert{
 		For:    v.Unserved,
 		Text:   "it is not being served and its clients are waiting",
-		Remedy: "Bring up and connect a majority of " + list(v.Members) + "; if they are permanently lost, " + recovery(s, v),
+		Remedy: s.startMembers(v), Detail: recovery(s, v),
 	}
 	if g := s.GroupOf(v); g != nil {
-		why, remedy := groupVolumeDown(g)
-		a.Text, a.Remedy = a.Text+". "+why, remedy
+		a.Text, a.Remedy, a.Detail = groupVolumeDown(g), s.groupRemedy(g), groupCause(g)
 	} else if away := s.unreachableCopies(v); len(away) == 1 {
-		a.Text += " for node " + away[0] + ", which has the only copy and is not responding"
-		a.Remedy = "Start node " + away[0] + " or, if its disk is permanently lost, " + recovery(s, v)
+		a.Text = "it is not being served because node " + away[0] + ", which has the only copy, is not responding"
 	}
 	found(a)
 })
@@ -219,13 +226,14 @@ var addressLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.A
 	if len(lost) == 0 {
 		return
 	}
-	a := api.Alert{Node: v.Leader}
-	var where []string
+	a := api.Alert{Node: v.Leader, Remedy: explain(v.Name)}
+	var where, why []string
 	for _, at := range lost {
 		a.For = max(a.For, at.Gone)
-		where = append(where, at.Address+" ("+at.Problem+")")
+		where, why = append(where, at.Address), append(why, at.Address+" ("+at.Problem+")")
 	}
-	a.Text = "clients cannot reach its leader, node " + v.Leader + ", at " + strings.Join(where, " and ")
+	a.Text = "clients cannot reach its leader, node " + v.Leader + ", at " + api.List(where)
+	a.Detail = api.List(why)
 	found(a)
 })
 
@@ -234,7 +242,7 @@ var addressShared = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 		if at.Rival != "" {
 			found(api.Alert{
 				Node:   v.Leader,
-				Text:   "another machine is also using its address " + at.Address + " (MAC address " + at.Rival + "), so clients may stall",
+				Text:   "another machine is also using its address " + at.Address + " (MAC address " + at.Rival + ")",
 				Remedy: remedyRival,
 			})
 		}
@@ -278,22 +286,20 @@ var addressUnanswered = eachVolume(func(s *view, v *api.VolumeStatus, found func
 	}
 	a := api.Alert{
 		Node: v.Leader, For: last.For,
-		Text:   "its address " + last.Address + " is not responding to probes from node " + last.By + "",
-		Remedy: "Check the cables, switches and firewalls between the clients and node " + v.Leader + ", or run `holdfast move " + v.Name + "` to try another node",
+		Text:   "its address " + last.Address + " is not responding to probes from node " + last.By,
+		Detail: last.Detail,
+		Remedy: "Check the network between the clients and node " + v.Leader + ", or try another node with `holdfast move " + v.Name + "`",
 	}
 	if last.By == v.Leader {
-		a.Text = "its address " + last.Address + " is not responding and already failed probes from node " + v.Leader + " before that node took over"
-	}
-	if last.Detail != "" {
-		a.Text += ": " + last.Detail
+		a.Text = "its address " + last.Address + " has not responded since before node " + v.Leader + " took over"
 	}
 	if at := slices.IndexFunc(v.Addresses, func(at api.AddressStatus) bool { return at.Address == last.Address && at.Rival != "" }); at >= 0 {
-		a.Text += "; it is also in use by MAC address " + v.Addresses[at].Rival
+		a.Text = "its address " + last.Address + " is not responding and is also in use by MAC address " + v.Addresses[at].Rival
 		a.Remedy = remedyRival
 	}
 	if served(v, last.Address) {
 		a.Severity = api.SeverityAttention
-		a.Text = "only connected clients are known to be served: " + a.Text
+		a.Text = "its address " + last.Address + " is not responding to probes, although connected clients are served"
 	}
 	found(a)
 })
@@ -356,13 +362,15 @@ var replicaDamaged = eachFault(api.FaultDamaged, func(v *api.VolumeStatus, f *ap
 	if v.Group != "" {
 		return api.Alert{
 			Severity: api.SeverityRisk,
-			Text:     "its only copy is damaged or cannot be opened: " + f.Detail,
+			Text:     "its only copy is damaged or cannot be opened",
+			Detail:   f.Detail,
 			Remedy:   "Check the storage of group " + v.Group + " on node " + f.Node,
 		}
 	}
 	return api.Alert{
 		Severity: severity(v),
-		Text:     "the copy on node " + f.Node + " is damaged or cannot be opened: " + f.Detail,
+		Text:     "the copy on node " + f.Node + " is damaged or cannot be opened",
+		Detail:   f.Detail,
 		Remedy:   "If this persists, check the disk and rebuild the copy with " + repair(v, f.Node),
 	}
 })
@@ -371,9 +379,9 @@ var replicaFilesGone = eachVolume(func(_ *view, v *api.VolumeStatus, found func(
 	if gone := at(v, api.FaultFilesGone); len(gone) > 0 && !unserved(v) {
 		found(api.Alert{
 			Node: gone[0], Severity: severity(v),
-			Text: "the files of the copy on " + list(gone) + " were missing at startup",
-			Remedy: "If the copy does not recover automatically, rebuild it with " + repair(v, gone[0]) +
-				", but do not put the outdated files back",
+			Text:   "the files of the copy on " + api.List(gone) + " were missing at startup",
+			Remedy: "If the copy does not recover automatically, rebuild it with " + repair(v, gone[0]),
+			Detail: "Do not put the outdated files back",
 		})
 	}
 })
@@ -389,8 +397,7 @@ func rolledBack(s *view, found func(api.Alert)) {
 		}
 		if unserved(v) {
 			a.Severity = api.SeverityDown
-			a.Text += ", so the volume is waiting for an unresponsive node that may have that data"
-			a.Remedy = "Bring up and connect all other nodes among " + list(v.Members) + "; if they are permanently lost, " + recovery(s, v)
+			a.Remedy, a.Detail = s.startMembers(v), "The volume is waiting for a node that may have that data. "+recovery(s, v)
 		}
 		return a
 	})(s, found)
@@ -407,24 +414,25 @@ func rolledBack(s *view, found func(api.Alert)) {
 func replicaAhead(s *view, found func(api.Alert)) {
 	eachFault(api.FaultAhead, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		return api.Alert{
-			Text:   "the copy on node " + f.Node + " has acknowledged data that the other copies are missing because they were rolled back",
-			Remedy: "Run `holdfast backup " + v.Name + " FILE --as-is` on that node, restore the backup as another volume, copy over the missing data, and then run " + repair(v, f.Node),
+			Text:   "the copy on node " + f.Node + " has acknowledged data that the other copies are missing",
+			Remedy: "Save it with `holdfast backup " + v.Name + " FILE --as-is` on that node",
+			Detail: "The other copies were rolled back. Restore that backup as another volume, copy over the missing data, and then run " + repair(v, f.Node),
 		}
 	})(s, found)
 	eachNodeFault(api.FaultAhead, func(f *api.Fault) api.Alert {
 		return api.Alert{
-			Text:   "node " + f.Node + " has cluster changes that the other nodes are missing because they were rolled back",
+			Text:   "node " + f.Node + " has cluster changes that the other nodes are missing",
 			Remedy: "Repeat the changes that `holdfast events` lists on that node, then run `holdfast node replace " + f.Node + " --force`",
 		}
 	})(s, found)
 }
 
 var cannotServe = eachFault(api.FaultCannotServe, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients: " + f.Detail, Remedy: "Run `holdfast doctor` on that node for details"}
+	a := api.Alert{Text: "node " + f.Node + " cannot serve its clients", Remedy: explain(v.Name), Detail: f.Detail}
 	if f.Node == v.Leader {
 		a.Severity = api.SeverityDown
-		a.Text = "its leader, node " + f.Node + ", cannot serve any clients: " + f.Detail
-		a.Remedy = "Repair this node, or bring up another node that can take over"
+		a.Text = "its leader, node " + f.Node + ", cannot serve any clients"
+		a.Remedy += ", or start a node that can take over"
 	}
 	return a
 })
@@ -438,7 +446,8 @@ var namesUnanswered = eachFault(api.FaultNames, func(_ *api.VolumeStatus, f *api
 
 var noSpace = eachFault(api.FaultNoSpace, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "node " + f.Node + " has too little disk space for a copy: " + f.Detail,
+		Text:   "node " + f.Node + " has too little disk space for a copy",
+		Detail: f.Detail,
 		Remedy: "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set " + v.Name + " --nodes`)",
 	}
 })
@@ -451,18 +460,19 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	if len(low) == 0 && v.Space.Node != "" {
 		low = []string{v.Space.Node}
 	}
-	where := plural(low, "the disk of node ", "the disks of nodes ") + list(low)
-	full := "clients cannot write because " + where + plural(low, " is", " are") + " full: "
+	where := plural(low, "the disk of node ", "the disks of nodes ") + api.List(low)
+	full := "clients cannot write because " + where + plural(low, " is", " are") + " full"
 	a := api.Alert{
-		Text:   full + "free space is below the volume's reserve",
-		Remedy: "Free space or enlarge the file system of " + dirOf(v) + " (the volume uses " + formatBytes(v.UsedBytes) + "; `du -x` shows the rest)",
+		Text:   full,
+		Remedy: "Free space or enlarge the file system of " + dirOf(v),
+		Detail: "Free space is below the volume's reserve. The volume uses " + formatBytes(v.UsedBytes) + ", and `du -x` shows the rest",
 	}
 	if few := v.Space.FewInodes; len(few) > 0 {
-		a.Text = full + "node " + few[0] + " is low on inodes (each file over 4 KiB needs one)"
+		a.Text, a.Detail = "clients cannot write because node "+few[0]+" is low on inodes", "Each file over 4 KiB needs an inode"
 		a.Remedy = "Remove files, or move the data directory to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
 	if survivesWithout(v, low) {
-		a.Remedy += "; until then, `systemctl stop holdfast` there lets clients write again immediately"
+		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
 	}
 	found(a)
 })
@@ -520,7 +530,7 @@ func formatBytes(bytes uint64) string {
 var unknownNames = leaderFault(api.FaultUnknownHosts, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "its exports allow " + f.Detail + ", but node " + f.Node + " cannot resolve that name",
-		Remedy: "Check the client lists (`holdfast export list " + v.Name + "`) and the name server (`/etc/resolv.conf`), or allow clients by address",
+		Remedy: "Check the client lists (`holdfast export list " + v.Name + "`) and the name server",
 	}
 })
 
@@ -533,8 +543,9 @@ var mustAnswer = leaderFault(api.FaultMustAnswer, func(v *api.VolumeStatus, f *a
 
 var clientPath = leaderFault(api.FaultClientPath, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "clients may stall: " + f.Detail,
-		Remedy: "Check the firewall, routes, MTU and switch port of node " + f.Node + ", or run `holdfast move " + v.Name + "` to try another node",
+		Text:   "clients may stall because their traffic to node " + f.Node + " is being lost",
+		Detail: f.Detail,
+		Remedy: explain(v.Name) + ", or try another node with `holdfast move " + v.Name + "`",
 	}
 })
 
@@ -548,7 +559,7 @@ var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(
 		if !r.FullCopy {
 			text = "node " + r.Node + " will receive a copy soon"
 		}
-		found(api.Alert{Node: r.Node, Severity: severity(v), Text: text})
+		found(api.Alert{Node: r.Node, Severity: severity(v), Text: text, Remedy: "Wait until the copy is in sync"})
 	}
 })
 
@@ -559,7 +570,7 @@ var replicaSilent = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 			if r.Witness {
 				text = "node " + r.Node + " is not responding to the leader, so its vote is missing"
 			}
-			found(api.Alert{Node: r.Node, Severity: severity(v), Text: text})
+			found(api.Alert{Node: r.Node, Severity: severity(v), Text: text, Remedy: "Start node " + r.Node + ", or check its network"})
 		}
 	}
 })
@@ -574,7 +585,7 @@ var replicaBehind = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 		if r.Behind > 0 {
 			behind = formatDuration(r.Behind) + " and " + behind
 		}
-		found(api.Alert{Node: r.Node, Severity: severity(v), For: r.Behind, Text: "the copy on node " + r.Node + " is " + behind + " behind"})
+		found(api.Alert{Node: r.Node, Severity: severity(v), For: r.Behind, Text: "the copy on node " + r.Node + " is " + behind + " behind", Remedy: "If it does not catch up, check that node's disk and network"})
 	}
 })
 
@@ -584,11 +595,11 @@ var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	noSuccessor := slices.IndexFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultNoSuccessor })
 	switch {
 	case v.Safety == api.SafetyNone && v.Group != "":
-		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node can take over its storage", Remedy: "Run `holdfast explain " + v.Group + " --without " + v.Leader + "` to see why"})
+		found(api.Alert{Severity: api.SeverityRisk, Text: "no other node can take over its storage", Remedy: "Run `holdfast explain " + v.Group + "` to see why"})
 	case noSuccessor >= 0:
 		found(api.Alert{
-			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " fails, because " + v.Faults[noSuccessor].Detail,
-			Remedy: "See `holdfast explain " + v.Name + "` and the other alerts for details",
+			Severity: api.SeverityRisk, Text: "it stops if node " + v.Leader + " fails, because no other node can take over", Detail: v.Faults[noSuccessor].Detail,
+			Remedy: explain(v.Name),
 		})
 	case v.Safety == api.SafetyNone && !s.hasAlert(v.Name, api.SeverityRisk):
 		found(api.Alert{Severity: api.SeverityRisk, Text: "it is missing a copy or a vote, so another failure would stop it or lose the latest data", Remedy: "Run `holdfast volume show " + v.Name + "` for details"})
@@ -615,7 +626,7 @@ var clientsRefused = eachVolume(func(s *view, v *api.VolumeStatus, found func(ap
 			a.Remedy = "Check what is running there, or mount with NFSv4, which has no such limit"
 		case api.SettingConnections:
 			a.Text = fmt.Sprintf("clients at %s failed to connect %d times because the limit on %s was reached", r.Address, r.Times, r.Limit)
-			a.Remedy = "Check what is running there, or raise `limits: {connections: N}` in /etc/holdfast/holdfast.yaml on the volume's nodes"
+			a.Remedy = "Check what is running there, or raise `limits.connections` in /etc/holdfast/holdfast.yaml"
 		}
 		found(a)
 	}
@@ -627,13 +638,14 @@ var duplicateClientOwners = eachVolume(func(s *view, v *api.VolumeStatus, found 
 		if likelyTime(s.Status).Sub(n.Last) >= refusalWindow {
 			continue
 		}
-		who := "clients at " + list(n.Addresses)
+		who := "clients at " + api.List(n.Addresses)
 		if len(n.Addresses) < 2 {
-			who = "two clients at " + list(n.Addresses)
+			who = "two clients at " + api.List(n.Addresses)
 		}
 		found(api.Alert{
-			Text:   fmt.Sprintf("%s use the same name (%q), so they block each other or destroy each other's sessions, opens and locks", who, n.Name),
-			Remedy: "Give each machine a unique host name (`/etc/hostname`) or a unique `/sys/module/nfs/parameters/nfs4_unique_id`, and remount",
+			Text:   fmt.Sprintf("%s use the same name (%q)", who, n.Name),
+			Remedy: "Give each machine a unique host name, and remount",
+			Detail: "They block each other or destroy each other's sessions, opens and locks. A unique `/sys/module/nfs/parameters/nfs4_unique_id` also works",
 		})
 	}
 })

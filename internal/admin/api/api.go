@@ -60,8 +60,7 @@ type Status struct {
 	// worst first. Both are derived from the other fields; see package alert.
 	Verdict Verdict `json:"verdict,omitzero"`
 	Alerts  []Alert `json:"alerts,omitempty"`
-	// Warnings are the alerts as text, for scripts that read them. The field will be removed after
-	// one release.
+	// Warnings are the alerts as text, each followed by its detail.
 	Warnings []string `json:"warnings,omitempty"`
 }
 

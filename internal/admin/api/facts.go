@@ -219,14 +219,16 @@ type Alert struct {
 	Node   string `json:"node,omitempty"`
 	Volume string `json:"volume,omitempty"`
 	Group  string `json:"group,omitempty"`
-	// Text describes the problem and Remedy says what to do, both in full sentences.
+	// Text states the problem and Remedy says what to do, each in one short sentence.
 	Text   string `json:"text"`
-	Remedy string `json:"remedy,omitempty"`
+	Remedy string `json:"remedy"`
+	// Detail holds causes and further advice, of any length. `holdfast explain` prints it.
+	Detail string `json:"detail,omitempty"`
 	// For is how long the condition has lasted, if known.
 	For time.Duration `json:"for_ns,omitempty"`
 }
 
-// String returns the alert as one human-readable line.
+// String returns the alert as one human-readable line, without its detail.
 func (a *Alert) String() string {
 	text := a.Text
 	if a.Volume != "" {

@@ -114,8 +114,8 @@ type StandbyRequest struct {
 type Standby struct {
 	// Node is the node's status before the request.
 	Node NodeStatus `json:"node"`
-	// Stuck lists the volumes and failover groups that no other node can take over, and AtRisk those
-	// that may stop if the node stops. Both are empty unless the request was forced.
+	// Stuck lists the volumes and failover groups that no other node can take over, and AtRisk
+	// those that may stop if the node stops. Both are empty unless the request was forced.
 	Stuck  []string `json:"stuck,omitempty"`
 	AtRisk []string `json:"at_risk,omitempty"`
 	// Groups is the state of the failover groups before the request.

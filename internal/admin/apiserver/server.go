@@ -1,6 +1,6 @@
-// Package apiserver serves HTTP routes on a node's socket and port. It identifies the caller, checks
-// the route's right, decodes the request and encodes the response. The routes themselves are in the
-// packages publicapi, peerapi and failoverapi.
+// Package apiserver serves HTTP routes on a node's socket and port. It identifies the caller,
+// checks the route's right, decodes the request and encodes the response. The routes themselves are
+// in the packages publicapi, peerapi and failoverapi.
 package apiserver
 
 import (

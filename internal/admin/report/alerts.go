@@ -32,7 +32,11 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Al
 		at := slices.IndexFunc(alerts, func(a api.Alert) bool {
 			return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group})
 		})
-		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: alerts[at].Text})
+		text := alerts[at].Text
+		if detail := alerts[at].Detail; detail != "" {
+			text += " (" + detail + ")" // the status no longer has it once the alert has cleared
+		}
+		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
 	}
 	for _, o := range written {
 		if last != nil && !slices.ContainsFunc(now, o.Same) && !slices.ContainsFunc(last, o.Same) {

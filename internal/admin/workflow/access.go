@@ -77,8 +77,8 @@ func (a Access) CreateToken(ctx context.Context, q api.TokenRequest) (res api.To
 	return res, err
 }
 
-// joinAt returns another node's address for the replacement to join at, if the responding node is the
-// node being replaced. Otherwise it returns "", which means the responding node.
+// joinAt returns another node's address for the replacement to join at, if the responding node is
+// the node being replaced. Otherwise it returns "", which means the responding node.
 func joinAt(s *api.Status, replaced string) string {
 	if s.Node != replaced {
 		return ""

@@ -169,8 +169,8 @@ func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupSta
 	return running, err
 }
 
-// groupProgress describes the progress of a group that an operation is waiting for. The group's plan
-// only explains its placement, so it is not shown while all goes well.
+// groupProgress describes the progress of a group that an operation is waiting for. The group's
+// plan only explains its placement, so it is not shown while all goes well.
 func groupProgress(g *api.GroupStatus) string {
 	switch {
 	case g.Problem != "" || g.Stuck:

@@ -129,7 +129,8 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 		if err != nil {
 			return "", err
 		}
-		// s is older than v, so it may still show the old replica when v first shows that it is gone.
+		// s is older than v, so it may still show the old replica when v first shows that it is
+		// gone.
 		was := discarded
 		if discarded = len(v.Rebuild) == 0 && len(v.Former) == 0; !was || !discarded {
 			return "waiting for node " + node + " to discard its copy", nil

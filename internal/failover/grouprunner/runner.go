@@ -33,8 +33,8 @@ type Config struct {
 	Dir string
 	// Ask sends a lease request to the cluster.
 	Ask func(ctx context.Context, r failover.Report) (failover.Answer, error)
-	// Events waits for cluster events after the given sequence number; see peerapi.Client. It may be
-	// nil.
+	// Events waits for cluster events after the given sequence number; see peerapi.Client. It may
+	// be nil.
 	Events func(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
 	// Storage asks the node to open or close the volumes on a group's storage.
 	Storage func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)

@@ -257,7 +257,7 @@ func TestConfirmOff(t *testing.T) {
 		{"silent partner", "b", power, time.Second, time.Minute, ""},
 		{"unknown node", "x", power, time.Second, time.Minute, `node "x" not found`},
 		{"this node", "a", power, time.Second, time.Minute, "this is node a"},
-		{"no pair", "b", noDevice, time.Second, time.Minute, "two-node cluster"},
+		{"no pair", "b", noDevice, time.Second, time.Minute, api.ErrNoPair.Error()},
 		{"heard a moment ago", "b", power, time.Second, time.Second, "responded within the last"},
 		{"never heard", "b", power, 0, time.Minute, pair.ErrBehind.Error()},
 		{"shared disk", "b", disk, time.Second, time.Minute, pair.ErrDisk.Error()},

@@ -80,8 +80,8 @@ type Peers interface {
 // New returns a node's backup server.
 func New(c Config) *Server { return &Server{cfg: c} }
 
-// Backup implements publicapi.Backups. It reads from a follower if one is in sync, to minimize the impact
-// on clients.
+// Backup implements publicapi.Backups. It reads from a follower if one is in sync, to minimize the
+// impact on clients.
 func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() == nil { // a stream that has started cannot carry the error

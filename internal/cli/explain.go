@@ -1,0 +1,208 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+)
+
+func newExplain(o *options) *cobra.Command {
+	var without []string
+	cmd := &cobra.Command{
+		Use:   "explain [VOLUME | GROUP | NODE]",
+		Short: "Explain the state and alerts of a volume, failover group or node",
+		Long: `Explain why a volume or failover group is on its node or on none, what prevents other nodes from
+taking over, and what the cluster will do next. The details of its alerts and its latest events
+follow. For a node, show the details of its alerts.
+
+With --without, show step by step what would happen to a failover group if those nodes failed now.
+Nothing is changed.
+
+Exit code: 0 if the node responded, 1 otherwise.`,
+		Example:           "  holdfast explain main\n  holdfast explain web --without a",
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: o.complete(func(c *api.Config) []string { return append(volumeAndGroupNames(c), nodeNames(c)...) }),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := ask(cmd, o, o.status)
+			if err != nil {
+				return err
+			}
+			return o.explain(cmd, &s, args, without)
+		},
+	}
+	cmd.Flags().StringSliceVar(&without, "without", nil, "simulate the failure of these `nodes`")
+	o.completeFlag(cmd, "without", nodeNames)
+	return cmd
+}
+
+func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []string) error {
+	volumes, groups := namesOf(s.Volumes, func(v api.VolumeStatus) string { return v.Name }), namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name })
+	name, err := pickVolumeOrGroup(volumes, groups, args)
+	v := s.Volume(name)
+	switch {
+	case err != nil:
+		return err
+	case s.GroupNamed(name) != nil:
+		return o.explainGroup(cmd, s, name, without)
+	case v == nil && s.NodeNamed(name) == nil:
+		return api.NotFound("name", name, slices.Concat(volumes, groups, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name })))
+	case v != nil && v.Group != "" && (len(without) > 0 || v.Leader == ""):
+		return o.explainGroup(cmd, s, v.Group, without)
+	case len(without) > 0:
+		return usagef("--without applies only to failover groups")
+	case v == nil:
+		alerts := alertsAbout(s, name)
+		return o.print(alerts, func() error {
+			o.sayf("node %s: %s", name, count(len(alerts), "alert", "alerts"))
+			printAlerts(o, alerts)
+			return nil
+		})
+	}
+	x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Explanation, error) { return c.Explain(ctx, name) })
+	if err != nil {
+		return o.explainWithoutLeader(s, name, err)
+	}
+	return o.print(x, func() error { printExplanation(o, x, alertsAbout(s, name)); return nil })
+}
+
+// explainWithoutLeader prints the alerts, which are all that is known if a leader could not be
+// asked.
+func (o *options) explainWithoutLeader(s *api.Status, name string, err error) error {
+	alerts := alertsAbout(s, name)
+	if refusal, ok := errors.AsType[*api.Error](err); o.json() || len(alerts) == 0 || ok && refusal.Status == http.StatusNotFound {
+		return err
+	}
+	o.sayf("%v", err)
+	printAlerts(o, alerts)
+	return nil
+}
+
+// alertsAbout returns the alerts about a volume, a node, or a failover group and its volumes.
+// Alerts about the whole cluster count for every node.
+func alertsAbout(s *api.Status, name string) []api.Alert {
+	about := []api.Alert{}
+	for _, a := range s.Alerts {
+		subjects := []string{a.Volume, a.Group, a.Node}
+		if v := s.Volume(a.Volume); v != nil {
+			subjects = append(subjects, v.Group)
+		}
+		if slices.Contains(subjects, name) || cmp.Or(subjects...) == "" && s.NodeNamed(name) != nil {
+			about = append(about, a)
+		}
+	}
+	return about
+}
+
+func printAlerts(o *options, alerts []api.Alert) {
+	if len(alerts) > 0 {
+		fmt.Fprintln(o.out, "\nalerts:")
+	}
+	for _, a := range alerts {
+		fmt.Fprintln(o.out, o.painter().paint(verdictStyle(a.Severity), "  ! ")+a.String())
+		if a.Detail != "" {
+			fmt.Fprintln(o.out, "    "+a.Detail)
+		}
+	}
+}
+
+// successorText describes whether a node could take over a volume, given the reasons against it.
+func successorText(node string, reasons []api.Reason) string {
+	if len(reasons) == 0 {
+		return node + " can take over"
+	}
+	verdict, texts := " can take over, but ", make([]string, len(reasons))
+	for i, r := range reasons {
+		texts[i] = r.Text
+		if r.Effect == api.EffectUnable {
+			verdict = " cannot take over: "
+		} else if r.Effect == api.EffectLastResort && i == 0 {
+			verdict = " takes over only if the leader fails: "
+		}
+	}
+	return node + verdict + strings.Join(texts, ", and ")
+}
+
+func printExplanation(o *options, x api.Explanation, alerts []api.Alert) {
+	leader := "no node is serving it"
+	if x.Leader != "" {
+		leader = "served by " + x.Leader
+	}
+	if !x.Since.IsZero() {
+		leader += " since " + timeText(x.Since)
+	}
+	fmt.Fprintf(o.out, "volume %s: %s\n", x.Volume, leader)
+	if x.Placement != "" {
+		fmt.Fprintf(o.out, "reason:     %s\n", x.Placement)
+	}
+	fmt.Fprintf(o.out, "copies on:  %s\n", strings.Join(x.Members, ", "))
+	for _, s := range x.Successors {
+		fmt.Fprintf(o.out, "successor:  %s\n", successorText(s.Node, s.Reasons))
+	}
+	if x.Plan != "" {
+		fmt.Fprintf(o.out, "next:       %s\n", x.Plan)
+	}
+	printAlerts(o, alerts)
+	if len(x.Events) > 0 {
+		fmt.Fprintln(o.out, "\nrecent events:")
+	}
+	for _, e := range x.Events {
+		fmt.Fprintln(o.out, "  "+eventText(e))
+	}
+}
+
+func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, name string, without []string) error {
+	x, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.GroupExplanation, error) {
+		return c.ExplainGroup(ctx, name, without)
+	})
+	if err != nil {
+		return o.explainWithoutLeader(s, name, err)
+	}
+	return o.print(x, func() error {
+		if len(without) > 0 {
+			fmt.Fprintf(o.out, "group %s without %s:\n", name, api.List(without))
+			for _, step := range x.Then {
+				fmt.Fprintln(o.out, "  "+step)
+			}
+			return nil
+		}
+		g := &x.Status
+		t := &table{}
+		t.row(cell{"group", header}, g.Name)
+		t.row(cell{"state", header}, groupCells(*g)[1])
+		t.row(cell{"node", header}, cmp.Or(g.Node, "-"))
+		if g.Problem != "" {
+			t.row(cell{"problem", header}, cell{g.Problem, bad})
+		}
+		t.row(cell{"next", header}, g.Plan)
+		t.row(cell{"guard", header}, groupCells(*g)[3])
+		rows := func(title string, lines []string) {
+			for _, line := range lines {
+				t.row(cell{title, header}, line)
+				title = ""
+			}
+		}
+		rows("resources", g.Resources)
+		rows("monitors", g.Monitors)
+		rows("obstacles", g.Obstacles)
+		if err := t.print(o.out, o.painter()); err != nil {
+			return err
+		}
+		printAlerts(o, alertsAbout(s, name))
+		if len(x.Events) > 0 {
+			fmt.Fprintln(o.out, "\nrecent events:")
+		}
+		for _, e := range x.Events {
+			fmt.Fprintln(o.out, "  "+eventText(e))
+		}
+		return nil
+	})
+}
