@@ -120,10 +120,6 @@ otherwise.`,
 				return err
 			}
 			o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
-			if witness && id.Role != identity.RoleWitness { // a node on an earlier release ignores the requested role
-				return fmt.Errorf("the token was for a data node, so this machine is now a data node. If you did not intend that, run `holdfast node remove %s` on another node, "+
-					"delete %s, and join with a token from `holdfast node add --role witness`", id.Name, o.dataDir())
-			}
 			return o.startNode(cmd, id, &flags, nil)
 		},
 	}

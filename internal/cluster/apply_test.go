@@ -360,7 +360,7 @@ func TestDeterminism(t *testing.T) {
 				fsys.Crash()
 				other = open()
 			case 2:
-				snap, err := b.m.Image(0)
+				snap, err := b.m.Snapshot(0)
 				if err != nil {
 					t.Fatal(err)
 				}

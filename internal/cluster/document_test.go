@@ -29,7 +29,7 @@ func TestStoredState(t *testing.T) {
 		t.Fatal(err)
 	}
 	var again bytes.Buffer
-	s, err := m.Image(0)
+	s, err := m.Snapshot(0)
 	if err == nil {
 		_, err = s.WriteTo(&again)
 	}

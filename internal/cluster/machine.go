@@ -184,7 +184,7 @@ func decodeDocument(b []byte) (*State, uint64, error) {
 }
 
 // Snapshot implements durable.StateMachine.
-func (m *Machine) Image(uint64) (durable.Snapshot, error) {
+func (m *Machine) Snapshot(uint64) (durable.Snapshot, error) {
 	now := m.current.Load()
 	b, err := encodeDocument(now.state, now.index)
 	if err != nil {

@@ -23,7 +23,7 @@ const (
 
 	frameObject = 1 // starts an empty object
 	frameData   = 2
-	frameEnd    = 3 // offset is the number of objects; inode is the highest index that the objects may reflect (0 from older releases)
+	frameEnd    = 3 // offset is the number of objects; inode is the highest index that the objects may reflect
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -613,7 +613,7 @@ func (m machine) Install(r io.Reader) error {
 	return err
 }
 
-func (m machine) Image(since uint64) (durable.Snapshot, error) {
+func (m machine) Snapshot(since uint64) (durable.Snapshot, error) {
 	return nil, errors.New("sim: snapshots are taken by the simulation")
 }
 

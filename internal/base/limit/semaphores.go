@@ -42,6 +42,14 @@ func (s *Semaphores) use(a netip.Addr, n int) *semaphore.Weighted {
 	return sem.slots
 }
 
+// Available reports whether an address has a free slot at the moment.
+func (s *Semaphores) Available(a netip.Addr) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sem := s.byAddr[a]
+	return sem == nil || sem.users < s.each
+}
+
 // Acquire waits for a slot. It returns false if ctx is done first.
 func (s *Semaphores) Acquire(ctx context.Context, a netip.Addr) bool {
 	if s.use(a, 1).Acquire(ctx, 1) != nil {

@@ -11,7 +11,7 @@ func TestSemaphores(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a, b := netip.MustParseAddr("192.0.2.1"), netip.MustParseAddr("192.0.2.2")
 		s := NewSemaphores(1)
-		if !s.TryAcquire(a) || s.TryAcquire(a) || !s.TryAcquire(b) {
+		if !s.TryAcquire(a) || s.TryAcquire(a) || s.Available(a) || !s.Available(b) || !s.TryAcquire(b) {
 			t.Fatal("want one slot for each address")
 		}
 		s.Release(b)

@@ -97,7 +97,7 @@ func TestCompare(t *testing.T) {
 		{"clients ignore the leader's pings", sound, []Member{b.with(Paths{Near: PathClear})}, 0, Stay},
 		{"a route is lost", with(func(l *Leader) { l.Paths = Paths{Near: PathClear, Far: PathNoRoute} }),
 			[]Member{b.with(Paths{Far: PathClear}), c.with(Paths{Near: PathClear, Far: PathClear})}, 3, BrokenPath},
-		{"a member of an earlier release", cut, []Member{{Node: 2, Eligible: true}}, 0, Stay},
+		{"a member that reports nothing", cut, []Member{{Node: 2, Eligible: true}}, 0, Stay},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			better, why := Compare(&tt.leader, tt.others)

@@ -150,7 +150,7 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 		wg.Go(func() {
 			copies, err := c.Copies(limited)
 			if err != nil {
-				return // not responding, or running an earlier release
+				return // not responding
 			}
 			mu.Lock()
 			defer mu.Unlock()

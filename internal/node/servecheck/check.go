@@ -205,7 +205,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 			if number == c.cfg.Self {
 				found = append(found, c.canServe(limited, &spec))
 			} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
-				// A node that is not responding, or runs an earlier release, contributes no result.
+				// A node that is not responding contributes no result.
 				found, _ = peer.CanServe(limited, spec)
 			}
 			mu.Lock()

@@ -80,8 +80,16 @@ func (ld *leadership) Prepare(term uint64) {
 	ld.reconcileDone = reconcileDone
 	ld.work.Go(func() {
 		defer close(reconcileDone)
-		if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.leads(term) {
-			ld.log.Warn("failed to publish the exports; retrying", "err", err)
+		for l.ctx.Err() == nil {
+			if err := ld.reconciler.publishExports(term); err != nil && l.ctx.Err() == nil && ld.leads(term) {
+				ld.log.Warn("failed to publish the exports; retrying", "err", err)
+			}
+			// Outdated exports can be corrected while clients are served. Without its secret, a new
+			// volume would give them a server identity and file handles that do not last.
+			if ld.volume.Handles().Keyed() {
+				break
+			}
+			wait.Pause(l.ctx, 100*time.Millisecond)
 		}
 		front := ld.gate.NewLeader()
 		ld.prepared(l, front)

@@ -83,7 +83,7 @@ func (r raft) Propose(entry []byte) error { return r.replica.Propose(r.ctx, entr
 type stateMachine struct{ *volume.Volume }
 
 // Snapshot implements durable.StateMachine.
-func (m stateMachine) Image(since uint64) (durable.Snapshot, error) {
+func (m stateMachine) Snapshot(since uint64) (durable.Snapshot, error) {
 	s, err := m.Volume.Image(since)
 	if err != nil {
 		return nil, err

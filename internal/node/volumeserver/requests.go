@@ -2,10 +2,12 @@ package volumeserver
 
 import (
 	"errors"
+	"runtime"
 	"sync"
 	"time"
 
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/base/limit"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/idmap"
@@ -36,9 +38,9 @@ type requests struct {
 	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
 	escape func(err error) bool
 
-	phases  *wait.Changes // signaled when the serving phase changes
-	barrier writeBarrier  // blocks mutating requests while replicas are compared
-	slots   *readSlots
+	phases  *wait.Changes     // signaled when the serving phase changes
+	barrier writeBarrier      // blocks mutating requests while replicas are compared
+	slots   *limit.Semaphores // see newReadSlots
 	stalls  stalls
 	aside   tasks // requests that have left their connection's reader
 }
@@ -125,7 +127,7 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 		return true // the awaited messages may arrive on the same connection
 	case awaitSlot:
 		// A client with many reads in flight is not served one read at a time.
-		return r.conn.Buffered() > 0 || !q.slots.free(r.conn.RemoteAddr().Addr())
+		return r.conn.Buffered() > 0 || !q.slots.Available(r.conn.RemoteAddr().Addr())
 	}
 	return false
 }
@@ -149,7 +151,7 @@ func (q *requests) await(r *request, next outcome) {
 	case awaitDelegations:
 		r.conflict.Wait(q.ctx)
 	case awaitSlot:
-		r.slot = q.slots.enter(q.ctx, r.conn.RemoteAddr().Addr())
+		r.slot = q.slots.Acquire(q.ctx, r.conn.RemoteAddr().Addr())
 	case awaitCallbacks:
 		q.gate.RunCallbacks(q.ctx, &r.Request.Request)
 	case awaitSuccessor:
@@ -298,7 +300,7 @@ func (r *request) postpone(next serving.Next) outcome {
 func (q *requests) releaseSlot(r *request) {
 	if r.slot {
 		r.slot = false
-		q.slots.leave(r.conn.RemoteAddr().Addr())
+		q.slots.Release(r.conn.RemoteAddr().Addr())
 	}
 }
 
@@ -310,3 +312,9 @@ func (q *requests) done(rec rpc.Record, began inFlight, reply []byte) {
 	}
 	rec.Done()
 }
+
+// newReadSlots limits the number of concurrent read requests for each address. Some requests are
+// slow, such as listing a large directory. With hundreds of them running, the leader's heartbeats
+// would wait for a processor until it lost its lease. Two slots for each processor let a client
+// keep all processors busy while some of its requests wait for the disk.
+func newReadSlots() *limit.Semaphores { return limit.NewSemaphores(max(4, 2*runtime.GOMAXPROCS(0))) }

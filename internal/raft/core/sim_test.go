@@ -555,7 +555,7 @@ func (n *simNode) sendSnapshot(w SnapshotWork) {
 				to.flush()
 				return
 			}
-			snap, _ := n.machine().Image(to.machine().Applied())
+			snap, _ := n.machine().Snapshot(to.machine().Applied())
 			if to.witness != nil {
 				snap = durable.SnapshotForWitness(w.Index)
 			}

@@ -82,8 +82,8 @@ type StateMachine interface {
 	// Checkpoint makes the applied entries durable, and returns the index up to which (inclusive)
 	// the log may be dropped.
 	Checkpoint(ctx context.Context) (index uint64, err error)
-	// Image captures the state for a replica whose own applied index is since.
-	Image(since uint64) (Snapshot, error)
+	// Snapshot captures the state for a replica whose own applied index is since.
+	Snapshot(since uint64) (Snapshot, error)
 	// Install durably replaces the state with the snapshot read from r.
 	Install(r io.Reader) error
 }

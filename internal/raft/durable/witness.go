@@ -47,8 +47,8 @@ func (s *WitnessStateMachine) Checkpoint(context.Context) (uint64, error) {
 
 var errNoSnapshotHere = errors.New("replica: a witness has no state to take a snapshot of")
 
-// Image implements StateMachine. It is never called, because a witness never leads.
-func (s *WitnessStateMachine) Image(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
+// Snapshot implements StateMachine. It is never called, because a witness never leads.
+func (s *WitnessStateMachine) Snapshot(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
 
 // Install implements StateMachine. It reads the output of a witnessSnapshot.
 func (s *WitnessStateMachine) Install(r io.Reader) error {

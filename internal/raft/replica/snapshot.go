@@ -200,7 +200,7 @@ func (r *Replica) takeSnapshot(w core.SnapshotWork, since uint64) (durable.Snaps
 	if IsWitness(w.To) && !r.cfg.WitnessState {
 		return durable.SnapshotForWitness(w.Index), nil
 	}
-	return r.cfg.StateMachine.Image(since)
+	return r.cfg.StateMachine.Snapshot(since)
 }
 
 // snapshotMeta waits until the run loop knows that index is applied, and returns the snapshot

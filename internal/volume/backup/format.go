@@ -50,13 +50,13 @@ var (
 type Header struct {
 	Format  int    `json:"format"`
 	Cluster string `json:"cluster"`
-	// ClusterID distinguishes clusters with the same name. Older releases omitted it.
+	// ClusterID distinguishes clusters with the same name.
 	ClusterID string    `json:"clusterID,omitempty"`
 	Volume    string    `json:"volume"`
 	VolumeID  uint32    `json:"volumeID"`
 	Since     uint64    `json:"since"` // index of the base backup; 0 for a full backup
 	Begun     time.Time `json:"begun"`
-	// Exports are the paths that clients could mount. Older releases omitted them.
+	// Exports are the paths that clients could mount.
 	Exports []string `json:"exports,omitempty"`
 	// AsIs is set if it was unknown whether the replica that was read was the newest. The backup
 	// contains all changes acknowledged before that time.

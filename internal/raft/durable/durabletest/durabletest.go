@@ -264,8 +264,8 @@ func (s toySnapshot) WriteTo(w io.Writer) (int64, error) {
 	return int64(n), err
 }
 
-// Image implements durable.StateMachine.
-func (s *ToySM) Image(uint64) (durable.Snapshot, error) {
+// Snapshot implements durable.StateMachine.
+func (s *ToySM) Snapshot(uint64) (durable.Snapshot, error) {
 	s.Mu.Lock()
 	defer s.Mu.Unlock()
 	return toySnapshot{s.State, s.Padding}, nil
