@@ -44,6 +44,9 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 		Example: "  DRBD_RESOURCE=r0 holdfast group fence-peer",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if o.node != "" || o.cert != "" {
+				return usagef("--node and --cert are for talking to a remote node; DRBD runs on the same machine as its node")
+			}
 			name := os.Getenv("DRBD_RESOURCE")
 			if name == "" {
 				return usagef("DRBD_RESOURCE is not set: this command is meant to be run by DRBD")

@@ -126,7 +126,7 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if g.Holder == 0 {
 		return s.planAssignment(g, r)
 	}
-	holder, on := r.node(g.Holder), s.NodeName(g.Holder)
+	holder, on := r.node(g.Holder), s.HolderName(g)
 	if ended, ok := holder.Ended[name]; ok && ended.Epoch == g.Epoch {
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingStopped, Failure: ended.Failure}}, Why: "the group has stopped on node " + on}
 	}

@@ -253,6 +253,15 @@ func (s *State) NodeName(number uint64) string {
 	return "node " + formatNumber(number)
 }
 
+// HolderName returns the name by which commands refer to the node that holds a failover group. That
+// is the node's number if `recover` has removed the node.
+func (s *State) HolderName(g *FailoverGroup) string {
+	if s.Node(g.Holder) == nil && g.Holder != 0 {
+		return formatNumber(g.Holder)
+	}
+	return s.NodeName(g.Holder)
+}
+
 // NodeNames lists the names of the data nodes.
 func (s *State) NodeNames() []string {
 	var names []string

@@ -1,9 +1,8 @@
 package apiserver
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
-	"errors"
 	"io"
 	"net/http"
 	"net/url"
@@ -72,13 +71,14 @@ func decode(r *http.Request, options any) error {
 	if r.URL.RawQuery != "" {
 		return api.Errorf(http.StatusBadRequest, "the options of a %s request belong in its body", r.Method)
 	}
-	d := json.NewDecoder(r.Body)
-	d.DisallowUnknownFields()
-	if err := d.Decode(options); err != nil && !errors.Is(err, io.EOF) {
+	// Reading to the end also lets net/http notice when the caller has gone.
+	body, err := io.ReadAll(r.Body)
+	if err == nil && len(bytes.TrimSpace(body)) > 0 {
+		err = UnmarshalStrict(body, options)
+	}
+	if err != nil {
 		return api.Errorf(http.StatusBadRequest, "read the request: %v", err)
 	}
-	// net/http notices that the caller has gone only after the body has been read to its end.
-	_, _ = io.Copy(io.Discard, r.Body)
 	return nil
 }
 

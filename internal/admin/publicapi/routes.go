@@ -222,7 +222,7 @@ func flushed(rt apiserver.Route) apiserver.Route {
 
 func (b Backend) restore(r *http.Request, volumes workflow.Volumes) (api.Change, error) {
 	var spec config.VolumeSpec
-	if err := json.Unmarshal([]byte(r.Header.Get(api.HeaderVolume)), &spec); err != nil {
+	if err := apiserver.UnmarshalStrict([]byte(r.Header.Get(api.HeaderVolume)), &spec); err != nil {
 		return api.Change{}, api.Errorf(http.StatusBadRequest, "read the volume's specification: %v", err)
 	}
 	var o api.RestoreOptions

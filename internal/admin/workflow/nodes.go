@@ -3,6 +3,7 @@ package workflow
 import (
 	"context"
 	"errors"
+	"net/http"
 	"slices"
 	"strings"
 
@@ -44,13 +45,16 @@ func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.Off
 		return res, err
 	}
 	for _, g := range s.Failover {
-		if s.NodeName(g.Holder) != name {
+		if s.HolderName(&g) != name {
 			continue
 		}
 		if _, err := n.do(ctx, cluster.Command{GroupEnded: &cluster.GroupEnded{Name: g.Spec.Name, Epoch: g.Epoch, How: cluster.EndingConfirmed}}); err != nil {
 			return res, err
 		}
 		res.Groups = append(res.Groups, g.Spec.Name)
+	}
+	if len(res.Groups) == 0 && s.NodeNamed(name) == nil {
+		return res, api.Errorf(http.StatusNotFound, "node %q not found", name)
 	}
 	if len(res.Groups) == 0 {
 		return res, conflict("there is nothing to confirm: node %s has no failover group, and the cluster is not a pair with fencing devices. To continue without permanently lost nodes, run `holdfast recover`", name)

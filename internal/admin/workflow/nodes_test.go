@@ -2,6 +2,7 @@ package workflow
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"slices"
 	"strings"
@@ -43,6 +44,24 @@ func TestConfirmOff(t *testing.T) {
 	res, err := nodes.ConfirmOff(t.Context(), "a", api.None{})
 	if err != nil || !slices.Equal(res.Groups, []string{"web", "mail"}) || len(f.done) != 2 || f.done[1].GroupEnded.Epoch != 9 {
 		t.Errorf("%+v, %v, after %d commands", res, err, len(f.done))
+	}
+	f.state.Nodes = f.state.Nodes[:1] // as after `recover`
+	if res, err := nodes.ConfirmOff(t.Context(), "2", api.None{}); err != nil || !slices.Equal(res.Groups, []string{"db"}) {
+		t.Errorf("a node that was removed: %+v, %v", res, err)
+	}
+}
+
+// TestUpdateWithStaleBase checks that an update that was computed from an older revision is refused
+// even if its result equals the current configuration, as with two concurrent relative resizes.
+func TestUpdateWithStaleBase(t *testing.T) {
+	var spec config.VolumeSpec
+	if err := json.Unmarshal([]byte(`{"name": "v", "address": {"kind": "ip", "ip": "10.0.0.50/24"}}`), &spec); err != nil {
+		t.Fatal(err)
+	}
+	f := &fakeCluster{state: cluster.State{Revision: 8, Volumes: []cluster.Volume{{Spec: spec}}}}
+	_, err := Volumes{Env: Env{Cluster: f}}.Update(t.Context(), "v", api.VolumeRequest{Base: 7, Spec: spec})
+	if apiserver.StatusOf(err) != http.StatusPreconditionFailed {
+		t.Errorf("got %v", err)
 	}
 }
 

@@ -60,6 +60,9 @@ func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest
 	}
 	for _, node := range wrong {
 		if err := r.rebuild(ctx, &before, node, q.Discard); err != nil {
+			if len(res.Steps) > 0 {
+				err = fmt.Errorf("%w (already done: %s)", err, strings.Join(res.Steps, "; "))
+			}
 			return res, err
 		}
 		res.Steps = append(res.Steps, fmt.Sprintf("volume %s: the copy on node %s was rebuilt", volume, node))

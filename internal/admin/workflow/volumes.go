@@ -76,6 +76,10 @@ func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (
 	if err := cluster.CheckVolume(&q.Spec); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}
+	// A relative change that another caller has just made too would otherwise look like no change.
+	if q.Base != 0 && q.Base < state.Revision {
+		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration has changed since revision %d; read it again", q.Base)
+	}
 	next := &config.Spec{Volumes: []config.VolumeSpec{q.Spec}}
 	c, err := w.plan(ctx, &config.Spec{Volumes: []config.VolumeSpec{v.Spec}}, next, q.Force)
 	c.Revision = state.Revision

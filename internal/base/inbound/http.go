@@ -109,6 +109,12 @@ type stallWriter struct {
 
 func (w *stallWriter) renew() { _ = w.control.SetWriteDeadline(time.Now().Add(w.stall)) }
 
+// WriteHeader renews the deadline because an informational response is sent immediately.
+func (w *stallWriter) WriteHeader(code int) {
+	w.renew()
+	w.ResponseWriter.WriteHeader(code)
+}
+
 func (w *stallWriter) Write(p []byte) (int, error) {
 	w.renew()
 	return w.ResponseWriter.Write(p)

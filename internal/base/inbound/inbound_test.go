@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"strings"
 	"sync"
 	"syscall"
@@ -245,4 +246,23 @@ func TestLongDatagramsAreDropped(t *testing.T) {
 	if err := ServeDatagrams(ctx, conn, 4, func(d Datagram) { got = string(d.Data); cancel() }); err != nil || got != "fits" {
 		t.Errorf("received %q, %v", got, err)
 	}
+}
+
+// deadlineRecorder is a ResponseWriter that counts how often its write deadline is set.
+type deadlineRecorder struct {
+	*httptest.ResponseRecorder
+	renewals int
+}
+
+func (r *deadlineRecorder) SetWriteDeadline(time.Time) error { r.renewals++; return nil }
+
+// TestProgressRenewsDeadline checks that a handler can report progress for longer than Stall.
+func TestProgressRenewsDeadline(t *testing.T) {
+	rec := &deadlineRecorder{ResponseRecorder: httptest.NewRecorder()}
+	stallHandler(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+		before := rec.renewals
+		if w.WriteHeader(http.StatusProcessing); rec.renewals == before {
+			t.Error("an informational response was sent under the old deadline")
+		}
+	}), time.Minute).ServeHTTP(rec, httptest.NewRequest(http.MethodGet, "/", http.NoBody))
 }

@@ -216,12 +216,12 @@ func (c *Controller) Turn(r pair.Report) (o pair.Order) {
 func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	s := c.cfg.Cluster.State()
 	switch n := s.NodeNamed(name); {
-	case n == nil:
-		return api.OffResult{}, api.Errorf(http.StatusNotFound, "node %q not found", name)
-	case n.Number == c.cfg.Self:
+	case n != nil && n.Number == c.cfg.Self:
 		return api.OffResult{}, api.Errorf(http.StatusConflict, "this is node %s; specify the node that is off", name)
 	case !s.IsPair() && len(c.status.Load().Waits) == 0:
 		return api.OffResult{}, api.ErrNoPair
+	case n == nil:
+		return api.OffResult{}, api.Errorf(http.StatusNotFound, "node %q not found", name)
 	}
 	var err error
 	c.decide(func(v *pair.View) pair.Reason {

@@ -274,7 +274,7 @@ func TestConfirmOff(t *testing.T) {
 				switch {
 				case tt.refusal == "" && err == nil:
 					w.expect(t, "alone", "off 2", "event")
-				case tt.refusal != "" && errors.As(err, &refusal) && strings.Contains(refusal.Message, tt.refusal):
+				case tt.refusal != "" && (errors.As(err, &refusal) || errors.Is(err, api.ErrNoPair)) && strings.Contains(err.Error(), tt.refusal):
 					w.expect(t)
 				default:
 					t.Errorf("got %v, want %q", err, tt.refusal)

@@ -90,10 +90,18 @@ type OnGroup struct{ spec *config.VolumeSpec }
 func (OnGroup) Replicated() bool { return false }
 
 // Members implements Kind.
-func (k OnGroup) Members(s *cluster.State, _ *cluster.Volume) []uint64 { return k.Candidates(s) }
+func (k OnGroup) Members(s *cluster.State, _ *cluster.Volume) []uint64 {
+	return s.GroupNodes(k.spec.Group)
+}
 
-// Candidates implements Kind.
-func (k OnGroup) Candidates(s *cluster.State) []uint64 { return s.GroupNodes(k.spec.Group) }
+// Candidates implements Kind. A group that is being created with the volume has no nodes yet, and
+// could run on any data node.
+func (k OnGroup) Candidates(s *cluster.State) []uint64 {
+	if nodes := s.GroupNodes(k.spec.Group); len(nodes) > 0 {
+		return nodes
+	}
+	return Replicas{k.spec}.Candidates(s)
+}
 
 // SuppliesAddress implements Kind. The address may be one of the group's resources.
 func (OnGroup) SuppliesAddress() bool { return true }

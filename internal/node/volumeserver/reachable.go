@@ -41,6 +41,6 @@ func (r reachable) ReportChanged(obstacles bool) {
 		r.s.reporter.send()
 		return
 	}
+	r.s.host.Changed() // first, because a report waits for the disk
 	r.s.reporter.fitnessChanged()
-	r.s.host.Changed()
 }

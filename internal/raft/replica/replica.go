@@ -64,10 +64,11 @@ type Config struct {
 	WitnessState bool
 	// SyncTimeout is how long an entry waits for a slow data member, in a group with a witness,
 	// before the member is marked out of sync and the group continues without it. The default is
-	// DefaultSyncTimeout.
+	// core.DefaultSyncTimeout.
 	SyncTimeout time.Duration
 	// DiskTimeout is how long a leader's disk may make no progress on pending work before the
-	// leader resigns in favor of a member with a working disk. The default is DefaultDiskTimeout.
+	// leader resigns in favor of a member with a working disk. The default is
+	// core.DefaultDiskTimeout.
 	DiskTimeout time.Duration
 	// Timing must be the same on all members. Zero fields default to DefaultTiming.
 	Timing Timing

@@ -16,7 +16,7 @@ import (
 //
 // An acceptor that refuses then closes the connection.
 const (
-	protocolVersion = 3
+	protocolVersion = 4
 
 	helloBytes  = 8 + 16
 	answerBytes = 8
