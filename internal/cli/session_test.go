@@ -654,16 +654,6 @@ func TestLiveLine(t *testing.T) {
 	}
 }
 
-func volumeAt(name, address string) config.VolumeSpec {
-	v := config.NewVolume(name)
-	v.Address.Kind = config.AddressIP
-	if err := v.Address.IP.UnmarshalText([]byte(address)); err != nil {
-		panic(err)
-	}
-	v.Complete()
-	return v
-}
-
 // TestWatch checks that the status is shown repeatedly until interrupted, regardless of the node's
 // state.
 func TestWatch(t *testing.T) {

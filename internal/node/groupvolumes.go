@@ -9,7 +9,6 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
@@ -89,7 +88,7 @@ func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.Group
 func (n *Node) awaitMoved(ctx context.Context, volume, to string) error {
 	for ; ctx.Err() == nil; wait.Pause(ctx, movePoll) {
 		status := n.Status(ctx, false)
-		v := report.VolumeOf(&status, volume)
+		v := status.Volume(volume)
 		if v == nil {
 			return api.Errorf(http.StatusNotFound, "volume %s was deleted in the meantime", volume)
 		}

@@ -10,7 +10,6 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peers"
-	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/storage/datadir"
@@ -59,7 +58,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, r *cluster.RebuildCopy) err
 			return nil // the node is not responding, so skip the check
 		}
 	}
-	if v := report.VolumeOf(&s, r.Volume); v != nil && v.UsedBytes > 0 && s.DiskFreeBytes < v.UsedBytes+capacity.KeptFree {
+	if v := s.Volume(r.Volume); v != nil && v.UsedBytes > 0 && s.DiskFreeBytes < v.UsedBytes+capacity.KeptFree {
 		return api.Errorf(http.StatusConflict, "node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being replaced: free space there, or delete the old copy immediately with --discard",
 			m.Name, capacity.Text(s.DiskFreeBytes), r.Volume, capacity.Text(v.UsedBytes))
 	}

@@ -77,7 +77,7 @@ func TestMoveToDamagedCopy(t *testing.T) {
 	var s api.Status
 	await(t, testTimeout, func() bool {
 		s, _ = a.api().Status(c.context(), false)
-		v := report.VolumeOf(&s, "v")
+		v := s.Volume("v")
 		return v != nil && v.Serving && v.Leader == a.name && report.Objections(v) == want && v.Safety == api.SafetyNone
 	}, func() string { return fmt.Sprintf("the status is %+v", s) })
 	if hurt := report.HurtByStandby(&s, a.name); len(hurt) != 1 {

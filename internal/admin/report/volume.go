@@ -97,14 +97,6 @@ func hasSuccessor(v *api.VolumeStatus, cut map[[2]string]bool) bool {
 	})
 }
 
-// VolumeOf returns the status of the named volume, or nil.
-func VolumeOf(s *api.Status, name string) *api.VolumeStatus {
-	if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == name }); i >= 0 {
-		return &s.Volumes[i]
-	}
-	return nil
-}
-
 // IsServed reports whether the volume has a known leader that is able to serve it.
 func IsServed(v *api.VolumeStatus) bool {
 	return v.Leader != "" && (v.Role != replica.RoleLeader.String() || v.Serving)

@@ -47,7 +47,7 @@ func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
 		v := &p.state.Volumes[i]
 		name := v.Spec.Name
-		if s := report.VolumeOf(p.status, name); only != "" && name != only || !backing.Of(&v.Spec).Replicated() || s == nil || report.IsServed(s) {
+		if s := p.status.Volume(name); only != "" && name != only || !backing.Of(&v.Spec).Replicated() || s == nil || report.IsServed(s) {
 			continue
 		}
 		best, _ := p.best(v)
@@ -104,7 +104,7 @@ func (p *plan) continueAlone() {
 		default:
 			p.Volumes = append(p.Volumes, *own)
 		}
-		if s := report.VolumeOf(p.status, name); s != nil && report.IsServed(s) {
+		if s := p.status.Volume(name); s != nil && report.IsServed(s) {
 			p.object("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)
 		} else if best != nil && best != own && best.Problem == "" {
 			p.object("node %s has a newer copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup %s FILE --as-is`", best.Node, name, name)
