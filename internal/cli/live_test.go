@@ -110,7 +110,7 @@ func TestLive(t *testing.T) {
 		t.Errorf("exit code %d, %s", code, errOut)
 	}
 	must("unstandby", "b", "--data", data("b"))
-	if code, _, errOut := run("roll", "--run", "true", "--only", "z", "--data", data("b")); code != ExitFailed || !strings.Contains(errOut, `no node "z"`) {
+	if code, _, errOut := run("roll", "--run", "true", "--only", "z", "--data", data("b")); code != ExitFailed || !strings.Contains(errOut, `node "z" not found`) {
 		t.Errorf("exit code %d, %s", code, errOut)
 	}
 

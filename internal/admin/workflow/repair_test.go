@@ -1,11 +1,15 @@
 package workflow
 
 import (
+	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
 func TestWrongCopies(t *testing.T) {
@@ -52,5 +56,53 @@ func TestWrongCopies(t *testing.T) {
 				t.Errorf("%v, %v", got, err)
 			}
 		})
+	}
+}
+
+// rebuilder is a cluster whose volume v is led by node a, which has a wrong copy. A rebuild takes
+// several status queries, and the first still shows the old copy as in sync.
+type rebuilder struct {
+	fakeCluster
+	steps   []string
+	leader  string
+	queries int // since the rebuild started
+}
+
+const rebuildQueries = 5
+
+func (r *rebuilder) Check(context.Context, string, string) (api.CheckResult, error) {
+	r.steps = append(r.steps, "check")
+	return api.CheckResult{Volume: "v", Equal: r.queries >= rebuildQueries, Replicas: []api.ReplicaDigest{{Node: "a", Digest: "1"}, {Node: "b", Digest: "2"}}}, nil
+}
+
+func (r *rebuilder) Transfer(_ context.Context, _, _, to string) (api.TransferResult, error) {
+	r.steps, r.leader = append(r.steps, "move to "+to), to
+	return api.TransferResult{}, nil
+}
+
+func (r *rebuilder) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
+	r.steps = append(r.steps, "rebuild "+cmd.RebuildCopy.Node)
+	return r.fakeCluster.Do(ctx, by, cmd)
+}
+
+func (r *rebuilder) Status(context.Context, bool) api.Status {
+	r.queries += len(r.done)
+	a := api.ReplicaStatus{Node: "a", Active: true, InSync: r.queries <= 1 || r.queries >= rebuildQueries}
+	return api.Status{Volumes: []api.VolumeStatus{{Name: "v", Leader: r.leader, Replicas: []api.ReplicaStatus{a}}}}
+}
+
+// TestRepair checks that a repair needs to be told which copy is wrong, never rebuilds from that
+// copy, and compares again only after the rebuild.
+func TestRepair(t *testing.T) {
+	r := &rebuilder{leader: "a"}
+	r.state.Volumes = []cluster.Volume{{Spec: config.NewVolume("v")}}
+	replicas := Replicas{Env{Cluster: r}, r}
+	_, err := replicas.Repair(t.Context(), "v", api.RepairRequest{})
+	if refusal, ok := errors.AsType[*api.Error](err); !ok || refusal.Check == nil {
+		t.Errorf("without a wrong copy: %v", err)
+	}
+	res, err := replicas.Repair(t.Context(), "v", api.RepairRequest{Wrong: "a"})
+	if want := []string{"check", "check", "move to b", "rebuild a", "check"}; err != nil || !res.Check.Equal || !slices.Equal(r.steps, want) {
+		t.Errorf("%q, want %q: %+v, %v", r.steps, want, res, err)
 	}
 }
