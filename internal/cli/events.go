@@ -170,7 +170,7 @@ func eventText(e cluster.Event) string {
 	if e.Group != "" {
 		about = append(about, "group "+e.Group)
 	}
-	if e.Node != "" {
+	if e.Node != "" && e.Group == "" { // a group's events name their nodes in the text
 		about = append(about, "node "+e.Node)
 	}
 	text := timeText(e.Time) + "  "
