@@ -42,7 +42,8 @@ func Remote(address string, bundle []byte) (*Client, error) {
 		if err != nil {
 			return nil, err // return a nil net.Conn, not an interface holding a nil *link.Conn
 		}
-		// A witness in the path could otherwise pose as the data node that was named.
+		// Without this check, a witness that intercepts the connection could pose as the requested
+		// data node.
 		if conn.Peer().Node&witnessBit != 0 {
 			conn.Close()
 			return nil, fmt.Errorf("node %s at that address is a witness: specify a data node", conn.Peer().Name)

@@ -234,8 +234,8 @@ func (c *Client) Revoke(ctx context.Context, serial string, q RevokeOptions) (Re
 	return api.Call[Revocation](ctx, c.conn(), http.MethodDelete, "/v1/certificates/"+url.PathEscape(serial), q)
 }
 
-// Backup starts a backup. The caller must read the stream to its end, which shows whether the
-// backup is complete, and then close it.
+// Backup starts a backup. The caller must read the stream to its end to find out whether the backup
+// is complete, and must then close the stream.
 func (c *Client) Backup(ctx context.Context, volume string, o BackupOptions) (io.ReadCloser, error) {
 	return c.conn().Send(ctx, http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/backup"+api.EncodeQuery(o), nil, nil)
 }

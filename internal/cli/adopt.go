@@ -35,7 +35,7 @@ func newAdopt(o *options) *cobra.Command {
 	var name string
 	var lossy, dryRun, undo, force bool
 	cmd := &cobra.Command{
-		Use:   "adopt DIR (--address IP/LENGTH | --listen IP:PORT) --client WHO:OPTIONS",
+		Use:   "adopt DIR (--address IP/LENGTH | --listen IP:PORT) --client CLIENT:OPTIONS",
 		Short: "Create a volume from the files in a directory, without copying them",
 		Long: `Create a volume from the files in a directory on this node. Run this as root. The data stays where
 it is on disk, so even terabytes take only minutes. Afterwards the directory is empty, and clients
@@ -107,7 +107,7 @@ something that would be refused, 1 otherwise.`,
 	cmd.Flags().Lookup("copies").DefValue = "1"
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the directory)")
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the directory)")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS` (see `holdfast export add`); can be repeated")
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().BoolVar(&lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show what would be refused or lost, without changing anything")
 	cmd.Flags().BoolVar(&undo, "undo", false, "undo an earlier command that did not finish")
@@ -214,7 +214,8 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 	return s, nil
 }
 
-// Upper bounds on the size of a volume's metadata: per file, and the fixed overhead.
+// fileMeta and baseMeta are upper bounds on a volume's metadata size: the bytes per file and the
+// fixed overhead.
 const (
 	fileMeta = 1 << 10
 	baseMeta = 64 << 20
@@ -272,8 +273,8 @@ func (a *adoption) resolvePrevious() (volume string, err error) {
 		return "", err
 	}
 	if !made {
-		// After the withdrawal, a request that is still in flight either is visible in the next
-		// check or arrives too late for the node to find the files.
+		// Withdraw the files and check again. A request that is still in flight either shows up in
+		// the second check or arrives too late for the node to find the files.
 		if err := t.Withdraw(); err != nil {
 			return "", err
 		}
@@ -291,7 +292,8 @@ func (a *adoption) resolvePrevious() (volume string, err error) {
 	return t.Volume, a.finish(t)
 }
 
-// finish waits until the volume is being served, then removes the old names of the files.
+// finish waits until the volume is being served, then unlinks the files from their original
+// directory.
 func (a *adoption) finish(t *adopt.Attempt) error {
 	if err := a.awaitServed(a.cmd, t.Volume, "the volume was created"); err != nil {
 		return fmt.Errorf("%w. Then run this command again to remove the old names of the files", err)

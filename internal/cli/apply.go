@@ -19,7 +19,7 @@ import (
 
 // plan describes the changes that a file would make.
 type plan struct {
-	Revision uint64          `json:"revision"` // of the configuration that the file was compared with
+	Revision uint64          `json:"revision"` // revision of the configuration that the file was compared with
 	Changes  []config.Change `json:"changes"`
 
 	spec *config.Spec
@@ -160,7 +160,8 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 	return cmd
 }
 
-// showPlan prints the changes. JSON output is printed only once, at the end.
+// showPlan prints the changes. JSON must be printed only once, so it is printed here only if last
+// is set or nothing changes.
 func (o *options) showPlan(p *plan, last bool) error {
 	if o.json() {
 		if last || len(p.Changes) == 0 {

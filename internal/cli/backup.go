@@ -27,7 +27,8 @@ type saved struct {
 	Seconds float64 `json:"seconds"`
 	// Removed lists the older backup files that --keep removed.
 	Removed []string `json:"removed,omitempty"`
-	// AsIs is set with --as-is. The backup contains all data acknowledged before that time.
+	// AsIs is set only for a backup made with --as-is. The backup contains all data that was
+	// acknowledged before this time.
 	AsIs time.Time `json:"as_is,omitzero"`
 }
 
@@ -103,7 +104,8 @@ func newBackup(o *options) *cobra.Command {
 			}
 			defer c.Close()
 			if since != 0 {
-				// An idle volume has nothing to save, which must not make a nightly job fail.
+				// An idle volume has no changes to save. Report success so that a nightly job does
+				// not fail.
 				s, err := o.status(cmd.Context(), c)
 				if err != nil {
 					return err
@@ -193,7 +195,7 @@ func prepareTarget(target string, directory, mkdir bool) error {
 		}
 		return nil
 	}
-	info, err := os.Stat(filepath.Clean(dir)) // a trailing slash would match only a directory
+	info, err := os.Stat(filepath.Clean(dir)) // without Clean, a trailing slash would make Stat fail for a regular file
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		return usagef("directory %s does not exist: if it is on a separate disk, mount the disk; to create it, add --mkdir", dir)
@@ -216,7 +218,7 @@ func newest(dir backup.Dir, volume string) (uint64, error) {
 	if err != nil || len(files) == 0 {
 		return 0, err
 	}
-	// A chain with a gap is not worth continuing.
+	// Check that the chain is complete, because a chain with a gap cannot be restored.
 	chain, err := dir.Chain(volume, 0)
 	if err != nil {
 		return 0, fmt.Errorf("%w; omit --incremental to start a new chain with a full backup", err)
@@ -331,7 +333,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	flags.register(o, cmd)
 	flags.groupFlag(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().StringVar(&from, "from", "", "`name` of the backed-up volume in DIR (default: the same name)")
 	cmd.Flags().Uint64Var(&index, "index", 0, "log index of the backup in DIR (default: the newest)")
 	cmd.Flags().BoolVar(&restore.TakeOver, "take-over", false, "replace the original volume so that clients keep their mounts; use only if it is permanently lost")
@@ -339,8 +341,8 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	return cmd
 }
 
-// reportExports lists the original volume's exports that the restored volume is missing, and warns
-// of new exports, which may be mistyped and therefore empty.
+// reportExports lists the exports that the original volume had and the restored volume does not. It
+// also warns about new exports, because a mistyped path would be exported as an empty directory.
 func (o *options) reportExports(spec *config.VolumeSpec, before []string) {
 	has := func(path string) bool {
 		return slices.ContainsFunc(spec.Exports, func(e config.Export) bool { return e.Path == path })

@@ -52,7 +52,7 @@ func (b *bounded[T]) String() string {
 // Type implements pflag.Value.
 func (b *bounded[T]) Type() string { return b.kind }
 
-// durationVar adds a duration flag with a default and the range least to most.
+// durationVar adds a duration flag with a default value and inclusive bounds.
 func durationVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise, least, most time.Duration, usage string) {
 	*to = otherwise
 	parse := func(text string) (time.Duration, error) {
@@ -64,7 +64,7 @@ func durationVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise
 	flags.Var(&bounded[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}, name, usage)
 }
 
-// countVar adds an integer flag with a default, the range least to most, and an optional shorthand
+// countVar adds an integer flag with a default value, inclusive bounds and an optional shorthand
 // letter.
 func countVar(flags *pflag.FlagSet, to *int, name, letter string, otherwise, least, most int, usage string) {
 	*to = otherwise

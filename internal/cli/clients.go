@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// clientOf is a client and the volume that it uses.
+// clientOf is one entry in the output of `clients`: a client and the volume that it uses.
 type clientOf struct {
 	Volume string `json:"volume"`
 	api.ClientStatus
@@ -60,7 +60,8 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 	return cmd
 }
 
-// activeCell shows whether a client is active. An idle NFSv3 client is not a problem.
+// activeCell returns the table cell that shows whether a client is active. An idle NFSv3 client is
+// normal, so it is not highlighted.
 func activeCell(v3 bool, silent time.Time) cell {
 	switch {
 	case silent.IsZero():

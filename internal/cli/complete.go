@@ -41,8 +41,8 @@ func (o *options) names(of func(*api.Config) []string) ([]string, cobra.ShellCom
 	return completeFrom(o, (*client.Client).Config, func(c api.Config) []string { return of(&c) })
 }
 
-// complete completes each positional argument with the function at that position. A nil function
-// completes nothing.
+// complete returns a completion function that completes the nth positional argument using
+// positions[n]. A nil entry offers no completions.
 func (o *options) complete(positions ...func(*api.Config) []string) completion {
 	return func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= len(positions) || positions[len(args)] == nil {

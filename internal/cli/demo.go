@@ -79,7 +79,7 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 	switch {
 	case o.json():
 		err = errors.Join(err, o.printJSON(res))
-	case !interrupted: // data that was not read back would appear lost
+	case !interrupted: // after an interruption, data that was not read back would be reported as lost
 		printDemo(o, res)
 	}
 	if keep && err == nil {

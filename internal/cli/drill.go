@@ -119,9 +119,9 @@ func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Con
 	return nil
 }
 
-// clientSide returns the address in own that lies in the client network (the network of the
-// volume's address), or the zero Addr if there is none. It skips the addresses of volumes, because
-// they move away.
+// clientSide returns the local address that is in the clients' network (the network of the volume's
+// address), or the zero Addr if there is none. It skips floating addresses, because they can move
+// to another node.
 func clientSide(spec *config.Spec, own []netip.Prefix, network netip.Prefix) netip.Addr {
 	floating := map[netip.Addr]bool{}
 	for i := range spec.Volumes {
@@ -137,8 +137,8 @@ func clientSide(spec *config.Spec, own []netip.Prefix, network netip.Prefix) net
 	return netip.Addr{}
 }
 
-// peerSide returns the IP address of a node's peer endpoint if it is in the same address family as
-// to.
+// peerSide returns the IP address of a node's peer endpoint, or the zero Addr if its address family
+// differs from the destination's.
 func peerSide(peer string, to netip.Addr) netip.Addr {
 	a, err := netip.ParseAddrPort(peer)
 	if err != nil || a.Addr().Is4() != to.Is4() {

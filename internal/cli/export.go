@@ -33,7 +33,7 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-var clientHelp = `WHO is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), or * for all clients.
+var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), or * for all clients.
 
 The options are as in exports(5): ` + strings.Join(export.OptionNames, ", ") + `.
 
@@ -90,7 +90,7 @@ func newExportAdd(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir dirFlags
 	cmd := &cobra.Command{
-		Use:   "add VOLUME PATH --client WHO:OPTIONS...",
+		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
 		Long: `Export a directory of a volume so that clients can mount it. The directory is created if necessary.
 
@@ -138,7 +138,7 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			})
 		},
 	}
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS`; can be repeated")
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
 	dir.register(cmd)
 	return cmd
 }
@@ -190,9 +190,9 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 			return printChanges(o, args[0], c)
 		},
 	}
-	flags.clientFlag(cmd, "client", "replace the whole client list with `WHO:OPTIONS`; can be repeated")
-	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `WHO:OPTIONS`, or replace the one for WHO; can be repeated")
-	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `WHO`; can be repeated")
+	flags.clientFlag(cmd, "client", "replace the whole client list with `CLIENT:OPTIONS`; can be repeated")
+	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
+	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
 	dir.register(cmd)
 	return cmd
 }

@@ -377,7 +377,7 @@ func (f *fakeNode) Explain(_ context.Context, _, volume string) (api.Explanation
 func (f *fakeNode) Backup(_ context.Context, _, _ string, o api.BackupOptions, w io.Writer) error {
 	b, ok := f.backups[o.Since]
 	if !ok {
-		return api.Errorf(http.StatusConflict, "the backup at %d is of a former life", o.Since)
+		return api.Errorf(http.StatusConflict, "the backup at %d is from an earlier epoch", o.Since)
 	}
 	if f.err != nil {
 		b = b[:len(b)-1]

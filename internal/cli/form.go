@@ -132,7 +132,8 @@ otherwise.`,
 // maxTokenBytes limits the size of token input.
 const maxTokenBytes = 4096
 
-// readToken returns the token that the flag contains or points to.
+// readToken returns the join token. The flag's value is the token itself, the name of a file that
+// holds it, or "-" for standard input.
 func (o *options) readToken(flag string) (string, error) {
 	text := flag
 	switch {
@@ -232,9 +233,9 @@ func (o *options) serveCommand(peer string) string {
 	return text
 }
 
-// chownDataDir transfers the files that root created in a data directory to the directory's owner,
-// which is the service's user. Other files keep their owners, because they may be user files that
-// are to be adopted.
+// chownDataDir gives the files that root created in a data directory to the directory's owner,
+// which is the service account. It leaves other files alone, because they may be user files that
+// will be adopted later.
 func chownDataDir(dir string) error {
 	if os.Geteuid() != 0 {
 		return nil

@@ -20,8 +20,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// importSources are the file formats that import reads, by their --from names. The first is the
-// default for unrecognized files.
+// importSources lists the file formats that import can read, with their names for --from. The first
+// format is the default for unrecognized files.
 var importSources = []struct {
 	name   string
 	source migrate.Source

@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// peer completes this node's peer address with defaults from the node's configuration file.
+// peer returns this node's peer address, filling in a missing host or port from the node's
+// configuration file.
 func (o *options) peer(given string) string {
 	if _, _, err := net.SplitHostPort(given); err == nil {
 		return given
@@ -22,7 +23,8 @@ func (o *options) peer(given string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// checkPeer rejects a peer address that the service, which is about to start, would not listen on.
+// checkPeer returns an error if the service is about to be started and would not listen on the peer
+// address.
 func (o *options) checkPeer(ctx context.Context, flags *formFlags) error {
 	peer, listen := o.peer(flags.peer), o.local().Listen
 	if flags.noStart || listensAt(listen, peer) || !o.serviceInstalled(ctx) {
@@ -32,7 +34,7 @@ func (o *options) checkPeer(ctx context.Context, flags *formFlags) error {
 		peer, listen, cmp.Or(o.localFile, config.DefaultLocalPath))
 }
 
-// listensAt reports whether a process that listens on listen is reachable at peer.
+// listensAt reports whether a process bound to the listen address is reachable at the peer address.
 func listensAt(listen, peer string) bool {
 	at, port, err := net.SplitHostPort(listen)
 	host, peerPort, peerErr := net.SplitHostPort(peer)

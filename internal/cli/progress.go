@@ -19,11 +19,11 @@ func isTerminal(w any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// quietInterval is how often progress is printed when it cannot be updated in place.
+// quietInterval is the interval between progress lines when the output is not a terminal.
 const quietInterval = 10 * time.Second
 
-// progress shows on standard error what a command is waiting for, after an initial delay. On a
-// terminal it updates one line in place; otherwise it prints a line periodically.
+// progress reports what a command is waiting for. It writes to standard error, after an initial
+// delay. On a terminal it updates one line in place, and otherwise it prints a line periodically.
 type progress struct {
 	w     io.Writer
 	live  bool
@@ -96,8 +96,8 @@ func withProgress[T any](ctx context.Context, o *options, what string, f func(ct
 	}
 }
 
-// await calls poll periodically until it reports that it is done. poll also returns a
-// human-readable description of what is being waited for.
+// await calls poll periodically until poll reports done. In the meantime it shows poll's waitsFor
+// result as a progress message.
 func (o *options) await(ctx context.Context, poll func(ctx context.Context) (waitsFor string, done bool, err error)) error {
 	p := o.progress()
 	defer p.end()

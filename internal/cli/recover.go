@@ -200,7 +200,7 @@ func copyText(c *api.LastCopy) string {
 	return completeText(c.Until) + " Clients keep their mounts, but must reopen their files; all locks are lost."
 }
 
-// completeText describes up to when a replica is known to be complete.
+// completeText returns a sentence that states how recent a replica's data is known to be.
 func completeText(until time.Time) string {
 	if until.Unix() <= 0 {
 		return "It is not known how recent its data is."
@@ -234,7 +234,8 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 	})
 }
 
-// startText returns the progress message for a node that has not responded for the given time.
+// startText returns the progress message to show while waiting for the node to restart, given how
+// long the node has been unresponsive.
 func startText(silent time.Duration) string {
 	if silent < 20*time.Second {
 		return "waiting for the node to restart"

@@ -125,7 +125,8 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	})
 }
 
-// releaseFrom finds the directory that holds a volume or the remains of an interrupted release.
+// releaseFrom returns the directory that holds the volume, or the files left by an interrupted
+// release of the volume.
 func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, error) {
 	if from != "" {
 		data, err := groupDir(from)
@@ -136,7 +137,7 @@ func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, er
 	}
 	state, err := o.state(cmd.Context())
 	if err != nil {
-		return o.volumesDir(cmd, "") // a release that has already started there needs no node
+		return o.volumesDir(cmd, "") // a release that has already started can be resumed without a running node
 	}
 	if v := state.Volume(name); v != nil {
 		return o.volumesDir(cmd, v.Spec.Group)
@@ -206,8 +207,8 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	return kept, err
 }
 
-// leftoverReason returns the node's reason for failing to set files aside, formatted as a suffix
-// for a message.
+// leftoverReason explains why the node failed to move a deleted volume's files aside. The result is
+// a suffix for a message, or "" if the node reports no failure.
 func leftoverReason(ctx context.Context, c *client.Client) string {
 	s, err := c.Status(ctx, true)
 	if err != nil {
@@ -223,8 +224,8 @@ func leftoverReason(ctx context.Context, c *client.Client) string {
 	return ""
 }
 
-// onlyCopy returns a volume whose only replica is on this node. It waits for replicas that are
-// being removed.
+// onlyCopy returns the named volume after checking that its only replica is on this node. If other
+// replicas are being removed, it waits until they are gone.
 func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (v *cluster.Volume, err error) {
 	status, err := c.Status(ctx, true)
 	if err != nil {

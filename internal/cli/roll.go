@@ -113,7 +113,7 @@ const (
 	rollBack
 )
 
-// left describes the state in which an interruption leaves a node.
+// left describes the state that a node is left in if the roll is interrupted at step s.
 func (s rollStep) left(node string) string {
 	switch s {
 	case rollStandby:
@@ -193,7 +193,8 @@ func rollOrder(s *api.Status, only []string) []string {
 	return names
 }
 
-// rollNode runs the command for one node, with the standby and waits around it.
+// rollNode puts one node into standby, runs the command for it, waits for it to recover, and
+// restores its previous standby setting.
 func (r *roller) rollNode(name string) error {
 	c, err := r.o.client()
 	if err != nil {
@@ -262,8 +263,9 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 	r.o.sayf("node %s: %s", n.Name, text)
 	c := exec.CommandContext(ctx, "sh", "-c", text)
 	c.Stdout, c.Stderr = r.o.errOut, r.o.errOut
-	// With a terminal, the shell's children also get Ctrl-C, and must stay in the foreground to
-	// prompt for passwords. Without a terminal, they are signaled as a process group.
+	// With a terminal, the shell and its children must stay in the foreground process group to
+	// prompt for passwords, and they receive Ctrl-C directly. Without a terminal, they get their
+	// own process group so that they can be signaled together.
 	group := !hasTerminal()
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: group}
 	c.Cancel = func() error {

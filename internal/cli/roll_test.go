@@ -24,7 +24,7 @@ func awaitFile(t *testing.T, path string) string {
 			return strings.TrimSpace(string(b))
 		}
 	}
-	t.Fatalf("nobody wrote %s", path)
+	t.Fatalf("%s was not written", path)
 	return ""
 }
 

@@ -29,7 +29,7 @@ const (
 	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was attempted
 	ExitAttention = 3 // `status`, `doctor`, `import`: something needs attention; `check`: replicas differ
 	ExitDown      = 4 // `status`: clients of a volume get no response
-	ExitUnknown   = 5 // `status`: the queried node cannot tell because it reaches no other node
+	ExitUnknown   = 5 // `status`: the state is unknown because the queried node cannot reach any other node
 )
 
 // exitError carries an exit code with an error.
@@ -93,7 +93,7 @@ func (o *options) printJSON(v any) error {
 	return nil
 }
 
-// print prints v as JSON, or calls text.
+// print prints v as JSON if JSON output was requested, and calls text otherwise.
 func (o *options) print(v any, text func() error) error {
 	if o.json() {
 		return o.printJSON(v)

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/failover/grouprunner"
 )
 
-// volumeMounts is created by the package. holdfast.service may write to file systems mounted under
-// it.
+// volumeMounts is a directory that the Debian package creates. holdfast.service is allowed to write
+// to file systems mounted under it.
 const volumeMounts = "/run/holdfast-volumes"
 
 func newRunGroups(o *options) *cobra.Command {

@@ -68,10 +68,10 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 	return cmd
 }
 
-// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. Querying with prctl
-// would require the capability that the process has dropped.
+// isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. It reads /proc because
+// querying with prctl would require a capability that the process has dropped.
 func isFlusher() bool {
-	const flagsField, noIO = 6, 0x80000 // field index after the name in proc_pid_stat(5); PF_MEMALLOC_NOIO
+	const flagsField, noIO = 6, 0x80000 // index among the fields that follow the command name in proc_pid_stat(5); PF_MEMALLOC_NOIO
 	stat, err := os.ReadFile("/proc/thread-self/stat")
 	fields := strings.Fields(string(stat[strings.LastIndexByte(string(stat), ')')+1:]))
 	if err != nil || len(fields) <= flagsField {
@@ -81,21 +81,22 @@ func isFlusher() bool {
 	return err == nil && flags&noIO != 0
 }
 
-// warnOwner warns if root is about to create files in a directory that the service's user owns,
-// which would prevent the service from running again.
+// warnOwner warns if the node is run as root in a data directory that another user owns. The files
+// that root creates there would prevent the service from starting again.
 func warnOwner(log *slog.Logger, dir string) {
 	info, err := os.Stat(dir)
 	if err != nil || os.Geteuid() != 0 {
 		return
 	}
 	if uid, _, ok := ownerOf(info); ok && uid != 0 {
-		log.Warn("the data directory belongs to another user, who cannot use the files that root creates in it: stop this process, restore the ownership with chown -R, and start the service (systemctl start holdfast)",
+		log.Warn("the data directory belongs to another user, and that user cannot access the files that root creates in it: stop this process, restore the ownership with chown -R, and start the service (systemctl start holdfast)",
 			"data", dir, "owner", uid)
 	}
 }
 
-// newLogger returns the daemon's logger, which writes to standard error. For the journal, it omits
-// the time, which the journal adds, and marks each line's priority.
+// newLogger returns the daemon's logger, which writes to standard error. If that is the systemd
+// journal, each line is marked with its priority and has no timestamp, because the journal adds its
+// own.
 func newLogger(c config.Logging) *slog.Logger {
 	var level slog.Level
 	// The configuration was validated, so the level parses.

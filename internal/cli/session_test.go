@@ -62,7 +62,7 @@ func TestRecover(t *testing.T) {
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 	s.run(ExitOK, "recover", "main")
 	f.recovery = api.Recovery{
-		Cluster: "office", Abandoned: []string{}, Objections: []string{"somebody answers at 10.0.0.50:2049"},
+		Cluster: "office", Abandoned: []string{}, Objections: []string{"a server responds at 10.0.0.50:2049"},
 		Volumes: []api.LastCopy{{Volume: "main", Group: 99, Node: "b", ID: 2, Until: time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)}},
 	}
 	s.run(ExitFailed, "recover", "--yes")

@@ -77,7 +77,7 @@ seconds: 0 OK, 1 WARNING (something needs attention), 2 CRITICAL (DOWN), 3 UNKNO
 const watchInterval = time.Second
 
 // watchStatus shows the status until ctx is done. It continues when the node does not respond,
-// because such outages are what the user is watching for.
+// because the user is watching for exactly these outages.
 func watchStatus(ctx context.Context, o *options, c *client.Client) error {
 	screen := !o.json() && isTerminal(o.out)
 	for {

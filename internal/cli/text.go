@@ -13,7 +13,7 @@ import (
 // style is the appearance of a cell on a terminal.
 type style string
 
-// The styles, as parameters of SGR (ECMA-48).
+// These styles are ANSI SGR parameters (ECMA-48).
 const (
 	plain  style = ""
 	good   style = "32"
@@ -102,7 +102,8 @@ func (t *table) print(w io.Writer, p painter) error {
 	return nil
 }
 
-// printList prints the items as a table with one row each. none is the message for an empty list.
+// printList prints the items as a table with one row per item. If there are no items, it prints the
+// message in the none argument.
 func printList[T any](o *options, all []T, none string, columns []string, cells func(T) []any) error {
 	return o.print(all, func() error {
 		if len(all) == 0 {

@@ -37,8 +37,8 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 	}
 }
 
-// serviceInstalled reports whether systemd can run this node. The unit uses the data directory in
-// the node's configuration file.
+// serviceInstalled reports whether systemd can run this node. That requires the data directory from
+// the node's configuration file, because the unit uses that directory.
 func (o *options) serviceInstalled(ctx context.Context) bool {
 	if o.systemctl == nil || filepath.Clean(o.dataDir()) != filepath.Clean(o.local().Data) {
 		return false

@@ -84,7 +84,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	flags.register(o, cmd)
 	flags.groupFlag(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `WHO:OPTIONS`: see `holdfast export add`; can be repeated")
+	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().StringVar(&dir.mode, "mode", "0755", "`permissions` of the exported directory, in octal: with 0777 all users can create files in it, with 0755 only root can")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the volume is served")
 	forceFlag(cmd, &force)

@@ -185,8 +185,8 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 	return nil
 }
 
-// setAddresses replaces a volume's addresses with the addresses in texts. A retained address stays
-// on its device.
+// setAddresses replaces a volume's addresses with the addresses in texts. An address that the
+// volume already had keeps its network device.
 func setAddresses(a *config.Address, texts []string) error {
 	if len(texts) == 0 {
 		return usagef("--address: specify the address that clients mount, such as 10.0.0.50/24")
@@ -231,13 +231,13 @@ func checkVolume(spec *config.VolumeSpec) error {
 	return wrongVolume(spec.Name, (&config.Spec{Volumes: []config.VolumeSpec{*spec}}).Validate())
 }
 
-// wrongVolume formats the validation errors of a single-volume specification that did not come from
-// a file.
+// wrongVolume converts validation errors into a usage error, for a single volume that was specified
+// with flags rather than in a file.
 func wrongVolume(name string, err error) error {
 	var errs config.Errors
 	if errors.As(err, &errs) {
 		for _, e := range errs {
-			// There is only one volume, and no file for the key to refer to.
+			// Drop the volumes[0] prefix, which is meaningless without a file.
 			e.Key = strings.TrimPrefix(strings.TrimPrefix(e.Key, "volumes[0]"), ".")
 		}
 		return withCode(ExitUsage, fmt.Errorf("volume %s: %w", name, errs))
@@ -284,9 +284,9 @@ func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Cli
 	return clients, nil
 }
 
-// parseClient parses WHO:OPTIONS, or WHO(OPTIONS) as in exports(5). WHO alone grants read-only
-// access. An IPv6 address needs no brackets, because text that parses entirely as an address has no
-// options.
+// parseClient parses CLIENT:OPTIONS, or CLIENT(OPTIONS) as in exports(5). CLIENT alone grants
+// read-only access. An IPv6 address needs no brackets, because text that parses entirely as an
+// address has no options.
 func parseClient(text string) (config.Client, error) {
 	match, options := strings.TrimSpace(text), ""
 	if who, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {

@@ -22,8 +22,9 @@ type change struct {
 	result Result
 }
 
-// apply executes a command on a copy of s and returns the copy and the command's result. An error
-// means that this release cannot continue.
+// apply executes a command on a copy of s and returns the copy and the command's result. A rejected
+// command is reported in the Result. An error is fatal and means that this release cannot execute
+// the command.
 func (s *State) apply(cmd *Command) (*State, Result, error) {
 	c := &change{State: s.clone(), cmd: cmd}
 	err := c.run()

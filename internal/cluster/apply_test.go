@@ -453,7 +453,8 @@ func TestApplyOrder(t *testing.T) {
 	}
 }
 
-// TestNotes wants the state to know what events say: who led a volume, and which alerts are open.
+// TestNotes checks that the state tracks the information in events: which node led a volume, and
+// which alerts are open.
 func TestNotes(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})

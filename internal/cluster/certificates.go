@@ -36,8 +36,9 @@ func (s *State) Certificate(serial string) *Certificate {
 	return nil
 }
 
-// Descendants returns the unrevoked certificates that were issued, directly or indirectly, with the
-// given certificate. It finds them even if that certificate predates the list.
+// Descendants returns the unrevoked certificates that were issued, directly or indirectly, using
+// the given certificate. This works even if that certificate is too old to be listed in
+// s.Certificates.
 func (s *State) Descendants(serial string) []Certificate {
 	var all []Certificate
 	known := map[string]bool{serial: true}
@@ -73,9 +74,9 @@ func (c *change) addCertificate(cert Certificate) error {
 
 func (c *change) issuerRevoked(serial string) bool { return serial != "" && c.IsRevoked(0, serial) }
 
-// dropCertificates removes expired certificates and, if the list is full, revoked ones. A
-// certificate stays as long as certificates issued with it are in the list, because it is needed to
-// find them.
+// dropCertificates removes expired certificates and, if the list is full, revoked ones. It keeps
+// any certificate that is the issuer of another listed certificate, because Descendants needs it to
+// follow the chain.
 func (c *change) dropCertificates() {
 	leads := map[string]bool{}
 	for _, cert := range c.Certificates {

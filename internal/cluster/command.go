@@ -13,13 +13,13 @@ import (
 
 // Command is an entry in the cluster's log. Exactly one of the pointers is set.
 type Command struct {
-	// Time is the leader's clock at the time of the proposal. By is the requester, for the event
-	// log.
+	// Time is the leader's wall-clock time when it proposed the command. By is the requester, for
+	// the event log.
 	Time time.Time `json:"time"`
 	By   string    `json:"by,omitempty"`
 	// ID lets the proposer recognize its own entry.
 	ID string `json:"id,omitempty"`
-	// Count is higher than the previous command's Count.
+	// Count must be higher than the previous command's Count, which prevents replay; see seal.go.
 	Count uint64 `json:"count,omitempty"`
 	// Description describes a configuration change, for the event log.
 	Description string `json:"what,omitempty"`
@@ -109,7 +109,8 @@ type RemoveNode struct {
 	Force bool `json:"force,omitempty"`
 }
 
-// ForgetNode completes the removal of a node that is no longer in any group.
+// ForgetNode completes the removal of a node that no longer belongs to any Raft group or holds any
+// failover group.
 type ForgetNode struct {
 	Number uint64 `json:"number"`
 }
@@ -124,8 +125,8 @@ type SetMaintenance struct {
 // AddVolume creates a volume.
 type AddVolume struct {
 	Spec config.VolumeSpec `json:"spec"`
-	// Restored names the data that node On has restored from a backup; the volume starts on that
-	// node. Handle is the volume number to use in its file handles.
+	// Restored identifies data that was restored from a backup, and On is the node that holds this
+	// data. The volume starts on that node. Handle is the volume number to use in file handles.
 	Restored string `json:"restored,omitempty"`
 	On       uint64 `json:"on,omitempty"`
 	Handle   uint32 `json:"handle,omitempty"`
@@ -158,7 +159,8 @@ type SetMembers struct {
 	Why     string   `json:"why,omitempty"`
 }
 
-// MembersDone reports that a volume's Raft group now consists of Members, as of Changes.
+// MembersDone reports that a membership change is complete, so the volume's Raft group now consists
+// of Members. Changes identifies the change; see Group.Changes.
 type MembersDone struct {
 	Volume  uint32   `json:"volume"`
 	Members []uint64 `json:"members"`
@@ -170,7 +172,8 @@ type RebuildCopy struct {
 	Volume string `json:"volume"`
 	Node   string `json:"node"`
 	Why    string `json:"why,omitempty"`
-	// Discard deletes the old replica's files immediately, because there is no space for both.
+	// Discard deletes the old replica's files immediately, for when the disk cannot hold both the
+	// old and the new replica.
 	Discard bool `json:"discard,omitempty"`
 }
 
@@ -212,7 +215,7 @@ const (
 	CodeDenied   Code = "denied"    // the requester is not authorized
 )
 
-// Error is the reason that a command was rejected.
+// Error explains why a command was rejected.
 type Error struct {
 	Code    Code
 	Message string
@@ -241,8 +244,8 @@ func (c *Command) Encode() ([]byte, error) {
 	return b, nil
 }
 
-// errUnknownCommand means that a newer release wrote the entry, under a cluster version that this
-// release should never have agreed to.
+// errUnknownCommand means that a log entry was written by a newer release. This should not happen,
+// because the cluster version is never raised beyond what every node supports.
 var errUnknownCommand = errors.New("cluster: this release does not support a command in the log; install the release that the other nodes run")
 
 // DecodeCommand decodes the output of Encode.

@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// FailoverGroup is a group of resources that one node holds at a time. Holder identifies that node
-// from the command that assigns the group until the command that reports that it has stopped there.
-// In between, no other node may start the group, regardless of what happens to the holder.
+// FailoverGroup is a group of resources that one node holds at a time. A node becomes the Holder
+// through AssignGroup and remains the holder until GroupEnded reports that the group has stopped
+// there. In between, no other node may start the group, regardless of what happens to the holder.
 type FailoverGroup struct {
 	Spec config.GroupSpec `json:"spec"`
 	// ListRevision is the revision at which the resource list last changed. AssignedRevision is the
@@ -18,20 +18,20 @@ type FailoverGroup struct {
 	// because an administrator may have started them.
 	ListRevision     uint64 `json:"list"`
 	AssignedRevision uint64 `json:"given,omitempty"`
-	// Holder is the node that has held the group since Since, or 0 if the group is unassigned.
-	// Epoch identifies the last assignment.
+	// Holder is the node that holds the group, or 0 if the group is unassigned. Epoch identifies
+	// the last assignment, and Since is when the holder was assigned.
 	Holder uint64    `json:"holder,omitempty"`
 	Epoch  uint64    `json:"epoch,omitempty"`
 	Since  time.Time `json:"since,omitzero"`
-	// Reset is the timeout after which the holder's watchdog resets the machine if it is not fed,
-	// or 0 if there is no watchdog.
+	// Reset is the timeout of the holder's watchdog, which resets the machine unless it is fed in
+	// time. It is 0 if there is no watchdog.
 	Reset time.Duration `json:"reset_ns,omitempty"`
-	// Shared means that the holder uses storage that is designed for concurrent access, regardless
-	// of later configuration changes.
+	// Shared records that the group's storage was configured for concurrent access when the holder
+	// was assigned. Later configuration changes do not affect it.
 	Shared bool `json:"shared,omitempty"`
 	// Found means that the group was already running on the holder when it was assigned, and that
-	// the holder may not have learned of the assignment. In that case the holder would neither stop
-	// the group in time nor be reset.
+	// the holder has not acknowledged the assignment yet. A holder that is unaware of its
+	// assignment would neither stop the group in time nor be reset by its watchdog.
 	Found bool `json:"found,omitempty"`
 	// Ending means that the holder must stop the group. Next is the node that should run it
 	// afterward, or 0 for the best node.
@@ -39,25 +39,25 @@ type FailoverGroup struct {
 	Next   uint64 `json:"next,omitempty"`
 	// Failures holds the most recent failure on each node.
 	Failures []GroupFailure `json:"failures,omitempty"`
-	// Retries counts how often an administrator has cleared the failures. It signals the holder to
-	// reset its restart count.
+	// Retries is the number of times that an administrator has cleared the failures. A change
+	// signals the holder to reset its restart count.
 	Retries uint64 `json:"retries,omitempty"`
-	// Behind lists the outdated copies of the group's data, oldest mark first. A copy is marked
-	// before the holder writes data that the copy will miss, and the group must not start on a
-	// marked copy.
+	// Behind lists the outdated copies of the group's data, in the order in which they were marked
+	// as outdated. A copy is marked before the holder writes any data that the copy will miss. The
+	// group must not start on a marked copy.
 	Behind []CopyBehind `json:"behind,omitempty"`
 	// Deleted means that the group is removed from the state once it has no holder.
 	Deleted bool `json:"deleted,omitempty"`
 }
 
-// CopyBehind is an outdated copy of a failover group's data. Its mark is greater than all earlier
-// marks.
+// CopyBehind records that a node's copy of a failover group's data is outdated. Mark is a sequence
+// number that increases with each such record.
 type CopyBehind struct {
 	Node uint64 `json:"node"`
 	Mark uint64 `json:"mark"`
 }
 
-// LastMark returns the most recent mark, or 0 if no copy is outdated.
+// LastMark returns the most recent CopyBehind.Mark, or 0 if no copy is outdated.
 func (g *FailoverGroup) LastMark() uint64 {
 	if len(g.Behind) == 0 {
 		return 0
@@ -82,7 +82,7 @@ func (f *GroupFailure) Active(now time.Time) bool { return now.Sub(f.Time).Abs()
 // SetGroup creates a failover group or replaces its configuration. A running group is restarted if
 // its resources change.
 type SetGroup struct {
-	Base uint64           `json:"base,omitempty"` // as in SetVolume
+	Base uint64           `json:"base,omitempty"` // see SetVolume.Base
 	New  bool             `json:"new,omitempty"`
 	Spec config.GroupSpec `json:"spec"`
 }
@@ -95,12 +95,13 @@ type RemoveGroup struct {
 // AssignGroup assigns an unassigned failover group to a node.
 type AssignGroup struct {
 	Name  string        `json:"name"`
-	Epoch uint64        `json:"epoch"` // the epoch that ended last
+	Epoch uint64        `json:"epoch"` // the group's previous epoch
 	List  uint64        `json:"list"`  // the list revision that was probed
 	Node  uint64        `json:"node"`
 	Reset time.Duration `json:"reset_ns,omitempty"`
 	Why   string        `json:"why,omitempty"`
-	// Found is as in FailoverGroup. Acknowledged clears Found for Epoch and has no other effect.
+	// Found sets FailoverGroup.Found. If Acknowledged is set, the command only clears that flag for
+	// the assignment identified by Epoch.
 	Found        bool `json:"found,omitempty"`
 	Acknowledged bool `json:"heard,omitempty"`
 }
@@ -118,12 +119,12 @@ type GroupEnded struct {
 	Name  string `json:"name"`
 	Epoch uint64 `json:"epoch"`
 	How   Ending `json:"how"`
-	// Failure is the reason that the holder could not run the group. It is empty if the holder was
-	// asked to stop.
+	// Failure explains why the holder could not run the group. It is empty if the holder was asked
+	// to stop.
 	Failure string `json:"failure,omitempty"`
 }
 
-// Ending is the evidence that a holder no longer runs its group.
+// Ending specifies how the cluster knows that a holder no longer runs its group.
 type Ending string
 
 // The values of Ending.
@@ -139,10 +140,12 @@ const (
 type SetCopies struct {
 	Name  string `json:"name"`
 	Epoch uint64 `json:"epoch"`
-	// Behind is a node whose copy no longer receives the writes of By, the group's holder.
+	// Behind is a node whose copy no longer receives writes. By is the reporting node, which must
+	// be the group's holder.
 	Behind uint64 `json:"behind,omitempty"`
 	By     uint64 `json:"by,omitempty"`
-	// CaughtUp means that all copies with marks up to this one have caught up.
+	// CaughtUp is a mark (see CopyBehind). All copies with this mark or a lower mark have caught
+	// up.
 	CaughtUp uint64 `json:"whole,omitempty"`
 	// Accept is a node whose outdated copy an administrator has accepted. The writes that it missed
 	// are lost.

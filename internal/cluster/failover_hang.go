@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// hangs reports whether a group that should be running is blocked by hung storage. Shared storage
-// is excluded, because a reset does not help when all nodes have it mounted.
+// hangs reports whether a group that should be running is blocked by hung storage. It ignores
+// shared storage, which all nodes have mounted, so resetting one node would not help.
 func (g *FailoverGroup) hangs(r *Runners) bool {
 	return !g.Shared && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).Hanging, g.Epoch)
 }
@@ -17,7 +17,8 @@ func (s *State) ResetsHolder(g *FailoverGroup, r *Runners) bool {
 	return g.Ending && g.hangs(r) && !s.planHanging(g, r).Stuck
 }
 
-// planHanging plans to reset the node on which a group hangs, if that helps and harms nothing else.
+// planHanging returns the plan for a group whose storage is hung. It resets the holder only if that
+// would help and would harm nothing else.
 func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
 	why := "the group's storage is hung on node " + s.NodeName(g.Holder)
 	stays := func(because string) GroupPlan {

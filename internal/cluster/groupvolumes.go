@@ -8,9 +8,9 @@ import (
 // A volume on the storage of a failover group (config.VolumeSpec.Group) has no members, because no
 // node holds a replica of it. The group's holder serves it.
 
-// VolumeBegun reports that a volume has files on its group's storage. No client is served before
-// that. Afterward, storage without these files is treated as the wrong storage rather than as a new
-// volume.
+// VolumeBegun reports that a volume's files exist on its group's storage. Clients are not served
+// until this command is applied. From then on, missing files mean that the wrong storage is
+// mounted, not that the volume is new.
 type VolumeBegun struct {
 	Volume uint32 `json:"volume"`
 	Epoch  uint64 `json:"epoch"` // the epoch in which the reporting node holds the group
@@ -21,8 +21,8 @@ type VolumeBegun struct {
 // directory.
 type VolumeLeft struct {
 	Volume uint32 `json:"volume"`
-	// Epoch and Beginnings are the values at the time the copy was completed. If either has
-	// changed, clients may have written since.
+	// Epoch and Beginnings are the values of FailoverGroup.Epoch and Volume.Beginnings when the
+	// copy was completed. If either has changed since, the copy may be missing client writes.
 	Epoch      uint64 `json:"epoch"`
 	Beginnings uint64 `json:"beginnings"`
 	Restored   string `json:"restored"` // names the copy
@@ -48,7 +48,8 @@ func (s *State) GroupNodes(name string) []uint64 {
 	return nil
 }
 
-// heldVolume returns the volume with the given ID if its group is held in the given epoch.
+// heldVolume returns the volume with the given ID. It fails unless the volume's failover group has
+// a holder and is still in the given epoch.
 func (c *change) heldVolume(id uint32, epoch uint64) (*Volume, error) {
 	v := c.VolumeByID(id)
 	if v == nil {
@@ -100,8 +101,9 @@ func (c *change) markRolledBack(g *FailoverGroup) {
 			c.event(EventMember, "", v.Spec.Name, "may be missing the most recent writes, so clients must reopen their files")
 		}
 	}
-	// The rollback may have restored a released volume and removed its plain directory, so the
-	// volume must not be deleted.
+	// Forget the deleted volumes so that their files are not cleaned up. The rollback may have
+	// restored the files of a released volume and removed the plain directory that it was released
+	// to.
 	c.Deleted = nil
 }
 
@@ -130,15 +132,15 @@ func (c *change) checkGroupVolumes(before *State) error {
 	return nil
 }
 
-// Stamp uniquely identifies a volume. Its name and number are not enough, because a cluster that
-// was recovered from an older state reuses them while a group's storage still holds the original
-// volume.
+// Stamp returns a string that uniquely identifies a volume. The name and ID are not enough, because
+// a cluster that was recovered from an older state can reuse them while a group's storage still
+// holds the original volume.
 func (v *Volume) Stamp() string {
 	return fmt.Sprintf("%s-%d %d", v.Spec.Name, v.ID, v.Created.UnixMilli())
 }
 
-// maxDeleted limits the length of State.Deleted. If a volume drops off the list too early, its
-// files are kept.
+// maxDeleted limits the length of State.Deleted. If a volume drops off the list before its files
+// are cleaned up, the files remain on the storage.
 const maxDeleted = 256
 
 // recordDeleted records the volumes that a change has deleted from group storage.

@@ -13,9 +13,10 @@ func (s *State) Peers() map[string]string {
 	return peers
 }
 
-// CheckListeners returns config.Errors if an otherwise valid volume would listen on a port that a
-// node or another volume uses, and nil otherwise. It is called before a command is proposed rather
-// than when it is applied, because releases may differ in the conflicts that they detect.
+// CheckListeners returns config.Errors if volume v would listen on a port that a node or another
+// volume already uses. The volume must be valid in all other respects. The check runs before a
+// command is proposed rather than when it is applied, because different releases may detect
+// different conflicts.
 func (s *State) CheckListeners(v *config.VolumeSpec) error {
 	alone := config.Spec{Volumes: []config.VolumeSpec{*v}}
 	if err := alone.CheckPorts(s.Peers()); err != nil {

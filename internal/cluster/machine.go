@@ -23,7 +23,7 @@ import (
 type Machine struct {
 	fs   vfs.FS
 	file string
-	// changed is called after each entry that changed the state.
+	// changed is the callback that is invoked after each entry that modifies the state.
 	changed func(*State)
 
 	current atomic.Pointer[indexed]
@@ -50,8 +50,8 @@ const documentFormat = 1
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// OpenMachine reads the state from a file, which need not exist yet. The apply goroutine calls
-// changed after each entry that changed the state; changed must not block.
+// OpenMachine reads the state from a file, which need not exist yet. The apply goroutine invokes
+// the callback after each entry that modifies the state, so the callback must not block.
 func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, error) {
 	m := &Machine{fs: fsys, file: file, changed: changed}
 	m.current.Store(&indexed{state: &State{}})

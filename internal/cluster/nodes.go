@@ -114,8 +114,8 @@ func (c *change) reportNode(r *ReportNode) error {
 	if r.MaxVersion != 0 && r.MaxVersion < c.Version {
 		return refuse(CodeConflict, "the cluster version is %d, but this release only supports versions up to %d; a node cannot be downgraded to this release", c.Version, r.MaxVersion)
 	}
-	// A node that claimed the address of a volume or group would block all changes to that volume
-	// or group.
+	// Reject the address of a volume or group. If a node claimed such an address, every later
+	// change to that volume or group would fail the collision check.
 	if at, err := netip.ParseAddrPort(r.Peer); err == nil && (c.HasFloatingAddress(at.Addr()) || c.groupAt([]netip.AddrPort{at}) != "") {
 		return refuse(CodeConflict, "%s belongs to a volume or a failover group; node %s needs its own address", at.Addr(), n.Name)
 	}
@@ -196,8 +196,8 @@ func (c *change) removeNode(r *RemoveNode) error {
 }
 
 // checkStranded returns an error if the departing node n is the only node allowed to hold a volume
-// or run a failover group, because its removal would never finish. It also returns an error if a
-// volume's remaining nodes would amount to an unsupported number of replicas.
+// or run a failover group, because the removal could then never finish. It also returns an error if
+// a volume would be left with an unsupported number of replicas.
 func (c *change) checkStranded(n *Node) error {
 	for i := range c.Failover {
 		if g := &c.Failover[i]; len(g.Spec.Nodes) == 1 && g.Spec.Nodes[0] == n.Name && !g.Deleted {
@@ -223,9 +223,10 @@ func (c *change) checkStranded(n *Node) error {
 	return nil
 }
 
-// rename replaces a node name in the configuration of all volumes and failover groups. If to is
-// empty, it removes the name. It never empties a node list, because an empty list means all nodes.
-// A volume with a node list gets one replica per name.
+// rename replaces a node name in the configuration of all volumes and failover groups, or removes
+// the name if the new name is empty. It never removes the last name from a list of allowed nodes,
+// because an empty list means all nodes. For a volume with such a list, it also sets Copies to the
+// list's length.
 func (c *change) rename(from, to string) {
 	for i := range c.Volumes {
 		spec := &c.Volumes[i].Spec
@@ -332,8 +333,8 @@ func (c *change) forgetNode(f *ForgetNode) error {
 // maxNameBytes is the maximum length of a DNS label.
 const maxNameBytes = 63
 
-// CheckName validates a name that is used in file names, metrics and messages. The what argument is
-// the kind of object that is named.
+// CheckName validates a name that is used in file names, metrics and messages. The first argument
+// is the kind of object, such as "node", for the error message.
 func CheckName(what, name string) error {
 	ok := name != "" && len(name) <= maxNameBytes
 	for i, r := range name {

@@ -8,16 +8,16 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Observed holds the observations of a resource's leader.
+// Observed holds what a resource's leader has observed about the other members.
 type Observed struct {
 	Leader uint64
 	// Eligible lists the members that could take over now: they are in sync and responding. A node
 	// in standby is chosen only if there is no other.
 	Eligible []uint64
-	// Stable is the time since which each member of Eligible has been continuously eligible.
+	// Stable maps each member in Eligible to the time when it last became eligible.
 	Stable map[uint64]time.Time
-	// Reaches is the number of other members that each member can reach in both directions, where
-	// known.
+	// Reaches maps each member to the number of other members with which it has two-way
+	// connectivity. Members for which this is unknown have no entry.
 	Reaches map[uint64]int
 	Now     time.Time
 }
@@ -32,8 +32,8 @@ func (o *Observed) lessConnected(node uint64) bool {
 type Placement struct {
 	Leader uint64 // 0 means that the current leader stays
 	Why    string
-	// At is the time at which the placement may change even if nothing else does, or zero if there
-	// is no such time.
+	// At is when Place should be called again even if nothing changes, or zero if that is not
+	// necessary.
 	At time.Time
 }
 

@@ -27,7 +27,7 @@ func TestPlace(t *testing.T) {
 	}{
 		{"stays", func(*State, *Volume) {}, 2, []uint64{1, 3}, 0, 0},
 		{"standby", func(s *State, _ *Volume) { s.Nodes[1].Standby = true }, 2, []uint64{1, 3}, 1, 0},
-		{"standby, nobody else", func(s *State, _ *Volume) { s.Nodes[1].Standby = true }, 2, nil, 0, 0},
+		{"standby, no other node", func(s *State, _ *Volume) { s.Nodes[1].Standby = true }, 2, nil, 0, 0},
 		{"standby, others too", func(s *State, _ *Volume) { s.Nodes[0].Standby, s.Nodes[1].Standby = true, true }, 2, []uint64{1}, 0, 0},
 		{"standby, by preference", func(s *State, v *Volume) { s.Nodes[1].Standby, v.Spec.Prefer = true, []string{"c"} }, 2, []uint64{1, 3}, 3, 0},
 		{"leaving", func(s *State, _ *Volume) { s.Nodes[1].Leaving = true }, 2, []uint64{1, 3}, 1, 0},

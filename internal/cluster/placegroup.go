@@ -18,22 +18,23 @@ type Runners struct {
 	Now time.Time
 	// Nodes holds the runners that have ever reported, keyed by node number.
 	Nodes map[uint64]Runner
-	// UnknownSilence is how long a node that is not in Nodes has certainly gone without a lease.
+	// UnknownSilence is the value of Runner.Silent that applies to nodes with no entry in Nodes.
 	UnknownSilence time.Duration
 	// Off holds the nodes that were powered off since they last reported. Fencing describes the
 	// progress of fencing for other nodes.
 	Off     map[uint64]bool
 	Fencing map[uint64]string
-	// Unfenced holds, where known, the reason that no other node can use a node's fencing device.
+	// Unfenced maps a node to the reason why no other node can use its fencing device, if such a
+	// problem is known.
 	Unfenced map[uint64]string
 }
 
 // Runner holds the observations of one runner.
 type Runner struct {
-	// Silent is how long the runner has certainly gone without a lease renewal.
+	// Silent is a lower bound on the time since the runner's lease was last renewed.
 	Silent time.Duration
-	// Problem is the reason that the runner cannot run any group, or empty if it can. Since is the
-	// time since which it has been able to.
+	// Problem explains why the runner cannot run any group, and is empty if the runner is healthy.
+	// Since is when the runner last became healthy.
 	Problem string
 	Since   time.Time
 	// Reset is the timeout after which the runner's watchdog resets the machine, or 0 if there is
@@ -57,7 +58,7 @@ type ProbeResult struct {
 	Runs    string // the active resources; empty if there are none
 	First   int    // the index of the first active resource in the list
 	Problem string // why they cannot be stopped
-	Unfit   string // why the group could not run on the node
+	Unfit   string // why the group cannot run on the node
 }
 
 // RunEnded describes how a run of a failover group ended.
@@ -77,15 +78,15 @@ type GroupPlan struct {
 // holdMargin allows for clock drift and for operations in flight.
 const holdMargin = time.Second
 
-// HoldTime returns how long a node may run its failover groups after it requests a lease. It must
-// outlast several elections.
+// HoldTime returns the lease duration for failover groups, measured from when a node requests the
+// lease. It must be long enough to outlast several leader elections.
 func (s *State) HoldTime() time.Duration {
 	const least, elections = 6 * time.Second, 12
 	return max(least, elections*time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election))
 }
 
-// Expiry returns how long a holder must go without a lease renewal before its group has certainly
-// stopped. It returns false if no wait is long enough.
+// Expiry returns how long after the holder's last lease renewal the group is certain to have
+// stopped. It returns false if waiting alone can never guarantee that.
 func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
 	wait := s.HoldTime()
 	if !g.Shared {
@@ -243,9 +244,9 @@ func (s *State) checkStray(g *FailoverGroup, r *Runners) (there uint64, wait *Gr
 	return there, nil
 }
 
-// AdoptingNode returns the node that may adopt the active resources of a group that is not assigned
-// yet, or 0 if none are active. It chooses the node with the earliest active resource in the list,
-// because the later resources depend on it.
+// AdoptingNode returns the node that may adopt the already active resources of an unassigned group,
+// or 0 if none are active. If several nodes have active resources, it chooses the node whose
+// resource comes first in the group's list, because the later resources depend on that resource.
 func (s *State) AdoptingNode(g *FailoverGroup, r *Runners) uint64 {
 	best, first := uint64(0), 0
 	if g.Holder != 0 || g.AssignedRevision == g.ListRevision {
@@ -266,7 +267,8 @@ func (s *State) EligibleNodes(g *FailoverGroup, r *Runners) []uint64 {
 	return s.Ranked(s.groupResource(g), able)
 }
 
-// Obstacles returns the reasons that a failover group's other nodes cannot run it.
+// Obstacles returns an explanation for each of a failover group's allowed nodes that cannot run it
+// now.
 func (s *State) Obstacles(g *FailoverGroup, r *Runners) []string {
 	_, problems := s.eligibleRunners(g, r)
 	return problems
@@ -283,8 +285,8 @@ func (s *State) groupsOn(number uint64) int {
 	return count
 }
 
-// eligibleRunners returns the sorted nodes that could run a group now, and the reasons that the
-// others cannot.
+// eligibleRunners returns the nodes that could run a group now, sorted by number, and explains why
+// each of the other allowed nodes cannot.
 func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, problems []string) {
 	var unheard []string
 	for _, number := range s.groupResource(g).Members {
@@ -334,10 +336,10 @@ func (s *State) groupResource(g *FailoverGroup) *Resource {
 	return &Resource{Group: &Group{Members: members, Led: g.Holder}, Name: g.Spec.Name, Nodes: g.Spec.Nodes, Prefer: g.Spec.Prefer, Failback: g.Spec.Failback}
 }
 
-// SilentFor returns how long a node has certainly gone without a lease renewal.
+// SilentFor returns a lower bound on the time since a node's lease was last renewed.
 func (r *Runners) SilentFor(number uint64) time.Duration { return r.node(number).Silent }
 
-// hasOtherRunner reports whether any node other than but can run groups.
+// hasOtherRunner reports whether any node except the given node can run groups.
 func (s *State) hasOtherRunner(r *Runners, but uint64) bool {
 	for number, n := range r.Nodes {
 		if number != but && n.Silent <= s.HoldTime()/2 && n.Problem == "" {

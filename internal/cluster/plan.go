@@ -8,10 +8,11 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Plan returns the commands that the cluster should run next automatically: move replicas to new
-// nodes or off departing nodes, forget departing nodes that no longer hold anything, and raise the
-// cluster version. It is a pure function of the state, and the leader of the cluster's Raft group
-// proposes its result. inGroup lists the nodes that are still members of that Raft group.
+// Plan returns the commands that the cluster should run next on its own initiative. They move
+// replicas to new nodes or off departing nodes, forget departing nodes that no longer hold
+// anything, and raise the cluster version. Plan is a pure function of the state, and the leader of
+// the cluster's Raft group proposes the commands. inGroup lists the nodes that are still members of
+// that Raft group.
 func (s *State) Plan(inGroup []uint64) []Command {
 	var plan []Command
 	if s.ID == "" {
@@ -22,9 +23,9 @@ func (s *State) Plan(inGroup []uint64) []Command {
 		if s.Volumes[i].OnGroup() {
 			continue
 		}
-		// A change in progress may never finish if an incoming member is lost, so a new change may
-		// supersede it. Because existing members are kept, there is no new change unless the
-		// requirements have changed.
+		// Allow a new membership change to supersede one in progress, which may never finish if an
+		// incoming member is lost. This does not cause churn, because wantMembers keeps the
+		// existing members unless the requirements have changed.
 		if want := s.wantMembers(r); len(want) > 0 && !slices.Equal(want, r.Members) {
 			plan = append(plan, Command{SetMembers: &SetMembers{Volume: r.ID, Was: r.Members, Members: want, Why: s.why(r, want)}})
 		}
@@ -92,10 +93,10 @@ func (s *State) Voters() []uint64 {
 	return voters
 }
 
-// wantMembers returns the desired members, sorted. Current members stay if they are allowed to, and
-// departing members are replaced. Nodes are then added until there are enough replicas: first the
-// preferred leader, then nodes in zones without a replica, and otherwise the nodes with the fewest
-// volumes. Two replicas also get the witness.
+// wantMembers returns the desired members of a resource, sorted. It keeps the current members that
+// are still allowed and replaces departing members. It then adds nodes until there are enough
+// replicas, choosing first the preferred leader, then nodes in zones without a replica, and then
+// the nodes with the fewest volumes. If there are exactly two replicas, it adds the witness.
 func (s *State) wantMembers(r *Resource) []uint64 {
 	var want []uint64
 	for _, m := range r.Members {
@@ -153,8 +154,8 @@ func (s *State) bestReplicaNode(r *Resource, have []uint64) uint64 {
 		if n.Zone != "" && zones[n.Zone] {
 			cost += zoneCost
 		}
-		// The preferred leader needs a replica. The remaining preferences may list every node, so
-		// zones outweigh them.
+		// The first preference must get a replica so that it can lead. The other preferences may
+		// list every node, so they count for less than zones.
 		if at := slices.Index(r.Prefer, n.Name); at >= 0 {
 			if cost -= preferGain; at == 0 {
 				cost -= firstGain
@@ -178,8 +179,8 @@ func (s *State) load(number uint64) int {
 	return count
 }
 
-// leastPreferred returns the index in have of the node to remove first: the least preferred, or
-// else the newest.
+// leastPreferred returns the index of the member to remove first: the least preferred node or,
+// among nodes without a preference, the newest.
 func (s *State) leastPreferred(r *Resource, have []uint64) int {
 	rank := func(m uint64) int {
 		if at := slices.Index(r.Prefer, s.NodeName(m)); at >= 0 {

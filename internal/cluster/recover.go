@@ -8,17 +8,17 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Recover continues volumes from one node's replica after they have permanently lost a majority of
-// their members. It requires an administrator's decision. Each volume gets a new Raft group, which
-// the replicas of the old group cannot join.
+// Recover restarts volumes from a single node's replicas after they have permanently lost a
+// majority of their members. It requires an administrator's decision. Each volume gets a new Raft
+// group, which the replicas of the old group cannot join.
 type Recover struct {
-	On uint64 `json:"on"` // the node
+	On uint64 `json:"on"` // the node whose replicas are used
 	// Volumes lists the IDs of the volumes' Raft groups.
 	Volumes []uint32 `json:"volumes,omitempty"`
 	// Whole lists the volumes whose replica is known to contain every acknowledged write.
 	Whole []uint32 `json:"whole,omitempty"`
-	// Alone abandons all other nodes, because the cluster's Raft group has also lost its majority.
-	// Volumes that have no replica on this node are abandoned with them.
+	// Alone removes all other nodes from the cluster. It is set when the cluster's Raft group has
+	// also lost its majority. Volumes that have no replica on the surviving node are abandoned.
 	Alone bool `json:"alone,omitempty"`
 }
 
@@ -83,15 +83,15 @@ func (c *change) abandonOthers(on uint64) {
 	for i := range c.Volumes {
 		c.Volumes[i].Excluded = nil
 	}
-	// If the other nodes are only partitioned, they have a majority and keep granting each other
-	// leases. No watchdog stops their groups then, so only an administrator can confirm that the
-	// groups have stopped.
+	// If the other nodes are only partitioned away, they still have a majority and keep granting
+	// each other leases, so no watchdog stops their failover groups. Clear the watchdog timeout so
+	// that an administrator must confirm that these groups have stopped.
 	for i := range c.Failover {
 		g := &c.Failover[i]
 		if g.Holder != on {
 			g.Reset = 0
 		}
-		// They may also have marked this node's copy as outdated and continued to write.
+		// The other nodes may also have marked this node's copy as outdated and continued to write.
 		if slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD != "" || r.Promotable }) {
 			c.markRolledBack(g)
 		}

@@ -2,8 +2,8 @@ package cluster
 
 import "holdfast/internal/cluster/config"
 
-// Resource is the view that Plan and Place have of an object that several nodes replicate and one
-// node leads, such as a Volume.
+// Resource describes an object, such as a Volume, that several nodes replicate and one node leads.
+// It is the input to Plan and Place.
 type Resource struct {
 	*Group
 	ID   uint32 // the Raft group's ID

@@ -49,7 +49,7 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	denied := Result{Error: "the command was not signed by a data node, or was replayed", Code: CodeDenied, Revision: s.Revision}
 	text, seal := Unseal(entry)
 	if len(s.SealedBy) > 0 && !ed25519.Verify(s.SealedBy, text, seal) {
-		return s, denied, nil // verify before decoding, because an undecodable entry stops the node
+		return s, denied, nil // verify before decoding, because an undecodable entry would stop the node
 	}
 	cmd, err := DecodeCommand(text)
 	switch {
@@ -64,14 +64,14 @@ func (s *State) applyEntry(entry []byte) (*State, Result, error) {
 	if err != nil {
 		return s, result, err
 	}
-	if next == s { // the command was rejected and must not be replayed later
+	if next == s { // the command was rejected, but still record its count so that it cannot be replayed
 		next = s.clone()
 	}
 	next.Count = cmd.Count
 	return next, result, nil
 }
 
-// SetSeal starts requiring that commands are sealed.
+// SetSeal sets the key that verifies seals. From then on, all commands must be sealed.
 type SetSeal struct {
 	By []byte `json:"by"` // Sealer.Public
 }

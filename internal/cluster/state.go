@@ -36,8 +36,9 @@ type State struct {
 	Nodes   []Node   `json:"nodes"`
 	Tokens  []Token  `json:"tokens,omitempty"`
 	Volumes []Volume `json:"volumes,omitempty"`
-	// Failover holds the failover groups. Epochs is the last epoch or mark issued to any of them,
-	// so that no value is ever reused, even if a group is deleted and created again.
+	// Failover holds the failover groups. Epochs is the counter from which their epochs and marks
+	// (CopyBehind.Mark) are drawn. It is cluster-wide so that no value is ever reused, even if a
+	// group is deleted and created again.
 	Failover []FailoverGroup `json:"failover,omitempty"`
 	Epochs   uint64          `json:"epochs,omitempty"`
 	// Revoked lists the node numbers and certificates that are no longer admitted.
@@ -64,7 +65,8 @@ type State struct {
 	NextNode   uint64 `json:"next_node"`
 	NextVolume uint32 `json:"next_volume"`
 	NextEvent  uint64 `json:"next_event"`
-	// Deleted holds the stamps of the volumes most recently deleted from group storage.
+	// Deleted identifies the volumes most recently deleted from failover group storage; see
+	// Volume.Stamp.
 	Deleted []string `json:"deleted_volumes,omitempty"`
 }
 
@@ -120,7 +122,7 @@ type Revocation struct {
 	Node   uint64 `json:"node,omitempty"`
 	Serial string `json:"serial,omitempty"` // of a certificate, in hex
 	Why    string `json:"why"`
-	// Name and Peer identify a node that was abandoned without its knowledge (Recover).
+	// Name and Peer identify a node that Recover removed from the cluster without notifying it.
 	Name string    `json:"name,omitempty"`
 	Peer string    `json:"peer,omitempty"`
 	Time time.Time `json:"time"`
@@ -133,8 +135,8 @@ type Maintenance struct {
 	Why   string    `json:"why,omitempty"`
 }
 
-// Group is the cluster's record of the nodes that replicate an object, one of which leads. Resource
-// adds the administrator's configuration.
+// Group records the nodes that replicate an object, one of which is the leader. Resource combines
+// it with the administrator's configuration.
 //
 // Its fields are stored inline in the embedding struct, in this order.
 type Group struct {
@@ -143,18 +145,19 @@ type Group struct {
 	// Members are the nodes that should vote in the Raft group: the data nodes, plus the witness if
 	// there are two data nodes.
 	Members []uint64 `json:"members"`
-	// Former lists the nodes that were dropped from Members, until the Raft group has removed them.
+	// Former lists the nodes that were dropped from Members but that the Raft group has not removed
+	// yet.
 	Former []uint64 `json:"former,omitempty"`
-	// Generations holds the generation of each replica node's member ID (transport.MemberID): 0 for
-	// the members in First, and otherwise the number of the change that added the node. Changes
-	// counts the changes to Members.
+	// Generations maps each replica node to the generation in its member ID (transport.MemberID).
+	// The generation is 0 for the members in First. For other members, it is the value that Changes
+	// had when the node was added. Changes is the number of times that Members has changed.
 	Generations map[uint64]uint32 `json:"parts,omitempty"`
 	Changes     uint32            `json:"changes,omitempty"`
 	// Rebuild lists the nodes that must discard their replica, which is then rebuilt.
 	Rebuild []uint64 `json:"rebuild,omitempty"`
 	// Discard means that the node deletes the old replica's files instead of setting them aside.
 	Discard bool `json:"discard,omitempty"`
-	// Led is the leader at the time of the last recorded move.
+	// Led is the node that became the leader in the last recorded move.
 	Led uint64 `json:"led,omitempty"`
 }
 
@@ -162,8 +165,9 @@ type Group struct {
 type Volume struct {
 	// ID is the ID of the volume's Raft group. It is never reused.
 	ID uint32 `json:"id"`
-	// Handle is the number in the volume's file handles. It is the volume's own ID or, for a
-	// restored volume, the number of the original, so that the original's clients keep working.
+	// Handle is the volume number in NFS file handles. It is normally the volume's own ID. A
+	// restored volume can use the original volume's number instead, so that existing clients keep
+	// working.
 	Handle uint32            `json:"handle"`
 	Spec   config.VolumeSpec `json:"spec"`
 	Group
@@ -172,21 +176,23 @@ type Volume struct {
 	Restored string `json:"restored,omitempty"`
 	// Begun means that the volume has files on its failover group's storage (VolumeBegun).
 	Begun bool `json:"begun,omitempty"`
-	// Beginnings counts the VolumeBegun commands.
+	// Beginnings is the number of VolumeBegun commands applied for this volume.
 	Beginnings uint64 `json:"beginnings,omitempty"`
-	// RolledBack changes whenever that storage may have lost acknowledged writes. The volume then
-	// starts a new epoch the next time it is opened.
+	// RolledBack gets a new value whenever the failover group's storage may have lost acknowledged
+	// writes. The volume then starts a new epoch the next time it is opened.
 	RolledBack uint64 `json:"set_back,omitempty"`
-	// Left is the stamp that the volume had on a failover group's storage (VolumeLeft).
+	// Left is the volume's former Stamp, if VolumeLeft moved it off a failover group's storage.
 	Left string `json:"left,omitempty"`
-	// Continues lists the Raft groups that the volume had before it was recovered, oldest first
-	// (Recover). The volume starts from its first member's replica of the last one.
+	// Continues lists the IDs of the Raft groups that the volume had before each recovery, oldest
+	// first; see Recover. The current group starts from the replica that its first member held in
+	// the last of those groups.
 	Continues []uint32 `json:"continues,omitempty"`
-	// Whole means that this replica is known to contain every acknowledged write. Otherwise the
-	// volume starts a new epoch.
+	// Whole means that the replica used for the last recovery is known to contain every
+	// acknowledged write. Otherwise the volume starts a new epoch.
 	Whole bool `json:"whole,omitempty"`
-	// Excluded lists the nodes that had a replica when the volume was recovered but were not part
-	// of the recovery. They may get a new replica after they return and set the old one aside.
+	// Excluded lists the nodes that had a replica when the volume was recovered but did not take
+	// part in the recovery. Such a node can get a new replica only after it has returned and set
+	// its old replica aside.
 	Excluded []uint64 `json:"without,omitempty"`
 }
 
@@ -349,9 +355,9 @@ func (g *Group) MemberIDs() []replica.MemberID {
 }
 
 // setMembers sets the voting members. Each incoming node gets a new generation, even if it was a
-// member before, because it has forgotten its earlier promises, and messages in flight to or from
-// the old generation must be ignored. Only a node that has not been removed yet keeps its
-// generation.
+// member before, because it has lost its earlier Raft state and messages in flight to or from its
+// old generation must be ignored. A node that is still in Former has not been removed yet, so it
+// keeps its generation.
 func (g *Group) setMembers(members []uint64) {
 	keepers, parts := g.ReplicaNodes(), make(map[uint64]uint32)
 	maps.Copy(parts, g.Generations)

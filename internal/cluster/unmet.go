@@ -9,11 +9,12 @@ import (
 
 // Unmet is a setting that the cluster cannot currently honor.
 type Unmet struct {
-	Setting string // a noun phrase
+	Setting string // the setting, described as a noun phrase
 	Why     string // the cause and the remedy
 }
 
-// Unmet lists the settings of a volume that are not in effect, as far as the state alone shows.
+// Unmet lists the settings of a volume that are not in effect. It finds only the cases that can be
+// derived from the cluster state.
 func (s *State) Unmet(v *Volume) []Unmet {
 	all := s.unmetPlacement(v)
 	for _, e := range v.Spec.Exports {
@@ -26,8 +27,8 @@ func (s *State) Unmet(v *Volume) []Unmet {
 	return all
 }
 
-// unmetPlacement lists the settings of a volume that would require its replicas to move. Plan never
-// moves a replica that may stay where it is, because that can take days.
+// unmetPlacement lists the settings of a volume that could only be honored by moving replicas. Plan
+// never moves a replica off a node where it is allowed, because a move can take days.
 func (s *State) unmetPlacement(v *Volume) []Unmet {
 	r := v.Resource()
 	if v.OnGroup() || len(v.Former) > 0 || len(v.Rebuild) > 0 || !slices.Equal(s.wantMembers(r), slices.Sorted(slices.Values(v.Members))) {

@@ -61,8 +61,8 @@ func (s *State) handleTaken(handle uint32) bool {
 	return handle == 0 || slices.ContainsFunc(s.Volumes, func(v Volume) bool { return v.Handle == handle })
 }
 
-// FreeHandle returns the file handle number for a restored volume. It is the number of the original
-// volume, unless another volume uses that.
+// FreeHandle returns the file handle number for a restored volume: the requested number if it is
+// free, and the next volume ID otherwise.
 func (s *State) FreeHandle(wanted uint32) uint32 {
 	if s.handleTaken(wanted) {
 		return s.NextVolume
@@ -161,8 +161,8 @@ func (s *State) volumeList() string {
 	return "; the volumes are " + strings.Join(names, ", ")
 }
 
-// changeVolume replaces v's configuration if it differs. The description of the change comes with
-// the command, because the wording differs between releases.
+// changeVolume replaces v's configuration if it differs. The event text comes from
+// Command.Description, because nodes on different releases would word it differently.
 func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec) error {
 	same, err := equalSpecs(&v.Spec, spec)
 	if err != nil || same {

@@ -16,16 +16,16 @@ type Arbiter struct {
 	last      time.Duration // time of the last call
 	lastStall time.Duration // when the last stall ended
 	nodes     map[uint64]*nodeState
-	// over holds, by group name, the epochs that this leader has itself declared ended. No node may
-	// run them, even if the state does not reflect that yet.
+	// over maps a group's name to the epoch that this leader has declared ended. No node may run
+	// the group in that epoch, even if the cluster state does not reflect that yet.
 	over map[string]uint64
 
 	// term is this node's leadership term, and orders counts the fencing orders issued in it.
 	term    uint64
 	orders  uint64
 	fencing map[uint64]*fencing
-	// off holds the machines that were powered off and have not reported since, with the time of
-	// the power-off.
+	// off maps each machine that was powered off, and has not reported since, to the time of the
+	// power-off.
 	off map[uint64]time.Duration
 }
 
@@ -33,7 +33,7 @@ type Arbiter struct {
 type nodeState struct {
 	lastGrant time.Duration // when its lease was last renewed
 	report    Report
-	able      time.Duration // since when it has been able to run groups
+	able      time.Duration // when it last became able to run groups
 	ghost     bool          // it still sends requests although it was reported as powered off
 	former    []string      // earlier boot IDs
 	// needed is the list passed to Arbiter.SetDependents. It is valid if assessed is set.
@@ -56,15 +56,15 @@ func (a *Arbiter) Begin(term uint64, now time.Duration) {
 // stalled. The node calls Plan more often than this.
 const stallThreshold = time.Second
 
-// Leaderless returns how long a node of a pair must have been out of contact with the other before
-// it may keep its groups running without a leader (LeaseHolder.Keep). By then an arbiter on either
-// node has detected a stall, because it had no leader lease, and restarts its timers when it gets
-// one again.
+// Leaderless returns how long a node of a pair must have been out of contact with the other node
+// before it may keep its groups running without a leader (LeaseHolder.Keep). By then any arbiter on
+// either node has been without a leader lease for long enough to detect a stall, so it restarts its
+// timers when it regains the lease.
 func Leaderless(lease time.Duration) time.Duration { return (stallThreshold + lease) * 11 / 10 }
 
-// detectStall records that this node is running. A stalled node cannot receive requests, so a stall
-// does not count toward the other machines' silence: if all machines were stalled together, the
-// others need time to stop their groups first.
+// detectStall checks whether this node has been stalled since the last call. A stalled node cannot
+// receive requests, so the stall does not count toward the time that other machines have been
+// silent. If all machines were stalled together, the others still need time to stop their groups.
 func (a *Arbiter) detectStall(now time.Duration) {
 	if gap := now - a.last; gap > stallThreshold {
 		a.began, a.lastStall = a.began+gap, now
@@ -101,7 +101,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 		return Answer{}
 	}
 	n.lastGrant = now
-	delete(a.fencing, node) // it may run its groups again, so a pending fencing result proves nothing
+	delete(a.fencing, node) // the machine may now run its groups again, so a pending fencing result would prove nothing
 	delete(a.off, node)
 	a.handleFenceReports(r.Fences, now)
 	answer := Answer{For: s.HoldTime(), Fences: a.devices(s, node)}
@@ -129,9 +129,9 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	return answer
 }
 
-// Confirm accepts an administrator's confirmation that a group is no longer running on its holder,
-// and reports whether that is plausible. If so, the holder may no longer run the group, even if it
-// comes back in the meantime.
+// Confirm handles an administrator's statement that a group is no longer running on its holder, and
+// reports whether the statement is plausible. If it is, the holder may no longer run the group,
+// even if the holder comes back in the meantime.
 func (a *Arbiter) Confirm(s *cluster.State, name string, epoch uint64, now time.Duration) bool {
 	a.detectStall(now)
 	g := s.FailoverGroup(name)
@@ -220,7 +220,7 @@ func (a *Arbiter) Observe(s *cluster.State, now time.Duration, wall time.Time) *
 	return r
 }
 
-// Unguarded returns the reason that a node reported for having no watchdog.
+// Unguarded returns a node's explanation of why it has no watchdog.
 func (a *Arbiter) Unguarded(node uint64) string {
 	if n := a.nodes[node]; n != nil {
 		return n.report.Unguarded

@@ -5,22 +5,23 @@
 // group only under a lease, which it renews periodically. Three components are involved:
 //
 //   - The Arbiter runs on the leader of the cluster's Raft group. It answers lease requests and
-//     records when it did. From that it determines which groups have stopped and which nodes are
-//     available to take over.
-//   - The LeaseHolder runs on each machine and turns the answers into starts and stops. It measures
-//     its lease from the time it sent the request, not from the time the answer arrived.
-//   - The machine's watchdog. The LeaseHolder allows it to be fed only while the lease is valid, or
-//     while no group that needs it is running. A machine that fails to stop in time is therefore
-//     reset.
+//     records the time of each answer. From those times it determines which groups have stopped and
+//     which nodes are available to take over.
+//   - The LeaseHolder runs on each machine and starts and stops groups according to the answers. It
+//     measures its lease from the time it sent the request, not from the time the answer arrived.
+//   - The watchdog resets a machine that fails to stop its groups in time. The LeaseHolder allows
+//     the watchdog to be fed only while the lease is valid, or while no running group needs a
+//     watchdog.
 //
-// A machine whose storage hangs cannot stop its group. The Arbiter stops renewing its lease, and it
-// is then handled like a partitioned machine, so this case needs no safety rule of its own.
+// A machine whose storage hangs cannot stop its group. The Arbiter stops renewing the machine's
+// lease, after which the machine is handled as if it were partitioned, so this case needs no safety
+// rule of its own.
 //
-// A new leader has granted no leases, but its predecessor may have granted them until the moment of
-// the takeover, so the new leader counts from the start of its own leadership. That is sufficient,
-// because its leadership starts only after the leader lease under which its predecessor answered
-// has expired.
+// A new leader has granted no leases, but its predecessor may have granted some right up to the
+// takeover. The new leader therefore assumes that every lease was renewed when its own leadership
+// started. That is sufficient, because its leadership starts only after the predecessor's leader
+// lease has expired.
 //
-// This package reads no clock and has no side effects. Package grouprunner provides both on a real
-// machine, and the simulator provides its own.
+// This package reads no clock and has no side effects. On a real machine, package grouprunner
+// supplies the time and performs the actions; in a simulation, the simulator does.
 package failover

@@ -15,11 +15,11 @@ import (
 type Fence struct {
 	Node   uint64       `json:"node"`
 	Device config.Fence `json:"device"`
-	// Order, if set, requests that the machine is powered off and, once that is confirmed, powered
-	// on again. It identifies the order, and each order must be executed only once.
+	// Order, if set, is the ID of an order to power the machine off and, once that is confirmed, on
+	// again. Each order must be executed only once.
 	Order string `json:"order,omitempty"`
-	// StayOff means that a powered-off machine must not be powered on yet, because the cluster does
-	// not consider it off and would fence it again while it boots.
+	// StayOff means that a powered-off machine must not be powered on yet, because the cluster has
+	// not yet recorded it as off and would fence it again while it boots.
 	StayOff bool `json:"stay_off,omitempty"`
 }
 
@@ -30,18 +30,18 @@ type FenceReport struct {
 	// off after the order was issued.
 	Order string `json:"order,omitempty"`
 	Done  bool   `json:"done,omitempty"`
-	// Problem is the reason that the device's last action failed.
+	// Problem explains why the device's last action failed.
 	Problem string `json:"problem,omitempty"`
 }
 
 const (
 	// minUptime is how long a machine must be up before it fences others. After a power failure all
-	// machines boot together, and a slow one must not be fenced.
+	// machines boot together, and a machine that boots slowly must not be fenced.
 	minUptime = 2 * time.Minute
 	// fenceTimeout is how long a machine may take to fence another before the order goes to the
 	// next machine.
 	fenceTimeout = 90 * time.Second
-	// ghostAfter is how long a request may still be in flight after its machine was powered off.
+	// ghostAfter is how long after a machine was powered off its requests may still arrive.
 	ghostAfter = 10 * time.Second
 )
 
@@ -98,7 +98,8 @@ func (a *Arbiter) handleFenceReports(reports []FenceReport, now time.Duration) {
 	}
 }
 
-// TurnedOff records that a machine has been powered off since any leader last answered it.
+// TurnedOff records that a machine was powered off at some point after its last answer from any
+// leader.
 func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
 	delete(a.fencing, node)
 	if _, known := a.off[node]; known {
@@ -130,8 +131,8 @@ func (a *Arbiter) devices(s *cluster.State, node uint64) []Fence {
 	return all
 }
 
-// FenceProblem returns the reason that no other node could use a node's fencing device, based on
-// their attempts so far. It returns "" if any node can.
+// FenceProblem explains why no other node has been able to use a node's fencing device. It returns
+// "" if at least one node can use the device.
 func (a *Arbiter) FenceProblem(node uint64) string {
 	if n := a.nodes[node]; n != nil && n.ghost {
 		return n.report.Problem

@@ -12,8 +12,8 @@ func (r *Report) Hangs() bool {
 	return slices.ContainsFunc(r.Groups, func(g GroupReport) bool { return g.Hangs })
 }
 
-// SetDependents records the volumes and groups that could not continue without a machine whose
-// storage hangs. The machine is not reset until they are known.
+// SetDependents records the volumes and groups that depend on a machine whose storage hangs. The
+// machine is not reset until its dependents have been recorded.
 func (a *Arbiter) SetDependents(node uint64, by []string) {
 	if n := a.nodes[node]; n != nil {
 		n.needed, n.assessed = by, true

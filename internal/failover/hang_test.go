@@ -20,7 +20,7 @@ func TestHang(t *testing.T) {
 		{name: "is reset"},
 		{name: "has the only copy of a volume", needed: []string{"home"}, stays: "home could not continue"},
 		{name: "neither a watchdog", stays: "neither a watchdog", change: func(s *cluster.State, _ *Report) { s.Failover[0].Reset = 0 }},
-		{name: "nobody else", stays: "no other node", change: func(_ *cluster.State, r *Report) { r.Problem = "it stops" }},
+		{name: "no other node", stays: "no other node", change: func(_ *cluster.State, r *Report) { r.Problem = "it stops" }},
 		{name: "hangs for all", stays: "also hung on another node", change: func(s *cluster.State, r *Report) {
 			s.Failover = append(s.Failover, cluster.FailoverGroup{Spec: config.NewGroup("y"), Holder: 2, Epoch: 4, Reset: time.Second})
 			r.Groups = []GroupReport{{Name: "y", Epoch: 4, State: Running, Hangs: true}}

@@ -16,8 +16,8 @@ import (
 // returns. It is not safe for concurrent use. All times come from one monotonic clock that keeps
 // counting while the machine is suspended. The zero value is ready to use.
 type LeaseHolder struct {
-	// Reset is the timeout after which the watchdog resets the machine if it is not fed, or 0 if
-	// there is no watchdog.
+	// Reset is the watchdog timeout, or 0 if there is no watchdog. The watchdog resets the machine
+	// unless it is fed within this time.
 	Reset        time.Duration
 	runs         []*run
 	lastAnswered time.Duration // send time of the newest request that was answered
@@ -32,14 +32,14 @@ type run struct {
 	Until  time.Duration `json:"until_ns"`
 	StopAt time.Duration `json:"relent_ns"`
 	Ended  bool          `json:"ended,omitempty"`
-	// Failure is the reason that the group could not run here.
+	// Failure explains why the group could not run here.
 	Failure string `json:"failure,omitempty"`
 
 	state    State
 	begun    bool          // the action for state has been started or has finished
 	again    time.Duration // earliest time for the next attempt
 	problem  string        // why the group could not be stopped
-	caughtUp uint64        // as in GroupReport
+	caughtUp uint64        // see GroupReport.CaughtUp
 }
 
 // Action is a start or stop to perform now. A stop cancels any start that is still in progress.
@@ -51,7 +51,8 @@ type Action struct {
 // stopRetryInterval is the delay before a failed stop is retried.
 const stopRetryInterval = 5 * time.Second
 
-// HandleAnswer processes the answer to a request that was sent at time asked.
+// HandleAnswer processes the answer to a lease request. asked is the time at which the request was
+// sent.
 func (t *LeaseHolder) HandleAnswer(asked time.Duration, a Answer) {
 	if asked < t.lastAnswered || a.For == 0 {
 		return // a newer answer has already arrived
@@ -84,8 +85,9 @@ func (t *LeaseHolder) HandleAnswer(asked time.Duration, a Answer) {
 	}
 }
 
-// Keep extends the leases that were still valid at time asked. It is for a node of a pair that has
-// lost contact with the other node, which starts nothing until it has fenced this one.
+// Keep extends the leases that were still valid at the given time. It is used by a node of a pair
+// that has lost contact with its peer. This is safe because the peer starts nothing until it has
+// fenced this node.
 func (t *LeaseHolder) Keep(asked, more time.Duration) {
 	for _, r := range t.runs {
 		if asked < r.StopAt && !r.Order.Over {
@@ -149,8 +151,8 @@ func (t *LeaseHolder) Failed(name string, epoch uint64, why string) {
 	}
 }
 
-// Stopped records the result of a stop. problem is the reason that the group may still be running,
-// or empty if it has certainly stopped.
+// Stopped records the result of a stop. problem explains why the group may still be running, and is
+// empty if the group has definitely stopped.
 func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, problem string) {
 	r := t.find(name)
 	if r == nil || r.Order.Epoch != epoch || r.state != Stopping {
@@ -180,7 +182,7 @@ func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
 	return 0
 }
 
-// Behind returns the latest mark of an outdated copy of a group's data, or 0 if there is none.
+// Behind returns Order.Behind for a group, or 0 if the group is not held in that epoch.
 func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
 	if r := t.find(name); r != nil && r.Order.Epoch == epoch {
 		return r.Order.Behind
@@ -188,8 +190,8 @@ func (t *LeaseHolder) Behind(name string, epoch uint64) uint64 {
 	return 0
 }
 
-// CaughtUp records that all copies of a group's data were found to be up to date after the mark
-// behind was received.
+// CaughtUp records that all copies of a group's data are up to date. behind is the value of
+// Order.Behind from before the copies were checked.
 func (t *LeaseHolder) CaughtUp(name string, epoch, behind uint64) {
 	if r := t.find(name); r != nil && r.Order.Epoch == epoch {
 		r.caughtUp = behind
@@ -233,8 +235,8 @@ func (t *LeaseHolder) Report() []GroupReport {
 	return all
 }
 
-// Save returns the state that a later LeaseHolder in the same boot needs for Load. It must be
-// stored before an action starts and before the watchdog is fed.
+// Save returns the state to pass to Load if the process restarts without a reboot. The state must
+// be stored before an action starts and before the watchdog is fed.
 func (t *LeaseHolder) Save() ([]byte, error) {
 	b, err := json.Marshal(t.runs)
 	if err != nil {
@@ -243,9 +245,9 @@ func (t *LeaseHolder) Save() ([]byte, error) {
 	return b, nil
 }
 
-// Load restores the state of an earlier LeaseHolder, regardless of how that one exited. Each group
-// that may be running is either stopped or started again, which detects whether it is already
-// running.
+// Load restores the state of an earlier LeaseHolder, regardless of how its process exited. Each
+// group that may be running is either stopped or started again; a start detects resources that are
+// already running.
 func (t *LeaseHolder) Load(b []byte) error {
 	if err := json.Unmarshal(b, &t.runs); err != nil {
 		return fmt.Errorf("decode the group state: %w", err)

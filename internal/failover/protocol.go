@@ -11,12 +11,13 @@ import (
 type Report struct {
 	// Boot identifies the machine's current boot.
 	Boot string `json:"boot"`
-	// Problem is the reason that the machine cannot run any group, or empty if it can.
+	// Problem explains why the machine cannot run any group. It is empty if the machine can run
+	// groups.
 	Problem string `json:"problem,omitempty"`
-	// Reset is the timeout after which the machine's watchdog resets it if it is not fed, or 0 if
-	// there is no watchdog.
+	// Reset is the machine's watchdog timeout, or 0 if there is no watchdog. The watchdog resets
+	// the machine unless it is fed within this time.
 	Reset time.Duration `json:"reset_ns,omitempty"`
-	// Unguarded is the reason that a required watchdog is missing.
+	// Unguarded explains why the machine has no watchdog although it needs one.
 	Unguarded string        `json:"unguarded,omitempty"`
 	Groups    []GroupReport `json:"groups,omitempty"`
 	// Probed holds the machine's probe results so far for groups that it does not hold.
@@ -35,9 +36,10 @@ type Probed struct {
 	// first active resource in the list.
 	Runs  string `json:"runs,omitempty"`
 	First int    `json:"first,omitempty"`
-	// Problem is the reason that the resources could not be stopped, if that was attempted.
+	// Problem explains why the resources could not be stopped, if that was attempted.
 	Problem string `json:"problem,omitempty"`
-	// Unfit is the reason that the group could not run on the machine, if one is known.
+	// Unfit explains why the group could not run on the machine. It is empty if no obstacle is
+	// known.
 	Unfit string `json:"unfit,omitempty"`
 }
 
@@ -46,16 +48,16 @@ type GroupReport struct {
 	Name  string `json:"name"`
 	Epoch uint64 `json:"epoch"`
 	State State  `json:"state"`
-	// Problem is the reason that the group failed to run or to stop.
+	// Problem explains why the group failed to run or to stop.
 	Problem string `json:"problem,omitempty"`
 	// Hangs means that the group's storage has been stalled for so long that another machine should
 	// take over. The group cannot be stopped, because writes in flight cannot be canceled.
 	Hangs bool `json:"hangs,omitempty"`
-	// Restarted is the reason for the last restart on this machine, for as long as that restart
-	// counts toward the limit.
+	// Restarted explains why the group was last restarted on this machine. It is cleared once that
+	// restart no longer counts toward the restart limit.
 	Restarted string `json:"restarted,omitempty"`
-	// CaughtUp is the last Order.Behind after which all copies of the group's data were found to be
-	// up to date.
+	// CaughtUp acknowledges a value of Order.Behind: after receiving that value, the machine found
+	// all copies of the group's data up to date.
 	CaughtUp uint64 `json:"whole,omitempty"`
 }
 
@@ -87,9 +89,9 @@ type Answer struct {
 // Other is a group that a machine does not hold.
 type Other struct {
 	Spec config.GroupSpec `json:"spec"`
-	List uint64           `json:"list"` // as in cluster.FailoverGroup
-	// Held means that another machine holds the group, held it last or is about to, so none of its
-	// resources may run here.
+	List uint64           `json:"list"` // see cluster.FailoverGroup.ListRevision
+	// Held means that another machine holds the group, was its last holder, or is about to become
+	// its holder. None of the group's resources may then run here.
 	Held bool `json:"held,omitempty"`
 }
 
@@ -99,10 +101,10 @@ type Order struct {
 	Epoch uint64           `json:"epoch"`
 	// Reset is the watchdog timeout that the machine had reported when it was assigned the group.
 	Reset time.Duration `json:"reset_ns,omitempty"`
-	// Behind is the latest mark of an outdated copy of the group's data (cluster.FailoverGroup), or
-	// 0 if there is none.
+	// Behind is the newest mark that the cluster assigned when a copy of the group's data became
+	// outdated (see cluster.FailoverGroup), or 0 if no copy is outdated.
 	Behind uint64 `json:"behind,omitempty"`
-	// Retries is as in cluster.FailoverGroup.
+	// See cluster.FailoverGroup.Retries.
 	Retries uint64 `json:"retries,omitempty"`
 	// Stop means that the group must be stopped. Its lease is still renewed while it stops.
 	Stop bool `json:"stop,omitempty"`

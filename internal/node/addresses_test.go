@@ -66,7 +66,7 @@ func TestAddresses(t *testing.T) {
 	conns[2].stays(t)
 	if conn, err := net.Dial("tcp", addrs[1]); err == nil {
 		conn.Close()
-		t.Errorf("somebody listens at %s, which the volume has no more", addrs[1])
+		t.Errorf("there is still a listener at %s, which the volume no longer uses", addrs[1])
 	}
 }
 
@@ -81,7 +81,7 @@ func dial(t *testing.T, addr string) held {
 		var err error
 		conn, err = net.Dial("tcp", addr)
 		return err == nil
-	}, func() string { return "nobody listens at " + addr })
+	}, func() string { return "no listener at " + addr })
 	t.Cleanup(func() { conn.Close() })
 	return held{conn}
 }

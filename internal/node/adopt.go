@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// restoredHere reports whether a volume starts on this node from a restored backup.
+// restoredHere reports whether this node must still initialize the volume from a restored backup.
 func (n *Node) restoredHere(v *cluster.Volume) bool {
 	_, begun := n.ledger.Get(uint64(v.ID))
 	return v.Restored != "" && !begun && slices.Equal(v.First, []replica.MemberID{v.MemberID(n.id.Node)})
@@ -40,8 +40,8 @@ func (n *Node) fetchRestored(v *cluster.Volume, dir string) error {
 	return nil
 }
 
-// initRestored creates the log and the membership with which a restored state continues. It runs
-// again after a crash.
+// initRestored creates the Raft log and membership for a volume that was restored from a backup. It
+// runs again if a crash interrupts it.
 func (n *Node) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 	if !n.restoredHere(v) {
 		return nil
@@ -55,10 +55,11 @@ func (n *Node) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error 
 	return n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied()})
 }
 
-// A recovered volume (cluster.Recover) starts from one node's files of its former Raft group.
+// A recovered volume (cluster.Recover) gets a new Raft group, which starts from the files that one
+// node kept from the former group.
 
-// former returns the former group whose local files the volume starts from, if it starts that way
-// on this node.
+// former returns the ID of a recovered volume's former Raft group. ok is true only if this node
+// must still initialize the volume from that group's local files.
 func (n *Node) former(v *cluster.Volume) (group uint32, ok bool) {
 	_, begun := n.ledger.Get(uint64(v.ID))
 	if begun || len(v.Continues) == 0 || !slices.Equal(v.First, []replica.MemberID{v.MemberID(n.id.Node)}) {
@@ -100,7 +101,8 @@ func (n *Node) fetchFormer(v *cluster.Volume, dir string) error {
 	return nil
 }
 
-// initFromFormer makes this node the only member of the new group. It runs again after a crash.
+// initFromFormer makes this node the only member of a recovered volume's new Raft group. It runs
+// again if a crash interrupts it.
 func (n *Node) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) error {
 	group, ok := n.former(v)
 	if !ok {
@@ -122,7 +124,7 @@ func (n *Node) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) erro
 	return n.ledger.Remove(uint64(group))
 }
 
-// groupFiles returns the identity that marks the files of this node's replica of a volume.
+// groupFiles returns the identity with which this node's replica files for a volume are labeled.
 func (n *Node) groupFiles(v *cluster.Volume) durable.Files {
 	return durable.Files{Group: n.state().RaftName(v), Member: v.MemberID(n.id.Node)}
 }

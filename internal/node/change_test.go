@@ -377,7 +377,7 @@ func TestConfigure(t *testing.T) {
 	c.mustRead(c.mount("4.1", "/data"), "f", []byte("y"))
 	if conn, err := net.DialTimeout("tcp", old, time.Second); err == nil {
 		conn.Close()
-		t.Error("somebody listens at the old address")
+		t.Error("there is still a listener at the old address")
 	}
 	// Remove the volume.
 	c.mustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
@@ -408,7 +408,7 @@ func TestWrongAddress(t *testing.T) {
 	bad := right
 	bad.Listen, bad.Address = "198.51.100.7:2049", config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("198.51.100.7/24"))}
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: bad}})
-	await(t, testTimeout, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string { return "nobody says that the address is wrong" })
+	await(t, testTimeout, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string { return "the wrong address is not reported" })
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: right}})
 	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
 	// The wrong address must not be retried.

@@ -461,7 +461,7 @@ func (c *testCluster) transfer(to *testNode) {
 			_, err = from.api().MoveVolume(ctx, "v", to.name)
 		}
 		return c.leader() == to
-	}, func() string { return fmt.Sprintf("the lead does not go to node %s: %v", to.name, err) })
+	}, func() string { return fmt.Sprintf("leadership did not move to node %s: %v", to.name, err) })
 }
 
 // equal waits until all replicas are up, and compares them.

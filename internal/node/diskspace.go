@@ -16,8 +16,9 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// freeSpace frees disk space before the node writes anything, if the disk is full. It removes the
-// ballast, partially received copies, and files already due for deletion.
+// freeSpace makes enough space for the node to start if the disk is full. It removes the ballast,
+// partially received copies, and files already due for deletion. It must run before the node writes
+// anything.
 func (n *Node) freeSpace() error {
 	if full, err := n.disk.PrepareStart(); err != nil || !full {
 		return err
@@ -41,8 +42,8 @@ func (n *Node) freeSpace() error {
 }
 
 // checkSpaceToOpen refuses to open a replica on a full disk, where doing so would bring the node
-// down. It also refuses to create a replica that is to receive a full copy if not even its log
-// would fit.
+// down. It also refuses to create a new replica, which will receive a full copy, if there is not
+// even space for its log.
 func (n *Node) checkSpaceToOpen(v *cluster.Volume) error {
 	free, err := n.disk.SpaceToOpen()
 	if err != nil {

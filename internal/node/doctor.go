@@ -43,8 +43,8 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 	return doctor.Run(limited, cfg), nil
 }
 
-// rivalOf returns the link-layer address of another machine that also uses a volume's address, as
-// reported by the address's holder, or "" if there is none.
+// rivalOf returns the hardware address of a machine that is using a volume's address at the same
+// time as the node that holds it, or "" if that node reports no conflict.
 func rivalOf(s *api.Status, at netip.AddrPort) string {
 	for i := range s.Volumes {
 		for _, a := range s.Volumes[i].Addresses {

@@ -58,8 +58,9 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// diskFaults reports that this node's disk is slow or hung. The disk counts as hung if a replica
-// has made no progress for so long that a leader would have transferred leadership.
+// diskFaults reports a fault if this node's disk is slow or hung. The disk counts as hung if a
+// replica has made no progress for replica.DefaultDiskTimeout, the time after which a leader
+// transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
 	of := n.cluster.Status()
 	hangs, takes := of.DiskHangsNS, of.DiskLatencyNS

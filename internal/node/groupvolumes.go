@@ -58,11 +58,11 @@ func (k groupVolume) move(ctx context.Context, by string, v *cluster.Volume, to 
 }
 
 // successorTimeout is how long a move waits for an obstacle to clear. A node reports every five
-// seconds whether it can run a group, so a reported obstacle may be that much out of date.
+// seconds whether it can run a group, so a reported obstacle may be up to five seconds old.
 const successorTimeout = 7 * time.Second
 
-// awaitSuccessor returns a group's status and the node that it can move to: the named node, or the
-// best node if the name is empty. The node is nil if there is none.
+// awaitSuccessor returns a group's status and the node to move it to. That is the requested node
+// or, if none was requested, the best candidate. The returned node is nil if the group cannot move.
 func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.GroupStatus, *cluster.Node, error) {
 	limited, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()

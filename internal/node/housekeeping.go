@@ -81,8 +81,8 @@ func (n *Node) housekeepingOnce(ctx context.Context) error {
 	return r.Err()
 }
 
-// doOnAnyPeer executes a command on any other reachable node. A node whose address has changed
-// needs this, because no peer can reach it and so it cannot learn which node leads.
+// doOnAnyPeer executes a command on any other reachable node. It is needed when this node's address
+// has changed: no peer can reach this node, so it cannot learn which node is the leader.
 func (n *Node) doOnAnyPeer(ctx context.Context, cmd cluster.Command) bool {
 	s := n.state()
 	for i := range s.Nodes {

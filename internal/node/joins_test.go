@@ -49,7 +49,7 @@ func TestJoinRefused(t *testing.T) {
 		t.Errorf("as a data node, with a token for a witness: %v", err)
 	}
 	if _, err := join.Join(c.context(), a.peer, first.Token, join.Options{Data: filepath.Join(t.TempDir(), "x"), Name: "x", Peer: "name.invalid:7420"}); err == nil || !strings.Contains(err.Error(), "cannot resolve name.invalid") {
-		t.Errorf("with a name that nobody knows: %v", err)
+		t.Errorf("with an unknown name: %v", err)
 	}
 	c.mustDo(cluster.Command{RemoveToken: &cluster.RemoveToken{ID: first.ID}})
 	if err := try(witness.Token, cluster.RoleWitness); err == nil || !strings.Contains(err.Error(), "Add the second data node first") {
@@ -89,6 +89,6 @@ func (c *testCluster) checkBogusTokens(real string) {
 	}
 	wg.Wait()
 	if n := entry() - before; n > 4 {
-		c.t.Errorf("four strangers make %d entries", n-1)
+		c.t.Errorf("four unauthenticated peers created %d entries", n-1)
 	}
 }

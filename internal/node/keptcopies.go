@@ -65,8 +65,8 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, r *cluster.RebuildCopy) err
 	return nil
 }
 
-// whyKept returns the reason to preserve a node's replica files when it leaves a group. v is the
-// group's volume, if it still exists.
+// whyKept returns the reason, if any, to preserve a node's replica files when the node leaves a
+// Raft group. v is the group's volume, or nil if the volume no longer exists.
 func whyKept(s *cluster.State, v *cluster.Volume, group uint32, node uint64) keepReason {
 	if next := s.Continued(group); next != nil {
 		return keepReason{volume: next.Spec.Name, why: "the volume was recovered without it"}

@@ -16,10 +16,11 @@ const (
 	// connBytes is the memory used by an idle connection: its buffer, its goroutine and its kernel
 	// state.
 	connBytes = 24 << 10
-	// connsShare is the fraction of memory that a volume's connections may use, as a divisor.
+	// connsShare limits a volume's connections to 1/connsShare of the memory.
 	connsShare = 8
 
-	// A takeover wakes up to maxDefaultConns clients.
+	// Bounds for the default connection limit. The upper bound exists because a takeover must wake
+	// every client.
 	minDefaultConns, maxDefaultConns = 1024, 1 << 16
 )
 
@@ -31,8 +32,8 @@ func (n *Node) maxConns() int {
 	return connsFor(memory(), inbound.DescriptorsForConns())
 }
 
-// connsFor returns how many connections fit in the given bytes of memory and number of file
-// descriptors.
+// connsFor returns the connection limit for the given amount of memory, in bytes, and number of
+// file descriptors.
 func connsFor(memory, descriptors uint64) int {
 	return int(min(max(memory/connsShare/connBytes, minDefaultConns), maxDefaultConns, descriptors))
 }

@@ -15,9 +15,9 @@ const metricsRetry = 2 * time.Second
 
 const metricsSetting = "`metrics` in the node's configuration file"
 
-// serveMetrics serves Prometheus metrics, unless the node's configuration file disables them.
-// Volumes are served even without metrics, because a port in use is no reason for a node to stay
-// down.
+// serveMetrics serves Prometheus metrics, unless the node's configuration file disables them. If
+// the port is in use, it retries in the background, because missing metrics are no reason to stop
+// serving volumes.
 func (n *Node) serveMetrics() {
 	if n.local.Metrics == "" {
 		return
@@ -25,7 +25,7 @@ func (n *Node) serveMetrics() {
 	ln, err := net.Listen("tcp", n.local.Metrics)
 	if err != nil {
 		n.noMetrics.Store(new(err.Error()))
-		if n.local.Metrics != config.DefaultMetrics { // several nodes on one machine share the default
+		if n.local.Metrics != config.DefaultMetrics { // a conflict on the default address is expected when several nodes share a machine
 			n.problems.Note(api.FaultNotInEffect, metricsSetting, err)
 		}
 		n.log.Warn("metrics are unavailable until this address can be bound; if it is wrong, correct `metrics` in the node's configuration file and restart the service", "err", err)

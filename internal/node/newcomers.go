@@ -5,8 +5,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// setPeers gives the transport this node's peers: the nodes in the cluster state, and the nodes
-// that joined after that state. A newer node may be the leader, and only a leader can bring the
+// setPeers updates the transport's list of peers. The list includes nodes that joined too recently
+// to appear in s, because one of them may be the leader, and only the leader can bring this node's
 // state up to date.
 func (n *Node) setPeers(s *cluster.State) {
 	if n.transport.RejectedUnknown() && n.cluster.Leader() == 0 {

@@ -92,8 +92,8 @@ type Node struct {
 
 	mu     sync.Mutex
 	groups map[uint32]group // the volumes of which this node is a member; nil once the node is stopping
-	// broken holds the errors of replicas that failed to open. noSpace describes the shortage for
-	// replicas that could not be created for lack of space.
+	// broken holds the error of each replica that failed to open. noSpace holds the error message
+	// of each replica that could not be created for lack of space.
 	broken  map[uint32]error
 	noSpace map[uint32]string
 
@@ -107,7 +107,7 @@ type Node struct {
 	logs clock.Recent[[]wal.Stats]
 
 	clients *metrics.Clients
-	// noMetrics is the reason why the metrics port cannot be bound, or nil.
+	// noMetrics explains why the metrics port cannot be bound. It is nil if there is no problem.
 	noMetrics atomic.Pointer[string]
 
 	// network holds this machine's interfaces and the state that its volumes' addresses share.
@@ -121,7 +121,8 @@ type Node struct {
 	fatal chan error
 }
 
-// group is this node's member of a volume: either a replica with its server, or a witness.
+// group is this node's member of a volume's Raft group: either a replica with its server, or a
+// witness.
 type group interface {
 	// Start starts the member.
 	Start()
@@ -202,7 +203,8 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		return err
 	}
 	defer unlock()
-	// Refuse an old format before anything is changed. Other errors are reported by open.
+	// Reject data in an outdated format before anything is changed. Other errors are reported
+	// later, by open.
 	if _, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil); errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
@@ -248,11 +250,11 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	}
 }
 
-// errRestart is the error with which a node stops in order to restart immediately.
+// errRestart stops the node and makes it restart immediately.
 var errRestart = errors.New("the node is restarting")
 
-// continueAlone records that this node continues without all other nodes, and restarts the node
-// when ctx is done.
+// continueAlone records the decision that this node will continue without any other node, and
+// restarts the node when ctx is done.
 func (n *Node) continueAlone(ctx context.Context, by string, volumes, whole []uint32) error {
 	if err := n.cluster.ContinueAlone(by, n.now(), volumes, whole); err != nil {
 		return err
@@ -449,8 +451,8 @@ func (n *Node) notify(states ...string) {
 	}
 }
 
-// aliveTimeout is how long the components that must never block may take to respond to the
-// watchdog.
+// aliveTimeout is how long the Raft event loops, which must never block, may take to answer the
+// watchdog's liveness check.
 const aliveTimeout = 5 * time.Second
 
 // alive returns an error if the groups' event loops are not responding.
@@ -530,7 +532,7 @@ func (n *Node) close() error {
 	case err := <-closed:
 		errs = append(errs, err)
 	case <-time.After(closeTimeout):
-		// The goroutine is left running, because the process is about to exit.
+		// The blocked goroutine is abandoned, because the process is about to exit.
 		n.hung = true
 		errs = append(errs, fmt.Errorf("the disk of %s did not accept the final writes within %v: its data is left as after a power failure, so no acknowledged write is lost. Check the disk", n.local.Data, closeTimeout))
 	}
@@ -592,8 +594,8 @@ func (n *Node) server(id uint32) *volumeserver.Server {
 	return s
 }
 
-// listensAt reports whether a volume on this node listens on a port, or is configured to and
-// reports any failure itself.
+// listensAt reports whether a volume on this node listens at the given address or is configured to.
+// In the second case the volume itself reports any failure to listen.
 func (n *Node) listensAt(at netip.AddrPort) bool {
 	return slices.ContainsFunc(n.servers(), func(s *volumeserver.Server) bool { return s.ListensAt(at) })
 }

@@ -54,9 +54,9 @@ func (n *Node) findLeader(ctx context.Context, v *cluster.Volume) (uint64, error
 // many times the duration of an election.
 const changeTimeout = 3 * time.Second
 
-// onLeader calls the function here if this node leads the volume. Otherwise it calls the function
-// there with a client for the leader. During a leader change it waits and retries, which is safe
-// because the operation has not run.
+// onLeader runs an operation on the volume's leader. If this node is the leader, it calls the first
+// function with the local server; otherwise it calls the second with a client for the leader.
+// During a leader change it waits and retries, which is safe because the operation has not run.
 func onLeader[T any](ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *peerapi.Client) (T, error)) (T, error) {
 	limited, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
@@ -71,12 +71,12 @@ func onLeader[T any](ctx context.Context, n *Node, by, name string, here func(s 
 	}
 }
 
-// statusNotLeader is the response of a node that was mistaken for a volume's leader or knows no
-// leader. The node has not run the operation.
+// statusNotLeader is the HTTP status that a node returns if it was mistaken for a volume's leader
+// or knows of no leader. It guarantees that the operation has not run.
 const statusNotLeader = http.StatusMisdirectedRequest
 
-// tryOnLeader looks for the leader until limited is done. The operation itself may run until ctx is
-// done.
+// tryOnLeader makes one attempt for onLeader. The first context bounds the search for the leader,
+// and ctx bounds the operation itself.
 func tryOnLeader[T any](limited, ctx context.Context, n *Node, by, name string, here func(s *volumeserver.Server) (T, error), there func(c *peerapi.Client) (T, error)) (T, error) {
 	var none T
 	v, err := n.cluster.Volume(name)

@@ -42,8 +42,8 @@ func (n *Node) follow() {
 	}
 }
 
-// reconcile durably applies the cluster state to the node: its peers and the volumes it holds. An
-// error stops the node.
+// reconcile updates the node's peers and replicas to match the cluster state, and saves that state.
+// An error stops the node.
 func (n *Node) reconcile() error {
 	s := n.state()
 	n.setPeers(s)
@@ -55,7 +55,7 @@ func (n *Node) reconcile() error {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
 		if p, begun := n.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), n.id.Node) || begun && p.Part != v.Generations[n.id.Node] {
-			continue // a replica of an earlier generation must be removed first, or the state is older than the replica
+			continue // either an earlier generation's replica must be removed first, or the cluster state is older than the replica
 		}
 		n.reopenOutgrown(v)
 		n.stopFailed(v)
@@ -85,8 +85,8 @@ func (n *Node) reconcile() error {
 	return nil
 }
 
-// isFatal reports whether the failure of a volume's replica stops the process. In a pair every disk
-// fault does, because the other node can continue alone only once this node is down.
+// isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every
+// disk fault is fatal, because the other node can continue alone only once this node is down.
 func (n *Node) isFatal(err error) bool {
 	return volumeserver.SyncFailed(err) || n.state().IsPair() && volumeserver.DiskFailed(err)
 }
@@ -97,7 +97,7 @@ func (n *Node) replicaFailed(err error) {
 		n.fail(err)
 		return
 	}
-	n.cluster.Changes.Signal() // for stopFailed
+	n.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
 }
 
 // stopFailed closes this node's replica of a volume if it has failed. ensureReplica reopens it
@@ -139,7 +139,7 @@ func (n *Node) recordOpenError(v *cluster.Volume, err error) {
 	}
 }
 
-// mapPorts gives the port mapper the ports of the services at each volume address, for NFSv3
+// mapPorts registers the service ports of each volume address with the port mapper, for NFSv3
 // clients. The addresses need not be on this node.
 func (n *Node) mapPorts() {
 	var mappings []portmap.Mapping
@@ -152,8 +152,8 @@ func (n *Node) mapPorts() {
 	n.portmap.Set(mappings)
 }
 
-// lockerFaults reports a fault if clients that query rpcbind are directed to this machine's kernel
-// services.
+// lockerFaults reports a fault if rpcbind directs clients to this machine's own lock manager or
+// status monitor instead of Holdfast's.
 func (n *Node) lockerFaults() []api.Fault {
 	var names []string
 	for _, prog := range n.portmap.Occupied() {
@@ -176,7 +176,7 @@ func (n *Node) applyMembership(s *cluster.State) {
 	for _, g := range n.allGroups() {
 		r := g.Raft()
 		if r.Status().Leader == 0 && !self.Standby && !self.Leaving {
-			continue // until the first leader is elected, the node may have low priority because it is not the volume's home
+			continue // keep the low priority that ensureReplica gives to nodes other than the volume's home until a leader is elected
 		}
 		r.SetLowPriority(g.LowPriority())
 	}
@@ -235,8 +235,8 @@ func (n *Node) openGroup(v *cluster.Volume) (group, error) {
 	return volumeserver.Open(n.ctx, v, c)
 }
 
-// leaving returns the volumes of which this node has a replica that the state does not assign to
-// it.
+// leaving returns the IDs of the volumes that have a replica on this node but are no longer
+// assigned to it.
 func (n *Node) leaving(s *cluster.State) (ids []uint32) {
 	index := n.cluster.Applied()
 	for _, id := range n.ledger.List() {
@@ -277,7 +277,7 @@ func (n *Node) drop(id uint32, kept keepReason) error {
 	if stopped, ok := errors.AsType[*volumeserver.Stopped](broken); ok {
 		select {
 		case <-stopped.Closed():
-		case <-time.After(closeTimeout): // it no longer writes anything
+		case <-time.After(closeTimeout): // the stopped replica no longer writes anything, so it is safe to proceed
 		}
 	}
 	s, isCopy := g.(*volumeserver.Server)

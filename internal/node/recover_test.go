@@ -84,7 +84,7 @@ func TestRecoverAlone(t *testing.T) {
 	await(t, testTimeout, func() bool {
 		s, err := last.api().Status(c.context(), false)
 		return err == nil && strings.Contains(strings.Join(s.Warnings, "\n"), "node b, which was removed by `holdfast recover`, is running again")
-	}, func() string { return "nobody says that a lost node is up again" })
+	}, func() string { return "the return of a lost node is not reported" })
 	c.mustStop(lost[0])
 
 	// The disk of a lost node can be read on another node.
@@ -171,7 +171,7 @@ func TestRecoverVolume(t *testing.T) {
 	if err != nil || len(dirs) != 1 {
 		t.Fatalf("%v, %v", dirs, err)
 	}
-	for range 2 { // repeat, as an administrator who has lost the file would
+	for range 2 { // repeat, as an administrator would after losing the file
 		stream, err := lost.api().Backup(c.context(), "v", api.BackupOptions{Kept: dirs[0]})
 		if err != nil {
 			t.Fatal(err)

@@ -14,9 +14,9 @@ import (
 	"holdfast/internal/network/link"
 )
 
-// returnedInterval is how often a node checks whether abandoned nodes are up again. They are not
-// admitted, but if a majority of them is up, they continue as the old cluster, and clients could
-// reach both clusters.
+// returnedInterval is how often a node checks whether abandoned nodes are up again. This cluster
+// rejects them, but if they form a majority of the old cluster, that cluster resumes, and clients
+// could reach both.
 const returnedInterval = 5 * time.Second
 
 // watchReturned checks for abandoned nodes that are up again, until the node stops.

@@ -33,7 +33,7 @@ func TestNodeRolledBack(t *testing.T) {
 	c.start(set)
 	c.inSync(3)
 	c.inSync(3)
-	for began := time.Now(); time.Since(began) < 500*time.Millisecond; { // not all nodes know of the latest acknowledged writes yet
+	for began := time.Now(); time.Since(began) < 500*time.Millisecond; { // the latest acknowledged writes are not yet known to all nodes
 		c.mustWrite(cl, "tuesday1", []byte("acknowledged"))
 	}
 	c.mustStop(b)

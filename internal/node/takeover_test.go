@@ -35,7 +35,7 @@ func TestTakeover(t *testing.T) {
 			})
 		}, func() string { return fmt.Sprintf("%q is not in %+v", want, e) })
 		if e.Since.IsZero() {
-			t.Error("nobody says since when the volume is led there")
+			t.Error("the start time of the current leadership is not reported")
 		}
 		c.nodes = append(c.nodes, was)
 		c.start(was)

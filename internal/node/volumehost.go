@@ -66,8 +66,9 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	if err != nil {
 		return nil, err
 	}
-	// Add the ledger entry only now, because a new member must first have durable state. Add it
-	// before the member starts, because from then on the member has state that it could lose.
+	// Add the ledger entry between creating the member and starting it. It must not be added
+	// earlier, because a new member must first have durable state, or later, because a running
+	// member has state that it could lose.
 	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Part: v.Generations[n.id.Node]}); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)
 	}

@@ -20,7 +20,7 @@ func TestWitnessHoldsNoData(t *testing.T) {
 	c := newCluster(t, clusterOptions{processes: true, roles: roles}).startAll()
 	witness := c.nodes[2]
 	cl := c.mount("4.1", "/data")
-	small, large := []byte("a few words that only copies may hold"), bytes.Repeat([]byte("what nobody but a copy may hold."), 32<<10)
+	small, large := []byte("a few words that only copies may hold"), bytes.Repeat([]byte("data that only a copy may store."), 32<<10)
 	name, degraded := "a-name-that-only-copies-know", "a-name-from-the-night"
 	c.mustWrite(cl, name, small)
 	c.mustWrite(cl, name+".large", large)

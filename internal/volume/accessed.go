@@ -15,7 +15,8 @@ import (
 // the next read.
 
 const (
-	// accessDay is the maximum age of the access time of a file that is read constantly.
+	// accessDay is the age at which a read updates the access time even if the file has not
+	// changed.
 	accessDay = int64(24 * time.Hour)
 	// maxAccessed bounds the number of inodes in an entry. Further reads are recorded in a later
 	// entry.

@@ -35,9 +35,9 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		}
 	}
 	applied := false
-	defer func() { // also after a panic
+	defer func() { // runs after a panic too
 		if !applied {
-			v.failed.Store(true) // before any reader can see the partial changes
+			v.failed.Store(true) // set before any reader can see the partial changes
 		}
 		v.cuts.publish()
 	}()

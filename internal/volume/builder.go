@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Builder builds a volume's state from existing files. The caller must place the content of each
-// nonempty regular file in an object. As with a Restorer, the state is invalid until Finish has
+// Builder builds a volume's state from existing files. The caller must store the content of each
+// nonempty regular file as an object. As with a Restorer, the state is invalid until Finish has
 // returned.
 type Builder struct {
 	r     *Restorer
@@ -28,7 +28,7 @@ type DataRange struct{ From, To uint64 }
 // builtIndex is the index of the state that a Builder creates, the lowest possible.
 const builtIndex = 1
 
-// NewBuilder starts with an empty volume in a store that holds no volume.
+// NewBuilder returns a Builder for a new, empty volume. The store must not already hold a volume.
 func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
 	r, err := NewRestorer(s)
 	if err != nil {

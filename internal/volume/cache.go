@@ -32,16 +32,16 @@ func NewInodes(bytes int64) *Inodes {
 	return c
 }
 
-// inodeCache is a volume's view of Inodes. Readers fill it under the shared volume lock and apply
-// under the exclusive lock, so it always holds the published state.
+// inodeCache is a volume's view of Inodes. It always holds the published state, because readers
+// fill it under the shared volume lock and Apply updates it under the exclusive lock.
 type inodeCache struct {
 	*Inodes
 	view uint32 // identifies this volume's inodes in the cache
 }
 
 // cacheShard is a hash table with linear probing and CLOCK eviction: the hand skips inodes used
-// since its last visit and evicts the others. Unlike with a map, an inode's slot can be computed
-// without waiting for memory, and those waits dominate a large listing.
+// since its last visit and evicts the others. It is not a Go map because CPU cache misses dominate
+// a large listing, and here an inode's slot can be computed without incurring one.
 type cacheShard struct {
 	limit int64
 
@@ -59,11 +59,11 @@ type cacheSlot struct {
 	used  bool
 }
 
-// golden is 2^64 divided by the golden ratio. Any number of its consecutive multiples is evenly
-// distributed (Knuth, TAOCP 3, section 6.4).
+// golden is 2^64 divided by the golden ratio. Its consecutive multiples are evenly distributed
+// modulo 2^64 (Knuth, TAOCP 3, section 6.4).
 const golden = 0x9e3779b97f4a7c15
 
-// place scales a fraction of 2^64 to a slot.
+// place maps a 64-bit value, taken as a fraction of 2^64, to a slot index.
 func (s *cacheShard) place(fraction uint64) int {
 	i, _ := bits.Mul64(fraction, uint64(len(s.slots)))
 	return int(i)
@@ -102,8 +102,8 @@ func (c *inodeCache) get(ino Ino) *Inode {
 }
 
 // prefetch loads the inodes of up to listAhead entries into the CPU cache. The inodes of a large
-// directory are scattered in memory, and get takes two cache misses for each. In short loops
-// without locks, these misses overlap.
+// directory are scattered in memory, so get incurs two cache misses for each. The tight loops here,
+// which take no lock per entry, let the CPU overlap those misses.
 func (c *inodeCache) prefetch(entries []DirEntry) {
 	for i := range c.shards {
 		c.shards[i].mu.Lock()
@@ -151,8 +151,9 @@ func (s *cacheShard) grow() {
 	}
 }
 
-// evict advances the hand to the next unused inode and drops it. The hand jumps, because a
-// sequential sweep would leave the slots ahead of it full and make probes there long.
+// evict advances the hand to the next inode that was not used recently and drops it. The hand jumps
+// around the table, because a sequential sweep would leave the slots ahead of it crowded and
+// lengthen the probes there.
 func (s *cacheShard) evict() {
 	for {
 		s.hand += golden

@@ -6,7 +6,8 @@ import (
 	"fmt"
 )
 
-// Capture is the state at one index, to be digested while the volume keeps running.
+// Capture is a snapshot of the state at one index. Its checksum can be computed while the volume
+// keeps running.
 type Capture struct {
 	img   *Image
 	ahead bool // objects may be newer than the metadata
@@ -15,7 +16,8 @@ type Capture struct {
 	Files []FileSum
 }
 
-// maxFileSums bounds the per-file checksums of a Capture to 16 MiB.
+// maxFileSums limits the number of per-file checksums in a Capture, so that they take at most 16
+// MiB.
 const maxFileSums = 1 << 20
 
 // BeginChecksum captures the state at the applied index. If it is called between two entries, the
@@ -30,10 +32,10 @@ func (v *Volume) BeginChecksum() (*Capture, error) {
 	return &Capture{img: img, ahead: v.ahead > img.Index}, nil
 }
 
-// Sum digests the captured state, as Checksum does, and releases it. File data is not captured, so
-// if a file stored as an object has changed since the capture, the digest may cover a mixture of
-// states and is meaningless. stable is false in that case, and also if objects may be ahead after a
-// crash or an installed image (MarkAhead).
+// Sum computes the digest of the captured state, as Checksum does, and releases the capture. If
+// stable is false, the digest is meaningless. This happens if an object has changed since the
+// capture, because file data is not captured. It also happens if objects may be newer than the
+// metadata after a crash or after installing an image (see MarkAhead).
 func (c *Capture) Sum(ctx context.Context) (sum Digest, stable bool, err error) {
 	h := sha256.New()
 	files := 0

@@ -11,15 +11,16 @@ import (
 // Checkpoint makes everything applied so far durable and returns the last index that may be dropped
 // from the log. Apply may run concurrently.
 //
-// The order matters. The effects up to an index may be dropped only once the objects are durable,
-// whatever state a crash leaves the metadata in. The log may be dropped only once the dropped
-// effects cannot reappear.
+// The order of the steps matters. The objects are synced first, because a crash may preserve any
+// later metadata change. Only then are the effect records deleted. Finally the metadata is flushed,
+// because log entries may be dropped only when a crash can no longer bring their effect records
+// back.
 func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.checkpointing.Lock()
 	defer v.checkpointing.Unlock()
 	v.mu.RLock()
 	valid, last := v.valid, v.checkpoint
-	index = v.state.applied // all its object writes have returned
+	index = v.state.applied // all object writes up to this index have completed
 	v.mu.RUnlock()
 	if !valid {
 		return 0, fmt.Errorf("volume %s: checkpoint: %w", v.name, ErrInvalid)

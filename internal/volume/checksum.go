@@ -40,8 +40,8 @@ type FileSum struct {
 	CRC uint32
 }
 
-// hash writes all non-local keys and values to h, followed by the checksums of the objects in inode
-// order. It also passes those checksums to each.
+// hash writes all replicated keys and values to h, followed by the checksums of the objects in
+// inode order. It also calls the function each with every object checksum.
 func (s *Image) hash(ctx context.Context, h hash.Hash, each func(FileSum)) error {
 	var size [8]byte
 	add := func(b []byte) {

@@ -10,8 +10,9 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Limits on the set of client connections. Beyond the limit, the oldest are dropped. A takeover
-// sends one packet per connection, and each takes about 200 bytes of memory on every replica.
+// maxClients limits the number of tracked client connections. Beyond it, the oldest are dropped.
+// Each connection costs one packet during a takeover and about 200 bytes of memory on every
+// replica.
 const maxClients = 1 << 16
 
 // clientBytes is the length of a client's record: address 16 bytes, port u16.
@@ -37,13 +38,14 @@ var (
 	ClientClosed = []byte{0}
 )
 
-// clientsFormer is the first byte of the payload that drops all connections before a sequence
-// number. The number follows.
+// clientsFormer is the first byte of a payload that drops all connections below a sequence number.
+// The rest of the payload is that number.
 const clientsFormer = 2
 
-// FormerClients returns the payload of an EntryClient that forgets the connections noted so far.
-// When another node takes over they are all dead, but nobody is left to tell of their ends. It is
-// proposed when the new leader has woken their clients. It is nil if there are no connections.
+// FormerClients returns the payload of an EntryClient that forgets the connections recorded so far,
+// or nil if there are none. When another node takes over, these connections are all dead, but no
+// node is left to report that they closed. The entry is proposed after the new leader has woken
+// their clients.
 func (v *Volume) FormerClients() []byte {
 	_, st, _ := v.loadStatus()
 	if v.clients.len() == 0 {

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/base/clusterversion"
 )
 
-// Keys of the metadata store. Everything but the local and the effect keys is the same on every
-// replica at the same applied index.
+// Key prefixes in the metadata store. Except for prefixLocal and prefixEffects, all replicas hold
+// the same keys and values at the same applied index.
 const (
 	prefixXattr   = 'a' // inode u64, name -> extended attribute
 	prefixClient  = 'c' // sequence u64 -> address 16 bytes, port u16
@@ -28,7 +28,7 @@ var (
 	keyExports    = []byte("mexports")    // export table
 	keySpace      = []byte("mspace")      // total u64, free u64
 	keySecret     = []byte("msecret")     // Secret
-	keyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index after it u64
+	keyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index of the new epoch u64
 	keyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
 	keyAhead      = []byte("xahead")      // index u64: objects from an installed image may reflect entries up to this index
 	keyValid      = []byte("xvalid")      // u8: 0 while an Install is unfinished
@@ -45,7 +45,7 @@ type state struct {
 	inodes     uint64 // existing inodes, including orphans
 	nextClient uint64 // sequence number of the next client
 	version    uint32 // cluster version
-	used       uint64 // what the inodes cost
+	used       uint64 // space charged for the inodes
 	limit      uint64 // limit on used; 0 means none
 }
 
@@ -112,10 +112,10 @@ func direntKey(dir Ino, cookie uint64) []byte {
 	return k
 }
 
-// An inode record holds version u8, flags u8, type u8, zero u8 and the fixed fields in the order of
-// encodeInode. Depending on the flags, these are followed by the verifier, the sizes of the
-// extended attributes (2 u32) and the index of the last access (u64). The record ends with the link
-// target or, for a mapped file, its extents.
+// An inode record starts with version u8, flags u8, type u8, zero u8 and the fixed fields in the
+// order that encodeInode writes them. Depending on the flags, these are followed by the verifier,
+// the sizes of the extended attributes (two u32) and the index of the last access (u64). The record
+// ends with the symlink target or, for a sparse file with an extent map, its extents.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8
@@ -218,8 +218,8 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 	return n, nil
 }
 
-// dirent is a directory record. A tombstone replaces a removed ordinal 0 while other entries with
-// the same hash exist.
+// dirent is a stored directory entry. Names with the same hash are numbered by ordinal. If the
+// entry at ordinal 0 is removed while others remain, a tombstone takes its place.
 type dirent struct {
 	ino  Ino // 0: tombstone
 	typ  FileType

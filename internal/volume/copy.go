@@ -12,7 +12,7 @@ import (
 // PieceKind is the type of a Piece.
 type PieceKind uint8
 
-// The kinds of Piece; part of the format of backups.
+// The kinds of Piece. These values are part of the backup format.
 const (
 	PieceClear    PieceKind = 1 // object Ino is empty
 	PieceData     PieceKind = 2 // object Ino holds Data at Off
@@ -38,9 +38,9 @@ type Copy struct {
 	v        *Volume
 	since    uint64
 	watch    func(p *Piece)
-	newEpoch bool // since is from a previous epoch; starting a new epoch may have changed any inode
-	limit    Ino  // inodes from here on did not exist when the copy started
-	page     int  // number of inodes scanned at a time, while apply waits
+	newEpoch bool // the index since belongs to an earlier epoch, and starting a new epoch may have changed any inode
+	limit    Ino  // inodes with this or a higher number did not exist when the copy started
+	page     int  // number of inodes scanned per batch; Apply is blocked during a batch
 
 	cursor Ino   // the last inode that Objects has reached; guarded by v.applying
 	failed error // why the copy cannot continue; guarded by v.applying
@@ -52,18 +52,20 @@ var (
 	ErrCopyBusy = errors.New("volume: another copy is in progress on this node: wait until it is done, or cancel it")
 	// ErrCopyLost is returned by a Copy whose volume was replaced by an image.
 	ErrCopyLost = errors.New("volume: this node received a full copy of the volume while the volume was being copied: start again")
-	// ErrNotInHistory is returned by BeginCopy if since is not in the history of the volume's
-	// state.
+	// ErrNotInHistory is returned by BeginCopy if the base index (since) is not part of the
+	// volume's history.
 	ErrNotInHistory = errors.New("volume: the base of the incremental copy is not in this volume's history: start with a full copy")
 )
 
-// BeginCopy starts a copy of the changes after since, or of everything if since is 0. watch
-// receives changes to objects that Objects has already passed. These pieces must be ordered after
-// every piece that Objects has already yielded. watch is called by Apply and must be fast, and the
-// data of a piece is valid only during the call. The caller must call Close.
+// BeginCopy starts a copy of everything that changed after the index since, or of the whole volume
+// if since is 0. The caller must call Close.
 //
-// After a crash or an installed image, objects can be ahead of the applied index, and a copy would
-// mix the two states. The caller must therefore first call WaitApplied with an index that was
+// Apply calls watch for each change to an object that Copy.Objects has already passed. The caller
+// must order such a piece after every piece that Copy.Objects has yielded so far. watch must be
+// fast, and a piece's data is valid only during the call.
+//
+// After a crash or after installing an image, objects can be ahead of the applied index, and a copy
+// would mix the two states. The caller must therefore first call WaitApplied with an index that was
 // committed after this replica last started or received an image.
 func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
 	v.applying.Lock()
@@ -93,7 +95,8 @@ func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
 	return c, nil
 }
 
-// observe passes to watch the object changes that Objects will not see. v.applying must be held.
+// observe calls c.watch for each object change that Copy.Objects will not see. v.applying must be
+// held.
 func (c *Copy) observe(ops []objectOp) {
 	for i := range ops {
 		op := &ops[i]
@@ -120,8 +123,9 @@ func (c *Copy) observe(ops []objectOp) {
 // copyPage is the default of Copy.page. Reading this many inodes takes a few hundred microseconds.
 const copyPage = 512
 
-// Objects yields the contents of the changed objects as they are at the time of reading. Changes
-// behind the cursor go to watch. A piece is valid only during the call.
+// Objects yields the current contents of each changed object. Later changes to objects that it has
+// already passed are reported to the watch function. A piece is valid only during the call to
+// yield.
 func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
 	buf := make([]byte, frameDataBytes)
 	for {
@@ -140,9 +144,9 @@ func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
 	}
 }
 
-// nextPage advances the cursor and returns the files it passed whose objects must be copied.
-// Objects and metadata agree between two entries, so every earlier change to an object shows in its
-// inode, and every later change is watched.
+// nextPage advances the cursor over one batch of inodes and returns those whose objects must be
+// copied. It runs while no entry is being applied, so objects and metadata agree: every earlier
+// change to an object shows in its inode, and every later change is reported to watch.
 func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 	c.v.applying.Lock()
 	defer c.v.applying.Unlock()
@@ -173,9 +177,9 @@ func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 	return page, more, err
 }
 
-// object yields one object. Its first piece empties the object, which undoes the changes yielded
-// since the cursor passed it. The object must therefore be read up to a size that covers those
-// changes, namely its current size between two entries.
+// object yields the pieces of one object. The first piece empties the object, which also discards
+// the changes that watch has reported since the cursor passed it. To cover those changes, object
+// reads up to the file's current size rather than the size that nextPage saw.
 func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Piece) error) error {
 	n, err := c.current(ino)
 	if err != nil {
@@ -195,7 +199,8 @@ func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Pi
 	})
 }
 
-// current returns the current inode, read between two entries, or nil if it no longer exists.
+// current returns the latest version of an inode, or nil if it no longer exists. It waits until no
+// entry is being applied.
 func (c *Copy) current(ino Ino) (*Inode, error) {
 	c.v.applying.Lock()
 	defer c.v.applying.Unlock()
@@ -246,8 +251,8 @@ func (v *Volume) loseCopy() {
 	}
 }
 
-// Metadata yields the metadata at the index that Finish returned, either in full or only the
-// changes after since.
+// Metadata yields the metadata as of the index that Finish returned. An incremental copy yields
+// only the changes after its base index.
 func (c *Copy) Metadata(ctx context.Context, yield func(p *Piece) error) (err error) {
 	switch {
 	case c.since == 0:
@@ -295,8 +300,9 @@ func (c *Copy) replaceAll(ctx context.Context, prefixes []byte, yield func(p *Pi
 	return nil
 }
 
-// changedMetadata finds changes through the inodes, since every change to a file's content or a
-// directory's entries stamps the inode. The remaining metadata is small and is yielded in full.
+// changedMetadata yields the metadata that changed after c.since. It finds the changes by scanning
+// the inodes, because every change to a file's content or a directory's entries updates the inode's
+// change attribute. The remaining metadata is small and is yielded in full.
 func (c *Copy) changedMetadata(ctx context.Context, yield func(p *Piece) error) error {
 	if err := c.replaceAll(ctx, []byte{prefixClient, prefixMeta, prefixOrphan, prefixProgram}, yield); err != nil {
 		return err
@@ -340,7 +346,7 @@ func (c *Copy) inode(ctx context.Context, n *Inode, yield func(p *Piece) error) 
 	if err := yield(&Piece{Kind: PieceSet, Key: inodeKey(n.Ino), Data: encodeInode(n)}); err != nil {
 		return err
 	}
-	if n.Change <= c.since { // it was only read
+	if n.Change <= c.since { // only the access time changed
 		return nil
 	}
 	if n.xattrs.had {

@@ -372,7 +372,7 @@ func TestRestoredVolume(t *testing.T) {
 	// An inode number that the previous epoch assigned after the backup is reused with another
 	// generation.
 	made := func(r *replica, random uint64) *Inode {
-		c := opsCall{kind: opsCreate, dir: RootIno, name: "new in this life"}
+		c := opsCall{kind: opsCreate, dir: RootIno, name: "new in this epoch"}
 		var e Entry
 		if err := DecodeEntry(c.entry(now), &e); err != nil {
 			t.Fatal(err)
@@ -382,7 +382,7 @@ func TestRestoredVolume(t *testing.T) {
 	}
 	a, b, c := made(r, 1), made(next, 2), made(other, 2)
 	if a.Ino != b.Ino || a.Gen == b.Gen || *b != *c || b.Change != restored+1 {
-		t.Errorf("former life %+v, this one %+v and %+v", a, b, c)
+		t.Errorf("previous epoch %+v, current epoch %+v and %+v", a, b, c)
 	}
 	if next.checksum() != other.checksum() {
 		t.Error("checksums differ")

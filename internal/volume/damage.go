@@ -12,8 +12,8 @@ func IsDamage(err error) bool {
 	return errors.Is(err, store.ErrUnreadable) || errors.Is(err, errCorrupt)
 }
 
-// reportDamage calls Config.Damaged if err indicates damage, and returns err. stops means that the
-// replica cannot continue.
+// reportDamage calls Config.Damaged if err indicates damage, and returns err. The stops argument is
+// true if the replica cannot continue.
 func (v *Volume) reportDamage(err error, stops bool) error {
 	if err != nil && v.damaged != nil && IsDamage(err) {
 		v.damaged(err, stops)

@@ -17,7 +17,8 @@ func roundUp(n, unit uint64) uint64 { return (n + unit - 1) / unit * unit }
 // blocksOf returns the size in bytes of the blocks that [off, end) touches.
 func blocksOf(off, end uint64) uint64 { return roundUp(end, blockBytes) - off/blockBytes*blockBytes }
 
-// markSparse records that n is getting a hole. It must be called before the size changes.
+// markSparse marks n as sparse because a hole is about to be created. It must be called before the
+// size changes.
 func (tx *Tx) markSparse(n *Inode) {
 	if !n.Sparse {
 		n.data, n.mapped = solid(n.Size).encode(), true
@@ -26,9 +27,9 @@ func (tx *Tx) markSparse(n *Inode) {
 }
 
 // account updates Used after an object's content has changed; [off, end) is the range written, if
-// any. A file without holes uses the space that its size requires, and a sparse file uses the
-// blocks that hold data. If those blocks are unknown, account adds up the writes. That counts
-// overwrites twice, but is capped at the space that the size requires.
+// any. A file without holes is charged for its full size, and a sparse file for the blocks that
+// hold data. If those blocks are unknown, account adds the blocks of each write. This counts
+// overwrites twice, so the total is capped at the file's size.
 func account(n *Inode, off, end uint64) {
 	switch {
 	case n.Size == 0:
@@ -91,7 +92,7 @@ func (tx *Tx) spill(n *Inode) Errno {
 	return OK
 }
 
-// MaxFile is the size in bytes up to which files may grow.
+// MaxFile returns the maximum size in bytes to which a file may grow.
 func (tx *Tx) MaxFile() uint64 {
 	return maxFileGrown
 }
@@ -135,8 +136,8 @@ func (n *Inode) holds(off, end uint64) bool {
 	return !n.Sparse || n.mapped && n.extents().hold(off/blockBytes, blocksTo(end))
 }
 
-// writableFile returns the current state of n if it may be written in this Tx and is a regular
-// file.
+// writableFile returns the current version of n, or an error if the Tx cannot make changes or n is
+// not a regular file.
 func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
 	if errno := tx.changeable(); errno != OK {
 		return nil, errno
@@ -153,7 +154,8 @@ func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
 	return n, OK
 }
 
-// written stamps a change of content.
+// written updates the times and change attribute of n after its content has changed, and clears its
+// create verifier.
 func (tx *Tx) written(n *Inode) {
 	n.Mtime = tx.now
 	n.HasVerifier, n.Verifier = false, [8]byte{}
@@ -228,8 +230,8 @@ func (tx *Tx) extend(n *Inode, size uint64) {
 	n.Size = size
 }
 
-// Allocate is ALLOCATE of RFC 7862 section 15.1: it reserves storage and extends the file to the
-// end of the region.
+// Allocate implements ALLOCATE (RFC 7862 section 15.1). It reserves storage and extends the file to
+// the end of the region.
 func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 	n, errno := tx.writableFile(n)
 	switch {
@@ -271,7 +273,8 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 	return &m, OK
 }
 
-// allocated stamps a change by ALLOCATE or DEALLOCATE.
+// allocated updates the attributes of n after ALLOCATE or DEALLOCATE, in the same way as after a
+// write.
 func (tx *Tx) allocated(c *Cred, n *Inode) {
 	if c != nil && c.UID != 0 {
 		n.Mode = withoutPrivileges(n.Mode)
@@ -279,9 +282,9 @@ func (tx *Tx) allocated(c *Cred, n *Inode) {
 	tx.written(n)
 }
 
-// allocatable returns the most that ALLOCATE may request. This is the free space in the replicated
-// statistics, so that no client can fill a replica with a single call. It is unlimited while no
-// statistics are known.
+// allocatable returns the maximum number of bytes that ALLOCATE may request. The limit is the free
+// space in the replicated statistics, so that no client can fill a replica's disk with a single
+// call. There is no limit until statistics are available.
 func (tx *Tx) allocatable() uint64 {
 	s := tx.hostSpace()
 	if s.TotalBytes == 0 {
@@ -325,7 +328,7 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 	return &m, OK
 }
 
-// punched lowers Used by the blocks that a hole frees.
+// punched updates the extents and Used of n after a hole has been punched in [off, end).
 func (tx *Tx) punched(n *Inode, off, end uint64) {
 	first, last := blocksTo(off), end/blockBytes
 	if end == n.Size {
@@ -351,8 +354,8 @@ func (tx *Tx) punched(n *Inode, off, end uint64) {
 }
 
 // Seek implements SEEK (RFC 7862 section 15.11). It returns the first offset at or after off that
-// is in a hole, or that holds data. If there is none, eof is true and at is the size. If off is at
-// or beyond the size, it returns ErrNXIO.
+// lies in a hole if hole is true, or that holds data if hole is false. If there is none, it returns
+// the file size with eof set. If off is at or beyond the size, it returns ErrNXIO.
 //
 // The location of holes depends on the host and may differ between replicas, so in Apply every file
 // is treated as having only the implicit hole at its end.

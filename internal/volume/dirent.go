@@ -35,7 +35,7 @@ func hashName(name string) uint64 {
 	return h ^ h>>33
 }
 
-// firstCookie is the cookie of ordinal 0 of a name.
+// firstCookie returns the lowest cookie (ordinal 0) for a name's hash.
 func (v *Volume) firstCookie(name string) uint64 { return firstCookie(v.hash(name)) }
 
 func firstCookie(hash uint64) uint64 { return max(hash&lastHash<<ordinalBits, FirstCookie) }
@@ -113,8 +113,8 @@ func (tx *Tx) scanDir(dir Ino, lo, hi uint64, fn func(cookie uint64, d *dirent) 
 	return OK
 }
 
-// direntChanges returns the cookies in [lo, hi) of dir that the entry being applied has changed, in
-// order.
+// direntChanges returns the sorted cookies of dir's records in [lo, hi) that the current log entry
+// has changed.
 func (tx *Tx) direntChanges(dir Ino, lo, hi uint64) []uint64 {
 	if len(tx.dirents) == 0 {
 		return nil
@@ -155,7 +155,7 @@ func (tx *Tx) setDirent(dir Ino, cookie uint64, d dirent) {
 	tx.dirents[direntID{dir, cookie}] = direntChange{dirent: d}
 }
 
-// addEntry adds a name that find did not find.
+// addEntry adds a name to dir. The name must not exist yet.
 func (tx *Tx) addEntry(dir Ino, name string, ino Ino, typ FileType) Errno {
 	first := tx.v.firstCookie(name)
 	d := dirent{ino: ino, typ: typ, name: name}
@@ -236,9 +236,9 @@ type DirEntry struct {
 	Cookie uint64 // >= 512 and < 1<<63; stable while the entry exists, and the same on every replica
 }
 
-// ReadDir calls fn for the entries after cookie (0: from the start; "." and ".." are left out)
-// until it returns false. eof reports that the end was reached. The caller checks read permission
-// with Access first. fn may use the Tx, but not change anything.
+// ReadDir calls fn for each entry after cookie until fn returns false. A cookie of 0 starts at the
+// beginning, and "." and ".." are omitted. eof reports whether the end was reached. The caller must
+// first check read permission with Access. fn may read through the Tx but must not change anything.
 func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
 	dir, errno = tx.current(dir)
 	if errno != OK {

@@ -5,10 +5,10 @@ import (
 	"fmt"
 )
 
-// Effects are the object changes of one log entry. They are stored with the metadata until a
+// The "effects" of a log entry are its object changes. They are recorded in the metadata until a
 // checkpoint has made them durable. After a crash the metadata may be newer than the objects, and
-// Redo replays the changes in log order. Redo needs no other metadata, which would be too new, and
-// no copy of the data, which is in the log entry.
+// Redo replays the effects in log order. Redo does not use the other metadata, which would be too
+// new. Written data is not duplicated in the effects, because it is in the log entry.
 
 type objectOpKind uint8
 
@@ -19,7 +19,8 @@ const (
 	opAllocate objectOpKind = 4
 	opRemove   objectOpKind = 5
 
-	// In effects only: the data of the write is in the log entry, not in the record.
+	// opWriteEntry occurs only in encoded effects. It is a write whose data is stored in the log
+	// entry rather than in the effects record.
 	opWriteEntry objectOpKind = 6
 )
 

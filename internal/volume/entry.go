@@ -34,7 +34,8 @@ const (
 // replicas never see the call's credentials, so they need no keys or name service to apply it.
 type Entry struct {
 	Kind EntryKind
-	// Proposal identifies the proposer's waiter: node<<48 | counter. Other replicas ignore it.
+	// Proposal identifies the request that waits for this entry on the proposing node. It is
+	// node<<48 | counter. Other replicas ignore it.
 	Proposal uint64
 	Time     int64
 	Client   netip.AddrPort
@@ -43,10 +44,10 @@ type Entry struct {
 	SeqFlags uint32
 	Random   uint64
 	Rules    []Rule
-	// Call is the call of an EntryCall, with the caller's identity. Its Args take the place of
-	// Payload.
+	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
+	// then used instead of Payload.
 	Call rpc.Call
-	// Groups are Request.Groups.
+	// See Request.Groups.
 	Groups []uint32
 	// Payload aliases the encoded entry after DecodeEntry.
 	Payload []byte
@@ -72,9 +73,9 @@ const (
 	ruleBytes     = 16
 )
 
-// HeadroomBytes returns how much space a buffer needs in front of an RPC record so that the header
-// of an entry with that many rules can replace the RPC header in place. The fields that describe
-// the call are never longer than the RPC header.
+// HeadroomBytes returns the space to leave in front of an RPC record so that an entry header with
+// the given number of rules can overwrite the RPC header in place. The header fields that describe
+// the call need no extra space, because they are never longer than the RPC header.
 func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes }
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
@@ -157,11 +158,12 @@ func (e *Entry) Encode() []byte {
 	return append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(payload))), payload...)
 }
 
-// ErrBadEntry is returned for a log entry that no release of Holdfast wrote.
+// ErrBadEntry is returned for a malformed log entry, which no release of Holdfast could have
+// written.
 var ErrBadEntry = errors.New("volume: log entry is malformed")
 
-// DecodeEntry decodes b into e. The payload, or the arguments of a call, alias b. It returns
-// ErrUnknownEntry for a field of a newer release.
+// DecodeEntry decodes b into e. e.Payload and e.Call.Args alias b. It returns ErrUnknownEntry if
+// the header has a field that only a newer release understands.
 func DecodeEntry(b []byte, e *Entry) error {
 	if len(b) < entryFixedBytes {
 		return fmt.Errorf("%w: %d bytes", ErrBadEntry, len(b))
@@ -244,7 +246,7 @@ func Sender(entry []byte) netip.Addr {
 	return netip.AddrFrom16([16]byte(entry[40:]))
 }
 
-// Request returns the call of the EntryCall at index in the form that programs execute.
+// Request converts an EntryCall at the given log index to the Request that a Program executes.
 func (e *Entry) Request(index uint64) Request {
 	return Request{
 		Call: e.Call, Client: e.Client, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,

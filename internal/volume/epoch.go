@@ -20,8 +20,8 @@ type Epoch struct {
 	// Secret, which must be random, becomes the volume's secret. Clients then see a different
 	// server, and all handles from the previous epoch are stale.
 	Secret Secret
-	// TakeOver keeps the volume's old secret, so that it replaces a permanently lost volume and
-	// existing mounts keep working. See Volume.renewInodes.
+	// TakeOver keeps the volume's old secret. The volume can then stand in for the permanently lost
+	// original, and existing mounts keep working. See Volume.renewInodes.
 	TakeOver bool
 }
 
@@ -45,7 +45,8 @@ func (tx *Tx) restored(e *Entry) error {
 	if err := tx.identify(identity); err != nil {
 		return err
 	}
-	// Clients whose mounts survive may still be waiting for the former leader and must be woken.
+	// Keep the recorded connections in a takeover. Those clients' mounts survive, so they may still
+	// be waiting for the former leader and must be woken.
 	if takesOver := identity[0] != 0; !takesOver {
 		tx.dropClientsBefore(tx.state.nextClient)
 	}
@@ -60,8 +61,8 @@ func (tx *Tx) restored(e *Entry) error {
 	return nil
 }
 
-// identify raises a restored volume to the cluster version and, unless it takes over, gives it a
-// new identity. b is the payload of an EntryRestored after the backup's index.
+// identify raises a restored volume to the cluster version and gives it a new secret, unless
+// Epoch.TakeOver was set. b is the rest of the EntryRestored payload after the backup's index.
 func (tx *Tx) identify(b []byte) error {
 	takeOver, version := b[0] != 0, b[1:]
 	if err := tx.raiseVersion(version); err != nil || takeOver {
@@ -71,9 +72,9 @@ func (tx *Tx) identify(b []byte) error {
 }
 
 // StartEpoch continues a volume from a replica that may be missing the most recently acknowledged
-// changes. The replica holds all that remains of the previous epoch, up to the entry last.
-// Afterwards, Applied is the index from which the new log must start. The volume must not be used
-// concurrently. After an error or a crash, reopen the volume and call StartEpoch again.
+// changes. last is the index of the last entry of the previous epoch that the replica still has.
+// Afterwards, the new log must start at Applied. The volume must not be used concurrently. After an
+// error or a crash, reopen the volume and call StartEpoch again.
 func (v *Volume) StartEpoch(last uint64, epoch Epoch) error {
 	history, err := loadHistory(v.store)
 	if n := len(history); err == nil && (n == 0 || history[n-1].restored != v.Applied()) {
@@ -104,8 +105,8 @@ func (w *metaWriter) deleteProtocolState() {
 	w.batch.DeleteRange([]byte{prefixProgram}, []byte{prefixProgram + 1})
 }
 
-// beginEpoch starts a new epoch. Clients and backups may have seen the previous epoch up to last or
-// beyond.
+// beginEpoch starts a new epoch. Clients and backups may have seen entries of the previous epoch up
+// to the index last, or even later ones.
 func (v *Volume) beginEpoch(last uint64, epoch *Epoch) error {
 	index := max(restoredIndex(last, epoch.Now), v.Applied()+1) // the volume may have reached that index before a crash
 	if epoch.TakeOver {
@@ -121,8 +122,8 @@ func (v *Volume) beginEpoch(last uint64, epoch *Epoch) error {
 	return err
 }
 
-// persistEpoch makes the start of an epoch durable. Its entry is in no log, so any of its work that
-// a crash left undone is finished here.
+// persistEpoch makes the start of an epoch durable. The EntryRestored is not in any log and cannot
+// be replayed, so persistEpoch also finishes any of its work that a crash interrupted.
 func (v *Volume) persistEpoch() error {
 	if err := v.removeStrayObjects(); err != nil {
 		return err
@@ -131,13 +132,14 @@ func (v *Volume) persistEpoch() error {
 	return err
 }
 
-// renewInodes protects clients that saw the end of the previous epoch, which this state is missing.
-// A client that appended to a file in that period would continue at an offset beyond the file's end
-// and leave a hole. The affected files are unknown, so all regular files get new handles and their
-// old handles become stale. Other handles stay valid, so that mounts and working directories keep
-// working, and clients see those inodes as changed.
+// renewInodes protects clients that saw changes from the previous epoch that have been lost. If
+// such a client had appended to a file, it would continue writing beyond the file's end and leave a
+// hole. The affected files are unknown, so the handles of all regular files are made stale. Other
+// handles stay valid, so that mounts and working directories keep working, but clients see those
+// inodes as changed.
 //
-// Files keep their change attributes, so the next backup can skip the data that it already has.
+// Regular files keep their change attributes, so the next backup can skip the data that it already
+// has.
 func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
 	meta, err := v.store.SnapshotMeta()
 	if err != nil {

@@ -146,7 +146,7 @@ func TestStartEpoch(t *testing.T) {
 		t.Errorf("a directory was %+v and is %+v", dir, n)
 	}
 	if len(h.v.Clients()) != 1 {
-		t.Error("nobody knows which clients are to be woken")
+		t.Error("the clients to be woken are not recorded")
 	}
 	for since, want := range map[uint64]error{last: nil, last + 1: ErrNotInHistory, begins - 1: ErrNotInHistory} {
 		c, err := h.v.BeginCopy(since, func(*Piece) {})

@@ -104,8 +104,8 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 }
 
 // setExports applies an EntryExports. It ignores a table that CheckExports rejects, and omits an
-// export whose directory cannot be created because a file is in the way. The entry is already in
-// the log, so every replica must handle it the same way.
+// export whose directory cannot be created because a file is in the way. Neither case is an error,
+// because the entry is already in the log and every replica must handle it the same way.
 func (tx *Tx) setExports(payload []byte) error {
 	specs, err := DecodeExports(payload)
 	if err != nil {
@@ -135,10 +135,11 @@ func (tx *Tx) setExports(payload []byte) error {
 	return nil
 }
 
-// stampExports sets Since for each export of a new table. An export keeps its old handles only if
-// it and every export nested in it already existed. Otherwise a handle to a file that now belongs
-// to the inner export would open the file under the outer export's rules. No such handle exists if
-// the inner export's directory was just created, that is, if its inode number is at least firstNew.
+// stampExports sets Since for each export in a new table, which determines whether the export's old
+// handles stay valid. They stay valid only if the export and all exports nested in it already
+// existed. Otherwise an old handle could open a file in a new inner export under the outer export's
+// rules. An inner export whose directory was just created (inode number >= firstNew) does not
+// count, because no old handle can point into it.
 func (tx *Tx) stampExports(table []Export, firstNew Ino) {
 	before := make(map[string]Export, len(tx.exports))
 	for _, x := range tx.exports {
@@ -191,8 +192,8 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 // owned by root.
 func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
 	dir, errno := tx.inode(RootIno)
-	// The root exists before its export does, but in a new volume it counts as created for the
-	// export.
+	// The root directory always exists. In a new volume, give it the export's owner and mode as if
+	// it had just been created for the export.
 	if errno == OK && s.Path == "/" && len(tx.exports) == 0 && tx.state.nextIno == RootIno+1 {
 		if mode := cmp.Or(s.Mode, dir.Mode); mode != dir.Mode || s.UID != dir.UID || s.GID != dir.GID {
 			dir, errno = tx.SetAttr(nil, dir, SetAttr{Mode: &mode, UID: &s.UID, GID: &s.GID}, true)

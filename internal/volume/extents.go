@@ -5,9 +5,10 @@ import (
 	"slices"
 )
 
-// extent is a run of file blocks, of which at most used hold data. All of them do, unless the
-// extent was joined from several to stay within maxExtents. inexact means that all blocks of a
-// joined extent are counted although some may hold no data.
+// extent is the range of file blocks [first, end). The used field is an upper bound on how many of
+// them hold data. Normally all of them do, but an extent that was merged from several to stay
+// within maxExtents may contain holes. inexact is set if used has reached the extent's length
+// although holes may remain.
 type extent struct {
 	first, end, used uint64
 	inexact          bool
@@ -18,7 +19,7 @@ func (e extent) blocks() uint64 { return e.end - e.first }
 // full reports whether all blocks are known to hold data.
 func (e extent) full() bool { return e.used == e.blocks() && !e.inexact }
 
-// count sets the upper bound on the data blocks of an extent that is not full.
+// count sets e.used for an extent that may contain holes, capping it at the extent's length.
 func (e *extent) count(used uint64) {
 	e.used = min(used, e.blocks())
 	e.inexact = e.used == e.blocks()
@@ -50,7 +51,8 @@ func (x extents) used() (blocks uint64) {
 	return blocks
 }
 
-// push appends an extent that follows all others.
+// push appends e, which must lie after all extents in x, and merges it with the last extent if
+// possible.
 func (x extents) push(e extent) extents {
 	if last := len(x) - 1; last >= 0 && x[last].end == e.first && x[last].full() && e.full() {
 		x[last].end, x[last].used = e.end, x[last].used+e.used
@@ -149,9 +151,9 @@ func (x extents) join() extents {
 	return x
 }
 
-// encode returns the form stored in an inode. For each extent it writes the size of the preceding
-// hole, the number of blocks, and the number of blocks without data. No extent is empty, so a last
-// number equal to the block count marks an inexact extent.
+// encode returns the encoding that is stored in an inode. Each extent is three uvarints: the size
+// of the preceding hole, the number of blocks, and the number of blocks without data. If the third
+// equals the second, the extent is inexact; this is unambiguous because no extent is empty.
 func (x extents) encode() string {
 	b := make([]byte, 0, 8*len(x))
 	at := uint64(0)
@@ -168,13 +170,13 @@ func (x extents) encode() string {
 	return string(b)
 }
 
-// extents returns the data ranges of a mapped file.
+// extents returns the data ranges of a sparse file. n.mapped must be set.
 func (n *Inode) extents() extents {
 	x, _ := decodeExtents(n.data) // it came from encode or was validated when it was read
 	return x
 }
 
-// setExtents sets the data ranges of a mapped file.
+// setExtents stores the data ranges of a sparse file and updates Used. n.mapped must be set.
 func (n *Inode) setExtents(x extents) { n.data, n.Used = x.encode(), x.used()*blockBytes }
 
 func validExtents(data string) bool { _, ok := decodeExtents(data); return ok }

@@ -64,8 +64,8 @@ func TestExtents(t *testing.T) {
 	}
 }
 
-// TestPunchedSpace makes holes in a file that has some already: what is punched does not count any
-// more, and what is written twice counts once.
+// TestPunchedSpace punches holes in a file that is already sparse. Punched ranges no longer count
+// as used, and ranges that are written twice count once.
 func TestPunchedSpace(t *testing.T) {
 	const part = 1 << 20
 	want := []uint64{4, 2, 3, 3, 2, 1} // parts that count after each step

@@ -29,12 +29,13 @@ type Secret [16]byte
 // Handles encodes and decodes the file handles of a volume. It is immutable and is replaced when
 // the secret or the exports change.
 //
-// The seal is SipHash-2-4 over the handle's other bytes and the index since which the export has
-// had its present extent (Export.Since). A handle therefore opens only the inode it was issued for,
-// and only through the same export, volume and cluster. It becomes stale when a nested export with
-// its own rules is created, or when the export is removed and recreated. Only an export's root is
-// sealed without that index. Its handle grants no more than a new mount would grant the same
-// client, so mounts survive such changes.
+// Each handle ends with a seal: a SipHash-2-4 MAC over the handle's other bytes and Export.Since,
+// the log index at which the export's scope last changed. A handle therefore opens only the inode
+// it was issued for, and only through the same export, volume and cluster. It becomes stale when a
+// nested export with its own rules is created, or when the export is removed and recreated.
+//
+// The seal of an export's root handle omits Export.Since, so that mounts survive such changes. This
+// is safe because that handle grants no more than a new mount would grant the same client.
 type Handles struct {
 	keyed   bool
 	k0, k1  uint64
@@ -106,10 +107,10 @@ func (s *Handles) Append(b []byte, h Handle) []byte {
 	return binary.BigEndian.AppendUint64(b, s.seal(b[at:], since))
 }
 
-// Decode is the inverse of Append. It returns ErrStale for any handle that this volume did not
-// issue or no longer honors. A client that copies between two servers presents one server's handles
-// to the other, and falls back automatically only after that error. The caller must check whether
-// the inode exists.
+// Decode is the inverse of Append. The caller must check whether the inode exists. Decode returns
+// ErrStale for any handle that this volume did not issue or no longer honors. The choice of error
+// matters: a client that copies between two servers presents one server's handles to the other, and
+// falls back automatically only on ErrStale.
 func (s *Handles) Decode(b []byte) (Handle, Errno) {
 	if len(b) != HandleBytes || b[0] != handleVersion || b[1]|b[2]|b[3]|b[20]|b[21]|b[22]|b[23] != 0 {
 		return Handle{}, ErrStale
@@ -126,8 +127,8 @@ func (s *Handles) Decode(b []byte) (Handle, Errno) {
 	return h, OK
 }
 
-// HandleExport returns the export that b claims to belong to, without verification. It is for
-// rejecting early a request that would be rejected anyway.
+// HandleExport returns the export ID in the handle b without verifying the seal. Use it only to
+// reject a request early if it would be rejected anyway.
 func HandleExport(b []byte) (export uint32, ok bool) {
 	if len(b) < 8 {
 		return 0, false
@@ -144,7 +145,8 @@ func HandleInode(b []byte) (Ino, bool) {
 	return Ino(binary.BigEndian.Uint64(b[8:])), true
 }
 
-// since returns the index that is sealed with h, and false if there is no such export.
+// since returns the value of Export.Since that goes into the seal of h. It returns false if h's
+// export does not exist.
 func (s *Handles) since(h Handle) (uint64, bool) {
 	if h.Export == 0 {
 		return 0, true
@@ -175,7 +177,8 @@ func (s *Handles) seal(fields []byte, since uint64) uint64 {
 // Identity returns a string that distinguishes this volume from all others in any cluster. It is
 // not secret.
 func (s *Handles) Identity() string {
-	// No handle has this length, so no handle has this seal.
+	// The input differs in length from that of any seal, so the result never matches a handle's
+	// seal.
 	a, b := siphash.Hash128(s.k0, s.k1, []byte("identity"))
 	return fmt.Sprintf("%016x%016x", a, b)
 }

@@ -49,7 +49,7 @@ func TestStatusWhileDiskHangs(t *testing.T) {
 	select {
 	case <-looked:
 	case <-time.After(10 * time.Second):
-		t.Fatal("who looks at the volume waits for its disk")
+		t.Fatal("querying the volume blocks on its disk")
 	}
 	close(s.release)
 	if err := <-applied; err != nil {

@@ -7,15 +7,15 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// restoring records the start of a new epoch. The entries from backup+1 to restored-1 belong to a
-// previous epoch, and anything that a client or a backup knows about them is not part of this
-// volume's history.
+// restoring records the start of a new epoch. The indexes from backup+1 to restored-1 are not part
+// of this volume's history. If a client or a backup has seen entries with those indexes, they came
+// from an earlier epoch and were lost.
 type restoring struct {
 	backup   uint64 // the last entry of the previous epoch that the state includes
 	restored uint64 // the first index of the new epoch
 }
 
-// loadHistory returns the epoch starts in the state's history, oldest first.
+// loadHistory returns the start of each recorded epoch, oldest first.
 func loadHistory(s store.Store) ([]restoring, error) {
 	b, err := get(s, keyHistory)
 	if err != nil {
@@ -31,15 +31,15 @@ func loadHistory(s store.Store) ([]restoring, error) {
 	return all, nil
 }
 
-// epochBits is log2 of the number of changes allowed per second. That is far more than any machine
-// can write, even if one log entry makes several changes.
+// epochBits is log2 of the number of log indexes that restoredIndex reserves per second. That is
+// far more than any machine can use, even if one log entry makes several changes.
 const epochBits = 24
 
-// restoredIndex returns the index at which a volume continues when it starts a new epoch at now
-// (Unix nanoseconds) from its state at applied. Change attributes are derived from the index, and
-// clients remember values from the previous epoch, whose last index may be unknown. The result is
-// therefore an index that no log can have reached by now or, if the clock is wrong, an index far
-// beyond applied.
+// restoredIndex returns the first index of a new epoch, given the applied index and the time in
+// Unix nanoseconds. The result must exceed every index of the previous epoch, because change
+// attributes are derived from the index and clients remember the old values. That epoch's last
+// index may be unknown, so the result is an index that no log can have reached by now. In case the
+// clock is wrong, it is also far beyond applied.
 func restoredIndex(applied uint64, now int64) uint64 {
 	return max(uint64(max(now, 0))/1e9, applied>>epochBits+2) << epochBits
 }

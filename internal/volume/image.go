@@ -42,9 +42,10 @@ type Image struct {
 	meta  store.MetaSnapshot
 }
 
-// Image captures the volume at its applied index for a replica that has everything up to since (0
-// if it has nothing). A replica that may have lost object writes in a crash has less than it
-// applied; ReplayFrom()-1 is always a safe since.
+// Image captures the volume at its applied index, for a receiving replica that already has all
+// changes up to the index since (0 if it has nothing). The receiver's applied index is not always a
+// safe value for since, because it may have lost object writes in a crash. Its ReplayFrom()-1 is
+// always safe.
 func (v *Volume) Image(since uint64) (*Image, error) {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -189,9 +190,9 @@ func (f *frameWriter) frame(kind byte, ino Ino, off uint64, data []byte) {
 	f.write(data)
 }
 
-// Install replaces this replica's state with the image in r, and may read beyond its end. After an
-// error or a crash, the state is invalid until another Install succeeds: Valid reports false and
-// Applied returns 0. Only a stream without a valid image header leaves the state unchanged.
+// Install replaces this replica's state with the image in r. It may read r beyond the end of the
+// image. If the image header is invalid, the state is unchanged. After any other error or a crash,
+// the state is invalid until another Install succeeds: Valid reports false and Applied returns 0.
 func (v *Volume) Install(r io.Reader) error {
 	v.checkpointing.Lock()
 	defer v.checkpointing.Unlock()
@@ -256,7 +257,8 @@ func (v *Volume) invalidate() error {
 	return v.load(false)
 }
 
-// validate marks the state as complete and loads it. Objects may reflect entries up to ahead.
+// validate marks the state as complete and loads it. ahead is the highest log index that the
+// objects may reflect.
 func (v *Volume) validate(index, ahead uint64) error {
 	if err := v.store.SyncObjects(context.Background()); err != nil {
 		return err

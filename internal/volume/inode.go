@@ -48,7 +48,7 @@ func (tx *Tx) inode(ino Ino) (*Inode, Errno) {
 	return n, OK
 }
 
-// current returns the state of n within the Tx.
+// current returns the latest version of n, including any changes made in this Tx.
 func (tx *Tx) current(n *Inode) (*Inode, Errno) {
 	if !tx.writable {
 		return n, OK
@@ -56,7 +56,8 @@ func (tx *Tx) current(n *Inode) (*Inode, Errno) {
 	return tx.inode(n.Ino)
 }
 
-// touch stamps a change to n, which must be an unshared copy, and makes it current.
+// touch updates the ctime and change attribute of n and records it in the Tx as the current
+// version. n must be an unshared copy.
 func (tx *Tx) touch(n *Inode) {
 	n.Ctime = tx.now
 	if n.Change < tx.index {
@@ -125,8 +126,8 @@ func (tx *Tx) free(n *Inode) {
 	tx.removeObject(n.Ino)
 }
 
-// ReleaseOrphan frees an inode whose last name is gone if no program holds it open any longer. A
-// program calls it after it dropped an open.
+// ReleaseOrphan frees an unlinked inode unless a program still holds it open. A program calls it
+// after closing the file.
 func (tx *Tx) ReleaseOrphan(ino Ino) {
 	if tx.changeable() != OK {
 		return

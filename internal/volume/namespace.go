@@ -33,7 +33,8 @@ func checkName(name string) Errno {
 
 func isDots(name string) bool { return name == "." || name == ".." }
 
-// directory returns the current state of dir, checked for its type and permissions.
+// directory returns the current version of dir. It fails unless dir is a directory on which the
+// caller has the permissions in want.
 func (tx *Tx) directory(c *Cred, dir *Inode, want uint32) (*Inode, Errno) {
 	dir, errno := tx.current(dir)
 	if errno != OK {
@@ -73,8 +74,8 @@ func (tx *Tx) Lookup(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 // Parent returns "..".
 func (tx *Tx) Parent(c *Cred, dir *Inode) (*Inode, Errno) { return tx.Lookup(c, dir, "..") }
 
-// vacant checks that the caller may add name to dir and that it is not taken. It returns the
-// current dir.
+// vacant checks that name does not exist in dir and that the caller may add it. It returns the
+// current version of dir.
 func (tx *Tx) vacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	if errno := tx.changeable(); errno != OK {
 		return nil, errno
@@ -101,7 +102,7 @@ func (tx *Tx) vacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	return dir, permitted(c, dir, permWrite)
 }
 
-// addName adds an entry for n to dir and stamps the directory.
+// addName adds an entry for n to dir and updates the directory's attributes.
 func (tx *Tx) addName(dir *Inode, name string, n *Inode) Errno {
 	if errno := tx.addEntry(dir.Ino, name, n.Ino, n.Type); errno != OK {
 		return errno
@@ -115,7 +116,7 @@ func (tx *Tx) addName(dir *Inode, name string, n *Inode) Errno {
 	return OK
 }
 
-// touchDir stamps a change of a directory's entries.
+// touchDir updates a directory's mtime, ctime and change attribute after its entries have changed.
 func (tx *Tx) touchDir(d *Inode) {
 	d.Mtime = tx.now
 	tx.touch(d)
@@ -205,8 +206,9 @@ func (tx *Tx) Mkdir(c *Cred, dir *Inode, name string, attr SetAttr) (*Inode, Err
 	return tx.enter(dir, name, n, &attr)
 }
 
-// firstAttributes sets owner, mode and times of a new inode. Owners that the caller may not set are
-// ignored, as NFS servers do: a squashed client sends them in good faith.
+// firstAttributes sets the owner, mode and times of a new inode. As is usual for NFS servers, it
+// ignores a requested owner or group that the caller may not set, because a squashed client sends
+// them in good faith.
 func (tx *Tx) firstAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32) {
 	if c != nil {
 		n.UID, n.GID = c.UID, c.GID
@@ -239,7 +241,7 @@ func (tx *Tx) firstAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32
 	}
 }
 
-// Link adds a name.
+// Link creates a hard link to n in dir.
 func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 	dir, errno := tx.vacant(c, dir, name)
 	if errno != OK {
@@ -317,7 +319,7 @@ func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
 	return tx.dropName(dir, cookie, n)
 }
 
-// dropName removes the entry of n at cookie and stamps both inodes.
+// dropName removes the entry for n at cookie and updates the attributes of both dir and n.
 func (tx *Tx) dropName(dir *Inode, cookie uint64, n *Inode) Errno {
 	if errno := tx.removeEntry(dir.Ino, cookie); errno != OK {
 		return errno
@@ -332,8 +334,8 @@ func (tx *Tx) dropName(dir *Inode, cookie uint64, n *Inode) Errno {
 	return OK
 }
 
-// exported reports whether n is the directory of an export or is on the path between two nested
-// exports. Its name must not change.
+// exported reports whether n is the root of an export or an ancestor of a nested export. Such a
+// directory must not be renamed or removed.
 func (tx *Tx) exported(n *Inode) bool {
 	for i := range tx.exports {
 		if tx.exports[i].Root == n.Ino {

@@ -65,8 +65,8 @@ func AccessSupported(t FileType) uint32 {
 	return AccessRead | AccessModify | AccessExtend | AccessExecute
 }
 
-// Access returns which of the ACCESS4_* bits in want (RFC 8881 section 18.1: READ 1, LOOKUP 2,
-// MODIFY 4, EXTEND 8, DELETE 16, EXECUTE 32; XAREAD 64 and so on) the caller has.
+// Access returns the subset of the ACCESS4_* bits in want that the caller is granted. See RFC 8881
+// section 18.1 and the constants AccessRead, AccessLookup and so on.
 func (tx *Tx) Access(c *Cred, n *Inode, want uint32) uint32 {
 	p := perms(c, n)
 	var have uint32
@@ -108,7 +108,8 @@ func (tx *Tx) MayOpen(c *Cred, n *Inode, read, write bool) Errno {
 	return OK
 }
 
-// MayOpenAtAll reports whether the caller may open n for reading or for writing under a rule.
+// MayOpenAtAll reports whether the export rule and the permissions allow the caller to open n for
+// either reading or writing.
 func (tx *Tx) MayOpenAtAll(c *Cred, n *Inode, rule Rule) bool {
 	return tx.MayOpen(c, n, true, false) == OK || !rule.ReadOnly && tx.MayOpen(c, n, false, true) == OK
 }

@@ -214,7 +214,7 @@ func TestSetAttrRules(t *testing.T) {
 		{"chmod by the owner", aliceCred, 0o644, 100, SetAttr{Mode: u(0o4755)}, false, OK, 0o4755},
 		{"chmod by another", bobCred, 0o666, 100, SetAttr{Mode: u(0o777)}, false, ErrPerm, 0o666},
 		{"chmod setgid by a member", aliceCred, 0o644, 500, SetAttr{Mode: u(0o2755)}, false, OK, 0o2755},
-		{"chmod setgid by a stranger to the group", aliceCred, 0o644, 900, SetAttr{Mode: u(0o2755)}, false, OK, 0o755},
+		{"chmod setgid by a non-member of the group", aliceCred, 0o644, 900, SetAttr{Mode: u(0o2755)}, false, OK, 0o755},
 		{"chmod setgid by root", rootCred, 0o644, 900, SetAttr{Mode: u(0o2755)}, false, OK, 0o2755},
 		{"chown by the owner", aliceCred, 0o644, 100, SetAttr{UID: u(200)}, false, ErrPerm, 0o644},
 		{"chown to oneself", aliceCred, 0o644, 100, SetAttr{UID: u(100)}, false, OK, 0o644},

@@ -6,8 +6,8 @@ import (
 )
 
 // Program is one RPC program and version whose calls the volume executes. A Program keeps its state
-// in memory for speed and mirrors every change with Tx.Put and Tx.Del, so that Load finds it again;
-// memory and Put must always agree.
+// in memory for speed and persists every change with Tx.Put and Tx.Del, so that Load can restore
+// it. The in-memory and stored state must always agree.
 type Program interface {
 	// Number returns the RPC program and version.
 	Number() (prog, vers uint32)
@@ -15,12 +15,12 @@ type Program interface {
 	// the request (no state) and may run concurrently.
 	Mutates(req *Request) bool
 	// Execute runs the call and appends the results (everything after the accepted-reply header) to
-	// reply. If it returns a status other than Success, the appended bytes are dropped but its
-	// changes are not, so it must decode before it acts.
+	// reply. If it returns a status other than Success, the appended bytes are dropped but changes
+	// to the volume are kept. It must therefore decode all arguments before it changes anything.
 	Execute(tx *Tx, req *Request, reply *xdr.Encoder) rpc.AcceptStat
-	// Command runs one of the program's own logged commands (with a payload from its leader side),
-	// such as the expiry of a client. An error stops the replica, so a command that is merely
-	// outdated must be ignored instead.
+	// Command runs a logged command that the program itself proposed on the leader, such as the
+	// expiry of a client. An error stops the replica, so a command that is merely outdated must be
+	// ignored instead.
 	Command(tx *Tx, payload []byte) error
 	// Load rebuilds the program's in-memory state from the volume's metadata, discarding the old
 	// state. It is called before any Execute, and again after Install.
@@ -33,13 +33,13 @@ type Program interface {
 // Guard is a Program whose clients may hold delegations, which promise that a file does not change
 // until the client is notified.
 type Guard interface {
-	// BreakDelegations is called in Apply before a request from the client returned by Tx.Client
-	// changes ino. Any result other than OK is the reply to the request, which has changed nothing
-	// and must be retried.
+	// BreakDelegations is called in Apply before a request changes ino. Tx.Client identifies the
+	// requesting client. Any result other than OK is sent as the reply; the request has then
+	// changed nothing and must be retried.
 	BreakDelegations(tx *Tx, ino Ino) Errno
-	// Observe is called before a client learns a file's content or locks, because another client
-	// may have changed them without reporting it yet. Any result other than OK is the reply to the
-	// request, which must be retried.
+	// Observe is called before a file's content or locks are reported to a client, because a
+	// delegation holder may have changed them without telling the server yet. Any result other than
+	// OK is sent as the reply, and the request must be retried.
 	Observe(tx *Tx, ino Ino) Errno
 	// ClientView is called before the size, times or change attribute of n are reported to a
 	// client. It returns the inode to report.
@@ -71,12 +71,13 @@ func (tx *Tx) ClientView(n *Inode) (*Inode, Errno) {
 	return tx.v.guard.ClientView(tx, n)
 }
 
-// PendingCallbacks holds the information that a read-only request needs from clients that may have
-// unreported changes to files (Guard). The volume makes no callbacks itself. It records which are
-// needed, and the leader makes them and executes the request again.
+// PendingCallbacks lists the callbacks that a read-only request needs because other clients may
+// have unreported changes to files (see Guard). The volume only records them. The leader makes the
+// callbacks and then executes the request again.
 type PendingCallbacks struct {
-	// Ask lists files whose current size another client may know. Recall lists files whose
-	// delegation another client must return first. The reply is meaningless unless both are empty.
+	// Ask lists the files whose current size must be requested from a delegation holder. Recall
+	// lists the files whose delegation must be recalled first. The request's reply is valid only if
+	// both are empty.
 	Ask, Recall []Ino
 	// Sizes holds the answers of clients that have changed a file, keyed by delegation number. A
 	// nil size means that the volume's size is correct.
@@ -92,9 +93,9 @@ func (h *PendingCallbacks) Pending() bool { return len(h.Ask)+len(h.Recall) > 0 
 // PendingCallbacks returns the pending callbacks of a read-only request, or nil in Apply.
 func (tx *Tx) PendingCallbacks() *PendingCallbacks { return tx.callbacks }
 
-// Modified records that a client has changed a file but has not written the change back yet. It
-// does not update the modification time, because the write sets it on arrival and the client may
-// have set another time since it was asked.
+// Modified records that a client has changed a file in its cache but has not written the change
+// back yet. It leaves the modification time alone, because the write will set it on arrival, and
+// because the client may have set a different time since the callback.
 func (tx *Tx) Modified(ino Ino) {
 	n, errno := tx.inode(ino)
 	if errno != OK {

@@ -8,8 +8,8 @@ func programKey(prog byte, key []byte) []byte {
 	return append(append(k, prefixProgram, prog), key...)
 }
 
-// Put sets a record of a program's state. Keys are private to prog, a small number that the program
-// picks: nfs4 4, nfs3 3. Key and value must not be changed afterwards.
+// Put stores a record of a program's state. prog is a small number that gives each program its own
+// key space (4 for nfs4, 3 for nfs3). The caller must not modify key or value afterwards.
 func (tx *Tx) Put(prog byte, key, value []byte) {
 	if tx.writable {
 		tx.batch.Set(programKey(prog, key), value)
@@ -23,8 +23,8 @@ func (tx *Tx) Del(prog byte, key []byte) {
 	}
 }
 
-// ScanState calls fn for the records of a program's state in key order, for Program.Load. It does
-// not see records that the current entry has Put.
+// ScanState calls fn for each record of a program's state in key order. It is intended for
+// Program.Load, and does not see records that the current entry has stored with Put.
 func (tx *Tx) ScanState(prog byte, fn func(key, value []byte) error) error {
 	var failed error
 	err := tx.store.Scan(programKey(prog, nil), programKey(prog+1, nil), func(key, value []byte) bool {

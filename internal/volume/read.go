@@ -1,7 +1,8 @@
 package volume
 
-// cuts lets readers detect that file data was truncated, punched or removed during their read.
-// Apply does this without the volume's lock, before the inode shows it. Guarded by Volume.mu.
+// cuts lets readers detect that an object was truncated, punched or removed (a "cut") during their
+// read. Apply cuts objects with the volume's lock released, before it updates the inode. Guarded by
+// Volume.mu.
 type cuts struct {
 	count   uint64           // number of cuts ever started
 	running map[Ino]struct{} // cuts started by the entry being applied
@@ -28,7 +29,8 @@ func (c *cuts) publish() {
 	}
 }
 
-// readTries is the number of unlocked attempts before a reader keeps the lock to exclude cuts.
+// readTries is the number of times that a reader tries with the lock released. After that, it holds
+// the lock during the read so that no cut can start.
 const readTries = 3
 
 // Read fills buf from off. It returns the number of bytes before the end of the file and whether

@@ -44,7 +44,7 @@ func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName st
 	if errno := tx.checkRename(c, &r); errno != OK {
 		return errno
 	}
-	moved, replaced := tx.BreakDelegations(r.n), tx.BreakDelegations(r.replaced) // recall both together
+	moved, replaced := tx.BreakDelegations(r.n), tx.BreakDelegations(r.replaced) // start both recalls before checking either result
 	if moved != OK || replaced != OK {
 		return max(moved, replaced)
 	}
@@ -79,7 +79,7 @@ func (tx *Tx) checkRename(c *Cred, r *renaming) Errno {
 		if errno := tx.checkNotBelow(r.n.Ino, r.to); errno != OK {
 			return errno
 		}
-		// Its ".." changes.
+		// Moving a directory changes its ".." entry, which requires write permission.
 		if errno := permitted(c, r.n, permWrite); errno != OK {
 			return errno
 		}
@@ -129,7 +129,8 @@ func (tx *Tx) checkNotBelow(ino Ino, dir *Inode) Errno {
 	}
 }
 
-// rename carries out a validated rename. It adds before it removes, because only adding can fail.
+// rename carries out a validated rename. It adds the new name before removing the old one, because
+// only the addition can fail.
 func (tx *Tx) rename(r *renaming) Errno {
 	if r.replaced != nil {
 		tx.replaceEntry(r.to.Ino, r.toCookie, r.toEntry, r.n.Ino, r.n.Type)

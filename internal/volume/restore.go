@@ -16,8 +16,8 @@ import (
 // Open finds the state invalid, and the next Restorer starts from scratch.
 type Restorer struct {
 	metaWriter
-	index uint64                   // of the last part
-	hash  func(name string) uint64 // of names; tests replace it to provoke collisions
+	index uint64                   // log index of the last copy that was completed with EndPart
+	hash  func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 }
 
 // metaWriter writes metadata in batches of a bounded size.
@@ -78,7 +78,7 @@ func (w *metaWriter) set(key, value []byte) error {
 	return w.added(len(key) + len(value))
 }
 
-// added commits the batch once it is large enough.
+// added adds bytes to the size of the batch, and commits the batch once it is large enough.
 func (w *metaWriter) added(bytes int) error {
 	if w.bytes += bytes; w.bytes < restoreBatchBytes {
 		return nil
@@ -147,7 +147,8 @@ func (r *Restorer) putMeta(p *Piece) error {
 	return r.added(len(key) + len(value))
 }
 
-// gone removes inodes that earlier parts created. No piece of the current part refers to them.
+// gone applies a PieceGone: it removes any inodes in the range that earlier copies created. No
+// other piece of the current copy refers to them.
 func (r *Restorer) gone(first Ino, count uint64) error {
 	if count > ^uint64(0)-uint64(first) {
 		return fmt.Errorf("%w: %d inodes from %d", ErrBadPiece, count, first)
@@ -178,7 +179,7 @@ func (r *Restorer) gone(first Ino, count uint64) error {
 	}
 }
 
-// EndPart completes the pieces of one Copy, which was taken at index.
+// EndPart marks the end of one Copy's pieces. index is the log index at which that copy was taken.
 func (r *Restorer) EndPart(index uint64) error {
 	if err := r.commit(); err != nil {
 		return err
@@ -198,7 +199,8 @@ func (r *Restorer) EndPart(index uint64) error {
 	return nil
 }
 
-// Checksum digests the state as Volume.Checksum did at the index of the last part.
+// Checksum returns the digest of the restored state. It matches the result of Volume.Checksum on
+// the original volume at the index of the last copy.
 func (r *Restorer) Checksum(ctx context.Context) (sum Digest, err error) {
 	meta, err := r.store.SnapshotMeta()
 	if err != nil {
@@ -213,11 +215,11 @@ func (r *Restorer) Checksum(ctx context.Context) (sum Digest, err error) {
 	return sum, nil
 }
 
-// Finish makes the restored state valid and durable. Clients must start over. It returns the
-// volume, whose Applied is the index from which the log of its replicas must start. It fails with
-// ErrBadStructure unless the state is a consistent file system.
+// Finish makes the restored state valid and durable, and returns the volume. The log of its
+// replicas must start at Applied. All client state is discarded. Finish fails with ErrBadStructure
+// unless the state is a consistent file system.
 func (r *Restorer) Finish(cfg Config, epoch Epoch) (_ *Volume, err error) {
-	defer func() { // the programs load records that the structure check does not cover
+	defer func() { // programs may panic on bad records, which the structure check does not cover
 		if p := recover(); p != nil {
 			err = badStructure("%v", p)
 		}

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// Scope is the set of up to two exports that a call names. Unused slots are 0.
+// Scope is the set of export IDs, at most two, that a call refers to. Unused slots are 0.
 type Scope [2]uint32
 
 // Add adds an export. It returns false if there is no free slot.
@@ -19,8 +19,8 @@ func (s *Scope) Add(export uint32) bool {
 	return false
 }
 
-// Scoped is a Program that can determine which exports' rules a call needs, so that log entries
-// need not carry the rules of all exports.
+// Scoped is a Program that can determine which exports a call uses. The log entry then needs to
+// carry the rules for those exports only.
 type Scoped interface {
 	// Scope returns the only exports whose rules can affect the outcome. It returns false if that
 	// depends on the volume's state, as when a path leads into a nested export. Like Mutates, it
@@ -28,8 +28,8 @@ type Scoped interface {
 	Scope(req *Request) (Scope, bool)
 }
 
-// Of returns a client's rules for the exports in s. all must be sorted by export. The result is
-// also sorted and may alias all.
+// Of selects the rules for the exports in s from a client's full list of rules, which must be
+// sorted by export. The result is also sorted and may alias the argument.
 func (s Scope) Of(all []Rule) []Rule {
 	find := func(export uint32) []Rule {
 		i, ok := slices.BinarySearchFunc(all, export, func(r Rule, export uint32) int { return cmp.Compare(r.Export, export) })

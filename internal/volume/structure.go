@@ -10,8 +10,9 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// ErrBadStructure is returned by a Restorer whose records do not form a file system. Checksums
-// cannot show that: they prove only that the records are the ones that were written.
+// ErrBadStructure is returned by a Restorer whose records do not form a consistent file system.
+// Checksums cannot detect this, because they prove only that the records are unchanged since they
+// were written.
 var ErrBadStructure = errors.New("volume: the records do not form a file system")
 
 func badStructure(format string, args ...any) error {
@@ -21,7 +22,7 @@ func badStructure(format string, args ...any) error {
 // maxCounter bounds indexes and inode numbers, so that they cannot overflow.
 const maxCounter = 1 << 62
 
-// structure checks the invariants that apply and the read operations rely on. It takes 16 bytes of
+// structure checks the invariants that Apply and the read operations rely on. It uses 16 bytes of
 // memory for each inode, and more for directories and inodes with extended attributes.
 type structure struct {
 	store store.Store
@@ -35,16 +36,18 @@ type structure struct {
 
 type inodeSummary struct {
 	ino Ino
-	// names is the number of directory entries still expected or, for an orphan, of orphan records.
+	// names is the number of directory entries for this inode that have not been seen yet. For an
+	// orphan, it counts the orphan record instead.
 	names  uint32
-	inline uint16 // the size of the inline content that is still expected
+	inline uint16 // size of the inline content; reset to 0 once the content has been found
 	typ    FileType
 	orphan bool
 }
 
 type dirSummary struct {
 	parent Ino
-	// entries and subdirs are the numbers still expected.
+	// entries and subdirs are the numbers of entries and subdirectories that have not been seen
+	// yet.
 	entries, subdirs uint64
 	reached          bool // there is a path from the root
 }
@@ -61,7 +64,8 @@ func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
 	return c.state, nil
 }
 
-// scan calls fn for the records with a prefix, whose keys must have a length within the bounds.
+// scan calls fn for each record whose key starts with prefix. It fails if a key's length is not
+// between shortest and longest.
 func (c *structure) scan(prefix byte, shortest, longest int, fn func(key, value []byte) error) error {
 	var failed error
 	err := c.store.Scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) bool {
@@ -133,7 +137,8 @@ func (c *structure) checkInodes() error {
 	})
 }
 
-// flaw describes why an inode is invalid in isolation, or returns "".
+// flaw describes what is wrong with an inode, without considering other records. It returns "" if
+// the inode is valid.
 func (n *Inode) flaw() string {
 	switch {
 	case n.Type < TypeFile || n.Type > TypeFIFO:
@@ -197,7 +202,7 @@ func (c *structure) checkXattrs() error {
 func (c *structure) checkEntries() error {
 	var (
 		head  direntID // the last record of ordinal 0
-		more  bool     // its flag
+		more  bool     // the more flag of that record
 		names []string // names seen since head
 	)
 	return c.scan(prefixDirent, 17, 17, func(key, value []byte) error {
@@ -250,7 +255,7 @@ func (c *structure) checkOrphans() error {
 	})
 }
 
-// checkCounts verifies that all records that the inodes call for were found.
+// checkCounts verifies that every inode's content, names and entries were all found.
 func (c *structure) checkCounts() error {
 	for _, n := range c.inodes {
 		switch dir := c.dirs[n.ino]; {

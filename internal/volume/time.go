@@ -1,15 +1,16 @@
 package volume
 
-// clockSkew is the maximum difference, in nanoseconds, between properly maintained node clocks. A
-// time that is at most this far behind the last time is attributed to another leader's clock, and
-// file times do not go backward. Later changes thus look newer, and tools such as make are not
-// misled. A larger difference means that the clock was stepped, and the new time is used.
+// clockSkew is the maximum expected difference between node clocks, in nanoseconds. If an entry's
+// time is behind the previous entry's by at most this much, the cause is assumed to be a new
+// leader's clock, and file times keep moving forward. Later changes thus look newer, and tools such
+// as make are not misled. A larger difference means that the clock was stepped back, and the
+// entry's time is used as is.
 const clockSkew = 60e9
 
 // timeOf returns the time of an entry. Every timestamped entry gets a distinct time, because NFSv3
-// clients detect changes from times alone. An entry without a timestamp does not advance the time,
-// because replicas may skip entries that do not concern the volume either singly or in batches
-// (AdvanceTo).
+// clients detect changes from times alone. An entry without a timestamp does not advance the time.
+// Otherwise replicas would diverge, because one may apply such entries individually while another
+// skips them with AdvanceTo.
 func (s *state) timeOf(e *Entry) int64 {
 	switch behind := s.lastTime - e.Time; {
 	case behind < 0:

@@ -32,14 +32,14 @@ type Tx struct {
 	state   state
 	inodes  map[Ino]*Inode // nil: gone
 	dirents map[direntID]direntChange
-	looked  map[direntID]direntChange // records read from the store; a name is looked up before it is changed
+	looked  map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
 	inline  map[Ino][]byte            // nil: gone
 	orphans map[Ino]bool              // false: no longer an orphan
 	xattrs  map[xattrID][]byte        // nil: gone
 	batch   store.Batch               // everything else
 	exports []Export
 	handles *Handles
-	random  uint64 // of the entry
+	random  uint64 // the entry's random number
 	space   *FSStat
 	ops     []objectOp
 	started int // ops[:started] have run
@@ -111,9 +111,9 @@ func (tx *Tx) fail(doing string, err error) Errno {
 	return ErrIO
 }
 
-// unlocked calls wait, which waits for file data, with the volume's lock released. It reacquires
-// the lock even after a panic, because the caller's deferred unlock would otherwise crash the
-// process.
+// unlocked calls wait with the volume's lock released; it is used for blocking I/O on file data. It
+// reacquires the lock even after a panic, because the caller's deferred unlock would otherwise
+// crash the process.
 func (tx *Tx) unlocked(wait func()) {
 	if mu := &tx.v.mu; tx.writable {
 		mu.Unlock()
@@ -141,7 +141,8 @@ func (tx *Tx) ReadOnly() bool { return !tx.writable }
 // times, unless a leader's clock was stepped back by more than clockSkew in between.
 func (tx *Tx) Now() int64 { return tx.now }
 
-// Index returns the log index of the entry being applied; in a read Tx the applied index.
+// Index returns the log index of the entry being applied. In a read-only Tx, it returns the applied
+// index.
 func (tx *Tx) Index() uint64 { return tx.index }
 
 // Version returns the cluster version, which gates changes in the behavior of commands.
@@ -230,18 +231,19 @@ type Capacity struct {
 	Free, Total uint64 // bytes on the replica with the least free space
 	// Reserve is the number of bytes that must stay free. Below it, growth is rejected.
 	Reserve uint64
-	// Inodes is the number of additional non-inline files that fit, if the hosts have a limit
-	// (FewInodes).
+	// Inodes is the number of additional non-inline files that the hosts can store. It is valid
+	// only if FewInodes is set, which means that the hosts have an inode limit.
 	Inodes    uint64
 	FewInodes bool
 }
 
-// SetCapacity sets the basis for the free space reported to clients. By default they see this
-// replica's disk. Apply depends only on the replicated statistics.
+// SetCapacity sets the limits used to compute the free space reported to clients. By default,
+// clients see the free space of this replica's disk. Apply is unaffected, because it uses only the
+// replicated statistics.
 func (v *Volume) SetCapacity(r Capacity) { v.capacity.Store(&r) }
 
-// changeable fails in a read Tx, for which the program's Mutates reported that the request changes
-// nothing.
+// changeable returns ErrROFS in a read-only Tx. A request runs in one if Program.Mutates reported
+// that it changes nothing.
 func (tx *Tx) changeable() Errno {
 	if !tx.writable {
 		return ErrROFS

@@ -31,12 +31,14 @@ const (
 const (
 	MaxNameBytes    = 255       // NAME_MAX
 	MaxSymlinkBytes = 4096      // PATH_MAX
-	MaxFileBytes    = 1<<63 - 1 // 8 EiB less one byte: off_t; see Tx.MaxFile
-	// maxFileGrown is the size to which files may grow. A sparse file has one host file for every
-	// few TiB that hold data, and some requests must visit all of them.
+	MaxFileBytes    = 1<<63 - 1 // the largest off_t, 8 EiB minus one byte; see Tx.MaxFile
+	// maxFileGrown is the maximum size to which a file may grow. It is below MaxFileBytes because a
+	// sparse file needs a separate host file for every few TiB, and some requests must visit all of
+	// them.
 	maxFileGrown = 1 << 50
-	// maxRenameDepth is the maximum depth of a directory into which another directory is moved,
-	// because the rename walks up to the root. It is deeper than any path of PATH_MAX bytes.
+	// maxRenameDepth is the maximum depth of the target directory when a directory is moved. The
+	// limit exists because Rename walks from there up to the root. No path of PATH_MAX bytes is
+	// that deep.
 	maxRenameDepth = 4096
 	MaxLinks       = 1 << 20
 	InlineBytes    = 4096 // files up to this size live in the metadata
@@ -65,20 +67,21 @@ type Inode struct {
 	Entries uint64
 	Target  string // symbolic links
 	Inline  bool   // the content is in the metadata, not in an object
-	Sparse  bool   // a hole may be inside Size (affects Used only)
+	Sparse  bool   // the file may contain holes; affects only Used
 	// Verifier is the create verifier of EXCLUSIVE and EXCLUSIVE4(_1) creates. A retried create
 	// with the same verifier finds the file that it created.
 	Verifier [8]byte
 	// HasVerifier reports that Verifier is set. The next SETATTR or WRITE clears it.
 	HasVerifier bool
 
-	// data holds the encoded extents of a sparse file, and is valid if mapped is set. A backup may
-	// contain sparse files without extents.
+	// data holds the encoded extents of a sparse file. It is valid only if mapped is set, which may
+	// not be the case for a sparse file restored from a backup.
 	data    string
 	mapped  bool
 	xattrs  xattrs
-	counted uint64 // contribution to state.used; not stored, since it equals the cost of the stored inode
-	// accessed is the index of the last entry that set Atime alone, for incremental backups.
+	counted uint64 // amount included in state.used for this inode; not stored, because it is recomputed with cost on loading
+	// accessed is the index of the last entry that changed only Atime. Incremental backups use it
+	// to find such changes.
 	accessed uint64
 }
 
@@ -125,7 +128,8 @@ type Rule struct {
 	ReadOnly         bool
 	Squash           SquashMode
 	AnonUID, AnonGID uint32
-	// NamedGroups means that callers belong only to the groups listed in their calls.
+	// NamedGroups means that only the groups listed in a call apply, not the groups that the leader
+	// has looked up.
 	NamedGroups bool
 }
 
@@ -135,14 +139,13 @@ type Export struct {
 	ID   uint32 // ExportID(Path); never 0
 	Path string // absolute and clean; both the mount path and the path in the volume
 	Root Ino
-	// Since is the log index from which on the export has had its present extent: that at which it,
-	// or an export within it, was made.
-	// Handles from earlier are stale.
+	// Since is the log index at which the export's scope last changed, that is, at which the export
+	// or an export nested in it was created. Handles issued before then are stale.
 	Since uint64
 }
 
-// Request is one RPC call as an interpreter sees it: everything its outcome may depend on besides
-// the volume's state.
+// Request is one RPC call as a Program sees it. It holds everything that the outcome may depend on,
+// apart from the volume's state.
 type Request struct {
 	Call   rpc.Call
 	Client netip.AddrPort
@@ -152,7 +155,7 @@ type Request struct {
 	// Groups lists all of the caller's groups if the leader has looked them up. If it is nil, the
 	// groups in the call apply.
 	Groups []uint32
-	Full   bool // the leader saw a replica below its reserve: growth is refused with ErrNoSpace
+	Full   bool // a replica's free space is below its reserve, so requests that need space fail with ErrNoSpace
 	// Delegate means that the leader recommends delegating the file that the call opens.
 	Delegate bool
 	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader

@@ -8,18 +8,21 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// UnresolvedRule is a rule that may apply to a client instead of its current rule for an export, or
-// where it has none. It comes from a host name in a client list that has not been resolved yet.
+// UnresolvedRule is a rule that may turn out to apply to a client once a host name in an export's
+// client list has been resolved. It would replace the client's current rule for that export, if
+// there is one.
 type UnresolvedRule struct {
 	Rule
-	// Denied means that the client could not use the export at all.
+	// Denied means that this rule would deny the client all access to the export.
 	Denied bool
 }
 
-// Postponer is a Program whose calls can depend on an UnresolvedRule.
+// Postponer is a Program that can ask a client to retry a call whose outcome depends on an
+// UnresolvedRule.
 type Postponer interface {
-	// Enters reports whether a call may reach target, which is one of exports. It may ignore
-	// exports whose handles the call names, if Scoped reports them.
+	// Enters reports whether a call may reach the export target, an element of exports. It may
+	// ignore exports that the call names directly by handle, provided that Scoped.Scope reports
+	// them.
 	Enters(req *Request, exports []Export, target Export) bool
 	// Writes reports whether a call modifies an export, and is therefore rejected if the export is
 	// read-only.
@@ -29,8 +32,8 @@ type Postponer interface {
 	Postpone(req *Request, reply *xdr.Encoder) bool
 }
 
-// Affects reports whether the outcome of a request could differ if d applied instead of the
-// client's current rule, now. writes is the result of Postponer.Writes.
+// Affects reports whether the outcome of a request could differ if d replaced the client's current
+// rule. The now argument is that current rule, and writes is the result of Postponer.Writes.
 func (d *UnresolvedRule) Affects(req *Request, now Rule, writes bool) bool {
 	if d.Denied || writes && d.ReadOnly != now.ReadOnly || d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups {
 		return true

@@ -5,15 +5,15 @@ import (
 	"fmt"
 )
 
-// A volume may have a limit in bytes. What counts against it is computed in apply from the inodes
-// alone, so that all replicas refuse the same requests: the storage of each file (Inode.Used), and
-// what an inode and a name cost in the metadata. Changes that need nothing more always work, also
-// when the limit was lowered below what is used: removal, truncation, renaming, and writing over
-// what a file without holes already has.
+// A volume may have a limit in bytes. Usage is computed in apply from the inodes alone, so that all
+// replicas refuse the same requests. It consists of the storage of each file (Inode.Used) and the
+// metadata cost of each inode and name. Changes that need no more space always succeed, even if the
+// limit was lowered below the current usage: removal, truncation, renaming, and overwriting
+// existing data in a file without holes.
 //
-// The host's holes are the host's, so an inode knows itself where its file has data (extents); with
-// very many holes Used is an estimate from above, though never more than a file of that size needs
-// without holes.
+// Holes in the host's files depend on the host, so each inode tracks where its file has data
+// (extents). For a file with very many holes, Used is an upper estimate, but it never exceeds the
+// space that a file of that size needs without holes.
 
 const (
 	// inodeCost and nameCost are the bytes charged for an inode and a directory entry, roughly
@@ -41,7 +41,8 @@ func (tx *Tx) hasSpace(bytes uint64) bool {
 	return s.limit == 0 || bytes == 0 || s.used <= s.limit && bytes <= s.limit-s.used
 }
 
-// more returns by how many bytes n grows if its Used becomes used.
+// more returns the number of bytes by which n.Used would grow if it were set to used, or 0 if it
+// would not grow.
 func more(n *Inode, used uint64) uint64 { return max(used, n.Used) - n.Used }
 
 // usedAfterWrite returns an upper bound on Used after writing or reserving [off, end).
@@ -82,16 +83,16 @@ func (tx *Tx) setLimit(payload []byte) error {
 // means no limit.
 func LimitPayload(bytes uint64) []byte { return binary.BigEndian.AppendUint64(nil, bytes) }
 
-// Usage returns how many bytes the volume uses, as they count against its limit, and the limit; 0:
-// it has none.
+// Usage returns the number of bytes that count against the volume's limit, and the limit itself. A
+// limit of 0 means no limit.
 func (v *Volume) Usage() (used, limit uint64) {
 	_, st, _ := v.loadStatus()
 	return st.used, st.limit
 }
 
-// limited returns the statistics that users of a volume with a limit see. The size is the limit,
-// and the available space is capped by the host's. host.TotalBytes is 0 if the host's statistics
-// are unknown.
+// limited applies the volume's limit, if any, to the host's statistics. The total size becomes the
+// limit, and the available space is capped at what the host has available. host.TotalBytes is 0 if
+// the host's statistics are unknown.
 func (s *state) limited(host FSStat) FSStat {
 	if s.limit == 0 {
 		return host

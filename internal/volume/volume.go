@@ -28,9 +28,9 @@ type Config struct {
 	// Inodes is the cache of decoded inodes, which volumes can share. If it is nil, the volume has
 	// a private cache.
 	Inodes *Inodes
-	// Damaged, if not nil, is called whenever the replica's own store cannot be read during a
-	// request, an image, a digest or a copy. stops means that the failed work was essential and the
-	// replica stops. Damaged runs on the goroutine that found the damage, so it must not block or
+	// Damaged, if not nil, is called whenever a read from this replica's store fails while serving
+	// a request or creating an image, a digest or a copy. The stops argument is true if the replica
+	// cannot continue. Damaged runs on the goroutine that found the damage, so it must not block or
 	// use the volume.
 	Damaged func(err error, stops bool)
 	// Moved, if not nil, is called with the number of bytes that each Tx.Read and Tx.Write has
@@ -50,13 +50,13 @@ type Volume struct {
 	store    store.Store
 	programs []numbered
 	guard    Guard                    // the program that is a Guard, or nil
-	hash     func(name string) uint64 // of names; tests replace it to provoke collisions
+	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 	damaged  func(err error, stops bool)
 	moved    func(read, written int)
 	failed   atomic.Bool
 
-	// applying is held while an entry is applied, so its holder sees objects and metadata that are
-	// consistent at some index. It is acquired before mu.
+	// applying is the lock held while an entry is applied. Any other holder therefore sees objects
+	// and metadata at the same index. It is acquired before mu.
 	applying sync.Mutex
 	copy     *Copy // the copy in progress, or nil; guarded by applying
 
@@ -75,18 +75,18 @@ type Volume struct {
 	checkpoint uint64
 	ahead      uint64 // see MarkAhead
 	exports    []Export
-	handles    *Handles // of the state's exports
+	handles    *Handles // handle codec for the current exports
 	space      FSStat   // replicated statistics: total and free bytes only
 	clients    clientSet
 	cache      inodeCache
 	cuts       cuts
-	tx         Tx // of the entry being applied
+	tx         Tx // transaction for the entry being applied
 	waiting    []waiting
 }
 
-// cachedStatus is the part of the state that can be read without waiting for mu. Apply holds mu for
-// as long as the disk takes, and the disk may hang. This node must then still be able to release
-// the volume's address and report the problem.
+// cachedStatus is the part of the state that can be read without taking mu. Apply holds mu during
+// disk I/O, which may hang. Even then, this node must be able to release the volume's address and
+// report the problem.
 type cachedStatus struct {
 	mu      sync.Mutex
 	valid   bool
@@ -257,7 +257,7 @@ func (v *Volume) Valid() bool {
 
 // Failed reports whether an Apply has failed and left an entry half applied. For example, file data
 // may be truncated although the inode does not show it, or protocol state may refer to missing
-// files. A reply must not be sent if Failed is true after the read.
+// files. Callers must check Failed after Read and discard the reply if it is true.
 func (v *Volume) Failed() bool { return v.failed.Load() }
 
 // Applied returns the index of the last applied entry; 0 if the state is invalid.
@@ -266,17 +266,18 @@ func (v *Volume) Applied() uint64 {
 	return st.applied
 }
 
-// ReplayFrom returns the first log index whose object writes may be missing after a crash; the log
-// must still hold it if it is at most Applied.
+// ReplayFrom returns the first log index whose object writes may be missing after a crash. The log
+// must still hold the entries from there up to Applied.
 func (v *Volume) ReplayFrom() uint64 {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	return v.checkpoint + 1
 }
 
-// MarkAhead records that objects may reflect any entry up to index. An earlier process may have
-// applied the entries that were in the log at startup and then lost its metadata in a crash.
-// Digests are meaningless until those entries are applied again.
+// MarkAhead records that objects may reflect any entry up to index. This is possible for all
+// entries that were in the log at startup, because an earlier process may have applied them and
+// then lost its metadata changes in a crash. Digests are meaningless until those entries are
+// applied again.
 func (v *Volume) MarkAhead(index uint64) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

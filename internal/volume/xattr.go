@@ -15,12 +15,14 @@ import (
 // Limits of extended attributes.
 const (
 	userPrefix = "user."
-	// MaxXattrNameBytes is Linux's XATTR_NAME_MAX, less the prefix that is not stored.
+	// MaxXattrNameBytes is Linux's XATTR_NAME_MAX minus the length of userPrefix, which is not
+	// stored.
 	MaxXattrNameBytes = 255 - len(userPrefix)
 	MaxXattrBytes     = 64 << 10 // of a value: XATTR_SIZE_MAX of Linux
 	// maxXattrsBytes bounds the total cost of a file's attributes.
 	maxXattrsBytes = 1 << 20
-	// maxXattrList is Linux's XATTR_LIST_MAX. Names beyond it could be set but not listed.
+	// maxXattrList is Linux's XATTR_LIST_MAX. Without this limit, a client could set attributes
+	// that it could not list.
 	maxXattrList = 64 << 10
 	// xattrCost is the bytes charged for an attribute in addition to its name and value.
 	xattrCost = 64
@@ -39,7 +41,7 @@ const (
 
 // xattrs is an inode's summary of its extended attributes.
 type xattrs struct {
-	had   bool   // the inode has or had attributes, so a backup may have records to replace
+	had   bool   // the inode has or once had attributes, so an incremental backup must replace any earlier records
 	bytes uint32 // their total cost
 	list  uint32 // size of the list of their names
 }
@@ -63,9 +65,9 @@ type xattrID struct {
 // xattrKey returns the key of an attribute. The key for "" is the lowest key of an inode.
 func xattrKey(ino Ino, name string) []byte { return append(key9(prefixXattr, uint64(ino)), name...) }
 
-// withXattrs returns the current state of n if the permission bits grant the caller want. As in
-// Linux, only files and directories have extended attributes, and only the owner may set them on a
-// sticky directory, which many users may write to.
+// withXattrs checks that the caller has the permissions in want on the extended attributes of n,
+// and returns the current version of n. As in Linux, only files and directories have extended
+// attributes. On a sticky directory, which many users may write to, only the owner may set them.
 func (tx *Tx) withXattrs(c *Cred, n *Inode, want uint32) (*Inode, Errno) {
 	n, errno := tx.current(n)
 	if errno != OK {

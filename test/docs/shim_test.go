@@ -130,7 +130,7 @@ func mount(args []string) error {
 		if set["port"] == "" {
 			c, err := (&net.Dialer{}).DialContext(ctx, "tcp", net.JoinHostPort(host, "111"))
 			if err != nil {
-				return fmt.Errorf("nobody tells the ports: %w", err)
+				return fmt.Errorf("the portmapper is unreachable: %w", err)
 			}
 			c.Close()
 		}

@@ -15,7 +15,7 @@ import (
 
 const (
 	chaosUsual = time.Minute
-	// chaosDisk is the size of a node's file system. It exceeds what a run needs, so the disk is
+	// chaosDisk is the size of a node's file system. It is larger than a run needs, so the disk is
 	// full only when the test fills it.
 	chaosDisk = 2 << 30
 	// chaosRecoveryLimit is how soon service must resume while one node is impaired, and how soon
@@ -164,11 +164,11 @@ func (x *chaos) round() {
 		}
 	}
 	healed := time.Now()
-	x.awaitBack(ctx, "all faults were mended", healed)
+	x.awaitBack(ctx, "all faults were repaired", healed)
 	if err := x.awaitHealthy(ctx, filled); err != nil {
 		x.t.Fatal(err)
 	}
-	x.logf("  all well %v after mending; longest gaps %v", time.Since(healed).Round(time.Millisecond), x.gaps(start))
+	x.logf("  healthy %v after the repair; longest gaps %v", time.Since(healed).Round(time.Millisecond), x.gaps(start))
 	x.checkNodes()
 }
 

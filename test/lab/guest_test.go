@@ -130,6 +130,6 @@ func TestBoot(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := guests[0].Run(t.Context(), "ping", nil, nil); err != nil {
-		t.Errorf("after mending: %v", err)
+		t.Errorf("after the repair: %v", err)
 	}
 }

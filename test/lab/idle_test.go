@@ -180,8 +180,9 @@ func TestIdleClientDelaysNoOther(t *testing.T) {
 	}
 }
 
-// TestIdleDelegationHolder checks what still holds with delegations: a planned move and a listing
-// make no client wait for the holder, and a lock under a delegation outlasts an outage.
+// TestIdleDelegationHolder checks the guarantees that still apply with delegations: a planned move
+// and a listing do not make any client wait for the holder, and a lock under a delegation survives
+// an outage.
 func TestIdleDelegationHolder(t *testing.T) {
 	x := newIdleLab(t, true)
 	x.use("/mnt/a")

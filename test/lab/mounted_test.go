@@ -49,7 +49,7 @@ func (all mountedAll) loads() (loads []*Load) {
 // file returns the path of a file that belongs to this mount.
 func (m *mounted) file(name string) string { return m.dir + "/" + name + m.version }
 
-// check ends what goes on, and finds out whether the mounts work as before.
+// check stops the running workload and verifies that the mounts work as before.
 func (m *mounted) check(t *testing.T) {
 	t.Helper()
 	r, err := m.load.Stop()

@@ -87,7 +87,7 @@ func TestPartitions(t *testing.T) {
 	must(l.Net.Cut("a"))
 	expect("cut", false, false)
 	must(l.Net.Reconnect("a"))
-	expect("mended", true, true)
+	expect("repaired", true, true)
 	if err := l.Net.DropFrom("a"); err != nil {
 		t.Skipf("no one-way loss on this kernel: %v", err)
 	}

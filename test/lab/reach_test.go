@@ -66,7 +66,7 @@ func TestClientsReachLeader(t *testing.T) {
 					begun := time.Now()
 					time.Sleep(10 * time.Second) // nothing must happen during this time
 					if now, err := c.AwaitLeader(t.Context(), nil); err != nil || now != leader {
-						t.Errorf("the lead went from %s to %s: %v", leader.Name, now.Name, err)
+						t.Errorf("leadership moved from %s to %s: %v", leader.Name, now.Name, err)
 					}
 					if waited := w.LongestWait(begun, time.Now()); waited > time.Second {
 						t.Errorf("a client waited for %v", waited)
@@ -103,7 +103,7 @@ func TestLookFirst(t *testing.T) {
 	if err != nil || next == leader {
 		t.Fatal(leader.Name, err)
 	}
-	_, err = l.Net.AddNode("stranger", "10.94.0.77")
+	_, err = l.Net.AddNode("outsider", "10.94.0.77")
 	if err != nil {
 		t.Fatal(err)
 	}

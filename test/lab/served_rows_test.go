@@ -327,7 +327,7 @@ func flush(_ context.Context, s *scene) (func() error, error) {
 	return own, ipAll([]inNetns{{s.leader.netns, "addr flush dev eth0"}})
 }
 
-// restartNetwork does what ifdown and ifup do.
+// restartNetwork simulates ifdown followed by ifup.
 func restartNetwork(_ context.Context, s *scene) (func() error, error) {
 	if err := ipAll([]inNetns{{s.leader.netns, "addr flush dev eth0"}, {s.leader.netns, "link set eth0 down"}}); err != nil {
 		return nil, err

@@ -199,10 +199,10 @@ func (o *outcome) judge(t *testing.T, trouble trouble) {
 		t.Errorf("clients waited on for %v when it was over", recoveryLimit)
 	}
 	if len(o.wrong) > 0 {
-		t.Errorf("%d times status said that all is well to somebody who waited: %s", len(o.wrong), o.wrong[0].Text)
+		t.Errorf("status reported a healthy cluster %d times while a client was waiting: %s", len(o.wrong), o.wrong[0].Text)
 	}
 	if len(o.alarms) > 0 {
-		t.Errorf("%d times status said that clients wait to somebody who was served: %s", len(o.alarms), o.alarms[0].Text)
+		t.Errorf("status reported waiting clients %d times while the client was being served: %s", len(o.alarms), o.alarms[0].Text)
 	}
 }
 
@@ -211,7 +211,7 @@ func (o *outcome) row(trouble trouble) string {
 	wait := round(o.wait).String()
 	switch {
 	case o.neverRecovered:
-		wait = "for good"
+		wait = "indefinitely"
 	case trouble.hopeless && o.always:
 		wait = "while it lasts, and " + wait
 	case o.always:

@@ -60,7 +60,7 @@ func (w *World) lookAtService() {
 	}
 	if since := w.now - timeout; s.served < since && s.stable < since {
 		if able := w.couldServe(since); able != nil {
-			w.fail("nobody has served for %v, and nodes %v could have: %s", time.Duration(w.now-s.served), able, w.describe())
+			w.fail("no node has served for %v, although nodes %v were able to: %s", time.Duration(w.now-s.served), able, w.describe())
 		}
 	}
 }

@@ -46,7 +46,7 @@ func TestCutOffFromClients(t *testing.T) {
 				t.Errorf("clients waited for %v, although another node could serve", time.Duration(longest))
 			}
 			if more := w.stats.Leaders - leaders; more > 1 {
-				t.Errorf("the lead goes around, %d times, although clients reach nobody", more)
+				t.Errorf("leadership moved %d times although clients cannot reach any node", more)
 			}
 		})
 	}

@@ -45,6 +45,6 @@ func (l *serverProcess) overhear(c *conn, record []byte) {
 		_, _, err = rpc.ParseReply(reply)
 	}
 	if reply == nil || !errors.As(err, &denied) || !denied.Denied {
-		l.w.fail("a stranger's call of procedure %d of program %d is taken", req.Call.Proc, req.Call.Prog)
+		l.w.fail("an unlisted client's call to procedure %d of program %d was accepted", req.Call.Proc, req.Call.Prog)
 	}
 }

@@ -184,7 +184,7 @@ func (o *oracle) locked(p *process, f *file) {
 }
 
 // raised records that a client wrote a counter under the lock. It reports whether the value is
-// higher than those that other clients wrote.
+// higher than all values that other clients wrote.
 func (o *oracle) raised(p *process, f *file, value uint64) bool {
 	h := o.holders[f.fh]
 	if value <= h.value {
@@ -252,5 +252,5 @@ func (o *oracle) needsHolder(p *process, f *file, sent int64) {
 			return
 		}
 	}
-	o.w.fail("client %d is denied the lock of %s, which nobody can hold", p.c.num, f.name)
+	o.w.fail("client %d was denied the lock on %s, which no process can be holding", p.c.num, f.name)
 }

@@ -28,7 +28,7 @@ type oracle struct {
 
 	tree  *tree
 	setup *process // the process that created it
-	// What clients saw.
+	// These fields record the clients' observations.
 	stamp     int64
 	values    uint64 // the last value written to a block; values are unique
 	sizes     uint64 // the last size of the file that acts as a register

@@ -313,7 +313,7 @@ func (l *serverProcess) await(c *conn, next serving.Next, try func(), done func(
 	}
 }
 
-// watchRequests gives up leadership if clients are stalled on this process, as package node does.
+// watchRequests steps down if clients are stalled on this process, as package node does.
 func (l *serverProcess) watchRequests() {
 	l.after(int64(serving.WatchInterval), l.watchRequests)
 	if l.gate == nil || l.failed != nil || l.w.cfg.Mutation == LeadWithoutDisk {

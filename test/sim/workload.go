@@ -283,9 +283,9 @@ func (p *process) act() {
 	}
 }
 
-// pile issues many large writes concurrently, as a greedy client does. They exceed what Raft
-// accepts at a time, which exercises fair queuing for other clients. The file's final content is
-// unspecified, but must be the same on all replicas.
+// pile issues many large writes concurrently, as a greedy client does. They exceed the amount that
+// Raft accepts at a time, which exercises fair queuing for other clients. The file's final content
+// is unspecified, but must be the same on all replicas.
 func (p *process) pile(f *file, then func()) {
 	left := 4 + p.rng.IntN(12)
 	for i := range left {

@@ -57,7 +57,7 @@ type Config struct {
 	Log io.Writer
 }
 
-// Stats counts what happened in a run.
+// Stats counts the events in a run.
 type Stats struct {
 	Events     uint64
 	Simulated  time.Duration

@@ -39,7 +39,7 @@ func (p *process) getXattr(f *file, name string, then func()) {
 			var ok bool
 			value, ok = valueOf(r.Opaque(maxOpaque), xattrBytes)
 			if st := r.check(); st != stOK || !ok || value == 0 {
-				p.c.w.fail("client %d reads an extended attribute of %s that nobody wrote (status %d)", p.c.num, f.name, st)
+				p.c.w.fail("client %d read an extended attribute of %s that was never written (status %d)", p.c.num, f.name, st)
 				return
 			}
 		case stNoXattr:

@@ -30,11 +30,11 @@ type Rule struct {
 	// After is how long the condition must last before it raises an alert. It is compared with the
 	// alert's For field. If For is 0, the duration is unknown and the alert is raised.
 	After time.Duration
-	// Local is set if the rule describes only the queried node's view. Such alerts are not recorded
+	// Local is set if the rule describes only the queried node's view. Its alerts are not recorded
 	// as events.
 	Local bool
-	// Benign is set if volumes can be safe and served despite the alert. Any other alert prevents
-	// the verdict from saying so, which makes a new rule cautious by default.
+	// Benign is set if the verdict may still call the volumes safe and served while this alert is
+	// raised. It defaults to false so that a new rule errs on the side of caution.
 	Benign bool
 	// Message, Meaning and Action form the rule's row in the administrator's table. Message is a
 	// substring of the alert's text, with placeholders such as X and N for names and numbers.
@@ -47,8 +47,8 @@ type Rule struct {
 // view is the status as seen by the rules.
 type view struct {
 	*api.Status
-	// isolated is set if no other node responds to the queried node, so their silence proves
-	// nothing about them.
+	// isolated is set if no other node responds to the queried node. The fault may then lie with
+	// the queried node, so the other nodes cannot be assumed to be down.
 	isolated bool
 	// alerts holds the alerts raised by earlier rules.
 	alerts []api.Alert
@@ -75,7 +75,8 @@ func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
 		})
 	}
 	if i := slices.IndexFunc(v.alerts, func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }); i >= 0 {
-		// A removed node sees the other nodes as unresponsive, but that is only a symptom.
+		// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
+		// just the removal.
 		v.alerts = v.alerts[i : i+1]
 	}
 	slices.SortStableFunc(v.alerts, func(a, b api.Alert) int { return rank(b.Severity) - rank(a.Severity) })
@@ -105,7 +106,7 @@ func IsEvent(code string) bool {
 	return i >= 0 && !rules[i].Local
 }
 
-// firstNonBenign returns the first alert of the lowest severity that is not benign, or nil.
+// firstNonBenign returns the first non-benign alert with SeverityAttention, or nil.
 func (s *view) firstNonBenign() *api.Alert {
 	for i := range s.alerts {
 		a := &s.alerts[i]
@@ -119,8 +120,9 @@ func (s *view) firstNonBenign() *api.Alert {
 // rank orders severities from least to most severe.
 func rank(s api.Severity) int { return slices.Index(api.Severities, s) }
 
-// isIsolated reports whether the queried node got no response from any node that it contacted and
-// also has no cluster leader. If it has a leader, the other nodes are only slow to respond.
+// isIsolated reports whether the queried node has no cluster leader and got no response from any
+// node that it contacted. A node that has a leader is not isolated; its peers are merely slow to
+// respond.
 func isIsolated(s *api.Status) bool {
 	if s.ClusterLeader != "" && s.Quorum.Leaderless == 0 {
 		return false

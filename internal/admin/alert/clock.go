@@ -51,7 +51,7 @@ func majorityClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool
 		return wallClock{}, nil, false
 	}
 	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b wallClock) int { return cmp.Compare(a.offset, b.offset) })
-	right = sorted[(len(sorted)-1)/2] // if a majority agrees, it includes the median
+	right = sorted[(len(sorted)-1)/2] // any agreeing majority must include the median
 	wrong = others(all, right)
 	return right, wrong, 2*(len(all)-len(wrong)) > len(all)
 }
@@ -67,8 +67,8 @@ func others(all []wallClock, from wallClock) []wallClock {
 	return differ
 }
 
-// likelyTime returns the time at which s was created according to most nodes' clocks. If that is
-// unknown, it uses the queried node's clock.
+// likelyTime returns the time of status s according to the majority of the nodes' clocks. Without a
+// majority, it uses the queried node's clock.
 func likelyTime(s *api.Status) time.Time {
 	if right, _, ok := majorityClock(wallClocks(s)); ok {
 		return s.Time.Add(right.offset)
@@ -76,8 +76,8 @@ func likelyTime(s *api.Status) time.Time {
 	return s.Time
 }
 
-// clocksDiffer reports the nodes whose clocks are wrong or, if there is no majority, that the
-// clocks differ.
+// clocksDiffer raises an alert for each node whose clock differs from the majority. Without a
+// majority, it compares each clock with the queried node's.
 func clocksDiffer(s *view, found func(api.Alert)) {
 	all := wallClocks(s.Status)
 	right, wrong, ok := majorityClock(all)

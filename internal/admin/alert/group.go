@@ -68,8 +68,8 @@ func groupStopped(s *view, found func(api.Alert)) {
 	}
 }
 
-// groupUnsettled reports failover groups that should be running but are not known to be, until the
-// condition has lasted long enough for groupStopped.
+// groupUnsettled reports failover groups that may not be running although they should be. If the
+// condition persists, groupStopped reports it instead.
 func groupUnsettled(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -87,8 +87,8 @@ func groupUnsettled(s *view, found func(api.Alert)) {
 	}
 }
 
-// groupUnguarded reports failover groups that cannot leave a failed machine without an
-// administrator's confirmation.
+// groupUnguarded reports failover groups that have no watchdog and therefore cannot fail over until
+// an administrator confirms that the failed machine is off.
 func groupUnguarded(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
@@ -128,7 +128,8 @@ func groupSingleNode(s *view, found func(api.Alert)) {
 	}
 }
 
-// groupFailed reports failures from which a failover group has recovered, until they expire.
+// groupFailed reports recent failures from which a failover group has recovered. Each failure is
+// reported until it expires.
 func groupFailed(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]

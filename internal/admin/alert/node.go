@@ -105,8 +105,8 @@ var foreignAddress = eachNodeFault(api.FaultForeign, func(f *api.Fault) api.Aler
 	}
 })
 
-// diskHangs raises the severity for a witness, because the witness cannot vote and has no lagging
-// replica to reveal the problem.
+// diskHangs reports unresponsive disks. The alert is more severe for a witness, which then cannot
+// vote and has no lagging replica that would reveal the problem.
 func diskHangs(s *view, found func(api.Alert)) {
 	hangingDisks(s, func(a api.Alert) {
 		if slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.Name == a.Node && isWitness(&n) }) {
@@ -317,8 +317,8 @@ func noQuorum(s *view, found func(api.Alert)) {
 	}
 }
 
-// twoVoters reports a cluster with exactly two voters. Larger even numbers raise no alert, since
-// they tolerate as many failures as one node fewer.
+// twoVoters reports a cluster with exactly two voters. Larger even numbers raise no alert, because
+// such a cluster tolerates as many failures as it would with one voter fewer.
 func twoVoters(s *view, found func(api.Alert)) {
 	if all, _ := s.voters(); len(all) == 2 && !s.Quorum.Changing && !s.Quorum.Pair {
 		found(api.Alert{
@@ -328,10 +328,11 @@ func twoVoters(s *view, found func(api.Alert)) {
 	}
 }
 
-// nodeRemoved reports that the queried node was removed. Either the node knows this, or several
-// nodes reject it and none responds. It usually does not know, because it was no longer a member
-// when the removal was decided. Rejection has few other causes: a single node may reject it because
-// of that node's clock, and several because of this node's clock.
+// nodeRemoved reports that the queried node was removed from the cluster. A node is rarely notified
+// of its own removal, because it is no longer a member by the time the removal is decided. Removal
+// is therefore also inferred if several nodes reject its certificate and none responds. The main
+// other cause of rejection is a wrong clock: the peer's if only one peer rejects this node, and
+// this node's if several do.
 func nodeRemoved(s *view, found func(api.Alert)) {
 	looks := s.CutOff() && len(s.nodesIn(api.NodeRefuses)) > 1 && !certExpired(s, s.self()) && clockBehind(s).IsZero()
 	if !s.Revoked && !looks {

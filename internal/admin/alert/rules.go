@@ -39,8 +39,8 @@ const (
 	codeUnanswered   = "address-unanswered"
 )
 
-// CodeCrowded is the code for nodes with too many volumes. An administrator who creates a volume
-// sees this alert immediately.
+// CodeCrowded is the alert code for a node with too many volumes. This alert is shown immediately
+// when an administrator creates a volume.
 const CodeCrowded = "crowded"
 
 // rules lists every kind of alert. Alerts of equal severity are reported in this order.

@@ -7,9 +7,10 @@ import (
 )
 
 // The alerts in this file concern nodes that reject each other's certificates. The most likely
-// cause is a clock. A node whose clock is months ahead considers all certificates expired, and a
-// node whose clock is behind does not notice that its own needs renewal. However, a removed node is
-// rejected in the same way, and it does harm while it runs.
+// cause is a wrong clock. A node whose clock is months ahead considers all certificates expired,
+// and a node whose clock is behind does not notice that its own certificate needs renewal. However,
+// a node that was removed from the cluster is rejected in the same way, and it can do harm as long
+// as it keeps running.
 
 // certExpired reports whether a node's certificate has expired according to the queried node's
 // clock.
@@ -17,9 +18,9 @@ func certExpired(s *view, n *api.NodeStatus) bool {
 	return !n.Expires.IsZero() && s.Time.After(n.Expires)
 }
 
-// clockBehind returns the time of the cluster's latest event if that time is in the future
-// according to this node's clock, and the zero time otherwise. It allows for small differences
-// between leaders' clocks.
+// clockBehind detects that this node's clock is behind. It returns the time of the cluster's latest
+// event if that time appears to be in the future, and the zero time otherwise. It tolerates small
+// differences between leaders' clocks.
 func clockBehind(s *view) time.Time {
 	if s.NewestEvent.Sub(s.Time) > time.Hour {
 		return s.NewestEvent
@@ -117,9 +118,10 @@ var certificateRefused = eachNode(func(s *view, n *api.NodeStatus, found func(ap
 
 const perhapsRemoved = "may have been removed (for example by `holdfast recover`)"
 
-// rejectedVerdict returns the verdict for a node that another node rejects, or "". A rejection
-// carries no reason. Nodes that were removed together by a recovery still respond to each other,
-// elect leaders and see healthy volumes, so their view says nothing about the real cluster.
+// rejectedVerdict returns the verdict text if another node rejects the queried node's certificate,
+// and "" otherwise. A rejection carries no reason, so the node may have been removed. Nodes that
+// were removed together by a recovery still respond to each other, elect leaders and see healthy
+// volumes, so their view says nothing about the real cluster.
 func (s *view) rejectedVerdict() string {
 	refuse := s.nodesIn(api.NodeRefuses)
 	if len(refuse) == 0 || suspectsClock(s) {

@@ -106,7 +106,7 @@ func (s *view) attention() string {
 	return "all volumes are safe and served, but something needs your attention."
 }
 
-// unwritable names the volumes that are full.
+// unwritable returns a phrase that names the volumes that are full.
 func (s *view) unwritable() string {
 	var names []string
 	for i := range s.alerts {

@@ -61,7 +61,7 @@ func at(v *api.VolumeStatus, kind api.FaultKind) []string {
 // unserved reports whether no node is known to be serving the volume.
 func unserved(v *api.VolumeStatus) bool { return v.Leader == "" || v.Role == "leader" && !v.Serving }
 
-// severity returns the severity of a missing replica of v.
+// severity returns the severity of an alert about a missing replica of v.
 func severity(v *api.VolumeStatus) api.Severity {
 	if v.Safety == api.SafetyNone {
 		return api.SeverityRisk
@@ -91,8 +91,8 @@ func (s *view) startMembers(v *api.VolumeStatus) string {
 	return "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
 }
 
-// unreachableCopies lists the nodes that hold a volume's data if none of them is responding, and
-// returns nil otherwise.
+// unreachableCopies returns the volume's data nodes if all of them are unresponsive, and nil
+// otherwise.
 func (s *view) unreachableCopies(v *api.VolumeStatus) []string {
 	var away []string
 	for i := range s.Nodes {
@@ -129,9 +129,9 @@ var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 	}
 })
 
-// awaitedDataNode returns the data node that a volume with a witness is waiting for even though a
-// majority is up. The remaining members know that this node continued alone. It returns nil if the
-// volume is not in this situation.
+// awaitedDataNode returns the unreachable data node that may have the only copy of the latest data,
+// or nil. A volume with a witness waits for such a node even though a majority is up, because the
+// remaining members know that the node continued alone.
 func awaitedDataNode(s *view, v *api.VolumeStatus) *api.NodeStatus {
 	var newest *api.NodeStatus
 	witness, away := false, 0
@@ -251,9 +251,9 @@ var addressShared = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 
 const remedyRival = "Find that machine by its MAC address and remove the IP address from it"
 
-// unanswered returns a probe result for an address that responds to none of the probing nodes, or
-// nil if there is no such address. It picks the node that got a response most recently or, if none
-// ever did, the node that has been probing longest.
+// unanswered looks for an address at which all probes are failing and returns one of the failed
+// probes, or nil. It picks the probe of the node that got a response most recently or, if no node
+// ever did, of the node that has been probing longest.
 func unanswered(v *api.VolumeStatus) *api.Answer {
 	answers := make(map[string]bool)
 	for i := range v.Answers {
@@ -409,8 +409,8 @@ func rolledBack(s *view, found func(api.Alert)) {
 	})(s, found)
 }
 
-// replicaAhead reports replicas that have data that the others are missing. Such replicas are never
-// reported as lagging.
+// replicaAhead reports replicas holding data that the other replicas are missing. Such replicas are
+// never reported as lagging.
 func replicaAhead(s *view, found func(api.Alert)) {
 	eachFault(api.FaultAhead, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		return api.Alert{
@@ -485,8 +485,9 @@ func dirOf(v *api.VolumeStatus) string {
 	return "the data directory"
 }
 
-// survivesWithout reports whether a volume is still served if the given nodes stop. That requires a
-// majority, and two copies so that the latest data is not on a single disk.
+// survivesWithout reports whether a volume would still be served if the given nodes stopped. The
+// remaining nodes must form a majority and hold two copies, so that the latest data is not on a
+// single disk.
 func survivesWithout(v *api.VolumeStatus, nodes []string) bool {
 	voters, left, copies := 0, 0, 0
 	for i := range v.Replicas {
@@ -608,7 +609,7 @@ var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 	}
 })
 
-// refusalWindow is how long a refused client request continues to raise an alert.
+// refusalWindow is how long the alert remains after a client request was refused.
 const refusalWindow = 10 * time.Minute
 
 var clientsRefused = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {

@@ -82,7 +82,8 @@ func (s *Status) CutOff() bool {
 // Quorum describes the nodes that vote on the configuration. It is the
 // leader's view if the leader was reachable, and otherwise the responding node's.
 type Quorum struct {
-	// Pair is set if there are two nodes, either of which continues alone after fencing the other.
+	// Pair is set for a two-node cluster in which either node can continue alone after fencing the
+	// other.
 	Pair    bool   `json:"pair,omitempty"`
 	Role    string `json:"role"` // Raft role of the reporting node
 	Term    uint64 `json:"term"`
@@ -157,7 +158,8 @@ const (
 	SafetyNone Safety = "at risk"
 	// SafetyDown means that no node serves the volume.
 	SafetyDown Safety = "down"
-	// SafetyUnknown means that other nodes know the volume's leader, but it cannot be queried.
+	// SafetyUnknown means that the volume has a leader according to other nodes, but that leader
+	// cannot be queried.
 	SafetyUnknown Safety = "unknown"
 )
 
@@ -185,14 +187,15 @@ type VolumeStatus struct {
 	Down bool `json:"down,omitempty"`
 	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.
 	OneCopy bool `json:"one_copy,omitempty"`
-	// Unserved is how long no node has been known to serve the volume.
+	// Unserved is how long the volume has been without a known serving node.
 	Unserved time.Duration `json:"unserved_ns,omitempty"`
 	// Waiting is the age of the oldest request at a stalled leader, or 0 if the leader responds
 	// normally; leader only.
 	Waiting time.Duration `json:"waiting_ns,omitempty"`
 	// WaitingRequests is the number of requests waiting at a stalled leader.
 	WaitingRequests int `json:"waiting_requests,omitempty"`
-	// Answers are the results of nodes probing Address as a client would.
+	// Answers are the results of the probes that nodes send to Address to check that clients can
+	// reach it.
 	Answers []Answer `json:"answers,omitempty"`
 	// Faults are the replicas' problems, by node.
 	Faults []Fault `json:"faults,omitempty"`
@@ -208,7 +211,7 @@ type VolumeStatus struct {
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
 	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
 	Exports         []string          `json:"exports"`
-	// Published are the exports known to this node's replica. They trail Exports briefly.
+	// Published lists the exports known to this node's replica. It can briefly lag behind Exports.
 	Published []string `json:"published,omitempty"`
 	Prefer    []string `json:"prefer,omitempty"`
 	// Placement explains why the leader is on its current node.
@@ -224,7 +227,7 @@ type VolumeStatus struct {
 	Check string `json:"check,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.
 	Addresses []AddressStatus `json:"addresses,omitempty"`
-	// AddressProblem explains why Address is not on the node where it belongs.
+	// AddressProblem explains why Address is missing from the node that should have it.
 	AddressProblem string `json:"address_problem,omitempty"`
 	// AddressGone is how long AddressProblem has lasted.
 	AddressGone time.Duration `json:"address_gone_ns,omitempty"`
@@ -258,9 +261,10 @@ type ReplicaStatus struct {
 	FullCopy  bool    `json:"full_copy,omitempty"`
 	SentBytes int64   `json:"sent_bytes,omitempty"`
 	Rate      float64 `json:"rate,omitempty"`
-	// Remaining is the estimated time left at that rate, in seconds, or 0 if unknown.
+	// Remaining is the estimated time until the snapshot is complete, in seconds, or 0 if unknown.
 	Remaining float64 `json:"remaining_seconds,omitempty"`
-	// Reasons are the reasons against making the replica the next leader, worst first.
+	// Reasons explains why the replica should not become the next leader, most serious reason
+	// first.
 	Reasons []Reason `json:"reasons,omitempty"`
 }
 
@@ -270,14 +274,14 @@ func (r *ReplicaStatus) Eligible() bool {
 	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
 }
 
-// Reason is a reason against making a node the leader of a volume.
+// Reason explains why a node should not become the leader of a volume.
 type Reason struct {
 	Code   string `json:"code"` // for programs, such as "damaged"
 	Effect Effect `json:"effect"`
 	Text   string `json:"text"`
 }
 
-// Codes of reasons that the command line treats specially.
+// These values of Reason.Code get special treatment in the CLI.
 const (
 	ReasonStandby    = "standby"
 	ReasonCatchingUp = "catching-up"
@@ -307,9 +311,9 @@ type ClientStatus struct {
 	Locks    int    `json:"locks"`
 	// Delegations is the number of files delegated to the client.
 	Delegations int `json:"delegations"`
-	// Silent is when the client's lease expired. The client keeps its state until another client
-	// needs it or a day has passed. An NFSv3 client has no lease; it keeps its state, and may be
-	// healthy even after more than a minute of silence.
+	// Silent is when the client's lease expired. The client keeps its state until a conflicting
+	// request arrives from another client or a day has passed. NFSv3 clients have no lease. They
+	// keep their state, and may be healthy even after more than a minute of silence.
 	Silent time.Time `json:"silent_since,omitzero"`
 	// V3 is set for an NFSv3 client.
 	V3 bool `json:"v3,omitempty"`
@@ -327,8 +331,8 @@ const (
 type LockStatus struct {
 	// Kind is lock (a byte-range lock), share (a share reservation) or delegation.
 	Kind string `json:"kind"`
-	// Path is one of the file's names, empty if none was found in time; Inode is what `ls -i`
-	// shows.
+	// Path is one of the file's names, or empty if none was found in time. Inode is the inode
+	// number, as shown by `ls -i`.
 	Path  string `json:"path,omitempty"`
 	Inode uint64 `json:"inode"`
 	// Client, Owner and Address identify the client as in ClientStatus.
@@ -359,7 +363,8 @@ type SpaceStatus struct {
 	Node       string `json:"node,omitempty"` // the node with that file system
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"`
-	// ReserveBytes is the space that must stay free. Below it, the volume refuses to grow.
+	// ReserveBytes is the space that must stay free. The volume cannot grow while less than this is
+	// free.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
 	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
 	// Low lists the nodes that are below their reserve, as far as the leader knows.
@@ -393,9 +398,9 @@ type CheckResult struct {
 	Replicas []ReplicaDigest `json:"replicas"`
 	// Missing lists the nodes that could not be queried.
 	Missing []string `json:"missing,omitempty"`
-	// Files lists up to MaxDifferences files whose data differs, and Differ is their total number.
-	// Both are empty if the replicas differ in something other than file data or the difference
-	// cannot be identified.
+	// Files lists the files whose data differs, up to a limit of MaxDifferences, and Differ is the
+	// total number of such files. Both are empty if the difference is not in file data or cannot be
+	// identified.
 	Files  []FileDifference `json:"files,omitempty"`
 	Differ int              `json:"differ,omitempty"`
 }
@@ -431,7 +436,7 @@ type TransferResult struct {
 	Seconds float64 `json:"seconds"`
 }
 
-// LeaderResult identifies a volume's leader, as known to one of its replica nodes.
+// LeaderResult identifies a volume's leader, as reported by a node that holds a replica.
 type LeaderResult struct {
 	ID   uint32 `json:"id"`   // volume ID
 	Node uint64 `json:"node"` // the leader's node ID, or 0 if there is none
@@ -493,14 +498,15 @@ type CertificateResult struct {
 	Expires     time.Time `json:"expires"`
 }
 
-// Explanation explains a volume's placement.
+// Explanation describes where a volume is placed and why.
 type Explanation struct {
 	Volume    string    `json:"volume"`
 	Leader    string    `json:"leader"`
 	Since     time.Time `json:"since,omitzero"` // when this leader took over
 	Placement string    `json:"placement"`      // why this node is the leader
 	Members   []string  `json:"members"`
-	// Successors are the other data nodes, with the reasons against each as the next leader.
+	// Successors lists the other data nodes, each with any reasons why it should not become the
+	// next leader.
 	Successors []Successor   `json:"successors,omitempty"`
 	Plan       string        `json:"plan,omitempty"` // the cluster's next action for the volume
 	Events     []event.Event `json:"events"`         // the volume's events, newest last
@@ -509,19 +515,19 @@ type Explanation struct {
 // Successor is a node that holds a replica of a volume but is not its leader.
 type Successor struct {
 	Node    string   `json:"node"`
-	Reasons []Reason `json:"reasons,omitempty"` // empty if the node is fit to lead
+	Reasons []Reason `json:"reasons,omitempty"` // empty if the node is eligible to lead
 }
 
 // BackupOptions select the contents of a backup.
 type BackupOptions struct {
-	// Since is the index of the backup that this backup continues, or 0 for a full backup.
+	// Since is the index of the previous backup for an incremental backup, or 0 for a full backup.
 	Since uint64 `json:"since,omitempty"`
 	// Here restricts the backup to the queried node's own replica.
 	Here bool `json:"here,omitempty"`
 	// AsIs reads the queried node's own replica even if it is not known to be up to date.
 	AsIs bool `json:"as_is,omitempty"`
-	// Kept, if set, names the directory of a replica that the queried node has set aside. The
-	// backup reads that replica.
+	// Kept, if set, is the directory of an old replica that the queried node has set aside. The
+	// backup then reads that replica.
 	Kept string `json:"kept,omitempty"`
 }
 

@@ -48,8 +48,8 @@ func (v *VolumeStatus) ExportProblem(path string) string {
 	return ""
 }
 
-// Pending returns why clients do not yet see the volume as configured in spec, or "" if they do. It
-// ignores exports that have an ExportProblem.
+// Pending explains why the configuration in spec is not yet visible to clients, or returns "" if it
+// is. It ignores exports that have an ExportProblem.
 func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
 	var paths []string
 	for i := range spec.Exports {
@@ -67,8 +67,9 @@ func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
 	return ""
 }
 
-// Unreachable returns why clients cannot reach the volume's leader, or "" if they can, based on
-// other nodes' probes of its address. known is false until a node has probed the address.
+// Unreachable explains why clients cannot reach the volume's leader, or returns "" if they can. It
+// relies on other nodes probing the volume's address, so known is false until the first probe has
+// completed.
 func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known bool) {
 	if lost := v.Lost(); len(lost) > 0 {
 		return fmt.Sprintf("the address %s is not on node %s: %s", lost[0].Address, v.Leader, lost[0].Problem), true
@@ -85,8 +86,8 @@ func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known b
 	return "", true
 }
 
-// answered returns why no probe of address got a response, or "" if one did. known is false until a
-// node has probed the address.
+// answered explains why all probes of address failed, or returns "" if any succeeded. The known
+// result is false until a node has probed the address.
 func (v *VolumeStatus) answered(address string) (why string, known bool) {
 	for _, a := range v.Answers {
 		switch {

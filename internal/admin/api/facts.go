@@ -6,8 +6,8 @@ import (
 )
 
 // The types in this file are the facts from which package alert builds its messages. Code that
-// detects a condition records it here as numbers, names and codes. Ages are durations because the
-// nodes' clocks differ.
+// detects a condition records it here as numbers, names and codes. Durations are used instead of
+// timestamps because the nodes' clocks differ.
 
 // Fault is a problem on one node, either with the machine (NodeStatus.Faults) or with its replica
 // of a volume (VolumeStatus.Faults). Each node reports its own faults and may report faults that it
@@ -18,7 +18,8 @@ type Fault struct {
 	Node string `json:"node"`
 	// Peer is the other end, if the fault is between two nodes.
 	Peer string `json:"peer,omitempty"`
-	// Setting names the ineffective setting or the closed port, for the kinds that have one.
+	// Setting names the setting that is not in effect (FaultNotInEffect) or the port that clients
+	// cannot connect to (FaultShutOut).
 	Setting string `json:"setting,omitempty"`
 	// Detail is human-readable text, such as an error or a missing item. No code parses it.
 	Detail string `json:"detail,omitempty"`
@@ -40,7 +41,8 @@ const (
 	// FaultRolledBack means that a replica was rolled back and is missing data that it had
 	// acknowledged.
 	FaultRolledBack FaultKind = "rolled-back"
-	// FaultAhead means that a replica has acknowledged data that the others lost in a rollback.
+	// FaultAhead means that a replica holds acknowledged data that the other replicas lost in a
+	// rollback.
 	FaultAhead FaultKind = "ahead"
 	// FaultKept means that a node retains an unused replica. Detail is its directory.
 	FaultKept FaultKind = "copy-kept"
@@ -95,7 +97,7 @@ const (
 	// FaultLargeLost means that large packets are lost but small packets are not. All data is then
 	// sent in small packets.
 	FaultLargeLost FaultKind = "large-packets-lost"
-	// FaultLossy means that Percent percent of the packets are lost.
+	// FaultLossy means that packets are being lost. Percent is the loss rate.
 	FaultLossy FaultKind = "packets-lost"
 	// FaultReturned means that Peer was abandoned in a cluster recovery and is up again. Detail is
 	// its address.
@@ -119,8 +121,8 @@ const (
 	// FaultPairStuck means that Peer is not responding and Node cannot fence it. Detail is the
 	// reason.
 	FaultPairStuck FaultKind = "pair-stuck"
-	// FaultPairBehind means that Peer is not responding and Node may be missing the newest data of
-	// the items in Detail.
+	// FaultPairBehind means that Peer is not responding and may have newer data than Node. Detail
+	// lists the affected data.
 	FaultPairBehind FaultKind = "pair-behind"
 	// FaultPairAlone means that Node is running without Peer.
 	FaultPairAlone FaultKind = "pair-alone"
@@ -141,8 +143,8 @@ const (
 	SettingConnections Setting = "limits.connections"
 )
 
-// Refused describes a client whose request was refused because a limit was reached. Only the leader
-// reports it.
+// Refused describes a client's requests that were refused because a limit was reached. Only the
+// leader reports refusals.
 type Refused struct {
 	// Limit names the exhausted resource. Setting is the setting that raises the limit, or empty if
 	// there is none.
@@ -159,7 +161,8 @@ type DuplicateOwners struct {
 	Name string `json:"name"`
 	// Addresses may contain a single address that the machines share.
 	Addresses []string `json:"addresses"`
-	// Returns counts how often a replaced client came back, and Last is the most recent time.
+	// Returns is the number of times that an evicted client reconnected, and Last is when that last
+	// happened.
 	Returns int       `json:"returns"`
 	Last    time.Time `json:"last"`
 }
@@ -167,8 +170,8 @@ type DuplicateOwners struct {
 // AddressStatus is an address that clients mount.
 type AddressStatus struct {
 	Address string `json:"address"`
-	// Problem explains why the address is not on the node where it belongs, or why its network
-	// cannot reach the leader.
+	// Problem explains why the address is missing from the node that should have it, or why the
+	// leader is unreachable from the address's network.
 	Problem string `json:"problem,omitempty"`
 	// Gone is how long Problem has lasted.
 	Gone time.Duration `json:"gone_ns,omitempty"`
@@ -176,8 +179,8 @@ type AddressStatus struct {
 	Rival string `json:"rival,omitempty"`
 }
 
-// Lost lists the addresses at which clients cannot reach the leader. Releases that support only one
-// address report less detail.
+// Lost lists the addresses at which clients cannot reach the leader. For older releases, which
+// support only one address, it falls back to AddressProblem.
 func (v *VolumeStatus) Lost() []AddressStatus {
 	var all []AddressStatus
 	for _, a := range v.Addresses {
@@ -191,7 +194,7 @@ func (v *VolumeStatus) Lost() []AddressStatus {
 	return all
 }
 
-// Answer is the result of a node probing a volume's address as a client would.
+// Answer is the result of a probe in which a node contacts a volume's address as a client would.
 type Answer struct {
 	// By is the probing node.
 	By string `json:"by"`
@@ -201,8 +204,8 @@ type Answer struct {
 	// value.
 	OK  bool          `json:"ok"`
 	For time.Duration `json:"for_ns"`
-	// Never is set if there has been no response since the node started probing. For then says
-	// nothing about the time before.
+	// Never is set if there has been no response since the node started probing. The outage may
+	// then have lasted longer than the For field indicates.
 	Never bool `json:"never,omitempty"`
 	// Ago is the time since the last probe.
 	Ago time.Duration `json:"ago_ns"`
@@ -275,5 +278,5 @@ type Verdict struct {
 	Text     string   `json:"text"`
 }
 
-// String returns the verdict as status prints it.
+// String formats the verdict as `holdfast status` prints it.
 func (v Verdict) String() string { return strings.ToUpper(string(v.Severity)) + ": " + v.Text }

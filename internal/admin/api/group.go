@@ -32,27 +32,27 @@ type GroupStatus struct {
 	Problem string `json:"problem,omitempty"`
 	// Plan is the cluster's next action for the group, or the reason for taking none.
 	Plan string `json:"plan,omitempty"`
-	// Down is how long the group has not been running although it should be.
+	// Down is how long the group has been down while it should be running.
 	Down time.Duration `json:"down_ns,omitempty"`
 	// Guard is the mechanism that prevents two nodes from running the group at the same time. It is
-	// empty while the mechanism depends on which node gets the group.
+	// empty if it cannot be determined until the group is assigned to a node.
 	Guard Guard `json:"guard"`
-	// Unguarded is the reason that Node reports for having no watchdog.
+	// Unguarded explains why Node has no watchdog, as reported by that node.
 	Unguarded string `json:"unguarded,omitempty"`
 	// Fencing explains why no other node can use the fencing device of Node.
 	Fencing string `json:"fencing,omitempty"`
-	// Unfenceable lists the other nodes in Able whose fencing device no node can use.
+	// Unfenceable lists the nodes in Able, other than Node, that no node is able to fence.
 	Unfenceable []GroupFailure `json:"unfenceable,omitempty"`
 	Resources   []string       `json:"resources"`
 	Monitors    []string       `json:"monitors,omitempty"`
-	// Failures lists the failures that still count. On Node they caused a restart; on other nodes
-	// they caused the group to be released.
+	// Failures lists the failures that have not expired yet. A failure on Node caused a restart,
+	// and a failure on any other node caused that node to release the group.
 	Failures []GroupFailure `json:"failures,omitempty"`
 	// Nodes lists the nodes that are allowed to run the group.
 	Nodes []string `json:"nodes,omitempty"`
 	// Able lists the nodes that could run the group now, best first.
 	Able []string `json:"able,omitempty"`
-	// Obstacles explain why the other nodes could not.
+	// Obstacles explains why the remaining nodes cannot run the group.
 	Obstacles []string `json:"obstacles,omitempty"`
 	// Stuck is set if the state will not change until an administrator acts or a long time passes.
 	Stuck bool `json:"stuck,omitempty"`
@@ -83,7 +83,7 @@ const (
 	GuardNone     Guard = "NONE (may run twice)" // as configured
 )
 
-// GroupExplanation explains a failover group's placement.
+// GroupExplanation describes where a failover group is placed and why.
 type GroupExplanation struct {
 	Status GroupStatus `json:"status"`
 	// Without lists the nodes whose loss is simulated.

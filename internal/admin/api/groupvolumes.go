@@ -8,8 +8,8 @@ import (
 type StorageOrder struct {
 	// Want is StorageOpen or StorageClosed, or empty to query the state only.
 	Want StorageState `json:"want,omitempty"`
-	// At is the time on the machine's monotonic clock. An order that a later order has overtaken is
-	// ignored.
+	// At is when the order was issued, on the machine's monotonic clock. An order that arrives
+	// after a newer order is ignored.
 	At time.Duration `json:"at_ns,omitempty"`
 	// Dir is the directory that holds the volumes, and Epoch is the epoch in which the machine
 	// holds the group.
@@ -17,7 +17,7 @@ type StorageOrder struct {
 	Epoch uint64 `json:"epoch,omitempty"`
 }
 
-// StorageState is the state of a node's use of a failover group's storage.
+// StorageState indicates whether a node has the volumes on a failover group's storage open.
 type StorageState string
 
 // The values of StorageState.

@@ -11,9 +11,9 @@ type LastCopy struct {
 	Group  uint32 `json:"volume_id"`
 	Node   string `json:"node"`
 	ID     uint64 `json:"id"` // node ID
-	// Term and Index identify the last entry in the replica's log. Of two replicas in the same Raft
-	// group, the one with the higher term, or with the higher index in the same term, has all the
-	// acknowledged data that the other has.
+	// Term and Index identify the last entry in the replica's log. Within a Raft group, replicas
+	// are ordered by Term and then by Index, and a later replica has all the acknowledged data of
+	// an earlier replica.
 	Term  uint64 `json:"term"`
 	Index uint64 `json:"index"`
 	// Until is the time up to which the replica has all acknowledged data, or zero if unknown.
@@ -37,7 +37,7 @@ func (c *LastCopy) Newer(o *LastCopy) bool {
 type Recovery struct {
 	Cluster string `json:"cluster"`
 	// Alone is the node that continues alone because the cluster's Raft group has lost its
-	// majority. It is empty if the majority is intact.
+	// majority. It is empty if the group still has a majority.
 	Alone string `json:"alone,omitempty"`
 	// Abandoned lists the nodes that can never rejoin with their current identity. Up lists the
 	// abandoned nodes that are responding.

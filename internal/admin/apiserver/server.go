@@ -26,18 +26,17 @@ import (
 // terminating zero (unix(7)).
 const maxSocketPath = len(syscall.RawSockaddrUnix{}.Path) - 1
 
-// maxWitnessBytes limits a witness's request body. It exceeds what a witness needs to report on
-// itself.
+// maxWitnessBytes limits a witness's request body. It is larger than any report that a witness
+// sends about itself.
 const maxWitnessBytes = 16 << 10
 
 const (
 	headerTimeout = 10 * time.Second
-	// stallTimeout is long because the other end of a backup may be waiting for a tape or a busy
-	// NAS.
+	// stallTimeout is long because the client of a backup may be waiting for a tape or a busy NAS.
 	stallTimeout = 15 * time.Minute
-	// maxConns limits the connections per listener, and maxPerCaller limits them per certificate
-	// name or for the socket. A node keeps one connection open for each volume whose leader it
-	// watches.
+	// maxConns limits the connections per listener. maxPerCaller limits the connections per
+	// certificate name, with the Unix socket counting as one caller. A node keeps one connection
+	// open for each volume whose leader it watches.
 	maxConns, maxPerCaller = 8192, 1024
 	// maxHeaderBytes is large enough for api.HeaderVolume.
 	maxHeaderBytes = 256 << 10
@@ -63,8 +62,8 @@ func Listen(dataDir string) (net.Listener, error) {
 	if len(path) > maxSocketPath {
 		return nil, fmt.Errorf("open admin socket: the path %s is %d bytes long, but the limit for a Unix socket is %d: use a data directory with a shorter path", path, len(path), maxSocketPath)
 	}
-	// A socket file left by a killed process would make the bind fail. The lock on the data
-	// directory has already shown that no other process is running.
+	// A socket file left by a killed process would make the bind fail. It is safe to remove,
+	// because the lock on the data directory guarantees that no other process is running.
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove stale admin socket: %w", err)
 	}

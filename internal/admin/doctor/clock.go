@@ -13,19 +13,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Clock differences between nodes at which the administrator is warned, and at which the problem is
-// urgent. Holdfast's leases do not depend on synchronized clocks, but file times, log timestamps
-// and certificate expiry do.
+// A clock difference between nodes is reported as a warning from ClockWarning and as a problem from
+// ClockProblem. Holdfast's leases do not depend on synchronized clocks, but file times, log
+// timestamps and certificate expiry do.
 const (
 	ClockWarning = time.Second
 	ClockProblem = time.Minute
 )
 
 const (
-	// Longer pauses risk elections (which start after 200 ms of silence) and lost leases.
+	// Pauses longer than these thresholds can trigger elections (which start after 200 ms of
+	// silence) and cause leases to expire.
 	pauseWarning = 50 * time.Millisecond
 	pauseProblem = 150 * time.Millisecond
-	// pauseMeasured is the duration of the measurement.
+	// pauseMeasured is how long the check watches for pauses.
 	pauseMeasured = 200 * time.Millisecond
 	// stealWarning is the steal time, in percent, that triggers a warning.
 	stealWarning = 10

@@ -61,11 +61,11 @@ type Address struct {
 	// Device is the device for the address. If it is empty, the device with an address in the same
 	// network is used.
 	Device string
-	// Held is set if the volume is running and a node holds the address, so that a reply to a probe
-	// is expected.
+	// Held is set if the volume is running and a node holds the address. A reply to a probe is then
+	// expected.
 	Held bool
-	// Rival is the hardware address of a machine outside the cluster that uses the address while a
-	// node holds it, or "" if there is none.
+	// Rival is the hardware address of a machine outside the cluster that is using the address at
+	// the same time as a node, or "" if there is no conflict.
 	Rival string
 }
 
@@ -94,8 +94,8 @@ type Config struct {
 	Listen string
 	// Cache is the maximum size of the node's cache in bytes.
 	Cache uint64
-	// NoMetrics is the reason why the running node serves no metrics, or "" if it serves them or
-	// they are disabled.
+	// NoMetrics explains why the running node serves no metrics. It is empty if metrics are being
+	// served or are disabled.
 	NoMetrics string
 	// Volumes is the number of volumes that the node holds.
 	Volumes int
@@ -112,8 +112,8 @@ type Config struct {
 	// queried.
 	Links      []Link
 	LinksKnown bool
-	// User is the user that the node will run as, if no node is running yet and a different user
-	// runs the checks. Nil means the current user.
+	// User is the user that the node will run as. It is set only if no node is running yet and the
+	// checks are run by a different user. Nil means the current user.
 	User *user.User
 	// Addresses are the addresses that move with a leader. Prober is needed to detect other
 	// machines that use them.
@@ -125,8 +125,8 @@ type Config struct {
 
 // host provides access to the machine, so that tests can substitute a fake.
 type host struct {
-	root  string        // of /proc and /sys
-	limit time.Duration // for each check
+	root  string        // the directory that contains /proc and /sys
+	limit time.Duration // time limit for each check
 	// command runs a command and returns its output, or exec.ErrNotFound if the command does not
 	// exist.
 	command func(ctx context.Context, name string, arg ...string) (string, error)
@@ -143,7 +143,8 @@ func realHost() *host {
 	}}
 }
 
-// lookPath also searches the sbin directories, which ordinary users may not have in their PATH.
+// lookPath is like exec.LookPath but also searches the sbin directories, which ordinary users may
+// not have in their PATH.
 func lookPath(name string) (string, error) {
 	path, err := exec.LookPath(name)
 	for _, dir := range []string{"/usr/sbin", "/sbin"} {
@@ -232,7 +233,7 @@ func run(ctx context.Context, h *host, cfg *Config, checks []check) []Result {
 	return results
 }
 
-// grace is the time that a check has to return after its deadline.
+// grace is how long a check may take to return after its deadline.
 const grace = 200 * time.Millisecond
 
 // result runs a check. A hung system call is abandoned because it cannot be interrupted.

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	// longestFile is the minimum file size limit that a volume needs.
+	// longestFile is the file size that the file system must support to hold a volume.
 	longestFile = 8 << 40
-	// Free space and inodes, in percent of the total.
+	// Warning thresholds for free space and free inodes, in percent of the total.
 	spaceWarningPercent  = 10
 	inodesWarningPercent = 5
 	// inodesProblem is the number of free inodes below which the store cannot work.
@@ -73,8 +73,8 @@ func existing(dir string) (string, error) {
 	}
 }
 
-// statfs returns the state of the data directory's file system, or a finding that explains why it
-// could not.
+// statfs returns the statistics of the data directory's file system. On failure it returns a
+// finding that explains why.
 func statfs(cfg *Config) (dir string, st unix.Statfs_t, bad []finding) {
 	if cfg.Data == "" {
 		return "", st, []finding{skip("The data directory is not known.")}
@@ -134,7 +134,7 @@ func checkLongFile(dir string) []finding {
 // mount is a line of /proc/self/mountinfo (proc_pid_mountinfo(5)).
 type mount struct {
 	point, kind, source string
-	options             []string // of the mount and of the file system
+	options             []string // both mount options and superblock options
 }
 
 // mounts returns the mount table, or nil if it cannot be read.

@@ -11,8 +11,9 @@ import (
 )
 
 // Firewall rules can be read, but their effect on a packet depends on things that are unknown here,
-// such as sets, marks and the packet's source. This check therefore looks only for the usual
-// mistakes: the default is to drop and no rule names our ports, or a drop rule names them.
+// such as sets, marks and the packet's source. This check therefore looks only for two common
+// mistakes: packets are dropped by default and no rule allows our ports, or a rule explicitly drops
+// packets for our ports.
 
 // rule is the part of an nftables or iptables rule that concerns the destination ports of incoming
 // packets.
@@ -51,7 +52,7 @@ func checkFirewall(ctx context.Context, h *host, cfg *Config) []finding {
 }
 
 // rules reads the nftables rules, and any iptables rules that nft cannot show. found reports
-// whether any rules could be read, and failed is why others could not.
+// whether any rules could be read. failed is the error from a command that failed, if any.
 func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error) {
 	ask := func(parse func(string) ruleset, name string, arg ...string) (out string) {
 		out, err := h.command(ctx, name, arg...)
@@ -177,8 +178,8 @@ func parseIptables(s string) ruleset {
 	return r
 }
 
-// parsePorts parses ports and port ranges up to the first other word. named reports whether it
-// found a named set.
+// parsePorts parses ports and port ranges, stopping at the first word that is neither. named
+// reports whether it found a named set.
 func parsePorts(words []string) (all []portRange, named bool) {
 	for _, w := range words {
 		if strings.HasPrefix(w, "@") {

@@ -17,11 +17,12 @@ const (
 	syncRounds = 100
 	syncTime   = 700 * time.Millisecond
 	syncBytes  = 4 << 10
-	// No disk with a cache to flush, and no host behind a virtual disk, syncs faster than syncFast.
-	// No rotating disk syncs faster than syncPlatter.
+	// syncFast is the shortest plausible sync time for a disk that must flush a cache, or for a
+	// virtual disk. syncPlatter is the shortest plausible sync time for a rotating disk.
 	syncFast    = 20 * time.Microsecond
 	syncPlatter = time.Millisecond
-	// Every client write waits for at least one sync.
+	// Thresholds for slow syncs, which matter because every client write waits for at least one
+	// sync.
 	syncSlow     = 20 * time.Millisecond
 	syncVerySlow = 100 * time.Millisecond
 	syncStall    = 500 * time.Millisecond

@@ -11,7 +11,7 @@ import (
 // Link describes a fault between two nodes.
 type Link struct {
 	Kind LinkKind
-	// From and To are the nodes' names. For a symmetric fault, From is the smaller name.
+	// From and To are the nodes' names. For a symmetric fault, From is the name that sorts first.
 	From, To string
 	// Percent is the packet loss for LinkLossy.
 	Percent int
@@ -72,7 +72,7 @@ func Links(found []Link) []Link {
 		old, known := worst[pair]
 		switch {
 		case !known, old.Kind == l.Kind && l.Percent > old.Percent:
-		case old.Kind == LinkNone && l.Kind == LinkOneWay: // the other end merely receives nothing
+		case old.Kind == LinkNone && l.Kind == LinkOneWay: // the receiving end sees a one-way fault as no link at all
 		case old.Kind == LinkOneWay && l.Kind == LinkNone, slices.Index(linkKinds, l.Kind) >= slices.Index(linkKinds, old.Kind):
 			continue
 		}
@@ -110,5 +110,5 @@ func checkLinks(_ context.Context, _ *host, cfg *Config) []finding {
 // sentence capitalizes words and appends a period.
 func sentence(words string) string { return strings.ToUpper(words[:1]) + words[1:] + "." }
 
-// lossProblem is the packet loss, in percent, at which clients notice it.
+// lossProblem is the packet loss, in percent, that clients start to notice.
 const lossProblem = 10

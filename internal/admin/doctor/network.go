@@ -24,8 +24,8 @@ const (
 	// of silence.
 	rttWarning = 20 * time.Millisecond
 	rttProblem = 100 * time.Millisecond
-	// nameSlow is the lookup time above which a resolver is too slow. A client that an export lists
-	// by name waits for a lookup when it connects.
+	// nameSlow is the lookup time above which a resolver is too slow. If an export lists clients by
+	// name, they must wait for a lookup when they connect.
 	nameSlow = 500 * time.Millisecond
 	// longestPacket is the IPv4 packet size limit. The MTU of a loopback device is larger.
 	longestPacket = 65535
@@ -66,8 +66,8 @@ func judgeNFS(p Peer, address string, err error) finding {
 	return fine("%s accepts NFS at %s.", p.Name, address)
 }
 
-// roundTrip measures one round trip as the time to establish a connection. It returns the faster of
-// two attempts, because the first may wait for ARP.
+// roundTrip measures the round-trip time by establishing a connection. It returns the faster of two
+// attempts, because the first may wait for ARP.
 func roundTrip(ctx context.Context, address string) (best time.Duration, err error) {
 	for i := range 2 {
 		start := time.Now()
@@ -98,8 +98,8 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 	return []finding{judgeSelf(cfg.Self, own, err)}
 }
 
-// judgeSelf judges the address that other nodes use for this node, given the machine's own
-// addresses and the result of connecting to it.
+// judgeSelf evaluates the address that other nodes use to reach this node. own lists the machine's
+// addresses, and err is the result of connecting to self.
 func judgeSelf(self string, own []netip.Prefix, err error) finding {
 	const advice = "Stop holdfast, set `peer_address` in `identity/node.json` in the data directory to the correct address, and start it again."
 	at, notIP := netip.ParseAddrPort(self)
@@ -181,7 +181,7 @@ func judgePath(p Peer, w path) []finding {
 	}
 }
 
-// judgeDevices compares the devices that lead to the peers.
+// judgeDevices warns if the devices used to reach the peers have different MTUs.
 func judgeDevices(used []path) []finding {
 	mtus := make(map[int]bool)
 	var words []string
@@ -283,7 +283,7 @@ func pathMTU(ctx context.Context, address string, is4 bool) (mtu int, err error)
 	return mtu, nil
 }
 
-// deviceOf returns the device that has an address.
+// deviceOf returns the name and MTU of the device to which addr is assigned.
 func deviceOf(addr netip.Addr) (name string, mtu int, err error) {
 	devices, err := net.Interfaces()
 	if err != nil {

@@ -5,9 +5,9 @@ import (
 	"strings"
 )
 
-// PortOwner returns the name of the program that listens on an address, or on its port on all
-// addresses, or "" if there is none. A socket of the kernel or of an invisible process yields "the
-// kernel or a process that cannot be seen".
+// PortOwner returns the name of the program that is listening on the given address and port, or ""
+// if there is none. A listener on the wildcard address also counts. If the owner cannot be
+// identified, the result is "the kernel or a process that cannot be seen".
 func PortOwner(at netip.AddrPort) string {
 	h := realHost()
 	for _, l := range h.listeners() {

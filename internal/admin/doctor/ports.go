@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// portmapPort is rpcbind's (RFC 1833).
+// portmapPort is the port of rpcbind (RFC 1833).
 const portmapPort = 111
 
 // ownName is the name of our own process.
@@ -115,10 +115,10 @@ func judgePorts(want []wanted, have []listener) []finding {
 func (h *host) listeners() []listener {
 	type socket struct {
 		listener
-		link string // the target of a descriptor's link in /proc
+		link string // the socket's name as it appears in /proc/PID/fd links
 	}
 	var all []socket
-	inodes := make(map[string]string) // socket inode to owner
+	inodes := make(map[string]string) // maps socket inode to owner
 	proc, err := procfs.NewFS(h.path("/proc"))
 	if err != nil {
 		return nil

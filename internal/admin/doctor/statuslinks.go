@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// linkTimeout is how long a node may receive nothing from another node before the link between them
-// is blamed.
+// linkTimeout is how long a node must have received nothing from a peer before the link between
+// them is reported as faulty.
 const linkTimeout = 3 * time.Second
 
 // LinksOf returns the faults between pairs of nodes that are both up.

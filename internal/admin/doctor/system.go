@@ -15,10 +15,10 @@ import (
 const (
 	memoryWarning = 1 << 30
 	memoryProblem = 256 << 20
-	// swapWarningPercent is the share of memory in swap that triggers a warning. The node slows
-	// down whenever it needs that memory again.
+	// swapWarningPercent is the percentage of memory that may be swapped out before a warning is
+	// given. The node slows down whenever it needs that memory again.
 	swapWarningPercent = 10
-	filesWarning       = 65536 // an address's device needs file descriptor 60000
+	filesWarning       = 65536 // the device for a floating address uses file descriptor 60000
 	filesProblem       = 4096
 )
 
@@ -98,7 +98,8 @@ func checkFiles(context.Context, *host, *Config) []finding {
 	return judgeFiles(limit.Max)
 }
 
-// judgeFiles judges the hard limit, because Go programs raise the soft limit to match it.
+// judgeFiles evaluates the hard limit on open files. The soft limit is irrelevant because Go
+// programs raise it to the hard limit.
 func judgeFiles(limit uint64) []finding {
 	f := fine("Up to %d.", limit)
 	switch {
@@ -130,7 +131,7 @@ func checkCapabilities(_ context.Context, h *host, cfg *Config) []finding {
 		lowest = 1024
 	}
 	var tun error
-	addresses := len(cfg.Addresses) > 0 || cfg.User != nil // a planned node will have addresses
+	addresses := len(cfg.Addresses) > 0 || cfg.User != nil // assume that a planned node will have floating addresses
 	if addresses {
 		tun = checkTun(h.path("/dev/net/tun"), cfg.User)
 	}
@@ -138,7 +139,8 @@ func checkCapabilities(_ context.Context, h *host, cfg *Config) []finding {
 	return judgeCapabilities(effective, uint16(lowest), want, addresses, tun)
 }
 
-// checkTun opens the device. If as is not nil, it also checks that this user may open it.
+// checkTun checks that the TUN device can be opened. If the user argument is not nil, it also
+// checks that this user has permission to open it.
 func checkTun(path string, as *user.User) error {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {

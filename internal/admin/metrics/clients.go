@@ -22,11 +22,11 @@ const (
 
 var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4"}
 
-// operationNumbers exceeds the number of procedures or operations in any of the protocols.
+// operationNumbers is an upper bound on the procedure and operation numbers of all protocols.
 const operationNumbers = 128
 
-// latencyBuckets, in seconds, range from a response from memory to a delay that a client sees as a
-// hang.
+// latencyBuckets are the histogram buckets, in seconds. They range from the latency of a cache hit
+// to a delay that a client perceives as a hang.
 var latencyBuckets = []float64{.0001, .00025, .0005, .001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 10}
 
 // Clients counts client requests: the procedures of NFSv3, MOUNT and NLM, and the main operation of

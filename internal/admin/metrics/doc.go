@@ -1,7 +1,8 @@
 // Package metrics exports a node's metrics to Prometheus. They cover client requests and their
-// latency, and the data of `holdfast status` on volumes, replicas, disks and alerts.
+// latency, as well as the information about volumes, replicas, disks and alerts that `holdfast
+// status` shows.
 //
-// Names and units follow https://prometheus.io/docs/practices/naming/. Label values are bounded:
-// protocols, operations and statuses by the protocols, and the rest by the configuration. There are
-// no per-client or per-file metrics.
+// Names and units follow https://prometheus.io/docs/practices/naming/. The number of label values
+// is bounded: protocols, operations and statuses are fixed by the protocol specifications, and all
+// other values come from the configuration. There are no per-client or per-file metrics.
 package metrics

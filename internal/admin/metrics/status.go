@@ -16,7 +16,7 @@ const statusTimeout = 4 * time.Second
 
 // Status exports the data of `holdfast status`, collected at each scrape.
 type Status struct {
-	// Of returns the status of the cluster, or of this node only if local is set.
+	// Of returns the status of the whole cluster or, if local is set, of just this node.
 	Of func(ctx context.Context, local bool) api.Status
 }
 

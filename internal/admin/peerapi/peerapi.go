@@ -32,8 +32,8 @@ type Cluster interface {
 
 // Replicas answers questions about a node's own replicas.
 type Replicas interface {
-	// Leader returns the leader of a volume that has a replica on this node. It returns as soon as
-	// the leader differs from known, or otherwise after a few seconds.
+	// Leader returns the leader of a volume that has a replica on this node. It blocks for up to a
+	// few seconds, until the leader's node ID differs from the known argument.
 	Leader(ctx context.Context, volume string, known uint64) (api.LeaderResult, error)
 	// FileSums returns the file checksums, by inode, at the index of a check, or nil if they are
 	// unknown.

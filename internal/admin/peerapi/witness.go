@@ -9,8 +9,9 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// witnessStatus is the part of a Status that is read from a witness. Its lists are arrays, whose
-// excess elements the decoder skips: a few bytes of JSON must not become a large struct each.
+// witnessStatus is the subset of Status that is accepted from a witness. It uses fixed-size arrays
+// because the decoder skips their excess elements. With slices, a witness could make the caller
+// allocate a large struct for every few bytes of JSON.
 type witnessStatus struct {
 	Release       string    `json:"release"`
 	Started       time.Time `json:"started"`
@@ -34,8 +35,8 @@ type witnessStatus struct {
 const maxWitnessVolumes = 1024
 
 // Distrust marks c as the client of a witness, which must not be able to exhaust the caller's
-// memory. Its answers are bounded, and Status returns only what a witness is asked about. c must
-// not be in use yet.
+// memory. Responses are limited in size, and Status returns only the fields that are requested from
+// a witness. c must not be in use yet.
 func (c *Client) Distrust() {
 	c.distrusted = true
 	c.Conn.Bound()
@@ -60,7 +61,7 @@ func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	return s, nil
 }
 
-// present returns the values that are not nil.
+// present returns the values of the non-nil pointers in a slice.
 func present[T any](all []*T) (values []T) {
 	for _, p := range all {
 		if p != nil {
@@ -70,8 +71,9 @@ func present[T any](all []*T) (values []T) {
 	return values
 }
 
-// encodable returns t in UTC, or the zero time if JSON cannot express that. Go parses times that it
-// refuses to format, and one of them would make the whole status fail.
+// encodable returns t in UTC, or the zero time if t cannot be encoded as JSON. Go can parse some
+// times that it refuses to format, and a single such time would make encoding the whole status
+// fail.
 func encodable(t time.Time) time.Time {
 	if _, err := t.UTC().MarshalJSON(); err != nil {
 		return time.Time{}

@@ -21,8 +21,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Peers holds the other nodes' addresses and their API clients. There is one client for each
-// combination of node and original caller of forwarded requests.
+// Peers holds the other nodes' addresses and API clients. Requests that are forwarded on behalf of
+// different callers use separate clients.
 type Peers struct {
 	cfg Config
 
@@ -52,8 +52,8 @@ const maxClients = 64
 // New returns the peers of a node.
 func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*peerapi.Client)} }
 
-// Client returns a client of the API of another data node. It refuses a witness, even one that
-// leads the cluster: callers act on the answers, some of them as root.
+// Client returns an API client for another data node. It returns an error for a witness, even if
+// the witness leads the cluster, because callers act on the responses, in some cases as root.
 func (p *Peers) Client(number uint64, by string) (*peerapi.Client, error) {
 	if replica.IsWitness(number) {
 		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(number))
@@ -126,8 +126,8 @@ func (p *Peers) Answers(ctx context.Context, number uint64) bool {
 	return err == nil
 }
 
-// AskForNodes asks the given nodes for the cluster's members. Both maps go from node ID to address.
-// The responses cannot admit a peer that has no certificate.
+// AskForNodes asks the given nodes for the cluster's members. Both the argument and the result map
+// node IDs to addresses. A false response cannot admit a peer that has no certificate.
 func (p *Peers) AskForNodes(ctx context.Context, nodes map[uint64]string) map[uint64]string {
 	reported := make(map[uint64]string)
 	for number, address := range nodes {
@@ -171,7 +171,7 @@ func (p *Peers) Addresses() []netip.Addr {
 	return all
 }
 
-// names returns the other nodes' hosts, which are addresses or names.
+// names returns the IP address or host name of each of the other nodes.
 func (p *Peers) names() []string {
 	var hosts []string
 	s := p.cfg.State()
@@ -183,13 +183,13 @@ func (p *Peers) names() []string {
 	return hosts
 }
 
-// Resolve looks up the other nodes' names, so that their addresses are available when there is no
-// time for a lookup.
+// Resolve resolves and caches the other nodes' host names, for callers that cannot wait for a DNS
+// lookup.
 func (p *Peers) Resolve(ctx context.Context) {
 	resolved := map[string][]netip.Addr{}
 	names := p.names()
 	if old := p.hosts.Load(); old != nil {
-		maps.Copy(resolved, *old) // a name that fails to resolve now probably has its old address
+		maps.Copy(resolved, *old) // if a lookup fails, the old address is probably still valid
 		maps.DeleteFunc(resolved, func(host string, _ []netip.Addr) bool { return !slices.Contains(names, host) })
 	}
 	for _, host := range names {

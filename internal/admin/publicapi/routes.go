@@ -36,8 +36,8 @@ type Backend struct {
 
 // Monitor reports on the cluster and the machine.
 type Monitor interface {
-	// Events returns the events after a sequence number, and waits for one if wait is set and there
-	// is none.
+	// Events returns the events after the given sequence number. If there are none and wait is set,
+	// it blocks until there is one.
 	Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
 	Doctor(ctx context.Context) ([]api.Finding, error)
 }

@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Eventful lists the alerts that warrant an event.
+// Eventful lists the open alerts that should be recorded as events.
 func Eventful(s *api.Status) []cluster.OpenAlert {
-	open := []cluster.OpenAlert{} // non-nil, to show that a check took place
+	open := []cluster.OpenAlert{} // non-nil, because Events treats nil as "not checked yet"
 	for i := range s.Alerts {
 		a := &s.Alerts[i]
 		if o := (cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}); alert.IsEvent(a.Code) && !slices.ContainsFunc(open, o.Same) {

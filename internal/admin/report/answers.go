@@ -20,7 +20,7 @@ type Answers struct {
 	Expired []uint64                // nodes whose certificates have expired according to this node's clock
 }
 
-// mergeFaults adds the node faults that the other nodes reported, about themselves and about the
+// mergeFaults adds to s the faults that other nodes have reported about themselves and about the
 // nodes they monitor.
 func (a *Answers) mergeFaults(s *api.Status) {
 	for i := range s.Nodes {
@@ -103,17 +103,18 @@ type ClockReading struct {
 // overflow.
 const maxOffset = time.Duration(1 << 61)
 
-// ReadClock compares another node's reported time with this node's times of sending the request and
-// receiving the response. The other node may have read its clock at any point in between.
+// ReadClock estimates the offset of another node's clock. told is the time that the node reported;
+// sent and received are the local times of the request and the response. The other node may have
+// read its clock at any point in between.
 func ReadClock(sent, received, told time.Time) ClockReading {
 	half := received.Sub(sent) / 2 // both have monotonic readings, so a clock step has no effect
 	offset := told.Sub(sent.Add(half))
 	return ClockReading{max(min(offset, maxOffset), -maxOffset), half}
 }
 
-// refusers tracks the nodes that rejected this node's certificate at last contact. A node that is
-// rejected repeatedly soon gets no response at all, which must not be mistaken for an unresponsive
-// peer.
+// refusers tracks the nodes that rejected this node's certificate at last contact. After repeated
+// rejections they stop responding to this node altogether, and must not be mistaken for nodes that
+// are down.
 type refusers struct {
 	mu sync.Mutex
 	by map[uint64]bool
@@ -141,7 +142,7 @@ func (r *refusers) remember(a *Answers) {
 }
 
 // mergeVotes merges the other nodes' views of the cluster's Raft group. The leader's view takes
-// precedence. Without a leader, it can only determine which voters respond.
+// precedence. If there is no leader, mergeVotes can only determine which voters are responding.
 func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 	leads := func(g *api.Quorum) bool { return g.Role == replica.RoleLeader.String() && g.Serving }
 	for _, a := range answers {
@@ -172,8 +173,8 @@ func mergeVotes(s *api.Status, answers map[uint64]api.Status) {
 	}
 }
 
-// MarkAhead flags the replicas that have more data than the others, because their leaders cannot
-// detect this.
+// MarkAhead flags each replica that has more data than the volume's other replicas. The volume's
+// leader cannot detect this itself.
 func MarkAhead(s *api.Status) {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]

@@ -84,17 +84,18 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 	wg.Wait()
 }
 
-// Inquiry restricts the status to confirmed information about other members. A leader considers a
-// member active, and therefore in sync, until it has been silent for an election timeout. On that
-// basis alone, a replica that was just lost would still count as present.
+// Inquiry ensures that the status shows other members as active only if that has been confirmed. A
+// leader considers a member active, and therefore in sync, until the member has been silent for an
+// election timeout. Without an Inquiry, a replica that has just failed would still count as
+// present.
 type Inquiry struct {
 	began time.Time
 	tick  time.Duration
 }
 
-// Inquire waits until each of the given members that is a leader has received a new message from
-// every peer it considers active, or no longer considers that peer active. When all peers are up,
-// this takes two ticks, or up to five in a quiescent group.
+// Inquire starts an Inquiry. For each member that is a leader, it waits until every active peer has
+// either sent a new message or become inactive. When all peers are up, this takes two ticks, or up
+// to five in a quiescent group.
 func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquiry {
 	agreed.Complete()
 	q := Inquiry{began: time.Now(), tick: time.Duration(agreed.Tick)}
@@ -108,11 +109,11 @@ func Inquire(ctx context.Context, agreed config.Timing, members []Member) Inquir
 	return q
 }
 
-// Member is the view of a Raft group member that the status needs.
+// Member is a member of a Raft group that can report its status.
 type Member interface{ Status() replica.Status }
 
-// heard reports whether a message from a peer has arrived since the inquiry started. Messages from
-// the first tick do not count, because they may have been sent earlier.
+// heard reports whether a message from a peer has arrived since the inquiry started. Messages that
+// arrive during the first tick do not count, because they may have been sent before the inquiry.
 func (q Inquiry) heard(p *replica.PeerStatus, since time.Duration) bool {
 	return p.SeenNS >= 0 && time.Duration(p.SeenNS) <= since-q.tick
 }

@@ -7,7 +7,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// HurtByStandby lists the volumes that the node leads and that no other node can lead.
+// HurtByStandby lists the volumes and failover groups that no other node could take over if the
+// given node were put in standby.
 func HurtByStandby(s *api.Status, node string) []string {
 	var hurt []string
 	for i := range s.Volumes {
@@ -18,8 +19,8 @@ func HurtByStandby(s *api.Status, node string) []string {
 	return append(hurt, PinnedGroups(s, node)...)
 }
 
-// hasEligible reports whether the volume's leader would find a successor in a planned transfer. The
-// leader may not know yet that a node is in standby.
+// hasEligible reports whether the volume's leader would find a successor in a planned transfer. It
+// checks for standby separately, because the leader may not know about it yet.
 func hasEligible(s *api.Status, v *api.VolumeStatus) bool {
 	return slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Eligible() && !InStandby(s, r.Node) })
 }
@@ -46,8 +47,8 @@ func HurtByStop(s *api.Status, node string) []string {
 	return hurtByLoss(s, node, func(string) bool { return false })
 }
 
-// HurtByDrain is like HurtByStop but assumes that the nodes in standby are stopped too, because the
-// administrator who drained them may be about to stop them.
+// HurtByDrain is like HurtByStop but assumes that the nodes in standby are stopped too, because an
+// administrator may be about to stop those drained nodes.
 func HurtByDrain(s *api.Status, node string) []string {
 	return hurtByLoss(s, node, func(other string) bool { return InStandby(s, other) })
 }
@@ -99,8 +100,9 @@ func PinnedGroups(s *api.Status, node string) []string {
 	return stay
 }
 
-// groupsLosingQuorum lists the failover groups that would stop, wherever they run, because the
-// cluster would have no majority without the given node and the nodes that are away.
+// groupsLosingQuorum lists the failover groups, on any node, that would stop because the cluster
+// would lose its majority. It assumes that the given node is down, as is every node for which away
+// returns true.
 func groupsLosingQuorum(s *api.Status, node string, away func(node string) bool) []string {
 	votes, present := false, 0
 	for _, v := range s.Quorum.Voters {

@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// Problems records the settings that a node has accepted but cannot apply. Retry loops record each
-// outcome here, so that a failure appears in the status as well as the log. Its methods are safe
-// for concurrent use.
+// Problems records the settings that a node has accepted but cannot apply. Code that retries a
+// setting records each outcome here, so that a failure appears in the status as well as the log.
+// Problems is safe for concurrent use.
 type Problems struct {
 	log *slog.Logger
 
@@ -29,8 +29,9 @@ func NewProblems(log *slog.Logger) *Problems {
 	return &Problems{log: log, open: make(map[string]problem)}
 }
 
-// Note records why a setting is not in effect, or that it is if err is nil. kind is
-// api.FaultNotInEffect or api.FaultShutOut. setting is a noun phrase, such as "export /data".
+// Note records the result of applying a setting: err explains why the setting is not in effect, and
+// nil means success. kind is api.FaultNotInEffect or api.FaultShutOut. setting is a noun phrase,
+// such as "export /data".
 func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -50,7 +51,7 @@ func (p *Problems) Note(kind api.FaultKind, setting string, err error) {
 // Forget removes a setting that no longer applies.
 func (p *Problems) Forget(setting string) { p.Note("", setting, nil) }
 
-// Faults returns the problems as faults of the node with that name.
+// Faults returns the problems as faults, attributed to the named node.
 func (p *Problems) Faults(node string) []api.Fault {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -8,8 +8,9 @@ import (
 )
 
 // RollbackText returns the event text for a node whose replica turned out to have less data than it
-// should, or more than the others. It returns "" for other kinds of event. until returns the time
-// of the newest data. The replica usually catches up before an administrator checks the status.
+// should, or more than the others. It returns "" for other kinds of event. The until callback
+// returns the time of the newest data. An event is needed because the replica has usually caught up
+// by the time an administrator checks the status.
 func RollbackText(kind replica.EventKind, node string, until func() time.Time) string {
 	switch kind {
 	case replica.WasRolledBack:

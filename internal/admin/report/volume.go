@@ -10,7 +10,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Safety returns how many more failures the volume can survive.
+// Safety rates the volume's ability to survive further failures.
 func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	voters, up, copies := 0, 0, 0
 	for _, r := range vs.Replicas {
@@ -42,8 +42,9 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	return api.SafetyFull
 }
 
-// followLinks marks the volumes that have enough replicas but would still stop without their
-// leader, because no other replica could serve clients or the others cannot reach each other.
+// followLinks downgrades the safety of volumes that have enough replicas but would still stop if
+// their leader failed, either because no other replica could serve clients or because the other
+// replicas cannot reach each other.
 func followLinks(s *api.Status) {
 	cut := map[[2]string]bool{}
 	for _, l := range doctor.LinksOf(s) {
@@ -70,8 +71,9 @@ func followLinks(s *api.Status) {
 	}
 }
 
-// unable reports whether a replica could not serve clients even as a last resort. Safety has its
-// own rule for replicas that are catching up, which allows them a few seconds.
+// unable reports whether a replica could not serve clients even as a last resort. It ignores
+// whether the replica is catching up, because Safety handles that case and allows a lag of a few
+// seconds.
 func unable(r *api.ReplicaStatus) bool {
 	return r.Witness || slices.ContainsFunc(r.Reasons, func(x api.Reason) bool { return x.Effect == api.EffectUnable && x.Code != api.ReasonCatchingUp })
 }
@@ -102,8 +104,8 @@ func IsServed(v *api.VolumeStatus) bool {
 	return v.Leader != "" && (v.Role != replica.RoleLeader.String() || v.Serving)
 }
 
-// followGroup completes the status of a volume on a failover group's storage with information that
-// only the group's status has.
+// followGroup completes the status of a volume that is stored in a failover group, using
+// information from the group's status.
 func followGroup(v *api.VolumeStatus, g *api.GroupStatus) {
 	switch {
 	case !v.Serving:

@@ -11,7 +11,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// These are the faults that a witness's machine and its volume replicas can have.
+// These are the kinds of fault that a witness may report for its machine and for its volume
+// replicas.
 var (
 	witnessNodeFaults = []api.FaultKind{
 		api.FaultLossy, api.FaultLargeLost, api.FaultOneWay, api.FaultNoLink, api.FaultForeign,
@@ -51,9 +52,10 @@ func witnessText(text string) string {
 	return strings.Map(printable, fmt.Sprintf("%.*s", maxWitnessRunes, text))
 }
 
-// distrustWitnesses reduces each witness's response to its statements about itself and the data
-// nodes it follows. Backups, recovery and drains act on the merged status, so a witness must not
-// supply a leader's view. Naming a leader can turn "down" into "unknown", but never into "served".
+// distrustWitnesses strips each witness's response down to information about the witness itself and
+// the names of the leaders it follows. Backups, recovery and drains act on the merged status, so a
+// witness must not be able to pose as a leader. By naming a leader, a witness can change a volume
+// from "down" to "unknown", but never to "served".
 func (a *Answers) distrustWitnesses(state *cluster.State) {
 	dataNode := func(name string) string {
 		if n := state.NodeNamed(name); n == nil || replica.IsWitness(n.Number) {

@@ -93,11 +93,11 @@ func joinAt(s *api.Status, replaced string) string {
 	return ""
 }
 
-// leaderPolls is the number of consecutive polls for which a volume may have no leader. Another
-// node takes over within a second.
+// leaderPolls is how many consecutive polls mayReplace waits for a volume to get a leader. A
+// takeover normally takes less than a second.
 const leaderPolls = 25
 
-// mayReplace returns an error if a volume needs data that only this node may have.
+// mayReplace returns an error if the given node may hold the only copy of a volume's latest data.
 func (a Access) mayReplace(ctx context.Context, node string) error {
 	polls := 0
 	return a.await(ctx, func(s *api.Status) (string, error) {

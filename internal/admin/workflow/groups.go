@@ -16,8 +16,8 @@ import (
 // groupTimeout is how long an operation waits for a group. Some services are slow to start.
 const groupTimeout = 10 * time.Minute
 
-// stuckAfter is how long a group may appear unable to run anywhere. Services that have just started
-// report in within a moment.
+// stuckAfter is how long a group must appear stuck before a waiting command fails. The delay gives
+// services that have just started time to report in.
 const stuckAfter = 5 * time.Second
 
 // Groups implements the operations on failover groups.
@@ -130,7 +130,8 @@ func bestNode(s *api.Status, name string) string {
 	return ""
 }
 
-// checkTarget refuses a move that would only stop the group and restart it on the same node.
+// checkTarget returns an error if the target node cannot run the group, because the move would then
+// only restart the group on its current node.
 func checkTarget(s *api.Status, g *cluster.FailoverGroup, to *cluster.Node) error {
 	if isBehind(g, to) {
 		return conflict("the data on node %s is missing the latest writes, so group %s stays where it is: see `holdfast explain %[2]s`", to.Name, g.Spec.Name)

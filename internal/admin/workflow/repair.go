@@ -78,10 +78,10 @@ func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest
 	return res, err
 }
 
-// wrongCopies returns the nodes whose replicas are known to be wrong: the node that the
-// administrator named, even if its replica could not be compared, or otherwise the nodes with
-// unreadable replicas. Differing from the majority proves nothing, because the majority may have
-// been copied from a bad replica.
+// wrongCopies returns the nodes whose replicas are known to be wrong. If the administrator named a
+// node, it returns that node, even if its replica could not be compared. Otherwise it returns the
+// nodes with unreadable replicas. A replica is not considered wrong merely because it differs from
+// the majority, since the majority may have been copied from a bad replica.
 func wrongCopies(res api.CheckResult, named string) ([]string, error) {
 	if len(res.Missing) > 0 && !slices.Equal(res.Missing, []string{named}) {
 		return nil, conflict("volume %s: no digest from %s: check again when all nodes are up and in sync", res.Volume, api.List(res.Missing))

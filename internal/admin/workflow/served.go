@@ -52,7 +52,7 @@ func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) (warning
 		able = able || len(n.Problems) == 0
 		for _, p := range n.Problems {
 			switch p.Kind {
-			case api.ServeAddressOwn: // the other nodes see that node as another machine using the address
+			case api.ServeAddressOwn: // check this first, because the other nodes report the same conflict as ServeAddressInUse
 				return nil, conflict("nothing was changed: %s", p.Detail)
 			case api.ServeAddressInUse:
 				inUse = cmp.Or(inUse, conflict("nothing was changed, because clients would reach another machine: %s. If that is about to change, add --force", p.Detail))
@@ -105,8 +105,8 @@ func unexported(v *api.VolumeStatus, except []string) error {
 // serveTimeout is how long to wait for a new volume to be served.
 const serveTimeout = time.Minute
 
-// addressPolls is the number of consecutive polls for which a new volume's address may be missing.
-// The address comes up within a moment unless something is wrong.
+// addressPolls is how many polls to wait for a new volume's address to respond. The address
+// normally comes up almost immediately.
 const addressPolls = 25
 
 // awaitServed waits until a node serves the volume as configured and another node, if there is one,

@@ -20,7 +20,7 @@ const standbyTimeout = time.Minute
 // settlePolls is how many times the status is reread before a standby is refused.
 const settlePolls = 10
 
-// hurtBy returns the volumes and groups that cannot continue without a node.
+// hurtBy is a function that returns the volumes and groups that cannot continue without a node.
 type hurtBy func(s *api.Status, node string) []string
 
 // Standby puts a node into standby, and waits until it leads nothing and can be stopped. A witness
@@ -129,8 +129,8 @@ func standbyRefusal(s *api.Status, node string) error {
 	return conflict("without node %s, no node could serve %s now: wait until another copy is in sync (`holdfast status`), or add --force", node, api.List(hurt))
 }
 
-// complete reports whether all replicas of the volumes are in sync, so that waiting cannot help and
-// only more nodes can.
+// complete reports whether all replicas of the given volumes are in sync. If they are, waiting
+// cannot improve redundancy and more nodes are needed.
 func complete(s *api.Status, volumes []string) bool {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
@@ -202,8 +202,8 @@ func stillNeeded(before, s *api.Status, node string, may hurtBy) []string {
 	return waits
 }
 
-// groupsLeave lists what must still happen before a node has no failover groups and its former
-// groups are running elsewhere. A group that fails elsewhere may move back.
+// groupsLeave lists the pending moves that must finish before a node has no failover groups and its
+// former groups are running elsewhere. A group that fails on its new node may move back.
 func groupsLeave(before, s *api.Status, node string) []string {
 	var waits []string
 	for i := range s.Groups {
@@ -249,7 +249,8 @@ func (n Nodes) Resume(ctx context.Context, name string, q api.ResumeRequest) (ap
 	return *node, nil
 }
 
-// comesBack describes what a node still needs before it is fully back, or returns "" if it is.
+// comesBack describes what a node's recovery is still waiting for, or returns "" if the node has
+// fully recovered.
 func comesBack(s *api.Status, n *api.NodeStatus) string {
 	if n.State != api.NodeAnswers && n.State != api.NodeSelf {
 		return "waiting for node " + n.Name + " to respond"

@@ -9,8 +9,8 @@ import (
 	"sync"
 )
 
-// Clients write in powers of two, so there is one pool for each power from MinBytes to 1 MiB.
-// Buffers are one sixteenth larger to fit the headers around the data.
+// Clients' write sizes are powers of two, so there is one pool for each power of two from MinBytes
+// to 1 MiB. Each buffer is one sixteenth larger than that, to fit the headers around the data.
 const (
 	minBits, maxBits = 17, 20
 	// MinBytes is the size of the smallest buffer worth recycling.
@@ -43,8 +43,9 @@ func Get(n int) []byte {
 	return make([]byte, n, size)
 }
 
-// Put recycles b up to its capacity. The memory must not be used afterwards. b may be the tail of a
-// buffer returned by Get: a buffer that loses a header on each use can still be reused many times.
+// Put recycles b, including its spare capacity. The caller must not use the memory afterward. b may
+// be the tail of a buffer returned by Get: even if a header is sliced off on each use, the buffer
+// stays large enough to be reused many times.
 func Put(b []byte) {
 	if pool, _ := poolFor(cap(b)); pool != nil {
 		pool.Put(&b)

@@ -9,11 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// bootTime reads CLOCK_BOOTTIME, almost always without the system call that Go needs for that
-// clock. CLOCK_BOOTTIME is ahead of the monotonic clock by the total time the machine has been
-// suspended, and a suspend advances the wall clock relative to the monotonic clock by the same
-// amount. The system call is therefore needed only when the wall clock has moved relative to the
-// monotonic clock, and periodically.
+// bootTime provides the value of CLOCK_BOOTTIME while avoiding almost all of the system calls that
+// Go needs to read that clock. It adds a cached offset, the total time the machine has been
+// suspended, to the monotonic clock. A suspend also shifts the wall clock relative to the monotonic
+// clock, so the offset needs to be refreshed only when such a shift is seen, and periodically.
 //
 // The result never steps back, because the offset only grows.
 type bootTime struct {
@@ -34,11 +33,11 @@ type check struct {
 const (
 	// checkEvery is the maximum time for which a check is valid.
 	checkEvery = int64(100 * time.Millisecond)
-	// checkMoved is how far the wall clock may drift from the monotonic clock between checks. Time
-	// daemons slew it by at most 500 ppm.
+	// checkMoved is how far the wall clock may drift from the monotonic clock before a new check is
+	// needed. Time daemons slew the wall clock by at most 500 ppm.
 	checkMoved = int64(time.Millisecond)
-	// checkTries is the number of times a check reads the clocks, because it may be preempted
-	// between the reads.
+	// checkTries is the number of times a check samples the clocks. One sample is not enough,
+	// because the goroutine may be preempted between reading one clock and the next.
 	checkTries = 4
 )
 

@@ -16,7 +16,8 @@ import (
 const (
 	// controlBytes is large enough for an IP_PKTINFO or IPV6_PKTINFO message.
 	controlBytes = 128
-	// readPause follows a failed read, so that a persistent error does not occupy a processor.
+	// readPause is the delay after a failed read. It keeps a persistent error from causing a busy
+	// loop.
 	readPause = 10 * time.Millisecond
 )
 
@@ -27,9 +28,10 @@ type Datagram struct {
 	Control []byte // the socket's control messages
 }
 
-// ServeDatagrams calls handle for each datagram in sequence. It drops datagrams that are longer
-// than maxBytes or exceed the rate limit of their network or of the socket. When ctx is done, it
-// closes conn and returns nil. It returns an error only if conn was closed by other code.
+// ServeDatagrams calls handle for each datagram, one at a time. It drops datagrams that are longer
+// than maxBytes or that exceed a rate limit, either for the sender's network or for the whole
+// socket. When ctx is done, it closes conn and returns nil. It returns an error only if conn was
+// closed by other code.
 func ServeDatagrams(ctx context.Context, conn *net.UDPConn, maxBytes int, handle func(Datagram)) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer conn.Close()

@@ -12,7 +12,8 @@ import (
 // process's limit. Essential ports may use half of the reserve; the rest is for storage.
 const reservedDescriptors = 4096
 
-// errScarce is the reason for refusing a connection that was given a reserved descriptor.
+// errScarce explains why a connection was refused: accepting it used one of the reserved
+// descriptors.
 var errScarce = errors.New("the process is almost out of file descriptors: raise the limit (LimitNOFILE in the systemd unit, or `ulimit -Hn`)")
 
 // DescriptorsForConns returns how many descriptors may be in use before clients are refused.

@@ -28,17 +28,19 @@ type Limits struct {
 	Name string
 	// Conns is the maximum number of open connections. It must be positive.
 	Conns int
-	// PerSource is the maximum for one source; 0 means Conns. A source is an authenticated peer
-	// (see Authenticated), otherwise an IPv4 address or an IPv6 /64.
+	// PerSource is the maximum number of connections from one source; 0 means the same as Conns.
+	// The source is the peer's identity if it is authenticated (see Authenticated), and otherwise
+	// its IPv4 address or IPv6 /64.
 	PerSource int
-	// EvictOldest closes the oldest connection at a limit, instead of refusing the new one. It
-	// suits anonymous peers with short exchanges: idle connections cannot lock them out.
+	// EvictOldest makes the port close its oldest connection when a limit is reached, instead of
+	// refusing the new one. It suits anonymous peers with short exchanges, because idle connections
+	// then cannot lock them out.
 	EvictOldest bool
 	// Essential lets the port use part of the descriptor reserve, so that nodes and administrators
 	// can connect while NFS clients hold all other descriptors.
 	Essential bool
-	// Clients marks a port for NFS clients. Connections that the port lacks the resources to accept
-	// are reported by Shortage.
+	// Clients marks a port that serves NFS clients. If such a port refuses a connection for lack of
+	// resources, Shortage reports it.
 	Clients bool
 	// Screen, if set, is called in the accept loop before a connection is counted. It returns
 	// false to refuse the connection.
@@ -57,9 +59,9 @@ type Gate struct {
 	log        *slog.Logger
 	rejections *limit.RejectionLog
 	full       error
-	slots      *limit.Slots // with EvictOldest
+	slots      *limit.Slots // used only with EvictOldest
 
-	mu      sync.Mutex // guards the counts without EvictOldest
+	mu      sync.Mutex // guards open and sources, which are used only without EvictOldest
 	open    int
 	sources map[string]int
 }
@@ -93,11 +95,12 @@ func (g *Gate) Open() int {
 }
 
 // Serve calls serve in a new goroutine for each connection that the limits admit. The connection
-// counts until serve returns. serve owns it, bounds its records and their timeouts, and must return
-// soon after its context ends.
+// counts against the limits until serve returns. The serve function owns the connection: it must
+// enforce size limits and timeouts on the records it reads, and must return soon after its context
+// is canceled.
 //
-// When ctx ends, Serve closes ln, waits for the goroutines and returns nil. It returns an error
-// only if ln was closed by other code.
+// When ctx is canceled, Serve closes ln, waits for the goroutines and returns nil. It returns an
+// error only if ln was closed by other code.
 func (g *Gate) Serve(ctx context.Context, ln net.Listener, serve func(context.Context, net.Conn)) error {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup

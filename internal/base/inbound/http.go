@@ -18,16 +18,19 @@ type HTTP struct {
 	HeaderBytes int
 	// BodyBytes bounds the body of a request, unless Stall is set.
 	BodyBytes int64
-	// ReadTimeout bounds the arrival of a request, and WriteTimeout the time from its header to the
-	// end of the response. ReadTimeout must be positive, and so must WriteTimeout or Stall.
+	// ReadTimeout limits the time to receive a request. WriteTimeout limits the time from the end
+	// of the request header to the end of the response. ReadTimeout must be positive, and so must
+	// either WriteTimeout or Stall.
 	ReadTimeout, WriteTimeout time.Duration
-	// Stall is for authenticated peers, which send and receive streams of any length. If it is set,
-	// ReadTimeout covers only the header, and a request fails when the peer has moved no byte of
-	// either body for this long. The handler bounds the size of bodies.
+	// Stall is an inactivity timeout for authenticated peers, which send and receive streams of any
+	// length. If it is set, ReadTimeout covers only the header, and a request fails if its request
+	// or response body makes no progress for this long. The handler must limit the size of bodies
+	// itself.
 	Stall time.Duration
-	// IdleTimeout is how long a connection is kept between requests; 0 closes it after one.
+	// IdleTimeout is how long a connection stays open between requests. If it is 0, the connection
+	// is closed after one request.
 	IdleTimeout time.Duration
-	// ConnContext is http.Server.ConnContext.
+	// See http.Server.ConnContext.
 	ConnContext func(context.Context, net.Conn) context.Context
 }
 
@@ -41,7 +44,7 @@ func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) erro
 	srv := &http.Server{
 		MaxHeaderBytes: h.HeaderBytes, ReadHeaderTimeout: h.ReadTimeout, IdleTimeout: h.IdleTimeout,
 		BaseContext: func(net.Listener) context.Context { return ctx }, ConnContext: h.ConnContext, ConnState: gated.changed,
-		DisableGeneralOptionsHandler: true, // it would answer OPTIONS * with 200, without the handler
+		DisableGeneralOptionsHandler: true, // the built-in handler would answer OPTIONS * with 200, bypassing h.Handler
 		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
 	if h.Stall > 0 {
@@ -59,12 +62,12 @@ func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) erro
 }
 
 // gatedListener puts a Gate in front of an http.Server. It does not wrap the connections, because
-// ConnContext finds the peer's identity by their type.
+// ConnContext relies on their concrete type to identify the peer.
 type gatedListener struct {
 	net.Listener
 	ctx   context.Context
 	gate  *Gate
-	leave sync.Map // net.Conn to func()
+	leave sync.Map // maps each net.Conn to the func() that releases its slot
 }
 
 func (l *gatedListener) Accept() (net.Conn, error) {
@@ -84,8 +87,9 @@ func (l *gatedListener) changed(nc net.Conn, state http.ConnState) {
 	}
 }
 
-// stallHandler renews the deadlines of a connection whenever next reads or writes. Errors of
-// setting a deadline are ignored: they mean that the connection is closed, which the I/O reports.
+// stallHandler extends the connection's deadlines whenever next reads or writes. Errors from
+// setting a deadline are ignored: they mean that the connection is closed, and the next read or
+// write reports that.
 func stallHandler(next http.Handler, stall time.Duration) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		out := &stallWriter{ResponseWriter: w, control: http.NewResponseController(w), stall: stall}
@@ -133,8 +137,8 @@ type stallReader struct {
 func (r *stallReader) renew() { _ = r.control.SetReadDeadline(time.Now().Add(r.stall)) }
 
 func (r *stallReader) Read(p []byte) (int, error) {
-	// After the body, net/http keeps reading to detect a closed connection, and a deadline would
-	// cancel a long-running request.
+	// Do not set a deadline once the body has been read: net/http keeps reading to detect a closed
+	// connection, and a timeout there would cancel a long-running request.
 	if !r.ended {
 		r.renew()
 	}

@@ -39,6 +39,6 @@ func TestLimiter(t *testing.T) {
 		total += burst(netip.AddrFrom4([4]byte{10, byte(i), 0, 1}).String())
 	}
 	if total != totalBurst {
-		t.Errorf("%d answers at once to everybody, want %d", total, totalBurst)
+		t.Errorf("%d responses in one burst across all hosts, want %d", total, totalBurst)
 	}
 }

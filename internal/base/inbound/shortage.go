@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// shortageTTL is how long a refused connection is reported. Clients retry within that time, so the
-// report persists as long as any client is being refused.
+// shortageTTL is how long Shortage keeps reporting a refused connection. Clients retry within that
+// time, so the report persists as long as any client is being refused.
 const shortageTTL = 30 * time.Second
 
 type shortage struct {

@@ -7,15 +7,15 @@ import (
 	"time"
 )
 
-// Rate limits how many connections each source may open per second. It is for ports where a
-// connection costs work before the peer is authenticated.
+// Rate limits how many connections each source may open per second. It is for ports that must do
+// work for a connection before the peer is authenticated.
 type Rate struct {
 	max int
 	now func() time.Time
 
 	mu     sync.Mutex
 	second int64
-	opened map[netip.Prefix]int // connections opened in that second
+	opened map[netip.Prefix]int // connections opened during the current second
 }
 
 // NewRate returns a Rate that allows each source max connections per second.

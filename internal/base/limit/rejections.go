@@ -38,12 +38,13 @@ type rejectionKey struct {
 
 type rejectionState struct {
 	at         time.Time
-	suppressed int // rejections not logged since then
+	suppressed int // rejections suppressed since the last log message
 }
 
-// NewRejectionLog returns a RejectionLog that distinguishes only the given classes of errors. A few
-// fixed classes are used because an unauthenticated peer controls the text of some errors. explain
-// describes an error for administrators; if it is nil, the error's own text is used.
+// NewRejectionLog returns a RejectionLog that groups errors into the given classes. It groups by
+// class rather than by message because an unauthenticated peer controls the text of some errors.
+// The explain function describes an error for administrators; if it is nil, the error's own text is
+// used.
 func NewRejectionLog(logger *slog.Logger, explain func(error) string, classes ...error) *RejectionLog {
 	if explain == nil {
 		explain = error.Error

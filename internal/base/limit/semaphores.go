@@ -9,7 +9,8 @@ import (
 )
 
 // Semaphores limits the number of concurrent operations for each address. Waiters are served in
-// order. An address takes memory only while it has operations. It is safe for concurrent use.
+// order. An address uses memory only while it has running or waiting operations. Semaphores is safe
+// for concurrent use.
 type Semaphores struct {
 	each int
 
@@ -27,7 +28,7 @@ func NewSemaphores(each int) *Semaphores {
 	return &Semaphores{each: each, byAddr: make(map[netip.Addr]*addrSemaphore)}
 }
 
-// use adds n to the users of an address, and returns its semaphore.
+// use adds n to the user count of address a and returns the address's semaphore.
 func (s *Semaphores) use(a netip.Addr, n int) *semaphore.Weighted {
 	s.mu.Lock()
 	defer s.mu.Unlock()

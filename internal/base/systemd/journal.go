@@ -26,7 +26,7 @@ func ToJournal(f *os.File) bool {
 // priorities lists the sd-daemon(3) priority prefixes, which the journal parses from the start of a
 // line.
 var priorities = []struct {
-	level  slog.Level // and above
+	level  slog.Level // applies to this level and above
 	prefix string
 }{{slog.LevelError, "<3>"}, {slog.LevelWarn, "<4>"}, {slog.LevelInfo, "<6>"}}
 

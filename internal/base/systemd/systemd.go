@@ -46,9 +46,9 @@ func Watchdog() (interval time.Duration, ok bool, err error) {
 // Run sends the watchdog a keep-alive three times per interval while alive returns nil, until ctx
 // is done. Without a watchdog it returns immediately.
 //
-// alive may block, and no keep-alive is sent while it does. It should exercise the paths where a
-// hang would show, and must not depend on anything that a healthy process can temporarily be
-// without, such as a quorum or a fast disk. ctx may be canceled as soon as shutdown starts, because
+// alive may block, and no keep-alive is sent while it does. It should exercise the code paths that
+// could hang, and must not depend on anything that may be temporarily unavailable to a healthy
+// process, such as a quorum or a fast disk. ctx may be canceled as soon as shutdown starts, because
 // systemd then applies TimeoutStopSec= instead of the watchdog.
 func Run(ctx context.Context, log *slog.Logger, alive func() error) {
 	interval, ok, err := Watchdog()

@@ -145,7 +145,7 @@ func TestRun(t *testing.T) {
 func TestRunWithoutWatchdog(t *testing.T) {
 	t.Setenv("WATCHDOG_USEC", "")
 	Run(t.Context(), slog.New(slog.DiscardHandler), func() error {
-		t.Error("asked although nobody watches")
+		t.Error("the health check ran although no watchdog is configured")
 		return nil
 	})
 }

@@ -7,14 +7,15 @@ import (
 
 type panicHandlerKey struct{}
 
-// WithPanicHandler returns a context under which Go passes a panic to handle instead of crashing
-// the process. handle runs on the panicking stack. It should cancel the context, because other
-// goroutines may be waiting for the goroutine that panicked.
+// WithPanicHandler returns a context that makes this package's Go function pass panics to handle
+// instead of crashing the process. handle runs on the panicking stack. It should cancel the
+// context, because other goroutines may be waiting for the goroutine that panicked.
 func WithPanicHandler(ctx context.Context, handle func(p any)) context.Context {
 	return context.WithValue(ctx, panicHandlerKey{}, handle)
 }
 
-// Go runs f in a new goroutine of group, under the panic handler of ctx if it has one.
+// Go runs f in a new goroutine that is tracked by group. If ctx has a panic handler, that handler
+// receives any panic in f.
 func Go(ctx context.Context, group *sync.WaitGroup, f func()) {
 	handle, ok := ctx.Value(panicHandlerKey{}).(func(any))
 	if !ok {

@@ -22,8 +22,8 @@ func NewUsers() *Users {
 	return u
 }
 
-// Do calls f with a context that End also cancels. After End, Do returns the error that was passed
-// to End.
+// Do calls f with a context that is derived from ctx and is also canceled by End. Once End has been
+// called, Do returns the error that was passed to End.
 func (u *Users) Do(ctx context.Context, f func(ctx context.Context) error) error {
 	u.mu.Lock()
 	if u.ended.Err() != nil {

@@ -47,10 +47,11 @@ var origin = time.Now()
 // grain is the interval at which an idle node wakes for heartbeats with the default timing.
 const grain = 40 * time.Millisecond
 
-// UntilBeat returns the time until the next beat (aligned tick) of period. The result is always
-// positive. Beats coincide across the process for equal periods and their multiples, and the beats
-// of long periods are delayed to the next multiple of grain. Waking an idle process costs more than
-// most periodic work, so one wakeup serves all timers.
+// UntilBeat returns the time until the next beat of period. The result is always positive. A beat
+// is a tick that is aligned across the process, so timers whose periods are equal or multiples of
+// each other fire together. Beats of long periods are also rounded up to a multiple of grain. The
+// alignment lets one wakeup serve all timers, which matters because waking an idle process costs
+// more than most periodic work.
 func UntilBeat(period time.Duration) time.Duration { return untilBeat(time.Since(origin), period) }
 
 func untilBeat(now, period time.Duration) time.Duration {
@@ -65,10 +66,10 @@ func untilBeat(now, period time.Duration) time.Duration {
 // Beat returns a channel that receives at the next beat of a period; see UntilBeat.
 func Beat(period time.Duration) <-chan time.Time { return time.After(UntilBeat(period)) }
 
-// Beats returns how many periods have passed.
+// Beats returns the number of whole periods since the process started.
 func Beats(period time.Duration) uint64 { return uint64(max(time.Since(origin), 0) / period) }
 
-// UntilBeatNumber returns the time until Beats returns number.
+// UntilBeatNumber returns the time until Beats(period) reaches number.
 func UntilBeatNumber(period time.Duration, number uint64) time.Duration {
 	return time.Duration(number)*period - time.Since(origin)
 }

@@ -41,7 +41,7 @@ type Options struct {
 	Dir    string // the source directory; both paths as returned by Resolve
 	At     string // path of the source directory within the volume
 	Volume string
-	Handle uint32 // the number in the volume's file handles
+	Handle uint32 // the number that identifies the volume in file handles
 	Life   volume.Epoch
 	// Say receives progress messages, and Warn reports anything that could not be restored to its
 	// original state. Either may be nil.
@@ -75,7 +75,8 @@ func (o *Options) afterStep(step string) error {
 
 // Attempt is an adoption in progress. It survives the exit of the process.
 type Attempt struct {
-	// ID identifies the attempt to the cluster, as the source that the volume is restored from.
+	// ID identifies the attempt. The cluster records it as the source from which the volume is
+	// restored.
 	ID string `json:"-"`
 	// Dir is the source directory, and Volume is the volume that it becomes.
 	Dir    string `json:"dir"`
@@ -83,7 +84,7 @@ type Attempt struct {
 	// Atime and Mtime are the times of the directory itself.
 	Atime int64 `json:"atime"`
 	Mtime int64 `json:"mtime"`
-	// Offered is the time at which the files became accessible to the service, by their file
+	// Offered is the time at which the service gained access to the files, according to the file
 	// system's clock.
 	Offered int64 `json:"offered,omitempty"`
 	// Service is the UID that last owned the replica. It may differ between machines.
@@ -119,7 +120,7 @@ func (s *Site) Find(o *Options) (_ *Attempt, err error) {
 		switch found, err := s.read(a.ID, journalFile, a); {
 		case err != nil:
 			return nil, err
-		case !found: // not started yet, already finished, or a release
+		case !found: // an attempt that has not started or has already finished, or the directory of a release
 			_, _ = os.Remove(a.dir(journalFile+".tmp")), os.Remove(a.dir())
 		case a.Dir == o.Dir:
 			return a, nil
@@ -252,7 +253,8 @@ func (a *Attempt) begin(ctx context.Context, top *dir) error {
 	if err := a.chownToService(ctx); err != nil {
 		return err
 	}
-	// Neither the new owners nor the users' latest writes are in the volume's log.
+	// The ownership changes and the users' latest writes are not in the volume's log, so they must
+	// be synced explicitly.
 	o.say("syncing to disk")
 	if err := top.syncAll(); err != nil {
 		return err
@@ -298,7 +300,8 @@ func (a *Attempt) moveAside(top *dir) error {
 	return nil
 }
 
-// Offer moves the replica to where the node looks for it once the cluster has created the volume.
+// Offer moves the replica to the directory where the node will look for it after the cluster has
+// created the volume.
 func (a *Attempt) Offer() (err error) {
 	s := a.site
 	defer s.explain(&err)
@@ -306,7 +309,8 @@ func (a *Attempt) Offer() (err error) {
 		return nil // already offered, or already picked up by the node
 	}
 	if _, err := os.Lstat(s.data.path(datadir.Restored)); errors.Is(err, os.ErrNotExist) {
-		// Set the owner here, where no other user can substitute another directory.
+		// Create and chown the directory inside the private work directory, where no other user can
+		// replace it.
 		made := a.dir(datadir.Restored)
 		if err := errors.Join(os.MkdirAll(made, 0o700), os.Lchown(made, int(s.uid), int(s.gid))); err != nil {
 			return err
@@ -341,8 +345,8 @@ func (a *Attempt) Withdraw() (err error) {
 	return nil
 }
 
-// Undo restores the original state. The cluster must not have a volume from this attempt, and must
-// not create one later.
+// Undo restores the original state. The caller must be sure that the cluster has not created a
+// volume from this attempt and never will.
 func (a *Attempt) Undo() (err error) {
 	defer a.site.explain(&err)
 	top, err := a.openTop()
@@ -388,7 +392,7 @@ func (a *Attempt) undo(top *dir) error {
 // Forget removes the remains of the attempt, including the old names of the files.
 func (a *Attempt) Forget() (err error) {
 	defer a.site.explain(&err)
-	if a.Offered != 0 { // the service may have moved in directories that it could not empty itself
+	if a.Offered != 0 { // the service may have moved directories into the replica that it could not empty itself
 		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.Service, func(string, *file) error { return nil })
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove leftover files: %w", err)

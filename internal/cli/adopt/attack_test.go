@@ -236,7 +236,7 @@ func TestPrivileged(t *testing.T) {
 	defer held.Close()
 	refused(t, o.finish("", nil), `"/srv/files/device", "/srv/files/team/program"`)
 	if info, err := held.Stat(); err != nil || info.Mode() != 0o755 {
-		t.Errorf("before anybody has decided: %v, %v", info.Mode(), err)
+		t.Errorf("before an administrator has decided: %v, %v", info.Mode(), err)
 	}
 	must(t, o.finish(DropPrivileged, nil))
 	for name, want := range map[string]os.FileMode{"device": os.ModeDevice | 0o600, "team/program": 0o755, "team/deep": os.ModeDir | 0o700} {

@@ -26,7 +26,8 @@ type builder struct {
 	files       int
 }
 
-// multiLink is a file with several hard links that are still being counted.
+// multiLink is a file with several hard links. Its inode is stored after the walk, when all links
+// have been counted.
 type multiLink struct {
 	inode *volume.Inode
 	found *found
@@ -73,7 +74,7 @@ func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 		}
 		now := w.o.Life.Now
 		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
-		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the adopting user can also release
+		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the user who adopts the directory can also release it
 		if err := w.b.Put(n, nil, nil); err != nil {
 			return 0, 0, err
 		}
@@ -214,7 +215,7 @@ type fingerprint struct {
 func (p *fingerprint) add(dir, f *file) {
 	above := dir.host
 	if dir.top {
-		above = 0 // the top directory's entries get a new parent
+		above = 0 // ignore the parent of top-level entries, which are moved between the two walks
 	}
 	b := binary.BigEndian.AppendUint64(nil, above)
 	b = binary.BigEndian.AppendUint64(b, f.host)

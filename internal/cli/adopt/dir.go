@@ -21,9 +21,9 @@ type dir struct {
 
 func (d *dir) fd() int { return int(d.f.Fd()) }
 
-// path returns a path that reaches into the directory through its descriptor. If other users can
-// write to the directory, the path must have a single component and be passed only to calls that do
-// not follow symlinks.
+// path returns a path to an entry of the directory by way of /proc/self/fd. If other users can
+// write to the directory, names must be a single component, and the result may be passed only to
+// calls that do not follow symlinks.
 func (d *dir) path(names ...string) string {
 	return "/proc/self/fd/" + strconv.Itoa(d.fd()) + "/" + filepath.Join(names...)
 }
@@ -57,7 +57,7 @@ func (d *dir) open(below string) (*dir, error) {
 	return openBelow(d.fd(), strings.Split(below, "/"), filepath.Join(d.name, below))
 }
 
-// openDir opens a directory by a path that Resolve returned.
+// openDir opens a directory. path must come from Resolve.
 func openDir(path string) (*dir, error) {
 	return openBelow(unix.AT_FDCWD, append([]string{"/"}, strings.Split("."+strings.TrimSuffix(path, "/"), "/")...), path)
 }

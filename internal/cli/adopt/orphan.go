@@ -12,8 +12,8 @@ import (
 	"holdfast/internal/storage/datadir"
 )
 
-// ReleaseOrphan starts to release a volume in the directory of a failover group whose cluster no
-// longer exists. It calls confirm before it changes anything.
+// ReleaseOrphan starts releasing a volume that is left in a failover group's directory after its
+// cluster has ceased to exist. It calls confirm before it changes anything.
 func (s *Site) ReleaseOrphan(volume, to string, confirm func() error) (_ *Release, err error) {
 	defer s.explain(&err)
 	data := &datadir.Dir{Path: filepath.Clean(s.data.path())}

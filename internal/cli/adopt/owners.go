@@ -26,8 +26,8 @@ type ownerRecord struct {
 	UID, GID, Mode uint32
 }
 
-// recordOwners verifies that the moved files are the files that were linked and have no hard links
-// elsewhere. It records their owners.
+// recordOwners records the owners of the moved files. It also verifies that they are the same files
+// that were linked into the store, and that they have no hard links elsewhere.
 func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err error) {
 	out, err := os.OpenFile(a.dir(ownersFile+".tmp"), os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
@@ -35,7 +35,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 	}
 	defer func() { err = errors.Join(err, out.Close()) }()
 	w, now := bufio.NewWriter(out), fingerprint{seed: linked.seed}
-	names := map[uint64]uint32{} // links found so far, for files that have more
+	names := map[uint64]uint32{} // number of links seen so far, by inode number, until all of a file's links have been seen
 	err = a.walkOld(func(dir *file, entries []*file) error {
 		for _, f := range entries {
 			if now.add(dir, f); !f.isRegular() || f.size == 0 {
@@ -185,8 +185,9 @@ func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {
 	if a.Offered == 0 || !runsAsOwner(w.Mode) {
 		return setOwner(path, w.UID, w.GID, w.Mode)
 	}
-	// The service must not be able to make its own code run as another user. A read lease is held
-	// only while no process has the file open for writing or tries to open it for writing.
+	// The service must not be able to make its own code run as another user. A read lease detects
+	// tampering, because the kernel breaks it as soon as any process opens the file for writing,
+	// and refuses it if one already has.
 	in, err := os.Open(path)
 	if err != nil {
 		return err

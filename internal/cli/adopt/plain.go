@@ -126,9 +126,9 @@ func (w *releaser) at(path string, do func(short string) error) (err error) {
 	return do(d.path(filepath.Base(path)))
 }
 
-// leaveOut ignores an error that means the file system cannot store part of a file, if the
-// administrator has accepted such losses. The volume has already been deleted, so no client can
-// remove the obstacle.
+// leaveOut handles an error that means the file system cannot store part of a file. If the
+// administrator has accepted such losses, it reports the loss and returns nil. This choice exists
+// because the volume has already been deleted, so no client can fix the file.
 func (w *releaser) leaveOut(what, path string, err error) error {
 	var errno unix.Errno
 	limits := []unix.Errno{unix.ENOSPC, unix.E2BIG, unix.ERANGE, unix.EOPNOTSUPP, unix.EFBIG, unix.ENAMETOOLONG}
@@ -148,7 +148,8 @@ func isName(name string) bool {
 	return name != "" && name != "." && name != ".." && !strings.Contains(name, "/")
 }
 
-// allowed returns the attributes that a file may have on this machine.
+// allowed returns the attributes that a file may safely have on this machine, according to the
+// Privileged setting.
 func (w *releaser) allowed(path string, n *volume.Inode) *volume.Inode {
 	safe := *n
 	switch {
@@ -265,7 +266,8 @@ func (w *releaser) file(path, short string, e *entry) error {
 	return setAttributes(short, w.allowed(path, n))
 }
 
-// content creates a regular file, by linking its object if it has one.
+// content creates a regular file. If the file has an object in the store, content hard-links that
+// object.
 func (w *releaser) content(path, short string, e *entry) error {
 	if e.n.Inline {
 		return create(short, e.content)

@@ -25,15 +25,15 @@ import (
 // contents, and is renamed into place when complete. Finally the replica is removed.
 type Release struct {
 	Volume string `json:"volume"`
-	Handle uint32 `json:"handle"` // the number in its file handles
+	Handle uint32 `json:"handle"` // the number that identifies the volume in file handles
 	To     string `json:"to"`     // the directory to create
 	// Exports are lines for exports(5).
 	Exports []string `json:"exports,omitempty"`
 	// Copy is the name of the replica's directory, and Service is the UID that owned it.
 	Copy    string `json:"copy"`
 	Service uint32 `json:"service"`
-	// Seized is set once the service can no longer change names in the replica, and all files have
-	// been verified to belong to the service.
+	// Seized is set once the service can no longer create, rename or remove files in the replica,
+	// and all its files have been verified to be owned by the service.
 	Seized bool `json:"seized,omitempty"`
 	// Built is set once the directory is complete and at most the final rename remains.
 	Built bool `json:"built,omitempty"`
@@ -69,7 +69,8 @@ func (r *Release) afterStep(step string) error {
 
 // Copy is the replica being released. It is implemented by *volumeserver.StoredCopy.
 type Copy interface {
-	// Read calls use with the volume's state, which is complete up to the time until.
+	// Read calls use with the volume's state. The state includes all changes up to the time given
+	// by the until argument.
 	Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error
 	// Object returns the host file that holds the content of a non-inline file. whole reports
 	// whether that host file holds all of the content.
@@ -136,14 +137,15 @@ func (s *Site) BeginRelease(r *Release) (err error) {
 	})
 }
 
-// Releasing reports whether a data directory may contain a release of the volume.
+// Releasing reports whether a release of the volume has been recorded in the data directory, and so
+// may be in progress.
 func Releasing(data, volume string) bool {
 	_, err := os.Lstat(filepath.Join(data, datadir.Adopted, releaseDir(volume), releaseFile))
 	return err == nil
 }
 
-// FindRelease returns the release of a volume whose replica the node has relinquished, or nil if
-// there is none.
+// FindRelease returns the volume's unfinished release. It returns nil if there is none, or if the
+// node has not handed over the replica yet.
 func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	defer s.explain(&err)
 	r := &Release{site: s}
@@ -165,7 +167,7 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 	return r, nil
 }
 
-// fetch moves the replica out of one of the service's directories.
+// fetch moves the replica from the service's directory named from into the work directory.
 func (r *Release) fetch(from string) error {
 	r.Service = r.site.uid
 	if err := r.write(); err != nil {
@@ -174,8 +176,8 @@ func (r *Release) fetch(from string) error {
 	return r.site.fetch(from, r.Copy, r.dir(copyDir))
 }
 
-// Finish creates the directory and removes the replica, which it opens with open. It can be called
-// again after an error or a crash.
+// Finish creates the plain directory and then removes the replica. It calls open to read the
+// replica. Finish can be called again after an error or a crash.
 func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privileged Privileged, say func(string)) (err error) {
 	defer r.site.explain(&err)
 	if !r.Seized {
@@ -202,7 +204,8 @@ func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privil
 	return os.RemoveAll(r.dir())
 }
 
-// commitStep syncs a step and records it as done, unless the step failed.
+// commitStep syncs the changes of a step to disk and records the step as done. If failed is not
+// nil, it returns that error instead.
 func (r *Release) commitStep(done *bool, step string, failed error) error {
 	if failed != nil {
 		return failed

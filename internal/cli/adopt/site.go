@@ -25,20 +25,20 @@ import (
 type Site struct {
 	data     *dir
 	work     *dir   // private to the current user
-	uid, gid uint32 // of the service
+	uid, gid uint32 // the service user and group
 }
 
-// privateMode is the mode of directories that are closed to all other users. The sticky bit has no
-// effect there. It distinguishes them from other root-owned directories, which the service could
-// rename into their place.
+// privateMode is the mode of directories that no other user may access. The sticky bit serves only
+// as a marker: it distinguishes these directories from other root-owned directories, which the
+// service could rename to take their place.
 const privateMode = unix.S_ISVTX | 0o700
 
 func isPrivate(uid, mode uint32) bool {
 	return int(uid) == os.Geteuid() && mode&(unix.S_ISVTX|0o777) == privateMode
 }
 
-// Enter opens a data directory by a path that Resolve returned, and locks out other processes until
-// Close.
+// Enter opens a data directory and locks out other processes until Close is called. The path must
+// come from Resolve.
 func Enter(data string) (_ *Site, err error) {
 	s := &Site{}
 	if s.data, err = openDir(data); err != nil {
@@ -61,7 +61,7 @@ func (s *Site) enter() error {
 		return errors.New("only root can change the owners of users' files: run this as root")
 	}
 	if st, err := statAt(s.data.fd(), datadir.Adopted); err == nil && !isPrivate(st.uid, uint32(st.mode)) {
-		_ = unix.Rmdir(s.data.path(datadir.Adopted)) // for example after chown -R; rejected below unless it was empty
+		_ = unix.Rmdir(s.data.path(datadir.Adopted)) // the owner or mode is wrong, for example after chown -R; a non-empty directory stays and is rejected below
 	}
 	if err := unix.Mkdir(s.data.path(datadir.Adopted), privateMode); err != nil && !errors.Is(err, os.ErrExist) {
 		return &os.PathError{Op: "make", Path: s.data.path(datadir.Adopted), Err: err}
@@ -159,9 +159,9 @@ func notOfService(path string) error {
 	return fmt.Errorf("%q is a link, a special file or owned by another user, so Holdfast did not create it: find out where it came from, and move it away", path)
 }
 
-// seize closes a directory tree of the service to all other users. Afterwards no name in the tree
-// can change, not even through a descriptor opened earlier. check is called for every entry that is
-// not a directory.
+// seize takes ownership of one of the service's directory trees and denies all other users access
+// to it. Afterwards no other user can create, rename or remove entries, even through a descriptor
+// opened earlier. check is called for every entry that is not a directory.
 func seize(above *dir, name string, service uint32, check func(path string, f *file) error) (err error) {
 	d, err := above.open(name)
 	if err != nil {
@@ -173,8 +173,8 @@ func seize(above *dir, name string, service uint32, check func(path string, f *f
 	} else if st.uid != service && !isPrivate(st.uid, uint32(st.mode)) {
 		return notOfService(d.name)
 	}
-	// Set the mode before the chown, to recognize the directory after a crash, and again after it,
-	// because the old owner can change the mode until then.
+	// Set the mode before the chown, so that the directory can be recognized after a crash. Set it
+	// again afterwards, because the old owner can change it until the chown.
 	if err := errors.Join(unix.Fchmod(d.fd(), privateMode), d.f.Chown(os.Geteuid(), -1), unix.Fchmod(d.fd(), privateMode)); err != nil {
 		return fmt.Errorf("take ownership of %s from the service: %w", d.name, err)
 	}

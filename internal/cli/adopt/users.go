@@ -10,8 +10,9 @@ import (
 // maxUsers is the maximum number of programs that Users returns.
 const maxUsers = 5
 
-// Users returns the local programs that have an open file or their working directory in dir, as far
-// as permissions reveal. A data directory inside dir is ignored.
+// Users returns the local programs that have a file open in dir or use it as their working
+// directory. It sees only the processes that the caller may inspect. If the data directory is
+// inside dir, it is ignored.
 func Users(dir, data string) (users []string) {
 	processes, err := filepath.Glob("/proc/[0-9]*")
 	if err != nil {
@@ -45,7 +46,7 @@ const (
 	nfsdExports = "/var/lib/nfs/etab"
 )
 
-// Exported returns the paths currently exported by the kernel's NFS server that overlap dir.
+// Exported returns the kernel NFS server's current exports that contain dir or lie within it.
 func Exported(dir string) []string { return exported(dir, nfsdThreads, nfsdExports) }
 
 func exported(dir, threads, exports string) (paths []string) {

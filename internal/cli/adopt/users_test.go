@@ -16,7 +16,7 @@ func TestUsers(t *testing.T) {
 		t.Fatal(err)
 	}
 	if users := Users(dir, "/"); len(users) > 0 {
-		t.Errorf("nobody is there, and found were %q", users)
+		t.Errorf("found users %q of an unused directory", users)
 	}
 	cmd := exec.Command("cat")
 	cmd.Dir = dir

@@ -196,7 +196,8 @@ func readAttributes(path string) (a attributes, err error) {
 	return a, nil
 }
 
-// sized calls fn with a large enough buffer. fn returns the required size when called with nil.
+// sized calls fn, growing the buffer until it is large enough. When called with nil, fn must return
+// the required size.
 func sized(fn func(buf []byte) (int, error)) ([]byte, error) {
 	buf := make([]byte, 256)
 	for {

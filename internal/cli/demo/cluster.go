@@ -107,14 +107,15 @@ func (c *Cluster) Start(n *Node) error {
 	defer logFile.Close()
 	cmd := exec.Command(c.binary, "serve", "--config", n.Config)
 	cmd.Stdout, cmd.Stderr, cmd.Env = logFile, logFile, environment()
-	// A demo that is itself killed leaves no nodes behind.
+	// Make sure that the nodes exit even if the demo is killed.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("start node %s: %w", n.Name, err)
 	}
 	n.cmd, n.exited = cmd, make(chan struct{})
 	go func(done chan struct{}) {
-		// The log shows why the node exited. After Kill, an error is expected.
+		// Ignore the error: it is expected after Kill, and otherwise the log shows why the node
+		// exited.
 		_ = cmd.Wait()
 		close(done)
 	}(n.exited)
@@ -176,7 +177,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 	}
 }
 
-// alive returns an error with the end of the node's log if a started node has exited.
+// alive returns an error if the node has exited. The error includes the end of the node's log.
 func (n *Node) alive() error {
 	select {
 	case <-n.exited:

@@ -17,8 +17,8 @@ const (
 	eventTimeout  = 30 * time.Second
 	verifyTimeout = 2 * time.Minute
 	closeTimeout  = 5 * time.Second
-	// lookBack is how long before an event its gap may start, because the gap starts at the last
-	// write before the event.
+	// lookBack is how long before a failover the outage measurement starts, because the outage is
+	// counted from the last write before the failover.
 	lookBack = 100 * time.Millisecond
 )
 
@@ -70,8 +70,8 @@ type Observer interface {
 }
 
 // Run forms the cluster, starts the workload, performs the failovers, and verifies the data. It
-// leaves the cluster running. An incomplete run also counts as an error in the result, so that the
-// result alone cannot be mistaken for a success.
+// leaves the cluster running. Any error that Run returns is also counted in the Result, so that an
+// incomplete run cannot be mistaken for a success.
 func Run(ctx context.Context, c *Cluster, o Options, obs Observer) (Result, error) {
 	var res Result
 	err := run(ctx, c, o, obs, &res)
@@ -130,7 +130,7 @@ func failovers(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, 
 	return nil
 }
 
-// watch shows the counters for d.
+// watch reports the workload's counters to obs for the duration d.
 func watch(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, d time.Duration) error {
 	const frame = 100 * time.Millisecond
 	for end := time.Now().Add(d); time.Now().Before(end); {
@@ -226,9 +226,9 @@ func (c *Cluster) awaitLeader(ctx context.Context, limit time.Duration) (*Node, 
 	return n, err
 }
 
-// awaitInSync waits until the leader sees all replicas and the witness in sync and all of them have
-// applied its committed entries, because a replica cannot take over before then. It returns the
-// leader.
+// awaitInSync waits until all replicas and the witness are in sync and have applied the entries
+// that the leader has committed, and then returns the leader. A replica cannot take over any
+// earlier.
 func (c *Cluster) awaitInSync(ctx context.Context, limit time.Duration) (*Node, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errors.New("the nodes were not in sync within "+limit.String()))
 	defer cancel()

@@ -47,8 +47,9 @@ func (l *ackLog) wait() <-chan struct{} {
 	return l.more
 }
 
-// gap returns the longest interval between two acknowledgements that overlaps the window, including
-// the interval from the last acknowledgement to the end of the window.
+// gap returns the longest pause between consecutive acknowledgements, considering only pauses that
+// overlap the window [from, to]. A pause that is still in progress counts until the end of the
+// window.
 func (l *ackLog) gap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

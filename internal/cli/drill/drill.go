@@ -18,7 +18,7 @@ import (
 type Client interface {
 	Root() nfsclient.Handle
 	GetAttr(ctx context.Context, h nfsclient.Handle) (nfsclient.Attr, error)
-	// OpenFile is Open for a file that is to be locked.
+	// OpenFile is like Open, but returns a file that supports locking.
 	OpenFile(ctx context.Context, dir nfsclient.Handle, name string, o nfsclient.OpenOptions) (File, error)
 	Remove(ctx context.Context, dir nfsclient.Handle, name string) error
 	Stats() nfsclient.Stats
@@ -28,10 +28,10 @@ type Client interface {
 // File is an open file with byte-range locks. It is implemented by *nfsclient.V4File.
 type File interface {
 	nfsclient.File
-	// Lock takes a byte-range lock for owner, a name within this client. It returns
+	// Lock takes a byte-range lock for owner, a name local to this client. It returns
 	// nfsclient.ErrDenied if another owner holds a conflicting lock.
 	Lock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
-	// TestLock reports whether owner could take a lock: nil, or nfsclient.ErrDenied. It changes
+	// TestLock returns nil if owner could take the lock, and nfsclient.ErrDenied if not. It changes
 	// nothing.
 	TestLock(ctx context.Context, owner string, typ nfsclient.LockType, off, length uint64) error
 	// Unlock releases a range.
@@ -43,8 +43,9 @@ type Config struct {
 	// Address is the host:port at which clients mount the volume, and Export is the path that they
 	// mount.
 	Address, Export string
-	// From is the source address; if it is zero, the kernel chooses. On a node it must be the
-	// node's own address, because the kernel would choose the volume's address, which moves away.
+	// From is the client's source address. If it is zero, the kernel chooses one. When the drill
+	// runs on a node, From must be the node's own address; otherwise the kernel would choose the
+	// volume's address, which moves to another node.
 	From netip.Addr
 	// Moves are executed one after the other.
 	Moves []Move
@@ -74,8 +75,8 @@ const (
 type Outage struct {
 	From string `json:"from"`
 	To   string `json:"to"`
-	// MoveMS is how long the cluster took for the move, and OutageMS the longest time between two
-	// acknowledged writes around it, in milliseconds.
+	// MoveMS is how long the move took, and OutageMS is the longest pause between two acknowledged
+	// writes around the move. Both are in milliseconds.
 	MoveMS   float64 `json:"move_ms"`
 	OutageMS float64 `json:"outage_ms"`
 }

@@ -16,7 +16,7 @@ import (
 
 // server is an in-memory NFS server with one directory and injectable faults.
 type server struct {
-	mu     sync.Mutex // guards what follows
+	mu     sync.Mutex // guards the fields below
 	files  map[string][]byte
 	locked string // the client that holds the lock
 	mounts int
@@ -263,8 +263,8 @@ func TestCannotStart(t *testing.T) {
 		{"not let in", &server{deny: &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}}, nil, "the drill connects from 10.0.0.11, which may not mount /data"},
 		{"read only", &server{refuse: nfsclient.ErrROFS}, nil, "the option rw"},
 		{"squashed", &server{refuse: nfsclient.ErrAccess}, nil, "no_root_squash"},
-		{"nobody answers", &server{away: hangs}, nil, "the NFS server at h:1 is not responding"},
-		{"nobody to move to", &server{}, errors.New("no node is able"), "no node is able"},
+		{"server does not respond", &server{away: hangs}, nil, "the NFS server at h:1 is not responding"},
+		{"no node to move to", &server{}, errors.New("no node is able"), "no node is able"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -25,7 +25,8 @@ const (
 	tester     = "tester"
 )
 
-// probe writes small records, each stable before the next, while it holds a lock on the whole file.
+// probe writes small records while holding a lock on the whole file. It waits for each record to
+// reach stable storage before writing the next.
 type probe struct {
 	client, other   Client
 	file, otherFile File
@@ -168,8 +169,8 @@ func (p *probe) written() uint64 {
 	return p.next
 }
 
-// calm lets the writer run for d after its next acknowledgement. It reports whether the writer has
-// stopped in the meantime.
+// calm waits for the next acknowledged write and then lets the writer run for d. It reports whether
+// the writer has stopped in the meantime.
 func (p *probe) calm(ctx context.Context, d time.Duration) (stopped bool) {
 	for before := p.acks.count(); p.acks.count() == before; {
 		select {
@@ -247,8 +248,8 @@ func (p *probe) verify(ctx context.Context, timeout time.Duration) {
 	}
 }
 
-// close removes the file and releases the clients' state on the server, to the extent that they
-// were created.
+// close removes the file and releases the clients' state on the server. It also works on a partly
+// initialized probe.
 func (p *probe) close(ctx context.Context) error {
 	var errs []error
 	for _, f := range []File{p.file, p.otherFile} {

@@ -17,7 +17,7 @@ type BenchConfig struct {
 	Cases []string
 	// Bytes is the size of the file for sequential I/O. Default 256 MiB.
 	Bytes int64
-	// Duration is the running time of the cases that have no natural end. Default 5 s.
+	// Duration is how long to run each case that has no fixed number of operations. Default 5 s.
 	Duration time.Duration
 	// Files is the number of small files to create. Default 2000.
 	Files int
@@ -32,8 +32,9 @@ type BenchConfig struct {
 	Pids Processes
 	// Progress, if set, is called with each result.
 	Progress func(Result)
-	// Yield, if set, is called before each part of the large-directory case, so that other servers
-	// can be measured during the same period. Repeating the whole case would take too long.
+	// Yield, if set, is called before each part of the large-directory case, so that the caller can
+	// interleave measurements of other servers. Alternating whole runs of the case would take too
+	// long.
 	Yield func() error
 }
 

@@ -192,7 +192,7 @@ func (b *bench) readDir(ctx context.Context) error {
 // parts is the number of parts into which a measurement is divided. The median part is reported.
 const parts = 9
 
-// median measures the parts in sequence and records the result with the median rate.
+// median measures each part in turn and records the result of the part that had the median rate.
 func (b *bench) median(part func(i int) (Result, error)) error {
 	var all []Result
 	for i := range parts {

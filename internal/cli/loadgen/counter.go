@@ -54,7 +54,8 @@ func (w *Workload) newCounter(ctx context.Context) (worker, error) {
 	return c, nil
 }
 
-// step increments on both sides concurrently, so that one side waits for the other's lock.
+// step makes both clients increment the counter concurrently, so that one has to wait for the
+// other's lock.
 func (c *counter) step(ctx context.Context) error {
 	errs := make([]error, len(c.sides))
 	for i, s := range c.sides {

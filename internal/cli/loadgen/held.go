@@ -16,8 +16,8 @@ const (
 	tester     = "tester"
 )
 
-// held runs one client that holds locks for the whole run and another that tests them. Each locked
-// range must be denied, and the gaps must be free.
+// held is a worker with two clients: one holds locks for the whole run, and the other tests them.
+// The second client must be denied each locked range and find the gaps between the ranges unlocked.
 type held struct {
 	w     *Workload
 	mine  Locker // opened by the client that holds the locks

@@ -62,8 +62,8 @@ func (s *samples) add(d time.Duration) {
 	s.left = s.skip
 }
 
-// quantile returns the q-quantile of sorted latencies, in milliseconds: the smallest sample that a
-// fraction of at least q of the samples does not exceed.
+// quantile returns the q-quantile of the sorted latencies in milliseconds, using the nearest-rank
+// method.
 func quantile(sorted []time.Duration, q float64) float64 {
 	if len(sorted) == 0 {
 		return 0

@@ -9,9 +9,9 @@ import (
 
 const namesDir = "names"
 
-// names creates, renames and removes files. No other client uses these names, so a create that
-// finds its name taken, or a rename or remove that finds it missing, must have been executed
-// already: the server failed to recognize a retry.
+// names is a worker that creates, renames and removes files. No other client uses the same names.
+// So if a create finds that the file exists, or a rename or remove finds that it is missing, the
+// server failed to recognize a retry and executed the request twice.
 type names struct {
 	w       *Workload
 	client  Client

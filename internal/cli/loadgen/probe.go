@@ -18,8 +18,8 @@ const (
 	ackHistory = 120_000
 )
 
-// probe writes a few bytes every few milliseconds and waits for each write to be stable, as a
-// database does. Its longest wait is the outage that a user experiences.
+// probe is a worker that writes a few bytes every few milliseconds and waits for each write to
+// reach stable storage, as a database does. Its longest wait is the outage that a user experiences.
 type probe struct {
 	w    *Workload
 	file nfsclient.File
@@ -100,8 +100,9 @@ func (l *ackLog) add(t time.Time) {
 	l.at = (l.at + 1) % len(l.times)
 }
 
-// gap returns the longest interval that overlaps the window and lies between two acknowledgments,
-// or between the last acknowledgment and the end of the window.
+// gap returns the longest pause between consecutive acknowledgments, considering only pauses that
+// overlap the window [from, to]. A pause that is still in progress counts until the end of the
+// window.
 func (l *ackLog) gap(from, to time.Time) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

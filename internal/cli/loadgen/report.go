@@ -19,7 +19,7 @@ type Report struct {
 	Problems   []string `json:"problems,omitempty"`
 }
 
-// OK reports whether nothing was lost, executed twice or failed.
+// OK reports whether nothing was lost, nothing was executed twice, and nothing failed.
 func (r *Report) OK() bool {
 	return r.Lost == 0 && r.Doubled == 0 && r.LocksLost == 0 && r.Errors == 0
 }

@@ -63,8 +63,8 @@ func (p Processes) Usage() Usage {
 	return sum
 }
 
-// Memory returns the largest current and the largest peak resident size among the processes, in
-// bytes.
+// Memory returns the current and peak resident set sizes in bytes. Each is the maximum over all the
+// processes.
 func (p Processes) Memory() (now, peak int64, err error) {
 	for _, pid := range p {
 		status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
@@ -119,7 +119,7 @@ func (u *Usage) parseStat(b []byte) error {
 	// The second field is the command in parentheses and may contain anything, including
 	// parentheses.
 	fields := bytes.Fields(b[bytes.LastIndexByte(b, ')')+1:])
-	const minflt, utime, stime = 10 - 3, 14 - 3, 15 - 3 // numbered from 1; the first field here is number 3
+	const minflt, utime, stime = 10 - 3, 14 - 3, 15 - 3 // fields are numbered from 1, and the slice starts at field 3
 	if len(fields) <= stime {
 		return errors.New("too few fields")
 	}

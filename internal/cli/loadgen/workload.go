@@ -24,8 +24,8 @@ type WorkloadConfig struct {
 	// that it keeps (older files are verified and removed). Defaults 8 MiB and 8.
 	FileBytes int
 	Files     int
-	// Names is the number of created and renamed files to keep. Older files are removed. Default
-	// 200.
+	// Names is the number of files that the create-and-rename worker keeps. Older files are
+	// removed. Default 200.
 	Names int
 	// ProbeInterval is how often the probe writes. Default 10 ms.
 	ProbeInterval time.Duration
@@ -54,11 +54,12 @@ func setDefault[T int | int64 | time.Duration](v *T, def T) {
 // errorPause keeps a worker whose calls fail from spinning.
 const errorPause = 50 * time.Millisecond
 
-// worker is one activity of the workload. run repeats step until the workload stops. Then verify
-// compares the worker's acknowledged operations with the state that a fresh client sees.
+// worker is one activity of the workload. Workload.run calls step repeatedly until the workload
+// stops. Afterwards, verify checks the worker's acknowledged operations against the state that a
+// new client sees.
 type worker interface {
-	// step performs one unit of work and returns an error if the server failed it. Unless ctx is
-	// canceled, step learns the outcome of every request that it started.
+	// step performs one unit of work and returns an error if the server reports a failure. Unless
+	// ctx is canceled, step waits for the outcome of every request that it sends.
 	step(ctx context.Context) error
 	verify(ctx context.Context, fresh Client) error
 }
@@ -210,9 +211,9 @@ func (w *Workload) Live() Live {
 	return l
 }
 
-// Gap returns the longest time between from and to that the probe went without an acknowledged
-// write. A gap that extends beyond the window counts in full. A gap that is still open counts until
-// the end of the window.
+// Gap returns the longest time that the probe went without an acknowledged write in the window
+// [from, to]. A gap that extends beyond the window counts in full. A gap that is still open counts
+// until the end of the window.
 func (w *Workload) Gap(from, to time.Time) time.Duration { return w.probe.acks.gap(from, to) }
 
 // Stop waits for every worker to finish its current step and exit. The locks stay held. Stop may be

@@ -58,7 +58,7 @@ type written struct {
 	name  string
 	file  nfsclient.File // nil once it is full
 	first uint64         // number of its first record
-	acked int            // bytes
+	acked int            // number of bytes acknowledged
 }
 
 func (w *Workload) newWriter(ctx context.Context, id int) (worker, error) {

@@ -10,15 +10,16 @@ import (
 // Param is a parameter of a resource agent.
 type Param struct{ Name, Value string }
 
-// Agent sets the resource to the equivalent of a resource agent with the given parameters. It uses
-// a built-in resource type if that covers all of the parameters, and the agent itself otherwise.
+// Agent configures r as the equivalent of a resource agent with the given parameters. It uses a
+// built-in resource type if that type supports all of the parameters, and runs the agent itself
+// otherwise.
 func (r *Resource) Agent(provider, kind string, params []Param) {
 	given := map[string]string{}
 	for _, p := range params {
 		given[p.Name] = p.Value
 	}
-	// only reports whether every parameter is in known. Known parameters that have no effect in
-	// Holdfast are omitted.
+	// The helper below reports whether all parameters are among the known names. Known parameters
+	// that have no effect in Holdfast are omitted.
 	only := func(known ...string) bool {
 		return !slices.ContainsFunc(params, func(p Param) bool { return !slices.Contains(known, p.Name) })
 	}
@@ -45,7 +46,7 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 	}
 }
 
-// Service sets the resource to a systemd service.
+// Service configures r as a systemd service.
 func (r *Resource) Service(name string) {
 	if !strings.Contains(name, ".") {
 		name += ".service"

@@ -49,7 +49,7 @@ type Node struct {
 	Held     bool
 }
 
-// NewName returns an unused, valid group name that is as close to like as possible.
+// NewName returns an unused, valid group name that is as close as possible to the suggested name.
 func (s *Setup) NewName(like string) string {
 	plain := strings.Trim(strings.Map(func(c rune) rune {
 		if c < 0x80 && (c == '-' || c == '_' || unicode.IsLetter(c) || unicode.IsDigit(c)) {
@@ -89,8 +89,8 @@ func (r *Resource) Note(format string, args ...any) {
 // Omit records a setting that is omitted, and the reason.
 func (r *Resource) Omit(name, why string) { r.Omitted = append(r.Omitted, Omission{name, why}) }
 
-// Address sets the resource to an IP address. bits is a prefix length or a netmask. If it is
-// missing, Address guesses a length and asks for a decision.
+// Address configures r as an IP address. The bits argument is a prefix length or a netmask. If it
+// is empty, Address guesses a length and adds a remark that asks for a decision.
 func (r *Resource) Address(ip, bits string) {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
@@ -114,7 +114,7 @@ func (r *Resource) Address(ip, bits string) {
 // service before it has started.
 func (g *Group) MoveAddressesLast() {
 	isAddress := func(r Resource) int {
-		if r.isAgent("nfsnotify") { // it sends its notifications from the address
+		if r.isAgent("nfsnotify") { // nfsnotify sends from the address, so it must start after the address
 			return 2
 		}
 		if r.Spec.Address != (config.Prefix{}) {
@@ -152,7 +152,8 @@ func (g *Group) spec() config.GroupSpec {
 	return s
 }
 
-// checkGroups holds back the groups, resources and nodes that a cluster would reject.
+// checkGroups marks as held (commented out) any groups, resources and nodes that a cluster would
+// reject.
 func (s *Setup) checkGroups() error {
 	for {
 		err := s.groupSpec().Validate()
@@ -160,8 +161,8 @@ func (s *Setup) checkGroups() error {
 		if !errors.As(err, &wrong) {
 			return err
 		}
-		// Handle one error at a time, because holding an entry back shifts the indexes in the other
-		// errors.
+		// Handle one error at a time, because commenting out an entry shifts the indexes in the
+		// other errors.
 		if !slices.ContainsFunc(wrong, s.holdGroup) && !slices.ContainsFunc(wrong, s.holdNamed) {
 			return err
 		}
@@ -184,8 +185,8 @@ func (s *Setup) groupSpec() *config.Spec {
 	return spec
 }
 
-// holdGroup holds back the resource or node that an error refers to, and reports whether it found
-// one.
+// holdGroup marks as held the group, resource or node that an error refers to, and reports whether
+// it found a match.
 func (s *Setup) holdGroup(w *config.Error) bool {
 	var at, index int
 	if n, _ := fmt.Sscanf(w.Key, "nodes[%d]", &at); n == 1 {

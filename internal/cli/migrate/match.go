@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// SetMatch sets the clients that the entry applies to from another server's syntax, which allows
-// more than Holdfast does. If Holdfast has no equivalent, the entry is held back.
+// SetMatch sets c.Match from a client specification in another server's syntax. If Holdfast has no
+// equivalent for the specification, the entry is marked as held.
 func (c *Client) SetMatch(who string) {
 	c.Match = who
 	group, netgroup := strings.CutPrefix(who, "@")
@@ -58,8 +58,9 @@ func network(who string) string {
 	return p.String()
 }
 
-// parseWildcardNetwork parses an IPv4 network whose trailing octets are *. The kernel NFS server
-// matches host names against wildcards, so such an entry works there for clients that have no name.
+// parseWildcardNetwork parses an IPv4 network whose trailing octets are *, such as 10.1.*.*. The
+// kernel NFS server applies wildcards to host names, so such an entry works there only for clients
+// without a host name.
 func parseWildcardNetwork(who string) (netip.Prefix, bool) {
 	octets := strings.Split(who, ".")
 	known := len(octets)

@@ -44,10 +44,11 @@ type Setup struct {
 	// Remarks concern the server as a whole, or lines that belong to no export.
 	Remarks []Remark
 	Omitted []Omission
-	// OwnServer makes Check replace the kernel NFS server with Holdfast's server in groups.
+	// OwnServer makes Check rewrite groups that run the kernel NFS server to use Holdfast's server
+	// instead.
 	OwnServer bool
-	// Outage explains how to stop the other cluster manager, if its resources cannot keep running
-	// without it.
+	// Outage explains how to stop the other cluster manager. It is set only if stopping that
+	// manager also stops its resources.
 	Outage string
 }
 
@@ -61,15 +62,15 @@ type Export struct {
 	// Held means that the export is commented out. An export is also commented out if all of its
 	// clients are held.
 	Held bool
-	// Open means that clients of an enclosing export could also access this export, regardless of
-	// its own client list.
+	// Open means that the old server also admitted the clients of any enclosing export, regardless
+	// of this export's own client list.
 	Open bool
 }
 
 // Client is an entry in an export's client list.
 type Client struct {
 	Position Position
-	// Match is valid input for export.ParseMatch, unless the entry is held back.
+	// Match is valid input for export.ParseMatch, unless Held is set.
 	Match   string
 	Options export.Options
 	Remarks []Remark
@@ -118,7 +119,7 @@ func (c *Client) Ask(format string, args ...any) {
 	c.Remarks = append(c.Remarks, Remark{c.Position, fmt.Sprintf(format, args...), true})
 }
 
-// Hold adds a remark that asks for a decision, and holds the entry back.
+// Hold adds a remark that asks for a decision, and sets Held so that the entry is commented out.
 func (c *Client) Hold(format string, args ...any) {
 	c.Ask(format, args...)
 	c.Held = true

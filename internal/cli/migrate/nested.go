@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// askNested asks about clients that could access an export through an enclosing export but are not
-// in its own client list. Holdfast uses only the export's own list.
+// askNested adds remarks about clients that reached an export through an enclosing export and would
+// now lose some or all of that access. Holdfast consults only the export's own client list.
 func (s *Setup) askNested() {
 	for i := range s.Exports {
 		e := &s.Exports[i]
@@ -27,7 +27,8 @@ func (s *Setup) askNested() {
 	}
 }
 
-// askRestricted asks about the given clients of the exports that enclose e, if there are any.
+// askRestricted adds a remark that the given clients of enclosing exports will have restricted
+// access to e. It does nothing if there are no such clients.
 func (e *Export) askRestricted(what string, who []string) {
 	if len(who) == 0 {
 		return
@@ -42,8 +43,8 @@ func (e *Export) contains(path string) bool {
 	return path != e.Path && strings.HasPrefix(path, strings.TrimSuffix(e.Path, "/")+"/")
 }
 
-// restrictedClients returns the clients of the enclosing export outer that no entry of e is certain
-// to admit, and the clients whose matching entry in e grants less access.
+// restrictedClients compares e with its enclosing export, outer. It returns the clients of outer
+// that e may not admit at all, and those to which e grants less access.
 func (e *Export) restrictedClients(outer *Export) (out, less []string) {
 	for _, c := range outer.Clients {
 		who, err := export.ParseMatch(c.Match)

@@ -14,15 +14,15 @@ import (
 	"holdfast/internal/volume"
 )
 
-// offer is an alternative to a group that runs the kernel NFS server, using Holdfast's server
-// instead.
+// offer is a suggested replacement for a group that runs the kernel NFS server. The replacement
+// uses Holdfast's server instead.
 type offer struct {
 	resources []Resource
-	// taken means that the group uses these resources. Otherwise they are shown as a suggestion
-	// next to the group's own.
+	// taken means that the group uses these resources. Otherwise they appear only in a comment next
+	// to the group's original resources.
 	taken bool
-	// commands turn the existing files into a volume. A configuration file cannot express this,
-	// because apply would create an empty volume.
+	// commands lists the shell commands that turn the existing files into a volume. A configuration
+	// file cannot express this, because `holdfast apply` would create an empty volume.
 	commands []string
 	notes    []string
 }
@@ -63,8 +63,9 @@ func (r *Resource) mountPoint() string {
 
 func within(name, dir string) bool { return name == dir || volume.IsBelow(name, dir) }
 
-// makeOffers finds the groups that run the kernel NFS server on a single file system. Exports of
-// that file system then belong to the group rather than to the replicated volume v.
+// makeOffers creates an offer for each group that runs the kernel NFS server on a single file
+// system. The exports of that file system then belong to the group rather than to the replicated
+// volume v.
 func (s *Setup) makeOffers(v *config.VolumeSpec) {
 	made := 0
 	for i := range s.Groups {
@@ -118,8 +119,8 @@ func (g *Group) withOwnServer(mount string) []Resource {
 	return all
 }
 
-// addressFlags returns the flags that give a volume the group's addresses, or else the addresses
-// that the user specified.
+// addressFlags returns the --address flags for the group's volume. It uses the group's addresses if
+// there are any, and the addresses that the user specified otherwise.
 func (g *Group) addressFlags(v *config.VolumeSpec) string {
 	var named, own string
 	for _, a := range v.Address.All() {

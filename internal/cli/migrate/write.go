@@ -48,9 +48,9 @@ func (e *Export) needsDecision() bool {
 // documentation (RFC 5737).
 var placeholderAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
 
-// Check holds back the exports that a cluster would reject, and records the cluster's error for
-// each. It returns an error if v itself is invalid. It also asks about clients that nested exports
-// would lock out.
+// Check marks as held (commented out) the exports that a cluster would reject, and records the
+// error for each. It also adds remarks about clients that nested exports would lock out. It returns
+// an error if v itself is invalid.
 func (s *Setup) Check(v config.VolumeSpec) error {
 	s.makeOffers(&v)
 	if err := s.checkGroups(); err != nil {
@@ -72,7 +72,7 @@ func (s *Setup) Check(v config.VolumeSpec) error {
 	}
 }
 
-// hold holds back the exports that the errors refer to, and reports whether it found any.
+// hold marks as held the exports that the errors refer to, and reports whether it found any.
 func (s *Setup) hold(wrong config.Errors) bool {
 	var live []*Export // indexed as in Spec
 	for i := range s.Exports {
@@ -91,8 +91,9 @@ func (s *Setup) hold(wrong config.Errors) bool {
 	return found
 }
 
-// File returns the configuration file that gives v the exports of s, and the number of remarks that
-// ask for a decision. If v has no address, a comment explains how to add one.
+// File returns a configuration file that defines volume v with the exports of s. It also returns
+// the number of remarks that ask for a decision. If v has no address, a comment in the file
+// explains how to add one.
 func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
 	var w, b writer // the header and the body; the header depends on the body
 	b.remarks("", s.Remarks)
@@ -248,7 +249,7 @@ func (w *writer) entry(indent, text string, at Position, without []Omission) {
 	w.line("%s%s # %s", indent, text, printable(origin))
 }
 
-// omitted explains each omitted setting once.
+// omitted writes a comment that explains each omitted setting once.
 func (w *writer) omitted(s *Setup) {
 	all := slices.Clone(s.Omitted)
 	for _, e := range s.Exports {

@@ -10,10 +10,11 @@ import (
 // Mount is an address that clients mount.
 type Mount struct {
 	Addr netip.AddrPort
-	// Listen is the address that accepts its connections. Several addresses may share a listener.
+	// Listen is the address of the listener that accepts connections to Addr. Several mounts may
+	// share a listener.
 	Listen netip.AddrPort
 	// Prefix is the address with its prefix length. Device is the interface that gets the address,
-	// or empty for the interface in that network. Both are zero for the kind listen, whose address
+	// or empty to use the interface in that network. Both are zero for AddressListen, whose address
 	// does not move.
 	Prefix netip.Prefix
 	Device string
@@ -43,8 +44,8 @@ func (v *VolumeSpec) Mounts() []Mount {
 	return all
 }
 
-// FloatingMounts returns the Mounts that move with the leader: all of them, or none for the kind
-// listen.
+// FloatingMounts returns the Mounts that move with the leader. These are all mounts for AddressIP,
+// and none for AddressListen.
 func (v *VolumeSpec) FloatingMounts() []Mount {
 	if !v.Address.Properties().Floats() {
 		return nil
@@ -53,7 +54,7 @@ func (v *VolumeSpec) FloatingMounts() []Mount {
 }
 
 // MountAddr returns the primary address that clients mount, or the zero AddrPort if the volume is
-// invalid. For the kind listen, it is the listener's bind address.
+// invalid. For AddressListen, it is the listener's bind address.
 func (v *VolumeSpec) MountAddr() netip.AddrPort { return v.Mounts()[0].Addr }
 
 // MountAddrs returns all addresses that clients can mount, MountAddr first.

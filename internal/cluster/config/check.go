@@ -87,7 +87,7 @@ func unique[T comparable](d *decoder, seen map[T]string, key string, value T, wh
 	seen[value] = key
 }
 
-// where names a key and its line.
+// where returns a key and its line number, for use in messages.
 func (d *decoder) where(key string) string {
 	if at, ok := d.positions[key]; ok && !d.generated {
 		return fmt.Sprintf("%s on line %d", key, at.line)

@@ -73,8 +73,9 @@ func (d *decoder) nodePort(key string, port uint16) {
 	}
 }
 
-// CheckPorts returns Errors for volume ports on which the nodes themselves listen, or nil. peers
-// maps node names to their host and port. The errors have no line numbers; Locate adds them.
+// CheckPorts returns Errors if a volume uses a port on which a node itself listens, and nil
+// otherwise. peers maps node names to their host and port. The errors have no line numbers; Locate
+// adds them.
 func (s *Spec) CheckPorts(peers map[string]string) error {
 	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	own := make(map[uint16]string)
@@ -112,9 +113,10 @@ func parsePort(peer string) (uint16, bool) {
 	return uint16(n), err == nil && n > 0
 }
 
-// CheckListeners returns Errors, without line numbers, if the listeners of an otherwise valid
-// volume collide with those of other volumes in s, and nil otherwise. v replaces the volume of the
-// same name in s. Volumes with the same mount address are left for the cluster to reject.
+// CheckListeners returns Errors, without line numbers, if the listeners of v collide with those of
+// the other volumes in s. The volume must be valid in all other respects, and replaces any volume
+// of the same name in s. Duplicate mount addresses are not reported here, because the cluster
+// rejects them itself.
 func (s *Spec) CheckListeners(v *VolumeSpec) error {
 	d := &decoder{positions: map[string]position{}, bad: map[string]bool{}}
 	var seen []listener

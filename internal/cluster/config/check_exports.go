@@ -35,9 +35,9 @@ func (d *decoder) exports(exports []Export, key string) {
 	}
 }
 
-// HiddenBy returns the index of the first entry in earlier that shadows c for all of its clients
-// and has different options, or -1. Among entries of the same kind, such as networks, the first
-// match wins.
+// HiddenBy returns the index of an earlier entry that makes c ineffective, or -1. Such an entry
+// matches all clients of c and has different options. Only entries of the same kind, such as two
+// networks, can hide each other, because among those the first match wins.
 func HiddenBy(earlier []Client, c Client) int {
 	match, err := export.ParseMatch(c.Match)
 	options, optionsErr := export.ParseOptions(c.Options)
@@ -55,8 +55,8 @@ func HiddenBy(earlier []Client, c Client) int {
 	return -1
 }
 
-// checkExportTable checks a volume's requirements for its export table as a whole. Invalid and
-// duplicate paths are reported separately.
+// checkExportTable checks the constraints that apply to a volume's export table as a whole. It
+// skips invalid and duplicate paths, which are reported separately.
 func checkExportTable(exports []Export) error {
 	var specs []volume.ExportSpec
 	seen := make(map[string]bool)

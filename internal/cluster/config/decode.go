@@ -16,13 +16,15 @@ import (
 // defaulter is a struct that sets default values before its keys are decoded.
 type defaulter interface{ setDefaults() }
 
-// hinter is a struct that has hints for keys that users may expect in it but that belong elsewhere.
+// hinter is implemented by structs that offer advice about keys that users often put in the wrong
+// place.
 type hinter interface {
 	// hint returns advice for a misplaced key, or "".
 	hint(key string) string
 }
 
-// shorthand is a struct that may be abbreviated to the value of one of its keys.
+// shorthand is implemented by structs that may be written as a single scalar. The short method
+// returns the key that the scalar is assigned to.
 type shorthand interface{ short() (key string) }
 
 // position is the location of a value in the file.
@@ -46,7 +48,7 @@ type decoder struct {
 	generated bool
 }
 
-// maxDepth limits nesting, including aliases of aliases. The schema needs a tenth of this.
+// maxDepth limits nesting, including aliases of aliases. Valid files are about a tenth as deep.
 const maxDepth = 64
 
 // maxValues limits the number of values that nested aliases expand to. A file with 10,000 exports
@@ -161,7 +163,8 @@ func positionOf(t *token.Token) position {
 	return position{line: t.Position.Line, column: t.Position.Column}
 }
 
-// positionOfNode returns the start of a node. The token of a block mapping is its first colon.
+// positionOfNode returns the start of a node. Block mappings need special handling, because their
+// token is the first colon rather than the first key.
 func positionOfNode(n ast.Node) position {
 	switch n := n.(type) {
 	case *ast.MappingNode:
@@ -224,7 +227,7 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 	}
 }
 
-// scalar decodes a plain value with set.
+// scalar decodes a plain value by passing its text to the given function.
 func (d *decoder) scalar(n ast.Node, key string, set func(text string) error) {
 	text, ok := textOf(n)
 	if !ok {

@@ -57,9 +57,9 @@ func (c Change) String() string {
 }
 
 // Diff returns the changes that turn old into next. It matches volumes, exports and nodes by name,
-// so their order in a file does not matter. The changes cover the cluster, then the nodes, then the
-// removed, changed and added volumes, each sorted by name. Nodes that next does not list are
-// unchanged, and so is the cluster name if next has none.
+// so their order in a file does not matter. The result lists changes to the cluster name, the
+// nodes, the removed, changed and added volumes, and the failover groups, in that order and sorted
+// by name. Nodes that are absent from next are unchanged, as is the cluster name if next omits it.
 func Diff(old, next *Spec) []Change {
 	d := new(differ)
 	if next.Cluster != "" {
@@ -120,8 +120,8 @@ func (d *differ) value(key, old, next, danger string) {
 	d.add(c)
 }
 
-// pair holds the elements with the same name in two lists. One is nil if only the other list has
-// the name.
+// pair holds the old and new elements that have the same name. Either is nil if its list has no
+// element with that name.
 type pair[T any] struct {
 	name      string
 	old, next *T
@@ -307,14 +307,15 @@ func (d *differ) export(key string, old, next *Export) {
 	d.value(key+".mode", old.Mode.String(), next.Mode.String(), existingDirWarning("mode", "chmod", next.Mode))
 }
 
-// existingDirWarning returns the warning that an existing directory is not affected by changes to
-// its creation attributes.
+// existingDirWarning returns a warning that changing an export's owner, group or mode has no effect
+// on a directory that already exists.
 func existingDirWarning(what, command string, value any) string {
 	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, run `%s %v` as root on a client that has no_root_squash", what, command, value)
 }
 
-// covers reports whether the clients of an old entry keep all of the access that it granted. It
-// ignores other entries that also match those clients.
+// covers reports whether e grants the clients of an old entry at least the access that the old
+// entry did. It considers only the entry with the same Match, even if other entries also match
+// those clients.
 func (e *Export) covers(old *Client) bool {
 	at := slices.IndexFunc(e.Clients, func(c Client) bool { return c.Match == old.Match })
 	if at < 0 {

@@ -15,7 +15,7 @@ type Error struct {
 	Column  int    `json:"column,omitempty"`
 	Key     string `json:"key,omitempty"` // path of the value, such as volumes[0].exports[1].path; may be empty
 	Message string `json:"message"`
-	Source  string `json:"source,omitempty"` // the line
+	Source  string `json:"source,omitempty"` // text of the offending line
 }
 
 // Error returns "file:line:column: key: message", omitting unknown parts, followed by the source
@@ -61,9 +61,9 @@ func (e Errors) Error() string {
 	return strings.Join(text, "\n")
 }
 
-// Locate adds the file name, line number and source line to errors that have only keys, such as
-// errors from Validate, CheckAgainst or another machine, if text contains those keys. It returns
-// other errors unchanged.
+// Locate adds the file name, line number and source line to errors that identify a value only by
+// its key, such as errors from Validate, CheckAgainst or another machine. It looks the keys up in
+// text. Other errors are returned unchanged.
 func Locate(file string, text []byte, err error) error {
 	var errs Errors
 	if !errors.As(err, &errs) {

@@ -38,13 +38,13 @@ const (
 	// file system on a shared disk. The group fails over only when it is certain to have stopped.
 	StorageExclusive = "exclusive"
 	// StorageShared is storage that is designed for concurrent access, such as a mounted NAS. The
-	// group fails over once its holder has been asked to stop, or must have detected that it is
-	// isolated.
+	// group can fail over as soon as its holder has been asked to stop, or has had enough time to
+	// detect that it is isolated.
 	StorageShared = "shared"
 )
 
 // GroupResource is a resource that a failover group starts, monitors and stops. Exactly one of the
-// kinds is set.
+// fields that select the resource type is set; see Kinds.
 type GroupResource struct {
 	// OCF is a resource agent, as PROVIDER:TYPE. With holds its parameters, each as name=value.
 	OCF  string   `yaml:"ocf" json:"ocf,omitempty"`
@@ -53,7 +53,7 @@ type GroupResource struct {
 	Promotable bool `yaml:"promotable" json:"promotable,omitempty"`
 	// DRBD is a DRBD resource, which is promoted to primary on the group's holder.
 	DRBD string `yaml:"drbd" json:"drbd,omitempty"`
-	// Systemd is a unit.
+	// Systemd is the name of a systemd unit.
 	Systemd string `yaml:"systemd" json:"systemd,omitempty"`
 	// Exec is a custom program.
 	Exec ExecResource `yaml:"exec" json:"exec,omitzero"`
@@ -63,7 +63,8 @@ type GroupResource struct {
 	Reservation string `yaml:"reservation" json:"reservation,omitempty"`
 	// LVM is a volume group whose system ID determines which node may use it.
 	LVM string `yaml:"lvm" json:"lvm,omitempty"`
-	// Volumes is a directory on the group's storage. It holds the volumes that name this group.
+	// Volumes is a directory on the group's storage. It holds the volumes whose VolumeSpec.Group is
+	// this group.
 	Volumes string `yaml:"volumes" json:"volumes,omitempty"`
 	// Address is an IP address that moves with the group.
 	Address Prefix `yaml:"address" json:"address,omitzero"`
@@ -133,7 +134,7 @@ func (g *GroupSpec) Addresses() []netip.Addr {
 	return all
 }
 
-// Kinds returns the names of the kinds that are set.
+// Kinds returns the resource types that r specifies. A valid resource has exactly one.
 func (r *GroupResource) Kinds() []string {
 	var kinds []string
 	for _, k := range []struct {

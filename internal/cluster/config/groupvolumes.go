@@ -46,7 +46,8 @@ func (r *GroupResource) mayMount(dir string) bool {
 	return r.Mount.At != "" && volume.IsBelow(dir, r.Mount.At) || r.OCF != "" || r.Systemd != "" || r.Exec != ExecResource{}
 }
 
-// volumeOnGroup rejects the volume settings that the volume's group determines.
+// volumeOnGroup validates a volume on a failover group's storage. It rejects settings, such as
+// placement, that come from the group instead.
 func (d *decoder) volumeOnGroup(v *VolumeSpec, key string) {
 	if v.Group == "" {
 		return

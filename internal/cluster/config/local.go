@@ -25,8 +25,8 @@ type Local struct {
 	Health string `yaml:"health" json:"health,omitempty"`
 	// Metrics is the host and port of the Prometheus endpoint. NoMetrics disables it.
 	Metrics string `yaml:"metrics" json:"metrics,omitempty"`
-	// Balancers lists the TCP load balancers that start each connection to a volume's node port
-	// with a PROXY header, which identifies the client. PROXY headers from other sources are not
+	// Balancers lists the trusted TCP load balancers. They start each connection to a volume's node
+	// port with a PROXY header that identifies the client. PROXY headers from other sources are not
 	// trusted.
 	Balancers []Network `yaml:"balancers" json:"balancers,omitempty"`
 	Log       Logging   `yaml:"log" json:"log"`

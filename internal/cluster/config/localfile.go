@@ -7,7 +7,8 @@ import (
 	"reflect"
 )
 
-// localFile holds the path that a Local was read from, and its settings before flags overrode any.
+// localFile records the path that a Local was read from, and the settings as they were before any
+// command-line flags overrode them.
 type localFile struct {
 	path     string
 	settings Local
@@ -22,7 +23,8 @@ func (l *Local) File() string {
 }
 
 // CheckFile rereads l's file and returns an error if its settings have changed. Comments and layout
-// are ignored. It returns nil if l has no file that can be read twice.
+// are ignored. It returns nil if l did not come from a file, or came from a pipe, which cannot be
+// reread.
 func (l *Local) CheckFile() error {
 	if l.file == nil {
 		return nil

@@ -13,7 +13,7 @@ import (
 )
 
 // Monitor is a health check of a failover group's service, in addition to the monitor operations of
-// its resources. Exactly one of the kinds is set.
+// its resources. Exactly one of Write, Process, Port, NFS and Command is set.
 type Monitor struct {
 	// Write is the path of a one-byte file that the monitor writes and syncs.
 	Write string `yaml:"write" json:"write,omitempty"`

@@ -58,8 +58,8 @@ type VolumeSpec struct {
 	NodePort uint16 `yaml:"node_port" json:"node_port,omitempty"`
 	// Size is the number of bytes that clients may store. 0 means that only the disks limit it.
 	Size Size `yaml:"size" json:"size"`
-	// Reserve is the number of bytes that every replica keeps free. Below it, writes that need
-	// space are rejected.
+	// Reserve is the number of bytes that every replica keeps free on its disk. While less than
+	// this is free, writes that need space are rejected.
 	Reserve Size `yaml:"reserve" json:"reserve"`
 	// ClientState limits the memory, in bytes, that NFSv4 client state may use on each node:
 	// sessions, opens, locks and cached replies. 0 means DefaultClientState.
@@ -68,7 +68,7 @@ type VolumeSpec struct {
 	// none.
 	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
 	// MustAnswer lists addresses in the clients' network, such as a gateway, that the leader must
-	// be able to reach. If the leader cannot and another node can, that node takes over.
+	// be able to reach. If the leader cannot reach them but another node can, that node takes over.
 	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`
 	// Prefer names the nodes that should lead the volume, best first.
 	Prefer   []string `yaml:"prefer" json:"prefer,omitempty"`
@@ -87,7 +87,8 @@ const (
 const (
 	// FailbackManual leaves a volume where it is until an administrator moves it.
 	FailbackManual = "manual"
-	// FailbackAuto moves a volume to a more preferred node once that has been stable for a while.
+	// FailbackAuto moves a volume to a more preferred node once that node has been stable for
+	// Failback.After.
 	FailbackAuto = "auto"
 )
 
@@ -102,7 +103,8 @@ type Failback struct {
 const (
 	// AddressIP is an IP address that the leader holds.
 	AddressIP = "ip"
-	// AddressListen binds the listener on whichever node leads, for several nodes on one machine.
+	// AddressListen means that the leader only binds the listen address and no IP address moves. It
+	// is meant for running several nodes on one machine.
 	AddressListen = "listen"
 )
 
@@ -142,7 +144,7 @@ type Client struct {
 	// Match selects the clients: an address, a network, a host name, a host name pattern, or * for
 	// all clients.
 	Match string `yaml:"match" json:"match"`
-	// Options are as in exports(5).
+	// Options are the export options; see exports(5).
 	Options []string `yaml:"options" json:"options,omitempty"`
 }
 
@@ -176,8 +178,8 @@ func NewExport(path string) Export {
 	return e
 }
 
-// Complete sets zero fields to their defaults, unless zero has its own meaning, so that equivalent
-// volumes compare equal.
+// Complete sets zero fields to their defaults so that equivalent volumes compare equal. It skips
+// fields in which zero is meaningful.
 func (v *VolumeSpec) Complete() {
 	if v.Copies == 0 {
 		v.Copies = v.impliedCopies()
@@ -359,7 +361,7 @@ func exportTable(exports []Export) ([]export.Export, error) {
 		for _, c := range e.Clients {
 			match, err := export.ParseMatch(c.Match)
 			if errors.As(err, &export.NoClientError{}) {
-				continue // an earlier release accepted it; the status reports it
+				continue // an earlier release accepted this entry; skip it here and let the status report it
 			}
 			if err != nil {
 				return nil, fmt.Errorf("export %s: %w", strconv.Quote(e.Path), err)
@@ -378,8 +380,8 @@ func exportTable(exports []Export) ([]export.Export, error) {
 // Delegated returns Delegations, or its default.
 func (v *VolumeSpec) Delegated() string { return cmp.Or(v.Delegations, DelegationsNone) }
 
-// Delegates reports whether clients get write delegations if writes is true, or read delegations
-// otherwise.
+// Delegates reports whether clients get delegations of the given kind: write delegations if writes
+// is true, and read delegations otherwise.
 func (v *VolumeSpec) Delegates(writes bool) bool {
 	return v.Delegated() == DelegationsAll || v.Delegated() == DelegationsRead && !writes
 }

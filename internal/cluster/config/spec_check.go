@@ -10,14 +10,15 @@ import (
 	"holdfast/internal/network/address"
 )
 
-// minVolumeBytes catches sizes without a unit.
+// minVolumeBytes is the minimum volume size. It catches sizes that were mistakenly written without
+// a unit.
 const minVolumeBytes = 1 << 20
 
 // validCopyCounts lists the useful numbers of copies. Four copies tolerate no more failures than
 // three.
 var validCopyCounts = []int{1, 2, 3, 5}
 
-// taken collects the values that no two volumes may share, each with the key that uses it.
+// taken tracks the values that must be unique across volumes, each with the key that first used it.
 type taken struct {
 	names     map[string]string
 	addresses map[netip.Addr]string
@@ -109,11 +110,12 @@ func (d *decoder) copies(v *VolumeSpec, key string) {
 	case !given && pinned && !slices.Contains(validCopyCounts, len(v.Nodes)):
 		d.failAt(key+".nodes", "the number of copies must be 1, 2, 3 or 5, not %d", len(v.Nodes))
 	case !given:
-		v.Copies = 0 // for Complete
+		v.Copies = 0 // Complete fills in the default
 	}
 }
 
-// maxMustAnswer limits the number of addresses that every node probes several times a second.
+// maxMustAnswer limits the length of VolumeSpec.MustAnswer, because every node probes each address
+// several times a second.
 const maxMustAnswer = 4
 
 // mustAnswer validates the addresses that the leader must reach. They are probed with ARP or
@@ -143,8 +145,8 @@ func (d *decoder) preference(v *VolumeSpec, key string) {
 	d.placement(key, v.Nodes, v.Prefer, v.Failback, "the volume")
 }
 
-// placement validates the preferred nodes and failback policy of a volume or group. The what
-// argument names it in messages.
+// placement validates the preferred nodes and failback policy of a volume or group. The last
+// argument is "the volume" or "the group", for use in messages.
 func (d *decoder) placement(key string, nodes, prefer []string, back Failback, what string) {
 	d.nodeNames(key+".prefer", prefer)
 	if len(nodes) > 0 && !d.bad[key+".nodes"] {
@@ -163,8 +165,9 @@ func (d *decoder) placement(key string, nodes, prefer []string, back Failback, w
 	}
 }
 
-// unknownNode records an error for a node that is not in known. The what argument is a format
-// string with a verb for the name, and where introduces the list of known nodes.
+// unknownNode records an error for a node name that is not among the known names. The last two
+// arguments are the message, as a format string with one verb for the name, and the phrase that
+// introduces the list of known names.
 func (d *decoder) unknownNode(key, name string, known []string, what, where string) {
 	text := fmt.Sprintf(what, name)
 	if meant := nearest(name, known); meant != "" {

@@ -42,8 +42,8 @@ func (s *Spec) Validate() error {
 	if err != nil {
 		return err
 	}
-	// This never fails for valid input. It is the last defense against text that does not survive a
-	// YAML round trip.
+	// As a last line of defense, check that all values survived the YAML round trip. Valid input
+	// always does.
 	complete := s.Clone()
 	for i := range complete.Volumes {
 		complete.Volumes[i].Complete()

@@ -66,7 +66,7 @@ func (w *yamlWriter) line(level int, format string, args ...any) {
 	w.WriteByte('\n')
 }
 
-// unless writes a line for a value that is not the default.
+// unless writes a line for a value only if it differs from the default.
 func unless[T comparable](w *yamlWriter, def, value T, level int, key, format string) {
 	if value != def {
 		w.line(level, key+": "+format, value)

@@ -24,10 +24,11 @@ type Timing struct {
 const (
 	defaultTick     = 20 * time.Millisecond
 	defaultElection = 10
-	// The lease ends this many ticks before the first election can start.
+	// leaseMarginTicks is how many ticks before the earliest possible election the default lease
+	// ends.
 	leaseMarginTicks = 1
-	// The default drift is the lease divided by this number. Clock crystals differ by far less than
-	// one percent.
+	// driftDivisor sets the default drift to one percent of the lease. Real clocks drift far less
+	// than that.
 	driftDivisor = 100
 
 	minTick       = time.Millisecond
@@ -107,7 +108,8 @@ func (d *decoder) timing(t *Timing) {
 	if d.bad["timing.lease"] || d.bad["timing.drift"] {
 		return
 	}
-	// If neither is set, both are derived from the election timeout.
+	// Choose the key to report errors against. If neither the lease nor the drift is set, both are
+	// derived from the election timeout.
 	key := "timing.election"
 	for _, k := range []string{"timing.drift", "timing.lease"} {
 		if d.has(k) {

@@ -34,11 +34,13 @@ type Options struct {
 	Release string
 	// Timing is the cluster's timing, for Init. Zero fields get their defaults.
 	Timing config.Timing
-	// Now is the start of the validity of Init's certificates. The default is the current time.
+	// Now is the time from which the certificates that Init creates are valid. The default is the
+	// current time.
 	Now time.Time
 }
 
-// earliest predates this program, so a clock that shows an earlier time is wrong.
+// earliest is a date before this program was released. A clock that shows an earlier time must be
+// wrong.
 var earliest = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // DefaultPort is the default port of a node.
@@ -112,8 +114,8 @@ func Init(o Options) (*identity.Identity, error) {
 	return id, id.Save(identity.Dir(o.Data))
 }
 
-// Pending returns the command that the node that created the cluster must propose while the cluster
-// state is empty, or nil.
+// Pending returns the Init command that the cluster's first node must propose while the cluster
+// state is empty. It returns nil on any other node.
 func Pending(data string) (*cluster.Init, error) {
 	var first cluster.Init
 	ok, err := loadJSON(filepath.Join(Dir(data), initFile), &first)
@@ -123,7 +125,8 @@ func Pending(data string) (*cluster.Init, error) {
 	return &first, nil
 }
 
-// Hints holds a node's information about its cluster until it has a cluster state.
+// Hints holds the information that a node needs about its cluster before it has received the
+// cluster state.
 type Hints struct {
 	// Peers maps node numbers to their addresses at the time this node joined.
 	Peers map[uint64]string `json:"peers"`
@@ -141,9 +144,9 @@ func LoadHints(data string) (Hints, error) {
 	return h, err
 }
 
-// complete fills in missing options and rejects options that would fail later: a directory that
-// belongs to a cluster or is not writable, an address that other nodes cannot reach, or a port that
-// is in use. toward, if set, is a cluster address that the machine must reach.
+// complete fills in missing options. It also rejects options that would fail later: a data
+// directory that is not writable or already belongs to a cluster, an address that other nodes
+// cannot reach, or a port that is in use. The argument, if set, is the address of the node to join.
 func (o *Options) complete(toward string) error {
 	if o.Data == "" {
 		return errors.New("a node needs a data directory")
@@ -179,8 +182,8 @@ func (o *Options) complete(toward string) error {
 	return checkPeer(peer, toward)
 }
 
-// leftover returns the name of a file that a running node has left in the data directory, or "". A
-// new node would treat that data as its own and delete the volumes.
+// leftover returns the name of a file that a previous node left in the data directory, or "". A new
+// node would treat that data as its own and delete the volumes.
 func leftover(data string) string {
 	for _, name := range []string{"volumes", "groups.json", filepath.Join(clusterDir, "state.json"), filepath.Join(clusterDir, "log")} {
 		if _, err := os.Lstat(filepath.Join(data, name)); err == nil {

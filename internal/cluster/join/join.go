@@ -64,8 +64,8 @@ const Path = "/v1/join"
 // timeout limits the whole exchange with one node.
 const timeout = 30 * time.Second
 
-// maxBytes limits the size of a response, and maxRequestBytes the size of a request, which
-// unauthenticated peers can send.
+// maxBytes limits the size of a response. maxRequestBytes limits the size of a request, and is
+// smaller because requests come from unauthenticated peers.
 const (
 	maxBytes        = 1 << 20
 	maxRequestBytes = 64 << 10

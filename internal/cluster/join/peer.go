@@ -18,7 +18,8 @@ func shortName(host string) string {
 }
 
 // peerAddress completes the address at which other nodes reach this node. If the host is missing,
-// it uses the machine's source address for the address toward.
+// it uses the source address from which this machine would reach the destination given in the
+// second argument.
 func peerAddress(given, toward string) (string, error) {
 	host, port := given, DefaultPort
 	if h, p, err := net.SplitHostPort(given); err == nil {
@@ -65,7 +66,7 @@ func checkPeer(peer, toward string) error {
 	return ln.Close()
 }
 
-// ownAddressError explains why the machine's source address for toward is unknown.
+// ownAddressError adds context and advice to an error from ownAddress.
 func ownAddressError(toward string, err error) error {
 	var unknown *net.DNSError
 	if errors.As(err, &unknown) {
@@ -78,7 +79,8 @@ func ownAddressError(toward string, err error) error {
 // the default route.
 const defaultRouteProbe = "192.0.2.1:9"
 
-// ownAddress returns the source address that this machine uses to reach toward.
+// ownAddress returns the source address that this machine uses to reach the given destination, or
+// that of the default route if the destination is empty.
 func ownAddress(toward string) (string, error) {
 	if toward == "" {
 		toward = defaultRouteProbe

@@ -32,7 +32,8 @@ type Storage interface {
 type Pair interface {
 	// Answer responds to the other node.
 	Answer(pair.Question) pair.Response
-	// Turn responds to the process that operates the fencing device on this machine.
+	// Turn accepts a report from the local process that operates the fencing device, and returns
+	// that process's next order.
 	Turn(pair.Report) pair.Order
 }
 

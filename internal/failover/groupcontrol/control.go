@@ -1,4 +1,4 @@
-// Package groupcontrol places failover groups while its node leads the cluster.
+// Package groupcontrol assigns failover groups to nodes. It is active only on the cluster's leader.
 package groupcontrol
 
 import (
@@ -26,7 +26,7 @@ import (
 // each group should run. It does nothing on other nodes.
 type Controller struct {
 	cfg Config
-	// due wakes Run immediately while a group is between two nodes and its clients are waiting.
+	// due wakes Run early when a group is moving between nodes, because its clients are waiting.
 	due chan struct{}
 	// hanging receives the nodes that report hung storage.
 	hanging chan uint64
@@ -64,7 +64,7 @@ type Cluster interface {
 
 // Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client for a node's API that acts on behalf of by.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*peerapi.Client, error)
 	// Addresses returns the known IP addresses of the other nodes.
 	Addresses() []netip.Addr
@@ -109,8 +109,8 @@ func (c *Controller) withArbiter(f func(a *failover.Arbiter, s *cluster.State, n
 	return nil
 }
 
-// TurnedOff records that the other node of a pair has been powered off since its last contact, as
-// determined while there was no leader. 0 means that it is back.
+// TurnedOff records that the other node of a pair was found, while there was no leader, to have
+// been powered off since its last contact. Passing 0 means that the node is back.
 func (c *Controller) TurnedOff(node uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -169,7 +169,7 @@ const (
 	commandTimeout = 5 * time.Second
 )
 
-// Run places the failover groups until ctx is canceled.
+// Run assigns the failover groups to nodes until ctx is canceled.
 func (c *Controller) Run(ctx context.Context) {
 	var assessing sync.WaitGroup
 	assessing.Go(func() { c.assessResets(ctx) })
@@ -203,8 +203,9 @@ func (c *Controller) Run(ctx context.Context) {
 	}
 }
 
-// assessResets passes the arbiter the dependents of machines whose storage hangs, until ctx is
-// canceled. This requires querying all nodes, and other groups must not wait for the responses.
+// assessResets determines what depends on each machine whose storage hangs and passes the result to
+// the arbiter, until ctx is canceled. It runs separately from Run because it must query all nodes,
+// and other groups must not wait for the responses.
 func (c *Controller) assessResets(ctx context.Context) {
 	for {
 		select {
@@ -218,8 +219,8 @@ func (c *Controller) assessResets(ctx context.Context) {
 	}
 }
 
-// MayConfirm returns an error if an administrator's confirmation that a failover group has stopped
-// cannot be true.
+// MayConfirm checks an administrator's statement that a failover group has stopped, and returns an
+// error if the statement is implausible.
 func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
 	var refused error
 	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
@@ -231,8 +232,8 @@ func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
 	return errors.Join(refused, err)
 }
 
-// Status returns the status of the failover groups. Nodes other than the cluster's leader know only
-// the holders.
+// Status returns the status of the failover groups. On nodes other than the cluster's leader, the
+// status shows each group's holder but not its state.
 func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 	all := make([]api.GroupStatus, len(state.Failover))
 	for i := range state.Failover {

@@ -11,13 +11,14 @@ import (
 	"holdfast/internal/failover"
 )
 
-// ownDefinitions returns the leader's answer to a report with every definition of a group or a
-// fencing device taken from s, this node's own state. Root runs those definitions, and only the
-// state is signed: an answer can do no more than name them.
+// ownDefinitions returns a copy of the leader's answer in which every group and fencing device
+// definition is taken from s, this node's own cluster state. The definitions are executed as root
+// and only the state is signed, so an answer is trusted only to name them.
 //
-// A definition that differs means that one of the two states lags. The item is then left out until
-// a later answer, so that nothing is started from an outdated definition. A group that the machine
-// already has is never left out, because the runner would stop it.
+// If a definition in the answer differs from the local one, one of the two nodes has outdated
+// state. The item is then left out until a later answer, so that nothing is started from an
+// outdated definition. A group that the machine already holds is never left out, because the runner
+// would stop it.
 func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer) (failover.Answer, error) {
 	own := failover.Answer{For: a.For, Watchdog: a.Watchdog}
 	for _, o := range a.Groups {
@@ -46,7 +47,7 @@ func ownDefinitions(s *cluster.State, report *failover.Report, a failover.Answer
 	return own, nil
 }
 
-// sameSpec compares two definitions as they are transmitted.
+// sameSpec reports whether two definitions have the same JSON encoding.
 func sameSpec(a, b *config.GroupSpec) bool {
 	x, errX := json.Marshal(a)
 	y, errY := json.Marshal(b)

@@ -7,12 +7,13 @@ import (
 	"strings"
 )
 
-// drbd is a DRBD resource, which its agent promotes. DRBD's own fencing, which consults the cluster
-// (`holdfast group fence-peer`), ensures that an outdated copy is never promoted and that no
-// primary writes alone without the cluster's knowledge.
+// drbd is a DRBD resource that is promoted through its resource agent. DRBD's own fencing, which
+// consults the cluster (`holdfast group fence-peer`), ensures that an outdated copy is never
+// promoted and that no primary writes alone without the cluster's knowledge.
 //
-// Because clients wait during a move, drbdadm is tried first; the agent runs the same command among
-// dozens of others. If that does not succeed immediately, the agent takes over.
+// Because clients wait during a move, drbdadm is first run directly; the agent would run the same
+// command along with dozens of others. If that does not succeed immediately, the agent is used
+// instead.
 type drbd struct {
 	promotable
 	name string
@@ -22,8 +23,8 @@ func newDRBD(s starts, name, instance string) drbd {
 	return drbd{newPromotable(s, "linbit", "drbd", instance, []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}), name}
 }
 
-// checkFencing rejects a DRBD configuration that would continue alone, because its writes would be
-// lost when the other copy takes over.
+// checkFencing rejects a configuration in which DRBD keeps writing without its peer, because those
+// writes would be lost when the other copy takes over.
 func (d drbd) checkFencing(ctx context.Context) error {
 	out, err := output(ctx, agentPath, "drbdadm", "dump", d.name)
 	if err != nil {

@@ -21,13 +21,14 @@ type fence struct {
 	stop  context.CancelFunc
 	done  chan struct{}
 	found *failover.FenceReport // nil if nothing is known yet
-	// stayOff is the latest Fence.StayOff. It is shared with the next fence for the same machine.
+	// stayOff is the latest value of Fence.StayOff. It is shared with any fence that replaces this
+	// one.
 	stayOff *atomic.Bool
 }
 
 const (
-	// fenceEvery is how often a device is checked, and fenceRetryInterval applies instead after a
-	// failed check.
+	// fenceEvery is the interval between checks of a device. fenceRetryInterval is the interval
+	// after a failed check.
 	fenceEvery         = 10 * time.Minute
 	fenceRetryInterval = time.Minute
 	// fenceLimit is the timeout for one action of a device.
@@ -43,7 +44,7 @@ const (
 	fenceOff = 2
 )
 
-// updateFences manages the fencing devices that the cluster lists.
+// updateFences starts and stops the handlers of fencing devices to match the list from the cluster.
 func (r *Runner) updateFences(now []failover.Fence) {
 	there := map[uint64]bool{}
 	for _, f := range now {

@@ -22,7 +22,7 @@ type group struct {
 	order     failover.Order
 	starts    starts
 	resources []resource
-	// begun records, for each resource, whether it may have been at least partly started.
+	// begun records, for each resource, whether it may be fully or partly started.
 	begun      []bool
 	restarted  restartCount
 	monitors   monitoring
@@ -30,7 +30,7 @@ type group struct {
 	ran        atomic.Bool   // the group has been healthy here
 	unkillable atomic.Bool   // the last stop ran into a hung process
 	until      atomic.Int64  // when the lease expires; set by Run's goroutine
-	behind     atomic.Uint64 // as in failover.Order; set by Run's goroutine
+	behind     atomic.Uint64 // see failover.Order.Behind; set by Run's goroutine
 }
 
 // may reports whether the group may run here now.
@@ -55,8 +55,8 @@ func (g *group) follow(o *failover.Order) {
 	g.restarted.retried(o.Retries)
 }
 
-// describe adds the details that the lease holder does not know to a report. Any goroutine may call
-// it.
+// describe completes a report with the details that the lease holder does not know. Any goroutine
+// may call it.
 func (g *group) describe(report *failover.GroupReport) {
 	report.Restarted = g.restarted.last(time.Now())
 	if report.State == failover.Running && g.recovering.Load() {
@@ -65,8 +65,9 @@ func (g *group) describe(report *failover.GroupReport) {
 	report.Hangs = report.State != failover.Ended && g.hangs()
 }
 
-// hangs computes failover.GroupReport.Hangs. Storage that hangs from the start does not count,
-// because if it hangs on all machines, they would be reset one after another.
+// hangs computes failover.GroupReport.Hangs. A hang counts only if the group has been healthy on
+// this machine; otherwise storage that hangs everywhere would cause all machines to be reset, one
+// after another.
 func (g *group) hangs() bool {
 	return g.ran.Load() && (g.unkillable.Load() || slices.ContainsFunc(g.resources, func(res resource) bool {
 		v, ok := res.(*volumes)
@@ -194,8 +195,8 @@ func (g *group) run(ctx context.Context, started func()) error {
 	}
 }
 
-// watch waits for a failure and returns the index of the first resource that may have caused it,
-// which is 0 if a monitor failed. It calls well when all monitors have succeeded.
+// watch waits for a failure and returns the index of the first resource that may have caused it, or
+// 0 if a monitor failed. It calls the well callback once all monitors have succeeded.
 func (g *group) watch(ctx context.Context, well func()) (int, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	var monitors sync.WaitGroup
@@ -227,8 +228,8 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 	}
 }
 
-// checkCaughtUp checks whether the outdated copies on other nodes have caught up. Only an
-// observation made after the mark was received counts.
+// checkCaughtUp checks whether the outdated copies on other nodes have caught up. It reads the mark
+// (failover.Order.Behind) first, because only a check made after receiving the mark counts.
 func (g *group) checkCaughtUp(ctx context.Context, i int) {
 	behind := g.behind.Load()
 	copied, ok := g.resources[i].(interface {
@@ -240,8 +241,9 @@ func (g *group) checkCaughtUp(ctx context.Context, i int) {
 	g.r.callAndReport(ctx, func() { g.r.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind) })
 }
 
-// runUnpromoted starts the group's resources that run on all nodes. It returns the reason that the
-// group could not run here, if any, and whether the group has such resources.
+// runUnpromoted starts the group's cloned resources, which run on all nodes. unfit explains why the
+// group could not run here, if that is the case. The second result reports whether the group has
+// any cloned resources.
 func (g *group) runUnpromoted(ctx context.Context) (unfit string, any bool) {
 	for i, res := range g.resources {
 		a, ok := res.(clonedResource)

@@ -9,9 +9,9 @@ import (
 	"strings"
 )
 
-// lvm is an LVM volume group, which its system ID reserves for one machine. Its agent makes LVM
-// scan the disks a dozen times while clients wait for a move, so the common case is tried without
-// the agent. If that does not succeed immediately, the agent takes over.
+// lvm is an LVM volume group that is reserved for one machine by its system ID. The resource agent
+// makes LVM scan the disks a dozen times while clients wait for a move, so the common case is first
+// tried without the agent. If that does not succeed immediately, the agent is used instead.
 type lvm struct {
 	*agent
 	name string
@@ -57,8 +57,9 @@ func (l lvm) start(ctx context.Context) error {
 	return l.agent.start(ctx)
 }
 
-// claim gives the volume group this machine's system ID if the group is in the state that the agent
-// leaves it in: complete, with a system ID, and not activated at boot.
+// claim assigns this machine's system ID to the volume group and reports whether it succeeded. It
+// handles only a volume group as the agent leaves it: complete, with a system ID, and not activated
+// at boot.
 func (l lvm) claim(ctx context.Context) bool {
 	said, ownErr := output(ctx, agentPath, "lvm", "systemid")
 	_, own, _ := strings.Cut(strings.TrimSpace(string(said)), ": ")

@@ -80,7 +80,8 @@ func (m *monitoring) set(list []monitor) {
 	m.list = list
 }
 
-// with calls f with the monitors, and calls it again whenever they change before it returns.
+// with calls f with the current monitors. If they change while f is running, it cancels f and calls
+// it again.
 func (m *monitoring) with(ctx context.Context, f func(ctx context.Context, list []monitor) error) error {
 	for ctx.Err() == nil {
 		current, cancel := context.WithCancel(ctx)
@@ -122,8 +123,8 @@ func (m *monitoring) ready(ctx context.Context) error {
 	})
 }
 
-// watch returns when a monitor fails or ctx is canceled. It calls well when all monitors have
-// succeeded.
+// watch returns when a monitor fails or ctx is canceled. It calls the well callback once all
+// monitors have succeeded.
 func (m *monitoring) watch(ctx context.Context, well func()) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		ctx, fail := context.WithCancelCause(ctx)

@@ -88,7 +88,7 @@ func TestMonitorRestarts(t *testing.T) {
 	t.Parallel()
 	dir := t.TempDir()
 	res := script(dir, "a")
-	res.Exec.Stop += "; touch " + dir + "/mended"
+	res.Exec.Stop += "; touch " + dir + "/repaired"
 	given := order(res)
 	o := newOffice(given)
 	o.answer.For = time.Minute
@@ -97,10 +97,10 @@ func TestMonitorRestarts(t *testing.T) {
 	tell := func() { o.set(func() { o.answer.Groups = []failover.Order{given} }) }
 	o.await(t, "a start", inState(failover.Running))
 
-	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/mended")}
+	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/repaired")}
 	tell()
 	o.await(t, "a restart", func(r *failover.Report) bool {
-		return strings.Contains(r.Groups[0].Restarted, "/mended") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
+		return strings.Contains(r.Groups[0].Restarted, "/repaired") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
 	})
 	given.Retries++
 	tell()

@@ -48,8 +48,8 @@ func (m mount) quickCheck(ctx context.Context) (condition, error) {
 	case code == notMounted:
 		return down, errors.New("the file system is not mounted")
 	case !m.bind && unix.Stat("/", &root) == nil && device == deviceNumber(root.Dev):
-		// The agent would mistake it for the group's file system and kill every process to unmount
-		// it.
+		// The agent would mistake the root file system for the group's and kill every process in
+		// order to unmount it.
 		return unclear, &unableError{"part of the node's root file system is mounted at " + m.At + "; unmount it, or use another mount point"}
 	case code == 0:
 		return up, nil
@@ -70,8 +70,8 @@ func (m mount) isSimple() bool {
 	return err == nil && standsAlone(table, deviceNumber(disk.Rdev), m.At)
 }
 
-// standsAlone reports whether a mount table has the device mounted
-// only at the given directory, and no other mount at or below it.
+// standsAlone reports whether, according to table, the device is mounted nowhere but at the given
+// directory and nothing else is mounted at or below that directory.
 func standsAlone(table []*procfs.MountInfo, device, at string) bool {
 	for _, m := range table {
 		if (m.MajorMinorVer == device) != (m.MountPoint == at) || strings.HasPrefix(m.MountPoint, at+"/") {

@@ -22,7 +22,7 @@ type other struct {
 	unfit string // why the group could not run here
 	// failing holds the last result of each monitor.
 	failing []error
-	// problem is the reason that the last stop failed. Only the probing goroutine uses it.
+	// problem explains why the last stop failed. Only the probing goroutine uses it.
 	problem string
 }
 

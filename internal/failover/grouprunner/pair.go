@@ -24,8 +24,8 @@ type partner struct {
 	r      *Runner
 	device config.Fence
 	report pair.Report
-	// job delivers the report when the current device operation finishes. It is nil if none is in
-	// progress.
+	// job delivers the report when the current device operation finishes. It is nil if no operation
+	// is in progress.
 	job chan pair.Report
 	// next is the time of the next device check.
 	next time.Duration
@@ -122,9 +122,9 @@ func (p *partner) step(ctx context.Context) {
 	}
 }
 
-// keep extends the leases of this machine's groups. With a shared disk, that requires proof that
-// the other machine had not won the fencing race at time asked. keep does not wait for the current
-// job, because fencing may outlast the leases.
+// keep extends the leases of this machine's groups. With a shared disk, it first verifies that the
+// other machine had not won the fencing race when the request was sent (asked). keep does not wait
+// for the current job, because fencing may outlast the leases.
 func (p *partner) keep(ctx context.Context, asked, more time.Duration) {
 	disk, registration := p.device.Disk(), p.report.Disk.Registration
 	if !p.keeping.TryLock() {

@@ -15,8 +15,9 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// writeByte writes to the file $1, unless the file may contain user data. It runs as root in a
-// directory where other users may create links.
+// writeByte is a shell script that writes one byte to the file $1, unless the file may contain user
+// data. It does not follow symbolic links, because it runs as root in a directory where other users
+// may create them.
 const writeByte = `if [ -e "$1" ]; then
 	size=$(stat -c %s "$1") || exit
 	[ -f "$1" ] && [ "$size" -le 1 ] || { echo "refusing to overwrite an existing file; give the monitor a file of its own"; exit 1; }

@@ -18,7 +18,7 @@ type promotable struct{ *agent }
 
 // clonedResource is a resource that also runs on the nodes that do not hold the group.
 type clonedResource interface {
-	// runUnpromoted starts the local instance. unfit is the reason that the resource could not run
+	// runUnpromoted starts the local instance. unfit explains why the resource could not run
 	// properly here.
 	runUnpromoted(ctx context.Context) (unfit string, err error)
 }
@@ -96,16 +96,16 @@ func (p promotable) limit(action string) time.Duration {
 	return p.agent.limit(action)
 }
 
-// standIns lists the Pacemaker programs that agents call. At most, agents use them to set their
-// promotion score.
+// standIns lists the Pacemaker programs that agents call and that this program emulates. Agents
+// need them only to set their promotion score.
 var standIns = []string{"crm_attribute", "crm_master", "crm_node", "crm_resource"}
 
 // scoresEnv is the environment variable that names the directory of promotion scores.
 const scoresEnv = "HOLDFAST_SCORES"
 
-// StandIn emulates a Pacemaker program for resource agents if the process was started under the
-// name of one. args is the full argument list, starting with the program name. StandIn returns the
-// exit code.
+// StandIn emulates a Pacemaker program for resource agents if the process was started under that
+// program's name. args is the full argument list, starting with the program name. StandIn returns
+// the exit code and whether it emulated a program.
 func StandIn(args []string) (code int, is bool) {
 	name := filepath.Base(args[0])
 	if !slices.Contains(standIns, name) || os.Getenv(scoresEnv) == "" {

@@ -33,7 +33,8 @@ type disks struct {
 	registrations sync.Map
 }
 
-// writeExclusive lets all machines read, so that LVM sees the disk, and only the holder write.
+// writeExclusive is the reservation type that lets only the holder write. All machines may read, so
+// that LVM sees the disk.
 const writeExclusive = "--prout-type=1"
 
 // newDisks derives the key from the machine's boot ID, because cloned machines share all other
@@ -113,7 +114,7 @@ func (d *disks) register(ctx context.Context, device string) (pair.Disk, error) 
 	defer d.mu.Unlock()
 	own, others, err := d.keys(ctx, device)
 	if err == nil && !own {
-		d.registrations.Clear() // clear all names, because the disk may have several
+		d.registrations.Clear() // clear every entry, because the disk may be configured under several names
 		_, err = d.persist(ctx, device, "--out", "--register-ignore", "--param-sark="+d.key)
 	}
 	if err == nil {
@@ -130,7 +131,8 @@ var errKeyLost = errors.New("this node has lost its key on the disk, so the othe
 // valid.
 func (d *disks) checkRegistration(ctx context.Context, device, registration string) (others []string, err error) {
 	own, others, err := d.keys(ctx, device)
-	// The order matters, because a registration is cleared before the key is registered again.
+	// Load the registration after reading the keys, because register clears it before registering
+	// the key again.
 	if now, _ := d.registrations.Load(device); err == nil && (!own || now != registration) {
 		return nil, errKeyLost
 	}
@@ -180,7 +182,7 @@ func (r *reservation) start(ctx context.Context) error {
 		err = r.disks.change(ctx, r.device, "--reserve", writeExclusive)
 	case r.held:
 		// A machine whose clock stopped while it was suspended believes that its lease is still
-		// valid.
+		// valid, so it must not take the reservation back.
 		err = errors.New("another node has preempted this node's reservation")
 	default:
 		err = r.disks.preempt(ctx, r.device, holder)
@@ -200,8 +202,8 @@ func (r *reservation) check(ctx context.Context) (condition, error) {
 	holder, err := r.holder(ctx)
 	switch {
 	case err != nil:
-		// The next holder preempts the reservation, so it must not pin a group to a machine that
-		// has lost its path to the disk.
+		// Report down, so that a machine that has lost its path to the disk can still release the
+		// group. The next holder preempts the reservation anyway.
 		return down, err
 	case holder != r.disks.key:
 		return down, errors.New("the disk is not reserved for this node")

@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// resource is a resource that a group starts, monitors and stops. Each method returns shortly after
-// ctx is canceled, at the latest.
+// resource is something that a group starts, monitors and stops. Each method must return promptly
+// once ctx is canceled.
 type resource interface {
 	// start starts a resource that is stopped or unhealthy. An unableError means that nothing was
 	// started.

@@ -18,7 +18,7 @@ type restartCount struct {
 	mu      sync.Mutex
 	times   []time.Time
 	why     string // reason for the last restart
-	retries uint64 // as in failover.Order
+	retries uint64 // see failover.Order.Retries
 }
 
 // add records a restart and reports whether it is allowed.
@@ -33,7 +33,7 @@ func (c *restartCount) add(at time.Time, why error) bool {
 	return true
 }
 
-// last returns the reason for the last restart while that restart still counts.
+// last returns the reason for the last restart, or "" if that restart is older than restartWindow.
 func (c *restartCount) last(at time.Time) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

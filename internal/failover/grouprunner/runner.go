@@ -38,8 +38,9 @@ type Config struct {
 	Events func(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
 	// Storage asks the node to open or close the volumes on a group's storage.
 	Storage func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
-	// VolumeMounts is a directory under which the node's service may write. If it does not exist,
-	// the node uses the volumes directories at their original paths.
+	// VolumeMounts is a directory that the node's service may write to. Each group's volumes
+	// directory is bind-mounted under it. If it does not exist, the node uses those directories at
+	// their original paths.
 	VolumeMounts string
 	// Pair asks the local node whether to fence the other node of a pair. If it is nil, pair
 	// fencing is disabled.
@@ -62,8 +63,8 @@ const (
 	finalReportTries = 5
 	// armEvery is the interval between attempts to open an unavailable watchdog.
 	armEvery = 10 * time.Second
-	// feedSlack is how late the watchdog may be fed. Other nodes wait one second longer than they
-	// need to.
+	// feedSlack is how long after a lease expires a feed of the watchdog is still tolerated. This
+	// is safe because other nodes wait an extra second.
 	feedSlack = 500 * time.Millisecond
 )
 
@@ -85,7 +86,7 @@ type Runner struct {
 	// poweringOn waits for fenced machines to be powered on again.
 	poweringOn sync.WaitGroup
 
-	// inherited maps the groups that an earlier process may have started to their epochs.
+	// inherited holds the epoch of each group that an earlier process may have started.
 	inherited map[string]uint64
 
 	watchdog        Watchdog
@@ -97,7 +98,7 @@ type Runner struct {
 	silent          bool // the cluster did not answer the last request
 	stopping        bool
 	stopReported    bool // the cluster knows that all groups here have stopped
-	failedReports   int  // failed attempts to report that
+	failedReports   int  // failed attempts to report the stop
 }
 
 // savedState is the runner's stored state.

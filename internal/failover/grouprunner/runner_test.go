@@ -40,7 +40,7 @@ func (o *fakeCluster) ask(_ context.Context, r failover.Report) (failover.Answer
 	close(o.changed)
 	o.changed = make(chan struct{})
 	if o.silent {
-		return failover.Answer{}, errors.New("nobody is there")
+		return failover.Answer{}, errors.New("the node is unreachable")
 	}
 	answer := o.answer
 	answer.Groups = slices.Clone(answer.Groups) // tests change the orders in place
@@ -338,7 +338,7 @@ func TestStop(t *testing.T) {
 	t.Parallel()
 	for _, tt := range []struct {
 		name              string
-		start, stop, then string // then: what check does after the stop
+		start, stop, then string // then is the behavior of the check after the stop
 		stops             bool
 	}{
 		{"well", "true", "true", "exit 3", true},

@@ -14,22 +14,23 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// starts runs the programs that start or stop a group's resources, and tracks those that may still
-// be running after they were abandoned. A killed program can continue in the kernel, such as a
-// mount that waits for its disk, and a program whose runner has died keeps running. A group has not
-// stopped until they are gone.
+// starts runs the programs that start or stop a group's resources, and tracks the programs that may
+// still be running after they were abandoned. A killed program can continue in the kernel (for
+// example, a mount that waits for its disk), and a program keeps running if the runner dies. A
+// group has not stopped until all such programs are gone.
 type starts struct {
 	state string // the runner's state directory
 	group string
 }
 
-// dir returns the directory that has one file per program, named after its process group and
-// session. Process IDs are reused, but a session ID is not while the session has members, and
-// daemons leave their session.
+// dir returns the directory that holds one file per tracked program, named after the program's
+// process group and session. The session is included because process IDs are reused, whereas a
+// session ID is not reused while the session has members. Daemons are not tracked, because they
+// leave their session.
 func (s starts) dir() string { return filepath.Join(s.state, "starts", s.group) }
 
-// standIns returns the directory of the stand-ins for Pacemaker programs, and scores returns the
-// directory of the promotion scores that agents set through them.
+// standIns returns the directory that holds the stand-ins for Pacemaker programs. scores returns
+// the directory in which those stand-ins store the agents' promotion scores.
 func (s starts) standIns() string { return filepath.Join(s.state, "bin") }
 func (s starts) scores() string   { return filepath.Join(s.state, "scores") }
 
@@ -62,8 +63,8 @@ func (s starts) try(ctx context.Context, name string, args ...string) bool {
 // leftPoll is the interval for checking whether killed processes are gone.
 const leftPoll = 20 * time.Millisecond
 
-// end kills the processes that remain from earlier starts. It returns an error if one cannot be
-// killed.
+// end kills the processes that remain from earlier starts. It returns an error if a process cannot
+// be killed.
 func (s starts) end(ctx context.Context) error {
 	list, err := os.ReadDir(s.dir())
 	if errors.Is(err, os.ErrNotExist) {

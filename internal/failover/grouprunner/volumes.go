@@ -15,25 +15,25 @@ import (
 )
 
 const (
-	// volumesEvery is how often volumes are checked. The check is cheap, and it is how a restarted
-	// node learns about the volumes.
+	// volumesEvery is how often volumes are checked. The check is cheap, and it also prompts a
+	// restarted node to reopen the volumes.
 	volumesEvery = time.Second
-	// volumesStart is their start timeout. A log may have to be replayed, and file ownership may
-	// have to change.
+	// volumesStart is the start timeout for volumes. It is long because a log may have to be
+	// replayed and file ownership may have to change.
 	volumesStart = 30 * time.Minute
 	// volumesRetry is the pause before an order is repeated.
 	volumesRetry = 50 * time.Millisecond
 )
 
 // volumes represents the Holdfast volumes on a group's storage. The node serves them without root
-// privileges. This process gives the node access to their directory and revokes it.
+// privileges, so this process grants and revokes the node's access to their directory.
 type volumes struct {
 	node  func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
 	group string
 	epoch uint64
 	may   func() bool
 	dir   volumesDir
-	given bool // the node should have the directory
+	given bool // the node has been given access to the directory
 	// hangs means that the volumes' disk has been stalled for longer than timeout.
 	hangs   atomic.Bool
 	timeout time.Duration
@@ -123,7 +123,7 @@ func (v *volumes) check(ctx context.Context) (condition, error) {
 	case err != nil && !noNode(err):
 		return failing, err
 	case s.State == api.StorageOpen:
-		v.given = v.may() // opened for an earlier process
+		v.given = v.may() // the volumes were opened at the request of an earlier runner process
 		return up, nil
 	case err == nil && s.State != api.StorageClosed:
 		return up, fmt.Errorf("the volumes are %s", s.State)

@@ -54,7 +54,7 @@ func (f *volumesDir) onDisk(ctx context.Context, do func() error) error {
 	}
 }
 
-// give gives a user access to the directory, creating it if necessary.
+// give grants a user access to the directory, creating the directory if necessary.
 func (f *volumesDir) give(ctx context.Context, uid, gid int) error {
 	return f.onDisk(ctx, func() error {
 		if err := f.mark(); err != nil {
@@ -76,7 +76,7 @@ func (f *volumesDir) give(ctx context.Context, uid, gid int) error {
 	})
 }
 
-// takeBack removes everything that would keep the file system mounted.
+// takeBack removes the bind mount, which would keep the file system from being unmounted.
 func (f *volumesDir) takeBack(ctx context.Context) error {
 	return f.onDisk(ctx, func() error {
 		if !f.isBound() {
@@ -89,7 +89,8 @@ func (f *volumesDir) takeBack(ctx context.Context) error {
 	})
 }
 
-// isBound reports whether the bind mount may exist. A mount whose disk has failed returns errors.
+// isBound reports whether the bind mount may exist. Any error other than "not found" counts as yes,
+// because a mount whose disk has failed returns errors.
 func (f *volumesDir) isBound() bool {
 	if f.bindPath == f.path {
 		return false
@@ -127,12 +128,12 @@ func (f *volumesDir) mark() error {
 	return errors.Join(vfs.OS().SyncDir(f.path), vfs.OS().SyncDir(filepath.Dir(f.path)))
 }
 
-// inTransit is the directory's mode while its files have mixed owners.
+// inTransit is the mode that marks the directory while the ownership of its files is being changed.
 const inTransit = 0o500
 
 // own changes the owner of everything in the directory, because the service user may have a
-// different UID on each machine. The directory's own owner indicates the owner of its contents, so
-// there is usually nothing to do.
+// different UID on each machine. If the directory itself already has the right owner, so do its
+// contents, and there is nothing to do. That is the usual case.
 func (f *volumesDir) own(ctx context.Context, uid, gid int) error {
 	root, err := os.OpenRoot(f.path) // links that the service created cannot escape the directory
 	if err != nil {
@@ -160,9 +161,9 @@ func (f *volumesDir) own(ctx context.Context, uid, gid int) error {
 		case err != nil || ctx.Err() != nil:
 			return errors.Join(err, ctx.Err())
 		case name == ".":
-			return nil // changed last, because it records the previous owner
+			return nil // the directory itself is changed last, because it records the previous owner
 		case e.IsDir() && name == datadir.Adopted:
-			return fs.SkipDir // these files still, or again, belong to users
+			return fs.SkipDir // adopted or released files belong to users
 		}
 		return change.give(name)
 	})
@@ -183,7 +184,7 @@ type ownerChange struct {
 	root     *os.Root
 	from     uint32 // the directory's previous owner
 	uid, gid int
-	names    map[uint64][]string // names found so far, by inode, for files with more links to find
+	names    map[uint64][]string // by inode, the names seen so far of files whose hard links have not all been found
 }
 
 // give changes a file's owner, unless the file belongs to another user and has a hard link outside

@@ -23,8 +23,9 @@ type Watchdog interface {
 	Disarm() error
 }
 
-// resetAfter is the watchdog timeout. It must be long enough for a process that is waiting for a
-// CPU, but other nodes have to wait it out when a machine is lost.
+// resetAfter is the watchdog timeout. It must be long enough to tolerate a process that is waiting
+// for a CPU, but not much longer, because other nodes must wait for it to expire when a machine is
+// lost.
 const resetAfter = 10 * time.Second
 
 // ErrNoWatchdog means that this machine has no watchdog device.

@@ -8,9 +8,9 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Nothing is committed while the disk of one node of a pair hangs, yet that node still responds.
-// The node therefore leaves as if it were shut down, which is safe at any time. This file decides
-// when leaving helps.
+// While the disk of one node of a pair hangs, nothing can be committed, yet that node still
+// responds. The node therefore leaves the pair as if it were shutting down, which is safe at any
+// time. The code in this file decides when leaving would help.
 
 // DiskTimeout returns how long a node's disk may block the pair.
 func (v *View) DiskTimeout() time.Duration { return 2 * v.Hold }

@@ -1,12 +1,13 @@
 // Package pair decides which of two nodes continues alone when there is no third vote.
 //
-// With two voters, every committed entry is on both disks, so either node could continue without
-// losing data. They must never both continue, whether at the same time or one after the other:
+// With two voters, every committed entry is on both disks, so either node could continue alone
+// without losing data. Three rules ensure that they never both do so, whether at the same time or
+// one after the other:
 //
-//   - A member of a Raft group may continue alone only with a voucher from the other member, which
-//     certifies that it is missing nothing. Vouchers are kept in memory, so a node that has just
-//     started has none, and neither fences nor continues alone until it has contacted the other
-//     node.
+//   - A member of a Raft group may continue alone only with a voucher from the other member. The
+//     voucher certifies that its holder is missing no data. Vouchers are kept in memory, so a node
+//     that has just started has none, and neither fences nor continues alone until it has contacted
+//     the other node.
 //   - Before a node continues alone, it destroys the other node's vouchers and waits for
 //     confirmation. A fencing device destroys them by powering off the machine. With a shared disk,
 //     vouchers are valid only while the machine's key stays registered, and only a machine with a
@@ -18,7 +19,7 @@
 // when they return. To make that rare, one node waits before it fences. Safety does not depend on
 // that delay, or on any other timing in this package.
 //
-// This package reads no clock and has no side effects. Package paircontrol drives it on a node,
-// package grouprunner operates the devices, and the simulation in package replica provides its own
-// version of both.
+// This package reads no clock and has no side effects. Package paircontrol drives it on a node, and
+// package grouprunner operates the devices. The simulation in package replica substitutes its own
+// code for both.
 package pair

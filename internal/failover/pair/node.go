@@ -27,7 +27,8 @@ type View struct {
 	// Now is the time on a monotonic clock.
 	Now time.Duration
 	// Device fences the other node. It is zero if the cluster is not a pair. Devices describes the
-	// devices of both nodes, because two nodes that fence by different methods could both win.
+	// devices of both nodes. The nodes must agree on it, because two nodes that fence by different
+	// methods could both win.
 	Device  config.Fence
 	Devices string
 	// First means that this node fences first, because it has more to lose.
@@ -39,20 +40,21 @@ type View struct {
 }
 
 const (
-	// powerDelay and diskDelay are how long one node lets the other try first.
+	// powerDelay and diskDelay are the head start that the preferred node gets when fencing by
+	// power-off and by shared disk, respectively.
 	powerDelay = 5 * time.Second
 	diskDelay  = 3 * time.Second
 	// retryInterval is the delay before a failed order is repeated.
 	retryInterval = 2 * time.Second
-	// stallThreshold is the gap between reports after which this machine attributes the silence to
-	// its own stall.
+	// stallThreshold is the gap between reports after which this machine assumes that it was
+	// stalled itself, and does not blame the other node for the silence.
 	stallThreshold = 2 * time.Second
 )
 
 // silence returns how long the other node must be unresponsive before it is considered lost.
 func (v *View) silence() time.Duration { return v.Hold / 2 }
 
-// Reason is the reason that a node continued alone.
+// Reason explains why a node continued alone.
 type Reason uint8
 
 // The values of Reason. 0 means that the node has not continued alone.
@@ -68,12 +70,14 @@ type Node struct {
 	incarnation string
 	leaving     bool
 
-	// Vouchers depend on devices and disk, which have been unchanged since based.
+	// Vouchers remain valid only while devices and disk are unchanged. based is the time of the
+	// last change.
 	devices string
 	disk    Disk
 	based   time.Duration
 
-	// other is the incarnation that was last given vouchers, first seen at met.
+	// other is the incarnation of the other node that was last given vouchers. met is when that
+	// incarnation was first seen.
 	other string
 	met   time.Duration
 	// lastContact is the time of the other node's last question or response, and lastResponse is
@@ -81,16 +85,19 @@ type Node struct {
 	lastContact  time.Duration
 	lastResponse Response
 
-	// reported is the time of the last report. Reports have arrived without a gap since awake.
+	// reported is the time of the last report. awake is the start of the current uninterrupted
+	// series of reports.
 	reported, awake time.Duration
 	problem         string
 
 	order          string
 	orders         int
 	ordered, again time.Duration
-	// off is when the other machine was known to be off, or 0 if there has been contact since.
+	// off is the time at which the other machine was confirmed to be off, or 0 if there has been
+	// contact since.
 	off time.Duration
-	// blockingSince is the time since which only this node's disk has blocked the pair, or 0.
+	// blockingSince is when this node's disk, and not the other node's, started blocking the pair.
+	// It is 0 if the disk is not blocking.
 	blockingSince time.Duration
 }
 
@@ -102,11 +109,11 @@ func New(incarnation string, now time.Duration) *Node {
 // survey holds the status of a node's members.
 type survey struct {
 	status map[uint32]replica.PairStatus
-	groups map[replica.PairState][]uint32 // sorted
+	groups map[replica.PairState][]uint32 // group IDs by state, sorted
 	silent time.Duration
 }
 
-// own returns the state of the member of the cluster's Raft group.
+// own returns this node's state in the cluster's Raft group.
 func (s *survey) own() replica.PairState { return s.status[cluster.OwnGroup].State }
 
 // poll collects the members' status and discards state that is no longer valid.
@@ -160,7 +167,8 @@ func (n *Node) Answer(v *View, q Question) Response {
 	return w
 }
 
-// HandleResponse processes the response to a question that was sent at time asked.
+// HandleResponse processes the response to a question. asked is the time at which the question was
+// sent.
 func (n *Node) HandleResponse(v *View, asked time.Duration, w Response) (went Reason) {
 	n.lastContact, n.lastResponse = v.Now, w
 	s := n.poll(v)
@@ -172,7 +180,8 @@ func (n *Node) HandleResponse(v *View, asked time.Duration, w Response) (went Re
 	if v.Device.IsZero() || asked <= n.based || w.Devices != n.devices || !n.sameDisk(v) {
 		return 0
 	}
-	// A leave notice may arrive so late that the node's next incarnation already has vouchers.
+	// A leave notice may arrive so late that its sender has restarted and received new vouchers.
+	// Such a notice must be ignored.
 	left := w.Leaving && !n.leaving && w.Incarnation == n.other && asked > n.met
 	for _, id := range slices.Sorted(maps.Keys(w.Vouchers)) {
 		if m := v.Members[id]; m != nil && m.Redeem(w.Vouchers[id]) && left && m.ContinueAlone() {
@@ -226,8 +235,8 @@ func (n *Node) mayFence(v *View, s *survey) bool {
 }
 
 // timeout returns how long this node waits before it fences. If both nodes are alive, the better
-// one should win: first a node that has all data, then a node that can serve clients, then the node
-// that is serving them. There is no extra delay if the other machine is off.
+// node should win. The criteria, in order, are having all data, being able to serve clients, and
+// currently serving them. There is no extra delay if the other machine is off.
 func timeout(v *View, s *survey, off bool) time.Duration {
 	var turns time.Duration
 	switch {
@@ -286,8 +295,9 @@ func (n *Node) Confirm(v *View) error {
 	return nil
 }
 
-// Leave makes this node notify the other node to continue without it. Its members must already have
-// stopped participating, or they would get their votes back.
+// Leave marks this node as leaving, so that its responses tell the other node to continue without
+// it. This node's members must already have stopped participating, or they would regain their
+// votes.
 func (n *Node) Leave() { n.leaving = true }
 
 // Status is the status of a node of a pair.
@@ -301,13 +311,13 @@ type Status struct {
 	// Fencing is how long the other node has been unresponsive, if this node is fencing it or
 	// waiting to do so. Otherwise it is 0.
 	Fencing time.Duration
-	// Vouches means that the other node would get a voucher for every group in which this node is
-	// not alone.
+	// Vouches means that this node can issue a voucher for every group in which it has not
+	// continued alone.
 	Vouches bool
 	// Blocking means that this node should leave, because its disk hangs and the other node could
 	// continue.
 	Blocking bool
-	// Problem is the reason that this node cannot fence.
+	// Problem explains why this node cannot fence.
 	Problem string
 }
 

@@ -29,16 +29,16 @@ type Response struct {
 	Leaving bool `json:"leaving,omitempty"`
 }
 
-// Report is the status that the process operating the devices sends to its local node several times
-// a second.
+// Report is the status of the fencing device. The process that operates the device sends it to the
+// local node several times a second.
 type Report struct {
-	// Order is the last order that was executed. Done means that the other machine was confirmed to
-	// be off, or without its key, after the order was issued.
+	// Order is the last order that was executed. Done means that, after the order was issued, the
+	// other machine was confirmed to be off or to have lost its key.
 	Order string `json:"order,omitempty"`
 	Done  bool   `json:"done,omitempty"`
 	// Off means that the other machine was powered off and has not been powered on again.
 	Off bool `json:"off,omitempty"`
-	// Problem is the reason that the device's last action failed.
+	// Problem explains why the device's last action failed.
 	Problem string `json:"problem,omitempty"`
 	Disk    Disk   `json:"disk,omitzero"`
 }
@@ -55,14 +55,15 @@ type Disk struct {
 type Order struct {
 	// Device fences the other machine. It is zero if the cluster is not a pair.
 	Device config.Fence `json:"device,omitzero"`
-	// Fence, if set, requests fencing and identifies the order. Each order must be executed only
-	// once, and only under the registration that was reported.
+	// Fence, if set, is the ID of an order to fence the other machine. Each order must be executed
+	// only once, and only while the reported Disk.Registration is still valid.
 	Fence string `json:"fence,omitempty"`
 	// StayOff means that the other machine must not be powered on yet, because this node would
 	// fence it again while it boots. This happens if a slow device acts after the two nodes have
 	// regained contact.
 	StayOff bool `json:"stay_off,omitempty"`
 	// Keep is how long failover groups may keep running without a cluster leader, measured from the
-	// time of the report. With a shared disk, it applies only if that registration is still valid.
+	// time of the report. With a shared disk, it applies only if the reported Disk.Registration is
+	// still valid.
 	Keep time.Duration `json:"keep_ns,omitempty"`
 }

@@ -30,8 +30,8 @@ type Config struct {
 	Peers   Peers
 	// Members returns this node's members of all Raft groups, keyed by group ID.
 	Members func() map[uint32]pair.Member
-	// Off is called with the node that has been powered off since its last contact, or with 0 if
-	// there is none.
+	// Off is called with the number of the other node once that node has been powered off, and with
+	// 0 when contact resumes.
 	Off func(node uint64)
 	// Mute stops all communication of this node's Raft groups, and Fail stops the node.
 	Mute func()
@@ -60,14 +60,15 @@ type Cluster interface {
 
 // Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client for a node's API that acts on behalf of by.
+	// Client returns a client for a node's API that acts on behalf of the user named in by.
 	Client(node uint64, by string) (*peerapi.Client, error)
 }
 
 // Controller runs a node's side of a pair.
 type Controller struct {
 	cfg Config
-	// status is the status as of the last decision. Readers must not have to wait for a Raft group.
+	// status is the status as of the last decision. It is cached so that readers never wait for a
+	// Raft group.
 	status atomic.Pointer[pair.Status]
 	// leaveNotices receives a token each time the other node is notified that this node is leaving.
 	leaveNotices chan struct{}
@@ -112,8 +113,8 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 		}
 	}
 	if c.node.Dispensable(v) {
-		// A member that reads its log from a hung disk does not respond at all. This node then
-		// cannot even announce that it is leaving, and is fenced.
+		// A member that is reading its log from a hung disk blocks the calls below, so stop the
+		// node on a timer. The node then cannot announce that it is leaving, and is fenced instead.
 		defer time.AfterFunc(2*v.DiskTimeout(), c.failOnHungDisk).Stop()
 	}
 	went := f(v)
@@ -132,7 +133,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	c.cfg.Note(cluster.Event{Kind: cluster.EventNode, Node: c.cfg.Name, Text: text})
 }
 
-// ErrDiskHangs is the error with which a node of a pair stops itself.
+// ErrDiskHangs is the error that stops a node of a pair when its disk hangs.
 var ErrDiskHangs = errors.New("this node's disk is hung, so the node is stopping and the other node will continue alone. Check the disk and the kernel log (`dmesg`)")
 
 func (c *Controller) failOnHungDisk() {
@@ -151,8 +152,9 @@ var reasons = map[pair.Reason]string{
 func (c *Controller) Run(ctx context.Context) {
 	for ; ctx.Err() == nil; wait.Pause(ctx, askEvery) {
 		c.decide(func(v *pair.View) pair.Reason {
-			// A volume may still be waiting from when the cluster was a pair. If the cluster has a
-			// leader, this node is in contact with it.
+			// A volume may have been left in the waiting state when the cluster stopped being a
+			// pair. A known cluster leader proves that this node is in contact with the cluster, so
+			// the volume can resume.
 			if waits := c.status.Load().Waits; len(waits) > 0 && v.Device.IsZero() && c.cfg.Cluster.Leader() != 0 {
 				for _, m := range v.Members {
 					m.Resume()

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Faults returns the problems that prevent this node from continuing alone, now or when it needs
-// to.
+// Faults returns the problems that prevent this node from continuing alone, or would prevent it if
+// the other node failed.
 func (c *Controller) Faults(s *cluster.State) []api.Fault {
 	other, st := s.Partner(c.cfg.Self), c.status.Load()
 	if other == nil {
@@ -41,7 +41,7 @@ func (c *Controller) Faults(s *cluster.State) []api.Fault {
 	return nil
 }
 
-// subject describes Raft groups in terms that administrators know.
+// subject describes Raft groups for administrators, as "the cluster" or by volume name.
 func subject(s *cluster.State, groups []uint32) string {
 	if slices.Contains(groups, cluster.OwnGroup) {
 		return "the cluster"

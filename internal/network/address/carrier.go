@@ -11,10 +11,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// carrierFD is the lowest descriptor number for a carrier device. A dying process closes its
-// descriptors in an order that depends on their numbers, highest first since Linux 4.4 (task work
-// runs last in, first out). The carrier must be closed before the sockets, or their connections
-// would be closed with a FIN.
+// carrierFD is the lowest descriptor number to use for a carrier device. When a process dies, Linux
+// 4.4 and later close its descriptors from highest to lowest (task work runs last in, first out).
+// The carrier must be closed before the sockets; otherwise their clients would receive a FIN.
 const carrierFD = 60000
 
 // reservedCarrierFDs is the number of descriptors reserved for carriers when the process's
@@ -28,15 +27,17 @@ const addrGenModeNone = 1
 // address.
 //
 // An address on an ordinary device outlives a killed process for a while. During that time the
-// kernel tells all clients that their connections are closed. They reconnect and are refused
+// kernel notifies all clients that their connections are closed. They reconnect and are refused
 // because there is no listener, and a Linux NFS client then waits for 3 s. If the address
 // disappears together with the process, clients see only silence, so their connections still exist
-// when the next leader's tickles arrive. The device is a tun device whose other end is never read.
-// Packets travel through the ordinary devices, because Linux accepts packets for any local address
-// on every device. It answers ARP in the same way, unless arp_ignore is set. It does not answer
-// solicitations for an IPv6 address that is on another device, and it cannot proxy them without
-// becoming a router. Where the kernel does not answer, a sentry does, and the sentry also dies with
-// the process.
+// when the next leader's tickles arrive.
+//
+// The carrier is a tun device whose other end is never read. Packets still travel through the
+// ordinary devices, because Linux accepts packets for any local address on every device. Linux
+// likewise answers ARP on every device, unless arp_ignore is set. However, it does not answer
+// neighbor solicitations for an IPv6 address that is on another device, and it cannot proxy them
+// without becoming a router. Where the kernel does not answer, a sentry does, and the sentry also
+// dies with the process.
 func openCarrier() (device, io.Closer, error) {
 	f, err := openTun()
 	if err != nil {
@@ -98,6 +99,6 @@ func setUpTun(f *os.File) (device, error) {
 	return device{index: link.Attrs().Index, name: request.Name(), carrier: true}, nil
 }
 
-// hostPrefix returns the single-address prefix of p. An address on a carrier has no surrounding
-// network.
+// hostPrefix returns p's address as a /32 or /128 prefix, which is how an address is configured on
+// a carrier.
 func hostPrefix(p netip.Prefix) netip.Prefix { return netip.PrefixFrom(p.Addr(), p.Addr().BitLen()) }

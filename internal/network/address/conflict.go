@@ -10,22 +10,23 @@ import (
 )
 
 const (
-	// probeWait is how long neighbors have to claim the address before it is taken. On a wired
-	// network they need less than a millisecond; the rest allows for busy machines. A machine that
-	// replies later is detected while the address is held.
+	// probeWait is how long this node waits for a neighbor to claim the address before taking it.
+	// On a wired network a reply takes less than a millisecond; the rest allows for busy machines.
+	// A machine that replies later is still detected while the address is held.
 	probeWait = 20 * time.Millisecond
 	// probeFresh is how long the replies to a probe remain valid.
 	probeFresh = time.Second
 	// checkWait is how long Check waits for replies. It can be long because it does not delay a
 	// takeover.
 	checkWait = 500 * time.Millisecond
-	// watchEvery is how often the holder probes for another machine with the address. A machine
-	// that was simply assigned the address reveals it only when asked, so without probes some
-	// clients would go to that machine and the holder would never notice.
+	// watchEvery is how often the holder probes for another machine that is using the address. Such
+	// a machine may never announce the address and only answer queries for it. Without probes, some
+	// clients would reach that machine and the holder would never notice.
 	watchEvery = time.Second
 	// defendEvery is the minimum interval between defensive announcements. RFC 5227 section 2.4
-	// requires 10 s, so that two hosts that never yield do not flood the network. Two frames per
-	// reply are not a flood, however, and they bring misdirected clients back immediately.
+	// requires 10 s, so that two hosts that never yield do not flood the network. This interval is
+	// deliberately shorter: two frames for each conflicting reply are not a flood, and they bring
+	// misdirected clients back immediately.
 	defendEvery = watchEvery / 2
 	// conflictExpiry is how long a foreign host must be silent before it counts as gone. A host
 	// that is still present answers the holder's probes.
@@ -87,8 +88,8 @@ func (m *Manager) clearConflict() {
 type defense struct {
 	m *Manager
 	h *hold
-	// timer triggers the next check: of the suspect, once the nodes have had time to identify
-	// themselves, or else the next probe for the address.
+	// timer triggers the next step. If there is a suspect, it is checked once the nodes have had
+	// time to identify themselves. Otherwise the address is probed again.
 	timer     *time.Timer
 	suspect   *macAddr
 	announced time.Time // time of the last defensive announcement
@@ -99,7 +100,7 @@ func (d *defense) onClaim(mac macAddr) {
 	c := d.m.currentConflict()
 	switch {
 	case d.m.host.known.has(mac):
-		d.reassert() // a node whose kernel keeps the address slightly longer than its daemon
+		d.reassert() // a cluster node; its kernel may keep the address slightly longer than its daemon does
 	case c != nil && string(c.MAC) == string(mac[:]):
 		d.m.recordConflict(mac)
 		d.reassert()
@@ -140,7 +141,8 @@ func (d *defense) checkSuspect(mac macAddr) {
 	d.reassert()
 }
 
-// reassert announces the address, unless it has just done so.
+// reassert announces the address, unless it was announced within the last defendEvery or this node
+// may no longer hold it.
 func (d *defense) reassert() {
 	if !d.announced.IsZero() && time.Since(d.announced) < defendEvery || !d.m.cfg.MayHold() {
 		return

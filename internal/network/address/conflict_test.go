@@ -52,8 +52,8 @@ func TestProbe(t *testing.T) {
 		{name: "nobody, asked just before", ahead: 5 * time.Millisecond, takes: probeWait - 5*time.Millisecond, taken: true},
 		{name: "nobody, asked long before", ahead: 2 * time.Second, takes: probeWait, taken: true},
 		{name: "a node that hangs", table: map[netip.Addr]net.HardwareAddr{ip: nodeMAC, nodeIP: nodeMAC}, taken: true},
-		{name: "a stranger", table: map[netip.Addr]net.HardwareAddr{ip: foreignMAC, nodeIP: nodeMAC}, takes: probeWait},
-		{name: "a stranger, asked ahead", table: map[netip.Addr]net.HardwareAddr{ip: foreignMAC}, ahead: 100 * time.Millisecond},
+		{name: "a foreign host", table: map[netip.Addr]net.HardwareAddr{ip: foreignMAC, nodeIP: nodeMAC}, takes: probeWait},
+		{name: "a foreign host, probed in advance", table: map[netip.Addr]net.HardwareAddr{ip: foreignMAC}, ahead: 100 * time.Millisecond},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -127,7 +127,7 @@ func TestDefense(t *testing.T) {
 			t.Errorf("%d frames in 4 s, want a request and a reply each %v", n, defendEvery)
 		}
 		if !m.Describe().Held {
-			t.Fatal("the address was given up for a stranger")
+			t.Fatal("the address was released to a foreign host")
 		}
 		time.Sleep(conflictExpiry + watchEvery)
 		if c := m.Describe().Conflict; c != nil {
@@ -150,7 +150,7 @@ func TestDefense(t *testing.T) {
 		f.mu.Unlock()
 		time.Sleep(conflictExpiry + watchEvery)
 		if c := m.Describe().Conflict; c != nil {
-			t.Errorf("conflict %+v after the stranger has gone", c)
+			t.Errorf("conflict %+v after the foreign host has left", c)
 		}
 	})
 }

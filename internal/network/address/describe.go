@@ -27,8 +27,8 @@ type Description struct {
 	// Conflict describes a machine outside the cluster that also has the address. It is nil if none
 	// was seen.
 	Conflict *Conflict
-	// Err explains why a requested address is not present, or why this machine cannot have it.
-	// Otherwise it is nil.
+	// Err explains why the address is missing although it was requested, or why this machine cannot
+	// hold it. It is nil if there is no problem.
 	Err error
 }
 

@@ -16,8 +16,8 @@ type device struct {
 	index int
 	name  string
 	mac   net.HardwareAddr // empty if the interface has none, as with loopback
-	// member reports whether the interface is on the floating address's network even without that
-	// address, through another address or a route.
+	// member reports whether the interface can reach the floating address's network on its own,
+	// through another address or a route.
 	member bool
 	// carrier reports whether the interface was created to carry floating addresses.
 	carrier bool
@@ -44,9 +44,10 @@ type route struct {
 
 func (l *iface) has(p netip.Prefix) bool { return slices.Contains(l.networks, p) }
 
-// member reports whether the interface is on a floating address's network even without that
-// address, through another address (direct) or a route. If the floating address is already on the
-// interface, kernel-created routes do not count, since they may stem from that address.
+// member reports whether the interface can reach a floating address's network on its own, through
+// another address or a route. The direct result is true if it has another address in that network.
+// If the floating address is already on the interface, kernel-created routes do not count, since
+// they may stem from that address.
 func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 	there := false
 	for _, n := range l.networks {
@@ -59,9 +60,9 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 	}), direct
 }
 
-// find returns the interface that leads to an address's neighbors, and whether that interface is on
-// the network even without the address. An interface with an address in the same network takes
-// precedence over an interface that only has a route to it.
+// find returns the interface that faces a floating address's neighbors. The member result reports
+// whether that interface can reach the network without the floating address. An interface with an
+// address in the same network takes precedence over an interface that only has a route to it.
 func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
 	for i := range links {
 		l := &links[i]
@@ -89,7 +90,7 @@ func newDeviceError(links []iface, name string, prefix netip.Prefix) *DeviceErro
 	return e
 }
 
-// DeviceError reports that no interface on this machine can have an address.
+// DeviceError reports that this machine has no suitable interface for a floating address.
 type DeviceError struct {
 	Device  string // the requested interface; empty if any would do
 	Prefix  netip.Prefix

@@ -32,8 +32,8 @@ func NewPinger(to netip.Addr, packetBytes int) (*Pinger, error) {
 		family, protocol, header, request, reply, at = unix.AF_INET, unix.IPPROTO_ICMP, 20, 8, 0, 20
 	}
 	// The identifier and the sequence number together distinguish our replies from all others. The
-	// rest is zeros, so the checksum is the same at any length. For IPv6, the kernel replaces the
-	// checksum.
+	// payload is all zeros, so large and small requests have the same checksum. For IPv6, the
+	// kernel replaces the checksum.
 	id := rand.Uint32()
 	p.request = make([]byte, max(packetBytes-header, echoHeaderBytes))
 	p.request[0] = request

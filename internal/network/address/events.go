@@ -89,8 +89,8 @@ func parseAddressEvent(m *syscall.NetlinkMessage) (event, bool) {
 	return e, true
 }
 
-// leadsToNeighbors reports whether a route may belong in iface.routes. A router can have a million
-// other routes.
+// leadsToNeighbors reports whether a route message may affect iface.routes. Other routes must be
+// ignored, because a router can have a million of them.
 func leadsToNeighbors(m *syscall.NetlinkMessage) bool {
 	if len(m.Data) < unix.SizeofRtMsg {
 		return false
@@ -116,8 +116,8 @@ func leadsToNeighbors(m *syscall.NetlinkMessage) bool {
 	return true
 }
 
-// listAttempts is the number of attempts at a listing that the kernel reports as interrupted by a
-// change.
+// listAttempts is the number of times to try listing the interfaces. The kernel interrupts a
+// listing if the configuration changes while it runs.
 const listAttempts = 3
 
 // interfaces implements tables.
@@ -156,7 +156,8 @@ func listInterfaces() ([]iface, error) {
 		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0, func(r netlink.Route) bool {
 			i, there := at[r.LinkIndex]
 			dst, ok := prefixOf(r.Dst)
-			// A host route may be the address's own, and a default route is uninformative.
+			// Skip host routes, which may belong to the floating address itself, and default
+			// routes, which do not identify a network.
 			if ok && there && !all[i].carrier && r.Protocol != routeOrigin && r.Gw == nil && r.Via == nil && len(r.MultiPath) == 0 && dst.Bits() > 0 && !dst.IsSingleIP() {
 				all[i].routes = append(all[i].routes, route{to: dst, origin: int(r.Protocol)})
 			}

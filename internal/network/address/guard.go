@@ -13,15 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A guard stops the kernel from sending packets from an IPv6 address that it no longer has, above
-// all the resets for a killed process's connections. The kernel does not send such packets for
-// IPv4, but has no such check for IPv6.
+// A guard stops the kernel from sending packets from an IPv6 address that it no longer has, in
+// particular the resets for a killed process's connections. The kernel suppresses such packets for
+// IPv4, but not for IPv6.
 //
-// A rule sends packets from the address to a dedicated routing table first. That table has two
-// routes. The preferred route leads to the carrier, and the rule suppresses routes to the carriers'
-// interface group, so the usual tables decide. The other route is a blackhole. The preferred route
-// disappears with the carrier or when its lifetime expires, and the blackhole remains. The
-// leftovers are harmless on a machine that does not have the address.
+// A routing rule looks up packets from the address in a dedicated table first. That table has two
+// routes: a preferred route to the carrier, and a blackhole. While the preferred route exists, the
+// rule ignores the match (it suppresses routes to the carriers' interface group), so the usual
+// tables route the packet. Once the carrier disappears or the route's lifetime expires, only the
+// blackhole remains, and the packet is dropped. The leftover rule and blackhole are harmless on a
+// machine that does not have the address.
 const (
 	guardPriority   = 100        // rule priority; ahead of administrators' rules
 	carrierGroup    = 0x4864     // interface group

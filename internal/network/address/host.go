@@ -23,7 +23,7 @@ type Host struct {
 	mu       sync.Mutex
 	carrier  *device // created on first use
 	opened   io.Closer
-	plain    bool            // a carrier cannot be created
+	plain    bool            // set if creating a carrier failed
 	sentries map[int]*sentry // by interface index
 }
 

@@ -56,7 +56,7 @@ func TestHostShares(t *testing.T) {
 		select {
 		case <-f.ports[0].closed:
 		default:
-			t.Error("the socket is open although nobody needs it")
+			t.Error("the socket is still open although it is unused")
 		}
 		if err := host.Close(); err != nil {
 			t.Error(err)

@@ -28,9 +28,9 @@ type network interface {
 	// address.
 	route(d device, to netip.Prefix, from netip.Addr) error
 	unroute(d device, to netip.Prefix) error
-	// guard ensures that no packets are sent from an address once the carrier or the address on it
-	// is gone; it is renewed with the given lifetime. closeGuard blocks such packets immediately,
-	// and unguard removes the guard.
+	// guard ensures that no packets are sent from an address once its carrier is gone or the
+	// address has expired. Each call renews the guard for the given lifetime. closeGuard blocks
+	// such packets immediately, and unguard removes the guard.
 	guard(d device, ip netip.Addr, lifetime time.Duration) error
 	closeGuard(d device, ip netip.Addr) error
 	unguard(ip netip.Addr) error
@@ -42,8 +42,8 @@ type network interface {
 	join(d device, group netip.Addr) (io.Closer, error)
 	// macs lists the MAC addresses of this machine.
 	macs() ([]net.HardwareAddr, error)
-	// answersForAll reports whether the kernel also answers ARP on the interface for the addresses
-	// of other interfaces.
+	// answersForAll reports whether the kernel answers ARP requests on this interface for addresses
+	// that belong to other interfaces.
 	answersForAll(d device) bool
 	// abortStranded aborts this machine's own connections to addresses that it no longer has.
 	abortStranded(left []netip.Addr) error
@@ -218,8 +218,8 @@ func (*kernel) tickle(server netip.AddrPort, clients []netip.AddrPort) error {
 	return Tickle(server, clients)
 }
 
-// answersForAll reads arp_ignore (ip-sysctl), where the greater of the global and the interface's
-// value applies. The default is 0, but load balancers set it.
+// answersForAll checks that the arp_ignore sysctl is 0 both globally and for the interface, since
+// the greater value applies (see ip-sysctl). The default is 0, but load balancers change it.
 func (*kernel) answersForAll(d device) bool {
 	for _, name := range []string{"all", d.name} {
 		text, err := os.ReadFile("/proc/sys/net/ipv4/conf/" + name + "/arp_ignore")

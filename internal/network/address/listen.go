@@ -17,7 +17,7 @@ func ReuseAddr(network, _ string, c syscall.RawConn) error {
 			err = fmt.Errorf("set SO_REUSEADDR: %w", err)
 			return
 		}
-		// IPv6 sockets also honor the IPv4 option. Their own option was added later.
+		// IPv6 sockets also honor this IPv4 option. IPV6_FREEBIND exists only in newer kernels.
 		if err = unix.SetsockoptInt(int(fd), unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
 			err = fmt.Errorf("set IP_FREEBIND on a %s socket: %w", network, err)
 		}

@@ -13,22 +13,22 @@ import (
 )
 
 const (
-	// allowedEvery is how often a node that currently may not hold the address checks again. After
-	// a pause of the process, the lease returns within moments, and there is no notification if the
-	// lease never depended on other nodes.
+	// allowedEvery is how often MayHold is polled while it returns false. Polling is needed because
+	// the lease is valid again moments after a pause of the process, and no notification is sent if
+	// the lease never depended on other nodes.
 	allowedEvery = 20 * time.Millisecond
-	// takeEvery is the retry interval for an address that cannot be taken for any other reason,
-	// unless an event triggers a retry sooner.
+	// takeEvery is the retry interval when taking the address fails for a reason other than
+	// MayHold. An event may trigger an earlier retry.
 	takeEvery = time.Second
-	// retakeEvery is the minimum interval between attempts to restore a removed address. `ip addr
-	// flush`, and therefore ifdown, removes addresses in rounds until none is left, and fails after
-	// ten rounds.
+	// retakeEvery is the minimum interval between attempts to restore a removed address. Restoring
+	// it faster would break `ip addr flush`, and therefore ifdown, which removes addresses
+	// repeatedly until none is left and fails after ten rounds.
 	retakeEvery = 100 * time.Millisecond
 )
 
-// announceAfter lists the delays, from the time the address is added, at which it is announced
-// again, in case an announcement was lost or a switch was not ready. Clients are tickled again at
-// the same times.
+// announceAfter is the schedule for repeating the announcement, measured from when the address is
+// added. The repeats help if an announcement was lost or a switch was not ready. Clients are
+// tickled again on the same schedule.
 var announceAfter = []time.Duration{50 * time.Millisecond, 200 * time.Millisecond, 500 * time.Millisecond, time.Second, 2 * time.Second}
 
 // ticklePausePerClient is the minimum pause between rounds of tickles, per client. With thousands
@@ -164,9 +164,9 @@ func (k *maintainer) run(ctx context.Context) {
 	}
 }
 
-// displaced reports whether the address belongs somewhere else or its interface has regained its
-// link. Clients have missed any announcements sent while the link was down, so displaced also
-// records the loss of the link.
+// displaced reports whether the address must be taken again, because it is missing, it belongs on
+// another interface, or the link has come back up. Clients miss announcements while the link is
+// down, so displaced also records a loss of the link in order to detect its return.
 func (k *maintainer) displaced() bool {
 	now, up, _ := k.h.state()
 	p, err := k.m.plannedPlacement()
@@ -276,8 +276,8 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 		return p, errMayNotHold
 	}
 	if !p.guarded() && m.cfg.Prefix.Addr().Is6() {
-		// A guard for the address on a carrier, possibly left by an earlier process, would drop all
-		// packets sent from the address here.
+		// The address is not on a carrier, so remove any guard, possibly left by an earlier
+		// process. The guard would drop all packets sent from the address.
 		if err := m.host.net.unguard(m.cfg.Prefix.Addr()); err != nil {
 			m.cfg.Logger.Debug("cannot remove a guard", "err", err)
 		}

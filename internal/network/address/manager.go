@@ -12,11 +12,12 @@ import (
 )
 
 const (
-	// DefaultLifetime is how long the kernel keeps an address that is not renewed. It must outlast
-	// a daemon pause that is too short to justify a failover, and it bounds how long the kernel of
-	// a hung node claims the address.
+	// DefaultLifetime is how long the kernel keeps an address that is not renewed. It must be
+	// longer than any daemon pause that does not justify a failover. It also limits how long a hung
+	// node's kernel keeps claiming the address.
 	DefaultLifetime = 3 * time.Second
-	// MinLifetime is the kernel's resolution.
+	// MinLifetime is the shortest possible lifetime, because the kernel counts lifetimes in
+	// seconds.
 	MinLifetime = time.Second
 	// renewals is the number of renewals per lifetime, chosen so that two in a row may fail.
 	renewals = 3
@@ -60,7 +61,7 @@ type Manager struct {
 	mu   sync.Mutex
 	hold *hold // nil when the address is not wanted here
 	// registration monitors the address on its interface. It is nil before first use and on
-	// interfaces without neighbors. The maintainer owns it during a hold.
+	// interfaces without neighbors. While the address is held, the maintainer owns this field.
 	registration *registration
 
 	last      atomic.Int64 // index of the interface on which the address was last announced; 0 after a release
@@ -70,8 +71,8 @@ type Manager struct {
 	conflict *Conflict // nil if there is no conflict
 }
 
-// New creates a Manager. A node calls Release once at startup to remove anything that an earlier
-// process left of the address.
+// New creates a Manager. The caller should call Release once at startup, in case an earlier process
+// left the address configured.
 func New(cfg Config) (*Manager, error) {
 	if cfg.Host == nil {
 		return nil, errors.New("an address manager needs a host")

@@ -15,8 +15,8 @@ import (
 const (
 	// minRefreshPause is the minimum pause between listings, because changes arrive in bursts.
 	minRefreshPause = 20 * time.Millisecond
-	// pauseFactor limits the fraction of time spent listing on a machine with very many interfaces
-	// and routes.
+	// pauseFactor is the ratio of the pause to the duration of the preceding listing. It limits the
+	// time spent listing on a machine with very many interfaces and routes.
 	pauseFactor = 20
 	// maxRefreshPause caps the pause, so that the next change is still seen promptly after one slow
 	// listing.
@@ -42,7 +42,7 @@ type events interface {
 
 var errOverrun = errors.New("network changes were missed")
 
-// event is one change. An event without an address may have changed anything.
+// event is one network change. If neither added nor removed is set, anything may have changed.
 type event struct {
 	link    int          // interface index
 	added   netip.Prefix // added or renewed
@@ -61,7 +61,7 @@ type monitor struct {
 	ended   chan struct{}
 	events  events
 	links   []iface
-	err     error                                   // why links is unknown
+	err     error                                   // why the interfaces could not be listed
 	changed chan struct{}                           // closed at the next change of links
 	watched map[netip.Addr]map[chan<- struct{}]bool // channels to notify when an address is removed
 
@@ -106,8 +106,8 @@ func (m *monitor) startLocked() {
 	m.work.Go(m.listen)
 }
 
-// watch signals a channel, without blocking, whenever an address has or may have been removed from
-// an interface, until stop is called.
+// watch sends to tell, without blocking, whenever ip is or may have been removed from an interface.
+// Calling stop ends the notifications.
 func (m *monitor) watch(ip netip.Addr, tell chan<- struct{}) (stop func()) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -242,7 +242,7 @@ func (m *monitor) listen() {
 	}
 }
 
-// resubscribe tries to subscribe again. Changes in the meantime are unknown.
+// resubscribe tries to subscribe again, and resynchronizes because changes may have been missed.
 func (m *monitor) resubscribe() {
 	events, err := m.kernel.subscribe()
 	m.resync()

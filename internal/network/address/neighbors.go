@@ -34,8 +34,8 @@ type knownNeighbor struct {
 	missed int // queries since the last reply
 }
 
-// maxUnicastProbes is the number of unanswered queries to an address's last known machine after
-// which queries go to all machines again.
+// maxUnicastProbes is the number of unanswered unicast queries sent to an address's last known MAC
+// address before falling back to querying all machines.
 const maxUnicastProbes = 2
 
 // OpenNeighbors starts listening on an interface. heard is called with each address that a machine
@@ -152,7 +152,8 @@ func ForgetNeighbor(device string, ip netip.Addr) error {
 	return nil
 }
 
-// Gateways returns the routers in a network that an interface's routes use.
+// Gateways returns the gateways of the named interface's routes, omitting any that are outside
+// network.
 func Gateways(name string, network netip.Prefix) ([]netip.Addr, error) {
 	link, err := netlink.LinkByName(name)
 	if err != nil {
@@ -175,8 +176,8 @@ func Gateways(name string, network netip.Prefix) ([]netip.Addr, error) {
 	return all, nil
 }
 
-// CheckPort checks that a listener could be opened on an address with ReuseAddr, so the address
-// need not be present. It does not open a listener.
+// CheckPort checks whether a listener could bind to addr, without opening one. It uses the same
+// socket options as ReuseAddr, so the address need not be present on this machine.
 func CheckPort(addr netip.AddrPort) error {
 	family, to := unix.AF_INET, unix.Sockaddr(nil)
 	if ip := addr.Addr(); ip.Is4() {

@@ -11,13 +11,13 @@ import (
 // over its volumes by then, and the successor needs a moment to take the address.
 const orphanGrace = 200 * time.Millisecond
 
-// Orphaned reports a connection that this machine closed after it released the server's address,
-// and that the next holder cannot tickle because it does not know about it. The reset is lost,
-// because Linux sends nothing from an address that it does not have. A client whose request was
-// acknowledged but not answered would wait until its keepalive.
+// Orphaned notifies the Host of a connection that this machine closed after releasing the server's
+// address. The next holder does not know about the connection and cannot tickle it. This machine's
+// reset is lost, because Linux sends nothing from an address that it does not have. A client whose
+// request was acknowledged but not answered would therefore wait until its next keepalive.
 //
-// The Host therefore tickles the client itself, several times over two seconds. The client's reply
-// goes to the next holder, which resets the connection. Orphaned does not block.
+// To prevent that, the Host tickles the client itself, several times over two seconds. The client's
+// reply goes to the next holder, which resets the connection. Orphaned does not block.
 func (h *Host) Orphaned(server, client netip.AddrPort) { h.orphans.add(server, client) }
 
 // orphans tickles orphaned connections. Connections that close together form one batch.
@@ -45,7 +45,8 @@ func (o *orphans) add(server, client netip.AddrPort) {
 	o.batch[server] = append(o.batch[server], client)
 }
 
-// run closes the open batch in the first round and tickles it on the announcement schedule.
+// run tickles one batch of connections on the announceAfter schedule. The batch accepts new
+// connections until the first round.
 func (o *orphans) run() {
 	began := time.Now()
 	var batch map[netip.AddrPort][]netip.AddrPort

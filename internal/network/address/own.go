@@ -27,8 +27,8 @@ func Own() ([]netip.Prefix, error) {
 	return own, nil
 }
 
-// Has reports whether a machine with the addresses in own has ip. A machine has every address in
-// its loopback network.
+// Has reports whether ip belongs to the machine whose addresses are listed in own. Every address in
+// the loopback network counts as the machine's.
 func Has(own []netip.Prefix, ip netip.Addr) bool {
 	ip = ip.Unmap().WithZone("")
 	return slices.ContainsFunc(own, func(p netip.Prefix) bool {

@@ -86,8 +86,8 @@ func parseNeighbor(sender macAddr, p []byte) (message, bool) {
 	}
 }
 
-// linkOption returns the MAC address in the option of the given kind, or the default value if there
-// is no such option.
+// linkOption returns the MAC address in the option of the given kind. If there is no such option,
+// it returns the fallback passed as the last argument.
 func linkOption(options []byte, kind byte, otherwise macAddr) macAddr {
 	for len(options) >= 8 && options[1] > 0 && int(options[1])*8 <= len(options) {
 		if options[0] == kind {

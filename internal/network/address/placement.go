@@ -22,13 +22,13 @@ func (p placement) same(o placement) bool {
 		p.prefix == o.prefix && p.network == o.network && p.silent == o.silent
 }
 
-// guarded reports whether the kernel must be stopped from sending packets from the address once it
-// is gone; see guardPriority.
+// guarded reports whether the address needs a guard, which stops the kernel from sending packets
+// from the address after it is gone; see guardPriority.
 func (p placement) guarded() bool { return p.carrier.carrier && p.prefix.Addr().Is6() }
 
-// find returns the interface that faces the neighbors. An interface that had the address keeps it
-// even if the interface loses its own address or its name, as during network reconfiguration,
-// because clients can still reach it.
+// find returns the interface that faces the neighbors. If no interface matches, it falls back to
+// the interface last used for the address. That interface may have lost its own address or its name
+// during network reconfiguration, but clients can still reach it.
 func (m *Manager) find() (device, error) {
 	links, _, err := m.host.monitor.view()
 	if err != nil {
@@ -81,11 +81,11 @@ func (m *Manager) placeOn(d, carrier device, carried bool) placement {
 	return placement{announce: d, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
 }
 
-// plainOn returns the placement that puts the address directly on the interface on which it is
-// announced. If it is the only address of its network there, the route to the clients comes and
-// goes with it. An IPv4 address gets an explicit route instead of its network prefix: if it were
-// the primary address of that network, the kernel would remove all the other addresses along with
-// it.
+// plainOn returns a placement without a carrier: the address goes directly on d, where it is also
+// announced. If d has no other address in that network, the route to the clients is added and
+// removed with the address. An IPv4 address is added as a /32 with an explicit route. With its
+// network prefix it could become the primary address, and removing it would then make the kernel
+// remove all other addresses in that network.
 func (m *Manager) plainOn(d device) placement {
 	p := placement{announce: d, carrier: d, prefix: m.cfg.Prefix}
 	if m.cfg.Prefix.Addr().Is4() && !m.cfg.Prefix.IsSingleIP() {

@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// registration is a sentry's state for one address.
+// registration is the state that a sentry keeps for one address.
 type registration struct {
 	sentry *sentry
 	ip     netip.Addr
@@ -41,7 +41,8 @@ func (p *registration) currentPeers() []netip.Addr {
 	return peers
 }
 
-// askPeers probes the nodes' own addresses, unless any volume has done so within the given time.
+// askPeers probes the nodes' own addresses, unless they were already probed, for any volume, within
+// the given duration.
 func (p *registration) askPeers(within time.Duration) {
 	if p.peers != nil {
 		p.sentry.askPeers(p.currentPeers(), within)
@@ -65,8 +66,8 @@ func (p *registration) ask() {
 	}
 }
 
-// watch probes for the address while it is held here. It requests a unicast reply, because an IPv6
-// host would answer the probe of ask by advertising the address to all nodes.
+// watch probes for the address while this node holds it. Unlike ask, it requests a unicast reply,
+// because an IPv6 host would otherwise advertise the address to all nodes.
 func (p *registration) watch() {
 	if p.peers == nil {
 		return
@@ -79,9 +80,9 @@ func (p *registration) watch() {
 	}
 }
 
-// awaitConflict waits until d has elapsed since startProbe and returns the MAC address of a foreign
-// host that has the address. If a cluster node has the address, it returns immediately, because the
-// cluster never yields an address to a foreign host.
+// awaitConflict waits until d has elapsed since startProbe. If a foreign host has claimed the
+// address by then, it returns that host's MAC address. If a cluster node claims the address, it
+// immediately reports no conflict, because the cluster never yields an address to a foreign host.
 func (p *registration) awaitConflict(ctx context.Context, d time.Duration) (_ macAddr, found bool, err error) {
 	if p.peers == nil {
 		return macAddr{}, false, nil
@@ -106,8 +107,8 @@ func (p *registration) awaitConflict(ctx context.Context, d time.Duration) (_ ma
 			for len(p.claims) > 0 {
 				heard(<-p.claims)
 			}
-			// The reply for a node's own address may have arrived after its reply for the floating
-			// address.
+			// Check again, because a node may have answered for the floating address before the
+			// reply that identifies it as a node arrived.
 			if len(others) == 0 || slices.ContainsFunc(others, known.has) {
 				return macAddr{}, false, nil
 			}

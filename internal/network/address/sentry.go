@@ -174,9 +174,10 @@ func etherType(ip netip.Addr) uint16 {
 	return etherTypeARP
 }
 
-// askPeers probes the nodes' own addresses to learn their MAC addresses. Across all volumes, it
-// probes again only once the replies are stale. Linux answers for the IPv4 addresses of all its
-// devices, so it does not matter which network the nodes use to communicate.
+// askPeers probes the nodes' own addresses to learn their MAC addresses. The replies serve all
+// volumes, so it skips the probe if the same peers were probed within the given duration. Linux
+// answers for the IPv4 addresses of all its devices, so it does not matter which network the nodes
+// use to communicate.
 func (s *sentry) askPeers(peers []netip.Addr, within time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -18,9 +18,9 @@ import (
 // reaches it. A mount would hang for minutes. We therefore ask the kernel to abort the connection,
 // and the client reconnects.
 //
-// Giving such connections a different source address would require our own local route. That route
-// would outlive the address of a hung daemon, whose machine would then continue to answer for the
-// address.
+// The alternative, giving such connections a different source address, would require adding our own
+// local route. If the daemon hung, that route would outlive the address, and the machine would keep
+// answering for it.
 
 // sweeper aborts stranded connections. Listing connections takes the kernel milliseconds, so it is
 // done in the background, once for all addresses that are removed together.
@@ -71,8 +71,8 @@ func (id *socketID) endpoints(family uint8) (from, to netip.Addr) {
 	return netip.AddrFrom16([16]byte(id[4:])).Unmap(), netip.AddrFrom16([16]byte(id[20:])).Unmap()
 }
 
-// sockDiagRequest sends a struct inet_diag_req_v2 for TCP connections in the states in which a
-// program may be waiting on them.
+// sockDiagRequest sends a struct inet_diag_req_v2 for TCP. It matches only the connection states in
+// which a program may still be waiting.
 func sockDiagRequest(kind, flags int, family uint8, id socketID) ([][]byte, error) {
 	const states = 1<<unix.BPF_TCP_ESTABLISHED | 1<<unix.BPF_TCP_SYN_SENT | 1<<unix.BPF_TCP_FIN_WAIT1 | 1<<unix.BPF_TCP_FIN_WAIT2 | 1<<unix.BPF_TCP_CLOSE_WAIT
 	r := nl.NewNetlinkRequest(kind, flags)
@@ -104,7 +104,7 @@ func (*kernel) abortStranded(left []netip.Addr) error {
 		for _, msg := range all {
 			id := socketID(msg[4:]) // in a struct inet_diag_msg
 			from, to := id.endpoints(family)
-			if from != to || !slices.Contains(left, to) || isLocal(to) { // the address may have returned
+			if from != to || !slices.Contains(left, to) || isLocal(to) { // skip it if the address is local again
 				continue
 			}
 			if err := abortSocket(family, id); err != nil {

@@ -259,7 +259,7 @@ func TestAnswerTime(t *testing.T) {
 		_, found, err := s.awaitConflict(t.Context(), timeout)
 		took := time.Since(s.probeStarted)
 		if found || err != nil || took >= timeout {
-			t.Fatalf("stranger: %v, %v after %v", found, err, took)
+			t.Fatalf("foreign host: %v, %v after %v", found, err, took)
 		}
 		times = append(times, took)
 	}

@@ -46,8 +46,9 @@ func (c *Conn) LocalAddr() net.Addr { return c.local }
 // NetConn returns the stream, to give access to its socket options.
 func (c *Conn) NetConn() net.Conn { return c.Conn }
 
-// SetLinger controls the behavior of Close, as on a socket. With 0, Close aborts the stream without
-// a shutdown message and without waiting. The client sees a reset either way.
+// SetLinger controls the behavior of Close, as on a socket. If seconds is 0, Close aborts the
+// stream immediately, without a shutdown message. The client sees a reset regardless of this
+// setting.
 func (c *Conn) SetLinger(seconds int) error {
 	c.abrupt.Store(seconds == 0)
 	setLinger(c.Conn, seconds)

@@ -61,7 +61,7 @@ type Header struct {
 	Local netip.AddrPort
 }
 
-// errHeader is the reason for refusing a stream.
+// errHeader is returned when a stream's header is invalid.
 var errHeader = errors.New("invalid forwarding header")
 
 // AppendBinary appends the encoded header to b. Both addresses must be valid.

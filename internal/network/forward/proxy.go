@@ -27,8 +27,8 @@ const (
 	// openTimeout bounds one attempt to open a stream, because the node may have just died without
 	// being detected yet.
 	openTimeout = 3 * time.Second
-	// Bounds of the delay between attempts while no leader change is known. The leader may be about
-	// to serve, or may have stopped.
+	// retryMin and retryMax bound the delay between attempts to reach the same leader, which may be
+	// about to start serving or may have stopped.
 	retryMin = 10 * time.Millisecond
 	retryMax = 250 * time.Millisecond
 )
@@ -64,8 +64,9 @@ type ProxyConfig struct {
 	// MaxConns limits the number of open connections. Further connections are reset. The default is
 	// DefaultMaxConns.
 	MaxConns int
-	// MaxBuffered limits the bytes buffered for leaders across all connections, in addition to 16
-	// KiB per direction and connection. The default is DefaultMaxBuffered.
+	// MaxBuffered limits the total bytes that all connections may buffer on their way to the
+	// leader. Each connection may also use 16 KiB in each direction. The default is
+	// DefaultMaxBuffered.
 	MaxBuffered int
 	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger

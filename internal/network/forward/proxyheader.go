@@ -25,7 +25,7 @@ const (
 // balancerTimeout is how long a balancer may take to send its header.
 const balancerTimeout = 5 * time.Second
 
-// errProxyHeader is the reason for resetting a balancer's connection.
+// errProxyHeader is returned when a balancer's connection does not start with a valid PROXY header.
 var errProxyHeader = errors.New("no PROXY header")
 
 // balancedConn is a connection that a balancer made on behalf of a client. It behaves like the
@@ -92,8 +92,8 @@ func readProxyHeader(r io.Reader) (client, local netip.AddrPort, err error) {
 	return client, local, errNoProxyHeader
 }
 
-// errNoProxyHeader means that a connection started with other data. A balancer's health check,
-// which sends nothing, does not cause it.
+// errNoProxyHeader means that a connection started with data other than a PROXY header. A
+// balancer's health check sends no data, so it does not cause this error.
 var errNoProxyHeader = fmt.Errorf("%w: the connection starts with other data", errProxyHeader)
 
 func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
@@ -123,7 +123,7 @@ func readV2(r io.Reader) (client, local netip.AddrPort, err error) {
 	case 0x21: // TCP over IPv6
 		size = 16
 	default:
-		return client, local, nil // unknown to the balancer, or not TCP; the protocol says to use the connection's own addresses
+		return client, local, nil // the protocol is not TCP, or the balancer does not know it; the specification says to use the connection's own addresses
 	}
 	if n < 2*size+4 {
 		return client, local, fmt.Errorf("%w: too short", errProxyHeader)

@@ -112,7 +112,7 @@ func TestBalancer(t *testing.T) {
 			t.Fatal(err)
 		}
 		if n, err := nc.Read(make([]byte, 1)); err == nil {
-			t.Errorf("node %d answered %d bytes to a header from who is no balancer", self, n)
+			t.Errorf("node %d replied with %d bytes to a header from a host that is not a load balancer", self, n)
 		}
 	}
 }

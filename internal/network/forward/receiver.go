@@ -16,7 +16,8 @@ import (
 // reply.
 const DefaultHeaderTimeout = 5 * time.Second
 
-// refusedStreams is the number of extra streams that may be accepted only to be refused.
+// refusedStreams is the number of streams beyond MaxConns that are accepted so that they can be
+// sent a refusal.
 const refusedStreams = 256
 
 // ReceiverConfig configures a Receiver's servers and limits. Zero values select the defaults.
@@ -76,7 +77,8 @@ func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
 }
 
 // admit reads the header and replies to it. If both serve and err are nil, the stream was refused
-// for an ordinary reason. The stream is counted as open in every case.
+// because this node is full or does not serve the volume. admit always increments r.open, so the
+// caller must always decrement it.
 func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(context.Context, net.Conn), _ net.Conn, err error) {
 	tooMany := r.open.Add(1) > int64(r.cfg.MaxConns)
 	stop := context.AfterFunc(ctx, func() { resetConn(stream) })

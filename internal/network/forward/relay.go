@@ -58,8 +58,8 @@ func (p *Proxy) relay(ctx context.Context, client, stream net.Conn, t Target) {
 			ended = true
 		case <-t.Changed:
 			now := p.cfg.Target()
-			// While no serving node is known, the previous node may resume. If it does not, the
-			// stream breaks or a successor appears.
+			// Keep relaying while no serving node is known, because the previous node may resume.
+			// If it does not, either the stream breaks or a successor appears.
 			ended = now.Local || now.Node != 0 && now.Node != t.Node
 			t.Changed = now.Changed
 		}
@@ -120,8 +120,9 @@ var (
 	smallPool = sync.Pool{New: func() any { b := make([]byte, smallBytes); return &b }}
 )
 
-// buffers hands out big buffers up to a total of limit bytes, and small buffers after that. As a
-// result, no connection waits for a buffer held by a connection that is blocked on a slow node.
+// buffers hands out big buffers up to a total of limit bytes, and small buffers after that. A
+// connection therefore never waits for a buffer, even if other connections are blocked on a slow
+// node.
 type buffers struct {
 	limit int64
 	used  atomic.Int64 // bytes in big buffers

@@ -23,9 +23,9 @@ import (
 )
 
 const (
-	// MaxConns limits the number of concurrent requests, and MaxPerSource the number per source
-	// address. Beyond these limits the oldest connection is dropped. A client that sends its
-	// request promptly has its response by then.
+	// MaxConns limits the total number of concurrent requests, and MaxPerSource limits the number
+	// from one source address. When a limit is exceeded, the oldest connection is dropped. A client
+	// that sends its request promptly is answered before it becomes the oldest.
 	MaxConns, MaxPerSource = 64, 16
 	// requestTimeout is the time allowed for receiving a request, and again for sending the
 	// response.

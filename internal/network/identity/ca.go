@@ -25,7 +25,7 @@ const (
 	clockSlack = time.Hour
 )
 
-// ClusterKeyBytes is the length of the key that seals the CA's key.
+// ClusterKeyBytes is the length of the cluster key, which encrypts the CA's private key.
 const ClusterKeyBytes = 32
 
 // CA is a cluster's certificate authority.
@@ -191,7 +191,7 @@ func (ca *CA) sign(requestPEM []byte, name string, uri *url.URL, usage []x509.Ex
 		return nil, err
 	}
 	switch made, end := ca.Certificate.NotBefore.Add(clockSlack), ca.Certificate.NotAfter; {
-	case now.Before(made): // The CA exists, so the clock must be behind.
+	case now.Before(made): // The CA cannot have been created in the future, so the clock must be behind.
 		now = made
 	case !now.Before(end):
 		return nil, fmt.Errorf("the cluster's certificate authority expired on %s and cannot sign certificates; the local time is %s: if that is wrong, set this machine's clock",

@@ -35,7 +35,7 @@ func testKey(t testing.TB) crypto.Signer {
 
 func testRequest(t testing.TB, key crypto.Signer) []byte {
 	t.Helper()
-	request, err := NewRequest(key, "whoever")
+	request, err := NewRequest(key, "any-name")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -49,7 +49,8 @@ type Credentials struct {
 type credentials struct {
 	self Peer
 	cert tls.Certificate
-	// chain is cert followed by the CAs, for peers that know a CA only by its hash.
+	// chain is cert followed by the CA certificates. It is sent to joining nodes, which know only
+	// the hash of the CA.
 	chain tls.Certificate
 	roots *x509.CertPool
 }
@@ -149,8 +150,8 @@ func (c *Credentials) Server(allowed func(proto string) Access) *tls.Config {
 					return c.server(proto, a), nil
 				}
 			}
-			// The hello does not offer this protocol, so the handshake fails with the alert for an
-			// unsupported protocol.
+			// Select a protocol that the client did not offer, so that the handshake fails with the
+			// TLS alert for an unsupported protocol.
 			return c.server("holdfast", Nobody), nil
 		},
 	}
@@ -160,7 +161,7 @@ func (c *Credentials) server(proto string, access Access) *tls.Config {
 	s := c.state.Load()
 	cfg := &tls.Config{
 		MinVersion: tls.VersionTLS13, NextProtos: []string{proto}, Time: c.now,
-		// A resumed session would skip the certificate.
+		// A resumed session would skip certificate verification.
 		SessionTicketsDisabled: true,
 		// Connections either carry bulk data or wait for small messages. Neither benefits from
 		// starting with small records.
@@ -198,7 +199,7 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 				return err
 			case p.Kind != KindNode:
 				return fmt.Errorf("%w: it belongs to %v", ErrNotNode, p)
-			case node != 0 && p.Node != node: // whether the wrong node is revoked is irrelevant
+			case node != 0 && p.Node != node: // report the wrong node even if its certificate is also revoked
 				return fmt.Errorf("%w: reached %v, expected node %d", ErrWrongNode, p, node)
 			case err != nil:
 				return err
@@ -214,7 +215,7 @@ func (c *Credentials) Client(node uint64, proto string) *tls.Config {
 const witnessBit = 1 << 32
 
 // JoinClient returns the TLS configuration for a node that has no certificate yet. It accepts any
-// data node of the cluster whose CA has the hash pin (Token.Pin). now may be nil.
+// data node whose CA certificate hashes to pin (see Token.Pin). If now is nil, time.Now is used.
 func JoinClient(pin [sha256.Size]byte, proto string, now func() time.Time) *tls.Config {
 	c := &Credentials{Now: now}
 	return &tls.Config{

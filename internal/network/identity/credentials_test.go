@@ -107,27 +107,27 @@ func TestHandshakes(t *testing.T) {
 		// The error with which each side refuses; nil if it accepts.
 		clientErr, serverErr error
 	}{
-		"nodes":                     {nodeCredentials(t, ca, 2, now), one, 1, "p", Nodes, nil, nil},
-		"any node":                  {nodeCredentials(t, ca, 2, now), one, 0, "p", Nodes, nil, nil},
-		"node among members":        {nodeCredentials(t, ca, 2, now), one, 1, "p", Members, nil, nil},
-		"administrator":             {adminCredentials(t, ca, "ada"), one, 1, "p", Members, nil, nil},
-		"administrator as node":     {adminCredentials(t, ca, "ada"), one, 1, "p", Nodes, nil, ErrNotNode},
-		"administrator as server":   {nodeCredentials(t, ca, 2, now), adminCredentials(t, ca, "ada"), 0, "p", Nodes, ErrForeign, nil},
-		"wrong node":                {nodeCredentials(t, ca, 2, now), one, 3, "p", Nodes, ErrWrongNode, nil},
-		"foreign server":            {nodeCredentials(t, foreign, 2, now), one, 1, "p", Nodes, ErrForeign, nil},
-		"impostor of a client":      {trusting(t, impostor, ca), one, 1, "p", Nodes, nil, ErrForeign},
-		"impostor of a server":      {nodeCredentials(t, ca, 2, now), nodeCredentials(t, impostor, 1, now), 1, "p", Nodes, ErrForeign, nil},
-		"expired client":            {nodeCredentials(t, ca, 2, now.Add(-NodeValidity-time.Hour)), one, 1, "p", Nodes, nil, ErrExpired},
-		"expired server":            {nodeCredentials(t, ca, 2, now), nodeCredentials(t, ca, 1, now.Add(-NodeValidity-time.Hour)), 1, "p", Nodes, ErrExpired, nil},
-		"client from the future":    {nodeCredentials(t, ca, 2, now.AddDate(10, 0, 0)), one, 1, "p", Nodes, nil, nil},
-		"server from the future":    {nodeCredentials(t, ca, 2, now), nodeCredentials(t, ca, 1, now.AddDate(10, 0, 0)), 1, "p", Nodes, nil, nil},
-		"revoked client":            {nodeCredentials(t, ca, 2, now), revoking(2, "n"), 1, "p", Nodes, nil, ErrRevoked},
-		"revoked administrator":     {adminCredentials(t, ca, "ada"), revoking(0, "ada"), 1, "p", Members, nil, ErrRevoked},
-		"revoked server":            {revoking(2, "n"), nodeCredentials(t, ca, 2, now), 2, "p", Nodes, ErrRevoked, nil},
-		"another revoked server":    {revoking(2, "n"), nodeCredentials(t, ca, 2, now), 3, "p", Nodes, ErrWrongNode, nil},
-		"someone else is revoked":   {nodeCredentials(t, ca, 2, now), revoking(3, "n"), 1, "p", Nodes, nil, nil},
-		"protocol that nobody uses": {nodeCredentials(t, ca, 2, now), one, 1, "p", Nobody, errAny, errAny},
-		"another protocol":          {nodeCredentials(t, ca, 2, now), one, 1, "q", Nodes, errAny, errAny},
+		"nodes":                   {nodeCredentials(t, ca, 2, now), one, 1, "p", Nodes, nil, nil},
+		"any node":                {nodeCredentials(t, ca, 2, now), one, 0, "p", Nodes, nil, nil},
+		"node among members":      {nodeCredentials(t, ca, 2, now), one, 1, "p", Members, nil, nil},
+		"administrator":           {adminCredentials(t, ca, "ada"), one, 1, "p", Members, nil, nil},
+		"administrator as node":   {adminCredentials(t, ca, "ada"), one, 1, "p", Nodes, nil, ErrNotNode},
+		"administrator as server": {nodeCredentials(t, ca, 2, now), adminCredentials(t, ca, "ada"), 0, "p", Nodes, ErrForeign, nil},
+		"wrong node":              {nodeCredentials(t, ca, 2, now), one, 3, "p", Nodes, ErrWrongNode, nil},
+		"foreign server":          {nodeCredentials(t, foreign, 2, now), one, 1, "p", Nodes, ErrForeign, nil},
+		"impostor of a client":    {trusting(t, impostor, ca), one, 1, "p", Nodes, nil, ErrForeign},
+		"impostor of a server":    {nodeCredentials(t, ca, 2, now), nodeCredentials(t, impostor, 1, now), 1, "p", Nodes, ErrForeign, nil},
+		"expired client":          {nodeCredentials(t, ca, 2, now.Add(-NodeValidity-time.Hour)), one, 1, "p", Nodes, nil, ErrExpired},
+		"expired server":          {nodeCredentials(t, ca, 2, now), nodeCredentials(t, ca, 1, now.Add(-NodeValidity-time.Hour)), 1, "p", Nodes, ErrExpired, nil},
+		"client from the future":  {nodeCredentials(t, ca, 2, now.AddDate(10, 0, 0)), one, 1, "p", Nodes, nil, nil},
+		"server from the future":  {nodeCredentials(t, ca, 2, now), nodeCredentials(t, ca, 1, now.AddDate(10, 0, 0)), 1, "p", Nodes, nil, nil},
+		"revoked client":          {nodeCredentials(t, ca, 2, now), revoking(2, "n"), 1, "p", Nodes, nil, ErrRevoked},
+		"revoked administrator":   {adminCredentials(t, ca, "ada"), revoking(0, "ada"), 1, "p", Members, nil, ErrRevoked},
+		"revoked server":          {revoking(2, "n"), nodeCredentials(t, ca, 2, now), 2, "p", Nodes, ErrRevoked, nil},
+		"another revoked server":  {revoking(2, "n"), nodeCredentials(t, ca, 2, now), 3, "p", Nodes, ErrWrongNode, nil},
+		"someone else is revoked": {nodeCredentials(t, ca, 2, now), revoking(3, "n"), 1, "p", Nodes, nil, nil},
+		"unused protocol":         {nodeCredentials(t, ca, 2, now), one, 1, "p", Nobody, errAny, errAny},
+		"another protocol":        {nodeCredentials(t, ca, 2, now), one, 1, "q", Nodes, errAny, errAny},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {
@@ -191,7 +191,7 @@ func TestJoinHandshake(t *testing.T) {
 		t.Fatalf("client: %v; server: %v", clientErr, serverErr)
 	}
 	if p, err := PeerOf(cs); err != nil || p != server.Self() {
-		t.Errorf("who joins sees %+v, %v", p, err)
+		t.Errorf("the joining node sees %+v, %v", p, err)
 	}
 	if p, err := PeerOf(ss); err != nil || p.Kind != KindUnauthenticated {
 		t.Errorf("the server sees %+v, %v", p, err)
@@ -209,7 +209,7 @@ func TestJoinHandshake(t *testing.T) {
 	}
 	// Without a certificate, only protocols with access level Anyone are available.
 	if _, _, _, serverErr := handshake(t, JoinClient(Pin(ca.Certificate), "p", at), server.Server(allow(Members))); serverErr == nil {
-		t.Error("a stranger counts as a member")
+		t.Error("an unauthenticated peer counts as a member")
 	}
 	// A server that presents the pinned CA but was not certified by it.
 	liar := nodeCredentials(t, other, 1, now)

@@ -175,7 +175,7 @@ func (id *Identity) Save(dir string) error {
 	if err != nil {
 		return fmt.Errorf("encode the identity of this node: %w", err)
 	}
-	// Write new CAs before a certificate that one of them signed.
+	// Write the CA bundle before the certificate, which a new CA may have signed.
 	files := []struct {
 		name string
 		data []byte

@@ -37,7 +37,7 @@ func (k Kind) String() string {
 	case KindReader:
 		return "reader"
 	}
-	return "stranger"
+	return "unauthenticated"
 }
 
 // Peer identifies the other end of a connection, according to its certificate.

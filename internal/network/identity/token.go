@@ -14,7 +14,8 @@ import (
 type Token struct {
 	// ID identifies the token. It is not secret.
 	ID string
-	// Secret proves that its bearer was given the token. The cluster stores only Hash.
+	// Secret proves that its bearer was given the token. The cluster stores only its hash (see
+	// Token.Hash).
 	Secret [16]byte
 	// Pin is the hash of the cluster's CA (see Pin), by which the bearer recognizes the cluster.
 	Pin [sha256.Size]byte
@@ -80,7 +81,7 @@ func ParseToken(s string) (Token, error) {
 	b = b[tokenIDBytes:]
 	copy(t.Secret[:], b)
 	copy(t.Pin[:], b[len(t.Secret):])
-	if t.String() != s { // the last character has unused bits
+	if t.String() != s { // catches a change in the unused bits of the last character
 		return Token{}, fmt.Errorf("%w: a character was changed; copy it again", ErrBadToken)
 	}
 	return t, nil

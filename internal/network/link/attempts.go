@@ -6,10 +6,10 @@ import (
 )
 
 const (
-	// attemptTimeout is how long an attempt may take before another starts in parallel. If TCP has
-	// not connected yet, the new attempt is identical, because the kernel waits a full second when
-	// the first packet is lost. If TCP has connected, the new attempt uses smaller segments,
-	// because certificates are large.
+	// attemptTimeout is how long a connection attempt may take before another starts in parallel.
+	// If TCP has not connected yet, the new attempt uses the same settings; the kernel would wait a
+	// full second before resending a lost first packet. If TCP has connected, the new attempt uses
+	// smaller segments, because the large packets that carry the certificates may be getting lost.
 	attemptTimeout = 400 * time.Millisecond
 	// maxAttempts is the maximum number of attempts per connection.
 	maxAttempts = 4

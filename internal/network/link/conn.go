@@ -83,7 +83,8 @@ func (c *Conn) CloseWrite() error {
 	if err := c.Conn.CloseWrite(); err != nil || !c.gathering {
 		return err
 	}
-	// TLS makes all further writes fail, but its last record is still buffered.
+	// tls.Conn.CloseWrite leaves an expired write deadline behind, but its final record is still in
+	// our buffer and must be flushed.
 	if err := c.Conn.SetWriteDeadline(time.Now().Add(closeTimeout)); err != nil {
 		return err
 	}
@@ -99,9 +100,9 @@ const (
 	flushBytes  = 256 << 10 // bytes to encrypt before writing them
 )
 
-// gather makes the wire buffer all further writes. It must stay in that mode, because TLS replies
-// to some messages while it reads, and such a reply must not be blocked on buffer space when
-// TryWrite is called.
+// gather permanently switches the wire to buffering its writes. It never switches back, because TLS
+// replies to some messages while reading, and a reply that was waiting for socket space would block
+// TryWrite.
 func (c *Conn) gather() {
 	if !c.gathering {
 		c.wire.startGathering()
@@ -162,7 +163,7 @@ func (c *Conn) encrypt(bufs [][]byte, full func() error) error {
 	for _, b := range bufs {
 		for len(b) > 0 {
 			if len(record) == 0 && len(b) >= recordBytes {
-				// Write in place. TLS copies the data as it encrypts.
+				// Skip the record buffer, since TLS copies the data as it encrypts.
 				if err := put(b[:recordBytes]); err != nil {
 					return err
 				}

@@ -29,9 +29,9 @@ type Dialer struct {
 	Paths *Paths
 }
 
-// Dial connects to a node at addr (host:port) with a protocol. The peer must prove that it is the
-// given node; 0 means any node of the cluster. Whether the node accepts us becomes apparent only on
-// the first read. The error wraps ECONNREFUSED if nothing is listening at addr.
+// Dial connects to a node at addr (host:port) using protocol proto. The peer must prove that it is
+// the given node; 0 means any node of the cluster. If the peer rejects our certificate, the error
+// appears only on the first read. The error wraps ECONNREFUSED if nothing is listening at addr.
 func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
 	if d.Paths == nil || node == 0 {
 		return d.dial(ctx, addr, node, proto, 0, nil)
@@ -76,12 +76,12 @@ func DialJoin(ctx context.Context, addr string, pin [sha256.Size]byte) (*Conn, e
 type socket struct {
 	proto       string
 	userTimeout time.Duration
-	segment     int    // maximum TCP segment size in both directions; 0 for the devices' limit
+	segment     int    // maximum TCP segment size in both directions; 0 uses the interfaces' own limit
 	connected   func() // called once TCP has connected; may be nil
 }
 
-// control prepares the socket before it connects, which is the only time that the segment size is
-// sent to the peer.
+// control sets the maximum segment size. It must run before the socket connects, because TCP sends
+// that size to the peer only during the handshake.
 func (s *socket) control(_, _ string, raw syscall.RawConn) (err error) {
 	if s.segment == 0 {
 		return nil

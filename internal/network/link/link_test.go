@@ -157,7 +157,7 @@ func TestConnectionsAreHandedOutByProtocol(t *testing.T) {
 		t.Errorf("the acceptor sees %v", s.Peer())
 	}
 	if j.Peer().Cluster != cluster.CA.ClusterID() || j.Peer().Node != 1 {
-		t.Errorf("who joins sees %v of %s", j.Peer(), j.Peer().Cluster)
+		t.Errorf("the joining node sees %v of %s", j.Peer(), j.Peer().Cluster)
 	}
 	echo(t, j, s)
 }
@@ -261,7 +261,7 @@ func TestDialErrors(t *testing.T) {
 		want  error
 		text  string
 	}{
-		"nobody there":  {cluster.Node(3), closed.Addr().String(), 1, syscall.ECONNREFUSED, "connect to node 1"},
+		"no listener":   {cluster.Node(3), closed.Addr().String(), 1, syscall.ECONNREFUSED, "connect to node 1"},
 		"wrong node":    {cluster.Node(3), p.addr(), 2, identity.ErrWrongNode, "reached node 1 (n1), expected node 2"},
 		"other cluster": {other.Node(3), p.addr(), 1, identity.ErrForeign, "another CA"},
 		"revoked":       {revoking, p.addr(), 1, identity.ErrRevoked, "removed from the cluster"},
@@ -457,7 +457,7 @@ func TestClosing(t *testing.T) {
 		t.Errorf("accept from a closed listener: %v", err)
 	}
 	if _, err := waiting.Read(make([]byte, 1)); err == nil {
-		t.Error("a connection that nobody accepted outlives its listener")
+		t.Error("a connection that was never accepted outlives its listener")
 	}
 	d := Dialer{Creds: two}
 	if _, err := d.Dial(t.Context(), p.addr(), 1, ProtoRaft); !errors.Is(err, ErrRefused) {

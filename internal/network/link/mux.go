@@ -37,8 +37,8 @@ type Options struct {
 	MaxUnauthenticated, MaxUnauthenticatedPerSource int
 	// Paths, if not nil, monitors the connections to nodes.
 	Paths *Paths
-	// Authorize, if not nil, returns an error if a peer with a valid certificate may nevertheless
-	// not use a protocol. It is not called for unauthenticated peers.
+	// Authorize, if not nil, is an additional check for peers with a valid certificate. It returns
+	// an error if p is not allowed to use proto. It is not called for unauthenticated peers.
 	Authorize func(p identity.Peer, proto string) error
 }
 
@@ -85,7 +85,8 @@ type Mux struct {
 	sources   sources
 }
 
-// Listen returns a Mux for the connections of ln, which it owns. Nothing is accepted before Serve.
+// Listen returns a Mux that takes ownership of ln. No connections are accepted until Serve is
+// called.
 func Listen(ln net.Listener, creds *identity.Credentials, opts Options) *Mux {
 	opts = opts.withDefaults()
 	m := &Mux{

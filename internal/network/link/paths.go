@@ -7,23 +7,24 @@ import (
 	"time"
 )
 
-// segments lists the TCP segment sizes that are tried in turn when larger segments are lost. 0
-// means the devices' limit. The second size passes through any tunnel and any path that carries
-// IPv6, and the last through any path that carries IPv4.
+// segments lists the TCP segment sizes to try, in order, when large segments are lost. 0 means the
+// interfaces' own limit. 1200 fits through any tunnel and any IPv6 path, and 500 fits through any
+// IPv4 path.
 var segments = [...]int{0, 1200, 500}
 
 // Intervals used by Paths.
 const (
-	// pollPause is the interval between samples of the connections, and stuckPause is the interval
-	// while any connection is late.
+	// pollPause is the normal interval between samples of the connections. stuckPause is the
+	// shorter interval used while any connection has an overdue acknowledgment.
 	pollPause  = time.Second
 	stuckPause = 200 * time.Millisecond
 	// Large segments are tried again after trialPause. The interval then doubles up to
 	// maxTrialPause.
 	trialPause    = time.Second
 	maxTrialPause = time.Minute
-	// Each time a path loses large segments again soon after a successful trial, it waits longer
-	// for its next trial, up to maxRelapsePause. After that much time the path counts as repaired.
+	// If a path loses large segments again soon after a successful trial (a relapse), the pause
+	// before its next trial grows, up to maxRelapsePause. A path that has no relapse for
+	// maxRelapsePause counts as repaired.
 	maxRelapsePause = time.Hour
 	// arrivalTimeout is how long a path may deliver nothing before the node counts as unreachable.
 	// Keepalives probe idle connections.
@@ -54,8 +55,8 @@ type pathState struct {
 	arrived time.Time
 	passing bool
 
-	// allStuck reports that no connection makes progress. probeAt is when to test next whether a
-	// new connection does better.
+	// allStuck is set if no connection is making progress. probeAt is the earliest time to test
+	// whether a new connection would get through.
 	allStuck bool
 	probeAt  time.Time
 
@@ -144,8 +145,8 @@ func (p *Paths) Poll() time.Duration {
 	return pause
 }
 
-// poll samples the path's connections. It returns whether any is late, whether large packets appear
-// to be lost, and the connections to abort.
+// poll samples the path's connections. It returns whether any of them has an overdue
+// acknowledgment, whether large packets appear to be lost, and which connections to abort.
 func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 	conns, steps := make([]*Conn, 0, len(w.conns)), make([]step, 0, len(w.conns))
 	var sent, resent uint64
@@ -178,7 +179,7 @@ func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 		ending = append(ending, conns[i])
 	}
 	if len(which) > 0 {
-		// Idle connections would get stuck as soon as they are used.
+		// Also abort the idle connections, which would get stuck as soon as they are used.
 		for i := range steps {
 			if steps[i].idle() {
 				ending = append(ending, conns[i])
@@ -236,9 +237,9 @@ func (p *Paths) Path(node uint64) Path {
 	return Path{Arrives: len(w.conns) > 0 && p.now().Sub(w.arrived) < arrivalTimeout, Loss: w.losses.share(), LargeLost: w.known, RTT: w.rtt}
 }
 
-// ProbeDue reports whether it is time to open another connection to a node because no existing
-// connection makes progress. They may all be waiting for a lost large packet. If the new connection
-// succeeds, the caller must call AbortStuck.
+// ProbeDue reports whether it is time to open another connection to a node because none of the
+// existing connections is making progress. They may all be waiting for a lost large packet. If the
+// new connection succeeds, the caller must call AbortStuck.
 func (p *Paths) ProbeDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -267,8 +268,8 @@ func (p *Paths) AbortStuck(node uint64) {
 	}
 }
 
-// TrialDue reports whether it is time to test whether large packets reach a node again. The caller
-// must then call RecordTrial.
+// TrialDue reports whether it is time to test whether large packets reach a node again. If it
+// returns true, the caller must call RecordTrial or SkipTrial.
 func (p *Paths) TrialDue(node uint64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -64,7 +64,7 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	if userTimeout == 0 {
 		userTimeout = defaultUserTimeout
 	}
-	// If the kernel refuses, its own longer timeouts apply.
+	// Ignore errors: if an option cannot be set, the kernel's longer default timeouts apply.
 	_ = tcp.SetKeepAliveConfig(keepAlive)
 	raw, err := tcp.SyscallConn()
 	if err != nil {
@@ -72,8 +72,8 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	}
 	_ = raw.Control(func(fd uintptr) {
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(userTimeout.Milliseconds()))
-		// Older kernels do not support these options. They make retransmissions happen sooner, and
-		// acknowledgments prompt enough to avoid spurious retransmissions.
+		// Retransmit sooner, and acknowledge promptly enough that the peer does not retransmit
+		// needlessly. Older kernels do not support these two options.
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, tcpRTOMin, int(retransmitAfter.Microseconds()))
 		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, tcpDelayedAckMax, int(acknowledgeWithin.Microseconds()))
 		// Under random loss, when little data is in flight, retransmit at a constant interval

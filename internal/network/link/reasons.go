@@ -11,14 +11,14 @@ import (
 	"holdfast/internal/network/identity"
 )
 
-// ErrRefused is wrapped by the error of a connection that the peer closed because of our identity
-// or protocol. The error also wraps ErrCertificate if our certificate was the cause.
+// ErrRefused is wrapped in the error returned when the peer rejects our identity or protocol. If
+// our certificate was the cause, the error also wraps ErrCertificate.
 var (
 	ErrRefused     = errors.New("the peer refused the connection")
 	ErrCertificate = errors.New("it does not accept our certificate")
 )
 
-// errTooManyConns is the reason for closing a connection to leave capacity for others.
+// errTooManyConns means that a connection was closed to leave capacity for others.
 var errTooManyConns = errors.New("too many connections")
 
 // reasons lists the errors that Mux.complaints distinguishes.

@@ -104,8 +104,8 @@ func (s *step) idle() bool {
 }
 
 const (
-	// stuckSamples is the number of consecutive samples in which a connection must be late to count
-	// as stuck. Such samples are taken every stuckPause.
+	// stuckSamples is the number of consecutive samples with retransmissions but no progress after
+	// which a connection counts as stuck. These samples are stuckPause apart.
 	stuckSamples = 3
 	// lossySamples replaces stuckSamples on a path with random loss, where reconnecting takes more
 	// packets than waiting.
@@ -115,8 +115,9 @@ const (
 	lossyShare = 0.04
 )
 
-// stuck returns the indexes of a node's connections that make no progress while other connections,
-// which send small packets, do. The stuck connections are the connections with large segments.
+// stuck returns the indexes of the stuck connections to a node. A connection is stuck if it makes
+// no progress while another connection does. Typically the stuck connections are sending large
+// segments and the others small packets.
 func stuck(steps []step, loss float64) (which []int) {
 	progressed := false
 	for i := range steps {
@@ -137,9 +138,9 @@ func stuck(steps []step, loss float64) (which []int) {
 	return which
 }
 
-// stuckDueToSize reports whether packet size explains a stuck connection, which is the case if
-// another connection between the same two addresses makes progress. If there is no such connection,
-// a machine may have changed its address.
+// stuckDueToSize reports whether packet size is the likely reason that a connection is stuck. It is
+// if another connection between the same two addresses is making progress. Otherwise the cause may
+// be that a machine has changed its address.
 func stuckDueToSize(steps []step, stuck []int) bool {
 	return slices.ContainsFunc(stuck, func(i int) bool {
 		return slices.ContainsFunc(steps, func(s step) bool { return s.progressed() && s.between == steps[i].between })

@@ -29,7 +29,7 @@ type wire struct {
 	// flushing means that flush is writing, so no other goroutine may write.
 	flushing bool
 	out      []byte
-	spare    []byte // a buffer for out
+	spare    []byte // reusable buffer that replaces out during a flush
 }
 
 func newWire(conn net.Conn) *wire {
@@ -56,7 +56,7 @@ func smallSegment(raw syscall.RawConn) (size int) {
 }
 
 // put writes to the socket, waiting for space if necessary. Small segments are written one at a
-// time and marked as records that must not be merged. Otherwise the kernel would pass several
+// time with MSG_EOR, so that the kernel does not merge them. Otherwise it would pass several
 // segments to a device as one packet, which software along the path may treat as oversized and
 // drop.
 func (w *wire) put(b []byte) (n int, err error) {

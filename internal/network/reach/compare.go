@@ -14,7 +14,7 @@ type Clients uint8
 const (
 	// NoClients means that no client is connected.
 	NoClients Clients = iota
-	// ClientsAsked means that the clients were just probed, as far as the kernel allows, and still
+	// ClientsAsked means that the clients were just probed (if the kernel supports that) and still
 	// have time to respond.
 	ClientsAsked
 	// ClientsHeard means that a client recently sent something.
@@ -31,16 +31,16 @@ type Leader struct {
 	// CannotServe means that the leader cannot serve even the clients that reach it, because
 	// another program has the port.
 	CannotServe bool
-	// Up reports whether its client-facing interface exists and has a link.
+	// Up reports whether the leader's client-facing interface exists and has a link.
 	Up bool
-	// Partial means that it reaches clients, but not in every network in which the volume has an
-	// address.
+	// Partial means that the leader reaches clients in only some of the networks in which the
+	// volume has an address.
 	Partial bool
 	Clients Clients
 	Paths   Paths
 	Own     []ID
-	// Reached lists the addresses that responded recently, and Lost the addresses that have not
-	// responded for a while. Addresses in between are in neither list.
+	// Reached lists the addresses that responded recently, and Lost lists the addresses that have
+	// not responded for a while. Doubtful lists the addresses in between.
 	Reached, Doubtful, Lost []ID
 	// Required lists the addresses that an administrator requires the leader to reach, regardless
 	// of which other members reach them.
@@ -58,26 +58,26 @@ type Member struct {
 	Node uint64
 	// Eligible means that the member could take over now and serve clients.
 	Eligible bool
-	// Partial has the same meaning as in Leader.
+	// See Leader.Partial.
 	Partial bool
 	// View is the member's report. Known is set if there is a report.
 	View  View
 	Known bool
 }
 
-// Reason is the reason why leadership should move.
+// Reason explains why leadership should move.
 type Reason uint8
 
 // The values of Reason.
 const (
 	Stay         Reason = iota
 	CannotServe         // the leader cannot serve clients
-	NoCarrier           // its client-facing interface has no link, or is gone
-	CutOff              // it cannot reach machines on the client network that another member reaches
-	Unresponsive        // its address responds to no other member, and no client traffic arrives
-	Incomplete          // it does not reach all client networks, but another member does
-	BrokenPath          // full-size packets do not pass between it and clients, but do for another member
-	Blocked             // nothing arrives on the connections of clients whose machines respond
+	NoCarrier           // the leader's client-facing interface has no link, or is gone
+	CutOff              // another member reaches machines on the client network that the leader cannot
+	Unresponsive        // no other member gets a response from the volume's address, and no client traffic arrives
+	Incomplete          // another member reaches all client networks, but the leader does not
+	BrokenPath          // full-size packets pass between the clients and another member, but not the leader
+	Blocked             // the client machines respond, but no data arrives on their connections
 )
 
 // Observation holds the leader's findings about the client network.
@@ -88,7 +88,8 @@ type Observation struct {
 	Obstacles, Path string
 }
 
-// Describe explains why leadership should move away from the named node, which serves the address.
+// Describe explains why leadership should move away from node, the current leader, which serves the
+// volume at address.
 func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) string {
 	switch why {
 	case CutOff:
@@ -103,14 +104,14 @@ func (o *Observation) Describe(why Reason, node string, address netip.AddrPort) 
 	return o.Obstacles
 }
 
-// DescribeBlocked describes ClientsBlocked on the named node.
+// DescribeBlocked returns a message that explains the ClientsBlocked state on the named node.
 func DescribeBlocked(node string) string {
 	return "nothing arrives at node " + node + " on client connections, although the client machines respond"
 }
 
-// Compare returns the members that clients can reach better than the leader, and the reason.
-// Members that reach the most machines come first; ties keep their order. The reason is Stay if
-// there is no such member.
+// Compare returns the members that clients can reach better than they can reach the leader, and the
+// reason. The members that reach the most machines come first; ties keep their order. If no member
+// is better, the reason is Stay.
 func Compare(l *Leader, others []Member) (better []uint64, why Reason) {
 	eligible := slices.DeleteFunc(slices.Clone(others), func(m Member) bool { return !m.Eligible || !m.Known || !m.View.Up })
 	switch {
@@ -165,9 +166,9 @@ func sortByReach(members []Member) []uint64 {
 	return nodes
 }
 
-// surpassedBy reports whether a member reaches everything that the leader reaches, plus an address
-// that the leader has lost. Their own addresses do not count, because losing each other does not
-// show which of the two is cut off.
+// surpassedBy reports whether the member with view v reaches everything that the leader reaches,
+// plus an address that the leader has lost. The two nodes' own addresses are ignored: if they
+// cannot reach each other, that does not show which of them is cut off.
 func (l *Leader) surpassedBy(v *View) bool {
 	counts := func(id ID) bool { return !slices.Contains(v.Own, id) && !slices.Contains(l.Own, id) }
 	for _, ids := range [][]ID{l.Reached, l.Doubtful} {
@@ -178,8 +179,8 @@ func (l *Leader) surpassedBy(v *View) bool {
 	return slices.ContainsFunc(l.Lost, func(id ID) bool { return counts(id) && slices.Contains(v.Reached, id) })
 }
 
-// lostRequired returns the members that reach all required addresses, if the leader has lost any of
-// these addresses.
+// lostRequired returns the members that reach all required addresses. It returns nil unless the
+// leader has lost a required address.
 func (l *Leader) lostRequired(eligible []Member) []Member {
 	if !slices.ContainsFunc(l.Required, func(id ID) bool { return slices.Contains(l.Lost, id) }) {
 		return nil
@@ -197,9 +198,9 @@ func (l *Leader) sharedWith(v *View) bool {
 	})
 }
 
-// unresponsive reports whether the leader's address does not respond although nothing else is
-// wrong, as with a firewall. All members on the leader's network must agree. A single member is
-// trusted only if the clients are also silent.
+// unresponsive reports whether the volume's address fails to respond on an otherwise healthy
+// leader, for example because of a firewall. All members on the leader's network must agree. If
+// only one member reports the failure, the clients must also be silent.
 func (l *Leader) unresponsive(others []Member) bool {
 	silent := 0
 	for i := range others {

@@ -13,13 +13,14 @@ const Interval = 300 * time.Millisecond
 
 const (
 	// An address counts as reached while it has missed at most missReached probes, and as lost once
-	// it has missed missLost. The gap allows for the time that a report takes from one member to
-	// another: if all members lose an address simultaneously, none still claims to reach it when
-	// the first considers it lost.
+	// it has missed missLost. The gap allows for the delay of reports between members. If an
+	// address fails for all members simultaneously, they have all stopped reporting it as reached
+	// before any of them considers it lost.
 	missReached = 1
 	missLost    = 4
-	// Similarly, a lost address that returns stays doubtful for this many probes, so that no member
-	// claims to reach it while the leader still considers it lost.
+	// probation is the number of probes for which a lost address stays doubtful after it responds
+	// again. This keeps a member from reporting the address as reached while the leader still
+	// considers it lost.
 	probation = 2
 )
 

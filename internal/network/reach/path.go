@@ -2,8 +2,8 @@ package reach
 
 import "math/bits"
 
-// Path describes how full-size packets fare between a member and clients. ARP and NFS NULL calls
-// cannot show this, because they are small and cross no router.
+// Path describes how well full-size packets get through between a member and clients. ARP and NFS
+// NULL probes cannot show this, because they are small and cross no router.
 type Path uint8
 
 // The values of Path. With several clients, the greatest value applies.
@@ -22,7 +22,7 @@ const (
 	PathClear
 )
 
-// Broken reports whether clients on this path would be kept waiting.
+// Broken reports whether the path is bad enough to stall clients.
 func (p Path) Broken() bool { return p >= PathSilent && p <= PathLossy }
 
 // Paths holds one member's paths to clients.
@@ -34,8 +34,8 @@ type Paths struct {
 	Jumbo bool
 }
 
-// surpassedBy reports whether another member's paths, o, are clear where a path in p is broken, and
-// also wherever p is clear.
+// surpassedBy reports whether another member's paths, o, are better than p: a path that is broken
+// in p is clear in o, and every path that is clear in p is also clear in o.
 func (p Paths) surpassedBy(o Paths) bool {
 	if p.Near == PathClear && o.Near != PathClear || p.Far == PathClear && o.Far != PathClear {
 		return false
@@ -44,11 +44,11 @@ func (p Paths) surpassedBy(o Paths) bool {
 }
 
 const (
-	// clearPings is the number of consecutive answered pings that makes a path clear. It is long
-	// enough for all members to notice a client that comes back.
+	// clearPings is the number of consecutive answered pings after which a path counts as clear.
+	// That gives all members time to notice a client that has come back.
 	clearPings = 8
-	// lossyGaps is the number of separate gaps in the replies to the last 32 pings that makes a
-	// path lossy.
+	// A path counts as lossy if the last 32 pings include at least lossyGaps separate runs of
+	// missed replies.
 	lossyGaps = 5
 )
 
@@ -56,8 +56,8 @@ const (
 type Pings struct {
 	missed uint32 // one bit per missed large ping, the latest in the lowest bit
 	small  uint32 // likewise for answered small pings
-	// large and any report whether a large ping, or any ping, was ever answered. unrouted reports
-	// that the last ping could not be sent.
+	// large is set if a large ping was ever answered, and any is set if a ping of either size was.
+	// unrouted is set if there was no route for the last ping.
 	large, any, unrouted bool
 }
 

@@ -21,8 +21,8 @@ const ProbeInterval = 500 * time.Millisecond
 const (
 	// probeTimeout is the time limit for one probe.
 	probeTimeout = 600 * time.Millisecond
-	// renewAfter is the number of probes after which the connection is replaced, because new
-	// clients need new connections.
+	// renewAfter is the number of probes after which the Prober reconnects, to check that new
+	// clients can still connect.
 	renewAfter = 30
 	// nfsVersion is an NFS version that every volume supports.
 	nfsVersion = 4

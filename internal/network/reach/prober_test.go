@@ -70,10 +70,10 @@ func TestAsk(t *testing.T) {
 		t.Error(err)
 	}
 	if got := ask(); got != Silent {
-		t.Errorf("when nobody is there: %d", got)
+		t.Errorf("with no listener: %d", got)
 	}
 	a.Address = netip.AddrPort{}
 	if a.Probe(t.Context()) == nil {
-		t.Error("nobody answers")
+		t.Error("the probe succeeded without an address")
 	}
 }

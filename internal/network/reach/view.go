@@ -30,7 +30,7 @@ const (
 
 // View is a member's view of the client network.
 type View struct {
-	// Up reports whether its interface exists and has a link.
+	// Up reports whether the member's client-facing interface exists and has a link.
 	Up     bool
 	Answer Answer
 	// Own lists the member's own addresses. A failure to reach them does not count against other

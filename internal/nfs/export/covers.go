@@ -2,8 +2,8 @@ package export
 
 import "holdfast/internal/volume"
 
-// Covers reports whether the options o allow clients everything that other allows, as the same
-// users.
+// Covers reports whether o allows clients everything that other allows, and maps their users to the
+// same identities.
 func (o Options) Covers(other Options) bool {
 	if o.ReadOnly && !other.ReadOnly || o.grantsLess(other) {
 		return false
@@ -12,12 +12,12 @@ func (o Options) Covers(other Options) bool {
 	if squashed(mine.Squash) > squashed(theirs.Squash) {
 		return false
 	}
-	// A user that both option sets squash must map to the same identity. With NFS, this also
-	// applies to root's mapping.
+	// A user that both option sets squash must map to the same anonymous identity. This applies
+	// even if only root is squashed.
 	return mine.Squash == volume.SquashNone || mine.AnonUID == theirs.AnonUID && mine.AnonGID == theirs.AnonGID
 }
 
-// squashed orders the modes by how many users they make anonymous.
+// squashed returns a rank for m that is higher the more users m makes anonymous.
 func squashed(m volume.SquashMode) int {
 	return [...]int{volume.SquashNone: 0, volume.SquashRoot: 1, volume.SquashAll: 2}[m]
 }

@@ -63,8 +63,8 @@ var OptionNames = func() []string {
 	return append(names, "sync", "no_subtree_check")
 }()
 
-// switches are the options that an entry has or has not. Parsing, printing, comparing and the lists
-// in messages and help texts follow from this table.
+// switches lists the boolean options. Parsing, printing, comparison and the option lists in
+// messages and help texts are all driven by this table.
 var switches = []optionSwitch{
 	{off: "sec=sys", on: "sec=none", field: func(o *Options) *bool { return &o.NoAuth }, grants: same},
 	{off: "secure", on: "insecure", field: func(o *Options) *bool { return &o.Insecure }, grants: more},
@@ -82,11 +82,11 @@ type grant int
 
 const (
 	less grant = iota - 1
-	same       // or the difference is expressed by Options.rule
+	same       // no effect on rights, or Options.rule already reflects the effect
 	more
 )
 
-// setSwitch applies opt if it is in switches, and reports whether it is.
+// setSwitch applies opt if it is listed in switches, and reports whether it was listed.
 func (o *Options) setSwitch(opt string) bool {
 	for i := range switches {
 		if s := &switches[i]; opt == s.on || opt == s.off {

@@ -6,8 +6,8 @@ import (
 )
 
 // ignoredOptions lists the options of exports(5) that have no effect here, keyed by the part before
-// the equals sign. The value, if any, is an explanation for administrators who set the option on
-// purpose.
+// the equals sign. The value, if any, is an explanation for administrators, in case they set the
+// option on purpose.
 var ignoredOptions = map[string]string{
 	"sync":             "",
 	"no_subtree_check": "",
@@ -61,8 +61,7 @@ func IsIgnored(opt string) (why string, ok bool) {
 	return why, ok
 }
 
-// isRoot reports whether an fsid= value designates the root that clients of the kernel's NFSv4
-// server see.
+// isRoot reports whether an fsid= value marks an export as the NFSv4 root in the kernel's server.
 func isRoot(fsid string) bool { return fsid == "0" || fsid == "root" }
 
 // checkSupported returns an error if opt is an unsupported exports(5) option.

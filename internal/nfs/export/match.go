@@ -25,7 +25,7 @@ const (
 type Match struct {
 	Kind    MatchKind
 	Addr    netip.Addr   // MatchHost by address
-	Name    string       // MatchHost by name (lower case), MatchPattern: the pattern
+	Name    string       // the host name for MatchHost (lower case), or the pattern for MatchPattern
 	Network netip.Prefix // MatchNetwork
 }
 
@@ -100,8 +100,8 @@ func errNoClient(s string) error {
 	return NoClientError{fmt.Errorf("%q cannot be the address of a client: write a network such as 10.0.0.0/24, or * for all clients", s)}
 }
 
-// checkPattern refuses a pattern that is meant for addresses. Patterns are compared with host names
-// only, so it would match no client.
+// checkPattern rejects a pattern that looks like an address with wildcards. Patterns are compared
+// only with host names, so such a pattern would match no client.
 func checkPattern(name string) error {
 	if !strings.ContainsAny(name, "*?") {
 		return nil

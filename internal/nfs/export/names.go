@@ -35,10 +35,12 @@ const (
 	// silentAfter is the number of unanswered lookups after which callers stop waiting for lookups.
 	// A single timeout may be due to a distant name server.
 	silentAfter = 2
-	// firstLookupWait is how long after a name's first lookup starts clients wait for it if another
-	// entry already admits them but the name could change their rights.
+	// firstLookupWait limits the wait of a client that another entry already admits, but whose
+	// rights an unresolved name could change. It is measured from the start of the name's first
+	// lookup.
 	firstLookupWait = 500 * time.Millisecond
-	// giveUpAfter is how long a name stays unanswered before new mounts stop waiting for it.
+	// giveUpAfter is how long lookups of a name may go unanswered before new mounts stop waiting
+	// for the name.
 	giveUpAfter = 30 * time.Second
 )
 
@@ -53,7 +55,7 @@ type names struct {
 	saves    sync.WaitGroup
 
 	mu       sync.Mutex                     // guards all following fields
-	hosts    map[string]*lookup[netip.Addr] // includes the domains of patterns, which show early whether the name server responds
+	hosts    map[string]*lookup[netip.Addr] // includes the domains of patterns; resolving them reveals an unresponsive name server early
 	clients  map[netip.Addr]*lookup[string]
 	patterns []string // patterns in the client lists; if there are any, client names matter
 	inFlight int
@@ -61,8 +63,8 @@ type names struct {
 	saving   bool      // the file is being written
 	failed   bool      // the last write failed and will be retried
 	saved    time.Time // when the last write started
-	// unanswered counts the lookups that timed out since the last answer, and since is when the
-	// first of them timed out.
+	// unanswered is the number of lookups that have timed out after the last answer. The since
+	// field is the time of the first of these timeouts.
 	unanswered int
 	since      time.Time
 	next       chan struct{} // closed and replaced whenever a lookup finishes
@@ -90,7 +92,8 @@ func newNames(r Resolver, changed func()) *names {
 	}
 }
 
-// want records the names that exports use. Answers for names that were already in use are kept.
+// want sets the names to resolve to those in the exports' client lists. Answers for names that were
+// already in use are kept.
 func (s *names) want(exports []Export) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -177,7 +180,7 @@ func (s *names) client(addr netip.Addr) client {
 	return c
 }
 
-// knows reports whether it is already known if a name-based entry matches an address.
+// knows reports whether enough has been resolved to decide if the name-based entry m matches addr.
 func (s *names) knows(m *Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -219,8 +222,8 @@ var ErrSilent = errors.New("export: the name server is not responding")
 // Afterward, UnresolvedRules returns the rules that are still undecided.
 //
 // If another entry already admits the client, a name matters only if its entry has different
-// options. The wait is then limited to a short period after the name's first lookup, instead of
-// applying to each client.
+// options. In that case, Prepare waits only until firstLookupWait after the start of the name's
+// first lookup, so that later clients are not delayed too.
 func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	addr = canonical(addr)
 	for {
@@ -252,8 +255,8 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	}
 }
 
-// Unresolvable reports whether each name that the rules of an address still depend on has gone
-// unanswered for giveUpAfter.
+// Unresolvable reports whether all unresolved names that affect the rules for addr have gone
+// unanswered for at least giveUpAfter.
 func (t *Table) Unresolvable(addr netip.Addr) bool {
 	addr = canonical(addr)
 	hosts, name, _ := t.needs(addr)
@@ -305,9 +308,9 @@ func (s *names) recordTimeout(err error) {
 	}
 }
 
-// needs returns the host names on which the rules for an address depend, and whether they depend on
-// the address's own name. A name does not matter if the matching entry is at least as specific or
-// has the same options. entitled reports whether an export already admits the address.
+// needs returns the host names on which the rules for addr depend, and whether the rules depend on
+// the reverse lookup of addr. A name is irrelevant if an entry that already matches is at least as
+// specific or has the same options. entitled reports whether an export already admits addr.
 func (t *Table) needs(addr netip.Addr) (hosts []string, name, entitled bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()

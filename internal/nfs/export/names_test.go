@@ -213,7 +213,7 @@ func TestUnknown(t *testing.T) {
 		r.set(func() { r.err = errors.New("the network is unreachable") })
 		time.Sleep(refreshHosts + 2*time.Second)
 		if got := table.Unknown(); len(got) != 1 {
-			t.Errorf("while nobody can be asked: %q", got)
+			t.Errorf("while the resolver is unreachable: %q", got)
 		}
 		r.set(func() { r.err = nil })
 		r.set(func() { r.hosts["cleint.example.com"] = []string{"10.0.0.2"} })
@@ -324,7 +324,7 @@ func TestSilentNameServer(t *testing.T) {
 			}
 		}
 		if _, silent := table.Silent(); silent {
-			t.Error("silent before anybody has asked")
+			t.Error("reported as silent before any lookup")
 		}
 		time.Sleep(3 * retryEvery)
 		if since, silent := table.Silent(); !silent || time.Since(since) < retryEvery {

@@ -16,13 +16,15 @@ import (
 // saveEvery is the minimum interval between writes of the file.
 const saveEvery = 5 * time.Second
 
-// remembered is the file format for the name server's last answers. After a power failure, the name
-// server may start later than this node, or may even need this volume to start.
+// remembered is the file format for the name server's last answers. They are saved because, after a
+// power failure, the name server may start later than this node, or may even need this volume in
+// order to start.
 type remembered struct {
 	// Hosts holds the addresses of the names in client lists. An empty list means that the name
 	// does not exist.
 	Hosts map[string][]netip.Addr `json:"hosts"`
-	// Clients holds the names of the addresses that match patterns in client lists.
+	// Clients maps client addresses to their host names. It includes only clients that match a
+	// pattern in a client list.
 	Clients map[netip.Addr][]string `json:"clients,omitempty"`
 }
 

@@ -20,7 +20,7 @@ type Table struct {
 
 	mu      sync.RWMutex // guards all following fields
 	exports []Export
-	ids     []uint32 // IDs of exports
+	ids     []uint32 // the ID of each element of exports
 	// answers caches the rules of the clients seen so far. It is replaced whenever any of its
 	// inputs changes. The slices are never modified.
 	answers map[netip.Addr]answer
@@ -166,7 +166,7 @@ func (t *Table) compute(addr netip.Addr) answer {
 	return a
 }
 
-// forget clears the cache because a name resolves differently.
+// forget clears the cache. It is called when the answer for a name changes.
 func (t *Table) forget() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -176,7 +176,7 @@ func (t *Table) forget() {
 // client holds the known information about a client.
 type client struct {
 	addr  netip.Addr
-	names []string            // names that the address resolves to and that resolve back to it
+	names []string            // reverse lookup results, confirmed by a forward lookup
 	hosts map[string]struct{} // names in client lists that resolve to the address
 }
 

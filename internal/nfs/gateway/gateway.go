@@ -1,8 +1,8 @@
-// Package gateway routes each NFS request on one node. It decides whether a request is served as a
-// read under the leader's lease or proposed to the log, tracks which connection waits for which
-// reply, and decides when clients must go to another node. It has no goroutines, clock, network or
-// disk of its own: package node drives it with real connections and a real Raft group, and the
-// simulator with simulated ones.
+// Package gateway routes the NFS requests that arrive at a node. It decides whether a request is
+// served as a read under the leader's lease or proposed to the log, tracks which connection waits
+// for which reply, and decides when clients must go to another node. It has no goroutines, clock,
+// network or disk of its own. Package node drives it with real connections and a real Raft group,
+// and the simulator drives it with simulated ones.
 package gateway
 
 import (
@@ -48,8 +48,8 @@ type Raft interface {
 	Propose(entry []byte) error
 }
 
-// Conn is a client's connection. It carries replies and is the key to which back channels are
-// bound. Implementations must be comparable.
+// Conn is a client's connection. It carries replies and serves as the key for back channel
+// bindings, so implementations must be comparable.
 type Conn interface {
 	nfs4.BackChannel
 	// Reply sends one RPC record. It takes ownership of the slice.
@@ -68,7 +68,7 @@ type queuer interface {
 type Clock interface {
 	// WallNS returns the Unix time in nanoseconds, for file timestamps.
 	WallNS() int64
-	// MonotonicNS returns a time in nanoseconds that never steps. Leases are measured with it.
+	// MonotonicNS returns a monotonic time in nanoseconds, for measuring leases.
 	MonotonicNS() int64
 	// Random returns a random number.
 	Random() uint64
@@ -89,8 +89,8 @@ type Config struct {
 	// UnresolvedRules, if set, returns the rules that may apply to the client instead, depending on
 	// host names that are not resolved yet.
 	UnresolvedRules func(client netip.AddrPort) []volume.UnresolvedRule
-	// Unresolvable, if set, reports whether those names have been unresolved for so long that a new
-	// mount should be refused rather than kept waiting.
+	// Unresolvable, if set, reports whether the host names that affect the client have been
+	// unresolved for so long that a new mount should be refused rather than kept waiting.
 	Unresolvable func(client netip.Addr) bool
 	// Groups, if set, returns the sorted list of all Unix groups of a client's user, or nil if this
 	// node does not know the user. If a lookup is needed first, resolved is closed when it
@@ -99,7 +99,8 @@ type Config struct {
 	// LookupID, if set, returns the numeric ID for a user or group name sent by a client. resolved
 	// has the same meaning as for Groups.
 	LookupID func(client netip.Addr, name string, group bool) (id uint32, known bool, resolved <-chan struct{})
-	// Full reports whether growth must be refused, because a replica is below its reserve.
+	// Full reports whether requests that need more space must be refused, because a replica's free
+	// space is below its reserve.
 	Full func() bool
 	// Refused, if set, is called for each client that is refused a mount or all access.
 	Refused func(Refusal)
@@ -202,7 +203,8 @@ type Request struct {
 	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
 	// must then call ResolveIDs.
 	PendingLookup <-chan struct{}
-	// Postponed is true if Decode could not determine the client's access and asked it to retry.
+	// Postponed is true if Decode could not determine the client's access and asked the client to
+	// retry.
 	Postponed bool
 	program   volume.Program
 	// Operation identifies the main operation of an NFSv4 compound, for statistics.
@@ -305,8 +307,8 @@ func (g *Gateway) resolveGroups(req *Request) {
 	}
 }
 
-// union returns the groups in known, which is sorted, followed by the groups in named that are not
-// in known.
+// union returns known followed by the groups in named that known does not contain. known must be
+// sorted.
 func union(known, named []uint32) []uint32 {
 	all := slices.Clip(known)
 	for _, g := range named {
@@ -385,8 +387,9 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		return nil
 	}
 	damage := g.cfg.Volume.Read(&req.Request, reply)
-	// The state that was read is current only if the lease is still held afterwards. An entry that
-	// fails partway stops the replica, but readers may see its effects before that.
+	// The data just read is current only if the lease is still held afterward. Also check for
+	// failure: an entry that fails partway stops the replica, but readers may see its partial
+	// effects first.
 	if g.cfg.Volume.Failed() || g.serving() == nil {
 		reply.Truncate(start)
 		return ErrNotServing
@@ -406,11 +409,12 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	return nil
 }
 
-// Propose sends a mutating request on its way through the log; the reply goes to conn when the
-// entry is applied, and done is called once when the gateway needs the request no longer, whatever
-// became of it: with the reply, which it may look at and not keep, or nil if there is none.
+// Propose submits a mutating request to the log. The reply is sent to conn when the entry is
+// applied. done is called once, when the gateway no longer needs the request, regardless of the
+// outcome. It receives the reply, which it may read but not retain, or nil if there is no reply.
 // buf ends with the call's arguments. The bytes before them are overwritten with the entry's header
-// if they suffice (see volume.HeadroomBytes). After an error done is not called.
+// if there are enough of them (see volume.HeadroomBytes). If Propose returns an error, done is not
+// called.
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	ready, err := g.admit(conn, req)
 	if err != nil {
@@ -481,8 +485,8 @@ func (g *Gateway) StartInquiry(req *Request) *nfs4.Inquiry {
 	return l.leader.Inquire(&req.Request, &req.compound)
 }
 
-// FinishInquiry completes an inquiry after all holders have been queried. It calls then once, when
-// their answers have been applied or never will be.
+// FinishInquiry completes an inquiry after all holders have been queried. It invokes the callback
+// once, when their answers have been applied or it is certain that they never will be.
 func (g *Gateway) FinishInquiry(q *nfs4.Inquiry, then func()) {
 	payload := q.Command()
 	if payload == nil {
@@ -509,8 +513,8 @@ func (g *Gateway) nextProposal() uint64 {
 	return g.cfg.Node<<counterBits | g.counter.Add(1)&(1<<counterBits-1)
 }
 
-// frame encodes e, whose arguments are the end of buf. It avoids copying them if the header fits in
-// front.
+// frame encodes e, whose arguments are at the end of buf. It avoids copying the arguments if the
+// header fits in front of them.
 func frame(e *volume.Entry, buf []byte) []byte {
 	start := len(buf) - len(e.Call.Args) - e.HeaderBytes()
 	if start < 0 {
@@ -600,9 +604,9 @@ func (g *Gateway) NewLeader() *nfs4.Leader {
 	return nfs4.NewLeader(g.cfg.NFS4, g.cfg.Volume, g.cfg.Clock.MonotonicNS())
 }
 
-// Lead starts serving after the node has become leader in term. leader must have been created since
-// then, so that no volatile state survives from an earlier term. The caller runs leader.Run for as
-// long as the node leads.
+// Lead starts serving after the node has become leader in term. The leader argument must have been
+// created after the election, so that no volatile state survives from an earlier term. The caller
+// runs leader.Run for as long as the node leads.
 func (g *Gateway) Lead(term uint64, leader *nfs4.Leader) {
 	g.current.Store(&leadership{term: term, leader: leader})
 }
@@ -622,9 +626,9 @@ func (g *Gateway) Follow() {
 	}
 }
 
-// Tick does the leader's periodic work: it proposes the expiry of client leases and old recorded
-// replies, and access time updates for files that were read. It must be called from a single
-// goroutine.
+// Tick does the leader's periodic work. It proposes entries that expire client leases, drop old
+// cached replies, and update the access times of files that were read. It must be called from a
+// single goroutine.
 func (g *Gateway) Tick() {
 	l := g.serving()
 	if l == nil {

@@ -25,9 +25,9 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 	if len(unresolved) == 0 || !ok {
 		return false
 	}
-	// A refusal would cause errors in the applications of a client that has already mounted. A new
-	// mount has no applications yet, and should fail rather than hang for as long as the name
-	// server does.
+	// Refusing a client that has already mounted would cause errors in its applications. A new
+	// mount has no applications yet, so it should fail rather than hang until the name server
+	// recovers.
 	if len(req.Rules) == 0 && (mount.Mounts(&req.Call) || req.compound.Mounts()) && g.cfg.Unresolvable != nil && g.cfg.Unresolvable(req.Client.Addr()) {
 		return false
 	}

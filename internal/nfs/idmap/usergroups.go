@@ -34,18 +34,18 @@ const (
 
 	// timeout is how long a call waits for an answer. An id process that takes longer is killed.
 	timeout = 3 * time.Second
-	// An answer is looked up again after refresh, and the old answer is used in the meantime. A
-	// failed lookup is repeated after retry.
+	// refresh is the age at which an answer is looked up again; the old answer is used in the
+	// meantime. retry is the delay before a failed lookup is repeated.
 	refresh = 5 * time.Minute
 	retry   = 30 * time.Second
-	// MaxGroups is the maximum number of groups used for a user. Every change that the user makes
-	// lists them all.
+	// MaxGroups is the maximum number of groups used for a user. It is limited because every log
+	// entry for the user's changes lists all of the groups.
 	MaxGroups = 4096
 	// maxName is the maximum length of a name, including its domain.
 	maxName = 320
 )
 
-// Table caches the groups of the users that have been requested. It is safe for concurrent use.
+// Table caches the results of user and group lookups. It is safe for concurrent use.
 type Table struct {
 	log    *slog.Logger
 	lookup func(ctx context.Context, q query) ([]uint32, error)
@@ -63,8 +63,9 @@ type query struct {
 	name, database string
 }
 
-// user is a query's cache entry. Its last answer stands until there is a new answer, because the
-// name service may stop knowing a user merely by losing contact with its directory server.
+// user is the cache entry for a query. A failed or empty lookup does not replace the last answer,
+// because the name service may report a user as unknown merely because it has lost contact with its
+// directory server.
 type user struct {
 	groups  []uint32 // nil if unknown
 	due     time.Time
@@ -145,8 +146,8 @@ func (t *Table) answer(client netip.Addr, q query) (numbers []uint32, settled <-
 	}
 }
 
-// Wait waits until a channel from Groups is closed, but no longer than a call may wait for its
-// groups.
+// Wait blocks until settled, a channel returned by Groups, is closed, the lookup timeout elapses,
+// or ctx is done.
 func Wait(ctx context.Context, settled <-chan struct{}) {
 	late := time.NewTimer(timeout)
 	defer late.Stop()
@@ -213,8 +214,8 @@ func (t *Table) recordResult(err error) {
 	t.failed, t.failedAt = err, time.Now()
 }
 
-// Failure returns the error of the last lookup. It returns nil if that lookup succeeded, or is so
-// old that no client has needed another.
+// Failure returns the error of the last lookup. It returns nil if that lookup succeeded, or if the
+// failure is old and no client has needed a lookup since.
 func (t *Table) Failure() error {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -245,8 +246,8 @@ func lookup(ctx context.Context, q query) ([]uint32, error) {
 	return parse(out)
 }
 
-// run returns a program's output. The exit code unknown, which means that some keys were not found,
-// is not an error.
+// run runs a program and returns its output. unknown is the exit code with which the program
+// reports that a key was not found; it is not treated as an error.
 func run(ctx context.Context, unknown int, name string, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}

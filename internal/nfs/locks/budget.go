@@ -12,7 +12,7 @@ const (
 	lockOwnerBytes = 256
 	rangeBytes     = 256
 
-	// hostShare is the divisor of the budget that gives one address's share.
+	// hostShare limits the clients of one address to 1/hostShare of the budget.
 	hostShare = 4
 )
 
@@ -105,7 +105,7 @@ func (t *Budget) detachHost(c *Client) {
 	}
 }
 
-// HasSpace reports whether a client may use n more bytes. If not, it records the limit.
+// HasSpace reports whether a client may use n more bytes. If not, it records which limit was hit.
 func (t *Budget) HasSpace(c *Client, n int) bool { return t.hasSpace(c.host, n) }
 
 func (t *Budget) hasSpace(h *host, n int) bool {

@@ -6,12 +6,13 @@ import (
 	"strings"
 )
 
-// Protocol is an NFS version whose clients have a lease. It keeps its own records of them, and can
-// store those in the table's KV under keys that start with ProtocolKeys or a greater byte.
+// Protocol is an NFS version whose clients have a lease. It keeps its own client records, and can
+// store them in the table's KV under keys that start with ProtocolKeys or a greater byte.
 type Protocol interface {
 	// Forget deletes the protocol's records of a client that the table is dropping.
 	Forget(kv KV, id ClientID)
-	// CountsToward reports whether dropping a client would help with one of the protocol's limits.
+	// CountsToward reports whether the client counts toward l, one of the protocol's own limits, so
+	// that dropping the client would help.
 	CountsToward(id ClientID, l Limit) bool
 }
 
@@ -38,9 +39,9 @@ func (t *Table) IsLinux(id ClientID) bool {
 
 func (c *Client) isLinux() bool { return strings.HasPrefix(c.owner, "Linux NFSv4.") }
 
-// LimitForNewClient returns the limit that another client at addr, with an owner name of the given
-// length, would exceed, or "" if there is none. helps reports whether dropping a client would count
-// against that limit.
+// LimitForNewClient returns the limit that would be exceeded by adding a client at addr with an
+// owner name of ownerBytes bytes, or "" if there is none. helps reports whether dropping a given
+// client would free capacity under that limit.
 func (t *Table) LimitForNewClient(addr string, ownerBytes int) (l Limit, helps func(*Client) bool) {
 	h := t.Budget.hosts[hostAddr(addr)]
 	if h == nil {
@@ -89,7 +90,8 @@ func (t *Table) SetAddr(kv KV, c *Client, addr string) {
 	t.mirror.putClient(kv, c)
 }
 
-// SetReady allows a client to open and lock files. It reports false if the client was ready before.
+// SetReady allows a client to open and lock files. It returns false if the client was already
+// ready.
 func (t *Table) SetReady(kv KV, c *Client) bool {
 	if c.ready {
 		return false
@@ -99,7 +101,7 @@ func (t *Table) SetReady(kv KV, c *Client) bool {
 	return true
 }
 
-// drop removes a client that has a lease, and all its state.
+// drop removes a lease-based client and all of its state.
 func (t *Table) drop(kv KV, c *Client) Dropped {
 	if c.lapsed != 0 && c.mayHoldLocks() {
 		t.index.recordRevocation(c, 0, RevokedAll)

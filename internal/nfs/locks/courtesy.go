@@ -51,7 +51,7 @@ func (t *Table) setLapsed(c *Client, since int64) {
 // AnyCourtesy reports whether there are courtesy clients.
 func (t *Table) AnyCourtesy() bool { return len(t.courtesy) > 0 }
 
-// Courtesy returns the IDs of the courtesy clients, longest expired first.
+// Courtesy returns the IDs of the courtesy clients, in the order in which their leases expired.
 func (t *Table) Courtesy() []ClientID {
 	var out []ClientID
 	for _, c := range t.courtesyClients() {
@@ -60,7 +60,7 @@ func (t *Table) Courtesy() []ClientID {
 	return out
 }
 
-// courtesyClients returns the courtesy clients, longest expired first.
+// courtesyClients returns the courtesy clients, in the order in which their leases expired.
 func (t *Table) courtesyClients() []*Client {
 	out := make([]*Client, 0, len(t.courtesy))
 	for _, c := range t.courtesy {
@@ -81,8 +81,8 @@ func (c *Client) opensOf(f *file) (all []*open) {
 	return all
 }
 
-// courtesyOpens returns the opens of courtesy clients that conflict with an OPEN or, if Deny is 0,
-// with an access to the file.
+// courtesyOpens returns the opens that belong to courtesy clients and conflict with a. If a.Deny is
+// 0, a may describe a plain access to the file instead of an OPEN.
 func (t *Table) courtesyOpens(a *OpenArgs) (all []*open) {
 	f := t.index.files[a.Ino]
 	if f == nil {
@@ -139,8 +139,9 @@ func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
 	return d, true
 }
 
-// conflict returns a conflicting lock. It prefers the lock of a client with a valid lease, so that
-// a courtesy client keeps its lock while the request would be denied anyway.
+// conflict returns a lock that conflicts with the request. It prefers a lock whose client has a
+// valid lease, so that a courtesy client does not lose its lock to a request that would be denied
+// anyway.
 func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangelock.Lock[*lockOwner], bool) {
 	first, ok := f.locks.Conflict(orNoOwner(owner), r, write)
 	if ok && first.Owner.client.lapsed != 0 {
@@ -183,13 +184,14 @@ func (t *Delegations) expire(kv KV, c *Client, id uint64) {
 	t.mirror.putDelegation(kv, d)
 }
 
-// mayHoldLocks reports whether a client holds locks, or delegations that may hide locks.
+// mayHoldLocks reports whether a client holds locks, or holds delegations under which it may have
+// locked files locally.
 func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegated() > 0 }
 
-// EvictCourtesyClient drops a courtesy client after a request from addr has hit a limit, if that
-// can help. It cannot help a client that has reached its own per-client limit. Clients without
-// locks are dropped first, then the longest expired. It reports whether the request should be
-// retried.
+// EvictCourtesyClient drops a courtesy client to free capacity after a request from addr has hit a
+// limit. It does nothing if that would not help, as with per-client limits. It prefers clients
+// without locks, and then the client whose lease expired first. It reports whether the request
+// should be retried.
 func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
 	var victim *Client
 	for _, c := range t.courtesyClients() {
@@ -233,11 +235,11 @@ const (
 	RevokedDelegation Revoked = "delegation"
 	RevokedLock       Revoked = "lock"
 	RevokedOpen       Revoked = "open"
-	// RevokedAll is everything that a courtesy client with locks or delegations held.
+	// RevokedAll means that a courtesy client with locks or delegations lost all of its state.
 	RevokedAll Revoked = "all"
 )
 
-// Revocation is one loss of state, for the cluster's events.
+// Revocation records that a client lost state, so that it can be reported as a cluster event.
 type Revocation struct {
 	// Owner and Addr identify the client.
 	Owner, Addr string

@@ -20,7 +20,8 @@ const maxSearch = 200
 type search struct {
 	t    *Queue
 	from *lockOwner
-	// since is the counter value after which an NFSv4 waiter must have retried in order to count.
+	// since is a counter value. An NFSv4 waiter is considered only if its last request came after
+	// it.
 	since uint64
 	left  int
 	seen  map[*lockOwner]bool
@@ -32,7 +33,7 @@ type search struct {
 // at the owner's previous request for the lock, or 0 if there was none. If a deadlock is possible
 // but not certain, deadlock returns the waiters that must retry to confirm it.
 func (t *Queue) deadlock(f *file, o *lockOwner, r rangelock.Range, write bool, asked uint64) (certain bool, ask []Waiter) {
-	if o == nil { // the owner holds nothing that another could wait for
+	if o == nil { // the owner holds no locks, so no other owner can be waiting for it
 		return false, nil
 	}
 	for _, since := range []uint64{asked, 0} {

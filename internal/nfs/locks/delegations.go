@@ -26,8 +26,8 @@ import (
 
 const (
 	delegationBytes = 640 // plus the file handle
-	// delegationShare is the divisor of the budget that gives the usage above which no delegations
-	// are granted. Delegations are only an optimization, whereas opens and locks are essential.
+	// delegationShare stops new delegations once usage exceeds 1/delegationShare of the budget.
+	// Delegations are only an optimization, whereas opens and locks are essential.
 	delegationShare = 2
 	// maxRecentRecalls limits the number of files tracked as recently recalled.
 	maxRecentRecalls = 1024
@@ -74,7 +74,7 @@ type delegation struct {
 	// client knows it.
 	write  bool
 	change uint64
-	// refused is when one of the client's writes was first refused, or 0 if none was.
+	// refused is the time at which a write by the client was first refused, or 0 if none has been.
 	refused int64
 }
 
@@ -135,9 +135,10 @@ func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
 	return t.budget.bytes+n <= t.budget.limit/delegationShare && c.host.bytes+n <= t.budget.limit/hostShare/delegationShare
 }
 
-// BreakDelegations starts recalling the delegations of a file that clients other than by hold, and
-// reports whether the request must wait for them. It is called for a request that changes the file
-// or opens it for changes. Delegations that are overdue or belong to courtesy clients are revoked.
+// BreakDelegations starts recalling a file's delegations, except the one held by the requesting
+// client (by), and reports whether the request must wait for them. It is called for a request that
+// changes the file or opens it for writing. Delegations that are overdue or belong to courtesy
+// clients are revoked.
 func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
 	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
@@ -310,9 +311,10 @@ func (t *Delegations) HoldsDelegations(id ClientID) bool {
 	return c != nil && c.delegated() > 0
 }
 
-// DelegatedToOthers reports whether clients other than by have delegations of a file, and whether
-// all of them are being recalled. It ignores delegations that BreakDelegations would revoke.
-// Revocation is left to the request itself, which may yet fail its permission check.
+// DelegatedToOthers reports whether any client except the requesting client (by) has a delegation
+// of the file, and whether all such delegations are being recalled. It ignores delegations that
+// BreakDelegations would revoke. Revocation is left to the request itself, which may still fail its
+// permission check.
 func (t *Delegations) DelegatedToOthers(by ClientID, ino volume.Ino) (others, all bool) {
 	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
@@ -355,7 +357,8 @@ func (t *Delegations) findDelegation(id ClientID, sid StateID) (*delegation, Sta
 	return d, compareSeqid(sid.Seqid, 1)
 }
 
-// checkIO is Opens.CheckIO under a delegation, whose own status is st.
+// checkIO implements Opens.CheckIO for a delegation stateid. st is the result of looking up the
+// stateid.
 func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
 	switch {
 	case st != OK:
@@ -457,7 +460,7 @@ func (t *Delegations) dropDelegations(kv KV, c *Client) (out Dropped) {
 	return out
 }
 
-// delegated counts the delegations that a client still has.
+// delegated returns the number of delegations that the client still holds.
 func (c *Client) delegated() int { return len(c.delegations) - c.revoked - c.expired }
 
 // TakeRecalling reports whether any recall has started since the last call.
@@ -514,7 +517,7 @@ func (t *Delegations) clearRecentRecall(kv KV, ino volume.Ino) {
 	kv.Del(t.mirror.numberKey(keyRecentRecall, uint64(ino)))
 }
 
-// overdueBit is stored in the word of a delegation's phase.
+// overdueBit marks an overdue delegation. It is stored in the same word as the phase.
 const overdueBit = 1 << 31
 
 func (t *mirror) putDelegation(kv KV, d *delegation) {

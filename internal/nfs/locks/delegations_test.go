@@ -38,7 +38,7 @@ func TestDelegationEligibility(t *testing.T) {
 		{"with another reader", func(w *world, _, other ClientID) { w.open(other, "x", 5, AccessRead, 0) }, true},
 		{"with a writer", func(w *world, _, other ClientID) { w.open(other, "x", 5, AccessWrite, 0) }, false},
 		{"its own writer", func(w *world, id, _ ClientID) { w.open(id, "x", 5, AccessWrite, 0) }, false},
-		{"with one who denies writing", func(w *world, _, other ClientID) { w.open(other, "x", 5, AccessRead, DenyWrite) }, false},
+		{"with an open that denies writing", func(w *world, _, other ClientID) { w.open(other, "x", 5, AccessRead, DenyWrite) }, false},
 		{"with a lock of NFSv3", func(w *world, _, _ ClientID) {
 			_, _, st := w.V3.LockV3(w.kv, &V3Request{V3Lock: V3Lock{V3Owner: V3Owner{Addr: "10.0.0.9", Name: "ws"}, Ino: 5}})
 			w.want("LockV3", st, OK)
@@ -87,7 +87,7 @@ func TestRecall(t *testing.T) {
 		t.Errorf("a's change: out %v, recalls %v, want b's", out, w.Delegations.Recalls())
 	}
 	if out, _ := w.Delegations.BreakDelegations(w.kv, 0, 5, 101*second); !out || len(w.Delegations.Recalls()) != 2 {
-		t.Errorf("a stranger's change: out %v, recalls %v, want both", out, w.Delegations.Recalls())
+		t.Errorf("change by an unknown client: out %v, recalls %v, want both", out, w.Delegations.Recalls())
 	}
 	w.check()
 	for i, id := range ids {
@@ -192,7 +192,7 @@ func (w *world) delegationOf(id ClientID) uint64 {
 func TestCourtesyClientsLoseDelegations(t *testing.T) {
 	w, ids, sids := delegated(t, "a", "b")
 	w.Lapse(w.kv, ids[0], 100*second)
-	w.want("a's, which nobody wants", w.Opens.TestStateID(ids[0], sids[0]), OK)
+	w.want("a's uncontended delegation", w.Opens.TestStateID(ids[0], sids[0]), OK)
 	if out, _ := w.Delegations.BreakDelegations(w.kv, ids[1], 5, 100*second); out {
 		t.Error("a courtesy client's delegation is waited for")
 	}

@@ -14,8 +14,8 @@ import (
 // ErrCorrupt is returned by Load for keys or values that Table cannot have written.
 var ErrCorrupt = errors.New("stored protocol state is malformed")
 
-// MaxStoredBytes limits strings when they are loaded. They were checked against the limits in
-// effect when they were written.
+// MaxStoredBytes is the maximum length of a string read from stored state. It is generous because
+// each string was checked against the limits in effect when it was written.
 const MaxStoredBytes = 1 << 20
 
 // Load replaces the tables with the contents of a KV. scan calls its argument for every key and
@@ -41,7 +41,7 @@ type loader struct {
 // Corrupt returns an ErrCorrupt that says what is wrong with a record.
 func Corrupt(key []byte, why string) error { return fmt.Errorf("%w: key %x: %s", ErrCorrupt, key, why) }
 
-// keyBytes are the lengths of keys by their first byte; those of addresses vary.
+// keyBytes maps the first byte of a key to the key's length. Address keys vary in length.
 var keyBytes = map[byte]int{keyMeta: 1, keyClient: 9, keyOpen: 9, keyLock: 9, keyRange: 25, keyBudget: 1, keyWaiter: 9,
 	keyV3Client: 9, keyV3Owner: 9, keyV3Share: 9, keyV3Waiter: 9, keyDelegation: 9, keyRecentRecall: 9}
 

@@ -22,8 +22,8 @@ func (k *TxKV) Del(key []byte) { k.Tx.Del(stateKey, key) }
 // Scan calls fn for every record, in key order.
 func (k *TxKV) Scan(fn func(key, value []byte) error) error { return k.Tx.ScanState(stateKey, fn) }
 
-// Observer is told about changes for which clients with a lease must be called back. Its methods
-// run in apply and must not block.
+// Observer is notified of changes that require callbacks to lease-based clients. Its methods run in
+// apply and must not block.
 type Observer interface {
 	// DelegationsChanged reports that delegations may have been granted, recalled or revoked.
 	DelegationsChanged()
@@ -71,7 +71,7 @@ func (m *Manager) WriteDelegated(ino volume.Ino) bool {
 	return ok
 }
 
-// Observe does the work of volume.Guard.Observe.
+// Observe implements volume.Guard.Observe.
 func (m *Manager) Observe(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	if _, ok := m.Table.Delegations.OtherWriter(ClientID(tx.Client()), ino); !ok {
 		return volume.OK
@@ -156,8 +156,8 @@ func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
 	m.serveV3(tx, "", func(kv KV) (Dropped, Status) { return m.Table.V3.RevokeGrant(kv, id), OK })
 }
 
-// RemovedV3 returns the unlinked files that only NFSv3 clients hold and that have not changed since
-// the given time.
+// RemovedV3 returns the unlinked files that are held only by NFSv3 clients and have not changed
+// since the given time.
 func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
 	v.View(func(tx *volume.Tx) {
 		for _, ino := range tx.Orphans() {
@@ -228,13 +228,14 @@ func (m *Manager) GrantedV3(v *volume.Volume, id uint64) (found bool) {
 	return found
 }
 
-// ContestedV3 reports whether another request wants the lock of a grant.
+// ContestedV3 reports whether another request is waiting for the lock granted as id.
 func (m *Manager) ContestedV3(v *volume.Volume, id uint64) (contested bool) {
 	v.View(func(*volume.Tx) { contested = m.Table.Queue.Contested(id) })
 	return contested
 }
 
-// HeldV3 reports whether RestartedV3 would free any locks or waits, and any share reservations.
+// HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
+// release any share reservations (shares).
 func (m *Manager) HeldV3(v *volume.Volume, addr, name string, nsmState int32) (locks, shares bool) {
 	v.View(func(*volume.Tx) { locks, shares = m.Table.V3.HeldV3(addr, name, nsmState) })
 	return locks, shares
@@ -250,8 +251,8 @@ func (m *Manager) StatesV3(v *volume.Volume, addr, name string) (all []int32) {
 // must not block. OnGrant must be called before the manager is used.
 func (m *Manager) OnGrant(fn func()) { m.granted = fn }
 
-// Signal announces new grants and changes of delegations. A protocol calls it after it has changed
-// the table in an entry.
+// Signal notifies the listeners of new grants and delegation changes. A protocol calls it after
+// changing the table while applying an entry.
 func (m *Manager) Signal() {
 	if m.Table.Queue.TakeGranted() {
 		m.granted()

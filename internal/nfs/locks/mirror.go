@@ -20,7 +20,8 @@ const (
 	keyRecentRecall = 'l' // inode
 	keyOverdue      = 'm' // address
 
-	// ProtocolKeys is the first byte of the lowest key that belongs to a Protocol.
+	// ProtocolKeys is the start of the key range reserved for a Protocol: its keys start with this
+	// byte or a greater one.
 	ProtocolKeys = 'v'
 )
 

@@ -5,7 +5,7 @@ import "holdfast/internal/volume"
 // combo returns the bit that represents a pair of share access and deny modes in open.combos.
 func combo(access, deny uint32) uint16 { return 1 << (access<<2 | deny) }
 
-// union returns the access and deny bits of all pairs in combos together.
+// union returns the bitwise OR of the access modes and of the deny modes in combos.
 func union(combos uint16) (access, deny uint32) {
 	for i := uint32(0); i < 16; i++ {
 		if combos&(1<<i) != 0 {
@@ -16,7 +16,7 @@ func union(combos uint16) (access, deny uint32) {
 	return access, deny
 }
 
-// within returns the pairs of combos that ask for no more than access and deny.
+// within returns the pairs in combos whose modes are subsets of access and deny.
 func within(combos uint16, access, deny uint32) uint16 {
 	var out uint16
 	for i := uint32(0); i < 16; i++ {
@@ -31,7 +31,7 @@ func validShare(access, deny uint32) bool {
 	return access >= AccessRead && access <= AccessBoth && deny <= DenyBoth
 }
 
-// count adds n for each bit of access and deny to the file's counts.
+// count adds n to the file's counter for each bit that is set in access or deny.
 func (f *file) count(access, deny uint32, n int) {
 	for bit := range 2 {
 		if access&(1<<bit) != 0 {
@@ -61,7 +61,8 @@ func (t *Opens) CheckOpen(a *OpenArgs) Status {
 	return st
 }
 
-// checkOpen also returns the client and the open that the request would add to, if any.
+// checkOpen is like CheckOpen, but also returns the client and the existing open that the request
+// would upgrade, if any.
 func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
 	c := t.index.clients[a.Client]
 	if c == nil {
@@ -161,8 +162,8 @@ func (t *Opens) Close(kv KV, client ClientID, ino volume.Ino, sid StateID) (Clos
 	return CloseResult{StateID: InvalidStateID, LastClose: !t.index.inUse(ino), Notify: t.queue.wake(kv, o.file)}, OK
 }
 
-// dropOpen removes an open with its lock states. The caller must wake the file's waiters, once
-// after all the opens that it drops.
+// dropOpen removes an open and its lock states. The caller must wake the file's waiters, but only
+// once, after dropping all opens.
 func (t *Opens) dropOpen(kv KV, o *open) {
 	f := o.file
 	for len(o.locks) > 0 {

@@ -85,8 +85,8 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	return LockResult{StateID: l.stateID(), Notify: toNotify}, OK
 }
 
-// lockNeeds returns the share access that the open behind a lock must have (RFC 8881 section
-// 18.10.3).
+// lockNeeds returns the share access that an open must have to acquire a lock of the given type
+// (RFC 8881 section 18.10.3).
 func lockNeeds(typ LockType) uint32 {
 	if typ.write() {
 		return AccessWrite

@@ -106,10 +106,10 @@ func (t *Opens) FreeStateID(kv KV, client ClientID, sid StateID) Status {
 	return OK
 }
 
-// CheckIO decides whether a READ (AccessRead), WRITE or SETATTR of size (AccessWrite) may go ahead
-// under a stateid (RFC 8881 sections 8.2.3 and 9.1.2): OK, NFS4ERR_OPENMODE, NFS4ERR_LOCKED when a
-// special stateid meets a share deny, NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID.
-// Byte-range locks are advisory and play no part.
+// CheckIO checks whether a stateid permits a READ (AccessRead), or a WRITE or size-changing SETATTR
+// (AccessWrite); see RFC 8881 sections 8.2.3 and 9.1.2. It returns OK, NFS4ERR_OPENMODE,
+// NFS4ERR_BAD_STATEID, NFS4ERR_OLD_STATEID, or NFS4ERR_LOCKED if a share reservation denies access
+// with a special stateid. Byte-range locks are advisory and are ignored.
 func (t *Opens) CheckIO(client ClientID, ino volume.Ino, sid StateID, access uint32) Status {
 	if !sid.Special() {
 		if d, st := t.delegations.findDelegation(client, sid); d != nil {

@@ -20,7 +20,7 @@ type Table struct {
 	courtesy map[ClientID]*Client // the clients whose leases have expired
 }
 
-// parts gives access to the lower parts of a Table, which all higher parts need.
+// parts holds the low-level components of a Table, which all other components share.
 type parts struct {
 	limits *Limits
 	index  *index
@@ -32,7 +32,7 @@ type parts struct {
 type V3 struct {
 	parts
 	queue   *Queue
-	clients map[v3Name]*Client // the clients that have or want locks
+	clients map[v3Name]*Client // the clients that hold or wait for locks
 }
 
 // Opens holds the opens and lock states of clients that have a lease.
@@ -43,9 +43,9 @@ type Opens struct {
 
 	byID       map[uint64]*open
 	lockStates map[uint64]*lockState
-	// lockOf finds a lock owner's state on an open, and holders counts an owner's lock states on a
-	// file. They avoid list scans when state is removed: one client may have a hundred thousand of
-	// each, and an entry blocks the whole volume.
+	// lockOf maps an open and a lock owner to their lock state, and holders counts an owner's lock
+	// states on a file. These maps avoid list scans when state is removed. One client may have a
+	// hundred thousand opens and lock states, and applying an entry blocks the whole volume.
 	lockOf  map[ownerOnOpen]*lockState
 	holders map[ownerOnFile]int32
 }
@@ -57,7 +57,7 @@ type Delegations struct {
 	recalls       map[uint64]*delegation // recalled or revoked
 	recentRecalls map[volume.Ino]int64   // the time of each file's last recall
 	overdue       map[string]int64       // when each address failed to return a delegation in time
-	writers       int                    // write delegations that have a file
+	writers       int                    // number of write delegations in effect
 	recalling     bool                   // there are new recalls
 	returned      bool                   // delegations have ended
 }
@@ -67,7 +67,7 @@ type Queue struct {
 	parts
 	now int64 // see Table.SetTime
 
-	waiting int                // NFSv4 waiters
+	waiting int                // number of NFSv4 waiters
 	offers  map[uint64]*Waiter // see Offers
 	waits   map[waiterName][]*Waiter
 
@@ -166,7 +166,7 @@ type Client struct {
 	delegations map[uint64]*delegation // nil until there are any
 	revoked     int                    // number of revoked entries in delegations
 	expired     int                    // number of entries in delegations that stand for revoked opens and locks
-	late        bool                   // failed to return a delegation in time, and gets no more
+	late        bool                   // the client failed to return a delegation in time and is granted no more
 }
 
 type ownerOnOpen struct {
@@ -198,7 +198,8 @@ type file struct {
 	deny    [2]int // number of opens that deny reading and that deny writing
 	locks   *rangelock.Set[*lockOwner]
 	waiters []*Waiter // NFSv4 waiters, in arrival order
-	// held counts the NFSv3 state on the file. queue holds the NFSv3 waiters, in arrival order.
+	// held is the number of NFSv3 references to the file (locks, waits and share reservations).
+	// queue holds the NFSv3 waiters, in arrival order.
 	held  int
 	queue []*v3Waiter
 	// delegations is nil until there are any. recalled counts the delegations being recalled.
@@ -207,8 +208,8 @@ type file struct {
 	writer      *delegation // the write delegation, which excludes all other delegations
 }
 
-// open is the state behind an open stateid: one open-owner's opens of one file, merged (RFC 8881
-// section 9.8).
+// open is the state behind an open stateid. It merges all opens of one file by one open-owner (RFC
+// 8881 section 9.8).
 type open struct {
 	id     uint64
 	client *Client
@@ -221,8 +222,7 @@ type open struct {
 	locks  []*lockState // unordered
 }
 
-// lockOwner is a lock owner that has lock states. Its id determines its position in the order of a
-// file's locks.
+// lockOwner is an owner of byte-range locks. Its id is used to order the locks on a file.
 type lockOwner struct {
 	id     uint64
 	client *Client

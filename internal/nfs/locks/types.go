@@ -18,7 +18,8 @@ type KV interface {
 // ClientID is a clientid4. It is random.
 type ClientID uint64
 
-// StateID is a stateid4. Other is the lower half of the client id, then a counter, big-endian.
+// StateID is a stateid4. Other consists of the lower half of the client ID followed by a counter,
+// both big-endian.
 type StateID struct {
 	Seqid uint32
 	Other [12]byte
@@ -60,7 +61,7 @@ const (
 	LockWriteW LockType = 4
 )
 
-// Valid reports whether the type is one of the four.
+// Valid reports whether t is one of the four defined lock types.
 func (t LockType) Valid() bool { return t >= LockRead && t <= LockWriteW }
 
 func (t LockType) write() bool { return t == LockWrite || t == LockWriteW }
@@ -75,7 +76,7 @@ type Limits struct {
 	Clients              int   // client records; beyond it, EXCHANGE_ID drops the oldest unconfirmed record or returns NFS4ERR_DELAY
 	Opens                int   // open stateids in total; beyond it, OPEN returns NFS4ERR_NOSPC
 	OpensPerClient       int   // like Opens, per client
-	Locks                int   // lock stateids and, counted separately, ranges; beyond it, LOCK and LOCKU return NFS4ERR_DELAY, as the RFC lists nothing better
+	Locks                int   // lock stateids, and separately locked ranges; beyond it, LOCK and LOCKU return NFS4ERR_DELAY, because the RFC allows no better error
 	LocksPerClient       int   // like Locks, per client
 	Waiters              int   // queued waiters; further waiters are not notified and must poll
 	WaitersPerFile       int   // like Waiters, per file
@@ -125,14 +126,14 @@ type Waiter struct {
 	Owner  string
 	Type   LockType
 
-	// Skipped is true if other waiters may overtake this one until it retries, because it or
-	// another waiter for the file failed to claim an offer.
+	// Skipped is true if this waiter or another waiter for the file failed to claim an offer. Other
+	// waiters may then overtake this waiter until it retries.
 	Skipped bool
 
 	wants   rangelock.Range
 	offered bool   // nothing conflicts with the request, and its client is being notified
 	since   int64  // entry time at which the offer started
-	asked   uint64 // value of the tables' counter at its last request
+	asked   uint64 // the table's counter value at the waiter's last request
 }
 
 // OpenArgs are the arguments of OPEN once the file is known (RFC 8881 section 18.16).
@@ -153,7 +154,7 @@ type CloseResult struct {
 	Notify    []Waiter
 }
 
-// LockArgs is a LOCK (RFC 8881 section 18.10).
+// LockArgs holds the arguments of LOCK (RFC 8881 section 18.10).
 type LockArgs struct {
 	Client  ClientID
 	Ino     volume.Ino

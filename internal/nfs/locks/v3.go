@@ -33,16 +33,16 @@ type V3Owner struct {
 	Svid int32  // the process
 }
 
-// V3Lock is a lock as NLM names it (nlm4_lock).
+// V3Lock describes an NLM lock (nlm4_lock).
 type V3Lock struct {
 	V3Owner
 	Ino   volume.Ino
 	Write bool
-	// Offset and Length are in bytes; a length of 0 is to the end of file.
+	// Offset and Length are in bytes. A Length of 0 extends to the end of the file.
 	Offset, Length uint64
 }
 
-// V3Request is a LOCK of NLM.
+// V3Request holds the arguments of NLM_LOCK.
 type V3Request struct {
 	V3Lock
 	// State is the client's NSM state, which grows with each of its restarts.
@@ -68,8 +68,8 @@ type v3Client struct {
 	shares map[shareKey]*v3Share
 }
 
-// v3Waiter is a request that is waiting for a lock, or has been granted it but may not have been
-// notified.
+// v3Waiter is an NFSv3 request that is waiting for a lock, or whose lock has been granted but whose
+// client may not have been notified yet.
 type v3Waiter struct {
 	id             uint64 // determines its position in the queue
 	owner          *lockOwner
@@ -114,7 +114,7 @@ func (l *V3Lock) span() rangelock.Range { return span(l.Offset, l.Length) }
 
 func svidName(svid int32) string { return strconv.Itoa(int(svid)) }
 
-// findV3 returns a lock owner, nil if it holds nothing and waits for nothing.
+// findV3 returns the lock owner for o, or nil if o neither holds nor waits for a lock.
 func (t *V3) findV3(o *V3Owner) *lockOwner {
 	if c := t.clients[v3Name{o.Addr, o.Name}]; c != nil {
 		return c.lockOwners[svidName(o.Svid)]
@@ -122,10 +122,10 @@ func (t *V3) findV3(o *V3Owner) *lockOwner {
 	return nil
 }
 
-// LockV3 is NLM_LOCK: ErrDenied with the lock in the way, ErrDeadlock, ErrDelay at the limits. A
-// denied request that waits has a place in the file's queue afterwards, or the one that it had; if
-// too many wait already, it gets ErrNoSpace with the lock in the way. That a lock is reclaimed
-// makes no difference, as none was lost.
+// LockV3 implements NLM_LOCK. It can fail with ErrDenied and the conflicting lock, ErrDeadlock, or
+// ErrDelay at a limit. A blocking request that is denied joins the file's queue, or keeps its
+// existing position. If the queue is full, LockV3 returns ErrNoSpace and the conflicting lock. A
+// reclaim is treated like any other request, because locks are never lost.
 func (t *V3) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	d := t.dropStaleOwner(kv, a)
 	if f := t.index.files[a.Ino]; f != nil && a.Wait {
@@ -136,10 +136,9 @@ func (t *V3) LockV3(kv KV, a *V3Request) (Denied, Dropped, Status) {
 	return conflicting, d, st
 }
 
-// dropStaleOwner releases the locks of a process whose svid has been reused after its machine
-// restarted, since clients then number processes from the start again. If the two processes were
-// treated as one, the restart notification would release nothing and the old locks would remain
-// forever.
+// dropStaleOwner releases the locks of an earlier process that had the same svid before its machine
+// restarted. Clients reuse svids after a restart. If the two processes were treated as one, the
+// restart notification would release nothing and the old locks would remain forever.
 func (t *V3) dropStaleOwner(kv KV, a *V3Request) Dropped {
 	o := t.findV3(&a.V3Owner)
 	if o == nil || o.state == a.State {
@@ -291,7 +290,8 @@ func (f *file) contest(o *lockOwner) {
 	}
 }
 
-// Contested reports whether another request wants the bytes of a grant (see Grants).
+// Contested reports whether another request is waiting for, or was denied because of, the lock
+// granted as id (see Grants).
 func (t *Queue) Contested(id uint64) bool {
 	w := t.grants[id]
 	if w == nil {
@@ -304,8 +304,8 @@ func (t *Queue) Contested(id uint64) bool {
 }
 
 // RevokeGrant revokes a granted lock whose notification cannot have reached the client. It also
-// cancels the client's other waits for the file, which would each delay the queue in the same way.
-// A live client repeats them.
+// cancels the client's other waits for the file, each of which would delay the queue in the same
+// way. A live client resends those requests.
 func (t *V3) RevokeGrant(kv KV, id uint64) Dropped {
 	w := t.queue.grants[id]
 	if w == nil {
@@ -320,9 +320,9 @@ func (t *V3) RevokeGrant(kv KV, id uint64) Dropped {
 	return t.cancelWait(kv, w)
 }
 
-// RestartedV3 releases the state that a client held before it restarted with the given state
-// number. Clients repeat SM_NOTIFY, so locks acquired since the restart remain. State 0 releases
-// everything (NLM_FREE_ALL).
+// RestartedV3 releases the state that a client held before it restarted. state is the client's new
+// NSM state number. Locks acquired since the restart are kept, because clients may repeat
+// SM_NOTIFY. State 0 releases everything (NLM_FREE_ALL).
 func (t *V3) RestartedV3(kv KV, addr, name string, state int32) Dropped {
 	var d Dropped
 	for _, c := range t.namedV3(addr, name) {
@@ -331,7 +331,8 @@ func (t *V3) RestartedV3(kv KV, addr, name string, state int32) Dropped {
 	return d
 }
 
-// HeldV3 reports whether RestartedV3 would free any locks or waits, and any share reservations.
+// HeldV3 reports whether RestartedV3 would release any locks or waits (locks), and whether it would
+// release any share reservations (shares).
 func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
 	for _, c := range t.namedV3(addr, name) {
 		for _, o := range c.lockOwners {
@@ -342,8 +343,8 @@ func (t *V3) HeldV3(addr, name string, state int32) (locks, shares bool) {
 	return locks, shares
 }
 
-// StatesV3 returns the NSM state numbers with which the clients named in a restart notification
-// acquired their locks.
+// StatesV3 returns the NSM state numbers under which a machine acquired its locks. addr and name
+// identify the machine as in a restart notification.
 func (t *V3) StatesV3(addr, name string) []int32 {
 	var all []int32
 	for _, c := range t.namedV3(addr, name) {
@@ -381,8 +382,8 @@ func SameMachine(a, b string) bool {
 	return dotted != otherDotted && strings.EqualFold(short, other)
 }
 
-// dropV3 removes the locks and waits of the selected owners of a client, and the client's share
-// reservations.
+// dropV3 removes a client's share reservations, and the locks and waits of each owner for which the
+// filter returns true.
 func (t *V3) dropV3(kv KV, c *Client, which func(*lockOwner) bool) Dropped {
 	files := make(map[*file]bool)
 	for _, o := range slices.SortedFunc(maps.Values(c.lockOwners), compareLockOwners) {
@@ -556,9 +557,10 @@ func (t *V3) cancelWait(kv KV, w *v3Waiter) Dropped {
 	return t.released(kv, o, f)
 }
 
-// supersedeGrants handles an owner that acquires a lock on r while it has overlapping grants of
-// which its client may not have been notified. Those locks remain if their waits are canceled. If a
-// grant is downgraded, its notification is dropped, and the client retries if it is still waiting.
+// supersedeGrants updates o's pending grants that overlap r when o acquires a lock on r. A grant is
+// pending if its client may not have been notified. The granted locks are then kept even if their
+// waits are canceled. If the new lock downgrades a grant, the grant's notification is dropped, and
+// the client retries if it is still waiting.
 func (t *Queue) supersedeGrants(kv KV, f *file, o *lockOwner, r rangelock.Range, write bool) {
 	for _, w := range f.waitsOf(o) {
 		switch {
@@ -643,8 +645,8 @@ func (t *index) releaseFile(f *file) []volume.Ino {
 	return []volume.Ino{f.ino}
 }
 
-// ownerV3 finds or creates a lock owner and its client. It returns nil if there is no space for
-// them plus need bytes.
+// ownerV3 finds or creates a lock owner and its client. It returns nil unless the budget has space
+// for both records and for another need bytes.
 func (t *V3) ownerV3(kv KV, who *V3Owner, need int) *lockOwner {
 	c := t.clientV3(kv, who, lockOwnerBytes+need)
 	if c == nil {

@@ -38,7 +38,7 @@ func TestV3AndV4Exclude(t *testing.T) {
 	_, st = w.lockOld(id, 7, l.StateID, LockRead, 30, 1)
 	w.want("by v4, in the way of v3", st, ErrDenied)
 	if w.Queue.TakeGranted() {
-		t.Error("somebody was granted a lock that is held")
+		t.Error("a lock was granted while it is held")
 	}
 	_, _, st = w.Opens.Unlock(w.kv, id, 7, l.StateID, 0, 10)
 	w.want("unlock by v4", st, OK)
@@ -89,7 +89,7 @@ func TestV3Queue(t *testing.T) {
 	if !slices.Equal(w.granted(), []string{"b"}) {
 		t.Fatalf("granted %v, want b's", w.granted())
 	}
-	w.want("poll by who has it", w.lockV3(b), OK)
+	w.want("poll by the lock holder", w.lockV3(b), OK)
 	if len(w.Queue.Grants()) > 0 {
 		t.Error("b has asked and is to be told all the same")
 	}

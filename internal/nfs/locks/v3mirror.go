@@ -7,8 +7,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The tables of NFSv3 clients. They sort before all others, as
-// the ranges refer to their lock owners.
+// The key prefixes for NFSv3 clients. They sort before all other keys, because range records refer
+// to NFSv3 lock owners.
 const (
 	keyV3Client = 'P' // client ID
 	keyV3Owner  = 'Q' // lock owner

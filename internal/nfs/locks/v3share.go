@@ -17,8 +17,9 @@ type V3Share struct {
 	Access, Deny uint32
 }
 
-// ShareV3 is NLM_SHARE: ErrShareDenied where another reservation or an open of NFSv4 is in the way,
-// ErrInval, ErrDelay at the limits. It replaces what the owner had reserved of the file.
+// ShareV3 implements NLM_SHARE. It replaces the owner's previous reservation on the file. It
+// returns ErrShareDenied if another reservation or an NFSv4 open conflicts, ErrInval for invalid
+// arguments, and ErrDelay if a limit is reached.
 func (t *V3) ShareV3(kv KV, a *V3Share) Status {
 	switch {
 	case a.Access > AccessBoth || a.Deny > DenyBoth || len(a.OH) > t.limits.OwnerBytes:
@@ -71,7 +72,7 @@ func (t *V3) UnshareV3(kv KV, a *V3Share) Dropped {
 	return Dropped{Closed: t.index.releaseFile(s.file)}
 }
 
-// sharesByID returns a client's reservations.
+// sharesByID returns a client's share reservations, sorted by ID.
 func (c *Client) sharesByID() []*v3Share {
 	return slices.SortedFunc(maps.Values(c.v3.shares), func(a, b *v3Share) int { return cmp.Compare(a.id, b.id) })
 }

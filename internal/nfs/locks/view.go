@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// ClientView is one client for a status display.
+// ClientView describes a client for status output.
 type ClientView struct {
 	ID           ClientID
 	Owner        string
@@ -44,7 +44,7 @@ const (
 	KindLock Kind = iota
 	// KindShare is an NLM share reservation, or an NFSv4 open with a deny mode.
 	KindShare
-	// KindDelegation has LockWrite as its Type if it is a write delegation.
+	// KindDelegation is a delegation. Type is LockWrite for a write delegation.
 	KindDelegation
 )
 
@@ -61,8 +61,8 @@ type LockView struct {
 	Ino            volume.Ino
 	Type           LockType
 	Offset, Length uint64
-	// Waits is true if the client is waiting for the lock. For is then the client that holds the
-	// lock or has been offered it.
+	// Waits is true if the client is waiting for the lock. In that case, the field For identifies
+	// the client that holds the lock or has been offered it.
 	Waits bool
 	For   ClientID
 }
@@ -92,7 +92,8 @@ func (t *Table) Locks() []LockView {
 	return out
 }
 
-// Reservations returns the share reservations and delegations, by inode, then age.
+// Reservations returns the share reservations and delegations, sorted by inode and then oldest
+// first.
 func (t *Table) Reservations() []LockView {
 	byID := make(map[uint64]LockView)
 	for _, o := range t.Opens.byID {

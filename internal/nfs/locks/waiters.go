@@ -25,7 +25,8 @@ import (
 // The queue is replicated, so the next leader knows the outstanding offers and repeats their
 // notifications.
 
-// keyWaiter is the table of waiters of NFSv4, by what takes their places in the queue.
+// keyWaiter is the key prefix for NFSv4 waiters, which are keyed by the ID that determines their
+// position in the queue.
 const keyWaiter = 'j'
 
 // offerTimeout is how long an offer holds back other blocking requests, in nanoseconds. A notified
@@ -67,8 +68,8 @@ func (t *Queue) isLate(w *Waiter) bool {
 	return w.offered && (since < 0 || since >= offerTimeout)
 }
 
-// skipIfLate skips all of a file's waiters if another owner has failed to claim its offer in time.
-// It is called for blocking requests and returns the waiters to notify.
+// skipIfLate skips all of a file's waiters if an owner other than the requester has failed to claim
+// its offer in time. It is called for blocking requests and returns the waiters to notify.
 func (t *Queue) skipIfLate(kv KV, f *file, client ClientID, owner string) []Waiter {
 	if !slices.ContainsFunc(f.waiters, func(w *Waiter) bool { return t.isLate(w) && (w.Client != client || w.Owner != owner) }) {
 		return nil
@@ -149,7 +150,7 @@ func (t *Queue) enqueueV4(kv KV, f *file, c *Client, owner string, a *LockArgs, 
 	t.mirror.putWaiter(kv, w)
 }
 
-// bytes returns the size that a waiter is charged for.
+// bytes returns the number of bytes charged to the budget for w.
 func (w *Waiter) bytes() int { return waiterBytes + len(w.Handle) + len(w.Owner) }
 
 func (t *Queue) addV4Waiter(f *file, w *Waiter) {
@@ -260,8 +261,8 @@ func (t *Queue) Offers() []Waiter {
 	return out
 }
 
-// SkipWaiter skips a waiter that was expected to retry and has not. If it was notified, it is
-// removed from the queue.
+// SkipWaiter skips a waiter that was expected to retry and has not. If told is true, the waiter's
+// client received the notification, and the waiter is removed from the queue.
 func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (d Dropped) {
 	w := t.offers[id]
 	if w == nil {

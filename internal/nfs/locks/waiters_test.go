@@ -86,13 +86,13 @@ func TestQueueIsFair(t *testing.T) {
 	}
 	// A non-blocking request is not denied a lock that no client holds.
 	r, st := p.lockNew(p.ids["a"], 7, p.opens["a"], "a", LockWrite, 0, 1)
-	p.want("lock by who does not wait", st, OK)
+	p.want("non-blocking lock", st, OK)
 	if len(r.Notify) > 0 {
 		t.Errorf("told are %q", owners(r.Notify))
 	}
 	p.lock("late", 0, ErrDenied)
 	if told := p.unlock("a", 0); !slices.Equal(told, []string{"late"}) {
-		t.Errorf("told are %q: who was overtaken has kept its place", told)
+		t.Errorf("notified %q: the overtaken waiter kept its position", told)
 	}
 	if d := p.Queue.SkipWaiter(p.kv, p.Queue.Offers()[0].ID, true); len(d.Notify) > 0 || !slices.Equal(p.granted(), []string{"late by v3"}) {
 		t.Errorf("told are %q, granted %q", owners(d.Notify), p.granted())
@@ -153,7 +153,7 @@ func TestAbandonedWaiters(t *testing.T) {
 			p.lock("a", 0, OK)
 			for i := range 10 {
 				_, st := p.lockNew(p.ids["gone"], 7, p.opens["gone"], string(rune('A'+i)), LockWriteW, 0, 1)
-				p.want("lock by who gives up", st, ErrDenied)
+				p.want("lock by an owner that abandons its wait", st, ErrDenied)
 			}
 			p.lock("alive", 0, ErrDenied)
 			if told := p.unlock("a", 0); !slices.Equal(told, []string{"A"}) {
@@ -164,7 +164,7 @@ func TestAbandonedWaiters(t *testing.T) {
 			p.SetTime(1000*second + offerTimeout)
 			p.want("later", ask(p), OK)
 			if told := owners(p.Queue.Offers()); !slices.Contains(told, "alive") {
-				t.Errorf("told are %q: who has waited for longer is not among them", told)
+				t.Errorf("notified %q: the earlier waiter is missing", told)
 			}
 			p.lock("alive", 0, ErrDenied)
 			p.check()

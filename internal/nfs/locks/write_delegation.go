@@ -12,7 +12,7 @@ import (
 // locally until it returns the delegation. Meanwhile no other client may open or read the file, and
 // only the holder knows its size and whether it has changed (section 10.4.3).
 
-// Writer is a write delegation.
+// Writer describes a write delegation.
 type Writer struct {
 	// ID uniquely identifies the delegation.
 	ID     uint64
@@ -55,7 +55,7 @@ const refusalDelay = int64(10 * time.Second)
 // RefuseWrite is called when a write is about to be refused. It recalls the client's own write
 // delegation of the file, and reports whether the error should be held back until the delegation is
 // returned. Linux trusts its cached file size while it has a delegation, even across close and
-// open. It would count the refused bytes, and the next append would leave a hole.
+// open. That size would include the refused bytes, so the next append would leave a hole.
 func (t *Delegations) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64) (wait bool) {
 	f := t.index.files[ino]
 	if f == nil || f.writer == nil || f.writer.client.id != id {
@@ -71,7 +71,7 @@ func (t *Delegations) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64)
 	return now >= d.refused && now-d.refused < refusalDelay
 }
 
-// OtherWriter returns the file's write delegation if a client other than by holds it.
+// OtherWriter returns the file's write delegation, unless the requesting client (by) is its holder.
 func (t *Delegations) OtherWriter(by ClientID, ino volume.Ino) (Writer, bool) {
 	if t.writers == 0 {
 		return Writer{}, false

@@ -136,8 +136,8 @@ func Refused(req *volume.Request, reply []byte) (dir string, refused bool) {
 	return xdr.NewDecoder(req.Call.Args).String(maxPathBytes), true
 }
 
-// resolve finds the directory that dir names, which must be the root of an export that the client
-// has a rule for, or a directory below it.
+// resolve returns the handle of dir. The directory must be at or below the root of an export that
+// the client may use.
 func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volume.Handle, status) {
 	if !path.IsAbs(dir) || strings.IndexByte(dir, 0) >= 0 {
 		return volume.Handle{}, stInval
@@ -177,10 +177,10 @@ func find(exports []volume.Export, dir string) (best volume.Export, below string
 	return best, below, ok
 }
 
-// walk follows a path of directories from the root of an export. At a symbolic link, it returns no
-// directory but a path to try instead, which may be in another export. It runs as root regardless
-// of the caller, like the mount daemons of kernel servers; the directory's contents are protected
-// by their own permissions.
+// walk follows a path of directories from the root of an export. If it reaches a symbolic link, it
+// returns a nil inode and the path to try instead, which may be in another export. It runs as root
+// regardless of the caller, like the mount daemons of kernel servers; the directory's contents are
+// protected by their own permissions.
 func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
 	n, errno := tx.Inode(export.Root, 0)
 	for rest := below; errno == volume.OK && rest != ""; {
@@ -245,9 +245,9 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	reply.Bool(false)
 }
 
-// closedWithin reports whether an export is closed to the client but lies within an export that is
-// open to it. Such an export is not listed, because autofs would put a trigger on its directory,
-// fail to look it up, and then abandon the outer export too.
+// closedWithin reports whether the client may not use inner but may use an export that contains it.
+// Such an export is not listed, because autofs would put a trigger on its directory, fail to look
+// it up, and then abandon the outer export too.
 func closedWithin(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
 	open := func(e volume.Export) bool {
 		_, ok := req.Rule(e.ID)

@@ -15,8 +15,8 @@ const (
 	drcMarkInterval int64 = 10e9
 )
 
-// Ages tracks the age of recorded replies on the leader's own monotonic clock, starting when it
-// became leader. The timestamps of log entries are unsuitable: if the next leader's clock were
+// Ages tracks the age of cached replies on the leader's monotonic clock, counting from when the
+// node became leader. The timestamps of log entries are unsuitable: if the next leader's clock were
 // wrong, or a clock were stepped, all replies would suddenly seem old, and a call retransmitted at
 // that moment would be executed twice. The zero value is ready for a new leader.
 type Ages struct {

@@ -9,7 +9,7 @@ import (
 // fattrBytes is the length of an encoded fattr3 (RFC 1813 section 2.6).
 const fattrBytes = 84
 
-// second is a second in the volume's unit of time.
+// second is one second in nanoseconds, the volume's unit of time.
 const second = 1_000_000_000
 
 // putTime encodes nanoseconds since the epoch as nfstime3. Its seconds are unsigned, so times
@@ -43,8 +43,8 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 	putTime(b[76:], n.Ctime)
 }
 
-// postOp appends post_op_attr: the attributes of n, or none if n is nil or if only another client
-// knows them.
+// postOp appends post_op_attr with the attributes of n. It omits them if n is nil, or if another
+// client holds a write delegation and only that client knows them.
 func (c *call) postOp(o *object, n *volume.Inode) {
 	if n != nil {
 		n, _ = c.tx.ClientView(n)
@@ -72,7 +72,7 @@ func (c *call) wcc(o *object) {
 	c.wccAfter(o, c.latest(o.n))
 }
 
-// wccAfter is wcc for a caller that knows the inode after the call.
+// wccAfter is like wcc, but takes the inode's state after the call as an argument.
 func (c *call) wccAfter(o *object, after *volume.Inode) {
 	c.e.Bool(true)
 	b := c.e.Extend(24)

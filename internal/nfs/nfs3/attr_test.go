@@ -86,9 +86,9 @@ func TestSetAttr(t *testing.T) {
 
 	s.as(77, 77, func() {
 		res := s.setattr(file, attrs{mode: p32(0o666)}, nil)
-		wantStatus(t, "chmod by a stranger", res, stPerm)
-		wantWcc(t, "chmod by a stranger", res.(*nfsv3.Setattr3res_default).Resfail.ObjWcc, false)
-		wantStatus(t, "truncation by a stranger", s.setattr(file, attrs{size: p64(0)}, nil), stAccess)
+		wantStatus(t, "chmod by a non-owner", res, stPerm)
+		wantWcc(t, "chmod by a non-owner", res.(*nfsv3.Setattr3res_default).Resfail.ObjWcc, false)
+		wantStatus(t, "truncation by a non-owner", s.setattr(file, attrs{size: p64(0)}, nil), stAccess)
 	})
 	wantStatus(t, "chmod to nothing", s.setattr(file, attrs{mode: p32(0)}, nil), stOK)
 	s.as(1, 1, func() {

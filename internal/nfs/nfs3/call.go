@@ -17,8 +17,8 @@ type call struct {
 	e   *xdr.Encoder
 }
 
-// object is the resolved form of a file handle argument, with the credentials that the call has for
-// it.
+// object is a resolved file handle argument, together with the export rule and credentials that
+// apply to it.
 type object struct {
 	h    volume.Handle
 	rule volume.Rule
@@ -40,8 +40,8 @@ type dirOp struct {
 
 func (c *call) dirOp() dirOp { return dirOp{handle: c.handle(), name: c.text()} }
 
-// text reads a filename3 or nfspath3. The protocol limits neither, so an overlong value gets an
-// error status instead of being treated as garbage. The record size bounds it.
+// text reads a filename3 or nfspath3. The protocol sets no length limit for either, so an overlong
+// value gets an error status instead of GARBAGE_ARGS. Only the record size limits the length.
 func (c *call) text() []byte { return c.d.Opaque(^uint32(0)) }
 
 // resolve finds the object for a handle, for a procedure that changes nothing.
@@ -62,8 +62,8 @@ func (c *call) resolve(handle []byte, o *object) status {
 	return stOK
 }
 
-// resolveForChange is resolve for a mutating procedure. It fills in o even if the export is
-// read-only, for the attributes in the reply.
+// resolveForChange is like resolve, for a mutating procedure. It fills in o even if the export is
+// read-only, because the error reply includes the attributes.
 func (c *call) resolveForChange(handle []byte, o *object) status {
 	if st := c.resolve(handle, o); st != stOK {
 		return st
@@ -77,12 +77,12 @@ func (c *call) resolveForChange(handle []byte, o *object) status {
 	return stOK
 }
 
-// resolveDir is resolve for a directory.
+// resolveDir is like resolve, but requires a directory.
 func (c *call) resolveDir(handle []byte, o *object) status {
 	return wantDir(c.resolve(handle, o), o)
 }
 
-// resolveDirForChange is resolveForChange for a directory.
+// resolveDirForChange is like resolveForChange, but requires a directory.
 func (c *call) resolveDirForChange(handle []byte, o *object) status {
 	return wantDir(c.resolveForChange(handle, o), o)
 }
@@ -145,7 +145,7 @@ func isDots(name []byte) bool {
 	return string(name) == "." || string(name) == ".."
 }
 
-// checkNewName is checkName for a name that is about to be created.
+// checkNewName is like checkName, for a name that is about to be created.
 func checkNewName(name []byte) status {
 	if isDots(name) {
 		return stExist

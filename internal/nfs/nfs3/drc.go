@@ -17,15 +17,15 @@ const (
 	// drcEntries bounds the cache of a volume. With replies of at most about 300 bytes, that is
 	// about 10 MiB.
 	drcEntries = 16384
-	// drcClientEntries bounds the entries of one client address. It covers all the calls that a
-	// Linux client can have in flight to a node, 16 connections (nconnect) with
-	// rpc.DefaultMaxInflight calls each, so that even the oldest call is recognized after a
-	// failover. WRITEs are cached too, and they do reach such numbers.
+	// drcClientEntries limits the entries per client address. A Linux client can have 16
+	// connections (nconnect) to a node, each with rpc.DefaultMaxInflight calls in flight. The limit
+	// covers them all, so that even the oldest call is recognized after a failover. WRITEs are
+	// cached too, and a client can really have that many in flight.
 	drcClientEntries = 4096
-	// drcFairClients is the maximum number of clients for which a full cache searches for the
-	// client with the most entries.
+	// drcFairClients limits the cost of fair eviction. With more clients than this, a full cache
+	// evicts its oldest entry instead of searching for the client with the most entries.
 	drcFairClients = 256
-	// drcProgram marks the cache's keys among the volume's protocol state.
+	// drcProgram is the prefix of the cache's keys in the volume's protocol state.
 	drcProgram = 3
 )
 
@@ -37,7 +37,7 @@ type drcKey struct {
 	proc   uint32
 	length uint32 // of the arguments
 	// sum is a CRC-32C of the credentials and arguments. It includes the client's host name,
-	// because another machine may get the address.
+	// because the address may be reassigned to another machine.
 	sum uint32
 }
 
@@ -101,7 +101,7 @@ func (rc *replyCache) find(req *volume.Request) (k drcKey, reply []byte, recorde
 	return k, nil, false
 }
 
-// expire drops the replies to log entries up to index.
+// expire drops the cached replies whose log index is at most index.
 func (rc *replyCache) expire(tx *volume.Tx, index uint64) {
 	for e := rc.oldest; e != nil && e.index <= index; e = rc.oldest {
 		rc.drop(tx, e)
@@ -126,9 +126,9 @@ func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
 	}
 }
 
-// victim returns the entry to evict after client added an entry, or nil. When the whole cache is
-// full, it evicts from the client with the most entries, so that busy clients cannot push out
-// replies that a quiet client may still need.
+// victim returns the entry to evict after the given client has added an entry, or nil if none must
+// be evicted. When the whole cache is full, it picks the client with the most entries, so that busy
+// clients cannot push out replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
 	switch own := rc.clients[client]; {
 	case own.count > drcClientEntries:
@@ -167,7 +167,8 @@ func (rc *replyCache) link(e *drcEntry) {
 	cl.count++
 }
 
-// unlink removes an entry that is the oldest of its client, as every victim is.
+// unlink removes e from the in-memory lists. e must be its client's oldest entry, which is true of
+// every evicted entry.
 func (rc *replyCache) unlink(e *drcEntry) {
 	delete(rc.entries, e.key)
 	if e.prev != nil {

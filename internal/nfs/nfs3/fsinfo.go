@@ -10,7 +10,7 @@ const (
 	fsfCanSetTime  = 0x10
 )
 
-// Sizes reported by FSINFO. The multiple is a page, because any other size makes the host read
+// Sizes reported by FSINFO. ioMultiple is one page, because a partial page forces the host to read
 // before it writes.
 const (
 	ioMultiple     = 4096
@@ -69,8 +69,9 @@ func (c *call) pathConf() bool {
 	return true
 }
 
-// beginInfo reads the handle, which is the only argument, and appends the status and attributes. If
-// done is true, the reply is complete.
+// beginInfo does the steps that FSSTAT, FSINFO and PATHCONF share: it reads the handle, which is
+// the only argument, and appends the status and attributes. If done is true, the caller has nothing
+// more to append.
 func (c *call) beginInfo(o *object) (ok, done bool) {
 	handle := c.handle()
 	if c.d.Err() != nil {

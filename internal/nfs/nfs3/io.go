@@ -64,8 +64,8 @@ func (c *call) read() bool {
 	return true
 }
 
-// readable returns how many of the count bytes at off lie before the end of a file of the given
-// size, capped at the maximum for one READ.
+// readable returns the number of bytes that a READ of count bytes at off returns from a file of the
+// given size. It is at most maxIOBytes.
 func readable(size, off uint64, count uint32) int {
 	if off >= size {
 		return 0
@@ -150,8 +150,8 @@ func (c *call) commit() bool {
 // statusBytes is the length of the status at the start of every reply.
 const statusBytes = 4
 
-// worthRecording reports whether a duplicate of the call must get this reply. NFS3ERR_JUKEBOX is
-// not recorded, because it asks the client to retry and nothing was changed.
+// worthRecording reports whether reply must be cached for retransmissions of the call.
+// NFS3ERR_JUKEBOX is not cached, because it asks the client to retry and nothing was changed.
 func worthRecording(reply []byte) bool {
 	return len(reply) >= statusBytes && status(xdr.NewDecoder(reply).Uint32()) != stJukebox
 }

@@ -36,9 +36,9 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	return true
 }
 
-// errorAttrCount returns the number of optional attributes in a procedure's error reply (RFC 1813
-// section 3.3): one for each object that it refers to, or two (before and after) if it changes the
-// object.
+// errorAttrCount returns the number of optional attribute sets in a procedure's error reply (RFC
+// 1813 section 3.3). There is one for each object that the procedure only refers to, and two
+// (before and after) for each object that it changes.
 func errorAttrCount(proc uint32) int {
 	switch proc {
 	case procNull, procGetAttr:

@@ -109,7 +109,8 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	return ok && !rule.ReadOnly
 }
 
-// Scope implements volume.Scoped. An invalid or truncated handle is refused without a rule.
+// Scope implements volume.Scoped. An invalid or truncated handle adds no export, because no rule is
+// needed to refuse it.
 func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	d := xdr.NewDecoder(req.Call.Args)
 	add := func() {

@@ -5,7 +5,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// Cookies of the entries that the volume does not store. The volume's own cookies start at
+// Cookies for "." and "..", which the volume does not store. The volume's own cookies start at
 // firstCookie.
 const (
 	cookieDot    = 1
@@ -138,15 +138,16 @@ func (l *listing) add(e volume.DirEntry) bool {
 	if l.plus {
 		size = plusBareBytes + name
 		var errno volume.Errno
-		// For a directory that is a separate export, the client must use LOOKUP to learn more.
+		// Omit the attributes and handle of a directory that is a separate export. The client must
+		// use LOOKUP to get them.
 		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export {
 			n = nil
 		} else if n, errno = l.c.tx.Inode(e.Ino, 0); errno == volume.OK {
 			size = plusFixedBytes + name
 		}
 	}
-	// The first entry need not fit dircount, which is only a hint, because the client must be able
-	// to make progress.
+	// The first entry may exceed dircount, which is only a hint, so that the client can always make
+	// progress.
 	if l.c.e.Len()+size > l.limit || l.plus && l.count > 0 && info > l.names {
 		l.full = true
 		return false

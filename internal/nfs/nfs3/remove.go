@@ -24,8 +24,8 @@ func (c *call) removeKind(kind volume.RemoveKind) bool {
 	return c.failWcc(st, &dir) // a successful reply has the same form
 }
 
-// checkRemoveName is checkName with the statuses that RFC 1813 section 3.3.13 requires for "." and
-// "..".
+// checkRemoveName is like checkName, but returns the statuses that RFC 1813 section 3.3.13 requires
+// for "." and "..".
 func checkRemoveName(name []byte, kind volume.RemoveKind) status {
 	switch {
 	case !isDots(name):
@@ -61,8 +61,8 @@ func (c *call) rename() bool {
 	return true
 }
 
-// checkRename rejects renames that no directory allows. Clients see each export as a separate file
-// system.
+// checkRename rejects renames that are invalid regardless of the directories' contents. That
+// includes renames between exports, which clients see as separate file systems.
 func checkRename(from, to *object, oldName, newName []byte) status {
 	if from.h.Export != to.h.Export {
 		return stXDev

@@ -123,7 +123,7 @@ func decodeCreate(a *args, d *xdr.Decoder) {
 const (
 	// maxWriteOnWire leaves the size of WRITE data limited only by the record size.
 	maxWriteOnWire = math.MaxInt32
-	maxLinkOnWire  = 1 << 16 // longer than MaxSymlinkBytes, so that a long target is NAMETOOLONG
+	maxLinkOnWire  = 1 << 16 // longer than MaxSymlinkBytes, so that an overlong target gets NFS4ERR_NAMETOOLONG
 	// maxTestStateids bounds TEST_STATEID; Linux sends one at a time.
 	maxTestStateids = 1024
 	maxSecParms     = 8

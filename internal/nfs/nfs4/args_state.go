@@ -254,8 +254,8 @@ func decodeChannel(d *xdr.Decoder) state.ChannelAttrs {
 	return c
 }
 
-// callbackSec is the security that the client offers for its back channel: callback_sec_parms4<>
-// (RFC 8881 section 18.36.1), reduced to the first usable offer.
+// callbackSec holds the first usable entry of the security parameters that the client offers for
+// its back channel (callback_sec_parms4<>, RFC 8881 section 18.36.1).
 type callbackSec struct {
 	offered bool
 	usable  bool

@@ -63,8 +63,9 @@ const (
 const (
 	fhPersistent           = 0 // fh_expire_type FH4_PERSISTENT
 	charsetContainsNonUTF8 = 1 // FSCHARSET_CAP4_CONTAINS_NON_UTF8
-	// NFS4_CHANGE_TYPE_IS_MONOTONIC_INCR would be true, but Linux would then treat the reply to a
-	// GETATTR that ran before a direct WRITE as the newer one, and show a stale size.
+	// NFS4_CHANGE_TYPE_IS_MONOTONIC_INCR would be accurate, but it makes Linux show a stale size:
+	// if a GETATTR ran before a direct WRITE, Linux would treat the GETATTR's reply as the newer of
+	// the two.
 	changeUndefined = 4 // NFS4_CHANGE_TYPE_IS_UNDEFINED
 )
 

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// setAttrs is a decoded fattr4 of SETATTR, CREATE or OPEN. The volume.SetAttr returned by its into
-// method points to these fields.
+// setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
+// volume.SetAttr, the result points to these fields.
 type setAttrs struct {
 	mask         bitmap
 	mode         uint32

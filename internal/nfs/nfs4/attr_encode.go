@@ -43,7 +43,8 @@ func (c *compound) visibleInode(n *volume.Inode, want bitmap) (*volume.Inode, st
 		return n, statusOK
 	}
 	if _, written := c.p.table.Delegations.OtherWriter(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
-		// A courtesy client's read must not revoke anything. Its retry bypasses the log.
+		// A courtesy client's read goes through the log, but must not revoke anything. Make the
+		// client retry; the retry bypasses the log.
 		return nil, errDelay
 	}
 	return c.tx.ClientView(n)
@@ -215,9 +216,9 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	}
 }
 
-// mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.20). For an export's root, this is
-// the fileid of the object that it covers: a pseudo node or, if the client reaches it through an
-// enclosing export, the same directory in that export.
+// mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.23). For an export's root, this is
+// the fileid of the mount point. The mount point is a pseudo node or, if the client reaches it
+// through an enclosing export, the same directory in that export.
 func (c *compound) mountedOn(ino volume.Ino, fh *filehandle) volume.Ino {
 	x, ok := c.tx.Handles().Export(fh.h.Export)
 	if !ok || x.Root != ino || x.Path == pseudoRoot {

@@ -18,7 +18,8 @@ const (
 	// callbackSeqInterval is the number of callbacks after which a session's callback sequence
 	// number is replicated.
 	callbackSeqInterval = 16
-	// maxSeqProbes limits one search for that number. The next callback continues the search.
+	// maxSeqProbes limits the probes that one callback sends to find the slot's sequence number.
+	// The next callback continues the search.
 	maxSeqProbes = 4096
 )
 
@@ -28,8 +29,8 @@ const (
 // leader left the slot. The tables hold a slightly older number (see Leader.callbackSeqCommand).
 type backSlot struct {
 	busy chan struct{} // holds a token while a callback is in flight; guards exact
-	// last is a sequence number that the client has seen. exact is true if it has seen no later
-	// number.
+	// last is a sequence number that the client has seen. exact is true if last is known to be the
+	// highest such number.
 	last  atomic.Uint32
 	exact bool
 }

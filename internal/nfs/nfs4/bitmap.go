@@ -13,7 +13,7 @@ const (
 	maxAttrBytes   = 8192 // fattr4 values of a SETATTR, CREATE, OPEN or VERIFY
 	maxHandleBytes = 128  // NFS4_FHSIZE
 	maxOpaqueBytes = 1024 // NFS4_OPAQUE_LIMIT: owners
-	maxNameOnWire  = 4096 // component4; longer than MaxNameBytes, so that a long name is NAMETOOLONG and not BADXDR
+	maxNameOnWire  = 4096 // component4; longer than MaxNameBytes, so that an overlong name gets NFS4ERR_NAMETOOLONG rather than NFS4ERR_BADXDR
 )
 
 // attrUnknown marks a bitmap that had bits set beyond the third word. No attribute has this number,

@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-// sessionUsers holds the client addresses of the most recent connections on which this leader has
-// seen a session used. Only these connections may destroy the session (RFC 8881 section 18.37.3).
+// sessionUsers holds the remote addresses of the connections that most recently used a session
+// under this leader. Only these connections may destroy the session (RFC 8881 section 18.37.3).
 type sessionUsers struct {
 	mu   sync.Mutex
 	from []netip.AddrPort
@@ -44,8 +44,8 @@ func (f *Leader) created(id state.SessionID) {
 	}
 }
 
-// bindCreated binds the connections of new sessions that have not been used yet, so that their
-// clients can receive callbacks.
+// bindCreated binds each new, still unused session to the connection that created it, so that its
+// client can receive callbacks.
 func (f *Leader) bindCreated(nowNS int64) {
 	var made []state.SessionID
 	f.mu.Lock()

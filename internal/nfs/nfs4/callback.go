@@ -38,7 +38,8 @@ var (
 )
 
 // Run recalls delegations, sends lock notifications and probes clients for liveness until ctx is
-// done. The node runs it while it is the leader. Without it, clients poll.
+// done. The node calls Run when it becomes the leader. If Run is not running, clients fall back to
+// polling.
 func (f *Leader) Run(ctx context.Context) {
 	defer f.p.leader.CompareAndSwap(f, nil)
 	var work sync.WaitGroup
@@ -87,8 +88,8 @@ func (f *Leader) notifyAll(ctx context.Context) {
 	}
 }
 
-// notifyLocks notifies one client. Failed notifications are repeated for as long as the waiters are
-// expected to retry.
+// notifyLocks sends CB_NOTIFY_LOCK to one client for each of its waiters. A failed notification is
+// resent later, for as long as the waiter is expected to retry.
 func (f *Leader) notifyLocks(ctx context.Context, waiters []locks.Waiter) {
 	for i := range waiters {
 		switch err := f.notifyLock(ctx, &waiters[i]); {

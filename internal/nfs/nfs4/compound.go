@@ -18,8 +18,8 @@ const (
 	// unboundReplyBytes limits the replies of compounds without a session, which hold one small
 	// result.
 	unboundReplyBytes = 8192
-	// mutatingResultBytes is enough for the result of any operation that changed something. LOCK's
-	// NFS4ERR_DENIED result may be longer, but then nothing has changed.
+	// mutatingResultBytes is the reply space that suffices for any operation that changes state.
+	// LOCK's NFS4ERR_DENIED result may be longer, but a denied LOCK changes nothing.
 	mutatingResultBytes = 256
 )
 
@@ -35,7 +35,7 @@ type compound struct {
 	ops   uint32 // number of operations in the request
 	start int    // offset of COMPOUND4res in e
 	limit int    // maximum size of COMPOUND4res in bytes
-	cache bool   // limit comes from the reply cache
+	cache bool   // true if limit is the reply cache's size limit
 
 	a   args
 	set setAttrs
@@ -144,8 +144,8 @@ func (c *compound) run() rpc.AcceptStat {
 	return rpc.Success
 }
 
-// finish releases orphans and notifies waiters, which must wait until the compound has made all its
-// changes to the tables.
+// finish releases orphans and notifies waiters. Both are deferred until the compound has made all
+// its changes to the tables.
 func (c *compound) finish() {
 	for _, ino := range c.closed {
 		c.tx.ReleaseOrphan(ino)
@@ -193,7 +193,7 @@ func (c *compound) runOp(i uint32) status {
 	}
 	if st != statusOK && !c.keepResult {
 		c.e.Truncate(body)
-		if op == opnumSetattr { // SETATTR4res has attrsset whatever the status
+		if op == opnumSetattr { // SETATTR4res includes attrsset regardless of the status
 			bitmap{}.encode(c.e)
 		}
 	}

@@ -19,8 +19,8 @@ func (c *compound) reinstate(id locks.ClientID) {
 	}
 }
 
-// revokeOpens overrides the share reservations of courtesy clients, and reports whether no other
-// reservation blocks the request.
+// revokeOpens revokes the conflicting share reservations of courtesy clients, and reports whether
+// the request can now proceed. On a read-only Tx it only checks.
 func (c *compound) revokeOpens(a *locks.OpenArgs) bool {
 	if c.tx.ReadOnly() {
 		return c.p.table.OnlyCourtesyConflicts(a)

@@ -133,7 +133,7 @@ func TestCourtesyEnds(t *testing.T) {
 		h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l")) // no overlap
 		h.other.ok(putfh(h.fh), locku(500, 10, lockOf(h.other.ok(putfh(h.fh), lock(2, 500, 10, h.open, "l"))[1])))
 		if !h.isCourtesy(h.silent) {
-			t.Fatal("the silent client is gone although nobody wanted its lock")
+			t.Fatal("the silent client was removed although no other client requested its lock")
 		}
 		h.other.ok(putfh(h.fh), lock(2, 50, 10, h.open, "l"))
 		h.silent.want(nfsstatus.ErrExpired, putfh(h.fh), write(h.lock, 0, "x"))

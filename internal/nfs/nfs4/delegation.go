@@ -9,8 +9,8 @@ import (
 )
 
 // delegate grants the client a delegation of the file that it has just opened, and appends an
-// open_delegation4 (RFC 8881 section 18.16.2). It does so only if the leader has found that the
-// client opens the file repeatedly or asks for a delegation. A new file does not count as reopened
+// open_delegation4 (RFC 8881 section 18.16.2). A delegation is granted only if the client asks for
+// one or the leader has seen it open the file repeatedly. A new file does not count as reopened
 // even if a file of the same name was opened recently, because applications often write a new file
 // to replace an old one.
 func (c *compound) delegate(g *opening) {
@@ -47,9 +47,9 @@ func (c *compound) delegate(g *opening) {
 	c.encodeStateid(sid)
 	c.e.Bool(false) // no immediate recall
 	if writes {
-		// The client must flush all data when it closes the file. Linux returns a delegation before
-		// writing its cached data, so a client that opens the file at that point would miss the
-		// data.
+		// A space limit of 0 makes the client flush all data when it closes the file. Otherwise
+		// another client could open the file and miss the data, because Linux returns a delegation
+		// before writing its cached data.
 		c.e.Uint32(limitSize)
 		c.e.Uint64(0)
 	}
@@ -83,11 +83,11 @@ func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
 }
 
 // leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after
-// 1.5 times Config.Lease, and RFC 8881 section 8.4.3 requires that to be the end of the lease. A
-// small margin allows for clock drift.
+// 1.5 times Config.Lease, and RFC 8881 section 8.4.3 requires the advertised lease to end at that
+// point. A small margin allows for clock drift.
 //
-// Linux gets a much shorter lease. An idle Linux client does not reconnect after a failover until
-// it renews its lease, and another client may be waiting for one of its delegations.
+// Linux clients get a much shorter lease. An idle Linux client does not reconnect after a failover
+// until it renews its lease, and another client may be waiting for one of its delegations.
 func (p *Program) leaseOf(id locks.ClientID) time.Duration {
 	if p.table.IsLinux(id) {
 		return max(p.cfg.Lease/3, time.Second)
@@ -109,7 +109,7 @@ func opDelegReturn(c *compound) status {
 	return st
 }
 
-// openHistoryKey identifies a kind of OPEN by one client, for Leader.ShouldDelegate.
+// openHistoryKey identifies an OPEN by client, file and access mode, for Leader.ShouldDelegate.
 type openHistoryKey struct {
 	client locks.ClientID
 	ino    volume.Ino

@@ -20,8 +20,8 @@ const (
 	maxMachines       = 16
 	// replacedOwnerTTL is how long an owner is tracked after its last replacement.
 	replacedOwnerTTL = 10 * time.Minute
-	// duplicateThreshold is how often replaced machines must return before their owner is reported
-	// as a duplicate.
+	// duplicateThreshold is the number of times that replaced machines must reappear before their
+	// client owner is reported as a duplicate.
 	duplicateThreshold = 3
 )
 
@@ -35,14 +35,15 @@ var linuxPurge = [8]byte{255, 255, 255, 255, 255, 255, 255, 255}
 type DuplicateOwners struct {
 	Owner     string
 	Addresses []netip.Addr // sorted; a single address if the machines share it
-	// Returns counts how often a machine came back after another had replaced it.
+	// Returns is the number of times that a machine reappeared after another machine had replaced
+	// it.
 	Returns int
 	// Last is the time of the last replacement, by the leader's clock.
 	Last time.Time
 }
 
 // owner is the Leader's history of a client owner whose record was replaced. A machine gets a new
-// verifier at each reboot, so only a machine that is still running comes back with an old verifier.
+// verifier at each reboot, so if an old verifier reappears, the replaced machine is still running.
 type owner struct {
 	name     string
 	machines []state.Machine // most recently seen last, one entry per verifier
@@ -76,9 +77,10 @@ func (f *Leader) recordReplacement(r *state.Replaced, now int64) {
 }
 
 // A machine that presents an existing client owner from a different address may be the same machine
-// after a restart. But if the original is still running, it would lose its opens and locks to a
-// clone, or to an attacker that read its name in a list. The leader therefore first probes the
-// original on its back channel and tells the new machine to retry, which Linux does once a second.
+// after a restart. But if the original is still running, accepting the newcomer would let a clone,
+// or an attacker that found the owner name in a client listing, destroy the original's opens and
+// locks. The leader therefore first probes the original on its back channel and tells the new
+// machine to retry, which Linux does once a second.
 
 const (
 	// maxProbes limits the number of clients that are probed at a time.
@@ -117,8 +119,8 @@ func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) boo
 	return wait
 }
 
-// wouldReplaceLiveClient applies ownerInUse to a client record that is about to be confirmed. The
-// other machine may have reconnected since the record was created.
+// wouldReplaceLiveClient repeats the ownerInUse check for a client record that is about to be
+// confirmed, because the original machine may have reconnected since the record was created.
 func (f *Leader) wouldReplaceLiveClient(id locks.ClientID, now, nowNS int64) bool {
 	var owner string
 	var m state.Machine
@@ -128,8 +130,8 @@ func (f *Leader) wouldReplaceLiveClient(id locks.ClientID, now, nowNS int64) boo
 }
 
 // probeClient starts a liveness probe of a client unless there is a recent result. The first result
-// is true if a machine that claims the client's owner must retry, and the second if the client has
-// answered.
+// is true if another machine that presents the same client owner must be told to retry. The second
+// result is true if the client has answered a probe.
 func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (wait, there bool) {
 	f.mu.Lock()
 	defer f.mu.Unlock()

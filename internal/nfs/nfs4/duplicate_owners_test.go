@@ -84,7 +84,7 @@ func TestOwnerInUse(t *testing.T) {
 		s.await(func() bool { return !s.f.probes[locks.ClientID(web.id)].pending })
 	}
 	if n := s.p.DuplicateOwners(); len(n) != 1 || len(n[0].Addresses) != 2 {
-		t.Errorf("namesakes: %+v", n)
+		t.Errorf("duplicate client owners: %+v", n)
 	}
 
 	// The original briefly loses its connection. The new machine gets only an unconfirmed record.
@@ -109,7 +109,7 @@ func TestOwnerInUse(t *testing.T) {
 	conn.nulls <- errors.New("no answer")
 	s.await(func() bool { return s.f.probes[locks.ClientID(web.id)].failed })
 	if id, seq, st = come(); st != statusOK {
-		t.Fatalf("status %d although nobody answers", st)
+		t.Fatalf("status %d although the existing client does not respond", st)
 	}
 	if st := status(s.through(other, createSession(id, seq)).Status); st != statusOK {
 		t.Errorf("CREATE_SESSION: status %d", st)

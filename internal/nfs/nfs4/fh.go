@@ -5,15 +5,16 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// filehandle is the current or saved filehandle of a compound (RFC 8881 section 16.2.3.1), resolved
-// as far as its export. Each operation looks up the inode itself, because another request may
-// replace the inode while file data is being read.
+// filehandle is the current or saved filehandle of a compound (RFC 8881 section 16.2.3.1). It holds
+// the export's rule but not the inode. Each operation looks up the inode itself, because another
+// request may replace the inode while file data is being read.
 type filehandle struct {
 	set  bool
 	path string // path of a pseudo node; "" otherwise
 	h    volume.Handle
 	rule volume.Rule
-	// invalid is the reason why the handle no longer grants access; see resolveHeld.
+	// invalid explains why the handle no longer grants access, or is OK if it still does; see
+	// resolveHeld.
 	invalid status
 }
 
@@ -78,10 +79,10 @@ func (c *compound) atInode(n *volume.Inode, rule volume.Rule) filehandle {
 	return filehandle{set: true, rule: rule, h: volume.Handle{Export: rule.Export, Ino: n.Ino, Gen: n.Gen}}
 }
 
-// below returns the filehandle of n, which was found in a directory under rule. A directory that is
-// itself an export is entered as that export, so that its own rules apply however it was reached. A
-// client that the inner export does not admit is refused, unless it can use a deeper export, in
-// which case it gets a pseudo node.
+// below returns the filehandle of n, a directory entry found under the given rule. If n is the root
+// of another export, the filehandle belongs to that export, so that its own rules apply however it
+// was reached. A client that the inner export does not admit is refused, unless it can use a deeper
+// export, in which case it gets a pseudo node.
 func (c *compound) below(n *volume.Inode, rule volume.Rule) (filehandle, status) {
 	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != rule.Export {
 		own, usable := c.req.Rule(x.ID)

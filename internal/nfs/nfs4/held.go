@@ -4,11 +4,12 @@ import (
 	"holdfast/internal/volume"
 )
 
-// held is for a PUTFH that resolve has refused with why. Handles end while clients have files open:
-// with their export, or with the client's rights to it. A client has to be able to unlock and close
-// such a file all the same, or what it holds would be in the way of others for as long as it lives.
-// So the handle is taken if the client has that file open, and then serves for nothing else
-// (opReleases; Linux asks for attributes before it closes).
+// resolveHeld handles a PUTFH that resolve has rejected with status why. A handle can become
+// invalid while a client has the file open, when the export or the client's access to it is
+// removed. The client must still be able to unlock and close the file, or its state would block
+// other clients for as long as it is running. The handle is therefore accepted if the client has
+// the file open, but only for releasing that state (see opReleases; Linux requests attributes
+// before it closes a file).
 func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
 	if c.tx.ReadOnly() {
 		return filehandle{}, why

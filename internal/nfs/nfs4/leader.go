@@ -58,8 +58,8 @@ type Leader struct {
 	offers      map[uint64]lockOffer
 	unreachable map[locks.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
 	written     map[uint64]lastWrite    // by delegation
-	// shortTicksLeft counts down from the last time that a holder failed to answer CB_GETATTR in
-	// time.
+	// shortTicksLeft is the number of remaining calls to Expired during which shortTimeout applies.
+	// It is reset whenever a holder fails to answer CB_GETATTR in time.
 	shortTicksLeft int
 }
 
@@ -104,8 +104,8 @@ type creation struct {
 	session *state.SessionID // set once the request is applied
 }
 
-// maxCreating limits the connections tracked for unused sessions. Beyond the limit, a client binds
-// explicitly when it sees SEQ4_STATUS_CB_PATH_DOWN.
+// maxCreating limits the connections tracked for sessions that have not been used yet. A client
+// whose connection is not tracked binds it explicitly when it sees SEQ4_STATUS_CB_PATH_DOWN.
 const maxCreating = 1024
 
 // NewLeader returns the Leader for a new term, replacing any earlier Leader of the same program.
@@ -145,10 +145,10 @@ func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo
 	return info, st
 }
 
-// Admit decides whether a request from conn may be executed or proposed,
-// renews the client's lease and binds connections to sessions. When done is true, reply is the
-// whole RPC record to answer with and nothing may be executed. logged tells that the request goes
-// through the log, as those that mutate do, and all those for which Silent is true.
+// Admit decides whether a request from conn may be executed or proposed, renews the client's lease
+// and binds connections to sessions. If done is true, reply is the complete RPC record to send and
+// nothing may be executed. logged indicates that the request goes through the log, which applies to
+// mutating requests and to all requests for which Silent is true.
 func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) (reply []byte, done bool) {
 	op := &sum.first
 	switch op.op {

@@ -53,7 +53,7 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 		f.t.Errorf("callback %x: %v", args, err)
 	}
 	if prog != 0x40000000 || vers != 1 || proc != 1 || auth.Flavor != rpc.AuthSys || a.Minorversion != f.minor {
-		f.t.Errorf("callback to program %d version %d procedure %d with flavour %d, minor version %d", prog, vers, proc, auth.Flavor, a.Minorversion)
+		f.t.Errorf("callback to program %d version %d procedure %d with flavor %d, minor version %d", prog, vers, proc, auth.Flavor, a.Minorversion)
 	}
 	f.compounds++
 	seq := a.Argarray[0].(*nfsv4.NfsCbArgop4_OP_CB_SEQUENCE).Opcbsequence
@@ -321,7 +321,7 @@ func TestOffersAfterLeaderChange(t *testing.T) {
 	var passed [][]byte
 	for now := int64(0); len(passed) == 0; now += int64(time.Second) {
 		if now > 3*claimTimeout {
-			t.Fatal("nobody is passed over")
+			t.Fatal("no waiter was skipped")
 		}
 		passed = s.f.Expired(now)
 	}

@@ -14,8 +14,8 @@ type Loss struct {
 	Count int
 }
 
-// losses collects revocations between two calls of TakeLosses, with one entry per client and kind:
-// removing a tree must not flood the cluster's events.
+// losses collects revocations between calls to TakeLosses. It keeps one entry per client and kind,
+// so that removing a directory tree does not flood the cluster's event log.
 type losses struct {
 	mu  sync.Mutex
 	all []Loss
@@ -36,7 +36,7 @@ func (l *losses) add(revocations []locks.Revocation) {
 	}
 }
 
-// TakeLosses returns the state that this node has revoked as the leader since the last call.
+// TakeLosses returns the revocations that this node has applied as leader since the last call.
 func (p *Program) TakeLosses() []Loss {
 	p.losses.mu.Lock()
 	defer p.losses.mu.Unlock()

@@ -24,9 +24,9 @@ func (w *walker) release() {
 	walkerPool.Put(w)
 }
 
-// walk decodes each operation that Execute could reach in some state of the volume, and calls fn
-// for it. It stops when fn returns false or where Execute must fail: at an operation that is
-// misplaced, malformed, illegal or unsupported.
+// walk decodes each operation that Execute might reach, whatever the volume's state, and calls fn
+// for it. It stops when fn returns false, or at an operation where Execute is certain to fail
+// because it is misplaced, malformed, illegal or unsupported.
 func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *args) bool) {
 	if req.Call.Proc != procCompound {
 		return

@@ -10,14 +10,14 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// claimTimeout is how long a client may take to claim an offered lock. It never does so if its
-// application has stopped waiting. A client that was waiting during a failover reconnects only when
-// it has something to send; Linux retries after 30 seconds.
+// claimTimeout is how long a client may take to claim an offered lock. The lock is never claimed if
+// the application has stopped waiting. A client that was waiting during a failover reconnects only
+// when it has something to send; Linux retries after 30 seconds.
 const claimTimeout = int64(2 * time.Second)
 
 // lockOffer is the leader's state for a waiter that has been offered its lock.
 type lockOffer struct {
-	since    int64 // start of the timeout; 0 means at the next check
+	since    int64 // when the timeout started; 0 means that it starts at the next check
 	notified bool
 }
 
@@ -38,10 +38,10 @@ func (f *Leader) startOffers(waiters []locks.Waiter) {
 // offerPollInterval is how often WatchOffers checks while an offer is outstanding.
 const offerPollInterval = locks.OfferTimeout / 10
 
-// WatchOffers skips waiters that do not claim an offered lock within locks.OfferTimeout, until ctx
-// is done. It is needed because the clients queued behind a dead waiter send no request that would
-// skip it, and Expired is called too rarely. propose submits a command. If that fails, Expired
-// proposes it later.
+// WatchOffers runs until ctx is done, skipping waiters that do not claim an offered lock within
+// locks.OfferTimeout. Otherwise a dead waiter would stall the queue: the clients behind it send no
+// request that would cause it to be skipped, and Expired is called too rarely. propose submits a
+// command. If that fails, Expired returns the command later.
 func (f *Leader) WatchOffers(ctx context.Context, propose func(command []byte) error) {
 	var seen map[uint64]time.Duration
 	for ctx.Err() == nil {

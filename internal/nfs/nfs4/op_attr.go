@@ -129,7 +129,8 @@ func opNverify(c *compound) status {
 	return st
 }
 
-// sameAttrs compares the given attributes with the object's by their encoding, which is unique.
+// sameAttrs reports whether the given attributes equal the object's. It compares their encodings,
+// because each value has only one encoding.
 func (c *compound) sameAttrs() (bool, status) {
 	mask := c.a.attrs.mask
 	if !mask.without(c.supported()).empty() {

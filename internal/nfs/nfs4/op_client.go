@@ -29,9 +29,9 @@ const (
 )
 
 // serverOwner returns so_major_id, which is also the server scope. It identifies the volume,
-// because each volume is a separate server. Clients treat two servers with the same owner as one,
-// and would ask one of them to copy a file stored on the other. Names chosen by administrators are
-// therefore not unique enough.
+// because each volume is a separate server. It must be globally unique, so it cannot be a name
+// chosen by an administrator: clients treat two servers with the same owner as one, and would ask
+// one of them to copy a file stored on the other.
 func (c *compound) serverOwner() string {
 	return "holdfast/" + c.tx.Handles().Identity()
 }
@@ -75,7 +75,7 @@ func opExchangeID(c *compound) status {
 	e.Uint32(res.Sequence)
 	e.Uint32(flags)
 	e.Uint32(protectNone)
-	e.Uint64(0) // so_minor_id: all nodes are one server, so sessions trunk
+	e.Uint64(0) // so_minor_id: all nodes act as one server, which allows session trunking
 	e.String(owner)
 	e.String(owner) // eir_server_scope
 	e.Uint32(1)

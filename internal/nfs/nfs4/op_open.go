@@ -17,8 +17,8 @@ const (
 	shareKnownBits = locks.AccessBoth | wantMask | wantWhenBits
 )
 
-// openResultFlags says that locks are POSIX locks, that an open file survives unlinking, and that
-// CB_NOTIFY_LOCK may follow a denied lock.
+// openResultFlags tells the client that locks are POSIX locks, that an open file survives
+// unlinking, and that CB_NOTIFY_LOCK may follow a denied lock.
 const openResultFlags = 0x04 | 0x08 | 0x20
 
 // Delegation types and reasons of OPEN4resok.
@@ -40,8 +40,8 @@ type opening struct {
 	name    []byte        // in dir
 	fh      filehandle
 	attrset bitmap
-	// created is true if this OPEN created the file, or is a retry of the exclusive OPEN that did.
-	// The caller may then use the file regardless of its mode.
+	// created is true if this OPEN created the file, or is a retry of the exclusive OPEN that
+	// created it. The caller may then use the file regardless of its mode.
 	created  bool
 	truncate bool
 }
@@ -135,7 +135,7 @@ func (c *compound) openByName(g *opening) status {
 	return statusOK
 }
 
-// openPseudo is openByName for a pseudo node, which contains only directories.
+// openPseudo is like openByName, for a pseudo node, which contains only directories.
 func (c *compound) openPseudo() status {
 	_, st := c.lookup(c.a.open.name)
 	switch {
@@ -213,8 +213,8 @@ func (c *compound) openByHandle(g *opening) status {
 	return st
 }
 
-// openDelegated finds a file that the client opened locally under a delegation and is now reporting
-// because of a recall (CLAIM_DELEGATE_CUR, CLAIM_DELEG_CUR_FH).
+// openDelegated handles CLAIM_DELEGATE_CUR and CLAIM_DELEG_CUR_FH, with which a client reports a
+// local open after its delegation was recalled. It finds the file and checks the delegation.
 func (c *compound) openDelegated(g *opening) (st status) {
 	switch {
 	case c.a.open.create:

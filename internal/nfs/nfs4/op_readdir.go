@@ -110,8 +110,8 @@ func (r *readdir) addInode(ent volume.DirEntry) bool {
 	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: n, space: r.space})
 }
 
-// addInaccessible appends an entry for an export that does not admit the client. The entry must not
-// prevent the client from listing the other entries, even if it did not request rdattr_error.
+// addInaccessible appends an entry for an export that does not admit the client. Such an entry must
+// not make the whole listing fail, even if the client did not request rdattr_error.
 func (r *readdir) addInaccessible(ent volume.DirEntry, st status) bool {
 	if r.c.a.bits.has(attrRdattrError) {
 		return r.addAttrError(ent.Cookie, ent.Name, st)

@@ -60,9 +60,9 @@ func opSequence(c *compound) status {
 	return statusOK
 }
 
-// refreshFlags adds to a replayed reply the status flags for state that the client has lost since
-// the reply was recorded (RFC 8881 section 2.10.6.1.1). The reply renews the lease, so the client
-// would otherwise keep trusting its locks.
+// refreshFlags updates the status flags in a replayed reply, to report state that the client has
+// lost since the reply was recorded (RFC 8881 section 2.10.6.1.1). The reply renews the lease, so
+// the client would otherwise keep trusting its locks.
 func (c *compound) refreshFlags() {
 	d := xdr.NewDecoder(c.recorded)
 	d.Uint32()
@@ -85,8 +85,8 @@ func (s *sequenceArgs) replyLimit(fore *state.ChannelAttrs) (limit int, cache bo
 }
 
 const (
-	// fingerprintBytes is how many bytes after SEQUENCE the fingerprint covers. It is enough for
-	// all of a typical request.
+	// fingerprintBytes is the number of bytes after SEQUENCE that the fingerprint covers. A typical
+	// request fits entirely.
 	fingerprintBytes = 512
 	// writeArgsBytes is the size of the fields that precede a WRITE's data: opcode, stateid,
 	// offset, stability and length.
@@ -112,7 +112,8 @@ func (c *compound) fingerprint() uint32 {
 	return max(sum, 1)
 }
 
-// writeAt returns where an ordinary WRITE stands after SEQUENCE: behind PUTFH and its handle.
+// writeAt returns the offset in rest at which a typical WRITE starts, after PUTFH and its handle.
+// rest holds the operations that follow SEQUENCE.
 func (c *compound) writeAt(rest []byte) int {
 	const head = 4 + 4
 	if len(rest) < head {
@@ -123,8 +124,8 @@ func (c *compound) writeAt(rest []byte) int {
 
 var fingerprintTable = crc32.MakeTable(crc32.Castagnoli)
 
-// opCreateSession is CREATE_SESSION (RFC 8881 section 18.36). Its retries are recognized by
-// csa_sequence; the whole result is recorded, errors too.
+// opCreateSession is CREATE_SESSION (RFC 8881 section 18.36). Retries are recognized by
+// csa_sequence. The whole result is recorded, even if it is an error.
 func opCreateSession(c *compound) status {
 	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
 	a := &c.a.create

@@ -74,8 +74,9 @@ func opListXattrs(c *compound) status {
 		return volume.ErrBadCookie
 	}
 	left := names[c.a.length:]
-	// The count limits only the names. The RFC applies it to the whole result, but Linux requests
-	// only the size of the application's buffer and would get an error for a single short name.
+	// Apply the count only to the names. The RFC applies it to the whole result, but Linux sets it
+	// to the size of the application's buffer, and would then get an error even for a single short
+	// name.
 	const around = 8 + 4 + 4 // cookie, number of names, eof
 	room := min(int(min(c.a.count, math.MaxInt32)), c.spaceLeft()-around)
 	fit := 0

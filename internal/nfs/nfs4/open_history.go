@@ -14,9 +14,10 @@ const (
 )
 
 // openHistory is the leader's record of which clients recently opened which files, and with what
-// access. A delegation costs one log entry when it is returned and saves two for each further open,
-// so it is granted for files that are reopened. A write delegation also slows down readers, and
-// many files are written exactly twice, so it is granted on the third open.
+// access. A delegation costs one log entry when it is returned and saves two entries for each
+// further open, so delegations are granted for files that are reopened. Write delegations are
+// granted only on the third open, because they also slow down readers and many files are written
+// exactly twice.
 type openHistory struct {
 	mu            sync.Mutex
 	rotatedAt     int64 // when recent was last emptied

@@ -168,7 +168,7 @@ func TestOpenChecksPermissions(t *testing.T) {
 	c.want(volume.ErrAccess, putfh(dir), open("o", "secret", 1, 0, noCreate()))
 	res := c.ok(putfh(dir), open("o", "own", 2, 0, guarded(modeAttr(0o400))), getfh())
 	fh, sid := fhOf(res[2]), openOf(res[1]).Stateid
-	c.ok(putfh(fh), write(sid, 0, "written by the one who made it"))
+	c.ok(putfh(fh), write(sid, 0, "written by the file's creator"))
 	c.ok(putfh(fh), closeOp(sid))
 	c.want(volume.ErrAccess, putfh(dir), open("o", "own", 2, 0, noCreate())) // 0400: not writable, even by its owner
 	c.ok(putfh(dir), open("o", "own", 1, 0, noCreate()))

@@ -7,15 +7,16 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// MapOwnerNames replaces the owner names that a request assigns to files ("alice@example.org", RFC
-// 8881 section 5.9) with numeric IDs, in place. It runs before the request is logged, because nodes
-// may not know the same users. number returns the ID of a user or group. Unknown names stay
-// unchanged and are later rejected, as are the very rare names that are shorter than their ID.
-// Replies always give owners as numbers, which clients that use names also accept.
+// MapOwnerNames replaces owner names in the request's attributes ("alice@example.org", RFC 8881
+// section 5.9) with numeric IDs, in place. It runs before the request is logged, because nodes may
+// not know the same users. The callback returns the ID of a user or group. Unknown names stay
+// unchanged and are later rejected, as are the very rare names that are too short to be overwritten
+// with their ID. Replies always give owners as numbers, which all clients accept, even if they send
+// names.
 //
-// If a retry reaches a leader that knows different users, the slot sees a different request
-// (NFS4ERR_SEQ_FALSE_RETRY) and the client sends it anew. A change of owner can therefore be
-// applied twice.
+// If a retry reaches a leader that knows different users, it looks like a different request
+// (NFS4ERR_SEQ_FALSE_RETRY), and the client resends it as a new request. A change of owner can
+// therefore be applied twice.
 func (s *Summary) MapOwnerNames(number func(name string, group bool) (uint32, bool)) {
 	for _, attrs := range s.named {
 		mapOwnerNames(attrs, number)

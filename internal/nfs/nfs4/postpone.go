@@ -41,7 +41,8 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 }
 
 // missing returns the path component whose lookup depends on the client's access to target. This is
-// the first component of target's path that leads to no other export that the client can use.
+// the first component of target's path that is not shared with an export that the client can
+// already use.
 func missing(req *volume.Request, exports []volume.Export, target volume.Export) string {
 	if _, ok := req.Rule(target.ID); ok {
 		return path.Base(target.Path)

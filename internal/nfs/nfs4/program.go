@@ -27,8 +27,8 @@ const (
 // clients.
 const DefaultLease = 60 * time.Second
 
-// Config describes a Program's volume. It must be the same on every replica and must not change
-// while there are clients.
+// Config configures a Program. Except where noted, it must be the same on every replica and must
+// not change while there are clients.
 type Config struct {
 	// Lease is how long a client keeps its state without renewing it. Zero means DefaultLease.
 	Lease time.Duration
@@ -44,11 +44,11 @@ type Config struct {
 	Rules func(client netip.AddrPort) []volume.Rule
 }
 
-// Program is NFS version 4, a volume.Program.
+// Program implements NFS version 4 as a volume.Program.
 type Program struct {
 	cfg      Config
 	locks    *locks.Manager
-	table    *locks.Table // of locks
+	table    *locks.Table // the lock manager's table
 	sessions *state.Tables
 	// leader is notified of events in apply while this replica is the leader. Otherwise it is nil.
 	leader atomic.Pointer[Leader]
@@ -123,7 +123,7 @@ func (p *Program) Load(tx *volume.Tx) error {
 // InUse reports whether any client has ino open.
 func (p *Program) InUse(ino volume.Ino) bool { return p.table.InUse(ino) }
 
-// Kinds of Command; part of the log's format.
+// Command kinds. The values are part of the log format.
 const (
 	commandExpire        = 1  // u64 client ID: its lease expired
 	commandLapse         = 4  // u64 client ID: its lease expired, and it becomes a courtesy client
@@ -131,10 +131,10 @@ const (
 	commandSkipWaiter    = 6  // u64 waiter, bool notified: the waiter has not claimed an offered lock
 	commandOverdue       = 7  // u64 delegation: it was not returned in time
 	commandForget        = 8  // u64 delegation: its client has had time to learn of the revocation
-	commandRecall        = 9  // u64 client ID, u64 inodes: the client is about to change them; see Conflict
+	commandRecall        = 9  // u64 client ID, u64 inodes: the client is about to change these files; see Conflict
 	commandInquiryResult = 10 // u64 client ID, u64 n, n u64 delegations, u64 m, m u64 delegations, u64 inodes; see Inquiry
 	commandCallbackSeq   = 11 // pairs of session ID and u32 callback sequence number
-	commandReturn        = 12 // u64 delegations: they are recalled although no request conflicts with them
+	commandReturn        = 12 // u64 delegations: recall them, although no request conflicts with them
 )
 
 func clientCommand(kind byte, id locks.ClientID) []byte {
@@ -153,8 +153,8 @@ func BudgetCommand(bytes uint64) []byte {
 	return numberCommand(commandBudget, bytes)
 }
 
-// Command executes what Front.Expired made. A client that is gone already is no
-// error.
+// Command executes a command created by Leader.Expired. It is not an error if the client no longer
+// exists.
 func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	kv := &locks.TxKV{Tx: tx}
 	d := xdr.NewDecoder(payload)

@@ -91,7 +91,8 @@ func TestFilesFitIn32Bits(t *testing.T) {
 	}
 }
 
-// A WRITE that is sent again may hold other data, as an application goes on writing to the page.
+// A retransmitted WRITE may contain different data, because the application may continue to write
+// to the page.
 func TestFingerprintOfWrites(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
@@ -104,8 +105,8 @@ func TestFingerprintOfWrites(t *testing.T) {
 	}
 }
 
-// Every change of a compound shows in the change attribute, also on the next entry, and in what
-// creates and removals say of their directory.
+// Every change in a compound is reflected in the change attribute, including on the next entry, and
+// in the directory change information that creates and removals return.
 func TestChangesOfOneCompound(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")

@@ -15,8 +15,8 @@ import (
 
 const pseudoRoot = "/"
 
-// pseudoIno returns the number of the pseudo node at path: 63 bits, as some clients treat fileids
-// as signed.
+// pseudoIno returns the inode number of the pseudo node at path. It has 63 bits, because some
+// clients treat fileids as signed.
 func pseudoIno(path string) volume.Ino {
 	h := fnv.New64a()
 	h.Write([]byte(path))
@@ -29,7 +29,7 @@ func (c *compound) pseudoFileID(path string) volume.Ino {
 	return pseudoIno(path)>>32 | 1
 }
 
-// childOf returns the name of the component of path right below dir.
+// childOf returns the first component of path below dir.
 func childOf(path, dir string) string {
 	rest := path[len(dir):]
 	rest = strings.TrimPrefix(rest, "/")
@@ -77,8 +77,8 @@ func (c *compound) exportAt(path string) (volume.Export, bool) {
 	return table[i], true
 }
 
-// isPseudo reports whether path is a node: the root, which always exists, or an ancestor of a
-// usable export.
+// isPseudo reports whether path is a pseudo node: the root, which always exists, or an ancestor of
+// a usable export.
 func (c *compound) isPseudo(path string) bool {
 	if path == pseudoRoot {
 		return true
@@ -128,8 +128,9 @@ type pseudoEntry struct {
 // pseudoCookieBase keeps cookies from being 0, 1 or 2, which RFC 8881 section 18.23.3 reserves.
 const pseudoCookieBase = 512
 
-// pseudoEntries lists the children of the node at path in cookie order. Export tables are sorted by
-// path, but "a-b" sorts before "a/b", so equal names need not be adjacent.
+// pseudoEntries lists the children of the pseudo node at path, in cookie order. Duplicates are
+// removed with a set, because exports under the same child need not be adjacent in path order:
+// "a-b" sorts between "a" and "a/b".
 func (c *compound) pseudoEntries(path string) []pseudoEntry {
 	var out []pseudoEntry
 	seen := make(map[string]bool)

@@ -190,7 +190,7 @@ func TestSquash(t *testing.T) {
 		{"root", volume.SquashRoot, rpc.Auth{Flavor: rpc.AuthSys}, "65534"},
 		{"user", volume.SquashRoot, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "1000"},
 		{"trusted root", volume.SquashNone, rpc.Auth{Flavor: rpc.AuthSys}, "0"},
-		{"everybody", volume.SquashAll, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "65534"},
+		{"all users", volume.SquashAll, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "65534"},
 		{"nobody", volume.SquashNone, rpc.Auth{Flavor: rpc.AuthNone}, "65534"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

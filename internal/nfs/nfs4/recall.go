@@ -22,13 +22,14 @@ const (
 	// granted the delegation.
 	minRecallBackoff = 10 * time.Millisecond
 	maxRecallBackoff = 500 * time.Millisecond
-	// forgetLeases is how long the record of a revoked delegation is kept, in leases. By then the
-	// client has either received a reply that reports the revocation or become a courtesy client.
+	// forgetLeases is the number of lease periods for which the record of a revoked delegation is
+	// kept. By then the client has either received a reply that reports the revocation or become a
+	// courtesy client.
 	forgetLeases = 3
 	// maxReturns bounds the delegations that one command recalls.
 	maxReturns = 4096
-	// moveHold is how long no delegations are granted after RecallAll starts, in nanoseconds. It
-	// outlasts the move, and expires automatically if the move fails.
+	// moveHold is how long new delegations are suspended after RecallAll starts, in nanoseconds. It
+	// is longer than a planned move takes, and delegations resume automatically if the move fails.
 	moveHold = int64(15 * time.Second)
 )
 
@@ -140,7 +141,8 @@ type due struct {
 	since   int64
 }
 
-// returnCommands returns the commands that recall delegations without a conflict.
+// returnCommands returns the commands that recall the given delegations even though no request
+// conflicts with them.
 func returnCommands(ids []uint64) (commands [][]byte) {
 	for some := range slices.Chunk(ids, maxReturns) {
 		command := []byte{commandReturn}
@@ -152,9 +154,10 @@ func returnCommands(ids []uint64) (commands [][]byte) {
 	return commands
 }
 
-// RecallAll recalls all delegations before a planned move, and waits until clients with a lease
-// have returned theirs or ctx ends. This leader can reach idle holders; the next one could not
-// until they reconnect. No new delegations are granted meanwhile. propose submits a command.
+// RecallAll recalls all delegations before a planned move, and waits until clients with a valid
+// lease have returned them or ctx is done. This leader can still reach idle holders, whereas the
+// next leader could not until they reconnect. No new delegations are granted meanwhile. propose
+// submits a command.
 func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(command []byte) error) error {
 	f.holdUntil.Store(nowNS + moveHold)
 	var proposed uint64 // IDs increase, so any delegation above this one is new
@@ -188,10 +191,10 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 	return nil
 }
 
-// overdue returns the commands for delegations that were not returned in time or were revoked long
-// ago. A holder gets as much time as any client has to renew its lease, because it may hold locks
-// under the delegation. If this process was suspended, no client could reach it, so all timers
-// restart. The caller holds the tables' lock.
+// overdue returns the commands that mark delegations as overdue if they were not returned in time,
+// and that delete the records of delegations revoked long ago. A holder may have taken locks under
+// the delegation, so it gets as much time as any client has to renew its lease. If this process was
+// suspended, no client could reach it, so all timers restart. The caller holds the tables' lock.
 func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
 	lease := int64(f.p.cfg.Lease)
 	stopped := nowNS-f.lastDue >= lease/2
@@ -212,8 +215,8 @@ func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
 		case age > lease+lease/2 && !r.Overdue:
 			commands = append(commands, numberCommand(commandOverdue, r.ID))
 		case age > lease/12 && !slow[r.Client]:
-			// Recalling the rest now makes their timeouts run concurrently. Otherwise other clients
-			// would wait a full lease for each file.
+			// Recall the client's other delegations now, so that their timeouts run concurrently.
+			// Otherwise other clients would wait a full lease for each file.
 			slow[r.Client] = true
 			commands = append(commands, returnCommands(f.p.table.Delegations.Held(r.Client))...)
 		}

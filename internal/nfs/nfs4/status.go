@@ -2,7 +2,7 @@ package nfs4
 
 import "holdfast/internal/wire/nfsstatus"
 
-// status is the same type as the filesystem's errors, which need no translation.
+// status is an alias of the file system's error type, so that its errors need no translation.
 type status = nfsstatus.Status
 
 // The statuses that operations return in addition to the file system's errors.

@@ -6,21 +6,21 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Summary is what the leader needs to know about a compound before it is executed. The compound is
-// decoded once to fill it. A Summary aliases the request's record. The zero value describes a call
-// that is not a compound, for which all methods that take a Summary do nothing.
+// Summary holds the information that the leader needs about a compound before it is executed. The
+// compound is decoded once to fill it. A Summary aliases the request's record. The zero value
+// describes a call that is not a compound, for which all methods that take a Summary do nothing.
 type Summary struct {
 	// Mutates is set if Execute may reach an operation that can change state.
 	Mutates bool
 	// Operation is the number of the compound's main operation, for statistics.
 	Operation uint32
-	// Scope holds the exports of the compound's file handles. It is valid if Scoped is set, which
-	// it is not if the compound can reach other exports through the pseudo file system.
+	// Scope holds the exports of the compound's file handles. It is valid only if Scoped is true.
+	// Scoped is false if the compound can reach other exports through the pseudo file system.
 	Scope  volume.Scope
 	Scoped bool
 
 	first firstOp
-	// named holds the attributes to be set that contain owner names.
+	// named holds the attribute lists in the request that give an owner or group by name.
 	named []fattr
 	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
 	// OPEN asks for a delegation.
@@ -75,7 +75,8 @@ func (s *Summary) Decode(req *volume.Request) {
 	})
 }
 
-// notePurpose records an operation up to and including the first one that mutates.
+// notePurpose updates the summary for one operation. It is called for each operation up to and
+// including the first mutating operation.
 func (s *Summary) notePurpose(op uint32, info *opInfo, a *args) {
 	s.Mutates = info.flags&opMutates != 0
 	if s.Mutates || significance(op) > significance(s.Operation) {

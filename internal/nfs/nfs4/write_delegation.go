@@ -24,9 +24,9 @@ const opnumCBGetattr = 3
 const (
 	// cbGetattrTimeout is how long a request waits for the answers to CB_GETATTR.
 	cbGetattrTimeout = 250 * time.Millisecond
-	// shortTimeout replaces cbGetattrTimeout for shortTimeoutTicks calls of Expired after a holder
-	// has timed out, so that the waits of a listing do not add up when several holders have failed
-	// together.
+	// shortTimeout replaces cbGetattrTimeout after a holder has timed out, until Expired has been
+	// called shortTimeoutTicks times. This keeps a directory listing from waiting the full timeout
+	// for each holder when several have failed together.
 	shortTimeout      = 25 * time.Millisecond
 	shortTimeoutTicks = 3
 )
@@ -34,8 +34,8 @@ const (
 // attrsDelegated are the attributes for which the holder of a write delegation is authoritative.
 var attrsDelegated = bitmapOf(attrChange, attrSize, attrSpaceUsed, attrTimeMetadata, attrTimeModify)
 
-// ClientView implements volume.Guard. Apply cannot send callbacks, so there the delegation must be
-// recalled.
+// ClientView implements volume.Guard. Callbacks cannot be sent during apply, so in that case it
+// recalls the delegation instead of querying the holder.
 func (p *Program) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
 	w, ok := p.table.Delegations.OtherWriter(locks.ClientID(tx.Client()), n.Ino)
 	if !ok {
@@ -68,8 +68,8 @@ func (p *Program) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, vol
 // the holders of write delegations are queried, then Command is applied, and then the request is
 // executed again.
 type Inquiry struct {
-	// Holders are the delegations to query, with QueryAll or otherwise. The answers are passed to
-	// RecordAttrs.
+	// Holders are the delegations whose holders must be queried, normally with QueryAll. The
+	// answers are passed to RecordAttrs.
 	Holders []locks.Writer
 
 	f        *Leader
@@ -113,8 +113,8 @@ func (q *Inquiry) RecordAttrs(w *locks.Writer, change, size uint64) {
 }
 
 // RecordUnreachable records that a holder cannot be queried, so the request is answered from the
-// server's own data. A holder must flush a file when it closes it (compound.delegate), so that data
-// is no older than it would be without a delegation.
+// server's own data. That data is no older than it would be without a delegation, because a holder
+// must flush a file when it closes it (see compound.delegate).
 func (q *Inquiry) RecordUnreachable(w *locks.Writer) { q.RecordAttrs(w, w.Change, 0) }
 
 // Command returns the payload of the command (Program.Command) to apply before the request is
@@ -147,9 +147,9 @@ func (q *Inquiry) Command() []byte {
 	return b
 }
 
-// Wait waits a limited time until Command is applied and the delegations that it recalls are
-// returned. A command that is not applied by then may be lost, so the holders' answers must not be
-// reported to any client.
+// Wait waits, for a limited time, until the result of Command is applied and the delegations that
+// it recalls are returned. If the command is not applied in time it may be lost, so Wait discards
+// the holders' answers, which must then not be reported to any client.
 func (q *Inquiry) Wait(ctx context.Context, applied <-chan struct{}) {
 	ctx, cancel := context.WithTimeout(ctx, maxConflictWait)
 	defer cancel()
@@ -164,8 +164,8 @@ func (q *Inquiry) Wait(ctx context.Context, applied <-chan struct{}) {
 	}
 }
 
-// QueryAll queries all holders concurrently, each about one file at a time. A holder that times out
-// is not waited for again until it proves to be reachable.
+// QueryAll queries all holders concurrently, with one query at a time per holder. A holder that
+// times out is skipped by later inquiries until it proves to be reachable.
 func (q *Inquiry) QueryAll(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, q.f.queryTimeout())
 	defer cancel()
@@ -243,10 +243,11 @@ type lastWrite struct {
 	since  int64
 }
 
-// idle returns the write delegations of files that have not been written for half a lease, because
-// after a failover other clients may have to wait for an idle holder to reconnect. It also returns
-// the delegations of clients that have lost write access. The caller holds the tables' lock but not
-// f.mu, because every request needs f.mu and idle may block on disk I/O.
+// idle returns the write delegations to recall. These are the delegations of files that have not
+// been written for half a lease, because after a failover other clients might have to wait for an
+// idle holder to reconnect, and the delegations of clients that have lost write access. The caller
+// holds the tables' lock but not f.mu, because every request needs f.mu and this method may block
+// on disk I/O.
 func (f *Leader) idle(tx *volume.Tx, nowNS int64) (ids []uint64) {
 	f.mu.Lock()
 	known := f.written

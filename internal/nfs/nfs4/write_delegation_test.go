@@ -132,7 +132,7 @@ func testSizeFromTheWriter(t *testing.T) {
 		t.Errorf("of a file that has changed b learns %d %d %d, after %d %d %d", c1, n, m, change, size, modified)
 	}
 	if c2, _, _ := attrs(b); c2 == c1 {
-		t.Error("the change attribute stays, and nobody knows whether the file does")
+		t.Error("the change attribute is unchanged although the file may have changed")
 	}
 	a.ok(putfh(fh), write(sid, 0, "content and more"))
 	conn.attrs = [2]uint64{change, 16}

@@ -28,8 +28,8 @@ const (
 	// defaultGrantTimeout is how long a granted lock is kept for a client that cannot be notified
 	// and does not poll. It is three times the polling interval of Linux.
 	defaultGrantTimeout = 90 * time.Second
-	// contestedTimeout replaces the grant timeout once another request wants the lock.
-	// contestedPoll is how often that is checked.
+	// contestedTimeout replaces the grant timeout once another request is waiting for the lock.
+	// contestedPoll is the interval between checks for such a request.
 	contestedTimeout = 400 * time.Millisecond
 	contestedPoll    = 100 * time.Millisecond
 	// maxCalls and maxAnswers limit the grants and replies in flight to one address, so that a
@@ -67,7 +67,7 @@ type Caller struct {
 	calls        *limit.Semaphores
 	answers      *limit.Semaphores
 	grantTimeout time.Duration
-	// inherited holds the grants that an earlier leader may already have delivered.
+	// inherited holds the IDs of the grants that an earlier leader may already have delivered.
 	inherited map[uint64]bool
 
 	conns sync.WaitGroup // open connections
@@ -90,9 +90,9 @@ type peer struct {
 	used time.Time
 }
 
-// NewCaller returns a Caller for the clients of p's volume, which is active while Run is running.
-// The node must already be the leader. An earlier leader may have delivered the grants that exist
-// at this point, and they are delivered again.
+// NewCaller returns a Caller for the clients of p's volume. The Caller is active while Run is
+// running. The node must already be the leader. Grants that exist at this point are delivered
+// again, although an earlier leader may already have delivered them.
 func NewCaller(p *Program, cfg CallerConfig) *Caller {
 	if cfg.MapperPort == 0 {
 		cfg.MapperPort = portmap.DefaultPort
@@ -172,8 +172,8 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 	}
 }
 
-// forgetRemoved releases removed files that are kept only for the locks of clients that may be
-// gone. Failures are retried on the next call.
+// forgetRemoved releases unlinked files that only NFSv3 locks have kept alive for removedFileTTL,
+// because their clients may be gone. Failures are retried on the next call.
 func (c *Caller) forgetRemoved(now time.Time) {
 	for _, ino := range c.p.locks.RemovedV3(c.cfg.Volume, now.Add(-removedFileTTL).UnixNano()) {
 		if c.cfg.Propose(encodeCommand(commandForget, uint64(ino))) != nil {
@@ -206,20 +206,20 @@ type outcome int
 const (
 	undelivered outcome = iota // the call did not reach the client
 	uncertain                  // the call may have reached the client
-	refused                    // the client is not waiting for this lock, or not from the address that called it
+	refused                    // the client is not waiting for this lock, or does not expect a call from this address
 	accepted
 )
 
-// deliver notifies a client of a grant, retrying until the notification arrives. A client that
-// cannot have received it and does not poll is considered gone, and the lock goes to other clients.
-// maybeDelivered is true if the client may have been notified earlier.
+// deliver notifies a client of a grant, retrying until the notification arrives. If the client
+// cannot have received the notification and does not poll, it is considered gone, and the lock goes
+// to other clients. maybeDelivered is true if the client may have been notified earlier.
 func (c *Caller) deliver(ctx context.Context, g *locks.V3Grant, maybeDelivered bool) {
 	reach, stopTrying := context.WithTimeout(ctx, c.grantTimeout)
 	var watcher sync.WaitGroup
 	defer watcher.Wait()
 	defer stopTrying()
-	// An owner that asks again after losing a grant is alive but unreachable, for example behind a
-	// firewall. Its grant is kept until it polls, or two such clients would starve each other.
+	// An owner that retries after losing a grant is alive but unreachable, for example behind a
+	// firewall. Keep its grant until it polls; otherwise two such clients would starve each other.
 	r := request{g.Addr, g.OH, g.Handle}
 	c.mu.Lock()
 	_, polls := c.missed[r]
@@ -270,8 +270,9 @@ func (c *Caller) propose(ctx context.Context, kind byte, id uint64) {
 	}
 }
 
-// notifyGranted calls NLM_GRANTED from each address that the client may have mounted. When reach is
-// done it stops trying to connect, but still waits for the reply to a call that was already sent.
+// notifyGranted calls NLM_GRANTED from each server address that the client may have mounted. Once
+// the reach context is done, it stops trying to connect, but still waits for the reply to a call
+// that was already sent.
 func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) outcome {
 	to, err := netip.ParseAddr(g.Addr)
 	if err != nil {
@@ -309,7 +310,8 @@ func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) out
 
 func (c *Caller) routes(to netip.Addr) []route { return routes(c.cfg.From(), to) }
 
-// routes returns a route from each local address from which the client may accept a call.
+// routes returns a route to the client for each local address that the client might accept a call
+// from.
 func routes(ours []netip.Addr, to netip.Addr) []route {
 	var out []route
 	for _, from := range ours {
@@ -369,7 +371,7 @@ func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome
 	return refused
 }
 
-// send delivers the results of a _MSG call, as a call that has no reply.
+// send delivers the results of a _MSG call by making a one-way call to the client.
 func (c *Caller) send(ctx context.Context, m *message) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()

@@ -87,7 +87,7 @@ func (l *lockd) next(t *testing.T) rpc.Call {
 	case c := <-l.calls:
 		return c
 	case <-time.After(10 * time.Second):
-		t.Fatal("nobody called the client")
+		t.Fatal("the client received no callback")
 		return rpc.Call{}
 	}
 }

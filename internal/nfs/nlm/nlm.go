@@ -71,7 +71,7 @@ const (
 	failed        status = 9
 )
 
-// Program is version 4 of the lock manager, a volume.Program.
+// Program implements version 4 of the lock manager as a volume.Program.
 type Program struct {
 	nfs3   *nfs3.Program // holds the recorded replies
 	locks  *locks.Manager
@@ -83,7 +83,8 @@ var (
 	_ volume.Changer = (*Program)(nil)
 )
 
-// New returns the lock manager for the volume that v3 and v4 serve.
+// New returns the NLM program of a volume. It uses the reply cache of v3, and keeps its locks in
+// manager.
 func New(v3 *nfs3.Program, manager *locks.Manager) *Program {
 	p := &Program{nfs3: v3, locks: manager}
 	manager.OnGrant(func() {
@@ -187,7 +188,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	} else {
 		c.run()
 	}
-	if h := tx.PendingCallbacks(); message && (h == nil || !h.Pending()) { // otherwise the request is executed again
+	if h := tx.PendingCallbacks(); message && (h == nil || !h.Pending()) { // if callbacks are pending, the request is executed again later
 		p.answerMessage(req, proc, c.e.Bytes())
 	}
 	return rpc.Success
@@ -288,8 +289,9 @@ func (c *call) lock() status {
 }
 
 // fileToRelease finds the file for a call that releases state. A client can always release its own
-// state, even if it has lost access to the export or the handle is no longer valid. A call from an
-// unprivileged port, which any user on the machine could have sent, needs both.
+// state from a privileged port, even if it has lost access to the export or the handle is no longer
+// valid. A call from an unprivileged port requires both access and a valid handle, because any user
+// on the machine could have sent it.
 func (c *call) fileToRelease() (volume.Ino, status) {
 	if !fromPrivilegedPort(c.req) {
 		h, errno := c.tx.Handles().Decode(c.a.handle)
@@ -307,7 +309,7 @@ func (c *call) fileToRelease() (volume.Ino, status) {
 	return ino, granted
 }
 
-// release unlocks or cancels.
+// release implements NLM_UNLOCK and NLM_CANCEL.
 func (c *call) release(how func(*volume.Tx, *locks.V3Lock) locks.Status) status {
 	ino, st := c.fileToRelease()
 	if st != granted {
@@ -374,15 +376,15 @@ func statusOf(st locks.Status) status {
 	return failed
 }
 
-// Kinds of Command; part of the log's format.
+// Command kinds. The values are part of the log format.
 const (
 	commandAckGrant    = 1 // u64 grant: its client has been notified
 	commandRevokeGrant = 2 // u64 grant: its client cannot have been notified
 	commandForget      = 3 // u64 inode: it was removed long ago
 )
 
-// removedFileTTL is how long a removed, unchanged file is kept for NFSv3 locks. The limit is needed
-// because nothing reports that a client is permanently gone.
+// removedFileTTL is how long an unlinked file that has not changed is kept because of NFSv3 locks.
+// The limit is needed because the server is never told that a client is permanently gone.
 const removedFileTTL = 24 * time.Hour
 
 func encodeCommand(kind byte, number uint64) []byte {
@@ -413,7 +415,8 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 	return nil
 }
 
-// Load implements volume.Program: package nfs4 loads the lock table, which it shares.
+// Load implements volume.Program. It does nothing, because package nfs4 loads the shared lock
+// table.
 func (p *Program) Load(*volume.Tx) error { return nil }
 
 // InUse implements volume.Program. Package nfs4 tracks which files are in use.

@@ -86,7 +86,7 @@ func TestRefused(t *testing.T) {
 	fh := bytes.Clone(s.fh)
 	fh[len(fh)-1]++
 	s.fh, fh = fh, s.fh
-	wantStat(t, "a handle that nobody gave out", s.locks("a", 1, false), nlm.NLM4_STALE_FH)
+	wantStat(t, "a handle that was never issued", s.locks("a", 1, false), nlm.NLM4_STALE_FH)
 	s.fh = fh
 	for proc, want := range map[uint32]rpc.AcceptStat{procNull: rpc.Success, procLock: rpc.GarbageArgs, 5: rpc.ProcUnavail, 16: rpc.ProcUnavail, 24: rpc.ProcUnavail} {
 		if got := readStat(s, proc); got != want {
@@ -124,7 +124,7 @@ func TestReleasePermissions(t *testing.T) {
 	s.client, s.rule = root, rule
 	wantStat(t, "after all this, by another", s.locks("b", 1, false), nlm.NLM4_DENIED)
 	s.client = user
-	wantStat(t, "unlock by a user who is let in", s.unlocks("a", 1), nlm.NLM4_GRANTED)
+	wantStat(t, "unlock by an authorized user", s.unlocks("a", 1), nlm.NLM4_GRANTED)
 	wantStat(t, "lock anew", s.locks("a", 1, false), nlm.NLM4_GRANTED)
 	s.client, s.rule = root, none
 	wantStat(t, "unlock by root", s.unlocks("a", 1), nlm.NLM4_GRANTED)

@@ -31,7 +31,7 @@ const maxNotices = 4096
 
 var _ volume.Scoped = (*Monitor)(nil)
 
-// NewMonitor returns the status monitor of a volume. v4 holds the locks.
+// NewMonitor returns the status monitor of a volume whose locks are held by manager.
 func NewMonitor(manager *locks.Manager) *Monitor {
 	return &Monitor{locks: manager, lastNotice: make(map[string]notice)}
 }
@@ -67,10 +67,10 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 	return rpc.Success
 }
 
-// NeedsLogging reports whether a call would change anything. It keeps two kinds of notifications
-// out of the log: those from machines that hold no locks, and duplicates, since clients send each
-// notification twice. A duplicate would release share reservations made after the restart, because
-// they carry no state number.
+// NeedsLogging reports whether a call would change anything. It keeps notifications out of the log
+// if the machine holds no locks, or if they are duplicates (clients send each notification twice).
+// Applying a duplicate would release share reservations made after the restart, because
+// reservations carry no state number.
 func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
 	n, ok := decodeNotice(req.Call.Args)
 	if !ok || req.Call.Proc != procNotify {

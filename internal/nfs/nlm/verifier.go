@@ -18,12 +18,12 @@ import (
 )
 
 // Clients announce restarts over UDP, where the source address is easy to forge. Each SM_NOTIFY is
-// therefore verified over TCP: the client's own status monitor reports the machine's current state
-// number. If that is the number with which it acquired its locks, it has not restarted.
+// therefore verified by asking the client's status monitor, over TCP, for the machine's current
+// state number. If the client acquired its locks under that same number, it has not restarted.
 //
 // If the client does not answer, the notification is accepted, because a firewall may block the
-// query and the client's locks would otherwise never be released. The same applies to a client
-// without a status monitor, which is started only with the first NFSv3 mount.
+// query and the client's locks would otherwise never be released. The same applies if the client's
+// status monitor is not running; it is started only with the first NFSv3 mount.
 
 const (
 	procStat = 1
@@ -72,8 +72,9 @@ func (a *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 	case ctx.Err() != nil || isLocalError(err):
 		return
 	case err == nil && now != n.state:
-		// Share reservations carry no state number, and behind a gateway a different machine may
-		// answer.
+		// Do not reject on the mismatch alone, because behind a NAT a different machine may have
+		// answered. Reject if the locks were acquired under the reported number, or if the client
+		// has only share reservations, which carry no state number.
 		if states := a.m.locks.StatesV3(a.cfg.Volume, addr.String(), n.name); len(states) == 0 || slices.Contains(states, now) {
 			a.warn(addr, n.name)
 			return

@@ -68,8 +68,8 @@ func NFS(nfs, mount uint16) []Service {
 
 // Mapping lists the services on one address of this node.
 type Mapping struct {
-	// Addr need not be present yet. An unspecified address means all addresses of this node, and
-	// the IPv6 unspecified address also covers IPv4.
+	// Addr is a local address, which need not be assigned to an interface yet. An unspecified
+	// address means all addresses of this node, and the IPv6 unspecified address also covers IPv4.
 	Addr     netip.Addr
 	Services []Service
 }
@@ -78,8 +78,8 @@ type Mapping struct {
 type Config struct {
 	// Port is the port to listen on. If zero, DefaultPort is used.
 	Port uint16
-	// Socket is the Unix socket of the rpcbind with which the services are registered if Port is in
-	// use. If empty, DefaultSocket is used.
+	// Socket is the path of rpcbind's Unix socket, through which the services are registered if
+	// Port is in use. If empty, DefaultSocket is used.
 	Socket string
 	// Log receives errors. If nil, slog.Default is used.
 	Log *slog.Logger
@@ -99,11 +99,11 @@ const (
 type Status struct {
 	Addr netip.Addr
 	By   By
-	Err  error // the reason for ByNone; nil otherwise, and before the first attempt
+	Err  error // explains why By is ByNone; nil otherwise, and before the first attempt
 }
 
-// Server answers queries for a set of addresses that changes with the volumes that the node leads.
-// It is safe for concurrent use.
+// Server answers port mapper queries on a set of addresses, which changes as the node gains and
+// loses leadership of volumes. It is safe for concurrent use.
 type Server struct {
 	cfg Config
 	log *slog.Logger
@@ -191,9 +191,9 @@ func (s *Server) Status() []Status {
 	return all
 }
 
-// Occupied returns the NFSv3 locking programs that this machine itself serves, so that rpcbind
-// reports the machine's ports instead of ours. This happens if the kernel mounts NFSv3 with locking
-// or serves NFS. The result applies to all addresses of the machine.
+// Occupied returns the NFSv3 locking programs that the host already provides, for which rpcbind
+// reports the host's ports instead of ours. This happens if the kernel mounts NFSv3 with locking or
+// serves NFS. The result applies to all addresses of the machine.
 func (s *Server) Occupied() []uint32 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -358,7 +358,7 @@ func (s *Server) Handle(c *rpc.Conn, rec rpc.Record) {
 		return
 	}
 	if reply != nil {
-		_ = c.Send(reply) // an error means that the connection is closed, which it reports itself
+		_ = c.Send(reply) // an error means that the connection is closed, which is reported elsewhere
 	}
 }
 

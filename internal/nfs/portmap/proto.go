@@ -197,9 +197,9 @@ func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 	return rpc.Success
 }
 
-// transportOf returns the transport that a request asks about: the named transport or, per RFC 1833
-// section 2.2.1, the transport over which it arrived. It returns 0, which matches nothing, for a
-// transport of another address family.
+// transportOf returns the transport that a request asks about. If name is empty, that is the
+// transport over which the request arrived (RFC 1833 section 2.2.1). It returns 0, which matches
+// nothing, for a transport of another address family.
 func transportOf(name string, q *request) uint32 {
 	switch name {
 	case netID(protoTCP, q.local):
@@ -212,9 +212,9 @@ func transportOf(name string, q *request) uint32 {
 	return 0
 }
 
-// find returns the entry of a program. If the requested version does not exist, it returns another
-// version, whose server will report the versions that it supports. The port of the result is 0 if
-// the program has no entry.
+// find returns the entry for a program. If the requested version does not exist, it returns the
+// entry for another version, so that the server on that port can tell the client which versions it
+// supports. The port of the result is 0 if the program has no entry.
 func find(entries []entry, prog, vers, proto uint32) (found entry, exact bool) {
 	for _, x := range entries {
 		if x.prog != prog || x.proto != proto {

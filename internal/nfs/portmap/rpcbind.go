@@ -38,7 +38,7 @@ type registrar struct {
 	occupied []uint32
 }
 
-// set registers the given services and removes all other earlier registrations. Existing
+// set registers the given services and removes any others that it registered earlier. Existing
 // registrations are repeated, in case rpcbind has forgotten them.
 func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) error {
 	r.occupied = nil

@@ -20,9 +20,9 @@ const maxDatagram = 2 << 10
 // maxAmplification is the maximum size of a UDP reply, as a multiple of the request size.
 const maxAmplification = 2
 
-// ListenUDP opens a socket on an address that need not be present yet. On an unspecified address,
-// the socket reports each request's destination address. SO_REUSEADDR is not set, because the
-// socket would then steal requests from another program's socket.
+// ListenUDP opens a socket on an address that need not be assigned to an interface yet. On an
+// unspecified address, the socket reports each request's destination address. SO_REUSEADDR is not
+// set, because the socket would then steal requests from another program's socket.
 func ListenUDP(ctx context.Context, addr netip.AddrPort) (*net.UDPConn, error) {
 	lc := net.ListenConfig{Control: func(network, _ string, c syscall.RawConn) error {
 		var err error

@@ -45,7 +45,7 @@ func (r Range) Length() uint64 {
 	return r.End - r.Start + 1
 }
 
-// Lock is one lock.
+// Lock is a byte-range lock held by an owner.
 type Lock[O comparable] struct {
 	Owner O
 	Range
@@ -81,7 +81,7 @@ func (s *Set[O]) Held(owner O) bool {
 	return len(s.owners[owner]) > 0
 }
 
-// All returns all locks, by owner, then start.
+// All returns all locks, sorted by owner and then by start.
 func (s *Set[O]) All() iter.Seq[Lock[O]] {
 	return func(yield func(Lock[O]) bool) {
 		for _, owner := range slices.SortedFunc(maps.Keys(s.owners), s.compare) {
@@ -94,7 +94,7 @@ func (s *Set[O]) All() iter.Seq[Lock[O]] {
 	}
 }
 
-// firstEndingAt returns the index of the first lock whose End is at or beyond at.
+// firstEndingAt returns the index of the first lock that ends at or after the given offset.
 func firstEndingAt(locks []span, at uint64) int {
 	return sort.Search(len(locks), func(i int) bool { return locks[i].End >= at })
 }
@@ -196,7 +196,7 @@ func (s *Set[O]) Unlock(owner O, r Range, ch *Changes[O]) {
 	s.replace(owner, lo, hi, put[:n], ch)
 }
 
-// Splits reports whether Unlock of r would leave one lock more than before.
+// Splits reports whether unlocking r would split one of owner's locks in two.
 func (s *Set[O]) Splits(owner O, r Range) bool {
 	locks := s.owners[owner]
 	k := firstEndingAt(locks, r.Start)
@@ -266,7 +266,8 @@ func (s *Set[O]) replace(owner O, lo, hi int, put []span, ch *Changes[O]) {
 	s.owners[owner] = locks
 }
 
-// kind returns the tree of the exclusive or of the shared locks.
+// kind returns the tree of exclusive locks if write is true, and the tree of shared locks
+// otherwise.
 func (s *Set[O]) kind(write bool) *tree[O] {
 	if write {
 		return &s.exclusive

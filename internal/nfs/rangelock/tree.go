@@ -1,8 +1,9 @@
 package rangelock
 
-// tree is an AVL tree of locks, ordered by start and then owner. Each node tracks the lock with the
-// highest end in its subtree, and the highest among the other owners. This finds the first lock of
-// another owner in a range in logarithmic time, however the locks are distributed among owners.
+// tree is an AVL tree of locks, ordered by start and then by owner. Each node tracks two locks in
+// its subtree: the lock that ends last, and the lock that ends last among those with a different
+// owner. A search can therefore find the first lock in a range that belongs to another owner in
+// logarithmic time, however the locks are distributed among owners.
 type tree[O comparable] struct {
 	root    *node[O]
 	compare func(a, b O) int
@@ -11,8 +12,8 @@ type tree[O comparable] struct {
 type node[O comparable] struct {
 	Lock[O]
 	left, right *node[O]
-	// far is the lock with the highest End in this subtree. other is the highest among owners other
-	// than far's, or nil if there are none.
+	// far is the lock with the highest End in this subtree. other is the lock with the highest End
+	// among those whose owner differs from far.Owner, or nil if there is none.
 	far, other *node[O]
 	height     int8
 }
@@ -68,7 +69,8 @@ func (t *tree[O]) cut(n *node[O], start uint64, owner O) *node[O] {
 	return n.balance()
 }
 
-// first returns the first lock not owned by o that ends at or after at, or nil if there is none.
+// first returns the first lock that is not owned by o and ends at or after the given offset, or nil
+// if there is none.
 func (t *tree[O]) first(o O, at uint64) *node[O] {
 	n := t.root
 	for n != nil {
@@ -99,7 +101,8 @@ func (n *node[O]) each(o O, r Range, yield func(Lock[O]) bool) bool {
 	return (n.Owner == o || n.End < r.Start || yield(n.Lock)) && n.right.each(o, r, yield)
 }
 
-// reaches reports whether n's subtree has a lock not owned by o that ends at or after at.
+// reaches reports whether n's subtree has a lock that is not owned by o and ends at or after the
+// given offset.
 func (n *node[O]) reaches(o O, at uint64) bool {
 	far := n.far
 	if far.Owner == o {

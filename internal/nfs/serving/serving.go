@@ -1,8 +1,8 @@
 // Package serving decides whether a node serves a volume's clients, and how to handle requests that
 // cannot be answered immediately. Its inputs are Raft events, requests and closed connections. Its
-// outputs are actions on the address, the connections and the requests. It has no goroutines,
-// clock, network or disk of its own: package node drives it with real ones, and the simulator with
-// simulated ones.
+// outputs are actions on the volume's address, the connections and the requests. It has no
+// goroutines, clock, network or disk of its own. Package node supplies real implementations, and
+// the simulator supplies simulated ones.
 package serving
 
 import (
@@ -34,8 +34,9 @@ func (p Phase) String() string { return [...]string{"following", "pausing", "ser
 // Prepared or Stop. They must not block on disk I/O, even indirectly, because another node can take
 // over only when the address is free.
 type Host interface {
-	// Prepare starts the work that must finish before clients are admitted, after this node has
-	// become leader in term. When it is done the host calls Server.Prepared, from Prepare or later.
+	// Prepare is called after this node has become leader in term, and starts the work that must
+	// finish before clients are admitted. When the work is done, the host calls Server.Prepared,
+	// either from within Prepare or later.
 	Prepare(term uint64)
 	// Lead starts the leader's work.
 	Lead(term uint64)
@@ -103,7 +104,8 @@ func (s *Server) Event(e replica.Event) {
 		s.lapsed = false
 		s.updatePhase()
 		if s.leads {
-			// The address may have been released in the meantime, or be about to be.
+			// The address may have been released while the lease was expired, or may be about to be
+			// released.
 			s.host.TakeAddress()
 		}
 	}
@@ -160,8 +162,8 @@ func (s *Server) updatePhase() {
 	}
 }
 
-// Admits reports whether a new connection may stay open. If not, the caller must reset it. Only the
-// leader serves, but this node may have had the address a moment ago.
+// Admits reports whether a new connection may stay open. If not, the caller must reset it. A node
+// that is not the leader can still receive connections if it held the address a moment ago.
 func (s *Server) Admits() bool { return s.Phase() != Following }
 
 // Closed removes the state of a closed connection.
@@ -194,9 +196,9 @@ const (
 	// released.
 	//
 	// If the connection were reset earlier, the client would immediately reconnect to this node.
-	// The next leader would not know the new connection and so could not tickle it. If the address
-	// then moved before that connection's reset was sent, the client would consider the connection
-	// healthy and wait 20 s for its keepalive.
+	// The next leader would not know about the new connection, and so could not send it a tickle
+	// ACK. If the address then moved before that connection's reset was sent, the client would
+	// consider the connection healthy and wait 20 s for its keepalive.
 	Drop
 	// Reset means reset the request's connection, because the log will never accept the request.
 	Reset
@@ -209,8 +211,9 @@ const (
 	RunCallbacks
 )
 
-// RetryPause is how long a request waits if it was rejected while the phase is still Serving. Raft
-// learns of an expired lease or a transfer slightly before Event does.
+// RetryPause is the delay before retrying a request that was rejected while the phase is still
+// Serving. This can happen because Raft detects an expired lease or a transfer slightly before
+// Event is called.
 const RetryPause = time.Millisecond
 
 // Read tries to answer a read-only request and appends the reply record to reply. If the result is

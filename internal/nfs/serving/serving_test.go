@@ -92,7 +92,7 @@ func TestLeadership(t *testing.T) {
 	}{
 		{"begin", []func(*fake){ready}, "prepare, " + begins, Serving},
 		{"end: the address goes before the connections", []func(*fake){ready, lost}, ends, Following},
-		{"nobody is let in before all is prepared", []func(*fake){slow, ready}, "prepare", Following},
+		{"no client is admitted until preparation is complete", []func(*fake){slow, ready}, "prepare", Following},
 		{"prepared later", []func(*fake){slow, ready, prepared}, begins, Serving},
 		{"prepared twice", []func(*fake){slow, ready, prepared, prepared}, "", Serving},
 		{"over before it was prepared", []func(*fake){slow, ready, lost}, "unlead", Following},

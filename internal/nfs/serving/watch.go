@@ -14,10 +14,10 @@ type Watch struct {
 	slots   [watchSlots]slot
 
 	// The following fields are owned by Sample, which is called by one goroutine at a time.
-	ended        int64 // requests completed as of the last sample, according to the slots' counts
-	base         int64 // completed requests counted by slots before they were reused
-	lastProgress int64 // when a completion was last seen, or no request was waiting
-	// ableSince is the time since which this node has been able to answer requests.
+	ended        int64 // total number of completed requests at the last sample
+	base         int64 // completed requests carried over from slots that have been reused
+	lastProgress int64 // the last time that a request had completed or none was waiting
+	// ableSince is the time at which this node last became able to answer requests.
 	ableSince int64
 	// queued is the last time that requests were queued while others were being answered.
 	queued int64
@@ -61,15 +61,15 @@ type Stall struct {
 	// NoProgress is how long requests have been waiting without any being answered.
 	NoProgress time.Duration
 	// TotalWait is how long the oldest request has waited, including periods in which this node
-	// could not answer. A leader that loses and regains its lease every second also keeps its
-	// clients waiting.
+	// could not answer. It reveals a leader that keeps its clients waiting by losing and regaining
+	// its lease every second.
 	TotalWait time.Duration
 }
 
 // Timeouts after which a leader counts as not serving, from a client's point of view.
 const (
 	// NoProgressTimeout applies to Stall.NoProgress. It exceeds both the worst latency of a healthy
-	// disk and the longest time for which the node itself holds requests back.
+	// disk and the longest delay that the node itself imposes on requests.
 	NoProgressTimeout = 1200 * time.Millisecond
 	// OldestTimeout applies to a request that waits while others are answered.
 	OldestTimeout = 2 * time.Second
@@ -98,8 +98,8 @@ func (s Stall) String() string {
 // Sample returns the state of the waiting requests at now, in monotonic nanoseconds. able is true
 // if this node believes that it can answer them. Time during which it cannot, because its lease has
 // expired, does not count against it. queued is true if requests are in the fair queue because a
-// client has sent more than the disks can handle at once. The age of that client's last requests is
-// then ignored as long as other requests make progress.
+// client has sent more than the disks can handle at a time. The age of that client's last requests
+// is then ignored as long as other requests make progress.
 func (w *Watch) Sample(now int64, able, queued bool) Stall {
 	var s Stall
 	current := w.current.Load()
@@ -143,7 +143,8 @@ func (w *Watch) rotate(now int64) {
 		s := &w.slots[i]
 		counts := s.counts.Load()
 		b, e := parts(counts)
-		// The swap fails if a request that picked this slot long ago increments it only now.
+		// The swap fails if a delayed Begin, which chose this slot long ago, has just incremented
+		// it.
 		if b == e && s.counts.CompareAndSwap(counts, 0) {
 			w.base += e
 			w.slots[current].until = now

@@ -56,7 +56,7 @@ func TestWatch(t *testing.T) {
 			w.unable = false
 			return w.pass(300*ms, nil)
 		}, Stall{1, 300 * ms, 300 * ms, 10200 * ms}, 0},
-		{"somebody's own requests are before it", func(w *watched) Stall {
+		{"a request is queued behind its client's own requests", func(w *watched) Stall {
 			w.queued = true
 			w.Begin()
 			return w.pass(5*s, answer(w))

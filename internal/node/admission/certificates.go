@@ -97,7 +97,8 @@ func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
 	return api.CertificateResult{Certificate: string(pem), CA: o.cluster.State().CA, Serial: peer.Serial, Expires: cert.NotAfter}, nil
 }
 
-// askDataNode sends a request that a witness cannot handle to each data node in turn.
+// askDataNode forwards a request that a witness cannot handle. It tries the data nodes in turn
+// until one succeeds.
 func (o *Service) askDataNode(ctx context.Context, ask func(c *peerapi.Client) (api.CertificateResult, error)) (api.CertificateResult, error) {
 	errs := []error{api.Errorf(http.StatusServiceUnavailable, "no data node is responding, and a witness cannot sign certificates")}
 	s := o.cluster.State()

@@ -106,9 +106,8 @@ func (o *Service) Admit(ctx context.Context, r *join.Request) (*join.Response, e
 	return resp, nil
 }
 
-// findToken returns the cluster's record of a token. A peer without a valid token is
-// unauthenticated and costs the cluster nothing, because its request reaches neither the leader nor
-// the log.
+// findToken returns the cluster's record of a token. The check is local, so a request from an
+// unauthenticated peer never reaches the leader or the log and costs the cluster nothing.
 func (o *Service) findToken(ctx context.Context, t identity.Token) (*cluster.Token, error) {
 	known := o.awaitToken(ctx, t.ID)
 	if known == nil || subtle.ConstantTimeCompare(t.Hash(), known.Hash) != 1 {
@@ -121,8 +120,8 @@ func (o *Service) findToken(ctx context.Context, t identity.Token) (*cluster.Tok
 	return known, nil
 }
 
-// checkJoin rejects a machine that requests a role its token does not grant, and a witness that
-// would be useless. The cluster itself would accept both.
+// checkJoin rejects a machine that requests a role that its token does not grant, or that would be
+// a useless witness. The cluster's state machine checks neither condition.
 func (o *Service) checkJoin(known *cluster.Token, r *join.Request) error {
 	if err := r.CheckRole(known.Role); err != nil {
 		return err
@@ -160,8 +159,8 @@ const lookupTimeout = 5 * time.Second
 // tokenTimeout is how long to wait for a token that has not reached this node yet.
 const tokenTimeout = time.Second
 
-// awaitToken returns the cluster's record of a token. The record may reach this node slightly later
-// than the node that created it.
+// awaitToken returns the cluster's record of a token, or nil. It waits briefly, because a token
+// created on another node may not have reached this node yet.
 func (o *Service) awaitToken(ctx context.Context, id string) *cluster.Token {
 	limited, cancel := context.WithTimeout(ctx, tokenTimeout)
 	defer cancel()

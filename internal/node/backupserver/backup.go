@@ -84,7 +84,7 @@ func New(c Config) *Server { return &Server{cfg: c} }
 // impact on clients.
 func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) (err error) {
 	defer func() {
-		if err != nil && ctx.Err() == nil { // a stream that has started cannot carry the error
+		if err != nil && ctx.Err() == nil { // log it, because the error cannot be sent once streaming has started
 			b.cfg.Log.Warn("backup failed", "volume", name, "err", err)
 		}
 	}()
@@ -139,8 +139,8 @@ func (b *Server) served(ctx context.Context, name string) (*api.VolumeStatus, er
 	return nil, api.Errorf(http.StatusServiceUnavailable, "volume %s has no leader, so its newest state is unknown. To back up this node's copy, which may not be the newest, add --as-is", name)
 }
 
-// backupAsIs writes a backup of this node's replica when it is unknown whether that replica is the
-// newest.
+// backupAsIs writes a backup of this node's replica without checking that the replica is up to
+// date.
 func (b *Server) backupAsIs(ctx context.Context, v *cluster.Volume, w io.Writer) error {
 	s := b.cfg.Copy(v.ID)
 	if s == nil {
@@ -161,11 +161,11 @@ func exportPaths(spec *config.VolumeSpec) (paths []string) {
 	return paths
 }
 
-// asIs returns the value that marks a backup as possibly outdated and complete only up to the given
-// time.
+// asIs returns the value for backup.Options.AsIs, which marks a backup as possibly outdated and
+// complete only up to the given time.
 func asIs(until time.Time) time.Time {
 	if until.IsZero() {
-		return time.Unix(0, 0) // nothing is certain
+		return time.Unix(0, 0) // no data is known to be complete
 	}
 	return until
 }
@@ -213,8 +213,8 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 	if err := b.cfg.CheckListeners(&cmd); err != nil {
 		return api.Errorf(http.StatusConflict, "%v", err)
 	}
-	// The header gives the volume number for the file handles. The bytes consumed for it are
-	// replayed below.
+	// Read the header first, because it contains the volume number used in file handles. The bytes
+	// consumed here are replayed below.
 	var read bytes.Buffer
 	header, err := backup.NewReader(io.TeeReader(r, &read)).Begin()
 	if err != nil {
@@ -274,7 +274,8 @@ func discard(ctx context.Context, directory *datadir.Dir, dir string) error {
 }
 
 // canTakeOver returns an error if the restored volume cannot replace the volume that was backed up.
-// Clients also identify that volume by its number, which must be unique.
+// To replace it, the restored volume needs the same number, by which clients identify it, so no
+// other volume may be using that number.
 func canTakeOver(state *cluster.State, backup *backup.Header) error {
 	for i := range state.Volumes {
 		if v := &state.Volumes[i]; v.Handle == backup.VolumeID {

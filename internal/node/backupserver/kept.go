@@ -17,10 +17,10 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// handleOf returns the number in the file handles of a volume that has a copy in the given
-// directory. If the cluster does not know the volume, as with a directory copied from a dead
-// machine's disk, it uses the number in the directory's name. That number differs only for restored
-// or recovered volumes.
+// handleOf returns the volume number used in the file handles of the copy in dir. If the cluster
+// does not know the volume, as with a directory copied from a dead machine's disk, handleOf takes
+// the number from the directory's name. The two numbers differ only for restored or recovered
+// volumes.
 func (b *Server) handleOf(volume, dir string) uint32 {
 	if v := b.cfg.Cluster.State().Volume(volume); v != nil {
 		return v.Handle

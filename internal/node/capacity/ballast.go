@@ -11,7 +11,7 @@ import (
 )
 
 // A node cannot start on a full disk, because it must record everything it receives from the
-// cluster, even that it no longer needs to hold a replica. It therefore reserves some space and
+// cluster, including the instruction to delete a replica. It therefore reserves some space and
 // inodes as ballast. It releases the ballast when it starts on a full disk, and when the host
 // refuses a required write at run time.
 
@@ -29,8 +29,8 @@ const (
 	// ballastBytes is the size of the ballast, enough for the cluster's state and a few segments of
 	// its log.
 	ballastBytes = 16 << 20
-	// ballastShare limits the ballast to at most 1/ballastShare of the free space. Otherwise it is
-	// not created.
+	// ballastShare limits the ballast to 1/ballastShare of the free space. If there is too little
+	// free space for that, no ballast is created.
 	ballastShare = 8
 	// startSpace is the free space in bytes that a node needs to start without releasing the
 	// ballast.
@@ -39,8 +39,8 @@ const (
 	startFiles = 128
 )
 
-// PrepareStart releases all ballast if the disk is too full for a node to start, and reports
-// whether it was.
+// PrepareStart reports whether the disk is too full for a node to start and, if so, releases all
+// ballast.
 func (d *Disk) PrepareStart() (full bool, err error) {
 	free, total, err := d.Space()
 	if err != nil {
@@ -62,8 +62,8 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 	return true, errors.Join(err, d.DropStart())
 }
 
-// DropStart releases the space reserved for the next start. It is for operations that go on to free
-// more space than that.
+// DropStart releases the space reserved for the next start. Use it only before an operation that
+// frees more space than that.
 func (d *Disk) DropStart() error {
 	if err := errors.Join(d.remove(startFile), d.remove(startDir)); err != nil {
 		return fmt.Errorf("free space: %w", err)
@@ -71,8 +71,8 @@ func (d *Disk) DropStart() error {
 	return nil
 }
 
-// DropBallast releases the ballast and reports whether there was any. Growth is then refused until
-// there is enough space to recreate it.
+// DropBallast releases the ballast and reports whether there was any. Volumes then cannot grow
+// until there is enough space to recreate the ballast.
 func (d *Disk) DropBallast() (had bool, err error) {
 	for _, name := range []string{ballastFile, ballastDir} {
 		if _, err := d.files().Stat(path.Join(d.Data, name)); errors.Is(err, fs.ErrNotExist) {
@@ -93,7 +93,7 @@ func (d *Disk) DropBallast() (had bool, err error) {
 func (d *Disk) KeepBallast() error {
 	share := uint64(ballastShare)
 	if d.ballastUsed.Load() {
-		share = 2 // growth is blocked until the ballast is back
+		share = 2 // recreate it sooner, because volumes cannot grow without it
 	}
 	free, _, err := d.Space()
 	if err != nil {

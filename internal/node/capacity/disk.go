@@ -1,9 +1,9 @@
-// Package capacity manages the disk that holds a node's data directory: its free space, the ballast
-// reserved for when it fills up, and how volumes wait when it is full.
+// Package capacity manages the disk that holds a node's data directory. It tracks free space,
+// reserves ballast for when the disk fills up, and makes volumes wait while the disk is full.
 //
-// A replica that does not fit must not harm the node. The node does not start a copy that cannot
-// fit, stops receiving a copy before the disk is full, discards the partial copy, and gets another
-// attempt later. Shortages tracks when.
+// A replica that does not fit must not harm the node. The node never starts to receive a copy that
+// cannot fit. If space runs low during a copy, the node stops before the disk is full, discards the
+// partial copy, and retries later. Shortages schedules the retries.
 package capacity
 
 import (

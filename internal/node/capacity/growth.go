@@ -5,9 +5,9 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// Growth is refused before it is proposed while any replica's disk has less free space than the
-// volume's reserve, is short of inodes, or has released its ballast. The leader learns this from
-// the other replicas' reports.
+// A write that would grow a volume is refused, before it is proposed, if any replica's disk has
+// less free space than the volume's reserve, is short of inodes, or has released its ballast. The
+// leader learns this from the other replicas' reports.
 
 // Short is a node whose disk keeps a volume from growing.
 type Short struct {
@@ -15,8 +15,8 @@ type Short struct {
 	Inodes bool // the shortage is of inodes
 }
 
-// ShortOfSpace returns the nodes whose replicas have too little space to grow. It considers self,
-// whose disk usage is have, and the peers that are in sync.
+// ShortOfSpace returns the nodes whose replicas have too little space to grow. It considers this
+// node (self) and the peers that are in sync. The second argument is this node's disk usage.
 func ShortOfSpace(self uint64, have Usage, reserve uint64, peers []replica.PeerStatus) (all []Short) {
 	add := func(node uint64, files Inodes) {
 		all = append(all, Short{Node: node, Inodes: !files.Enough(files.Reserved())})

@@ -9,7 +9,8 @@ import "holdfast/internal/storage/wal"
 const (
 	// logSegments is the minimum number of segments that a log is allowed.
 	logSegments = 4
-	// logHeadroom triggers compaction of a log that comes within 1/logHeadroom of its share.
+	// logHeadroom sets the compaction threshold: a log is compacted when less than 1/logHeadroom of
+	// its share is left.
 	logHeadroom = 4
 )
 
@@ -36,8 +37,8 @@ func (d *Disk) LimitLog(l CopyLog, all []wal.Stats, reserve int64) {
 	}
 }
 
-// logShare returns how many bytes each log may use: an equal share of the logs' current size plus
-// the free space, less half of the reserve.
+// logShare returns how many bytes each log may use. It adds the logs' current size to the free
+// space, subtracts half of the reserve, and divides the result equally among the logs.
 func logShare(free int64, all []wal.Stats, reserve int64) int64 {
 	var segment int64
 	for _, l := range all {

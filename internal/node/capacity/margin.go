@@ -11,12 +11,12 @@ type Margin struct {
 }
 
 const (
-	// nearBytes and nearInodes are the distances above the reserve within which space counts as
-	// low.
+	// Space counts as low if fewer than nearBytes bytes or nearInodes inodes are left above the
+	// reserve.
 	nearBytes  = 2 << 30
 	nearInodes = 64 << 10
-	// checkEntries is the number of entries between checks while space is low. Every checkBytes of
-	// data count as one more entry.
+	// checkEntries is the number of entries between checks while space is low. A large entry counts
+	// as one additional entry for each checkBytes of its size.
 	checkEntries = 256
 	checkBytes   = 64 << 10
 )
@@ -29,7 +29,7 @@ func (m *Margin) Note(r Usage, reserve uint64) {
 	m.near.Store(r.Free < reserve+nearBytes || !r.Inodes.Enough(r.Inodes.Reserved()+nearInodes))
 }
 
-// Applied counts an entry.
+// Applied counts an applied entry of the given size, and signals Crossed if a check is due.
 func (m *Margin) Applied(bytes int) {
 	if !m.near.Load() || m.done.Add(1+int64(bytes)/checkBytes) < checkEntries {
 		return

@@ -49,7 +49,7 @@ func (s *Shortages) Forget(volume uint32) {
 	delete(s.known, volume)
 }
 
-// Waits returns the reason why a copy must not be received now, or "" if it may be.
+// Waits explains why a copy must not be received now. It returns "" if the copy may be received.
 func (s *Shortages) Waits(volume uint32, total uint64) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -60,7 +60,7 @@ func (s *Shortages) Waits(volume uint32, total uint64) string {
 	return fmt.Sprintf("%s; the next attempt is at %s", k.why, k.until.Local().Format(time.TimeOnly))
 }
 
-// Discarding reports, only once, whether a copy must be discarded.
+// Discarding reports whether a partial copy must be discarded, and clears the flag.
 func (s *Shortages) Discarding(volume uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -28,8 +28,8 @@ type Waiter struct {
 	disk *Disk
 	end  func(error)     // stops the node after a failure
 	ctx  context.Context // canceled when the group is closed
-	// working is set once the group is running. Until then writes do not wait, because opening the
-	// group is retried instead.
+	// working is set once the group is running. Until then a write fails instead of waiting, and
+	// the caller retries opening the group.
 	working atomic.Bool
 }
 
@@ -48,7 +48,7 @@ func (p *Waiter) Log(l *wal.Log) Log { return Log{l, p} }
 // Meta wraps a metadata store so that its writes wait for space.
 func (p *Waiter) Meta(m durable.MetaStore) Meta { return Meta{m, p} }
 
-// retry calls fn repeatedly for as long as the host refuses it for lack of space.
+// retry calls fn repeatedly for as long as it fails for lack of space.
 func (p *Waiter) retry(fn func() error) error {
 	for {
 		err := fn()
@@ -126,7 +126,7 @@ func (l Log) Reset(index, term uint64) error {
 	return l.waiter.retry(func() error { return l.Log.Reset(index, term) })
 }
 
-// Meta stores a replica's metadata on a disk that may be full.
+// Meta is a metadata store whose writes wait for space.
 type Meta struct {
 	durable.MetaStore
 	waiter *Waiter

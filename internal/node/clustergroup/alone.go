@@ -18,28 +18,28 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// To continue without all other nodes, a node records the decision, restarts, makes itself the only
-// member of the cluster's Raft group, and has that group decide what happens to the volumes. It
-// admits no other node from the time the decision is recorded until the others are removed from the
-// state.
+// To continue without any other node, a node records the decision, restarts, and makes itself the
+// only member of the cluster's Raft group. That group then decides what happens to the volumes. The
+// node rejects all other nodes from the time the decision is recorded until they are removed from
+// the cluster state.
 
-// aloneFile holds that decision until it is carried out.
+// aloneFile holds the decision to continue alone until it is carried out.
 const aloneFile = "alone.json"
 
-// alone is an administrator's decision that this node continues without all other nodes.
+// alone is an administrator's decision that this node will continue without any other node.
 type alone struct {
 	ID   string    `json:"id"` // command ID
 	By   string    `json:"by"`
 	Time time.Time `json:"time"`
-	// Volumes lists the groups that continue with this node's replicas.
+	// Volumes lists the IDs of the volumes that will continue from this node's replicas.
 	Volumes []uint32 `json:"volumes"`
-	// Whole is cluster.Recover.Whole.
+	// See cluster.Recover.Whole.
 	Whole []uint32 `json:"whole,omitempty"`
 }
 
-// ContinueAlone records the decision that this node continues without all other nodes, using its
-// replicas of the given groups. whole lists the replicas that are complete. The decision is carried
-// out when the node restarts.
+// ContinueAlone records the decision that this node will continue without any other node, using its
+// replicas of the given volumes. whole lists the replicas that are complete. The decision is
+// carried out when the node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
 	b, err := json.Marshal(alone{ID: "alone-" + g.cfg.Clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
 	if err == nil {
@@ -70,8 +70,8 @@ func (g *Member) loadAlone() error {
 	return nil
 }
 
-// forceQuorum makes this node the only member of the cluster's Raft group before it starts
-// participating, if it is to continue alone.
+// forceQuorum makes this node the only member of the cluster's Raft group if a decision to continue
+// alone is pending. It must run before the member starts.
 func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, member replica.MemberID) error {
 	if g.alone.Load() == nil {
 		return nil
@@ -88,7 +88,8 @@ func (g *Member) Refuses(p identity.Peer) bool {
 	return g.alone.Load() != nil && p.Node != 0 && p.Node != g.cfg.Identity.Node || g.State().IsRevoked(p.Node, p.Serial)
 }
 
-// finishAlone has the cluster abandon the other nodes. It runs on this node, which is the leader.
+// finishAlone proposes the command that abandons the other nodes, and then clears the decision.
+// This node must be the leader.
 func (g *Member) finishAlone(ctx context.Context, a *alone) error {
 	s, self := g.State(), g.cfg.Identity.Node
 	if len(s.Nodes) > 1 {

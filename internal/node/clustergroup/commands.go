@@ -11,17 +11,17 @@ import (
 const commandsKept = 1024
 
 // commands tracks the cluster commands in flight on this node and the most recently applied
-// commands, regardless of which node proposed them. A command whose leader was lost can therefore
-// be retried on the next leader, which applies everything that could take effect before it starts
-// leading. The zero value is ready to use.
+// commands, regardless of which node proposed them. This makes it safe to retry a command on the
+// next leader: a new leader applies all surviving entries before it starts leading, so it
+// recognizes a duplicate. The zero value is ready to use.
 type commands struct {
 	mu     sync.Mutex
 	byID   map[string]*command
 	recent []string // IDs of applied commands, oldest first
 }
 
-// command is a tracked command. Once done is closed, result is valid if known is true. Otherwise
-// the outcome is unknown to this node.
+// command is a tracked command. Once done is closed, the known field indicates whether result is
+// valid; if it is false, this node does not know the outcome.
 type command struct {
 	done   chan struct{}
 	known  bool

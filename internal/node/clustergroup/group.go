@@ -46,8 +46,8 @@ type Config struct {
 	Fail func(error)
 	// Note records an event in the background, as soon as the cluster can accept it.
 	Note func(cluster.Event)
-	// MayConfirm returns an error if an administrator's confirmation that a failover group is not
-	// running anywhere must be wrong. It is called on the cluster leader.
+	// MayConfirm checks an administrator's statement that a failover group has stopped, and returns
+	// an error if the statement is implausible. It is called on the cluster leader.
 	MayConfirm func(*cluster.GroupEnded) error
 }
 
@@ -84,11 +84,11 @@ type Member struct {
 	wal     *wal.Log
 	replica *replica.Replica
 	group   *transport.Group
-	// leading is set while this node is the leader and ready to decide.
+	// leading is set while this node is the leader and ready to execute commands.
 	leading atomic.Bool
-	// leaderless tracks how long this node has known no leader.
+	// leaderless tracks how long this node has been without a known leader.
 	leaderless clock.Condition
-	// alone is set while this node is preparing to continue without all other nodes.
+	// alone is the pending decision to continue alone, or nil if there is none.
 	alone atomic.Pointer[alone]
 
 	commands commands
@@ -116,8 +116,8 @@ func (g *Member) Begun() bool { return g.machine.Applied() > 0 || g.wal.LastInde
 
 // Join creates this node's replica in the group. The replica is inactive until Start is called.
 func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
-	// Until the state arrives, the shared timing is known only from the hints that Init and Join
-	// saved.
+	// Until the cluster state arrives, take the timing settings from the hints that were saved when
+	// the node created or joined the cluster.
 	agreed := hints.Timing
 	if s := g.State(); s.ID != "" {
 		agreed = s.Timing
@@ -151,8 +151,9 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 	return nil
 }
 
-// groupLink is the group's connection to the other nodes. The replica must exist before it can
-// join; it sends nothing before it is started.
+// groupLink connects the group to the other nodes. It is filled in after the replica is created,
+// because joining the transport requires the replica. That is safe because the replica sends
+// nothing before it is started.
 type groupLink struct{ *transport.Group }
 
 // Start starts this node's participation in the group.
@@ -187,7 +188,7 @@ func (g *Member) Status() replica.Status { return g.replica.Status() }
 // Member returns the underlying Raft replica.
 func (g *Member) Member() *replica.Replica { return g.replica }
 
-// Leads reports whether this node is the cluster leader and ready to decide.
+// Leads reports whether this node is the cluster leader and ready to execute commands.
 func (g *Member) Leads() bool { return g.leading.Load() }
 
 // ServingTerm returns the term in which this node is the active leader, or 0 if it is not.
@@ -198,7 +199,7 @@ func (g *Member) ServingTerm() uint64 {
 	return g.replica.ServingTerm()
 }
 
-// Leaderless returns how long this node has known no leader with a majority.
+// Leaderless returns how long this node has been without a known leader that has a majority.
 func (g *Member) Leaderless() time.Duration {
 	st := g.replica.Status()
 	return g.leaderless.Observe(st.Leader == 0 || st.Role == replica.RoleLeader && !st.Serving)

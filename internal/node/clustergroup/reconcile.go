@@ -83,7 +83,7 @@ func (g *Member) createCluster(ctx context.Context) error {
 }
 
 // reconcileMembers adjusts the group's voters to match the state. New nodes that are not responding
-// yet are deferred, so that they do not block the nodes that are.
+// yet are added later, so that they do not hold up the others.
 func (g *Member) reconcileMembers(ctx context.Context, s *cluster.State) error {
 	have := durable.NodesOf(g.replica.Voters())
 	want := s.Voters()

@@ -12,10 +12,10 @@ import (
 // seal tracks the commands that this node has sealed as the cluster leader.
 type seal struct {
 	mu    sync.Mutex // serializes proposals, so that counts increase in log order
-	count uint64     // count of the last command
+	count uint64     // sequence number of the last sealed command
 }
 
-// enter seals and proposes a command.
+// submit seals and proposes a command.
 func (g *Member) submit(ctx context.Context, cmd cluster.Command) error {
 	g.seal.mu.Lock()
 	defer g.seal.mu.Unlock()

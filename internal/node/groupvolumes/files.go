@@ -22,11 +22,12 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// clusterFile identifies the cluster that owns the volumes in the directory. Another cluster would
-// mistake their numbers for its own current or deleted volumes.
+// clusterFile identifies the cluster that owns the volumes in the directory. Without it, another
+// cluster would mistake them for its own current or deleted volumes with the same numbers.
 const clusterFile = "cluster.id"
 
-// errFilesGone prevents a volume whose files are missing from starting empty a second time.
+// errFilesGone indicates that the files of an existing volume are missing. It prevents the volume
+// from being recreated empty.
 var errFilesGone = errors.New("its files are not on the group's storage: check that this is the right disk and directory. If the files are lost, delete the volume")
 
 // errNotBegun indicates that a volume cannot be opened yet although its storage is healthy.
@@ -99,7 +100,8 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	return nil
 }
 
-// find ensures that dir holds this volume's existing or initial files.
+// find ensures that dir holds this volume's files. For a new or restored volume, it moves the
+// initial files into place.
 func (s *storage) find(v *cluster.Volume, dir string) error {
 	_, err := os.Stat(dir)
 	switch {
@@ -124,8 +126,8 @@ func (s *storage) find(v *cluster.Volume, dir string) error {
 	return s.dir.MoveInto(from, dir)
 }
 
-// rollbackFile, in a volume's directory, holds the cluster.Volume.SetBack value at which the
-// current epoch started.
+// rollbackFile, in a volume's directory, holds the value that cluster.Volume.RolledBack had when
+// the current epoch started.
 const rollbackFile = "set-back"
 
 // takeOver resumes a volume on this node. It starts a new epoch if the storage was rolled back.
@@ -152,8 +154,8 @@ func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.CopyFiles) err
 	case err != nil:
 		return err
 	case had, v.Begun:
-		// Trust the files, because a node that has just started may not know yet that it
-		// initialized them.
+		// Trust the files over the cluster state, which on a freshly started node may not yet show
+		// that the volume was initialized.
 		return f.ContinueIntact(files)
 	case v.Restored == "":
 		return nil
@@ -163,7 +165,7 @@ func (s *storage) becomeMember(v *cluster.Volume, f *volumeserver.CopyFiles) err
 	return f.InitLog([]replica.MemberID{files.Member}, files)
 }
 
-// files returns the identity that marks a volume's files while this node holds them.
+// files returns the identity with which a volume's files are labeled while this node holds them.
 func (s *storage) files(v *cluster.Volume) durable.Files {
 	return durable.Files{Group: s.cfg.Host.State().RaftName(v), Member: replica.MemberID(s.cfg.Self)}
 }
@@ -190,9 +192,9 @@ func (s *storage) reportStarted(v *cluster.Volume) error {
 	return nil
 }
 
-// dropDeleted removes the volumes that the cluster has deleted, including while the group was not
-// running. It is not enough that the cluster does not know a volume, because it may have forgotten
-// it. Any remaining directory is reported as a fault.
+// dropDeleted removes the directories of volumes that the cluster has deleted, including those
+// deleted while the group was not running. A directory that is merely unknown to the cluster is
+// kept, because the cluster may have forgotten its volume, and is reported as a fault.
 func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 	s.closeDeleted(state)
 	stuck := func(err error) {
@@ -216,7 +218,7 @@ func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 		case left[stamp] && stamp != "":
 			_, err := s.dir.Keep(dir, time.Now())
 			stuck(err)
-		case slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" "): // not a copy made by an administrator
+		case slices.Contains(state.Deleted, stamp) && strings.HasPrefix(stamp, name+" "): // the name must match, so that an administrator's copy is not deleted
 			stuck(s.drop(dir))
 		default:
 			unknown = append(unknown, name)

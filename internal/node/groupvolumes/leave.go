@@ -17,10 +17,10 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// leavingFile is created in a volume's directory before the cluster is asked to switch to another
-// copy. Any later client writes to this directory would be lost. The directory is therefore served
-// again only after cluster.VolumeBegun, which makes the cluster reject the switch if it is still
-// pending.
+// leavingFile is a marker that is created in a volume's directory before the cluster is asked to
+// switch to another copy. If that switch took effect, later client writes to this directory would
+// be lost. A marked directory is therefore served again only after a cluster.VolumeBegun command,
+// which makes the cluster reject any pending switch.
 const leavingFile = "leaving"
 
 // Leave converts a volume that is served here into a replicated volume with the given number of
@@ -83,8 +83,8 @@ func (s *storage) leave(ctx context.Context, by string, server *volumeserver.Ser
 	})
 }
 
-// precopy copies the volume while clients are working, for as long as each pass halves the
-// remaining data.
+// precopy copies the volume while clients are using it. It repeats the copy until a pass no longer
+// halves the amount of data to transfer.
 func precopy(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.Server) error {
 	for last := int64(math.MaxInt64); ; {
 		bytes, err := twin.Precopy(ctx, server)
@@ -95,8 +95,8 @@ func precopy(ctx context.Context, twin *volumeserver.Twin, server *volumeserver.
 	}
 }
 
-// whileClosed closes a volume and calls do. The volume is reopened afterward if it still belongs to
-// the group.
+// whileClosed closes a volume and calls the given function. The volume is reopened afterward if it
+// still belongs to the group.
 func (s *storage) whileClosed(ctx context.Context, id uint32, do func(v *cluster.Volume) error) error {
 	done := make(chan error, 1)
 	job := func() error {

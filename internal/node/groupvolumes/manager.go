@@ -1,15 +1,15 @@
-// Package groupvolumes serves the volumes on the storage of failover groups while those groups run
-// on this node.
+// Package groupvolumes serves the volumes that are stored on a failover group's storage, while the
+// group runs on this node.
 //
 // Each of these volumes is a single-member Raft group whose log and state are on the group's
-// storage. The node that acquires the storage marks the files with its own number and continues as
-// after a restart, so clients keep their sessions, opens and locks. The failover group ensures that
-// only one node does this at a time.
+// storage. The node that acquires the storage labels the files with its own number and resumes as
+// it would after a restart, so clients keep their sessions, opens and locks. The failover group
+// ensures that only one node does this at a time.
 //
-// Package grouprunner mounts the storage and decides when to open and close it. Each storage has
-// its own goroutine, caches and ticks, and this package never holds a lock during disk I/O. Hung
-// storage therefore blocks nothing else, and failed storage stops its group on this node without
-// stopping the node.
+// Package grouprunner mounts the storage and decides when to open and close it. Each group's
+// storage has its own goroutine, caches and ticks, and this package never holds a lock during disk
+// I/O. A hang therefore blocks nothing else, and a storage failure stops the group on this node
+// without stopping the node.
 package groupvolumes
 
 import (
@@ -113,7 +113,7 @@ func (k *Manager) startOrder(group string, o api.StorageOrder) *storage {
 	default:
 		s = newStorage(k.ctx, &k.cfg, group, o)
 		k.storages[group] = s
-		go s.run() // Wait waits for it
+		go s.run() // Manager.Wait waits for this goroutine
 	}
 	return s
 }

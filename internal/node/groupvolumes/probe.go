@@ -37,7 +37,7 @@ func touch(file string, now time.Time) error {
 	return errors.Join(os.Chtimes(file, now, now), f.Sync(), f.Close())
 }
 
-// blockedFor returns how long the probe or the close has been waiting for the disk.
+// blockedFor returns how long the current probe or close operation has been blocked on the disk.
 func (s *storage) blockedFor() time.Duration {
 	var longest time.Duration
 	for _, since := range []*time.Time{s.probing.Load(), s.closing.Load()} {

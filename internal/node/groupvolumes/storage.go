@@ -81,7 +81,7 @@ func (s *storage) state() api.StorageState {
 	return api.StorageOpening
 }
 
-// fail releases the storage, unless err is nil.
+// fail records err and closes the storage. It does nothing if err is nil.
 func (s *storage) fail(err error) {
 	if err != nil && s.failure.CompareAndSwap(nil, &err) {
 		s.log.Error("this node is releasing the storage of a group", "err", err)
@@ -95,13 +95,13 @@ func isStorageFailure(err error) bool {
 	return volumeserver.DiskFailed(err) || errors.Is(err, replica.ErrNotDurable) && !vfs.Exhausted(err)
 }
 
-// replicaFailed releases the storage if it is at fault. Otherwise only the volume stops, because it
-// would fail on the next node too.
+// replicaFailed releases the storage if the storage caused the failure. Otherwise only the volume
+// stops, because it would fail on the next node too.
 func (s *storage) replicaFailed(err error) {
 	if isStorageFailure(err) {
 		s.fail(err)
 	}
-	s.cfg.Changes.Signal() // for stopFailed
+	s.cfg.Changes.Signal() // wakes follow, which calls stopFailed
 }
 
 // stopFailed closes the volumes that have failed. reconcile reopens them later.
@@ -139,8 +139,9 @@ func (s *storage) run() {
 	defer s.cfg.Changes.Signal()
 	defer close(s.closed)
 	defer s.stop()
-	// The cluster leader has instructed the machine, but this node's state may still be behind.
-	// With an older state, a volume that has already started would be mistaken for a new volume.
+	// The order came from the cluster leader, and this node's copy of the state may not have caught
+	// up yet. With an older state, a volume that has already started would be mistaken for a new
+	// volume.
 	s.await(func(g *cluster.FailoverGroup) bool { return g != nil && g.Epoch >= s.epoch })
 	if state := s.cfg.Host.State(); s.ctx.Err() != nil || s.lost(state.FailoverGroup(s.group)) {
 		return
@@ -244,9 +245,9 @@ func (s *storage) reconcile(state *cluster.State) {
 	}
 }
 
-// failoverReason returns the reason why another node should try, after this node has failed to open
-// any volume. A full disk is no reason, because it is full on every node and must stay mounted for
-// an administrator to free space.
+// failoverReason decides whether the group should fail over after this node has failed to open any
+// volume, and returns the reason or nil. A full disk does not count, because it is full on every
+// node and must stay mounted for an administrator to free space.
 func failoverReason(state *cluster.State, broken map[uint32]error) error {
 	for _, id := range slices.Sorted(maps.Keys(broken)) {
 		if v := state.VolumeByID(id); v.Begun && !capacity.IsFull(broken[id]) && !vfs.Exhausted(broken[id]) && !volumeserver.Pausing(broken[id]) && !errors.Is(broken[id], errNotBegun) {
@@ -256,7 +257,8 @@ func failoverReason(state *cluster.State, broken map[uint32]error) error {
 	return nil
 }
 
-// noteOpened lets the group continue with its list once clients are being served.
+// noteOpened marks the storage as open once all its volumes are serving clients, which lets the
+// group start its next resource.
 func (s *storage) noteOpened() {
 	if !s.opened.Load() && !slices.ContainsFunc(s.allServers(), func(v *volumeserver.Server) bool { return !v.IsServing() }) {
 		s.opened.Store(true)

@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// suspicionTimeout is how long a new leader keeps reporting that the address did not respond before
-// it took over. By then another node has probed the address here and reports its own result.
+// suspicionTimeout is how long a new leader keeps reporting that the address was unresponsive
+// before the takeover. By then another node has probed the new leader and reports its own result.
 const suspicionTimeout = 3 * time.Second
 
 // addressCheck holds the results of probing one of a volume's addresses as a client would, while
@@ -41,7 +41,7 @@ func (q *addressCheck) reset() {
 	q.answered, q.ever = false, false
 }
 
-// lead records that this node is the leader and therefore cannot probe.
+// lead records that this node has become the leader, and therefore cannot probe the address.
 func (q *addressCheck) lead() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -69,7 +69,8 @@ func (q *addressCheck) record(err error) bool {
 	return q.questions.Answer() != was
 }
 
-// get returns the overall result to report to the leader, which is another node.
+// get returns the overall result to report to the leader, or reach.NotAsked if this node is the
+// leader.
 func (q *addressCheck) get() reach.Answer {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -79,8 +80,8 @@ func (q *addressCheck) get() reach.Answer {
 	return q.questions.Answer()
 }
 
-// suspect reports whether this node is the leader, got no response before it took over, and no
-// other node can have confirmed a recovery yet.
+// suspect reports whether this node took over so recently, after its probes went unanswered, that
+// no other node can have confirmed a recovery yet.
 func (q *addressCheck) suspect() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -96,9 +97,9 @@ func (q *addressCheck) status(by, address string) api.Answer {
 	}
 }
 
-// Answers returns the results of probing the volume's addresses, for the status. It omits addresses
-// that were not probed or from whose network this node is cut off. A leader reports whether its
-// clients are getting responses.
+// Answers returns the results of probing the volume's addresses, for the status. It omits an
+// address if it was not probed or if this node is cut off from its network. On the leader, the
+// result shows whether its clients are getting responses.
 func (m *Monitor) Answers() []api.Answer {
 	var all []api.Answer
 	name, leads := m.Name, m.server.IsServing()
@@ -115,8 +116,8 @@ func (m *Monitor) Answers() []api.Answer {
 	return all
 }
 
-// suspect reports whether this node is the leader and has not yet been seen to respond, after the
-// previous leader failed to respond.
+// suspect reports whether this node has just taken over from an unresponsive leader and has not yet
+// been confirmed to respond.
 func (m *Monitor) suspect() bool {
 	networks := *m.networks.Load()
 	return len(networks) > 0 && networks[0].check.suspect()
@@ -181,7 +182,7 @@ func (n *clientNetwork) askLeader(ctx context.Context) {
 		if !n.inside.Load() {
 			n.check.reset()
 		} else if !n.probe(ctx, &asker) {
-			pause = reach.ProbeInterval // failed probes are counted, and the count represents elapsed time
+			pause = reach.ProbeInterval // wait a full interval, because the count of failed probes is used to measure time
 		}
 		wait.Pause(ctx, time.Until(asked.Add(pause)))
 	}
@@ -195,7 +196,8 @@ func (n *clientNetwork) probe(ctx context.Context, asker *reach.Prober) bool {
 	asker.Device = *n.link.Load()
 	err := asker.Probe(ctx)
 	if err != nil && ctx.Err() == nil {
-		// Clients may have a more recent neighbor entry for the address than this machine.
+		// Drop this machine's neighbor entry for the address, because it may be older than the
+		// clients' entries.
 		if err := address.ForgetNeighbor(asker.Device, asker.Address.Addr()); err != nil {
 			n.m.Log.Debug("the next probe may go to the wrong machine", "err", err)
 		}

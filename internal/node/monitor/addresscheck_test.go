@@ -22,7 +22,7 @@ func TestAsking(t *testing.T) {
 		silent         time.Duration
 		never, suspect bool
 	}{
-		{name: "nobody was asked", want: reach.NotAsked, never: true},
+		{name: "no node was asked", want: reach.NotAsked, never: true},
 		{name: "it answers", does: []func(q *addressCheck){asks(nil), asks(nil)}, want: reach.Answered},
 		{name: "a single question is lost", does: []func(q *addressCheck){asks(nil), asks(none)}, want: reach.NotAsked, silent: 2 * time.Second},
 		{name: "it falls silent", does: []func(q *addressCheck){asks(nil), asks(none), asks(none)}, want: reach.Silent, silent: 3 * time.Second},

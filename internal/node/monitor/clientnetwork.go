@@ -22,7 +22,7 @@ type clientNetwork struct {
 	m         *Monitor
 	at        config.Mount
 	check     addressCheck
-	stop      context.CancelFunc     // stops ask
+	stop      context.CancelFunc     // stops the goroutine that runs clientNetwork.ask
 	obstacles atomic.Uint64          // obstacles on this network
 	link      atomic.Pointer[string] // the interface facing the clients
 	// inside is set if the node has its own address on the network, so that it can probe as a
@@ -39,7 +39,7 @@ type clientNetwork struct {
 	near, far []pingTarget
 	jumbo     bool
 	own       []reach.ID
-	refreshed uint64    // beat of refreshInterval at the last refresh
+	refreshed uint64    // the refreshInterval period in which the targets were last refreshed
 	of        string    // the interface for which the targets were found
 	met       bool      // a host has responded since the interface came up
 	cut       time.Time // when hosts stopped responding; zero while any host responds
@@ -62,8 +62,8 @@ func (n *clientNetwork) close() {
 	n.leaveNetwork()
 }
 
-// assess determines this node's connectivity on the network. The channel is closed when the
-// interfaces may have changed.
+// assess determines this node's connectivity on the network. The returned channel is closed when
+// the interfaces may have changed.
 func (n *clientNetwork) assess() (l reach.Leader, o peerreport.Obstacles, changed <-chan struct{}) {
 	link, changed, err := n.m.Host.Interface(n.at.Prefix, n.at.Device)
 	l.Up = true
@@ -89,9 +89,9 @@ func (n *clientNetwork) assess() (l reach.Leader, o peerreport.Obstacles, change
 	return l, o, changed
 }
 
-// wakeClients runs when this node is no longer cut off, and resets the connections of clients that
-// were silent in the meantime. Otherwise they would resume only at their next retransmission, whose
-// delay grows with the length of the outage.
+// wakeClients tracks whether this node is cut off. When connectivity returns, it resets the
+// connections of clients that were silent in the meantime. Otherwise they would resume only at
+// their next retransmission, whose delay grows with the length of the outage.
 func (n *clientNetwork) wakeClients(reached bool) {
 	if !reached {
 		if n.cut.IsZero() {
@@ -109,7 +109,7 @@ func (n *clientNetwork) wakeClients(reached bool) {
 	n.cut = time.Time{}
 }
 
-// survey fills in the hosts that this node reaches through an interface.
+// survey records in l which hosts this node can reach through an interface.
 func (n *clientNetwork) survey(device string, l *reach.Leader) {
 	if beat, changed := wait.Beats(refreshInterval), device != n.of; changed || beat != n.refreshed {
 		if changed {
@@ -171,8 +171,8 @@ func (n *clientNetwork) refresh(a attachment) {
 	n.network.Want(n, n.targets)
 }
 
-// asksOnlyPartner reports whether a node of a pair has no host to probe except its partner. Silence
-// is then no evidence against this node, and must not delay fencing.
+// asksOnlyPartner reports whether a node of a pair has no host to probe except its partner. A lack
+// of replies then does not show that this node is cut off, and must not delay fencing.
 func asksOnlyPartner(pair bool, targets, peers []netip.Addr) bool {
 	return pair && !slices.ContainsFunc(targets, func(ip netip.Addr) bool { return !slices.Contains(peers, ip) })
 }

@@ -7,12 +7,12 @@ import (
 )
 
 const (
-	// DiskSlow is the write latency at which a disk should not serve if another disk is available.
-	// diskFast is the latency to which it must drop before it qualifies again.
+	// DiskSlow is the write latency at which a node should stop serving if another node can take
+	// over. The latency must drop to diskFast before the node qualifies again.
 	DiskSlow = 200 * time.Millisecond
 	diskFast = 50 * time.Millisecond
-	// reserveShare sets the hysteresis for a nearly full disk, which counts as full until it has
-	// the reserve plus 1/reserveShare of the reserve free.
+	// reserveShare sets the hysteresis for a full disk. The disk counts as full until its free
+	// space exceeds the reserve by reserve/reserveShare.
 	reserveShare = 4
 )
 

@@ -13,12 +13,12 @@ const (
 	// evidenceClients is how many clients the kernel probes when reachability is uncertain.
 	// Otherwise it probes one client.
 	evidenceClients = 8
-	// evidenceTime is how long the clients have to respond. heardWithin is the maximum age of the
-	// last sign of life.
+	// evidenceTime is how long the clients have to respond. A client counts as active if it has
+	// sent anything within heardWithin.
 	evidenceTime = 700 * time.Millisecond
 	heardWithin  = 1200 * time.Millisecond
-	// A connection to a responsive machine has missed one probe after missedOne and two probes
-	// after missedTwo. A single lost packet never causes a transfer.
+	// missedOne and missedTwo are the periods of silence after which a connection to a responsive
+	// machine has missed one and two probes. A single lost packet never causes a transfer.
 	missedOne = 1500 * time.Millisecond
 	missedTwo = 2200 * time.Millisecond
 )
@@ -27,15 +27,15 @@ const (
 type keepalive struct {
 	began time.Time // when probing of the most recently added client started
 	conns []connected
-	// served is the last time a responsive client had acknowledged all data sent to it, or more
-	// data than before.
+	// served is the last time that a responsive client was seen to have acknowledged new data, or
+	// to have nothing left to acknowledge.
 	served time.Time
-	// blocked is how long all clients have been silent although the machine of at least one client
-	// kept responding.
+	// blocked is how long all client connections have been silent even though at least one client
+	// machine kept responding.
 	blocked time.Duration
 }
 
-// connected is a client's connection.
+// connected is a client connection that is being probed.
 type connected struct {
 	*rpc.Conn
 	since time.Time // when probing started

@@ -59,10 +59,10 @@ type Server interface {
 	Clients() []netip.AddrPort
 	// Contested reports whether another machine also has the volume's first address.
 	Contested() bool
-	// PastObstacles returns the obstacles that follow from this node's recent failures as a leader.
+	// PastObstacles returns the obstacles that result from this node's recent failures as a leader.
 	PastObstacles() peerreport.Obstacles
-	// Suspect is called when this node leads and Observation suggests that clients may not reach
-	// it.
+	// Suspect is called when this node is the leader and its Observation suggests that clients
+	// cannot reach it.
 	Suspect()
 	// ReportChanged is called when there is new information for the leader. obstacles is true if
 	// the obstacles changed.
@@ -92,11 +92,11 @@ type Monitor struct {
 	woken  chan struct{}
 	work   sync.WaitGroup // the goroutines that probe the addresses
 
-	// unbound is the clock time in ns since which one of the volume's ports could not be bound. It
-	// is 0 if the port is bound or not needed.
+	// unbound is the monotonic time, in nanoseconds, at which binding one of the volume's ports
+	// first failed. It is 0 if the port is bound or not needed.
 	unbound atomic.Int64
 	now     atomic.Uint64 // current obstacles
-	since   atomic.Int64  // clock time in ns since which there have been obstacles
+	since   atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
 	// clientsHeard is set if this node leads and a client was recently active. clientsServed is set
 	// if a client is also getting responses while reachability is uncertain.
 	clientsHeard, clientsServed atomic.Bool
@@ -110,7 +110,7 @@ type Monitor struct {
 	networks atomic.Pointer[[]*clientNetwork]
 
 	// The remaining fields are owned by Run.
-	followed    *config.VolumeSpec // the configuration that networks reflects
+	followed    *config.VolumeSpec // the configuration from which networks was built
 	listenCheck struct {           // cached result of missingListenAddress
 		spec  *config.VolumeSpec
 		beat  uint64
@@ -136,11 +136,11 @@ func (m *Monitor) EncodedView() string { return string(m.view.Load().Encode()) }
 // not serving.
 func (m *Monitor) Observation() *reach.Observation { return m.observation.Load() }
 
-// Obstacles returns the reasons why this node could not serve the volume's clients as well as other
-// nodes.
+// Obstacles returns the conditions that make this node less able than others to serve the volume's
+// clients.
 func (m *Monitor) Obstacles() peerreport.Obstacles { return peerreport.Obstacles(m.now.Load()) }
 
-// Hindered reports whether other nodes should lead in preference to this node.
+// Hindered reports whether other nodes should be preferred as the leader.
 func (m *Monitor) Hindered() bool { return m.Obstacles()&^peerreport.ObstaclePart != 0 }
 
 // PortUnavailable reports whether another program is using the volume's port.
@@ -184,8 +184,8 @@ func (m *Monitor) Run(ctx context.Context) {
 	}
 }
 
-// assess determines and reports this node's fitness to serve. The channel is closed when the
-// interfaces may have changed.
+// assess determines and reports how well this node could serve clients. The returned channel is
+// closed when the interfaces may have changed.
 func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 	spec := m.server.Configured()
 	l := reach.Leader{Up: true}
@@ -199,8 +199,8 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 			}
 			continue
 		}
-		// The obstacle reaches the other nodes before this node acts on it, so that a node that has
-		// lost the same network is not chosen.
+		// Report the obstacle before acting on it. Other nodes do the same, so leadership does not
+		// move to a node that has lost the same network.
 		if lacks != 0 || n.met && len(seen.Reached) == 0 {
 			o |= peerreport.ObstaclePart
 		}
@@ -254,8 +254,8 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 	return next
 }
 
-// networkOf returns the network through which a client connected. It defaults to the first network
-// unless the connection is to another network's address.
+// networkOf returns the network whose address the client connected to. If none matches, it returns
+// the first network.
 func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
 	all := *m.networks.Load()
 	for _, n := range all {
@@ -269,9 +269,9 @@ func (m *Monitor) networkOf(c *rpc.Conn) *clientNetwork {
 	return all[0]
 }
 
-// Unreachable explains why clients cannot reach this node at one of the additional addresses. It
-// returns "" if they can, and for the first address, whose loss makes another node take over if
-// possible.
+// Unreachable explains why clients cannot reach this node at one of the volume's additional
+// addresses, or returns "" if they can. It always returns "" for the first address, because losing
+// that address makes another node take over if possible.
 func (m *Monitor) Unreachable(at config.Mount) string {
 	for i, n := range *m.networks.Load() {
 		if o := peerreport.Obstacles(n.obstacles.Load()); i > 0 && n.at == at && o != 0 {
@@ -299,7 +299,7 @@ func (m *Monitor) portTaken(spec *config.VolumeSpec) bool {
 	}
 	taken := func(at netip.AddrPort) bool { return address.CheckPort(at) != nil }
 	if !spec.Address.Properties().Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
-		m.unbound.Store(0) // only the leader listens there and retries
+		m.unbound.Store(0) // only the leader listens on a fixed address, so this node would never retry
 		return false
 	}
 	return true
@@ -369,8 +369,9 @@ func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 	}
 }
 
-// members reports whether another member gets no response from the volume's address, and returns a
-// predicate for addresses that belong to no member.
+// members examines the other members' reports. silent reports whether any member gets no response
+// from the volume's address. nonMember reports whether an IP address belongs to none of the
+// members.
 func (m *Monitor) members() (silent bool, nonMember func(netip.Addr) bool) {
 	var own []reach.ID
 	for _, p := range m.server.Status().Peers {

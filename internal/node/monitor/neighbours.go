@@ -87,6 +87,6 @@ func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 	}
 }
 
-// untilAsking returns the delay until the next round of probes. The round is timed for when the
-// node wakes anyway, and not for when monitors read the results.
+// untilAsking returns the delay until the next round of probes. Rounds are scheduled for a moment
+// when the node wakes anyway, but not for the moment when monitors read the results.
 func untilAsking() time.Duration { return wait.UntilBeat(reach.Interval) + 2*reach.Interval/3 }

@@ -12,8 +12,9 @@ import (
 )
 
 const (
-	// pingedClients is how many clients of an address are pinged on its own network, and how many
-	// behind routers. maxPinged limits the total for all volumes of a node.
+	// pingedClients is how many clients are pinged for each address. The limit applies separately
+	// to clients on the local network and to clients behind routers. maxPinged limits the total for
+	// all volumes of a node.
 	pingedClients = 3
 	maxPinged     = 32
 	// usualMTU is the packet size that passes through routers. maxMTU is the size of jumbo frames.
@@ -26,7 +27,8 @@ type pingTarget struct {
 	bytes int
 }
 
-// pinged is a machine that is pinged for as long as its state is queried.
+// pinged is the ping state of one machine. The machine is pinged for as long as callers keep
+// querying this state.
 type pinged struct {
 	pinger *address.Pinger // nil if it could not be created
 	pings  reach.Pings
@@ -81,7 +83,7 @@ func (t *pinged) ping() {
 	}
 }
 
-// forget stops the pings that have not been queried for the idle duration.
+// forget stops pinging the targets that have not been queried within the given duration.
 func (p *pings) forget(idle time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -117,7 +119,7 @@ func (n *clientNetwork) paths() reach.Paths {
 	return reach.Paths{Near: p.path(n.near...), Far: p.path(n.far...), Jumbo: n.jumbo}
 }
 
-// alive reports whether a client's machine is responding, regardless of its NFS client.
+// alive reports whether a client's machine is responding, even if its NFS client is not.
 func (n *clientNetwork) alive(ip netip.Addr) bool {
 	if i := slices.IndexFunc(n.far, func(t pingTarget) bool { return t.ip == ip }); i >= 0 {
 		return n.m.Neighbors.pings.path(n.far[i]) == reach.PathClear

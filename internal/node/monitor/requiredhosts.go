@@ -10,7 +10,8 @@ import (
 	"holdfast/internal/network/reach"
 )
 
-// requiredHosts tracks which of the addresses that the leader must reach are not responding.
+// requiredHosts tracks the required addresses that are not responding. A required address is one
+// that the leader must be able to reach.
 type requiredHosts struct {
 	silent atomic.Pointer[string]
 	clock.Condition
@@ -28,8 +29,8 @@ func (w *requiredHosts) update(network *reach.Network, must []netip.Addr) {
 	w.Observe(text != "")
 }
 
-// RequiredFaults reports required addresses that this leader cannot reach. If another node could
-// reach them, that node would lead.
+// RequiredFaults reports required addresses that this leader cannot reach. No other node can reach
+// them either, or it would have become the leader.
 func (m *Monitor) RequiredFaults() []api.Fault {
 	var all []api.Fault
 	for _, n := range *m.networks.Load() {

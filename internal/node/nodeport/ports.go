@@ -105,8 +105,8 @@ func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
 // addressesCheck is how often the node checks whether the machine or the volume has new addresses.
 const addressesCheck = 10 * time.Second
 
-// Addrs returns the addresses at which this node opens a volume's node port. A wildcard listener
-// would conflict with the listeners on moving volume addresses.
+// Addrs returns the addresses at which this node opens a volume's node port. The node cannot use a
+// wildcard listener, which would conflict with the listeners on floating addresses.
 func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr {
 	own, _ := address.Own() // the caller retries
 	host, _, _ := net.SplitHostPort(p.cfg.Address)
@@ -126,9 +126,10 @@ func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr
 // lookupTimeout bounds the lookup of the node's own name.
 const lookupTimeout = time.Second
 
-// choose selects from the machine's own addresses: its peer addresses, and one address in each
-// network of the volume. If the machine has none of the peer addresses, as behind NAT or a
-// Kubernetes Service, clients may arrive at any of its addresses.
+// choose selects the listen addresses from the machine's own addresses. It picks the node's peer
+// addresses and one address in each of the volume's networks. If the machine has none of the peer
+// addresses, as behind NAT or a Kubernetes Service, it picks all fixed addresses, because clients
+// may arrive at any of them.
 func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, moves func(netip.Addr) bool) []netip.Addr {
 	var chosen, fixed []netip.Addr
 	for _, ip := range peer {

@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/network/forward"
 )
 
-// remoteVolume is the node port of a volume of which this data node is not a member. The node still
+// remoteVolume is the node port of a volume that has no replica on this data node. The node still
 // forwards the volume's clients, so that they can use any data node's address.
 type remoteVolume struct {
 	port    uint16
@@ -23,7 +23,7 @@ type remoteVolume struct {
 	work    sync.WaitGroup
 }
 
-// wanted returns the volumes whose node ports this node serves although other nodes hold them. A
+// wanted returns the volumes that have no replica here but whose node ports this node must serve. A
 // witness serves none, because it is small and may be far away.
 func (p *Ports) wanted(s *cluster.State) map[uint32]*cluster.Volume {
 	all := make(map[uint32]*cluster.Volume)
@@ -51,7 +51,7 @@ func (p *Ports) CloseStale(s *cluster.State) {
 }
 
 // OpenMissing opens the missing node ports and serves them until ctx is done. Call it after
-// stopping the servers that this node no longer runs.
+// stopping the servers of volumes that have left this node.
 func (p *Ports) OpenMissing(ctx context.Context, s *cluster.State) {
 	for id, v := range p.wanted(s) {
 		if p.remote[id] == nil {

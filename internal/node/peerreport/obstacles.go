@@ -7,12 +7,13 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Obstacles is a set of reasons why a node could not serve a volume's clients although its replica
-// is intact. The node reports them to its leader (Report.Obstacles), and other nodes are then
-// preferred.
+// Obstacles is a set of conditions that hinder a node from serving a volume's clients even though
+// its replica is intact. The node reports them to its leader (Report.Obstacles), and other nodes
+// are then preferred.
 type Obstacles uint64
 
-// The obstacles. Their values are sent between releases.
+// The obstacles. Their values must not change, because nodes that run different releases exchange
+// them.
 const (
 	// ObstaclePort means that another program is using the volume's port.
 	ObstaclePort Obstacles = 1 << iota
@@ -36,7 +37,8 @@ const (
 	// counts only if another node reaches all of them.
 	ObstaclePart
 
-	// ObstaclesPast are the obstacles whose end the node cannot observe.
+	// ObstaclesPast are the obstacles that result from past failures. The node cannot detect when
+	// they have cleared.
 	ObstaclesPast = ObstacleShunned | ObstacleStalled
 	// ObstaclesDisk are the disk obstacles, which have their own alerts.
 	ObstaclesDisk = ObstacleSlow | ObstacleFull

@@ -34,8 +34,8 @@ type Report struct {
 	Obstacles uint64
 	// View is the node's view of the client network, as encoded by reach.View.Encode.
 	View string
-	// Reaches is one plus the number of other members that this node reaches in both directions, or
-	// 0 if unknown.
+	// Reaches is one plus the number of other members with which this node has two-way
+	// connectivity, or 0 if unknown.
 	Reaches uint64
 	// Files and AllFiles are the free and total inodes of the replica's disk. Both are 0 if inodes
 	// are allocated on demand.

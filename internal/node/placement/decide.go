@@ -15,7 +15,7 @@ import (
 // Cause is a reason to move leadership.
 type Cause uint8
 
-// These are the causes. Decide considers them in this order, up to Connectivity.
+// The values of Cause. Decide considers those up to Connectivity, in this order.
 const (
 	// None means that the leader has no cause to transfer leadership.
 	None Cause = iota
@@ -25,7 +25,8 @@ const (
 	Slow
 	// Unreachable means that the leader has lost the client network or its port.
 	Unreachable
-	// Suspect means that only client behavior suggests that clients cannot reach the leader.
+	// Suspect means that clients appear unable to reach the leader, but their behavior is the only
+	// evidence.
 	Suspect
 	// Unsound means that the leader's replica is damaged.
 	Unsound
@@ -33,9 +34,9 @@ const (
 	Rebuild
 	// Evacuation means that the leader's node is in standby or leaving.
 	Evacuation
-	// Failback means that a preferred node has been fit for long enough.
+	// Failback means that a preferred node has been eligible to lead for long enough.
 	Failback
-	// Connectivity means that another member reaches more members than the leader does.
+	// Connectivity means that another member can reach more peers than the leader can.
 	Connectivity
 	// Requested means that an administrator has asked for a transfer.
 	Requested
@@ -45,9 +46,9 @@ const (
 	causes
 )
 
-// policies defines, for each cause, which reasons against a successor it tolerates and how it backs
-// off. A cause without a back-off cannot recur automatically, because it never moves leadership to
-// a member that has the same cause.
+// policies defines, for each cause, the Reasons that are acceptable in a successor and the back-off
+// to apply. Some causes need no back-off, because they never move leadership to a member with the
+// same problem and so cannot recur automatically.
 var policies = [causes]struct {
 	tolerates Reasons
 	backoff   backoffKind
@@ -62,8 +63,8 @@ var policies = [causes]struct {
 	Failback:     {0, never},
 	Connectivity: {0, afterSuspicion},
 	Requested:    {minor, never},
-	// A successor with a cause of its own would transfer leadership back before the process has
-	// exited.
+	// Exclude successors that would themselves want to step down, because they would transfer
+	// leadership back before the process has exited.
 	Shutdown: {overridable | Lagging, never},
 }
 
@@ -84,12 +85,12 @@ type Decision struct {
 // wait for any action from them.
 func (d Decision) Urgent() bool { return d.Cause >= Frozen && d.Cause <= Unsound }
 
-// linkDelay is how long another member must have had more links than the leader before it takes
+// linkDelay is how long another member must be better connected than the leader before it takes
 // over, so that a reconnect does not cause a transfer.
 const linkDelay = 3 * time.Second
 
-// Decide determines whether the leader should transfer leadership automatically. h must have
-// observed f.
+// Decide determines whether the leader should transfer leadership automatically. The caller must
+// call h.Observe(f) first.
 func Decide(f *Facts, h *History) Decision {
 	var stay Decision
 	for _, consider := range []func(*Facts, *History) Decision{stall, network, soundness, evacuation, failback, connectivity} {
@@ -114,7 +115,7 @@ func Request(f *Facts, node uint64) (d Decision, waitable bool) {
 	tolerated, among := policies[Requested].tolerates, f.Others
 	if node != 0 {
 		tolerated = overridable
-		among = []Member{{Node: node, Reasons: CatchingUp}} // unless Raft has added it by now
+		among = []Member{{Node: node, Reasons: CatchingUp}} // assumed if Raft has not added the node yet
 		if m := f.Other(node); m != nil {
 			among[0] = *m
 		}
@@ -191,7 +192,7 @@ func evacuation(f *Facts, _ *History) Decision {
 	return Decision{}
 }
 
-// failback applies the rule that volumes share with failover groups.
+// failback moves leadership back to a preferred node, using the same rule as failover groups.
 func failback(f *Facts, h *History) Decision {
 	o := cluster.Observed{Leader: f.Leader.Node, Stable: h.fitSince, Now: f.Now, Reaches: map[uint64]int{f.Leader.Node: f.Leader.Links}}
 	for _, m := range f.candidates(policies[Failback].tolerates) {
@@ -217,13 +218,14 @@ func connectivity(f *Facts, h *History) Decision {
 		f.State.NodeName(to.Node), to.Links, f.State.NodeName(f.Leader.Node), f.Leader.Links)}
 }
 
-// leave chooses the successor of a leader that has cause to step down.
+// leave chooses a successor for a leader that must step down for the given cause.
 func (f *Facts) leave(cause Cause, why string) Decision {
 	tolerated := policies[cause].tolerates
 	candidates := f.candidates(tolerated)
 	if cause == Frozen || cause == Slow {
-		// The leader steps down without sending the entries that the successor is missing, and Raft
-		// elects only a member whose log is as long as a majority's.
+		// Prefer the members with the longest logs. The leader steps down without sending the
+		// entries that the successor is missing, and Raft elects only a member whose log is at
+		// least as up to date as a majority's.
 		slices.SortStableFunc(candidates, func(a, b Member) int { return cmp.Compare(b.Match, a.Match) })
 	}
 	d := Decision{To: best(candidates), Cause: cause, Why: why}
@@ -233,7 +235,8 @@ func (f *Facts) leave(cause Cause, why string) Decision {
 	return d
 }
 
-// best returns the node of the first member with the mildest reasons, or 0 if there is no member.
+// best returns the node of the member with the mildest reasons, or 0 if members is empty. The first
+// member wins a tie.
 func best(members []Member) uint64 {
 	if len(members) == 0 {
 		return 0

@@ -17,9 +17,10 @@ type Member struct {
 	Reasons Reasons
 	// Match is the last index that is known to be in the member's log.
 	Match uint64
-	// Links is how many other members it reaches in both directions; -1 if that is not known.
+	// Links is the number of other members with which this member has two-way connectivity, or -1
+	// if unknown.
 	Links int
-	// View is what the member sees of the clients' network; nil if that is not known.
+	// View is the member's view of the clients' network, or nil if it is unknown.
 	View *reach.View
 
 	// partial is set if the member cannot reach an additional network, whether or not the leader
@@ -103,7 +104,7 @@ func (f *Facts) peer(p *replica.PeerStatus) Member {
 	return m
 }
 
-// Other returns the non-leader member on a node, or nil.
+// Other returns the member on the given node, or nil if there is none or it is the leader.
 func (f *Facts) Other(node uint64) *Member {
 	if i := slices.IndexFunc(f.Others, func(m Member) bool { return m.Node == node }); i >= 0 {
 		return &f.Others[i]
@@ -116,8 +117,8 @@ func (f *Facts) candidates(tolerated Reasons) []Member {
 	return slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return m.Reasons&^tolerated != 0 })
 }
 
-// better reports whether a fit member reaches more of the other members than the leader does. Only
-// a better-connected member can replicate writes to all of them.
+// better reports whether m is eligible to lead and reaches more peers than the leader does. Such a
+// member could replicate writes to peers that the leader cannot.
 func (f *Facts) better(m Member) bool {
 	return m.Reasons == 0 && f.Leader.Links >= 0 && m.Links > f.Leader.Links
 }

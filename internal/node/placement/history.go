@@ -7,19 +7,20 @@ import (
 	"holdfast/internal/node/peerreport"
 )
 
-// History holds a member's state between decisions. It outlasts a leadership, so that a fault
-// shared by all members does not make leadership move endlessly. The zero value is ready to use. It
-// is not safe for concurrent use.
+// History holds a member's state between decisions. It is kept across leadership terms, so that a
+// fault shared by all members does not make leadership move endlessly. The zero value is ready to
+// use. It is not safe for concurrent use.
 type History struct {
 	term       uint64
 	leadsSince time.Time
-	// fitSince holds the time since which each other member has been continuously fit.
+	// fitSince records when each other member last became eligible to lead. Members that are not
+	// eligible are absent.
 	fitSince map[uint64]time.Time
-	// outlinkedSince is the time since which a fit member has had more links than the leader, or
-	// zero.
+	// outlinkedSince is when an eligible member became better connected than the leader, or zero if
+	// there is no such member.
 	outlinkedSince time.Time
-	// moves holds a separate back-off for each cause, so that a cause that a client can provoke
-	// does not delay the reaction to a pulled cable.
+	// moves holds a separate back-off for each cause, so that a client that provokes moves for one
+	// cause cannot delay the reaction to another, such as a pulled cable.
 	moves            [causes]backoff
 	shunned, stalled backoff
 }
@@ -30,7 +31,8 @@ type backoffKind uint8
 const (
 	never backoffKind = iota
 	// afterFault is for causes that the leader observes itself. The first two moves are not
-	// delayed, and a leadership that outlasts its pause shows that the next fault is new.
+	// delayed. If the member then leads for longer than its pause, the next fault counts as a new
+	// one.
 	afterFault
 	// afterSuspicion is for causes that a client or a flapping link can trigger at any time.
 	afterSuspicion
@@ -40,7 +42,7 @@ const (
 type schedule struct{ first, longest time.Duration }
 
 var (
-	// betweenMoves separates a member's moves for the same cause.
+	// betweenMoves is the back-off between a member's moves for the same cause.
 	betweenMoves = schedule{5 * time.Second, 10 * time.Minute}
 	// whileShunned and whileStalled are how long a member asks not to be chosen after it failed its
 	// clients. It cannot detect whether the fault has cleared without leading again.
@@ -49,9 +51,10 @@ var (
 )
 
 const (
-	// calm is the margin by which a leadership must outlast its pause to end a series of faults.
+	// calm is how much longer than its back-off pause a member must lead before the back-off is
+	// reset.
 	calm = 5 * time.Second
-	// forgetAfter is how long after the end of a pause the series starts over.
+	// forgetAfter is how long after the end of a pause the back-off is reset.
 	forgetAfter = 20 * time.Minute
 )
 
@@ -62,7 +65,8 @@ type backoff struct {
 	until  time.Time
 }
 
-// record counts an event and starts a pause, unless the event is among the first free events.
+// record counts an event and starts a pause. The free argument is the number of initial events that
+// cause no pause.
 func (b *backoff) record(now time.Time, s schedule, free int) {
 	if now.Sub(b.until) > forgetAfter {
 		b.events = 0
@@ -78,8 +82,8 @@ func (b *backoff) record(now time.Time, s schedule, free int) {
 // begin records that this member has become the leader.
 func (h *History) begin(now time.Time, term uint64) {
 	h.term, h.leadsSince, h.fitSince, h.outlinkedSince = term, now, nil, time.Time{}
-	// An administrator chose this member, or no other member could lead, so its current
-	// observations take precedence.
+	// Clear the obstacles from past failures. Either an administrator chose this member or no other
+	// member could lead, so its current observations take precedence.
 	for _, b := range []*backoff{&h.shunned, &h.stalled} {
 		if b.until.After(now) {
 			b.until = now
@@ -87,7 +91,7 @@ func (h *History) begin(now time.Time, term uint64) {
 	}
 }
 
-// Observe records how long the current facts have held.
+// Observe updates the history with the current facts, to track how long each condition has lasted.
 func (h *History) Observe(f *Facts) {
 	if f.Term != h.term {
 		h.begin(f.Now, f.Term)

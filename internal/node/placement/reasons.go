@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/node/peerreport"
 )
 
-// Reasons is a set of reasons against a member as the leader. The empty set means that the member
-// is fit to lead.
+// Reasons is a set of reasons why a member should not be the leader. The empty set means that the
+// member is eligible to lead.
 type Reasons uint32
 
 // The reasons are ordered from mildest to worst, so the member with the numerically smaller set is
@@ -61,11 +61,12 @@ const (
 	// minor reasons do not keep a member from taking over in a planned transfer.
 	minor = FullDisk | SlowDisk
 	// overridable reasons are based on past events, and the member cannot detect whether they have
-	// cleared. An administrator who names the member is trusted to know.
+	// cleared. If an administrator names the member explicitly, they are assumed to have cleared.
 	overridable = minor | Stalled | Shunned
-	// lastResort reasons still make a member preferable to a leader that is failing its clients.
+	// A member with only lastResort reasons is still better than a leader that is failing its
+	// clients.
 	lastResort = overridable | Standby | Leaving | Partial
-	// desperate reasons still make a member preferable to having no leader.
+	// A member with only desperate reasons is still better than having no leader.
 	desperate = lastResort | Lagging | Isolated | Damaged
 
 	// Transient reasons often clear within moments, so a request to move waits for them briefly.

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// plan determines what can continue after most nodes are lost.
+// plan determines which parts of the cluster can continue after most nodes are lost.
 type plan struct {
 	api.Recovery
 	state  *cluster.State
@@ -19,7 +19,7 @@ type plan struct {
 	copies []api.LastCopy
 }
 
-// object adds a reason not to proceed.
+// object records an objection to the recovery.
 func (p *plan) object(format string, args ...any) {
 	p.Objections = append(p.Objections, fmt.Sprintf(format, args...))
 }
@@ -62,7 +62,8 @@ func (p *plan) continueVolumes(only string) {
 	}
 }
 
-// able counts the members of a volume that are up and have their expected data.
+// able counts the members of a volume that are up and either have a usable replica or are
+// witnesses.
 func (p *plan) able(v *cluster.Volume) int {
 	count := 0
 	for i := range p.status.Nodes {
@@ -112,7 +113,8 @@ func (p *plan) continueAlone() {
 	}
 }
 
-// checkPair suggests the better alternative for a node of a pair that is not missing any data.
+// checkPair objects to the recovery if this node belongs to a pair and is missing no data, because
+// there is then a better way to continue.
 func (p *plan) checkPair(own []api.Fault) {
 	for _, f := range own {
 		other := p.state.NodeNamed(f.Peer)

@@ -1,10 +1,10 @@
-// Package recovery implements `holdfast recover`, with which an administrator continues volumes
+// Package recovery implements `holdfast recover`, which lets an administrator bring back volumes
 // that have permanently lost their majority.
 //
 // A recovered volume gets a new Raft group that starts from the files of one replica
 // (node/adopt.go), so that no member of the former group can join it. Clients find the volume at
 // the same address and must reopen their files, unless the replica is known to be complete. If the
-// cluster's Raft group has also lost its majority, the node first continues without all other nodes
+// cluster's Raft group has also lost its majority, the node first abandons all other nodes
 // (clustergroup/alone.go).
 package recovery
 
@@ -27,12 +27,13 @@ import (
 )
 
 const (
-	// lostAfter is how long there must have been no leader before an administrator may declare a
+	// lostAfter is how long a Raft group must be leaderless before an administrator may declare its
 	// majority lost.
 	lostAfter = 3 * time.Second
 	// copiesTimeout is how long other nodes may take to report their replicas.
 	copiesTimeout = 800 * time.Millisecond
-	// lostTimeout is how long a request waits for the majority to count as lost, or for a leader.
+	// lostTimeout is how long a request waits until either a leader is elected or the majority
+	// counts as lost.
 	lostTimeout = 10 * time.Second
 )
 
@@ -49,8 +50,8 @@ type Config struct {
 	Status func(ctx context.Context) api.Status
 	// Copies returns this node's volume replicas.
 	Copies func() []api.LastCopy
-	// ContinueAlone makes this node continue without all other nodes, using its replicas of the
-	// given groups. whole lists the replicas that are complete. The node restarts when ctx, the
+	// ContinueAlone makes this node continue without any other node, using its replicas of the
+	// given volumes. whole lists the replicas that are complete. The node restarts when ctx, the
 	// request's context, is done.
 	ContinueAlone func(ctx context.Context, by string, volumes, whole []uint32) error
 }
@@ -108,8 +109,8 @@ func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest
 	return p.Recovery, r.proposeRecovery(ctx, by, p.Volumes)
 }
 
-// lostMajority waits until it is certain whether each volume and the cluster's Raft group have a
-// leader, and returns the status. alone is true if the cluster has no leader.
+// lostMajority waits until the cluster and every volume either has a leader or has clearly lost its
+// majority, and returns the status. alone is true if the cluster has no leader.
 func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool, err error) {
 	limited, cancel := context.WithTimeout(ctx, lostTimeout)
 	defer cancel()
@@ -161,7 +162,8 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 	return all
 }
 
-// checkAddresses checks whether a node that this node cannot see is serving clients.
+// checkAddresses adds an objection for each volume whose address still responds, which suggests
+// that a node that is unreachable from here is serving it.
 func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p *plan) {
 	limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
 	defer cancel()
@@ -183,8 +185,8 @@ func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p 
 	}
 }
 
-// proposeRecovery proposes the replicas with which volumes continue, in one command for each node
-// that holds any of them.
+// proposeRecovery asks the cluster to recover the volumes from the given replicas. It sends one
+// command for each node that holds any of them.
 func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []api.LastCopy) error {
 	copies := map[uint64][]api.LastCopy{}
 	for _, c := range volumes {
@@ -201,7 +203,8 @@ func (r *Recoverer) proposeRecovery(ctx context.Context, by string, volumes []ap
 	return nil
 }
 
-// groupsOf returns the groups of all the replicas, and the groups of the complete replicas.
+// groupsOf returns the Raft group IDs of the replicas: first of all of them, then of only those
+// that are complete.
 func groupsOf(copies []api.LastCopy) (all, whole []uint32) {
 	for _, c := range copies {
 		all = append(all, c.Group)

@@ -35,8 +35,8 @@ type Config struct {
 	State   func() *cluster.State
 	Network *address.Host
 	Peers   Peers
-	// ListensAt reports whether a volume on this node listens on a port, or is configured to and
-	// reports any failure itself.
+	// ListensAt reports whether a volume on this node listens at the given address or is configured
+	// to. In the second case the volume itself reports any failure to listen.
 	ListensAt func(at netip.AddrPort) bool
 	// NodePortAddrs returns the addresses at which this node would open a volume's node port.
 	NodePortAddrs func(ctx context.Context, spec *config.VolumeSpec) []netip.Addr
@@ -92,7 +92,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 	return found
 }
 
-// nodePortTaken reports whether another program is using the port that spec adds as a node port.
+// nodePortTaken reports whether spec adds a node port that another program is already using.
 func (c *Checker) nodePortTaken(ctx context.Context, spec *config.VolumeSpec) (at netip.AddrPort, taken bool) {
 	if spec.NodePort == 0 || slices.ContainsFunc(c.cfg.State().Volumes, func(v cluster.Volume) bool { return v.Spec.NodePort == spec.NodePort }) {
 		return at, false
@@ -146,7 +146,8 @@ func (c *Checker) canHave(ctx context.Context, kind address.Kind, m config.Mount
 // deleted.
 const releasedWithin = 1200 * time.Millisecond
 
-// persists reports whether a conflict lasts longer than a just-deleted volume could explain.
+// persists reports whether a conflict lasts longer than releasedWithin, in which case it is not
+// caused by a volume that was just deleted.
 func persists(ctx context.Context, inTheWay func() bool) bool {
 	limited, cancel := context.WithTimeout(ctx, releasedWithin)
 	defer cancel()

@@ -38,8 +38,8 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 	return a.exports.Set(table)
 }
 
-// prepare waits for pending lookups of the host names that determine a client's rights. It is
-// called in the connection's reader, for a request that depends on them.
+// prepare waits for pending lookups of the host names that determine a client's access rights. The
+// connection's reader calls it when a request depends on those names.
 func (a *access) prepare(c *rpc.Conn) {
 	ctx, cancel := context.WithTimeout(a.ctx, nameTimeout)
 	defer cancel()

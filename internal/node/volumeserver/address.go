@@ -33,9 +33,9 @@ func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *l
 	m, err := spec.Address.Properties().New(address.Config{
 		Host: l.network, Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
 		MayHold: func() bool { return l.replica.Serving() }, Peers: l.host.PeerAddresses, Logger: l.log,
-		// It is not known which of the volume's addresses a client is connected to. A client that
-		// is tickled from another address replies that there is no such connection, which is
-		// harmless.
+		// It is not known which of the volume's addresses each client is connected to, so all
+		// clients are tickled. A client that is tickled from the wrong address replies that there
+		// is no such connection, which is harmless.
 		Clients: func() (uint16, []netip.AddrPort) { return at.Addr.Port(), l.volume.Clients() },
 	})
 	if err != nil {
@@ -51,15 +51,17 @@ func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *l
 	return e
 }
 
-// is reports whether the address is unchanged in the given configuration.
+// is reports whether a matches the given mount and configuration.
 func (a *leaderAddress) is(at config.Mount, spec *config.VolumeSpec) bool {
 	return a.at == at && a.kind == spec.Address.Kind && a.lifetime == spec.Address.Lifetime
 }
 
 // open acquires the address and wakes the clients that were connected to it on the previous leader.
-// Failures are logged and retried for as long as this node leads. bound is closed when the listener
-// is open. Until then another program has the port and would receive the volume's clients, which
-// would wait for it or trust its responses.
+// Failures are logged and retried for as long as this node leads.
+//
+// The address is not acquired until bound is closed, which signals that the listener is open.
+// Before that, another program has the port and would receive the volume's clients, which would
+// then hang or trust its responses.
 func (a *leaderAddress) open(ctx context.Context, bound <-chan struct{}) {
 	if a.holder == nil {
 		return

@@ -14,7 +14,7 @@ import (
 // backupBuffer is how many bytes of a backup are passed on at a time.
 const backupBuffer = 1 << 20
 
-// errInterrupted is the result of a full read of the replica that a panic interrupted.
+// errInterrupted is returned if a panic interrupts a full read of the replica.
 var errInterrupted = errors.New("this node's copy has stopped")
 
 // Backup writes a backup of this replica. Close interrupts it without waiting for w, because a slow

@@ -19,19 +19,19 @@ import (
 	"holdfast/internal/volume"
 )
 
-// A check marks an index in the log. Each replica digests its state at that index and reports the
-// digest to the leader with its heartbeats.
+// A check writes a marker entry to the log. Each replica computes a digest of its state at that
+// index and reports the digest to the leader with its heartbeats.
 
 const (
 	// checkPoll is how often the leader checks whether the digests have arrived. They come with
 	// heartbeats, so they cannot arrive sooner than a tick.
 	checkPoll = 20 * time.Millisecond
-	// checkTries is how many times a check restarts because file data changed during the read.
-	// After that it blocks client writes during the check, provided that the check finishes within
-	// checkHold.
+	// checkTries is how many times a check is attempted while file data keeps changing. Later
+	// attempts block client writes, for at most checkHold, provided that the check is fast enough
+	// to finish in that time.
 	checkTries = 5
 	checkHold  = time.Second
-	// CheckLimit is how long a check keeps being restarted.
+	// CheckLimit is the total time after which a check is no longer retried.
 	CheckLimit = 5 * time.Minute
 	// checkPause is the delay before an interrupted check is retried.
 	checkPause = 300 * time.Millisecond
@@ -85,8 +85,8 @@ func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
 	}
 }
 
-// after returns this replica's digest for an index greater than floor, if there is one, or the
-// error that prevented it.
+// after returns this replica's digest if its index is greater than floor. If computing such a
+// digest failed, it returns the error.
 func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -135,8 +135,8 @@ func (ch *checker) digest(index uint64) {
 	})
 }
 
-// StatusLeadershipLost is the response of a node that lost leadership during a check. The check can
-// be restarted on the next leader.
+// StatusLeadershipLost is the HTTP status that a node returns if it lost leadership during a check.
+// The check can be restarted on the next leader.
 const StatusLeadershipLost = http.StatusGone
 
 // check implements Server.Check.
@@ -167,9 +167,9 @@ func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 	}
 }
 
-// checkTry compares the replicas once and shows this in the status. After enough failed attempts it
-// blocks client writes during the comparison, provided that took, the duration of the last attempt,
-// is short enough.
+// checkTry compares the replicas once and shows the progress in the status. took holds the duration
+// of the previous attempt and is updated. After checkTries attempts, checkTry blocks client writes
+// during the comparison if that duration is short enough.
 func (ch *checker) checkTry(ctx context.Context, try int, took *time.Duration) (res api.CheckResult, busy bool, err error) {
 	text := "its copies are being compared"
 	if try > 1 {
@@ -221,12 +221,12 @@ func (ch *checker) checkOnce(ctx context.Context) (res api.CheckResult, busy boo
 	}
 }
 
-// silentMembers records since when each member has applied a check's mark without reporting a
-// digest.
+// silentMembers tracks the members that have applied a check's mark but not reported a digest, with
+// the time when each was first seen in that state.
 type silentMembers map[replica.MemberID]time.Time
 
-// over reports whether a member has failed for checkSilence to report that it is digesting. It has
-// then skipped the mark, because it received a snapshot or was restarted.
+// over reports whether a member has been past the mark for checkSilence without reporting a digest
+// in progress. Such a member has skipped the mark, because it received a snapshot or was restarted.
 func (p *silentMembers) over(id replica.MemberID, passed bool) bool {
 	if *p == nil {
 		*p = silentMembers{}

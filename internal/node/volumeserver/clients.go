@@ -29,8 +29,8 @@ const (
 	releasePoll    = 20 * time.Millisecond
 )
 
-// clientsTimeout is how long a status request waits for the client list. The list is read under the
-// volume's lock, which an entry holds for as long as the disk hangs.
+// clientsTimeout is how long a status request waits for the client list. Reading the list needs the
+// volume's lock, which stays held if the disk hangs while an entry is being applied.
 const clientsTimeout = 200 * time.Millisecond
 
 // clientState lists, recalls and releases the state that clients hold on the volume.
@@ -206,7 +206,7 @@ func findClients(all []state.ClientView, which string) ([]state.ClientView, erro
 	return found, nil
 }
 
-// clientAddr returns a client's address without the port, which only NFSv4 clients have.
+// clientAddr returns a client's IP address, stripping the port that is recorded for NFSv4 clients.
 func clientAddr(c *state.ClientView) netip.Addr {
 	addr, _ := netip.ParseAddr(c.Addr)
 	if at, err := netip.ParseAddrPort(c.Addr); err == nil {
@@ -215,8 +215,8 @@ func clientAddr(c *state.ClientView) netip.Addr {
 	return addr.Unmap().WithZone("")
 }
 
-// hostName returns the host name in the owner of a Linux client, such as "Linux NFSv4.2 ws1" or
-// "Linux NFSv4.2 IDENTIFIER/ws1". Other owners are returned as they are.
+// hostName extracts the host name from a Linux client's owner string, such as "Linux NFSv4.2 ws1"
+// or "Linux NFSv4.2 IDENTIFIER/ws1". Other owner strings are returned unchanged.
 func hostName(owner string) string {
 	if !strings.HasPrefix(owner, "Linux NFSv4.") {
 		return owner

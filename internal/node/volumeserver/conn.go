@@ -16,8 +16,8 @@ import (
 type clientConn struct {
 	*rpc.Conn
 	// noted is set once the connection is recorded in the replicated state. That happens on its
-	// first request other than NULL, because nodes send NULL probes constantly and any host may do
-	// so. It is owned by the reader.
+	// first request other than NULL; NULL requests do not count, because nodes send them constantly
+	// as probes and any host may send them. Only the connection's reader uses this field.
 	noted       bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 }
@@ -73,9 +73,9 @@ func (cs *connections) closed(c *rpc.Conn, _ error) {
 		// transfer.
 		cs.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
 	}
-	// A client may have reconnected from the same port, or be connected to another of the volume's
-	// addresses. Clients that this server leaves behind stay recorded, so that the next leader
-	// wakes them.
+	// Do not record the close if the client has reconnected from the same port or is connected to
+	// another of the volume's addresses. When this server stops, its clients also stay recorded, so
+	// that the next leader wakes them.
 	if connOf(c).noted && cs.ctx.Err() == nil && !cs.server.Connected(c.RemoteAddr()) {
 		// If this fails, the next leader merely sends an unnecessary tickle.
 		_ = cs.noteClient(c, volume.ClientClosed)

@@ -94,8 +94,8 @@ func (f *CopyFiles) meta() durable.MetaFile {
 	return durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(f.dir, MetaFile)}
 }
 
-// InitLog creates the log and the membership with which a volume starts a new epoch, in a group
-// with only the given voters.
+// InitLog creates the Raft log and membership for a volume that starts a new epoch. The group
+// consists of only the given voters.
 func (f *CopyFiles) InitLog(voters []replica.MemberID, files durable.Files) error {
 	index := f.Volume.Applied()
 	if err := f.Log.Reset(index, f.Log.HardState().Term+1); err != nil {
@@ -104,7 +104,7 @@ func (f *CopyFiles) InitLog(voters []replica.MemberID, files durable.Files) erro
 	return f.meta().Save(&durable.Meta{Conf: durable.ConfState{Voters: durable.RaftIDs(voters)}, ConfIndex: index, Files: files})
 }
 
-// HasMember reports whether the replica has ever belonged to a group member.
+// HasMember reports whether these files have ever been used by a member of a Raft group.
 func (f *CopyFiles) HasMember() (bool, error) {
 	meta, err := f.meta().Load()
 	return meta != nil, err
@@ -117,7 +117,8 @@ func (f *CopyFiles) ContinueIntact(files durable.Files) error {
 }
 
 // ContinueInNewEpoch continues with a replica that may be missing writes that clients and backups
-// have seen. The volume starts a new epoch, like a restored volume that takes over.
+// have seen. The volume starts a new epoch, as it does when a restored backup replaces the original
+// volume.
 func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.Files, epoch volume.Epoch) error {
 	if err := durable.ApplyLog(f.Log, stateMachine{f.Volume}, f.meta()); err != nil {
 		return err
@@ -128,7 +129,8 @@ func (f *CopyFiles) ContinueInNewEpoch(voters []replica.MemberID, files durable.
 	return f.InitLog(voters, files)
 }
 
-// Restore creates a replica's store in dir from backups. handle is the number in its file handles.
+// Restore creates a replica's store in dir from backups. handle is the volume number used in file
+// handles.
 func Restore(ctx context.Context, dir string, handle uint32, name string, epoch volume.Epoch, r io.Reader) (summary backup.Summary, err error) {
 	st, err := openStore(dir, diskstore.Options{})
 	if err != nil {
@@ -145,8 +147,8 @@ func Restore(ctx context.Context, dir string, handle uint32, name string, epoch 
 	return summary, nil
 }
 
-// Build creates a replica's store in dir from existing files, which fill adds. handle is the number
-// in its file handles.
+// Build creates a replica's store in dir and calls fill to populate it from existing files. handle
+// is the volume number used in file handles.
 func Build(dir string, handle uint32, name string, epoch volume.Epoch, fill func(st *diskstore.Disk, b *volume.Builder) error) (err error) {
 	st, err := openStore(dir, diskstore.Options{})
 	if err != nil {

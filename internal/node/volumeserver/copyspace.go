@@ -19,14 +19,14 @@ import (
 )
 
 const (
-	// spaceAsk is how often a node that has not joined a volume's group yet is asked for its free
-	// space. spaceForget is how long the result stays valid.
+	// spaceAsk is how often the leader queries the free space of a node that has not joined the
+	// volume's group yet. spaceForget is how long the result stays valid.
 	spaceAsk    = 2 * time.Second
 	spaceForget = 10 * time.Second
-	// askTimeout is how long that node may take to respond.
+	// askTimeout is the timeout for a query of a node's free space.
 	askTimeout = 800 * time.Millisecond
-	// spaceTimeout is how long a snapshot waits for space on its receiver before the attempt counts
-	// as failed. spacePoll is how often the leader checks.
+	// spaceTimeout is how long the leader waits for a node to have space for a snapshot before the
+	// attempt counts as failed. spacePoll is how often the leader checks.
 	spaceTimeout = 30 * time.Second
 	spacePoll    = 500 * time.Millisecond
 	// reportTimeout is how long to wait for a member's first report. reportPoll is how often the
@@ -35,13 +35,13 @@ const (
 	reportPoll    = 20 * time.Millisecond
 )
 
-// fullNodes is the leader's record of the nodes that have no space for the replica they are to
-// receive.
+// fullNodes is the leader's record of the nodes that are due to receive a replica but have no space
+// for it.
 type fullNodes struct {
 	mu    sync.Mutex
 	nodes map[uint64]finding
-	// sending is held while a snapshot waits for its receiver to have space. Only one snapshot
-	// waits at a time, so that others can be sent.
+	// sending is held while the leader waits for a node to have space for a snapshot. Only one
+	// snapshot may wait at a time, so that other snapshots can still be sent.
 	sending sync.Mutex
 }
 
@@ -63,7 +63,8 @@ func (c *fullNodes) record(node uint64, why string) bool {
 	return why != "" && (was.why == "" || time.Since(was.at) > spaceForget)
 }
 
-// get returns the finding for a node. asked reports whether the finding is recent.
+// get returns the finding for a node. The second result reports whether the node was queried within
+// spaceAsk.
 func (c *fullNodes) get(node uint64) (why string, asked bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -127,8 +128,8 @@ func (ps *peerSpace) peerShortfall(p *replica.PeerStatus) string {
 	case p.Applied == 0:
 		return ps.shortfall(r.Free, true)
 	}
-	// The member's old data is removed gradually. Only the member knows its size, and it stops
-	// before the disk is full.
+	// Compare with the whole disk, because the member's old data is removed gradually and only the
+	// member knows how large that data is. The member stops receiving before its disk is full.
 	return ps.shortfall(r.Total, true)
 }
 
@@ -175,8 +176,8 @@ func (ps *peerSpace) note(node uint64, why string) {
 	ps.host.Note(cluster.Event{Kind: cluster.EventMember, Volume: ps.name, Node: ps.nodeName(node), Text: "not starting a copy on node " + ps.nodeName(node) + ": " + why})
 }
 
-// membersWithSpace returns the members that the group can have now. These are the wanted members,
-// except that current members stay while new nodes have no space for a replica.
+// membersWithSpace returns the membership that the group can change to now. That is want, unless
+// some new nodes have no space for a replica; they are then left out and the current members stay.
 func (ps *peerSpace) membersWithSpace(ctx context.Context, st *replica.Status, want []replica.MemberID) []replica.MemberID {
 	var lacking []replica.MemberID
 	for _, id := range want {
@@ -204,15 +205,16 @@ func (ps *peerSpace) membersWithSpace(ctx context.Context, st *replica.Status, w
 	return withSpace(st.Voters, want, lacking)
 }
 
-// withSpace returns the members of want that are not in lacking. If lacking is not empty, all
-// members of have stay as well. Both inputs are sorted, and so is the result.
+// withSpace returns the desired members minus those that have no space. If any have no space, it
+// also keeps all current members. The current and desired lists must be sorted, and the result is
+// sorted.
 func withSpace(have, want, lacking []replica.MemberID) []replica.MemberID {
 	if len(lacking) == 0 {
 		return want
 	}
 	var fit []replica.MemberID
 	for _, id := range want {
-		// A witness would be useless for now, because it needs two replicas.
+		// Do not add a witness yet, because it is useless without two replicas.
 		if !slices.Contains(lacking, id) && (slices.Contains(have, id) || !replica.IsWitness(id.Node())) {
 			fit = append(fit, id)
 		}

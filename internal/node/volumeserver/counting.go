@@ -39,8 +39,9 @@ func (q *requests) begin(req *gateway.Request) inFlight {
 	return u
 }
 
-// null4 represents the NULL procedure of NFSv4, with which nodes and load balancers probe the
-// server. No operation has that number, and 0 denotes a compound without a legal operation.
+// null4 is the operation number under which the NFSv4 NULL procedure is counted. Nodes and load
+// balancers use that procedure to probe the server. No real operation has this number, and 0
+// already denotes a compound without a legal operation.
 const null4 = 1
 
 // operation4 returns the operation under which an NFSv4 request is counted.
@@ -73,8 +74,8 @@ func (in *instance) countData(read, written int) {
 	}
 }
 
-// failure returns the name of the status at the start of a reply, or "" if there is none or it is
-// OK. The results of an accepted call follow six words (RFC 5531 section 9).
+// failure returns the name of the status at the start of a reply's results, or "" if there is none
+// or it is OK. In an accepted reply, the results follow a six-word header (RFC 5531 section 9).
 func failure(u inFlight, reply []byte) string {
 	const results = 24
 	if u.protocol > metrics.NFS3 || len(reply) < results+4 {

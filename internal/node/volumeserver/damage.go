@@ -15,8 +15,9 @@ import (
 
 // A replica is marked as damaged when its disk returns bad data or no data. While it is marked,
 // this node leads the volume only if no other node can, and a request that hit the damage is
-// answered by the node that takes over. The unreadable data still exists on the other replicas, so
-// the mark is removed when the replica is rebuilt or when a check has read all of it.
+// answered by the node that takes over. The unreadable data still exists on the other replicas. The
+// mark is removed when the replica is rebuilt, or when a check has read the whole replica without
+// error.
 
 // damageFile is the mark. It is in the volume's directory and is deleted with it.
 const damageFile = "damage.json"
@@ -25,8 +26,7 @@ const damageFile = "damage.json"
 type damageMark struct {
 	Since time.Time `json:"since"`
 	What  string    `json:"what"`
-	// Stopped is set if a log entry needed the unreadable data, so that the replica stopped at that
-	// entry.
+	// Stopped is set if the replica stopped because a log entry needed the unreadable data.
 	Stopped bool `json:"stopped,omitempty"`
 }
 

@@ -34,7 +34,8 @@ func (cl *clientState) recallDelegations(ctx context.Context) {
 	}
 }
 
-// reportLosses records an event for the state that this node has revoked since the last call.
+// reportLosses records events for the client locks and delegations that this node has revoked since
+// the last call.
 func (cl *clientState) reportLosses() {
 	losses := cl.nfs4.TakeLosses()
 	if len(losses) == 0 {
@@ -56,7 +57,8 @@ func (cl *clientState) reportLosses() {
 	})
 }
 
-// lossText describes a loss. path is the path of its first file, or empty.
+// lossText describes revoked client state. path is the path of the first affected file, or empty if
+// unknown.
 func lossText(l *nfs4.Loss, path string) string {
 	client := fmt.Sprintf("client %q at %s", l.Owner, l.Addr)
 	if l.What == locks.RevokedAll {

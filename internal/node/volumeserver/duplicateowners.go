@@ -19,8 +19,8 @@ func (cl *clientState) duplicateOwners() []api.DuplicateOwners {
 	return out
 }
 
-// logDuplicateOwners logs new duplicate client owners and returns the names of all duplicates. told
-// is the result of the previous call.
+// logDuplicateOwners logs new duplicate client owners and returns the names of all duplicates. The
+// argument is the result of the previous call.
 func (cl *clientState) logDuplicateOwners(told []string) []string {
 	var names []string
 	for _, n := range cl.duplicateOwners() {

@@ -33,14 +33,14 @@ type Stopped struct {
 	closed chan struct{}
 }
 
-// Stop closes a replica that has failed. It does so in a goroutine that run starts, because a panic
-// may have left a lock held.
+// Stop closes a replica that has failed. It uses run to do so in a separate goroutine, because a
+// panic may have left a lock held and Close could block.
 func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *Stopped {
 	log.Error("this node's copy of a volume has stopped; other volumes continue", "err", cause, "retry", reopenAfter)
 	s := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
 	run(func() {
 		defer close(s.closed)
-		_ = r.Close() // it returns the cause
+		_ = r.Close() // Close would only return cause again
 	})
 	return s
 }
@@ -57,7 +57,7 @@ func (s *Stopped) Unwrap() error { return s.cause }
 // Closed returns a channel that is closed once the replica's files are closed.
 func (s *Stopped) Closed() <-chan struct{} { return s.closed }
 
-// Pausing reports whether err belongs to a stopped replica that must not be reopened yet.
+// Pausing reports whether err comes from a stopped replica that must not be reopened yet.
 func Pausing(err error) bool {
 	s, ok := errors.AsType[*Stopped](err)
 	if !ok {
@@ -80,8 +80,8 @@ func (m Member) Failure() error {
 	return nil
 }
 
-// DiskFailed reports whether a replica failed because of its host's storage, so that a node with
-// other storage, or another path to it, would not.
+// DiskFailed reports whether a replica failed because of its host's storage. A node with different
+// storage, or with another path to the same storage, would then not fail.
 func DiskFailed(err error) bool {
 	_, host := errors.AsType[syscall.Errno](err)
 	return host && !vfs.Exhausted(err) || errors.Is(err, store.ErrUnreadable)
@@ -94,8 +94,8 @@ func SyncFailed(err error) bool {
 		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
 }
 
-// failed returns the callback for the failure of the server's replica. Clients are released
-// immediately, because the owner may be busy.
+// failed returns the function to call when the server's replica fails. That function notifies the
+// owner and also releases the clients itself, because the owner may be busy.
 func (s *Server) failed(owner func(error)) func(error) {
 	return func(err error) {
 		owner(err)

@@ -9,21 +9,21 @@ import (
 )
 
 const (
-	// maxEnded limits the number of addresses that are tracked without a connection.
+	// maxEnded limits how many addresses are tracked after their connections have closed.
 	maxEnded = 4096
 	// activeWindow is how long an NFSv3 client counts as active after its last request.
 	activeWindow = time.Minute
 )
 
-// heard tracks the time of the last request from each address. NFSv3 clients have no lease that
-// would show this.
+// heard tracks the time of the last request from each address. It is needed for NFSv3 clients,
+// which have no lease to show whether they are active.
 type heard struct {
 	mu    sync.Mutex
-	since time.Time                // when all clients started coming to this node
+	since time.Time                // when this node started serving, and thus tracking, all clients
 	ended map[netip.Addr]time.Time // for addresses whose connections have closed
 }
 
-// begin records that clients come to this node from now on.
+// begin records that this node has started serving all clients.
 func (h *heard) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -51,8 +51,8 @@ func (h *heard) end(addr netip.Addr, at time.Time) {
 	}
 }
 
-// last returns the time of the last request from an address without a connection, or the start of
-// tracking if that is later.
+// last returns the time of the last request on a closed connection from addr, or the time at which
+// tracking started if that is later.
 func (h *heard) last(addr netip.Addr) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -62,8 +62,8 @@ func (h *heard) last(addr netip.Addr) time.Time {
 	return h.since
 }
 
-// silences returns a function that reports since when a client has been silent, or the zero time if
-// it is active.
+// silences returns a function that reports when a client fell silent, or the zero time if the
+// client is active.
 func (cs *connections) silences() func(c *state.ClientView) time.Time {
 	connected := make(map[netip.Addr]time.Time)
 	for _, c := range cs.server.Conns() {

@@ -41,7 +41,7 @@ type Host interface {
 	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 	// Note records an event in the background, as soon as the cluster can accept it.
 	Note(e cluster.Event)
-	// Changed notifies the watchers of this node's activity of a change.
+	// Changed notifies watchers that this node's activity has changed.
 	Changed()
 	// Run runs f in the background. The server does not wait for it. ctx is done when the node
 	// stops.

@@ -45,7 +45,7 @@ func (in *instance) CompleteUntil() time.Time { return CompleteUntil(in.wal) }
 
 // CompleteUntil returns the leader's timestamp on the newest entry in a log.
 func CompleteUntil(log durable.LogReader) time.Time {
-	const look = 64 // few entries have no timestamp, for example the first entry of a term
+	const look = 64 // almost every entry has a timestamp; the first entry of a term is one exception
 	last := log.LastIndex()
 	for i := last; i >= log.FirstIndex() && i > 0 && last-i < look; i-- {
 		entries, err := log.Entries(i, i+1, 1)

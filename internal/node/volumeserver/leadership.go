@@ -26,7 +26,7 @@ type leadership struct {
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
 	mu         *sync.Mutex
-	leaderless time.Time       // since when no node is known to be serving, or zero
+	leaderless time.Time       // when the volume lost its serving leader; zero if it has one
 	leading    *tenure         // nil while this node does not lead
 	leadCtx    context.Context // canceled with leading; nil until clients are admitted
 	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
@@ -66,10 +66,10 @@ func (ld *leadership) handleEvent(e replica.Event) {
 	ld.serving.Event(e)
 }
 
-// Prepare implements serving.Host. A client that mounts a new export must not be told that it does
-// not exist.
+// Prepare implements serving.Host. It publishes the exports before clients are admitted, so that a
+// client that mounts a new export is not told that the export does not exist.
 func (ld *leadership) Prepare(term uint64) {
-	ld.space.full.Store(false) // left over from this node's previous leadership; the next check is soon
+	ld.space.full.Store(false) // clear any value from a previous leadership; it is recomputed soon
 	l := &tenure{term: term}
 	l.ctx, l.stop = context.WithCancel(ld.ctx)
 	ld.leading = l
@@ -171,8 +171,8 @@ func (ld *leadership) silence(node uint64) time.Duration {
 	return 0
 }
 
-// longOutage is the duration from which a leaderless period gets its own event. If the cluster had
-// no majority either, no alert could be recorded during that period.
+// longOutage is the minimum duration of a leaderless period that is recorded as an event. The event
+// is needed because no alert can be recorded while the cluster has no majority either.
 const longOutage = 5 * time.Second
 
 // tookOver records in the metrics that this node has ended an outage.

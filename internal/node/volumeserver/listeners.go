@@ -34,15 +34,15 @@ type listeners struct {
 	monitor *monitor.Monitor
 	stateMu *sync.Mutex // leadership.mu
 
-	// moving lists the moving addresses, starting with the volume's first address. It is empty for
-	// the address kind listen. The list is replaced as a whole under mu, so that the status can
-	// read it.
+	// moving lists the floating addresses, starting with the volume's first address. It is empty if
+	// the address kind is config.AddressListen. The list is replaced as a whole under mu, so that
+	// the status can read it.
 	moving []*leaderAddress
 	mu     sync.Mutex
-	// ports holds the listeners by listen address. A listener for a moving address opens before the
-	// address arrives, so that a client that follows the address is never refused. It stays open
-	// until no client can be refused anymore, because no connection may be closed before then.
-	// Listeners for the address kind listen exist only on the leader.
+	// ports holds the listeners by listen address. The listener for a floating address opens before
+	// the address is acquired, so that a client that follows the address is never refused. It stays
+	// open, and no connection is closed, until the address is gone and a reconnecting client can no
+	// longer be refused. With config.AddressListen, only the leader has listeners.
 	ports        map[netip.AddrPort]*listener
 	stopNodePort context.CancelFunc
 	accepting    sync.WaitGroup
@@ -77,7 +77,7 @@ func (l *listeners) all() []*leaderAddress {
 	return l.moving
 }
 
-// start opens the listeners that are open regardless of which node leads.
+// start opens the listeners that stay open whether or not this node is the leader.
 func (l *listeners) start() {
 	spec := l.spec.Load()
 	l.listenFor(context.WithoutCancel(l.ctx), spec.FloatingMounts())
@@ -160,8 +160,9 @@ func (l *listeners) release() {
 	}
 }
 
-// addresses returns the volume's mount addresses, each with the reason why clients cannot reach
-// this leader there. It returns none for the address kind listen. It is safe for concurrent use.
+// addresses returns the status of each of the volume's floating addresses, including any reason why
+// clients cannot reach this leader there. It returns none with config.AddressListen. It is safe for
+// concurrent use.
 func (l *listeners) addresses() []api.AddressStatus {
 	var all []api.AddressStatus
 	for _, e := range l.all() {
@@ -207,7 +208,8 @@ func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context
 	l.open(leading)
 }
 
-// leave releases the addresses of old that spec removes or changes.
+// leave releases the addresses that are in the old configuration but are removed or changed in the
+// new one.
 func (l *listeners) leave(old, spec *config.VolumeSpec) {
 	for _, e := range l.moving {
 		if slices.ContainsFunc(spec.FloatingMounts(), func(m config.Mount) bool { return e.is(m, spec) }) {
@@ -265,8 +267,8 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 	}
 }
 
-// ListensAt reports whether the volume listens on a port on this node, or is configured to and
-// reports any failure itself.
+// ListensAt reports whether the volume listens at the given address on this node, or is configured
+// to. In the second case the volume itself reports any failure to listen.
 func (s *Server) ListensAt(at netip.AddrPort) bool {
 	return slices.Contains(s.spec.Load().MountAddrs(), at) && !s.monitor.PortUnavailable()
 }

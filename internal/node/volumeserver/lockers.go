@@ -110,7 +110,7 @@ func (l *lockers) listenRestartsAt(ctx context.Context, at netip.AddrPort, verif
 		if ctx.Err() == nil {
 			l.problems.Note(api.FaultNotInEffect, setting, err)
 		}
-		wait.Pause(ctx, time.Second) // the previous leader may be a process on this machine
+		wait.Pause(ctx, time.Second) // the previous leader may be a process on this machine that still holds the port
 	}
 }
 
@@ -126,8 +126,9 @@ func (l *lockers) serveRestarts(ctx context.Context, conn *net.UDPConn, verifier
 	})
 }
 
-// serveRestart answers one call. If it cannot be answered now, the client retransmits it. check
-// calls its callback unless the notification is forged.
+// serveRestart answers one SM_NOTIFY call. A call that cannot be answered now is dropped, and the
+// client retransmits it. check verifies the notification and invokes its callback only if the
+// notification is genuine.
 func (l *lockers) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
 	defer l.catch()
 	var req gateway.Request

@@ -5,8 +5,9 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// firstSegmentBytes is the size of a log's first two segments if the other segments are larger. It
-// determines the space that an empty volume uses. An entry holds up to slightly more than 1 MiB.
+// firstSegmentBytes is the size of a log's first two segments, unless the regular segment size is
+// smaller. It determines how much space an empty volume uses. A segment must hold the largest
+// entry, which is slightly more than 1 MiB.
 const firstSegmentBytes = 8 << 20
 
 // EmptyLogBytes returns the disk space that the log of a new replica uses.

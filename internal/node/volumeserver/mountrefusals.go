@@ -18,15 +18,15 @@ const (
 	maxRefusals = 64
 )
 
-// mountRefusals tracks the clients that could not mount. Administrators look for the reason in the
-// log.
+// mountRefusals rate-limits the log messages about clients that could not mount. Administrators
+// look in the log to find out why a mount failed.
 type mountRefusals struct {
 	mu   sync.Mutex
 	last map[refusal]time.Time
 }
 
-// refusal is the key that is logged once per refusalPause. It includes the reason, so that after
-// one mistake is fixed the next is logged immediately.
+// refusal identifies a refused mount; each distinct value is logged at most once per refusalPause.
+// It includes the reason, so that after one mistake is fixed the next is logged immediately.
 type refusal struct {
 	addr   netip.Addr
 	reason string

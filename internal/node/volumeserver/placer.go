@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	// placeInterval is how often a leader reevaluates its placement without being woken.
+	// placeInterval is how often a leader reevaluates its placement if nothing wakes it sooner.
 	placeInterval = 500 * time.Millisecond
 	// placeRetry is the pause after a failed transfer, and between checks of a successor that is
 	// slightly behind.
@@ -38,16 +38,17 @@ type placer struct {
 	ops   leaderOps
 	log   *slog.Logger
 	woken chan struct{}
-	// obstaclesChanged is called after a move, which may have changed the result of obstacles.
+	// obstaclesChanged is called after a move, because a move may change what placer.obstacles
+	// returns.
 	obstaclesChanged func()
 
 	mu      sync.Mutex
 	history placement.History
-	next    *round // the round that has not gathered its facts yet
+	next    *round // the next round, which has not gathered its facts yet
 
 	// The remaining fields are owned by run.
 	leads  bool
-	logged placement.Cause // the cause that was last logged as not leading to a move
+	logged placement.Cause // the last cause that was logged because it did not result in a move
 }
 
 // round is one pass of the loop.
@@ -122,7 +123,7 @@ func (p *placer) place(r *round) (failed bool) {
 		p.log.Warn("failed to transfer leadership; retrying", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
 		p.logged = d.Cause
 	}
-	if !errors.Is(err, replica.ErrNoSuccessor) { // otherwise clients have noticed nothing
+	if !errors.Is(err, replica.ErrNoSuccessor) { // with ErrNoSuccessor, clients were not disrupted
 		p.mu.Lock()
 		p.history.Moved(time.Now(), d)
 		p.mu.Unlock()
@@ -131,8 +132,9 @@ func (p *placer) place(r *round) (failed bool) {
 	return err != nil
 }
 
-// stranded waits for a decision based on facts at least as new as the caller's. It reports whether
-// this node remains the leader although it is failing its clients.
+// stranded triggers a new placement decision and waits for it, so that the decision reflects
+// everything the caller has observed. It reports whether this node remains the leader although it
+// is failing its clients.
 func (p *placer) stranded(ctx context.Context) bool {
 	p.mu.Lock()
 	r := p.next

@@ -82,7 +82,8 @@ func (rc *reconciler) publishExports(term uint64) error {
 	}
 }
 
-// published reports whether the replicated export table has the paths of want, which are sorted.
+// published reports whether the replicated export table has exactly the paths in want. want must be
+// sorted.
 func (rc *reconciler) published(want []volume.ExportSpec) bool {
 	var paths []string
 	for _, e := range rc.volume.Exports() {

@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// reachable is the view of the server that package monitor uses.
+// reachable adapts the server to monitor.Server.
 type reachable struct{ s *Server }
 
 func (r reachable) Configured() *config.VolumeSpec { return r.s.spec.Load() }

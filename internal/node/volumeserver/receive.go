@@ -113,8 +113,8 @@ func (m machine) Install(r io.Reader) error {
 	return err
 }
 
-// spaceWait holds the disk state of a replica that is catching up from the log. The replica waits
-// while the disk is nearly full. Only a replica without a vote may wait, because no other member
+// spaceWait tracks whether a replica that is catching up from the log is waiting for disk space. It
+// waits while the disk is nearly full, but only if it has no vote, because then no other member
 // depends on it.
 type spaceWait struct {
 	now    atomic.Bool  // the replica is waiting
@@ -147,7 +147,8 @@ func (in *instance) votes() bool {
 	return r != nil && slices.ContainsFunc(r.Voters(), func(id replica.MemberID) bool { return id.Node() == in.node.Number })
 }
 
-// learnerLog is a log whose writes block while a replica without a vote waits for space.
+// learnerLog is a log whose writes block while the replica is a learner and its disk is nearly
+// full.
 type learnerLog struct {
 	capacity.Log
 	in *intake
@@ -177,8 +178,8 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	return reply, err
 }
 
-// hostRefused implements disk.Options.Refused. An incoming snapshot that does not fit is discarded
-// rather than waited for.
+// hostRefused implements diskstore.Options.Refused. If an incoming snapshot does not fit, it is
+// discarded instead of waiting for space.
 func (in *intake) hostRefused(err error) error {
 	if in.installing.Load() {
 		return capacity.ErrNoSpace
@@ -224,8 +225,8 @@ func unmarkPartial(dir string) error {
 	return nil
 }
 
-// DiscardPartial moves a partially received copy aside for deletion. The replica detects this
-// itself, and continues without a state until it receives a new state.
+// DiscardPartial moves a partially received copy aside for deletion. The replica detects the
+// missing state itself, and waits to receive a new copy.
 func DiscardPartial(dir string, trash func(dir, name string) error, log *slog.Logger) error {
 	if _, err := os.Lstat(filepath.Join(dir, partialFile)); errors.Is(err, os.ErrNotExist) {
 		return nil

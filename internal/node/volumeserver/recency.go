@@ -11,7 +11,7 @@ import (
 // entries does not show this, because under heavy writes a replica is always missing some.
 type recency struct {
 	mu sync.Mutex
-	// commit is the commit index at the time at.
+	// commit is the commit index at the last sample, and at is the time of that sample.
 	at     time.Time
 	commit uint64
 	// caught holds the last time at which each replica had all committed entries.
@@ -43,7 +43,8 @@ func (r *recency) update(st *replica.Status) {
 	r.caught, r.at, r.commit = caught, now, st.Commit
 }
 
-// behind returns how long a replica is known to have been missing a committed entry.
+// behind returns how long a replica has been missing at least one committed entry, or 0 if it is
+// not known to be behind.
 func (r *recency) behind(p *replica.PeerStatus, commit uint64) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()

@@ -19,7 +19,8 @@ import (
 // configuration.
 const reconcileInterval = 500 * time.Millisecond
 
-// publishSetting names the settings that take effect through the volume's log.
+// publishSetting is the name under which a failure to publish the configuration through the
+// volume's log is reported.
 const publishSetting = "the newest configuration"
 
 // reconciler keeps a volume that this node leads in line with its configuration.

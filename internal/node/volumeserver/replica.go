@@ -24,7 +24,8 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	r, err := newMember(v, c, s.intake.waiter, replica.Config{
 		Log: learnerLog{s.intake.waiter.Log(s.wal), s.intake}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
 		Reuse: buffers.Put,
-		// In-flight requests are limited where they are read, with a share for each address.
+		// The real limit on in-flight requests is enforced by the RPC server, which gives each
+		// address a share.
 		QueueBytes:      2 * int64(c.InflightBytes),
 		CheckpointBytes: c.CheckpointBytes, RetainBytes: c.RetainBytes, RetainMaxBytes: c.RetainMaxBytes,
 	})
@@ -49,8 +50,9 @@ func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Con
 	return Member{r}, nil
 }
 
-// groupLink is a group's connection to the other nodes. The replica must exist before it can join;
-// it sends nothing before it is started.
+// groupLink connects a group to the other nodes. It is filled in after the replica is created,
+// because joining the transport requires the replica. That is safe because the replica sends
+// nothing before it is started.
 type groupLink struct{ *transport.Group }
 
 // applied is called for each entry that was applied.

@@ -62,7 +62,7 @@ func (rp *reporter) lowPriority() bool {
 	return isDraining(rp.host, rp.node) || rp.damage.marked() || rp.monitor.Hindered()
 }
 
-// isDraining reports whether a node should lead nothing because it is in standby or leaving.
+// isDraining reports whether a node should avoid leadership because it is in standby or leaving.
 func isDraining(h Host, node Node) bool {
 	self := h.State().Node(node.Number)
 	return self != nil && (self.Standby || self.Leaving)

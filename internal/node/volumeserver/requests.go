@@ -21,8 +21,8 @@ import (
 // buffer grows once and then stays in the pool.
 const replyBufferBytes = 4 << 10
 
-// maxSettles is the number of name service lookups for which a request waits: the owner, the group,
-// and the caller's groups.
+// maxSettles is the maximum number of name service lookups that a request waits for: one each for
+// the owner, the group, and the caller's groups.
 const maxSettles = 3
 
 var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}
@@ -122,7 +122,7 @@ func (q *requests) run(r *request, inReader bool) {
 func (q *requests) leavesReader(r *request, next outcome) bool {
 	switch next {
 	case awaitIdentities:
-		return true // the client's other users do not wait for this user's groups
+		return true // wait in a goroutine, so that one user's lookup does not block the client's other users
 	case awaitDelegations, awaitCallbacks:
 		return true // the awaited messages may arrive on the same connection
 	case awaitSlot:

@@ -74,9 +74,9 @@ type Server struct {
 	left    error // the error from Leave
 }
 
-// headroomRules is the number of exports for which a request's buffer has space to store the
-// client's rights. Most requests name one export and some name two. A request that names more is
-// copied once.
+// headroomRules is how many export rules fit in the headroom of a request's buffer, where the
+// client's access rights are stored. Most requests refer to one export and some to two. A request
+// that refers to more is copied once.
 const headroomRules = 2
 
 // Open opens a volume's state on this node. Nothing is served until Start is called.
@@ -274,8 +274,8 @@ func (s *Server) kick() {
 }
 
 // Leave stops serving. When it returns, the address is released, the listeners are closed and no
-// client is connected. It waits neither for the disk nor for anything that might, because no other
-// node can acquire resources that a stopping node still holds. Close also calls it.
+// client is connected. It never waits for the disk, directly or indirectly, because other nodes
+// cannot take over until this node has released these resources. Close also calls Leave.
 func (s *Server) Leave() {
 	s.stop()
 	s.leaving.Do(func() {

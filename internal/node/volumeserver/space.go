@@ -11,9 +11,9 @@ import (
 	"holdfast/internal/volume"
 )
 
-// spaceStep sets how much the free space must change, as 1/spaceStep of the total, before it is
-// replicated again. The values are used only for display and for limits that need no more
-// precision.
+// spaceStep sets the threshold for replicating a new free-space value: it must have changed by more
+// than 1/spaceStep of the total. The value is used only for display and for limits that need no
+// more precision.
 const spaceStep = 100
 
 // space keeps the volume from growing beyond the space of its fullest replica.
@@ -54,8 +54,8 @@ func (sp *space) belowReserve(peers []replica.PeerStatus) (low, few []string) {
 	return low, few
 }
 
-// least returns the usage and node of the replica with the least space, among this replica and the
-// responding peers. The inode counts may come from a different replica.
+// least returns the disk usage and node name of the replica with the least free space, considering
+// this replica and the responding peers. The inode counts may come from a different replica.
 func (sp *space) least(peers []replica.PeerStatus) (least capacity.Usage, node string, err error) {
 	if least, err = sp.disk.Usage(); err != nil {
 		return least, "", err

@@ -114,8 +114,8 @@ type progress struct {
 	peers map[uint64]sample
 }
 
-// update takes the number of snapshot bytes sent to a member. It returns the average rate in bytes
-// per second and the remaining time in seconds.
+// update records the number of snapshot bytes sent to a member. It returns the average rate in
+// bytes per second and the remaining time in seconds.
 func (p *progress) update(id uint64, sent int64, total uint64) (rate, remaining float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -46,15 +46,15 @@ type StoredCopy struct {
 	Log          *slog.Logger
 }
 
-// Object returns the host file that holds the content of a file that is not stored in the metadata.
-// whole reports whether the host file holds all of the content.
+// Object returns the path of the host file that stores a file's content, for files whose content is
+// not stored in the metadata. whole reports whether the host file holds all of the content.
 func (c *StoredCopy) Object(ino volume.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.Dir, storeDir), uint64(ino))
 }
 
-// Read applies the copy's whole log and calls use with the resulting state and the time up to which
-// it is complete. The context passed to use is also canceled if the rest of the copy cannot be
-// read.
+// Read applies the copy's whole log, and then calls the given function with the resulting state and
+// the time up to which that state is complete. The function's context is also canceled if the rest
+// of the copy cannot be read.
 func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) (err error) {
 	reading, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)

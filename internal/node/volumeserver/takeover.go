@@ -11,18 +11,19 @@ import (
 	"holdfast/internal/volume"
 )
 
-// takeoverTimeout is how long a new leader waits for its predecessor to report why the volume
-// moved, before it reports the move itself.
+// takeoverTimeout is how long a new leader waits for its predecessor to record why the volume
+// moved. After that, the new leader records the move itself.
 const takeoverTimeout = 2 * time.Second
 
-// formerKept is how long a leader keeps the record of clients' connections to earlier leaders. It
-// wakes those clients within seconds, but if it is lost soon after, the next leader must still wake
-// them.
+// formerKept is how long a leader keeps the record of clients' connections to earlier leaders. The
+// leader wakes those clients within seconds, but if it fails soon afterward, the next leader must
+// wake them again.
 const formerKept = time.Minute
 
-// forgetFormer removes clients' connections to earlier leaders from the replicated state, unless
-// this node loses leadership first, which cancels ctx. former is the result of volume.FormerClients
-// at the start of the leadership.
+// forgetFormer waits for formerKept and then removes clients' connections to earlier leaders from
+// the replicated state. It returns early if ctx is canceled, which happens when this node loses
+// leadership. The second argument is the result of volume.FormerClients at the start of the
+// leadership.
 func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 	for wait.Pause(ctx, formerKept); ctx.Err() == nil; wait.Pause(ctx, formerKept) {
 		if ld.gate.Command(volume.EntryClient, netip.AddrPort{}, former) == nil {
@@ -31,9 +32,9 @@ func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 	}
 }
 
-// recordTakeover records an event if this node leads because the previous leader was lost rather
-// than through a transfer. from is the last leader known to this node, or 0. ctx is done when this
-// node loses leadership.
+// recordTakeover records an event if this node became the leader because the previous leader
+// failed, rather than through a transfer. The second argument is the last leader known to this
+// node, or 0. ctx is done when this node loses leadership.
 func (ld *leadership) recordTakeover(ctx context.Context, from uint64) {
 	for complained := false; ctx.Err() == nil; {
 		wait.Pause(ctx, takeoverTimeout)

@@ -144,9 +144,9 @@ func (mv *mover) members(v *cluster.Volume) []string {
 	return names
 }
 
-// transferLeadership transfers leadership from node self to node to. If the successor is too slow,
-// an election follows. The transfer succeeds if the successor wins it or, if anyNode is set, if any
-// other node wins. If self wins, the transfer is retried.
+// transferLeadership transfers leadership from this node (self) to a successor. If the successor is
+// too slow, an election follows. The transfer still succeeds if the successor wins that election
+// or, with anyNode set, if any other node wins. If this node wins, the transfer is retried.
 func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool) error {
 	for try := 1; ; try++ {
 		err := r.Transfer(ctx, to)
@@ -206,7 +206,7 @@ func (mv *mover) portOwner(ctx context.Context, node uint64) string {
 	}
 	limited, cancel := context.WithTimeout(ctx, servecheck.Timeout)
 	defer cancel()
-	checks, _ := c.CanServe(limited, *mv.spec.Load()) // the refusal stands without the detail
+	checks, _ := c.CanServe(limited, *mv.spec.Load()) // ignore errors, because the result only adds detail to the refusal
 	for _, check := range checks {
 		for _, p := range check.Problems {
 			if p.Kind == api.ServePortTaken {
@@ -217,9 +217,10 @@ func (mv *mover) portOwner(ctx context.Context, node uint64) string {
 	return ""
 }
 
-// escape handles a request that hit the damage err. It waits until this node has tried to transfer
-// leadership to an undamaged replica, and reports whether the request should be retried. If not,
-// there is no undamaged replica and the client gets the error.
+// escape handles a request that failed with err because the replica is damaged. It waits until this
+// node has tried to transfer leadership to an undamaged replica, and reports whether the request
+// should be retried. A false result means that there is no undamaged replica, and the client gets
+// the error.
 func (mv *mover) escape(err error) bool {
 	mv.damage.record(err, false)
 	return !mv.placer.stranded(mv.ctx)

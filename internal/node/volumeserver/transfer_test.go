@@ -66,6 +66,6 @@ func TestSlowSuccessor(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	if err := transferLeadership(ctx, &election{wins: []uint64{0}}, 1, 2, false); !errors.Is(err, replica.ErrNotTakenOver) {
-		t.Errorf("nobody leads: %v", err)
+		t.Errorf("with no leader: %v", err)
 	}
 }

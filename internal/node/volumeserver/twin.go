@@ -16,7 +16,8 @@ import (
 )
 
 // Twin is a duplicate of a volume's store on another disk of the same node. It has all of the
-// volume's data, including client state, and a volume can start from it as from a restored backup.
+// volume's data, including client state. A volume can start from it in the same way as from a
+// restored backup.
 type Twin struct {
 	store   *diskstore.Disk
 	volume  *volume.Volume

@@ -18,8 +18,8 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// A witness should use little memory and disk space. Only the witness reads its log, and only the
-// end of it, so it retains just the entries that Raft may request again.
+// A witness should use little memory and disk space. No other member reads its log, and the witness
+// itself reads only the end, so it retains just the entries that Raft may request again.
 const (
 	// witnessSegmentBytes is the segment size of a witness's log. Its entries have no content, so a
 	// segment holds about 25,000 of them.

@@ -19,7 +19,7 @@ func (h *writeBarrier) enter() { h.mu.RLock() }
 func (h *writeBarrier) leave() { h.mu.RUnlock() }
 
 // take waits until all requests that have entered have left. It then blocks further requests until
-// release is called or the duration most has elapsed.
+// release is called or the given duration has elapsed.
 func (h *writeBarrier) take(most time.Duration) (release func()) {
 	h.taken.Store(true)
 	h.mu.Lock()

@@ -31,7 +31,7 @@ func TestHold(t *testing.T) {
 	release = h.take(time.Hour)
 	stale() // releases a barrier that has already expired
 	if !held() {
-		t.Error("somebody else's hold was released")
+		t.Error("another caller's hold was released")
 	}
 	release()
 	// take waits for requests that have entered.
@@ -46,6 +46,6 @@ func TestHold(t *testing.T) {
 	left.Store(true)
 	h.leave()
 	if !<-taken {
-		t.Error("it was held before those had left who had entered")
+		t.Error("the barrier was acquired before the active writers had left")
 	}
 }

@@ -62,9 +62,10 @@ func (bl *blank) onTick() {
 	}
 }
 
-// answerProbe replies to the probe of a blank replica. Raft's in-memory term and last index are at
-// least those on disk, and cover everything this replica ever acknowledged. The exception is a
-// replica that is itself recovering, which therefore never reports its log as empty.
+// answerProbe replies to a blank replica's probe with this replica's term and last index. It uses
+// Raft's in-memory values, which are at least those on disk and cover everything this replica ever
+// acknowledged. That does not hold for a replica that is itself recovering, so such a replica never
+// reports its log as empty.
 func (bl *blank) answerProbe(m *Message) {
 	if _, ok := decodeNonce(m.Context); !ok {
 		return
@@ -134,8 +135,8 @@ func (bl *blank) stepProbeReply(m *Message) {
 	bl.tryEnter()
 }
 
-// tryEnter starts to participate once every other member has replied, provided that every majority
-// contains an intact member.
+// tryEnter makes a blank replica rejoin the group once every other member has replied, provided
+// that every majority contains an intact member.
 func (bl *blank) tryEnter() {
 	var term, last uint64
 	without := 1
@@ -160,8 +161,8 @@ func (bl *blank) tryEnter() {
 		}
 		return
 	}
-	// This replica may have voted in term or earlier. In term+1 it votes for itself, so it cannot
-	// vote for another member.
+	// Before it lost its files, this replica may have voted in any term up to term. Record a vote
+	// for itself in term+1, so that it cannot vote for another member there.
 	bl.entered = true
 	bl.hs = raftpb.HardState{Term: term + 1, Vote: bl.cfg.ID}
 	bl.meta = durable.Meta{Conf: durable.ConfState{Voters: bl.cfg.Peers}, Files: bl.cfg.Files}
@@ -172,7 +173,7 @@ func (bl *blank) tryEnter() {
 	bl.out.Appends = append(bl.out.Appends, AppendWork{Meta: &bl.meta, HardState: bl.hs, Sync: true})
 }
 
-// blankDone starts actual participation once the Meta and the hard state are durable.
+// blankDone makes a blank replica start participating once its Meta and hard state are durable.
 func (c *Core) blankDone(w *AppendWork) {
 	if err := c.enter(*w.Meta, w.HardState); err != nil {
 		panic("replica: " + err.Error())

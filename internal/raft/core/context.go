@@ -8,8 +8,8 @@ import (
 // This file has the encodings of everything that travels in Message.Context. Integers are
 // big-endian.
 
-// campaignTransfer is the context of a MsgVote whose sender the leader asked to take over (Raft's
-// campaignTransfer).
+// campaignTransfer is the Context that marks a MsgVote as part of a leadership transfer. It matches
+// Raft's constant of the same name.
 const campaignTransfer = "CampaignTransfer"
 
 // heartbeat is the context of a MsgHeartbeat.
@@ -57,7 +57,7 @@ type peerReport struct {
 	applied uint64
 	conf    uint64 // the last membership change that it durably knows to be committed
 	flags   byte
-	strays  int // voters that it receives messages from but that do not follow the leader
+	strays  int // number of voters that are in contact with the member but do not follow the leader
 	report  []byte
 }
 

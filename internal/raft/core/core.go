@@ -50,7 +50,8 @@ type Config struct {
 	// entries sent to one follower, and also the entries proposed but not yet applied; flowControl
 	// lowers the latter limit when latency is high. 0 selects the default.
 	MessageBytes, InflightBytes uint64
-	// ApplyBytes bounds the committed entries handed out for applying and not applied.
+	// ApplyBytes limits the size of the committed entries that have been handed to the driver but
+	// not yet applied.
 	ApplyBytes uint64
 	// WitnessState, SyncTimeout and DiskTimeout are as in replica.Config.
 	WitnessState bool
@@ -174,8 +175,8 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	c.applied = c.cfg.Applied
 	first := c.cfg.Log.FirstIndex()
 	if c.applied+1 < first || c.cfg.Invalid {
-		// The log does not continue from the state machine's state. Participate in everything
-		// except applying and leading.
+		// There is a gap between the state machine and the log, so a snapshot is needed. Until it
+		// arrives, this replica participates in Raft but does not apply entries or serve as leader.
 		c.install.needed = true
 	}
 	c.last = c.cfg.Log.LastIndex()
@@ -233,10 +234,10 @@ func (c *Core) setMembers() {
 	c.lease.renew()
 }
 
-// validSender reports whether a message from id is acceptable. Any other node of the cluster is,
-// and the transport has already verified that the sender is one. The sender may have been added by
-// an entry that has not arrived here yet, and a joining replica learns about the group from its
-// current leader.
+// validSender reports whether a message from id is acceptable. Every other node of the cluster is
+// accepted, even if it is not a known member; the transport has already verified that it belongs to
+// the cluster. The sender may have been added by an entry that has not arrived here yet, and a
+// joining replica learns about the group from its current leader.
 func (mb *member) validSender(id uint64) bool { return id != mb.cfg.ID && id != 0 }
 
 // forgetPeers drops the records of former members.
@@ -339,18 +340,19 @@ func (c *Core) admit(m *Message) bool {
 		if !m.Reject && m.Term == c.state.term {
 			c.peer(m.From).acks.record(c.now, m.Index, c.last)
 		}
-		// Raft sends an empty acknowledgement to make the leader of an earlier term step down. If
-		// that member is then elected in the acknowledgement's term, it would conclude that the
-		// follower's log is empty.
+		// Drop an acknowledgement of index 0 in the current term. Raft sends such a message to make
+		// the leader of an earlier term step down. If that member has since been elected in the
+		// message's term, it would wrongly conclude that the follower's log is empty.
 		return m.Reject || m.Index > 0 || m.Term != c.state.term
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
 		c.election.trackAnswer(m)
 		c.election.learnCommit(m)
 		return c.memory.admitBallot(m)
 	case raftpb.MsgHeartbeat:
-		// A leader of this term whose commit index is beyond this log knew this replica before it
-		// lost its disk or was rolled back. A leader of an earlier term must learn about this term,
-		// so that it steps down and discards its stale progress (DESIGN.md, "A blank replica").
+		// If the leader of this term sends a commit index beyond the end of this log, its record of
+		// this replica predates a disk loss or rollback. A heartbeat from an earlier term is still
+		// passed on, so that its sender learns the current term, steps down and discards its stale
+		// progress (DESIGN.md, "A blank replica").
 		if m.Commit <= c.last || m.Term < c.state.term {
 			return true
 		}
@@ -481,8 +483,8 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 	return taken, nil
 }
 
-// admits reports whether Propose would accept an entry of the given size after others bytes of
-// other entries.
+// admits reports whether Propose would accept an entry of the given size if it came after other new
+// entries. The first argument is the total size of those entries in bytes.
 func (c *Core) admits(others uint64, size int) bool {
 	return c.Leads() && !c.handover.active && c.flowControl.admits(c.proposedBytes+others, size)
 }

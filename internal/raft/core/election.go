@@ -18,8 +18,8 @@ type election struct {
 	campaignAt int64
 	// tries counts the campaigns since the last contact with a leader.
 	tries int
-	// gone means that the leader's process is known to be dead, so this replica waits only for its
-	// promise to expire and not for campaignAt.
+	// gone means that the leader's process is known to be dead. This replica then campaigns as soon
+	// as its promise expires, without waiting for campaignAt.
 	gone bool
 	// lost is the most recent former leader, other than this replica.
 	lost uint64
@@ -114,8 +114,9 @@ type voteRequest struct {
 	term uint64
 }
 
-// answering reports whether m repeats a vote request whose response may be waiting for the disk. A
-// second response would only queue behind the first.
+// answering reports whether m is a duplicate of a vote request that this replica may still be
+// answering, because the response is waiting for a disk write. A second response would only queue
+// behind the first.
 func (el *election) answering(m *Message) bool {
 	if m.Type != raftpb.MsgVote && m.Type != raftpb.MsgPreVote {
 		return false
@@ -178,9 +179,10 @@ func (c *Core) PeerGone(now int64, id uint64) {
 	c.after()
 }
 
-// admitVote reports whether a vote request may be processed now. A promise to a member other than
-// the candidate defers the request. A candidate chosen by the leader is processed immediately,
-// because that leader has released its lease (DESIGN.md, "Leadership transfer").
+// admitVote reports whether a vote request may be processed now. The request is deferred if this
+// replica has an unexpired promise to a member other than the candidate. A request that is part of
+// a leadership transfer is processed immediately, because the old leader has released its lease
+// (DESIGN.md, "Leadership transfer").
 func (el *election) admitVote(m *Message) bool {
 	if m.Index < el.memory.acked[m.From] {
 		el.memory.sendRolledBack(m.From)
@@ -211,12 +213,13 @@ func (el *election) attachCommit(m *Message) {
 
 // learnCommit consumes the commit position added by attachCommit. This resolves two deadlocks:
 //
-//   - This replica became a voter through an entry that it has but does not know to be committed.
-//     The leader, previously the only voter, died with fewer entries in its log than it had sent.
-//     This replica rightly denies it a vote, but does not campaign until it knows that it is a
-//     voter.
-//   - A candidate became the only voter through such an entry, and requests a vote from a former
-//     voter with a longer log. The rejection informs it of the commit.
+//   - This replica has the entry that made it a voter, but does not know that the entry is
+//     committed. The leader, previously the only voter, crashed before storing all the entries it
+//     had sent. This replica correctly refuses to vote for that shorter log, but would not campaign
+//     itself until it learns that it is a voter.
+//   - A candidate has the entry that made it the only voter, but does not know that the entry is
+//     committed. It requests a vote from a former voter with a longer log, and learns of the commit
+//     from the rejection.
 func (el *election) learnCommit(m *Message) {
 	index, term := m.Commit, m.RejectHint
 	m.Commit, m.RejectHint = 0, 0
@@ -226,8 +229,8 @@ func (el *election) learnCommit(m *Message) {
 	if own, err := el.log.Term(index); err != nil || own != term {
 		return
 	}
-	// Raft accepts a commit index only from the leader of the term, so pose as one and then make
-	// Raft forget it.
+	// Raft accepts a commit index only from the leader of the term, so fake a message from a leader
+	// and then make Raft forget that leader.
 	el.pass(Message{Type: raftpb.MsgApp, From: m.From, To: el.cfg.ID, Term: el.state.term, Index: index, LogTerm: term, Commit: index})
 	_ = el.rn.ForgetLeader()
 }
@@ -239,8 +242,9 @@ func (mb *member) onlyOther(id uint64) bool {
 	return len(mb.voters[0]) == 2 && len(mb.voters[1]) == 0 && mb.inVoters(id) && mb.inVoters(mb.cfg.ID)
 }
 
-// forgetLeader lets Raft process a vote request even though it still believes in a leader. Raft's
-// own lease counts ticks, and the promise that replaces it has expired.
+// forgetLeader lets Raft process a vote request even though it still has a leader. Raft would
+// ignore the request until its own tick-based lease runs out, but the promise replaces that lease
+// and has already expired.
 func (el *election) forgetLeader(m *Message) {
 	if el.state.role == raft.StateFollower && el.state.lead != 0 && m.Term > el.state.term {
 		_ = el.rn.ForgetLeader() // fails only with lease-based ReadIndex, which is disabled

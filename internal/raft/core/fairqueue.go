@@ -6,9 +6,9 @@ import (
 )
 
 // FairQueue holds the proposals that Raft has no capacity for yet. It shares capacity among senders
-// by bytes (self-clocked fair queueing, Golestani 1994): however large one sender's backlog is,
-// another sender's next entry waits for only about its own size of that backlog. The entries of one
-// sender stay in order.
+// by bytes (self-clocked fair queueing, Golestani 1994). An entry of n bytes waits for only about n
+// bytes of another sender's backlog, however large that backlog is. Each sender's entries stay in
+// order.
 type FairQueue struct {
 	// Sender returns the sender of an entry. If it is nil, all entries have the same sender.
 	Sender func(entry []byte) netip.Addr
@@ -54,7 +54,7 @@ func (t *FairQueue) Drop() { *t = FairQueue{Sender: t.Sender} }
 // the number of bytes that Raft accepted.
 func (t *FairQueue) Propose(c *Core, now int64, entries [][]byte) (bytes int64) {
 	if len(t.waiting) == 0 { // the common case, in which Raft usually accepts everything
-		taken, _ := c.Propose(now, entries) // an error is followed by a LeaderLost event, or the transfer ends and proposing resumes
+		taken, _ := c.Propose(now, entries) // the error can be ignored: either a LeaderLost event follows, or the transfer ends and proposing resumes
 		t.add(entries[taken:])
 		return size(entries[:taken])
 	}
@@ -100,8 +100,8 @@ func (t *FairQueue) put(e fairEntry) {
 	heap.Push(&t.waiting, e)
 }
 
-// take dequeues entries as long as the callback accepts the next entry's size on top of the bytes
-// already taken.
+// take dequeues entries for as long as the callback returns true. The callback receives the bytes
+// taken so far and the size of the next entry.
 func (t *FairQueue) take(room func(bytes uint64, size int) bool) (next []fairEntry) {
 	for bytes := uint64(0); len(t.waiting) > 0 && room(bytes, len(t.waiting[0].entry)); {
 		e := heap.Pop(&t.waiting).(fairEntry)

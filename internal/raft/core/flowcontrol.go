@@ -22,8 +22,8 @@ type flowControl struct {
 	ahead  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
 	alone  bool   // the sample had almost nothing queued ahead of it
 	filled bool   // the window has been full since the sample was proposed
-	// quickest is the lowest latency in this term of a sample with almost nothing ahead of it, or 0
-	// if there was none.
+	// quickest is the lowest latency measured in this term with an almost empty queue, or 0 if
+	// there is no such measurement.
 	quickest int64
 }
 
@@ -32,7 +32,8 @@ func newFlowControl(least, most uint64) flowControl {
 	return flowControl{least: least, most: most, window: least}
 }
 
-// admits reports whether an entry of the given size may be proposed with underway bytes in flight.
+// admits reports whether an entry of the given size may be proposed. The first argument is the
+// number of bytes already in flight.
 func (p *flowControl) admits(underway uint64, size int) bool {
 	if size <= SmallBytes {
 		underway -= min(underway, p.window/8)
@@ -40,7 +41,8 @@ func (p *flowControl) admits(underway uint64, size int) bool {
 	return underway < p.window
 }
 
-// proposed records that a new proposal has brought the bytes in flight to underway.
+// proposed records a new proposal. The second argument is the number of bytes in flight, including
+// that proposal.
 func (p *flowControl) proposed(now int64, underway uint64) {
 	filled := underway >= p.window
 	p.filled = p.filled || filled
@@ -61,7 +63,8 @@ func (p *flowControl) applied(now int64, bytes uint64) {
 	if p.alone && (p.quickest == 0 || took < p.quickest) {
 		p.quickest = took
 	}
-	// An entry must wait for the write in progress before its own write starts.
+	// Allow for two writes, because an entry must wait for the write in progress before its own
+	// write starts.
 	switch good := 2*p.quickest + int64(QueueTime); {
 	case took > good:
 		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.least)

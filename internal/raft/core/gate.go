@@ -15,8 +15,9 @@ import (
 // sent them.
 type gate []Message
 
-// hold queues a MsgApp for a witness. Raft sends in order and goes back only to resend entries that
-// may have been lost, which supersedes the messages queued from that index on.
+// hold queues a MsgApp for a witness. Raft sends entries in order, and returns to an earlier index
+// only to resend entries that may have been lost. Such a resend replaces the queued messages from
+// that index on.
 func (s *insync) hold(m Message) {
 	held := s.gates[m.To]
 	n := len(held)
@@ -89,6 +90,6 @@ func (s *insync) gating(id uint64) bool {
 	return p != nil && p.sync.gates && !durable.IsWitness(id) && s.inVoters(id)
 }
 
-// LetWitnessesRunAhead deliberately breaks the rule that a witness receives only entries that the
-// leader's disk and the in-sync data members have, to show that the checks detect it.
+// LetWitnessesRunAhead injects a bug, to prove that the simulator's checks detect it: witnesses
+// receive entries before the leader's disk and the in-sync data members have them.
 func (c *Core) LetWitnessesRunAhead() { c.insync.runAhead = true }

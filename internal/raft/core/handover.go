@@ -29,7 +29,7 @@ type transfer struct {
 	resigned bool // skips draining
 	to       uint64
 	deadline int64
-	// err is the reason why the last transfer failed.
+	// err explains why the last transfer failed.
 	err error
 }
 
@@ -160,10 +160,11 @@ func (h *handover) advance() (failed bool) {
 	return false
 }
 
-// tickStandIn transfers leadership from a leader that is not serving to a member that has all its
-// entries and can serve. This applies to a leader with an invalid state machine, and to a
-// low-priority leader that has not committed an entry of its own term. The latter may be unable to
-// commit, because the others are waiting for a snapshot that its damaged replica cannot produce.
+// tickStandIn hands leadership from a leader that cannot serve to a member that can and that has
+// all of the leader's entries. It applies in two cases: the leader's state machine is invalid, or
+// the leader has low priority and has not committed an entry of its own term. In the second case
+// the leader may never be able to commit, because the others are waiting for a snapshot that its
+// damaged replica cannot produce.
 func (h *handover) tickStandIn() {
 	var tolerated byte
 	switch {
@@ -201,9 +202,9 @@ func (h *handover) tickRemoved() {
 
 // stepDown moves to the next term as a follower, so that the current term no longer has a leader.
 func (c *Core) stepDown() {
-	// Use a vote request from a candidate with an empty log, which is never granted. A response
-	// with a higher term would also work, but Raft accepts responses only from members, and this
-	// replica may no longer be one.
+	// Force the new term with a fake vote request from a candidate with an empty log, which is
+	// never granted. A response with a higher term would also work, but Raft accepts responses only
+	// from members, and this replica may no longer be a member.
 	m := Message{Type: raftpb.MsgVote, From: c.handover.anyOther(), To: c.cfg.ID, Term: c.state.term + 1, Context: []byte(campaignTransfer)}
 	if err := c.rn.Step(m); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))

@@ -33,8 +33,8 @@ type install struct {
 	resetting bool
 	// applying counts the apply work items that are handed out and not yet done.
 	applying int
-	// sends maps each receiver of an in-progress snapshot to the index from which the log is
-	// retained for it.
+	// sends has an entry for each member that is being sent a snapshot. The value is the index
+	// after which the log must be retained for that member.
 	sends map[uint64]uint64
 }
 
@@ -76,7 +76,7 @@ func (in *install) offer(to uint64) {
 
 func (in *install) send(to uint64) {
 	if _, busy := in.sends[to]; busy {
-		return // Raft abandoned the snapshot in progress; its completion makes Raft check again
+		return // Raft has given up on a snapshot that is still being sent; it checks again when that send completes
 	}
 	in.sends[to] = in.applied
 	in.out.Snapshots = append(in.out.Snapshots, SnapshotWork{To: to, Term: in.state.term, Index: in.applied})
@@ -143,7 +143,7 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	return nil
 }
 
-// InstallProgressed reports that more data of the snapshot being installed has arrived.
+// InstallProgressed records that more snapshot data has arrived.
 func (c *Core) InstallProgressed(now int64) { c.install.moved = now }
 
 // onTick aborts a stalled snapshot, for example from a sender whose disk is hung, once there
@@ -168,13 +168,14 @@ func (in *install) sendMatch(leader, term uint64) {
 	in.out.Messages = append(in.out.Messages, Message{Type: raftpb.MsgAppResp, From: in.cfg.ID, To: leader, Term: term, Index: in.applied})
 }
 
-// Installable reports whether all entries that were handed out are applied.
+// Installable reports whether the snapshot can be installed now, which requires all outstanding
+// apply work to be done.
 func (c *Core) Installable() bool { return c.install.active && c.install.applying == 0 }
 
 // EndInstall completes an installation started by BeginInstall. If meta is not nil, the state
 // machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
 // the state machine's applied index (0 if it has no state left), and begun reports whether the
-// installation had started, which leaves not even an empty state.
+// installation had started to overwrite the state, after which not even an empty state is valid.
 func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, applied uint64, begun bool) {
 	c.now = now
 	c.install.active = false
@@ -216,9 +217,9 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 	c.setMembers()
 }
 
-// KeepFrom returns the lowest index that the log must retain for other members, given that this
-// replica could drop everything up to index. It accounts for snapshots being sent and for lagging
-// members that have not fallen behind limit.
+// KeepFrom returns the lowest index that the log must retain. This replica itself no longer needs
+// the entries up to index, but other members may: the receivers of snapshots in progress, and
+// lagging members whose logs still reach limit.
 func (c *Core) KeepFrom(index, limit uint64) uint64 {
 	keep := index + 1
 	for _, to := range sortedKeys(c.install.sends) {

@@ -20,8 +20,8 @@ type insync struct {
 
 	// wait is an index that must be applied before another step is proposed.
 	wait uint64
-	// marks records when the log reached each index, one tick apart, for the indexes that a gating
-	// member may be missing.
+	// marks records, at most once per tick, when the log reached an index. Marks are dropped once
+	// all gating members have that index.
 	marks []syncMark
 	// gates belongs to the current term. For runAhead, see LetWitnessesRunAhead.
 	gates    map[uint64]gate
@@ -39,18 +39,19 @@ type syncMark struct {
 type peerSync struct {
 	// gates means that witnesses receive only entries that this member has acknowledged.
 	gates bool
-	// complete means that the member has an entry of this term, and therefore everything a witness
-	// may have received in earlier terms. It also has the entries up to need, which the witness may
-	// have received without it in this term.
+	// complete means that the member has every entry that a witness may have received without it.
+	// That requires an entry of this term, which covers all earlier terms, and the entries up to
+	// need, which cover the time in this term when the member was not gating.
 	complete bool
 	need     uint64
-	// grace is the time at which the member counts as last seen, if it has not been seen since.
+	// grace is when this term started. The member is treated as if it had been seen then, which
+	// gives it time to respond.
 	grace int64
 	// retryAt is the earliest time to readmit the member after it was too slow.
 	retryAt int64
 }
 
-// slowPause is the number of SyncTimeouts for which a slow member stays out of sync.
+// slowPause is how long a slow member stays out of sync, as a multiple of SyncTimeout.
 const slowPause = 5
 
 // reset discards the state of a term.
@@ -102,9 +103,9 @@ func (s *insync) update() {
 	s.propose()
 }
 
-// updateGating decides whether a member gates the witnesses. A member that has stopped gating
-// resumes only after the log marks it out of sync. Marking it in sync then takes another entry,
-// which is committed only once the member has it.
+// updateGating decides whether the witnesses must wait for a member (see peerSync.gates). A member
+// that has stopped gating resumes only after the log has marked it out of sync. Marking it in sync
+// again then takes another entry, which is committed only once the member has it.
 func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 	ps := &p.sync
 	ps.complete = ps.complete || pr.Match >= max(s.lease.firstOwn, ps.need)
@@ -119,8 +120,9 @@ func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 			ps.gates = false
 		}
 	} else if heard && able && p.echo != 0 && s.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+caughtUp >= s.last && slices.Contains(s.conf.Out, id) {
-		// A step that marks the member in sync may still be in flight from before it stopped
-		// gating, and the witness may have received any entry since then.
+		// The member must catch up to the current end of the log. An older step that marks it in
+		// sync may still be in flight, and the witness may have received any entry while the member
+		// was not gating.
 		ps.gates, ps.complete, ps.need = true, false, s.last
 	}
 }

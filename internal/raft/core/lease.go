@@ -20,7 +20,7 @@ type lease struct {
 	install *install
 
 	promisedUntil int64
-	promisedTo    uint64 // 0 after a start: the promise is binding, but its holder is unknown
+	promisedTo    uint64 // 0 after a restart: an earlier promise may still be binding, but it is unknown to which member
 
 	// end is when the leader's lease expires, by its own clock.
 	end int64
@@ -28,8 +28,8 @@ type lease struct {
 	firstOwn uint64
 	// released means that the lease was released for a transfer. It is not regained in this term.
 	released bool
-	// ready means that LeaderReady is in effect for readyTerm, and lapsed means that LeaseLapsed is
-	// in effect.
+	// ready is set from the LeaderReady event of readyTerm until LeaderLost. lapsed is set from
+	// LeaseLapsed until LeaseRegained or LeaderLost.
 	ready, lapsed bool
 	readyTerm     uint64
 }
@@ -48,9 +48,10 @@ func (l *lease) promise(leader uint64) {
 	l.promisedTo = leader
 }
 
-// strays counts the voters, other than the leader, that sent a message recently. Followers never
-// message each other, so these voters are not following, for example because their link to the
-// leader is down. A leader that wants to step down needs to know that they are up.
+// strays counts the voters, other than the leader, that recently sent this replica a message.
+// Followers never message each other, so these voters are not following the leader, for example
+// because their link to it is down. A leader that wants to step down needs to know that they are
+// up.
 func (mb *member) strays() int {
 	n := 0
 	for id, p := range mb.peers {

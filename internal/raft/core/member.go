@@ -26,10 +26,10 @@ type member struct {
 	// last is the index of the last entry, stable or not. It is always current, because Raft's
 	// Ready is consumed at the end of every call.
 	last uint64
-	// applied is the last index that the state machine and the Core agree on.
+	// applied is the last index that the state machine has applied and reported to the Core.
 	applied uint64
-	// recover is the term from which the stable log must contain an entry before this replica may
-	// vote, or 0 if it may vote.
+	// recover is nonzero while this replica may not vote. It may vote again once its stable log
+	// contains an entry of this term or later.
 	recover uint64
 	// lowPriority is set by SetLowPriority.
 	lowPriority bool
@@ -79,7 +79,7 @@ func (ms *membership) dataVoters() []uint64 {
 	return ids
 }
 
-// state is the part of Raft's state whose changes matter.
+// state holds the Raft fields that the Core watches for changes.
 type state struct {
 	role raft.StateType
 	term uint64
@@ -92,9 +92,9 @@ type peer struct {
 	passed  uint64
 	request voteRequest // its last vote request
 	seen    int64       // time of its last message
-	asked   int64       // local time of the last heartbeat sent to it
-	echo    int64       // local send time of the newest heartbeat of this term that it answered with a promise
-	gone    bool        // its process is known to be dead, and nothing has been received from it since
+	asked   int64       // local time of the last heartbeat sent to the peer
+	echo    int64       // local send time of the newest heartbeat in this term that the peer answered with a promise
+	gone    bool        // the peer's process is known to be dead, and nothing has been received from it since
 	blank   bool        // it is probing, so it has no state
 	report  peerReport
 	sync    peerSync
@@ -135,14 +135,14 @@ func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionT
 // stateless reports whether id is a witness that gets neither payloads nor state in this group.
 func (mb *member) stateless(id uint64) bool { return durable.IsWitness(id) && !mb.cfg.WitnessState }
 
-// diskHangs reports whether the disk has been stalled for half of the timeout after which a leader
-// resigns. This replica then does not campaign, and tells the leader not to choose it. If all disks
-// are slow at the same time, the followers therefore report it before the leader looks for a
-// successor.
+// diskHangs reports whether the disk has been stalled for half of DiskTimeout. In that state this
+// replica does not campaign, and tells the leader not to choose it as a successor. The threshold is
+// lower than the leader's so that, if all disks are slow at the same time, the followers report it
+// before the leader looks for a successor.
 func (mb *member) diskHangs() bool { return mb.disk.stalledFor(mb.now) >= int64(mb.cfg.DiskTimeout)/2 }
 
-// stepOwn passes Raft its own response to completed work. Raft rejects the response if this replica
-// has been removed from the group in the meantime.
+// stepOwn passes Raft a response that it addressed to itself, once the corresponding work is done.
+// Raft rejects the response if this replica has been removed from the group in the meantime.
 func (mb *member) stepOwn(m Message) {
 	if err := mb.rn.Step(m); err != nil && !errors.Is(err, raft.ErrStepPeerNotFound) {
 		panic(fmt.Sprintf("replica: Raft refused its own %v: %v", m.Type, err))

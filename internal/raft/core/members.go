@@ -82,8 +82,9 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 		return ChangeState{}, nil
 	}
 	if c.conf.Joint() {
-		// Raft leaves a joint configuration automatically, but if a transfer was in progress at
-		// that moment, it does so only after the next entry. It never leaves twice.
+		// Raft normally leaves a joint configuration automatically. If a transfer was in progress
+		// at that moment, it waits for the next entry, so propose leaving explicitly. This is safe
+		// because Raft never leaves twice.
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{})
 	}
 	if changes := m.learners(); len(changes) > 0 {
@@ -102,7 +103,8 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 		case slices.ContainsFunc(c.conf.Voters, stays):
 			return ChangeState{}, nil // wait for a remaining voter to get in sync
 		}
-		// No remaining member is a voter yet. This replica stays the leader until they are.
+		// None of the desired data members is a voter yet. Keep this replica as a voter and as the
+		// leader until they are.
 		goal = append(slices.Clone(goal), c.cfg.ID)
 	}
 	if changes := m.swap(goal); len(changes) > 0 {
@@ -115,7 +117,7 @@ func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {
 	if err := m.c.ProposeConfChange(m.c.now, cc); err != nil {
 		return err
 	}
-	m.wait = m.c.last // if Raft rejected the change, it appended an empty entry instead, and the next step is derived from the resulting state
+	m.wait = m.c.last // if Raft rejected the change, this is the empty entry appended in its place, and Advance tries again once it is applied
 	return nil
 }
 
@@ -145,8 +147,8 @@ func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 	return changes
 }
 
-// learned reports whether all learners have caught up. A learner must also know that it is a
-// member, because it campaigns only then.
+// learned reports whether all learners have caught up. Each learner must also know that it is a
+// member; otherwise it would never campaign.
 func (m *MemberChange) learned() bool {
 	c := m.c
 	if len(c.conf.Learners) == 0 {
@@ -181,9 +183,9 @@ func (m *MemberChange) swap(goal []uint64) []raftpb.ConfChangeSingle {
 	return changes
 }
 
-// confKnown reports whether all active members durably know the configuration and are in sync. A
-// member that does not know it would still request votes from removed members, and a member that is
-// out of sync could not take over from another.
+// confKnown reports whether all active members have durably stored the configuration and are in
+// sync. A member without the configuration would still request votes from removed members, and a
+// member that is out of sync could not take over as leader.
 func (m *MemberChange) confKnown() bool {
 	c := m.c
 	if c.confStable < c.confIndex {

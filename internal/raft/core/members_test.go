@@ -181,11 +181,11 @@ func TestOnlyVoterDiesAsAnotherBecomesOne(t *testing.T) { dieAsVotersChange(t, 0
 
 // TestNewOnlyVoterDies cuts the power of a leader just as it has replaced another member as the
 // only voter. It may have sent more entries than were on its own disk and forgotten that the change
-// is committed, while the other member knows of the commit and has no vote. Found by package sim.
+// is committed, while the other member has seen the commit and has no vote. Found by package sim.
 func TestNewOnlyVoterDies(t *testing.T) { dieAsVotersChange(t, 1, 2) }
 
 // dieAsVotersChange joins a second node to a group of one, changes the voters, and cuts the power
-// of a node as soon as any member knows of the change. The node's last messages are lost.
+// of a node as soon as any member sees the change. The node's last messages are lost.
 func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 	for seed := range seeds(400) {
 		s := calm(t, seed, 1)
@@ -211,7 +211,7 @@ func dieAsVotersChange(t *testing.T, victim int, voters ...uint64) {
 }
 
 // TestRemovedMemberDoesNotAnswerProbes removes one of two members and then wipes the remaining
-// member's disk. The removed member may not know of its removal, but must not revive its stale
+// member's disk. The removed member may be unaware of its removal, but must not revive its stale
 // state. Found by package sim.
 func TestRemovedMemberDoesNotAnswerProbes(t *testing.T) {
 	unaware := 0

@@ -61,16 +61,16 @@ func (o *outbox) annotate(m *Message) {
 	}
 }
 
-// holdCommit reports whether the MsgApp m can be delayed because it carries only a newer commit
-// index. Raft sends such a message to every follower on each commit and gets a response each time.
-// With one request at a time, these outnumber the replication messages. The commit index goes out
-// with the next entries instead, or at the next tick at the latest. Followers apply slightly later
-// as a result, which delays no client.
+// holdCommit holds back the MsgApp m if it carries only a newer commit index, and reports whether
+// it did. Raft sends such a message to every follower on each commit and gets a response each time.
+// When clients send one request at a time, these messages outnumber those that carry entries. The
+// commit index goes out with the next entries instead, or at the next tick at the latest. Followers
+// apply slightly later as a result, which delays no client.
 func (o *outbox) holdCommit(m *Message) bool {
 	p := o.peer(m.To)
 	if n := len(m.Entries); n > 0 {
 		if m.Index < p.sent {
-			o.reuse.skip() // a later acknowledgement could belong to either of two messages
+			o.reuse.skip() // entries are being resent, so a later acknowledgement could be for either message
 		}
 		p.sent, p.commit = m.Entries[n-1].Index, nil
 		return false
@@ -97,7 +97,7 @@ func (o *outbox) sendCommits() {
 }
 
 // echoContext builds the context of a MsgHeartbeatResp from the context that Raft copied from the
-// heartbeat. The promise was made when the heartbeat was stepped.
+// heartbeat. The promise itself was already recorded when the heartbeat was processed.
 func (o *outbox) echoContext(context []byte) []byte {
 	e := echo{peerReport: peerReport{applied: o.applied, conf: o.confStable, strays: o.strays(), report: o.report}}
 	if h, ok := o.lease.promised(context); ok {

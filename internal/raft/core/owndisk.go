@@ -49,8 +49,8 @@ func (d *ownDisk) stalledFor(now int64) int64 {
 	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now))
 }
 
-// wrote records a completed write. Several work items that shared one write may be reported at the
-// same time.
+// wrote records a completed append. If several work items shared one write, it is called for each
+// of them with the same time.
 func (d *ownDisk) wrote(now int64) {
 	if took := d.appends.stalledFor(now); took > 0 {
 		// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
@@ -60,7 +60,8 @@ func (d *ownDisk) wrote(now int64) {
 	d.appends.end(now)
 }
 
-// discount excludes a period in which this replica itself was stalled.
+// discount excludes ns nanoseconds from the stall times, because during that period the process was
+// stalled, not the disk.
 func (d *ownDisk) discount(ns int64) {
 	d.appends.moved += ns
 	d.applies.moved += ns

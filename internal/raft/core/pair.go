@@ -11,9 +11,9 @@ import (
 	"holdfast/internal/raft/durable"
 )
 
-// One of two voters may continue alone if it has all committed entries and the other never does the
-// same. This file ensures the first condition, and package pair ensures the second (DESIGN.md, "One
-// of two continues alone").
+// One of two voters may continue alone under two conditions: it has all committed entries, and the
+// other voter does not also continue alone. This file ensures the first condition, and package pair
+// ensures the second (DESIGN.md, "One of two continues alone").
 
 // pairing is a member's state for continuing alone. It is deliberately not persisted.
 type pairing struct {
@@ -25,12 +25,12 @@ type pairing struct {
 	// whole means that this member has all committed entries and nothing can be committed without
 	// it.
 	whole bool
-	// without is the other voter, from the time Raft stops counting it until the log records the
-	// change.
+	// without is the ID of the other voter while this member is dropping it: Raft no longer counts
+	// its vote, but the log has not recorded the change yet. Otherwise it is 0.
 	without uint64
 	// resumed means that this member need not wait for Resume before it leads alone.
 	resumed bool
-	// change is an index after which the log contains no membership change.
+	// change is an upper bound on the index of the last membership change in the log.
 	change uint64
 }
 
@@ -52,7 +52,8 @@ const (
 	PairWaits
 )
 
-// Voucher is a member's assurance that it has committed nothing alone after a given entry.
+// Voucher is one member's guarantee to the other that it has not committed anything on its own
+// after the given entry.
 type Voucher struct {
 	Index     uint64 `json:"index"`
 	Term      uint64 `json:"term"`
@@ -114,14 +115,15 @@ func (c *Core) canContinueAlone() bool {
 
 func (p *pairing) waits() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
 
-// halfInstalled reports whether this member crashed while receiving the other member's state. It
-// may then appear to be alone although it is not, because it cannot apply the entries that restored
-// the other's vote.
+// halfInstalled reports whether this member crashed while receiving a snapshot from the other
+// member. It may then wrongly appear to be alone, because it cannot apply the entries that restored
+// the other member's vote.
 func (p *pairing) halfInstalled() bool { return p.cfg.Invalid && p.install.needed }
 
-// voucher returns a voucher for an entry of the current term, because that entry follows everything
-// committed in earlier terms. The membership must be durable, or this member could restart as the
-// only voter.
+// voucher returns a voucher for the last committed entry, or the zero Voucher if none can be
+// issued. The entry must be from the current term, so that it follows everything committed in
+// earlier terms. The membership must be durable; otherwise this member could restart as the only
+// voter.
 func (p *pairing) voucher() Voucher {
 	if p.partner() == 0 || p.confStable < p.confIndex || p.memory.ahead {
 		return Voucher{}
@@ -183,16 +185,15 @@ func (p *pairing) onTick() {
 // isolated reports whether this member currently accepts nothing from the other member.
 func (p *pairing) isolated() bool { return p.without != 0 || p.waits() && !p.halfInstalled() }
 
-// ignores reports whether a message must be dropped because this member is alone. A learner that
-// acts as leader has also continued alone, after a machine was wrongly declared off, and the two
-// logs must not be mixed.
+// ignores reports whether m must be dropped because this member is continuing alone. That includes
+// messages in which the other member, now a learner, acts as leader. They mean that both members
+// continued alone because a machine was wrongly declared off, and the two logs must not be mixed.
 func (p *pairing) ignores(m *Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
 	return p.isolated() || leads && p.conf.Alone && p.state.role == raft.StateLeader
 }
 
-// trackChanges updates change for entries that are being appended to the log, where they may
-// replace other entries.
+// trackChanges updates p.change for newly appended entries, which may overwrite earlier entries.
 func (p *pairing) trackChanges(entries []raftpb.Entry) {
 	p.change = min(p.change, entries[0].Index-1)
 	for i := range entries {

@@ -25,20 +25,22 @@ type quiescence struct {
 	since int64
 	index uint64
 	// round is the number of the next tick, and done is the number of the last tick that was not
-	// skipped. Groups on a node that see the same numbers send to the same node at the same moment.
+	// skipped. The groups on a node share tick numbers, so they skip the same ticks and send their
+	// heartbeats at the same moment.
 	round, done uint64
 }
 
 const (
-	// quietAfter is how long a group must be idle to become quiescent. By then all followers have
-	// received the other members' acknowledged indexes several times, which the heartbeats of a
-	// quiescent leader omit.
+	// quietAfter is how long a group must be idle to become quiescent. A quiescent leader's
+	// heartbeats omit the members' acknowledged indexes, so this delay ensures that all followers
+	// have first received them several times.
 	quietAfter = int64(time.Second)
 	// quietLeaseTicks is the shortest lease, in ticks, that allows a group to become quiescent.
 	quietLeaseTicks = 8
 )
 
-// QuietStride is the number of ticks of which a quiescent member needs only one.
+// QuietStride is the tick stride of a quiescent member, which processes only one in every
+// QuietStride ticks.
 const QuietStride = 2
 
 // SameStride reports whether a quiescent member that processed tick number done can skip tick
@@ -113,7 +115,8 @@ func (q *quiescence) settled() bool {
 	return true
 }
 
-// upToDate reports whether a follower needs nothing, according to its last report.
+// upToDate reports whether a follower is healthy and has applied the whole log, according to its
+// last report.
 func (q *quiescence) upToDate(p *peer) bool {
 	return !p.gone && !p.blank && p.report.applied == q.last && p.report.flags&^flagLowPriority == 0
 }

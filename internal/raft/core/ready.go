@@ -59,16 +59,16 @@ func (c *Core) collect() {
 			}
 		}
 		if len(votes) > 0 {
-			// The local append message comes last in a Ready, and a campaign changes the hard
-			// state.
+			// This cannot happen: a campaign changes the hard state, so the Ready ends with a local
+			// append message, which takes the vote requests.
 			panic(fmt.Sprintf("replica: Raft requested votes in term %d without writing the term", c.state.term))
 		}
 	}
 	c.insync.release(c.outbox.send)
 	c.outbox.sums = checksums{}
 	if c.confWrite {
-		// Commit indexes are normally not synced. This one is, so that the replica does not depend
-		// on removed members again after a restart.
+		// Commit indexes are normally not synced, but the commit of a membership change is.
+		// Otherwise the replica could depend on removed members again after a restart.
 		c.confWrite = false
 		c.out.Appends = append(c.out.Appends, AppendWork{HardState: c.rn.BasicStatus().HardState, Sync: true, conf: c.confIndex})
 	}
@@ -198,8 +198,9 @@ type lag struct {
 }
 
 // anyMemberLags reports whether a data member is missing entries that were logged half a second
-// ago. If so, the log is kept in the page cache: the member is going to need it, and until then a
-// restart of this replica, which reads the whole log, could delay clients.
+// ago. If so, the log is kept in the page cache, for two reasons. The member is going to need those
+// entries. Also, a restart of this replica reads the whole log, which could delay clients until the
+// member has caught up.
 func (c *Core) anyMemberLags() bool {
 	if c.now-c.lag.at >= 5*ackBroadcastInterval {
 		c.lag = lag{c.now, c.last, slices.ContainsFunc(c.members, func(id uint64) bool {

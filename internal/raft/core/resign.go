@@ -7,9 +7,9 @@ import (
 	"go.etcd.io/raft/v3"
 )
 
-// resignation tracks leaders that resigned because they could not serve. The successor receives it
-// in the MsgTimeoutNow, so that leadership is not passed around forever when the cause affects all
-// members, as with slow shared storage.
+// resignation describes the previous leader's resignation, if it resigned because it could not
+// serve. The successor receives this information in the MsgTimeoutNow. It keeps leadership from
+// being passed around forever when the cause affects all members, as with slow shared storage.
 type resignation struct {
 	// count is the number of consecutive leaders that resigned before this replica took over, and
 	// at is when it took over.
@@ -22,9 +22,9 @@ type resignation struct {
 	term uint64
 }
 
-// A resignation after at least resignStreak of leadership starts a new streak. Within a streak, the
-// first few resignations are unrestricted, and after that each leader must stay twice as long as
-// its predecessor.
+// These constants limit repeated resignations. The first resignFree resignations in a streak are
+// unrestricted. After that a leader must stay for resignPause, and each further leader for twice as
+// long as its predecessor. A leader that stays for resignStreak ends the streak.
 const (
 	resignStreak = 30 * time.Second
 	resignFree   = 4
@@ -32,10 +32,10 @@ const (
 	resignPauses = 4 // doublings
 )
 
-// Resign makes a leader that cannot serve step down immediately in favor of the member want, or of
-// the most up-to-date member if want is 0, and returns the successor's ID. It waits neither for
+// Resign makes a leader that cannot serve step down immediately, and returns the successor's ID.
+// The successor is want, or the most up-to-date member if want is 0. Resign waits neither for
 // proposals nor for this replica's disk. If there is no successor, it returns ErrNoSuccessor and
-// remains the leader.
+// this replica remains the leader.
 func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	c.now = now
 	switch {

@@ -2,8 +2,8 @@ package core
 
 import "go.etcd.io/raft/v3"
 
-// Reusable is the range of entries (After, UpTo] whose data only the log still references, so that
-// the memory may be reused (DESIGN.md, "Reusable entries").
+// Reusable is a range of entries, (After, UpTo], whose memory may be reused because nothing but the
+// log still references their data (DESIGN.md, "Reusable entries").
 type Reusable struct{ After, UpTo uint64 }
 
 // TakeoverEntries is the number of applied entries that a follower keeps in memory. If it takes

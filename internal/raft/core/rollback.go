@@ -20,14 +20,15 @@ import (
 // ackBroadcastInterval is how often a leader broadcasts each member's acknowledged index.
 const ackBroadcastInterval = int64(100 * time.Millisecond)
 
-// memory holds this replica's knowledge of what the members, including itself, have acknowledged.
+// memory records the entries that this replica knows each member, including itself, to have
+// acknowledged.
 type memory struct {
 	*member
 	install *install
 
-	// acked holds, for each other member, a committed index that was on that member's disk. It
-	// never exceeds this replica's own log, so a member below that index is also behind this
-	// replica.
+	// acked holds, for each other member, a committed index that is known to have been on that
+	// member's disk. The index never exceeds the end of this replica's own log, so a member whose
+	// log ends before it is also behind this replica.
 	acked map[uint64]uint64
 	// broadcastAt is when this leader last broadcast the acknowledged indexes. broadcast holds them
 	// for the heartbeats of the current tick.
@@ -36,13 +37,13 @@ type memory struct {
 	// rolledBack means that this replica has fewer entries than it acknowledged. It is cleared when
 	// recover returns to 0.
 	rolledBack bool
-	// forgetful deliberately disables remembering.
+	// forgetful disables the recording of acknowledgements, for tests; see Manual.ForgetAcks.
 	forgetful bool
 	// ahead means that the other members have agreed on entries that conflict with entries
 	// committed here.
 	ahead bool
-	// heard holds the responses to this candidate, and suspect holds the votes among them that do
-	// not count yet.
+	// heard holds the vote responses received in the current campaign. suspect holds the votes from
+	// rolled-back members, which do not count yet.
 	heard   map[uint64]ballot
 	suspect []Message
 }
@@ -79,11 +80,11 @@ func (mem *memory) remember(id, index uint64) {
 	mem.acked[id] = index
 }
 
-// markRolledBack records that this replica has acknowledged more entries than it has. From now on
-// its vote counts only if no member can have more than the candidate. That lasts until its log has
-// an entry from a later term, which proves that it has regained everything. It moves to a term
-// above all terms that it has seen, so that a leader with stale progress for it steps down and
-// probes again.
+// markRolledBack records that this replica is missing entries that it has acknowledged. From now on
+// its vote counts only if no member can have a longer log than the candidate. The restriction lasts
+// until its log has an entry from a later term, which proves that it has regained everything. The
+// replica also moves to a term above any that it has seen, so that a leader with a stale record of
+// its progress steps down and probes it again.
 func (mem *memory) markRolledBack(term uint64) {
 	if mem.recover != 0 || mem.state.role == raft.StateLeader || mem.forgetful {
 		return
@@ -178,8 +179,8 @@ func (c *Core) stepRolledBack(m *Message) {
 }
 
 // contradicts reports whether a leader's message conflicts with entries applied here. That is
-// possible only if so many members were rolled back that they reached agreement without the entries
-// they forgot.
+// possible only if enough members were rolled back to form a majority without the entries that they
+// lost.
 func (mem *memory) contradicts(m *Message) bool {
 	if m.Term < mem.state.term || mem.install.active || mem.install.resetting {
 		return false
@@ -234,6 +235,6 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 	return true
 }
 
-// ForgetAcks deliberately breaks the rule that members remember each other's acknowledgements, to
-// show that the checks detect it.
+// ForgetAcks injects a bug, to prove that the simulator's checks detect it: this member no longer
+// remembers the other members' acknowledgements.
 func (c *Core) ForgetAcks() { c.memory.forgetful = true }

@@ -59,10 +59,10 @@ type Status struct {
 	ConfIndex                  uint64
 	// LowPriority is set by SetLowPriority.
 	LowPriority bool
-	// Out lists, in a group with a witness, the data members that may be missing committed entries,
-	// according to the log and, on the leader, its own tracking. OneCopy means that the newest data
-	// is on only one replica, so losing that replica loses data. InSync means that every data
-	// member has all committed entries.
+	// Out lists the data members that may be missing committed entries, in a group with a witness.
+	// It is based on the log and, on the leader, also on the leader's own tracking. OneCopy means
+	// that the newest data is on only one replica, so losing that replica loses data. InSync means
+	// that every data member has all committed entries.
 	Out             []MemberID
 	OneCopy, InSync bool
 	Peers           []PeerStatus
@@ -183,11 +183,11 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 }
 
 // HasAll reports whether a running member is known to have everything that its group ever
-// acknowledged, even though it can no longer reach the others. This is known in a group of two that
-// has never had other members, because every majority included this member. The log must also end
-// in an entry of the current term, and that term must be later than opened, the term in which the
-// log was opened. Files that were rolled back before the log was opened have caught up by that
-// point (DESIGN.md, "The last copy").
+// acknowledged, even though it can no longer reach the others. That is the case in a group of two
+// that has never had other members, because every majority included this member. In addition, the
+// log must end in an entry of the current term, and that term must be later than the opened
+// argument, the term in which the log was opened. This proves that the member has caught up even if
+// its files were rolled back before it started (DESIGN.md, "The last copy").
 func HasAll(st *Status, log durable.LogReader, opened uint64) (bool, error) {
 	last := log.LastIndex()
 	if len(st.Voters) > 2 || st.ConfIndex > 0 || st.Term <= opened {

@@ -22,9 +22,9 @@ type Timing struct {
 }
 
 // DefaultTiming returns a timing that fails over within a third of a second in a data center. The
-// lease ends before the shortest election timeout, so the group never waits twice for a leader that
-// is merely slow. A drift of 10 ms in 160 ms tolerates clock rates that differ by 6%, whereas
-// quartz clocks differ by 0.02%.
+// lease ends before the shortest election timeout, so replacing a slow leader never requires
+// waiting for the lease after the timeout. A drift of 10 ms in 160 ms tolerates clock rates that
+// differ by 6%, whereas quartz clocks differ by 0.02%.
 func DefaultTiming() Timing {
 	return Timing{Tick: 20 * time.Millisecond, ElectionTicks: 10, Lease: 160 * time.Millisecond, Drift: 10 * time.Millisecond}
 }

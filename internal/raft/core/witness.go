@@ -7,8 +7,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// maxWitnessTermStep bounds how far one message from a witness can raise the term. A term at the
-// end of the range would be persisted, and would make Raft panic at every later election.
+// maxWitnessTermStep bounds how far one message from a witness can raise the term. Otherwise a
+// witness could send a term near the maximum uint64, which would be persisted and would make Raft
+// panic at every later election.
 const maxWitnessTermStep = 1 << 20
 
 // admitWitness reports whether a message from a witness may be processed, and strips the fields
@@ -20,8 +21,8 @@ func (c *Core) admitWitness(m *Message) bool {
 	}
 	switch m.Type {
 	case raftpb.MsgAppResp:
-		// Acknowledging an entry that the gate is holding back would commit it with only the
-		// leader's disk.
+		// Reject an acknowledgement of an entry that the gate is still holding back. It would
+		// commit an entry that is only on the leader's disk.
 		if c.state.role != raft.StateLeader || m.Reject || m.Term > c.state.term {
 			return true
 		}
@@ -30,8 +31,8 @@ func (c *Core) admitWitness(m *Message) bool {
 		m.Commit, m.RejectHint = 0, 0 // see learnCommit
 		return true
 	case raftpb.MsgHeartbeatResp:
-		// A witness has no replica and no clients, and its peer report could make the leader refuse
-		// writes.
+		// Strip the report. A witness has no data and no clients to report on, and a false report
+		// could make the leader refuse writes.
 		m.Context = m.Context[:min(len(m.Context), echoBytes)]
 		return true
 	case MsgProbe, MsgProbeReply:

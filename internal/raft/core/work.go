@@ -16,8 +16,8 @@ const (
 	// MsgProbe is sent by a blank replica to all other members before it participates. Context is a
 	// nonce, and LogTerm is a hash of the configured members.
 	MsgProbe raftpb.MessageType = 64
-	// MsgProbeReply answers with the sender's Term and last Index; Context repeats the nonce,
-	// LogTerm is the hash of the sender's members.
+	// MsgProbeReply answers a MsgProbe. Term and Index are the sender's term and last index,
+	// Context repeats the nonce, and LogTerm is a hash of the sender's configured members.
 	MsgProbeReply raftpb.MessageType = 65
 	// MsgRolledBack notifies a member that it has acknowledged entries up to Index and is missing
 	// some of them.
@@ -98,7 +98,8 @@ const (
 	OutOfSync
 	InSync
 	// WasRolledBack means that this replica has fewer entries than it acknowledged. Diverged means
-	// that it has committed entries that conflict with what the other members have agreed on.
+	// that it has committed entries that conflict with the entries that the other members have
+	// agreed on.
 	WasRolledBack
 	Diverged
 	// NoNewerReplica means that this replica may be elected with the votes of rolled-back members,
@@ -130,8 +131,8 @@ type Output struct {
 	Applies   []ApplyWork
 	Snapshots []SnapshotWork
 	Events    []Event
-	// Reusable is the range for Log.Release, which must be called before the next call to the Core
-	// or not at all.
+	// Reusable is the range to pass to Log.Release. The call is optional, but is valid only until
+	// the next call to the Core.
 	Reusable Reusable
 	// StopInstall requests that the installation in progress be aborted because it has stalled.
 	StopInstall bool

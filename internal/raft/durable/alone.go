@@ -12,7 +12,7 @@ import (
 var ErrNoState = errors.New("replica: this copy is incomplete: it was being rebuilt when the others were lost")
 
 // ContinueAlone rewrites the files of a stopped member so that it becomes the only member of its
-// group and continues with everything it holds. It is for an administrator who has decided that
+// group and continues with everything it holds. It is used when an administrator has decided that
 // most of the other members are permanently lost; data that only they had is lost. files is the new
 // identity of the files. With a different group name or member ID, no member of the former group
 // can join the new group.
@@ -24,7 +24,8 @@ func ContinueAlone(log Log, sm StateMachine, store MetaStore, files Files) error
 	if err != nil {
 		return err
 	}
-	// Membership changes in the log predate this one and no longer have any effect.
+	// Setting ConfIndex to the last index overrides all membership changes that are still in the
+	// log.
 	next := Meta{Conf: ConfState{Voters: []uint64{uint64(files.Member)}}, ConfIndex: log.LastIndex(), Files: files, Past: meta.Past}
 	if err := store.Save(&next); err != nil {
 		return fmt.Errorf("make this the only member: %w", err)
@@ -33,8 +34,8 @@ func ContinueAlone(log Log, sm StateMachine, store MetaStore, files Files) error
 }
 
 // DropLog applies and then discards the log of a stopped member that continues alone, so that
-// members that join later receive a snapshot. From the entries they would learn about the abandoned
-// members, whose removal is in no entry, and would count them forever.
+// members that join later receive a snapshot. If they replayed the log instead, they would count
+// the abandoned members forever, because no entry records their removal.
 func DropLog(ctx context.Context, log Log, sm StateMachine, store MetaStore) error {
 	if err := ApplyLog(log, sm, store); err != nil {
 		return err
@@ -61,8 +62,8 @@ func DropLog(ctx context.Context, log Log, sm StateMachine, store MetaStore) err
 	return nil
 }
 
-// ApplyLog applies the entire log of a stopped member to its state machine, as the member would as
-// sole leader. State beyond the end of the log is left unchanged.
+// ApplyLog applies the entire log of a stopped member to its state machine, as if the member were
+// the leader of a group of one. A state machine that is already ahead of the log is left unchanged.
 func ApplyLog(log Log, sm StateMachine, store MetaStore) error {
 	if _, err := usable(log, sm, store); err != nil {
 		return err

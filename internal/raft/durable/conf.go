@@ -76,7 +76,8 @@ func (c ConfState) WithSyncStep(id uint64, out bool) ConfState {
 	return c
 }
 
-// A sync step is a membership change that changes no member. Its context carries its meaning.
+// A sync step is a log entry that marks a member as in sync or out of sync. It is encoded as a
+// membership change that has no effect on Raft, with one of these values as its context.
 const (
 	contextOut = "holdfast: out of sync"
 	contextIn  = "holdfast: in sync"

@@ -26,15 +26,16 @@ type Files struct {
 }
 
 var (
-	// ErrOldFiles is returned when a replica finds files that it has previously continued without.
+	// ErrOldFiles is returned when a replica finds files from an earlier incarnation: they went
+	// missing, and the replica has since rejoined without them.
 	ErrOldFiles = errors.New("its files are older than the promises it has made since")
 	// ErrForeignFiles is returned when a replica finds the files of another member or another
 	// group.
 	ErrForeignFiles = errors.New("its files belong to another member")
 )
 
-// known checks that the files belong to this member. It returns the identity for the new files that
-// the member creates if it has to start without any.
+// known checks that the files belong to this member. It returns the identity to use if the member
+// has to create new files.
 func known(cfg Config, meta *Meta) (Files, error) {
 	mine := Files{Group: cfg.Group, Member: cfg.ID}
 	if cfg.Incarnations != nil {

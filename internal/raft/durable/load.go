@@ -97,8 +97,8 @@ func Load(cfg Config) (State, error) {
 		return start, err
 	}
 	if meta.ConfIndex > saved {
-		// Save now, because nothing else records that this membership came from the log, and the
-		// next checkpoint may drop those entries.
+		// Save the membership now. It was rebuilt from log entries that the next checkpoint may
+		// drop, and the checkpoint would not know that it is unsaved.
 		if err := cfg.Meta.Save(meta); err != nil {
 			return start, err
 		}

@@ -14,14 +14,14 @@ import (
 // participates, and a membership to start from. A replica without a Meta is blank, meaning that it
 // has never participated or has lost its disk (core/DESIGN.md, "A blank replica").
 type Meta struct {
-	// Recover, if not 0, is the term from which the log must contain an entry before the replica
-	// may vote or lead.
+	// Recover, if not 0, bars the replica from voting and leading until its log contains an entry
+	// of this term or later.
 	Recover uint64 `json:"recover,omitempty"`
 	// RolledBack means that Recover is set because the replica was rolled back, not because it lost
 	// its files.
 	RolledBack bool `json:"setBack,omitempty"`
-	// Acked holds the index that each other member has acknowledged. This replica remembers it on
-	// their behalf.
+	// Acked holds the index that each other member has acknowledged. It is used to detect that a
+	// member was rolled back.
 	Acked map[uint64]uint64 `json:"acked,omitempty"`
 	// Past holds the terms of the entries that the log has dropped.
 	Past TermHistory `json:"past,omitempty"`
@@ -77,8 +77,8 @@ func (f MetaFile) Load() (*Meta, error) {
 	return &doc.Meta, nil
 }
 
-// spareBytes is the space reserved for the next Save. On a full disk the log can be truncated only
-// after a Save, so Save itself must not wait for space.
+// spareBytes is the disk space reserved for the next Save. Save must succeed even on a full disk,
+// because the log cannot be truncated to free space until it does.
 const spareBytes = 8 << 10
 
 func (f MetaFile) spare() string { return f.Name + ".spare" }

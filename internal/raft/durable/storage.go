@@ -33,7 +33,7 @@ type Log interface {
 	// omitted.
 	Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error)
 	Complete(entries []raftpb.Entry) ([]raftpb.Entry, error)
-	// Release passes the buffers of large entries in (after, upTo] to reuse, if they are in memory.
+	// Release calls reuse with the buffer of each large entry in (after, upTo] that is in memory.
 	// It does not wait for the disk.
 	Release(after, upTo uint64, reuse func(data []byte))
 	// HardState returns the hard state that was last appended.
@@ -64,8 +64,8 @@ type SnapshotMeta struct {
 }
 
 // StateMachine is the state that entries are applied to; see package volume. Apply, AdvanceTo and
-// Redo are called one at a time. Checkpoint, Snapshot and a Snapshot's WriteTo may run concurrently
-// with them. Install runs concurrently with no method except Applied.
+// Redo are called one at a time. Checkpoint, Image and Snapshot.WriteTo may run concurrently with
+// them. Only Applied may run concurrently with Install.
 type StateMachine interface {
 	// Applied returns the index of the last applied entry. It returns 0 if there is none, or if the
 	// state is invalid after an unfinished Install.
@@ -82,7 +82,8 @@ type StateMachine interface {
 	// Checkpoint makes the applied entries durable, and returns the index up to which (inclusive)
 	// the log may be dropped.
 	Checkpoint(ctx context.Context) (index uint64, err error)
-	// Snapshot captures the state for a replica whose own applied index is since.
+	// Image captures a snapshot of the state to send to another replica. since is that replica's
+	// applied index.
 	Snapshot(since uint64) (Snapshot, error)
 	// Install durably replaces the state with the snapshot read from r.
 	Install(r io.Reader) error

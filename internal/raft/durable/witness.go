@@ -47,7 +47,7 @@ func (s *WitnessStateMachine) Checkpoint(context.Context) (uint64, error) {
 
 var errNoSnapshotHere = errors.New("replica: a witness has no state to take a snapshot of")
 
-// Snapshot implements StateMachine. It is never called, because a witness never leads.
+// Image implements StateMachine. It is never called, because a witness never leads.
 func (s *WitnessStateMachine) Snapshot(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
 
 // Install implements StateMachine. It reads the output of a witnessSnapshot.
@@ -66,8 +66,8 @@ func (s *WitnessStateMachine) Install(r io.Reader) error {
 // witnessSnapshot is a snapshot for a witness: an index.
 type witnessSnapshot uint64
 
-// SnapshotForWitness returns the snapshot that a leader sends to a witness in place of its state
-// machine's, for a SnapshotWork's index.
+// SnapshotForWitness returns the snapshot that a leader sends to a witness instead of a snapshot of
+// the state machine. index is the Index of the SnapshotWork.
 func SnapshotForWitness(index uint64) Snapshot { return witnessSnapshot(index) }
 
 func (s witnessSnapshot) Index() uint64 { return uint64(s) }

@@ -39,7 +39,8 @@ func (k *metaManager) update(change func(m *durable.Meta)) error {
 	return nil
 }
 
-// recordDropped persists any new terms among the entries that the log is about to drop.
+// recordDropped adds the terms of the entries up to upTo to Meta.Past, before the log drops those
+// entries.
 func (k *metaManager) recordDropped(log durable.LogReader, upTo uint64) error {
 	k.mu.Lock()
 	known := k.current.Past
@@ -129,8 +130,8 @@ func (s *logSizes) add(last uint64, bytes int64) {
 	}
 }
 
-// before returns an index after which about the given number of bytes were logged, or 0 if fewer
-// bytes have been logged since start.
+// before returns the index that lies about the given number of bytes before the end of the log. It
+// returns 0 if fewer bytes have been logged since counting started.
 func (s *logSizes) before(bytes int64) uint64 {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -146,7 +147,7 @@ func (s *logSizes) before(bytes int64) uint64 {
 	return s.marks[i-1].index
 }
 
-// forget drops all marks before index except the last.
+// forget drops the marks up to index, except for the newest of them.
 func (s *logSizes) forget(index uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

@@ -13,8 +13,8 @@ import (
 	"holdfast/internal/raft/core"
 )
 
-// inbox holds the input for the next loop iteration. After adding to it, a goroutine calls
-// Replica.work, or signal if it does not want to run the iteration itself.
+// inbox holds the input for the next loop iteration. After adding input, a goroutine either calls
+// Replica.work to run the iteration itself, or calls signal to leave it to the run loop.
 type inbox struct {
 	wake chan struct{} // holds at most one token
 	// puts counts all items ever added, including proposals.
@@ -22,12 +22,12 @@ type inbox struct {
 
 	mu       sync.Mutex
 	messages []Message
-	bytes    int64 // of messages
+	bytes    int64 // total size of messages
 	appended []core.AppendWork
 	applied  []core.ApplyWork
 	calls    []func(now int64)
 	tick     bool
-	round    uint64 // the number of that tick
+	round    uint64 // number of the pending tick
 }
 
 // maxInboxBytes bounds the messages waiting for the loop. Excess messages are dropped, as a network
@@ -119,8 +119,8 @@ func (r *Replica) catch() {
 	}
 }
 
-// run runs the iterations that no other goroutine runs: for input that arrived during another
-// iteration, and for ticks that found other work pending.
+// run is the run loop. It handles the input that other goroutines leave to it: input that arrived
+// during another iteration, and ticks that came while other work was pending.
 func (r *Replica) run() {
 	r.loopMu.Lock()
 	r.open = true
@@ -205,8 +205,8 @@ func (r *Replica) propose(now int64) {
 	}
 }
 
-// dispatch publishes state changes and then hands out work. The order ensures that everything other
-// members learn is already true locally.
+// dispatch publishes state changes and then hands out work and sends messages. This order ensures
+// that other members never learn of a change before it is visible locally.
 func (r *Replica) dispatch(now int64) {
 	out := r.core.Take()
 	r.servingTerm.Store(r.core.Term())
@@ -265,9 +265,9 @@ func (r *Replica) dispatch(now int64) {
 	}
 }
 
-// putAppends passes work items to the append worker, and returns the items that are already done.
-// An item is done if it changes only the commit index, which goes out with the next write anyway,
-// and the worker has no earlier items.
+// putAppends passes work items to the append worker, and returns the items that need no write. An
+// item needs no write if it changes only the commit index and the worker has no earlier items. The
+// commit index is saved with the next write.
 func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 	for len(works) > 0 && works[0].CommitOnly() && r.appending.Load() == 0 {
 		if hs := works[0].HardState; !raft.IsEmptyHardState(hs) {
@@ -290,9 +290,9 @@ func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 // applyBulk is the number of small entries that a follower batches before it applies them.
 const applyBulk = 64
 
-// putApplies passes work items to the apply worker. No client waits for a follower to apply, so
-// while more entries are arriving, a follower wakes its worker once per batch, or at the next tick
-// at the latest.
+// putApplies passes work items to the apply worker. A follower can batch them, because no client
+// waits for it to apply entries. While more entries are arriving, it wakes its worker only once per
+// applyBulk entries, or at the next tick at the latest.
 func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 	if len(works) == 0 {
 		return
@@ -352,7 +352,8 @@ func (r *Replica) PeerGone(node uint64) {
 	})
 }
 
-// emptied clears msgs and returns it for reuse, or returns nil if it is larger than usually needed.
+// emptied clears msgs and returns it for reuse. It returns nil if the slice is too large to be
+// worth keeping.
 func emptied(msgs []Message) []Message {
 	if cap(msgs) > 16 {
 		return nil

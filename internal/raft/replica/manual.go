@@ -10,11 +10,11 @@ import (
 	"holdfast/internal/raft/durable"
 )
 
-// Manual is a Core with its storage but without goroutines. A simulator decides when each piece of
-// work runs, and the work uses the same code as a Replica's workers. The simulator handles all Core
-// output other than appends and applies (messages, events and snapshots to send). Methods must be
-// called from one goroutine at a time, except Install, which may run concurrently with everything
-// but Apply and Checkpoint.
+// Manual is a Core with its storage but without goroutines, for use by a simulator. The simulator
+// decides when each piece of work runs, and the work uses the same code as a Replica's workers.
+// Manual performs appends and applies; the simulator itself handles messages, events and outgoing
+// snapshots. Methods must be called from one goroutine at a time, except that Install may run
+// concurrently with any method other than Apply and Checkpoint.
 type Manual struct {
 	// Core is the protocol.
 	Core *core.Core
@@ -48,8 +48,8 @@ func (m *Manual) Append(works []core.AppendWork) error { return m.r.appendAll(wo
 // Apply applies entries. The caller must then call ApplyDone.
 func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries) }
 
-// Complete reads the entries of a message, and must be called before the message is sent. If it
-// returns false, the message must be dropped.
+// Complete loads the entry data of msg from the log, and must be called before msg is sent. If it
+// returns false, msg must be dropped.
 func (m *Manual) Complete(msg *Message) (bool, error) { return m.r.complete(msg) }
 
 // Checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
@@ -57,12 +57,12 @@ func (m *Manual) Checkpoint(ctx context.Context, now int64) error {
 	return m.r.checkpoint(ctx, func(f func(now int64)) error { f(now); return nil })
 }
 
-// LimitLog is Replica.LimitLog.
+// LimitLog sets a target for the log's disk usage; see Replica.LimitLog.
 func (m *Manual) LimitLog(bytes int64) { m.r.LimitLog(bytes) }
 
 // Install replaces the state machine's state with the contents of stream. since is the applied
-// index that was reported to the sender. whole reports afterwards whether the stream arrived
-// intact. The caller must then call EndInstall.
+// index that was reported to the sender. If the installation fails, whole is called to learn
+// whether the stream arrived intact. The caller must call EndInstall afterward.
 func (m *Manual) Install(in durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*durable.SnapshotMeta, error) {
 	return m.r.installStream(in, since, stream, whole)
 }

@@ -41,7 +41,7 @@ func (r *Replica) SetMembers(ctx context.Context, want []MemberID) error {
 // memberCall is one call of SetMembers, driven by the run loop.
 type memberCall struct {
 	r      *Replica
-	ctx    context.Context // of the call
+	ctx    context.Context // the context passed to SetMembers
 	change *core.MemberChange
 	result chan error
 	// transfer is the leadership transfer that must complete first, if any.

@@ -2,23 +2,23 @@ package replica
 
 import "math"
 
-// PairStatus is Core.PairStatus. A replica that has stopped is PairBehind.
+// PairStatus returns the result of Core.PairStatus. A replica that has stopped reports PairBehind.
 func (r *Replica) PairStatus() PairStatus {
 	return inLoop(r, PairStatus{Silent: math.MaxInt64}, r.core.PairStatus)
 }
 
-// Redeem is Core.Redeem.
+// Redeem accepts the other member's voucher; see Core.Redeem.
 func (r *Replica) Redeem(v Voucher) bool {
 	return inLoop(r, false, func(int64) bool { return r.core.Redeem(v) })
 }
 
-// ContinueAlone is Core.ContinueAlone.
+// ContinueAlone makes this member the only voter; see Core.ContinueAlone.
 func (r *Replica) ContinueAlone() bool { return inLoop(r, false, r.core.ContinueAlone) }
 
-// RevokeVouchers is Core.RevokeVouchers.
+// RevokeVouchers invalidates all redeemed vouchers; see Core.RevokeVouchers.
 func (r *Replica) RevokeVouchers() { r.call(func(int64) { r.core.RevokeVouchers() }) }
 
-// Resume is Core.Resume.
+// Resume lets a waiting member participate again; see Core.Resume.
 func (r *Replica) Resume() { r.call(func(int64) { r.core.Resume() }) }
 
 // inLoop runs f in the run loop and returns its result, or returns stopped if the replica has

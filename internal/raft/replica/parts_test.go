@@ -136,6 +136,6 @@ func TestProposalsWaitForSpace(t *testing.T) {
 	p.close(ErrStopped)
 	p.open()
 	if err := p.add(ctx, nil); !errors.Is(err, ErrStopped) {
-		t.Errorf("stopped for good: %v", err)
+		t.Errorf("after a permanent stop: %v", err)
 	}
 }

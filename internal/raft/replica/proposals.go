@@ -14,7 +14,7 @@ type proposals struct {
 	mu     sync.Mutex
 	opened bool
 	reason error  // why it is closed; ErrNotLeader if nil
-	closed uint64 // counts closes, so that a proposal waiting for space cannot slip into a later leadership
+	closed uint64 // number of times the queue was closed; keeps a proposal that is waiting for space from being accepted in a later term
 	list   [][]byte
 	bytes  int64         // accepted and not yet released, including entries already taken from list
 	space  chan struct{} // closed, and replaced, when bytes shrinks or the queue closes

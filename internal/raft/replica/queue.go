@@ -20,7 +20,7 @@ func (q *queue[T]) put(items []T) {
 	q.signal()
 }
 
-// add is put, but does not wake the worker.
+// add is like put, but does not wake the worker.
 func (q *queue[T]) add(items []T) {
 	q.mu.Lock()
 	q.items = append(q.items, items...)

@@ -12,9 +12,9 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// outlines is a Core's view of the log, which never reads from the disk. A loop iteration must not
-// wait for the disk, or heartbeats would be delayed. Raft needs only the size of an entry's data;
-// the worker that sends or applies the entry reads the rest.
+// outlines is a Core's view of the log. It never reads from the disk, because a loop iteration that
+// waited for the disk would delay heartbeats. Raft needs only the size of an entry's data, so the
+// data itself is loaded later by the worker that sends or applies the entry.
 type outlines struct{ durable.Log }
 
 // Entries implements LogReader.
@@ -26,8 +26,9 @@ func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 // dropped, as a network would drop them, and Raft resends them.
 const maxReads = 4096
 
-// send sends messages, and modifies the slice. Messages whose entries must be read from disk go
-// through the read worker, as do all later entries for the same member.
+// send sends msgs, overwriting the slice in the process. Messages whose entries must be read from
+// disk go through the read worker. To keep entries in order, so does any later MsgApp for the same
+// member.
 func (r *Replica) send(now int64, msgs []Message) {
 	msgs = slices.DeleteFunc(msgs, func(m Message) bool {
 		if m.Type != raftpb.MsgApp || r.reading[m.To] == 0 && !wal.IsOutline(m.Entries) {
@@ -74,7 +75,8 @@ func (r *Replica) readWorker() {
 	})
 }
 
-// complete reads the entries of a message. It returns false if the log no longer has them.
+// complete loads the entry data of m from the log. It returns false if the log no longer has the
+// entries.
 func (r *Replica) complete(m *Message) (bool, error) {
 	entries, err := r.cfg.Log.Complete(m.Entries)
 	switch {

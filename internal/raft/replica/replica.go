@@ -79,13 +79,13 @@ type Config struct {
 	StateMachine durable.StateMachine
 	Transport    Transport
 	Clock        Clock
-	// Applied is called in log order, on every member, for each applied normal entry with its
-	// reply. The proposing member uses the entry to find the waiting caller. Applied must not
+	// Applied is called with each applied normal entry and its reply, in log order and on every
+	// member. The proposing member uses the entry to find the waiting caller. Applied must not
 	// block. If more is true, the next call follows immediately, so replies may be batched.
 	Applied func(index uint64, entry, reply []byte, more bool)
-	// Reuse, if not nil, receives the data buffers of large entries, up to their capacity, when
-	// this replica no longer needs them. If it is set, neither StateMachine nor Applied may retain
-	// any part of an entry.
+	// Reuse, if not nil, is called with the data buffer of each large entry that this replica no
+	// longer needs. The buffer's full capacity may be reused. If Reuse is set, neither StateMachine
+	// nor Applied may retain any part of an entry.
 	Reuse func(data []byte)
 	// Sender returns the sender of an entry, so that light senders do not wait behind the whole
 	// backlog of heavy senders (FairQueue). If it is nil, all entries have the same sender.
@@ -99,8 +99,9 @@ type Config struct {
 	Fatal func(error)
 	// Group is the group's globally unique name. Files of another group are refused.
 	Group string
-	// Incarnations is stored separately from Log, Meta and StateMachine. If it is nil, old files
-	// that reappear after the member has continued without them are accepted as current.
+	// Incarnations must be stored separately from Log, Meta and StateMachine. If it is nil, the
+	// replica cannot detect old files that reappear after it has rejoined without them, and accepts
+	// them as current.
 	Incarnations durable.IncarnationStore
 	// Logger defaults to slog.Default(). Name returns the name of a member for the log, and
 	// defaults to the member's ID.
@@ -194,8 +195,8 @@ type Replica struct {
 	events    queue[Event]
 	reads     queue[Message]
 	meta      metaManager
-	// unwritten is the hard state carried over from work items that needed no write of their own.
-	// It belongs to the appending goroutine.
+	// unwritten is a hard state that is waiting to be saved with the next write. Only the appending
+	// goroutine uses it.
 	unwritten raftpb.HardState
 	// exclusive makes Checkpoint and Install mutually exclusive. Workers hold it across I/O; the
 	// run loop never takes it.
@@ -221,7 +222,8 @@ type Replica struct {
 	uncheckpointed atomic.Int64
 	// installedBytes counts the bytes received of the current snapshot.
 	installedBytes atomic.Int64
-	// written and executed count the writes and the entries that the workers have finished.
+	// written is the number of writes that the workers have finished, and executed is the number of
+	// entries that they have applied.
 	written, executed atomic.Uint64
 
 	// queued is set while proposals are waiting in the fair queue.
@@ -242,7 +244,7 @@ type Replica struct {
 	unapplied int              // entries for which the apply worker has not been woken
 	reading   map[uint64]int   // how many messages the read worker has for each member
 	waiters   []func() bool
-	sentBytes map[uint64]*atomic.Int64 // of snapshots being sent
+	sentBytes map[uint64]*atomic.Int64 // bytes sent so far of each outgoing snapshot, by receiver
 	moved     progress
 	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
@@ -385,8 +387,8 @@ func (r *Replica) Serving() bool {
 }
 
 // ServingTerm returns the term in which this replica is serving, or 0 if it is not serving. Events
-// lag behind: until LeaderLost for an earlier term and LeaderReady for this term are delivered, the
-// caller's state belongs to a different leadership.
+// are delivered with a delay, so the caller's own state may still belong to an earlier term until
+// it has received LeaderLost for that term and LeaderReady for this one.
 func (r *Replica) ServingTerm() uint64 {
 	if !r.Serving() {
 		return 0
@@ -409,10 +411,10 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 // currently absorb. It is cheap.
 func (r *Replica) Queued() bool { return r.queued.Load() }
 
-// proposed is called for each proposal, with the total size of the waiting proposals. If no append
-// is in progress, running an iteration immediately is fastest. Otherwise the proposals must wait
-// for the disk anyway and are batched in the iteration after the write, unless they are large
-// enough that followers should start receiving them now.
+// proposed decides when to process a new proposal. waiting is the total size of the waiting
+// proposals. If no append is in progress, running an iteration immediately is fastest. Otherwise
+// the proposals must wait for the disk anyway, so they are batched until the write finishes. The
+// exception is a large backlog, which followers should start receiving now.
 func (r *Replica) proposed(waiting int64) {
 	switch {
 	case r.appending.Load() == 0:
@@ -447,12 +449,12 @@ func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLaten
 // a client nor a takeover is waiting for it. It is cheap.
 func (r *Replica) CanApplySlowly() bool { return r.canApplySlowly.Load() }
 
-// statusTimeout is how long Status waits for a loop iteration, which a hung disk can block in the
-// one case that the package comment names.
+// statusTimeout is how long Status waits for a loop iteration. A hung disk can block an iteration
+// in one rare case; see the package comment.
 const statusTimeout = 200 * time.Millisecond
 
-// Status describes the replica. If the loop is held up, it returns the previous status, and Serving
-// is false by then.
+// Status describes the replica. If the loop does not respond within statusTimeout, Status returns
+// the previous result, with Serving false because the lease has expired by then.
 func (r *Replica) Status() Status {
 	got := make(chan *Status, 1)
 	r.call(func(now int64) {

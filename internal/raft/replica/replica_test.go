@@ -223,7 +223,7 @@ func (c *cluster) leader() *clusterNode {
 	for _, n := range c.all() {
 		c.t.Logf("%+v", n.replica.Status())
 	}
-	c.t.Fatal("nobody serves")
+	c.t.Fatal("no replica is serving")
 	return nil
 }
 

@@ -304,20 +304,21 @@ func (r *Replica) receive(from MemberID, s transport.Stream) (*durable.SnapshotM
 		return nil, err
 	}
 	reader := &snapshotReader{s: s, received: &r.installedBytes}
-	// A broken connection may also end in io.EOF, but wrapped in another error.
+	// Compare with ==, because a broken connection may end in a wrapped io.EOF.
 	return r.installStream(in, since, reader, func() bool { return reader.err == nil || reader.err == io.EOF })
 }
 
 // installStream replaces the state machine's state, which is at index since, with the contents of
-// stream. whole reports afterwards whether the stream arrived intact. If it did and the
-// installation still failed, the cause is local storage or a snapshot that no member could install.
+// stream. If the installation fails, whole is called to learn whether the stream arrived intact. If
+// it did, the failure is fatal to the replica, because either local storage is faulty or no member
+// could install the snapshot.
 func (r *Replica) installStream(in durable.SnapshotMeta, since uint64, stream io.Reader, whole func() bool) (*durable.SnapshotMeta, error) {
 	if in.Index <= since || in.Term == 0 || len(in.Conf.Voters) == 0 {
 		return nil, fmt.Errorf("%w: index %d, term %d, %d voters", errSnapshotProtocol, in.Index, in.Term, len(in.Conf.Voters))
 	}
 	if !in.Conf.Has(uint64(r.cfg.ID)) {
-		// The log would not be reset, because Raft ignores a snapshot whose membership excludes
-		// this replica.
+		// Raft ignores a snapshot whose membership excludes this replica, so the log would never be
+		// reset to match it.
 		return nil, fmt.Errorf("%w: this replica is no longer a member", core.ErrSnapshotRefused)
 	}
 	if err := r.meta.update(func(m *durable.Meta) { m.Installing = &in }); err != nil {

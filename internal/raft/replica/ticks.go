@@ -14,9 +14,9 @@ import (
 // groups would keep a small machine busy with context switches. Because all replicas tick together,
 // their heartbeats can also be batched. The zero value is ready for use.
 type Ticks struct {
-	// Together, if not nil, calls a function and batches the heartbeats created during the call
-	// into one packet (transport.Transport.Together). It must be set before the first replica
-	// starts.
+	// Together, if not nil, calls the given function and batches the heartbeats created during that
+	// call into one packet per peer; see transport.Transport.Together. It must be set before the
+	// first replica starts.
 	Together func(func())
 
 	mu sync.Mutex
@@ -50,8 +50,8 @@ func (t *Ticks) leave(r *Replica) {
 	}
 }
 
-// run delivers ticks that are aligned with, and numbered like, the beats of the process
-// (wait.Beats).
+// run delivers a tick at each process-wide beat of interval, using the beat's number as the tick
+// number (see wait.Beats).
 func (t *Ticks) run(interval time.Duration) {
 	done := wait.Beats(interval)
 	timer := time.NewTimer(wait.UntilBeatNumber(interval, done+1))

@@ -5,12 +5,12 @@ import (
 	"fmt"
 )
 
-// Transfer transfers leadership to a member, or to the best candidate if to is 0, and returns when
-// that member is known to be the leader. Propose fails from now on. Entries that Raft has already
-// accepted are applied first, unless this member's disk is hung, in which case Transfer behaves
-// like Resign. Proposals still queued ahead of Raft are dropped, so that the transfer does not wait
-// for one client's whole backlog. If Transfer fails after the lease was released, this or another
-// member becomes the leader shortly.
+// Transfer transfers leadership to the given member, or to the best candidate if to is 0, and
+// returns when another member is known to be the leader. Propose fails once the transfer starts.
+// Entries that Raft has already accepted are applied first, unless this member's disk is hung, in
+// which case Transfer behaves like Resign. Proposals that Raft has not accepted yet are dropped, so
+// that the transfer does not wait for one client's whole backlog. If Transfer fails after the lease
+// was released, this or another member becomes the leader shortly.
 func (r *Replica) Transfer(ctx context.Context, to MemberID) error {
 	return r.handOver(r.transferCall(ctx, uint64(to)))
 }
@@ -22,12 +22,14 @@ func (r *Replica) transferCall(ctx context.Context, to uint64) *transferCall {
 	}}
 }
 
-// Resign makes a leader that knows it cannot serve step down immediately in favor of a member, or
-// of the most up-to-date member if to is 0. It returns when that member is known to be the leader.
-// It waits neither for this member's disk nor for proposals; unanswered proposals may or may not
-// take effect, as when a leader crashes. If there is no successor, it returns ErrNoSuccessor and
-// remains the leader. It does the same after several leaders in a row have resigned, so that a disk
-// fault shared by all members does not keep leadership circulating. why is the reason to log.
+// Resign makes a leader that cannot serve step down immediately in favor of the given member, or of
+// the most up-to-date member if to is 0. The why argument is logged as the reason. Resign returns
+// when another member is known to be the leader. It waits neither for this member's disk nor for
+// proposals; unanswered proposals may or may not take effect, as when a leader crashes.
+//
+// If there is no successor, Resign returns ErrNoSuccessor and this member remains the leader. The
+// same happens after several leaders in a row have resigned, so that a disk fault shared by all
+// members does not keep leadership circulating.
 func (r *Replica) Resign(ctx context.Context, to MemberID, why string) error {
 	return r.handOver(&transferCall{r: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: func(now int64) error {
 		to, err := r.core.Resign(now, uint64(to))
@@ -69,7 +71,7 @@ func (r *Replica) leading() bool { return r.core.Leads() }
 // transferCall is one call of Transfer or Resign, driven by the run loop.
 type transferCall struct {
 	r       *Replica
-	ctx     context.Context // of the call
+	ctx     context.Context // the context passed by the caller
 	resign  bool
 	begin   func(now int64) error
 	result  chan error

@@ -25,12 +25,13 @@ func (r *Replica) doAppends(works []core.AppendWork) (ok bool) {
 	return true
 }
 
-// maxWriteBytes bounds one write, except that the last work item may exceed it. A disk that is slow
-// but not hung must be seen to make progress.
+// maxWriteBytes limits the size of one write, although the last work item in it may exceed the
+// limit. Bounded writes let a slow disk show progress, so that it is not mistaken for a hung disk.
 const maxWriteBytes = 8 << 20
 
-// appendAll performs work items in order. A change of only the commit index is not written. It goes
-// out with the next write, and a replica that restarts before then learns it from the leader.
+// appendAll performs work items in order. An item that changes only the commit index causes no
+// write. The new commit index is saved with the next write, and a replica that restarts before then
+// learns it from the leader.
 func (r *Replica) appendAll(works []core.AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
@@ -143,7 +144,7 @@ const replyBulk = 16
 func (r *Replica) apply(entries []raftpb.Entry) error {
 	sm := r.cfg.StateMachine
 	for have := sm.Applied(); len(entries) > 0 && entries[0].Index <= have; {
-		entries = entries[1:] // an installed snapshot contains it
+		entries = entries[1:] // already covered by an installed snapshot
 	}
 	entries, err := r.cfg.Log.Complete(entries)
 	if err != nil {
@@ -197,5 +198,6 @@ func (r *Replica) reportProgress(now int64) {
 	r.moved = p
 }
 
-// entryOverhead is the size that an entry counts for in the log in addition to its payload.
+// entryOverhead is the number of bytes added to each entry's payload when estimating the size of
+// the log.
 const entryOverhead = 32

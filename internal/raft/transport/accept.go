@@ -20,8 +20,9 @@ const (
 	// maxConns and maxPeerConns bound the accepted connections in total and per peer. A peer opens
 	// one connection for each snapshot that it sends.
 	maxConns, maxPeerConns = 4096, 1024
-	// maxPeerLanes bounds a peer's message connections, each of which may hold a frame of
-	// MaxFrameBytes. It allows for connections that the peer has abandoned.
+	// maxPeerLanes limits the number of message connections accepted from one peer, because each
+	// may hold a frame of MaxFrameBytes in memory. The limit leaves a margin for connections that
+	// the peer has abandoned.
 	maxPeerLanes = 16
 )
 
@@ -71,8 +72,8 @@ func (t *Transport) admit(conn *link.Conn, p *peer) bool {
 	return true
 }
 
-// recordBytes is the most that one TLS read returns. With a larger buffer, more of a long frame
-// would be copied through the buffer.
+// recordBytes is the size of the read buffer, and the most that one TLS read returns. A larger
+// buffer would only cause more of a long frame to be copied twice.
 const recordBytes = 16 << 10
 
 // serve handles one accepted connection.
@@ -81,7 +82,7 @@ func (t *Transport) serve(conn *link.Conn) {
 	if err != nil {
 		level := slog.LevelWarn
 		if errors.Is(err, refusedUnknown) || errors.Is(err, io.EOF) {
-			level = slog.LevelDebug // the node keeps retrying until it is known here
+			level = slog.LevelDebug // expected: the node keeps retrying until this node learns that it is a peer
 		}
 		if t.ctx.Err() == nil {
 			t.cfg.Logger.Log(t.ctx, level, "rejected a Raft connection", "from", conn.RemoteAddr().String(), "node", h.from, "err", err)

@@ -3,12 +3,12 @@ package transport
 import "go.etcd.io/raft/v3/raftpb"
 
 // Together calls f, and batches the heartbeats and heartbeat responses that groups send during the
-// call into one packet per peer. Sent individually, the heartbeats of a hundred groups would take
-// most of a small machine's time. The delay is safe, because a lease counts from the creation of
-// its heartbeat.
+// call into one packet per peer. Sent individually, the heartbeats of a hundred groups would use
+// most of a small machine's CPU time. The delay is safe, because a lease is measured from when its
+// heartbeat was created, not sent.
 //
-// All waiting messages are flushed whenever any call returns, so a hung f delays other messages
-// until the next tick at most.
+// All waiting messages are flushed whenever any call of Together returns, so a hung f delays other
+// messages only until the next tick.
 func (t *Transport) Together(f func()) {
 	t.gathering.Add(1)
 	f()

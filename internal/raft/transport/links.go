@@ -43,8 +43,8 @@ const (
 // Reached reports whether messages pass in both directions.
 func (l Link) Reached() bool { return l.Code <= LinkSmall }
 
-// lossyShare is the fraction of lost packets at which a link counts as lossy. A busy machine
-// retransmits a few packets that were not lost.
+// lossyShare is the fraction of lost packets at which a link counts as lossy. It is above zero
+// because a busy machine retransmits a few packets that were not actually lost.
 const lossyShare = 0.03
 
 // evidence holds the observations by which a link is classified.
@@ -82,8 +82,8 @@ type linkState struct {
 	since time.Time
 }
 
-// checkLink updates the state of the link to the peer, without querying the kernel for half-open
-// connections.
+// checkLink updates the state of the link to the peer. It does not detect one-way links; Links does
+// that by querying the kernel for half-open connections.
 func (p *peer) checkLink(now time.Time) {
 	e := evidence{path: p.t.cfg.Paths.Path(p.id), connected: p.control.connected() && p.bulk.connected(), refused: p.absent.Load()}
 	next := &linkState{code: e.classify(), path: e.path, since: now}
@@ -93,7 +93,7 @@ func (p *peer) checkLink(now time.Time) {
 	p.state.Store(next)
 }
 
-// Links returns the health of the links to all peers, as of the last second.
+// Links returns the health of the links to all peers. The information may be up to a second old.
 func (t *Transport) Links() []Link {
 	var all []Link
 	var silent []*peer
@@ -118,7 +118,8 @@ func (t *Transport) Links() []Link {
 	return all
 }
 
-// findKnocks marks the links to silent peers as one-way if their packets arrive.
+// findKnocks marks a silent peer's link as LinkOneWay if that peer's connection attempts are
+// reaching this node.
 func (t *Transport) findKnocks(silent []*peer, links []Link) {
 	knocks := t.knocks()
 	for _, p := range silent {
@@ -130,8 +131,8 @@ func (t *Transport) findKnocks(silent []*peer, links []Link) {
 	}
 }
 
-// Reached reports whether messages pass in both directions between this node and another, as of the
-// last second.
+// Reached reports whether messages pass in both directions between this node and the given node.
+// The information may be up to a second old.
 func (t *Transport) Reached(node uint64) bool {
 	if node == t.cfg.ID {
 		return true

@@ -31,8 +31,8 @@ type peer struct {
 	acceptedLanes atomic.Int32
 	// source is the address that the peer's connections come from.
 	source atomic.Pointer[netip.Addr]
-	// known is the address at which the peer was last connected, or nil if it has been reported
-	// gone since.
+	// known is the address of the last connection to the peer. It is reset to nil when the peer is
+	// reported gone.
 	known atomic.Pointer[string]
 	// absent means that the last connection attempt was refused. at is the IP address of the last
 	// successful connection.
@@ -96,9 +96,10 @@ func hostOf(end net.Addr) netip.Addr {
 	return netip.Addr{}
 }
 
-// fallbackAddr returns the address to try when a peer is not at addr: the source of the peer's own
-// connections. The peer may have moved, or may have been set up with a wrong address. It can
-// announce a correction only through the log, which cannot advance until the peer is reached.
+// fallbackAddr returns the address to try when a peer cannot be reached at addr: the source address
+// of the peer's incoming connections. The peer may have moved, or may have been set up with a wrong
+// address. The fallback avoids a deadlock, because the peer can correct its address only through
+// the log, which cannot advance until the peer is reached.
 func (p *peer) fallbackAddr(addr string) (string, bool) {
 	from := p.source.Load()
 	host, port, err := net.SplitHostPort(addr)
@@ -122,8 +123,9 @@ func (p *peer) ip() netip.Addr {
 	return ip.Unmap()
 }
 
-// refused records that a connection to the peer at addr was refused. If the peer was connected at
-// that address before and no longer has any inbound connections, its process is dead.
+// refused records that a connection to the peer at addr was refused. If the peer was previously
+// reached at that address and has no connections to this node left, its process is dead, and
+// refused notifies all groups.
 func (p *peer) refused(addr string) {
 	if at := p.known.Load(); at != nil && *at == addr && p.inbound.Load() == 0 && p.known.CompareAndSwap(at, nil) {
 		for _, g := range p.t.allGroups() {
@@ -189,13 +191,13 @@ func (l *lane) put(g *Group, m *raftpb.Message) {
 	}
 }
 
-// inlineBytes is the most that flush writes itself. Beyond that, the kernel takes longer to copy
-// the data than another goroutine takes to wake up.
+// inlineBytes is the most data that flush writes on the caller's goroutine. For more data, waking
+// the lane's goroutine is cheaper than waiting for the kernel to copy it.
 const inlineBytes = 64 << 10
 
-// flush writes the queued messages if they are small and fit in the socket, and leaves the rest to
-// the lane's goroutine. It never blocks. This saves the otherwise idle sender the cost of waking
-// another goroutine for each message.
+// flush writes the queued messages directly if they are small and fit in the socket, and leaves the
+// rest to the lane's goroutine. It never blocks. Writing directly avoids the cost of waking another
+// goroutine for each message.
 func (l *lane) flush() {
 	l.mu.Lock()
 	if l.conn == nil || l.busy || len(l.queue) == 0 {
@@ -213,7 +215,7 @@ func (l *lane) flush() {
 	done, err := conn.TryWrite(l.encode(msgs))
 	clear(msgs)
 	if err != nil {
-		_ = conn.Close() // use detects the closed connection
+		_ = conn.Close() // lane.use notices that the connection is closed
 	}
 	l.mu.Lock()
 	l.busy = false
@@ -272,8 +274,8 @@ func (l *lane) drop() {
 	}
 }
 
-// maxReasons is the maximum number of distinct connection errors that a lane logs until it
-// reconnects.
+// maxReasons is the maximum number of distinct connection errors that a lane logs between
+// successful connections.
 const maxReasons = 8
 
 // run keeps the connection up until the peer's context ends.
@@ -297,7 +299,7 @@ func (l *lane) run() {
 			for _, g := range t.allGroups() {
 				g.handler.Unreachable(l.p.id)
 			}
-			continue // redial immediately, because a refusal shows that the process is dead
+			continue // redial immediately, because a refused connection is how a dead process is detected
 		}
 		if errors.Is(err, unix.ECONNREFUSED) {
 			l.p.refused(addr)
@@ -309,8 +311,8 @@ func (l *lane) run() {
 		case <-time.After(pause):
 		case <-ctx.Done():
 		}
-		// Back off even if the peer was reachable a moment ago: a removed node is rejected forever,
-		// and a dead process is still detected soon enough.
+		// Back off even if the peer was reachable a moment ago. If this node was removed, the peer
+		// rejects it forever, and a dead process is still detected soon enough.
 		pause = min(pause*3/2, t.cfg.RedialMax)
 	}
 }
@@ -333,11 +335,11 @@ func cause(err error) string {
 	}
 }
 
-// errMoved is the reason for closing the connection to a peer whose address has changed.
+// errMoved means that a connection was closed because the peer's address changed.
 var errMoved = errors.New("transport: the peer's address has changed")
 
-// use sends queued messages on the connection to addr until it breaks. The peer sends nothing on
-// it, so a read detects when it closes.
+// use sends queued messages on conn, a connection to addr, until it breaks. The peer never sends
+// data on it, so a read returns only when the connection closes.
 func (l *lane) use(conn *link.Conn, addr string) error {
 	broken := make(chan error, 1)
 	var reader sync.WaitGroup
@@ -390,8 +392,8 @@ func (l *lane) encode(msgs []queued) [][]byte {
 	return bufs
 }
 
-// appendFrame appends a message's frame to bufs and returns its length, 0 for a message that cannot
-// be sent.
+// appendFrame appends a message's frame to bufs, and also returns the frame's length. The length is
+// 0 if the message cannot be encoded.
 func (l *lane) appendFrame(bufs [][]byte, q *queued) ([][]byte, int) {
 	next, n, err := AppendFrame(bufs, q.g.id, &q.m)
 	if err != nil {

@@ -43,15 +43,15 @@ type Config struct {
 	// Dial connects to a node at an address and verifies the node's identity. If nothing is
 	// listening there, the error must wrap ECONNREFUSED.
 	Dial func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
-	// Paths, if not nil, tracks the health of the dialed and accepted connections. The transport
-	// drives its checks, and then requires DialUsual, which is like Dial but uses the normal
-	// segment size.
+	// Paths, if not nil, tracks the health of the dialed and accepted connections, and the
+	// transport polls it. DialUsual must then also be set. It is like Dial, but always uses
+	// full-size segments.
 	Paths     *link.Paths
 	DialUsual func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
-	// RedialMin and RedialMax are the pauses between attempts to connect; defaults 20 ms and 500
-	// ms.
+	// RedialMin and RedialMax bound the pause between connection attempts. The defaults are 20 ms
+	// and 500 ms.
 	RedialMin, RedialMax time.Duration
 }
 

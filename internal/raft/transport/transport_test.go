@@ -366,7 +366,7 @@ func TestAbsentPeerIsNotGone(t *testing.T) {
 		a.group.Send([]raftpb.Message{bulk})
 	}
 	if len(a.unreachable) == 0 {
-		t.Error("messages to nobody are not reported as lost")
+		t.Error("messages to an unreachable peer are not reported as lost")
 	}
 	if len(a.gone) > 0 {
 		t.Error("a peer that was never there is reported as dead")
@@ -477,7 +477,7 @@ func TestPeersAreAddedAndRemoved(t *testing.T) {
 	a, b, d := c.start(1, only), c.start(2, only), c.start(3, nil)
 	reach(t, a, b, beat)
 	if _, err := a.group.OpenSnapshot(t.Context(), 3); !errors.Is(err, ErrUnknownPeer) {
-		t.Errorf("a snapshot for a stranger: %v", err)
+		t.Errorf("snapshot for an unknown peer: %v", err)
 	}
 	a.SetPeers(c.addrs)
 	reach(t, a, d, heartbeat(1, 3))

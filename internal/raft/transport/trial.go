@@ -45,7 +45,8 @@ func (t *Transport) watch() {
 	}
 }
 
-// probe opens a test connection and, if that succeeds, has the stuck connections rebuilt.
+// probe opens a test connection to the peer. If that succeeds, it aborts the stuck connections so
+// that they are reopened.
 func (p *peer) probe() {
 	conn, err := p.t.find(p.ctx, p, p.t.cfg.Dial, p.address(), kindControl)
 	if err != nil {

@@ -25,7 +25,7 @@ const (
 	Volumes  = "volumes" // one directory per volume
 	Trash    = "trash"   // directories being deleted
 	Restored = "restore" // volumes being restored
-	Spool    = "spool"   // data that a running backup still has to add
+	Spool    = "spool"   // data that a running backup has yet to add to its archive
 	Adopted  = "adopt"   // user files being converted to a volume
 	Released = "release" // replicas that become plain directories when their volume is deleted
 	// Kept holds replicas that were replaced. They are not deleted, because the decision to replace
@@ -36,11 +36,13 @@ const (
 // GroupMark is an empty file that marks a directory as holding a failover group's volumes.
 const GroupMark = "holdfast-volumes"
 
-// HandleFile, in the directory of a failover group's volume, holds the number used in the volume's
-// file handles. It allows the volume to be read without its cluster.
+// HandleFile is the file that holds the number used in a volume's file handles, so that the volume
+// can be read without its cluster. It exists in the directory of each volume that belongs to a
+// failover group.
 const HandleFile = "handle"
 
-// stampFile, in the directory of a failover group's volume, identifies the volume.
+// stampFile is the file that identifies a volume. It exists in the directory of each volume that
+// belongs to a failover group.
 const stampFile = "stamp"
 
 // SetStamp durably records which volume a directory holds (cluster.Volume.Stamp).
@@ -107,8 +109,8 @@ func (d *Dir) Join(names ...string) string {
 	return filepath.Join(append([]string{d.Path}, names...)...)
 }
 
-// Volume returns a volume's directory, which is named after the volume's name (for readability) and
-// ID.
+// Volume returns the path of a volume's directory. The directory name consists of the volume's
+// name, for readability, and its ID.
 func (d *Dir) Volume(name string, id uint32) string {
 	return d.Join(Volumes, name+"-"+strconv.FormatUint(uint64(id), 10))
 }
@@ -155,8 +157,8 @@ func (d *Dir) ToTrash(dir, name string) error {
 }
 
 // EmptyTrash deletes the contents of the trash in the background, because a volume may hold many
-// files. run must run its argument in the background. Files that remain when ctx is canceled are
-// left for the next call.
+// files. The run function must call its argument asynchronously. Files that remain when ctx is
+// canceled are left for the next call.
 func (d *Dir) EmptyTrash(ctx context.Context, run func(f func())) error {
 	entries, err := os.ReadDir(d.Join(Trash))
 	if errors.Is(err, os.ErrNotExist) || len(entries) == 0 {
@@ -197,8 +199,8 @@ func removeAll(ctx context.Context, dir string) error {
 // adopt).
 const ReleaseMark = "to-release"
 
-// Release moves a replica's directory to where package adopt expects it, if it is marked to become
-// a plain directory.
+// Release checks whether a replica's directory contains ReleaseMark, and if so moves it to where
+// package adopt expects it.
 func (d *Dir) Release(dir string) (released bool, err error) {
 	if _, err := os.Lstat(filepath.Join(dir, ReleaseMark)); err != nil {
 		if errors.Is(err, os.ErrNotExist) {

@@ -14,9 +14,9 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Ledger is the durable list of Raft groups that this node has joined and has not been released
-// from. A group that is not listed may start without asking its peers for state that this node has
-// lost (replica.Config.Fresh). A listed group whose files are gone may not.
+// Ledger is the durable list of Raft groups that this node has joined and not yet left. For a group
+// that is not listed, the node may start as a new member (replica.Config.Fresh). For a listed group
+// whose files are gone, it must first recover the lost state from its peers.
 type Ledger struct {
 	file string
 	// Missing is set if the file does not exist, as on a node that has never run.
@@ -28,13 +28,12 @@ type Ledger struct {
 
 // Entry describes this node's membership in a group.
 type Entry struct {
-	// Since is the index of the cluster state at which the membership started. Older states do not
-	// include it.
+	// Since is the index of the first cluster state that includes this membership.
 	Since uint64 `json:"since"`
 	// Part is the generation of the member ID (cluster.Volume.Parts).
 	Part uint32 `json:"part"`
-	// Incarnation counts how often the node has rejoined the group without its files
-	// (replica.IncarnationStore).
+	// Incarnation is the number of times that the node has rejoined the group after losing its
+	// files (see replica.IncarnationStore).
 	Incarnation uint64 `json:"incarnation,omitempty"`
 }
 
@@ -56,8 +55,8 @@ func Load(data string) (*Ledger, error) {
 	return b, nil
 }
 
-// ErrMissing returns the startup error for a node that has run before but has no ledger file. The
-// file is written before any state from the cluster.
+// ErrMissing returns the startup error for a node that has run before but has no ledger file. This
+// cannot happen normally, because the ledger is written before any cluster state.
 func (b *Ledger) ErrMissing() error {
 	return fmt.Errorf("%s, which lists the volumes that this node is a member of, is missing although the node has run before, so the data directory is incomplete. Without it the node does not know what it has promised the other nodes: "+
 		"restore the file, or replace this node with a new machine using `holdfast node replace`", b.file)
@@ -94,8 +93,8 @@ func (i Incarnations) Incarnation() uint64 {
 	return p.Incarnation
 }
 
-// SetIncarnation implements replica.IncarnationStore. It ignores a group that is not in the ledger;
-// the next start records it.
+// SetIncarnation implements replica.IncarnationStore. It does nothing if the group is not in the
+// ledger yet; the group is recorded at the next start.
 func (i Incarnations) SetIncarnation(n uint64) error {
 	p, ok := i.ledger.Get(i.group)
 	if !ok {

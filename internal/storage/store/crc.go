@@ -11,9 +11,9 @@ const checksumBytes = 256 << 10
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// crcZeros returns the CRC-32C of data followed by n zero bytes, given the CRC of data, in time
-// proportional to log n. Appending one zero bit is a linear map over GF(2) on the CRC register; its
-// powers come by squaring (the method of zlib's crc32_combine).
+// crcZeros extends a CRC-32C by n zero bytes, in O(log n) time. Appending one zero bit is a linear
+// map over GF(2) on the CRC register, and the powers of that map are computed by repeated squaring,
+// as in zlib's crc32_combine.
 func crcZeros(crc uint32, n int64) uint32 {
 	if n <= 0 {
 		return crc
@@ -25,7 +25,8 @@ func crcZeros(crc uint32, n int64) uint32 {
 	}
 	square(&even, &odd) // two zero bits
 	square(&odd, &even) // four
-	// The register is inverted at both ends of a CRC; the map works on the register itself.
+	// A CRC inverts the register at the start and at the end. Undo that here, because the map
+	// applies to the raw register.
 	reg := ^crc
 	for n > 0 {
 		square(&even, &odd)

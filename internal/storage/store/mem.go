@@ -19,7 +19,7 @@ type Mem struct {
 	crashRoots []tree
 
 	objects      map[uint64]*memObject
-	synced       map[uint64]*memObject // state at the last SyncObjects, without pending
+	synced       map[uint64]*memObject // state at the last SyncObjects, excluding the pending changes
 	pending      []objectOp            // changes since then, oldest first
 	pendingBytes int
 }
@@ -207,8 +207,8 @@ func (m *Mem) ObjectChecksum(ctx context.Context, id uint64, size int64) (uint32
 	return ChecksumObject(ctx, m, id, size)
 }
 
-// FlipObject flips a bit of an object to simulate bit rot. Only overwriting repairs it; a sync or
-// crash does not. It reports whether there was data at off.
+// FlipObject flips a bit of an object to simulate bit rot, and reports whether there was data at
+// off. The damage survives syncs and crashes until the byte is overwritten.
 func (m *Mem) FlipObject(id uint64, off int64, bit uint) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()

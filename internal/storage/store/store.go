@@ -61,12 +61,12 @@ type Store interface {
 	TruncateObject(id uint64, size int64) error
 	// PunchObject makes [off, off+length) a hole without changing the object's length.
 	PunchObject(id uint64, off, length int64) error
-	// AllocateObject reserves space for [off, off+length) without changing content or, beyond the
-	// end, the length that readers see.
+	// AllocateObject reserves space for [off, off+length). It changes neither the content nor the
+	// length that readers see, even if the range extends past the end.
 	AllocateObject(id uint64, off, length int64) error
-	// SeekObject returns the first offset >= off that is in a hole (hole; the object's end counts
-	// as one) or holds data (!hole); ErrNoData if off is not before the object's end or no data
-	// follows.
+	// SeekObject returns the first offset at or after off that lies in a hole if hole is true, or
+	// that holds data if hole is false. The end of the object counts as a hole. It returns
+	// ErrNoData if off is at or past the end, or if no data follows.
 	SeekObject(id uint64, off int64, hole bool) (int64, error)
 	// RemoveObject deletes the object. It costs one rename; the space is reclaimed in the
 	// background. Removing a nonexistent object is not an error.
@@ -83,10 +83,10 @@ type Store interface {
 
 	// SnapshotMeta cheaply captures the current metadata. The caller must close the result.
 	SnapshotMeta() (MetaSnapshot, error)
-	// InstallMeta durably replaces all metadata with the contents of r, with last applied on top. r
-	// holds a stream written by MetaSnapshot.WriteTo; nothing past its end is read. A crash during
-	// the call leaves either the old or the new metadata, never a mixture. No other call may run
-	// concurrently, but earlier snapshots remain usable.
+	// InstallMeta durably replaces all metadata with the contents of r, and applies the batch last
+	// on top. r must hold a stream written by MetaSnapshot.WriteTo; nothing past the end of that
+	// stream is read. A crash during the call leaves either the old or the new metadata, never a
+	// mixture. No other call may run concurrently, but earlier snapshots remain usable.
 	InstallMeta(r io.Reader, last *Batch) error
 
 	// Space returns free and total bytes of the file system that holds the store.
@@ -98,7 +98,7 @@ type Store interface {
 type MetaSnapshot interface {
 	// Scan is like Store.Scan, but reads the frozen copy.
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
-	// WriteTo streams all metadata in a form that InstallMeta of any Store reads.
+	// WriteTo streams all metadata in a format that any Store's InstallMeta can read.
 	WriteTo(w io.Writer) (int64, error)
 	Close() error
 }

@@ -23,7 +23,8 @@ const (
 // ErrBadStream is returned by InstallMeta for a damaged or truncated stream.
 var ErrBadStream = errors.New("store: metadata stream is damaged")
 
-// StreamWriter writes the stream of MetaSnapshot.WriteTo, pair by pair, in the order of the keys.
+// StreamWriter writes key-value pairs in the format of MetaSnapshot.WriteTo. The pairs must be
+// added in key order.
 type StreamWriter struct {
 	w     io.Writer
 	buf   []byte

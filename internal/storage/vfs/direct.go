@@ -27,8 +27,9 @@ type Direct struct {
 	lastAt int64
 }
 
-// OpenDirect reopens a file from OS for direct I/O. It returns nil on failure, and on file systems
-// other than ext4 and XFS, which are known to keep direct writes coherent with the page cache.
+// OpenDirect reopens f, which must come from OS, for direct I/O. It returns nil on failure. It also
+// returns nil on file systems other than ext4 and XFS, because only those two are known to keep
+// direct writes coherent with the page cache.
 func OpenDirect(f File) (d *Direct) {
 	if file, ok := f.(*osFile); ok {
 		_ = file.raw.Control(func(fd uintptr) { d = openDirect(int(fd)) }) // fails if the file is closed
@@ -84,8 +85,9 @@ func (d *Direct) WriteZeros(off, length int64) error {
 }
 
 // WriteVSync is like File.WriteVSync for a write that ends on a page boundary. It returns
-// ErrNotDirect for other writes and if d is nil. The part of the first page before off is
-// rewritten, so only d may have changed that page since d was opened.
+// ErrNotDirect for other writes and if d is nil. If off is in the middle of a page, the start of
+// that page is rewritten, so the page must not have been changed other than through d since d was
+// opened.
 func (d *Direct) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if off%pageBytes+total(bufs) <= largeStage {
 		return d.write(bufs, off, unix.RWF_DSYNC)

@@ -16,12 +16,12 @@ func Exhausted(err error) bool {
 // exhaustedPause is the retry interval of Await.
 const exhaustedPause = 10 * time.Millisecond
 
-// awaiting counts the calls of Await that have failed and not yet succeeded.
+// awaiting is the number of Await calls that are currently retrying.
 var awaiting atomic.Int64
 
-// Await calls fn until its error is not Exhausted. Storage cannot skip an operation, so it waits
-// as it would for a slow disk, and another node takes over meanwhile. fn must be safe to repeat,
-// which a sync is not.
+// Await calls fn and retries as long as the error satisfies Exhausted. Storage cannot skip an
+// operation, so it waits as it would for a slow disk, and another node takes over in the meantime.
+// fn must be safe to repeat, so it must not be a sync.
 func Await[T any](fn func() (T, error)) (T, error) {
 	v, err := fn()
 	if err == nil || !Exhausted(err) {

@@ -68,8 +68,8 @@ func (osFS) Space(dir string) (free, total uint64, err error) {
 	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), nil
 }
 
-// osFile uses os.File where possible and its raw connection otherwise, so that a concurrent Close
-// can never make a call hit another file that reuses the descriptor.
+// osFile implements File. It accesses the descriptor only through os.File or its raw connection, so
+// that a call that races with Close can never affect another file that reuses the descriptor.
 type osFile struct {
 	*os.File
 	raw syscall.RawConn
@@ -130,7 +130,7 @@ func (f *osFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
 	if !errors.Is(err, unix.EOPNOTSUPP) && !errors.Is(err, unix.ENOSYS) {
 		return n, err
 	}
-	// Linux before 4.7, and Linux emulation layers.
+	// Fall back to a separate sync on Linux before 4.7 and on Linux emulation layers.
 	if n, err = f.WriteVAt(bufs, off); err == nil {
 		err = f.Sync()
 	}

@@ -14,8 +14,8 @@ type stage struct{ bytes []byte }
 
 const (
 	smallStage = 64 << 10
-	// largeStage is one huge page, if the kernel provides one, so the disk receives one segment
-	// instead of 512.
+	// largeStage is the size of a huge page. If the kernel provides one, the disk receives one
+	// contiguous segment instead of 512.
 	largeStage = 2 << 20
 )
 

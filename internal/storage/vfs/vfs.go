@@ -21,8 +21,9 @@ import (
 // after the offset.
 var ErrNoData = errors.New("vfs: no data beyond this offset")
 
-// FS is a file system. Names are slash-separated paths. Errors satisfy errors.Is with the values of
-// package io/fs and with syscall's (ENOSPC, EIO). All methods may be called concurrently.
+// FS is a file system. Names are slash-separated paths. Errors can be tested with errors.Is against
+// the errors of package io/fs and against syscall errors such as ENOSPC and EIO. All methods may be
+// called concurrently.
 type FS interface {
 	// Open opens an existing file for reading and writing.
 	Open(name string) (File, error)
@@ -67,8 +68,8 @@ type File interface {
 	// same system call if possible. Data written by other calls still needs Sync. An error has the
 	// same implications as an error from Sync.
 	WriteVSync(bufs [][]byte, off int64) (int64, error)
-	// Sync makes content and length durable (fdatasync). After an error nothing is known about what
-	// was written since the last success, and a second call that succeeds proves nothing.
+	// Sync makes the content and length durable (fdatasync). After an error, the state of all data
+	// written since the last successful call is unknown, even if a later call succeeds.
 	Sync() error
 	// Truncate sets the length.
 	Truncate(size int64) error
@@ -81,8 +82,8 @@ type File interface {
 	// SeekData returns the first offset >= off that may hold data, or ErrNoData if only a hole
 	// follows.
 	SeekData(off int64) (int64, error)
-	// SeekHole returns the first offset >= off that is in a hole; the end of the file counts as
-	// one. ErrNoData if off is beyond the end.
+	// SeekHole returns the first offset >= off that is in a hole. The end of the file counts as a
+	// hole. It returns ErrNoData if off is beyond the end.
 	SeekHole(off int64) (int64, error)
 	// Size returns the length in bytes.
 	Size() (int64, error)
@@ -136,8 +137,8 @@ func writeNew(fsys FS, name string, data []byte) error {
 }
 
 // MkdirDurable is like MkdirAll, but also makes the names of the directory and all its ancestors
-// durable. Existing directories may have been created by a process that died before syncing or
-// never synced.
+// durable. It does so even for existing directories, because the process that created them may not
+// have synced them.
 func MkdirDurable(fsys FS, dir string) error {
 	if err := fsys.MkdirAll(dir); err != nil {
 		return err
@@ -147,8 +148,9 @@ func MkdirDurable(fsys FS, dir string) error {
 		parents = append(parents, path.Dir(d))
 	}
 	for i := len(parents) - 1; i >= 0; i-- {
-		// We cannot have created names in a directory that we may not read, or in a higher ancestor
-		// that cannot be synced, as on a path through /proc/self/fd.
+		// Ignore errors from directories in which this process cannot have created an entry: those
+		// that it may not read, and ancestors above the parent that do not support syncing, such as
+		// /proc/self/fd.
 		err := fsys.SyncDir(parents[i])
 		if err != nil && !errors.Is(err, fs.ErrPermission) && (i == 0 || !errors.Is(err, syscall.EINVAL)) {
 			return err

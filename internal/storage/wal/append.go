@@ -12,17 +12,17 @@ import (
 
 // Batch is the input of one Append. It combines all queued Raft Readys, in order.
 type Batch struct {
-	// Entries are appended. An entry whose index is not greater than its predecessor's, in the log
-	// or in Entries, replaces the existing entries from that index on. The Log retains the Data
-	// slices, so the caller must not modify them.
+	// Entries are the entries to append. If an entry's index is not greater than that of the
+	// preceding entry, whether in the log or in this slice, it replaces all entries from that index
+	// on. The Log retains the Data slices, so the caller must not modify them.
 	Entries []raftpb.Entry
-	// Sums are stored without verification. An entry with a wrong checksum is reported as damaged
-	// when it is read.
+	// Sums holds precomputed checksums, which are stored without verification. An entry with a
+	// wrong checksum is reported as damaged when it is read.
 	Sums Sums
 	// HardState is the new hard state; the zero value leaves it unchanged. Commit never decreases.
 	HardState raftpb.HardState
-	// NoSync allows the write to be lost in a crash if it changes nothing but Commit. It is ignored
-	// if it changes more.
+	// NoSync skips the sync if the batch changes only Commit, so that the change may be lost in a
+	// crash. It is ignored for any other batch.
 	NoSync bool
 	// Cached indicates that the entries are likely to be read and belong in the page cache.
 	Cached bool
@@ -91,8 +91,8 @@ func (l *Log) Append(b Batch) error {
 	return nil
 }
 
-// appendFrames writes f, in parts if it is larger than a segment, makes it durable if needSync is
-// set, and publishes it to readers. All parts but the last keep the old commit index, so that no
+// appendFrames writes f, syncs it if needSync is set, and publishes it to readers. A frame larger
+// than a segment is split into parts. All parts but the last keep the old commit index, so that no
 // frame claims to commit entries that have not been written.
 func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 	// In the usual case of one part, neither list needs an allocation.
@@ -120,8 +120,8 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 		p, err := l.write(part, needSync && i == len(parts)-1)
 		if err != nil {
 			if i > 0 && l.Err() == nil {
-				// Entries that are in the file must also be in the index. Appending f again
-				// replaces them.
+				// Publish the parts already written, because entries in the file must also be in
+				// the index. A retry of f replaces them.
 				part.entries, part.hard.Commit = f.entries[:len(l.locs)], old.Commit
 				l.publish(part, where)
 			}
@@ -240,8 +240,9 @@ func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.
 	return append(parts, entries[start:]), nil
 }
 
-// lastBytes is reserved at the end of a segment for the frame that Close writes and for a frame
-// that releases segments. On a full disk there is no other segment for them.
+// lastBytes is the space reserved at the end of each segment for two empty frames: the one that
+// Close writes and one that releases segments. On a full disk, a new segment cannot be created for
+// them.
 const lastBytes = 2 * frameHeaderBytes
 
 // maxFrameBytes returns the length of the longest frame that fits in a new segment of size bytes.
@@ -317,7 +318,7 @@ func (l *Log) put(durable bool) (int64, error) {
 		}
 		l.active.cached = true
 	}
-	l.closeDirect() // its copy of the last page would miss this write
+	l.closeDirect() // this write would make the direct writer's copy of the last page stale
 	if durable {
 		return l.active.file.WriteVSync(l.gather, l.end)
 	}
@@ -381,8 +382,8 @@ func (l *Log) sync() error {
 	return nil
 }
 
-// recordSync records that a call started at start has made the active segment fully durable.
-// writeMu must be held.
+// recordSync records that the active segment is fully durable after a sync that began at the given
+// time. writeMu must be held.
 func (l *Log) recordSync(start time.Time) {
 	took := l.opts.Now().Sub(start)
 	l.synced = l.end

@@ -11,7 +11,7 @@ import (
 type cache struct {
 	limit   int64
 	bytes   int64
-	entries []raftpb.Entry // consecutive; the last one is the last of the log
+	entries []raftpb.Entry // consecutive entries, ending with the log's last entry
 }
 
 // entryOverhead is the approximate cost of an entry in memory and on disk, excluding its data.
@@ -72,9 +72,10 @@ func (c *cache) from(index uint64) []raftpb.Entry {
 
 func isReleasable(e *raftpb.Entry) bool { return len(e.Data) >= buffers.MinBytes }
 
-// Release passes the data of the large cached entries in (after, upTo] to reuse, which must not
-// call the Log. From then on, those entries and all earlier entries are read from disk. Callers of
-// Outline must ensure that the data is no longer referenced.
+// Release evicts the large cached entries in (after, upTo], along with all earlier entries, so that
+// they are read from disk from then on. It passes the buffers of the large entries to reuse, which
+// must not call the Log. The caller must ensure that no result of Outline still refers to those
+// buffers.
 func (l *Log) Release(after, upTo uint64, reuse func(data []byte)) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,7 +15,7 @@ import (
 
 var crashRuns = flag.Int("crash.runs", 200, "runs of TestCrashes, each with many crashes")
 
-// model is what the log should hold.
+// model is the expected content of the log.
 type model struct {
 	entries map[uint64]raftpb.Entry // includes entries before first until they are known to be gone
 	first   uint64

@@ -19,13 +19,13 @@ var (
 	ErrTooLarge = errors.New("wal: entry is larger than a segment")
 	// ErrClosed is returned after Close.
 	ErrClosed = errors.New("wal: log is closed")
-	// ErrFailed matches every error after a write or sync has failed; the Log is unusable from then
-	// on. Running out of space is not such a failure.
+	// ErrFailed matches, in errors.Is, every error returned after a write or sync has failed. The
+	// Log is unusable from then on. Running out of space does not count as such a failure.
 	ErrFailed = errors.New("wal: log has failed")
 )
 
-// CorruptError reports that the durable part of a log differs from what was written. The replica
-// cannot know what it has promised, so it must no longer participate in its group.
+// CorruptError reports that the durable part of a log differs from the data that was written. The
+// replica cannot know what it has promised, so it must no longer participate in its group.
 type CorruptError struct {
 	File   string // path of the segment
 	Offset int64  // offset in the segment

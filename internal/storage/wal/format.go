@@ -116,8 +116,8 @@ func frameChecksum(b []byte) uint32 {
 	return crc32.Update(checksum(b[:20]), castagnoli, b[24:frameHeaderBytes])
 }
 
-// decodeFrameHeader decodes the frame header b, which was found at offset off of a segment with the
-// given salt whose file has size bytes. It reports whether b is a header that was written there.
+// decodeFrameHeader decodes the frame header b, read at offset off of a segment with the given salt
+// and size. It reports whether b is a valid header for that segment and offset.
 func decodeFrameHeader(b []byte, salt uint64, off, size int64) (frameHeader, bool) {
 	le := binary.LittleEndian
 	if len(b) < frameHeaderBytes || le.Uint64(b[0:]) != salt || le.Uint64(b[8:]) != uint64(off) ||

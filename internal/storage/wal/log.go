@@ -89,7 +89,7 @@ type Log struct {
 	synced    int64       // active is durable up to this offset
 	prevEnd   int64       // end of the frames in the segment before active
 	rotate    bool        // the next frame goes to a new segment
-	refused   bool        // a frame that failed for lack of space may be at end
+	refused   bool        // a write failed for lack of space and may have left a partial frame at offset end
 	closed    bool        // the last frame on disk has flagClosed
 	cached    bool        // Batch.Cached of the last append
 	header    []byte      // scratch: frame header and descriptors
@@ -102,15 +102,15 @@ type Log struct {
 	spares    []spare
 	nextSpare uint64 // number for the next spare's name; never in use
 	limit     int64  // see LimitBytes; 0: none
-	aside     int    // spares that an append needs now
+	aside     int    // number of spares reserved for the append in progress
 
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
 
-	// wanted is the number of bytes still to be written through the page cache because Complete had
-	// to read from disk.
+	// wanted is the number of bytes that must still be written through the page cache rather than
+	// directly. Complete resets it whenever it has to read from disk.
 	wanted atomic.Int64
 
-	hurry atomic.Bool // an append waits for the segment being prepared
+	hurry atomic.Bool // an append is waiting for the segment that is being prepared
 
 	requests chan uint64        // sequence numbers of segments to prepare; nil with SyncPrepare
 	prepared chan prepareResult // results of the requests
@@ -136,7 +136,7 @@ type Stats struct {
 	Segments              int   // in use, the active one included
 	SegmentBytes          int64 // disk space of the segments in use
 	Spares                int   // former segments kept for reuse
-	SpareBytes            int64 // disk space of each spare, and of new segments when the log has grown
+	SpareBytes            int64 // size of each spare, which is also the size of new segments once the log has grown
 	NextBytes             int64 // disk space of the segment prepared in advance
 	CacheBytes            int64 // data of entries held in memory
 	Appends               uint64
@@ -207,7 +207,8 @@ func (l *Log) Close() error {
 	return errors.Join(err, l.closeFiles())
 }
 
-// writeClosed appends the frame that shows the next Open that no frame can be torn.
+// writeClosed appends a frame with flagClosed, which proves to the next Open that no earlier frame
+// is torn.
 func (l *Log) writeClosed() error {
 	if l.closed {
 		return l.sync()

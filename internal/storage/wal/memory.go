@@ -6,8 +6,8 @@ import (
 	"sync"
 )
 
-// Memory bounds the combined cache size of a process's logs (Options.Memory). The logs least
-// recently appended to are evicted first.
+// Memory bounds the combined cache size of a process's logs (see Options.Memory). Entries are
+// evicted first from the log that has gone longest without an append.
 type Memory struct {
 	limit int64
 

@@ -20,9 +20,10 @@ func isOutlined(e raftpb.Entry) bool {
 // IsOutline reports whether entries need Complete.
 func IsOutline(entries []raftpb.Entry) bool { return slices.ContainsFunc(entries, isOutlined) }
 
-// Outline is like Entries, for callers that must not wait for the disk. For a normal entry that is
-// not in memory, Data has the right length but must not be accessed; see Complete. Membership
-// changes, which are rare, are read from disk. Cached data is valid until it is released.
+// Outline is like Entries, for callers that must not wait for the disk. If a normal entry is not in
+// memory, its Data is a placeholder that has the right length but must not be accessed; Complete
+// fills it in. Membership changes, which are rare, are still read from disk. Cached data remains
+// valid until Release evicts it.
 func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	entries, reads, err := l.plan(lo, hi, maxBytes, false)
 	if err != nil {
@@ -45,9 +46,9 @@ func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	return entries, nil
 }
 
-// Complete returns consecutive entries with the data that Outline omitted. It does not modify its
-// argument. It returns the same errors as Entries, and ErrUnavailable if an entry has been replaced
-// in the meantime.
+// Complete returns entries with the placeholders from Outline replaced by the real data. The
+// entries must be consecutive, and the argument is not modified. It returns the same errors as
+// Entries, and ErrUnavailable if an entry has been replaced in the meantime.
 func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	first, last := slices.IndexFunc(entries, isOutlined), len(entries)-1
 	if first < 0 {

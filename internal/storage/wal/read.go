@@ -80,8 +80,9 @@ type segmentRead struct {
 	at   int // position of the first entry in the result
 }
 
-// plan returns the result of Entries, without the data that must be read from disk. If lasting is
-// set, the data remains valid after a Release.
+// plan returns the requested entries with any cached data filled in, and the disk reads needed for
+// the rest. If lasting is set, large cached data is copied so that it remains valid after a
+// Release.
 func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []segmentRead, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
@@ -144,8 +145,8 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 	return entries, reads
 }
 
-// cutReads drops the reads from index cached on, which are in the cache. It copies the remaining
-// locations, because the index may change once the lock is released.
+// cutReads removes the cached entries (those with an index >= cached) from reads. It copies the
+// remaining locations, because the log's index may change once the lock is released.
 func cutReads(reads []segmentRead, lo, cached uint64) []segmentRead {
 	out := reads[:0]
 	for _, r := range reads {
@@ -169,7 +170,7 @@ func (e *errChecksum) Error() string {
 	return fmt.Sprintf("the checksum of entry %d does not match", e.index)
 }
 
-// into reads the data of entries.
+// into reads the data from the segment into entries and verifies its checksums.
 func (r *segmentRead) into(entries []raftpb.Entry) error {
 	for len(entries) > 0 {
 		n := spanOf(r.locs)
@@ -212,7 +213,7 @@ func spanOf(locs []loc) int {
 }
 
 // explain returns the error for a failed read of seg. If the segment was recycled in the meantime,
-// the entries are simply compacted.
+// that error is ErrCompacted.
 func (l *Log) explain(seg *segment, err error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()

@@ -11,10 +11,10 @@ import (
 // conclude.
 type recovery struct {
 	*Log
-	ends  []int64     // by segment: end of its intact frames
-	tail  int         // the last segment with a frame, or -1
+	ends  []int64     // for each segment, the offset at which its intact frames end
+	tail  int         // position in segs of the last non-empty segment, or -1
 	last  frameHeader // header of the last intact frame
-	known bool        // Log.last is known, as opposed to lying before the oldest segment
+	known bool        // whether Log.last is known; false while the entries that determine it lie before the oldest segment
 }
 
 // recover loads the contents of the directory and prepares the Log for writing.
@@ -206,8 +206,8 @@ func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) e
 }
 
 // checkTail looks for frames past the end of the log. It returns an error if one of them proves
-// that the bad frame at the end was durable. It reports whether the last segment with frames has
-// other frames past the end.
+// that the bad frame at the end was once durable. Otherwise it reports whether stale frames remain
+// in the last non-empty segment.
 func (r *recovery) checkTail() (leftovers bool, err error) {
 	if r.tail < 0 && len(r.segs) > 0 && r.segs[0].seq > 1 {
 		return false, &CorruptError{r.segs[0].name, segmentHeaderBytes, "no intact frame found, but earlier segments have been released"}
@@ -276,13 +276,13 @@ func (r *recovery) checkState() error {
 	return nil
 }
 
-// startWriting makes the recovered data durable and activates the last segment with frames. Later
-// segments are empty and become spares, because the remains of a torn write must never follow a new
+// startWriting makes the recovered data durable and activates the last non-empty segment. Any later
+// segments become spares, because the remains of a torn write in them must never follow a new
 // frame.
 func (r *recovery) startWriting() error {
 	r.dirMu.Lock()
 	unused := slices.Clone(r.segs[r.tail+1:])
-	slices.Reverse(unused) // newest first, to leave no gap (the same reason that retire normally takes the oldest first)
+	slices.Reverse(unused) // retire the newest first, so that a crash leaves no gap in the numbering
 	r.segs = r.segs[:r.tail+1]
 	err := r.retire(unused)
 	r.dirMu.Unlock()

@@ -18,7 +18,7 @@ type scanner struct {
 	file vfs.File
 	size int64
 	salt uint64
-	buf  []byte // file contents starting at offset at
+	buf  []byte // buffered file contents; at is the offset of the first byte
 	at   int64
 }
 

@@ -52,7 +52,7 @@ func (l *Log) segmentName(seq uint64) string {
 	return path.Join(l.dir, fmt.Sprintf("%016x%s", seq, segmentSuffix))
 }
 
-// parseName returns the number in a name of 16 digits and suffix.
+// parseName parses a file name that consists of 16 hex digits followed by suffix.
 func parseName(name, suffix string) (uint64, bool) {
 	digits, ok := strings.CutSuffix(name, suffix)
 	if !ok || len(digits) != 16 {
@@ -186,8 +186,8 @@ func (l *Log) returnSpare(s spare) error {
 	return errors.Join(s.file.Close(), l.fs.Remove(s.name))
 }
 
-// newSalt returns a nonzero random number, because unused parts of files are zero. dirMu must be
-// held.
+// newSalt returns a random salt. It is never zero, because unused parts of a file read as zeros.
+// dirMu must be held.
 func (l *Log) newSalt() uint64 {
 	for {
 		if salt := l.opts.Rand(); salt != 0 {
@@ -234,17 +234,17 @@ func (l *Log) newSpare(size int64) (spare, error) {
 	return s, nil
 }
 
-// Write and sync sizes for filling a new file. They are small enough that appends do not queue long
-// behind them, and large enough that the file system's journal is not committed constantly.
+// These are the write size and the sync interval for filling a new file. They are small enough not
+// to delay appends for long, and large enough to avoid constant commits of the file system's
+// journal.
 const (
 	fillBytes     = 1 << 20
 	fillSyncBytes = 8 << 20
 )
 
-// fill writes every block of a new file once. After a write to space that is only reserved,
-// fdatasync must also persist the file system metadata that marks the space as written, which takes
-// nearly twice as long (on ext4, with or without a journal). fill stops early if an append is
-// waiting for the file.
+// fill writes zeros to every block of a new file to speed up later syncs. The first write to
+// preallocated space changes file system metadata, which makes fdatasync take nearly twice as long
+// (on ext4, with or without a journal). fill stops early if an append is waiting for the file.
 func (l *Log) fill(f vfs.File, size int64) error {
 	if l.opts.SyncPrepare {
 		return nil // a simulated disk has no such metadata
@@ -270,8 +270,9 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	return nil // prepare syncs the rest
 }
 
-// retire removes segments that have left the log from the directory, oldest first, so that a crash
-// leaves no gap. dirMu must be held.
+// retire turns segments that are no longer part of the log into spares, or deletes them. The caller
+// must order segs so that a crash leaves no gap in the numbering, normally oldest first. dirMu must
+// be held.
 func (l *Log) retire(segs []*segment) error {
 	most := l.maxSpares()
 	for _, s := range segs {

@@ -58,7 +58,7 @@ func (l *Log) reserveSpares(n int) (release func(), err error) {
 	}, nil
 }
 
-// dropSpares removes all spares but the first keep. dirMu is held.
+// dropSpares removes spares until at most keep remain. dirMu must be held.
 func (l *Log) dropSpares(keep int) error {
 	if len(l.spares) <= keep {
 		return nil
@@ -85,7 +85,7 @@ func (l *Log) normalSpares() int {
 	return int(min(max(left, 1), int64(l.opts.Spares)))
 }
 
-// SegmentEnd describes the extent of a segment.
+// SegmentEnd holds the last index and the size of a segment.
 type SegmentEnd struct {
 	Last  uint64 // the index of its last entry
 	Bytes int64  // its disk space

@@ -6,7 +6,8 @@ type Sum struct {
 	CRC  uint32
 }
 
-// Sums are the checksums of a few large entries, which need not be computed again.
+// Sums holds precomputed checksums for a few large entries, so that Append does not have to compute
+// them again.
 type Sums []Sum
 
 // Compute adds the checksum of data.

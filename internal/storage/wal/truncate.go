@@ -6,9 +6,9 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 )
 
-// TruncatePrefix discards the entries up to index. FirstIndex becomes index+1, and segments that
-// hold no later entries are recycled. The term of index remains available. After a crash FirstIndex
-// may be lower again, but only down to entries that still exist.
+// TruncatePrefix discards the entries up to and including index. FirstIndex becomes index+1, and
+// segments that hold no later entries are recycled. The term of index remains available. A crash
+// may undo the truncation, but only for entries that are still on disk.
 func (l *Log) TruncatePrefix(index uint64) error {
 	if err := l.truncateTo(index); err != nil {
 		return err
@@ -93,9 +93,9 @@ func (l *Log) recycle() error {
 	return nil
 }
 
-// Reset drops all entries and continues the log after (index, term), the last entry that a snapshot
-// covers. If they are lower, it also raises Commit to index, and Term to term with no vote. It is
-// atomic.
+// Reset atomically drops all entries and continues the log after (index, term), the last entry that
+// a snapshot covers. It also raises Commit to index. If Term is lower than term, Reset raises it
+// and clears the vote.
 func (l *Log) Reset(index, term uint64) error {
 	if err := l.resetTo(point{index, term}); err != nil {
 		return err

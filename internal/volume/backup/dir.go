@@ -113,8 +113,9 @@ func (f Dir) List(volume string) ([]File, error) {
 	return files, nil
 }
 
-// Unusable returns an error for each file that is truncated, damaged at either end, or unreadable.
-// The other methods ignore such files and never remove them, so the caller should warn about them.
+// Unusable returns an error for each file that is truncated or unreadable, or has a damaged header
+// or end record. The other methods ignore such files and never remove them, so the caller should
+// warn about them.
 func (f Dir) Unusable() []error {
 	_, unusable, _ := f.all() // the other methods report a directory that cannot be read
 	return unusable
@@ -188,8 +189,8 @@ func Files(paths ...string) ([]File, error) {
 }
 
 // Chain returns the backups needed to restore the volume to index, starting with the full backup.
-// An index of 0 selects the newest. The index of the last backup is the Since of the next backup in
-// the chain.
+// An index of 0 selects the newest backup. To extend the chain, use the Index of its last backup as
+// Options.Since.
 func (f Dir) Chain(volume string, index uint64) ([]File, error) {
 	files, err := f.List(volume)
 	if err != nil {
@@ -238,10 +239,10 @@ func atIndex(index uint64) string {
 	return fmt.Sprintf(" at %d", index)
 }
 
-// newest returns the newest backup, or the backup at index if that is not 0, or nil if there is
-// none. Backups are ordered by index, but indexes restart when a volume is recreated under the same
-// name, so time decides which volume is the later one. A full backup is preferred to an incremental
-// backup at the same index.
+// newest returns the backup at index, or the newest backup if index is 0. It returns nil if there
+// is none. Indexes restart when a volume is recreated under the same name, so newest first uses
+// timestamps to find the most recent volume and then picks its highest index. A full backup is
+// preferred to an incremental backup at the same index.
 func newest(files []File, index uint64) *File {
 	var latest, found *File
 	for i := range files {
@@ -259,10 +260,10 @@ func newest(files []File, index uint64) *File {
 	return found
 }
 
-// Prune keeps the newest keep full backups of a volume and their incremental backups, and removes
-// the rest. The newest backup and the backups it depends on are always kept, regardless of
-// timestamps. Prune orders by time rather than by index, because indexes restart when a volume is
-// recreated under the same name.
+// Prune removes a volume's old backups. It retains the most recent full backups, up to the number
+// given by keep, along with their incremental backups. The backup passed as newest and its bases
+// are always retained, regardless of timestamps. Prune orders by time rather than by index, because
+// indexes restart when a volume is recreated under the same name.
 func (f Dir) Prune(newest *File, keep int) (removed []File, err error) {
 	files, err := f.List(newest.Volume)
 	if err != nil {

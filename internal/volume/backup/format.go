@@ -58,8 +58,8 @@ type Header struct {
 	Begun     time.Time `json:"begun"`
 	// Exports are the paths that clients could mount.
 	Exports []string `json:"exports,omitempty"`
-	// AsIs is set if it was unknown whether the replica that was read was the newest. The backup
-	// contains all changes acknowledged before that time.
+	// AsIs is nonzero if the backup was taken from a replica that was not known to be up to date.
+	// The backup then contains at least the changes acknowledged before this time.
 	AsIs time.Time `json:"asIs,omitzero"`
 }
 
@@ -77,7 +77,7 @@ func (h *Header) sameVolume(o *Header) bool {
 	return h.VolumeID == o.VolumeID && h.Cluster == o.Cluster && (h.ClusterID == o.ClusterID || h.ClusterID == "" || o.ClusterID == "")
 }
 
-// Full reports whether the backup needs no other.
+// Full reports whether this is a full backup rather than an incremental one.
 func (h *Header) Full() bool { return h.Since == 0 }
 
 // String returns a human-readable summary.
@@ -117,7 +117,7 @@ func appendPiece(b []byte, p *volume.Piece) []byte {
 	return endRecord(b, at, byte(p.Kind))
 }
 
-// decodePiece is the inverse of appendPiece, for the body alone. The piece aliases it.
+// decodePiece decodes the body of a record written by appendPiece. p.Key and p.Data alias body.
 func decodePiece(kind byte, body []byte, p *volume.Piece) error {
 	var fields [4]uint64
 	for i := range fields {

@@ -14,8 +14,8 @@ import (
 // incomingPrefix is the name prefix of files that are being written. It is followed by digits.
 const incomingPrefix = ".incoming-"
 
-// incoming is a file that is being written and gets its final name once it is complete. The writer
-// holds a lock (flock), which is released when the process exits, so other processes can
+// incoming is a backup file that is still being written under a temporary name. The writer holds a
+// flock on it, which the kernel releases when the process exits. Other processes can thus
 // distinguish an abandoned file from one in progress. On file systems without locks, no file is
 // considered abandoned.
 type incoming struct {

@@ -80,8 +80,8 @@ func restorePart(ctx context.Context, in *Reader, out *volume.Restorer) error {
 	}
 }
 
-// follows returns an error if a backup does not continue the previous backup. before.Index is 0 if
-// there is none.
+// follows returns an error unless the backup with header h continues the preceding backup. For the
+// first backup of a chain, before.Index is 0.
 func follows(before *Summary, h *Header) error {
 	switch {
 	case before.Index == 0 && h.Full():

@@ -26,7 +26,7 @@ type spool struct {
 	mem, spare []byte
 	file       *os.File
 	head, tail int64 // range of the data in the file
-	chunks     []int // lengths of the writes to the file, each of whole records
+	chunks     []int // length of each write to the file; each write holds whole records
 	pieces     uint64
 	in, out    int64 // total bytes added and removed
 	err        error
@@ -74,8 +74,8 @@ func (s *spool) spillLocked() error {
 	return nil
 }
 
-// drain passes to fn, in order, the records that were spooled before the call, up to about limit
-// bytes.
+// drain calls fn, in order, with the records that were spooled before the call. It stops after
+// about limit bytes.
 func (s *spool) drain(limit int64, fn func(records []byte) error) error {
 	s.mu.Lock()
 	until := s.in
@@ -94,8 +94,8 @@ func (s *spool) drain(limit int64, fn func(records []byte) error) error {
 	}
 }
 
-// next removes and returns the oldest records, or nil if all records up to until have been removed.
-// They are valid until the next call.
+// next removes and returns the oldest records, which are valid until the next call. It returns nil
+// once the total number of bytes removed has reached the value of until.
 func (s *spool) next(until int64) ([]byte, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()

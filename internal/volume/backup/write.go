@@ -19,23 +19,23 @@ import (
 // DefaultSpoolBytes is the default of Options.SpoolBytes.
 const DefaultSpoolBytes = 4 << 30
 
-// drainBytes is the amount moved from the spool to the stream after each piece of an object. A
-// piece is half that size, so however fast clients write, reading the objects takes at most three
-// times as long as on an idle volume.
+// drainBytes is the amount of data moved from the spool to the stream after each piece of an
+// object. It is twice the size of a piece, so reading the objects takes at most three times as long
+// as on an idle volume, no matter how fast clients write.
 const drainBytes = 512 << 10
 
 // Options specify the contents and resource limits of a backup.
 type Options struct {
-	// Cluster is the name of the cluster, and ClusterID its number, for the header.
+	// Cluster and ClusterID are the cluster's name and ID, which are recorded in the header.
 	Cluster, ClusterID string
-	// Exports is Header.Exports.
+	// See Header.Exports.
 	Exports []string
 	// Since is the index of the base backup, or 0 for a full backup.
 	Since uint64
 	// After is an index that the replica must have applied before the backup starts; see the
 	// package documentation.
 	After uint64
-	// AsIs is Header.AsIs.
+	// See Header.AsIs.
 	AsIs time.Time
 	// SpoolDir is the directory for unsent changes, on a disk with SpoolBytes to spare. The default
 	// is the system's temporary directory.
@@ -44,8 +44,8 @@ type Options struct {
 	SpoolBytes int64
 }
 
-// ErrNothing is returned by Write if the log holds nothing after Options.Since. That cannot happen
-// if Options.After is the index of the backup's own mark.
+// ErrNothing is returned by Write if no entry has been applied after Options.Since. That cannot
+// happen if Options.After is the index of a volume.EntryMark proposed for this backup.
 var ErrNothing = errors.New("backup: nothing has changed since the base backup")
 
 // Write writes a backup of v to w and returns its summary. It may take hours. Only one backup at a

@@ -106,7 +106,7 @@ type Client interface {
 	Root() Handle
 	// GetAttr returns the attributes of an object.
 	GetAttr(ctx context.Context, h Handle) (Attr, error)
-	// SetAttr changes those attributes that are set in set.
+	// SetAttr changes the attributes that are specified in set.
 	SetAttr(ctx context.Context, h Handle, set SetAttr) error
 	// Lookup finds a name in a directory.
 	Lookup(ctx context.Context, dir Handle, name string) (Handle, Attr, error)
@@ -120,12 +120,12 @@ type Client interface {
 	Rmdir(ctx context.Context, dir Handle, name string) error
 	// Rename renames an entry, replacing any existing target.
 	Rename(ctx context.Context, from Handle, oldName string, to Handle, newName string) error
-	// ReadDir calls fn for each entry but "." and ".." until it returns an error, which ReadDir
-	// returns too. With attrs, DirEntry.Attr is filled (READDIRPLUS in version 3).
+	// ReadDir calls fn for each entry except "." and "..". If fn returns an error, ReadDir stops
+	// and returns it. If attrs is set, DirEntry.Attr is filled in (READDIRPLUS in version 3).
 	ReadDir(ctx context.Context, dir Handle, attrs bool, fn func(DirEntry) error) error
 	// Stats returns the client's counters.
 	Stats() Stats
-	// Close releases the client's state on the server, as far as ctx allows, and closes the
+	// Close releases the client's state on the server, unless ctx is done first, and closes the
 	// connection.
 	Close(ctx context.Context) error
 }
@@ -142,7 +142,7 @@ type File interface {
 	// Commit makes earlier unstable writes stable. It returns ErrVerifierChanged if the server may
 	// have lost some.
 	Commit(ctx context.Context) error
-	// Close releases the open, if the protocol has opens.
+	// Close closes the file on the server. In version 3, which has no open state, it does nothing.
 	Close(ctx context.Context) error
 }
 

@@ -65,8 +65,8 @@ func (s Status) Error() string {
 	return fmt.Sprintf("NFS status %d", uint32(s))
 }
 
-// lostState reports whether the status implies lost server state, assuming that the client renews
-// its lease.
+// lostState reports whether the status means that the server has lost state, assuming that the
+// client has kept renewing its lease.
 func (s Status) lostState() bool {
 	switch s {
 	case ErrStale, ErrExpired, ErrStaleClientID, ErrStaleStateID, ErrBadStateID, ErrAdminRevoked, ErrBadSession, ErrDeadSession,

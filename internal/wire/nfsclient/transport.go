@@ -41,8 +41,8 @@ func (c *counters) snapshot() Stats {
 	}
 }
 
-// xids numbers the calls of all clients in this process, because a version 3 server distinguishes
-// clients only by address, which they share.
+// xids generates the XIDs for all clients in this process. They share one counter because a version
+// 3 server tells clients apart only by their IP address, which is the same for all of them.
 var xids atomic.Uint32
 
 func init() {
@@ -113,7 +113,7 @@ func (t *transport) connect(ctx context.Context) (*rpc.Conn, error) {
 		t.mu.Lock()
 		t.dialing = nil
 		if end, ends := ctx.Deadline(); ctx.Err() == nil && (!ends || time.Now().Before(end)) {
-			t.dialErr = err // otherwise the error only reflects our own deadline, which the dial may notice before ctx does
+			t.dialErr = err // keep the previous error if ctx's deadline caused this one; the dial may notice the deadline before ctx does
 		}
 		err = t.dialErr
 		t.mu.Unlock()
@@ -162,8 +162,8 @@ func (t *transport) dial(ctx context.Context, wait time.Duration) error {
 	return nil
 }
 
-// answered records that the server is responding, so that the next connection loss is followed by
-// an immediate attempt.
+// answered resets the back-off after a reply, so that the next lost connection is redialed
+// immediately.
 func (t *transport) answered() {
 	t.mu.Lock()
 	t.dials = 0
@@ -254,7 +254,8 @@ func (f *flight) done() {
 	if f.pending != nil {
 		f.pending.Free()
 	}
-	// An earlier connection may still be reading from the record.
+	// If the request was resent, an earlier connection may still be reading the record, so its
+	// buffer cannot be reused.
 	if f.sent == 1 {
 		buffers.put(f.record)
 	}

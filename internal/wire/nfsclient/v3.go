@@ -321,7 +321,7 @@ func (v *V3) readDirOnce(ctx context.Context, dir Handle, attrs bool, cookie uin
 	return batch, eof, err
 }
 
-// v3File is a File of version 3: a handle.
+// v3File is an NFSv3 File. It is only a handle, because version 3 has no open state.
 type v3File struct {
 	v      *V3
 	handle Handle

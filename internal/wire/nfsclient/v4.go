@@ -195,7 +195,7 @@ func (v *V4) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (h
 	return h, err
 }
 
-// Remove removes a name, of a file or an empty directory: version 4 has one operation for both.
+// Remove removes a file or an empty directory. Version 4 has a single operation for both.
 func (v *V4) Remove(ctx context.Context, dir Handle, name string) error {
 	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
 		c.putFH(dir)
@@ -204,7 +204,7 @@ func (v *V4) Remove(ctx context.Context, dir Handle, name string) error {
 	}, parse: func(r *results) error { return r.skip(opPutFH, opRemove) }})
 }
 
-// Rmdir is Remove.
+// Rmdir is the same as Remove.
 func (v *V4) Rmdir(ctx context.Context, dir Handle, name string) error {
 	return v.Remove(ctx, dir, name)
 }

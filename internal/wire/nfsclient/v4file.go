@@ -130,7 +130,7 @@ func (f *V4File) parseOpen(r *results) (err error) {
 // Handle returns the file's handle.
 func (f *V4File) Handle() Handle { return f.handle }
 
-// Close closes the open; locks under it are released by the server.
+// Close closes the file. The server releases any locks acquired through it.
 func (f *V4File) Close(ctx context.Context) error {
 	return f.v.session.do(ctx, request{mutates: true, build: func(c *compound) {
 		c.putFH(f.handle)
@@ -213,7 +213,7 @@ const (
 // ToEnd is the length of a range that reaches to the end of the file, however long it grows.
 const ToEnd = math.MaxUint64
 
-// Lock acquires a byte-range lock for owner, a name within this client. It returns ErrDenied if
+// Lock acquires a byte-range lock for owner, a name local to this client. It returns ErrDenied if
 // another owner holds a conflicting lock.
 func (f *V4File) Lock(ctx context.Context, owner string, typ LockType, off, length uint64) error {
 	f.mu.Lock()
@@ -251,7 +251,8 @@ func (f *V4File) Lock(ctx context.Context, owner string, typ LockType, off, leng
 	return err
 }
 
-// TestLock reports whether owner could take a lock (LOCKT): nil, or ErrDenied. It changes nothing.
+// TestLock sends LOCKT. It returns nil if owner could take the lock, and ErrDenied if not. It
+// changes nothing.
 func (f *V4File) TestLock(ctx context.Context, owner string, typ LockType, off, length uint64) error {
 	return f.v.session.do(ctx, request{build: func(c *compound) {
 		c.putFH(f.handle)

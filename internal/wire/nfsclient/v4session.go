@@ -17,7 +17,8 @@ import (
 // Flags of EXCHANGE_ID, CREATE_SESSION and SEQUENCE (RFC 8881 sections 18.35, 18.36 and 18.46).
 const (
 	exchangeNonPNFS = 0x10000
-	// seqLostState: EXPIRED_ALL_STATE_REVOKED, EXPIRED_SOME_STATE_REVOKED, ADMIN_STATE_REVOKED,
+	// seqLostState is the mask of the SEQUENCE flags that indicate lost state:
+	// EXPIRED_ALL_STATE_REVOKED, EXPIRED_SOME_STATE_REVOKED, ADMIN_STATE_REVOKED and
 	// RESTART_RECLAIM_NEEDED.
 	seqLostState = 0x08 | 0x10 | 0x20 | 0x100
 )
@@ -32,8 +33,8 @@ const (
 	retryDelay = 10 * time.Millisecond
 )
 
-// session is a version 4.1 session: slots on which requests are executed exactly once, whatever
-// happens to the connection.
+// session is an NFSv4.1 session. Its slots ensure that each request is executed exactly once, even
+// if the connection is lost.
 type session struct {
 	*transport
 	id       [sessionIDBytes]byte
@@ -88,7 +89,7 @@ type serverChannel struct {
 	maxRequestBytes, maxReplyBytes, maxRequests uint32
 }
 
-// plain sends a COMPOUND that needs no session: executing it twice is harmless.
+// plain sends a COMPOUND without SEQUENCE. The request must be safe to execute twice.
 func (s *session) plain(ctx context.Context, build func(c *compound), parse func(r *results) error) error {
 	for {
 		xid := xids.Add(1)
@@ -141,7 +142,7 @@ func (s *session) createSession(ctx context.Context, seq uint32) (ch serverChann
 		c.op(opCreateSession)
 		c.Uint64(s.clientID)
 		c.Uint32(seq)
-		c.Uint32(0) // neither persistent nor a back channel: we take no delegations
+		c.Uint32(0) // no flags: the session is not persistent, and needs no back channel because this client takes no delegations
 		encodeChannel(c.Encoder, size, uint32(s.cfg.Slots))
 		encodeChannel(c.Encoder, sessionOverhead, 1)
 		c.Uint32(0x40000000) // a callback program number, from the transient range
@@ -357,7 +358,7 @@ func (s *session) destroy(ctx context.Context) error {
 		}, func(r *results) error { return r.op(opDestroySession) })
 	}
 	err := end()
-	if errors.Is(err, ErrConnNotBound) { // a new connection, which any request binds
+	if errors.Is(err, ErrConnNotBound) { // the connection is new; any request with SEQUENCE binds it to the session
 		if err = s.do(ctx, request{build: func(*compound) {}, parse: func(*results) error { return nil }}); err == nil {
 			err = end()
 		}

@@ -115,8 +115,8 @@ func parseCompound(b []byte) *results {
 	return r
 }
 
-// op reads the head of the next operation's result, which must be of operation n. The error is an
-// *Error if its status is not OK.
+// op reads the opcode and status of the next result, which must belong to operation n. If the
+// status is not OK, it returns an *Error.
 func (r *results) op(n uint32) error {
 	if r.Err() == nil && r.left == 0 {
 		return fmt.Errorf("nfsclient: the reply ends before %s", opNames[n])
@@ -242,8 +242,8 @@ type serverLimits struct {
 	maxRead, maxWrite uint64
 }
 
-// decodeAttr reads a fattr4; limits may be nil. An attribute that was not asked for fails the
-// decoder.
+// decodeAttr decodes a fattr4. limits may be nil. An attribute that this client never requests puts
+// the decoder into its error state.
 func decodeAttr(d *xdr.Decoder, a *Attr, limits *serverLimits) {
 	if limits == nil {
 		limits = new(serverLimits)
@@ -321,7 +321,7 @@ func decodeOwner(d *xdr.Decoder) uint32 {
 	return nobody
 }
 
-// encodeSetAttr appends the fattr4 of what s sets.
+// encodeSetAttr appends the fattr4 for the attributes specified in s.
 func encodeSetAttr(e *xdr.Encoder, s *SetAttr) {
 	var bits []uint32
 	values := xdr.NewEncoder(make([]byte, 0, 64))
@@ -364,8 +364,9 @@ func encodeSetTime(e *xdr.Encoder, ns int64) {
 	e.Uint32(uint32(ns - s*1e9))
 }
 
-// stateID is stateid4. The sequence number sent is always 0, "the most recent" (RFC 8881 section
-// 8.2.2), so that calls on one state need not wait for each other.
+// stateID is a stateid4 without its sequence number. The client always sends sequence number 0,
+// which means "the most recent" (RFC 8881 section 8.2.2), so that calls on the same state need not
+// wait for each other.
 type stateID [stateOtherBytes]byte
 
 func (s stateID) encode(e *xdr.Encoder) {

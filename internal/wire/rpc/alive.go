@@ -31,7 +31,7 @@ func (c *Conn) Progress() (Progress, bool) {
 	}, true
 }
 
-// Silence returns the Silence field of Progress.
+// Silence returns the time since anything arrived from the peer; see Progress.Silence.
 func (c *Conn) Silence() (time.Duration, bool) {
 	p, ok := c.Progress()
 	return p.Silence, ok
@@ -58,8 +58,8 @@ const (
 	quickProbeCount    = 120
 )
 
-// Probe switches between keepalive probes every second and the settings of Tune. Silence reflects
-// the replies.
+// Probe enables a keepalive probe every second if on is true, and restores the settings of Tune
+// otherwise. Replies to the probes reset Silence.
 func (c *Conn) Probe(on bool) {
 	idle, interval, count := keepAliveIdle, keepAliveInterval, keepAliveCount
 	if on {
@@ -75,7 +75,8 @@ func (c *Conn) Probe(on bool) {
 	})
 }
 
-// control calls f with the socket, and reports whether there is one and f succeeded.
+// control calls f with the socket's file descriptor. It returns false if the connection is not a
+// socket or f fails.
 func (c *Conn) control(f func(fd int) error) bool {
 	if c.raw == nil {
 		return false

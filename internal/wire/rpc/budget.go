@@ -19,7 +19,7 @@ type shared struct {
 	peerLogs struct {
 		mu    sync.Mutex
 		since time.Time
-		lines int // lines logged since then
+		lines int // lines logged in the current interval
 	}
 }
 
@@ -68,9 +68,10 @@ func (c *Conn) subOutput(n int) {
 }
 
 // budget is a pool of bytes that connections acquire before they read a record and release when the
-// call is done. Once half of it is in use, each address is limited to a share. A connection that
-// cannot get its bytes waits in FIFO order and reads nothing from its peer in the meantime. A
-// connection that waits only because of its address's share does not block other connections.
+// call is done. Once half of the pool is in use, each address is limited to its share. A connection
+// that cannot get its bytes waits in FIFO order and reads nothing from its peer in the meantime. A
+// connection that waits only because its address has used up its share does not block other
+// connections.
 type budget struct {
 	mu      sync.Mutex // guards the fields below, and host.bytes
 	left    int
@@ -131,8 +132,8 @@ func (b *budget) release(h *host, n int) {
 	b.wakeLocked()
 }
 
-// withinShareLocked reports whether an address may take n more bytes, provided that they are
-// available.
+// withinShareLocked reports whether the per-address limit allows h to take n more bytes. It does
+// not check that the bytes are available.
 func (b *budget) withinShareLocked(h *host, n int) bool {
 	return h.bytes+n <= b.share || b.left-n >= b.half
 }

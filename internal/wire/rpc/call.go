@@ -56,7 +56,7 @@ const (
 // (RFC 5531 appendix A). For a user in more groups, the list is incomplete.
 const MaxGroups = 16
 
-// Auth is a caller's identity as the call states it.
+// Auth is the identity that a caller claims in its credential.
 type Auth struct {
 	Flavor   uint32
 	UID, GID uint32
@@ -75,7 +75,7 @@ type Call struct {
 // ErrNotCall is returned by ParseCall for a record that is not an RPC call.
 var ErrNotCall = errors.New("rpc: record is not a call")
 
-// RejectError is a call that must be answered with a rejection (RFC 5531 section 9,
+// RejectError describes a call that must be answered with a rejection (RFC 5531 section 9,
 // rejected_reply).
 type RejectError struct {
 	XID      uint32

@@ -13,7 +13,7 @@ import (
 // ErrNotReply is returned by ParseReply for a record that is not an RPC reply.
 var ErrNotReply = errors.New("rpc: record is not a reply")
 
-// ReplyError is a reply that reports that the call was not executed (RFC 5531 section 9).
+// ReplyError is a reply saying that the call was not executed (RFC 5531 section 9).
 type ReplyError struct {
 	Denied    bool       // rejected_reply; otherwise an accepted_reply other than SUCCESS
 	Stat      AcceptStat // when !Denied

@@ -53,11 +53,10 @@ type HandlerFunc func(c *Conn, rec Record)
 // Handle calls f.
 func (f HandlerFunc) Handle(c *Conn, rec Record) { f(c, rec) }
 
-// Record is one call as it came off the wire, in a dedicated buffer that the holder of the record
-// owns.
+// Record is a raw call as received. Its buffer is not shared and belongs to the record's holder.
 type Record struct {
-	// Buf holds ConnConfig.Headroom bytes of unspecified content, for the holder to use, and then
-	// the message.
+	// Buf holds ConnConfig.Headroom bytes followed by the message. The headroom has unspecified
+	// content and is for the holder's use.
 	Buf []byte
 	// Off is where the message starts.
 	Off int
@@ -85,8 +84,8 @@ type ConnConfig struct {
 	// MaxInflight is the number of calls that the handler may have in progress. At the limit,
 	// reading pauses.
 	MaxInflight int
-	// MaxQueued is how many bytes of replies may wait for the peer before no more calls are read
-	// from it.
+	// MaxQueued limits the reply bytes queued for the peer. Beyond the limit, no more calls are
+	// read from the peer.
 	MaxQueued int
 	// WriteTimeout is how long the peer may take to accept a batch of output, plus one second for
 	// each 64 KiB.
@@ -94,7 +93,8 @@ type ConnConfig struct {
 	// ReadTimeout is how long a record may take to arrive once it has started. Between records, a
 	// peer may be idle indefinitely.
 	ReadTimeout time.Duration
-	// Alloc returns a buffer of n bytes, with any content, for a record. If nil, make is used.
+	// Alloc returns a buffer of n bytes for a record. The buffer need not be zeroed. If Alloc is
+	// nil, the built-in make is used.
 	Alloc func(n int) []byte
 	// Free receives the reply buffers that Pending.Free releases. If nil, they are left to the
 	// garbage collector.
@@ -210,7 +210,7 @@ func (c *Conn) RemoteAddr() netip.AddrPort { return c.remote }
 // Done returns a channel that is closed when the connection closes.
 func (c *Conn) Done() <-chan struct{} { return c.done }
 
-// Err returns the reason why the connection closed, or nil while it is open. The error is io.EOF if
+// Err returns the error that closed the connection, or nil while it is open. The error is io.EOF if
 // the peer closed it.
 func (c *Conn) Err() error {
 	c.mu.Lock()
@@ -225,8 +225,8 @@ func (c *Conn) SetValue(v any) { c.value.Store(v) }
 // Value returns the value from SetValue, or nil.
 func (c *Conn) Value() any { return c.value.Load() }
 
-// Buffered returns the number of further input bytes that have already arrived. It may be called
-// only from Handle, which runs in the reader.
+// Buffered returns the number of bytes that have been received but not yet processed. It may be
+// called only from Handle, which runs on the reader's goroutine.
 func (c *Conn) Buffered() int { return c.reader.br.Buffered() }
 
 // Close closes the connection and drops any queued output.
@@ -260,9 +260,10 @@ func (c *Conn) peer() string {
 }
 
 // resetOnExit makes the kernel discard the connection when this process dies, instead of trying for
-// minutes to close it gracefully. This matters when an address moves between nodes. Clients may
-// reuse their ports for new connections, so when the address returns here, a leftover socket would
-// answer for a newer connection that no longer exists and keep its client from noticing.
+// minutes to close it gracefully. This matters when an address moves between nodes. A client may
+// reuse its port for a new connection to another node. If the address then returned here, a
+// leftover socket would answer that connection's packets and keep the client from noticing that the
+// connection is gone.
 func (c *Conn) resetOnExit() { c.setLinger(0) }
 
 // setLinger sets SO_LINGER. With 0, closing sends a reset; with -1, it shuts down gracefully in the

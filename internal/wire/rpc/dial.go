@@ -22,9 +22,9 @@ const (
 )
 
 // Tune sets the options of a TCP connection, or of the TCP connection beneath a TLS connection.
-// Other connections are left unchanged. Small records must not wait for each other (TCP_NODELAY is
-// net's default), and a dead peer must be detected. An error means that the connection is already
-// closed.
+// Other connections are left unchanged. It enables keepalives and a user timeout, so that a dead
+// peer is detected. Small records must not be delayed either, but package net already sets
+// TCP_NODELAY. An error means that the connection is already closed.
 func Tune(nc net.Conn) error {
 	if below, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		return Tune(below.NetConn())

@@ -10,13 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Limits on each address's share of the common resources, and on unauthorized peers, whose
-// addresses have no access here (ServerConfig.Entitled). A reply to an unauthorized peer, if it
-// gets any, takes only a few bytes, so such a peer is allowed few connections, small records and a
-// short timeout.
+// Limits on each address's share of the common resources, and on unauthorized peers (see
+// ServerConfig.Entitled). An unauthorized peer gets at most a reply of a few bytes, so it is
+// allowed only a few connections, small records and a short timeout.
 const (
-	// hostShare is the divisor that gives one address's share of the connections and of the bytes
-	// in flight.
+	// hostShare limits one address to 1/hostShare of the connections and of the bytes in flight.
 	hostShare = 4
 
 	maxUnauthorizedPerHost = 4   // per address
@@ -55,7 +53,7 @@ const (
 	LimitHostConns Limit = "connections per address"
 )
 
-// Refused is an address that was refused connections because a limit was reached.
+// Refused describes an address whose connections were refused because a limit was reached.
 type Refused struct {
 	Limit   Limit
 	Address netip.Addr
@@ -63,9 +61,9 @@ type Refused struct {
 	Last    time.Time
 }
 
-// register adds a new connection to its address's connections, or returns the limit that it
-// exceeds. If the server is full, the connection replaces an idle connection of the address that
-// has the most connections.
+// register starts tracking a new connection, or returns the limit that the connection would exceed.
+// If the server is full, the new connection replaces an idle connection from the address that has
+// the most connections.
 func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
 	addr := c.remote.Addr()
 	unauthorized := s.cfg.Entitled != nil && !s.cfg.Entitled(addr)
@@ -127,8 +125,9 @@ func (s *Server) Connected(from netip.AddrPort) bool {
 	return false
 }
 
-// idleLocked returns the longest-idle connection of the address with the most connections, if it
-// has been idle long enough. Its peer reconnects when necessary. s.mu must be held.
+// idleLocked picks a connection to replace. It takes the address with the most connections and
+// returns the connection that has been idle the longest, or nil if none has been idle for idleTime.
+// The peer reconnects when necessary. s.mu must be held.
 func (s *Server) idleLocked() *Conn {
 	now := time.Now()
 	if now.Sub(s.lastIdleScan) < idleScanInterval {
@@ -207,8 +206,8 @@ func (c *Conn) becomesAuthorized() bool {
 	return !c.isUnauthorized()
 }
 
-// throttle pauses briefly before an unauthorized peer's next record is read. Refusals are cheap,
-// but the peer could request as many as its network can carry.
+// throttle pauses briefly before an unauthorized peer's next record is read. Each refusal is cheap,
+// but the peer could otherwise send calls as fast as its network allows.
 func (c *Conn) throttle() {
 	t := time.NewTimer(unauthorizedDelay)
 	defer t.Stop()

@@ -122,17 +122,17 @@ func TestUnauthorizedLimits(t *testing.T) {
 		}
 	}
 	if len(conns) != maxUnauthorizedPerHost {
-		t.Errorf("a stranger has %d connections, want %d", len(conns), maxUnauthorizedPerHost)
+		t.Errorf("an unlisted client has %d connections, want %d", len(conns), maxUnauthorizedPerHost)
 	}
 	if !refused(t, conns[0], maxUnauthorizedRecord) {
-		t.Error("a stranger's large record is answered")
+		t.Error("an unlisted client's large record was answered")
 	}
 	if took := timeCalls(t, conns[2], 5); took < 4*unauthorizedDelay {
-		t.Errorf("a stranger has 5 answers in %v", took)
+		t.Errorf("an unlisted client received 5 replies in %v", took)
 	}
 	letIn.Store(true)
 	if refused(t, conns[1], maxUnauthorizedRecord) {
-		t.Error("one who was let in since he connected is still taken for a stranger")
+		t.Error("a client that was allowed after it connected is still treated as unlisted")
 	}
 }
 

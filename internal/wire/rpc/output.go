@@ -13,14 +13,14 @@ const (
 	// maxBatch is the maximum number of records per writev. Each record takes two or more vectors,
 	// and IOV_MAX is 1024.
 	maxBatch = 256
-	// maxBatchBytes bounds a batch, unless it is a single record, so that the time a slow peer is
-	// given is bounded too.
+	// maxBatchBytes limits the size of a batch, unless it is a single record. This also bounds the
+	// write timeout for a slow peer.
 	maxBatchBytes = 1 << 20
 	// maxVectors bounds the vectors of a single system call.
 	maxVectors = 1000
-	// maxRounds is the number of batches, including other senders' records, that a sender writes
-	// before it hands the queue to a goroutine. A sender is often a worker with more important
-	// work.
+	// maxRounds is the number of batches that a sender writes before it hands the queue to a
+	// background goroutine. The batches may include other senders' records, and a sender is often a
+	// worker with more important work to do.
 	maxRounds = 8
 	// slowPeerBytesPerSecond is the minimum rate at which a peer must read for a write to continue
 	// beyond WriteTimeout.
@@ -30,7 +30,7 @@ const (
 	gatherBytes = 16 << 10
 )
 
-// outRecord is one record of the queue: head, then tail.
+// outRecord is a queued record. Its content is head followed by tail.
 type outRecord struct {
 	head    []byte
 	tail    net.Buffers
@@ -39,7 +39,7 @@ type outRecord struct {
 	waits   bool         // see Queue
 }
 
-// size returns the bytes on the wire, the record mark included.
+// size returns the record's length on the wire, including the record mark.
 func (r *outRecord) size() int {
 	n := 4 + len(r.head)
 	for _, b := range r.tail {
@@ -65,14 +65,14 @@ type output struct {
 	mu      sync.Mutex // guards the fields below
 	queue   []outRecord
 	queued  int // bytes in queue and batch
-	replies int // bytes of queued that are replies
+	replies int // the part of queued that is replies
 	driven  bool
 	err     error // set once by abort
 
 	// Owned by the driver.
 	batch        []outRecord
 	batchSize    int         // bytes of batch
-	batchReplies int         // bytes of batchSize that are replies
+	batchReplies int         // the part of batchSize that is replies
 	marks        []byte      // the record marks of batch
 	vecs         net.Buffers // the part of batch that is still unwritten
 	store        net.Buffers // the backing array of vecs
@@ -96,10 +96,11 @@ func (o *output) init(c *Conn) {
 // means that the connection is closed; success does not mean that the record arrived.
 func (c *Conn) Send(record []byte) error { return c.out.send(outRecord{head: record}) }
 
-// Queue is like Send, but the record waits for the next Send or Flush, to share its system call.
+// Queue is like Send, but delays the record until the next Send or Flush, so that they share one
+// system call.
 func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: record, waits: true}) }
 
-// Flush writes the records that Queue left, as Send does.
+// Flush writes the records added by Queue. Like Send, it never waits for the peer.
 func (c *Conn) Flush() {
 	o := &c.out
 	o.mu.Lock()
@@ -117,8 +118,9 @@ func (c *Conn) SendRelease(record []byte, release func([]byte)) error {
 	return c.out.send(outRecord{head: record, release: release})
 }
 
-// unreadReplies returns the number of reply bytes queued for the peer. Calls do not count, because
-// the two ends would deadlock if each stopped reading while its calls wait for the other's reader.
+// unreadReplies returns the number of reply bytes queued for the peer. Queued calls are not
+// counted, because the two ends would deadlock if both stopped reading until their own calls had
+// been read.
 func (o *output) unreadReplies() int {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -294,7 +296,8 @@ func consume(vecs *net.Buffers, n int) {
 	*vecs = v
 }
 
-// flush is the driver while the peer is slow, or if the connection is not a socket.
+// flush writes the queue from a background goroutine, which acts as the driver. It is used while
+// the peer is slow, or if the connection is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 	for o.next() {

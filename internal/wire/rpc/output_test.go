@@ -49,7 +49,7 @@ func TestSlowReader(t *testing.T) {
 	n := 0
 	sent.Range(func(any, any) bool { n++; return true })
 	if n >= 200 {
-		t.Error("all calls were read although nobody read the replies")
+		t.Error("all calls were read although the replies were never read")
 	}
 	if left := s.shared.output.Load(); left != 0 {
 		t.Errorf("%d bytes of output are still counted", left)

@@ -14,8 +14,9 @@ import (
 // record.
 const readBufferBytes = 16 << 10
 
-// firstBufferBytes is the initial size of the read buffer, used until more data than that arrives
-// in one piece. With thousands of clients, most send only an occasional small call.
+// firstBufferBytes is the initial size of the read buffer, which grows when more data arrives at
+// one time. It is small because, with thousands of clients, most send only an occasional small
+// call.
 const firstBufferBytes = 512
 
 // recordReader extracts records from a stream (RFC 5531 section 11).
@@ -63,8 +64,8 @@ func (r *recordReader) next() ([]byte, error) {
 			if r.conn.isUnauthorized() && !r.conn.becomesAuthorized() {
 				return fail(ErrUnauthorized)
 			}
-			// Merely announcing a size costs nothing. Bytes are charged to the budget, and memory
-			// is allocated, only once data arrives.
+			// Wait for data before charging the budget or allocating memory, so that a peer cannot
+			// tie up resources merely by announcing a large record.
 			if err := r.await(min(size, readBufferBytes)); err != nil {
 				return fail(err)
 			}

@@ -30,7 +30,7 @@ type ServerConfig struct {
 	// unauthorized and are limited to few connections and small records.
 	Entitled func(addr netip.Addr) bool
 	// Prepare, if set, is called by a connection's reader before an unauthorized peer is refused
-	// because of a record's size. It may block until Entitled has better information.
+	// for sending a large record. It may block until Entitled can give a more accurate answer.
 	Prepare func(c *Conn)
 	// MaxInflightBytes limits the bytes of calls being read or handled, across all connections. At
 	// the limit, reading pauses.
@@ -65,7 +65,8 @@ type Server struct {
 // between refusing a connection and replacing an idle connection.
 const undecidedConns = 1024
 
-// NewGate returns the gate of a port for RPC clients, whose connections pass the turnstile.
+// NewGate returns an inbound.Gate for a port that serves RPC clients. It throttles new connections
+// with connTurnstile.
 func NewGate(name string, conns int, log *slog.Logger) *inbound.Gate {
 	return inbound.NewGate(inbound.Limits{Name: name, Conns: conns, Clients: true, Screen: func(net.Conn) bool { connTurnstile.pass(); return true }}, log)
 }
@@ -84,7 +85,7 @@ func NewServer(cfg ServerConfig) *Server {
 	cfg.Conn.setDefaults()
 	s := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
 	s.gate = NewGate("RPC clients", cfg.MaxConns+undecidedConns, cfg.Log)
-	// A record must fit, or its connection would wait forever.
+	// The budget must be large enough for one record, or a connection could wait forever.
 	s.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
 	s.shared.entitled, s.shared.prepare = cfg.Entitled, cfg.Prepare
 	s.shared.maxOutput = int64(cfg.MaxOutputBytes)

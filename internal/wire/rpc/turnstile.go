@@ -7,9 +7,10 @@ import (
 )
 
 // connTurnstile throttles a server's connections when they are accepted, at their first call, and
-// when they close. After a failover, thousands do so simultaneously. Go has no priorities, so they
-// would all be ahead of the heartbeats in the run queue, and the new leader would lose its lease.
-// There is one turnstile per process, because there is one such queue.
+// when they close. After a failover, thousands of connections reach these points simultaneously.
+// Goroutines have no priorities, so they would all be ahead of the heartbeats in the run queue, and
+// the new leader would lose its lease. There is one turnstile per process, because all servers
+// share the Go scheduler.
 var connTurnstile turnstile
 
 func (c *Conn) passTurnstile() {
@@ -27,7 +28,8 @@ type turnstile struct {
 const (
 	// turnstileGroup is the batch size. A batch takes a few milliseconds to run.
 	turnstileGroup = 64
-	// turnstileGap lets the processors go idle, which is the only time that Go polls all sockets.
+	// turnstileGap is the pause between batches. It lets the processors go idle, which is the only
+	// time that Go polls all sockets.
 	turnstileGap = 100 * time.Microsecond
 )
 

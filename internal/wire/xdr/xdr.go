@@ -191,7 +191,7 @@ func (e *Encoder) Bool(v bool) {
 	e.Uint32(0)
 }
 
-// Fixed appends opaque bytes of a length both sides know, with padding.
+// Fixed appends fixed-length opaque data and its padding.
 func (e *Encoder) Fixed(b []byte) {
 	e.buf = append(e.buf, b...)
 	e.pad(len(b))

@@ -86,8 +86,8 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// TestOpaqueAliases proves that payloads are not copied, and that appending to one cannot overwrite
-// what follows it.
+// TestOpaqueAliases checks that payloads are not copied, and that appending to a payload cannot
+// overwrite the bytes that follow it.
 func TestOpaqueAliases(t *testing.T) {
 	in := []byte{0, 0, 0, 4, 1, 2, 3, 4, 9, 9, 9, 9}
 	p := NewDecoder(in).Opaque(4)

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	stranger = "a stranger"
+	stranger = "an unlisted client"
 	neighbor = "a client of another export"
 	user     = "a user of the client's machine"
 	// concurrency is the number of calls that an adversary has in flight.
@@ -27,9 +27,9 @@ var attacks = []attack{
 	{stranger, "keeps 4100 connections", holding(theStranger, 4100, false, 0)},
 	{stranger, "makes client records without a pause", records(theStranger, 0)},
 	{stranger, "does so with 1 MiB of zeros in each", records(theStranger, 1<<20)},
-	{stranger, "calls himself by the name of a client that has locks", impersonate},
+	{stranger, "impersonates a client that holds locks", impersonate},
 	{stranger, "asks for mounts without a pause", mounts},
-	{user, "says that he is root", highPort},
+	{user, "claims to be root", highPort},
 	{neighbor, "makes up file handles, and uses real ones of others", handles},
 	{neighbor, "ends sessions of others", sessions},
 	{neighbor, "begins 300 records of 1 MiB", holding(theNeighbor, 300, true, 64<<10)},
@@ -78,7 +78,7 @@ func records(from func(*field) netip.Addr, more int) func(context.Context, *fiel
 			st, client, seq := a.exchangeID(fmt.Sprintf("adversary %d", n), more)
 			switch {
 			case st == 0 && from(f) == f.stranger:
-				return errors.New("a stranger has a client record")
+				return errors.New("an unlisted client obtained a client record")
 			case st == 0:
 				a.createSession(client, seq)
 			}
@@ -93,7 +93,7 @@ func impersonate(ctx context.Context, f *field) error {
 	return repeat(ctx, f.stranger, f.server, func(a *adversary, _ int) error {
 		if st, client, seq := a.exchangeID(bystanderName, 0); st == 0 {
 			a.createSession(client, seq)
-			return errors.New("a stranger has the client's record")
+			return errors.New("an unlisted client took over the client's record")
 		}
 		return nil
 	})
@@ -102,7 +102,7 @@ func impersonate(ctx context.Context, f *field) error {
 func mounts(ctx context.Context, f *field) error {
 	return repeat(ctx, f.stranger, f.server, func(a *adversary, _ int) error {
 		if st, _ := a.mount3(secretExport); st == 0 {
-			return errors.New("a stranger has mounted")
+			return errors.New("an unlisted client mounted the export")
 		}
 		return nil
 	})
@@ -115,13 +115,13 @@ func highPort(ctx context.Context, f *field) error {
 		return err
 	}
 	if st, _ := a.mount3(secretExport); st == 0 {
-		return errors.New("he has mounted")
+		return errors.New("the user mounted the export")
 	}
 	if a.getAttr3(f.root) == 0 {
-		return errors.New("he reads by a handle")
+		return errors.New("the user read attributes through a file handle")
 	}
 	if st, _, _ := a.exchangeID("a user", 0); st == 0 {
-		return errors.New("he has a client record")
+		return errors.New("the user obtained a client record")
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ type attack struct {
 
 func main() {
 	server := flag.String("server", "", "`address` of the volume")
-	from := flag.String("from", "", "`addresses` of the bystander, the neighbor and the stranger")
+	from := flag.String("from", "", "`addresses` of the bystander, the neighbor and the unlisted client")
 	each := flag.Duration("each", 3*time.Second, "how long each attack lasts")
 	match := flag.String("match", "", "only the attacks that this `text` is a part of")
 	do := flag.Int("do", -1, "do this attack only, and measure nothing")

@@ -17,7 +17,7 @@ import (
 
 func init() { registry["posix"] = with(posix) }
 
-// PosixArgs chooses what the POSIX exercise does.
+// PosixArgs configures the POSIX exercise.
 type PosixArgs struct {
 	Dir     string // on the mount; each check gets its own subdirectory
 	Version string // NFS version of the mount; checks that need a later version are skipped

@@ -141,7 +141,8 @@ func eachEntry(archive []byte, f func(h *tar.Header, data []byte) error) error {
 	}
 }
 
-// unpack does what tar does as root: create, write, set owner, mode and times.
+// unpack extracts an archive as tar does when run as root: it creates and writes each file, and
+// sets its owner, mode and times.
 func unpack(root string, archive []byte) error {
 	if err := os.Mkdir(root, 0o755); err != nil {
 		return err

@@ -16,13 +16,14 @@ import (
 	"holdfast/internal/admin/peerapi"
 )
 
-// ErrSilent makes a Client's node leave a request unanswered until the caller abandons it.
+// ErrSilent, when returned by the callback passed to Client, leaves the request unanswered until
+// the caller abandons it.
 var ErrSilent = errors.New("the node is silent")
 
-// Client returns a client of a node that responds to every request by calling answer. An *api.Error
-// is sent as a refusal; any other error except ErrSilent closes the connection. All connections
-// close when ctx is done, because net/http keeps a connection whose request was canceled while it
-// was being dialed.
+// Client returns a client for a fake node that handles every request by calling answer. An
+// *api.Error is sent as an error response, and any other error except ErrSilent closes the
+// connection. All connections are closed when ctx is done, because net/http keeps a connection open
+// if its request was canceled during the dial.
 func Client[Request, Response any](ctx context.Context, answer func(Request) (Response, error)) *peerapi.Client {
 	return peerapi.NewRemoteClient("the fake node", "", func(context.Context) (net.Conn, error) {
 		client, server := net.Pipe()

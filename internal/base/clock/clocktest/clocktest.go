@@ -1,4 +1,4 @@
-// Package clocktest lets tests bound real time on a busy machine.
+// Package clocktest lets tests check how long an operation takes, even on a busy machine.
 package clocktest
 
 import (
@@ -8,13 +8,14 @@ import (
 	"time"
 )
 
-// grain is the resolution of a Stopwatch, and the most that one stall adds to it.
+// grain is the resolution of a Stopwatch. A stall of the process adds at most this much to the
+// measured time.
 const grain = 10 * time.Millisecond
 
 // Stopwatch measures the time during which this process was able to run. On an idle machine that
-// equals real time. Stalls, which also delay the code under test, are excluded. It is for tests
-// that cannot use testing/synctest and must distinguish a short wait from a slightly longer
-// timeout.
+// equals real time; on a busy machine it excludes stalls, which also delay the code under test. Use
+// it in tests that cannot use testing/synctest and must distinguish a short wait from a slightly
+// longer timeout.
 type Stopwatch struct {
 	ticks atomic.Int64
 	stop  func()

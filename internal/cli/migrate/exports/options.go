@@ -45,12 +45,13 @@ func unsigned(option string) string {
 	return name + "=" + strconv.FormatUint(uint64(uint32(n)), 10)
 }
 
-// perFlavor lists the options that a preceding sec= restricts to its flavors.
+// perFlavor lists the options that apply only to the security flavors named by the preceding sec=
+// option.
 var perFlavor = []string{"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash"}
 
 // readFlavors processes the sec= options and returns the options that apply to AUTH_SYS, the flavor
-// that Holdfast supports. These are the options before the first sec= that names AUTH_SYS, and the
-// options after any sec= that does.
+// that Holdfast supports. Once a sec= option has named AUTH_SYS, it drops per-flavor options that
+// follow a sec= option for other flavors only.
 func readFlavors(e *migrate.Export, c *migrate.Client, words []string) []string {
 	var kept, flavors []string
 	sys, counts := false, true

@@ -22,13 +22,13 @@ func (r *reader) clients(e *migrate.Export, b, client *block) {
 	}
 }
 
-// add adds an entry whose permissions come from blocks, most specific first. Ganesha uses the first
-// entry that matches a client, whereas Holdfast uses the most specific one, so add leaves a remark
-// where that makes a difference.
+// add appends a client entry to e. Its permissions come from the given blocks, which are ordered
+// most specific first. Ganesha uses the first entry that matches a client, whereas Holdfast uses
+// the most specific entry, so a remark is added where that makes a difference.
 func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 	none := !readRights(e, &c, blocks)
 	if c.Match == "*" && none {
-		return // same as for clients that match no entry
+		return // clients that match no entry are denied anyway
 	}
 	mine, err := export.ParseMatch(c.Match)
 	for _, o := range e.Clients {
@@ -51,7 +51,7 @@ func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 	e.Clients = append(e.Clients, c)
 }
 
-// noAccess marks the entries that deny access.
+// noAccess is the remark for an entry that denies access. It also serves to recognize such entries.
 const noAccess = "Access_Type = None denies these clients, but Holdfast has no deny entries; omit this entry if no other entry admits them"
 
 func denies(c *migrate.Client) bool {
@@ -64,7 +64,7 @@ func disjoint(a, b export.Match) bool {
 	return numeric(a) && numeric(b) && !a.Covers(b) && !b.Covers(a)
 }
 
-// squashes are the values of Squash.
+// squashes maps the values of Ganesha's Squash setting to squash modes.
 var squashes = map[string]volume.SquashMode{
 	"none": volume.SquashNone, "noidsquash": volume.SquashNone, "norootsquash": volume.SquashNone,
 	"root": volume.SquashRoot, "rootsquash": volume.SquashRoot, "rootid": volume.SquashRoot, "rootidsquash": volume.SquashRoot,
@@ -97,7 +97,8 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	return true
 }
 
-// readID reads a user or group ID if the setting is present. -2 is the second-highest ID.
+// readID reads a user or group ID if the setting is present. Negative IDs wrap around, so -2
+// becomes the second-highest ID.
 func readID(c *migrate.Client, id *uint32, s *setting) {
 	if s == nil {
 		return

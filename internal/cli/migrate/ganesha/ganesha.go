@@ -54,7 +54,8 @@ type reader struct {
 	defaults, core *block
 }
 
-// ignoredSettings maps the export settings that have no effect in Holdfast to the reason.
+// ignoredSettings lists the export settings that have no effect in Holdfast, each with an
+// explanation.
 var ignoredSettings = map[string]string{
 	"export_id":                    "Holdfast assigns its own export IDs",
 	"filesystem_id":                "Holdfast assigns its own export IDs",
@@ -118,7 +119,8 @@ func (r *reader) export(b *block) {
 	r.setup.Exports = append(r.setup.Exports, e)
 }
 
-// checkSettings omits the settings of a block that have no effect, and asks about unknown settings.
+// checkSettings records a block's ignored settings as omitted, and adds a remark for each unknown
+// setting.
 func (r *reader) checkSettings(e *migrate.Export, b *block) {
 	for _, s := range b.settings {
 		switch why := ignoredSettings[s.name]; {
@@ -130,8 +132,9 @@ func (r *reader) checkSettings(e *migrate.Export, b *block) {
 	}
 }
 
-// paths determines the path that clients mount: the pseudo path for NFSv4, and the directory itself
-// for NFSv3 unless Ganesha is configured otherwise. It reports whether there is such a path.
+// paths sets e.Path to the path that clients mount, and reports whether the block has such a path.
+// NFSv4 clients mount the pseudo path. NFSv3 clients mount the directory itself, unless
+// Mount_Path_Pseudo is set.
 func (r *reader) paths(e *migrate.Export, b *block) bool {
 	dir, pseudo := text(b.get("path")), text(b.get("pseudo"))
 	protocols := list(first("protocols", b, r.defaults, r.core))

@@ -80,8 +80,8 @@ func (p *parser) read(name, text string) {
 	}
 }
 
-// directive reads the file that an %include names. For other directives, it adds a remark that
-// their files were not read.
+// directive handles a line that starts with %. It follows an %include, and for any other directive
+// adds a remark that the referenced file was not read.
 func (p *parser) directive(f *file, t token) {
 	name := f.next()
 	if t.text != "%include" {
@@ -143,7 +143,7 @@ func (p *parser) block(f *file, name token, into *block, depth int) bool {
 func (f *file) values() (all []string, ok bool) {
 	for len(f.tokens) > 0 && f.peek().sign != '}' {
 		if len(f.tokens) > 1 && f.tokens[1].sign == '=' {
-			return all, false // the next setting
+			return all, false // the next setting has already started
 		}
 		switch t := f.next(); t.sign {
 		case ';':
@@ -178,7 +178,7 @@ func (t token) String() string {
 	return t.text
 }
 
-// tokens splits a file. Comments go from # to the end of the line.
+// tokens splits text into tokens, skipping comments, which run from # to the end of the line.
 func tokens(text string) []token {
 	var all []token
 	line := 1

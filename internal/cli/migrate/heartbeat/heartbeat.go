@@ -77,7 +77,8 @@ type cluster struct {
 	failback bool
 }
 
-// ignoredDirectives maps the ha.cf directives that are omitted to the reason.
+// ignoredDirectives lists the ha.cf directives that Holdfast does not need, each with an
+// explanation.
 var ignoredDirectives = map[string]string{
 	"keepalive": timing, "deadtime": timing, "warntime": timing, "initdead": timing, "deadping": timing,
 	"mcast": links, "bcast": links, "ucast": links, "serial": links, "baud": links, "udpport": links, "ping": "the nodes detect network partitions themselves", "ping_group": "the nodes detect network partitions themselves",
@@ -137,7 +138,7 @@ func (c *cluster) group(s *migrate.Setup, at migrate.Position, words []string) m
 	return g
 }
 
-// ignoredScripts maps the scripts that Holdfast does not need to the reason.
+// ignoredScripts lists the resource scripts that Holdfast does not need, each with an explanation.
 var ignoredScripts = map[string]string{
 	"MailTo": "use `holdfast status --nagios` and the metrics for monitoring", "AudibleAlarm": "use `holdfast status --nagios` and the metrics for monitoring",
 	"WinPopup": "use `holdfast status --nagios` and the metrics for monitoring", "SendArp": "Holdfast announces addresses to their neighbors",

@@ -19,7 +19,8 @@ func (p pairs) get(name string) string {
 	return ""
 }
 
-// cib holds the relevant parts of a cluster's configuration. All notations are parsed into it.
+// cib holds the relevant parts of a Pacemaker configuration (Cluster Information Base). All input
+// formats are parsed into this type.
 type cib struct {
 	nodes       []node
 	primitives  []primitive
@@ -63,7 +64,7 @@ type set struct {
 	meta       pairs
 }
 
-// location is a location constraint for or against a node.
+// location is a constraint that attracts a resource to a node or keeps it away.
 type location struct {
 	at       migrate.Position
 	id       string
@@ -73,8 +74,8 @@ type location struct {
 	rule     bool // the constraint uses a rule rather than a single node
 }
 
-// constraint is a colocation or ordering constraint. unsupported means that it has a form that is
-// not parsed.
+// constraint is a colocation or ordering constraint. Its unsupported field is set if the importer
+// cannot parse this form of constraint.
 type constraint struct {
 	at          migrate.Position
 	id          string

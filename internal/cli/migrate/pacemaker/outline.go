@@ -57,8 +57,8 @@ func (it *item) pairs() pairs {
 
 var note = regexp.MustCompile(`\(([a-z-]+): ?([^)]*)\)`)
 
-// note returns the value of the last "(NAME:VALUE)" in the line, or else the value that pairs has
-// for name.
+// note returns the value of the last "(name:VALUE)" annotation in the line. If there is none, it
+// falls back to a name=VALUE pair in the item or its descendants.
 func (it *item) note(name string) string {
 	all := it.pairs()
 	for _, m := range note.FindAllStringSubmatch(it.text, -1) {

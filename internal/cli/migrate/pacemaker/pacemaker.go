@@ -14,7 +14,7 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Source reads all three notations.
+// Source reads all three formats: CIB XML, crm output and pcs output.
 type Source struct{}
 
 // Recognizes implements migrate.Source.
@@ -65,7 +65,7 @@ type translation struct {
 	s *migrate.Setup
 }
 
-// properties explains how the cluster properties map to Holdfast.
+// properties adds remarks that explain how the cluster properties map to Holdfast.
 func (t *translation) properties() {
 	for _, p := range t.cib.properties {
 		switch p.Name {
@@ -78,7 +78,7 @@ func (t *translation) properties() {
 				t.s.Remarks = append(t.s.Remarks, migrate.Remark{Position: t.at, Text: "no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine"})
 			}
 		case "symmetric-cluster":
-			// see place
+			// handled by translation.place
 		case "maintenance-mode":
 			if isTrue(p.Value) {
 				t.s.Ask(t.at, "maintenance-mode=true: Pacemaker is not managing any resources. Holdfast starts every group that does not have `stopped: true`")
@@ -144,7 +144,8 @@ func (t *translation) fence(p *primitive, name, plug string) migrate.Node {
 	return n
 }
 
-// unit is a primitive that goes into a group, with the properties that it has there.
+// unit is a primitive together with the properties that it inherits from its Pacemaker groups and
+// clones.
 type unit struct {
 	*primitive
 	promotable bool
@@ -210,7 +211,8 @@ func (t *translation) groups() {
 	}
 }
 
-// inner returns the sets of primitives, and outer returns the sets that contain other sets.
+// inner returns the sets that contain only primitives, and outer returns the sets that contain
+// other sets.
 func (t *translation) inner() []set { return t.setsOf(false) }
 func (t *translation) outer() []set { return t.setsOf(true) }
 
@@ -232,8 +234,8 @@ func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 		}
 		switch {
 		case c.unsupported && infinite(c.score) > 0 && len(c.names) > 0:
-			// In separate groups, a file system could be mounted on a node that does not have its
-			// disk.
+			// Join all of these resources. In separate groups, a file system could be mounted on a
+			// node that does not have its disk.
 			for _, name := range c.names[1:] {
 				for _, b := range at[name] {
 					join(at[c.names[0]][0], b)
@@ -275,7 +277,7 @@ func sorted(units []unit, before map[[2]int]bool) [][]int {
 			next := slices.IndexFunc(left, func(k int) bool {
 				return !slices.ContainsFunc(left, func(o int) bool { return o != k && before[[2]int{o, k}] })
 			})
-			next = max(next, 0) // the constraints form a cycle
+			next = max(next, 0) // if the constraints form a cycle, take the first remaining unit
 			order = append(order, left[next])
 			left = slices.Delete(left, next, next+1)
 		}
@@ -324,7 +326,7 @@ func (t *translation) meta(g *migrate.Group, at migrate.Position, id string, met
 		case "promotable", "notify", "interleave", "clone-max", "clone-node-max", "master-max", "master-node-max", "promoted-max", "promoted-node-max", "globally-unique":
 			// implied by the resource type
 		case "resource-stickiness":
-			// see place
+			// handled by translation.place
 		default:
 			g.Omitted = append(g.Omitted, migrate.Omission{Name: p.Name, Why: "a failed resource is restarted up to twice in ten minutes; after that, the group fails over"})
 		}

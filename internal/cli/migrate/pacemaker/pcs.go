@@ -13,8 +13,8 @@ import (
 // pcsOutput matches the output of `pcs config`, and the parts of it that other pcs commands print.
 var pcsOutput = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
 
-// listing reads the output of `pcs config`. That output is meant for humans and its wording has
-// changed between releases, so an unrecognized line always asks for a decision.
+// listing parses the output of `pcs config`. That output is meant for humans and its wording
+// changes between releases, so every unrecognized line produces a remark that asks for a decision.
 type listing struct {
 	*cib
 	s *migrate.Setup
@@ -23,8 +23,8 @@ type listing struct {
 func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
 	sections := outline(name, text)
 	if !slices.ContainsFunc(sections, func(it *item) bool { return it.label == "Cluster Name" }) {
-		// Without the constraints, a file system could be mounted on a node that does not have its
-		// disk.
+		// Partial output may be missing the constraints, and without them a file system could be
+		// mounted on a node that does not have its disk.
 		return nil, errors.New("this is only part of the configuration; import the complete output of `pcs config`")
 	}
 	l := listing{&cib{at: migrate.Position{File: name, Line: 1}}, s}
@@ -158,8 +158,8 @@ func (l listing) location(it *item) {
 	}
 }
 
-// constraints parses a constraint between two resources, as matched by two, or the constraints
-// between resource sets.
+// constraints parses either a constraint between two resources, using the given pattern, or
+// constraints between resource sets.
 func (l listing) constraints(it *item, two *regexp.Regexp) []constraint {
 	k := constraint{at: it.at, id: cmp.Or(it.note("id"), it.rest), score: it.note("score"), unsupported: true}
 	switch m := two.FindStringSubmatch(it.text); {

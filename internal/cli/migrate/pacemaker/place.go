@@ -82,7 +82,8 @@ func (t *translation) optIn() bool {
 	return !isTrue(cmp.Or(t.cib.properties.get("symmetric-cluster"), "true"))
 }
 
-// place determines where a group should run. stickiness is the sum over all of its members.
+// place sets a group's allowed nodes, preferred nodes and failback policy. The stickiness argument
+// is the total stickiness of the group's members.
 func (t *translation) place(g *migrate.Group, members []int, at map[string][]int, stickiness int) {
 	scores, nodes := t.scores(g, members, at)
 	if len(t.nodes) == 0 && !t.optIn() {

@@ -19,7 +19,7 @@ type element struct {
 	children []*element
 }
 
-// maxDepth limits the nesting of elements. A real configuration needs a tenth of this.
+// maxDepth limits the nesting of elements. Real configurations are about a tenth as deep.
 const maxDepth = 100
 
 // parseXML returns the root element.

@@ -86,7 +86,7 @@ func group(name, resource string, settings []setting) migrate.Group {
 				g.Spec.Failback.Policy = config.FailbackAuto
 			}
 		case "runner", "preferred-nodes-policy":
-			// see above
+			// handled together with start and preferred-nodes above
 		case "stop", "dependencies-as", "target-as", "stop-services-on-exit":
 			leave("each resource depends on the ones above it, and resources stop in reverse order")
 		case "on-drbd-demote-failure", "on-stop-failure", "secondary-force":
@@ -117,7 +117,7 @@ func entry(x setting, shell bool) migrate.Resource {
 	}
 	switch {
 	case !shell && len(words) == 1 && !strings.HasPrefix(words[0], "ocf:"):
-		r.Service(strings.TrimSpace(x.value)) // mount unit names contain backslashes
+		r.Service(strings.TrimSpace(x.value)) // use the raw value, because mount unit names contain backslashes
 	case !shell && len(agent) == 3 && agent[0] == "ocf" && len(migrate.Params(words[2:])) == len(words[2:]):
 		r.Agent(agent[1], agent[2], migrate.Params(words[2:]))
 	default:

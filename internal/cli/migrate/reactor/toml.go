@@ -16,7 +16,8 @@ type setting struct {
 	value string
 }
 
-// document reads TOML through the syntax tree, because only the tree has line numbers.
+// document reads TOML using the parser's syntax tree, because that is the only way to get line
+// numbers.
 type document struct {
 	name     string
 	text     []byte

@@ -16,8 +16,8 @@ func Loopback() string {
 	return fmt.Sprintf("127.%d.%d.%d:0", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
 }
 
-// InNetwork runs the test again in its own network namespace, whose loopback device has the
-// Ethernet MTU, and reports whether the caller is in that second run.
+// InNetwork reruns the test in a child process with its own network namespace, whose loopback
+// device has the Ethernet MTU. It returns true in the child and false in the parent.
 func InNetwork(t *testing.T) bool {
 	t.Helper()
 	const inside = "HOLDFAST_TEST_NETWORK"

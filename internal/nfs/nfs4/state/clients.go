@@ -70,9 +70,9 @@ func (c *client) exchanged() ExchangeResult {
 	return ExchangeResult{Client: c.ID(), Sequence: c.createSeq + 1, Confirmed: c.confirmed}
 }
 
-// ConflictingClient returns the client that would be replaced if a machine claimed its owner (case
-// 5 of RFC 8881 section 18.35.4). ok is false if there is no such client, or if it holds no state,
-// is a courtesy client or is the same machine.
+// ConflictingClient returns the client that would be replaced if a machine presented the given
+// owner and verifier (case 5 of RFC 8881 section 18.35.4). ok is false if there is no such client,
+// or if the client holds no state, is a courtesy client or is the same machine.
 func (t *Tables) ConflictingClient(owner string, verifier [8]byte) (id locks.ClientID, m Machine, ok bool) {
 	c := t.owners[owner].confirmed
 	if c == nil || !c.busy() || c.Lapsed() || c.verifier == verifier {
@@ -116,9 +116,9 @@ func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) Status {
 // NFS4ERR_CLIENTID_BUSY.
 func (c *client) busy() bool { return len(c.sessions) > 0 || c.HoldsFiles() }
 
-// evictForNewClient keeps the number of records within the limit by dropping an unconfirmed record,
-// which its client can get again with one EXCHANGE_ID. An address that has used up its share of the
-// records can only replace its own.
+// evictForNewClient drops an unconfirmed record if that is needed to stay within the limits. The
+// evicted client can recreate its record with one EXCHANGE_ID. An address that has used up its
+// share of the records can evict only its own records.
 func (t *Tables) evictForNewClient(kv locks.KV, a *ExchangeArgs) Status {
 	addr := truncate(a.Addr, maxAddrBytes)
 	limit, helps := t.locks.LimitForNewClient(addr, len(a.Owner))

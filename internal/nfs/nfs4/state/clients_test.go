@@ -177,7 +177,7 @@ func TestExpireClient(t *testing.T) {
 		t.Errorf("ExpireClient = %+v, %v", d, ok)
 	}
 	if len(d.Notify) != 1 || d.Notify[0].Owner != "x" {
-		t.Errorf("notify %+v, want x, who came first", d.Notify)
+		t.Errorf("notify %+v, want x, the first waiter", d.Notify)
 	}
 	w.want("its lock stateid", w.locks.Opens.TestStateID(a, l.StateID), locks.ErrBadStateID)
 	if _, ok := w.locks.ExpireClient(w.kv, a); ok {

@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The keys follow those of the lock table, and are built in the same way.
+// These keys come after the lock table's keys, and are built in the same way.
 const (
 	keyCounter = locks.ProtocolKeys + iota // no fields
 	keyClient                              // client ID
@@ -73,8 +73,8 @@ func (t *Tables) putSession(kv locks.KV, s *session) {
 	kv.Put(t.sessionKey(s.id), e.Bytes())
 }
 
-// Load replaces the tables with the contents of a KV, from which the lock table has just been
-// loaded. See locks.Table.Load for scan. After an error the tables must not be used.
+// Load replaces the tables with the contents of a KV. The lock table must have just been loaded
+// from the same KV. See locks.Table.Load for scan. After an error the tables must not be used.
 func (t *Tables) Load(scan func(fn func(key, value []byte) error) error) error {
 	*t = *NewTables(t.limits, t.locks)
 	if err := scan(t.load); err != nil {

@@ -33,10 +33,10 @@ type session struct {
 }
 
 // BeginCreateSession performs phases 1 and 2 of CREATE_SESSION (RFC 8881 section 18.36.4): it finds
-// the client record and checks the sequence number. With Replay it returns the recorded result.
-// With New the caller calls CreateSession and then, for any result except NFS4ERR_DELAY,
-// RecordCreateSession. The slot is not part of the client record, so it advances even if phase 3 or
-// 4 fails.
+// the client record and checks the sequence number. If the verdict is Replay, it returns the
+// recorded result. If the verdict is New, the caller calls CreateSession and then, for any result
+// except NFS4ERR_DELAY, RecordCreateSession. The sequence number advances even if phase 3 or 4
+// fails, because the RFC does not consider the CREATE_SESSION slot part of the client record.
 func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, Status) {
 	c := t.clients[id]
 	switch {
@@ -50,10 +50,10 @@ func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []b
 	return New, nil, ErrSeqMisordered
 }
 
-// CreateSession performs phases 3 and 4: it confirms the client if necessary, dropping its previous
-// incarnation, and creates the session. It fails with NFS4ERR_CLID_INUSE for a different principal,
-// NFS4ERR_TOOSMALL or NFS4ERR_INVAL for unusable channel attributes, and NFS4ERR_NOSPC at the
-// session limit. A failure changes nothing.
+// CreateSession performs phases 3 and 4 of CREATE_SESSION: it confirms the client if necessary,
+// dropping its previous incarnation, and creates the session. It fails with NFS4ERR_CLID_INUSE for
+// a different principal, NFS4ERR_TOOSMALL or NFS4ERR_INVAL for unusable channel attributes, and
+// NFS4ERR_NOSPC at the session limit. A failure changes nothing.
 func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSessionResult, Status) {
 	c := t.clients[a.Client]
 	if c == nil {
@@ -117,8 +117,9 @@ func (t *Tables) negotiateFore(a ChannelAttrs) (ChannelAttrs, Status) {
 	}, OK
 }
 
-// negotiateBack does the same for the back channel, where CB_SEQUENCE and one more operation must
-// fit. It is checked even if the client does not ask for it yet, as it may bind a connection later.
+// negotiateBack reduces the back channel's attributes to the server's limits. The channel must
+// allow CB_SEQUENCE and one more operation. The attributes are checked even if the client has not
+// requested a back channel, because it may bind a connection later.
 func (t *Tables) negotiateBack(a ChannelAttrs) (ChannelAttrs, Status) {
 	if a.MaxRequest < minChannelBytes || a.MaxResponse < minChannelBytes || a.MaxOps < 2 {
 		return a, ErrTooSmall
@@ -215,8 +216,8 @@ func (t *Tables) BackChannel(kv locks.KV, id SessionID, program uint32, sec []by
 	return OK
 }
 
-// SetCallbackSeq records a sequence number that the first slot of a session's back channel has
-// reached. A new leader starts its search for the current number there.
+// SetCallbackSeq records a recent sequence number of the first slot of a session's back channel. A
+// new leader starts from this number when it searches for the current one.
 func (t *Tables) SetCallbackSeq(kv locks.KV, id SessionID, seq uint32) {
 	if s := t.sessions[id]; s != nil {
 		s.cbSeq = seq

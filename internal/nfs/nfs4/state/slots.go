@@ -38,8 +38,8 @@ func (s slot) reply() []byte {
 // consecutive reads on one slot.
 const lateWindow = 1 << 20
 
-// late reports whether seq is so close below recorded that its request must be a duplicate
-// overtaken by newer requests.
+// late reports whether seq is slightly below the recorded sequence number, in which case its
+// request must be a duplicate that newer requests have overtaken.
 func late(recorded, seq uint32) bool {
 	d := recorded - seq
 	return d > 0 && d <= lateWindow

@@ -2,10 +2,11 @@ package state
 
 import "holdfast/internal/wire/nfsstatus"
 
-// Status is the same type as the filesystem's errors, so that operations handle one kind.
+// Status is an alias of the file system's error type, so that operations handle only one kind of
+// error.
 type Status = nfsstatus.Status
 
-// The statuses that protocol state returns.
+// The statuses that this package returns.
 const (
 	OK                  = nfsstatus.OK
 	ErrPerm             = nfsstatus.ErrPerm

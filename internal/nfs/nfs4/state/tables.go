@@ -22,7 +22,8 @@ type Tables struct {
 	value xdr.Encoder
 }
 
-// records are a client owner's records: at most one of each kind (RFC 8881 section 18.35.4).
+// records holds a client owner's records: at most one confirmed and one unconfirmed (RFC 8881
+// section 18.35.4).
 type records struct {
 	confirmed, unconfirmed *client
 }
@@ -35,7 +36,8 @@ type client struct {
 	impl      string
 	confirmed bool
 
-	// The one-slot reply cache of CREATE_SESSION. The sequence number starts at 0, unused.
+	// The following fields are the one-slot reply cache of CREATE_SESSION. Initially createSeq is 0
+	// and createUsed is false.
 	createSeq    uint32
 	createUsed   bool
 	createResult []byte
@@ -44,7 +46,7 @@ type client struct {
 	replyBytes int        // in the slots of all sessions
 }
 
-// What sessions are charged in the lock table's budget, in bytes.
+// These are the amounts, in bytes, that sessions are charged in the lock table's budget.
 const (
 	sessionBytes = 1024
 	slotBytes    = 64 // plus the recorded reply
@@ -81,7 +83,7 @@ type ClientView struct {
 	Sessions  []SessionView
 }
 
-// SessionView is one session.
+// SessionView describes a session for status output.
 type SessionView struct {
 	ID         SessionID
 	Slots      uint32
@@ -89,7 +91,7 @@ type SessionView struct {
 	BackChan   bool
 }
 
-// Clients returns all clients of the lock table, in its order, with their sessions.
+// Clients returns all clients with their sessions, in the order of locks.Table.Clients.
 func (t *Tables) Clients() (out []ClientView) {
 	for _, holder := range t.locks.Clients() {
 		v := ClientView{ClientView: holder, Confirmed: true}

@@ -42,7 +42,7 @@ type SessionTracker[C comparable] struct {
 	lease int64
 	// courtesyTimeout is TrackerConfig.Courtesy.
 	courtesyTimeout int64
-	next            uint64 // sessions with this counter or a later one were created under this leader
+	next            uint64 // sessions whose counter is at least next were created under this leader
 
 	// courtesy is the number of tracked courtesy clients.
 	courtesy atomic.Int32
@@ -61,7 +61,7 @@ type trackedSession[C comparable] struct {
 }
 
 type trackedClient struct {
-	renewed  int64 // for a courtesy client, when it became one
+	renewed  int64 // time of the last renewal or, for a courtesy client, when it became a courtesy client
 	phase    leasePhase
 	sessions []SessionID
 	// promised is the time until which a courtesy client may rely on a lease, because one of its
@@ -74,7 +74,7 @@ type leasePhase uint8
 
 const (
 	renewable leasePhase = iota
-	// lapsing and ending mean that Expired has returned the client. The proposal that makes it a
+	// lapsing and ending mean that Expired has reported the client. The proposal that makes it a
 	// courtesy client (lapsing) or drops it (ending) may be applied at any moment.
 	lapsing
 	ending
@@ -101,10 +101,10 @@ func (f *SessionTracker[C]) renew(c *trackedClient, now int64, logged bool) Stat
 type trackedSlot struct {
 	last uint32
 	seen slotSeen
-	// adopted is true if the first sequence number was accepted without verification. It may have
-	// come from a stale copy left in a socket since an earlier term, and so may the next one.
-	// Forward jumps therefore remain allowed. Only going backward is unsafe, and that is still
-	// rejected.
+	// adopted is true if the slot's first sequence number was accepted without verification. That
+	// number, and the next one too, may have come from a stale request left in a socket buffer
+	// since an earlier term. Forward jumps therefore remain allowed. Only going backward is unsafe,
+	// and that is still rejected.
 	adopted bool
 }
 
@@ -120,9 +120,9 @@ const (
 // maxBackConns bounds the connections kept for one session's back channel.
 const maxBackConns = 16
 
-// NewSessionTracker returns the tracker for a leader whose tables have issued all counters below
-// next (Tables.NextCounter). Sessions with later counters are tracked from their first request. now
-// is monotonic time in nanoseconds. All leases restart.
+// NewSessionTracker returns the tracker for a new leader. next is the result of Tables.NextCounter.
+// Sessions with that counter or a higher one are new, so they are tracked from their first request.
+// now is monotonic time in nanoseconds. All leases restart.
 func NewSessionTracker[C comparable](cfg TrackerConfig, next uint64, now int64) *SessionTracker[C] {
 	if cfg.Lease == 0 {
 		cfg.Lease = DefaultLease

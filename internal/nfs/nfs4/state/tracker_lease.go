@@ -21,20 +21,20 @@ type Expiry struct {
 	Lapse bool
 }
 
-// Expired returns the clients, by id, whose lease ran out: no renewal for one and a half lease
-// times, counted from when this front first saw them. The half more is for requests on their way
-// and clocks that differ. They become courtesy clients; from these it returns those that have been
-// silent for too long (TrackerConfig.Courtesy; another leader counts afresh). The caller holds the
-// volume's lock shared and proposes what is returned. Expired also forgets sessions and clients
-// that the tables no longer have.
+// Expired returns the clients, by ID, whose leases have expired, meaning that they have not renewed
+// for one and a half lease periods, counted from when this tracker first saw them. The extra half
+// allows for requests in flight and for clock differences. These clients become courtesy clients.
+// Expired also returns the courtesy clients that have been silent for too long (see
+// TrackerConfig.Courtesy; a new leader restarts the count), and forgets sessions and clients that
+// are no longer in the tables. The caller holds the volume's lock shared and proposes the result.
 //
-// Nothing renews the lease of a client that was returned: it is told to ask again until the entry
-// is applied, and is returned by each call until then. If it was told that its lease is renewed, it
-// would rely on its locks for the time of a lease (RFC 8881 section 8.3), and they could be gone a
-// moment later.
+// The lease of a returned client is never renewed. Until the entry is applied, the client is asked
+// to retry and each call returns it again. If its lease were reported as renewed, it would rely on
+// its locks for a lease period (RFC 8881 section 8.3), although they could be released a moment
+// later.
 //
-// Call it every few seconds. After a pause of half a lease or more the process itself was stopped,
-// and clients could not reach it however they tried: then all leases start afresh.
+// Call Expired every few seconds. A gap of half a lease period or more means that this process was
+// suspended and clients could not reach it, so all leases restart.
 func (f *SessionTracker[C]) Expired(t *Tables, now int64) []Expiry {
 	f.mu.Lock()
 	defer f.mu.Unlock()

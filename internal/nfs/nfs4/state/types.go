@@ -7,7 +7,7 @@ import (
 	"holdfast/internal/nfs/locks"
 )
 
-// SessionID is a sessionid4: the client id, then a counter, big-endian.
+// SessionID is a sessionid4. It consists of the client ID followed by a counter, both big-endian.
 type SessionID [16]byte
 
 // Client returns the client that the session belongs to or belonged to.
@@ -18,9 +18,8 @@ func (s SessionID) counter() uint64 { return binary.BigEndian.Uint64(s[8:]) }
 // String returns the id in hexadecimal.
 func (s SessionID) String() string { return fmt.Sprintf("%x", s[:]) }
 
-// Principal identifies the sender of a request for the purpose of owning a client record (RFC 8881
-// section 18.35.4). With AUTH_SYS it is only the UID, because the superuser's groups differ between
-// processes on one client.
+// Principal identifies the owner of a client record (RFC 8881 section 18.35.4). With AUTH_SYS only
+// the UID is used, because the superuser's groups differ between processes on one client.
 type Principal struct {
 	Flavor uint32
 	UID    uint32
@@ -45,7 +44,7 @@ const (
 	SessionRDMA     uint32 = 4
 )
 
-// Limits adds the limits of sessions to those of locks, and the same rules apply to them.
+// Limits adds session limits to the lock limits. The same rules apply to both.
 type Limits struct {
 	locks.Limits
 	Sessions          int    // in total; beyond it, CREATE_SESSION returns NFS4ERR_NOSPC
@@ -60,8 +59,8 @@ type Limits struct {
 	MaxBackRequest    uint32 // bytes of a callback
 }
 
-// DefaultLimits are the limits of every volume. Requests and responses hold 1 MiB of data and
-// 8 KiB of everything else.
+// DefaultLimits are the limits of every volume. A request or response can hold 1 MiB of data plus 8
+// KiB of overhead.
 var DefaultLimits = Limits{
 	Limits:            locks.DefaultLimits,
 	Sessions:          16384,
@@ -76,16 +75,15 @@ var DefaultLimits = Limits{
 	MaxBackRequest:    4096,
 }
 
-// ExchangeArgs is an EXCHANGE_ID (RFC 8881 section 18.35).
+// ExchangeArgs holds the arguments of EXCHANGE_ID (RFC 8881 section 18.35).
 type ExchangeArgs struct {
 	Owner     []byte
 	Verifier  [8]byte
 	Principal Principal
 	// Update is EXCHGID4_FLAG_UPD_CONFIRMED_REC_A.
 	Update bool
-	// Random becomes the id of a new client. It is part of
-	// the ids of its sessions, too, and who knows it can do what the client can: it must not be
-	// told to others.
+	// Random becomes the ID of a new client, and is also part of its session IDs. It must be kept
+	// secret, because it is enough to impersonate the client.
 	Random uint64
 	// Addr and Impl (nii_name) are for display only. They are truncated to 64 and 128 bytes.
 	Addr, Impl string
@@ -98,20 +96,21 @@ type ExchangeResult struct {
 	Sequence uint32
 	// Confirmed is EXCHGID4_FLAG_CONFIRMED_R.
 	Confirmed bool
-	// Dropped is the state of another user's courtesy client that had the same owner.
+	// Dropped describes the state removed from a courtesy client that had the same client owner but
+	// a different principal.
 	Dropped locks.Dropped
 }
 
-// CreateSessionArgs is a CREATE_SESSION that BeginCreateSession found to be new (RFC 8881 section
-// 18.36).
+// CreateSessionArgs holds the arguments of a CREATE_SESSION that is not a retry (RFC 8881 section
+// 18.36); see BeginCreateSession.
 type CreateSessionArgs struct {
 	Client     locks.ClientID
 	Principal  Principal
 	Flags      uint32
 	Fore, Back ChannelAttrs
 	CBProgram  uint32
-	// CBSec is the callback security that the client offered and the caller chose, opaque to the
-	// tables; at most 1024 bytes are kept.
+	// CBSec holds the callback security parameters that the caller chose from the client's offers.
+	// They are opaque to the tables and may be at most 1024 bytes long.
 	CBSec []byte
 }
 
@@ -133,7 +132,7 @@ type Replaced struct {
 	Old, New Machine
 }
 
-// Machine is one incarnation of a client owner, from its start to its end.
+// Machine identifies one incarnation of a client, from one boot to the next.
 type Machine struct {
 	Verifier [8]byte
 	Addr     string

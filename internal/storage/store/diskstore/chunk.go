@@ -17,7 +17,7 @@ import (
 // blocks (used for small disks), and 16 GiB on ext3.
 
 const (
-	// chunksFile holds the number of bits in a chunk offset, if it differs from chunkBits.
+	// chunksFile holds log2 of the chunk size, if that differs from chunkBits.
 	chunksFile = "chunks"
 	// minChunkBits gives the smallest chunk size for which fileKey can number all chunks. Every
 	// host supports it.
@@ -27,8 +27,8 @@ const (
 // chunk returns the chunk size in bytes.
 func (o *objects) chunk() int64 { return 1 << o.bits }
 
-// chooseChunks returns a store's chunk size in bits. It keeps the previous size unless the host
-// does not support it and no object depends on it yet.
+// chooseChunks returns log2 of a store's chunk size. It keeps the previous size, unless the host
+// cannot hold files that large and no object depends on that size yet.
 func chooseChunks(dir, root string) (uint, error) {
 	bits, err := readChunks(dir)
 	if err != nil {

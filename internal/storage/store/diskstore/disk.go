@@ -25,14 +25,16 @@ type Options struct {
 	// block or use the store. The store then stops compacting, and accepts changes until the
 	// backlog grows too large.
 	Damaged func(error)
-	// Refused is called when the host has no space for data that must be stored. It frees or waits
-	// for space and returns nil, and the store retries. If it returns an error, the store call
-	// fails with that error. It may be called concurrently. If Refused is nil, the call fails with
-	// the host's error.
+	// Refused is called, possibly concurrently, when the host has no space for data that must be
+	// stored. It should free space or wait for space and then return nil, which makes the store
+	// retry. If it returns an error, the store call fails with that error. If Refused is nil, the
+	// store call fails with the host's error.
 	Refused func(error) error
-	// Demand is called before each large write. If it is nil, the demand is always Read.
+	// Demand is called before each large write to find out how the data is likely to be used. If it
+	// is nil, Read is assumed.
 	Demand func() Demand
-	// abandoned is set while Refused returns an error for the metadata.
+	// abandoned is true while metadata writes have stopped waiting for space because Refused
+	// returned an error.
 	abandoned *atomic.Bool
 }
 

@@ -34,8 +34,8 @@ type fileCache struct {
 	mu    sync.Mutex
 	files map[fileKey]*file
 	idle  *list.List // of *file, least recently used first
-	// forgotten counts calls to forget. A file opened before such a call and cached after it might
-	// be the removed file.
+	// forgotten is the number of calls to forget. If it changes between opening a file and caching
+	// it, the file may have been removed.
 	forgotten uint64
 	err       error // errors from closing files
 }

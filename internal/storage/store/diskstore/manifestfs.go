@@ -8,12 +8,12 @@ import (
 )
 
 // manifestFS keeps Pebble from killing the process when it cannot write its manifest (its list of
-// files), either because the disk fails or because it is full and the store may not wait. The node
-// may have other disks.
+// files), because the node may have other, healthy disks. Such a write fails if the disk is faulty,
+// or if it is full and the store may not wait for space.
 //
-// Instead the database is marked as failed, so that nothing more counts as flushed. Pebble sees no
-// error. From then on, manifest writes are discarded and no files are removed, which leaves the
-// disk as a crash would.
+// manifestFS hides the error from Pebble and marks the database as failed, so that no later flush
+// is reported as successful. From then on, manifest writes are discarded and no files are removed,
+// which leaves the disk as a crash would.
 type manifestFS struct {
 	vfs.FS
 	d      *database
@@ -74,7 +74,7 @@ func (m *manifestFS) Remove(name string) error {
 
 func (m *manifestFS) Unwrap() vfs.FS { return m.FS }
 
-// manifestFile is a manifest of a manifestFS, or its directory.
+// manifestFile is a manifest, or the directory that contains it, opened through a manifestFS.
 type manifestFile struct {
 	vfs.File
 	fs *manifestFS

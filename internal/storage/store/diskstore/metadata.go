@@ -59,8 +59,9 @@ type database struct {
 	opened    atomic.Bool // Pebble's Open has returned
 }
 
-// backgroundError records an error from a flush or compaction. Pebble would retry forever, which is
-// correct only if the host is out of space: Options.Refused has been called, and writers wait.
+// backgroundError records an error from a flush or compaction. Left alone, Pebble would retry
+// forever. That is correct only if the host is out of space, in which case Options.Refused has been
+// called and writers wait.
 func (d *database) backgroundError(err error) {
 	if IsFull(err) && d.mayWait() {
 		return
@@ -75,8 +76,8 @@ func (d *database) backgroundError(err error) {
 	}
 }
 
-// maxSublevels is the number of level 0 sublevels that may accumulate without compactions. At 12,
-// Pebble would block writers forever.
+// maxSublevels is the number of level 0 sublevels that may accumulate after compactions have
+// stopped. At 12, Pebble would block writers forever.
 const maxSublevels = 8
 
 // checkBacklog fails the store if the backlog has grown too large since compactions stopped.
@@ -202,7 +203,7 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 	cache := m.opt.Cache
 	if cache == nil {
 		// Pebble charges its memtables to the cache. Without the extra space, two memtables would
-		// leave none for blocks.
+		// leave no space for cached blocks.
 		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
 	}
 	defer runtime.KeepAlive(cache) // until Pebble has its own reference
@@ -215,14 +216,15 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		L0CompactionThreshold: 4,
 		MaxOpenFiles:          500,
 		Logger:                silentLogger{},
-		// The caller that hit the damage receives an error. Without a listener, Pebble would kill
-		// the process regardless of the caller.
+		// Without a DataCorruption listener, Pebble would kill the process on finding damage. With
+		// one, only the read that hit the damage fails.
 		EventListener: &pebble.EventListener{BackgroundError: d.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
 	}
 	d.scheduler = newScheduler(d)
 	o.Experimental.CompactionScheduler = d.scheduler
 	for i := range o.Levels {
-		// Most lookups that fail are for names about to be created.
+		// Use Bloom filters for lookups of missing keys, most of which are names about to be
+		// created.
 		o.Levels[i].FilterPolicy = bloom.FilterPolicy(10)
 	}
 	db, err := pebble.Open(m.fs.PathJoin(m.dir, name), o)
@@ -330,7 +332,7 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	db := m.db.Load()
-	db.recent.mu.RLock() // so that newer and the iterator are consistent
+	db.recent.mu.RLock() // so that the recent changes and the iterator reflect the same state
 	newer := db.recent.between(lo, hi)
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
 	db.recent.mu.RUnlock()
@@ -466,7 +468,7 @@ func (m *metadata) InstallMeta(r io.Reader, last *store.Batch) error {
 	return m.removeOthers(name)
 }
 
-// fill writes a stream and then last to a new database and makes them durable.
+// fill writes the stream r, followed by the batch last, to a new database and flushes it.
 func fill(db *database, r io.Reader, last *store.Batch) error {
 	var ops []store.Op
 	size := 0

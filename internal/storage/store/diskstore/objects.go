@@ -16,9 +16,9 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// objects is the part of Disk that is stored in host files. Object ID is the file objects/XX/ID (16
-// hex digits, of which XX are the last two). Data beyond the first chunk is in additional files
-// objects/XX/ID.d/N, because few host file systems support files of 8 EiB.
+// objects is the part of Disk that is stored in host files. Each object is stored in objects/XX/ID,
+// where ID has 16 hex digits and XX are the last two. Few host file systems support files of 8 EiB,
+// so data beyond the first chunk goes into additional files objects/XX/ID.d/N.
 type objects struct {
 	bits   uint   // number of bits in a chunk offset
 	root   string // objects/
@@ -67,9 +67,9 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	if o.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {
 		return nil, err
 	}
-	// A killed process may have created or removed names only in the page cache. When Redo (package
-	// volume) replays those changes, it finds them already done, so no directory would be marked
-	// dirty.
+	// A killed process may have created or removed files without syncing their directories. When
+	// Redo (package volume) replays those changes, it finds them already done and marks no
+	// directory dirty. So mark all directories dirty now.
 	for i := range shards {
 		o.markDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
 	}
@@ -133,7 +133,7 @@ func (o *objects) markDir(dir string) {
 }
 
 // change runs fn on each chunk that [off, off+length) touches. A chunk is marked dirty only after
-// fn returns, since an earlier sync need not cover the change.
+// fn returns; otherwise a concurrent sync could clear the mark without covering the change.
 func (o *objects) change(id uint64, off, length int64, create bool, fn func(f *file, off, length int64) error) error {
 	for length > 0 {
 		k := fileKey{id, uint32(off >> o.bits)}
@@ -290,8 +290,8 @@ func (o *objects) PunchObject(id uint64, off, length int64) error {
 	return nil
 }
 
-// punch punches a hole. Some file systems do not free space reserved beyond the end of the file
-// (AllocateObject), so punch first extends the file to cover the hole.
+// punch punches a hole. If the hole extends past the end of the file, punch extends the file first,
+// because some file systems would not otherwise free the space that AllocateObject reserved there.
 func punch(f *file, at, n int64) error {
 	var st unix.Stat_t
 	err := unix.Fstat(f.fd, &st)
@@ -330,9 +330,9 @@ func zero(f *file, at, n int64) error {
 }
 
 // AllocateObject implements Store. It reserves nothing if the host file system does not support
-// reservations or would be left with little free space. The logs share the same disks, and a single
-// request must not be able to stop all replicas. A write that finds no space stops the replica
-// anyway.
+// reservations. It also reserves nothing if little free space would remain, because the logs share
+// the same disks and a single request must not be able to stop all replicas. A later write that
+// finds no space still stops the replica.
 func (o *objects) AllocateObject(id uint64, off, length int64) error {
 	free, total, err := space(o.root)
 	if err != nil {
@@ -496,7 +496,7 @@ func (o *objects) ListObjects(fn func(id uint64) bool) error {
 			return fmt.Errorf("store: list objects: %w", err)
 		}
 		last, seen := uint64(0), false
-		for _, e := range entries { // sorted: ID comes before ID.d
+		for _, e := range entries { // the entries are sorted, so ID.d directly follows ID
 			id, err := strconv.ParseUint(strings.TrimSuffix(e.Name(), chunkSuffix), 16, 64)
 			if err != nil || seen && id == last {
 				continue

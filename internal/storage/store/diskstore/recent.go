@@ -9,14 +9,14 @@ import (
 )
 
 // recent buffers the latest commits before they are written to Pebble. Most requests change the
-// same few keys: the applied index, a session slot, a directory. Pebble would keep every version of
-// them and have to search past the old versions. With this buffer it receives only the latest.
+// same few keys, such as the applied index, a session slot or a directory. Without this buffer,
+// Pebble would keep every version of those keys and have to search past the old ones.
 //
-// Pebble receives whole commits, all in one batch, so a crash still leaves a state that once
-// existed.
+// The buffer holds only whole commits and is written in a single batch, so a crash still leaves a
+// state that once existed.
 type recent struct {
-	// writing must be held to change ops, and stays held while Pebble stalls writers. Readers do
-	// not need it.
+	// writing is the lock that must be held to change ops. It remains held during a Pebble write
+	// stall, so readers do not take it.
 	writing sync.Mutex
 	bytes   int // bytes added since ops was last empty
 

@@ -13,8 +13,9 @@ import (
 // IsFull reports whether err means that the host is out of space, inodes or quota.
 func IsFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
-// retryIfFull calls fn, and retries as long as the host is out of space and Refused returns nil. An
-// entry's changes must be applied, because the entry can no longer be revoked.
+// retryIfFull calls fn, and retries as long as the host is out of space and Refused returns nil.
+// Failing is a last resort, because a committed log entry cannot be revoked and its changes must be
+// applied.
 func (o *Options) retryIfFull(fn func() error) error {
 	for {
 		_, err := hostfs.Await(func() (struct{}, error) { return struct{}{}, fn() })
@@ -27,7 +28,8 @@ func (o *Options) retryIfFull(fn func() error) error {
 	}
 }
 
-// metadataFS returns the file system for the metadata. It also waits for space.
+// metadataFS returns the file system for the metadata. If Refused is set, its operations wait for
+// space when the disk is full.
 func (o *Options) metadataFS(dir string) vfs.FS {
 	if o.Refused == nil {
 		return awaitFS{vfs.Default}

@@ -58,7 +58,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if failed != nil { // even if other jobs were canceled, because a retry might falsely succeed
+	if failed != nil { // a failure takes precedence over cancellation, because a retried sync might falsely succeed
 		o.failed = failed
 		return failed
 	}

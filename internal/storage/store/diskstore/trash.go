@@ -98,7 +98,8 @@ func (t *trash) empty() {
 // delete frees a file step by step and reports whether to continue.
 func (t *trash) delete(path string) bool {
 	var st unix.Stat_t
-	// A file with another hard link is shared (see LinkObject).
+	// Do not truncate a file that has another hard link, because its content is shared (see
+	// LinkObject).
 	if unix.Lstat(path, &st) == nil && st.Nlink == 1 && st.Blocks*512 > trashStep {
 		for size := st.Size - trashStep; size > 0; size -= trashStep {
 			select {

@@ -9,12 +9,14 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// streamBytes is the write size from which writeback starts immediately. If left to the next
-// checkpoint, hundreds of such writes would compete with the log and stall all clients.
+// streamBytes is the minimum size of a write for which writeback starts immediately. If hundreds of
+// such writes were left to the next checkpoint, they would compete with the log and stall all
+// clients.
 const streamBytes = 256 << 10
 
-// trailBytes is the distance behind streaming writes at which unread data is dropped from the page
-// cache. The disk has had time to write it by then, so a stream keeps reusing the same few pages.
+// trailBytes is how far behind a streaming write data is dropped from the page cache if no reads
+// are expected. By then the disk has had time to write the data, so a stream keeps reusing the same
+// few pages.
 const trailBytes = 16 << 20
 
 // pieceBytes is the maximum size of one write call for data that stays in the page cache. The

@@ -20,12 +20,12 @@ type content struct {
 	pages map[int64]*[pageBytes]byte // by page number; nil: allocated but never written
 	size  int64
 
-	dirty map[int64][][]byte // by sector: earlier contents since the last Sync, the durable one first; nil means zeros
-	// doomed holds the sectors that were dirty when a Sync failed. The kernel marks them clean, so
-	// they read as written, but later Syncs skip them and the disk may keep the old content forever
-	// (known as fsyncgate).
+	dirty map[int64][][]byte // earlier versions of each sector since the last Sync, starting with the durable version; nil means zeros
+	// doomed holds the old content of the sectors that were dirty when a Sync failed. The kernel
+	// marks such sectors clean. Reads return the new data, but later Syncs skip the sectors, so the
+	// disk may keep the old content forever (known as fsyncgate).
 	doomed map[int64][]byte
-	sizes  []int64 // lengths since the last Sync, the durable one first; empty if the length is durable
+	sizes  []int64 // earlier file lengths since the last Sync, starting with the durable length; empty if the current length is durable
 }
 
 func newContent() content {
@@ -170,7 +170,7 @@ func (c *content) settleRange(off, end int64) {
 	c.sizes = c.sizes[:0]
 }
 
-// doom is the counterpart of settle for a failed Sync.
+// doom simulates a failed Sync by moving all dirty sectors to doomed.
 func (c *content) doom() {
 	for n, versions := range c.dirty {
 		c.doomed[n] = versions[0]
@@ -201,7 +201,7 @@ func (c *content) revert(s *Disk, r *rand.Rand, keep float64, torn bool) {
 	c.settle()
 	clear(c.doomed)
 	c.clearRange(s, c.size, 1<<62)
-	c.settle() // the sectors that clearRange changed are as durable as the length
+	c.settle() // the length is durable, so the zeroing beyond it is too
 }
 
 // restore copies old back into sector n, starting at byte offset from.
@@ -238,7 +238,8 @@ func (c *content) flip(off int64, bit uint) {
 	}
 }
 
-// seek returns the first offset >= off of a page that holds data (data) or does not (!data), or -1.
+// seek returns the first offset >= off that holds data if data is true, or that lies in a hole if
+// data is false. It works in whole pages, and returns -1 if there is no such offset.
 func (c *content) seek(off int64, data bool) int64 {
 	if off >= c.size {
 		return -1

@@ -14,11 +14,11 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Disk is an in-memory disk that behaves as badly as a real disk may. Crash discards non-durable
-// changes in any combination that a power failure allows. It keeps any subset of the 512-byte
-// sectors written since the last Sync, any length that the file has had since then, and any prefix
-// of each directory's name changes. Tests inject faults with AddFault, SetFree, SetNoFiles, FlipBit
-// and StopAfter.
+// Disk is an in-memory disk that simulates the worst behavior permitted of a real disk. Crash
+// discards non-durable changes in any combination that a power failure allows. It keeps any subset
+// of the 512-byte sectors written since the last Sync, any length that the file has had since then,
+// and any prefix of each directory's name changes. Tests inject faults with AddFault, SetFree,
+// SetNoFiles, FlipBit and StopAfter.
 //
 // A Disk starts no goroutines and derives every choice from its seed, so a given sequence of calls
 // always has the same outcome. Its methods may be called concurrently.
@@ -60,7 +60,7 @@ type node struct {
 	handles int
 }
 
-// dirOp is one atomic change of names.
+// dirOp is a set of directory entry changes that take effect atomically.
 type dirOp []dirChange
 
 // dirChange sets a directory entry, or removes it if to is nil.

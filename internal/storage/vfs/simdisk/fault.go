@@ -71,7 +71,7 @@ func (s *Disk) AddFault(f Fault) (remove func()) {
 	}
 }
 
-// strikes counts an operation on name and reports whether the fault hits it.
+// strikes counts an operation on the named file and reports whether the fault makes it fail.
 func (f *fault) strikes(s *Disk, op Op, name string) bool {
 	if f.Ops&op == 0 || f.Times > 0 && f.struck >= f.Times {
 		return false
@@ -140,8 +140,8 @@ func (s *Disk) SetTornSectors(torn bool) {
 	s.torn = torn
 }
 
-// SetFree limits the disk so that free bytes (rounded up to a page of 4 KiB) are left; negative: no
-// limit.
+// SetFree sets the capacity so that the given number of bytes, rounded up to a 4 KiB page, remains
+// free. A negative value removes the limit.
 func (s *Disk) SetFree(free int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -223,7 +223,7 @@ func (s *Disk) crashNames() {
 	restoreNames(s.root)
 }
 
-// restoreNames makes the durable names below n the current ones.
+// restoreNames resets the entries of n and all directories below it to their durable state.
 func restoreNames(n *node) {
 	if !n.dir {
 		return

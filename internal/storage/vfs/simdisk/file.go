@@ -18,7 +18,8 @@ type simFile struct {
 	closed bool
 }
 
-// begin checks that the file may be used and that no fault strikes. sim.mu is held.
+// begin returns an error if the file is unusable or an injected fault makes the operation fail.
+// sim.mu must be held.
 func (f *simFile) begin(op Op, verb string) error {
 	if f.closed {
 		return pathError(verb, f.name, fs.ErrClosed)
@@ -54,8 +55,8 @@ func (f *simFile) WriteAt(b []byte, off int64) (int, error) {
 	return int(n), err
 }
 
-// WriteVAt implements File. A write that a fault or the power cut hits may have been carried out in
-// part.
+// WriteVAt implements File. A write that is interrupted by a fault or a power failure may be
+// partially applied.
 func (f *simFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
 	f.sim.mu.Lock()
 	defer f.sim.mu.Unlock()
