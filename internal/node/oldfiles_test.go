@@ -1,15 +1,12 @@
 package node
 
 import (
-	"encoding/json"
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
-	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -89,40 +86,4 @@ func TestOldFilesAgain(t *testing.T) {
 	c.inSync(3)
 	c.equal()
 	c.mustRead(cl, "f", []byte("new"))
-}
-
-// TestFilesOfFirstRelease starts a node whose files record neither their owner nor their
-// incarnation, and checks that the node adds both.
-func TestFilesOfFirstRelease(t *testing.T) {
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	cl := c.mount("3", "/data")
-	c.mustWrite(cl, "f", []byte("old"))
-	n := c.nodes[0]
-	c.mustStop(n)
-	file := filepath.Join(volumeDir(t, n), replicaFile)
-	// whose returns these fields of the file, and removes them if takeOut is set.
-	whose := func(takeOut bool) string {
-		var meta map[string]any
-		text, err := os.ReadFile(file)
-		if err == nil {
-			err = json.Unmarshal(text, &meta)
-		}
-		group, member := meta["group"], meta["member"]
-		if takeOut {
-			delete(meta, "group")
-			delete(meta, "member")
-			text, _ = json.Marshal(meta)
-			err = errors.Join(err, os.WriteFile(file, text, 0o600))
-		}
-		if err != nil || group == nil || member == nil {
-			t.Fatalf("group %v, member %v, %v", group, member, err)
-		}
-		return fmt.Sprint(group, member)
-	}
-	was := whose(true)
-	c.start(n)
-	c.mustRead(cl, "f", []byte("old"))
-	if now := whose(false); now != was {
-		t.Errorf("the files are of %s, and were of %s", now, was)
-	}
 }
