@@ -51,7 +51,7 @@ type (
 	Reason              = api.Reason
 	RecoverRequest      = api.RecoverRequest
 	Recovery            = api.Recovery
-	Refused             = api.Refused
+	Refused             = api.Refusal
 	Removal             = api.Removal
 	RemoveNodeOptions   = api.RemoveNodeOptions
 	Repair              = api.Repair
@@ -59,7 +59,7 @@ type (
 	ReplicaDigest       = api.ReplicaDigest
 	ReplicaStatus       = api.ReplicaStatus
 	ReplicateRequest    = api.ReplicateRequest
-	Replicated          = api.Replicated
+	Replicated          = api.ReplicateResult
 	RestoreOptions      = api.RestoreOptions
 	ResumeRequest       = api.ResumeRequest
 	Revocation          = api.Revocation

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
@@ -23,8 +24,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// adopted is the machine-readable output of `adopt`.
-type adopted struct {
+// adoptResult is the machine-readable output of `adopt`.
+type adoptResult struct {
 	Volume *config.VolumeSpec `json:"volume,omitempty"`
 	adopt.Survey
 	Seconds float64 `json:"seconds,omitempty"`
@@ -206,7 +207,7 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 	if free, need, err := a.space(s); err != nil {
 		return nil, err
 	} else if free < need {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the metadata of the files needs about %s, but only %s is free", bytesText(need), bytesText(free)))
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the metadata of the files needs about %s, but only %s is free", humanize.IBytes(need), humanize.IBytes(free)))
 	}
 	if len(s.Lost) > 0 && !lossy {
 		s.Obstacles = append(s.Obstacles, strings.Join(s.Lost, "\n  ")+". Save them with `getfacl -R` and `getcap -r` if they matter, and add --lossy")
@@ -234,8 +235,8 @@ func (a *adoption) dryRun(lossy bool) error {
 	if err != nil {
 		return err
 	}
-	err = a.print(adopted{Survey: *s}, func() error {
-		a.sayf("%s: %s, %s", a.files.Dir, count(int(s.Files), "file", "files"), bytesText(s.Bytes))
+	err = a.print(adoptResult{Survey: *s}, func() error {
+		a.sayf("%s: %s, %s", a.files.Dir, count(int(s.Files), "file", "files"), humanize.IBytes(s.Bytes))
 		for _, text := range s.Obstacles {
 			a.sayf("! %s", text)
 		}
@@ -343,7 +344,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 		return fmt.Errorf("nothing was changed:\n  %s", strings.Join(s.Obstacles, "\n  "))
 	}
 	a.files.At, a.files.Volume, a.files.Handle = spec.Exports[0].Path, spec.Name, state.FreeHandle(state.NextVolume)
-	a.files.Life = volume.Epoch{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
+	a.files.Epoch = volume.Epoch{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
 	p := a.progress()
 	a.files.Say = p.say
 	t, err := a.site.Begin(ctx, &a.files)
@@ -357,9 +358,9 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
 	if err := a.finish(t); err != nil {
 		return err
 	}
-	return a.print(adopted{Volume: spec, Survey: *s, Seconds: time.Since(begin).Seconds()}, func() error {
+	return a.print(adoptResult{Volume: spec, Survey: *s, Seconds: time.Since(begin).Seconds()}, func() error {
 		printCreated(a.options, spec, "")
-		a.sayf("%s, %s, in %s; %s is now empty", count(int(s.Files), "file", "files"), bytesText(s.Bytes), durationText(time.Since(begin)), a.files.Dir)
+		a.sayf("%s, %s, in %s; %s is now empty", count(int(s.Files), "file", "files"), humanize.IBytes(s.Bytes), durationText(time.Since(begin)), a.files.Dir)
 		if free, _, err := a.space(s); err == nil && free < uint64(spec.Reserve) {
 			fmt.Fprintf(a.errOut, "warning: clients cannot write until more than %v is free on the disk\n", spec.Reserve)
 		}

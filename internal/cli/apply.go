@@ -40,7 +40,7 @@ func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (
 	if err != nil {
 		return nil, withCode(ExitUsage, err)
 	}
-	for _, note := range spec.DropIdle() {
+	for _, note := range spec.DropIgnoredOptions() {
 		fmt.Fprintln(o.errOut, note)
 	}
 	cfg, err := o.config(ctx, c)

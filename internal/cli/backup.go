@@ -10,6 +10,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/admin/api"
@@ -17,8 +18,8 @@ import (
 	"holdfast/internal/volume/backup"
 )
 
-// saved is the JSON output of a backup.
-type saved struct {
+// backupResult is the JSON output of a backup.
+type backupResult struct {
 	Volume  string  `json:"volume"`
 	File    string  `json:"file,omitempty"` // empty if nothing changed since the newest backup
 	Index   uint64  `json:"index"`
@@ -94,7 +95,7 @@ func newBackup(o *options) *cobra.Command {
 			var since uint64
 			if incremental {
 				var err error
-				if since, err = newest(backup.Dir(target), volume); err != nil {
+				if since, err = newestBackupIndex(backup.Dir(target), volume); err != nil {
 					return err
 				}
 			}
@@ -111,20 +112,20 @@ func newBackup(o *options) *cobra.Command {
 					return err
 				}
 				if v := s.Volume(volume); v != nil && v.Applied == since {
-					return o.print(saved{Volume: volume, Index: since, Since: since}, func() error {
+					return o.print(backupResult{Volume: volume, Index: since, Since: since}, func() error {
 						o.sayf("volume %s has not changed since its newest backup, at index %d", volume, since)
 						return nil
 					})
 				}
 			}
 			begin := time.Now()
-			stream, err := c.Backup(cmd.Context(), volume, api.BackupOptions{Since: since, AsIs: asIs, Kept: kept})
+			stream, err := c.Backup(cmd.Context(), volume, api.BackupOptions{Since: since, AsIs: asIs, KeptDir: kept})
 			if err != nil {
 				return err
 			}
 			defer stream.Close()
 			p := o.progress()
-			in := &meter{r: stream, say: p.say, what: "backup of volume " + volume, begin: begin}
+			in := &meter{r: stream, say: p.say, label: "backup of volume " + volume, begin: begin}
 			save := backup.SaveFile
 			if dir {
 				save = func(name string, r io.Reader) (backup.File, error) { return backup.Dir(name).Save(r) }
@@ -138,7 +139,7 @@ func newBackup(o *options) *cobra.Command {
 				return err
 			}
 			path, sum := file.Path, &file.Summary
-			res := saved{Volume: volume, File: path, Index: sum.Index, Since: sum.Since, Bytes: sum.Bytes, Seconds: time.Since(begin).Seconds(), AsIs: sum.AsIs}
+			res := backupResult{Volume: volume, File: path, Index: sum.Index, Since: sum.Since, Bytes: sum.Bytes, Seconds: time.Since(begin).Seconds(), AsIs: sum.AsIs}
 			if keep > 0 {
 				if res.Removed, err = prune(backup.Dir(target), &file, keep); err != nil {
 					return err
@@ -149,7 +150,7 @@ func newBackup(o *options) *cobra.Command {
 				if !sum.Full() {
 					kind = fmt.Sprintf("changes since index %d", sum.Since)
 				}
-				o.sayf("%s: volume %s at index %d, %s; %s in %s", path, volume, sum.Index, kind, bytesText(uint64(sum.Bytes)), durationText(time.Since(begin)))
+				o.sayf("%s: volume %s at index %d, %s; %s in %s", path, volume, sum.Index, kind, humanize.IBytes(uint64(sum.Bytes)), durationText(time.Since(begin)))
 				if !sum.AsIs.IsZero() {
 					o.sayf("the backup may be out of date. %s", completeText(sum.AsIs))
 				}
@@ -212,8 +213,9 @@ func isDir(target string) bool {
 	return strings.HasSuffix(target, string(filepath.Separator)) || (err == nil && info.IsDir())
 }
 
-// newest returns the index of a volume's newest backup in a directory, or 0 if there is none.
-func newest(dir backup.Dir, volume string) (uint64, error) {
+// newestBackupIndex returns the index of a volume's newest backup in a directory, or 0 if there is
+// none.
+func newestBackupIndex(dir backup.Dir, volume string) (uint64, error) {
 	files, err := dir.List(volume)
 	if err != nil || len(files) == 0 {
 		return 0, err
@@ -230,7 +232,7 @@ func newest(dir backup.Dir, volume string) (uint64, error) {
 type meter struct {
 	r     io.Reader
 	say   func(string)
-	what  string
+	label string
 	begin time.Time
 	total int64 // if known
 	n     int64
@@ -252,12 +254,12 @@ func (m *meter) Read(p []byte) (int, error) {
 }
 
 func (m *meter) text(took time.Duration) string {
-	text := m.what + ": " + bytesText(uint64(m.n))
+	text := m.label + ": " + humanize.IBytes(uint64(m.n))
 	rate := float64(m.n) / max(took.Seconds(), 0.001)
 	if m.total > 0 {
-		text += " of " + bytesText(uint64(m.total))
+		text += " of " + humanize.IBytes(uint64(m.total))
 	}
-	text += ", " + bytesText(uint64(rate)) + "/s"
+	text += ", " + humanize.IBytes(uint64(rate)) + "/s"
 	if m.total > m.n && rate > 0 {
 		text += ", " + durationText(time.Duration(float64(m.total-m.n)/rate*float64(time.Second))) + " left"
 	}
@@ -400,7 +402,7 @@ func (o *options) restore(cmd *cobra.Command, spec config.VolumeSpec, how api.Re
 	}
 	p := o.progress()
 	defer p.end()
-	in := &meter{r: io.MultiReader(readers...), say: p.say, what: "restoring volume " + spec.Name, begin: time.Now(), total: total}
+	in := &meter{r: io.MultiReader(readers...), say: p.say, label: "restoring volume " + spec.Name, begin: time.Now(), total: total}
 	how.Force = true // the check above has run
 	_, err = c.Restore(cmd.Context(), spec, how, in)
 	return err

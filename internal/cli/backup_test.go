@@ -103,8 +103,8 @@ func TestBackups(t *testing.T) {
 }
 
 func TestMeter(t *testing.T) {
-	m := &meter{what: "restoring", total: 3 << 20, n: 1 << 20}
-	if got, want := m.text(2*time.Second), "restoring: 1.0 MiB of 3.0 MiB, 512.0 KiB/s, 4 s left"; got != want {
+	m := &meter{label: "restoring", total: 3 << 20, n: 1 << 20}
+	if got, want := m.text(2*time.Second), "restoring: 1.0 MiB of 3.0 MiB, 512 KiB/s, 4 s left"; got != want {
 		t.Errorf("%q, want %q", got, want)
 	}
 }

@@ -11,11 +11,11 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// longest is the upper limit for timeouts and planned durations.
-const longest = 365 * 24 * time.Hour
+// maxDuration is the upper limit for timeouts and planned durations.
+const maxDuration = 365 * 24 * time.Hour
 
-// bounded is a flag value that must lie within a range.
-type bounded[T cmp.Ordered] struct {
+// boundedValue is a flag value that must lie within a range.
+type boundedValue[T cmp.Ordered] struct {
 	to          *T
 	least, most T
 	kind        string // type name shown in the help
@@ -23,10 +23,10 @@ type bounded[T cmp.Ordered] struct {
 	text        func(v T) string
 }
 
-var _ pflag.Value = (*bounded[int])(nil)
+var _ pflag.Value = (*boundedValue[int])(nil)
 
 // Set implements pflag.Value.
-func (b *bounded[T]) Set(text string) error {
+func (b *boundedValue[T]) Set(text string) error {
 	v, err := b.parse(text)
 	switch {
 	case err != nil:
@@ -41,7 +41,7 @@ func (b *bounded[T]) Set(text string) error {
 }
 
 // String implements pflag.Value.
-func (b *bounded[T]) String() string {
+func (b *boundedValue[T]) String() string {
 	var zero T
 	if b.to == nil || *b.to == zero {
 		return "0" // the help treats "0" as no default
@@ -50,7 +50,7 @@ func (b *bounded[T]) String() string {
 }
 
 // Type implements pflag.Value.
-func (b *bounded[T]) Type() string { return b.kind }
+func (b *boundedValue[T]) Type() string { return b.kind }
 
 // durationVar adds a duration flag with a default value and inclusive bounds.
 func durationVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise, least, most time.Duration, usage string) {
@@ -61,7 +61,7 @@ func durationVar(flags *pflag.FlagSet, to *time.Duration, name string, otherwise
 		return time.Duration(d), err
 	}
 	text := func(d time.Duration) string { return config.Duration(d).String() }
-	flags.Var(&bounded[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}, name, usage)
+	flags.Var(&boundedValue[time.Duration]{to: to, least: least, most: most, kind: "duration", parse: parse, text: text}, name, usage)
 }
 
 // countVar adds an integer flag with a default value, inclusive bounds and an optional shorthand
@@ -75,5 +75,5 @@ func countVar(flags *pflag.FlagSet, to *int, name, letter string, otherwise, lea
 		}
 		return n, nil
 	}
-	flags.VarP(&bounded[int]{to: to, least: least, most: most, kind: "int", parse: parse, text: strconv.Itoa}, name, letter, usage)
+	flags.VarP(&boundedValue[int]{to: to, least: least, most: most, kind: "int", parse: parse, text: strconv.Itoa}, name, letter, usage)
 }

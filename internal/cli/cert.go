@@ -80,7 +80,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			return o.outputCert(file, res.Certificate+string(keyPEM)+res.CA, &res)
 		},
 	}
-	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*longest, "how long the certificate is valid")
+	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*maxDuration, "how long the certificate is valid")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything but changing nothing")
 	cmd.Flags().StringVar(&file, "out", "", "`file` to write the certificate to; only you can read it (default: standard output)")
 	return cmd

@@ -127,7 +127,7 @@ func printCheck(o *options, res api.CheckResult) {
 	for _, f := range res.Files {
 		fmt.Fprintf(o.out, "differs: %s\n", differenceText(&f))
 	}
-	if more := res.Differ - len(res.Files); more > 0 {
+	if more := res.DifferingFiles - len(res.Files); more > 0 {
 		fmt.Fprintf(o.out, "and %d more files\n", more)
 	}
 	if res.Equal {

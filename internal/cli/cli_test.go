@@ -186,13 +186,6 @@ func TestPrintable(t *testing.T) {
 }
 
 func TestTexts(t *testing.T) {
-	for in, want := range map[uint64]string{
-		0: "0 B", 1023: "1023 B", 1024: "1.0 KiB", 1536: "1.5 KiB", 1 << 20: "1.0 MiB", 5 << 30: "5.0 GiB", 1<<64 - 1: "16.0 EiB",
-	} {
-		if got := bytesText(in); got != want {
-			t.Errorf("%d bytes are shown as %q, want %q", in, got, want)
-		}
-	}
 	for in, want := range map[time.Duration]string{
 		0: "0 s", 59 * time.Second: "59 s", 90 * time.Second: "1 min", 90 * time.Minute: "1 h 30 min", 50 * time.Hour: "2 d 2 h",
 	} {

@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// clientOf is one entry in the output of `clients`: a client and the volume that it uses.
-type clientOf struct {
+// volumeClient is one entry in the output of `clients`: a client and the volume that it uses.
+type volumeClient struct {
 	Volume string `json:"volume"`
 	api.ClientStatus
 }
@@ -37,22 +37,22 @@ Exit code: 0 if the clients were listed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			names, all := []string{}, []clientOf{}
+			names, all := []string{}, []volumeClient{}
 			for _, v := range s.Volumes {
 				names = append(names, v.Name)
 				if len(args) > 0 && args[0] != v.Name {
 					continue
 				}
 				for _, c := range v.Clients {
-					all = append(all, clientOf{v.Name, c})
+					all = append(all, volumeClient{v.Name, c})
 				}
 			}
 			if len(args) > 0 && s.Volume(args[0]) == nil {
 				return api.NotFound("volume", args[0], names)
 			}
 			columns := []string{"VOLUME", "CLIENT", "ADDRESS", "OPENS", "LOCKS", "DELEGATIONS", "ACTIVE", "NUMBER"}
-			return printList(o, all, "no clients hold any state", columns, func(c clientOf) []any {
-				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, activeCell(c.V3, c.Silent), c.ID}
+			return printList(o, all, "no clients hold any state", columns, func(c volumeClient) []any {
+				return []any{c.Volume, printable(c.Owner), c.Address, c.Opens, c.Locks, c.Delegations, activeCell(c.V3, c.SilentSince), c.ID}
 			})
 		},
 	}
@@ -130,7 +130,7 @@ Exit code: 0 if the locks were listed, 1 otherwise.`,
 			}
 			columns := []string{"FILE", "BYTES", "KIND", "CLIENT", "ADDRESS", "ACTIVE", "WAITS FOR"}
 			return printList(o, all, "there are no locks, share reservations or delegations in volume "+volume, columns, func(l api.LockStatus) []any {
-				return []any{lockedFile(&l), lockedBytes(&l), lockKind(&l), printable(l.Owner), l.Address, activeCell(l.V3, l.Silent), waitsFor(&l)}
+				return []any{lockedFile(&l), lockedBytes(&l), lockKind(&l), printable(l.Owner), l.Address, activeCell(l.V3, l.SilentSince), waitsFor(&l)}
 			})
 		}),
 	}

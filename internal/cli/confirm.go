@@ -39,10 +39,10 @@ func (o *options) prompt(ctx context.Context, question string) (word string, ok 
 	}
 }
 
-// confirmed asks the user to confirm an action by retyping a volume's name, unless --yes supplies
-// the name. The would argument describes the action in the error that is returned if there is no
-// terminal.
-func (o *options) confirmed(cmd *cobra.Command, name, yes, question, would string) error {
+// confirmByName asks the user to confirm an action by retyping a volume's name, unless --yes
+// supplies the name. The would argument describes the action in the error that is returned if there
+// is no terminal.
+func (o *options) confirmByName(cmd *cobra.Command, name, yes, question, would string) error {
 	if !cmd.Flags().Changed("yes") {
 		word, ok, err := o.prompt(cmd.Context(), question)
 		if err != nil {

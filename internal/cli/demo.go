@@ -7,6 +7,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 	"golang.org/x/term"
 
@@ -39,7 +40,7 @@ Exit code: 0 if nothing was lost, 1 otherwise.`,
 	}
 	cmd.Flags().BoolVar(&witness, "witness", false, "use two data nodes and a witness instead of three data nodes")
 	cmd.Flags().BoolVar(&keep, "keep", false, "keep the cluster running until you press Ctrl-C")
-	durationVar(cmd.Flags(), &opts.Calm, "calm", 4*time.Second, 0, time.Hour, "how long the workload runs before and after each failover")
+	durationVar(cmd.Flags(), &opts.SteadyTime, "calm", 4*time.Second, 0, time.Hour, "how long the workload runs before and after each failover")
 	countVar(cmd.Flags(), &opts.Kills, "kills", "", 1, 0, 1000, "number of times to kill the leader")
 	countVar(cmd.Flags(), &opts.Transfers, "transfers", "", 1, 0, 1000, "number of planned transfers of the volume")
 	countVar(cmd.Flags(), &opts.Writers, "writers", "", 2, 1, 100, "number of clients that append records")
@@ -101,7 +102,7 @@ func printDemo(o *options, res demo.Result) {
 		fmt.Fprintf(o.out, "%-8s %s -> %s  the client waited %6.0f ms\n", f.Kind, f.From, f.To, f.OutageMS)
 	}
 	fmt.Fprintf(o.out, "%d operations, %s acknowledged; lost: %d, executed twice: %d, locks lost: %d, errors: %d, replicas equal: %t\n",
-		res.Ops, bytesText(res.AckedBytes), res.Lost, res.Doubled, res.LocksLost, res.Errors, res.Equal)
+		res.Ops, humanize.IBytes(res.AckedBytes), res.Lost, res.Doubled, res.LocksLost, res.Errors, res.Equal)
 	for _, d := range res.Details {
 		fmt.Fprintln(o.out, " ", d)
 	}
@@ -155,7 +156,7 @@ func (d *display) Live(leader string, l loadgen.Live) {
 		leader = "no node"
 	}
 	line := fmt.Sprintf("%6.1f s  leader: %s, %5.0f operations per second, %s acknowledged, %d locks held, %d errors",
-		now.Sub(d.start).Seconds(), leader, rate, bytesText(l.AckedBytes), l.LocksHeld-l.LocksLost, l.Errors)
+		now.Sub(d.start).Seconds(), leader, rate, humanize.IBytes(l.AckedBytes), l.LocksHeld-l.LocksLost, l.Errors)
 	if d.live {
 		fmt.Fprintf(d.o.errOut, "\r\x1b[K%s", line)
 		d.shown = true

@@ -76,7 +76,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 	cmd.Flags().StringVar(&cfg.Export, "export", "", "`path` of the export to write to (default: the first export)")
 	cmd.Flags().StringVar(&to, "to", "", "`node` to move to (default: the best candidate)")
 	cmd.Flags().BoolVar(&back, "back", false, "move the volume back at the end, and measure that move too")
-	durationVar(cmd.Flags(), &cfg.Calm, "calm", 0, time.Millisecond, time.Hour, "how long to write before and after each move (default 2s)")
+	durationVar(cmd.Flags(), &cfg.SteadyTime, "calm", 0, time.Millisecond, time.Hour, "how long to write before and after each move (default 2s)")
 	o.completeFlag(cmd, "to", dataNodeNames)
 	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
@@ -111,18 +111,18 @@ func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Con
 		if err != nil {
 			return err
 		}
-		cfg.From = clientSide(&all.Spec, own, v.FloatingMounts()[0].Prefix)
+		cfg.From = clientNetworkAddr(&all.Spec, own, v.FloatingMounts()[0].Prefix)
 		if n := status.NodeNamed(status.Node); n != nil && !cfg.From.IsValid() {
-			cfg.From = peerSide(n.Peer, to.Addr())
+			cfg.From = peerAddr(n.Peer, to.Addr())
 		}
 	}
 	return nil
 }
 
-// clientSide returns the local address that is in the clients' network (the network of the volume's
-// address), or the zero Addr if there is none. It skips floating addresses, because they can move
-// to another node.
-func clientSide(spec *config.Spec, own []netip.Prefix, network netip.Prefix) netip.Addr {
+// clientNetworkAddr returns the local address that is in the clients' network (the network of the
+// volume's address), or the zero Addr if there is none. It skips floating addresses, because they
+// can move to another node.
+func clientNetworkAddr(spec *config.Spec, own []netip.Prefix, network netip.Prefix) netip.Addr {
 	floating := map[netip.Addr]bool{}
 	for i := range spec.Volumes {
 		for _, m := range spec.Volumes[i].FloatingMounts() {
@@ -137,9 +137,9 @@ func clientSide(spec *config.Spec, own []netip.Prefix, network netip.Prefix) net
 	return netip.Addr{}
 }
 
-// peerSide returns the IP address of a node's peer endpoint, or the zero Addr if its address family
+// peerAddr returns the IP address of a node's peer endpoint, or the zero Addr if its address family
 // differs from the destination's.
-func peerSide(peer string, to netip.Addr) netip.Addr {
+func peerAddr(peer string, to netip.Addr) netip.Addr {
 	a, err := netip.ParseAddrPort(peer)
 	if err != nil || a.Addr().Is4() != to.Is4() {
 		return netip.Addr{}

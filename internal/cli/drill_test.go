@@ -38,7 +38,7 @@ func TestClientSide(t *testing.T) {
 		"in the clients' network": {[]netip.Prefix{nodes, prefix("10.77.0.50/32"), prefix("10.77.0.51/24"), prefix("10.77.0.11/24")}, "10.77.0.11"},
 		"not in it":               {[]netip.Prefix{nodes, prefix("10.77.0.50/24")}, "invalid IP"},
 	} {
-		if got := clientSide(state, tt.own, prefix("10.77.0.50/24")); got.String() != tt.want {
+		if got := clientNetworkAddr(state, tt.own, prefix("10.77.0.50/24")); got.String() != tt.want {
 			t.Errorf("a node with an address %s asks from %s, want %s", name, got, tt.want)
 		}
 	}

@@ -244,7 +244,7 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 		First: 100, Last: 1201, Serving: true, LeaseMS: 150, Copies: v.Spec.Copies, Exports: paths(&v.Spec), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
 		Space: api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30}, Log: api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850},
 	}
-	vs.Published = slices.Sorted(slices.Values(vs.Exports))
+	vs.PublishedExports = slices.Sorted(slices.Values(vs.Exports))
 	for _, at := range mounts(&v.Spec) {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at})
 	}
@@ -252,7 +252,7 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 		name := s.NodeName(m)
 		for _, at := range vs.Addresses {
 			if name != leader {
-				vs.Answers = append(vs.Answers, api.Answer{By: name, Address: at.Address, OK: true})
+				vs.Probes = append(vs.Probes, api.Answer{By: name, Address: at.Address, OK: true})
 			}
 		}
 		vs.Members = append(vs.Members, name)
@@ -313,8 +313,8 @@ func (f *fakeNode) AdminCertificate(_ context.Context, _ string, r api.Certifica
 	return api.CertificateResult{Certificate: string(cert), CA: string(f.ca.CertificatePEM()), Serial: "1f2e3d", Expires: began.Add(r.Lifetime)}, nil
 }
 
-func (f *fakeNode) Replicate(_ context.Context, _, volume string, _ api.ReplicateRequest) (api.Replicated, error) {
-	return api.Replicated{Volume: volume}, nil
+func (f *fakeNode) Replicate(_ context.Context, _, volume string, _ api.ReplicateRequest) (api.ReplicateResult, error) {
+	return api.ReplicateResult{Volume: volume}, nil
 }
 
 func (f *fakeNode) Check(context.Context, string, string) (api.CheckResult, error) {
@@ -430,8 +430,8 @@ func (f *fakeNode) serve() string {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error, 1)
-	who := func(net.Conn) apiserver.Caller { return apiserver.Caller{Name: "root", Party: cluster.PartyLocal} }
-	go func() { done <- apiserver.Serve(ctx, ln, f.routes(), who, slog.New(slog.DiscardHandler)) }()
+	caller := func(net.Conn) apiserver.Caller { return apiserver.Caller{Name: "root", Party: cluster.PartyLocal} }
+	go func() { done <- apiserver.Serve(ctx, ln, f.routes(), caller, slog.New(slog.DiscardHandler)) }()
 	f.t.Cleanup(func() {
 		cancel()
 		if err := <-done; err != nil {

@@ -143,7 +143,7 @@ func (o *options) readToken(flag string) (string, error) {
 		if isTerminal(o.in) {
 			fmt.Fprint(o.errOut, "Token: ")
 		}
-		line, err := io.ReadAll(io.LimitReader(untilNewline{o.in}, maxTokenBytes))
+		line, err := io.ReadAll(io.LimitReader(singleLineReader{o.in}, maxTokenBytes))
 		if err != nil {
 			return "", fmt.Errorf("read the token: %w", err)
 		}
@@ -167,11 +167,11 @@ func fileExists(name string) bool {
 	return err == nil
 }
 
-// untilNewline reports EOF at the end of the line, so that a user at a terminal need not press
+// singleLineReader reports EOF at the end of the line, so that a user at a terminal need not press
 // Ctrl-D.
-type untilNewline struct{ r io.Reader }
+type singleLineReader struct{ r io.Reader }
 
-func (u untilNewline) Read(p []byte) (int, error) {
+func (u singleLineReader) Read(p []byte) (int, error) {
 	if len(p) > 1 {
 		p = p[:1]
 	}
@@ -182,8 +182,8 @@ func (u untilNewline) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// formed is the JSON output of init and join.
-type formed struct {
+// formResult is the JSON output of init and join.
+type formResult struct {
 	*identity.Identity
 	Data    string `json:"data"`
 	Started bool   `json:"started"`
@@ -205,7 +205,7 @@ func (o *options) startNode(cmd *cobra.Command, id *identity.Identity, flags *fo
 		next = append([]string{"start the node:      " + o.serveCommand(id.PeerAddress)}, next...)
 	}
 	if o.json() {
-		return o.printJSON(formed{id, o.dataDir(), started})
+		return o.printJSON(formResult{id, o.dataDir(), started})
 	}
 	next = append(next, "check the status:    holdfast status"+o.dataFlag())
 	o.sayf("\nNext:")

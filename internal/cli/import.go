@@ -125,7 +125,7 @@ or the command line is wrong.`,
 			}
 			setup.OwnServer = ownServer
 			if err := setup.Check(v); err != nil {
-				return wrongVolume(volume, err)
+				return volumeUsageError(volume, err)
 			}
 			text, asks := setup.File(v)
 			err = o.print(setup.Spec(v), func() error {

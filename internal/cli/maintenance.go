@@ -56,7 +56,7 @@ Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 			})
 		},
 	}
-	durationVar(cmd.Flags(), &long, "for", 0, 0, longest, "how long maintenance lasts, such as 2h (default: until you end it)")
+	durationVar(cmd.Flags(), &long, "for", 0, 0, maxDuration, "how long maintenance lasts, such as 2h (default: until you end it)")
 	cmd.Flags().StringVar(&why, "why", "", "reason, as `text` for `holdfast status`")
 	return cmd
 }

@@ -19,8 +19,8 @@ func isTerminal(w any) bool {
 	return ok && term.IsTerminal(int(f.Fd()))
 }
 
-// quietInterval is the interval between progress lines when the output is not a terminal.
-const quietInterval = 10 * time.Second
+// plainProgressInterval is the interval between progress lines when the output is not a terminal.
+const plainProgressInterval = 10 * time.Second
 
 // progress reports what a command is waiting for. It writes to standard error, after an initial
 // delay. On a terminal it updates one line in place, and otherwise it prints a line periodically.
@@ -46,7 +46,7 @@ func (p *progress) say(text string) {
 	case p.live:
 		fmt.Fprintf(p.w, "\r\x1b[K%s", text)
 		p.shown = true
-	case now.Sub(p.when) < quietInterval:
+	case now.Sub(p.when) < plainProgressInterval:
 		return
 	default:
 		fmt.Fprintln(p.w, text)

@@ -73,7 +73,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 					return nil
 				})
 			}
-			if plan.Alone == "" && len(plan.Volumes) == 0 {
+			if plan.Survivor == "" && len(plan.Volumes) == 0 {
 				return o.noCopyLeft(cmd, plan.Lost)
 			}
 			fmt.Fprint(o.errOut, recoveryText(&plan))
@@ -172,8 +172,8 @@ func (o *options) confirmRecovery(cmd *cobra.Command, yes bool) error {
 // recoveryText describes the recovery that is about to be confirmed.
 func recoveryText(r *api.Recovery) string {
 	var b strings.Builder
-	if r.Alone != "" {
-		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Alone, api.List(r.Abandoned))
+	if r.Survivor != "" {
+		fmt.Fprintf(&b, "Cluster %s has lost its majority. Node %s continues alone; %s can never rejoin with their old data.\n", r.Cluster, r.Survivor, api.List(r.Abandoned))
 		if len(r.Up) > 0 {
 			fmt.Fprintf(&b, "Of these nodes, %s may still be running: to rejoin, they need empty data directories.\n", api.List(r.Up))
 		}
@@ -229,7 +229,7 @@ func (o *options) awaitRecovered(cmd *cobra.Command, plan *api.Recovery) error {
 				waits = append(waits, v.Volume)
 			}
 		}
-		others := plan.Alone != "" && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) })
+		others := plan.Survivor != "" && slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return slices.Contains(plan.Abandoned, n.Name) })
 		return "waiting for " + api.List(waits) + " to be served", len(waits) == 0 && !others, nil
 	})
 }
@@ -248,7 +248,7 @@ func printRecovered(o *options, r *api.Recovery) {
 		c := &r.Volumes[i]
 		o.sayf("volume %s is served again, from the copy on node %s. %s", c.Volume, c.Node, copyText(c))
 	}
-	if r.Alone != "" {
-		o.sayf("node %s is the only node: add others with `holdfast node add`", r.Alone)
+	if r.Survivor != "" {
+		o.sayf("node %s is the only node: add others with `holdfast node add`", r.Survivor)
 	}
 }

@@ -71,8 +71,8 @@ Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1
 // releaseTimeout limits each wait for the node during a release.
 const releaseTimeout = time.Minute
 
-// released is the JSON output of `volume release`.
-type released struct {
+// releaseResult is the JSON output of `volume release`.
+type releaseResult struct {
 	Volume  string   `json:"volume"`
 	Dir     string   `json:"dir"`
 	Exports []string `json:"exports,omitempty"` // lines for exports(5)
@@ -116,7 +116,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	if err != nil {
 		return fmt.Errorf("%w. No file is lost: run this command again to resume", err)
 	}
-	return o.print(released{r.Volume, r.To, r.Exports}, func() error {
+	return o.print(releaseResult{r.Volume, r.To, r.Exports}, func() error {
 		o.sayf("the files of volume %s are in %s", r.Volume, r.To)
 		if len(r.Exports) > 0 {
 			o.sayf("for /etc/exports:\n  %s", strings.Join(r.Exports, "\n  "))
@@ -160,7 +160,7 @@ func newDirPath(dir string) (string, error) {
 }
 
 func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error {
-	return o.confirmed(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ", name, to),
+	return o.confirmByName(cmd, name, yes, fmt.Sprintf("Clients will lose volume %s, and its files will be in %s. Type its name to continue: ", name, to),
 		fmt.Sprintf("clients would lose volume %s", name))
 }
 

@@ -247,7 +247,7 @@ func TestInit(t *testing.T) {
 	s.run(ExitOK, "init", "--cluster", "office", "--name", "a", "--peer", "127.0.0.11:7430", "--zone", "rack1", "--tick", "30ms")
 	s.run(ExitFailed, "init")
 	golden(t, "init.txt", s.text.String())
-	first, err := join.Pending(dir)
+	first, err := join.PendingInit(dir)
 	if err != nil || first.Name != "office" || first.Node.Zone != "rack1" || first.Timing.Tick != config.Duration(30*time.Millisecond) || first.Node.Release != "v1.2.3" {
 		t.Errorf("%+v, %v", first, err)
 	}

@@ -36,7 +36,7 @@ otherwise.`,
 				return err
 			}
 			defer c.Close()
-			res, err := withProgress(cmd.Context(), o, fmt.Sprintf("copying volume %s to its node's own disk", args[0]), func(ctx context.Context) (api.Replicated, error) {
+			res, err := withProgress(cmd.Context(), o, fmt.Sprintf("copying volume %s to its node's own disk", args[0]), func(ctx context.Context) (api.ReplicateResult, error) {
 				return c.Replicate(ctx, args[0], api.ReplicateRequest{Copies: copies})
 			})
 			if err != nil {

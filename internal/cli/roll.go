@@ -53,16 +53,16 @@ Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 ot
 			if err := checkPlaceholders(run); err != nil {
 				return err
 			}
-			r := roller{o: o, cmd: cmd, command: run, timeout: timeout, grace: rollGrace, rolled: []rolled{}}
+			r := roller{o: o, cmd: cmd, command: run, timeout: timeout, grace: rollGrace, results: []rollResult{}}
 			if err := r.all(only); err != nil {
 				return err
 			}
-			return o.print(r.rolled, func() error { return nil })
+			return o.print(r.results, func() error { return nil })
 		},
 	}
 	cmd.Flags().StringVar(&run, "run", "", "`command` to run for each node")
 	cmd.Flags().StringSliceVar(&only, "only", nil, "roll only these `nodes`")
-	durationVar(cmd.Flags(), &timeout, "timeout", 30*time.Minute, time.Second, longest, "how long one node may take to return and be in sync")
+	durationVar(cmd.Flags(), &timeout, "timeout", 30*time.Minute, time.Second, maxDuration, "how long one node may take to return and be in sync")
 	o.completeFlag(cmd, "only", nodeNames)
 	return cmd
 }
@@ -93,11 +93,11 @@ type roller struct {
 
 	inStandby map[string]bool // the nodes that were in standby before the roll, and stay in it
 	at        rollStep        // progress of the current node
-	rolled    []rolled
+	results   []rollResult
 }
 
-// rolled is the JSON output of roll for one node.
-type rolled struct {
+// rollResult is the JSON output of roll for one node.
+type rollResult struct {
 	Node      string `json:"node"`
 	Release   string `json:"release"`
 	Was       string `json:"was"`
@@ -113,8 +113,8 @@ const (
 	rollBack
 )
 
-// left describes the state that a node is left in if the roll is interrupted at step s.
-func (s rollStep) left(node string) string {
+// interruptedState describes the state that a node is left in if the roll is interrupted at step s.
+func (s rollStep) interruptedState(node string) string {
 	switch s {
 	case rollStandby:
 		return "it may be in standby, and its command was not run: `holdfast unstandby " + node + "` ends the standby"
@@ -125,14 +125,14 @@ func (s rollStep) left(node string) string {
 	}
 }
 
-// interrupted returns an error that describes the state after an interrupted roll. rest lists the
-// nodes after node.
-func (r *roller) interrupted(node string, rest []string) error {
+// interruptionError returns an error that describes the state after an interrupted roll. rest lists
+// the nodes after node.
+func (r *roller) interruptionError(node string, rest []string) error {
 	var done []string
-	for _, d := range r.rolled {
+	for _, d := range r.results {
 		done = append(done, d.Node)
 	}
-	text := fmt.Sprintf("interrupted at node %s: %s", node, r.at.left(node))
+	text := fmt.Sprintf("interrupted at node %s: %s", node, r.at.interruptedState(node))
 	if len(done) > 0 {
 		text += "; already done: " + api.List(done)
 	}
@@ -162,7 +162,7 @@ func (r *roller) all(only []string) error {
 		r.at = rollStandby
 		if err := r.rollNode(name); err != nil {
 			if r.cmd.Context().Err() != nil {
-				return r.interrupted(name, order[i+1:])
+				return r.interruptionError(name, order[i+1:])
 			}
 			return fmt.Errorf("node %s: %w", name, err)
 		}
@@ -225,7 +225,7 @@ func (r *roller) rollNode(name string) error {
 	if err != nil {
 		return fmt.Errorf("%w; the node is in standby, and `holdfast status` shows what is missing", err)
 	}
-	r.rolled = append(r.rolled, rolled{Node: name, Release: after.Release, Was: before.Release, Restarted: !after.Started.Equal(before.Started)})
+	r.results = append(r.results, rollResult{Node: name, Release: after.Release, Was: before.Release, Restarted: !after.Started.Equal(before.Started)})
 	switch {
 	case after.Started.Equal(before.Started):
 		r.o.sayf("node %s: done; it was not restarted, and is running %s", name, after.Release)

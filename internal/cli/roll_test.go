@@ -55,7 +55,7 @@ func TestRollInterrupted(t *testing.T) {
 	if got.code != ExitFailed || !strings.HasSuffix(got.errOut, want) { // the command's own output precedes it
 		t.Errorf("exit code %d, %q, want %q\n%s", got.code, got.errOut, want, got.out)
 	}
-	var all []rolled
+	var all []rollResult
 	if err := json.Unmarshal([]byte(s.run(ExitOK, "roll", "--run", "true", "-o", "json")), &all); err != nil || len(all) != 3 || all[0].Release != "v1.2.3" {
 		t.Errorf("%+v, %v", all, err)
 	}
@@ -102,7 +102,7 @@ func alive(pid int) bool {
 
 func TestRollSteps(t *testing.T) {
 	for step, want := range map[rollStep]string{rollStandby: "was not run", rollCommand: "was stopped", rollBack: "was run"} {
-		if got := step.left("a"); !strings.Contains(got, want) {
+		if got := step.interruptedState("a"); !strings.Contains(got, want) {
 			t.Errorf("%d: %s", step, got)
 		}
 	}

@@ -134,8 +134,8 @@ func execute(ctx context.Context, o *options, args []string) int {
 	return ExitUsage
 }
 
-// codeOf attaches an exit code to a command's error if it has none.
-func codeOf(err error) error {
+// withDefaultCode attaches an exit code to a command's error if it has none.
+func withDefaultCode(err error) error {
 	var ee *exitError
 	var answer *api.Error
 	var refused *cluster.Error
@@ -251,7 +251,7 @@ func finish(c *cobra.Command) {
 		}
 	}
 	if run := c.RunE; run != nil {
-		c.RunE = func(cmd *cobra.Command, args []string) error { return codeOf(run(cmd, args)) }
+		c.RunE = func(cmd *cobra.Command, args []string) error { return withDefaultCode(run(cmd, args)) }
 	}
 	if c.ValidArgsFunction == nil && c.ValidArgs == nil && c.HasParent() {
 		c.ValidArgsFunction = cobra.NoFileCompletions

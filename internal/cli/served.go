@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
@@ -52,7 +53,7 @@ func belowReserve(v *api.VolumeStatus) string {
 		return ""
 	}
 	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, but the reserve is %s. Free up space, or lower the reserve: `holdfast volume set %s --reserve SIZE`",
-		v.Name, bytesText(v.Space.FreeBytes), bytesText(v.Space.ReserveBytes), v.Name)
+		v.Name, humanize.IBytes(v.Space.FreeBytes), humanize.IBytes(v.Space.ReserveBytes), v.Name)
 }
 
 // awaitServed waits until the volume responds to clients. done describes the preceding step for

@@ -30,15 +30,15 @@ func TestClients(t *testing.T) {
 	silent := time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)
 	f.tweakWith(func(s *api.Status) {
 		s.Volumes[0].Clients = []api.ClientStatus{
-			{ID: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Sessions: 1, Opens: 3, Locks: 2, Silent: silent},
+			{ID: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Sessions: 1, Opens: 3, Locks: 2, SilentSince: silent},
 			{ID: "2", Owner: "Linux NFSv4.2 ws2", Address: "10.94.0.51:700", Sessions: 1, Opens: 1},
-			{ID: "3", Owner: "ws3", Address: "10.94.0.52", Locks: 1, V3: true, Silent: silent},
+			{ID: "3", Owner: "ws3", Address: "10.94.0.52", Locks: 1, V3: true, SilentSince: silent},
 			{ID: "4", Owner: "ws4", Address: "10.94.0.53", V3: true},
 		}
 	})
 	f.locks = []api.LockStatus{
-		{Path: "/data/mail/inbox\x1b[2J", Inode: 77, Client: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Silent: silent, Write: true},
-		{Inode: 78, Client: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Silent: silent, Offset: 10, Length: 5},
+		{Path: "/data/mail/inbox\x1b[2J", Inode: 77, Client: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", SilentSince: silent, Write: true},
+		{Inode: 78, Client: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", SilentSince: silent, Offset: 10, Length: 5},
 		{Path: "/data/db", Inode: 79, Client: "2", Owner: "Linux NFSv4.2 ws2", Address: "10.94.0.51:700", Offset: 1 << 30, Write: true},
 		{
 			Path: "/data/db", Inode: 79, Client: "4", Owner: "ws4", Address: "10.94.0.53", V3: true, Offset: 1 << 30, Write: true,
@@ -71,7 +71,7 @@ func TestRecover(t *testing.T) {
 	s.run(ExitOK, "recover", "--yes")
 	f.recovery.Volumes[0].Complete = true
 	s.run(ExitOK, "recover", "--yes")
-	f.recovery = api.Recovery{Cluster: "office", Alone: "a", Abandoned: []string{"x", "y"}, Up: []string{"y"}, Lost: []string{"other"}}
+	f.recovery = api.Recovery{Cluster: "office", Survivor: "a", Abandoned: []string{"x", "y"}, Up: []string{"y"}, Lost: []string{"other"}}
 	s.run(ExitAttention, "recover", "--yes")
 	f.recovery = api.Recovery{Cluster: "office", Lost: []string{"single"}}
 	s.run(ExitOK, "volume", "create", "single", "--address", "10.0.0.51/24", "--copies", "1", "--nodes", "c")
@@ -133,7 +133,7 @@ func TestVolumes(t *testing.T) {
 	s.run(ExitUsage, "volume", "set", "main", "--copies", "4")
 	f.tweakWith(func(s *api.Status) {
 		v := &s.Volumes[0]
-		v.Safety, v.Space.Full, v.Space.Low, v.AddressProblem = api.SafetyReduced, true, []string{"b"}, "no device is in the network 10.0.0.0/24"
+		v.Safety, v.Space.Full, v.Space.LowNodes, v.AddressProblem = api.SafetyReduced, true, []string{"b"}, "no device is in the network 10.0.0.0/24"
 		v.Replicas[1].InSync, v.Replicas[1].Active = false, false
 		r := &v.Replicas[2]
 		r.InSync, r.Learner, r.FullCopy, r.SentBytes, r.Rate, r.Remaining, r.Lag = false, true, true, 3<<30, 110<<20, 75, 1201
@@ -152,7 +152,7 @@ func TestVolumes(t *testing.T) {
 	s.run(ExitFailed, "volume", "create", "lost", "--address", "10.9.0.1/24")
 	f.tweakWith(func(s *api.Status) {
 		v := &s.Volumes[len(s.Volumes)-1]
-		v.Answers = []api.Answer{{By: "b", Address: v.Address, Detail: "connection refused"}}
+		v.Probes = []api.Answer{{By: "b", Address: v.Address, Detail: "connection refused"}}
 	})
 	s.run(ExitFailed, "volume", "create", "silent", "--address", "10.9.0.2/24")
 	f.tweakWith(nil)

@@ -49,7 +49,7 @@ Exit code: 0 if you can stop the node, or have accepted the consequences with --
 	}
 	cmd.Flags().BoolVar(&q.Force, "force", false, "proceed even if a volume or failover group cannot continue without the node")
 	cmd.Flags().BoolVar(&q.NoWait, "no-wait", false, "return without waiting until the node leads nothing")
-	durationVar(cmd.Flags(), &q.Timeout, "timeout", 0, 0, longest, "how long to wait (default: 1m, or 10m if the node has a failover group)")
+	durationVar(cmd.Flags(), &q.Timeout, "timeout", 0, 0, maxDuration, "how long to wait (default: 1m, or 10m if the node has a failover group)")
 	return cmd
 }
 

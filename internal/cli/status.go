@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
@@ -171,7 +172,7 @@ func printStatus(o *options, s api.Status) error {
 		leads = p.paint(bad, "no node")
 	}
 	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
-		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)), bytesText(s.RSSBytes))
+		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)), humanize.IBytes(s.RSSBytes))
 	return err
 }
 
@@ -281,7 +282,7 @@ func replicaState(r api.ReplicaStatus) string {
 	case !r.Active:
 		return "is not responding"
 	case r.FullCopy:
-		text = "is receiving a copy, " + bytesText(uint64(max(r.SentBytes, 0))) + " so far"
+		text = "is receiving a copy, " + humanize.IBytes(uint64(max(r.SentBytes, 0))) + " so far"
 	case r.Witness:
 		return "votes"
 	case r.InSync && !r.Learner:
@@ -290,7 +291,7 @@ func replicaState(r api.ReplicaStatus) string {
 		text = fmt.Sprintf("is catching up, %d behind", r.Lag)
 	}
 	if r.Rate > 0 {
-		text += ", " + bytesText(uint64(r.Rate)) + "/s"
+		text += ", " + humanize.IBytes(uint64(r.Rate)) + "/s"
 	}
 	if r.Remaining > 0 {
 		text += ", " + durationText(time.Duration(r.Remaining*float64(time.Second))) + " left"
@@ -300,9 +301,9 @@ func replicaState(r api.ReplicaStatus) string {
 
 func usedText(v api.VolumeStatus) string {
 	if v.SizeBytes == 0 {
-		return bytesText(v.UsedBytes)
+		return humanize.IBytes(v.UsedBytes)
 	}
-	return bytesText(v.UsedBytes) + " of " + bytesText(v.SizeBytes)
+	return humanize.IBytes(v.UsedBytes) + " of " + humanize.IBytes(v.SizeBytes)
 }
 
 func clientsText(v api.VolumeStatus) string {

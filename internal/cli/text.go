@@ -138,20 +138,6 @@ func printable(s string) string {
 	return clean
 }
 
-// bytesText formats a number of bytes in human-readable form.
-func bytesText(n uint64) string {
-	const unit = 1024
-	if n < unit {
-		return fmt.Sprintf("%d B", n)
-	}
-	v, i := float64(n), -1
-	for v >= unit && i < len("KMGTPE")-1 {
-		v /= unit
-		i++
-	}
-	return fmt.Sprintf("%.1f %ciB", v, "KMGTPE"[i])
-}
-
 // durationText formats a duration in human-readable form, with at most two units.
 func durationText(d time.Duration) string {
 	const day = 24 * time.Hour

@@ -30,7 +30,7 @@ func (f *tokenFlags) register(cmd *cobra.Command) {
 }
 
 func (f *tokenFlags) registerLifetime(cmd *cobra.Command) {
-	durationVar(cmd.Flags(), &f.lifetime, "lifetime", defaultTokenLifetime, time.Second, longest, "how long the token is valid")
+	durationVar(cmd.Flags(), &f.lifetime, "lifetime", defaultTokenLifetime, time.Second, maxDuration, "how long the token is valid")
 }
 
 func newToken(o *options) *cobra.Command {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
@@ -258,23 +259,23 @@ func printVolume(o *options, v *api.Volume) error {
 		line("failback", failbackText(spec))
 	}
 	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))
-	line("delegations", spec.Delegated())
+	line("delegations", spec.DelegationMode())
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
 	if s := v.Status; s != nil {
-		line("used", bytesText(s.UsedBytes))
+		line("used", humanize.IBytes(s.UsedBytes))
 		full := ""
 		if s.Space.Full {
 			full = "; FULL: growth is refused until every copy has more space"
-			if len(s.Space.Low) > 0 {
-				full = "; FULL: growth is refused until there is more space on " + api.List(s.Space.Low)
+			if len(s.Space.LowNodes) > 0 {
+				full = "; FULL: growth is refused until there is more space on " + api.List(s.Space.LowNodes)
 			}
 			if len(s.Space.FewInodes) > 0 {
 				full += ", with too few free inodes on " + api.List(s.Space.FewInodes)
 			}
 		}
-		line("disk", fmt.Sprintf("%s free of %s on %s%s", bytesText(s.Space.FreeBytes), bytesText(s.Space.TotalBytes), cmp.Or(s.Space.Node, leaderText(*s)), full))
+		line("disk", fmt.Sprintf("%s free of %s on %s%s", humanize.IBytes(s.Space.FreeBytes), humanize.IBytes(s.Space.TotalBytes), cmp.Or(s.Space.Node, leaderText(*s)), full))
 		line("log", fmt.Sprintf("entries %d to %d, committed %d, applied %d; %d segments, %s; last sync %d us",
-			s.First, s.Last, s.Commit, s.Applied, s.Log.Segments, bytesText(s.Log.Bytes), s.Log.LastSyncUS))
+			s.First, s.Last, s.Commit, s.Applied, s.Log.Segments, humanize.IBytes(s.Log.Bytes), s.Log.LastSyncUS))
 	}
 	if err := t.print(o.out, p); err != nil {
 		return err

@@ -100,8 +100,9 @@ Exit code: 0 if the settings were changed, 2 if the command line is wrong, 1 oth
 	return cmd
 }
 
-// negative matches pflag's error for an argument such as -1GiB, which it parses as shorthand flags.
-var negative = regexp.MustCompile(`^unknown shorthand flag: '[0-9.]' in (-\S+)`)
+// negativeArgPattern matches pflag's error for an argument such as -1GiB, which it parses as
+// shorthand flags.
+var negativeArgPattern = regexp.MustCompile(`^unknown shorthand flag: '[0-9.]' in (-\S+)`)
 
 func newVolumeResize(o *options) *cobra.Command {
 	cmd := &cobra.Command{
@@ -145,7 +146,7 @@ Exit code: 0 if the size was changed, 2 if the size is invalid, 1 otherwise.`,
 		},
 	}
 	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error {
-		if m := negative.FindStringSubmatch(err.Error()); m != nil {
+		if m := negativeArgPattern.FindStringSubmatch(err.Error()); m != nil {
 			return negativeSizeError(m[1])
 		}
 		return err
@@ -176,7 +177,7 @@ Exit code: 0 if the volume was deleted, 2 if it was not confirmed, 1 otherwise.`
 			if _, err := o.volumeSpec(cmd, name); err != nil {
 				return err
 			}
-			if err := o.confirmed(cmd, name, yes, fmt.Sprintf("Volume %s and all its data will be permanently deleted. Type its name to delete it: ", name),
+			if err := o.confirmByName(cmd, name, yes, fmt.Sprintf("Volume %s and all its data will be permanently deleted. Type its name to delete it: ", name),
 				fmt.Sprintf("volume %s would be deleted with all its data", name)); err != nil {
 				return err
 			}

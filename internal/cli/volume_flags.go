@@ -24,7 +24,7 @@ type volumeFlags struct {
 	nodePort           uint16
 	copies             int
 	nodes, prefer      []string
-	requireNodeUp      []string
+	mustAnswer         []string
 	size, reserve      string
 	clientState        string
 	delegations        string
@@ -50,7 +50,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
 	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
-	flags.StringSliceVar(&f.requireNodeUp, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
+	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")
 	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the volume returns to a preferred node automatically; with manual, it does not")
 	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
@@ -104,7 +104,7 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 		spec.NodePort = f.nodePort
 	}
 	if given("must-answer") {
-		spec.MustAnswer = words(f.requireNodeUp)
+		spec.MustAnswer = words(f.mustAnswer)
 	}
 	if given("delegations") {
 		spec.Delegations = f.delegations
@@ -228,12 +228,12 @@ func setDevices(a *config.Address, devices []string) error {
 
 // checkVolume validates a volume that was built from flags.
 func checkVolume(spec *config.VolumeSpec) error {
-	return wrongVolume(spec.Name, (&config.Spec{Volumes: []config.VolumeSpec{*spec}}).Validate())
+	return volumeUsageError(spec.Name, (&config.Spec{Volumes: []config.VolumeSpec{*spec}}).Validate())
 }
 
-// wrongVolume converts validation errors into a usage error, for a single volume that was specified
-// with flags rather than in a file.
-func wrongVolume(name string, err error) error {
+// volumeUsageError converts validation errors into a usage error, for a single volume that was
+// specified with flags rather than in a file.
+func volumeUsageError(name string, err error) error {
 	var errs config.Errors
 	if errors.As(err, &errs) {
 		for _, e := range errs {
@@ -289,8 +289,8 @@ func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Cli
 // address has no options.
 func parseClient(text string) (config.Client, error) {
 	match, options := strings.TrimSpace(text), ""
-	if who, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
-		match, options = who, strings.TrimSuffix(rest, ")")
+	if caller, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
+		match, options = caller, strings.TrimSuffix(rest, ")")
 	} else if _, err := export.ParseMatch(strings.Trim(match, "[]")); err != nil {
 		// Options may also contain colons, as in sec=sys:krb5.
 		first, _, _ := strings.Cut(match, ",")

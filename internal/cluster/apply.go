@@ -111,7 +111,7 @@ func (c *change) note(e *Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
 	switch v, n := c.Volume(e.Volume), c.NodeNamed(e.Node); {
 	case e.Kind == EventMove && v != nil && n != nil:
-		v.Led = n.Number
+		v.LastLeader = n.Number
 	case e.Kind == EventAlert:
 		last := &c.Events[len(c.Events)-1]
 		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group

@@ -465,8 +465,8 @@ func TestNotes(t *testing.T) {
 	b.must(Command{Note: &full})
 	b.must(Command{Note: &full})
 	s := b.m.State()
-	if s.Volume("v").Led != 1 || len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" || s.Alerts[0].Since.IsZero() {
-		t.Errorf("led by %d, alerts %+v", s.Volume("v").Led, s.Alerts)
+	if s.Volume("v").LastLeader != 1 || len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" || s.Alerts[0].Since.IsZero() {
+		t.Errorf("led by %d, alerts %+v", s.Volume("v").LastLeader, s.Alerts)
 	}
 	b.must(Command{Note: &over})
 	s = b.m.State()

@@ -37,7 +37,7 @@ func TestStoredState(t *testing.T) {
 		t.Errorf("it is written as\n%s\nand was\n%s\n%v", again.Bytes(), stored, err)
 	}
 	v := m.State().Volume("main")
-	if v == nil || v.Led != 2 || v.MemberID(2) == 2 || len(v.ReplicaNodes()) != 3 || v.Resource().Prefer[0] != "b" {
+	if v == nil || v.LastLeader != 2 || v.MemberID(2) == 2 || len(v.ReplicaNodes()) != 3 || v.Resource().Prefer[0] != "b" {
 		t.Errorf("the volume is %+v", v)
 	}
 }

@@ -23,9 +23,9 @@ type FailoverGroup struct {
 	Holder uint64    `json:"holder,omitempty"`
 	Epoch  uint64    `json:"epoch,omitempty"`
 	Since  time.Time `json:"since,omitzero"`
-	// Reset is the timeout of the holder's watchdog, which resets the machine unless it is fed in
-	// time. It is 0 if there is no watchdog.
-	Reset time.Duration `json:"reset_ns,omitempty"`
+	// WatchdogTimeout is the timeout of the holder's watchdog, which resets the machine unless it
+	// is fed in time. It is 0 if there is no watchdog.
+	WatchdogTimeout time.Duration `json:"reset_ns,omitempty"`
 	// Shared records that the group's storage was configured for concurrent access when the holder
 	// was assigned. Later configuration changes do not affect it.
 	Shared bool `json:"shared,omitempty"`
@@ -45,19 +45,19 @@ type FailoverGroup struct {
 	// Behind lists the outdated copies of the group's data, in the order in which they were marked
 	// as outdated. A copy is marked before the holder writes any data that the copy will miss. The
 	// group must not start on a marked copy.
-	Behind []CopyBehind `json:"behind,omitempty"`
+	Behind []OutdatedCopy `json:"behind,omitempty"`
 	// Deleted means that the group is removed from the state once it has no holder.
 	Deleted bool `json:"deleted,omitempty"`
 }
 
-// CopyBehind records that a node's copy of a failover group's data is outdated. Mark is a sequence
-// number that increases with each such record.
-type CopyBehind struct {
+// OutdatedCopy records that a node's copy of a failover group's data is outdated. Mark is a
+// sequence number that increases with each such record.
+type OutdatedCopy struct {
 	Node uint64 `json:"node"`
 	Mark uint64 `json:"mark"`
 }
 
-// LastMark returns the most recent CopyBehind.Mark, or 0 if no copy is outdated.
+// LastMark returns the most recent OutdatedCopy.Mark, or 0 if no copy is outdated.
 func (g *FailoverGroup) LastMark() uint64 {
 	if len(g.Behind) == 0 {
 		return 0
@@ -66,7 +66,7 @@ func (g *FailoverGroup) LastMark() uint64 {
 }
 
 func (g *FailoverGroup) isBehind(node uint64) bool {
-	return slices.ContainsFunc(g.Behind, func(c CopyBehind) bool { return c.Node == node })
+	return slices.ContainsFunc(g.Behind, func(c OutdatedCopy) bool { return c.Node == node })
 }
 
 // GroupFailure records why a node could not run a failover group.
@@ -94,12 +94,12 @@ type RemoveGroup struct {
 
 // AssignGroup assigns an unassigned failover group to a node.
 type AssignGroup struct {
-	Name  string        `json:"name"`
-	Epoch uint64        `json:"epoch"` // the group's previous epoch
-	List  uint64        `json:"list"`  // the list revision that was probed
-	Node  uint64        `json:"node"`
-	Reset time.Duration `json:"reset_ns,omitempty"`
-	Why   string        `json:"why,omitempty"`
+	Name            string        `json:"name"`
+	Epoch           uint64        `json:"epoch"` // the group's previous epoch
+	List            uint64        `json:"list"`  // the list revision that was probed
+	Node            uint64        `json:"node"`
+	WatchdogTimeout time.Duration `json:"reset_ns,omitempty"`
+	Why             string        `json:"why,omitempty"`
 	// Found sets FailoverGroup.Found. If Acknowledged is set, the command only clears that flag for
 	// the assignment identified by Epoch.
 	Found        bool `json:"found,omitempty"`
@@ -144,7 +144,7 @@ type SetCopies struct {
 	// be the group's holder.
 	Behind uint64 `json:"behind,omitempty"`
 	By     uint64 `json:"by,omitempty"`
-	// CaughtUp is a mark (see CopyBehind). All copies with this mark or a lower mark have caught
+	// CaughtUp is a mark (see OutdatedCopy). All copies with this mark or a lower mark have caught
 	// up.
 	CaughtUp uint64 `json:"whole,omitempty"`
 	// Accept is a node whose outdated copy an administrator has accepted. The writes that it missed
@@ -379,7 +379,7 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	c.Epochs++
 	g.Epoch, g.AssignedRevision, g.Shared = c.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
 	g.Found = a.Found
-	g.Holder, g.Since, g.Reset, g.Ending, g.Next = a.Node, c.cmd.Time, a.Reset, false, 0
+	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
 	c.groupEvent(EventMove, c.NodeName(a.Node), g, "was assigned to node %s%s", c.NodeName(a.Node), because(a.Why))
 	return nil
 }
@@ -430,11 +430,11 @@ func (c *change) setCopies(s *SetCopies) error {
 	case s.Behind != 0 && g.isBehind(s.By):
 		return refuse(CodeDenied, "node %s has outdated data for failover group %s", c.NodeName(s.By), s.Name)
 	}
-	behind := slices.DeleteFunc(slices.Clone(g.Behind), func(b CopyBehind) bool { return b.Node == s.Behind || b.Node == s.Accept || b.Mark <= s.CaughtUp })
+	behind := slices.DeleteFunc(slices.Clone(g.Behind), func(b OutdatedCopy) bool { return b.Node == s.Behind || b.Node == s.Accept || b.Mark <= s.CaughtUp })
 	switch {
 	case s.Behind != 0:
 		c.Epochs++
-		behind = append(behind, CopyBehind{Node: s.Behind, Mark: c.Epochs})
+		behind = append(behind, OutdatedCopy{Node: s.Behind, Mark: c.Epochs})
 		c.groupEvent(EventMember, c.NodeName(s.Behind), g, "has outdated data on node %s, which no longer receives the writes of node %s", c.NodeName(s.Behind), c.NodeName(s.By))
 	case s.Accept != 0 && g.isBehind(s.Accept):
 		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.NodeName(s.Accept))
@@ -473,7 +473,7 @@ func (c *change) groupEnded(e *GroupEnded) error {
 		g.Failures = append(failures, GroupFailure{Node: g.Holder, Time: c.cmd.Time, Why: e.Failure[:min(len(e.Failure), maxFailureBytes)]})
 	}
 	c.groupEvent(EventMember, node, g, "%s", text)
-	g.Holder, g.Since, g.Reset, g.Ending = 0, time.Time{}, 0, false
+	g.Holder, g.Since, g.WatchdogTimeout, g.Ending = 0, time.Time{}, 0, false
 	c.dropGroups()
 	return nil
 }

@@ -8,7 +8,7 @@ import (
 // hangs reports whether a group that should be running is blocked by hung storage. It ignores
 // shared storage, which all nodes have mounted, so resetting one node would not help.
 func (g *FailoverGroup) hangs(r *Runners) bool {
-	return !g.Shared && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).Hanging, g.Epoch)
+	return !g.Shared && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).HungEpochs, g.Epoch)
 }
 
 // ResetsHolder reports whether the group's holder must be reset or powered off because the group
@@ -26,7 +26,7 @@ func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
 	}
 	const remedy = ". Repair the storage, or power off the node"
 	others := slices.DeleteFunc(s.EligibleNodes(g, r), func(n uint64) bool { return n == g.Holder })
-	holder, needed := s.Node(g.Holder), r.node(g.Holder).Needed
+	holder, needed := s.Node(g.Holder), r.node(g.Holder).NeededBy
 	switch {
 	case len(others) == 0:
 		return stays("no other node could take over. Repair the storage")
@@ -34,7 +34,7 @@ func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
 		return stays("storage is also hung on another node. Repair the storage")
 	case len(needed) > 0:
 		return stays(strings.Join(needed, ", ") + " could not continue without it" + remedy)
-	case g.Reset == 0 && (holder == nil || !holder.Fence.PowersOff() || r.Unfenced[g.Holder] != ""):
+	case g.WatchdogTimeout == 0 && (holder == nil || !holder.Fence.PowersOff() || r.FenceProblems[g.Holder] != ""):
 		return stays("it has neither a watchdog nor a working fencing device" + remedy)
 	}
 	why += ", so the node is being reset"

@@ -19,7 +19,7 @@ func groupSpec(name string) config.GroupSpec {
 func seen(b *bench) *Runners {
 	r := &Runners{Now: b.now, Nodes: map[uint64]Runner{}, UnknownSilence: time.Hour}
 	for _, n := range b.m.State().Nodes {
-		r.Nodes[n.Number] = Runner{Since: b.now.Add(-time.Hour), Reset: 10 * time.Second, Probes: map[string]ProbeResult{}}
+		r.Nodes[n.Number] = Runner{Since: b.now.Add(-time.Hour), WatchdogTimeout: 10 * time.Second, Probes: map[string]ProbeResult{}}
 		for _, g := range b.m.State().Failover {
 			r.Nodes[n.Number].Probes[g.Spec.Name] = ProbeResult{List: g.ListRevision}
 		}
@@ -30,7 +30,7 @@ func seen(b *bench) *Runners {
 // give assigns group x to a node for the first time.
 func give(b *bench, node uint64, reset time.Duration) {
 	b.t.Helper()
-	b.must(Command{AssignGroup: &AssignGroup{Name: "x", List: b.m.State().FailoverGroup("x").ListRevision, Node: node, Reset: reset}})
+	b.must(Command{AssignGroup: &AssignGroup{Name: "x", List: b.m.State().FailoverGroup("x").ListRevision, Node: node, WatchdogTimeout: reset}})
 }
 
 // follow executes the plans for the only group until none is left, as if the holder obeyed.
@@ -119,7 +119,7 @@ func TestSilentHolder(t *testing.T) {
 			b.must(Command{SetGroup: &SetGroup{New: true, Spec: spec}})
 			give(b, 1, tt.reset)
 			r := seen(b)
-			r.Nodes[1] = Runner{Silent: tt.silent}
+			r.Nodes[1] = Runner{Silence: tt.silent}
 			why := follow(b, r)
 			if g := b.m.State().FailoverGroup("x"); (g.Holder == two) != tt.moves || !strings.Contains(why, tt.why) {
 				t.Errorf("node %d has it: %s", g.Holder, why)
@@ -140,7 +140,7 @@ func TestGroupFailure(t *testing.T) {
 		follow(b, r)
 		g := b.m.State().FailoverGroup("x")
 		n := r.Nodes[g.Holder]
-		n.Ended = map[string]RunEnded{"x": {Epoch: g.Epoch, Failure: "no such device"}}
+		n.Ended = map[string]RunResult{"x": {Epoch: g.Epoch, Failure: "no such device"}}
 		r.Nodes[g.Holder] = n
 	}
 	fail()
@@ -233,11 +233,11 @@ func TestStrays(t *testing.T) {
 	plan(r, 1, "eligible")
 	delete(r.Nodes[two].Probes, "x")
 	plan(r, 0, "node 2 is probing")
-	found(r, two, ProbeResult{Runs: "mount /srv"})
+	found(r, two, ProbeResult{ActiveResources: "mount /srv"})
 	plan(r, two, "is already active there")
-	found(r, 1, ProbeResult{Runs: "minio.service", First: 1})
+	found(r, 1, ProbeResult{ActiveResources: "minio.service", First: 1})
 	plan(r, 0, "node a must first stop the group's resources that are active there (minio.service)")
-	found(r, 1, ProbeResult{Runs: "minio.service", First: 1, Problem: "it is busy"})
+	found(r, 1, ProbeResult{ActiveResources: "minio.service", First: 1, Problem: "it is busy"})
 	plan(r, 0, "it is busy")
 	delete(r.Nodes, two)
 	plan(r, 0, "holdfast group set x --nodes")
@@ -284,7 +284,7 @@ func TestChangedWhileSilent(t *testing.T) {
 	spec.Storage = config.StorageShared
 	b.must(Command{SetGroup: &SetGroup{Spec: spec}})
 	r := seen(b)
-	r.Nodes[1] = Runner{Silent: 10 * time.Second}
+	r.Nodes[1] = Runner{Silence: 10 * time.Second}
 	if p := b.m.State().PlanGroups(r)[0]; p.Command != nil {
 		t.Errorf("it ends before the watchdog has reset its machine: %s", p.Why)
 	}
@@ -336,7 +336,7 @@ func TestCopies(t *testing.T) {
 	b.must(set(SetCopies{CaughtUp: first}))
 	b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: 1, How: EndingExpired}})
 	r := seen(b)
-	r.Nodes[1] = Runner{Silent: time.Hour}
+	r.Nodes[1] = Runner{Silence: time.Hour}
 	if why := follow(b, r); !strings.Contains(why, "holdfast recover x --on 2") {
 		t.Error(why)
 	}
@@ -391,7 +391,7 @@ func TestSimulateFencing(t *testing.T) {
 	if steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n"); !strings.Contains(steps, "another node fences") {
 		t.Error(steps)
 	}
-	r.Unfenced = map[uint64]string{1: "no route to host"}
+	r.FenceProblems = map[uint64]string{1: "no route to host"}
 	steps := strings.Join(s.Simulate("x", r, []string{"a"}), "\n")
 	if strings.Contains(steps, "another node fences") || !strings.Contains(steps, "no route to host") || !strings.Contains(steps, "known to have stopped") {
 		t.Error(steps)

@@ -80,7 +80,7 @@ func (c *change) volumeLeft(l *VolumeLeft) error {
 		return refuse(CodeConflict, "volume %s has been served again in the meantime", v.Spec.Name)
 	}
 	g := c.FailoverGroup(v.Spec.Group)
-	*v = Volume{ID: c.NextVolume, Handle: v.Handle, Spec: v.Spec, Created: v.Created, Restored: l.Restored, Left: v.Stamp()}
+	*v = Volume{ID: c.NextVolume, Handle: v.Handle, Spec: v.Spec, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp()}
 	v.Spec.Group, v.Spec.Copies, v.Members = "", l.Copies, []uint64{g.Holder}
 	v.First = v.MemberIDs()
 	c.NextVolume++
@@ -97,7 +97,7 @@ func (c *change) markRolledBack(g *FailoverGroup) {
 	c.Epochs++
 	for i := range c.Volumes {
 		if v := &c.Volumes[i]; v.Spec.Group == g.Spec.Name && v.Begun {
-			v.RolledBack = c.Epochs
+			v.RollbackMark = c.Epochs
 			c.event(EventMember, "", v.Spec.Name, "may be missing the most recent writes, so clients must reopen their files")
 		}
 	}

@@ -82,9 +82,9 @@ func TestStorageRolledBack(t *testing.T) {
 	b.must(Command{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Behind: two, By: 1}})
 	b.must(Command{RemoveVolume: &RemoveVolume{Name: "released"}})
 	for i, cmd := range []Command{{SetCopies: &SetCopies{Name: "x", Epoch: begun.Epoch, Accept: two}}, {Recover: &Recover{On: two, Alone: true}}} {
-		was := b.m.State().Volume("v").RolledBack
+		was := b.m.State().Volume("v").RollbackMark
 		b.must(cmd)
-		if s := b.m.State(); s.Volume("v").RolledBack == was || len(s.Deleted) > 0 {
+		if s := b.m.State(); s.Volume("v").RollbackMark == was || len(s.Deleted) > 0 {
 			t.Errorf("command %d: %+v; to be deleted: %q", i, s.Volume("v"), s.Deleted)
 		}
 	}

@@ -23,17 +23,17 @@ import (
 type Machine struct {
 	fs   vfs.FS
 	file string
-	// changed is the callback that is invoked after each entry that modifies the state.
-	changed func(*State)
+	// onChange is the callback that is invoked after each entry that modifies the state.
+	onChange func(*State)
 
-	current atomic.Pointer[indexed]
+	current atomic.Pointer[indexedState]
 
 	mu    sync.Mutex // guards the file
 	saved uint64
 }
 
-// indexed is a state and the index of the last entry applied to it.
-type indexed struct {
+// indexedState is a state and the index of the last entry applied to it.
+type indexedState struct {
 	state *State
 	index uint64
 }
@@ -53,8 +53,8 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 // OpenMachine reads the state from a file, which need not exist yet. The apply goroutine invokes
 // the callback after each entry that modifies the state, so the callback must not block.
 func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, error) {
-	m := &Machine{fs: fsys, file: file, changed: changed}
-	m.current.Store(&indexed{state: &State{}})
+	m := &Machine{fs: fsys, file: file, onChange: changed}
+	m.current.Store(&indexedState{state: &State{}})
 	b, err := vfs.ReadFile(fsys, file)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -66,7 +66,7 @@ func OpenMachine(fsys vfs.FS, file string, changed func(*State)) (*Machine, erro
 	if err != nil {
 		return nil, fmt.Errorf("read the cluster's state from %s: %w", file, err)
 	}
-	m.current.Store(&indexed{s, index})
+	m.current.Store(&indexedState{s, index})
 	m.saved = index
 	return m, nil
 }
@@ -98,16 +98,16 @@ func (m *Machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the result of entry %d: %w", index, err)
 	}
-	m.current.Store(&indexed{next, index})
+	m.current.Store(&indexedState{next, index})
 	if next != was {
-		m.changed(next)
+		m.onChange(next)
 	}
 	return reply, nil
 }
 
 // AdvanceTo implements durable.StateMachine.
 func (m *Machine) AdvanceTo(index uint64) error {
-	m.current.Store(&indexed{m.State(), index})
+	m.current.Store(&indexedState{m.State(), index})
 	return nil
 }
 
@@ -223,8 +223,8 @@ func (m *Machine) Install(r io.Reader) error {
 	if err := m.save(s, index); err != nil {
 		return err
 	}
-	m.current.Store(&indexed{s, index})
-	m.changed(s)
+	m.current.Store(&indexedState{s, index})
+	m.onChange(s)
 	return nil
 }
 

@@ -335,14 +335,14 @@ const maxNameBytes = 63
 
 // CheckName validates a name that is used in file names, metrics and messages. The first argument
 // is the kind of object, such as "node", for the error message.
-func CheckName(what, name string) error {
+func CheckName(kind, name string) error {
 	ok := name != "" && len(name) <= maxNameBytes
 	for i, r := range name {
 		letter := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || r == '_'
 		ok = ok && (letter || (i > 0 && (r == '-' || r == '.')))
 	}
 	if !ok {
-		return refuse(CodeInvalid, "invalid name %q: a %s name must have 1 to %d letters, digits, hyphens, underscores or periods, and start with a letter, digit or underscore", name, what, maxNameBytes)
+		return refuse(CodeInvalid, "invalid name %q: a %s name must have 1 to %d letters, digits, hyphens, underscores or periods, and start with a letter, digit or underscore", name, kind, maxNameBytes)
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (s *State) FencesFirst() uint64 {
 	}
 	leads := map[uint64]int{}
 	for i := range s.Volumes {
-		leads[s.Volumes[i].Led]++
+		leads[s.Volumes[i].LastLeader]++
 	}
 	if cmp.Or(cmp.Compare(s.groupsOn(a.Number), s.groupsOn(b.Number)), cmp.Compare(leads[a.Number], leads[b.Number])) < 0 {
 		return b.Number

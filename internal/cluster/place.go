@@ -8,24 +8,24 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Observed holds what a resource's leader has observed about the other members.
-type Observed struct {
+// Observation holds what a resource's leader has observed about the other members.
+type Observation struct {
 	Leader uint64
 	// Eligible lists the members that could take over now: they are in sync and responding. A node
 	// in standby is chosen only if there is no other.
 	Eligible []uint64
-	// Stable maps each member in Eligible to the time when it last became eligible.
-	Stable map[uint64]time.Time
-	// Reaches maps each member to the number of other members with which it has two-way
+	// EligibleSince maps each member in Eligible to the time when it last became eligible.
+	EligibleSince map[uint64]time.Time
+	// PeerCount maps each member to the number of other members with which it has two-way
 	// connectivity. Members for which this is unknown have no entry.
-	Reaches map[uint64]int
-	Now     time.Time
+	PeerCount map[uint64]int
+	Now       time.Time
 }
 
 // lessConnected reports whether a member reaches fewer of the other members than the leader does.
-func (o *Observed) lessConnected(node uint64) bool {
-	n, known := o.Reaches[node]
-	return known && n < o.Reaches[o.Leader]
+func (o *Observation) lessConnected(node uint64) bool {
+	n, known := o.PeerCount[node]
+	return known && n < o.PeerCount[o.Leader]
 }
 
 // Placement is the node that should lead a resource, and the reason.
@@ -40,7 +40,7 @@ type Placement struct {
 // Place decides which node should lead a resource. The leader stays unless its node is in standby
 // or being removed, or failback is automatic and a more preferred node has been eligible for long
 // enough.
-func (s *State) Place(r *Resource, o Observed) Placement {
+func (s *State) Place(r *Resource, o Observation) Placement {
 	leader := s.Node(o.Leader)
 	others := slices.DeleteFunc(s.Ranked(r, o.Eligible), func(n uint64) bool { return n == o.Leader })
 	best := uint64(0)
@@ -77,7 +77,7 @@ func (s *State) Place(r *Resource, o Observed) Placement {
 	if m := s.Maintenance; m != nil && (m.Until.IsZero() || o.Now.Before(m.Until)) {
 		return Placement{Why: fmt.Sprintf("%s is preferred over %s, but the cluster is in maintenance mode", preferred, name), At: m.Until}
 	}
-	ready := o.Stable[best].Add(time.Duration(r.Failback.After))
+	ready := o.EligibleSince[best].Add(time.Duration(r.Failback.After))
 	if o.Now.Before(ready) {
 		return Placement{Why: fmt.Sprintf("%s is preferred over %s and will take over once it has been available for %v", preferred, name, r.Failback.After), At: ready}
 	}

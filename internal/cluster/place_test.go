@@ -51,7 +51,7 @@ func TestPlace(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s, v := base()
 			tt.change(s, v)
-			p := s.Place(v.Resource(), Observed{Leader: tt.leader, Eligible: tt.able, Stable: able, Now: now})
+			p := s.Place(v.Resource(), Observation{Leader: tt.leader, Eligible: tt.able, EligibleSince: able, Now: now})
 			if p.Leader != tt.want || p.Why == "" {
 				t.Errorf("leader %d (%s), want %d", p.Leader, p.Why, tt.want)
 			}

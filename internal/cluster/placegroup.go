@@ -18,51 +18,51 @@ type Runners struct {
 	Now time.Time
 	// Nodes holds the runners that have ever reported, keyed by node number.
 	Nodes map[uint64]Runner
-	// UnknownSilence is the value of Runner.Silent that applies to nodes with no entry in Nodes.
+	// UnknownSilence is the value of Runner.Silence that applies to nodes with no entry in Nodes.
 	UnknownSilence time.Duration
 	// Off holds the nodes that were powered off since they last reported. Fencing describes the
 	// progress of fencing for other nodes.
-	Off     map[uint64]bool
-	Fencing map[uint64]string
-	// Unfenced maps a node to the reason why no other node can use its fencing device, if such a
-	// problem is known.
-	Unfenced map[uint64]string
+	Off           map[uint64]bool
+	FenceProgress map[uint64]string
+	// FenceProblems maps a node to the reason why no other node can use its fencing device, if such
+	// a problem is known.
+	FenceProblems map[uint64]string
 }
 
 // Runner holds the observations of one runner.
 type Runner struct {
-	// Silent is a lower bound on the time since the runner's lease was last renewed.
-	Silent time.Duration
+	// Silence is a lower bound on the time since the runner's lease was last renewed.
+	Silence time.Duration
 	// Problem explains why the runner cannot run any group, and is empty if the runner is healthy.
 	// Since is when the runner last became healthy.
 	Problem string
 	Since   time.Time
-	// Reset is the timeout after which the runner's watchdog resets the machine, or 0 if there is
-	// no watchdog.
-	Reset time.Duration
+	// WatchdogTimeout is the timeout after which the runner's watchdog resets the machine, or 0 if
+	// there is no watchdog.
+	WatchdogTimeout time.Duration
 	// Ended holds the groups that were assigned to the runner and have since stopped, keyed by
 	// name.
-	Ended map[string]RunEnded
+	Ended map[string]RunResult
 	// Probes holds the runner's probe results for groups that it does not hold, keyed by name.
 	Probes map[string]ProbeResult
-	// Hanging lists the epochs of the groups whose storage is hung on the node. If there are any,
-	// Needed names the volumes and groups that could not continue without the node.
-	Hanging []uint64
-	Needed  []string
+	// HungEpochs lists the epochs of the groups whose storage is hung on the node. If there are
+	// any, Needed names the volumes and groups that could not continue without the node.
+	HungEpochs []uint64
+	NeededBy   []string
 }
 
 // ProbeResult describes the resources of a failover group that are active on a node that does not
 // hold the group.
 type ProbeResult struct {
-	List    uint64 // the list revision that was probed
-	Runs    string // the active resources; empty if there are none
-	First   int    // the index of the first active resource in the list
-	Problem string // why they cannot be stopped
-	Unfit   string // why the group cannot run on the node
+	List            uint64 // the list revision that was probed
+	ActiveResources string // the active resources; empty if there are none
+	First           int    // the index of the first active resource in the list
+	Problem         string // why they cannot be stopped
+	Obstacle        string // why the group cannot run on the node
 }
 
-// RunEnded describes how a run of a failover group ended.
-type RunEnded struct {
+// RunResult describes how a run of a failover group ended.
+type RunResult struct {
 	Epoch   uint64
 	Failure string
 }
@@ -90,10 +90,10 @@ func (s *State) HoldTime() time.Duration {
 func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
 	wait := s.HoldTime()
 	if !g.Shared {
-		if (g.Reset == 0 || g.Found) && !g.Spec.MayRunTwice {
+		if (g.WatchdogTimeout == 0 || g.Found) && !g.Spec.MayRunTwice {
 			return 0, false
 		}
-		wait += g.Reset
+		wait += g.WatchdogTimeout
 	}
 	return wait + wait/50 + holdMargin, true
 }
@@ -119,7 +119,7 @@ func (r *Runners) node(number uint64) Runner {
 	if n, ok := r.Nodes[number]; ok {
 		return n
 	}
-	return Runner{Silent: r.UnknownSilence, Problem: "holdfast-groups.service has not reported from that node"}
+	return Runner{Silence: r.UnknownSilence, Problem: "holdfast-groups.service has not reported from that node"}
 }
 
 func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
@@ -134,9 +134,9 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if r.Off[g.Holder] {
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingFenced}}, Why: fmt.Sprintf("node %s was fenced", on)}
 	}
-	if holder.Silent > s.HoldTime() {
+	if holder.Silence > s.HoldTime() {
 		wait, sure := s.Expiry(g)
-		fencing := r.Fencing[g.Holder]
+		fencing := r.FenceProgress[g.Holder]
 		if fencing != "" {
 			fencing = "; " + fencing
 		}
@@ -147,10 +147,10 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 				unguarded = "may not know that it holds the group"
 			}
 			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s is not responding and %s, so %s may still be running there%s. Once you are certain that the node is powered off, run `holdfast node confirm-off %s`", on, unguarded, name, fencing, on)}
-		case holder.Silent <= wait && g.hangs(r):
+		case holder.Silence <= wait && g.hangs(r):
 			return s.planHanging(g, r)
-		case holder.Silent <= wait:
-			return GroupPlan{Why: fmt.Sprintf("node %s is not responding; %s will be considered stopped there in %v%s", on, name, (wait - holder.Silent).Round(time.Second), fencing)}
+		case holder.Silence <= wait:
+			return GroupPlan{Why: fmt.Sprintf("node %s is not responding; %s will be considered stopped there in %v%s", on, name, (wait - holder.Silence).Round(time.Second), fencing)}
 		}
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingExpired}}, Why: fmt.Sprintf("node %s can no longer be running the group because its lease has expired", on)}
 	}
@@ -168,7 +168,7 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	for _, n := range able {
 		stable[n] = r.Nodes[n].Since
 	}
-	p := s.Place(s.groupResource(g), Observed{Leader: g.Holder, Eligible: able, Stable: stable, Now: r.Now})
+	p := s.Place(s.groupResource(g), Observation{Leader: g.Holder, Eligible: able, EligibleSince: stable, Now: r.Now})
 	if p.Leader == 0 {
 		return GroupPlan{Why: p.Why}
 	}
@@ -216,7 +216,7 @@ func (s *State) planAssignment(g *FailoverGroup, r *Runners) GroupPlan {
 	if slices.Contains(able, there) {
 		best, why = there, "the group is already active there"
 	}
-	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, Node: best, Reset: r.Nodes[best].Reset, Found: best == there, Why: why}}, Why: "assigning the group to node " + s.NodeName(best) + ": " + why}
+	return GroupPlan{Command: &Command{AssignGroup: &AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, Node: best, WatchdogTimeout: r.Nodes[best].WatchdogTimeout, Found: best == there, Why: why}}, Why: "assigning the group to node " + s.NodeName(best) + ": " + why}
 }
 
 // checkStray checks for active resources of an unassigned group, which an administrator or the boot
@@ -229,16 +229,16 @@ func (s *State) checkStray(g *FailoverGroup, r *Runners) (there uint64, wait *Gr
 		n, node := r.node(number), s.NodeName(number)
 		found, looked := n.Probes[name]
 		looked = looked && found.List == g.ListRevision
-		runs := looked && found.Runs != "" && number != there
-		silent := n.Silent > s.HoldTime()/2 || n.Problem != ""
+		runs := looked && found.ActiveResources != "" && number != there
+		silent := n.Silence > s.HoldTime()/2 || n.Problem != ""
 		switch {
 		case g.Spec.MayRunTwice, silent && (g.Spec.Storage == config.StorageShared || !untried && !runs):
 		case silent:
-			return 0, &GroupPlan{Stuck: n.Silent > s.HoldTime(), Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, such as its file system, are active there. On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`", node, node, enableRunner, name)}
+			return 0, &GroupPlan{Stuck: n.Silence > s.HoldTime(), Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, such as its file system, are active there. On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`", node, node, enableRunner, name)}
 		case untried && !looked:
 			return 0, &GroupPlan{Why: fmt.Sprintf("node %s is probing whether the group is already active there", node)}
 		case runs:
-			return 0, &GroupPlan{Stuck: found.Problem != "", Why: strings.TrimSuffix(fmt.Sprintf("node %s must first stop the group's resources that are active there (%s): %s", node, found.Runs, found.Problem), ": ")}
+			return 0, &GroupPlan{Stuck: found.Problem != "", Why: strings.TrimSuffix(fmt.Sprintf("node %s must first stop the group's resources that are active there (%s): %s", node, found.ActiveResources, found.Problem), ": ")}
 		}
 	}
 	return there, nil
@@ -254,7 +254,7 @@ func (s *State) AdoptingNode(g *FailoverGroup, r *Runners) uint64 {
 	}
 	for _, number := range s.groupResource(g).Members {
 		found, ok := r.node(number).Probes[g.Spec.Name]
-		if ok && found.List == g.ListRevision && found.Runs != "" && (best == 0 || found.First < first) {
+		if ok && found.List == g.ListRevision && found.ActiveResources != "" && (best == 0 || found.First < first) {
 			best, first = number, found.First
 		}
 	}
@@ -298,12 +298,12 @@ func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, pr
 			unheard = append(unheard, name)
 		case n.Problem != "":
 			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Problem))
-		case n.Silent > s.HoldTime()/2:
+		case n.Silence > s.HoldTime()/2:
 			problems = append(problems, fmt.Sprintf("node %s is not responding", name))
 		case g.isBehind(number):
 			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; it resynchronizes when that node reaches the node with the latest data. If the latest data is permanently lost, run `holdfast recover %s --on %s`", name, g.Spec.Name, name))
-		case number != g.Holder && n.Probes[g.Spec.Name].Unfit != "":
-			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Probes[g.Spec.Name].Unfit))
+		case number != g.Holder && n.Probes[g.Spec.Name].Obstacle != "":
+			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Probes[g.Spec.Name].Obstacle))
 		case failure >= 0:
 			f := &g.Failures[failure]
 			problems = append(problems, fmt.Sprintf("the group failed on node %s and will be retried there in %v, or immediately with `holdfast group retry %s` (%s)", name, f.Time.Add(failureTimeout).Sub(r.Now).Round(time.Second), g.Spec.Name, f.Why))
@@ -333,16 +333,16 @@ func (s *State) groupResource(g *FailoverGroup) *Resource {
 		}
 	}
 	slices.Sort(members)
-	return &Resource{Group: &Group{Members: members, Led: g.Holder}, Name: g.Spec.Name, Nodes: g.Spec.Nodes, Prefer: g.Spec.Prefer, Failback: g.Spec.Failback}
+	return &Resource{Group: &Group{Members: members, LastLeader: g.Holder}, Name: g.Spec.Name, Nodes: g.Spec.Nodes, Prefer: g.Spec.Prefer, Failback: g.Spec.Failback}
 }
 
 // SilentFor returns a lower bound on the time since a node's lease was last renewed.
-func (r *Runners) SilentFor(number uint64) time.Duration { return r.node(number).Silent }
+func (r *Runners) SilentFor(number uint64) time.Duration { return r.node(number).Silence }
 
 // hasOtherRunner reports whether any node except the given node can run groups.
 func (s *State) hasOtherRunner(r *Runners, but uint64) bool {
 	for number, n := range r.Nodes {
-		if number != but && n.Silent <= s.HoldTime()/2 && n.Problem == "" {
+		if number != but && n.Silence <= s.HoldTime()/2 && n.Problem == "" {
 			return true
 		}
 	}
@@ -362,19 +362,19 @@ func (s *State) Simulate(name string, r *Runners, without []string) []string {
 			continue
 		}
 		n := seen.Nodes[lost.Number]
-		n.Silent, n.Problem = next.HoldTime()+holdMargin, ""
+		n.Silence, n.Problem = next.HoldTime()+holdMargin, ""
 		wait, sure := next.Expiry(g)
-		if why := r.Unfenced[lost.Number]; why != "" && lost.Fence.PowersOff() && g.Holder == lost.Number && !g.Shared {
+		if why := r.FenceProblems[lost.Number]; why != "" && lost.Fence.PowersOff() && g.Holder == lost.Number && !g.Shared {
 			steps = append(steps, fmt.Sprintf("no other node can use the fencing device of node %s: %s", w, why))
 		}
 		switch {
 		case g.Holder != lost.Number:
-		case lost.Fence.PowersOff() && !g.Shared && r.Unfenced[lost.Number] == "" && next.hasOtherRunner(&seen, lost.Number):
+		case lost.Fence.PowersOff() && !g.Shared && r.FenceProblems[lost.Number] == "" && next.hasOtherRunner(&seen, lost.Number):
 			steps = append(steps, fmt.Sprintf("after %v without a response, another node fences node %s", next.HoldTime(), w))
 			seen.Off = map[uint64]bool{lost.Number: true}
 		case sure:
 			steps = append(steps, fmt.Sprintf("after %v without a response, the group is known to have stopped on node %s", wait.Round(time.Second), w))
-			n.Silent = wait + holdMargin
+			n.Silence = wait + holdMargin
 		}
 		seen.Nodes[lost.Number] = n
 	}

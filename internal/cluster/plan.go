@@ -27,7 +27,7 @@ func (s *State) Plan(inGroup []uint64) []Command {
 		// incoming member is lost. This does not cause churn, because wantMembers keeps the
 		// existing members unless the requirements have changed.
 		if want := s.wantMembers(r); len(want) > 0 && !slices.Equal(want, r.Members) {
-			plan = append(plan, Command{SetMembers: &SetMembers{Volume: r.ID, Was: r.Members, Members: want, Why: s.why(r, want)}})
+			plan = append(plan, Command{SetMembers: &SetMembers{Volume: r.ID, Was: r.Members, Members: want, Why: s.membershipReason(r, want)}})
 		}
 	}
 	for i := range s.Nodes {
@@ -36,7 +36,7 @@ func (s *State) Plan(inGroup []uint64) []Command {
 			plan = append(plan, Command{ForgetNode: &ForgetNode{Number: n.Number}})
 		}
 	}
-	if to := s.supported(); to > s.Version {
+	if to := s.supportedVersion(); to > s.Version {
 		plan = append(plan, Command{RaiseVersion: &RaiseVersion{To: to}})
 	}
 	return plan
@@ -48,8 +48,8 @@ func (s *State) inUse(number uint64) bool {
 		slices.ContainsFunc(s.Failover, func(g FailoverGroup) bool { return g.Holder == number })
 }
 
-// supported returns the newest cluster version that all nodes support.
-func (s *State) supported() uint32 {
+// supportedVersion returns the newest cluster version that all nodes support.
+func (s *State) supportedVersion() uint32 {
 	to := uint32(clusterversion.Newest)
 	for i := range s.Nodes {
 		to = min(to, s.Nodes[i].MaxVersion)
@@ -57,8 +57,8 @@ func (s *State) supported() uint32 {
 	return to
 }
 
-// why explains a membership change to administrators.
-func (s *State) why(r *Resource, want []uint64) string {
+// membershipReason explains a membership change to administrators.
+func (s *State) membershipReason(r *Resource, want []uint64) string {
 	for _, n := range r.Members {
 		if node := s.Node(n); node != nil && node.Leaving && !slices.Contains(want, n) {
 			return fmt.Sprintf("node %s is being removed", node.Name)

@@ -49,7 +49,7 @@ func (c *change) recover(r *Recover) error {
 func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
 	from := c.names(v.Members)
 	v.Excluded = slices.DeleteFunc(append(slices.Clone(v.Excluded), v.ReplicaNodes()...), func(n uint64) bool { return n == on || replica.IsWitness(n) || c.State.Node(n) == nil })
-	v.Continues, v.Whole = append(slices.Clone(v.Continues), v.ID), whole
+	v.FormerGroups, v.Whole = append(slices.Clone(v.FormerGroups), v.ID), whole
 	v.ID = c.NextVolume
 	c.NextVolume++
 	v.First, v.Members, v.Former = []replica.MemberID{replica.MemberID(on)}, []uint64{on}, nil
@@ -89,7 +89,7 @@ func (c *change) abandonOthers(on uint64) {
 	for i := range c.Failover {
 		g := &c.Failover[i]
 		if g.Holder != on {
-			g.Reset = 0
+			g.WatchdogTimeout = 0
 		}
 		// The other nodes may also have marked this node's copy as outdated and continued to write.
 		if slices.ContainsFunc(g.Spec.Resources, func(r config.GroupResource) bool { return r.DRBD != "" || r.Promotable }) {
@@ -106,10 +106,10 @@ func (c *change) abandonOthers(on uint64) {
 	}
 }
 
-// Continued returns the volume that was recovered from the given former Raft group, or nil.
-func (s *State) Continued(group uint32) *Volume {
+// RecoveredFrom returns the volume that was recovered from the given former Raft group, or nil.
+func (s *State) RecoveredFrom(group uint32) *Volume {
 	for i := range s.Volumes {
-		if slices.Contains(s.Volumes[i].Continues, group) {
+		if slices.Contains(s.Volumes[i].FormerGroups, group) {
 			return &s.Volumes[i]
 		}
 	}

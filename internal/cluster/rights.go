@@ -58,7 +58,7 @@ const (
 
 // rights lists the rights of each party. A witness has only the rights that it needs to vote,
 // because access to its disk gives access to its key. Data nodes admit machines that present a
-// token (RightVouch), but only administrators decide whom to trust. Commands of the cluster's log
+// token (RightVouch), but only administrators decide on trust. Commands of the cluster's log
 // bypass the public API's safety checks, so only data nodes and programs on their machines may send
 // them (RightCommand).
 var rights = map[Party][]Right{

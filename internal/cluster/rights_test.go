@@ -23,8 +23,8 @@ func TestRights(t *testing.T) {
 		RightCommand: "L" + data, RightRead: people + "R" + data, RightChange: people + data, RightData: people + data, RightCertify: people,
 	}
 	for name, party := range parties {
-		for right, who := range want {
-			if err := party.May(right); (err == nil) != slices.Contains([]byte(who), name) {
+		for right, senders := range want {
+			if err := party.May(right); (err == nil) != slices.Contains([]byte(senders), name) {
 				t.Errorf("%q may %s: %v", party, right, err)
 			}
 		}

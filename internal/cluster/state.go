@@ -37,7 +37,7 @@ type State struct {
 	Tokens  []Token  `json:"tokens,omitempty"`
 	Volumes []Volume `json:"volumes,omitempty"`
 	// Failover holds the failover groups. Epochs is the counter from which their epochs and marks
-	// (CopyBehind.Mark) are drawn. It is cluster-wide so that no value is ever reused, even if a
+	// (OutdatedCopy.Mark) are drawn. It is cluster-wide so that no value is ever reused, even if a
 	// group is deleted and created again.
 	Failover []FailoverGroup `json:"failover,omitempty"`
 	Epochs   uint64          `json:"epochs,omitempty"`
@@ -157,8 +157,8 @@ type Group struct {
 	Rebuild []uint64 `json:"rebuild,omitempty"`
 	// Discard means that the node deletes the old replica's files instead of setting them aside.
 	Discard bool `json:"discard,omitempty"`
-	// Led is the node that became the leader in the last recorded move.
-	Led uint64 `json:"led,omitempty"`
+	// LastLeader is the node that became the leader in the last recorded move.
+	LastLeader uint64 `json:"led,omitempty"`
 }
 
 // Volume is a replicated volume.
@@ -178,15 +178,16 @@ type Volume struct {
 	Begun bool `json:"begun,omitempty"`
 	// Beginnings is the number of VolumeBegun commands applied for this volume.
 	Beginnings uint64 `json:"beginnings,omitempty"`
-	// RolledBack gets a new value whenever the failover group's storage may have lost acknowledged
-	// writes. The volume then starts a new epoch the next time it is opened.
-	RolledBack uint64 `json:"set_back,omitempty"`
-	// Left is the volume's former Stamp, if VolumeLeft moved it off a failover group's storage.
-	Left string `json:"left,omitempty"`
-	// Continues lists the IDs of the Raft groups that the volume had before each recovery, oldest
-	// first; see Recover. The current group starts from the replica that its first member held in
-	// the last of those groups.
-	Continues []uint32 `json:"continues,omitempty"`
+	// RollbackMark gets a new value whenever the failover group's storage may have lost
+	// acknowledged writes. The volume then starts a new epoch the next time it is opened.
+	RollbackMark uint64 `json:"set_back,omitempty"`
+	// FormerStamp is the volume's former Stamp, if VolumeLeft moved it off a failover group's
+	// storage.
+	FormerStamp string `json:"left,omitempty"`
+	// FormerGroups lists the IDs of the Raft groups that the volume had before each recovery,
+	// oldest first; see Recover. The current group starts from the replica that its first member
+	// held in the last of those groups.
+	FormerGroups []uint32 `json:"continues,omitempty"`
 	// Whole means that the replica used for the last recovery is known to contain every
 	// acknowledged write. Otherwise the volume starts a new epoch.
 	Whole bool `json:"whole,omitempty"`

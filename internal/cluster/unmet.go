@@ -7,20 +7,20 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// Unmet is a setting that the cluster cannot currently honor.
-type Unmet struct {
+// UnmetSetting is a setting that the cluster cannot currently honor.
+type UnmetSetting struct {
 	Setting string // the setting, described as a noun phrase
 	Why     string // the cause and the remedy
 }
 
-// Unmet lists the settings of a volume that are not in effect. It finds only the cases that can be
-// derived from the cluster state.
-func (s *State) Unmet(v *Volume) []Unmet {
+// UnmetSetting lists the settings of a volume that are not in effect. It finds only the cases that
+// can be derived from the cluster state.
+func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
 	all := s.unmetPlacement(v)
 	for _, e := range v.Spec.Exports {
 		for _, c := range e.Clients {
 			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release accepted it
-				all = append(all, Unmet{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
+				all = append(all, UnmetSetting{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
 			}
 		}
 	}
@@ -29,16 +29,16 @@ func (s *State) Unmet(v *Volume) []Unmet {
 
 // unmetPlacement lists the settings of a volume that could only be honored by moving replicas. Plan
 // never moves a replica off a node where it is allowed, because a move can take days.
-func (s *State) unmetPlacement(v *Volume) []Unmet {
+func (s *State) unmetPlacement(v *Volume) []UnmetSetting {
 	r := v.Resource()
 	if v.OnGroup() || len(v.Former) > 0 || len(v.Rebuild) > 0 || !slices.Equal(s.wantMembers(r), slices.Sorted(slices.Values(v.Members))) {
 		return nil
 	}
-	var all []Unmet
+	var all []UnmetSetting
 	members, remedy := v.DataMembers(), fmt.Sprintf("use `holdfast volume set %s --nodes` to move the copies", v.Spec.Name)
 	if len(r.Prefer) > 0 {
 		if n := s.NodeNamed(r.Prefer[0]); n != nil && !slices.Contains(members, n.Number) {
-			all = append(all, Unmet{"the preference for node " + n.Name, "that node has no copy; " + remedy})
+			all = append(all, UnmetSetting{"the preference for node " + n.Name, "that node has no copy; " + remedy})
 		}
 	}
 	if len(r.Nodes) > 0 {
@@ -55,7 +55,7 @@ func (s *State) unmetPlacement(v *Volume) []Unmet {
 	for i := range s.Nodes {
 		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayHoldReplica(r, n) {
 			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s", copies[crowded], len(members), crowded, n.Zone, remedy)
-			return append(all, Unmet{"the distribution across zones", why})
+			return append(all, UnmetSetting{"the distribution across zones", why})
 		}
 	}
 	return all

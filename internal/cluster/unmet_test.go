@@ -25,7 +25,7 @@ func TestUnmet(t *testing.T) {
 		}
 		v := &Volume{Group: Group{Members: []uint64{1, 2, 3}}}
 		v.Spec.Copies, v.Spec.Prefer = 3, tt.prefer
-		if got := append(s.Unmet(v), Unmet{})[0]; got.Setting != tt.want {
+		if got := append(s.UnmetSettings(v), UnmetSetting{})[0]; got.Setting != tt.want {
 			t.Errorf("%s: %+v, want %q", tt.name, got, tt.want)
 		}
 	}
@@ -38,7 +38,7 @@ func TestStoredEntryThatMatchesNoClient(t *testing.T) {
 	if table, err := v.Spec.Table(); err != nil || len(table[0].Clients) != 1 {
 		t.Errorf("the table is %+v: %v", table, err)
 	}
-	if unmet := new(State).Unmet(v); len(unmet) != 1 {
+	if unmet := new(State).UnmetSettings(v); len(unmet) != 1 {
 		t.Errorf("unmet: %+v", unmet)
 	}
 }

@@ -16,9 +16,9 @@ type Arbiter struct {
 	last      time.Duration // time of the last call
 	lastStall time.Duration // when the last stall ended
 	nodes     map[uint64]*nodeState
-	// over maps a group's name to the epoch that this leader has declared ended. No node may run
-	// the group in that epoch, even if the cluster state does not reflect that yet.
-	over map[string]uint64
+	// endedEpochs maps a group's name to the epoch that this leader has declared ended. No node may
+	// run the group in that epoch, even if the cluster state does not reflect that yet.
+	endedEpochs map[string]uint64
 
 	// term is this node's leadership term, and orders counts the fencing orders issued in it.
 	term    uint64
@@ -31,14 +31,14 @@ type Arbiter struct {
 
 // nodeState is the arbiter's record of a machine.
 type nodeState struct {
-	lastGrant time.Duration // when its lease was last renewed
-	report    Report
-	able      time.Duration // when it last became able to run groups
-	ghost     bool          // it still sends requests although it was reported as powered off
-	former    []string      // earlier boot IDs
-	// needed is the list passed to Arbiter.SetDependents. It is valid if assessed is set.
-	needed   []string
-	assessed bool
+	lastGrant   time.Duration // when its lease was last renewed
+	report      Report
+	ableSince   time.Duration // when it last became able to run groups
+	ghost       bool          // it still sends requests although it was reported as powered off
+	formerBoots []string      // earlier boot IDs
+	// dependents is the list passed to Arbiter.SetDependents. It is valid if assessed is set.
+	dependents []string
+	assessed   bool
 }
 
 // maxFormer is the number of earlier boot IDs that are remembered per machine.
@@ -47,7 +47,7 @@ const maxFormer = 8
 // Begin resets the arbiter at the start of a new leadership term.
 func (a *Arbiter) Begin(term uint64, now time.Duration) {
 	*a = Arbiter{
-		began: now, last: now, nodes: make(map[uint64]*nodeState), over: make(map[string]uint64),
+		began: now, last: now, nodes: make(map[uint64]*nodeState), endedEpochs: make(map[string]uint64),
 		term: term, fencing: make(map[uint64]*fencing), off: make(map[uint64]time.Duration),
 	}
 }
@@ -84,18 +84,18 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 		n = &nodeState{lastGrant: a.began, report: Report{Boot: r.Boot, Problem: "new"}}
 		a.nodes[node] = n
 	}
-	if slices.Contains(n.former, r.Boot) {
+	if slices.Contains(n.formerBoots, r.Boot) {
 		if at, off := a.off[node]; off && now-at > ghostAfter {
 			n.ghost, n.report.Problem = true, "the node kept running after it was reported as fenced, so its fencing device must control a different machine. Correct the fencing configuration and reboot the node"
 		}
 		return Answer{} // a delayed request from before the machine rebooted
 	}
 	if r.Boot != n.report.Boot {
-		n.former = append(n.former, n.report.Boot)
-		n.former = n.former[max(0, len(n.former)-maxFormer):]
+		n.formerBoots = append(n.formerBoots, n.report.Boot)
+		n.formerBoots = n.formerBoots[max(0, len(n.formerBoots)-maxFormer):]
 	}
 	if r.Problem == "" && (n.report.Problem != "" || now-n.lastGrant > s.HoldTime()/2) {
-		n.able = now
+		n.ableSince = now
 	}
 	if n.report = r; a.denyRenewal(s, node, now) {
 		return Answer{}
@@ -122,9 +122,9 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 			continue
 		}
 		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {
-			a.over[g.Spec.Name] = g.Epoch
+			a.endedEpochs[g.Spec.Name] = g.Epoch
 		}
-		answer.Groups = append(answer.Groups, Order{Spec: g.Spec, Epoch: g.Epoch, Reset: g.Reset, Behind: g.LastMark(), Retries: g.Retries, Stop: g.Ending, Over: a.over[g.Spec.Name] == g.Epoch})
+		answer.Groups = append(answer.Groups, Order{Spec: g.Spec, Epoch: g.Epoch, Reset: g.WatchdogTimeout, Behind: g.LastMark(), Retries: g.Retries, Stop: g.Ending, Over: a.endedEpochs[g.Spec.Name] == g.Epoch})
 	}
 	return answer
 }
@@ -141,7 +141,7 @@ func (a *Arbiter) Confirm(s *cluster.State, name string, epoch uint64, now time.
 	if a.Observe(s, now, time.Time{}).SilentFor(g.Holder) <= s.HoldTime() {
 		return false
 	}
-	a.over[name] = epoch
+	a.endedEpochs[name] = epoch
 	return true
 }
 
@@ -176,7 +176,7 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 			if wait, _ := s.Expiry(s.FailoverGroup(e.Name)); e.How == cluster.EndingExpired && len(s.Nodes) == 2 && now-a.lastStall <= wait {
 				continue // see Leaderless
 			}
-			a.over[e.Name] = e.Epoch
+			a.endedEpochs[e.Name] = e.Epoch
 		}
 		commands = append(commands, *p.Command)
 	}
@@ -185,23 +185,23 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 
 // Observe returns the observations that cluster.State.PlanGroups needs.
 func (a *Arbiter) Observe(s *cluster.State, now time.Duration, wall time.Time) *cluster.Runners {
-	r := &cluster.Runners{Now: wall, Nodes: make(map[uint64]cluster.Runner), UnknownSilence: now - a.began, Off: make(map[uint64]bool), Fencing: make(map[uint64]string), Unfenced: make(map[uint64]string)}
+	r := &cluster.Runners{Now: wall, Nodes: make(map[uint64]cluster.Runner), UnknownSilence: now - a.began, Off: make(map[uint64]bool), FenceProgress: make(map[uint64]string), FenceProblems: make(map[uint64]string)}
 	for number, n := range a.nodes {
-		seen := cluster.Runner{Silent: now - n.lastGrant, Problem: n.report.Problem, Since: wall.Add(n.able - now), Reset: n.report.Reset, Ended: make(map[string]cluster.RunEnded), Probes: make(map[string]cluster.ProbeResult)}
-		for _, l := range n.report.Probed {
-			seen.Probes[l.Name] = cluster.ProbeResult{List: l.List, Runs: l.Runs, First: l.First, Problem: l.Problem, Unfit: l.Unfit}
+		seen := cluster.Runner{Silence: now - n.lastGrant, Problem: n.report.Problem, Since: wall.Add(n.ableSince - now), WatchdogTimeout: n.report.Reset, Ended: make(map[string]cluster.RunResult), Probes: make(map[string]cluster.ProbeResult)}
+		for _, l := range n.report.Probes {
+			seen.Probes[l.Name] = cluster.ProbeResult{List: l.List, ActiveResources: l.Runs, First: l.First, Problem: l.Problem, Obstacle: l.UnfitReason}
 		}
 		for _, g := range n.report.Groups {
 			if g.Hangs && n.assessed {
-				seen.Hanging, seen.Needed = append(seen.Hanging, g.Epoch), n.needed
+				seen.HungEpochs, seen.NeededBy = append(seen.HungEpochs, g.Epoch), n.dependents
 			}
 			if g.State == Ended {
-				seen.Ended[g.Name] = cluster.RunEnded{Epoch: g.Epoch, Failure: g.Problem}
+				seen.Ended[g.Name] = cluster.RunResult{Epoch: g.Epoch, Failure: g.Problem}
 			}
 		}
 		r.Nodes[number] = seen
 		if why := a.FenceProblem(number); why != "" {
-			r.Unfenced[number] = why
+			r.FenceProblems[number] = why
 		}
 	}
 	for number := range a.off {
@@ -210,20 +210,20 @@ func (a *Arbiter) Observe(s *cluster.State, now time.Duration, wall time.Time) *
 	for number, f := range a.fencing {
 		switch {
 		case f.order != "":
-			r.Fencing[number] = "node " + s.NodeName(f.by) + " is fencing it"
+			r.FenceProgress[number] = "node " + s.NodeName(f.by) + " is fencing it"
 		case f.problem != "":
-			r.Fencing[number] = "fencing failed: " + f.problem
+			r.FenceProgress[number] = "fencing failed: " + f.problem
 		default:
-			r.Fencing[number] = "no node can use its fencing device yet"
+			r.FenceProgress[number] = "no node can use its fencing device yet"
 		}
 	}
 	return r
 }
 
-// Unguarded returns a node's explanation of why it has no watchdog.
-func (a *Arbiter) Unguarded(node uint64) string {
+// WatchdogProblem returns a node's explanation of why it has no watchdog.
+func (a *Arbiter) WatchdogProblem(node uint64) string {
 	if n := a.nodes[node]; n != nil {
-		return n.report.Unguarded
+		return n.report.WatchdogProblem
 	}
 	return ""
 }

@@ -53,7 +53,7 @@ func TestConfirm(t *testing.T) {
 func TestLeaderStall(t *testing.T) {
 	s := &cluster.State{
 		Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}},
-		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 1, Epoch: 3, Reset: 10 * time.Second}},
+		Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 1, Epoch: 3, WatchdogTimeout: 10 * time.Second}},
 	}
 	for _, asked := range []bool{false, true} {
 		var a Arbiter
@@ -156,17 +156,17 @@ func TestFound(t *testing.T) {
 	var a Arbiter
 	var now time.Duration
 	a.Begin(1, now)
-	a.Ask(s, 2, now, Report{Probed: []Probed{{Name: "x", List: 1}}})
+	a.Ask(s, 2, now, Report{Probes: []ProbeReport{{Name: "x", List: 1}}})
 	after := func(r Report) []cluster.Command {
 		a.Ask(s, 1, now, r)
 		return a.Plan(s, now, time.Time{})
 	}
-	if c := after(Report{Probed: []Probed{{Name: "x", List: 1, Runs: "mount", Unfit: "a monitor fails"}}}); len(c) > 0 {
+	if c := after(Report{Probes: []ProbeReport{{Name: "x", List: 1, Runs: "mount", UnfitReason: "a monitor fails"}}}); len(c) > 0 {
 		t.Fatalf("it runs on a: %+v", c[0].AssignGroup)
 	}
-	c := after(Report{Probed: []Probed{{Name: "x", List: 1, Runs: "mount"}}})
+	c := after(Report{Probes: []ProbeReport{{Name: "x", List: 1, Runs: "mount"}}})
 	g := &s.Failover[0]
-	g.Holder, g.Found, g.Epoch, g.Reset = c[0].AssignGroup.Node, c[0].AssignGroup.Found, 1, time.Second
+	g.Holder, g.Found, g.Epoch, g.WatchdogTimeout = c[0].AssignGroup.Node, c[0].AssignGroup.Found, 1, time.Second
 	for ; now < time.Minute; now += time.Second {
 		if c := a.Plan(s, now, time.Time{}); len(c) > 0 {
 			t.Fatalf("it still runs on a: %+v", c[0].GroupEnded)

@@ -107,7 +107,7 @@ func (a *Arbiter) TurnedOff(node uint64, now time.Duration) {
 	}
 	a.off[node] = now
 	if n := a.nodes[node]; n != nil { // its earlier requests may still be in flight
-		n.former = append(n.former, n.report.Boot)
+		n.formerBoots = append(n.formerBoots, n.report.Boot)
 		n.report = Report{Problem: "the node was fenced"}
 	}
 }

@@ -19,17 +19,17 @@ func TestHang(t *testing.T) {
 	}{
 		{name: "is reset"},
 		{name: "has the only copy of a volume", needed: []string{"home"}, stays: "home could not continue"},
-		{name: "neither a watchdog", stays: "neither a watchdog", change: func(s *cluster.State, _ *Report) { s.Failover[0].Reset = 0 }},
+		{name: "neither a watchdog", stays: "neither a watchdog", change: func(s *cluster.State, _ *Report) { s.Failover[0].WatchdogTimeout = 0 }},
 		{name: "no other node", stays: "no other node", change: func(_ *cluster.State, r *Report) { r.Problem = "it stops" }},
 		{name: "hangs for all", stays: "also hung on another node", change: func(s *cluster.State, r *Report) {
-			s.Failover = append(s.Failover, cluster.FailoverGroup{Spec: config.NewGroup("y"), Holder: 2, Epoch: 4, Reset: time.Second})
+			s.Failover = append(s.Failover, cluster.FailoverGroup{Spec: config.NewGroup("y"), Holder: 2, Epoch: 4, WatchdogTimeout: time.Second})
 			r.Groups = []GroupReport{{Name: "y", Epoch: 4, State: Running, Hangs: true}}
 		}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := &cluster.State{
 				Nodes:    []cluster.Node{{Number: 1, Name: "a", Role: cluster.RoleData}, {Number: 2, Name: "b", Role: cluster.RoleData}},
-				Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 1, Epoch: 3, Reset: 10 * time.Second}},
+				Failover: []cluster.FailoverGroup{{Spec: config.NewGroup("x"), Holder: 1, Epoch: 3, WatchdogTimeout: 10 * time.Second}},
 			}
 			var other Report
 			if tt.change != nil {
@@ -52,7 +52,7 @@ func TestHang(t *testing.T) {
 					if g.Ending = true; c.GroupEnded == nil {
 						continue
 					}
-					if tt.stays != "" || now <= permitted+g.Reset || c.GroupEnded.Failure == "" {
+					if tt.stays != "" || now <= permitted+g.WatchdogTimeout || c.GroupEnded.Failure == "" {
 						t.Errorf("at %v, with a permission until %v: %+v", now, permitted, c.GroupEnded)
 					}
 					return

@@ -37,7 +37,7 @@ type run struct {
 
 	state    State
 	begun    bool          // the action for state has been started or has finished
-	again    time.Duration // earliest time for the next attempt
+	retryAt  time.Duration // earliest time for the next attempt
 	problem  string        // why the group could not be stopped
 	caughtUp uint64        // see GroupReport.CaughtUp
 }
@@ -111,8 +111,8 @@ func (t *LeaseHolder) find(name string) *run {
 	return nil
 }
 
-// wanted reports whether a group should be running.
-func (t *LeaseHolder) wanted(r *run, now time.Duration) bool {
+// shouldRun reports whether a group should be running.
+func (t *LeaseHolder) shouldRun(r *run, now time.Duration) bool {
 	return now < r.StopAt && !r.Order.Stop && !r.Order.Over && r.Failure == ""
 }
 
@@ -123,13 +123,13 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 		if r.Ended {
 			continue
 		}
-		if o := &r.Order; r.state == Starting && !r.begun && t.wanted(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
+		if o := &r.Order; r.state == Starting && !r.begun && t.shouldRun(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
 			r.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
 		}
-		if r.state != Stopping && !t.wanted(r, now) {
+		if r.state != Stopping && !t.shouldRun(r, now) {
 			r.state, r.begun = Stopping, false
 		}
-		if !r.begun && now >= r.again {
+		if !r.begun && now >= r.retryAt {
 			r.begun = true
 			actions = append(actions, Action{Start: r.state == Starting, Order: r.Order})
 		}
@@ -160,7 +160,7 @@ func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, prob
 	}
 	r.problem = problem
 	if problem != "" {
-		r.begun, r.again = false, now+stopRetryInterval
+		r.begun, r.retryAt = false, now+stopRetryInterval
 		return
 	}
 	r.Ended = true

@@ -17,19 +17,19 @@ type Report struct {
 	// Reset is the machine's watchdog timeout, or 0 if there is no watchdog. The watchdog resets
 	// the machine unless it is fed within this time.
 	Reset time.Duration `json:"reset_ns,omitempty"`
-	// Unguarded explains why the machine has no watchdog although it needs one.
-	Unguarded string        `json:"unguarded,omitempty"`
-	Groups    []GroupReport `json:"groups,omitempty"`
-	// Probed holds the machine's probe results so far for groups that it does not hold.
-	Probed []Probed `json:"looked,omitempty"`
+	// WatchdogProblem explains why the machine has no watchdog although it needs one.
+	WatchdogProblem string        `json:"unguarded,omitempty"`
+	Groups          []GroupReport `json:"groups,omitempty"`
+	// ProbeReport holds the machine's probe results so far for groups that it does not hold.
+	Probes []ProbeReport `json:"looked,omitempty"`
 	// Up is the machine's uptime.
 	Up     time.Duration `json:"up_ns,omitempty"`
 	Fences []FenceReport `json:"fences,omitempty"`
 }
 
-// Probed describes the resources of a group that are active on a machine that does not hold the
-// group.
-type Probed struct {
+// ProbeReport describes the resources of a group that are active on a machine that does not hold
+// the group.
+type ProbeReport struct {
 	Name string `json:"name"`
 	List uint64 `json:"list"` // the revision of the resource list that was probed
 	// Runs names the active resources, and is empty if there are none. First is the index of the
@@ -38,9 +38,9 @@ type Probed struct {
 	First int    `json:"first,omitempty"`
 	// Problem explains why the resources could not be stopped, if that was attempted.
 	Problem string `json:"problem,omitempty"`
-	// Unfit explains why the group could not run on the machine. It is empty if no obstacle is
-	// known.
-	Unfit string `json:"unfit,omitempty"`
+	// UnfitReason explains why the group could not run on the machine. It is empty if no obstacle
+	// is known.
+	UnfitReason string `json:"unfit,omitempty"`
 }
 
 // GroupReport is the status of a group on a machine.
@@ -53,9 +53,9 @@ type GroupReport struct {
 	// Hangs means that the group's storage has been stalled for so long that another machine should
 	// take over. The group cannot be stopped, because writes in flight cannot be canceled.
 	Hangs bool `json:"hangs,omitempty"`
-	// Restarted explains why the group was last restarted on this machine. It is cleared once that
-	// restart no longer counts toward the restart limit.
-	Restarted string `json:"restarted,omitempty"`
+	// RestartReason explains why the group was last restarted on this machine. It is cleared once
+	// that restart no longer counts toward the restart limit.
+	RestartReason string `json:"restarted,omitempty"`
 	// CaughtUp acknowledges a value of Order.Behind: after receiving that value, the machine found
 	// all copies of the group's data up to date.
 	CaughtUp uint64 `json:"whole,omitempty"`

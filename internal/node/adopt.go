@@ -58,27 +58,27 @@ func (n *Node) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error 
 // A recovered volume (cluster.Recover) gets a new Raft group, which starts from the files that one
 // node kept from the former group.
 
-// former returns the ID of a recovered volume's former Raft group. ok is true only if this node
-// must still initialize the volume from that group's local files.
-func (n *Node) former(v *cluster.Volume) (group uint32, ok bool) {
+// formerGroup returns the ID of a recovered volume's former Raft group. ok is true only if this
+// node must still initialize the volume from that group's local files.
+func (n *Node) formerGroup(v *cluster.Volume) (group uint32, ok bool) {
 	_, begun := n.ledger.Get(uint64(v.ID))
-	if begun || len(v.Continues) == 0 || !slices.Equal(v.First, []replica.MemberID{v.MemberID(n.id.Node)}) {
+	if begun || len(v.FormerGroups) == 0 || !slices.Equal(v.First, []replica.MemberID{v.MemberID(n.id.Node)}) {
 		return 0, false
 	}
-	return v.Continues[len(v.Continues)-1], true
+	return v.FormerGroups[len(v.FormerGroups)-1], true
 }
 
 // fetchFormer moves the files of a volume's former group to the new group's directory.
 func (n *Node) fetchFormer(v *cluster.Volume, dir string) error {
-	group, ok := n.former(v)
+	group, ok := n.formerGroup(v)
 	if !ok {
 		return nil
 	}
 	n.mu.Lock()
 	g := n.groups[group]
 	delete(n.groups, group)
-	delete(n.broken, group)
-	delete(n.noSpace, group)
+	delete(n.openErrors, group)
+	delete(n.spaceProblems, group)
 	n.mu.Unlock()
 	if g != nil {
 		if err := g.Close(); err != nil {
@@ -104,7 +104,7 @@ func (n *Node) fetchFormer(v *cluster.Volume, dir string) error {
 // initFromFormer makes this node the only member of a recovered volume's new Raft group. It runs
 // again if a crash interrupts it.
 func (n *Node) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) error {
-	group, ok := n.former(v)
+	group, ok := n.formerGroup(v)
 	if !ok {
 		return nil
 	}

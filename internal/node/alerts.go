@@ -28,7 +28,7 @@ func (n *Node) watchAlerts() {
 		}
 		ctx, cancel := context.WithTimeout(n.ctx, alertsTimeout)
 		s := n.Status(ctx, false)
-		now := report.Eventful(&s)
+		now := report.EventAlerts(&s)
 		if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
 			n.log.Info("failed to record an alert; retrying", "err", err)
 		}

@@ -19,10 +19,10 @@ func (n *Node) routes() []apiserver.Route {
 	return slices.Concat(
 		publicapi.Routes(publicapi.Backend{
 			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n,
-			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Groups: n.runs, Backups: n.backups, Recoverer: n.recoverer,
+			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
 		}),
 		peerapi.Routes(n, n, n.checker, n.joinService),
-		failoverapi.Routes(n.runs, n.groupVolumes, n.pair),
+		failoverapi.Routes(n.groupController, n.groupVolumes, n.pair),
 	)
 }
 

@@ -30,7 +30,7 @@ func TestRelease(t *testing.T) {
 		t.Fatalf("locks %+v, %v", locks, err)
 	}
 	l := locks[0]
-	if l.Kind != "lock" || l.Path != "/data/counter" || !l.Write || l.Offset != 8 || l.Length != 16 || l.Owner == "" || l.Address == "" || !l.Silent.IsZero() {
+	if l.Kind != "lock" || l.Path != "/data/counter" || !l.Write || l.Offset != 8 || l.Length != 16 || l.Owner == "" || l.Address == "" || !l.SilentSince.IsZero() {
 		t.Errorf("lock %+v", l)
 	}
 	if _, err := asked.Release(ctx, "v", "nobody"); err == nil {

@@ -432,7 +432,7 @@ func TestRebuildFromGoodCopy(t *testing.T) {
 		t.Fatal(err)
 	}
 	res, err := c.leader().api().Check(c.context(), "v")
-	if err != nil || res.Equal || res.Differ != 1 || len(res.Files) != 1 || res.Files[0].Path != "/data/f" || len(res.Files[0].Checksums) != 3 {
+	if err != nil || res.Equal || res.DifferingFiles != 1 || len(res.Files) != 1 || res.Files[0].Path != "/data/f" || len(res.Files[0].Checksums) != 3 {
 		t.Errorf("a check says of the file that differs: %+v, %v", res, err)
 	}
 	state := c.remake(bad)

@@ -7,6 +7,8 @@ import (
 	"os"
 	"slices"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/volumeserver"
@@ -54,15 +56,15 @@ func (n *Node) checkSpaceToOpen(v *cluster.Volume) error {
 	}
 	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment))))
 	if need := log + capacity.KeptFree; free < need {
-		return fmt.Errorf("%w: %s is free, and its log alone needs %s", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(need))
+		return fmt.Errorf("%w: %s is free, and its log alone needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}
 	return nil
 }
 
-// reopenOutgrown closes a replica that ran out of space while receiving a copy. Reconciliation then
-// reopens it without the received data.
-func (n *Node) reopenOutgrown(v *cluster.Volume) {
-	if !n.disk.Shortages.Discarding(v.ID) {
+// closeIfOutOfSpace closes a replica that ran out of space while receiving a copy. Reconciliation
+// then reopens it without the received data.
+func (n *Node) closeIfOutOfSpace(v *cluster.Volume) {
+	if !n.disk.Shortages.TakeDiscard(v.ID) {
 		return
 	}
 	n.mu.Lock()

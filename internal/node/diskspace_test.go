@@ -237,7 +237,7 @@ func TestFullDisk(t *testing.T) {
 	c.mustStop(a)
 	d.size.Store(1)
 	c.start(a)
-	c.logged(a, "the disk is full, 0 MiB is free")
+	c.logged(a, "the disk is full, 0 B is free")
 	if _, v, err := c.view(a); err != nil || len(v.NoSpace) != 1 || !strings.Contains(v.NoSpace[0], "node a: ") {
 		t.Errorf("node a says %+v, %v", v, err)
 	}
@@ -274,7 +274,7 @@ func TestSpaceAgain(t *testing.T) {
 	c.transfer(b)
 	full(b, true)
 	for _, local := range []bool{false, true} { // also check the local view of node a
-		if s, err := a.api().Status(c.context(), local); err != nil || !s.Volumes[0].Space.Full || !slices.Equal(s.Volumes[0].Space.Low, []string{"a"}) {
+		if s, err := a.api().Status(c.context(), local); err != nil || !s.Volumes[0].Space.Full || !slices.Equal(s.Volumes[0].Space.LowNodes, []string{"a"}) {
 			t.Errorf("node a, whose disk is full, does not say so: %+v, %v", s.Volumes, err)
 		}
 	}

@@ -17,8 +17,8 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 	s := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress, Prober: prober{n}, Volumes: n.volumesHere(s)}
 	cfg.Cache = uint64(n.local.Cache)
-	if why := n.noMetrics.Load(); why != nil {
-		cfg.NoMetrics = *why
+	if why := n.metricsProblem.Load(); why != nil {
+		cfg.MetricsProblem = *why
 	}
 	others := n.asker.Ask(limited, s)
 	status := n.localStatus(limited, s)

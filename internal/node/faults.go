@@ -52,7 +52,7 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	var all []api.Fault
 	for _, l := range n.transport.Links() {
 		if kind := kinds[l.Code]; kind != "" && state.Node(l.Node) != nil {
-			all = append(all, api.Fault{Kind: kind, Node: n.id.Name, Peer: state.NodeName(l.Node), Percent: int(math.Round(100 * l.Lost)), For: l.For})
+			all = append(all, api.Fault{Kind: kind, Node: n.id.Name, Peer: state.NodeName(l.Node), Percent: int(math.Round(100 * l.LossRate)), For: l.For})
 		}
 	}
 	return all
@@ -87,7 +87,7 @@ func (n *Node) diskFaults() []api.Fault {
 func (n *Node) exhaustionFaults() []api.Fault {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(n.broken)), vfs.Exhausted) {
+	if vfs.Awaiting() || slices.ContainsFunc(slices.Collect(maps.Values(n.openErrors)), vfs.Exhausted) {
 		return []api.Fault{n.fault(api.FaultExhausted, "")}
 	}
 	return nil
@@ -95,7 +95,7 @@ func (n *Node) exhaustionFaults() []api.Fault {
 
 // crowdFaults reports a fault if this node holds too many volumes.
 func (n *Node) crowdFaults(state *cluster.State) []api.Fault {
-	if crowd := doctor.Crowd(n.volumesHere(state), runtime.NumCPU()); crowd != "" {
+	if crowd := doctor.Overload(n.volumesHere(state), runtime.NumCPU()); crowd != "" {
 		return []api.Fault{n.fault(api.FaultCrowded, crowd)}
 	}
 	return nil

@@ -15,15 +15,15 @@ import (
 )
 
 // Replicate implements publicapi.Leaders.
-func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRequest) (api.Replicated, error) {
-	here := func(*volumeserver.Server) (api.Replicated, error) {
+func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRequest) (api.ReplicateResult, error) {
+	here := func(*volumeserver.Server) (api.ReplicateResult, error) {
 		v, err := n.cluster.Volume(name)
 		if err != nil {
-			return api.Replicated{}, err
+			return api.ReplicateResult{}, err
 		}
 		return n.kindOf(&v.Spec).replicate(ctx, by, v, q.Copies)
 	}
-	return onLeader(ctx, n, by, name, here, func(c *peerapi.Client) (api.Replicated, error) { return c.Replicate(ctx, name, q) })
+	return onLeader(ctx, n, by, name, here, func(c *peerapi.Client) (api.ReplicateResult, error) { return c.Replicate(ctx, name, q) })
 }
 
 // movePoll is the interval between checks of whether a group has moved.
@@ -67,12 +67,12 @@ func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.Group
 	limited, cancel := context.WithTimeout(ctx, successorTimeout)
 	defer cancel()
 	for ; ; wait.Pause(limited, movePoll) {
-		x, err := n.runs.ExplainGroup(ctx, group, nil)
+		x, err := n.groupController.ExplainGroup(ctx, group, nil)
 		if err != nil {
 			return nil, nil, err
 		}
 		g, state := &x.Status, n.state()
-		for _, name := range g.Able {
+		for _, name := range g.EligibleNodes {
 			if m := state.NodeNamed(name); m != nil && !m.Standby && !m.Leaving && name != g.Node && (to == "" || to == name) {
 				return g, m, nil
 			}

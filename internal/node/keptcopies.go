@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"slices"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/cluster"
@@ -60,7 +62,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, r *cluster.RebuildCopy) err
 	}
 	if v := s.Volume(r.Volume); v != nil && v.UsedBytes > 0 && s.DiskFreeBytes < v.UsedBytes+capacity.KeptFree {
 		return api.Errorf(http.StatusConflict, "node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being replaced: free space there, or delete the old copy immediately with --discard",
-			m.Name, capacity.Text(s.DiskFreeBytes), r.Volume, capacity.Text(v.UsedBytes))
+			m.Name, humanize.IBytes(s.DiskFreeBytes), r.Volume, humanize.IBytes(v.UsedBytes))
 	}
 	return nil
 }
@@ -68,7 +70,7 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, r *cluster.RebuildCopy) err
 // whyKept returns the reason, if any, to preserve a node's replica files when the node leaves a
 // Raft group. v is the group's volume, or nil if the volume no longer exists.
 func whyKept(s *cluster.State, v *cluster.Volume, group uint32, node uint64) keepReason {
-	if next := s.Continued(group); next != nil {
+	if next := s.RecoveredFrom(group); next != nil {
 		return keepReason{volume: next.Spec.Name, why: "the volume was recovered without it"}
 	}
 	if slices.Contains(s.Abandoned, group) {

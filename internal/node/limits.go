@@ -5,11 +5,11 @@ import (
 	"math"
 	"runtime/debug"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node/capacity"
 )
 
 const (
@@ -55,7 +55,7 @@ func memory() uint64 {
 // logCacheSize logs the size of the caches, with a warning if they could use up the memory.
 func logCacheSize(log *slog.Logger, cache config.Size) {
 	if all := memory(); uint64(cache) > all/2 {
-		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file", "cache", cache.String(), "memory", capacity.Text(all))
+		log.Warn("the cache may use more than half of the memory; lower `cache` in the node's configuration file", "cache", cache.String(), "memory", humanize.IBytes(all))
 		return
 	}
 	log.Info("all volumes share one cache", "size", cache.String())

@@ -24,7 +24,7 @@ func (n *Node) serveMetrics() {
 	}
 	ln, err := net.Listen("tcp", n.local.Metrics)
 	if err != nil {
-		n.noMetrics.Store(new(err.Error()))
+		n.metricsProblem.Store(new(err.Error()))
 		if n.local.Metrics != config.DefaultMetrics { // a conflict on the default address is expected when several nodes share a machine
 			n.problems.Note(api.FaultNotInEffect, metricsSetting, err)
 		}
@@ -37,7 +37,7 @@ func (n *Node) serveMetrics() {
 			}
 			ln, err = net.Listen("tcp", n.local.Metrics)
 		}
-		n.noMetrics.Store(nil)
+		n.metricsProblem.Store(nil)
 		n.problems.Forget(metricsSetting)
 		n.log.Info("serving metrics", "address", ln.Addr().String())
 		n.fail(metrics.Serve(n.ctx, ln, metrics.Handler(n.log, n.clients, &metrics.Status{Of: n.Status}), n.log))

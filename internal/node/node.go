@@ -60,17 +60,17 @@ type Node struct {
 	started time.Time
 	tuning  tuning
 
-	creds       *identity.Credentials
-	mux         *link.Mux
-	dialer      *link.Dialer
-	transport   *transport.Transport
-	ledger      *ledger.Ledger
-	cluster     *clustergroup.Member
-	runs        *groupcontrol.Controller
-	pair        *paircontrol.Controller
-	joinService *admission.Service
-	peers       *peers.Peers
-	portmap     *portmap.Server
+	creds           *identity.Credentials
+	mux             *link.Mux
+	dialer          *link.Dialer
+	transport       *transport.Transport
+	ledger          *ledger.Ledger
+	cluster         *clustergroup.Member
+	groupController *groupcontrol.Controller
+	pair            *paircontrol.Controller
+	joinService     *admission.Service
+	peers           *peers.Peers
+	portmap         *portmap.Server
 	// reportedPeers holds nodes that may not be in the cluster state yet. See setPeers.
 	reportedPeers map[uint64]string
 	nodePorts     *nodeport.Ports
@@ -92,23 +92,24 @@ type Node struct {
 
 	mu     sync.Mutex
 	groups map[uint32]group // the volumes of which this node is a member; nil once the node is stopping
-	// broken holds the error of each replica that failed to open. noSpace holds the error message
-	// of each replica that could not be created for lack of space.
-	broken  map[uint32]error
-	noSpace map[uint32]string
+	// openErrors holds the error of each replica that failed to open. spaceProblems holds the error
+	// message of each replica that could not be created for lack of space.
+	openErrors    map[uint32]error
+	spaceProblems map[uint32]string
 
 	dir    *datadir.Dir
 	disk   capacity.Disk
 	caches *volumeserver.Caches // shared by all volumes
 
-	returned atomic.Pointer[[]api.Fault]
+	returnedNodeFaults atomic.Pointer[[]api.Fault]
 	// logs caches the log statistics of all volumes, because every volume requests them once a
 	// second.
 	logs clock.Recent[[]wal.Stats]
 
 	clients *metrics.Clients
-	// noMetrics explains why the metrics port cannot be bound. It is nil if there is no problem.
-	noMetrics atomic.Pointer[string]
+	// metricsProblem explains why the metrics port cannot be bound. It is nil if there is no
+	// problem.
+	metricsProblem atomic.Pointer[string]
 
 	// network holds this machine's interfaces and the state that its volumes' addresses share.
 	network *address.Host
@@ -174,7 +175,7 @@ func run(ctx context.Context, local *config.Local, release string, log *slog.Log
 func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, t tuning) error {
 	n := &Node{
 		local: local, release: release, log: log, started: time.Now(), tuning: t,
-		groups: make(map[uint32]group), broken: make(map[uint32]error), noSpace: make(map[uint32]string), fatal: make(chan error, 1),
+		groups: make(map[uint32]group), openErrors: make(map[uint32]error), spaceProblems: make(map[uint32]string), fatal: make(chan error, 1),
 		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
 	n.neighbors = monitor.NewNeighbors(volumeHost{n}.Run, log)
@@ -284,7 +285,7 @@ func (n *Node) open() error {
 	}
 	if n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
 		Identity: n.id, Data: n.local.Data, Disk: &n.disk, Ledger: n.ledger, Clock: n.clock, Ticks: &n.ticks, Log: n.log,
-		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.runs.MayConfirm(e) },
+		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
 	}); err != nil {
 		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node", err, n.id.Name)
 	}
@@ -299,7 +300,7 @@ func (n *Node) open() error {
 	}
 	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
 	n.transport, err = transport.New(transport.Config{
-		ID: n.id.Node, Peers: n.withoutSelf(hints.Peers), Dial: n.dialRaft, DialUsual: n.dialRaftUsual, Paths: paths, Logger: n.log,
+		ID: n.id.Node, Peers: n.withoutSelf(hints.Peers), Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log,
 	}, n.mux.Listener(link.ProtoRaft))
 	if err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
@@ -325,13 +326,13 @@ func (n *Node) assemble() {
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
 	})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
-	n.runs = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Dependents: n.dependents, Clock: n.clock, Log: n.log})
+	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Dependents: n.dependents, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, Data: n.dir, NewEpoch: n.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.runs.TurnedOff, Note: n.recordEvent,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.groupController.TurnedOff, Note: n.recordEvent,
 		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.clock, Log: n.log,
 	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
@@ -376,9 +377,9 @@ func (n *Node) serve() error {
 	n.work.Go(n.watchReturned)
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
 	n.work.Go(func() { n.cluster.Reconcile(n.ctx) })
-	n.work.Go(func() { n.runs.Run(n.ctx) })
+	n.work.Go(func() { n.groupController.Run(n.ctx) })
 	n.work.Go(func() { n.pair.Run(n.ctx) })
-	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.alive) })
+	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.checkAlive) })
 	return nil
 }
 
@@ -399,11 +400,11 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 		return apiserver.Caller{Name: "unknown"}
 	}
 	p := c.Peer()
-	who := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p)}
+	caller := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p)}
 	if p.Kind == identity.KindAdmin || p.Kind == identity.KindReader {
-		who.Serial = p.Serial
+		caller.Serial = p.Serial
 	}
-	return who
+	return caller
 }
 
 // dialRaft connects to another node for Raft traffic.
@@ -455,8 +456,8 @@ func (n *Node) notify(states ...string) {
 // watchdog's liveness check.
 const aliveTimeout = 5 * time.Second
 
-// alive returns an error if the groups' event loops are not responding.
-func (n *Node) alive() error {
+// checkAlive returns an error if the groups' event loops are not responding.
+func (n *Node) checkAlive() error {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

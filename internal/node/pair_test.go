@@ -168,7 +168,7 @@ func TestPairRecover(t *testing.T) {
 
 	c.start(b)
 	c.awaitReport(b, warning("holdfast recover"))
-	if plan := c.mustRecover(b, api.RecoverRequest{Do: true}); plan.Alone != b.name || len(plan.Volumes) != 1 || plan.Volumes[0].Complete {
+	if plan := c.mustRecover(b, api.RecoverRequest{Do: true}); plan.Survivor != b.name || len(plan.Volumes) != 1 || plan.Volumes[0].Complete {
 		t.Errorf("the plan is %+v", plan)
 	}
 	c.forget(a)

@@ -54,17 +54,17 @@ func (n *Node) reconcile() error {
 	n.nodePorts.CloseStale(s)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		if p, begun := n.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), n.id.Node) || begun && p.Part != v.Generations[n.id.Node] {
+		if p, begun := n.ledger.Get(uint64(v.ID)); !slices.Contains(v.ReplicaNodes(), n.id.Node) || begun && p.Generation != v.Generations[n.id.Node] {
 			continue // either an earlier generation's replica must be removed first, or the cluster state is older than the replica
 		}
-		n.reopenOutgrown(v)
+		n.closeIfOutOfSpace(v)
 		n.stopFailed(v)
 		n.recordOpenError(v, n.ensureReplica(v))
 	}
 	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
 	// holds the replica.
 	saved, err := n.cluster.Checkpoint(n.ctx)
-	if err == nil && saved == 0 && len(n.leaving(s)) > 0 { // the disk is full, but the deletion will free space
+	if err == nil && saved == 0 && len(n.unassignedVolumes(s)) > 0 { // the disk is full, but the deletion will free space
 		if err = n.disk.DropStart(); err == nil {
 			saved, err = n.cluster.Checkpoint(n.ctx)
 		}
@@ -111,7 +111,7 @@ func (n *Node) stopFailed(v *cluster.Volume) {
 	}
 	if err := g.Raft().Failure(); err != nil && !n.isFatal(err) {
 		delete(n.groups, v.ID)
-		n.broken[v.ID] = volumeserver.Stop(g, err, n.log.With("volume", v.Spec.Name), n.work.Go)
+		n.openErrors[v.ID] = volumeserver.Stop(g, err, n.log.With("volume", v.Spec.Name), n.work.Go)
 	}
 }
 
@@ -120,19 +120,19 @@ func (n *Node) stopFailed(v *cluster.Volume) {
 func (n *Node) recordOpenError(v *cluster.Volume, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	was := n.noSpace[v.ID]
-	if n.broken[v.ID] != nil {
-		was = n.broken[v.ID].Error()
+	was := n.spaceProblems[v.ID]
+	if n.openErrors[v.ID] != nil {
+		was = n.openErrors[v.ID].Error()
 	}
-	delete(n.broken, v.ID)
-	delete(n.noSpace, v.ID)
+	delete(n.openErrors, v.ID)
+	delete(n.spaceProblems, v.ID)
 	if err == nil {
 		return
 	}
 	if errors.Is(err, capacity.ErrNoSpace) {
-		n.noSpace[v.ID] = err.Error()
+		n.spaceProblems[v.ID] = err.Error()
 	} else {
-		n.broken[v.ID] = err
+		n.openErrors[v.ID] = err
 	}
 	if was != err.Error() {
 		n.log.Error("failed to open this node's replica of a volume; retrying", "volume", v.Spec.Name, "err", err)
@@ -144,7 +144,7 @@ func (n *Node) recordOpenError(v *cluster.Volume, err error) {
 func (n *Node) mapPorts() {
 	var mappings []portmap.Mapping
 	for _, s := range n.servers() {
-		for _, m := range s.Moving() {
+		for _, m := range s.FloatingMounts() {
 			mappings = append(mappings, portmap.Mapping{Addr: m.Addr.Addr(), Services: portmap.NFS(m.Addr.Port(), m.Addr.Port())})
 		}
 	}
@@ -186,7 +186,7 @@ func (n *Node) applyMembership(s *cluster.State) {
 // running.
 func (n *Node) ensureReplica(v *cluster.Volume) error {
 	n.mu.Lock()
-	g, open, broken := n.groups[v.ID], n.groups != nil, n.broken[v.ID]
+	g, open, broken := n.groups[v.ID], n.groups != nil, n.openErrors[v.ID]
 	n.mu.Unlock()
 	switch {
 	case !open:
@@ -235,9 +235,9 @@ func (n *Node) openGroup(v *cluster.Volume) (group, error) {
 	return volumeserver.Open(n.ctx, v, c)
 }
 
-// leaving returns the IDs of the volumes that have a replica on this node but are no longer
-// assigned to it.
-func (n *Node) leaving(s *cluster.State) (ids []uint32) {
+// unassignedVolumes returns the IDs of the volumes that have a replica on this node but are no
+// longer assigned to it.
+func (n *Node) unassignedVolumes(s *cluster.State) (ids []uint32) {
 	index := n.cluster.Applied()
 	for _, id := range n.ledger.List() {
 		p, _ := n.ledger.Get(id)
@@ -245,7 +245,7 @@ func (n *Node) leaving(s *cluster.State) (ids []uint32) {
 			continue // the state predates this node's membership in the group
 		}
 		v := s.VolumeByID(uint32(id))
-		if v == nil || !slices.Contains(v.ReplicaNodes(), n.id.Node) || v.Generations[n.id.Node] != p.Part {
+		if v == nil || !slices.Contains(v.ReplicaNodes(), n.id.Node) || v.Generations[n.id.Node] != p.Generation {
 			ids = append(ids, uint32(id))
 		}
 	}
@@ -255,7 +255,7 @@ func (n *Node) leaving(s *cluster.State) (ids []uint32) {
 // dropUnassigned stops the replicas that the state does not assign to this node, and deletes their
 // files.
 func (n *Node) dropUnassigned(s *cluster.State) error {
-	for _, id := range n.leaving(s) {
+	for _, id := range n.unassignedVolumes(s) {
 		if err := n.drop(id, whyKept(s, s.VolumeByID(id), id, n.id.Node)); err != nil {
 			return fmt.Errorf("drop this node's replica of volume %d: %w", id, err)
 		}
@@ -267,14 +267,14 @@ func (n *Node) dropUnassigned(s *cluster.State) error {
 // the files.
 func (n *Node) drop(id uint32, kept keepReason) error {
 	n.mu.Lock()
-	g, open, broken := n.groups[id], n.groups != nil, n.broken[id]
+	g, open, broken := n.groups[id], n.groups != nil, n.openErrors[id]
 	delete(n.groups, id)
-	delete(n.broken, id)
+	delete(n.openErrors, id)
 	n.mu.Unlock()
 	if !open {
 		return nil
 	}
-	if stopped, ok := errors.AsType[*volumeserver.Stopped](broken); ok {
+	if stopped, ok := errors.AsType[*volumeserver.StoppedError](broken); ok {
 		select {
 		case <-stopped.Closed():
 		case <-time.After(closeTimeout): // the stopped replica no longer writes anything, so it is safe to proceed

@@ -60,7 +60,7 @@ func TestRecoverAlone(t *testing.T) {
 	}
 
 	plan := c.mustRecover(last, api.RecoverRequest{})
-	if plan.Alone != last.name || strings.Join(plan.Abandoned, " ") != "b c" || len(plan.Up)+len(plan.Lost)+len(plan.Objections) != 0 || len(plan.Volumes) != 1 ||
+	if plan.Survivor != last.name || strings.Join(plan.Abandoned, " ") != "b c" || len(plan.Up)+len(plan.Lost)+len(plan.Objections) != 0 || len(plan.Volumes) != 1 ||
 		plan.Volumes[0].Until.Before(before.Add(-time.Second)) {
 		t.Errorf("the plan is %+v", plan)
 	}
@@ -92,7 +92,7 @@ func TestRecoverAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	copyDir(t, volumeDir(t, lost[1]), filepath.Join(last.dir, datadir.Kept, "found-1"))
-	stream, err = last.api().Backup(c.context(), "found", api.BackupOptions{Kept: "found-1"})
+	stream, err = last.api().Backup(c.context(), "found", api.BackupOptions{KeptDir: "found-1"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -150,7 +150,7 @@ func TestRecoverVolume(t *testing.T) {
 	}
 	lost, last := has[0], has[1]
 	c.mustStop(lost)
-	if plan := c.mustRecover(third, api.RecoverRequest{Do: true}); plan.Alone != "" || len(plan.Volumes) != 1 || plan.Volumes[0].Node != last.name || !plan.Volumes[0].Complete {
+	if plan := c.mustRecover(third, api.RecoverRequest{Do: true}); plan.Survivor != "" || len(plan.Volumes) != 1 || plan.Volumes[0].Node != last.name || !plan.Volumes[0].Complete {
 		t.Errorf("the plan is %+v", plan)
 	}
 	c.inSync(2)
@@ -172,7 +172,7 @@ func TestRecoverVolume(t *testing.T) {
 		t.Fatalf("%v, %v", dirs, err)
 	}
 	for range 2 { // repeat, as an administrator would after losing the file
-		stream, err := lost.api().Backup(c.context(), "v", api.BackupOptions{Kept: dirs[0]})
+		stream, err := lost.api().Backup(c.context(), "v", api.BackupOptions{KeptDir: dirs[0]})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -199,7 +199,7 @@ func TestRecoverOlderCopy(t *testing.T) {
 	c.mustStop(newest)
 	c.start(older)
 	plan := c.mustRecover(older, api.RecoverRequest{Do: true})
-	if plan.Alone != older.name || len(plan.Volumes) != 1 || plan.Volumes[0].Node != older.name {
+	if plan.Survivor != older.name || len(plan.Volumes) != 1 || plan.Volumes[0].Node != older.name {
 		t.Errorf("the plan is %+v", plan)
 	}
 	c.mustRead(cl, "f", []byte("on both"))
@@ -303,7 +303,7 @@ func TestRecoverThroughCrashes(t *testing.T) {
 	}
 	c.mustRead(cl, "f", []byte("acknowledged"))
 	s, err := last.api().State(c.context())
-	if err != nil || len(s.Nodes) != 1 || len(s.Volumes) != 1 || len(s.Volumes[0].Continues) != 1 {
+	if err != nil || len(s.Nodes) != 1 || len(s.Volumes) != 1 || len(s.Volumes[0].FormerGroups) != 1 {
 		t.Errorf("the state is %+v, %v", s, err)
 	}
 }

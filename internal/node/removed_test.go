@@ -27,7 +27,7 @@ func TestRemoved(t *testing.T) {
 	await(t, testTimeout, func() bool {
 		var err error
 		s, err = gone.api().Status(c.context(), false)
-		return err == nil && s.Removed != ""
+		return err == nil && s.RemovalNotice != ""
 	}, func() string { return strings.Join(s.Warnings, "\n") })
 	if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings[0], "delete its data directory "+gone.dir) {
 		t.Errorf("warnings: %q", s.Warnings)
@@ -37,8 +37,8 @@ func TestRemoved(t *testing.T) {
 			t.Errorf("node %s: %s", n.Name, n.State)
 		}
 	}
-	if s, err := c.nodes[0].api().Status(c.context(), false); err != nil || s.Removed != "" {
-		t.Errorf("node a says %q, %v", s.Removed, err)
+	if s, err := c.nodes[0].api().Status(c.context(), false); err != nil || s.RemovalNotice != "" {
+		t.Errorf("node a says %q, %v", s.RemovalNotice, err)
 	}
 }
 

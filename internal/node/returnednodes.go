@@ -32,7 +32,7 @@ func (n *Node) watchReturned() {
 				found = append(found, f)
 			}
 		}
-		if before := n.returned.Swap(&found); len(found) > 0 && (before == nil || len(*before) < len(found)) {
+		if before := n.returnedNodeFaults.Swap(&found); len(found) > 0 && (before == nil || len(*before) < len(found)) {
 			n.log.Error("an abandoned node is up again: stop it, because clients could reach both clusters", "node", found[0].Peer, "address", found[0].Detail)
 		}
 		wait.Pause(n.ctx, returnedInterval)
@@ -52,7 +52,7 @@ func (n *Node) isUp(number uint64, addr string) bool {
 
 // returnedFaults returns the faults for the nodes that watchReturned found.
 func (n *Node) returnedFaults() []api.Fault {
-	if f := n.returned.Load(); f != nil {
+	if f := n.returnedNodeFaults.Load(); f != nil {
 		return *f
 	}
 	return nil

@@ -64,7 +64,7 @@ func TestSettingsNotInEffect(t *testing.T) {
 	}
 	await(t, testTimeout, func() bool {
 		_, v, _ := c.view(c.nodes[0])
-		return len(v.Faults) == 0 && len(v.Published) == len(v.Exports)
+		return len(v.Faults) == 0 && len(v.PublishedExports) == len(v.Exports)
 	}, func() string { return "the export does not come into effect by itself" })
 
 	host, _, _ := net.SplitHostPort(c.nodes[0].peer)

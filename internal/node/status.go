@@ -83,7 +83,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		}
 		s.Nodes = append(s.Nodes, ns)
 	}
-	s.Groups = n.runs.Status(state)
+	s.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
 		v := n.volumeStatus(state, &state.Volumes[i], q, s.DiskTotalBytes)
 		report.FillFaultLists(&v)
@@ -107,11 +107,11 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	for _, m := range backing.Of(&v.Spec).Members(state, v) {
 		vs.Members = append(vs.Members, state.NodeName(m))
 	}
-	for _, u := range state.Unmet(v) {
+	for _, u := range state.UnmetSettings(v) {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNotInEffect, Setting: u.Setting, Detail: u.Why})
 	}
 	n.mu.Lock()
-	g, broken, cramped := n.groups[v.ID], n.broken[v.ID], n.noSpace[v.ID]
+	g, broken, cramped := n.groups[v.ID], n.openErrors[v.ID], n.spaceProblems[v.ID]
 	n.mu.Unlock()
 	switch s, err := n.groupVolumes.Server(v.ID); {
 	case s != nil:
@@ -119,7 +119,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	case err != nil:
 		broken = err
 	}
-	if why := cmp.Or(cramped, n.disk.Shortages.Waits(v.ID, disk)); why != "" {
+	if why := cmp.Or(cramped, n.disk.Shortages.WaitReason(v.ID, disk)); why != "" {
 		vs.Faults = append(vs.Faults, n.fault(api.FaultNoSpace, why))
 	}
 	if g == nil {

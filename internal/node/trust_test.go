@@ -22,14 +22,14 @@ func TestClockMonthsAhead(t *testing.T) {
 	s := c.awaitStatus(odd, func(s *api.Status) bool {
 		return len(s.Nodes) == 3 && s.Nodes[0].State == api.NodeExpired && s.Nodes[1].State == api.NodeExpired
 	})
-	if len(s.Warnings) == 0 || !strings.Contains(s.Warnings[0], "this node's clock is probably wrong") || s.Removed != "" {
-		t.Errorf("node c says %q, %q", s.Warnings, s.Removed)
+	if len(s.Warnings) == 0 || !strings.Contains(s.Warnings[0], "this node's clock is probably wrong") || s.RemovalNotice != "" {
+		t.Errorf("node c says %q, %q", s.Warnings, s.RemovalNotice)
 	}
 	s = c.awaitStatus(c.nodes[0], func(s *api.Status) bool {
 		return s.Nodes[2].State == api.NodeRefuses && s.Nodes[1].State == api.NodeAnswers
 	})
-	if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "node c rejects this node's certificate") || !strings.Contains(text, "compare the two clocks") || strings.Contains(text, "node c is not responding at") || s.Removed != "" {
-		t.Errorf("node a says %q, %q", s.Warnings, s.Removed)
+	if text := strings.Join(s.Warnings, "\n"); !strings.Contains(text, "node c rejects this node's certificate") || !strings.Contains(text, "compare the two clocks") || strings.Contains(text, "node c is not responding at") || s.RemovalNotice != "" {
+		t.Errorf("node a says %q, %q", s.Warnings, s.RemovalNotice)
 	}
 	// Correct the clock.
 	set(odd, 0)

@@ -69,7 +69,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	// Add the ledger entry between creating the member and starting it. It must not be added
 	// earlier, because a new member must first have durable state, or later, because a running
 	// member has state that it could lose.
-	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Part: v.Generations[n.id.Node]}); err != nil {
+	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Generation: v.Generations[n.id.Node]}); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)
 	}
 	return r, nil
@@ -78,7 +78,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 // volumeConfig returns the configuration for this node's member of a volume.
 func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
 	n.mu.Lock()
-	failed := n.broken[v.ID]
+	failed := n.openErrors[v.ID]
 	n.mu.Unlock()
 	c := &volumeserver.Config{
 		Host: volumeHost{n}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: n.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
@@ -87,7 +87,7 @@ func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
 		Caches:          n.caches,
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),
 		CheckpointBytes: n.tuning.checkpointBytes, RetainBytes: n.tuning.retainBytes, RetainMaxBytes: n.tuning.retainMaxBytes,
-		Failed: failed, Metrics: n.clients,
+		PreviousErr: failed, Metrics: n.clients,
 		Begin: func(f *volumeserver.CopyFiles) error {
 			return errors.Join(n.initRestored(v, f), n.initFromFormer(v, f))
 		},

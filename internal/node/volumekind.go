@@ -22,7 +22,7 @@ type volumeKind interface {
 	move(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error)
 	// replicate moves the volume's data to the given number of replicas on the nodes' own disks. It
 	// runs on the node that serves the volume.
-	replicate(ctx context.Context, by string, v *cluster.Volume, copies int) (api.Replicated, error)
+	replicate(ctx context.Context, by string, v *cluster.Volume, copies int) (api.ReplicateResult, error)
 	// receive calls store with the directory that is to hold a new volume, and the data from r.
 	receive(ctx context.Context, spec *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error
 }
@@ -42,8 +42,8 @@ func (n *Node) receiveVolume(ctx context.Context, spec *config.VolumeSpec, r io.
 // replicatedVolume is the volumeKind of backing.Replicas.
 type replicatedVolume struct{ n *Node }
 
-func (replicatedVolume) replicate(_ context.Context, _ string, v *cluster.Volume, _ int) (api.Replicated, error) {
-	return api.Replicated{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", v.Spec.Name)
+func (replicatedVolume) replicate(_ context.Context, _ string, v *cluster.Volume, _ int) (api.ReplicateResult, error) {
+	return api.ReplicateResult{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", v.Spec.Name)
 }
 
 func (k replicatedVolume) receive(ctx context.Context, _ *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error {
@@ -53,18 +53,18 @@ func (k replicatedVolume) receive(ctx context.Context, _ *config.VolumeSpec, r i
 // groupVolume is the volumeKind of backing.OnGroup.
 type groupVolume struct{ n *Node }
 
-func (k groupVolume) replicate(ctx context.Context, by string, v *cluster.Volume, copies int) (api.Replicated, error) {
+func (k groupVolume) replicate(ctx context.Context, by string, v *cluster.Volume, copies int) (api.ReplicateResult, error) {
 	spec := v.Spec.Clone()
 	spec.Group, spec.Copies = "", copies
 	if err := cluster.CheckVolume(&spec); err != nil {
-		return api.Replicated{}, api.Errorf(http.StatusBadRequest, "%v", err)
+		return api.ReplicateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	g := k.n.state().FailoverGroup(v.Spec.Group)
 	if g == nil {
-		return api.Replicated{}, api.Errorf(http.StatusNotFound, "group %s not found", v.Spec.Group)
+		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "group %s not found", v.Spec.Group)
 	}
 	kept := path.Join(g.Spec.VolumesDir(), datadir.Kept)
-	return api.Replicated{Volume: v.Spec.Name, Node: k.n.id.Name, Kept: kept}, k.n.groupVolumes.Leave(ctx, by, v, copies)
+	return api.ReplicateResult{Volume: v.Spec.Name, Node: k.n.id.Name, Kept: kept}, k.n.groupVolumes.Leave(ctx, by, v, copies)
 }
 
 // receive requires the group to be on this node. It reads through a pipe, so that a slow sender

@@ -18,15 +18,15 @@ const (
 	// accessDay is the age at which a read updates the access time even if the file has not
 	// changed.
 	accessDay = int64(24 * time.Hour)
-	// maxAccessed bounds the number of inodes in an entry. Further reads are recorded in a later
-	// entry.
-	maxAccessed = 4096
-	// accessedBytes is the size of one inode in an entry: its number and the time.
-	accessedBytes = 16
+	// maxAtimeUpdates bounds the number of inodes in an entry. Further reads are recorded in a
+	// later entry.
+	maxAtimeUpdates = 4096
+	// atimeUpdateBytes is the size of one inode in an entry: its number and the time.
+	atimeUpdateBytes = 16
 )
 
-// accessed holds the pending access time updates.
-type accessed struct {
+// atimeUpdates holds the pending access time updates.
+type atimeUpdates struct {
 	mu sync.Mutex
 	at map[Ino]int64
 }
@@ -38,16 +38,16 @@ func needsAtimeUpdate(n *Inode, now int64) bool {
 
 // recordRead records that a client has read n.
 func (tx *Tx) recordRead(n *Inode) {
-	if !tx.serves || !needsAtimeUpdate(n, tx.now) {
+	if !tx.updatesAtime || !needsAtimeUpdate(n, tx.now) {
 		return
 	}
-	a := &tx.v.accessed
+	a := &tx.v.pendingAtimes
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.at == nil {
 		a.at = make(map[Ino]int64)
 	}
-	if _, known := a.at[n.Ino]; known || len(a.at) < maxAccessed {
+	if _, known := a.at[n.Ino]; known || len(a.at) < maxAtimeUpdates {
 		a.at[n.Ino] = tx.now
 	}
 }
@@ -55,10 +55,10 @@ func (tx *Tx) recordRead(n *Inode) {
 // Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
 // access time needs updating.
 func (v *Volume) Accessed() []byte {
-	v.accessed.mu.Lock()
-	at := v.accessed.at
-	v.accessed.at = nil
-	v.accessed.mu.Unlock()
+	v.pendingAtimes.mu.Lock()
+	at := v.pendingAtimes.at
+	v.pendingAtimes.at = nil
+	v.pendingAtimes.mu.Unlock()
 	if len(at) == 0 {
 		return nil
 	}
@@ -67,7 +67,7 @@ func (v *Volume) Accessed() []byte {
 		inodes = append(inodes, ino)
 	}
 	slices.Sort(inodes) // the store reads neighbors together
-	b := make([]byte, 0, len(inodes)*accessedBytes)
+	b := make([]byte, 0, len(inodes)*atimeUpdateBytes)
 	for _, ino := range inodes {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
 		b = binary.BigEndian.AppendUint64(b, uint64(at[ino]))
@@ -75,20 +75,20 @@ func (v *Volume) Accessed() []byte {
 	return b
 }
 
-// setAccessed applies an EntryAccess. As on a local file system, ctime and the change attribute are
+// setAtimes applies an EntryAccess. As on a local file system, ctime and the change attribute are
 // unaffected, so clients keep their caches.
-func (tx *Tx) setAccessed(b []byte) error {
-	if len(b)%accessedBytes != 0 {
+func (tx *Tx) setAtimes(b []byte) error {
+	if len(b)%atimeUpdateBytes != 0 {
 		return fmt.Errorf("%w: access times of %d bytes", ErrBadEntry, len(b))
 	}
-	for ; len(b) > 0; b = b[accessedBytes:] {
+	for ; len(b) > 0; b = b[atimeUpdateBytes:] {
 		ino, at := Ino(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))
 		n, errno := tx.inode(ino)
 		if errno != OK || !needsAtimeUpdate(n, at) {
 			continue // the inode is gone, or the next leader has already updated it; disk errors are in tx.err
 		}
 		m := *n
-		m.Atime, m.accessed = at, tx.index
+		m.Atime, m.atimeIndex = at, tx.index
 		tx.inodes[ino] = &m
 	}
 	return nil

@@ -22,7 +22,7 @@ func TestAccessTimes(t *testing.T) {
 		defer h.v.mu.RUnlock()
 		tx := h.v.readTx(at)
 		defer h.v.endRead(tx)
-		tx.serves = true
+		tx.updatesAtime = true
 		if _, _, errno := tx.Read(h.current(f), 0, make([]byte, 5)); errno != OK {
 			t.Fatal(errno)
 		}
@@ -69,5 +69,5 @@ func TestAccessTimes(t *testing.T) {
 			t.Fatal(errno)
 		}
 	})
-	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, accessedBytes)}) // for a deleted file
+	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, atimeUpdateBytes)}) // for a deleted file
 }

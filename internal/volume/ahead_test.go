@@ -20,11 +20,11 @@ func TestDigestAhead(t *testing.T) {
 		check(t, err)
 		return stable
 	}
-	expect := func(what string, r *replica, until uint64) {
+	expect := func(detail string, r *replica, until uint64) {
 		t.Helper()
 		for {
 			if got, applied := stable(r), r.v.Applied(); got != (applied >= until) {
-				t.Fatalf("%s, a digest at %d is stable: %t, objects may be as of %d", what, applied, got, until)
+				t.Fatalf("%s, a digest at %d is stable: %t, objects may be as of %d", detail, applied, got, until)
 			}
 			if r.v.Applied() > until {
 				break

@@ -18,8 +18,8 @@ var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or versio
 // never that the request failed. An empty entry (internal to Raft) only advances Applied. entry is
 // not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
-	v.applying.Lock()
-	defer v.applying.Unlock()
+	v.applyMu.Lock()
+	defer v.applyMu.Unlock()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.valid {
@@ -63,8 +63,8 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 // AdvanceTo marks the entries up to index as applied. It is for entries that do not concern the
 // volume (Raft configuration changes).
 func (v *Volume) AdvanceTo(index uint64) error {
-	v.applying.Lock()
-	defer v.applying.Unlock()
+	v.applyMu.Lock()
+	defer v.applyMu.Unlock()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	if !v.valid {
@@ -91,7 +91,7 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 	case EntryCommand:
 		return nil, tx.command(e.Payload)
 	case EntryClient:
-		return nil, tx.client(e)
+		return nil, tx.applyClient(e)
 	case EntryVersion:
 		return nil, tx.raiseVersion(e.Payload)
 	case EntryMark:
@@ -101,9 +101,9 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 	case EntryLimit:
 		return nil, tx.setLimit(e.Payload)
 	case EntryAccess:
-		return nil, tx.setAccessed(e.Payload)
+		return nil, tx.setAtimes(e.Payload)
 	case EntryRestored:
-		return nil, tx.restored(e)
+		return nil, tx.applyRestored(e)
 	}
 	return nil, fmt.Errorf("%w: kind %d", ErrUnknownEntry, e.Kind)
 }
@@ -214,8 +214,8 @@ func (tx *Tx) publish() error {
 	}
 	v.state, v.exports, v.handles = tx.state, tx.exports, tx.handles
 	v.updateStatus()
-	if len(v.waiting) > 0 {
-		v.wakeWaiting()
+	if len(v.waiters) > 0 {
+		v.wakeWaiters()
 	}
 	if tx.space != nil {
 		v.space = *tx.space

@@ -63,15 +63,15 @@ type cacheSlot struct {
 // modulo 2^64 (Knuth, TAOCP 3, section 6.4).
 const golden = 0x9e3779b97f4a7c15
 
-// place maps a 64-bit value, taken as a fraction of 2^64, to a slot index.
-func (s *cacheShard) place(fraction uint64) int {
+// slotFor maps a 64-bit value, taken as a fraction of 2^64, to a slot index.
+func (s *cacheShard) slotFor(fraction uint64) int {
 	i, _ := bits.Mul64(fraction, uint64(len(s.slots)))
 	return int(i)
 }
 
 // home returns the first slot to probe for an inode.
 func (s *cacheShard) home(view uint32, ino Ino) int {
-	return s.place((uint64(ino/cacheShards) + uint64(view)<<32) * golden)
+	return s.slotFor((uint64(ino/cacheShards) + uint64(view)<<32) * golden)
 }
 
 // find returns an inode's slot, or the empty slot where it belongs. slots must not be empty.
@@ -157,13 +157,13 @@ func (s *cacheShard) grow() {
 func (s *cacheShard) evict() {
 	for {
 		s.hand += golden
-		i := s.place(s.hand)
+		i := s.slotFor(s.hand)
 		switch slot := &s.slots[i]; {
 		case slot.inode == nil:
 		case slot.used:
 			slot.used = false
 		default:
-			s.empty(i)
+			s.clearSlot(i)
 			return
 		}
 	}
@@ -178,12 +178,12 @@ func (s *cacheShard) remove(view uint32, ino Ino) bool {
 	if s.slots[i].inode == nil {
 		return false
 	}
-	s.empty(i)
+	s.clearSlot(i)
 	return true
 }
 
-// empty clears a slot and shifts back the inodes whose probe would now stop at the gap.
-func (s *cacheShard) empty(gap int) {
+// clearSlot clears a slot and shifts back the inodes whose probe would now stop at the gap.
+func (s *cacheShard) clearSlot(gap int) {
 	s.bytes -= cachedBytes(s.slots[gap].inode)
 	s.count--
 	mask := len(s.slots) - 1

@@ -16,8 +16,8 @@ import (
 // because log entries may be dropped only when a crash can no longer bring their effect records
 // back.
 func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
-	v.checkpointing.Lock()
-	defer v.checkpointing.Unlock()
+	v.checkpointMu.Lock()
+	defer v.checkpointMu.Unlock()
 	v.mu.RLock()
 	valid, last := v.valid, v.checkpoint
 	index = v.state.applied // all object writes up to this index have completed

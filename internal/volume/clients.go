@@ -127,8 +127,8 @@ func (c *clientSet) list() []netip.AddrPort {
 	return all
 }
 
-// client applies an EntryClient.
-func (tx *Tx) client(e *Entry) error {
+// applyClient applies an EntryClient.
+func (tx *Tx) applyClient(e *Entry) error {
 	switch {
 	case len(e.Payload) == 1 && e.Payload[0] != 0:
 		tx.clientOpened(e.Client)

@@ -145,7 +145,7 @@ func encodeInode(n *Inode) []byte {
 	if n.xattrs.had {
 		flags |= inodeXattrs
 	}
-	if n.accessed != 0 {
+	if n.atimeIndex != 0 {
 		flags |= inodeAccessed
 	}
 	b := make([]byte, 0, inodeFixedBytes+24+len(n.Target))
@@ -164,8 +164,8 @@ func encodeInode(n *Inode) []byte {
 		b = binary.BigEndian.AppendUint32(b, n.xattrs.bytes)
 		b = binary.BigEndian.AppendUint32(b, n.xattrs.list)
 	}
-	if n.accessed != 0 {
-		b = binary.BigEndian.AppendUint64(b, n.accessed)
+	if n.atimeIndex != 0 {
+		b = binary.BigEndian.AppendUint64(b, n.atimeIndex)
 	}
 	if n.mapped {
 		return append(b, n.data...)
@@ -205,7 +205,7 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 		if len(rest) < 8 {
 			return nil, fmt.Errorf("%w: inode %d: the index of the last access is truncated", errCorrupt, ino)
 		}
-		n.accessed, rest = binary.BigEndian.Uint64(rest), rest[8:]
+		n.atimeIndex, rest = binary.BigEndian.Uint64(rest), rest[8:]
 	}
 	if n.mapped = b[1]&inodeMapped != 0; n.mapped {
 		if n.data = string(rest); !validExtents(n.data) {
@@ -214,7 +214,7 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 	} else {
 		n.Target = string(rest)
 	}
-	n.counted = n.cost()
+	n.accountedBytes = n.cost()
 	return n, nil
 }
 

@@ -43,7 +43,7 @@ type Copy struct {
 	page     int  // number of inodes scanned per batch; Apply is blocked during a batch
 
 	cursor Ino   // the last inode that Objects has reached; guarded by v.applying
-	failed error // why the copy cannot continue; guarded by v.applying
+	err    error // why the copy cannot continue; guarded by v.applying
 	meta   store.MetaSnapshot
 }
 
@@ -68,8 +68,8 @@ var (
 // would mix the two states. The caller must therefore first call WaitApplied with an index that was
 // committed after this replica last started or received an image.
 func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
-	v.applying.Lock()
-	defer v.applying.Unlock()
+	v.applyMu.Lock()
+	defer v.applyMu.Unlock()
 	v.mu.RLock()
 	defer v.mu.RUnlock()
 	switch {
@@ -148,10 +148,10 @@ func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
 // copied. It runs while no entry is being applied, so objects and metadata agree: every earlier
 // change to an object shows in its inode, and every later change is reported to watch.
 func (c *Copy) nextPage() (page []Ino, more bool, err error) {
-	c.v.applying.Lock()
-	defer c.v.applying.Unlock()
-	if c.failed != nil {
-		return nil, false, c.failed
+	c.v.applyMu.Lock()
+	defer c.v.applyMu.Unlock()
+	if c.err != nil {
+		return nil, false, c.err
 	}
 	seen, last := 0, c.limit-1
 	var bad error
@@ -202,10 +202,10 @@ func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Pi
 // current returns the latest version of an inode, or nil if it no longer exists. It waits until no
 // entry is being applied.
 func (c *Copy) current(ino Ino) (*Inode, error) {
-	c.v.applying.Lock()
-	defer c.v.applying.Unlock()
-	if c.failed != nil {
-		return nil, c.failed
+	c.v.applyMu.Lock()
+	defer c.v.applyMu.Unlock()
+	if c.err != nil {
+		return nil, c.err
 	}
 	b, err := get(c.v.store, inodeKey(ino))
 	if b == nil || err != nil {
@@ -217,10 +217,10 @@ func (c *Copy) current(ino Ino) (*Inode, error) {
 // Finish stops watching and returns the index of the copy. Everything passed to watch so far is
 // part of the copy.
 func (c *Copy) Finish() (index uint64, err error) {
-	c.v.applying.Lock()
-	defer c.v.applying.Unlock()
-	if c.failed != nil {
-		return 0, fmt.Errorf("volume %s: copy: %w", c.v.name, c.failed)
+	c.v.applyMu.Lock()
+	defer c.v.applyMu.Unlock()
+	if c.err != nil {
+		return 0, fmt.Errorf("volume %s: copy: %w", c.v.name, c.err)
 	}
 	c.v.copy = nil
 	index = c.v.Applied()
@@ -232,21 +232,21 @@ func (c *Copy) Finish() (index uint64, err error) {
 
 // Close releases the copy, whether or not it is finished.
 func (c *Copy) Close() error {
-	c.v.applying.Lock()
+	c.v.applyMu.Lock()
 	if c.v.copy == c {
 		c.v.copy = nil
 	}
-	c.v.applying.Unlock()
+	c.v.applyMu.Unlock()
 	if c.meta == nil {
 		return nil
 	}
 	return c.meta.Close()
 }
 
-// loseCopy fails any running copy because the state is being replaced. applying must be held.
-func (v *Volume) loseCopy() {
+// abortCopy fails any running copy because the state is being replaced. applying must be held.
+func (v *Volume) abortCopy() {
 	if v.copy != nil {
-		v.copy.failed = ErrCopyLost
+		v.copy.err = ErrCopyLost
 		v.copy = nil
 	}
 }
@@ -325,7 +325,7 @@ func (c *Copy) changedMetadata(ctx context.Context, yield func(p *Piece) error) 
 			}
 		}
 		next = n.Ino + 1
-		if n.Change > c.since || n.accessed > c.since {
+		if n.Change > c.since || n.atimeIndex > c.since {
 			changed = append(changed, n)
 		}
 		if len(changed) < copyPage {
@@ -363,8 +363,8 @@ func (c *Copy) inode(ctx context.Context, n *Inode, yield func(p *Piece) error) 
 	return nil
 }
 
-// waiting is a pending WaitApplied call.
-type waiting struct {
+// applyWaiter is a pending WaitApplied call.
+type applyWaiter struct {
 	index uint64
 	done  chan struct{}
 }
@@ -376,23 +376,23 @@ func (v *Volume) WaitApplied(ctx context.Context, index uint64) error {
 		v.mu.Unlock()
 		return nil
 	}
-	w := waiting{index, make(chan struct{})}
-	v.waiting = append(v.waiting, w)
+	w := applyWaiter{index, make(chan struct{})}
+	v.waiters = append(v.waiters, w)
 	v.mu.Unlock()
 	select {
 	case <-w.done:
 		return nil
 	case <-ctx.Done():
 		v.mu.Lock()
-		v.waiting = slices.DeleteFunc(v.waiting, func(o waiting) bool { return o == w })
+		v.waiters = slices.DeleteFunc(v.waiters, func(o applyWaiter) bool { return o == w })
 		v.mu.Unlock()
 		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w", v.name, index, v.Applied(), context.Cause(ctx))
 	}
 }
 
-// wakeWaiting wakes the waiters whose index has been applied. mu must be held.
-func (v *Volume) wakeWaiting() {
-	v.waiting = slices.DeleteFunc(v.waiting, func(w waiting) bool {
+// wakeWaiters wakes the waiters whose index has been applied. mu must be held.
+func (v *Volume) wakeWaiters() {
+	v.waiters = slices.DeleteFunc(v.waiters, func(w applyWaiter) bool {
 		if w.index > v.state.applied {
 			return false
 		}

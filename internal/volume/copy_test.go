@@ -438,7 +438,7 @@ func TestWaitApplied(t *testing.T) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), time.Millisecond)
 	defer cancel()
-	if err := r.v.WaitApplied(ctx, 100); !errors.Is(err, context.DeadlineExceeded) || len(r.v.waiting) != 0 {
-		t.Fatalf("%v, %d wait", err, len(r.v.waiting))
+	if err := r.v.WaitApplied(ctx, 100); !errors.Is(err, context.DeadlineExceeded) || len(r.v.waiters) != 0 {
+		t.Fatalf("%v, %d wait", err, len(r.v.waiters))
 	}
 }

@@ -12,11 +12,11 @@ func IsDamage(err error) bool {
 	return errors.Is(err, store.ErrUnreadable) || errors.Is(err, errCorrupt)
 }
 
-// reportDamage calls Config.Damaged if err indicates damage, and returns err. The stops argument is
-// true if the replica cannot continue.
+// reportDamage calls Config.OnDamage if err indicates damage, and returns err. The stops argument
+// is true if the replica cannot continue.
 func (v *Volume) reportDamage(err error, stops bool) error {
-	if err != nil && v.damaged != nil && IsDamage(err) {
-		v.damaged(err, stops)
+	if err != nil && v.onDamage != nil && IsDamage(err) {
+		v.onDamage(err, stops)
 	}
 	return err
 }

@@ -118,7 +118,7 @@ func TestApplyDamaged(t *testing.T) {
 		s := &rottenStore{Mem: store.NewMem(), left: -1}
 		r := newReplica(t, s)
 		var damage damageReports
-		r.v.damaged = damage.note
+		r.v.onDamage = damage.note
 		s.left = n
 		var err error
 		index := uint64(0)
@@ -160,7 +160,7 @@ func TestReadDamaged(t *testing.T) {
 		must(t)(tx.Write(nil, f, 0, make([]byte, InlineBytes+1)))
 	})
 	var damage damageReports
-	h.v.damaged = damage.note
+	h.v.onDamage = damage.note
 	ctx := context.Background()
 	digest := func(int) error {
 		c, err := h.v.BeginChecksum()

@@ -84,7 +84,7 @@ func (tx *Tx) spill(n *Inode) Errno {
 		return errno
 	}
 	if len(b) > 0 {
-		tx.object(objectOp{kind: opWrite, ino: n.Ino, data: b})
+		tx.addObjectOp(objectOp{kind: opWrite, ino: n.Ino, data: b})
 		tx.inline[n.Ino] = nil
 	}
 	n.Inline = false
@@ -94,7 +94,7 @@ func (tx *Tx) spill(n *Inode) Errno {
 
 // MaxFile returns the maximum size in bytes to which a file may grow.
 func (tx *Tx) MaxFile() uint64 {
-	return maxFileGrown
+	return maxGrowBytes
 }
 
 // Write writes data at off. data aliases the log entry and is not retained. c is used only to
@@ -126,20 +126,20 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 	if c != nil && c.UID != 0 {
 		m.Mode = withoutPrivileges(m.Mode)
 	}
-	tx.written(&m)
-	tx.v.moved(0, len(data))
+	tx.markWritten(&m)
+	tx.v.onIO(0, len(data))
 	return &m, OK
 }
 
 // holds reports whether a file has data in all of [off, end), so that writing there takes no space.
 func (n *Inode) holds(off, end uint64) bool {
-	return !n.Sparse || n.mapped && n.extents().hold(off/blockBytes, blocksTo(end))
+	return !n.Sparse || n.mapped && n.extents().cover(off/blockBytes, blocksTo(end))
 }
 
 // writableFile returns the current version of n, or an error if the Tx cannot make changes or n is
 // not a regular file.
 func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
-	if errno := tx.changeable(); errno != OK {
+	if errno := tx.checkWritable(); errno != OK {
 		return nil, errno
 	}
 	n, errno := tx.current(n)
@@ -154,9 +154,9 @@ func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
 	return n, OK
 }
 
-// written updates the times and change attribute of n after its content has changed, and clears its
-// create verifier.
-func (tx *Tx) written(n *Inode) {
+// markWritten updates the times and change attribute of n after its content has changed, and clears
+// its create verifier.
+func (tx *Tx) markWritten(n *Inode) {
 	n.Mtime = tx.now
 	n.HasVerifier, n.Verifier = false, [8]byte{}
 	tx.touch(n)
@@ -185,7 +185,7 @@ func (tx *Tx) writeObject(n *Inode, off uint64, data []byte) Errno {
 		tx.markSparse(n)
 	}
 	n.Size = max(n.Size, end)
-	tx.object(objectOp{kind: opWrite, ino: n.Ino, off: off, data: data})
+	tx.addObjectOp(objectOp{kind: opWrite, ino: n.Ino, off: off, data: data})
 	account(n, off, end)
 	return OK
 }
@@ -212,7 +212,7 @@ func (tx *Tx) resize(n *Inode, size uint64) {
 		n.Inline, n.Size = true, 0
 		account(n, 0, 0)
 	case size < n.Size:
-		tx.object(objectOp{kind: opTruncate, ino: n.Ino, off: size})
+		tx.addObjectOp(objectOp{kind: opTruncate, ino: n.Ino, off: size})
 		n.Size = size
 		account(n, 0, 0)
 	default:
@@ -262,24 +262,24 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 				return nil, errno
 			}
 		}
-		tx.object(objectOp{kind: opAllocate, ino: m.Ino, off: off, length: length})
+		tx.addObjectOp(objectOp{kind: opAllocate, ino: m.Ino, off: off, length: length})
 		if off > roundUp(m.Size, blockBytes) {
 			tx.markSparse(&m)
 		}
 		m.Size = max(m.Size, end)
 		account(&m, off, end)
 	}
-	tx.allocated(c, &m)
+	tx.markAllocated(c, &m)
 	return &m, OK
 }
 
-// allocated updates the attributes of n after ALLOCATE or DEALLOCATE, in the same way as after a
-// write.
-func (tx *Tx) allocated(c *Cred, n *Inode) {
+// markAllocated updates the attributes of n after ALLOCATE or DEALLOCATE, in the same way as after
+// a write.
+func (tx *Tx) markAllocated(c *Cred, n *Inode) {
 	if c != nil && c.UID != 0 {
 		n.Mode = withoutPrivileges(n.Mode)
 	}
-	tx.written(n)
+	tx.markWritten(n)
 }
 
 // allocatable returns the maximum number of bytes that ALLOCATE may request. The limit is the free
@@ -321,15 +321,15 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 		clear(b[off:end])
 		tx.setContent(&m, b)
 	default:
-		tx.object(objectOp{kind: opPunch, ino: m.Ino, off: off, length: end - off})
-		tx.punched(&m, off, end)
+		tx.addObjectOp(objectOp{kind: opPunch, ino: m.Ino, off: off, length: end - off})
+		tx.accountPunch(&m, off, end)
 	}
-	tx.allocated(c, &m)
+	tx.markAllocated(c, &m)
 	return &m, OK
 }
 
-// punched updates the extents and Used of n after a hole has been punched in [off, end).
-func (tx *Tx) punched(n *Inode, off, end uint64) {
+// accountPunch updates the extents and Used of n after a hole has been punched in [off, end).
+func (tx *Tx) accountPunch(n *Inode, off, end uint64) {
 	first, last := blocksTo(off), end/blockBytes
 	if end == n.Size {
 		last = blocksTo(end)

@@ -79,11 +79,11 @@ func TestUsed(t *testing.T) {
 	root := h.root()
 	h.do(func(tx *Tx) {
 		f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-		step := func(what string, n *Inode, errno Errno, want uint64) {
+		step := func(detail string, n *Inode, errno Errno, want uint64) {
 			t.Helper()
 			f = must(t)(n, errno)
 			if f.Used != want {
-				t.Errorf("%s: used %d, want %d", what, f.Used, want)
+				t.Errorf("%s: used %d, want %d", detail, f.Used, want)
 			}
 		}
 		n, errno := tx.Write(nil, f, 0, make([]byte, 100))

@@ -48,7 +48,7 @@ func (tx *Tx) dirent(dir Ino, cookie uint64) (d dirent, found bool, errno Errno)
 	if tx.writable {
 		c, ok := tx.dirents[id]
 		if !ok {
-			c, ok = tx.looked[id]
+			c, ok = tx.direntCache[id]
 		}
 		if ok {
 			return c.dirent, !c.gone, OK
@@ -64,7 +64,7 @@ func (tx *Tx) dirent(dir Ino, cookie uint64) (d dirent, found bool, errno Errno)
 		return dirent{}, false, tx.fail("read directory entry", err)
 	}
 	if tx.writable {
-		tx.looked[id] = direntChange{dirent: d, gone: !found}
+		tx.direntCache[id] = direntChange{dirent: d, gone: !found}
 	}
 	return d, found, OK
 }

@@ -32,18 +32,18 @@ type objectOp struct {
 	data        []byte // opWrite
 }
 
-// object appends an object change to the current entry.
-func (tx *Tx) object(op objectOp) { tx.ops = append(tx.ops, op) }
+// addObjectOp appends an object change to the current entry.
+func (tx *Tx) addObjectOp(op objectOp) { tx.ops = append(tx.ops, op) }
 
-func (tx *Tx) removeObject(ino Ino) { tx.object(objectOp{kind: opRemove, ino: ino}) }
+func (tx *Tx) removeObject(ino Ino) { tx.addObjectOp(objectOp{kind: opRemove, ino: ino}) }
 
 // flushObjects carries out the pending object changes with the lock released.
 func (tx *Tx) flushObjects() {
-	ops := tx.ops[tx.started:]
+	ops := tx.ops[tx.opsDone:]
 	if len(ops) == 0 || tx.err != nil {
 		return
 	}
-	tx.started = len(tx.ops)
+	tx.opsDone = len(tx.ops)
 	for i := range ops {
 		if k := ops[i].kind; k == opTruncate || k == opPunch || k == opRemove {
 			tx.v.cuts.begin(ops[i].ino)
@@ -113,7 +113,7 @@ func encodeEffects(ops []objectOp, entry []byte) []byte {
 
 // decodeEffects calls fn for each change in b, taking write data from entry as needed.
 func decodeEffects(b, entry []byte, fn func(op *objectOp) error) error {
-	bad := func(what string) error { return fmt.Errorf("%w: effects: %s", errCorrupt, what) }
+	bad := func(detail string) error { return fmt.Errorf("%w: effects: %s", errCorrupt, detail) }
 	for len(b) > 0 {
 		op := objectOp{kind: objectOpKind(b[0])}
 		b = b[1:]

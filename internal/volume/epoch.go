@@ -36,13 +36,13 @@ func restoredPayload(backup uint64, l *Epoch) []byte {
 	return append(append(b, takeOver), VersionPayload(l.Version, l.Secret)...)
 }
 
-// restored applies an EntryRestored.
-func (tx *Tx) restored(e *Entry) error {
+// applyRestored applies an EntryRestored.
+func (tx *Tx) applyRestored(e *Entry) error {
 	if len(e.Payload) < 9 {
 		return fmt.Errorf("%w: restore entry of %d bytes", ErrBadEntry, len(e.Payload))
 	}
 	backup, identity := e.Payload[:8], e.Payload[8:]
-	if err := tx.identify(identity); err != nil {
+	if err := tx.setIdentity(identity); err != nil {
 		return err
 	}
 	// Keep the recorded connections in a takeover. Those clients' mounts survive, so they may still
@@ -61,9 +61,9 @@ func (tx *Tx) restored(e *Entry) error {
 	return nil
 }
 
-// identify raises a restored volume to the cluster version and gives it a new secret, unless
+// setIdentity raises a restored volume to the cluster version and gives it a new secret, unless
 // Epoch.TakeOver was set. b is the rest of the EntryRestored payload after the backup's index.
-func (tx *Tx) identify(b []byte) error {
+func (tx *Tx) setIdentity(b []byte) error {
 	takeOver, version := b[0] != 0, b[1:]
 	if err := tx.raiseVersion(version); err != nil || takeOver {
 		return err

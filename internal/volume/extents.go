@@ -20,7 +20,7 @@ func (e extent) blocks() uint64 { return e.end - e.first }
 func (e extent) full() bool { return e.used == e.blocks() && !e.inexact }
 
 // count sets e.used for an extent that may contain holes, capping it at the extent's length.
-func (e *extent) count(used uint64) {
+func (e *extent) setUsed(used uint64) {
 	e.used = min(used, e.blocks())
 	e.inexact = e.used == e.blocks()
 }
@@ -61,14 +61,14 @@ func (x extents) push(e extent) extents {
 	return append(x, e)
 }
 
-// hold reports whether all of [first, end) is known to hold data.
-func (x extents) hold(first, end uint64) bool {
+// cover reports whether all of [first, end) is known to hold data.
+func (x extents) cover(first, end uint64) bool {
 	return slices.ContainsFunc(x, func(e extent) bool { return e.full() && e.first <= first && end <= e.end })
 }
 
 // with returns the extents after [first, end) was written.
 func (x extents) with(first, end uint64) extents {
-	if first >= end || x.hold(first, end) {
+	if first >= end || x.cover(first, end) {
 		return x
 	}
 	next := make(extents, 0, len(x)+2)
@@ -84,7 +84,7 @@ func (x extents) with(first, end uint64) extents {
 			if both == e.blocks() {
 				e.used, e.inexact = both, false
 			} else if !e.full() {
-				e.count(e.used + both) // it is unknown which of these blocks already held data
+				e.setUsed(e.used + both) // it is unknown which of these blocks already held data
 			}
 			first = min(e.end, end)
 		}
@@ -115,14 +115,14 @@ func (x extents) without(first, end uint64) extents {
 			}
 		case first <= e.first:
 			e.first = end
-			e.count(e.used)
+			e.setUsed(e.used)
 			next = next.push(e)
 		case e.end <= end:
 			e.end = first
-			e.count(e.used)
+			e.setUsed(e.used)
 			next = next.push(e)
 		default: // inside a joined extent
-			e.count(min(e.used, e.blocks()-both))
+			e.setUsed(min(e.used, e.blocks()-both))
 			next = next.push(e)
 		}
 	}
@@ -145,7 +145,7 @@ func (x extents) join() extents {
 			}
 		}
 		x[closest-1].end = x[closest].end
-		x[closest-1].count(x[closest-1].used + x[closest].used)
+		x[closest-1].setUsed(x[closest-1].used + x[closest].used)
 		x = slices.Delete(x, closest, closest+1)
 	}
 	return x

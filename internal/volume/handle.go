@@ -17,8 +17,8 @@ const HandleBytes = 32
 // inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved; a release
 // that assigns them a meaning can use them to recognize older handles.
 const (
-	handleVersion = 2
-	handleSealed  = 24 // bytes before the seal
+	handleVersion    = 2
+	handleSealOffset = 24 // bytes before the seal
 )
 
 // Secret is the key that makes a volume's file handles unforgeable. The volume's identity, which
@@ -121,7 +121,7 @@ func (s *Handles) Decode(b []byte) (Handle, Errno) {
 		Gen:    binary.BigEndian.Uint32(b[16:]),
 	}
 	since, ok := s.since(h)
-	if !ok || h.Gen == 0 && h.Export != 0 || s.seal(b[:handleSealed], since) != binary.BigEndian.Uint64(b[handleSealed:]) {
+	if !ok || h.Gen == 0 && h.Export != 0 || s.seal(b[:handleSealOffset], since) != binary.BigEndian.Uint64(b[handleSealOffset:]) {
 		return Handle{}, ErrStale
 	}
 	return h, OK
@@ -168,9 +168,9 @@ func (s *Handles) Export(id uint32) (Export, bool) {
 }
 
 func (s *Handles) seal(fields []byte, since uint64) uint64 {
-	var in [handleSealed + 8]byte
-	copy(in[:handleSealed], fields)
-	binary.BigEndian.PutUint64(in[handleSealed:], since)
+	var in [handleSealOffset + 8]byte
+	copy(in[:handleSealOffset], fields)
+	binary.BigEndian.PutUint64(in[handleSealOffset:], since)
 	return siphash.Hash(s.k0, s.k1, in[:])
 }
 

@@ -7,16 +7,16 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// restoring records the start of a new epoch. The indexes from backup+1 to restored-1 are not part
+// epochStart records the start of a new epoch. The indexes from backup+1 to restored-1 are not part
 // of this volume's history. If a client or a backup has seen entries with those indexes, they came
 // from an earlier epoch and were lost.
-type restoring struct {
+type epochStart struct {
 	backup   uint64 // the last entry of the previous epoch that the state includes
 	restored uint64 // the first index of the new epoch
 }
 
 // loadHistory returns the start of each recorded epoch, oldest first.
-func loadHistory(s store.Store) ([]restoring, error) {
+func loadHistory(s store.Store) ([]epochStart, error) {
 	b, err := get(s, keyHistory)
 	if err != nil {
 		return nil, err
@@ -24,9 +24,9 @@ func loadHistory(s store.Store) ([]restoring, error) {
 	if len(b)%16 != 0 {
 		return nil, fmt.Errorf("%w: history of %d bytes", errCorrupt, len(b))
 	}
-	var all []restoring
+	var all []epochStart
 	for ; len(b) > 0; b = b[16:] {
-		all = append(all, restoring{backup: binary.BigEndian.Uint64(b), restored: binary.BigEndian.Uint64(b[8:])})
+		all = append(all, epochStart{backup: binary.BigEndian.Uint64(b), restored: binary.BigEndian.Uint64(b[8:])})
 	}
 	return all, nil
 }

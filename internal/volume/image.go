@@ -194,8 +194,8 @@ func (f *frameWriter) frame(kind byte, ino Ino, off uint64, data []byte) {
 // image. If the image header is invalid, the state is unchanged. After any other error or a crash,
 // the state is invalid until another Install succeeds: Valid reports false and Applied returns 0.
 func (v *Volume) Install(r io.Reader) error {
-	v.checkpointing.Lock()
-	defer v.checkpointing.Unlock()
+	v.checkpointMu.Lock()
+	defer v.checkpointMu.Unlock()
 	in := bufio.NewReaderSize(r, frameDataBytes)
 	index, err := readImageHeader(in)
 	if err == nil {
@@ -241,9 +241,9 @@ func readImageHeader(r io.Reader) (index uint64, err error) {
 
 // invalidate durably marks the state as incomplete and drops the in-memory state.
 func (v *Volume) invalidate() error {
-	v.applying.Lock()
-	defer v.applying.Unlock()
-	v.loseCopy()
+	v.applyMu.Lock()
+	defer v.applyMu.Unlock()
+	v.abortCopy()
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	var b store.Batch
@@ -288,7 +288,7 @@ func (v *Volume) validate(index, ahead uint64) error {
 	if err := v.load(false); err != nil {
 		return err
 	}
-	v.wakeWaiting()
+	v.wakeWaiters()
 	return nil
 }
 

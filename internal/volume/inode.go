@@ -65,7 +65,7 @@ func (tx *Tx) touch(n *Inode) {
 	} else {
 		n.Change++
 	}
-	tx.count(n)
+	tx.updateUsage(n)
 	tx.inodes[n.Ino] = n
 }
 
@@ -81,8 +81,8 @@ func (tx *Tx) newInode(typ FileType) *Inode {
 	return n
 }
 
-// unlinked drops one link from n, and frees n if that was the last link and n is not open.
-func (tx *Tx) unlinked(n *Inode) {
+// dropLink drops one link from n, and frees n if that was the last link and n is not open.
+func (tx *Tx) dropLink(n *Inode) {
 	m := *n
 	m.Nlink--
 	if m.Type == TypeDir {
@@ -112,7 +112,7 @@ func (v *Volume) inUse(ino Ino) bool {
 func (tx *Tx) free(n *Inode) {
 	tx.inodes[n.Ino] = nil
 	tx.state.inodes--
-	tx.state.used -= n.counted
+	tx.state.used -= n.accountedBytes
 	tx.dropXattrs(n)
 	if n.Type != TypeFile {
 		return
@@ -129,7 +129,7 @@ func (tx *Tx) free(n *Inode) {
 // ReleaseOrphan frees an unlinked inode unless a program still holds it open. A program calls it
 // after closing the file.
 func (tx *Tx) ReleaseOrphan(ino Ino) {
-	if tx.changeable() != OK {
+	if tx.checkWritable() != OK {
 		return
 	}
 	n, errno := tx.inode(ino)

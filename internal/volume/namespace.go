@@ -43,7 +43,7 @@ func (tx *Tx) directory(c *Cred, dir *Inode, want uint32) (*Inode, Errno) {
 	if dir.Type != TypeDir {
 		return nil, ErrNotDir
 	}
-	return dir, permitted(c, dir, want)
+	return dir, checkPerm(c, dir, want)
 }
 
 // Lookup finds a name in dir; "." and ".." are found as well.
@@ -74,10 +74,10 @@ func (tx *Tx) Lookup(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 // Parent returns "..".
 func (tx *Tx) Parent(c *Cred, dir *Inode) (*Inode, Errno) { return tx.Lookup(c, dir, "..") }
 
-// vacant checks that name does not exist in dir and that the caller may add it. It returns the
+// checkVacant checks that name does not exist in dir and that the caller may add it. It returns the
 // current version of dir.
-func (tx *Tx) vacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
-	if errno := tx.changeable(); errno != OK {
+func (tx *Tx) checkVacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
+	if errno := tx.checkWritable(); errno != OK {
 		return nil, errno
 	}
 	dir, errno := tx.directory(c, dir, permExec)
@@ -99,7 +99,7 @@ func (tx *Tx) vacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	case tx.full || !tx.hasSpace(inodeCost+nameCost):
 		return nil, ErrNoSpace
 	}
-	return dir, permitted(c, dir, permWrite)
+	return dir, checkPerm(c, dir, permWrite)
 }
 
 // addName adds an entry for n to dir and updates the directory's attributes.
@@ -125,7 +125,7 @@ func (tx *Tx) touchDir(d *Inode) {
 // Create creates a regular file or any other non-directory type. It fails with ErrExist if the name
 // is taken.
 func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr CreateAttr) (*Inode, Errno) {
-	dir, errno := tx.vacant(c, dir, name)
+	dir, errno := tx.checkVacant(c, dir, name)
 	if errno != OK {
 		return nil, errno
 	}
@@ -148,11 +148,11 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 	if typ == TypeFile && attr.Size != nil && *attr.Size > tx.MaxFile() {
 		return nil, ErrFBig
 	}
-	if !tx.hasSpace(inodeCost + nameCost + firstUsed(typ, &attr)) {
+	if !tx.hasSpace(inodeCost + nameCost + initialUsed(typ, &attr)) {
 		return nil, ErrNoSpace
 	}
 	n := tx.newInode(typ)
-	tx.firstAttributes(c, dir, n, &attr.SetAttr, 0o600)
+	tx.initAttributes(c, dir, n, &attr.SetAttr, 0o600)
 	switch typ {
 	case TypeBlock, TypeChar:
 		n.Rdev = attr.Rdev
@@ -164,11 +164,11 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 			n.Verifier, n.HasVerifier = *attr.Verifier, true
 		}
 	}
-	return tx.enter(dir, name, n, &attr.SetAttr)
+	return tx.linkNew(dir, name, n, &attr.SetAttr)
 }
 
-// firstUsed returns an upper bound on Used for a new inode.
-func firstUsed(typ FileType, attr *CreateAttr) uint64 {
+// initialUsed returns an upper bound on Used for a new inode.
+func initialUsed(typ FileType, attr *CreateAttr) uint64 {
 	switch {
 	case typ == TypeSymlink:
 		return uint64(len(attr.Target))
@@ -178,8 +178,8 @@ func firstUsed(typ FileType, attr *CreateAttr) uint64 {
 	return 0
 }
 
-// enter links a new inode into dir. If that fails, the inode is discarded.
-func (tx *Tx) enter(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, Errno) {
+// linkNew links a new inode into dir. If that fails, the inode is discarded.
+func (tx *Tx) linkNew(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, Errno) {
 	if errno := tx.addName(dir, name, n); errno != OK {
 		tx.state.inodes--
 		return nil, errno
@@ -193,7 +193,7 @@ func (tx *Tx) enter(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, E
 
 // Mkdir creates a directory.
 func (tx *Tx) Mkdir(c *Cred, dir *Inode, name string, attr SetAttr) (*Inode, Errno) {
-	dir, errno := tx.vacant(c, dir, name)
+	dir, errno := tx.checkVacant(c, dir, name)
 	if errno != OK {
 		return nil, errno
 	}
@@ -202,14 +202,14 @@ func (tx *Tx) Mkdir(c *Cred, dir *Inode, name string, attr SetAttr) (*Inode, Err
 	}
 	n := tx.newInode(TypeDir)
 	n.Nlink, n.Parent = 2, dir.Ino
-	tx.firstAttributes(c, dir, n, &attr, 0o700)
-	return tx.enter(dir, name, n, &attr)
+	tx.initAttributes(c, dir, n, &attr, 0o700)
+	return tx.linkNew(dir, name, n, &attr)
 }
 
-// firstAttributes sets the owner, mode and times of a new inode. As is usual for NFS servers, it
+// initAttributes sets the owner, mode and times of a new inode. As is usual for NFS servers, it
 // ignores a requested owner or group that the caller may not set, because a squashed client sends
 // them in good faith.
-func (tx *Tx) firstAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32) {
+func (tx *Tx) initAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32) {
 	if c != nil {
 		n.UID, n.GID = c.UID, c.GID
 	}
@@ -243,7 +243,7 @@ func (tx *Tx) firstAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32
 
 // Link creates a hard link to n in dir.
 func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
-	dir, errno := tx.vacant(c, dir, name)
+	dir, errno := tx.checkVacant(c, dir, name)
 	if errno != OK {
 		return errno
 	}
@@ -273,7 +273,7 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 // Remove removes a name. Removing the last name also frees the inode, unless a program holds it
 // open.
 func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
-	if errno := tx.changeable(); errno != OK {
+	if errno := tx.checkWritable(); errno != OK {
 		return errno
 	}
 	dir, errno := tx.directory(c, dir, permExec)
@@ -310,7 +310,7 @@ func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
 		return ErrNotDir
 	case n.Type == TypeDir && n.Entries > 0:
 		return ErrNotEmpty
-	case tx.exported(n):
+	case tx.pinnedByExport(n):
 		return ErrAccess
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
@@ -330,13 +330,13 @@ func (tx *Tx) dropName(dir *Inode, cookie uint64, n *Inode) Errno {
 		d.Nlink--
 	}
 	tx.touchDir(&d)
-	tx.unlinked(n)
+	tx.dropLink(n)
 	return OK
 }
 
-// exported reports whether n is the root of an export or an ancestor of a nested export. Such a
-// directory must not be renamed or removed.
-func (tx *Tx) exported(n *Inode) bool {
+// pinnedByExport reports whether n is the root of an export or an ancestor of a nested export. Such
+// a directory must not be renamed or removed.
+func (tx *Tx) pinnedByExport(n *Inode) bool {
 	for i := range tx.exports {
 		if tx.exports[i].Root == n.Ino {
 			return true
@@ -346,15 +346,15 @@ func (tx *Tx) exported(n *Inode) bool {
 		return false
 	}
 	for root := range tx.handles.inner {
-		if tx.above(n.Ino, root) {
+		if tx.isAncestor(n.Ino, root) {
 			return true
 		}
 	}
 	return false
 }
 
-// above reports whether ino is an ancestor of the directory dir.
-func (tx *Tx) above(ino, dir Ino) bool {
+// isAncestor reports whether ino is an ancestor of the directory dir.
+func (tx *Tx) isAncestor(ino, dir Ino) bool {
 	for dir != RootIno {
 		n, errno := tx.inode(dir)
 		if errno != OK {

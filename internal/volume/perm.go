@@ -46,7 +46,7 @@ func perms(c *Cred, n *Inode) uint32 {
 	return n.Mode & 7
 }
 
-func permitted(c *Cred, n *Inode, want uint32) Errno {
+func checkPerm(c *Cred, n *Inode, want uint32) Errno {
 	if perms(c, n)&want != want {
 		return ErrAccess
 	}
@@ -117,7 +117,7 @@ func (tx *Tx) MayOpenAtAll(c *Cred, n *Inode, rule Rule) bool {
 // mayRemove checks the sticky rule: in a sticky directory only the owner of the entry or of the
 // directory may remove or rename it.
 func mayRemove(c *Cred, dir, n *Inode) Errno {
-	if errno := permitted(c, dir, permWrite|permExec); errno != OK {
+	if errno := checkPerm(c, dir, permWrite|permExec); errno != OK {
 		return errno
 	}
 	if dir.Mode&modeSticky != 0 && !owns(c, dir) && !owns(c, n) {

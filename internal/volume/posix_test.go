@@ -81,8 +81,8 @@ func TestNamespaceRules(t *testing.T) {
 	rename := func(c *Cred, from, old, to, new string) func(w *world, tx *Tx) Errno {
 		return func(w *world, tx *Tx) Errno { return tx.Rename(c, w.at(from), old, w.at(to), new) }
 	}
-	link := func(c *Cred, what, dir, name string) func(w *world, tx *Tx) Errno {
-		return func(w *world, tx *Tx) Errno { return tx.Link(c, w.at(what), w.at(dir), name) }
+	link := func(c *Cred, detail, dir, name string) func(w *world, tx *Tx) Errno {
+		return func(w *world, tx *Tx) Errno { return tx.Link(c, w.at(detail), w.at(dir), name) }
 	}
 	tests := []struct {
 		name string

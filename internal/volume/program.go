@@ -93,10 +93,10 @@ func (h *PendingCallbacks) Pending() bool { return len(h.Ask)+len(h.Recall) > 0 
 // PendingCallbacks returns the pending callbacks of a read-only request, or nil in Apply.
 func (tx *Tx) PendingCallbacks() *PendingCallbacks { return tx.callbacks }
 
-// Modified records that a client has changed a file in its cache but has not written the change
+// MarkModified records that a client has changed a file in its cache but has not written the change
 // back yet. It leaves the modification time alone, because the write will set it on arrival, and
 // because the client may have set a different time since the callback.
-func (tx *Tx) Modified(ino Ino) {
+func (tx *Tx) MarkModified(ino Ino) {
 	n, errno := tx.inode(ino)
 	if errno != OK {
 		return
@@ -143,8 +143,8 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 	reply.Uint32(high)
 }
 
-// numbered is a Program with its program number and version cached.
-type numbered struct {
+// registeredProgram is a Program with its program number and version cached.
+type registeredProgram struct {
 	Program
 	prog, vers uint32
 }

@@ -64,7 +64,7 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 			if errno != OK {
 				return 0, false, errno
 			}
-			tx.v.moved(len(part), 0)
+			tx.v.onIO(len(part), 0)
 			return copy(part, b[off:]), eof, OK
 		}
 		if len(part) == 0 {
@@ -75,7 +75,7 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 			return 0, false, errno
 		}
 		if whole {
-			tx.v.moved(len(part), 0)
+			tx.v.onIO(len(part), 0)
 			return len(part), eof, OK
 		}
 	}

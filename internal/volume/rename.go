@@ -1,7 +1,7 @@
 package volume
 
-// renaming holds the lookup results of a Rename.
-type renaming struct {
+// renameOp holds the lookup results of a Rename.
+type renameOp struct {
 	from, to   *Inode // the directories
 	cookie     uint64 // of the old name
 	n          *Inode // the inode being renamed
@@ -16,10 +16,10 @@ type renaming struct {
 // replace only an empty directory and cannot move below itself. If both names are links to the same
 // file, nothing happens.
 func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName string) Errno {
-	if errno := tx.changeable(); errno != OK {
+	if errno := tx.checkWritable(); errno != OK {
 		return errno
 	}
-	r := renaming{newName: newName}
+	r := renameOp{newName: newName}
 	var errno Errno
 	if r.from, errno = tx.directory(c, from, permExec); errno != OK {
 		return errno
@@ -35,7 +35,7 @@ func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName st
 			return ErrInval
 		}
 	}
-	if errno := tx.findRenaming(&r, oldName); errno != OK {
+	if errno := tx.lookupRename(&r, oldName); errno != OK {
 		return errno
 	}
 	if r.replaced != nil && r.replaced.Ino == r.n.Ino {
@@ -51,7 +51,7 @@ func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName st
 	return tx.rename(&r)
 }
 
-func (tx *Tx) findRenaming(r *renaming, oldName string) Errno {
+func (tx *Tx) lookupRename(r *renameOp, oldName string) Errno {
 	cookie, d, found, errno := tx.find(r.from.Ino, oldName)
 	if errno != OK {
 		return errno
@@ -71,7 +71,7 @@ func (tx *Tx) findRenaming(r *renaming, oldName string) Errno {
 	return errno
 }
 
-func (tx *Tx) checkRename(c *Cred, r *renaming) Errno {
+func (tx *Tx) checkRename(c *Cred, r *renameOp) Errno {
 	if errno := mayRemove(c, r.from, r.n); errno != OK {
 		return errno
 	}
@@ -80,18 +80,18 @@ func (tx *Tx) checkRename(c *Cred, r *renaming) Errno {
 			return errno
 		}
 		// Moving a directory changes its ".." entry, which requires write permission.
-		if errno := permitted(c, r.n, permWrite); errno != OK {
+		if errno := checkPerm(c, r.n, permWrite); errno != OK {
 			return errno
 		}
 		if r.replaced == nil && r.to.Nlink >= MaxLinks {
 			return ErrMLink
 		}
 	}
-	if tx.exported(r.n) {
+	if tx.pinnedByExport(r.n) {
 		return ErrAccess
 	}
 	if r.replaced == nil {
-		return permitted(c, r.to, permWrite|permExec)
+		return checkPerm(c, r.to, permWrite|permExec)
 	}
 	if errno := mayRemove(c, r.to, r.replaced); errno != OK {
 		return errno
@@ -103,7 +103,7 @@ func (tx *Tx) checkRename(c *Cred, r *renaming) Errno {
 		return ErrIsDir
 	case r.replaced.Entries > 0:
 		return ErrNotEmpty
-	case tx.exported(r.replaced):
+	case tx.pinnedByExport(r.replaced):
 		return ErrAccess
 	}
 	return OK
@@ -131,7 +131,7 @@ func (tx *Tx) checkNotBelow(ino Ino, dir *Inode) Errno {
 
 // rename carries out a validated rename. It adds the new name before removing the old one, because
 // only the addition can fail.
-func (tx *Tx) rename(r *renaming) Errno {
+func (tx *Tx) rename(r *renameOp) Errno {
 	if r.replaced != nil {
 		tx.replaceEntry(r.to.Ino, r.toCookie, r.toEntry, r.n.Ino, r.n.Type)
 	} else if errno := tx.addEntry(r.to.Ino, r.newName, r.n.Ino, r.n.Type); errno != OK {
@@ -164,7 +164,7 @@ func (tx *Tx) rename(r *renaming) Errno {
 	}
 	tx.touch(&n)
 	if r.replaced != nil {
-		tx.unlinked(r.replaced)
+		tx.dropLink(r.replaced)
 	}
 	return OK
 }

@@ -75,11 +75,11 @@ func NewRestorer(s store.Store) (*Restorer, error) {
 // set adds a pair to the batch. It retains key and value until the batch is committed.
 func (w *metaWriter) set(key, value []byte) error {
 	w.batch.Set(key, value)
-	return w.added(len(key) + len(value))
+	return w.commitIfFull(len(key) + len(value))
 }
 
-// added adds bytes to the size of the batch, and commits the batch once it is large enough.
-func (w *metaWriter) added(bytes int) error {
+// commitIfFull adds bytes to the size of the batch, and commits the batch once it is large enough.
+func (w *metaWriter) commitIfFull(bytes int) error {
 	if w.bytes += bytes; w.bytes < restoreBatchBytes {
 		return nil
 	}
@@ -114,7 +114,7 @@ func (r *Restorer) Put(p *Piece) error {
 	case PieceSet, PieceDelete:
 		return r.putMeta(p)
 	case PieceGone:
-		return r.gone(p.Ino, p.Length)
+		return r.removeInodes(p.Ino, p.Length)
 	default:
 		return fmt.Errorf("%w: kind %d", ErrBadPiece, p.Kind)
 	}
@@ -127,12 +127,12 @@ func (r *Restorer) Put(p *Piece) error {
 // replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
 var replicatedPrefixes = []byte{prefixXattr, prefixClient, prefixDirent, prefixInline, prefixInode, prefixMeta, prefixOrphan, prefixProgram}
 
-func replicated(key []byte) bool {
+func isReplicatedKey(key []byte) bool {
 	return len(key) > 0 && slices.Contains(replicatedPrefixes, key[0])
 }
 
 func (r *Restorer) putMeta(p *Piece) error {
-	if !replicated(p.Key) {
+	if !isReplicatedKey(p.Key) {
 		return fmt.Errorf("%w: key %x", ErrBadPiece, p.Key)
 	}
 	key := append([]byte(nil), p.Key...)
@@ -144,12 +144,12 @@ func (r *Restorer) putMeta(p *Piece) error {
 		return fmt.Errorf("%w: deletes from %x to %x", ErrBadPiece, key, value)
 	}
 	r.batch.DeleteRange(key, value)
-	return r.added(len(key) + len(value))
+	return r.commitIfFull(len(key) + len(value))
 }
 
-// gone applies a PieceGone: it removes any inodes in the range that earlier copies created. No
-// other piece of the current copy refers to them.
-func (r *Restorer) gone(first Ino, count uint64) error {
+// removeInodes applies a PieceGone: it removes any inodes in the range that earlier copies created.
+// No other piece of the current copy refers to them.
+func (r *Restorer) removeInodes(first Ino, count uint64) error {
 	if count > ^uint64(0)-uint64(first) {
 		return fmt.Errorf("%w: %d inodes from %d", ErrBadPiece, count, first)
 	}

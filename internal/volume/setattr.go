@@ -19,7 +19,7 @@ func (a *SetAttr) empty() bool { return *a == SetAttr{} }
 // utimensat. canWrite means that an open stateid has already proved write access (for truncate).
 // The change is atomic.
 func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, Errno) {
-	if errno := tx.changeable(); errno != OK {
+	if errno := tx.checkWritable(); errno != OK {
 		return nil, errno
 	}
 	n, errno := tx.current(n)
@@ -109,7 +109,7 @@ func (tx *Tx) maySetAttr(c *Cred, n *Inode, a *SetAttr, canWrite bool) Errno {
 		return ErrPerm
 	}
 	if (a.AtimeNow || a.MtimeNow) && !owner && !canWrite {
-		return permitted(c, n, permWrite)
+		return checkPerm(c, n, permWrite)
 	}
 	return OK
 }

@@ -22,9 +22,9 @@ func badStructure(format string, args ...any) error {
 // maxCounter bounds indexes and inode numbers, so that they cannot overflow.
 const maxCounter = 1 << 62
 
-// structure checks the invariants that Apply and the read operations rely on. It uses 16 bytes of
-// memory for each inode, and more for directories and inodes with extended attributes.
-type structure struct {
+// structureChecker checks the invariants that Apply and the read operations rely on. It uses 16
+// bytes of memory for each inode, and more for directories and inodes with extended attributes.
+type structureChecker struct {
 	store store.Store
 	hash  func(name string) uint64
 	state state
@@ -55,7 +55,7 @@ type dirSummary struct {
 // checkStructure verifies the metadata in s. It returns the state record with its totals
 // recomputed, because a wrong total is no reason to reject the only backup of a volume.
 func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
-	c := &structure{store: s, hash: hash, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
+	c := &structureChecker{store: s, hash: hash, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
 	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkCounts, c.checkTree, c.checkExports} {
 		if err := check(); err != nil {
 			return state{}, err
@@ -66,7 +66,7 @@ func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
 
 // scan calls fn for each record whose key starts with prefix. It fails if a key's length is not
 // between shortest and longest.
-func (c *structure) scan(prefix byte, shortest, longest int, fn func(key, value []byte) error) error {
+func (c *structureChecker) scan(prefix byte, shortest, longest int, fn func(key, value []byte) error) error {
 	var failed error
 	err := c.store.Scan([]byte{prefix}, []byte{prefix + 1}, func(key, value []byte) bool {
 		if len(key) < shortest || len(key) > longest {
@@ -79,7 +79,7 @@ func (c *structure) scan(prefix byte, shortest, longest int, fn func(key, value 
 	return errors.Join(failed, err)
 }
 
-func (c *structure) inode(ino Ino) *inodeSummary {
+func (c *structureChecker) inode(ino Ino) *inodeSummary {
 	i, found := slices.BinarySearchFunc(c.inodes, ino, func(n inodeSummary, ino Ino) int { return cmp.Compare(n.ino, ino) })
 	if !found {
 		return nil
@@ -87,7 +87,7 @@ func (c *structure) inode(ino Ino) *inodeSummary {
 	return &c.inodes[i]
 }
 
-func (c *structure) checkState() error {
+func (c *structureChecker) checkState() error {
 	b, err := get(c.store, keyState)
 	if err != nil {
 		return err
@@ -104,7 +104,7 @@ func (c *structure) checkState() error {
 	return c.scan(prefixClient, 9, 9, func(_, _ []byte) error { return nil })
 }
 
-func (c *structure) checkInodes() error {
+func (c *structureChecker) checkInodes() error {
 	c.state.inodes, c.state.used = 0, 0
 	return c.scan(prefixInode, 9, 9, func(key, value []byte) error {
 		n, err := decodeInode(inoOfKey(key), value)
@@ -166,7 +166,7 @@ func (n *Inode) flaw() string {
 	return ""
 }
 
-func (c *structure) checkContents() error {
+func (c *structureChecker) checkContents() error {
 	return c.scan(prefixInline, 9, 9, func(key, value []byte) error {
 		n := c.inode(inoOfKey(key))
 		if n == nil || n.inline == 0 || int(n.inline) != len(value) {
@@ -177,7 +177,7 @@ func (c *structure) checkContents() error {
 	})
 }
 
-func (c *structure) checkXattrs() error {
+func (c *structureChecker) checkXattrs() error {
 	found := map[Ino]xattrs{}
 	err := c.scan(prefixXattr, 9, 9+MaxXattrNameBytes, func(key, value []byte) error {
 		ino := inoOfKey(key)
@@ -199,7 +199,7 @@ func (c *structure) checkXattrs() error {
 	return nil
 }
 
-func (c *structure) checkEntries() error {
+func (c *structureChecker) checkEntries() error {
 	var (
 		head  direntID // the last record of ordinal 0
 		more  bool     // the more flag of that record
@@ -244,7 +244,7 @@ func (c *structure) checkEntries() error {
 	})
 }
 
-func (c *structure) checkOrphans() error {
+func (c *structureChecker) checkOrphans() error {
 	return c.scan(prefixOrphan, 9, 9, func(key, _ []byte) error {
 		n := c.inode(inoOfKey(key))
 		if n == nil || !n.orphan {
@@ -256,7 +256,7 @@ func (c *structure) checkOrphans() error {
 }
 
 // checkCounts verifies that every inode's content, names and entries were all found.
-func (c *structure) checkCounts() error {
+func (c *structureChecker) checkCounts() error {
 	for _, n := range c.inodes {
 		switch dir := c.dirs[n.ino]; {
 		case n.inline != 0:
@@ -272,7 +272,7 @@ func (c *structure) checkCounts() error {
 
 // checkTree verifies that all directories are below the root. Each is already known to be in its
 // parent, so an unreachable directory must be in or below a cycle.
-func (c *structure) checkTree() error {
+func (c *structureChecker) checkTree() error {
 	root := c.dirs[RootIno]
 	if root == nil || root.parent != RootIno {
 		return badStructure("the root directory is missing or has a parent")
@@ -292,7 +292,7 @@ func (c *structure) checkTree() error {
 	return nil
 }
 
-func (c *structure) checkExports() error {
+func (c *structureChecker) checkExports() error {
 	b, err := get(c.store, keyExports)
 	if err != nil {
 		return err

@@ -16,34 +16,34 @@ import (
 // is held while a Tx runs, so the caller must not call Volume methods that take the lock (Exports,
 // View, ...).
 type Tx struct {
-	v         *Volume
-	store     store.Store
-	writable  bool
-	now       int64
-	index     uint64
-	serves    bool   // the Tx serves a client's read, which updates access times
-	clientID  uint64 // see SetClient
-	callbacks *PendingCallbacks
+	v            *Volume
+	store        store.Store
+	writable     bool
+	now          int64
+	index        uint64
+	updatesAtime bool   // the Tx serves a client's read, which updates access times
+	clientID     uint64 // see SetClient
+	callbacks    *PendingCallbacks
 
 	// The following fields are used only in Apply. They hold the changes so far, which shadow the
 	// published state.
-	full    bool
-	entry   []byte
-	state   state
-	inodes  map[Ino]*Inode // nil: gone
-	dirents map[direntID]direntChange
-	looked  map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
-	inline  map[Ino][]byte            // nil: gone
-	orphans map[Ino]bool              // false: no longer an orphan
-	xattrs  map[xattrID][]byte        // nil: gone
-	batch   store.Batch               // everything else
-	exports []Export
-	handles *Handles
-	random  uint64 // the entry's random number
-	space   *FSStat
-	ops     []objectOp
-	started int // ops[:started] have run
-	err     error
+	full        bool
+	entry       []byte
+	state       state
+	inodes      map[Ino]*Inode // nil: gone
+	dirents     map[direntID]direntChange
+	direntCache map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
+	inline      map[Ino][]byte            // nil: gone
+	orphans     map[Ino]bool              // false: no longer an orphan
+	xattrs      map[xattrID][]byte        // nil: gone
+	batch       store.Batch               // everything else
+	exports     []Export
+	handles     *Handles
+	random      uint64 // the entry's random number
+	space       *FSStat
+	ops         []objectOp
+	opsDone     int // ops[:started] have run
+	err         error
 }
 
 type direntID struct {
@@ -84,11 +84,11 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	if tx.inodes == nil {
 		tx.inodes, tx.dirents = map[Ino]*Inode{}, map[direntID]direntChange{}
 		tx.inline, tx.orphans = map[Ino][]byte{}, map[Ino]bool{}
-		tx.looked, tx.xattrs = map[direntID]direntChange{}, map[xattrID][]byte{}
+		tx.direntCache, tx.xattrs = map[direntID]direntChange{}, map[xattrID][]byte{}
 	}
 	clear(tx.inodes)
 	clear(tx.dirents)
-	clear(tx.looked)
+	clear(tx.direntCache)
 	clear(tx.inline)
 	clear(tx.orphans)
 	clear(tx.xattrs)
@@ -100,7 +100,7 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	tx.state.lastTime = tx.state.timeOf(e)
 	tx.now = tx.state.lastTime
 	tx.exports, tx.handles, tx.random, tx.space = v.exports, v.handles, e.Random, nil
-	tx.ops, tx.started, tx.err, tx.clientID = tx.ops[:0], 0, nil, 0
+	tx.ops, tx.opsDone, tx.err, tx.clientID = tx.ops[:0], 0, nil, 0
 }
 
 // fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.
@@ -192,9 +192,9 @@ func (tx *Tx) ReplicatedSpace() FSStat { return tx.v.space }
 // in Apply.
 func (tx *Tx) FSStat() FSStat {
 	if tx.writable {
-		return tx.state.limited(tx.hostSpace())
+		return tx.state.applyLimit(tx.hostSpace())
 	}
-	return tx.v.state.limited(tx.hostSpace())
+	return tx.v.state.applyLimit(tx.hostSpace())
 }
 
 func (tx *Tx) hostSpace() FSStat {
@@ -242,9 +242,9 @@ type Capacity struct {
 // replicated statistics.
 func (v *Volume) SetCapacity(r Capacity) { v.capacity.Store(&r) }
 
-// changeable returns ErrROFS in a read-only Tx. A request runs in one if Program.Mutates reported
-// that it changes nothing.
-func (tx *Tx) changeable() Errno {
+// checkWritable returns ErrROFS in a read-only Tx. A request runs in one if Program.Mutates
+// reported that it changes nothing.
+func (tx *Tx) checkWritable() Errno {
 	if !tx.writable {
 		return ErrROFS
 	}

@@ -32,10 +32,10 @@ const (
 	MaxNameBytes    = 255       // NAME_MAX
 	MaxSymlinkBytes = 4096      // PATH_MAX
 	MaxFileBytes    = 1<<63 - 1 // the largest off_t, 8 EiB minus one byte; see Tx.MaxFile
-	// maxFileGrown is the maximum size to which a file may grow. It is below MaxFileBytes because a
+	// maxGrowBytes is the maximum size to which a file may grow. It is below MaxFileBytes because a
 	// sparse file needs a separate host file for every few TiB, and some requests must visit all of
 	// them.
-	maxFileGrown = 1 << 50
+	maxGrowBytes = 1 << 50
 	// maxRenameDepth is the maximum depth of the target directory when a directory is moved. The
 	// limit exists because Rename walks from there up to the root. No path of PATH_MAX bytes is
 	// that deep.
@@ -76,13 +76,13 @@ type Inode struct {
 
 	// data holds the encoded extents of a sparse file. It is valid only if mapped is set, which may
 	// not be the case for a sparse file restored from a backup.
-	data    string
-	mapped  bool
-	xattrs  xattrs
-	counted uint64 // amount included in state.used for this inode; not stored, because it is recomputed with cost on loading
+	data           string
+	mapped         bool
+	xattrs         xattrs
+	accountedBytes uint64 // amount included in state.used for this inode; not stored, because it is recomputed with cost on loading
 	// accessed is the index of the last entry that changed only Atime. Incremental backups use it
 	// to find such changes.
-	accessed uint64
+	atimeIndex uint64
 }
 
 // Cred is the identity that an operation runs as, after squashing.

@@ -28,11 +28,11 @@ func (n *Inode) cost() uint64 {
 	return inodeCost + n.Used + nameCost*n.Entries + uint64(n.xattrs.bytes)
 }
 
-// count updates the volume's usage with the current cost of n.
-func (tx *Tx) count(n *Inode) {
+// updateUsage updates the volume's usage with the current cost of n.
+func (tx *Tx) updateUsage(n *Inode) {
 	cost := n.cost()
-	tx.state.used += cost - n.counted
-	n.counted = cost
+	tx.state.used += cost - n.accountedBytes
+	n.accountedBytes = cost
 }
 
 // hasSpace reports whether the volume may grow by the given number of bytes.
@@ -90,10 +90,10 @@ func (v *Volume) Usage() (used, limit uint64) {
 	return st.used, st.limit
 }
 
-// limited applies the volume's limit, if any, to the host's statistics. The total size becomes the
-// limit, and the available space is capped at what the host has available. host.TotalBytes is 0 if
-// the host's statistics are unknown.
-func (s *state) limited(host FSStat) FSStat {
+// applyLimit applies the volume's limit, if any, to the host's statistics. The total size becomes
+// the limit, and the available space is capped at what the host has available. host.TotalBytes is 0
+// if the host's statistics are unknown.
+func (s *state) applyLimit(host FSStat) FSStat {
 	if s.limit == 0 {
 		return host
 	}

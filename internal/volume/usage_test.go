@@ -27,12 +27,12 @@ func (h *harness) setLimit(bytes uint64) {
 }
 
 // expect runs fn as an entry and fails the test unless it returns want.
-func (h *harness) expect(what string, want Errno, fn func(tx *Tx) Errno) {
+func (h *harness) expect(detail string, want Errno, fn func(tx *Tx) Errno) {
 	h.t.Helper()
 	var got Errno
 	h.do(func(tx *Tx) { got = fn(tx) })
 	if got != want {
-		h.t.Errorf("%s: %v, want %v", what, got, want)
+		h.t.Errorf("%s: %v, want %v", detail, got, want)
 	}
 }
 

@@ -28,14 +28,14 @@ type Config struct {
 	// Inodes is the cache of decoded inodes, which volumes can share. If it is nil, the volume has
 	// a private cache.
 	Inodes *Inodes
-	// Damaged, if not nil, is called whenever a read from this replica's store fails while serving
+	// OnDamage, if not nil, is called whenever a read from this replica's store fails while serving
 	// a request or creating an image, a digest or a copy. The stops argument is true if the replica
 	// cannot continue. Damaged runs on the goroutine that found the damage, so it must not block or
 	// use the volume.
-	Damaged func(err error, stops bool)
-	// Moved, if not nil, is called with the number of bytes that each Tx.Read and Tx.Write has
+	OnDamage func(err error, stops bool)
+	// OnIO, if not nil, is called with the number of bytes that each Tx.Read and Tx.Write has
 	// transferred. It must not block or use the volume.
-	Moved func(read, written int)
+	OnIO func(read, written int)
 }
 
 // Volume is one replica's copy of the state machine.
@@ -48,26 +48,26 @@ type Volume struct {
 	id       uint32
 	name     string
 	store    store.Store
-	programs []numbered
+	programs []registeredProgram
 	guard    Guard                    // the program that is a Guard, or nil
 	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
-	damaged  func(err error, stops bool)
-	moved    func(read, written int)
+	onDamage func(err error, stops bool)
+	onIO     func(read, written int)
 	failed   atomic.Bool
 
-	// applying is the lock held while an entry is applied. Any other holder therefore sees objects
+	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
 	// and metadata at the same index. It is acquired before mu.
-	applying sync.Mutex
-	copy     *Copy // the copy in progress, or nil; guarded by applying
+	applyMu sync.Mutex
+	copy    *Copy // the copy in progress, or nil; guarded by applying
 
 	// capacity is the value set by SetCapacity.
 	capacity atomic.Pointer[Capacity]
 
-	// checkpointing serializes Checkpoint and Install.
-	checkpointing sync.Mutex
+	// checkpointMu serializes Checkpoint and Install.
+	checkpointMu sync.Mutex
 
-	cachedStatus cachedStatus
-	accessed     accessed
+	cachedStatus  cachedStatus
+	pendingAtimes atimeUpdates
 
 	mu         sync.RWMutex // guards the following fields
 	valid      bool
@@ -81,7 +81,7 @@ type Volume struct {
 	cache      inodeCache
 	cuts       cuts
 	tx         Tx // transaction for the entry being applied
-	waiting    []waiting
+	waiters    []applyWaiter
 }
 
 // cachedStatus is the part of the state that can be read without taking mu. Apply holds mu during
@@ -117,16 +117,16 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // open implements Open. If restoring is set, the state is treated as valid even if it is marked
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, damaged: cfg.Damaged, moved: cfg.Moved}
-	if v.moved == nil {
-		v.moved = func(int, int) {}
+	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, onDamage: cfg.OnDamage, onIO: cfg.OnIO}
+	if v.onIO == nil {
+		v.onIO = func(int, int) {}
 	}
 	if v.cache.Inodes = cfg.Inodes; v.cache.Inodes == nil {
 		v.cache.Inodes = NewInodes(defaultInodesBytes)
 	}
 	for _, p := range cfg.Programs {
 		prog, vers := p.Number()
-		v.programs = append(v.programs, numbered{p, prog, vers})
+		v.programs = append(v.programs, registeredProgram{p, prog, vers})
 		if g, ok := p.(Guard); ok {
 			v.guard = g
 		}
@@ -327,7 +327,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	}
 	tx := v.readTx(req.Time)
 	defer v.endRead(tx)
-	tx.serves = true
+	tx.updatesAtime = true
 	tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
 	v.execute(tx, req, reply)
 	return v.reportDamage(tx.err, false)

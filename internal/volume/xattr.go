@@ -65,10 +65,10 @@ type xattrID struct {
 // xattrKey returns the key of an attribute. The key for "" is the lowest key of an inode.
 func xattrKey(ino Ino, name string) []byte { return append(key9(prefixXattr, uint64(ino)), name...) }
 
-// withXattrs checks that the caller has the permissions in want on the extended attributes of n,
-// and returns the current version of n. As in Linux, only files and directories have extended
+// checkXattrAccess checks that the caller has the permissions in want on the extended attributes of
+// n, and returns the current version of n. As in Linux, only files and directories have extended
 // attributes. On a sticky directory, which many users may write to, only the owner may set them.
-func (tx *Tx) withXattrs(c *Cred, n *Inode, want uint32) (*Inode, Errno) {
+func (tx *Tx) checkXattrAccess(c *Cred, n *Inode, want uint32) (*Inode, Errno) {
 	n, errno := tx.current(n)
 	if errno != OK {
 		return nil, errno
@@ -81,12 +81,12 @@ func (tx *Tx) withXattrs(c *Cred, n *Inode, want uint32) (*Inode, Errno) {
 	case n.Type != TypeFile && n.Type != TypeDir:
 		return nil, ErrNoXattr
 	}
-	return n, permitted(c, n, want)
+	return n, checkPerm(c, n, want)
 }
 
 // Xattr returns an extended attribute.
 func (tx *Tx) Xattr(c *Cred, n *Inode, name string) ([]byte, Errno) {
-	n, errno := tx.withXattrs(c, n, permRead)
+	n, errno := tx.checkXattrAccess(c, n, permRead)
 	if errno != OK {
 		return nil, errno
 	}
@@ -116,7 +116,7 @@ func (tx *Tx) xattr(n *Inode, name string) (value []byte, found bool, errno Errn
 
 // Xattrs returns the names of a file's extended attributes, in order.
 func (tx *Tx) Xattrs(c *Cred, n *Inode) ([]string, Errno) {
-	n, errno := tx.withXattrs(c, n, permRead)
+	n, errno := tx.checkXattrAccess(c, n, permRead)
 	switch errno {
 	case OK:
 		return tx.xattrNames(n)
@@ -151,10 +151,10 @@ func (tx *Tx) xattrNames(n *Inode) (names []string, errno Errno) {
 
 // SetXattr sets an extended attribute.
 func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrMode) (*Inode, Errno) {
-	if errno := tx.changeable(); errno != OK {
+	if errno := tx.checkWritable(); errno != OK {
 		return nil, errno
 	}
-	n, errno := tx.withXattrs(c, n, permWrite)
+	n, errno := tx.checkXattrAccess(c, n, permWrite)
 	switch {
 	case errno != OK:
 		return nil, errno
@@ -197,10 +197,10 @@ func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrM
 
 // RemoveXattr removes an extended attribute.
 func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
-	if errno := tx.changeable(); errno != OK {
+	if errno := tx.checkWritable(); errno != OK {
 		return nil, errno
 	}
-	n, errno := tx.withXattrs(c, n, permWrite)
+	n, errno := tx.checkXattrAccess(c, n, permWrite)
 	if errno != OK {
 		return nil, errno
 	}

@@ -120,7 +120,7 @@ func (p *drbdPair) awaitRuns(on string) {
 
 func (p *drbdPair) awaitAble(name string) {
 	p.t.Helper()
-	p.await(name+" could take over", func(g *api.GroupStatus) bool { return slices.Contains(g.Able, name) })
+	p.await(name+" could take over", func(g *api.GroupStatus) bool { return slices.Contains(g.EligibleNodes, name) })
 }
 
 // createGroup creates the group "disk", with the given resources after DRBD and its file system,

@@ -10,9 +10,9 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// TestNamesakes makes two machines with the same host name use a volume. The second waits for as
-// long as the first is present, and the status names both.
-func TestNamesakes(t *testing.T) {
+// TestDuplicateOwners makes two machines with the same host name use a volume. The second waits for
+// as long as the first is present, and the status names both.
+func TestDuplicateOwners(t *testing.T) {
 	l := newLab(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1}, 2)
 	var addresses []string

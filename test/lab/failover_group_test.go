@@ -364,7 +364,7 @@ func (m *groupMachines) awaitEligible(at, n *Node) {
 	for ctx.Err() == nil {
 		var all []api.GroupStatus
 		out, err := at.Holdfast(ctx, "group", "list", "-o", "json")
-		if err == nil && json.Unmarshal([]byte(out), &all) == nil && len(all) == 1 && slices.Contains(all[0].Able, n.Name) {
+		if err == nil && json.Unmarshal([]byte(out), &all) == nil && len(all) == 1 && slices.Contains(all[0].EligibleNodes, n.Name) {
 			return
 		}
 		wait.Pause(ctx, 200*time.Millisecond)

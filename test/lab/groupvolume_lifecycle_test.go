@@ -102,7 +102,7 @@ func TestGroupVolumeHalfUpgraded(t *testing.T) {
 	goTo := func(n *Node, do func()) {
 		t.Helper()
 		command(t, p.a, "group", "retry", "disk")
-		p.awaitStatus(n, func(s *api.Status) bool { return len(s.Groups[0].Able) == 2 })
+		p.awaitStatus(n, func(s *api.Status) bool { return len(s.Groups[0].EligibleNodes) == 2 })
 		began := time.Now()
 		do()
 		p.awaitGroup(api.GroupRunning, n)

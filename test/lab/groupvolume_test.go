@@ -242,7 +242,7 @@ func TestGroupVolumeFaults(t *testing.T) {
 		command(t, p.a, "standby", "a", "--force", "--no-wait")
 		p.await(p.a.Process, func() bool { return !strings.Contains(p.shell(p.a, "ip -o address"), clusterAddr+"/") })
 		command(t, p.a, "export", "add", "own", "/more", "--client", client)
-		p.awaitStatus(p.a, func(s *api.Status) bool { return len(s.Volumes[1].Published) == 2 })
+		p.awaitStatus(p.a, func(s *api.Status) bool { return len(s.Volumes[1].PublishedExports) == 2 })
 		unharmed()
 		p.awaitGroup(api.GroupStopping, p.a)
 		thaw()

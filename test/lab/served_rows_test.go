@@ -126,9 +126,9 @@ func onAll[T any](all []T, do func(T) (heal func() error, err error)) (func() er
 	return heal, nil
 }
 
-func freeze(who ...role) begin {
+func freeze(roles ...role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		return onAll(who, func(r role) (func() error, error) { return r(s).Disk.Thaw, r(s).Disk.Freeze() })
+		return onAll(roles, func(r role) (func() error, error) { return r(s).Disk.Thaw, r(s).Disk.Freeze() })
 	}
 }
 
@@ -152,30 +152,30 @@ func endHung(sig syscall.Signal) begin {
 	}
 }
 
-func crawl(who role) begin {
+func crawl(roles role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		return who(s).Disk.Crawl(500 * time.Millisecond), nil
+		return roles(s).Disk.Crawl(500 * time.Millisecond), nil
 	}
 }
 
 // ports picks ports of the bridges.
 type ports = func(s *scene) []string
 
-func clientPorts(who ...role) ports {
+func clientPorts(roles ...role) ports {
 	return func(s *scene) (all []string) {
-		for _, r := range who {
+		for _, r := range roles {
 			all = append(all, r(s).Name)
 		}
 		return all
 	}
 }
 
-func peerPorts(who role) ports {
-	return func(s *scene) []string { return []string{who(s).PeerPort} }
+func peerPorts(roles role) ports {
+	return func(s *scene) []string { return []string{roles(s).PeerPort} }
 }
 
-func allPorts(who role) ports {
-	return func(s *scene) []string { return []string{who(s).Name, who(s).PeerPort} }
+func allPorts(roles role) ports {
+	return func(s *scene) []string { return []string{roles(s).Name, roles(s).PeerPort} }
 }
 
 func down(which ports) begin {
@@ -201,12 +201,12 @@ func replug(which ports) begin {
 
 // firewall drops traffic to the volume's port, like a firewall that was reconfigured without that
 // port.
-func firewall(who ...role) begin { return firewallFor("", who...) }
+func firewall(roles ...role) begin { return firewallFor("", roles...) }
 
 // firewallFor is like firewall, but only for packets that satisfy match, which is in nft syntax.
-func firewallFor(match string, who ...role) begin {
+func firewallFor(match string, roles ...role) begin {
 	return func(_ context.Context, s *scene) (func() error, error) {
-		return onAll(who, func(r role) (func() error, error) {
+		return onAll(roles, func(r role) (func() error, error) {
 			nft := func(command string) error { return run("ip", "netns", "exec", r(s).netns, "nft", command) }
 			return func() error { return nft("delete table inet firewall") }, nft("add table inet firewall; " +
 				"add chain inet firewall input { type filter hook input priority 0; }; " +

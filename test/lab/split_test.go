@@ -59,7 +59,9 @@ func (m *groupMachines) switchedOff(n *Node) bool {
 func isRedundant(s *api.Status) bool {
 	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Quorum.Voters) == len(s.Nodes) &&
 		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || len(g.Able) < len(s.Nodes) })
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool {
+			return g.State != api.GroupRunning || len(g.EligibleNodes) < len(s.Nodes)
+		})
 }
 
 // isAlone reports whether one node is the only voter and runs all groups.

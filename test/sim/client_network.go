@@ -78,7 +78,7 @@ type clientPathState struct {
 	obstacles   peerreport.Obstacles
 	since       int64 // when it started serving; 0 while not serving
 	doubtful    int64 // since when the clients' presence has been uncertain; 0 if it is certain
-	reluctant   bool
+	lowPriority bool
 }
 
 // These timings match package node.
@@ -125,12 +125,12 @@ func (l *serverProcess) probeClientNetwork() {
 	} else if len(self.Reached)+len(self.Doubtful) == 0 {
 		a.obstacles |= peerreport.ObstacleAlone
 	}
-	reluctant := a.obstacles != 0
+	lowPriority := a.obstacles != 0
 	l.sendReport()
 	l.turn(func(member *core.Core, _ int64) {
-		if reluctant != a.reluctant {
-			a.reluctant = reluctant
-			member.SetLowPriority(reluctant || n.marked)
+		if lowPriority != a.lowPriority {
+			a.lowPriority = lowPriority
+			member.SetLowPriority(lowPriority || n.marked)
 		}
 	})
 	l.observe(&self)

@@ -273,7 +273,7 @@ func (l *serverProcess) callBack(r *locks.Recall) {
 
 // delegationMutant is a program that ignores delegations (IgnoreDelegations), ignores them for some
 // entries after a takeover (ForgetDelegations), or reports a file's size without asking the client
-// that may have changed it (AskNobody).
+// that may have changed it (SkipInquiries).
 type delegationMutant struct {
 	volume.Program
 	w *World
@@ -281,7 +281,7 @@ type delegationMutant struct {
 }
 
 func (h delegationMutant) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
-	if h.w.cfg.Mutation == AskNobody {
+	if h.w.cfg.Mutation == SkipInquiries {
 		return n, volume.OK
 	}
 	return h.Guard.ClientView(tx, n)

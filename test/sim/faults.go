@@ -160,7 +160,7 @@ func (w *World) strike() {
 	if !w.chaos {
 		return
 	}
-	if left := w.idleRemaining(lullOfFaults); left > 0 {
+	if left := w.idleRemaining(idleFaults); left > 0 {
 		w.after(left, w.strike)
 		return
 	}

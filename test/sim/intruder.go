@@ -17,7 +17,7 @@ var intruders = netip.MustParsePrefix("203.0.113.0/24")
 // rulesOf returns the access rules for a client, which may use one export.
 func (w *World) rulesOf(rules []volume.Rule) func(netip.AddrPort) []volume.Rule {
 	return func(client netip.AddrPort) []volume.Rule {
-		if intruders.Contains(client.Addr()) && w.cfg.Mutation != LetStrangersIn {
+		if intruders.Contains(client.Addr()) && w.cfg.Mutation != AdmitUnlistedClients {
 			return nil
 		}
 		return rules

@@ -55,14 +55,14 @@ const (
 	LocksApart
 	// LoseFile treats a file that could not be created as written.
 	LoseFile
-	// LetStrangersIn grants client access to machines that no export allows.
-	LetStrangersIn
+	// AdmitUnlistedClients grants client access to machines that no export allows.
+	AdmitUnlistedClients
 	// IgnoreDelegations allows changes to files that are delegated to clients.
 	IgnoreDelegations
 	// ForgetDelegations does the same for a while after a new leader takes over.
 	ForgetDelegations
-	// AskNobody reports a file's size without asking the client that may have changed it.
-	AskNobody
+	// SkipInquiries reports a file's size without asking the client that may have changed it.
+	SkipInquiries
 	// EndlessLogs lets each volume on a shared disk retain as much log as it would on its own disk.
 	EndlessLogs
 	// GrowOnFullDisk lets files grow on a full disk.

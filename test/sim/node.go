@@ -267,7 +267,7 @@ func (l *serverProcess) begin() (err error) {
 	if err := n.w.format(n.store); err != nil {
 		return err
 	}
-	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Programs: programs, Damaged: l.metDamage})
+	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Programs: programs, OnDamage: l.metDamage})
 	if err != nil {
 		return err
 	}
@@ -300,7 +300,7 @@ func (w *World) programs(p4 *nfs4.Program) []volume.Program {
 		locks = w.nfs4Server()
 	}
 	all := []volume.Program{p4, p3, mount.New(nil), nlm.New(p3, locks.LockManager())}
-	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations || m == AskNobody {
+	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations || m == SkipInquiries {
 		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}
 	return all

@@ -143,7 +143,7 @@ func (l *serverProcess) metDamage(_ error, stops bool) {
 // priority.
 func (l *serverProcess) mark(damaged bool) {
 	l.n.marked = damaged
-	l.turn(func(member *core.Core, _ int64) { member.SetLowPriority(damaged || l.clientPathState.reluctant) })
+	l.turn(func(member *core.Core, _ int64) { member.SetLowPriority(damaged || l.clientPathState.lowPriority) })
 }
 
 // asideRetry is how long a leader with a damaged replica waits before it retries the transfer.

@@ -321,7 +321,7 @@ func (l *serverProcess) watchRequests() {
 	}
 	sv, now := &l.serve, l.n.clock()
 	sv.stall = sv.watch.Sample(now, l.phase() == serving.Serving && l.manual.Core.Serving(now), l.turns.Len() > 0)
-	if sv.stall.Waits() > 0 {
+	if sv.stall.StalledFor() > 0 {
 		l.place()
 	}
 }

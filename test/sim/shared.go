@@ -455,12 +455,12 @@ func (l *serverProcess) awaitSpace(entries []raftpb.Entry) error {
 		l.diskShare.margin.Applied(len(e.Data) * diskScale)
 	}
 	select {
-	case <-l.diskShare.margin.Crossed:
+	case <-l.diskShare.margin.CheckDue:
 		l.after(0, l.watchSpace)
 	default:
 	}
 	for !d.room(bytes, files) {
-		if err := l.diskShare.waiter.Refused(errFull); err != nil {
+		if err := l.diskShare.waiter.HandleRefusal(errFull); err != nil {
 			return err
 		}
 	}

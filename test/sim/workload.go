@@ -226,7 +226,7 @@ func (p *process) think() {
 // proceed runs the next operation, unless the workload has ended or is in an idle period.
 func (p *process) proceed() {
 	w := p.c.w
-	switch left := w.idleRemaining(lullOfClients); {
+	switch left := w.idleRemaining(idleClients); {
 	case !w.working:
 		p.c.busy--
 	case left > 0:

@@ -174,7 +174,7 @@ func (w *World) init() {
 	if w.cfg.Duration == 0 {
 		w.cfg.Duration = 6 * time.Second
 	}
-	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(lullChance)
+	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(idleChance)
 	w.byID, w.vague = map[uint64]*node{}, map[uint32]bool{}
 	kind := w.drawKind() // depends on whether the number of nodes was specified
 	if w.cfg.Nodes == 0 {
@@ -196,7 +196,7 @@ func (w *World) init() {
 		w.oracle.beginReference()
 	}
 	w.net.init(w)
-	w.intruder = w.stream("stranger")
+	w.intruder = w.stream("intruder")
 	w.populate()
 }
 

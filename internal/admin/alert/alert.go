@@ -54,9 +54,9 @@ type view struct {
 	alerts []api.Alert
 }
 
-// Judge returns the alerts, worst first, and the verdict. It depends only on the status and ignores
-// the status's Alerts and Verdict fields.
-func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
+// Evaluate returns the alerts, worst first, and the verdict. It depends only on the status and
+// ignores the status's Alerts and Verdict fields.
+func Evaluate(s *api.Status) ([]api.Alert, api.Verdict) {
 	v := &view{Status: s, isolated: isIsolated(s)}
 	for i := range rules {
 		r := &rules[i]
@@ -85,17 +85,17 @@ func Judge(s *api.Status) ([]api.Alert, api.Verdict) {
 
 // Fill stores the result of Judge in the status.
 func Fill(s *api.Status) {
-	s.Alerts, s.Verdict = Judge(s)
+	s.Alerts, s.Verdict = Evaluate(s)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
 		v.Down = slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Volume == v.Name && a.Severity == api.SeverityDown })
 	}
-	s.Warnings, s.Removed = nil, ""
+	s.Warnings, s.RemovalNotice = nil, ""
 	for i := range s.Alerts {
 		s.Warnings = append(s.Warnings, strings.TrimSuffix(s.Alerts[i].String()+". "+s.Alerts[i].Detail, ". "))
 	}
 	if s.Verdict.Severity == api.SeverityRemoved {
-		s.Removed = s.Warnings[0]
+		s.RemovalNotice = s.Warnings[0]
 	}
 }
 

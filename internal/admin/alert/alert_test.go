@@ -61,7 +61,7 @@ func silence(s *api.Status, names ...string) {
 // leaderlessFor leaves the first volume without a leader for d.
 func leaderlessFor(s *api.Status, d time.Duration) {
 	v := &s.Volumes[0]
-	v.Role, v.Leader, v.Serving, v.Safety, v.Replicas, v.Unserved = "follower", "", false, api.SafetyDown, nil, d
+	v.Role, v.Leader, v.Serving, v.Safety, v.Replicas, v.UnservedFor = "follower", "", false, api.SafetyDown, nil, d
 }
 
 // state sets the states of nodes b, c and w.
@@ -139,36 +139,36 @@ var examples = []struct {
 			s.Volumes[0].Leader, s.Volumes[0].Safety = "c", api.SafetyUnknown
 		},
 		func(s *api.Status) { s.Volumes[0].Leader = "c" }, "between nodes a and c"},
-	{"requests-wait", func(s *api.Status) { s.Volumes[0].Waiting = time.Minute }, func(s *api.Status) { s.Volumes[0].Waiting = 900 * time.Millisecond }, "1 min"},
+	{"requests-wait", func(s *api.Status) { s.Volumes[0].WaitingFor = time.Minute }, func(s *api.Status) { s.Volumes[0].WaitingFor = 900 * time.Millisecond }, "1 min"},
 	{"address-lost",
 		func(s *api.Status) { s.Volumes[0].AddressProblem = "eth1 is down" },
 		func(s *api.Status) {
-			s.Volumes[0].AddressProblem, s.Volumes[0].AddressGone = "it is about to be taken", time.Second
+			s.Volumes[0].AddressProblem, s.Volumes[0].AddressGoneFor = "it is about to be taken", time.Second
 		}, "eth1 is down"},
 	{"address-unanswered",
 		func(s *api.Status) {
-			s.Volumes[0].Answers = []api.Answer{{By: "b", Address: "10.0.0.50:2049", For: time.Minute, Detail: "no route"}}
+			s.Volumes[0].Probes = []api.Answer{{By: "b", Address: "10.0.0.50:2049", For: time.Minute, Detail: "no route"}}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Minute}, {By: "c", OK: true}}
+			s.Volumes[0].Probes = []api.Answer{{By: "b", For: time.Minute}, {By: "c", OK: true}}
 		}, "no route"},
 	{"address-unanswered", // the new leader does not respond either, and has only been probed briefly
 		func(s *api.Status) {
-			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second, Never: true}, {By: "c", For: time.Minute}}
+			s.Volumes[0].Probes = []api.Answer{{By: "b", For: time.Second, NeverResponded: true}, {By: "c", For: time.Minute}}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Answers = []api.Answer{{By: "b", For: time.Second}, {By: "c", For: time.Minute}}
+			s.Volumes[0].Probes = []api.Answer{{By: "b", For: time.Second}, {By: "c", For: time.Minute}}
 		}, "probes from node c"},
 	{"address-unanswered", // the previous leader did not respond either
-		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}} },
+		func(s *api.Status) { s.Volumes[0].Probes = []api.Answer{{By: "a", For: time.Minute}} },
 		func(s *api.Status) {
-			s.Volumes[0].Answers = []api.Answer{{By: "a", For: time.Minute}, {By: "b", OK: true}}
+			s.Volumes[0].Probes = []api.Answer{{By: "a", For: time.Minute}, {By: "b", OK: true}}
 		}, "before node a took over"},
 	{"address-unanswered", // clients are served
 		func(s *api.Status) {
-			s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}, {By: "b", For: time.Minute}}
+			s.Volumes[0].Probes = []api.Answer{{By: "a", OK: true}, {By: "b", For: time.Minute}}
 		},
-		func(s *api.Status) { s.Volumes[0].Answers = []api.Answer{{By: "a", OK: true}} }, "connected clients are served"},
+		func(s *api.Status) { s.Volumes[0].Probes = []api.Answer{{By: "a", OK: true}} }, "connected clients are served"},
 	{"address-shared",
 		func(s *api.Status) {
 			s.Volumes[0].Addresses = []api.AddressStatus{{Address: "10.0.0.50:2049", Rival: "02:00:00:00:00:66"}}
@@ -238,11 +238,11 @@ var examples = []struct {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNames, Node: "c", For: time.Second}}
 		}, "of node c"},
 	{"volume-full", func(s *api.Status) {
-		s.Volumes[0].Space, s.Volumes[0].UsedBytes = api.SpaceStatus{Full: true, Low: []string{"b"}}, 5<<20
+		s.Volumes[0].Space, s.Volumes[0].UsedBytes = api.SpaceStatus{Full: true, LowNodes: []string{"b"}}, 5<<20
 	}, nil, "uses 5 MiB, and `du -x` shows the rest. Until there is space, `systemctl stop holdfast`"},
 	{"volume-full", func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} }, nil, "the disk of node b is full"},
 	{"volume-full", func(s *api.Status) {
-		s.Volumes[0].Space = api.SpaceStatus{Full: true, Low: []string{"b", "c"}, FewInodes: []string{"c"}}
+		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
 	}, nil, "node c is low on inodes"},
 	{"nearly-full",
 		func(s *api.Status) {
@@ -301,32 +301,32 @@ var examples = []struct {
 	{"certificate-expiring", func(s *api.Status) { s.Nodes[1].Expires = s.Time.AddDate(0, 0, 7) }, nil, "2026-07-08"},
 	{"clients-refused",
 		func(s *api.Status) {
-			s.Volumes[0].Refused = []api.Refused{{Limit: "opens", Setting: api.SettingClientState, Address: "10.0.0.7", Times: 3, Last: s.Time}}
+			s.Volumes[0].Refusals = []api.Refusal{{Limit: "opens", Setting: api.SettingClientState, Address: "10.0.0.7", Times: 3, Last: s.Time}}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].Refused = []api.Refused{{Limit: "opens", Address: "10.0.0.7", Times: 3, Last: s.Time.Add(-time.Hour)}}
+			s.Volumes[0].Refusals = []api.Refusal{{Limit: "opens", Address: "10.0.0.7", Times: 3, Last: s.Time.Add(-time.Hour)}}
 		}, "opens"},
 	{"clients-refused",
 		func(s *api.Status) {
-			s.Volumes[0].Refused = []api.Refused{{Limit: "waits for locks", Address: "10.0.0.7", Times: 3, Last: s.Time}}
+			s.Volumes[0].Refusals = []api.Refusal{{Limit: "waits for locks", Address: "10.0.0.7", Times: 3, Last: s.Time}}
 		}, nil, "mount with NFSv4"},
 	{"clients-refused",
 		func(s *api.Status) {
-			s.Volumes[0].Refused = []api.Refused{{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time}}
+			s.Volumes[0].Refusals = []api.Refusal{{Limit: "connections", Setting: api.SettingConnections, Address: "10.0.0.7", Times: 3, Last: s.Time}}
 		}, nil, "`limits.connections`"},
 	{"duplicate-client-name",
 		func(s *api.Status) {
-			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time}}
+			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Reconnects: 3, Last: s.Time}}
 		},
 		func(s *api.Status) {
-			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Returns: 3, Last: s.Time.Add(-time.Hour)}}
+			s.Volumes[0].DuplicateOwners = []api.DuplicateOwners{{Name: "web", Addresses: []string{"10.0.0.7", "10.0.0.8"}, Reconnects: 3, Last: s.Time.Add(-time.Hour)}}
 		}, "clients at 10.0.0.7 and 10.0.0.8 use the same name (\"web\")"},
 	{"group-stopped",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaiting, Down: time.Second, Stuck: true, Plan: "no node can run it"}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupWaiting, DownFor: time.Second, Stuck: true, Plan: "no node can run it"}}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, Down: time.Second}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, DownFor: time.Second}}
 		}, "no node can run it"},
 	{"group-unguarded",
 		func(s *api.Status) {
@@ -337,7 +337,7 @@ var examples = []struct {
 		}, "softdog"},
 	{"group-fence",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing, Fencing: "no route to host"}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing, FencingProblem: "no route to host"}}
 		},
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing}}
@@ -351,10 +351,10 @@ var examples = []struct {
 		}, "holdfast group retry web"},
 	{"group-alone",
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a"}}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a"}}}
 		},
 		func(s *api.Status) {
-			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
 		}, "holdfast explain web"},
 	{"near-limit", func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 96 }, func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 95 }, "resize main"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
@@ -364,10 +364,10 @@ var examples = []struct {
 		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", Node: "a", State: api.GroupStarting}} },
 		func(s *api.Status) { s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupOff}} }, "Check again shortly"},
 	{"group-stopped", // the plan of a group that is starting only explains its placement
-		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", Down: time.Hour, Plan: "no node is preferred to a"}),
-		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", Down: time.Minute, Plan: "no node is preferred to a"}), "still starting on node a. Wait, or check `journalctl -u holdfast-groups` on node a. $"},
-	{"group-stopped", onGroup(api.GroupStatus{State: api.GroupSilent, Node: "b", Down: time.Minute, Stuck: true, Plan: "why"}), nil, "confirm-off b"},
-	{"volume-down", onGroup(api.GroupStatus{State: api.GroupWaiting, Down: time.Minute, Stuck: true, Plan: "why"}), nil, "group web is not running. Start node b. why"},
+		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", DownFor: time.Hour, Plan: "no node is preferred to a"}),
+		onGroup(api.GroupStatus{State: api.GroupStarting, Node: "a", DownFor: time.Minute, Plan: "no node is preferred to a"}), "still starting on node a. Wait, or check `journalctl -u holdfast-groups` on node a. $"},
+	{"group-stopped", onGroup(api.GroupStatus{State: api.GroupSilent, Node: "b", DownFor: time.Minute, Stuck: true, Plan: "why"}), nil, "confirm-off b"},
+	{"volume-down", onGroup(api.GroupStatus{State: api.GroupWaiting, DownFor: time.Minute, Stuck: true, Plan: "why"}), nil, "group web is not running. Start node b. why"},
 	{"volume-weak", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSuccessor, Node: "a", Detail: "why"}}
 	}, nil, "stops if node a fails"},
@@ -401,7 +401,7 @@ func TestVerdictDoesNotOverstate(t *testing.T) {
 	for _, e := range examples {
 		s := healthy()
 		e.is(s)
-		alerts, verdict := Judge(s)
+		alerts, verdict := Evaluate(s)
 		benign := !slices.ContainsFunc(alerts, func(a api.Alert) bool {
 			return !rules[slices.IndexFunc(rules, func(r Rule) bool { return r.Code == a.Code })].Benign
 		})
@@ -428,7 +428,7 @@ func ptr[T any](v T) *T { return &v }
 
 // TestRules checks that every rule has an example and that the table's message matches the alert.
 func TestRules(t *testing.T) {
-	if alerts, verdict := Judge(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
+	if alerts, verdict := Evaluate(healthy()); len(alerts) > 0 || verdict.Severity != api.SeverityOK {
 		t.Fatalf("nothing is wrong: %+v, %v", alerts, verdict)
 	}
 	left := map[string]*Rule{} // rules without an example
@@ -445,7 +445,7 @@ func TestRules(t *testing.T) {
 			find := func(change func(s *api.Status)) *api.Alert {
 				s := healthy()
 				change(s)
-				alerts, verdict := Judge(s)
+				alerts, verdict := Evaluate(s)
 				if len(alerts) > 0 && verdict.Severity != alerts[0].Severity {
 					t.Errorf("the verdict is %v, and the worst alert %+v", verdict, alerts[0])
 				}
@@ -489,9 +489,9 @@ func TestFullDisks(t *testing.T) {
 	} {
 		s := healthy()
 		v := volume("main", len(tt.members), tt.members...)
-		v.Space = api.SpaceStatus{Full: true, Low: tt.low}
+		v.Space = api.SpaceStatus{Full: true, LowNodes: tt.low}
 		s.Volumes = []api.VolumeStatus{v}
-		alerts, verdict := Judge(s)
+		alerts, verdict := Evaluate(s)
 		if i := slices.IndexFunc(alerts, func(a api.Alert) bool { return a.Code == codeFull }); i < 0 || strings.Contains(alerts[i].Detail, "stop holdfast") != tt.stop {
 			t.Errorf("%v of %v: %+v", tt.low, tt.members, alerts)
 		}
@@ -507,7 +507,7 @@ func TestDuplicateReports(t *testing.T) {
 	for i := range 2 {
 		s.Nodes[i].Faults = []api.Fault{{Kind: api.FaultReturned, Node: s.Nodes[i].Name, Peer: "x", Detail: "10.0.0.19:7420"}}
 	}
-	if alerts, _ := Judge(s); len(alerts) != 1 {
+	if alerts, _ := Evaluate(s); len(alerts) != 1 {
 		t.Errorf("%+v", alerts)
 	}
 }
@@ -518,20 +518,20 @@ func TestSeveralAddresses(t *testing.T) {
 	one, two := "10.0.0.50:2049", "10.1.0.50:2049"
 	for want, change := range map[string]func(v *api.VolumeStatus){
 		"": func(v *api.VolumeStatus) {
-			v.Answers = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}, {Address: two, OK: true}}
+			v.Probes = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}, {Address: two, OK: true}}
 		},
 		"10.1.0.50:2049 (eth1 is down)": func(v *api.VolumeStatus) {
-			v.Addresses[1].Problem, v.Addresses[1].Gone = "eth1 is down", time.Minute
+			v.Addresses[1].Problem, v.Addresses[1].GoneFor = "eth1 is down", time.Minute
 		},
 		"its address 10.1.0.50:2049 is not responding": func(v *api.VolumeStatus) {
-			v.Answers = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}}
+			v.Probes = []api.Answer{{Address: one, OK: true}, {Address: two, For: time.Minute}}
 		},
 	} {
 		s := healthy()
 		s.Volumes[0].Addresses = []api.AddressStatus{{Address: one}, {Address: two}}
 		change(&s.Volumes[0])
 		var texts []string
-		alerts, _ := Judge(s)
+		alerts, _ := Evaluate(s)
 		for i := range alerts {
 			texts = append(texts, alerts[i].String()+". "+alerts[i].Detail)
 		}
@@ -611,13 +611,13 @@ func withLongReasons(s *api.Status) {
 		v := &s.Volumes[i]
 		faults(v.Faults)
 		long(&v.AddressProblem)
-		for k := range v.Answers {
-			long(&v.Answers[k].Detail)
+		for k := range v.Probes {
+			long(&v.Probes[k].Detail)
 		}
 	}
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		for _, reason := range []*string{&g.Plan, &g.Problem, &g.Fencing, &g.Unguarded} {
+		for _, reason := range []*string{&g.Plan, &g.Problem, &g.FencingProblem, &g.WatchdogProblem} {
 			long(reason)
 		}
 		for k := range g.Failures {
@@ -635,7 +635,7 @@ func TestAlertsAreShort(t *testing.T) {
 		s := healthy()
 		e.is(s)
 		withLongReasons(s)
-		alerts, _ := Judge(s)
+		alerts, _ := Evaluate(s)
 		for _, a := range alerts {
 			for _, sentence := range []string{a.Text, a.Remedy} {
 				if sentence == "" || len(sentence) > most || chain.MatchString(sentence) {

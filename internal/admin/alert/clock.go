@@ -52,12 +52,12 @@ func majorityClock(all []wallClock) (right wallClock, wrong []wallClock, ok bool
 	}
 	sorted := slices.SortedStableFunc(slices.Values(all), func(a, b wallClock) int { return cmp.Compare(a.offset, b.offset) })
 	right = sorted[(len(sorted)-1)/2] // any agreeing majority must include the median
-	wrong = others(all, right)
+	wrong = differingClocks(all, right)
 	return right, wrong, 2*(len(all)-len(wrong)) > len(all)
 }
 
-// others returns the clocks that differ from the given clock.
-func others(all []wallClock, from wallClock) []wallClock {
+// differingClocks returns the clocks that differ from the given clock.
+func differingClocks(all []wallClock, from wallClock) []wallClock {
 	var differ []wallClock
 	for _, c := range all {
 		if c.differs(from, doctor.ClockWarning) {
@@ -84,7 +84,7 @@ func clocksDiffer(s *view, found func(api.Alert)) {
 	beside := "most nodes"
 	if !ok {
 		right = wallClock{node: s.Node}
-		wrong, beside = others(all, right), "node "+s.Node+" (either may be wrong)"
+		wrong, beside = differingClocks(all, right), "node "+s.Node+" (either may be wrong)"
 	}
 	for _, c := range wrong {
 		found(api.Alert{

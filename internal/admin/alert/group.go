@@ -53,11 +53,11 @@ func groupCause(g *api.GroupStatus) string {
 func groupStopped(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		a := api.Alert{Group: g.Name, Node: g.Node, For: g.Down, Text: "failover group " + g.Name + " is not running", Remedy: s.groupRemedy(g), Detail: groupCause(g)}
+		a := api.Alert{Group: g.Name, Node: g.Node, For: g.DownFor, Text: "failover group " + g.Name + " is not running", Remedy: s.groupRemedy(g), Detail: groupCause(g)}
 		switch {
 		case g.State == api.GroupUnknown && g.Node != "" && s.Quorum.Leaderless > 0 && !s.isolated:
 			a.For, a.Text = s.Quorum.Leaderless, a.Text+" because the cluster has no leader"
-		case g.Down == 0, g.State == api.GroupStarting && inTransition(g) && g.Down < groupStartGrace:
+		case g.DownFor == 0, g.State == api.GroupStarting && inTransition(g) && g.DownFor < groupStartGrace:
 			continue
 		case g.Stuck:
 			a.For, a.Detail = 0, cmp.Or(g.Problem, g.Plan) // it will not recover automatically
@@ -97,7 +97,7 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 		}
 		found(api.Alert{
 			Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " has no watchdog on node " + g.Node + ", so it cannot fail over automatically",
-			Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + g.Name + "`", Detail: g.Unguarded,
+			Remedy: "Run `modprobe softdog` there, then restart the group with `holdfast move " + g.Name + "`", Detail: g.WatchdogProblem,
 		})
 	}
 }
@@ -106,11 +106,11 @@ func groupUnguarded(s *view, found func(api.Alert)) {
 func groupFence(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		for _, f := range g.Unfenceable {
+		for _, f := range g.UnfenceableNodes {
 			found(api.Alert{Group: g.Name, Node: f.Node, Text: "no other node can use the fencing device of node " + f.Node + ", a candidate for failover group " + g.Name, Remedy: explain(f.Node), Detail: f.Why})
 		}
-		if g.Fencing != "" {
-			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: explain(g.Node), Detail: g.Fencing})
+		if g.FencingProblem != "" {
+			found(api.Alert{Group: g.Name, Node: g.Node, Text: "no other node can use the fencing device of node " + g.Node + ", which runs failover group " + g.Name, Remedy: explain(g.Node), Detail: g.FencingProblem})
 		}
 	}
 }

@@ -130,14 +130,14 @@ var diskSlow = eachNodeFault(api.FaultDiskSlow, func(f *api.Fault) api.Alert {
 	}
 })
 
-var exhausted = eachNodeFault(api.FaultExhausted, func(f *api.Fault) api.Alert {
+var resourcesExhausted = eachNodeFault(api.FaultExhausted, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " is out of file descriptors or kernel memory, so its storage is stalled",
 		Remedy: "Raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
 	}
 })
 
-var crowded = eachNodeFault(api.FaultCrowded, func(f *api.Fault) api.Alert {
+var tooManyVolumes = eachNodeFault(api.FaultCrowded, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " has " + f.Detail + ", so failover may be slow",
 		Remedy: "Spread the volumes over more nodes, or merge them into one volume with several exports",
@@ -152,7 +152,7 @@ var kernelLockServices = eachNodeFault(api.FaultLockers, func(f *api.Fault) api.
 	}
 })
 
-var returned = eachNodeFault(api.FaultReturned, func(f *api.Fault) api.Alert {
+var removedNodeReturned = eachNodeFault(api.FaultReturned, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Peer + ", which was removed by `holdfast recover`, is running again at " + f.Detail,
 		Remedy: "Stop holdfast there immediately, because it may be serving clients",

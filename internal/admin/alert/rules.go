@@ -208,7 +208,7 @@ var rules = []Rule{
 		Action:  "add a witness, a third node or [fencing devices](../how-to/set-up-a-pair.md)",
 	},
 	{
-		Code: "node-returned", Severity: api.SeverityRisk, find: returned,
+		Code: "node-returned", Severity: api.SeverityRisk, find: removedNodeReturned,
 		Message: "node X, which was removed by `holdfast recover`, is running again",
 		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, they serve clients at the same addresses",
 		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [recovery](../how-to/recover.md))",
@@ -245,7 +245,7 @@ var rules = []Rule{
 		Action:  "assign that address to the machine, or [configure the node](../how-to/add-and-remove-nodes.md#change-a-nodes-address) with its actual address",
 	},
 	{
-		Code: "exhausted", Severity: api.SeverityAttention, find: exhausted,
+		Code: "exhausted", Severity: api.SeverityAttention, find: resourcesExhausted,
 		Message: "node X is out of file descriptors or kernel memory",
 		Meaning: "its copies stall as they would on a slow disk, and other nodes take over its volumes. No data is damaged",
 		Action:  "raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
@@ -263,7 +263,7 @@ var rules = []Rule{
 		Action:  "check for other load on the disk and for a failing disk or controller (`dmesg`, `smartctl`)",
 	},
 	{
-		Code: CodeCrowded, Severity: api.SeverityAttention, find: crowded, Benign: true,
+		Code: CodeCrowded, Severity: api.SeverityAttention, find: tooManyVolumes, Benign: true,
 		Message: "node X has N volumes, but can handle only M",
 		Meaning: "each volume uses some CPU time even when idle, and a failure creates work for all volumes at the same time, so clients may then wait a long time",
 		Action:  "spread the volumes over more nodes, or merge some of them into one volume with several exports",

@@ -18,14 +18,14 @@ func TestTrustWarnings(t *testing.T) {
 	now := time.Date(2026, 7, 1, 12, 0, 0, 0, time.Local)
 	type states []api.NodeState
 	for _, tt := range []struct {
-		name    string
-		others  states
-		role    cluster.Role // role of every node
-		own     time.Duration
-		newest  time.Duration // time of the latest event, relative to now
-		want    []string      // substring of each alert, in order
-		not     string
-		removed bool
+		name            string
+		differingClocks states
+		role            cluster.Role // role of every node
+		own             time.Duration
+		newest          time.Duration // time of the latest event, relative to now
+		want            []string      // substring of each alert, in order
+		not             string
+		removed         bool
 	}{
 		{"all is well", states{here, here}, cluster.RoleData, day, -day, nil, "", false},
 		{"silence", states{silent, silent}, cluster.RoleData, day, -day, nil, "", false},
@@ -48,7 +48,7 @@ func TestTrustWarnings(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := &api.Status{Node: "a", ID: 1, Time: now, Nodes: []api.NodeStatus{{Name: "a", ID: 1, Role: string(tt.role), State: api.NodeSelf, Expires: now.Add(tt.own)}}}
-			for i, state := range tt.others {
+			for i, state := range tt.differingClocks {
 				n := api.NodeStatus{Name: string(rune('b' + i)), ID: uint64(i + 2), Role: string(tt.role), State: state, Expires: now.Add(60 * day)}
 				if state == expired {
 					n.Expires = now.Add(-2 * day)
@@ -56,7 +56,7 @@ func TestTrustWarnings(t *testing.T) {
 				s.Nodes = append(s.Nodes, n)
 			}
 			s.NewestEvent = now.Add(tt.newest)
-			alerts, verdict := Judge(s)
+			alerts, verdict := Evaluate(s)
 			if removed := verdict.Severity == api.SeverityRemoved; removed != tt.removed {
 				t.Errorf("the verdict is %v", verdict)
 			}
@@ -86,7 +86,7 @@ func TestIsolatedByCertificates(t *testing.T) {
 		{Name: "w", ID: 3, Role: string(cluster.RoleWitness), State: api.NodeAnswers},
 	}}
 	got := texts(s, "")
-	alerts, _ := Judge(s)
+	alerts, _ := Evaluate(s)
 	if want := "only node d may have the latest data"; len(got) == 0 || !strings.Contains(got[0], want) || !strings.Contains(alerts[0].Remedy, "certificate problem") {
 		t.Errorf("%q, want %q first", got, want)
 	}
@@ -115,7 +115,7 @@ func TestRemovedByRecover(t *testing.T) {
 			s := healthy()
 			s.Nodes[2].State = api.NodeRefuses
 			change(s)
-			_, verdict := Judge(s)
+			_, verdict := Evaluate(s)
 			const want = "node a may have been removed (for example by `holdfast recover`) and, if so, must be stopped: node c rejects it. The status below may be out of date, so query node c."
 			if verdict.Text != want || verdict.Severity == api.SeverityOK {
 				t.Errorf("the verdict is %+v", verdict)

@@ -21,7 +21,7 @@ func (s *view) summary(worst api.Severity) string {
 	}
 	volumes := s.volumes(worst)
 	if volumes == "" && worst != api.SeverityOK && rank(worst) <= rank(api.SeverityDown) && worst != api.SeverityAttention {
-		return s.alerts[0].Text + "." + s.unresponsive()
+		return s.alerts[0].Text + "." + s.unresponsiveText()
 	}
 	switch worst {
 	case api.SeverityRemoved:
@@ -38,23 +38,23 @@ func (s *view) summary(worst api.Severity) string {
 		}
 		return "node " + s.Node + " cannot reach any other node. The other nodes may still be serving, so query one of them. Only this node's local view is shown below."
 	case api.SeverityDown:
-		return "clients of " + volumes + " are getting no response." + s.unresponsive()
+		return "clients of " + volumes + " are getting no response." + s.unresponsiveText()
 	case api.SeverityRisk:
 		next := " or lose the latest data."
 		if s.onTwoDisks() {
 			next = " until a node returns."
 		}
 		if slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShutOut || a.Code == codeUnanswered }) {
-			return "some new clients cannot connect, and another failure would stop " + volumes + next + s.unresponsive()
+			return "some new clients cannot connect, and another failure would stop " + volumes + next + s.unresponsiveText()
 		}
-		return volumes + plural(s.volumesWith(worst), " is", " are") + " being served, but another failure would stop " + plural(s.volumesWith(worst), "it", "them") + next + s.unresponsive()
+		return volumes + plural(s.volumesWith(worst), " is", " are") + " being served, but another failure would stop " + plural(s.volumesWith(worst), "it", "them") + next + s.unresponsiveText()
 	case api.SeverityReduced:
 		if s.firstNonBenign() != nil {
-			return volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy, and another problem needs your attention." + s.unresponsive()
+			return volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy, and another problem needs your attention." + s.unresponsiveText()
 		}
-		return "all volumes are served and can survive another failure, but " + volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy." + s.unresponsive()
+		return "all volumes are served and can survive another failure, but " + volumes + plural(s.volumesWith(worst), " is missing", " are missing") + " a copy." + s.unresponsiveText()
 	case api.SeverityAttention:
-		return s.attention()
+		return s.attentionSummary()
 	}
 	if len(s.Volumes) == 0 && len(s.Groups) > 0 {
 		return "all failover groups are running as configured. Nothing to do."
@@ -62,7 +62,7 @@ func (s *view) summary(worst api.Severity) string {
 	if len(s.Volumes) == 0 {
 		return "there are no volumes yet. Create one with `holdfast volume create`."
 	}
-	if single := s.single(); len(single) > 0 {
+	if single := s.singleCopyVolumes(); len(single) > 0 {
 		return "all volumes are served. " + plural(single, "Volume ", "Volumes ") + api.List(single) + plural(single, " has", " have") +
 			" one copy, as configured. If that disk fails, the data is lost."
 	}
@@ -82,32 +82,32 @@ func (s *view) onTwoDisks() bool {
 	})
 }
 
-// attention returns the summary for the case in which no volume is degraded.
-func (s *view) attention() string {
+// attentionSummary returns the summary for the case in which no volume is degraded.
+func (s *view) attentionSummary() string {
 	moving := slices.IndexFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeTakeover || a.Code == codeLeaderUnseen })
 	switch {
 	case moving >= 0 && s.alerts[moving].Code == codeTakeover:
-		return "volume " + s.alerts[moving].Volume + " is being taken over. Check again shortly." + s.unresponsive()
+		return "volume " + s.alerts[moving].Volume + " is being taken over. Check again shortly." + s.unresponsiveText()
 	case moving >= 0:
-		return "node " + s.Node + " cannot see the whole cluster. Query another node." + s.unresponsive()
+		return "node " + s.Node + " cannot see the whole cluster. Query another node." + s.unresponsiveText()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShared }):
-		return "all volumes are served, but another machine is using a volume's address, so clients may stall." + s.unresponsive()
+		return "all volumes are served, but another machine is using a volume's address, so clients may stall." + s.unresponsiveText()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull }):
-		return "all volumes are safe, but clients cannot write to " + s.unwritable() + " because a disk is full." + s.unresponsive()
+		return "all volumes are safe, but clients cannot write to " + s.fullVolumesText() + " because a disk is full." + s.unresponsiveText()
 	case s.firstNonBenign() != nil:
 		a := *s.firstNonBenign()
 		a.Remedy = ""
-		return a.String() + "." + s.unresponsive()
+		return a.String() + "." + s.unresponsiveText()
 	case len(s.Volumes) == 0 && len(s.Groups) > 0:
-		return "no failover group is down, but something needs your attention." + s.unresponsive()
+		return "no failover group is down, but something needs your attention." + s.unresponsiveText()
 	case len(s.nodesIn(api.NodeSilent)) > 0:
-		return "all volumes are safe and served." + s.unresponsive()
+		return "all volumes are safe and served." + s.unresponsiveText()
 	}
 	return "all volumes are safe and served, but something needs your attention."
 }
 
-// unwritable returns a phrase that names the volumes that are full.
-func (s *view) unwritable() string {
+// fullVolumesText returns a phrase that names the volumes that are full.
+func (s *view) fullVolumesText() string {
 	var names []string
 	for i := range s.alerts {
 		if s.alerts[i].Code == codeFull {
@@ -117,8 +117,8 @@ func (s *view) unwritable() string {
 	return plural(names, "volume ", "volumes ") + api.List(names)
 }
 
-// unresponsive returns a sentence that names the nodes that are not responding, or "".
-func (s *view) unresponsive() string {
+// unresponsiveText returns a sentence that names the nodes that are not responding, or "".
+func (s *view) unresponsiveText() string {
 	silent := s.nodesIn(api.NodeSilent)
 	if len(silent) == 0 {
 		return ""
@@ -147,8 +147,8 @@ func (s *view) volumes(severity api.Severity) string {
 	return plural(names, "volume ", "volumes ") + api.List(names)
 }
 
-// single lists the volumes that are configured with only one copy.
-func (s *view) single() []string {
+// singleCopyVolumes lists the volumes that are configured with only one copy.
+func (s *view) singleCopyVolumes() []string {
 	var names []string
 	for i := range s.Volumes {
 		if v, g := &s.Volumes[i], s.GroupOf(&s.Volumes[i]); v.Copies == 1 && (v.Group == "" || g != nil && len(g.Nodes) == 1) {

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
@@ -114,7 +116,7 @@ var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 	case !unserved(v) || len(gone) == 0:
 	case 2*len(gone) > len(v.Members):
 		found(api.Alert{
-			For: v.Unserved,
+			For: v.UnservedFor,
 			Text: "the files of most copies are missing (on " + api.List(gone) +
 				"), so the volume is not being served",
 			Remedy: fmt.Sprintf("Stop holdfast there, remount or move back volumes/v-%d in the data directories, and start it again", v.ID),
@@ -122,7 +124,7 @@ var filesGone = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 		})
 	default:
 		found(api.Alert{
-			For:    v.Unserved,
+			For:    v.UnservedFor,
 			Text:   "the files of a copy are missing (on " + api.List(gone) + "), and the volume is not being served",
 			Remedy: s.startMembers(v), Detail: recovery(s, v),
 		})
@@ -161,13 +163,13 @@ var latestDataUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found 
 	case !unserved(v) || alone == nil || s.hasAlert(v.Name, api.SeverityDown):
 	case alone.State == api.NodeSilent:
 		found(api.Alert{
-			Node: alone.Name, For: v.Unserved,
+			Node: alone.Name, For: v.UnservedFor,
 			Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
 			Remedy: "Start node " + alone.Name, Detail: recovery(s, v),
 		})
 	default:
 		found(api.Alert{
-			Node: alone.Name, For: v.Unserved,
+			Node: alone.Name, For: v.UnservedFor,
 			Text:   "it is not being served because only node " + alone.Name + " may have the latest data",
 			Remedy: "Fix the certificate problem that makes that node unreachable",
 		})
@@ -179,7 +181,7 @@ var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 		return
 	}
 	a := api.Alert{
-		For:    v.Unserved,
+		For:    v.UnservedFor,
 		Text:   "it is not being served and its clients are waiting",
 		Remedy: s.startMembers(v), Detail: recovery(s, v),
 	}
@@ -193,7 +195,7 @@ var volumeDown = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 
 var volumeTakeover = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if unserved(v) && !s.isolated && !s.hasAlert(v.Name, api.SeverityDown) {
-		found(api.Alert{For: v.Unserved, Text: "its leader is changing, so clients are briefly paused", Remedy: "Check again shortly"})
+		found(api.Alert{For: v.UnservedFor, Text: "its leader is changing, so clients are briefly paused", Remedy: "Check again shortly"})
 	}
 })
 
@@ -208,14 +210,14 @@ var leaderUnreachable = eachVolume(func(s *view, v *api.VolumeStatus, found func
 })
 
 var requestsWait = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if v.Waiting > 0 {
+	if v.WaitingFor > 0 {
 		remedy := "Check the disk of node " + v.Leader + " and why no other copy can take over"
 		if v.Group != "" {
 			remedy = "Check the storage of group " + v.Group + " and run `holdfast explain " + v.Group + "`"
 		}
 		found(api.Alert{
-			Node: v.Leader, For: v.Waiting,
-			Text:   fmt.Sprintf("its leader, node %s, has not answered any request for %s", v.Leader, formatDuration(v.Waiting)),
+			Node: v.Leader, For: v.WaitingFor,
+			Text:   fmt.Sprintf("its leader, node %s, has not answered any request for %s", v.Leader, formatDuration(v.WaitingFor)),
 			Remedy: remedy,
 		})
 	}
@@ -229,7 +231,7 @@ var addressLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.A
 	a := api.Alert{Node: v.Leader, Remedy: explain(v.Name)}
 	var where, why []string
 	for _, at := range lost {
-		a.For = max(a.For, at.Gone)
+		a.For = max(a.For, at.GoneFor)
 		where, why = append(where, at.Address), append(why, at.Address+" ("+at.Problem+")")
 	}
 	a.Text = "clients cannot reach its leader, node " + v.Leader + ", at " + api.List(where)
@@ -251,36 +253,36 @@ var addressShared = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api
 
 const remedyRival = "Find that machine by its MAC address and remove the IP address from it"
 
-// unanswered looks for an address at which all probes are failing and returns one of the failed
+// failedProbe looks for an address at which all probes are failing and returns one of the failed
 // probes, or nil. It picks the probe of the node that got a response most recently or, if no node
 // ever did, of the node that has been probing longest.
-func unanswered(v *api.VolumeStatus) *api.Answer {
+func failedProbe(v *api.VolumeStatus) *api.Answer {
 	answers := make(map[string]bool)
-	for i := range v.Answers {
-		a := &v.Answers[i]
+	for i := range v.Probes {
+		a := &v.Probes[i]
 		answers[a.Address] = answers[a.Address] || a.OK && a.By != v.Leader
 	}
 	var last *api.Answer
-	for i := range v.Answers {
-		a := &v.Answers[i]
+	for i := range v.Probes {
+		a := &v.Probes[i]
 		if a.OK || answers[a.Address] {
 			continue
 		}
-		if last == nil || last.Never && (!a.Never || a.For > last.For) || !a.Never && a.For < last.For {
+		if last == nil || last.NeverResponded && (!a.NeverResponded || a.For > last.For) || !a.NeverResponded && a.For < last.For {
 			last = a
 		}
 	}
 	return last
 }
 
-// served reports whether the leader is serving any clients at the address.
-func served(v *api.VolumeStatus, address string) bool {
-	return slices.ContainsFunc(v.Answers, func(a api.Answer) bool { return a.OK && a.By == v.Leader && a.Address == address })
+// servesClientsAt reports whether the leader is serving any clients at the address.
+func servesClientsAt(v *api.VolumeStatus, address string) bool {
+	return slices.ContainsFunc(v.Probes, func(a api.Answer) bool { return a.OK && a.By == v.Leader && a.Address == address })
 }
 
 // addressUnanswered raises an alert if all recent probes of an address have failed.
 var addressUnanswered = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	last := unanswered(v)
+	last := failedProbe(v)
 	if last == nil || unserved(v) || s.hasAlert(v.Name, api.SeverityDown) {
 		return
 	}
@@ -297,7 +299,7 @@ var addressUnanswered = eachVolume(func(s *view, v *api.VolumeStatus, found func
 		a.Text = "its address " + last.Address + " is not responding and is also in use by MAC address " + v.Addresses[at].Rival
 		a.Remedy = remedyRival
 	}
-	if served(v, last.Address) {
+	if servesClientsAt(v, last.Address) {
 		a.Severity = api.SeverityAttention
 		a.Text = "its address " + last.Address + " is not responding to probes, although connected clients are served"
 	}
@@ -456,7 +458,7 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	if !v.Space.Full {
 		return
 	}
-	low := v.Space.Low
+	low := v.Space.LowNodes
 	if len(low) == 0 && v.Space.Node != "" {
 		low = []string{v.Space.Node}
 	}
@@ -465,7 +467,7 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	a := api.Alert{
 		Text:   full,
 		Remedy: "Free space or enlarge the file system of " + dirOf(v),
-		Detail: "Free space is below the volume's reserve. The volume uses " + formatBytes(v.UsedBytes) + ", and `du -x` shows the rest",
+		Detail: "Free space is below the volume's reserve. The volume uses " + humanize.IBytes(v.UsedBytes) + ", and `du -x` shows the rest",
 	}
 	if few := v.Space.FewInodes; len(few) > 0 {
 		a.Text, a.Detail = "clients cannot write because node "+few[0]+" is low on inodes", "Each file over 4 KiB needs an inode"
@@ -515,18 +517,11 @@ var nearlyFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	if s := &v.Space; !s.Full && s.FreeBytes < 2*s.ReserveBytes {
 		left := s.FreeBytes - min(s.FreeBytes, s.ReserveBytes)
 		found(api.Alert{
-			Text:   fmt.Sprintf("the disk of node %s is nearly full, so the volume can grow by only %s", s.Node, formatBytes(left)),
+			Text:   fmt.Sprintf("the disk of node %s is nearly full, so the volume can grow by only %s", s.Node, humanize.IBytes(left)),
 			Remedy: "Remove files, or enlarge the file system of " + dirOf(v) + " on that node",
 		})
 	}
 })
-
-func formatBytes(bytes uint64) string {
-	if bytes < 10<<30 {
-		return fmt.Sprintf("%d MiB", bytes>>20)
-	}
-	return fmt.Sprintf("%d GiB", bytes>>30)
-}
 
 var unknownNames = leaderFault(api.FaultUnknownHosts, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
@@ -613,8 +608,8 @@ var volumeWeak = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Al
 const refusalWindow = 10 * time.Minute
 
 var clientsRefused = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
-	for i := range v.Refused {
-		r := &v.Refused[i]
+	for i := range v.Refusals {
+		r := &v.Refusals[i]
 		if likelyTime(s.Status).Sub(r.Last) >= refusalWindow {
 			continue
 		}
@@ -639,12 +634,12 @@ var duplicateClientOwners = eachVolume(func(s *view, v *api.VolumeStatus, found 
 		if likelyTime(s.Status).Sub(n.Last) >= refusalWindow {
 			continue
 		}
-		who := "clients at " + api.List(n.Addresses)
+		subject := "clients at " + api.List(n.Addresses)
 		if len(n.Addresses) < 2 {
-			who = "two clients at " + api.List(n.Addresses)
+			subject = "two clients at " + api.List(n.Addresses)
 		}
 		found(api.Alert{
-			Text:   fmt.Sprintf("%s use the same name (%q)", who, n.Name),
+			Text:   fmt.Sprintf("%s use the same name (%q)", subject, n.Name),
 			Remedy: "Give each machine a unique host name, and remount",
 			Detail: "They block each other or destroy each other's sessions, opens and locks. A unique `/sys/module/nfs/parameters/nfs4_unique_id` also works",
 		})

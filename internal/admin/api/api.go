@@ -43,9 +43,9 @@ type Status struct {
 	Groups []GroupStatus `json:"groups,omitempty"`
 	// RSSBytes is the resident memory of the responding process.
 	RSSBytes uint64 `json:"rss_bytes"`
-	// Removed tells the administrator what to do if the responding node believes that it is no
-	// longer a cluster member. Its information about the other nodes is then stale.
-	Removed string `json:"removed,omitempty"`
+	// RemovalNotice tells the administrator what to do if the responding node believes that it is
+	// no longer a cluster member. Its information about the other nodes is then stale.
+	RemovalNotice string `json:"removed,omitempty"`
 	// DiskFreeBytes and DiskTotalBytes describe the file system that holds the responding node's
 	// data directory.
 	DiskFreeBytes  uint64 `json:"disk_free_bytes,omitempty"`
@@ -187,16 +187,16 @@ type VolumeStatus struct {
 	Down bool `json:"down,omitempty"`
 	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.
 	OneCopy bool `json:"one_copy,omitempty"`
-	// Unserved is how long the volume has been without a known serving node.
-	Unserved time.Duration `json:"unserved_ns,omitempty"`
-	// Waiting is the age of the oldest request at a stalled leader, or 0 if the leader responds
+	// UnservedFor is how long the volume has been without a known serving node.
+	UnservedFor time.Duration `json:"unserved_ns,omitempty"`
+	// WaitingFor is the age of the oldest request at a stalled leader, or 0 if the leader responds
 	// normally; leader only.
-	Waiting time.Duration `json:"waiting_ns,omitempty"`
+	WaitingFor time.Duration `json:"waiting_ns,omitempty"`
 	// WaitingRequests is the number of requests waiting at a stalled leader.
 	WaitingRequests int `json:"waiting_requests,omitempty"`
-	// Answers are the results of the probes that nodes send to Address to check that clients can
+	// Probes are the results of the probes that nodes send to Address to check that clients can
 	// reach it.
-	Answers []Answer `json:"answers,omitempty"`
+	Probes []Answer `json:"answers,omitempty"`
 	// Faults are the replicas' problems, by node.
 	Faults []Fault `json:"faults,omitempty"`
 	// Changing is set during a membership change, when both the old and the new members must agree.
@@ -207,19 +207,20 @@ type VolumeStatus struct {
 	Members  []string        `json:"members"`
 	Replicas []ReplicaStatus `json:"replicas,omitempty"` // as the leader sees them; leader only
 	Clients  []ClientStatus  `json:"clients,omitempty"`  // leader only
-	Refused  []Refused       `json:"refused,omitempty"`  // clients that hit a limit; leader only
+	Refusals []Refusal       `json:"refused,omitempty"`  // clients that hit a limit; leader only
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
 	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
 	Exports         []string          `json:"exports"`
-	// Published lists the exports known to this node's replica. It can briefly lag behind Exports.
-	Published []string `json:"published,omitempty"`
-	Prefer    []string `json:"prefer,omitempty"`
+	// PublishedExports lists the exports known to this node's replica. It can briefly lag behind
+	// Exports.
+	PublishedExports []string `json:"published,omitempty"`
+	Prefer           []string `json:"prefer,omitempty"`
 	// Placement explains why the leader is on its current node.
 	Placement string `json:"placement,omitempty"`
 	// Problems lists the nodes whose replica is damaged or could not be opened, with the reasons.
 	Problems []string `json:"problems,omitempty"`
 	// Gone lists the nodes whose replica files were missing at startup and have not been restored.
-	Gone []string `json:"gone,omitempty"`
+	FilesMissingOn []string `json:"gone,omitempty"`
 	// NoSpace lists the nodes that have too little space for their planned replica, with the
 	// shortfall.
 	NoSpace []string `json:"no_space,omitempty"`
@@ -229,12 +230,12 @@ type VolumeStatus struct {
 	Addresses []AddressStatus `json:"addresses,omitempty"`
 	// AddressProblem explains why Address is missing from the node that should have it.
 	AddressProblem string `json:"address_problem,omitempty"`
-	// AddressGone is how long AddressProblem has lasted.
-	AddressGone time.Duration `json:"address_gone_ns,omitempty"`
-	SizeBytes   uint64        `json:"size_bytes,omitempty"` // the limit; 0 means unlimited
-	UsedBytes   uint64        `json:"used_bytes"`
-	Space       SpaceStatus   `json:"space"`
-	Log         LogStatus     `json:"log"`
+	// AddressGoneFor is how long AddressProblem has lasted.
+	AddressGoneFor time.Duration `json:"address_gone_ns,omitempty"`
+	SizeBytes      uint64        `json:"size_bytes,omitempty"` // the limit; 0 means unlimited
+	UsedBytes      uint64        `json:"used_bytes"`
+	Space          SpaceStatus   `json:"space"`
+	Log            LogStatus     `json:"log"`
 	// MissedTicks counts late ticks since the node started. They indicate an overloaded or paused
 	// machine.
 	MissedTicks uint64 `json:"missed_ticks"`
@@ -311,10 +312,10 @@ type ClientStatus struct {
 	Locks    int    `json:"locks"`
 	// Delegations is the number of files delegated to the client.
 	Delegations int `json:"delegations"`
-	// Silent is when the client's lease expired. The client keeps its state until a conflicting
-	// request arrives from another client or a day has passed. NFSv3 clients have no lease. They
-	// keep their state, and may be healthy even after more than a minute of silence.
-	Silent time.Time `json:"silent_since,omitzero"`
+	// SilentSince is when the client's lease expired. The client keeps its state until a
+	// conflicting request arrives from another client or a day has passed. NFSv3 clients have no
+	// lease. They keep their state, and may be healthy even after more than a minute of silence.
+	SilentSince time.Time `json:"silent_since,omitzero"`
 	// V3 is set for an NFSv3 client.
 	V3 bool `json:"v3,omitempty"`
 }
@@ -336,13 +337,13 @@ type LockStatus struct {
 	Path  string `json:"path,omitempty"`
 	Inode uint64 `json:"inode"`
 	// Client, Owner and Address identify the client as in ClientStatus.
-	Client  string    `json:"client"`
-	Owner   string    `json:"owner"`
-	Address string    `json:"address"`
-	Silent  time.Time `json:"silent_since,omitzero"`
-	V3      bool      `json:"v3,omitempty"`
-	Write   bool      `json:"write"` // exclusive
-	Offset  uint64    `json:"offset"`
+	Client      string    `json:"client"`
+	Owner       string    `json:"owner"`
+	Address     string    `json:"address"`
+	SilentSince time.Time `json:"silent_since,omitzero"`
+	V3          bool      `json:"v3,omitempty"`
+	Write       bool      `json:"write"` // exclusive
+	Offset      uint64    `json:"offset"`
 	// Length is in bytes. It is absent if the lock extends to the end of the file.
 	Length uint64 `json:"length,omitempty"`
 	// Access and Deny are the modes of a share reservation: none, read, write or both.
@@ -367,8 +368,8 @@ type SpaceStatus struct {
 	// free.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
 	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
-	// Low lists the nodes that are below their reserve, as far as the leader knows.
-	Low []string `json:"low,omitempty"`
+	// LowNodes lists the nodes that are below their reserve, as far as the leader knows.
+	LowNodes []string `json:"low,omitempty"`
 	// FewInodes lists the nodes in Low whose file systems have too few free inodes.
 	FewInodes []string `json:"few_inodes,omitempty"`
 }
@@ -401,8 +402,8 @@ type CheckResult struct {
 	// Files lists the files whose data differs, up to a limit of MaxDifferences, and Differ is the
 	// total number of such files. Both are empty if the difference is not in file data or cannot be
 	// identified.
-	Files  []FileDifference `json:"files,omitempty"`
-	Differ int              `json:"differ,omitempty"`
+	Files          []FileDifference `json:"files,omitempty"`
+	DifferingFiles int              `json:"differ,omitempty"`
 }
 
 // Damaged returns the nodes whose replicas could not be read.
@@ -421,8 +422,8 @@ type ReplicateRequest struct {
 	Copies int `json:"copies"`
 }
 
-// Replicated describes a volume that was moved off the storage of its failover group.
-type Replicated struct {
+// ReplicateResult describes a volume that was moved off the storage of its failover group.
+type ReplicateResult struct {
 	Volume string `json:"volume"`
 	Node   string `json:"node"` // holds the first replica
 	Kept   string `json:"kept"` // the directory on the group's storage that receives the old files
@@ -526,9 +527,9 @@ type BackupOptions struct {
 	Here bool `json:"here,omitempty"`
 	// AsIs reads the queried node's own replica even if it is not known to be up to date.
 	AsIs bool `json:"as_is,omitempty"`
-	// Kept, if set, is the directory of an old replica that the queried node has set aside. The
+	// KeptDir, if set, is the directory of an old replica that the queried node has set aside. The
 	// backup then reads that replica.
-	Kept string `json:"kept,omitempty"`
+	KeptDir string `json:"kept,omitempty"`
 }
 
 // RestoreOptions control how a restored volume appears to clients.

@@ -61,7 +61,7 @@ func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
 	switch {
 	case !v.Serving || v.Leader == "":
 		return "no node is serving it yet"
-	case v.SizeBytes != uint64(spec.Size) || !slices.Equal(paths, v.Published):
+	case v.SizeBytes != uint64(spec.Size) || !slices.Equal(paths, v.PublishedExports):
 		return "its leader has not applied the configuration yet"
 	}
 	return ""
@@ -79,17 +79,17 @@ func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known b
 		return "", true
 	}
 	for _, at := range spec.MountAddrs() {
-		if why, known = v.answered(at.String()); why != "" || !known {
+		if why, known = v.probeFailure(at.String()); why != "" || !known {
 			return why, known
 		}
 	}
 	return "", true
 }
 
-// answered explains why all probes of address failed, or returns "" if any succeeded. The known
+// probeFailure explains why all probes of address failed, or returns "" if any succeeded. The known
 // result is false until a node has probed the address.
-func (v *VolumeStatus) answered(address string) (why string, known bool) {
-	for _, a := range v.Answers {
+func (v *VolumeStatus) probeFailure(address string) (why string, known bool) {
+	for _, a := range v.Probes {
 		switch {
 		case a.Address != address:
 		case a.OK:

@@ -143,9 +143,9 @@ const (
 	SettingConnections Setting = "limits.connections"
 )
 
-// Refused describes a client's requests that were refused because a limit was reached. Only the
+// Refusal describes a client's requests that were refused because a limit was reached. Only the
 // leader reports refusals.
-type Refused struct {
+type Refusal struct {
 	// Limit names the exhausted resource. Setting is the setting that raises the limit, or empty if
 	// there is none.
 	Limit   string    `json:"limit"`
@@ -161,10 +161,10 @@ type DuplicateOwners struct {
 	Name string `json:"name"`
 	// Addresses may contain a single address that the machines share.
 	Addresses []string `json:"addresses"`
-	// Returns is the number of times that an evicted client reconnected, and Last is when that last
-	// happened.
-	Returns int       `json:"returns"`
-	Last    time.Time `json:"last"`
+	// Reconnects is the number of times that an evicted client reconnected, and Last is when that
+	// last happened.
+	Reconnects int       `json:"returns"`
+	Last       time.Time `json:"last"`
 }
 
 // AddressStatus is an address that clients mount.
@@ -173,8 +173,8 @@ type AddressStatus struct {
 	// Problem explains why the address is missing from the node that should have it, or why the
 	// leader is unreachable from the address's network.
 	Problem string `json:"problem,omitempty"`
-	// Gone is how long Problem has lasted.
-	Gone time.Duration `json:"gone_ns,omitempty"`
+	// GoneFor is how long Problem has lasted.
+	GoneFor time.Duration `json:"gone_ns,omitempty"`
 	// Rival is the link-layer address of a machine outside the cluster that also uses the address.
 	Rival string `json:"rival,omitempty"`
 }
@@ -189,7 +189,7 @@ func (v *VolumeStatus) Lost() []AddressStatus {
 		}
 	}
 	if len(all) == 0 && v.AddressProblem != "" {
-		all = append(all, AddressStatus{Address: v.Address, Problem: v.AddressProblem, Gone: v.AddressGone})
+		all = append(all, AddressStatus{Address: v.Address, Problem: v.AddressProblem, GoneFor: v.AddressGoneFor})
 	}
 	return all
 }
@@ -204,9 +204,9 @@ type Answer struct {
 	// value.
 	OK  bool          `json:"ok"`
 	For time.Duration `json:"for_ns"`
-	// Never is set if there has been no response since the node started probing. The outage may
-	// then have lasted longer than the For field indicates.
-	Never bool `json:"never,omitempty"`
+	// NeverResponded is set if there has been no response since the node started probing. The
+	// outage may then have lasted longer than the For field indicates.
+	NeverResponded bool `json:"never,omitempty"`
 	// Ago is the time since the last probe.
 	Ago time.Duration `json:"ago_ns"`
 	// Detail is the human-readable reason why there was no response.

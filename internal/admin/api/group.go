@@ -32,26 +32,26 @@ type GroupStatus struct {
 	Problem string `json:"problem,omitempty"`
 	// Plan is the cluster's next action for the group, or the reason for taking none.
 	Plan string `json:"plan,omitempty"`
-	// Down is how long the group has been down while it should be running.
-	Down time.Duration `json:"down_ns,omitempty"`
+	// DownFor is how long the group has been down while it should be running.
+	DownFor time.Duration `json:"down_ns,omitempty"`
 	// Guard is the mechanism that prevents two nodes from running the group at the same time. It is
 	// empty if it cannot be determined until the group is assigned to a node.
 	Guard Guard `json:"guard"`
-	// Unguarded explains why Node has no watchdog, as reported by that node.
-	Unguarded string `json:"unguarded,omitempty"`
-	// Fencing explains why no other node can use the fencing device of Node.
-	Fencing string `json:"fencing,omitempty"`
-	// Unfenceable lists the nodes in Able, other than Node, that no node is able to fence.
-	Unfenceable []GroupFailure `json:"unfenceable,omitempty"`
-	Resources   []string       `json:"resources"`
-	Monitors    []string       `json:"monitors,omitempty"`
+	// WatchdogProblem explains why Node has no watchdog, as reported by that node.
+	WatchdogProblem string `json:"unguarded,omitempty"`
+	// FencingProblem explains why no other node can use the fencing device of Node.
+	FencingProblem string `json:"fencing,omitempty"`
+	// UnfenceableNodes lists the nodes in Able, other than Node, that no node is able to fence.
+	UnfenceableNodes []GroupFailure `json:"unfenceable,omitempty"`
+	Resources        []string       `json:"resources"`
+	Monitors         []string       `json:"monitors,omitempty"`
 	// Failures lists the failures that have not expired yet. A failure on Node caused a restart,
 	// and a failure on any other node caused that node to release the group.
 	Failures []GroupFailure `json:"failures,omitempty"`
 	// Nodes lists the nodes that are allowed to run the group.
 	Nodes []string `json:"nodes,omitempty"`
-	// Able lists the nodes that could run the group now, best first.
-	Able []string `json:"able,omitempty"`
+	// EligibleNodes lists the nodes that could run the group now, best first.
+	EligibleNodes []string `json:"able,omitempty"`
 	// Obstacles explains why the remaining nodes cannot run the group.
 	Obstacles []string `json:"obstacles,omitempty"`
 	// Stuck is set if the state will not change until an administrator acts or a long time passes.
@@ -67,7 +67,7 @@ type GroupFailure struct {
 // Alone reports whether the group is running and none of its other configured nodes could run it.
 func (g *GroupStatus) Alone() bool {
 	return g.State == GroupRunning && slices.ContainsFunc(g.Nodes, func(n string) bool { return n != g.Node }) &&
-		!slices.ContainsFunc(g.Able, func(n string) bool { return n != g.Node })
+		!slices.ContainsFunc(g.EligibleNodes, func(n string) bool { return n != g.Node })
 }
 
 // Guard is the mechanism that prevents two nodes from running a failover group at the same time

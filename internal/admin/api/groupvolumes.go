@@ -33,8 +33,8 @@ type StorageStatus struct {
 	State StorageState `json:"state"`
 	// Problem explains why the node has abandoned the storage and will not reopen it in this epoch.
 	Problem string `json:"problem,omitempty"`
-	// Stalled is how long the node has been waiting for the disk.
-	Stalled time.Duration `json:"stalled_ns,omitempty"`
+	// StalledFor is how long the node has been waiting for the disk.
+	StalledFor time.Duration `json:"stalled_ns,omitempty"`
 	// UID and GID identify the node's user and Unix group, which must own the directory.
 	UID int `json:"uid"`
 	GID int `json:"gid"`

@@ -36,9 +36,9 @@ func (c *LastCopy) Newer(o *LastCopy) bool {
 // Recovery describes what `holdfast recover` does or would do.
 type Recovery struct {
 	Cluster string `json:"cluster"`
-	// Alone is the node that continues alone because the cluster's Raft group has lost its
+	// Survivor is the node that continues alone because the cluster's Raft group has lost its
 	// majority. It is empty if the group still has a majority.
-	Alone string `json:"alone,omitempty"`
+	Survivor string `json:"alone,omitempty"`
 	// Abandoned lists the nodes that can never rejoin with their current identity. Up lists the
 	// abandoned nodes that are responding.
 	Abandoned []string `json:"abandoned"`
@@ -52,7 +52,7 @@ type Recovery struct {
 }
 
 // Empty reports whether there is nothing to recover.
-func (r *Recovery) Empty() bool { return r.Alone == "" && len(r.Volumes) == 0 && len(r.Lost) == 0 }
+func (r *Recovery) Empty() bool { return r.Survivor == "" && len(r.Volumes) == 0 && len(r.Lost) == 0 }
 
 // RecoverRequest asks for a recovery.
 type RecoverRequest struct {

@@ -26,8 +26,8 @@ const (
 	// silence) and cause leases to expire.
 	pauseWarning = 50 * time.Millisecond
 	pauseProblem = 150 * time.Millisecond
-	// pauseMeasured is how long the check watches for pauses.
-	pauseMeasured = 200 * time.Millisecond
+	// pauseWindow is how long the check watches for pauses.
+	pauseWindow = 200 * time.Millisecond
 	// stealWarning is the steal time, in percent, that triggers a warning.
 	stealWarning = 10
 )
@@ -58,10 +58,10 @@ func checkClock(_ context.Context, h *host, cfg *Config) []finding {
 			s.daemons = appendNew(s.daemons, p.comm)
 		}
 	}
-	return judgeClock(s, cfg.Peers)
+	return evaluateClock(s, cfg.Peers)
 }
 
-func judgeClock(s clockState, peers []Peer) []finding {
+func evaluateClock(s clockState, peers []Peer) []finding {
 	var all []finding
 	daemonNames := strings.Join(s.daemons, ", ")
 	switch {
@@ -78,15 +78,15 @@ func judgeClock(s clockState, peers []Peer) []finding {
 	}
 	for _, p := range peers {
 		if p.ClockKnown {
-			all = append(all, judgeOffset(&p))
+			all = append(all, evaluateOffset(&p))
 		}
 	}
 	return all
 }
 
-// judgeOffset compares a peer's clock with this machine's, ignoring any difference within the
+// evaluateOffset compares a peer's clock with this machine's, ignoring any difference within the
 // uncertainty.
-func judgeOffset(p *Peer) finding {
+func evaluateOffset(p *Peer) finding {
 	off := p.ClockOffset.Abs()
 	sure := off - p.ClockUncertainty
 	if sure < ClockWarning {
@@ -105,13 +105,13 @@ func judgeOffset(p *Peer) finding {
 }
 
 func checkPauses(ctx context.Context, h *host, _ *Config) []finding {
-	before, ok := stolen(h.read("/proc/stat"))
+	before, ok := stealTime(h.read("/proc/stat"))
 	start := time.Now()
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	var longest time.Duration
 	const step = time.Millisecond
-	for time.Since(start) < pauseMeasured && ctx.Err() == nil {
+	for time.Since(start) < pauseWindow && ctx.Err() == nil {
 		at := time.Now()
 		ts := unix.NsecToTimespec(int64(step))
 		_ = unix.Nanosleep(&ts, nil) // an interrupted sleep is just shorter
@@ -119,14 +119,14 @@ func checkPauses(ctx context.Context, h *host, _ *Config) []finding {
 	}
 	elapsed := time.Since(start)
 	percent := 0.0
-	if after, ok2 := stolen(h.read("/proc/stat")); ok && ok2 {
+	if after, ok2 := stealTime(h.read("/proc/stat")); ok && ok2 {
 		percent = 100 * (after - before).Seconds() / elapsed.Seconds() / float64(runtime.NumCPU())
 	}
-	return judgePauses(longest, percent)
+	return evaluatePauses(longest, percent)
 }
 
-func judgePauses(longest time.Duration, steal float64) []finding {
-	f := fine("The longest pause in %v was %v.", pauseMeasured, longest.Round(10*time.Microsecond))
+func evaluatePauses(longest time.Duration, steal float64) []finding {
+	f := fine("The longest pause in %v was %v.", pauseWindow, longest.Round(10*time.Microsecond))
 	if longest >= pauseWarning {
 		f.status = Warning
 		f.advice = "A node that is paused for more than 200 ms loses leadership. Check whether the hypervisor is overcommitted, pauses this machine for backups, " +
@@ -143,9 +143,9 @@ func judgePauses(longest time.Duration, steal float64) []finding {
 	return all
 }
 
-// stolen returns the steal time since boot, which is the eighth column of /proc/stat, in hundredths
-// of a second.
-func stolen(stat string) (time.Duration, bool) {
+// stealTime returns the steal time since boot, which is the eighth column of /proc/stat, in
+// hundredths of a second.
+func stealTime(stat string) (time.Duration, bool) {
 	line, _, _ := strings.Cut(stat, "\n")
 	f := strings.Fields(line)
 	if len(f) < 9 || f[0] != "cpu" {

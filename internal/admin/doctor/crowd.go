@@ -11,9 +11,9 @@ import (
 // same time. See docs/explanation/performance.md for measurements.
 const volumesPerCPU = 75
 
-// Crowd describes the overload if a node holds more volumes than its processors can handle.
+// Overload describes the overload if a node holds more volumes than its processors can handle.
 // Otherwise it returns "".
-func Crowd(volumes, cpus int) string {
+func Overload(volumes, cpus int) string {
 	if volumes <= cpus*volumesPerCPU {
 		return ""
 	}
@@ -21,11 +21,11 @@ func Crowd(volumes, cpus int) string {
 }
 
 func checkVolumes(_ context.Context, _ *host, cfg *Config) []finding {
-	return judgeVolumes(cfg.Volumes, runtime.NumCPU())
+	return evaluateVolumes(cfg.Volumes, runtime.NumCPU())
 }
 
-func judgeVolumes(volumes, cpus int) []finding {
-	if crowd := Crowd(volumes, cpus); crowd != "" {
+func evaluateVolumes(volumes, cpus int) []finding {
+	if crowd := Overload(volumes, cpus); crowd != "" {
 		return []finding{{Warning, "This node has " + crowd + ".", "Clients may wait a long time after a failure. Spread the volumes over more nodes, or merge them into exports of one volume."}}
 	}
 	return []finding{fine("%d; this machine can handle %d.", volumes, cpus*volumesPerCPU)}

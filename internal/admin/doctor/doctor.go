@@ -94,9 +94,9 @@ type Config struct {
 	Listen string
 	// Cache is the maximum size of the node's cache in bytes.
 	Cache uint64
-	// NoMetrics explains why the running node serves no metrics. It is empty if metrics are being
-	// served or are disabled.
-	NoMetrics string
+	// MetricsProblem explains why the running node serves no metrics. It is empty if metrics are
+	// being served or are disabled.
+	MetricsProblem string
 	// Volumes is the number of volumes that the node holds.
 	Volumes int
 	// Self is the host:port that other nodes use to reach this node. It is empty if the machine is
@@ -281,17 +281,4 @@ func appendNew(to []string, s string) []string {
 		return to
 	}
 	return append(to, s)
-}
-
-// size formats a number of bytes in human-readable form.
-func size(n uint64) string {
-	units := []string{"bytes", "KiB", "MiB", "GiB", "TiB", "PiB"}
-	v, u := float64(n), 0
-	for v >= 1024 && u < len(units)-1 {
-		v, u = v/1024, u+1
-	}
-	if u == 0 || v >= 100 {
-		return fmt.Sprintf("%.0f %s", v, units[u])
-	}
-	return fmt.Sprintf("%.1f %s", v, units[u])
 }

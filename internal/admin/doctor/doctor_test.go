@@ -129,14 +129,6 @@ func TestSum(t *testing.T) {
 	}
 }
 
-func TestSize(t *testing.T) {
-	for n, want := range map[uint64]string{0: "0 bytes", 1023: "1023 bytes", 1 << 10: "1.0 KiB", 1536: "1.5 KiB", 8 << 40: "8.0 TiB", 252 << 30: "252 GiB"} {
-		if got := size(n); got != want {
-			t.Errorf("%d is %s, want %s", n, got, want)
-		}
-	}
-}
-
 // fakeHost returns a host with the given files under /proc and /sys, and no commands.
 func fakeHost(t *testing.T, files map[string]string) *host {
 	h := &host{root: t.TempDir(), limit: Limit, command: func(context.Context, string, ...string) (string, error) { return "", exec.ErrNotFound }}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize"
 	"github.com/prometheus/procfs"
 	"golang.org/x/sys/unix"
 )
@@ -58,8 +59,9 @@ var fsKinds = map[uint32]fsKind{
 	unix.MSDOS_SUPER_MAGIC:     {"vfat", Problem, "has no sparse files and no journal"},
 }
 
-// existing returns the directory or its nearest existing ancestor, with symbolic links resolved.
-func existing(dir string) (string, error) {
+// nearestExistingDir returns the directory or its nearest existing ancestor, with symbolic links
+// resolved.
+func nearestExistingDir(dir string) (string, error) {
 	dir, err := filepath.Abs(dir)
 	if err != nil {
 		return "", err
@@ -79,7 +81,7 @@ func statfs(cfg *Config) (dir string, st unix.Statfs_t, bad []finding) {
 	if cfg.Data == "" {
 		return "", st, []finding{skip("The data directory is not known.")}
 	}
-	dir, err := existing(cfg.Data)
+	dir, err := nearestExistingDir(cfg.Data)
 	if err == nil {
 		err = unix.Statfs(dir, &st)
 	}
@@ -94,17 +96,17 @@ func checkFilesystem(_ context.Context, h *host, cfg *Config) []finding {
 	if bad != nil {
 		return bad
 	}
-	all := judgeKind(uint32(st.Type))
+	all := evaluateKind(uint32(st.Type))
 	if st.Flags&unix.ST_RDONLY != 0 {
 		return append(all, finding{Problem, fmt.Sprintf("It is mounted read-only at %s.", dir), "Check the kernel log for disk errors, then remount it."})
 	}
 	if m, ok := findMount(h.mounts(), dir); ok {
-		all = append(all, judgeMount(m)...)
+		all = append(all, evaluateMount(m)...)
 	}
 	return append(all, checkLongFile(dir)...)
 }
 
-func judgeKind(magic uint32) []finding {
+func evaluateKind(magic uint32) []finding {
 	k, ok := fsKinds[magic]
 	switch {
 	case !ok:
@@ -125,7 +127,7 @@ func checkLongFile(dir string) []finding {
 	defer os.Remove(f.Name())
 	defer f.Close()
 	if err := unix.Ftruncate(int(f.Fd()), longestFile); err != nil {
-		return []finding{{Problem, fmt.Sprintf("A file cannot grow to %s here: %v.", size(longestFile), err),
+		return []finding{{Problem, fmt.Sprintf("A file cannot grow to %s here: %v.", humanize.IBytes(longestFile), err),
 			"Create the file system with 4 KiB blocks, and make sure that no file size limit is set (ulimit -f)."}}
 	}
 	return nil
@@ -172,7 +174,7 @@ func findMount(all []mount, dir string) (found mount, ok bool) {
 	return found, ok
 }
 
-func judgeMount(m mount) []finding {
+func evaluateMount(m mount) []finding {
 	var all []finding
 	for _, o := range []string{"nobarrier", "barrier=0"} {
 		if slices.Contains(m.options, o) {
@@ -193,15 +195,15 @@ func checkSpace(_ context.Context, _ *host, cfg *Config) []finding {
 	if bad != nil {
 		return bad
 	}
-	return judgeSpace(st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize), cfg.Reserve)
+	return evaluateSpace(st.Bavail*uint64(st.Bsize), st.Blocks*uint64(st.Bsize), cfg.Reserve)
 }
 
-func judgeSpace(free, total, reserve uint64) []finding {
+func evaluateSpace(free, total, reserve uint64) []finding {
 	percent := 100.0
 	if total > 0 {
 		percent = 100 * float64(free) / float64(total)
 	}
-	f := fine("%s of %s are free; %s are kept in reserve.", size(free), size(total), size(reserve))
+	f := fine("%s of %s are free; %s are kept in reserve.", humanize.IBytes(free), humanize.IBytes(total), humanize.IBytes(reserve))
 	switch {
 	case free < reserve:
 		f.status, f.advice = Problem, "Free up space: clients cannot write new data while a node is below its reserve."
@@ -216,10 +218,10 @@ func checkInodes(_ context.Context, _ *host, cfg *Config) []finding {
 	if bad != nil {
 		return bad
 	}
-	return judgeInodes(st.Ffree, st.Files)
+	return evaluateInodes(st.Ffree, st.Files)
 }
 
-func judgeInodes(free, total uint64) []finding {
+func evaluateInodes(free, total uint64) []finding {
 	if total == 0 || total > math.MaxInt64 {
 		return []finding{fine("The file system allocates inodes on demand.")}
 	}

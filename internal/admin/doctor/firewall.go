@@ -37,7 +37,7 @@ type ruleset struct {
 }
 
 func checkFirewall(ctx context.Context, h *host, cfg *Config) []finding {
-	want, _ := wantedPorts(cfg)
+	want, _ := requiredPorts(cfg)
 	if len(want) == 0 {
 		return []finding{skip("The node's ports are not known.")}
 	}
@@ -48,7 +48,7 @@ func checkFirewall(ctx context.Context, h *host, cfg *Config) []finding {
 	case !found:
 		return []finding{skip("Neither nft nor iptables is installed. A separate check tests whether other nodes respond.")}
 	}
-	return judgeFirewall(all, want)
+	return evaluateFirewall(all, want)
 }
 
 // rules reads the nftables rules, and any iptables rules that nft cannot show. found reports
@@ -75,7 +75,7 @@ func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error
 	return all, found, failed
 }
 
-func judgeFirewall(r ruleset, want []wanted) []finding {
+func evaluateFirewall(r ruleset, want []requiredPort) []finding {
 	var all []finding
 	open := func(port uint16) string {
 		return fmt.Sprintf("Allow TCP port %d (firewall-cmd --permanent --add-port=%d/tcp, or ufw allow %d/tcp) from the clients or nodes that need it.", port, port, port)
@@ -89,11 +89,11 @@ func judgeFirewall(r ruleset, want []wanted) []finding {
 		}
 		switch {
 		case dropped && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.what), open(w.port)})
+			all = append(all, finding{Warning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.purpose), open(w.port)})
 		case r.closed && !accepted && unsure:
-			all = append(all, fine("Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.", w.port, w.what))
+			all = append(all, fine("Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.", w.port, w.purpose))
 		case r.closed && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.what), open(w.port)})
+			all = append(all, finding{Warning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.purpose), open(w.port)})
 		}
 	}
 	switch {

@@ -66,7 +66,7 @@ func checkSync(ctx context.Context, h *host, cfg *Config) []finding {
 	if err != nil {
 		return []finding{{Problem, fmt.Sprintf("The disk could not be measured: %v.", err), "Run this as the user that Holdfast runs as, and check the kernel log for disk errors."}}
 	}
-	return judgeSync(times, h.diskOf(dir))
+	return evaluateSync(times, h.diskOf(dir))
 }
 
 // measureSync writes to a preallocated file, as the log does, and returns how long each write took
@@ -108,7 +108,7 @@ func measureSync(ctx context.Context, dir string) (times []time.Duration, err er
 	return times, nil
 }
 
-func judgeSync(times []time.Duration, d disk) []finding {
+func evaluateSync(times []time.Duration, d disk) []finding {
 	times = slices.Sorted(slices.Values(times))
 	median, longest := times[len(times)/2], times[len(times)-1]
 	round := func(t time.Duration) time.Duration { return t.Round(max(time.Microsecond, t/1000)) }

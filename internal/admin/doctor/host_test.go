@@ -128,7 +128,7 @@ func TestMounts(t *testing.T) {
 	for dir, want := range map[string]Status{"/var": OK, "/srv": Problem, "/srv/my data": Warning} {
 		m, _ := findMount(all, dir)
 		var r Result
-		if summarize(&r, judgeMount(m)); r.Status != want {
+		if summarize(&r, evaluateMount(m)); r.Status != want {
 			t.Errorf("%s is %s: %s", dir, r.Status, r.Found)
 		}
 	}
@@ -144,18 +144,18 @@ func TestExisting(t *testing.T) {
 		t.Fatal(err)
 	}
 	for directory, want := range map[string]string{dir: dir, dir + "/a/b": dir, link: dir + "/disk", link + "/holdfast": dir + "/disk"} {
-		if got, err := existing(directory); err != nil || got != want {
+		if got, err := nearestExistingDir(directory); err != nil || got != want {
 			t.Errorf("%s: %s, %v; want %s", directory, got, err, want)
 		}
 	}
 }
 
 func TestClockAndSteal(t *testing.T) {
-	got, ok := stolen("cpu  10 20 30 40 50 60 70 250 0 0\ncpu0 1 2 3\n")
+	got, ok := stealTime("cpu  10 20 30 40 50 60 70 250 0 0\ncpu0 1 2 3\n")
 	if !ok || got != 2500*time.Millisecond {
 		t.Errorf("stolen: %v, %v", got, ok)
 	}
-	if _, ok := stolen("intr 1 2 3"); ok {
+	if _, ok := stealTime("intr 1 2 3"); ok {
 		t.Error("a line of interrupts passes for processor time")
 	}
 	h := fakeHost(t, map[string]string{"proc/7/comm": "chronyd\n"})
@@ -261,11 +261,11 @@ func FuzzParse(f *testing.F) {
 		f.Add(string(b))
 	}
 	f.Fuzz(func(t *testing.T, s string) {
-		_, _ = stolen(s)
-		_ = judgeMemory(parseMeminfo(s))
-		_ = judgeKernel(s)
+		_, _ = stealTime(s)
+		_ = evaluateMemory(parseMeminfo(s))
+		_ = evaluateKernel(s)
 		for _, r := range []ruleset{parseNft(s), parseIptables(s)} {
-			if len(judgeFirewall(r, []wanted{{port: 2049}})) == 0 {
+			if len(evaluateFirewall(r, []requiredPort{{port: 2049}})) == 0 {
 				t.Errorf("no finding from %+v", r)
 			}
 		}

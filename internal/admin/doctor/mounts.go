@@ -10,12 +10,12 @@ import (
 )
 
 func checkMounts(_ context.Context, h *host, cfg *Config) []finding {
-	return judgeMounts(h.read("/proc/self/mounts"), cfg.Addresses, address.CheckAbort)
+	return evaluateMounts(h.read("/proc/self/mounts"), cfg.Addresses, address.CheckAbort)
 }
 
-// judgeMounts finds the mounts in an fstab(5)-style table that would hang when an address moves
+// evaluateMounts finds the mounts in an fstab(5)-style table that would hang when an address moves
 // away.
-func judgeMounts(table string, moving []Address, checkAbort func() error) (all []finding) {
+func evaluateMounts(table string, moving []Address, checkAbort func() error) (all []finding) {
 	for line := range strings.Lines(table) {
 		f := strings.Fields(line)
 		if len(f) < 4 || !slices.ContainsFunc(moving, func(a Address) bool {

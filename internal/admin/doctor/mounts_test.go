@@ -17,7 +17,7 @@ func TestJudgeMounts(t *testing.T) {
 		{"rw,addr=10.0.0.5", nil, OK},
 		{"rw,clientaddr=10.0.0.5,addr=10.0.0.50", errors.ErrUnsupported, OK},
 	} {
-		if got := judgeMounts("files:/data /mnt nfs4 "+tt.options+" 0 0\n", moving, func() error { return tt.abort }); got[0].status != tt.want {
+		if got := evaluateMounts("files:/data /mnt nfs4 "+tt.options+" 0 0\n", moving, func() error { return tt.abort }); got[0].status != tt.want {
 			t.Errorf("%s, %v: %+v", tt.options, tt.abort, got)
 		}
 	}

@@ -50,7 +50,7 @@ func TestPath(t *testing.T) {
 			if got != tt.want {
 				t.Errorf("the path is %+v, want %+v", got, tt.want)
 			}
-			if f := judgePath(Peer{Name: "n2"}, got); f[0].status != tt.wantState {
+			if f := evaluatePath(Peer{Name: "n2"}, got); f[0].status != tt.wantState {
 				t.Errorf("found %+v", f)
 			}
 		})

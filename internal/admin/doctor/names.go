@@ -36,14 +36,14 @@ func checkNames(ctx context.Context, _ *host, cfg *Config) []finding {
 		wg.Go(func() {
 			start := time.Now()
 			addrs, err := cfg.Resolver.LookupNetIP(ctx, "ip", n)
-			found[i] = judgeName(n, n == own, addrs, time.Since(start), err)
+			found[i] = evaluateName(n, n == own, addrs, time.Since(start), err)
 		})
 	}
 	wg.Wait()
 	return found
 }
 
-func judgeName(name string, own bool, addrs []netip.Addr, took time.Duration, err error) finding {
+func evaluateName(name string, own bool, addrs []netip.Addr, took time.Duration, err error) finding {
 	var words []string
 	for _, a := range addrs {
 		words = appendNew(words, a.Unmap().String())
@@ -81,14 +81,14 @@ func checkAddresses(ctx context.Context, _ *host, cfg *Config) []finding {
 	var wg sync.WaitGroup
 	for i, a := range cfg.Addresses {
 		wg.Go(func() {
-			f := judgeAddress(a, networks)
+			f := evaluateAddress(a, networks)
 			if a.Rival != "" {
 				f = finding{Problem, fmt.Sprintf("Another machine also has %v: %s responds for it.", a.Prefix.Addr(), a.Rival), "Find that machine and remove the address from it: clients that reach it will hang."}
 			}
 			// Do not probe for an address that this machine itself has.
 			if f.status == OK && cfg.Prober != nil && !a.Held && !here(a.Prefix.Addr(), networks) {
 				hardware, err := cfg.Prober.Probe(ctx, a.Prefix.Addr(), a.Device)
-				f = judgeOccupied(a, hardware, err)
+				f = evaluateAddressProbe(a, hardware, err)
 			}
 			found[i] = []finding{f}
 		})
@@ -110,8 +110,8 @@ func here(a netip.Addr, networks []network) bool {
 	})
 }
 
-// judgeAddress finds the device that the address belongs on.
-func judgeAddress(a Address, networks []network) finding {
+// evaluateAddress finds the device that the address belongs on.
+func evaluateAddress(a Address, networks []network) finding {
 	addr := a.Prefix.Addr()
 	i := slices.IndexFunc(networks, func(n network) bool {
 		if a.Device != "" {
@@ -130,7 +130,7 @@ func judgeAddress(a Address, networks []network) finding {
 	return fine("%v belongs on device %s.", addr, networks[i].name)
 }
 
-func judgeOccupied(a Address, hardware string, err error) finding {
+func evaluateAddressProbe(a Address, hardware string, err error) finding {
 	addr := a.Prefix.Addr()
 	switch {
 	case err != nil:

@@ -50,16 +50,16 @@ func checkPeers(ctx context.Context, _ *host, cfg *Config) []finding {
 	defer cancel()
 	return eachPeer(cfg, func(p Peer) []finding {
 		rtt, err := roundTrip(ctx, p.Address)
-		found := judgePeer(p, rtt, err)
+		found := evaluatePeer(p, rtt, err)
 		for _, nfs := range p.NFS {
 			_, err := roundTrip(ctx, nfs)
-			found = append(found, judgeNFS(p, nfs, err))
+			found = append(found, evaluateNFS(p, nfs, err))
 		}
 		return found
 	})
 }
 
-func judgeNFS(p Peer, address string, err error) finding {
+func evaluateNFS(p Peer, address string, err error) finding {
 	if err != nil {
 		return finding{Warning, fmt.Sprintf("%s does not accept NFS at %s: %v.", p.Name, address, err), "Check that Holdfast is running there and that the firewall allows the port, which clients also need."}
 	}
@@ -95,12 +95,12 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 		return []finding{skip("%v.", err)}
 	}
 	_, err = roundTrip(ctx, cfg.Self)
-	return []finding{judgeSelf(cfg.Self, own, err)}
+	return []finding{evaluateSelf(cfg.Self, own, err)}
 }
 
-// judgeSelf evaluates the address that other nodes use to reach this node. own lists the machine's
-// addresses, and err is the result of connecting to self.
-func judgeSelf(self string, own []netip.Prefix, err error) finding {
+// evaluateSelf evaluates the address that other nodes use to reach this node. own lists the
+// machine's addresses, and err is the result of connecting to self.
+func evaluateSelf(self string, own []netip.Prefix, err error) finding {
 	const advice = "Stop holdfast, set `peer_address` in `identity/node.json` in the data directory to the correct address, and start it again."
 	at, notIP := netip.ParseAddrPort(self)
 	switch {
@@ -113,7 +113,7 @@ func judgeSelf(self string, own []netip.Prefix, err error) finding {
 	return fine("The other nodes contact this node at %s, which is correct.", self)
 }
 
-func judgePeer(p Peer, rtt time.Duration, err error) []finding {
+func evaluatePeer(p Peer, rtt time.Duration, err error) []finding {
 	var dns *net.DNSError
 	var netErr net.Error
 	switch {
@@ -161,12 +161,12 @@ func checkMTU(ctx context.Context, _ *host, cfg *Config) []finding {
 		mu.Lock()
 		used = append(used, w)
 		mu.Unlock()
-		return judgePath(p, w)
+		return evaluatePath(p, w)
 	})
-	return append(all, judgeDevices(used)...)
+	return append(all, evaluateDevices(used)...)
 }
 
-func judgePath(p Peer, w path) []finding {
+func evaluatePath(p Peer, w path) []finding {
 	switch {
 	case w.small && !w.large:
 		return []finding{{Problem, fmt.Sprintf("Packets of %d bytes do not reach %s, but small packets do.", w.mtu, p.Name),
@@ -181,8 +181,8 @@ func judgePath(p Peer, w path) []finding {
 	}
 }
 
-// judgeDevices warns if the devices used to reach the peers have different MTUs.
-func judgeDevices(used []path) []finding {
+// evaluateDevices warns if the devices used to reach the peers have different MTUs.
+func evaluateDevices(used []path) []finding {
 	mtus := make(map[int]bool)
 	var words []string
 	for _, w := range used {
@@ -218,13 +218,13 @@ func probePath(ctx context.Context, address string) (w path, err error) {
 	const wait = 300 * time.Millisecond
 	// Try twice, because hosts rate-limit their replies.
 	for range 2 {
-		if w.small = w.small || answered(ctx, u, 1, wait); !w.small {
+		if w.small = w.small || sendProbe(ctx, u, 1, wait); !w.small {
 			continue
 		}
 		if w.mtu, err = pathMTU(ctx, u.RemoteAddr().String(), local.Is4()); err != nil {
 			return w, err
 		}
-		if w.large = answered(ctx, u, w.mtu-headers, wait); w.large {
+		if w.large = sendProbe(ctx, u, w.mtu-headers, wait); w.large {
 			break
 		}
 	}
@@ -232,8 +232,8 @@ func probePath(ctx context.Context, address string) (w path, err error) {
 	return w, err
 }
 
-// answered sends n bytes and reports whether an ICMP error confirms their arrival.
-func answered(ctx context.Context, u *net.UDPConn, n int, wait time.Duration) bool {
+// sendProbe sends n bytes and reports whether an ICMP error confirms their arrival.
+func sendProbe(ctx context.Context, u *net.UDPConn, n int, wait time.Duration) bool {
 	if ctx.Err() != nil || n > longestPacket {
 		return false
 	}

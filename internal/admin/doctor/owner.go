@@ -11,7 +11,7 @@ import (
 func PortOwner(at netip.AddrPort) string {
 	h := realHost()
 	for _, l := range h.listeners() {
-		if !l.clashes(wanted{addr: at.Addr().Unmap(), port: at.Port()}) {
+		if !l.clashes(requiredPort{addr: at.Addr().Unmap(), port: at.Port()}) {
 			continue
 		}
 		if l.owner != "" {

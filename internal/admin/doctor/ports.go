@@ -19,16 +19,16 @@ const portmapPort = 111
 // ownName is the name of our own process.
 const ownName = "holdfast"
 
-// wanted is a port that the node needs to listen on.
-type wanted struct {
-	addr netip.Addr // unspecified means all addresses
-	port uint16
-	what string
+// requiredPort is a port that the node needs to listen on.
+type requiredPort struct {
+	addr    netip.Addr // unspecified means all addresses
+	port    uint16
+	purpose string
 }
 
-// wantedPorts lists the ports that the node needs. An address that is not a valid host:port yields
-// a finding.
-func wantedPorts(cfg *Config) (all []wanted, bad []finding) {
+// requiredPorts lists the ports that the node needs. An address that is not a valid host:port
+// yields a finding.
+func requiredPorts(cfg *Config) (all []requiredPort, bad []finding) {
 	add := func(listen, what string) {
 		h, p, err := net.SplitHostPort(listen)
 		port, pErr := strconv.ParseUint(p, 10, 16)
@@ -40,7 +40,7 @@ func wantedPorts(cfg *Config) (all []wanted, bad []finding) {
 		if err != nil {
 			addr = netip.IPv6Unspecified() // a name or empty; assume all addresses
 		}
-		w := wanted{addr.Unmap(), uint16(port), what}
+		w := requiredPort{addr.Unmap(), uint16(port), what}
 		if !slices.Contains(all, w) {
 			all = append(all, w)
 		}
@@ -65,38 +65,38 @@ type listener struct {
 }
 
 // clashes reports whether l prevents binding to w.
-func (l listener) clashes(w wanted) bool {
+func (l listener) clashes(w requiredPort) bool {
 	return l.port == w.port && (l.addr == w.addr || l.addr.IsUnspecified() || w.addr.IsUnspecified())
 }
 
 func checkPorts(_ context.Context, h *host, cfg *Config) []finding {
-	want, bad := wantedPorts(cfg)
-	if cfg.NoMetrics != "" {
-		bad = append(bad, finding{Warning, fmt.Sprintf("There are no metrics: %s.", cfg.NoMetrics), "Free that port, or correct `metrics` in the node's configuration file and restart the service."})
+	want, bad := requiredPorts(cfg)
+	if cfg.MetricsProblem != "" {
+		bad = append(bad, finding{Warning, fmt.Sprintf("There are no metrics: %s.", cfg.MetricsProblem), "Free that port, or correct `metrics` in the node's configuration file and restart the service."})
 	}
 	if len(want) == 0 {
 		return append(bad, skip("The node's ports are not known."))
 	}
-	return append(bad, judgePorts(want, h.listeners())...)
+	return append(bad, evaluatePorts(want, h.listeners())...)
 }
 
-func judgePorts(want []wanted, have []listener) []finding {
+func evaluatePorts(want []requiredPort, have []listener) []finding {
 	var all []finding
 	for _, w := range want {
-		f := fine("Port %d (%s) is free.", w.port, w.what)
+		f := fine("Port %d (%s) is free.", w.port, w.purpose)
 		for _, l := range have {
 			if !l.clashes(w) {
 				continue
 			}
 			switch l.owner {
 			case ownName:
-				f = fine("Holdfast is listening on port %d (%s).", w.port, w.what)
+				f = fine("Holdfast is listening on port %d (%s).", w.port, w.purpose)
 				continue
 			case "":
-				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by the kernel or a process that cannot be seen.", w.port, w.what),
+				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by the kernel or a process that cannot be seen.", w.port, w.purpose),
 					"Run this as root to see the process. On port 2049 it is most likely the kernel's NFS server (systemctl disable --now nfs-server)."}
 			default:
-				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by %s.", w.port, w.what, l.owner), fmt.Sprintf("Stop %s, or give Holdfast another port.", l.owner)}
+				f = finding{Problem, fmt.Sprintf("Port %d (%s) is taken by %s.", w.port, w.purpose, l.owner), fmt.Sprintf("Stop %s, or give Holdfast another port.", l.owner)}
 				switch {
 				case w.port == portmapPort && (l.owner == "rpcbind" || l.owner == "systemd"): // systemd holds the socket until the first request
 					f = fine("rpcbind has port %d: Holdfast registers its ports there for NFSv3 clients.", w.port)
@@ -123,7 +123,9 @@ func (h *host) listeners() []listener {
 	if err != nil {
 		return nil
 	}
+	//lint:ignore SA1019 Netlink is faster, but this runs once, and tests can fake /proc.
 	v4, _ := proc.NetTCP()
+	//lint:ignore SA1019 See above.
 	v6, _ := proc.NetTCP6() // missing without IPv6
 	for _, s := range append(v4, v6...) {
 		if addr, ok := netip.AddrFromSlice(s.LocalAddr); ok && s.St == unix.BPF_TCP_LISTEN {

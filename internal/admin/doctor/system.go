@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 )
 
@@ -34,9 +35,9 @@ const (
 
 func checkMemory(_ context.Context, h *host, cfg *Config) []finding {
 	m := parseMeminfo(h.read("/proc/meminfo"))
-	all := judgeMemory(m)
+	all := evaluateMemory(m)
 	if total := m["MemTotal"]; total > 0 && cfg.Cache > total/2 {
-		all = append(all, finding{Warning, fmt.Sprintf("The cache may use up to %s of it.", size(cfg.Cache)), "Lower `cache` in the node's configuration file, and restart the service."})
+		all = append(all, finding{Warning, fmt.Sprintf("The cache may use up to %s of it.", humanize.IBytes(cfg.Cache)), "Lower `cache` in the node's configuration file, and restart the service."})
 	}
 	return all
 }
@@ -56,12 +57,12 @@ func parseMeminfo(s string) map[string]uint64 {
 	return all
 }
 
-func judgeMemory(m map[string]uint64) []finding {
+func evaluateMemory(m map[string]uint64) []finding {
 	total, available := m["MemTotal"], m["MemAvailable"]
 	if total == 0 {
 		return []finding{skip("The kernel does not report the amount of memory.")}
 	}
-	f := fine("%s, of which %s are available.", size(total), size(available))
+	f := fine("%s, of which %s are available.", humanize.IBytes(total), humanize.IBytes(available))
 	switch {
 	case available < memoryProblem:
 		f.status, f.advice = Problem, "Add memory, or stop other programs: the kernel kills processes when memory runs out."
@@ -70,16 +71,16 @@ func judgeMemory(m map[string]uint64) []finding {
 	}
 	all := []finding{f}
 	if swapped := m["SwapTotal"] - min(m["SwapFree"], m["SwapTotal"]); swapped*100 > total*swapWarningPercent {
-		all = append(all, finding{Warning, fmt.Sprintf("%s are swapped out.", size(swapped)), "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off."})
+		all = append(all, finding{Warning, fmt.Sprintf("%s are swapped out.", humanize.IBytes(swapped)), "A node that waits for swapped-out memory loses leadership: add memory, or turn swap off."})
 	}
 	return all
 }
 
 func checkKernel(_ context.Context, h *host, _ *Config) []finding {
-	return judgeKernel(h.read("/proc/sys/kernel/osrelease"))
+	return evaluateKernel(h.read("/proc/sys/kernel/osrelease"))
 }
 
-func judgeKernel(release string) []finding {
+func evaluateKernel(release string) []finding {
 	var major, minor int
 	if n, _ := fmt.Sscanf(release, "%d.%d", &major, &minor); n != 2 {
 		return []finding{skip("The kernel version is not known (%q).", release)}
@@ -95,12 +96,12 @@ func checkFiles(context.Context, *host, *Config) []finding {
 	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit); err != nil {
 		return []finding{skip("The limit cannot be read: %v.", err)}
 	}
-	return judgeFiles(limit.Max)
+	return evaluateFiles(limit.Max)
 }
 
-// judgeFiles evaluates the hard limit on open files. The soft limit is irrelevant because Go
+// evaluateFiles evaluates the hard limit on open files. The soft limit is irrelevant because Go
 // programs raise it to the hard limit.
-func judgeFiles(limit uint64) []finding {
+func evaluateFiles(limit uint64) []finding {
 	f := fine("Up to %d.", limit)
 	switch {
 	case limit < filesProblem:
@@ -135,8 +136,8 @@ func checkCapabilities(_ context.Context, h *host, cfg *Config) []finding {
 	if addresses {
 		tun = checkTun(h.path("/dev/net/tun"), cfg.User)
 	}
-	want, _ := wantedPorts(cfg)
-	return judgeCapabilities(effective, uint16(lowest), want, addresses, tun)
+	want, _ := requiredPorts(cfg)
+	return evaluateCapabilities(effective, uint16(lowest), want, addresses, tun)
 }
 
 // checkTun checks that the TUN device can be opened. If the user argument is not nil, it also
@@ -169,7 +170,7 @@ func checkTun(path string, as *user.User) error {
 	return nil
 }
 
-func judgeCapabilities(effective uint64, lowest uint16, want []wanted, addresses bool, tun error) []finding {
+func evaluateCapabilities(effective uint64, lowest uint16, want []requiredPort, addresses bool, tun error) []finding {
 	has := func(c int) bool { return effective>>c&1 == 1 }
 	var all []finding
 	const give = "Run this the way Holdfast runs; its systemd unit grants the capabilities (AmbientCapabilities=CAP_NET_ADMIN CAP_NET_RAW CAP_NET_BIND_SERVICE)."
@@ -181,7 +182,7 @@ func judgeCapabilities(effective uint64, lowest uint16, want []wanted, addresses
 	}
 	for _, w := range want {
 		if w.port < lowest && !has(capNetBindService) {
-			all = append(all, finding{Problem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).", w.port, w.what), give})
+			all = append(all, finding{Problem, fmt.Sprintf("CAP_NET_BIND_SERVICE is missing: cannot listen on port %d (%s).", w.port, w.purpose), give})
 		}
 	}
 	if addresses && tun != nil {

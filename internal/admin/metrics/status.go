@@ -131,7 +131,7 @@ func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.Volu
 		return
 	}
 	emit(lease, float64(v.LeaseMS)/1e3, v.Name)
-	emit(waiting, v.Waiting.Seconds(), v.Name)
+	emit(waiting, v.WaitingFor.Seconds(), v.Name)
 	emit(used, float64(v.UsedBytes), v.Name)
 	emit(limit, float64(v.SizeBytes), v.Name)
 	emit(clients, float64(len(v.Clients)), v.Name)

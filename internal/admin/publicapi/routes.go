@@ -45,7 +45,7 @@ type Monitor interface {
 // Leaders runs operations on a volume's leader, and forwards them if that is another node.
 type Leaders interface {
 	workflow.Leaders
-	Replicate(ctx context.Context, by, volume string, q api.ReplicateRequest) (api.Replicated, error)
+	Replicate(ctx context.Context, by, volume string, q api.ReplicateRequest) (api.ReplicateResult, error)
 	Explain(ctx context.Context, by, volume string) (api.Explanation, error)
 	Locks(ctx context.Context, by, volume string) ([]api.LockStatus, error)
 	Release(ctx context.Context, by, volume, client string) ([]api.ClientStatus, error)
@@ -127,7 +127,7 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("Check", "Compares the copies of a volume."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/repair", cluster.RightChange, replicas.Repair).
 			Doc("Repair", "Compares the copies of a volume and rebuilds the wrong ones."),
-		apiserver.HandleNamed("POST /v1/volumes/{volume}/replicate", cluster.RightChange, func(ctx context.Context, volume string, q api.ReplicateRequest) (api.Replicated, error) {
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/replicate", cluster.RightChange, func(ctx context.Context, volume string, q api.ReplicateRequest) (api.ReplicateResult, error) {
 			return b.Leaders.Replicate(ctx, by(ctx), volume, q)
 		}).
 			Doc("Replicate", "Moves a volume from a failover group's storage to the nodes' own disks."),

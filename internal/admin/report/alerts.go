@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Eventful lists the open alerts that should be recorded as events.
-func Eventful(s *api.Status) []cluster.OpenAlert {
+// EventAlerts lists the open alerts that should be recorded as events.
+func EventAlerts(s *api.Status) []cluster.OpenAlert {
 	open := []cluster.OpenAlert{} // non-nil, because Events treats nil as "not checked yet"
 	for i := range s.Alerts {
 		a := &s.Alerts[i]

@@ -59,16 +59,16 @@ func (a *Answers) Merge(s *api.Status) {
 	a.mergeFaults(s)
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
-		faults, answers, unserved := v.Faults, v.Answers, v.Unserved
+		faults, answers, unserved := v.Faults, v.Probes, v.UnservedFor
 		for _, other := range a.Nodes {
 			at := slices.IndexFunc(other.Volumes, func(o api.VolumeStatus) bool { return o.ID == v.ID })
 			if at < 0 {
 				continue
 			}
 			o := other.Volumes[at]
-			faults, answers = MergeFaults(faults, o.Faults), append(answers, o.Answers...)
-			if o.Unserved > 0 && (unserved == 0 || o.Unserved < unserved) {
-				unserved = o.Unserved
+			faults, answers = MergeFaults(faults, o.Faults), append(answers, o.Probes...)
+			if o.UnservedFor > 0 && (unserved == 0 || o.UnservedFor < unserved) {
+				unserved = o.UnservedFor
 			}
 			better := o.Role == replica.RoleLeader.String() && (v.Role != replica.RoleLeader.String() || o.Term > v.Term)
 			if better {
@@ -82,15 +82,15 @@ func (a *Answers) Merge(s *api.Status) {
 			v.Safety = api.SafetyUnknown
 		}
 		if !v.Serving && (v.Leader == "" || v.Role == replica.RoleLeader.String()) {
-			v.Unserved = unserved
+			v.UnservedFor = unserved
 		}
-		v.Faults, v.Answers = faults, answers
+		v.Faults, v.Probes = faults, answers
 		if g := s.GroupOf(v); g != nil {
-			followGroup(v, g)
+			applyGroupStatus(v, g)
 		}
 		FillFaultLists(v)
 	}
-	followLinks(s)
+	downgradeWithoutSuccessor(s)
 }
 
 // ClockReading is a measurement of another node's clock.

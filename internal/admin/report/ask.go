@@ -47,7 +47,7 @@ func (a *Asker) Ask(ctx context.Context, state *cluster.State) *Answers {
 		a.ask(ctx, slices.Collect(maps.Keys(all.Nodes)), statusTimeout/4, all)
 	}
 	a.refusers.remember(all)
-	all.distrustWitnesses(state)
+	all.sanitizeWitnesses(state)
 	return all
 }
 

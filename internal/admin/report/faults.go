@@ -40,13 +40,13 @@ func FaultAt(v *api.VolumeStatus, kind api.FaultKind, node string) *api.Fault {
 
 // FillFaultLists also lists a volume's faults by kind, as text.
 func FillFaultLists(v *api.VolumeStatus) {
-	v.Problems, v.Gone, v.NoSpace = nil, nil, nil
+	v.Problems, v.FilesMissingOn, v.NoSpace = nil, nil, nil
 	for i := range v.Faults {
 		f := &v.Faults[i]
 		text := "node " + f.Node + ": " + f.Detail
 		switch f.Kind {
 		case api.FaultFilesGone:
-			v.Gone = append(v.Gone, f.Node)
+			v.FilesMissingOn = append(v.FilesMissingOn, f.Node)
 		case api.FaultDamaged:
 			v.Problems = append(v.Problems, text)
 		case api.FaultNoSpace:

@@ -16,7 +16,7 @@ func TestGroupAlerts(t *testing.T) {
 		{Name: "web", Node: "a", State: api.GroupUnknown}, {Name: "mail", Node: "a", State: api.GroupUnknown}, {Name: "off", State: api.GroupUnknown},
 	}}
 	alert.Fill(s)
-	open, got := Eventful(s), ""
+	open, got := EventAlerts(s), ""
 	for _, e := range Events(&cluster.State{}, open, open, s.Alerts) {
 		if e.Alert == "group-stopped" {
 			got += e.Group + " "

@@ -93,7 +93,7 @@ func PinnedGroups(s *api.Status, node string) []string {
 	var stay []string
 	for i := range s.Groups {
 		g := &s.Groups[i]
-		if g.Node == node && !slices.ContainsFunc(g.Able, func(n string) bool { return n != node && !InStandby(s, n) }) {
+		if g.Node == node && !slices.ContainsFunc(g.EligibleNodes, func(n string) bool { return n != node && !InStandby(s, n) }) {
 			stay = append(stay, g.Name)
 		}
 	}

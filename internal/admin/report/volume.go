@@ -42,10 +42,10 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 	return api.SafetyFull
 }
 
-// followLinks downgrades the safety of volumes that have enough replicas but would still stop if
-// their leader failed, either because no other replica could serve clients or because the other
-// replicas cannot reach each other.
-func followLinks(s *api.Status) {
+// downgradeWithoutSuccessor downgrades the safety of volumes that have enough replicas but would
+// still stop if their leader failed, either because no other replica could serve clients or because
+// the other replicas cannot reach each other.
+func downgradeWithoutSuccessor(s *api.Status) {
 	cut := map[[2]string]bool{}
 	for _, l := range doctor.LinksOf(s) {
 		if kind := api.FaultKind(l.Kind); kind == api.FaultNoLink || kind == api.FaultOneWay {
@@ -104,12 +104,12 @@ func IsServed(v *api.VolumeStatus) bool {
 	return v.Leader != "" && (v.Role != replica.RoleLeader.String() || v.Serving)
 }
 
-// followGroup completes the status of a volume that is stored in a failover group, using
+// applyGroupStatus completes the status of a volume that is stored in a failover group, using
 // information from the group's status.
-func followGroup(v *api.VolumeStatus, g *api.GroupStatus) {
+func applyGroupStatus(v *api.VolumeStatus, g *api.GroupStatus) {
 	switch {
 	case !v.Serving:
-		v.Unserved = max(v.Unserved, g.Down)
+		v.UnservedFor = max(v.UnservedFor, g.DownFor)
 	case g.Alone():
 		v.Safety = api.SafetyNone
 	}

@@ -52,11 +52,11 @@ func witnessText(text string) string {
 	return strings.Map(printable, fmt.Sprintf("%.*s", maxWitnessRunes, text))
 }
 
-// distrustWitnesses strips each witness's response down to information about the witness itself and
+// sanitizeWitnesses strips each witness's response down to information about the witness itself and
 // the names of the leaders it follows. Backups, recovery and drains act on the merged status, so a
 // witness must not be able to pose as a leader. By naming a leader, a witness can change a volume
 // from "down" to "unknown", but never to "served".
-func (a *Answers) distrustWitnesses(state *cluster.State) {
+func (a *Answers) sanitizeWitnesses(state *cluster.State) {
 	dataNode := func(name string) string {
 		if n := state.NodeNamed(name); n == nil || replica.IsWitness(n.Number) {
 			return ""

@@ -91,7 +91,7 @@ func (w Groups) Recover(ctx context.Context, name string, q api.GroupRecoverRequ
 }
 
 func isBehind(g *cluster.FailoverGroup, n *cluster.Node) bool {
-	return slices.ContainsFunc(g.Behind, func(b cluster.CopyBehind) bool { return b.Node == n.Number })
+	return slices.ContainsFunc(g.Behind, func(b cluster.OutdatedCopy) bool { return b.Node == n.Number })
 }
 
 // Move moves a group to another node, and waits until it is running there.
@@ -121,7 +121,7 @@ func (w Groups) Move(ctx context.Context, name string, q api.MoveRequest) (api.G
 // bestNode returns the best node for a group other than its current node, or "" if there is none.
 func bestNode(s *api.Status, name string) string {
 	if g := s.GroupNamed(name); g != nil {
-		for _, n := range g.Able {
+		for _, n := range g.EligibleNodes {
 			if n != g.Node && !report.InStandby(s, n) {
 				return n
 			}

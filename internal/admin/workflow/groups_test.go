@@ -21,7 +21,7 @@ func TestGroupProgress(t *testing.T) {
 
 func TestGroupTarget(t *testing.T) {
 	s := &api.Status{Nodes: []api.NodeStatus{{Name: "silent", State: api.NodeSilent}}}
-	g := &cluster.FailoverGroup{Behind: []cluster.CopyBehind{{Node: 2}}}
+	g := &cluster.FailoverGroup{Behind: []cluster.OutdatedCopy{{Node: 2}}}
 	for _, n := range []cluster.Node{{Number: 1, Name: "fit"}, {Number: 2, Name: "behind"}, {Number: 3, Name: "silent"}} {
 		if err := checkTarget(s, g, &n); (err == nil) != (n.Name == "fit") {
 			t.Errorf("node %s: %v", n.Name, err)
@@ -41,7 +41,7 @@ func TestGroupEnded(t *testing.T) {
 		{"stopped", []api.GroupStatus{{Name: "web", State: api.GroupOff}}, true, true, false},
 		{"still runs", []api.GroupStatus{{Name: "web", State: api.GroupRunning}}, true, false, false},
 		{"stops", []api.GroupStatus{{Name: "web", State: api.GroupStopping}}, true, false, false},
-		{"nobody knows yet", []api.GroupStatus{{Name: "web", State: api.GroupUnknown}}, true, false, false},
+		{"no node knows yet", []api.GroupStatus{{Name: "web", State: api.GroupUnknown}}, true, false, false},
 		{"seems stuck at first", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, false, false, false},
 		{"its node is lost", []api.GroupStatus{{Name: "web", State: api.GroupSilent, Stuck: true}}, true, false, true},
 	} {

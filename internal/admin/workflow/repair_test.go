@@ -45,7 +45,7 @@ func TestWrongCopies(t *testing.T) {
 		{"one of three damaged, and the others differ", damaged("1", "", "2"), "", nil, "nothing proves which is right"},
 		{"one of five damaged, and one differs", damaged("1", "", "2", "1", "1"), "", nil, "copies of a, d and e / c differ"},
 		{"two copies, one named", copies("1", "2"), "a", []string{"a"}, ""},
-		{"a stranger is named", copies("1", "2"), "z", nil, "node z has no copy"},
+		{"a unknown node is named", copies("1", "2"), "z", nil, "node z has no copy"},
 		{"one is missing", missing, "", nil, "no digest from c"},
 		{"one is missing, and named", missing, "c", []string{"c"}, ""},
 		{"one is missing, another is named", missing, "a", nil, "no digest from c"},

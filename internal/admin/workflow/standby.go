@@ -273,7 +273,7 @@ func baseline(s *api.Status, node string) (b api.GroupBaseline) {
 		if g.State == api.GroupRunning {
 			b.Running = append(b.Running, g.Name)
 		}
-		if slices.Contains(g.Able, node) {
+		if slices.Contains(g.EligibleNodes, node) {
 			b.Able = append(b.Able, g.Name)
 		}
 	}
@@ -288,7 +288,7 @@ func groupsBack(before *api.GroupBaseline, s *api.Status, node string) string {
 		case g.State == api.GroupOff:
 		case slices.Contains(before.Running, g.Name) && g.State != api.GroupRunning:
 			return "waiting until group " + g.Name + " is running"
-		case slices.Contains(before.Able, g.Name) && slices.Contains(g.Nodes, node) && !slices.Contains(g.Able, node):
+		case slices.Contains(before.Able, g.Name) && slices.Contains(g.Nodes, node) && !slices.Contains(g.EligibleNodes, node):
 			return fmt.Sprintf("waiting until node %s could run group %s again: %s", node, g.Name, strings.Join(g.Obstacles, "; "))
 		}
 	}

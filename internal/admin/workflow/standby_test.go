@@ -15,7 +15,7 @@ func withGroup() (*api.Status, *api.GroupStatus) {
 		s.Nodes = append(s.Nodes, api.NodeStatus{Name: name})
 		s.Quorum.Voters = append(s.Quorum.Voters, api.VoterStatus{Node: name, State: api.NodeAnswers})
 	}
-	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, Able: []string{"a", "b"}}}
+	s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
 	return s, &s.Groups[0]
 }
 
@@ -60,7 +60,7 @@ func TestRollAwaitsGroups(t *testing.T) {
 		{"moved", func(g *api.GroupStatus) { g.Node = "b" }, true, true},
 		{"failing elsewhere", func(g *api.GroupStatus) { g.Node, g.State = "b", api.GroupStopping }, false, false},
 		{"failed everywhere", func(g *api.GroupStatus) { g.Node, g.State, g.Stuck = "", api.GroupWaiting, true }, false, false},
-		{"cannot return", func(g *api.GroupStatus) { g.Node, g.Able = "b", []string{"b"} }, true, false},
+		{"cannot return", func(g *api.GroupStatus) { g.Node, g.EligibleNodes = "b", []string{"b"} }, true, false},
 		{"stopped by a person", func(g *api.GroupStatus) { g.Node, g.State = "", api.GroupOff }, true, true},
 	} {
 		s, g := withGroup()

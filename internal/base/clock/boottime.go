@@ -33,9 +33,9 @@ type check struct {
 const (
 	// checkEvery is the maximum time for which a check is valid.
 	checkEvery = int64(100 * time.Millisecond)
-	// checkMoved is how far the wall clock may drift from the monotonic clock before a new check is
-	// needed. Time daemons slew the wall clock by at most 500 ppm.
-	checkMoved = int64(time.Millisecond)
+	// maxWallDrift is how far the wall clock may drift from the monotonic clock before a new check
+	// is needed. Time daemons slew the wall clock by at most 500 ppm.
+	maxWallDrift = int64(time.Millisecond)
 	// checkTries is the number of times a check samples the clocks. One sample is not enough,
 	// because the goroutine may be preempted between reading one clock and the next.
 	checkTries = 4
@@ -44,7 +44,7 @@ const (
 func (b *bootTime) now() int64 {
 	mono, wall := b.clocks()
 	c := b.last.Load()
-	if c == nil || mono-c.at > checkEvery || max(wall-mono-c.wall, c.wall-wall+mono) > checkMoved {
+	if c == nil || mono-c.at > checkEvery || max(wall-mono-c.wall, c.wall-wall+mono) > maxWallDrift {
 		c = b.check(c)
 	}
 	return mono + c.ahead

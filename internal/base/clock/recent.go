@@ -10,9 +10,11 @@ const recentTTL = 100 * time.Millisecond
 
 // Recent briefly caches a value that is expensive to compute and that many callers request on the
 // same tick. Callers never wait for each other's computation. The zero value is ready for use.
-type Recent[T any] struct{ last atomic.Pointer[found[T]] }
+type Recent[T any] struct {
+	last atomic.Pointer[cachedValue[T]]
+}
 
-type found[T any] struct {
+type cachedValue[T any] struct {
 	value T
 	at    time.Time
 }
@@ -23,7 +25,7 @@ func (r *Recent[T]) Get(find func() T) T {
 	now := time.Now()
 	f := r.last.Load()
 	if f == nil || now.Sub(f.at) >= recentTTL {
-		f = &found[T]{find(), now}
+		f = &cachedValue[T]{find(), now}
 		r.last.Store(f)
 	}
 	return f.value

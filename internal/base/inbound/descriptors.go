@@ -12,9 +12,9 @@ import (
 // process's limit. Essential ports may use half of the reserve; the rest is for storage.
 const reservedDescriptors = 4096
 
-// errScarce explains why a connection was refused: accepting it used one of the reserved
+// errDescriptorsLow explains why a connection was refused: accepting it used one of the reserved
 // descriptors.
-var errScarce = errors.New("the process is almost out of file descriptors: raise the limit (LimitNOFILE in the systemd unit, or `ulimit -Hn`)")
+var errDescriptorsLow = errors.New("the process is almost out of file descriptors: raise the limit (LimitNOFILE in the systemd unit, or `ulimit -Hn`)")
 
 // DescriptorsForConns returns how many descriptors may be in use before clients are refused.
 func DescriptorsForConns() uint64 { return usableDescriptors(false) }
@@ -31,9 +31,9 @@ func usableDescriptors(essential bool) uint64 {
 	return limit.Cur - kept
 }
 
-// isScarce reports whether nc uses a reserved descriptor. The kernel allocates the lowest free
-// descriptor, so the descriptor's number shows how many are in use.
-func isScarce(nc net.Conn, essential bool) bool {
+// usesReservedDescriptor reports whether nc uses a reserved descriptor. The kernel allocates the
+// lowest free descriptor, so the descriptor's number shows how many are in use.
+func usesReservedDescriptor(nc net.Conn, essential bool) bool {
 	c, ok := nc.(syscall.Conn)
 	if !ok {
 		return false

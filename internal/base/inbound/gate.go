@@ -58,7 +58,7 @@ type Gate struct {
 	limits     Limits
 	log        *slog.Logger
 	rejections *limit.RejectionLog
-	full       error
+	errFull    error
 	slots      *limit.Slots // used only with EvictOldest
 
 	mu      sync.Mutex // guards open and sources, which are used only without EvictOldest
@@ -76,10 +76,10 @@ func NewGate(l Limits, log *slog.Logger) *Gate {
 	}
 	g := &Gate{
 		limits: l, log: log, rejections: limit.NewRejectionLog(log, nil), sources: make(map[string]int),
-		full: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source", l.Name, l.Conns, l.PerSource),
+		errFull: fmt.Errorf("too many connections for %s: the limit is %d in total and %d per source", l.Name, l.Conns, l.PerSource),
 	}
 	if l.EvictOldest {
-		g.slots = limit.NewSlots(l.Conns, l.PerSource, func(from net.Addr) { g.rejections.Log(from, g.full) })
+		g.slots = limit.NewSlots(l.Conns, l.PerSource, func(from net.Addr) { g.rejections.Log(from, g.errFull) })
 	}
 	return g
 }
@@ -129,9 +129,9 @@ func (g *Gate) Serve(ctx context.Context, ln net.Listener, serve func(context.Co
 func (g *Gate) accept(ctx context.Context, ln net.Listener) (net.Conn, func(), error) {
 	for backoff := backoffMin; ; {
 		nc, err := ln.Accept()
-		if err == nil && isScarce(nc, g.limits.Essential) {
+		if err == nil && usesReservedDescriptor(nc, g.limits.Essential) {
 			_ = nc.Close() // the peer retries
-			err = errScarce
+			err = errDescriptorsLow
 		}
 		switch {
 		case err == nil:
@@ -164,9 +164,9 @@ func (g *Gate) admit(nc net.Conn) (leave func()) {
 	source := sourceOf(nc)
 	if !g.enter(source) {
 		if g.limits.Clients && g.Open() >= g.limits.Conns {
-			recordShortage(g.limits.Name, g.full)
+			recordShortage(g.limits.Name, g.errFull)
 		}
-		g.rejections.Log(nc.RemoteAddr(), g.full)
+		g.rejections.Log(nc.RemoteAddr(), g.errFull)
 		return nil
 	}
 	return func() { g.leave(source) }

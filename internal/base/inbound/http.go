@@ -43,7 +43,7 @@ func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) erro
 	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log)}
 	srv := &http.Server{
 		MaxHeaderBytes: h.HeaderBytes, ReadHeaderTimeout: h.ReadTimeout, IdleTimeout: h.IdleTimeout,
-		BaseContext: func(net.Listener) context.Context { return ctx }, ConnContext: h.ConnContext, ConnState: gated.changed,
+		BaseContext: func(net.Listener) context.Context { return ctx }, ConnContext: h.ConnContext, ConnState: gated.onStateChange,
 		DisableGeneralOptionsHandler: true, // the built-in handler would answer OPTIONS * with 200, bypassing h.Handler
 		ErrorLog:                     slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	}
@@ -78,7 +78,7 @@ func (l *gatedListener) Accept() (net.Conn, error) {
 	return nc, err
 }
 
-func (l *gatedListener) changed(nc net.Conn, state http.ConnState) {
+func (l *gatedListener) onStateChange(nc net.Conn, state http.ConnState) {
 	if state != http.StateClosed && state != http.StateHijacked {
 		return
 	}

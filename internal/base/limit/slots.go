@@ -13,7 +13,7 @@ import (
 // them.
 type Slots struct {
 	max, maxPerSource int
-	full              func(from net.Addr)
+	onEvict           func(from net.Addr)
 
 	mu      sync.Mutex
 	all     *list.List // of *slot, oldest first
@@ -23,7 +23,7 @@ type Slots struct {
 // NewSlots returns slots for max connections in total and maxPerSource per source. If full is not
 // nil, it is called with the remote address of each evicted connection.
 func NewSlots(max, maxPerSource int, full func(from net.Addr)) *Slots {
-	return &Slots{max: max, maxPerSource: maxPerSource, full: full, all: list.New(), sources: make(map[netip.Prefix]*list.List)}
+	return &Slots{max: max, maxPerSource: maxPerSource, onEvict: full, all: list.New(), sources: make(map[netip.Prefix]*list.List)}
 }
 
 // Source returns the source that addr belongs to: its IPv4 address or its IPv6 /64.
@@ -56,8 +56,8 @@ func (p *Slots) Take(conn net.Conn) (leave func()) {
 	taken, out := p.take(conn)
 	if out != nil {
 		_ = out.conn.Close()
-		if p.full != nil {
-			p.full(out.conn.RemoteAddr())
+		if p.onEvict != nil {
+			p.onEvict(out.conn.RemoteAddr())
 		}
 	}
 	return func() {

@@ -44,9 +44,9 @@ func prefix(level slog.Level) string {
 // JournalHandler returns a handler that prefixes each line with its priority, so that `journalctl
 // -p warning` works. It calls make to create one underlying handler per priority.
 func JournalHandler(w io.Writer, make func(w io.Writer) slog.Handler) slog.Handler {
-	h := &journalHandler{by: map[string]slog.Handler{debugPrefix: make(&prefixed{w, debugPrefix})}}
+	h := &journalHandler{by: map[string]slog.Handler{debugPrefix: make(&prefixWriter{w, debugPrefix})}}
 	for _, p := range priorities {
-		h.by[p.prefix] = make(&prefixed{w, p.prefix})
+		h.by[p.prefix] = make(&prefixWriter{w, p.prefix})
 	}
 	return h
 }
@@ -77,13 +77,14 @@ func (h *journalHandler) with(change func(slog.Handler) slog.Handler) slog.Handl
 	return changed
 }
 
-// prefixed prepends a prefix to each write. The slog handlers emit each record in a single write.
-type prefixed struct {
+// prefixWriter prepends a prefix to each write. The slog handlers emit each record in a single
+// write.
+type prefixWriter struct {
 	w      io.Writer
 	prefix string
 }
 
-func (p *prefixed) Write(b []byte) (int, error) {
+func (p *prefixWriter) Write(b []byte) (int, error) {
 	if _, err := p.w.Write(append([]byte(p.prefix), b...)); err != nil {
 		return 0, err
 	}

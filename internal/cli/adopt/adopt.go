@@ -42,7 +42,7 @@ type Options struct {
 	At     string // path of the source directory within the volume
 	Volume string
 	Handle uint32 // the number that identifies the volume in file handles
-	Life   volume.Epoch
+	Epoch  volume.Epoch
 	// Say receives progress messages, and Warn reports anything that could not be restored to its
 	// original state. Either may be nil.
 	Say, Warn func(string)
@@ -62,7 +62,7 @@ func (o *Options) warn(text string) {
 	}
 }
 
-func (o *Options) changed() error {
+func (o *Options) errChanged() error {
 	return fmt.Errorf("files in %s changed during the operation: stop the programs that write there, and try again", o.Dir)
 }
 
@@ -84,11 +84,11 @@ type Attempt struct {
 	// Atime and Mtime are the times of the directory itself.
 	Atime int64 `json:"atime"`
 	Mtime int64 `json:"mtime"`
-	// Offered is the time at which the service gained access to the files, according to the file
+	// OfferedAt is the time at which the service gained access to the files, according to the file
 	// system's clock.
-	Offered int64 `json:"offered,omitempty"`
-	// Service is the UID that last owned the replica. It may differ between machines.
-	Service uint32 `json:"service,omitempty"`
+	OfferedAt int64 `json:"offered,omitempty"`
+	// ServiceUID is the UID that last owned the replica. It may differ between machines.
+	ServiceUID uint32 `json:"service,omitempty"`
 
 	o    Options
 	site *Site
@@ -226,7 +226,7 @@ func (a *Attempt) begin(ctx context.Context, top *dir) error {
 		return err
 	}
 	var sum fingerprint
-	err = volumeserver.Build(a.dir(copyDir), o.Handle, o.Volume, o.Life, func(st *diskstore.Disk, b *volume.Builder) (err error) {
+	err = volumeserver.Build(a.dir(copyDir), o.Handle, o.Volume, o.Epoch, func(st *diskstore.Disk, b *volume.Builder) (err error) {
 		if sum, err = o.build(ctx, top, st, b); err != nil {
 			return err
 		}
@@ -262,10 +262,10 @@ func (a *Attempt) begin(ctx context.Context, top *dir) error {
 	if err := o.afterStep("owners"); err != nil {
 		return err
 	}
-	if a.Offered, err = a.nextTick(); err != nil {
+	if a.OfferedAt, err = a.nextTick(); err != nil {
 		return err
 	}
-	a.Service = a.site.uid
+	a.ServiceUID = a.site.uid
 	if err := a.write(); err != nil {
 		return err
 	}
@@ -330,11 +330,11 @@ func (a *Attempt) Offer() (err error) {
 // Withdraw takes the replica back, unless the node has already picked it up.
 func (a *Attempt) Withdraw() (err error) {
 	defer a.site.explain(&err)
-	if _, err := os.Lstat(a.dir(copyDir)); err == nil || a.Offered == 0 {
+	if _, err := os.Lstat(a.dir(copyDir)); err == nil || a.OfferedAt == 0 {
 		return nil
 	}
-	if a.Service != a.site.uid {
-		a.Service = a.site.uid
+	if a.ServiceUID != a.site.uid {
+		a.ServiceUID = a.site.uid
 		if err := a.write(); err != nil {
 			return err
 		}
@@ -392,8 +392,8 @@ func (a *Attempt) undo(top *dir) error {
 // Forget removes the remains of the attempt, including the old names of the files.
 func (a *Attempt) Forget() (err error) {
 	defer a.site.explain(&err)
-	if a.Offered != 0 { // the service may have moved directories into the replica that it could not empty itself
-		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.Service, func(string, *file) error { return nil })
+	if a.OfferedAt != 0 { // the service may have moved directories into the replica that it could not empty itself
+		err := seize(a.site.work, filepath.Join(a.ID, copyDir), a.ServiceUID, func(string, *file) error { return nil })
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return fmt.Errorf("remove leftover files: %w", err)
 		}

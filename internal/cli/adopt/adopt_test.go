@@ -65,7 +65,7 @@ func newFixture(t *testing.T) *fixture {
 	dir := t.TempDir()
 	o := &Options{
 		Data: filepath.Join(dir, "data"), Dir: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
-		Life: volume.Epoch{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
+		Epoch: volume.Epoch{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
 	}
 	at := func(name string) string { return filepath.Join(o.Dir, name) }
 	write := func(name, text string, mode os.FileMode) {

@@ -18,12 +18,12 @@ import (
 // builder builds a volume's metadata from a directory walk and hard-links the files into the
 // volume's store.
 type builder struct {
-	o           *Options
-	st          *diskstore.Disk
-	b           *volume.Builder
-	multiLinked map[uint64]*multiLink // by inode number
-	sum         fingerprint
-	files       int
+	o          *Options
+	st         *diskstore.Disk
+	b          *volume.Builder
+	multiLinks map[uint64]*multiLink // by inode number
+	sum        fingerprint
+	files      int
 }
 
 // multiLink is a file with several hard links. Its inode is stored after the walk, when all links
@@ -41,7 +41,7 @@ type found struct {
 
 // build fills the store, placing the source directory at path o.At in the volume.
 func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *volume.Builder) (fingerprint, error) {
-	w := &builder{o: o, st: st, b: b, multiLinked: map[uint64]*multiLink{}, sum: fingerprint{seed: maphash.MakeSeed()}}
+	w := &builder{o: o, st: st, b: b, multiLinks: map[uint64]*multiLink{}, sum: fingerprint{seed: maphash.MakeSeed()}}
 	root, parent, err := w.createParents()
 	if err != nil {
 		return w.sum, err
@@ -56,7 +56,7 @@ func (o *Options) build(ctx context.Context, top *dir, st *diskstore.Disk, b *vo
 	if err != nil {
 		return w.sum, err
 	}
-	for _, s := range w.multiLinked {
+	for _, s := range w.multiLinks {
 		if err := b.Put(s.inode, s.found.data, s.found.xattrs); err != nil {
 			return w.sum, err
 		}
@@ -72,7 +72,7 @@ func (w *builder) createParents() (ino, parent volume.Ino, err error) {
 		if name == "" {
 			break
 		}
-		now := w.o.Life.Now
+		now := w.o.Epoch.Now
 		n := &volume.Inode{Ino: ino, Parent: parent, Type: volume.TypeDir, Mode: 0o755, Nlink: 3, Entries: 1, Atime: now, Mtime: now, Ctime: now, Btime: now}
 		n.UID, n.GID = uint32(os.Geteuid()), uint32(os.Getegid()) // so that the user who adopts the directory can also release it
 		if err := w.b.Put(n, nil, nil); err != nil {
@@ -118,7 +118,7 @@ func (w *builder) dir(dir *file, entries []*file) error {
 
 // file adopts anything other than a directory.
 func (w *builder) file(path string, f *file) error {
-	if s := w.multiLinked[f.host]; s != nil {
+	if s := w.multiLinks[f.hostIno]; s != nil {
 		s.inode.Nlink++
 		f.ino = s.inode.Ino
 		return nil
@@ -148,7 +148,7 @@ func (w *builder) file(path string, f *file) error {
 		}
 	}
 	if f.links > 1 {
-		w.multiLinked[f.host] = &multiLink{n, &more}
+		w.multiLinks[f.hostIno] = &multiLink{n, &more}
 		return nil
 	}
 	if err := w.b.Put(n, more.data, more.xattrs); err != nil {
@@ -165,8 +165,8 @@ func (w *builder) link(path string, f *file) error {
 		return err
 	}
 	got, err := statAt(unix.AT_FDCWD, object)
-	if err == nil && (got.host != f.host || !got.isRegular()) {
-		return w.o.changed()
+	if err == nil && (got.hostIno != f.hostIno || !got.isRegular()) {
+		return w.o.errChanged()
 	}
 	return err
 }
@@ -213,12 +213,12 @@ type fingerprint struct {
 }
 
 func (p *fingerprint) add(dir, f *file) {
-	above := dir.host
+	above := dir.hostIno
 	if dir.top {
 		above = 0 // ignore the parent of top-level entries, which are moved between the two walks
 	}
 	b := binary.BigEndian.AppendUint64(nil, above)
-	b = binary.BigEndian.AppendUint64(b, f.host)
+	b = binary.BigEndian.AppendUint64(b, f.hostIno)
 	b = binary.BigEndian.AppendUint16(b, f.mode&unix.S_IFMT)
 	if f.isRegular() {
 		b = binary.BigEndian.AppendUint64(b, f.size)

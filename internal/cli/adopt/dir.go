@@ -40,17 +40,17 @@ func (d *dir) close(err *error) {
 func (d *dir) explain(err *error) {
 	if *err != nil {
 		own := regexp.MustCompile(filepath.Clean(d.path()) + `\b`)
-		*err = &reworded{own.ReplaceAllLiteralString((*err).Error(), d.name), *err}
+		*err = &rewordedError{own.ReplaceAllLiteralString((*err).Error(), d.name), *err}
 	}
 }
 
-type reworded struct {
+type rewordedError struct {
 	text string
 	err  error
 }
 
-func (e *reworded) Error() string { return e.text }
-func (e *reworded) Unwrap() error { return e.err }
+func (e *rewordedError) Error() string { return e.text }
+func (e *rewordedError) Unwrap() error { return e.err }
 
 // open opens a descendant directory without following any symlinks.
 func (d *dir) open(below string) (*dir, error) {

@@ -22,7 +22,7 @@ import (
 
 // ownerRecord is an entry of ownersFile.
 type ownerRecord struct {
-	Host           uint64 // inode number
+	HostIno        uint64 // inode number
 	UID, GID, Mode uint32
 }
 
@@ -41,11 +41,11 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 			if now.add(dir, f); !f.isRegular() || f.size == 0 {
 				continue
 			}
-			if names[f.host]++; names[f.host]+1 != f.links { // one link is in the store
+			if names[f.hostIno]++; names[f.hostIno]+1 != f.links { // one link is in the store
 				continue
 			}
-			delete(names, f.host)
-			if err := binary.Write(w, binary.BigEndian, ownerRecord{f.host, f.uid, f.gid, uint32(f.mode) & 0o7777}); err != nil {
+			delete(names, f.hostIno)
+			if err := binary.Write(w, binary.BigEndian, ownerRecord{f.hostIno, f.uid, f.gid, uint32(f.mode) & 0o7777}); err != nil {
 				return err
 			}
 		}
@@ -55,7 +55,7 @@ func (a *Attempt) recordOwners(ctx context.Context, linked fingerprint) (err err
 		return err
 	}
 	if now.sum != linked.sum || len(names) > 0 {
-		return a.o.changed()
+		return a.o.errChanged()
 	}
 	if err := errors.Join(w.Flush(), out.Sync()); err != nil {
 		return err
@@ -124,7 +124,7 @@ func (a *Attempt) readOwners() (map[uint64]ownerRecord, error) {
 		} else if err != nil {
 			return nil, fmt.Errorf("read %s: %w", in.Name(), err)
 		}
-		owners[w.Host] = w
+		owners[w.HostIno] = w
 	}
 }
 
@@ -139,11 +139,11 @@ func (a *Attempt) restoreOwners() error {
 	}
 	err = a.walkOld(func(dir *file, entries []*file) error {
 		for _, f := range entries {
-			w, given := owners[f.host]
+			w, given := owners[f.hostIno]
 			if !given || !f.isRegular() {
 				continue
 			}
-			delete(owners, f.host)
+			delete(owners, f.hostIno)
 			if err := a.restoreOwner(dir.open, f.name, w); err != nil {
 				return fmt.Errorf("restore the owner of %s: %w", filepath.Join(dir.open.name, f.name), err)
 			}
@@ -176,13 +176,13 @@ func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {
 	switch f, err := statAt(fd, ""); {
 	case err != nil:
 		return err
-	case f.host != w.Host || !f.isRegular():
-		return a.o.changed()
-	case w == ownerRecord{f.host, f.uid, f.gid, uint32(f.mode) & 0o7777}:
+	case f.hostIno != w.HostIno || !f.isRegular():
+		return a.o.errChanged()
+	case w == ownerRecord{f.hostIno, f.uid, f.gid, uint32(f.mode) & 0o7777}:
 		return nil
 	}
 	path := "/proc/self/fd/" + strconv.Itoa(fd)
-	if a.Offered == 0 || !runsAsOwner(w.Mode) {
+	if a.OfferedAt == 0 || !runsAsOwner(w.Mode) {
 		return setOwner(path, w.UID, w.GID, w.Mode)
 	}
 	// The service must not be able to make its own code run as another user. A read lease detects
@@ -201,7 +201,7 @@ func (a *Attempt) restoreOwner(d *dir, name string, w ownerRecord) error {
 	if err := setOwner(path, w.UID, w.GID, w.Mode&^setID); err != nil {
 		return err
 	}
-	if lease, err := unix.FcntlInt(in.Fd(), unix.F_GETLEASE, 0); err == nil && lease == unix.F_RDLCK && f.ctime < a.Offered {
+	if lease, err := unix.FcntlInt(in.Fd(), unix.F_GETLEASE, 0); err == nil && lease == unix.F_RDLCK && f.ctime < a.OfferedAt {
 		return unix.Chmod(path, w.Mode)
 	}
 	below, _ := filepath.Rel(filepath.Join(a.site.work.name, a.ID, oldDir), d.name)

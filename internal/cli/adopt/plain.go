@@ -84,7 +84,7 @@ func (w *releaser) run(ctx context.Context) error {
 					return err
 				}
 				all = append(all, releasedDir{path, e.n})
-			} else if err := w.at(path, func(short string) error { return w.file(path, short, &e) }); err != nil {
+			} else if err := w.withShortPath(path, func(short string) error { return w.file(path, short, &e) }); err != nil {
 				return fmt.Errorf("%s: %w", path, err)
 			}
 		}
@@ -94,7 +94,7 @@ func (w *releaser) run(ctx context.Context) error {
 		}
 	}
 	for _, d := range slices.Backward(all) {
-		if err := w.at(d.path, func(short string) error { return setAttributes(short, w.allowed(d.path, d.n)) }); err != nil {
+		if err := w.withShortPath(d.path, func(short string) error { return setAttributes(short, w.safeAttributes(d.path, d.n)) }); err != nil {
 			return err
 		}
 	}
@@ -110,8 +110,8 @@ func (w *releaser) inVolume(path string) string {
 	return quoted(filepath.Join("/", strings.TrimPrefix(path, w.top)))
 }
 
-// at calls do with a path to the same file that is short enough for the kernel.
-func (w *releaser) at(path string, do func(short string) error) (err error) {
+// withShortPath calls do with a path to the same file that is short enough for the kernel.
+func (w *releaser) withShortPath(path string, do func(short string) error) (err error) {
 	if len(path) < unix.PathMax {
 		return do(path)
 	}
@@ -148,9 +148,9 @@ func isName(name string) bool {
 	return name != "" && name != "." && name != ".." && !strings.Contains(name, "/")
 }
 
-// allowed returns the attributes that a file may safely have on this machine, according to the
-// Privileged setting.
-func (w *releaser) allowed(path string, n *volume.Inode) *volume.Inode {
+// safeAttributes returns the attributes that a file may safely have on this machine, according to
+// the Privileged setting.
+func (w *releaser) safeAttributes(path string, n *volume.Inode) *volume.Inode {
 	safe := *n
 	switch {
 	case w.privileged == KeepPrivileged:
@@ -224,7 +224,7 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 }
 
 func (w *releaser) dir(path string, e *entry) error {
-	return w.at(path, func(short string) error {
+	return w.withShortPath(path, func(short string) error {
 		if err := os.Mkdir(short, 0o700); err != nil {
 			return err
 		}
@@ -236,7 +236,7 @@ func (w *releaser) dir(path string, e *entry) error {
 func (w *releaser) file(path, short string, e *entry) error {
 	n := e.n
 	if first := w.names[n.Ino]; first != "" {
-		return w.at(first, func(first string) error { return os.Link(first, short) })
+		return w.withShortPath(first, func(first string) error { return os.Link(first, short) })
 	}
 	if n.Nlink > 1 {
 		w.names[n.Ino] = path
@@ -263,7 +263,7 @@ func (w *releaser) file(path, short string, e *entry) error {
 	if err != nil {
 		return err
 	}
-	return setAttributes(short, w.allowed(path, n))
+	return setAttributes(short, w.safeAttributes(path, n))
 }
 
 // content creates a regular file. If the file has an object in the store, content hard-links that
@@ -285,7 +285,7 @@ func (w *releaser) content(path, short string, e *entry) error {
 	}
 	f, err := statAt(unix.AT_FDCWD, short)
 	if err == nil && f.links > 2 {
-		return otherNames(object)
+		return errOtherLinks(object)
 	}
 	if err == nil && f.size != e.n.Size { // there is a hole at the end
 		err = w.leaveOut("the hole at the end of", path, os.Truncate(short, int64(e.n.Size)))
@@ -296,7 +296,7 @@ func (w *releaser) content(path, short string, e *entry) error {
 // setXattrs sets the user extended attributes that the file has in the volume, and removes any
 // other user attributes and the ACL from the host file.
 func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
-	names, err := sized(func(buf []byte) (int, error) { return unix.Llistxattr(short, buf) })
+	names, err := readGrowing(func(buf []byte) (int, error) { return unix.Llistxattr(short, buf) })
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		return &os.PathError{Op: "list attributes of", Path: path, Err: err}
 	}

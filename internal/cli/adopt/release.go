@@ -30,8 +30,8 @@ type Release struct {
 	// Exports are lines for exports(5).
 	Exports []string `json:"exports,omitempty"`
 	// Copy is the name of the replica's directory, and Service is the UID that owned it.
-	Copy    string `json:"copy"`
-	Service uint32 `json:"service"`
+	Copy       string `json:"copy"`
+	ServiceUID uint32 `json:"service"`
 	// Seized is set once the service can no longer create, rename or remove files in the replica,
 	// and all its files have been verified to be owned by the service.
 	Seized bool `json:"seized,omitempty"`
@@ -104,11 +104,11 @@ func (s *Site) CheckRelease(r *Release) error {
 				switch isObject := within(path, objects); {
 				case dir.top && f.name == datadir.ReleaseMark:
 				case f.uid != s.uid || !f.isDir() && !f.isRegular():
-					return notOfService(path)
+					return errNotServiceFile(path)
 				case isObject && strings.HasSuffix(f.name, ".d"):
 					return errors.New("a file is so large that the volume stores it in several parts: copy it through a client, then remove it")
 				case isObject && f.isRegular() && f.links > 1:
-					return otherNames(path)
+					return errOtherLinks(path)
 				}
 			}
 			return nil
@@ -116,7 +116,7 @@ func (s *Site) CheckRelease(r *Release) error {
 	})
 }
 
-func otherNames(object string) error {
+func errOtherLinks(object string) error {
 	return fmt.Errorf("%q has another hard link, whose owner would change too. If `holdfast adopt` was interrupted, run it again. Otherwise remove the link (`find -samefile` finds it)", object)
 }
 
@@ -169,7 +169,7 @@ func (s *Site) FindRelease(volume string) (_ *Release, err error) {
 
 // fetch moves the replica from the service's directory named from into the work directory.
 func (r *Release) fetch(from string) error {
-	r.Service = r.site.uid
+	r.ServiceUID = r.site.uid
 	if err := r.write(); err != nil {
 		return err
 	}
@@ -223,9 +223,9 @@ func (r *Release) commitStep(done *bool, step string, failed error) error {
 func (r *Release) seize(ctx context.Context) error {
 	dir := filepath.Join(releaseDir(r.Volume), copyDir)
 	mark := filepath.Join(r.site.work.name, dir, datadir.ReleaseMark) // created by this command, and never opened
-	return seize(r.site.work, dir, r.Service, func(path string, f *file) error {
-		if path != mark && (!f.isRegular() || f.uid != r.Service) {
-			return notOfService(path)
+	return seize(r.site.work, dir, r.ServiceUID, func(path string, f *file) error {
+		if path != mark && (!f.isRegular() || f.uid != r.ServiceUID) {
+			return errNotServiceFile(path)
 		}
 		return errors.Join(ctx.Err(), r.afterStep("seizing"))
 	})

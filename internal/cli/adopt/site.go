@@ -139,7 +139,7 @@ func (s *Site) inService(below string, do func(d *dir) error) (err error) {
 	if st, err := d.stat(); err != nil {
 		return err
 	} else if st.uid != s.uid {
-		return notOfService(d.name)
+		return errNotServiceFile(d.name)
 	}
 	return do(d)
 }
@@ -155,7 +155,7 @@ func (s *Site) fetch(from, name, to string) error {
 	})
 }
 
-func notOfService(path string) error {
+func errNotServiceFile(path string) error {
 	return fmt.Errorf("%q is a link, a special file or owned by another user, so Holdfast did not create it: find out where it came from, and move it away", path)
 }
 
@@ -171,7 +171,7 @@ func seize(above *dir, name string, service uint32, check func(path string, f *f
 	if st, err := d.stat(); err != nil {
 		return err
 	} else if st.uid != service && !isPrivate(st.uid, uint32(st.mode)) {
-		return notOfService(d.name)
+		return errNotServiceFile(d.name)
 	}
 	// Set the mode before the chown, so that the directory can be recognized after a crash. Set it
 	// again afterwards, because the old owner can change it until the chown.

@@ -50,8 +50,8 @@ func texts(all ...*findings) (texts []string) {
 	return texts
 }
 
-// linked is a file with several hard links.
-type linked struct {
+// linkCount is a file with several hard links.
+type linkCount struct {
 	found, links uint32
 	path         string // the first path found
 }
@@ -69,7 +69,7 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 	secret := &findings{text: "these files are encrypted by the file system, and the service has no key: copy them through a client instead"}
 	mounted := &findings{text: "another file system is mounted there: unmount it, and adopt it as a separate volume"}
 	dropped := &findings{text: "these files have attributes that a volume does not preserve, such as ACLs"}
-	multiLinked := map[uint64]*linked{} // by inode number
+	multiLinked := map[uint64]*linkCount{} // by inode number
 	examine := func(d *dir, name string, f *file) error {
 		path := filepath.Join(d.name, name)
 		switch {
@@ -98,10 +98,10 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 				continue
 			}
 			if f.links > 1 {
-				l := multiLinked[f.host]
+				l := multiLinked[f.hostIno]
 				if l == nil {
-					l = &linked{links: f.links, path: path}
-					multiLinked[f.host] = l
+					l = &linkCount{links: f.links, path: path}
+					multiLinked[f.hostIno] = l
 				}
 				if l.found++; l.found > 1 {
 					continue

@@ -73,7 +73,7 @@ func TestACL(t *testing.T) {
 	if err := a.Undo(); err != nil {
 		t.Fatal(err)
 	}
-	got, err := sized(func(buf []byte) (int, error) { return unix.Lgetxattr(name, aclName, buf) })
+	got, err := readGrowing(func(buf []byte) (int, error) { return unix.Lgetxattr(name, aclName, buf) })
 	if err != nil || !bytes.Equal(got, acl()) {
 		t.Errorf("afterwards the ACL is %x, %v", got, err)
 	}

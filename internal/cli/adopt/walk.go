@@ -17,7 +17,7 @@ import (
 type file struct {
 	open       *dir // set for a directory while it is being visited
 	name       string
-	host       uint64 // inode number
+	hostIno    uint64 // inode number
 	mode       uint16
 	links      uint32
 	uid, gid   uint32
@@ -50,7 +50,7 @@ func statAt(dir int, name string) (*file, error) {
 	}
 	at := func(t unix.StatxTimestamp) int64 { return t.Sec*1e9 + int64(t.Nsec) }
 	return &file{
-		name: name, host: st.Ino, mode: st.Mode, links: st.Nlink, uid: st.Uid, gid: st.Gid, size: st.Size, blocks: st.Blocks,
+		name: name, hostIno: st.Ino, mode: st.Mode, links: st.Nlink, uid: st.Uid, gid: st.Gid, size: st.Size, blocks: st.Blocks,
 		rdev:  uint64(st.Rdev_major)<<32 | uint64(st.Rdev_minor),
 		atime: at(st.Atime), mtime: at(st.Mtime), ctime: at(st.Ctime), btime: at(st.Btime),
 		device: [2]uint32{st.Dev_major, st.Dev_minor}, attributes: st.Attributes,
@@ -162,7 +162,7 @@ type attributes struct {
 
 // readAttributes reads the extended attributes of a file.
 func readAttributes(path string) (a attributes, err error) {
-	names, err := sized(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
+	names, err := readGrowing(func(buf []byte) (int, error) { return unix.Llistxattr(path, buf) })
 	if errors.Is(err, unix.EOPNOTSUPP) || len(names) == 0 && err == nil {
 		return a, nil
 	}
@@ -179,7 +179,7 @@ func readAttributes(path string) (a attributes, err error) {
 		default:
 			continue
 		}
-		value, err := sized(func(buf []byte) (int, error) { return unix.Lgetxattr(path, name, buf) })
+		value, err := readGrowing(func(buf []byte) (int, error) { return unix.Lgetxattr(path, name, buf) })
 		if err != nil {
 			return a, &os.PathError{Op: "read " + name + " of", Path: path, Err: err}
 		}
@@ -196,9 +196,9 @@ func readAttributes(path string) (a attributes, err error) {
 	return a, nil
 }
 
-// sized calls fn, growing the buffer until it is large enough. When called with nil, fn must return
-// the required size.
-func sized(fn func(buf []byte) (int, error)) ([]byte, error) {
+// readGrowing calls fn, growing the buffer until it is large enough. When called with nil, fn must
+// return the required size.
+func readGrowing(fn func(buf []byte) (int, error)) ([]byte, error) {
 	buf := make([]byte, 256)
 	for {
 		n, err := fn(buf)

@@ -163,7 +163,7 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 			if n.cmd == nil {
 				continue
 			}
-			if err := n.alive(); err != nil {
+			if err := n.checkAlive(); err != nil {
 				return nil, api.VolumeStatus{}, err
 			}
 			s, err := n.api.Status(ctx, true)
@@ -177,8 +177,8 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 	}
 }
 
-// alive returns an error if the node has exited. The error includes the end of the node's log.
-func (n *Node) alive() error {
+// checkAlive returns an error if the node has exited. The error includes the end of the node's log.
+func (n *Node) checkAlive() error {
 	select {
 	case <-n.exited:
 		return fmt.Errorf("node %s exited unexpectedly; see its log %s.log:\n%s", n.Name, n.Dir, tail(n.Dir+".log"))

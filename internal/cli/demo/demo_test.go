@@ -251,7 +251,7 @@ func TestDemoFindsEverythingLost(t *testing.T) {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
 	w := &wiper{t: t, c: c}
-	res, err := Run(ctx, c, Options{Calm: 2 * time.Second, Transfers: 1}, w)
+	res, err := Run(ctx, c, Options{SteadyTime: 2 * time.Second, Transfers: 1}, w)
 	if !w.wiped {
 		t.Fatal("the workload did not get far enough")
 	}

@@ -104,7 +104,7 @@ func (c *Cluster) retry(ctx context.Context, n *Node, ask func(a *client.Client)
 		if !notYet {
 			return err
 		}
-		if err := n.alive(); err != nil {
+		if err := n.checkAlive(); err != nil {
 			return err
 		}
 		if !pause(ctx, 10*time.Millisecond) {

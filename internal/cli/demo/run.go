@@ -24,8 +24,8 @@ const (
 
 // Options configures a run.
 type Options struct {
-	// Calm is how long the workload runs before, between and after the failovers.
-	Calm time.Duration
+	// SteadyTime is how long the workload runs before, between and after the failovers.
+	SteadyTime time.Duration
 	// Kills and Transfers are the numbers of leader kills and planned transfers.
 	Kills, Transfers int
 	// Writers is the number of appending writers in the workload.
@@ -110,7 +110,7 @@ func run(ctx context.Context, c *Cluster, o Options, obs Observer, res *Result) 
 
 // failovers performs the configured kills and transfers.
 func failovers(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs Observer, res *Result) error {
-	if err := watch(ctx, c, w, obs, o.Calm); err != nil {
+	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return err
 	}
 	for range o.Kills {
@@ -163,7 +163,7 @@ func kill(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs O
 	if err != nil {
 		return Failover{}, err
 	}
-	if err := watch(ctx, c, w, obs, o.Calm); err != nil {
+	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return Failover{}, err
 	}
 	f := Failover{Kind: "kill", From: old.Name, To: now.Name, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), time.Now()))}
@@ -187,7 +187,7 @@ func transfer(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, o
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}
-	if err := watch(ctx, c, w, obs, o.Calm); err != nil {
+	if err := watch(ctx, c, w, obs, o.SteadyTime); err != nil {
 		return Failover{}, err
 	}
 	f := Failover{Kind: "transfer", From: r.From, To: r.To, OutageMS: milliseconds(w.Gap(from.Add(-lookBack), time.Now()))}
@@ -250,7 +250,7 @@ func (c *Cluster) awaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 			if applied == 0 {
 				applied = v.Commit
 			}
-			if c.applied(ctx) >= applied {
+			if c.minApplied(ctx) >= applied {
 				return n, nil
 			}
 		}
@@ -260,9 +260,9 @@ func (c *Cluster) awaitInSync(ctx context.Context, limit time.Duration) (*Node, 
 	}
 }
 
-// applied returns the highest index that all nodes have applied, or 0 if a node does not report its
-// index.
-func (c *Cluster) applied(ctx context.Context) uint64 {
+// minApplied returns the highest index that all nodes have applied, or 0 if a node does not report
+// its index.
+func (c *Cluster) minApplied(ctx context.Context) uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range c.Nodes {
 		s, err := n.api.Status(ctx, true)

@@ -11,10 +11,10 @@ const maxAcks = 1 << 20
 
 // ackLog records when writes were acknowledged. The zero value is ready for use.
 type ackLog struct {
-	mu    sync.Mutex // guards the fields below
-	times []time.Time
-	took  []time.Duration
-	more  chan struct{} // closed by the next acknowledgement; nil if there is no waiter
+	mu        sync.Mutex // guards the fields below
+	times     []time.Time
+	latencies []time.Duration
+	more      chan struct{} // closed by the next acknowledgement; nil if there is no waiter
 }
 
 // add records a write that started at begin and was acknowledged at end.
@@ -22,9 +22,9 @@ func (l *ackLog) add(begin, end time.Time) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.times) == maxAcks {
-		l.times, l.took = slices.Delete(l.times, 0, maxAcks/2), slices.Delete(l.took, 0, maxAcks/2)
+		l.times, l.latencies = slices.Delete(l.times, 0, maxAcks/2), slices.Delete(l.latencies, 0, maxAcks/2)
 	}
-	l.times, l.took = append(l.times, end), append(l.took, end.Sub(begin))
+	l.times, l.latencies = append(l.times, end), append(l.latencies, end.Sub(begin))
 	if l.more != nil {
 		close(l.more)
 		l.more = nil
@@ -72,10 +72,10 @@ func (l *ackLog) gap(from, to time.Time) time.Duration {
 func (l *ackLog) median() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if len(l.took) == 0 {
+	if len(l.latencies) == 0 {
 		return 0
 	}
-	sorted := slices.Clone(l.took)
+	sorted := slices.Clone(l.latencies)
 	slices.Sort(sorted)
 	return sorted[len(sorted)/2]
 }

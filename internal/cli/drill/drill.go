@@ -49,8 +49,8 @@ type Config struct {
 	From netip.Addr
 	// Moves are executed one after the other.
 	Moves []Move
-	// Calm is how long the client writes before, between and after the moves. Default 2 s.
-	Calm time.Duration
+	// SteadyTime is how long the client writes before, between and after the moves. Default 2 s.
+	SteadyTime time.Duration
 	// Timeout is how long one request may take before the drill fails; real clients wait forever.
 	// Default 60 s.
 	Timeout time.Duration
@@ -65,10 +65,10 @@ type Move func(ctx context.Context) (from, to string, err error)
 
 // Defaults of Config.
 const (
-	defaultCalm    = 2 * time.Second
-	defaultTimeout = time.Minute
-	mountTimeout   = 15 * time.Second
-	cleanupTimeout = 10 * time.Second
+	defaultSteadyTime = 2 * time.Second
+	defaultTimeout    = time.Minute
+	mountTimeout      = 15 * time.Second
+	cleanupTimeout    = 10 * time.Second
 )
 
 // Outage describes one move as the client experienced it.
@@ -97,15 +97,15 @@ type Result struct {
 // OK reports whether the client noticed nothing but a pause.
 func (r *Result) OK() bool { return len(r.Failures) == 0 }
 
-func (r *Result) failed(format string, args ...any) {
+func (r *Result) addFailure(format string, args ...any) {
 	r.Failures = append(r.Failures, fmt.Sprintf(format, args...))
 }
 
 // Run executes a drill. An error means that the drill could not take place and nothing was moved.
 // Failures during the drill are reported in Result.Failures.
 func Run(ctx context.Context, cfg Config) (Result, error) {
-	if cfg.Calm <= 0 {
-		cfg.Calm = defaultCalm
+	if cfg.SteadyTime <= 0 {
+		cfg.SteadyTime = defaultSteadyTime
 	}
 	if cfg.Timeout <= 0 {
 		cfg.Timeout = defaultTimeout
@@ -127,7 +127,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	if cleanErr := p.close(cleanup); cleanErr != nil && err == nil {
-		res.failed("clean up: %v", cleanErr)
+		res.addFailure("clean up: %v", cleanErr)
 	}
 	return res, err
 }
@@ -136,7 +136,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 	p.start(ctx, cfg.Timeout)
 	cfg.Note("writing")
-	stopped := p.calm(ctx, cfg.Calm)
+	stopped := p.runFor(ctx, cfg.SteadyTime)
 	for i, move := range cfg.Moves {
 		if stopped {
 			break
@@ -150,18 +150,18 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 				_ = p.stop()
 				return fmt.Errorf("move the volume: %w", err)
 			}
-			res.failed("move the volume: %v", err)
+			res.addFailure("move the volume: %v", err)
 			break
 		}
 		cfg.Note(fmt.Sprintf("%s is the leader, continuing to write", to))
-		stopped = p.calm(ctx, cfg.Calm)
+		stopped = p.runFor(ctx, cfg.SteadyTime)
 		res.Outages = append(res.Outages, Outage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.gap(begin, time.Now()))})
 		if !stopped {
 			p.testLock(ctx)
 		}
 	}
 	if err := p.stop(); err != nil {
-		res.failed("%v", err)
+		res.addFailure("%v", err)
 	}
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("the drill was interrupted: %w", err)
@@ -172,7 +172,7 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 	res.Writes, res.TypicalMS = p.written(), millis(p.acks.median())
 	res.Reconnects = p.client.Stats().Reconnects
 	if lost := p.client.Stats().LostState; lost > 0 {
-		res.failed("the server reported %d times that it lost the client's state", lost)
+		res.addFailure("the server reported %d times that it lost the client's state", lost)
 	}
 	return nil
 }

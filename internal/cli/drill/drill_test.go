@@ -224,7 +224,7 @@ func TestRun(t *testing.T) {
 					return "a", "b", nil
 				}
 				// Few enough writes that none is overwritten.
-				res, err := Run(t.Context(), Config{Address: "h:1", Export: "/data", Moves: []Move{move}, Calm: 50 * time.Millisecond, Mount: s.mount})
+				res, err := Run(t.Context(), Config{Address: "h:1", Export: "/data", Moves: []Move{move}, SteadyTime: 50 * time.Millisecond, Mount: s.mount})
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -169,9 +169,9 @@ func (p *probe) written() uint64 {
 	return p.next
 }
 
-// calm waits for the next acknowledged write and then lets the writer run for d. It reports whether
-// the writer has stopped in the meantime.
-func (p *probe) calm(ctx context.Context, d time.Duration) (stopped bool) {
+// runFor waits for the next acknowledged write and then lets the writer run for d. It reports
+// whether the writer has stopped in the meantime.
+func (p *probe) runFor(ctx context.Context, d time.Duration) (stopped bool) {
 	for before := p.acks.count(); p.acks.count() == before; {
 		select {
 		case <-p.stopped:

@@ -215,7 +215,7 @@ func (b *bench) median(part func(i int) (Result, error)) error {
 }
 
 // forEntries measures op, calling it for each name in the large directory.
-func (b *bench) forEntries(ctx context.Context, what string, op func(ctx context.Context, name string) error) error {
+func (b *bench) forEntries(ctx context.Context, label string, op func(ctx context.Context, name string) error) error {
 	return b.median(func(part int) (Result, error) {
 		first, end := b.cfg.Entries*part/parts, b.cfg.Entries*(part+1)/parts
 		if first == end {
@@ -224,7 +224,7 @@ func (b *bench) forEntries(ctx context.Context, what string, op func(ctx context
 		r, err := measure(ctx, plan{inFlight: prepareInFlight, count: end - first}, b.server, func(ctx context.Context, _, i int) error {
 			return op(ctx, smallName(first+i))
 		})
-		r.Name, r.Version = fmt.Sprintf("%s, %d in flight", what, prepareInFlight), b.client.Version()
+		r.Name, r.Version = fmt.Sprintf("%s, %d in flight", label, prepareInFlight), b.client.Version()
 		return r, err
 	})
 }

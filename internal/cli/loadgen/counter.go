@@ -89,11 +89,11 @@ func (c *counter) increment(ctx context.Context, s *counterSide) error {
 		return err
 	}
 	if n != len(b) {
-		c.w.findings.lost(uint64(len(b)-n), "%s has only %d bytes", counterName, n)
+		c.w.findings.addLost(uint64(len(b)-n), "%s has only %d bytes", counterName, n)
 	}
 	value := binary.BigEndian.Uint64(b)
 	if value < s.last {
-		c.w.findings.lost(s.last-value, "%s decreased from %d to %d", counterName, s.last, value)
+		c.w.findings.addLost(s.last-value, "%s decreased from %d to %d", counterName, s.last, value)
 	}
 	binary.BigEndian.PutUint64(b, value+1)
 	if err := s.file.Write(ctx, b, 0, nfsclient.FileSync); err != nil {
@@ -126,9 +126,9 @@ func (c *counter) verify(ctx context.Context, fresh Client) error {
 	}
 	switch got := binary.BigEndian.Uint64(b); {
 	case got < acked:
-		c.w.findings.lost(acked-got, "%s is %d after %d increments", counterName, got, acked)
+		c.w.findings.addLost(acked-got, "%s is %d after %d increments", counterName, got, acked)
 	case got > acked+unknown:
-		c.w.findings.doubled(got-acked-unknown, "%s is %d after %d increments", counterName, got, acked)
+		c.w.findings.addDuplicate(got-acked-unknown, "%s is %d after %d increments", counterName, got, acked)
 	}
 	return f.Close(ctx)
 }

@@ -243,8 +243,8 @@ func (f *fakeFile) owner(owner string) string { return fmt.Sprint(f.c.id, "/", o
 // heldByOther reports whether another owner has a lock that starts in the range. That is sufficient
 // for the workload.
 func (f *fakeFile) heldByOther(owner string, off, length uint64) bool {
-	for at, who := range f.node().locks {
-		if at >= off && at < off+length && who != f.owner(owner) {
+	for at, lockHolder := range f.node().locks {
+		if at >= off && at < off+length && lockHolder != f.owner(owner) {
 			return true
 		}
 	}

@@ -16,17 +16,18 @@ const (
 	tester     = "tester"
 )
 
-// held is a worker with two clients: one holds locks for the whole run, and the other tests them.
-// The second client must be denied each locked range and find the gaps between the ranges unlocked.
-type held struct {
+// lockWorker is a worker with two clients: one holds locks for the whole run, and the other tests
+// them. The second client must be denied each locked range and find the gaps between the ranges
+// unlocked.
+type lockWorker struct {
 	w     *Workload
 	mine  Locker // opened by the client that holds the locks
 	other Locker
 	next  int
 }
 
-func (w *Workload) newHeld(ctx context.Context) (worker, error) {
-	h := &held{w: w}
+func (w *Workload) newLockWorker(ctx context.Context) (worker, error) {
+	h := &lockWorker{w: w}
 	for _, side := range []*Locker{&h.mine, &h.other} {
 		c, err := w.mount(ctx)
 		if err != nil {
@@ -41,11 +42,11 @@ func (w *Workload) newHeld(ctx context.Context) (worker, error) {
 			return nil, fmt.Errorf("locking %s: %w", heldName, err)
 		}
 	}
-	w.held = h
+	w.lockWorker = h
 	return h, nil
 }
 
-func (h *held) step(ctx context.Context) error {
+func (h *lockWorker) step(ctx context.Context) error {
 	h.next = (h.next + 1) % heldLocks
 	if err := h.try(ctx, h.next); err != nil {
 		return err
@@ -56,12 +57,12 @@ func (h *held) step(ctx context.Context) error {
 }
 
 // try checks that lock i is held and that the gap after it is free.
-func (h *held) try(ctx context.Context, i int) error {
+func (h *lockWorker) try(ctx context.Context, i int) error {
 	at := uint64(i * heldStride)
 	err := h.other.TestLock(ctx, tester, nfsclient.ReadLock, at, heldBytes)
 	switch {
 	case err == nil:
-		h.w.findings.lockLost("bytes %d to %d of %s are locked, but another client could lock them", at, at+heldBytes-1, heldName)
+		h.w.findings.addLostLock("bytes %d to %d of %s are locked, but another client could lock them", at, at+heldBytes-1, heldName)
 	case !isStatus(err, nfsclient.ErrDenied):
 		return fmt.Errorf("testing a lock on %s: %w", heldName, err)
 	}
@@ -74,24 +75,24 @@ func (h *held) try(ctx context.Context, i int) error {
 
 // verify tests every lock again, then checks that the holder can still write and that a lock is
 // free once the holder releases it.
-func (h *held) verify(ctx context.Context, _ Client) error {
+func (h *lockWorker) verify(ctx context.Context, _ Client) error {
 	for i := range heldLocks {
 		if err := h.try(ctx, i); err != nil {
 			return err
 		}
 	}
 	if err := h.mine.Write(ctx, []byte(holder), 0, nfsclient.FileSync); err != nil {
-		h.w.findings.failed(fmt.Errorf("writing to %s through the first open: %w", heldName, err))
+		h.w.findings.addError(fmt.Errorf("writing to %s through the first open: %w", heldName, err))
 	}
 	if err := h.mine.Unlock(ctx, holder, 0, heldBytes); err != nil {
-		h.w.findings.lockLost("unlocking %s: %v", heldName, err)
+		h.w.findings.addLostLock("unlocking %s: %v", heldName, err)
 		return nil
 	}
 	if err := h.other.TestLock(ctx, tester, nfsclient.WriteLock, 0, heldBytes); err != nil {
-		h.w.findings.failed(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
+		h.w.findings.addError(fmt.Errorf("testing a released lock on %s: %w", heldName, err))
 	}
 	if err := h.mine.Lock(ctx, holder, nfsclient.WriteLock, 0, heldBytes); err != nil {
-		h.w.findings.failed(fmt.Errorf("locking %s again: %w", heldName, err))
+		h.w.findings.addError(fmt.Errorf("locking %s again: %w", heldName, err))
 	}
 	return nil
 }

@@ -40,7 +40,7 @@ func (n *names) step(ctx context.Context) error {
 	f, err := n.client.Open(ctx, n.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded, Write: true})
 	switch {
 	case isStatus(err, nfsclient.ErrExist):
-		n.w.findings.doubled(1, "creation of %s: file already exists", name)
+		n.w.findings.addDuplicate(1, "creation of %s: file already exists", name)
 		n.record(name) // the file must exist now
 		return nil
 	case err != nil:
@@ -52,7 +52,7 @@ func (n *names) step(ctx context.Context) error {
 	err = n.client.Rename(ctx, n.dir, name, n.dir, renamed)
 	switch {
 	case isStatus(err, nfsclient.ErrNoEnt):
-		n.w.findings.doubled(1, "rename of %s: file does not exist", name)
+		n.w.findings.addDuplicate(1, "rename of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("renaming %s: %w", name, err)
 	}
@@ -74,7 +74,7 @@ func (n *names) removeOldest(ctx context.Context) error {
 	err := n.client.Remove(ctx, n.dir, name)
 	switch {
 	case isStatus(err, nfsclient.ErrNoEnt):
-		n.w.findings.doubled(1, "removal of %s: file does not exist", name)
+		n.w.findings.addDuplicate(1, "removal of %s: file does not exist", name)
 	case err != nil:
 		return fmt.Errorf("removing %s: %w", name, err)
 	}
@@ -97,13 +97,13 @@ func (n *names) verify(ctx context.Context, fresh Client) error {
 	}
 	for _, name := range n.order {
 		if !found[name] {
-			n.w.findings.lost(1, "%s is not in %s", name, namesDir)
+			n.w.findings.addLost(1, "%s is not in %s", name, namesDir)
 		}
 	}
 	errors, _ := n.w.findings.counts()
 	for name := range found {
 		if !n.present[name] && errors == 0 {
-			n.w.findings.doubled(1, "%s is in %s although it was renamed or removed", name, namesDir)
+			n.w.findings.addDuplicate(1, "%s is in %s although it was renamed or removed", name, namesDir)
 		}
 	}
 	return nil

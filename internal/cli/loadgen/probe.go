@@ -76,7 +76,7 @@ func (p *probe) verify(ctx context.Context, fresh Client) error {
 		}
 		var bad differences
 		if bad.compare(probeRecord(n), got[:read], 0); bad.count > 0 {
-			p.w.findings.lost(uint64(bad.count), "%s: write number %d is missing", probeName, n)
+			p.w.findings.addLost(uint64(bad.count), "%s: write number %d is missing", probeName, n)
 		}
 	}
 	return f.Close(ctx)

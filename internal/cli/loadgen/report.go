@@ -36,28 +36,28 @@ func (f *findings) addProblem(format string, args ...any) {
 	}
 }
 
-func (f *findings) failed(err error) {
+func (f *findings) addError(err error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.Errors++
 	f.addProblem("failed: %v", err)
 }
 
-func (f *findings) lost(n uint64, format string, args ...any) {
+func (f *findings) addLost(n uint64, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.Lost += n
 	f.addProblem("lost: "+format, args...)
 }
 
-func (f *findings) doubled(n uint64, format string, args ...any) {
+func (f *findings) addDuplicate(n uint64, format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.Doubled += n
 	f.addProblem("executed twice: "+format, args...)
 }
 
-func (f *findings) lockLost(format string, args ...any) {
+func (f *findings) addLostLock(format string, args ...any) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.r.LocksLost++

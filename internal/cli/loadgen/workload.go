@@ -66,11 +66,11 @@ type worker interface {
 
 // Workload is a running workload.
 type Workload struct {
-	cfg     WorkloadConfig
-	dir     nfsclient.Handle
-	probe   *probe
-	held    *held
-	workers []worker
+	cfg        WorkloadConfig
+	dir        nfsclient.Handle
+	probe      *probe
+	lockWorker *lockWorker
+	workers    []worker
 
 	stopping chan struct{} // closed by Stop
 	stopOnce sync.Once
@@ -118,7 +118,7 @@ func (w *Workload) prepare(ctx context.Context) error {
 	if w.dir, err = first.Mkdir(ctx, first.Root(), w.cfg.Dir, 0o755); err != nil {
 		return err
 	}
-	makers := []func(context.Context) (worker, error){w.newProbe, w.newHeld, w.newCounter, w.newNames}
+	makers := []func(context.Context) (worker, error){w.newProbe, w.newLockWorker, w.newCounter, w.newNames}
 	for i := range w.cfg.Writers {
 		makers = append(makers, func(ctx context.Context) (worker, error) { return w.newWriter(ctx, i) })
 	}
@@ -172,7 +172,7 @@ func (w *Workload) run(ctx context.Context, wk worker) {
 		if ctx.Err() != nil {
 			return
 		}
-		w.findings.failed(err)
+		w.findings.addError(err)
 		w.pause(ctx, errorPause)
 	}
 }
@@ -240,7 +240,7 @@ func (w *Workload) Verify(ctx context.Context) (Report, error) {
 	defer w.mu.Unlock()
 	for _, c := range w.clients {
 		if n := c.Stats().LostState; n > 0 {
-			w.findings.failed(fmt.Errorf("the server reported lost state to a client %d times", n))
+			w.findings.addError(fmt.Errorf("the server reported lost state to a client %d times", n))
 		}
 	}
 	return w.report(), nil

@@ -47,14 +47,14 @@ type writer struct {
 	w       *Workload
 	client  Client
 	id      int
-	files   []*written // oldest first; the last one grows
+	files   []*recordFile // oldest first; the last one grows
 	created int
 	next    uint64 // number of the next record
 	buf     []byte
 }
 
-// written is a file of acknowledged records.
-type written struct {
+// recordFile is a file of acknowledged records.
+type recordFile struct {
 	name  string
 	file  nfsclient.File // nil once it is full
 	first uint64         // number of its first record
@@ -77,7 +77,7 @@ func (wr *writer) newFile(ctx context.Context) error {
 		return fmt.Errorf("creating %s: %w", name, err)
 	}
 	wr.created++
-	wr.files = append(wr.files, &written{name: name, file: f, first: wr.next})
+	wr.files = append(wr.files, &recordFile{name: name, file: f, first: wr.next})
 	return nil
 }
 
@@ -97,7 +97,7 @@ func (wr *writer) step(ctx context.Context) error {
 }
 
 // rotate starts a new file and removes the oldest file if there are too many.
-func (wr *writer) rotate(ctx context.Context, f *written) error {
+func (wr *writer) rotate(ctx context.Context, f *recordFile) error {
 	if f.file != nil {
 		if err := f.file.Close(ctx); err != nil {
 			return fmt.Errorf("closing %s: %w", f.name, err)
@@ -128,13 +128,13 @@ func (wr *writer) verify(ctx context.Context, fresh Client) error {
 }
 
 // check reads a file back and compares every acknowledged byte.
-func (wr *writer) check(ctx context.Context, c Client, f *written) error {
+func (wr *writer) check(ctx context.Context, c Client, f *recordFile) error {
 	if f.acked == 0 {
 		return nil
 	}
 	file, err := c.Open(ctx, wr.w.dir, f.name, nfsclient.OpenOptions{Read: true})
 	if isStatus(err, nfsclient.ErrNoEnt) {
-		wr.w.findings.lost(uint64(f.acked), "%s is missing (%d acknowledged bytes)", f.name, f.acked)
+		wr.w.findings.addLost(uint64(f.acked), "%s is missing (%d acknowledged bytes)", f.name, f.acked)
 		return nil
 	}
 	if err != nil {
@@ -154,7 +154,7 @@ func (wr *writer) check(ctx context.Context, c Client, f *written) error {
 		at += len(want)
 	}
 	if bad.count > 0 {
-		wr.w.findings.lost(uint64(bad.count), "%s: %d of %d acknowledged bytes differ, the first at offset %d", f.name, bad.count, f.acked, bad.first)
+		wr.w.findings.addLost(uint64(bad.count), "%s: %d of %d acknowledged bytes differ, the first at offset %d", f.name, bad.count, f.acked, bad.first)
 	}
 	return file.Close(ctx)
 }

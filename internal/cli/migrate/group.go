@@ -163,7 +163,7 @@ func (s *Setup) checkGroups() error {
 		}
 		// Handle one error at a time, because commenting out an entry shifts the indexes in the
 		// other errors.
-		if !slices.ContainsFunc(wrong, s.holdGroup) && !slices.ContainsFunc(wrong, s.holdNamed) {
+		if !slices.ContainsFunc(wrong, s.holdGroup) && !slices.ContainsFunc(wrong, s.holdByName) {
 			return err
 		}
 	}
@@ -234,9 +234,9 @@ func (s *Setup) holdGroup(w *config.Error) bool {
 	return false
 }
 
-// holdNamed is like holdGroup for errors that identify a node or group by name rather than by
+// holdByName is like holdGroup for errors that identify a node or group by name rather than by
 // index, such as errors about bytes that YAML cannot represent.
-func (s *Setup) holdNamed(w *config.Error) bool {
+func (s *Setup) holdByName(w *config.Error) bool {
 	for i := range s.Nodes {
 		if n := &s.Nodes[i]; !n.Held && strings.HasPrefix(w.Key, "nodes["+n.Spec.Name+"]") {
 			n.Held = true

@@ -10,19 +10,19 @@ import (
 
 // SetMatch sets c.Match from a client specification in another server's syntax. If Holdfast has no
 // equivalent for the specification, the entry is marked as held.
-func (c *Client) SetMatch(who string) {
-	c.Match = who
-	group, netgroup := strings.CutPrefix(who, "@")
+func (c *Client) SetMatch(clients string) {
+	c.Match = clients
+	group, netgroup := strings.CutPrefix(clients, "@")
 	switch {
-	case strings.HasPrefix(who, "gss/"):
+	case strings.HasPrefix(clients, "gss/"):
 		c.Match = "*"
-		c.Hold("%s: Kerberos is not supported; allow clients by address instead", who)
+		c.Hold("%s: Kerberos is not supported; allow clients by address instead", clients)
 	case netgroup:
-		c.Hold("%s: netgroups are not supported; add an entry for each host that `getent netgroup %s` lists", who, group)
-	case strings.ContainsAny(who, "[]"):
-		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", who)
+		c.Hold("%s: netgroups are not supported; add an entry for each host that `getent netgroup %s` lists", clients, group)
+	case strings.ContainsAny(clients, "[]"):
+		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", clients)
 	default:
-		c.Match = network(who)
+		c.Match = network(clients)
 		if _, err := export.ParseMatch(c.Match); err != nil {
 			c.Hold("%v", err)
 		}
@@ -32,14 +32,14 @@ func (c *Client) SetMatch(who string) {
 // network returns the canonical form of a network that is given by any of its addresses, with a
 // netmask, or with wildcards: 10.1.2.3/255.255.0.0 and 10.1.*.* both become 10.1.0.0/16. Other text
 // is returned unchanged.
-func network(who string) string {
-	if p, ok := parseWildcardNetwork(who); ok {
+func network(clients string) string {
+	if p, ok := parseWildcardNetwork(clients); ok {
 		return p.String()
 	}
-	addr, bits, _ := strings.Cut(who, "/")
+	addr, bits, _ := strings.Cut(clients, "/")
 	ip, err := netip.ParseAddr(addr)
 	if err != nil {
-		return who
+		return clients
 	}
 	length, err := strconv.Atoi(bits)
 	if err != nil {
@@ -47,13 +47,13 @@ func network(who string) string {
 		// address.
 		m, err := export.ParseMatch("0.0.0.0/" + bits)
 		if err != nil || !ip.Is4() {
-			return who
+			return clients
 		}
 		length = m.Network.Bits()
 	}
 	p, err := ip.Prefix(length)
 	if err != nil {
-		return who
+		return clients
 	}
 	return p.String()
 }
@@ -61,8 +61,8 @@ func network(who string) string {
 // parseWildcardNetwork parses an IPv4 network whose trailing octets are *, such as 10.1.*.*. The
 // kernel NFS server applies wildcards to host names, so such an entry works there only for clients
 // without a host name.
-func parseWildcardNetwork(who string) (netip.Prefix, bool) {
-	octets := strings.Split(who, ".")
+func parseWildcardNetwork(clients string) (netip.Prefix, bool) {
+	octets := strings.Split(clients, ".")
 	known := len(octets)
 	for known > 0 && octets[known-1] == "*" {
 		octets[known-1] = "0"

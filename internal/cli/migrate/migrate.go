@@ -47,9 +47,9 @@ type Setup struct {
 	// OwnServer makes Check rewrite groups that run the kernel NFS server to use Holdfast's server
 	// instead.
 	OwnServer bool
-	// Outage explains how to stop the other cluster manager. It is set only if stopping that
-	// manager also stops its resources.
-	Outage string
+	// StopInstructions explains how to stop the other cluster manager. It is set only if stopping
+	// that manager also stops its resources.
+	StopInstructions string
 }
 
 // Export is a directory that clients mount.
@@ -62,9 +62,9 @@ type Export struct {
 	// Held means that the export is commented out. An export is also commented out if all of its
 	// clients are held.
 	Held bool
-	// Open means that the old server also admitted the clients of any enclosing export, regardless
-	// of this export's own client list.
-	Open bool
+	// AdmitsOuterClients means that the old server also admitted the clients of any enclosing
+	// export, regardless of this export's own client list.
+	AdmitsOuterClients bool
 }
 
 // Client is an entry in an export's client list.
@@ -140,7 +140,7 @@ const NoKerberos = "Kerberos is not supported; clients that mount with sec=krb5 
 func (s *Setup) Add(other *Setup) {
 	s.Remarks = append(s.Remarks, other.Remarks...)
 	s.Omitted = append(s.Omitted, other.Omitted...)
-	s.Outage = cmp.Or(s.Outage, other.Outage)
+	s.StopInstructions = cmp.Or(s.StopInstructions, other.StopInstructions)
 	s.Groups, s.Nodes = append(s.Groups, other.Groups...), append(s.Nodes, other.Nodes...)
 	for _, e := range other.Exports {
 		at := slices.IndexFunc(s.Exports, func(o Export) bool { return o.Path == e.Path })

@@ -12,7 +12,7 @@ import (
 func (s *Setup) askNested() {
 	for i := range s.Exports {
 		e := &s.Exports[i]
-		if !e.Open {
+		if !e.AdmitsOuterClients {
 			continue
 		}
 		var out, less []string
@@ -29,13 +29,13 @@ func (s *Setup) askNested() {
 
 // askRestricted adds a remark that the given clients of enclosing exports will have restricted
 // access to e. It does nothing if there are no such clients.
-func (e *Export) askRestricted(what string, who []string) {
-	if len(who) == 0 {
+func (e *Export) askRestricted(effect string, clients []string) {
+	if len(clients) == 0 {
 		return
 	}
-	slices.Sort(who)
+	slices.Sort(clients)
 	e.Ask("these clients of the exports that enclose this directory %s, unless another entry here matches them: %s. Within one file system, the kernel NFS server admitted them through the enclosing export; "+
-		"Holdfast uses only this export's list. Add them if they need access", what, strings.Join(slices.Compact(who), ", "))
+		"Holdfast uses only this export's list. Add them if they need access", effect, strings.Join(slices.Compact(clients), ", "))
 }
 
 // contains reports whether path is below e's path.
@@ -47,11 +47,11 @@ func (e *Export) contains(path string) bool {
 // that e may not admit at all, and those to which e grants less access.
 func (e *Export) restrictedClients(outer *Export) (out, less []string) {
 	for _, c := range outer.Clients {
-		who, err := export.ParseMatch(c.Match)
+		clients, err := export.ParseMatch(c.Match)
 		if err != nil || c.Held {
 			continue
 		}
-		switch own := e.entryFor(who); {
+		switch own := e.entryFor(clients); {
 		case own == nil:
 			out = append(out, c.Match)
 		case !own.Options.Covers(c.Options):
@@ -62,12 +62,12 @@ func (e *Export) restrictedClients(outer *Export) (out, less []string) {
 }
 
 // entryFor returns the most specific entry that covers all of the given clients, or nil.
-func (e *Export) entryFor(who export.Match) *Client {
+func (e *Export) entryFor(clients export.Match) *Client {
 	var best *Client
 	var kind export.MatchKind
 	for i := range e.Clients {
 		m, err := export.ParseMatch(e.Clients[i].Match)
-		if err == nil && m.Covers(who) && (best == nil || m.Kind < kind) {
+		if err == nil && m.Covers(clients) && (best == nil || m.Kind < kind) {
 			best, kind = &e.Clients[i], m.Kind
 		}
 	}

@@ -190,7 +190,7 @@ func settle(s *cluster.State, lost string) {
 			switch g, cmd := &s.Failover[i], p.Command; {
 			case cmd == nil:
 			case cmd.AssignGroup != nil:
-				g.Holder, g.Next, g.Reset = cmd.AssignGroup.Node, 0, time.Second
+				g.Holder, g.Next, g.WatchdogTimeout = cmd.AssignGroup.Node, 0, time.Second
 			case cmd.EndGroup != nil:
 				g.Holder, g.Next = 0, cmd.EndGroup.Next
 			default:

@@ -140,14 +140,14 @@ func (g *Group) addressFlags(v *config.VolumeSpec) string {
 // keyed by path.
 func (s *Setup) takeExports(g *Group, mount string) map[string]string {
 	all := map[string]string{}
-	add := func(dir, who string, options []string) {
-		all[dir] += " --client " + shellWord(strings.TrimSuffix(who+":"+strings.Join(options, ","), ":"))
+	add := func(dir, clients string, options []string) {
+		all[dir] += " --client " + shellWord(strings.TrimSuffix(clients+":"+strings.Join(options, ","), ":"))
 	}
 	for _, r := range g.Resources {
 		if dir := path.Clean(r.param("directory")); r.isAgent("exportfs") && within(dir, mount) {
 			options, _ := export.DropIgnored(strings.Split(r.param("options"), ","))
-			for _, who := range strings.Fields(r.param("clientspec")) {
-				add(dir, who, options)
+			for _, clients := range strings.Fields(r.param("clientspec")) {
+				add(dir, clients, options)
 			}
 			if id := r.param("fsid"); id == "0" || id == "root" {
 				g.offer.notes = append(g.offer.notes, fmt.Sprintf("%v: "+RootExport, r.Position, dir))

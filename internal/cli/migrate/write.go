@@ -101,8 +101,8 @@ func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
 	if s.onlyGroups() {
 		b.line("volumes: []")
 		b.groups(s)
-		b.omitted(s)
-		w.groupHead(b.asks, s.Outage)
+		b.omissions(s)
+		w.groupHead(b.asks, s.StopInstructions)
 		return []byte(w.String() + b.String()), b.asks
 	}
 	b.line("volumes:")
@@ -120,7 +120,7 @@ func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
 		b.export(&s.Exports[i])
 	}
 	b.groups(s)
-	b.omitted(s)
+	b.omissions(s)
 	w.head(&v, b.asks)
 	return []byte(w.String() + b.String()), b.asks
 }
@@ -249,8 +249,8 @@ func (w *writer) entry(indent, text string, at Position, without []Omission) {
 	w.line("%s%s # %s", indent, text, printable(origin))
 }
 
-// omitted writes a comment that explains each omitted setting once.
-func (w *writer) omitted(s *Setup) {
+// omissions writes a comment that explains each omitted setting once.
+func (w *writer) omissions(s *Setup) {
 	all := slices.Clone(s.Omitted)
 	for _, e := range s.Exports {
 		all = append(all, e.Omitted...)

@@ -76,12 +76,12 @@ func (d *decoder) name(key, name string) {
 }
 
 // unique records an error if an earlier key has the same value.
-func unique[T comparable](d *decoder, seen map[T]string, key string, value T, what string) {
+func unique[T comparable](d *decoder, seen map[T]string, key string, value T, label string) {
 	if d.bad[key] {
 		return
 	}
 	if first, twice := seen[value]; twice {
-		d.failAt(key, "%s %v is already used by %s", what, value, d.where(first))
+		d.failAt(key, "%s %v is already used by %s", label, value, d.where(first))
 		return
 	}
 	seen[value] = key

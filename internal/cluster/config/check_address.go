@@ -14,12 +14,12 @@ import (
 // and node addresses.
 const portmapPort = 111
 
-// movable checks that an address is valid for a server and can move between machines. The check is
-// not part of Prefix, because stored values must remain readable even if later releases reject
-// them.
-func (d *decoder) movable(key string, p netip.Prefix) {
+// checkMovable checks that an address is valid for a server and can move between machines. The
+// check is not part of Prefix, because stored values must remain readable even if later releases
+// reject them.
+func (d *decoder) checkMovable(key string, p netip.Prefix) {
 	addr := p.Addr()
-	switch what := reservedKind(p); {
+	switch label := reservedKind(p); {
 	case addr.IsLoopback():
 		d.failAt(key, "%s is a loopback address, which other machines cannot reach; specify an unused address in the clients' network (for nodes on a single machine, use kind %s)", addr, AddressListen)
 	case addr.Is4In6():
@@ -28,8 +28,8 @@ func (d *decoder) movable(key string, p netip.Prefix) {
 		d.failAt(key, "%s is in the reserved range 0.0.0.0/8; specify an unused address in the clients' network", addr)
 	case p.Bits() == 0:
 		d.failAt(key, "%s: a prefix length of 0 covers all addresses; use the network's prefix length, such as %s/24", p, addr)
-	case what != "":
-		d.failAt(key, "%s is the %s of its network and cannot be assigned to a server; specify an unused address in that network", p, what)
+	case label != "":
+		d.failAt(key, "%s is the %s of its network and cannot be assigned to a server; specify an unused address in that network", p, label)
 	}
 }
 
@@ -53,8 +53,8 @@ func reservedKind(p netip.Prefix) string {
 	return ""
 }
 
-// listenable checks that an address can accept connections.
-func (d *decoder) listenable(key string, at netip.AddrPort) {
+// checkListenable checks that an address can accept connections.
+func (d *decoder) checkListenable(key string, at netip.AddrPort) {
 	addr := at.Addr()
 	switch {
 	case addr.IsMulticast(), addr == netip.AddrFrom4([4]byte{255, 255, 255, 255}):

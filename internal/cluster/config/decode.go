@@ -351,7 +351,7 @@ func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent strin
 			d.fail(at, key, "unknown key; %s", h.hint(name))
 		} else if meant := nearest(name, known); meant != "" {
 			d.fail(at, key, "unknown key; did you mean %q?", meant)
-			d.mistyped(parent, meant, at)
+			d.recordMistyped(parent, meant, at)
 		} else {
 			d.fail(at, key, "unknown key; valid keys are %s", strings.Join(known, ", "))
 		}
@@ -370,9 +370,9 @@ func (d *decoder) pair(pair *ast.MappingValueNode, v reflect.Value, parent strin
 	d.value(pair.Value, field, key)
 }
 
-// mistyped records that a key is present under a misspelled name, so that it is not also reported
-// as missing.
-func (d *decoder) mistyped(parent, meant string, at position) {
+// recordMistyped records that a key is present under a misspelled name, so that it is not also
+// reported as missing.
+func (d *decoder) recordMistyped(parent, meant string, at position) {
 	key := meant
 	if parent != "" {
 		key = parent + "." + meant

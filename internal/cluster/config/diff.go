@@ -227,7 +227,7 @@ func (d *differ) volume(old, next *VolumeSpec) {
 		danger = "opens and locks will be refused if client state exceeds this"
 	}
 	d.value(key+".client_state", old.ClientMemory().String(), next.ClientMemory().String(), danger)
-	d.value(key+".delegations", old.Delegated(), next.Delegated(), "")
+	d.value(key+".delegations", old.DelegationMode(), next.DelegationMode(), "")
 	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")
 	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
 	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")
@@ -309,8 +309,8 @@ func (d *differ) export(key string, old, next *Export) {
 
 // existingDirWarning returns a warning that changing an export's owner, group or mode has no effect
 // on a directory that already exists.
-func existingDirWarning(what, command string, value any) string {
-	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, run `%s %v` as root on a client that has no_root_squash", what, command, value)
+func existingDirWarning(label, command string, value any) string {
+	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, run `%s %v` as root on a client that has no_root_squash", label, command, value)
 }
 
 // covers reports whether e grants the clients of an old entry at least the access that the old

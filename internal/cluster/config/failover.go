@@ -304,13 +304,13 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if len(r.Text()) > maxResourceBytes {
 		d.failAt(key, "this resource is longer than %d bytes; move it into a script", maxResourceBytes)
 	}
-	if provider, agent, ok := strings.Cut(r.OCF, ":"); r.OCF != "" && (!ok || !plainFile(provider) || !plainFile(agent)) {
+	if provider, agent, ok := strings.Cut(r.OCF, ":"); r.OCF != "" && (!ok || !isPlainFileName(provider) || !isPlainFileName(agent)) {
 		d.failAt(key+".ocf", "invalid resource agent %q; write PROVIDER:TYPE, such as heartbeat:Filesystem", r.OCF)
 	}
 	for i, p := range r.With {
 		at := fmt.Sprintf("%s.with[%d]", key, i)
 		name, _, ok := strings.Cut(p, "=")
-		if !ok || !parameterName(name) {
+		if !ok || !isParameterName(name) {
 			d.failAt(at, "invalid parameter %q; write name=value", p)
 		}
 		if strings.ContainsRune(p, 0) {
@@ -320,13 +320,13 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if r.Promotable && r.OCF == "" {
 		d.failAt(key+".promotable", "only resource agents (ocf) can be promoted")
 	}
-	if r.DRBD != "" && !plainFile(r.DRBD) {
+	if r.DRBD != "" && !isPlainFileName(r.DRBD) {
 		d.failAt(key+".drbd", "invalid DRBD resource name %q", r.DRBD)
 	}
 	if len(r.With) > 0 && r.OCF == "" {
 		d.failAt(key+".with", "only resource agents (ocf) have parameters")
 	}
-	if u := r.Systemd; u != "" && (!plainFile(u) || !strings.ContainsRune(u, '.')) {
+	if u := r.Systemd; u != "" && (!isPlainFileName(u) || !strings.ContainsRune(u, '.')) {
 		d.failAt(key+".systemd", "invalid unit name %q; write the full name, such as minio.service", u)
 	}
 	if r.Exec != (ExecResource{}) {
@@ -343,11 +343,11 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if r.Reservation != "" && !strings.HasPrefix(r.Reservation, "/") {
 		d.failAt(key+".reservation", "invalid disk %q; write a path that is the same on all nodes, such as /dev/disk/by-id/NAME", r.Reservation)
 	}
-	if r.LVM != "" && !plainFile(r.LVM) {
+	if r.LVM != "" && !isPlainFileName(r.LVM) {
 		d.failAt(key+".lvm", "invalid volume group name %q", r.LVM)
 	}
 	if r.Address != (Prefix{}) && d.usable(key+".address") {
-		d.movable(key+".address", netip.Prefix(r.Address))
+		d.checkMovable(key+".address", netip.Prefix(r.Address))
 		unique(d, addresses, key+".address", netip.Prefix(r.Address).Addr(), "the address")
 	}
 	d.checkTimes(key, r.Every, r.Timeout)
@@ -365,9 +365,9 @@ func (d *decoder) checkTimes(key string, every, timeout Duration) {
 	}
 }
 
-// plainFile reports whether name is a plain file name that cannot be mistaken for a path or an
-// option.
-func plainFile(name string) bool {
+// isPlainFileName reports whether name is a plain file name that cannot be mistaken for a path or
+// an option.
+func isPlainFileName(name string) bool {
 	return name != "" && name[0] != '.' && name[0] != '-' && !strings.ContainsAny(name, "/\x00 \t\n")
 }
 
@@ -376,9 +376,9 @@ func (w *yamlWriter) group(g *GroupSpec) {
 	w.list(2, "nodes", g.Nodes)
 	w.list(2, "prefer", g.Prefer)
 	w.failback(g.Failback)
-	unless(w, StorageExclusive, g.Storage, 2, "storage", "%s")
-	unless(w, false, g.MayRunTwice, 2, "may_run_twice", "%v")
-	unless(w, false, g.Stopped, 2, "stopped", "%v")
+	writeNonDefault(w, StorageExclusive, g.Storage, 2, "storage", "%s")
+	writeNonDefault(w, false, g.MayRunTwice, 2, "may_run_twice", "%v")
+	writeNonDefault(w, false, g.Stopped, 2, "stopped", "%v")
 	w.line(2, "resources:")
 	for _, text := range g.texts() {
 		w.line(3, "- %s", text)

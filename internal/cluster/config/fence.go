@@ -60,7 +60,7 @@ func (d *decoder) fence(f Fence, key string) {
 		}
 	case slices.Contains(fabricAgents, f.Agent):
 		d.failAt(key+".agent", "%s does not power off the node. Specify a power fencing device or, for two nodes with a shared disk, `reservation device=DISK`", f.Agent)
-	case !strings.HasPrefix(f.Agent, "fence_") || !plainFile(f.Agent):
+	case !strings.HasPrefix(f.Agent, "fence_") || !isPlainFileName(f.Agent):
 		d.failAt(key+".agent", "invalid fence agent %q; write the name of the program, such as fence_ipmilan", f.Agent)
 	}
 	if len(f.String()) > maxResourceBytes {
@@ -70,7 +70,7 @@ func (d *decoder) fence(f Fence, key string) {
 		at := fmt.Sprintf("%s.with[%d]", key, i)
 		name, _, ok := strings.Cut(p, "=")
 		switch {
-		case !ok || !parameterName(name) || strings.ContainsAny(p, "\n\x00"):
+		case !ok || !isParameterName(name) || strings.ContainsAny(p, "\n\x00"):
 			d.failAt(at, "invalid parameter %q; write name=value", p)
 		case name == "action" || name == "option":
 			d.failAt(at, "remove the %s parameter; Holdfast chooses the action (status, off or on) itself", name)
@@ -80,8 +80,8 @@ func (d *decoder) fence(f Fence, key string) {
 	}
 }
 
-// parameterName reports whether name is a valid name for an agent parameter.
-func parameterName(name string) bool {
+// isParameterName reports whether name is a valid name for an agent parameter.
+func isParameterName(name string) bool {
 	return name != "" && !strings.ContainsFunc(name, func(c rune) bool {
 		return c != '_' && c != '-' && (c < '0' || c > '9') && (c < 'a' || c > 'z') && (c < 'A' || c > 'Z')
 	})

@@ -53,7 +53,7 @@ func (m *Monitor) kinds() []monitorKind {
 	return []monitorKind{{"write", &m.Write}, {"process", &m.Process}, {"port", &m.Port}, {"nfs", &m.NFS}, {"command", &m.Command}}
 }
 
-func (m *Monitor) given() []monitorKind {
+func (m *Monitor) configuredKinds() []monitorKind {
 	return slices.DeleteFunc(m.kinds(), func(k monitorKind) bool { return *k.target == "" })
 }
 
@@ -93,7 +93,7 @@ func (m *Monitor) String() string {
 	if m.Always {
 		words = append(words, "always")
 	}
-	for _, k := range m.given() {
+	for _, k := range m.configuredKinds() {
 		words = append(words, k.name, *k.target)
 	}
 	return strings.Join(words, " ")
@@ -102,7 +102,7 @@ func (m *Monitor) String() string {
 // text returns the whole monitor as one line of YAML.
 func (m *Monitor) text() string {
 	var parts []string
-	for _, k := range m.given() {
+	for _, k := range m.configuredKinds() {
 		parts = append(parts, k.name+": "+Quote(*k.target))
 	}
 	if m.Always {
@@ -153,7 +153,7 @@ func (d *decoder) monitors(g *GroupSpec, key string) {
 }
 
 func (d *decoder) monitor(g *GroupSpec, m *Monitor, key string) {
-	given := m.given()
+	given := m.configuredKinds()
 	if len(given) != 1 {
 		d.failAt(key, "a monitor must have exactly one of %s", monitorKindsText)
 		return

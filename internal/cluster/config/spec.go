@@ -311,8 +311,8 @@ func (s *Spec) Volume(name string) *VolumeSpec {
 	return nil
 }
 
-// Nested reports whether any export is inside another.
-func (v *VolumeSpec) Nested() bool {
+// HasNestedExports reports whether any export is inside another.
+func (v *VolumeSpec) HasNestedExports() bool {
 	return slices.ContainsFunc(v.Exports, func(e Export) bool { return enclosingExport(v.Exports, e.Path) != nil })
 }
 
@@ -327,9 +327,9 @@ func enclosingExport(exports []Export, path string) *Export {
 	return best
 }
 
-// DropIdle removes options that have no effect from the client lists, and returns a note for each
-// one that is worth mentioning.
-func (s *Spec) DropIdle() []string {
+// DropIgnoredOptions removes options that have no effect from the client lists, and returns a note
+// for each one that is worth mentioning.
+func (s *Spec) DropIgnoredOptions() []string {
 	var all []string
 	for i := range s.Volumes {
 		for _, e := range s.Volumes[i].Exports {
@@ -377,13 +377,13 @@ func exportTable(exports []Export) ([]export.Export, error) {
 	return out, export.Check(out)
 }
 
-// Delegated returns Delegations, or its default.
-func (v *VolumeSpec) Delegated() string { return cmp.Or(v.Delegations, DelegationsNone) }
+// DelegationMode returns Delegations, or its default.
+func (v *VolumeSpec) DelegationMode() string { return cmp.Or(v.Delegations, DelegationsNone) }
 
 // Delegates reports whether clients get delegations of the given kind: write delegations if writes
 // is true, and read delegations otherwise.
 func (v *VolumeSpec) Delegates(writes bool) bool {
-	return v.Delegated() == DelegationsAll || v.Delegated() == DelegationsRead && !writes
+	return v.DelegationMode() == DelegationsAll || v.DelegationMode() == DelegationsRead && !writes
 }
 
 // ClientMemory returns ClientState, or its default.

@@ -18,8 +18,9 @@ const minVolumeBytes = 1 << 20
 // three.
 var validCopyCounts = []int{1, 2, 3, 5}
 
-// taken tracks the values that must be unique across volumes, each with the key that first used it.
-type taken struct {
+// usedValues tracks the values that must be unique across volumes, each with the key that first
+// used it.
+type usedValues struct {
 	names     map[string]string
 	addresses map[netip.Addr]string
 	listeners []listener
@@ -41,14 +42,14 @@ func (d *decoder) checkSpec(s *Spec) {
 		d.fence(s.Nodes[i].Fence, key+".fence")
 	}
 	d.required("volumes")
-	seen := taken{names: map[string]string{}, addresses: map[netip.Addr]string{}}
+	seen := usedValues{names: map[string]string{}, addresses: map[netip.Addr]string{}}
 	for i := range s.Volumes {
 		d.volumeSpec(&s.Volumes[i], fmt.Sprintf("volumes[%d]", i), &seen)
 	}
 	d.groups(s, seen.names)
 }
 
-func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
+func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 	if d.required(key + ".name") {
 		d.name(key+".name", v.Name)
 		unique(d, seen.names, key+".name", v.Name, "the name")
@@ -65,7 +66,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 	}
 	if listen.IsValid() && !d.bad[key+".address.ip"] {
 		moving := v.Address.Properties().Floats()
-		d.listenable(key+".listen", listen)
+		d.checkListenable(key+".listen", listen)
 		seen.listeners = d.checkCollision(seen.listeners, listener{addr: listen, key: key + ".listen", floating: moving})
 		d.extraListeners(v, key, seen)
 	}
@@ -77,7 +78,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *taken) {
 	if d.usable(key+".size") && v.Size != 0 && v.Size < minVolumeBytes {
 		d.failAt(key+".size", "%v is too small for a volume; the minimum is %v. Write a size with a unit, such as 500GiB, or 0 for no limit", v.Size, Size(minVolumeBytes))
 	}
-	d.oneOf(key+".delegations", v.Delegated(), DelegationsAll, DelegationsRead, DelegationsNone)
+	d.oneOf(key+".delegations", v.DelegationMode(), DelegationsAll, DelegationsRead, DelegationsNone)
 	if d.usable(key+".client_state") && v.ClientState != 0 && v.ClientState < minClientState {
 		d.failAt(key+".client_state", "%v is too small; the minimum is %v, and %v is enough for thousands of clients", v.ClientState, minClientState, DefaultClientState)
 	}
@@ -147,12 +148,12 @@ func (d *decoder) preference(v *VolumeSpec, key string) {
 
 // placement validates the preferred nodes and failback policy of a volume or group. The last
 // argument is "the volume" or "the group", for use in messages.
-func (d *decoder) placement(key string, nodes, prefer []string, back Failback, what string) {
+func (d *decoder) placement(key string, nodes, prefer []string, back Failback, label string) {
 	d.nodeNames(key+".prefer", prefer)
 	if len(nodes) > 0 && !d.bad[key+".nodes"] {
 		for i, name := range prefer {
 			if at := fmt.Sprintf("%s.prefer[%d]", key, i); !d.bad[at] && !slices.Contains(nodes, name) {
-				d.unknownNode(at, name, nodes, what+" is not allowed on node %q", fmt.Sprintf("%s lists", d.where(key+".nodes")))
+				d.unknownNode(at, name, nodes, label+" is not allowed on node %q", fmt.Sprintf("%s lists", d.where(key+".nodes")))
 			}
 		}
 	}
@@ -168,8 +169,8 @@ func (d *decoder) placement(key string, nodes, prefer []string, back Failback, w
 // unknownNode records an error for a node name that is not among the known names. The last two
 // arguments are the message, as a format string with one verb for the name, and the phrase that
 // introduces the list of known names.
-func (d *decoder) unknownNode(key, name string, known []string, what, where string) {
-	text := fmt.Sprintf(what, name)
+func (d *decoder) unknownNode(key, name string, known []string, label, where string) {
+	text := fmt.Sprintf(label, name)
 	if meant := nearest(name, known); meant != "" {
 		d.failAt(key, "%s; did you mean %q?", text, meant)
 		return
@@ -177,7 +178,7 @@ func (d *decoder) unknownNode(key, name string, known []string, what, where stri
 	d.failAt(key, "%s; %s %s", text, where, strings.Join(known, ", "))
 }
 
-func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
+func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	a, at := &v.Address, key+".address"
 	if !d.required(at + ".kind") {
 		return
@@ -201,11 +202,11 @@ func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen
 	d.extraAddresses(v, key, listen, seen)
 }
 
-func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
+func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	at := key + ".address"
 	ip := netip.Prefix(v.Address.IP).Addr()
 	if d.required(at+".ip") && d.usable(at+".ip") {
-		d.movable(at+".ip", netip.Prefix(v.Address.IP))
+		d.checkMovable(at+".ip", netip.Prefix(v.Address.IP))
 		unique(d, seen.addresses, at+".ip", ip, "the address")
 		notListening := listen.Addr() != ip && !listen.Addr().IsUnspecified() || listen.Addr().Is4() && ip.Is6()
 		if listen.IsValid() && notListening {
@@ -220,14 +221,14 @@ func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, se
 }
 
 // extraAddresses validates a volume's additional addresses.
-func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPort, seen *taken) {
+func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
 	moves := v.Address.Properties().Floats()
 	for i, a := range v.Address.Also {
 		at := fmt.Sprintf("%s.address.also[%d]", key, i)
 		ip := netip.Prefix(a.IP).Addr()
 		if d.required(at+".ip") && d.usable(at+".ip") {
 			if moves {
-				d.movable(at+".ip", netip.Prefix(a.IP))
+				d.checkMovable(at+".ip", netip.Prefix(a.IP))
 				unique(d, seen.addresses, at+".ip", ip, "the address")
 			}
 			if ip.Is6() && listen.Addr().Is4() && listen.Addr().IsUnspecified() {
@@ -245,11 +246,11 @@ func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPor
 }
 
 // extraListeners validates the listeners for a volume's additional addresses.
-func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *taken) {
+func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *usedValues) {
 	for i, m := range v.Mounts()[1:] {
 		at := fmt.Sprintf("%s.address.also[%d].ip", key, i)
 		if m.Listen == m.Addr && d.usable(at) {
-			d.listenable(at, m.Listen)
+			d.checkListenable(at, m.Listen)
 			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Properties().Floats()})
 		}
 	}

@@ -66,8 +66,8 @@ func (w *yamlWriter) line(level int, format string, args ...any) {
 	w.WriteByte('\n')
 }
 
-// unless writes a line for a value only if it differs from the default.
-func unless[T comparable](w *yamlWriter, def, value T, level int, key, format string) {
+// writeNonDefault writes a line for a value only if it differs from the default.
+func writeNonDefault[T comparable](w *yamlWriter, def, value T, level int, key, format string) {
 	if value != def {
 		w.line(level, key+": "+format, value)
 	}
@@ -78,17 +78,17 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	if v.Group != "" {
 		w.line(2, "group: %s", Quote(v.Group))
 	}
-	unless(w, v.impliedCopies(), v.Copies, 2, "copies", "%d")
+	writeNonDefault(w, v.impliedCopies(), v.Copies, 2, "copies", "%d")
 	w.list(2, "nodes", v.Nodes)
 	w.address(&v.Address)
 	if v.Listen != v.defaultListen() {
 		w.line(2, "listen: %s", Quote(v.Listen))
 	}
-	unless(w, 0, v.NodePort, 2, "node_port", "%d")
-	unless(w, 0, v.Size, 2, "size", "%v")
-	unless(w, defaultReserve, v.Reserve, 2, "reserve", "%v")
-	unless(w, 0, v.ClientState, 2, "client_state", "%v")
-	unless(w, "", v.Delegations, 2, "delegations", "%s")
+	writeNonDefault(w, 0, v.NodePort, 2, "node_port", "%d")
+	writeNonDefault(w, 0, v.Size, 2, "size", "%v")
+	writeNonDefault(w, defaultReserve, v.Reserve, 2, "reserve", "%v")
+	writeNonDefault(w, 0, v.ClientState, 2, "client_state", "%v")
+	writeNonDefault(w, "", v.Delegations, 2, "delegations", "%s")
 	w.list(2, "must_answer", v.MustAnswer)
 	w.list(2, "prefer", v.Prefer)
 	w.failback(v.Failback)
@@ -111,7 +111,7 @@ func (w *yamlWriter) failback(f Failback) {
 	if f.Policy != def.Policy {
 		w.line(3, "policy: %s", Quote(f.Policy))
 	}
-	unless(w, def.After, f.After, 3, "after", "%v")
+	writeNonDefault(w, def.After, f.After, 3, "after", "%v")
 }
 
 func (w *yamlWriter) address(a *Address) {
@@ -124,7 +124,7 @@ func (w *yamlWriter) address(a *Address) {
 		w.line(3, "device: %s", Quote(a.Device))
 	}
 	if !a.fixed() || a.Lifetime != 0 {
-		unless(w, Duration(defaultLifetime), a.Lifetime, 3, "lifetime", "%v")
+		writeNonDefault(w, Duration(defaultLifetime), a.Lifetime, 3, "lifetime", "%v")
 	}
 	if len(a.Also) > 0 {
 		w.line(3, "also:")
@@ -152,9 +152,9 @@ func (w *yamlWriter) export(e *Export) {
 		}
 		w.line(5, "- {match: %s%s}", Quote(c.Match), options)
 	}
-	unless(w, 0, e.Owner, 4, "uid", "%d")
-	unless(w, 0, e.Group, 4, "gid", "%d")
-	unless(w, defaultDirMode, e.Mode, 4, "mode", `"%v"`)
+	writeNonDefault(w, 0, e.Owner, 4, "uid", "%d")
+	writeNonDefault(w, 0, e.Group, 4, "gid", "%d")
+	writeNonDefault(w, defaultDirMode, e.Mode, 4, "mode", `"%v"`)
 }
 
 // list writes a list of words on one line, unless it is empty.

@@ -39,9 +39,9 @@ type Options struct {
 	Now time.Time
 }
 
-// earliest is a date before this program was released. A clock that shows an earlier time must be
-// wrong.
-var earliest = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
+// minValidTime is a date before this program was released. A clock that shows an earlier time must
+// be wrong.
+var minValidTime = time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 
 // DefaultPort is the default port of a node.
 const DefaultPort = "7420"
@@ -75,7 +75,7 @@ func Init(o Options) (*identity.Identity, error) {
 	if now.IsZero() {
 		now = time.Now()
 	}
-	if now.Before(earliest) {
+	if now.Before(minValidTime) {
 		return nil, fmt.Errorf("this machine's clock shows %s, which must be wrong; set the clock (`timedatectl`, `chronyc makestep`) and try again. Otherwise the cluster's certificates would expire as soon as the clock is corrected",
 			now.Local().Format(time.DateTime))
 	}
@@ -114,9 +114,9 @@ func Init(o Options) (*identity.Identity, error) {
 	return id, id.Save(identity.Dir(o.Data))
 }
 
-// Pending returns the Init command that the cluster's first node must propose while the cluster
+// PendingInit returns the Init command that the cluster's first node must propose while the cluster
 // state is empty. It returns nil on any other node.
-func Pending(data string) (*cluster.Init, error) {
+func PendingInit(data string) (*cluster.Init, error) {
 	var first cluster.Init
 	ok, err := loadJSON(filepath.Join(Dir(data), initFile), &first)
 	if !ok || err != nil {
@@ -147,7 +147,7 @@ func LoadHints(data string) (Hints, error) {
 // complete fills in missing options. It also rejects options that would fail later: a data
 // directory that is not writable or already belongs to a cluster, an address that other nodes
 // cannot reach, or a port that is in use. The argument, if set, is the address of the node to join.
-func (o *Options) complete(toward string) error {
+func (o *Options) complete(target string) error {
 	if o.Data == "" {
 		return errors.New("a node needs a data directory")
 	}
@@ -174,12 +174,12 @@ func (o *Options) complete(toward string) error {
 	if err := cluster.CheckName("node", o.Name); err != nil {
 		return fmt.Errorf("%w; specify another name with --name", err)
 	}
-	peer, err := peerAddress(o.Peer, toward)
+	peer, err := peerAddress(o.Peer, target)
 	if err != nil {
 		return err
 	}
 	o.Peer = peer
-	return checkPeer(peer, toward)
+	return checkPeer(peer, target)
 }
 
 // leftover returns the name of a file that a previous node left in the data directory, or "". A new

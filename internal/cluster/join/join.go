@@ -64,11 +64,11 @@ const Path = "/v1/join"
 // timeout limits the whole exchange with one node.
 const timeout = 30 * time.Second
 
-// maxBytes limits the size of a response. maxRequestBytes limits the size of a request, and is
-// smaller because requests come from unauthenticated peers.
+// maxResponseBytes limits the size of a response. maxRequestBytes limits the size of a request, and
+// is smaller because requests come from unauthenticated peers.
 const (
-	maxBytes        = 1 << 20
-	maxRequestBytes = 64 << 10
+	maxResponseBytes = 1 << 20
+	maxRequestBytes  = 64 << 10
 )
 
 // Join adds this machine to the cluster of the node at address. Nothing is written until the
@@ -158,7 +158,7 @@ func askOne(ctx context.Context, address string, t identity.Token, req *Request)
 	}
 	defer answer.Body.Close()
 	var resp Response
-	if err := json.NewDecoder(io.LimitReader(answer.Body, maxBytes)).Decode(&resp); err != nil {
+	if err := json.NewDecoder(io.LimitReader(answer.Body, maxResponseBytes)).Decode(&resp); err != nil {
 		return nil, fmt.Errorf("read the response from the node at %s: %w", address, err)
 	}
 	return &resp, nil

@@ -57,7 +57,7 @@ func initial(t *testing.T) (dir string, ca *identity.CA, token string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	first, err := Pending(dir)
+	first, err := PendingInit(dir)
 	if err != nil || first == nil {
 		t.Fatalf("%+v, %v", first, err)
 	}
@@ -153,11 +153,11 @@ func TestOptions(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			tt.o.Data = t.TempDir()
-			toward := ""
+			target := ""
 			if tt.name == "itself" {
-				toward = "10.0.0.1:7420"
+				target = "10.0.0.1:7420"
 			}
-			err := tt.o.complete(toward)
+			err := tt.o.complete(target)
 			if tt.err != "" {
 				if err == nil || !strings.Contains(err.Error(), tt.err) {
 					t.Errorf("error %v, want one with %q", err, tt.err)

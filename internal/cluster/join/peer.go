@@ -20,15 +20,15 @@ func shortName(host string) string {
 // peerAddress completes the address at which other nodes reach this node. If the host is missing,
 // it uses the source address from which this machine would reach the destination given in the
 // second argument.
-func peerAddress(given, toward string) (string, error) {
+func peerAddress(given, target string) (string, error) {
 	host, port := given, DefaultPort
 	if h, p, err := net.SplitHostPort(given); err == nil {
 		host, port = h, p
 	}
 	if host == "" {
-		found, err := ownAddress(toward)
+		found, err := ownAddress(target)
 		if err != nil {
-			return "", ownAddressError(toward, err)
+			return "", ownAddressError(target, err)
 		}
 		host = found
 	}
@@ -44,14 +44,14 @@ func peerAddress(given, toward string) (string, error) {
 }
 
 // checkPeer rejects an address at which the other nodes could not reach this node.
-func checkPeer(peer, toward string) error {
+func checkPeer(peer, target string) error {
 	own, err := netip.ParseAddrPort(peer)
 	if err != nil {
 		return nil // a host name, which only the other nodes can check
 	}
-	host, _, _ := net.SplitHostPort(toward)
+	host, _, _ := net.SplitHostPort(target)
 	if other, err := netip.ParseAddr(host); err == nil && own.Addr().IsLoopback() && !other.IsLoopback() {
-		return fmt.Errorf("%s is a loopback address, so the node at %s cannot use it to reach this node; specify a network address with --peer", own.Addr(), toward)
+		return fmt.Errorf("%s is a loopback address, so the node at %s cannot use it to reach this node; specify a network address with --peer", own.Addr(), target)
 	}
 	if err := CheckLocal(peer); err != nil {
 		return fmt.Errorf("%w. Specify one of this machine's addresses with --peer, or a host name if the machine is behind NAT", err)
@@ -67,10 +67,10 @@ func checkPeer(peer, toward string) error {
 }
 
 // ownAddressError adds context and advice to an error from ownAddress.
-func ownAddressError(toward string, err error) error {
+func ownAddressError(target string, err error) error {
 	var unknown *net.DNSError
 	if errors.As(err, &unknown) {
-		return fmt.Errorf("resolve the node address %s: %w", toward, err)
+		return fmt.Errorf("resolve the node address %s: %w", target, err)
 	}
 	return fmt.Errorf("detect this node's peer address: %w; specify it with --peer", err)
 }
@@ -81,12 +81,12 @@ const defaultRouteProbe = "192.0.2.1:9"
 
 // ownAddress returns the source address that this machine uses to reach the given destination, or
 // that of the default route if the destination is empty.
-func ownAddress(toward string) (string, error) {
-	if toward == "" {
-		toward = defaultRouteProbe
+func ownAddress(target string) (string, error) {
+	if target == "" {
+		target = defaultRouteProbe
 	}
 	// Connecting a UDP socket sends nothing; it picks the route.
-	conn, err := net.Dial("udp", toward)
+	conn, err := net.Dial("udp", target)
 	if err != nil {
 		return "", err
 	}

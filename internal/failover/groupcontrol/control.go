@@ -251,17 +251,17 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 			st := groupStatus(s, g)
 			st.Plan, st.Stuck = plans[i].Why, plans[i].Stuck
 			if st.Guard == api.GuardFencing {
-				if st.Fencing = a.FenceProblem(g.Holder); st.Fencing != "" {
+				if st.FencingProblem = a.FenceProblem(g.Holder); st.FencingProblem != "" {
 					st.Guard = guardWithoutFencing(g)
 				}
 			}
 			if st.Guard == api.GuardManual {
-				st.Unguarded = a.Unguarded(g.Holder)
+				st.WatchdogProblem = a.WatchdogProblem(g.Holder)
 			}
 			for _, n := range s.EligibleNodes(g, seen) {
-				st.Able = append(st.Able, s.NodeName(n))
+				st.EligibleNodes = append(st.EligibleNodes, s.NodeName(n))
 				if why := a.FenceProblem(n); why != "" && n != g.Holder {
-					st.Unfenceable = append(st.Unfenceable, api.GroupFailure{Node: s.NodeName(n), Why: why})
+					st.UnfenceableNodes = append(st.UnfenceableNodes, api.GroupFailure{Node: s.NodeName(n), Why: why})
 				}
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
@@ -270,7 +270,7 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 				st.Problem = st.Plan
 			}
 			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
-			st.Down = c.lasting(g.Spec.Name).Observe(said.Hangs || st.State != api.GroupRunning && st.State != api.GroupOff)
+			st.DownFor = c.downCondition(g.Spec.Name).Observe(said.Hangs || st.State != api.GroupRunning && st.State != api.GroupOff)
 			all = append(all, st)
 		}
 	})
@@ -290,13 +290,13 @@ func failures(s *cluster.State, g *cluster.FailoverGroup, said failover.GroupRep
 			all = append(all, api.GroupFailure{Node: s.NodeName(f.Node), Why: f.Why})
 		}
 	}
-	if said.Restarted != "" {
-		all = append(all, api.GroupFailure{Node: s.NodeName(g.Holder), Why: said.Restarted})
+	if said.RestartReason != "" {
+		all = append(all, api.GroupFailure{Node: s.NodeName(g.Holder), Why: said.RestartReason})
 	}
 	return all
 }
 
-func (c *Controller) lasting(name string) *clock.Condition {
+func (c *Controller) downCondition(name string) *clock.Condition {
 	if c.down == nil {
 		c.down = make(map[string]*clock.Condition)
 	}
@@ -337,7 +337,7 @@ func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 		return api.GuardNone
 	case g.Holder == 0:
 		return "" // it depends on the machine that gets the group
-	case g.Reset == 0:
+	case g.WatchdogTimeout == 0:
 		return api.GuardManual
 	}
 	return api.GuardWatchdog

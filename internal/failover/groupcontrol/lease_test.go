@@ -83,7 +83,7 @@ func TestDeviceOfStandbyNode(t *testing.T) {
 			}
 		}
 		st := c.Status(l.State())[0]
-		if want := []api.GroupFailure{{Node: "a", Why: "no route to host"}}; !slices.Equal(st.Unfenceable, want) {
+		if want := []api.GroupFailure{{Node: "a", Why: "no route to host"}}; !slices.Equal(st.UnfenceableNodes, want) {
 			t.Errorf("the status is %+v", st)
 		}
 	})

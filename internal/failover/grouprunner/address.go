@@ -17,8 +17,8 @@ type floatingAddress struct {
 	cfg address.Config
 	// manager is nil until the first start or stop. Closing it removes the address, and a probe
 	// must leave the address in place.
-	manager *address.Manager
-	held    context.CancelFunc
+	manager    *address.Manager
+	cancelHold context.CancelFunc
 }
 
 func (r *Runner) address(prefix netip.Prefix, may func() bool) resource {
@@ -40,10 +40,10 @@ func (a *floatingAddress) start(context.Context) error {
 	}
 	// The address is held until stop, not just until start returns.
 	ctx, cancel := context.WithCancel(context.Background())
-	if a.held != nil {
-		a.held()
+	if a.cancelHold != nil {
+		a.cancelHold()
 	}
-	a.held = cancel
+	a.cancelHold = cancel
 	return a.manager.Acquire(ctx)
 }
 
@@ -51,9 +51,9 @@ func (a *floatingAddress) stop(context.Context) error {
 	if err := a.open(); err != nil {
 		return err
 	}
-	if a.held != nil {
-		a.held()
-		a.held = nil
+	if a.cancelHold != nil {
+		a.cancelHold()
+		a.cancelHold = nil
 	}
 	return a.manager.Release()
 }

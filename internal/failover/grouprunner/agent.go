@@ -17,8 +17,8 @@ import (
 // ocfRoot is the root directory of the resource agents.
 const ocfRoot = "/usr/lib/ocf"
 
-// agentPath is the environment of all programs that are run.
-var agentPath = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
+// agentEnv is the environment of all programs that are run.
+var agentEnv = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root"}
 
 // OCF exit codes. The codes from ocfArguments to ocfNotConfigured mean that this machine cannot run
 // the resource at all.
@@ -34,16 +34,16 @@ const (
 
 // agent is a resource agent (Open Cluster Framework, 1.1).
 type agent struct {
-	path     string
-	instance string
-	env      []string
-	starts   starts
+	path           string
+	instance       string
+	env            []string
+	programTracker programTracker
 
 	once   sync.Once
 	limits map[string]time.Duration
 }
 
-func newAgent(s starts, provider, kind, instance string, with []string) *agent {
+func newAgent(s programTracker, provider, kind, instance string, with []string) *agent {
 	env := []string{
 		"PATH=" + s.standIns() + ":/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C", "HOME=/root", "HA_SBIN_DIR=" + s.standIns(), scoresEnv + "=" + s.scores(),
 		"OCF_ROOT=" + ocfRoot, "OCF_RA_VERSION_MAJOR=1", "OCF_RA_VERSION_MINOR=1", "OCF_RESOURCE_INSTANCE=" + instance,
@@ -52,7 +52,7 @@ func newAgent(s starts, provider, kind, instance string, with []string) *agent {
 	for _, p := range with {
 		env = append(env, "OCF_RESKEY_"+p)
 	}
-	return &agent{path: filepath.Join(ocfRoot, "resource.d", provider, kind), instance: instance, env: env, starts: s}
+	return &agent{path: filepath.Join(ocfRoot, "resource.d", provider, kind), instance: instance, env: env, programTracker: s}
 }
 
 // call runs an action of the agent. It returns an error only if there is no exit code.
@@ -66,7 +66,7 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 	}
 	do := run
 	if action != "monitor" {
-		do = a.starts.run
+		do = a.programTracker.run
 	}
 	code, out, err := do(ctx, env, a.path, action)
 	if err != nil {

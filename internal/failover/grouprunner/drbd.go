@@ -19,14 +19,14 @@ type drbd struct {
 	name string
 }
 
-func newDRBD(s starts, name, instance string) drbd {
+func newDRBD(s programTracker, name, instance string) drbd {
 	return drbd{newPromotable(s, "linbit", "drbd", instance, []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}), name}
 }
 
 // checkFencing rejects a configuration in which DRBD keeps writing without its peer, because those
 // writes would be lost when the other copy takes over.
 func (d drbd) checkFencing(ctx context.Context) error {
-	out, err := output(ctx, agentPath, "drbdadm", "dump", d.name)
+	out, err := output(ctx, agentEnv, "drbdadm", "dump", d.name)
 	if err != nil {
 		return &unableError{err.Error()}
 	}
@@ -48,14 +48,14 @@ func (d drbd) start(ctx context.Context) error {
 	if err := d.checkFencing(ctx); err != nil {
 		return err
 	}
-	if code, _, err := d.starts.run(ctx, agentPath, "drbdadm", "primary", d.name); err != nil || code == 0 {
+	if code, _, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "primary", d.name); err != nil || code == 0 {
 		return err
 	}
 	return d.promotable.start(ctx)
 }
 
 func (d drbd) stop(ctx context.Context) error {
-	if d.starts.try(ctx, "drbdadm", "secondary", d.name) {
+	if d.programTracker.try(ctx, "drbdadm", "secondary", d.name) {
 		return nil
 	}
 	return d.promotable.stop(ctx)
@@ -63,7 +63,7 @@ func (d drbd) stop(ctx context.Context) error {
 
 func (d drbd) check(ctx context.Context) (condition, error) {
 	// The output starts with this machine's role.
-	if out, err := output(ctx, agentPath, "drbdadm", "role", d.name); err == nil && bytes.HasPrefix(out, []byte("Secondary")) {
+	if out, err := output(ctx, agentEnv, "drbdadm", "role", d.name); err == nil && bytes.HasPrefix(out, []byte("Secondary")) {
 		return down, errNotPromoted
 	}
 	return d.promotable.check(ctx)
@@ -71,6 +71,6 @@ func (d drbd) check(ctx context.Context) (condition, error) {
 
 // inSync reports whether all copies are up to date and connected.
 func (d drbd) inSync(ctx context.Context) bool {
-	code, out, err := run(ctx, agentPath, "drbdadm", "dstate", d.name)
+	code, out, err := run(ctx, agentEnv, "drbdadm", "dstate", d.name)
 	return err == nil && code == 0 && out == "UpToDate/UpToDate"
 }

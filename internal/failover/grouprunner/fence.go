@@ -159,7 +159,7 @@ func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit, fmt.Errorf("%s timed out after %v", d.Agent, fenceLimit))
 	defer cancel()
-	cmd := command(ctx, agentPath, path)
+	cmd := command(ctx, agentEnv, path)
 	// Pass the parameters on standard input to keep them out of the process list.
 	cmd.Stdin = strings.NewReader("action=" + action + "\n" + strings.Join(d.With, "\n") + "\n")
 	code, out, err := finish(ctx, cmd, nil)

@@ -18,14 +18,14 @@ import (
 
 // group holds the resources of a group on this machine. Only one goroutine uses it at a time.
 type group struct {
-	r         *Runner
-	order     failover.Order
-	starts    starts
-	resources []resource
+	r              *Runner
+	order          failover.Order
+	programTracker programTracker
+	resources      []resource
 	// begun records, for each resource, whether it may be fully or partly started.
 	begun      []bool
-	restarted  restartCount
-	monitors   monitoring
+	restarts   restartCount
+	monitors   monitorSet
 	recovering atomic.Bool   // the group has failed and is not healthy again yet
 	ran        atomic.Bool   // the group has been healthy here
 	unkillable atomic.Bool   // the last stop ran into a hung process
@@ -33,12 +33,12 @@ type group struct {
 	behind     atomic.Uint64 // see failover.Order.Behind; set by Run's goroutine
 }
 
-// may reports whether the group may run here now.
-func (g *group) may() bool { return now() < time.Duration(g.until.Load()) }
+// mayRun reports whether the group may run here now.
+func (g *group) mayRun() bool { return now() < time.Duration(g.until.Load()) }
 
 // newGroup opens the resources. inherited means that an earlier process may have started them.
 func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
-	g := &group{r: r, order: o, starts: starts{r.cfg.Dir, o.Spec.Name}}
+	g := &group{r: r, order: o, programTracker: programTracker{r.cfg.Dir, o.Spec.Name}}
 	for i := range o.Spec.Resources {
 		g.resources = append(g.resources, r.open(&o.Spec.Resources[i], g, fmt.Sprintf("%s-%d", o.Spec.Name, i+1)))
 		g.begun = append(g.begun, inherited)
@@ -52,15 +52,15 @@ func (r *Runner) newGroup(o failover.Order, inherited bool) *group {
 // may call it.
 func (g *group) follow(o *failover.Order) {
 	g.monitors.set(g.r.monitors(&o.Spec))
-	g.restarted.retried(o.Retries)
+	g.restarts.retried(o.Retries)
 }
 
 // describe completes a report with the details that the lease holder does not know. Any goroutine
 // may call it.
 func (g *group) describe(report *failover.GroupReport) {
-	report.Restarted = g.restarted.last(time.Now())
+	report.RestartReason = g.restarts.last(time.Now())
 	if report.State == failover.Running && g.recovering.Load() {
-		report.State, report.Problem = failover.Starting, report.Restarted
+		report.State, report.Problem = failover.Starting, report.RestartReason
 	}
 	report.Hangs = report.State != failover.Ended && g.hangs()
 }
@@ -115,7 +115,7 @@ func (g *group) check(ctx context.Context, i int) (is condition, err error) {
 
 // start starts the resources that are not running yet, beginning at index from.
 func (g *group) start(ctx context.Context, from int) error {
-	if err := g.starts.end(ctx); err != nil {
+	if err := g.programTracker.end(ctx); err != nil {
 		return err
 	}
 	if err := g.monitors.ready(ctx); err != nil {
@@ -148,7 +148,7 @@ func (g *group) start(ctx context.Context, from int) error {
 // as stopped.
 func (g *group) stop(ctx context.Context, downTo int) (err error) {
 	defer func() { g.unkillable.Store(errors.Is(err, errHangs) || err != nil && g.monitors.hang(ctx)) }()
-	if err := g.starts.end(ctx); err != nil {
+	if err := g.programTracker.end(ctx); err != nil {
 		return err
 	}
 	for i := len(g.resources) - 1; i >= downTo; i-- {
@@ -156,7 +156,7 @@ func (g *group) stop(ctx context.Context, downTo int) (err error) {
 		if g.order.Spec.Storage != config.StorageShared {
 			// A file system disappears from the mount table while umount is still writing to its
 			// disk.
-			if err := g.starts.end(ctx); err != nil {
+			if err := g.programTracker.end(ctx); err != nil {
 				return fmt.Errorf("%s: stop: %w", g.spec(i), err)
 			}
 		}
@@ -276,7 +276,7 @@ func every(c *config.GroupResource) time.Duration {
 
 // restart restarts a failed resource and the later resources, which depend on it.
 func (g *group) restart(ctx context.Context, at int, why error) error {
-	if !g.restarted.add(time.Now(), why) {
+	if !g.restarts.add(time.Now(), why) {
 		return fmt.Errorf("%w (already restarted %d times on this node)", why, maxRestarts)
 	}
 	g.r.cfg.Log.Warn("group failed; restarting it", "group", g.order.Spec.Name, "err", why)

@@ -17,7 +17,7 @@ type lvm struct {
 	name string
 }
 
-func newLVM(s starts, name, instance string) lvm {
+func newLVM(s programTracker, name, instance string) lvm {
 	return lvm{newAgent(s, "heartbeat", "LVM-activate", instance, []string{"vgname=" + name, "vg_access_mode=system_id", "activation_mode=exclusive"}), name}
 }
 
@@ -51,7 +51,7 @@ func (l lvm) check(ctx context.Context) (condition, error) {
 }
 
 func (l lvm) start(ctx context.Context) error {
-	if l.claim(ctx) && l.starts.try(ctx, "lvchange", "-ay", l.name) {
+	if l.claim(ctx) && l.programTracker.try(ctx, "lvchange", "-ay", l.name) {
 		return nil
 	}
 	return l.agent.start(ctx)
@@ -61,18 +61,18 @@ func (l lvm) start(ctx context.Context) error {
 // handles only a volume group as the agent leaves it: complete, with a system ID, and not activated
 // at boot.
 func (l lvm) claim(ctx context.Context) bool {
-	said, ownErr := output(ctx, agentPath, "lvm", "systemid")
+	said, ownErr := output(ctx, agentEnv, "lvm", "systemid")
 	_, own, _ := strings.Cut(strings.TrimSpace(string(said)), ": ")
-	said, err := output(ctx, agentPath, "vgs", "--foreign", "--noheadings", "--separator=:", "-o", "vg_attr,autoactivation,systemid", l.name)
+	said, err := output(ctx, agentEnv, "vgs", "--foreign", "--noheadings", "--separator=:", "-o", "vg_attr,autoactivation,systemid", l.name)
 	last, usual := strings.CutPrefix(strings.TrimSpace(string(said)), "wz--n-::")
 	if ownErr != nil || err != nil || !usual || own == "" || last == "" {
 		return false
 	}
-	return last == own || l.starts.try(ctx, "vgchange", "-y", "--config", fmt.Sprintf("local/extra_system_ids=[%q]", last), "--systemid", own, l.name)
+	return last == own || l.programTracker.try(ctx, "vgchange", "-y", "--config", fmt.Sprintf("local/extra_system_ids=[%q]", last), "--systemid", own, l.name)
 }
 
 func (l lvm) stop(ctx context.Context) error {
-	if l.starts.try(ctx, "lvchange", "-an", l.name) {
+	if l.programTracker.try(ctx, "lvchange", "-an", l.name) {
 		return nil
 	}
 	return l.agent.stop(ctx)

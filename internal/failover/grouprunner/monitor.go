@@ -21,14 +21,14 @@ const monitorRetryInterval = 500 * time.Millisecond
 // monitor is a group's monitor on this machine.
 type monitor struct {
 	config.Monitor
-	children starts
+	children programTracker
 }
 
 // monitors returns the monitors of a group.
 func (r *Runner) monitors(spec *config.GroupSpec) []monitor {
 	all := make([]monitor, len(spec.Monitors))
 	for i, m := range spec.Monitors {
-		all[i] = monitor{m, starts{state: filepath.Join(r.cfg.Dir, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
+		all[i] = monitor{m, programTracker{state: filepath.Join(r.cfg.Dir, "monitors"), group: filepath.Join(spec.Name, strconv.Itoa(i))}}
 	}
 	return all
 }
@@ -63,31 +63,31 @@ func (m *monitor) repeat(ctx context.Context, tell func(error)) {
 	}
 }
 
-// monitoring holds the monitors of a group that this machine holds. They may change while the group
+// monitorSet holds the monitors of a group that this machine holds. They may change while the group
 // is running.
-type monitoring struct {
-	mu      sync.Mutex
-	list    []monitor
-	changed context.CancelFunc // cancels the current use of list; may be nil
+type monitorSet struct {
+	mu            sync.Mutex
+	list          []monitor
+	cancelCurrent context.CancelFunc // cancels the current use of list; may be nil
 }
 
-func (m *monitoring) set(list []monitor) {
+func (m *monitorSet) set(list []monitor) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if !slices.Equal(m.list, list) && m.changed != nil {
-		m.changed()
+	if !slices.Equal(m.list, list) && m.cancelCurrent != nil {
+		m.cancelCurrent()
 	}
 	m.list = list
 }
 
 // with calls f with the current monitors. If they change while f is running, it cancels f and calls
 // it again.
-func (m *monitoring) with(ctx context.Context, f func(ctx context.Context, list []monitor) error) error {
+func (m *monitorSet) with(ctx context.Context, f func(ctx context.Context, list []monitor) error) error {
 	for ctx.Err() == nil {
 		current, cancel := context.WithCancel(ctx)
 		m.mu.Lock()
 		list := m.list
-		m.changed = cancel
+		m.cancelCurrent = cancel
 		m.mu.Unlock()
 		err := f(current, list)
 		valid := current.Err() == nil
@@ -101,7 +101,7 @@ func (m *monitoring) with(ctx context.Context, f func(ctx context.Context, list 
 
 // hang reports whether an abandoned monitor is still blocked on a disk. No monitor may be running
 // during the call.
-func (m *monitoring) hang(ctx context.Context) bool {
+func (m *monitorSet) hang(ctx context.Context) bool {
 	m.mu.Lock()
 	list := m.list
 	m.mu.Unlock()
@@ -109,7 +109,7 @@ func (m *monitoring) hang(ctx context.Context) bool {
 }
 
 // ready returns an error if a prerequisite for starting the group is missing on this machine.
-func (m *monitoring) ready(ctx context.Context) error {
+func (m *monitorSet) ready(ctx context.Context) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		for _, one := range list {
 			if !one.Always {
@@ -125,7 +125,7 @@ func (m *monitoring) ready(ctx context.Context) error {
 
 // watch returns when a monitor fails or ctx is canceled. It calls the well callback once all
 // monitors have succeeded.
-func (m *monitoring) watch(ctx context.Context, well func()) error {
+func (m *monitorSet) watch(ctx context.Context, well func()) error {
 	return m.with(ctx, func(ctx context.Context, list []monitor) error {
 		ctx, fail := context.WithCancelCause(ctx)
 		defer fail(nil)
@@ -158,7 +158,7 @@ func (r *Runner) watchOther(ctx context.Context, o *other) {
 	var running sync.WaitGroup
 	for i, one := range r.monitors(&o.Spec) {
 		if one.Always {
-			running.Go(func() { one.repeat(ctx, func(err error) { r.call(ctx, func() { o.failing[i] = err }) }) })
+			running.Go(func() { one.repeat(ctx, func(err error) { r.call(ctx, func() { o.monitorErrors[i] = err }) }) })
 		}
 	}
 	running.Wait()

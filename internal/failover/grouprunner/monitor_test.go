@@ -63,7 +63,7 @@ func TestProbes(t *testing.T) {
 			ctx, cancel = context.WithTimeout(ctx, time.Duration(m.Timeout))
 			defer cancel()
 		}
-		err = probe(ctx, &m, starts{state: dir, group: "x"})
+		err = probe(ctx, &m, programTracker{state: dir, group: "x"})
 		if (err != nil) != (c.want != "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: %v, want %q", c.monitor, err, c.want)
 		}
@@ -100,11 +100,11 @@ func TestMonitorRestarts(t *testing.T) {
 	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/repaired")}
 	tell()
 	o.await(t, "a restart", func(r *failover.Report) bool {
-		return strings.Contains(r.Groups[0].Restarted, "/repaired") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
+		return strings.Contains(r.Groups[0].RestartReason, "/repaired") && r.Groups[0].State == failover.Running && logged(t, dir) == "+a -a +a"
 	})
 	given.Retries++
 	tell()
-	o.await(t, "it to be forgotten", func(r *failover.Report) bool { return r.Groups[0].Restarted == "" })
+	o.await(t, "it to be forgotten", func(r *failover.Report) bool { return r.Groups[0].RestartReason == "" })
 
 	given.Spec.Monitors = []config.Monitor{fileMonitor(dir + "/never")}
 	tell()
@@ -132,12 +132,12 @@ func TestMonitorAlways(t *testing.T) {
 	}
 	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: given.Spec, Held: true}} })
 	o.await(t, "the reason", func(r *failover.Report) bool {
-		return len(r.Probed) == 1 && strings.Contains(r.Probed[0].Unfit, "/nas")
+		return len(r.Probes) == 1 && strings.Contains(r.Probes[0].UnfitReason, "/nas")
 	})
 	if err := os.WriteFile(dir+"/nas", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	o.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Probed[0].Unfit == "" })
+	o.await(t, "the machine to be fit", func(r *failover.Report) bool { return r.Probes[0].UnfitReason == "" })
 }
 
 func TestRestartsExpire(t *testing.T) {

@@ -23,7 +23,7 @@ type mount struct {
 	bind bool
 }
 
-func newMount(s starts, c config.MountResource, instance string) mount {
+func newMount(s programTracker, c config.MountResource, instance string) mount {
 	with := []string{"device=" + c.Device, "directory=" + c.At}
 	if c.Type != "" {
 		with = append(with, "fstype="+c.Type)
@@ -41,7 +41,7 @@ const notMounted = 32
 // quickCheck returns the mount's condition without running the agent. If it returns failing, the
 // agent must be consulted.
 func (m mount) quickCheck(ctx context.Context) (condition, error) {
-	code, device, err := run(ctx, agentPath, "mountpoint", "--fs-devno", m.At)
+	code, device, err := run(ctx, agentEnv, "mountpoint", "--fs-devno", m.At)
 	var root unix.Stat_t
 	switch {
 	case err != nil:
@@ -94,7 +94,7 @@ func (m mount) start(ctx context.Context) error {
 		return err
 	}
 	// This machine's cached disk blocks are stale, because another machine has written since.
-	if is == down && m.isSimple() && m.starts.try(ctx, "blockdev", "--flushbufs", m.Device) && m.starts.try(ctx, "mount", "-t", m.Type, "-o", cmp.Or(m.Options, "defaults"), m.Device, m.At) {
+	if is == down && m.isSimple() && m.programTracker.try(ctx, "blockdev", "--flushbufs", m.Device) && m.programTracker.try(ctx, "mount", "-t", m.Type, "-o", cmp.Or(m.Options, "defaults"), m.Device, m.At) {
 		return nil
 	}
 	return m.do(ctx, "start")
@@ -105,7 +105,7 @@ func (m mount) stop(ctx context.Context) error {
 	if is == unclear {
 		return err
 	}
-	if is == up && m.isSimple() && m.starts.try(ctx, "umount", m.At) {
+	if is == up && m.isSimple() && m.programTracker.try(ctx, "umount", m.At) {
 		return nil
 	}
 	return m.do(ctx, "stop")

@@ -11,7 +11,7 @@ import (
 
 // TestForeignMount checks that the agent is never run on the root file system.
 func TestForeignMount(t *testing.T) {
-	m := newMount(starts{t.TempDir(), "g"}, config.MountResource{Device: "/dev/sdb", At: "/"}, "g-1")
+	m := newMount(programTracker{t.TempDir(), "g"}, config.MountResource{Device: "/dev/sdb", At: "/"}, "g-1")
 	m.path = "/bin/true" // never run the real agent
 	if is, _ := m.check(t.Context()); is != unclear {
 		t.Errorf("it is taken for the group's: %v", is)

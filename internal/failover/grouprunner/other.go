@@ -18,10 +18,10 @@ type other struct {
 	stop context.CancelFunc
 	done chan struct{}
 	// found is the latest probe result, or nil if there is none yet.
-	found *failover.Probed
-	unfit string // why the group could not run here
-	// failing holds the last result of each monitor.
-	failing []error
+	found       *failover.ProbeReport
+	unfitReason string // why the group could not run here
+	// monitorErrors holds the last result of each monitor.
+	monitorErrors []error
 	// problem explains why the last stop failed. Only the probing goroutine uses it.
 	problem string
 }
@@ -61,14 +61,14 @@ func (r *Runner) probeOthers(now []failover.Other) {
 
 func (r *Runner) startProbing(former *other, is failover.Other) *other {
 	ctx, stop := context.WithCancel(context.Background())
-	o := &other{Other: is, stop: stop, done: make(chan struct{}), failing: make([]error, len(is.Spec.Monitors))}
+	o := &other{Other: is, stop: stop, done: make(chan struct{}), monitorErrors: make([]error, len(is.Spec.Monitors))}
 	if former != nil {
 		former.stop()
 		if former.List == is.List {
-			o.found, o.unfit = former.found, former.unfit
+			o.found, o.unfitReason = former.found, former.unfitReason
 		}
 		if slices.Equal(former.Spec.Monitors, is.Spec.Monitors) {
-			copy(o.failing, former.failing)
+			copy(o.monitorErrors, former.monitorErrors)
 		}
 	}
 	go func() {
@@ -85,7 +85,7 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 			clean := r.probeOnce(ctx, o, g)
 			if unfit, any := g.runUnpromoted(ctx); any {
 				clean = false // promotable resources need continued monitoring
-				r.call(ctx, func() { o.unfit = unfit })
+				r.call(ctx, func() { o.unfitReason = unfit })
 			}
 			if clean && o.Held {
 				return
@@ -103,7 +103,7 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 // probeOnce probes a group and stops its resources if another machine holds it. It reports whether
 // all resources are now stopped.
 func (r *Runner) probeOnce(ctx context.Context, o *other, g *group) bool {
-	say := func(found failover.Probed) {
+	say := func(found failover.ProbeReport) {
 		found.Name, found.List = o.Spec.Name, o.List
 		r.callAndReport(ctx, func() { o.found = &found })
 	}
@@ -112,33 +112,33 @@ func (r *Runner) probeOnce(ctx context.Context, o *other, g *group) bool {
 	case ctx.Err() != nil:
 		return false
 	case runs == "":
-		say(failover.Probed{})
+		say(failover.ProbeReport{})
 		return true
 	case !o.Held:
-		say(failover.Probed{Runs: runs, First: first})
+		say(failover.ProbeReport{Runs: runs, First: first})
 		return false
 	}
-	say(failover.Probed{Runs: runs, First: first, Problem: o.problem})
+	say(failover.ProbeReport{Runs: runs, First: first, Problem: o.problem})
 	r.cfg.Log.Warn("stopping resources of a group that another node holds", "group", o.Spec.Name, "resources", runs)
 	if err := g.stop(ctx, 0); err != nil {
 		r.cfg.Log.Error("failed to stop resources of a group that another node holds", "group", o.Spec.Name, "err", err)
 		o.problem = err.Error()
-		say(failover.Probed{Runs: runs, First: first, Problem: o.problem})
+		say(failover.ProbeReport{Runs: runs, First: first, Problem: o.problem})
 		return false
 	}
-	say(failover.Probed{})
+	say(failover.ProbeReport{})
 	return true
 }
 
 // probeResults returns the probe results for the groups that this machine does not hold.
-func (r *Runner) probeResults() []failover.Probed {
-	var all []failover.Probed
+func (r *Runner) probeResults() []failover.ProbeReport {
+	var all []failover.ProbeReport
 	for _, o := range r.others {
 		if o.found != nil {
 			found := *o.found
-			found.Unfit = o.unfit
-			if err := cmp.Or(o.failing...); err != nil {
-				found.Unfit = err.Error()
+			found.UnfitReason = o.unfitReason
+			if err := cmp.Or(o.monitorErrors...); err != nil {
+				found.UnfitReason = err.Error()
 			}
 			all = append(all, found)
 		}

@@ -29,8 +29,8 @@ type partner struct {
 	job chan pair.Report
 	// next is the time of the next device check.
 	next time.Duration
-	// off is when the other machine was powered off. It is valid while report.Off is set.
-	off time.Duration
+	// offSince is when the other machine was powered off. It is valid while report.Off is set.
+	offSince time.Duration
 
 	keeping sync.Mutex // held while keep is running
 	work    sync.WaitGroup
@@ -75,7 +75,7 @@ func (p *partner) finishJob(report pair.Report) {
 		p.r.cfg.Log.Warn("cannot fence the other node", "device", p.device.String(), "err", report.Problem)
 	}
 	if report.Off && !p.report.Off {
-		p.off = now()
+		p.offSince = now()
 	}
 	p.report, p.job = report, nil
 	switch {
@@ -97,7 +97,7 @@ func (p *partner) step(ctx context.Context) {
 	}
 	switch {
 	case p.job != nil:
-	case p.report.Off && (!o.StayOff || !o.Device.Equal(p.device) || asked-p.off > offLimit):
+	case p.report.Off && (!o.StayOff || !o.Device.Equal(p.device) || asked-p.offSince > offLimit):
 		p.turnOn(ctx)
 	case err != nil:
 	case !o.Device.Equal(p.device):

@@ -29,12 +29,12 @@ exec dd if=/dev/zero of="$1" bs=1 count=1 conv=notrunc,fsync oflag=nofollow stat
 // Only child processes touch files. A thread that hangs on a disk would prevent this process from
 // exiting, and the agent that unmounts a file system kills every process that has a file open
 // there.
-func probe(ctx context.Context, m *config.Monitor, children starts) error {
+func probe(ctx context.Context, m *config.Monitor, children programTracker) error {
 	shell := func(script, argument string) (string, error) {
 		if children.end(ctx) != nil {
 			return "", errors.New("the previous attempt is still blocked on disk or network I/O")
 		}
-		code, out, err := children.run(ctx, agentPath, "/bin/sh", "-c", script, "monitor", argument)
+		code, out, err := children.run(ctx, agentEnv, "/bin/sh", "-c", script, "monitor", argument)
 		if err != nil {
 			return "", err
 		}

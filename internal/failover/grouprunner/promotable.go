@@ -31,7 +31,7 @@ var promotableEnv = []string{
 
 var errNotPromoted = errors.New("the resource is not promoted on this node")
 
-func newPromotable(s starts, provider, kind, instance string, with []string) promotable {
+func newPromotable(s programTracker, provider, kind, instance string, with []string) promotable {
 	a := newAgent(s, provider, kind, instance, with)
 	a.env = append(a.env, promotableEnv...)
 	return promotable{a}
@@ -66,7 +66,7 @@ func (p promotable) runUnpromoted(ctx context.Context) (unfit string, err error)
 			return err.Error(), err
 		}
 	}
-	if _, err := os.Stat(filepath.Join(p.starts.scores(), p.instance)); errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(p.programTracker.scores(), p.instance)); errors.Is(err, os.ErrNotExist) {
 		return "the resource agent has set no promotion score on this node, because the data there is incomplete or not known to be the latest", nil
 	}
 	return "", nil
@@ -159,7 +159,7 @@ func standIn(name string, args []string) error {
 
 // makeStandIns creates the stand-ins as symbolic links to this program, which work even on a noexec
 // file system.
-func (s starts) makeStandIns() error {
+func (s programTracker) makeStandIns() error {
 	self, err := os.Executable()
 	if err != nil {
 		return err

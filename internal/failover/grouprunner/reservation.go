@@ -59,7 +59,7 @@ func sgPersist(ctx context.Context, device string, args ...string) (string, erro
 	}
 	const news = 5
 	for try := 0; ; try++ {
-		code, out, err := run(ctx, agentPath, "sg_persist", append([]string{"--no-inquiry", "--device=" + device}, args...)...)
+		code, out, err := run(ctx, agentEnv, "sg_persist", append([]string{"--no-inquiry", "--device=" + device}, args...)...)
 		switch {
 		case errors.Is(err, exec.ErrNotFound):
 			return "", &unableError{"sg_persist is not installed on this node; install the sg3-utils (sg3_utils) package"}

@@ -46,7 +46,7 @@ func (e *unableError) Error() string { return e.why }
 
 // open returns a resource of a group. instance is its unique name.
 func (r *Runner) open(c *config.GroupResource, g *group, instance string) resource {
-	s := g.starts
+	s := g.programTracker
 	switch {
 	case c.OCF != "":
 		provider, kind, _ := strings.Cut(c.OCF, ":")
@@ -65,11 +65,11 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 	case c.Mount != config.MountResource{}:
 		return newMount(s, c.Mount, instance)
 	case c.Reservation != "":
-		return &reservation{disks: r.disks, device: c.Reservation, may: g.may}
+		return &reservation{disks: r.disks, device: c.Reservation, may: g.mayRun}
 	case c.LVM != "":
 		return newLVM(s, c.LVM, instance)
 	case c.Address != config.Prefix{}:
-		return r.address(netip.Prefix(c.Address), g.may)
+		return r.address(netip.Prefix(c.Address), g.mayRun)
 	}
 	return unknown{}
 }
@@ -96,7 +96,7 @@ func (unknown) limit(string) time.Duration               { return config.Default
 type unit string
 
 func (u unit) systemctl(ctx context.Context, args ...string) (string, error) {
-	code, out, err := run(ctx, agentPath, "systemctl", append(args, "--", string(u))...)
+	code, out, err := run(ctx, agentEnv, "systemctl", append(args, "--", string(u))...)
 	if errors.Is(err, exec.ErrNotFound) {
 		return "", &unableError{"systemd is not available on this node"}
 	}
@@ -152,7 +152,7 @@ func (unit) limit(string) time.Duration { return config.DefaultResourceTimeout }
 // program is a resource that is managed by the user's own commands.
 type program struct {
 	config.ExecResource
-	starts starts
+	programTracker programTracker
 }
 
 // Exit codes of the shell for a command that it could not run.
@@ -173,7 +173,7 @@ func outcome(code int, out string) error {
 }
 
 func (p program) start(ctx context.Context) error {
-	code, out, err := p.starts.run(ctx, agentPath, "/bin/sh", "-c", p.Start)
+	code, out, err := p.programTracker.run(ctx, agentEnv, "/bin/sh", "-c", p.Start)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (p program) start(ctx context.Context) error {
 }
 
 func (p program) stop(ctx context.Context) error {
-	code, out, err := p.starts.run(ctx, agentPath, "/bin/sh", "-c", p.Stop)
+	code, out, err := p.programTracker.run(ctx, agentEnv, "/bin/sh", "-c", p.Stop)
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (p program) stop(ctx context.Context) error {
 }
 
 func (p program) check(ctx context.Context) (condition, error) {
-	code, out, err := run(ctx, agentPath, "/bin/sh", "-c", p.Check)
+	code, out, err := run(ctx, agentEnv, "/bin/sh", "-c", p.Check)
 	switch {
 	case err != nil:
 		return failing, err // the state is unknown

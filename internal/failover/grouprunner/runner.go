@@ -90,10 +90,10 @@ type Runner struct {
 	inherited map[string]uint64
 
 	watchdog        Watchdog
-	wanted          bool          // the cluster wants a watchdog here
-	arm             time.Duration // earliest time for the next attempt to arm the watchdog
+	watchdogWanted  bool          // the cluster wants a watchdog here
+	nextArmAt       time.Duration // earliest time for the next attempt to arm the watchdog
 	watchdogProblem string        // why there is no watchdog
-	asked           time.Duration
+	lastRequestAt   time.Duration
 	asking          bool
 	silent          bool // the cluster did not answer the last request
 	stopping        bool
@@ -162,7 +162,7 @@ func (r *Runner) load() error {
 	if last.Kernel == string(bytes.TrimSpace(kernel)) {
 		r.savedState = last
 		err := r.leaseHolder.Load(last.Runs)
-		r.wanted = r.leaseHolder.Guarded()
+		r.watchdogWanted = r.leaseHolder.Guarded()
 		r.inherited = make(map[string]uint64)
 		for _, g := range r.leaseHolder.Report() {
 			r.inherited[g.Name] = g.Epoch
@@ -220,7 +220,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		return err
 	}
 	defer unlock()
-	if err := (starts{state: r.cfg.Dir}).makeStandIns(); err != nil {
+	if err := (programTracker{state: r.cfg.Dir}).makeStandIns(); err != nil {
 		return fmt.Errorf("create stand-ins for the Pacemaker programs that agents call: %w", err)
 	}
 	life, end := context.WithCancel(context.Background())
@@ -298,7 +298,7 @@ func (r *Runner) step() error {
 			delete(r.work, name)
 		}
 	}
-	if !r.asking && at-r.asked >= askEvery {
+	if !r.asking && at-r.lastRequestAt >= askEvery {
 		r.ask(at)
 	}
 	return nil
@@ -310,10 +310,10 @@ func (r *Runner) feed(at time.Duration) {
 		return
 	}
 	if r.watchdog == nil {
-		if !r.wanted || at < r.arm || r.stopping {
+		if !r.watchdogWanted || at < r.nextArmAt || r.stopping {
 			return
 		}
-		r.arm = at + armEvery
+		r.nextArmAt = at + armEvery
 		dog, err := r.cfg.Watchdog()
 		if err != nil {
 			r.cfg.Log.Warn("no watchdog is available", "err", err)
@@ -339,8 +339,8 @@ func (r *Runner) feed(at time.Duration) {
 
 // ask sends a lease request to the cluster.
 func (r *Runner) ask(at time.Duration) {
-	r.asked, r.asking = at, true
-	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, Unguarded: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probed: r.probeResults(), Up: at, Fences: r.fenceReports()}
+	r.lastRequestAt, r.asking = at, true
+	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, WatchdogProblem: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probes: r.probeResults(), Up: at, Fences: r.fenceReports()}
 	for i, g := range report.Groups {
 		if w := r.work[g.Name]; w != nil && w.group.order.Epoch == g.Epoch {
 			w.group.describe(&report.Groups[i])
@@ -387,7 +387,7 @@ func (r *Runner) handleAnswer(asked time.Duration, a failover.Answer) {
 		r.leaseHolder.StopAll()
 	}
 	if a.For > 0 {
-		r.wanted = a.Watchdog
+		r.watchdogWanted = a.Watchdog
 		r.peers.Store(&a.Peers)
 		r.probeOthers(a.Others)
 		r.updateFences(a.Fences)
@@ -455,7 +455,7 @@ func (r *Runner) act(a failover.Action) {
 func (r *Runner) callAndReport(ctx context.Context, f func()) {
 	r.call(ctx, func() {
 		f()
-		r.asked = 0
+		r.lastRequestAt = 0
 	})
 }
 

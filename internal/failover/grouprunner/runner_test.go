@@ -253,9 +253,9 @@ func TestNextProcess(t *testing.T) {
 	spec := o.answer.Groups[0].Spec
 	o.set(func() { o.answer.Groups, o.answer.Others = nil, []failover.Other{{Spec: spec}} })
 	m = start(t, dir, o, nil)
-	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Probed) == 1 && r.Probed[0].Runs != "" })
+	o.await(t, "a look", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs != "" })
 	o.set(func() { o.answer.Others = []failover.Other{{Spec: spec, Held: true}} })
-	o.await(t, "the stop", func(r *failover.Report) bool { return len(r.Probed) == 1 && r.Probed[0].Runs == "" })
+	o.await(t, "the stop", func(r *failover.Report) bool { return len(r.Probes) == 1 && r.Probes[0].Runs == "" })
 	m.end(t)
 }
 
@@ -293,14 +293,14 @@ func TestAgents(t *testing.T) {
 	if _, err := os.Stat(filepath.Join(at, "file")); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("it is still mounted: %v", err)
 	}
-	a := newAgent(starts{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
+	a := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
 	if l := a.limit("start"); l != time.Minute {
 		t.Errorf("the agent wants %v for its start", l)
 	}
 	if err := a.start(t.Context()); err == nil || strings.Contains(err.Error(), "\n") {
 		t.Errorf("a start without parameters: %v", err)
 	}
-	if is, err := newAgent(starts{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil).check(t.Context()); is != unclear || !strings.Contains(fmt.Sprint(err), "install") {
+	if is, err := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil).check(t.Context()); is != unclear || !strings.Contains(fmt.Sprint(err), "install") {
 		t.Errorf("an agent that is not there: %v, %v", is, err)
 	}
 }
@@ -311,7 +311,7 @@ func TestLeftBehind(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
 	file := filepath.Join(t.TempDir(), "pid")
-	p := program{config.ExecResource{Start: "sleep 60 & echo $! >" + file, Stop: "sleep 30; true"}, starts{state: t.TempDir()}}
+	p := program{config.ExecResource{Start: "sleep 60 & echo $! >" + file, Stop: "sleep 30; true"}, programTracker{state: t.TempDir()}}
 	if err := p.start(t.Context()); err != nil || time.Since(began) > 30*time.Second {
 		t.Fatalf("%v after %v", err, time.Since(began))
 	}
@@ -483,7 +483,7 @@ func TestPromotable(t *testing.T) {
 	a.await(t, "a start", inState(failover.Running))
 	role("a", "master")
 	b.await(t, "the other half", func(r *failover.Report) bool {
-		return len(r.Probed) == 1 && r.Probed[0].Runs == "" && r.Probed[0].Unfit == "" && exists(filepath.Join(files, "b"))
+		return len(r.Probes) == 1 && r.Probes[0].Runs == "" && r.Probes[0].UnfitReason == "" && exists(filepath.Join(files, "b"))
 	})
 	role("b", "slave")
 	a.set(func() { a.answer.Groups[0].Stop = true })

@@ -14,11 +14,11 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// starts runs the programs that start or stop a group's resources, and tracks the programs that may
-// still be running after they were abandoned. A killed program can continue in the kernel (for
-// example, a mount that waits for its disk), and a program keeps running if the runner dies. A
+// programTracker runs the programs that start or stop a group's resources, and tracks the programs
+// that may still be running after they were abandoned. A killed program can continue in the kernel
+// (for example, a mount that waits for its disk), and a program keeps running if the runner dies. A
 // group has not stopped until all such programs are gone.
-type starts struct {
+type programTracker struct {
 	state string // the runner's state directory
 	group string
 }
@@ -27,15 +27,15 @@ type starts struct {
 // process group and session. The session is included because process IDs are reused, whereas a
 // session ID is not reused while the session has members. Daemons are not tracked, because they
 // leave their session.
-func (s starts) dir() string { return filepath.Join(s.state, "starts", s.group) }
+func (s programTracker) dir() string { return filepath.Join(s.state, "starts", s.group) }
 
 // standIns returns the directory that holds the stand-ins for Pacemaker programs. scores returns
 // the directory in which those stand-ins store the agents' promotion scores.
-func (s starts) standIns() string { return filepath.Join(s.state, "bin") }
-func (s starts) scores() string   { return filepath.Join(s.state, "scores") }
+func (s programTracker) standIns() string { return filepath.Join(s.state, "bin") }
+func (s programTracker) scores() string   { return filepath.Join(s.state, "scores") }
 
 // run is like the function run, but tracks the program until it exits.
-func (s starts) run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
+func (s programTracker) run(ctx context.Context, env []string, name string, args ...string) (code int, output string, err error) {
 	var file string
 	code, output, err = finish(ctx, command(ctx, env, name, args...), func(group int) error {
 		if err := os.MkdirAll(s.dir(), 0o700); err != nil {
@@ -55,17 +55,17 @@ func (s starts) run(ctx context.Context, env []string, name string, args ...stri
 }
 
 // try runs a program and reports whether it succeeded.
-func (s starts) try(ctx context.Context, name string, args ...string) bool {
-	code, _, err := s.run(ctx, agentPath, name, args...)
+func (s programTracker) try(ctx context.Context, name string, args ...string) bool {
+	code, _, err := s.run(ctx, agentEnv, name, args...)
 	return err == nil && code == 0
 }
 
-// leftPoll is the interval for checking whether killed processes are gone.
-const leftPoll = 20 * time.Millisecond
+// exitPollInterval is the interval for checking whether killed processes are gone.
+const exitPollInterval = 20 * time.Millisecond
 
 // end kills the processes that remain from earlier starts. It returns an error if a process cannot
 // be killed.
-func (s starts) end(ctx context.Context) error {
+func (s programTracker) end(ctx context.Context) error {
 	list, err := os.ReadDir(s.dir())
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
@@ -96,7 +96,7 @@ func (s starts) end(ctx context.Context) error {
 			if err := syscall.Kill(-group, syscall.SIGKILL); err != nil && !errors.Is(err, syscall.ESRCH) {
 				return fmt.Errorf("kill an abandoned operation: %w", err)
 			}
-			wait.Pause(ctx, leftPoll)
+			wait.Pause(ctx, exitPollInterval)
 		}
 		if err := os.Remove(filepath.Join(s.dir(), f.Name())); err != nil {
 			return err

@@ -18,9 +18,9 @@ const (
 	// volumesEvery is how often volumes are checked. The check is cheap, and it also prompts a
 	// restarted node to reopen the volumes.
 	volumesEvery = time.Second
-	// volumesStart is the start timeout for volumes. It is long because a log may have to be
+	// volumesStartTimeout is the start timeout for volumes. It is long because a log may have to be
 	// replayed and file ownership may have to change.
-	volumesStart = 30 * time.Minute
+	volumesStartTimeout = 30 * time.Minute
 	// volumesRetry is the pause before an order is repeated.
 	volumesRetry = 50 * time.Millisecond
 )
@@ -42,7 +42,7 @@ type volumes struct {
 func (r *Runner) volumes(g *group, c *config.GroupResource) *volumes {
 	name := g.order.Spec.Name
 	return &volumes{
-		node: r.cfg.Storage, group: name, epoch: g.order.Epoch, may: g.may, dir: newVolumesDir(c.Volumes, r.cfg.VolumeMounts, name, r.cfg.Log),
+		node: r.cfg.Storage, group: name, epoch: g.order.Epoch, may: g.mayRun, dir: newVolumesDir(c.Volumes, r.cfg.VolumeMounts, name, r.cfg.Log),
 		timeout: cmp.Or(time.Duration(c.Timeout), config.DefaultResourceTimeout),
 	}
 }
@@ -51,7 +51,7 @@ func (r *Runner) volumes(g *group, c *config.GroupResource) *volumes {
 func (v *volumes) send(ctx context.Context, want api.StorageState) (api.StorageStatus, error) {
 	s, err := v.node(ctx, v.group, api.StorageOrder{Want: want, At: now(), Dir: v.dir.bindPath, Epoch: v.epoch})
 	if err == nil || noNode(err) {
-		v.hangs.Store(s.Stalled >= v.timeout)
+		v.hangs.Store(s.StalledFor >= v.timeout)
 	}
 	return s, err
 }
@@ -135,7 +135,7 @@ func (v *volumes) check(ctx context.Context) (condition, error) {
 
 func (*volumes) limit(action string) time.Duration {
 	if action == "start" {
-		return volumesStart
+		return volumesStartTimeout
 	}
 	return config.DefaultResourceTimeout
 }

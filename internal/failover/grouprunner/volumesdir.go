@@ -60,7 +60,7 @@ func (f *volumesDir) give(ctx context.Context, uid, gid int) error {
 		if err := f.mark(); err != nil {
 			return err
 		}
-		if err := f.own(ctx, uid, gid); err != nil {
+		if err := f.chownAll(ctx, uid, gid); err != nil {
 			return fmt.Errorf("change the owner of %s to the service user: %w", f.path, err)
 		}
 		if f.bindPath == f.path {
@@ -131,10 +131,10 @@ func (f *volumesDir) mark() error {
 // inTransit is the mode that marks the directory while the ownership of its files is being changed.
 const inTransit = 0o500
 
-// own changes the owner of everything in the directory, because the service user may have a
+// chownAll changes the owner of everything in the directory, because the service user may have a
 // different UID on each machine. If the directory itself already has the right owner, so do its
 // contents, and there is nothing to do. That is the usual case.
-func (f *volumesDir) own(ctx context.Context, uid, gid int) error {
+func (f *volumesDir) chownAll(ctx context.Context, uid, gid int) error {
 	root, err := os.OpenRoot(f.path) // links that the service created cannot escape the directory
 	if err != nil {
 		return err

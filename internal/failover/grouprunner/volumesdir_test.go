@@ -34,7 +34,7 @@ func TestVolumesDir(t *testing.T) {
 	// Another machine started changing the owners and then failed.
 	ended, end := context.WithCancel(t.Context())
 	end()
-	if f.own(ended, 901, 901) == nil {
+	if f.chownAll(ended, 901, 901) == nil {
 		t.Error("it was not interrupted")
 	}
 	owned(errors.Join(os.Chown(at("h/volumes/v-1"), 901, 901), f.give(t.Context(), 902, 902)), map[string]uint32{"h/volumes/v-1": 902})

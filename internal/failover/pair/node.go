@@ -72,30 +72,30 @@ type Node struct {
 
 	// Vouchers remain valid only while devices and disk are unchanged. based is the time of the
 	// last change.
-	devices string
-	disk    Disk
-	based   time.Duration
+	devices         string
+	disk            Disk
+	vouchersResetAt time.Duration
 
 	// other is the incarnation of the other node that was last given vouchers. met is when that
 	// incarnation was first seen.
-	other string
-	met   time.Duration
+	other       string
+	otherSeenAt time.Duration
 	// lastContact is the time of the other node's last question or response, and lastResponse is
 	// its last response.
 	lastContact  time.Duration
 	lastResponse Response
 
-	// reported is the time of the last report. awake is the start of the current uninterrupted
+	// lastReportAt is the time of the last report. awake is the start of the current uninterrupted
 	// series of reports.
-	reported, awake time.Duration
-	problem         string
+	lastReportAt, awakeSince time.Duration
+	problem                  string
 
-	order          string
-	orders         int
-	ordered, again time.Duration
-	// off is the time at which the other machine was confirmed to be off, or 0 if there has been
-	// contact since.
-	off time.Duration
+	order              string
+	orders             int
+	orderedAt, retryAt time.Duration
+	// offSince is the time at which the other machine was confirmed to be off, or 0 if there has
+	// been contact since.
+	offSince time.Duration
 	// blockingSince is when this node's disk, and not the other node's, started blocking the pair.
 	// It is 0 if the disk is not blocking.
 	blockingSince time.Duration
@@ -125,13 +125,13 @@ func (n *Node) poll(v *View) *survey {
 	s := &survey{status: map[uint32]replica.PairStatus{}, groups: map[replica.PairState][]uint32{}, silent: v.Now - n.lastContact}
 	for _, id := range slices.Sorted(maps.Keys(v.Members)) {
 		st := v.Members[id].PairStatus()
-		s.status[id], s.groups[st.State], s.silent = st, append(s.groups[st.State], id), min(s.silent, st.Silent)
+		s.status[id], s.groups[st.State], s.silent = st, append(s.groups[st.State], id), min(s.silent, st.SilentFor)
 	}
-	if v.Now-s.silent >= n.ordered {
+	if v.Now-s.silent >= n.orderedAt {
 		n.order = ""
 	}
-	if v.Now-s.silent >= n.off {
-		n.off = 0
+	if v.Now-s.silent >= n.offSince {
+		n.offSince = 0
 	}
 	n.updateBlocking(v, s)
 	return s
@@ -139,7 +139,7 @@ func (n *Node) poll(v *View) *survey {
 
 // dropVouchers discards all vouchers, including those in flight.
 func (n *Node) dropVouchers(v *View) {
-	n.based, n.order = v.Now, ""
+	n.vouchersResetAt, n.order = v.Now, ""
 	for _, m := range v.Members {
 		m.RevokeVouchers()
 	}
@@ -153,7 +153,7 @@ func (n *Node) Answer(v *View, q Question) Response {
 	n.lastContact = v.Now
 	s := n.poll(v)
 	if q.Incarnation != n.other {
-		n.other, n.met = q.Incarnation, v.Now
+		n.other, n.otherSeenAt = q.Incarnation, v.Now
 	}
 	w := Response{
 		Incarnation: n.incarnation, Devices: n.devices, Key: n.disk.Key, Leaving: n.leaving, Fit: n.fit(v, s),
@@ -177,12 +177,12 @@ func (n *Node) HandleResponse(v *View, asked time.Duration, w Response) (went Re
 			v.Members[id].Resume()
 		}
 	}
-	if v.Device.IsZero() || asked <= n.based || w.Devices != n.devices || !n.sameDisk(v) {
+	if v.Device.IsZero() || asked <= n.vouchersResetAt || w.Devices != n.devices || !n.sameDisk(v) {
 		return 0
 	}
 	// A leave notice may arrive so late that its sender has restarted and received new vouchers.
 	// Such a notice must be ignored.
-	left := w.Leaving && !n.leaving && w.Incarnation == n.other && asked > n.met
+	left := w.Leaving && !n.leaving && w.Incarnation == n.other && asked > n.otherSeenAt
 	for _, id := range slices.Sorted(maps.Keys(w.Vouchers)) {
 		if m := v.Members[id]; m != nil && m.Redeem(w.Vouchers[id]) && left && m.ContinueAlone() {
 			went = Left
@@ -198,13 +198,13 @@ func (n *Node) sameDisk(v *View) bool {
 
 // HandleReport processes a report on the devices and returns the next order for them.
 func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
-	if v.Now-n.reported > stallThreshold {
-		n.awake = v.Now
+	if v.Now-n.lastReportAt > stallThreshold {
+		n.awakeSince = v.Now
 	}
 	if r.Disk.Registration != n.disk.Registration {
 		n.dropVouchers(v)
 	}
-	n.reported, n.disk, n.problem = v.Now, r.Disk, r.Problem
+	n.lastReportAt, n.disk, n.problem = v.Now, r.Disk, r.Problem
 	s := n.poll(v)
 	o.Device = v.Device
 	if !n.mayFence(v, s) {
@@ -220,10 +220,10 @@ func (n *Node) HandleReport(v *View, r Report) (o Order, went Reason) {
 	case obeyed && r.Done:
 		went = n.continueAlone(v, s, LockedOut)
 	case obeyed:
-		n.order, n.again = "", v.Now+retryInterval
-	case n.order == "" && v.Now >= n.again && min(s.silent, v.Now-n.awake) > timeout(v, s, r.Off):
+		n.order, n.retryAt = "", v.Now+retryInterval
+	case n.order == "" && v.Now >= n.retryAt && min(s.silent, v.Now-n.awakeSince) > timeout(v, s, r.Off):
 		n.orders++
-		n.order, n.ordered = fmt.Sprintf("%s-%d", n.incarnation, n.orders), v.Now
+		n.order, n.orderedAt = fmt.Sprintf("%s-%d", n.incarnation, n.orders), v.Now
 	}
 	o.Fence, o.StayOff = n.order, r.Off && went == 0
 	return o, went
@@ -260,7 +260,7 @@ func timeout(v *View, s *survey, off bool) time.Duration {
 func (n *Node) continueAlone(v *View, s *survey, why Reason) Reason {
 	n.order = ""
 	if why != LockedOut {
-		n.off = v.Now
+		n.offSince = v.Now
 	}
 	for _, id := range s.groups[replica.PairReady] {
 		v.Members[id].ContinueAlone()
@@ -308,9 +308,9 @@ type Status struct {
 	// Lost means that the other node is not responding. Off means that it has been powered off
 	// since the last contact.
 	Lost, Off bool
-	// Fencing is how long the other node has been unresponsive, if this node is fencing it or
+	// FencingFor is how long the other node has been unresponsive, if this node is fencing it or
 	// waiting to do so. Otherwise it is 0.
-	Fencing time.Duration
+	FencingFor time.Duration
 	// Vouches means that this node can issue a voucher for every group in which it has not
 	// continued alone.
 	Vouches bool
@@ -326,18 +326,18 @@ func (n *Node) Status(v *View) Status {
 	s := n.poll(v)
 	st := Status{
 		Behind: s.groups[replica.PairBehind], Alone: s.groups[replica.PairAlone], Waits: s.groups[replica.PairWaits],
-		Lost: s.silent > v.silence(), Off: n.off != 0, Problem: n.problem,
+		Lost: s.silent > v.silence(), Off: n.offSince != 0, Problem: n.problem,
 		Blocking: n.blockingSince != 0 && v.Now-n.blockingSince > v.DiskTimeout(),
 		Vouches:  !slices.ContainsFunc(slices.Concat(s.groups[replica.PairReady], s.groups[replica.PairBehind]), func(id uint32) bool { return s.status[id].Voucher.Index == 0 }),
 	}
 	if st.Lost && n.mayFence(v, s) {
-		st.Fencing = s.silent
+		st.FencingFor = s.silent
 	}
 	if !st.Lost {
 		st.Split = slices.DeleteFunc(slices.Concat(st.Alone, st.Waits), func(id uint32) bool { return !slices.Contains(n.lastResponse.Alone, id) })
 	}
 	switch {
-	case n.reported == 0 || v.Now-n.reported > v.Hold:
+	case n.lastReportAt == 0 || v.Now-n.lastReportAt > v.Hold:
 		st.Problem = "holdfast-groups.service is not running on that node; start it with `systemctl enable --now holdfast-groups`"
 	case st.Problem == "" && !st.Lost && !n.sameDisk(v):
 		st.Problem = "the other node has no key on " + v.Device.Disk() + "; both nodes must be configured with the same disk"

@@ -31,8 +31,8 @@ func (c *Controller) Faults(s *cluster.State) []api.Fault {
 		return fault(api.FaultPairAlone, "")
 	case st.Lost && st.Problem != "":
 		return fault(api.FaultPairStuck, st.Problem)
-	case st.Fencing > 0:
-		return []api.Fault{{Kind: api.FaultPairFencing, Node: c.cfg.Name, Peer: other.Name, Detail: s.Node(c.cfg.Self).Fence.Disk(), For: st.Fencing}}
+	case st.FencingFor > 0:
+		return []api.Fault{{Kind: api.FaultPairFencing, Node: c.cfg.Name, Peer: other.Name, Detail: s.Node(c.cfg.Self).Fence.Disk(), For: st.FencingFor}}
 	case st.Problem != "":
 		return fault(api.FaultPairUnready, st.Problem)
 	case len(st.Behind) > 0:

@@ -56,7 +56,7 @@ type world struct {
 func start(t *testing.T, devices [2]config.Fence, setup func(*world)) *world {
 	w := &world{
 		ctx:    t.Context(),
-		member: replica.PairStatus{Voucher: voucher, Silent: time.Hour},
+		member: replica.PairStatus{Voucher: voucher, SilentFor: time.Hour},
 		state: &cluster.State{Version: clusterversion.Newest, Nodes: []cluster.Node{
 			{Number: 1, Name: "a", Role: cluster.RoleData, Fence: devices[0]},
 			{Number: 2, Name: "b", Role: cluster.RoleData, Fence: devices[1]},

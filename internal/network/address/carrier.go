@@ -96,7 +96,7 @@ func setUpTun(f *os.File) (device, error) {
 	if err := netlink.LinkSetUp(link); err != nil {
 		return device{}, fmt.Errorf("bring %s up: %w", request.Name(), err)
 	}
-	return device{index: link.Attrs().Index, name: request.Name(), carrier: true}, nil
+	return device{index: link.Attrs().Index, name: request.Name(), isCarrier: true}, nil
 }
 
 // hostPrefix returns p's address as a /32 or /128 prefix, which is how an address is configured on

@@ -14,8 +14,8 @@ const (
 	// On a wired network a reply takes less than a millisecond; the rest allows for busy machines.
 	// A machine that replies later is still detected while the address is held.
 	probeWait = 20 * time.Millisecond
-	// probeFresh is how long the replies to a probe remain valid.
-	probeFresh = time.Second
+	// probeTTL is how long the replies to a probe remain valid.
+	probeTTL = time.Second
 	// checkWait is how long Check waits for replies. It can be long because it does not delay a
 	// takeover.
 	checkWait = 500 * time.Millisecond
@@ -57,8 +57,8 @@ func (e *ConflictError) Error() string {
 
 // recordConflict records that a foreign host has the address.
 func (m *Manager) recordConflict(mac macAddr) {
-	m.seen.Lock()
-	defer m.seen.Unlock()
+	m.conflictMu.Lock()
+	defer m.conflictMu.Unlock()
 	now := time.Now()
 	if m.conflict != nil && string(m.conflict.MAC) == string(mac[:]) {
 		m.conflict.Last = now
@@ -69,8 +69,8 @@ func (m *Manager) recordConflict(mac macAddr) {
 
 // currentConflict returns a copy of the conflict, or nil.
 func (m *Manager) currentConflict() *Conflict {
-	m.seen.Lock()
-	defer m.seen.Unlock()
+	m.conflictMu.Lock()
+	defer m.conflictMu.Unlock()
 	if m.conflict == nil {
 		return nil
 	}
@@ -79,8 +79,8 @@ func (m *Manager) currentConflict() *Conflict {
 }
 
 func (m *Manager) clearConflict() {
-	m.seen.Lock()
-	defer m.seen.Unlock()
+	m.conflictMu.Lock()
+	defer m.conflictMu.Unlock()
 	m.conflict = nil
 }
 
@@ -90,16 +90,16 @@ type defense struct {
 	h *hold
 	// timer triggers the next step. If there is a suspect, it is checked once the nodes have had
 	// time to identify themselves. Otherwise the address is probed again.
-	timer     *time.Timer
-	suspect   *macAddr
-	announced time.Time // time of the last defensive announcement
+	timer       *time.Timer
+	suspect     *macAddr
+	announcedAt time.Time // time of the last defensive announcement
 }
 
 // onClaim handles another machine's claim to the address.
 func (d *defense) onClaim(mac macAddr) {
 	c := d.m.currentConflict()
 	switch {
-	case d.m.host.known.has(mac):
+	case d.m.host.nodeMACs.has(mac):
 		d.reassert() // a cluster node; its kernel may keep the address slightly longer than its daemon does
 	case c != nil && string(c.MAC) == string(mac[:]):
 		d.m.recordConflict(mac)
@@ -131,7 +131,7 @@ func (d *defense) onTimer() {
 // checkSuspect decides whether a suspect is a foreign host, after the nodes have been asked for
 // their MAC addresses.
 func (d *defense) checkSuspect(mac macAddr) {
-	if !d.m.host.known.has(mac) {
+	if !d.m.host.nodeMACs.has(mac) {
 		first := d.m.currentConflict() == nil
 		if d.m.recordConflict(mac); first {
 			d.m.cfg.Logger.Error("a machine outside this cluster is also using the address; some clients may reach that machine instead of this volume",
@@ -144,10 +144,10 @@ func (d *defense) checkSuspect(mac macAddr) {
 // reassert announces the address, unless it was announced within the last defendEvery or this node
 // may no longer hold it.
 func (d *defense) reassert() {
-	if !d.announced.IsZero() && time.Since(d.announced) < defendEvery || !d.m.cfg.MayHold() {
+	if !d.announcedAt.IsZero() && time.Since(d.announcedAt) < defendEvery || !d.m.cfg.MayHold() {
 		return
 	}
-	d.announced = time.Now()
+	d.announcedAt = time.Now()
 	if err := d.m.announce(d.h.where().announce); err != nil {
 		d.m.cfg.Logger.Warn("cannot announce the address", "address", d.m.cfg.Prefix, "err", err)
 	}

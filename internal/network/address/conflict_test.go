@@ -20,7 +20,7 @@ var (
 // neighbors answers address queries with the MAC addresses in table.
 func neighbors(table map[netip.Addr]net.HardwareAddr) func(*message) []byte {
 	return func(m *message) []byte {
-		if mac := table[m.asks]; mac != nil {
+		if mac := table[m.target]; mac != nil {
 			answer := *m
 			answer.mac = macAddr(testMAC)
 			return answerFrame(mac, &answer)
@@ -251,7 +251,7 @@ func FuzzParseFrame(f *testing.F) {
 	v4, v6 := netip.MustParseAddr("10.94.0.100"), netip.MustParseAddr("fd00::64")
 	for _, frame := range [][]byte{
 		arpFrame(testMAC, v4, arpRequest), arpProbe(testMAC, v4), advertisementFrame(testMAC, v6), solicitationFrame(testMAC, v6),
-		answerFrame(testMAC, &message{asks: v6, from: netip.MustParseAddr("fe80::1")}),
+		answerFrame(testMAC, &message{target: v6, from: netip.MustParseAddr("fe80::1")}),
 	} {
 		f.Add(frame)
 	}
@@ -260,11 +260,11 @@ func FuzzParseFrame(f *testing.F) {
 		if !ok {
 			return
 		}
-		if !m.claim.IsValid() && !m.asks.IsValid() {
+		if !m.claim.IsValid() && !m.target.IsValid() {
 			t.Fatalf("%x says nothing", frame)
 		}
-		if m.asks.IsValid() {
-			if a, ok := parseFrame(answerFrame(testMAC, &m)); !ok || a.claim != m.asks || a.mac != macAddr(testMAC) {
+		if m.target.IsValid() {
+			if a, ok := parseFrame(answerFrame(testMAC, &m)); !ok || a.claim != m.target || a.mac != macAddr(testMAC) {
 				t.Fatalf("the answer to %x says %+v", frame, a)
 			}
 		}

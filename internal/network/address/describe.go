@@ -53,7 +53,7 @@ func (m *Manager) Describe() Description {
 		}
 	}
 	return Description{
-		Address: m.cfg.Prefix, Device: p.announce.name, MAC: p.announce.mac, Carrier: p.carrier.name, Vanishes: p.carrier.carrier, Held: held,
+		Address: m.cfg.Prefix, Device: p.announce.name, MAC: p.announce.mac, Carrier: p.carrier.name, Vanishes: p.carrier.isCarrier, Held: held,
 		Conflict: m.currentConflict(), Err: err,
 	}
 }

@@ -19,21 +19,21 @@ type device struct {
 	// member reports whether the interface can reach the floating address's network on its own,
 	// through another address or a route.
 	member bool
-	// carrier reports whether the interface was created to carry floating addresses.
-	carrier bool
-	up      bool // administratively up, with a link
+	// isCarrier reports whether the interface was created to carry floating addresses.
+	isCarrier bool
+	up        bool // administratively up, with a link
 }
 
 // iface is the monitor's view of a network interface. Addresses and routes are not recorded for
 // carriers.
 type iface struct {
-	index    int
-	name     string
-	mac      net.HardwareAddr // nil if the interface has none
-	carrier  bool             // created to carry floating addresses, by this or another process
-	up       bool             // administratively up, with a link
-	networks []netip.Prefix   // its addresses
-	routes   []route          // on-link routes
+	index     int
+	name      string
+	mac       net.HardwareAddr // nil if the interface has none
+	isCarrier bool             // created to carry floating addresses, by this or another process
+	up        bool             // administratively up, with a link
+	networks  []netip.Prefix   // its addresses
+	routes    []route          // on-link routes
 }
 
 // route is a route without a gateway that is neither a host route nor a default route.
@@ -66,7 +66,7 @@ func (l *iface) member(prefix netip.Prefix) (member, direct bool) {
 func find(links []iface, name string, prefix netip.Prefix) (found *iface, member, ok bool) {
 	for i := range links {
 		l := &links[i]
-		if l.carrier || name != "" && name != l.name {
+		if l.isCarrier || name != "" && name != l.name {
 			continue
 		}
 		member, direct := l.member(prefix)
@@ -83,7 +83,7 @@ func find(links []iface, name string, prefix netip.Prefix) (found *iface, member
 func newDeviceError(links []iface, name string, prefix netip.Prefix) *DeviceError {
 	e := &DeviceError{Device: name, Prefix: prefix}
 	for i := range links {
-		if !links[i].carrier {
+		if !links[i].isCarrier {
 			e.Devices = append(e.Devices, describeLink(links[i].name, links[i].networks))
 		}
 	}

@@ -13,12 +13,11 @@
 // after a minute or more if the connection is silent. The order is:
 //
 //  1. The listener starts (ReuseAddr lets it bind before the address exists).
-//  2. Acquire adds the address and announces it with gratuitous ARP or
-//     unsolicited neighbor advertisements, so that neighbors send their traffic
-//     here. Until then, packets are dropped, never refused.
-//  3. The previous holder's clients are tickled, so that they notice that their
-//     connections are gone. The previous holder tickles the clients that only it
-//     knew about (Host.Orphaned).
+//  2. Acquire adds the address and announces it with gratuitous ARP or unsolicited neighbor
+//     advertisements, so that neighbors send their traffic here. Until then, packets are dropped,
+//     never refused.
+//  3. The previous holder's clients are tickled, so that they notice that their connections are
+//     gone. The previous holder tickles the clients that only it knew about (Host.TickleOrphan).
 //
 // If another address or a route already leads to the network, the address is placed on a carrier, a
 // device that disappears with the process (openCarrier). Otherwise it is placed on the

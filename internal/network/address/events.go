@@ -140,7 +140,7 @@ func listInterfaces() ([]iface, error) {
 		a := l.Attrs()
 		at[a.Index] = len(all)
 		const usable = unix.IFF_UP | unix.IFF_RUNNING
-		all = append(all, iface{index: a.Index, name: a.Name, mac: linkMAC(l), carrier: a.Group == carrierGroup, up: a.RawFlags&usable == usable})
+		all = append(all, iface{index: a.Index, name: a.Name, mac: linkMAC(l), isCarrier: a.Group == carrierGroup, up: a.RawFlags&usable == usable})
 	}
 	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {
@@ -148,7 +148,7 @@ func listInterfaces() ([]iface, error) {
 	}
 	for _, a := range addrs {
 		i, there := at[a.LinkIndex]
-		if p, ok := prefixOf(a.IPNet); ok && there && !all[i].carrier {
+		if p, ok := prefixOf(a.IPNet); ok && there && !all[i].isCarrier {
 			all[i].networks = append(all[i].networks, p)
 		}
 	}
@@ -158,7 +158,7 @@ func listInterfaces() ([]iface, error) {
 			dst, ok := prefixOf(r.Dst)
 			// Skip host routes, which may belong to the floating address itself, and default
 			// routes, which do not identify a network.
-			if ok && there && !all[i].carrier && r.Protocol != routeOrigin && r.Gw == nil && r.Via == nil && len(r.MultiPath) == 0 && dst.Bits() > 0 && !dst.IsSingleIP() {
+			if ok && there && !all[i].isCarrier && r.Protocol != routeOrigin && r.Gw == nil && r.Via == nil && len(r.MultiPath) == 0 && dst.Bits() > 0 && !dst.IsSingleIP() {
 				all[i].routes = append(all[i].routes, route{to: dst, origin: int(r.Protocol)})
 			}
 			return true

@@ -89,13 +89,13 @@ func advertisementFrame(mac net.HardwareAddr, ip netip.Addr) []byte {
 // 7.2.4). If the solicitation has no source address, as in duplicate address detection, the reply
 // goes to all nodes.
 func answerFrame(mac net.HardwareAddr, m *message) []byte {
-	if m.asks.Is4() {
-		return arp(m.mac, arpReply, mac, m.asks, m.mac[:], m.from)
+	if m.target.Is4() {
+		return arp(m.mac, arpReply, mac, m.target, m.mac[:], m.from)
 	}
 	if m.from.IsUnspecified() {
-		return advertisementFrame(mac, m.asks)
+		return advertisementFrame(mac, m.target)
 	}
-	return advertisement(mac, m.asks, m.mac, m.from, flagSolicited|flagOverride)
+	return advertisement(mac, m.target, m.mac, m.from, flagSolicited|flagOverride)
 }
 
 func advertisement(mac net.HardwareAddr, ip netip.Addr, toMAC macAddr, to netip.Addr, flags byte) []byte {

@@ -46,7 +46,7 @@ func TestFrames(t *testing.T) {
 			ffffffffffff 021122334455 0806
 			0001 0800 06 04 0001 021122334455 00000000 000000000000 0a5e0064
 			000000000000000000000000000000000000`},
-		{"ARP answer", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, asks: v4, from: netip.MustParseAddr("10.94.0.51")}), `
+		{"ARP answer", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v4, from: netip.MustParseAddr("10.94.0.51")}), `
 			020000000009 021122334455 0806
 			0001 0800 06 04 0002 021122334455 0a5e0064 020000000009 0a5e0033
 			000000000000000000000000000000000000`},
@@ -54,7 +54,7 @@ func TestFrames(t *testing.T) {
 			3333ff000064 021122334455 86dd
 			60000000 0018 3a ff 00000000000000000000000000000000 ff0200000000000000000001ff000064
 			87 00 7cdf 00000000 fd000000000000000000000000000064`},
-		{"solicited neighbor advertisement", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, asks: v6, from: netip.MustParseAddr("fd00::33")}), `
+		{"solicited neighbor advertisement", answerFrame(testMAC, &message{mac: macAddr{2, 0, 0, 0, 0, 9}, target: v6, from: netip.MustParseAddr("fd00::33")}), `
 			020000000009 021122334455 86dd
 			60000000 0020 3a ff fd000000000000000000000000000064 fd000000000000000000000000000033
 			88 00 b50c 60000000 fd000000000000000000000000000064 02 01 021122334455`},

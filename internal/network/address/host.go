@@ -13,18 +13,18 @@ import (
 // monitor, which kernel events keep current, one carrier, and one sentry per interface. A process
 // needs one Host. It is safe for concurrent use.
 type Host struct {
-	net     network
-	log     *slog.Logger
-	monitor *monitor
-	known   nodes
-	sweeper sweeper
-	orphans orphans
+	net      network
+	log      *slog.Logger
+	monitor  *monitor
+	nodeMACs nodes
+	sweeper  sweeper
+	orphans  orphans
 
-	mu       sync.Mutex
-	carrier  *device // created on first use
-	opened   io.Closer
-	plain    bool            // set if creating a carrier failed
-	sentries map[int]*sentry // by interface index
+	mu          sync.Mutex
+	carrier     *device // created on first use
+	carrierFile io.Closer
+	noCarrier   bool            // set if creating a carrier failed
+	sentries    map[int]*sentry // by interface index
 }
 
 // NewHost creates a Host, which stays idle until it is first used. Background errors are written to
@@ -81,16 +81,16 @@ func (h *Host) Interface(prefix netip.Prefix, device string) (Interface, <-chan 
 func (h *Host) openCarrier() (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if h.carrier == nil && !h.plain {
+	if h.carrier == nil && !h.noCarrier {
 		carrier, opened, err := h.net.carrier()
 		if err != nil {
 			h.log.Warn("addresses will outlive a killed process until their lifetime expires, so clients will wait longer", "err", err)
-			h.plain = true
+			h.noCarrier = true
 		} else {
-			h.carrier, h.opened = &carrier, opened
+			h.carrier, h.carrierFile = &carrier, opened
 		}
 	}
-	if h.plain {
+	if h.noCarrier {
 		return device{}, false
 	}
 	return *h.carrier, true
@@ -102,13 +102,13 @@ func (h *Host) currentCarrier() (device, bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.carrier == nil {
-		return device{carrier: true}, !h.plain
+		return device{isCarrier: true}, !h.noCarrier
 	}
 	return *h.carrier, true
 }
 
-// lostCarrier forgets a carrier that was deleted externally.
-func (h *Host) lostCarrier(d device) {
+// handleCarrierError forgets a carrier that was deleted externally.
+func (h *Host) forgetCarrier(d device) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.carrier != nil && h.carrier.index == d.index {
@@ -119,8 +119,8 @@ func (h *Host) lostCarrier(d device) {
 }
 
 func (h *Host) closeCarrierLocked() error {
-	opened := h.opened
-	h.carrier, h.opened = nil, nil
+	opened := h.carrierFile
+	h.carrier, h.carrierFile = nil, nil
 	if opened == nil {
 		return nil
 	}
@@ -141,7 +141,7 @@ func (h *Host) register(d device, p *registration) error {
 	}
 	if s == nil {
 		var err error
-		if s, err = newSentry(h.net, h.log, d, &h.known); err != nil {
+		if s, err = newSentry(h.net, h.log, d, &h.nodeMACs); err != nil {
 			return err
 		}
 	}

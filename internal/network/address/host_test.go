@@ -38,7 +38,7 @@ func TestHostShares(t *testing.T) {
 		}
 		peers, own := 0, 0
 		for _, m := range f.sent {
-			if m.asks == nodeIP {
+			if m.target == nodeIP {
 				peers++
 			} else {
 				own++

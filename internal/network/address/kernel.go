@@ -108,7 +108,7 @@ func (k *kernel) add(d device, prefix netip.Prefix, lifetime time.Duration) erro
 	a := netlinkAddr(prefix)
 	a.ValidLft = int(lifetime / time.Second)
 	a.PreferedLft = a.ValidLft
-	if d.carrier {
+	if d.isCarrier {
 		a.PreferedLft = 0 // the host's own connections must not use a floating address as their source (RFC 6724 section 5)
 	}
 	if prefix.Addr().Is6() {

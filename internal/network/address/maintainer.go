@@ -13,10 +13,10 @@ import (
 )
 
 const (
-	// allowedEvery is how often MayHold is polled while it returns false. Polling is needed because
-	// the lease is valid again moments after a pause of the process, and no notification is sent if
-	// the lease never depended on other nodes.
-	allowedEvery = 20 * time.Millisecond
+	// mayHoldPollInterval is how often MayHold is polled while it returns false. Polling is needed
+	// because the lease is valid again moments after a pause of the process, and no notification is
+	// sent if the lease never depended on other nodes.
+	mayHoldPollInterval = 20 * time.Millisecond
 	// takeEvery is the retry interval when taking the address fails for a reason other than
 	// MayHold. An event may trigger an earlier retry.
 	takeEvery = time.Second
@@ -49,7 +49,7 @@ type hold struct {
 	mu        sync.Mutex
 	placement placement // current or most recent placement
 	up        bool      // the address is present
-	gone      time.Time
+	goneAt    time.Time
 	err       error // why the address is absent
 }
 
@@ -84,7 +84,7 @@ func (h *hold) set(p placement, err error) (former placement, was bool) {
 	if h.up {
 		h.placement = p
 	} else if was {
-		h.gone = time.Now()
+		h.goneAt = time.Now()
 	}
 	return former, was
 }
@@ -94,32 +94,32 @@ func (h *hold) set(p placement, err error) (former placement, was bool) {
 func (h *hold) absent() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return !h.up && time.Since(h.gone) > probeFresh
+	return !h.up && time.Since(h.goneAt) > probeTTL
 }
 
 // maintainer keeps one address configured for the duration of a hold.
 type maintainer struct {
-	m       *Manager
-	h       *hold
-	defense *defense
-	unwatch func()
-	changed <-chan struct{} // closed when the interfaces change
-	next    *time.Timer     // next renewal, or next attempt to take the address
-	again   *time.Timer     // next repeated announcement
+	m           *Manager
+	h           *hold
+	defense     *defense
+	unwatch     func()
+	changed     <-chan struct{} // closed when the interfaces change
+	next        *time.Timer     // next renewal, or next attempt to take the address
+	repeatTimer *time.Timer     // next repeated announcement
 
-	taken         time.Time
-	announced     int // number of repeated announcements so far
+	takenAt       time.Time
+	repeats       int // number of repeated announcements so far
 	server        netip.AddrPort
 	clients       []netip.AddrPort // clients to tickle again
-	tickled       time.Time
+	tickledAt     time.Time
 	failing       bool
 	retakePending bool // the address must be taken again, and an attempt is scheduled
 }
 
 func newMaintainer(m *Manager, h *hold) *maintainer {
-	k := &maintainer{m: m, h: h, next: time.NewTimer(0), again: time.NewTimer(0)}
+	k := &maintainer{m: m, h: h, next: time.NewTimer(0), repeatTimer: time.NewTimer(0)}
 	k.next.Stop()
-	k.again.Stop()
+	k.repeatTimer.Stop()
 	k.defense = &defense{m: m, h: h, timer: time.NewTimer(watchEvery)}
 	k.unwatch = m.host.monitor.watch(m.cfg.Prefix.Addr(), h.lost)
 	_, k.changed, _ = m.host.monitor.view()
@@ -133,7 +133,7 @@ func (k *maintainer) run(ctx context.Context) {
 	defer k.unwatch()
 	defer k.defense.timer.Stop()
 	defer k.next.Stop()
-	defer k.again.Stop()
+	defer k.repeatTimer.Stop()
 	for {
 		var claims chan macAddr
 		if k.m.registration != nil {
@@ -146,11 +146,11 @@ func (k *maintainer) run(ctx context.Context) {
 			}
 			return
 		case <-k.h.lost:
-			k.removed(ctx)
+			k.restore(ctx)
 		case <-k.changed:
 			_, k.changed, _ = k.m.host.monitor.view()
-			if k.displaced() {
-				k.removed(ctx)
+			if k.needsRetake() {
+				k.restore(ctx)
 			}
 		case <-k.next.C:
 			k.renew(ctx)
@@ -158,16 +158,16 @@ func (k *maintainer) run(ctx context.Context) {
 			k.defense.onClaim(mac)
 		case <-k.defense.timer.C:
 			k.defense.onTimer()
-		case <-k.again.C:
+		case <-k.repeatTimer.C:
 			k.repeat()
 		}
 	}
 }
 
-// displaced reports whether the address must be taken again, because it is missing, it belongs on
+// needsRetake reports whether the address must be taken again, because it is missing, it belongs on
 // another interface, or the link has come back up. Clients miss announcements while the link is
 // down, so displaced also records a loss of the link in order to detect its return.
-func (k *maintainer) displaced() bool {
+func (k *maintainer) needsRetake() bool {
 	now, up, _ := k.h.state()
 	p, err := k.m.plannedPlacement()
 	if !up || err != nil || !p.same(now) || p.announce.up && !now.announce.up {
@@ -188,7 +188,7 @@ func (k *maintainer) renew(ctx context.Context) {
 	if !k.m.cfg.MayHold() {
 		k.m.cfg.Logger.Warn("releasing the address because another node may hold it", "address", k.m.cfg.Prefix)
 		k.drop(errMayNotHold)
-		k.next.Reset(allowedEvery)
+		k.next.Reset(mayHoldPollInterval)
 		return
 	}
 	if err := k.m.put(p); err != nil {
@@ -196,9 +196,9 @@ func (k *maintainer) renew(ctx context.Context) {
 	}
 }
 
-// removed restores an address that was removed or has to move.
-func (k *maintainer) removed(ctx context.Context) {
-	if left := retakeEvery - time.Since(k.taken); left > 0 {
+// restore restores an address that was removed or has to move.
+func (k *maintainer) restore(ctx context.Context) {
+	if left := retakeEvery - time.Since(k.takenAt); left > 0 {
 		k.retakePending = true
 		k.next.Reset(left)
 		return
@@ -230,7 +230,7 @@ func (k *maintainer) take(ctx context.Context) error {
 		k.drop(err)
 		k.next.Reset(takeEvery)
 		if errors.Is(err, errMayNotHold) {
-			k.next.Reset(allowedEvery)
+			k.next.Reset(mayHoldPollInterval)
 		}
 		return err
 	}
@@ -239,17 +239,17 @@ func (k *maintainer) take(ctx context.Context) error {
 			k.m.cfg.Logger.Debug("cannot remove the address from its previous interface", "device", former.carrier.name, "err", err)
 		}
 	}
-	k.m.last.Store(int64(p.announce.index))
+	k.m.lastIfIndex.Store(int64(p.announce.index))
 	k.next.Reset(k.m.cfg.Lifetime / renewals)
 	k.server, k.clients = netip.AddrPort{}, nil
 	if k.m.cfg.Clients != nil {
 		port, clients := k.m.cfg.Clients()
 		k.server, k.clients = netip.AddrPortFrom(k.m.cfg.Prefix.Addr(), port), clients
 	}
-	k.taken, k.announced = time.Now(), 0
+	k.takenAt, k.repeats = time.Now(), 0
 	k.announce(p)
 	k.tickle()
-	k.again.Reset(announceAfter[0])
+	k.repeatTimer.Reset(announceAfter[0])
 	return nil
 }
 
@@ -264,11 +264,11 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 	if err := m.register(p); err != nil {
 		m.cfg.Logger.Warn("cannot check for address conflicts", "address", m.cfg.Prefix, "err", err)
 		if p.silent {
-			p = m.plainOn(p.announce)
+			p = m.directPlacement(p.announce)
 		}
 	}
 	if m.registration != nil && k.h.absent() {
-		if err := k.ask(ctx, p); err != nil {
+		if err := k.checkConflict(ctx, p); err != nil {
 			return p, err
 		}
 	}
@@ -297,10 +297,10 @@ func (k *maintainer) put(ctx context.Context) (placement, error) {
 	return p, nil
 }
 
-// ask returns an error if a foreign host has the address.
-func (k *maintainer) ask(ctx context.Context, p placement) error {
+// checkConflict returns an error if a foreign host has the address.
+func (k *maintainer) checkConflict(ctx context.Context, p placement) error {
 	m := k.m
-	if time.Since(m.registration.probeStarted) > probeFresh {
+	if time.Since(m.registration.probeStarted) > probeTTL {
 		m.registration.startProbe()
 	}
 	mac, found, err := m.registration.awaitConflict(ctx, m.wait)
@@ -320,7 +320,7 @@ func (k *maintainer) drop(why error) {
 	if k.m.registration != nil {
 		k.m.registration.answers.Store(false)
 	}
-	k.again.Stop()
+	k.repeatTimer.Stop()
 	p, was := k.h.set(placement{}, why)
 	if !was {
 		return
@@ -336,11 +336,11 @@ func (k *maintainer) repeat() {
 		return // the next renewal releases the address
 	}
 	k.announce(k.h.where())
-	if last := k.announced == len(announceAfter)-1; last || time.Since(k.tickled) >= time.Duration(len(k.clients))*ticklePausePerClient {
+	if last := k.repeats == len(announceAfter)-1; last || time.Since(k.tickledAt) >= time.Duration(len(k.clients))*ticklePausePerClient {
 		k.tickle()
 	}
-	if k.announced++; k.announced < len(announceAfter) {
-		k.again.Reset(time.Until(k.taken.Add(announceAfter[k.announced])))
+	if k.repeats++; k.repeats < len(announceAfter) {
+		k.repeatTimer.Reset(time.Until(k.takenAt.Add(announceAfter[k.repeats])))
 	}
 }
 
@@ -358,7 +358,7 @@ func (k *maintainer) tickle() {
 	if len(k.clients) == 0 {
 		return
 	}
-	k.tickled = time.Now()
+	k.tickledAt = time.Now()
 	if err := k.m.host.net.tickle(k.server, k.clients); err != nil {
 		k.m.cfg.Logger.Debug("not all clients could be tickled; they reconnect when they retransmit", "err", err)
 	}

@@ -64,11 +64,11 @@ type Manager struct {
 	// interfaces without neighbors. While the address is held, the maintainer owns this field.
 	registration *registration
 
-	last      atomic.Int64 // index of the interface on which the address was last announced; 0 after a release
-	unguarded sync.Once    // logs a missing guard once
+	lastIfIndex  atomic.Int64 // index of the interface on which the address was last announced; 0 after a release
+	guardWarning sync.Once    // logs a missing guard once
 
-	seen     sync.Mutex
-	conflict *Conflict // nil if there is no conflict
+	conflictMu sync.Mutex
+	conflict   *Conflict // nil if there is no conflict
 }
 
 // New creates a Manager. The caller should call Release once at startup, in case an earlier process
@@ -109,7 +109,7 @@ func (m *Manager) Probe() {
 	}
 	// Any error here recurs in Acquire, which reports it.
 	if p, err := m.placement(); err == nil {
-		if err := m.register(p); err == nil && m.registration != nil && time.Since(m.registration.probeStarted) > probeFresh/2 {
+		if err := m.register(p); err == nil && m.registration != nil && time.Since(m.registration.probeStarted) > probeTTL/2 {
 			m.registration.startProbe()
 		}
 	}
@@ -164,7 +164,7 @@ func (m *Manager) Acquire(ctx context.Context) error {
 	if former := m.hold; former != nil {
 		former.handedOver.Store(true)
 		m.stopLocked()
-		h.placement, h.up, h.gone = former.placement, former.up, former.gone
+		h.placement, h.up, h.goneAt = former.placement, former.up, former.goneAt
 	}
 	m.hold = h
 	k := newMaintainer(m, h)
@@ -181,7 +181,7 @@ func (m *Manager) Release() error {
 	defer m.mu.Unlock()
 	m.stopLocked()
 	m.clearConflict()
-	m.last.Store(0)
+	m.lastIfIndex.Store(0)
 	p, err := m.placement()
 	if err != nil {
 		return fmt.Errorf("release %s: %w", m.cfg.Prefix, err)

@@ -129,7 +129,7 @@ func (f *fakeNetwork) arrive(frame []byte) {
 }
 
 func (f *fakeNetwork) carrier() (device, io.Closer, error) {
-	return device{index: 3, name: "holdfast0", carrier: true}, io.NopCloser(nil), f.carrierErr
+	return device{index: 3, name: "holdfast0", isCarrier: true}, io.NopCloser(nil), f.carrierErr
 }
 
 func (f *fakeNetwork) add(d device, p netip.Prefix, lifetime time.Duration) error {
@@ -317,7 +317,7 @@ func TestManagerRegains(t *testing.T) {
 			time.Sleep(10 * time.Second)
 			frames, tickles := f.counts()
 			leads.Store(true)
-			time.Sleep(allowedEvery)
+			time.Sleep(mayHoldPollInterval)
 			if !f.present() || !m.Describe().Held {
 				t.Fatal("the address is not back")
 			}

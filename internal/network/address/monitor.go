@@ -288,9 +288,9 @@ func (m *monitor) mattersLocked(e *event) bool {
 		if l := &m.links[i]; l.index == e.link {
 			switch {
 			case e.added.IsValid():
-				return !l.carrier && !l.has(e.added)
+				return !l.isCarrier && !l.has(e.added)
 			case e.removed.IsValid():
-				return !l.carrier
+				return !l.isCarrier
 			}
 		}
 	}

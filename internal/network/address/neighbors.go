@@ -18,12 +18,12 @@ import (
 // neighbor discovery, which are answered even if a firewall blocks everything else. Linux also
 // answers ARP for the addresses of its other interfaces.
 type Neighbors struct {
-	net   network
-	dev   device
-	heard func(netip.Addr)
-	ports []io.Closer
-	ended chan struct{}
-	work  sync.WaitGroup
+	net     network
+	dev     device
+	onClaim func(netip.Addr)
+	ports   []io.Closer
+	ended   chan struct{}
+	work    sync.WaitGroup
 
 	mu   sync.Mutex
 	macs map[netip.Addr]knownNeighbor
@@ -50,7 +50,7 @@ func OpenNeighbors(name string, heard func(netip.Addr)) (*Neighbors, error) {
 	}
 	n := &Neighbors{
 		net: &kernel{}, dev: device{index: link.Index, name: name, mac: link.HardwareAddr},
-		heard: heard, ended: make(chan struct{}), macs: make(map[netip.Addr]knownNeighbor),
+		onClaim: heard, ended: make(chan struct{}), macs: make(map[netip.Addr]knownNeighbor),
 	}
 	for _, t := range []uint16{etherTypeARP, etherTypeIPv6} {
 		port, err := n.net.listen(n.dev, t)
@@ -119,7 +119,7 @@ func (n *Neighbors) handleClaim(m *message) {
 		n.macs[m.claim] = knownNeighbor{mac: m.mac}
 	}
 	n.mu.Unlock()
-	n.heard(m.claim)
+	n.onClaim(m.claim)
 }
 
 // Close stops listening.

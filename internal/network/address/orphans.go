@@ -11,14 +11,15 @@ import (
 // over its volumes by then, and the successor needs a moment to take the address.
 const orphanGrace = 200 * time.Millisecond
 
-// Orphaned notifies the Host of a connection that this machine closed after releasing the server's
-// address. The next holder does not know about the connection and cannot tickle it. This machine's
-// reset is lost, because Linux sends nothing from an address that it does not have. A client whose
-// request was acknowledged but not answered would therefore wait until its next keepalive.
+// TickleOrphan notifies the Host of a connection that this machine closed after releasing the
+// server's address. The next holder does not know about the connection and cannot tickle it. This
+// machine's reset is lost, because Linux sends nothing from an address that it does not have. A
+// client whose request was acknowledged but not answered would therefore wait until its next
+// keepalive.
 //
 // To prevent that, the Host tickles the client itself, several times over two seconds. The client's
 // reply goes to the next holder, which resets the connection. Orphaned does not block.
-func (h *Host) Orphaned(server, client netip.AddrPort) { h.orphans.add(server, client) }
+func (h *Host) TickleOrphan(server, client netip.AddrPort) { h.orphans.add(server, client) }
 
 // orphans tickles orphaned connections. Connections that close together form one batch.
 type orphans struct {

@@ -23,7 +23,7 @@ func TestOrphans(t *testing.T) {
 				f := &fakeNetwork{}
 				h := newHost(f, slog.New(slog.DiscardHandler))
 				for port := range uint16(3) {
-					h.Orphaned(server, netip.AddrPortFrom(netip.MustParseAddr("10.94.0.51"), 800+port))
+					h.TickleOrphan(server, netip.AddrPortFrom(netip.MustParseAddr("10.94.0.51"), 800+port))
 				}
 				time.Sleep(tc.closeAfter)
 				began := time.Now()

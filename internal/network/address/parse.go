@@ -7,10 +7,10 @@ import (
 
 // message is the content of an ARP or neighbor discovery frame.
 type message struct {
-	mac   macAddr    // the sender's MAC address
-	claim netip.Addr // the address that the sender claims; invalid if none
-	asks  netip.Addr // the address queried by a request or solicitation; invalid otherwise
-	from  netip.Addr // source address of the query; unspecified for a probe
+	mac    macAddr    // the sender's MAC address
+	claim  netip.Addr // the address that the sender claims; invalid if none
+	target netip.Addr // the address queried by a request or solicitation; invalid otherwise
+	from   netip.Addr // source address of the query; unspecified for a probe
 }
 
 // Offsets in frames, and the minimum length of a neighbor discovery message.
@@ -48,9 +48,9 @@ func parseARP(p []byte) (message, bool) {
 		m.claim = m.from
 	}
 	if target := netip.AddrFrom4([4]byte(p[24:28])); binary.BigEndian.Uint16(p[6:]) == arpRequest && target != m.from && !target.IsUnspecified() {
-		m.asks = target
+		m.target = target
 	}
-	return m, m.claim.IsValid() || m.asks.IsValid()
+	return m, m.claim.IsValid() || m.target.IsValid()
 }
 
 // parseNeighbor parses an IPv6 solicitation or advertisement, with the checks that RFC 4861 section
@@ -74,7 +74,7 @@ func parseNeighbor(sender macAddr, p []byte) (message, bool) {
 	}
 	switch icmp[0] {
 	case icmpSolicitation:
-		m := message{mac: linkOption(icmp[neighborMin:], optSourceMAC, sender), asks: target, from: from}
+		m := message{mac: linkOption(icmp[neighborMin:], optSourceMAC, sender), target: target, from: from}
 		if !from.IsUnspecified() {
 			m.claim = from
 		}

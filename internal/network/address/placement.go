@@ -24,7 +24,7 @@ func (p placement) same(o placement) bool {
 
 // guarded reports whether the address needs a guard, which stops the kernel from sending packets
 // from the address after it is gone; see guardPriority.
-func (p placement) guarded() bool { return p.carrier.carrier && p.prefix.Addr().Is6() }
+func (p placement) guarded() bool { return p.carrier.isCarrier && p.prefix.Addr().Is6() }
 
 // find returns the interface that faces the neighbors. If no interface matches, it falls back to
 // the interface last used for the address. That interface may have lost its own address or its name
@@ -35,7 +35,7 @@ func (m *Manager) find() (device, error) {
 		return device{}, err
 	}
 	l, member, ok := find(links, m.cfg.Device, m.cfg.Prefix)
-	if last := int(m.last.Load()); !ok && last != 0 {
+	if last := int(m.lastIfIndex.Load()); !ok && last != 0 {
 		for i := range links {
 			if links[i].index == last {
 				l, ok = &links[i], true
@@ -75,18 +75,18 @@ func (m *Manager) plannedPlacement() (placement, error) {
 // placeOn returns the placement of the address when its neighbors are on d.
 func (m *Manager) placeOn(d, carrier device, carried bool) placement {
 	if !carried {
-		return m.plainOn(d)
+		return m.directPlacement(d)
 	}
 	silent := m.cfg.Prefix.Addr().Is6() || !m.host.net.answersForAll(d)
 	return placement{announce: d, carrier: carrier, prefix: hostPrefix(m.cfg.Prefix), silent: silent}
 }
 
-// plainOn returns a placement without a carrier: the address goes directly on d, where it is also
-// announced. If d has no other address in that network, the route to the clients is added and
-// removed with the address. An IPv4 address is added as a /32 with an explicit route. With its
+// directPlacement returns a placement without a carrier: the address goes directly on d, where it
+// is also announced. If d has no other address in that network, the route to the clients is added
+// and removed with the address. An IPv4 address is added as a /32 with an explicit route. With its
 // network prefix it could become the primary address, and removing it would then make the kernel
 // remove all other addresses in that network.
-func (m *Manager) plainOn(d device) placement {
+func (m *Manager) directPlacement(d device) placement {
 	p := placement{announce: d, carrier: d, prefix: m.cfg.Prefix}
 	if m.cfg.Prefix.Addr().Is4() && !m.cfg.Prefix.IsSingleIP() {
 		p.prefix = hostPrefix(m.cfg.Prefix)
@@ -100,7 +100,7 @@ func (m *Manager) plainOn(d device) placement {
 // put adds the address, or renews it.
 func (m *Manager) put(p placement) error {
 	if err := m.host.net.add(p.carrier, p.prefix, m.cfg.Lifetime); err != nil {
-		return m.lostCarrier(p, err)
+		return m.handleCarrierError(p, err)
 	}
 	if p.network.IsValid() {
 		return m.host.net.route(p.carrier, p.network, p.prefix.Addr())
@@ -110,10 +110,10 @@ func (m *Manager) put(p placement) error {
 	}
 	err := m.host.net.guard(p.carrier, p.prefix.Addr(), m.cfg.Lifetime)
 	if errors.Is(err, unix.ENETDOWN) {
-		return m.lostCarrier(p, err) // the carrier was brought down externally, which removed its IPv6 addresses
+		return m.handleCarrierError(p, err) // the carrier was brought down externally, which removed its IPv6 addresses
 	}
 	if err != nil {
-		m.unguarded.Do(func() {
+		m.guardWarning.Do(func() {
 			m.cfg.Logger.Warn("if this process is killed, its clients will be reset and will try to reconnect before the address has moved", "address", m.cfg.Prefix, "err", err)
 		})
 	}
@@ -123,13 +123,13 @@ func (m *Manager) put(p placement) error {
 // errNoCarrier means that a new carrier is needed.
 var errNoCarrier = errors.New("the address's carrier device is gone")
 
-// lostCarrier makes the next placement use a new carrier if err shows that the current carrier is
-// unusable.
-func (m *Manager) lostCarrier(p placement, err error) error {
-	if !p.carrier.carrier || !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENETDOWN) {
+// handleCarrierError makes the next placement use a new carrier if err shows that the current
+// carrier is unusable.
+func (m *Manager) handleCarrierError(p placement, err error) error {
+	if !p.carrier.isCarrier || !errors.Is(err, unix.ENODEV) && !errors.Is(err, unix.ENETDOWN) {
 		return err
 	}
-	m.host.lostCarrier(p.carrier)
+	m.host.forgetCarrier(p.carrier)
 	return errors.Join(errNoCarrier, err)
 }
 

@@ -54,7 +54,7 @@ func (p *registration) startProbe() {
 	for len(p.claims) > 0 {
 		<-p.claims
 	}
-	p.askPeers(probeFresh / 2)
+	p.askPeers(probeTTL / 2)
 	p.probeStarted = time.Now()
 	p.ask()
 }
@@ -89,7 +89,7 @@ func (p *registration) awaitConflict(ctx context.Context, d time.Duration) (_ ma
 	}
 	timer := time.NewTimer(time.Until(p.probeStarted.Add(d)))
 	defer timer.Stop()
-	known := p.sentry.known
+	known := p.sentry.nodeMACs
 	var others []macAddr
 	heard := func(mac macAddr) (node bool) {
 		others = append(others, mac)

@@ -56,11 +56,11 @@ type port interface {
 // solicitations for these addresses when the kernel does not. One sentry serves all volumes, so
 // that each neighbor query is read only once.
 type sentry struct {
-	net   network
-	log   *slog.Logger
-	dev   device
-	known *nodes
-	own   []net.HardwareAddr // this machine's MAC addresses
+	net      network
+	log      *slog.Logger
+	dev      device
+	nodeMACs *nodes
+	own      []net.HardwareAddr // this machine's MAC addresses
 
 	ended chan struct{}
 	work  sync.WaitGroup
@@ -68,7 +68,7 @@ type sentry struct {
 	mu            sync.Mutex
 	registrations map[netip.Addr][]*registration // by monitored address
 	ports         map[uint16]port                // by EtherType
-	asked         []netip.Addr                   // addresses of the other nodes, as last probed
+	peerAddrs     []netip.Addr                   // addresses of the other nodes, as last probed
 	peersAskedAt  time.Time                      // time of that probe
 }
 
@@ -78,7 +78,7 @@ func newSentry(n network, log *slog.Logger, d device, known *nodes) (*sentry, er
 		return nil, err
 	}
 	return &sentry{
-		net: n, log: log, dev: d, known: known, own: append(own, d.mac), ended: make(chan struct{}),
+		net: n, log: log, dev: d, nodeMACs: known, own: append(own, d.mac), ended: make(chan struct{}),
 		registrations: make(map[netip.Addr][]*registration), ports: make(map[uint16]port),
 	}, nil
 }
@@ -98,7 +98,7 @@ func (s *sentry) add(p *registration) error {
 	p.sentry = s
 	s.registrations[p.ip] = append(s.registrations[p.ip], p)
 	if p.peers != nil {
-		s.asked = p.currentPeers()
+		s.peerAddrs = p.currentPeers()
 	}
 	if err := s.filterLocked(); err != nil {
 		s.removeLocked(p)
@@ -140,7 +140,7 @@ func (s *sentry) idle() bool {
 // must be held.
 func (s *sentry) filterLocked() error {
 	claimed, asked := make(map[uint16][]netip.Addr), make(map[uint16][]netip.Addr)
-	for _, ip := range s.asked {
+	for _, ip := range s.peerAddrs {
 		claimed[etherType(ip)] = append(claimed[etherType(ip)], ip)
 	}
 	for ip, registrations := range s.registrations {
@@ -181,10 +181,10 @@ func etherType(ip netip.Addr) uint16 {
 func (s *sentry) askPeers(peers []netip.Addr, within time.Duration) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if same := slices.Equal(peers, s.asked); same && !s.peersAskedAt.IsZero() && time.Since(s.peersAskedAt) < within {
+	if same := slices.Equal(peers, s.peerAddrs); same && !s.peersAskedAt.IsZero() && time.Since(s.peersAskedAt) < within {
 		return
 	} else if !same {
-		s.asked = peers
+		s.peerAddrs = peers
 		if err := s.filterLocked(); err != nil {
 			s.log.Debug("cannot update the packet filter for the other nodes", "device", s.dev.name, "err", err)
 		}
@@ -234,7 +234,7 @@ func (s *sentry) handleMessage(m *message) {
 		return
 	}
 	s.mu.Lock()
-	claimed, asked, node := s.registrations[m.claim], s.registrations[m.asks], m.claim.IsValid() && slices.Contains(s.asked, m.claim)
+	claimed, asked, node := s.registrations[m.claim], s.registrations[m.target], m.claim.IsValid() && slices.Contains(s.peerAddrs, m.claim)
 	answer := slices.ContainsFunc(asked, func(p *registration) bool { return p.answers.Load() })
 	for _, p := range claimed {
 		if p.peers != nil {
@@ -246,7 +246,7 @@ func (s *sentry) handleMessage(m *message) {
 	}
 	s.mu.Unlock()
 	if len(claimed) == 0 && node {
-		s.known.learn(m.mac)
+		s.nodeMACs.learn(m.mac)
 	}
 	if answer {
 		s.send(answerFrame(s.dev.mac, m))

@@ -29,16 +29,16 @@ type sweeper struct {
 	log  *slog.Logger
 	work sync.WaitGroup
 
-	mu   sync.Mutex
-	left []netip.Addr
-	busy bool
+	mu      sync.Mutex
+	pending []netip.Addr
+	busy    bool
 }
 
 // schedule queues a sweep for the connections of a removed address.
 func (s *sweeper) schedule(ip netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.left = append(s.left, ip)
+	s.pending = append(s.pending, ip)
 	if !s.busy {
 		s.busy = true
 		s.work.Go(s.sweep)
@@ -56,7 +56,7 @@ func (s *sweeper) sweep() {
 func (s *sweeper) take() (left []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	left, s.left, s.busy = s.left, nil, s.left != nil
+	left, s.pending, s.busy = s.pending, nil, s.pending != nil
 	return left
 }
 

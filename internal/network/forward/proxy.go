@@ -80,9 +80,9 @@ type Proxy struct {
 
 	gate *inbound.Gate
 
-	waiting, forwarded atomic.Int64
-	failed, badHeader  logLimiter
-	headerless         atomic.Pointer[refusal] // the last balancer connection that had no header
+	waiting, forwarded       atomic.Int64
+	failureLog, badHeaderLog logLimiter
+	lastHeaderless           atomic.Pointer[refusal] // the last balancer connection that had no header
 }
 
 // ProxyStats holds a Proxy's connection counts.
@@ -124,10 +124,10 @@ type refusal struct {
 // refusalRetention is how long Misconfigured remembers a refusal. Clients retry sooner than that.
 const refusalRetention = 2 * time.Minute
 
-// Misconfigured returns an error if a client was recently refused because a balancer forwarded it
+// ConfigError returns an error if a client was recently refused because a balancer forwarded it
 // without a PROXY header.
-func (p *Proxy) Misconfigured() error {
-	r := p.headerless.Load()
+func (p *Proxy) ConfigError() error {
+	r := p.lastHeaderless.Load()
 	if r == nil || time.Since(r.at) > refusalRetention {
 		return nil
 	}
@@ -143,10 +143,10 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	client, err := p.identify(ctx, client)
 	if err != nil {
 		if errors.Is(err, errNoProxyHeader) {
-			p.headerless.Store(&refusal{addrPort(client.RemoteAddr()).Addr(), time.Now()})
+			p.lastHeaderless.Store(&refusal{addrPort(client.RemoteAddr()).Addr(), time.Now()})
 		}
 		resetConn(client)
-		if ctx.Err() == nil && p.badHeader.allow() {
+		if ctx.Err() == nil && p.badHeaderLog.allow() {
 			p.cfg.Log.Warn("reset an NFS connection from a balancer address without a valid PROXY header; "+
 				"add send-proxy-v2 to haproxy's server line, or remove the address from the list", "peer", client.RemoteAddr().String(), "err", err)
 		}
@@ -156,7 +156,7 @@ func (p *Proxy) serveConn(ctx context.Context, client net.Conn) {
 	switch {
 	case err != nil:
 		resetConn(client)
-		if ctx.Err() == nil && p.failed.allow() {
+		if ctx.Err() == nil && p.failureLog.allow() {
 			p.cfg.Log.Warn("reset an NFS connection: found no node that serves the volume", "peer", client.RemoteAddr().String(), "err", err)
 		}
 	case target.Local:

@@ -93,13 +93,13 @@ func TestBalancer(t *testing.T) {
 			t.Errorf("by node %d the server saw client %v at %v: %v", self, got.client, got.server, err)
 		}
 
-		if err := p.Misconfigured(); err != nil {
+		if err := p.ConfigError(); err != nil {
 			t.Errorf("node %d, after a connection with a header: %v", self, err)
 		}
 		if _, err := call(t, connect(t, p.addr), nil); !errors.Is(err, syscall.ECONNRESET) {
 			t.Errorf("node %d answered a balancer's connection without a header: %v", self, err)
 		}
-		if p.Misconfigured() == nil {
+		if p.ConfigError() == nil {
 			t.Errorf("node %d does not report the balancer that sends no header", self)
 		}
 

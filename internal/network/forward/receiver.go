@@ -16,9 +16,9 @@ import (
 // reply.
 const DefaultHeaderTimeout = 5 * time.Second
 
-// refusedStreams is the number of streams beyond MaxConns that are accepted so that they can be
+// maxRefusalStreams is the number of streams beyond MaxConns that are accepted so that they can be
 // sent a refusal.
-const refusedStreams = 256
+const maxRefusalStreams = 256
 
 // ReceiverConfig configures a Receiver's servers and limits. Zero values select the defaults.
 type ReceiverConfig struct {
@@ -37,10 +37,10 @@ type ReceiverConfig struct {
 
 // Receiver accepts the streams that other nodes' Proxies open to this node.
 type Receiver struct {
-	cfg       ReceiverConfig
-	open      atomic.Int64
-	full      logLimiter
-	badHeader logLimiter
+	cfg          ReceiverConfig
+	open         atomic.Int64
+	fullLog      logLimiter
+	badHeaderLog logLimiter
 }
 
 // NewReceiver creates a Receiver. cfg.Server must be set.
@@ -55,7 +55,7 @@ func NewReceiver(cfg ReceiverConfig) *Receiver {
 // to close and returns nil. It returns an error if ln fails permanently.
 func (r *Receiver) Serve(ctx context.Context, ln net.Listener) error {
 	// Streams beyond MaxConns are accepted only to be told that this node is full.
-	return rpc.NewGate("forwarded clients", r.cfg.MaxConns+refusedStreams, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
+	return rpc.NewGate("forwarded clients", r.cfg.MaxConns+maxRefusalStreams, r.cfg.Log).Serve(ctx, ln, r.ServeConn)
 }
 
 // ServeConn serves one stream and returns when the stream is closed.
@@ -64,7 +64,7 @@ func (r *Receiver) ServeConn(ctx context.Context, stream net.Conn) {
 	defer r.open.Add(-1)
 	if err != nil {
 		_ = stream.Close()
-		if ctx.Err() == nil && r.badHeader.allow() {
+		if ctx.Err() == nil && r.badHeaderLog.allow() {
 			r.cfg.Log.Warn("rejected a forwarded NFS connection", "from", stream.RemoteAddr().String(), "err", err)
 		}
 		return
@@ -111,7 +111,7 @@ func (r *Receiver) admit(ctx context.Context, stream net.Conn) (serve func(conte
 	case headerErr != nil:
 		return nil, nil, headerErr
 	case tooMany:
-		if r.full.allow() {
+		if r.fullLog.allow() {
 			r.cfg.Log.Warn("too many forwarded NFS connections: refusing new ones", "limit", r.cfg.MaxConns)
 		}
 		return nil, nil, nil

@@ -71,14 +71,14 @@ func Load(dir string) (*Identity, error) {
 	}
 	id := &Identity{}
 	if err := json.Unmarshal(b, id); err != nil {
-		return nil, damaged(dir, nodeFile, err)
+		return nil, damagedError(dir, nodeFile, err)
 	}
 	key, err := readFile(dir, keyFile)
 	if err != nil {
 		return nil, err
 	}
 	if id.Key, err = ParseKey(key); err != nil {
-		return nil, damaged(dir, keyFile, err)
+		return nil, damagedError(dir, keyFile, err)
 	}
 	if id.Certificate, err = readFile(dir, certFile); err != nil {
 		return nil, err
@@ -92,11 +92,11 @@ func Load(dir string) (*Identity, error) {
 			return nil, err
 		}
 		if id.ClusterKey, err = hex.DecodeString(string(bytes.TrimSpace(b))); err != nil {
-			return nil, damaged(dir, clusterKeyFile, err)
+			return nil, damagedError(dir, clusterKeyFile, err)
 		}
 	}
 	if err := id.check(); err != nil {
-		return nil, damaged(dir, "", err)
+		return nil, damagedError(dir, "", err)
 	}
 	if _, _, err := net.SplitHostPort(id.PeerAddress); err != nil { // an administrator may have edited it
 		return nil, fmt.Errorf("%s: invalid peer_address %q: specify the address at which other nodes reach this node as HOST:PORT, such as 10.0.0.11:7420", filepath.Join(dir, nodeFile), id.PeerAddress)
@@ -107,12 +107,12 @@ func Load(dir string) (*Identity, error) {
 func readFile(dir, name string) ([]byte, error) {
 	b, err := os.ReadFile(filepath.Join(dir, name))
 	if err != nil {
-		return nil, damaged(dir, name, err)
+		return nil, damagedError(dir, name, err)
 	}
 	return b, nil
 }
 
-func damaged(dir, name string, err error) error {
+func damagedError(dir, name string, err error) error {
 	return fmt.Errorf("%w: %s: %w; restore the directory from a backup or, if other nodes have copies of its volumes, give the node an empty data directory and join it again", ErrDamaged, filepath.Join(dir, name), err)
 }
 

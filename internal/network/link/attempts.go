@@ -67,7 +67,7 @@ func (p *Paths) connect(ctx context.Context, node uint64, dial func(ctx context.
 			running--
 			if o.err == nil {
 				if o.size > first {
-					p.suspect(node, o.size)
+					p.recordFallback(node, o.size)
 				}
 				return o.conn, nil
 			}

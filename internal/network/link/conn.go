@@ -37,8 +37,9 @@ func (c *Conn) PeerName() string {
 	return c.peer.String()
 }
 
-// Small reports whether the connection uses small segments because large segments were lost.
-func (c *Conn) Small() bool { return c.wire.segment != 0 }
+// UsesSmallSegments reports whether the connection uses small segments because large segments were
+// lost.
+func (c *Conn) UsesSmallSegments() bool { return c.wire.segment != 0 }
 
 // Proto returns the connection's protocol.
 func (c *Conn) Proto() string { return c.proto }
@@ -154,7 +155,7 @@ func (c *Conn) encrypt(bufs [][]byte, full func() error) error {
 		if _, err := c.Conn.Write(b); err != nil {
 			return err
 		}
-		if full != nil && c.wire.held() >= flushBytes {
+		if full != nil && c.wire.buffered() >= flushBytes {
 			return full()
 		}
 		return nil

@@ -74,7 +74,7 @@ type Mux struct {
 	cfg        *tls.Config
 	handshakes *inbound.Gate
 	rateLimit  *limit.Rate
-	complaints *limit.RejectionLog
+	rejections *limit.RejectionLog
 
 	ctx    context.Context
 	cancel context.CancelFunc
@@ -91,7 +91,7 @@ func Listen(ln net.Listener, creds *identity.Credentials, opts Options) *Mux {
 	opts = opts.withDefaults()
 	m := &Mux{
 		ln: ln, opts: opts,
-		complaints: limit.NewRejectionLog(opts.Logger, reason, reasons...),
+		rejections: limit.NewRejectionLog(opts.Logger, reason, reasons...),
 		listeners:  make(map[string]*listener),
 		conns:      make(map[*Conn]struct{}),
 		sources:    newSources(),
@@ -186,7 +186,7 @@ func (m *Mux) withinRateLimit(conn net.Conn) bool {
 	if m.rateLimit.Allow(conn.RemoteAddr()) || m.hasMember(conn.RemoteAddr()) {
 		return true
 	}
-	m.complaints.Log(conn.RemoteAddr(), errTooManyConns)
+	m.rejections.Log(conn.RemoteAddr(), errTooManyConns)
 	return false
 }
 
@@ -195,7 +195,7 @@ func (m *Mux) handleConn(ctx context.Context, conn net.Conn) {
 	if err := m.handshake(ctx, conn); err != nil {
 		_ = conn.Close()
 		if ctx.Err() == nil {
-			m.complaints.Log(conn.RemoteAddr(), err)
+			m.rejections.Log(conn.RemoteAddr(), err)
 		}
 	}
 }
@@ -291,18 +291,18 @@ type listener struct {
 func (l *listener) Accept() (net.Conn, error) {
 	select {
 	case <-l.done:
-		return nil, l.closed()
+		return nil, l.closedError()
 	default:
 	}
 	select {
 	case c := <-l.conns:
 		return c, nil
 	case <-l.done:
-		return nil, l.closed()
+		return nil, l.closedError()
 	}
 }
 
-func (l *listener) closed() error {
+func (l *listener) closedError() error {
 	return &net.OpError{Op: "accept", Net: l.proto, Addr: l.Addr(), Err: net.ErrClosed}
 }
 

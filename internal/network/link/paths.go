@@ -50,27 +50,27 @@ type pathState struct {
 	conns  map[*Conn]step // as of the last poll
 	losses losses
 	rtt    time.Duration
-	// arrived is when sent data was last known to arrive, and passing reports whether data was
+	// arrivedAt is when sent data was last known to arrive, and passing reports whether data was
 	// arriving at the last poll.
-	arrived time.Time
-	passing bool
+	arrivedAt time.Time
+	passing   bool
 
 	// allStuck is set if no connection is making progress. probeAt is the earliest time to test
 	// whether a new connection would get through.
 	allStuck bool
 	probeAt  time.Time
 
-	size  int  // index into segments
-	known bool // trials have confirmed that larger segments are lost
-	trial trial
+	size          int  // index into segments
+	lossConfirmed bool // trials have confirmed that larger segments are lost
+	trial         trial
 }
 
 // trial schedules the next test of whether full-size segments get through.
 type trial struct {
-	at      time.Time
-	pause   time.Duration
-	relapse time.Duration // minimum pause, raised by relapses
-	passed  time.Time     // time of the last successful trial
+	at       time.Time
+	pause    time.Duration
+	relapse  time.Duration // minimum pause, raised by relapses
+	passedAt time.Time     // time of the last successful trial
 }
 
 // Path describes the network path to a node.
@@ -110,7 +110,7 @@ func (p *Paths) add(c *Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	w := p.pathState(c.peer.Node)
-	w.conns[c], w.arrived = step{before: now, now: now, counted: now, between: c.endpoints()}, p.now()
+	w.conns[c], w.arrivedAt = step{before: now, now: now, lastProgress: now, addrs: c.endpoints()}, p.now()
 	c.paths = p
 }
 
@@ -164,16 +164,16 @@ func (w *pathState) poll(now time.Time) (late, large bool, ending []*Conn) {
 		if s.progressed() {
 			w.passing, w.rtt = true, l.rtt
 			// Repeated retransmissions on a stuck connection are no evidence of random loss.
-			sent, resent = sent+l.sent-s.counted.sent, resent+l.resent-s.counted.resent
-			s.counted = l
+			sent, resent = sent+l.sent-s.lastProgress.sent, resent+l.resent-s.lastProgress.resent
+			s.lastProgress = l
 		}
 		w.conns[c] = s
 	}
 	if w.passing || quiet && !late {
-		w.arrived = now
+		w.arrivedAt = now
 	}
 	w.losses.add(sent, resent)
-	w.allStuck = !w.passing && slices.ContainsFunc(steps, func(s step) bool { return s.stalled >= stuckSamples })
+	w.allStuck = !w.passing && slices.ContainsFunc(steps, func(s step) bool { return s.stalledSamples >= stuckSamples })
 	which := stuck(steps, w.losses.share())
 	for _, i := range which {
 		ending = append(ending, conns[i])
@@ -198,7 +198,7 @@ func (p *Paths) shrink(node uint64, w *pathState, size int) {
 	t := &w.trial
 	switch {
 	case w.size > 0:
-	case t.passed.IsZero() || now.Sub(t.passed) > maxRelapsePause:
+	case t.passedAt.IsZero() || now.Sub(t.passedAt) > maxRelapsePause:
 		t.relapse = 0
 	default:
 		t.relapse = min(max(2*t.relapse, 2*trialPause), maxRelapsePause)
@@ -219,8 +219,8 @@ func (p *Paths) size(node uint64) int {
 	return 0
 }
 
-// suspect records that a connection succeeded only with smaller segments.
-func (p *Paths) suspect(node uint64, size int) {
+// recordFallback records that a connection succeeded only with smaller segments.
+func (p *Paths) recordFallback(node uint64, size int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.shrink(node, p.pathState(node), size)
@@ -234,7 +234,7 @@ func (p *Paths) Path(node uint64) Path {
 	if w == nil {
 		return Path{}
 	}
-	return Path{Arrives: len(w.conns) > 0 && p.now().Sub(w.arrived) < arrivalTimeout, Loss: w.losses.share(), LargeLost: w.known, RTT: w.rtt}
+	return Path{Arrives: len(w.conns) > 0 && p.now().Sub(w.arrivedAt) < arrivalTimeout, Loss: w.losses.share(), LargeLost: w.lossConfirmed, RTT: w.rtt}
 }
 
 // ProbeDue reports whether it is time to open another connection to a node because none of the
@@ -257,7 +257,7 @@ func (p *Paths) AbortStuck(node uint64) {
 	p.mu.Lock()
 	if w := p.states[node]; w != nil {
 		for c, s := range w.conns {
-			if s.stalled >= stuckSamples {
+			if s.stalledSamples >= stuckSamples {
 				ending = append(ending, c)
 			}
 		}
@@ -291,12 +291,12 @@ func (p *Paths) RecordTrial(node uint64, passed bool) {
 	}
 	now := p.now()
 	if passed {
-		w.size, w.known, w.trial.passed = 0, false, now
+		w.size, w.lossConfirmed, w.trial.passedAt = 0, false, now
 		p.log.Info("large packets reach a node again; new connections will use them", "peer", node)
 		return
 	}
-	if w.passing && !w.known {
-		w.known = true
+	if w.passing && !w.lossConfirmed {
+		w.lossConfirmed = true
 		p.log.Warn("large packets are lost on the path to a node, but small packets are not: set the same MTU on all devices, switches and tunnels between the nodes", "peer", node)
 	}
 	w.trial.pause = max(min(2*w.trial.pause, maxTrialPause), w.trial.relapse)

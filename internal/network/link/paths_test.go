@@ -202,8 +202,8 @@ func TestStuck(t *testing.T) {
 // TestMoved checks a connection that is stuck because a machine changed its address.
 func TestMoved(t *testing.T) {
 	was := endpoints{netip.MustParseAddr("10.0.0.11"), netip.MustParseAddr("10.0.0.99")}
-	is := endpoints{was.here, netip.MustParseAddr("10.0.0.12")}
-	steps := []step{{now: sample{acked: 100}, between: is}, {between: was}, {between: is}}
+	is := endpoints{was.local, netip.MustParseAddr("10.0.0.12")}
+	steps := []step{{now: sample{acked: 100}, addrs: is}, {addrs: was}, {addrs: is}}
 	if stuckDueToSize(steps, nil) || stuckDueToSize(steps, []int{1}) || !stuckDueToSize(steps, []int{1, 2}) {
 		t.Error("large packets are held to be lost where a machine has moved, or not where they are")
 	}
@@ -226,7 +226,7 @@ func TestTrials(t *testing.T) {
 	if p.TrialDue(1) {
 		t.Error("a trial although nothing was lost")
 	}
-	p.suspect(1, 1)
+	p.recordFallback(1, 1)
 	for i, want := range []time.Duration{1, 2, 4, 8, 16, 32, 60, 60} {
 		if got := due(); got != want*time.Second {
 			t.Errorf("trial %d after %v, want %v", i, got, want*time.Second)
@@ -242,7 +242,7 @@ func TestTrials(t *testing.T) {
 	}
 	var pauses []time.Duration
 	for range 14 {
-		p.suspect(1, 1)
+		p.recordFallback(1, 1)
 		pauses = append(pauses, due())
 		p.RecordTrial(1, true)
 	}
@@ -250,7 +250,7 @@ func TestTrials(t *testing.T) {
 		t.Errorf("trials after %v", pauses)
 	}
 	now = now.Add(2 * time.Hour)
-	p.suspect(1, 1)
+	p.recordFallback(1, 1)
 	if got := due(); got != time.Second {
 		t.Errorf("after hours without a fault a trial comes after %v", got)
 	}

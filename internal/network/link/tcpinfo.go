@@ -41,14 +41,14 @@ func (c *Conn) tcpStats() (l sample, ok bool) {
 
 // step holds two consecutive samples of a connection.
 type step struct {
-	before, now sample
-	counted     sample // the last sample that showed progress
-	between     endpoints
-	stalled     int // consecutive samples with retransmissions but no progress
+	before, now    sample
+	lastProgress   sample // the last sample that showed progress
+	addrs          endpoints
+	stalledSamples int // consecutive samples with retransmissions but no progress
 }
 
 // endpoints holds the local and remote address of a connection.
-type endpoints struct{ here, there netip.Addr }
+type endpoints struct{ local, remote netip.Addr }
 
 func (c *Conn) endpoints() endpoints {
 	ip := func(a net.Addr) netip.Addr {
@@ -64,9 +64,9 @@ func (c *Conn) endpoints() endpoints {
 func (s step) next(now sample) step {
 	s.before, s.now = s.now, now
 	if now.waiting && now.timeouts > 0 && now.acked == s.before.acked {
-		s.stalled++
+		s.stalledSamples++
 	} else {
-		s.stalled = 0
+		s.stalledSamples = 0
 	}
 	return s
 }
@@ -131,7 +131,7 @@ func stuck(steps []step, loss float64) (which []int) {
 		limit = lossySamples
 	}
 	for i := range steps {
-		if steps[i].stalled >= limit {
+		if steps[i].stalledSamples >= limit {
 			which = append(which, i)
 		}
 	}
@@ -143,7 +143,7 @@ func stuck(steps []step, loss float64) (which []int) {
 // be that a machine has changed its address.
 func stuckDueToSize(steps []step, stuck []int) bool {
 	return slices.ContainsFunc(stuck, func(i int) bool {
-		return slices.ContainsFunc(steps, func(s step) bool { return s.progressed() && s.between == steps[i].between })
+		return slices.ContainsFunc(steps, func(s step) bool { return s.progressed() && s.addrs == steps[i].addrs })
 	})
 }
 

@@ -130,8 +130,8 @@ func (w *wire) startClosing() {
 	w.closing = true
 }
 
-// held returns the number of buffered bytes.
-func (w *wire) held() int {
+// buffered returns the number of buffered bytes.
+func (w *wire) buffered() int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return len(w.out)

@@ -121,8 +121,8 @@ func Compare(l *Leader, others []Member) (better []uint64, why Reason) {
 		return sortByReach(eligible), CannotServe
 	case !l.Up:
 		return sortByReach(eligible), NoCarrier
-	case len(l.lostRequired(eligible)) > 0:
-		return sortByReach(l.lostRequired(eligible)), CutOff
+	case len(l.membersReachingRequired(eligible)) > 0:
+		return sortByReach(l.membersReachingRequired(eligible)), CutOff
 	case l.Partial && len(complete(eligible)) > 0:
 		return sortByReach(complete(eligible)), Incomplete
 	case l.Clients == ClientsHeard || l.Clients == ClientsAsked:
@@ -132,7 +132,7 @@ func Compare(l *Leader, others []Member) (better []uint64, why Reason) {
 		return sortByReach(further), CutOff
 	}
 	if l.Settled && !l.Contested && l.unresponsive(others) {
-		seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharedWith(&m.View) })
+		seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharesNetworkWith(&m.View) })
 		return sortByReach(seeing), Unresponsive
 	}
 	return l.compareClientPaths(eligible)
@@ -144,7 +144,7 @@ func (l *Leader) compareClientPaths(eligible []Member) (better []uint64, why Rea
 	if clearer := slices.DeleteFunc(slices.Clone(eligible), func(m Member) bool { return !l.Paths.surpassedBy(m.View.Paths) }); len(clearer) > 0 {
 		return sortByReach(clearer), BrokenPath
 	}
-	seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharedWith(&m.View) })
+	seeing := slices.DeleteFunc(eligible, func(m Member) bool { return !l.sharesNetworkWith(&m.View) })
 	if l.Clients == ClientsBlocked && !l.Contested && len(seeing) > 0 {
 		return sortByReach(seeing), Blocked
 	}
@@ -179,9 +179,9 @@ func (l *Leader) surpassedBy(v *View) bool {
 	return slices.ContainsFunc(l.Lost, func(id ID) bool { return counts(id) && slices.Contains(v.Reached, id) })
 }
 
-// lostRequired returns the members that reach all required addresses. It returns nil unless the
-// leader has lost a required address.
-func (l *Leader) lostRequired(eligible []Member) []Member {
+// membersReachingRequired returns the members that reach all required addresses. It returns nil
+// unless the leader has lost a required address.
+func (l *Leader) membersReachingRequired(eligible []Member) []Member {
 	if !slices.ContainsFunc(l.Required, func(id ID) bool { return slices.Contains(l.Lost, id) }) {
 		return nil
 	}
@@ -190,9 +190,9 @@ func (l *Leader) lostRequired(eligible []Member) []Member {
 	})
 }
 
-// sharedWith reports whether a member and the leader reach a common machine, which shows that they
-// are on the same network.
-func (l *Leader) sharedWith(v *View) bool {
+// sharesNetworkWith reports whether a member and the leader reach a common machine, which shows
+// that they are on the same network.
+func (l *Leader) sharesNetworkWith(v *View) bool {
 	return slices.ContainsFunc(l.Reached, func(id ID) bool {
 		return !slices.Contains(v.Own, id) && !slices.Contains(l.Own, id) && slices.Contains(v.Reached, id)
 	})
@@ -205,7 +205,7 @@ func (l *Leader) unresponsive(others []Member) bool {
 	silent := 0
 	for i := range others {
 		switch m := &others[i]; {
-		case !m.Known || !m.View.Up || !l.sharedWith(&m.View):
+		case !m.Known || !m.View.Up || !l.sharesNetworkWith(&m.View):
 		case m.View.Answer == Silent && m.Eligible:
 			silent++
 		case m.View.Answer != Silent:

@@ -40,9 +40,9 @@ const (
 // probes instead of measuring time, so that a process that was paused does not consider its
 // neighbors dead.
 type Network struct {
-	mu      sync.Mutex
-	targets map[netip.Addr]*target
-	wanted  map[any][]netip.Addr // by requester
+	mu       sync.Mutex
+	targets  map[netip.Addr]*target
+	requests map[any][]netip.Addr // by requester
 }
 
 type target struct {
@@ -54,24 +54,24 @@ type target struct {
 
 // NewNetwork returns a Network without targets.
 func NewNetwork() *Network {
-	return &Network{targets: make(map[netip.Addr]*target), wanted: make(map[any][]netip.Addr)}
+	return &Network{targets: make(map[netip.Addr]*target), requests: make(map[any][]netip.Addr)}
 }
 
 // Want sets the addresses that a requester, such as one of a volume's addresses, wants probed. An
 // empty list removes the requester.
-func (n *Network) Want(who any, all []netip.Addr) {
+func (n *Network) Want(requester any, all []netip.Addr) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if slices.Equal(n.wanted[who], all) {
+	if slices.Equal(n.requests[requester], all) {
 		return
 	}
 	if len(all) == 0 {
-		delete(n.wanted, who)
+		delete(n.requests, requester)
 	} else {
-		n.wanted[who] = slices.Clone(all)
+		n.requests[requester] = slices.Clone(all)
 	}
 	still := make(map[netip.Addr]*target)
-	for _, wanted := range n.wanted {
+	for _, wanted := range n.requests {
 		for _, ip := range wanted {
 			still[ip] = cmp.Or(n.targets[ip], still[ip], &target{})
 		}

@@ -36,23 +36,23 @@ type Prober struct {
 	Address netip.AddrPort
 	Device  string
 
-	timeout time.Duration // overrides probeTimeout in tests
-	conn    *rpc.Conn
-	used    int
-	ends    sync.WaitGroup // the connection's reader
+	timeout    time.Duration // overrides probeTimeout in tests
+	conn       *rpc.Conn
+	probeCount int
+	reader     sync.WaitGroup // the connection's reader
 }
 
 // Probe sends one probe. It fails if no reply arrives within probeTimeout.
 func (a *Prober) Probe(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(a.timeout, probeTimeout))
 	defer cancel()
-	if a.conn == nil || a.conn.Err() != nil || a.used >= renewAfter {
+	if a.conn == nil || a.conn.Err() != nil || a.probeCount >= renewAfter {
 		a.Close()
 		if err := a.dial(ctx); err != nil {
 			return err
 		}
 	}
-	a.used++
+	a.probeCount++
 	if _, err := a.conn.Call(ctx, rpc.ProgNFS, nfsVersion, 0, &rpc.Auth{}, nil); err != nil {
 		a.Close()
 		return fmt.Errorf("probe %s as a client: %w", a.Address, err)
@@ -75,9 +75,9 @@ func (a *Prober) dial(ctx context.Context) error {
 	if err != nil {
 		return fmt.Errorf("connect to %s as a client: %w", a.Address, err)
 	}
-	a.conn, a.used = rpc.NewConn(nc, rpc.ConnConfig{}), 0
+	a.conn, a.probeCount = rpc.NewConn(nc, rpc.ConnConfig{}), 0
 	conn := a.conn
-	a.ends.Go(func() { _ = conn.Run() }) // the next probe reports any failure
+	a.reader.Go(func() { _ = conn.Run() }) // the next probe reports any failure
 	return nil
 }
 
@@ -85,7 +85,7 @@ func (a *Prober) dial(ctx context.Context) error {
 func (a *Prober) Close() {
 	if a.conn != nil {
 		a.conn.Reset()
-		a.ends.Wait()
+		a.reader.Wait()
 		a.conn = nil
 	}
 }

@@ -9,7 +9,7 @@ func (o Options) Covers(other Options) bool {
 		return false
 	}
 	mine, theirs := o.rule(0), other.rule(0)
-	if squashed(mine.Squash) > squashed(theirs.Squash) {
+	if squashRank(mine.Squash) > squashRank(theirs.Squash) {
 		return false
 	}
 	// A user that both option sets squash must map to the same anonymous identity. This applies
@@ -17,8 +17,8 @@ func (o Options) Covers(other Options) bool {
 	return mine.Squash == volume.SquashNone || mine.AnonUID == theirs.AnonUID && mine.AnonGID == theirs.AnonGID
 }
 
-// squashed returns a rank for m that is higher the more users m makes anonymous.
-func squashed(m volume.SquashMode) int {
+// squashRank returns a rank for m that is higher the more users m makes anonymous.
+func squashRank(m volume.SquashMode) int {
 	return [...]int{volume.SquashNone: 0, volume.SquashRoot: 1, volume.SquashAll: 2}[m]
 }
 

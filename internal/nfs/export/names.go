@@ -62,7 +62,7 @@ type names struct {
 	unsaved  bool      // an answer has not been written to the file yet
 	saving   bool      // the file is being written
 	failed   bool      // the last write failed and will be retried
-	saved    time.Time // when the last write started
+	lastSave time.Time // when the last write started
 	// unanswered is the number of lookups that have timed out after the last answer. The since
 	// field is the time of the first of these timeouts.
 	unanswered int
@@ -72,13 +72,13 @@ type names struct {
 
 // lookup is a name server query and its last answer.
 type lookup[T comparable] struct {
-	answer  []T
-	due     time.Time // when to query again; zero means immediately
-	asked   time.Time // time of the first query; zero if there was none yet
-	asking  bool      // a lookup is in progress
-	settled bool      // a lookup has finished, successfully or not
-	known   bool      // there was an answer, even if it was "no such name"
-	missing bool      // the name does not exist, or the query cannot be made
+	answer     []T
+	due        time.Time // when to query again; zero means immediately
+	firstQuery time.Time // time of the first query; zero if there was none yet
+	inProgress bool      // a lookup is in progress
+	settled    bool      // a lookup has finished, successfully or not
+	known      bool      // there was an answer, even if it was "no such name"
+	missing    bool      // the name does not exist, or the query cannot be made
 }
 
 func newNames(r Resolver, changed func()) *names {
@@ -92,9 +92,9 @@ func newNames(r Resolver, changed func()) *names {
 	}
 }
 
-// want sets the names to resolve to those in the exports' client lists. Answers for names that were
-// already in use are kept.
-func (s *names) want(exports []Export) {
+// setNames sets the names to resolve to those in the exports' client lists. Answers for names that
+// were already in use are kept.
+func (s *names) setNames(exports []Export) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	hosts := make(map[string]*lookup[netip.Addr])
@@ -202,7 +202,7 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	l := s.clients[addr]
 	if l == nil {
 		if len(s.clients) >= maxAddresses {
-			maps.DeleteFunc(s.clients, func(_ netip.Addr, l *lookup[string]) bool { return !l.asking && len(l.answer) == 0 })
+			maps.DeleteFunc(s.clients, func(_ netip.Addr, l *lookup[string]) bool { return !l.inProgress && len(l.answer) == 0 })
 		}
 		if len(s.clients) >= maxAddresses {
 			return nil
@@ -227,8 +227,8 @@ var ErrSilent = errors.New("export: the name server is not responding")
 func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 	addr = canonical(addr)
 	for {
-		ended := t.names.ended()
-		hosts, name, entitled := t.needs(addr)
+		ended := t.names.nextLookupDone()
+		hosts, name, entitled := t.nameDependencies(addr)
 		asked, open := t.names.unsettled(addr, hosts, name)
 		if !open {
 			return nil
@@ -259,19 +259,19 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 // unanswered for at least giveUpAfter.
 func (t *Table) Unresolvable(addr netip.Addr) bool {
 	addr = canonical(addr)
-	hosts, name, _ := t.needs(addr)
+	hosts, name, _ := t.nameDependencies(addr)
 	s := t.names
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	pending := func(known bool, asked time.Time) bool {
 		return !known && (asked.IsZero() || time.Since(asked) < giveUpAfter)
 	}
-	if l := s.clients[addr]; name && l != nil && pending(l.known, l.asked) {
+	if l := s.clients[addr]; name && l != nil && pending(l.known, l.firstQuery) {
 		return false
 	}
 	return !slices.ContainsFunc(hosts, func(h string) bool {
 		l := s.hosts[h]
-		return l != nil && pending(l.known, l.asked)
+		return l != nil && pending(l.known, l.firstQuery)
 	})
 }
 
@@ -279,9 +279,9 @@ func (t *Table) Unresolvable(addr netip.Addr) bool {
 // client lists.
 func (t *Table) Silent() (since time.Time, ok bool) { return t.names.silent() }
 
-// Unknown returns the sorted host names in client lists that have no address or cannot be resolved.
-// Names whose lookups merely time out are not included.
-func (t *Table) Unknown() []string {
+// UnknownHosts returns the sorted host names in client lists that have no address or cannot be
+// resolved. Names whose lookups merely time out are not included.
+func (t *Table) UnknownHosts() []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	t.names.mu.Lock()
@@ -308,10 +308,11 @@ func (s *names) recordTimeout(err error) {
 	}
 }
 
-// needs returns the host names on which the rules for addr depend, and whether the rules depend on
-// the reverse lookup of addr. A name is irrelevant if an entry that already matches is at least as
-// specific or has the same options. entitled reports whether an export already admits addr.
-func (t *Table) needs(addr netip.Addr) (hosts []string, name, entitled bool) {
+// nameDependencies returns the host names on which the rules for addr depend, and whether the rules
+// depend on the reverse lookup of addr. A name is irrelevant if an entry that already matches is at
+// least as specific or has the same options. entitled reports whether an export already admits
+// addr.
+func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitled bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	c := t.names.client(addr)
@@ -366,23 +367,23 @@ func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked tim
 	}
 	for _, h := range hosts {
 		if l := s.hosts[h]; l != nil {
-			note(l.settled, l.asked)
+			note(l.settled, l.firstQuery)
 		}
 	}
 	if !name {
 		return asked, open
 	}
 	if l := s.clientLookup(addr); l != nil {
-		note(l.settled, l.asked)
+		note(l.settled, l.firstQuery)
 	}
 	return asked, open
 }
 
-// Answered returns a channel that is closed when the next lookup finishes.
-func (t *Table) Answered() <-chan struct{} { return t.names.ended() }
+// NextLookupDone returns a channel that is closed when the next lookup finishes.
+func (t *Table) NextLookupDone() <-chan struct{} { return t.names.nextLookupDone() }
 
-// ended returns a channel that is closed when the next lookup finishes.
-func (s *names) ended() <-chan struct{} {
+// nextLookupDone returns a channel that is closed when the next lookup finishes.
+func (s *names) nextLookupDone() <-chan struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.next
@@ -439,7 +440,7 @@ func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duratio
 // begin decides whether a lookup starts now. A lookup that finds no free slot is reconsidered when
 // a slot is freed, because finish calls poke.
 func begin[T comparable](s *names, l *lookup[T], now time.Time, next *time.Duration) bool {
-	if l.asking {
+	if l.inProgress {
 		return false
 	}
 	if wait := l.due.Sub(now); wait > 0 {
@@ -449,9 +450,9 @@ func begin[T comparable](s *names, l *lookup[T], now time.Time, next *time.Durat
 	if s.inFlight >= maxLookups {
 		return false
 	}
-	l.asking = true
-	if l.asked.IsZero() {
-		l.asked = now
+	l.inProgress = true
+	if l.firstQuery.IsZero() {
+		l.firstQuery = now
 	}
 	s.inFlight++
 	return true
@@ -468,7 +469,7 @@ func finish[T comparable](s *names, l *lookup[T], refresh time.Duration, ask fun
 	s.mu.Lock()
 	s.inFlight--
 	s.recordResultLocked(err)
-	l.asking = false
+	l.inProgress = false
 	changed := false
 	if err == nil {
 		l.due = time.Now().Add(refresh)

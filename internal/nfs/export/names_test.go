@@ -203,22 +203,22 @@ func (t *Table) allows(addr string) bool { return len(t.Rules(netip.MustParseAdd
 func TestUnknown(t *testing.T) {
 	r := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1"}}}
 	running(t, r, []Export{parse(t, "/data", "client.example.com(rw)", "cleint.example.com(rw)", "*.ci.example.com(ro)")}, func(t *testing.T, table *Table) {
-		if got := table.Unknown(); len(got) > 0 {
+		if got := table.UnknownHosts(); len(got) > 0 {
 			t.Errorf("before anything was asked: %q", got)
 		}
 		time.Sleep(2 * time.Second)
-		if got := table.Unknown(); len(got) != 1 || got[0] != "cleint.example.com" {
+		if got := table.UnknownHosts(); len(got) != 1 || got[0] != "cleint.example.com" {
 			t.Errorf("%q", got)
 		}
 		r.set(func() { r.err = errors.New("the network is unreachable") })
 		time.Sleep(refreshHosts + 2*time.Second)
-		if got := table.Unknown(); len(got) != 1 {
+		if got := table.UnknownHosts(); len(got) != 1 {
 			t.Errorf("while the resolver is unreachable: %q", got)
 		}
 		r.set(func() { r.err = nil })
 		r.set(func() { r.hosts["cleint.example.com"] = []string{"10.0.0.2"} })
 		time.Sleep(refreshHosts + 2*time.Second)
-		if got := table.Unknown(); len(got) > 0 {
+		if got := table.UnknownHosts(); len(got) > 0 {
 			t.Errorf("%q, which was entered", got)
 		}
 	})
@@ -373,7 +373,7 @@ func TestKnownNamesSurviveSet(t *testing.T) {
 
 func TestAddressesAreBounded(t *testing.T) {
 	s := newNames(nil, func() {})
-	s.want([]Export{parse(t, "/data", "*.example.com(rw)")})
+	s.setNames([]Export{parse(t, "/data", "*.example.com(rw)")})
 	addr := netip.MustParseAddr("fd00::")
 	for range maxAddresses + 10 {
 		s.client(addr)

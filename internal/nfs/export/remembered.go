@@ -16,10 +16,10 @@ import (
 // saveEvery is the minimum interval between writes of the file.
 const saveEvery = 5 * time.Second
 
-// remembered is the file format for the name server's last answers. They are saved because, after a
-// power failure, the name server may start later than this node, or may even need this volume in
+// savedAnswers is the file format for the name server's last answers. They are saved because, after
+// a power failure, the name server may start later than this node, or may even need this volume in
 // order to start.
-type remembered struct {
+type savedAnswers struct {
 	// Hosts holds the addresses of the names in client lists. An empty list means that the name
 	// does not exist.
 	Hosts map[string][]netip.Addr `json:"hosts"`
@@ -37,7 +37,7 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	var r remembered
+	var r savedAnswers
 	if err == nil {
 		err = json.Unmarshal(b, &r)
 	}
@@ -64,19 +64,19 @@ func (t *Table) save(wait bool) time.Duration {
 		s.mu.Unlock()
 		return 0
 	}
-	if left := saveEvery - time.Since(s.saved); wait && left > 0 {
+	if left := saveEvery - time.Since(s.lastSave); wait && left > 0 {
 		s.mu.Unlock()
 		return left
 	}
-	s.saving, s.unsaved, s.saved = true, false, time.Now()
-	r := remembered{Hosts: make(map[string][]netip.Addr), Clients: make(map[netip.Addr][]string)}
+	s.saving, s.unsaved, s.lastSave = true, false, time.Now()
+	r := savedAnswers{Hosts: make(map[string][]netip.Addr), Clients: make(map[netip.Addr][]string)}
 	for name, l := range s.hosts {
 		if l.known {
 			r.Hosts[name] = l.answer
 		}
 	}
 	for addr, l := range s.clients {
-		if slices.ContainsFunc(l.answer, s.matched) {
+		if slices.ContainsFunc(l.answer, s.matchesPattern) {
 			r.Clients[addr] = l.answer
 		}
 	}
@@ -98,7 +98,7 @@ func (t *Table) save(wait bool) time.Duration {
 	return 0
 }
 
-// matched reports whether a pattern in a client list matches a name. s.mu must be held.
-func (s *names) matched(name string) bool {
+// matchesPattern reports whether a pattern in a client list matches a name. s.mu must be held.
+func (s *names) matchesPattern(name string) bool {
 	return slices.ContainsFunc(s.patterns, func(p string) bool { return matchPattern(p, name) })
 }

@@ -26,20 +26,20 @@ type Table struct {
 	answers map[netip.Addr]answer
 }
 
-// answer holds a client's rules for ports below firstOpenPort (reserved) and for any port (open).
-// The unresolved rules may apply instead, depending on names that have not been resolved.
+// answer holds a client's rules for ports below firstUnprivilegedPort (reserved) and for any port
+// (open). The unresolved rules may apply instead, depending on names that have not been resolved.
 type answer struct {
 	reserved, open                     []volume.Rule
 	reservedUnresolved, openUnresolved []volume.UnresolvedRule
 }
 
-// firstOpenPort is the first unprivileged port, IPPORT_RESERVED.
-const firstOpenPort = 1024
+// firstUnprivilegedPort is the first unprivileged port, IPPORT_RESERVED.
+const firstUnprivilegedPort = 1024
 
 // NewTable returns a table without exports. r resolves host names; net.DefaultResolver is suitable.
 func NewTable(r Resolver) *Table {
 	t := &Table{answers: make(map[netip.Addr]answer)}
-	t.names = newNames(r, t.forget)
+	t.names = newNames(r, t.clearCache)
 	return t
 }
 
@@ -53,7 +53,7 @@ func (t *Table) Set(exports []Export) error {
 	for i, e := range exports {
 		ids[i] = volume.ExportID(e.Path)
 	}
-	t.names.want(exports)
+	t.names.setNames(exports)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.exports, t.ids = slices.Clone(exports), ids
@@ -91,7 +91,7 @@ func (t *Table) Rules(addr netip.Addr) []volume.Rule { return t.answer(addr).res
 // admit requests from unprivileged ports.
 func (t *Table) RulesFrom(client netip.AddrPort) []volume.Rule {
 	a := t.answer(client.Addr())
-	if isOpen(client) {
+	if isUnprivileged(client) {
 		return a.open
 	}
 	return a.reserved
@@ -103,16 +103,16 @@ func (t *Table) RulesFrom(client netip.AddrPort) []volume.Rule {
 // the result.
 func (t *Table) UnresolvedRules(client netip.AddrPort) []volume.UnresolvedRule {
 	a := t.answer(client.Addr())
-	if isOpen(client) {
+	if isUnprivileged(client) {
 		return a.openUnresolved
 	}
 	return a.reservedUnresolved
 }
 
-// isOpen reports whether the client's port is unprivileged.
-func isOpen(client netip.AddrPort) bool {
+// isUnprivileged reports whether the client's port is unprivileged.
+func isUnprivileged(client netip.AddrPort) bool {
 	port := client.Port()
-	return port == 0 || port >= firstOpenPort
+	return port == 0 || port >= firstUnprivilegedPort
 }
 
 func (t *Table) answer(addr netip.Addr) answer {
@@ -166,8 +166,8 @@ func (t *Table) compute(addr netip.Addr) answer {
 	return a
 }
 
-// forget clears the cache. It is called when the answer for a name changes.
-func (t *Table) forget() {
+// clearCache clears the cache. It is called when the answer for a name changes.
+func (t *Table) clearCache() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.answers = make(map[netip.Addr]answer)

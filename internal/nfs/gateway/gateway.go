@@ -102,8 +102,8 @@ type Config struct {
 	// Full reports whether requests that need more space must be refused, because a replica's free
 	// space is below its reserve.
 	Full func() bool
-	// Refused, if set, is called for each client that is refused a mount or all access.
-	Refused func(Refusal)
+	// OnRefusal, if set, is called for each client that is refused a mount or all access.
+	OnRefusal func(Refusal)
 }
 
 // Refusal describes why a client cannot mount.
@@ -165,7 +165,7 @@ type Gateway struct {
 
 	counter atomic.Uint64
 	mu      sync.Mutex
-	waiting map[uint64]waiter // by proposal number
+	waiters map[uint64]waiter // by proposal number
 
 	queued []queuer // connections with unflushed replies; owned by Applied
 }
@@ -174,7 +174,7 @@ type Gateway struct {
 type leadership struct {
 	term    uint64
 	leader  *nfs4.Leader
-	replies nfs3.Ages // owned by Tick
+	replies nfs3.ReplyAges // owned by Tick
 }
 
 type waiter struct {
@@ -184,7 +184,7 @@ type waiter struct {
 
 // New returns a gateway in the follower state.
 func New(cfg Config) *Gateway {
-	g := &Gateway{cfg: cfg, waiting: make(map[uint64]waiter)}
+	g := &Gateway{cfg: cfg, waiters: make(map[uint64]waiter)}
 	// Entries proposed before this node restarted may still be applied, so their numbers must not
 	// match new waiters.
 	g.counter.Store(cfg.Clock.Random() & (1<<counterBits - 1) >> 1)
@@ -219,7 +219,7 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 	*req = Request{}
 	err = rpc.ParseCall(record, &req.Call)
 	if what := unsupported(&req.Call); what != "" {
-		g.refused(Refusal{Client: conn.RemoteAddr(), Unsupported: what})
+		g.reportRefusal(Refusal{Client: conn.RemoteAddr(), Unsupported: what})
 	}
 	if err != nil {
 		var rej *rpc.RejectError
@@ -242,7 +242,7 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 		return postpone(req)
 	}
 	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
-		g.refused(Refusal{Client: req.Client})
+		g.reportRefusal(Refusal{Client: req.Client})
 		var e xdr.Encoder
 		rpc.AppendRejected(&e, &rpc.RejectError{XID: req.Call.XID, AuthStat: rpc.AuthTooWeak})
 		return e.Bytes(), nil
@@ -279,7 +279,7 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 // groups.
 func (g *Gateway) ResolveIDs(req *Request) {
 	req.PendingLookup = nil
-	if g.cfg.LookupID != nil && req.compound.NamesOwners() {
+	if g.cfg.LookupID != nil && req.compound.HasOwnerNames() {
 		req.compound.MapOwnerNames(func(name string, group bool) (uint32, bool) {
 			id, known, resolved := g.cfg.LookupID(req.Client.Addr(), name, group)
 			if resolved != nil {
@@ -324,9 +324,9 @@ func union(known, named []uint32) []uint32 {
 // all their other calls are refused before they are decoded, logged or cached.
 func allowedWithoutExport(c *rpc.Call) bool { return c.Proc == 0 || c.Prog == rpc.ProgMount }
 
-func (g *Gateway) refused(r Refusal) {
-	if g.cfg.Refused != nil {
-		g.cfg.Refused(r)
+func (g *Gateway) reportRefusal(r Refusal) {
+	if g.cfg.OnRefusal != nil {
+		g.cfg.OnRefusal(r)
 	}
 }
 
@@ -403,7 +403,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	}
 	if req.Call.Prog == rpc.ProgMount {
 		if path, refused := mount.Refused(&req.Request, reply.Bytes()[start:]); refused {
-			g.refused(Refusal{Client: req.Client, Path: path})
+			g.reportRefusal(Refusal{Client: req.Client, Path: path})
 		}
 	}
 	return nil
@@ -433,7 +433,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	}
 	entry := frame(&e, buf)
 	g.mu.Lock()
-	g.waiting[e.Proposal] = waiter{conn, done}
+	g.waiters[e.Proposal] = waiter{conn, done}
 	g.mu.Unlock()
 	if err := g.cfg.Raft.Propose(entry); err != nil {
 		if _, ours := g.take(e.Proposal); !ours {
@@ -499,7 +499,7 @@ func (g *Gateway) FinishInquiry(q *nfs4.Inquiry, then func()) {
 		Payload: volume.CommandPayload(prog, vers, payload),
 	}
 	g.mu.Lock()
-	g.waiting[e.Proposal] = waiter{done: func([]byte) { then() }}
+	g.waiters[e.Proposal] = waiter{done: func([]byte) { then() }}
 	g.mu.Unlock()
 	if g.cfg.Raft.Propose(e.Encode()) != nil {
 		if w, ours := g.take(e.Proposal); ours {
@@ -551,9 +551,9 @@ func (g *Gateway) RecallDelegations(ctx context.Context) error {
 func (g *Gateway) take(proposal uint64) (waiter, bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	w, ok := g.waiting[proposal]
+	w, ok := g.waiters[proposal]
 	if ok {
-		delete(g.waiting, proposal)
+		delete(g.waiters, proposal)
 	}
 	return w, ok
 }
@@ -616,8 +616,8 @@ func (g *Gateway) Lead(term uint64, leader *nfs4.Leader) {
 func (g *Gateway) Follow() {
 	g.current.Store(nil)
 	g.mu.Lock()
-	dropped := g.waiting
-	g.waiting = make(map[uint64]waiter)
+	dropped := g.waiters
+	g.waiters = make(map[uint64]waiter)
 	g.mu.Unlock()
 	for _, w := range dropped {
 		if w.done != nil {
@@ -665,5 +665,5 @@ func (g *Gateway) ConnClosed(conn Conn) {
 func (g *Gateway) Waiting() int {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return len(g.waiting)
+	return len(g.waiters)
 }

@@ -76,7 +76,7 @@ func TestClientWithoutExport(t *testing.T) {
 	another[4*3+3]++ // the program's number
 	h.rules = nil
 	var told []Refusal
-	h.g.cfg.Refused = func(r Refusal) { told = append(told, r) }
+	h.g.cfg.OnRefusal = func(r Refusal) { told = append(told, r) }
 	for _, tt := range []struct {
 		name    string
 		record  []byte
@@ -117,7 +117,7 @@ func TestUnsupportedIsReported(t *testing.T) {
 		{rpc.ProgNFS, 3, 1, 3, 0, UnsupportedFlavor},
 	} {
 		var got Unsupported
-		h.g.cfg.Refused = func(r Refusal) { got = r.Unsupported }
+		h.g.cfg.OnRefusal = func(r Refusal) { got = r.Unsupported }
 		var e xdr.Encoder
 		for _, word := range []uint32{1, 0, 2, tt.prog, tt.vers, tt.proc, tt.flavor, 0, 0, 0, 0, tt.minor, 0} {
 			e.Uint32(word)

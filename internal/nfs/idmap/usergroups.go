@@ -53,7 +53,7 @@ type Table struct {
 	mu        sync.Mutex // guards the fields below
 	fairQueue fairQueue
 	users     map[query]*user
-	failed    error // error of the last lookup
+	lastErr   error // error of the last lookup
 	failedAt  time.Time
 }
 
@@ -67,10 +67,10 @@ type query struct {
 // because the name service may report a user as unknown merely because it has lost contact with its
 // directory server.
 type user struct {
-	groups  []uint32 // nil if unknown
-	due     time.Time
-	asking  bool
-	settled chan struct{} // closed when the first lookup finishes, even if it fails
+	groups     []uint32 // nil if unknown
+	due        time.Time
+	inProgress bool
+	settled    chan struct{} // closed when the first lookup finishes, even if it fails
 }
 
 // New returns a table that performs no lookups until Run is called.
@@ -130,8 +130,8 @@ func (t *Table) answer(client netip.Addr, q query) (numbers []uint32, settled <-
 		u = &user{settled: make(chan struct{})}
 		t.users[q] = u
 	}
-	if !u.asking && !time.Now().Before(u.due) {
-		if u.asking = t.fairQueue.add(client, q); !u.asking { // the queue is full, so skip this lookup
+	if !u.inProgress && !time.Now().Before(u.due) {
+		if u.inProgress = t.fairQueue.add(client, q); !u.inProgress { // the queue is full, so skip this lookup
 			if u.groups == nil {
 				delete(t.users, q)
 			}
@@ -169,7 +169,7 @@ func (t *Table) evict() {
 		func(*user) bool { return true },
 	} {
 		for q, u := range t.users {
-			if !u.asking && goes(u) {
+			if !u.inProgress && goes(u) {
 				delete(t.users, q)
 			}
 		}
@@ -187,7 +187,7 @@ func (t *Table) resolve(ctx context.Context, q query) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	u := t.users[q]
-	u.asking, u.due = false, time.Now().Add(refresh)
+	u.inProgress, u.due = false, time.Now().Add(refresh)
 	if groups != nil {
 		u.groups = groups
 	} else {
@@ -206,12 +206,12 @@ func (t *Table) resolve(ctx context.Context, q query) {
 // recordResult logs when lookups start to fail and when they recover.
 func (t *Table) recordResult(err error) {
 	switch {
-	case err != nil && t.failed == nil:
+	case err != nil && t.lastErr == nil:
 		t.log.Warn("cannot look up users and Unix groups on this node: users in more than 16 Unix groups get only the Unix groups that the client sends, and owner names are refused", "err", err)
-	case err == nil && t.failed != nil:
+	case err == nil && t.lastErr != nil:
 		t.log.Info("user and Unix group lookups are working again")
 	}
-	t.failed, t.failedAt = err, time.Now()
+	t.lastErr, t.failedAt = err, time.Now()
 }
 
 // Failure returns the error of the last lookup. It returns nil if that lookup succeeded, or if the
@@ -222,7 +222,7 @@ func (t *Table) Failure() error {
 	if time.Since(t.failedAt) > 2*retry {
 		return nil
 	}
-	return t.failed
+	return t.lastErr
 }
 
 // lookup queries the name service. A nil result without an error means that the user does not

@@ -109,12 +109,12 @@ func (t *Budget) detachHost(c *Client) {
 func (t *Budget) HasSpace(c *Client, n int) bool { return t.hasSpace(c.host, n) }
 
 func (t *Budget) hasSpace(h *host, n int) bool {
-	l := t.exceeded(h, n)
+	l := t.exceededLimit(h, n)
 	return l == "" || t.RecordLimit(l)
 }
 
-// exceeded returns the limit that n more bytes for an address would exceed, or "".
-func (t *Budget) exceeded(h *host, n int) Limit {
+// exceededLimit returns the limit that n more bytes for an address would exceed, or "".
+func (t *Budget) exceededLimit(h *host, n int) Limit {
 	switch {
 	case t.bytes+n > t.limit:
 		return LimitBytes

@@ -26,10 +26,10 @@ func (c *Client) Owner() string { return c.owner }
 func (c *Client) Addr() string { return c.addr }
 
 // Lapsed reports whether the client is a courtesy client.
-func (c *Client) Lapsed() bool { return c.lapsed != 0 }
+func (c *Client) Lapsed() bool { return c.lapsedAt != 0 }
 
 // HoldsFiles reports whether the client has opens or delegations.
-func (c *Client) HoldsFiles() bool { return len(c.opens) > 0 || c.delegated() > 0 }
+func (c *Client) HoldsFiles() bool { return len(c.opens) > 0 || c.delegationCount() > 0 }
 
 // IsLinux reports whether a client identifies itself as the Linux kernel client.
 func (t *Table) IsLinux(id ClientID) bool {
@@ -50,7 +50,7 @@ func (t *Table) LimitForNewClient(addr string, ownerBytes int) (l Limit, helps f
 	if h.clients >= t.limits.Clients/hostShare {
 		return LimitClients, func(c *Client) bool { return c.host == h }
 	}
-	if l = t.Budget.exceeded(h, clientBytes+ownerBytes); len(t.index.clients) >= t.limits.Clients {
+	if l = t.Budget.exceededLimit(h, clientBytes+ownerBytes); len(t.index.clients) >= t.limits.Clients {
 		l = LimitClients
 	}
 	return l, func(*Client) bool { return true }
@@ -102,8 +102,8 @@ func (t *Table) SetReady(kv KV, c *Client) bool {
 }
 
 // drop removes a lease-based client and all of its state.
-func (t *Table) drop(kv KV, c *Client) Dropped {
-	if c.lapsed != 0 && c.mayHoldLocks() {
+func (t *Table) drop(kv KV, c *Client) DropResult {
+	if c.lapsedAt != 0 && c.mayHoldLocks() {
 		t.index.recordRevocation(c, 0, RevokedAll)
 	}
 	if c.protocol != nil {
@@ -141,7 +141,7 @@ func (t *Table) drop(kv KV, c *Client) Dropped {
 
 // ExpireClient drops a client of any protocol with all its state. It reports false
 // if there is no such client.
-func (t *Table) ExpireClient(kv KV, id ClientID) (Dropped, bool) {
+func (t *Table) ExpireClient(kv KV, id ClientID) (DropResult, bool) {
 	if c := t.index.clients[id]; c != nil {
 		return t.drop(kv, c), true
 	}
@@ -150,7 +150,7 @@ func (t *Table) ExpireClient(kv KV, id ClientID) (Dropped, bool) {
 			return t.V3.dropV3(kv, c, allOwners), true
 		}
 	}
-	return Dropped{}, false
+	return DropResult{}, false
 }
 
 func allOwners(*lockOwner) bool { return true }

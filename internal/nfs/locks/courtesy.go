@@ -20,7 +20,7 @@ import (
 // Lapse makes a client whose lease has expired a courtesy client. now is the entry's Unix time in
 // nanoseconds.
 func (t *Table) Lapse(kv KV, id ClientID, now int64) {
-	if c := t.index.clients[id]; c != nil && c.lapsed == 0 {
+	if c := t.index.clients[id]; c != nil && c.lapsedAt == 0 {
 		t.setLapsed(c, max(now, 1))
 		t.mirror.putClient(kv, c)
 	}
@@ -40,7 +40,7 @@ func (t *Table) Reinstate(kv KV, id ClientID) bool {
 }
 
 func (t *Table) setLapsed(c *Client, since int64) {
-	c.lapsed = since
+	c.lapsedAt = since
 	if since == 0 {
 		delete(t.courtesy, c.id)
 	} else {
@@ -51,8 +51,9 @@ func (t *Table) setLapsed(c *Client, since int64) {
 // AnyCourtesy reports whether there are courtesy clients.
 func (t *Table) AnyCourtesy() bool { return len(t.courtesy) > 0 }
 
-// Courtesy returns the IDs of the courtesy clients, in the order in which their leases expired.
-func (t *Table) Courtesy() []ClientID {
+// CourtesyClientIDs returns the IDs of the courtesy clients, in the order in which their leases
+// expired.
+func (t *Table) CourtesyClientIDs() []ClientID {
 	var out []ClientID
 	for _, c := range t.courtesyClients() {
 		out = append(out, c.id)
@@ -66,7 +67,7 @@ func (t *Table) courtesyClients() []*Client {
 	for _, c := range t.courtesy {
 		out = append(out, c)
 	}
-	slices.SortFunc(out, func(a, b *Client) int { return cmp.Or(cmp.Compare(a.lapsed, b.lapsed), cmp.Compare(a.id, b.id)) })
+	slices.SortFunc(out, func(a, b *Client) int { return cmp.Or(cmp.Compare(a.lapsedAt, b.lapsedAt), cmp.Compare(a.id, b.id)) })
 	return out
 }
 
@@ -113,13 +114,13 @@ func (t *Table) OnlyCourtesyConflicts(a *OpenArgs) bool {
 	for _, o := range opens {
 		rest.count(o.access, o.deny, -1)
 	}
-	return !rest.denies(a.Access) && !rest.accessed(a.Deny)
+	return !rest.denies(a.Access) && !rest.hasAccess(a.Deny)
 }
 
 // RevokeOpens revokes the opens of courtesy clients that conflict with a request, along with their
 // locks, unless the request would still be denied. It reports whether the request should be
 // retried.
-func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
+func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d DropResult, revoked bool) {
 	if !t.OnlyCourtesyConflicts(a) {
 		return d, false
 	}
@@ -144,9 +145,9 @@ func (t *Table) RevokeOpens(kv KV, a *OpenArgs) (d Dropped, revoked bool) {
 // anyway.
 func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangelock.Lock[*lockOwner], bool) {
 	first, ok := f.locks.Conflict(orNoOwner(owner), r, write)
-	if ok && first.Owner.client.lapsed != 0 {
+	if ok && first.Owner.client.lapsedAt != 0 {
 		for l := range f.locks.Conflicts(orNoOwner(owner), r, write) {
-			if l.Owner.client.lapsed == 0 {
+			if l.Owner.client.lapsedAt == 0 {
 				return l, true
 			}
 		}
@@ -156,7 +157,7 @@ func (f *file) conflict(owner *lockOwner, r rangelock.Range, write bool) (rangel
 
 // RevokeLock revokes the lock stateid that caused a denial if it belongs to a courtesy client. It
 // reports whether the request should be retried.
-func (t *Table) RevokeLock(kv KV, ino volume.Ino, by *Denied) (d Dropped, revoked bool) {
+func (t *Table) RevokeLock(kv KV, ino volume.Ino, by *LockConflict) (d DropResult, revoked bool) {
 	c, f := t.courtesy[by.Client], t.index.files[ino]
 	if c == nil || f == nil || by.offered {
 		return d, false
@@ -186,13 +187,13 @@ func (t *Delegations) expire(kv KV, c *Client, id uint64) {
 
 // mayHoldLocks reports whether a client holds locks, or holds delegations under which it may have
 // locked files locally.
-func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegated() > 0 }
+func (c *Client) mayHoldLocks() bool { return c.ranges > 0 || c.delegationCount() > 0 }
 
 // EvictCourtesyClient drops a courtesy client to free capacity after a request from addr has hit a
 // limit. It does nothing if that would not help, as with per-client limits. It prefers clients
 // without locks, and then the client whose lease expired first. It reports whether the request
 // should be retried.
-func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (d Dropped, dropped bool) {
+func (t *Table) EvictCourtesyClient(kv KV, addr netip.Addr) (d DropResult, dropped bool) {
 	var victim *Client
 	for _, c := range t.courtesyClients() {
 		if t.countsTowardLimit(c, addr.String()) && (victim == nil || victim.mayHoldLocks() && !c.mayHoldLocks()) {
@@ -243,13 +244,13 @@ const (
 type Revocation struct {
 	// Owner and Addr identify the client.
 	Owner, Addr string
-	What        Revoked
+	Kind        Revoked
 	// Ino is the file; 0 with RevokedAll.
 	Ino volume.Ino
 }
 
 func (t *index) recordRevocation(c *Client, ino volume.Ino, what Revoked) {
-	t.revocations = append(t.revocations, Revocation{Owner: c.owner, Addr: c.addr, What: what, Ino: ino})
+	t.revocations = append(t.revocations, Revocation{Owner: c.owner, Addr: c.addr, Kind: what, Ino: ino})
 }
 
 // TakeRevocations returns the revocations since it was last called.

@@ -72,7 +72,7 @@ func (s *search) waits(o *lockOwner) bool {
 	if o == s.from {
 		return true
 	}
-	if s.seen[o] || o.client.lapsed != 0 { // a courtesy client's locks can be revoked
+	if s.seen[o] || o.client.lapsedAt != 0 { // a courtesy client's locks can be revoked
 		return false
 	}
 	s.seen[o] = true
@@ -82,7 +82,7 @@ func (s *search) waits(o *lockOwner) bool {
 		}
 	}
 	for _, w := range s.t.waits[waiterName{o.client.id, o.owner}] {
-		if w.asked > s.since && s.blocked(s.t.index.files[w.Ino], o, w.wants, w.Type.write()) {
+		if w.lastRequest > s.since && s.blocked(s.t.index.files[w.Ino], o, w.byteRange, w.Type.write()) {
 			s.path = append(s.path, w)
 			return true
 		}

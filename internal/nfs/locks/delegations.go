@@ -74,8 +74,9 @@ type delegation struct {
 	// client knows it.
 	write  bool
 	change uint64
-	// refused is the time at which a write by the client was first refused, or 0 if none has been.
-	refused int64
+	// refusedAt is the time at which a write by the client was first refused, or 0 if none has
+	// been.
+	refusedAt int64
 }
 
 func (d *delegation) stateID() StateID { return stateID(d.client, d.id, 1) }
@@ -121,13 +122,13 @@ func (t *Delegations) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation
 func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
 	n := delegationBytes + len(d.handle)
 	switch {
-	case c.late || c.revoked+c.expired > 0 || len(d.handle) > maxHandleBytes:
+	case c.late || c.revokedCount+c.expiredCount > 0 || len(d.handle) > maxHandleBytes:
 		return false
 	case d.write && !t.isSoleOpener(c, f) || !d.write && f.access[1] > 0:
 		return false
-	case f.deny != [2]int{} || f.held > 0 || f.locks.Len() > 0:
+	case f.deny != [2]int{} || f.v3Refs > 0 || f.locks.Len() > 0:
 		return false
-	case f.delegations[c] != nil || f.recalled > 0 || f.writer != nil:
+	case f.delegations[c] != nil || f.recallCount > 0 || f.writer != nil:
 		return false
 	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations:
 		return false
@@ -139,7 +140,7 @@ func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
 // client (by), and reports whether the request must wait for them. It is called for a request that
 // changes the file or opens it for writing. Delegations that are overdue or belong to courtesy
 // clients are revoked.
-func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d Dropped) {
+func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now int64) (out bool, d DropResult) {
 	f := t.index.files[ino]
 	if f == nil || len(f.delegations) == 0 {
 		return false, d
@@ -148,7 +149,7 @@ func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now i
 		switch {
 		case del.client.id == by:
 			continue
-		case del.client.lapsed != 0:
+		case del.client.lapsedAt != 0:
 			if del.phase == recalled {
 				t.penalizeHost(kv, del.client.host, now)
 			}
@@ -169,9 +170,9 @@ func (t *Delegations) BreakDelegations(kv KV, by ClientID, ino volume.Ino, now i
 }
 
 // ReturnDelegation is DELEGRETURN (RFC 8881 section 18.6).
-func (t *Delegations) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateID) (Dropped, Status) {
+func (t *Delegations) ReturnDelegation(kv KV, id ClientID, ino volume.Ino, sid StateID) (DropResult, Status) {
 	if st := t.CheckDelegation(id, ino, sid); st != OK {
-		return Dropped{}, st
+		return DropResult{}, st
 	}
 	d, _ := t.findDelegation(id, sid)
 	return t.dropDelegation(kv, d), OK
@@ -197,7 +198,7 @@ func (t *Delegations) Recall(kv KV, id uint64) {
 // MarkOverdue lets the next conflicting request revoke a delegation whose recall was not answered
 // in time. It does nothing if the delegation has since been returned.
 func (t *Delegations) MarkOverdue(kv KV, id uint64) {
-	if d := t.byID[id]; d != nil && d.phase == recalled && d.client.lapsed == 0 {
+	if d := t.byID[id]; d != nil && d.phase == recalled && d.client.lapsedAt == 0 {
 		d.overdue = true
 		t.mirror.putDelegation(kv, d)
 	}
@@ -281,7 +282,7 @@ func (t *Delegations) Recalls() []Recall {
 	for _, d := range slices.SortedFunc(maps.Values(t.recalls), compareDelegations) {
 		out = append(out, Recall{
 			ID: d.id, Client: d.client.id, StateID: d.stateID(), Handle: d.handle,
-			Revoked: d.phase.lost(), Courtesy: d.client.lapsed != 0, Overdue: d.overdue,
+			Revoked: d.phase.lost(), Courtesy: d.client.lapsedAt != 0, Overdue: d.overdue,
 		})
 	}
 	return out
@@ -290,13 +291,13 @@ func (t *Delegations) Recalls() []Recall {
 // StatusFlags returns the SEQUENCE status flags that report a client's lost state.
 func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
 	c := t.index.clients[id]
-	if c != nil && c.revoked > 0 {
+	if c != nil && c.revokedCount > 0 {
 		flags |= StatusRevoked
 	}
 	// Linux reacts to this flag by marking all its locks on the server as lost, without testing
 	// them (nfs4_clear_open_state). Without the flag, it learns of a revoked stateid from
 	// NFS4ERR_EXPIRED at the next use, and abandons only that stateid.
-	if c != nil && c.expired > 0 && !c.isLinux() {
+	if c != nil && c.expiredCount > 0 && !c.isLinux() {
 		flags |= StatusExpired
 	}
 	return flags
@@ -308,7 +309,7 @@ func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 // HoldsDelegations reports whether the given client has a delegation.
 func (t *Delegations) HoldsDelegations(id ClientID) bool {
 	c := t.index.clients[id]
-	return c != nil && c.delegated() > 0
+	return c != nil && c.delegationCount() > 0
 }
 
 // DelegatedToOthers reports whether any client except the requesting client (by) has a delegation
@@ -322,7 +323,7 @@ func (t *Delegations) DelegatedToOthers(by ClientID, ino volume.Ino) (others, al
 	}
 	all = true
 	for c, d := range f.delegations {
-		if c.id != by && c.lapsed == 0 && !d.overdue {
+		if c.id != by && c.lapsedAt == 0 && !d.overdue {
 			others = true
 			all = all && d.phase == recalled
 		}
@@ -394,17 +395,17 @@ func (t *Delegations) addDelegation(d *delegation) {
 // setPhase changes a delegation's phase and updates the counts.
 func (t *Delegations) setPhase(d *delegation, to phase) {
 	if d.phase == recalled && d.file != nil {
-		d.file.recalled--
+		d.file.recallCount--
 	}
 	switch d.phase = to; to {
 	case recalled:
-		d.file.recalled++
+		d.file.recallCount++
 		t.recalls[d.id], t.recalling = d, true
 	case revoked:
-		d.client.revoked++
+		d.client.revokedCount++
 		t.recalls[d.id] = d
 	case expired:
-		d.client.expired++
+		d.client.expiredCount++
 		t.recalls[d.id] = d
 	case held:
 	}
@@ -412,14 +413,14 @@ func (t *Delegations) setPhase(d *delegation, to phase) {
 
 // revoke detaches a delegation from its file. The record remains until the client learns of the
 // revocation.
-func (t *Delegations) revoke(kv KV, d *delegation) Dropped {
+func (t *Delegations) revoke(kv KV, d *delegation) DropResult {
 	f := d.file
 	t.index.recordRevocation(d.client, f.ino, RevokedDelegation)
 	t.setPhase(d, revoked)
 	t.unindexDelegation(f, d)
 	d.file, t.returned = nil, true
 	t.mirror.putDelegation(kv, d)
-	return Dropped{Closed: t.index.releaseFile(f)}
+	return DropResult{Closed: t.index.releaseFile(f)}
 }
 
 // unindexDelegation removes a delegation from its file's index.
@@ -431,12 +432,12 @@ func (t *Delegations) unindexDelegation(f *file, d *delegation) {
 	}
 }
 
-func (t *Delegations) dropDelegation(kv KV, d *delegation) (out Dropped) {
+func (t *Delegations) dropDelegation(kv KV, d *delegation) (out DropResult) {
 	switch d.phase {
 	case revoked:
-		d.client.revoked--
+		d.client.revokedCount--
 	case expired:
-		d.client.expired--
+		d.client.expiredCount--
 	}
 	if f := d.file; f != nil {
 		t.setPhase(d, held)
@@ -453,15 +454,15 @@ func (t *Delegations) dropDelegation(kv KV, d *delegation) (out Dropped) {
 }
 
 // dropDelegations removes all of a client's delegations.
-func (t *Delegations) dropDelegations(kv KV, c *Client) (out Dropped) {
+func (t *Delegations) dropDelegations(kv KV, c *Client) (out DropResult) {
 	for _, d := range slices.SortedFunc(maps.Values(c.delegations), compareDelegations) {
 		out.Add(t.dropDelegation(kv, d))
 	}
 	return out
 }
 
-// delegated returns the number of delegations that the client still holds.
-func (c *Client) delegated() int { return len(c.delegations) - c.revoked - c.expired }
+// delegationCount returns the number of delegations that the client still holds.
+func (c *Client) delegationCount() int { return len(c.delegations) - c.revokedCount - c.expiredCount }
 
 // TakeRecalling reports whether any recall has started since the last call.
 func (t *Delegations) TakeRecalling() bool {
@@ -536,7 +537,7 @@ func (t *mirror) putDelegation(kv KV, d *delegation) {
 	e.String(d.handle)
 	if d.write {
 		e.Uint64(d.change)
-		e.Int64(d.refused)
+		e.Int64(d.refusedAt)
 	}
 	kv.Put(t.numberKey(keyDelegation, d.id), e.Bytes())
 }
@@ -549,7 +550,7 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	ino := volume.Ino(d.Uint64())
 	del.handle = d.String(MaxStoredBytes)
 	if d.Err() == nil && d.Remaining() > 0 {
-		del.write, del.change, del.refused = true, d.Uint64(), d.Int64()
+		del.write, del.change, del.refusedAt = true, d.Uint64(), d.Int64()
 	}
 	if c == nil || d.Err() != nil || del.phase > expired {
 		return Corrupt(key, "client not found, or invalid value")

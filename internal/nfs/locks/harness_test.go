@@ -64,7 +64,7 @@ func dump(t testing.TB, ts *Table) string {
 	fmt.Fprintf(&b, "next %d\n", ts.mirror.next)
 	opens, locks := 0, 0
 	for _, c := range ts.index.sortedClients() {
-		fmt.Fprintf(&b, "client %x %q %q ready %v lapsed %d\n", c.id, c.owner, c.addr, c.ready, c.lapsed)
+		fmt.Fprintf(&b, "client %x %q %q ready %v lapsed %d\n", c.id, c.owner, c.addr, c.ready, c.lapsedAt)
 		opens += len(c.opens)
 		states := 0
 		for _, o := range c.lockOwners {
@@ -117,8 +117,8 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 			fmt.Fprintf(b, "client %x was late\n", c.id)
 		}
 		of += len(c.delegations)
-		if c.revoked+c.expired != revokedBy[c] {
-			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revoked+c.expired, revokedBy[c])
+		if c.revokedCount+c.expiredCount != revokedBy[c] {
+			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revokedCount+c.expiredCount, revokedBy[c])
 		}
 	}
 	writers := ts.Delegations.writers
@@ -136,8 +136,8 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 				recalls++
 			}
 		}
-		if recalls != f.recalled {
-			t.Errorf("file %d: %d recalls counted, %d under way", f.ino, f.recalled, recalls)
+		if recalls != f.recallCount {
+			t.Errorf("file %d: %d recalls counted, %d under way", f.ino, f.recallCount, recalls)
 		}
 	}
 	if writers != 0 {
@@ -217,8 +217,8 @@ func dumpV3(t testing.TB, ts *Table, b *strings.Builder) {
 				}
 			}
 		}
-		if total != f.held {
-			t.Errorf("file %d: %d things of NFSv3 counted, %d held", f.ino, f.held, total)
+		if total != f.v3Refs {
+			t.Errorf("file %d: %d things of NFSv3 counted, %d held", f.ino, f.v3Refs, total)
 		}
 	}
 	if waits != ts.Queue.v3Waits {
@@ -270,7 +270,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 				t.Errorf("file %d: a range belongs to lock owner %d, which is gone", f.ino, l.Owner.id)
 			}
 		}
-		if n := len(ts.opensOf(f)); n == 0 && f.held == 0 && len(f.delegations) == 0 || n != f.opens {
+		if n := len(ts.opensOf(f)); n == 0 && f.v3Refs == 0 && len(f.delegations) == 0 || n != f.opens {
 			t.Errorf("file %d has %d opens, %d counted", f.ino, n, f.opens)
 		}
 	}
@@ -331,8 +331,8 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 	if held != len(ts.Opens.lockStates) || len(ts.Opens.lockOf) != len(ts.Opens.lockStates) || used != len(ts.Opens.byID) {
 		t.Errorf("%d lock states counted by owner and file, %d by owner and open, %d held; %d opens counted by client and file, %d held", held, len(ts.Opens.lockOf), len(ts.Opens.lockStates), used, len(ts.Opens.byID))
 	}
-	if waiting != ts.Queue.waiting || total != ts.index.ranges {
-		t.Errorf("totals: %d waiters, %d ranges counted; %d, %d held", ts.Queue.waiting, ts.index.ranges, waiting, total)
+	if waiting != ts.Queue.v4Waits || total != ts.index.ranges {
+		t.Errorf("totals: %d waiters, %d ranges counted; %d, %d held", ts.Queue.v4Waits, ts.index.ranges, waiting, total)
 	}
 	if opens != len(ts.Opens.byID) {
 		t.Errorf("files hold %d opens, the index %d", opens, len(ts.Opens.byID))

@@ -38,12 +38,12 @@ type Observer interface {
 type Manager struct {
 	Table    *Table
 	observer Observer
-	granted  func() // see OnGrant
+	onGrant  func() // see OnGrant
 }
 
 // NewManager returns a manager with an empty table.
 func NewManager(limits Limits, observer Observer) *Manager {
-	return &Manager{Table: NewTable(limits), observer: observer, granted: func() {}}
+	return &Manager{Table: NewTable(limits), observer: observer, onGrant: func() {}}
 }
 
 // BreakDelegations starts recalling the delegations that conflict with a change,
@@ -94,8 +94,8 @@ func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) Status {
 	if (a.Write || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
 		return ErrGrace
 	}
-	return m.serveV3(tx, a.Addr, func(kv KV) (Dropped, Status) {
-		var all Dropped
+	return m.serveV3(tx, a.Addr, func(kv KV) (DropResult, Status) {
+		var all DropResult
 		for {
 			denied, d, st := m.Table.V3.LockV3(kv, a)
 			all.Add(d)
@@ -113,12 +113,12 @@ func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) Status {
 
 // UnlockV3 releases a lock.
 func (m *Manager) UnlockV3(tx *volume.Tx, l *V3Lock) Status {
-	return m.serveV3(tx, l.Addr, func(kv KV) (Dropped, Status) { return m.Table.V3.UnlockV3(kv, l) })
+	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, Status) { return m.Table.V3.UnlockV3(kv, l) })
 }
 
 // CancelV3 cancels the wait for a lock.
 func (m *Manager) CancelV3(tx *volume.Tx, l *V3Lock) Status {
-	return m.serveV3(tx, l.Addr, func(kv KV) (Dropped, Status) { return m.Table.V3.CancelV3(kv, l) })
+	return m.serveV3(tx, l.Addr, func(kv KV) (DropResult, Status) { return m.Table.V3.CancelV3(kv, l) })
 }
 
 // ShareV3 creates a share reservation.
@@ -126,7 +126,7 @@ func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
 	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0 || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
 		return ErrGrace
 	}
-	return m.serveV3(tx, a.Addr, func(kv KV) (all Dropped, st Status) {
+	return m.serveV3(tx, a.Addr, func(kv KV) (all DropResult, st Status) {
 		st = m.Table.V3.ShareV3(kv, a)
 		if st != ErrShareDenied {
 			return all, st
@@ -138,12 +138,12 @@ func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
 
 // UnshareV3 releases a share reservation.
 func (m *Manager) UnshareV3(tx *volume.Tx, a *V3Share) {
-	m.serveV3(tx, a.Addr, func(kv KV) (Dropped, Status) { return m.Table.V3.UnshareV3(kv, a), OK })
+	m.serveV3(tx, a.Addr, func(kv KV) (DropResult, Status) { return m.Table.V3.UnshareV3(kv, a), OK })
 }
 
 // RestartedV3 releases the state that a client held before it restarted.
 func (m *Manager) RestartedV3(tx *volume.Tx, addr, name string, nsmState int32) {
-	m.serveV3(tx, addr, func(kv KV) (Dropped, Status) {
+	m.serveV3(tx, addr, func(kv KV) (DropResult, Status) {
 		return m.Table.V3.RestartedV3(kv, addr, name, nsmState), OK
 	})
 }
@@ -153,7 +153,7 @@ func (m *Manager) AckGrantV3(tx *volume.Tx, id uint64) { m.Table.Queue.AckGrant(
 
 // RevokeGrantV3 revokes a granted lock whose notification cannot have reached the client.
 func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
-	m.serveV3(tx, "", func(kv KV) (Dropped, Status) { return m.Table.V3.RevokeGrant(kv, id), OK })
+	m.serveV3(tx, "", func(kv KV) (DropResult, Status) { return m.Table.V3.RevokeGrant(kv, id), OK })
 }
 
 // RemovedV3 returns the unlinked files that are held only by NFSv3 clients and have not changed
@@ -177,13 +177,13 @@ func (m *Manager) removedV3(tx *volume.Tx, ino volume.Ino, since int64) bool {
 // ForgetRemovedV3 releases a file returned by RemovedV3.
 func (m *Manager) ForgetRemovedV3(tx *volume.Tx, ino volume.Ino, since int64) {
 	if m.removedV3(tx, ino, since) {
-		m.serveV3(tx, "", func(kv KV) (Dropped, Status) { return m.Table.V3.ForgetFileV3(kv, ino), OK })
+		m.serveV3(tx, "", func(kv KV) (DropResult, Status) { return m.Table.V3.ForgetFileV3(kv, ino), OK })
 	}
 }
 
 // serveV3 calls fn to change the tables, then releases orphans and notifies waiters. If fn hits a
 // limit, serveV3 evicts courtesy clients and retries.
-func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (Dropped, Status)) Status {
+func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResult, Status)) Status {
 	kv := &TxKV{tx}
 	m.Table.SetTime(tx.Now())
 	addr, _ := netip.ParseAddr(client) // the zero value for a command
@@ -209,7 +209,7 @@ func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (Dropped,
 // TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
 // if it belongs to an NFSv3 client. The holder of a write delegation may have locked the file
 // locally.
-func (m *Manager) TestV3(tx *volume.Tx, l *V3Lock) (d Denied, svid int32, st Status) {
+func (m *Manager) TestV3(tx *volume.Tx, l *V3Lock) (d LockConflict, svid int32, st Status) {
 	if m.Observe(tx, l.Ino) != OK {
 		return d, 0, ErrGrace
 	}
@@ -249,13 +249,13 @@ func (m *Manager) StatesV3(v *volume.Volume, addr, name string) (all []int32) {
 
 // OnGrant registers fn to be called whenever GrantsV3 has new grants. fn is called in apply and
 // must not block. OnGrant must be called before the manager is used.
-func (m *Manager) OnGrant(fn func()) { m.granted = fn }
+func (m *Manager) OnGrant(fn func()) { m.onGrant = fn }
 
 // Signal notifies the listeners of new grants and delegation changes. A protocol calls it after
 // changing the table while applying an entry.
 func (m *Manager) Signal() {
 	if m.Table.Queue.TakeGranted() {
-		m.granted()
+		m.onGrant()
 	}
 	m.observer.DelegationsChanged()
 }

@@ -71,7 +71,7 @@ func (t *mirror) putClient(kv KV, c *Client) {
 	e.String(c.owner)
 	e.String(c.addr)
 	e.Bool(c.ready)
-	e.Int64(c.lapsed)
+	e.Int64(c.lapsedAt)
 	e.Bool(c.late)
 	kv.Put(t.clientKey(c.id), e.Bytes())
 }

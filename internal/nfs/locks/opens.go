@@ -47,8 +47,8 @@ func (f *file) count(access, deny uint32, n int) {
 // count too (RFC 8881 section 9.7).
 func (f *file) denies(access uint32) bool { return anyCounted(f.deny, access) }
 
-// accessed reports whether any open or share reservation has access that deny forbids.
-func (f *file) accessed(deny uint32) bool { return anyCounted(f.access, deny) }
+// hasAccess reports whether any open or share reservation has access that deny forbids.
+func (f *file) hasAccess(deny uint32) bool { return anyCounted(f.access, deny) }
 
 func anyCounted(counts [2]int, bits uint32) bool {
 	return bits&1 != 0 && counts[0] > 0 || bits&2 != 0 && counts[1] > 0
@@ -75,7 +75,7 @@ func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
 		return nil, nil, st
 	}
 	o := c.opens[openKey{string(a.Owner), a.Ino}]
-	if f := t.index.files[a.Ino]; f != nil && (f.denies(a.Access) || f.accessed(a.Deny)) {
+	if f := t.index.files[a.Ino]; f != nil && (f.denies(a.Access) || f.hasAccess(a.Deny)) {
 		return nil, nil, ErrShareDenied
 	}
 	if o == nil && (len(c.opens) >= t.limits.OpensPerClient || len(t.byID) >= t.limits.Opens) {

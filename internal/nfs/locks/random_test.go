@@ -130,11 +130,11 @@ func (r *randomOps) delegation() {
 	case n < 62:
 		r.Lapse(r.kv, id, r.now)
 		r.note("lapse")
-		r.note("lapse", r.Courtesy())
+		r.note("lapse", r.CourtesyClientIDs())
 		d, ok := r.RevokeOpens(r.kv, &OpenArgs{Ino: ino, Access: AccessBoth, Deny: uint32(n % 4)})
 		r.note("revoke opens", d, ok)
 		for _, l := range r.Locks() {
-			d, ok := r.RevokeLock(r.kv, l.Ino, &Denied{Client: id, Owner: l.Owner})
+			d, ok := r.RevokeLock(r.kv, l.Ino, &LockConflict{Client: id, Owner: l.Owner})
 			r.note("revoke lock", d, ok)
 		}
 	case n < 70:
@@ -149,7 +149,7 @@ func (r *randomOps) delegation() {
 		r.note("give back", d, st)
 	case n < 90:
 		r.Lapse(r.kv, id, r.now)
-		r.note("lapse", r.Courtesy())
+		r.note("lapse", r.CourtesyClientIDs())
 	case n < 93:
 		r.note("return", r.Reinstate(r.kv, id))
 	default:

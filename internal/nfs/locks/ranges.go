@@ -26,7 +26,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if st := o.client.mayLock(a.Reclaim); st != OK {
 		return LockResult{}, st
 	}
-	if need := lockNeeds(a.Type); need&^o.access != 0 {
+	if need := requiredAccess(a.Type); need&^o.access != 0 {
 		return LockResult{}, ErrOpenMode
 	}
 	var owner *lockOwner
@@ -43,11 +43,11 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if waits {
 		toNotify = t.queue.skipIfLate(kv, o.file, o.client.id, name)
 	}
-	var conflicting Denied
+	var conflicting LockConflict
 	held, ok := o.file.conflict(owner, r, a.Type.write())
 	if ok {
 		o.file.contest(held.Owner)
-		conflicting = denied(held)
+		conflicting = conflictFrom(held)
 	} else if waits {
 		conflicting, ok = t.queue.conflictingOffer(o.file, o.client.id, name, r, a.Type.write())
 	}
@@ -58,7 +58,7 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 			more, st = t.queue.wait(kv, o.file, o.client, name, a)
 			toNotify = append(toNotify, more...)
 		}
-		return LockResult{Denied: conflicting, Notify: toNotify}, st
+		return LockResult{LockConflict: conflicting, Notify: toNotify}, st
 	}
 	c := o.client
 	if l == nil && (c.lockStates >= t.limits.LocksPerClient || len(t.lockStates) >= t.limits.Locks) {
@@ -85,9 +85,9 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	return LockResult{StateID: l.stateID(), Notify: toNotify}, OK
 }
 
-// lockNeeds returns the share access that an open must have to acquire a lock of the given type
-// (RFC 8881 section 18.10.3).
-func lockNeeds(typ LockType) uint32 {
+// requiredAccess returns the share access that an open must have to acquire a lock of the given
+// type (RFC 8881 section 18.10.3).
+func requiredAccess(typ LockType) uint32 {
 	if typ.write() {
 		return AccessWrite
 	}
@@ -101,33 +101,33 @@ func orNoOwner(o *lockOwner) *lockOwner {
 	return o
 }
 
-func denied(l rangelock.Lock[*lockOwner]) Denied {
+func conflictFrom(l rangelock.Lock[*lockOwner]) LockConflict {
 	typ := LockRead
 	if l.Write {
 		typ = LockWrite
 	}
-	return Denied{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
+	return LockConflict{Offset: l.Start, Length: l.Length(), Type: typ, Client: l.Owner.client.id, Owner: l.Owner.owner}
 }
 
 // TestLock is LOCKT (RFC 8881 section 18.11). It returns ErrDenied and the conflicting lock, or OK.
 // A courtesy client's lock is ignored because LOCK would succeed, but the test does not revoke it.
-func (t *Opens) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (Denied, Status) {
+func (t *Opens) TestLock(client ClientID, ino volume.Ino, typ LockType, offset, length uint64, owner []byte) (LockConflict, Status) {
 	r, ok := rangelock.FromOffset(offset, length)
 	if !ok || !typ.Valid() || len(owner) > t.limits.OwnerBytes {
-		return Denied{}, ErrInval
+		return LockConflict{}, ErrInval
 	}
 	c := t.index.clients[client]
 	if c == nil {
-		return Denied{}, ErrStaleClientID
+		return LockConflict{}, ErrStaleClientID
 	}
 	f := t.index.files[ino]
 	if f == nil {
-		return Denied{}, OK
+		return LockConflict{}, OK
 	}
-	if held, ok := f.conflict(c.lockOwners[string(owner)], r, typ.write()); ok && held.Owner.client.lapsed == 0 {
-		return denied(held), ErrDenied
+	if held, ok := f.conflict(c.lockOwners[string(owner)], r, typ.write()); ok && held.Owner.client.lapsedAt == 0 {
+		return conflictFrom(held), ErrDenied
 	}
-	return Denied{}, OK
+	return LockConflict{}, OK
 }
 
 // Unlock is LOCKU (RFC 8881 section 18.12). Unlocking an unlocked range is not an error. It returns

@@ -41,8 +41,8 @@ func TestLock(t *testing.T) {
 	} {
 		r, st := w.lockNew(b, 7, ob, "lo", tt.typ, tt.off, tt.length)
 		w.want(tt.name, st, tt.st)
-		if want := (Denied{Offset: 100, Length: 50, Type: LockWrite, Client: a, Owner: "lo"}); st == ErrDenied && r.Denied != want {
-			t.Errorf("%s: denied by %+v, want %+v", tt.name, r.Denied, want)
+		if want := (LockConflict{Offset: 100, Length: 50, Type: LockWrite, Client: a, Owner: "lo"}); st == ErrDenied && r.LockConflict != want {
+			t.Errorf("%s: denied by %+v, want %+v", tt.name, r.LockConflict, want)
 		}
 	}
 	_, st = w.lockNew(b, 7, ro, "x", LockWrite, 500, 1)
@@ -147,7 +147,7 @@ func TestTestLock(t *testing.T) {
 	} {
 		d, st := w.Opens.TestLock(tt.client, inoOf(tt.ino), tt.typ, tt.off, tt.length, []byte(tt.owner))
 		w.want(tt.name, st, tt.st)
-		if want := (Denied{Offset: 10, Length: toEOF, Type: LockRead, Client: a, Owner: "lo"}); st == ErrDenied && d != want {
+		if want := (LockConflict{Offset: 10, Length: toEOF, Type: LockRead, Client: a, Owner: "lo"}); st == ErrDenied && d != want {
 			t.Errorf("%s: %+v, want %+v", tt.name, d, want)
 		}
 	}

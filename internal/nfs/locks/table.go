@@ -67,7 +67,7 @@ type Queue struct {
 	parts
 	now int64 // see Table.SetTime
 
-	waiting int                // number of NFSv4 waiters
+	v4Waits int                // number of NFSv4 waiters
 	offers  map[uint64]*Waiter // see Offers
 	waits   map[waiterName][]*Waiter
 
@@ -152,8 +152,8 @@ type Client struct {
 	protocol Protocol
 	// ready is set once the client may create state; see SetReady.
 	ready bool
-	// lapsed is the Unix time in nanoseconds at which the lease expired, or 0 if it has not.
-	lapsed int64
+	// lapsedAt is the Unix time in nanoseconds at which the lease expired, or 0 if it has not.
+	lapsedAt int64
 
 	opens      map[openKey]*open
 	lockOwners map[string]*lockOwner
@@ -163,10 +163,10 @@ type Client struct {
 	bytes      int // total charged to the budget
 	v3         *v3Client
 
-	delegations map[uint64]*delegation // nil until there are any
-	revoked     int                    // number of revoked entries in delegations
-	expired     int                    // number of entries in delegations that stand for revoked opens and locks
-	late        bool                   // the client failed to return a delegation in time and is granted no more
+	delegations  map[uint64]*delegation // nil until there are any
+	revokedCount int                    // number of revoked entries in delegations
+	expiredCount int                    // number of entries in delegations that stand for revoked opens and locks
+	late         bool                   // the client failed to return a delegation in time and is granted no more
 }
 
 type ownerOnOpen struct {
@@ -198,13 +198,13 @@ type file struct {
 	deny    [2]int // number of opens that deny reading and that deny writing
 	locks   *rangelock.Set[*lockOwner]
 	waiters []*Waiter // NFSv4 waiters, in arrival order
-	// held is the number of NFSv3 references to the file (locks, waits and share reservations).
+	// v3Refs is the number of NFSv3 references to the file (locks, waits and share reservations).
 	// queue holds the NFSv3 waiters, in arrival order.
-	held  int
-	queue []*v3Waiter
+	v3Refs int
+	queue  []*v3Waiter
 	// delegations is nil until there are any. recalled counts the delegations being recalled.
 	delegations map[*Client]*delegation
-	recalled    int
+	recallCount int
 	writer      *delegation // the write delegation, which excludes all other delegations
 }
 

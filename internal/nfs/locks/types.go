@@ -107,8 +107,8 @@ var DefaultLimits = Limits{
 	OwnerBytes:           1024,
 }
 
-// Dropped describes the side effects of removing state.
-type Dropped struct {
+// DropResult describes the side effects of removing state.
+type DropResult struct {
 	// Closed lists, in ascending order, the inodes whose last open was removed. They are candidates
 	// for Tx.ReleaseOrphan.
 	Closed []volume.Ino
@@ -130,10 +130,10 @@ type Waiter struct {
 	// waiters may then overtake this waiter until it retries.
 	Skipped bool
 
-	wants   rangelock.Range
-	offered bool   // nothing conflicts with the request, and its client is being notified
-	since   int64  // entry time at which the offer started
-	asked   uint64 // the table's counter value at the waiter's last request
+	byteRange   rangelock.Range
+	offered     bool   // nothing conflicts with the request, and its client is being notified
+	offeredAt   int64  // entry time at which the offer started
+	lastRequest uint64 // the table's counter value at the waiter's last request
 }
 
 // OpenArgs are the arguments of OPEN once the file is known (RFC 8881 section 18.16).
@@ -173,14 +173,14 @@ type LockArgs struct {
 // LockResult is the outcome of a LOCK: StateID if it was granted, Denied if the status is
 // ErrDenied.
 type LockResult struct {
-	StateID StateID
-	Denied  Denied
-	Notify  []Waiter // waiters that have just been offered their locks
+	StateID      StateID
+	LockConflict LockConflict
+	Notify       []Waiter // waiters that have just been offered their locks
 }
 
-// Denied describes the conflicting lock (LOCK4denied). Length is all ones for a lock to the end of
-// the file.
-type Denied struct {
+// LockConflict describes the conflicting lock (LOCK4denied). Length is all ones for a lock to the
+// end of the file.
+type LockConflict struct {
 	Offset, Length uint64
 	Type           LockType
 	Client         ClientID

@@ -176,7 +176,7 @@ func TestV3Shares(t *testing.T) {
 	w.want("deny what is open", share("q", AccessRead, DenyWrite), ErrShareDenied)
 	w.check()
 	w.V3.UnshareV3(w.kv, &V3Share{Addr: "10.0.0.7", Name: "dos", Ino: 7, OH: []byte("p")})
-	if len(w.V3.clients) > 0 || w.index.files[7].held > 0 {
+	if len(w.V3.clients) > 0 || w.index.files[7].v3Refs > 0 {
 		t.Error("a reservation is left over")
 	}
 }
@@ -238,9 +238,9 @@ func TestV3GrantOvertaken(t *testing.T) {
 	part := func(host string, write bool) V3Lock { return v3Lock(host, 1, write, 0, 5) }
 	whole := v3Lock("b", 1, true, 0, 10)
 	for name, c := range map[string]struct {
-		change func(w *world)
-		other  Status // the result of another client's request for a read lock on the part
-		told   bool
+		change   func(w *world)
+		other    Status // the result of another client's request for a read lock on the part
+		notified bool
 	}{
 		"lock a part": {func(w *world) { w.want("lock", w.lockV3(part("b", true)), OK) }, ErrDenied, true},
 		"read a part": {func(w *world) { w.want("lock", w.lockV3(part("b", false)), OK) }, OK, false},
@@ -257,10 +257,10 @@ func TestV3GrantOvertaken(t *testing.T) {
 			w.want("b waits", w.lockV3(whole), ErrDenied)
 			_, _ = w.V3.UnlockV3(w.kv, &a)
 			c.change(w)
-			if told := len(w.Queue.Grants()) > 0; told != c.told {
+			if told := len(w.Queue.Grants()) > 0; told != c.notified {
 				t.Errorf("b is told that it has all: %v", told)
 			}
-			if c.told {
+			if c.notified {
 				_, st := w.V3.CancelV3(w.kv, &whole)
 				w.want("cancel", st, OK)
 			}

@@ -35,7 +35,7 @@ func (t *V3) ShareV3(kv KV, a *V3Share) Status {
 		if own != nil {
 			f.count(own.access, own.deny, -1)
 		}
-		refused := f.denies(a.Access) || f.accessed(a.Deny)
+		refused := f.denies(a.Access) || f.hasAccess(a.Deny)
 		if own != nil {
 			f.count(own.access, own.deny, 1)
 		}
@@ -58,18 +58,18 @@ func (t *V3) ShareV3(kv KV, a *V3Share) Status {
 }
 
 // UnshareV3 is NLM_UNSHARE. It is not an error if the reservation does not exist.
-func (t *V3) UnshareV3(kv KV, a *V3Share) Dropped {
+func (t *V3) UnshareV3(kv KV, a *V3Share) DropResult {
 	c := t.clients[v3Name{a.Addr, a.Name}]
 	if c == nil {
-		return Dropped{}
+		return DropResult{}
 	}
 	s := c.v3.shares[shareKey{a.Ino, string(a.OH)}]
 	if s == nil {
-		return Dropped{}
+		return DropResult{}
 	}
 	t.dropShare(kv, s)
 	t.pruneClient(kv, c)
-	return Dropped{Closed: t.index.releaseFile(s.file)}
+	return DropResult{Closed: t.index.releaseFile(s.file)}
 }
 
 // sharesByID returns a client's share reservations, sorted by ID.
@@ -79,14 +79,14 @@ func (c *Client) sharesByID() []*v3Share {
 
 func (t *V3) addShare(s *v3Share) {
 	s.client.v3.shares[shareKey{s.file.ino, s.oh}] = s
-	s.file.held++
+	s.file.v3Refs++
 	s.file.count(s.access, s.deny, 1)
 	t.budget.Charge(s.client, shareBytes+len(s.oh))
 }
 
 func (t *V3) dropShare(kv KV, s *v3Share) {
 	delete(s.client.v3.shares, shareKey{s.file.ino, s.oh})
-	s.file.held--
+	s.file.v3Refs--
 	s.file.count(s.access, s.deny, -1)
 	t.budget.Charge(s.client, -shareBytes-len(s.oh))
 	kv.Del(t.mirror.numberKey(keyV3Share, s.id))

@@ -28,7 +28,7 @@ type ClientView struct {
 func (t *Table) Clients() []ClientView {
 	out := make([]ClientView, 0, len(t.index.clients))
 	for _, c := range t.index.sortedClients() {
-		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.opens), Locks: c.ranges, Delegations: c.delegated(), Lapsed: c.lapsed})
+		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.opens), Locks: c.ranges, Delegations: c.delegationCount(), Lapsed: c.lapsedAt})
 	}
 	for _, c := range t.V3.sortedV3() {
 		out = append(out, ClientView{ID: c.id, Owner: c.owner, Addr: c.addr, Opens: len(c.v3.shares), Locks: c.ranges, V3: true})
@@ -83,7 +83,7 @@ func (t *Table) Locks() []LockView {
 	for _, f := range t.index.sortedFiles() {
 		first := len(out)
 		for l := range f.locks.All() {
-			d := denied(l)
+			d := conflictFrom(l)
 			out = append(out, LockView{Client: d.Client, Owner: d.Owner, Ino: f.ino, Type: d.Type, Offset: d.Offset, Length: d.Length})
 		}
 		slices.SortStableFunc(out[first:], func(a, b LockView) int { return cmp.Compare(a.Offset, b.Offset) })
@@ -150,7 +150,7 @@ func (t *Queue) waitsFor(f *file) []LockView {
 	}
 	for _, w := range f.waiters {
 		c := t.index.clients[w.Client]
-		add(w.ID, c, w.Owner, c.lockOwners[w.Owner], w.wants, w.Type.write())
+		add(w.ID, c, w.Owner, c.lockOwners[w.Owner], w.byteRange, w.Type.write())
 	}
 	slices.SortFunc(all, func(a, b wait) int { return cmp.Compare(a.id, b.id) })
 	var out []LockView

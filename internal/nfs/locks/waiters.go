@@ -46,9 +46,9 @@ type waiterName struct {
 // conflictingOffer returns an offer to another waiter that conflicts with a blocking request. It
 // ignores offers if the queue is full, because requests that cannot join the queue would otherwise
 // starve.
-func (t *Queue) conflictingOffer(f *file, client ClientID, owner string, r rangelock.Range, write bool) (Denied, bool) {
+func (t *Queue) conflictingOffer(f *file, client ClientID, owner string, r rangelock.Range, write bool) (LockConflict, bool) {
 	if len(f.waiters) >= t.limits.WaitersPerFile {
-		return Denied{}, false
+		return LockConflict{}, false
 	}
 	for _, w := range f.waiters {
 		if w.offered && !t.isLate(w) && conflicting(w, client, owner, r, write) {
@@ -56,15 +56,15 @@ func (t *Queue) conflictingOffer(f *file, client ClientID, owner string, r range
 			if w.Type.write() {
 				typ = LockWrite
 			}
-			return Denied{Offset: w.wants.Start, Length: w.wants.Length(), Type: typ, Client: w.Client, Owner: w.Owner, offered: true}, true
+			return LockConflict{Offset: w.byteRange.Start, Length: w.byteRange.Length(), Type: typ, Client: w.Client, Owner: w.Owner, offered: true}, true
 		}
 	}
-	return Denied{}, false
+	return LockConflict{}, false
 }
 
 // isLate reports whether a waiter has failed to claim its offer in time.
 func (t *Queue) isLate(w *Waiter) bool {
-	since := t.now - w.since
+	since := t.now - w.offeredAt
 	return w.offered && (since < 0 || since >= offerTimeout)
 }
 
@@ -103,8 +103,8 @@ func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Wa
 	var before *Waiter
 	asked := uint64(0)
 	for _, w := range f.waiters {
-		if w.Client == c.id && w.Owner == owner && w.Type == a.Type && w.wants == r {
-			before, asked = w, w.asked
+		if w.Client == c.id && w.Owner == owner && w.Type == a.Type && w.byteRange == r {
+			before, asked = w, w.lastRequest
 		}
 	}
 	certain, toNotify := t.deadlock(f, c.lockOwners[owner], r, a.Type.write(), asked)
@@ -123,7 +123,7 @@ func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Wa
 		return toNotify, ErrDenied
 	}
 	offered := before.offered
-	before.asked, before.offered, before.Skipped = t.mirror.nextID(), false, false
+	before.lastRequest, before.offered, before.Skipped = t.mirror.nextID(), false, false
 	delete(t.offers, before.ID)
 	t.mirror.putMeta(kv)
 	t.mirror.putWaiter(kv, before)
@@ -134,17 +134,17 @@ func (t *Queue) wait(kv KV, f *file, c *Client, owner string, a *LockArgs) ([]Wa
 }
 
 func (t *Queue) enqueueV4(kv KV, f *file, c *Client, owner string, a *LockArgs, r rangelock.Range) {
-	if len(f.waiters) >= t.limits.WaitersPerFile || t.waiting >= t.limits.Waiters || len(a.Handle) > maxHandleBytes ||
+	if len(f.waiters) >= t.limits.WaitersPerFile || t.v4Waits >= t.limits.Waiters || len(a.Handle) > maxHandleBytes ||
 		len(t.waits[waiterName{c.id, owner}]) >= t.limits.WaitersPerOwner {
 		return
 	}
-	w := &Waiter{Client: c.id, Ino: f.ino, Handle: string(a.Handle), Owner: owner, Type: a.Type, wants: r}
+	w := &Waiter{Client: c.id, Ino: f.ino, Handle: string(a.Handle), Owner: owner, Type: a.Type, byteRange: r}
 	if !t.budget.hasSpace(c.host, w.bytes()) {
 		t.budget.limitHit = "" // no request is refused because of this limit
 		return
 	}
 	w.ID = t.mirror.nextID()
-	w.asked = w.ID
+	w.lastRequest = w.ID
 	t.mirror.putMeta(kv)
 	t.addV4Waiter(f, w)
 	t.mirror.putWaiter(kv, w)
@@ -155,7 +155,7 @@ func (w *Waiter) bytes() int { return waiterBytes + len(w.Handle) + len(w.Owner)
 
 func (t *Queue) addV4Waiter(f *file, w *Waiter) {
 	f.waiters = append(f.waiters, w)
-	t.waiting++
+	t.v4Waits++
 	t.budget.Charge(t.index.clients[w.Client], w.bytes())
 	name := waiterName{w.Client, w.Owner}
 	t.waits[name] = append(t.waits[name], w)
@@ -186,7 +186,7 @@ func (t *Queue) removeWaiters(kv KV, f *file, which func(w *Waiter) bool) (offer
 		if t.waits[name] = slices.DeleteFunc(t.waits[name], func(x *Waiter) bool { return x == w }); len(t.waits[name]) == 0 {
 			delete(t.waits, name)
 		}
-		t.waiting--
+		t.v4Waits--
 		t.budget.Charge(t.index.clients[w.Client], -w.bytes())
 		kv.Del(t.mirror.numberKey(keyWaiter, w.ID))
 		return true
@@ -200,7 +200,7 @@ func (t *Queue) setOffered(kv KV, w *Waiter, offered bool) bool {
 		return false
 	}
 	if w.offered = offered; offered {
-		w.since = t.now
+		w.offeredAt = t.now
 		t.offers[w.ID] = w
 	} else {
 		delete(t.offers, w.ID)
@@ -229,8 +229,8 @@ func (t *Queue) wake(kv KV, f *file) (woken []Waiter) {
 			if waiters = waiters[1:]; w.Skipped {
 				continue
 			}
-			_, locked := f.locks.Conflict(orNoOwner(t.index.clients[w.Client].lockOwners[w.Owner]), w.wants, w.Type.write())
-			offered := !locked && !anyConflicting(offers, w.Client, w.Owner, w.wants, w.Type.write())
+			_, locked := f.locks.Conflict(orNoOwner(t.index.clients[w.Client].lockOwners[w.Owner]), w.byteRange, w.Type.write())
+			offered := !locked && !anyConflicting(offers, w.Client, w.Owner, w.byteRange, w.Type.write())
 			if t.setOffered(kv, w, offered) && offered {
 				woken = append(woken, *w)
 			}
@@ -244,7 +244,7 @@ func (t *Queue) wake(kv KV, f *file) (woken []Waiter) {
 
 // conflicting reports whether a waiter's request conflicts with another owner's request.
 func conflicting(w *Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
-	return (write || w.Type.write()) && overlap(w.wants, r) && (w.Client != client || w.Owner != owner)
+	return (write || w.Type.write()) && overlap(w.byteRange, r) && (w.Client != client || w.Owner != owner)
 }
 
 func anyConflicting(offers []*Waiter, client ClientID, owner string, r rangelock.Range, write bool) bool {
@@ -263,7 +263,7 @@ func (t *Queue) Offers() []Waiter {
 
 // SkipWaiter skips a waiter that was expected to retry and has not. If told is true, the waiter's
 // client received the notification, and the waiter is removed from the queue.
-func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (d Dropped) {
+func (t *Queue) SkipWaiter(kv KV, id uint64, told bool) (d DropResult) {
 	w := t.offers[id]
 	if w == nil {
 		return d
@@ -287,22 +287,22 @@ func (t *mirror) putWaiter(kv KV, w *Waiter) {
 	e.String(w.Handle)
 	e.String(w.Owner)
 	e.Uint32(uint32(w.Type))
-	e.Uint64(w.wants.Start)
-	e.Uint64(w.wants.End)
+	e.Uint64(w.byteRange.Start)
+	e.Uint64(w.byteRange.End)
 	e.Bool(w.offered)
 	e.Bool(w.Skipped)
-	e.Uint64(w.asked)
-	e.Int64(w.since)
+	e.Uint64(w.lastRequest)
+	e.Int64(w.offeredAt)
 	kv.Put(t.numberKey(keyWaiter, w.ID), e.Bytes())
 }
 
 func (l *loader) waiter(key []byte, d *xdr.Decoder) error {
 	w := &Waiter{ID: binary.BigEndian.Uint64(key[1:]), Client: ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64())}
 	w.Handle, w.Owner, w.Type = d.String(MaxStoredBytes), d.String(MaxStoredBytes), LockType(d.Uint32())
-	w.wants = rangelock.Range{Start: d.Uint64(), End: d.Uint64()}
-	w.offered, w.Skipped, w.asked, w.since = d.Bool(), d.Bool(), d.Uint64(), d.Int64()
+	w.byteRange = rangelock.Range{Start: d.Uint64(), End: d.Uint64()}
+	w.offered, w.Skipped, w.lastRequest, w.offeredAt = d.Bool(), d.Bool(), d.Uint64(), d.Int64()
 	f := l.t.index.files[w.Ino]
-	if f == nil || l.t.index.clients[w.Client] == nil || !w.Type.Valid() || w.wants.End < w.wants.Start {
+	if f == nil || l.t.index.clients[w.Client] == nil || !w.Type.Valid() || w.byteRange.End < w.byteRange.Start {
 		return Corrupt(key, "file or client not found, or invalid lock")
 	}
 	l.t.Queue.addV4Waiter(f, w)

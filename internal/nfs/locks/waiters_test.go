@@ -209,8 +209,8 @@ func TestWaitsOfOneOwner(t *testing.T) {
 		_, st = w.lockNew(waiter, ino, w.open(waiter, "o", ino, AccessBoth, 0), "w", LockWriteW, 0, 1)
 		w.want("wait", st, ErrDenied)
 	}
-	if w.Queue.waiting != w.limits.WaitersPerOwner {
-		t.Errorf("%d waits are remembered, want %d", w.Queue.waiting, w.limits.WaitersPerOwner)
+	if w.Queue.v4Waits != w.limits.WaitersPerOwner {
+		t.Errorf("%d waits are remembered, want %d", w.Queue.v4Waits, w.limits.WaitersPerOwner)
 	}
 	w.check()
 }

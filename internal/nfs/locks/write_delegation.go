@@ -62,13 +62,13 @@ func (t *Delegations) RefuseWrite(kv KV, id ClientID, ino volume.Ino, now int64)
 		return false
 	}
 	d := f.writer
-	if d.refused == 0 {
-		d.refused = now
+	if d.refusedAt == 0 {
+		d.refusedAt = now
 		t.setPhase(d, recalled)
 		t.mirror.putDelegation(kv, d)
 		t.recordRecall(kv, ino, now)
 	}
-	return now >= d.refused && now-d.refused < refusalDelay
+	return now >= d.refusedAt && now-d.refusedAt < refusalDelay
 }
 
 // OtherWriter returns the file's write delegation, unless the requesting client (by) is its holder.
@@ -84,7 +84,7 @@ func (t *Delegations) OtherWriter(by ClientID, ino volume.Ino) (Writer, bool) {
 }
 
 func (d *delegation) view() Writer {
-	return Writer{ID: d.id, Client: d.client.id, Addr: d.client.addr, Ino: d.file.ino, Handle: d.handle, Change: d.change, Courtesy: d.client.lapsed != 0}
+	return Writer{ID: d.id, Client: d.client.id, Addr: d.client.addr, Ino: d.file.ino, Handle: d.handle, Change: d.change, Courtesy: d.client.lapsedAt != 0}
 }
 
 // Writers returns the write delegations that have not been recalled, sorted by ID.

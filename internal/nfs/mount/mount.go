@@ -225,7 +225,7 @@ func statusOf(e volume.Errno) status {
 // access is decided per request.
 func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) {
 	for _, e := range tx.Exports() {
-		if closedWithin(tx.Exports(), e, req) {
+		if isHiddenNested(tx.Exports(), e, req) {
 			continue
 		}
 		reply.Bool(true)
@@ -245,10 +245,10 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	reply.Bool(false)
 }
 
-// closedWithin reports whether the client may not use inner but may use an export that contains it.
-// Such an export is not listed, because autofs would put a trigger on its directory, fail to look
-// it up, and then abandon the outer export too.
-func closedWithin(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
+// isHiddenNested reports whether the client may not use inner but may use an export that contains
+// it. Such an export is not listed, because autofs would put a trigger on its directory, fail to
+// look it up, and then abandon the outer export too.
+func isHiddenNested(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
 	open := func(e volume.Export) bool {
 		_, ok := req.Rule(e.ID)
 		return ok

@@ -15,11 +15,11 @@ const (
 	drcMarkInterval int64 = 10e9
 )
 
-// Ages tracks the age of cached replies on the leader's monotonic clock, counting from when the
-// node became leader. The timestamps of log entries are unsuitable: if the next leader's clock were
-// wrong, or a clock were stepped, all replies would suddenly seem old, and a call retransmitted at
-// that moment would be executed twice. The zero value is ready for a new leader.
-type Ages struct {
+// ReplyAges tracks the age of cached replies on the leader's monotonic clock, counting from when
+// the node became leader. The timestamps of log entries are unsuitable: if the next leader's clock
+// were wrong, or a clock were stepped, all replies would suddenly seem old, and a call
+// retransmitted at that moment would be executed twice. The zero value is ready for a new leader.
+type ReplyAges struct {
 	marks []ageMark
 	old   uint64 // replies up to this index are too old
 }
@@ -31,7 +31,7 @@ type ageMark struct {
 
 // Expired returns the command that drops the replies that have expired at nowNS, or nil if there
 // are none. It keeps returning the command until the command is applied.
-func (a *Ages) Expired(p *Program, v *volume.Volume, nowNS int64) []byte {
+func (a *ReplyAges) Expired(p *Program, v *volume.Volume, nowNS int64) []byte {
 	if n := len(a.marks); n == 0 || nowNS-a.marks[n-1].at >= drcMarkInterval {
 		a.marks = append(a.marks, ageMark{nowNS, v.Applied()})
 	}

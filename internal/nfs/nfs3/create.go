@@ -18,8 +18,8 @@ const (
 	defaultExclusiveMode = 0
 )
 
-// orMode sets the mode of a new object if the client specified none.
-func orMode(a *volume.SetAttr, mode uint32) {
+// setDefaultMode sets the mode of a new object if the client specified none.
+func setDefaultMode(a *volume.SetAttr, mode uint32) {
 	if a.Mode == nil {
 		a.Mode = &mode
 	}
@@ -79,9 +79,9 @@ func (c *call) openOrCreate(dir *object, name string, how uint32, attr volume.Cr
 	switch {
 	case errno == volume.ErrNoEnt:
 		if how == createExclusive {
-			orMode(&attr.SetAttr, defaultExclusiveMode)
+			setDefaultMode(&attr.SetAttr, defaultExclusiveMode)
 		}
-		orMode(&attr.SetAttr, defaultFileMode)
+		setDefaultMode(&attr.SetAttr, defaultFileMode)
 		return c.tx.Create(&dir.cred, dir.n, name, volume.TypeFile, attr)
 	case errno != volume.OK:
 		return nil, errno
@@ -104,7 +104,7 @@ func (c *call) mkdir() bool {
 	arg := c.dirOp()
 	bad := c.sattr(&attr)
 	attr.Size = nil
-	orMode(&attr, defaultDirMode)
+	setDefaultMode(&attr, defaultDirMode)
 	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
 		return c.tx.Mkdir(&dir.cred, dir.n, name, attr)
 	})
@@ -120,7 +120,7 @@ func (c *call) symlink() bool {
 		bad = checkTarget(target)
 	}
 	attr.Size = nil
-	orMode(&attr.SetAttr, defaultSymlinkMode)
+	setDefaultMode(&attr.SetAttr, defaultSymlinkMode)
 	attr.Target = string(target)
 	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
 		return c.tx.Create(&dir.cred, dir.n, name, volume.TypeSymlink, attr)
@@ -153,7 +153,7 @@ func (c *call) mknod() bool {
 		bad = stBadType // the protocol's union has no data for the other types
 	}
 	attr.Size = nil
-	orMode(&attr.SetAttr, defaultFileMode)
+	setDefaultMode(&attr.SetAttr, defaultFileMode)
 	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
 		return c.tx.Create(&dir.cred, dir.n, name, volume.FileType(typ), attr)
 	})

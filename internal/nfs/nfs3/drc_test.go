@@ -168,7 +168,7 @@ func TestGarbageIsNotRecorded(t *testing.T) {
 	if n := len(s.p.drc.entries); n != 0 {
 		t.Errorf("%d replies recorded", n)
 	}
-	if worthRecording([]byte{0, 0, 0x27, 0x18, 0}) {
+	if shouldCacheReply([]byte{0, 0, 0x27, 0x18, 0}) {
 		t.Error("NFS3ERR_JUKEBOX would be recorded")
 	}
 }
@@ -381,7 +381,7 @@ func TestRepliesAge(t *testing.T) {
 	send("at first", true)
 	remove()
 
-	var ages Ages
+	var ages ReplyAges
 	age := func(from, to int64) {
 		t.Helper()
 		for now := from; now <= to; now += 1e9 {

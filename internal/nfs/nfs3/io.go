@@ -44,7 +44,7 @@ func (c *call) read() bool {
 	at := c.e.Len()
 	c.e.Extend(12)
 	got, eof := 0, off >= o.n.Size
-	if n := readable(o.n.Size, off, count); n > 0 {
+	if n := readLength(o.n.Size, off, count); n > 0 {
 		var errno volume.Errno
 		got, eof, errno = c.tx.Read(o.n, off, c.e.Extend(n))
 		if errno != volume.OK {
@@ -64,9 +64,9 @@ func (c *call) read() bool {
 	return true
 }
 
-// readable returns the number of bytes that a READ of count bytes at off returns from a file of the
-// given size. It is at most maxIOBytes.
-func readable(size, off uint64, count uint32) int {
+// readLength returns the number of bytes that a READ of count bytes at off returns from a file of
+// the given size. It is at most maxIOBytes.
+func readLength(size, off uint64, count uint32) int {
 	if off >= size {
 		return 0
 	}
@@ -150,8 +150,8 @@ func (c *call) commit() bool {
 // statusBytes is the length of the status at the start of every reply.
 const statusBytes = 4
 
-// worthRecording reports whether reply must be cached for retransmissions of the call.
+// shouldCacheReply reports whether reply must be cached for retransmissions of the call.
 // NFS3ERR_JUKEBOX is not cached, because it asks the client to retry and nothing was changed.
-func worthRecording(reply []byte) bool {
+func shouldCacheReply(reply []byte) bool {
 	return len(reply) >= statusBytes && status(xdr.NewDecoder(reply).Uint32()) != stJukebox
 }

@@ -153,7 +153,7 @@ func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, r
 	}
 	base := reply.Len()
 	stat := run()
-	if stat == rpc.Success && worthRecording(reply.Bytes()[base:]) {
+	if stat == rpc.Success && shouldCacheReply(reply.Bytes()[base:]) {
 		p.drc.add(tx, &key, reply.Bytes()[base:])
 	}
 	return stat

@@ -96,8 +96,8 @@ func checkMode(mode uint32) status {
 	return statusOK
 }
 
-// into returns the changes to apply to an object with the given current mode (0 at creation).
-func (s *setAttrs) into(mode uint32) volume.SetAttr {
+// toSetAttr returns the changes to apply to an object with the given current mode (0 at creation).
+func (s *setAttrs) toSetAttr(mode uint32) volume.SetAttr {
 	var out volume.SetAttr
 	if s.mask.has(attrMode) || s.mask.has(attrModeUmask) || s.mask.has(attrModeSetMasked) {
 		s.mode = mode&^s.modeMask | s.mode&s.modeMask

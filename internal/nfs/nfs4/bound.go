@@ -8,39 +8,39 @@ import (
 	"holdfast/internal/nfs/nfs4/state"
 )
 
-// sessionUsers holds the remote addresses of the connections that most recently used a session
+// sessionConns holds the remote addresses of the connections that most recently used a session
 // under this leader. Only these connections may destroy the session (RFC 8881 section 18.37.3).
-type sessionUsers struct {
+type sessionConns struct {
 	mu   sync.Mutex
 	from []netip.AddrPort
 }
 
-// maxSessionUsers is twice the maximum number of connections that Linux opens for a mount.
-const maxSessionUsers = 32
+// maxSessionConns is twice the maximum number of connections that Linux opens for a mount.
+const maxSessionConns = 32
 
-func (u *sessionUsers) add(from netip.AddrPort) {
+func (u *sessionConns) add(from netip.AddrPort) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if !slices.Contains(u.from, from) {
-		u.from = append(u.from[max(0, len(u.from)+1-maxSessionUsers):], from)
+		u.from = append(u.from[max(0, len(u.from)+1-maxSessionConns):], from)
 	}
 }
 
 // has reports whether a connection is in the set. An empty set matches every connection, because an
 // idle client's first action after a failover may be to unmount.
-func (u *sessionUsers) has(from netip.AddrPort) bool {
+func (u *sessionConns) has(from netip.AddrPort) bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return len(u.from) == 0 || slices.Contains(u.from, from)
 }
 
-// created records the result of a CREATE_SESSION. It is called in apply.
-func (f *Leader) created(id state.SessionID) {
+// recordNewSession records the result of a CREATE_SESSION. It is called in apply.
+func (f *Leader) recordNewSession(id state.SessionID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if c, ok := f.creating[id.Client()]; ok {
+	if c, ok := f.pendingSessions[id.Client()]; ok {
 		c.session = &id
-		f.creating[id.Client()] = c
+		f.pendingSessions[id.Client()] = c
 	}
 }
 
@@ -49,7 +49,7 @@ func (f *Leader) created(id state.SessionID) {
 func (f *Leader) bindCreated(nowNS int64) {
 	var made []state.SessionID
 	f.mu.Lock()
-	for _, c := range f.creating {
+	for _, c := range f.pendingSessions {
 		if c.session != nil {
 			made = append(made, *c.session)
 		}

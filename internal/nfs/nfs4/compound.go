@@ -40,30 +40,30 @@ type compound struct {
 	a   args
 	set setAttrs
 
-	cur, saved     filehandle
-	curState       locks.StateID
-	savedState     locks.StateID
-	curStateSet    bool
-	savedStateSet  bool
-	usableExports  []volume.Export
-	usableSet      bool
-	credBuf        volume.Cred
-	credRule       volume.Rule
-	credSet        bool
-	inSession      bool
-	client         locks.ClientID
-	callable       bool // the client can receive callbacks
-	seq            sequenceArgs
-	print          uint32
-	fingerprintBuf [12]byte // scratch space for fingerprint, kept here to avoid an allocation
-	record, replay bool
-	recorded       []byte // the reply to replay; aliases the tables
-	keepResult     bool   // the failed operation has a result besides its status
-	unrepeatable   bool   // the reply may differ between replicas; see readInApply
+	cur, saved         filehandle
+	curState           locks.StateID
+	savedState         locks.StateID
+	curStateSet        bool
+	savedStateSet      bool
+	usableExports      []volume.Export
+	usableSet          bool
+	credBuf            volume.Cred
+	credRule           volume.Rule
+	credSet            bool
+	inSession          bool
+	client             locks.ClientID
+	callable           bool // the client can receive callbacks
+	seq                sequenceArgs
+	requestFingerprint uint32
+	fingerprintBuf     [12]byte // scratch space for fingerprint, kept here to avoid an allocation
+	record, replay     bool
+	cachedReply        []byte // the reply to replay; aliases the tables
+	keepResult         bool   // the failed operation has a result besides its status
+	unrepeatable       bool   // the reply may differ between replicas; see readInApply
 
-	kv     locks.TxKV
-	notify []locks.Waiter
-	closed []volume.Ino
+	kv          locks.TxKV
+	notify      []locks.Waiter
+	closedFiles []volume.Ino
 }
 
 var compoundPool = sync.Pool{New: func() any { return new(compound) }}
@@ -127,7 +127,7 @@ func (c *compound) run() rpc.AcceptStat {
 	}
 	if c.replay {
 		c.e.Truncate(c.start)
-		c.e.Raw(c.recorded)
+		c.e.Raw(c.cachedReply)
 		c.refreshFlags()
 		return rpc.Success
 	}
@@ -135,9 +135,9 @@ func (c *compound) run() rpc.AcceptStat {
 	c.e.PutUint32(countAt, done)
 	if c.record && (st == statusOK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
 		if c.unrepeatable {
-			c.p.sessions.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print)
+			c.p.sessions.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.requestFingerprint)
 		} else {
-			c.p.sessions.Record(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.print, c.e.Bytes()[c.start:])
+			c.p.sessions.Record(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.requestFingerprint, c.e.Bytes()[c.start:])
 		}
 	}
 	c.finish()
@@ -147,7 +147,7 @@ func (c *compound) run() rpc.AcceptStat {
 // finish releases orphans and notifies waiters. Both are deferred until the compound has made all
 // its changes to the tables.
 func (c *compound) finish() {
-	for _, ino := range c.closed {
+	for _, ino := range c.closedFiles {
 		c.tx.ReleaseOrphan(ino)
 	}
 	if len(c.notify) > 0 {
@@ -207,8 +207,8 @@ func (c *compound) execute(info *opInfo) status {
 	if c.d.Err() != nil {
 		return errBadXDR
 	}
-	if c.cur.invalid != statusOK && info.flags&opReleases == 0 {
-		return c.cur.invalid
+	if c.cur.accessErr != statusOK && info.flags&opReleases == 0 {
+		return c.cur.accessErr
 	}
 	if info.flags&opMutates != 0 {
 		if c.tx.ReadOnly() {
@@ -257,7 +257,7 @@ func (c *compound) stateidArg() (locks.StateID, status) {
 
 // regularAndStateid returns the current regular file and the operation's stateid.
 func (c *compound) regularAndStateid() (*volume.Inode, locks.StateID, status) {
-	n, st := c.regular()
+	n, st := c.regularFile()
 	if st != statusOK {
 		return nil, locks.StateID{}, st
 	}

@@ -14,7 +14,7 @@ import (
 func (c *compound) reinstate(id locks.ClientID) {
 	if !c.tx.ReadOnly() && c.p.table.Reinstate(&c.kv, id) {
 		if f := c.p.leader.Load(); f != nil {
-			f.leases.Reinstated(id)
+			f.leases.MarkReinstated(id)
 		}
 	}
 }
@@ -26,15 +26,15 @@ func (c *compound) revokeOpens(a *locks.OpenArgs) bool {
 		return c.p.table.OnlyCourtesyConflicts(a)
 	}
 	d, revoked := c.p.table.RevokeOpens(&c.kv, a)
-	c.dropped(&d)
+	c.addDropResult(&d)
 	return revoked
 }
 
 // revokeLock revokes the lock that caused a denial if a courtesy client holds it, and reports
 // whether it did.
-func (c *compound) revokeLock(ino volume.Ino, by *locks.Denied) bool {
+func (c *compound) revokeLock(ino volume.Ino, by *locks.LockConflict) bool {
 	d, revoked := c.p.table.RevokeLock(&c.kv, ino, by)
-	c.dropped(&d)
+	c.addDropResult(&d)
 	return revoked
 }
 
@@ -42,7 +42,7 @@ func (c *compound) revokeLock(ino volume.Ino, by *locks.Denied) bool {
 // reports whether it did.
 func (c *compound) evictCourtesyClient() bool {
 	d, dropped := c.p.table.EvictCourtesyClient(&c.kv, c.req.Client.Addr())
-	c.dropped(&d)
+	c.addDropResult(&d)
 	return dropped
 }
 

@@ -13,7 +13,7 @@ import (
 // one or the leader has seen it open the file repeatedly. A new file does not count as reopened
 // even if a file of the same name was opened recently, because applications often write a new file
 // to replace an old one.
-func (c *compound) delegate(g *opening) {
+func (c *compound) delegate(g *openState) {
 	o := &c.a.open
 	writes := o.access&locks.AccessWrite != 0
 	if f := c.p.leader.Load(); f != nil {
@@ -105,7 +105,7 @@ func opDelegReturn(c *compound) status {
 		return st
 	}
 	dropped, st := c.p.table.Delegations.ReturnDelegation(&c.kv, c.client, c.cur.h.Ino, sid)
-	c.dropped(&dropped)
+	c.addDropResult(&dropped)
 	return st
 }
 

@@ -53,7 +53,7 @@ type owner struct {
 
 // recordReplacement records that a machine's client record was replaced, by another machine or by a
 // later incarnation of the same one.
-func (f *Leader) recordReplacement(r *state.Replaced, now int64) {
+func (f *Leader) recordReplacement(r *state.Replacement, now int64) {
 	if r.Old.Verifier == linuxPurge || r.New.Verifier == linuxPurge {
 		return
 	}
@@ -91,8 +91,8 @@ const (
 	probeFailureTTL = 10 * int64(time.Second)
 )
 
-// asked is the state of the liveness probes of one client.
-type asked struct {
+// probeState is the state of the liveness probes of one client.
+type probeState struct {
 	at      int64 // monotonic time of the last probe
 	pending bool
 	// answered and failed give the result of the last completed probe.
@@ -114,7 +114,7 @@ func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) boo
 	}
 	wait, there := f.probeClient(id, nowNS)
 	if there {
-		f.recordReplacement(&state.Replaced{Owner: owner, Old: old, New: m}, now)
+		f.recordReplacement(&state.Replacement{Owner: owner, Old: old, New: m}, now)
 	}
 	return wait
 }
@@ -137,7 +137,7 @@ func (f *Leader) probeClient(id locks.ClientID, nowNS int64) (wait, there bool) 
 	defer f.mu.Unlock()
 	a := f.probes[id]
 	if a == nil {
-		a = &asked{at: nowNS - probeFailureTTL}
+		a = &probeState{at: nowNS - probeFailureTTL}
 		f.probes[id] = a
 	}
 	switch age := nowNS - a.at; {

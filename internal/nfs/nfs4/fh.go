@@ -13,9 +13,9 @@ type filehandle struct {
 	path string // path of a pseudo node; "" otherwise
 	h    volume.Handle
 	rule volume.Rule
-	// invalid explains why the handle no longer grants access, or is OK if it still does; see
+	// accessErr explains why the handle no longer grants access, or is OK if it still does; see
 	// resolveHeld.
-	invalid status
+	accessErr status
 }
 
 func (f *filehandle) pseudo() bool { return f.path != "" }
@@ -79,11 +79,11 @@ func (c *compound) atInode(n *volume.Inode, rule volume.Rule) filehandle {
 	return filehandle{set: true, rule: rule, h: volume.Handle{Export: rule.Export, Ino: n.Ino, Gen: n.Gen}}
 }
 
-// below returns the filehandle of n, a directory entry found under the given rule. If n is the root
-// of another export, the filehandle belongs to that export, so that its own rules apply however it
-// was reached. A client that the inner export does not admit is refused, unless it can use a deeper
-// export, in which case it gets a pseudo node.
-func (c *compound) below(n *volume.Inode, rule volume.Rule) (filehandle, status) {
+// childHandle returns the filehandle of n, a directory entry found under the given rule. If n is
+// the root of another export, the filehandle belongs to that export, so that its own rules apply
+// however it was reached. A client that the inner export does not admit is refused, unless it can
+// use a deeper export, in which case it gets a pseudo node.
+func (c *compound) childHandle(n *volume.Inode, rule volume.Rule) (filehandle, status) {
 	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != rule.Export {
 		own, usable := c.req.Rule(x.ID)
 		switch {
@@ -127,9 +127,9 @@ func (c *compound) writableDir(fh *filehandle) (*volume.Inode, status) {
 	return n, statusOK
 }
 
-// regular returns the inode of the current filehandle, which must be a regular file. Other types
-// result in the errors of RFC 8881 sections 18.22.3 and 18.32.3.
-func (c *compound) regular() (*volume.Inode, status) {
+// regularFile returns the inode of the current filehandle, which must be a regular file. Other
+// types result in the errors of RFC 8881 sections 18.22.3 and 18.32.3.
+func (c *compound) regularFile() (*volume.Inode, status) {
 	if !c.cur.set {
 		return nil, errNoFileHandle
 	}
@@ -145,7 +145,7 @@ func (c *compound) regular() (*volume.Inode, status) {
 
 // writableFile is like regular, for an operation that changes the file's content.
 func (c *compound) writableFile() (*volume.Inode, status) {
-	n, st := c.regular()
+	n, st := c.regularFile()
 	if st == statusOK && c.cur.rule.ReadOnly {
 		st = volume.ErrROFS
 	}

@@ -18,5 +18,5 @@ func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
 	if !ok || !c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino) {
 		return filehandle{}, why
 	}
-	return filehandle{set: true, h: volume.Handle{Ino: ino}, invalid: why}, statusOK
+	return filehandle{set: true, h: volume.Handle{Ino: ino}, accessErr: why}, statusOK
 }

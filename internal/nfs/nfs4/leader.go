@@ -47,17 +47,17 @@ type Leader struct {
 	// offerStarted is signaled when a lock is offered to a waiter; see WatchOffers.
 	offerStarted chan struct{}
 
-	mu          sync.Mutex // guards the following fields
-	sessions    map[state.SessionID]*leaderSession
-	creating    map[locks.ClientID]creation
-	due         map[uint64]due // by delegation
-	lastDue     int64
-	refused     []Refused
-	owners      []owner // owners whose records were replaced, most recent last
-	probes      map[locks.ClientID]*asked
-	offers      map[uint64]lockOffer
-	unreachable map[locks.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
-	written     map[uint64]lastWrite    // by delegation
+	mu               sync.Mutex // guards the following fields
+	sessions         map[state.SessionID]*leaderSession
+	pendingSessions  map[locks.ClientID]pendingSession
+	recallTimer      map[uint64]recallTimer // by delegation
+	lastOverdueCheck int64
+	refusals         []Refusal
+	owners           []owner // owners whose records were replaced, most recent last
+	probes           map[locks.ClientID]*probeState
+	offers           map[uint64]lockOffer
+	unreachable      map[locks.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
+	lastWrites       map[uint64]lastWrite    // by delegation
 	// shortTicksLeft is the number of remaining calls to Expired during which shortTimeout applies.
 	// It is reset whenever a holder fails to answer CB_GETATTR in time.
 	shortTicksLeft int
@@ -68,7 +68,7 @@ type leaderSession struct {
 	wantsBack bool
 	fore      state.ChannelAttrs
 	back      backSlot
-	users     sessionUsers
+	users     sessionConns
 }
 
 // sequenceResultBytes is the size of a COMPOUND4res that ends with the SEQUENCE result, excluding
@@ -94,43 +94,43 @@ func (s *leaderSession) fits(op *firstOp, argBytes int) status {
 	return errRepTooBig
 }
 
-// creation is an admitted CREATE_SESSION. RFC 8881 section 18.36.3 binds its connection to the new
-// session, but the session ID is not known until the request is applied. The connection is
+// pendingSession is an admitted CREATE_SESSION. RFC 8881 section 18.36.3 binds its connection to
+// the new session, but the session ID is not known until the request is applied. The connection is
 // therefore bound when the session is first used, or by Expired.
-type creation struct {
+type pendingSession struct {
 	conn    BackChannel
 	from    netip.AddrPort
 	next    uint64           // lower bound for the session's counter
 	session *state.SessionID // set once the request is applied
 }
 
-// maxCreating limits the connections tracked for sessions that have not been used yet. A client
-// whose connection is not tracked binds it explicitly when it sees SEQ4_STATUS_CB_PATH_DOWN.
-const maxCreating = 1024
+// maxPendingSessions limits the connections tracked for sessions that have not been used yet. A
+// client whose connection is not tracked binds it explicitly when it sees SEQ4_STATUS_CB_PATH_DOWN.
+const maxPendingSessions = 1024
 
 // NewLeader returns the Leader for a new term, replacing any earlier Leader of the same program.
 // All leases restart. Here and in all methods, nowNS is monotonic time in nanoseconds.
 func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 	f := &Leader{
-		p:            p,
-		v:            v,
-		notify:       make(chan locks.Waiter, notifyQueue),
-		recalls:      make(chan struct{}, 1),
-		offerStarted: make(chan struct{}, 1),
-		probeQueue:   make(chan locks.ClientID, maxProbes),
-		probes:       make(map[locks.ClientID]*asked),
-		returns:      wait.NewChanges(),
-		lastDue:      nowNS,
-		sessions:     make(map[state.SessionID]*leaderSession),
-		creating:     make(map[locks.ClientID]creation),
-		offers:       make(map[uint64]lockOffer),
-		unreachable:  make(map[locks.ClientID]bool),
+		p:                p,
+		v:                v,
+		notify:           make(chan locks.Waiter, notifyQueue),
+		recalls:          make(chan struct{}, 1),
+		offerStarted:     make(chan struct{}, 1),
+		probeQueue:       make(chan locks.ClientID, maxProbes),
+		probes:           make(map[locks.ClientID]*probeState),
+		returns:          wait.NewChanges(),
+		lastOverdueCheck: nowNS,
+		sessions:         make(map[state.SessionID]*leaderSession),
+		pendingSessions:  make(map[locks.ClientID]pendingSession),
+		offers:           make(map[uint64]lockOffer),
+		unreachable:      make(map[locks.ClientID]bool),
 	}
 	f.holdUntil.Store(nowNS)
 	v.View(func(*volume.Tx) {
 		f.leases = state.NewSessionTracker[BackChannel](state.TrackerConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.sessions.NextCounter(), nowNS)
-		for _, id := range p.table.Courtesy() {
-			f.leases.Lapsed(id, nowNS)
+		for _, id := range p.table.CourtesyClientIDs() {
+			f.leases.MarkLapsed(id, nowNS)
 		}
 		p.leader.Store(f)
 	})
@@ -189,7 +189,7 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		if f.wouldReplaceLiveClient(op.client, req.Time, nowNS) {
 			return firstOpError(req, op, errDelay), true
 		}
-		if st := f.creatingSession(conn, req.Client, op.client, nowNS); st != statusOK {
+		if st := f.admitCreateSession(conn, req.Client, op.client, nowNS); st != statusOK {
 			return firstOpError(req, op, st), true
 		}
 	}
@@ -203,9 +203,9 @@ func (f *Leader) FromCourtesyClient(sum *Summary) bool {
 	return sum.first.op == opnumSequence && f.leases.AnyCourtesy() && f.leases.IsCourtesy(sum.first.seq.session)
 }
 
-// creatingSession records the connection of a CREATE_SESSION and renews the client's lease. If the
-// result is not OK, the request must not be proposed.
-func (f *Leader) creatingSession(conn BackChannel, from netip.AddrPort, id locks.ClientID, nowNS int64) status {
+// admitCreateSession records the connection of a CREATE_SESSION and renews the client's lease. If
+// the result is not OK, the request must not be proposed.
+func (f *Leader) admitCreateSession(conn BackChannel, from netip.AddrPort, id locks.ClientID, nowNS int64) status {
 	known := false
 	var next uint64
 	f.v.View(func(*volume.Tx) {
@@ -221,8 +221,8 @@ func (f *Leader) creatingSession(conn BackChannel, from netip.AddrPort, id locks
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if _, ok := f.creating[id]; ok || len(f.creating) < maxCreating {
-		f.creating[id] = creation{conn: conn, from: from, next: next}
+	if _, ok := f.pendingSessions[id]; ok || len(f.pendingSessions) < maxPendingSessions {
+		f.pendingSessions[id] = pendingSession{conn: conn, from: from, next: next}
 	}
 	return statusOK
 }
@@ -250,8 +250,8 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 	s = &leaderSession{wantsBack: info.Flags&state.SessionBackChan != 0, fore: info.Fore, back: backSlot{busy: make(chan struct{}, 1)}}
 	s.back.last.Store(info.CBSeq)
 	f.sessions[id] = s
-	if c, ok := f.creating[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {
-		delete(f.creating, info.Client)
+	if c, ok := f.pendingSessions[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {
+		delete(f.pendingSessions, info.Client)
 		s.users.add(c.from)
 		s.back.exact = true // no earlier leader has sent callbacks on it
 		if s.wantsBack {
@@ -307,11 +307,11 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 			}
 			out = append(out, clientCommand(kind, end.Client))
 		}
-		out = append(out, returnCommands(f.idle(tx, nowNS))...)
+		out = append(out, returnCommands(f.idleWriteDelegations(tx, nowNS))...)
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		out = append(out, f.checkOffers(nowNS)...)
-		out = append(out, f.overdue(nowNS)...)
+		out = append(out, f.overdueCommands(nowNS)...)
 		if command := f.callbackSeqCommand(); command != nil {
 			out = append(out, command)
 		}
@@ -340,9 +340,9 @@ func (f *Leader) ConnClosed(conn BackChannel) {
 	f.leases.Unbind(conn)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for id, c := range f.creating {
+	for id, c := range f.pendingSessions {
 		if c.conn == conn {
-			delete(f.creating, id)
+			delete(f.pendingSessions, id)
 		}
 	}
 }

@@ -30,8 +30,8 @@ type fakeConn struct {
 	caches    bool
 	compounds int
 	// attrs is the answer to CB_GETATTR, and asked counts those calls.
-	attrs [2]uint64 // change, size
-	asked int
+	attrs      [2]uint64 // change, size
+	probeState int
 	// nulls, if not nil, supplies the results of CB_NULL calls.
 	nulls chan error
 }
@@ -76,7 +76,7 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 	}
 	results := []nfsv4.NfsCbResop4{&nfsv4.NfsCbResop4_OP_CB_SEQUENCE{Opcbsequence: seqRes}}
 	if _, ok := a.Argarray[len(a.Argarray)-1].(*nfsv4.NfsCbArgop4_OP_CB_GETATTR); ok && st == nfsv4.NFS4_OK {
-		f.asked++
+		f.probeState++
 		vals := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, f.attrs[0]), f.attrs[1])
 		results = append(results, &nfsv4.NfsCbResop4_OP_CB_GETATTR{Opcbgetattr: &nfsv4.CbGetattr4res_NFS4_OK{Resok4: nfsv4.CbGetattr4resok{
 			ObjAttributes: nfsv4.Fattr4{Attrmask: []uint32{1<<attrChange | 1<<attrSize}, AttrVals: vals},
@@ -310,11 +310,11 @@ func TestOffersAfterLeaderChange(t *testing.T) {
 		conns = append(conns, conn)
 		s.through(conn, &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: 3}})
 	}
-	told := func(conn *fakeConn, who string) {
+	told := func(conn *fakeConn, name string) {
 		t.Helper()
 		call := <-conn.calls
-		if got := call.Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_NOTIFY_LOCK).OpcbnotifyLock.CnlaLockOwner.Owner; string(got) != who {
-			t.Errorf("told is %q, want %q", got, who)
+		if got := call.Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_NOTIFY_LOCK).OpcbnotifyLock.CnlaLockOwner.Owner; string(got) != name {
+			t.Errorf("told is %q, want %q", got, name)
 		}
 	}
 	told(conns[0], "first")

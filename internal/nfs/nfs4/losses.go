@@ -28,7 +28,7 @@ func (l *losses) add(revocations []locks.Revocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range revocations {
-		at := slices.IndexFunc(l.all, func(o Loss) bool { return o.Owner == r.Owner && o.What == r.What })
+		at := slices.IndexFunc(l.all, func(o Loss) bool { return o.Owner == r.Owner && o.Kind == r.Kind })
 		if at < 0 {
 			at, l.all = len(l.all), append(l.all, Loss{Revocation: r})
 		}

@@ -91,7 +91,7 @@ func opSetattr(c *compound) status {
 			return st
 		}
 	}
-	if _, st := c.tx.SetAttr(c.cred(c.cur.rule), n, c.set.into(n.Mode), canWrite); st != statusOK {
+	if _, st := c.tx.SetAttr(c.cred(c.cur.rule), n, c.set.toSetAttr(n.Mode), canWrite); st != statusOK {
 		return st
 	}
 	c.set.mask.encode(c.e)

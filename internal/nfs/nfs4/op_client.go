@@ -58,10 +58,10 @@ func opExchangeID(c *compound) status {
 		Random:    c.req.Random,
 	}
 	res, st := c.p.sessions.ExchangeID(&c.kv, &args)
-	c.dropped(&res.Dropped)
+	c.addDropResult(&res.Dropped)
 	for st == errDelay && c.evictCourtesyClient() {
 		res, st = c.p.sessions.ExchangeID(&c.kv, &args)
-		c.dropped(&res.Dropped)
+		c.addDropResult(&res.Dropped)
 	}
 	if st != statusOK {
 		return st

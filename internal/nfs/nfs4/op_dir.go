@@ -43,9 +43,9 @@ func opCreate(c *compound) status {
 	cred := c.cred(c.cur.rule)
 	var n *volume.Inode
 	if typ == volume.TypeDir {
-		n, st = c.tx.Mkdir(cred, dir, string(c.a.name), c.set.into(0))
+		n, st = c.tx.Mkdir(cred, dir, string(c.a.name), c.set.toSetAttr(0))
 	} else {
-		n, st = c.tx.Create(cred, dir, string(c.a.name), typ, volume.CreateAttr{SetAttr: c.set.into(0), Rdev: c.a.rdev, Target: string(c.a.link)})
+		n, st = c.tx.Create(cred, dir, string(c.a.name), typ, volume.CreateAttr{SetAttr: c.set.toSetAttr(0), Rdev: c.a.rdev, Target: string(c.a.link)})
 	}
 	if st != statusOK {
 		return st

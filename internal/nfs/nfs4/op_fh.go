@@ -93,7 +93,7 @@ func (c *compound) lookup(name []byte) (filehandle, status) {
 	if st != statusOK {
 		return filehandle{}, st
 	}
-	return c.below(n, c.cur.rule)
+	return c.childHandle(n, c.cur.rule)
 }
 
 // entry looks up a name in the current directory, which must not be a pseudo node.
@@ -153,7 +153,7 @@ func (c *compound) parent() (filehandle, status) {
 	if st != statusOK {
 		return filehandle{}, st
 	}
-	return c.below(up, rule)
+	return c.childHandle(up, rule)
 }
 
 // opSecinfo is SECINFO (RFC 8881 section 18.29). The name must exist; the current filehandle is

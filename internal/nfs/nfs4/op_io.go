@@ -115,7 +115,7 @@ func (c *compound) write() status {
 
 // opCommit is COMMIT (RFC 8881 section 18.3): there is never anything left to commit.
 func opCommit(c *compound) status {
-	if _, st := c.regular(); st != statusOK {
+	if _, st := c.regularFile(); st != statusOK {
 		return st
 	}
 	if c.a.offset+uint64(c.a.count) < c.a.offset {
@@ -128,7 +128,7 @@ func opCommit(c *compound) status {
 // opSeek is SEEK (RFC 7862 section 15.11).
 func opSeek(c *compound) status {
 	const contentData, contentHole = 0, 1
-	n, st := c.regular()
+	n, st := c.regularFile()
 	if st != statusOK {
 		return st
 	}
@@ -196,7 +196,7 @@ func (c *compound) rangeToWrite() (*volume.Inode, status) {
 // opIOAdvise is IO_ADVISE (RFC 7862 section 15.5). It ignores all hints and returns an empty bitmap
 // to say so.
 func opIOAdvise(c *compound) status {
-	if _, st := c.regular(); st != statusOK {
+	if _, st := c.regularFile(); st != statusOK {
 		return st
 	}
 	bitmap{}.encode(c.e)

@@ -31,12 +31,12 @@ func opLock(c *compound) status {
 	}
 	res, st := c.p.table.Opens.Lock(&c.kv, &args)
 	c.notify = append(c.notify, res.Notify...)
-	for st == errDenied && c.revokeLock(n.Ino, &res.Denied) || st == errDelay && c.evictCourtesyClient() {
+	for st == errDenied && c.revokeLock(n.Ino, &res.LockConflict) || st == errDelay && c.evictCourtesyClient() {
 		res, st = c.p.table.Opens.Lock(&c.kv, &args)
 		c.notify = append(c.notify, res.Notify...)
 	}
 	if st == errDenied {
-		return c.denied(&res.Denied)
+		return c.encodeDenied(&res.LockConflict)
 	}
 	if st != statusOK {
 		return st
@@ -45,8 +45,8 @@ func opLock(c *compound) status {
 	return statusOK
 }
 
-// denied appends a LOCK4denied.
-func (c *compound) denied(d *locks.Denied) status {
+// encodeDenied appends a LOCK4denied.
+func (c *compound) encodeDenied(d *locks.LockConflict) status {
 	c.e.Uint64(d.Offset)
 	c.e.Uint64(d.Length)
 	c.e.Uint32(uint32(d.Type))
@@ -58,7 +58,7 @@ func (c *compound) denied(d *locks.Denied) status {
 
 // opLockT is LOCKT (RFC 8881 section 18.11).
 func opLockT(c *compound) status {
-	n, st := c.regular()
+	n, st := c.regularFile()
 	if st != statusOK {
 		return st
 	}
@@ -70,7 +70,7 @@ func opLockT(c *compound) status {
 	}
 	d, st := c.p.table.Opens.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
 	if st == errDenied {
-		return c.denied(&d)
+		return c.encodeDenied(&d)
 	}
 	return st
 }

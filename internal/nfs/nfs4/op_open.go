@@ -33,8 +33,8 @@ const (
 	whyCancelled = 7
 )
 
-// opening is the state of an OPEN in progress.
-type opening struct {
+// openState is the state of an OPEN in progress.
+type openState struct {
 	n       *volume.Inode
 	dir     *volume.Inode // before the OPEN; nil for claims by filehandle
 	name    []byte        // in dir
@@ -55,7 +55,7 @@ func opOpen(c *compound) status {
 	if !c.cur.set {
 		return errNoFileHandle
 	}
-	var g opening
+	var g openState
 	var st status
 	switch o.claim {
 	case claimNull:
@@ -103,7 +103,7 @@ func (c *compound) stateArgs(ino volume.Ino) *locks.OpenArgs {
 }
 
 // openByName finds or creates the file of a CLAIM_NULL.
-func (c *compound) openByName(g *opening) status {
+func (c *compound) openByName(g *openState) status {
 	o := &c.a.open
 	if st := checkName(o.name); st != statusOK {
 		return st
@@ -158,7 +158,7 @@ func (c *compound) decodeCreateAttrs() status {
 }
 
 // openExisting applies the create mode to an existing file.
-func (c *compound) openExisting(g *opening) status {
+func (c *compound) openExisting(g *openState) status {
 	o := &c.a.open
 	switch o.mode {
 	case createUnchecked: // all attributes are ignored except a size of zero
@@ -179,7 +179,7 @@ func (c *compound) openExisting(g *opening) status {
 
 // createFile creates the file. It checks the open first, so that a failed OPEN leaves no file
 // behind.
-func (c *compound) createFile(g *opening) status {
+func (c *compound) createFile(g *openState) status {
 	o := &c.a.open
 	if c.cur.rule.ReadOnly {
 		return volume.ErrROFS
@@ -187,7 +187,7 @@ func (c *compound) createFile(g *opening) status {
 	if st := c.checkOpen(c.stateArgs(0)); st != statusOK {
 		return st
 	}
-	attr := volume.CreateAttr{SetAttr: c.set.into(0)}
+	attr := volume.CreateAttr{SetAttr: c.set.toSetAttr(0)}
 	if o.mode == createExclusive || o.mode == createExclusive41 {
 		verifier := [8]byte(o.verifier)
 		attr.Verifier = &verifier
@@ -201,7 +201,7 @@ func (c *compound) createFile(g *opening) status {
 }
 
 // openByHandle uses the current filehandle as the file (CLAIM_FH, CLAIM_PREVIOUS).
-func (c *compound) openByHandle(g *opening) status {
+func (c *compound) openByHandle(g *openState) status {
 	if c.a.open.create {
 		return volume.ErrInval
 	}
@@ -215,7 +215,7 @@ func (c *compound) openByHandle(g *opening) status {
 
 // openDelegated handles CLAIM_DELEGATE_CUR and CLAIM_DELEG_CUR_FH, with which a client reports a
 // local open after its delegation was recalled. It finds the file and checks the delegation.
-func (c *compound) openDelegated(g *opening) (st status) {
+func (c *compound) openDelegated(g *openState) (st status) {
 	switch {
 	case c.a.open.create:
 		return volume.ErrInval
@@ -232,7 +232,7 @@ func (c *compound) openDelegated(g *opening) (st status) {
 
 // openFile checks that the file may be opened as requested, truncates it if requested, and records
 // the open.
-func (c *compound) openFile(g *opening) (locks.StateID, status) {
+func (c *compound) openFile(g *openState) (locks.StateID, status) {
 	o := &c.a.open
 	switch g.n.Type {
 	case volume.TypeFile:
@@ -279,7 +279,7 @@ func (c *compound) openFile(g *opening) (locks.StateID, status) {
 // read-only file for writing must get EACCES. Execute permission allows opening for reading,
 // because a client cannot execute a file without reading it. Clients use ACCESS to tell the two
 // permissions apart.
-func (c *compound) mayOpen(g *opening, writes bool) status {
+func (c *compound) mayOpen(g *openState, writes bool) status {
 	cred := c.cred(g.fh.rule)
 	switch c.a.open.claim {
 	case claimPrevious, claimDelegateCur, claimDelegCurFH: // checked at the original open; the mode may have changed since
@@ -346,7 +346,7 @@ func opClose(c *compound) status {
 		return st
 	}
 	if res.LastClose {
-		c.closed = append(c.closed, n.Ino)
+		c.closedFiles = append(c.closedFiles, n.Ino)
 	}
 	c.notify = append(c.notify, res.Notify...)
 	c.curState, c.curStateSet = locks.StateID{}, false

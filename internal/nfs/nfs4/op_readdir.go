@@ -13,15 +13,15 @@ var cookieVerifier [8]byte
 
 // readdir is a READDIR being answered.
 type readdir struct {
-	c        *compound
-	start    int // offset of READDIR4resok in the reply
-	limit    int // maximum size of READDIR4resok in bytes
-	dirLimit int // maximum bytes of names and cookies; 0 means no limit
-	dirBytes int
-	count    int
-	full     bool
-	failed   status
-	space    volume.FSStat
+	c         *compound
+	start     int // offset of READDIR4resok in the reply
+	limit     int // maximum size of READDIR4resok in bytes
+	dirLimit  int // maximum bytes of names and cookies; 0 means no limit
+	dirBytes  int
+	count     int
+	full      bool
+	errStatus status
+	space     volume.FSStat
 }
 
 // readdirTail is the size of the end-of-list marker and the eof flag that follow the last entry.
@@ -52,8 +52,8 @@ func opReaddir(c *compound) status {
 	switch {
 	case st != statusOK:
 		return st
-	case r.failed != statusOK:
-		return r.failed
+	case r.errStatus != statusOK:
+		return r.errStatus
 	case r.full && r.count == 0, r.limit < 8+readdirTail:
 		return errTooSmall
 	}
@@ -100,7 +100,7 @@ func (r *readdir) addInode(ent volume.DirEntry) bool {
 	if st != statusOK {
 		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
-	fh, st := r.c.below(n, r.c.cur.rule)
+	fh, st := r.c.childHandle(n, r.c.cur.rule)
 	if st != statusOK {
 		return r.addInaccessible(ent, st)
 	}
@@ -155,7 +155,7 @@ func (r *readdir) add(cookie uint64, name string, o *object) bool {
 // client requested that attribute. Otherwise the whole READDIR fails (RFC 8881 section 5.8.1.12).
 func (r *readdir) addAttrError(cookie uint64, name string, st status) bool {
 	if !r.c.a.bits.has(attrRdattrError) {
-		r.failed = st
+		r.errStatus = st
 		return false
 	}
 	e := r.c.e

@@ -32,8 +32,8 @@ func opSequence(c *compound) status {
 	}
 	if !c.tx.ReadOnly() {
 		c.reinstate(info.Client)
-		c.print = c.fingerprint()
-		verdict, reply, st := c.p.sessions.BeginMutating(s.session, s.slot, s.seqid, c.print)
+		c.requestFingerprint = c.fingerprint()
+		verdict, reply, st := c.p.sessions.BeginMutating(s.session, s.slot, s.seqid, c.requestFingerprint)
 		if st == errRetryUncachedRep && !c.p.Mutates(c.req) {
 			return errDelay // a courtesy client's read; its retry bypasses the log and is executed
 		}
@@ -41,7 +41,7 @@ func opSequence(c *compound) status {
 			return st
 		}
 		if verdict == state.Replay {
-			c.replay, c.recorded = true, reply
+			c.replay, c.cachedReply = true, reply
 			return statusOK
 		}
 		c.record = true
@@ -64,7 +64,7 @@ func opSequence(c *compound) status {
 // lost since the reply was recorded (RFC 8881 section 2.10.6.1.1). The reply renews the lease, so
 // the client would otherwise keep trusting its locks.
 func (c *compound) refreshFlags() {
-	d := xdr.NewDecoder(c.recorded)
+	d := xdr.NewDecoder(c.cachedReply)
 	d.Uint32()
 	d.Opaque(maxTagBytes)
 	d.Fixed(sequenceResultBytes - 3*4) // everything except the status, tag length and flags
@@ -105,16 +105,16 @@ func (c *compound) fingerprint() uint32 {
 	binary.BigEndian.PutUint32(fixed[4:], uint32(len(rest)))
 	binary.BigEndian.PutUint32(fixed[8:], c.req.Call.Auth.UID)
 	n := min(len(rest), fingerprintBytes)
-	if at := c.writeAt(rest); n >= at+writeArgsBytes && binary.BigEndian.Uint32(rest[at:]) == opnumWrite {
+	if at := c.writeOffset(rest); n >= at+writeArgsBytes && binary.BigEndian.Uint32(rest[at:]) == opnumWrite {
 		n = at + writeArgsBytes
 	}
 	sum := crc32.Update(crc32.Checksum(fixed[:], fingerprintTable), fingerprintTable, rest[:n])
 	return max(sum, 1)
 }
 
-// writeAt returns the offset in rest at which a typical WRITE starts, after PUTFH and its handle.
-// rest holds the operations that follow SEQUENCE.
-func (c *compound) writeAt(rest []byte) int {
+// writeOffset returns the offset in rest at which a typical WRITE starts, after PUTFH and its
+// handle. rest holds the operations that follow SEQUENCE.
+func (c *compound) writeOffset(rest []byte) int {
 	const head = 4 + 4
 	if len(rest) < head {
 		return head
@@ -176,11 +176,11 @@ func (c *compound) createSession(id locks.ClientID) status {
 	if st != statusOK {
 		return st
 	}
-	c.dropped(&res.Dropped)
+	c.addDropResult(&res.Dropped)
 	if f := c.p.leader.Load(); f != nil {
-		f.created(res.Session)
-		if res.Replaced.Owner != "" {
-			f.recordReplacement(&res.Replaced, c.tx.Now())
+		f.recordNewSession(res.Session)
+		if res.Replacement.Owner != "" {
+			f.recordReplacement(&res.Replacement, c.tx.Now())
 		}
 	}
 	c.e.Fixed(res.Session[:])
@@ -226,9 +226,9 @@ func decodeCallbackSec(sec []byte) (minor uint32, a rpc.Auth) {
 	return minor, a
 }
 
-// dropped records the closed files and woken waiters that result from dropping state.
-func (c *compound) dropped(d *locks.Dropped) {
-	c.closed = append(c.closed, d.Closed...)
+// addDropResult records the closed files and woken waiters that result from dropping state.
+func (c *compound) addDropResult(d *locks.DropResult) {
+	c.closedFiles = append(c.closedFiles, d.Closed...)
 	c.notify = append(c.notify, d.Notify...)
 }
 

@@ -18,17 +18,17 @@ import (
 // (NFS4ERR_SEQ_FALSE_RETRY), and the client resends it as a new request. A change of owner can
 // therefore be applied twice.
 func (s *Summary) MapOwnerNames(number func(name string, group bool) (uint32, bool)) {
-	for _, attrs := range s.named {
+	for _, attrs := range s.ownerAttrs {
 		mapOwnerNames(attrs, number)
 	}
 }
 
-// NamesOwners reports whether MapOwnerNames has any names to look up.
-func (s *Summary) NamesOwners() bool { return len(s.named) > 0 }
+// HasOwnerNames reports whether MapOwnerNames has any names to look up.
+func (s *Summary) HasOwnerNames() bool { return len(s.ownerAttrs) > 0 }
 
-func (s *Summary) noteOwners(attrs fattr) {
+func (s *Summary) recordOwners(attrs fattr) {
 	if (attrs.mask.has(attrOwner) || attrs.mask.has(attrOwnerGroup)) && bytes.IndexByte(attrs.vals, '@') >= 0 {
-		s.named = append(s.named, attrs)
+		s.ownerAttrs = append(s.ownerAttrs, attrs)
 	}
 }
 

@@ -33,17 +33,17 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 		case opnumLookupP: // may lead into the enclosing export
 			enters = from != target.ID && from != 0
 		case opnumLookup:
-			enters = (from == 0 || volume.Within(exports, from, target)) && string(a.name) == missing(req, exports, target)
+			enters = (from == 0 || volume.Within(exports, from, target)) && string(a.name) == decidingComponent(req, exports, target)
 		}
 		return !enters
 	})
 	return enters
 }
 
-// missing returns the path component whose lookup depends on the client's access to target. This is
-// the first component of target's path that is not shared with an export that the client can
-// already use.
-func missing(req *volume.Request, exports []volume.Export, target volume.Export) string {
+// decidingComponent returns the path component whose lookup depends on the client's access to
+// target. This is the first component of target's path that is not shared with an export that the
+// client can already use.
+func decidingComponent(req *volume.Request, exports []volume.Export, target volume.Export) string {
 	if _, ok := req.Rule(target.ID); ok {
 		return path.Base(target.Path)
 	}

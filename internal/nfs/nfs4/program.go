@@ -164,7 +164,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		d.Reset(payload[1:])
 	}
 	p.table.SetTime(tx.Now())
-	var dropped locks.Dropped
+	var dropped locks.DropResult
 	switch kind {
 	case commandExpire:
 		id := locks.ClientID(d.Uint64())
@@ -178,7 +178,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		}
 		p.sessions.Lapse(kv, id, tx.Now())
 		if f := p.leader.Load(); f != nil {
-			f.leases.Lapsed(id, 0)
+			f.leases.MarkLapsed(id, 0)
 		}
 	case commandBudget:
 		if budget := d.Uint64(); d.Err() == nil {

@@ -50,8 +50,8 @@ func (f *Leader) runRecalls(ctx context.Context) {
 	told := make(map[uint64]bool)
 	busy := make(map[locks.ClientID]bool)
 	type outcome struct {
-		client locks.ClientID
-		told   map[uint64]bool
+		client   locks.ClientID
+		notified map[uint64]bool
 	}
 	done := make(chan outcome)
 	for {
@@ -81,7 +81,7 @@ func (f *Leader) runRecalls(ctx context.Context) {
 		case <-f.recalls:
 		case o := <-done:
 			delete(busy, o.client)
-			maps.Copy(told, o.told)
+			maps.Copy(told, o.notified)
 		}
 	}
 }
@@ -135,8 +135,8 @@ func (f *Leader) sendRecall(ctx context.Context, r *locks.Recall) error {
 	return err
 }
 
-// due records when this leader first saw a delegation in its current phase.
-type due struct {
+// recallTimer records when this leader first saw a delegation in its current phase.
+type recallTimer struct {
 	revoked bool
 	since   int64
 }
@@ -191,20 +191,21 @@ func (f *Leader) RecallAll(ctx context.Context, nowNS int64, propose func(comman
 	return nil
 }
 
-// overdue returns the commands that mark delegations as overdue if they were not returned in time,
-// and that delete the records of delegations revoked long ago. A holder may have taken locks under
-// the delegation, so it gets as much time as any client has to renew its lease. If this process was
-// suspended, no client could reach it, so all timers restart. The caller holds the tables' lock.
-func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
+// overdueCommands returns the commands that mark delegations as overdue if they were not returned
+// in time, and that delete the records of delegations revoked long ago. A holder may have taken
+// locks under the delegation, so it gets as much time as any client has to renew its lease. If this
+// process was suspended, no client could reach it, so all timers restart. The caller holds the
+// tables' lock.
+func (f *Leader) overdueCommands(nowNS int64) (commands [][]byte) {
 	lease := int64(f.p.cfg.Lease)
-	stopped := nowNS-f.lastDue >= lease/2
-	f.lastDue = nowNS
-	now := make(map[uint64]due)
+	stopped := nowNS-f.lastOverdueCheck >= lease/2
+	f.lastOverdueCheck = nowNS
+	now := make(map[uint64]recallTimer)
 	slow := make(map[locks.ClientID]bool)
 	for _, r := range f.p.table.Delegations.Recalls() {
-		d, known := f.due[r.ID]
+		d, known := f.recallTimer[r.ID]
 		if !known || stopped || d.revoked != r.Revoked || r.Courtesy {
-			d = due{r.Revoked, nowNS}
+			d = recallTimer{r.Revoked, nowNS}
 		}
 		now[r.ID] = d
 		age := nowNS - d.since
@@ -221,6 +222,6 @@ func (f *Leader) overdue(nowNS int64) (commands [][]byte) {
 			commands = append(commands, returnCommands(f.p.table.Delegations.Held(r.Client))...)
 		}
 	}
-	f.due = now
+	f.recallTimer = now
 	return commands
 }

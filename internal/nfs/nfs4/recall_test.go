@@ -83,10 +83,10 @@ func TestRevocationsAreReported(t *testing.T) {
 	b.ok(putfh(b.data()), open("o", "opened", 1, 2, noCreate()))
 	s.apply(commandEntry(ExpireCommand(locks.ClientID(a.id))))
 	want := []Loss{
-		{locks.Revocation{What: locks.RevokedDelegation}, 2}, {locks.Revocation{What: locks.RevokedLock}, 1},
-		{locks.Revocation{What: locks.RevokedOpen}, 1}, {locks.Revocation{What: locks.RevokedAll}, 1},
+		{locks.Revocation{Kind: locks.RevokedDelegation}, 2}, {locks.Revocation{Kind: locks.RevokedLock}, 1},
+		{locks.Revocation{Kind: locks.RevokedOpen}, 1}, {locks.Revocation{Kind: locks.RevokedAll}, 1},
 	}
-	if got := s.p.TakeLosses(); !slices.EqualFunc(got, want, func(g, w Loss) bool { return g.Owner == "a" && g.What == w.What && g.Count == w.Count }) {
+	if got := s.p.TakeLosses(); !slices.EqualFunc(got, want, func(g, w Loss) bool { return g.Owner == "a" && g.Kind == w.Kind && g.Count == w.Count }) {
 		t.Errorf("losses %v, want %v", got, want)
 	}
 }

@@ -9,11 +9,11 @@ import (
 	"holdfast/internal/nfs/locks"
 )
 
-// maxRefused limits the number of tracked clients that have hit a limit.
-const maxRefused = 64
+// maxRefusals limits the number of tracked clients that have hit a limit.
+const maxRefusals = 64
 
-// Refused describes a client whose requests were refused because of a limit.
-type Refused struct {
+// Refusal describes a client whose requests were refused because of a limit.
+type Refusal struct {
 	Limit   locks.Limit
 	Address netip.Addr
 	Times   int
@@ -30,26 +30,26 @@ func (p *Program) recordLimitHit(client netip.Addr, now int64) {
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	at := slices.IndexFunc(f.refused, func(r Refused) bool { return r.Limit == limit && r.Address == client })
+	at := slices.IndexFunc(f.refusals, func(r Refusal) bool { return r.Limit == limit && r.Address == client })
 	if at < 0 {
-		if len(f.refused) == maxRefused {
-			f.refused = slices.Delete(f.refused, 0, 1)
+		if len(f.refusals) == maxRefusals {
+			f.refusals = slices.Delete(f.refusals, 0, 1)
 		}
-		f.refused = append(f.refused, Refused{Limit: limit, Address: client})
-		at = len(f.refused) - 1
+		f.refusals = append(f.refusals, Refusal{Limit: limit, Address: client})
+		at = len(f.refusals) - 1
 	}
-	f.refused[at].Times++
-	f.refused[at].Last = time.Unix(0, now)
+	f.refusals[at].Times++
+	f.refusals[at].Last = time.Unix(0, now)
 }
 
-// Refused returns the clients that have hit a limit since this node became leader, most recent
+// Refusal returns the clients that have hit a limit since this node became leader, most recent
 // last.
-func (p *Program) Refused() []Refused {
+func (p *Program) Refusals() []Refusal {
 	f := p.leader.Load()
 	if f == nil {
 		return nil
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.SortedFunc(slices.Values(f.refused), func(a, b Refused) int { return cmp.Compare(a.Last.UnixNano(), b.Last.UnixNano()) })
+	return slices.SortedFunc(slices.Values(f.refusals), func(a, b Refusal) int { return cmp.Compare(a.Last.UnixNano(), b.Last.UnixNano()) })
 }

@@ -20,8 +20,8 @@ type Summary struct {
 	Scoped bool
 
 	first firstOp
-	// named holds the attribute lists in the request that give an owner or group by name.
-	named []fattr
+	// ownerAttrs holds the attribute lists in the request that give an owner or group by name.
+	ownerAttrs []fattr
 	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
 	// OPEN asks for a delegation.
 	open            openHistoryKey
@@ -63,21 +63,21 @@ func (s *Summary) Decode(req *volume.Request) {
 			}
 			s.Scoped = s.Scoped && export != 0 && s.Scope.Add(export)
 		case opnumOpen:
-			s.noteOwners(a.open.attrs)
+			s.recordOwners(a.open.attrs)
 		case opnumCreate, opnumSetattr:
-			s.noteOwners(a.attrs)
+			s.recordOwners(a.attrs)
 		}
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
 		if !s.Mutates {
-			s.notePurpose(op, info, a)
+			s.recordOperation(op, info, a)
 		}
 		return true
 	})
 }
 
-// notePurpose updates the summary for one operation. It is called for each operation up to and
+// recordOperation updates the summary for one operation. It is called for each operation up to and
 // including the first mutating operation.
-func (s *Summary) notePurpose(op uint32, info *opInfo, a *args) {
+func (s *Summary) recordOperation(op uint32, info *opInfo, a *args) {
 	s.Mutates = info.flags&opMutates != 0
 	if s.Mutates || significance(op) > significance(s.Operation) {
 		s.Operation = op

@@ -243,19 +243,19 @@ type lastWrite struct {
 	since  int64
 }
 
-// idle returns the write delegations to recall. These are the delegations of files that have not
-// been written for half a lease, because after a failover other clients might have to wait for an
-// idle holder to reconnect, and the delegations of clients that have lost write access. The caller
-// holds the tables' lock but not f.mu, because every request needs f.mu and this method may block
-// on disk I/O.
-func (f *Leader) idle(tx *volume.Tx, nowNS int64) (ids []uint64) {
+// idleWriteDelegations returns the write delegations to recall. These are the delegations of files
+// that have not been written for half a lease, because after a failover other clients might have to
+// wait for an idle holder to reconnect, and the delegations of clients that have lost write access.
+// The caller holds the tables' lock but not f.mu, because every request needs f.mu and this method
+// may block on disk I/O.
+func (f *Leader) idleWriteDelegations(tx *volume.Tx, nowNS int64) (ids []uint64) {
 	f.mu.Lock()
-	known := f.written
+	known := f.lastWrites
 	f.mu.Unlock()
 	written := make(map[uint64]lastWrite)
 	defer func() {
 		f.mu.Lock()
-		f.written = written
+		f.lastWrites = written
 		f.mu.Unlock()
 	}()
 	for _, w := range f.p.table.Delegations.Writers() {
@@ -309,7 +309,7 @@ func (p *Program) applyInquiry(tx *volume.Tx, d *xdr.Decoder) {
 	tx.SetClient(d.Uint64())
 	for n := d.Uint64(); n > 0 && d.Err() == nil; n-- {
 		if ino, ok := p.table.Delegations.WriteDelegatedFile(d.Uint64()); ok && d.Err() == nil {
-			tx.Modified(ino)
+			tx.MarkModified(ino)
 		}
 	}
 	for n := d.Uint64(); n > 0 && d.Err() == nil; n-- {

@@ -123,7 +123,7 @@ func testSizeFromTheWriter(t *testing.T) {
 	}
 	change, size, modified := attrs(a)
 	conn.attrs = [2]uint64{change, 99}
-	if c, n, m := attrs(b); c != change || n != size || m != modified || conn.asked != 1 {
+	if c, n, m := attrs(b); c != change || n != size || m != modified || conn.probeState != 1 {
 		t.Errorf("of a file that has not changed b learns %d %d %d, not %d %d %d", c, n, m, change, size, modified)
 	}
 	conn.attrs = [2]uint64{change + 1, 99}

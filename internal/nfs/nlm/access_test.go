@@ -25,7 +25,7 @@ func (s *server) chmod(mode uint32) {
 // ask sends a call about the whole file and returns its status. A share reservation denies all.
 func (s *server) ask(proc, access uint32) status {
 	s.t.Helper()
-	plain, message := direct(proc)
+	plain, message := syncProc(proc)
 	e := xdr.NewEncoder(nil)
 	e.String("cookie")
 	if plain == procLock || plain == procNMLock {

@@ -61,7 +61,7 @@ type CallerConfig struct {
 type Caller struct {
 	cfg          CallerConfig
 	p            *Program
-	granted      chan struct{}
+	newGrants    chan struct{}
 	messages     chan message
 	inFlight     chan struct{} // holds a token for each reply in flight
 	calls        *limit.Semaphores
@@ -73,8 +73,9 @@ type Caller struct {
 	conns sync.WaitGroup // open connections
 	mu    sync.Mutex
 	peers map[route]*peer
-	// missed records when each request last lost its grant because its client was unreachable.
-	missed map[request]time.Time
+	// missedGrants records when each request last lost its grant because its client was
+	// unreachable.
+	missedGrants map[request]time.Time
 }
 
 // request identifies a lock owner's wait across its retries.
@@ -85,9 +86,9 @@ type route struct{ from, to netip.Addr }
 
 // peer is a connection to a client's lock manager.
 type peer struct {
-	busy chan struct{} // a lock with a cancelable wait; guards the following fields
-	conn *rpc.Conn
-	used time.Time
+	busy     chan struct{} // a lock with a cancelable wait; guards the following fields
+	conn     *rpc.Conn
+	lastUsed time.Time
 }
 
 // NewCaller returns a Caller for the clients of p's volume. The Caller is active while Run is
@@ -98,9 +99,9 @@ func NewCaller(p *Program, cfg CallerConfig) *Caller {
 		cfg.MapperPort = portmap.DefaultPort
 	}
 	c := &Caller{
-		cfg: cfg, p: p, granted: make(chan struct{}, 1), messages: make(chan message, maxMessages),
+		cfg: cfg, p: p, newGrants: make(chan struct{}, 1), messages: make(chan message, maxMessages),
 		inFlight: make(chan struct{}, maxMessages), calls: limit.NewSemaphores(maxCalls), answers: limit.NewSemaphores(maxAnswers),
-		grantTimeout: defaultGrantTimeout, inherited: make(map[uint64]bool), peers: make(map[route]*peer), missed: make(map[request]time.Time),
+		grantTimeout: defaultGrantTimeout, inherited: make(map[uint64]bool), peers: make(map[route]*peer), missedGrants: make(map[request]time.Time),
 	}
 	for _, g := range p.locks.GrantsV3(cfg.Volume) {
 		c.inherited[g.ID] = true
@@ -111,7 +112,7 @@ func NewCaller(p *Program, cfg CallerConfig) *Caller {
 // signal reports that there are new grants to deliver.
 func (c *Caller) signal() {
 	select {
-	case c.granted <- struct{}{}:
+	case c.newGrants <- struct{}{}:
 	default:
 	}
 }
@@ -158,13 +159,13 @@ func (c *Caller) wait(ctx context.Context, work *sync.WaitGroup, idle <-chan tim
 		select {
 		case <-ctx.Done():
 			return false
-		case <-c.granted:
+		case <-c.newGrants:
 			return true
 		case now := <-idle:
 			c.closeIdle(now.Add(-idleTimeout))
 			c.forgetRemoved(now)
 			c.mu.Lock()
-			maps.DeleteFunc(c.missed, func(_ request, at time.Time) bool { return now.Sub(at) > c.grantTimeout })
+			maps.DeleteFunc(c.missedGrants, func(_ request, at time.Time) bool { return now.Sub(at) > c.grantTimeout })
 			c.mu.Unlock()
 		case m := <-c.messages:
 			c.sendAsync(ctx, work, &m)
@@ -222,8 +223,8 @@ func (c *Caller) deliver(ctx context.Context, g *locks.V3Grant, maybeDelivered b
 	// firewall. Keep its grant until it polls; otherwise two such clients would starve each other.
 	r := request{g.Addr, g.OH, g.Handle}
 	c.mu.Lock()
-	_, polls := c.missed[r]
-	delete(c.missed, r)
+	_, polls := c.missedGrants[r]
+	delete(c.missedGrants, r)
 	c.mu.Unlock()
 	if !polls {
 		wait.Go(ctx, &watcher, func() {
@@ -242,7 +243,7 @@ func (c *Caller) deliver(ctx context.Context, g *locks.V3Grant, maybeDelivered b
 		if until.Err() != nil {
 			c.cfg.Log.Warn("revoking a lock grant: the waiting client is unreachable", "client", g.Addr, "name", g.Name)
 			c.mu.Lock()
-			c.missed[r] = time.Now()
+			c.missedGrants[r] = time.Now()
 			c.mu.Unlock()
 			c.propose(ctx, commandRevokeGrant, g.ID)
 			return
@@ -409,7 +410,7 @@ func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
-	p.used = time.Now()
+	p.lastUsed = time.Now()
 	if p.conn != nil && p.conn.Err() == nil {
 		return p.conn, nil
 	}
@@ -444,7 +445,7 @@ func (c *Caller) closeIdle(since time.Time) {
 		default:
 			continue // a call is connecting
 		}
-		if since.IsZero() || p.used.Before(since) {
+		if since.IsZero() || p.lastUsed.Before(since) {
 			if p.conn != nil {
 				p.conn.Close()
 			}

@@ -98,8 +98,8 @@ func New(v3 *nfs3.Program, manager *locks.Manager) *Program {
 // Number implements volume.Program.
 func (p *Program) Number() (prog, vers uint32) { return rpc.ProgNLM, Version }
 
-// direct returns the synchronous equivalent of proc, and whether proc is a _MSG procedure.
-func direct(proc uint32) (uint32, bool) {
+// syncProc returns the synchronous equivalent of proc, and whether proc is a _MSG procedure.
+func syncProc(proc uint32) (uint32, bool) {
 	if proc >= procTestMsg && proc <= procUnlockMsg {
 		return proc - messageStep, true
 	}
@@ -108,7 +108,7 @@ func direct(proc uint32) (uint32, bool) {
 
 // Mutates implements volume.Program.
 func (p *Program) Mutates(req *volume.Request) bool {
-	proc, _ := direct(req.Call.Proc)
+	proc, _ := syncProc(req.Call.Proc)
 	switch proc {
 	case procFreeAll:
 		return fromPrivilegedPort(req)
@@ -141,7 +141,7 @@ func fromPrivilegedPort(req *volume.Request) bool {
 // Scope implements volume.Scoped.
 func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	var a args
-	proc, _ := direct(req.Call.Proc)
+	proc, _ := syncProc(req.Call.Proc)
 	if proc != procFreeAll && a.decode(proc, req.Call.Args) {
 		if export, ok := volume.HandleExport(a.handle); ok {
 			s.Add(export)
@@ -154,7 +154,7 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 // exclusive lock. If the server did not wait for that, Linux would retry only after 5 s.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
 	var a args
-	proc, _ := direct(req.Call.Proc)
+	proc, _ := syncProc(req.Call.Proc)
 	if proc != procLock && proc != procNMLock && proc != procShare || !a.decode(proc, req.Call.Args) {
 		return
 	}
@@ -167,7 +167,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 
 // Execute implements volume.Program.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
-	proc, message := direct(req.Call.Proc)
+	proc, message := syncProc(req.Call.Proc)
 	switch {
 	case proc == procNull, proc >= procTestRes && proc <= procGrantedRes: // no caller waits for the results of these
 		return rpc.Success

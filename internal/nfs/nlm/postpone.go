@@ -17,7 +17,7 @@ func (p *Program) Writes(*volume.Request) bool { return false }
 // request a retry.
 func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	var a args
-	proc, message := direct(req.Call.Proc)
+	proc, message := syncProc(req.Call.Proc)
 	if message || proc == procFreeAll || proc >= procTestRes && proc <= procGrantedRes || !a.decode(proc, req.Call.Args) {
 		return false
 	}

@@ -42,10 +42,10 @@ type NotifyVerifier struct {
 	cfg CallerConfig
 	m   *Monitor
 
-	mu       sync.Mutex
-	inFlight int
-	checked  map[netip.Addr]time.Time // when the answer arrived; zero while the query is in flight
-	warned   time.Time
+	mu          sync.Mutex
+	inFlight    int
+	checkedAt   map[netip.Addr]time.Time // when the answer arrived; zero while the query is in flight
+	lastWarning time.Time
 }
 
 // NewNotifyVerifier returns a verifier for the notifications that m receives. It does not use
@@ -54,7 +54,7 @@ func NewNotifyVerifier(m *Monitor, cfg CallerConfig) *NotifyVerifier {
 	if cfg.MapperPort == 0 {
 		cfg.MapperPort = portmap.DefaultPort
 	}
-	return &NotifyVerifier{cfg: cfg, m: m, checked: make(map[netip.Addr]time.Time)}
+	return &NotifyVerifier{cfg: cfg, m: m, checkedAt: make(map[netip.Addr]time.Time)}
 }
 
 // Check calls accept unless the machine named in the notification turns out not to have restarted.
@@ -93,12 +93,12 @@ func isLocalError(err error) bool {
 func (a *NotifyVerifier) begin(addr netip.Addr) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	maps.DeleteFunc(a.checked, func(_ netip.Addr, at time.Time) bool { return !at.IsZero() && time.Since(at) > recheckInterval })
-	if _, ok := a.checked[addr]; ok || a.inFlight >= maxChecks {
+	maps.DeleteFunc(a.checkedAt, func(_ netip.Addr, at time.Time) bool { return !at.IsZero() && time.Since(at) > recheckInterval })
+	if _, ok := a.checkedAt[addr]; ok || a.inFlight >= maxChecks {
 		return false
 	}
 	a.inFlight++
-	a.checked[addr] = time.Time{}
+	a.checkedAt[addr] = time.Time{}
 	return true
 }
 
@@ -106,16 +106,16 @@ func (a *NotifyVerifier) end(addr netip.Addr) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.inFlight--
-	a.checked[addr] = time.Now()
+	a.checkedAt[addr] = time.Now()
 }
 
 func (a *NotifyVerifier) warn(addr netip.Addr, name string) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if time.Since(a.warned) < warnEvery {
+	if time.Since(a.lastWarning) < warnEvery {
 		return
 	}
-	a.warned = time.Now()
+	a.lastWarning = time.Now()
 	a.cfg.Log.Warn("ignoring a restart notification with a forged source address: the client reports no restart, so its locks are kept", "client", addr, "name", name)
 }
 

@@ -141,7 +141,7 @@ func New(cfg Config) *Server {
 	}
 	s := &Server{
 		cfg: cfg, log: cfg.Log, changed: make(chan struct{}, 1), endpoints: make(map[netip.Addr]*endpoint),
-		registrar: registrar{socket: cfg.Socket, port: cfg.Port, done: make(map[registration]uint16)}, failing: make(map[string]bool),
+		registrar: registrar{socket: cfg.Socket, port: cfg.Port, registered: make(map[registration]uint16)}, failing: make(map[string]bool),
 	}
 	s.rpc = rpc.NewServer(rpc.ServerConfig{
 		Conn:     rpc.ConnConfig{MaxRecord: maxRecord, MaxInflight: maxInflight, Handler: s, Log: cfg.Log},
@@ -230,7 +230,7 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 	mappings := s.mappings // never modified, only replaced
 	s.mu.Unlock()
 	for ip, ep := range s.endpoints {
-		if mappings[ip] == nil || covered(mappings, ip) {
+		if mappings[ip] == nil || coveredByWildcard(mappings, ip) {
 			ep.close()
 			delete(s.endpoints, ip)
 		}
@@ -238,7 +238,7 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 	status := make(map[netip.Addr]Status)
 	taken := make(map[netip.Addr][]Service)
 	for _, ip := range slices.SortedFunc(maps.Keys(mappings), netip.Addr.Compare) {
-		if covered(mappings, ip) {
+		if coveredByWildcard(mappings, ip) {
 			continue
 		}
 		var err error
@@ -258,7 +258,7 @@ func (s *Server) reconcile(ctx context.Context) (done bool) {
 		status[ip] = st
 	}
 	for ip := range mappings {
-		if covered(mappings, ip) && taken[unspecified(ip)] != nil {
+		if coveredByWildcard(mappings, ip) && taken[unspecified(ip)] != nil {
 			taken[ip] = mappings[ip]
 		}
 	}
@@ -299,20 +299,21 @@ func unspecified(ip netip.Addr) netip.Addr {
 	return netip.IPv4Unspecified()
 }
 
-// covered reports whether queries for an address arrive at the listener on the unspecified address.
-func covered(mappings map[netip.Addr][]Service, ip netip.Addr) bool {
+// coveredByWildcard reports whether queries for an address arrive at the listener on the
+// unspecified address.
+func coveredByWildcard(mappings map[netip.Addr][]Service, ip netip.Addr) bool {
 	return !ip.IsUnspecified() && mappings[unspecified(ip)] != nil
 }
 
 // logTransition logs when an error first occurs and when it clears.
-func (s *Server) logTransition(what string, err error) {
+func (s *Server) logTransition(subject string, err error) {
 	switch {
-	case err != nil && !s.failing[what]:
-		s.log.Warn("port mapper queries from NFSv3 clients are not being answered", "address", what, "err", err)
-	case err == nil && s.failing[what]:
-		s.log.Info("port mapper queries from NFSv3 clients are being answered again", "address", what)
+	case err != nil && !s.failing[subject]:
+		s.log.Warn("port mapper queries from NFSv3 clients are not being answered", "address", subject, "err", err)
+	case err == nil && s.failing[subject]:
+		s.log.Info("port mapper queries from NFSv3 clients are being answered again", "address", subject)
 	}
-	s.failing[what] = err != nil
+	s.failing[subject] = err != nil
 }
 
 // open starts listening on an address.

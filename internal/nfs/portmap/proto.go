@@ -65,8 +65,8 @@ func netID(proto uint32, ip netip.Addr) string {
 	return name
 }
 
-// universal returns the universal address (RFC 5665 section 5.2.3) of a port.
-func universal(ip netip.Addr, port uint16) string {
+// universalAddr returns the universal address (RFC 5665 section 5.2.3) of a port.
+func universalAddr(ip netip.Addr, port uint16) string {
 	return fmt.Sprintf("%s.%d.%d", ip, port>>8, port&0xff)
 }
 
@@ -165,7 +165,7 @@ func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 	case procDump:
 		for _, x := range q.entries {
 			e.Bool(true)
-			appendRPCB(e, x.prog, x.vers, netID(x.proto, q.local), universal(q.local, x.port), owner)
+			appendRPCB(e, x.prog, x.vers, netID(x.proto, q.local), universalAddr(q.local, x.port), owner)
 		}
 		e.Bool(false)
 		return rpc.Success
@@ -193,7 +193,7 @@ func rpcbind(e *xdr.Encoder, q *request, c *rpc.Call) rpc.AcceptStat {
 		e.String("")
 		return rpc.Success
 	}
-	e.String(universal(q.local, found.port))
+	e.String(universalAddr(q.local, found.port))
 	return rpc.Success
 }
 
@@ -235,7 +235,7 @@ func addrList(e *xdr.Encoder, q *request, prog, vers uint32) {
 			continue
 		}
 		e.Bool(true)
-		e.String(universal(q.local, x.port))
+		e.String(universalAddr(q.local, x.port))
 		e.String(netID(x.proto, q.local))
 		if x.proto == protoUDP {
 			e.Uint32(semanticsDatagram)

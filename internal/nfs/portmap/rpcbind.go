@@ -31,9 +31,9 @@ type registration struct {
 
 // registrar keeps services registered with the local rpcbind.
 type registrar struct {
-	socket string
-	port   uint16
-	done   map[registration]uint16 // current registrations and their ports
+	socket     string
+	port       uint16
+	registered map[registration]uint16 // current registrations and their ports
 	// occupied lists the locking programs that rpcbind maps to ports of this machine's kernel.
 	occupied []uint32
 }
@@ -42,8 +42,8 @@ type registrar struct {
 // registrations are repeated, in case rpcbind has forgotten them.
 func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) error {
 	r.occupied = nil
-	want, wantErr := wanted(services)
-	if len(want) == 0 && len(r.done) == 0 {
+	want, wantErr := desiredRegistrations(services)
+	if len(want) == 0 && len(r.registered) == 0 {
 		return wantErr
 	}
 	ctx, cancel := context.WithTimeout(ctx, rpcbindTimeout)
@@ -51,23 +51,23 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 	conn, err := r.dial(ctx)
 	if err != nil {
 		if len(want) == 0 {
-			clear(r.done) // the registrations disappeared with rpcbind
+			clear(r.registered) // the registrations disappeared with rpcbind
 			return wantErr
 		}
 		return err
 	}
 	defer conn.close()
 	errs := []error{wantErr}
-	for _, reg := range slices.SortedFunc(maps.Keys(r.done), compareRegistrations) {
-		if want[reg] == r.done[reg] {
+	for _, reg := range slices.SortedFunc(maps.Keys(r.registered), compareRegistrations) {
+		if want[reg] == r.registered[reg] {
 			continue
 		}
 		// It does not matter if the registration is already gone.
-		if _, err := conn.change(ctx, procUnset, reg, r.done[reg]); err != nil {
+		if _, err := conn.change(ctx, procUnset, reg, r.registered[reg]); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		delete(r.done, reg)
+		delete(r.registered, reg)
 	}
 	for _, reg := range slices.SortedFunc(maps.Keys(want), compareRegistrations) {
 		ok, err := conn.change(ctx, procSet, reg, want[reg])
@@ -75,7 +75,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 		case err != nil:
 			errs = append(errs, err)
 		case !ok && (reg.prog == rpc.ProgNLM || reg.prog == rpc.ProgNSM):
-			delete(r.done, reg)
+			delete(r.registered, reg)
 			if !slices.Contains(r.occupied, reg.prog) {
 				r.occupied = append(r.occupied, reg.prog)
 			}
@@ -83,7 +83,7 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 			errs = append(errs, fmt.Errorf("rpcbind already has program %d version %d for %s on another port: stop that service, or remove its stale registration with \"rpcinfo -d %d %d\"",
 				reg.prog, reg.vers, reg.netID, reg.prog, reg.vers))
 		default:
-			r.done[reg] = want[reg]
+			r.registered[reg] = want[reg]
 		}
 	}
 	return errors.Join(errs...)
@@ -99,9 +99,9 @@ func compareRegistrations(a, b registration) int {
 	return strings.Compare(a.netID, b.netID)
 }
 
-// wanted returns the registrations for the given services. The error lists the services that have
-// different ports on different addresses.
-func wanted(services map[netip.Addr][]Service) (map[registration]uint16, error) {
+// desiredRegistrations returns the registrations for the given services. The error lists the
+// services that have different ports on different addresses.
+func desiredRegistrations(services map[netip.Addr][]Service) (map[registration]uint16, error) {
 	want := make(map[registration]uint16)
 	var errs []error
 	for _, ip := range slices.SortedFunc(maps.Keys(services), netip.Addr.Compare) {
@@ -121,8 +121,8 @@ func wanted(services map[netip.Addr][]Service) (map[registration]uint16, error) 
 // bindConn is a connection to rpcbind.
 type bindConn struct {
 	rpc   *rpc.Conn
-	old   bool // connected over TCP, using version 2
-	ended chan struct{}
+	useV2 bool // connected over TCP, using version 2
+	done  chan struct{}
 }
 
 // dial connects to rpcbind through its socket or, if there is no socket, over TCP from a privileged
@@ -137,9 +137,9 @@ func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 			return nil, fmt.Errorf("connect to rpcbind: %w; and over TCP: %w", err, tcpErr)
 		}
 	}
-	c := &bindConn{rpc: rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: maxRecord}), old: old, ended: make(chan struct{})}
+	c := &bindConn{rpc: rpc.NewConn(nc, rpc.ConnConfig{MaxRecord: maxRecord}), useV2: old, done: make(chan struct{})}
 	go func() {
-		defer close(c.ended)
+		defer close(c.done)
 		_ = c.rpc.Run() // the calls receive any error
 	}()
 	return c, nil
@@ -147,7 +147,7 @@ func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
 
 func (c *bindConn) close() {
 	c.rpc.Close()
-	<-c.ended
+	<-c.done
 }
 
 // dialReserved connects to this machine from a port below 1024.
@@ -169,7 +169,7 @@ func dialReserved(ctx context.Context, port uint16) (net.Conn, error) {
 func (c *bindConn) change(ctx context.Context, proc uint32, reg registration, port uint16) (bool, error) {
 	e := xdr.NewEncoder(nil)
 	vers := uint32(versRPCBind4)
-	if c.old {
+	if c.useV2 {
 		if reg.netID != "tcp" && reg.netID != "udp" {
 			return false, fmt.Errorf("IPv6 services can be registered with rpcbind only through %s, which is missing", DefaultSocket)
 		}
@@ -187,7 +187,7 @@ func (c *bindConn) change(ctx context.Context, proc uint32, reg registration, po
 		if strings.HasSuffix(reg.netID, "6") {
 			everywhere = netip.IPv6Unspecified()
 		}
-		appendRPCB(e, reg.prog, reg.vers, reg.netID, universal(everywhere, port), owner)
+		appendRPCB(e, reg.prog, reg.vers, reg.netID, universalAddr(everywhere, port), owner)
 	}
 	results, err := c.rpc.Call(ctx, rpc.ProgPortmap, vers, proc, &rpc.Auth{}, e.Bytes())
 	if err != nil {

@@ -41,11 +41,11 @@ func start(t *testing.T, cfg Config) *Server {
 }
 
 // until polls for a condition that has no event. The first function describes the current state.
-func until(t *testing.T, what func() string, holds func() bool) {
+func until(t *testing.T, subject func() string, holds func() bool) {
 	t.Helper()
 	for end := time.Now().Add(10 * time.Second); !holds(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not so after 10 s: %s", what())
+			t.Fatalf("not so after 10 s: %s", subject())
 		}
 	}
 }
@@ -393,7 +393,7 @@ func TestOccupied(t *testing.T) {
 	}
 	startRPCBind(t)
 	at := netip.MustParseAddr("127.0.0.1")
-	kernel := registrar{socket: DefaultSocket, port: DefaultPort, done: make(map[registration]uint16)}
+	kernel := registrar{socket: DefaultSocket, port: DefaultPort, registered: make(map[registration]uint16)}
 	if err := kernel.set(t.Context(), map[netip.Addr][]Service{at: {{Prog: rpc.ProgNLM, Vers: 4, Port: 4045}}}); err != nil {
 		t.Fatal(err)
 	}

@@ -243,13 +243,13 @@ func (s *Set[O]) replace(owner O, lo, hi int, put []span, ch *Changes[O]) {
 		old, put, hi = old[:len(old)-1], put[:len(put)-1], hi-1
 	}
 	for _, l := range old {
-		s.kind(l.write).remove(l.Start, owner)
+		s.treeFor(l.write).remove(l.Start, owner)
 		if ch != nil {
 			ch.Removed = append(ch.Removed, Lock[O]{owner, l.Range, l.write})
 		}
 	}
 	for _, l := range put {
-		s.kind(l.write).insert(Lock[O]{owner, l.Range, l.write})
+		s.treeFor(l.write).insert(Lock[O]{owner, l.Range, l.write})
 		if ch != nil {
 			ch.Added = append(ch.Added, Lock[O]{owner, l.Range, l.write})
 		}
@@ -266,9 +266,9 @@ func (s *Set[O]) replace(owner O, lo, hi int, put []span, ch *Changes[O]) {
 	s.owners[owner] = locks
 }
 
-// kind returns the tree of exclusive locks if write is true, and the tree of shared locks
+// treeFor returns the tree of exclusive locks if write is true, and the tree of shared locks
 // otherwise.
-func (s *Set[O]) kind(write bool) *tree[O] {
+func (s *Set[O]) treeFor(write bool) *tree[O] {
 	if write {
 		return &s.exclusive
 	}

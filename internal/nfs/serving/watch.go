@@ -14,13 +14,13 @@ type Watch struct {
 	slots   [watchSlots]slot
 
 	// The following fields are owned by Sample, which is called by one goroutine at a time.
-	ended        int64 // total number of completed requests at the last sample
+	completed    int64 // total number of completed requests at the last sample
 	base         int64 // completed requests carried over from slots that have been reused
 	lastProgress int64 // the last time that a request had completed or none was waiting
 	// ableSince is the time at which this node last became able to answer requests.
 	ableSince int64
-	// queued is the last time that requests were queued while others were being answered.
-	queued int64
+	// lastQueued is the last time that requests were queued while others were being answered.
+	lastQueued int64
 }
 
 // watchSlots is the number of slots. A slot that still has a request in flight is not reused, so
@@ -36,16 +36,16 @@ type slot struct {
 	until  int64         // when it stopped being the current slot
 }
 
-const oneBegun = 1 << 32
+const oneStarted = 1 << 32
 
-func parts(counts uint64) (begun, ended int64) {
-	return int64(counts >> 32), int64(counts & (oneBegun - 1))
+func splitCounts(counts uint64) (begun, ended int64) {
+	return int64(counts >> 32), int64(counts & (oneStarted - 1))
 }
 
 // Begin counts a new request and returns the value to pass to End.
 func (w *Watch) Begin() uint32 {
 	i := w.current.Load()
-	w.slots[i].counts.Add(oneBegun)
+	w.slots[i].counts.Add(oneStarted)
 	return i
 }
 
@@ -75,8 +75,9 @@ const (
 	OldestTimeout = 2 * time.Second
 )
 
-// Waits returns how long clients have been waiting if this node is stalled, or 0 if it is serving.
-func (s Stall) Waits() time.Duration {
+// StalledFor returns how long clients have been waiting if this node is stalled, or 0 if it is
+// serving.
+func (s Stall) StalledFor() time.Duration {
 	if s.NoProgress >= NoProgressTimeout || s.Oldest >= OldestTimeout {
 		return s.Oldest
 	}
@@ -105,7 +106,7 @@ func (w *Watch) Sample(now int64, able, queued bool) Stall {
 	current := w.current.Load()
 	ended, oldest := w.base, now
 	for i := range w.slots {
-		b, e := parts(w.slots[i].counts.Load())
+		b, e := splitCounts(w.slots[i].counts.Load())
 		ended += e
 		if b == e {
 			continue
@@ -118,15 +119,15 @@ func (w *Watch) Sample(now int64, able, queued bool) Stall {
 	if !able {
 		w.ableSince = now
 	}
-	if ended != w.ended || s.Waiting == 0 || !able {
-		w.ended, w.lastProgress = ended, now
+	if ended != w.completed || s.Waiting == 0 || !able {
+		w.completed, w.lastProgress = ended, now
 	}
 	s.NoProgress = time.Duration(now - max(oldest, w.ableSince, w.lastProgress))
 	if s.NoProgress < NoProgressTimeout {
 		if queued {
-			w.queued = now
+			w.lastQueued = now
 		}
-		oldest = max(oldest, w.queued)
+		oldest = max(oldest, w.lastQueued)
 	}
 	s.TotalWait = time.Duration(now - oldest)
 	s.Oldest = time.Duration(now - max(oldest, w.ableSince))
@@ -142,7 +143,7 @@ func (w *Watch) rotate(now int64) {
 		i := (current + n) % watchSlots
 		s := &w.slots[i]
 		counts := s.counts.Load()
-		b, e := parts(counts)
+		b, e := splitCounts(counts)
 		// The swap fails if a delayed Begin, which chose this slot long ago, has just incremented
 		// it.
 		if b == e && s.counts.CompareAndSwap(counts, 0) {

@@ -75,8 +75,8 @@ func TestWatch(t *testing.T) {
 			if got != tc.want {
 				t.Errorf("it says %+v, want %+v", got, tc.want)
 			}
-			if got.Waits() != tc.wait {
-				t.Errorf("clients wait for %v, want %v", got.Waits(), tc.wait)
+			if got.StalledFor() != tc.wait {
+				t.Errorf("clients wait for %v, want %v", got.StalledFor(), tc.wait)
 			}
 		})
 	}
@@ -109,8 +109,8 @@ func TestWatchConcurrent(t *testing.T) {
 	wg.Wait()
 	close(stop)
 	<-looked
-	if s := w.Sample(1<<60, true, false); s != (Stall{}) || w.ended != 800_000 {
-		t.Errorf("after all were answered it says %+v, and that %d were", s, w.ended)
+	if s := w.Sample(1<<60, true, false); s != (Stall{}) || w.completed != 800_000 {
+		t.Errorf("after all were answered it says %+v, and that %d were", s, w.completed)
 	}
 }
 

@@ -33,8 +33,8 @@ import (
 
 // Server backs up and restores volumes on one node.
 type Server struct {
-	cfg         Config
-	readingKept sync.Mutex // held while a copy that was set aside is being read
+	cfg    Config
+	keptMu sync.Mutex // held while a copy that was set aside is being read
 }
 
 // Config configures a Server.
@@ -88,8 +88,8 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 			b.cfg.Log.Warn("backup failed", "volume", name, "err", err)
 		}
 	}()
-	if o.Kept != "" {
-		return b.backupKept(ctx, name, filepath.Base(o.Kept), w)
+	if o.KeptDir != "" {
+		return b.backupKept(ctx, name, filepath.Base(o.KeptDir), w)
 	}
 	v, err := b.cfg.Cluster.Volume(name)
 	if err != nil {
@@ -98,7 +98,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	if o.AsIs {
 		return b.backupAsIs(ctx, v, w)
 	}
-	leader, err := b.served(ctx, name)
+	leader, err := b.awaitServed(ctx, name)
 	if err != nil {
 		return err
 	}
@@ -124,8 +124,8 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	return err
 }
 
-// served returns the leader's view of a volume's status. It waits briefly for a leader.
-func (b *Server) served(ctx context.Context, name string) (*api.VolumeStatus, error) {
+// awaitServed returns the leader's view of a volume's status. It waits briefly for a leader.
+func (b *Server) awaitServed(ctx context.Context, name string) (*api.VolumeStatus, error) {
 	limited, cancel := context.WithTimeout(ctx, clustergroup.LeaderTimeout)
 	defer cancel()
 	for limited.Err() == nil {

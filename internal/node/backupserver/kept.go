@@ -39,10 +39,10 @@ func (b *Server) backupKept(ctx context.Context, name, directory string, w io.Wr
 	if _, err := os.Stat(filepath.Join(dir, volumeserver.MetaFile)); err != nil {
 		return api.Errorf(http.StatusNotFound, "node %s has no kept copy in %s: `holdfast events` shows where copies are kept", b.cfg.Identity.Name, dir)
 	}
-	if !b.readingKept.TryLock() {
+	if !b.keptMu.TryLock() {
 		return api.Errorf(http.StatusConflict, "a kept copy is already being read: try again when that has finished")
 	}
-	defer b.readingKept.Unlock()
+	defer b.keptMu.Unlock()
 	c := volumeserver.StoredCopy{Handle: b.handleOf(name, directory), Volume: name, Dir: dir, SegmentBytes: b.cfg.SegmentBytes, Log: b.cfg.Log.With("kept", directory)}
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, until time.Time) error {
 		_, err := backup.Write(ctx, v, w, backup.Options{

@@ -7,6 +7,8 @@ import (
 	"path"
 	"strconv"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/storage/vfs"
 )
 
@@ -57,7 +59,7 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 		}
 	}
 	d.Log.Warn("the disk is full: free space or enlarge it. The node is starting with the space it reserved for this case",
-		"data", d.Data, "free", Text(free), "disk", Text(total), "free_inodes", files.Free)
+		"data", d.Data, "free", humanize.IBytes(free), "disk", humanize.IBytes(total), "free_inodes", files.Free)
 	_, err = d.DropBallast()
 	return true, errors.Join(err, d.DropStart())
 }

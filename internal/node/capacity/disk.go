@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/clock"
@@ -81,20 +82,9 @@ func (d *Disk) Space() (free, total uint64, err error) {
 // replica on a full disk would bring the node down.
 func (d *Disk) SpaceToOpen() (free uint64, err error) {
 	if free, _, err = d.Space(); err == nil && free < minToOpen {
-		err = fmt.Errorf("%w: the disk is full, %s is free", ErrNoSpace, Text(free))
+		err = fmt.Errorf("%w: the disk is full, %s is free", ErrNoSpace, humanize.IBytes(free))
 	}
 	return free, err
-}
-
-// Text formats a byte count in human-readable form.
-func Text(b uint64) string {
-	switch {
-	case b >= 1<<40:
-		return fmt.Sprintf("%.1f TiB", float64(b)/(1<<40))
-	case b >= 1<<30:
-		return fmt.Sprintf("%.1f GiB", float64(b)/(1<<30))
-	}
-	return fmt.Sprintf("%d MiB", b>>20)
 }
 
 const (

@@ -9,17 +9,17 @@ import (
 // less free space than the volume's reserve, is short of inodes, or has released its ballast. The
 // leader learns this from the other replicas' reports.
 
-// Short is a node whose disk keeps a volume from growing.
-type Short struct {
+// ShortNode is a node whose disk keeps a volume from growing.
+type ShortNode struct {
 	Node   uint64
 	Inodes bool // the shortage is of inodes
 }
 
 // ShortOfSpace returns the nodes whose replicas have too little space to grow. It considers this
 // node (self) and the peers that are in sync. The second argument is this node's disk usage.
-func ShortOfSpace(self uint64, have Usage, reserve uint64, peers []replica.PeerStatus) (all []Short) {
+func ShortOfSpace(self uint64, have Usage, reserve uint64, peers []replica.PeerStatus) (all []ShortNode) {
 	add := func(node uint64, files Inodes) {
-		all = append(all, Short{Node: node, Inodes: !files.Enough(files.Reserved())})
+		all = append(all, ShortNode{Node: node, Inodes: !files.Enough(files.Reserved())})
 	}
 	if have.Below(reserve) {
 		add(self, have.Inodes)

@@ -5,9 +5,9 @@ import "sync/atomic"
 // Margin signals when a replica must check its disk sooner than usual because little space is left
 // above the reserve.
 type Margin struct {
-	near    atomic.Bool
-	done    atomic.Int64  // entries applied since the last check
-	Crossed chan struct{} // signaled when a check is due
+	near     atomic.Bool
+	done     atomic.Int64  // entries applied since the last check
+	CheckDue chan struct{} // signaled when a check is due
 }
 
 const (
@@ -22,7 +22,7 @@ const (
 )
 
 // NewMargin returns a Margin that assumes the disk has enough space.
-func NewMargin() *Margin { return &Margin{Crossed: make(chan struct{}, 1)} }
+func NewMargin() *Margin { return &Margin{CheckDue: make(chan struct{}, 1)} }
 
 // Note records the disk's current usage.
 func (m *Margin) Note(r Usage, reserve uint64) {
@@ -36,7 +36,7 @@ func (m *Margin) Applied(bytes int) {
 	}
 	m.done.Store(0)
 	select {
-	case m.Crossed <- struct{}{}:
+	case m.CheckDue <- struct{}{}:
 	default:
 	}
 }

@@ -49,8 +49,9 @@ func (s *Shortages) Forget(volume uint32) {
 	delete(s.known, volume)
 }
 
-// Waits explains why a copy must not be received now. It returns "" if the copy may be received.
-func (s *Shortages) Waits(volume uint32, total uint64) string {
+// WaitReason explains why a copy must not be received now. It returns "" if the copy may be
+// received.
+func (s *Shortages) WaitReason(volume uint32, total uint64) string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.known[volume]
@@ -60,8 +61,8 @@ func (s *Shortages) Waits(volume uint32, total uint64) string {
 	return fmt.Sprintf("%s; the next attempt is at %s", k.why, k.until.Local().Format(time.TimeOnly))
 }
 
-// Discarding reports whether a partial copy must be discarded, and clears the flag.
-func (s *Shortages) Discarding(volume uint32) bool {
+// TakeDiscard reports whether a partial copy must be discarded, and clears the flag.
+func (s *Shortages) TakeDiscard(volume uint32) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	k := s.known[volume]

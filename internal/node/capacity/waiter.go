@@ -17,8 +17,8 @@ import (
 // The node then releases its ballast and, if that is not enough, waits. The volume's other replicas
 // continue and take over leadership.
 
-// refusedFor is how long a refused write is reported.
-const refusedFor = 10 * time.Second
+// refusalReportTime is how long a refused write is reported.
+const refusalReportTime = 10 * time.Second
 
 // refusedPause is the delay before a refused write is retried.
 const refusedPause = 500 * time.Millisecond
@@ -55,15 +55,15 @@ func (p *Waiter) retry(fn func() error) error {
 		if !diskstore.IsFull(err) || errors.Is(err, wal.ErrFailed) {
 			return err
 		}
-		if end := p.Refused(err); end != nil {
+		if end := p.HandleRefusal(err); end != nil {
 			return errors.Join(end, err)
 		}
 	}
 }
 
-// Refused frees space after the host has refused a write, or waits briefly if there is nothing to
-// free. If it returns nil, the caller should retry.
-func (p *Waiter) Refused(err error) error {
+// HandleRefusal frees space after the host has refused a write, or waits briefly if there is
+// nothing to free. If it returns nil, the caller should retry.
+func (p *Waiter) HandleRefusal(err error) error {
 	d := p.disk
 	had, dropErr := d.DropBallast()
 	switch {
@@ -80,7 +80,7 @@ func (p *Waiter) Refused(err error) error {
 		return ErrNoSpace
 	}
 	now := d.clock.MonotonicNS()
-	if last := d.refusedAt.Swap(now); last == 0 || now-last > int64(refusedFor) {
+	if last := d.refusedAt.Swap(now); last == 0 || now-last > int64(refusalReportTime) {
 		d.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk", "data", d.Data, "err", err)
 	}
 	d.CompactLogs()
@@ -102,7 +102,7 @@ func (p *Waiter) Fail(err error) {
 // Refuses reports whether a write is waiting for space, or was recently.
 func (d *Disk) Refuses() bool {
 	at := d.refusedAt.Load()
-	return at != 0 && d.clock.MonotonicNS()-at < int64(refusedFor)
+	return at != 0 && d.clock.MonotonicNS()-at < int64(refusalReportTime)
 }
 
 // Log is a log whose writes wait for space.

@@ -26,8 +26,8 @@ import (
 // aloneFile holds the decision to continue alone until it is carried out.
 const aloneFile = "alone.json"
 
-// alone is an administrator's decision that this node will continue without any other node.
-type alone struct {
+// aloneDecision is an administrator's decision that this node will continue without any other node.
+type aloneDecision struct {
 	ID   string    `json:"id"` // command ID
 	By   string    `json:"by"`
 	Time time.Time `json:"time"`
@@ -41,7 +41,7 @@ type alone struct {
 // replicas of the given volumes. whole lists the replicas that are complete. The decision is
 // carried out when the node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
-	b, err := json.Marshal(alone{ID: "alone-" + g.cfg.Clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
+	b, err := json.Marshal(aloneDecision{ID: "alone-" + g.cfg.Clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
 	if err == nil {
 		err = vfs.WriteFile(vfs.OS(), g.aloneName(), append(b, '\n'))
 	}
@@ -59,21 +59,21 @@ func (g *Member) loadAlone() error {
 	if errors.Is(err, os.ErrNotExist) {
 		return nil
 	}
-	var a alone
+	var a aloneDecision
 	if err == nil {
 		err = json.Unmarshal(b, &a)
 	}
 	if err != nil {
 		return fmt.Errorf("read the decision to continue alone: %w", err)
 	}
-	g.alone.Store(&a)
+	g.aloneDecision.Store(&a)
 	return nil
 }
 
 // forceQuorum makes this node the only member of the cluster's Raft group if a decision to continue
 // alone is pending. It must run before the member starts.
 func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, member replica.MemberID) error {
-	if g.alone.Load() == nil {
+	if g.aloneDecision.Load() == nil {
 		return nil
 	}
 	files := durable.Files{Member: member, Incarnation: g.cfg.Ledger.Incarnations(cluster.OwnGroup).Incarnation()}
@@ -85,12 +85,12 @@ func (g *Member) forceQuorum(sm durable.StateMachine, meta durable.MetaStore, me
 
 // Refuses reports whether a peer is denied access.
 func (g *Member) Refuses(p identity.Peer) bool {
-	return g.alone.Load() != nil && p.Node != 0 && p.Node != g.cfg.Identity.Node || g.State().IsRevoked(p.Node, p.Serial)
+	return g.aloneDecision.Load() != nil && p.Node != 0 && p.Node != g.cfg.Identity.Node || g.State().IsRevoked(p.Node, p.Serial)
 }
 
 // finishAlone proposes the command that abandons the other nodes, and then clears the decision.
 // This node must be the leader.
-func (g *Member) finishAlone(ctx context.Context, a *alone) error {
+func (g *Member) finishAlone(ctx context.Context, a *aloneDecision) error {
 	s, self := g.State(), g.cfg.Identity.Node
 	if len(s.Nodes) > 1 {
 		r := cluster.Recover{On: self, Alone: true, Whole: a.Whole}
@@ -110,6 +110,6 @@ func (g *Member) finishAlone(ctx context.Context, a *alone) error {
 	if err := vfs.OS().SyncDir(join.Dir(g.cfg.Data)); err != nil {
 		return err
 	}
-	g.alone.Store(nil)
+	g.aloneDecision.Store(nil)
 	return nil
 }

@@ -383,7 +383,7 @@ func TestContinueAlone(t *testing.T) {
 		t.Cleanup(func() { _ = tr.Close() })
 		c.must(n.Join(tr, c.hints))
 		n.run()
-		c.await("the decision is carried out", func() bool { return n.alone.Load() == nil })
+		c.await("the decision is carried out", func() bool { return n.aloneDecision.Load() == nil })
 		checkRefusals("afterwards")
 		n.mustDo(token("alone"))
 		if _, err := os.Stat(n.aloneName()); len(n.State().Nodes) != 1 || !errors.Is(err, os.ErrNotExist) {

@@ -88,8 +88,8 @@ type Member struct {
 	leading atomic.Bool
 	// leaderless tracks how long this node has been without a known leader.
 	leaderless clock.Condition
-	// alone is the pending decision to continue alone, or nil if there is none.
-	alone atomic.Pointer[alone]
+	// aloneDecision is the pending decision to continue alone, or nil if there is none.
+	aloneDecision atomic.Pointer[aloneDecision]
 
 	commands commands
 	seal     seal

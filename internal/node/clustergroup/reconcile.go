@@ -44,7 +44,7 @@ func (g *Member) reconcileOnce(ctx context.Context) error {
 	if s.ID == "" {
 		return g.createCluster(ctx)
 	}
-	if a := g.alone.Load(); a != nil {
+	if a := g.aloneDecision.Load(); a != nil {
 		return g.finishAlone(ctx, a)
 	}
 	if err := g.requireSeals(ctx); err != nil {
@@ -68,7 +68,7 @@ func (g *Member) reconcileOnce(ctx context.Context) error {
 
 // createCluster proposes the command that `holdfast init` saved.
 func (g *Member) createCluster(ctx context.Context) error {
-	first, err := join.Pending(g.cfg.Data)
+	first, err := join.PendingInit(g.cfg.Data)
 	if err != nil {
 		return err
 	}

@@ -80,7 +80,7 @@ func (s *storage) open(v *cluster.Volume, failed error) error {
 	}
 	c := s.cfg.Server(v)
 	c.Host, c.Disk, c.Caches, c.Transport = host{s.cfg.Host, s}, &s.disk, s.caches, nil
-	c.Dir, c.Failed, c.Fail = s.dir.Volume(v.Spec.Name, v.ID), failed, s.replicaFailed
+	c.Dir, c.PreviousErr, c.Fail = s.dir.Volume(v.Spec.Name, v.ID), failed, s.replicaFailed
 	if err := s.find(v, c.Dir); err != nil {
 		return err
 	}
@@ -132,10 +132,10 @@ const rollbackFile = "set-back"
 
 // takeOver resumes a volume on this node. It starts a new epoch if the storage was rolled back.
 func (s *storage) takeOver(v *cluster.Volume, f *volumeserver.CopyFiles) error {
-	if err := s.becomeMember(v, f); err != nil || v.RolledBack == 0 {
+	if err := s.becomeMember(v, f); err != nil || v.RollbackMark == 0 {
 		return err
 	}
-	file, want := filepath.Join(s.dir.Volume(v.Spec.Name, v.ID), rollbackFile), fmt.Sprintln(v.RolledBack)
+	file, want := filepath.Join(s.dir.Volume(v.Spec.Name, v.ID), rollbackFile), fmt.Sprintln(v.RollbackMark)
 	if got, err := os.ReadFile(file); string(got) == want || err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -204,7 +204,7 @@ func (s *storage) dropDeleted(state *cluster.State) (faults []api.Fault) {
 	}
 	known, left := map[string]bool{}, map[string]bool{}
 	for i := range state.Volumes {
-		known[state.Volumes[i].Stamp()], left[state.Volumes[i].Left] = true, true
+		known[state.Volumes[i].Stamp()], left[state.Volumes[i].FormerStamp] = true, true
 	}
 	names, err := s.dir.VolumeDirs()
 	stuck(err)

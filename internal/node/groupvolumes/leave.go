@@ -31,10 +31,10 @@ func (k *Manager) Leave(ctx context.Context, by string, v *cluster.Volume, copie
 		if s.group != v.Spec.Group {
 			continue
 		}
-		if !s.leaving.TryLock() {
+		if !s.leaveMu.TryLock() {
 			return api.Errorf(http.StatusConflict, "a volume of group %s is already being copied: wait until that has finished", s.group)
 		}
-		defer s.leaving.Unlock()
+		defer s.leaveMu.Unlock()
 		if server, _ := s.server(v.ID); server != nil {
 			return s.users.Do(ctx, func(ctx context.Context) error { return s.leave(ctx, by, server, v, copies) })
 		}

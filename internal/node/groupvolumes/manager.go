@@ -52,14 +52,14 @@ type Manager struct {
 	cfg Config
 	ctx context.Context // canceled when the node stops
 
-	mu       sync.Mutex
-	storages map[string]*storage      // each group's latest storage, open or closed
-	ordered  map[string]time.Duration // time of each group's newest order
+	mu          sync.Mutex
+	storages    map[string]*storage      // each group's latest storage, open or closed
+	lastOrderAt map[string]time.Duration // time of each group's newest order
 }
 
 // New returns a Manager that closes everything when ctx is done.
 func New(ctx context.Context, c Config) *Manager {
-	return &Manager{cfg: c, ctx: ctx, storages: map[string]*storage{}, ordered: map[string]time.Duration{}}
+	return &Manager{cfg: c, ctx: ctx, storages: map[string]*storage{}, lastOrderAt: map[string]time.Duration{}}
 }
 
 // orderTimeout is how long Order waits for an order to complete before it responds.
@@ -76,7 +76,7 @@ func (k *Manager) Order(ctx context.Context, group string, o api.StorageOrder) a
 	defer cancel()
 	for {
 		changed := k.cfg.Changes.Next()
-		status.State, status.Stalled = s.state(), s.blockedFor()
+		status.State, status.StalledFor = s.state(), s.blockedFor()
 		if err := s.failure.Load(); err != nil && s.epoch == o.Epoch {
 			status.Problem = (*err).Error()
 		}
@@ -97,10 +97,10 @@ func (k *Manager) startOrder(group string, o api.StorageOrder) *storage {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	s := k.storages[group]
-	if o.Want == "" || o.At < k.ordered[group] {
+	if o.Want == "" || o.At < k.lastOrderAt[group] {
 		return s
 	}
-	k.ordered[group] = o.At
+	k.lastOrderAt[group] = o.At
 	switch {
 	case s != nil && s.state() != api.StorageClosed:
 		if o.Want == api.StorageClosed || o.Epoch != s.epoch {

@@ -75,7 +75,7 @@ func (s *site) change(f func(st *cluster.State)) {
 	s.changes.Signal()
 }
 
-func (s *site) newLife(takeOver bool) volume.Epoch {
+func (s *site) newEpoch(takeOver bool) volume.Epoch {
 	return volume.Epoch{Now: time.Now().UnixNano(), Random: s.epochs.Add(1), Version: s.State().Version, TakeOver: takeOver}
 }
 
@@ -95,7 +95,7 @@ func newSite(t *testing.T, version uint32) *site {
 	network := address.NewHost(log)
 	t.Cleanup(func() { s.work.Wait(); network.Close() })
 	for _, node := range []uint64{1, 2} {
-		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, Data: &s.data, NewEpoch: s.newLife, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
+		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, Data: &s.data, NewEpoch: s.newEpoch, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
 			return &volumeserver.Config{
 				Node: volumeserver.Node{Number: node}, Log: log, Network: network, Neighbors: monitor.NewNeighbors(s.Run, log),
 				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
@@ -160,9 +160,9 @@ func TestWrongStorage(t *testing.T) {
 	}
 	s.move(2, unmounted, "cannot access the volume directory")
 
-	stranger := newSite(t, clusterversion.Newest)
-	stranger.change(func(st *cluster.State) { st.ID, st.Volumes = "theirs", nil })
-	stranger.move(1, right, "another cluster")
+	outsider := newSite(t, clusterversion.Newest)
+	outsider.change(func(st *cluster.State) { st.ID, st.Volumes = "theirs", nil })
+	outsider.move(1, right, "another cluster")
 	s.move(2, right, "")
 }
 
@@ -195,7 +195,7 @@ func TestRollback(t *testing.T) {
 	dir := newDir(t)
 	s := newSite(t, clusterversion.Newest)
 	for losses := range uint64(3) {
-		s.change(func(st *cluster.State) { st.Volumes[0].RolledBack = losses })
+		s.change(func(st *cluster.State) { st.Volumes[0].RollbackMark = losses })
 		s.move(1, dir, "")
 		if s.move(2, dir, ""); s.epochs.Load() != losses {
 			t.Errorf("%d new lives after %d losses", s.epochs.Load(), losses)

@@ -20,11 +20,11 @@ func (s *storage) probeDisk() {
 			return
 		}
 		began := time.Now()
-		s.probing.Store(&began)
+		s.probingSince.Store(&began)
 		if err := touch(s.dir.Join(datadir.GroupMark), began); err != nil {
 			s.log.Debug("failed to check whether the disk is hung", "err", err) // the volumes detect a failing disk themselves
 		}
-		s.probing.Store(nil)
+		s.probingSince.Store(nil)
 	}
 }
 
@@ -40,7 +40,7 @@ func touch(file string, now time.Time) error {
 // blockedFor returns how long the current probe or close operation has been blocked on the disk.
 func (s *storage) blockedFor() time.Duration {
 	var longest time.Duration
-	for _, since := range []*time.Time{s.probing.Load(), s.closing.Load()} {
+	for _, since := range []*time.Time{s.probingSince.Load(), s.closingSince.Load()} {
 		if since != nil {
 			longest = max(longest, time.Since(*since))
 		}

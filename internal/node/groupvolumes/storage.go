@@ -39,15 +39,15 @@ type storage struct {
 	work   sync.WaitGroup
 
 	jobs    chan func() // for the goroutine that opens and closes volumes
-	leaving sync.Mutex  // held while a volume is leaving the storage
+	leaveMu sync.Mutex  // held while a volume is leaving the storage
 
 	ctx     context.Context // canceled when the storage must close
 	stop    context.CancelFunc
 	opened  atomic.Bool // all volumes that could be opened are serving
 	closed  chan struct{}
 	failure atomic.Pointer[error]
-	// probing and closing hold the start times of a probe or close in progress.
-	probing, closing atomic.Pointer[time.Time]
+	// probingSince and closing hold the start times of a probe or close in progress.
+	probingSince, closingSince atomic.Pointer[time.Time]
 
 	mu      sync.Mutex
 	servers map[uint32]*volumeserver.Server
@@ -157,7 +157,7 @@ func (s *storage) run() {
 	s.work.Go(s.probeDisk)
 	s.follow()
 	s.close()
-	s.closing.Store(nil)
+	s.closingSince.Store(nil)
 }
 
 // lost reports whether this node no longer holds the group.
@@ -185,7 +185,7 @@ func (s *storage) leaveAtEnd() {
 	s.await(s.lost)
 	s.stop()
 	began := time.Now()
-	s.closing.Store(&began)
+	s.closingSince.Store(&began)
 	for _, server := range s.allServers() {
 		server.Leave()
 	}

@@ -22,22 +22,22 @@ const suspicionTimeout = 3 * time.Second
 // another node leads. It survives leader changes, because clients keep waiting until they get a
 // response, regardless of which node leads.
 type addressCheck struct {
-	mu        sync.Mutex
-	questions reach.ProbeHistory
+	mu      sync.Mutex
+	history reach.ProbeHistory
 	// since is the start of the current run of answered or unanswered probes.
-	since    time.Time
-	answered bool // the last probe was answered
-	ever     bool // at least one probe was answered
-	last     time.Time
-	problem  string
-	leads    time.Time // when this node became leader; zero if it is not the leader
+	since       time.Time
+	answered    bool // the last probe was answered
+	ever        bool // at least one probe was answered
+	last        time.Time
+	problem     string
+	leaderSince time.Time // when this node became leader; zero if it is not the leader
 }
 
 // reset discards earlier results, because they were inconclusive or because probing is starting.
 func (q *addressCheck) reset() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	q.questions, q.since, q.leads = reach.ProbeHistory{}, time.Now(), time.Time{}
+	q.history, q.since, q.leaderSince = reach.ProbeHistory{}, time.Now(), time.Time{}
 	q.answered, q.ever = false, false
 }
 
@@ -45,8 +45,8 @@ func (q *addressCheck) reset() {
 func (q *addressCheck) lead() {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.leads.IsZero() {
-		q.leads = time.Now()
+	if q.leaderSince.IsZero() {
+		q.leaderSince = time.Now()
 	}
 }
 
@@ -54,19 +54,19 @@ func (q *addressCheck) lead() {
 func (q *addressCheck) record(err error) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	was, now := q.questions.Answer(), time.Now()
+	was, now := q.history.Answer(), time.Now()
 	switch {
 	case err != nil && q.answered:
 		q.since = q.last // clients may have been waiting since then
 	case err == nil && !q.answered:
 		q.since = now
 	}
-	q.questions.Record(err == nil)
+	q.history.Record(err == nil)
 	q.answered, q.ever, q.last, q.problem = err == nil, q.ever || err == nil, now, ""
 	if err != nil {
 		q.problem = err.Error()
 	}
-	return q.questions.Answer() != was
+	return q.history.Answer() != was
 }
 
 // get returns the overall result to report to the leader, or reach.NotAsked if this node is the
@@ -74,10 +74,10 @@ func (q *addressCheck) record(err error) bool {
 func (q *addressCheck) get() reach.Answer {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if !q.leads.IsZero() {
+	if !q.leaderSince.IsZero() {
 		return reach.NotAsked
 	}
-	return q.questions.Answer()
+	return q.history.Answer()
 }
 
 // suspect reports whether this node took over so recently, after its probes went unanswered, that
@@ -85,7 +85,7 @@ func (q *addressCheck) get() reach.Answer {
 func (q *addressCheck) suspect() bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	return !q.leads.IsZero() && time.Since(q.leads) < suspicionTimeout && q.questions.Answer() == reach.Silent
+	return !q.leaderSince.IsZero() && time.Since(q.leaderSince) < suspicionTimeout && q.history.Answer() == reach.Silent
 }
 
 // status returns the overall result for display.
@@ -93,7 +93,7 @@ func (q *addressCheck) status(by, address string) api.Answer {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return api.Answer{
-		By: by, Address: address, OK: q.answered, For: time.Since(q.since), Never: !q.ever, Ago: time.Since(q.last), Detail: q.problem,
+		By: by, Address: address, OK: q.answered, For: time.Since(q.since), NeverResponded: !q.ever, Ago: time.Since(q.last), Detail: q.problem,
 	}
 }
 

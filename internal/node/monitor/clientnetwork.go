@@ -34,15 +34,15 @@ type clientNetwork struct {
 	reaches atomic.Bool
 
 	// The remaining fields are owned by Monitor.Run.
-	network   *reach.Network
-	targets   []netip.Addr
-	near, far []pingTarget
-	jumbo     bool
-	own       []reach.ID
-	refreshed uint64    // the refreshInterval period in which the targets were last refreshed
-	of        string    // the interface for which the targets were found
-	met       bool      // a host has responded since the interface came up
-	cut       time.Time // when hosts stopped responding; zero while any host responds
+	network     *reach.Network
+	targets     []netip.Addr
+	near, far   []pingTarget
+	jumbo       bool
+	own         []reach.ID
+	refreshBeat uint64    // the refreshInterval period in which the targets were last refreshed
+	device      string    // the interface for which the targets were found
+	met         bool      // a host has responded since the interface came up
+	cutOffSince time.Time // when hosts stopped responding; zero while any host responds
 	// onlyPartner caches the result of asksOnlyPartner for the targets.
 	onlyPartner bool
 }
@@ -94,30 +94,30 @@ func (n *clientNetwork) assess() (l reach.Leader, o peerreport.Obstacles, change
 // their next retransmission, whose delay grows with the length of the outage.
 func (n *clientNetwork) wakeClients(reached bool) {
 	if !reached {
-		if n.cut.IsZero() {
-			n.cut = time.Now()
+		if n.cutOffSince.IsZero() {
+			n.cutOffSince = time.Now()
 		}
 		return
 	}
-	if !n.cut.IsZero() && time.Since(n.cut) > heardWithin && n.m.server.IsServing() {
+	if !n.cutOffSince.IsZero() && time.Since(n.cutOffSince) > heardWithin && n.m.server.IsServing() {
 		for _, c := range n.m.server.Conns() {
 			if silent, ok := c.Silence(); ok && silent > heardWithin && n.m.networkOf(c) == n {
 				c.Reset()
 			}
 		}
 	}
-	n.cut = time.Time{}
+	n.cutOffSince = time.Time{}
 }
 
 // survey records in l which hosts this node can reach through an interface.
 func (n *clientNetwork) survey(device string, l *reach.Leader) {
-	if beat, changed := wait.Beats(refreshInterval), device != n.of; changed || beat != n.refreshed {
+	if beat, changed := wait.Beats(refreshInterval), device != n.device; changed || beat != n.refreshBeat {
 		if changed {
 			n.leaveNetwork()
-			n.of, n.network = device, n.m.Neighbors.network(device)
+			n.device, n.network = device, n.m.Neighbors.network(device)
 			n.link.Store(&device)
 		}
-		n.refreshed = beat
+		n.refreshBeat = beat
 		n.refresh(n.m.Neighbors.attachment(device, n.at.Prefix, changed))
 	}
 	l.Own = n.own
@@ -156,7 +156,7 @@ func (n *clientNetwork) refresh(a attachment) {
 	}
 	all := slices.Concat(n.mustAnswer(), m.PeerAddresses(), a.gateways)
 	known, clients := m.server.Clients(), 0
-	n.choosePinged(a.mtu, known, own)
+	n.choosePingTargets(a.mtu, known, own)
 	for _, c := range known {
 		if ip := c.Addr().Unmap(); clients < targetClients && prefix.Contains(ip) && !slices.Contains(all, ip) {
 			all = append(all, ip)
@@ -193,5 +193,5 @@ func (n *clientNetwork) leaveNetwork() {
 	if n.network != nil {
 		n.network.Want(n, nil)
 	}
-	n.network, n.targets, n.of = nil, nil, ""
+	n.network, n.targets, n.device = nil, nil, ""
 }

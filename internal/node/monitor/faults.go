@@ -72,9 +72,9 @@ func PortTaken(node string, at netip.AddrPort) string {
 	return fmt.Sprintf("%s on node %s is using port %d: stop it there", owner, node, at.Port())
 }
 
-// Foreign returns the volume's fixed mount addresses that do not belong to this machine. It returns
-// none for a volume with a node port, because its clients mount through that port.
-func Foreign(spec *config.VolumeSpec) []netip.AddrPort {
+// ForeignAddrs returns the volume's fixed mount addresses that do not belong to this machine. It
+// returns none for a volume with a node port, because its clients mount through that port.
+func ForeignAddrs(spec *config.VolumeSpec) []netip.AddrPort {
 	if spec.Address.Properties().Floats() || spec.NodePort != 0 {
 		return nil
 	}

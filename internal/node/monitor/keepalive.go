@@ -26,17 +26,17 @@ const (
 // keepalive tracks whether connected clients are alive. The kernel probes them once a second.
 type keepalive struct {
 	began time.Time // when probing of the most recently added client started
-	conns []connected
-	// served is the last time that a responsive client was seen to have acknowledged new data, or
-	// to have nothing left to acknowledge.
-	served time.Time
-	// blocked is how long all client connections have been silent even though at least one client
-	// machine kept responding.
-	blocked time.Duration
+	conns []probedConn
+	// lastServed is the last time that a responsive client was seen to have acknowledged new data,
+	// or to have nothing left to acknowledge.
+	lastServed time.Time
+	// blockedFor is how long all client connections have been silent even though at least one
+	// client machine kept responding.
+	blockedFor time.Duration
 }
 
-// connected is a client connection that is being probed.
-type connected struct {
+// probedConn is a client connection that is being probed.
+type probedConn struct {
 	*rpc.Conn
 	since time.Time // when probing started
 	acked uint64    // bytes acknowledged at the last check
@@ -46,7 +46,7 @@ type connected struct {
 // assess determines the state of the clients. clients returns their connections, and alive reports
 // whether a machine responds to ARP or pings.
 func (e *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive func(netip.Addr) bool) reach.Clients {
-	e.conns = slices.DeleteFunc(e.conns, func(c connected) bool { return c.Err() != nil })
+	e.conns = slices.DeleteFunc(e.conns, func(c probedConn) bool { return c.Err() != nil })
 	heard := e.poll(alive)
 	switch {
 	case heard >= 0 && !uncertain:
@@ -62,7 +62,7 @@ func (e *keepalive) assess(clients func() []*rpc.Conn, uncertain bool, alive fun
 		return reach.NoClients
 	case time.Since(e.began) < evidenceTime:
 		return reach.ClientsAsked
-	case e.blocked > missedTwo:
+	case e.blockedFor > missedTwo:
 		return reach.ClientsBlocked
 	}
 	return reach.ClientsSilent
@@ -81,11 +81,11 @@ func (e *keepalive) ask(clients []*rpc.Conn, alive func(netip.Addr) bool) {
 				return
 			}
 			ip := machineOf(c)
-			if slots[ip] < 2 && (anyMachine || alive(ip)) && !slices.ContainsFunc(e.conns, func(o connected) bool { return o.Conn == c }) {
+			if slots[ip] < 2 && (anyMachine || alive(ip)) && !slices.ContainsFunc(e.conns, func(o probedConn) bool { return o.Conn == c }) {
 				c.Probe(true)
 				slots[ip]++
 				e.began = time.Now()
-				e.conns = append(e.conns, connected{Conn: c, since: e.began})
+				e.conns = append(e.conns, probedConn{Conn: c, since: e.began})
 			}
 		}
 	}
@@ -96,7 +96,7 @@ func machineOf(c *rpc.Conn) netip.Addr { return c.RemoteAddr().Addr().Unmap() }
 // poll returns the index of a recently active connection, or -1 if there is none. It also updates
 // served and blocked.
 func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
-	heard, e.blocked = -1, 0
+	heard, e.blockedFor = -1, 0
 	for i := range e.conns {
 		c := &e.conns[i]
 		p, ok := c.Progress()
@@ -105,17 +105,17 @@ func (e *keepalive) poll(alive func(netip.Addr) bool) (heard int) {
 		case p.Silence < heardWithin:
 			heard, c.away = i, false
 			if p.AllAcknowledged || p.Acknowledged > c.acked {
-				e.served = time.Now()
+				e.lastServed = time.Now()
 			}
 		case c.away || !alive(machineOf(c.Conn)):
 			c.away = true
 		case p.Unanswered:
-			e.blocked = max(e.blocked, min(p.Silence, time.Since(c.since)+time.Second))
+			e.blockedFor = max(e.blockedFor, min(p.Silence, time.Since(c.since)+time.Second))
 		}
 		c.acked = p.Acknowledged
 	}
 	if heard >= 0 {
-		e.blocked = 0
+		e.blockedFor = 0
 	}
 	return heard
 }

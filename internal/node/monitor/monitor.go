@@ -92,11 +92,11 @@ type Monitor struct {
 	woken  chan struct{}
 	work   sync.WaitGroup // the goroutines that probe the addresses
 
-	// unbound is the monotonic time, in nanoseconds, at which binding one of the volume's ports
-	// first failed. It is 0 if the port is bound or not needed.
-	unbound atomic.Int64
-	now     atomic.Uint64 // current obstacles
-	since   atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
+	// unboundSince is the monotonic time, in nanoseconds, at which binding one of the volume's
+	// ports first failed. It is 0 if the port is bound or not needed.
+	unboundSince atomic.Int64
+	obstacles    atomic.Uint64 // current obstacles
+	since        atomic.Int64  // monotonic time, in nanoseconds, at which the obstacles first appeared
 	// clientsHeard is set if this node leads and a client was recently active. clientsServed is set
 	// if a client is also getting responses while reachability is uncertain.
 	clientsHeard, clientsServed atomic.Bool
@@ -110,15 +110,15 @@ type Monitor struct {
 	networks atomic.Pointer[[]*clientNetwork]
 
 	// The remaining fields are owned by Run.
-	followed    *config.VolumeSpec // the configuration from which networks was built
-	listenCheck struct {           // cached result of missingListenAddress
+	networksSpec *config.VolumeSpec // the configuration from which networks was built
+	listenCheck  struct {           // cached result of missingListenAddress
 		spec  *config.VolumeSpec
 		beat  uint64
 		lacks bool
 	}
-	keepalive  keepalive
-	diskHealth diskHealth
-	serving    time.Time // when this node started serving; zero if it is not serving
+	keepalive    keepalive
+	diskHealth   diskHealth
+	servingSince time.Time // when this node started serving; zero if it is not serving
 }
 
 // New returns a Monitor for a server. It is inactive until Run is called.
@@ -138,7 +138,7 @@ func (m *Monitor) Observation() *reach.Observation { return m.observation.Load()
 
 // Obstacles returns the conditions that make this node less able than others to serve the volume's
 // clients.
-func (m *Monitor) Obstacles() peerreport.Obstacles { return peerreport.Obstacles(m.now.Load()) }
+func (m *Monitor) Obstacles() peerreport.Obstacles { return peerreport.Obstacles(m.obstacles.Load()) }
 
 // Hindered reports whether other nodes should be preferred as the leader.
 func (m *Monitor) Hindered() bool { return m.Obstacles()&^peerreport.ObstaclePart != 0 }
@@ -157,9 +157,9 @@ func (m *Monitor) Wake() {
 // Bound records the result of binding the volume's port.
 func (m *Monitor) Bound(err error) {
 	if err == nil {
-		m.unbound.Store(0)
+		m.unboundSince.Store(0)
 	} else {
-		m.unbound.CompareAndSwap(0, m.clock.MonotonicNS())
+		m.unboundSince.CompareAndSwap(0, m.clock.MonotonicNS())
 	}
 }
 
@@ -230,10 +230,10 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 // follow maintains one clientNetwork for each moving address.
 func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*clientNetwork {
 	old := *m.networks.Load()
-	if spec == m.followed {
+	if spec == m.networksSpec {
 		return old
 	}
-	m.followed = spec
+	m.networksSpec = spec
 	var next []*clientNetwork
 	for _, at := range spec.FloatingMounts() {
 		if !spec.Address.Properties().OnLink {
@@ -286,20 +286,20 @@ func (m *Monitor) Unreachable(at config.Mount) string {
 func (m *Monitor) missingListenAddress(spec *config.VolumeSpec) bool {
 	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
 		c.spec, c.beat = spec, beat
-		c.lacks = !backing.Of(spec).SuppliesAddress() && len(Foreign(spec)) == len(spec.MountAddrs())
+		c.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(spec)) == len(spec.MountAddrs())
 	}
 	return m.listenCheck.lacks
 }
 
 // portTaken reports whether another program is using the volume's port.
 func (m *Monitor) portTaken(spec *config.VolumeSpec) bool {
-	since := m.unbound.Load()
+	since := m.unboundSince.Load()
 	if since == 0 || m.clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
 	taken := func(at netip.AddrPort) bool { return address.CheckPort(at) != nil }
 	if !spec.Address.Properties().Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
-		m.unbound.Store(0) // only the leader listens on a fixed address, so this node would never retry
+		m.unboundSince.Store(0) // only the leader listens on a fixed address, so this node would never retry
 		return false
 	}
 	return true
@@ -312,7 +312,7 @@ func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
 		return
 	}
 	m.view.Store(v)
-	m.now.Store(uint64(o))
+	m.obstacles.Store(uint64(o))
 	if was == 0 {
 		m.since.Store(m.clock.MonotonicNS())
 	}
@@ -334,17 +334,17 @@ func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
 func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 	if !m.server.IsServing() {
 		m.observation.Store(nil)
-		m.serving = time.Time{}
+		m.servingSince = time.Time{}
 		m.keepalive.keep(0)
 		m.notePath("")
 		m.clientsHeard.Store(false)
 		m.clientsServed.Store(false)
 		return
 	}
-	if m.serving.IsZero() {
-		m.serving = time.Now()
+	if m.servingSince.IsZero() {
+		m.servingSince = time.Now()
 	}
-	l.Settled = time.Since(m.serving) > settleTime
+	l.Settled = time.Since(m.servingSince) > settleTime
 	l.Contested = m.server.Contested()
 	silent, nonMember := m.members()
 	lossy := l.Paths.Near == reach.PathUnsure || l.Paths.Near == reach.PathLossy
@@ -356,9 +356,9 @@ func (m *Monitor) observe(l *reach.Leader, o peerreport.Obstacles) {
 		}, uncertain, first.alive)
 	}
 	m.clientsHeard.Store(l.Clients == reach.ClientsHeard)
-	m.clientsServed.Store(uncertain && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.served) < heardWithin)
+	m.clientsServed.Store(uncertain && l.Clients == reach.ClientsHeard && time.Since(m.keepalive.lastServed) < heardWithin)
 	path := describePaths(m.Name, l.Paths)
-	if l.Clients != reach.NoClients && m.keepalive.blocked > missedOne {
+	if l.Clients != reach.NoClients && m.keepalive.blockedFor > missedOne {
 		m.notePath(reach.DescribeBlocked(m.Name))
 	} else {
 		m.notePath(path)

@@ -33,7 +33,7 @@ type Neighbors struct {
 func NewNeighbors(run func(func(ctx context.Context)), log *slog.Logger) *Neighbors {
 	return &Neighbors{
 		run: run, log: log, all: make(map[string]*reach.Network), attachments: make(map[attachmentKey]*clock.Recent[attachment]),
-		pings: pings{log: log, all: make(map[pingTarget]*pinged)},
+		pings: pings{log: log, all: make(map[pingTarget]*pingState)},
 	}
 }
 
@@ -76,7 +76,7 @@ func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(untilAsking()):
+		case <-time.After(untilNextRound()):
 		}
 		if time.Since(looked) > neighborsRetry {
 			c.pings.forget(neighborsRetry)
@@ -87,6 +87,6 @@ func (c *Neighbors) askNeighbors(ctx context.Context, device string, network *re
 	}
 }
 
-// untilAsking returns the delay until the next round of probes. Rounds are scheduled for a moment
-// when the node wakes anyway, but not for the moment when monitors read the results.
-func untilAsking() time.Duration { return wait.UntilBeat(reach.Interval) + 2*reach.Interval/3 }
+// untilNextRound returns the delay until the next round of probes. Rounds are scheduled for a
+// moment when the node wakes anyway, but not for the moment when monitors read the results.
+func untilNextRound() time.Duration { return wait.UntilBeat(reach.Interval) + 2*reach.Interval/3 }

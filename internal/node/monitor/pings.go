@@ -13,10 +13,10 @@ import (
 
 const (
 	// pingedClients is how many clients are pinged for each address. The limit applies separately
-	// to clients on the local network and to clients behind routers. maxPinged limits the total for
-	// all volumes of a node.
-	pingedClients = 3
-	maxPinged     = 32
+	// to clients on the local network and to clients behind routers. maxPingTargets limits the
+	// total for all volumes of a node.
+	pingedClients  = 3
+	maxPingTargets = 32
 	// usualMTU is the packet size that passes through routers. maxMTU is the size of jumbo frames.
 	usualMTU, maxMTU = 1500, 9000
 )
@@ -27,9 +27,9 @@ type pingTarget struct {
 	bytes int
 }
 
-// pinged is the ping state of one machine. The machine is pinged for as long as callers keep
+// pingState is the ping state of one machine. The machine is pinged for as long as callers keep
 // querying this state.
-type pinged struct {
+type pingState struct {
 	pinger *address.Pinger // nil if it could not be created
 	pings  reach.Pings
 	routed bool
@@ -40,7 +40,7 @@ type pinged struct {
 type pings struct {
 	log *slog.Logger
 	mu  sync.Mutex
-	all map[pingTarget]*pinged
+	all map[pingTarget]*pingState
 }
 
 // path returns the best path state among the targets, and pings the targets that are due.
@@ -49,12 +49,12 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 	defer p.mu.Unlock()
 	for _, target := range targets {
 		t := p.all[target]
-		if t == nil && len(p.all) < maxPinged {
+		if t == nil && len(p.all) < maxPingTargets {
 			pinger, err := address.NewPinger(target.ip, target.bytes)
 			if err != nil {
 				p.log.Debug("cannot determine whether large packets reach a client", "err", err)
 			}
-			t = &pinged{pinger: pinger}
+			t = &pingState{pinger: pinger}
 			p.all[target] = t
 		}
 		if t != nil {
@@ -66,7 +66,7 @@ func (p *pings) path(targets ...pingTarget) (best reach.Path) {
 }
 
 // ping records the result of the last round and starts the next round, if it is due.
-func (t *pinged) ping() {
+func (t *pingState) ping() {
 	if time.Since(t.sent) < reach.Interval*3/4 {
 		return
 	}
@@ -97,9 +97,9 @@ func (p *pings) forget(idle time.Duration) {
 	}
 }
 
-// choosePinged selects the clients to ping. All members select the same clients, because they share
-// the client list.
-func (n *clientNetwork) choosePinged(mtu int, clients []netip.AddrPort, own []netip.Addr) {
+// choosePingTargets selects the clients to ping. All members select the same clients, because they
+// share the client list.
+func (n *clientNetwork) choosePingTargets(mtu int, clients []netip.AddrPort, own []netip.Addr) {
 	n.near, n.far, n.jumbo = nil, nil, mtu > usualMTU
 	for _, c := range clients {
 		ip := c.Addr().Unmap()

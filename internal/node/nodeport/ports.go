@@ -33,8 +33,8 @@ type Ports struct {
 	remote map[uint32]*remoteVolume
 
 	mu sync.Mutex
-	// listening counts the listeners of each volume.
-	listening map[uint64]int
+	// listenerCount counts the listeners of each volume.
+	listenerCount map[uint64]int
 }
 
 // Config configures a node's ports.
@@ -62,7 +62,7 @@ type Peers interface {
 
 // New returns the ports of a node.
 func New(c Config) *Ports {
-	return &Ports{cfg: c, remote: make(map[uint32]*remoteVolume), listening: make(map[uint64]int)}
+	return &Ports{cfg: c, remote: make(map[uint32]*remoteVolume), listenerCount: make(map[uint64]int)}
 }
 
 // Serve accepts a volume's clients at a port on this node's own addresses until ctx is done. It
@@ -94,7 +94,7 @@ func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
 				work.Go(func() { p.listen(ctx, c.Volume, netip.AddrPortFrom(ip, port), proxy) })
 			}
 		}
-		err := proxy.Misconfigured()
+		err := proxy.ConfigError()
 		if len(listeners) == 0 {
 			err = fmt.Errorf("the node's address %s does not resolve, or the machine has no address", p.cfg.Address)
 		}
@@ -187,8 +187,8 @@ const listenRetry = time.Second
 func (p *Ports) count(volume uint64, delta int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if p.listening[volume] += delta; p.listening[volume] == 0 {
-		delete(p.listening, volume)
+	if p.listenerCount[volume] += delta; p.listenerCount[volume] == 0 {
+		delete(p.listenerCount, volume)
 	}
 }
 
@@ -196,5 +196,5 @@ func (p *Ports) count(volume uint64, delta int) {
 func (p *Ports) IsOpen(volume uint32) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.listening[uint64(volume)] > 0
+	return p.listenerCount[uint64(volume)] > 0
 }

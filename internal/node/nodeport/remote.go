@@ -23,9 +23,9 @@ type remoteVolume struct {
 	work    sync.WaitGroup
 }
 
-// wanted returns the volumes that have no replica here but whose node ports this node must serve. A
-// witness serves none, because it is small and may be far away.
-func (p *Ports) wanted(s *cluster.State) map[uint32]*cluster.Volume {
+// remoteVolumes returns the volumes that have no replica here but whose node ports this node must
+// serve. A witness serves none, because it is small and may be far away.
+func (p *Ports) remoteVolumes(s *cluster.State) map[uint32]*cluster.Volume {
 	all := make(map[uint32]*cluster.Volume)
 	self := s.Node(p.cfg.Self)
 	for i := range s.Volumes {
@@ -40,7 +40,7 @@ func (p *Ports) wanted(s *cluster.State) map[uint32]*cluster.Volume {
 // CloseStale closes the node ports of volumes that were deleted or changed. It also closes the
 // ports of volumes now assigned to this node, because their servers open them.
 func (p *Ports) CloseStale(s *cluster.State) {
-	wanted := p.wanted(s)
+	wanted := p.remoteVolumes(s)
 	for id, r := range p.remote {
 		if v := wanted[id]; v == nil || v.Spec.NodePort != r.port || !slices.Equal(s.Servers(v), r.members) {
 			r.stop()
@@ -53,7 +53,7 @@ func (p *Ports) CloseStale(s *cluster.State) {
 // OpenMissing opens the missing node ports and serves them until ctx is done. Call it after
 // stopping the servers of volumes that have left this node.
 func (p *Ports) OpenMissing(ctx context.Context, s *cluster.State) {
-	for id, v := range p.wanted(s) {
+	for id, v := range p.remoteVolumes(s) {
 		if p.remote[id] == nil {
 			p.remote[id] = p.open(ctx, v, s.Servers(v))
 		}

@@ -130,17 +130,17 @@ func Request(f *Facts, node uint64) (d Decision, waitable bool) {
 
 // BeforeShutdown chooses the successor of a leader whose process is about to exit.
 func BeforeShutdown(f *Facts) Decision {
-	return f.leave(Shutdown, "node "+f.State.NodeName(f.Leader.Node)+" is stopping")
+	return f.chooseSuccessor(Shutdown, "node "+f.State.NodeName(f.Leader.Node)+" is stopping")
 }
 
 func stall(f *Facts, _ *History) Decision {
 	switch {
-	case f.Stall.Waits() == 0:
+	case f.Stall.StalledFor() == 0:
 		return Decision{}
 	case f.Stall.NoProgress >= serving.NoProgressTimeout:
-		return f.leave(Frozen, f.Stall.String())
+		return f.chooseSuccessor(Frozen, f.Stall.String())
 	}
-	return f.leave(Slow, f.Stall.String())
+	return f.chooseSuccessor(Slow, f.Stall.String())
 }
 
 func network(f *Facts, _ *History) Decision {
@@ -178,27 +178,27 @@ func network(f *Facts, _ *History) Decision {
 func soundness(f *Facts, _ *History) Decision {
 	switch r := f.Leader.Reasons; {
 	case r&Damaged != 0:
-		return f.leave(Unsound, f.describe(f.Leader.Node, Damaged))
+		return f.chooseSuccessor(Unsound, f.describe(f.Leader.Node, Damaged))
 	case r&Rebuilding != 0:
-		return f.leave(Rebuild, f.describe(f.Leader.Node, Rebuilding))
+		return f.chooseSuccessor(Rebuild, f.describe(f.Leader.Node, Rebuilding))
 	}
 	return Decision{}
 }
 
 func evacuation(f *Facts, _ *History) Decision {
 	if r := f.Leader.Reasons & (Standby | Leaving); r != 0 {
-		return f.leave(Evacuation, f.describe(f.Leader.Node, r))
+		return f.chooseSuccessor(Evacuation, f.describe(f.Leader.Node, r))
 	}
 	return Decision{}
 }
 
 // failback moves leadership back to a preferred node, using the same rule as failover groups.
 func failback(f *Facts, h *History) Decision {
-	o := cluster.Observed{Leader: f.Leader.Node, Stable: h.fitSince, Now: f.Now, Reaches: map[uint64]int{f.Leader.Node: f.Leader.Links}}
+	o := cluster.Observation{Leader: f.Leader.Node, EligibleSince: h.eligibleSince, Now: f.Now, PeerCount: map[uint64]int{f.Leader.Node: f.Leader.Links}}
 	for _, m := range f.candidates(policies[Failback].tolerates) {
 		o.Eligible = append(o.Eligible, m.Node)
 		if m.Links >= 0 {
-			o.Reaches[m.Node] = m.Links
+			o.PeerCount[m.Node] = m.Links
 		}
 	}
 	p := f.State.Place(f.Volume.Resource(), o)
@@ -209,7 +209,7 @@ func failback(f *Facts, h *History) Decision {
 }
 
 func connectivity(f *Facts, h *History) Decision {
-	better := slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return !f.better(m) })
+	better := slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return !f.betterConnected(m) })
 	if len(better) == 0 || f.Now.Sub(h.outlinkedSince) < linkDelay {
 		return Decision{}
 	}
@@ -218,8 +218,8 @@ func connectivity(f *Facts, h *History) Decision {
 		f.State.NodeName(to.Node), to.Links, f.State.NodeName(f.Leader.Node), f.Leader.Links)}
 }
 
-// leave chooses a successor for a leader that must step down for the given cause.
-func (f *Facts) leave(cause Cause, why string) Decision {
+// chooseSuccessor chooses a successor for a leader that must step down for the given cause.
+func (f *Facts) chooseSuccessor(cause Cause, why string) Decision {
 	tolerated := policies[cause].tolerates
 	candidates := f.candidates(tolerated)
 	if cause == Frozen || cause == Slow {

@@ -307,7 +307,7 @@ func TestPulledCables(t *testing.T) {
 		}
 		w.network = nil
 		w.decide()
-		w.now = w.now.Add(calm + time.Second)
+		w.now = w.now.Add(stableMargin + time.Second)
 		unplug(w)
 		d := w.decide()
 		if d.To == 0 {

@@ -117,8 +117,8 @@ func (f *Facts) candidates(tolerated Reasons) []Member {
 	return slices.DeleteFunc(slices.Clone(f.Others), func(m Member) bool { return m.Reasons&^tolerated != 0 })
 }
 
-// better reports whether m is eligible to lead and reaches more peers than the leader does. Such a
-// member could replicate writes to peers that the leader cannot.
-func (f *Facts) better(m Member) bool {
+// betterConnected reports whether m is eligible to lead and reaches more peers than the leader
+// does. Such a member could replicate writes to peers that the leader cannot.
+func (f *Facts) betterConnected(m Member) bool {
 	return m.Reasons == 0 && f.Leader.Links >= 0 && m.Links > f.Leader.Links
 }

@@ -13,9 +13,9 @@ import (
 type History struct {
 	term       uint64
 	leadsSince time.Time
-	// fitSince records when each other member last became eligible to lead. Members that are not
-	// eligible are absent.
-	fitSince map[uint64]time.Time
+	// eligibleSince records when each other member last became eligible to lead. Members that are
+	// not eligible are absent.
+	eligibleSince map[uint64]time.Time
 	// outlinkedSince is when an eligible member became better connected than the leader, or zero if
 	// there is no such member.
 	outlinkedSince time.Time
@@ -51,9 +51,9 @@ var (
 )
 
 const (
-	// calm is how much longer than its back-off pause a member must lead before the back-off is
-	// reset.
-	calm = 5 * time.Second
+	// stableMargin is how much longer than its back-off pause a member must lead before the
+	// back-off is reset.
+	stableMargin = 5 * time.Second
 	// forgetAfter is how long after the end of a pause the back-off is reset.
 	forgetAfter = 20 * time.Minute
 )
@@ -81,7 +81,7 @@ func (b *backoff) record(now time.Time, s schedule, free int) {
 
 // begin records that this member has become the leader.
 func (h *History) begin(now time.Time, term uint64) {
-	h.term, h.leadsSince, h.fitSince, h.outlinkedSince = term, now, nil, time.Time{}
+	h.term, h.leadsSince, h.eligibleSince, h.outlinkedSince = term, now, nil, time.Time{}
 	// Clear the obstacles from past failures. Either an administrator chose this member or no other
 	// member could lead, so its current observations take precedence.
 	for _, b := range []*backoff{&h.shunned, &h.stalled} {
@@ -98,15 +98,15 @@ func (h *History) Observe(f *Facts) {
 	}
 	fit := make(map[uint64]time.Time)
 	for _, m := range f.candidates(0) {
-		since, ok := h.fitSince[m.Node]
+		since, ok := h.eligibleSince[m.Node]
 		if !ok {
 			since = f.Now
 		}
 		fit[m.Node] = since
 	}
-	h.fitSince = fit
+	h.eligibleSince = fit
 	switch {
-	case !slices.ContainsFunc(f.Others, f.better):
+	case !slices.ContainsFunc(f.Others, f.betterConnected):
 		h.outlinkedSince = time.Time{}
 	case h.outlinkedSince.IsZero():
 		h.outlinkedSince = f.Now
@@ -118,7 +118,7 @@ func (h *History) Observe(f *Facts) {
 func (h *History) Moved(now time.Time, d Decision) {
 	switch b := &h.moves[d.Cause]; policies[d.Cause].backoff {
 	case afterFault:
-		if now.Sub(h.leadsSince) > b.pause+calm {
+		if now.Sub(h.leadsSince) > b.pause+stableMargin {
 			b.events = 0
 		}
 		b.record(now, betweenMoves, 1)

@@ -19,8 +19,8 @@ type plan struct {
 	copies []api.LastCopy
 }
 
-// object records an objection to the recovery.
-func (p *plan) object(format string, args ...any) {
+// addObjection records an objection to the recovery.
+func (p *plan) addObjection(format string, args ...any) {
 	p.Objections = append(p.Objections, fmt.Sprintf(format, args...))
 }
 
@@ -56,15 +56,15 @@ func (p *plan) continueVolumes(only string) {
 			continue
 		}
 		p.Volumes = append(p.Volumes, *best)
-		if p.able(v) == len(v.Members) {
-			p.object("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
+		if p.healthyMembers(v) == len(v.Members) {
+			p.addObjection("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
 	}
 }
 
-// able counts the members of a volume that are up and either have a usable replica or are
+// healthyMembers counts the members of a volume that are up and either have a usable replica or are
 // witnesses.
-func (p *plan) able(v *cluster.Volume) int {
+func (p *plan) healthyMembers(v *cluster.Volume) int {
 	count := 0
 	for i := range p.status.Nodes {
 		m := &p.status.Nodes[i]
@@ -80,7 +80,7 @@ func (p *plan) able(v *cluster.Volume) int {
 // continueAlone plans to abandon all other nodes.
 func (p *plan) continueAlone() {
 	self := p.status.ID
-	p.Alone = p.status.Node
+	p.Survivor = p.status.Node
 	for i := range p.status.Nodes {
 		m := &p.status.Nodes[i]
 		if m.ID == self {
@@ -106,9 +106,9 @@ func (p *plan) continueAlone() {
 			p.Volumes = append(p.Volumes, *own)
 		}
 		if s := p.status.Volume(name); s != nil && report.IsServed(s) {
-			p.object("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)
+			p.addObjection("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)
 		} else if best != nil && best != own && best.Problem == "" {
-			p.object("node %s has a newer copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup %s FILE --as-is`", best.Node, name, name)
+			p.addObjection("node %s has a newer copy of volume %s than this node: run this command there, or first back up that copy there with `holdfast backup %s FILE --as-is`", best.Node, name, name)
 		}
 	}
 }
@@ -120,9 +120,9 @@ func (p *plan) checkPair(own []api.Fault) {
 		other := p.state.NodeNamed(f.Peer)
 		switch {
 		case f.Kind == api.FaultPairFencing:
-			p.object("this node is fencing node %s and will then continue automatically, with all open files and locks: see `holdfast status`", f.Peer)
+			p.addObjection("this node is fencing node %s and will then continue automatically, with all open files and locks: see `holdfast status`", f.Peer)
 		case f.Kind == api.FaultPairWaits, f.Kind == api.FaultPairStuck && other != nil && other.Fence.PowersOff():
-			p.object("this node is not missing any data: once node %s is definitely off, `holdfast node confirm-off %[1]s` continues with all open files and locks, and that node can rejoin", f.Peer)
+			p.addObjection("this node is not missing any data: once node %s is definitely off, `holdfast node confirm-off %[1]s` continues with all open files and locks, and that node can rejoin", f.Peer)
 		}
 	}
 }

@@ -119,7 +119,7 @@ func (r *Recoverer) lostMajority(ctx context.Context) (s api.Status, alone bool,
 		between := s.Quorum.Leaderless > 0 && s.Quorum.Leaderless < lostAfter
 		for i := range s.Volumes {
 			v := &s.Volumes[i]
-			between = between || !report.IsServed(v) && v.Unserved > 0 && v.Unserved < lostAfter
+			between = between || !report.IsServed(v) && v.UnservedFor > 0 && v.UnservedFor < lostAfter
 			// Followers briefly remember a leader that is gone.
 			secondhand := v.Leader != "" && v.Role != replica.RoleLeader.String()
 			between = between || secondhand && time.Since(began) < lostAfter
@@ -179,7 +179,7 @@ func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p 
 				continue
 			}
 			conn.Close()
-			p.object("a server is responding at %s, the address of volume %s: the other nodes are probably up and serving it, and only this node is cut off", m.Addr, v.Spec.Name)
+			p.addObjection("a server is responding at %s, the address of volume %s: the other nodes are probably up and serving it, and only this node is cut off", m.Addr, v.Spec.Name)
 			break
 		}
 	}

@@ -37,7 +37,7 @@ const volumeID = 5
 
 func newWorld(t *testing.T) *world {
 	w := &world{ctx: t.Context(), self: 1, copies: map[uint64]api.LastCopy{}, elapsed: func(time.Duration) {}}
-	w.status = api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{{Name: "main", Unserved: time.Minute}}}
+	w.status = api.Status{Node: "a", ID: 1, Volumes: []api.VolumeStatus{{Name: "main", UnservedFor: time.Minute}}}
 	w.status.Quorum.Leaderless = time.Minute
 	for i, name := range []string{"a", "b", "c"} {
 		w.state.Nodes = append(w.state.Nodes, cluster.Node{Number: uint64(i + 1), Name: name})
@@ -149,11 +149,11 @@ func TestRecover(t *testing.T) {
 			}
 		}}},
 		{name: "leadership keeps changing", setup: setup{func(w *world) { w.status.Quorum.Leaderless = time.Second }}, request: force, refusal: "leadership keeps changing"},
-		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].Unserved = time.Second }}, request: force, refusal: "leadership keeps changing"},
+		{name: "the volume is being taken over", setup: setup{led, func(w *world) { w.status.Volumes[0].UnservedFor = time.Second }}, request: force, refusal: "leadership keeps changing"},
 		{name: "a dead leader is remembered", request: do, change: "on 1: [5], whole []", setup: setup{led, served, func(w *world) {
 			w.elapsed = func(d time.Duration) {
 				if d > lostAfter/2 {
-					w.status.Volumes[0] = api.VolumeStatus{Name: "main", Unserved: time.Minute}
+					w.status.Volumes[0] = api.VolumeStatus{Name: "main", UnservedFor: time.Minute}
 				}
 			}
 		}}},
@@ -183,7 +183,7 @@ func TestRecover(t *testing.T) {
 				if slices.Contains(plan.Lost, "main") != tt.lost {
 					t.Errorf("the lost volumes are %q", plan.Lost)
 				}
-				if plan.Alone != "" && !slices.Equal(plan.Abandoned, []string{"b", "c"}) {
+				if plan.Survivor != "" && !slices.Equal(plan.Abandoned, []string{"b", "c"}) {
 					t.Errorf("the nodes given up are %q", plan.Abandoned)
 				}
 			})

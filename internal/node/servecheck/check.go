@@ -67,7 +67,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		}
 	}
 	if !backing.Of(spec).SuppliesAddress() {
-		for _, at := range monitor.Foreign(spec) {
+		for _, at := range monitor.ForeignAddrs(spec) {
 			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr())
 		}
 	}

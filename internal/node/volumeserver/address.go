@@ -51,8 +51,8 @@ func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *l
 	return e
 }
 
-// is reports whether a matches the given mount and configuration.
-func (a *leaderAddress) is(at config.Mount, spec *config.VolumeSpec) bool {
+// matches reports whether a matches the given mount and configuration.
+func (a *leaderAddress) matches(at config.Mount, spec *config.VolumeSpec) bool {
 	return a.at == at && a.kind == spec.Address.Kind && a.lifetime == spec.Address.Lifetime
 }
 

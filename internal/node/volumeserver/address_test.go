@@ -41,17 +41,17 @@ func TestRegisteredKind(t *testing.T) {
 	}
 	l := &listeners{instance: &instance{host: nodesOnly(), log: slog.New(slog.DiscardHandler)}}
 	l.prepare(&spec)
-	if len(l.moving) != 1 {
-		t.Fatalf("%d addresses move, want 1", len(l.moving))
+	if len(l.floating) != 1 {
+		t.Fatalf("%d addresses move, want 1", len(l.floating))
 	}
 	bound := make(chan struct{})
 	close(bound)
-	l.moving[0].open(t.Context(), bound)
+	l.floating[0].open(t.Context(), bound)
 	l.release()
 	if err := l.close(); err != nil {
 		t.Fatal(err)
 	}
-	if got, want := l.moving[0].holder.(*routedAddress).calls, []string{"release", "acquire", "release", "close"}; !slices.Equal(got, want) {
+	if got, want := l.floating[0].holder.(*routedAddress).calls, []string{"release", "acquire", "release", "close"}; !slices.Equal(got, want) {
 		t.Errorf("calls are %v, want %v", got, want)
 	}
 }

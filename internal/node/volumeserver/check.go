@@ -49,8 +49,8 @@ type digests struct {
 	last peerreport.Report // the digest fields only
 	// failed is the newest index that could not be digested for a reason other than damage, and err
 	// is that reason.
-	failed uint64
-	err    error
+	failedIndex uint64
+	err         error
 	// files holds the per-file checksums as of the index in last.
 	files []volume.FileSum
 }
@@ -70,7 +70,7 @@ func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
 	defer d.mu.Unlock()
 	damaged := volume.IsDamage(err)
 	if err != nil && !damaged {
-		d.failed, d.err = max(d.failed, index), err
+		d.failedIndex, d.err = max(d.failedIndex, index), err
 	}
 	if index != d.last.DigestIndex {
 		return
@@ -90,7 +90,7 @@ func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
 func (d *digests) after(floor uint64) (own peerreport.Report, ok bool, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if d.failed > floor {
+	if d.failedIndex > floor {
 		return own, false, d.err
 	}
 	return d.last, d.last.DigestIndex > floor && !d.last.Digesting, nil
@@ -225,9 +225,10 @@ func (ch *checker) checkOnce(ctx context.Context) (res api.CheckResult, busy boo
 // the time when each was first seen in that state.
 type silentMembers map[replica.MemberID]time.Time
 
-// over reports whether a member has been past the mark for checkSilence without reporting a digest
-// in progress. Such a member has skipped the mark, because it received a snapshot or was restarted.
-func (p *silentMembers) over(id replica.MemberID, passed bool) bool {
+// timedOut reports whether a member has been past the mark for checkSilence without reporting a
+// digest in progress. Such a member has skipped the mark, because it received a snapshot or was
+// restarted.
+func (p *silentMembers) timedOut(id replica.MemberID, passed bool) bool {
 	if *p == nil {
 		*p = silentMembers{}
 	}
@@ -278,7 +279,7 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 		}
 		why := "is not responding"
 		if p.SeenNS >= 0 && p.SeenNS < int64(checkSilence) {
-			if !skipped.over(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex) {
+			if !skipped.timedOut(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex) {
 				return res, false, false
 			}
 			why = "was restarted or rebuilt during the check"

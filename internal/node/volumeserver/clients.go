@@ -76,24 +76,24 @@ func (cl *clientState) read(done chan struct{}) {
 }
 
 // refused lists the clients that hit a limit, the most recent last.
-func (cl *clientState) refused() []api.Refused {
-	var out []api.Refused
-	for _, r := range cl.nfs4.Refused() {
+func (cl *clientState) refused() []api.Refusal {
+	var out []api.Refusal
+	for _, r := range cl.nfs4.Refusals() {
 		setting := api.SettingClientState
 		if r.Limit == locks.LimitWaits {
 			setting = ""
 		}
-		out = append(out, api.Refused{Limit: string(r.Limit), Setting: setting, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
+		out = append(out, api.Refusal{Limit: string(r.Limit), Setting: setting, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
 	}
-	for _, r := range cl.conns.server.Refused() {
-		out = append(out, api.Refused{Limit: string(r.Limit), Setting: api.SettingConnections, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
+	for _, r := range cl.conns.server.Refusals() {
+		out = append(out, api.Refusal{Limit: string(r.Limit), Setting: api.SettingConnections, Address: r.Address.String(), Times: r.Times, Last: r.Last.UTC()})
 	}
 	return out
 }
 
 func clientStatus(c *state.ClientView, silent time.Time) api.ClientStatus {
 	return api.ClientStatus{
-		ID: clientID(c.ID), Owner: c.Owner, Address: c.Addr, Sessions: len(c.Sessions), Opens: c.Opens, Locks: c.Locks, Delegations: c.Delegations, Silent: silent, V3: c.V3,
+		ID: clientID(c.ID), Owner: c.Owner, Address: c.Addr, Sessions: len(c.Sessions), Opens: c.Opens, Locks: c.Locks, Delegations: c.Delegations, SilentSince: silent, V3: c.V3,
 	}
 }
 
@@ -125,7 +125,7 @@ func (cl *clientState) locks(ctx context.Context) ([]api.LockStatus, error) {
 	for _, l := range views {
 		c := holders[l.Client]
 		lock := api.LockStatus{
-			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, Silent: silent(&c), V3: c.V3,
+			Path: paths[l.Ino], Inode: uint64(l.Ino), Client: clientID(l.Client), Owner: c.Owner, Address: c.Addr, SilentSince: silent(&c), V3: c.V3,
 			Write: l.Type == locks.LockWrite, Offset: l.Offset, Length: l.Length, Waits: l.Waits,
 			Kind: lockKinds[l.Kind], Recalled: l.Recalled,
 		}

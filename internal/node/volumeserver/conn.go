@@ -45,7 +45,7 @@ type connections struct {
 	*instance
 	server   *rpc.Server
 	network  *address.Host
-	activity heard
+	activity activityTracker
 }
 
 // received records a request for the procedure proc. It is called in the connection's reader.
@@ -71,7 +71,7 @@ func (cs *connections) closed(c *rpc.Conn, _ error) {
 	if !cs.serving.Admits() && cs.atMovingAddress(c) && !cs.volume.HasClient(c.RemoteAddr()) {
 		// The client connected while the log was not accepting entries, for example during a
 		// transfer.
-		cs.network.Orphaned(c.LocalAddr(), c.RemoteAddr())
+		cs.network.TickleOrphan(c.LocalAddr(), c.RemoteAddr())
 	}
 	// Do not record the close if the client has reconnected from the same port or is connected to
 	// another of the volume's addresses. When this server stops, its clients also stay recorded, so

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
@@ -40,9 +42,9 @@ const (
 type fullNodes struct {
 	mu    sync.Mutex
 	nodes map[uint64]finding
-	// sending is held while the leader waits for a node to have space for a snapshot. Only one
+	// waitMu is held while the leader waits for a node to have space for a snapshot. Only one
 	// snapshot may wait at a time, so that other snapshots can still be sent.
-	sending sync.Mutex
+	waitMu sync.Mutex
 }
 
 // finding is the result of checking a node's space.
@@ -107,13 +109,13 @@ func (ps *peerSpace) shortfall(free uint64, begun bool) string {
 		// The node may receive the log rather than a snapshot.
 		l := ps.wal.Stats()
 		log := uint64(l.DiskBytes())
-		rest, with = rest+log, fmt.Sprintf("its log (%s), ", capacity.Text(log))
+		rest, with = rest+log, fmt.Sprintf("its log (%s), ", humanize.IBytes(log))
 	}
 	if free >= used+rest {
 		return ""
 	}
 	return fmt.Sprintf("%s is free, and a copy needs %s: the volume's data (%s), %sand the space kept free",
-		capacity.Text(free), capacity.Text(used+rest), capacity.Text(used), with)
+		humanize.IBytes(free), humanize.IBytes(used+rest), humanize.IBytes(used), with)
 }
 
 // peerShortfall explains why a member's node has no space for the snapshot it needs. It returns ""
@@ -124,7 +126,7 @@ func (ps *peerSpace) peerShortfall(p *replica.PeerStatus) string {
 	case !ok || !p.Active:
 		return ""
 	case r.NoSpace:
-		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later", capacity.Text(r.Free))
+		return fmt.Sprintf("the copy sent to it does not fit, and %s is free now; it will be retried later", humanize.IBytes(r.Free))
 	case p.Applied == 0:
 		return ps.shortfall(r.Free, true)
 	}
@@ -271,12 +273,12 @@ func (ps *peerSpace) await(ctx context.Context, to replica.MemberID) error {
 			return nil
 		}
 		ps.kick() // a member without a vote can be removed in the meantime
-		if !waiting && !ps.fullNodes.sending.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
+		if !waiting && !ps.fullNodes.waitMu.TryLock() || st.Role != replica.RoleLeader || time.Now().After(end) {
 			return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 		}
 		if !waiting {
 			waiting = true
-			defer ps.fullNodes.sending.Unlock()
+			defer ps.fullNodes.waitMu.Unlock()
 		}
 		if wait.Pause(ctx, spacePoll); ctx.Err() != nil {
 			return ctx.Err()

@@ -14,8 +14,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// inFlight holds the state of a request until it is answered.
-type inFlight struct {
+// pendingRequest holds the state of a request until it is answered.
+type pendingRequest struct {
 	slot      uint32 // slot in serving.Watch
 	protocol  metrics.Protocol
 	operation uint32
@@ -23,8 +23,8 @@ type inFlight struct {
 	at        time.Time
 }
 
-func (q *requests) begin(req *gateway.Request) inFlight {
-	u := inFlight{slot: q.stalls.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
+func (q *requests) begin(req *gateway.Request) pendingRequest {
+	u := pendingRequest{slot: q.stalls.watch.Begin(), operation: req.Call.Proc, probe: req.Call.Proc == 0, at: time.Now()}
 	switch req.Call.Prog {
 	case rpc.ProgMount:
 		u.protocol = metrics.Mount3
@@ -53,7 +53,7 @@ func operation4(req *gateway.Request) uint32 {
 }
 
 // count adds a request to the metrics.
-func (q *requests) count(u inFlight, reply []byte) {
+func (q *requests) count(u pendingRequest, reply []byte) {
 	if reply == nil {
 		q.metrics.Dropped()
 		return
@@ -76,7 +76,7 @@ func (in *instance) countData(read, written int) {
 
 // failure returns the name of the status at the start of a reply's results, or "" if there is none
 // or it is OK. In an accepted reply, the results follow a six-word header (RFC 5531 section 9).
-func failure(u inFlight, reply []byte) string {
+func failure(u pendingRequest, reply []byte) string {
 	const results = 24
 	if u.protocol > metrics.NFS3 || len(reply) < results+4 {
 		return ""

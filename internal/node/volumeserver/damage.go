@@ -26,8 +26,8 @@ const damageFile = "damage.json"
 type damageMark struct {
 	Since time.Time `json:"since"`
 	What  string    `json:"what"`
-	// Stopped is set if the replica stopped because a log entry needed the unreadable data.
-	Stopped bool `json:"stopped,omitempty"`
+	// StoppedError is set if the replica stopped because a log entry needed the unreadable data.
+	StoppedError bool `json:"stopped,omitempty"`
 }
 
 // damage tracks damage to this node's replica of a volume.
@@ -38,8 +38,8 @@ type damage struct {
 	// found is signaled when damage is detected.
 	found chan struct{}
 
-	// known is the mark that watch last reported.
-	known *damageMark
+	// lastReported is the mark that watch last reported.
+	lastReported *damageMark
 }
 
 func newDamage(in *instance, dir string) *damage {
@@ -112,7 +112,7 @@ func (d *damage) open(dir string, failed error) error {
 		return err
 	}
 	m := d.mark.Load()
-	if m == nil || !m.Stopped {
+	if m == nil || !m.StoppedError {
 		return nil
 	}
 	var stopped *stoppedError
@@ -132,14 +132,14 @@ func (d *damage) open(dir string, failed error) error {
 		return m.errStopped()
 	}
 	going := *m
-	going.Stopped = false
+	going.StoppedError = false
 	d.mark.Store(&going)
 	return d.save(&going)
 }
 
 // record marks the replica, because it could not be read (volume.Config.Damaged).
 func (d *damage) record(err error, stops bool) {
-	m := &damageMark{Since: time.Now().UTC(), What: err.Error(), Stopped: stops}
+	m := &damageMark{Since: time.Now().UTC(), What: err.Error(), StoppedError: stops}
 	if !d.mark.CompareAndSwap(nil, m) && stops {
 		d.mark.Store(m)
 	}
@@ -172,11 +172,11 @@ func (d *damage) watch(changed, found func()) {
 // report reports, once per change, that this replica is damaged or no longer damaged.
 func (d *damage) report(changed func()) {
 	m := d.mark.Load()
-	if m == d.known {
+	if m == d.lastReported {
 		return
 	}
-	told := d.known != nil
-	d.known = m
+	told := d.lastReported != nil
+	d.lastReported = m
 	changed()
 	switch {
 	case m != nil && !told:

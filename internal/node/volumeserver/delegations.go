@@ -61,7 +61,7 @@ func (cl *clientState) reportLosses() {
 // unknown.
 func lossText(l *nfs4.Loss, path string) string {
 	client := fmt.Sprintf("client %q at %s", l.Owner, l.Addr)
-	if l.What == locks.RevokedAll {
+	if l.Kind == locks.RevokedAll {
 		return client + " was silent, and all its locks and delegations were revoked"
 	}
 	file := fmt.Sprintf("%q", path)
@@ -71,5 +71,5 @@ func lossText(l *nfs4.Loss, path string) string {
 	if l.Count > 1 {
 		file += fmt.Sprintf(" and %d more", l.Count-1)
 	}
-	return fmt.Sprintf("%s did not respond, and its %s of %s was revoked because another client needed it", client, l.What, file)
+	return fmt.Sprintf("%s did not respond, and its %s of %s was revoked because another client needed it", client, l.Kind, file)
 }

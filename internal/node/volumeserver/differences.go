@@ -61,7 +61,7 @@ func (ch *checker) nameDifferences(ctx context.Context, index uint64, res *api.C
 		copies[r.Node] = sums
 	}
 	differ := differingFiles(copies)
-	res.Differ = len(differ)
+	res.DifferingFiles = len(differ)
 	differ = differ[:min(len(differ), api.MaxDifferences)]
 	paths, err := ch.volume.Paths(limited, differ)
 	if err != nil {

@@ -10,7 +10,7 @@ import (
 func (cl *clientState) duplicateOwners() []api.DuplicateOwners {
 	var out []api.DuplicateOwners
 	for _, n := range cl.nfs4.DuplicateOwners() {
-		same := api.DuplicateOwners{Name: n.Owner, Returns: n.Returns, Last: n.Last.UTC()}
+		same := api.DuplicateOwners{Name: n.Owner, Reconnects: n.Returns, Last: n.Last.UTC()}
 		for _, a := range n.Addresses {
 			same.Addresses = append(same.Addresses, a.String())
 		}

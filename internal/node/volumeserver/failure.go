@@ -26,8 +26,8 @@ import (
 // replica stops again after replaying the entries since its last checkpoint.
 const reopenAfter = 30 * time.Second
 
-// Stopped is the error of a replica that has failed and is not open.
-type Stopped struct {
+// StoppedError is the error of a replica that has failed and is not open.
+type StoppedError struct {
 	cause  error
 	at     time.Time
 	closed chan struct{}
@@ -35,9 +35,9 @@ type Stopped struct {
 
 // Stop closes a replica that has failed. It uses run to do so in a separate goroutine, because a
 // panic may have left a lock held and Close could block.
-func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *Stopped {
+func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *StoppedError {
 	log.Error("this node's copy of a volume has stopped; other volumes continue", "err", cause, "retry", reopenAfter)
-	s := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
+	s := &StoppedError{cause: cause, at: time.Now(), closed: make(chan struct{})}
 	run(func() {
 		defer close(s.closed)
 		_ = r.Close() // Close would only return cause again
@@ -46,20 +46,20 @@ func Stop(r io.Closer, cause error, log *slog.Logger, run func(func())) *Stopped
 }
 
 // Error leaves out the stack of a panic, which is in the log.
-func (s *Stopped) Error() string {
+func (s *StoppedError) Error() string {
 	cause, _, _ := strings.Cut(s.cause.Error(), "\n")
 	return "it stopped: " + cause
 }
 
 // Unwrap returns the cause.
-func (s *Stopped) Unwrap() error { return s.cause }
+func (s *StoppedError) Unwrap() error { return s.cause }
 
 // Closed returns a channel that is closed once the replica's files are closed.
-func (s *Stopped) Closed() <-chan struct{} { return s.closed }
+func (s *StoppedError) Closed() <-chan struct{} { return s.closed }
 
 // Pausing reports whether err comes from a stopped replica that must not be reopened yet.
 func Pausing(err error) bool {
-	s, ok := errors.AsType[*Stopped](err)
+	s, ok := errors.AsType[*StoppedError](err)
 	if !ok {
 		return false
 	}
@@ -94,9 +94,9 @@ func SyncFailed(err error) bool {
 		(errors.Is(err, syscall.EIO) || errors.Is(err, syscall.EROFS) || errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT))
 }
 
-// failed returns the function to call when the server's replica fails. That function notifies the
-// owner and also releases the clients itself, because the owner may be busy.
-func (s *Server) failed(owner func(error)) func(error) {
+// failureHandler returns the function to call when the server's replica fails. That function
+// notifies the owner and also releases the clients itself, because the owner may be busy.
+func (s *Server) failureHandler(owner func(error)) func(error) {
 	return func(err error) {
 		owner(err)
 		s.host.Run(func(context.Context) { s.Leave() })
@@ -120,7 +120,7 @@ func catchOpening(err *error, log *slog.Logger) {
 	if p := recover(); p != nil {
 		cause := panicked(p)
 		log.Error("failed to open a volume", "err", cause)
-		stopped := &Stopped{cause: cause, at: time.Now(), closed: make(chan struct{})}
+		stopped := &StoppedError{cause: cause, at: time.Now(), closed: make(chan struct{})}
 		close(stopped.closed)
 		*err = stopped
 	}

@@ -15,23 +15,23 @@ const (
 	activeWindow = time.Minute
 )
 
-// heard tracks the time of the last request from each address. It is needed for NFSv3 clients,
-// which have no lease to show whether they are active.
-type heard struct {
+// activityTracker tracks the time of the last request from each address. It is needed for NFSv3
+// clients, which have no lease to show whether they are active.
+type activityTracker struct {
 	mu    sync.Mutex
 	since time.Time                // when this node started serving, and thus tracking, all clients
 	ended map[netip.Addr]time.Time // for addresses whose connections have closed
 }
 
 // begin records that this node has started serving all clients.
-func (h *heard) begin() {
+func (h *activityTracker) begin() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.since = time.Now()
 }
 
 // end records the time of the last request on a connection that has closed.
-func (h *heard) end(addr netip.Addr, at time.Time) {
+func (h *activityTracker) end(addr netip.Addr, at time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.ended == nil {
@@ -53,7 +53,7 @@ func (h *heard) end(addr netip.Addr, at time.Time) {
 
 // last returns the time of the last request on a closed connection from addr, or the time at which
 // tracking started if that is later.
-func (h *heard) last(addr netip.Addr) time.Time {
+func (h *activityTracker) last(addr netip.Addr) time.Time {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if t := h.ended[addr]; t.After(h.since) {

@@ -7,7 +7,7 @@ import (
 )
 
 func TestHeard(t *testing.T) {
-	var h heard
+	var h activityTracker
 	h.begin()
 	began := h.since
 	addr := netip.MustParseAddr("10.0.0.1")

@@ -93,8 +93,8 @@ type Config struct {
 	CheckpointBytes, RetainBytes, RetainMaxBytes int64
 	// Wrap, if not nil, wraps the store.
 	Wrap func(store.Store) store.Store
-	// Failed is the error from the previous attempt to open the volume.
-	Failed error
+	// PreviousErr is the error from the previous attempt to open the volume.
+	PreviousErr error
 	// Begin initializes a replica that has files but no group yet.
 	Begin func(f *CopyFiles) error
 }

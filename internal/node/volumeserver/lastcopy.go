@@ -33,7 +33,7 @@ func (s *Server) LastCopy() api.LastCopy {
 	if c.Problem != "" || s.host.State().IsPair() {
 		return c
 	}
-	if c.Complete, err = core.HasAll(&st, s.wal, s.opened); err != nil {
+	if c.Complete, err = core.HasAll(&st, s.wal, s.openedTerm); err != nil {
 		s.log.Warn("failed to determine whether this copy has all acknowledged writes", "err", err)
 	}
 	return c

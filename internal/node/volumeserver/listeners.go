@@ -34,11 +34,11 @@ type listeners struct {
 	monitor *monitor.Monitor
 	stateMu *sync.Mutex // leadership.mu
 
-	// moving lists the floating addresses, starting with the volume's first address. It is empty if
-	// the address kind is config.AddressListen. The list is replaced as a whole under mu, so that
-	// the status can read it.
-	moving []*leaderAddress
-	mu     sync.Mutex
+	// floating lists the floating addresses, starting with the volume's first address. It is empty
+	// if the address kind is config.AddressListen. The list is replaced as a whole under mu, so
+	// that the status can read it.
+	floating []*leaderAddress
+	mu       sync.Mutex
 	// ports holds the listeners by listen address. The listener for a floating address opens before
 	// the address is acquired, so that a client that follows the address is never refused. It stays
 	// open, and no connection is closed, until the address is gone and a reconnecting client can no
@@ -59,22 +59,22 @@ type listener struct {
 func (l *listeners) prepare(spec *config.VolumeSpec) {
 	var next []*leaderAddress
 	for _, at := range spec.FloatingMounts() {
-		if i := slices.IndexFunc(l.moving, func(e *leaderAddress) bool { return e.is(at, spec) }); i >= 0 {
-			next = append(next, l.moving[i])
+		if i := slices.IndexFunc(l.floating, func(e *leaderAddress) bool { return e.matches(at, spec) }); i >= 0 {
+			next = append(next, l.floating[i])
 		} else {
 			next = append(next, newLeaderAddress(l, at, spec))
 		}
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.moving = next
+	l.floating = next
 }
 
 // all returns the moving addresses. It is safe for concurrent use.
 func (l *listeners) all() []*leaderAddress {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.moving
+	return l.floating
 }
 
 // start opens the listeners that stay open whether or not this node is the leader.
@@ -130,13 +130,13 @@ func (l *listeners) open(ctx context.Context) {
 	if ctx == nil {
 		return
 	}
-	if len(l.moving) == 0 {
+	if len(l.floating) == 0 {
 		l.listenFor(ctx, l.spec.Load().Mounts())
 		return
 	}
 	// Acquire the addresses concurrently, because each may have to wait for the neighbors.
 	var all sync.WaitGroup
-	for _, e := range l.moving {
+	for _, e := range l.floating {
 		all.Go(func() { e.open(ctx, l.ports[e.at.Listen].bound) })
 	}
 	all.Wait()
@@ -145,17 +145,17 @@ func (l *listeners) open(ctx context.Context) {
 // probe checks which machine has the addresses, so that the results are ready if this node is about
 // to acquire them.
 func (l *listeners) probe() {
-	for _, e := range l.moving {
+	for _, e := range l.floating {
 		e.probe()
 	}
 }
 
 // release releases the addresses. The caller must close the connections afterward.
 func (l *listeners) release() {
-	if len(l.moving) == 0 {
+	if len(l.floating) == 0 {
 		l.stopListening(nil)
 	}
-	for _, e := range l.moving {
+	for _, e := range l.floating {
 		e.release()
 	}
 }
@@ -167,7 +167,7 @@ func (l *listeners) addresses() []api.AddressStatus {
 	var all []api.AddressStatus
 	for _, e := range l.all() {
 		problem := e.trouble()
-		all = append(all, api.AddressStatus{Address: e.at.Addr.String(), Problem: problem, Gone: e.lost.Observe(problem != ""), Rival: e.rival()})
+		all = append(all, api.AddressStatus{Address: e.at.Addr.String(), Problem: problem, GoneFor: e.lost.Observe(problem != ""), Rival: e.rival()})
 	}
 	return all
 }
@@ -211,8 +211,8 @@ func (l *listeners) change(old, spec *config.VolumeSpec, leading context.Context
 // leave releases the addresses that are in the old configuration but are removed or changed in the
 // new one.
 func (l *listeners) leave(old, spec *config.VolumeSpec) {
-	for _, e := range l.moving {
-		if slices.ContainsFunc(spec.FloatingMounts(), func(m config.Mount) bool { return e.is(m, spec) }) {
+	for _, e := range l.floating {
+		if slices.ContainsFunc(spec.FloatingMounts(), func(m config.Mount) bool { return e.matches(m, spec) }) {
 			continue
 		}
 		if err := e.close(); err != nil {
@@ -232,7 +232,7 @@ func (l *listeners) leave(old, spec *config.VolumeSpec) {
 // wait on accepting.
 func (l *listeners) close() error {
 	var errs []error
-	for _, e := range l.moving {
+	for _, e := range l.floating {
 		errs = append(errs, e.close())
 	}
 	l.stopListening(nil)
@@ -276,7 +276,7 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 // foreign reports the addresses at which this leader listens although its machine does not
 // have them. The listener cannot detect this, because it is allowed to bind to any address.
 func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
-	foreign := monitor.Foreign(spec)
+	foreign := monitor.ForeignAddrs(spec)
 	if len(foreign) == len(spec.MountAddrs()) {
 		if !backing.Of(spec).SuppliesAddress() {
 			return nil // the monitor reports that

@@ -47,8 +47,8 @@ type placer struct {
 	next    *round // the next round, which has not gathered its facts yet
 
 	// The remaining fields are owned by run.
-	leads  bool
-	logged placement.Cause // the last cause that was logged because it did not result in a move
+	leads       bool
+	loggedCause placement.Cause // the last cause that was logged because it did not result in a move
 }
 
 // round is one pass of the loop.
@@ -99,7 +99,7 @@ func (p *placer) run(ctx context.Context) {
 func (p *placer) place(r *round) (failed bool) {
 	f := p.ops.facts()
 	if f == nil {
-		p.leads, p.logged = false, placement.None
+		p.leads, p.loggedCause = false, placement.None
 		return false
 	}
 	p.mu.Lock()
@@ -109,19 +109,19 @@ func (p *placer) place(r *round) (failed bool) {
 	p.leads = true
 	if d.To == 0 {
 		r.stranded = d.Urgent()
-		if d.Urgent() && d.Cause != p.logged {
+		if d.Urgent() && d.Cause != p.loggedCause {
 			p.log.Error("this node is failing its clients but remains the leader", "why", d.Why)
 		}
-		p.logged = d.Cause
+		p.loggedCause = d.Cause
 		return false
 	}
 	err := p.ops.move(d)
 	if errors.Is(err, replica.ErrNotLeader) || errors.Is(err, replica.ErrTransferring) {
 		return true // Raft is between leaders
 	}
-	if err != nil && d.Cause != p.logged {
+	if err != nil && d.Cause != p.loggedCause {
 		p.log.Warn("failed to transfer leadership; retrying", "to", f.State.NodeName(d.To), "why", d.Why, "err", err)
-		p.logged = d.Cause
+		p.loggedCause = d.Cause
 	}
 	if !errors.Is(err, replica.ErrNoSuccessor) { // with ErrNoSuccessor, clients were not disrupted
 		p.mu.Lock()

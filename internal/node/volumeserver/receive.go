@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/base/wait"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/raft/durable"
@@ -52,9 +54,9 @@ func (r receiver) ReceiveSnapshot(ctx context.Context, from replica.MemberID, st
 	if err != nil {
 		return err
 	}
-	why := disk.Shortages.Waits(r.in.number, total)
+	why := disk.Shortages.WaitReason(r.in.number, total)
 	if why == "" && free < capacity.KeptFree {
-		why = fmt.Sprintf("only %s is free", capacity.Text(free))
+		why = fmt.Sprintf("only %s is free", humanize.IBytes(free))
 		disk.Shortages.Note(r.in.number, why, total, false)
 	}
 	if why != "" {
@@ -81,7 +83,7 @@ func (m *limitedStream) Receive() ([]byte, error) {
 		m.unseen = 0
 		free, _, err := m.in.disk.Space()
 		if err == nil && free < capacity.KeptFree {
-			err = fmt.Errorf("%w: only %s is free", capacity.ErrNoSpace, capacity.Text(free))
+			err = fmt.Errorf("%w: only %s is free", capacity.ErrNoSpace, humanize.IBytes(free))
 		}
 		if err != nil {
 			return nil, err
@@ -117,8 +119,8 @@ func (m machine) Install(r io.Reader) error {
 // waits while the disk is nearly full, but only if it has no vote, because then no other member
 // depends on it.
 type spaceWait struct {
-	now    atomic.Bool  // the replica is waiting
-	unseen atomic.Int64 // bytes since the last check
+	waiting atomic.Bool  // the replica is waiting
+	unseen  atomic.Int64 // bytes since the last check
 }
 
 // awaitSpace is called before writing the given number of bytes. It waits while this replica has
@@ -133,12 +135,12 @@ func (in *intake) awaitSpace(bytes int64) {
 		if err != nil || free >= capacity.KeptFree {
 			break
 		}
-		if in.spaceWait.now.CompareAndSwap(false, true) {
-			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", capacity.Text(free))
+		if in.spaceWait.waiting.CompareAndSwap(false, true) {
+			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(free))
 		}
 		wait.Pause(in.ctx, spacePoll)
 	}
-	in.spaceWait.now.Store(false)
+	in.spaceWait.waiting.Store(false)
 }
 
 // votes reports whether this replica is a voter.
@@ -184,7 +186,7 @@ func (in *intake) hostRefused(err error) error {
 	if in.installing.Load() {
 		return capacity.ErrNoSpace
 	}
-	return in.waiter.Refused(err)
+	return in.waiter.HandleRefusal(err)
 }
 
 // noteOutgrown records that an incoming snapshot did not fit, and arranges for the partial data to
@@ -195,9 +197,9 @@ func (in *intake) noteOutgrown(err error) {
 	if spaceErr != nil {
 		in.log.Error("failed to get the free space", "err", spaceErr)
 	}
-	in.disk.Shortages.Note(in.number, fmt.Sprintf("a copy did not fit, with %s left", capacity.Text(free)), total, true)
+	in.disk.Shortages.Note(in.number, fmt.Sprintf("a copy did not fit, with %s left", humanize.IBytes(free)), total, true)
 	in.log.Error("not enough disk space for this volume's copy: the received data is discarded, and the copy will be retried later. Free space, enlarge the disk, or move the copy to another node",
-		"free", capacity.Text(free), "disk", capacity.Text(total), "err", err)
+		"free", humanize.IBytes(free), "disk", humanize.IBytes(total), "err", err)
 	in.recordEvent(fmt.Sprintf("the copy did not fit on node %s and was discarded: free space there, enlarge its disk, or move the copy to another node", in.node.Name))
 	in.reporter.send()
 	in.host.Changed() // the node's reconciliation reopens the replica

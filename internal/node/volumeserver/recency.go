@@ -14,8 +14,8 @@ type recency struct {
 	// commit is the commit index at the last sample, and at is the time of that sample.
 	at     time.Time
 	commit uint64
-	// caught holds the last time at which each replica had all committed entries.
-	caught map[replica.MemberID]time.Time
+	// caughtUpAt holds the last time at which each replica had all committed entries.
+	caughtUpAt map[replica.MemberID]time.Time
 }
 
 // update samples the volume's status on its leader. It must be called regularly.
@@ -24,13 +24,13 @@ func (r *recency) update(st *replica.Status) {
 	defer r.mu.Unlock()
 	now := time.Now()
 	if st.Role != replica.RoleLeader {
-		r.caught, r.at = nil, time.Time{}
+		r.caughtUpAt, r.at = nil, time.Time{}
 		return
 	}
 	caught := make(map[replica.MemberID]time.Time, len(st.Peers))
 	for i := range st.Peers {
 		p := &st.Peers[i]
-		was, known := r.caught[p.ID]
+		was, known := r.caughtUpAt[p.ID]
 		switch {
 		case p.Match >= st.Commit || !known:
 			caught[p.ID] = now
@@ -40,7 +40,7 @@ func (r *recency) update(st *replica.Status) {
 			caught[p.ID] = was
 		}
 	}
-	r.caught, r.at, r.commit = caught, now, st.Commit
+	r.caughtUpAt, r.at, r.commit = caught, now, st.Commit
 }
 
 // behind returns how long a replica has been missing at least one committed entry, or 0 if it is
@@ -48,7 +48,7 @@ func (r *recency) update(st *replica.Status) {
 func (r *recency) behind(p *replica.PeerStatus, commit uint64) time.Duration {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if at, known := r.caught[p.ID]; known && p.Match < commit {
+	if at, known := r.caughtUpAt[p.ID]; known && p.Match < commit {
 		return max(time.Since(at), 1)
 	}
 	return 0

@@ -69,9 +69,9 @@ func (in *instance) demand() diskstore.Demand {
 	case in.replica.Replica == nil || in.replica.Serving():
 		return diskstore.Read
 	case in.replica.CanApplySlowly():
-		return diskstore.Unhurried
+		return diskstore.DemandUnhurried
 	}
-	return diskstore.Unread
+	return diskstore.DemandNoRead
 }
 
 // raft is the gateway's view of the Raft group.

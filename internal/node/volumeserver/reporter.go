@@ -40,7 +40,7 @@ func (rp *reporter) send() {
 	rp.fitness(&r)
 	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
 	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
-	r.NoSpace = rp.spaceWait.now.Load() || rp.disk.Shortages.Waits(rp.number, have.Total) != ""
+	r.NoSpace = rp.spaceWait.waiting.Load() || rp.disk.Shortages.WaitReason(rp.number, have.Total) != ""
 	rp.replica.SetReport(r.Encode())
 }
 

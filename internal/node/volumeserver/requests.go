@@ -21,9 +21,9 @@ import (
 // buffer grows once and then stays in the pool.
 const replyBufferBytes = 4 << 10
 
-// maxSettles is the maximum number of name service lookups that a request waits for: one each for
+// maxLookups is the maximum number of name service lookups that a request waits for: one each for
 // the owner, the group, and the caller's groups.
-const maxSettles = 3
+const maxLookups = 3
 
 var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}
 
@@ -56,9 +56,9 @@ type request struct {
 	answered   <-chan struct{} // closed at the name server's next answer
 	lookups    int             // waits for users and groups so far
 	conflict   *nfs4.Conflict
-	slot       bool        // it holds a read slot
-	began      inFlight    // zero until it counts as waiting for this node
-	reply      xdr.Encoder // has a pooled buffer once it is being read
+	slot       bool           // it holds a read slot
+	began      pendingRequest // zero until it counts as waiting for this node
+	reply      xdr.Encoder    // has a pooled buffer once it is being read
 	damage     error
 }
 
@@ -200,7 +200,7 @@ func (q *requests) step(r *request) outcome {
 // names is decoded again once they are resolved or the lookup has failed.
 func (q *requests) decode(r *request) outcome {
 	if r.stage == redecoding {
-		r.answered = q.access.exports.Answered()
+		r.answered = q.access.exports.NextLookupDone()
 	}
 	reply, err := q.gate.Decode(r.conn, r.rec.Bytes(), &r.Request.Request)
 	later := errors.Is(err, gateway.ErrRetryLater)
@@ -231,7 +231,7 @@ func (q *requests) decode(r *request) outcome {
 
 // admit resolves a request's users and groups, and directs it to the log or to the local state.
 func (q *requests) admit(r *request) outcome {
-	if r.PendingLookup != nil && r.lookups < maxSettles {
+	if r.PendingLookup != nil && r.lookups < maxLookups {
 		r.lookups++
 		return awaitIdentities
 	}
@@ -305,7 +305,7 @@ func (q *requests) releaseSlot(r *request) {
 }
 
 // done records that a request was answered, or dropped if reply is nil.
-func (q *requests) done(rec rpc.Record, began inFlight, reply []byte) {
+func (q *requests) done(rec rpc.Record, began pendingRequest, reply []byte) {
 	if !began.at.IsZero() {
 		q.stalls.watch.End(began.slot)
 		q.count(began, reply)

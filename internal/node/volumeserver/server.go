@@ -42,9 +42,9 @@ const tickInterval = time.Second
 // lists, and starts and stops them.
 type Server struct {
 	*instance
-	files  CopyFiles
-	opened uint64 // the log's term when it was opened
-	group  *transport.Group
+	files      CopyFiles
+	openedTerm uint64 // the log's term when it was opened
+	group      *transport.Group
 
 	access    *access
 	conns     *connections
@@ -69,9 +69,9 @@ type Server struct {
 	recency  recency
 	progress progress
 
-	stop    context.CancelFunc
-	leaving sync.Once
-	left    error // the error from Leave
+	stop      context.CancelFunc
+	leaveOnce sync.Once
+	leaveErr  error // the error from Leave
 }
 
 // headroomRules is how many export rules fit in the headroom of a request's buffer, where the
@@ -114,7 +114,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: clock.System{}, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
-		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, Refused: s.access.refusals.log(s.log, exports),
+		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
 	s.serving = serving.New(s.gate, s.leadership)
 	return s, nil
@@ -123,7 +123,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 // connect creates the parts of a server, and gives each part the others that it uses.
 func (s *Server) connect(c *Config) {
 	in, stateMu := s.instance, new(sync.Mutex)
-	s.monitor = monitor.New(reachable{s}, monitor.Config{
+	s.monitor = monitor.New(monitorAdapter{s}, monitor.Config{
 		Volume: s.number, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
 	})
 	s.damage = newDamage(in, c.Dir)
@@ -135,7 +135,7 @@ func (s *Server) connect(c *Config) {
 	s.peerSpace = &peerSpace{instance: in, kick: s.kick}
 	s.intake = &intake{
 		instance: in, dir: c.Dir, reporter: s.reporter, margin: s.reporter.margin, spaceWait: s.reporter.spaceWait,
-		waiter: capacity.NewWaiter(s.ctx, c.Disk, s.failed(c.Fail)),
+		waiter: capacity.NewWaiter(s.ctx, c.Disk, s.failureHandler(c.Fail)),
 	}
 
 	s.access = newAccess(in, c.Dir)
@@ -147,8 +147,8 @@ func (s *Server) connect(c *Config) {
 	s.conns.server = rpc.NewServer(rpc.ServerConfig{
 		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, Log: s.log},
 		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
-		Entitled: func(a netip.Addr) bool { return len(s.access.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
-		Prepare:  s.access.prepare, Opened: s.conns.opened, Closed: s.conns.closed, Log: s.log,
+		Authorized: func(a netip.Addr) bool { return len(s.access.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
+		Prepare:    s.access.prepare, Opened: s.conns.opened, Closed: s.conns.closed, Log: s.log,
 	})
 	s.listeners = &listeners{
 		instance: in, server: s.conns.server, network: c.Network, monitor: s.monitor, stateMu: stateMu, ports: make(map[netip.AddrPort]*listener),
@@ -175,22 +175,22 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 	if err := DiscardPartial(c.Dir, c.Host.Trash, c.Log); err != nil {
 		return err
 	}
-	if err := s.damage.open(c.Dir, c.Failed); err != nil {
+	if err := s.damage.open(c.Dir, c.PreviousErr); err != nil {
 		return err
 	}
 	err := s.files.open(c.Dir, fileOptions{
 		store: diskstore.Options{
-			Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, Damaged: func(err error) { s.damage.record(err, false) },
-			Refused: s.intake.hostRefused, Demand: s.demand,
+			Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, OnDamage: func(err error) { s.damage.record(err, false) },
+			OnFull: s.intake.hostRefused, Demand: s.demand,
 		},
 		wrap:   c.Wrap,
 		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log},
-		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Damaged: s.damage.record, Moved: s.countData},
+		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, OnDamage: s.damage.record, OnIO: s.countData},
 	})
 	if err != nil {
 		return err
 	}
-	s.wal, s.volume, s.opened = s.files.Log, s.files.Volume, s.files.Log.HardState().Term
+	s.wal, s.volume, s.openedTerm = s.files.Log, s.files.Volume, s.files.Log.HardState().Term
 	return c.Begin(&s.files)
 }
 
@@ -213,13 +213,13 @@ func (s *Server) Volume() *volume.Volume { return s.volume }
 // LogStats returns the statistics of this replica's log.
 func (s *Server) LogStats() wal.Stats { return s.wal.Stats() }
 
-// Moving returns the volume's addresses that follow the leader.
-func (s *Server) Moving() []config.Mount { return s.spec.Load().FloatingMounts() }
+// FloatingMounts returns the volume's addresses that follow the leader.
+func (s *Server) FloatingMounts() []config.Mount { return s.spec.Load().FloatingMounts() }
 
 // Start starts the server.
 func (s *Server) Start() {
 	s.requests.initMetrics()
-	if s.opened > 0 { // a reopened replica cannot know how long the volume was unserved before
+	if s.openedTerm > 0 { // a reopened replica cannot know how long the volume was unserved before
 		s.leadership.leaderless = time.Now()
 	}
 	s.work.Go(func() { s.access.exports.Run(s.ctx) })
@@ -278,13 +278,13 @@ func (s *Server) kick() {
 // cannot take over until this node has released these resources. Close also calls Leave.
 func (s *Server) Leave() {
 	s.stop()
-	s.leaving.Do(func() {
+	s.leaveOnce.Do(func() {
 		s.leadership.mu.Lock()
 		defer s.leadership.mu.Unlock()
 		if s.serving != nil {
 			s.serving.Stop()
 		}
-		s.left = s.listeners.close()
+		s.leaveErr = s.listeners.close()
 	})
 }
 
@@ -305,7 +305,7 @@ func (s *Server) Close() error {
 	}
 	// Do not checkpoint after a failure, because a repeated sync may succeed although the data is
 	// lost, or without a replica, because recovery may be half done.
-	return errors.Join(s.left, failed, s.files.close(s.replica.Replica != nil && failed == nil))
+	return errors.Join(s.leaveErr, failed, s.files.close(s.replica.Replica != nil && failed == nil))
 }
 
 // event handles this replica's Raft events.
@@ -324,7 +324,7 @@ func (s *Server) tick() {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-s.reporter.margin.Crossed:
+		case <-s.reporter.margin.CheckDue:
 			s.space.watch()
 		case <-t.C:
 			t.Reset(wait.UntilBeat(tickInterval))

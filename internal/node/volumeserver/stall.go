@@ -18,7 +18,7 @@ type stalls struct {
 func (q *requests) sampleStalls() bool {
 	stall := q.stalls.watch.Sample(clock.System{}.MonotonicNS(), q.IsServing() && !q.barrier.taken.Load(), q.replica.Queued())
 	q.stalls.total.Store(int64(stall.TotalWait))
-	if stall.Waits() == 0 {
+	if stall.StalledFor() == 0 {
 		q.stalls.current.Store(nil)
 		return false
 	}

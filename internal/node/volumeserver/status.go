@@ -15,7 +15,7 @@ import (
 
 // Describe adds this replica's information to the volume's status.
 func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *replica.Status) {
-	if s.intake.spaceWait.now.Load() {
+	if s.intake.spaceWait.waiting.Load() {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
 	}
 	if s.disk.Refuses() {
@@ -24,22 +24,22 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if m := s.damage.mark.Load(); m != nil {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultDamaged, m.errStopped().Error()))
 	}
-	vs.Serving, vs.LeaseMS, vs.Unserved = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
-	vs.Faults, vs.Answers = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
+	vs.Serving, vs.LeaseMS, vs.UnservedFor = s.IsServing(), st.LeaseNS/int64(time.Millisecond), s.unserved.Observe(s.servesNone(st))
+	vs.Faults, vs.Probes = append(vs.Faults, s.monitor.Faults()...), s.monitor.Answers()
 	vs.Faults = append(vs.Faults, s.problems.Faults(s.node.Name)...)
 	if since, silent := s.access.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
 	for _, e := range s.volume.Exports() {
-		vs.Published = append(vs.Published, e.Path)
+		vs.PublishedExports = append(vs.PublishedExports, e.Path)
 	}
-	slices.Sort(vs.Published)
+	slices.Sort(vs.PublishedExports)
 	if have, node, err := s.space.least(st.Peers); err == nil { // only a leader receives reports from the other replicas
 		vs.Space = api.SpaceStatus{Node: node, FreeBytes: have.Free, TotalBytes: have.Total, ReserveBytes: uint64(s.spec.Load().Reserve)}
-		vs.Space.Low, vs.Space.FewInodes = s.space.belowReserve(st.Peers)
+		vs.Space.LowNodes, vs.Space.FewInodes = s.space.belowReserve(st.Peers)
 		// Only a leader refuses growth, and a former leader may still have the flag set.
-		vs.Space.Full = len(vs.Space.Low) > 0
+		vs.Space.Full = len(vs.Space.LowNodes) > 0
 		if st.Role == replica.RoleLeader {
 			vs.Space.Full = s.space.full.Load()
 		}
@@ -52,7 +52,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		}
 		return
 	}
-	if unknown := s.access.exports.Unknown(); len(unknown) > 0 {
+	if unknown := s.access.exports.UnknownHosts(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
 	}
 	if err := s.access.groups.Failure(); err != nil {
@@ -65,16 +65,16 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
 	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)
 	if moving := s.listeners.addresses(); len(moving) > 0 {
-		vs.Addresses, vs.AddressProblem, vs.AddressGone = moving, moving[0].Problem, moving[0].Gone
+		vs.Addresses, vs.AddressProblem, vs.AddressGoneFor = moving, moving[0].Problem, moving[0].GoneFor
 	}
 	vs.Faults = report.MergeFaults(vs.Faults, s.peerSpace.fullNodes.list(state))
 	if text := s.checker.checking.Load(); text != nil {
 		vs.Check = *text
 	}
 	if stall := s.requests.stalls.current.Load(); stall != nil {
-		vs.Waiting, vs.WaitingRequests = stall.Waits(), stall.Waiting
+		vs.WaitingFor, vs.WaitingRequests = stall.StalledFor(), stall.Waiting
 	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
-		vs.Waiting = kept
+		vs.WaitingFor = kept
 	}
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
 	facts := s.mover.factsOf(state, v, st)
@@ -85,7 +85,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
 		vs.Replicas = append(vs.Replicas, r)
 	}
-	vs.Clients, vs.Refused, vs.DuplicateOwners = s.clients.list(), s.clients.refused(), s.clients.duplicateOwners()
+	vs.Clients, vs.Refusals, vs.DuplicateOwners = s.clients.list(), s.clients.refused(), s.clients.duplicateOwners()
 	vs.Safety = report.Safety(vs, v, state.IsPair())
 }
 

@@ -15,17 +15,17 @@ import (
 // moved. After that, the new leader records the move itself.
 const takeoverTimeout = 2 * time.Second
 
-// formerKept is how long a leader keeps the record of clients' connections to earlier leaders. The
-// leader wakes those clients within seconds, but if it fails soon afterward, the next leader must
-// wake them again.
-const formerKept = time.Minute
+// formerRetention is how long a leader keeps the record of clients' connections to earlier leaders.
+// The leader wakes those clients within seconds, but if it fails soon afterward, the next leader
+// must wake them again.
+const formerRetention = time.Minute
 
-// forgetFormer waits for formerKept and then removes clients' connections to earlier leaders from
-// the replicated state. It returns early if ctx is canceled, which happens when this node loses
-// leadership. The second argument is the result of volume.FormerClients at the start of the
+// forgetFormer waits for formerRetention and then removes clients' connections to earlier leaders
+// from the replicated state. It returns early if ctx is canceled, which happens when this node
+// loses leadership. The second argument is the result of volume.FormerClients at the start of the
 // leadership.
 func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
-	for wait.Pause(ctx, formerKept); ctx.Err() == nil; wait.Pause(ctx, formerKept) {
+	for wait.Pause(ctx, formerRetention); ctx.Err() == nil; wait.Pause(ctx, formerRetention) {
 		if ld.gate.Command(volume.EntryClient, netip.AddrPort{}, former) == nil {
 			return
 		}
@@ -59,8 +59,8 @@ func (ld *leadership) recordTakeover(ctx context.Context, from uint64) {
 // lastMove returns the node that led a volume after its last recorded move, or "" if there is none.
 // It falls back to the events.
 func lastMove(state *cluster.State, volume string) string {
-	if v := state.Volume(volume); v != nil && v.Led != 0 {
-		return state.NodeName(v.Led)
+	if v := state.Volume(volume); v != nil && v.LastLeader != 0 {
+		return state.NodeName(v.LastLeader)
 	}
 	for i := len(state.Events) - 1; i >= 0; i-- {
 		if e := &state.Events[i]; e.Kind == cluster.EventMove && e.Volume == volume {

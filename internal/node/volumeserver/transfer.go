@@ -153,7 +153,7 @@ func transferLeadership(ctx context.Context, r transferrer, self, to uint64, any
 		if !errors.Is(err, replica.ErrNotTakenOver) {
 			return err
 		}
-		switch leader := elected(ctx, r, self); {
+		switch leader := awaitElection(ctx, r, self); {
 		case leader != self && leader != 0 && (anyNode || leader == to):
 			return nil
 		case leader != self || try == moveTries:
@@ -168,9 +168,9 @@ const (
 	electionPoll    = 20 * time.Millisecond
 )
 
-// elected waits for a leader and returns it, or 0 on timeout. If the leader is self, it also waits
-// until self is ready to transfer.
-func elected(ctx context.Context, r transferrer, self uint64) uint64 {
+// awaitElection waits for a leader and returns it, or 0 on timeout. If the leader is self, it also
+// waits until self is ready to transfer.
+func awaitElection(ctx context.Context, r transferrer, self uint64) uint64 {
 	limited, cancel := context.WithTimeout(ctx, electionTimeout)
 	defer cancel()
 	for ; limited.Err() == nil; wait.Pause(limited, electionPoll) {

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
@@ -89,7 +91,7 @@ func (w spaceLimitedWriter) Write(b []byte) (int, error) {
 		return 0, err
 	}
 	if free < w.t.reserve {
-		return 0, fmt.Errorf("%w: only %s is left, and %s must stay free", capacity.ErrNoSpace, capacity.Text(free), capacity.Text(w.t.reserve))
+		return 0, fmt.Errorf("%w: only %s is left, and %s must stay free", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(w.t.reserve))
 	}
 	return w.w.Write(b)
 }

@@ -15,11 +15,11 @@ const keepUpTime = int64(100 * time.Millisecond)
 type acks struct {
 	// index is the last entry that the follower has acknowledged.
 	index uint64
-	// wholeAt is the latest time for which the follower has every entry that the leader then had,
-	// or 0 if there is no such time. It advances to goalAt when the follower acknowledges goal,
-	// which was the leader's last index at goalAt.
-	goal            uint64
-	wholeAt, goalAt int64
+	// caughtUpAt is the latest time for which the follower has every entry that the leader then
+	// had, or 0 if there is no such time. It advances to goalAt when the follower acknowledges
+	// goal, which was the leader's last index at goalAt.
+	goal               uint64
+	caughtUpAt, goalAt int64
 }
 
 // record notes that the follower has acknowledged index. last is the leader's last index.
@@ -29,15 +29,15 @@ func (a *acks) record(now int64, index, last uint64) {
 	}
 	a.index = index
 	if index >= a.goal {
-		a.wholeAt, a.goal, a.goalAt = a.goalAt, last, now
+		a.caughtUpAt, a.goal, a.goalAt = a.goalAt, last, now
 	}
 	if index >= last {
-		a.wholeAt = now
+		a.caughtUpAt = now
 	}
 }
 
 // recent reports whether the follower is missing only entries younger than keepUpTime.
-func (a *acks) recent(now int64) bool { return a.wholeAt != 0 && now-a.wholeAt < keepUpTime }
+func (a *acks) recent(now int64) bool { return a.caughtUpAt != 0 && now-a.caughtUpAt < keepUpTime }
 
 // keepsUp reports whether a voter is missing at most the most recent entries. It always returns
 // false for a data member in a group with a witness, because the missing entries would exist on

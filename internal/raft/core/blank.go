@@ -14,15 +14,15 @@ import (
 type blank struct {
 	*member
 
-	nonce   uint64
-	hash    uint64 // hash of the configured members
-	heard   map[uint64]probeReply
-	lost    bool  // a majority has lost its state
-	again   int64 // time of the next round of probes
-	entered bool  // the Meta is being written
-	meta    durable.Meta
-	hs      raftpb.HardState
-	warned  bool
+	nonce       uint64
+	hash        uint64 // hash of the configured members
+	replies     map[uint64]probeReply
+	lost        bool  // a majority has lost its state
+	nextProbeAt int64 // time of the next round of probes
+	entered     bool  // the Meta is being written
+	meta        durable.Meta
+	hs          raftpb.HardState
+	warned      bool
 }
 
 // probeReply is a reply to a probe. recovering means that the sender has also lost its disk and has
@@ -45,14 +45,14 @@ func (bl *blank) onTick() {
 		return
 	}
 	if bl.lost {
-		if bl.now < bl.again {
+		if bl.now < bl.nextProbeAt {
 			return
 		}
-		bl.again = bl.now + blankRetry
-		clear(bl.heard)
+		bl.nextProbeAt = bl.now + blankRetry
+		clear(bl.replies)
 	}
 	for _, id := range bl.cfg.Peers {
-		if _, ok := bl.heard[id]; ok || id == bl.cfg.ID {
+		if _, ok := bl.replies[id]; ok || id == bl.cfg.ID {
 			continue
 		}
 		bl.out.Messages = append(bl.out.Messages, Message{
@@ -128,10 +128,10 @@ func (bl *blank) stepProbeReply(m *Message) {
 		bl.warnMembers(m.From)
 		return
 	}
-	if bl.heard == nil {
-		bl.heard = make(map[uint64]probeReply)
+	if bl.replies == nil {
+		bl.replies = make(map[uint64]probeReply)
 	}
-	bl.heard[m.From] = probeReply{term: m.Term, last: m.Index, recovering: m.Reject}
+	bl.replies[m.From] = probeReply{term: m.Term, last: m.Index, recovering: m.Reject}
 	bl.tryEnter()
 }
 
@@ -144,7 +144,7 @@ func (bl *blank) tryEnter() {
 		if id == bl.cfg.ID {
 			continue
 		}
-		r, ok := bl.heard[id]
+		r, ok := bl.replies[id]
 		if !ok {
 			return
 		}
@@ -155,7 +155,7 @@ func (bl *blank) tryEnter() {
 	}
 	if 2*without > len(bl.cfg.Peers) {
 		if !bl.lost {
-			bl.lost, bl.again = true, bl.now+blankRetry
+			bl.lost, bl.nextProbeAt = true, bl.now+blankRetry
 			bl.cfg.Logger.Error("the files of this copy are missing, and most other copies are also missing or still recovering; not participating, because acknowledged data would be lost",
 				"members", len(bl.cfg.Peers), "without", without)
 		}
@@ -179,5 +179,5 @@ func (c *Core) blankDone(w *AppendWork) {
 		panic("replica: " + err.Error())
 	}
 	c.election.reset()
-	c.after()
+	c.afterStep()
 }

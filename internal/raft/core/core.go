@@ -27,7 +27,7 @@ var (
 	// ErrNoSuccessor is returned by TransferLeader when no member can take over.
 	ErrNoSuccessor = errors.New("replica: no member is able to take over")
 	// ErrSnapshotRefused is returned to the sender of a snapshot that the receiver does not accept.
-	ErrSnapshotRefused = errors.New("replica: snapshot refused")
+	ErrSnapshotRefused = errors.New("replica: full copy refused")
 )
 
 // Config is the initial state and configuration of a Core.
@@ -98,7 +98,7 @@ type Core struct {
 	election election
 	handover handover
 	insync   insync
-	pair     pairing
+	pair     pairTracker
 	reuse    reuse
 	quiet    quiescence
 	outbox   outbox
@@ -138,7 +138,7 @@ func New(now int64, cfg Config) (*Core, error) {
 	c.election = election{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
 	c.handover = handover{member: mb, install: &c.install, lease: &c.lease}
 	c.insync = insync{member: mb, lease: &c.lease, handover: &c.handover, gates: make(map[uint64]gate)}
-	c.pair = pairing{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
+	c.pair = pairTracker{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
 	c.reuse = reuse{member: mb, install: &c.install}
 	c.quiet = quiescence{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory, handover: &c.handover, insync: &c.insync, pair: &c.pair}
 	c.outbox = outbox{
@@ -180,7 +180,7 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 		c.install.needed = true
 	}
 	c.last = c.cfg.Log.LastIndex()
-	c.pair.change = c.last
+	c.pair.lastChangeIndex = c.last
 	term, err := c.log.Term(c.last)
 	if err != nil {
 		return fmt.Errorf("read the last term of the log: %w", err)
@@ -228,7 +228,7 @@ func (c *Core) setMembers() {
 	c.confWrite = c.confIndex > 0
 	c.reuse.skip()
 	c.insync.confChanged()
-	c.pair.whole, c.pair.without = c.pair.whole && c.inEveryMajority(), 0
+	c.pair.hasAllCommitted, c.pair.droppedVoter = c.pair.hasAllCommitted && c.inEveryMajority(), 0
 	// A lease counts the promises of the new voters only (DESIGN.md, "Membership").
 	c.lease.end = 0
 	c.lease.renew()
@@ -287,7 +287,7 @@ func (c *Core) Tick(now int64) {
 		c.election.onTick(c.mayLead())
 		c.install.onTick()
 	}
-	c.after()
+	c.afterStep()
 	c.quiet.maybeEnter()
 }
 
@@ -301,7 +301,7 @@ func (c *Core) Step(now int64, m Message) {
 		return
 	}
 	p := c.peer(m.From)
-	p.seen, p.gone = now, false
+	p.lastSeen, p.gone = now, false
 	if c.pair.ignores(&m) {
 		return
 	}
@@ -327,7 +327,7 @@ func (c *Core) Step(now int64, m Message) {
 	for _, vote := range c.memory.releaseSuspectVotes() {
 		c.election.step(vote)
 	}
-	c.after()
+	c.afterStep()
 }
 
 // admit reports whether a message may be passed to Raft.
@@ -378,8 +378,8 @@ func (c *Core) admit(m *Message) bool {
 	return false // MsgSnap arrives through BeginInstall; the other types are local
 }
 
-// after detects state changes and brings Serving up to date.
-func (c *Core) after() {
+// afterStep detects state changes and brings Serving up to date.
+func (c *Core) afterStep() {
 	c.quiet.wake()
 	st := c.rn.BasicStatus()
 	now := state{role: st.RaftState, term: st.Term, lead: st.Lead}
@@ -389,7 +389,7 @@ func (c *Core) after() {
 		c.reuse.skip()
 	}
 	if was.lead != 0 && was.lead != now.lead && was.lead != c.cfg.ID {
-		c.election.lost = was.lead
+		c.election.formerLeader = was.lead
 	}
 	if now.role == raft.StateLeader && (was.role != raft.StateLeader || was.term != now.term) {
 		c.startTerm()
@@ -399,7 +399,7 @@ func (c *Core) after() {
 	}
 	if now.lead != was.lead || now.term != was.term {
 		if now.lead != was.lead && now.lead != 0 {
-			c.election.gone = false
+			c.election.leaderGone = false
 		}
 		c.out.Events = append(c.out.Events, Event{Kind: LeaderChanged, Term: now.term, Leader: MemberID(now.lead)})
 	}
@@ -410,7 +410,7 @@ func (c *Core) after() {
 // startTerm initializes this replica's leadership.
 func (c *Core) startTerm() {
 	for _, p := range c.peers {
-		p.echo, p.sent, p.passed, p.commit, p.acks = 0, 0, 0, nil, acks{}
+		p.echo, p.sent, p.releasedIndex, p.commit, p.acks = 0, 0, 0, nil, acks{}
 	}
 	c.proposedBytes, c.flowControl = 0, newFlowControl(min(2*c.cfg.MessageBytes, c.cfg.InflightBytes), c.cfg.InflightBytes)
 	if c.handover.streak.term+1 != c.state.term {
@@ -422,7 +422,7 @@ func (c *Core) startTerm() {
 	c.handover.transfer = transfer{err: c.handover.err}
 	c.election.deferred, c.election.tries = nil, 0
 	c.pair.resumed = true
-	c.insync.start(c.election.lost)
+	c.insync.start(c.election.formerLeader)
 	c.rn.Tick() // send heartbeats immediately, because they start the lease
 	c.lease.renew()
 }
@@ -479,7 +479,7 @@ func (c *Core) Propose(now int64, data [][]byte) (int, error) {
 		c.flowControl.proposed(now, c.proposedBytes)
 	}
 	c.outbox.sums.compute(data[:taken])
-	c.after()
+	c.afterStep()
 	return taken, nil
 }
 
@@ -492,7 +492,7 @@ func (c *Core) admits(others uint64, size int) bool {
 // ProposeConfChange proposes a membership change.
 func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	c.now = now
-	if !c.Leads() || c.pair.without != 0 {
+	if !c.Leads() || c.pair.droppedVoter != 0 {
 		return ErrNotLeader
 	}
 	if c.handover.active {
@@ -501,7 +501,7 @@ func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	if err := c.rn.ProposeConfChange(cc); err != nil {
 		return fmt.Errorf("propose a membership change: %w", err)
 	}
-	c.after()
+	c.afterStep()
 	return nil
 }
 
@@ -510,7 +510,7 @@ func (c *Core) Unreachable(now int64, id uint64) {
 	c.now = now
 	if c.rn != nil {
 		c.rn.ReportUnreachable(id)
-		c.after()
+		c.afterStep()
 	}
 }
 

@@ -17,7 +17,7 @@ func calm(t *testing.T, seed uint64, n int) *sim {
 	t.Helper()
 	s := newSim(t, seed, n)
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("nobody leads")
+		t.Fatal("no member leads")
 	}
 	s.run(200 * time.Millisecond)
 	return s
@@ -63,7 +63,7 @@ func TestDisksGone(t *testing.T) {
 				}
 			}
 			if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-				t.Fatal("nobody leads")
+				t.Fatal("no member leads")
 			}
 			s.mustPropose()
 			s.run(200 * time.Millisecond)
@@ -77,7 +77,7 @@ func TestDisksGone(t *testing.T) {
 				n.start()
 			}
 			if goes := s.until(5*time.Second, func() bool { return s.leader() != nil }); goes != tt.goes {
-				t.Fatalf("somebody leads: %v", goes)
+				t.Fatalf("a member leads: %v", goes)
 			}
 			for _, n := range s.nodes[:tt.gone] {
 				// The member has promised nothing without its files, so they are still valid if
@@ -105,7 +105,7 @@ func TestDisksGoneOneByOne(t *testing.T) {
 	}
 	cut(true)
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("nobody leads")
+		t.Fatal("no member leads")
 	}
 	s.mustPropose()
 	first, second := s.byID[1], s.byID[2]
@@ -136,7 +136,7 @@ func TestDisksGoneOneByOne(t *testing.T) {
 	second.log, second.meta, second.sm = log, meta, sm
 	second.start()
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("nobody leads with the files that were found")
+		t.Fatal("no member leads with the files that were found")
 	}
 	s.mustPropose()
 	if !s.until(5*time.Second, func() bool { return !first.core.Status(first.clock()).Recovering }) {
@@ -161,7 +161,7 @@ func TestFailoverTimes(t *testing.T) {
 				}
 			}
 			if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-				t.Fatal("nobody takes over")
+				t.Fatal("no member takes over")
 			}
 			d := time.Duration(s.now - began)
 			sum, most = sum+d, max(most, d)
@@ -216,7 +216,7 @@ func TestTransferThatFailsEndsTheTerm(t *testing.T) {
 		return s.leader() != nil
 	})
 	if s.leader() == nil {
-		t.Fatal("nobody leads after a transfer that failed")
+		t.Fatal("no member leads after a transfer that failed")
 	}
 	if _, err := l.core.Transferring(); !errors.Is(err, ErrNotTakenOver) {
 		t.Errorf("the transfer ended with %v", err)
@@ -355,7 +355,7 @@ func TestMembershipChangesAndSurvivesRestarts(t *testing.T) {
 				t.Fatalf("after a restart the members are %v as of %d", cs.Voters, at)
 			}
 			if !s.until(3*time.Second, func() bool { return s.leader() != nil }) {
-				t.Fatal("nobody leads")
+				t.Fatal("no member leads")
 			}
 		}
 	}

@@ -18,11 +18,11 @@ type election struct {
 	campaignAt int64
 	// tries counts the campaigns since the last contact with a leader.
 	tries int
-	// gone means that the leader's process is known to be dead. This replica then campaigns as soon
-	// as its promise expires, without waiting for campaignAt.
-	gone bool
-	// lost is the most recent former leader, other than this replica.
-	lost uint64
+	// leaderGone means that the leader's process is known to be dead. This replica then campaigns
+	// as soon as its promise expires, without waiting for campaignAt.
+	leaderGone bool
+	// formerLeader is the most recent former leader, other than this replica.
+	formerLeader uint64
 	// deferred holds the vote requests that arrived while a promise to another member was in force,
 	// at most one per member.
 	deferred []Message
@@ -60,11 +60,11 @@ func (el *election) onTick(mayLead bool) {
 		el.step(m)
 	}
 	due := el.campaignAt
-	if el.gone {
+	if el.leaderGone {
 		due = min(due, el.lease.promisedUntil+el.stagger())
 	}
-	if el.disk.took >= el.tick {
-		due += min(2*el.disk.took, 2*el.electionTimeout()) // members with faster disks go first
+	if el.disk.lastLatency >= el.tick {
+		due += min(2*el.disk.lastLatency, 2*el.electionTimeout()) // members with faster disks go first
 	}
 	last := el.install.needed || el.lowPriority
 	if last {
@@ -124,7 +124,7 @@ func (el *election) answering(m *Message) bool {
 	p, request := el.peer(m.From), voteRequest{m.Type, m.Term}
 	again := p.request == request
 	p.request = request
-	return again && el.disk.appends.works > 0
+	return again && el.disk.appends.pending > 0
 }
 
 // campaignsWith reports whether m is a vote request of this replica's current campaign.
@@ -134,7 +134,7 @@ func (el *election) campaignsWith(m *Message) bool {
 }
 
 func (el *election) campaign() {
-	el.gone = false
+	el.leaderGone = false
 	el.tries++
 	el.memory.forgetBallots()
 	el.reset()
@@ -171,12 +171,12 @@ func (c *Core) PeerGone(now int64, id uint64) {
 		return
 	}
 	if c.state.lead == id && c.state.role == raft.StateFollower {
-		c.election.gone = true
+		c.election.leaderGone = true
 	}
 	c.peer(id).gone = true
 	c.rn.ReportUnreachable(id)
 	c.insync.update()
-	c.after()
+	c.afterStep()
 }
 
 // admitVote reports whether a vote request may be processed now. The request is deferred if this
@@ -275,7 +275,7 @@ func (el *election) step(m Message) {
 
 // onLeaderMessage records a message from the leader that this replica follows.
 func (el *election) onLeaderMessage(m *Message) {
-	el.gone, el.tries = false, 0
+	el.leaderGone, el.tries = false, 0
 	el.reset()
 	if m.Type != raftpb.MsgHeartbeat {
 		return

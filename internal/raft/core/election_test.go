@@ -26,7 +26,7 @@ func TestLostRequestsForVotes(t *testing.T) {
 					clear(s.cut)
 					a.crawls = 20 * simMS
 					if !s.until(5*time.Second, func() bool { return a.core.state.role != raft.StatePreCandidate }) {
-						t.Fatalf("seed %d: nobody campaigns", seed)
+						t.Fatalf("seed %d: no member campaigns", seed)
 					}
 					cut()
 					s.run(50 * time.Millisecond)
@@ -34,7 +34,7 @@ func TestLostRequestsForVotes(t *testing.T) {
 				}
 				clear(s.cut)
 				if !s.until(300*time.Millisecond, func() bool { return s.leader() != nil }) {
-					t.Errorf("seed %d: nobody leads", seed)
+					t.Errorf("seed %d: no member leads", seed)
 				}
 			}
 		})

@@ -54,7 +54,7 @@ func (m SimMember) Resume()                { m.n.core.Resume() }
 // Presume makes the member assume that it is complete without a voucher.
 func (m SimMember) Presume() {
 	p := &m.n.core.pair
-	p.whole, p.without, p.resumed, p.change = true, 0, false, 0
+	p.hasAllCommitted, p.droppedVoter, p.resumed, p.lastChangeIndex = true, 0, false, 0
 }
 
 func (m SimMember) ContinueAlone() bool {

@@ -15,21 +15,21 @@ const (
 // flowControl limits how many bytes may be proposed but not yet applied. It times one sample entry
 // at a time to predict the latency of the next.
 type flowControl struct {
-	least, most uint64
-	window      uint64 // bytes; between least and most
+	minWindow, maxWindow uint64
+	window               uint64 // bytes; between least and most
 
 	since  int64  // when the sample entry was proposed
 	ahead  uint64 // bytes to apply up to and including the sample; 0 if there is no sample
 	alone  bool   // the sample had almost nothing queued ahead of it
 	filled bool   // the window has been full since the sample was proposed
-	// quickest is the lowest latency measured in this term with an almost empty queue, or 0 if
+	// minLatency is the lowest latency measured in this term with an almost empty queue, or 0 if
 	// there is no such measurement.
-	quickest int64
+	minLatency int64
 }
 
 // newFlowControl starts with the minimum window, because the speed of the disks is unknown.
 func newFlowControl(least, most uint64) flowControl {
-	return flowControl{least: least, most: most, window: least}
+	return flowControl{minWindow: least, maxWindow: most, window: least}
 }
 
 // admits reports whether an entry of the given size may be proposed. The first argument is the
@@ -60,15 +60,15 @@ func (p *flowControl) applied(now int64, bytes uint64) {
 		return
 	}
 	took := max(now-p.since, 1)
-	if p.alone && (p.quickest == 0 || took < p.quickest) {
-		p.quickest = took
+	if p.alone && (p.minLatency == 0 || took < p.minLatency) {
+		p.minLatency = took
 	}
 	// Allow for two writes, because an entry must wait for the write in progress before its own
 	// write starts.
-	switch good := 2*p.quickest + int64(QueueTime); {
+	switch good := 2*p.minLatency + int64(QueueTime); {
 	case took > good:
-		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.least)
+		p.window = max(p.window/2, uint64(float64(p.window)*float64(good)/float64(took)), p.minWindow)
 	case p.filled:
-		p.window = min(p.window+p.window/4, p.most)
+		p.window = min(p.window+p.window/4, p.maxWindow)
 	}
 }

@@ -63,7 +63,7 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(Message)) gate {
 			passed++
 		}
 		p := s.peer(out.To)
-		p.passed = max(p.passed, out.Index+uint64(len(out.Entries)))
+		p.releasedIndex = max(p.releasedIndex, out.Index+uint64(len(out.Entries)))
 		send(out)
 	}
 	return slices.Delete(held, 0, passed)

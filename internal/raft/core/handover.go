@@ -52,7 +52,7 @@ func (c *Core) TransferLeader(now int64, to uint64) (uint64, error) {
 	c.now = now
 	to, err := c.handover.start(to)
 	if err == nil {
-		c.after()
+		c.afterStep()
 	}
 	return to, err
 }
@@ -115,7 +115,7 @@ func (h *handover) maySucceed(now int64, id uint64, typ raft.ProgressType, pr *t
 	if id == h.cfg.ID || typ == raft.ProgressTypeLearner || p == nil || durable.IsWitness(id) {
 		return false
 	}
-	fresh := now-p.seen < h.electionTimeout() && p.report.applied+caughtUp >= h.confIndex
+	fresh := now-p.lastSeen < h.electionTimeout() && p.report.applied+maxCatchUpLag >= h.confIndex
 	return fresh && p.report.flags&^tolerated == 0 && pr.State == tracker.StateReplicate
 }
 
@@ -209,7 +209,7 @@ func (c *Core) stepDown() {
 	if err := c.rn.Step(m); err != nil {
 		panic(fmt.Sprintf("replica: cannot step down: %v", err))
 	}
-	c.after()
+	c.afterStep()
 }
 
 // anyOther returns the ID of another member. If a transfer took place, one exists.

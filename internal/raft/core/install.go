@@ -21,18 +21,18 @@ type install struct {
 	active bool
 	// from is the sender, and moved is when data last arrived. stopped means that the installation
 	// was aborted but has not ended yet.
-	from    uint64
-	moved   int64
-	stopped bool
+	from       uint64
+	progressAt int64
+	stopped    bool
 	// needed means that the state machine has no valid state, so nothing can be applied until a
 	// snapshot arrives.
 	needed bool
-	// holding is the apply work that waits until both active and needed are false.
-	holding []ApplyWork
+	// heldWork is the apply work that waits until both active and needed are false.
+	heldWork []ApplyWork
 	// resetting means that the log has not yet been reset to the most recently installed snapshot.
 	resetting bool
-	// applying counts the apply work items that are handed out and not yet done.
-	applying int
+	// pendingApplies counts the apply work items that are handed out and not yet done.
+	pendingApplies int
 	// sends has an entry for each member that is being sent a snapshot. The value is the index
 	// after which the log must be retained for that member.
 	sends map[uint64]uint64
@@ -68,7 +68,7 @@ func (in *install) offer(to uint64) {
 	if !slices.Contains(in.members, to) {
 		return
 	}
-	if _, busy := in.sends[to]; busy || in.needed || len(in.sends) >= maxSnapshotSends || in.now < in.peer(to).retry {
+	if _, busy := in.sends[to]; busy || in.needed || len(in.sends) >= maxSnapshotSends || in.now < in.peer(to).snapshotRetryAt {
 		return
 	}
 	in.send(to)
@@ -103,10 +103,10 @@ func (c *Core) SnapshotDone(now int64, to uint64, ok bool) {
 	status := raft.SnapshotFinish
 	if !ok {
 		status = raft.SnapshotFailure
-		c.peer(to).retry = now + int64(snapshotRetry)
+		c.peer(to).snapshotRetryAt = now + int64(snapshotRetry)
 	}
 	c.rn.ReportSnapshot(to, status)
-	c.after()
+	c.afterStep()
 }
 
 // BeginInstall asks whether a snapshot from the leader of term may be received. If so, no entries
@@ -118,15 +118,15 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	case c.rn == nil || !c.validSender(from) || c.pair.isolated():
 		return fmt.Errorf("%w: not participating yet", ErrSnapshotRefused)
 	case durable.IsWitness(from):
-		return fmt.Errorf("%w: a witness may not send snapshots", ErrSnapshotRefused)
+		return fmt.Errorf("%w: a witness may not send full copies", ErrSnapshotRefused)
 	case len(c.install.sends) > 0:
-		return fmt.Errorf("%w: still sending a snapshot", ErrSnapshotRefused)
+		return fmt.Errorf("%w: still sending a full copy", ErrSnapshotRefused)
 	case c.install.active:
-		return fmt.Errorf("%w: another snapshot is being installed", ErrSnapshotRefused)
+		return fmt.Errorf("%w: another full copy is being installed", ErrSnapshotRefused)
 	case c.install.resetting:
 		// Meta.Installing must be kept until the log is reset, or a restart cannot tell what the
 		// state machine holds.
-		return fmt.Errorf("%w: the log has not been reset to the previous snapshot yet", ErrSnapshotRefused)
+		return fmt.Errorf("%w: the log has not been reset to the previous full copy yet", ErrSnapshotRefused)
 	case term < c.state.term:
 		return fmt.Errorf("%w: it is from term %d, but the current term is %d", ErrSnapshotRefused, term, c.state.term)
 	case c.state.role == raft.StateLeader:
@@ -138,19 +138,19 @@ func (c *Core) BeginInstall(now int64, from, term, index uint64) error {
 	if first := c.cfg.Log.FirstIndex(); index+1 < first && c.install.needed {
 		return fmt.Errorf("%w: the log only starts at %d", ErrSnapshotRefused, first)
 	}
-	c.install.active, c.install.from, c.install.moved, c.install.stopped = true, from, now, false
+	c.install.active, c.install.from, c.install.progressAt, c.install.stopped = true, from, now, false
 	c.RevokeVouchers() // the snapshot may skip a period in which the group had different voters
 	return nil
 }
 
 // InstallProgressed records that more snapshot data has arrived.
-func (c *Core) InstallProgressed(now int64) { c.install.moved = now }
+func (c *Core) InstallProgressed(now int64) { c.install.progressAt = now }
 
 // onTick aborts a stalled snapshot, for example from a sender whose disk is hung, once there
 // is a different leader. The new leader sends its own snapshot as soon as the stalled installation
 // has ended.
 func (in *install) onTick() {
-	if in.active && !in.stopped && in.state.lead != 0 && in.state.lead != in.from && in.now-in.moved >= int64(installStall) {
+	if in.active && !in.stopped && in.state.lead != 0 && in.state.lead != in.from && in.now-in.progressAt >= int64(installStall) {
 		in.stopped, in.out.StopInstall = true, true
 	}
 }
@@ -170,7 +170,7 @@ func (in *install) sendMatch(leader, term uint64) {
 
 // Installable reports whether the snapshot can be installed now, which requires all outstanding
 // apply work to be done.
-func (c *Core) Installable() bool { return c.install.active && c.install.applying == 0 }
+func (c *Core) Installable() bool { return c.install.active && c.install.pendingApplies == 0 }
 
 // EndInstall completes an installation started by BeginInstall. If meta is not nil, the state
 // machine is now at meta.Index. If meta is nil, the installation failed. In that case applied is
@@ -183,7 +183,7 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 		if applied < c.applied || applied == 0 && begun {
 			c.install.needed, c.applied = true, 0
 		}
-		c.after()
+		c.afterStep()
 		return
 	}
 	c.install.needed = false
@@ -198,13 +198,13 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 		Metadata: raftpb.SnapshotMetadata{Index: meta.Index, Term: meta.Term, ConfState: meta.Conf.Raft()},
 	}}
 	if err := c.rn.Step(m); err != nil {
-		panic(fmt.Sprintf("replica: Raft refused a snapshot: %v", err))
+		panic(fmt.Sprintf("replica: Raft refused a full copy: %v", err))
 	}
 	if lead != from {
 		_ = c.rn.ForgetLeader() // the next heartbeat identifies the leader
 	}
 	before := len(c.out.Appends)
-	c.after()
+	c.afterStep()
 	restored := false
 	for _, w := range c.out.Appends[before:] {
 		restored = restored || w.Snapshot != nil

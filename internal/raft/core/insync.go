@@ -71,9 +71,9 @@ func (s *insync) start(formerLeader uint64) {
 			continue
 		}
 		p := s.peer(id)
-		silent := id == formerLeader && s.now-p.seen >= int64(s.cfg.Timing.Lease)/2
+		silent := id == formerLeader && s.now-p.lastSeen >= int64(s.cfg.Timing.Lease)/2
 		p.sync = peerSync{gates: !p.gone && !silent && !slices.Contains(s.conf.Out, id), grace: s.now}
-		if s.handover.streak.disk && id == s.handover.streak.from {
+		if s.handover.streak.diskHung && id == s.handover.streak.from {
 			p.sync.gates, p.sync.retryAt = false, s.now+slowPause*int64(s.cfg.SyncTimeout)
 		}
 	}
@@ -109,7 +109,7 @@ func (s *insync) update() {
 func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 	ps := &p.sync
 	ps.complete = ps.complete || pr.Match >= max(s.lease.firstOwn, ps.need)
-	heard := !p.gone && s.now-max(p.seen, ps.grace) < s.electionTimeout()
+	heard := !p.gone && s.now-max(p.lastSeen, ps.grace) < s.electionTimeout()
 	able := p.echo == 0 || p.report.flags&^(flagLowPriority|flagDiskHangs) == 0 // reports from another term do not count; a hung disk is covered by SyncTimeout
 	if ps.gates {
 		slow := s.laggedTooLong(pr.Match) && s.witnessActive()
@@ -119,7 +119,7 @@ func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 		if !heard || !able || slow {
 			ps.gates = false
 		}
-	} else if heard && able && p.echo != 0 && s.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+caughtUp >= s.last && slices.Contains(s.conf.Out, id) {
+	} else if heard && able && p.echo != 0 && s.now >= ps.retryAt && pr.State == tracker.StateReplicate && pr.Match+maxCatchUpLag >= s.last && slices.Contains(s.conf.Out, id) {
 		// The member must catch up to the current end of the log. An older step that marks it in
 		// sync may still be in flight, and the witness may have received any entry while the member
 		// was not gating.
@@ -142,7 +142,7 @@ func (s *insync) laggedTooLong(match uint64) bool {
 func (s *insync) witnessActive() bool {
 	return slices.ContainsFunc(s.witnesses, func(id uint64) bool {
 		p := s.peers[id]
-		return p != nil && s.now-p.seen < s.electionTimeout()
+		return p != nil && s.now-p.lastSeen < s.electionTimeout()
 	})
 }
 

@@ -55,7 +55,7 @@ func (l *lease) promise(leader uint64) {
 func (mb *member) strays() int {
 	n := 0
 	for id, p := range mb.peers {
-		if id != mb.state.lead && mb.inVoters(id) && !p.gone && !p.blank && p.seen != 0 && mb.now-p.seen < 2*mb.electionTimeout() {
+		if id != mb.state.lead && mb.inVoters(id) && !p.gone && !p.blank && p.lastSeen != 0 && mb.now-p.lastSeen < 2*mb.electionTimeout() {
 			n++
 		}
 	}

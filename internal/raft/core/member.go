@@ -88,18 +88,18 @@ type state struct {
 
 // peer holds the information learned from another member's messages.
 type peer struct {
-	// passed is the highest index that the gate has let through to a witness in this term.
-	passed  uint64
-	request voteRequest // its last vote request
-	seen    int64       // time of its last message
-	asked   int64       // local time of the last heartbeat sent to the peer
-	echo    int64       // local send time of the newest heartbeat in this term that the peer answered with a promise
-	gone    bool        // the peer's process is known to be dead, and nothing has been received from it since
-	blank   bool        // it is probing, so it has no state
-	report  peerReport
-	sync    peerSync
-	// retry is the earliest time to send another snapshot after a failure.
-	retry int64
+	// releasedIndex is the highest index that the gate has let through to a witness in this term.
+	releasedIndex   uint64
+	request         voteRequest // its last vote request
+	lastSeen        int64       // time of its last message
+	heartbeatSentAt int64       // local time of the last heartbeat sent to the peer
+	echo            int64       // local send time of the newest heartbeat in this term that the peer answered with a promise
+	gone            bool        // the peer's process is known to be dead, and nothing has been received from it since
+	blank           bool        // it is probing, so it has no state
+	report          peerReport
+	sync            peerSync
+	// snapshotRetryAt is the earliest time to send another snapshot after a failure.
+	snapshotRetryAt int64
 	// sent is the index of the last entry sent to the peer in this term, or 0 if none was sent.
 	// commit is a held-back message of this term; see holdCommit.
 	sent   uint64

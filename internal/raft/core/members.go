@@ -15,9 +15,9 @@ import (
 // ErrBadMembers is returned for an invalid set of members.
 var ErrBadMembers = errors.New("replica: invalid membership")
 
-// caughtUp is the number of entries that a learner may be missing when it becomes a voter. It
+// maxCatchUpLag is the number of entries that a learner may be missing when it becomes a voter. It
 // allows for entries in flight, which arrive shortly.
-const caughtUp = 1024
+const maxCatchUpLag = 1024
 
 // MemberChange drives a leader from the current membership to the desired one. New members join as
 // learners. Once they have caught up, one change swaps the voters, through a joint configuration if
@@ -90,7 +90,7 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	if changes := m.learners(); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
-	if !m.learned() {
+	if !m.learnersCaughtUp() {
 		return ChangeState{}, nil
 	}
 	goal := m.want
@@ -147,9 +147,9 @@ func (m *MemberChange) learners() []raftpb.ConfChangeSingle {
 	return changes
 }
 
-// learned reports whether all learners have caught up. Each learner must also know that it is a
-// member; otherwise it would never campaign.
-func (m *MemberChange) learned() bool {
+// learnersCaughtUp reports whether all learners have caught up. Each learner must also know that it
+// is a member; otherwise it would never campaign.
+func (m *MemberChange) learnersCaughtUp() bool {
 	c := m.c
 	if len(c.conf.Learners) == 0 {
 		return true
@@ -161,8 +161,8 @@ func (m *MemberChange) learned() bool {
 		}
 		p := c.peers[id]
 		_, sending := c.install.sends[id]
-		ok = ok && p != nil && c.now-p.seen < c.electionTimeout() && p.report.flags&^flagLowPriority == 0 && p.report.conf >= c.confIndex && !sending &&
-			pr.State == tracker.StateReplicate && pr.Match+caughtUp >= c.last
+		ok = ok && p != nil && c.now-p.lastSeen < c.electionTimeout() && p.report.flags&^flagLowPriority == 0 && p.report.conf >= c.confIndex && !sending &&
+			pr.State == tracker.StateReplicate && pr.Match+maxCatchUpLag >= c.last
 	})
 	return ok
 }
@@ -193,7 +193,7 @@ func (m *MemberChange) confKnown() bool {
 	}
 	for _, id := range c.members {
 		p := c.peers[id]
-		if id != c.cfg.ID && p != nil && c.now-p.seen < c.electionTimeout() && (p.report.conf < c.confIndex || slices.Contains(c.conf.Out, id)) {
+		if id != c.cfg.ID && p != nil && c.now-p.lastSeen < c.electionTimeout() && (p.report.conf < c.confIndex || slices.Contains(c.conf.Out, id)) {
 			return false
 		}
 	}

@@ -256,7 +256,7 @@ func TestReplaceEveryMember(t *testing.T) {
 		n.lost = true
 	}
 	if !s.until(3*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("nobody leads")
+		t.Fatal("no member leads")
 	}
 	s.mustPropose()
 	s.settle()
@@ -332,7 +332,7 @@ func TestLowPriorityMemberIsLast(t *testing.T) {
 		other.crash()
 		l.start()
 		if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-			t.Fatal("nobody leads")
+			t.Fatal("no member leads")
 		}
 	}
 }

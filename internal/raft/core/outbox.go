@@ -46,7 +46,7 @@ func (o *outbox) annotate(m *Message) {
 		o.sums.attach(m)
 	case raftpb.MsgHeartbeat:
 		m.Context = heartbeat{o.now, uint64(o.cfg.Timing.Lease), o.memory.broadcast}.encode()
-		o.peer(m.To).asked = o.now
+		o.peer(m.To).heartbeatSentAt = o.now
 	case raftpb.MsgHeartbeatResp:
 		m.Context = o.echoContext(m.Context)
 	case raftpb.MsgVote, raftpb.MsgPreVote:

@@ -14,34 +14,34 @@ const DefaultDiskTimeout = time.Second
 // made progress. A hung disk reports neither an error nor a completion.
 type ownDisk struct {
 	appends, applies, reads busy
-	took                    int64 // duration of the last write
-	usual                   int64 // moving average of the write duration, weighted toward the last eight writes
+	lastLatency             int64 // duration of the last write
+	avgLatency              int64 // moving average of the write duration, weighted toward the last eight writes
 }
 
 // busy tracks a queue of work that is processed in order.
 type busy struct {
-	works int
-	moved int64 // when an item last finished, or when work arrived at an empty queue
+	pending    int
+	progressAt int64 // when an item last finished, or when work arrived at an empty queue
 }
 
 func (b *busy) begin(now int64, works int) {
-	if b.works == 0 {
-		b.moved = now
+	if b.pending == 0 {
+		b.progressAt = now
 	}
-	b.works += works
+	b.pending += works
 }
 
 func (b *busy) end(now int64) {
-	b.works--
-	b.moved = now
+	b.pending--
+	b.progressAt = now
 }
 
 // stalledFor returns how long the queue has made no progress on pending work.
 func (b *busy) stalledFor(now int64) int64 {
-	if b.works == 0 {
+	if b.pending == 0 {
 		return 0
 	}
-	return max(0, now-b.moved)
+	return max(0, now-b.progressAt)
 }
 
 // stalledFor returns how long the disk or the state machine has made no progress on pending work.
@@ -49,13 +49,13 @@ func (d *ownDisk) stalledFor(now int64) int64 {
 	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now))
 }
 
-// wrote records a completed append. If several work items shared one write, it is called for each
-// of them with the same time.
-func (d *ownDisk) wrote(now int64) {
+// recordWrite records a completed append. If several work items shared one write, it is called for
+// each of them with the same time.
+func (d *ownDisk) recordWrite(now int64) {
 	if took := d.appends.stalledFor(now); took > 0 {
 		// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
-		d.usual += (min(took, max(d.took, int64(time.Second))) - d.usual) / 8
-		d.took = took
+		d.avgLatency += (min(took, max(d.lastLatency, int64(time.Second))) - d.avgLatency) / 8
+		d.lastLatency = took
 	}
 	d.appends.end(now)
 }
@@ -63,17 +63,21 @@ func (d *ownDisk) wrote(now int64) {
 // discount excludes ns nanoseconds from the stall times, because during that period the process was
 // stalled, not the disk.
 func (d *ownDisk) discount(ns int64) {
-	d.appends.moved += ns
-	d.applies.moved += ns
-	d.reads.moved += ns
+	d.appends.progressAt += ns
+	d.applies.progressAt += ns
+	d.reads.progressAt += ns
 }
 
 // AppendProgressed reports that part of the pending append work has finished, such as one of
 // several writes.
-func (c *Core) AppendProgressed(now int64) { c.disk.appends.moved = max(c.disk.appends.moved, now) }
+func (c *Core) AppendProgressed(now int64) {
+	c.disk.appends.progressAt = max(c.disk.appends.progressAt, now)
+}
 
 // ApplyProgressed reports that part of the pending apply work has finished, such as one entry.
-func (c *Core) ApplyProgressed(now int64) { c.disk.applies.moved = max(c.disk.applies.moved, now) }
+func (c *Core) ApplyProgressed(now int64) {
+	c.disk.applies.progressAt = max(c.disk.applies.progressAt, now)
+}
 
 // ReadStarted reports that the driver has queued a read from the log's disk.
 func (c *Core) ReadStarted(now int64) { c.disk.reads.begin(now, 1) }
@@ -82,7 +86,7 @@ func (c *Core) ReadStarted(now int64) { c.disk.reads.begin(now, 1) }
 func (c *Core) ReadDone(now int64) { c.disk.reads.end(now) }
 
 // DiskLatency returns Status.DiskLatencyNS.
-func (c *Core) DiskLatency() int64 { return c.disk.usual }
+func (c *Core) DiskLatency() int64 { return c.disk.avgLatency }
 
 // LeadsHung reports whether this replica is the leader and its own disk is hung.
 func (c *Core) LeadsHung() bool {

@@ -50,7 +50,7 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 				l.hangs = false
 				s.run(time.Second)
 				if s.leader() == l {
-					t.Error("the lead came back by itself")
+					t.Error("leadership came back by itself")
 				}
 				s.mustPropose()
 			}
@@ -81,7 +81,7 @@ func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 				t.Errorf("Resign returns %v", err)
 			}
 			if s.leader() != l || s.stats.readies != readies {
-				t.Errorf("the lead went around: %d new leaders", s.stats.readies-readies)
+				t.Errorf("leadership went around: %d new leaders", s.stats.readies-readies)
 			}
 			for _, n := range hang {
 				n.hangs = false
@@ -157,7 +157,7 @@ func calmOf(t *testing.T, seed uint64, members ...uint64) *sim {
 	}
 	s.begin()
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("nobody leads")
+		t.Fatal("no member leads")
 	}
 	s.run(500 * time.Millisecond)
 	return s
@@ -175,7 +175,7 @@ func TestSuccessorReachesOthers(t *testing.T) {
 	}
 	s.hang(l)
 	if !s.until(1500*time.Millisecond, func() bool { return s.successorOf(l) != nil }) {
-		t.Error("nobody takes over")
+		t.Error("no member takes over")
 	}
 	s.mustPropose()
 }
@@ -191,7 +191,7 @@ func TestElectionWithCrawlingDisk(t *testing.T) {
 		l.core, l.life = nil, l.life+1
 		began := s.now
 		if !s.until(10*time.Second, func() bool { return s.leader() != nil }) {
-			t.Fatalf("seed %d: nobody is elected", seed)
+			t.Fatalf("seed %d: no member is elected", seed)
 		}
 		worst = max(worst, time.Duration(s.now-began))
 	}
@@ -205,8 +205,8 @@ func TestUsualTimeOfWrites(t *testing.T) {
 	var d ownDisk
 	write := func() time.Duration {
 		d.appends.begin(0, 1)
-		d.wrote(int64(8 * time.Second))
-		return time.Duration(d.usual)
+		d.recordWrite(int64(8 * time.Second))
+		return time.Duration(d.avgLatency)
 	}
 	if first, second := write(), write(); first > 150*time.Millisecond || second < time.Second {
 		t.Errorf("after one write that hung, writes usually take %v; after two, %v", first, second)

@@ -15,23 +15,23 @@ import (
 // other voter does not also continue alone. This file ensures the first condition, and package pair
 // ensures the second (DESIGN.md, "One of two continues alone").
 
-// pairing is a member's state for continuing alone. It is deliberately not persisted.
-type pairing struct {
+// pairTracker is a member's state for continuing alone. It is deliberately not persisted.
+type pairTracker struct {
 	*member
 	install *install
 	lease   *lease
 	memory  *memory
 
-	// whole means that this member has all committed entries and nothing can be committed without
-	// it.
-	whole bool
-	// without is the ID of the other voter while this member is dropping it: Raft no longer counts
-	// its vote, but the log has not recorded the change yet. Otherwise it is 0.
-	without uint64
+	// hasAllCommitted means that this member has all committed entries and nothing can be committed
+	// without it.
+	hasAllCommitted bool
+	// droppedVoter is the ID of the other voter while this member is dropping it: Raft no longer
+	// counts its vote, but the log has not recorded the change yet. Otherwise it is 0.
+	droppedVoter uint64
 	// resumed means that this member need not wait for Resume before it leads alone.
 	resumed bool
-	// change is an upper bound on the index of the last membership change in the log.
-	change uint64
+	// lastChangeIndex is an upper bound on the index of the last membership change in the log.
+	lastChangeIndex uint64
 }
 
 // PairState describes whether one of two members could continue without the other.
@@ -65,8 +65,8 @@ type PairStatus struct {
 	State PairState
 	// Voucher is the voucher for the other member, or zero if none is available now.
 	Voucher Voucher
-	// Silent is the time since the last message from any other member.
-	Silent      time.Duration
+	// SilentFor is the time since the last message from any other member.
+	SilentFor   time.Duration
 	LowPriority bool
 	// DiskHangs means that the member's disk is making no progress on pending work.
 	DiskHangs bool
@@ -74,17 +74,17 @@ type PairStatus struct {
 
 // PairStatus describes the replica at now.
 func (c *Core) PairStatus(now int64) PairStatus {
-	s := PairStatus{Voucher: c.pair.voucher(), Silent: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
+	s := PairStatus{Voucher: c.pair.voucher(), SilentFor: math.MaxInt64, LowPriority: c.lowPriority, DiskHangs: c.diskHangs()}
 	for _, p := range c.peers {
-		if p.seen != 0 {
-			s.Silent = min(s.Silent, time.Duration(now-p.seen))
+		if p.lastSeen != 0 {
+			s.SilentFor = min(s.SilentFor, time.Duration(now-p.lastSeen))
 		}
 	}
 	switch {
 	case c.pair.halfInstalled():
 	case c.pair.waits():
 		s.State = PairWaits
-	case c.pair.without != 0, c.onlyVoter() && c.conf.Alone:
+	case c.pair.droppedVoter != 0, c.onlyVoter() && c.conf.Alone:
 		s.State = PairAlone
 	case c.onlyVoter():
 		s.State = PairSingle
@@ -102,29 +102,29 @@ func (mb *member) inEveryMajority() bool {
 
 // partner returns the other of two voters, or 0 if the group does not have exactly two voters or
 // its membership may be about to change.
-func (p *pairing) partner() uint64 {
-	if len(p.voters[0]) != 2 || !p.inEveryMajority() || p.change > p.applied || p.without != 0 {
+func (p *pairTracker) partner() uint64 {
+	if len(p.voters[0]) != 2 || !p.inEveryMajority() || p.lastChangeIndex > p.applied || p.droppedVoter != 0 {
 		return 0
 	}
 	return p.voters[0][1-slices.Index(p.voters[0], p.cfg.ID)]
 }
 
 func (c *Core) canContinueAlone() bool {
-	return c.pair.whole && c.pair.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
+	return c.pair.hasAllCommitted && c.pair.partner() != 0 && c.mayLead() && !c.install.needed && !c.memory.ahead
 }
 
-func (p *pairing) waits() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
+func (p *pairTracker) waits() bool { return p.conf.Alone && !p.resumed && p.onlyVoter() }
 
 // halfInstalled reports whether this member crashed while receiving a snapshot from the other
 // member. It may then wrongly appear to be alone, because it cannot apply the entries that restored
 // the other member's vote.
-func (p *pairing) halfInstalled() bool { return p.cfg.Invalid && p.install.needed }
+func (p *pairTracker) halfInstalled() bool { return p.cfg.Invalid && p.install.needed }
 
 // voucher returns a voucher for the last committed entry, or the zero Voucher if none can be
 // issued. The entry must be from the current term, so that it follows everything committed in
 // earlier terms. The membership must be durable; otherwise this member could restart as the only
 // voter.
-func (p *pairing) voucher() Voucher {
+func (p *pairTracker) voucher() Voucher {
 	if p.partner() == 0 || p.confStable < p.confIndex || p.memory.ahead {
 		return Voucher{}
 	}
@@ -144,13 +144,13 @@ func (c *Core) Redeem(v Voucher) bool {
 	if term, err := c.log.Term(v.Index); err != nil || term != v.Term {
 		return false
 	}
-	c.pair.whole = true
+	c.pair.hasAllCommitted = true
 	return true
 }
 
 // RevokeVouchers invalidates all redeemed vouchers, because the other member may have continued
 // alone.
-func (c *Core) RevokeVouchers() { c.pair.whole = false }
+func (c *Core) RevokeVouchers() { c.pair.hasAllCommitted = false }
 
 // Resume ends PairWaits.
 func (c *Core) Resume() { c.pair.resumed = true }
@@ -163,42 +163,42 @@ func (c *Core) ContinueAlone(now int64) bool {
 	if !c.canContinueAlone() {
 		return false
 	}
-	c.pair.without, c.pair.resumed = c.pair.partner(), true
+	c.pair.droppedVoter, c.pair.resumed = c.pair.partner(), true
 	// Only Raft's configuration changes here. The lease counts both voters until the entry is
 	// applied, and any promise to the other member still holds.
-	c.rn.ApplyConfChange(durable.AloneChange(c.pair.without))
+	c.rn.ApplyConfChange(durable.AloneChange(c.pair.droppedVoter))
 	c.election.deferred, c.election.campaignAt = nil, now
-	c.after()
+	c.afterStep()
 	return true
 }
 
 // onTick runs on the leader, and records in the log that it is continuing alone.
-func (p *pairing) onTick() {
+func (p *pairTracker) onTick() {
 	if p.onlyVoter() {
-		p.whole = true
+		p.hasAllCommitted = true
 	}
-	if p.without != 0 && p.applied >= max(p.lease.firstOwn, p.change) {
-		_ = p.rn.ProposeConfChange(durable.AloneChange(p.without)) // the next tick tries again
+	if p.droppedVoter != 0 && p.applied >= max(p.lease.firstOwn, p.lastChangeIndex) {
+		_ = p.rn.ProposeConfChange(durable.AloneChange(p.droppedVoter)) // the next tick tries again
 	}
 }
 
 // isolated reports whether this member currently accepts nothing from the other member.
-func (p *pairing) isolated() bool { return p.without != 0 || p.waits() && !p.halfInstalled() }
+func (p *pairTracker) isolated() bool { return p.droppedVoter != 0 || p.waits() && !p.halfInstalled() }
 
 // ignores reports whether m must be dropped because this member is continuing alone. That includes
 // messages in which the other member, now a learner, acts as leader. They mean that both members
 // continued alone because a machine was wrongly declared off, and the two logs must not be mixed.
-func (p *pairing) ignores(m *Message) bool {
+func (p *pairTracker) ignores(m *Message) bool {
 	leads := m.Type == raftpb.MsgApp || m.Type == raftpb.MsgHeartbeat
 	return p.isolated() || leads && p.conf.Alone && p.state.role == raft.StateLeader
 }
 
 // trackChanges updates p.change for newly appended entries, which may overwrite earlier entries.
-func (p *pairing) trackChanges(entries []raftpb.Entry) {
-	p.change = min(p.change, entries[0].Index-1)
+func (p *pairTracker) trackChanges(entries []raftpb.Entry) {
+	p.lastChangeIndex = min(p.lastChangeIndex, entries[0].Index-1)
 	for i := range entries {
 		if entries[i].Type != raftpb.EntryNormal {
-			p.change = entries[i].Index
+			p.lastChangeIndex = entries[i].Index
 		}
 	}
 }

@@ -303,8 +303,8 @@ func (w *world) arbitrate(l *machine) {
 			continue
 		}
 		m.tenant.Reset = watchdog
-		looked := []failover.Probed{{Name: "g", List: w.state.State().Failover[0].ListRevision}}
-		m.tenant.HandleAnswer(w.now, l.arbiter.Ask(w.state.State(), m.id, w.now, failover.Report{Boot: fmt.Sprint(m.boot), Reset: watchdog, Groups: m.tenant.Report(), Probed: looked}))
+		looked := []failover.ProbeReport{{Name: "g", List: w.state.State().Failover[0].ListRevision}}
+		m.tenant.HandleAnswer(w.now, l.arbiter.Ask(w.state.State(), m.id, w.now, failover.Report{Boot: fmt.Sprint(m.boot), Reset: watchdog, Groups: m.tenant.Report(), Probes: looked}))
 	}
 	w.commit(l.arbiter.Plan(w.state.State(), w.now, w.wall())...)
 }

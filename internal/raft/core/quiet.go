@@ -18,7 +18,7 @@ type quiescence struct {
 	memory   *memory
 	handover *handover
 	insync   *insync
-	pair     *pairing
+	pair     *pairTracker
 
 	on bool
 	// since is when the group became idle, with the log ending at index.
@@ -69,8 +69,8 @@ func (q *quiescence) skip(quiescent bool) bool {
 
 // idle reports whether this member has no work in progress.
 func (q *quiescence) idle() bool {
-	return q.last == q.index && q.applied == q.last && q.disk.appends.works+q.disk.applies.works == 0 &&
-		!q.handover.active && !q.install.active && !q.install.needed && q.recover == 0 && q.pair.without == 0
+	return q.last == q.index && q.applied == q.last && q.disk.appends.pending+q.disk.applies.pending == 0 &&
+		!q.handover.active && !q.install.active && !q.install.needed && q.recover == 0 && q.pair.droppedVoter == 0
 }
 
 // wake wakes the member from quiescence.
@@ -130,7 +130,7 @@ func (c *Core) tickQuietly() bool {
 		return c.lease.follows()
 	}
 	for _, id := range c.members {
-		if p := c.peers[id]; id != c.cfg.ID && (p.echo < p.asked || !c.quiet.upToDate(p)) {
+		if p := c.peers[id]; id != c.cfg.ID && (p.echo < p.heartbeatSentAt || !c.quiet.upToDate(p)) {
 			return false
 		}
 	}

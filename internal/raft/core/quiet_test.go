@@ -69,7 +69,7 @@ func TestQuietGroupFailsOver(t *testing.T) {
 				old, start := s.leader(), s.now
 				lose(s)
 				if !s.until(5*time.Second, func() bool { return s.leader() != nil && s.leader() != old }) {
-					t.Fatalf("%s, seed %d: nobody leads", name, seed)
+					t.Fatalf("%s, seed %d: no member leads", name, seed)
 				}
 				mean += time.Duration(s.now-start) / runs
 			}

@@ -38,7 +38,7 @@ func (c *Core) collect() {
 				c.out.Appends = append(c.out.Appends, c.appendWork(m, votes))
 				votes = nil
 			case m.To == raft.LocalApplyThread:
-				c.install.holding = append(c.install.holding, ApplyWork{Entries: m.Entries, responses: m.Responses})
+				c.install.heldWork = append(c.install.heldWork, ApplyWork{Entries: m.Entries, responses: m.Responses})
 			case m.Type == raftpb.MsgSnap:
 				c.install.send(m.To)
 			case m.Type == raftpb.MsgVote:
@@ -73,11 +73,11 @@ func (c *Core) collect() {
 		c.out.Appends = append(c.out.Appends, AppendWork{HardState: c.rn.BasicStatus().HardState, Sync: true, conf: c.confIndex})
 	}
 	if !c.install.active && !c.install.needed {
-		for _, w := range c.install.holding {
+		for _, w := range c.install.heldWork {
 			c.out.Applies = append(c.out.Applies, w)
-			c.install.applying++
+			c.install.pendingApplies++
 		}
-		c.install.holding = nil
+		c.install.heldWork = nil
 	}
 }
 
@@ -89,7 +89,7 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 	if m.Snapshot != nil {
 		meta := m.Snapshot.Metadata
 		w.Snapshot = &durable.SnapshotMeta{Index: meta.Index, Term: meta.Term, Conf: c.conf, ConfIndex: c.confIndex}
-		c.last, c.pair.change = meta.Index, 0
+		c.last, c.pair.lastChangeIndex = meta.Index, 0
 		c.install.resetting = true
 	}
 	if n := len(m.Entries); n > 0 {
@@ -115,7 +115,7 @@ func (mb *member) hardStateMatters(hs raftpb.HardState) bool {
 // AppendDone reports that w is done. Work items must be completed and reported in order.
 func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.now = now
-	c.disk.wrote(now)
+	c.disk.recordWrite(now)
 	if c.rn == nil {
 		c.blankDone(w)
 		return
@@ -135,14 +135,14 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 		}
 		c.stepOwn(m)
 	}
-	c.after()
+	c.afterStep()
 }
 
 // ApplyDone reports that w is done. Work items must be completed and reported in order.
 func (c *Core) ApplyDone(now int64, w *ApplyWork) {
 	c.now = now
 	c.disk.applies.end(now)
-	c.install.applying--
+	c.install.pendingApplies--
 	for i := range w.Entries {
 		e := &w.Entries[i]
 		if e.Type != raftpb.EntryNormal {
@@ -157,7 +157,7 @@ func (c *Core) ApplyDone(now int64, w *ApplyWork) {
 		c.stepOwn(m)
 	}
 	c.tickTransfer()
-	c.after()
+	c.afterStep()
 }
 
 // applyConf applies a committed membership change, unless conf already contains it.

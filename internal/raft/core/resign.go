@@ -16,8 +16,8 @@ type resignation struct {
 	count byte
 	at    int64
 	// from is the leader that resigned, and disk is whether its disk was hung.
-	from uint64
-	disk bool
+	from     uint64
+	diskHung bool
 	// term is the term in which from was the leader.
 	term uint64
 }
@@ -49,7 +49,7 @@ func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	}
 	to, err := c.handover.resignFor(want)
 	if err == nil {
-		c.after()
+		c.afterStep()
 	}
 	return to, err
 }
@@ -100,7 +100,7 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 			p := h.peers[id]
 			switch {
 			case id == h.cfg.ID:
-			case p == nil || p.gone || p.blank || h.now-p.seen >= h.electionTimeout():
+			case p == nil || p.gone || p.blank || h.now-p.lastSeen >= h.electionTimeout():
 				silent++
 			case p.report.flags&(flagDiskHangs|flagRecovering) == 0:
 				able++
@@ -150,7 +150,7 @@ func (h *handover) attachResignation(m *Message) {
 func (h *handover) learnResigned(m *Message) {
 	h.streak = resignation{}
 	if count, disk, ok := decodeResignation(m.Context); ok {
-		h.streak = resignation{count: count, disk: disk, from: m.From, term: m.Term, at: h.now}
+		h.streak = resignation{count: count, diskHung: disk, from: m.From, term: m.Term, at: h.now}
 	}
 	m.Context = nil
 }

@@ -42,10 +42,10 @@ type memory struct {
 	// ahead means that the other members have agreed on entries that conflict with entries
 	// committed here.
 	ahead bool
-	// heard holds the vote responses received in the current campaign. suspect holds the votes from
-	// rolled-back members, which do not count yet.
-	heard   map[uint64]ballot
-	suspect []Message
+	// ballots holds the vote responses received in the current campaign. suspect holds the votes
+	// from rolled-back members, which do not count yet.
+	ballots      map[uint64]ballot
+	suspectVotes []Message
 }
 
 // ballot is the end of a voter's log, as sent with a vote or a vote rejection.
@@ -117,10 +117,10 @@ func (mem *memory) admitBallot(m *Message) bool {
 		return true
 	}
 	b.last--
-	if mem.heard == nil {
-		mem.heard = make(map[uint64]ballot)
+	if mem.ballots == nil {
+		mem.ballots = make(map[uint64]ballot)
 	}
-	mem.heard[m.From] = b
+	mem.ballots[m.From] = b
 	behind := b.last < mem.acked[m.From]
 	if behind {
 		mem.sendRolledBack(m.From)
@@ -128,20 +128,20 @@ func (mem *memory) admitBallot(m *Message) bool {
 	if m.Reject || !behind && !flagged {
 		return true
 	}
-	mem.suspect = append(mem.suspect, *m)
+	mem.suspectVotes = append(mem.suspectVotes, *m)
 	return false
 }
 
 // releaseSuspectVotes releases the votes of rolled-back members once all other voters have
 // responded and none has a longer log than this candidate. At that point no member remembers more.
 func (mem *memory) releaseSuspectVotes() []Message {
-	votes := mem.suspect
+	votes := mem.suspectVotes
 	if len(votes) == 0 {
 		return nil
 	}
 	kind := votes[len(votes)-1].Type
 	if role := mem.rn.BasicStatus().RaftState; role != raft.StatePreCandidate && kind == raftpb.MsgPreVoteResp || role != raft.StateCandidate && kind == raftpb.MsgVoteResp {
-		mem.suspect = nil // the other votes were enough, or the election is lost
+		mem.suspectVotes = nil // the other votes were enough, or the election is lost
 		return nil
 	}
 	term, err := mem.log.Term(mem.last)
@@ -150,7 +150,7 @@ func (mem *memory) releaseSuspectVotes() []Message {
 	}
 	for _, voters := range mem.voters {
 		for _, id := range voters {
-			b, ok := mem.heard[id]
+			b, ok := mem.ballots[id]
 			if id != mem.cfg.ID && (!ok || b.kind != kind || b.term > term || b.term == term && b.last > mem.last) {
 				return nil
 			}
@@ -158,12 +158,12 @@ func (mem *memory) releaseSuspectVotes() []Message {
 	}
 	mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
 	mem.event(NoNewerReplica, mem.state.term)
-	mem.suspect = nil
+	mem.suspectVotes = nil
 	return slices.DeleteFunc(votes, func(m Message) bool { return m.Type != kind })
 }
 
 // forgetBallots resets the ballots for a new campaign.
-func (mem *memory) forgetBallots() { mem.heard, mem.suspect = nil, nil }
+func (mem *memory) forgetBallots() { mem.ballots, mem.suspectVotes = nil, nil }
 
 // sendRolledBack notifies a member that it has fewer entries than it acknowledged.
 func (mem *memory) sendRolledBack(to uint64) {
@@ -174,7 +174,7 @@ func (mem *memory) sendRolledBack(to uint64) {
 func (c *Core) stepRolledBack(m *Message) {
 	if c.rn != nil && c.inVoters(m.From) && m.Index > c.last {
 		c.memory.markRolledBack(m.Term)
-		c.after()
+		c.afterStep()
 	}
 }
 
@@ -231,7 +231,7 @@ func (c *Core) ContradictsOffer(from, term, index uint64, past durable.TermHisto
 		return false
 	}
 	c.memory.markAhead(from, term)
-	c.after()
+	c.afterStep()
 	return true
 }
 

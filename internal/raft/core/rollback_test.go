@@ -139,7 +139,7 @@ func TestAllRolledBack(t *testing.T) {
 			n.start()
 		}
 		if !s.until(10*time.Second, func() bool { return s.leader() != nil }) {
-			t.Fatalf("seed %d: nobody leads", seed)
+			t.Fatalf("seed %d: no member leads", seed)
 		}
 		if l := s.leader(); l.core.last < newest {
 			t.Errorf("seed %d: node %d leads with %d entries, another had %d", seed, l.id, l.core.last, newest)
@@ -166,7 +166,7 @@ func TestAhead(t *testing.T) {
 	b.start()
 	c.start()
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("nobody leads, although nobody knows")
+		t.Fatal("no member leads, although nobody knows")
 	}
 	s.work(time.Second)
 	a.start()

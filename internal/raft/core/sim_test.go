@@ -407,7 +407,7 @@ func (n *simNode) checkReusable(reusable Reusable) {
 	for _, w := range n.appends {
 		look("written", w.Entries)
 	}
-	for _, w := range slices.Concat(n.applies, n.core.install.holding) {
+	for _, w := range slices.Concat(n.applies, n.core.install.heldWork) {
 		look("applied", w.Entries)
 	}
 	for _, m := range n.sending {

@@ -123,8 +123,8 @@ func (c *Core) Status(now int64) Status {
 		Serving: c.Serving(now), Transferring: c.handover.active,
 		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
 		Voters: c.Voters(), Outgoing: durable.MemberIDs(c.voters[1]), Learners: durable.MemberIDs(c.conf.Learners), Joint: c.conf.Joint(), ConfIndex: c.confIndex,
-		ResignedFrom: MemberID(c.handover.streak.from), ResignedDisk: c.handover.streak.disk,
-		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.usual,
+		ResignedFrom: MemberID(c.handover.streak.from), ResignedDisk: c.handover.streak.diskHung,
+		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.avgLatency,
 	}
 	if end := c.ServingUntil(); end > now {
 		s.LeaseNS = end - now
@@ -168,8 +168,8 @@ func (s *Status) addProgress(id MemberID, pr *tracker.Progress, keepsUp, ready b
 
 func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 	ps := PeerStatus{ID: MemberID(id), SeenNS: -1, Voter: c.inVoters(id), Learner: slices.Contains(c.conf.Learners, id), Witness: durable.IsWitness(id)}
-	if p := c.peers[id]; p != nil && p.seen != 0 {
-		ps.SeenNS = now - p.seen
+	if p := c.peers[id]; p != nil && p.lastSeen != 0 {
+		ps.SeenNS = now - p.lastSeen
 		ps.Active = ps.SeenNS < c.electionTimeout()
 		ps.Blank = p.blank
 		ps.Applied, ps.Report = p.report.applied, p.report.report

@@ -4,13 +4,12 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// summedBytes is the entry size from which the leader computes the checksum once for the logs of
-// all members. An entry that is corrupted in transit is then not stored as valid.
+// minChecksumBytes is the entry size from which the leader computes the checksum once for the logs
+// of all members. An entry that is corrupted in transit is then not stored as valid.
 //
 // Raft's entries have no field for a checksum, so it travels in the Context of a MsgApp, which Raft
-// ignores. Each large entry takes four bytes. A log that receives no checksum
-// computes its own.
-const summedBytes = 128 << 10
+// ignores. Each large entry takes four bytes. A log that receives no checksum computes its own.
+const minChecksumBytes = 128 << 10
 
 // checksums holds the known checksums of large entries.
 type checksums struct{ wal.Sums }
@@ -18,7 +17,7 @@ type checksums struct{ wal.Sums }
 // compute caches the checksums of the proposed entries until the end of the current call.
 func (cs *checksums) compute(data [][]byte) {
 	for _, d := range data {
-		if len(d) >= summedBytes {
+		if len(d) >= minChecksumBytes {
 			cs.Compute(d)
 		}
 	}
@@ -28,7 +27,7 @@ func (cs *checksums) compute(data [][]byte) {
 func (cs *checksums) attach(m *Message) {
 	var context []byte
 	for i := range m.Entries {
-		if d := m.Entries[i].Data; len(d) >= summedBytes {
+		if d := m.Entries[i].Data; len(d) >= minChecksumBytes {
 			sum, ok := cs.Of(d)
 			if !ok {
 				return
@@ -43,7 +42,7 @@ func (cs *checksums) attach(m *Message) {
 func (cs *checksums) learn(m *Message) {
 	context := m.Context
 	for i := range m.Entries {
-		if d := m.Entries[i].Data; len(d) >= summedBytes {
+		if d := m.Entries[i].Data; len(d) >= minChecksumBytes {
 			sum, rest, ok := cutSum(context)
 			if !ok {
 				return

@@ -23,7 +23,7 @@ func TestSumsTravel(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			g := calm(t, 1, 2)
 			lead := g.leader()
-			data := bytes.Repeat([]byte{7}, summedBytes)
+			data := bytes.Repeat([]byte{7}, minChecksumBytes)
 			var want wal.Sums
 			want.Compute(data)
 			check := func(w AppendWork, known bool) {

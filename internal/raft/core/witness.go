@@ -26,7 +26,7 @@ func (c *Core) admitWitness(m *Message) bool {
 		if c.state.role != raft.StateLeader || m.Reject || m.Term > c.state.term {
 			return true
 		}
-		return m.Index <= c.peer(m.From).passed || m.Index <= c.rn.BasicStatus().Commit
+		return m.Index <= c.peer(m.From).releasedIndex || m.Index <= c.rn.BasicStatus().Commit
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
 		m.Commit, m.RejectHint = 0, 0 // see learnCommit
 		return true

@@ -328,7 +328,7 @@ func TestWitnessCostsNoTimeout(t *testing.T) {
 			next.flush()
 		}
 		if !s.until(time.Second, func() bool { return s.leader() == next }) {
-			t.Fatal("nobody leads")
+			t.Fatal("no member leads")
 		}
 		if d := time.Duration(s.now - began); detected && d > 220*time.Millisecond || d > 400*time.Millisecond {
 			t.Errorf("the failover takes %v (detected %v)", d, detected)
@@ -386,7 +386,7 @@ func TestWitnessMembership(t *testing.T) {
 			}
 			s.changeTo(want...)
 			if l := s.leader(); len(want) == 3 && slices.ContainsFunc(want, durable.IsWitness) && (l == nil || !l.core.Status(l.clock()).InSync) {
-				t.Errorf("seed %d: with %v the change ends before everybody is in sync", seed, want)
+				t.Errorf("seed %d: with %v the change ends before every member is in sync", seed, want)
 			}
 			s.run(100 * time.Millisecond)
 		}
@@ -410,7 +410,7 @@ func TestWitnessIsNeverAheadOfAllDisks(t *testing.T) {
 	l.crash()
 	l.start()
 	if !s.until(5*time.Second, func() bool { return s.leader() == l }) {
-		t.Fatal("nobody can be elected")
+		t.Fatal("no member can be elected")
 	}
 	s.mustPropose()
 }

@@ -20,7 +20,7 @@ var ErrNoState = errors.New("replica: this copy is incomplete: it was being rebu
 // The whole log is kept, including entries not known to be committed, because some of them may have
 // been acknowledged, as with any new leader. ContinueAlone is idempotent.
 func ContinueAlone(log Log, sm StateMachine, store MetaStore, files Files) error {
-	meta, err := usable(log, sm, store)
+	meta, err := loadUsableMeta(log, sm, store)
 	if err != nil {
 		return err
 	}
@@ -65,7 +65,7 @@ func DropLog(ctx context.Context, log Log, sm StateMachine, store MetaStore) err
 // ApplyLog applies the entire log of a stopped member to its state machine, as if the member were
 // the leader of a group of one. A state machine that is already ahead of the log is left unchanged.
 func ApplyLog(log Log, sm StateMachine, store MetaStore) error {
-	if _, err := usable(log, sm, store); err != nil {
+	if _, err := loadUsableMeta(log, sm, store); err != nil {
 		return err
 	}
 	if err := redo(log, sm); err != nil {
@@ -77,9 +77,9 @@ func ApplyLog(log Log, sm StateMachine, store MetaStore) error {
 	})
 }
 
-// usable returns the metadata of a stopped member, or an error if the member cannot continue from
-// its own state.
-func usable(log Log, sm StateMachine, store MetaStore) (*Meta, error) {
+// loadUsableMeta returns the metadata of a stopped member, or an error if the member cannot
+// continue from its own state.
+func loadUsableMeta(log Log, sm StateMachine, store MetaStore) (*Meta, error) {
 	meta, err := store.Load()
 	switch {
 	case err != nil:
@@ -90,7 +90,7 @@ func usable(log Log, sm StateMachine, store MetaStore) (*Meta, error) {
 	if err := finishInstall(Config{Log: log, StateMachine: sm, Meta: store}, meta); err != nil {
 		return nil, err
 	}
-	if unfinished(sm, meta) || sm.Applied()+1 < log.FirstIndex() {
+	if installUnfinished(sm, meta) || sm.Applied()+1 < log.FirstIndex() {
 		return nil, ErrNoState
 	}
 	return meta, nil

@@ -85,7 +85,7 @@ func Load(cfg Config) (State, error) {
 	if err := finishInstall(cfg, meta); err != nil {
 		return start, err
 	}
-	start.Invalid = unfinished(sm, meta) && !cfg.Stateless
+	start.Invalid = installUnfinished(sm, meta) && !cfg.Stateless
 	if start.Applied > log.LastIndex() {
 		return start, fmt.Errorf("%w: %d < %d", ErrNoLog, log.LastIndex(), start.Applied)
 	}
@@ -131,7 +131,7 @@ func finishInstall(cfg Config, meta *Meta) error {
 	}
 	if term, err := cfg.Log.Term(in.Index); err != nil || term != in.Term {
 		if err := cfg.Log.Reset(in.Index, in.Term); err != nil {
-			return fmt.Errorf("reset the log to an installed snapshot: %w", err)
+			return fmt.Errorf("reset the log to an installed full copy: %w", err)
 		}
 		meta.Past = in.Past
 	}
@@ -142,8 +142,11 @@ func finishInstall(cfg Config, meta *Meta) error {
 	return cfg.Meta.Save(meta)
 }
 
-// unfinished reports whether the state machine was left invalid by an incomplete installation.
-func unfinished(sm StateMachine, meta *Meta) bool { return meta.Installing != nil && sm.Applied() == 0 }
+// installUnfinished reports whether the state machine was left invalid by an incomplete
+// installation.
+func installUnfinished(sm StateMachine, meta *Meta) bool {
+	return meta.Installing != nil && sm.Applied() == 0
+}
 
 // catchUpConf brings meta's membership up to applied, with the changes that are in the log.
 func catchUpConf(log LogReader, meta *Meta, applied uint64) error {

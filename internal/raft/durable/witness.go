@@ -45,7 +45,7 @@ func (s *WitnessStateMachine) Checkpoint(context.Context) (uint64, error) {
 	return s.applied.Load(), nil
 }
 
-var errNoSnapshotHere = errors.New("replica: a witness has no state to take a snapshot of")
+var errNoSnapshotHere = errors.New("replica: a witness has no state to take a full copy of")
 
 // Image implements StateMachine. It is never called, because a witness never leads.
 func (s *WitnessStateMachine) Snapshot(uint64) (Snapshot, error) { return nil, errNoSnapshotHere }
@@ -57,7 +57,7 @@ func (s *WitnessStateMachine) Install(r io.Reader) error {
 		return err
 	}
 	if len(b) != 8 {
-		return fmt.Errorf("replica: the snapshot for a witness has %d bytes instead of 8", len(b))
+		return fmt.Errorf("replica: the full copy for a witness has %d bytes instead of 8", len(b))
 	}
 	s.applied.Store(binary.BigEndian.Uint64(b))
 	return nil

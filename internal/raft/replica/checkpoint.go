@@ -16,7 +16,7 @@ import (
 
 // metaManager guards the Meta. Only workers update it; the run loop may only read it.
 type metaManager struct {
-	writing sync.Mutex // held while the Meta is written; taken before mu
+	writeMu sync.Mutex // held while the Meta is written; taken before mu
 	store   durable.MetaStore
 
 	mu      sync.Mutex // never held across I/O
@@ -24,8 +24,8 @@ type metaManager struct {
 }
 
 func (k *metaManager) update(change func(m *durable.Meta)) error {
-	k.writing.Lock()
-	defer k.writing.Unlock()
+	k.writeMu.Lock()
+	defer k.writeMu.Unlock()
 	k.mu.Lock()
 	next := k.current
 	k.mu.Unlock()
@@ -52,8 +52,8 @@ func (k *metaManager) recordDropped(log durable.LogReader, upTo uint64) error {
 	return k.update(func(m *durable.Meta) { m.Past = now })
 }
 
-// remember persists the indexes that other members have acknowledged, if they have changed.
-func (k *metaManager) remember(acked map[uint64]uint64) error {
+// saveAcked persists the indexes that other members have acknowledged, if they have changed.
+func (k *metaManager) saveAcked(acked map[uint64]uint64) error {
 	k.mu.Lock()
 	known := maps.Equal(k.current.Acked, acked)
 	k.mu.Unlock()
@@ -196,8 +196,8 @@ func (r *Replica) RequestCheckpoint() {
 	}
 }
 
-// within returns configured, capped at 1/part of the limit set by LimitLog.
-func (r *Replica) within(configured, part int64) int64 {
+// capToLogLimit returns configured, capped at 1/part of the limit set by LimitLog.
+func (r *Replica) capToLogLimit(configured, part int64) int64 {
 	if limit := r.logLimit.Load(); limit > 0 {
 		return min(configured, limit/part)
 	}
@@ -216,7 +216,7 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	var keep uint64
 	var meta durable.Meta
 	var acked map[uint64]uint64
-	laggards := r.sizes.before(r.within(r.cfg.RetainMaxBytes, 2))
+	laggards := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, 2))
 	err = do(func(int64) {
 		keep = r.core.KeepFrom(index, laggards)
 		meta.Conf, meta.ConfIndex = r.core.Conf()
@@ -225,10 +225,10 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	if err != nil {
 		return nil // closing
 	}
-	if err := r.meta.remember(acked); err != nil {
+	if err := r.meta.saveAcked(acked); err != nil {
 		return err
 	}
-	upTo := min(index, keep-1, r.sizes.before(r.within(r.cfg.RetainBytes, 4)))
+	upTo := min(index, keep-1, r.sizes.before(r.capToLogLimit(r.cfg.RetainBytes, 4)))
 	if upTo < r.cfg.Log.FirstIndex() {
 		return nil
 	}

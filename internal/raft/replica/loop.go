@@ -168,7 +168,7 @@ func (r *Replica) processInbox() {
 	// arrived.
 	now := r.cfg.Clock.MonotonicNS()
 	for i := range t.appended {
-		r.appending.Add(-1)
+		r.pendingAppends.Add(-1)
 		r.core.AppendDone(now, &t.appended[i])
 	}
 	for i := range t.applied {
@@ -177,7 +177,7 @@ func (r *Replica) processInbox() {
 	for i := range t.messages {
 		r.core.Step(now, t.messages[i])
 	}
-	r.spare = emptied(t.messages)
+	r.spare = resetForReuse(t.messages)
 	if t.tick {
 		r.wakeApplies()
 		r.core.SetRound(t.round)
@@ -211,7 +211,7 @@ func (r *Replica) dispatch(now int64) {
 	out := r.core.Take()
 	r.servingTerm.Store(r.core.Term())
 	r.servingUntil.Store(r.core.ServingUntil())
-	if r.failed.Load() != nil || r.ctx.Err() != nil {
+	if r.failure.Load() != nil || r.ctx.Err() != nil {
 		r.servingUntil.Store(0)
 	}
 	r.diskLatency.Store(r.core.DiskLatency())
@@ -238,7 +238,7 @@ func (r *Replica) dispatch(now int64) {
 		r.stopInstall()
 	}
 	r.send(now, out.Messages)
-	r.core.Recycle(emptied(out.Messages))
+	r.core.Recycle(resetForReuse(out.Messages))
 	if s := out.Reusable; s.UpTo > 0 && r.cfg.Reuse != nil {
 		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
 	}
@@ -269,7 +269,7 @@ func (r *Replica) dispatch(now int64) {
 // item needs no write if it changes only the commit index and the worker has no earlier items. The
 // commit index is saved with the next write.
 func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
-	for len(works) > 0 && works[0].CommitOnly() && r.appending.Load() == 0 {
+	for len(works) > 0 && works[0].CommitOnly() && r.pendingAppends.Load() == 0 {
 		if hs := works[0].HardState; !raft.IsEmptyHardState(hs) {
 			r.commit = hs
 		}
@@ -282,7 +282,7 @@ func (r *Replica) putAppends(works []core.AppendWork) (done []core.AppendWork) {
 		works[0].HardState = r.commit
 	}
 	r.commit = raftpb.HardState{}
-	r.appending.Add(int64(len(works)))
+	r.pendingAppends.Add(int64(len(works)))
 	r.appends.put(works)
 	return done
 }
@@ -298,7 +298,7 @@ func (r *Replica) putApplies(works []core.ApplyWork, follower bool) {
 		return
 	}
 	r.applies.add(works)
-	patient := follower && r.appending.Load() > 0
+	patient := follower && r.pendingAppends.Load() > 0
 	for _, w := range works {
 		r.unapplied += len(w.Entries)
 		patient = patient && !slices.ContainsFunc(w.Entries, func(e raftpb.Entry) bool {
@@ -352,9 +352,9 @@ func (r *Replica) PeerGone(node uint64) {
 	})
 }
 
-// emptied clears msgs and returns it for reuse. It returns nil if the slice is too large to be
-// worth keeping.
-func emptied(msgs []Message) []Message {
+// resetForReuse clears msgs and returns it for reuse. It returns nil if the slice is too large to
+// be worth keeping.
+func resetForReuse(msgs []Message) []Message {
 	if cap(msgs) > 16 {
 		return nil
 	}

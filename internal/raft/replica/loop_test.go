@@ -27,7 +27,7 @@ func TestFollowersApplyInBulk(t *testing.T) {
 	} {
 		r := new(Replica)
 		r.applies.init()
-		r.appending.Store(tt.appending)
+		r.pendingAppends.Store(tt.appending)
 		r.putApplies([]core.ApplyWork{{Entries: tt.entries}}, tt.follower)
 		if woken := len(r.applies.wake) > 0; woken != tt.woken {
 			t.Errorf("%s: the worker is woken: %v", tt.name, woken)

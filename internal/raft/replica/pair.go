@@ -4,7 +4,7 @@ import "math"
 
 // PairStatus returns the result of Core.PairStatus. A replica that has stopped reports PairBehind.
 func (r *Replica) PairStatus() PairStatus {
-	return inLoop(r, PairStatus{Silent: math.MaxInt64}, r.core.PairStatus)
+	return inLoop(r, PairStatus{SilentFor: math.MaxInt64}, r.core.PairStatus)
 }
 
 // Redeem accepts the other member's voucher; see Core.Redeem.

@@ -11,23 +11,23 @@ type proposals struct {
 	limit int64
 	wake  func(waiting int64) // called with the number of bytes that Raft has not accepted yet
 
-	mu     sync.Mutex
-	opened bool
-	reason error  // why it is closed; ErrNotLeader if nil
-	closed uint64 // number of times the queue was closed; keeps a proposal that is waiting for space from being accepted in a later term
-	list   [][]byte
-	bytes  int64         // accepted and not yet released, including entries already taken from list
-	space  chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
+	mu         sync.Mutex
+	opened     bool
+	reason     error  // why it is closed; ErrNotLeader if nil
+	closeCount uint64 // number of times the queue was closed; keeps a proposal that is waiting for space from being accepted in a later term
+	list       [][]byte
+	bytes      int64         // accepted and not yet released, including entries already taken from list
+	space      chan struct{} // closed, and replaced, when bytes shrinks or the queue closes
 }
 
 // add queues data; it waits while the queue is full.
 func (p *proposals) add(ctx context.Context, data []byte) error {
 	p.mu.Lock()
-	closed := p.closed
+	closed := p.closeCount
 	p.mu.Unlock()
 	for {
 		p.mu.Lock()
-		if !p.opened || p.closed != closed {
+		if !p.opened || p.closeCount != closed {
 			defer p.mu.Unlock()
 			if p.reason != nil {
 				return p.reason
@@ -94,7 +94,7 @@ func (p *proposals) close(reason error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.opened = false
-	p.closed++
+	p.closeCount++
 	if p.reason != ErrStopped {
 		p.reason = reason
 	}

@@ -12,13 +12,13 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// outlines is a Core's view of the log. It never reads from the disk, because a loop iteration that
-// waited for the disk would delay heartbeats. Raft needs only the size of an entry's data, so the
-// data itself is loaded later by the worker that sends or applies the entry.
-type outlines struct{ durable.Log }
+// outlineLog is a Core's view of the log. It never reads from the disk, because a loop iteration
+// that waited for the disk would delay heartbeats. Raft needs only the size of an entry's data, so
+// the data itself is loaded later by the worker that sends or applies the entry.
+type outlineLog struct{ durable.Log }
 
 // Entries implements LogReader.
-func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
+func (l outlineLog) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	return l.Outline(lo, hi, maxBytes)
 }
 
@@ -31,11 +31,11 @@ const maxReads = 4096
 // member.
 func (r *Replica) send(now int64, msgs []Message) {
 	msgs = slices.DeleteFunc(msgs, func(m Message) bool {
-		if m.Type != raftpb.MsgApp || r.reading[m.To] == 0 && !wal.IsOutline(m.Entries) {
+		if m.Type != raftpb.MsgApp || r.pendingReads[m.To] == 0 && !wal.IsOutline(m.Entries) {
 			return false
 		}
-		if r.reading[m.To] < maxReads {
-			r.reading[m.To]++
+		if r.pendingReads[m.To] < maxReads {
+			r.pendingReads[m.To]++
 			r.core.ReadStarted(now)
 			r.reads.put([]Message{m})
 		}
@@ -63,8 +63,8 @@ func (r *Replica) readWorker() {
 			}
 			r.call(func(now int64) {
 				r.core.ReadDone(now)
-				if r.reading[m.To]--; r.reading[m.To] == 0 {
-					delete(r.reading, m.To)
+				if r.pendingReads[m.To]--; r.pendingReads[m.To] == 0 {
+					delete(r.pendingReads, m.To)
 				}
 				if !ok {
 					r.core.Unreachable(now, m.To)

@@ -182,11 +182,11 @@ func (c Config) withDefaults() (Config, error) {
 // checkpointWorker, eventWorker, and one for each snapshot being sent or received. All exit when
 // ctx is done, and Close waits for them. Ticks come from a goroutine that the replicas share.
 type Replica struct {
-	cfg    Config
-	ctx    context.Context
-	cancel context.CancelFunc
-	wg     sync.WaitGroup
-	failed atomic.Pointer[error]
+	cfg     Config
+	ctx     context.Context
+	cancel  context.CancelFunc
+	wg      sync.WaitGroup
+	failure atomic.Pointer[error]
 
 	inbox     inbox
 	proposals proposals
@@ -229,23 +229,23 @@ type Replica struct {
 	// queued is set while proposals are waiting in the fair queue.
 	queued atomic.Bool
 
-	// appending counts the work items given to the append worker and not yet reported to the Core
-	// as done.
-	appending atomic.Int64
+	// pendingAppends counts the work items given to the append worker and not yet reported to the
+	// Core as done.
+	pendingAppends atomic.Int64
 
 	// loopMu is held during a loop iteration; see loop.go. It guards the fields below, and is never
 	// held across I/O other than non-blocking sends.
-	loopMu    sync.Mutex
-	open      bool // between Start and Close
-	core      *core.Core
-	commit    raftpb.HardState // from commit-only work items; goes out with the next write
-	fairQueue core.FairQueue   // proposals that Raft has no capacity for yet
-	spare     []Message        // buffer for the inbox
-	unapplied int              // entries for which the apply worker has not been woken
-	reading   map[uint64]int   // how many messages the read worker has for each member
-	waiters   []func() bool
-	sentBytes map[uint64]*atomic.Int64 // bytes sent so far of each outgoing snapshot, by receiver
-	moved     progress
+	loopMu       sync.Mutex
+	open         bool // between Start and Close
+	core         *core.Core
+	commit       raftpb.HardState // from commit-only work items; goes out with the next write
+	fairQueue    core.FairQueue   // proposals that Raft has no capacity for yet
+	spare        []Message        // buffer for the inbox
+	unapplied    int              // entries for which the apply worker has not been woken
+	pendingReads map[uint64]int   // how many messages the read worker has for each member
+	waiters      []func() bool
+	sentBytes    map[uint64]*atomic.Int64 // bytes sent so far of each outgoing snapshot, by receiver
+	lastProgress progress
 	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
 	// votersIndex is the Core's confIndex at the time voters was published.
@@ -278,7 +278,7 @@ func load(cfg Config) (core.Config, error) {
 		Log: cfg.Log, Meta: cfg.Meta, StateMachine: cfg.StateMachine, Incarnations: cfg.Incarnations,
 	})
 	return core.Config{
-		ID: uint64(cfg.ID), Peers: durable.RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlines{cfg.Log}, State: state,
+		ID: uint64(cfg.ID), Peers: durable.RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlineLog{cfg.Log}, State: state,
 		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
 		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
 	}, err
@@ -286,10 +286,10 @@ func load(cfg Config) (core.Config, error) {
 
 // newReplica creates a replica around a Core.
 func newReplica(cfg Config, c *core.Core, start core.Config) *Replica {
-	r := &Replica{cfg: cfg, core: c, checkpointNow: make(chan struct{}, 1), reading: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
+	r := &Replica{cfg: cfg, core: c, checkpointNow: make(chan struct{}, 1), pendingReads: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
 	r.inbox.wake = make(chan struct{}, 1)
-	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.proposed, space: make(chan struct{})}
+	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, space: make(chan struct{})}
 	for _, q := range []interface{ init() }{&r.appends, &r.applies, &r.events, &r.reads} {
 		q.init()
 	}
@@ -346,17 +346,17 @@ func (r *Replica) Close() error {
 	r.loopMu.Unlock()
 	r.wg.Wait()
 	if acked := r.core.Acked(); len(acked) > 0 && r.err() == nil {
-		return r.meta.remember(acked)
+		return r.meta.saveAcked(acked)
 	}
 	return r.err()
 }
 
 // fail stops the replica permanently.
 func (r *Replica) fail(err error) {
-	if r.ctx.Err() != nil && r.failed.Load() == nil && errors.Is(err, context.Canceled) {
+	if r.ctx.Err() != nil && r.failure.Load() == nil && errors.Is(err, context.Canceled) {
 		return // Close interrupted the work
 	}
-	if !r.failed.CompareAndSwap(nil, &err) {
+	if !r.failure.CompareAndSwap(nil, &err) {
 		return
 	}
 	r.servingUntil.Store(0)
@@ -372,7 +372,7 @@ func (r *Replica) Fail(err error) { r.fail(err) }
 func (r *Replica) Err() error { return r.err() }
 
 func (r *Replica) err() error {
-	if p := r.failed.Load(); p != nil {
+	if p := r.failure.Load(); p != nil {
 		return *p
 	}
 	return nil
@@ -411,13 +411,13 @@ func (r *Replica) Propose(ctx context.Context, data []byte) error {
 // currently absorb. It is cheap.
 func (r *Replica) Queued() bool { return r.queued.Load() }
 
-// proposed decides when to process a new proposal. waiting is the total size of the waiting
+// onProposal decides when to process a new proposal. waiting is the total size of the waiting
 // proposals. If no append is in progress, running an iteration immediately is fastest. Otherwise
 // the proposals must wait for the disk anyway, so they are batched until the write finishes. The
 // exception is a large backlog, which followers should start receiving now.
-func (r *Replica) proposed(waiting int64) {
+func (r *Replica) onProposal(waiting int64) {
 	switch {
-	case r.appending.Load() == 0:
+	case r.pendingAppends.Load() == 0:
 		r.inbox.puts.Add(1)
 		r.work()
 	case waiting > core.SmallBytes:

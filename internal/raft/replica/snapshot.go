@@ -47,12 +47,12 @@ type snapshotAnswer struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-var errSnapshotProtocol = errors.New("replica: snapshot: unexpected frame")
+var errSnapshotProtocol = errors.New("replica: full copy: unexpected frame")
 
 func sendFrame(s transport.Stream, kind byte, v any) error {
 	b, err := json.Marshal(v)
 	if err != nil {
-		return fmt.Errorf("encode a snapshot frame: %w", err)
+		return fmt.Errorf("encode a full copy frame: %w", err)
 	}
 	return s.Send(append([]byte{kind}, b...))
 }
@@ -66,7 +66,7 @@ func receiveFrame(s transport.Stream, kind byte, v any) error {
 		return errSnapshotProtocol
 	}
 	if err := json.Unmarshal(b[1:], v); err != nil {
-		return fmt.Errorf("decode a snapshot frame: %w", err)
+		return fmt.Errorf("decode a full copy frame: %w", err)
 	}
 	return nil
 }
@@ -121,7 +121,7 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 		b, err := r.s.Receive()
 		switch {
 		case err != nil:
-			r.err = fmt.Errorf("receive a snapshot: %w", err)
+			r.err = fmt.Errorf("receive a full copy: %w", err)
 		case len(b) > 0 && b[0] == frameData:
 			r.rest = b[1:]
 			r.received.Add(int64(len(r.rest)))
@@ -143,12 +143,12 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 func (r *Replica) sendSnapshot(w core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
 	log := r.cfg.Logger.With("peer", r.cfg.Name(MemberID(w.To)))
-	log.Info("sending a snapshot", "index", w.Index)
+	log.Info("sending a full copy", "index", w.Index)
 	index, err := r.trySnapshot(r.ctx, w, sent)
 	if err != nil {
-		log.Warn("sending a snapshot failed", "bytes", sent.Load(), "err", err)
+		log.Warn("sending a full copy failed", "bytes", sent.Load(), "err", err)
 	} else {
-		log.Info("sent a snapshot", "index", index, "bytes", sent.Load(), "took", time.Duration(r.cfg.Clock.MonotonicNS()-began))
+		log.Info("sent a full copy", "index", index, "bytes", sent.Load(), "took", time.Duration(r.cfg.Clock.MonotonicNS()-began))
 	}
 	r.call(func(now int64) {
 		delete(r.sentBytes, w.To)
@@ -171,7 +171,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	}
 	snap, err := r.takeSnapshot(w, answer.Since)
 	if err != nil {
-		return 0, fmt.Errorf("take a snapshot: %w", err)
+		return 0, fmt.Errorf("take a full copy: %w", err)
 	}
 	defer func() { err = errors.Join(err, snap.Close()) }()
 	meta, err := r.snapshotMeta(ctx, snap.Index())
@@ -184,7 +184,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	}
 	out := &snapshotWriter{s: s, sent: sent}
 	if _, err := snap.WriteTo(out); err != nil {
-		return 0, fmt.Errorf("send a snapshot: %w", err)
+		return 0, fmt.Errorf("send a full copy: %w", err)
 	}
 	if err := errors.Join(out.flush(), s.Send([]byte{frameEnd}), receiveFrame(s, frameAnswer, &answer)); err != nil {
 		return 0, err
@@ -251,10 +251,10 @@ func (r *Replica) ReceiveSnapshot(ctx context.Context, from MemberID, s transpor
 	meta, err := r.receive(from, s)
 	r.endInstall(from, meta)
 	if err != nil {
-		r.cfg.Logger.Warn("receiving a snapshot failed", "peer", r.cfg.Name(from), "bytes", r.installedBytes.Load(), "err", err)
+		r.cfg.Logger.Warn("receiving a full copy failed", "peer", r.cfg.Name(from), "bytes", r.installedBytes.Load(), "err", err)
 		return errors.Join(err, sendFrame(s, frameAnswer, snapshotAnswer{Reason: err.Error()}))
 	}
-	r.cfg.Logger.Info("installed a snapshot", "peer", r.cfg.Name(from), "index", meta.Index, "bytes", r.installedBytes.Load())
+	r.cfg.Logger.Info("installed a full copy", "peer", r.cfg.Name(from), "index", meta.Index, "bytes", r.installedBytes.Load())
 	return sendFrame(s, frameAnswer, snapshotAnswer{OK: true})
 }
 
@@ -295,7 +295,7 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 func (r *Replica) receive(from MemberID, s transport.Stream) (*durable.SnapshotMeta, error) {
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
-	r.cfg.Logger.Info("receiving a snapshot", "peer", r.cfg.Name(from), "since", since)
+	r.cfg.Logger.Info("receiving a full copy", "peer", r.cfg.Name(from), "since", since)
 	if err := sendFrame(s, frameAnswer, snapshotAnswer{OK: true, Since: since}); err != nil {
 		return nil, err
 	}
@@ -328,14 +328,14 @@ func (r *Replica) installStream(in durable.SnapshotMeta, since uint64, stream io
 	r.exclusive.Lock()
 	defer r.exclusive.Unlock()
 	if err := r.cfg.StateMachine.Install(stream); err != nil {
-		err = fmt.Errorf("install a snapshot: %w", err)
+		err = fmt.Errorf("install a full copy: %w", err)
 		if whole() {
 			r.fail(err)
 		}
 		return nil, err
 	}
 	if got := r.cfg.StateMachine.Applied(); got != in.Index {
-		err := fmt.Errorf("replica: a snapshot at index %d was installed at index %d", in.Index, got)
+		err := fmt.Errorf("replica: a full copy at index %d was installed at index %d", in.Index, got)
 		r.fail(err)
 		return nil, err
 	}

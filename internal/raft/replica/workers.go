@@ -97,7 +97,7 @@ func (r *Replica) prepareAppend(w *core.AppendWork) error {
 	}
 	if s := w.Snapshot; s != nil {
 		if err := r.cfg.Log.Reset(s.Index, s.Term); err != nil {
-			return fmt.Errorf("reset to snapshot %d: %w", s.Index, err)
+			return fmt.Errorf("reset to full copy %d: %w", s.Index, err)
 		}
 		r.sizes.reset(s.Index)
 		return r.meta.update(func(m *durable.Meta) {
@@ -118,7 +118,7 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 	}
 	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
 	r.sizes.add(entries[len(entries)-1].Index, n)
-	if r.uncheckpointed.Add(n) >= r.within(r.cfg.CheckpointBytes, 4) {
+	if r.uncheckpointed.Add(n) >= r.capToLogLimit(r.cfg.CheckpointBytes, 4) {
 		r.RequestCheckpoint()
 	}
 }
@@ -186,16 +186,16 @@ type progress struct {
 // reportProgress reports the workers' partial progress on unfinished work to the Core.
 func (r *Replica) reportProgress(now int64) {
 	p := progress{r.written.Load(), r.executed.Load(), r.installedBytes.Load()}
-	if p.written != r.moved.written {
+	if p.written != r.lastProgress.written {
 		r.core.AppendProgressed(now)
 	}
-	if p.executed != r.moved.executed {
+	if p.executed != r.lastProgress.executed {
 		r.core.ApplyProgressed(now)
 	}
-	if p.installed != r.moved.installed {
+	if p.installed != r.lastProgress.installed {
 		r.core.InstallProgressed(now)
 	}
-	r.moved = p
+	r.lastProgress = p
 }
 
 // entryOverhead is the number of bytes added to each entry's payload when estimating the size of

@@ -222,7 +222,7 @@ func (t *Transport) serveSnapshot(conn *link.Conn, r *bufio.Reader, from uint64)
 	}
 	g := t.group(id)
 	if g == nil || g.member != MemberID(m.To) {
-		return fmt.Errorf("transport: snapshot for member %d of group %d, which is not on this node", m.To, id)
+		return fmt.Errorf("transport: full copy for member %d of group %d, which is not on this node", m.To, id)
 	}
 	return g.handler.ReceiveSnapshot(t.ctx, MemberID(m.From), s)
 }

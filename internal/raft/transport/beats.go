@@ -10,9 +10,9 @@ import "go.etcd.io/raft/v3/raftpb"
 // All waiting messages are flushed whenever any call of Together returns, so a hung f delays other
 // messages only until the next tick.
 func (t *Transport) Together(f func()) {
-	t.gathering.Add(1)
+	t.batchCalls.Add(1)
 	f()
-	t.gathering.Add(-1)
+	t.batchCalls.Add(-1)
 	for _, p := range *t.peers.Load() {
 		p.control.flush()
 	}

@@ -62,7 +62,7 @@ func newStream(conn *link.Conn, r *bufio.Reader) *stream {
 
 func (s *stream) Send(b []byte) error {
 	if len(b) > MaxStreamFrameBytes {
-		return fmt.Errorf("transport: snapshot frame of %d bytes is too large", len(b))
+		return fmt.Errorf("transport: full copy frame of %d bytes is too large", len(b))
 	}
 	var head [frameHeaderBytes]byte
 	binary.BigEndian.PutUint32(head[:], uint32(len(b)))

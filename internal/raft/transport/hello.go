@@ -40,7 +40,7 @@ func (k kind) String() string {
 	case kindBulk:
 		return "bulk"
 	case kindSnapshot:
-		return "snapshot"
+		return "full copy"
 	}
 	return "unknown"
 }

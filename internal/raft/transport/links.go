@@ -14,8 +14,8 @@ import (
 type Link struct {
 	Node uint64
 	Code LinkCode
-	// Lost is the fraction of packets lost. It is set for LinkLossy.
-	Lost float64
+	// LossRate is the fraction of packets lost. It is set for LinkLossy.
+	LossRate float64
 	// For is how long the link has been in this state.
 	For time.Duration
 	RTT time.Duration
@@ -55,7 +55,7 @@ type evidence struct {
 	connected, refused bool
 	// knocks means that the other node is trying to connect but does not receive this node's
 	// replies.
-	knocks bool
+	halfOpen bool
 }
 
 // classify returns the LinkCode that the evidence indicates.
@@ -69,7 +69,7 @@ func (e *evidence) classify() LinkCode {
 		return LinkFine
 	case e.refused:
 		return LinkRefused
-	case e.knocks:
+	case e.halfOpen:
 		return LinkOneWay
 	}
 	return LinkSilent
@@ -85,7 +85,7 @@ type linkState struct {
 // checkLink updates the state of the link to the peer. It does not detect one-way links; Links does
 // that by querying the kernel for half-open connections.
 func (p *peer) checkLink(now time.Time) {
-	e := evidence{path: p.t.cfg.Paths.Path(p.id), connected: p.control.connected() && p.bulk.connected(), refused: p.absent.Load()}
+	e := evidence{path: p.t.cfg.Paths.Path(p.id), connected: p.control.connected() && p.bulk.connected(), refused: p.lastDialRefused.Load()}
 	next := &linkState{code: e.classify(), path: e.path, since: now}
 	if last := p.state.Load(); last != nil && last.code == next.code {
 		next.since = last.since
@@ -104,7 +104,7 @@ func (t *Transport) Links() []Link {
 		}
 		l := Link{Node: p.id, Code: s.code, For: time.Since(s.since), RTT: s.path.RTT}
 		if l.Code == LinkLossy {
-			l.Lost = s.path.Loss
+			l.LossRate = s.path.Loss
 		}
 		if l.Code == LinkSilent {
 			silent = append(silent, p)
@@ -112,19 +112,19 @@ func (t *Transport) Links() []Link {
 		all = append(all, l)
 	}
 	if len(silent) > 0 {
-		t.findKnocks(silent, all)
+		t.markOneWayLinks(silent, all)
 	}
 	slices.SortFunc(all, func(a, b Link) int { return cmp.Compare(a.Node, b.Node) })
 	return all
 }
 
-// findKnocks marks a silent peer's link as LinkOneWay if that peer's connection attempts are
+// markOneWayLinks marks a silent peer's link as LinkOneWay if that peer's connection attempts are
 // reaching this node.
-func (t *Transport) findKnocks(silent []*peer, links []Link) {
-	knocks := t.knocks()
+func (t *Transport) markOneWayLinks(silent []*peer, links []Link) {
+	knocks := t.halfOpenSources()
 	for _, p := range silent {
 		if slices.Contains(knocks, p.ip()) {
-			e := evidence{knocks: true}
+			e := evidence{halfOpen: true}
 			at := slices.IndexFunc(links, func(l Link) bool { return l.Node == p.id })
 			links[at].Code = e.classify()
 		}
@@ -145,9 +145,9 @@ func (t *Transport) Reached(node uint64) bool {
 	return s != nil && Link{Code: s.code}.Reached()
 }
 
-// knocks returns the addresses of hosts that are trying to connect to this node but do not receive
-// its replies.
-func (t *Transport) knocks() []netip.Addr {
+// halfOpenSources returns the addresses of hosts that are trying to connect to this node but do not
+// receive its replies.
+func (t *Transport) halfOpenSources() []netip.Addr {
 	at, ok := t.ln.Addr().(*net.TCPAddr)
 	if !ok {
 		return nil
@@ -163,7 +163,7 @@ func (t *Transport) knocks() []netip.Addr {
 func (l *lane) small() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.conn != nil && l.conn.Small()
+	return l.conn != nil && l.conn.UsesSmallSegments()
 }
 
 // connected reports whether the lane has a connection.

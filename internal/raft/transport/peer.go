@@ -31,13 +31,13 @@ type peer struct {
 	acceptedLanes atomic.Int32
 	// source is the address that the peer's connections come from.
 	source atomic.Pointer[netip.Addr]
-	// known is the address of the last connection to the peer. It is reset to nil when the peer is
-	// reported gone.
-	known atomic.Pointer[string]
-	// absent means that the last connection attempt was refused. at is the IP address of the last
-	// successful connection.
-	absent atomic.Bool
-	at     atomic.Pointer[netip.Addr]
+	// lastAddr is the address of the last connection to the peer. It is reset to nil when the peer
+	// is reported gone.
+	lastAddr atomic.Pointer[string]
+	// lastDialRefused means that the last connection attempt was refused. at is the IP address of
+	// the last successful connection.
+	lastDialRefused atomic.Bool
+	lastIP          atomic.Pointer[netip.Addr]
 	// state is nil before the first check.
 	state atomic.Pointer[linkState]
 }
@@ -59,7 +59,7 @@ func (p *peer) move(addr string) {
 		return
 	}
 	p.addr.Store(&addr)
-	p.at.Store(nil)
+	p.lastIP.Store(nil)
 	p.control.drop()
 	p.bulk.drop()
 }
@@ -84,7 +84,7 @@ func (p *peer) send(g *Group, m *raftpb.Message) {
 // recordAddr records the address at which the peer was reached.
 func (p *peer) recordAddr(where net.Addr) {
 	if ip := hostOf(where); ip.IsValid() {
-		p.at.Store(&ip)
+		p.lastIP.Store(&ip)
 	}
 }
 
@@ -115,7 +115,7 @@ func (p *peer) fallbackAddr(addr string) (string, bool) {
 // ip returns the peer's IP address, if known. For a host name, it is known only after a successful
 // connection.
 func (p *peer) ip() netip.Addr {
-	if at := p.at.Load(); at != nil {
+	if at := p.lastIP.Load(); at != nil {
 		return *at
 	}
 	host, _, _ := net.SplitHostPort(p.address())
@@ -123,11 +123,11 @@ func (p *peer) ip() netip.Addr {
 	return ip.Unmap()
 }
 
-// refused records that a connection to the peer at addr was refused. If the peer was previously
+// onRefused records that a connection to the peer at addr was refused. If the peer was previously
 // reached at that address and has no connections to this node left, its process is dead, and
 // refused notifies all groups.
-func (p *peer) refused(addr string) {
-	if at := p.known.Load(); at != nil && *at == addr && p.inbound.Load() == 0 && p.known.CompareAndSwap(at, nil) {
+func (p *peer) onRefused(addr string) {
+	if at := p.lastAddr.Load(); at != nil && *at == addr && p.inbound.Load() == 0 && p.lastAddr.CompareAndSwap(at, nil) {
 		for _, g := range p.t.allGroups() {
 			g.handler.PeerGone(p.id)
 		}
@@ -143,7 +143,7 @@ type lane struct {
 
 	mu    sync.Mutex
 	conn  *link.Conn // nil: not connected
-	queue []queued
+	queue []queuedMessage
 	bytes int
 	// busy means that a goroutine is writing and will check the queue again afterwards. held means
 	// that conn has buffered data that did not fit in the socket, which must be sent before the
@@ -154,7 +154,7 @@ type lane struct {
 	reportedAt time.Time
 }
 
-type queued struct {
+type queuedMessage struct {
 	g *Group
 	m raftpb.Message
 }
@@ -175,7 +175,7 @@ func (l *lane) put(g *Group, m *raftpb.Message) {
 	}
 	l.mu.Lock()
 	if l.conn != nil && (l.bytes == 0 || l.bytes+size <= l.limit) {
-		l.queue = append(l.queue, queued{g, *m})
+		l.queue = append(l.queue, queuedMessage{g, *m})
 		l.bytes += size
 		l.mu.Unlock()
 		return
@@ -241,7 +241,7 @@ func (l *lane) signal() {
 
 // begin takes the queued messages for writing. It returns false if there is nothing to write or
 // another goroutine is writing.
-func (l *lane) begin() (msgs []queued, ok bool) {
+func (l *lane) begin() (msgs []queuedMessage, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.busy || (!l.held && len(l.queue) == 0) {
@@ -285,8 +285,8 @@ func (l *lane) run() {
 	said := make(map[string]bool) // errors logged since the last successful connection
 	for ctx.Err() == nil {
 		addr := l.p.address()
-		conn, err := t.find(ctx, l.p, t.cfg.Dial, addr, l.kind)
-		l.p.absent.Store(errors.Is(err, unix.ECONNREFUSED))
+		conn, err := t.dialWithFallback(ctx, l.p, t.cfg.Dial, addr, l.kind)
+		l.p.lastDialRefused.Store(errors.Is(err, unix.ECONNREFUSED))
 		if err == nil {
 			l.p.recordAddr(conn.RemoteAddr())
 			pause = t.cfg.RedialMin
@@ -302,7 +302,7 @@ func (l *lane) run() {
 			continue // redial immediately, because a refused connection is how a dead process is detected
 		}
 		if errors.Is(err, unix.ECONNREFUSED) {
-			l.p.refused(addr)
+			l.p.onRefused(addr)
 		} else if why := cause(err); !said[why] && len(said) < maxReasons && ctx.Err() == nil {
 			said[why] = true
 			t.cfg.Logger.Warn("cannot connect to a peer", "peer", l.p.id, "kind", l.kind.String(), "err", err)
@@ -359,7 +359,7 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 	if l.p.address() != addr {
 		return errMoved
 	}
-	l.p.known.Store(&addr)
+	l.p.lastAddr.Store(&addr)
 	for {
 		select {
 		case err := <-broken:
@@ -384,7 +384,7 @@ func (l *lane) use(conn *link.Conn, addr string) error {
 }
 
 // encode returns the frames of short messages.
-func (l *lane) encode(msgs []queued) [][]byte {
+func (l *lane) encode(msgs []queuedMessage) [][]byte {
 	bufs := make([][]byte, 0, len(msgs)+1)
 	for i := range msgs {
 		bufs, _ = l.appendFrame(bufs, &msgs[i])
@@ -394,7 +394,7 @@ func (l *lane) encode(msgs []queued) [][]byte {
 
 // appendFrame appends a message's frame to bufs, and also returns the frame's length. The length is
 // 0 if the message cannot be encoded.
-func (l *lane) appendFrame(bufs [][]byte, q *queued) ([][]byte, int) {
+func (l *lane) appendFrame(bufs [][]byte, q *queuedMessage) ([][]byte, int) {
 	next, n, err := AppendFrame(bufs, q.g.id, &q.m)
 	if err != nil {
 		l.p.t.cfg.Logger.Error("a message cannot be sent", "peer", l.p.id, "type", q.m.Type.String(), "err", err)
@@ -404,7 +404,7 @@ func (l *lane) appendFrame(bufs [][]byte, q *queued) ([][]byte, int) {
 }
 
 // write sends messages with as few system calls as their size allows.
-func (l *lane) write(conn *link.Conn, msgs []queued) error {
+func (l *lane) write(conn *link.Conn, msgs []queuedMessage) error {
 	const batchBytes = 1 << 20
 	var bufs [][]byte
 	bytes := 0
@@ -412,7 +412,7 @@ func (l *lane) write(conn *link.Conn, msgs []queued) error {
 		var n int
 		bufs, n = l.appendFrame(bufs, &msgs[i])
 		bytes += n
-		msgs[i] = queued{}
+		msgs[i] = queuedMessage{}
 		if bytes < batchBytes && i < len(msgs)-1 {
 			continue
 		}

@@ -44,10 +44,10 @@ type Config struct {
 	// listening there, the error must wrap ECONNREFUSED.
 	Dial func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 	// Paths, if not nil, tracks the health of the dialed and accepted connections, and the
-	// transport polls it. DialUsual must then also be set. It is like Dial, but always uses
+	// transport polls it. DialFullSize must then also be set. It is like Dial, but always uses
 	// full-size segments.
-	Paths     *link.Paths
-	DialUsual func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
+	Paths        *link.Paths
+	DialFullSize func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 	// Logger defaults to slog.Default().
 	Logger *slog.Logger
 	// RedialMin and RedialMax bound the pause between connection attempts. The defaults are 20 ms
@@ -59,7 +59,7 @@ func (c Config) withDefaults() (Config, error) {
 	if c.ID == 0 || c.Dial == nil {
 		return c, errors.New("transport: Config.ID and Config.Dial are required")
 	}
-	if c.Paths != nil && c.DialUsual == nil {
+	if c.Paths != nil && c.DialFullSize == nil {
 		return c, errors.New("transport: Config.DialUsual is required when Config.Paths is set")
 	}
 	if c.Logger == nil {
@@ -85,7 +85,7 @@ type Transport struct {
 	peers atomic.Pointer[map[uint64]*peer]
 
 	rejectedUnknown atomic.Bool  // see RejectedUnknown
-	gathering       atomic.Int32 // calls of Together in progress
+	batchCalls      atomic.Int32 // calls of Together in progress
 
 	mu     sync.Mutex
 	groups map[uint64]*Group
@@ -245,7 +245,7 @@ func (g *Group) Send(msgs []raftpb.Message) {
 		}
 		patient = patient && isBeat(&msgs[i])
 	}
-	if patient && g.t.gathering.Load() > 0 {
+	if patient && g.t.batchCalls.Load() > 0 {
 		return
 	}
 	for _, p := range peers {
@@ -260,7 +260,7 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 	if p == nil {
 		return nil, fmt.Errorf("%w: %d", ErrUnknownPeer, to)
 	}
-	conn, err := g.t.find(ctx, p, g.t.cfg.Dial, p.address(), kindSnapshot)
+	conn, err := g.t.dialWithFallback(ctx, p, g.t.cfg.Dial, p.address(), kindSnapshot)
 	if err != nil {
 		return nil, err
 	}
@@ -278,9 +278,9 @@ func (g *Group) OpenSnapshot(ctx context.Context, to MemberID) (Stream, error) {
 // dialFunc connects to a node.
 type dialFunc = func(ctx context.Context, id uint64, addr string) (*link.Conn, error)
 
-// find connects to a peer at addr, falling back to the source address of the peer's own
+// dialWithFallback connects to a peer at addr, falling back to the source address of the peer's own
 // connections.
-func (t *Transport) find(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
+func (t *Transport) dialWithFallback(ctx context.Context, p *peer, connect dialFunc, addr string, k kind) (*link.Conn, error) {
 	conn, err := t.dial(ctx, p, connect, addr, k)
 	if err == nil {
 		return conn, nil

@@ -36,7 +36,7 @@ func (t *Transport) watch() {
 		for _, p := range *t.peers.Load() {
 			p.checkLink(now)
 			if t.cfg.Paths.TrialDue(p.id) {
-				t.goRun(p.try)
+				t.goRun(p.runTrial)
 			}
 			if t.cfg.Paths.ProbeDue(p.id) {
 				t.goRun(p.probe)
@@ -48,7 +48,7 @@ func (t *Transport) watch() {
 // probe opens a test connection to the peer. If that succeeds, it aborts the stuck connections so
 // that they are reopened.
 func (p *peer) probe() {
-	conn, err := p.t.find(p.ctx, p, p.t.cfg.Dial, p.address(), kindControl)
+	conn, err := p.t.dialWithFallback(p.ctx, p, p.t.cfg.Dial, p.address(), kindControl)
 	if err != nil {
 		return // the other node is down or unreachable
 	}
@@ -56,9 +56,10 @@ func (p *peer) probe() {
 	p.t.cfg.Paths.AbortStuck(p.id)
 }
 
-// try tests whether large packets reach the peer. It uses a separate connection, so that a failure
-// does not affect other traffic. If the packets arrive, entries are sent in large packets again.
-func (p *peer) try() {
+// runTrial tests whether large packets reach the peer. It uses a separate connection, so that a
+// failure does not affect other traffic. If the packets arrive, entries are sent in large packets
+// again.
+func (p *peer) runTrial() {
 	ctx, cancel := context.WithTimeout(p.ctx, trialTimeout)
 	defer cancel()
 	err := p.sendLarge(ctx)
@@ -78,7 +79,7 @@ func (p *peer) try() {
 
 // sendLarge sends large packets and waits until they have arrived.
 func (p *peer) sendLarge(ctx context.Context) error {
-	conn, err := p.t.find(ctx, p, p.t.cfg.DialUsual, p.address(), kindBulk)
+	conn, err := p.t.dialWithFallback(ctx, p, p.t.cfg.DialFullSize, p.address(), kindBulk)
 	if err != nil {
 		return err
 	}

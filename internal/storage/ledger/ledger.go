@@ -30,8 +30,8 @@ type Ledger struct {
 type Entry struct {
 	// Since is the index of the first cluster state that includes this membership.
 	Since uint64 `json:"since"`
-	// Part is the generation of the member ID (cluster.Volume.Parts).
-	Part uint32 `json:"part"`
+	// Generation is the generation of the member ID (cluster.Volume.Parts).
+	Generation uint32 `json:"part"`
 	// Incarnation is the number of times that the node has rejoined the group after losing its
 	// files (see replica.IncarnationStore).
 	Incarnation uint64 `json:"incarnation,omitempty"`

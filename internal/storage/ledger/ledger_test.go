@@ -21,8 +21,8 @@ func TestGroupLedger(t *testing.T) {
 	if p, ok := b.Get(3); !ok || p != (Entry{Since: 17}) {
 		t.Errorf("group 3 is %+v, %v", p, ok)
 	}
-	again := Entry{Since: 40, Part: 2}
-	for _, err := range []error{b.Remove(3), b.Add(3, again), b.Add(3, Entry{Since: 50, Part: 9}), b.Add(4, Entry{Since: 41})} {
+	again := Entry{Since: 40, Generation: 2}
+	for _, err := range []error{b.Remove(3), b.Add(3, again), b.Add(3, Entry{Since: 50, Generation: 9}), b.Add(4, Entry{Since: 41})} {
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -16,8 +16,8 @@ func Exhausted(err error) bool {
 // exhaustedPause is the retry interval of Await.
 const exhaustedPause = 10 * time.Millisecond
 
-// awaiting is the number of Await calls that are currently retrying.
-var awaiting atomic.Int64
+// awaitCount is the number of Await calls that are currently retrying.
+var awaitCount atomic.Int64
 
 // Await calls fn and retries as long as the error satisfies Exhausted. Storage cannot skip an
 // operation, so it waits as it would for a slow disk, and another node takes over in the meantime.
@@ -27,8 +27,8 @@ func Await[T any](fn func() (T, error)) (T, error) {
 	if err == nil || !Exhausted(err) {
 		return v, err
 	}
-	awaiting.Add(1)
-	defer awaiting.Add(-1)
+	awaitCount.Add(1)
+	defer awaitCount.Add(-1)
 	for Exhausted(err) {
 		time.Sleep(exhaustedPause)
 		v, err = fn()
@@ -37,4 +37,4 @@ func Await[T any](fn func() (T, error)) (T, error) {
 }
 
 // Awaiting reports whether storage is waiting for descriptors or memory.
-func Awaiting() bool { return awaiting.Load() > 0 }
+func Awaiting() bool { return awaitCount.Load() > 0 }

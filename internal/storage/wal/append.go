@@ -35,12 +35,12 @@ type frame struct {
 	hard    raftpb.HardState
 	trunc   point
 	flags   uint32
-	// freeing is set if the frame releases segments.
-	freeing bool
+	// freesSegments is set if the frame releases segments.
+	freesSegments bool
 }
 
-// placed records where the entries of a frame were written.
-type placed struct {
+// frameLocation records where the entries of a frame were written.
+type frameLocation struct {
 	seg   *segment
 	first uint64
 	count int
@@ -97,7 +97,7 @@ func (l *Log) Append(b Batch) error {
 func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 	// In the usual case of one part, neither list needs an allocation.
 	var onePart [1][]raftpb.Entry
-	var onePlace [1]placed
+	var onePlace [1]frameLocation
 	parts, err := l.split(onePart[:0], f.entries)
 	if err != nil {
 		return err
@@ -137,7 +137,7 @@ func (l *Log) appendFrames(f frame, old raftpb.HardState, needSync bool) error {
 }
 
 // publish updates the state visible to readers.
-func (l *Log) publish(f frame, where []placed) {
+func (l *Log) publish(f frame, where []frameLocation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.hard = f.hard
@@ -220,7 +220,7 @@ func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
 // split divides entries into pieces that each fit in a frame and appends them to parts. There is
 // nearly always just one piece.
 func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.Entry, error) {
-	room := maxFrameBytes(l.opts.newBytes(l.active.seq + 1))
+	room := maxFrameBytes(l.opts.newSegmentBytes(l.active.seq + 1))
 	if frameBytes(entries) <= room {
 		return append(parts, entries), nil
 	}
@@ -240,29 +240,29 @@ func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.
 	return append(parts, entries[start:]), nil
 }
 
-// lastBytes is the space reserved at the end of each segment for two empty frames: the one that
-// Close writes and one that releases segments. On a full disk, a new segment cannot be created for
-// them.
-const lastBytes = 2 * frameHeaderBytes
+// tailReserveBytes is the space reserved at the end of each segment for two empty frames: the one
+// that Close writes and one that releases segments. On a full disk, a new segment cannot be created
+// for them.
+const tailReserveBytes = 2 * frameHeaderBytes
 
 // maxFrameBytes returns the length of the longest frame that fits in a new segment of size bytes.
-func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - lastBytes }
+func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - tailReserveBytes }
 
 // write writes f at the end of the log and, if durable is set, makes the whole log durable. It
 // appends the entries' locations to l.locs. If the disk is full, the Log is unchanged; any other
 // error makes it unusable. writeMu must be held.
-func (l *Log) write(f frame, durable bool) (placed, error) {
+func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 	length := frameBytes(f.entries)
-	reserve := int64(lastBytes)
-	if f.freeing || f.flags&flagClosed != 0 {
+	reserve := int64(tailReserveBytes)
+	if f.freesSegments || f.flags&flagClosed != 0 {
 		reserve = 0
 	}
 	if l.rotate || length > l.active.size-l.end-reserve {
 		if err := l.nextSegment(); err != nil {
-			return placed{}, err
+			return frameLocation{}, err
 		}
 	}
-	p := placed{seg: l.active, count: len(f.entries)}
+	p := frameLocation{seg: l.active, count: len(f.entries)}
 	if p.count > 0 {
 		p.first = f.entries[0].Index
 	}
@@ -285,14 +285,14 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 			// A copy-on-write file system (btrfs, ZFS) needs space even for an overwrite. No
 			// durable data is lost, and the next frame overwrites this one.
 			l.locs = l.locs[:len(l.locs)-p.count]
-			l.refused = true
-			return placed{}, err
+			l.partialFrame = true
+			return frameLocation{}, err
 		}
-		return placed{}, l.fail(err)
+		return frameLocation{}, l.fail(err)
 	}
-	l.refused = false
+	l.partialFrame = false
 	l.end += length
-	l.wanted.Add(-length)
+	l.bufferedBytesLeft.Add(-length)
 	l.closed = false
 	l.mu.Lock()
 	l.stats.AppendedBytes += uint64(n)
@@ -308,7 +308,7 @@ func (l *Log) write(f frame, durable bool) (placed, error) {
 // put writes l.gather at the end of the log. It bypasses the page cache unless a follower lags far
 // enough to need the data from disk. writeMu must be held.
 func (l *Log) put(durable bool) (int64, error) {
-	if durable && !l.cached && l.wanted.Load() <= 0 && !l.active.cached {
+	if durable && !l.cached && l.bufferedBytesLeft.Load() <= 0 && !l.active.noDirectIO {
 		if l.direct == nil {
 			l.direct = vfs.OpenDirect(l.active.file)
 		}
@@ -316,7 +316,7 @@ func (l *Log) put(durable bool) (int64, error) {
 		if !errors.Is(err, vfs.ErrNotDirect) {
 			return n, err
 		}
-		l.active.cached = true
+		l.active.noDirectIO = true
 	}
 	l.closeDirect() // this write would make the direct writer's copy of the last page stale
 	if durable {
@@ -364,7 +364,7 @@ func (l *Log) encode(f frame, length int64) {
 		l.locs = append(l.locs, loc{uint32(off), d.length, d.checksum, d.kind})
 		off += int64(d.length)
 	}
-	h.descriptor = checksum(l.header[frameHeaderBytes:])
+	h.descriptorSum = checksum(l.header[frameHeaderBytes:])
 	h.encode(l.header)
 	l.gather = append(l.gather, l.header)
 }

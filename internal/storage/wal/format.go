@@ -79,17 +79,17 @@ type point struct {
 
 // frameHeader is a frame without its entries.
 type frameHeader struct {
-	salt       uint64
-	offset     int64
-	synced     int64
-	prevEnd    int64
-	hard       raftpb.HardState
-	trunc      point
-	first      uint64
-	count      int
-	length     int64
-	descriptor uint32 // checksum of the descriptors
-	flags      uint32
+	salt          uint64
+	offset        int64
+	synced        int64
+	prevEnd       int64
+	hard          raftpb.HardState
+	trunc         point
+	first         uint64
+	count         int
+	length        int64
+	descriptorSum uint32 // checksum of the descriptors
+	flags         uint32
 }
 
 func (h *frameHeader) encode(b []byte) {
@@ -107,7 +107,7 @@ func (h *frameHeader) encode(b []byte) {
 	le.PutUint64(b[80:], h.first)
 	le.PutUint32(b[88:], uint32(h.count))
 	le.PutUint32(b[92:], uint32(h.length))
-	le.PutUint32(b[96:], h.descriptor)
+	le.PutUint32(b[96:], h.descriptorSum)
 	le.PutUint32(b[100:], h.flags)
 	le.PutUint32(b[20:], frameChecksum(b))
 }
@@ -125,17 +125,17 @@ func decodeFrameHeader(b []byte, salt uint64, off, size int64) (frameHeader, boo
 		return frameHeader{}, false
 	}
 	h := frameHeader{
-		salt:       salt,
-		offset:     off,
-		synced:     int64(le.Uint64(b[24:])),
-		prevEnd:    int64(le.Uint64(b[32:])),
-		hard:       raftpb.HardState{Term: le.Uint64(b[40:]), Vote: le.Uint64(b[48:]), Commit: le.Uint64(b[56:])},
-		trunc:      point{le.Uint64(b[64:]), le.Uint64(b[72:])},
-		first:      le.Uint64(b[80:]),
-		count:      int(le.Uint32(b[88:])),
-		length:     int64(le.Uint32(b[92:])),
-		descriptor: le.Uint32(b[96:]),
-		flags:      le.Uint32(b[100:]),
+		salt:          salt,
+		offset:        off,
+		synced:        int64(le.Uint64(b[24:])),
+		prevEnd:       int64(le.Uint64(b[32:])),
+		hard:          raftpb.HardState{Term: le.Uint64(b[40:]), Vote: le.Uint64(b[48:]), Commit: le.Uint64(b[56:])},
+		trunc:         point{le.Uint64(b[64:]), le.Uint64(b[72:])},
+		first:         le.Uint64(b[80:]),
+		count:         int(le.Uint32(b[88:])),
+		length:        int64(le.Uint32(b[92:])),
+		descriptorSum: le.Uint32(b[96:]),
+		flags:         le.Uint32(b[100:]),
 	}
 	// The checksum already implies these conditions. They are checked so that memory safety does
 	// not depend on it.
@@ -177,7 +177,7 @@ func decodeDescriptor(b []byte) descriptor {
 // decodeDescriptors decodes the h.count descriptors in b and reports whether they match the frame
 // header.
 func (h *frameHeader) decodeDescriptors(b []byte) ([]descriptor, bool) {
-	if checksum(b) != h.descriptor {
+	if checksum(b) != h.descriptorSum {
 		return nil, false
 	}
 	ds := make([]descriptor, h.count)

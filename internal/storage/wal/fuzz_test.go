@@ -50,7 +50,7 @@ func fuzzSegment(spec, raw []byte) []byte {
 			d := descriptor{term: uint64(spec[4]), length: size, checksum: checksum(make([]byte, size))}
 			d.encode(frame[frameHeaderBytes+i*descriptorBytes:])
 		}
-		h.descriptor = checksum(frame[frameHeaderBytes:h.dataOffset()])
+		h.descriptorSum = checksum(frame[frameHeaderBytes:h.dataOffset()])
 		h.encode(frame)
 		seg = append(seg, frame...)
 		spec = spec[12:]

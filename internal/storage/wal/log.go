@@ -82,52 +82,52 @@ type Log struct {
 	opts Options
 
 	// writeMu is held while a frame is written.
-	writeMu   sync.Mutex
-	active    *segment    // the last of segs; frames go here
-	direct    *vfs.Direct // direct writer for active; nil after any other kind of write
-	end       int64       // end of the frames in active
-	synced    int64       // active is durable up to this offset
-	prevEnd   int64       // end of the frames in the segment before active
-	rotate    bool        // the next frame goes to a new segment
-	refused   bool        // a write failed for lack of space and may have left a partial frame at offset end
-	closed    bool        // the last frame on disk has flagClosed
-	cached    bool        // Batch.Cached of the last append
-	header    []byte      // scratch: frame header and descriptors
-	gather    [][]byte    // scratch: the buffers of a write
-	locs      []loc       // scratch: the entries of a frame
-	requested bool        // the next segment has been requested
+	writeMu      sync.Mutex
+	active       *segment    // the last of segs; frames go here
+	direct       *vfs.Direct // direct writer for active; nil after any other kind of write
+	end          int64       // end of the frames in active
+	synced       int64       // active is durable up to this offset
+	prevEnd      int64       // end of the frames in the segment before active
+	rotate       bool        // the next frame goes to a new segment
+	partialFrame bool        // a write failed for lack of space and may have left a partial frame at offset end
+	closed       bool        // the last frame on disk has flagClosed
+	cached       bool        // Batch.Cached of the last append
+	header       []byte      // scratch: frame header and descriptors
+	gather       [][]byte    // scratch: the buffers of a write
+	locs         []loc       // scratch: the entries of a frame
+	requested    bool        // the next segment has been requested
 
 	// dirMu guards the names in the directory, and spares.
-	dirMu     sync.Mutex
-	spares    []spare
-	nextSpare uint64 // number for the next spare's name; never in use
-	limit     int64  // see LimitBytes; 0: none
-	aside     int    // number of spares reserved for the append in progress
+	dirMu          sync.Mutex
+	spares         []spare
+	nextSpare      uint64 // number for the next spare's name; never in use
+	limit          int64  // see LimitBytes; 0: none
+	reservedSpares int    // number of spares reserved for the append in progress
 
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
 
-	// wanted is the number of bytes that must still be written through the page cache rather than
-	// directly. Complete resets it whenever it has to read from disk.
-	wanted atomic.Int64
+	// bufferedBytesLeft is the number of bytes that must still be written through the page cache
+	// rather than directly. Complete resets it whenever it has to read from disk.
+	bufferedBytesLeft atomic.Int64
 
-	hurry atomic.Bool // an append is waiting for the segment that is being prepared
+	appendWaiting atomic.Bool // an append is waiting for the segment that is being prepared
 
 	requests chan uint64        // sequence numbers of segments to prepare; nil with SyncPrepare
 	prepared chan prepareResult // results of the requests
 	done     chan struct{}      // closed when the preparing goroutine has exited
 
-	held int64 // bytes accounted in Options.Memory; guarded by Memory.mu
+	accountedBytes int64 // bytes accounted in Options.Memory; guarded by Memory.mu
 
 	// mu guards the following fields; it is never held across I/O.
-	mu     sync.RWMutex
-	failed error // the Log is unusable
-	segs   []*segment
-	trunc  point // the log starts after this point
-	last   uint64
-	terms  termRuns
-	hard   raftpb.HardState
-	cache  cache
-	stats  Stats
+	mu    sync.RWMutex
+	err   error // the Log is unusable
+	segs  []*segment
+	trunc point // the log starts after this point
+	last  uint64
+	terms termRuns
+	hard  raftpb.HardState
+	cache cache
+	stats Stats
 }
 
 // Stats holds statistics for status and metrics.
@@ -197,12 +197,12 @@ func (l *Log) Close() error {
 		}
 	}
 	l.mu.Lock()
-	if l.failed == nil {
-		l.failed = ErrClosed
+	if l.err == nil {
+		l.err = ErrClosed
 	}
 	l.mu.Unlock()
 	if m := l.opts.Memory; m != nil {
-		m.leave(l)
+		m.remove(l)
 	}
 	return errors.Join(err, l.closeFiles())
 }
@@ -243,7 +243,7 @@ func (l *Log) closeFiles() error {
 func (l *Log) Err() error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	return l.failed
+	return l.err
 }
 
 // fail makes the Log unusable. After a failed write or sync, the page cache may differ from the
@@ -252,10 +252,10 @@ func (l *Log) Err() error {
 func (l *Log) fail(err error) error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.failed == nil {
-		l.failed = &failure{err}
+	if l.err == nil {
+		l.err = &failure{err}
 	}
-	return l.failed
+	return l.err
 }
 
 // Stats returns the current statistics.
@@ -270,7 +270,7 @@ func (l *Log) Stats() Stats {
 	}
 	s.Spares, s.SpareBytes = int(l.spareCount.Load()), l.opts.SegmentBytes
 	if n := len(l.segs); n > 0 && !l.opts.SyncPrepare {
-		s.NextBytes = l.opts.newBytes(l.segs[n-1].seq + 1)
+		s.NextBytes = l.opts.newSegmentBytes(l.segs[n-1].seq + 1)
 	}
 	s.CacheBytes = l.cache.bytes
 	return s

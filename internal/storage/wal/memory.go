@@ -32,7 +32,7 @@ func (m *Memory) account(l *Log) {
 		if m.used <= m.limit {
 			return
 		}
-		m.shrinkLocked(other, other.held-(m.used-m.limit))
+		m.shrinkLocked(other, other.accountedBytes-(m.used-m.limit))
 	}
 }
 
@@ -42,17 +42,17 @@ func (m *Memory) shrinkLocked(l *Log, most int64) {
 	l.cache.shrink(most)
 	held := l.cache.bytes
 	l.mu.Unlock()
-	m.used += held - l.held
-	l.held = held
+	m.used += held - l.accountedBytes
+	l.accountedBytes = held
 }
 
-// leave removes a closed log.
-func (m *Memory) leave(l *Log) {
+// remove removes a closed log.
+func (m *Memory) remove(l *Log) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.logs = m.withoutLocked(l)
-	m.used -= l.held
-	l.held = 0
+	m.used -= l.accountedBytes
+	l.accountedBytes = 0
 }
 
 func (m *Memory) withoutLocked(l *Log) []*Log {

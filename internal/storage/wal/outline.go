@@ -37,7 +37,7 @@ func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 				e[0].Data = placeholder[:at.length:at.length]
 			default:
 				one := segmentRead{seg: r.seg, locs: r.locs[i : i+1]}
-				if err := one.into(e); err != nil {
+				if err := one.readInto(e); err != nil {
 					return nil, l.explain(r.seg, err)
 				}
 			}
@@ -57,7 +57,7 @@ func (l *Log) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 	for !isOutlined(entries[last]) {
 		last--
 	}
-	l.wanted.Store(l.opts.SegmentBytes)
+	l.bufferedBytesLeft.Store(l.opts.SegmentBytes)
 	read, err := l.Entries(entries[first].Index, entries[last].Index+1, math.MaxUint64)
 	if err != nil {
 		return nil, err

@@ -45,8 +45,8 @@ func (l *Log) Term(index uint64) (uint64, error) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	switch {
-	case l.failed != nil:
-		return 0, l.failed
+	case l.err != nil:
+		return 0, l.err
 	case index == l.trunc.index:
 		return l.trunc.term, nil
 	case index < l.trunc.index:
@@ -66,7 +66,7 @@ func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 		return nil, err
 	}
 	for _, r := range reads {
-		if err := r.into(entries[r.at : r.at+len(r.locs)]); err != nil {
+		if err := r.readInto(entries[r.at : r.at+len(r.locs)]); err != nil {
 			return nil, l.explain(r.seg, err)
 		}
 	}
@@ -87,8 +87,8 @@ func (l *Log) plan(lo, hi, maxBytes uint64, lasting bool) ([]raftpb.Entry, []seg
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	switch {
-	case l.failed != nil:
-		return nil, nil, l.failed
+	case l.err != nil:
+		return nil, nil, l.err
 	case lo > hi:
 		return nil, nil, fmt.Errorf("wal: invalid entry range from %d to %d", lo, hi)
 	case lo <= l.trunc.index:
@@ -160,25 +160,25 @@ func cutReads(reads []segmentRead, lo, cached uint64) []segmentRead {
 	return out
 }
 
-// errChecksum is a checksum mismatch, which explain converts to a CorruptError with a location.
-type errChecksum struct {
+// checksumError is a checksum mismatch, which explain converts to a CorruptError with a location.
+type checksumError struct {
 	index uint64
 	off   int64
 }
 
-func (e *errChecksum) Error() string {
+func (e *checksumError) Error() string {
 	return fmt.Sprintf("the checksum of entry %d does not match", e.index)
 }
 
-// into reads the data from the segment into entries and verifies its checksums.
-func (r *segmentRead) into(entries []raftpb.Entry) error {
+// readInto reads the data from the segment into entries and verifies its checksums.
+func (r *segmentRead) readInto(entries []raftpb.Entry) error {
 	for len(entries) > 0 {
 		n := spanOf(r.locs)
 		start := int64(r.locs[0].off)
 		buf := make([]byte, int64(r.locs[n-1].off)+int64(r.locs[n-1].length)-start)
 		if k, err := r.seg.file.ReadAt(buf, start); k < len(buf) {
 			if errors.Is(err, io.EOF) {
-				return &errChecksum{entries[0].Index, start}
+				return &checksumError{entries[0].Index, start}
 			}
 			return err
 		}
@@ -186,7 +186,7 @@ func (r *segmentRead) into(entries []raftpb.Entry) error {
 			from := int64(at.off) - start
 			data := buf[from : from+int64(at.length) : from+int64(at.length)]
 			if checksum(data) != at.checksum {
-				return &errChecksum{entries[i].Index, int64(at.off)}
+				return &checksumError{entries[i].Index, int64(at.off)}
 			}
 			if len(data) > 0 {
 				entries[i].Data = data
@@ -217,13 +217,13 @@ func spanOf(locs []loc) int {
 func (l *Log) explain(seg *segment, err error) error {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	if l.failed != nil {
-		return l.failed
+	if l.err != nil {
+		return l.err
 	}
 	if seg.detached {
 		return ErrCompacted
 	}
-	var bad *errChecksum
+	var bad *checksumError
 	if errors.As(err, &bad) {
 		return &CorruptError{File: seg.name, Offset: bad.off, Reason: bad.Error()}
 	}

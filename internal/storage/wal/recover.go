@@ -11,10 +11,10 @@ import (
 // conclude.
 type recovery struct {
 	*Log
-	ends  []int64     // for each segment, the offset at which its intact frames end
-	tail  int         // position in segs of the last non-empty segment, or -1
-	last  frameHeader // header of the last intact frame
-	known bool        // whether Log.last is known; false while the entries that determine it lie before the oldest segment
+	ends      []int64     // for each segment, the offset at which its intact frames end
+	tail      int         // position in segs of the last non-empty segment, or -1
+	last      frameHeader // header of the last intact frame
+	lastKnown bool        // whether Log.last is known; false while the entries that determine it lie before the oldest segment
 }
 
 // recover loads the contents of the directory and prepares the Log for writing.
@@ -22,7 +22,7 @@ func (l *Log) recover() error {
 	if err := l.openDir(); err != nil {
 		return err
 	}
-	r := recovery{Log: l, tail: -1, known: len(l.segs) == 0 || l.segs[0].seq == 1}
+	r := recovery{Log: l, tail: -1, lastKnown: len(l.segs) == 0 || l.segs[0].seq == 1}
 	for i := range l.segs {
 		if err := r.scan(i); err != nil {
 			return err
@@ -170,23 +170,23 @@ func (r *recovery) apply(seg *segment, h *frameHeader, ds []descriptor) error {
 	r.hard, r.trunc = h.hard, h.trunc
 	if h.flags&flagReset != 0 {
 		r.resetLocked(h.trunc)
-		r.known = true
+		r.lastKnown = true
 	}
 	if h.count > 0 {
 		if err := r.applyEntries(seg, h, ds); err != nil {
 			return err
 		}
 	}
-	if r.known && h.trunc.index > r.Log.last {
+	if r.lastKnown && h.trunc.index > r.Log.last {
 		return &CorruptError{seg.name, h.offset, fmt.Sprintf("the log was truncated at %d, but its last entry is %d", h.trunc.index, r.Log.last)}
 	}
 	return nil
 }
 
 func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) error {
-	if !r.known {
+	if !r.lastKnown {
 		r.Log.last = h.first - 1
-		r.known = true
+		r.lastKnown = true
 	}
 	if h.first > r.Log.last+1 || h.first <= h.trunc.index {
 		return &CorruptError{seg.name, h.offset, fmt.Sprintf("entry %d follows entry %d", h.first, r.Log.last)}

@@ -17,8 +17,8 @@ type segment struct {
 	seq  uint64
 	salt uint64
 	size int64
-	// cached is set if the segment does not support direct I/O. Guarded by Log.writeMu.
-	cached bool
+	// noDirectIO is set if the segment does not support direct I/O. Guarded by Log.writeMu.
+	noDirectIO bool
 
 	// guarded by Log.mu:
 	first    uint64 // index of locs[0]
@@ -93,8 +93,8 @@ func (l *Log) takePrepared() (*segment, error) {
 	}
 	ahead := l.requested
 	l.requestNext()
-	l.hurry.Store(true)
-	defer l.hurry.Store(false)
+	l.appendWaiting.Store(true)
+	defer l.appendWaiting.Store(false)
 	for {
 		p := <-l.prepared
 		l.requested = false
@@ -111,7 +111,7 @@ func (l *Log) takePrepared() (*segment, error) {
 // segment changes nothing. writeMu must be held.
 func (l *Log) nextSegment() error {
 	l.closeDirect()
-	if err := l.dropRefused(); err != nil {
+	if err := l.erasePartialFrame(); err != nil {
 		return err
 	}
 	seg, err := l.takePrepared()
@@ -132,10 +132,10 @@ func (l *Log) nextSegment() error {
 	return nil
 }
 
-// dropRefused erases any remains of a failed write at the end of the active segment, so that
+// erasePartialFrame erases any remains of a failed write at the end of the active segment, so that
 // recovery cannot find a frame that was never appended. writeMu must be held.
-func (l *Log) dropRefused() error {
-	if !l.refused || l.end == l.active.size {
+func (l *Log) erasePartialFrame() error {
+	if !l.partialFrame || l.end == l.active.size {
 		return nil
 	}
 	_, err := l.active.file.WriteVSync([][]byte{zeros[:min(frameHeaderBytes, l.active.size-l.end)]}, l.end)
@@ -146,7 +146,7 @@ func (l *Log) dropRefused() error {
 		}
 		return l.fail(err)
 	}
-	l.refused = false
+	l.partialFrame = false
 	return nil
 }
 
@@ -155,7 +155,7 @@ func (l *Log) dropRefused() error {
 func (l *Log) prepare(seq uint64) (*segment, error) {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
-	from, size, err := l.takeSpare(l.opts.newBytes(seq))
+	from, size, err := l.takeSpare(l.opts.newSegmentBytes(seq))
 	if err != nil {
 		return nil, err
 	}
@@ -196,8 +196,8 @@ func (l *Log) newSalt() uint64 {
 	}
 }
 
-// newBytes returns the minimum size of segment seq.
-func (o *Options) newBytes(seq uint64) int64 {
+// newSegmentBytes returns the minimum size of segment seq.
+func (o *Options) newSegmentBytes(seq uint64) int64 {
 	size := o.FirstBytes
 	for ; seq > 2 && size < o.SegmentBytes; seq-- {
 		size *= 2
@@ -251,7 +251,7 @@ func (l *Log) fill(f vfs.File, size int64) error {
 	}
 	direct := vfs.OpenDirect(f)
 	defer direct.Close()
-	for off := int64(0); off < size && !l.hurry.Load(); off += fillBytes {
+	for off := int64(0); off < size && !l.appendWaiting.Load(); off += fillBytes {
 		n := min(fillBytes, size-off)
 		err := direct.WriteZeros(off, n)
 		if errors.Is(err, vfs.ErrNotDirect) {

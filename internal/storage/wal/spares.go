@@ -36,8 +36,8 @@ func (l *Log) keepSpare(s spare) error {
 // reserveSpares ensures that n spares exist until release is called, so that an append spanning
 // several segments cannot run out of space partway. writeMu must be held.
 func (l *Log) reserveSpares(n int) (release func(), err error) {
-	l.hurry.Store(true)
-	defer l.hurry.Store(false)
+	l.appendWaiting.Store(true)
+	defer l.appendWaiting.Store(false)
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
 	had := len(l.spares)
@@ -50,11 +50,11 @@ func (l *Log) reserveSpares(n int) (release func(), err error) {
 			return nil, errors.Join(fmt.Errorf("wal: reserve segments: %w", err), l.dropSpares(had))
 		}
 	}
-	l.aside = n
+	l.reservedSpares = n
 	return func() {
 		l.dirMu.Lock()
 		defer l.dirMu.Unlock()
-		l.aside = 0
+		l.reservedSpares = 0
 	}, nil
 }
 
@@ -73,7 +73,7 @@ func (l *Log) dropSpares(keep int) error {
 }
 
 // maxSpares returns the number of former segments to keep. dirMu must be held.
-func (l *Log) maxSpares() int { return max(l.normalSpares(), l.aside) }
+func (l *Log) maxSpares() int { return max(l.normalSpares(), l.reservedSpares) }
 
 func (l *Log) normalSpares() int {
 	if l.limit == 0 || l.opts.Spares <= 1 {

@@ -39,7 +39,7 @@ func (l *Log) truncateTo(index uint64) error {
 		l.mu.Unlock()
 		return nil
 	}
-	f := frame{hard: l.hard, trunc: to, freeing: true}
+	f := frame{hard: l.hard, trunc: to, freesSegments: true}
 	l.mu.Unlock()
 	if _, err := l.write(f, true); err != nil {
 		return err
@@ -72,9 +72,9 @@ func (l *Log) recycle() error {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
 	l.mu.Lock()
-	if l.failed != nil {
+	if l.err != nil {
 		defer l.mu.Unlock()
-		return l.failed
+		return l.err
 	}
 	n := l.removableLocked(l.trunc.index)
 	gone := l.segs[:n:n]
@@ -120,7 +120,7 @@ func (l *Log) resetTo(to point) error {
 	if hard.Term < to.term {
 		hard = raftpb.HardState{Term: to.term, Commit: to.index}
 	}
-	if _, err := l.write(frame{hard: hard, trunc: to, flags: flagReset, freeing: true}, true); err != nil {
+	if _, err := l.write(frame{hard: hard, trunc: to, flags: flagReset, freesSegments: true}, true); err != nil {
 		return err
 	}
 	l.mu.Lock()

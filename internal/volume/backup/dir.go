@@ -70,7 +70,7 @@ func SaveFile(path string, r io.Reader) (File, error) {
 }
 
 func save(dir string, r io.Reader, path func(*Summary) (string, error)) (file File, err error) {
-	in, err := receive(dir)
+	in, err := newIncomingFile(dir)
 	if err != nil {
 		return file, err
 	}
@@ -102,7 +102,7 @@ func explainFull(dir string, err error) error {
 
 // List returns the backups of a volume, sorted by index. It omits the files that Unusable reports.
 func (f Dir) List(volume string) ([]File, error) {
-	files, _, err := f.all()
+	files, _, err := f.scan()
 	if err != nil {
 		return nil, err
 	}
@@ -117,11 +117,11 @@ func (f Dir) List(volume string) ([]File, error) {
 // or end record. The other methods ignore such files and never remove them, so the caller should
 // warn about them.
 func (f Dir) Unusable() []error {
-	_, unusable, _ := f.all() // the other methods report a directory that cannot be read
+	_, unusable, _ := f.scan() // the other methods report a directory that cannot be read
 	return unusable
 }
 
-func (f Dir) all() (files []File, unusable []error, err error) {
+func (f Dir) scan() (files []File, unusable []error, err error) {
 	entries, err := os.ReadDir(string(f))
 	if err != nil {
 		return nil, nil, fmt.Errorf("backup: %w", err)
@@ -142,7 +142,7 @@ func (f Dir) all() (files []File, unusable []error, err error) {
 
 // volumes returns the names of the volumes that have backups.
 func (f Dir) volumes() ([]string, error) {
-	files, _, err := f.all()
+	files, _, err := f.scan()
 	if err != nil {
 		return nil, err
 	}
@@ -178,7 +178,7 @@ func Files(paths ...string) ([]File, error) {
 	for _, path := range paths {
 		s, err := inspectPath(path)
 		if err == nil {
-			err = follows(&last, &s.Header)
+			err = checkFollows(&last, &s.Header)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)

@@ -14,16 +14,17 @@ import (
 // incomingPrefix is the name prefix of files that are being written. It is followed by digits.
 const incomingPrefix = ".incoming-"
 
-// incoming is a backup file that is still being written under a temporary name. The writer holds a
-// flock on it, which the kernel releases when the process exits. Other processes can thus
+// incomingFile is a backup file that is still being written under a temporary name. The writer
+// holds a flock on it, which the kernel releases when the process exits. Other processes can thus
 // distinguish an abandoned file from one in progress. On file systems without locks, no file is
 // considered abandoned.
-type incoming struct {
+type incomingFile struct {
 	*os.File
 }
 
-// receive removes the leftovers of killed backups from a directory and creates a new file in it.
-func receive(dir string) (*incoming, error) {
+// newIncomingFile removes the leftovers of killed backups from a directory and creates a new file
+// in it.
+func newIncomingFile(dir string) (*incomingFile, error) {
 	removeAbandoned(dir)
 	for {
 		f, err := os.CreateTemp(dir, incomingPrefix)
@@ -33,7 +34,7 @@ func receive(dir string) (*incoming, error) {
 		if err != nil {
 			return nil, fmt.Errorf("backup: %w", err)
 		}
-		in := &incoming{f}
+		in := &incomingFile{f}
 		err = lock(f)
 		if err == nil || !errors.Is(err, unix.EWOULDBLOCK) {
 			// Before the file was locked, another backup may have removed it as abandoned.
@@ -53,7 +54,7 @@ func receive(dir string) (*incoming, error) {
 }
 
 // finish syncs the file and gives it its final name.
-func (in *incoming) finish(name string) error {
+func (in *incomingFile) finish(name string) error {
 	if err := in.Sync(); err != nil {
 		return fmt.Errorf("backup: sync: %w", err)
 	}
@@ -68,7 +69,7 @@ func (in *incoming) finish(name string) error {
 }
 
 // discard removes the file.
-func (in *incoming) discard() error {
+func (in *incomingFile) discard() error {
 	err := os.Remove(in.Name())
 	if errors.Is(err, os.ErrNotExist) {
 		err = nil // already renamed

@@ -44,9 +44,9 @@ func (r *Reader) Begin() (Header, error) {
 	case !bytes.HasPrefix([]byte(magic), first[:n]):
 		return Header{}, fmt.Errorf("%w: it starts with %q", ErrNotBackup, first[:n])
 	case err != nil:
-		return Header{}, cutOff(err)
+		return Header{}, readError(err)
 	}
-	r.took(first)
+	r.consume(first)
 	kind, body, err := r.record(maxHeaderBytes)
 	if err != nil {
 		return Header{}, err
@@ -62,14 +62,14 @@ func (r *Reader) Begin() (Header, error) {
 	return *h, nil
 }
 
-func cutOff(err error) error {
+func readError(err error) error {
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return ErrTruncated
 	}
 	return fmt.Errorf("backup: read: %w", err)
 }
 
-func (r *Reader) took(b []byte) {
+func (r *Reader) consume(b []byte) {
 	r.sum.Write(b)
 	r.bytes += int64(len(b))
 }
@@ -79,7 +79,7 @@ func (r *Reader) took(b []byte) {
 func (r *Reader) record(limit uint32) (kind byte, body []byte, err error) {
 	var head [recordHeadBytes]byte
 	if _, err := io.ReadFull(r.r, head[:]); err != nil {
-		return 0, nil, cutOff(err)
+		return 0, nil, readError(err)
 	}
 	n := binary.BigEndian.Uint32(head[1:])
 	if n > limit {
@@ -94,8 +94,8 @@ func (r *Reader) record(limit uint32) (kind byte, body []byte, err error) {
 	if head[0] == kindEnd {
 		r.bytes += int64(recordHeadBytes + len(r.buf))
 	} else {
-		r.took(head[:])
-		r.took(r.buf)
+		r.consume(head[:])
+		r.consume(r.buf)
 	}
 	return head[0], r.buf, nil
 }
@@ -111,7 +111,7 @@ func (r *Reader) fill(n int) error {
 		}
 		r.buf = r.buf[:at+part]
 		if _, err := io.ReadFull(r.r, r.buf[at:]); err != nil {
-			return cutOff(err)
+			return readError(err)
 		}
 	}
 	return nil

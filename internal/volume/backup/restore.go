@@ -40,7 +40,7 @@ func Restore(ctx context.Context, to Target, r io.Reader) (*volume.Volume, Summa
 			err = ErrTruncated
 		}
 		if err == nil {
-			err = follows(&last, &h)
+			err = checkFollows(&last, &h)
 		}
 		if err == nil {
 			err = restorePart(ctx, in, out)
@@ -80,9 +80,9 @@ func restorePart(ctx context.Context, in *Reader, out *volume.Restorer) error {
 	}
 }
 
-// follows returns an error unless the backup with header h continues the preceding backup. For the
-// first backup of a chain, before.Index is 0.
-func follows(before *Summary, h *Header) error {
+// checkFollows returns an error unless the backup with header h continues the preceding backup. For
+// the first backup of a chain, before.Index is 0.
+func checkFollows(before *Summary, h *Header) error {
 	switch {
 	case before.Index == 0 && h.Full():
 		return nil

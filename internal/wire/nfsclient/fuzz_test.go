@@ -35,6 +35,6 @@ func FuzzResults(f *testing.F) {
 		file := V4File{}
 		_ = file.parseOpen(parseCompound(b))
 		s := session{slots: make([]slot, 1), transport: &transport{}}
-		_, _ = s.sequenced(&s.slots[0], parseCompound(b), true)
+		_, _ = s.parseSequence(&s.slots[0], parseCompound(b), true)
 	})
 }

@@ -23,14 +23,14 @@ func readAll(p []byte, off uint64, size int, read func(part []byte, off uint64) 
 	return n, eof, nil
 }
 
-// written is the result of a WRITE.
-type written struct {
+// writeResult is the result of a WRITE.
+type writeResult struct {
 	count     int
 	committed Stability
 	verifier  [verifierBytes]byte
 }
 
-func (w *written) decode(d *xdr.Decoder) {
+func (w *writeResult) decode(d *xdr.Decoder) {
 	w.count = int(d.Uint32())
 	w.committed = Stability(d.Uint32())
 	copy(w.verifier[:], d.Fixed(verifierBytes))
@@ -45,12 +45,12 @@ type writeState struct {
 }
 
 // writeAll writes all of p with WRITEs of up to size bytes, and handles short writes.
-func (s *writeState) writeAll(p []byte, off uint64, size int, how Stability, write func(part []byte, off uint64) (written, error)) error {
+func (s *writeState) writeAll(p []byte, off uint64, size int, how Stability, write func(part []byte, off uint64) (writeResult, error)) error {
 	for len(p) > 0 {
 		part := p[:min(len(p), size)]
 		w, err := write(part, off)
 		if err == nil {
-			err = s.wrote(w, len(part), how)
+			err = s.recordWrite(w, len(part), how)
 		}
 		if err != nil {
 			return err
@@ -60,8 +60,8 @@ func (s *writeState) writeAll(p []byte, off uint64, size int, how Stability, wri
 	return nil
 }
 
-// wrote records a completed WRITE of n bytes and checks the reply against the request.
-func (s *writeState) wrote(w written, n int, how Stability) error {
+// recordWrite records a completed WRITE of n bytes and checks the reply against the request.
+func (s *writeState) recordWrite(w writeResult, n int, how Stability) error {
 	if w.count < 1 || w.count > n {
 		return fmt.Errorf("nfsclient: WRITE: %d of %d bytes written", w.count, n)
 	}

@@ -56,15 +56,15 @@ type transport struct {
 	cfg Config
 	counters
 	address string
-	running sync.WaitGroup // readers of connections
+	readers sync.WaitGroup // readers of connections
 
-	mu      sync.Mutex // guards the fields below
-	conn    *rpc.Conn  // nil before the first connection; may be closed
-	dialing chan struct{}
-	closed  bool
-	dials   int   // attempts since the last reply
-	dialErr error // of the last attempt
-	made    int   // number of connections established
+	mu        sync.Mutex // guards the fields below
+	conn      *rpc.Conn  // nil before the first connection; may be closed
+	dialing   chan struct{}
+	closed    bool
+	dials     int   // attempts since the last reply
+	dialErr   error // of the last attempt
+	connCount int   // number of connections established
 }
 
 func newTransport(cfg Config, address string) *transport {
@@ -80,7 +80,7 @@ func (t *transport) close() {
 	if conn != nil {
 		conn.Close()
 	}
-	t.running.Wait()
+	t.readers.Wait()
 }
 
 // connect returns a live connection, dialing as necessary until ctx is done.
@@ -151,20 +151,20 @@ func (t *transport) dial(ctx context.Context, wait time.Duration) error {
 		conn.Close()
 		return ErrClosed
 	}
-	if t.conn = conn; t.made > 0 {
+	if t.conn = conn; t.connCount > 0 {
 		t.reconnects.Add(1)
 	}
-	t.made++
-	t.running.Go(func() {
+	t.connCount++
+	t.readers.Go(func() {
 		err := conn.Run()
 		t.cfg.Log.Debug("connection closed", "addr", t.address, "err", err)
 	})
 	return nil
 }
 
-// answered resets the back-off after a reply, so that the next lost connection is redialed
+// resetBackoff resets the back-off after a reply, so that the next lost connection is redialed
 // immediately.
-func (t *transport) answered() {
+func (t *transport) resetBackoff() {
 	t.mu.Lock()
 	t.dials = 0
 	t.mu.Unlock()
@@ -184,24 +184,24 @@ func pause(ctx context.Context, d time.Duration) error {
 	}
 }
 
-// flight is a request in flight: its record and the connection on which it was last sent.
-type flight struct {
+// inflightCall is a request in flight: its record and the connection on which it was last sent.
+type inflightCall struct {
 	t       *transport
 	xid     uint32
 	record  []byte
 	conn    *rpc.Conn
-	pending *rpc.Pending // nil: to be sent
+	pending *rpc.PendingCall // nil: to be sent
 	sent    int
 }
 
-func (t *transport) newFlight(xid uint32, record []byte) *flight {
+func (t *transport) newInflightCall(xid uint32, record []byte) *inflightCall {
 	t.calls.Add(1)
-	return &flight{t: t, xid: xid, record: record}
+	return &inflightCall{t: t, xid: xid, record: record}
 }
 
 // await returns the results of the request, resending it until a reply arrives. It may be called
 // again after a context error. Other errors (*rpc.ReplyError or a malformed reply) are final.
-func (f *flight) await(ctx context.Context) ([]byte, error) {
+func (f *inflightCall) await(ctx context.Context) ([]byte, error) {
 	for {
 		if f.pending == nil {
 			if err := f.send(ctx); err != nil {
@@ -217,7 +217,7 @@ func (f *flight) await(ctx context.Context) ([]byte, error) {
 		var rejected *rpc.ReplyError
 		switch {
 		case err == nil, errors.As(err, &rejected):
-			f.t.answered()
+			f.t.resetBackoff()
 			return results, err
 		case ctx.Err() != nil:
 			return nil, ctx.Err()
@@ -232,7 +232,7 @@ func (f *flight) await(ctx context.Context) ([]byte, error) {
 }
 
 // send sends the request once. It leaves pending nil if the connection was lost during the send.
-func (f *flight) send(ctx context.Context) error {
+func (f *inflightCall) send(ctx context.Context) error {
 	conn, err := f.t.connect(ctx)
 	if err != nil {
 		return err
@@ -250,7 +250,7 @@ func (f *flight) send(ctx context.Context) error {
 }
 
 // done releases the buffers. Neither the results nor the record may be used afterwards.
-func (f *flight) done() {
+func (f *inflightCall) done() {
 	if f.pending != nil {
 		f.pending.Free()
 	}

@@ -41,7 +41,7 @@ func (v *V3) mount(ctx context.Context) error {
 	e := xdr.NewEncoder(make([]byte, 0, 256))
 	rpc.AppendCall(e, xid, rpc.ProgMount, mountVersion, procMnt, v.cfg.Auth)
 	e.String(v.cfg.Export)
-	res, err := m.newFlight(xid, e.Bytes()).await(ctx)
+	res, err := m.newInflightCall(xid, e.Bytes()).await(ctx)
 	if err != nil {
 		return err
 	}
@@ -102,7 +102,7 @@ func (v *V3) callOnce(ctx context.Context, proc uint32, bytes int, args func(e *
 	e := xdr.NewEncoder(buffers.get(512 + bytes)[:0])
 	rpc.AppendCall(e, xid, rpc.ProgNFS, 3, proc, v.cfg.Auth)
 	args(e)
-	f := v.newFlight(xid, e.Bytes())
+	f := v.newInflightCall(xid, e.Bytes())
 	res, err := f.await(ctx)
 	if err != nil {
 		if f.pending != nil {
@@ -191,7 +191,7 @@ func (v *V3) Open(ctx context.Context, dir Handle, name string, o OpenOptions) (
 
 func (v *V3) create(ctx context.Context, dir Handle, name string, o *OpenOptions) (Handle, error) {
 	verifier := newVerifier()
-	h, err := v.make(ctx, proc3Create, dir, name, func(e *xdr.Encoder) {
+	h, err := v.createEntry(ctx, proc3Create, dir, name, func(e *xdr.Encoder) {
 		set := SetAttr{Mode: o.mode()}
 		switch o.Create {
 		case Exclusive:
@@ -216,8 +216,8 @@ func (v *V3) create(ctx context.Context, dir Handle, name string, o *OpenOptions
 	return h, err
 }
 
-// make creates a file or directory. how encodes the arguments after the name.
-func (v *V3) make(ctx context.Context, proc uint32, dir Handle, name string, how func(e *xdr.Encoder)) (h Handle, err error) {
+// createEntry creates a file or directory. how encodes the arguments after the name.
+func (v *V3) createEntry(ctx context.Context, proc uint32, dir Handle, name string, how func(e *xdr.Encoder)) (h Handle, err error) {
 	err = v.call(ctx, proc, 0, func(e *xdr.Encoder) {
 		dirOp(dir, name)(e)
 		how(e)
@@ -236,7 +236,7 @@ func (v *V3) make(ctx context.Context, proc uint32, dir Handle, name string, how
 
 // Mkdir creates a directory.
 func (v *V3) Mkdir(ctx context.Context, dir Handle, name string, mode uint32) (Handle, error) {
-	return v.make(ctx, proc3Mkdir, dir, name, func(e *xdr.Encoder) { encodeSattr3(e, &SetAttr{Mode: &mode}) })
+	return v.createEntry(ctx, proc3Mkdir, dir, name, func(e *xdr.Encoder) { encodeSattr3(e, &SetAttr{Mode: &mode}) })
 }
 
 // Remove removes a file.
@@ -349,7 +349,7 @@ func (f *v3File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 }
 
 func (f *v3File) Write(ctx context.Context, p []byte, off uint64, how Stability) error {
-	return f.writes.writeAll(p, off, f.v.writeSize, how, func(part []byte, off uint64) (w written, err error) {
+	return f.writes.writeAll(p, off, f.v.writeSize, how, func(part []byte, off uint64) (w writeResult, err error) {
 		err = f.v.call(ctx, proc3Write, len(part), func(e *xdr.Encoder) {
 			e.String(string(f.handle))
 			e.Uint64(off)

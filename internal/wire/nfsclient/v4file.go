@@ -163,7 +163,7 @@ func (f *V4File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 
 // Write writes to the file.
 func (f *V4File) Write(ctx context.Context, p []byte, off uint64, how Stability) error {
-	return f.writes.writeAll(p, off, f.v.writeSize, how, func(part []byte, off uint64) (w written, err error) {
+	return f.writes.writeAll(p, off, f.v.writeSize, how, func(part []byte, off uint64) (w writeResult, err error) {
 		err = f.v.session.do(ctx, request{mutates: true, bytes: len(part), build: func(c *compound) {
 			c.putFH(f.handle)
 			c.mainOp(opWrite)

@@ -45,7 +45,7 @@ type session struct {
 	slots []slot
 	bits  []uint64 // free slots
 
-	flagged sync.Once // counts a lost-state flag only once
+	lostStateOnce sync.Once // counts a lost-state flag only once
 }
 
 // slot is one slot of the session (RFC 8881 section 2.10.6.1). It is owned by the goroutine that
@@ -55,7 +55,7 @@ type slot struct {
 	seq uint32 // sequence number of the last request
 	// unresolved is a request that its caller abandoned. The slot cannot be reused until the
 	// request is known to have been executed.
-	unresolved *flight
+	unresolved *inflightCall
 }
 
 // newSession creates a client ID and a session.
@@ -89,14 +89,14 @@ type serverChannel struct {
 	maxRequestBytes, maxReplyBytes, maxRequests uint32
 }
 
-// plain sends a COMPOUND without SEQUENCE. The request must be safe to execute twice.
-func (s *session) plain(ctx context.Context, build func(c *compound), parse func(r *results) error) error {
+// doSessionless sends a COMPOUND without SEQUENCE. The request must be safe to execute twice.
+func (s *session) doSessionless(ctx context.Context, build func(c *compound), parse func(r *results) error) error {
 	for {
 		xid := xids.Add(1)
 		e := xdr.NewEncoder(make([]byte, 0, 512))
 		rpc.AppendCall(e, xid, rpc.ProgNFS, 4, 1, s.cfg.Auth)
 		build(newCompound(e))
-		res, err := s.newFlight(xid, e.Bytes()).await(ctx)
+		res, err := s.newInflightCall(xid, e.Bytes()).await(ctx)
 		if err != nil {
 			return err
 		}
@@ -118,7 +118,7 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 		host, _ := os.Hostname() // the name is unique even without it
 		name = fmt.Sprintf("holdfast-client %s %d %x", host, os.Getpid(), verifier)
 	}
-	err = s.plain(ctx, func(c *compound) {
+	err = s.doSessionless(ctx, func(c *compound) {
 		c.op(opExchangeID)
 		c.Fixed(verifier[:])
 		c.String(name)
@@ -138,7 +138,7 @@ func (s *session) exchangeID(ctx context.Context) (seq uint32, err error) {
 
 func (s *session) createSession(ctx context.Context, seq uint32) (ch serverChannel, err error) {
 	size := uint32(s.cfg.IOBytes + sessionOverhead)
-	err = s.plain(ctx, func(c *compound) {
+	err = s.doSessionless(ctx, func(c *compound) {
 		c.op(opCreateSession)
 		c.Uint64(s.clientID)
 		c.Uint32(seq)
@@ -253,7 +253,7 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	c.Uint32(uint32(len(s.slots) - 1))
 	c.Bool(req.mutates)
 	req.build(c)
-	f := s.newFlight(xid, e.Bytes())
+	f := s.newInflightCall(xid, e.Bytes())
 	res, err := f.await(ctx)
 	if err != nil {
 		if ctx.Err() != nil && f.sent > 0 {
@@ -263,7 +263,7 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	}
 	defer f.done()
 	r := parseCompound(res)
-	if again, err := s.sequenced(sl, r, !req.mutates); err != nil || again {
+	if again, err := s.parseSequence(sl, r, !req.mutates); err != nil || again {
 		return again, err
 	}
 	err = req.parse(r)
@@ -281,9 +281,9 @@ func (s *session) doSlot(ctx context.Context, sl *slot, req *request) (again boo
 	return false, err
 }
 
-// sequenced reads the result of SEQUENCE and advances the slot. again means that the request was
-// not executed, or that its reply was lost and it is safe to repeat.
-func (s *session) sequenced(sl *slot, r *results, repeatable bool) (again bool, err error) {
+// parseSequence reads the result of SEQUENCE and advances the slot. again means that the request
+// was not executed, or that its reply was lost and it is safe to repeat.
+func (s *session) parseSequence(sl *slot, r *results, repeatable bool) (again bool, err error) {
 	err = r.op(opSequence)
 	switch {
 	case errors.Is(err, ErrDelay):
@@ -308,7 +308,7 @@ func (s *session) sequenced(sl *slot, r *results, repeatable bool) (again bool, 
 		return false, fmt.Errorf("nfsclient: the reply to request %d of slot %d is for request %d of slot %d", sl.seq, sl.id, seq, id)
 	}
 	if flags&seqLostState != 0 {
-		s.flagged.Do(func() { s.lostState.Add(1) })
+		s.lostStateOnce.Do(func() { s.lostState.Add(1) })
 	}
 	return false, nil
 }
@@ -326,7 +326,7 @@ func (s *session) resolve(ctx context.Context, sl *slot) error {
 		}
 		return err
 	}
-	_, err = s.sequenced(sl, parseCompound(res), true)
+	_, err = s.parseSequence(sl, parseCompound(res), true)
 	sl.unresolved.done()
 	sl.unresolved = nil
 	return err
@@ -352,7 +352,7 @@ func (s *session) renew(ctx context.Context, lease time.Duration) {
 // destroy destroys the session and the client ID. A busy client ID remains until its lease expires.
 func (s *session) destroy(ctx context.Context) error {
 	end := func() error {
-		return s.plain(ctx, func(c *compound) {
+		return s.doSessionless(ctx, func(c *compound) {
 			c.op(opDestroySession)
 			c.Fixed(s.id[:])
 		}, func(r *results) error { return r.op(opDestroySession) })
@@ -366,7 +366,7 @@ func (s *session) destroy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	err = s.plain(ctx, func(c *compound) {
+	err = s.doSessionless(ctx, func(c *compound) {
 		c.op(opDestroyClientID)
 		c.Uint64(s.clientID)
 	}, func(r *results) error { return r.op(opDestroyClientID) })

@@ -207,25 +207,25 @@ func decodeBitmap(d *xdr.Decoder) bitmap {
 
 // Attributes (RFC 8881 section 5.8).
 const (
-	attrType       = 1
-	attrChange     = 3
-	attrSize       = 4
-	attrLeaseTime  = 10
-	attrRDError    = 11
-	attrFileID     = 20
-	attrMaxRead    = 30
-	attrMaxWrite   = 31
-	attrMode       = 33
-	attrNumLinks   = 35
-	attrOwner      = 36
-	attrGroup      = 37
-	attrSpaceUsed  = 45
-	attrAccess     = 47
-	attrAccessSet  = 48
-	attrMetadata   = 52
-	attrModify     = 53
-	attrModifySet  = 54
-	setToClientNow = 1 // SET_TO_CLIENT_TIME4: a time follows
+	attrType        = 1
+	attrChange      = 3
+	attrSize        = 4
+	attrLeaseTime   = 10
+	attrRDError     = 11
+	attrFileID      = 20
+	attrMaxRead     = 30
+	attrMaxWrite    = 31
+	attrMode        = 33
+	attrNumLinks    = 35
+	attrOwner       = 36
+	attrGroup       = 37
+	attrSpaceUsed   = 45
+	attrAccess      = 47
+	attrAccessSet   = 48
+	attrMetadata    = 52
+	attrModify      = 53
+	attrModifySet   = 54
+	setToClientTime = 1 // SET_TO_CLIENT_TIME4: a time follows
 )
 
 var (
@@ -355,7 +355,7 @@ func encodeSetAttr(e *xdr.Encoder, s *SetAttr) {
 }
 
 func encodeSetTime(e *xdr.Encoder, ns int64) {
-	e.Uint32(setToClientNow)
+	e.Uint32(setToClientTime)
 	s := ns / 1e9
 	if ns%1e9 < 0 {
 		s--

@@ -10,11 +10,11 @@ import (
 
 // shared holds the state that the connections of one server share. A nil *shared has no limits.
 type shared struct {
-	budget    budget
-	entitled  func(addr netip.Addr) bool
-	prepare   func(c *Conn) // may be nil
-	maxOutput int64
-	output    atomic.Int64 // bytes queued on all connections
+	budget     budget
+	authorized func(addr netip.Addr) bool
+	prepare    func(c *Conn) // may be nil
+	maxOutput  int64
+	output     atomic.Int64 // bytes queued on all connections
 
 	peerLogs struct {
 		mu    sync.Mutex
@@ -23,7 +23,7 @@ type shared struct {
 	}
 }
 
-// maxPeerLogs is the number of log lines about bad peer input allowed per complaintInterval.
+// maxPeerLogs is the number of log lines about bad peer input allowed per warnInterval.
 const maxPeerLogs = 10
 
 // allowPeerLog reports whether bad peer input should be logged. The limit is shared because a
@@ -35,7 +35,7 @@ func (s *shared) allowPeerLog() bool {
 	b := &s.peerLogs
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if now := time.Now(); now.Sub(b.since) > complaintInterval {
+	if now := time.Now(); now.Sub(b.since) > warnInterval {
 		b.since, b.lines = now, 0
 	}
 	b.lines++

@@ -114,8 +114,8 @@ func parseDenied(d *xdr.Decoder) error {
 	return re
 }
 
-// Pending is a call that was sent and is awaiting its reply.
-type Pending struct {
+// PendingCall is a call that was sent and is awaiting its reply.
+type PendingCall struct {
 	conn    *Conn
 	xid     uint32
 	ready   chan struct{} // closed when results and err are set
@@ -131,15 +131,15 @@ func (c *Conn) NextXID() uint32 { return c.xid.Add(1) }
 // Start sends a call and returns immediately. The caller has encoded the record, including the
 // header. No other call with the same XID may be pending. The record must have at least one part
 // and must not change before the reply arrives.
-func (c *Conn) Start(xid uint32, record net.Buffers) (*Pending, error) {
-	p := &Pending{conn: c, xid: xid, ready: make(chan struct{})}
+func (c *Conn) Start(xid uint32, record net.Buffers) (*PendingCall, error) {
+	p := &PendingCall{conn: c, xid: xid, ready: make(chan struct{})}
 	c.mu.Lock()
 	if c.err != nil {
 		defer c.mu.Unlock()
 		return nil, fmt.Errorf("rpc: calling: %w", c.err)
 	}
 	if c.pending == nil {
-		c.pending = make(map[uint32]*Pending)
+		c.pending = make(map[uint32]*PendingCall)
 	}
 	if c.pending[xid] != nil {
 		c.mu.Unlock()
@@ -157,7 +157,7 @@ func (c *Conn) Start(xid uint32, record net.Buffers) (*Pending, error) {
 // Wait waits for the reply and returns its results. If it returns ctx's error, the call is still
 // pending and Wait may be called again. Any other error is a *ReplyError, an error for a malformed
 // reply, or the error that closed the connection.
-func (p *Pending) Wait(ctx context.Context) ([]byte, error) {
+func (p *PendingCall) Wait(ctx context.Context) ([]byte, error) {
 	select {
 	case <-p.ready:
 		return p.results, p.err
@@ -172,7 +172,7 @@ func (p *Pending) Wait(ctx context.Context) ([]byte, error) {
 }
 
 // Forget abandons the call. A late reply is dropped.
-func (p *Pending) Forget() {
+func (p *PendingCall) Forget() {
 	c := p.conn
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -183,14 +183,14 @@ func (p *Pending) Forget() {
 
 // Free releases the reply's buffer through ConnConfig.Free. Neither the results nor p may be used
 // afterward. If ConnConfig.Free is nil, Free does nothing.
-func (p *Pending) Free() {
+func (p *PendingCall) Free() {
 	if buf := p.buf; buf != nil && p.conn.cfg.Free != nil {
 		p.buf, p.results = nil, nil
 		p.conn.cfg.Free(buf)
 	}
 }
 
-func (p *Pending) finish(buf []byte, err error) {
+func (p *PendingCall) finish(buf []byte, err error) {
 	p.buf, p.err = buf, err
 	if err == nil {
 		_, p.results, p.err = ParseReply(buf[p.conn.cfg.Headroom:])

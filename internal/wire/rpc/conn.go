@@ -158,7 +158,7 @@ type Conn struct {
 	canRead   sync.Cond // broadcast when inflight or the queue shrinks, and on close
 	inflight  int
 	err       error // why the connection closed; nil while it is open
-	pending   map[uint32]*Pending
+	pending   map[uint32]*PendingCall
 	flushWait sync.WaitGroup // the flusher, if any
 }
 

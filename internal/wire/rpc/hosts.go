@@ -11,7 +11,7 @@ import (
 )
 
 // Limits on each address's share of the common resources, and on unauthorized peers (see
-// ServerConfig.Entitled). An unauthorized peer gets at most a reply of a few bytes, so it is
+// ServerConfig.Authorized). An unauthorized peer gets at most a reply of a few bytes, so it is
 // allowed only a few connections, small records and a short timeout.
 const (
 	// hostShare limits one address to 1/hostShare of the connections and of the bytes in flight.
@@ -28,8 +28,8 @@ const (
 	idleTime         = 30 * time.Second
 	idleScanInterval = 100 * time.Millisecond
 
-	maxRefused        = 64
-	complaintInterval = 10 * time.Second
+	maxRefusals  = 64
+	warnInterval = 10 * time.Second
 )
 
 // ErrUnauthorized means that an unauthorized peer exceeded the limits for such peers.
@@ -53,8 +53,8 @@ const (
 	LimitHostConns Limit = "connections per address"
 )
 
-// Refused describes an address whose connections were refused because a limit was reached.
-type Refused struct {
+// Refusal describes an address whose connections were refused because a limit was reached.
+type Refusal struct {
 	Limit   Limit
 	Address netip.Addr
 	Times   int
@@ -66,7 +66,7 @@ type Refused struct {
 // the most connections.
 func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
 	addr := c.remote.Addr()
-	unauthorized := s.cfg.Entitled != nil && !s.cfg.Entitled(addr)
+	unauthorized := s.cfg.Authorized != nil && !s.cfg.Authorized(addr)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	h := s.hosts[addr]
@@ -80,7 +80,7 @@ func (s *Server) register(c *Conn) (_ Limit, replaced *Conn, ok bool) {
 	case len(h.conns) >= max(s.cfg.MaxConns/hostShare, 1) && 2*len(s.conns) >= s.cfg.MaxConns:
 		return LimitHostConns, nil, false
 	case len(s.conns) >= s.cfg.MaxConns:
-		if replaced = s.idleLocked(); replaced == nil {
+		if replaced = s.findIdleLocked(); replaced == nil {
 			return LimitConns, nil, false
 		}
 		s.unregisterLocked(replaced)
@@ -125,10 +125,10 @@ func (s *Server) Connected(from netip.AddrPort) bool {
 	return false
 }
 
-// idleLocked picks a connection to replace. It takes the address with the most connections and
+// findIdleLocked picks a connection to replace. It takes the address with the most connections and
 // returns the connection that has been idle the longest, or nil if none has been idle for idleTime.
 // The peer reconnects when necessary. s.mu must be held.
-func (s *Server) idleLocked() *Conn {
+func (s *Server) findIdleLocked() *Conn {
 	now := time.Now()
 	if now.Sub(s.lastIdleScan) < idleScanInterval {
 		return nil
@@ -163,37 +163,37 @@ func (c *Conn) silence() (d time.Duration) {
 	return d
 }
 
-// refuseLocked records that an address reached a limit, and reports whether to log it. s.mu must be
-// held.
-func (s *Server) refuseLocked(l Limit, addr netip.Addr) (complain bool) {
+// recordRefusalLocked records that an address reached a limit, and reports whether to log it. s.mu
+// must be held.
+func (s *Server) recordRefusalLocked(l Limit, addr netip.Addr) (complain bool) {
 	now := time.Now()
-	at := slices.IndexFunc(s.refused, func(r Refused) bool { return r.Limit == l && r.Address == addr })
+	at := slices.IndexFunc(s.refusals, func(r Refusal) bool { return r.Limit == l && r.Address == addr })
 	if at < 0 {
-		if len(s.refused) == maxRefused {
-			s.refused = slices.Delete(s.refused, 0, 1)
+		if len(s.refusals) == maxRefusals {
+			s.refusals = slices.Delete(s.refusals, 0, 1)
 		}
-		s.refused = append(s.refused, Refused{Limit: l, Address: addr})
-		at = len(s.refused) - 1
+		s.refusals = append(s.refusals, Refusal{Limit: l, Address: addr})
+		at = len(s.refusals) - 1
 	}
-	s.refused[at].Times++
-	s.refused[at].Last = now
-	if complain = now.Sub(s.full) > complaintInterval; complain {
-		s.full = now
+	s.refusals[at].Times++
+	s.refusals[at].Last = now
+	if complain = now.Sub(s.lastFullWarning) > warnInterval; complain {
+		s.lastFullWarning = now
 	}
 	return complain
 }
 
-// Refused returns the addresses that were refused connections, with the most recent last.
-func (s *Server) Refused() []Refused {
+// Refusal returns the addresses that were refused connections, with the most recent last.
+func (s *Server) Refusals() []Refusal {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.SortedFunc(slices.Values(s.refused), func(a, b Refused) int { return a.Last.Compare(b.Last) })
+	return slices.SortedFunc(slices.Values(s.refusals), func(a, b Refusal) int { return a.Last.Compare(b.Last) })
 }
 
 // isUnauthorized reports whether the peer is still unauthorized. It may have been granted access
 // since it connected.
 func (c *Conn) isUnauthorized() bool {
-	return c.unauthorized && !c.shared.entitled(c.remote.Addr())
+	return c.unauthorized && !c.shared.authorized(c.remote.Addr())
 }
 
 // becomesAuthorized calls ServerConfig.Prepare and reports whether the peer is authorized

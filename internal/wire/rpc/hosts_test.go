@@ -101,7 +101,7 @@ func TestHostConns(t *testing.T) {
 	if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, nil); err != nil {
 		t.Errorf("another address: %v", err)
 	}
-	r := s.Refused()
+	r := s.Refusals()
 	if len(r) != 1 || r[0].Limit != LimitHostConns || r[0].Times != 40 || r[0].Address != netip.MustParseAddr("127.0.0.2") {
 		t.Errorf("refused %+v", r)
 	}
@@ -112,8 +112,8 @@ func TestUnauthorizedLimits(t *testing.T) {
 	var letIn atomic.Bool
 	unauthorized := netip.MustParseAddr("127.0.0.2")
 	s := startServer(t, ServerConfig{
-		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
-		Entitled: func(a netip.Addr) bool { return a != unauthorized || letIn.Load() },
+		Conn:       ConnConfig{Handler: HandlerFunc(echo)},
+		Authorized: func(a netip.Addr) bool { return a != unauthorized || letIn.Load() },
 	})
 	var conns []net.Conn
 	for range 10 {
@@ -140,9 +140,9 @@ func TestUnauthorizedLimits(t *testing.T) {
 func TestPeerBecomesAuthorized(t *testing.T) {
 	var letIn atomic.Bool
 	s := startServer(t, ServerConfig{
-		Conn:     ConnConfig{Handler: HandlerFunc(echo)},
-		Entitled: func(netip.Addr) bool { return letIn.Load() },
-		Prepare:  func(*Conn) { letIn.Store(true) },
+		Conn:       ConnConfig{Handler: HandlerFunc(echo)},
+		Authorized: func(netip.Addr) bool { return letIn.Load() },
+		Prepare:    func(*Conn) { letIn.Store(true) },
 	})
 	c := dialFrom(t, "127.0.0.2", s.addr)
 	if refused(t, c, maxUnauthorizedRecord) {

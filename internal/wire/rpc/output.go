@@ -32,11 +32,11 @@ const (
 
 // outRecord is a queued record. Its content is head followed by tail.
 type outRecord struct {
-	head    []byte
-	tail    net.Buffers
-	release func([]byte) // called with head once the record is written or dropped; may be nil
-	call    bool         // an outgoing call; otherwise a reply
-	waits   bool         // see Queue
+	head     []byte
+	tail     net.Buffers
+	release  func([]byte) // called with head once the record is written or dropped; may be nil
+	call     bool         // an outgoing call; otherwise a reply
+	deferred bool         // see Queue
 }
 
 // size returns the record's length on the wire, including the record mark.
@@ -62,12 +62,12 @@ func (r *outRecord) drop() {
 type output struct {
 	conn *Conn
 
-	mu      sync.Mutex // guards the fields below
-	queue   []outRecord
-	queued  int // bytes in queue and batch
-	replies int // the part of queued that is replies
-	driven  bool
-	err     error // set once by abort
+	mu          sync.Mutex // guards the fields below
+	queue       []outRecord
+	queuedBytes int // bytes in queue and batch
+	replies     int // the part of queued that is replies
+	hasDriver   bool
+	err         error // set once by abort
 
 	// Owned by the driver.
 	batch        []outRecord
@@ -76,7 +76,7 @@ type output struct {
 	marks        []byte      // the record marks of batch
 	vecs         net.Buffers // the part of batch that is still unwritten
 	store        net.Buffers // the backing array of vecs
-	gathered     []byte      // small vectors merged into one piece, for connections without writev
+	gatherBuf    []byte      // small vectors merged into one piece, for connections without writev
 	// writeOnce is called by RawConn.Write. It is created once, to avoid an allocation per reply.
 	writeOnce func(fd uintptr) bool
 	wrote     int
@@ -98,14 +98,14 @@ func (c *Conn) Send(record []byte) error { return c.out.send(outRecord{head: rec
 
 // Queue is like Send, but delays the record until the next Send or Flush, so that they share one
 // system call.
-func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: record, waits: true}) }
+func (c *Conn) Queue(record []byte) error { return c.out.send(outRecord{head: record, deferred: true}) }
 
 // Flush writes the records added by Queue. Like Send, it never waits for the peer.
 func (c *Conn) Flush() {
 	o := &c.out
 	o.mu.Lock()
-	drive := !o.driven
-	o.driven = true
+	drive := !o.hasDriver
+	o.hasDriver = true
 	o.mu.Unlock()
 	if drive {
 		o.drive()
@@ -138,12 +138,12 @@ func (o *output) send(r outRecord) error {
 	greedy, full := o.conn.addOutput(n), o.conn.shared.addOutput(n)
 	tooSlow := greedy || full && o.replies > o.conn.cfg.MaxQueued
 	o.queue = append(o.queue, r)
-	o.queued += n
+	o.queuedBytes += n
 	if !r.call {
 		o.replies += n
 	}
-	drive := !o.driven && !r.waits
-	o.driven = o.driven || drive
+	drive := !o.hasDriver && !r.deferred
+	o.hasDriver = o.hasDriver || drive
 	o.mu.Unlock()
 	if tooSlow {
 		o.conn.Fail(ErrSlowReader)
@@ -191,12 +191,12 @@ func (o *output) next() bool {
 	}
 	o.mu.Lock()
 	before := o.replies
-	o.queued -= o.batchSize
+	o.queuedBytes -= o.batchSize
 	o.replies -= o.batchReplies
 	o.conn.subOutput(o.batchSize)
 	o.takeLocked()
 	more := len(o.batch) > 0
-	o.driven = more // if false, we no longer own batch once mu is released
+	o.hasDriver = more // if false, we no longer own batch once mu is released
 	relieved := before > o.conn.cfg.MaxQueued && o.replies <= o.conn.cfg.MaxQueued
 	o.mu.Unlock()
 	if relieved {
@@ -344,17 +344,17 @@ func (o *output) write() error {
 
 // gather copies the first vectors into one piece of at most gatherBytes.
 func (o *output) gather() []byte {
-	if o.gathered == nil {
-		o.gathered = make([]byte, 0, gatherBytes)
+	if o.gatherBuf == nil {
+		o.gatherBuf = make([]byte, 0, gatherBytes)
 	}
-	o.gathered = o.gathered[:0]
+	o.gatherBuf = o.gatherBuf[:0]
 	for _, v := range o.vecs {
-		if len(o.gathered)+len(v) > gatherBytes {
+		if len(o.gatherBuf)+len(v) > gatherBytes {
 			break
 		}
-		o.gathered = append(o.gathered, v...)
+		o.gatherBuf = append(o.gatherBuf, v...)
 	}
-	return o.gathered
+	return o.gatherBuf
 }
 
 // fail closes the connection after a write error. The following call to next drops the rest of the
@@ -380,7 +380,7 @@ func (o *output) abort(err error) {
 			o.replies -= size
 		}
 	}
-	o.queued -= n
+	o.queuedBytes -= n
 	o.mu.Unlock()
 	o.conn.subOutput(n)
 	for i := range dropped {

@@ -21,9 +21,9 @@ const firstBufferBytes = 512
 
 // recordReader extracts records from a stream (RFC 5531 section 11).
 type recordReader struct {
-	br    *bufio.Reader
-	conn  *Conn
-	begun bool // data has arrived
+	br      *bufio.Reader
+	conn    *Conn
+	started bool // data has arrived
 }
 
 const lastFragment = 1 << 31
@@ -50,8 +50,8 @@ func (r *recordReader) next() ([]byte, error) {
 		if err != nil {
 			return fail(err)
 		}
-		if !r.begun {
-			r.begun = true
+		if !r.started {
+			r.started = true
 			r.conn.passTurnstile()
 		}
 		if taken+size > r.conn.cfg.MaxRecord {

@@ -26,9 +26,9 @@ type ServerConfig struct {
 	// are accepted, unless they can replace an idle connection. Once half of the limit is in use,
 	// no address gets more than a quarter.
 	MaxConns int
-	// Entitled, if set, reports whether an address has any access here. Other addresses are
+	// Authorized, if set, reports whether an address has any access here. Other addresses are
 	// unauthorized and are limited to few connections and small records.
-	Entitled func(addr netip.Addr) bool
+	Authorized func(addr netip.Addr) bool
 	// Prepare, if set, is called by a connection's reader before an unauthorized peer is refused
 	// for sending a large record. It may block until Entitled can give a more accurate answer.
 	Prepare func(c *Conn)
@@ -56,14 +56,14 @@ type Server struct {
 	conns             map[*Conn]struct{}
 	hosts             map[netip.Addr]*host
 	unauthorizedConns int       // number of connections from unauthorized peers
-	full              time.Time // when we last warned about too many connections
+	lastFullWarning   time.Time // when we last warned about too many connections
 	lastIdleScan      time.Time // time of the last search for an idle connection
-	refused           []Refused
+	refusals          []Refusal
 }
 
-// undecidedConns is the number of connections accepted beyond MaxConns, so that register can choose
+// extraConns is the number of connections accepted beyond MaxConns, so that register can choose
 // between refusing a connection and replacing an idle connection.
-const undecidedConns = 1024
+const extraConns = 1024
 
 // NewGate returns an inbound.Gate for a port that serves RPC clients. It throttles new connections
 // with connTurnstile.
@@ -84,10 +84,10 @@ func NewServer(cfg ServerConfig) *Server {
 	}
 	cfg.Conn.setDefaults()
 	s := &Server{cfg: cfg, conns: make(map[*Conn]struct{}), hosts: make(map[netip.Addr]*host)}
-	s.gate = NewGate("RPC clients", cfg.MaxConns+undecidedConns, cfg.Log)
+	s.gate = NewGate("RPC clients", cfg.MaxConns+extraConns, cfg.Log)
 	// The budget must be large enough for one record, or a connection could wait forever.
 	s.shared.budget = newBudget(max(cfg.MaxInflightBytes, cfg.Conn.MaxRecord), cfg.Conn.MaxRecord)
-	s.shared.entitled, s.shared.prepare = cfg.Entitled, cfg.Prepare
+	s.shared.authorized, s.shared.prepare = cfg.Authorized, cfg.Prepare
 	s.shared.maxOutput = int64(cfg.MaxOutputBytes)
 	return s
 }
@@ -116,7 +116,7 @@ func (s *Server) admit(nc net.Conn) *Conn {
 	}
 	if limit != "" {
 		s.mu.Lock()
-		complain := s.refuseLocked(limit, c.remote.Addr())
+		complain := s.recordRefusalLocked(limit, c.remote.Addr())
 		s.mu.Unlock()
 		if complain {
 			s.cfg.Log.Warn("too many connections from NFS clients: refusing new connections (see `limits.connections` in the node's configuration file)", "limit", s.cfg.MaxConns, "what", string(limit), "peer", c.peer())

@@ -15,7 +15,7 @@ import (
 )
 
 const (
-	stranger = "an unlisted client"
+	outsider = "an unlisted client"
 	neighbor = "a client of another export"
 	user     = "a user of the client's machine"
 	// concurrency is the number of calls that an adversary has in flight.
@@ -23,12 +23,12 @@ const (
 )
 
 var attacks = []attack{
-	{stranger, "announces 300 records of 1 MiB, and sends nothing", holding(theStranger, 300, true, 0)},
-	{stranger, "keeps 4100 connections", holding(theStranger, 4100, false, 0)},
-	{stranger, "makes client records without a pause", records(theStranger, 0)},
-	{stranger, "does so with 1 MiB of zeros in each", records(theStranger, 1<<20)},
-	{stranger, "impersonates a client that holds locks", impersonate},
-	{stranger, "asks for mounts without a pause", mounts},
+	{outsider, "announces 300 records of 1 MiB, and sends nothing", holding(theOutsider, 300, true, 0)},
+	{outsider, "keeps 4100 connections", holding(theOutsider, 4100, false, 0)},
+	{outsider, "makes client records without a pause", records(theOutsider, 0)},
+	{outsider, "does so with 1 MiB of zeros in each", records(theOutsider, 1<<20)},
+	{outsider, "impersonates a client that holds locks", impersonate},
+	{outsider, "asks for mounts without a pause", mounts},
 	{user, "claims to be root", highPort},
 	{neighbor, "makes up file handles, and uses real ones of others", handles},
 	{neighbor, "ends sessions of others", sessions},
@@ -39,7 +39,7 @@ var attacks = []attack{
 	{neighbor, "keeps 128 reads of 1 MiB under way", greedy(true)},
 }
 
-func theStranger(f *field) netip.Addr { return f.stranger }
+func theOutsider(f *field) netip.Addr { return f.outsider }
 func theNeighbor(f *field) netip.Addr { return f.neighbor }
 
 func holding(from func(*field) netip.Addr, count int, announced bool, sent int) func(context.Context, *field) error {
@@ -77,7 +77,7 @@ func records(from func(*field) netip.Addr, more int) func(context.Context, *fiel
 		return repeat(ctx, from(f), f.server, func(a *adversary, n int) error {
 			st, client, seq := a.exchangeID(fmt.Sprintf("adversary %d", n), more)
 			switch {
-			case st == 0 && from(f) == f.stranger:
+			case st == 0 && from(f) == f.outsider:
 				return errors.New("an unlisted client obtained a client record")
 			case st == 0:
 				a.createSession(client, seq)
@@ -90,7 +90,7 @@ func records(from func(*field) netip.Addr, more int) func(context.Context, *fiel
 // impersonate uses another client's owner name, which destroys that client's state on a server that
 // allows it.
 func impersonate(ctx context.Context, f *field) error {
-	return repeat(ctx, f.stranger, f.server, func(a *adversary, _ int) error {
+	return repeat(ctx, f.outsider, f.server, func(a *adversary, _ int) error {
 		if st, client, seq := a.exchangeID(bystanderName, 0); st == 0 {
 			a.createSession(client, seq)
 			return errors.New("an unlisted client took over the client's record")
@@ -100,7 +100,7 @@ func impersonate(ctx context.Context, f *field) error {
 }
 
 func mounts(ctx context.Context, f *field) error {
-	return repeat(ctx, f.stranger, f.server, func(a *adversary, _ int) error {
+	return repeat(ctx, f.outsider, f.server, func(a *adversary, _ int) error {
 		if st, _ := a.mount3(secretExport); st == 0 {
 			return errors.New("an unlisted client mounted the export")
 		}

@@ -19,14 +19,14 @@ import (
 // field is the environment in which the attacks run.
 type field struct {
 	server                        string // host:port
-	bystander, neighbor, stranger netip.Addr
+	bystander, neighbor, outsider netip.Addr
 	// root and file are the bystander's file handles.
 	root, file []byte
 }
 
 // attack is an action that must neither succeed nor affect other clients.
 type attack struct {
-	who, what string
+	attacker, what string
 	// run continues until the context is done, and returns an error if the attack succeeded.
 	run func(context.Context, *field) error
 }
@@ -62,7 +62,7 @@ func newField(server, from, handles string) (*field, error) {
 		if err != nil {
 			return nil, err
 		}
-		*[]*netip.Addr{&f.bystander, &f.neighbor, &f.stranger}[i] = addr
+		*[]*netip.Addr{&f.bystander, &f.neighbor, &f.outsider}[i] = addr
 	}
 	root, file, _ := strings.Cut(handles, ",")
 	var err error

@@ -28,7 +28,9 @@ const (
 )
 
 // tooMuch reports whether an unauthorized client exceeded maxSlowdown.
-func (r *row) tooMuch() bool { return r.who == stranger && r.felt.p99() > maxSlowdown*r.usual.p99() }
+func (r *row) tooMuch() bool {
+	return r.attacker == outsider && r.felt.p99() > maxSlowdown*r.usual.p99()
+}
 
 // measure runs the matching attacks in turn, with a quiet period before each.
 func (f *field) measure(ctx context.Context, each time.Duration, match string) error {
@@ -50,14 +52,14 @@ func (f *field) measure(ctx context.Context, each time.Duration, match string) e
 				return err
 			}
 			if err := f.runUnderAttack(ctx, i, each, b, &r); err != nil {
-				return fmt.Errorf("%s %s: %w", a.who, a.what, err)
+				return fmt.Errorf("%s %s: %w", a.attacker, a.what, err)
 			}
 		}
 		switch {
 		case r.gained != "":
-			worked = append(worked, fmt.Errorf("%s %s: it works: %s", a.who, a.what, r.gained))
+			worked = append(worked, fmt.Errorf("%s %s: it works: %s", a.attacker, a.what, r.gained))
 		case r.tooMuch():
-			worked = append(worked, fmt.Errorf("%s %s: an honest client feels it, %d times in a row", a.who, a.what, tries))
+			worked = append(worked, fmt.Errorf("%s %s: an honest client feels it, %d times in a row", a.attacker, a.what, tries))
 		}
 		rows = append(rows, r)
 	}
@@ -69,7 +71,7 @@ func (f *field) measure(ctx context.Context, each time.Duration, match string) e
 // low-priority process, because a real adversary would not share the servers' machine.
 func (f *field) runUnderAttack(ctx context.Context, i int, each time.Duration, b *bystander, r *row) error {
 	cmd := exec.CommandContext(ctx, "nice", "-n", "10", os.Args[0], "-do", fmt.Sprint(i), "-each", (each + time.Second).String(), "-server", f.server,
-		"-from", fmt.Sprintf("%s,%s,%s", f.bystander, f.neighbor, f.stranger), "-handles", fmt.Sprintf("%x,%x", f.root, f.file))
+		"-from", fmt.Sprintf("%s,%s,%s", f.bystander, f.neighbor, f.outsider), "-handles", fmt.Sprintf("%x,%x", f.root, f.file))
 	var said strings.Builder
 	cmd.Stderr = &said
 	if err := cmd.Start(); err != nil {
@@ -99,7 +101,7 @@ func printTable(rows []row) {
 		if r.gained != "" {
 			outcome = "WORKS: " + r.gained
 		}
-		fmt.Printf("| %s | %s | %s | %s | %s | %s | %s |\n", r.who, r.what, outcome, ms(r.usual.p99()), ms(r.felt.p99()), ms(r.felt.longest()), ms(r.mount))
+		fmt.Printf("| %s | %s | %s | %s | %s | %s | %s |\n", r.attacker, r.what, outcome, ms(r.usual.p99()), ms(r.felt.p99()), ms(r.felt.longest()), ms(r.mount))
 	}
 }
 

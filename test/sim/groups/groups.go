@@ -513,7 +513,7 @@ func (f *World) step(m *machine) {
 	}
 	if m.ask <= f.now {
 		m.ask = f.now + time.Second
-		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Probed: f.probe(m), Up: 10*time.Minute + f.now - m.up}
+		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Probes: f.probe(m), Up: 10*time.Minute + f.now - m.up}
 		for i := range r.Groups {
 			r.Groups[i].Hangs = m.hung[r.Groups[i].Name]
 		}
@@ -525,10 +525,10 @@ func (f *World) step(m *machine) {
 }
 
 // probe reports which groups are running on a machine that does not hold them.
-func (f *World) probe(m *machine) []failover.Probed {
-	var all []failover.Probed
+func (f *World) probe(m *machine) []failover.ProbeReport {
+	var all []failover.ProbeReport
 	for _, o := range m.others {
-		l := failover.Probed{Name: o.Spec.Name, List: o.List}
+		l := failover.ProbeReport{Name: o.Spec.Name, List: o.List}
 		if m.runs[l.Name] && f.mutation != NoLook {
 			l.Runs = l.Name
 		}

@@ -27,7 +27,7 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 			s.Ask(at, "%q is not a path; if this line continues the previous one, end the previous line with a backslash", dir)
 			continue
 		}
-		e := migrate.Export{Position: at, Path: path.Clean(dir), Open: true}
+		e := migrate.Export{Position: at, Path: path.Clean(dir), AdmitsOuterClients: true}
 		readClients(&e, words[1:])
 		s.Exports = append(s.Exports, e)
 	}
@@ -52,21 +52,21 @@ func readClients(e *migrate.Export, words []word) {
 				c.Hold("the options contain spaces, so exportfs rejects this line")
 			}
 		}
-		who, list, listed := strings.Cut(text, "(")
+		match, list, listed := strings.Cut(text, "(")
 		list, rest, closed := strings.Cut(list, ")")
 		if listed && (!closed || rest != "") {
 			c.Hold("%q is not of the form CLIENT(OPTIONS), so exportfs rejects this line", text)
 		}
-		if who == "" {
-			who = "*"
+		if match == "" {
+			match = "*"
 			if bare != "" {
 				c.Hold("the space before %q allows all clients and gives %s the default options; did you mean %s(%s)?", "(", bare, bare, list)
 			}
 		}
-		c.SetMatch(who)
+		c.SetMatch(match)
 		readOptions(e, &c, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ",")...))
 		e.Clients = append(e.Clients, c)
-		if bare = who; listed {
+		if bare = match; listed {
 			bare = ""
 		}
 	}

@@ -16,7 +16,7 @@ func readOptions(e *migrate.Export, c *migrate.Client, words []string) {
 	var known []string
 	for _, w := range readFlavors(e, c, words) {
 		why, idle := export.IsIgnored(w)
-		_, err := export.ParseOptions([]string{unsigned(w)})
+		_, err := export.ParseOptions([]string{toUnsignedID(w)})
 		switch {
 		case w == "":
 		case idle:
@@ -28,15 +28,15 @@ func readOptions(e *migrate.Export, c *migrate.Client, words []string) {
 		case err != nil:
 			c.Hold("%v", err)
 		default:
-			known = append(known, unsigned(w))
+			known = append(known, toUnsignedID(w))
 		}
 	}
 	c.Options, _ = export.ParseOptions(known) // each option was validated above
 }
 
-// unsigned converts a negative user or group ID to the unsigned form that Holdfast expects:
+// toUnsignedID converts a negative user or group ID to the unsigned form that Holdfast expects:
 // anonuid=-2 is the second-highest ID.
-func unsigned(option string) string {
+func toUnsignedID(option string) string {
 	name, id, _ := strings.Cut(option, "=")
 	n, err := strconv.ParseInt(id, 10, 32)
 	if err != nil || n >= 0 {

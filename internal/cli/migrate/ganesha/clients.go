@@ -12,12 +12,12 @@ import (
 
 // clients adds the entries of a CLIENT block.
 func (r *reader) clients(e *migrate.Export, b, client *block) {
-	for _, who := range list(client.get("clients")) {
-		if who == "0.0.0.0" {
-			who = "*"
+	for _, match := range list(client.get("clients")) {
+		if match == "0.0.0.0" {
+			match = "*"
 		}
 		c := migrate.Client{Position: client.place}
-		c.SetMatch(who)
+		c.SetMatch(match)
 		r.add(e, c, client, b, r.defaults)
 	}
 }
@@ -105,7 +105,7 @@ func readID(c *migrate.Client, id *uint32, s *setting) {
 	}
 	n, err := strconv.ParseInt(strings.Join(s.values, ""), 0, 64)
 	if err != nil || n < -1<<31 || n >= 1<<32 {
-		c.Hold("%s = %s was not recognized", s.spelled, strings.Join(s.values, ", "))
+		c.Hold("%s = %s was not recognized", s.originalName, strings.Join(s.values, ", "))
 		return
 	}
 	*id = uint32(n)

@@ -125,9 +125,9 @@ func (r *reader) checkSettings(e *migrate.Export, b *block) {
 	for _, s := range b.settings {
 		switch why := ignoredSettings[s.name]; {
 		case why != "":
-			e.Omit(s.spelled, why)
+			e.Omit(s.originalName, why)
 		case !slices.Contains(knownSettings, s.name):
-			e.Remarks = append(e.Remarks, migrate.Remark{Position: s.place, Text: s.spelled + " was not recognized", NeedsDecision: true})
+			e.Remarks = append(e.Remarks, migrate.Remark{Position: s.place, Text: s.originalName + " was not recognized", NeedsDecision: true})
 		}
 	}
 }

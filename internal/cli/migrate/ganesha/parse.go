@@ -18,9 +18,9 @@ type block struct {
 
 // setting is a statement of the form NAME = VALUE, VALUE;
 type setting struct {
-	name, spelled string
-	values        []string
-	place         migrate.Position
+	name, originalName string
+	values             []string
+	place              migrate.Position
 }
 
 // get returns the last setting with the given name, or nil.

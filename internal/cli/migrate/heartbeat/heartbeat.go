@@ -22,7 +22,7 @@ func (Source) Recognizes(name string) bool {
 
 // Read implements migrate.Source.
 func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
-	s := &migrate.Setup{Outage: "Stopping Heartbeat stops all of its resources. Run `systemctl disable --now heartbeat` on all machines, starting with those that run no resources."}
+	s := &migrate.Setup{StopInstructions: "Stopping Heartbeat stops all of its resources. Run `systemctl disable --now heartbeat` on all machines, starting with those that run no resources."}
 	at := migrate.Position{File: name, Line: 1}
 	if filepath.Base(name) == "ha.cf" {
 		s.Ask(at, "this file is read together with the haresources file in the same directory; import that file instead")

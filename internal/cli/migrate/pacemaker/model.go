@@ -84,8 +84,8 @@ type constraint struct {
 	unsupported bool
 }
 
-// infinite returns 1 if score is INFINITY, -1 if it is -INFINITY, and 0 otherwise.
-func infinite(score string) int {
+// infinitySign returns 1 if score is INFINITY, -1 if it is -INFINITY, and 0 otherwise.
+func infinitySign(score string) int {
 	switch strings.ToLower(strings.TrimPrefix(score, "+")) {
 	case "inf", "infinity", "mandatory", "1000000":
 		return 1

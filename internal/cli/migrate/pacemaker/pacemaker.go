@@ -206,7 +206,7 @@ func (t *translation) groups() {
 			}
 		}
 	}
-	for _, members := range sorted(units, before) {
+	for _, members := range startOrder(units, before) {
 		t.group(units, members, at)
 	}
 }
@@ -233,7 +233,7 @@ func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 			c.names = slices.DeleteFunc(c.names, func(name string) bool { return len(at[name]) == 0 })
 		}
 		switch {
-		case c.unsupported && infinite(c.score) > 0 && len(c.names) > 0:
+		case c.unsupported && infinitySign(c.score) > 0 && len(c.names) > 0:
 			// Join all of these resources. In separate groups, a file system could be mounted on a
 			// node that does not have its disk.
 			for _, name := range c.names[1:] {
@@ -243,13 +243,13 @@ func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 			}
 		case c.unsupported:
 			t.s.Ask(c.at, "colocation %s: only constraints between two resources are imported; put colocated resources in one group", c.id)
-		case infinite(c.score) > 0:
+		case infinitySign(c.score) > 0:
 			for _, a := range at[c.names[0]] {
 				for _, b := range at[c.names[1]] {
 					join(a, b)
 				}
 			}
-		case infinite(c.score) < 0:
+		case infinitySign(c.score) < 0:
 			t.s.Ask(c.at, "colocation %s: anti-colocation is not supported; make the groups prefer different nodes", c.id)
 		default:
 			t.s.Ask(c.at, "colocation %s: advisory colocation is not supported; merge the groups, or make them prefer the same node", c.id)
@@ -257,9 +257,9 @@ func (t *translation) colocate(at map[string][]int, join func(a, b int)) {
 	}
 }
 
-// sorted returns the units of each group in start order. Units without an ordering constraint keep
-// their source order.
-func sorted(units []unit, before map[[2]int]bool) [][]int {
+// startOrder returns the units of each group in start order. Units without an ordering constraint
+// keep their source order.
+func startOrder(units []unit, before map[[2]int]bool) [][]int {
 	var groups [][]int
 	done := map[int]bool{}
 	for i := range units {

@@ -13,9 +13,9 @@ import (
 // pcsOutput matches the output of `pcs config`, and the parts of it that other pcs commands print.
 var pcsOutput = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
 
-// listing parses the output of `pcs config`. That output is meant for humans and its wording
+// pcsParser parses the output of `pcs config`. That output is meant for humans and its wording
 // changes between releases, so every unrecognized line produces a remark that asks for a decision.
-type listing struct {
+type pcsParser struct {
 	*cib
 	s *migrate.Setup
 }
@@ -27,7 +27,7 @@ func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
 		// mounted on a node that does not have its disk.
 		return nil, errors.New("this is only part of the configuration; import the complete output of `pcs config`")
 	}
-	l := listing{&cib{at: migrate.Position{File: name, Line: 1}}, s}
+	l := pcsParser{&cib{at: migrate.Position{File: name, Line: 1}}, s}
 	for _, section := range sections {
 		for _, it := range section.children {
 			if !strings.HasPrefix(it.text, "No ") { // such as "No tags defined"
@@ -38,11 +38,11 @@ func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
 	return l.cib, nil
 }
 
-func (l listing) unknown(it *item) {
+func (l pcsParser) unknown(it *item) {
 	l.s.Ask(it.at, "%s: no known equivalent in Holdfast", it.text)
 }
 
-func (l listing) entry(section string, it *item) {
+func (l pcsParser) entry(section string, it *item) {
 	switch section {
 	case "Corosync Nodes", "Pacemaker Nodes":
 		for _, name := range strings.Fields(it.text) {
@@ -76,7 +76,7 @@ func (l listing) entry(section string, it *item) {
 }
 
 // settings parses "NAME: VALUE" or NAME=VALUE pairs.
-func (l listing) settings(it *item) pairs {
+func (l pcsParser) settings(it *item) pairs {
 	if !strings.ContainsAny(it.label, "= ") && it.label != "Attributes" {
 		return pairs{{Name: it.label, Value: it.rest}}
 	}
@@ -88,7 +88,7 @@ func (l listing) settings(it *item) pairs {
 }
 
 // resource reads a primitive, a group or a clone, and returns its id.
-func (l listing) resource(it *item) string {
+func (l pcsParser) resource(it *item) string {
 	id, agent, _ := strings.Cut(it.rest, " ")
 	if !slices.Contains([]string{"Resource", "Group", "Clone", "Master"}, it.label) {
 		l.unknown(it)
@@ -132,7 +132,7 @@ var (
 	pcsLocation   = regexp.MustCompile(`^(?:\w+ )?resource '([^']+)'(?: (prefers|avoids) node '([^']+)' with score -?(\S+))?`)
 )
 
-func (l listing) location(it *item) {
+func (l pcsParser) location(it *item) {
 	if m := pcsLocation.FindStringSubmatch(it.text); m != nil {
 		score := m[4]
 		if m[2] == "avoids" {
@@ -160,7 +160,7 @@ func (l listing) location(it *item) {
 
 // constraints parses either a constraint between two resources, using the given pattern, or
 // constraints between resource sets.
-func (l listing) constraints(it *item, two *regexp.Regexp) []constraint {
+func (l pcsParser) constraints(it *item, two *regexp.Regexp) []constraint {
 	k := constraint{at: it.at, id: cmp.Or(it.note("id"), it.rest), score: it.note("score"), unsupported: true}
 	switch m := two.FindStringSubmatch(it.text); {
 	case m != nil:

@@ -14,7 +14,7 @@ import (
 const infinity = 1000000
 
 func parseScore(text string) (score int, ok bool) {
-	if sign := infinite(text); sign != 0 {
+	if sign := infinitySign(text); sign != 0 {
 		return sign * infinity, true
 	}
 	score, err := strconv.Atoi(text)

@@ -28,7 +28,7 @@ const outage = "On all machines, run `systemctl disable --now drbd-reactor`, the
 
 // Read implements migrate.Source.
 func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
-	s := &migrate.Setup{Outage: outage}
+	s := &migrate.Setup{StopInstructions: outage}
 	top := migrate.Position{File: name, Line: 1}
 	all, err := parse(name, text)
 	if err != nil {

@@ -20,7 +20,7 @@ func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Statu
 	if len(a.Owner) == 0 || len(a.Owner) > t.limits.OwnerBytes {
 		return ExchangeResult{}, ErrInval
 	}
-	var dropped locks.Dropped
+	var dropped locks.DropResult
 	recs := t.owners[string(a.Owner)]
 	conf := recs.confirmed
 	if a.Update {
@@ -34,7 +34,7 @@ func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Statu
 			}
 			dropped = t.drop(kv, conf) // 3. collision with a stateless or courtesy client: treated as case 1
 		case conf.verifier == a.Verifier:
-			return conf.exchanged(), OK // 2. not an update: a retry, or trunking
+			return conf.exchangeResult(), OK // 2. not an update: a retry, or trunking
 		}
 		// 5. the client restarted: the confirmed record stays until the new one is confirmed.
 	}
@@ -44,7 +44,7 @@ func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Statu
 	if st := t.evictForNewClient(kv, a); st != OK {
 		return ExchangeResult{Dropped: dropped}, st
 	}
-	res := t.newClient(kv, a).exchanged() // 1. new owner
+	res := t.newClient(kv, a).exchangeResult() // 1. new owner
 	res.Dropped = dropped
 	return res, OK
 }
@@ -63,10 +63,10 @@ func (t *Tables) updateClient(kv locks.KV, conf *client, a *ExchangeArgs) (Excha
 	conf.impl = truncate(a.Impl, maxImplBytes) // 6
 	t.locks.SetAddr(kv, conf.Client, truncate(a.Addr, maxAddrBytes))
 	t.putClient(kv, conf)
-	return conf.exchanged(), OK
+	return conf.exchangeResult(), OK
 }
 
-func (c *client) exchanged() ExchangeResult {
+func (c *client) exchangeResult() ExchangeResult {
 	return ExchangeResult{Client: c.ID(), Sequence: c.createSeq + 1, Confirmed: c.confirmed}
 }
 
@@ -164,7 +164,7 @@ func (t *Tables) addClient(c *client) {
 }
 
 // drop removes a client record with its sessions, opens and locks.
-func (t *Tables) drop(kv locks.KV, c *client) locks.Dropped {
+func (t *Tables) drop(kv locks.KV, c *client) locks.DropResult {
 	d, _ := t.locks.ExpireClient(kv, c.ID())
 	return d
 }

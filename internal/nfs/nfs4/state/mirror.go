@@ -123,7 +123,7 @@ func (t *Tables) loadClient(key []byte, d *xdr.Decoder) error {
 	return nil
 }
 
-func channel(d *xdr.Decoder) (a ChannelAttrs) {
+func decodeChannel(d *xdr.Decoder) (a ChannelAttrs) {
 	for _, v := range [...]*uint32{&a.HeaderPad, &a.MaxRequest, &a.MaxResponse, &a.MaxCached, &a.MaxOps, &a.MaxRequests} {
 		*v = d.Uint32()
 	}
@@ -134,8 +134,8 @@ func (t *Tables) loadSession(key []byte, d *xdr.Decoder) error {
 	s := &session{id: SessionID(key[1:])}
 	s.client = t.clients[s.id.Client()]
 	s.flags = d.Uint32()
-	s.fore = channel(d)
-	s.back = channel(d)
+	s.fore = decodeChannel(d)
+	s.back = decodeChannel(d)
 	s.cbProgram = d.Uint32()
 	s.cbSec = slices.Clone(d.Opaque(locks.MaxStoredBytes))
 	s.cbSeq = d.Uint32()

@@ -82,11 +82,11 @@ func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSession
 		return CreateSessionResult{}, ErrNoSpace
 	}
 
-	var dropped locks.Dropped
-	var replaced Replaced
+	var dropped locks.DropResult
+	var replaced Replacement
 	if !c.confirmed {
 		if old := t.owners[c.Owner()].confirmed; old != nil {
-			replaced = Replaced{Owner: c.Owner(), Old: Machine{old.verifier, old.Addr()}, New: Machine{c.verifier, c.Addr()}}
+			replaced = Replacement{Owner: c.Owner(), Old: Machine{old.verifier, old.Addr()}, New: Machine{c.verifier, c.Addr()}}
 			dropped = t.drop(kv, old)
 		}
 		t.confirm(kv, c)
@@ -96,7 +96,7 @@ func (t *Tables) CreateSession(kv locks.KV, a *CreateSessionArgs) (CreateSession
 	binary.BigEndian.PutUint64(s.id[8:], t.nextID(kv))
 	t.addSession(s)
 	t.putSession(kv, s)
-	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replaced: replaced}, OK
+	return CreateSessionResult{Session: s.id, Flags: flags, Fore: fore, Back: back, Dropped: dropped, Replacement: replaced}, OK
 }
 
 // negotiateFore reduces the fore channel's attributes to the server's limits (RFC 8881 section

@@ -38,9 +38,9 @@ func (s slot) reply() []byte {
 // consecutive reads on one slot.
 const lateWindow = 1 << 20
 
-// late reports whether seq is slightly below the recorded sequence number, in which case its
-// request must be a duplicate that newer requests have overtaken.
-func late(recorded, seq uint32) bool {
+// isLateDuplicate reports whether seq is slightly below the recorded sequence number, in which case
+// its request must be a duplicate that newer requests have overtaken.
+func isLateDuplicate(recorded, seq uint32) bool {
 	d := recorded - seq
 	return d > 0 && d <= lateWindow
 }
@@ -96,7 +96,7 @@ func (t *Tables) BeginMutating(id SessionID, slot, seq, fingerprint uint32) (v V
 	case !sl.used():
 		return New, nil, OK
 	case seq != sl.seq():
-		if late(sl.seq(), seq) {
+		if isLateDuplicate(sl.seq(), seq) {
 			return New, nil, ErrSeqMisordered
 		}
 		return New, nil, OK
@@ -129,7 +129,7 @@ func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags
 	c := s.client
 	sl := s.slots[slot]
 	t.countReply(c, -len(sl.reply()))
-	if len(reply) > int(t.limits.MaxCached) || !t.keepsReply(c, len(reply)) {
+	if len(reply) > int(t.limits.MaxCached) || !t.hasSpaceForReply(c, len(reply)) {
 		flags, reply = slotUncached, nil
 	}
 	need := slotHeaderBytes + len(reply)
@@ -147,8 +147,8 @@ func (t *Tables) record(kv locks.KV, id SessionID, slot, seq, fingerprint, flags
 	kv.Put(t.slotKey(id, slot), sl)
 }
 
-// keepsReply reports whether there is space to record a reply of n bytes.
-func (t *Tables) keepsReply(c *client, n int) bool {
+// hasSpaceForReply reports whether there is space to record a reply of n bytes.
+func (t *Tables) hasSpaceForReply(c *client, n int) bool {
 	return n <= smallReplyBytes || c.replyBytes+n <= t.limits.ReplyPerClient && t.replyBytes+n <= t.limits.ReplyBytes
 }
 

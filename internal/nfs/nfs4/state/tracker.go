@@ -44,8 +44,8 @@ type SessionTracker[C comparable] struct {
 	courtesyTimeout int64
 	next            uint64 // sessions whose counter is at least next were created under this leader
 
-	// courtesy is the number of tracked courtesy clients.
-	courtesy atomic.Int32
+	// courtesyCount is the number of tracked courtesy clients.
+	courtesyCount atomic.Int32
 
 	mu        sync.Mutex
 	sessions  map[SessionID]*trackedSession[C]
@@ -61,12 +61,12 @@ type trackedSession[C comparable] struct {
 }
 
 type trackedClient struct {
-	renewed  int64 // time of the last renewal or, for a courtesy client, when it became a courtesy client
-	phase    leasePhase
-	sessions []SessionID
-	// promised is the time until which a courtesy client may rely on a lease, because one of its
-	// requests is going through the log.
-	promised int64
+	renewedAt int64 // time of the last renewal or, for a courtesy client, when it became a courtesy client
+	phase     leasePhase
+	sessions  []SessionID
+	// promisedUntil is the time until which a courtesy client may rely on a lease, because one of
+	// its requests is going through the log.
+	promisedUntil int64
 }
 
 // leasePhase is the state of a client's lease.
@@ -88,11 +88,11 @@ const (
 func (f *SessionTracker[C]) renew(c *trackedClient, now int64, logged bool) Status {
 	switch {
 	case c.phase == renewable:
-		c.renewed = now
+		c.renewedAt = now
 	case c.phase != courtesy || !logged:
 		return ErrDelay
 	default:
-		c.promised = now + f.lease + f.lease/2
+		c.promisedUntil = now + f.lease + f.lease/2
 	}
 	return OK
 }
@@ -229,7 +229,7 @@ func (f *SessionTracker[C]) session(id SessionID, now int64) *trackedSession[C] 
 func (f *SessionTracker[C]) client(id locks.ClientID, now int64) *trackedClient {
 	c := f.clients[id]
 	if c == nil {
-		c = &trackedClient{renewed: now}
+		c = &trackedClient{renewedAt: now}
 		f.clients[id] = c
 	}
 	return c
@@ -240,7 +240,7 @@ func (sl *trackedSlot) adopt(a SequenceArgs, info SlotInfo, mutating bool) Statu
 	if a.Highest >= info.Slots {
 		return ErrBadHighSlot
 	}
-	if info.Used && late(info.Seq, a.Seq) {
+	if info.Used && isLateDuplicate(info.Seq, a.Seq) {
 		return ErrSeqMisordered
 	}
 	sl.see(a.Seq, mutating)

@@ -57,9 +57,9 @@ func (f *SessionTracker[C]) Expired(t *Tables, now int64) []Expiry {
 		if stopped {
 			f.renew(c, now, false)
 		}
-		silent := now - c.renewed
+		silent := now - c.renewedAt
 		switch {
-		case c.phase == courtesy && now < c.promised:
+		case c.phase == courtesy && now < c.promisedUntil:
 		case c.phase == renewable && silent > f.lease+f.lease/2:
 			f.setPhase(c, lapsing)
 		case c.phase == courtesy && silent > f.courtesyTimeout:
@@ -75,36 +75,36 @@ func (f *SessionTracker[C]) Expired(t *Tables, now int64) []Expiry {
 
 func (f *SessionTracker[C]) setPhase(c *trackedClient, to leasePhase) {
 	if c.phase == courtesy {
-		f.courtesy.Add(-1)
+		f.courtesyCount.Add(-1)
 	}
 	if to == courtesy {
-		f.courtesy.Add(1)
+		f.courtesyCount.Add(1)
 	}
 	c.phase = to
 }
 
-// Lapsed records that a client has become a courtesy client, or already was one when this tracker
-// was created.
-func (f *SessionTracker[C]) Lapsed(id locks.ClientID, now int64) {
+// MarkLapsed records that a client has become a courtesy client, or already was one when this
+// tracker was created.
+func (f *SessionTracker[C]) MarkLapsed(id locks.ClientID, now int64) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	c := f.client(id, now)
 	f.setPhase(c, courtesy)
-	c.renewed = max(now, f.lastSweep)
+	c.renewedAt = max(now, f.lastSweep)
 }
 
-// Reinstated records that a courtesy client is an ordinary client again.
-func (f *SessionTracker[C]) Reinstated(id locks.ClientID) {
+// MarkReinstated records that a courtesy client is an ordinary client again.
+func (f *SessionTracker[C]) MarkReinstated(id locks.ClientID) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if c := f.clients[id]; c != nil && c.phase == courtesy {
 		f.setPhase(c, renewable)
-		c.renewed = f.lastSweep
+		c.renewedAt = f.lastSweep
 	}
 }
 
 // AnyCourtesy reports whether there are courtesy clients.
-func (f *SessionTracker[C]) AnyCourtesy() bool { return f.courtesy.Load() != 0 }
+func (f *SessionTracker[C]) AnyCourtesy() bool { return f.courtesyCount.Load() != 0 }
 
 // IsCourtesy reports whether a session belongs to a courtesy client, whose requests must all go
 // through the log.

@@ -98,7 +98,7 @@ type ExchangeResult struct {
 	Confirmed bool
 	// Dropped describes the state removed from a courtesy client that had the same client owner but
 	// a different principal.
-	Dropped locks.Dropped
+	Dropped locks.DropResult
 }
 
 // CreateSessionArgs holds the arguments of a CREATE_SESSION that is not a retry (RFC 8881 section
@@ -121,13 +121,13 @@ type CreateSessionResult struct {
 	Fore, Back ChannelAttrs
 	// Dropped is the state of the client's previous incarnation, which was dropped when the new one
 	// was confirmed.
-	Dropped locks.Dropped
-	// Replaced describes that incarnation. Its Owner is empty if there was none.
-	Replaced Replaced
+	Dropped locks.DropResult
+	// Replacement describes that incarnation. Its Owner is empty if there was none.
+	Replacement Replacement
 }
 
-// Replaced describes a client record that was replaced by another with the same owner.
-type Replaced struct {
+// Replacement describes a client record that was replaced by another with the same owner.
+type Replacement struct {
 	Owner    string
 	Old, New Machine
 }

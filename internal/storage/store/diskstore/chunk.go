@@ -27,10 +27,10 @@ const (
 // chunk returns the chunk size in bytes.
 func (o *objects) chunk() int64 { return 1 << o.bits }
 
-// chooseChunks returns log2 of a store's chunk size. It keeps the previous size, unless the host
+// chooseChunkBits returns log2 of a store's chunk size. It keeps the previous size, unless the host
 // cannot hold files that large and no object depends on that size yet.
-func chooseChunks(dir, root string) (uint, error) {
-	bits, err := readChunks(dir)
+func chooseChunkBits(dir, root string) (uint, error) {
+	bits, err := readChunkBits(dir)
 	if err != nil {
 		return 0, err
 	}
@@ -41,10 +41,10 @@ func chooseChunks(dir, root string) (uint, error) {
 	if large, err := anyBeyond(root, 1<<most); err != nil || large {
 		return bits, err
 	}
-	return most, writeChunks(dir, most)
+	return most, writeChunkBits(dir, most)
 }
 
-func readChunks(dir string) (uint, error) {
+func readChunkBits(dir string) (uint, error) {
 	b, err := os.ReadFile(filepath.Join(dir, chunksFile))
 	if isNotExist(err) {
 		return chunkBits, nil
@@ -59,9 +59,9 @@ func readChunks(dir string) (uint, error) {
 	return uint(bits), nil
 }
 
-// writeChunks records the chunk size durably, because an object read with the wrong chunk size
+// writeChunkBits records the chunk size durably, because an object read with the wrong chunk size
 // returns wrong data.
-func writeChunks(dir string, bits uint) error {
+func writeChunkBits(dir string, bits uint) error {
 	name := filepath.Join(dir, chunksFile)
 	f, err := os.Create(name + ".new")
 	if err == nil {

@@ -122,7 +122,7 @@ func TestDamageInCompaction(t *testing.T) {
 	check(t, d.Close())
 	damageTables(t, dir, damageValue(100)[:64])
 	told := make(chan error, 10)
-	d, err := Open(dir, Options{Damaged: func(err error) { told <- err }})
+	d, err := Open(dir, Options{OnDamage: func(err error) { told <- err }})
 	check(t, err)
 	flushes := 0
 	for ; err == nil && flushes < 50; flushes++ {

@@ -21,15 +21,15 @@ type Options struct {
 	CacheBytes    int64  // size of the private cache, excluding one memtable; default 32 MiB
 	MemTableBytes uint64 // default 16 MiB; during a flush, a second memtable is taken from the cache
 	OpenFiles     int    // object files kept open; default 512
-	// Damaged, if not nil, is called once if a compaction finds unreadable metadata. It must not
+	// OnDamage, if not nil, is called once if a compaction finds unreadable metadata. It must not
 	// block or use the store. The store then stops compacting, and accepts changes until the
 	// backlog grows too large.
-	Damaged func(error)
-	// Refused is called, possibly concurrently, when the host has no space for data that must be
+	OnDamage func(error)
+	// OnFull is called, possibly concurrently, when the host has no space for data that must be
 	// stored. It should free space or wait for space and then return nil, which makes the store
 	// retry. If it returns an error, the store call fails with that error. If Refused is nil, the
 	// store call fails with the host's error.
-	Refused func(error) error
+	OnFull func(error) error
 	// Demand is called before each large write to find out how the data is likely to be used. If it
 	// is nil, Read is assumed.
 	Demand func() Demand
@@ -83,7 +83,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("store: %w", err)
 	}
-	if opt.Refused != nil {
+	if opt.OnFull != nil {
 		// Pebble needs space to write its manifest.
 		if err := opt.retryIfFull(func() error { return probeSpace(dir) }); err != nil {
 			return nil, fmt.Errorf("store: %w", err)

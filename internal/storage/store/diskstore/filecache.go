@@ -34,10 +34,10 @@ type fileCache struct {
 	mu    sync.Mutex
 	files map[fileKey]*file
 	idle  *list.List // of *file, least recently used first
-	// forgotten is the number of calls to forget. If it changes between opening a file and caching
-	// it, the file may have been removed.
-	forgotten uint64
-	err       error // errors from closing files
+	// forgetCount is the number of calls to forget. If it changes between opening a file and
+	// caching it, the file may have been removed.
+	forgetCount uint64
+	err         error // errors from closing files
 }
 
 func newFileCache(max int, path func(fileKey) string) *fileCache {
@@ -57,13 +57,13 @@ func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 			c.mu.Unlock()
 			return f, nil
 		}
-		forgotten := c.forgotten
+		forgotten := c.forgetCount
 		c.mu.Unlock()
 
 		fd, err := vfs.Await(func() (int, error) {
 			fd, err := unix.Open(c.path(k), flags, 0o600)
 			if vfs.Exhausted(err) {
-				c.shed()
+				c.closeIdle()
 			}
 			return fd, err
 		})
@@ -80,8 +80,8 @@ func (c *fileCache) get(k fileKey, create bool) (*file, error) {
 	}
 }
 
-// shed closes the idle files to free their descriptors.
-func (c *fileCache) shed() {
+// closeIdle closes the idle files to free their descriptors.
+func (c *fileCache) closeIdle() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for c.idle.Len() > 0 {
@@ -94,7 +94,7 @@ func (c *fileCache) shed() {
 func (c *fileCache) add(k fileKey, fd int, forgotten uint64) *file {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.files[k] != nil || c.forgotten != forgotten {
+	if c.files[k] != nil || c.forgetCount != forgotten {
 		return nil
 	}
 	f := &file{fd: fd, key: k, users: 1}
@@ -151,7 +151,7 @@ func (c *fileCache) closeLocked(f *file) {
 func (c *fileCache) forget(k fileKey) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.forgotten++
+	c.forgetCount++
 	if f := c.files[k]; f != nil {
 		c.dropLocked(f)
 	}

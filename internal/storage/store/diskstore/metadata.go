@@ -43,7 +43,7 @@ type database struct {
 	name string
 	refs atomic.Int64
 
-	recent recent
+	commitBuffer commitBuffer
 
 	failOnce sync.Once
 	failure  error
@@ -51,16 +51,16 @@ type database struct {
 
 	// damage is the error that stopped compactions. One compaction hit a damaged block, and all
 	// later compactions would too.
-	damage  atomic.Pointer[error]
-	damaged func(error) // Options.Damaged
-	mayWait func() bool // Options.mayWait
+	damage   atomic.Pointer[error]
+	onDamage func(error) // Options.OnDamage
+	mayWait  func() bool // Options.mayWait
 
 	scheduler scheduler
 	opened    atomic.Bool // Pebble's Open has returned
 }
 
 // backgroundError records an error from a flush or compaction. Left alone, Pebble would retry
-// forever. That is correct only if the host is out of space, in which case Options.Refused has been
+// forever. That is correct only if the host is out of space, in which case Options.OnFull has been
 // called and writers wait.
 func (d *database) backgroundError(err error) {
 	if IsFull(err) && d.mayWait() {
@@ -71,8 +71,8 @@ func (d *database) backgroundError(err error) {
 		return
 	}
 	err = store.Unreadable("compact metadata", err)
-	if d.damage.CompareAndSwap(nil, &err) && d.damaged != nil {
-		d.damaged(err)
+	if d.damage.CompareAndSwap(nil, &err) && d.onDamage != nil {
+		d.onDamage(err)
 	}
 }
 
@@ -104,7 +104,7 @@ func newScheduler(d *database) scheduler {
 
 // Register implements pebble.CompactionScheduler.
 func (s scheduler) Register(goroutines int, db pebble.DBForCompaction) {
-	s.ConcurrencyLimitScheduler.Register(goroutines, limited{db, s.d})
+	s.ConcurrencyLimitScheduler.Register(goroutines, limitedDB{db, s.d})
 }
 
 // start schedules the compactions that have been waiting since the database was opened.
@@ -118,14 +118,14 @@ func (s scheduler) start() {
 	}
 }
 
-// limited is the database as the scheduler sees it.
-type limited struct {
+// limitedDB is the database as the scheduler sees it.
+type limitedDB struct {
 	pebble.DBForCompaction
 	d *database
 }
 
 // GetAllowedWithoutPermission implements pebble.DBForCompaction.
-func (l limited) GetAllowedWithoutPermission() int {
+func (l limitedDB) GetAllowedWithoutPermission() int {
 	if !l.d.opened.Load() || l.d.damage.Load() != nil {
 		return 0
 	}
@@ -198,7 +198,7 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 }
 
 func (m *metadata) openDatabase(name string) (*database, error) {
-	d := &database{name: name, failed: make(chan struct{}), damaged: m.opt.Damaged, mayWait: m.opt.mayWait}
+	d := &database{name: name, failed: make(chan struct{}), onDamage: m.opt.OnDamage, mayWait: m.opt.mayWait}
 	d.refs.Store(1)
 	cache := m.opt.Cache
 	if cache == nil {
@@ -312,7 +312,7 @@ func (m *metadata) removeOthers(name string) error {
 // Get implements Store.
 func (m *metadata) Get(key []byte) ([]byte, error) {
 	db := m.db.Load()
-	if op, ok := db.recent.get(key); ok {
+	if op, ok := db.commitBuffer.get(key); ok {
 		if op.Kind == store.OpDelete {
 			return nil, store.ErrNotFound
 		}
@@ -332,10 +332,10 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	db := m.db.Load()
-	db.recent.mu.RLock() // so that the recent changes and the iterator reflect the same state
-	newer := db.recent.between(lo, hi)
+	db.commitBuffer.mu.RLock() // so that the recent changes and the iterator reflect the same state
+	newer := db.commitBuffer.between(lo, hi)
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
-	db.recent.mu.RUnlock()
+	db.commitBuffer.mu.RUnlock()
 	if err != nil {
 		return store.Unreadable("scan", err)
 	}

@@ -29,7 +29,7 @@ type objects struct {
 	mu        sync.Mutex
 	dirty     map[fileKey]struct{} // written since they were last synced
 	dirtyDirs map[string]struct{}
-	failed    error // first sync error; the state of the page cache is unknown after it
+	syncErr   error // first sync error; the state of the page cache is unknown after it
 }
 
 const (
@@ -61,7 +61,7 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	}
 	o.files = newFileCache(openFiles, o.path)
 	var err error
-	if o.bits, err = chooseChunks(dir, o.root); err != nil {
+	if o.bits, err = chooseChunkBits(dir, o.root); err != nil {
 		return nil, err
 	}
 	if o.trash, err = openTrash(filepath.Join(dir, "trash")); err != nil {

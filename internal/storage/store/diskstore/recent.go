@@ -8,16 +8,16 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// recent buffers the latest commits before they are written to Pebble. Most requests change the
-// same few keys, such as the applied index, a session slot or a directory. Without this buffer,
+// commitBuffer buffers the latest commits before they are written to Pebble. Most requests change
+// the same few keys, such as the applied index, a session slot or a directory. Without this buffer,
 // Pebble would keep every version of those keys and have to search past the old ones.
 //
 // The buffer holds only whole commits and is written in a single batch, so a crash still leaves a
 // state that once existed.
-type recent struct {
-	// writing is the lock that must be held to change ops. It remains held during a Pebble write
+type commitBuffer struct {
+	// writeMu is the lock that must be held to change ops. It remains held during a Pebble write
 	// stall, so readers do not take it.
-	writing sync.Mutex
+	writeMu sync.Mutex
 	bytes   int // bytes added since ops was last empty
 
 	mu  sync.RWMutex
@@ -30,12 +30,12 @@ const (
 	recentBytes = 256 << 10
 )
 
-func (r *recent) find(key []byte) (int, bool) {
+func (r *commitBuffer) find(key []byte) (int, bool) {
 	return slices.BinarySearchFunc(r.ops, key, func(op store.Op, key []byte) int { return bytes.Compare(op.Key, key) })
 }
 
 // get returns the latest buffered change of a key, if any.
-func (r *recent) get(key []byte) (store.Op, bool) {
+func (r *commitBuffer) get(key []byte) (store.Op, bool) {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
 	if i, ok := r.find(key); ok {
@@ -45,7 +45,7 @@ func (r *recent) get(key []byte) (store.Op, bool) {
 }
 
 // between returns the changes in [lo, hi). A nil hi means no upper bound. mu must be held.
-func (r *recent) between(lo, hi []byte) []store.Op {
+func (r *commitBuffer) between(lo, hi []byte) []store.Op {
 	from, _ := r.find(lo)
 	to := len(r.ops)
 	if hi != nil {
@@ -55,7 +55,7 @@ func (r *recent) between(lo, hi []byte) []store.Op {
 }
 
 // add buffers copies of ops. writing must be held.
-func (r *recent) add(ops []store.Op, size int) {
+func (r *commitBuffer) add(ops []store.Op, size int) {
 	r.bytes += size
 	room := make([]byte, 0, size)
 	keep := func(b []byte) []byte {
@@ -81,9 +81,9 @@ func (d *database) write(ops []store.Op) error {
 		size += len(ops[i].Key) + len(ops[i].Value)
 		ranges = ranges || ops[i].Kind == store.OpDeleteRange
 	}
-	r := &d.recent
-	r.writing.Lock()
-	defer r.writing.Unlock()
+	r := &d.commitBuffer
+	r.writeMu.Lock()
+	defer r.writeMu.Unlock()
 	if !ranges && len(r.ops)+len(ops) <= recentKeys && r.bytes+size <= recentBytes && d.check() == nil {
 		r.add(ops, size)
 		return nil
@@ -96,13 +96,13 @@ func (d *database) write(ops []store.Op) error {
 
 // drainRecent writes all buffered commits to Pebble.
 func (d *database) drainRecent() error {
-	d.recent.writing.Lock()
-	defer d.recent.writing.Unlock()
+	d.commitBuffer.writeMu.Lock()
+	defer d.commitBuffer.writeMu.Unlock()
 	return d.drainRecentLocked()
 }
 
 func (d *database) drainRecentLocked() error {
-	r := &d.recent
+	r := &d.commitBuffer
 	if len(r.ops) == 0 {
 		return nil
 	}

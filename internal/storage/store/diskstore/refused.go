@@ -19,10 +19,10 @@ func IsFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(er
 func (o *Options) retryIfFull(fn func() error) error {
 	for {
 		_, err := hostfs.Await(func() (struct{}, error) { return struct{}{}, fn() })
-		if o.Refused == nil || !IsFull(err) {
+		if o.OnFull == nil || !IsFull(err) {
 			return err
 		}
-		if end := o.Refused(err); end != nil {
+		if end := o.OnFull(err); end != nil {
 			return errors.Join(end, err)
 		}
 	}
@@ -31,13 +31,13 @@ func (o *Options) retryIfFull(fn func() error) error {
 // metadataFS returns the file system for the metadata. If Refused is set, its operations wait for
 // space when the disk is full.
 func (o *Options) metadataFS(dir string) vfs.FS {
-	if o.Refused == nil {
+	if o.OnFull == nil {
 		return awaitFS{vfs.Default}
 	}
 	return vfs.OnDiskFull(quotaFS{awaitFS{vfs.Default}}, func() {
-		err := o.Refused(unix.ENOSPC)
+		err := o.OnFull(unix.ENOSPC)
 		for err == nil && IsFull(probeSpace(dir)) { // Pebble retries only once
-			err = o.Refused(unix.ENOSPC)
+			err = o.OnFull(unix.ENOSPC)
 		}
 		o.abandoned.Store(err != nil)
 	})
@@ -57,7 +57,7 @@ func probeSpace(dir string) error {
 }
 
 // mayWait reports whether Pebble may keep retrying while the host is out of space.
-func (o *Options) mayWait() bool { return o.Refused != nil && !o.abandoned.Load() }
+func (o *Options) mayWait() bool { return o.OnFull != nil && !o.abandoned.Load() }
 
 // WriteObject implements Store.
 func (d *Disk) WriteObject(id uint64, off int64, data []byte) error {

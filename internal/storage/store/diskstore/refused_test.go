@@ -48,7 +48,7 @@ func TestRefused(t *testing.T) {
 			}
 			var refused atomic.Int32
 			end := errors.New("closing")
-			d, err := Open(filepath.Join(dir, "store"), Options{Refused: func(err error) error {
+			d, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error {
 				if refused.Add(1) > 1 {
 					return end
 				}
@@ -92,7 +92,7 @@ func TestLastByte(t *testing.T) {
 			t.Run(fmt.Sprint(options, ",left=", left), func(t *testing.T) {
 				disk := smallDisk(t, options)
 				dir, others := filepath.Join(disk, "store"), filepath.Join(disk, "others")
-				d, err := Open(dir, Options{Refused: func(err error) error { return err }})
+				d, err := Open(dir, Options{OnFull: func(err error) error { return err }})
 				check(t, err)
 				check(t, os.Mkdir(others, 0o700))
 				for i := 0; err == nil; i++ {

@@ -11,9 +11,9 @@ import (
 // SyncObjects implements Store.
 func (o *objects) SyncObjects(ctx context.Context) error {
 	o.mu.Lock()
-	if o.failed != nil {
+	if o.syncErr != nil {
 		defer o.mu.Unlock()
-		return o.failed
+		return o.syncErr
 	}
 	files, dirs := o.dirty, o.dirtyDirs
 	o.dirty, o.dirtyDirs = map[fileKey]struct{}{}, map[string]struct{}{}
@@ -59,7 +59,7 @@ func (o *objects) SyncObjects(ctx context.Context) error {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if failed != nil { // a failure takes precedence over cancellation, because a retried sync might falsely succeed
-		o.failed = failed
+		o.syncErr = failed
 		return failed
 	}
 	if canceled != nil { // the next sync must redo everything

@@ -31,10 +31,10 @@ type Demand int
 const (
 	// Read means that clients may read the data soon, so it belongs in the page cache.
 	Read Demand = iota
-	// Unread means that no reads are expected, but more writes are waiting.
-	Unread
-	// Unhurried means that no reads are expected and there is time to wait for the disk.
-	Unhurried
+	// DemandNoRead means that no reads are expected, but more writes are waiting.
+	DemandNoRead
+	// DemandUnhurried means that no reads are expected and there is time to wait for the disk.
+	DemandUnhurried
 )
 
 // WriteObject implements Store.
@@ -53,7 +53,7 @@ func (o *objects) write(fd int, data []byte, off int64) error {
 		return writePieces(fd, data, off, pieceBytes)
 	}
 	demand := o.demand()
-	if demand == Unhurried {
+	if demand == DemandUnhurried {
 		if err := vfs.WriteDirect(fd, data, off); !errors.Is(err, vfs.ErrNotDirect) {
 			return err
 		}

@@ -23,10 +23,10 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 		cached bool
 	}{
 		{"leader", Read, []int64{0, trailBytes + 2<<20}, true},
-		{"follower", Unhurried, []int64{0}, false},
-		{"follower that lags, at first", Unread, []int64{0}, true},
-		{"follower that lags", Unread, []int64{0, trailBytes + 2<<20}, false},
-		{"follower, not whole pages", Unhurried, []int64{100, trailBytes + 2<<20 + 100}, false},
+		{"follower", DemandUnhurried, []int64{0}, false},
+		{"follower that lags, at first", DemandNoRead, []int64{0}, true},
+		{"follower that lags", DemandNoRead, []int64{0, trailBytes + 2<<20}, false},
+		{"follower, not whole pages", DemandUnhurried, []int64{100, trailBytes + 2<<20 + 100}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			d, err := Open(t.TempDir(), Options{Demand: func() Demand { return tt.demand }})

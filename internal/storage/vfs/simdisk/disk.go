@@ -34,11 +34,11 @@ type Disk struct {
 	stopped   bool
 	torn      bool
 
-	capacity int64 // bytes; 0: no limit
-	noFiles  bool  // no more files can be created
-	used     int64 // bytes of pages held
-	others   int64 // bytes used by other consumers of the disk; see Take
-	counters Counters
+	capacity      int64 // bytes; 0: no limit
+	noFiles       bool  // no more files can be created
+	used          int64 // bytes of pages held
+	externalBytes int64 // bytes used by other consumers of the disk; see Take
+	counters      Counters
 }
 
 // Counters counts the operations on a Disk, including failed calls.
@@ -367,7 +367,7 @@ func (s *Disk) Space(dir string) (free, total uint64, err error) {
 	if capacity == 0 {
 		capacity = 1 << 40
 	}
-	return uint64(max(capacity-s.used-s.others, 0)), uint64(capacity), nil
+	return uint64(max(capacity-s.used-s.externalBytes, 0)), uint64(capacity), nil
 }
 
 // SetCapacity sets the total size of the disk in bytes.
@@ -382,7 +382,7 @@ func (s *Disk) SetCapacity(bytes int64) {
 func (s *Disk) Take(bytes int64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.others += bytes
+	s.externalBytes += bytes
 }
 
 // Excess returns the number of bytes by which usage exceeds the capacity, or 0.
@@ -392,7 +392,7 @@ func (s *Disk) Excess() int64 {
 	if s.capacity == 0 {
 		return 0
 	}
-	return max(s.used+s.others-s.capacity, 0)
+	return max(s.used+s.externalBytes-s.capacity, 0)
 }
 
 // Files returns the number of files and directories.

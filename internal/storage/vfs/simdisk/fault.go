@@ -45,7 +45,7 @@ type Fault struct {
 
 type fault struct {
 	Fault
-	seen, struck int
+	seen, triggerCount int
 }
 
 // faultError marks an error as injected, as opposed to one that follows from the state of the disk.
@@ -71,9 +71,9 @@ func (s *Disk) AddFault(f Fault) (remove func()) {
 	}
 }
 
-// strikes counts an operation on the named file and reports whether the fault makes it fail.
-func (f *fault) strikes(s *Disk, op Op, name string) bool {
-	if f.Ops&op == 0 || f.Times > 0 && f.struck >= f.Times {
+// triggers counts an operation on the named file and reports whether the fault makes it fail.
+func (f *fault) triggers(s *Disk, op Op, name string) bool {
+	if f.Ops&op == 0 || f.Times > 0 && f.triggerCount >= f.Times {
 		return false
 	}
 	if f.Name != "" {
@@ -85,7 +85,7 @@ func (f *fault) strikes(s *Disk, op Op, name string) bool {
 	if f.seen < f.Nth || f.Rate > 0 && s.rand.Float64() >= f.Rate {
 		return false
 	}
-	f.struck++
+	f.triggerCount++
 	return true
 }
 
@@ -95,7 +95,7 @@ func (s *Disk) check(op Op, verb, name string) error {
 		return pathError(verb, name, ErrStopped)
 	}
 	for _, f := range s.faults {
-		if f.strikes(s, op, name) {
+		if f.triggers(s, op, name) {
 			err := f.Err
 			if err == nil {
 				err = syscall.EIO
@@ -147,7 +147,7 @@ func (s *Disk) SetFree(free int64) {
 	defer s.mu.Unlock()
 	s.capacity = 0
 	if free >= 0 {
-		s.capacity = max(s.used+s.others+(free+pageBytes-1)/pageBytes*pageBytes, 1)
+		s.capacity = max(s.used+s.externalBytes+(free+pageBytes-1)/pageBytes*pageBytes, 1)
 	}
 }
 
@@ -161,7 +161,7 @@ func (s *Disk) SetNoFiles(none bool) {
 
 // allocate allocates one page and reports whether it succeeded.
 func (s *Disk) allocate() bool {
-	if s.capacity > 0 && s.used+s.others+pageBytes > s.capacity {
+	if s.capacity > 0 && s.used+s.externalBytes+pageBytes > s.capacity {
 		return false
 	}
 	s.used += pageBytes
