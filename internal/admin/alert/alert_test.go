@@ -239,7 +239,7 @@ var examples = []struct {
 		}, "of node c"},
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space, s.Volumes[0].UsedBytes = api.SpaceStatus{Full: true, LowNodes: []string{"b"}}, 5<<20
-	}, nil, "uses 5 MiB, and `du -x` shows the rest. Until there is space, `systemctl stop holdfast`"},
+	}, nil, "uses 5.0 MiB, and `du -x` shows the rest. Until there is space, `systemctl stop holdfast`"},
 	{"volume-full", func(s *api.Status) { s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b"} }, nil, "the disk of node b is full"},
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
