@@ -46,7 +46,7 @@ type Runner struct {
 	// Probes holds the runner's probe results for groups that it does not hold, keyed by name.
 	Probes map[string]ProbeResult
 	// HungEpochs lists the epochs of the groups whose storage is hung on the node. If there are
-	// any, Needed names the volumes and groups that could not continue without the node.
+	// any, NeededBy names the volumes and groups that could not continue without the node.
 	HungEpochs []uint64
 	NeededBy   []string
 }

@@ -9,7 +9,7 @@ import (
 // Commands are sealed: data nodes sign them with a key derived from the cluster key, which the
 // witness does not have. Every node can verify a seal, because the public key is in the state. Each
 // command has a higher count than the previous one, which prevents replay. A witness cannot append
-// to the log in the first place (replica.Core.admitWitness); seals are a second line of defense.
+// to the log in the first place (package raft/core); seals are a second line of defense.
 
 // sealMark is the first byte of a sealed entry; the signature and the command follow. Unsealed
 // entries start with '{'.

@@ -19,7 +19,7 @@ func (e extent) blocks() uint64 { return e.end - e.first }
 // full reports whether all blocks are known to hold data.
 func (e extent) full() bool { return e.used == e.blocks() && !e.inexact }
 
-// count sets e.used for an extent that may contain holes, capping it at the extent's length.
+// setUsed sets e.used for an extent that may contain holes, capping it at the extent's length.
 func (e *extent) setUsed(used uint64) {
 	e.used = min(used, e.blocks())
 	e.inexact = e.used == e.blocks()

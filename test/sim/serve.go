@@ -108,7 +108,7 @@ func (h host) Lead(uint64) {
 	}
 }
 
-// Unlead implements serving.Host.
+// StopLeading implements serving.Host.
 func (h host) StopLeading() {}
 
 // TakeAddress implements serving.Host.

@@ -265,7 +265,8 @@ func (c *client) loseWritten(d *written) {
 	c.w.stats.Forgotten++
 }
 
-// hear queries clients for the information that a request needs, in place of gateway.Gateway.Hear.
+// hear queries clients for the information that a request needs, in place of
+// gateway.Gateway.RunCallbacks.
 func (l *serverProcess) hear(req *serving.Request, again func()) {
 	q := l.gate.StartInquiry(&req.Request)
 	if q == nil {

@@ -83,7 +83,7 @@ func Evaluate(s *api.Status) ([]api.Alert, api.Verdict) {
 	return v.alerts, v.verdict()
 }
 
-// Fill stores the result of Judge in the status.
+// Fill stores the result of Evaluate in the status.
 func Fill(s *api.Status) {
 	s.Alerts, s.Verdict = Evaluate(s)
 	for i := range s.Volumes {

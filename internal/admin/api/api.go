@@ -399,9 +399,9 @@ type CheckResult struct {
 	Replicas []ReplicaDigest `json:"replicas"`
 	// Missing lists the nodes that could not be queried.
 	Missing []string `json:"missing,omitempty"`
-	// Files lists the files whose data differs, up to a limit of MaxDifferences, and Differ is the
-	// total number of such files. Both are empty if the difference is not in file data or cannot be
-	// identified.
+	// Files lists the files whose data differs, up to a limit of MaxDifferences, and DifferingFiles
+	// is the total number of such files. Both are empty if the difference is not in file data or
+	// cannot be identified.
 	Files          []FileDifference `json:"files,omitempty"`
 	DifferingFiles int              `json:"differ,omitempty"`
 }

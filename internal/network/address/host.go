@@ -107,7 +107,7 @@ func (h *Host) currentCarrier() (device, bool) {
 	return *h.carrier, true
 }
 
-// handleCarrierError forgets a carrier that was deleted externally.
+// forgetCarrier forgets a carrier that was deleted externally.
 func (h *Host) forgetCarrier(d device) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

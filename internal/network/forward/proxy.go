@@ -121,7 +121,7 @@ type refusal struct {
 	at   time.Time
 }
 
-// refusalRetention is how long Misconfigured remembers a refusal. Clients retry sooner than that.
+// refusalRetention is how long ConfigError remembers a refusal. Clients retry sooner than that.
 const refusalRetention = 2 * time.Minute
 
 // ConfigError returns an error if a client was recently refused because a balancer forwarded it

@@ -176,7 +176,7 @@ func (p *Program) run(proc *procedure, tx *volume.Tx, req *volume.Request, reply
 	return rpc.Success
 }
 
-// errNoCommand is returned by Command for a payload that did not come from Ages.
+// errNoCommand is returned by Command for a payload that did not come from ReplyAges.
 var errNoCommand = errors.New("nfs3: not a command of this program")
 
 // Command implements volume.Program.

@@ -29,7 +29,7 @@ func (m *Margin) Note(r Usage, reserve uint64) {
 	m.near.Store(r.Free < reserve+nearBytes || !r.Inodes.Enough(r.Inodes.Reserved()+nearInodes))
 }
 
-// Applied counts an applied entry of the given size, and signals Crossed if a check is due.
+// Applied counts an applied entry of the given size, and signals CheckDue if a check is due.
 func (m *Margin) Applied(bytes int) {
 	if !m.near.Load() || m.done.Add(1+int64(bytes)/checkBytes) < checkEntries {
 		return

@@ -30,7 +30,7 @@ type Ledger struct {
 type Entry struct {
 	// Since is the index of the first cluster state that includes this membership.
 	Since uint64 `json:"since"`
-	// Generation is the generation of the member ID (cluster.Volume.Parts).
+	// Generation is the generation of the member ID (cluster.Volume.Generations).
 	Generation uint32 `json:"part"`
 	// Incarnation is the number of times that the node has rejoined the group after losing its
 	// files (see replica.IncarnationStore).

@@ -30,7 +30,7 @@ type ServerConfig struct {
 	// unauthorized and are limited to few connections and small records.
 	Authorized func(addr netip.Addr) bool
 	// Prepare, if set, is called by a connection's reader before an unauthorized peer is refused
-	// for sending a large record. It may block until Entitled can give a more accurate answer.
+	// for sending a large record. It may block until Authorized can give a more accurate answer.
 	Prepare func(c *Conn)
 	// MaxInflightBytes limits the bytes of calls being read or handled, across all connections. At
 	// the limit, reading pauses.
