@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// hangs reports whether a group that should be running is blocked by hung storage. It ignores
-// shared storage, which all nodes have mounted, so resetting one node would not help.
+// hangs reports whether a group that should be running is blocked by hung storage. It is false
+// for shared storage: every node mounts that, so resetting one node would not help.
 func (g *FailoverGroup) hangs(r *Runners) bool {
 	return !g.Shared && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).HungEpochs, g.Epoch)
 }

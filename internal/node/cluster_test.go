@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -167,7 +168,8 @@ func (c *testCluster) join(n *testNode, role cluster.Role, replaces string) {
 	var err error
 	var via *testNode
 	for _, via = range c.nodes {
-		if via != n && via.running() {
+		// A witness cannot issue tokens.
+		if id, err := identity.Load(identity.Dir(via.dir)); err == nil && via != n && via.running() && id.Role != identity.RoleWitness {
 			break
 		}
 	}

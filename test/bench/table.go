@@ -138,7 +138,6 @@ func (r *Report) PrintSummary(out io.Writer) error {
 	return w.Flush()
 }
 
-
 // PrintCounts writes the cost per operation across a server's processes, using metrics that are
 // less sensitive to other load on the machine.
 func (r *Report) PrintCounts(out io.Writer) error {

@@ -462,8 +462,8 @@ func Errorf(status int, format string, args ...any) *Error {
 
 // TokenRequest asks for a join token.
 type TokenRequest struct {
-	Role     string        `json:"role,omitempty"`     // data or witness; ignored if Replaces is set
-	Lifetime time.Duration `json:"lifetime_ns"`        // how long the token is valid
+	Role     string        `json:"role,omitempty"`     // data (the default) or witness; ignored if Replaces is set
+	Lifetime time.Duration `json:"lifetime_ns"`        // how long the token is valid; one hour by default
 	Replaces string        `json:"replaces,omitempty"` // the node that the new node replaces
 	// Force replaces a node even if it responds or may have the only copy of recent data.
 	Force  bool   `json:"force,omitempty"`

@@ -165,6 +165,7 @@ type VolumeOptions struct {
 
 // VolumeRequest creates a volume or replaces its configuration.
 type VolumeRequest struct {
+	// Spec is the whole configuration. A replacement removes the exports that it does not list.
 	Spec config.VolumeSpec `json:"spec"`
 	// Base is the revision that a replacement is based on. 0 means any.
 	Base uint64 `json:"base,omitempty"`

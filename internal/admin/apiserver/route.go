@@ -114,7 +114,16 @@ func Handler(routes []Route) http.Handler {
 	for _, rt := range routes {
 		mux.HandleFunc(rt.Pattern, rt.authorized)
 	}
-	return mux
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if refuse, pattern := mux.Handler(r); pattern == "" {
+			// The mux tells 404 from 405, but answers in plain text.
+			s := statusOnly{ResponseWriter: w}
+			refuse.ServeHTTP(&s, r)
+			Answer(w, nil, api.Errorf(s.code, "unknown operation %.100q; see /v1/openapi.json", r.Method+" "+r.URL.Path))
+			return
+		}
+		mux.ServeHTTP(w, r)
+	})
 }
 
 func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
@@ -139,3 +148,12 @@ func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
 	}
 	rt.Serve(w, r)
 }
+
+// statusOnly records the status of a response and discards its body.
+type statusOnly struct {
+	http.ResponseWriter
+	code int
+}
+
+func (s *statusOnly) WriteHeader(code int)        { s.code = code }
+func (s *statusOnly) Write(p []byte) (int, error) { return len(p), nil }

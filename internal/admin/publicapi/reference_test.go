@@ -111,7 +111,15 @@ func reflector(t *testing.T) *jsonschema.Reflector {
 		}
 	}
 	for key, text := range r.CommentMap {
-		r.CommentMap[key] = strings.Join(strings.Fields(text), " ")
+		// A reader of the description knows the JSON key, not the Go name that starts the comment.
+		words := strings.Fields(text)
+		if len(words) > 2 && strings.HasSuffix(key, "."+words[0]) && words[1] != "and" {
+			if words = words[1:]; words[0] == "is" || words[0] == "are" {
+				words = words[1:]
+			}
+			words[0] = strings.ToUpper(words[0][:1]) + words[0][1:]
+		}
+		r.CommentMap[key] = strings.Join(words, " ")
 	}
 	return r
 }

@@ -38,7 +38,13 @@ func (r Replicas) Check(ctx context.Context, volume string, _ api.None) (api.Che
 
 // Repair compares a volume's replicas, rebuilds the wrong ones one at a time, and compares again.
 func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest) (res api.Repair, err error) {
-	if res.Check, err = r.Check(ctx, volume, api.None{}); err != nil || res.Check.Equal {
+	if res.Check, err = r.Check(ctx, volume, api.None{}); err != nil {
+		return res, err
+	}
+	if res.Check.Equal {
+		if q.Wrong != "" {
+			_, err = wrongCopies(res.Check, q.Wrong) // a misspelled name must not pass for success
+		}
 		return res, err
 	}
 	before := res.Check

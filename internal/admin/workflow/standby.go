@@ -30,6 +30,9 @@ func (n Nodes) Standby(ctx context.Context, name string, q api.StandbyRequest) (
 	if _, err := nodeOf(s, name); err != nil {
 		return api.Standby{}, err
 	}
+	if q.Timeout < 0 {
+		return api.Standby{}, invalid("the timeout must not be negative")
+	}
 	timeout := q.Timeout
 	if timeout == 0 {
 		timeout = standbyTimeout

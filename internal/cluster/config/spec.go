@@ -110,6 +110,7 @@ const (
 
 // Address specifies how clients find the leader.
 type Address struct {
+	// Kind is required: "ip" for an address that moves with the leader, or "listen" for none.
 	Kind string `yaml:"kind" json:"kind"`
 	// IP is the address with its prefix length.
 	IP Prefix `yaml:"ip" json:"ip,omitzero"`

@@ -302,8 +302,8 @@ func (n *Node) Leave() { n.leaving = true }
 
 // Status is the status of a node of a pair.
 type Status struct {
-	// Behind, Alone and Waits list the Raft groups whose members are in those states. Split lists
-	// the groups in which both nodes have continued alone.
+	// Behind, Alone and Waits list the Raft groups whose local member is in that pair state. Split
+	// lists the groups in which both nodes have continued alone.
 	Behind, Alone, Waits, Split []uint32
 	// Lost means that the other node is not responding. Off means that it has been powered off
 	// since the last contact.

@@ -3,6 +3,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"crypto/subtle"
 	"errors"
@@ -209,11 +210,18 @@ func checkWitnessUseful(s *cluster.State, now time.Time) error {
 	return nil
 }
 
+// defaultTokenLifetime applies if a request names none.
+const defaultTokenLifetime = time.Hour
+
 // Token creates a token with which one machine can join.
 func (o *Service) Token(ctx context.Context, by string, r api.TokenRequest) (api.TokenResult, error) {
 	s, err := o.cluster.AwaitState(ctx)
 	if err != nil {
 		return api.TokenResult{}, err
+	}
+	r.Lifetime = cmp.Or(r.Lifetime, defaultTokenLifetime)
+	if r.Replaces == "" {
+		r.Role = cmp.Or(r.Role, string(cluster.RoleData))
 	}
 	if r.Role == string(cluster.RoleWitness) && r.Replaces == "" {
 		if err := checkWitnessUseful(s, time.Now()); err != nil {

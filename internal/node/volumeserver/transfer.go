@@ -39,11 +39,11 @@ func (mv *mover) transfer(ctx context.Context, to string) (api.TransferResult, e
 		v := state.VolumeByID(mv.number)
 		switch {
 		case target == nil:
-			return none, api.Errorf(http.StatusNotFound, "node %q not found; volume %s is on %v", to, mv.name, mv.members(v))
+			return none, api.Errorf(http.StatusNotFound, "node %q not found; volume %s is on %s", to, mv.name, api.List(mv.members(v)))
 		case target.Role == cluster.RoleWitness:
 			return none, api.Errorf(http.StatusBadRequest, "node %s is a witness: it holds no data and cannot serve", to)
 		case v == nil || !slices.Contains(v.Members, target.Number):
-			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %v", to, mv.name, mv.members(v))
+			return none, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s, which is on %s", to, mv.name, api.List(mv.members(v)))
 		case target.Number == mv.node.Number:
 			return api.TransferResult{Volume: mv.name, From: to, To: to}, nil
 		}

@@ -21,7 +21,8 @@ type Files struct {
 	// Group is Config.Group, and Member is Config.ID.
 	Group  string   `json:"group,omitempty"`
 	Member MemberID `json:"member,omitempty"`
-	// Incarnation is the member's incarnation that the files belong to; see IncarnationStore.
+	// Incarnation is how many times the member had rejoined without its files when these files were
+	// created. See IncarnationStore.
 	Incarnation uint64 `json:"incarnation,omitempty"`
 }
 
