@@ -42,7 +42,7 @@ func writeInGroups(t *testing.T, l *Lab, nameService string) {
 		e := c.Export()
 		e.Path = "/" + option
 		command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path, "--client", "10.94.0.0/24:rw,no_root_squash,"+option,
-			"--group", fmt.Sprint(groups[busyGroups-1]), "--mode", "0070")
+			"--gid", fmt.Sprint(groups[busyGroups-1]), "--mode", "0070")
 		for _, version := range []string{"4.2", "3"} {
 			mount(t, guests[0], e, version, e.Path+version)
 			outcomes[e.Path+version] = outcome

@@ -49,8 +49,8 @@ func (n Nodes) Standby(ctx context.Context, name string, q api.StandbyRequest) (
 		s, err = n.awaitDispensable(ctx, name, timeout)
 	default:
 		// A replica may be slightly behind, or a new leader may not have had a response from it
-		// yet.
-		for i := 0; i < settlePolls && len(hurt(s, name)) > 0; i++ {
+		// yet. Another node's standby does not end by itself, so it is no reason to wait.
+		for i := 0; i < settlePolls && len(hurt(withoutStandby(*s), name)) > 0; i++ {
 			wait.Pause(ctx, n.Poll)
 			s = n.status(ctx)
 		}

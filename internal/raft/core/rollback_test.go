@@ -166,7 +166,7 @@ func TestAhead(t *testing.T) {
 	b.start()
 	c.start()
 	if !s.until(5*time.Second, func() bool { return s.leader() != nil }) {
-		t.Fatal("no member leads, although nobody knows")
+		t.Fatal("no member leads, although no member knows")
 	}
 	s.work(time.Second)
 	a.start()
