@@ -398,10 +398,9 @@ func (c *compound) named(op uint32, name string) *compound {
 // results iterates over a COMPOUND reply.
 type results struct {
 	*xdr.Decoder
-	world *World // nil if the reply contains no handles
-	all   status // of the whole compound
-	left  int
-	last  status
+	all  status // of the whole compound
+	left int
+	last status
 	// delegation is the stateid of the delegation granted by an OPEN.
 	delegation string
 }

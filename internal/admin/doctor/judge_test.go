@@ -64,8 +64,8 @@ func TestJudge(t *testing.T) {
 		{"btrfs", evaluateKind(unix.BTRFS_SUPER_MAGIC), Warning, "btrfs"},
 		{"unknown file system", evaluateKind(1), Warning, "0x1"},
 
-		{"space", evaluateSpace(50<<30, 100<<30, 1<<30), OK, "50.0 GiB of 100 GiB"},
-		{"space near the reserve", evaluateSpace(15<<30, 100<<30, 10<<30), Warning, "15.0 GiB"},
+		{"space", evaluateSpace(50<<30, 100<<30, 1<<30), OK, "50 GiB of 100 GiB"},
+		{"space near the reserve", evaluateSpace(15<<30, 100<<30, 10<<30), Warning, "15 GiB"},
 		{"space near the end", evaluateSpace(9<<30, 100<<30, 1<<30), Warning, "9.0 GiB"},
 		{"space below the reserve", evaluateSpace(9<<30, 20<<30, 10<<30), Problem, "9.0 GiB"},
 		{"inodes", evaluateInodes(1e6, 2e6), OK, "1000000"},
@@ -84,9 +84,9 @@ func TestJudge(t *testing.T) {
 		{"fsync very slow", evaluateSync(repeat(130*ms, 6), disk{}), Problem, "130ms"},
 		{"fsync stalls", evaluateSync(append(repeat(ms, 20), 600*ms), disk{}), Warning, "600ms"},
 
-		{"memory", evaluateMemory(parseMeminfo("MemTotal: 16000000 kB\nMemAvailable: 12000000 kB\nSwapTotal: 1000 kB\nSwapFree: 1000 kB\n")), OK, "15.3 GiB"},
+		{"memory", evaluateMemory(parseMeminfo("MemTotal: 16000000 kB\nMemAvailable: 12000000 kB\nSwapTotal: 1000 kB\nSwapFree: 1000 kB\n")), OK, "15 GiB"},
 		{"little memory", evaluateMemory(parseMeminfo("MemTotal: 900000 kB\nMemAvailable: 500000 kB\n")), Warning, "879 MiB"},
-		{"no memory left", evaluateMemory(parseMeminfo("MemTotal: 16000000 kB\nMemAvailable: 100000 kB\n")), Problem, "97.7 MiB"},
+		{"no memory left", evaluateMemory(parseMeminfo("MemTotal: 16000000 kB\nMemAvailable: 100000 kB\n")), Problem, "98 MiB"},
 		{"swapped", evaluateMemory(parseMeminfo("MemTotal: 4000000 kB\nMemAvailable: 3000000 kB\nSwapTotal: 4000000 kB\nSwapFree: 2000000 kB")), Warning, "swapped out"},
 		{"memory unknown", evaluateMemory(nil), Skipped, ""},
 		{"volumes", evaluateVolumes(150, 2), OK, "150"},

@@ -8,15 +8,6 @@ import (
 	"holdfast/internal/volume"
 )
 
-// OpenView is one open.
-type OpenView struct {
-	Client       ClientID
-	Owner        string
-	Ino          volume.Ino
-	Access, Deny uint32
-	LockStates   int
-}
-
 // opensOf returns the opens of a file, by age.
 func (t *Table) opensOf(f *file) []*open {
 	var out []*open
@@ -26,17 +17,6 @@ func (t *Table) opensOf(f *file) []*open {
 		}
 	}
 	slices.SortFunc(out, func(a, b *open) int { return cmp.Compare(a.id, b.id) })
-	return out
-}
-
-// openViews returns all opens, by inode, then age.
-func (t *Table) openViews() []OpenView {
-	out := make([]OpenView, 0, len(t.Opens.byID))
-	for _, f := range t.index.sortedFiles() {
-		for _, o := range t.opensOf(f) {
-			out = append(out, OpenView{o.client.id, o.owner, f.ino, o.access, o.deny, len(o.locks)})
-		}
-	}
 	return out
 }
 

@@ -100,7 +100,7 @@ func (k OnGroup) Candidates(s *cluster.State) []uint64 {
 	if nodes := s.GroupNodes(k.spec.Group); len(nodes) > 0 {
 		return nodes
 	}
-	return Replicas{k.spec}.Candidates(s)
+	return Replicas(k).Candidates(s)
 }
 
 // SuppliesAddress implements Kind. The address may be one of the group's resources.
