@@ -88,7 +88,7 @@ func (tx *Tx) setAtimes(b []byte) error {
 			continue // the inode is gone, or the next leader has already updated it; disk errors are in tx.err
 		}
 		m := *n
-		m.Atime, m.atimeIndex = at, tx.index
+		m.Atime, m.quietIndex = at, tx.index
 		tx.inodes[ino] = &m
 	}
 	return nil

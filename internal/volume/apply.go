@@ -39,7 +39,7 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		if !applied {
 			v.failed.Store(true) // set before any reader can see the partial changes
 		}
-		v.cuts.publish()
+		v.changing = false
 	}()
 	tx := &v.tx
 	tx.begin(v, index, &e, entry)
@@ -57,6 +57,12 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		return nil, v.reportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err), true)
 	}
 	applied = true
+	if tx.damage != nil {
+		// The read has gone on with zeros, because the state must not depend on this replica's disk.
+		var failed xdr.Encoder
+		rpc.AppendAccepted(&failed, e.Call.XID, rpc.SystemErr)
+		reply = failed.Bytes()
+	}
 	return reply, nil
 }
 
@@ -102,6 +108,10 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		return nil, tx.setLimit(e.Payload)
 	case EntryAccess:
 		return nil, tx.setAtimes(e.Payload)
+	case EntryFold:
+		return nil, tx.applyFolds(e.Payload)
+	case EntrySeal:
+		return nil, tx.applySeals(e.Payload)
 	case EntryRestored:
 		return nil, tx.applyRestored(e)
 	}
@@ -160,16 +170,29 @@ func VersionPayload(version uint32, secret Secret) []byte {
 }
 
 func (tx *Tx) setSpace(payload []byte) error {
-	if len(payload) != 16 {
+	s, ok := decodeSpace(payload)
+	if !ok {
 		return fmt.Errorf("%w: space statistics of %d bytes", ErrBadEntry, len(payload))
 	}
-	tx.space = &FSStat{TotalBytes: binary.BigEndian.Uint64(payload), FreeBytes: binary.BigEndian.Uint64(payload[8:])}
+	tx.space = &s
 	tx.batch.Set(keySpace, payload)
 	return nil
 }
 
-// SpacePayload returns the payload of an EntrySpace.
-func SpacePayload(total, free uint64) []byte { return putSpace(total, free) }
+func decodeSpace(b []byte) (s space, ok bool) {
+	if len(b) != 24 {
+		return s, false
+	}
+	s.TotalBytes, s.FreeBytes, s.ceiling = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
+	return s, true
+}
+
+// SpacePayload returns the payload of an EntrySpace. total and free describe the fullest disk.
+// ceiling is the largest usage (Volume.Usage) that all replicas have space for. Unlike the free
+// space, it does not change when files are allocated, so it is right however old it is.
+func SpacePayload(total, free, ceiling uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, total), free), ceiling)
+}
 
 // publish commits the entry's changes in one batch and makes them visible to readers. The order
 // within the batch does not matter, because its keys are distinct.
@@ -189,11 +212,11 @@ func (tx *Tx) publish() error {
 			b.Set(direntKey(id.dir, id.cookie), d.encode())
 		}
 	}
-	for ino, content := range tx.inline {
-		if content == nil {
+	for ino, data := range tx.inline {
+		if data == nil {
 			b.Delete(inlineKey(ino))
 		} else {
-			b.Set(inlineKey(ino), content)
+			b.Set(inlineKey(ino), data)
 		}
 	}
 	for ino, orphan := range tx.orphans {
@@ -204,8 +227,9 @@ func (tx *Tx) publish() error {
 		}
 	}
 	tx.publishXattrs(b)
-	if len(tx.ops) > 0 {
-		b.Set(effectsKey(tx.index), encodeEffects(tx.ops, tx.entry))
+	tx.blocks.Publish(b)
+	if len(tx.blocks.Ops) > 0 {
+		b.Set(effectsKey(tx.index), content.EncodeOps(tx.blocks.Ops, tx.entry))
 	}
 	b.Set(keyState, tx.state.encode())
 	v := tx.v
@@ -213,6 +237,10 @@ func (tx *Tx) publish() error {
 		return fmt.Errorf("commit metadata: %w", err)
 	}
 	v.state, v.exports, v.handles = tx.state, tx.exports, tx.handles
+	v.missing.Store(tx.blocks.Missing)
+	if tx.blocks.Patched {
+		v.patched.Store(true)
+	}
 	v.updateStatus()
 	if len(v.waiters) > 0 {
 		v.wakeWaiters()

@@ -13,7 +13,7 @@ import (
 )
 
 // Builder builds a volume's state from existing files. The caller must store the content of each
-// nonempty regular file as an object. As with a Restorer, the state is invalid until Finish has
+// nonempty regular file as an object, which is not read. As with a Restorer, the state is invalid until Finish has
 // returned.
 type Builder struct {
 	r     *Restorer
@@ -55,15 +55,13 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 	case m.Type != TypeFile:
 	case m.Size == 0:
 		m.Inline = true
-	case data == nil:
-		account(&m, 0, m.Size)
 	default:
-		m.Sparse, m.mapped = true, true
-		var x extents
-		for _, d := range data {
-			x = x.with(d.From/blockBytes, blocksTo(min(d.To, m.Size)))
+		if data == nil {
+			data = []DataRange{{0, m.Size}}
 		}
-		m.setExtents(x)
+		if err := b.r.adopt(&m, data); err != nil {
+			return err
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(xattrs)) {
 		value := xattrs[name]
@@ -121,5 +119,5 @@ func (b *Builder) Finish(cfg Config) (*Volume, error) {
 		return nil, err
 	}
 	b.r.hash = b.hash
-	return b.r.Finish(cfg, b.epoch)
+	return b.r.finish(cfg, b.epoch, nil)
 }

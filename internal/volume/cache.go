@@ -84,7 +84,7 @@ func (s *cacheShard) find(view uint32, ino Ino) int {
 }
 
 func cachedBytes(n *Inode) int64 {
-	return int64(unsafe.Sizeof(*n)) + inodeOverhead + int64(len(n.Target)+len(n.data))
+	return int64(unsafe.Sizeof(*n)) + inodeOverhead + int64(len(n.Target))
 }
 
 func (c *inodeCache) shard(ino Ino) *cacheShard { return &c.shards[ino%cacheShards] }

@@ -14,19 +14,23 @@ import (
 // The order of the steps matters. The objects are synced first, because a crash may preserve any
 // later metadata change. Only then are the effect records deleted. Finally the metadata is flushed,
 // because log entries may be dropped only when a crash can no longer bring their effect records
-// back.
+// back. Packs are swept last, because a crash must not bring back a reference to a freed range.
 func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.checkpointMu.Lock()
 	defer v.checkpointMu.Unlock()
-	v.mu.RLock()
-	valid, last := v.valid, v.checkpoint
-	index = v.state.applied // all object writes up to this index have completed
-	v.mu.RUnlock()
-	if !valid {
-		return 0, fmt.Errorf("volume %s: checkpoint: %w", v.name, ErrInvalid)
+	var last uint64
+	var sweeps []content.Sweep
+	err = v.viewBlocks(func(t *content.Txn) {
+		last, index = v.checkpoint, v.state.applied // all object writes up to this index have completed
+		for _, pack := range t.Unswept(maxSweeps) {
+			sweeps = append(sweeps, t.Sweep(pack))
+		}
+	})
+	if err != nil {
+		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
 	}
 	if index == last {
-		return index, nil
+		return index, v.sweep(ctx, sweeps)
 	}
 	if err := v.store.SyncObjects(ctx); err != nil {
 		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
@@ -43,5 +47,62 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.mu.Lock()
 	v.checkpoint = index
 	v.mu.Unlock()
-	return index, nil
+	return index, v.sweep(ctx, sweeps)
+}
+
+// maxSweeps is the number of packs that one checkpoint sweeps: 64 GiB of the largest.
+const maxSweeps = 1024
+
+// Unswept reports whether a checkpoint would have packs to sweep.
+func (v *Volume) Unswept() (some bool) {
+	_ = v.viewBlocks(func(t *content.Txn) { some = len(t.Unswept(1)) > 0 }) // the next checkpoint reports any error
+	return some
+}
+
+// sweep frees the dead ranges of packs.
+func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) (err error) {
+	if len(sweeps) == 0 {
+		return nil
+	}
+	for i := 0; i < len(sweeps) && err == nil; i++ {
+		err = content.Apply(sweeps[i].Ops, v.store, v.packs)
+	}
+	if err == nil {
+		err = v.store.SyncObjects(ctx) // or a crash could leak the space
+	}
+	if err == nil {
+		v.applyMu.Lock()
+		defer v.applyMu.Unlock()
+		err = v.changeLocal(func(t *content.Txn) {
+			for i := range sweeps {
+				t.Swept(&sweeps[i])
+			}
+		})
+	}
+	if err != nil {
+		return v.reportDamage(fmt.Errorf("volume %s: free unused space: %w", v.name, err), true)
+	}
+	return nil
+}
+
+// changeLocal commits the changes that fn makes to the records that differ between replicas.
+// applyMu must be held.
+func (v *Volume) changeLocal(fn func(t *content.Txn)) error {
+	var b store.Batch
+	var missing uint64
+	err := v.viewBlocks(func(t *content.Txn) {
+		fn(t)
+		t.Publish(&b)
+		missing = t.Missing
+	})
+	if err != nil {
+		return err
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if err := v.store.Commit(&b); err != nil {
+		return err
+	}
+	v.missing.Store(missing)
+	return nil
 }

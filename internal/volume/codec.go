@@ -8,8 +8,8 @@ import (
 	"holdfast/internal/base/clusterversion"
 )
 
-// Key prefixes in the metadata store. Except for prefixLocal and prefixEffects, all replicas hold
-// the same keys and values at the same applied index.
+// Key prefixes in the metadata store. Package content has more of them. All replicas hold the same
+// records under replicatedPrefixes at the same applied index.
 const (
 	prefixXattr   = 'a' // inode u64, name -> extended attribute
 	prefixClient  = 'c' // sequence u64 -> address 16 bytes, port u16
@@ -26,16 +26,16 @@ const (
 var (
 	keyState      = []byte("mstate")      // state record
 	keyExports    = []byte("mexports")    // export table
-	keySpace      = []byte("mspace")      // total u64, free u64
+	keySpace      = []byte("mspace")      // SpacePayload
 	keySecret     = []byte("msecret")     // Secret
 	keyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index of the new epoch u64
 	keyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
-	keyAhead      = []byte("xahead")      // index u64: objects from an installed image may reflect entries up to this index
+	keyResume = []byte("xresume") // resumePoint of an unfinished Install
 	keyValid      = []byte("xvalid")      // u8: 0 while an Install is unfinished
 )
 
 // errCorrupt is returned for metadata that cannot have been written by this program.
-var errCorrupt = errors.New("volume: metadata is corrupt")
+var errCorrupt = content.ErrCorrupt
 
 // state holds the fields of the volume's state that change with almost every entry.
 type state struct {
@@ -114,18 +114,21 @@ func direntKey(dir Ino, cookie uint64) []byte {
 
 // An inode record starts with version u8, flags u8, type u8, zero u8 and the fixed fields in the
 // order that encodeInode writes them. Depending on the flags, these are followed by the verifier,
-// the sizes of the extended attributes (two u32) and the index of the last access (u64). The record
-// ends with the symlink target or, for a sparse file with an extent map, its extents.
+// the sizes of the extended attributes (two u32), the quiet index (u64) and the number of unwritten
+// blocks (u64). The record ends with the symlink target.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8
 
-	inodeInline   = 1
-	inodeSparse   = 2
-	inodeVerifier = 4
-	inodeMapped   = 8
-	inodeXattrs   = 16
-	inodeAccessed = 32
+	inodeInline    = 1
+	inodeVerifier  = 4
+	inodeXattrs    = 16
+	inodeQuiet  = 32
+	inodeUnwritten = 64
+	inodePacked    = 128
+	// inodeExtents is set in backups from before clusterversion.BlockChecksums if the record ends
+	// with a summary of the file's holes, which is ignored.
+	inodeExtents = 8
 )
 
 func encodeInode(n *Inode) []byte {
@@ -133,20 +136,20 @@ func encodeInode(n *Inode) []byte {
 	if n.Inline {
 		flags |= inodeInline
 	}
-	if n.Sparse {
-		flags |= inodeSparse
+	if n.packed {
+		flags |= inodePacked
 	}
 	if n.HasVerifier {
 		flags |= inodeVerifier
 	}
-	if n.mapped {
-		flags |= inodeMapped
+	if n.unwritten != 0 {
+		flags |= inodeUnwritten
 	}
 	if n.xattrs.had {
 		flags |= inodeXattrs
 	}
-	if n.atimeIndex != 0 {
-		flags |= inodeAccessed
+	if n.quietIndex != 0 {
+		flags |= inodeQuiet
 	}
 	b := make([]byte, 0, inodeFixedBytes+24+len(n.Target))
 	b = append(b, inodeVersion, flags, byte(n.Type), 0)
@@ -164,11 +167,11 @@ func encodeInode(n *Inode) []byte {
 		b = binary.BigEndian.AppendUint32(b, n.xattrs.bytes)
 		b = binary.BigEndian.AppendUint32(b, n.xattrs.list)
 	}
-	if n.atimeIndex != 0 {
-		b = binary.BigEndian.AppendUint64(b, n.atimeIndex)
+	if n.quietIndex != 0 {
+		b = binary.BigEndian.AppendUint64(b, n.quietIndex)
 	}
-	if n.mapped {
-		return append(b, n.data...)
+	if n.unwritten != 0 {
+		b = binary.BigEndian.AppendUint64(b, n.unwritten)
 	}
 	return append(b, n.Target...)
 }
@@ -185,7 +188,7 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 		Size: u64(0), Used: u64(1), Rdev: u64(2),
 		Atime: int64(u64(3)), Mtime: int64(u64(4)), Ctime: int64(u64(5)), Btime: int64(u64(6)),
 		Change: u64(7), Parent: Ino(u64(8)), Entries: u64(9),
-		Inline: b[1]&inodeInline != 0, Sparse: b[1]&inodeSparse != 0, HasVerifier: b[1]&inodeVerifier != 0,
+		Inline: b[1]&inodeInline != 0, packed: b[1]&inodePacked != 0, HasVerifier: b[1]&inodeVerifier != 0,
 	}
 	rest := b[inodeFixedBytes:]
 	if n.HasVerifier {
@@ -201,17 +204,19 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 		n.xattrs = xattrs{had: true, bytes: binary.BigEndian.Uint32(rest), list: binary.BigEndian.Uint32(rest[4:])}
 		rest = rest[8:]
 	}
-	if b[1]&inodeAccessed != 0 {
+	if b[1]&inodeQuiet != 0 {
 		if len(rest) < 8 {
-			return nil, fmt.Errorf("%w: inode %d: the index of the last access is truncated", errCorrupt, ino)
+			return nil, fmt.Errorf("%w: inode %d: the quiet index is truncated", errCorrupt, ino)
 		}
-		n.atimeIndex, rest = binary.BigEndian.Uint64(rest), rest[8:]
+		n.quietIndex, rest = binary.BigEndian.Uint64(rest), rest[8:]
 	}
-	if n.mapped = b[1]&inodeMapped != 0; n.mapped {
-		if n.data = string(rest); !validExtents(n.data) {
-			return nil, fmt.Errorf("%w: inode %d: invalid extents", errCorrupt, ino)
+	if b[1]&inodeUnwritten != 0 {
+		if len(rest) < 8 {
+			return nil, fmt.Errorf("%w: inode %d: the number of unwritten blocks is truncated", errCorrupt, ino)
 		}
-	} else {
+		n.unwritten, rest = binary.BigEndian.Uint64(rest), rest[8:]
+	}
+	if b[1]&inodeExtents == 0 {
 		n.Target = string(rest)
 	}
 	n.accountedBytes = n.cost()

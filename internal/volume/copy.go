@@ -14,10 +14,10 @@ type PieceKind uint8
 
 // The kinds of Piece. These values are part of the backup format.
 const (
-	PieceClear    PieceKind = 1 // object Ino is empty
+	PieceClear    PieceKind = 1 // object Ino is empty; only in older backups
 	PieceData     PieceKind = 2 // object Ino holds Data at Off
-	PieceTruncate PieceKind = 3 // object Ino ends at Off
-	PiecePunch    PieceKind = 4 // object Ino has a hole of Length at Off
+	PieceTruncate PieceKind = 3 // object Ino ends at Off; only in older backups
+	PiecePunch    PieceKind = 4 // object Ino has a hole of Length at Off; only in older backups
 	PieceSet      PieceKind = 5 // metadata Key is Data
 	PieceDelete   PieceKind = 6 // there are no metadata keys in [Key, Data)
 	PieceGone     PieceKind = 7 // the Length inodes starting at Ino do not exist
@@ -35,6 +35,10 @@ type Piece struct {
 // Copy copies a running volume. The result is the state at exactly one index, the applied index
 // when Finish is called. The documentation of package backup explains why this works.
 type Copy struct {
+	// Repair is called by Objects for blocks that this replica cannot deliver. If it returns nil,
+	// they are read again. By default it returns its argument.
+	Repair func(ctx context.Context, e *BlockError) error
+
 	v        *Volume
 	since    uint64
 	watch    func(p *Piece)
@@ -42,8 +46,8 @@ type Copy struct {
 	limit    Ino  // inodes with this or a higher number did not exist when the copy started
 	page     int  // number of inodes scanned per batch; Apply is blocked during a batch
 
-	cursor Ino   // the last inode that Objects has reached; guarded by v.applying
-	err    error // why the copy cannot continue; guarded by v.applying
+	cursor Ino   // the last inode that Objects has reached; guarded by v.applyMu
+	err    error // why the copy cannot continue; guarded by v.applyMu
 	meta   store.MetaSnapshot
 }
 
@@ -60,7 +64,7 @@ var (
 // BeginCopy starts a copy of everything that changed after the index since, or of the whole volume
 // if since is 0. The caller must call Close.
 //
-// Apply calls watch for each change to an object that Copy.Objects has already passed. The caller
+// Apply calls watch for each write to a file that Copy.Objects has already passed. The caller
 // must order such a piece after every piece that Copy.Objects has yielded so far. watch must be
 // fast, and a piece's data is valid only during the call.
 //
@@ -90,44 +94,26 @@ func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
 		}
 	}
 	anew := len(history) > 0 && since < history[len(history)-1].restored
-	c := &Copy{v: v, since: since, newEpoch: anew, watch: watch, limit: v.state.nextIno, page: copyPage}
-	v.copy = c
+	c := &Copy{Repair: func(_ context.Context, e *BlockError) error { return e }, v: v, since: since, newEpoch: anew, watch: watch, limit: v.state.nextIno, page: copyPage}
+	v.copy, v.onWrite = c, c.observe
 	return c, nil
 }
 
-// observe calls c.watch for each object change that Copy.Objects will not see. v.applying must be
-// held.
-func (c *Copy) observe(ops []objectOp) {
-	for i := range ops {
-		op := &ops[i]
-		if op.ino > c.cursor && op.ino < c.limit {
-			continue
-		}
-		p := Piece{Ino: op.ino, Off: op.off}
-		switch op.kind {
-		case opWrite:
-			p.Kind, p.Data = PieceData, op.data
-		case opTruncate:
-			p.Kind = PieceTruncate
-		case opPunch:
-			p.Kind, p.Length = PiecePunch, op.length
-		case opRemove:
-			p.Kind = PieceClear
-		default:
-			continue // reserved space is not content
-		}
-		c.watch(&p)
+// observe calls c.watch for a write that Copy.Objects may not see. v.applyMu must be held.
+func (c *Copy) observe(file, off uint64, data []byte) {
+	if ino := Ino(file); ino <= c.cursor || ino >= c.limit {
+		c.watch(&Piece{Kind: PieceData, Ino: ino, Off: off, Data: data})
 	}
 }
 
 // copyPage is the default of Copy.page. Reading this many inodes takes a few hundred microseconds.
 const copyPage = 512
 
-// Objects yields the current contents of each changed object. Later changes to objects that it has
-// already passed are reported to the watch function. A piece is valid only during the call to
-// yield.
+// Objects yields the verified blocks that were written after the base index, without their patches.
+// Later writes to files that it has already passed are reported to the watch function. A piece is
+// valid only during the call to yield.
 func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
-	buf := make([]byte, frameDataBytes)
+	buf := make([]byte, pieceBlocks*blockBytes)
 	for {
 		page, more, err := c.nextPage()
 		if err != nil {
@@ -161,9 +147,7 @@ func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 			bad = err
 			return false
 		}
-		// The base copy may hold an object for a file that is now inline, and the file could grow
-		// into that stale object again.
-		if n.Type == TypeFile && n.Change > c.since && (!n.Inline || c.since > 0) {
+		if n.hasBlocks() && n.changedAfter(c.since) {
 			page = append(page, n.Ino)
 		}
 		if seen++; seen == c.page {
@@ -177,41 +161,60 @@ func (c *Copy) nextPage() (page []Ino, more bool, err error) {
 	return page, more, err
 }
 
-// object yields the pieces of one object. The first piece empties the object, which also discards
-// the changes that watch has reported since the cursor passed it. To cover those changes, object
-// reads up to the file's current size rather than the size that nextPage saw.
+// pieceBlocks is the number of blocks in the longest PieceData that Objects yields.
+const pieceBlocks = content.ChunkBlocks
+
+// object yields the blocks of one file.
 func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Piece) error) error {
-	n, err := c.current(ino)
-	if err != nil {
+	rest := content.Range{File: uint64(ino), End: content.MaxBlocks}
+	// Blocks beyond the present size reach the copy through watch. Following them here would never
+	// end for a file that keeps growing.
+	n, err := loadInode(c.v.store, ino)
+	if n == nil || err != nil {
 		return err
 	}
-	if err := yield(&Piece{Kind: PieceClear, Ino: ino}); err != nil {
-		return err
-	}
-	if n == nil || n.Inline {
-		return ctx.Err()
-	}
-	return readExtents(c.v.store, n, buf, func(off uint64, data []byte) error {
-		if err := ctx.Err(); err != nil {
-			return err
+	for rest.End = content.BlocksTo(n.Size); rest.First < rest.End; {
+		var ranges []content.Range
+		if err := c.v.viewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, c.since, pieceBlocks) }); err != nil {
+			return c.explain(err)
 		}
-		return yield(&Piece{Kind: PieceData, Ino: n.Ino, Off: off, Data: data})
-	})
+		for _, r := range ranges {
+			if err := c.read(ctx, r, buf); err != nil {
+				return c.explain(err)
+			}
+			off := r.First * blockBytes
+			if err := yield(&Piece{Kind: PieceData, Ino: ino, Off: off, Data: buf[:min(r.Blocks()*blockBytes, MaxFileBytes-off)]}); err != nil {
+				return err
+			}
+		}
+	}
+	return ctx.Err()
 }
 
-// current returns the latest version of an inode, or nil if it no longer exists. It waits until no
-// entry is being applied.
-func (c *Copy) current(ino Ino) (*Inode, error) {
+// repairTries is the number of repairs after which a range counts as unreadable.
+const repairTries = 3
+
+// read reads a range into buf, and has it repaired if necessary.
+func (c *Copy) read(ctx context.Context, r content.Range, buf []byte) error {
+	for try := 0; ; try++ {
+		_, faults, err := c.v.readBlocks(r, content.Cache, buf)
+		switch {
+		case err != nil || !faults.Any():
+			return cmp.Or(err, ctx.Err())
+		case try == repairTries:
+			return &BlockError{faults}
+		}
+		if err := c.Repair(ctx, &BlockError{faults}); err != nil {
+			return err
+		}
+	}
+}
+
+// explain returns the reason why the copy was aborted, or else err.
+func (c *Copy) explain(err error) error {
 	c.v.applyMu.Lock()
 	defer c.v.applyMu.Unlock()
-	if c.err != nil {
-		return nil, c.err
-	}
-	b, err := get(c.v.store, inodeKey(ino))
-	if b == nil || err != nil {
-		return nil, err
-	}
-	return decodeInode(ino, b)
+	return cmp.Or(c.err, err)
 }
 
 // Finish stops watching and returns the index of the copy. Everything passed to watch so far is
@@ -222,7 +225,7 @@ func (c *Copy) Finish() (index uint64, err error) {
 	if c.err != nil {
 		return 0, fmt.Errorf("volume %s: copy: %w", c.v.name, c.err)
 	}
-	c.v.copy = nil
+	c.v.copy, c.v.onWrite = nil, nil
 	index = c.v.Applied()
 	if c.meta, err = c.v.store.SnapshotMeta(); err != nil {
 		return 0, fmt.Errorf("volume %s: copy: %w", c.v.name, err)
@@ -234,7 +237,7 @@ func (c *Copy) Finish() (index uint64, err error) {
 func (c *Copy) Close() error {
 	c.v.applyMu.Lock()
 	if c.v.copy == c {
-		c.v.copy = nil
+		c.v.copy, c.v.onWrite = nil, nil
 	}
 	c.v.applyMu.Unlock()
 	if c.meta == nil {
@@ -243,122 +246,27 @@ func (c *Copy) Close() error {
 	return c.meta.Close()
 }
 
-// abortCopy fails any running copy because the state is being replaced. applying must be held.
+// abortCopy fails any running copy because the state is being replaced. applyMu must be held.
 func (v *Volume) abortCopy() {
 	if v.copy != nil {
 		v.copy.err = ErrCopyLost
-		v.copy = nil
+		v.copy, v.onWrite = nil, nil
 	}
 }
 
 // Metadata yields the metadata as of the index that Finish returned. An incremental copy yields
 // only the changes after its base index.
 func (c *Copy) Metadata(ctx context.Context, yield func(p *Piece) error) (err error) {
-	switch {
+	switch out := (changes{ctx: ctx, meta: c.meta, yield: yield}); {
 	case c.since == 0:
-		err = c.each(ctx, []byte{0}, []byte{0xff}, yield)
+		err = out.each([]byte{0}, []byte{0xff})
 	case c.newEpoch:
-		err = c.replaceAll(ctx, replicatedPrefixes, yield)
+		err = out.replaceAll(replicatedPrefixes...)
 	default:
-		err = c.changedMetadata(ctx, yield)
+		err = out.all(func(Ino) uint64 { return c.since })
 	}
 	if err != nil {
 		return c.v.reportDamage(fmt.Errorf("volume %s: copy metadata: %w", c.v.name, err), false)
-	}
-	return nil
-}
-
-// each yields the pairs in [lo, hi), omitting keys that are local to this replica.
-func (c *Copy) each(ctx context.Context, lo, hi []byte, yield func(p *Piece) error) error {
-	var failed error
-	err := c.meta.Scan(lo, hi, func(key, value []byte) bool {
-		if key[0] == prefixEffects || key[0] == prefixLocal {
-			return true
-		}
-		if failed = ctx.Err(); failed == nil {
-			failed = yield(&Piece{Kind: PieceSet, Key: key, Data: value})
-		}
-		return failed == nil
-	})
-	return errors.Join(failed, err)
-}
-
-// replace yields pieces that replace the range [lo, hi) with its current pairs.
-func (c *Copy) replace(ctx context.Context, lo, hi []byte, yield func(p *Piece) error) error {
-	if err := yield(&Piece{Kind: PieceDelete, Key: lo, Data: hi}); err != nil {
-		return err
-	}
-	return c.each(ctx, lo, hi, yield)
-}
-
-func (c *Copy) replaceAll(ctx context.Context, prefixes []byte, yield func(p *Piece) error) error {
-	for _, prefix := range prefixes {
-		if err := c.replace(ctx, []byte{prefix}, []byte{prefix + 1}, yield); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// changedMetadata yields the metadata that changed after c.since. It finds the changes by scanning
-// the inodes, because every change to a file's content or a directory's entries updates the inode's
-// change attribute. The remaining metadata is small and is yielded in full.
-func (c *Copy) changedMetadata(ctx context.Context, yield func(p *Piece) error) error {
-	if err := c.replaceAll(ctx, []byte{prefixClient, prefixMeta, prefixOrphan, prefixProgram}, yield); err != nil {
-		return err
-	}
-	next := Ino(0)
-	var changed []*Inode
-	flush := func() error {
-		for _, n := range changed {
-			if err := c.inode(ctx, n, yield); err != nil {
-				return err
-			}
-		}
-		changed = changed[:0]
-		return nil
-	}
-	err := scanInodes(c.meta, func(n *Inode) error {
-		if n.Ino > next {
-			if err := yield(&Piece{Kind: PieceGone, Ino: next, Length: uint64(n.Ino - next)}); err != nil {
-				return err
-			}
-		}
-		next = n.Ino + 1
-		if n.Change > c.since || n.atimeIndex > c.since {
-			changed = append(changed, n)
-		}
-		if len(changed) < copyPage {
-			return ctx.Err()
-		}
-		return flush()
-	})
-	if err == nil {
-		err = flush()
-	}
-	if err != nil {
-		return err
-	}
-	return yield(&Piece{Kind: PieceGone, Ino: next, Length: ^uint64(0) - uint64(next)})
-}
-
-func (c *Copy) inode(ctx context.Context, n *Inode, yield func(p *Piece) error) error {
-	if err := yield(&Piece{Kind: PieceSet, Key: inodeKey(n.Ino), Data: encodeInode(n)}); err != nil {
-		return err
-	}
-	if n.Change <= c.since { // only the access time changed
-		return nil
-	}
-	if n.xattrs.had {
-		if err := c.replace(ctx, xattrKey(n.Ino, ""), xattrKey(n.Ino+1, ""), yield); err != nil {
-			return err
-		}
-	}
-	switch n.Type {
-	case TypeFile:
-		return c.replace(ctx, inlineKey(n.Ino), inlineKey(n.Ino+1), yield)
-	case TypeDir:
-		return c.replace(ctx, direntKey(n.Ino, 0), direntKey(n.Ino+1, 0), yield)
 	}
 	return nil
 }

@@ -6,8 +6,8 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// IsDamage reports whether err means that the replica's own store returned corrupt data or no data.
-// Another replica may have an intact copy.
+// IsDamage reports whether err means that the replica's own metadata is corrupt or unreadable.
+// Another replica may have an intact copy. Damaged file data gives a BlockError instead.
 func IsDamage(err error) bool {
 	return errors.Is(err, store.ErrUnreadable) || errors.Is(err, errCorrupt)
 }

@@ -5,29 +5,31 @@
 // # Applying an entry
 //
 // Apply decodes the entry and has a Program run the call on a Tx. The Tx collects changes in
-// memory, where its own reads see them. At the end, the changes to file data ("object operations")
-// are carried out with the volume's lock released. Everything else is then committed to the store
-// in one batch, together with the applied index, and becomes visible to readers. A reader may
-// therefore find new data under an old change attribute, but never the reverse. Readers detect data
-// that is removed during a read (see cuts).
+// memory, where its own reads see them. At the end, the changes to file data ("object operations",
+// which package content derives) are carried out with the volume's lock released. Everything else is
+// then committed to the store in one batch, together with the applied index, and becomes visible to
+// readers. A reader that meets newer data than its records notices by the checksum, and reads again.
 //
 // # Crashes
 //
 // The store loses unsynced changes: the metadata reverts to some earlier applied index, and the
 // objects keep an arbitrary subset of the later writes. The log repairs both. Redo replays the
 // entries between the last checkpoint and the metadata's index, whose object operations are
-// recorded as "effects". Apply then executes the entries after that index. Replaying object
-// operations in order converges from any state left by a subset of them, because each byte ends up
-// with the value from the last operation that covers it. The same holds for an Image, whose objects
-// are newer than its metadata.
+// recorded as "effects". Apply then executes the entries after that index. content/DESIGN.md shows
+// that this converges.
+//
+// # Damaged and missing data
+//
+// A read that meets a bad block returns a BlockError. The owner obtains the block from another
+// replica (Supply, Accept, Settle). It does the same for the blocks that are missing after an Image
+// was installed, and for those that Scrub finds.
 //
 // # Determinism
 //
 // Apply must depend only on the entry and the state. It must not depend on time, randomness, map
-// order, the location of holes in the host file system, or the contents of an object (which may be
-// ahead of the log during recovery). Growth is rejected based on the entry's Full flag and the
-// replicated space statistics, never on the local disk. A disk that fails or fills up stops the
-// replica.
+// order, or the contents of an object, which may be damaged, missing or ahead of the log. Growth is
+// rejected based on the entry's Full flag and the replicated space statistics, never on the local
+// disk. A disk that fails or fills up stops the replica.
 //
 // # Timestamps
 //

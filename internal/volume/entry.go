@@ -19,13 +19,15 @@ const (
 	EntryCommand EntryKind = 3 // Program.Command: prog u32, vers u32, payload
 	EntryClient  EntryKind = 4 // a client's connection opened (Client, payload 1) or closed (payload 0), for tickle ACKs
 	EntryVersion EntryKind = 5 // raises the cluster version, and sets the secret of a new volume: payload of VersionPayload
-	EntrySpace   EntryKind = 6 // replicated space statistics: payload total u64, free u64
+	EntrySpace   EntryKind = 6 // replicated space statistics: payload of SpacePayload
 	EntryMark    EntryKind = 7 // changes nothing; marks a point in the log at which replicas compare their state
 	EntryLimit   EntryKind = 8 // sets the volume's limit: payload of LimitPayload
 	// EntryRestored starts a new epoch (Volume.beginEpoch) and never appears in a log. Its payload
 	// comes from restoredPayload.
 	EntryRestored EntryKind = 9
 	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
+	EntryFold EntryKind = 11 // writes patches into their blocks: payload of Volume.Folds
+	EntrySeal EntryKind = 12 // gives adopted blocks their checksums: payload of ScrubStep.Seals
 )
 
 // Entry is one command in the log: a header, followed by the payload.
@@ -49,6 +51,8 @@ type Entry struct {
 	Call rpc.Call
 	// See Request.Groups.
 	Groups []uint32
+	// Bulk is the part of Call.Args that logs store in a pack (see BulkIn).
+	Bulk Span
 	// Payload aliases the encoded entry after DecodeEntry.
 	Payload []byte
 }
@@ -68,19 +72,24 @@ const (
 	fieldCaller  = 3 // authentication flavor, UID, GID, supplementary GIDs
 	fieldMachine = 4 // the caller's machine name
 	fieldGroups  = 5 // GIDs that the leader looked up
+	fieldBulk = 6 // offset in the arguments, length
 
 	fieldTagBytes = 4
 	ruleBytes     = 16
+	bulkBytes = 8
 )
 
 // HeadroomBytes returns the space to leave in front of an RPC record so that an entry header with
 // the given number of rules can overwrite the RPC header in place. The header fields that describe
 // the call need no extra space, because they are never longer than the RPC header.
-func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes }
+func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes + fieldBytes(bulkBytes) }
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
 func (e *Entry) HeaderBytes() int {
 	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups))
+	if e.Bulk.Len > 0 {
+		n += fieldBytes(bulkBytes)
+	}
 	if e.Kind == EntryCall {
 		a := &e.Call.Auth
 		n += fieldBytes(4*4) + fieldBytes(4*(3+len(a.Groups))) + fieldBytes(len(a.Machine))
@@ -133,6 +142,9 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 	}
 	b = append(b, addr[:]...)
 
+	if e.Bulk.Len > 0 { // first, where BulkIn finds it
+		b = appendWords(appendTag(b, fieldBulk, bulkBytes), e.Bulk.Off, e.Bulk.Len)
+	}
 	b = appendTag(b, fieldRules, len(e.Rules)*ruleBytes)
 	for _, r := range e.Rules {
 		b = append(appendWords(b, r.Export), bit(r.ReadOnly), byte(r.Squash), bit(r.NamedGroups), 0)
@@ -218,7 +230,9 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		c.Auth.Machine = string(v)
 	case tag == fieldGroups && len(v)%4 == 0:
 		e.Groups = decodeWords(v)
-	case tag > fieldGroups:
+	case tag == fieldBulk && isCall && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
+		e.Bulk = Span{word(0), word(1)}
+	case tag > fieldBulk:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	default:
 		return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, len(v))
@@ -252,4 +266,33 @@ func (e *Entry) Request(index uint64) Request {
 		Call: e.Call, Client: e.Client, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
 		Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
 	}
+}
+
+// Span is a range of bytes.
+type Span struct{ Off, Len uint32 }
+
+// BulkOf returns the Entry.Bulk of a call that writes data, a part of args, at the file offset off:
+// the whole blocks in data.
+func BulkOf(args, data []byte, off uint64) Span {
+	at, ok := content.OffsetIn(args, data)
+	skip := int(-off % blockBytes)
+	if !ok || len(data) < skip+blockBytes {
+		return Span{}
+	}
+	return Span{uint32(at + skip), uint32((len(data) - skip) / blockBytes * blockBytes)}
+}
+
+// BulkIn returns the offset and length of Entry.Bulk within an encoded entry. It implements
+// wal.Options.Bulk.
+func BulkIn(entry []byte) (off, n int) {
+	const first = entryFixedBytes
+	if len(entry) < first+fieldTagBytes+bulkBytes {
+		return 0, 0
+	}
+	word := func(at int) int { return int(binary.BigEndian.Uint32(entry[at:])) }
+	header := word(4)
+	if header <= first || word(first) != fieldBulk<<24|bulkBytes {
+		return 0, 0
+	}
+	return header + word(first+4), word(first + 8)
 }

@@ -123,7 +123,8 @@ func (tx *Tx) free(n *Inode) {
 		}
 		return
 	}
-	tx.removeObject(n.Ino)
+	f := n.file()
+	tx.blocks.Remove(&f)
 }
 
 // ReleaseOrphan frees an unlinked inode unless a program still holds it open. A program calls it

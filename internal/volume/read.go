@@ -1,118 +1,206 @@
 package volume
 
-// cuts lets readers detect that an object was truncated, punched or removed (a "cut") during their
-// read. Apply cuts objects with the volume's lock released, before it updates the inode. Guarded by
-// Volume.mu.
-type cuts struct {
-	count   uint64           // number of cuts ever started
-	running map[Ino]struct{} // cuts started by the entry being applied
-	done    chan struct{}    // closed when that entry is published
-}
+// BlockError reports blocks of a file that this replica could not deliver. Another replica may be
+// able to (Volume.Supply), after which the read can be repeated.
+type BlockError struct{ content.Faults }
 
-// begin records that a cut is about to start.
-func (c *cuts) begin(ino Ino) {
-	c.count++
-	if c.running == nil {
-		c.running = map[Ino]struct{}{}
-	}
-	if len(c.running) == 0 {
-		c.done = make(chan struct{})
-	}
-	c.running[ino] = struct{}{}
-}
+// Ino returns the file.
+func (e *BlockError) Ino() Ino { return Ino(e.Ranges()[0].File) }
 
-// publish marks all running cuts as finished.
-func (c *cuts) publish() {
-	if len(c.running) > 0 {
-		clear(c.running)
-		close(c.done)
-	}
-}
+// Ranges returns all of the blocks.
+func (e *BlockError) Ranges() []content.Range { return slices.Concat(e.Damaged, e.Missing) }
 
-// readTries is the number of times that a reader tries with the lock released. After that, it holds
-// the lock during the read so that no cut can start.
-const readTries = 3
+func (e *BlockError) Error() string {
+	what := "has not been received yet"
+	if len(e.Damaged) > 0 && e.Damaged[0].First == e.First() {
+		what = "does not match its checksum"
+		if e.Cause != nil {
+			what = "cannot be read: " + e.Cause.Error()
+		}
+	}
+	return fmt.Sprintf("the block at offset %d of inode %d %s", e.First()*blockBytes, e.Ino(), what)
+}
 
 // Read fills buf from off. It returns the number of bytes before the end of the file and whether
 // the end was reached.
 //
-// The volume's lock is released during the disk read, so in a read Tx the data may be newer than n,
-// but never older. In Apply, count and eof are the same on every replica. However, on a replica
-// that is catching up after a crash or from an image, the data of files larger than InlineBytes may
-// be newer than the entry. That data must not end up in replicated state, such as a recorded reply.
+// Every block is verified. Read stops before the first block that fails, and returns ErrIO if no
+// byte precedes it; Volume.Read then returns a BlockError. In Apply, the results are the same on
+// every replica, and a failed block replaces the reply by an RPC error. The data must therefore not
+// end up in replicated state, such as a recorded reply.
 func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno Errno) {
 	n, errno = tx.current(n)
-	if errno != OK {
+	switch {
+	case errno != OK:
 		return 0, false, errno
+	case n.Type == TypeDir:
+		return 0, false, ErrIsDir
+	case n.Type != TypeFile:
+		return 0, false, ErrInval
 	}
-	for try := 1; ; try++ {
-		switch n.Type {
-		case TypeFile:
-		case TypeDir:
-			return 0, false, ErrIsDir
-		default:
-			return 0, false, ErrInval
-		}
-		tx.recordRead(n)
-		if off >= n.Size {
-			return 0, true, OK
-		}
-		part := buf[:min(uint64(len(buf)), n.Size-off)]
-		eof = off+uint64(len(part)) == n.Size
-		if n.Inline {
-			b, errno := tx.content(n)
-			if errno != OK {
-				return 0, false, errno
-			}
-			tx.v.onIO(len(part), 0)
-			return copy(part, b[off:]), eof, OK
-		}
-		if len(part) == 0 {
-			return 0, eof, OK
-		}
-		var whole bool
-		if n, whole, errno = tx.readObject(n, off, part, try); errno != OK {
+	tx.recordRead(n)
+	count, eof, faults, errno := tx.read(n, off, buf)
+	if faults != nil && !tx.writable {
+		// An entry may have changed the blocks during the read.
+		tx.unlocked(tx.v.applyMu.Lock)
+		defer tx.v.applyMu.Unlock()
+		tx.blocks.Missing = tx.v.missing.Load()
+		if n, errno = tx.Inode(n.Ino, n.Gen); errno != OK {
 			return 0, false, errno
 		}
-		if whole {
-			tx.v.onIO(len(part), 0)
-			return len(part), eof, OK
+		count, eof, faults, errno = tx.read(n, off, buf)
+	}
+	if errno == OK && faults != nil && faults.Any() {
+		if tx.damage == nil {
+			tx.damage = &BlockError{*faults}
+		}
+		if !tx.writable {
+			if count, eof = int(max(faults.First()*blockBytes, off)-off), false; count == 0 {
+				errno = ErrIO
+			}
 		}
 	}
+	tx.v.onIO(count, 0)
+	return count, eof, errno
 }
 
-// readObject reads an object with the lock released and reports whether the data is consistent. If
-// the object was cut in the meantime, it returns the inode to retry with.
-func (tx *Tx) readObject(n *Inode, off uint64, buf []byte, try int) (*Inode, bool, Errno) {
-	c := &tx.v.cuts
-	if tx.writable {
-		// Pending changes must reach the object first. There are no other writers.
-		if tx.flushObjects(); tx.err != nil {
-			return nil, false, ErrIO
+// read makes one attempt at a Read, with the lock released for the disk. faults is nil if the data
+// is known to be right.
+func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, faults *content.Faults, errno Errno) {
+	if off >= n.Size {
+		return 0, true, nil, OK
+	}
+	buf = buf[:min(uint64(len(buf)), n.Size-off)]
+	end := off + uint64(len(buf))
+	if n.Inline {
+		b, errno := tx.inlineContent(n)
+		if errno != OK {
+			return 0, false, nil, errno
 		}
-	} else if _, cutting := c.running[n.Ino]; cutting {
-		done := c.done
-		tx.unlocked(func() { <-done })
-		n, errno := tx.inode(n.Ino)
-		return n, false, errno
+		return copy(buf, b[off:]), end == n.Size, nil, OK
 	}
-	before := c.count
+	if len(buf) == 0 {
+		return 0, false, nil, OK
+	}
+	if tx.writable {
+		tx.flushObjects()
+	}
+	plan := tx.blocks.Plan(content.Range{File: uint64(n.Ino), First: off / blockBytes, End: content.BlocksTo(end)}, n.packed)
+	if errno := tx.blocksErrno(); errno != OK {
+		return 0, false, nil, errno
+	}
+	var found content.Faults
 	var err error
-	read := func() { err = tx.store.ReadObject(uint64(n.Ino), int64(off), buf) }
-	if try > readTries && !tx.writable {
-		read()
-	} else {
-		tx.unlocked(read)
-	}
+	before := tx.v.changeMark()
+	tx.unlocked(func() { found, err = readPlan(plan, tx.store, off, buf) })
 	if err != nil {
-		return nil, false, tx.fail("read object", err)
+		return 0, false, nil, tx.fail("read file data", err)
 	}
-	if tx.writable || c.count == before {
-		return n, true, OK
+	if found.Any() || plan.Unsealed() && tx.v.changedSince(before) {
+		faults = &found
 	}
-	if _, cutting := c.running[n.Ino]; cutting {
-		return n, false, OK
+	return len(buf), end == n.Size, faults, OK
+}
+
+// blockBuffers holds buffers for reads that do not start and end at block boundaries.
+var blockBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+// readPlan fills buf with the bytes of a plan from the file offset off, including its patches.
+func readPlan(plan *content.Plan, s store.Store, off uint64, buf []byte) (content.Faults, error) {
+	blocks := buf
+	if size := int(plan.Blocks() * blockBytes); size != len(buf) {
+		pooled := blockBuffers.Get().(*[]byte)
+		defer blockBuffers.Put(pooled)
+		*pooled = slices.Grow((*pooled)[:0], size)
+		blocks = (*pooled)[:size]
+		defer copy(buf, blocks[off%blockBytes:])
 	}
-	now, errno := tx.inode(n.Ino)
-	return now, errno == OK && now.Change == n.Change, errno
+	faults, err := plan.Read(s, content.Cache, blocks)
+	plan.Patch(blocks)
+	return faults, err
+}
+
+// changeMark returns the argument for changedSince. mu must be held.
+func (v *Volume) changeMark() uint64 {
+	if v.changing {
+		return v.changes - 1
+	}
+	return v.changes
+}
+
+// changedSince reports whether objects may have differed from the records at any time since the
+// mark. A block without a checksum cannot tell by itself. mu must be held.
+func (v *Volume) changedSince(mark uint64) bool { return v.changes != mark }
+
+// readBlocks reads and verifies a short range without its patches, into the start of buf. The
+// caller must not hold any lock of the volume.
+func (v *Volume) readBlocks(r content.Range, from content.Source, buf []byte) (*content.Plan, content.Faults, error) {
+	buf = buf[:r.Blocks()*blockBytes]
+	plan, faults, steady, err := v.tryBlocks(r, from, buf)
+	if err == nil && !steady {
+		v.applyMu.Lock()
+		defer v.applyMu.Unlock()
+		plan, faults, _, err = v.tryBlocks(r, from, buf)
+	}
+	return plan, faults, v.reportDamage(err, false)
+}
+
+// tryBlocks makes one attempt at readBlocks. steady is false if a concurrent entry may have
+// affected the result.
+func (v *Volume) tryBlocks(r content.Range, from content.Source, buf []byte) (plan *content.Plan, faults content.Faults, steady bool, err error) {
+	var before uint64
+	err = v.viewBlocks(func(t *content.Txn) { plan, before = t.Plan(r, true), v.changeMark() })
+	if err == nil {
+		faults, err = plan.Read(v.store, from, buf)
+	}
+	if err != nil || len(faults.Damaged) == 0 && !plan.Unsealed() {
+		return plan, faults, true, err
+	}
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	return plan, faults, !v.changedSince(before), nil
+}
+
+// viewBlocks calls fn with the records of package content at the applied index.
+func (v *Volume) viewBlocks(fn func(t *content.Txn)) error {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if !v.valid {
+		return ErrInvalid
+	}
+	var t content.Txn
+	t.Begin(v.store, v.packs, v.state.applied, v.missing.Load())
+	fn(&t)
+	return t.Err()
+}
+
+// ReadFile fills buf with the verified content of a file from off, and returns the number of bytes
+// before the end of the file. It does not count as a client's access. Blocks that cannot be
+// delivered give a BlockError, and the number of bytes before them.
+func (v *Volume) ReadFile(ino Ino, off uint64, buf []byte) (count int, err error) {
+	v.View(func(tx *Tx) {
+		n, errno := tx.inode(ino)
+		if errno == OK {
+			count, _, errno = tx.Read(n, off, buf)
+		}
+		if err = tx.failure(); err == nil && errno != OK {
+			err = fmt.Errorf("read inode %d: %v", ino, errno)
+		}
+	})
+	return count, err
+}
+
+// AtHome reports whether the object with a file's number holds all of the file's content. It may
+// hold more: zeros after the end, and other data in the holes.
+func (tx *Tx) AtHome(n *Inode) bool {
+	f := n.file()
+	return n.hasBlocks() && tx.blocks.AtHome(&f) && tx.blocksErrno() == OK
+}
+
+// failure returns the error of a read Tx.
+func (tx *Tx) failure() error {
+	if tx.err == nil && tx.damage != nil {
+		return tx.damage
+	}
+	return tx.err
 }

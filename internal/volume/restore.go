@@ -99,7 +99,7 @@ func (w *metaWriter) commit() error {
 func (r *Restorer) Put(p *Piece) error {
 	var err error
 	id := uint64(p.Ino)
-	if p.Off > MaxFileBytes || p.Kind == PiecePunch && p.Length > MaxFileBytes-p.Off || uint64(len(p.Data)) > MaxFileBytes-p.Off {
+	if _, pack := content.IsPack(id); pack && p.Kind != PieceGone || p.Off > MaxFileBytes || p.Kind == PiecePunch && p.Length > MaxFileBytes-p.Off || uint64(len(p.Data)) > MaxFileBytes-p.Off {
 		return fmt.Errorf("%w: beyond the maximum file size", ErrBadPiece)
 	}
 	switch p.Kind {
@@ -125,7 +125,10 @@ func (r *Restorer) Put(p *Piece) error {
 }
 
 // replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
-var replicatedPrefixes = []byte{prefixXattr, prefixClient, prefixDirent, prefixInline, prefixInode, prefixMeta, prefixOrphan, prefixProgram}
+var replicatedPrefixes = []byte{
+	prefixXattr, content.PrefixChunk, prefixClient, prefixDirent, prefixInline, content.PrefixAllocated, content.PrefixPatch,
+	prefixInode, prefixMeta, prefixOrphan, prefixProgram,
+}
 
 func isReplicatedKey(key []byte) bool {
 	return len(key) > 0 && slices.Contains(replicatedPrefixes, key[0])
@@ -140,11 +143,80 @@ func (r *Restorer) putMeta(p *Piece) error {
 	if p.Kind == PieceSet {
 		return r.set(key, value)
 	}
-	if len(value) == 0 || value[0] > key[0]+1 || value[0] == key[0]+1 && len(value) > 1 {
+	if !isPrefixRange(key, value) {
 		return fmt.Errorf("%w: deletes from %x to %x", ErrBadPiece, key, value)
 	}
-	r.batch.DeleteRange(key, value)
+	if err := r.deleteRange(key, value); err != nil {
+		return err
+	}
 	return r.commitIfFull(len(key) + len(value))
+}
+
+// isPrefixRange reports whether all keys in [lo, hi) start with the same byte as lo.
+func isPrefixRange(lo, hi []byte) bool {
+	return len(hi) > 0 && (hi[0] <= lo[0] || hi[0] == lo[0]+1 && len(hi) == 1)
+}
+
+// deleteRange deletes the committed keys in [lo, hi). Most ranges are empty or short, and a range
+// deletion slows down all reads until it is compacted away.
+func (w *metaWriter) deleteRange(lo, hi []byte) error {
+	const few = 64
+	if bytes.Compare(lo, hi) >= 0 {
+		return nil
+	}
+	before := len(w.batch.Ops)
+	err := w.store.Scan(lo, hi, func(key, _ []byte) bool {
+		w.batch.Delete(bytes.Clone(key))
+		w.bytes += len(key)
+		return len(w.batch.Ops)-before <= few
+	})
+	if len(w.batch.Ops)-before > few {
+		w.batch.Ops = w.batch.Ops[:before]
+		w.batch.DeleteRange(lo, hi)
+	}
+	return err
+}
+
+// deleteInode deletes an inode and its records with the given prefixes.
+func (w *metaWriter) deleteInode(ino Ino, prefixes ...byte) error {
+	w.batch.Delete(inodeKey(ino))
+	w.bytes += inodeFixedBytes
+	for _, prefix := range prefixes {
+		if err := w.deleteRange(key9(prefix, uint64(ino)), key9(prefix, uint64(ino)+1)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// eachInode calls fn for the inodes in [first, end), until fn fails. fn may change the store.
+func eachInode(s store.Store, first, end Ino, fn func(n *Inode) error) error {
+	for first < end {
+		var page []*Inode
+		var bad error
+		err := s.Scan(inodeKey(first), inodeKey(end), func(key, value []byte) bool {
+			var n *Inode
+			if len(key) != 9 {
+				bad = badStructure("the key %.32x has %d bytes", key, len(key))
+			} else if n, bad = decodeInode(inoOfKey(key), value); bad == nil {
+				page = append(page, n)
+			}
+			return bad == nil && len(page) < copyPage
+		})
+		if err := errors.Join(bad, err); err != nil {
+			return err
+		}
+		for _, n := range page {
+			if err := fn(n); err != nil {
+				return err
+			}
+		}
+		if len(page) < copyPage {
+			break
+		}
+		first = page[copyPage-1].Ino + 1
+	}
+	return nil
 }
 
 // removeInodes applies a PieceGone: it removes any inodes in the range that earlier copies created.
@@ -153,30 +225,10 @@ func (r *Restorer) removeInodes(first Ino, count uint64) error {
 	if count > ^uint64(0)-uint64(first) {
 		return fmt.Errorf("%w: %d inodes from %d", ErrBadPiece, count, first)
 	}
-	var inos []Ino
-	for from, end := first, first+Ino(count); ; {
-		inos = inos[:0]
-		err := r.store.Scan(inodeKey(from), inodeKey(end), func(key, _ []byte) bool {
-			inos = append(inos, inoOfKey(key))
-			return len(inos) < copyPage
-		})
-		if err != nil {
-			return fmt.Errorf("restore: %w", err)
-		}
-		for _, ino := range inos {
-			r.batch.Delete(inodeKey(ino))
-			r.batch.Delete(inlineKey(ino))
-			r.batch.DeleteRange(direntKey(ino, 0), direntKey(ino, ^uint64(0)))
-			r.batch.DeleteRange(xattrKey(ino, ""), xattrKey(ino+1, ""))
-		}
-		if err := r.commit(); err != nil {
-			return err
-		}
-		if len(inos) < copyPage {
-			return nil
-		}
-		from = inos[len(inos)-1] + 1
-	}
+	return eachInode(r.store, first, first+Ino(count), func(n *Inode) error {
+		err := r.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline, content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch)
+		return cmp.Or(err, r.commitIfFull(0))
+	})
 }
 
 // EndPart marks the end of one Copy's pieces. index is the log index at which that copy was taken.
@@ -202,23 +254,21 @@ func (r *Restorer) EndPart(index uint64) error {
 // Checksum returns the digest of the restored state. It matches the result of Volume.Checksum on
 // the original volume at the index of the last copy.
 func (r *Restorer) Checksum(ctx context.Context) (sum Digest, err error) {
-	meta, err := r.store.SnapshotMeta()
-	if err != nil {
+	if sum, err = digest(ctx, r.store); err != nil {
 		return sum, fmt.Errorf("restore: checksum: %w", err)
 	}
-	h := sha256.New()
-	err = (&Image{v: &Volume{store: r.store}, meta: meta}).hash(ctx, h, func(FileSum) {})
-	if err = errors.Join(err, meta.Close()); err != nil {
-		return sum, fmt.Errorf("restore: checksum: %w", err)
-	}
-	h.Sum(sum[:0])
 	return sum, nil
 }
 
 // Finish makes the restored state valid and durable, and returns the volume. The log of its
 // replicas must start at Applied. All client state is discarded. Finish fails with ErrBadStructure
-// unless the state is a consistent file system.
-func (r *Restorer) Finish(cfg Config, epoch Epoch) (_ *Volume, err error) {
+// unless the state is a consistent file system whose data matches its checksums.
+func (r *Restorer) Finish(ctx context.Context, cfg Config, epoch Epoch) (*Volume, error) {
+	return r.finish(cfg, epoch, func(n *Inode) error { return r.verifyFile(ctx, n) })
+}
+
+// finish implements Finish. It calls each, unless that is nil, for each file that has blocks.
+func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_ *Volume, err error) {
 	defer func() { // programs may panic on bad records, which the structure check does not cover
 		if p := recover(); p != nil {
 			err = badStructure("%v", p)
@@ -227,7 +277,13 @@ func (r *Restorer) Finish(cfg Config, epoch Epoch) (_ *Volume, err error) {
 	if r.index == 0 {
 		return nil, fmt.Errorf("%w: no part is complete", ErrBadPiece)
 	}
-	checked, err := checkStructure(r.store, r.hash)
+	var checked state
+	if err = r.convert(); err == nil {
+		checked, err = checkStructure(r.store, r.hash)
+	}
+	if err == nil && each != nil {
+		err = r.eachFile(each)
+	}
 	if err == nil {
 		// The protocol state is dropped without being decoded, so that a backup stays restorable
 		// when the format of that state changes.
@@ -251,7 +307,7 @@ func (r *Restorer) Finish(cfg Config, epoch Epoch) (_ *Volume, err error) {
 		err = v.persistEpoch()
 	}
 	if err == nil {
-		err = v.validate(v.Applied(), 0)
+		err = v.validate(v.Applied())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: restore: %w", v.name, err)

@@ -28,6 +28,8 @@ type structureChecker struct {
 	store store.Store
 	hash  func(name string) uint64
 	state state
+	// blockRecords is the number of records of package content that belong to files.
+	blockRecords uint64
 
 	inodes []inodeSummary // sorted by number
 	dirs   map[Ino]*dirSummary
@@ -56,7 +58,7 @@ type dirSummary struct {
 // recomputed, because a wrong total is no reason to reject the only backup of a volume.
 func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
 	c := &structureChecker{store: s, hash: hash, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
-	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkCounts, c.checkTree, c.checkExports} {
+	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkBlocks, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkCounts, c.checkTree, c.checkExports} {
 		if err := check(); err != nil {
 			return state{}, err
 		}
@@ -117,6 +119,17 @@ func (c *structureChecker) checkInodes() error {
 		if flaw := n.flaw(); flaw != "" {
 			return badStructure("inode %d has %s", n.Ino, flaw)
 		}
+		if f := n.file(); n.hasBlocks() {
+			var t content.Txn
+			t.Begin(c.store, content.NoPacks{}, c.state.applied, 0)
+			records, err := t.Check(&f)
+			if errors.Is(err, errCorrupt) {
+				return badStructure("%v", err)
+			}
+			if c.blockRecords += records; err != nil {
+				return err
+			}
+		}
 		sum := inodeSummary{ino: n.Ino, typ: n.Type, names: max(n.Nlink, 1), orphan: n.Nlink == 0}
 		if n.Inline {
 			sum.inline = uint16(n.Size)
@@ -149,19 +162,12 @@ func (n *Inode) flaw() string {
 		return "an impossible size"
 	case n.Type == TypeDir && n.Nlink < 2:
 		return "a link count that is too low"
-	case n.Type != TypeFile && (n.Inline || n.mapped), n.Inline && n.mapped, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
+	case n.Type != TypeFile && n.Inline, !n.hasBlocks() && (n.unwritten != 0 || n.packed), n.hasBlocks() && n.Used%blockBytes != 0, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
 		return "fields of another type"
 	case n.Type == TypeSymlink && (n.Target == "" || len(n.Target) > MaxSymlinkBytes || n.Size != uint64(len(n.Target)) || strings.Contains(n.Target, "\x00")):
 		return "an invalid link target"
 	case n.xattrs.bytes > maxXattrsBytes:
 		return "too many extended attributes"
-	}
-	end := uint64(0)
-	for _, e := range n.extents() {
-		if e.first < end || e.end <= e.first || e.end > blocksTo(MaxFileBytes) {
-			return "invalid extents"
-		}
-		end = e.end
 	}
 	return ""
 }
@@ -175,6 +181,20 @@ func (c *structureChecker) checkContents() error {
 		n.inline = 0
 		return nil
 	})
+}
+
+// checkBlocks verifies that checkInodes has seen all records of package content.
+func (c *structureChecker) checkBlocks() error {
+	found := uint64(0)
+	for _, prefix := range []byte{content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch} {
+		if err := c.scan(prefix, 17, 17, func(_, _ []byte) error { found++; return nil }); err != nil {
+			return err
+		}
+	}
+	if found != c.blockRecords {
+		return badStructure("%d records of blocks belong to no file", found-c.blockRecords)
+	}
+	return nil
 }
 
 func (c *structureChecker) checkXattrs() error {

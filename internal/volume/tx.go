@@ -40,9 +40,12 @@ type Tx struct {
 	exports     []Export
 	handles     *Handles
 	random      uint64 // the entry's random number
-	space       *FSStat
-	ops         []objectOp
-	opsDone     int // ops[:started] have run
+	space       *space
+	bulk []byte // Entry.Bulk
+	blocks content.Txn // also used by readers
+	opsDone     int // blocks.Ops[:opsDone] have run
+	// damage is the first read that met damaged or missing blocks.
+	damage *BlockError
 	err         error
 }
 
@@ -68,6 +71,7 @@ func (v *Volume) readTx(now int64) *Tx {
 	if !v.valid {
 		tx.store = noStore
 	}
+	tx.blocks.Begin(tx.store, v.packs, tx.index, v.missing.Load())
 	if now == 0 {
 		tx.now = v.state.lastTime
 	}
@@ -92,7 +96,8 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	clear(tx.inline)
 	clear(tx.orphans)
 	clear(tx.xattrs)
-	clear(tx.ops)
+	tx.blocks.Begin(v.store, v.packs, index, v.missing.Load())
+	tx.blocks.OnWrite = v.onWrite
 	tx.batch.Reset()
 	tx.v, tx.store, tx.writable, tx.index = v, v.store, true, index
 	tx.state, tx.full, tx.entry = v.state, e.Full, entry
@@ -100,7 +105,8 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	tx.state.lastTime = tx.state.timeOf(e)
 	tx.now = tx.state.lastTime
 	tx.exports, tx.handles, tx.random, tx.space = v.exports, v.handles, e.Random, nil
-	tx.ops, tx.opsDone, tx.err, tx.clientID = tx.ops[:0], 0, nil, 0
+	tx.bulk = e.Call.Args[e.Bulk.Off:][:e.Bulk.Len]
+	tx.opsDone, tx.damage, tx.err, tx.clientID = 0, nil, nil, 0
 }
 
 // fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.
@@ -109,6 +115,14 @@ func (tx *Tx) fail(doing string, err error) Errno {
 		tx.err = fmt.Errorf("%s: %w", doing, err)
 	}
 	return ErrIO
+}
+
+// blocksErrno returns the outcome of the preceding calls to package content.
+func (tx *Tx) blocksErrno() Errno {
+	if err := tx.blocks.Err(); err != nil {
+		return tx.fail("map file data", err)
+	}
+	return OK
 }
 
 // unlocked calls wait with the volume's lock released; it is used for blocking I/O on file data. It
@@ -184,8 +198,18 @@ func (s *state) files() (total, free uint64) {
 	return maxFiles, maxFiles - min(s.inodes, maxFiles)
 }
 
-// ReplicatedSpace returns the total and free bytes from the last EntrySpace.
-func (tx *Tx) ReplicatedSpace() FSStat { return tx.v.space }
+// space holds the values of the last EntrySpace.
+type space struct {
+	FSStat // total and free bytes only
+	// ceiling is the usage up to which ALLOCATE may take the volume.
+	ceiling uint64
+}
+
+// ReplicatedSpace returns the arguments of SpacePayload in the last EntrySpace.
+func (tx *Tx) ReplicatedSpace() (total, free, ceiling uint64) {
+	s := &tx.v.space
+	return s.TotalBytes, s.FreeBytes, s.ceiling
+}
 
 // FSStat returns space statistics. They are based on the volume's limit if it has one, and
 // otherwise on the host. Host statistics are live in a read Tx, and come from the last EntrySpace
@@ -199,10 +223,7 @@ func (tx *Tx) FSStat() FSStat {
 
 func (tx *Tx) hostSpace() FSStat {
 	if tx.writable {
-		s := tx.v.space
-		if tx.space != nil {
-			s = *tx.space
-		}
+		s := tx.v.space.FSStat
 		s.AvailBytes = s.FreeBytes
 		s.TotalFiles, s.FreeFiles = tx.state.files()
 		return s

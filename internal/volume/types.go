@@ -55,7 +55,7 @@ type Inode struct {
 	UID    uint32
 	GID    uint32
 	Size   uint64
-	Used   uint64 // bytes of storage, the same on every replica; an upper bound for sparse files
+	Used   uint64 // bytes of storage, the same on every replica
 	Rdev   uint64 // major<<32 | minor, for block and character devices
 	Atime  int64
 	Mtime  int64
@@ -67,22 +67,21 @@ type Inode struct {
 	Entries uint64
 	Target  string // symbolic links
 	Inline  bool   // the content is in the metadata, not in an object
-	Sparse  bool   // the file may contain holes; affects only Used
+
 	// Verifier is the create verifier of EXCLUSIVE and EXCLUSIVE4(_1) creates. A retried create
 	// with the same verifier finds the file that it created.
 	Verifier [8]byte
 	// HasVerifier reports that Verifier is set. The next SETATTR or WRITE clears it.
 	HasVerifier bool
 
-	// data holds the encoded extents of a sparse file. It is valid only if mapped is set, which may
-	// not be the case for a sparse file restored from a backup.
-	data           string
-	mapped         bool
+	// unwritten and packed are fields of content.File.
+	unwritten uint64
+	packed bool
 	xattrs         xattrs
 	accountedBytes uint64 // amount included in state.used for this inode; not stored, because it is recomputed with cost on loading
-	// accessed is the index of the last entry that changed only Atime. Incremental backups use it
-	// to find such changes.
-	atimeIndex uint64
+	// quietIndex is the index of the last entry that changed the inode or its records but not
+	// Change: an access time, a fold or a seal. Images and incremental backups use it.
+	quietIndex uint64
 }
 
 // Cred is the identity that an operation runs as, after squashing.
@@ -209,4 +208,25 @@ func (r *Request) Cred(rule Rule) Cred {
 		}
 	}
 	return c
+}
+
+// changedAfter reports whether the inode or any of its records may have changed after an index.
+func (n *Inode) changedAfter(index uint64) bool {
+	return index == 0 || n.Change > index || n.quietIndex > index
+}
+
+// hasBlocks reports whether n is a file whose content is kept by package content.
+func (n *Inode) hasBlocks() bool { return n.Type == TypeFile && !n.Inline }
+
+// file returns n as package content sees it. An inline file is empty.
+func (n *Inode) file() content.File {
+	if n.Inline {
+		return content.File{ID: uint64(n.Ino)}
+	}
+	return content.File{ID: uint64(n.Ino), Size: n.Size, Blocks: n.Used / blockBytes, Unwritten: n.unwritten, Packed: n.packed}
+}
+
+// setFile is the inverse of file.
+func (n *Inode) setFile(f *content.File) {
+	n.Inline, n.Size, n.Used, n.unwritten, n.packed = false, f.Size, f.Blocks*blockBytes, f.Unwritten, f.Packed
 }

@@ -9,12 +9,7 @@ import (
 // replicas refuse the same requests. It consists of the storage of each file (Inode.Used) and the
 // metadata cost of each inode and name. Changes that need no more space always succeed, even if the
 // limit was lowered below the current usage: removal, truncation, renaming, and overwriting
-// existing data in a file without holes.
-//
-// Holes in the host's files depend on the host, so each inode tracks where its file has data
-// (extents). For a file with very many holes, Used is an upper estimate, but it never exceeds the
-// space that a file of that size needs without holes.
-
+// existing data.
 const (
 	// inodeCost and nameCost are the bytes charged for an inode and a directory entry, roughly
 	// their size in one replica's metadata.
@@ -45,18 +40,18 @@ func (tx *Tx) hasSpace(bytes uint64) bool {
 // would not grow.
 func more(n *Inode, used uint64) uint64 { return max(used, n.Used) - n.Used }
 
-// usedAfterWrite returns an upper bound on Used after writing or reserving [off, end).
-func usedAfterWrite(n *Inode, off, end uint64) uint64 {
-	size := max(n.Size, end)
+// needs returns the number of bytes by which writing or reserving [off, end) would raise n.Used.
+func (tx *Tx) needs(n *Inode, off, end uint64) uint64 {
+	f := n.file()
 	switch {
-	case n.Inline && end <= InlineBytes:
-		return roundUp(size, 512)
-	case n.mapped:
-		return n.extents().with(off/blockBytes, blocksTo(end)).used() * blockBytes
-	case n.Sparse || off > roundUp(n.Size, blockBytes):
-		return min(roundUp(n.Used, blockBytes)+blocksOf(off, end), roundUp(size, blockBytes))
+	case !n.Inline:
+		return tx.blocks.Needs(&f, off, end) * blockBytes
+	case end <= InlineBytes:
+		return more(n, inlineUsed(end))
+	case n.Size > 0 && off >= blockBytes:
+		return more(n, (tx.blocks.Needs(&f, off, end)+1)*blockBytes) // the inline content takes a block too
 	}
-	return roundUp(size, blockBytes)
+	return more(n, tx.blocks.Needs(&f, off, end)*blockBytes)
 }
 
 // usedAfterResize returns an upper bound on Used after a size change.
@@ -65,7 +60,7 @@ func usedAfterResize(n *Inode, size uint64) uint64 {
 	case size <= n.Size:
 		return n.Used
 	case n.Inline && size <= InlineBytes:
-		return roundUp(size, 512)
+		return inlineUsed(size)
 	}
 	return roundUp(n.Used, blockBytes) // the rest is a hole
 }

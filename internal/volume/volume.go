@@ -28,7 +28,9 @@ type Config struct {
 	// Inodes is the cache of decoded inodes, which volumes can share. If it is nil, the volume has
 	// a private cache.
 	Inodes *Inodes
-	// OnDamage, if not nil, is called whenever a read from this replica's store fails while serving
+	// Packs is the log, if it stores large writes in packs.
+	Packs content.Packs
+	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while serving
 	// a request or creating an image, a digest or a copy. The stops argument is true if the replica
 	// cannot continue. Damaged runs on the goroutine that found the damage, so it must not block or
 	// use the volume.
@@ -48,6 +50,7 @@ type Volume struct {
 	id       uint32
 	name     string
 	store    store.Store
+	packs content.Packs
 	programs []registeredProgram
 	guard    Guard                    // the program that is a Guard, or nil
 	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
@@ -58,11 +61,23 @@ type Volume struct {
 	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
 	// and metadata at the same index. It is acquired before mu.
 	applyMu sync.Mutex
-	copy    *Copy // the copy in progress, or nil; guarded by applying
+	copy    *Copy // the copy in progress, or nil; guarded by applyMu
+	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by applyMu
+	// received lists the missing blocks that Accept has written since the last Settle, and installs
+	// counts the calls to Install. Both are guarded by applyMu.
+	received []content.Range
+	installs uint64
+	// missing is the number of blocks that this replica has not received. It changes under applyMu
+	// and mu.
+	missing atomic.Uint64
+	// patched is false if no block has a patch.
+	patched atomic.Bool
 
 	// capacity is the value set by SetCapacity.
 	capacity atomic.Pointer[Capacity]
 
+	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
+	settleMu sync.Mutex
 	// checkpointMu serializes Checkpoint and Install.
 	checkpointMu sync.Mutex
 
@@ -73,13 +88,15 @@ type Volume struct {
 	valid      bool
 	state      state
 	checkpoint uint64
-	ahead      uint64 // see MarkAhead
+	// changes counts the times that an entry has begun to change objects. changing is set from then
+	// until the entry is published.
+	changes uint64
+	changing bool
 	exports    []Export
 	handles    *Handles // handle codec for the current exports
-	space      FSStat   // replicated statistics: total and free bytes only
+	space space
 	clients    clientSet
 	cache      inodeCache
-	cuts       cuts
 	tx         Tx // transaction for the entry being applied
 	waiters    []applyWaiter
 }
@@ -118,6 +135,9 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
 	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, onDamage: cfg.OnDamage, onIO: cfg.OnIO}
+	if v.packs = cfg.Packs; v.packs == nil {
+		v.packs = content.NoPacks{}
+	}
 	if v.onIO == nil {
 		v.onIO = func(int, int) {}
 	}
@@ -152,7 +172,7 @@ func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
 	v.cache.clear()
 	v.state, v.checkpoint, v.valid = state{}, 0, false
-	v.exports, v.handles, v.space = nil, newHandles(nil, nil), FSStat{}
+	v.exports, v.handles, v.space = nil, newHandles(nil, nil), space{}
 	v.clients.clear()
 	b, err := get(v.store, keyValid)
 	if err != nil {
@@ -201,18 +221,16 @@ func (v *Volume) loadRecords() error {
 	if len(b) == 8 {
 		v.checkpoint = binary.BigEndian.Uint64(b)
 	}
-	if b, err = get(v.store, keyAhead); err != nil {
+	missing, err := content.LoadMissing(v.store)
+	if err != nil {
 		return err
 	}
-	if len(b) == 8 {
-		v.ahead = max(v.ahead, binary.BigEndian.Uint64(b))
-	}
+	v.missing.Store(missing)
+	v.patched.Store(true)
 	if b, err = get(v.store, keySpace); err != nil {
 		return err
 	}
-	if len(b) == 16 {
-		v.space = FSStat{TotalBytes: binary.BigEndian.Uint64(b), FreeBytes: binary.BigEndian.Uint64(b[8:])}
-	}
+	v.space, _ = decodeSpace(b)
 	if b, err = get(v.store, keyExports); err != nil {
 		return err
 	}
@@ -274,15 +292,6 @@ func (v *Volume) ReplayFrom() uint64 {
 	return v.checkpoint + 1
 }
 
-// MarkAhead records that objects may reflect any entry up to index. This is possible for all
-// entries that were in the log at startup, because an earlier process may have applied them and
-// then lost its metadata changes in a crash. Digests are meaningless until those entries are
-// applied again.
-func (v *Volume) MarkAhead(index uint64) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.ahead = max(v.ahead, index)
-}
 
 // Version returns the cluster version.
 func (v *Volume) Version() uint32 {
@@ -317,7 +326,8 @@ func (v *Volume) HasClient(addr netip.AddrPort) bool {
 // record to reply. It is safe for concurrent use.
 //
 // An error means that this replica's own store could not be read. The reply then holds the
-// corresponding protocol error, but another replica may be able to serve the request.
+// corresponding protocol error, but another replica may be able to serve the request or, for a
+// BlockError, to supply the blocks.
 func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	v.mu.RLock()
 	defer v.mu.RUnlock()
@@ -330,7 +340,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	tx.updatesAtime = true
 	tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
 	v.execute(tx, req, reply)
-	return v.reportDamage(tx.err, false)
+	return v.reportDamage(tx.failure(), false)
 }
 
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds

@@ -102,9 +102,16 @@ type Config struct {
 	// Full reports whether requests that need more space must be refused, because a replica's free
 	// space is below its reserve.
 	Full func() bool
+	// MinPackBytes is the size from which the data of a WRITE goes into a pack, so that it is written
+	// only once. The default is DefaultMinPackBytes.
+	MinPackBytes uint32
 	// OnRefusal, if set, is called for each client that is refused a mount or all access.
 	OnRefusal func(Refusal)
 }
+
+// DefaultMinPackBytes is the default of Config.MinPackBytes. A pack costs a second flush and moves
+// the data away from its neighbors, which a shorter write does not repay.
+const DefaultMinPackBytes = 256 << 10
 
 // Refusal describes why a client cannot mount.
 type Refusal struct {
@@ -430,6 +437,12 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	e := volume.Entry{
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
 		Time: req.Time, Client: req.Client, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
+	}
+	// On a full disk data is overwritten in place, because a pack frees the old space only later.
+	if least := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes); len(e.Call.Args) >= int(least) && !e.Full {
+		if bulk := cmp.Or(req.compound.Bulk, nfs3.Bulk(&e.Call)); bulk.Len >= least {
+			e.Bulk = bulk
+		}
 	}
 	entry := frame(&e, buf)
 	g.mu.Lock()

@@ -155,3 +155,15 @@ const statusBytes = 4
 func shouldCacheReply(reply []byte) bool {
 	return len(reply) >= statusBytes && status(xdr.NewDecoder(reply).Uint32()) != stJukebox
 }
+
+// Bulk returns volume.BulkOf a WRITE, and the zero value for any other call.
+func Bulk(c *rpc.Call) volume.Span {
+	if c.Prog != rpc.ProgNFS || c.Vers != Version || c.Proc != procWrite {
+		return volume.Span{}
+	}
+	d := xdr.NewDecoder(c.Args)
+	d.Opaque(^uint32(0)) // the handle
+	off := d.Uint64()
+	d.Uint64() // count and stable
+	return volume.BulkOf(c.Args, d.Opaque(^uint32(0)), off)
+}

@@ -19,6 +19,9 @@ type Summary struct {
 	Scope  volume.Scope
 	Scoped bool
 
+	// Bulk is volume.BulkOf the main operation, if that is a WRITE.
+	Bulk volume.Span
+
 	first firstOp
 	// ownerAttrs holds the attribute lists in the request that give an owner or group by name.
 	ownerAttrs []fattr
@@ -70,6 +73,9 @@ func (s *Summary) Decode(req *volume.Request) {
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
 		if !s.Mutates {
 			s.recordOperation(op, info, a)
+			if op == opnumWrite {
+				s.Bulk = volume.BulkOf(req.Call.Args, a.data[:min(len(a.data), MaxIOBytes)], a.offset)
+			}
 		}
 		return true
 	})

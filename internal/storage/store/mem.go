@@ -202,9 +202,24 @@ func (m *Mem) ObjectBytes(id uint64) (bytes int64, ok bool) {
 	return int64(len(o.pages)) * pageBytes, true
 }
 
-// ObjectChecksum implements Store.
-func (m *Mem) ObjectChecksum(ctx context.Context, id uint64, size int64) (uint32, error) {
-	return ChecksumObject(ctx, m, id, size)
+// ReadObjectUncached implements Store.
+func (m *Mem) ReadObjectUncached(id uint64, off int64, buf []byte) error {
+	return m.ReadObject(id, off, buf)
+}
+
+// ShareObject implements Store by copying.
+func (m *Mem) ShareObject(id uint64, off int64, data []byte, _ string) error {
+	return m.WriteObject(id, off, data)
+}
+
+// ObjectLength implements Store.
+func (m *Mem) ObjectLength(id uint64) (int64, error) {
+	m.mu.RLock()
+	defer m.mu.RUnlock()
+	if o := m.objects[id]; o != nil {
+		return o.size, nil
+	}
+	return 0, nil
 }
 
 // FlipObject flips a bit of an object to simulate bit rot, and reports whether there was data at
@@ -242,22 +257,6 @@ func (m *Mem) SnapshotMeta() (MetaSnapshot, error) {
 	return memSnapshot{m.root}, nil
 }
 
-// InstallMeta implements Store.
-func (m *Mem) InstallMeta(r io.Reader, last *Batch) error {
-	var root tree
-	err := ReadStream(r, func(key, value []byte) error {
-		root = root.apply(&Batch{Ops: []Op{{OpSet, key, value}}})
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.root = root.apply(last)
-	m.crashRoots = []tree{m.root}
-	return nil
-}
 
 // Space implements Store.
 func (m *Mem) Space() (free, total uint64, err error) { return memTotalBytes / 2, memTotalBytes, nil }
@@ -272,10 +271,5 @@ func (s memSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error 
 	return nil
 }
 
-func (s memSnapshot) WriteTo(w io.Writer) (int64, error) {
-	out := NewStreamWriter(w)
-	s.root.scan(nil, nil, out.Add)
-	return out.Close()
-}
 
 func (s memSnapshot) Close() error { return nil }

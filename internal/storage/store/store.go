@@ -1,5 +1,5 @@
 // Package store holds the durable state of one replica of a volume: metadata in an ordered
-// key-value store, and file contents ("objects") in one sparse host file each.
+// key-value store, and file contents in sparse host files ("objects").
 //
 // Nothing written through a Store is durable until FlushMeta or SyncObjects returns; the Raft log
 // is the write-ahead log. After a crash, the metadata reflects a prefix of the committed batches
@@ -22,6 +22,9 @@ var ErrNotFound = errors.New("store: key not found")
 
 // ErrNoData is returned by SeekObject when there is no data (or no hole) at or after the offset.
 var ErrNoData = errors.New("store: no data beyond this offset")
+
+// ErrNotReserved is returned by AllocateObject if the disk has too little space.
+var ErrNotReserved = errors.New("store: not enough space for a reservation")
 
 // ErrUnreadable is wrapped by the error of a call that could not read stored data, because of a
 // checksum mismatch or a disk read error. Another replica may have an intact copy.
@@ -56,13 +59,22 @@ type Store interface {
 	// ReadObject fills buf from off. Holes, bytes past the end and nonexistent objects read as
 	// zeros. It returns an error only if the disk failed.
 	ReadObject(id uint64, off int64, buf []byte) error
+	// ReadObjectUncached is like ReadObject, but bypasses all caches where the host allows it, so
+	// that it returns what the disk holds.
+	ReadObjectUncached(id uint64, off int64, buf []byte) error
+	// ShareObject is like WriteObject for data that the host file at path holds at the same offset.
+	// The object becomes a hard link to that file if it can, and nothing is written.
+	ShareObject(id uint64, off int64, data []byte, path string) error
+	// ObjectLength returns the length of an object, or 0 if it does not exist.
+	ObjectLength(id uint64) (int64, error)
 	// TruncateObject sets the object's length, as ftruncate does; an object that does not exist is
 	// created only if size > 0.
 	TruncateObject(id uint64, size int64) error
 	// PunchObject makes [off, off+length) a hole without changing the object's length.
 	PunchObject(id uint64, off, length int64) error
 	// AllocateObject reserves space for [off, off+length). It changes neither the content nor the
-	// length that readers see, even if the range extends past the end.
+	// length that readers see, even if the range extends past the end. It returns
+	// ErrNotReserved, and may keep part of the space, if the disk would be left nearly full.
 	AllocateObject(id uint64, off, length int64) error
 	// SeekObject returns the first offset at or after off that lies in a hole if hole is true, or
 	// that holds data if hole is false. The end of the object counts as a hole. It returns
@@ -73,8 +85,6 @@ type Store interface {
 	RemoveObject(id uint64) error
 	// ListObjects calls fn with the id of every object, in no particular order.
 	ListObjects(fn func(id uint64) bool) error
-	// ObjectChecksum returns a CRC-32C of the first size bytes of the object (holes as zeros).
-	ObjectChecksum(ctx context.Context, id uint64, size int64) (uint32, error)
 
 	// SyncObjects makes durable every object write that returned before the call.
 	SyncObjects(ctx context.Context) error
@@ -83,11 +93,6 @@ type Store interface {
 
 	// SnapshotMeta cheaply captures the current metadata. The caller must close the result.
 	SnapshotMeta() (MetaSnapshot, error)
-	// InstallMeta durably replaces all metadata with the contents of r, and applies the batch last
-	// on top. r must hold a stream written by MetaSnapshot.WriteTo; nothing past the end of that
-	// stream is read. A crash during the call leaves either the old or the new metadata, never a
-	// mixture. No other call may run concurrently, but earlier snapshots remain usable.
-	InstallMeta(r io.Reader, last *Batch) error
 
 	// Space returns free and total bytes of the file system that holds the store.
 	Space() (free, total uint64, err error)
@@ -98,8 +103,6 @@ type Store interface {
 type MetaSnapshot interface {
 	// Scan is like Store.Scan, but reads the frozen copy.
 	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
-	// WriteTo streams all metadata in a format that any Store's InstallMeta can read.
-	WriteTo(w io.Writer) (int64, error)
 	Close() error
 }
 

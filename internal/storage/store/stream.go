@@ -8,7 +8,7 @@ import (
 	"io"
 )
 
-// The stream written by MetaSnapshot.WriteTo starts with the magic string. Each frame that follows
+// A stream of pairs starts with the magic string. Each frame that follows
 // has a length (u32), a CRC-32C (u32) and that many bytes of pairs (uvarint key length, key,
 // uvarint value length, value). The last frame has length 0 and is followed by the number of pairs
 // (u64); its CRC field holds the CRC-32C of that number.
@@ -20,11 +20,12 @@ const (
 	streamFrameMax = 64 << 20
 )
 
-// ErrBadStream is returned by InstallMeta for a damaged or truncated stream.
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// ErrBadStream is returned by ReadStream for a damaged or truncated stream.
 var ErrBadStream = errors.New("store: metadata stream is damaged")
 
-// StreamWriter writes key-value pairs in the format of MetaSnapshot.WriteTo. The pairs must be
-// added in key order.
+// StreamWriter writes key-value pairs in frames with checksums.
 type StreamWriter struct {
 	w     io.Writer
 	buf   []byte
@@ -59,12 +60,13 @@ func (s *StreamWriter) Add(key, value []byte) bool {
 	s.buf = append(s.buf, value...)
 	s.pairs++
 	if len(s.buf) >= streamFrameBytes {
-		s.flush()
+		s.Flush()
 	}
 	return s.err == nil
 }
 
-func (s *StreamWriter) flush() {
+// Flush writes the pairs that have been added. Errors are reported by Add and Close.
+func (s *StreamWriter) Flush() {
 	body := s.buf[8:]
 	if len(body) == 0 {
 		return
@@ -77,7 +79,7 @@ func (s *StreamWriter) flush() {
 
 // Close finishes the stream and returns its size in bytes. It does not close the underlying writer.
 func (s *StreamWriter) Close() (int64, error) {
-	s.flush()
+	s.Flush()
 	var end [16]byte
 	binary.BigEndian.PutUint64(end[8:], s.pairs)
 	binary.BigEndian.PutUint32(end[4:], crc32.Checksum(end[8:], castagnoli))

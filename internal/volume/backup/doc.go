@@ -6,21 +6,18 @@
 // A backup reflects exactly one log index. It contains all effects of every entry up to that index,
 // and no effects of later entries. It can be taken on any replica, preferably a follower, and does
 // not affect the log, the leader or the clients. Nothing is paused, frozen or copied on write. Like
-// crash recovery, it relies on a property of object changes: replaying them in order produces the
-// final state of an object, whatever subset of them the object reflected before (see "Crashes" in
-// package volume).
+// crash recovery, it relies on a property of writes: replaying them in order produces the final
+// state of a block, whatever subset of them the block reflected before.
 //
 //   - A cursor scans the inodes in order, a page at a time, advancing only between two log entries.
-//     Objects that it has passed and that have changed since the last backup are read in their
-//     current state.
-//   - From then on, apply reports each completed change to an object that is behind the cursor or
-//     newer than the backup. The changes go to a spool and from there to the stream. They are
-//     inserted between two pieces, never between reading a piece and writing it. A change that a
-//     piece missed or only partly shows therefore follows that piece in the stream. Changes ahead
-//     of the cursor are not reported, because they will be read.
-//   - Each object starts in the stream with a piece that empties it, which undoes the changes
-//     streamed since the cursor passed it. The object is therefore read up to its current size,
-//     taken between two entries, which covers those changes.
+//     Of the files that it has passed, the blocks that were written since the last backup are read
+//     in their current state, and verified.
+//   - From then on, apply reports each write to a file that is behind the cursor or newer than the
+//     backup. The writes go to a spool and from there to the stream. They are inserted between two
+//     pieces, never between reading a piece and writing it. A write that a piece missed therefore
+//     follows that piece in the stream. Writes ahead of the cursor are not reported, because they
+//     will be read.
+//   - Truncations and holes are not reported, because the metadata says which blocks hold data.
 //   - When the cursor reaches the end, reporting stops and the metadata is captured between two
 //     entries. The applied index at that point is the backup's index. The rest of the spool
 //     follows, and then the metadata, which is exact.
@@ -38,7 +35,7 @@
 // # Incremental backups
 //
 // Every change stamps an inode with its log index, so scanning the inodes finds the changes since
-// an index. The backup contains changed files in full (files of up to 4 KiB as metadata) and all
+// an index. The backup contains the changed blocks of files (files of up to 4 KiB as metadata) and all
 // entries of changed directories. Deleted inodes are recognized by gaps in the numbers. Any replica
 // can continue any chain of its volume. After a restore, log indexes continue far beyond those of
 // the previous epoch, and a chain that contains entries lost with that epoch is rejected.
@@ -55,7 +52,8 @@
 //
 // # Restore
 //
-// Restore applies the pieces of a full backup and its incremental backups to an empty store. The
+// Restore applies the pieces of a full backup and its incremental backups to an empty store, and
+// verifies all data against the checksums that were computed when clients wrote it. The
 // result is a volume's state without clients, sessions, opens, locks or recorded replies. Clients
 // see it either as a different server, so that two volumes restored from one backup can coexist, or
 // as a replacement for the original volume, so that mounts keep working (volume.Epoch). The log

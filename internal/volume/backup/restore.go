@@ -50,7 +50,7 @@ func Restore(ctx context.Context, to Target, r io.Reader) (*volume.Volume, Summa
 		}
 		last = in.Summary()
 	}
-	v, err := out.Finish(to.Config, to.Epoch)
+	v, err := out.Finish(ctx, to.Config, to.Epoch)
 	if errors.Is(err, volume.ErrBadStructure) {
 		return nil, Summary{}, fmt.Errorf("backup: %w; restore another backup", err)
 	}

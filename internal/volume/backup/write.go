@@ -37,6 +37,8 @@ type Options struct {
 	After uint64
 	// See Header.AsIs.
 	AsIs time.Time
+	// Repair, if not nil, is volume.Copy.Repair.
+	Repair func(ctx context.Context, e *volume.BlockError) error
 	// SpoolDir is the directory for unsent changes, on a disk with SpoolBytes to spare. The default
 	// is the system's temporary directory.
 	SpoolDir string
@@ -65,6 +67,9 @@ func Write(ctx context.Context, v *volume.Volume, w io.Writer, o Options) (s Sum
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 
+	if o.Repair != nil {
+		c.Repair = o.Repair
+	}
 	s.Header = Header{Format: formatVersion, Cluster: o.Cluster, ClusterID: o.ClusterID, Volume: v.Name(), VolumeID: v.ID(), Since: o.Since, Begun: time.Now().UTC(), AsIs: o.AsIs, Exports: o.Exports}
 	out := newWriter(w)
 	if err := out.begin(&s.Header); err != nil {
@@ -76,6 +81,10 @@ func Write(ctx context.Context, v *volume.Volume, w io.Writer, o Options) (s Sum
 		}
 		return sp.drain(drainBytes, out.write)
 	})
+	if bad, ok := errors.AsType[*volume.BlockError](err); ok {
+		paths, _ := v.Paths(ctx, []volume.Ino{bad.Ino()}) // the error has the inode number anyway
+		return s, fmt.Errorf("backup: no intact copy of %s is available: restore or delete that file, then back up again: %w", cmp.Or(paths[bad.Ino()], "a file"), bad)
+	}
 	if err != nil {
 		return s, fmt.Errorf("backup: %w", err)
 	}

@@ -30,9 +30,9 @@ type Options struct {
 	// retry. If it returns an error, the store call fails with that error. If Refused is nil, the
 	// store call fails with the host's error.
 	OnFull func(error) error
-	// Demand is called before each large write to find out how the data is likely to be used. If it
-	// is nil, Read is assumed.
-	Demand func() Demand
+	// Caches is called before each large write, and reports whether clients may read the data soon.
+	// If it is nil, they may.
+	Caches func() bool
 	// abandoned is true while metadata writes have stopped waiting for space because Refused
 	// returned an error.
 	abandoned *atomic.Bool
@@ -48,8 +48,8 @@ func (o Options) withDefaults() Options {
 	if o.OpenFiles == 0 {
 		o.OpenFiles = 512
 	}
-	if o.Demand == nil {
-		o.Demand = func() Demand { return Read }
+	if o.Caches == nil {
+		o.Caches = func() bool { return true }
 	}
 	o.abandoned = new(atomic.Bool)
 	return o
@@ -101,14 +101,10 @@ func Open(dir string, opt Options) (*Disk, error) {
 	if err := syncDir(dir); err != nil {
 		return nil, errors.Join(err, m.close(), o.close())
 	}
-	o.demand = opt.Demand
+	o.caches = opt.Caches
 	return &Disk{metadata: m, objects: o, dir: dir, opt: opt}, nil
 }
 
-// ObjectChecksum implements Store.
-func (d *Disk) ObjectChecksum(ctx context.Context, id uint64, size int64) (uint32, error) {
-	return store.ChecksumObject(ctx, d, id, size)
-}
 
 // Space implements Store.
 func (d *Disk) Space() (free, total uint64, err error) { return space(d.dir) }

@@ -147,6 +147,21 @@ func (c *fileCache) closeLocked(f *file) {
 	}
 }
 
+// is reports whether fd is the same file as the cached one, or no file is cached.
+func (c *fileCache) is(k fileKey, fd int) bool {
+	c.mu.Lock()
+	f := c.files[k]
+	if f == nil {
+		c.mu.Unlock()
+		return true
+	}
+	c.useLocked(f)
+	c.mu.Unlock()
+	defer c.put(f)
+	var cached, named unix.Stat_t
+	return unix.Fstat(f.fd, &cached) != nil || unix.Fstat(fd, &named) != nil || cached.Ino == named.Ino
+}
+
 // forget drops a file that has been unlinked or renamed.
 func (c *fileCache) forget(k fileKey) {
 	c.mu.Lock()

@@ -20,13 +20,12 @@ import (
 )
 
 // metadata is the part of Disk that is stored in Pebble. Its directory holds a database directory
-// db-N and the file CURRENT, which names it. InstallMeta builds a new database alongside and
-// switches to it by replacing CURRENT.
+// db-N and the file CURRENT, which names it and is written once the database exists.
 type metadata struct {
 	fs  vfs.FS
 	dir string
 	opt Options
-	db  atomic.Pointer[database]
+	db  *database
 }
 
 // currentFile names the database directory in use.
@@ -181,9 +180,6 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 	if fresh {
 		name = "db-1"
 	}
-	if err := m.removeOthers(name); err != nil {
-		return nil, err
-	}
 	db, err := m.openDatabase(name)
 	if err != nil {
 		return nil, err
@@ -193,7 +189,7 @@ func openMetadata(fs vfs.FS, dir string, opt Options) (*metadata, error) {
 			return nil, errors.Join(err, db.release())
 		}
 	}
-	m.db.Store(db)
+	m.db = db
 	return m, nil
 }
 
@@ -293,25 +289,10 @@ func (m *metadata) setCurrent(name string) error {
 	return nil
 }
 
-// removeOthers deletes database directories left behind by InstallMeta.
-func (m *metadata) removeOthers(name string) error {
-	list, err := m.fs.List(m.dir)
-	if err != nil {
-		return fmt.Errorf("store: %w", err)
-	}
-	for _, other := range list {
-		if strings.HasPrefix(other, "db-") && other != name {
-			if err := m.fs.RemoveAll(m.fs.PathJoin(m.dir, other)); err != nil {
-				return fmt.Errorf("store: %w", err)
-			}
-		}
-	}
-	return nil
-}
 
 // Get implements Store.
 func (m *metadata) Get(key []byte) ([]byte, error) {
-	db := m.db.Load()
+	db := m.db
 	if op, ok := db.commitBuffer.get(key); ok {
 		if op.Kind == store.OpDelete {
 			return nil, store.ErrNotFound
@@ -331,7 +312,7 @@ func (m *metadata) Get(key []byte) ([]byte, error) {
 
 // Scan implements Store.
 func (m *metadata) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
-	db := m.db.Load()
+	db := m.db
 	db.commitBuffer.mu.RLock() // so that the recent changes and the iterator reflect the same state
 	newer := db.commitBuffer.between(lo, hi)
 	it, err := db.NewIter(&pebble.IterOptions{LowerBound: lo, UpperBound: hi})
@@ -366,7 +347,7 @@ func scan(it *pebble.Iterator, newer []store.Op, fn func(key, value []byte) bool
 
 // Commit implements Store.
 func (m *metadata) Commit(b *store.Batch) error {
-	if err := m.db.Load().write(b.Ops); err != nil {
+	if err := m.db.write(b.Ops); err != nil {
 		return fmt.Errorf("store: commit: %w", err)
 	}
 	return nil
@@ -399,7 +380,7 @@ func commit(db *database, ops []store.Op) error {
 }
 
 // FlushMeta implements Store.
-func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.Load().flush(ctx) }
+func (m *metadata) FlushMeta(ctx context.Context) error { return m.db.flush(ctx) }
 
 func (d *database) flush(ctx context.Context) error {
 	if err := d.drainRecent(); err != nil {
@@ -425,7 +406,7 @@ func (d *database) flush(ctx context.Context) error {
 
 // SnapshotMeta implements Store.
 func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
-	db := m.db.Load()
+	db := m.db
 	if err := db.drainRecent(); err != nil {
 		return nil, fmt.Errorf("store: take a snapshot of metadata: %w", err)
 	}
@@ -433,69 +414,11 @@ func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	return &metaSnapshot{db: db, snap: db.NewSnapshot()}, nil
 }
 
-// installBatchBytes is the number of stream bytes per batch.
-const installBatchBytes = 256 << 10
 
-// InstallMeta implements Store.
-func (m *metadata) InstallMeta(r io.Reader, last *store.Batch) error {
-	old := m.db.Load()
-	n, err := databaseNumber(old.name)
-	if err != nil {
-		return fmt.Errorf("store: install metadata: %w", err)
-	}
-	name := "db-" + strconv.Itoa(n+1)
-	if err := m.removeOthers(old.name); err != nil {
-		return err
-	}
-	db, err := m.openDatabase(name)
-	if err != nil {
-		return err
-	}
-	err = fill(db, r, last)
-	if err == nil {
-		err = m.setCurrent(name)
-	}
-	if err != nil {
-		return fmt.Errorf("store: install metadata: %w", errors.Join(err, db.release()))
-	}
-	m.db.Store(db)
-	if err := old.release(); err != nil {
-		return fmt.Errorf("store: close replaced metadata: %w", err)
-	}
-	if old.refs.Load() > 0 {
-		return nil // a snapshot still reads it; the next Open deletes it
-	}
-	return m.removeOthers(name)
-}
 
-// fill writes the stream r, followed by the batch last, to a new database and flushes it.
-func fill(db *database, r io.Reader, last *store.Batch) error {
-	var ops []store.Op
-	size := 0
-	err := store.ReadStream(r, func(key, value []byte) error {
-		kv := append(append(make([]byte, 0, len(key)+len(value)), key...), value...)
-		ops = append(ops, store.Op{Kind: store.OpSet, Key: kv[:len(key)], Value: kv[len(key):]})
-		if size += len(kv); size < installBatchBytes {
-			return nil
-		}
-		err := commit(db, ops)
-		ops, size = ops[:0], 0
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	if err := commit(db, ops); err != nil {
-		return err
-	}
-	if err := commit(db, last.Ops); err != nil {
-		return err
-	}
-	return db.flush(context.Background())
-}
 
 func (m *metadata) close() error {
-	db := m.db.Load()
+	db := m.db
 	if err := errors.Join(db.flush(context.Background()), db.release()); err != nil {
 		return fmt.Errorf("store: close metadata: %w", err)
 	}
@@ -515,12 +438,5 @@ func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) erro
 	return scan(it, nil, fn)
 }
 
-func (s *metaSnapshot) WriteTo(w io.Writer) (int64, error) {
-	out := store.NewStreamWriter(w)
-	if err := s.Scan(nil, nil, out.Add); err != nil {
-		return out.Written, err
-	}
-	return out.Close()
-}
 
 func (s *metaSnapshot) Close() error { return errors.Join(s.snap.Close(), s.db.release()) }

@@ -24,9 +24,12 @@ type objects struct {
 	root   string // objects/
 	files  *fileCache
 	trash  *trash
-	demand func() Demand // Options.Demand
+	caches func() bool // Options.Caches
+
+	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
 
 	mu        sync.Mutex
+	shared uint64 // the object that ShareObject has last found to be a link to its file
 	dirty     map[fileKey]struct{} // written since they were last synced
 	dirtyDirs map[string]struct{}
 	syncErr   error // first sync error; the state of the page cache is unknown after it
@@ -38,9 +41,8 @@ const (
 	chunkSuffix = ".d"
 	shards      = 256
 	syncWorkers = 4
-	// allocateReserveDivisor determines the fraction (1/n) of the host file system that
-	// AllocateObject leaves free.
-	allocateReserveDivisor = 10
+	// allocateLeaves is the free space that AllocateObject leaves for the logs.
+	allocateLeaves = 32 << 20
 )
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
@@ -330,25 +332,31 @@ func zero(f *file, at, n int64) error {
 }
 
 // AllocateObject implements Store. It reserves nothing if the host file system does not support
-// reservations. It also reserves nothing if little free space would remain, because the logs share
-// the same disks and a single request must not be able to stop all replicas. A later write that
-// finds no space still stops the replica.
+// reservations. Part of the range may be reserved already, so it goes in steps that are sure to fit.
 func (o *objects) AllocateObject(id uint64, off, length int64) error {
-	free, total, err := space(o.root)
-	if err != nil {
-		return err
-	}
-	if left := total / allocateReserveDivisor; free < left || uint64(length) > free-left {
-		return nil
-	}
-	return o.change(id, off, length, true, func(f *file, at, n int64) error {
-		err := ignoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, at, n) })
-		switch {
-		case err == nil, errors.Is(err, unix.EOPNOTSUPP), errors.Is(err, unix.ENOSPC), errors.Is(err, unix.EFBIG):
-			return nil
+	for length > 0 {
+		free, _, err := space(o.root)
+		if err != nil {
+			return err
 		}
-		return fmt.Errorf("store: allocate object %x: %w", id, err)
-	})
+		if free < allocateLeaves+1<<20 {
+			return store.ErrNotReserved
+		}
+		step := min(length, int64(free-allocateLeaves))
+		err = o.change(id, off, step, true, func(f *file, at, n int64) error {
+			return ignoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, at, n) })
+		})
+		switch {
+		case errors.Is(err, unix.EOPNOTSUPP):
+			return nil
+		case IsFull(err), errors.Is(err, unix.EFBIG):
+			return store.ErrNotReserved
+		case err != nil:
+			return fmt.Errorf("store: allocate object %x: %w", id, err)
+		}
+		off, length = off+step, length-step
+	}
+	return nil
 }
 
 // SeekObject implements Store.
@@ -481,6 +489,7 @@ func (o *objects) discard(k fileKey) error {
 	}
 	o.files.forget(k)
 	o.mu.Lock()
+	o.shared = 0
 	delete(o.dirty, k)
 	o.dirtyDirs[filepath.Dir(path)] = struct{}{}
 	o.dirtyDirs[o.trash.dir] = struct{}{}

@@ -10,6 +10,8 @@ import (
 
 // SyncObjects implements Store.
 func (o *objects) SyncObjects(ctx context.Context) error {
+	o.syncMu.Lock()
+	defer o.syncMu.Unlock()
 	o.mu.Lock()
 	if o.syncErr != nil {
 		defer o.mu.Unlock()

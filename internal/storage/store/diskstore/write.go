@@ -24,19 +24,6 @@ const trailBytes = 16 << 20
 // small write.
 const pieceBytes = 128 << 10
 
-// Demand describes how soon written data is needed and whether other writes are waiting.
-type Demand int
-
-// Values of Demand.
-const (
-	// Read means that clients may read the data soon, so it belongs in the page cache.
-	Read Demand = iota
-	// DemandNoRead means that no reads are expected, but more writes are waiting.
-	DemandNoRead
-	// DemandUnhurried means that no reads are expected and there is time to wait for the disk.
-	DemandUnhurried
-)
-
 // WriteObject implements Store.
 func (o *objects) WriteObject(id uint64, off int64, data []byte) error {
 	return o.change(id, off, int64(len(data)), true, func(f *file, from, length int64) error {
@@ -52,13 +39,7 @@ func (o *objects) write(fd int, data []byte, off int64) error {
 	if len(data) < streamBytes {
 		return writePieces(fd, data, off, pieceBytes)
 	}
-	demand := o.demand()
-	if demand == DemandUnhurried {
-		if err := vfs.WriteDirect(fd, data, off); !errors.Is(err, vfs.ErrNotDirect) {
-			return err
-		}
-	}
-	piece, trails := int64(pieceBytes), demand != Read && off > trailBytes
+	piece, trails := int64(pieceBytes), off > trailBytes && !o.caches()
 	if trails {
 		piece = trailBytes
 	}

@@ -1,0 +1,33 @@
+package diskstore
+
+// ShareObject implements Store. It falls back to writing if the host has no hard links, or if the
+// object was created by a repair after its link had been lost.
+func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error {
+	d.mu.Lock()
+	known := d.shared == id
+	d.mu.Unlock()
+	if known {
+		return nil
+	}
+	err := d.opt.retryIfFull(func() error { _, err := d.LinkObject(id, path); return err })
+	if IsFull(err) {
+		return err
+	}
+	if err != nil && !sameFile(path, d.base(id)) {
+		return d.WriteObject(id, off, data)
+	}
+	d.markDir(filepath.Dir(d.base(id)))
+	d.mu.Lock()
+	d.shared = id
+	d.mu.Unlock()
+	return nil
+}
+
+func sameFile(a, b string) bool {
+	x, err := os.Stat(a)
+	if err != nil {
+		return false
+	}
+	y, err := os.Stat(b)
+	return err == nil && os.SameFile(x, y)
+}

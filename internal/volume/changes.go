@@ -1,0 +1,138 @@
+package volume
+
+// changes yields the pieces that take a copy of the metadata from an earlier state to that of a
+// snapshot. Images and incremental backups consist of them.
+type changes struct {
+	ctx   context.Context
+	meta  content.Scanner
+	yield func(p *Piece) error
+	// alive, if not nil, is called now and then while unchanged inodes are skipped.
+	alive func() error
+}
+
+// aliveInodes is the number of inodes between calls of changes.alive.
+const aliveInodes = 1 << 14
+
+// each yields the replicated pairs in [lo, hi).
+func (c *changes) each(lo, hi []byte) error {
+	var failed error
+	err := c.meta.Scan(lo, hi, func(key, value []byte) bool {
+		if isReplicatedKey(key) {
+			failed = c.set(key, value)
+		}
+		return failed == nil
+	})
+	return errors.Join(failed, err)
+}
+
+func (c *changes) set(key, value []byte) error {
+	if err := c.ctx.Err(); err != nil {
+		return err
+	}
+	return c.yield(&Piece{Kind: PieceSet, Key: key, Data: value})
+}
+
+func (c *changes) delete(lo, hi []byte) error {
+	return c.yield(&Piece{Kind: PieceDelete, Key: lo, Data: hi})
+}
+
+// replaceAll replaces all records with the given prefixes.
+func (c *changes) replaceAll(prefixes ...byte) error {
+	for _, prefix := range prefixes {
+		lo, hi := []byte{prefix}, []byte{prefix + 1}
+		if err := c.delete(lo, hi); err != nil {
+			return err
+		}
+		if err := c.each(lo, hi); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// all yields the changes. since returns the index at which the copy has an inode, or 0 if it does
+// not have it. The changes are found by scanning the inodes, because every change to an inode's
+// records is noted in the inode. The remaining metadata is small, and is yielded in full.
+func (c *changes) all(since func(ino Ino) uint64) error {
+	next, seen := Ino(0), 0
+	err := scanInodes(c.meta, func(n *Inode) error {
+		if n.Ino > next {
+			if err := c.yield(&Piece{Kind: PieceGone, Ino: next, Length: uint64(n.Ino - next)}); err != nil {
+				return err
+			}
+		}
+		next = n.Ino + 1
+		if index := since(n.Ino); n.changedAfter(index) {
+			return c.inode(n, index)
+		}
+		if seen++; seen%aliveInodes == 0 && c.alive != nil {
+			return c.alive()
+		}
+		return c.ctx.Err()
+	})
+	if err == nil {
+		err = c.yield(&Piece{Kind: PieceGone, Ino: next, Length: ^uint64(0) - uint64(next)})
+	}
+	if err != nil {
+		return err
+	}
+	return c.replaceAll(prefixClient, prefixMeta, prefixOrphan, prefixProgram)
+}
+
+// inode yields an inode, followed by its records that may have changed after since.
+func (c *changes) inode(n *Inode, since uint64) error {
+	err := c.set(inodeKey(n.Ino), encodeInode(n))
+	// replace yields the inode's records with a prefix. some is false if it cannot have any.
+	replace := func(prefix byte, some bool) {
+		lo, hi := key9(prefix, uint64(n.Ino)), key9(prefix, uint64(n.Ino)+1)
+		if err == nil && since > 0 {
+			err = c.delete(lo, hi)
+		}
+		if err == nil && some {
+			err = c.each(lo, hi)
+		}
+	}
+	if since == 0 || n.Change > since {
+		if n.xattrs.had {
+			replace(prefixXattr, n.xattrs.bytes > 0)
+		}
+		switch n.Type {
+		case TypeDir:
+			replace(prefixDirent, true)
+		case TypeFile:
+			replace(prefixInline, n.Inline && n.Size > 0)
+		}
+	}
+	if n.Type != TypeFile || n.Inline && since == 0 {
+		return err
+	}
+	replace(content.PrefixAllocated, n.unwritten > 0)
+	replace(content.PrefixPatch, !n.Inline)
+	if err != nil {
+		return err
+	}
+	return content.Changes(c.meta, uint64(n.Ino), since, c.set, c.delete)
+}
+
+// scanInodes calls fn for every inode in order, until fn fails.
+func scanInodes(s content.Scanner, fn func(n *Inode) error) error {
+	var failed error
+	err := s.Scan([]byte{prefixInode}, []byte{prefixInode + 1}, func(key, value []byte) bool {
+		n, err := decodeInode(inoOfKey(key), value)
+		if err == nil {
+			err = fn(n)
+		}
+		failed = err
+		return err == nil
+	})
+	return errors.Join(failed, err)
+}
+
+// loadInode returns the stored inode, or nil if there is none.
+func loadInode(s store.Store, ino Ino) (*Inode, error) {
+	b, err := get(s, inodeKey(ino))
+	if b == nil || err != nil {
+		return nil, err
+	}
+	return decodeInode(ino, b)
+}

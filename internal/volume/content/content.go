@@ -1,0 +1,117 @@
+// Package content maps the blocks of files to objects of a store, and keeps a checksum of each
+// block. It holds no locks and starts no goroutines; package volume calls it for each log entry and
+// each read. DESIGN.md explains the records, and why they survive crashes.
+package content
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+)
+
+const (
+	// BlockBytes is the unit of checksums and of space.
+	BlockBytes = 4096
+	// ChunkBlocks is the number of blocks in one chunk record.
+	ChunkBlocks = 64
+	// MaxBlocks is the number of blocks in the largest file.
+	MaxBlocks = 1 << 63 / BlockBytes
+)
+
+// Key prefixes in the metadata store. A key continues with a file or pack and a number, each a
+// big-endian u64.
+const (
+	PrefixChunk     = 'b' // file, chunk -> chunk
+	PrefixAllocated = 'g' // file, end block -> extent
+	PrefixPatch     = 'h' // file, block -> patch
+
+	// The other records differ between replicas.
+	prefixPlaced  = 'q' // file, end block -> extent in a pack
+	prefixMissing = 'r' // file, end block -> extent
+	prefixLive    = 's' // pack, end block -> extent
+	prefixUnswept = 't' // pack, 0 -> index of the last change to the pack's live ranges
+	prefixCount   = 'u' // 0, 0 -> number of missing blocks
+
+	keyBytes = 17
+)
+
+// packBit distinguishes the object of a pack from the home object of a file.
+const packBit = 1 << 63
+
+// IsPack reports whether an object is a pack, and if so returns the pack's number.
+func IsPack(object uint64) (pack uint64, ok bool) { return object &^ packBit, object&packBit != 0 }
+
+// ErrCorrupt is returned for a record that this program cannot have written.
+var ErrCorrupt = errors.New("volume: metadata is corrupt")
+
+func corrupt(what string, key []byte) error { return fmt.Errorf("%w: %s %x", ErrCorrupt, what, key) }
+
+// File holds the fields of an inode that this package maintains.
+type File struct {
+	ID   uint64 // the inode number, which is also the number of the home object
+	Size uint64
+	// Blocks counts the blocks that hold data or are allocated. Unwritten counts those among them
+	// that hold no data.
+	Blocks, Unwritten uint64
+	// Packed is set if a replica may keep some of the file's blocks in packs.
+	Packed bool
+}
+
+// dense reports whether every block of f holds data.
+func (f *File) dense() bool { return f.Unwritten == 0 && f.Blocks == BlocksTo(f.Size) }
+
+// Range is the blocks [First, End) of a file.
+type Range struct{ File, First, End uint64 }
+
+// Blocks returns the number of blocks in r.
+func (r Range) Blocks() uint64 { return r.End - r.First }
+
+// Bytes returns the total size of ranges.
+func Bytes(ranges []Range) (bytes uint64) {
+	for _, r := range ranges {
+		bytes += r.Blocks() * BlockBytes
+	}
+	return bytes
+}
+
+// appendBlock adds a block to a sorted list of ranges.
+func appendBlock(all []Range, file, block uint64) []Range {
+	if n := len(all); n > 0 && all[n-1].File == file && all[n-1].End == block {
+		all[n-1].End++
+		return all
+	}
+	return append(all, Range{file, block, block + 1})
+}
+
+// BlocksTo returns the number of blocks in a file of the given size.
+func BlocksTo(size uint64) uint64 { return (size + BlockBytes - 1) / BlockBytes }
+
+// Key returns the key of a record.
+func Key(prefix byte, id, n uint64) []byte {
+	k := make([]byte, keyBytes)
+	k[0] = prefix
+	binary.BigEndian.PutUint64(k[1:], id)
+	binary.BigEndian.PutUint64(k[9:], n)
+	return k
+}
+
+// splitKey is the inverse of Key.
+func splitKey(key []byte) (id, n uint64, err error) {
+	if len(key) != keyBytes {
+		return 0, 0, corrupt("key", key)
+	}
+	return binary.BigEndian.Uint64(key[1:]), binary.BigEndian.Uint64(key[9:]), nil
+}
+
+var (
+	castagnoli = crc32.MakeTable(crc32.Castagnoli)
+	zeros      [BlockBytes]byte
+	zeroSum    = crc32.Checksum(zeros[:], castagnoli)
+)
+
+// sumAt returns the checksum of a block that holds data at the offset at, and zeros elsewhere.
+func sumAt(at uint64, data []byte) uint32 {
+	sum := crc32.Update(crc32.Checksum(zeros[:at], castagnoli), castagnoli, data)
+	return crc32.Update(sum, castagnoli, zeros[at+uint64(len(data)):])
+}

@@ -1,0 +1,176 @@
+package content
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"unsafe"
+
+	"holdfast/internal/storage/store"
+)
+
+type opKind uint8
+
+const (
+	opWrite    opKind = 1 // data at off
+	opTruncate opKind = 2 // to off
+	opPunch    opKind = 3
+	opAllocate opKind = 4
+	opRemove   opKind = 5
+	opZero     opKind = 6 // writes less than a block of zeros
+	opShare    opKind = 7 // the log's pack holds data at off
+
+	// inEntry is set in the kind of an encoded Op whose data is part of the log entry.
+	inEntry = 0x80
+)
+
+// Op is one change of an object.
+type Op struct {
+	kind        opKind
+	object      uint64
+	off, length uint64
+	data        []byte
+}
+
+// write adds a write, or extends the preceding write if it is adjacent on disk and in memory.
+func (t *Txn) write(object, off uint64, data []byte) {
+	if n := len(t.Ops); n > t.fence {
+		last := &t.Ops[n-1]
+		at, ok := OffsetIn(last.data[:cap(last.data)], data)
+		if ok && at == len(last.data) && last.kind == opWrite && last.object == object && last.off+last.length == off {
+			last.data = last.data[:at+len(data)]
+			last.length = uint64(len(last.data))
+			return
+		}
+	}
+	t.Ops = append(t.Ops, Op{kind: opWrite, object: object, off: off, length: uint64(len(data)), data: data})
+}
+
+// Fence returns the number of Ops, and keeps later changes from being merged into them.
+func (t *Txn) Fence() int {
+	t.fence = len(t.Ops)
+	return t.fence
+}
+
+// op adds a change without data, unless its range is empty.
+func (t *Txn) op(kind opKind, object, off, length uint64) {
+	if length > 0 {
+		t.Ops = append(t.Ops, Op{kind: kind, object: object, off: off, length: length})
+	}
+}
+
+// opBlocks adds a change of whole blocks of a home object.
+func (t *Txn) opBlocks(kind opKind, r Range) {
+	t.op(kind, r.File, r.First*BlockBytes, min(r.End*BlockBytes, maxBytes)-r.First*BlockBytes)
+}
+
+// maxBytes is the size of the largest object.
+const maxBytes = 1<<63 - 1
+
+// Run carries out the change. A reservation that the host refuses gives store.ErrNotReserved.
+func (op *Op) Run(s store.Store, packs Packs) error {
+	var err error
+	switch off := int64(op.off); op.kind {
+	case opWrite:
+		err = s.WriteObject(op.object, off, op.data)
+	case opZero:
+		err = s.WriteObject(op.object, off, zeros[:op.length])
+	case opShare:
+		err = s.ShareObject(op.object, off, op.data, packs.PackPath(op.object&^packBit))
+	case opTruncate:
+		err = s.TruncateObject(op.object, off)
+	case opPunch:
+		err = s.PunchObject(op.object, off, int64(op.length))
+	case opAllocate:
+		err = s.AllocateObject(op.object, off, int64(op.length))
+	case opRemove:
+		err = s.RemoveObject(op.object)
+	}
+	if err != nil {
+		return fmt.Errorf("object %x: %w", op.object, err)
+	}
+	return nil
+}
+
+// Apply carries out the changes of a log entry. The entry is committed, so a reservation that the
+// host refuses does not fail it.
+func Apply(ops []Op, s store.Store, packs Packs) error {
+	for i := range ops {
+		if err := ops[i].Run(s, packs); err != nil && !errors.Is(err, store.ErrNotReserved) {
+			return err
+		}
+	}
+	return nil
+}
+
+// OffsetIn returns the offset of part within whole, if part is a subslice of whole.
+func OffsetIn(whole, part []byte) (int, bool) {
+	if len(part) == 0 || len(whole) == 0 {
+		return 0, false
+	}
+	at := uintptr(unsafe.Pointer(unsafe.SliceData(part))) - uintptr(unsafe.Pointer(unsafe.SliceData(whole)))
+	if at > uintptr(len(whole)) || uintptr(len(part)) > uintptr(len(whole))-at {
+		return 0, false
+	}
+	return int(at), true
+}
+
+// EncodeOps encodes the changes of a log entry. Each is a kind u8 and the uvarints object, offset
+// and length. Any data follows, or its uvarint offset if it is part of the entry.
+func EncodeOps(ops []Op, entry []byte) []byte {
+	b := make([]byte, 0, 32*len(ops))
+	for i := range ops {
+		op := &ops[i]
+		kind := op.kind
+		at, shared := OffsetIn(entry, op.data)
+		if shared {
+			kind |= inEntry
+		}
+		b = append(b, byte(kind))
+		for _, v := range [...]uint64{op.object, op.off, op.length} {
+			b = binary.AppendUvarint(b, v)
+		}
+		if shared {
+			b = binary.AppendUvarint(b, uint64(at))
+		} else {
+			b = append(b, op.data...)
+		}
+	}
+	return b
+}
+
+// DecodeOps is the inverse of EncodeOps. The result aliases both arguments.
+func DecodeOps(b, entry []byte) (ops []Op, err error) {
+	next := func() uint64 {
+		v, n := binary.Uvarint(b)
+		if n <= 0 {
+			err = fmt.Errorf("%w: the effects are truncated", ErrCorrupt)
+			return 0
+		}
+		b = b[n:]
+		return v
+	}
+	for len(b) > 0 && err == nil {
+		op, shared := Op{kind: opKind(b[0] &^ inEntry)}, b[0]&inEntry != 0
+		b = b[1:]
+		op.object, op.off, op.length = next(), next(), next()
+		if op.kind < opWrite || op.kind > opShare || op.off > maxBytes || op.length > maxBytes-op.off || op.kind == opZero && op.length > BlockBytes {
+			return nil, fmt.Errorf("%w: an effect of kind %d for %d bytes at %d", ErrCorrupt, op.kind, op.length, op.off)
+		}
+		switch {
+		case op.kind != opWrite && op.kind != opShare:
+		case shared:
+			at := next()
+			if at > uint64(len(entry)) || op.length > uint64(len(entry))-at {
+				return nil, fmt.Errorf("%w: the data of an effect lies outside the log entry, which may be the wrong entry", ErrCorrupt)
+			}
+			op.data = entry[at : at+op.length]
+		case op.length > uint64(len(b)):
+			return nil, fmt.Errorf("%w: the data of an effect is truncated", ErrCorrupt)
+		default:
+			op.data, b = b[:op.length], b[op.length:]
+		}
+		ops = append(ops, op)
+	}
+	return ops, err
+}

@@ -1,0 +1,131 @@
+package content
+
+// place is where this replica keeps the blocks [first, end) of a file.
+type place struct {
+	first, end  uint64
+	object, off uint64
+}
+
+// places returns where the blocks of r are, in order. Holes are in the home object.
+func (t *Txn) places(packed bool, r Range) []place {
+	var placed []extent
+	if packed {
+		placed = t.extents(prefixPlaced, r)
+	}
+	all := make([]place, 0, 2*len(placed)+1)
+	home := func(first, end uint64) {
+		if first < end {
+			all = append(all, place{first, end, r.File, first * BlockBytes})
+		}
+	}
+	at := r.First
+	for _, e := range placed {
+		home(at, e.first)
+		all = append(all, place{e.first, e.end, e.pack | packBit, e.at * BlockBytes})
+		at = e.end
+	}
+	home(at, r.End)
+	return all
+}
+
+// writable returns where to write all of r. Blocks leave a pack that the log still holds. had is
+// false if r was a hole.
+func (t *Txn) writable(f *File, r Range, had bool) []place {
+	all := t.places(f.Packed && had, r)
+	for i, p := range all {
+		if pack, ok := IsPack(p.object); ok && t.packs.Holds(pack) {
+			t.unplace(Range{r.File, p.first, p.end})
+			all[i].object, all[i].off = r.File, p.first*BlockBytes
+		}
+	}
+	return all
+}
+
+// share records that r is now the extent e of a pack, which holds data already. had is false if r
+// was a hole.
+func (t *Txn) share(r Range, e extent, data []byte, had, packed bool) {
+	if had {
+		var placed []extent
+		if packed {
+			placed = t.unplace(r)
+		}
+		for _, home := range gaps(r, placed) {
+			t.opBlocks(opPunch, home)
+		}
+	}
+	t.add(prefixPlaced, r.File, e)
+	t.add(prefixLive, e.pack, extent{first: e.at, end: e.at + e.blocks()})
+	t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
+	t.Ops = append(t.Ops, Op{kind: opShare, object: e.pack | packBit, off: e.at * BlockBytes, length: uint64(len(data)), data: data})
+}
+
+// unplace takes the blocks of r out of their packs, and returns where they were.
+func (t *Txn) unplace(r Range) []extent {
+	placed := t.cut(prefixPlaced, r)
+	for _, e := range placed {
+		t.cut(prefixLive, Range{e.pack, e.at, e.at + e.blocks()})
+		t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
+	}
+	return placed
+}
+
+// Sweep frees the parts of a pack that no file refers to.
+type Sweep struct {
+	// Ops may be run at any time after the records that Sweeps read are durable.
+	Ops []Op
+
+	pack, version uint64
+}
+
+// maxPackBlocks bounds the size of a pack.
+const maxPackBlocks = 1 << 31 / BlockBytes
+
+// Unswept returns up to limit packs that the log has released and that may have dead ranges.
+func (t *Txn) Unswept(limit int) (packs []uint64) {
+	t.scan([]byte{prefixUnswept}, []byte{prefixUnswept + 1}, func(key, _ []byte) bool {
+		pack, _, err := splitKey(key)
+		if t.fail(err); err == nil && !t.packs.Holds(pack) {
+			packs = append(packs, pack)
+		}
+		return err == nil && len(packs) < limit
+	})
+	return packs
+}
+
+// Sweep returns the sweep of a pack that Unswept returned.
+func (t *Txn) Sweep(pack uint64) Sweep {
+	s := Sweep{pack: pack, version: t.number(Key(prefixUnswept, pack, 0))}
+	all := Range{pack, 0, maxPackBlocks}
+	live := t.extents(prefixLive, all)
+	if len(live) == 0 {
+		s.Ops = []Op{{kind: opRemove, object: pack | packBit}}
+		return s
+	}
+	for _, dead := range gaps(all, live) {
+		op := Op{kind: opPunch, object: pack | packBit, off: dead.First * BlockBytes, length: dead.Blocks() * BlockBytes}
+		if dead.End == maxPackBlocks {
+			op.kind, op.length = opTruncate, 0
+		}
+		s.Ops = append(s.Ops, op)
+	}
+	return s
+}
+
+// Swept records that a sweep is done, unless more of its pack has died in the meantime.
+func (t *Txn) Swept(s *Sweep) {
+	if key := Key(prefixUnswept, s.pack, 0); t.number(key) == s.version {
+		t.delete(key)
+	}
+}
+
+// UsesPack reports whether a pack is referred to, or will be freed by a sweep.
+func (t *Txn) UsesPack(pack uint64) bool {
+	return t.number(Key(prefixUnswept, pack, 0)) != 0 || len(t.overlapping(prefixLive, Range{pack, 0, maxPackBlocks})) > 0
+}
+
+// AtHome reports whether the home object of f holds all of its content, with no patches over it.
+func (t *Txn) AtHome(f *File) bool {
+	all := Range{f.ID, 0, MaxBlocks}
+	patches := t.Patches(Patch{File: f.ID - 1, Block: MaxBlocks}, 1)
+	return len(t.overlapping(prefixPlaced, all)) == 0 && (len(patches) == 0 || patches[0].File != f.ID)
+}

@@ -1,0 +1,70 @@
+package content
+
+import "encoding/binary"
+
+// Adopt records that the home object of f holds data in [from, to), without reading it. The calls
+// for a file must be in order, and f.Size must be set.
+func (t *Txn) Adopt(f *File, from, to uint64) {
+	to = min(to, f.Size)
+	if from >= to {
+		return
+	}
+	first, end := from/BlockBytes, BlocksTo(to)
+	var c chunk
+	for n := first / ChunkBlocks; n < chunksTo(end); n++ {
+		if c.data, c.unsealed = 0, 0; n == first/ChunkBlocks && f.Blocks > 0 {
+			t.chunk(f.ID, n, &c)
+		}
+		mask := maskOf(n, first, end)
+		f.Blocks += count(mask &^ c.data)
+		c.data |= mask
+		c.unsealed |= mask
+		for i := range eachBit(mask) {
+			c.sums[i], c.versions[i] = uint32(min(BlockBytes, f.Size-(n*ChunkBlocks+i)*BlockBytes)), t.index
+		}
+		t.putChunk(f.ID, n, &c)
+	}
+}
+
+// AppendSeals appends the checksums of the unsealed blocks that a Read has put in data. Each run of
+// blocks is a range followed by a u32 for each block.
+func (p *Plan) AppendSeals(b, data []byte, f *Faults) []byte {
+	var runs []Range
+	intact := p.Answer(data, f).Intact
+	for i := range p.blocks {
+		if p.blocks[i].unsealed && intact[i] {
+			runs = appendBlock(runs, p.File, p.First+uint64(i))
+		}
+	}
+	for _, r := range runs {
+		b = AppendRange(b, r)
+		for n := r.First; n < r.End; n++ {
+			b = binary.BigEndian.AppendUint32(b, sumAt(0, p.slice(data, n, n+1)))
+		}
+	}
+	return b
+}
+
+// Seal applies the first run in b, which comes from AppendSeals. Blocks that have been sealed or
+// written since are left alone. It returns the file, whether that has changed, and the other runs.
+func (t *Txn) Seal(b []byte) (file uint64, changed bool, rest []byte, err error) {
+	r, b, err := DecodeRange(b)
+	if err != nil || uint64(len(b)) < 4*r.Blocks() {
+		return 0, false, nil, ErrBadMessage
+	}
+	var c chunk
+	for n := r.First / ChunkBlocks; n < chunksTo(r.End); n++ {
+		t.chunk(r.File, n, &c)
+		mask := c.unsealed & maskOf(n, r.First, r.End)
+		if mask == 0 {
+			continue
+		}
+		for i := range eachBit(mask) {
+			c.sums[i] = binary.BigEndian.Uint32(b[4*(n*ChunkBlocks+i-r.First):])
+		}
+		c.unsealed &^= mask
+		t.putChunk(r.File, n, &c)
+		changed = true
+	}
+	return r.File, changed, b[4*r.Blocks():], nil
+}

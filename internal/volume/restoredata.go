@@ -1,0 +1,139 @@
+package volume
+
+// eachFile calls fn for each file that has blocks.
+func (r *Restorer) eachFile(fn func(n *Inode) error) error {
+	return eachInode(r.store, 0, allInodes, func(n *Inode) error {
+		if !n.hasBlocks() {
+			return nil
+		}
+		return fn(n)
+	})
+}
+
+// verifyFile checks the restored data of a file against its checksums, frees the data that the
+// copies left in its holes, and reserves its allocated ranges.
+func (r *Restorer) verifyFile(ctx context.Context, n *Inode) error {
+	buf := rangeBuffers.Get().(*rangeBuffer)
+	defer rangeBuffers.Put(buf)
+	var t content.Txn
+	t.Begin(r.store, content.NoPacks{}, r.index, 0)
+	f := n.file()
+	for rest := (content.Range{File: f.ID, End: content.BlocksTo(f.Size)}); rest.First < rest.End; {
+		var ranges []content.Range
+		ranges, rest.First = t.Written(rest, 0, content.MaxRangeBlocks)
+		for _, blocks := range ranges {
+			faults, err := t.Plan(blocks, false).Read(r.store, content.Cache, buf[:blocks.Blocks()*blockBytes])
+			if err := cmp.Or(t.Err(), err, faults.Cause, ctx.Err()); err != nil {
+				return err
+			}
+			if faults.Any() {
+				return badStructure("%v", &BlockError{faults})
+			}
+		}
+	}
+	t.Trim(&f)
+	for i := range t.Ops {
+		if err := t.Ops[i].Run(r.store, content.NoPacks{}); err != nil {
+			return err
+		}
+	}
+	return t.Err()
+}
+
+// convert gives the files of a backup from before clusterversion.BlockChecksums their records. As
+// for adopted files, the checksums come from the first scrub.
+func (r *Restorer) convert() error {
+	b, err := get(r.store, keyState)
+	if err != nil {
+		return err
+	}
+	s, err := decodeState(b)
+	if err != nil || s.version >= clusterversion.BlockChecksums {
+		return err
+	}
+	err = r.eachFile(func(n *Inode) error {
+		if n.Size > MaxFileBytes {
+			return nil // checkStructure rejects it
+		}
+		data, err := r.dataRanges(n)
+		if err == nil {
+			err = r.adopt(n, data)
+		}
+		return cmp.Or(err, r.set(inodeKey(n.Ino), encodeInode(n)))
+	})
+	return cmp.Or(err, r.commit())
+}
+
+// dataRanges returns the ranges in which the object of n holds data.
+func (r *Restorer) dataRanges(n *Inode) (all []DataRange, err error) {
+	id := uint64(n.Ino)
+	for off := int64(0); uint64(off) < n.Size; {
+		from, err := r.store.SeekObject(id, off, false)
+		if err == nil {
+			off, err = r.store.SeekObject(id, from, true)
+		}
+		if errors.Is(err, store.ErrNoData) {
+			break
+		}
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, DataRange{uint64(from), uint64(off)})
+	}
+	if len(all) == 0 {
+		return nil, nil
+	}
+	// The object must have the length that the records of its last block expect.
+	return all, r.store.TruncateObject(id, int64(min(roundUp(all[len(all)-1].To, blockBytes), n.Size)))
+}
+
+// adoptStep is the amount of data whose records are committed together.
+const adoptStep = 256 << 20
+
+// adopt records that the object of n holds data in the given ranges, which must be sorted.
+func (r *Restorer) adopt(n *Inode, data []DataRange) error {
+	f := content.File{ID: uint64(n.Ino), Size: n.Size}
+	var t content.Txn
+	t.Begin(r.store, content.NoPacks{}, builtIndex, 0)
+	publish := func() error {
+		before := len(r.batch.Ops)
+		t.Publish(&r.batch)
+		for _, op := range r.batch.Ops[before:] {
+			r.bytes += len(op.Key) + len(op.Value)
+		}
+		return t.Err()
+	}
+	for _, d := range data {
+		for from, to := d.From, min(d.To, n.Size); from < to; from += adoptStep {
+			if t.Adopt(&f, from, min(from+adoptStep, to)); t.Changes() < installChanges {
+				continue
+			}
+			if err := cmp.Or(publish(), r.commit()); err != nil {
+				return err
+			}
+			t.Begin(r.store, content.NoPacks{}, builtIndex, 0)
+		}
+	}
+	n.setFile(&f)
+	return publish()
+}
+
+// removeStrayObjects removes the objects that the metadata does not reference.
+func (v *Volume) removeStrayObjects() error {
+	var failed error
+	err := v.store.ListObjects(func(id uint64) bool {
+		var used bool
+		if pack, ok := content.IsPack(id); ok {
+			failed = v.viewBlocks(func(t *content.Txn) { used = t.UsesPack(pack) })
+		} else {
+			var n *Inode
+			n, failed = loadInode(v.store, Ino(id))
+			used = n != nil && n.hasBlocks()
+		}
+		if failed == nil && !used {
+			failed = v.store.RemoveObject(id)
+		}
+		return failed == nil
+	})
+	return errors.Join(failed, err)
+}
