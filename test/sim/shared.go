@@ -390,6 +390,7 @@ type sharedLog struct{ l *serverProcess }
 func (s sharedLog) Stats() wal.Stats {
 	st := s.l.log.Stats()
 	st.SegmentBytes *= diskScale
+	st.PackBytes *= diskScale
 	st.SpareBytes *= diskScale
 	return st
 }

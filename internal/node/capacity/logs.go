@@ -32,7 +32,7 @@ func (d *Disk) LimitLog(l CopyLog, all []wal.Stats, reserve int64) {
 	}
 	share := logShare(int64(free), all, reserve)
 	l.Limit(share)
-	if l.Stats().SegmentBytes > share-share/logHeadroom {
+	if s := l.Stats(); s.SegmentBytes+s.PackBytes > share-share/logHeadroom {
 		l.Tidy()
 	}
 }

@@ -30,13 +30,17 @@ type Batch struct {
 
 // frame is the content of one frame to be written.
 type frame struct {
+	// entries are as the frame stores them, with references in place of the bulks. whole are the
+	// same entries as they were appended.
 	entries []raftpb.Entry
+	whole   []raftpb.Entry
+	bulks   bulks
 	sums    Sums
 	hard    raftpb.HardState
 	trunc   point
 	flags   uint32
-	// freesSegments is set if the frame releases segments.
-	freesSegments bool
+	// freesSpace is set if the frame may use the reserve at the end of the segment.
+	freesSpace bool
 }
 
 // frameLocation records where the entries of a frame were written.
@@ -49,9 +53,9 @@ type frameLocation struct {
 // zeros pads frames and their last pages, and fills new segments.
 var zeros [fillBytes]byte
 
-// Append writes b and makes it durable in one system call. When it returns nil, b is durable (but
-// see Batch.NoSync). An invalid batch is rejected and changes nothing. If the disk is full, the
-// same batch can be appended later. Any other error makes the Log unusable.
+// Append writes b and makes it durable, in one system call unless it has bulk. When it returns nil,
+// b is durable (but see Batch.NoSync). An invalid batch is rejected and changes nothing. If the
+// disk is full, the same batch can be appended later. Any other error makes the Log unusable.
 //
 // An empty batch syncs any data that earlier batches left unsynced.
 func (l *Log) Append(b Batch) error {
@@ -83,7 +87,11 @@ func (l *Log) Append(b Batch) error {
 	}
 	needSync := !b.NoSync || len(entries) > 0 || hard.Term != old.Term || hard.Vote != old.Vote
 	if len(entries) > 0 || hard != old {
-		return l.appendFrames(frame{entries: entries, sums: b.Sums, hard: hard, trunc: trunc}, old, needSync)
+		f := frame{entries: entries, whole: entries, sums: b.Sums, hard: hard, trunc: trunc}
+		if err := l.packEntries(&f); err != nil {
+			return err
+		}
+		return l.appendFrames(f, old, needSync)
 	}
 	if needSync {
 		return l.sync()
@@ -155,7 +163,10 @@ func (l *Log) publish(f frame, where []frameLocation) {
 			locs = locs[p.count:]
 		}
 	}
-	for _, e := range f.entries {
+	for _, b := range f.bulks[:f.bulks.search(l.last+1)] {
+		l.addBulkLocked(b)
+	}
+	for _, e := range f.whole[:len(f.entries)] {
 		l.terms.add(e.Index, e.Term)
 		l.cache.add(e)
 	}
@@ -254,7 +265,7 @@ func maxFrameBytes(size int64) int64 { return size - segmentHeaderBytes - tailRe
 func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 	length := frameBytes(f.entries)
 	reserve := int64(tailReserveBytes)
-	if f.freesSegments || f.flags&flagClosed != 0 {
+	if f.freesSpace || f.flags&flagClosed != 0 {
 		reserve = 0
 	}
 	if l.rotate || length > l.active.size-l.end-reserve {
@@ -355,13 +366,15 @@ func (l *Log) encode(f frame, length int64) {
 	off := l.end + h.dataOffset()
 	for i := range f.entries {
 		e := &f.entries[i]
-		sum, ok := f.sums.Of(e.Data)
-		if !ok {
-			sum = checksum(e.Data)
+		d := descriptor{
+			term:     e.Term,
+			length:   uint32(len(e.Data)),
+			checksum: f.sums.sum(e.Data),
+			kind:     e.Type,
+			pages:    f.bulks.of(e.Index).pages,
 		}
-		d := descriptor{term: e.Term, length: uint32(len(e.Data)), checksum: sum, kind: e.Type}
 		d.encode(l.header[frameHeaderBytes+i*descriptorBytes:])
-		l.locs = append(l.locs, loc{uint32(off), d.length, d.checksum, d.kind})
+		l.locs = append(l.locs, d.locAt(off))
 		off += int64(d.length)
 	}
 	h.descriptorSum = checksum(l.header[frameHeaderBytes:])

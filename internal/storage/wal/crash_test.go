@@ -99,6 +99,7 @@ type crashRun struct {
 	possible []*model
 	term     uint64
 	crashes  int
+	packs    map[uint64]bool // every pack seen so far, and whether the log still held it
 }
 
 // durable records that a crash can no longer restore an older state.
@@ -139,6 +140,8 @@ func (r *crashRun) append() error {
 	}
 	if r.rand.IntN(2) == 0 {
 		sizes = 30
+	} else if r.opts.Bulk != nil {
+		sizes = 3 * pageBytes
 	}
 	var entries []raftpb.Entry
 	for i := range count {
@@ -225,6 +228,9 @@ func (r *crashRun) open() error {
 		r.log = l
 		break
 	}
+	if err := r.checkPacks(); err != nil {
+		return err
+	}
 	var why error
 	for _, m := range r.possible {
 		err := m.matches(r.log)
@@ -244,6 +250,25 @@ func (r *crashRun) open() error {
 	return fmt.Errorf("the log is none of the %d possible ones:\n%w", len(r.possible), why)
 }
 
+// checkPacks checks that the log holds the packs of its entries, and that no released pack returns.
+func (r *crashRun) checkPacks() error {
+	for i := r.log.FirstIndex(); i <= r.log.LastIndex(); i++ {
+		id, _, ok := r.log.Locate(i)
+		if ok && !r.log.Holds(id) {
+			return fmt.Errorf("entry %d lies in the released pack %x", i, id)
+		}
+		if _, seen := r.packs[id]; ok && !seen {
+			r.packs[id] = true
+		}
+	}
+	for id, held := range r.packs {
+		if r.packs[id] = r.log.Holds(id); r.packs[id] && !held {
+			return fmt.Errorf("the released pack %x is held again", id)
+		}
+	}
+	return nil
+}
+
 func (r *crashRun) run(crashes int) error {
 	r.durable()
 	if err := r.open(); err != nil {
@@ -253,6 +278,9 @@ func (r *crashRun) run(crashes int) error {
 		r.armPowerCut()
 		for !r.fs.Stopped() {
 			if err := r.step(); err != nil && !errors.Is(err, simdisk.ErrStopped) {
+				return err
+			}
+			if err := r.checkPacks(); err != nil {
 				return err
 			}
 		}
@@ -277,7 +305,11 @@ func TestCrashes(t *testing.T) {
 		if seed%5 == 0 { // segments grow
 			opts.SegmentBytes, opts.FirstBytes = 4*MinSegmentBytes, MinSegmentBytes
 		}
+		if seed%7 < 3 {
+			opts.Bulk = testBulk
+		}
 		r := &crashRun{t: t, rand: rnd, fs: fsys, opts: opts, now: newModel(), term: 1}
+		r.packs = map[uint64]bool{}
 		if err := r.run(20); err != nil {
 			t.Fatalf("seed %d, crash %d: %v\n%s", seed, r.crashes, err, fsys)
 		}

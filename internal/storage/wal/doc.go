@@ -11,13 +11,27 @@
 // After entries have been read from disk for a lagging follower, the next segment's worth of writes
 // goes through the page cache, as does a Batch that requests it.
 //
-// # Format, version 1
+// # Packs
+//
+// The bulk of a large entry (Options.Bulk) goes into a pack, a file that holds only such payloads,
+// back to back. The state machine links the pack instead of writing the data again, and keeps using
+// it after the log has let go (Holds). The log therefore only ever appends to a pack and unlinks
+// it. It starts a new pack after Open and after a failed write. A pack may end in preallocated
+// space, or in payloads that no frame refers to.
+//
+// A pack's name and data are durable before a frame refers to them, so recovery need not read
+// payloads. Damage to a payload is found when the entry is read, and is reported as a PayloadError.
+// A pack is released only after a durable frame has truncated or replaced all of its entries.
+// Recovery removes the packs that no entry refers to.
+//
+// # Format, version 2
 //
 // All integers are little-endian, and all checksums are CRC-32C. The directory holds:
 //
 //	<seq>.seg       segments, 16 hexadecimal digits, numbered without gaps; the last may be
 //	                prepared and not used yet
 //	<seq>.spare     former segments awaiting reuse; their content is meaningless
+//	<id>.pack       packs; the ID is random, not zero and below 1<<62
 //	prepare.tmp     a segment being prepared
 //
 // A segment is a header page of 4096 bytes followed by contiguous frames, aligned to 8 bytes.
@@ -43,15 +57,21 @@
 //	100 flags u32      1: all earlier frames are void, the log restarts after truncIndex;
 //	                   2: the log was closed after this frame
 //	count descriptors (24 bytes): term u64, length u32, checksum u32 (of the data), type u32,
-//	zero u32
+//	pages u16 (the size of the bulk, in units of 4096 bytes), zero u16
 //	the entries' data, back to back, then zeros to a multiple of 8
+//
+// If an entry has bulk, the frame stores a reference followed by the data before and after the
+// bulk. The descriptor's length and checksum describe these stored bytes.
+//
+//	reference (20 bytes): pack u64, offset in the pack u32, offset in the entry's data u32,
+//	checksum u32 (of the whole entry's data)
 //
 // The entries of a frame have consecutive indexes. A frame whose first index is at or before the
 // last entry replaces the entries from that index on. Every frame repeats the full state, so the
 // newest frame suffices and no segment has to be kept for the state alone. Each frame is padded
 // with zeros to the end of its page, because whole pages need not be read before they are written.
 //
-// A reader accepts only version 1. A format change must increment the version and define how the
+// A reader accepts only version 2. A format change must increment the version and define how the
 // older format is read.
 //
 // # What recovery may conclude
@@ -84,8 +104,8 @@
 // # Locks
 //
 // writeMu serializes writers and guards the active segment's write state; it is held across I/O.
-// dirMu guards spares and name changes. mu guards the state visible to readers (index, cache, hard
-// state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader uses a
-// segment without a lock. If the segment is recycled in the meantime, the checksum does not match
-// and the reader finds that the segment was detached.
+// dirMu guards spares and the names of segments. mu guards the state visible to readers (index,
+// cache, hard state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader
+// uses a segment or pack without a lock. If the file is released in the meantime, the read may fail,
+// and the reader then finds that the log no longer has the file.
 package wal

@@ -13,7 +13,7 @@ var (
 	ErrCompacted = raft.ErrCompacted
 	// ErrUnavailable is Raft's error for an index after LastIndex.
 	ErrUnavailable = raft.ErrUnavailable
-	// ErrCorrupt matches every CorruptError in errors.Is.
+	// ErrCorrupt matches every CorruptError and PayloadError in errors.Is.
 	ErrCorrupt = errors.New("wal: log is damaged")
 	// ErrTooLarge is returned for an entry that does not fit a segment.
 	ErrTooLarge = errors.New("wal: entry is larger than a segment")
@@ -40,6 +40,20 @@ func (e *CorruptError) Error() string {
 
 // Is reports whether target is ErrCorrupt.
 func (e *CorruptError) Is(target error) bool { return target == ErrCorrupt }
+
+// PayloadError reports that the bulk of an entry is damaged, cut short or missing. The other
+// entries and the hard state are not affected.
+type PayloadError struct {
+	Index uint64
+}
+
+// Error names the entry.
+func (e *PayloadError) Error() string {
+	return fmt.Sprintf("wal: the payload of entry %d is damaged or missing", e.Index)
+}
+
+// Is reports whether target is ErrCorrupt.
+func (e *PayloadError) Is(target error) bool { return target == ErrCorrupt }
 
 // VersionError reports that another release of Holdfast wrote the log in a format that this release
 // cannot read.

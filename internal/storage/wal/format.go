@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	version = 1
+	version = 2
 
 	segmentMagic       = "HFastLog"
 	segmentHeaderBytes = 4096 // a full page, so that no frame write touches it
@@ -19,6 +19,7 @@ const (
 	frameMagic       = 0x4d465348
 	frameHeaderBytes = 104
 	descriptorBytes  = 24
+	referenceBytes   = 20
 	frameAlign       = 8
 	pageBytes        = 4096
 )
@@ -153,6 +154,13 @@ type descriptor struct {
 	length   uint32
 	checksum uint32
 	kind     raftpb.EntryType
+	pages    uint16    // size of the bulk; if not 0, the stored data starts with a reference
+	ref      reference // set by scanner.frame
+}
+
+// locAt returns the location of the entry if its stored data is at off.
+func (d *descriptor) locAt(off int64) loc {
+	return loc{uint32(off), d.length, d.checksum, uint16(d.kind), d.pages}
 }
 
 func (d *descriptor) encode(b []byte) {
@@ -161,7 +169,7 @@ func (d *descriptor) encode(b []byte) {
 	le.PutUint32(b[8:], d.length)
 	le.PutUint32(b[12:], d.checksum)
 	le.PutUint32(b[16:], uint32(d.kind))
-	le.PutUint32(b[20:], 0)
+	le.PutUint32(b[20:], uint32(d.pages))
 }
 
 func decodeDescriptor(b []byte) descriptor {
@@ -171,7 +179,31 @@ func decodeDescriptor(b []byte) descriptor {
 		length:   le.Uint32(b[8:]),
 		checksum: le.Uint32(b[12:]),
 		kind:     raftpb.EntryType(le.Uint32(b[16:])),
+		pages:    le.Uint16(b[20:]),
 	}
+}
+
+// reference stands for the bulk of an entry in a frame.
+type reference struct {
+	pack     uint64
+	off      uint32 // of the bulk in the pack
+	at       uint32 // of the bulk in the entry's data
+	checksum uint32 // of the whole entry's data
+}
+
+func (r *reference) encode() []byte {
+	b := make([]byte, referenceBytes)
+	le := binary.LittleEndian
+	le.PutUint64(b[0:], r.pack)
+	le.PutUint32(b[8:], r.off)
+	le.PutUint32(b[12:], r.at)
+	le.PutUint32(b[16:], r.checksum)
+	return b
+}
+
+func decodeReference(b []byte) reference {
+	le := binary.LittleEndian
+	return reference{le.Uint64(b[0:]), le.Uint32(b[8:]), le.Uint32(b[12:]), le.Uint32(b[16:])}
 }
 
 // decodeDescriptors decodes the h.count descriptors in b and reports whether they match the frame

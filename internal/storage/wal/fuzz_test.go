@@ -48,6 +48,7 @@ func fuzzSegment(spec, raw []byte) []byte {
 		frame := make([]byte, h.length)
 		for i := range count {
 			d := descriptor{term: uint64(spec[4]), length: size, checksum: checksum(make([]byte, size))}
+			d.pages = uint16(spec[11] / 64) // refers to a pack that does not exist
 			d.encode(frame[frameHeaderBytes+i*descriptorBytes:])
 		}
 		h.descriptorSum = checksum(frame[frameHeaderBytes:h.dataOffset()])
@@ -67,6 +68,7 @@ func fuzzSegment(spec, raw []byte) []byte {
 func FuzzOpen(f *testing.F) {
 	f.Add([]byte{2, 100, 0, 0, 1, 1, 0, 0, 0, 1, 0, 0, 1, 50, 0, 0, 1, 1, 2, 0, 0, 3, 0, 0}, []byte(nil))
 	f.Add([]byte{0, 0, 0, 0, 1, 1, 9, 9, 1, 0, 0, 1, 1, 50, 0, 0, 1, 1, 9, 9, 1, 10, 0, 0}, []byte("rest"))
+	f.Add([]byte{2, 100, 0, 0, 1, 1, 0, 0, 0, 1, 0, 64, 1, 19, 0, 0, 1, 1, 2, 0, 0, 3, 0, 64}, []byte(nil))
 	f.Add([]byte{}, binary.LittleEndian.AppendUint64(nil, 0x1122334455667788))
 	f.Add([]byte("2\x0f@\xf9d\u0398\x0f@\x00\x00\x05\xff\xff\x05\x00\x01\x01\x02\x00\x00\x00\x03\x00\x01"), []byte(nil)) // a truncation index that decreases
 	f.Fuzz(func(t *testing.T, spec, raw []byte) {
@@ -85,7 +87,8 @@ func FuzzOpen(f *testing.F) {
 		if l.HardState().Commit > last || first > last+1 {
 			t.Fatalf("log holds %d to %d, commit index %d", first, last, l.HardState().Commit)
 		}
-		if _, err := l.Entries(first, last+1, 1<<62); err != nil {
+		var missing *PayloadError
+		if _, err := l.Entries(first, last+1, 1<<62); err != nil && !errors.As(err, &missing) {
 			t.Fatalf("Entries: %v", err)
 		}
 		must(t, l.Append(Batch{Entries: span(last+1, last+1, 300, 10)}))

@@ -1,10 +1,6 @@
 package wal
 
-import (
-	"sort"
-
-	"go.etcd.io/raft/v3/raftpb"
-)
+import "sort"
 
 // loc is the location of an entry's data in a segment. It takes 16 bytes, so a million entries cost
 // 16 MB. Terms are stored separately, in runs.
@@ -12,7 +8,16 @@ type loc struct {
 	off      uint32
 	length   uint32
 	checksum uint32
-	kind     raftpb.EntryType
+	kind     uint16 // a raftpb.EntryType
+	pages    uint16 // size of the entry's bulk
+}
+
+// size returns the length of the entry's data, including its bulk.
+func (at loc) size() int64 {
+	if at.pages == 0 {
+		return int64(at.length)
+	}
+	return int64(at.length) - referenceBytes + int64(at.pages)*pageBytes
 }
 
 // termRuns maps indexes to terms. Each run extends from its first index to the start of the next
@@ -62,6 +67,7 @@ func (l *Log) truncateLocked(index uint64) {
 		}
 		s.locs = nil
 	}
+	l.cutBulksLocked(index)
 	l.terms.cut(index)
 	l.cache.cut(index)
 	l.last = index - 1

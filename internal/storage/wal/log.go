@@ -40,8 +40,15 @@ type Options struct {
 	// SyncPrepare makes Append prepare the next segment on demand, instead of having a goroutine
 	// prepare it in advance. It is for simulations, which must be deterministic.
 	SyncPrepare bool
-	// Rand returns the random numbers used as segment salts. The default is the runtime's
-	// unpredictable generator. It is never called concurrently.
+	// Bulk returns the part of a normal entry's data that goes into a pack. n must be a multiple of
+	// 4096. If it is 0 or out of range, or if Bulk is nil, the whole entry goes into a segment.
+	// Existing packs are read regardless.
+	Bulk func(data []byte) (off, n int)
+	// CacheBulk, if not nil, reports whether bulk should be written through the page cache because
+	// it is likely to be read soon. It must not call the Log.
+	CacheBulk func() bool
+	// Rand returns the random numbers used as segment salts and pack IDs. The default is the
+	// runtime's unpredictable generator. It is never called concurrently.
 	Rand func() uint64
 	// Now is the clock for Stats; nil: time.Now.
 	Now func() time.Time
@@ -96,6 +103,9 @@ type Log struct {
 	gather       [][]byte    // scratch: the buffers of a write
 	locs         []loc       // scratch: the entries of a frame
 	requested    bool        // the next segment has been requested
+	packer       *packer     // the active pack, or nil
+
+	randMu sync.Mutex // serializes Options.Rand; dirMu may be held for too long
 
 	// dirMu guards the names in the directory, and spares.
 	dirMu          sync.Mutex
@@ -125,6 +135,8 @@ type Log struct {
 	trunc point // the log starts after this point
 	last  uint64
 	terms termRuns
+	bulks bulks
+	packs map[uint64]*pack // the packs that the log holds, by ID
 	hard  raftpb.HardState
 	cache cache
 	stats Stats
@@ -135,6 +147,8 @@ type Stats struct {
 	FirstIndex, LastIndex uint64
 	Segments              int   // in use, the active one included
 	SegmentBytes          int64 // disk space of the segments in use
+	Packs                 int   // held by the log
+	PackBytes             int64 // disk space of the packs, which other links to them may share
 	Spares                int   // former segments kept for reuse
 	SpareBytes            int64 // size of each spare, which is also the size of new segments once the log has grown
 	NextBytes             int64 // disk space of the segment prepared in advance
@@ -147,7 +161,9 @@ type Stats struct {
 }
 
 // DiskBytes returns the disk space used by the log, excluding NextBytes, which is never released.
-func (s *Stats) DiskBytes() int64 { return s.SegmentBytes + int64(s.Spares)*s.SpareBytes }
+func (s *Stats) DiskBytes() int64 {
+	return s.SegmentBytes + s.PackBytes + int64(s.Spares)*s.SpareBytes
+}
 
 // Open opens the log in dir, creating it if necessary, and recovers from any crash. It returns a
 // CorruptError if durable data has been lost, and a VersionError if the log has another format.
@@ -156,7 +172,7 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	if err := opts.setDefaults(); err != nil {
 		return nil, err
 	}
-	l := &Log{fs: fsys, dir: dir, opts: opts}
+	l := &Log{fs: fsys, dir: dir, opts: opts, packs: make(map[uint64]*pack)}
 	l.cache.limit = opts.CacheBytes
 	if err := vfs.MkdirDurable(fsys, dir); err != nil {
 		return nil, fmt.Errorf("wal: create %s: %w", dir, err)
@@ -187,6 +203,7 @@ func (l *Log) Close() error {
 		err = l.writeClosed()
 	}
 	l.closeDirect()
+	l.sealPack()
 	if l.requests != nil {
 		close(l.requests)
 		<-l.done
@@ -268,6 +285,7 @@ func (l *Log) Stats() Stats {
 	for _, seg := range l.segs {
 		s.SegmentBytes += seg.size
 	}
+	s.Packs, s.PackBytes = len(l.packs), l.packBytesLocked()
 	s.Spares, s.SpareBytes = int(l.spareCount.Load()), l.opts.SegmentBytes
 	if n := len(l.segs); n > 0 && !l.opts.SyncPrepare {
 		s.NextBytes = l.opts.newSegmentBytes(l.segs[n-1].seq + 1)

@@ -33,12 +33,12 @@ func (l *Log) Outline(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 		for i, at := range r.locs {
 			switch e := entries[r.at+i:][:1]; {
 			case at.length == 0:
-			case at.kind == raftpb.EntryNormal && int(at.length) <= len(placeholder):
-				e[0].Data = placeholder[:at.length:at.length]
+			case e[0].Type == raftpb.EntryNormal && at.size() <= int64(len(placeholder)):
+				e[0].Data = placeholder[:at.size():at.size()]
 			default:
 				one := segmentRead{seg: r.seg, locs: r.locs[i : i+1]}
-				if err := one.readInto(e); err != nil {
-					return nil, l.explain(r.seg, err)
+				if err := l.read(one, e); err != nil {
+					return nil, err
 				}
 			}
 		}

@@ -59,18 +59,36 @@ func (l *Log) Term(index uint64) (uint64, error) {
 
 // Entries returns the entries in [lo, hi), limited to a total of maxBytes, but at least one if hi >
 // lo. Their data must not be modified. It returns ErrCompacted or ErrUnavailable for entries that
-// are not in the log, and a CorruptError if the disk does not return the data that was written.
+// are not in the log, and a CorruptError or PayloadError if the disk does not return the data that
+// was written.
 func (l *Log) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
 	entries, reads, err := l.plan(lo, hi, maxBytes, true)
 	if err != nil {
 		return nil, err
 	}
 	for _, r := range reads {
-		if err := r.readInto(entries[r.at : r.at+len(r.locs)]); err != nil {
-			return nil, l.explain(r.seg, err)
+		if err := l.read(r, entries[r.at:r.at+len(r.locs)]); err != nil {
+			return nil, err
 		}
 	}
 	return entries, nil
+}
+
+// read fills in the data of entries from r's segment and from the packs.
+func (l *Log) read(r segmentRead, entries []raftpb.Entry) error {
+	locs := r.locs
+	if err := r.readInto(entries); err != nil {
+		return l.explain(r.seg, err)
+	}
+	for i, at := range locs {
+		if at.pages == 0 {
+			continue
+		}
+		if err := l.unpack(&entries[i], at); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // segmentRead lists the entries to be read from one segment.
@@ -126,7 +144,7 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 		to := min(uint64(len(seg.locs)), hi-seg.first)
 		n := from
 		for ; n < to; n++ {
-			size += uint64(seg.locs[n].length) + entryOverhead
+			size += uint64(seg.locs[n].size()) + entryOverhead
 			if size > maxBytes && seg.first+n > lo {
 				hi = 0
 				break
@@ -138,7 +156,7 @@ func (l *Log) planReadsLocked(lo, hi, maxBytes uint64) ([]raftpb.Entry, []segmen
 		}
 		entries = slices.Grow(entries, len(locs))
 		for i, at := range locs {
-			entries = append(entries, raftpb.Entry{Index: index + uint64(i), Term: l.terms.at(index + uint64(i)), Type: at.kind})
+			entries = append(entries, raftpb.Entry{Index: index + uint64(i), Term: l.terms.at(index + uint64(i)), Type: raftpb.EntryType(at.kind)})
 		}
 		index = seg.first + n
 	}

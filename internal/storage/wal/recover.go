@@ -39,10 +39,13 @@ func (l *Log) recover() error {
 		return err
 	}
 	l.rotate = leftovers
+	if err := l.removePacks(l.releasePacks()); err != nil {
+		return err
+	}
 	return l.recycle()
 }
 
-// openDir opens the segments and spares and removes a partly prepared segment.
+// openDir opens the segments and spares, lists the packs and removes a partly prepared segment.
 func (l *Log) openDir() error {
 	names, err := l.fs.List(l.dir)
 	if err != nil {
@@ -59,6 +62,12 @@ func (l *Log) openDir() error {
 			if err := l.openSpare(full); err != nil {
 				return fmt.Errorf("wal: open spare segment: %w", err)
 			}
+		} else if id, ok := parseName(name, packSuffix); ok {
+			info, err := l.fs.Stat(full)
+			if err != nil {
+				return fmt.Errorf("wal: examine a pack: %w", err)
+			}
+			l.packs[id] = &pack{size: info.Size}
 		} else if name == prepareName {
 			if err := l.fs.Remove(full); err != nil {
 				return fmt.Errorf("wal: %w", err)
@@ -197,7 +206,10 @@ func (r *recovery) applyEntries(seg *segment, h *frameHeader, ds []descriptor) e
 	locs := make([]loc, len(ds))
 	off := h.offset + h.dataOffset()
 	for i, d := range ds {
-		locs[i] = loc{uint32(off), d.length, d.checksum, d.kind}
+		locs[i] = d.locAt(off)
+		if d.pages > 0 {
+			r.addBulkLocked(bulk{h.first + uint64(i), d.ref.pack, d.ref.off, d.pages})
+		}
 		off += int64(d.length)
 		r.terms.add(h.first+uint64(i), d.term)
 	}
@@ -260,6 +272,7 @@ func (r *recovery) checkState() error {
 			fmt.Sprintf("the commit index is %d, but the last entry found is %d", r.hard.Commit, r.Log.last)}
 	}
 	r.terms.forget(r.trunc.index)
+	r.forgetBulksLocked(r.trunc.index)
 	if r.Log.last == r.trunc.index {
 		return nil
 	}

@@ -66,14 +66,33 @@ func (s *scanner) frame(off int64) (h frameHeader, ds []descriptor, ok bool, err
 		return h, nil, false, nil
 	}
 	data := off + h.dataOffset()
-	for _, d := range ds {
+	for i, d := range ds {
 		sum, err := s.checksum(data, int64(d.length))
 		if err != nil || sum != d.checksum {
 			return h, nil, false, err
 		}
+		if d.pages > 0 {
+			if ds[i].ref, ok, err = s.reference(data, d.length); !ok {
+				return h, nil, false, err
+			}
+		}
 		data += int64(d.length)
 	}
 	return h, ds, true, nil
+}
+
+// reference returns the reference that starts the length bytes at off, and reports whether it is
+// valid.
+func (s *scanner) reference(off int64, length uint32) (reference, bool, error) {
+	if length < referenceBytes {
+		return reference{}, false, nil
+	}
+	b, err := s.bytes(off, referenceBytes)
+	if err != nil {
+		return reference{}, false, err
+	}
+	ref := decodeReference(b)
+	return ref, ref.at <= length-referenceBytes, nil
 }
 
 func (s *scanner) checksum(off, n int64) (uint32, error) {

@@ -187,13 +187,18 @@ func (l *Log) returnSpare(s spare) error {
 }
 
 // newSalt returns a random salt. It is never zero, because unused parts of a file read as zeros.
-// dirMu must be held.
 func (l *Log) newSalt() uint64 {
 	for {
-		if salt := l.opts.Rand(); salt != 0 {
+		if salt := l.random(); salt != 0 {
 			return salt
 		}
 	}
+}
+
+func (l *Log) random() uint64 {
+	l.randMu.Lock()
+	defer l.randMu.Unlock()
+	return l.opts.Rand()
 }
 
 // newSegmentBytes returns the minimum size of segment seq.

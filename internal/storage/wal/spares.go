@@ -1,10 +1,12 @@
 package wal
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
 	"path"
+	"slices"
 
 	"holdfast/internal/storage/vfs"
 )
@@ -81,26 +83,33 @@ func (l *Log) normalSpares() int {
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	left := l.limit/l.opts.SegmentBytes - int64(len(l.segs))
+	left := (l.limit-l.packBytesLocked())/l.opts.SegmentBytes - int64(len(l.segs))
 	return int(min(max(left, 1), int64(l.opts.Spares)))
 }
 
-// SegmentEnd holds the last index and the size of a segment.
+// SegmentEnd holds the last index and the size of a segment or pack.
 type SegmentEnd struct {
 	Last  uint64 // the index of its last entry
 	Bytes int64  // its disk space
 }
 
-// SegmentEnds returns the ends of the segments that hold entries, oldest first.
+// SegmentEnds returns the ends of the segments and packs that hold entries, oldest first. The last
+// one is always a segment.
 func (l *Log) SegmentEnds() []SegmentEnd {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	var all []SegmentEnd
+	for _, p := range l.packs {
+		if p.last > l.trunc.index {
+			all = append(all, SegmentEnd{p.last, p.size})
+		}
+	}
 	for _, s := range l.segs {
 		if len(s.locs) > 0 {
 			all = append(all, SegmentEnd{s.lastLocked(), s.size})
 		}
 	}
+	slices.SortStableFunc(all, func(a, b SegmentEnd) int { return cmp.Compare(a.Last, b.Last) })
 	return all
 }
 

@@ -7,47 +7,58 @@ import (
 )
 
 // TruncatePrefix discards the entries up to and including index. FirstIndex becomes index+1, and
-// segments that hold no later entries are recycled. The term of index remains available. A crash
-// may undo the truncation, but only for entries that are still on disk.
+// segments and packs that hold no later entries are released. The term of index remains available.
+// A crash may undo the truncation, but only for entries that are still on disk.
 func (l *Log) TruncatePrefix(index uint64) error {
-	if err := l.truncateTo(index); err != nil {
+	packs, err := l.truncateTo(index)
+	if err != nil {
+		return err
+	}
+	if err := l.removePacks(packs); err != nil {
 		return err
 	}
 	return l.recycle()
 }
 
-func (l *Log) truncateTo(index uint64) error {
+// truncateTo moves the start of the log and returns the packs that this releases.
+func (l *Log) truncateTo(index uint64) (packs []uint64, err error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	if err := l.Err(); err != nil {
-		return err
+		return nil, err
 	}
 	l.mu.Lock()
 	if index <= l.trunc.index {
 		l.mu.Unlock()
-		return nil
+		return nil, nil
 	}
 	if index > l.last {
 		defer l.mu.Unlock()
-		return fmt.Errorf("wal: truncate at %d: the last entry is %d: %w", index, l.last, ErrUnavailable)
+		return nil, fmt.Errorf("wal: truncate at %d: the last entry is %d: %w", index, l.last, ErrUnavailable)
 	}
 	to := point{index, l.terms.at(index)}
-	if l.removableLocked(index) == 0 {
-		// No segment is released, so the truncation need not be durable yet. The next frame records
+	f := frame{hard: l.hard, trunc: to, freesSpace: l.removableLocked(index) > 0}
+	if !f.freesSpace && len(l.unusedPacksLocked(index)) == 0 {
+		// Nothing is released, so the truncation need not be durable yet. The next frame records
 		// it.
 		l.beginAfterLocked(to)
 		l.mu.Unlock()
-		return nil
+		return nil, nil
 	}
-	f := frame{hard: l.hard, trunc: to, freesSegments: true}
 	l.mu.Unlock()
-	if _, err := l.write(f, true); err != nil {
-		return err
+	_, err = l.write(f, true)
+	if isFull(err) && !f.freesSpace && l.Err() == nil {
+		// A pack does not become a spare, so it is worth the reserve only as a last resort.
+		f.freesSpace = true
+		_, err = l.write(f, true)
+	}
+	if err != nil {
+		return nil, err
 	}
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.beginAfterLocked(to)
-	return nil
+	l.mu.Unlock()
+	return l.releasePacks(), nil
 }
 
 // beginAfterLocked moves the start of the log. l.mu must be held.
@@ -55,6 +66,7 @@ func (l *Log) beginAfterLocked(to point) {
 	l.trunc = to
 	l.terms.forget(to.index)
 	l.cache.forget(to.index)
+	l.forgetBulksLocked(to.index)
 }
 
 // removableLocked returns how many of the oldest segments hold no entry after index. It never
@@ -97,37 +109,42 @@ func (l *Log) recycle() error {
 // a snapshot covers. It also raises Commit to index. If Term is lower than term, Reset raises it
 // and clears the vote.
 func (l *Log) Reset(index, term uint64) error {
-	if err := l.resetTo(point{index, term}); err != nil {
+	packs, err := l.resetTo(point{index, term})
+	if err != nil {
+		return err
+	}
+	if err := l.removePacks(packs); err != nil {
 		return err
 	}
 	return l.recycle()
 }
 
-func (l *Log) resetTo(to point) error {
+// resetTo empties the log and returns the packs that this releases.
+func (l *Log) resetTo(to point) (packs []uint64, err error) {
 	l.writeMu.Lock()
 	defer l.writeMu.Unlock()
 	if err := l.Err(); err != nil {
-		return err
+		return nil, err
 	}
 	hard := l.HardState()
 	if to.index < hard.Commit {
-		return fmt.Errorf("wal: reset to %d: entries up to %d are committed", to.index, hard.Commit)
+		return nil, fmt.Errorf("wal: reset to %d: entries up to %d are committed", to.index, hard.Commit)
 	}
 	if first := l.FirstIndex(); to.index+1 < first {
-		return fmt.Errorf("wal: reset to %d: the log starts at %d", to.index, first)
+		return nil, fmt.Errorf("wal: reset to %d: the log starts at %d", to.index, first)
 	}
 	hard.Commit = to.index
 	if hard.Term < to.term {
 		hard = raftpb.HardState{Term: to.term, Commit: to.index}
 	}
-	if _, err := l.write(frame{hard: hard, trunc: to, flags: flagReset, freesSegments: true}, true); err != nil {
-		return err
+	if _, err := l.write(frame{hard: hard, trunc: to, flags: flagReset, freesSpace: true}, true); err != nil {
+		return nil, err
 	}
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.resetLocked(to)
 	l.hard = hard
-	return nil
+	l.mu.Unlock()
+	return l.releasePacks(), nil
 }
 
 // resetLocked empties the index. l.mu is held.
@@ -135,6 +152,7 @@ func (l *Log) resetLocked(to point) {
 	for _, s := range l.segs {
 		s.locs = nil
 	}
+	l.cutBulksLocked(0)
 	l.terms = nil
 	l.cache.entries, l.cache.bytes = nil, 0
 	l.trunc, l.last = to, to.index

@@ -1,0 +1,189 @@
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path"
+	"slices"
+	"sort"
+	"syscall"
+
+	"go.etcd.io/raft/v3/raftpb"
+)
+
+const packSuffix = ".pack"
+
+// pack is a file that holds the bulk of large entries. Its fields are guarded by Log.mu.
+type pack struct {
+	size int64  // disk space
+	last uint64 // the last entry that refers to the pack and has not been replaced, or 0
+}
+
+// bulk is the place of an entry's bulk.
+type bulk struct {
+	index uint64
+	pack  uint64
+	off   uint32
+	pages uint16
+}
+
+// bulks lists the entries that have a bulk, in order. Other entries cost nothing here.
+type bulks []bulk
+
+// search returns the position of the first entry at or after index.
+func (b bulks) search(index uint64) int {
+	return sort.Search(len(b), func(i int) bool { return b[i].index >= index })
+}
+
+// of returns the bulk of an entry, or the zero value if it has none.
+func (b bulks) of(index uint64) bulk {
+	if i := b.search(index); i < len(b) && b[i].index == index {
+		return b[i]
+	}
+	return bulk{}
+}
+
+// Locate returns where the bulk of the entry at index lies. off is a multiple of 4096. ok is false
+// if the entry is not in the log or has no bulk. Locate does not wait for the disk.
+func (l *Log) Locate(index uint64) (pack uint64, off int64, ok bool) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	b := l.bulks.of(index)
+	return b.pack, int64(b.off), b.pages > 0
+}
+
+// Holds reports whether the log may still read or extend a pack. Once it has returned false for a
+// pack, it always does, even after a crash. Holds does not wait for the disk.
+func (l *Log) Holds(pack uint64) bool {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	return l.packs[pack] != nil
+}
+
+// PackPath returns the name of a pack's file. The caller may link the file elsewhere, but must not
+// change it while the log holds it.
+func (l *Log) PackPath(pack uint64) string {
+	return path.Join(l.dir, fmt.Sprintf("%016x%s", pack, packSuffix))
+}
+
+// addBulkLocked adds the bulk of the next entry to the index. l.mu must be held.
+func (l *Log) addBulkLocked(b bulk) {
+	if l.packs[b.pack] == nil {
+		l.packs[b.pack] = new(pack) // recovery did not find the file
+	}
+	l.packs[b.pack].last = b.index
+	l.bulks = append(l.bulks, b)
+}
+
+// cutBulksLocked drops the bulks of the entries from index on. l.mu must be held.
+func (l *Log) cutBulksLocked(index uint64) {
+	n := l.bulks.search(index)
+	for _, b := range l.bulks[n:] {
+		l.packs[b.pack].last = 0
+	}
+	l.bulks = l.bulks[:n]
+	if n > 0 {
+		// Packs are filled one after another, so no other pack has entries on both sides.
+		l.packs[l.bulks[n-1].pack].last = l.bulks[n-1].index
+	}
+}
+
+// forgetBulksLocked drops the bulks of the entries up to index. l.mu must be held.
+func (l *Log) forgetBulksLocked(index uint64) {
+	l.bulks = slices.Delete(l.bulks, 0, l.bulks.search(index+1))
+}
+
+// packBytesLocked returns the disk space of all packs. l.mu must be held.
+func (l *Log) packBytesLocked() (n int64) {
+	for _, p := range l.packs {
+		n += p.size
+	}
+	return n
+}
+
+// unusedPacksLocked returns the packs that no entry after index refers to. l.mu must be held.
+func (l *Log) unusedPacksLocked(index uint64) (ids []uint64) {
+	for id, p := range l.packs {
+		if p.last <= index {
+			ids = append(ids, id)
+		}
+	}
+	slices.Sort(ids) // simulations must be deterministic
+	return ids
+}
+
+// releasePacks lets go of the packs that no entry refers to, and returns them for removePacks. The
+// start of the log must be durable, and no failed write may have left a frame behind. writeMu must
+// be held unless the Log is not shared yet.
+func (l *Log) releasePacks() []uint64 {
+	l.mu.Lock()
+	ids := l.unusedPacksLocked(l.trunc.index)
+	for _, id := range ids {
+		delete(l.packs, id)
+	}
+	l.mu.Unlock()
+	if l.packer != nil && slices.Contains(ids, l.packer.id) {
+		l.sealPack()
+	}
+	return ids
+}
+
+// removePacks unlinks released packs. If a crash undoes that, recovery removes them again.
+func (l *Log) removePacks(ids []uint64) error {
+	if len(ids) == 0 {
+		return nil
+	}
+	for _, id := range ids {
+		if err := l.fs.Remove(l.PackPath(id)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return l.fail(fmt.Errorf("remove a pack: %w", err))
+		}
+	}
+	if err := l.fs.SyncDir(l.dir); err != nil {
+		return l.fail(fmt.Errorf("sync %s: %w", l.dir, err))
+	}
+	return nil
+}
+
+// unpack replaces e.Data, which holds a reference and the rest of the entry, with the whole entry.
+// The pack is opened for each entry, which is cheap next to the read, so that a long log needs no
+// more descriptors than a short one.
+func (l *Log) unpack(e *raftpb.Entry, at loc) error {
+	ref, rest := decodeReference(e.Data), e.Data[referenceBytes:]
+	data := make([]byte, at.size())
+	end := int(ref.at) + int(at.pages)*pageBytes
+	copy(data, rest[:ref.at])
+	copy(data[end:], rest[ref.at:])
+	err := l.readPack(ref.pack, data[ref.at:end], int64(ref.off))
+	if err == nil && checksum(data) == ref.checksum {
+		e.Data = data
+		return nil
+	}
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	switch {
+	case l.err != nil:
+		return l.err
+	case e.Index <= l.trunc.index:
+		return ErrCompacted
+	case l.packs[ref.pack] == nil:
+		return ErrUnavailable // the entry was replaced in the meantime
+	case err == nil, errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist),
+		errors.Is(err, syscall.EIO):
+		return &PayloadError{Index: e.Index}
+	}
+	return fmt.Errorf("wal: read entry %d from its pack: %w", e.Index, err)
+}
+
+func (l *Log) readPack(id uint64, b []byte, off int64) error {
+	f, err := l.fs.Open(l.PackPath(id))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	if n, err := f.ReadAt(b, off); n < len(b) {
+		return err
+	}
+	return nil
+}
