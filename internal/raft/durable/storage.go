@@ -89,10 +89,21 @@ type StateMachine interface {
 	Install(r io.Reader) error
 }
 
+// Resumer is implemented by a StateMachine that can continue an interrupted Install.
+type Resumer interface {
+	// ResumePoint returns a small, opaque description of how far an interrupted Install got, or
+	// nothing if there is none to continue. It is not called concurrently with Install.
+	ResumePoint() []byte
+	// ResumeSnapshot is like Snapshot, for a replica whose ResumePoint returned point.
+	ResumeSnapshot(point []byte) (Snapshot, error)
+}
+
 // Snapshot is a captured state.
 type Snapshot interface {
 	// Index returns the applied index that the snapshot represents.
 	Index() uint64
+	// WriteTo writes the stream for Install. If w has a method Flush() error, calling it during a
+	// long scan shows the receiver that the sender is making progress.
 	WriteTo(w io.Writer) (int64, error)
 	Close() error
 }

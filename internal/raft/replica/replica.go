@@ -222,6 +222,8 @@ type Replica struct {
 	uncheckpointed atomic.Int64
 	// installedBytes counts the bytes received of the current snapshot.
 	installedBytes atomic.Int64
+	// installedFrames counts the data frames of all snapshots, including empty frames.
+	installedFrames atomic.Uint64
 	// written is the number of writes that the workers have finished, and executed is the number of
 	// entries that they have applied.
 	written, executed atomic.Uint64

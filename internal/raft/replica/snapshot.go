@@ -18,7 +18,7 @@ import (
 // data frames hold JSON.
 //
 //	sender:   offer    the snapshot that it would send
-//	receiver: answer   whether it accepts, and its applied index
+//	receiver: answer   whether it accepts, its applied index and where it can resume
 //	sender:   meta     the log position that the snapshot represents
 //	sender:   data...  the state machine's stream
 //	sender:   end
@@ -45,6 +45,8 @@ type snapshotAnswer struct {
 	OK     bool   `json:"ok"`
 	Since  uint64 `json:"since,omitempty"`
 	Reason string `json:"reason,omitempty"`
+	// Resume is the receiver's durable.Resumer.ResumePoint.
+	Resume []byte `json:"resume,omitempty"`
 }
 
 var errSnapshotProtocol = errors.New("replica: full copy: unexpected frame")
@@ -96,6 +98,15 @@ func (w *snapshotWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
+// Flush sends the buffered data. Without any it sends an empty frame, which also counts as progress
+// and fails if the receiver is gone.
+func (w *snapshotWriter) Flush() error {
+	if len(w.buf) == 0 {
+		w.buf = append(w.buf, frameData)
+	}
+	return w.flush()
+}
+
 func (w *snapshotWriter) flush() error {
 	if len(w.buf) == 0 {
 		return nil
@@ -112,7 +123,8 @@ func (w *snapshotWriter) flush() error {
 type snapshotReader struct {
 	s        transport.Stream
 	rest     []byte
-	received *atomic.Int64
+	received *atomic.Int64 // bytes
+	frames   *atomic.Uint64
 	err      error // why the stream ended; io.EOF at its proper end
 }
 
@@ -125,6 +137,7 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 		case len(b) > 0 && b[0] == frameData:
 			r.rest = b[1:]
 			r.received.Add(int64(len(r.rest)))
+			r.frames.Add(1)
 		case len(b) == 1 && b[0] == frameEnd:
 			r.err = io.EOF
 		default:
@@ -169,7 +182,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	if !answer.OK {
 		return 0, fmt.Errorf("%w: %s", core.ErrSnapshotRefused, answer.Reason)
 	}
-	snap, err := r.takeSnapshot(w, answer.Since)
+	snap, err := r.takeSnapshot(w, answer)
 	if err != nil {
 		return 0, fmt.Errorf("take a full copy: %w", err)
 	}
@@ -195,12 +208,15 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	return meta.Index, nil
 }
 
-// takeSnapshot captures the state needed by a receiver whose applied index is since.
-func (r *Replica) takeSnapshot(w core.SnapshotWork, since uint64) (durable.Snapshot, error) {
+// takeSnapshot captures the state needed by the receiver that gave the answer.
+func (r *Replica) takeSnapshot(w core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
 	if IsWitness(w.To) && !r.cfg.WitnessState {
 		return durable.SnapshotForWitness(w.Index), nil
 	}
-	return r.cfg.StateMachine.Snapshot(since)
+	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
+		return sm.ResumeSnapshot(answer.Resume)
+	}
+	return r.cfg.StateMachine.Snapshot(answer.Since)
 }
 
 // snapshotMeta waits until the run loop knows that index is applied, and returns the snapshot
@@ -296,14 +312,18 @@ func (r *Replica) receive(from MemberID, s transport.Stream) (*durable.SnapshotM
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
 	r.cfg.Logger.Info("receiving a full copy", "peer", r.cfg.Name(from), "since", since)
-	if err := sendFrame(s, frameAnswer, snapshotAnswer{OK: true, Since: since}); err != nil {
+	answer := snapshotAnswer{OK: true, Since: since}
+	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok {
+		answer.Resume = sm.ResumePoint()
+	}
+	if err := sendFrame(s, frameAnswer, answer); err != nil {
 		return nil, err
 	}
 	var in durable.SnapshotMeta
 	if err := receiveFrame(s, frameMeta, &in); err != nil {
 		return nil, err
 	}
-	reader := &snapshotReader{s: s, received: &r.installedBytes}
+	reader := &snapshotReader{s: s, received: &r.installedBytes, frames: &r.installedFrames}
 	// Compare with ==, because a broken connection may end in a wrapped io.EOF.
 	return r.installStream(in, since, reader, func() bool { return reader.err == nil || reader.err == io.EOF })
 }

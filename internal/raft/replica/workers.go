@@ -179,13 +179,12 @@ func dataBytes(entries []raftpb.Entry) (n int) {
 
 // progress holds the workers' counters as last reported to the Core.
 type progress struct {
-	written, executed uint64
-	installed         int64
+	written, executed, installed uint64
 }
 
 // reportProgress reports the workers' partial progress on unfinished work to the Core.
 func (r *Replica) reportProgress(now int64) {
-	p := progress{r.written.Load(), r.executed.Load(), r.installedBytes.Load()}
+	p := progress{r.written.Load(), r.executed.Load(), r.installedFrames.Load()}
 	if p.written != r.lastProgress.written {
 		r.core.AppendProgressed(now)
 	}
