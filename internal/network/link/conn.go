@@ -16,6 +16,9 @@ type Conn struct {
 	peer  identity.Peer
 	proto string
 
+	userTimeout time.Duration // 0: the default
+	watchdog    *watchdog     // nil unless the connection allows pauses
+
 	// gathering and record are owned by the single writing goroutine.
 	gathering bool
 	record    []byte
@@ -115,6 +118,8 @@ func (c *Conn) gather() {
 // Write writes b, waiting for buffer space if necessary.
 func (c *Conn) Write(b []byte) (int, error) {
 	if !c.gathering {
+		c.watchdog.beginWrite()
+		defer c.watchdog.endWrite()
 		return c.Conn.Write(b)
 	}
 	if err := c.WriteBuffers([][]byte{b}); err != nil {
@@ -127,6 +132,8 @@ func (c *Conn) Write(b []byte) (int, error) {
 // waiting for buffer space if necessary. Write, WriteBuffers, TryWrite and Flush must not be called
 // concurrently.
 func (c *Conn) WriteBuffers(bufs [][]byte) error {
+	c.watchdog.beginWrite()
+	defer c.watchdog.endWrite()
 	c.gather()
 	if err := c.encrypt(bufs, c.wire.flush); err != nil {
 		return err

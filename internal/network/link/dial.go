@@ -112,7 +112,7 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, e
 		}
 		return nil, errors.Join(err, closeError(conn))
 	}
-	link, err := newConn(c, w, s.proto)
+	link, err := newConn(c, w, s.proto, s.userTimeout)
 	if err != nil {
 		return nil, errors.Join(err, closeError(conn))
 	}

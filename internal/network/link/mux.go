@@ -218,7 +218,7 @@ func (m *Mux) handshake(ctx context.Context, conn net.Conn) error {
 		return err
 	}
 	proto := t.ConnectionState().NegotiatedProtocol
-	c, err := newConn(t, w, proto)
+	c, err := newConn(t, w, proto, m.opts.UserTimeout)
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 }
 
 // newConn wraps a connection whose handshake is done.
-func newConn(c *tls.Conn, w *wire, proto string) (*Conn, error) {
+func newConn(c *tls.Conn, w *wire, proto string, userTimeout time.Duration) (*Conn, error) {
 	peer, err := identity.PeerOf(c.ConnectionState())
 	if err != nil {
 		return nil, err
@@ -91,5 +91,9 @@ func newConn(c *tls.Conn, w *wire, proto string) (*Conn, error) {
 	if isBulk(proto) {
 		w.bufferReads()
 	}
-	return &Conn{Conn: c, wire: w, peer: peer, proto: proto}, nil
+	conn := &Conn{Conn: c, wire: w, peer: peer, proto: proto, userTimeout: userTimeout}
+	if proto == ProtoAPI {
+		conn.AllowPauses() // any request may be a backup or a restore
+	}
+	return conn, nil
 }

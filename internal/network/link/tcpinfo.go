@@ -100,7 +100,8 @@ func (s *step) progressed() bool { return s.now.acked > s.before.acked && !s.now
 
 // idle reports whether nothing was sent in either direction between the two samples.
 func (s *step) idle() bool {
-	return !s.now.waiting && s.now.sent == s.before.sent && s.now.received == s.before.received
+	return !s.now.waiting && !s.now.unsent &&
+		s.now.sent == s.before.sent && s.now.received == s.before.received
 }
 
 const (

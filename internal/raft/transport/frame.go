@@ -57,6 +57,7 @@ type stream struct {
 }
 
 func newStream(conn *link.Conn, r *bufio.Reader) *stream {
+	conn.AllowPauses() // the receiver reads only as fast as its disk writes
 	return &stream{w: conn, r: r, close: sync.OnceValue(conn.Close)}
 }
 

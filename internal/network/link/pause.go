@@ -1,0 +1,100 @@
+package link
+
+import (
+	"cmp"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+const (
+	// maxPause is how long the peer of a connection that allows pauses may read nothing. It leaves
+	// a margin over the 15 minutes that a transfer must survive.
+	maxPause = 16 * time.Minute
+	// deadProbes is the number of unanswered window probes after which the peer counts as dead.
+	deadProbes = 3
+	// watchSamples is how often a watchdog samples its connection within the user timeout.
+	watchSamples = 4
+)
+
+// AllowPauses lets the peer stop reading for up to 15 minutes, as it does when its disk hangs or
+// its process is stopped. A peer whose machine stops answering is still detected within seconds,
+// unless it does so during a pause. AllowPauses must not be called concurrently with a write.
+// Connections for ProtoAPI allow pauses from the start.
+func (c *Conn) AllowPauses() {
+	if c.watchdog != nil || c.wire.raw == nil {
+		return
+	}
+	// An error means that the connection is closed, which the next write reports.
+	_ = c.wire.raw.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, 0)
+	})
+	c.watchdog = &watchdog{conn: c, interval: cmp.Or(c.userTimeout, defaultUserTimeout) / watchSamples}
+}
+
+// watchdog replaces TCP_USER_TIMEOUT, which does not distinguish a dead peer from a full window. A
+// longer timeout would not do, because it also postpones the verdict of the keepalives. The
+// watchdog runs only while data is outstanding; keepalives cover the rest of the time.
+type watchdog struct {
+	conn     *Conn
+	interval time.Duration
+
+	mu      sync.Mutex
+	writing int // number of writes in progress
+	running bool
+	acked   uint64        // bytes acknowledged at the last sample
+	paused  time.Duration // time without progress
+	overdue int           // consecutive samples with retransmissions but no progress
+}
+
+// beginWrite starts the watchdog, and keeps it running until endWrite. w may be nil.
+func (w *watchdog) beginWrite() {
+	if w == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.writing++
+	if !w.running {
+		w.running = true
+		time.AfterFunc(w.interval, w.check)
+	}
+}
+
+func (w *watchdog) endWrite() {
+	if w == nil {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.writing--
+}
+
+func (w *watchdog) check() {
+	w.mu.Lock()
+	s, open := w.conn.tcpStats()
+	expired := open && w.expiredLocked(s)
+	w.running = open && !expired && (w.writing > 0 || s.waiting || s.unsent)
+	if w.running {
+		time.AfterFunc(w.interval, w.check)
+	}
+	w.mu.Unlock()
+	if expired {
+		w.conn.Abort()
+	}
+}
+
+// expiredLocked takes a sample into account, and reports whether the peer is dead or has paused for
+// too long. w.mu must be held.
+func (w *watchdog) expiredLocked(s sample) bool {
+	if s.acked != w.acked || !s.waiting && !s.unsent {
+		w.acked, w.paused, w.overdue = s.acked, 0, 0
+		return false
+	}
+	w.paused += w.interval
+	if w.overdue++; s.timeouts == 0 {
+		w.overdue = 0
+	}
+	return w.overdue >= watchSamples || s.probes > deadProbes || w.paused > maxPause
+}
