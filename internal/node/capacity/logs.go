@@ -3,8 +3,8 @@ package capacity
 import "holdfast/internal/storage/wal"
 
 // The logs of all replicas share the disk. Each log can retain up to 1 GiB for members that are
-// down, and as much again between two checkpoints. The total must fit in the space that the
-// reserves leave.
+// down, most of its share for members that are catching up, and more between two checkpoints. The
+// total must fit in the space that the reserves leave.
 
 const (
 	// logSegments is the minimum number of segments that a log is allowed.

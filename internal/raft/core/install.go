@@ -46,6 +46,9 @@ const (
 	// installStall is how long a snapshot may make no progress once its sender is no longer the
 	// leader.
 	installStall = time.Second
+	// silentAfter is how long a member must be silent before the log is cut back to the smaller of
+	// its limits. It is much longer than an election timeout, because a mistake costs a snapshot.
+	silentAfter = 10 * time.Second
 )
 
 // source tells Raft the index at which a snapshot is available, which is always the state
@@ -218,12 +221,14 @@ func (c *Core) EndInstall(now int64, from uint64, meta *durable.SnapshotMeta, ap
 }
 
 // KeepFrom returns the lowest index that the log must retain. This replica itself no longer needs
-// the entries up to index, but other members may: the receivers of snapshots in progress, and
-// lagging members whose logs still reach limit.
-func (c *Core) KeepFrom(index, limit uint64) uint64 {
+// the entries up to index, but other members may. Entries from limit on are kept for any member.
+// Entries from hardLimit on, which is at most limit, are kept for the receivers of snapshots and
+// for members that respond, so that they do not need one snapshot after another.
+func (c *Core) KeepFrom(index, limit, hardLimit uint64) uint64 {
 	keep := index + 1
-	for _, to := range sortedKeys(c.install.sends) {
-		keep = min(keep, c.install.sends[to]+1)
+	for _, after := range c.install.sends {
+		// The snapshot may have a higher index than the offer, so a part of the log can still help.
+		keep = min(keep, max(after+1, hardLimit))
 	}
 	if c.rn == nil {
 		return keep
@@ -234,11 +239,28 @@ func (c *Core) KeepFrom(index, limit uint64) uint64 {
 	if c.state.role != raft.StateLeader {
 		return keep
 	}
-	st := c.rn.Status()
+	st, first := c.rn.Status(), c.cfg.Log.FirstIndex()
 	for _, id := range c.members {
-		if pr, ok := st.Progress[id]; ok && id != c.cfg.ID && pr.Match+1 >= limit {
-			keep = min(keep, pr.Match+1)
+		pr, ok := st.Progress[id]
+		if !ok || id == c.cfg.ID {
+			continue
+		}
+		next := pr.Match + 1
+		if next >= limit {
+			keep = min(keep, next)
+		}
+		if next < first {
+			next = pr.Next // Match lags until the member has acknowledged a snapshot or a probe
+		}
+		if next >= max(first, hardLimit) && c.responds(id) {
+			keep = min(keep, next)
 		}
 	}
 	return keep
+}
+
+// responds reports whether a member has sent anything within silentAfter.
+func (c *Core) responds(id uint64) bool {
+	p := c.peers[id]
+	return p != nil && !p.gone && p.lastSeen != 0 && c.now-p.lastSeen < int64(silentAfter)
 }

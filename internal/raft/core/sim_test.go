@@ -653,7 +653,7 @@ func (n *simNode) checkpoint() {
 	if index > 40 {
 		laggards = index - 40
 	}
-	upTo := min(index, n.core.KeepFrom(index, laggards)-1)
+	upTo := min(index, n.core.KeepFrom(index, laggards, laggards-min(laggards, 40))-1)
 	if upTo < n.log.FirstIndex() {
 		return
 	}

@@ -6,9 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
@@ -158,15 +162,68 @@ func (s *logSizes) forget(index uint64) {
 	s.marks = slices.Clone(s.marks[n:])
 }
 
+const (
+	// burstEntryBytes is the size from which an entry counts toward a burst.
+	burstEntryBytes = 32 << 10
+	// minBurstBytes is the least that is worth an early checkpoint. Without it, a trickle of large
+	// entries would cause a checkpoint for each of them.
+	minBurstBytes = 8 << 20
+)
+
+// burst counts the bytes of large entries, so that a checkpoint can follow the last of them. Until
+// then, the replica must be rebuilt if one of them is damaged and has to be replayed.
+type burst struct {
+	total        atomic.Int64
+	checkpointed atomic.Int64  // total as of the last checkpoint
+	began        chan struct{} // holds at most one token
+}
+
+func (b *burst) add(entries []raftpb.Entry) {
+	var bytes int64
+	for i := range entries {
+		if n := len(entries[i].Data); n >= burstEntryBytes {
+			bytes += int64(n)
+		}
+	}
+	if bytes == 0 {
+		return
+	}
+	if b.total.Add(bytes); b.pending() {
+		select {
+		case b.began <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// pending reports whether enough was logged since the last checkpoint to count as a burst.
+func (b *burst) pending() bool { return b.total.Load()-b.checkpointed.Load() >= minBurstBytes }
+
 // checkpointWorker periodically checkpoints the state machine and drops the part of the log that is
 // no longer needed.
 func (r *Replica) checkpointWorker() {
 	timer := time.NewTicker(r.cfg.CheckpointInterval)
 	defer timer.Stop()
+	// While a burst lasts, it is polled instead of waking this worker for each write.
+	began := r.burst.began
+	var poll <-chan time.Time
+	var seen int64
 	for {
 		select {
 		case <-r.ctx.Done():
 			return
+		case <-began:
+			began, poll, seen = nil, time.After(r.cfg.BurstPause), r.burst.total.Load()
+			continue
+		case <-poll:
+			if total := r.burst.total.Load(); total != seen {
+				poll, seen = time.After(r.cfg.BurstPause), total
+				continue
+			}
+			began, poll = r.burst.began, nil
+			if !r.burst.pending() {
+				continue
+			}
 		case <-r.checkpointNow:
 		case <-timer.C:
 			if r.uncheckpointed.Load() == 0 {
@@ -204,21 +261,37 @@ func (r *Replica) capToLogLimit(configured, part int64) int64 {
 	return configured
 }
 
+// catchUpFactor is how many times RetainMaxBytes a log without a limit keeps for members that are
+// catching up.
+const catchUpFactor = 16
+
+// catchUpBytes returns how much log is kept for the receivers of snapshots and for lagging members
+// that respond. The rest of the limit is for the entries between two checkpoints.
+func (r *Replica) catchUpBytes() int64 {
+	if limit := r.logLimit.Load(); limit > 0 {
+		return limit / 3 * 2
+	}
+	return catchUpFactor * r.cfg.RetainMaxBytes
+}
+
 // checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 // do runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error) error {
-	logged := r.uncheckpointed.Load()
+	logged, large := r.uncheckpointed.Load(), r.burst.total.Load()
 	index, err := r.checkpointState(ctx)
 	if err != nil || index == 0 {
 		return err
 	}
 	r.uncheckpointed.Add(-logged)
-	var keep uint64
+	r.burst.checkpointed.Store(large)
+	var keep, own uint64
 	var meta durable.Meta
 	var acked map[uint64]uint64
 	laggards := r.sizes.before(r.capToLogLimit(r.cfg.RetainMaxBytes, 2))
+	catchingUp := r.sizes.before(r.catchUpBytes())
 	err = do(func(int64) {
-		keep = r.core.KeepFrom(index, laggards)
+		keep = r.core.KeepFrom(index, laggards, catchingUp)
+		own = r.core.KeepFrom(index, math.MaxUint64, math.MaxUint64)
 		meta.Conf, meta.ConfIndex = r.core.Conf()
 		acked = r.core.Acked()
 	})
@@ -229,6 +302,8 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 		return err
 	}
 	upTo := min(index, keep-1, r.sizes.before(r.capToLogLimit(r.cfg.RetainBytes, 4)))
+	// A member that needs a damaged entry gets a snapshot only once that entry is gone.
+	upTo = max(upTo, min(r.damaged.Load(), own-1))
 	if upTo < r.cfg.Log.FirstIndex() {
 		return nil
 	}

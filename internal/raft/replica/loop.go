@@ -1,6 +1,7 @@
 package replica
 
 import (
+	"context"
 	"fmt"
 	"runtime/debug"
 	"slices"
@@ -243,9 +244,13 @@ func (r *Replica) dispatch(now int64) {
 		r.cfg.Log.Release(s.After, s.UpTo, r.cfg.Reuse)
 	}
 	for _, w := range out.Snapshots {
-		sent := new(atomic.Int64)
-		r.sentBytes[w.To] = sent
-		r.goRun(func() { r.sendSnapshot(w, sent) })
+		ctx, stop := context.WithCancel(r.ctx)
+		send := &snapshotSend{term: w.Term, stop: stop}
+		r.sends[w.To] = send
+		r.goRun(func() {
+			defer stop()
+			r.sendSnapshot(ctx, w, &send.bytes)
+		})
 	}
 	if len(done) > 0 {
 		for i := range done {

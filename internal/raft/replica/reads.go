@@ -76,15 +76,38 @@ func (r *Replica) readWorker() {
 }
 
 // complete loads the entry data of m from the log. It returns false if the log no longer has the
-// entries.
+// entries, or is about to drop them because they are damaged.
 func (r *Replica) complete(m *Message) (bool, error) {
 	entries, err := r.cfg.Log.Complete(m.Entries)
 	switch {
 	case errors.Is(err, raft.ErrCompacted), errors.Is(err, raft.ErrUnavailable):
+		return false, nil
+	case errors.Is(err, wal.ErrCorrupt) && r.dropDamaged(m.Entries, err):
 		return false, nil
 	case err != nil:
 		return false, fmt.Errorf("replica: read the log: %w", err)
 	}
 	m.Entries = entries
 	return true, nil
+}
+
+// dropDamaged schedules the removal of the first damaged entry and all entries before it. It
+// returns false if this replica has not applied that entry, and so needs it itself.
+func (r *Replica) dropDamaged(entries []raftpb.Entry, cause error) bool {
+	for i := range entries {
+		if _, err := r.cfg.Log.Complete(entries[i : i+1]); !errors.Is(err, wal.ErrCorrupt) {
+			continue
+		}
+		index := entries[i].Index
+		if index > r.cfg.StateMachine.Applied() {
+			return false
+		}
+		if index > r.damaged.Load() {
+			r.damaged.Store(index)
+			r.cfg.Logger.Warn("dropping a damaged part of the log", "index", index, "err", cause)
+		}
+		r.RequestCheckpoint()
+		break
+	}
+	return true // if no entry failed again, the next attempt can send them
 }

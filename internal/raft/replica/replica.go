@@ -112,8 +112,12 @@ type Config struct {
 	// after that many bytes are logged, or after that much time if anything was logged.
 	CheckpointBytes    int64
 	CheckpointInterval time.Duration
+	// BurstPause is how long no large entry must be logged for a burst of them to count as ended.
+	// A checkpoint follows within twice that time.
+	BurstPause time.Duration
 	// RetainBytes is how much log is kept behind a checkpoint for slightly lagging members. Up to
-	// RetainMaxBytes is kept for members that are known to lag.
+	// RetainMaxBytes is kept for members that are known to lag. More is kept while they are
+	// catching up: two thirds of the limit set by LimitLog, or else 16 times RetainMaxBytes.
 	RetainBytes, RetainMaxBytes int64
 	// QueueBytes bounds the proposals queued ahead of Raft. Propose blocks when the queue is full.
 	QueueBytes int64
@@ -127,6 +131,7 @@ type Config struct {
 const (
 	DefaultCheckpointBytes    = 256 << 20
 	DefaultCheckpointInterval = time.Minute
+	DefaultBurstPause         = 2 * time.Second
 	DefaultRetainBytes        = 64 << 20
 	DefaultRetainMaxBytes     = 1 << 30
 	DefaultQueueBytes         = 64 << 20
@@ -168,6 +173,7 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	orDefault(&c.CheckpointBytes, DefaultCheckpointBytes)
 	orDefault(&c.CheckpointInterval, DefaultCheckpointInterval)
+	orDefault(&c.BurstPause, DefaultBurstPause)
 	orDefault(&c.RetainBytes, DefaultRetainBytes)
 	orDefault(&c.RetainMaxBytes, DefaultRetainMaxBytes)
 	orDefault(&c.QueueBytes, DefaultQueueBytes)
@@ -220,6 +226,9 @@ type Replica struct {
 	// checkpointNow is signaled when enough has been logged for a checkpoint.
 	checkpointNow  chan struct{}
 	uncheckpointed atomic.Int64
+	burst          burst
+	// damaged is the highest applied entry that could not be read. Only the read worker stores it.
+	damaged atomic.Uint64
 	// installedBytes counts the bytes received of the current snapshot.
 	installedBytes atomic.Int64
 	// installedFrames counts the data frames of all snapshots, including empty frames.
@@ -246,7 +255,7 @@ type Replica struct {
 	unapplied    int              // entries for which the apply worker has not been woken
 	pendingReads map[uint64]int   // how many messages the read worker has for each member
 	waiters      []func() bool
-	sentBytes    map[uint64]*atomic.Int64 // bytes sent so far of each outgoing snapshot, by receiver
+	sends        map[uint64]*snapshotSend // outgoing snapshots, by receiver
 	lastProgress progress
 	// stopInstall aborts the installation in progress.
 	stopInstall context.CancelFunc
@@ -288,8 +297,9 @@ func load(cfg Config) (core.Config, error) {
 
 // newReplica creates a replica around a Core.
 func newReplica(cfg Config, c *core.Core, start core.Config) *Replica {
-	r := &Replica{cfg: cfg, core: c, checkpointNow: make(chan struct{}, 1), pendingReads: make(map[uint64]int), sentBytes: make(map[uint64]*atomic.Int64)}
+	r := &Replica{cfg: cfg, core: c, checkpointNow: make(chan struct{}, 1), pendingReads: make(map[uint64]int), sends: make(map[uint64]*snapshotSend)}
 	r.ctx, r.cancel = context.WithCancel(context.Background())
+	r.burst.began = make(chan struct{}, 1)
 	r.inbox.wake = make(chan struct{}, 1)
 	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, space: make(chan struct{})}
 	for _, q := range []interface{ init() }{&r.appends, &r.applies, &r.events, &r.reads} {
@@ -491,8 +501,8 @@ func (r *Replica) status(now int64) Status {
 	s.MissedTicks = r.missedTicks.Load()
 	s.InstalledBytes = r.installedBytes.Load()
 	for i := range s.Peers {
-		if n := r.sentBytes[uint64(s.Peers[i].ID)]; n != nil {
-			s.Peers[i].SnapshotBytes = n.Load()
+		if send := r.sends[uint64(s.Peers[i].ID)]; send != nil {
+			s.Peers[i].SnapshotBytes = send.bytes.Load()
 		}
 	}
 	return s

@@ -152,19 +152,26 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// snapshotSend is an outgoing snapshot.
+type snapshotSend struct {
+	term  uint64
+	bytes atomic.Int64 // sent so far
+	stop  context.CancelFunc
+}
+
 // sendSnapshot performs a SnapshotWork.
-func (r *Replica) sendSnapshot(w core.SnapshotWork, sent *atomic.Int64) {
+func (r *Replica) sendSnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
 	log := r.cfg.Logger.With("peer", r.cfg.Name(MemberID(w.To)))
 	log.Info("sending a full copy", "index", w.Index)
-	index, err := r.trySnapshot(r.ctx, w, sent)
+	index, err := r.trySnapshot(ctx, w, sent)
 	if err != nil {
 		log.Warn("sending a full copy failed", "bytes", sent.Load(), "err", err)
 	} else {
 		log.Info("sent a full copy", "index", index, "bytes", sent.Load(), "took", time.Duration(r.cfg.Clock.MonotonicNS()-began))
 	}
 	r.call(func(now int64) {
-		delete(r.sentBytes, w.To)
+		delete(r.sends, w.To)
 		r.core.SnapshotDone(now, w.To, err == nil)
 	})
 }
@@ -282,6 +289,12 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 		if r.core.ContradictsOffer(uint64(from), offer.Term, offer.Index, offer.Past) {
 			result <- fmt.Errorf("%w: this copy has data that the others are missing", core.ErrSnapshotRefused)
 			return
+		}
+		for _, send := range r.sends {
+			// A replica cannot install while it sends, and its receiver may pause for minutes.
+			if send.term < offer.Term && !IsWitness(from.Node()) {
+				send.stop()
+			}
 		}
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
 			result <- err

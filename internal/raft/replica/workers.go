@@ -117,6 +117,7 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 		return
 	}
 	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
+	r.burst.add(entries)
 	r.sizes.add(entries[len(entries)-1].Index, n)
 	if r.uncheckpointed.Add(n) >= r.capToLogLimit(r.cfg.CheckpointBytes, 4) {
 		r.RequestCheckpoint()

@@ -1,0 +1,117 @@
+package replica
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/storage/wal"
+)
+
+// watchedSM reports its checkpoints.
+type watchedSM struct {
+	durable.StateMachine
+	checkpoints chan uint64
+}
+
+func (s watchedSM) Checkpoint(ctx context.Context) (uint64, error) {
+	index, err := s.StateMachine.Checkpoint(ctx)
+	s.checkpoints <- index
+	return index, err
+}
+
+func TestCheckpointFollowsBurst(t *testing.T) {
+	checkpoints := make(chan uint64, 100)
+	c := newCluster(t, 1, func(cfg *Config) {
+		cfg.CheckpointInterval, cfg.BurstPause = time.Hour, 50*time.Millisecond
+		cfg.StateMachine = watchedSM{cfg.StateMachine, checkpoints}
+	})
+	for range minBurstBytes >> 20 {
+		c.mustDo(c.leader(), 1<<20)
+	}
+	select {
+	case <-checkpoints:
+	case <-time.After(20 * time.Second):
+		t.Fatal("no checkpoint follows the burst")
+	}
+}
+
+func TestBurst(t *testing.T) {
+	for _, tt := range []struct {
+		name        string
+		count, size int
+		want        bool
+	}{
+		{"many small entries", 4096, 4096, false},
+		{"a few large entries", 3, 1 << 20, false},
+		{"many large entries", 8, 1 << 20, true},
+	} {
+		b := burst{began: make(chan struct{}, 1)}
+		b.add(slices.Repeat([]raftpb.Entry{{Data: make([]byte, tt.size)}}, tt.count))
+		if got := len(b.began) > 0; got != tt.want {
+			t.Errorf("%s: a burst began: %v", tt.name, got)
+		}
+	}
+}
+
+// rottenLog cannot read one entry from its disk.
+type rottenLog struct {
+	durable.Log
+	index *atomic.Uint64
+}
+
+func (l rottenLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
+	for i, e := range entries {
+		if e.Index == l.index.Load() && wal.IsOutline(entries[i:i+1]) {
+			return nil, &wal.PayloadError{Index: e.Index}
+		}
+	}
+	return l.Log.Complete(entries)
+}
+
+// resumingSM records the point from which it is asked to resume.
+type resumingSM struct {
+	durable.StateMachine
+	resumed *atomic.Value
+}
+
+func (resumingSM) ResumePoint() []byte { return []byte("halfway") }
+
+func (s resumingSM) ResumeSnapshot(point []byte) (durable.Snapshot, error) {
+	s.resumed.Store(string(point))
+	return s.Snapshot(0)
+}
+
+// TestDamagedEntryIsDropped checks that a member that needs a damaged entry gets a snapshot, which
+// starts at the member's resume point.
+func TestDamagedEntryIsDropped(t *testing.T) {
+	checkGoroutines(t)
+	var rotten atomic.Uint64
+	var resumed atomic.Value
+	c := newCluster(t, 3, func(cfg *Config) {
+		steady(cfg)
+		cfg.Log, cfg.StateMachine = rottenLog{cfg.Log, &rotten}, resumingSM{cfg.StateMachine, &resumed}
+	})
+	away := c.stop(c.leader().id%3 + 1)
+	index := c.mustDo(c.leader(), 1<<20).log.LastIndex()
+	for range wal.DefaultCacheBytes>>20 + 4 {
+		c.mustDo(c.leader(), 1<<20)
+	}
+	c.agree()
+	rotten.Store(index)
+	c.start(away.id, nil, away.sm)
+	c.agree()
+	for _, n := range c.all() {
+		if err := n.replica.Err(); err != nil {
+			t.Errorf("node %d: %v", n.id, err)
+		}
+	}
+	if got := resumed.Load(); got != "halfway" {
+		t.Errorf("the snapshot was resumed from %v", got)
+	}
+}
