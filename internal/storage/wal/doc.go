@@ -106,6 +106,6 @@
 // writeMu serializes writers and guards the active segment's write state; it is held across I/O.
 // dirMu guards spares and the names of segments. mu guards the state visible to readers (index,
 // cache, hard state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader
-// uses a segment or pack without a lock. If the file is released in the meantime, the read may fail,
-// and the reader then finds that the log no longer has the file.
+// uses a segment or pack without a lock. If the file is released in the meantime, the read may
+// fail, and the reader then finds that the log no longer has the file.
 package wal
