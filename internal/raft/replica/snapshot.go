@@ -18,7 +18,7 @@ import (
 // data frames hold JSON.
 //
 //	sender:   offer    the snapshot that it would send
-//	receiver: answer   whether it accepts, and its applied index
+//	receiver: answer   whether it accepts, its applied index and where it can resume
 //	sender:   meta     the log position that the snapshot represents
 //	sender:   data...  the state machine's stream
 //	sender:   end
@@ -45,6 +45,8 @@ type snapshotAnswer struct {
 	OK     bool   `json:"ok"`
 	Since  uint64 `json:"since,omitempty"`
 	Reason string `json:"reason,omitempty"`
+	// Resume is the receiver's durable.Resumer.ResumePoint.
+	Resume []byte `json:"resume,omitempty"`
 }
 
 var errSnapshotProtocol = errors.New("replica: full copy: unexpected frame")
@@ -96,6 +98,15 @@ func (w *snapshotWriter) Write(p []byte) (int, error) {
 	return n, nil
 }
 
+// Flush sends the buffered data. Without any it sends an empty frame, which also counts as progress
+// and fails if the receiver is gone.
+func (w *snapshotWriter) Flush() error {
+	if len(w.buf) == 0 {
+		w.buf = append(w.buf, frameData)
+	}
+	return w.flush()
+}
+
 func (w *snapshotWriter) flush() error {
 	if len(w.buf) == 0 {
 		return nil
@@ -112,7 +123,8 @@ func (w *snapshotWriter) flush() error {
 type snapshotReader struct {
 	s        transport.Stream
 	rest     []byte
-	received *atomic.Int64
+	received *atomic.Int64 // bytes
+	frames   *atomic.Uint64
 	err      error // why the stream ended; io.EOF at its proper end
 }
 
@@ -125,6 +137,7 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 		case len(b) > 0 && b[0] == frameData:
 			r.rest = b[1:]
 			r.received.Add(int64(len(r.rest)))
+			r.frames.Add(1)
 		case len(b) == 1 && b[0] == frameEnd:
 			r.err = io.EOF
 		default:
@@ -139,19 +152,26 @@ func (r *snapshotReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
+// snapshotSend is an outgoing snapshot.
+type snapshotSend struct {
+	term  uint64
+	bytes atomic.Int64 // sent so far
+	stop  context.CancelFunc
+}
+
 // sendSnapshot performs a SnapshotWork.
-func (r *Replica) sendSnapshot(w core.SnapshotWork, sent *atomic.Int64) {
+func (r *Replica) sendSnapshot(ctx context.Context, w core.SnapshotWork, sent *atomic.Int64) {
 	began := r.cfg.Clock.MonotonicNS()
 	log := r.cfg.Logger.With("peer", r.cfg.Name(MemberID(w.To)))
 	log.Info("sending a full copy", "index", w.Index)
-	index, err := r.trySnapshot(r.ctx, w, sent)
+	index, err := r.trySnapshot(ctx, w, sent)
 	if err != nil {
 		log.Warn("sending a full copy failed", "bytes", sent.Load(), "err", err)
 	} else {
 		log.Info("sent a full copy", "index", index, "bytes", sent.Load(), "took", time.Duration(r.cfg.Clock.MonotonicNS()-began))
 	}
 	r.call(func(now int64) {
-		delete(r.sentBytes, w.To)
+		delete(r.sends, w.To)
 		r.core.SnapshotDone(now, w.To, err == nil)
 	})
 }
@@ -169,7 +189,7 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	if !answer.OK {
 		return 0, fmt.Errorf("%w: %s", core.ErrSnapshotRefused, answer.Reason)
 	}
-	snap, err := r.takeSnapshot(w, answer.Since)
+	snap, err := r.takeSnapshot(w, answer)
 	if err != nil {
 		return 0, fmt.Errorf("take a full copy: %w", err)
 	}
@@ -195,12 +215,15 @@ func (r *Replica) trySnapshot(ctx context.Context, w core.SnapshotWork, sent *at
 	return meta.Index, nil
 }
 
-// takeSnapshot captures the state needed by a receiver whose applied index is since.
-func (r *Replica) takeSnapshot(w core.SnapshotWork, since uint64) (durable.Snapshot, error) {
+// takeSnapshot captures the state needed by the receiver that gave the answer.
+func (r *Replica) takeSnapshot(w core.SnapshotWork, answer snapshotAnswer) (durable.Snapshot, error) {
 	if IsWitness(w.To) && !r.cfg.WitnessState {
 		return durable.SnapshotForWitness(w.Index), nil
 	}
-	return r.cfg.StateMachine.Snapshot(since)
+	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok && len(answer.Resume) > 0 {
+		return sm.ResumeSnapshot(answer.Resume)
+	}
+	return r.cfg.StateMachine.Snapshot(answer.Since)
 }
 
 // snapshotMeta waits until the run loop knows that index is applied, and returns the snapshot
@@ -267,6 +290,12 @@ func (r *Replica) beginInstall(ctx context.Context, stop context.CancelFunc, fro
 			result <- fmt.Errorf("%w: this copy has data that the others are missing", core.ErrSnapshotRefused)
 			return
 		}
+		for _, send := range r.sends {
+			// A replica cannot install while it sends, and its receiver may pause for minutes.
+			if send.term < offer.Term && !IsWitness(from.Node()) {
+				send.stop()
+			}
+		}
 		if err := r.core.BeginInstall(now, uint64(from), offer.Term, offer.Index); err != nil {
 			result <- err
 			return
@@ -296,14 +325,18 @@ func (r *Replica) receive(from MemberID, s transport.Stream) (*durable.SnapshotM
 	since := r.cfg.StateMachine.Applied()
 	r.installedBytes.Store(0)
 	r.cfg.Logger.Info("receiving a full copy", "peer", r.cfg.Name(from), "since", since)
-	if err := sendFrame(s, frameAnswer, snapshotAnswer{OK: true, Since: since}); err != nil {
+	answer := snapshotAnswer{OK: true, Since: since}
+	if sm, ok := r.cfg.StateMachine.(durable.Resumer); ok {
+		answer.Resume = sm.ResumePoint()
+	}
+	if err := sendFrame(s, frameAnswer, answer); err != nil {
 		return nil, err
 	}
 	var in durable.SnapshotMeta
 	if err := receiveFrame(s, frameMeta, &in); err != nil {
 		return nil, err
 	}
-	reader := &snapshotReader{s: s, received: &r.installedBytes}
+	reader := &snapshotReader{s: s, received: &r.installedBytes, frames: &r.installedFrames}
 	// Compare with ==, because a broken connection may end in a wrapped io.EOF.
 	return r.installStream(in, since, reader, func() bool { return reader.err == nil || reader.err == io.EOF })
 }

@@ -117,6 +117,7 @@ func (r *Replica) recordAppended(entries []raftpb.Entry) {
 		return
 	}
 	n := int64(dataBytes(entries) + len(entries)*entryOverhead)
+	r.burst.add(entries)
 	r.sizes.add(entries[len(entries)-1].Index, n)
 	if r.uncheckpointed.Add(n) >= r.capToLogLimit(r.cfg.CheckpointBytes, 4) {
 		r.RequestCheckpoint()
@@ -179,13 +180,12 @@ func dataBytes(entries []raftpb.Entry) (n int) {
 
 // progress holds the workers' counters as last reported to the Core.
 type progress struct {
-	written, executed uint64
-	installed         int64
+	written, executed, installed uint64
 }
 
 // reportProgress reports the workers' partial progress on unfinished work to the Core.
 func (r *Replica) reportProgress(now int64) {
-	p := progress{r.written.Load(), r.executed.Load(), r.installedBytes.Load()}
+	p := progress{r.written.Load(), r.executed.Load(), r.installedFrames.Load()}
 	if p.written != r.lastProgress.written {
 		r.core.AppendProgressed(now)
 	}
