@@ -27,7 +27,8 @@ type (
 	Explanation         = api.Explanation
 	Fault               = api.Fault
 	FaultKind           = api.FaultKind
-	FileDifference      = api.FileDifference
+	LostFile            = api.LostFile
+	ScrubStatus         = api.ScrubStatus
 	Finding             = api.Finding
 	FindingStatus       = api.FindingStatus
 	GroupBaseline       = api.GroupBaseline

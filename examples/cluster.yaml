@@ -23,6 +23,8 @@ volumes:
     node_port: 12049               # data nodes also serve it on this port; 0 turns this off
     size: 500GiB                   # how much clients may store; 0 means no limit
     reserve: 1GiB                  # free space below which writes cannot grow the volume
+    # scrub_rate: 20MiB            # verified per second by each copy; 0 turns the scrub off
+    # rebuild_rate: 320MiB         # received per second by a new copy; no limit by default
     # client_state: 512MiB         # memory per node for clients' sessions, opens and locks
     # delegations: none            # for NFSv4 clients: none, read or all
     prefer: [a, b]                 # preferred leaders, best first

@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"net/http"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
@@ -22,23 +21,19 @@ func newCheck(o *options) *cobra.Command {
 	var wrong string
 	cmd := &cobra.Command{
 		Use:   "check [VOLUME]",
-		Short: "Compare the copies of a volume",
-		Long: `Compare the file data, metadata and NFS client state of all copies of a volume, at the same log
-index, while the volume stays in use. Files that change during the check are read again. If clients
-never stop writing, their writes may be held for up to a second; if that is not enough, the check
-fails after a few minutes.
+		Short: "Verify, repair and compare the copies of a volume",
+		Long: `Read all data of all copies of a volume while it stays in use, and verify it against its checksums.
+Damaged blocks are repaired from the other copies. Files with blocks that no copy has intact are
+listed: restore or delete them. The scrub does the same in the background, but more slowly.
 
-Differing files are listed with their checksums on each node. The command cannot tell which copy is
-right, even with three copies, because a copy may have been built from a damaged one. To decide,
-check the files and the nodes' disks and kernel logs.
-` + "`holdfast backup --as-is`" + ` with --node saves one node's copy.
+The check also compares the metadata and NFS client state of the copies at the same log index.
 
---repair replaces copies whose disks reported errors, or the copy on the node given with --wrong,
+--repair replaces copies whose metadata is damaged, or the copy on the node given with --wrong,
 while the volume stays in use. The old copy is kept in a directory that the command prints; delete it
 when you no longer need it. If there is no space for both, --discard deletes it immediately.
 
-Exit code: 0 if all copies are equal (with --repair: afterward), 3 if they differ, 1 if not all of
-them could be compared.`,
+Exit code: 0 if all copies are equal and intact afterward, 3 if they differ or data is lost, 1 if
+not all of them could be compared.`,
 		Example: `  holdfast check
   holdfast check main -o json
   holdfast check main --repair
@@ -123,29 +118,22 @@ func printCheck(o *options, res api.CheckResult) {
 			continue
 		}
 		fmt.Fprintf(o.out, "%s: index %d, digest %s\n", r.Node, r.Index, r.Digest)
+		if r.RepairedBytes > 0 {
+			fmt.Fprintf(o.out, "%s: %s was damaged and has been repaired: check the disk\n", r.Node, humanize.IBytes(r.RepairedBytes))
+		}
+		if r.LostBytes > 0 {
+			fmt.Fprintf(o.out, "%s: %s is damaged and could not be repaired\n", r.Node, humanize.IBytes(r.LostBytes))
+		}
 	}
-	for _, f := range res.Files {
-		fmt.Fprintf(o.out, "differs: %s\n", differenceText(&f))
+	for _, f := range res.LostFiles {
+		fmt.Fprintf(o.out, "lost: %s, %s from offset %d\n", printable(f.Name()), humanize.IBytes(f.Bytes), f.Offset)
 	}
-	if more := res.DifferingFiles - len(res.Files); more > 0 {
-		fmt.Fprintf(o.out, "and %d more files\n", more)
+	if len(res.LostFiles) == api.MaxLostFiles {
+		fmt.Fprintln(o.out, "there may be more: check again after dealing with these files")
 	}
 	if res.Equal {
 		fmt.Fprintf(o.out, "volume %s: all %d copies are equal\n", res.Volume, len(res.Replicas))
 	}
-}
-
-// differenceText formats a file's name and its checksum on each node.
-func differenceText(f *api.FileDifference) string {
-	name := printable(f.Path)
-	if name == "" {
-		name = fmt.Sprintf("inode %d", f.Inode)
-	}
-	var sums []string
-	for _, node := range slices.Sorted(maps.Keys(f.Checksums)) {
-		sums = append(sums, node+" "+f.Checksums[node])
-	}
-	return name + " (" + strings.Join(sums, ", ") + ")"
 }
 
 func checkOutcome(res api.CheckResult) error {
@@ -155,8 +143,11 @@ func checkOutcome(res api.CheckResult) error {
 	if damaged := res.Damaged(); len(damaged) > 0 {
 		return withCode(ExitAttention, fmt.Errorf("volume %s: damaged on %s: check the disk there; `holdfast check %s --repair` rebuilds the copy", res.Volume, strings.Join(damaged, ", "), res.Volume))
 	}
+	if res.Lost() {
+		return withCode(ExitAttention, fmt.Errorf("volume %s: some file data is damaged on every copy: restore the listed files from a backup, or delete them", res.Volume))
+	}
 	if !res.Equal {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Check the files, the disks and the kernel logs to find the wrong copy; `holdfast check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Check the disks and the kernel logs to find the wrong copy; `holdfast check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
 	}
 	return nil
 }

@@ -64,7 +64,7 @@ Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1
 	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the volume's `name`")
 	cmd.Flags().StringVar(&from, "from", "", "without a cluster: the volumes `directory` on the former storage of a failover group")
 	cmd.Flags().StringVar(&privileged, "privileged", "", "`keep` or drop the privileges of setuid and setgid programs and devices")
-	cmd.Flags().BoolVar(&lossy, "lossy", false, "omit anything that the file system cannot store, such as large extended attributes")
+	cmd.Flags().BoolVar(&lossy, "lossy", false, "omit anything that the file system cannot store, such as large extended attributes, and replace damaged blocks with zeros")
 	return cmd
 }
 
@@ -110,7 +110,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	}
 	p := o.progress()
 	err = r.Finish(cmd.Context(), func(dir string) adopt.Copy {
-		return &volumeserver.StoredCopy{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(o.local().LogSegment), Log: slog.New(slog.DiscardHandler)}
+		return &volumeserver.StoredCopy{Handle: r.Handle, Volume: r.Volume, Dir: dir, SegmentBytes: int64(o.local().LogSegment), Log: slog.New(slog.DiscardHandler), Fold: true}
 	}, privileged, p.say)
 	p.end()
 	if err != nil {

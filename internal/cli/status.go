@@ -153,6 +153,11 @@ func printStatus(o *options, s api.Status) error {
 			return err
 		}
 	}
+	for i := range s.Volumes {
+		if text := scrubSummary(&s.Volumes[i]); text != "" {
+			fmt.Fprintln(o.out, text)
+		}
+	}
 	if len(s.Groups) > 0 {
 		fmt.Fprintln(o.out)
 		t := newTable(groupColumns...)
@@ -174,6 +179,29 @@ func printStatus(o *options, s api.Status) error {
 	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
 		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)), humanize.IBytes(s.RSSBytes))
 	return err
+}
+
+// scrubSummary says since when all responding copies of a volume have been verified, and what has
+// been repaired.
+func scrubSummary(v *api.VolumeStatus) string {
+	if len(v.Scrubs) == 0 {
+		return ""
+	}
+	oldest := slices.MinFunc(v.Scrubs, func(a, b api.ScrubStatus) int { return a.Finished.Compare(b.Finished) })
+	text := "last scrub of " + v.Name + ": " + durationText(time.Since(oldest.Finished)) + " ago"
+	if oldest.Finished.IsZero() {
+		text = "last scrub of " + v.Name + ": not finished on " + oldest.Node
+	}
+	var repaired []string
+	for _, s := range v.Scrubs {
+		if s.RepairedBytes > 0 {
+			repaired = append(repaired, humanize.IBytes(s.RepairedBytes)+" on "+s.Node)
+		}
+	}
+	if len(repaired) == 0 {
+		return text + "; nothing was repaired"
+	}
+	return text + "; repaired so far: " + api.List(repaired)
 }
 
 // addressesText lists the addresses at which clients mount a volume.
@@ -283,6 +311,9 @@ func replicaState(r api.ReplicaStatus) string {
 		return "is not responding"
 	case r.FullCopy:
 		text = "is receiving a copy, " + humanize.IBytes(uint64(max(r.SentBytes, 0))) + " so far"
+		if r.MissingBytes > 0 {
+			text += ", " + humanize.IBytes(r.MissingBytes) + " to go"
+		}
 	case r.Witness:
 		return "votes"
 	case r.InSync && !r.Learner:

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"strings"
+	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
@@ -261,8 +262,12 @@ func printVolume(o *options, v *api.Volume) error {
 	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))
 	line("delegations", spec.DelegationMode())
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
+	line("rates", ratesText(spec))
 	if s := v.Status; s != nil {
 		line("used", humanize.IBytes(s.UsedBytes))
+		for i := range s.Scrubs {
+			line("scrub on "+s.Scrubs[i].Node, scrubText(&s.Scrubs[i]))
+		}
 		full := ""
 		if s.Space.Full {
 			full = "; FULL: growth is refused until every copy has more space"
@@ -281,6 +286,32 @@ func printVolume(o *options, v *api.Volume) error {
 		return err
 	}
 	return printParts(o, v)
+}
+
+func ratesText(spec *config.VolumeSpec) string {
+	scrub, rebuild := "no scrub", "rebuilds at full speed"
+	if spec.ScrubRate > 0 {
+		scrub = fmt.Sprintf("scrub at %v/s", spec.ScrubRate)
+	}
+	if spec.RebuildRate > 0 {
+		rebuild = fmt.Sprintf("rebuilds at %v/s", spec.RebuildRate)
+	}
+	return scrub + ", " + rebuild
+}
+
+// scrubText describes the scrub of one replica.
+func scrubText(s *api.ScrubStatus) string {
+	text := "no complete pass yet"
+	if !s.Finished.IsZero() {
+		text = "last complete pass " + s.Finished.Local().Format(time.DateTime)
+	}
+	if s.Running {
+		text += "; running, " + humanize.IBytes(s.ReadBytes) + " read"
+	}
+	if s.RepairedBytes == 0 {
+		return text + "; nothing repaired"
+	}
+	return fmt.Sprintf("%s; %s repaired, last at %s", text, humanize.IBytes(s.RepairedBytes), s.RepairedAt.Local().Format(time.DateTime))
 }
 
 // addressLines prints a volume's mount addresses and their problems.

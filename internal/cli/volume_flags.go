@@ -18,18 +18,19 @@ import (
 
 // volumeFlags are the flags that configure a volume.
 type volumeFlags struct {
-	addresses, devices []string
-	listen             string
-	lifetime           time.Duration
-	nodePort           uint16
-	copies             int
-	nodes, prefer      []string
-	mustAnswer         []string
-	size, reserve      string
-	clientState        string
-	delegations        string
-	failback           string
-	failbackAfter      time.Duration
+	addresses, devices     []string
+	listen                 string
+	lifetime               time.Duration
+	nodePort               uint16
+	copies                 int
+	nodes, prefer          []string
+	mustAnswer             []string
+	size, reserve          string
+	scrubRate, rebuildRate string
+	clientState            string
+	delegations            string
+	failback               string
+	failbackAfter          time.Duration
 
 	// These apply only to a new volume.
 	export  string
@@ -50,6 +51,8 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
 	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
+	flags.StringVar(&f.scrubRate, "scrub-rate", "20MiB", "`size` that each copy verifies per second in the background, or 0 for no scrub")
+	flags.StringVar(&f.rebuildRate, "rebuild-rate", "", "`size` that a copy may receive per second while it is rebuilt, such as 320MiB, or none")
 	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")
 	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the volume returns to a preferred node automatically; with manual, it does not")
@@ -121,7 +124,10 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	for _, s := range []struct {
 		name, text string
 		to         *config.Size
-	}{{"size", f.size, &spec.Size}, {"reserve", f.reserve, &spec.Reserve}, {"client-state", f.clientState, &spec.ClientState}} {
+	}{
+		{"size", f.size, &spec.Size}, {"reserve", f.reserve, &spec.Reserve}, {"client-state", f.clientState, &spec.ClientState},
+		{"scrub-rate", f.scrubRate, &spec.ScrubRate}, {"rebuild-rate", f.rebuildRate, &spec.RebuildRate},
+	} {
 		if !given(s.name) {
 			continue
 		}

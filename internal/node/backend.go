@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"io"
 	"net/http"
 	"slices"
 
@@ -70,14 +71,14 @@ func (n *Node) state() *cluster.State { return n.cluster.State() }
 // State implements workflow.Cluster.
 func (n *Node) State(context.Context) (*cluster.State, error) { return n.state().Public(), nil }
 
-// FileSums implements peerapi.Replicas.
-func (n *Node) FileSums(name string, index uint64) map[uint64]uint32 {
-	for _, s := range n.servers() {
-		if s.Name() == name {
-			return s.FileSums(index)
+// Blocks implements peerapi.Replicas.
+func (n *Node) Blocks(ctx context.Context, volume uint32, request io.Reader, w io.Writer) error {
+	for _, s := range n.ownServers() {
+		if s.Number() == volume {
+			return s.Supply(ctx, request, w)
 		}
 	}
-	return nil
+	return api.Errorf(http.StatusNotFound, "node %s has no open copy of volume %d", n.nodeName(n.id.Node), volume)
 }
 
 // Copies implements peerapi.Replicas.

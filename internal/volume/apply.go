@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 

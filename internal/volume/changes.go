@@ -1,5 +1,13 @@
 package volume
 
+import (
+	"context"
+	"errors"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+)
+
 // changes yields the pieces that take a copy of the metadata from an earlier state to that of a
 // snapshot. Images and incremental backups consist of them.
 type changes struct {

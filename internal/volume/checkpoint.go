@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 )
 
 // Checkpoint makes everything applied so far durable and returns the last index that may be dropped
@@ -29,8 +30,8 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	if err != nil {
 		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
 	}
-	if index == last {
-		return index, v.sweep(ctx, sweeps)
+	if index == last && len(sweeps) == 0 {
+		return index, nil
 	}
 	if err := v.store.SyncObjects(ctx); err != nil {
 		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)

@@ -1,5 +1,16 @@
 package volume
 
+import (
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"holdfast/internal/volume/content"
+)
+
 // Digest is a SHA-256 of a replica's replicated records. They include the checksums of all file
 // data, so replicas with equal digests and intact blocks are identical.
 type Digest [32]byte

@@ -2,10 +2,10 @@ package volume
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume/content"
 )
 
 // Key prefixes in the metadata store. Package content has more of them. All replicas hold the same
@@ -27,10 +27,11 @@ var (
 	keyState      = []byte("mstate")      // state record
 	keyExports    = []byte("mexports")    // export table
 	keySpace      = []byte("mspace")      // SpacePayload
+	keyUnsealed   = []byte("munsealed")   // u8: present while blocks may have no checksum
 	keySecret     = []byte("msecret")     // Secret
 	keyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index of the new epoch u64
 	keyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
-	keyResume = []byte("xresume") // resumePoint of an unfinished Install
+	keyResume     = []byte("xresume")     // resumePoint of an unfinished Install
 	keyValid      = []byte("xvalid")      // u8: 0 while an Install is unfinished
 )
 
@@ -123,7 +124,7 @@ const (
 	inodeInline    = 1
 	inodeVerifier  = 4
 	inodeXattrs    = 16
-	inodeQuiet  = 32
+	inodeQuiet     = 32
 	inodeUnwritten = 64
 	inodePacked    = 128
 	// inodeExtents is set in backups from before clusterversion.BlockChecksums if the record ends

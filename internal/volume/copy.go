@@ -1,12 +1,14 @@
 package volume
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"slices"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 )
 
 // PieceKind is the type of a Piece.

@@ -1,20 +1,10 @@
 package volume
 
-import (
-	"encoding/binary"
-	"errors"
-	"math"
-	"unsafe"
-
-	"holdfast/internal/storage/store"
-)
+import "holdfast/internal/volume/content"
 
 const blockBytes = content.BlockBytes
 
 func roundUp(n, unit uint64) uint64 { return (n + unit - 1) / unit * unit }
-
-
-
 
 // inlineContent returns the content of an inline file, which is always Size bytes long.
 func (tx *Tx) inlineContent(n *Inode) ([]byte, Errno) {
@@ -103,7 +93,6 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 	return &m, OK
 }
 
-
 // mayGrow reports whether there is space to write [off, end). Blocks that hold data or are allocated
 // can always be written.
 func (tx *Tx) mayGrow(n *Inode, off, end uint64) bool {
@@ -151,7 +140,6 @@ func (tx *Tx) writeInline(n *Inode, off uint64, data []byte) Errno {
 	tx.setContent(n, b)
 	return OK
 }
-
 
 // resize truncates or extends n, which must be an unpublished copy.
 func (tx *Tx) resize(n *Inode, size uint64) {
@@ -262,7 +250,6 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 	tx.markAllocated(c, &m)
 	return &m, OK
 }
-
 
 // Seek implements SEEK (RFC 7862 section 15.11). It returns the first offset at or after off that
 // lies in a hole if hole is true, or that holds data if hole is false. If there is none, it returns

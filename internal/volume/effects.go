@@ -1,8 +1,9 @@
 package volume
 
 import (
-	"encoding/binary"
 	"fmt"
+
+	"holdfast/internal/volume/content"
 )
 
 // The "effects" of a log entry are its object changes. They are recorded in the metadata until a

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -26,8 +27,8 @@ const (
 	// comes from restoredPayload.
 	EntryRestored EntryKind = 9
 	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
-	EntryFold EntryKind = 11 // writes patches into their blocks: payload of Volume.Folds
-	EntrySeal EntryKind = 12 // gives adopted blocks their checksums: payload of ScrubStep.Seals
+	EntryFold     EntryKind = 11 // writes patches into their blocks: payload of Volume.Folds
+	EntrySeal     EntryKind = 12 // gives adopted blocks their checksums: payload of ScrubStep.Seals
 )
 
 // Entry is one command in the log: a header, followed by the payload.
@@ -72,11 +73,11 @@ const (
 	fieldCaller  = 3 // authentication flavor, UID, GID, supplementary GIDs
 	fieldMachine = 4 // the caller's machine name
 	fieldGroups  = 5 // GIDs that the leader looked up
-	fieldBulk = 6 // offset in the arguments, length
+	fieldBulk    = 6 // offset in the arguments, length
 
 	fieldTagBytes = 4
 	ruleBytes     = 16
-	bulkBytes = 8
+	bulkBytes     = 8
 )
 
 // HeadroomBytes returns the space to leave in front of an RPC record so that an entry header with

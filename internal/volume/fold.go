@@ -1,5 +1,13 @@
 package volume
 
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"holdfast/internal/volume/content"
+)
+
 const (
 	// maxFolds is the number of blocks in one EntryFold.
 	maxFolds = 128
@@ -18,12 +26,12 @@ type Folding struct {
 	Faulty []content.Range
 }
 
+// Patched reports whether Folds may have anything to do. It is cheap.
+func (v *Volume) Patched() bool { return v.patched.Load() }
+
 // Folds reads some of the blocks that have patches, starting after the given patch. The leader
-// calls it regularly. It is cheap if there are no patches.
+// calls it regularly.
 func (v *Volume) Folds(after content.Patch) (f Folding, err error) {
-	if !v.patched.Load() {
-		return f, nil
-	}
 	var patches []content.Patch
 	err = v.viewBlocks(func(t *content.Txn) {
 		if patches = t.Patches(after, maxFolds); len(patches) == 0 && after == (content.Patch{}) {

@@ -1,5 +1,17 @@
 package volume
 
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"holdfast/internal/storage/store"
+)
+
 // An image is a stream of pairs (store.StreamWriter). The key of a pair is a kind followed by a
 // metadata key. The first pair is the header, whose value is the index (u64) followed by the
 // resumePoint that the image is made for. The other pairs are pieces. The value of a PieceGone is

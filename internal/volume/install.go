@@ -1,5 +1,20 @@
 package volume
 
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+)
+
 // Install brings this replica's metadata to the state of the image in r. File data that has changed
 // becomes missing. Install may read r beyond the end of the image.
 //

@@ -1,5 +1,14 @@
 package volume
 
+import (
+	"fmt"
+	"slices"
+	"sync"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+)
+
 // BlockError reports blocks of a file that this replica could not deliver. Another replica may be
 // able to (Volume.Supply), after which the read can be repeated.
 type BlockError struct{ content.Faults }
@@ -172,29 +181,6 @@ func (v *Volume) viewBlocks(fn func(t *content.Txn)) error {
 	t.Begin(v.store, v.packs, v.state.applied, v.missing.Load())
 	fn(&t)
 	return t.Err()
-}
-
-// ReadFile fills buf with the verified content of a file from off, and returns the number of bytes
-// before the end of the file. It does not count as a client's access. Blocks that cannot be
-// delivered give a BlockError, and the number of bytes before them.
-func (v *Volume) ReadFile(ino Ino, off uint64, buf []byte) (count int, err error) {
-	v.View(func(tx *Tx) {
-		n, errno := tx.inode(ino)
-		if errno == OK {
-			count, _, errno = tx.Read(n, off, buf)
-		}
-		if err = tx.failure(); err == nil && errno != OK {
-			err = fmt.Errorf("read inode %d: %v", ino, errno)
-		}
-	})
-	return count, err
-}
-
-// AtHome reports whether the object with a file's number holds all of the file's content. It may
-// hold more: zeros after the end, and other data in the holes.
-func (tx *Tx) AtHome(n *Inode) bool {
-	f := n.file()
-	return n.hasBlocks() && tx.blocks.AtHome(&f) && tx.blocksErrno() == OK
 }
 
 // failure returns the error of a read Tx.

@@ -1,5 +1,16 @@
 package volume
 
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"holdfast/internal/volume/content"
+)
+
 // MaxSupplyBlocks is the number of blocks that one call of Supply may be asked for.
 const MaxSupplyBlocks = 4 * content.MaxRangeBlocks
 

@@ -1,14 +1,16 @@
 package volume
 
 import (
+	"bytes"
+	"cmp"
 	"context"
-	"crypto/sha256"
 	"errors"
 	"fmt"
 	"slices"
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 )
 
 // Restorer rebuilds a volume's state in a store from the pieces of a full Copy and of subsequent
@@ -16,8 +18,9 @@ import (
 // Open finds the state invalid, and the next Restorer starts from scratch.
 type Restorer struct {
 	metaWriter
-	index uint64                   // log index of the last copy that was completed with EndPart
-	hash  func(name string) uint64 // hashes file names; tests replace it to provoke collisions
+	index    uint64                   // log index of the last copy that was completed with EndPart
+	unsealed bool                     // keyUnsealed has been set
+	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 }
 
 // metaWriter writes metadata in batches of a bounded size.

@@ -1,5 +1,15 @@
 package volume
 
+import (
+	"cmp"
+	"context"
+	"errors"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+)
+
 // eachFile calls fn for each file that has blocks.
 func (r *Restorer) eachFile(fn func(n *Inode) error) error {
 	return eachInode(r.store, 0, allInodes, func(n *Inode) error {
@@ -115,6 +125,10 @@ func (r *Restorer) adopt(n *Inode, data []DataRange) error {
 		}
 	}
 	n.setFile(&f)
+	if !r.unsealed && f.Blocks > 0 {
+		r.unsealed = true
+		r.batch.Set(keyUnsealed, []byte{1})
+	}
 	return publish()
 }
 

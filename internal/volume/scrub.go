@@ -1,5 +1,12 @@
 package volume
 
+import (
+	"bytes"
+	"fmt"
+
+	"holdfast/internal/volume/content"
+)
+
 // ScrubStep is the result of one step of a scrub.
 type ScrubStep struct {
 	// Next is the position of the next step, or nil after the last.
@@ -19,11 +26,26 @@ const scrubRecords = 1024
 // Scrub verifies the records from a position on, and up to about 1 MiB of the file data that they
 // describe, bypassing the page cache. A nil position is the beginning. Positions stay valid across
 // restarts. Missing blocks are skipped.
-func (v *Volume) Scrub(from []byte) (step ScrubStep, err error) {
+func (v *Volume) Scrub(from []byte) (ScrubStep, error) { return v.scrub(from, false) }
+
+// Unsealed reports whether some blocks may have no checksum. Once a whole pass of ScrubUnsealed has
+// found none, the leader proposes an EntrySeal without payload, which clears the flag.
+func (v *Volume) Unsealed() bool { return v.unsealed.Load() }
+
+// ScrubUnsealed is like Scrub, but reads only the chunks in which blocks have no checksum.
+func (v *Volume) ScrubUnsealed(from []byte) (ScrubStep, error) { return v.scrub(from, true) }
+
+func (v *Volume) scrub(from []byte, unsealedOnly bool) (step ScrubStep, err error) {
+	end := []byte{0xff}
+	if unsealedOnly {
+		if end = []byte{content.PrefixChunk + 1}; from == nil {
+			from = []byte{content.PrefixChunk}
+		}
+	}
 	var ranges []content.Range
 	records, blocks := 0, uint64(0)
-	err = v.store.Scan(from, []byte{0xff}, func(key, value []byte) bool {
-		r, isData := content.DataOf(key, value)
+	err = v.store.Scan(from, end, func(key, value []byte) bool {
+		r, isData := content.DataOf(key, value, unsealedOnly)
 		if records++; records > scrubRecords || blocks+r.Blocks() > content.MaxRangeBlocks {
 			step.Next = bytes.Clone(key)
 			return false
@@ -58,6 +80,10 @@ func (v *Volume) Scrub(from []byte) (step ScrubStep, err error) {
 
 // applySeals applies an EntrySeal.
 func (tx *Tx) applySeals(b []byte) error {
+	if len(b) == 0 {
+		tx.batch.Delete(keyUnsealed)
+		tx.v.unsealed.Store(false)
+	}
 	for len(b) > 0 {
 		file, changed, rest, err := tx.blocks.Seal(b)
 		if err != nil {

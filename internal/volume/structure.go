@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 )
 
 // ErrBadStructure is returned by a Restorer whose records do not form a consistent file system.

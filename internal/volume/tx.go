@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 )
 
 // Tx is one request's access to the volume: read-only in Read and View, read-write in Apply. It is
@@ -41,12 +42,12 @@ type Tx struct {
 	handles     *Handles
 	random      uint64 // the entry's random number
 	space       *space
-	bulk []byte // Entry.Bulk
-	blocks content.Txn // also used by readers
-	opsDone     int // blocks.Ops[:opsDone] have run
+	bulk        []byte      // Entry.Bulk
+	blocks      content.Txn // also used by readers
+	opsDone     int         // blocks.Ops[:opsDone] have run
 	// damage is the first read that met damaged or missing blocks.
 	damage *BlockError
-	err         error
+	err    error
 }
 
 type direntID struct {

@@ -3,6 +3,7 @@ package volume
 import (
 	"net/netip"
 
+	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -75,8 +76,8 @@ type Inode struct {
 	HasVerifier bool
 
 	// unwritten and packed are fields of content.File.
-	unwritten uint64
-	packed bool
+	unwritten      uint64
+	packed         bool
 	xattrs         xattrs
 	accountedBytes uint64 // amount included in state.used for this inode; not stored, because it is recomputed with cost on loading
 	// quietIndex is the index of the last entry that changed the inode or its records but not

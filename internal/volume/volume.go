@@ -10,6 +10,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -50,7 +51,7 @@ type Volume struct {
 	id       uint32
 	name     string
 	store    store.Store
-	packs content.Packs
+	packs    content.Packs
 	programs []registeredProgram
 	guard    Guard                    // the program that is a Guard, or nil
 	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
@@ -61,7 +62,7 @@ type Volume struct {
 	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
 	// and metadata at the same index. It is acquired before mu.
 	applyMu sync.Mutex
-	copy    *Copy // the copy in progress, or nil; guarded by applyMu
+	copy    *Copy                               // the copy in progress, or nil; guarded by applyMu
 	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by applyMu
 	// received lists the missing blocks that Accept has written since the last Settle, and installs
 	// counts the calls to Install. Both are guarded by applyMu.
@@ -72,6 +73,8 @@ type Volume struct {
 	missing atomic.Uint64
 	// patched is false if no block has a patch.
 	patched atomic.Bool
+	// unsealed is set while keyUnsealed exists.
+	unsealed atomic.Bool
 
 	// capacity is the value set by SetCapacity.
 	capacity atomic.Pointer[Capacity]
@@ -90,15 +93,15 @@ type Volume struct {
 	checkpoint uint64
 	// changes counts the times that an entry has begun to change objects. changing is set from then
 	// until the entry is published.
-	changes uint64
+	changes  uint64
 	changing bool
-	exports    []Export
-	handles    *Handles // handle codec for the current exports
-	space space
-	clients    clientSet
-	cache      inodeCache
-	tx         Tx // transaction for the entry being applied
-	waiters    []applyWaiter
+	exports  []Export
+	handles  *Handles // handle codec for the current exports
+	space    space
+	clients  clientSet
+	cache    inodeCache
+	tx       Tx // transaction for the entry being applied
+	waiters  []applyWaiter
 }
 
 // cachedStatus is the part of the state that can be read without taking mu. Apply holds mu during
@@ -227,6 +230,10 @@ func (v *Volume) loadRecords() error {
 	}
 	v.missing.Store(missing)
 	v.patched.Store(true)
+	if b, err = get(v.store, keyUnsealed); err != nil {
+		return err
+	}
+	v.unsealed.Store(b != nil)
 	if b, err = get(v.store, keySpace); err != nil {
 		return err
 	}
@@ -291,7 +298,6 @@ func (v *Volume) ReplayFrom() uint64 {
 	defer v.mu.RUnlock()
 	return v.checkpoint + 1
 }
-
 
 // Version returns the cluster version.
 func (v *Volume) Version() uint32 {

@@ -226,6 +226,12 @@ var rules = []Rule{
 		Action:  "nothing if the volume is being served, because the other nodes send the missing data. Otherwise start the listed nodes, because one of them may hold the only copy of the latest data",
 	},
 	{
+		Code: "data-lost", Severity: api.SeverityRisk, find: dataLost,
+		Message: "volume V: parts of some files are damaged on every copy that responds",
+		Meaning: "blocks of the named files fail their checksums, and no other copy could supply them. Clients get an I/O error for those blocks only",
+		Action:  "start any node that is down. Otherwise restore the files from a backup, overwrite the damaged parts, or delete the files; the alert then clears by itself. Check the disks",
+	},
+	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
 		Message: "volume V: the copy on node X is damaged or cannot be opened",
 		Meaning: "its disk did not return the data that was written, unless the message gives another reason. If the files are older than the node's later promises, they went missing, the node continued without them, and they have now reappeared. " +

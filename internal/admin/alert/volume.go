@@ -3,6 +3,7 @@ package alert
 import (
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -358,6 +359,27 @@ var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Ale
 	if data > 1 && data < v.Copies && len(v.Replicas) != 2 && !(data == 2 && len(v.Replicas) == 3) {
 		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Remedy: "Add a data node"})
 	}
+})
+
+// lostFilesNamed is the number of files that an alert names.
+const lostFilesNamed = 10
+
+var dataLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
+	if len(v.LostFiles) == 0 {
+		return
+	}
+	var names []string
+	for i := range v.LostFiles[:min(len(v.LostFiles), lostFilesNamed)] {
+		names = append(names, strconv.Quote(v.LostFiles[i].Name())) // clients choose the names
+	}
+	if len(v.LostFiles) > lostFilesNamed {
+		names = append(names, "more, which `holdfast check "+v.Name+"` lists")
+	}
+	remedy := "Restore those files from a backup, or delete them"
+	if slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && !r.Witness }) {
+		remedy = "Start the nodes that are not responding, whose copies may be intact"
+	}
+	found(api.Alert{Text: "parts of some files are damaged on every copy that responds", Detail: "Clients get I/O errors in " + api.List(names), Remedy: remedy})
 })
 
 var replicaDamaged = eachFault(api.FaultDamaged, func(v *api.VolumeStatus, f *api.Fault) api.Alert {

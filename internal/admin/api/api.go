@@ -224,6 +224,10 @@ type VolumeStatus struct {
 	// NoSpace lists the nodes that have too little space for their planned replica, with the
 	// shortfall.
 	NoSpace []string `json:"no_space,omitempty"`
+	// Scrubs describes the background verification of each replica whose node responds.
+	Scrubs []ScrubStatus `json:"scrubs,omitempty"`
+	// LostFiles lists files with blocks that no replica has intact, up to MaxLostFiles.
+	LostFiles []LostFile `json:"lost_files,omitempty"`
 	// Check is the progress of a running replica comparison.
 	Check string `json:"check,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.
@@ -257,12 +261,14 @@ type ReplicaStatus struct {
 	Witness bool `json:"witness,omitempty"`
 	// Ahead is set if the replica has data that the others are missing (FaultAhead).
 	Ahead bool `json:"ahead,omitempty"`
-	// FullCopy is set while the replica is receiving the whole state. SentBytes have been sent so
+	// FullCopy is set while the replica is receiving a copy of the volume. SentBytes have been sent so
 	// far, at Rate bytes per second.
 	FullCopy  bool    `json:"full_copy,omitempty"`
 	SentBytes int64   `json:"sent_bytes,omitempty"`
 	Rate      float64 `json:"rate,omitempty"`
-	// Remaining is the estimated time until the snapshot is complete, in seconds, or 0 if unknown.
+	// MissingBytes is the file data that the replica has yet to receive.
+	MissingBytes uint64 `json:"missing_bytes,omitempty"`
+	// Remaining is the estimated time until the copy is complete, in seconds, or 0 if unknown.
 	Remaining float64 `json:"remaining_seconds,omitempty"`
 	// Reasons explains why the replica should not become the next leader, most serious reason
 	// first.
@@ -385,25 +391,28 @@ type LogStatus struct {
 type ReplicaDigest struct {
 	Node  string `json:"node"`
 	Index uint64 `json:"index"`
-	// Digest is a SHA-256 of the whole state, file data included, in hex; empty if Error is set.
+	// Digest is a SHA-256 of the whole state, including the checksums of all file data, in hex. It is
+	// empty if Error is set.
 	Digest string `json:"digest,omitempty"`
 	Error  string `json:"error,omitempty"`
-	// Damaged is set if there is no digest because the replica could not be read.
+	// Damaged is set if there is no digest because the replica's metadata could not be read.
 	Damaged bool `json:"damaged,omitempty"`
+	// RepairedBytes is the damaged file data that the check has repaired from other replicas.
+	// LostBytes is the damaged file data that no other replica could supply.
+	RepairedBytes uint64 `json:"repaired_bytes,omitempty"`
+	LostBytes     uint64 `json:"lost_bytes,omitempty"`
 }
 
 // CheckResult is the outcome of comparing a volume's replicas.
 type CheckResult struct {
-	Volume   string          `json:"volume"`
+	Volume string `json:"volume"`
+	// Equal is set if all replicas have the same state, and all of their data is intact now.
 	Equal    bool            `json:"equal"`
 	Replicas []ReplicaDigest `json:"replicas"`
 	// Missing lists the nodes that could not be queried.
 	Missing []string `json:"missing,omitempty"`
-	// Files lists the files whose data differs, up to a limit of MaxDifferences, and DifferingFiles
-	// is the total number of such files. Both are empty if the difference is not in file data or
-	// cannot be identified.
-	Files          []FileDifference `json:"files,omitempty"`
-	DifferingFiles int              `json:"differ,omitempty"`
+	// LostFiles lists files with blocks that no replica has intact, up to MaxLostFiles.
+	LostFiles []LostFile `json:"lost_files,omitempty"`
 }
 
 // Damaged returns the nodes whose replicas could not be read.
@@ -415,6 +424,11 @@ func (c *CheckResult) Damaged() []string {
 		}
 	}
 	return nodes
+}
+
+// Lost reports whether a replica has damaged file data that could not be repaired.
+func (c *CheckResult) Lost() bool {
+	return slices.ContainsFunc(c.Replicas, func(r ReplicaDigest) bool { return r.LostBytes > 0 })
 }
 
 // ReplicateRequest asks to move a volume off the storage of its failover group.

@@ -62,6 +62,10 @@ var (
 	logBytes = newGauge("log_size_bytes", "Size of the volume's replicated log on this node's disk.", "volume")
 	logSync  = newGauge("log_last_sync_seconds", "Duration of the most recent sync of the log to disk.", "volume")
 
+	scrubbed = newGauge("scrub_finished_timestamp_seconds", "When this replica's last complete scrub ended. Absent before the first.", "volume")
+	repaired = newCounter("repaired_bytes_total", "Damaged file data that this replica has repaired from other replicas.", "volume")
+	missing  = newGauge("replica_missing_bytes", "File data that a replica has yet to receive in a rebuild. Reported by the leader.", "volume", "replica")
+
 	inSync = newGauge("replica_in_sync", "Whether a replica has all acknowledged data except the very latest: 1 or 0. Reported by the leader.", "volume", "replica")
 	lag    = newGauge("replica_lag_entries", "Entries that a replica is missing. Reported by the leader.", "volume", "replica")
 	behind = newGauge("replica_lag_seconds", "Age of a replica's newest data. Reported by the leader.", "volume", "replica")
@@ -127,6 +131,12 @@ func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.Volu
 	emit(backlog, float64(v.Commit-min(v.Commit, v.Applied)), v.Name)
 	emit(logBytes, float64(v.Log.Bytes), v.Name)
 	emit(logSync, float64(v.Log.LastSyncUS)/1e6, v.Name)
+	for _, s := range v.Scrubs {
+		emit(repaired, float64(s.RepairedBytes), v.Name)
+		if !s.Finished.IsZero() {
+			emit(scrubbed, float64(s.Finished.Unix()), v.Name)
+		}
+	}
 	if !v.Serving {
 		return
 	}
@@ -141,6 +151,7 @@ func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.Volu
 			continue
 		}
 		emit(inSync, boolValue(r.InSync), v.Name, r.Node)
+		emit(missing, float64(r.MissingBytes), v.Name, r.Node)
 		emit(lag, float64(r.Lag), v.Name, r.Node)
 		emit(behind, r.Behind.Seconds(), v.Name, r.Node)
 	}

@@ -7,9 +7,14 @@
 package peerapi
 
 import (
+	"bufio"
+	"bytes"
 	"context"
+	"fmt"
+	"io"
 	"net/http"
 	"net/url"
+	"strconv"
 
 	"holdfast/client"
 	"holdfast/internal/admin/api"
@@ -35,9 +40,8 @@ type Replicas interface {
 	// Leader returns the leader of a volume that has a replica on this node. It blocks for up to a
 	// few seconds, until the leader's node ID differs from the known argument.
 	Leader(ctx context.Context, volume string, known uint64) (api.LeaderResult, error)
-	// FileSums returns the file checksums, by inode, at the index of a check, or nil if they are
-	// unknown.
-	FileSums(volume string, index uint64) map[uint64]uint32
+	// Blocks writes the file data that another replica of a volume asks for (heal.Healer.Supply).
+	Blocks(ctx context.Context, volume uint32, request io.Reader, w io.Writer) error
 	// Copies describes the replicas as candidates for continuing without the other replicas.
 	Copies() []api.LastCopy
 }
@@ -56,10 +60,6 @@ type Renewer interface {
 
 type leaderOptions struct {
 	Known uint64 `json:"known"`
-}
-
-type sumsOptions struct {
-	Index uint64 `json:"index"`
 }
 
 // Routes returns the internal routes.
@@ -88,10 +88,36 @@ func Routes(c Cluster, r Replicas, checker Checker, renewer Renewer) []apiserver
 		apiserver.HandleNamed("GET "+Prefix+"/volumes/{volume}/leader", cluster.RightCommand, func(ctx context.Context, volume string, o leaderOptions) (api.LeaderResult, error) {
 			return r.Leader(ctx, volume, o.Known)
 		}),
-		apiserver.HandleNamed("GET "+Prefix+"/volumes/{volume}/sums", cluster.RightCommand, func(_ context.Context, volume string, o sumsOptions) (map[uint64]uint32, error) {
-			return r.FileSums(volume, o.Index), nil
-		}),
+		{Pattern: "POST " + Prefix + "/blocks/{id}", Right: cluster.RightData, Serve: func(w http.ResponseWriter, req *http.Request) { serveBlocks(r, w, req) }},
 	}
+}
+
+// serveBlocks streams blocks. The caller notices an error after the first byte by the answers that
+// are missing.
+func serveBlocks(r Replicas, w http.ResponseWriter, req *http.Request) {
+	id, err := strconv.ParseUint(req.PathValue("id"), 10, 32)
+	if err != nil {
+		apiserver.Answer(w, nil, api.Errorf(http.StatusBadRequest, "invalid volume ID: %v", err))
+		return
+	}
+	w.Header().Set("Content-Type", "application/octet-stream")
+	out := &countingWriter{w: w}
+	buffered := bufio.NewWriterSize(out, 64<<10)
+	if err = r.Blocks(req.Context(), uint32(id), req.Body, buffered); err == nil {
+		_ = buffered.Flush() // a failure means that the caller is gone
+	} else if out.bytes == 0 {
+		apiserver.Answer(w, nil, err)
+	}
+}
+
+type countingWriter struct {
+	w     io.Writer
+	bytes int
+}
+
+func (c *countingWriter) Write(b []byte) (int, error) {
+	c.bytes += len(b)
+	return c.w.Write(b)
 }
 
 // Client calls the internal and the public routes of one node.
@@ -146,7 +172,7 @@ func (c *Client) Leader(ctx context.Context, volume string, known uint64) (api.L
 	return api.Call[api.LeaderResult](ctx, c.Conn, http.MethodGet, Prefix+"/volumes/"+url.PathEscape(volume)+"/leader", leaderOptions{known})
 }
 
-// FileSums calls Replicas.FileSums on the node.
-func (c *Client) FileSums(ctx context.Context, volume string, index uint64) (map[uint64]uint32, error) {
-	return api.Call[map[uint64]uint32](ctx, c.Conn, http.MethodGet, Prefix+"/volumes/"+url.PathEscape(volume)+"/sums", sumsOptions{index})
+// Blocks calls Replicas.Blocks on the node. The caller must close the result.
+func (c *Client) Blocks(ctx context.Context, volume uint32, request []byte) (io.ReadCloser, error) {
+	return c.Conn.Send(ctx, http.MethodPost, fmt.Sprintf("%s/blocks/%d", Prefix, volume), bytes.NewReader(request), nil)
 }

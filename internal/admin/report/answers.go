@@ -3,7 +3,9 @@
 package report
 
 import (
+	"cmp"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -60,6 +62,7 @@ func (a *Answers) Merge(s *api.Status) {
 	for i := range s.Volumes {
 		v := &s.Volumes[i]
 		faults, answers, unserved := v.Faults, v.Probes, v.UnservedFor
+		scrubs, lost := v.Scrubs, v.LostFiles
 		for _, other := range a.Nodes {
 			at := slices.IndexFunc(other.Volumes, func(o api.VolumeStatus) bool { return o.ID == v.ID })
 			if at < 0 {
@@ -67,6 +70,7 @@ func (a *Answers) Merge(s *api.Status) {
 			}
 			o := other.Volumes[at]
 			faults, answers = MergeFaults(faults, o.Faults), append(answers, o.Probes...)
+			scrubs, lost = append(scrubs, o.Scrubs...), mergeLost(lost, o.LostFiles)
 			if o.UnservedFor > 0 && (unserved == 0 || o.UnservedFor < unserved) {
 				unserved = o.UnservedFor
 			}
@@ -84,13 +88,29 @@ func (a *Answers) Merge(s *api.Status) {
 		if !v.Serving && (v.Leader == "" || v.Role == replica.RoleLeader.String()) {
 			v.UnservedFor = unserved
 		}
-		v.Faults, v.Probes = faults, answers
+		v.Faults, v.Probes, v.Scrubs, v.LostFiles = faults, answers, scrubs, lost
+		slices.SortFunc(v.Scrubs, func(a, b api.ScrubStatus) int { return strings.Compare(a.Node, b.Node) })
 		if g := s.GroupOf(v); g != nil {
 			applyGroupStatus(v, g)
 		}
 		FillFaultLists(v)
 	}
 	downgradeWithoutSuccessor(s)
+}
+
+// mergeLost adds the lost files that another replica has found.
+func mergeLost(list, more []api.LostFile) []api.LostFile {
+	for _, f := range more {
+		at := slices.IndexFunc(list, func(o api.LostFile) bool { return o.Inode == f.Inode })
+		switch {
+		case at < 0 && len(list) < api.MaxLostFiles:
+			list = append(list, f)
+		case at >= 0 && list[at].Path == "":
+			list[at] = f
+		}
+	}
+	slices.SortFunc(list, func(a, b api.LostFile) int { return cmp.Compare(a.Inode, b.Inode) })
+	return list
 }
 
 // ClockReading is a measurement of another node's clock.

@@ -49,6 +49,9 @@ func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest
 	}
 	before := res.Check
 	wrong, err := wrongCopies(before, q.Wrong)
+	if err == nil && len(wrong) == 0 {
+		return res, nil // only file data is lost, which no other copy has either
+	}
 	good := slices.IndexFunc(before.Replicas, func(d api.ReplicaDigest) bool { return d.Digest != "" && !slices.Contains(wrong, d.Node) })
 	if err == nil && good < 0 {
 		err = conflict("volume %s: there is no good copy to rebuild from: restore a backup (`holdfast restore`)", volume)
@@ -111,7 +114,7 @@ func wrongCopies(res api.CheckResult, named string) ([]string, error) {
 				sides = append(sides, api.List(nodes))
 			}
 		}
-		return nil, conflict("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is right. Check the differing files, the disks and the kernel logs, and name the node with the wrong copy with --wrong",
+		return nil, conflict("volume %s: nothing was changed: the copies of %s differ, and nothing proves which is right. Check the disks and the kernel logs, and name the node with the wrong copy with --wrong",
 			res.Volume, strings.Join(sides, " / "))
 	}
 	return res.Damaged(), nil

@@ -9,9 +9,11 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 // Privileged selects how to treat files that grant privileges on this machine: setuid and setgid
@@ -34,7 +36,8 @@ type releaser struct {
 	privileged Privileged
 	lose       func(what error)
 	undecided  findings
-	names      map[volume.Ino]string // paths of directories, and the first path of each hard-linked file
+	names      map[volume.Ino]string          // paths of directories, and the first path of each hard-linked file
+	lost       map[volume.Ino][]content.Range // damaged blocks
 	files      int
 	say        func(string)
 }
@@ -174,12 +177,12 @@ func (w *releaser) safeAttributes(path string, n *volume.Inode) *volume.Inode {
 const sameOwner = ^uint32(0)
 
 // create creates a new file. It does not follow an existing symlink at path.
-func create(path string, content []byte) error {
+func create(path string, data []byte) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return err
 	}
-	_, err = f.Write(content)
+	_, err = f.Write(data)
 	return errors.Join(err, f.Close())
 }
 
@@ -287,10 +290,34 @@ func (w *releaser) content(path, short string, e *entry) error {
 	if err == nil && f.links > 2 {
 		return errOtherLinks(object)
 	}
-	if err == nil && f.size != e.n.Size { // there is a hole at the end
+	if err == nil && f.size != e.n.Size { // there is a hole or padding at the end
 		err = w.leaveOut("the hole at the end of", path, os.Truncate(short, int64(e.n.Size)))
 	}
+	if lost := w.lost[e.n.Ino]; err == nil && len(lost) > 0 {
+		err = w.zeroLost(path, short, e.n, lost)
+	}
 	return err
+}
+
+// zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted losses.
+func (w *releaser) zeroLost(path, short string, n *volume.Inode, lost []content.Range) (err error) {
+	damage := fmt.Errorf("%s of %s is damaged, from offset %d", humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
+	if w.lose == nil {
+		return fmt.Errorf("%w. Add --lossy to replace the damaged blocks with zeros", damage)
+	}
+	w.lose(damage)
+	f, err := os.OpenFile(short, os.O_WRONLY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	for _, r := range lost {
+		off := r.First * content.BlockBytes
+		if _, err := f.WriteAt(make([]byte, min(r.Blocks()*content.BlockBytes, n.Size-off)), int64(off)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // setXattrs sets the user extended attributes that the file has in the volume, and removes any

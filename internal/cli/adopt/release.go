@@ -7,13 +7,16 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 // Release is the conversion of a volume's replica into a plain directory, the reverse of an
@@ -70,7 +73,7 @@ func (r *Release) afterStep(step string) error {
 // Copy is the replica being released. It is implemented by *volumeserver.StoredCopy.
 type Copy interface {
 	// Read calls use with the volume's state. The state includes all changes up to the time given
-	// by the until argument.
+	// by the until argument. Only damaged blocks may have patches.
 	Read(ctx context.Context, use func(ctx context.Context, v *volume.Volume, until time.Time) error) error
 	// Object returns the host file that holds the content of a non-inline file. whole reports
 	// whether that host file holds all of the content.
@@ -107,13 +110,21 @@ func (s *Site) CheckRelease(r *Release) error {
 					return errNotServiceFile(path)
 				case isObject && strings.HasSuffix(f.name, ".d"):
 					return errors.New("a file is so large that the volume stores it in several parts: copy it through a client, then remove it")
-				case isObject && f.isRegular() && f.links > 1:
+				case isObject && f.isRegular() && f.links > 1 && !isPack(f.name):
 					return errOtherLinks(path)
 				}
 			}
 			return nil
 		})
 	})
+}
+
+// isPack reports whether an object's file is a pack, which the log may have a link to. A pack does
+// not become part of the directory.
+func isPack(name string) bool {
+	id, _ := strconv.ParseUint(name, 16, 64)
+	_, pack := content.IsPack(id)
+	return pack
 }
 
 func errOtherLinks(object string) error {
@@ -237,6 +248,11 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 	}
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		w := &releaser{c: c, v: v, top: r.dir(plainDir), privileged: privileged, lose: r.Lose, names: map[volume.Ino]string{}, say: say}
+		var err error
+		w.lost, err = v.Unpack(ctx, func(bytes uint64) { say("verifying the file data: " + humanize.IBytes(bytes)) })
+		if err != nil {
+			return err
+		}
 		if err := w.run(ctx); err != nil {
 			return err
 		}

@@ -223,6 +223,12 @@ func (d *differ) volume(old, next *VolumeSpec) {
 	}
 	d.value(key+".reserve", old.Reserve.String(), next.Reserve.String(), danger)
 	danger = ""
+	if next.ScrubRate == 0 {
+		danger = "damage will be found only when clients read it"
+	}
+	d.value(key+".scrub_rate", old.ScrubRate.String(), next.ScrubRate.String(), danger)
+	d.value(key+".rebuild_rate", sizeText(old.RebuildRate), sizeText(next.RebuildRate), "")
+	danger = ""
 	if next.ClientMemory() < old.ClientMemory() {
 		danger = "opens and locks will be refused if client state exceeds this"
 	}

@@ -61,6 +61,12 @@ type VolumeSpec struct {
 	// Reserve is the number of bytes that every replica keeps free on its disk. While less than
 	// this is free, writes that need space are rejected.
 	Reserve Size `yaml:"reserve" json:"reserve"`
+	// ScrubRate is the number of bytes per second at which each replica reads and verifies its data
+	// in the background. 0 turns that off.
+	ScrubRate Size `yaml:"scrub_rate" json:"scrub_rate"`
+	// RebuildRate limits the bytes per second that a replica receives while it is being rebuilt, or
+	// reads during a check. 0 means no limit.
+	RebuildRate Size `yaml:"rebuild_rate" json:"rebuild_rate,omitempty"`
 	// ClientState limits the memory, in bytes, that NFSv4 client state may use on each node:
 	// sessions, opens, locks and cached replies. 0 means DefaultClientState.
 	ClientState Size `yaml:"client_state" json:"client_state,omitempty"`
@@ -151,11 +157,14 @@ type Client struct {
 
 // Defaults for settings that a specification omits.
 const (
-	DefaultNFSPort  = 2049
-	defaultListen   = "0.0.0.0:2049"
-	defaultCopies   = 3
-	defaultLifetime = 3 * time.Second
-	defaultReserve  = 1 << 30
+	DefaultNFSPort   = 2049
+	defaultListen    = "0.0.0.0:2049"
+	defaultCopies    = 3
+	defaultLifetime  = 3 * time.Second
+	defaultReserve   = 1 << 30
+	defaultScrubRate = 20 << 20
+	// minRate is the least ScrubRate and RebuildRate other than 0.
+	minRate Size = 1 << 20
 	// DefaultClientState is the default of VolumeSpec.ClientState.
 	DefaultClientState   Size = 512 << 20
 	minClientState       Size = 16 << 20
@@ -224,7 +233,7 @@ func (v *VolumeSpec) defaultListen() string {
 func (s *Spec) setDefaults() { s.Volumes = []VolumeSpec{} }
 
 func (v *VolumeSpec) setDefaults() {
-	v.Reserve, v.Exports = defaultReserve, []Export{}
+	v.Reserve, v.ScrubRate, v.Exports = defaultReserve, defaultScrubRate, []Export{}
 	v.Address.setDefaults()
 	v.Failback.setDefaults()
 }

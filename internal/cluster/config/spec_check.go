@@ -82,6 +82,14 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 	if d.usable(key+".client_state") && v.ClientState != 0 && v.ClientState < minClientState {
 		d.failAt(key+".client_state", "%v is too small; the minimum is %v, and %v is enough for thousands of clients", v.ClientState, minClientState, DefaultClientState)
 	}
+	for _, rate := range []struct {
+		key   string
+		bytes Size
+	}{{key + ".scrub_rate", v.ScrubRate}, {key + ".rebuild_rate", v.RebuildRate}} {
+		if d.usable(rate.key) && rate.bytes != 0 && rate.bytes < minRate {
+			d.failAt(rate.key, "%v per second is too slow; the minimum is %v. Write a size with a unit, such as 100MiB", rate.bytes, minRate)
+		}
+	}
 	d.mustAnswer(v, key)
 	d.preference(v, key)
 	if d.required(key+".exports") && !d.bad[key+".exports"] {

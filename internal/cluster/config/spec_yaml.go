@@ -87,6 +87,8 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	writeNonDefault(w, 0, v.NodePort, 2, "node_port", "%d")
 	writeNonDefault(w, 0, v.Size, 2, "size", "%v")
 	writeNonDefault(w, defaultReserve, v.Reserve, 2, "reserve", "%v")
+	writeNonDefault(w, defaultScrubRate, v.ScrubRate, 2, "scrub_rate", "%v")
+	writeNonDefault(w, 0, v.RebuildRate, 2, "rebuild_rate", "%v")
 	writeNonDefault(w, 0, v.ClientState, 2, "client_state", "%v")
 	writeNonDefault(w, "", v.Delegations, 2, "delegations", "%s")
 	w.list(2, "must_answer", v.MustAnswer)

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 

@@ -25,7 +25,7 @@ func ShortOfSpace(self uint64, have Usage, reserve uint64, peers []replica.PeerS
 		add(self, have.Inodes)
 	}
 	for _, p := range peers {
-		if r, ok := peerreport.Decode(p.Report); ok && p.InSync && r.Below {
+		if r, ok := peerreport.Decode(p.Report); ok && p.InSync && !p.Learner && r.Below {
 			add(p.ID.Node(), Inodes{Free: r.Files, Total: r.AllFiles})
 		}
 	}

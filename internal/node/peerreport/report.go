@@ -17,10 +17,10 @@ type Report struct {
 	// Digest is the digest of the whole state at DigestIndex, the index of the last check.
 	DigestIndex uint64
 	Digest      volume.Digest
-	// DigestBusy is set if file data changed while it was being digested, which invalidates the
-	// digest.
-	DigestBusy bool
-	// Digesting is set while the digest is being computed.
+	// Checked, Repaired and Lost are the bytes of file data that the check has read, has repaired, and
+	// could not repair.
+	Checked, Repaired, Lost uint64
+	// Digesting is set while the check is running.
 	Digesting bool
 	// Unreadable is set if there is no digest for DigestIndex because the replica is damaged.
 	Unreadable bool
@@ -40,12 +40,17 @@ type Report struct {
 	// Files and AllFiles are the free and total inodes of the replica's disk. Both are 0 if inodes
 	// are allocated on demand.
 	Files, AllFiles uint64
+	// Held is the part of the volume's usage for which the replica's disk has been charged, as of the
+	// time at which Free was measured.
+	Held uint64
+	// Missing is the number of bytes that the replica has yet to fetch. It has fetched Fetched bytes,
+	// recently at Rate bytes per second.
+	Missing, Fetched, Rate uint64
 }
 
 const (
 	fixedBytes            = 8 + 8 + 1 + 8 + 32
 	reportBelow      byte = 1
-	reportBusy       byte = 2
 	reportDigesting  byte = 4
 	reportUnreadable byte = 8
 	reportDamaged    byte = 16
@@ -53,17 +58,17 @@ const (
 )
 
 // Each field after the first fixedBytes consists of a type byte, a length byte, and the value. A
-// reader skips unknown fields. Field numbers are never reused.
-//
-// To add a field, give it a number here and add it to fields and decodeField. A field with its zero
-// value is omitted. The whole report must fit in replica.MaxReportBytes.
-const (
-	fieldObstacles byte = 1
-	fieldView      byte = 2
-	fieldReaches   byte = 3
-	fieldFiles     byte = 4
-	fieldAllFiles  byte = 5
-)
+// reader skips unknown fields. Field numbers are never reused. A field with its zero value is
+// omitted. The whole report must fit in replica.MaxReportBytes.
+const fieldView byte = 2
+
+// numbers returns the fields that hold a number, by field number.
+func (r *Report) numbers() [13]*uint64 {
+	return [...]*uint64{
+		1: &r.Obstacles, 3: &r.Reaches, 4: &r.Files, 5: &r.AllFiles, 6: &r.Held,
+		7: &r.Missing, 8: &r.Fetched, 9: &r.Rate, 10: &r.Checked, 11: &r.Repaired, 12: &r.Lost,
+	}
+}
 
 // Encode serializes the report.
 func (r *Report) Encode() []byte {
@@ -73,9 +78,6 @@ func (r *Report) Encode() []byte {
 	var flags byte
 	if r.Below {
 		flags |= reportBelow
-	}
-	if r.DigestBusy {
-		flags |= reportBusy
 	}
 	if r.Digesting {
 		flags |= reportDigesting
@@ -95,28 +97,23 @@ func (r *Report) Encode() []byte {
 	return r.fields(b)
 }
 
-// fields appends the fields that were added in later releases.
+// fields appends the fields that follow the fixed part.
 func (r *Report) fields(b []byte) []byte {
-	b = appendNumber(b, fieldObstacles, r.Obstacles)
-	b = appendField(b, fieldView, []byte(r.View))
-	b = appendNumber(b, fieldReaches, r.Reaches)
-	b = appendNumber(b, fieldFiles, r.Files)
-	return appendNumber(b, fieldAllFiles, r.AllFiles)
+	for field, n := range r.numbers() {
+		if n != nil {
+			b = appendNumber(b, byte(field), *n)
+		}
+	}
+	return appendField(b, fieldView, []byte(r.View))
 }
 
 // decodeField decodes the value of one field.
 func (r *Report) decodeField(field byte, value []byte) {
-	switch field {
-	case fieldObstacles:
-		r.Obstacles = fieldNumber(value)
-	case fieldView:
+	switch numbers := r.numbers(); {
+	case field == fieldView:
 		r.View = string(value)
-	case fieldReaches:
-		r.Reaches = fieldNumber(value)
-	case fieldFiles:
-		r.Files = fieldNumber(value)
-	case fieldAllFiles:
-		r.AllFiles = fieldNumber(value)
+	case int(field) < len(numbers) && numbers[field] != nil:
+		*numbers[field] = fieldNumber(value)
 	}
 }
 
@@ -150,7 +147,6 @@ func Decode(b []byte) (r Report, ok bool) {
 	r.Free = binary.BigEndian.Uint64(b)
 	r.Total = binary.BigEndian.Uint64(b[8:])
 	r.Below = b[16]&reportBelow != 0
-	r.DigestBusy = b[16]&reportBusy != 0
 	r.Digesting = b[16]&reportDigesting != 0
 	r.Unreadable = b[16]&reportUnreadable != 0
 	r.Damaged = b[16]&reportDamaged != 0

@@ -179,6 +179,8 @@ func soundness(f *Facts, _ *History) Decision {
 	switch r := f.Leader.Reasons; {
 	case r&Damaged != 0:
 		return f.chooseSuccessor(Unsound, f.describe(f.Leader.Node, Damaged))
+	case r&Incomplete != 0 && len(f.candidates(lastResort)) > 0:
+		return f.chooseSuccessor(Unsound, f.describe(f.Leader.Node, Incomplete))
 	case r&Rebuilding != 0:
 		return f.chooseSuccessor(Rebuild, f.describe(f.Leader.Node, Rebuilding))
 	}

@@ -71,6 +71,9 @@ func (f *Facts) member(node uint64, r *peerreport.Report) Member {
 	if r.Damaged {
 		m.Reasons |= Damaged
 	}
+	if r.Missing > 0 {
+		m.Reasons |= Incomplete
+	}
 	if slices.Contains(f.Volume.Rebuild, node) {
 		m.Reasons |= Rebuilding
 	}
@@ -90,6 +93,9 @@ func (f *Facts) peer(p *replica.PeerStatus) Member {
 		return Member{Node: node, Reasons: Silent, Links: -1}
 	}
 	report, _ := peerreport.Decode(p.Report)
+	if p.Incomplete { // the flag is more recent than the report
+		report.Missing = max(report.Missing, 1)
+	}
 	m := f.member(node, &report)
 	m.Match, m.partial = p.Match, m.Reasons&Partial != 0
 	m.Reasons &^= f.Leader.Reasons & Partial

@@ -36,7 +36,9 @@ const (
 	Lagging
 	// Isolated means that no machine on the client network responds to the member.
 	Isolated
-	// Damaged means that the member's disk has returned bad data.
+	// Incomplete means that the member has not received all file data yet.
+	Incomplete
+	// Damaged means that the member's disk has returned bad metadata.
 	Damaged
 	// NoCarrier means that the member's interface to the clients is down.
 	NoCarrier
@@ -67,10 +69,10 @@ const (
 	// clients.
 	lastResort = overridable | Standby | Leaving | Partial
 	// A member with only desperate reasons is still better than having no leader.
-	desperate = lastResort | Lagging | Isolated | Damaged
+	desperate = lastResort | Lagging | Isolated | Incomplete | Damaged
 
 	// Transient reasons often clear within moments, so a request to move waits for them briefly.
-	Transient = Lagging | CatchingUp | Silent
+	Transient = Lagging | Incomplete | CatchingUp | Silent
 )
 
 // reasons describes each reason. A reason that a member reports as an obstacle uses that obstacle's
@@ -90,6 +92,7 @@ var reasons = []struct {
 	{NoNetwork, "no-network", peerreport.ObstacleNetwork, ""},
 	{NoCarrier, "no-carrier", peerreport.ObstacleCarrier, ""},
 	{Damaged, "damaged", 0, "the copy on node %s is damaged"},
+	{Incomplete, "incomplete", 0, "the copy on node %s is still receiving file data"},
 	{Isolated, "isolated", peerreport.ObstacleAlone, ""},
 	{Lagging, "lagging", 0, "the copy on node %s is behind"},
 	{Shunned, "shunned", peerreport.ObstacleShunned, ""},

@@ -11,36 +11,37 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/node/heal"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
-// A check writes a marker entry to the log. Each replica computes a digest of its state at that
-// index and reports the digest to the leader with its heartbeats.
+// A check writes a marker entry to the log. Each replica computes a digest of its metadata at that
+// index, which includes the checksums of all blocks. It then verifies and repairs its blocks while
+// the volume stays in use, and reports the results to the leader with its heartbeats.
 
 const (
 	// checkPoll is how often the leader checks whether the digests have arrived. They come with
 	// heartbeats, so they cannot arrive sooner than a tick.
 	checkPoll = 20 * time.Millisecond
-	// checkTries is how many times a check is attempted while file data keeps changing. Later
-	// attempts block client writes, for at most checkHold, provided that the check is fast enough
-	// to finish in that time.
-	checkTries = 5
-	checkHold  = time.Second
-	// CheckLimit is the total time after which a check is no longer retried.
+	// CheckLimit is the total time after which a check is not started again on another leader.
 	CheckLimit = 5 * time.Minute
-	// checkPause is the delay before an interrupted check is retried.
+	// checkPause is the delay before a mark is proposed again.
 	checkPause = 300 * time.Millisecond
-	// maxCheckPause is the longest delay between attempts. The delay doubles each time, up to
-	// checkDoublings times.
-	maxCheckPause  = 20 * time.Second
-	checkDoublings = 8
 	// checkSilence is how long a member may be silent before a check continues without it.
 	checkSilence = 3 * time.Second
+)
+
+// The payloads of the marks that start a check and that cancel it. Other marks have none.
+const (
+	markStart  = "start"
+	markCancel = "cancel"
 )
 
 // digests holds the newest digest of this replica.
@@ -51,8 +52,6 @@ type digests struct {
 	// is that reason.
 	failedIndex uint64
 	err         error
-	// files holds the per-file checksums as of the index in last.
-	files []volume.FileSum
 }
 
 // begin records that the state at index is being digested.
@@ -60,16 +59,25 @@ func (d *digests) begin(index uint64) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if index > d.last.DigestIndex {
-		d.last, d.files = peerreport.Report{DigestIndex: index, Digesting: true}, nil
+		d.last = peerreport.Report{DigestIndex: index, Digesting: true}
+	}
+}
+
+// advance records the progress of begin(index).
+func (d *digests) advance(index, bytes uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if index == d.last.DigestIndex {
+		d.last.Checked = bytes
 	}
 }
 
 // end records the result of begin(index), unless a newer digest has started in the meantime.
-func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
+func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	damaged := volume.IsDamage(err)
-	if err != nil && !damaged {
+	if err != nil && !damaged && index == d.last.DigestIndex {
 		d.failedIndex, d.err = max(d.failedIndex, index), err
 	}
 	if index != d.last.DigestIndex {
@@ -81,7 +89,7 @@ func (d *digests) end(index uint64, sum volume.Digest, stable bool, err error) {
 	case err != nil:
 		d.last = peerreport.Report{}
 	default:
-		d.last = peerreport.Report{DigestIndex: index, Digest: sum, DigestBusy: !stable}
+		d.last = peerreport.Report{DigestIndex: index, Digest: sum, Checked: found.Bytes, Repaired: found.Repaired * content.BlockBytes, Lost: found.Lost * content.BlockBytes}
 	}
 }
 
@@ -101,36 +109,53 @@ type checker struct {
 	*instance
 	damage   *damage
 	reporter *reporter
-	barrier  *writeBarrier
 	digests  *digests
 	// escape handles damage that a check has found (mover.escape).
 	escape func(err error) bool
 
 	checking atomic.Pointer[string] // progress of a comparison
+	callers  atomic.Int32           // calls of check in progress
+	cancel   context.CancelFunc     // ends this replica's part of the last check; used by the apply worker
 }
 
-// digest starts digesting the state as of index, the entry that was just applied. It is called by
-// the apply worker, so that nothing is applied between the mark and the capture.
-func (ch *checker) digest(index uint64) {
-	ch.digests.begin(index)
-	c, err := ch.volume.BeginChecksum()
-	if err != nil {
-		ch.log.Error("cannot capture the state for a check", "err", err)
-		ch.digests.end(index, volume.Digest{}, false, err)
+// marked handles the mark at index, the entry that was just applied. It is called by the apply
+// worker, so that nothing is applied between the mark and the capture.
+func (ch *checker) marked(index uint64, entry []byte) {
+	var e volume.Entry
+	if volume.DecodeEntry(entry, &e) != nil || len(e.Payload) == 0 {
 		return
 	}
+	if ch.cancel != nil {
+		ch.cancel()
+	}
+	if string(e.Payload) != markStart {
+		return
+	}
+	ch.digests.begin(index)
+	img, err := ch.volume.Image(0)
+	if err != nil {
+		ch.log.Error("cannot capture the state for a check", "err", err)
+		ch.digests.end(index, volume.Digest{}, heal.Findings{}, err)
+		return
+	}
+	ctx, cancel := context.WithCancel(ch.ctx)
+	ch.cancel = cancel
 	began := time.Now()
 	ch.work.Go(func() {
+		defer cancel()
 		ch.reporter.send()
-		sum, stable, err := c.Sum(ch.ctx)
-		if err != nil && ch.ctx.Err() == nil {
-			ch.log.Error("cannot digest the state for a check", "index", index, "err", err)
+		sum, err := img.Digest(ctx)
+		var found heal.Findings
+		if err = errors.Join(err, img.Close()); err == nil {
+			found, err = ch.healer.Check(ctx, func(f heal.Findings) { ch.digests.advance(index, f.Bytes) })
+		}
+		if err != nil && ctx.Err() == nil {
+			ch.log.Error("cannot verify this copy for a check", "index", index, "err", err)
 		}
 		if err == nil {
 			ch.damage.clear(began)
 		}
-		ch.digests.keep(index, c.Files)
-		ch.digests.end(index, sum, stable, err)
+		ch.digests.end(index, sum, found, err)
 		ch.reporter.send()
 	})
 }
@@ -141,84 +166,66 @@ const StatusLeadershipLost = http.StatusGone
 
 // check implements Server.Check.
 func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
-	defer ch.checking.Store(nil)
-	var took time.Duration
-	began := time.Now()
-	for try := 1; ; try++ {
-		res, busy, err := ch.checkTry(ctx, try, &took)
-		if errors.Is(err, gateway.ErrNotServing) && !ch.isLeader() {
-			return res, api.Errorf(StatusLeadershipLost, "%v", err)
+	ch.callers.Add(1)
+	defer func() {
+		if ch.callers.Add(-1) > 0 {
+			return
 		}
-		if errors.Is(err, gateway.ErrNotServing) && time.Since(began) < CheckLimit && ctx.Err() == nil {
-			// The lease lapsed briefly, which can happen repeatedly on an overloaded machine.
-			wait.Pause(ctx, checkPause)
-			continue
+		if ch.checking.Store(nil); ctx.Err() != nil {
+			// If this fails, the replicas finish a scrub that has no reader.
+			_ = ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markCancel))
 		}
-		if err != nil || !busy {
-			return res, err
-		}
-		if try >= checkTries && time.Since(began) > CheckLimit {
-			return res, fmt.Errorf("volume %s: file data changed during the comparison, %d times in %v: reading it takes %v, which is too long to block clients. Check again when there are fewer writes",
-				ch.name, try, time.Since(began).Round(time.Second), took.Round(time.Millisecond))
-		}
-		if try >= checkTries {
-			wait.Pause(ctx, min(checkPause<<min(try-checkTries, checkDoublings), maxCheckPause))
-		}
+	}()
+	floor := ch.replica.Status().Last
+	// The lease may lapse briefly, which can happen repeatedly on an overloaded machine.
+	for ch.gate.Command(volume.EntryMark, netip.AddrPort{}, []byte(markStart)) != nil && ch.isLeader() && ctx.Err() == nil {
+		wait.Pause(ctx, checkPause)
 	}
-}
-
-// checkTry compares the replicas once and shows the progress in the status. took holds the duration
-// of the previous attempt and is updated. After checkTries attempts, checkTry blocks client writes
-// during the comparison if that duration is short enough.
-func (ch *checker) checkTry(ctx context.Context, try int, took *time.Duration) (res api.CheckResult, busy bool, err error) {
-	text := "its copies are being compared"
-	if try > 1 {
-		text = fmt.Sprintf("its copies are being compared (attempt %d, because file data changed in the meantime)", try)
-	}
-	ch.checking.Store(&text)
-	if try > checkTries && *took < checkHold/2 {
-		defer ch.barrier.take(checkHold)()
-	}
-	began := time.Now()
-	defer func() { *took = time.Since(began) }()
-	return ch.checkOnce(ctx)
+	return ch.await(ctx, floor)
 }
 
 // isLeader reports whether this node is the leader, with or without the lease.
 func (in *instance) isLeader() bool { return in.replica.Status().Role == replica.RoleLeader }
 
-// checkOnce marks an index, waits for the digests, and compares them. busy is true if file data
-// changed on some replica in the meantime, which invalidates the result.
-func (ch *checker) checkOnce(ctx context.Context) (res api.CheckResult, busy bool, err error) {
-	floor := ch.replica.Status().Last
-	if err := ch.gate.Command(volume.EntryMark, netip.AddrPort{}, nil); err != nil {
-		return res, false, fmt.Errorf("volume %s: mark an index: %w", ch.name, err)
-	}
+// await waits for the results of a mark after floor, and compares them.
+func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult, err error) {
 	var skipped silentMembers
-	for {
+	for began, term := time.Now(), ch.replica.Status().Term; ; {
 		own, ok, err := ch.digests.after(floor)
 		if err != nil {
-			return res, false, fmt.Errorf("volume %s: digest this node's copy: %w", ch.name, err)
+			return res, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
 		}
 		if ok && own.Unreadable && ch.escape(errDigestDamaged) {
-			return res, false, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", ch.name)
+			return res, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", ch.name)
 		}
+		st := ch.replica.Status()
 		if ok {
-			res, busy, done := ch.compare(own, ch.replica.Status().Peers, &skipped)
-			if done && !busy && !res.Equal {
-				ch.nameDifferences(ctx, own.DigestIndex, &res)
-			}
-			if done {
-				return res, busy, nil
+			if res, done := ch.compare(own, st.Peers, &skipped); done {
+				res.LostFiles = lostFiles(ch.healer.Status().Lost)
+				return res, nil
 			}
 		}
-		if !ch.replica.Serving() {
-			return res, false, fmt.Errorf("volume %s: this node stopped leading during the check: check again: %w", ch.name, gateway.ErrNotServing)
+		if st.Role != replica.RoleLeader || st.Term != term {
+			return res, api.Errorf(StatusLeadershipLost, "volume %s: this node stopped leading during the check: check again", ch.name)
 		}
-		if wait.Pause(ctx, checkPoll); ctx.Err() != nil {
-			return res, false, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
+		ch.showProgress(own, st.Peers)
+		if wait.Pause(ctx, min(max(time.Since(began)/20, checkPoll), time.Second)); ctx.Err() != nil {
+			return res, fmt.Errorf("volume %s: check: %w", ch.name, context.Cause(ctx))
 		}
 	}
+}
+
+// showProgress puts the progress of the slowest replica in the status.
+func (ch *checker) showProgress(own peerreport.Report, peers []replica.PeerStatus) {
+	least := own.Checked
+	for _, p := range peers {
+		if r, ok := peerreport.Decode(p.Report); ok && p.Active && r.DigestIndex == own.DigestIndex && r.Digesting {
+			least = min(least, r.Checked)
+		}
+	}
+	used, _ := ch.volume.Usage()
+	text := fmt.Sprintf("its copies are being verified, %s of about %s", humanize.IBytes(least), humanize.IBytes(max(used, least)))
+	ch.checking.Store(&text)
 }
 
 // silentMembers tracks the members that have applied a check's mark but not reported a digest, with
@@ -249,11 +256,12 @@ var errDigestDamaged = errors.New("it could not be digested")
 
 // compare compares the peers' digests with this replica's digest. done is false while digests are
 // outstanding.
-func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers) (res api.CheckResult, busy, done bool) {
+func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers) (res api.CheckResult, done bool) {
 	res.Volume, res.Equal = ch.name, true
 	var first *volume.Digest // first digest of a readable replica
 	add := func(id uint64, r peerreport.Report) {
-		d := api.ReplicaDigest{Node: ch.nodeName(id), Index: own.DigestIndex}
+		d := api.ReplicaDigest{Node: ch.nodeName(id), Index: own.DigestIndex, RepairedBytes: r.Repaired, LostBytes: r.Lost}
+		res.Equal = res.Equal && r.Lost == 0
 		switch {
 		case r.Unreadable:
 			d.Damaged, d.Error, res.Equal = true, "is damaged: its disk returns bad data or no data; see the node's log", false
@@ -263,16 +271,29 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 			res.Equal = res.Equal && r.Digest == *first
 		}
 		if !r.Unreadable {
-			d.Digest, busy = hex.EncodeToString(r.Digest[:]), busy || r.DigestBusy
+			d.Digest = hex.EncodeToString(r.Digest[:])
 		}
 		res.Replicas = append(res.Replicas, d)
 	}
-	add(ch.node.Number, own)
+	skip := func(node uint64, why string) {
+		res.Missing = append(res.Missing, ch.nodeName(node))
+		res.Replicas = append(res.Replicas, api.ReplicaDigest{Node: ch.nodeName(node), Error: why})
+	}
+	const incomplete = "is still receiving its copy"
+	if ch.healer.Incomplete() {
+		skip(ch.node.Number, incomplete)
+	} else {
+		add(ch.node.Number, own)
+	}
 	for _, p := range peers {
 		if replica.IsWitness(p.ID.Node()) {
 			continue
 		}
 		r, ok := peerreport.Decode(p.Report)
+		if p.Incomplete && p.Active {
+			skip(p.ID.Node(), incomplete)
+			continue
+		}
 		if ok && r.DigestIndex == own.DigestIndex && !r.Digesting {
 			add(p.ID.Node(), r)
 			continue
@@ -280,14 +301,12 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 		why := "is not responding"
 		if p.SeenNS >= 0 && p.SeenNS < int64(checkSilence) {
 			if !skipped.timedOut(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex) {
-				return res, false, false
+				return res, false
 			}
 			why = "was restarted or rebuilt during the check"
 		}
-		name := ch.nodeName(p.ID.Node())
-		res.Missing = append(res.Missing, name)
-		res.Replicas = append(res.Replicas, api.ReplicaDigest{Node: name, Error: why})
+		skip(p.ID.Node(), why)
 	}
 	res.Equal = res.Equal && len(res.Missing) == 0
-	return res, busy, true
+	return res, true
 }

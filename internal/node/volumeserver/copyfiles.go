@@ -59,11 +59,9 @@ func (f *CopyFiles) open(dir string, o fileOptions) error {
 	if f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), o.log); err != nil {
 		return fmt.Errorf("open its log: %w", err)
 	}
-	if f.Volume, err = volume.Open(o.volume); err != nil {
-		return err
-	}
-	f.Volume.MarkAhead(f.Log.LastIndex())
-	return nil
+	o.volume.Packs = f.Log
+	f.Volume, err = volume.Open(o.volume)
+	return err
 }
 
 // close closes the files that are open. With checkpoint, the next start has little to replay.

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/heal"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
@@ -36,6 +37,7 @@ type instance struct {
 	disk    *capacity.Disk
 	wal     *wal.Log
 	volume  *volume.Volume
+	healer  *heal.Healer
 	nfs4    *nfs4.Program
 	replica Member
 	gate    *gateway.Gateway

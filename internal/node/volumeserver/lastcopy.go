@@ -26,7 +26,7 @@ func (s *Server) LastCopy() api.LastCopy {
 	switch {
 	case st.Role == replica.RoleBlank:
 		c.Problem = "its files are gone"
-	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing:
+	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing || s.healer.Incomplete():
 		c.Problem = "it was being rebuilt when the other copies were lost, and is incomplete"
 	}
 	// In a pair, the other node may have continued alone without this node's knowledge.

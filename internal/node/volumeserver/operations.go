@@ -20,10 +20,6 @@ func (s *Server) Explain() (api.Explanation, error) { return s.mover.explain() }
 // Check compares the volume's replicas. It must be called on the leader.
 func (s *Server) Check(ctx context.Context) (api.CheckResult, error) { return s.checker.check(ctx) }
 
-// FileSums returns the per-file checksums as of a checked index, by inode, or nil if they are not
-// known.
-func (s *Server) FileSums(index uint64) map[uint64]uint32 { return s.checker.digests.sums(index) }
-
 // Locks lists the locks, share reservations and delegations that clients hold, and the clients that
 // are waiting for locks.
 func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) { return s.clients.locks(ctx) }

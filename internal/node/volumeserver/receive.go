@@ -19,8 +19,10 @@ import (
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
 )
 
 // spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
@@ -96,17 +98,16 @@ func (m *limitedStream) Receive() ([]byte, error) {
 
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
-	err := m.in.markPartial()
-	if err == nil {
-		m.in.installing.Store(true)
-		err = m.Volume.Install(r)
-		m.in.installing.Store(false)
-	}
+	m.in.healer.Installing()
+	m.in.installing.Store(true)
+	err := m.Volume.Install(r)
+	m.in.installing.Store(false)
 	if err == nil {
 		m.in.disk.Shortages.Forget(m.in.number)
-		return unmarkPartial(m.in.dir)
+		m.in.healer.Tick()
+		return nil
 	}
-	if capacity.IsFull(err) {
+	if capacity.IsFull(err) || errors.Is(err, store.ErrNotReserved) {
 		m.in.noteOutgrown(err)
 		// The replica must see this as a stream failure, because a storage failure stops the node.
 		// The stream fails from now on.
@@ -121,7 +122,10 @@ func (m machine) Install(r io.Reader) error {
 type spaceWait struct {
 	waiting atomic.Bool  // the replica is waiting
 	unseen  atomic.Int64 // bytes since the last check
+	stalled atomic.Bool  // the fetching of missing blocks is waiting
 }
+
+func (w *spaceWait) any() bool { return w.waiting.Load() || w.stalled.Load() }
 
 // awaitSpace is called before writing the given number of bytes. It waits while this replica has
 // no vote and the disk is nearly full.
@@ -141,6 +145,25 @@ func (in *intake) awaitSpace(bytes int64) {
 		wait.Pause(in.ctx, spacePoll)
 	}
 	in.spaceWait.waiting.Store(false)
+}
+
+// mayFetch reports whether the disk has space for more of the blocks that this replica is missing. A
+// new replica waits until all of them fit, so that it does not fill the disk in vain. A voter may be
+// overwriting older data, and goes on as long as it can.
+func (in *intake) mayFetch() bool {
+	need := uint64(2 * capacity.KeptFree)
+	if !in.votes() && in.volume.Missing() > 0 {
+		need += in.volume.Missing()
+	}
+	have, err := in.disk.Usage()
+	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), volume.MaxSupplyBlocks))
+	if in.spaceWait.stalled.Swap(!fits) == fits {
+		if !fits {
+			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(have.Free), "needed", humanize.IBytes(need))
+		}
+		in.reporter.send()
+	}
+	return fits
 }
 
 // votes reports whether this replica is a voter.
@@ -193,6 +216,9 @@ func (in *intake) hostRefused(err error) error {
 // be discarded.
 func (in *intake) noteOutgrown(err error) {
 	in.outgrown.Store(true)
+	if err := in.markPartial(); err != nil {
+		in.log.Warn("the partial copy may remain on the disk", "err", err)
+	}
 	free, total, spaceErr := in.disk.Space()
 	if spaceErr != nil {
 		in.log.Error("failed to get the free space", "err", spaceErr)
@@ -205,12 +231,13 @@ func (in *intake) noteOutgrown(err error) {
 	in.host.Changed() // the node's reconciliation reopens the replica
 }
 
-// partialFile marks a volume's directory while a copy is being received.
+// partialFile marks a volume's directory if a partly received copy must be discarded. Otherwise the
+// next snapshot continues it.
 const partialFile = "receiving"
 
 func (in *intake) markPartial() error {
-	if err := vfs.WriteFile(vfs.OS(), filepath.Join(in.dir, partialFile), nil); err != nil {
-		return fmt.Errorf("record that a copy is being received: %w", err)
+	if err := os.WriteFile(filepath.Join(in.dir, partialFile), nil, 0o600); err != nil {
+		return fmt.Errorf("record that a copy did not fit: %w", err)
 	}
 	return nil
 }
@@ -222,7 +249,7 @@ func unmarkPartial(dir string) error {
 		return nil
 	}
 	if err = errors.Join(err, vfs.OS().SyncDir(dir)); err != nil {
-		return fmt.Errorf("record that a copy was received: %w", err)
+		return fmt.Errorf("record that a partial copy was discarded: %w", err)
 	}
 	return nil
 }

@@ -9,7 +9,6 @@ import (
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
-	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/volume"
 )
@@ -23,7 +22,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	}
 	r, err := newMember(v, c, s.intake.waiter, replica.Config{
 		Log: learnerLog{s.intake.waiter.Log(s.wal), s.intake}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
-		Reuse: buffers.Put,
+		Reuse: buffers.Put, Incomplete: s.healer.Incomplete,
 		// The real limit on in-flight requests is enforced by the RPC server, which gives each
 		// address a share.
 		QueueBytes:      2 * int64(c.InflightBytes),
@@ -58,21 +57,13 @@ type groupLink struct{ *transport.Group }
 // applied is called for each entry that was applied.
 func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
-		s.checker.digest(index)
+		s.checker.marked(index, entry)
 	}
 	s.gate.Applied(entry, reply, more)
 }
 
-// demand implements diskstore.Options.Demand.
-func (in *instance) demand() diskstore.Demand {
-	switch {
-	case in.replica.Replica == nil || in.replica.Serving():
-		return diskstore.Read
-	case in.replica.CanApplySlowly():
-		return diskstore.DemandUnhurried
-	}
-	return diskstore.DemandNoRead
-}
+// caches reports whether clients may soon read the data that this replica writes.
+func (in *instance) caches() bool { return in.replica.Replica == nil || in.replica.Serving() }
 
 // raft is the gateway's view of the Raft group.
 type raft struct{ *instance }
@@ -92,6 +83,17 @@ func (m stateMachine) Snapshot(since uint64) (durable.Snapshot, error) {
 	}
 	return snapshot{s}, nil
 }
+
+// ResumeSnapshot implements durable.Resumer.
+func (m stateMachine) ResumeSnapshot(point []byte) (durable.Snapshot, error) {
+	s, err := m.Volume.ResumeImage(point)
+	if err != nil {
+		return nil, err
+	}
+	return snapshot{s}, nil
+}
+
+var _ durable.Resumer = machine{}
 
 // machine is the state machine of a server's replica, with checks for disk space.
 type machine struct {

@@ -27,6 +27,7 @@ func (rp *reporter) fitnessChanged() {
 
 // send reports this replica's free space and newest digest to the leader.
 func (rp *reporter) send() {
+	held := rp.held() // before the free space, which then errs on the low side
 	have, err := rp.disk.Usage()
 	if err != nil {
 		rp.log.Error("failed to get the free space", "err", err)
@@ -39,14 +40,23 @@ func (rp *reporter) send() {
 	rp.digests.mu.Unlock()
 	rp.fitness(&r)
 	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
+	r.Held = held
 	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
-	r.NoSpace = rp.spaceWait.waiting.Load() || rp.disk.Shortages.WaitReason(rp.number, have.Total) != ""
+	r.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, have.Total) != ""
 	rp.replica.SetReport(r.Encode())
+}
+
+// held returns the part of the volume's usage that is on this replica's disk.
+func (in *instance) held() uint64 {
+	used, _ := in.volume.Usage()
+	return used - min(used, in.volume.Missing())
 }
 
 // fitness fills in the report fields that show whether this node could lead.
 func (rp *reporter) fitness(r *peerreport.Report) {
 	r.Damaged, r.Obstacles, r.View = rp.damage.marked(), uint64(rp.monitor.Obstacles()), rp.monitor.EncodedView()
+	data := rp.healer.Status()
+	r.Missing, r.Fetched, r.Rate = data.Missing, data.Fetched, data.Rate
 	if v := rp.host.State().VolumeByID(rp.number); v != nil && rp.transport != nil {
 		r.Reaches = 1
 		for _, m := range v.Members {

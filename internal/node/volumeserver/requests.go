@@ -13,6 +13,8 @@ import (
 	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/heal"
+	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -38,11 +40,10 @@ type requests struct {
 	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
 	escape func(err error) bool
 
-	phases  *wait.Changes     // signaled when the serving phase changes
-	barrier writeBarrier      // blocks mutating requests while replicas are compared
-	slots   *limit.Semaphores // see newReadSlots
-	stalls  stalls
-	aside   tasks // requests that have left their connection's reader
+	phases *wait.Changes     // signaled when the serving phase changes
+	slots  *limit.Semaphores // see newReadSlots
+	stalls stalls
+	aside  tasks // requests that have left their connection's reader
 }
 
 // request is a request in progress.
@@ -60,6 +61,7 @@ type request struct {
 	began      pendingRequest // zero until it counts as waiting for this node
 	reply      xdr.Encoder    // has a pooled buffer once it is being read
 	damage     error
+	repairs    int // of blocks, so far
 }
 
 // stage is the next step of a request.
@@ -87,6 +89,7 @@ const (
 	awaitDelegations // the return of conflicting delegations
 	awaitSlot        // a read slot
 	awaitCallbacks   // the answers of delegation holders
+	awaitRepair      // blocks from another replica
 	awaitSuccessor   // the transfer of leadership from a damaged replica
 	awaitRetry       // serving.RetryPause
 	awaitLease       // the end of the phase serving.Pausing
@@ -123,6 +126,8 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 	switch next {
 	case awaitIdentities:
 		return true // wait in a goroutine, so that one user's lookup does not block the client's other users
+	case awaitRepair:
+		return true // the client's other requests need not wait for another node
 	case awaitDelegations, awaitCallbacks:
 		return true // the awaited messages may arrive on the same connection
 	case awaitSlot:
@@ -132,8 +137,8 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 	return false
 }
 
-// await waits for the reason that a step returned. Apart from the back pressure of the log and the
-// write barrier, this is the only place where a request waits.
+// await waits for the reason that a step returned. Apart from the back pressure of the log,
+// this is the only place where a request waits.
 func (q *requests) await(r *request, next outcome) {
 	switch next {
 	case awaitOwnName:
@@ -154,6 +159,8 @@ func (q *requests) await(r *request, next outcome) {
 		r.slot = q.slots.Acquire(q.ctx, r.conn.RemoteAddr().Addr())
 	case awaitCallbacks:
 		q.gate.RunCallbacks(q.ctx, &r.Request.Request)
+	case awaitRepair:
+		q.repair(r)
 	case awaitSuccessor:
 		if !q.escape(r.damage) {
 			r.stage = replying // the reply reports the error
@@ -249,9 +256,7 @@ func (q *requests) admit(r *request) outcome {
 // propose tries to send a mutating request to the log, which then owns the record's buffer.
 func (q *requests) propose(r *request) outcome {
 	rec, began := r.rec, r.began
-	q.barrier.enter()
 	next := q.serving.Propose(r.conn, &r.Request, rec.Buf, func(reply []byte) { q.done(rec, began, reply) })
-	q.barrier.leave()
 	switch next {
 	case serving.Answered:
 		return finished
@@ -277,12 +282,37 @@ func (q *requests) read(r *request) outcome {
 		return proceed
 	case serving.HandOver:
 		r.damage = err
+		if _, blocks := errors.AsType[*volume.BlockError](err); blocks && r.repairs < maxRepairs {
+			q.releaseSlot(r)
+			return awaitRepair
+		}
 		return awaitSuccessor
 	case serving.RunCallbacks:
 		q.releaseSlot(r)
 		return awaitCallbacks
 	}
 	return r.postpone(next)
+}
+
+const (
+	// maxRepairs is the number of repairs after which a request's failure is blamed on the whole
+	// replica, because its disk does not keep what is written.
+	maxRepairs = 8
+	// unavailablePause is the delay before a request asks again for blocks that only a silent node has.
+	unavailablePause = 500 * time.Millisecond
+)
+
+// repair obtains the blocks that a read could not deliver, or decides to send its error.
+func (q *requests) repair(r *request) {
+	e, _ := errors.AsType[*volume.BlockError](r.damage)
+	switch err := q.healer.Repair(q.ctx, e); {
+	case err == nil:
+		r.repairs++
+	case errors.Is(err, heal.ErrLost) && q.IsServing():
+		r.stage = replying
+	default:
+		wait.Pause(q.ctx, unavailablePause)
+	}
 }
 
 // postpone handles a request that this node cannot serve now.

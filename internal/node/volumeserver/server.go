@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"reflect"
 	"sync"
 	"time"
@@ -25,10 +26,12 @@ import (
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/heal"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -159,7 +162,7 @@ func (s *Server) connect(c *Config) {
 	s.mover.placer = newPlacer(s.mover, s.log, s.monitor.Wake)
 	s.requests.escape = s.mover.escape
 	s.checker = &checker{
-		instance: in, damage: s.damage, reporter: s.reporter, barrier: &s.requests.barrier, digests: s.reporter.digests, escape: s.mover.escape,
+		instance: in, damage: s.damage, reporter: s.reporter, digests: s.reporter.digests, escape: s.mover.escape,
 	}
 	s.reconciler = &reconciler{instance: in, exports: s.access.exports, peerSpace: s.peerSpace, kick: s.kick, changed: make(chan struct{}, 1)}
 	s.leadership = &leadership{
@@ -181,17 +184,23 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 	err := s.files.open(c.Dir, fileOptions{
 		store: diskstore.Options{
 			Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, OnDamage: func(err error) { s.damage.record(err, false) },
-			OnFull: s.intake.hostRefused, Demand: s.demand,
+			OnFull: s.intake.hostRefused, Caches: s.caches,
 		},
 		wrap:   c.Wrap,
-		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log},
+		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log, Bulk: volume.BulkIn, CacheBulk: s.caches},
 		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, OnDamage: s.damage.record, OnIO: s.countData},
 	})
 	if err != nil {
 		return err
 	}
 	s.wal, s.volume, s.openedTerm = s.files.Log, s.files.Volume, s.files.Log.HardState().Term
-	return c.Begin(&s.files)
+	if err := c.Begin(&s.files); err != nil {
+		return err
+	}
+	s.healer = heal.New(heal.Config{
+		Volume: s.volume, Owner: &healOwner{s.instance, s.reporter, s.intake, s.wal.LastIndex()}, FS: vfs.OS(), File: filepath.Join(c.Dir, healFile), Log: s.log,
+	})
+	return nil
 }
 
 // newPrograms creates the RPC programs that a volume serves. clients returns an export's client
@@ -206,6 +215,9 @@ func (s *Server) Raft() Member { return s.replica }
 
 // Name returns the volume's name.
 func (s *Server) Name() string { return s.name }
+
+// Number returns the volume's ID in the cluster.
+func (s *Server) Number() uint32 { return s.number }
 
 // Volume returns this replica's state.
 func (s *Server) Volume() *volume.Volume { return s.volume }
@@ -233,6 +245,7 @@ func (s *Server) Start() {
 	s.intake.waiter.Begin()
 	s.replica.Start()
 	s.reporter.send()
+	s.work.Go(func() { s.healer.Run(s.ctx) })
 	s.work.Go(func() { s.monitor.Run(s.ctx) })
 	s.work.Go(func() { s.mover.placer.run(s.ctx) })
 }
@@ -329,6 +342,7 @@ func (s *Server) tick() {
 		case <-t.C:
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
+			s.healer.Tick()
 			s.clients.reportLosses()
 			s.space.watch()
 			duplicateOwners = s.clients.logDuplicateOwners(duplicateOwners)

@@ -20,6 +20,7 @@ const spaceStep = 100
 type space struct {
 	*instance
 	reporter *reporter
+	sweptAt  uint64      // the log's first index when watch last looked for packs to sweep
 	full     atomic.Bool // a replica is below its reserve
 }
 
@@ -28,6 +29,12 @@ type space struct {
 func (sp *space) watch() {
 	sp.reporter.send()
 	sp.disk.LimitLog(copyLog{sp.instance}, sp.host.Logs(), int64(sp.spec.Load().Reserve))
+	// A checkpoint frees the dead parts of the packs that the log has released since the last one.
+	if first := sp.wal.Stats().FirstIndex; first != sp.sweptAt {
+		if sp.sweptAt = first; sp.volume.Unswept() {
+			sp.replica.RequestCheckpoint()
+		}
+	}
 	if !sp.replica.Serving() {
 		return
 	}
@@ -88,13 +95,36 @@ func (sp *space) publish() {
 		Free: have.Free, Total: have.Total, Reserve: uint64(sp.spec.Load().Reserve),
 		Inodes: have.Inodes.Free - min(have.Inodes.Free, have.Inodes.Reserved()), FewInodes: have.Inodes.Total > 0,
 	})
-	var was volume.FSStat
-	sp.volume.View(func(tx *volume.Tx) { was = tx.ReplicatedSpace() })
-	if was.TotalBytes == have.Total && difference(was.FreeBytes, have.Free) <= have.Total/spaceStep {
+	ceiling, err := sp.ceiling()
+	if err != nil {
+		return
+	}
+	var total, free, was uint64
+	sp.volume.View(func(tx *volume.Tx) { total, free, was = tx.ReplicatedSpace() })
+	step := have.Total / spaceStep
+	// ALLOCATE may use the whole ceiling, so it must not be too high by more than part of the reserve.
+	if total == have.Total && difference(free, have.Free) <= step && ceiling <= was+step && was <= ceiling+min(step, sp.margin()/2) {
 		return
 	}
 	// If this fails, the node no longer leads, and the next leader publishes its own values.
-	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free))
+	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, ceiling))
+}
+
+// margin returns the free space that ALLOCATE must leave on every disk.
+func (sp *space) margin() uint64 { return max(uint64(sp.spec.Load().Reserve), 2*capacity.KeptFree) }
+
+// ceiling returns the largest usage of the volume for which all replicas have space. A replica that
+// has stopped responding counts with its last report.
+func (sp *space) ceiling() (uint64, error) {
+	held := sp.held()
+	free, _, err := sp.disk.Space()
+	least := held + free
+	for _, p := range sp.replica.Status().Peers {
+		if r, ok := peerreport.Decode(p.Report); ok && !p.Witness && !p.NeedsSnapshot && !r.NoSpace && r.Held > 0 {
+			least = min(least, r.Held+r.Free)
+		}
+	}
+	return least - min(least, sp.margin()), err
 }
 
 func difference(a, b uint64) uint64 { return max(a, b) - min(a, b) }

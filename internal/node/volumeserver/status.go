@@ -10,12 +10,13 @@ import (
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
 )
 
 // Describe adds this replica's information to the volume's status.
 func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster.Volume, st *replica.Status) {
-	if s.intake.spaceWait.waiting.Load() {
+	if s.intake.spaceWait.any() {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultNoSpace, "its disk is nearly full, and the copy is waiting for more space"))
 	}
 	if s.disk.Refuses() {
@@ -30,6 +31,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if since, silent := s.access.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
+	s.describeData(vs)
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
 	for _, e := range s.volume.Exports() {
 		vs.PublishedExports = append(vs.PublishedExports, e.Path)
@@ -79,7 +81,11 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
 	facts := s.mover.factsOf(state, v, st)
 	vs.Placement = s.mover.placer.explain(facts)
-	vs.Replicas = append(vs.Replicas, api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true})
+	own := api.ReplicaStatus{Node: s.node.Name, ID: s.node.Number, Role: "leader", Match: st.Last, Active: true, InSync: true}
+	if data := s.healer.Status(); data.Missing > 0 {
+		describeFetching(&own, data.Missing, data.Fetched, data.Rate)
+	}
+	vs.Replicas = append(vs.Replicas, own)
 	for _, p := range st.Peers {
 		r := s.replicaStatus(state, &p, vs)
 		r.Reasons = facts.Other(r.ID).Reasons.Explain(r.Node, v.Spec.Mounts()[0])
@@ -101,11 +107,21 @@ func (s *Server) replicaStatus(state *cluster.State, p *replica.PeerStatus, vs *
 	case p.Learner:
 		r.Role = "learner"
 	}
-	if p.Snapshot {
-		r.SentBytes = p.SnapshotBytes
-		r.Rate, r.Remaining = s.progress.update(p.ID.Node(), p.SnapshotBytes, vs.UsedBytes)
+	if p.Snapshot { // the size of the metadata is not known, so there is no estimate yet
+		r.SentBytes, r.Rate = p.SnapshotBytes, s.progress.update(p.ID.Node(), p.SnapshotBytes)
+	} else if report, _ := peerreport.Decode(p.Report); p.Incomplete {
+		describeFetching(&r, report.Missing, report.Fetched, report.Rate)
 	}
 	return r
+}
+
+// describeFetching marks a replica that is still fetching file data, and so is not a copy yet.
+func describeFetching(r *api.ReplicaStatus, missing, fetched, rate uint64) {
+	r.InSync, r.FullCopy = false, true
+	r.MissingBytes, r.SentBytes, r.Rate = missing, int64(fetched), float64(rate)
+	if rate > 0 {
+		r.Remaining = float64(missing) / float64(rate)
+	}
 }
 
 // progress measures the transfer rate of snapshots.
@@ -115,8 +131,8 @@ type progress struct {
 }
 
 // update records the number of snapshot bytes sent to a member. It returns the average rate in
-// bytes per second and the remaining time in seconds.
-func (p *progress) update(id uint64, sent int64, total uint64) (rate, remaining float64) {
+// bytes per second.
+func (p *progress) update(id uint64, sent int64) (rate float64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
@@ -132,10 +148,7 @@ func (p *progress) update(id uint64, sent int64, total uint64) (rate, remaining 
 	if d := now.Sub(s.began).Seconds(); d > 0 {
 		rate = float64(sent-s.first) / d
 	}
-	if left := float64(total) - float64(sent); rate > 0 && left > 0 {
-		remaining = left / rate
-	}
-	return rate, remaining
+	return rate
 }
 
 type sample struct {

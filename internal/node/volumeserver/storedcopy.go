@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 // A copy that was set aside can still be read. It becomes the only member of a private group, which
@@ -44,6 +45,8 @@ type StoredCopy struct {
 	Dir          string
 	SegmentBytes int64 // log segment size
 	Log          *slog.Logger
+	// Fold makes Read write the patches into their blocks first, so that only damaged blocks keep theirs.
+	Fold bool
 }
 
 // Object returns the path of the host file that stores a file's content, for files whose content is
@@ -68,7 +71,30 @@ func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *
 	case <-reading.Done():
 		return fmt.Errorf("read the copy in %s: %w", c.Dir, context.Cause(reading))
 	}
-	return use(reading, k.files.Volume, CompleteUntil(k.files.Log))
+	until := CompleteUntil(k.files.Log)
+	if c.Fold {
+		if err := k.fold(reading); err != nil {
+			return fmt.Errorf("read the copy in %s: %w", c.Dir, err)
+		}
+	}
+	return use(reading, k.files.Volume, until)
+}
+
+// fold writes the patches into their blocks, as a leader does.
+func (k *openCopy) fold(ctx context.Context) error {
+	v := k.files.Volume
+	for at := (content.Patch{}); ; {
+		f, err := v.Folds(at)
+		if err == nil && f.Payload != nil {
+			e, next := volume.Entry{Kind: volume.EntryFold, Payload: f.Payload}, k.files.Log.LastIndex()+1
+			if err = k.replica.Propose(ctx, e.Encode()); err == nil {
+				err = v.WaitApplied(ctx, next)
+			}
+		}
+		if at = f.Next; err != nil || at == (content.Patch{}) {
+			return err
+		}
+	}
 }
 
 // open opens a copy. fail is called if it cannot be read to the end.

@@ -53,6 +53,9 @@ func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) 
 func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		_, err := t.copy(ctx, v)
+		if lost := t.volume.Missing(); err == nil && lost > 0 {
+			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast check %s` lists the files; restore or delete them first", humanize.IBytes(lost), c.Volume)
+		}
 		return err
 	})
 }
@@ -61,6 +64,19 @@ func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
 func (t *Twin) Close() error { return t.store.Close() }
 
 func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
+	if from.Applied() > t.volume.Applied() {
+		if bytes, err = t.copyMetadata(ctx, from); err != nil {
+			return bytes, err
+		}
+	}
+	err = t.volume.Fill(ctx, from, func(n uint64) error {
+		bytes += int64(n)
+		return t.checkSpace()
+	})
+	return bytes, err
+}
+
+func (t *Twin) copyMetadata(ctx context.Context, from *volume.Volume) (bytes int64, err error) {
 	snapshot, err := from.Image(t.volume.Applied())
 	if err != nil {
 		return 0, err
@@ -86,12 +102,16 @@ type spaceLimitedWriter struct {
 }
 
 func (w spaceLimitedWriter) Write(b []byte) (int, error) {
-	free, _, err := w.t.store.Space()
-	if err != nil {
+	if err := w.t.checkSpace(); err != nil {
 		return 0, err
 	}
-	if free < w.t.reserve {
-		return 0, fmt.Errorf("%w: only %s is left, and %s must stay free", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(w.t.reserve))
-	}
 	return w.w.Write(b)
+}
+
+func (t *Twin) checkSpace() error {
+	free, _, err := t.store.Space()
+	if err == nil && free < t.reserve {
+		err = fmt.Errorf("%w: only %s is left, and %s must stay free", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(t.reserve))
+	}
+	return err
 }

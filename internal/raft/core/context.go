@@ -64,10 +64,14 @@ type peerReport struct {
 const (
 	echoBytes = 25 // without the report
 
-	flagNeedsSnapshot = 1 // the state machine has no valid state
-	flagRecovering    = 2 // may not vote or lead yet
-	flagLowPriority   = 4 // has low election priority
-	flagDiskHangs     = 8 // its disk or state machine makes no progress on pending work
+	flagNeedsSnapshot = 1  // the state machine has no valid state
+	flagRecovering    = 2  // may not vote or lead yet
+	flagLowPriority   = 4  // has low election priority
+	flagDiskHangs     = 8  // its disk or state machine makes no progress on pending work
+	flagIncomplete    = 16 // see Config.Incomplete
+
+	// flagsMild are the flags that do not keep a member from following or, if need be, leading.
+	flagsMild = flagLowPriority | flagIncomplete
 
 	flagBits  = 5 // the higher bits of the byte hold the count of strays
 	maxStrays = 7

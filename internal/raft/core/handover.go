@@ -86,7 +86,7 @@ func (c *Core) Transferring() (bool, error) { return c.handover.active, c.handov
 // picked only if it is named in want or tolerated includes flagLowPriority.
 func (h *handover) successor(want uint64, tolerated byte) (uint64, error) {
 	if want != 0 {
-		tolerated |= flagLowPriority
+		tolerated |= flagsMild
 	}
 	best := h.bestSuccessor(tolerated, func(id uint64) bool { return want == 0 || id == want })
 	switch {
@@ -192,7 +192,7 @@ func (h *handover) tickRemoved() {
 	if h.active || h.state.role != raft.StateLeader || h.inVoters(h.cfg.ID) || h.applied < h.lease.firstOwn {
 		return
 	}
-	to := h.bestSuccessor(flagLowPriority, func(id uint64) bool { return h.peer(id).report.applied >= h.confIndex })
+	to := h.bestSuccessor(flagsMild, func(id uint64) bool { return h.peer(id).report.applied >= h.confIndex })
 	if to == 0 {
 		return // retry later
 	}

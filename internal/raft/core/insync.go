@@ -110,7 +110,7 @@ func (s *insync) updateGating(id uint64, p *peer, pr tracker.Progress) {
 	ps := &p.sync
 	ps.complete = ps.complete || pr.Match >= max(s.lease.firstOwn, ps.need)
 	heard := !p.gone && s.now-max(p.lastSeen, ps.grace) < s.electionTimeout()
-	able := p.echo == 0 || p.report.flags&^(flagLowPriority|flagDiskHangs) == 0 // reports from another term do not count; a hung disk is covered by SyncTimeout
+	able := p.echo == 0 || p.report.flags&^(flagsMild|flagDiskHangs) == 0 // reports from another term do not count; a hung disk is covered by SyncTimeout
 	if ps.gates {
 		slow := s.laggedTooLong(pr.Match) && s.witnessActive()
 		if slow {

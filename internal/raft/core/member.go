@@ -132,6 +132,8 @@ func (mb *member) event(kind EventKind, term uint64) {
 
 func (mb *member) electionTimeout() int64 { return int64(mb.cfg.Timing.ElectionTicks) * mb.tick }
 
+func (mb *member) incomplete() bool { return mb.cfg.Incomplete != nil && mb.cfg.Incomplete() }
+
 // stateless reports whether id is a witness that gets neither payloads nor state in this group.
 func (mb *member) stateless(id uint64) bool { return durable.IsWitness(id) && !mb.cfg.WitnessState }
 

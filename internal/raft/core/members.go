@@ -90,7 +90,7 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	if changes := m.learners(); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
-	if !m.learnersCaughtUp() {
+	if !m.learnersCaughtUp() || m.needsLeavers() {
 		return ChangeState{}, nil
 	}
 	goal := m.want
@@ -165,6 +165,21 @@ func (m *MemberChange) learnersCaughtUp() bool {
 			pr.State == tracker.StateReplicate && pr.Match+maxCatchUpLag >= c.last
 	})
 	return ok
+}
+
+// needsLeavers reports whether a member that stays is still fetching data, which the voters that
+// leave may hold the last copies of. Giving up a voter that has fallen silent loses nothing.
+func (m *MemberChange) needsLeavers() bool {
+	c := m.c
+	active := func(id uint64) bool {
+		p := c.peers[id]
+		return id == c.cfg.ID || p != nil && c.now-p.lastSeen < c.electionTimeout()
+	}
+	incomplete := func(id uint64) bool {
+		return id == c.cfg.ID && c.incomplete() || id != c.cfg.ID && active(id) && c.peers[id].report.flags&flagIncomplete != 0
+	}
+	leaves := func(id uint64) bool { return !slices.Contains(m.want, id) && !durable.IsWitness(id) && active(id) }
+	return slices.ContainsFunc(m.want, incomplete) && slices.ContainsFunc(c.conf.Voters, leaves)
 }
 
 // swap returns the changes that make goal the voters.

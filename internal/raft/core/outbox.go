@@ -109,6 +109,9 @@ func (o *outbox) echoContext(context []byte) []byte {
 	if o.recover != 0 {
 		e.flags |= flagRecovering
 	}
+	if o.incomplete() {
+		e.flags |= flagIncomplete
+	}
 	if o.lowPriority {
 		e.flags |= flagLowPriority
 	}

@@ -92,13 +92,3 @@ func (c *Core) DiskLatency() int64 { return c.disk.avgLatency }
 func (c *Core) LeadsHung() bool {
 	return c.rn != nil && c.state.role == raft.StateLeader && c.diskHangs()
 }
-
-// MaxApplyBacklog is the number of unapplied entries up to which a follower may apply slowly. If
-// the leader is lost, that backlog is cleared long before another leader can be elected.
-const MaxApplyBacklog = 32
-
-// CanApplySlowly reports whether nothing is waiting for this replica to apply entries, because it
-// is a follower that keeps up with its leader.
-func (c *Core) CanApplySlowly() bool {
-	return c.state.role == raft.StateFollower && c.state.lead != 0 && !c.install.active && c.last <= c.applied+MaxApplyBacklog
-}

@@ -118,7 +118,7 @@ func (q *quiescence) settled() bool {
 // upToDate reports whether a follower is healthy and has applied the whole log, according to its
 // last report.
 func (q *quiescence) upToDate(p *peer) bool {
-	return !p.gone && !p.blank && p.report.applied == q.last && p.report.flags&^flagLowPriority == 0
+	return !p.gone && !p.blank && p.report.applied == q.last && p.report.flags&^flagsMild == 0
 }
 
 // tickQuietly handles a tick for a quiescent member. It returns false if a full tick is needed.

@@ -82,7 +82,7 @@ func (h *handover) mayResignAt() int64 {
 func (h *handover) transferee(want uint64) (uint64, error) {
 	to, err := h.successor(want, 0)
 	if err != nil && want == 0 {
-		to, err = h.successor(0, flagLowPriority) // a low-priority leader is better than a leader that cannot serve
+		to, err = h.successor(0, flagsMild) // a low-priority leader is better than a leader that cannot serve
 	}
 	if err == nil && h.diskHangs() && !h.quorumWithoutSelf(to) {
 		return 0, fmt.Errorf("%w: this member's disk is hung, and the other active members are not a majority", ErrNoSuccessor)

@@ -111,6 +111,8 @@ type PeerStatus struct {
 	// DiskHangs means that the member's disk or state machine is making no progress on pending
 	// work, so it can neither follow nor lead.
 	DiskHangs bool
+	// Incomplete is the member's Config.Incomplete.
+	Incomplete bool
 	// Report is the value that the member passed to SetReport.
 	Report []byte
 }
@@ -147,7 +149,7 @@ func (c *Core) Status(now int64) Status {
 	}
 	if s.Role == RoleLeader {
 		c.rn.WithProgress(func(id uint64, typ raft.ProgressType, pr tracker.Progress) {
-			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.handover.maySucceed(now, id, typ, &pr, flagLowPriority))
+			s.addProgress(MemberID(id), &pr, c.keepsUp(now, id), c.handover.maySucceed(now, id, typ, &pr, flagsMild))
 		})
 	}
 	return s
@@ -176,6 +178,7 @@ func (c *Core) peerStatus(now int64, id uint64) PeerStatus {
 		ps.NeedsSnapshot = p.report.flags&flagNeedsSnapshot != 0
 		ps.Recovering = p.report.flags&flagRecovering != 0
 		ps.LowPriority = p.report.flags&flagLowPriority != 0
+		ps.Incomplete = p.report.flags&flagIncomplete != 0
 		ps.DiskHangs = p.report.flags&flagDiskHangs != 0
 	}
 	_, ps.Snapshot = c.install.sends[id]

@@ -216,7 +216,6 @@ func (r *Replica) dispatch(now int64) {
 		r.servingUntil.Store(0)
 	}
 	r.diskLatency.Store(r.core.DiskLatency())
-	r.canApplySlowly.Store(r.core.CanApplySlowly())
 	r.quiescent.Store(r.core.Quiescent())
 	if _, index := r.core.Conf(); index != r.votersIndex {
 		r.publishVoters()

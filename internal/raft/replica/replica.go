@@ -79,6 +79,8 @@ type Config struct {
 	StateMachine durable.StateMachine
 	Transport    Transport
 	Clock        Clock
+	// Incomplete is core.Config.Incomplete.
+	Incomplete func() bool
 	// Applied is called with each applied normal entry and its reply, in log order and on every
 	// member. The proposing member uses the entry to find the waiting caller. Applied must not
 	// block. If more is true, the next call follows immediately, so replies may be batched.
@@ -214,12 +216,11 @@ type Replica struct {
 	// iteration's messages are sent.
 	servingUntil atomic.Int64
 	// servingTerm is the term that servingUntil belongs to, and is stored first.
-	servingTerm    atomic.Uint64
-	missedTicks    atomic.Uint64
-	quiescent      atomic.Bool  // Core.Quiescent as of the last iteration
-	diskLatency    atomic.Int64 // see DiskLatency
-	canApplySlowly atomic.Bool  // see CanApplySlowly
-	lastStatus     atomic.Pointer[Status]
+	servingTerm atomic.Uint64
+	missedTicks atomic.Uint64
+	quiescent   atomic.Bool  // Core.Quiescent as of the last iteration
+	diskLatency atomic.Int64 // see DiskLatency
+	lastStatus  atomic.Pointer[Status]
 	// voters holds the configuration's voters as of the last iteration. It is never nil and never
 	// modified in place.
 	voters atomic.Pointer[[]MemberID]
@@ -291,7 +292,7 @@ func load(cfg Config) (core.Config, error) {
 	return core.Config{
 		ID: uint64(cfg.ID), Peers: durable.RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlineLog{cfg.Log}, State: state,
 		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
-		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary,
+		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary, Incomplete: cfg.Incomplete,
 	}, err
 }
 
@@ -456,10 +457,6 @@ func (r *Replica) Voters() []MemberID { return *r.voters.Load() }
 
 // DiskLatency returns Status.DiskLatencyNS. It is cheap.
 func (r *Replica) DiskLatency() time.Duration { return time.Duration(r.diskLatency.Load()) }
-
-// CanApplySlowly reports whether the state machine may take its time with an entry, because neither
-// a client nor a takeover is waiting for it. It is cheap.
-func (r *Replica) CanApplySlowly() bool { return r.canApplySlowly.Load() }
 
 // statusTimeout is how long Status waits for a loop iteration. A hung disk can block an iteration
 // in one rare case; see the package comment.

@@ -2,7 +2,6 @@ package store
 
 import (
 	"context"
-	"io"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -257,7 +256,6 @@ func (m *Mem) SnapshotMeta() (MetaSnapshot, error) {
 	return memSnapshot{m.root}, nil
 }
 
-
 // Space implements Store.
 func (m *Mem) Space() (free, total uint64, err error) { return memTotalBytes / 2, memTotalBytes, nil }
 
@@ -270,6 +268,5 @@ func (s memSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error 
 	s.root.scan(lo, hi, fn)
 	return nil
 }
-
 
 func (s memSnapshot) Close() error { return nil }

@@ -12,7 +12,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 
 	"holdfast/internal/storage/vfs"
 )

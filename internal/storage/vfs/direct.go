@@ -49,19 +49,6 @@ func openDirect(fd int) *Direct {
 	return &Direct{fd: direct, lastAt: -1}
 }
 
-// WriteDirect writes whole pages to fd, bypassing the page cache, and returns when the disk has
-// accepted them. They are durable only after the file is synced. It returns ErrNotDirect for
-// unaligned writes and when OpenDirect would fail.
-func WriteDirect(fd int, data []byte, off int64) error {
-	if off%pageBytes != 0 || len(data)%pageBytes != 0 {
-		return ErrNotDirect
-	}
-	d := openDirect(fd)
-	defer d.Close()
-	_, err := d.write([][]byte{data}, off, 0)
-	return err
-}
-
 // Close closes the descriptor. d may be nil.
 func (d *Direct) Close() {
 	if d != nil {

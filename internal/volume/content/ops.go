@@ -19,6 +19,7 @@ const (
 	opRemove   opKind = 5
 	opZero     opKind = 6 // writes less than a block of zeros
 	opShare    opKind = 7 // the log's pack holds data at off
+	opShorten  opKind = 8 // to off, if the object is longer; never part of an entry's effects
 
 	// inEntry is set in the kind of an encoded Op whose data is part of the log entry.
 	inEntry = 0x80
@@ -79,6 +80,11 @@ func (op *Op) Run(s store.Store, packs Packs) error {
 		err = s.ShareObject(op.object, off, op.data, packs.PackPath(op.object&^packBit))
 	case opTruncate:
 		err = s.TruncateObject(op.object, off)
+	case opShorten:
+		var length int64
+		if length, err = s.ObjectLength(op.object); err == nil && length > off {
+			err = s.TruncateObject(op.object, off)
+		}
 	case opPunch:
 		err = s.PunchObject(op.object, off, int64(op.length))
 	case opAllocate:

@@ -123,9 +123,22 @@ func (t *Txn) UsesPack(pack uint64) bool {
 	return t.number(Key(prefixUnswept, pack, 0)) != 0 || len(t.overlapping(prefixLive, Range{pack, 0, maxPackBlocks})) > 0
 }
 
-// AtHome reports whether the home object of f holds all of its content, with no patches over it.
-func (t *Txn) AtHome(f *File) bool {
-	all := Range{f.ID, 0, MaxBlocks}
-	patches := t.Patches(Patch{File: f.ID - 1, Block: MaxBlocks}, 1)
-	return len(t.overlapping(prefixPlaced, all)) == 0 && (len(patches) == 0 || patches[0].File != f.ID)
+// CopyHome returns the writes that copy the plan's intact blocks from packs to the home object, and
+// the ranges that they cover. data and f are the results of Read.
+func (p *Plan) CopyHome(data []byte, f *Faults) (ops []Op, copied []Range) {
+	intact := p.Answer(data, f).Intact
+	for _, at := range p.places {
+		for n := at.first; n < at.end && at.object != p.File; n++ {
+			if intact[n-p.First] {
+				copied = appendBlock(copied, p.File, n)
+			}
+		}
+	}
+	for _, r := range copied {
+		ops = append(ops, Op{kind: opWrite, object: p.File, off: r.First * BlockBytes, data: p.slice(data, r.First, r.End)})
+	}
+	return ops, copied
 }
+
+// MovedHome records that the copy that CopyHome has made of r is durable.
+func (t *Txn) MovedHome(r Range) { t.unplace(r) }

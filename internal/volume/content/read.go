@@ -257,8 +257,9 @@ func (t *Txn) Written(r Range, since, most uint64) (found []Range, next uint64) 
 }
 
 // DataOf returns the blocks of the chunk record with the given key, from the first that holds data
-// to the last, and false for any other record.
-func DataOf(key, value []byte) (Range, bool) {
+// to the last, and false for any other record. If unsealedOnly is set, it also returns false for a
+// chunk whose blocks all have checksums.
+func DataOf(key, value []byte, unsealedOnly bool) (Range, bool) {
 	var c chunk
 	if len(key) != keyBytes || key[0] != PrefixChunk {
 		return Range{}, false
@@ -266,6 +267,8 @@ func DataOf(key, value []byte) (Range, bool) {
 	file, n, _ := splitKey(key)
 	if _, ok := c.decodeMasks(value); !ok {
 		c.data = 1 // the Plan will report the record
+	} else if unsealedOnly && c.unsealed == 0 {
+		return Range{}, false
 	}
 	r := Range{File: file, First: MaxBlocks}
 	for first, end := range eachRun(n, c.data) {

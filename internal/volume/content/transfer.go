@@ -89,7 +89,7 @@ func (t *Txn) free(r Range) {
 	t.Received(r)
 	t.unplace(r)
 	if r.End == MaxBlocks {
-		t.Ops = append(t.Ops, Op{kind: opTruncate, object: r.File, off: min(r.First*BlockBytes, maxBytes)})
+		t.Ops = append(t.Ops, Op{kind: opShorten, object: r.File, off: min(r.First*BlockBytes, maxBytes)})
 	} else {
 		t.opBlocks(opPunch, r)
 	}
@@ -132,7 +132,7 @@ func (t *Txn) Trim(f *File) {
 			t.opBlocks(opPunch, hole)
 		}
 	}
-	t.Ops = append(t.Ops, Op{kind: opTruncate, object: f.ID, off: min(end*BlockBytes, maxBytes)})
+	t.Ops = append(t.Ops, Op{kind: opShorten, object: f.ID, off: min(end*BlockBytes, maxBytes)})
 	if f.Unwritten > 0 {
 		t.Reserve(f.ID)
 	}

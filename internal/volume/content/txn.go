@@ -55,7 +55,7 @@ type Txn struct {
 	records Records
 	packs   Packs
 	index   uint64
-	fence int // see Fence
+	fence   int        // see Fence
 	points  []store.Op // OpSet and OpDelete, sorted by key
 	ranges  []store.Op // OpDeleteRange; points take precedence
 	err     error

@@ -1,7 +1,6 @@
 package diskstore
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -104,7 +103,6 @@ func Open(dir string, opt Options) (*Disk, error) {
 	o.caches = opt.Caches
 	return &Disk{metadata: m, objects: o, dir: dir, opt: opt}, nil
 }
-
 
 // Space implements Store.
 func (d *Disk) Space() (free, total uint64, err error) { return space(d.dir) }

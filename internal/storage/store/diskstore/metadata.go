@@ -289,7 +289,6 @@ func (m *metadata) setCurrent(name string) error {
 	return nil
 }
 
-
 // Get implements Store.
 func (m *metadata) Get(key []byte) ([]byte, error) {
 	db := m.db
@@ -414,9 +413,6 @@ func (m *metadata) SnapshotMeta() (store.MetaSnapshot, error) {
 	return &metaSnapshot{db: db, snap: db.NewSnapshot()}, nil
 }
 
-
-
-
 func (m *metadata) close() error {
 	db := m.db
 	if err := errors.Join(db.flush(context.Background()), db.release()); err != nil {
@@ -437,6 +433,5 @@ func (s *metaSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) erro
 	}
 	return scan(it, nil, fn)
 }
-
 
 func (s *metaSnapshot) Close() error { return errors.Join(s.snap.Close(), s.db.release()) }

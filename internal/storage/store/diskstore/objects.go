@@ -29,7 +29,7 @@ type objects struct {
 	syncMu sync.Mutex // held by SyncObjects, so that no call returns while another has its files
 
 	mu        sync.Mutex
-	shared uint64 // the object that ShareObject has last found to be a link to its file
+	shared    uint64               // the object that ShareObject has last found to be a link to its file
 	dirty     map[fileKey]struct{} // written since they were last synced
 	dirtyDirs map[string]struct{}
 	syncErr   error // first sync error; the state of the page cache is unknown after it

@@ -1,5 +1,10 @@
 package diskstore
 
+import (
+	"os"
+	"path/filepath"
+)
+
 // ShareObject implements Store. It falls back to writing if the host has no hard links, or if the
 // object was created by a repair after its link had been lost.
 func (d *Disk) ShareObject(id uint64, off int64, data []byte, path string) error {

@@ -1,5 +1,16 @@
 package diskstore
 
+import (
+	"fmt"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs"
+)
+
 // ReadObjectUncached implements Store. It opens the file by name, so it also notices a file that
 // was deleted or replaced while the store had it open. The host decides whether buf and off are
 // aligned well enough for direct I/O; otherwise the page cache is used.

@@ -1,12 +1,9 @@
 package diskstore
 
 import (
-	"errors"
 	"fmt"
 
 	"golang.org/x/sys/unix"
-
-	"holdfast/internal/storage/vfs"
 )
 
 // streamBytes is the minimum size of a write for which writeback starts immediately. If hundreds of

@@ -1,0 +1,214 @@
+// Package heal keeps the file data of one replica whole. It repairs damaged blocks from other
+// replicas, fetches the blocks that a snapshot left out, scrubs the disk, and on the leader folds
+// patches and gives adopted blocks their checksums. internal/volume/content/DESIGN.md explains why
+// these are safe while the volume is in use.
+package heal
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+)
+
+// Source is another replica of the volume.
+type Source struct {
+	Node uint64
+	// Leaving is set if the cluster is giving the replica up, so that nothing should wait for it.
+	Leaving bool
+	// Fetch calls yield with the replica's answer for each range, in order.
+	Fetch func(ctx context.Context, ranges []content.Range, yield func(b *content.Blocks) error) error
+}
+
+// Owner is the server of the replica. Its methods may be called concurrently.
+type Owner interface {
+	// Sources returns the other data replicas, best first.
+	Sources() []Source
+	// IsServing reports whether this replica leads, and Propose submits an entry if it does.
+	IsServing() bool
+	Propose(kind volume.EntryKind, payload []byte) error
+	// Replayed reports whether the replica has applied the entries that it may have applied before a
+	// crash. Until then its blocks can be newer than their checksums.
+	Replayed() bool
+	// Rates returns the limits of the scrub and of rebuilds, in bytes per second. A scrub rate of 0
+	// turns the scrub off, and a rebuild rate of 0 means no limit.
+	Rates() (scrub, rebuild uint64)
+	// HasSpace reports whether the disk can take more of the missing data.
+	HasSpace() bool
+	// Changed is called when a rebuild has ended. Event records an event. Fail stops the replica.
+	Changed()
+	Event(text string)
+	Fail(err error)
+}
+
+// Config holds the dependencies of a Healer.
+type Config struct {
+	Volume *volume.Volume
+	Owner  Owner
+	// File is the path in FS at which the progress of the scrub and the known damage are kept.
+	FS   vfs.FS
+	File string
+	Log  *slog.Logger
+}
+
+// Healer looks after one replica. It is safe for concurrent use.
+type Healer struct {
+	Config
+	started                         time.Time
+	rebuilds, scrubs, folds, chores signal
+
+	// unobtainable is the number of missing bytes that no replica could supply in the last pass of
+	// the rebuild.
+	unobtainable atomic.Uint64
+	// unsynced is set if repaired blocks may not be durable yet.
+	unsynced atomic.Bool
+
+	retryMu sync.Mutex // held by retryLost
+
+	mu       sync.Mutex
+	state    state
+	dirty    bool                 // state differs from the file
+	failedAt map[uint64]time.Time // when each source last failed
+	meter    meter
+	// unreported counts the blocks that were repaired since the last event, which was at reportedAt.
+	unreported uint64
+	reportedAt time.Time
+	retryAt    time.Time // when to look at the lost blocks again
+	// suspect lists blocks that failed when another replica asked for them.
+	suspect []content.Range
+}
+
+// signal wakes a goroutine.
+type signal chan struct{}
+
+func (s signal) send() {
+	select {
+	case s <- struct{}{}:
+	default:
+	}
+}
+
+// New returns the healer of a replica. Nothing happens in the background until Run is called.
+func New(c Config) *Healer {
+	h := &Healer{Config: c, started: time.Now(), failedAt: map[uint64]time.Time{}}
+	h.rebuilds, h.scrubs, h.folds, h.chores = make(signal, 1), make(signal, 1), make(signal, 1), make(signal, 1)
+	h.load()
+	return h
+}
+
+// Run does the background work until ctx is done.
+func (h *Healer) Run(ctx context.Context) {
+	var workers sync.WaitGroup
+	for wake, work := range map[signal]func(context.Context) error{h.rebuilds: h.rebuild, h.scrubs: h.scrub, h.folds: h.fold, h.chores: h.tidy} {
+		wait.Go(ctx, &workers, func() { h.serve(ctx, wake, work) })
+	}
+	h.Tick()
+	workers.Wait()
+	h.save()
+}
+
+// errorPause is the delay before work that failed is tried again.
+const errorPause = 10 * time.Second
+
+func (h *Healer) serve(ctx context.Context, wake signal, work func(context.Context) error) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-wake:
+		}
+		// An invalid state is being replaced by a snapshot, after which there is another Tick.
+		if err := work(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, volume.ErrInvalid) {
+			h.Log.Warn("failed to verify or repair file data; retrying", "err", err)
+			wait.Pause(ctx, errorPause)
+		}
+	}
+}
+
+// Tick starts the work that is due. It must be called about once a second, and never blocks.
+func (h *Healer) Tick() {
+	if !h.Volume.Valid() || !h.Owner.Replayed() {
+		return
+	}
+	now := time.Now()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.meter.sample(now)
+	retry := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
+	if missing := h.Volume.Missing(); missing > h.unobtainable.Load() || missing > 0 && retry {
+		h.rebuilds.send()
+	}
+	if h.Volume.Patched() && h.Owner.IsServing() {
+		h.folds.send()
+	}
+	if rate, _ := h.Owner.Rates(); rate > 0 && (h.state.scrubDue(now) || h.sealDueLocked(now)) {
+		h.scrubs.send()
+	}
+	if retry || h.dirty || h.unreported > 0 || len(h.suspect) > 0 || h.unsynced.Load() {
+		h.chores.send()
+	}
+}
+
+// Installing must be called before a snapshot is installed.
+func (h *Healer) Installing() { h.unobtainable.Store(0) }
+
+// Incomplete reports whether the replica lacks data that another replica may have. It is cheap.
+func (h *Healer) Incomplete() bool { return h.Volume.Missing() > h.unobtainable.Load() }
+
+// Status describes the file data of a replica.
+type Status struct {
+	// Missing is the number of bytes that a rebuild has yet to fetch. It has fetched Fetched bytes,
+	// recently at Rate bytes per second.
+	Missing, Fetched, Rate uint64
+	// Scrubbed is when the last complete pass ended. Scrubbing is set during a pass, which has read
+	// ScrubBytes so far.
+	Scrubbed   time.Time
+	Scrubbing  bool
+	ScrubBytes uint64
+	// Repaired is the number of damaged blocks that have ever been repaired, the last at RepairedAt.
+	Repaired   uint64
+	RepairedAt time.Time
+	// Lost lists the files with blocks that no replica could supply, up to a limit.
+	Lost []LostFile
+}
+
+// Status returns the status. It never waits for the disk.
+func (h *Healer) Status() Status {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	s := Status{
+		Scrubbed: h.state.Scrubbed, Scrubbing: h.state.Position != nil, ScrubBytes: h.state.ScrubBytes,
+		Repaired: h.state.Repaired, RepairedAt: h.state.RepairedAt, Lost: h.state.lostFiles(),
+	}
+	if h.Incomplete() {
+		s.Missing, s.Fetched, s.Rate = h.Volume.Missing(), h.meter.total, h.meter.rate()
+	}
+	return s
+}
+
+// fold proposes the folds of all patches.
+func (h *Healer) fold(ctx context.Context) error {
+	for at := (content.Patch{}); ctx.Err() == nil; {
+		f, err := h.Volume.Folds(at)
+		if err != nil {
+			return err
+		}
+		if f.Payload != nil && h.Owner.Propose(volume.EntryFold, f.Payload) != nil {
+			return nil // the next leader continues
+		}
+		if _, _, err := h.repairAll(ctx, h.unknown(f.Faulty)); err != nil {
+			return err
+		}
+		if at = f.Next; at == (content.Patch{}) {
+			break
+		}
+	}
+	return nil
+}

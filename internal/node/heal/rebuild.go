@@ -1,0 +1,138 @@
+package heal
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/volume/content"
+)
+
+const (
+	// rebuildRequests is the number of concurrent requests, so that the two disks and the network
+	// work at the same time.
+	rebuildRequests = 2
+	// settleBytes and settleInterval bound the progress that a crash can undo.
+	settleBytes    = 64 << 20
+	settleInterval = 2 * time.Second
+)
+
+// rebuild makes one pass over the missing blocks.
+func (h *Healer) rebuild(ctx context.Context) error {
+	began, before := time.Now(), h.Volume.Missing()
+	var (
+		unobtainable atomic.Uint64
+		silent       atomic.Bool
+		pace         pacer
+		unsettled    uint64
+	)
+	requests, running := errgroup.WithContext(ctx)
+	requests.SetLimit(rebuildRequests)
+	var err error
+	for at, settled := (content.Range{}), began; running.Err() == nil && !silent.Load() && h.Owner.HasSpace(); {
+		var ranges []content.Range
+		if ranges, err = h.Volume.NextMissing(at); len(ranges) == 0 {
+			break
+		}
+		at = ranges[len(ranges)-1]
+		requests.Go(func() error {
+			written, rest, err := h.fetch(running, ranges, rebuildTimeout)
+			h.mu.Lock()
+			h.meter.total += written * content.BlockBytes
+			h.mu.Unlock()
+			switch {
+			case err != nil || len(rest.ranges) == 0:
+			case rest.silent:
+				// Go on while some replica supplies blocks, but do not ask in vain for all the others.
+				silent.Store(written == 0 && len(h.unknown(rest.ranges)) > 0 && h.allSilent())
+			case !rest.behind:
+				unobtainable.Add(content.Bytes(rest.ranges))
+				h.noteLost(rest.ranges)
+			}
+			return err
+		})
+		_, rate := h.Owner.Rates()
+		pace.wait(running, content.Bytes(ranges), rate)
+		if unsettled += content.Bytes(ranges); unsettled >= settleBytes || time.Since(settled) >= settleInterval {
+			if err = h.failed(h.Volume.Settle(ctx)); err != nil {
+				break
+			}
+			unsettled, settled = 0, time.Now()
+		}
+	}
+	if err := cmp.Or(requests.Wait(), err); err != nil {
+		return err
+	}
+	if err := h.failed(h.Volume.Settle(ctx)); err != nil {
+		return err
+	}
+	was := h.unobtainable.Swap(unobtainable.Load())
+	if !h.Incomplete() && before > was {
+		h.mu.Lock()
+		h.Log.Info("this copy has received all file data that the others have", "bytes", h.meter.total, "lost_bytes", unobtainable.Load())
+		h.meter = meter{}
+		h.mu.Unlock()
+		h.Owner.Changed()
+	}
+	return nil
+}
+
+// allSilent reports whether every other replica has failed to answer recently.
+func (h *Healer) allSilent() bool {
+	sources := h.Owner.Sources()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return !slices.ContainsFunc(sources, func(s Source) bool { return time.Since(h.failedAt[s.Node]) >= avoidFor })
+}
+
+// pacer limits a rate.
+type pacer struct{ next time.Time }
+
+// wait waits until bytes more may be transferred. A rate of 0 means no limit. Time that was not used
+// is not saved up for a burst.
+func (p *pacer) wait(ctx context.Context, bytes, rate uint64) {
+	if rate == 0 {
+		return
+	}
+	cost := time.Duration(float64(bytes) / float64(rate) * float64(time.Second))
+	if earliest := time.Now().Add(-cost); p.next.Before(earliest) {
+		p.next = earliest
+	}
+	p.next = p.next.Add(cost)
+	wait.Pause(ctx, time.Until(p.next))
+}
+
+// meterWindow is the time over which the rate of a rebuild is averaged.
+const meterWindow = 30 * time.Second
+
+// meter measures the progress of a rebuild.
+type meter struct {
+	total   uint64
+	samples []sample // oldest first
+}
+
+type sample struct {
+	at    time.Time
+	total uint64
+}
+
+func (m *meter) sample(now time.Time) {
+	if m.total == 0 {
+		m.samples = m.samples[:0]
+	}
+	m.samples = append(slices.DeleteFunc(m.samples, func(s sample) bool { return now.Sub(s.at) > meterWindow }), sample{now, m.total})
+}
+
+// rate returns the recent rate in bytes per second.
+func (m *meter) rate() uint64 {
+	if len(m.samples) < 2 {
+		return 0
+	}
+	first, last := m.samples[0], m.samples[len(m.samples)-1]
+	return uint64(float64(last.total-first.total) / max(last.at.Sub(first.at).Seconds(), 1))
+}

@@ -1,0 +1,239 @@
+package heal
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+)
+
+// state is what a Healer keeps across restarts. Losing it costs one pass of the scrub.
+type state struct {
+	// Position is where the current pass continues, or nil between passes. It began at Began, and has
+	// read ScrubBytes. The last complete pass ended at Scrubbed.
+	Position   []byte    `json:"position,omitempty"`
+	Began      time.Time `json:"began,omitzero"`
+	ScrubBytes uint64    `json:"scrub_bytes,omitempty"`
+	Scrubbed   time.Time `json:"scrubbed,omitzero"`
+
+	Repaired   uint64    `json:"repaired_blocks,omitempty"`
+	RepairedAt time.Time `json:"repaired_at,omitzero"`
+	// Lost lists blocks that no replica could supply. Paths has the path of each of their files once
+	// it has been looked up, or "" if the file has none.
+	Lost  []content.Range   `json:"lost,omitempty"`
+	Paths map[uint64]string `json:"paths,omitempty"`
+
+	sealAt time.Time // the earliest time of the next search for unsealed blocks
+}
+
+const (
+	// maxLost and maxLostPerFile bound the list of lost ranges. Blocks beyond them are found again by
+	// reads and scrubs.
+	maxLost        = 4096
+	maxLostPerFile = 64
+	// lostRetry is the least time between attempts to obtain lost blocks.
+	lostRetry = 5 * time.Second
+	// eventInterval is the least time between events about repairs.
+	eventInterval = time.Minute
+)
+
+func (s *state) scrubDue(now time.Time) bool {
+	return s.Position != nil || now.Sub(s.Began).Abs() >= ScrubInterval
+}
+
+// LostFile is a file with blocks that no replica could supply.
+type LostFile struct {
+	Ino  volume.Ino
+	Path string // "" if it is not known
+	// Offset is the first lost byte, and Bytes is the number of lost bytes that are known.
+	Offset, Bytes uint64
+}
+
+// lostFiles returns the lost blocks by file.
+func (s *state) lostFiles() (files []LostFile) {
+	for _, r := range s.Lost {
+		if n := len(files); n == 0 || files[n-1].Ino != volume.Ino(r.File) {
+			files = append(files, LostFile{Ino: volume.Ino(r.File), Path: s.Paths[r.File], Offset: r.First * content.BlockBytes})
+		}
+		files[len(files)-1].Bytes += r.Blocks() * content.BlockBytes
+	}
+	return files
+}
+
+func (h *Healer) load() {
+	b, err := vfs.ReadFile(h.FS, h.File)
+	if err == nil {
+		err = json.Unmarshal(b, &h.state)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		h.Log.Warn("failed to read the progress of the scrub; starting a new pass", "err", err)
+		h.state = state{}
+	}
+	h.state.Lost = merged(h.state.Lost)
+}
+
+func (h *Healer) save() {
+	h.mu.Lock()
+	b, err := json.Marshal(&h.state)
+	skip := !h.dirty && h.state.Position == nil
+	h.dirty = false
+	h.mu.Unlock()
+	if err == nil && !skip {
+		err = vfs.WriteFile(h.FS, h.File, append(b, '\n'))
+	}
+	if err != nil {
+		h.Log.Warn("failed to save the progress of the scrub", "err", err)
+	}
+}
+
+// merged returns the union of ranges in order, within the limits of the list of lost blocks.
+func merged(ranges []content.Range) (all []content.Range) {
+	slices.SortFunc(ranges, func(a, b content.Range) int {
+		return cmp.Or(cmp.Compare(a.File, b.File), cmp.Compare(a.First, b.First))
+	})
+	for _, r := range ranges {
+		switch n := len(all); {
+		case r.First >= r.End || r.End > content.MaxBlocks:
+		case n > 0 && all[n-1].File == r.File && r.First <= all[n-1].End:
+			all[n-1].End = max(all[n-1].End, r.End)
+		case n < maxLost && (n < maxLostPerFile || all[n-maxLostPerFile].File != r.File):
+			all = append(all, r)
+		}
+	}
+	return all
+}
+
+// unknown returns those of ranges that are not known to be lost.
+func (h *Healer) unknown(ranges []content.Range) []content.Range {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(ranges), func(r content.Range) bool {
+		return slices.ContainsFunc(h.state.Lost, func(l content.Range) bool { return l.File == r.File && l.First <= r.First && r.End <= l.End })
+	})
+}
+
+func (h *Healer) noteRepaired(blocks uint64) {
+	h.unsynced.Store(true)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.state.Repaired, h.state.RepairedAt = h.state.Repaired+blocks, time.Now()
+	h.unreported, h.dirty = h.unreported+blocks, true
+}
+
+func (h *Healer) noteLost(ranges []content.Range) {
+	if ranges = h.unknown(ranges); len(ranges) == 0 {
+		return
+	}
+	h.Log.Error("no copy that responds has these blocks intact; clients get an I/O error for them", "inode", ranges[0].File, "offset", ranges[0].First*content.BlockBytes, "bytes", content.Bytes(ranges))
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.state.Lost) == 0 {
+		h.retryAt = time.Now().Add(lostRetry)
+	}
+	h.state.Lost, h.dirty = merged(slices.Concat(h.state.Lost, ranges)), true
+	h.chores.send()
+}
+
+// noteSuspect arranges for blocks to be repaired in the background.
+func (h *Healer) noteSuspect(ranges []content.Range) {
+	if ranges = h.unknown(ranges); len(ranges) > 0 {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.suspect = merged(slices.Concat(h.suspect, ranges))
+	}
+}
+
+// tidy does the work that follows repairs.
+func (h *Healer) tidy(ctx context.Context) error {
+	defer h.save()
+	h.nameLost(ctx)
+	h.mu.Lock()
+	suspect, retry, repaired := h.suspect, len(h.state.Lost) > 0 && !time.Now().Before(h.retryAt), uint64(0)
+	if h.suspect = nil; h.unreported > 0 && time.Since(h.reportedAt) >= eventInterval {
+		repaired, h.unreported, h.reportedAt = h.unreported, 0, time.Now()
+	}
+	h.mu.Unlock()
+	if repaired > 0 {
+		h.Owner.Event(fmt.Sprintf("%s of damaged file data was repaired from other copies: check the disk", humanize.IBytes(repaired*content.BlockBytes)))
+	}
+	_, _, err := h.repairAll(ctx, suspect)
+	if err == nil && retry {
+		err = h.retryLost(ctx)
+	}
+	if err == nil && h.unsynced.Swap(false) {
+		err = h.failed(h.Volume.Settle(ctx))
+	}
+	return err
+}
+
+// retryLost forgets the lost blocks that have been overwritten or deleted, and asks for the others
+// again, because a replica may have returned.
+func (h *Healer) retryLost(ctx context.Context) error {
+	h.retryMu.Lock()
+	defer h.retryMu.Unlock()
+	h.mu.Lock()
+	lost := slices.Clone(h.state.Lost)
+	h.mu.Unlock()
+	began := time.Now()
+	var still []content.Range
+	for _, batch := range batches(lost) {
+		faulty, err := h.stillFaulty(batch)
+		if err != nil {
+			return err
+		}
+		written, rest, err := h.fetch(ctx, faulty, readTimeout)
+		if err != nil {
+			return err
+		}
+		if still = append(still, rest.ranges...); written > 0 {
+			h.noteRepaired(written)
+		}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	added := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return slices.Contains(lost, r) })
+	if now := merged(append(still, added...)); !slices.Equal(now, h.state.Lost) {
+		h.state.Lost, h.dirty = now, true
+	}
+	// A failing disk takes long for each bad sector, and should not be kept busy with them.
+	h.retryAt = time.Now().Add(max(lostRetry, 20*time.Since(began)))
+	return nil
+}
+
+// nameLost looks up the paths of the files that have newly lost blocks.
+func (h *Healer) nameLost(ctx context.Context) {
+	h.mu.Lock()
+	paths := map[uint64]string{}
+	var inos []volume.Ino
+	for _, f := range h.state.lostFiles() {
+		if path, known := h.state.Paths[uint64(f.Ino)]; known {
+			paths[uint64(f.Ino)] = path
+		} else {
+			inos = append(inos, f.Ino)
+		}
+	}
+	h.mu.Unlock()
+	if len(inos) > 0 {
+		found, err := h.Volume.Paths(ctx, inos)
+		if err := cmp.Or(err, ctx.Err()); err != nil {
+			h.Log.Warn("failed to find the names of damaged files", "err", err)
+			return
+		}
+		for _, ino := range inos {
+			paths[uint64(ino)] = found[ino]
+		}
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.state.Paths, h.dirty = paths, h.dirty || len(inos) > 0
+}

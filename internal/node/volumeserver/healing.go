@@ -1,0 +1,111 @@
+package volumeserver
+
+import (
+	"context"
+	"io"
+	"net/netip"
+	"slices"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/node/heal"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+)
+
+// healFile holds the state of the replica's healer, in the volume's directory.
+const healFile = "scrub.json"
+
+// healOwner implements heal.Owner.
+type healOwner struct {
+	*instance
+	reporter *reporter
+	intake   *intake
+	// openedLast is the last index that the log had when it was opened.
+	openedLast uint64
+}
+
+// Sources lists the replicas on other nodes, including those that are being given up. Followers come
+// before the leader, which has the clients to serve.
+func (o *healOwner) Sources() (sources []heal.Source) {
+	state, st := o.host.State(), o.replica.Status()
+	rank := map[uint64]int{}
+	for _, p := range st.Peers {
+		node := p.ID.Node()
+		member := state.Node(node)
+		if _, listed := rank[node]; listed || p.Witness || node == o.node.Number || member == nil {
+			continue
+		}
+		switch {
+		case st.Role == replica.RoleLeader && (!p.Active || p.DiskHangs):
+			rank[node] = 3
+		case p.Learner || p.Incomplete:
+			rank[node] = 2
+		case p.ID == st.Leader:
+			rank[node] = 1
+		default:
+			rank[node] = 0
+		}
+		sources = append(sources, heal.Source{Node: node, Leaving: member.Leaving, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+			c, err := o.host.Peer(node)
+			if err != nil {
+				return nil, err
+			}
+			return c.Blocks(ctx, o.number, request)
+		})})
+	}
+	slices.SortStableFunc(sources, func(a, b heal.Source) int { return rank[a.Node] - rank[b.Node] })
+	return sources
+}
+
+func (o *healOwner) Propose(kind volume.EntryKind, payload []byte) error {
+	return o.gate.Command(kind, netip.AddrPort{}, payload)
+}
+
+func (o *healOwner) Replayed() bool {
+	return o.volume.Applied() >= min(o.openedLast, o.wal.LastIndex())
+}
+
+func (o *healOwner) Rates() (scrub, rebuild uint64) {
+	spec := o.spec.Load()
+	return uint64(spec.ScrubRate), uint64(spec.RebuildRate)
+}
+
+func (o *healOwner) HasSpace() bool { return o.intake.mayFetch() }
+
+func (o *healOwner) Changed() {
+	o.reporter.send()
+	o.host.Changed()
+}
+
+func (o *healOwner) Event(text string) { o.recordEvent("on node " + o.node.Name + ", " + text) }
+
+func (o *healOwner) Fail(err error) { o.replica.Fail(err) }
+
+// Supply answers another replica's request for blocks.
+func (s *Server) Supply(ctx context.Context, request io.Reader, w io.Writer) error {
+	in, err := io.ReadAll(io.LimitReader(request, heal.MaxRequestBytes))
+	if err != nil {
+		return err
+	}
+	return s.whileOpen(ctx, w, func(_ context.Context, w io.Writer) error { return s.healer.Supply(in, w) })
+}
+
+// describeData adds the state of this replica's file data to the volume's status.
+func (in *instance) describeData(vs *api.VolumeStatus) {
+	st := in.healer.Status()
+	vs.Scrubs = []api.ScrubStatus{{
+		Node: in.node.Name, Finished: st.Scrubbed, Running: st.Scrubbing, RepairedBytes: st.Repaired * content.BlockBytes, RepairedAt: st.RepairedAt,
+	}}
+	if st.Scrubbing {
+		vs.Scrubs[0].ReadBytes = st.ScrubBytes
+	}
+	vs.LostFiles = lostFiles(st.Lost)
+}
+
+func lostFiles(lost []heal.LostFile) (files []api.LostFile) {
+	for _, f := range lost[:min(len(lost), api.MaxLostFiles)] {
+		files = append(files, api.LostFile{Path: f.Path, Inode: uint64(f.Ino), Offset: f.Offset, Bytes: f.Bytes})
+	}
+	return files
+}
