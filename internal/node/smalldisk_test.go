@@ -103,6 +103,43 @@ func TestFewInodes(t *testing.T) {
 	c.equal()
 }
 
+// TestTinyInodeTable fills file systems that have fewer inodes than a full-size ballast needs.
+// Clients get an error, and can remove their files even if another program takes the last inodes.
+func TestTinyInodeTable(t *testing.T) {
+	for _, tt := range []struct {
+		name    string
+		clients int
+		stolen  bool
+	}{
+		{"one client", 1, false},
+		{"many clients", 8, false},
+		{"another program takes the rest", 1, true},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			c := newCluster(t, clusterOptions{disk: "size=400m,nr_inodes=512"}).startAll()
+			names := c.fill(5000, tt.clients)
+			if len(names) < 150 {
+				t.Errorf("only %d files were written", len(names))
+			}
+			c.inSync(3)
+			if tt.stolen {
+				for _, n := range c.nodes {
+					steal(t, n.dir)
+				}
+			}
+			cl := c.mount("4.1", "/data")
+			for _, name := range names {
+				if err := cl.Remove(c.context(), cl.Root(), name); err != nil {
+					t.Fatalf("remove %s: %v", name, err)
+				}
+			}
+			await(t, testTimeout, func() bool { return c.write(cl, "again", make([]byte, 5000)) == nil }, func() string { return "there is no room again" })
+			c.allRun()
+			c.equal()
+		})
+	}
+}
+
 // steal creates empty files in a directory, as another program might, until its disk runs out of
 // inodes.
 func steal(t *testing.T, dir string) {

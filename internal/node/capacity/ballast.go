@@ -39,7 +39,19 @@ const (
 	startSpace = 8 << 20
 	// startFiles is the corresponding number of free inodes.
 	startFiles = 128
+	// fullBallastInodes is the smallest number of inodes for which a file system gets the full
+	// ballastFiles and startFiles.
+	fullBallastInodes = 4096
 )
+
+// scaled reduces a number of ballast files in proportion on a file system with few inodes, which
+// would otherwise never have room for a ballast.
+func (i Inodes) scaled(files uint64) uint64 {
+	if i.Total == 0 || i.Total >= fullBallastInodes {
+		return files
+	}
+	return files * i.Total / fullBallastInodes
+}
 
 // PrepareStart reports whether the disk is too full for a node to start and, if so, releases all
 // ballast.
@@ -52,7 +64,7 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if free >= startSpace && files.Enough(startFiles) {
+	if free >= startSpace && files.Enough(files.scaled(startFiles)) {
 		// A quota may allow less than the disk statistics show.
 		if err := errors.Join(d.reserve(probeFile, startSpace), d.remove(probeFile)); !IsFull(err) {
 			return false, err
@@ -102,7 +114,7 @@ func (d *Disk) KeepBallast() error {
 		return err
 	}
 	files, err := d.Inodes()
-	if err != nil || free < share*ballastBytes || !files.Enough(share*ballastFiles) {
+	if err != nil || free < share*ballastBytes || !files.Enough(share*files.scaled(ballastFiles)) {
 		return err
 	}
 	for _, b := range []struct {
@@ -110,9 +122,9 @@ func (d *Disk) KeepBallast() error {
 		make func(name string) error
 	}{
 		{startFile, func(name string) error { return d.reserve(name, startSpace) }},
-		{startDir, func(name string) error { return d.reserveFiles(name, startFiles) }},
+		{startDir, func(name string) error { return d.reserveFiles(name, files.scaled(startFiles)) }},
 		{ballastFile, func(name string) error { return d.reserve(name, ballastBytes) }},
-		{ballastDir, func(name string) error { return d.reserveFiles(name, ballastFiles) }},
+		{ballastDir, func(name string) error { return d.reserveFiles(name, files.scaled(ballastFiles)) }},
 	} {
 		if _, err := d.files().Stat(path.Join(d.Data, b.name)); err == nil {
 			continue
@@ -130,12 +142,12 @@ func (d *Disk) KeepBallast() error {
 }
 
 // reserveFiles creates a directory with count empty files.
-func (d *Disk) reserveFiles(name string, count int) error {
+func (d *Disk) reserveFiles(name string, count uint64) error {
 	dir := path.Join(d.Data, name)
 	err := d.files().MkdirAll(dir)
-	for i := 0; i < count && err == nil; i++ {
+	for i := uint64(0); i < count && err == nil; i++ {
 		var f vfs.File
-		if f, err = d.files().Create(path.Join(dir, strconv.Itoa(i))); err == nil {
+		if f, err = d.files().Create(path.Join(dir, strconv.FormatUint(i, 10))); err == nil {
 			err = f.Close()
 		}
 	}

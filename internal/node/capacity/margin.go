@@ -5,7 +5,7 @@ import "sync/atomic"
 // Margin signals when a replica must check its disk sooner than usual because little space is left
 // above the reserve.
 type Margin struct {
-	near     atomic.Bool
+	interval atomic.Int64  // entries between checks; 0 while there is enough space
 	done     atomic.Int64  // entries applied since the last check
 	CheckDue chan struct{} // signaled when a check is due
 }
@@ -19,6 +19,9 @@ const (
 	// as one additional entry for each checkBytes of its size.
 	checkEntries = 256
 	checkBytes   = 64 << 10
+	// entryInodes is the number of spare inodes that allow one entry between checks. An entry can
+	// use two, for a file and its directory, and more entries are in flight when a check fails.
+	entryInodes = 8
 )
 
 // NewMargin returns a Margin that assumes the disk has enough space.
@@ -26,12 +29,21 @@ func NewMargin() *Margin { return &Margin{CheckDue: make(chan struct{}, 1)} }
 
 // Note records the disk's current usage.
 func (m *Margin) Note(r Usage, reserve uint64) {
-	m.near.Store(r.Free < reserve+nearBytes || !r.Inodes.Enough(r.Inodes.Reserved()+nearInodes))
+	switch files := r.Inodes; {
+	case !files.Enough(files.Reserved() + nearInodes):
+		// On a small file system, checkEntries entries could use up all reserved inodes.
+		spare := max(files.Free, files.Reserved()) - files.Reserved()/2
+		m.interval.Store(int64(min(max(spare/entryInodes, 1), checkEntries)))
+	case r.Free < reserve+nearBytes:
+		m.interval.Store(checkEntries)
+	default:
+		m.interval.Store(0)
+	}
 }
 
 // Applied counts an applied entry of the given size, and signals CheckDue if a check is due.
 func (m *Margin) Applied(bytes int) {
-	if !m.near.Load() || m.done.Add(1+int64(bytes)/checkBytes) < checkEntries {
+	if interval := m.interval.Load(); interval == 0 || m.done.Add(1+int64(bytes)/checkBytes) < interval {
 		return
 	}
 	m.done.Store(0)

@@ -51,13 +51,8 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 		dirty:     map[fileKey]struct{}{},
 		dirtyDirs: map[string]struct{}{},
 	}
-	for i := range shards {
-		if err := os.MkdirAll(filepath.Join(o.root, fmt.Sprintf("%02x", i)), 0o700); err != nil {
-			return nil, fmt.Errorf("store: %w", err)
-		}
-	}
-	if err := syncDir(o.root); err != nil {
-		return nil, err
+	if err := os.MkdirAll(o.root, 0o700); err != nil {
+		return nil, fmt.Errorf("store: %w", err)
 	}
 	o.files = newFileCache(openFiles, o.path)
 	var err error
@@ -73,8 +68,23 @@ func openObjects(dir string, openFiles int) (*objects, error) {
 	for i := range shards {
 		o.markDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
 	}
+	o.markDir(o.root)
 	o.markDir(o.trash.dir)
 	return o, nil
+}
+
+// makeShard creates the directory of an object if it is missing. Creating all of them in advance
+// would use up the inodes of a small file system.
+func (o *objects) makeShard(id uint64) error {
+	err := os.Mkdir(filepath.Dir(o.base(id)), 0o700)
+	if errors.Is(err, os.ErrExist) {
+		return nil
+	}
+	if err != nil {
+		return fmt.Errorf("store: %w", err)
+	}
+	o.markDir(o.root)
+	return nil
 }
 
 // path returns the host file of a chunk.
@@ -112,6 +122,9 @@ func (o *objects) open(k fileKey, create bool) (*file, error) {
 	}
 	if !create {
 		return nil, nil
+	}
+	if err := o.makeShard(k.id); err != nil {
+		return nil, err
 	}
 	path := o.path(k)
 	if k.chunk > 0 {
@@ -169,6 +182,9 @@ func (o *objects) LinkObject(id uint64, path string) (string, error) {
 	}
 	if st.Size > o.chunk() {
 		return "", fmt.Errorf("store: %s has %d bytes, but a single-file object is limited to %d", path, st.Size, o.chunk())
+	}
+	if err := o.makeShard(id); err != nil {
+		return "", err
 	}
 	to := o.path(k)
 	if err := os.Link(path, to); err != nil {
@@ -492,7 +508,7 @@ func (o *objects) discard(k fileKey) error {
 func (o *objects) ListObjects(fn func(id uint64) bool) error {
 	for i := range shards {
 		entries, err := readDir(filepath.Join(o.root, fmt.Sprintf("%02x", i)))
-		if err != nil {
+		if err != nil && !isNotExist(err) {
 			return fmt.Errorf("store: list objects: %w", err)
 		}
 		last, seen := uint64(0), false
