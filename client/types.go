@@ -21,6 +21,7 @@ type (
 	ClientStatus        = api.ClientStatus
 	Quorum              = api.Quorum
 	Config              = api.Config
+	DiskStatus          = api.DiskStatus
 	DuplicateOwners     = api.DuplicateOwners
 	Effect              = api.Effect
 	Error               = api.Error

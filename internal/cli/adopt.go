@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net/http"
@@ -44,8 +45,8 @@ access the files through the volume. They mount the directory's original path, u
 another path with --export.
 
 Before you start, stop the NFS server that exports the directory and all programs that use it. The
-directory and the node's data directory must be on the same mounted file system. Files with hard
-links outside the directory are refused.
+directory must be on the same mounted file system as the node's data directory, or as the disk given
+with --disk. Files with hard links outside the directory are refused.
 
 If the directory is on a failover group's storage, such as DRBD, add --group and run this on the
 node where the group is running. The volume stays on that storage and moves with the group until
@@ -74,7 +75,7 @@ something that would be refused, 1 otherwise.`,
 			if o.node != "" {
 				return usagef("adopt works on local files: run it on the node that has them, without --node")
 			}
-			a, err := o.newAdoption(cmd, args[0], flags.group)
+			a, err := o.newAdoption(cmd, args[0], flags.group, flags.disk)
 			if err != nil {
 				return err
 			}
@@ -104,7 +105,7 @@ something that would be refused, 1 otherwise.`,
 		},
 	}
 	flags.register(o, cmd)
-	flags.groupFlag(o, cmd)
+	flags.storageFlags(o, cmd)
 	cmd.Flags().Lookup("copies").DefValue = "1"
 	cmd.Flags().StringVar(&name, "name", "", "`name` of the volume (default: the name of the directory)")
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` that clients mount (default: the path of the directory)")
@@ -126,10 +127,10 @@ type adoption struct {
 	group string // failover group whose storage holds the files, if any
 }
 
-func (o *options) newAdoption(cmd *cobra.Command, dir, group string) (*adoption, error) {
+func (o *options) newAdoption(cmd *cobra.Command, dir, group, disk string) (*adoption, error) {
 	a := &adoption{options: o, cmd: cmd, c: o.machineClient().Client, group: group}
 	var err error
-	if a.files.Data, err = o.volumesDir(cmd, group); err != nil {
+	if a.files.Data, err = o.volumesDir(cmd, group, disk); err != nil {
 		return nil, err
 	}
 	if a.files.Dir, err = adopt.Resolve(dir); err != nil {
@@ -139,9 +140,47 @@ func (o *options) newAdoption(cmd *cobra.Command, dir, group string) (*adoption,
 	return a, nil
 }
 
-// volumesDir returns the local volumes directory of a failover group, or the node's data directory
-// if group is empty.
-func (o *options) volumesDir(cmd *cobra.Command, group string) (string, error) {
+// localDisks returns the directories of this node's named disks. It asks the node, which knows
+// about its flags and omits failed disks, and falls back on the configuration file.
+func (o *options) localDisks(ctx context.Context) map[string]string {
+	c := o.machineClient()
+	defer c.Close()
+	s, err := c.Status(ctx, true)
+	if err != nil || s.NodeNamed(s.Node) == nil {
+		return o.local().Disks
+	}
+	disks := make(map[string]string)
+	for _, d := range s.NodeNamed(s.Node).Disks {
+		if d.Name != "" && !d.Failed {
+			disks[d.Name] = d.Path
+		}
+	}
+	return disks
+}
+
+// diskDir returns the directory of one of this node's named disks.
+func (o *options) diskDir(ctx context.Context, name string) (string, error) {
+	dir := o.localDisks(ctx)[name]
+	if dir == "" {
+		return "", fmt.Errorf("this node has no working disk named %s: `holdfast status` lists the disks", name)
+	}
+	dir, err := adopt.Resolve(dir)
+	if err != nil {
+		return "", fmt.Errorf("resolve the directory of disk %s: %w", name, err)
+	}
+	// The node is less trusted than this command, so it must not be able to name any directory.
+	if _, err := os.Lstat(filepath.Join(dir, datadir.DiskMark)); err != nil {
+		return "", fmt.Errorf("disk %s is not mounted: %w", name, err)
+	}
+	return dir, nil
+}
+
+// volumesDir returns the local volumes directory of a failover group, the directory of a named
+// disk, or the node's data directory if both names are empty.
+func (o *options) volumesDir(cmd *cobra.Command, group, disk string) (string, error) {
+	if group == "" && disk != "" {
+		return o.diskDir(cmd.Context(), disk)
+	}
 	if group == "" {
 		data, err := adopt.Resolve(o.dataDir())
 		if err != nil {
@@ -185,7 +224,7 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 		return nil, fmt.Errorf("%s is not on the file system where group %s stores its volumes (%s)", a.files.Dir, a.group, a.files.Data)
 	}
 	if errors.Is(err, adopt.ErrOtherMount) {
-		return nil, fmt.Errorf("%w, so the files cannot be hard-linked: mount the file system of %s as the node's data directory, or move the data directory to it (`data:` in %s, currently %s). If a failover group mounts it, add --group NAME",
+		return nil, fmt.Errorf("%w, so the files cannot be hard-linked: mount the file system of %s as the node's data directory, or move the data directory to it (`data:` in %s, currently %s). If it is a named disk of the node, add --disk NAME. If a failover group mounts it, add --group NAME",
 			err, a.files.Dir, config.DefaultLocalPath, a.files.Data)
 	}
 	if err != nil {

@@ -33,6 +33,9 @@ right, even with three copies, because a copy may have been built from a damaged
 check the files and the nodes' disks and kernel logs.
 ` + "`holdfast backup --as-is`" + ` with --node saves one node's copy.
 
+The cluster rebuilds a copy with damaged metadata or a damaged log automatically, at most once a
+week, if all other copies are healthy.
+
 --repair replaces copies whose disks reported errors, or the copy on the node given with --wrong,
 while the volume stays in use. The old copy is kept in a directory that the command prints; delete it
 when you no longer need it. If there is no space for both, --discard deletes it immediately.

@@ -73,7 +73,7 @@ func (o *options) machine() doctor.Config {
 		as, _ = user.Lookup(serviceUser) // the user exists if the package is installed
 	}
 	return doctor.Config{
-		User: as, Data: o.dataDir(), Reserve: uint64(config.NewVolume("").Reserve),
+		User: as, Data: o.dataDir(), Disks: o.local().Disks, Reserve: uint64(config.NewVolume("").Reserve),
 		Listen: o.local().Listen, NFS: []string{fmt.Sprintf(":%d", config.DefaultNFSPort)}, Portmap: true, Cache: uint64(o.local().Cache),
 	}
 }

@@ -34,7 +34,7 @@ modes, times, links and extended attributes are preserved.
 Clients lose the volume immediately. They can mount the directory from the new server.
 
 This node must have the only copy; if necessary, run ` + "`holdfast volume set NAME --nodes NODE`" + `
-first. DIR must be on the same mount as the node's data directory.
+first. DIR must be on the same mount as the volume: the node's data directory or its named disk.
 
 For a volume on a failover group's storage, run this on the group's node with a DIR on that storage.
 If the cluster is gone, mount the storage on any machine and add --from.
@@ -137,17 +137,28 @@ func (o *options) releaseFrom(cmd *cobra.Command, name, from string) (string, er
 	}
 	state, err := o.state(cmd.Context())
 	if err != nil {
-		return o.volumesDir(cmd, "") // a release that has already started can be resumed without a running node
+		return o.releasingDisk(cmd, name) // a release that has already started can be resumed without a running node
 	}
 	if v := state.Volume(name); v != nil {
-		return o.volumesDir(cmd, v.Spec.Group)
+		return o.volumesDir(cmd, v.Spec.Group, v.Spec.Disk)
 	}
 	for i := range state.Failover {
 		if g := &state.Failover[i].Spec; g.VolumesDir() != "" && adopt.Releasing(g.VolumesDir(), name) {
-			return o.volumesDir(cmd, g.Name)
+			return o.volumesDir(cmd, g.Name, "")
 		}
 	}
-	return o.volumesDir(cmd, "")
+	return o.releasingDisk(cmd, name)
+}
+
+// releasingDisk returns the named disk on which a release of the volume was interrupted, or else
+// the data directory.
+func (o *options) releasingDisk(cmd *cobra.Command, name string) (string, error) {
+	for disk, dir := range o.localDisks(cmd.Context()) {
+		if adopt.Releasing(dir, name) {
+			return o.volumesDir(cmd, "", disk)
+		}
+	}
+	return o.volumesDir(cmd, "", "")
 }
 
 // newDirPath is adopt.Resolve for a directory that may not exist yet.

@@ -3,6 +3,7 @@ package cli
 import (
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"strconv"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/base/systemd"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
 )
@@ -17,6 +19,7 @@ import (
 func newServe(o *options) *cobra.Command {
 	var file, listen string
 	var check bool
+	var disks []string
 	cmd := &cobra.Command{
 		Use:   "serve",
 		Short: "Run the node on this machine",
@@ -29,6 +32,7 @@ data directory and the log level.
 Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see the log).`,
 		Example: `  holdfast serve
   holdfast serve --data /srv/holdfast --listen :7430
+  holdfast serve --disk fast=/srv/nvme --disk bulk=/srv/hdd
   holdfast serve --config /etc/holdfast/holdfast.yaml --check   # check the file only`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -48,6 +52,9 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 			if listen != "" {
 				local.Listen = listen
 			}
+			if err := addDisks(local, disks); err != nil {
+				return err
+			}
 			if check {
 				return o.print(local, func() error {
 					o.sayf("no errors found; the data directory is %s", local.Data)
@@ -56,6 +63,9 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 			}
 			log := newLogger(local.Log)
 			warnOwner(log, local.Data)
+			for _, name := range local.DiskNames() {
+				warnOwner(log, local.Disks[name])
+			}
 			if !isFlusher() {
 				log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
 			}
@@ -64,8 +74,30 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", "", "configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it exists)")
 	cmd.Flags().StringVar(&listen, "listen", "", "listen on this `host:port`; overrides the file")
+	cmd.Flags().StringArrayVar(&disks, "disk", nil, "an additional disk for volumes, as `NAME=DIR`; can be repeated, and overrides that name in the file")
 	cmd.Flags().BoolVar(&check, "check", false, "check the file and exit; with -o json, also print the settings")
 	return cmd
+}
+
+// addDisks adds the disks from --disk flags to the settings.
+func addDisks(local *config.Local, flags []string) error {
+	disks := make(map[string]string) // Local.CheckFile needs the file's own map unchanged
+	maps.Copy(disks, local.Disks)
+	for _, text := range flags {
+		name, dir, ok := strings.Cut(text, "=")
+		if !ok {
+			return usagef("--disk %s: specify a name and a directory, such as fast=/srv/nvme", text)
+		}
+		if err := cluster.CheckName("disk", name); err != nil {
+			return usagef("--disk: %v", err)
+		}
+		disks[name] = dir
+	}
+	local.Disks = disks
+	if err := local.CheckDisks(); err != nil {
+		return withCode(ExitUsage, err)
+	}
+	return nil
 }
 
 // isFlusher reports whether this process is marked with PR_SET_IO_FLUSHER. It reads /proc because

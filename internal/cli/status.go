@@ -167,6 +167,9 @@ func printStatus(o *options, s api.Status) error {
 	if err := printNodes(o, s); err != nil {
 		return err
 	}
+	if err := printDisks(o, s); err != nil {
+		return err
+	}
 	leads := s.ClusterLeader
 	if leads == "" {
 		leads = p.paint(bad, "no node")
@@ -325,6 +328,31 @@ func printNodes(o *options, s api.Status) error {
 	for _, n := range s.Nodes {
 		t.row(n.Name, n.Role, nodeCell(n), n.Peer, n.Zone, n.Release, strings.Join(leads[n.Name], " "))
 	}
+	return t.print(o.out, o.painter())
+}
+
+// printDisks lists the disks of all nodes, unless they have only their data directories.
+func printDisks(o *options, s api.Status) error {
+	if !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return len(n.Disks) > 1 }) {
+		return nil
+	}
+	t := newTable("NODE", "DISK", "STATE", "FREE", "SIZE", "DIRECTORY", "VOLUMES")
+	for _, n := range s.Nodes {
+		for _, d := range n.Disks {
+			var volumes []string
+			for _, v := range s.Volumes {
+				if v.Group == "" && v.Disk == d.Name && slices.Contains(v.Members, n.Name) {
+					volumes = append(volumes, v.Name)
+				}
+			}
+			state, free, size := cell{"ok", good}, humanize.IBytes(d.FreeBytes), humanize.IBytes(d.TotalBytes)
+			if d.Failed {
+				state, free, size = cell{"FAILED", bad}, "-", "-"
+			}
+			t.row(n.Name, cmp.Or(d.Name, "(default)"), state, free, size, d.Path, strings.Join(volumes, " "))
+		}
+	}
+	fmt.Fprintln(o.out)
 	return t.print(o.out, o.painter())
 }
 

@@ -83,7 +83,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 		},
 	}
 	flags.register(o, cmd)
-	flags.groupFlag(o, cmd)
+	flags.storageFlags(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
 	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
 	cmd.Flags().StringVar(&dir.mode, "mode", "0755", "`permissions` of the exported directory, in octal: with 0777 all users can create files in it, with 0755 only root can")
@@ -256,6 +256,9 @@ func printVolume(o *options, v *api.Volume) error {
 		line("copies", "1, on the storage of group "+spec.Group)
 	} else {
 		line("copies", copies)
+		if spec.Disk != "" {
+			line("disk", spec.Disk)
+		}
 		line("failback", failbackText(spec))
 	}
 	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))

@@ -34,6 +34,7 @@ type volumeFlags struct {
 	// These apply only to a new volume.
 	export  string
 	group   string
+	disk    string
 	clients []string
 }
 
@@ -58,8 +59,9 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	o.completeFlag(cmd, "prefer", dataNodeNames)
 }
 
-// groupFlag adds the flag that puts a new volume on the storage of a failover group.
-func (f *volumeFlags) groupFlag(o *options, cmd *cobra.Command) {
+// storageFlags adds the flags that choose where a new volume is stored.
+func (f *volumeFlags) storageFlags(o *options, cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.disk, "disk", "", "store the volume on the disk with this `name` on each node; it cannot be changed later (default: the data directory)")
 	cmd.Flags().StringVar(&f.group, "group", "", "store the volume on the storage of this failover `group`, such as DRBD or a shared disk, and serve it from the group's node")
 	o.completeFlag(cmd, "group", groupNames)
 }
@@ -90,6 +92,9 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	}
 	if f.group != "" {
 		spec.Group, spec.Copies = f.group, 1
+	}
+	if f.disk != "" {
+		spec.Disk = f.disk
 	}
 	if given("nodes") {
 		spec.Nodes = words(f.nodes)

@@ -31,6 +31,9 @@ func (s *State) apply(cmd *Command) (*State, Result, error) {
 	if err == nil {
 		err = c.checkGroupVolumes(s)
 	}
+	if err == nil {
+		err = c.checkDisks(s)
+	}
 	var refused *Error
 	switch {
 	case errors.As(err, &refused):

@@ -90,6 +90,8 @@ type ReportNode struct {
 	MaxVersion uint32    `json:"max_version,omitempty"`
 	Serial     string    `json:"serial,omitempty"`
 	Expires    time.Time `json:"expires,omitzero"`
+	// Disks lists the named disks that are working.
+	Disks *[]string `json:"disks,omitempty"`
 }
 
 // SetNode changes a node's settings. A nil field leaves the setting unchanged.
@@ -175,6 +177,8 @@ type RebuildCopy struct {
 	// Discard deletes the old replica's files immediately, for when the disk cannot hold both the
 	// old and the new replica.
 	Discard bool `json:"discard,omitempty"`
+	// Automatic means that no administrator asked for the rebuild; see Group.RecentRebuild.
+	Automatic bool `json:"automatic,omitempty"`
 }
 
 // CopyDropped reports that a node has discarded its replica.

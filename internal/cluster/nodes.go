@@ -135,6 +135,9 @@ func (c *change) reportNode(r *ReportNode) error {
 	if r.Serial != "" && r.Serial != n.Serial {
 		n.Serial, n.Expires = r.Serial, r.Expires
 	}
+	if r.Disks != nil {
+		return c.setDisks(n, *r.Disks)
+	}
 	return nil
 }
 

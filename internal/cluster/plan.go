@@ -106,7 +106,7 @@ func (s *State) wantMembers(r *Resource) []uint64 {
 		case n != nil && s.mayHoldReplica(r, n):
 			want = append(want, m)
 		case n != nil && n.ReplacedBy != 0:
-			if next := s.Node(n.ReplacedBy); next != nil && s.mayHoldReplica(r, next) && !slices.Contains(want, next.Number) {
+			if next := s.Node(n.ReplacedBy); next != nil && s.mayReceiveReplica(r, next) && !slices.Contains(want, next.Number) {
 				want = append(want, next.Number)
 			}
 		}
@@ -134,6 +134,12 @@ func (s *State) mayHoldReplica(r *Resource, n *Node) bool {
 	return n.Role == RoleData && !n.Leaving && !slices.Contains(r.Rebuild, n.Number) && !slices.Contains(r.Barred, n.Number) && (len(r.Nodes) == 0 || slices.Contains(r.Nodes, n.Name))
 }
 
+// mayReceiveReplica reports whether a node may get a new replica of a resource. A member whose disk
+// is missing keeps its replica, because the disk may only need to be mounted.
+func (s *State) mayReceiveReplica(r *Resource, n *Node) bool {
+	return s.mayHoldReplica(r, n) && n.HasDisk(r.Disk)
+}
+
 // bestReplicaNode returns the best node for an additional replica of a resource, or 0.
 func (s *State) bestReplicaNode(r *Resource, have []uint64) uint64 {
 	zones := map[string]bool{}
@@ -143,7 +149,7 @@ func (s *State) bestReplicaNode(r *Resource, have []uint64) uint64 {
 	best, bestCost := uint64(0), 0
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if !s.mayHoldReplica(r, n) || slices.Contains(have, n.Number) {
+		if !s.mayReceiveReplica(r, n) || slices.Contains(have, n.Number) {
 			continue
 		}
 		const firstGain, zoneCost, preferGain, newCost = 1 << 20, 1 << 16, 1 << 14, 1 << 12 // each outweighs the smaller weights and the number of volumes

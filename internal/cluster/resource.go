@@ -13,6 +13,8 @@ type Resource struct {
 	Copies int
 	Nodes  []string
 	Barred []uint64
+	// Disk names the disk that a node needs to receive a replica.
+	Disk string
 	// Prefer names the preferred leaders, best first.
 	Prefer   []string
 	Failback config.Failback
@@ -21,6 +23,6 @@ type Resource struct {
 // Resource returns the volume as a Resource.
 func (v *Volume) Resource() *Resource {
 	return &Resource{
-		Group: &v.Group, ID: v.ID, Name: v.Spec.Name, Copies: v.Spec.Copies, Nodes: v.Spec.Nodes, Barred: v.Excluded, Prefer: v.Spec.Prefer, Failback: v.Spec.Failback,
+		Group: &v.Group, ID: v.ID, Name: v.Spec.Name, Copies: v.Spec.Copies, Nodes: v.Spec.Nodes, Barred: v.Excluded, Disk: v.Spec.Disk, Prefer: v.Spec.Prefer, Failback: v.Spec.Failback,
 	}
 }

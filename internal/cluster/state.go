@@ -101,6 +101,8 @@ type Node struct {
 	// and otherwise to any available node.
 	Leaving    bool   `json:"leaving,omitempty"`
 	ReplacedBy uint64 `json:"replaced_by,omitempty"`
+	// Disks lists the node's named disks that are working, as it last reported them.
+	Disks []string `json:"disks,omitempty"`
 	// Fence is the device that powers off the node, if there is one.
 	Fence config.Fence `json:"fence,omitzero"`
 }
@@ -157,6 +159,8 @@ type Group struct {
 	Rebuild []uint64 `json:"rebuild,omitempty"`
 	// Discard means that the node deletes the old replica's files instead of setting them aside.
 	Discard bool `json:"discard,omitempty"`
+	// Rebuilt maps nodes to the time of the last automatic rebuild of their replica.
+	Rebuilt map[uint64]time.Time `json:"rebuilt,omitempty"`
 	// LastLeader is the node that became the leader in the last recorded move.
 	LastLeader uint64 `json:"led,omitempty"`
 }
@@ -370,6 +374,19 @@ func (g *Group) setMembers(members []uint64) {
 	}
 	g.Former = slices.DeleteFunc(keepers, func(n uint64) bool { return slices.Contains(members, n) })
 	g.Generations, g.Members = parts, slices.Clone(members)
+}
+
+// rebuildPause is the minimum time between two automatic rebuilds of a replica. A disk that keeps
+// corrupting data needs an administrator.
+const rebuildPause = 7 * 24 * time.Hour
+
+// RecentRebuild returns the time of the automatic rebuild that rules out another one of a node's
+// replica, or the zero time if there is none.
+func (g *Group) RecentRebuild(node uint64, now time.Time) time.Time {
+	if at, ok := g.Rebuilt[node]; ok && now.Sub(at) < rebuildPause {
+		return at
+	}
+	return time.Time{}
 }
 
 // DataMembers returns the members that store data.

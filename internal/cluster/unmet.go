@@ -16,7 +16,7 @@ type UnmetSetting struct {
 // UnmetSetting lists the settings of a volume that are not in effect. It finds only the cases that
 // can be derived from the cluster state.
 func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
-	all := s.unmetPlacement(v)
+	all := append(s.unmetPlacement(v), s.unmetDisk(v)...)
 	for _, e := range v.Spec.Exports {
 		for _, c := range e.Clients {
 			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release accepted it
@@ -53,7 +53,7 @@ func (s *State) unmetPlacement(v *Volume) []UnmetSetting {
 		}
 	}
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayHoldReplica(r, n) {
+		if n := &s.Nodes[i]; crowded != "" && n.Zone != "" && copies[n.Zone] == 0 && s.mayReceiveReplica(r, n) {
 			why := fmt.Sprintf("%d of its %d copies are in zone %s, and none is in zone %s; %s", copies[crowded], len(members), crowded, n.Zone, remedy)
 			return append(all, UnmetSetting{"the distribution across zones", why})
 		}

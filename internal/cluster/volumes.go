@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"holdfast/internal/cluster/config"
 )
@@ -39,11 +40,16 @@ func (c *change) createVolume(a *AddVolume) error {
 		if c.handleTaken(a.Handle) {
 			return refuse(CodeConflict, "another volume has taken file handle number %d in the meantime; run the restore again", a.Handle)
 		}
+		if n := c.State.Node(a.On); n != nil && !n.HasDisk(v.Spec.Disk) {
+			return errNoDisk(&v, "node "+n.Name+" has no")
+		}
 		v.Handle, v.Members = a.Handle, []uint64{a.On}
 	}
 	where := c.names(v.Members)
 	if v.OnGroup() {
 		v.Members, where = []uint64{}, "the storage of group "+v.Spec.Group
+	} else if len(v.Members) == 0 && v.Spec.Disk != "" {
+		return errNoDisk(&v, "no available node has a")
 	} else if len(v.Members) == 0 {
 		return refuse(CodeConflict, "no data node is available to hold volume %s", a.Spec.Name)
 	}
@@ -317,6 +323,17 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 		return refuse(CodeConflict, "node %s holds the only copy of volume %s", n.Name, v.Spec.Name)
 	case len(v.Former) > 0 || len(v.Rebuild) > 0:
 		return refuse(CodeConflict, "the copies of volume %s are moving; wait until `holdfast status` shows that they are in sync", v.Spec.Name)
+	case r.Automatic && !v.RecentRebuild(n.Number, c.cmd.Time).IsZero():
+		return refuse(CodeConflict, "the copy of volume %s on node %s was already rebuilt automatically within the last week; check its disk", v.Spec.Name, n.Name)
+	}
+	if r.Automatic {
+		rebuilt := map[uint64]time.Time{n.Number: c.cmd.Time}
+		for node := range v.Rebuilt {
+			if at := v.RecentRebuild(node, c.cmd.Time); !at.IsZero() {
+				rebuilt[node] = at
+			}
+		}
+		v.Rebuilt = rebuilt
 	}
 	v.Rebuild = []uint64{n.Number}
 	v.Discard = r.Discard

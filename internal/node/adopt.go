@@ -23,18 +23,18 @@ func (n *Node) restoredHere(v *cluster.Volume) bool {
 }
 
 // fetchRestored moves the restored data to the volume's state directory.
-func (n *Node) fetchRestored(v *cluster.Volume, dir string) error {
+func (n *Node) fetchRestored(v *cluster.Volume, d *dataDisk, dir string) error {
 	if !n.restoredHere(v) {
 		return nil
 	}
 	if _, err := os.Stat(dir); err == nil {
 		return nil // already moved before a crash
 	}
-	from := n.dir.Join(datadir.Restored, v.Restored)
+	from := d.dir.Join(datadir.Restored, v.Restored)
 	if _, err := os.Stat(from); err != nil {
 		return fmt.Errorf("the data restored from the backup is missing: delete the volume and restore it again (%w)", err)
 	}
-	if err := n.dir.MoveInto(from, dir); err != nil {
+	if err := d.dir.MoveInto(from, dir); err != nil {
 		return fmt.Errorf("move restored data: %w", err)
 	}
 	return nil
@@ -52,7 +52,7 @@ func (n *Node) initRestored(v *cluster.Volume, f *volumeserver.CopyFiles) error 
 	if err := f.InitLog(v.First, n.groupFiles(v)); err != nil {
 		return err
 	}
-	return n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied()})
+	return n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Disk: v.Spec.Disk})
 }
 
 // A recovered volume (cluster.Recover) gets a new Raft group, which starts from the files that one
@@ -69,7 +69,7 @@ func (n *Node) formerGroup(v *cluster.Volume) (group uint32, ok bool) {
 }
 
 // fetchFormer moves the files of a volume's former group to the new group's directory.
-func (n *Node) fetchFormer(v *cluster.Volume, dir string) error {
+func (n *Node) fetchFormer(v *cluster.Volume, d *dataDisk, dir string) error {
 	group, ok := n.formerGroup(v)
 	if !ok {
 		return nil
@@ -88,14 +88,14 @@ func (n *Node) fetchFormer(v *cluster.Volume, dir string) error {
 	if _, err := os.Stat(dir); err == nil {
 		return nil // already moved before a crash
 	}
-	from, _, err := n.dir.FindVolume(group)
+	from, _, err := d.dir.FindVolume(group)
 	if err != nil {
 		return err
 	}
 	if from == "" {
 		return fmt.Errorf("the copy to recover from is missing: restore the directory in %s whose name ends with -%d", filepath.Dir(dir), group)
 	}
-	if err := n.dir.MoveInto(from, dir); err != nil {
+	if err := d.dir.MoveInto(from, dir); err != nil {
 		return fmt.Errorf("move the copy to recover from: %w", err)
 	}
 	return nil
@@ -118,7 +118,7 @@ func (n *Node) initFromFormer(v *cluster.Volume, f *volumeserver.CopyFiles) erro
 	if err != nil {
 		return err
 	}
-	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied()}); err != nil {
+	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Disk: v.Spec.Disk}); err != nil {
 		return err
 	}
 	return n.ledger.Remove(uint64(group))

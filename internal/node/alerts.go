@@ -4,9 +4,12 @@ import (
 	"context"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/capacity"
 )
 
 const (
@@ -16,8 +19,9 @@ const (
 	alertsTimeout = 5 * time.Second
 )
 
-// watchAlerts records an event whenever an alert is raised or cleared, until the node stops. It
-// runs on every node but acts only on the cluster leader, so that each event is recorded once.
+// watchAlerts records an event whenever an alert is raised or cleared, and rebuilds damaged
+// replicas, until the node stops. It runs on every node but acts only on the cluster leader, so
+// that each event is recorded once.
 func (n *Node) watchAlerts() {
 	var last []cluster.OpenAlert // alerts at the previous check
 	for n.ctx.Err() == nil {
@@ -27,13 +31,28 @@ func (n *Node) watchAlerts() {
 			continue
 		}
 		ctx, cancel := context.WithTimeout(n.ctx, alertsTimeout)
+		state := n.state()
 		s := n.Status(ctx, false)
+		n.rebuildDamaged(ctx, state, &s)
 		now := report.EventAlerts(&s)
 		if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
 			n.log.Info("failed to record an alert; retrying", "err", err)
 		}
 		cancel()
 		last = now
+	}
+}
+
+// rebuildDamaged starts the rebuilds that need no administrator.
+func (n *Node) rebuildDamaged(ctx context.Context, state *cluster.State, s *api.Status) {
+	for _, r := range workflow.AutomaticRebuilds(state, s, capacity.KeptFree) {
+		result, err := n.cluster.Do(ctx, n.id.Name, cluster.Command{RebuildCopy: &r})
+		if err == nil {
+			err = result.Err()
+		}
+		if err != nil && n.ctx.Err() == nil {
+			n.log.Info("failed to start the rebuild of a damaged copy; retrying", "volume", r.Volume, "node", r.Node, "err", err)
+		}
 	}
 }
 

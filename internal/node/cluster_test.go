@@ -97,7 +97,9 @@ type clusterOptions struct {
 	// space overrides the disk size of in-process nodes.
 	space func(data string) (free, total uint64, err error)
 	// disk gives each node an in-memory file system with these tmpfs(5) options. It requires root.
-	disk   string
+	disk string
+	// fast lists the nodes that have a disk named "fast".
+	fast   []string
 	tuning tuning // for in-process nodes; defaults to testTuning
 	local  string // additional lines for the nodes' configuration files; NETWORK is replaced by the first three bytes of the cluster's addresses
 }
@@ -140,6 +142,9 @@ func (c *testCluster) newNode(name string) *testNode {
 	n.dir, n.file, n.log = filepath.Join(c.dir, name), filepath.Join(c.dir, name+".yaml"), filepath.Join(c.dir, name+".log")
 	if err := os.WriteFile(n.file, []byte(fmt.Sprintf("data: %s\nlisten: %s\nmetrics: %s\n%s", n.dir, n.peer, n.metrics(), strings.ReplaceAll(c.options.local, "NETWORK", c.network))), 0o600); err != nil {
 		c.t.Fatal(err)
+	}
+	if slices.Contains(c.options.fast, name) {
+		c.addFastDisk(n)
 	}
 	if c.options.disk != "" {
 		c.mountDisk(n.dir)

@@ -107,6 +107,7 @@ func newDamagedCluster(c *testCluster, version string, what func(r *damagedClust
 	c.t.Helper()
 	r := &damagedCluster{testCluster: c.startAll(), content: map[string]string{}}
 	r.cl = c.mount(version, "/data")
+	c.maintenance(true) // suspends the automatic rebuild
 	for range 40 {
 		name := text(30)
 		r.names, r.content[name] = append(r.names, name), text(300)
@@ -163,7 +164,7 @@ func (r *damagedCluster) handedOver() {
 	await(r.t, testTimeout, func() bool {
 		events, err := r.other(r.bad).api().Events(r.context(), 0, false)
 		return err == nil && slices.ContainsFunc(events, func(e cluster.Event) bool {
-			return e.Node == r.bad.name && strings.Contains(e.Text, "is damaged") && strings.Contains(e.Text, "holdfast check v --repair")
+			return e.Node == r.bad.name && strings.Contains(e.Text, "is damaged") && strings.Contains(e.Text, "rebuilt automatically")
 		})
 	}, func() string { return "the events do not tell of the damage" })
 }

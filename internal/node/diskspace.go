@@ -21,23 +21,23 @@ import (
 // freeSpace makes enough space for the node to start if the disk is full. It removes the ballast,
 // partially received copies, and files already due for deletion. It must run before the node writes
 // anything.
-func (n *Node) freeSpace() error {
-	if full, err := n.disk.PrepareStart(); err != nil || !full {
+func (d *dataDisk) freeSpace() error {
+	if full, err := d.space.PrepareStart(); err != nil || !full {
 		return err
 	}
-	volumes, err := os.ReadDir(n.dir.Join(datadir.Volumes))
+	volumes, err := os.ReadDir(d.dir.Join(datadir.Volumes))
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("free space: %w", err)
 	}
 	for _, v := range volumes {
-		if err := wal.RemoveSpares(vfs.OS(), n.dir.Join(datadir.Volumes, v.Name(), "log")); err != nil {
+		if err := wal.RemoveSpares(vfs.OS(), d.dir.Join(datadir.Volumes, v.Name(), "log")); err != nil {
 			return fmt.Errorf("free space: %w", err)
 		}
-		if err := volumeserver.DiscardPartial(n.dir.Join(datadir.Volumes, v.Name()), n.dir.ToTrash, n.log); err != nil {
-			n.log.Error("failed to discard a partially received copy", "directory", v.Name(), "err", err)
+		if err := volumeserver.DiscardPartial(d.dir.Join(datadir.Volumes, v.Name()), d.dir.ToTrash, d.dir.Log); err != nil {
+			d.dir.Log.Error("failed to discard a partially received copy", "directory", v.Name(), "err", err)
 		}
 	}
-	if err := os.RemoveAll(n.dir.Join(datadir.Trash)); err != nil {
+	if err := os.RemoveAll(d.dir.Join(datadir.Trash)); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
 	return nil
@@ -46,8 +46,8 @@ func (n *Node) freeSpace() error {
 // checkSpaceToOpen refuses to open a replica on a full disk, where doing so would bring the node
 // down. It also refuses to create a new replica, which will receive a full copy, if there is not
 // even space for its log.
-func (n *Node) checkSpaceToOpen(v *cluster.Volume) error {
-	free, err := n.disk.SpaceToOpen()
+func (n *Node) checkSpaceToOpen(v *cluster.Volume, d *dataDisk) error {
+	free, err := d.space.SpaceToOpen()
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (n *Node) checkSpaceToOpen(v *cluster.Volume) error {
 // closeIfOutOfSpace closes a replica that ran out of space while receiving a copy. Reconciliation
 // then reopens it without the received data.
 func (n *Node) closeIfOutOfSpace(v *cluster.Volume) {
-	if !n.disk.Shortages.TakeDiscard(v.ID) {
+	if d := n.diskNamed(n.diskName(v)); d == nil || !d.space.Shortages.TakeDiscard(v.ID) {
 		return
 	}
 	n.mu.Lock()
@@ -76,12 +76,5 @@ func (n *Node) closeIfOutOfSpace(v *cluster.Volume) {
 	}
 	if err := g.Close(); err != nil {
 		n.log.Info("failed to close a replica that ran out of space", "volume", v.Spec.Name, "err", err)
-	}
-}
-
-// compactLogs drops the entries that the logs of this node's volumes no longer need.
-func (n *Node) compactLogs() {
-	for _, s := range n.ownServers() {
-		s.CompactLog()
 	}
 }

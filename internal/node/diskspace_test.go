@@ -17,7 +17,6 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
@@ -167,10 +166,9 @@ func TestFreeSpace(t *testing.T) {
 	free := uint64(1 << 30)
 	var mu sync.Mutex
 	log := slog.New(slog.DiscardHandler)
-	n := &Node{local: &config.Local{Data: dir}, dir: &datadir.Dir{Path: dir, Log: log}, log: log}
-	n.disk.Data, n.disk.Log = dir, n.log
-	n.disk.MeasureSpace = func(string) (uint64, uint64, error) { mu.Lock(); defer mu.Unlock(); return free, 2 << 30, nil }
-	if err := n.disk.KeepBallast(); err != nil {
+	d := (&Node{log: log}).newDisk("", dir)
+	d.space.MeasureSpace = func(string) (uint64, uint64, error) { mu.Lock(); defer mu.Unlock(); return free, 2 << 30, nil }
+	if err := d.space.KeepBallast(); err != nil {
 		t.Fatal(err)
 	}
 	if got := usage(dir); got < 16<<20 {
@@ -200,29 +198,29 @@ func TestFreeSpace(t *testing.T) {
 		}
 		return names
 	}
-	if err := n.freeSpace(); err != nil || len(left()) != 5 {
+	if err := d.freeSpace(); err != nil || len(left()) != 5 {
 		t.Fatalf("with space enough, %v is left, %v", left(), err)
 	}
 	free = 1 << 20
-	if err := n.freeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
+	if err := d.freeSpace(); err != nil || !slices.Equal(left(), []string{"volumes/whole-2/store"}) {
 		t.Errorf("without, %v is left, %v", left(), err)
 	}
-	if err := n.disk.KeepBallast(); err != nil || len(left()) != 1 {
+	if err := d.space.KeepBallast(); err != nil || len(left()) != 1 {
 		t.Errorf("the ballast is made again on a full disk: %v, %v", left(), err)
 	}
-	have, err := n.disk.Usage()
+	have, err := d.space.Usage()
 	if err != nil || !have.Below(0) {
 		t.Errorf("growth is not refused without the ballast: %+v, %v", have, err)
 	}
 	free = 1 << 30
-	if err := n.disk.KeepBallast(); err != nil || len(left()) != 2 {
+	if err := d.space.KeepBallast(); err != nil || len(left()) != 2 {
 		t.Errorf("with space enough again, %v is left, %v", left(), err)
 	}
-	if have, err := n.disk.Usage(); err != nil || have.Below(0) {
+	if have, err := d.space.Usage(); err != nil || have.Below(0) {
 		t.Errorf("growth is refused although the ballast is back: %+v, %v", have, err)
 	}
-	n.disk.MeasureInodes = func(string) (free, total uint64) { return 100, 1000 }
-	if err := n.freeSpace(); err != nil || len(left()) != 1 {
+	d.space.MeasureInodes = func(string) (free, total uint64) { return 10, 1000 }
+	if err := d.freeSpace(); err != nil || len(left()) != 1 {
 		t.Errorf("without inodes, %v is left, %v", left(), err)
 	}
 }

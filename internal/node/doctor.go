@@ -16,7 +16,10 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 	defer cancel()
 	s := n.state()
 	cfg := doctor.Config{Data: n.local.Data, Listen: n.local.Listen, Self: n.id.PeerAddress, Prober: prober{n}, Volumes: n.volumesHere(s)}
-	cfg.Cache = uint64(n.local.Cache)
+	cfg.Cache, cfg.Disks = uint64(n.local.Cache), make(map[string]string)
+	for _, d := range n.workingDisks()[1:] {
+		cfg.Disks[d.name] = d.dir.Path
+	}
 	if why := n.metricsProblem.Load(); why != nil {
 		cfg.MetricsProblem = *why
 	}

@@ -21,8 +21,8 @@ const (
 	housekeepingTimeout = 15 * time.Second
 )
 
-// housekeeping reports this node's release to the cluster and renews its certificate, until the
-// node stops.
+// housekeeping reports this node's release and disks to the cluster and renews its certificate,
+// until the node stops.
 func (n *Node) housekeeping() {
 	t := time.NewTicker(housekeepingInterval)
 	defer t.Stop()
@@ -34,7 +34,7 @@ func (n *Node) housekeeping() {
 		}
 		cancel()
 		if !replica.IsWitness(n.id.Node) { // a witness holds no data and should stay small
-			if err := n.disk.KeepBallast(); err != nil {
+			if err := n.data.space.KeepBallast(); err != nil {
 				n.log.Info("failed to create the ballast; retrying", "err", err)
 			}
 		}
@@ -60,12 +60,12 @@ func (n *Node) housekeepingOnce(ctx context.Context) error {
 			return err
 		}
 	}
-	cert := n.creds.Self()
+	cert, disks := n.creds.Self(), n.workingDiskNames()
 	report := cluster.ReportNode{
 		Number: n.id.Node, Peer: n.id.PeerAddress, Release: n.release, MaxVersion: clusterversion.Newest,
-		Serial: cert.Serial, Expires: n.creds.Certificate().NotAfter,
+		Serial: cert.Serial, Expires: n.creds.Certificate().NotAfter, Disks: &disks,
 	}
-	if self.Peer == report.Peer && self.Release == report.Release && self.MaxVersion == report.MaxVersion && self.Serial == report.Serial {
+	if self.Peer == report.Peer && self.Release == report.Release && self.MaxVersion == report.MaxVersion && self.Serial == report.Serial && slices.Equal(self.Disks, disks) {
 		return nil
 	}
 	cmd := cluster.Command{ReportNode: &report}

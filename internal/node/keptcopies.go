@@ -19,8 +19,8 @@ import (
 
 // setAside preserves the files of a replica that this node no longer holds, and reports their
 // location.
-func (n *Node) setAside(dir, volume, why string) error {
-	to, err := n.dir.Keep(dir, n.now())
+func (n *Node) setAside(d *dataDisk, dir, volume, why string) error {
+	to, err := d.dir.Keep(dir, n.now())
 	if err != nil {
 		return err
 	}
@@ -35,12 +35,16 @@ func (n *Node) setAside(dir, volume, why string) error {
 
 // keptFaults reports the copies that were set aside.
 func (n *Node) keptFaults() []api.Fault {
-	kept := n.dir.Join(datadir.Kept)
-	entries, err := os.ReadDir(kept)
-	if err != nil || len(entries) == 0 {
+	var dirs []string
+	for _, d := range n.workingDisks() {
+		if entries, err := os.ReadDir(d.dir.Join(datadir.Kept)); err == nil && len(entries) > 0 {
+			dirs = append(dirs, d.dir.Join(datadir.Kept))
+		}
+	}
+	if len(dirs) == 0 {
 		return nil // the usual case
 	}
-	return []api.Fault{n.fault(api.FaultKept, kept)}
+	return []api.Fault{n.fault(api.FaultKept, api.List(dirs))}
 }
 
 // checkSpaceToKeep refuses to rebuild a replica if there is not enough space for both the old and
@@ -60,9 +64,13 @@ func (n *Node) checkSpaceToKeep(ctx context.Context, r *cluster.RebuildCopy) err
 			return nil // the node is not responding, so skip the check
 		}
 	}
-	if v := s.Volume(r.Volume); v != nil && v.UsedBytes > 0 && s.DiskFreeBytes < v.UsedBytes+capacity.KeptFree {
+	v, self := s.Volume(r.Volume), s.NodeNamed(m.Name)
+	if v == nil || self == nil {
+		return nil
+	}
+	if d := self.Disk(v.Disk); d != nil && !d.Failed && v.UsedBytes > 0 && d.FreeBytes < v.UsedBytes+capacity.KeptFree {
 		return api.Errorf(http.StatusConflict, "node %s has %s free, which is not enough for a second copy of volume %s (%s) next to the copy being replaced: free space there, or delete the old copy immediately with --discard",
-			m.Name, humanize.IBytes(s.DiskFreeBytes), r.Volume, humanize.IBytes(v.UsedBytes))
+			m.Name, humanize.IBytes(d.FreeBytes), r.Volume, humanize.IBytes(v.UsedBytes))
 	}
 	return nil
 }

@@ -30,7 +30,6 @@ import (
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/node/admission"
 	"holdfast/internal/node/backupserver"
-	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/monitor"
@@ -40,11 +39,9 @@ import (
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
-	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
-	"holdfast/internal/storage/wal"
 )
 
 // handOverTimeout limits how long a stopping node tries to transfer its leaderships, including the
@@ -97,14 +94,11 @@ type Node struct {
 	openErrors    map[uint32]error
 	spaceProblems map[uint32]string
 
-	dir    *datadir.Dir
-	disk   capacity.Disk
+	data   *dataDisk            // the data directory
+	disks  []*dataDisk          // data, followed by the named disks
 	caches *volumeserver.Caches // shared by all volumes
 
 	returnedNodeFaults atomic.Pointer[[]api.Fault]
-	// logs caches the log statistics of all volumes, because every volume requests them once a
-	// second.
-	logs clock.Recent[[]wal.Stats]
 
 	clients *metrics.Clients
 	// metricsProblem explains why the metrics port cannot be bound. It is nil if there is no
@@ -147,7 +141,7 @@ type tuning struct {
 	retainMaxBytes  int64
 	// store wraps the store of each volume replica.
 	store func(data string, st store.Store) store.Store
-	// space overrides the free and total bytes of the data directory's disk.
+	// space overrides the free and total bytes of a disk.
 	space func(data string) (free, total uint64, err error)
 	// files overrides the disk's inode counts.
 	files func(data string) (free, total uint64)
@@ -179,10 +173,10 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
 	n.neighbors = monitor.NewNeighbors(volumeHost{n}.Run, log)
-	n.disk.Data, n.disk.Log, n.disk.CompactLogs = local.Data, log, n.compactLogs
+	n.data = n.newDisk("", local.Data)
+	n.disks = []*dataDisk{n.data}
 	n.caches = volumeserver.NewCaches(int64(local.Cache))
 	logCacheSize(log, local.Cache)
-	n.disk.MeasureSpace, n.disk.MeasureInodes = t.space, t.files
 	defer func() {
 		if err := n.network.Close(); err != nil {
 			log.Warn("failed to unsubscribe from network events", "err", err)
@@ -198,8 +192,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	case err != nil:
 		return err
 	}
-	n.dir = &datadir.Dir{Path: local.Data, Clock: n.clock, Log: log}
-	unlock, err := n.dir.Lock()
+	unlock, err := n.data.dir.Lock()
 	if err != nil {
 		return err
 	}
@@ -209,9 +202,11 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 	if _, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(local.Data)), nil); errors.Is(err, cluster.ErrTooOld) {
 		return err
 	}
-	if err := n.freeSpace(); err != nil {
+	if err := n.data.freeSpace(); err != nil {
 		return err
 	}
+	unlockDisks := n.openDisks()
+	defer unlockDisks()
 	// The servers outlive ctx until the leadership transfers finish.
 	work, stop := context.WithCancel(context.WithoutCancel(ctx))
 	n.ctx = work
@@ -284,7 +279,7 @@ func (n *Node) open() error {
 		return err
 	}
 	if n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
-		Identity: n.id, Data: n.local.Data, Disk: &n.disk, Ledger: n.ledger, Clock: n.clock, Ticks: &n.ticks, Log: n.log,
+		Identity: n.id, Data: n.local.Data, Disk: &n.data.space, Ledger: n.ledger, Clock: n.clock, Ticks: &n.ticks, Log: n.log,
 		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
 	}); err != nil {
 		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node", err, n.id.Name)
@@ -328,7 +323,7 @@ func (n *Node) assemble() {
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Dependents: n.dependents, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
-		Self: n.id.Node, Host: volumeHost{n}, Changes: n.cluster.Changes, Server: n.volumeConfig, Data: n.dir, NewEpoch: n.newEpoch,
+		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.data) }, Data: n.data.dir, NewEpoch: n.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
@@ -340,7 +335,7 @@ func (n *Node) assemble() {
 		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.Copies, ContinueAlone: n.continueAlone,
 	})
 	n.backups = backupserver.New(backupserver.Config{
-		Identity: n.id, Dir: n.dir, SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
+		Identity: n.id, Disk: n.diskDir, Disks: n.local.DiskNames(), SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
 		Status: status, Copy: n.server, Receive: n.receiveVolume, CheckListeners: n.checkListeners, NewEpoch: n.newEpoch,
 	})
 }
@@ -370,6 +365,9 @@ func (n *Node) serve() error {
 	n.cluster.Start()
 	n.work.Go(n.follow)
 	n.work.Go(n.housekeeping)
+	for _, d := range n.disks[1:] {
+		n.work.Go(func() { n.watchDisk(d) })
+	}
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
 	n.work.Go(n.watchAlerts)
@@ -490,7 +488,7 @@ func (n *Node) servers() []*volumeserver.Server {
 	return append(n.ownServers(), n.groupVolumes.Servers()...)
 }
 
-// ownServers returns the volume replicas in this node's data directory.
+// ownServers returns the volume replicas on this node's own disks.
 func (n *Node) ownServers() []*volumeserver.Server {
 	var all []*volumeserver.Server
 	for _, g := range n.allGroups() {
@@ -563,7 +561,7 @@ func (n *Node) closeGroups(groups map[uint32]group) error {
 	var errs []error
 	for _, g := range groups {
 		// A replica that has just failed does not count as a node failure.
-		if err := g.Close(); g.Raft().Failure() == nil || n.isFatal(err) {
+		if err := g.Close(); g.Raft().Failure() == nil || n.isFatal(n.diskOf(g), err) {
 			errs = append(errs, err)
 		}
 	}

@@ -65,7 +65,7 @@ func (n *Node) reconcile() error {
 	// holds the replica.
 	saved, err := n.cluster.Checkpoint(n.ctx)
 	if err == nil && saved == 0 && len(n.unassignedVolumes(s)) > 0 { // the disk is full, but the deletion will free space
-		if err = n.disk.DropStart(); err == nil {
+		if err = n.data.space.DropStart(); err == nil {
 			saved, err = n.cluster.Checkpoint(n.ctx)
 		}
 	}
@@ -75,7 +75,7 @@ func (n *Node) reconcile() error {
 	if saved > 0 {
 		err = n.dropUnassigned(s)
 	} else {
-		err = n.dir.EmptyTrash(n.ctx, n.work.Go) // the disk is full
+		err = n.emptyTrash() // the disk is full
 	}
 	if err != nil {
 		return err
@@ -87,15 +87,21 @@ func (n *Node) reconcile() error {
 
 // isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every
 // disk fault is fatal, because the other node can continue alone only once this node is down.
-func (n *Node) isFatal(err error) bool {
-	return volumeserver.SyncFailed(err) || n.state().IsPair() && volumeserver.DiskFailed(err)
+func (n *Node) isFatal(d *dataDisk, err error) bool {
+	if n.state().IsPair() && (volumeserver.DiskFailed(err) || errors.Is(err, errDiskUnusable)) {
+		return true
+	}
+	return d == n.data && volumeserver.SyncFailed(err)
 }
 
 // replicaFailed handles the failure of a volume's replica.
-func (n *Node) replicaFailed(err error) {
-	if n.isFatal(err) {
+func (n *Node) replicaFailed(d *dataDisk, err error) {
+	if n.isFatal(d, err) {
 		n.fail(err)
 		return
+	}
+	if d != n.data && breaksDisk(err) {
+		n.failDisk(d, err)
 	}
 	n.cluster.Changes.Signal() // triggers reconcile, which calls stopFailed
 }
@@ -109,7 +115,7 @@ func (n *Node) stopFailed(v *cluster.Volume) {
 	if g == nil {
 		return
 	}
-	if err := g.Raft().Failure(); err != nil && !n.isFatal(err) {
+	if err := g.Raft().Failure(); err != nil && !n.isFatal(n.diskOf(g), err) {
 		delete(n.groups, v.ID)
 		n.openErrors[v.ID] = volumeserver.Stop(g, err, n.log.With("volume", v.Spec.Name), n.work.Go)
 	}
@@ -212,6 +218,7 @@ func (n *Node) ensureReplica(v *cluster.Volume) error {
 		return g.Close()
 	}
 	g.Start()
+	n.diskOf(g).stop(g) // the disk may have failed while the replica was being opened
 	state := n.state()
 	// The first leader of a new volume is its home node, if that node is up.
 	away := !begun && state.Home(v.Resource()) != n.id.Node
@@ -222,14 +229,26 @@ func (n *Node) ensureReplica(v *cluster.Volume) error {
 }
 
 func (n *Node) openGroup(v *cluster.Volume) (group, error) {
-	c := n.volumeConfig(v)
+	d, err := n.usableDisk(n.diskName(v))
+	if err != nil {
+		return nil, err
+	}
+	g, err := n.openGroupOn(v, d)
+	if d != n.data && breaksDisk(err) {
+		n.failDisk(d, err)
+	}
+	return g, err
+}
+
+func (n *Node) openGroupOn(v *cluster.Volume, d *dataDisk) (group, error) {
+	c := n.volumeConfig(v, d)
 	if replica.IsWitness(n.id.Node) {
 		return volumeserver.OpenWitness(n.ctx, v, c)
 	}
-	if err := n.checkSpaceToOpen(v); err != nil {
+	if err := n.checkSpaceToOpen(v, d); err != nil {
 		return nil, err
 	}
-	if err := errors.Join(n.fetchRestored(v, c.Dir), n.fetchFormer(v, c.Dir)); err != nil {
+	if err := errors.Join(n.fetchRestored(v, d, c.Dir), n.fetchFormer(v, d, c.Dir)); err != nil {
 		return nil, err
 	}
 	return volumeserver.Open(n.ctx, v, c)
@@ -260,7 +279,7 @@ func (n *Node) dropUnassigned(s *cluster.State) error {
 			return fmt.Errorf("drop this node's replica of volume %d: %w", id, err)
 		}
 	}
-	return n.dir.EmptyTrash(n.ctx, n.work.Go)
+	return n.emptyTrash()
 }
 
 // drop stops this node's replica of a volume and deletes it, unless there is a reason to preserve
@@ -289,24 +308,37 @@ func (n *Node) drop(id uint32, kept keepReason) error {
 			n.log.Warn("failed to close a replica that is being deleted", "id", id, "err", err)
 		}
 	}
-	dir, name, err := n.dir.FindVolume(id)
-	if err != nil {
-		return err
-	}
-	if dir != "" {
-		released, err := n.dir.Release(dir)
-		switch {
-		case released || err != nil:
-		case kept.why != "":
-			err = n.setAside(dir, cmp.Or(kept.volume, name), kept.why)
-		default:
-			err = n.dir.ToTrash(dir, filepath.Base(dir))
+	// The ledger entry stays while the disk is out of use, so that the files are removed when it
+	// returns. A disk that is no longer configured is not expected back.
+	entry, _ := n.ledger.Get(uint64(id))
+	if d := n.diskNamed(entry.Disk); d != nil {
+		if n.checkMounted(d); d.failed() != nil {
+			return nil
 		}
-		if err != nil {
-			return err
+		if err := n.removeFiles(d, id, kept); err != nil {
+			return n.contain(d, err)
 		}
-		n.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
 	}
 	defer n.cluster.Changes.Signal() // housekeeping may need to report the drop
 	return n.ledger.Remove(uint64(id))
+}
+
+// removeFiles releases, sets aside or deletes the files of a closed replica.
+func (n *Node) removeFiles(d *dataDisk, id uint32, kept keepReason) error {
+	dir, name, err := d.dir.FindVolume(id)
+	if err != nil || dir == "" {
+		return err
+	}
+	released, err := d.dir.Release(dir)
+	switch {
+	case released || err != nil:
+	case kept.why != "":
+		err = n.setAside(d, dir, cmp.Or(kept.volume, name), kept.why)
+	default:
+		err = d.dir.ToTrash(dir, filepath.Base(dir))
+	}
+	if err == nil {
+		n.log.Info("this node no longer holds the volume", "directory", filepath.Base(dir))
+	}
+	return err
 }

@@ -59,9 +59,8 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	if len(state.Events) > 0 {
 		s.NewestEvent = state.Events[len(state.Events)-1].Time
 	}
-	if free, total, err := n.disk.Space(); err == nil {
-		s.DiskFreeBytes, s.DiskTotalBytes = free, total
-	}
+	disks := n.diskStatus()
+	s.DiskFreeBytes, s.DiskTotalBytes = disks[0].FreeBytes, disks[0].TotalBytes
 	if m := state.Maintenance; m != nil && (m.Until.IsZero() || time.Now().Before(m.Until)) {
 		s.Maintenance = cmp.Or(m.Why, "no reason was given")
 		if !m.Until.IsZero() {
@@ -77,6 +76,9 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 		if m.Number == n.id.Node {
 			ns.State, ns.Release, ns.Started, ns.Expires = api.NodeSelf, n.release, n.started, n.creds.Certificate().NotAfter
 			ns.Faults = n.faults(state)
+			if m.Role == cluster.RoleData {
+				ns.Disks = disks
+			}
 			if group.RolledBack || group.Ahead {
 				ns.Faults = append(ns.Faults, n.dataLossFaults(&group)...)
 			}
@@ -85,18 +87,18 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 	}
 	s.Groups = n.groupController.Status(state)
 	for i := range state.Volumes {
-		v := n.volumeStatus(state, &state.Volumes[i], q, s.DiskTotalBytes)
+		v := n.volumeStatus(state, &state.Volumes[i], q, disks)
 		report.FillFaultLists(&v)
 		s.Volumes = append(s.Volumes, v)
 	}
 	return s
 }
 
-// volumeStatus returns this node's view of a volume. disk is the size of the node's disk in bytes.
-func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.Inquiry, disk uint64) api.VolumeStatus {
+// volumeStatus returns this node's view of a volume. disks describes n.disks.
+func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.Inquiry, disks []api.DiskStatus) api.VolumeStatus {
 	vs := api.VolumeStatus{
 		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Copies: v.Spec.Copies, Prefer: v.Spec.Prefer,
-		SizeBytes: uint64(v.Spec.Size), Exports: []string{}, Safety: api.SafetyDown, Group: v.Spec.Group,
+		SizeBytes: uint64(v.Spec.Size), Exports: []string{}, Safety: api.SafetyDown, Group: v.Spec.Group, Disk: v.Spec.Disk,
 	}
 	for _, at := range v.Spec.MountAddrs() {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at.String()})
@@ -119,17 +121,26 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	case err != nil:
 		broken = err
 	}
-	if why := cmp.Or(cramped, n.disk.Shortages.WaitReason(v.ID, disk)); why != "" {
-		vs.Faults = append(vs.Faults, n.fault(api.FaultNoSpace, why))
+	at := slices.Index(n.disks, n.diskNamed(n.diskName(v)))
+	usable := at >= 0 && !disks[at].Failed
+	if usable && cramped == "" {
+		cramped = n.disks[at].space.Shortages.WaitReason(v.ID, disks[at].TotalBytes)
+	}
+	if cramped != "" {
+		vs.Faults = append(vs.Faults, n.fault(api.FaultNoSpace, cramped))
 	}
 	if g == nil {
 		vs.Role = "none"
 		switch {
+		case !usable: // failedDiskFaults reports it
 		case errors.Is(broken, core.ErrFilesGone):
 			vs.Faults = append(vs.Faults, n.fault(api.FaultFilesGone, ""))
 		case vfs.Exhausted(broken): // exhaustionFaults reports it
 		case broken != nil:
 			vs.Faults = append(vs.Faults, n.fault(api.FaultDamaged, broken.Error()))
+			if volumeserver.IsCorrupt(broken) {
+				n.markCorrupt(&vs, v)
+			}
 		}
 		return vs
 	}
@@ -139,10 +150,20 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
 	if s, ok := g.(*volumeserver.Server); ok {
 		s.Describe(&vs, state, v, &st)
+		if s.Corrupt() {
+			n.markCorrupt(&vs, v)
+		}
 	} else {
 		vs.Role = "witness"
 	}
 	return vs
+}
+
+// markCorrupt flags the damage to this node's replica as a case for an automatic rebuild.
+func (n *Node) markCorrupt(vs *api.VolumeStatus, v *cluster.Volume) {
+	if f := report.FaultAt(vs, api.FaultDamaged, n.id.Name); f != nil {
+		f.Corrupt, f.Rebuilt = true, v.RecentRebuild(n.id.Node, n.now())
+	}
 }
 
 // nodeName returns a member's name, or "" for 0.

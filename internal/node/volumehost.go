@@ -29,8 +29,6 @@ func (h volumeHost) Changed() { h.n.cluster.Changes.Signal() }
 
 func (h volumeHost) PeerAddresses() []netip.Addr { return h.n.peers.Addresses() }
 
-func (h volumeHost) Trash(dir, name string) error { return h.n.dir.ToTrash(dir, name) }
-
 func (h volumeHost) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
 	return h.n.cluster.Do(ctx, by, cmd)
 }
@@ -45,9 +43,17 @@ func (h volumeHost) ServeNodePort(ctx context.Context, port uint16, p forward.Pr
 	h.n.nodePorts.Serve(ctx, port, p)
 }
 
-func (h volumeHost) Logs() []wal.Stats {
-	return h.n.logs.Get(func() (all []wal.Stats) {
-		for _, s := range h.n.ownServers() {
+// diskHost is the volumeHost of the volumes on one disk.
+type diskHost struct {
+	volumeHost
+	disk *dataDisk
+}
+
+func (h diskHost) Trash(dir, name string) error { return h.disk.dir.ToTrash(dir, name) }
+
+func (h diskHost) Logs() []wal.Stats {
+	return h.disk.logs.Get(func() (all []wal.Stats) {
+		for _, s := range h.n.serversOn(h.disk) {
 			all = append(all, s.LogStats())
 		}
 		return all
@@ -69,20 +75,20 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	// Add the ledger entry between creating the member and starting it. It must not be added
 	// earlier, because a new member must first have durable state, or later, because a running
 	// member has state that it could lose.
-	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Generation: v.Generations[n.id.Node]}); err != nil {
+	if err := n.ledger.Add(uint64(v.ID), ledger.Entry{Since: n.cluster.Applied(), Generation: v.Generations[n.id.Node], Disk: n.diskName(v)}); err != nil {
 		return nil, fmt.Errorf("record the new replica: %w", err)
 	}
 	return r, nil
 }
 
 // volumeConfig returns the configuration for this node's member of a volume.
-func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
+func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config {
 	n.mu.Lock()
 	failed := n.openErrors[v.ID]
 	n.mu.Unlock()
 	c := &volumeserver.Config{
-		Host: volumeHost{n}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: n.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
-		Disk: &n.disk, Transport: n.transport, Fail: n.replicaFailed, Network: n.network, Neighbors: n.neighbors,
+		Host: diskHost{volumeHost{n}, d}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: d.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
+		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicaFailed(d, err) }, Network: n.network, Neighbors: n.neighbors,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
 		Caches:          n.caches,
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),
@@ -93,7 +99,7 @@ func (n *Node) volumeConfig(v *cluster.Volume) *volumeserver.Config {
 		},
 	}
 	if wrap := n.tuning.store; wrap != nil {
-		c.Wrap = func(st store.Store) store.Store { return wrap(n.local.Data, st) }
+		c.Wrap = func(st store.Store) store.Store { return wrap(d.dir.Path, st) }
 	}
 	return c
 }

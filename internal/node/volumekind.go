@@ -46,8 +46,12 @@ func (replicatedVolume) replicate(_ context.Context, _ string, v *cluster.Volume
 	return api.ReplicateResult{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", v.Spec.Name)
 }
 
-func (k replicatedVolume) receive(ctx context.Context, _ *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error {
-	return store(ctx, k.n.dir, r)
+func (k replicatedVolume) receive(ctx context.Context, spec *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error {
+	dir, err := k.n.diskDir(spec.Disk)
+	if err != nil {
+		return err
+	}
+	return store(ctx, dir, r)
 }
 
 // groupVolume is the volumeKind of backing.OnGroup.

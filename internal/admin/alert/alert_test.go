@@ -200,6 +200,15 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"}}
 		}, nil, "`holdfast check main --repair --wrong c-2.x`"},
+	{"replica-damaged", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true}}
+	}, nil, "is rebuilt automatically"},
+	{"replica-damaged", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true, Rebuilt: time.Unix(1e9, 0)}}
+	}, nil, "at most once a week"},
+	{"disk-failed", func(s *api.Status) {
+		s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskFailed, Node: "c", Setting: "fast", Detail: "input/output error"}}
+	}, nil, "disk fast of node c"},
 	{"replica-files-gone", func(s *api.Status) { s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultFilesGone, Node: "c"}} }, nil, "--wrong c"},
 	{"exhausted", func(s *api.Status) { s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultExhausted, Node: "b"}} }, nil, "LimitNOFILE"},
 	{"disk-hangs",

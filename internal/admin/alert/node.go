@@ -123,6 +123,14 @@ var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Aler
 	}
 })
 
+var diskFailed = eachNodeFault(api.FaultDiskFailed, func(f *api.Fault) api.Alert {
+	return api.Alert{
+		Text:   "disk " + f.Setting + " of node " + f.Node + " has failed or is missing, so its copies are stopped",
+		Remedy: "Mount, repair or replace the disk, and restart holdfast there",
+		Detail: f.Detail + ". If you replace the disk with an empty one, create the file `new-disk` in its directory before the restart",
+	}
+})
+
 var diskSlow = eachNodeFault(api.FaultDiskSlow, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "the disk of node " + f.Node + " is slow (a write takes " + f.Detail + ")",

@@ -226,11 +226,18 @@ var rules = []Rule{
 		Action:  "nothing if the volume is being served, because the other nodes send the missing data. Otherwise start the listed nodes, because one of them may hold the only copy of the latest data",
 	},
 	{
+		Code: "disk-failed", Severity: api.SeverityAttention, find: diskFailed,
+		Message: "disk Y of node X has failed or is missing",
+		Meaning: "a named disk refused a write, is not mounted, or is not the disk that the node used before. The node's other disks are not affected",
+		Action:  "check the mount and the kernel log (`dmesg`), then restart the node. To replace the disk, see [Use several disks](../how-to/use-several-disks.md#a-disk-has-failed)",
+	},
+	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
 		Message: "volume V: the copy on node X is damaged or cannot be opened",
 		Meaning: "its disk did not return the data that was written, unless the message gives another reason. If the files are older than the node's later promises, they went missing, the node continued without them, and they have now reappeared. " +
 			"If the files belong to another member, they come from another node or cluster, or from before the copy was rebuilt",
-		Action: "check the disk. If the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
+		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/replace-a-node.md#a-copy-is-damaged), at most once a week. " +
+			"In other cases, if the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
 	},
 	{
 		Code: "replica-files-gone", Severity: api.SeverityReduced, find: replicaFilesGone,

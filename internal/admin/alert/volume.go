@@ -1,6 +1,7 @@
 package alert
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"time"
@@ -88,7 +89,7 @@ func recovery(s *view, v *api.VolumeStatus) string {
 func (s *view) startMembers(v *api.VolumeStatus) string {
 	silent := slices.DeleteFunc(s.nodesIn(api.NodeSilent), func(n string) bool { return !slices.Contains(v.Members, n) })
 	if len(silent) == 0 {
-		return "Check that " + api.List(v.Members) + " are up and can reach each other"
+		return cmp.Or(s.failedDisk(v, v.Members...), "Check that "+api.List(v.Members)+" are up and can reach each other")
 	}
 	return "Start " + plural(silent, "node ", "nodes ") + api.List(silent)
 }
@@ -353,14 +354,26 @@ var noWitness = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Ale
 	}
 })
 
+// withDisk completes advice to add a node for v.
+func withDisk(v *api.VolumeStatus) string {
+	if v.Disk == "" {
+		return ""
+	}
+	return " that has disk " + v.Disk
+}
+
 var fewCopies = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	data := dataReplicas(v)
 	if data > 1 && data < v.Copies && len(v.Replicas) != 2 && !(data == 2 && len(v.Replicas) == 3) {
-		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Remedy: "Add a data node"})
+		found(api.Alert{Text: fmt.Sprintf("it has %d copies instead of %d", data, v.Copies), Remedy: "Add a data node" + withDisk(v)})
 	}
 })
 
-var replicaDamaged = eachFault(api.FaultDamaged, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+func replicaDamaged(s *view, found func(api.Alert)) {
+	eachFault(api.FaultDamaged, s.damageAlert)(s, found)
+}
+
+func (s *view) damageAlert(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	if v.Group != "" {
 		return api.Alert{
 			Severity: api.SeverityRisk,
@@ -369,13 +382,33 @@ var replicaDamaged = eachFault(api.FaultDamaged, func(v *api.VolumeStatus, f *ap
 			Remedy:   "Check the storage of group " + v.Group + " on node " + f.Node,
 		}
 	}
-	return api.Alert{
+	a := api.Alert{
 		Severity: severity(v),
 		Text:     "the copy on node " + f.Node + " is damaged or cannot be opened",
 		Detail:   f.Detail,
 		Remedy:   "If this persists, check the disk and rebuild the copy with " + repair(v, f.Node),
 	}
-})
+	switch {
+	case !f.Corrupt || len(v.Members) < 2:
+	case !f.Rebuilt.IsZero():
+		a.Remedy = "Replace its disk, or rebuild the copy again with " + repair(v, f.Node)
+		a.Detail += ". It was already rebuilt automatically on " + date(f.Rebuilt) + ", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
+	case s.Maintenance == "":
+		a.Remedy = "Check the disk; the copy is rebuilt automatically once all other copies are healthy and in sync"
+	}
+	return a
+}
+
+// failedDisk returns the remedy if the disk of v has failed on one of the nodes, and otherwise "".
+func (s *view) failedDisk(v *api.VolumeStatus, nodes ...string) string {
+	for _, name := range nodes {
+		n := s.NodeNamed(name)
+		if n != nil && slices.ContainsFunc(n.Faults, func(f api.Fault) bool { return f.Kind == api.FaultDiskFailed && f.Setting == v.Disk }) {
+			return "Bring back disk " + v.Disk + " of node " + name
+		}
+	}
+	return ""
+}
 
 var replicaFilesGone = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if gone := at(v, api.FaultFilesGone); len(gone) > 0 && !unserved(v) {
@@ -471,7 +504,7 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	}
 	if few := v.Space.FewInodes; len(few) > 0 {
 		a.Text, a.Detail = "clients cannot write because node "+few[0]+" is low on inodes", "Each file over 4 KiB needs an inode"
-		a.Remedy = "Remove files, or move the data directory to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
+		a.Remedy = "Remove files, or move " + dirOf(v) + " to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
 	}
 	if survivesWithout(v, low) {
 		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
@@ -483,6 +516,9 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 func dirOf(v *api.VolumeStatus) string {
 	if v.Group != "" {
 		return "group " + v.Group
+	}
+	if v.Disk != "" {
+		return "disk " + v.Disk
 	}
 	return "the data directory"
 }
@@ -559,14 +595,14 @@ var replicaReceiving = eachVolume(func(_ *view, v *api.VolumeStatus, found func(
 	}
 })
 
-var replicaSilent = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
+var replicaSilent = eachVolume(func(s *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for i := range v.Replicas {
 		if r := &v.Replicas[i]; !r.Active && !r.Ahead {
 			text := "node " + r.Node + " is not responding to the leader, so its copy is falling behind"
 			if r.Witness {
 				text = "node " + r.Node + " is not responding to the leader, so its vote is missing"
 			}
-			found(api.Alert{Node: r.Node, Severity: severity(v), Text: text, Remedy: "Start node " + r.Node + ", or check its network"})
+			found(api.Alert{Node: r.Node, Severity: severity(v), Text: text, Remedy: cmp.Or(s.failedDisk(v, r.Node), "Start node "+r.Node+", or check its network")})
 		}
 	}
 })

@@ -120,6 +120,8 @@ type NodeStatus struct {
 	Leaving bool      `json:"leaving,omitempty"` // being removed or replaced
 	// Expires is when the node's certificate expires. Nodes renew their certificates automatically.
 	Expires time.Time `json:"certificate_expires,omitzero"`
+	// Disks are the data directory and the named disks of a data node that was reachable.
+	Disks []DiskStatus `json:"disks,omitempty"`
 	// Faults are the machine's problems, as reported by the node itself and by other nodes.
 	Faults []Fault `json:"faults,omitempty"`
 	// ClockOffset is how far the node's clock is ahead of the responding node's, in nanoseconds; it
@@ -128,6 +130,22 @@ type NodeStatus struct {
 	// not report their time.
 	ClockOffset      *time.Duration `json:"clock_offset_ns,omitempty"`
 	ClockUncertainty time.Duration  `json:"clock_uncertainty_ns,omitempty"`
+}
+
+// Disk returns the node's disk with the given name, or nil. The empty name stands for the data
+// directory.
+func (n *NodeStatus) Disk(name string) *DiskStatus {
+	return find(n.Disks, func(d DiskStatus) bool { return d.Name == name })
+}
+
+// DiskStatus describes a directory in which a node stores volumes, and its file system.
+type DiskStatus struct {
+	Name       string `json:"name,omitempty"` // empty for the data directory
+	Path       string `json:"path"`
+	FreeBytes  uint64 `json:"free_bytes"`
+	TotalBytes uint64 `json:"total_bytes"` // 0 if unknown
+	// Failed is set if the disk is out of use until the node restarts.
+	Failed bool `json:"failed,omitempty"`
 }
 
 // NodeState is a node's reachability as seen by the responding node.
@@ -183,6 +201,8 @@ type VolumeStatus struct {
 	// Group is the failover group whose storage holds the volume. If it is set, Members are the
 	// nodes that may run that group.
 	Group string `json:"group,omitempty"`
+	// Disk names the disk that holds the volume on each node. It is empty for the data directory.
+	Disk string `json:"disk,omitempty"`
 	// Down is set if an alert reports that the volume's clients get no response.
 	Down bool `json:"down,omitempty"`
 	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.

@@ -18,11 +18,16 @@ type Fault struct {
 	Node string `json:"node"`
 	// Peer is the other end, if the fault is between two nodes.
 	Peer string `json:"peer,omitempty"`
-	// Setting names the setting that is not in effect (FaultNotInEffect) or the port that clients
-	// cannot connect to (FaultShutOut).
+	// Setting names the setting that is not in effect (FaultNotInEffect), the port that clients
+	// cannot connect to (FaultShutOut), or the disk (FaultDiskFailed).
 	Setting string `json:"setting,omitempty"`
 	// Detail is human-readable text, such as an error or a missing item. No code parses it.
 	Detail string `json:"detail,omitempty"`
+	// Corrupt is set for FaultDamaged if the metadata or the log is known to be damaged, which an
+	// automatic rebuild repairs.
+	Corrupt bool `json:"corrupt,omitempty"`
+	// Rebuilt is the time of the last automatic rebuild, if it is too recent to allow another.
+	Rebuilt time.Time `json:"rebuilt,omitzero"`
 	// Percent is the extent of a fault that is measured as a percentage.
 	Percent int `json:"percent,omitempty"`
 	// For is how long the fault has lasted, if that is relevant.
@@ -56,6 +61,9 @@ const (
 	FaultNoSpace FaultKind = "no-space"
 	// FaultDiskHangs means that a disk write has been outstanding for the duration in For.
 	FaultDiskHangs FaultKind = "disk-hangs"
+	// FaultDiskFailed means that the named disk in Setting has failed or is missing. Detail is the
+	// reason.
+	FaultDiskFailed FaultKind = "disk-failed"
 	// FaultDiskSlow means that disk writes are slow. Detail is their latency.
 	FaultDiskSlow FaultKind = "disk-slow"
 	// FaultCrowded means that the node holds more volumes than its processors can handle. Detail

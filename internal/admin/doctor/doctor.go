@@ -9,6 +9,7 @@ package doctor
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net"
 	"net/netip"
 	"os"
@@ -88,6 +89,8 @@ type Config struct {
 	// Data is the node's data directory. If it does not exist yet, its nearest existing ancestor is
 	// checked.
 	Data string
+	// Disks maps the names of the node's other disks to their directories.
+	Disks map[string]string
 	// Reserve is the number of bytes that the node keeps free on the data directory's file system.
 	Reserve uint64
 	// Listen is the address of the node port, as host:port. The host is optional.
@@ -220,7 +223,24 @@ func Run(ctx context.Context, cfg Config) []Result {
 	if cfg.Resolver == nil {
 		cfg.Resolver = net.DefaultResolver
 	}
-	return run(ctx, realHost(), &cfg, checks)
+	return run(ctx, realHost(), &cfg, slices.Concat(checks, diskChecks(cfg.Disks)))
+}
+
+// diskChecks repeats the checks of the data directory for each named disk.
+func diskChecks(disks map[string]string) (all []check) {
+	for _, name := range slices.Sorted(maps.Keys(disks)) {
+		for _, c := range []check{
+			{"filesystem", "File system", checkFilesystem}, {"space", "Free space", checkSpace},
+			{"inodes", "Free inodes", checkInodes}, {"fsync", "Durability", checkSync},
+		} {
+			all = append(all, check{c.id + ":" + name, c.name + " of disk " + name, func(ctx context.Context, h *host, cfg *Config) []finding {
+				on := *cfg
+				on.Data = disks[name]
+				return c.run(ctx, h, &on)
+			}})
+		}
+	}
+	return all
 }
 
 func run(ctx context.Context, h *host, cfg *Config, checks []check) []Result {

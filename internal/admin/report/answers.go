@@ -44,6 +44,9 @@ func (a *Answers) Merge(s *api.Status) {
 		switch {
 		case answers:
 			ns.State, ns.Release, ns.Started = api.NodeAnswers, o.Release, o.Started
+			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == ns.ID }); at >= 0 {
+				ns.Disks = o.Nodes[at].Disks
+			}
 		case slices.Contains(a.Refused, ns.ID):
 			ns.State = api.NodeRefuses
 		case slices.Contains(a.Expired, ns.ID):

@@ -35,6 +35,7 @@ func witnessFaults(state *cluster.State, witness string, said []api.Fault, kinds
 	for _, f := range said {
 		if f.Node == witness && slices.Contains(kinds, f.Kind) && (f.Peer == "" || state.NodeNamed(f.Peer) != nil) && len(kept) < maxWitnessFaults {
 			f.Setting, f.Detail = witnessText(f.Setting), witnessText(f.Detail)
+			f.Corrupt = false // only replicas with data are rebuilt automatically
 			kept = append(kept, f)
 		}
 	}

@@ -222,6 +222,8 @@ func (d *decoder) value(n ast.Node, v reflect.Value, key string) {
 		d.structure(n, v, key)
 	case reflect.Slice:
 		d.list(n, v, key)
+	case reflect.Map:
+		d.stringMap(n, v, key)
 	default:
 		d.scalar(n, key, func(text string) error { return setBasic(v, text) })
 	}

@@ -180,6 +180,9 @@ func (v *VolumeSpec) summary() string {
 	if v.Group != "" {
 		copies += " on group " + v.Group
 	}
+	if v.Disk != "" {
+		copies += " on disk " + v.Disk
+	}
 	if len(v.Exports) == 1 {
 		exports = "export"
 	}
@@ -189,6 +192,7 @@ func (v *VolumeSpec) summary() string {
 func (d *differ) volume(old, next *VolumeSpec) {
 	key := volumeKey(old.Name)
 	d.value(key+".group", old.Group, next.Group, "")
+	d.value(key+".disk", old.Disk, next.Disk, "the cluster refuses this change; back the volume up and restore it with --disk")
 	d.value(key+".copies", fmt.Sprint(old.Copies), fmt.Sprint(next.Copies), copiesDanger(old.Copies, next.Copies))
 	d.value(key+".nodes", join(old.Nodes), join(next.Nodes), "")
 	moved := ""

@@ -56,6 +56,9 @@ func (d *decoder) volumeOnGroup(v *VolumeSpec, key string) {
 	if d.usable(key+".copies") && v.Copies != 1 {
 		d.failAt(key+".copies", "the volume has a single copy on the storage of group %s, so remove this setting. After the volume is created, `holdfast volume replicate %s` moves it to the nodes' local disks", v.Group, v.Name)
 	}
+	if v.Disk != "" {
+		d.failAt(key+".disk", "the volume is on the storage of group %s; remove either the disk or the group", v.Group)
+	}
 	for _, setting := range []string{"nodes", "prefer", "failback", "must_answer"} {
 		if d.has(key + "." + setting) {
 			d.failAt(key+"."+setting, "the volume is served by the node that runs group %s; remove this setting and configure the group instead", v.Group)

@@ -15,8 +15,10 @@ import (
 // Local is a node's own configuration file. It holds the per-machine settings that do not belong in
 // the cluster state. Every setting has a default.
 type Local struct {
-	// Data is the directory that holds all of the node's data.
+	// Data is the directory that holds the node's own state and, by default, its volumes.
 	Data string `yaml:"data" json:"data"`
+	// Disks maps the names of additional disks for volumes to their directories.
+	Disks map[string]string `yaml:"disks" json:"disks,omitempty"`
 	// Listen is the host and port of the node's single cluster port. An empty host means all of the
 	// node's addresses.
 	Listen string `yaml:"listen" json:"listen"`
@@ -150,6 +152,7 @@ func (d *decoder) local(l *Local) {
 	if d.usable("data") && !filepath.IsAbs(l.Data) {
 		d.failAt("data", "%q must be an absolute path", l.Data)
 	}
+	d.disks(l)
 	d.bind("listen", l.Listen, ":7420")
 	d.bind("health", l.Health, ":7421")
 	if l.Metrics == NoMetrics {

@@ -119,3 +119,21 @@ func TestCheckFile(t *testing.T) {
 		})
 	}
 }
+
+func TestLocalDisks(t *testing.T) {
+	for text, want := range map[string]string{
+		"disks: {fast: /a, bulk: /ab}":     "",
+		"disks:\n  fast: /a\n":             "",
+		"disks: [/a]":                      "expected a mapping",
+		"disks: {fast: a}":                 "absolute path",
+		"disks: {'-x': /a}":                "invalid name",
+		"disks: {fast: /a, fast: /b}":      "duplicate key",
+		"disks: {fast: /a, bulk: /a/b}":    "part of disk fast",
+		"disks: {fast: /var/lib/holdfast}": "is the data directory",
+	} {
+		l, err := ParseLocal("holdfast.yaml", []byte(text))
+		if want == "" && (err != nil || l.Disks["fast"] != "/a") || want != "" && (err == nil || !strings.Contains(err.Error(), want)) {
+			t.Errorf("%q: %+v, %v; want %q", text, l, err, want)
+		}
+	}
+}

@@ -45,6 +45,9 @@ type VolumeSpec struct {
 	// Group, if set, is the failover group whose storage holds the volume. The volume then has one
 	// copy and is served by the node that runs the group.
 	Group string `yaml:"group" json:"group,omitempty"`
+	// Disk, if set, names the disk that holds the volume on each node. The default is the data
+	// directory. It cannot be changed.
+	Disk string `yaml:"disk" json:"disk,omitempty"`
 	// Copies is the number of data nodes that hold the volume, if that many exist: 1, 2, 3 or 5.
 	Copies int `yaml:"copies" json:"copies"`
 	// Nodes, if set, pins the volume to these data nodes. Its length equals Copies.

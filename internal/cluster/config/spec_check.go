@@ -55,6 +55,9 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		unique(d, seen.names, key+".name", v.Name, "the name")
 	}
 	d.nodeNames(key+".nodes", v.Nodes)
+	if v.Disk != "" {
+		d.name(key+".disk", v.Disk)
+	}
 	d.volumeOnGroup(v, key)
 	d.copies(v, key)
 	if !d.has(key + ".listen") {

@@ -78,6 +78,9 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	if v.Group != "" {
 		w.line(2, "group: %s", Quote(v.Group))
 	}
+	if v.Disk != "" {
+		w.line(2, "disk: %s", Quote(v.Disk))
+	}
 	writeNonDefault(w, v.impliedCopies(), v.Copies, 2, "copies", "%d")
 	w.list(2, "nodes", v.Nodes)
 	w.address(&v.Address)

@@ -19,6 +19,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -40,11 +41,14 @@ type Server struct {
 // Config configures a Server.
 type Config struct {
 	Identity     *identity.Identity // this node's identity
-	Dir          *datadir.Dir
-	SegmentBytes int64 // segment size of the volumes' logs
+	SegmentBytes int64              // segment size of the volumes' logs
 	Cluster      Cluster
 	Peers        Peers
 	Log          *slog.Logger
+	// Disk returns the directory of a working disk. The empty name stands for the data directory,
+	// and Disks lists the other names.
+	Disk  func(name string) (*datadir.Dir, error)
+	Disks []string
 	// Status returns the status of the whole cluster.
 	Status func(ctx context.Context) api.Status
 	// Copy returns this node's replica of a volume, or nil.
@@ -103,8 +107,8 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 		return err
 	}
 	if s := b.cfg.Copy(v.ID); s != nil && (s.Name() == leader.Name) && (o.Here || b.bestForBackup(leader) == b.cfg.Identity.Node) {
-		return s.Backup(ctx, w, backup.Options{
-			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), Since: o.Since, After: leader.Commit, SpoolDir: b.cfg.Dir.Join(datadir.Spool),
+		return b.backupCopy(ctx, v, s, w, backup.Options{
+			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), Since: o.Since, After: leader.Commit,
 		})
 	}
 	if o.Here {
@@ -149,9 +153,19 @@ func (b *Server) backupAsIs(ctx context.Context, v *cluster.Volume, w io.Writer)
 	if c := s.LastCopy(); c.Problem != "" {
 		return api.Errorf(http.StatusConflict, "the copy of volume %s on node %s cannot be read: %s", v.Spec.Name, b.cfg.Identity.Name, c.Problem)
 	}
-	return s.Backup(ctx, w, backup.Options{
-		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(), SpoolDir: b.cfg.Dir.Join(datadir.Spool),
+	return b.backupCopy(ctx, v, s, w, backup.Options{
+		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(),
 	})
+}
+
+// backupCopy writes a backup of this node's replica, and spools on the volume's disk.
+func (b *Server) backupCopy(ctx context.Context, v *cluster.Volume, s *volumeserver.Server, w io.Writer, o backup.Options) error {
+	disk, err := b.cfg.Disk(v.Spec.Disk)
+	if err != nil {
+		return err
+	}
+	o.SpoolDir = disk.Join(datadir.Spool)
+	return s.Backup(ctx, w, o)
 }
 
 func exportPaths(spec *config.VolumeSpec) (paths []string) {
@@ -226,7 +240,7 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		}
 	}
 	handle := state.FreeHandle(header.VolumeID)
-	add := cluster.AddVolume{Spec: spec, Restored: b.cfg.Dir.Clock.ID(), On: b.cfg.Identity.Node, Handle: handle}
+	add := cluster.AddVolume{Spec: spec, Restored: clock.System{}.ID(), On: b.cfg.Identity.Node, Handle: handle}
 	epoch, all := b.cfg.NewEpoch(o.TakeOver), io.MultiReader(&read, r)
 	return b.cfg.Receive(ctx, &spec, all, func(ctx context.Context, dir *datadir.Dir, from io.Reader) error {
 		return b.restoreIn(ctx, by, dir, &add, epoch, from)

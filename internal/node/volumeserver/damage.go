@@ -11,6 +11,8 @@ import (
 
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
 )
 
 // A replica is marked as damaged when its disk returns bad data or no data. While it is marked,
@@ -96,6 +98,16 @@ func (d *damage) save(m *damageMark) error {
 	return nil
 }
 
+// Corrupt reports whether this replica is marked as damaged, which only a rebuild repairs.
+func (s *Server) Corrupt() bool { return s.damage.marked() }
+
+// IsCorrupt reports whether a replica stopped or failed to open because its metadata or log is
+// damaged. Other causes, such as a bug or files of another member, are left to an administrator.
+func IsCorrupt(err error) bool {
+	_, marked := errors.AsType[*stoppedError](err)
+	return marked || errors.Is(err, wal.ErrCorrupt) || volume.IsDamage(err) || diskstore.IsCorrupt(err)
+}
+
 // errStopped returns the error that prevents opening a replica that was stopped by damage.
 func (m *damageMark) errStopped() error { return &stoppedError{m} }
 
@@ -147,13 +159,14 @@ func (d *damage) record(err error, stops bool) {
 		d.signal()
 		return
 	}
-	d.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. The other copies continue. Check the disk and rebuild the copy: "+d.repairCommand()+" --wrong "+d.node.Name, "err", err)
+	d.log.Error("this copy is damaged and is stopping: its disk returned bad data or no data. The other copies continue. Check the disk; "+rebuildAdvice, "err", err)
 	if err := d.save(m); err != nil {
 		d.log.Error("failed to save the damage mark; it will be lost on restart", "err", err)
 	}
 }
 
-func (d *damage) repairCommand() string { return "`holdfast check " + d.name + " --repair`" }
+// rebuildAdvice defers to the status, because the remedy depends on the other replicas.
+const rebuildAdvice = "`holdfast status` shows whether the copy will be rebuilt automatically"
 
 // watch reports damage until the server stops. It calls changed when the mark has changed, and
 // found whenever damage is detected.
@@ -180,8 +193,8 @@ func (d *damage) report(changed func()) {
 	changed()
 	switch {
 	case m != nil && !told:
-		d.log.Error("this copy is damaged: its disk returned bad data or no data. Another node leads the volume if possible. Check the disk and rebuild the copy: "+d.repairCommand(), "err", m.What)
-		d.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk and rebuild the copy: %s", d.node.Name, m.What, d.repairCommand()))
+		d.log.Error("this copy is damaged: its disk returned bad data or no data. Another node leads the volume if possible. Check the disk; "+rebuildAdvice, "err", m.What)
+		d.recordEvent(fmt.Sprintf("the copy on node %s is damaged: %s: check the disk; %s", d.node.Name, m.What, rebuildAdvice))
 	case m == nil:
 		d.log.Info("this copy is fully readable and no longer marked as damaged")
 		d.recordEvent(fmt.Sprintf("the copy on node %s is fully readable and no longer marked as damaged", d.node.Name))

@@ -210,6 +210,9 @@ func (s *Server) Name() string { return s.name }
 // Volume returns this replica's state.
 func (s *Server) Volume() *volume.Volume { return s.volume }
 
+// Disk returns the disk that holds this replica.
+func (s *Server) Disk() *capacity.Disk { return s.disk }
+
 // LogStats returns the statistics of this replica's log.
 func (s *Server) LogStats() wal.Stats { return s.wal.Stats() }
 

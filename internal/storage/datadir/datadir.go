@@ -81,7 +81,7 @@ func (d *Dir) VolumeDirs() (names []string, err error) {
 	return names, err
 }
 
-// Dir is a node's data directory, or the directory of a failover group's volumes.
+// Dir is a node's data directory, a named disk, or the directory of a failover group's volumes.
 type Dir struct {
 	Path  string
 	Clock clock.System

@@ -32,6 +32,8 @@ type Entry struct {
 	Since uint64 `json:"since"`
 	// Generation is the generation of the member ID (cluster.Volume.Generations).
 	Generation uint32 `json:"part"`
+	// Disk names the disk that holds the files. It is empty for the data directory.
+	Disk string `json:"disk,omitempty"`
 	// Incarnation is the number of times that the node has rejoined the group after losing its
 	// files (see replica.IncarnationStore).
 	Incarnation uint64 `json:"incarnation,omitempty"`

@@ -34,7 +34,7 @@ type CorruptError struct {
 
 // Error describes the damage and the remedy.
 func (e *CorruptError) Error() string {
-	return fmt.Sprintf("wal: %s is damaged at offset %d: %s; this replica's data can no longer be trusted: remove the replica and let it be rebuilt from its peers",
+	return fmt.Sprintf("wal: %s is damaged at offset %d: %s; this replica's data can no longer be trusted, and must be rebuilt from its peers",
 		e.File, e.Offset, e.Reason)
 }
 

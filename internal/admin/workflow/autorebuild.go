@@ -1,0 +1,74 @@
+package workflow
+
+import (
+	"slices"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/raft/replica"
+)
+
+// AutomaticRebuilds returns the rebuilds that need no administrator, because a checksum or the disk
+// has proved the replica wrong and all other replicas are healthy. state must not be newer than s.
+// keptFree is the space that a node leaves free while it receives a copy.
+func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (all []cluster.RebuildCopy) {
+	if s.Maintenance != "" {
+		return nil
+	}
+	for i := range state.Volumes {
+		v := &state.Volumes[i]
+		vs := s.Volume(v.Spec.Name)
+		if vs == nil || vs.ID != v.ID || v.OnGroup() || len(v.DataMembers()) < 2 || len(v.Former) > 0 || len(v.Rebuild) > 0 {
+			continue
+		}
+		at := slices.IndexFunc(vs.Faults, func(f api.Fault) bool { return f.Corrupt && f.Rebuilt.IsZero() })
+		if at < 0 {
+			continue
+		}
+		bad := s.NodeNamed(vs.Faults[at].Node)
+		if bad == nil || !slices.Contains(v.DataMembers(), bad.ID) || !othersHealthy(state, s, v, vs, bad.Name) {
+			continue
+		}
+		r := cluster.RebuildCopy{Volume: v.Spec.Name, Node: bad.Name, Automatic: true, Why: "its metadata or log is damaged, so it is replaced automatically"}
+		// Count the reserve too, or keeping the old files would make the clients' writes fail.
+		if d := bad.Disk(v.Spec.Disk); d != nil && d.TotalBytes > 0 && d.FreeBytes < vs.UsedBytes+uint64(v.Spec.Reserve)+keptFree {
+			r.Discard, r.Why = true, r.Why+"; the damaged files are deleted because both copies do not fit"
+		}
+		all = append(all, r)
+	}
+	return all
+}
+
+// doubts are the faults that leave it open whether a replica has all of its volume's data and can
+// keep it.
+var doubts = []api.FaultKind{api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultAhead, api.FaultNoSpace, api.FaultDiskHangs}
+
+// othersHealthy reports whether the volume is served by another node than bad, and is known to lose
+// nothing with the replica on bad.
+func othersHealthy(state *cluster.State, s *api.Status, v *cluster.Volume, vs *api.VolumeStatus, bad string) bool {
+	if !vs.Serving || vs.Leader == bad || vs.Changing || vs.Safety == api.SafetyUnknown || vs.Safety == api.SafetyDown {
+		return false
+	}
+	inDoubt := func(f api.Fault) bool {
+		return slices.Contains(doubts, f.Kind) && (f.Node != bad || f.Kind == api.FaultAhead)
+	}
+	if slices.ContainsFunc(vs.Faults, inDoubt) {
+		return false
+	}
+	for _, m := range v.Members {
+		n := s.NodeNamed(state.NodeName(m))
+		if n == nil || n.State != api.NodeSelf && n.State != api.NodeAnswers {
+			return false // a node that does not respond cannot report damage
+		}
+		if n.Name == bad {
+			continue
+		}
+		healthy := func(r api.ReplicaStatus) bool {
+			return r.ID == m && r.Active && !r.Learner && (replica.IsWitness(m) || r.InSync && !r.FullCopy)
+		}
+		if d := n.Disk(v.Spec.Disk); d != nil && d.Failed || slices.ContainsFunc(n.Faults, inDoubt) || !slices.ContainsFunc(vs.Replicas, healthy) {
+			return false
+		}
+	}
+	return true
+}

@@ -1,0 +1,80 @@
+package config
+
+import (
+	"fmt"
+	"maps"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/goccy/go-yaml/ast"
+)
+
+// stringMap decodes a mapping whose keys are chosen by the user.
+func (d *decoder) stringMap(n ast.Node, v reflect.Value, key string) {
+	var pairs []*ast.MappingValueNode
+	switch n := n.(type) {
+	case *ast.MappingNode:
+		pairs = n.Values
+	case *ast.MappingValueNode:
+		pairs = []*ast.MappingValueNode{n}
+	default:
+		d.fail(positionOfNode(n), key, "expected a mapping, got %s", describe(n))
+		return
+	}
+	all := make(map[string]string)
+	for _, pair := range pairs {
+		name := pair.Key.GetToken().Value
+		if _, twice := all[name]; twice {
+			d.fail(positionOf(pair.Key.GetToken()), key+"."+name, "duplicate key")
+			continue
+		}
+		var text string
+		d.value(pair.Value, reflect.ValueOf(&text).Elem(), key+"."+name)
+		all[name] = text
+	}
+	v.Set(reflect.ValueOf(all))
+}
+
+// DiskNames returns the names of the node's disks in order.
+func (l *Local) DiskNames() []string { return slices.Sorted(maps.Keys(l.Disks)) }
+
+// disks validates a node's named disks.
+func (d *decoder) disks(l *Local) {
+	for _, name := range l.DiskNames() {
+		key := "disks." + name
+		if d.name(key, name); !d.usable(key) {
+			continue
+		}
+		if err := l.checkDisk(name); err != nil {
+			d.failAt(key, "%v", err)
+		}
+	}
+}
+
+// CheckDisks validates the directories of the disks after flags have changed the settings.
+func (l *Local) CheckDisks() error {
+	for _, name := range l.DiskNames() {
+		if err := l.checkDisk(name); err != nil {
+			return fmt.Errorf("disk %s: %w", name, err)
+		}
+	}
+	return nil
+}
+
+func (l *Local) checkDisk(name string) error {
+	dir := l.Disks[name]
+	switch {
+	case !filepath.IsAbs(dir):
+		return fmt.Errorf("%q must be an absolute path", dir)
+	case filepath.Clean(dir) == filepath.Clean(l.Data):
+		return fmt.Errorf("%s is the data directory, which volumes use by default; give the disk its own directory", dir)
+	}
+	for _, other := range l.DiskNames() {
+		if other != name && strings.HasPrefix(filepath.Clean(dir)+"/", filepath.Clean(l.Disks[other])+"/") {
+			return fmt.Errorf("%s is part of disk %s; give each disk its own directory", dir, other)
+		}
+	}
+	return nil
+}

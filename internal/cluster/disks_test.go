@@ -1,0 +1,58 @@
+package cluster
+
+import (
+	"slices"
+	"testing"
+	"time"
+)
+
+func TestDisks(t *testing.T) {
+	b := newBench(t)
+	second, third := b.join("b", RoleData), b.join("c", RoleData)
+	report := func(node uint64, disks ...string) {
+		disks = append([]string{}, disks...)
+		b.must(Command{ReportNode: &ReportNode{Number: node, Disks: &disks}})
+		b.settle()
+	}
+	members := func(want ...uint64) {
+		t.Helper()
+		if got := b.m.State().Volume("v").Members; !slices.Equal(got, want) {
+			t.Errorf("members %v, want %v", got, want)
+		}
+	}
+	v := spec("v", "10.0.0.50/24")
+	v.Disk = "fast"
+	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
+	report(second, "fast")
+	b.must(Command{AddVolume: &AddVolume{Spec: v}})
+	members(second)
+
+	moved, pinned := v, v
+	moved.Disk = ""
+	b.refused(CodeInvalid, Command{SetVolume: &SetVolume{Spec: moved}})
+	pinned.Copies, pinned.Nodes = 1, []string{"c"}
+	b.refused(CodeConflict, Command{SetVolume: &SetVolume{Spec: pinned}})
+
+	report(third, "fast")
+	members(second, third)
+	report(second) // a disk that is missing may come back
+	members(second, third)
+}
+
+func TestOneAutomaticRebuildAWeek(t *testing.T) {
+	b := newBench(t)
+	bad := b.join("b", RoleData)
+	b.join("c", RoleData)
+	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.50/24")}})
+	automatic := RebuildCopy{Volume: "v", Node: "b", Automatic: true}
+	b.must(Command{RebuildCopy: &automatic})
+	b.settle()
+	b.must(Command{CopyDropped: &CopyDropped{Volume: 1, Node: bad}})
+	b.settle()
+	b.refused(CodeConflict, Command{RebuildCopy: &automatic})
+	b.must(Command{RebuildCopy: &RebuildCopy{Volume: "v", Node: "b"}})
+	v := b.m.State().Volume("v")
+	if at := v.RecentRebuild(bad, v.Rebuilt[bad].Add(7*24*time.Hour)); !at.IsZero() {
+		t.Errorf("the rebuild of %v still counts after a week", at)
+	}
+}

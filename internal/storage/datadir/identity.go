@@ -1,0 +1,96 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"holdfast/internal/storage/vfs"
+)
+
+// The mount point of a disk that is not mounted looks like an empty disk. To tell them apart, a
+// named disk carries a mark, of which the data directory has a copy.
+
+const (
+	// DiskMark identifies a named disk.
+	DiskMark = "disk.id"
+	// NewDisk is created by an administrator to declare that a disk replaces a lost one. It is on
+	// the disk itself, so it cannot apply to a bare mount point by accident.
+	NewDisk = "new-disk"
+)
+
+// Claim verifies that d is the disk that the node with the given data directory knows by name, and
+// returns its mark. A disk that is used for the first time gets a mark. owner identifies the node.
+func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
+	if _, err := os.Stat(d.Path); err != nil {
+		return "", fmt.Errorf("%w: mount the disk or create the directory", err)
+	}
+	record, prefix := data.Join("disk."+name+".id"), owner+" "+name+" "
+	want, err := readMark(record)
+	if err != nil {
+		return "", err
+	}
+	if mark, err = readMark(d.Join(DiskMark)); err != nil {
+		return "", err
+	}
+	_, err = os.Lstat(d.Join(NewDisk))
+	switch replaced := err == nil; {
+	case want != "" && mark == want:
+		return mark, d.removeNewDisk()
+	case want == "" && strings.HasPrefix(mark, prefix): // a crash interrupted the first use
+	case replaced, want == "" && mark == "":
+		mark = prefix + d.Clock.ID()
+		if err := d.writeMark(mark); err != nil {
+			return "", err
+		}
+	case mark == "":
+		return "", fmt.Errorf("%s is missing, so the disk is probably not mounted", d.Join(DiskMark))
+	default:
+		return "", fmt.Errorf("%s belongs to another node or disk, or to a disk that was replaced", d.Path)
+	}
+	if err := vfs.WriteFile(vfs.OS(), record, []byte(mark+"\n")); err != nil {
+		return "", fmt.Errorf("record the disk's mark: %w", err)
+	}
+	return mark, d.removeNewDisk()
+}
+
+// CheckMark verifies that d still is the disk for which Claim returned mark.
+func (d *Dir) CheckMark(mark string) error {
+	got, err := readMark(d.Join(DiskMark))
+	if err == nil && got != mark {
+		err = fmt.Errorf("%s is missing or has changed, so the disk is probably no longer mounted", d.Join(DiskMark))
+	}
+	return err
+}
+
+// writeMark marks a disk, unless it has replicas, which could be mistaken for this node's.
+func (d *Dir) writeMark(mark string) error {
+	names, err := d.VolumeDirs()
+	if err != nil {
+		return fmt.Errorf("check that the disk is empty: %w", err)
+	}
+	if len(names) > 0 {
+		return fmt.Errorf("a new disk must not hold volumes: move %s away", d.Join(Volumes))
+	}
+	if err := vfs.WriteFile(vfs.OS(), d.Join(DiskMark), []byte(mark+"\n")); err != nil {
+		return fmt.Errorf("mark the disk: %w; the service must be allowed to write there", err)
+	}
+	return nil
+}
+
+func (d *Dir) removeNewDisk() error {
+	if err := os.Remove(d.Join(NewDisk)); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("accept the new disk: %w", err)
+	}
+	return nil
+}
+
+// readMark returns "" if the file does not exist.
+func readMark(path string) (string, error) {
+	text, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, os.ErrNotExist) {
+		return "", fmt.Errorf("read the disk's mark: %w", err)
+	}
+	return strings.TrimSpace(string(text)), nil
+}
