@@ -107,18 +107,22 @@ func TestFewInodes(t *testing.T) {
 // Clients get an error, and can remove their files even if another program takes the last inodes.
 func TestTinyInodeTable(t *testing.T) {
 	for _, tt := range []struct {
-		name    string
-		clients int
-		stolen  bool
+		name                   string
+		inodes, clients, least int
+		stolen                 bool
 	}{
-		{"one client", 1, false},
-		{"many clients", 8, false},
-		{"another program takes the rest", 1, true},
+		{"one client", 512, 1, 150, false},
+		{"many clients", 512, 32, 150, false},
+		{"fewer inodes than shards", 256, 1, 50, false},
+		{"another program takes the rest", 512, 1, 150, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			c := newCluster(t, clusterOptions{disk: "size=400m,nr_inodes=512"}).startAll()
+			if tt.stolen {
+				long(t) // the ballast is recreated only every housekeepingInterval
+			}
+			c := newCluster(t, clusterOptions{disk: fmt.Sprint("size=400m,nr_inodes=", tt.inodes)}).startAll()
 			names := c.fill(5000, tt.clients)
-			if len(names) < 150 {
+			if len(names) < tt.least {
 				t.Errorf("only %d files were written", len(names))
 			}
 			c.inSync(3)
@@ -128,6 +132,17 @@ func TestTinyInodeTable(t *testing.T) {
 				}
 			}
 			cl := c.mount("4.1", "/data")
+			// Overwriting needs no space in the volume, but new files for the log.
+			file, err := cl.Open(c.context(), cl.Root(), names[0], nfsclient.OpenOptions{Write: true})
+			for i := 0; i < 600 && err == nil; i++ {
+				err = file.Write(c.context(), make([]byte, 4096), 0, nfsclient.FileSync)
+			}
+			if err == nil {
+				err = file.Close(c.context())
+			}
+			if err != nil {
+				t.Fatalf("overwrite a file: %v", err)
+			}
 			for _, name := range names {
 				if err := cl.Remove(c.context(), cl.Root(), name); err != nil {
 					t.Fatalf("remove %s: %v", name, err)
