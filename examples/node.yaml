@@ -1,5 +1,7 @@
 # The settings of one machine, /etc/holdfast/holdfast.yaml. All keys are optional.
 data: /var/lib/holdfast            # the data directory; preferably on a dedicated disk
+# More disks, by name. A volume chooses one with `disk`.
+# disks: {fast: /srv/nvme, bulk: /srv/hdd}
 listen: ":7420"                    # for other nodes and remote holdfast commands
 health: 127.0.0.1:7421             # plain HTTP for load balancers and monitoring; off by default
 metrics: 127.0.0.1:7422            # /metrics for Prometheus, unauthenticated; "none" turns it off
