@@ -158,7 +158,7 @@ func TestFailedDisk(t *testing.T) {
 		c.mustWrite(cl, "f", content)
 		return broken.Load() == ""
 	}, func() string { return "there is no checkpoint" })
-	c.awaitFailedDisk("disk fast of node "+bad.name)
+	c.awaitFailedDisk("disk fast of node " + bad.name)
 	c.mustWrite(cl, "g", content)
 	c.mustWrite(other, "g", content)
 	s := c.awaitStatus(bad, func(s *api.Status) bool {

@@ -394,7 +394,7 @@ func (s *view) damageAlert(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		a.Remedy = "Replace its disk, or rebuild the copy again with " + repair(v, f.Node)
 		a.Detail += ". It was already rebuilt automatically on " + date(f.Rebuilt) + ", which happens at most once a week, because a disk that keeps corrupting data needs an administrator"
 	case s.Maintenance == "":
-		a.Remedy = "Check the disk; the copy is rebuilt automatically once all other copies are healthy and in sync"
+		a.Remedy = "Check the disk, and wait until all other copies are healthy and in sync, when the copy is rebuilt automatically"
 	}
 	return a
 }

@@ -236,7 +236,11 @@ func diskChecks(disks map[string]string) (all []check) {
 			all = append(all, check{c.id + ":" + name, c.name + " of disk " + name, func(ctx context.Context, h *host, cfg *Config) []finding {
 				on := *cfg
 				on.Data = disks[name]
-				return c.run(ctx, h, &on)
+				findings := c.run(ctx, h, &on)
+				for i := range findings {
+					findings[i].found = strings.ReplaceAll(findings[i].found, "data directory", "disk's directory")
+				}
+				return findings
 			}})
 		}
 	}
