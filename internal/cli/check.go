@@ -28,6 +28,9 @@ listed: restore or delete them. The scrub does the same in the background, but m
 
 The check also compares the metadata and NFS client state of the copies at the same log index.
 
+The cluster rebuilds a copy with damaged metadata or a damaged log automatically, at most once a
+week, if all other copies are healthy.
+
 --repair replaces copies whose metadata is damaged, or the copy on the node given with --wrong,
 while the volume stays in use. The old copy is kept in a directory that the command prints; delete it
 when you no longer need it. If there is no space for both, --discard deletes it immediately.

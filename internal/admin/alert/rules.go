@@ -227,16 +227,23 @@ var rules = []Rule{
 	},
 	{
 		Code: "data-lost", Severity: api.SeverityRisk, find: dataLost,
-		Message: "volume V: parts of some files are damaged on every copy that responds",
+		Message: "volume V: no copy that responds is intact for parts of FILES",
 		Meaning: "blocks of the named files fail their checksums, and no other copy could supply them. Clients get an I/O error for those blocks only",
 		Action:  "start any node that is down. Otherwise restore the files from a backup, overwrite the damaged parts, or delete the files; the alert then clears by itself. Check the disks",
+	},
+	{
+		Code: "disk-failed", Severity: api.SeverityAttention, find: diskFailed,
+		Message: "disk Y of node X has failed or is missing",
+		Meaning: "a named disk refused a write, is not mounted, or is not the disk that the node used before. The node's other disks are not affected",
+		Action:  "check the mount and the kernel log (`dmesg`), then restart the node. To replace the disk, see [Use several disks](../how-to/use-several-disks.md#a-disk-has-failed)",
 	},
 	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
 		Message: "volume V: the copy on node X is damaged or cannot be opened",
 		Meaning: "its disk did not return the data that was written, unless the message gives another reason. If the files are older than the node's later promises, they went missing, the node continued without them, and they have now reappeared. " +
 			"If the files belong to another member, they come from another node or cluster, or from before the copy was rebuilt",
-		Action: "check the disk. If the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
+		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/replace-a-node.md#a-copy-is-damaged), at most once a week. " +
+			"In other cases, if the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
 	},
 	{
 		Code: "replica-files-gone", Severity: api.SeverityReduced, find: replicaFilesGone,
