@@ -424,18 +424,7 @@ func TestRebuildFromGoodCopy(t *testing.T) {
 		_, v, err := c.view(bad)
 		return err == nil && v.First > 1
 	}, func() string { return "the log does not go" })
-	f, err := os.OpenFile(objects[0], os.O_WRONLY, 0)
-	if err == nil {
-		_, err = f.WriteAt([]byte{'?'}, 100<<10)
-		err = errors.Join(err, f.Close())
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	res, err := c.leader().api().Check(c.context(), "v")
-	if err != nil || res.Equal || res.DifferingFiles != 1 || len(res.Files) != 1 || res.Files[0].Path != "/data/f" || len(res.Files[0].Checksums) != 3 {
-		t.Errorf("a check says of the file that differs: %+v, %v", res, err)
-	}
+	flip(t, objects[0], 100<<10)
 	state := c.remake(bad)
 	if kept, err := filepath.Glob(filepath.Join(bad.dir, datadir.Kept, "v-*", storeDir, "objects", "*", "*")); err != nil || len(kept) == 0 {
 		t.Errorf("what was replaced is not kept: %v", err)

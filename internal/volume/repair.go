@@ -109,6 +109,18 @@ func (v *Volume) Settle(ctx context.Context) error {
 	return nil
 }
 
+// SaveProgress is like Settle, but also makes the record of the received blocks durable, so that they
+// are not fetched again after a crash.
+func (v *Volume) SaveProgress(ctx context.Context) error {
+	if err := v.Settle(ctx); err != nil {
+		return err
+	}
+	if err := v.store.FlushMeta(ctx); err != nil {
+		return v.reportDamage(fmt.Errorf("volume %s: record received blocks: %w", v.name, err), true)
+	}
+	return nil
+}
+
 // Verify reads a range of at most content.MaxRangeBlocks, and returns the blocks that this replica
 // cannot deliver.
 func (v *Volume) Verify(r content.Range, from content.Source) (content.Faults, error) {

@@ -92,25 +92,38 @@ func startHoldfast(ctx context.Context, o Options, name, binary string, nodes in
 	if err != nil {
 		return nil, err
 	}
-	c, err := demo.NewCluster(binary, dir, nodes, false)
+	c, err := formCluster(ctx, binary, dir, nodes)
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(dir))
 	}
+	fmt.Fprintf(o.Log, "bench: %s is running\n", name)
 	stop := func() error { return errors.Join(c.Close(), os.RemoveAll(dir)) }
-	if name == ServerOneBefore || name == ServerThreeBefore {
-		for _, n := range c.Nodes { // omit keys that an earlier build may not recognize
-			if err := os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600); err != nil {
-				return nil, errors.Join(err, stop())
-			}
-		}
-	}
-	note := func(format string, args ...any) {
-		fmt.Fprintf(o.Log, "bench: %s: "+format+"\n", append([]any{name}, args...)...)
-	}
-	if _, err := c.Form(ctx, note); err != nil {
-		return nil, errors.Join(err, stop())
-	}
 	return &server{name: name, pids: c.PIDs(), addr: c.Addr, mount: c.Addr, export: demo.Export, close: stop}, nil
+}
+
+// formCluster forms a cluster with one volume in dir. It uses only the binary's own commands and the
+// keys that every build knows, because the binary may be an earlier build.
+func formCluster(ctx context.Context, binary, dir string, nodes int) (*demo.Cluster, error) {
+	c, err := demo.NewCluster(binary, dir, nodes, false)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range c.Nodes {
+		err = errors.Join(err, os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600))
+	}
+	if err == nil {
+		err = c.FormNodes(ctx, func(string, ...any) {})
+	}
+	if err == nil {
+		err = c.Holdfast(ctx, c.Nodes[0], append([]string{"volume", "create", demo.Volume}, c.VolumeFlags()...)...)
+	}
+	if err == nil {
+		_, err = c.AwaitInSync(ctx, startTimeout)
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
 }
 
 // startBaseline runs Ganesha in its own network namespace, because Ganesha needs the well-known

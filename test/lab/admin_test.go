@@ -98,18 +98,6 @@ func checkEqual(t *testing.T, c *Cluster) {
 	}
 }
 
-// checkBusy compares the replicas while clients write. On a busy machine the replicas may never be
-// at the same index, which is logged and is not a failure.
-func checkBusy(t *testing.T, c *Cluster) {
-	t.Helper()
-	switch err := compareCopies(t, c); {
-	case err != nil && isBusy(err):
-		t.Log(err)
-	case err != nil:
-		t.Error(err)
-	}
-}
-
 // compareCopies waits until the cluster is healthy and compares the replicas, retrying if
 // necessary.
 func compareCopies(t *testing.T, c *Cluster) (err error) {
@@ -122,8 +110,8 @@ func compareCopies(t *testing.T, c *Cluster) (err error) {
 	return err
 }
 
-// isBusy reports whether the replicas could not be compared because of heavy writes or because the
-// leader's lease expired.
+// isBusy reports whether the replicas could not be compared because a node was not in sync or
+// leadership changed.
 func isBusy(err error) bool {
 	return strings.Contains(err.Error(), "check again") || strings.Contains(err.Error(), "is not serving the volume")
 }

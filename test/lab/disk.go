@@ -22,24 +22,31 @@ type Disk struct {
 	Dir string
 
 	lab   *Lab
+	image string
 	guard io.Closer // see startGuard
 }
 
 // AddDisk creates an ext4 file system of the given size and mounts it in the lab's directory.
-func (l *Lab) AddDisk(name string, size int64) (*Disk, error) {
-	image := filepath.Join(l.Dir, name+".img")
-	d := &Disk{Dir: filepath.Join(l.Dir, name), lab: l}
-	f, err := os.Create(image)
+func (l *Lab) AddDisk(name string, size int64) (*Disk, error) { return l.AddDiskOf("ext4", name, size) }
+
+// AddDiskOf is like AddDisk for a file system of the given type, ext4 or xfs.
+func (l *Lab) AddDiskOf(kind, name string, size int64) (*Disk, error) {
+	d := &Disk{Dir: filepath.Join(l.Dir, name), lab: l, image: filepath.Join(l.Dir, name+".img")}
+	f, err := os.Create(d.image)
 	if err != nil {
 		return nil, err
 	}
 	if err := errors.Join(f.Truncate(size), f.Close(), os.Mkdir(d.Dir, 0o755)); err != nil {
 		return nil, err
 	}
-	if err := run("mkfs.ext4", "-q", "-F", "-m", "0", image); err != nil {
+	flags := []string{"-q", "-f"}
+	if kind == "ext4" { // otherwise the kernel would write the inode tables during the test
+		flags = []string{"-q", "-F", "-m", "0", "-E", "lazy_itable_init=0,lazy_journal_init=0"}
+	}
+	if err := run("mkfs."+kind, append(flags, d.image)...); err != nil {
 		return nil, err
 	}
-	if err := run("mount", "-o", "loop", image, d.Dir); err != nil {
+	if err := run("mount", "-o", "loop", d.image, d.Dir); err != nil {
 		return nil, err
 	}
 	l.onClose(func() error { return errors.Join(d.Thaw(), d.guard.Close(), run("umount", d.Dir)) })

@@ -41,7 +41,7 @@ func TestGroupVolumeReplicated(t *testing.T) {
 	t.Logf("%sclients waited %v", out, awaitProgress(t, loads, began, "leaving the group"))
 	p.shell(p.a, "ls $D/holdfast/kept/*/store")
 	command(t, p.a, "group", "delete", "disk")
-	checkBusy(t, p.c)
+	checkEqual(t, p.c)
 	began = time.Now()
 	mustAll(t, p.a.Process.Kill())
 	awaitProgress(t, loads, began, "the loss of the node")

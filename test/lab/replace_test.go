@@ -25,7 +25,7 @@ func TestReplace(t *testing.T) {
 		awaitHealthy(t, c)
 		took := time.Since(start)
 		gap := awaitProgress(t, loads, start, what)
-		checkBusy(t, c)
+		checkEqual(t, c)
 		t.Logf("%s: in sync after %v, longest gap %v", what, round(took), gap)
 		if gap > lossLimit {
 			t.Errorf("%s: a client waited for %v", what, gap)

@@ -206,6 +206,9 @@ var examples = []struct {
 	{"replica-damaged", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true, Rebuilt: time.Unix(1e9, 0)}}
 	}, nil, "at most once a week"},
+	{"data-lost", func(s *api.Status) {
+		s.Volumes[0].LostFiles = []api.LostFile{{Path: "/data/a\nb", Inode: 7}, {Inode: 9}}
+	}, nil, `"/data/a\nb" and "inode 9"`},
 	{"disk-failed", func(s *api.Status) {
 		s.Nodes[2].Faults = []api.Fault{{Kind: api.FaultDiskFailed, Node: "c", Setting: "fast", Detail: "input/output error"}}
 	}, nil, "disk fast of node c"},

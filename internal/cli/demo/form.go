@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -22,7 +23,8 @@ import (
 // Names used in the demo cluster.
 const (
 	clusterName = "demo"
-	volumeName  = "demo"
+	// Volume is the name of the volume.
+	Volume = "demo"
 	// Export is the path that clients mount.
 	Export = "/data"
 )
@@ -33,33 +35,51 @@ const (
 func (c *Cluster) Form(ctx context.Context, note func(format string, args ...any)) (leader *Node, err error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, startTimeout, errors.New("the cluster did not start within "+startTimeout.String()))
 	defer cancel()
-	first := c.Nodes[0]
-	if err := c.command(ctx, "", "init", "--cluster", clusterName, "--name", first.Name, "--data", first.Dir, "--peer", first.Peer, "--no-start"); err != nil {
+	if err := c.FormNodes(ctx, note); err != nil {
 		return nil, err
 	}
-	if err := c.Start(first); err != nil {
-		return nil, err
-	}
-	note("node %s created the cluster (holdfast init)", first.Name)
-	for _, n := range c.Nodes[1:] {
-		if err := c.join(ctx, n); err != nil {
-			return nil, err
-		}
-		note("node %s joined as a %s node (holdfast join)", n.Name, n.role())
-	}
-	err = c.retry(ctx, first, func(a *client.Client) error {
+	err = c.retry(ctx, c.Nodes[0], func(a *client.Client) error {
 		_, err := a.CreateVolume(ctx, api.VolumeRequest{Spec: c.volume(), Force: true})
 		return err
 	})
 	if err != nil {
 		return nil, fmt.Errorf("create the volume: %w", err)
 	}
-	return c.awaitInSync(ctx, startTimeout)
+	return c.AwaitInSync(ctx, startTimeout)
+}
+
+// FormNodes is the part of Form before the volume.
+func (c *Cluster) FormNodes(ctx context.Context, note func(format string, args ...any)) error {
+	first := c.Nodes[0]
+	if err := c.command(ctx, "", "init", "--cluster", clusterName, "--name", first.Name, "--data", first.Dir, "--peer", first.Peer, "--no-start"); err != nil {
+		return err
+	}
+	if err := c.Start(first); err != nil {
+		return err
+	}
+	note("node %s created the cluster (holdfast init)", first.Name)
+	for _, n := range c.Nodes[1:] {
+		if err := c.join(ctx, n); err != nil {
+			return err
+		}
+		note("node %s joined as a %s node (holdfast join)", n.Name, n.role())
+	}
+	return c.retry(ctx, first, func(a *client.Client) error { _, err := a.Status(ctx, true); return err })
+}
+
+// VolumeFlags returns the flags of `holdfast volume create` for a volume like that of Form.
+func (c *Cluster) VolumeFlags() []string {
+	return []string{"--listen", c.Addr, "--copies", strconv.Itoa(c.volume().Copies), "--export", Export, "--mode", "1777", "--client", "127.0.0.0/8:rw,no_root_squash,insecure", "--force"}
+}
+
+// Holdfast runs a command of the cluster's binary on a node.
+func (c *Cluster) Holdfast(ctx context.Context, n *Node, args ...string) error {
+	return c.command(ctx, "", append(args, "--data", n.Dir)...)
 }
 
 // volume returns the configuration of the demo volume.
 func (c *Cluster) volume() config.VolumeSpec {
-	v := config.NewVolume(volumeName)
+	v := config.NewVolume(Volume)
 	v.Copies = len(slices.DeleteFunc(slices.Clone(c.Nodes), func(n *Node) bool { return n.Witness }))
 	v.Address.Kind, v.Listen = config.AddressListen, c.Addr
 	e := config.NewExport(Export)

@@ -172,7 +172,7 @@ func kill(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, obs O
 		return f, err
 	}
 	obs.Note("node %s was restarted and is catching up", old.Name)
-	_, err = c.awaitInSync(ctx, eventTimeout)
+	_, err = c.AwaitInSync(ctx, eventTimeout)
 	return f, err
 }
 
@@ -183,7 +183,7 @@ func transfer(ctx context.Context, c *Cluster, o Options, w *loadgen.Workload, o
 		return Failover{}, err
 	}
 	from := time.Now()
-	r, err := old.api.MoveVolume(ctx, volumeName, "")
+	r, err := old.api.MoveVolume(ctx, Volume, "")
 	if err != nil {
 		return Failover{}, fmt.Errorf("transfer: %w", err)
 	}
@@ -209,7 +209,7 @@ func verify(ctx context.Context, c *Cluster, w *loadgen.Workload, obs Observer, 
 	if err != nil {
 		return err
 	}
-	check, err := leader.api.Check(ctx, volumeName)
+	check, err := leader.api.Check(ctx, Volume)
 	if err != nil {
 		return fmt.Errorf("compare the replicas: %w", err)
 	}
@@ -226,10 +226,10 @@ func (c *Cluster) awaitLeader(ctx context.Context, limit time.Duration) (*Node, 
 	return n, err
 }
 
-// awaitInSync waits until all replicas and the witness are in sync and have applied the entries
+// AwaitInSync waits until all replicas and the witness are in sync and have applied the entries
 // that the leader has committed, and then returns the leader. A replica cannot take over any
 // earlier.
-func (c *Cluster) awaitInSync(ctx context.Context, limit time.Duration) (*Node, error) {
+func (c *Cluster) AwaitInSync(ctx context.Context, limit time.Duration) (*Node, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, limit, errors.New("the nodes were not in sync within "+limit.String()))
 	defer cancel()
 	var applied uint64 // the index that all nodes must reach

@@ -133,6 +133,7 @@ func (h *Healer) Repair(ctx context.Context, e *volume.BlockError) error {
 			case !overlaps(rest.ranges, first):
 			case missing && (rest.silent || rest.behind):
 				failure = fmt.Errorf("%w: %w", e, ErrUnavailable)
+				h.Log.Warn("a read is waiting for a node that has the data", "err", e)
 			default:
 				failure = fmt.Errorf("%w: %w", e, ErrLost)
 			}

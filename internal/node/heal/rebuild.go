@@ -17,9 +17,8 @@ const (
 	// rebuildRequests is the number of concurrent requests, so that the two disks and the network
 	// work at the same time.
 	rebuildRequests = 2
-	// settleBytes and settleInterval bound the progress that a crash can undo.
-	settleBytes    = 64 << 20
-	settleInterval = 2 * time.Second
+	// progressInterval bounds the progress that a crash can undo.
+	progressInterval = 2 * time.Second
 )
 
 // rebuild makes one pass over the missing blocks.
@@ -29,7 +28,6 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		unobtainable atomic.Uint64
 		silent       atomic.Bool
 		pace         pacer
-		unsettled    uint64
 	)
 	requests, running := errgroup.WithContext(ctx)
 	requests.SetLimit(rebuildRequests)
@@ -58,11 +56,11 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		})
 		_, rate := h.Owner.Rates()
 		pace.wait(running, content.Bytes(ranges), rate)
-		if unsettled += content.Bytes(ranges); unsettled >= settleBytes || time.Since(settled) >= settleInterval {
-			if err = h.failed(h.Volume.Settle(ctx)); err != nil {
+		if time.Since(settled) >= progressInterval {
+			if err = h.failed(h.Volume.SaveProgress(ctx)); err != nil {
 				break
 			}
-			unsettled, settled = 0, time.Now()
+			settled = time.Now()
 		}
 	}
 	if err := cmp.Or(requests.Wait(), err); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	want := Report{Free: 1 << 40, Total: 1 << 41, Below: true, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, DigestBusy: true, Digesting: true}
+	want := Report{Free: 1 << 40, Total: 1 << 41, Below: true, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Held: 1, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
 	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true}, {Free: 1, Obstacles: 1 << 40}} {
 		if got, ok := Decode(want.Encode()); !ok || got != want {
 			t.Errorf("%+v, %t", got, ok)

@@ -199,7 +199,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 			return res, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", ch.name)
 		}
 		st := ch.replica.Status()
-		if ok {
+		if own.Missing = ch.healer.Status().Missing; ok {
 			if res, done := ch.compare(own, st.Peers, &skipped); done {
 				res.LostFiles = lostFiles(ch.healer.Status().Lost)
 				return res, nil
@@ -280,7 +280,7 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 		res.Replicas = append(res.Replicas, api.ReplicaDigest{Node: ch.nodeName(node), Error: why})
 	}
 	const incomplete = "is still receiving its copy"
-	if ch.healer.Incomplete() {
+	if own.Missing > 0 {
 		skip(ch.node.Number, incomplete)
 	} else {
 		add(ch.node.Number, own)

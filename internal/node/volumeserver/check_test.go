@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/heal"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"
@@ -18,43 +19,44 @@ import (
 // in.
 func TestCompare(t *testing.T) {
 	own := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}
-	busy, other := own, own
+	lost, other := own, own
 	damaged := peerreport.Report{DigestIndex: 50, Unreadable: true}
-	busy.DigestBusy = true
+	lost.Lost = 4096
 	other.Digest = volume.Digest{8}
 	second := int64(time.Second)
 	for _, tt := range []struct {
-		name              string
-		peer              replica.PeerStatus
-		report            peerreport.Report
-		equal, busy, done bool
-		missing           bool
+		name        string
+		peer        replica.PeerStatus
+		report      peerreport.Report
+		equal, done bool
+		missing     bool
 		// doneLater is set if the check finishes once the peer has been in this state for longer
 		// than checkSilence.
 		doneLater bool
 	}{
-		{"same", replica.PeerStatus{}, own, true, false, true, false, true},
-		{"differs", replica.PeerStatus{}, other, false, false, true, false, true},
-		{"damaged there", replica.PeerStatus{}, damaged, false, false, true, false, true},
-		{"busy there", replica.PeerStatus{}, busy, true, true, true, false, true},
-		{"not there yet", replica.PeerStatus{Applied: 49}, peerreport.Report{DigestIndex: 3}, false, false, false, false, false},
-		{"digesting", replica.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 50, Digesting: true}, false, false, false, false, false},
-		{"at a later check", replica.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 55, Digesting: true}, false, false, false, false, false},
-		{"passed over the mark", replica.PeerStatus{Applied: 50}, peerreport.Report{}, false, false, false, false, true},
-		{"silent", replica.PeerStatus{SeenNS: 4 * second}, peerreport.Report{}, false, false, true, true, true},
-		{"never heard of", replica.PeerStatus{SeenNS: -1}, peerreport.Report{}, false, false, true, true, true},
+		{"same", replica.PeerStatus{}, own, true, true, false, true},
+		{"differs", replica.PeerStatus{}, other, false, true, false, true},
+		{"damaged there", replica.PeerStatus{}, damaged, false, true, false, true},
+		{"data lost there", replica.PeerStatus{}, lost, false, true, false, true},
+		{"incomplete", replica.PeerStatus{Active: true, Incomplete: true}, own, false, true, true, true},
+		{"not there yet", replica.PeerStatus{Applied: 49}, peerreport.Report{DigestIndex: 3}, false, false, false, false},
+		{"digesting", replica.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 50, Digesting: true}, false, false, false, false},
+		{"at a later check", replica.PeerStatus{Applied: 60}, peerreport.Report{DigestIndex: 55, Digesting: true}, false, false, false, false},
+		{"passed over the mark", replica.PeerStatus{Applied: 50}, peerreport.Report{}, false, false, false, true},
+		{"silent", replica.PeerStatus{SeenNS: 4 * second}, peerreport.Report{}, false, true, true, true},
+		{"never heard of", replica.PeerStatus{SeenNS: -1}, peerreport.Report{}, false, true, true, true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := &checker{instance: &instance{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}}
 				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
 				var skipped silentMembers
-				res, busy, done := s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
-				if done != tt.done || done && (res.Equal != tt.equal || busy != tt.busy || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2) {
-					t.Errorf("%+v, busy %t, done %t", res, busy, done)
+				res, done := s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
+				if done != tt.done || done && (res.Equal != tt.equal || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2) {
+					t.Errorf("%+v, done %t", res, done)
 				}
 				time.Sleep(checkSilence + time.Millisecond)
-				res, _, done = s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
+				res, done = s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
 				if done != tt.doneLater || done && !tt.done && (res.Equal || len(res.Missing) != 1) {
 					t.Errorf("later: %+v, done %t", res, done)
 				}
@@ -70,17 +72,17 @@ func TestDigests(t *testing.T) {
 		t.Errorf("a digest that is under way is there: %v", err)
 	}
 	d.begin(9)
-	d.end(5, volume.Digest{5}, true, nil) // the newer digest wins
+	d.end(5, volume.Digest{5}, heal.Findings{}, nil) // the newer digest wins
 	if _, ok, _ := d.after(4); ok {
 		t.Error("an old digest ended a newer one")
 	}
-	d.end(9, volume.Digest{9}, true, nil)
+	d.end(9, volume.Digest{9}, heal.Findings{}, nil)
 	if r, ok, err := d.after(4); !ok || err != nil || r.DigestIndex != 9 || r.Digest != (volume.Digest{9}) {
 		t.Errorf("%+v, %t, %v", r, ok, err)
 	}
 	failed := errors.New("disk")
 	d.begin(12)
-	d.end(12, volume.Digest{}, false, failed)
+	d.end(12, volume.Digest{}, heal.Findings{}, failed)
 	if _, ok, err := d.after(9); ok || !errors.Is(err, failed) {
 		t.Errorf("a digest that failed: %t, %v", ok, err)
 	}
@@ -88,7 +90,7 @@ func TestDigests(t *testing.T) {
 		t.Errorf("an old failure ends a new check: %v", err)
 	}
 	d.begin(15)
-	d.end(15, volume.Digest{}, false, fmt.Errorf("digest: %w", store.ErrUnreadable))
+	d.end(15, volume.Digest{}, heal.Findings{}, fmt.Errorf("digest: %w", store.ErrUnreadable))
 	if r, ok, err := d.after(12); !ok || err != nil || r != (peerreport.Report{DigestIndex: 15, Unreadable: true}) {
 		t.Errorf("a copy that cannot be read: %+v, %t, %v", r, ok, err)
 	}
@@ -101,10 +103,10 @@ func TestCompareDamagedHere(t *testing.T) {
 	good, bad := peerreport.Report{DigestIndex: 50, Digest: volume.Digest{7}}, peerreport.Report{DigestIndex: 50, Digest: volume.Digest{8}}
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers
-		res, busy, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},
+		res, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},
 			[]replica.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped)
-		if busy || !done || res.Equal || len(res.Missing) != 0 || len(res.Replicas) != 3 || !res.Replicas[0].Damaged || res.Replicas[0].Digest != "" {
-			t.Errorf("%+v, busy %t, done %t", res, busy, done)
+		if !done || res.Equal || len(res.Missing) != 0 || len(res.Replicas) != 3 || !res.Replicas[0].Damaged || res.Replicas[0].Digest != "" {
+			t.Errorf("%+v, done %t", res, done)
 		}
 		if same := res.Replicas[1].Digest == res.Replicas[2].Digest; same != (third == good) {
 			t.Errorf("%+v", res.Replicas)

@@ -93,10 +93,7 @@ func (bl *blank) answerProbe(m *Message) {
 // change may be committed, and may have removed this replica without its knowledge.
 func (bl *blank) membersMayHaveChanged() bool {
 	changed := false
-	err := durable.Scan(bl.cfg.Log, max(bl.applied+1, bl.cfg.Log.FirstIndex()), bl.cfg.Log.LastIndex(), func(e *raftpb.Entry) error {
-		if e.Type == raftpb.EntryNormal {
-			return nil
-		}
+	err := durable.ScanChanges(bl.cfg.Log, max(bl.applied+1, bl.cfg.Log.FirstIndex()), bl.cfg.Log.LastIndex(), func(e *raftpb.Entry) error {
 		cc, err := durable.DecodeConfChange(e)
 		if err != nil {
 			return err

@@ -200,8 +200,8 @@ func HasAll(st *Status, log durable.LogReader, opened uint64) (bool, error) {
 		return false, err
 	}
 	changes := false
-	err := durable.Scan(log, st.Applied+1, last, func(e *raftpb.Entry) error {
-		changes = changes || e.Type != raftpb.EntryNormal
+	err := durable.ScanChanges(log, st.Applied+1, last, func(*raftpb.Entry) error {
+		changes = true
 		return nil
 	})
 	return err == nil && !changes, err

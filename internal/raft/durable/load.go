@@ -154,10 +154,7 @@ func catchUpConf(log LogReader, meta *Meta, applied uint64) error {
 		return nil
 	}
 	lo := max(meta.ConfIndex+1, log.FirstIndex()) // entries are dropped from the log only after their changes are in the Meta
-	return Scan(log, lo, applied, func(e *raftpb.Entry) error {
-		if e.Type == raftpb.EntryNormal {
-			return nil
-		}
+	return ScanChanges(log, lo, applied, func(e *raftpb.Entry) error {
 		cc, err := DecodeConfChange(e)
 		if err != nil {
 			return fmt.Errorf("entry %d: %w", e.Index, err)

@@ -141,3 +141,23 @@ func Scan(log LogReader, lo, hi uint64, fn func(e *raftpb.Entry) error) error {
 	}
 	return nil
 }
+
+// ScanChanges calls fn with the membership changes in [lo, hi]. If the log allows, it does not read
+// the other entries, which may be large or damaged.
+func ScanChanges(log LogReader, lo, hi uint64, fn func(e *raftpb.Entry) error) error {
+	if whole, ok := log.(Log); ok {
+		log = outlines{whole}
+	}
+	return Scan(log, lo, hi, func(e *raftpb.Entry) error {
+		if e.Type == raftpb.EntryNormal {
+			return nil
+		}
+		return fn(e)
+	})
+}
+
+type outlines struct{ Log }
+
+func (l outlines) Entries(lo, hi, maxBytes uint64) ([]raftpb.Entry, error) {
+	return l.Outline(lo, hi, maxBytes)
+}

@@ -33,7 +33,14 @@ func main() {
 }
 
 func run(ctx context.Context) error {
+	storage := bench.StorageOptions{Log: os.Stderr}
+	flag.StringVar(&storage.FileSystem, "storage", "", "instead, measure throttled disks, scrubs and rebuilds on this `file system`: ext4 or xfs; needs root")
+	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
+	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
 	o, output := options()
+	if storage.Holdfast, storage.Against = o.Holdfast, o.Against; storage.FileSystem != "" {
+		return bench.Storage(ctx, storage, os.Stdout)
+	}
 	if output != "text" && output != "json" && output != "counts" && output != "summary" {
 		return fmt.Errorf("unknown output format %q: use -o text, -o summary or -o json", output)
 	}

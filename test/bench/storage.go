@@ -1,0 +1,297 @@
+package bench
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/cli/demo"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/lab"
+)
+
+// StorageOptions specifies a run of Storage.
+type StorageOptions struct {
+	// Holdfast is the binary to measure, and Against an optional second build.
+	Holdfast, Against string
+	// FileSystem is ext4 or xfs.
+	FileSystem string
+	// Bytes is the size of the file, and Overwrites the number of random 4 KiB writes to it.
+	Bytes      int64
+	Overwrites int
+	Log        io.Writer
+}
+
+// diskRate is the bandwidth of a throttled disk, in bytes per second.
+const diskRate = 100e6
+
+// figure is one result of Storage.
+type figure struct {
+	name  string
+	value float64
+}
+
+// Storage measures three nodes that each have a loop device of their own, one build after the
+// other, and prints a Markdown table. It needs root.
+func Storage(ctx context.Context, o StorageOptions, out io.Writer) error {
+	now, err := measureStorage(ctx, o, o.Holdfast)
+	var before []figure
+	if err == nil && o.Against != "" {
+		before, err = measureStorage(ctx, o, o.Against)
+	}
+	fmt.Fprintln(out, "| | this build | before | ratio |\n| --- | --- | --- | --- |")
+	for _, f := range now {
+		old, ratio := "", ""
+		if i := slices.IndexFunc(before, func(b figure) bool { return b.name == f.name }); i >= 0 {
+			old, ratio = number(before[i].value), fmt.Sprintf("%.2f", f.value/before[i].value)
+		}
+		fmt.Fprintf(out, "| %s | %s | %s | %s |\n", f.name, number(f.value), old, ratio)
+	}
+	return err
+}
+
+func number(v float64) string {
+	if v >= 20 {
+		return fmt.Sprintf("%.0f", v)
+	}
+	return fmt.Sprintf("%.2f", v)
+}
+
+// storageRun measures one build. Its first error is kept, and makes later steps do nothing.
+type storageRun struct {
+	StorageOptions
+	ctx     context.Context
+	cluster *demo.Cluster
+	disks   []*lab.Disk
+	client  nfsclient.Client
+	file    nfsclient.File
+	figures []figure
+	err     error
+}
+
+func measureStorage(ctx context.Context, o StorageOptions, binary string) (figures []figure, err error) {
+	l, err := lab.New()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, l.Close()) }()
+	r := &storageRun{StorageOptions: o, ctx: ctx}
+	for _, name := range []string{"a", "b", "c"} { // the nodes' data directories
+		d, err := l.AddDiskOf(o.FileSystem, name, 3*o.Bytes+4<<30)
+		if err == nil {
+			err = errors.Join(d.Uncache(), os.RemoveAll(filepath.Join(d.Dir, "lost+found")))
+		}
+		if err != nil {
+			return nil, err
+		}
+		r.disks = append(r.disks, d)
+	}
+	if binary, err = filepath.Abs(binary); err != nil {
+		return nil, err
+	}
+	if r.cluster, err = formCluster(ctx, binary, l.Dir, len(r.disks)); err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, r.cluster.Close()) }()
+	if r.client, err = nfsclient.Mount(ctx, nfsclient.Config{Address: r.cluster.Addr, Export: demo.Export}); err != nil {
+		return nil, err
+	}
+	defer r.client.Close(ctx)
+	if r.file, err = r.client.Open(ctx, r.client.Root(), "file", nfsclient.OpenOptions{Create: nfsclient.Guarded, Read: true, Write: true}); err != nil {
+		return nil, err
+	}
+	r.run()
+	return r.figures, r.err
+}
+
+func (r *storageRun) run() {
+	const mib, block = 1 << 20, 4096
+	megabytes := float64(r.Bytes) / 1e6
+	sequential := func(write bool) float64 {
+		return megabytes / r.transfer(int(r.Bytes/mib), mib, write, func(i int) int64 { return int64(i) * mib })
+	}
+	random := func(int) int64 { return rand.Int64N(r.Bytes/block) * block }
+
+	r.throttle(diskRate)
+	before := r.written()
+	r.add("sequential write on disks of 100 MB/s, MB/s", sequential(true))
+	r.add("bytes written to a disk for each byte", float64(r.written()-before)/float64(len(r.disks))/float64(r.Bytes))
+	r.throttle(0)
+	read := func(when string) {
+		var uncached, cached []float64
+		for range 3 {
+			r.dropCaches()
+			uncached, cached = append(uncached, sequential(false)), append(cached, sequential(false))
+		}
+		slices.Sort(uncached)
+		slices.Sort(cached)
+		r.add("uncached read"+when+", MB/s", uncached[1])
+		r.add("cached read"+when+", MB/s", cached[1])
+	}
+	read("")
+	r.add("4 KiB random writes per second", float64(r.Overwrites)/r.transfer(r.Overwrites, block, true, random))
+	read(fmt.Sprintf(" after %d of them", r.Overwrites))
+
+	r.throttle(diskRate)
+	r.restart(false)
+	r.add("p99 of one client, ms", r.p99(random, after(10*time.Second)))
+	if r.restart(true) {
+		r.add("the same during a scrub, ms", r.p99(random, after(10*time.Second)))
+		r.holdfast("volume", "set", demo.Volume, "--scrub-rate", "0", "--force")
+	}
+	r.rebuild(random)
+}
+
+func after(d time.Duration) func() bool {
+	end := time.Now().Add(d)
+	return func() bool { return time.Now().After(end) }
+}
+
+func (r *storageRun) add(name string, value float64) {
+	if r.err == nil {
+		r.figures = append(r.figures, figure{name, value})
+		fmt.Fprintf(r.Log, "bench: %s: %s\n", name, number(value))
+	}
+}
+
+func (r *storageRun) do(f func() error) {
+	if r.err == nil {
+		r.err = f()
+	}
+}
+
+func (r *storageRun) throttle(rate int64) {
+	for _, d := range r.disks {
+		r.do(func() error { return d.Throttle(rate) })
+	}
+}
+
+func (r *storageRun) written() (total int64) {
+	for _, d := range r.disks {
+		r.do(func() error { n, err := d.Written(); total += n; return err })
+	}
+	return total
+}
+
+func (r *storageRun) holdfast(args ...string) {
+	r.do(func() error { return r.cluster.Holdfast(r.ctx, r.cluster.Nodes[0], args...) })
+}
+
+// dropCaches drops the nodes' files from the page cache.
+func (r *storageRun) dropCaches() {
+	r.written()
+	for _, d := range r.disks {
+		_ = filepath.WalkDir(d.Dir, func(path string, e fs.DirEntry, err error) error { // files come and go
+			if err == nil && e.Type().IsRegular() {
+				if f, err := os.Open(path); err == nil {
+					_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
+					f.Close()
+				}
+			}
+			return nil
+		})
+	}
+}
+
+// transfer makes count requests of the given size, 16 at a time, and returns the seconds taken.
+func (r *storageRun) transfer(count, size int, write bool, offset func(i int) int64) float64 {
+	began := time.Now()
+	r.do(func() error {
+		var next atomic.Int64
+		workers, ctx := errgroup.WithContext(r.ctx)
+		for range 16 {
+			workers.Go(func() (err error) {
+				buf := bytes.Repeat([]byte{1, 2, 3, byte(rand.Int())}, size/4)
+				for i := int(next.Add(1)) - 1; i < count && err == nil; i = int(next.Add(1)) - 1 {
+					if write {
+						err = r.file.Write(ctx, buf, uint64(offset(i)), nfsclient.FileSync)
+					} else {
+						_, _, err = r.file.Read(ctx, buf, uint64(offset(i)))
+					}
+				}
+				return err
+			})
+		}
+		return workers.Wait()
+	})
+	return time.Since(began).Seconds()
+}
+
+// p99 reads and writes random blocks in turn, 500 a second, until done returns true. It returns the
+// 99th percentile of their latency in milliseconds.
+func (r *storageRun) p99(offset func(int) int64, done func() bool) float64 {
+	all, buf := []time.Duration{}, make([]byte, 4096)
+	tick := time.NewTicker(2 * time.Millisecond)
+	defer tick.Stop()
+	for i := 0; r.err == nil && (i == 0 || !done()); i++ {
+		<-tick.C
+		began := time.Now()
+		if i%2 == 0 {
+			_, _, r.err = r.file.Read(r.ctx, buf, uint64(offset(i)))
+		} else {
+			r.err = r.file.Write(r.ctx, buf, uint64(offset(i)), nfsclient.FileSync)
+		}
+		all = append(all, time.Since(began))
+	}
+	if r.err != nil {
+		return 0
+	}
+	slices.Sort(all)
+	return all[len(all)*99/100].Seconds() * 1e3
+}
+
+// restart restarts all nodes with empty caches. If scrub is set, it makes a scrub due, and does
+// nothing and returns false if the build has no scrub.
+func (r *storageRun) restart(scrub bool) bool {
+	states, _ := filepath.Glob(filepath.Join(filepath.Dir(r.disks[0].Dir), "?", "volumes", "*", "scrub.json"))
+	if scrub && len(states) == 0 {
+		return false
+	}
+	r.do(r.cluster.Close)
+	for _, name := range states {
+		if scrub {
+			r.do(func() error { return os.Remove(name) })
+		}
+	}
+	for _, n := range r.cluster.Nodes {
+		r.do(func() error { return r.cluster.Start(n) })
+	}
+	r.do(func() error { _, err := r.cluster.AwaitInSync(r.ctx, 2*time.Minute); return err })
+	r.dropCaches()
+	r.p99(func(int) int64 { return 0 }, after(time.Second)) // lets the client reconnect
+	return true
+}
+
+// rebuild removes one copy and adds it again.
+func (r *storageRun) rebuild(offset func(int) int64) {
+	r.holdfast("volume", "set", demo.Volume, "--copies", "2", "--force")
+	r.dropCaches()
+	began := time.Now()
+	var done atomic.Bool
+	var rebuilding errgroup.Group
+	rebuilding.Go(func() error {
+		defer done.Store(true)
+		if err := r.cluster.Holdfast(r.ctx, r.cluster.Nodes[0], "volume", "set", demo.Volume, "--copies", "3"); err != nil {
+			return err
+		}
+		_, err := r.cluster.AwaitInSync(r.ctx, 10*time.Minute)
+		return err
+	})
+	p99 := r.p99(offset, done.Load)
+	r.err = cmp.Or(r.err, rebuilding.Wait())
+	r.add("the same during a rebuild, ms", p99)
+	r.add("rebuild, MB/s", float64(r.Bytes)/1e6/time.Since(began).Seconds())
+}

@@ -1,0 +1,101 @@
+package lab
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// device returns the major and minor number of the disk's block device.
+func (d *Disk) device() (string, error) {
+	var st unix.Stat_t
+	if err := unix.Stat(d.Dir, &st); err != nil {
+		return "", fmt.Errorf("find the device of %s: %w", d.Dir, err)
+	}
+	return fmt.Sprintf("%d:%d", unix.Major(st.Dev), unix.Minor(st.Dev)), nil
+}
+
+// Written syncs the disk, and returns the number of bytes that have been written to its device.
+func (d *Disk) Written() (int64, error) {
+	device, err := d.device()
+	if err == nil {
+		err = run("sync", "-f", d.Dir)
+	}
+	if err != nil {
+		return 0, err
+	}
+	stat, err := os.ReadFile("/sys/dev/block/" + device + "/stat")
+	const sectorsWritten, sectorBytes = 6, 512 // see the kernel's Documentation/block/stat.rst
+	fields := strings.Fields(string(stat))
+	if err != nil || len(fields) <= sectorsWritten {
+		return 0, fmt.Errorf("read the statistics of device %s: %w", device, cmp.Or(err, io.ErrUnexpectedEOF))
+	}
+	sectors, err := strconv.ParseInt(fields[sectorsWritten], 10, 64)
+	return sectors * sectorBytes, err
+}
+
+// Uncache makes the device bypass the host's page cache, so that its reads cost what a disk's do.
+func (d *Disk) Uncache() error {
+	device, err := d.device()
+	if err != nil {
+		return err
+	}
+	name, err := os.Readlink("/sys/dev/block/" + device)
+	if err != nil {
+		return err
+	}
+	return run("losetup", "--direct-io=on", "/dev/"+filepath.Base(name))
+}
+
+// Throttle limits the reads and the writes of the device to the given bytes per second each, or lifts
+// the limit if that is 0. It needs the blkio controller of cgroup version 1.
+func (d *Disk) Throttle(rate int64) error {
+	device, err := d.device()
+	if err != nil {
+		return err
+	}
+	set := func(rate int64) (err error) {
+		for _, file := range []string{"read_bps_device", "write_bps_device"} {
+			// The root group includes the kernel's writeback.
+			err = errors.Join(err, os.WriteFile("/sys/fs/cgroup/blkio/blkio.throttle."+file, fmt.Appendf(nil, "%s %d", device, rate), 0))
+		}
+		return err
+	}
+	if err := set(rate); err != nil {
+		return fmt.Errorf("throttle %s: %w", d.Dir, err)
+	}
+	if rate > 0 {
+		d.lab.onClose(func() error { return set(0) })
+	}
+	return nil
+}
+
+// CutPower stops the file system at once. Whatever it has not sent to its device is lost, including
+// the end of its journal. Remount brings it back.
+func (d *Disk) CutPower() error {
+	const shutdown, noLogFlush = 0x8004587d, 2 // FS_IOC_SHUTDOWN, the same for ext4 and XFS
+	dir, err := os.Open(d.Dir)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := unix.IoctlSetPointerInt(int(dir.Fd()), shutdown, noLogFlush); err != nil {
+		return fmt.Errorf("shut down %s: %w", d.Dir, err)
+	}
+	return nil
+}
+
+// Remount unmounts the disk, which empties its page cache, and mounts it again.
+func (d *Disk) Remount() error {
+	if err := run("umount", d.Dir); err != nil {
+		return err
+	}
+	return run("mount", "-o", "loop", d.image, d.Dir)
+}
