@@ -53,6 +53,9 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 		// An entry may have changed the blocks during the read.
 		tx.unlocked(tx.v.applyMu.Lock)
 		defer tx.v.applyMu.Unlock()
+		if !tx.v.valid { // records that are partly installed would make data look like holes
+			return 0, false, ErrIO
+		}
 		tx.blocks.Missing = tx.v.missing.Load()
 		if n, errno = tx.Inode(n.Ino, n.Gen); errno != OK {
 			return 0, false, errno
