@@ -42,6 +42,10 @@ func (v *Volume) Install(r io.Reader) error {
 		err = errors.Join(err, in.commit(), v.store.FlushMeta(context.Background())) // keep what has arrived
 	default:
 		if err = in.commit(); err == nil {
+			// Entries that were applied before a crash, and not again, may have created objects.
+			err = v.removeStrayObjects()
+		}
+		if err == nil {
 			err = v.validate(in.index)
 		}
 	}
@@ -208,6 +212,11 @@ func (in *installer) commit() error {
 	}
 	for i := range in.blocks.Ops {
 		if err := in.blocks.Ops[i].Run(in.store, in.v.packs); err != nil {
+			return err
+		}
+	}
+	if len(in.blocks.Ops) > 0 { // nothing repeats them once the progress is durable
+		if err := in.store.SyncObjects(context.Background()); err != nil {
 			return err
 		}
 	}

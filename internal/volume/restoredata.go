@@ -132,13 +132,16 @@ func (r *Restorer) adopt(n *Inode, data []DataRange) error {
 	return publish()
 }
 
-// removeStrayObjects removes the objects that the metadata does not reference.
+// removeStrayObjects removes the objects that the metadata does not reference. No entry may be
+// applied meanwhile.
 func (v *Volume) removeStrayObjects() error {
 	var failed error
 	err := v.store.ListObjects(func(id uint64) bool {
 		var used bool
 		if pack, ok := content.IsPack(id); ok {
-			failed = v.viewBlocks(func(t *content.Txn) { used = t.UsesPack(pack) })
+			var t content.Txn
+			t.Begin(v.store, v.packs, 0, 0)
+			used, failed = t.UsesPack(pack), t.Err()
 		} else {
 			var n *Inode
 			n, failed = loadInode(v.store, Ino(id))
