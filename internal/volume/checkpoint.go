@@ -96,7 +96,7 @@ func (v *Volume) changeLocal(fn func(t *content.Txn)) error {
 		t.Publish(&b)
 		missing = t.Missing
 	})
-	if err != nil {
+	if err != nil || len(b.Ops) == 0 {
 		return err
 	}
 	v.mu.Lock()

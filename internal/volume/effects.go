@@ -13,6 +13,9 @@ import (
 
 // flushObjects carries out the pending object changes with the lock released.
 func (tx *Tx) flushObjects() {
+	if tx.v.unsealed.Load() {
+		tx.blocks.NoteLost(tx.store, tx.opsDone)
+	}
 	ops := tx.blocks.Ops[tx.opsDone:]
 	if tx.blocksErrno() != OK || len(ops) == 0 || tx.err != nil {
 		return

@@ -63,7 +63,17 @@ func (v *Volume) Accept(b *content.Blocks) (out content.Outcome, err error) {
 		return out, fmt.Errorf("volume %s: write received blocks: %w", v.name, ErrInvalid)
 	}
 	var ops []content.Op
-	err = v.viewBlocks(func(t *content.Txn) { out, ops = t.Accept(b), t.Ops })
+	before := v.missing.Load()
+	err = v.changeLocal(func(t *content.Txn) {
+		out = t.Accept(b)
+		ops = t.Ops
+		if v.unsealed.Load() {
+			t.NoteLost(v.store, 0)
+		}
+	})
+	if err == nil && v.missing.Load() > before {
+		err = v.store.FlushMeta(context.Background()) // the writes destroy the evidence of the loss
+	}
 	if err == nil {
 		err = content.Apply(ops, v.store, v.packs)
 	}

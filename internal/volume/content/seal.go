@@ -1,6 +1,10 @@
 package content
 
-import "encoding/binary"
+import (
+	"encoding/binary"
+
+	"holdfast/internal/storage/store"
+)
 
 // Adopt records that the home object of f holds data in [from, to), without reading it. The calls
 // for a file must be in order, and f.Size must be set.
@@ -67,4 +71,36 @@ func (t *Txn) Seal(b []byte) (file uint64, changed bool, rest []byte, err error)
 		changed = true
 	}
 	return r.File, changed, b[4*r.Blocks():], nil
+}
+
+// NoteLost marks as missing the unsealed blocks that their home object has lost, if t.Ops[from:]
+// would extend the object over them. They would otherwise read as zeros, and be sealed as such.
+func (t *Txn) NoteLost(s store.Store, from int) {
+	var object, length uint64
+	for _, op := range t.Ops[from:] {
+		if _, pack := IsPack(op.object); pack || op.kind == opAllocate || op.kind == opRemove {
+			continue
+		}
+		if op.object != object {
+			n, err := s.ObjectLength(op.object)
+			t.fail(err)
+			object, length = op.object, uint64(n)
+		}
+		var lost []Range
+		r := Range{object, length / BlockBytes, op.off / BlockBytes}
+		t.eachChunk(r, true, func(n uint64, c *chunk) bool {
+			for i := range eachBit(c.unsealed & maskOf(n, r.First, r.End)) {
+				if block := n*ChunkBlocks + i; block*BlockBytes+uint64(c.sums[i]) > length {
+					lost = appendBlock(lost, object, block)
+				}
+			}
+			return true
+		})
+		for _, r := range lost {
+			t.lack(r)
+		}
+		if op.kind == opWrite {
+			length = max(length, op.off+op.length)
+		}
+	}
 }
