@@ -128,6 +128,11 @@ func (o *objects) open(k fileKey, create bool) (*file, error) {
 	if err := o.makeShard(k.id); err != nil {
 		return nil, err
 	}
+	o.mu.Lock()
+	if o.shared == k.id {
+		o.shared = 0 // the link has been lost, and the new file is not the log's
+	}
+	o.mu.Unlock()
 	path := o.path(k)
 	if k.chunk > 0 {
 		if err := os.Mkdir(filepath.Dir(path), 0o700); err != nil && !errors.Is(err, os.ErrExist) {
