@@ -98,6 +98,7 @@ func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, fault
 		tx.flushObjects()
 	}
 	plan := tx.blocks.Plan(content.Range{File: uint64(n.Ino), First: off / blockBytes, End: content.BlocksTo(end)}, n.packed)
+	defer plan.Release()
 	if errno := tx.blocksErrno(); errno != OK {
 		return 0, false, nil, errno
 	}
@@ -109,7 +110,7 @@ func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, fault
 		return 0, false, nil, tx.fail("read file data", err)
 	}
 	if found.Any() || plan.Unsealed() && tx.v.changedSince(before) {
-		faults = &found
+		faults = new(found) // a copy, so that other reads allocate nothing for it
 	}
 	return len(buf), end == n.Size, faults, OK
 }

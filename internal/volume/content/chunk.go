@@ -3,6 +3,7 @@ package content
 import (
 	"encoding/binary"
 	"math/bits"
+	"sync"
 )
 
 // chunk describes ChunkBlocks consecutive blocks of a file. Bit i of each mask stands for block i.
@@ -106,7 +107,7 @@ func (c *chunk) decode(b []byte) bool {
 
 // chunk reads the record of chunk n into c. A chunk without a record is all holes.
 func (t *Txn) chunk(file, n uint64, c *chunk) {
-	key := Key(PrefixChunk, file, n)
+	key := putKey(&t.keyBuf, PrefixChunk, file, n)
 	if b := t.get(key); b == nil {
 		c.data, c.unsealed, c.patched = 0, 0, 0
 	} else if !c.decode(b) {
@@ -125,17 +126,20 @@ func (t *Txn) putChunk(file, n uint64, c *chunk) {
 	t.set(Key(PrefixChunk, file, n), c.encode())
 }
 
+var chunks = sync.Pool{New: func() any { return new(chunk) }}
+
 // eachChunk calls fn for the records that touch r, until it returns false. The sums and versions
 // are decoded only if whole is set. fn must not change the Txn.
 func (t *Txn) eachChunk(r Range, whole bool, fn func(n uint64, c *chunk) bool) {
 	if r.First >= r.End {
 		return
 	}
-	var c chunk
+	c := chunks.Get().(*chunk)
+	defer chunks.Put(c)
 	lo, hi := r.First/ChunkBlocks, chunksTo(r.End)
 	if hi-lo <= 2 { // a lookup costs far less than an iterator
 		for n := lo; n < hi; n++ {
-			if t.chunk(r.File, n, &c); c.data != 0 && !fn(n, &c) {
+			if t.chunk(r.File, n, c); c.data != 0 && !fn(n, c) {
 				return
 			}
 		}
@@ -153,7 +157,7 @@ func (t *Txn) eachChunk(r Range, whole bool, fn func(n uint64, c *chunk) bool) {
 			t.fail(corrupt("chunk", key))
 			return false
 		}
-		return fn(n, &c)
+		return fn(n, c)
 	})
 }
 

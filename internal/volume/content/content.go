@@ -88,12 +88,13 @@ func appendBlock(all []Range, file, block uint64) []Range {
 func BlocksTo(size uint64) uint64 { return (size + BlockBytes - 1) / BlockBytes }
 
 // Key returns the key of a record.
-func Key(prefix byte, id, n uint64) []byte {
-	k := make([]byte, keyBytes)
+func Key(prefix byte, id, n uint64) []byte { return putKey(new([keyBytes]byte), prefix, id, n) }
+
+func putKey(k *[keyBytes]byte, prefix byte, id, n uint64) []byte {
 	k[0] = prefix
 	binary.BigEndian.PutUint64(k[1:], id)
 	binary.BigEndian.PutUint64(k[9:], n)
-	return k
+	return k[:]
 }
 
 // splitKey is the inverse of Key.
@@ -112,6 +113,9 @@ var (
 
 // sumAt returns the checksum of a block that holds data at the offset at, and zeros elsewhere.
 func sumAt(at uint64, data []byte) uint32 {
+	if len(data) == BlockBytes {
+		return crc32.Checksum(data, castagnoli)
+	}
 	sum := crc32.Update(crc32.Checksum(zeros[:at], castagnoli), castagnoli, data)
 	return crc32.Update(sum, castagnoli, zeros[at+uint64(len(data)):])
 }

@@ -47,7 +47,7 @@ func walkPatch(b []byte, fn func(at int, data []byte)) (version uint64, ok bool)
 	version, b = binary.BigEndian.Uint64(b), b[8:]
 	for len(b) >= 4 {
 		at, n := int(binary.BigEndian.Uint16(b)), int(binary.BigEndian.Uint16(b[2:]))
-		if at+n > BlockBytes || n > len(b)-4 {
+		if n == 0 || at+n > BlockBytes || n > len(b)-4 {
 			return 0, false
 		}
 		fn(at, b[4:4+n])

@@ -1,18 +1,28 @@
 package content
 
+import (
+	"cmp"
+	"slices"
+)
+
 // place is where this replica keeps the blocks [first, end) of a file.
 type place struct {
 	first, end  uint64
 	object, off uint64
 }
 
-// places returns where the blocks of r are, in order. Holes are in the home object.
+// places returns where the blocks of r are, in order. Holes are in the home object. The result is
+// valid until the next call.
 func (t *Txn) places(packed bool, r Range) []place {
+	t.placeBuf = t.appendPlaces(t.placeBuf[:0], packed, r)
+	return t.placeBuf
+}
+
+func (t *Txn) appendPlaces(all []place, packed bool, r Range) []place {
 	var placed []extent
 	if packed {
 		placed = t.extents(prefixPlaced, r)
 	}
-	all := make([]place, 0, 2*len(placed)+1)
 	home := func(first, end uint64) {
 		if first < end {
 			all = append(all, place{first, end, r.File, first * BlockBytes})
@@ -62,8 +72,13 @@ func (t *Txn) share(r Range, e extent, data []byte, had, packed bool) {
 // unplace takes the blocks of r out of their packs, and returns where they were.
 func (t *Txn) unplace(r Range) []extent {
 	placed := t.cut(prefixPlaced, r)
-	for _, e := range placed {
+	// A Txn takes many changes in linear time only if they come in the order of their keys.
+	byPack := slices.Clone(placed)
+	slices.SortFunc(byPack, func(a, b extent) int { return cmp.Or(cmp.Compare(a.pack, b.pack), cmp.Compare(a.at, b.at)) })
+	for _, e := range byPack {
 		t.cut(prefixLive, Range{e.pack, e.at, e.at + e.blocks()})
+	}
+	for _, e := range byPack {
 		t.setNumber(Key(prefixUnswept, e.pack, 0), t.index)
 	}
 	return placed

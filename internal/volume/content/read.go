@@ -2,6 +2,7 @@ package content
 
 import (
 	"errors"
+	"sync"
 
 	"holdfast/internal/storage/store"
 )
@@ -13,6 +14,14 @@ type Plan struct {
 	blocks  []block
 	places  []place
 	patches []plannedPatch
+}
+
+var plans = sync.Pool{New: func() any { return new(Plan) }}
+
+// Release allows the plan's memory to be reused. Calling it is optional.
+func (p *Plan) Release() {
+	clear(p.patches)
+	plans.Put(p)
 }
 
 // block is the state of one block in a Plan.
@@ -31,7 +40,9 @@ type plannedPatch struct {
 // Plan returns the plan for reading r, which must be short. packed is File.Packed, or true if that
 // is not known.
 func (t *Txn) Plan(r Range, packed bool) *Plan {
-	p := &Plan{Range: r, blocks: make([]block, r.Blocks()), places: t.places(packed, r)}
+	p := plans.Get().(*Plan)
+	p.Range, p.places, p.patches = r, t.appendPlaces(p.places[:0], packed, r), p.patches[:0]
+	p.blocks = append(p.blocks[:0], make([]block, r.Blocks())...)
 	t.eachChunk(r, true, func(n uint64, c *chunk) bool {
 		for i := range eachBit(c.data & maskOf(n, r.First, r.End)) {
 			at := n*ChunkBlocks + i

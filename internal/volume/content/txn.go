@@ -59,6 +59,9 @@ type Txn struct {
 	points  []store.Op // OpSet and OpDelete, sorted by key
 	ranges  []store.Op // OpDeleteRange; points take precedence
 	err     error
+
+	placeBuf []place        // see places
+	keyBuf   [keyBytes]byte // saves each lookup of a chunk an allocation
 }
 
 // Begin resets t. index is the entry that makes the changes, and missing is the value of Missing
@@ -66,7 +69,7 @@ type Txn struct {
 func (t *Txn) Begin(records Records, packs Packs, index, missing uint64) {
 	clear(t.points)
 	clear(t.Ops)
-	*t = Txn{records: records, packs: packs, index: index, Missing: missing, points: t.points[:0], Ops: t.Ops[:0]}
+	*t = Txn{records: records, packs: packs, index: index, Missing: missing, points: t.points[:0], Ops: t.Ops[:0], placeBuf: t.placeBuf}
 }
 
 // Err returns the first error.
