@@ -184,3 +184,42 @@ func BenchmarkApplyRename(b *testing.B) {
 		}
 	})
 }
+
+// benchLargeFile returns a file of 64 MiB.
+func benchLargeFile(b *testing.B) (h *harness, f *Inode, blocks int) {
+	h, _, files := benchHarness(b)
+	data := make([]byte, 1<<20)
+	for i := range uint64(64) {
+		h.do(func(tx *Tx) { tx.entry = data; f = must(b)(tx.Write(nil, files[0], i<<20, data)) })
+	}
+	if _, err := h.v.Checkpoint(b.Context()); err != nil {
+		b.Fatal(err)
+	}
+	return h, f, 64 << 20 / blockBytes
+}
+
+func BenchmarkRandomWrite4K(b *testing.B) {
+	h, f, blocks := benchLargeFile(b)
+	benchApply(b, h, func(tx *Tx, i int, data []byte) {
+		if _, errno := tx.Write(aliceCred, f, uint64(i*7919%blocks)*blockBytes, data); errno != OK {
+			b.Fatal(errno)
+		}
+	})
+}
+
+func BenchmarkRandomRead(b *testing.B) {
+	h, f, blocks := benchLargeFile(b)
+	for _, size := range []int{4 << 10, 1 << 20} {
+		b.Run(fmt.Sprint(size), func(b *testing.B) {
+			buf := make([]byte, size)
+			b.ReportAllocs()
+			for i := 0; b.Loop(); i++ {
+				h.v.View(func(tx *Tx) {
+					if _, _, errno := tx.Read(f, uint64(i*7919*size%(blocks*blockBytes)), buf); errno != OK {
+						b.Fatal(errno)
+					}
+				})
+			}
+		})
+	}
+}

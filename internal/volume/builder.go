@@ -13,8 +13,8 @@ import (
 )
 
 // Builder builds a volume's state from existing files. The caller must store the content of each
-// nonempty regular file as an object, which is not read. As with a Restorer, the state is invalid until Finish has
-// returned.
+// nonempty regular file as an object, which is not read. As with a Restorer, the state is invalid
+// until Finish has returned.
 type Builder struct {
 	r     *Restorer
 	epoch Epoch

@@ -65,7 +65,7 @@ func TestBuilder(t *testing.T) {
 	if n.Mode != 0o4640 || n.Nlink != 2 || n.UID != 7 || n.GID != 8 || n.Used != 8192 || n.Atime != 1 || n.Mtime != -2 || n.Ctime != 3 || n.Btime != 4 || n.Gen == 0 || n.Inline {
 		t.Errorf("%+v", n)
 	}
-	if n := h.inode(holes); !n.Sparse || n.Used != 8192 {
+	if n := h.inode(holes); n.Used != 8192 {
 		t.Errorf("with holes: %+v", n)
 	}
 	if h.inode(device).Rdev != 8<<32|1 || h.inode(symlink).Target != "full" || !h.inode(empty).Inline {

@@ -192,6 +192,7 @@ func TestCopyIsOfOneIndex(t *testing.T) {
 			if got, err := out.Checksum(context.Background()); err != nil || got != want[i] {
 				t.Fatalf("seed %d: part %d at %d restores something else (%v)", seed, i, indexes[i], err)
 			}
+			check(t, out.eachFile(func(n *Inode) error { return out.verifyFile(t.Context(), n) }))
 		}
 		if err := s.Close(); err != nil {
 			t.Fatal(err)
@@ -238,7 +239,7 @@ func TestCopyNeedsWhatIsWatched(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.step = nil
-		if sum, err := out.Checksum(ctx); err != nil || sum != digestsOf(t, log, []uint64{index})[0] {
+		if err := out.eachFile(func(n *Inode) error { return out.verifyFile(ctx, n) }); errors.Is(err, ErrBadStructure) {
 			missed++
 		}
 	}
@@ -316,7 +317,7 @@ func TestRestorerRefusesPieces(t *testing.T) {
 	if err := r.EndPart(1); err == nil {
 		t.Error("ended a part without a state")
 	}
-	if _, err := r.Finish(Config{}, Epoch{}); !errors.Is(err, ErrBadPiece) {
+	if _, err := r.Finish(t.Context(), Config{}, Epoch{}); !errors.Is(err, ErrBadPiece) {
 		t.Errorf("finished without a part: %v", err)
 	}
 }
@@ -342,7 +343,7 @@ func TestRestoredVolume(t *testing.T) {
 	if v, err := Open(cfg); err != nil || v.Valid() || v.Applied() != 0 {
 		t.Fatalf("an unfinished restore opens as a volume: %v", err)
 	}
-	v, err := out.Finish(cfg, Epoch{Now: now, Random: 1})
+	v, err := out.Finish(t.Context(), cfg, Epoch{Now: now, Random: 1})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -369,6 +370,7 @@ func TestRestoredVolume(t *testing.T) {
 		t.Fatal(err)
 	}
 	other.v.hash = collidingHash
+	fill(t, other.v, next.v)
 	// An inode number that the previous epoch assigned after the backup is reused with another
 	// generation.
 	made := func(r *replica, random uint64) *Inode {

@@ -27,10 +27,10 @@ func TestSparseFiles(t *testing.T) {
 			h.v.View(func(tx *Tx) { at, eof, errno = tx.Seek(h.inodeIn(tx, f.Ino), off, hole) })
 			return at, eof, errno
 		}
-		if at, eof, errno := seek(0, true); errno != OK || eof || at < 10000 || at > 12288 {
+		if at, eof, errno := seek(0, true); errno != OK || eof || at != 12288 {
 			t.Errorf("hole at %d, %v, %v", at, eof, errno)
 		}
-		if at, eof, errno := seek(20000, false); errno != OK || eof || at > far || at < far-1<<20 {
+		if at, eof, errno := seek(20000, false); errno != OK || eof || at != far {
 			t.Errorf("data at %d, %v, %v", at, eof, errno)
 		}
 		if at, eof, errno := seek(far, true); errno != OK || !eof || at != far+3 {
@@ -57,7 +57,7 @@ func TestSparseFiles(t *testing.T) {
 			}
 		})
 		h.do(func(tx *Tx) { f = must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(0))}, false)) })
-		if f.Size != 0 || f.Used != 0 || !f.Inline || f.Sparse {
+		if f.Size != 0 || f.Used != 0 || !f.Inline {
 			t.Errorf("after truncation %+v", f)
 		}
 		if err := s.ListObjects(func(id uint64) bool { t.Errorf("object %d is left", id); return true }); err != nil {

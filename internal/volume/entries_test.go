@@ -107,7 +107,7 @@ func TestAdvanceTo(t *testing.T) {
 func TestVersionAndSpace(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	h.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(1, Secret{})})
-	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400)})
+	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
 	h.open()
 	h.do(func(tx *Tx) {
 		if s := tx.FSStat(); s.TotalBytes != 1000 || s.FreeBytes != 400 || s.AvailBytes != 400 || s.TotalFiles-s.FreeFiles != 1 {
@@ -317,22 +317,6 @@ func FuzzDecodeExports(f *testing.F) {
 		if specs, err := DecodeExports(b); err == nil && !bytes.Equal(EncodeExports(specs), b) {
 			t.Fatalf("%x became %x", b, EncodeExports(specs))
 		}
-	})
-}
-
-func FuzzDecodeEffects(f *testing.F) {
-	entry := make([]byte, 100)
-	f.Add(encodeEffects([]objectOp{
-		{kind: opWrite, ino: 5, off: 9, data: entry[50:60]}, {kind: opWrite, ino: 6, data: []byte("own")},
-		{kind: opTruncate, ino: 7, off: 3}, {kind: opPunch, ino: 8, off: 1, length: 2}, {kind: opRemove, ino: 9},
-	}, entry))
-	f.Fuzz(func(t *testing.T, b []byte) {
-		_ = decodeEffects(b, entry, func(op *objectOp) error {
-			if op.off+uint64(len(op.data)) > MaxFileBytes || len(op.data) > len(b)+len(entry) {
-				t.Fatalf("%+v", op)
-			}
-			return nil
-		})
 	})
 }
 

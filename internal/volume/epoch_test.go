@@ -41,7 +41,7 @@ func restore(t *testing.T, epoch Epoch, backup func(r *Restorer)) *harness {
 		t.Fatal(err)
 	}
 	backup(r)
-	if _, err := r.Finish(Config{ID: 7, Name: "test", Programs: []Program{&harness{}}}, epoch); err != nil {
+	if _, err := r.Finish(t.Context(), Config{ID: 7, Name: "test", Programs: []Program{&harness{}}}, epoch); err != nil {
 		t.Fatal(err)
 	}
 	return newHarness(t, s)

@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -14,6 +15,7 @@ import (
 type harness struct {
 	t      testing.TB
 	store  store.Store
+	packs  content.Packs
 	v      *Volume
 	fn     func(tx *Tx)
 	inUse  map[Ino]bool
@@ -57,7 +59,7 @@ func newHarness(t testing.TB, s store.Store) *harness {
 
 func (h *harness) open() {
 	h.t.Helper()
-	v, err := Open(Config{ID: 7, Name: "test", Store: h.store, Programs: []Program{h}})
+	v, err := Open(Config{ID: 7, Name: "test", Store: h.store, Packs: h.packs, Programs: []Program{h}})
 	if err != nil {
 		h.t.Fatal(err)
 	}
@@ -121,4 +123,30 @@ func TestSmoke(t *testing.T) {
 	if got := h.current(f); *got != *f {
 		t.Fatalf("after reopening %+v, want %+v", got, f)
 	}
+}
+
+// scrubAll returns the blocks that a whole pass of the scrub finds damaged.
+func scrubAll(t testing.TB, v *Volume) (damaged []content.Range) {
+	t.Helper()
+	for at := []byte(nil); ; {
+		step, err := v.Scrub(at)
+		check(t, err)
+		damaged = append(damaged, step.Damaged...)
+		if at = step.Next; at == nil {
+			return damaged
+		}
+	}
+}
+
+// wantIntact fails unless v has all of its blocks. Equal digests say nothing about that.
+func wantIntact(t testing.TB, v *Volume) {
+	t.Helper()
+	if damaged := scrubAll(t, v); len(damaged) > 0 || v.Missing() > 0 {
+		t.Fatalf("at %d, %d bytes are missing and these blocks are damaged: %v", v.Applied(), v.Missing(), damaged)
+	}
+}
+
+func fill(t testing.TB, v, from *Volume) {
+	t.Helper()
+	check(t, v.Fill(t.Context(), from, func(uint64) error { return nil }))
 }

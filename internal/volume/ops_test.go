@@ -252,6 +252,7 @@ func (r *replica) apply(entry []byte) []byte {
 
 func (r *replica) checksum() Digest {
 	r.t.Helper()
+	wantIntact(r.t, r.v)
 	_, sum, err := r.v.Checksum(context.Background())
 	if err != nil {
 		r.t.Fatal(err)

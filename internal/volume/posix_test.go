@@ -439,10 +439,10 @@ func TestFullRefusesGrowth(t *testing.T) {
 			t.Errorf("overwrite: %v", errno)
 		}
 		for name, errno := range map[string]Errno{
-			"write":    second(tx.Write(nil, f, 8000, make([]byte, 1001))),
+			"write":    second(tx.Write(nil, f, 3*blockBytes-1000, make([]byte, 1001))),
 			"create":   second(tx.Create(nil, dir, "new", TypeFile, CreateAttr{})),
 			"mkdir":    second(tx.Mkdir(nil, dir, "new", SetAttr{})),
-			"allocate": second(tx.Allocate(nil, f, 0, 10000)),
+			"allocate": second(tx.Allocate(nil, f, 0, 3*blockBytes+1)),
 		} {
 			if errno != ErrNoSpace {
 				t.Errorf("%s: %v", name, errno)

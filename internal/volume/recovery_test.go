@@ -35,7 +35,7 @@ func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r 
 		case 13:
 			entry = (&Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
 		case 17:
-			entry = (&Entry{Kind: EntrySpace, Payload: SpacePayload(1<<40, 1<<30+uint64(i))}).Encode()
+			entry = (&Entry{Kind: EntrySpace, Payload: SpacePayload(1<<40, 1<<30+uint64(i), 1<<30)}).Encode()
 		case 19: // sometimes tight, and sometimes below the usage
 			limit := uint64(0)
 			if i/50%4 == 0 {
@@ -70,7 +70,7 @@ func TestReplicasAgree(t *testing.T) {
 		if a.checksum() != b.checksum() {
 			t.Fatal("checksums differ")
 		}
-		b.apply((&Entry{Kind: EntrySpace, Payload: SpacePayload(1, 1)}).Encode())
+		b.apply((&Entry{Kind: EntrySpace, Payload: SpacePayload(1, 1, 1)}).Encode())
 		if a.checksum() == b.checksum() {
 			t.Fatal("different states have the same checksum")
 		}
@@ -215,7 +215,7 @@ func (r *replica) objects() (ids []uint64) {
 func TestRedoIsNeeded(t *testing.T) {
 	missed := 0
 	for seed := range uint64(25) {
-		log, _, want := randomLog(t, seed, 300)
+		log, _, _ := randomLog(t, seed, 300)
 		mem := store.NewMem()
 		r := newReplica(t, mem)
 		for _, entry := range log {
@@ -226,7 +226,7 @@ func TestRedoIsNeeded(t *testing.T) {
 		}
 		mem.Crash(rand.New(rand.NewPCG(seed, 3)))
 		r.reopen()
-		if r.checksum() != want.checksum() {
+		if len(scrubAll(t, r.v)) > 0 {
 			missed++
 		}
 	}
@@ -288,7 +288,11 @@ func TestImageWhileApplying(t *testing.T) {
 		if lagging.v.Applied() != img.Index {
 			t.Fatalf("a crash after install leaves %d applied, want %d", lagging.v.Applied(), img.Index)
 		}
-		advance(lagging, len(log))
+		// A READ in an entry fails while its blocks are missing, so only the states can be compared.
+		for _, entry := range log[img.Index:] {
+			lagging.apply(entry)
+		}
+		fill(t, lagging.v, want.v)
 		if lagging.checksum() != want.checksum() {
 			t.Fatalf("seed %d: checksum differs after a snapshot", seed)
 		}
@@ -322,6 +326,7 @@ func TestInstallFailure(t *testing.T) {
 	if err := r.v.Install(bytes.NewReader(whole.Bytes()[:10])); err == nil || r.v.Applied() != 50 || !r.v.Valid() {
 		t.Fatalf("install of a bad header: %v, applied %d", err, r.v.Applied())
 	}
+	pairs := imageFor(t, leader.v, newReplica(t, store.NewMem()).v)
 	for cut := 30; cut < whole.Len(); cut += whole.Len() / 9 {
 		r, mem := fresh()
 		damaged := append([]byte(nil), whole.Bytes()...)
@@ -329,7 +334,7 @@ func TestInstallFailure(t *testing.T) {
 		if err := r.v.Install(bytes.NewReader(damaged)); err == nil {
 			t.Fatalf("installed with byte %d of %d damaged", cut, whole.Len())
 		}
-		if err := r.v.Install(bytes.NewReader(whole.Bytes()[:cut])); err == nil {
+		if err := r.v.Install(streamOf(pairs[:1+cut*len(pairs)/whole.Len()], false)); err == nil {
 			t.Fatalf("installed %d of %d bytes", cut, whole.Len())
 		}
 		mem.Crash(rand.New(rand.NewPCG(1, 1)))
@@ -352,6 +357,7 @@ func TestInstallFailure(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.v.hash = collidingHash
+		fill(t, r.v, leader.v)
 		if r.checksum() != leader.checksum() {
 			t.Fatal("checksum differs after a second install")
 		}

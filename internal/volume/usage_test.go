@@ -170,7 +170,7 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 		})
 	}
 	// Apply uses only replicated statistics.
-	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400)})
+	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
 	h.do(func(tx *Tx) {
 		if s := tx.FSStat(); s.TotalBytes != host*8 || s.FreeBytes != host*8-used || s.AvailBytes != 400 {
 			t.Errorf("in apply: %+v", s)
@@ -201,7 +201,7 @@ func TestCapacity(t *testing.T) {
 			}
 		})
 	}
-	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400)})
+	h.mustApply(Entry{Kind: EntrySpace, Payload: SpacePayload(1000, 400, 400)})
 	h.do(func(tx *Tx) {
 		if s := tx.FSStat(); s.TotalBytes != 1000 || s.AvailBytes != 400 {
 			t.Errorf("in apply: %+v", s)

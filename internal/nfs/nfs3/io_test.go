@@ -138,7 +138,7 @@ func TestCommit(t *testing.T) {
 
 func TestFileSystemInformation(t *testing.T) {
 	s := newServer(t)
-	s.apply(&volume.Entry{Kind: volume.EntrySpace, Payload: volume.SpacePayload(1<<40, 1<<39)})
+	s.apply(&volume.Entry{Kind: volume.EntrySpace, Payload: volume.SpacePayload(1<<40, 1<<39, 1<<39)})
 	root := s.root("/data")
 	info := do(s, procFSInfo, &nfsv3.Fsinfo3args{Fsroot: root}, nfsv3.ReadFsinfo3res).(*nfsv3.Fsinfo3res_NFS3_OK).Resok
 	if info.Rtmax != 1<<20 || info.Wtmax != 1<<20 || info.Maxfilesize != 1<<50 || info.TimeDelta.Nseconds != 1 || info.Properties != 0x1b {

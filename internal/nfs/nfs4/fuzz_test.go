@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
+	"fmt"
 	"strings"
 	"testing"
 
@@ -118,7 +119,8 @@ func (s *server) checksum() (sum [32]byte) {
 		}
 	}()
 	h := sha256.New()
-	if _, err := snap.WriteTo(h); err != nil {
+	add := func(key, value []byte) bool { fmt.Fprintf(h, "%x=%x,", key, value); return true }
+	if err := snap.Scan([]byte{0}, []byte{0xff}, add); err != nil {
 		s.t.Fatal(err)
 	}
 	h.Sum(sum[:0])

@@ -63,9 +63,10 @@ func opRead(c *compound) status {
 	return statusOK
 }
 
-// readInApply prevents the reply from being cached when a mutating compound reads file data. A replica may be unable to read the content of a large file (volume.Tx.Read), so the cached replies would differ between replicas. A client
-// that requires the reply to be cached gets NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's
-// state, so that all replicas agree.
+// readInApply prevents the reply from being cached when a mutating compound reads file data. A
+// replica may be unable to read the content of a large file (volume.Tx.Read), so the cached replies
+// would differ between replicas. A client that requires the reply to be cached gets
+// NFS4ERR_REP_TOO_BIG_TO_CACHE regardless of the file's state, so that all replicas agree.
 func (c *compound) readInApply() status {
 	if c.seq.cache {
 		return errRepTooBigToCache

@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 )
 
 // keys returns the replicated metadata.
@@ -45,7 +46,12 @@ func TestRecordedReplyHoldsNoFileData(t *testing.T) {
 		ops := []nfsv4.NfsArgop4{putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)), read(nfsv4.Stateid4{}, 0, 20)}
 		c.want(errRepTooBigToCache, ops...)
 		c.cache = false
-		if data, _ := dataOf(c.ok(ops...)[2]); len(data) != 20 {
+		if i == 1 {
+			reply := s.execute(encodeCompound(t, c.minor, append([]nfsv4.NfsArgop4{c.sequence()}, ops...)))
+			if _, _, err := rpc.ParseReply(reply); err == nil {
+				t.Errorf("data that fails its checksum is answered with %x", reply)
+			}
+		} else if data, _ := dataOf(c.ok(ops...)[2]); len(data) != 20 {
 			t.Errorf("read %q", data)
 		}
 		states[i] = s.keys()

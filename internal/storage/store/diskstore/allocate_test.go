@@ -1,28 +1,29 @@
 package diskstore
 
 import (
+	"errors"
 	"testing"
+
+	"holdfast/internal/storage/store"
 
 	"golang.org/x/sys/unix"
 )
 
-// TestAllocateLeavesSpace allocates more than the available space. The disk, which also holds the
-// log, must not fill up, and no files may be created.
+// TestAllocateLeavesSpace allocates more than the available space. The call must say so, and the
+// disk, which also holds the log, must not fill up.
 func TestAllocateLeavesSpace(t *testing.T) {
-	d := openDisk(t, t.TempDir())
-	before, total, err := d.Space()
-	check(t, err)
-	for _, length := range []int64{1<<63 - 1, 1 << 50, int64(before)} {
-		check(t, d.AllocateObject(1, 0, length))
+	d := openDisk(t, smallDisk(t, "size=64m"))
+	for range 2 { // a range that is reserved already needs no more space
+		check(t, d.AllocateObject(1, 0, 24<<20))
 	}
-	check(t, d.ListObjects(func(id uint64) bool {
-		t.Errorf("object %d was made", id)
-		return true
-	}))
-	if after, _, err := d.Space(); err != nil || after < before/2 {
-		t.Errorf("%d of %d bytes are free, %d were (%v)", after, total, before, err)
+	for _, length := range []int64{1<<63 - 1, 1 << 50, 64 << 20} {
+		if err := d.AllocateObject(2, 0, length); !errors.Is(err, store.ErrNotReserved) {
+			t.Errorf("reserving %d bytes: %v", length, err)
+		}
 	}
-	check(t, d.AllocateObject(1, 0, 4096))
+	if free, _, err := d.Space(); err != nil || free < allocateLeaves-1<<20 {
+		t.Errorf("%d bytes are free (%v)", free, err)
+	}
 	check(t, d.Close())
 }
 

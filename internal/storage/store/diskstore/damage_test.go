@@ -5,8 +5,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"testing"
@@ -85,12 +83,8 @@ func TestDamagedMetadata(t *testing.T) {
 	check(t, d.Scan(damageKey(0), damageKey(10), count))
 	snap, err := d.SnapshotMeta()
 	check(t, err)
-	if _, err := snap.WriteTo(io.Discard); !errors.Is(err, store.ErrUnreadable) {
+	if err := snap.Scan(nil, nil, count); !errors.Is(err, store.ErrUnreadable) {
 		t.Errorf("a snapshot of damaged metadata: %v", err)
-	}
-	failed := fmt.Errorf("the connection is gone")
-	if _, err := snap.WriteTo(writerFunc(func([]byte) (int, error) { return 0, failed })); !errors.Is(err, failed) || errors.Is(err, store.ErrUnreadable) {
-		t.Errorf("a receiver that is gone: %v", err)
 	}
 	check(t, snap.Close())
 	// Other keys can still be changed.
@@ -100,10 +94,6 @@ func TestDamagedMetadata(t *testing.T) {
 	check(t, d.FlushMeta(context.Background()))
 	check(t, d.Close())
 }
-
-type writerFunc func(p []byte) (int, error)
-
-func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
 
 // TestDamageInCompaction lets a compaction find the damage. The store reports it once, continues,
 // and fails before writers would block forever.

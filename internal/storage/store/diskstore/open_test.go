@@ -34,15 +34,15 @@ func TestCompactionsWait(t *testing.T) {
 	dir, opt := t.TempDir(), Options{}.withDefaults()
 	m, err := openMetadata(vfs.Default, dir, opt)
 	check(t, err)
-	m.db.Load().damage.Store(new(error)) // disables compactions
+	m.db.damage.Store(new(error)) // disables compactions
 	for range 6 {
 		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key"), Value: make([]byte, 100)}}}))
-		check(t, m.db.Load().drainRecent())
-		flushed, err := m.db.Load().AsyncFlush()
+		check(t, m.db.drainRecent())
+		flushed, err := m.db.AsyncFlush()
 		check(t, err)
 		<-flushed
 	}
-	check(t, m.db.Load().release())
+	check(t, m.db.release())
 	for _, name := range []string{".log", ".dbtmp"} {
 		for range 5 {
 			if _, err := openMetadata(fullFS{vfs.Default, name}, dir, opt); !errors.Is(err, unix.ENOSPC) {
@@ -54,7 +54,7 @@ func TestCompactionsWait(t *testing.T) {
 	check(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
-	for m.db.Load().Metrics().Levels[0].TablesCount > 0 {
+	for m.db.Metrics().Levels[0].TablesCount > 0 {
 		select {
 		case <-ctx.Done():
 			t.Fatal("nothing is compacted")

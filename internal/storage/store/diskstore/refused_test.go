@@ -78,15 +78,12 @@ func TestRefused(t *testing.T) {
 }
 
 // TestLastByte fills the disk except for a few inodes or pages while a store that may not wait
-// installs metadata and closes. Whichever operation fails, the process must keep running and the
+// flushes metadata and closes. Whichever operation fails, the process must keep running and the
 // store must retain the flushed data.
 func TestLastByte(t *testing.T) {
 	set := func(key string) *store.Batch { // long, so that Pebble's manifest needs more pages
 		return &store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: bytes.Repeat([]byte(key), 3000)}}}
 	}
-	var empty bytes.Buffer
-	_, err := store.NewStreamWriter(&empty).Close()
-	check(t, err)
 	for _, options := range []string{"size=64m,nr_inodes=340", "size=2m"} {
 		for left := range 14 {
 			t.Run(fmt.Sprint(options, ",left=", left), func(t *testing.T) {
@@ -101,13 +98,13 @@ func TestLastByte(t *testing.T) {
 				for i := range left {
 					check(t, os.Remove(filepath.Join(others, fmt.Sprint(i))))
 				}
-				installed := d.InstallMeta(bytes.NewReader(empty.Bytes()), set("a"))
+				flushed := errors.Join(d.Commit(set("a")), d.FlushMeta(t.Context()))
 				closed := errors.Join(d.Commit(set("b")), d.Close())
 				check(t, os.RemoveAll(others))
 				d, err = Open(dir, Options{})
 				check(t, err)
 				defer d.Close()
-				for key, outcome := range map[string]error{"a": installed, "b": closed} {
+				for key, outcome := range map[string]error{"a": flushed, "b": closed} {
 					if _, err := d.Get(set(key).Ops[0].Key); outcome == nil && err != nil || outcome != nil && !IsFull(outcome) {
 						t.Errorf("%s was stored with %v, and is read with %v", key, outcome, err)
 					}

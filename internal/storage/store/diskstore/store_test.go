@@ -102,20 +102,14 @@ func randomObjectChange(rnd *rand.Rand, stores ...store.Store) error {
 func compareObjects(t *testing.T, a, b store.Store, rnd *rand.Rand) {
 	t.Helper()
 	for id := uint64(1); id < 7; id++ {
-		x, y := make([]byte, 12000), make([]byte, 12000)
-		off := randomOffset(rnd)
-		check(t, a.ReadObject(id, off, x))
-		check(t, b.ReadObject(id, off, y))
-		if !bytes.Equal(x, y) {
-			t.Fatalf("object %d differs at %d", id, off)
-		}
-		for _, size := range []int64{5000, chunkBytes + 5000, 5 * chunkBytes} {
-			sx, err := a.ObjectChecksum(context.Background(), id, size)
-			check(t, err)
-			sy, err := b.ObjectChecksum(context.Background(), id, size)
-			check(t, err)
-			if sx != sy {
-				t.Fatalf("checksum of object %d to %d is %x and %x", id, size, sx, sy)
+		x, y := make([]byte, 30000), make([]byte, 30000)
+		for _, off := range []int64{0, 30000, chunkBytes - 10000, 3*chunkBytes - 10000, randomOffset(rnd)} {
+			for _, read := range []func(uint64, int64, []byte) error{b.ReadObject, b.ReadObjectUncached} {
+				check(t, a.ReadObject(id, off, x))
+				check(t, read(id, off, y))
+				if !bytes.Equal(x, y) {
+					t.Fatalf("object %d differs at %d", id, off)
+				}
 			}
 		}
 	}
@@ -162,79 +156,6 @@ func TestMemAndDiskAgree(t *testing.T) {
 			t.Errorf("%T: object %d is still there", s, id)
 			return true
 		}))
-	}
-}
-
-// TestStreamsInterchange installs the stream of each kind of store into each kind.
-func TestStreamsInterchange(t *testing.T) {
-	ctx := context.Background()
-	rnd := newRand(2)
-	for _, pair := range [][2]string{{"mem", "disk"}, {"disk", "mem"}, {"disk", "disk"}} {
-		open := func(kind, dir string) store.Store {
-			if kind == "mem" {
-				return store.NewMem()
-			}
-			return openDisk(t, dir)
-		}
-		toDir := t.TempDir()
-		from, to := open(pair[0], t.TempDir()), open(pair[1], toDir)
-		for range 2000 {
-			check(t, from.Commit(randomBatch(rnd)))
-			check(t, to.Commit(randomBatch(rnd)))
-		}
-		before := dump(t, to.Scan)
-		old, err := to.SnapshotMeta()
-		check(t, err)
-		snap, err := from.SnapshotMeta()
-		check(t, err)
-		want := dump(t, from.Scan)
-		check(t, from.Commit(randomBatch(rnd)))
-		var stream bytes.Buffer
-		n, err := snap.WriteTo(&stream)
-		check(t, err)
-		if n != int64(stream.Len()) {
-			t.Fatalf("WriteTo says %d bytes, wrote %d", n, stream.Len())
-		}
-		whole := append([]byte(nil), stream.Bytes()...)
-		for _, cut := range []int{0, 7, 20, len(whole) / 2, len(whole) - 1} {
-			if err := to.InstallMeta(bytes.NewReader(whole[:cut]), &store.Batch{}); err == nil {
-				t.Fatalf("installed %d of %d bytes", cut, len(whole))
-			}
-		}
-		flipped := append([]byte(nil), whole...)
-		flipped[len(flipped)/2] ^= 1
-		if err := to.InstallMeta(bytes.NewReader(flipped), &store.Batch{}); !errors.Is(err, store.ErrBadStream) {
-			t.Fatalf("damaged stream: %v", err)
-		}
-		if got := dump(t, to.Scan); !slices.Equal(got, before) {
-			t.Fatal("an install that failed changed something")
-		}
-		var last store.Batch
-		last.Set([]byte{0xff, 0xff}, []byte("last"))
-		stream.WriteString("what follows")
-		check(t, to.InstallMeta(&stream, &last))
-		if stream.String() != "what follows" {
-			t.Errorf("%v: read beyond the stream", pair)
-		}
-		want = append(want, fmt.Sprintf("ffff=%x", "last"))
-		if got := dump(t, to.Scan); !slices.Equal(got, want) {
-			t.Errorf("%v: installed %v, want %v", pair, got, want)
-		}
-		if got := dump(t, old.Scan); !slices.Equal(got, before) {
-			t.Errorf("%v: a snapshot from before does not read the old state", pair)
-		}
-		check(t, old.Close())
-		check(t, snap.Close())
-		check(t, to.Close())
-		if pair[1] == "disk" {
-			to = openDisk(t, toDir)
-			if got := dump(t, to.Scan); !slices.Equal(got, want) {
-				t.Errorf("%v: after reopening %v", pair, got)
-			}
-			check(t, to.FlushMeta(ctx))
-			check(t, to.Close())
-		}
-		check(t, from.Close())
 	}
 }
 
@@ -331,70 +252,6 @@ func syncRoot(t *testing.T, fs vfs.FS) {
 	check(t, err)
 	check(t, root.Sync())
 	check(t, root.Close())
-}
-
-// TestInstallCrash cuts the power in the middle of an install and right after it.
-func TestInstallCrash(t *testing.T) {
-	opt := Options{MemTableBytes: 256 << 10, CacheBytes: 1 << 20}.withDefaults()
-	source := store.NewMem()
-	for i := range 3000 {
-		var b store.Batch
-		b.Set(binary.BigEndian.AppendUint32(nil, uint32(i)), bytes.Repeat([]byte{'n'}, 400))
-		check(t, source.Commit(&b))
-	}
-	snap, err := source.SnapshotMeta()
-	check(t, err)
-	var stream bytes.Buffer
-	_, err = snap.WriteTo(&stream)
-	check(t, err)
-	for seed := range uint64(8) {
-		fs := vfs.NewCrashableMem()
-		m, err := openMetadata(fs, "meta", opt)
-		check(t, err)
-		syncRoot(t, fs)
-		var b store.Batch
-		b.Set([]byte("old"), nil)
-		check(t, m.Commit(&b))
-		check(t, m.FlushMeta(context.Background()))
-
-		var crashed *vfs.MemFS
-		crash := func() {
-			if crashed == nil {
-				crashed = fs.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 50, RNG: newRand(seed)})
-			}
-		}
-		at := int(seed) * stream.Len() / 7
-		r := &hookReader{r: bytes.NewReader(stream.Bytes()), at: at, hook: crash}
-		check(t, m.InstallMeta(r, &store.Batch{}))
-		crash()
-		check(t, m.close())
-		after, err := openMetadata(crashed, "meta", opt)
-		check(t, err)
-		keys := 0
-		check(t, after.Scan(nil, nil, func(k, _ []byte) bool { keys++; return true }))
-		want := 1
-		if at >= stream.Len() {
-			want = 3000
-		}
-		if keys != want {
-			t.Errorf("crash at byte %d of %d: %d keys, want %d", at, stream.Len(), keys, want)
-		}
-		check(t, after.close())
-	}
-}
-
-// hookReader calls hook before the read that follows byte at.
-type hookReader struct {
-	r    *bytes.Reader
-	at   int
-	hook func()
-}
-
-func (h *hookReader) Read(p []byte) (int, error) {
-	if int(h.r.Size())-h.r.Len() >= h.at && h.r.Len() > 0 {
-		h.hook()
-	}
-	return h.r.Read(p)
 }
 
 func TestSeekObject(t *testing.T) {

@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"os"
-	"sync"
-	"sync/atomic"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -18,18 +16,17 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
 	for _, tt := range []struct {
 		name   string
-		demand Demand
+		caches bool
 		at     []int64 // the test checks the pages of the first write
 		cached bool
 	}{
-		{"leader", Read, []int64{0, trailBytes + 2<<20}, true},
-		{"follower", DemandUnhurried, []int64{0}, false},
-		{"follower that lags, at first", DemandNoRead, []int64{0}, true},
-		{"follower that lags", DemandNoRead, []int64{0, trailBytes + 2<<20}, false},
-		{"follower, not whole pages", DemandUnhurried, []int64{100, trailBytes + 2<<20 + 100}, false},
+		{"leader", true, []int64{0, trailBytes + 2<<20}, true},
+		{"follower, at first", false, []int64{0}, true},
+		{"follower", false, []int64{0, trailBytes + 2<<20}, false},
+		{"follower, not whole pages", false, []int64{100, trailBytes + 2<<20 + 100}, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			d, err := Open(t.TempDir(), Options{Demand: func() Demand { return tt.demand }})
+			d, err := Open(t.TempDir(), Options{Caches: func() bool { return tt.caches }})
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -50,41 +47,6 @@ func TestLargeWritesStartWriteback(t *testing.T) {
 				t.Errorf("something else is read: %v", err)
 			}
 		})
-	}
-}
-
-// TestWritesOfAllKinds mixes buffered and direct writes while a reader keeps loading the file into
-// the page cache.
-func TestWritesOfAllKinds(t *testing.T) {
-	source := rand.NewChaCha8([32]byte{})
-	random := rand.New(source)
-	d, err := Open(t.TempDir(), Options{Demand: func() Demand { return Demand(random.IntN(3)) }})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer d.Close()
-	const id, size = 1, 6 << 20
-	var reader sync.WaitGroup
-	var done atomic.Bool
-	defer reader.Wait()
-	defer done.Store(true)
-	reader.Go(func() {
-		for buf := make([]byte, size); !done.Load() && d.ReadObject(id, 0, buf) == nil; {
-		}
-	})
-	want, got := make([]byte, size), make([]byte, size)
-	for range 150 {
-		at, n := random.IntN(size/2), random.IntN(size/2)>>random.IntN(5)
-		if random.IntN(4) > 0 {
-			at, n = at&^4095, n&^4095
-		}
-		_, _ = source.Read(want[at : at+n])
-		if err := d.WriteObject(id, int64(at), want[at:at+n]); err != nil {
-			t.Fatal(err)
-		}
-		if err := d.ReadObject(id, 0, got); err != nil || !bytes.Equal(got, want) {
-			t.Fatalf("after %d bytes at %d something else is read: %v", n, at, err)
-		}
 	}
 }
 

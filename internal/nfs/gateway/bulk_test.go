@@ -1,0 +1,63 @@
+package gateway
+
+import (
+	"bytes"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+// TestBulk checks that the whole blocks of a large WRITE are marked, without a copy of the request.
+func TestBulk(t *testing.T) {
+	const proc3Write, least = 7, DefaultMinPackBytes
+	data := make([]byte, 2*least)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data)
+	for _, tt := range []struct {
+		name   string
+		off    uint64
+		length int
+		full   bool
+		want   []byte
+	}{
+		{"aligned", 8192, least, false, data[:least]},
+		{"unaligned", 4000, least + 200, false, data[96:][:least]},
+		{"too few whole blocks", 1, least, false, nil},
+		{"full disk", 0, least, true, nil},
+	} {
+		for _, version := range []int{3, 4} {
+			t.Run(fmt.Sprintf("%s,v%d", tt.name, version), func(t *testing.T) {
+				h := newHarness(t)
+				record := h.call(proc3Write, func(e *xdr.Encoder) {
+					e.Opaque(h.fh)
+					e.Uint64(tt.off)
+					e.Uint32(uint32(tt.length))
+					e.Uint32(0)
+					e.Opaque(data[:tt.length])
+				})
+				if version == 4 {
+					s := h.newSession()
+					record = s.next(s.putfh(), &nfsv4.NfsArgop4_OP_WRITE{Opwrite: nfsv4.Write4args{Offset: tt.off, Data: data[:tt.length]}}, getattr4())
+				}
+				h.full = tt.full
+				room := volume.HeadroomBytes(len(h.rules))
+				buf := append(make([]byte, room), record...)
+				h.must(h.g.Propose(h.conn, h.decode(buf[room:], true), buf, nil))
+				entry := h.raft.entries[0]
+				if &entry[len(entry)-1] != &buf[len(buf)-1] {
+					t.Error("the request was copied")
+				}
+				var e volume.Entry
+				h.must(volume.DecodeEntry(entry, &e))
+				off, n := volume.BulkIn(entry)
+				if !bytes.Equal(entry[off:][:n], tt.want) || !bytes.Equal(e.Call.Args[e.Bulk.Off:][:e.Bulk.Len], tt.want) {
+					t.Errorf("the log sees %d bytes at %d, and apply %+v; want %d bytes", n, off, e.Bulk, len(tt.want))
+				}
+			})
+		}
+	}
+}

@@ -1,0 +1,96 @@
+package content
+
+import (
+	"bytes"
+	"reflect"
+	"slices"
+	"testing"
+)
+
+func FuzzChunk(f *testing.F) {
+	c := chunk{version: 9, data: 1<<63 | 5, unsealed: 4, patched: 1}
+	for i := range eachBit(c.data) {
+		c.sums[i], c.versions[i] = 100, 1+i%8
+	}
+	f.Add(c.encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var c, again chunk
+		if !c.decode(b) {
+			return
+		}
+		if !again.decode(c.encode()) || again != c {
+			t.Fatalf("%+v became %+v", c, again)
+		}
+		for i := range eachBit(c.data) {
+			if c.versions[i] == 0 || c.versions[i] > c.version {
+				t.Fatalf("block %d has version %d in a chunk of version %d", i, c.versions[i], c.version)
+			}
+		}
+	})
+}
+
+func FuzzPatch(f *testing.F) {
+	p := patch{version: 3}
+	p.put(0, []byte("first"))
+	p.put(BlockBytes-4, []byte("last"))
+	f.Add(p.encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		var p, again patch
+		var ok bool
+		if p.version, ok = walkPatch(b, p.put); !ok {
+			return
+		}
+		if again.version, ok = walkPatch(p.encode(), again.put); !ok || again != p {
+			t.Fatalf("%x became %x", b, p.encode())
+		}
+	})
+}
+
+func FuzzExtent(f *testing.F) {
+	f.Add(Key(prefixPlaced, 5, 9), extent{2, 9, 7, 100}.encode())
+	f.Fuzz(func(t *testing.T, key, b []byte) {
+		_, e, err := decodeExtent(key, b)
+		if err != nil {
+			return
+		}
+		if _, again, err := decodeExtent(key, e.encode()); err != nil || again != e || e.first >= e.end || e.end > MaxBlocks {
+			t.Fatalf("%+v became %+v, %v", e, again, err)
+		}
+	})
+}
+
+func FuzzDecodeOps(f *testing.F) {
+	entry := bytes.Repeat([]byte("entry"), 20)
+	f.Add(EncodeOps([]Op{
+		{opWrite, 5, 9, 10, entry[50:60]}, {opWrite, 6, 0, 3, []byte("own")}, {opShare, packBit | 1, 0, 100, entry},
+		{opTruncate, 7, 3, 0, nil}, {opPunch, 8, 1, 2, nil}, {opZero, 8, 1, 2, nil}, {opRemove, 9, 0, 0, nil},
+	}, entry))
+	f.Fuzz(func(t *testing.T, b []byte) {
+		ops, err := DecodeOps(b, entry)
+		if err != nil {
+			return
+		}
+		same := func(a, b Op) bool {
+			return a.kind == b.kind && a.object == b.object && a.off == b.off && a.length == b.length && bytes.Equal(a.data, b.data) && a.off+a.length <= maxBytes
+		}
+		if again, err := DecodeOps(EncodeOps(ops, entry), entry); err != nil || !slices.EqualFunc(ops, again, same) {
+			t.Fatalf("%+v became %+v, %v", ops, again, err)
+		}
+	})
+}
+
+// FuzzDecodeBlocks covers DecodeRange too.
+func FuzzDecodeBlocks(f *testing.F) {
+	b := Blocks{Range: Range{5, MaxBlocks - 2, MaxBlocks}, Versions: []uint64{0, 1 << 55}, Intact: []bool{false, true}}
+	f.Add(b.AppendHead(nil), uint16(2*BlockBytes))
+	f.Fuzz(func(t *testing.T, head []byte, dataBytes uint16) {
+		b, _, err := DecodeBlocks(slices.Concat(head, make([]byte, dataBytes)))
+		if err != nil {
+			return
+		}
+		again, rest, err := DecodeBlocks(append(b.AppendHead(nil), b.Data...))
+		if _, pack := IsPack(b.File); pack || err != nil || len(rest) > 0 || !reflect.DeepEqual(b, again) || uint64(len(b.Data)) != b.Blocks()*BlockBytes {
+			t.Fatalf("%v became %v, %v", b.Range, again.Range, err)
+		}
+	})
+}
