@@ -53,6 +53,9 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 		// An entry may have changed the blocks during the read.
 		tx.unlocked(tx.v.applyMu.Lock)
 		defer tx.v.applyMu.Unlock()
+		if !tx.v.valid { // records that are partly installed would make data look like holes
+			return 0, false, ErrIO
+		}
 		tx.blocks.Missing = tx.v.missing.Load()
 		if n, errno = tx.Inode(n.Ino, n.Gen); errno != OK {
 			return 0, false, errno
@@ -95,6 +98,7 @@ func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, fault
 		tx.flushObjects()
 	}
 	plan := tx.blocks.Plan(content.Range{File: uint64(n.Ino), First: off / blockBytes, End: content.BlocksTo(end)}, n.packed)
+	defer plan.Release()
 	if errno := tx.blocksErrno(); errno != OK {
 		return 0, false, nil, errno
 	}
@@ -106,7 +110,7 @@ func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, fault
 		return 0, false, nil, tx.fail("read file data", err)
 	}
 	if found.Any() || plan.Unsealed() && tx.v.changedSince(before) {
-		faults = &found
+		faults = new(found) // a copy, so that other reads allocate nothing for it
 	}
 	return len(buf), end == n.Size, faults, OK
 }
