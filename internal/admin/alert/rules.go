@@ -227,7 +227,7 @@ var rules = []Rule{
 	},
 	{
 		Code: "data-lost", Severity: api.SeverityRisk, find: dataLost,
-		Message: "volume V: no copy that responds is intact for parts of FILES",
+		Message: "volume V: no copy that responds is intact for parts of Y",
 		Meaning: "blocks of the named files fail their checksums, and no other copy could supply them. Clients get an I/O error for those blocks only",
 		Action:  "start any node that is down. Otherwise restore the files from a backup, overwrite the damaged parts, or delete the files; the alert then clears by itself. Check the disks",
 	},

@@ -88,7 +88,7 @@ func Routes(c Cluster, r Replicas, checker Checker, renewer Renewer) []apiserver
 		apiserver.HandleNamed("GET "+Prefix+"/volumes/{volume}/leader", cluster.RightCommand, func(ctx context.Context, volume string, o leaderOptions) (api.LeaderResult, error) {
 			return r.Leader(ctx, volume, o.Known)
 		}),
-		{Pattern: "POST " + Prefix + "/blocks/{id}", Right: cluster.RightData, Serve: func(w http.ResponseWriter, req *http.Request) { serveBlocks(r, w, req) }},
+		{Pattern: "POST " + Prefix + "/blocks/{id}", Right: cluster.RightCommand, Serve: func(w http.ResponseWriter, req *http.Request) { serveBlocks(r, w, req) }},
 	}
 }
 

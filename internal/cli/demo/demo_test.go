@@ -176,7 +176,7 @@ func testDemo(t *testing.T, args ...string) {
 }
 
 // TestDemoFindsLoss overwrites file data on disk, identically in all replicas, and expects the demo
-// to detect it.
+// to report the errors that clients then get.
 func TestDemoFindsLoss(t *testing.T) {
 	r := startDemo(t, "-o", "json", "--calm", "1500ms", "--kills", "0")
 	r.await("operations per second")
@@ -202,7 +202,7 @@ func TestDemoFindsLoss(t *testing.T) {
 	if code := r.end(); code != 1 {
 		t.Errorf("exit code %d, want 1", code)
 	}
-	if res := r.result(); res.Lost == 0 || res.OK() || len(res.Details) == 0 {
+	if res := r.result(); res.Errors == 0 || res.OK() || len(res.Details) == 0 {
 		t.Errorf("result %+v", res)
 	}
 	if dir := r.kept(); dir == "" {

@@ -82,7 +82,7 @@ func TestExampleSpec(t *testing.T) {
 		Cluster: "holdfast",
 		Nodes:   []NodeSpec{{Name: "a", Zone: "rack1"}, {Name: "b", Zone: "rack2"}, {Name: "c", Zone: "rack3"}},
 		Volumes: []VolumeSpec{{
-			Name: "main", Copies: 3, Listen: "10.94.0.100:2049", NodePort: 12049, Size: 500 << 30, Reserve: 1 << 30,
+			Name: "main", Copies: 3, Listen: "10.94.0.100:2049", NodePort: 12049, Size: 500 << 30, Reserve: 1 << 30, ScrubRate: 20 << 20,
 			Address:  Address{Kind: AddressIP, IP: Prefix(netip.MustParsePrefix("10.94.0.100/24")), Device: "eth0", Lifetime: Duration(3 * time.Second)},
 			Prefer:   []string{"a", "b"},
 			Failback: Failback{Policy: FailbackManual, After: Duration(5 * time.Minute)},
@@ -171,7 +171,7 @@ func TestJSON(t *testing.T) {
 	}
 	encoded, err := json.Marshal(mustParseSpec(t, minimalSpec).Volumes[1])
 	want := `{"name":"w","copies":1,"nodes":["a"],"address":{"kind":"ip","ip":"fd00::1/64","lifetime":"3s"},"listen":"[fd00::1]:2049",` +
-		`"node_port":2049,"size":"0","reserve":"0","failback":{"policy":"manual","after":"5m"},"exports":[]}`
+		`"node_port":2049,"size":"0","reserve":"0","scrub_rate":"20MiB","failback":{"policy":"manual","after":"5m"},"exports":[]}`
 	if string(encoded) != want || err != nil {
 		t.Errorf("%s, %v", encoded, err)
 	}

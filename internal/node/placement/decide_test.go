@@ -82,6 +82,7 @@ var faults = map[Reasons]func(w *world, node uint64){
 	Shunned:    obstacle(peerreport.ObstacleShunned),
 	Lagging:    func(w *world, node uint64) { w.peers[node].InSync = false },
 	Isolated:   obstacle(peerreport.ObstacleAlone),
+	Incomplete: func(w *world, node uint64) { w.reports[node].Missing = 1 },
 	Damaged:    func(w *world, node uint64) { w.reports[node].Damaged = true },
 	NoCarrier:  obstacle(peerreport.ObstacleCarrier),
 	NoNetwork:  obstacle(peerreport.ObstacleNetwork),
@@ -133,11 +134,12 @@ func TestSuccessor(t *testing.T) {
 		}), Failback, 0},
 		{"fewer links", decide(func(w *world) { w.reports[a].Reaches = 2 }), Connectivity, 0},
 		{"damage", decide(func(w *world) { faults[Damaged](w, a) }), Unsound, disks | past | away},
+		{"incomplete", decide(func(w *world) { faults[Incomplete](w, a) }), Unsound, disks | past | away},
 		{"rebuild", decide(func(w *world) { faults[Rebuilding](w, a) }), Rebuild, disks | past | away},
 		{"no carrier", decide(unplug), Unreachable, disks | past | away},
 		{"broken path", decide(breakPath), Suspect, disks | past},
 		{"one slow request", decide(func(w *world) { w.stall.Oldest = serving.OldestTimeout }), Slow, disks | past | away},
-		{"no answers", decide(freeze), Frozen, disks | past | away | Lagging | Isolated | Damaged},
+		{"no answers", decide(freeze), Frozen, disks | past | away | Lagging | Isolated | Incomplete | Damaged},
 		{"shutdown", func(w *world) Decision { return BeforeShutdown(w.facts()) }, Shutdown, disks | past | Lagging},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
