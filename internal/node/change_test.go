@@ -111,7 +111,7 @@ func TestGrow(t *testing.T) {
 	}
 }
 
-// TestRebuildCopy rebuilds a replica in which one byte of a file is corrupted, and the leader's
+// TestRebuildCopy checks a replica in which one byte of a file is corrupted, and rebuilds it and the leader's
 // replica.
 func TestRebuildCopy(t *testing.T) {
 	long(t)
@@ -135,8 +135,8 @@ func TestRebuildCopy(t *testing.T) {
 		}
 		return r
 	}
-	if r := check(); r.Equal {
-		t.Fatal("check does not see that a copy differs")
+	if r := check(); !r.Equal || !slices.ContainsFunc(r.Replicas, func(d api.ReplicaDigest) bool { return d.Node == damaged.name && d.RepairedBytes == 4096 }) {
+		t.Fatalf("check has not repaired the block: %+v", r)
 	}
 	w := c.workload()
 	c.busy(w, 100)

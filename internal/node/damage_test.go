@@ -322,6 +322,8 @@ func TestDamagedSender(t *testing.T) {
 			t.Fatal(err)
 		}
 		r.mustStop(away)
+		r.content[r.victim] = text(300) // a snapshot has only what has changed
+		r.mustWrite(r.cl, r.victim, []byte(r.content[r.victim]))
 		for i := range 80 {
 			r.mustWrite(r.cl, fmt.Sprintf("f%d", i), make([]byte, 64<<10))
 		}

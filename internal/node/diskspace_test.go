@@ -129,19 +129,20 @@ func TestNoLogSpace(t *testing.T) {
 	c.equal()
 }
 
-// TestOutgrown fills a disk while a copy is being received. The node discards the received data and
-// continues. The copy succeeds once the disk is enlarged.
+// TestOutgrown fills a disk while a copy is being received. The node keeps what it has received,
+// and waits. The copy succeeds once the disk is enlarged.
 func TestOutgrown(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
-	d := &smallDisk{node: "b", after: 15 << 20, shrunk: 45 << 20}
+	d := &smallDisk{node: "b", after: 15 << 20, shrunk: 65 << 20}
 	d.size.Store(200 << 20)
 	c := filled(t, d)
 	b := c.nodes[1]
 	c.logged(b, "not enough disk space for this volume's copy")
-	c.logged(b, "discarded a partially received copy")
 	c.awaitNoSpace("node b: ")
-	await(t, testTimeout, func() bool { return usage(filepath.Join(b.dir, datadir.Volumes)) < 15<<20 }, func() string { return "what came is still there" })
+	if used := usage(filepath.Join(b.dir, datadir.Volumes)); used > 35<<20 {
+		t.Errorf("node b has gone on to %d bytes", used)
+	}
 	w := c.workload()
 	c.busy(w, 100)
 	if _, _, err := c.view(b); err != nil {
@@ -151,9 +152,6 @@ func TestOutgrown(t *testing.T) {
 	c.inSync(2)
 	c.verify(w)
 	c.equal()
-	if _, err := os.Stat(filepath.Join(b.dir, datadir.Volumes, "v-1", receivingFile)); !os.IsNotExist(err) {
-		t.Errorf("the mark of a copy that is received: %v", err)
-	}
 	c.mustStop(b)
 	c.start(b)
 	c.equal()

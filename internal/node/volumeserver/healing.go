@@ -29,22 +29,29 @@ type healOwner struct {
 // before the leader, which has the clients to serve.
 func (o *healOwner) Sources() (sources []heal.Source) {
 	state, st := o.host.State(), o.replica.Status()
+	const follower, leader, incomplete, silent = 0, 1, 2, 3
 	rank := map[uint64]int{}
-	for _, p := range st.Peers {
-		node := p.ID.Node()
-		member := state.Node(node)
-		if _, listed := rank[node]; listed || p.Witness || node == o.node.Number || member == nil {
-			continue
+	if v := state.VolumeByID(o.number); v != nil {
+		for _, node := range v.ReplicaNodes() { // this replica may not know the group's members yet
+			rank[node] = silent
 		}
-		switch {
+	}
+	for _, p := range st.Peers {
+		switch node := p.ID.Node(); {
 		case st.Role == replica.RoleLeader && (!p.Active || p.DiskHangs):
-			rank[node] = 3
+			rank[node] = silent
 		case p.Learner || p.Incomplete:
-			rank[node] = 2
+			rank[node] = incomplete
 		case p.ID == st.Leader:
-			rank[node] = 1
+			rank[node] = leader
 		default:
-			rank[node] = 0
+			rank[node] = follower
+		}
+	}
+	for _, node := range slices.Sorted(maps.Keys(rank)) {
+		member := state.Node(node)
+		if replica.IsWitness(node) || node == o.node.Number || member == nil {
+			continue
 		}
 		sources = append(sources, heal.Source{Node: node, Leaving: member.Leaving, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
 			c, err := o.host.Peer(node)

@@ -148,12 +148,12 @@ func (in *intake) awaitSpace(bytes int64) {
 }
 
 // mayFetch reports whether the disk has space for more of the blocks that this replica is missing. A
-// new replica waits until all of them fit, so that it does not fill the disk in vain. A voter may be
+// new replica waits until all of them fit, so that it never takes the reserve. A voter may be
 // overwriting older data, and goes on as long as it can.
 func (in *intake) mayFetch() bool {
-	need := uint64(2 * capacity.KeptFree)
-	if !in.votes() && in.volume.Missing() > 0 {
-		need += in.volume.Missing()
+	need := uint64(capacity.KeptFree + 2*volume.MaxSupplyBlocks*content.BlockBytes)
+	if missing := in.volume.Missing(); missing > 0 && !in.votes() {
+		need = missing + max(uint64(in.spec.Load().Reserve), capacity.KeptFree)
 	}
 	have, err := in.disk.Usage()
 	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), volume.MaxSupplyBlocks))

@@ -1,0 +1,268 @@
+package heal
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
+)
+
+const fileIno = 2
+
+// testReplica is a volume with one adopted file, and the Owner of its healer.
+type testReplica struct {
+	*Healer
+	store  *store.Mem
+	disk   *simdisk.Disk
+	others []*testReplica
+
+	mu      sync.Mutex
+	silent  bool
+	leads   bool
+	rebuild uint64
+	asked   uint64 // bytes that other replicas have asked for
+}
+
+func (r *testReplica) Sources() (all []Source) {
+	for i, other := range r.others {
+		all = append(all, Source{Node: uint64(i + 1), Fetch: Remote(other.answer)})
+	}
+	return all
+}
+
+func (r *testReplica) answer(ctx context.Context, request []byte) (io.ReadCloser, error) {
+	r.mu.Lock()
+	silent := r.silent
+	r.mu.Unlock()
+	if silent {
+		<-ctx.Done()
+		return nil, ctx.Err()
+	}
+	var out bytes.Buffer
+	err := r.Supply(request, &out)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.asked += uint64(out.Len())
+	return io.NopCloser(&out), err
+}
+
+func (r *testReplica) setSilent(silent bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.silent = silent
+}
+
+func (r *testReplica) Propose(kind volume.EntryKind, payload []byte) error {
+	e := volume.Entry{Kind: kind, Payload: payload}
+	_, err := r.Volume.Apply(r.Volume.Applied()+1, e.Encode())
+	return err
+}
+
+func (r *testReplica) IsServing() bool                { return r.leads }
+func (r *testReplica) Replayed() bool                 { return true }
+func (r *testReplica) Rates() (scrub, rebuild uint64) { return 1 << 20, r.rebuild }
+func (r *testReplica) HasSpace() bool                 { return true }
+func (r *testReplica) Changed()                       {}
+func (r *testReplica) Event(string)                   {}
+func (r *testReplica) Fail(err error)                 { panic(err) }
+
+func (r *testReplica) open(v *volume.Volume) {
+	r.Healer = New(Config{Volume: v, Owner: r, FS: r.disk, File: "scrub.json", Log: slog.New(slog.DiscardHandler)})
+}
+
+// runFor runs the healer for a while, as its server does.
+func (r *testReplica) runFor(t *testing.T, d time.Duration) {
+	ctx, cancel := context.WithTimeout(t.Context(), d)
+	defer cancel()
+	var running sync.WaitGroup
+	running.Go(func() { r.Run(ctx) })
+	for ; ctx.Err() == nil; wait.Pause(ctx, time.Second) {
+		r.Tick()
+	}
+	running.Wait()
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// adopted returns a leader whose file /f has the given size and no checksums yet.
+func adopted(t *testing.T, size int) *testReplica {
+	r := &testReplica{store: store.NewMem(), disk: simdisk.New(1), leads: true}
+	b, err := volume.NewBuilder(r.store, volume.Epoch{Version: clusterversion.Newest})
+	must(t, err)
+	data := make([]byte, size)
+	_, _ = rand.NewChaCha8([32]byte{}).Read(data) // never fails
+	must(t, errors.Join(
+		r.store.WriteObject(fileIno, 0, data),
+		b.Put(&volume.Inode{Ino: b.Next(), Type: volume.TypeFile, Nlink: 1, Size: uint64(size)}, nil, nil),
+		b.Put(&volume.Inode{Ino: volume.RootIno, Type: volume.TypeDir, Nlink: 2, Parent: volume.RootIno, Entries: 1}, nil, nil),
+		b.PutNames(volume.RootIno, []volume.DirEntry{{Name: "f", Ino: fileIno, Type: volume.TypeFile}}),
+	))
+	v, err := b.Finish(volume.Config{})
+	must(t, err)
+	r.open(v)
+	return r
+}
+
+// sealed is like adopted after the first scrub.
+func sealed(t *testing.T, size int) *testReplica {
+	r := adopted(t, size)
+	if r.runFor(t, time.Minute); r.Volume.Unsealed() {
+		t.Fatal("the first scrub has not sealed the file")
+	}
+	return r
+}
+
+// follower returns a replica that has installed a snapshot of r, and has no file data yet.
+func (r *testReplica) follower(t *testing.T) *testReplica {
+	f := &testReplica{store: store.NewMem(), disk: simdisk.New(1), others: []*testReplica{r}}
+	v, err := volume.Open(volume.Config{Store: f.store})
+	must(t, err)
+	img, err := r.Volume.Image(0)
+	must(t, err)
+	var stream bytes.Buffer
+	_, err = img.WriteTo(&stream)
+	must(t, errors.Join(err, img.Close(), v.Install(&stream)))
+	f.open(v)
+	return f
+}
+
+// firstBlock returns the error of reading the first block.
+func (r *testReplica) firstBlock(t *testing.T) *volume.BlockError {
+	faults, err := r.Volume.Verify(content.Range{File: fileIno, End: 1}, content.Cache)
+	if must(t, err); !faults.Any() {
+		return nil
+	}
+	return &volume.BlockError{Faults: faults}
+}
+
+func TestScrubKeepsItsPaceAndPlace(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := adopted(t, 16<<20)
+		r.runFor(t, 10*time.Second)
+		if s := r.Status(); !s.Scrubbing || s.ScrubBytes < 9<<20 || s.ScrubBytes > 13<<20 {
+			t.Fatalf("after 10 s at 1 MiB/s: %+v", s)
+		}
+		r.open(r.Volume) // a restart
+		r.runFor(t, 10*time.Second)
+		first := r.Status()
+		if first.Scrubbing || first.Scrubbed.IsZero() || r.Volume.Unsealed() {
+			t.Fatalf("the pass has not continued: %+v, unsealed %t", first, r.Volume.Unsealed())
+		}
+		for _, due := range []bool{false, true} {
+			wait.Pause(t.Context(), ScrubInterval/2)
+			if r.runFor(t, time.Minute); r.Status().Scrubbed.After(first.Scrubbed) != due {
+				t.Errorf("a pass is due: %t; %+v", due, r.Status())
+			}
+		}
+	})
+}
+
+func TestRebuildRateAndEstimate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 48 << 20
+		leader := sealed(t, size)
+		f := leader.follower(t)
+		f.rebuild = 1 << 20
+		f.runFor(t, 25*time.Second)
+		s := f.Status()
+		if left := s.Missing / max(s.Rate, 1); !f.Incomplete() || left < 12 || left > 30 {
+			t.Errorf("about half is done, but the status is %+v", s)
+		}
+		f.open(f.Volume)
+		if f.runFor(t, 35*time.Second); f.Incomplete() || leader.asked > size+size/5 {
+			t.Errorf("%+v after %d bytes were sent", f.Status(), leader.asked)
+		}
+	})
+}
+
+func TestRepair(t *testing.T) {
+	for _, tt := range []struct {
+		name            string
+		missing         bool // the block was never received, rather than damaged
+		silent, damaged bool // the state of the other replica
+		want            error
+	}{
+		{name: "damaged"},
+		{name: "missing", missing: true},
+		{name: "damaged on both", damaged: true, want: ErrLost},
+		{name: "damaged, and the other is silent", silent: true, want: ErrLost},
+		{name: "missing, and damaged on the other", missing: true, damaged: true, want: ErrLost},
+		{name: "missing, and the other is silent", missing: true, silent: true, want: ErrUnavailable},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				other := sealed(t, 64<<10)
+				r := other.follower(t)
+				if !tt.missing {
+					r.runFor(t, 5*time.Second)
+					r.store.FlipObject(fileIno, 7, 0)
+				}
+				if other.setSilent(tt.silent); tt.damaged {
+					other.store.FlipObject(fileIno, 9, 0)
+				}
+				err := r.Repair(t.Context(), r.firstBlock(t))
+				if !errors.Is(err, tt.want) || (r.firstBlock(t) == nil) != (tt.want == nil) {
+					t.Fatalf("got %v, want %v; the block now gives %v", err, tt.want, r.firstBlock(t))
+				}
+				r.runFor(t, 3*time.Second)
+				if lost := r.Status().Lost; tt.want == ErrLost != slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) {
+					t.Errorf("lost: %+v", lost)
+				}
+				if r.Incomplete() != (tt.want == ErrUnavailable) {
+					t.Errorf("incomplete: %t", r.Incomplete())
+				}
+
+				// The other replica comes back, after a restart of this one.
+				if other.setSilent(false); tt.damaged {
+					other.store.FlipObject(fileIno, 9, 0)
+				}
+				r.open(r.Volume)
+				if r.runFor(t, 5*time.Minute); r.firstBlock(t) != nil || len(r.Status().Lost) > 0 || r.Volume.Missing() > 0 {
+					t.Errorf("the block gives %v; %+v", r.firstBlock(t), r.Status())
+				}
+			})
+		})
+	}
+}
+
+// TestRebuildPassesOverSilentReplica expects a frozen replica to delay a rebuild only once.
+func TestRebuildPassesOverSilentReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := sealed(t, 32<<20)
+		frozen, f := leader.follower(t), leader.follower(t)
+		frozen.setSilent(true)
+		f.others = []*testReplica{frozen, leader}
+		if f.runFor(t, rebuildTimeout+10*time.Second); f.Incomplete() {
+			t.Errorf("%+v", f.Status())
+		}
+	})
+}
+
+func FuzzSupply(f *testing.F) {
+	f.Add(content.AppendRange(nil, content.Range{File: fileIno, End: 2}))
+	f.Fuzz(func(t *testing.T, in []byte) {
+		r := adopted(t, 8192)
+		_ = r.Supply(in, io.Discard)
+		ask := func(context.Context, []byte) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(in)), nil }
+		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error { _, err := r.Volume.Accept(b); return err })
+	})
+}
