@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 	"io"
+	"maps"
 	"net/netip"
 	"slices"
 

@@ -23,6 +23,7 @@ import (
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 // spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
