@@ -207,6 +207,7 @@ func (in *installer) removeInodes(first, end Ino) error {
 
 // commit commits the pending changes together with the progress.
 func (in *installer) commit() error {
+	in.blocks.NoteLost(in.store, 0)
 	if err := in.blocks.Err(); err != nil {
 		return err
 	}

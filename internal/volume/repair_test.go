@@ -272,6 +272,11 @@ func TestLostAdoptedFile(t *testing.T) {
 		"truncation": change(func(tx *Tx, n *Inode) (*Inode, Errno) {
 			return tx.SetAttr(nil, n, SetAttr{Size: ptr(uint64(90 * blockBytes))}, false)
 		}),
+		"image": func(h, other *harness, f Ino) {
+			other.do(func(tx *Tx) { must(t)(tx.Deallocate(nil, other.inodeIn(tx, f), 90*blockBytes, blockBytes)) })
+			installFrom(t, other.v, h.v)
+			check(t, h.store.TruncateObject(uint64(f), 91*blockBytes)) // as a punch does on disk
+		},
 	} {
 		t.Run(name, func(t *testing.T) {
 			h, other, f := adoptedPair(t, data)
