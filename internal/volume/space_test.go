@@ -64,18 +64,20 @@ func TestAllocateCeiling(t *testing.T) {
 	s.ok(s.allocate(b, 0, 9*mib))
 }
 
-// TestManyExtents keeps exact space for a file in which every other block is a hole.
+// TestManyExtents keeps exact space for a file in which every other block is a hole, and
+// every block has its own place in a pack.
 func TestManyExtents(t *testing.T) {
-	const extents, perEntry = 200_000, 1000
-	h := newHarness(t, withoutData{store.NewMem()})
-	root, block := h.root(), make([]byte, blockBytes)
+	const extents, perEntry = 200_000, packSlotBytes / blockBytes
+	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
+	h.open()
+	root, bulk := h.root(), make([]byte, packSlotBytes)
 	var f *Inode
 	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
 	for first := uint64(0); first < extents; first += perEntry {
 		h.do(func(tx *Tx) {
-			tx.entry = block // as for a real write, the effects need no copy of the data
-			for i := range uint64(perEntry) {
-				f = must(t)(tx.Write(nil, f, (2*(first+i)+1)*blockBytes, block))
+			tx.entry, tx.bulk = bulk, bulk
+			for i := range min(perEntry, extents-first) {
+				f = must(t)(tx.Write(nil, f, (2*(first+i)+1)*blockBytes, bulk[i*blockBytes:][:blockBytes]))
 			}
 		})
 	}
@@ -84,7 +86,7 @@ func TestManyExtents(t *testing.T) {
 		change func(tx *Tx) (*Inode, Errno)
 		blocks uint64
 	}{
-		{"overwrite", func(tx *Tx) (*Inode, Errno) { return tx.Write(nil, f, 1001*blockBytes, block) }, extents},
+		{"overwrite", func(tx *Tx) (*Inode, Errno) { return tx.Write(nil, f, 1001*blockBytes, bulk[:blockBytes]) }, extents},
 		{"punch", func(tx *Tx) (*Inode, Errno) { return tx.Deallocate(nil, f, 10*blockBytes, 100_000*blockBytes) }, extents - 50_000},
 		{"allocate", func(tx *Tx) (*Inode, Errno) { return tx.Allocate(nil, f, 0, f.Size) }, 2 * extents},
 		{"truncate", func(tx *Tx) (*Inode, Errno) { return tx.SetAttr(nil, f, SetAttr{Size: ptr(f.Size / 2)}, false) }, extents},
@@ -99,4 +101,5 @@ func TestManyExtents(t *testing.T) {
 // withoutData is a store that discards file data.
 type withoutData struct{ store.Store }
 
-func (withoutData) WriteObject(uint64, int64, []byte) error { return nil }
+func (withoutData) WriteObject(uint64, int64, []byte) error         { return nil }
+func (withoutData) ShareObject(uint64, int64, []byte, string) error { return nil }
