@@ -174,8 +174,8 @@ func TestReadInApplyIsDeterministic(t *testing.T) {
 	}
 }
 
-// TestReadDuringInstall has an installation begin while a reader waits for the disk. The reader must
-// not try again with records that are partly installed.
+// TestReadDuringInstall has an installation begin while a reader waits for the disk. The reader
+// must not try again with records that are partly installed.
 func TestReadDuringInstall(t *testing.T) {
 	s, leader, f, data := twoSites(t)
 	leader.ok(leader.write(f, 1<<20, data, false))

@@ -32,8 +32,8 @@ func TestRewritesOfThinImage(t *testing.T) {
 	}
 }
 
-// TestAllocateCeiling allocates without newer statistics. The same space must not be promised twice,
-// and what was promised stays usable on a full disk.
+// TestAllocateCeiling allocates without newer statistics. The same space must not be promised
+// twice, and what was promised stays usable on a full disk.
 func TestAllocateCeiling(t *testing.T) {
 	const mib = 1 << 20
 	s := newSite(t)
