@@ -28,10 +28,9 @@ type client struct {
 	// connecting is set while a connection attempt is in progress.
 	connecting bool
 	sleeping   bool
-	session    *session       // version 4
-	answered   *serverProcess // sender of the last reply
-	vague      bool           // that reply was sent without consulting a client that may have newer data
-	busy       int            // processes with an operation in progress
+	session    *session // version 4
+	vague      bool     // the last reply was sent without consulting a client that may have newer data
+	busy       int      // processes with an operation in progress
 	// See delegations.go.
 	delegations map[string]*delegation // by file handle
 	writes      map[string]ownWrites   // by file handle
@@ -186,7 +185,6 @@ func (c *client) received(from *conn, record []byte) {
 		return // duplicate reply to a retransmitted call
 	}
 	k := c.calls[i]
-	c.answered = from.serverProcess
 	c.vague = c.w.vague[xid]
 	if from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
 		// Retry a request for unreadable data. It goes to another node once this node's corruption

@@ -14,6 +14,7 @@ import (
 var cuts = []file{
 	{name: "short", blockBytes: 1500, blocks: cutBlocks},
 	{name: "long", blockBytes: 5000, blocks: cutBlocks},
+	{name: "wide", blockBytes: 9000, blocks: cutBlocks},
 }
 
 const cutBlocks = 4
@@ -153,7 +154,7 @@ func (p *process) cut(f *file, then func()) {
 		at := uint64(op.halves * f.blockBytes / 2)
 		switch {
 		case op.kind == cutWrite:
-			p.write(f, id, op.block, content(op.value, f.blockBytes), done)
+			p.write(f, id, op.block, contentOf(op.value, f.blockBytes), done)
 		case p.c.v3:
 			p.setSize3(f, at, done)
 		case op.kind == cutPunch:

@@ -69,8 +69,8 @@ func TestParseCut(t *testing.T) {
 	for i := range cuts {
 		f := &cuts[i]
 		size := f.blockBytes
-		whole := append(content(7, size), content(8, size)...)
-		halfGone := append(append(content(7, size)[:size/2:size/2], make([]byte, size/2)...), content(8, size)...)
+		whole := append(contentOf(7, size), contentOf(8, size)...)
+		halfGone := append(append(contentOf(7, size)[:size/2:size/2], make([]byte, size/2)...), contentOf(8, size)...)
 		for _, tt := range []struct {
 			b    []byte
 			want cutState
@@ -83,7 +83,7 @@ func TestParseCut(t *testing.T) {
 			{make([]byte, 4*size), cutState{halves: 8}, true},
 			{whole[:size-1], cutState{}, false},
 			{make([]byte, 5*size), cutState{}, false},
-			{append(content(7, size)[:size/2:size/2], content(8, size)[size/2:]...), cutState{}, false},
+			{append(contentOf(7, size)[:size/2:size/2], contentOf(8, size)[size/2:]...), cutState{}, false},
 		} {
 			t.Run(fmt.Sprintf("%s/%d", f.name, len(tt.b)), func(t *testing.T) {
 				got, ok := parseCut(f, tt.b)

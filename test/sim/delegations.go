@@ -120,7 +120,7 @@ func (p *process) readOpened(f *file, id string, then func()) {
 			return
 		}
 		h.end(registerOp{value: v})
-		if d != nil && p.c.delegations[f.fh] == d && before.underWay == 0 && p.c.writes[f.fh] == before && !p.c.answered.rot {
+		if d != nil && p.c.delegations[f.fh] == d && before.underWay == 0 && p.c.writes[f.fh] == before {
 			d.value, d.known = v, true
 		}
 		then()
@@ -146,7 +146,7 @@ func (p *process) writeShared(f *file, then func()) {
 	})
 	var try func()
 	try = func() {
-		p.write(f, anonymousStateID, 0, content(value, f.blockBytes), func(st status) {
+		p.write(f, anonymousStateID, 0, contentOf(value, f.blockBytes), func(st status) {
 			if st == stDelay {
 				p.c.w.after(20*msec, try)
 				return

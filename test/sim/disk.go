@@ -4,13 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"math/rand/v2"
+	"slices"
 	"syscall"
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume/content"
 )
 
 // errStoreFault is returned by a store that was told to fail.
@@ -34,10 +36,28 @@ type simStore struct {
 	rotten [2][]byte
 	// stale is a write that will be replayed (mutation).
 	stale func() error
-	// cutting makes objects appear shorter than they are (mutation).
+	// cutting hides the records of blocks from snapshots (mutation).
 	cutting bool
+	// log is the log of the process that uses the store, or nil.
+	log *wal.Log
+	// repairing and settling are set during Volume.Accept and Volume.Settle. applying is the index
+	// of the entry that is being applied, or 0.
+	repairing, settling bool
+	applying            uint64
+	lastWrite           pastWrite
+	// scars counts the faults that have damaged file data. A scrub has repaired the first healed.
+	scars, healed int
+	// kept holds the blocks that the store had before an unfinished snapshot.
+	kept map[blockID]blockState
 	// account is the store's usage of a shared disk.
 	account account
+}
+
+// pastWrite is a write to an object, with the bytes that it replaced.
+type pastWrite struct {
+	index, object uint64
+	off           int64
+	old           []byte
 }
 
 func newStore(w *World, rng stream) *simStore { return &simStore{Mem: store.NewMem(), w: w, rng: rng} }
@@ -80,10 +100,43 @@ func (st *simStore) Commit(b *store.Batch) error {
 	if err := st.change(); err != nil {
 		return err
 	}
+	if st.w.cfg.Mutation == ForgetMissing {
+		b = &store.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), func(op store.Op) bool { return op.Key[0] == 'r' || op.Key[0] == 'u' })}
+	}
 	return st.Mem.Commit(b)
 }
 
+// checkReleased checks that an object may be changed. On a real disk, a pack is the very file that
+// the log reads its entries from.
+func (st *simStore) checkReleased(id uint64) {
+	if pack, ok := content.IsPack(id); ok && !st.repairing && st.log != nil && st.log.Holds(pack) {
+		st.w.fail("pack %x is changed while the log holds it", pack)
+	}
+}
+
+// leaks reports whether an object's space is not to be freed (mutation).
+func (st *simStore) leaks(id uint64) bool {
+	_, pack := content.IsPack(id)
+	return pack && st.w.cfg.Mutation == SkipSweep
+}
+
 func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
+	st.checkReleased(id)
+	// Only an append begins within a block. Other writes put zeros before their data.
+	last := &st.lastWrite
+	continues := last.index == st.applying && last.object == id && last.off+int64(len(last.old)) == off
+	if st.applying != 0 && off%content.BlockBytes != 0 && !continues {
+		st.w.oracle.appends[st.applying] = true
+	}
+	return st.write(id, off, data)
+}
+
+func (st *simStore) ShareObject(id uint64, off int64, data []byte, _ string) error {
+	st.w.stats.Packed++
+	return st.write(id, off, data)
+}
+
+func (st *simStore) write(id uint64, off int64, data []byte) error {
 	if err := st.change(); err != nil {
 		return err
 	}
@@ -96,9 +149,8 @@ func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
 	if st.w.cfg.Mutation == ApplyTwice && st.w.chaos {
 		st.repeat(id, off, data)
 	}
-	if a := &st.account; a.installing && !a.disk.room(uint64(len(data)), 1) {
-		return errFull
-	}
+	st.lastWrite = pastWrite{st.applying, id, off, slices.Grow(st.lastWrite.old[:0], len(data))[:len(data)]}
+	_ = st.Mem.ReadObject(id, off, st.lastWrite.old)
 	defer st.measure(id)
 	return st.Mem.WriteObject(id, off, data)
 }
@@ -122,7 +174,8 @@ func (st *simStore) repeat(id uint64, off int64, data []byte) {
 }
 
 func (st *simStore) TruncateObject(id uint64, size int64) error {
-	if err := st.change(); err != nil {
+	st.checkReleased(id)
+	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
 	defer st.measure(id)
@@ -130,7 +183,8 @@ func (st *simStore) TruncateObject(id uint64, size int64) error {
 }
 
 func (st *simStore) PunchObject(id uint64, off, length int64) error {
-	if err := st.change(); err != nil {
+	st.checkReleased(id)
+	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
 	defer st.measure(id)
@@ -138,7 +192,8 @@ func (st *simStore) PunchObject(id uint64, off, length int64) error {
 }
 
 func (st *simStore) RemoveObject(id uint64) error {
-	if err := st.change(); err != nil {
+	st.checkReleased(id)
+	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
 	defer st.measure(id)
@@ -149,7 +204,7 @@ func (st *simStore) SyncObjects(ctx context.Context) error {
 	if err := st.change(); err != nil {
 		return err
 	}
-	if st.w.cfg.Mutation == SkipObjectSync {
+	if m := st.w.cfg.Mutation; m == SkipObjectSync || m == SettleWithoutSync && st.settling {
 		return nil
 	}
 	return st.Mem.SyncObjects(ctx)
@@ -160,28 +215,6 @@ func (st *simStore) FlushMeta(ctx context.Context) error {
 		return err
 	}
 	return st.Mem.FlushMeta(ctx)
-}
-
-func (st *simStore) InstallMeta(r io.Reader, last *store.Batch) error {
-	if err := st.change(); err != nil {
-		return err
-	}
-	err := st.Mem.InstallMeta(r, last)
-	if err == nil {
-		st.rotten = [2][]byte{}
-	}
-	return err
-}
-
-func (st *simStore) SeekObject(id uint64, off int64, hole bool) (int64, error) {
-	if st.cutting && off > 0 {
-		return 0, store.ErrNoData
-	}
-	at, err := st.Mem.SeekObject(id, off, hole)
-	if st.cutting && hole && err == nil {
-		at = min(at, 4096)
-	}
-	return at, err
 }
 
 // simFS is a simdisk.Disk that skips syncs under a mutation.

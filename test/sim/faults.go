@@ -36,7 +36,7 @@ const (
 	faultClientDrop                   // a client loses its connection
 	faultClientSleep                  // a client is silent beyond its lease
 	faultMembers                      // a node is added, removed or replaced
-	faultObjectRot                    // a bit of file data flips
+	faultObjectRot                    // file data is damaged, on any number of nodes
 	faultMetaRot                      // a metadata block becomes unreadable
 	faultRuin                         // most members lose their disks, once
 	faultOldDisk                      // a disk returns after the node has continued without it
@@ -129,7 +129,7 @@ func (f *Faults) adaptTo(kind Kind, rng stream) {
 		// Damage appears at the node's next start, when the other replica may be behind, which
 		// amounts to a second failure. With two replicas, it is also impossible to tell which is
 		// corrupt.
-		f.Weights[faultRot], f.Weights[faultObjectRot], f.Weights[faultMetaRot] = 0, 0, 0
+		f.Weights[faultRot], f.Weights[faultMetaRot] = 0, 0
 	}
 }
 
@@ -392,6 +392,9 @@ func (w *World) describe() string {
 		st := n.up.manual.Core.Status(n.clock())
 		fmt.Fprintf(&b, "node %d: %v term %d leader %d last %d commit %d applied %d serving %v needs snapshot %v recovering %v installing %v phase %v voters %v",
 			n.id, st.Role, st.Term, st.Leader, st.Last, st.Commit, st.Applied, st.Serving, st.NeedsSnapshot, st.Recovering, st.Installing, n.up.phase(), st.Voters)
+		if n.lacksData() {
+			fmt.Fprintf(&b, " incomplete %v scarred %v", n.up.incomplete(), n.store.scarred())
+		}
 		if st.Joint {
 			fmt.Fprintf(&b, " outgoing %v", st.Outgoing)
 		}

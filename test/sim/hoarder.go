@@ -175,7 +175,7 @@ func (h *hoarder) grow(done func(status)) {
 		}
 		h.files = append(h.files, f)
 		value := h.value()
-		p.write3(&file{fh: f.fh}, 0, content(value, hoardBytes), func(st status) {
+		p.write3(&file{fh: f.fh}, 0, contentOf(value, hoardBytes), func(st status) {
 			switch st {
 			case stOK:
 				f.value = value
@@ -208,7 +208,7 @@ func (h *hoarder) write(f *hoard, done func(status)) {
 		e.Uint64(0)
 		e.Uint32(hoardBytes)
 		e.Uint32(2)
-		e.Opaque(content(value, hoardBytes))
+		e.Opaque(contentOf(value, hoardBytes))
 	}, func(*xdr.Decoder) {
 		f.value = value
 		done(stOK)

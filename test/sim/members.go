@@ -163,7 +163,7 @@ func (w *World) retire(n *node) {
 // changeMembers chooses a new membership while the cluster is healthy.
 func (f *fault) changeMembers(n *node) {
 	w := f.w
-	if !w.settled() || w.now < sec {
+	if !w.settled() || w.now < sec || slices.ContainsFunc(w.nodes, func(n *node) bool { return n.store.scarred() }) {
 		return
 	}
 	w.stats.Faults[faultMembers]++

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"encoding/binary"
 	"errors"
 	"path"
 	"slices"
@@ -9,7 +10,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/wal"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 // Mutation is a deliberate bug that shows that the checks detect it.
@@ -33,7 +37,7 @@ const (
 	ForgetReply
 	// ApplyTwice re-executes a call that was already executed.
 	ApplyTwice
-	// CutSnapshot truncates objects in snapshots.
+	// CutSnapshot leaves the records of blocks out of snapshots.
 	CutSnapshot
 	// IgnoreDamage treats any damaged record as a torn write and ends the log before it.
 	IgnoreDamage
@@ -69,11 +73,28 @@ const (
 	GrowOnFullDisk
 	// NoBallast reserves no space for starting on a full disk.
 	NoBallast
+	// SkipVerification lets damaged blocks pass as intact.
+	SkipVerification
+	// SkipRepair gives up a faulty block without asking the other replicas.
+	SkipRepair
+	// SettleWithoutSync records blocks as received before they are durable.
+	SettleWithoutSync
+	// OverwriteHeldPack changes packs that the log still refers to.
+	OverwriteHeldPack
+	// ForgetMissing does not record which blocks a snapshot has changed.
+	ForgetMissing
+	// FoldStalePatch applies a fold although its patch has changed since.
+	FoldStalePatch
+	// SkipSweep never frees the dead ranges of packs.
+	SkipSweep
+	// RestartSnapshot starts an interrupted snapshot again from nothing.
+	RestartSnapshot
 	mutations
 )
 
 func (m Mutation) String() string {
-	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "ask-nobody", "endless-logs", "grow-on-full-disk", "no-ballast"}
+	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "ask-nobody", "endless-logs", "grow-on-full-disk", "no-ballast",
+		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -130,6 +151,33 @@ func (n *node) cutLog(err error) bool {
 	return true
 }
 
+// releasedPacks denies that the log holds any pack (OverwriteHeldPack).
+type releasedPacks struct{ content.Packs }
+
+func (releasedPacks) Holds(uint64) bool { return false }
+
+// cutSnapshot has no records of blocks (CutSnapshot).
+type cutSnapshot struct{ store.MetaSnapshot }
+
+func (s cutSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	return s.MetaSnapshot.Scan(lo, hi, func(key, value []byte) bool { return key[0] == content.PrefixChunk || fn(key, value) })
+}
+
+// renewFolds makes the folds in an entry name the current versions of their patches
+// (FoldStalePatch).
+func (st *simStore) renewFolds(entry []byte) {
+	var e volume.Entry
+	if volume.DecodeEntry(entry, &e) != nil || e.Kind != volume.EntryFold {
+		return
+	}
+	for fold := range slices.Chunk(e.Payload, foldBytes) {
+		key := content.Key(content.PrefixPatch, binary.BigEndian.Uint64(fold), binary.BigEndian.Uint64(fold[8:]))
+		if patch, err := st.Mem.Get(key); err == nil {
+			copy(fold[16:24], patch)
+		}
+	}
+}
+
 // faults returns a mix of faults that exposes the mutation quickly, or nil if any mix will do.
 func (m Mutation) faults() *Faults {
 	f := &Faults{RetainBytes: 64 << 10}
@@ -162,6 +210,12 @@ func (m Mutation) faults() *Faults {
 	case ForgetDelegations:
 		f.Interval, f.AtLeader = 250*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultCrash], f.Weights[faultHeal] = 6, 2, 4
+	case SkipVerification, SkipRepair:
+		f.Interval, f.Weights[faultObjectRot] = 300*time.Millisecond, 1
+	case CutSnapshot, SettleWithoutSync, ForgetMissing, RestartSnapshot:
+		// Make nodes fall behind the log, and interrupt them while they catch up.
+		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
+		f.Weights[faultCrash], f.Weights[faultTransfer], f.Weights[faultNoise] = 4, 1, 1
 	case LoseFile:
 		f.Interval, f.Weights[faultInodes] = 100*time.Millisecond, 1
 	case LeadWithoutDisk:

@@ -27,6 +27,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 const (
@@ -63,8 +64,7 @@ type node struct {
 	// empty is set if the node returned under its old ID without its files. It must be replaced
 	// unless it gets them back.
 	empty bool
-	// rotten is set if the store has flipped bits, possibly received in a snapshot, and no check
-	// has cleared it yet.
+	// rotten is set if the store has unreadable metadata, and no check has cleared it yet.
 	rotten   bool
 	rottenAt int64 // time of the latest corruption
 	// marked is set if a process found damage in this replica and no check has read the whole
@@ -143,6 +143,7 @@ type serverProcess struct {
 	log             *wal.Log
 	volume          *volume.Volume
 	gate            *gateway.Gateway
+	healer          *healer // nil on a witness
 	rng             stream
 	late            stream // for events that are delivered late
 	ended           bool
@@ -215,6 +216,9 @@ func (n *node) start() {
 	l.after(500*msec, l.serviceTick)
 	l.after(int64(probeInterval), l.probeClientNetwork)
 	l.after(int64(serving.WatchInterval), l.watchRequests)
+	if l.healer != nil {
+		l.after(0, l.healer.tick)
+	}
 }
 
 // refused handles a server that failed to start. That is legitimate if its disk is damaged, in
@@ -267,11 +271,16 @@ func (l *serverProcess) begin() (err error) {
 	if err := n.w.format(n.store); err != nil {
 		return err
 	}
-	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Programs: programs, OnDamage: l.metDamage})
+	n.store.log = l.log
+	var packs content.Packs = l.log
+	if n.w.cfg.Mutation == OverwriteHeldPack {
+		packs = releasedPacks{packs}
+	}
+	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Packs: packs, Programs: programs, OnDamage: l.metDamage})
 	if err != nil {
 		return err
 	}
-	l.volume.MarkAhead(l.log.LastIndex())
+	l.healer = newHealer(l)
 	if err := l.join(fsys, machine{l.volume, n}); err != nil {
 		return err
 	}
@@ -281,8 +290,8 @@ func (l *serverProcess) begin() (err error) {
 	rules := []volume.Rule{{Export: volume.ExportID(exportPath), Squash: volume.SquashNone, AnonUID: 65534, AnonGID: 65534}}
 	l.gate = gateway.New(gateway.Config{
 		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
-		Rules: n.w.rulesOf(rules),
-		Full:  func() bool { return l.diskShare.full },
+		Rules: n.w.rulesOf(rules), MinPackBytes: content.BlockBytes,
+		Full: func() bool { return l.diskShare.full },
 	})
 	l.serve.Server = serving.New(l.gate, host{l})
 	return nil
@@ -328,7 +337,7 @@ func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
 	log, meta := l.waiting(durable.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
 	l.manual, err = replica.NewManual(n.clock(), replica.Config{
 		ID: replica.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
-		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet,
+		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet, Incomplete: l.incomplete,
 		CheckpointBytes: 64 << 10, RetainBytes: retain, RetainMaxBytes: 2 * retain, MaxEntryBytes: 30 << 10,
 		MessageBytes: 16 << 10, InflightBytes: 128 << 10, ApplyBytes: 64 << 10, DiskTimeout: n.w.cfg.Mutation.diskTimeout(),
 	}, l.rng.Uint64())
@@ -355,7 +364,7 @@ func (l *serverProcess) appliedIndex() uint64 {
 
 func (l *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
 	opt := wal.Options{
-		SegmentBytes: 32 << 10, CacheBytes: 32 << 10, Spares: 3, SyncPrepare: true, Rand: l.rng.Uint64,
+		SegmentBytes: 32 << 10, CacheBytes: 32 << 10, Spares: 3, SyncPrepare: true, Rand: l.rng.Uint64, Bulk: volume.BulkIn,
 		Now: func() time.Time { return time.Unix(0, l.n.clock()) },
 	}
 	log, err := wal.Open(fsys, l.n.dir()+"/log", opt)
@@ -417,7 +426,7 @@ func (l *serverProcess) fatal(err error) {
 	l.w.after(0, func() {
 		if !l.ended {
 			n.stop()
-			if errors.Is(err, errMetaRot) {
+			if _, payload := errors.AsType[*wal.PayloadError](err); payload || errors.Is(err, errMetaRot) {
 				n.refused(err)
 				return
 			}
@@ -584,7 +593,7 @@ func (n *node) whole() bool {
 	if !n.lost || n.w.cfg.Kind != Fixed {
 		return true
 	}
-	if n.up == nil || n.up.manual == nil || !n.hasAll() {
+	if n.up == nil || n.up.manual == nil || !n.hasAll() || n.up.incomplete() {
 		return false
 	}
 	n.lost = false
@@ -603,13 +612,26 @@ type machine struct {
 	n *node
 }
 
+// Apply implements durable.StateMachine.
+func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
+	st := m.n.store
+	st.applying = index
+	defer func() { st.applying = 0 }()
+	if m.n.w.cfg.Mutation == FoldStalePatch {
+		st.renewFolds(entry)
+	}
+	return m.Volume.Apply(index, entry)
+}
+
 // Install implements durable.StateMachine.
 func (m machine) Install(r io.Reader) error {
-	a := &m.n.store.account
-	a.installing = a.disk != nil
-	defer func() { a.installing = false }()
+	if m.Valid() {
+		m.n.store.kept = census(m.n.store.Mem)
+	}
 	err := m.Volume.Install(r)
-	a.outgrown = a.installing && capacity.IsFull(err)
+	if err == nil {
+		m.n.checkKept()
+	}
 	return err
 }
 
@@ -659,11 +681,17 @@ func (r raft) Propose(entry []byte) error {
 	return nil
 }
 
+// interrupted reports whether a store holds an unfinished installation.
+func interrupted(st *simStore) bool {
+	valid, err := st.Mem.Get([]byte("xvalid"))
+	return err == nil && len(valid) == 1 && valid[0] == 0
+}
+
 // format gives an empty store the secret that a leader would propose before it serves a new volume,
 // so that the file handles are known from the start.
 func (w *World) format(st *simStore) error {
-	if valid, err := st.Mem.Get([]byte("xvalid")); err == nil && len(valid) == 1 && valid[0] == 0 {
-		return nil // an installation was interrupted
+	if interrupted(st) {
+		return nil
 	}
 	if _, err := st.Mem.Get([]byte("msecret")); err == nil {
 		return nil

@@ -20,6 +20,7 @@ type oracle struct {
 	highest uint64
 	stamped int64             // the leader's timestamp on the latest entry; 0 if nothing more is known
 	leaders map[uint64]uint64 // term -> node
+	appends map[uint64]bool   // indexes of the entries that extended a block in place
 
 	// reference is a replica on a disk that never fails, or nil in runs without corruption. marks
 	// holds its digests at the check marks.
@@ -41,7 +42,7 @@ type oracle struct {
 }
 
 func (o *oracle) init(w *World) {
-	*o = oracle{w: w, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
+	*o = oracle{w: w, appends: map[uint64]bool{}, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
 }
 
 func digest(b []byte) uint64 {
@@ -138,7 +139,7 @@ func (w *World) converged() bool {
 			return false
 		}
 		st := n.up.manual.Core.Status(n.clock())
-		if st.Last != last || n.up.appliedIndex() != last || st.Recovering || st.Installing {
+		if st.Last != last || n.up.appliedIndex() != last || st.Recovering || st.Installing || n.up.incomplete() {
 			return false
 		}
 	}
@@ -178,6 +179,7 @@ func (o *oracle) final() {
 		return
 	}
 	var want volume.Digest
+	used, _ := lead.volume.Usage()
 	for i, n := range w.dataNodes() {
 		_, sum, err := n.up.volume.Checksum(context.Background())
 		if err != nil {
@@ -189,6 +191,10 @@ func (o *oracle) final() {
 			return
 		}
 		want = sum
+		if got, _ := n.up.volume.Usage(); got != used {
+			w.fail("node %d counts %d bytes as used, and the leader %d", n.id, got, used)
+		}
+		n.checkData()
 	}
 	if o.reference != nil && o.referTo(lead.volume.Applied()) != want {
 		w.fail("the replicas are equal, and all are wrong")

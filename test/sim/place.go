@@ -16,7 +16,11 @@ func (l *serverProcess) monotonic() time.Time { return time.Unix(0, l.n.clock())
 
 // fitness returns the part of the process's report that says whether it could lead.
 func (l *serverProcess) fitness() peerreport.Report {
-	return peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.clientPathState.obstacles)}
+	r := peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.clientPathState.obstacles)}
+	if l.incomplete() {
+		r.Missing = l.volume.Missing()
+	}
+	return r
 }
 
 // decide asks package placement whether leadership should move, as the placer of a volume's server

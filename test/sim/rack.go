@@ -135,7 +135,10 @@ func (s *Stats) add(o *Stats) {
 	s.Snapshots += o.Snapshots
 	s.Refused += o.Refused
 	s.FullWaits += o.FullWaits
-	s.Outgrown += o.Outgrown
+	s.Packed += o.Packed
+	s.Fetched += o.Fetched
+	s.Void += o.Void
+	s.LostAppends += o.LostAppends
 }
 
 // housekeeping mirrors the disk-related part of package node's maintenance loop.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
 	"slices"
 
@@ -14,36 +13,16 @@ import (
 	"holdfast/internal/volume"
 )
 
-// This file simulates corruption of a replica's store. Metadata has checksums. Unreadable metadata
-// stops the replica if an entry needs it. Otherwise the leader hands over to a replica that can
-// read it, and that replica serves the request. File data has no checksums, so reads return
-// whatever is stored until the replicas are compared. Only the corrupt replica then differs from
-// the majority, and it is rebuilt.
+// This file simulates corruption of a replica's metadata; blocks.go does the same for file data.
+// Unreadable metadata stops the replica if an entry needs it. Otherwise the leader hands over to a
+// replica that can read it, and that replica serves the request. A comparison of the replicas then
+// names the corrupt one, and it is rebuilt.
 
 // errMetaRot simulates a Pebble block checksum failure.
 var errMetaRot = fmt.Errorf("sim: a block of the metadata has another checksum than when it was written: %w", store.ErrUnreadable)
 
 // errVoid ends a run in which corruption has spread so far that no guarantees apply.
 var errVoid = errors.New("sim: half of the copies or more are rotten")
-
-// rotObject flips a bit of file data.
-func (f *fault) rotObject(n *node) {
-	var ids []uint64
-	_ = n.store.Mem.ListObjects(func(id uint64) bool { ids = append(ids, id); return true })
-	if len(ids) == 0 {
-		return
-	}
-	id := ids[f.rng.IntN(len(ids))]
-	end, err := n.store.Mem.SeekObject(id, 0, true)
-	if err != nil || end == 0 {
-		return
-	}
-	off := f.rng.Int64N(end)
-	if n.store.FlipObject(id, off, uint(f.rng.IntN(8))) {
-		f.w.logf("object %d of node %d rots at %d", id, n.id, off)
-		f.rots(n)
-	}
-}
 
 // metaBlock is how many keys become unreadable together.
 const metaBlock = 8
@@ -105,6 +84,9 @@ func (st *simStore) scan(from interface {
 
 func (st *simStore) SnapshotMeta() (store.MetaSnapshot, error) {
 	snap, err := st.Mem.SnapshotMeta()
+	if err == nil && st.cutting {
+		snap = cutSnapshot{snap}
+	}
 	if err != nil || st.rotten[0] == nil {
 		return snap, err
 	}
@@ -119,14 +101,6 @@ type rottenSnapshot struct {
 
 func (s rottenSnapshot) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
 	return s.st.scan(s.MetaSnapshot, lo, hi, fn)
-}
-
-// WriteTo implements store.MetaSnapshot. The sender fails at the unreadable range.
-func (s rottenSnapshot) WriteTo(w io.Writer) (int64, error) {
-	if err := s.Scan([]byte{0}, []byte{0xff}, func(_, _ []byte) bool { return true }); err != nil {
-		return 0, err
-	}
-	return s.MetaSnapshot.WriteTo(w)
 }
 
 // metDamage mirrors package node's handling of the discovery that the replica is damaged.
@@ -171,11 +145,10 @@ type checks struct {
 
 // digested is a replica's digest at a mark.
 type digested struct {
-	index  uint64
-	began  int64
-	sum    volume.Digest
-	stable bool
-	err    error
+	index uint64
+	began int64
+	sum   volume.Digest
+	err   error
 }
 
 func isMark(entry []byte) bool {
@@ -186,14 +159,15 @@ func isMark(entry []byte) bool {
 // digestMark digests the state at a mark, as package node does.
 func (l *serverProcess) digestMark(index uint64) {
 	d := &digested{index: index, began: l.w.now}
-	c, err := l.volume.BeginChecksum()
+	image, err := l.volume.Image(0)
 	if err != nil {
 		d.err = err
 		l.digest = d
 		return
 	}
 	l.after([]int64{0, msec, 20 * msec}[l.rng.IntN(3)], func() {
-		d.sum, d.stable, d.err = c.Sum(context.Background())
+		defer image.Close()
+		d.sum, d.err = image.Digest(context.Background())
 		l.digest = d
 		if d.err == nil && l.n.marked {
 			l.mark(false)
@@ -207,7 +181,7 @@ func (w *World) sound() bool {
 		w.check()
 		return false
 	}
-	return true
+	return !slices.ContainsFunc(w.nodes, (*node).lacksData)
 }
 
 // checkRetry is the delay before retrying a check that could not run.
@@ -245,7 +219,7 @@ func (w *World) collect() {
 			all = append(all, n.up.digest)
 		}
 	}
-	busy := slices.ContainsFunc(all, func(d *digested) bool { return !d.stable && d.err == nil || d.index != all[0].index })
+	busy := slices.ContainsFunc(all, func(d *digested) bool { return d.index != all[0].index })
 	switch {
 	case len(all) < len(nodes) && w.now < w.checks.until:
 		w.after(20*msec, w.collect)
@@ -371,7 +345,7 @@ func (o *oracle) refer(index uint64, entry, reply []byte) {
 	got, err := o.reference.Apply(index, entry)
 	if err != nil {
 		o.w.fail("the reference does not apply entry %d: %v", index, err)
-	} else if !bytes.Equal(got, reply) {
+	} else if !bytes.Equal(got, reply) && !readsFile(entry) {
 		o.w.fail("the reference replies otherwise to entry %d than the nodes did", index)
 	}
 	if isMark(entry) {

@@ -23,7 +23,7 @@ func TestRot(t *testing.T) {
 			t.Run(fmt.Sprintf("%v/seed=%d", kind, seed), func(t *testing.T) {
 				st := run(t, Config{Seed: seed, Kind: kind, Nodes: 3, Faults: &f}).Stats()
 				sum.Checks += st.Checks
-				sum.Rotten += st.Rotten
+				sum.ReadRepairs += st.ReadRepairs
 				sum.Void += st.Void
 				sum.Unreadable += st.Unreadable
 				sum.Aside += st.Aside
@@ -32,8 +32,8 @@ func TestRot(t *testing.T) {
 			})
 		}
 	}
-	t.Logf("%d checks, %d reads of rotten data, %d runs in which it spread; %d leaders stepped aside, %d calls could not be answered", sum.Checks, sum.Rotten, sum.Void, sum.Aside, sum.Unreadable)
-	if sum.Checks == 0 || sum.Faults[faultObjectRot] == 0 || last > 2 && (sum.Faults[faultMetaRot] == 0 || sum.Aside == 0 || sum.Rotten == 0 || sum.Void > 2) {
+	t.Logf("%d checks, %d repaired reads, %d runs in which it spread; %d leaders stepped aside, %d calls could not be answered", sum.Checks, sum.ReadRepairs, sum.Void, sum.Aside, sum.Unreadable)
+	if sum.Checks == 0 || sum.Faults[faultObjectRot] == 0 || last > 2 && (sum.Faults[faultMetaRot] == 0 || sum.Aside == 0 || sum.ReadRepairs == 0 || sum.Void > 2) {
 		t.Errorf("%+v", sum)
 	}
 }

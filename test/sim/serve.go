@@ -259,14 +259,30 @@ func (l *serverProcess) handle(c *conn, record []byte) {
 			}
 			l.propose(c, &req, buf, off, done)
 		} else {
-			l.read(c, &req, done)
+			l.read(c, &req, 0, done)
 		}
 	}
 }
 
-func (l *serverProcess) read(c *conn, req *serving.Request, done func([]byte)) {
+// read answers a request that has caused the given number of repairs so far.
+func (l *serverProcess) read(c *conn, req *serving.Request, repairs int, done func([]byte)) {
 	var e xdr.Encoder
-	next, _ := l.serve.Read(c, req, &e)
+	next, err := l.serve.Read(c, req, &e)
+	if blocks, ok := errors.AsType[*volume.BlockError](err); ok {
+		again := func(repaired bool) { l.read(c, req, repairs+int(boolean(repaired)), done) }
+		// World.lose has judged the case that all replicas have answered. Otherwise the client
+		// would get an I/O error, and tries again instead.
+		giveUp := func() {
+			l.w.stats.Unrepaired++
+			l.await(c, serving.Reset, nil, done)
+		}
+		if repairs == maxRepairs {
+			l.w.fail("node %d repairs blocks for one read again and again: %v", l.n.id, blocks)
+			return
+		}
+		l.healer.repairRead(blocks, again, giveUp)
+		return
+	}
 	if next == serving.HandOver {
 		next = serving.Answered
 		if l.successor() != 0 {
@@ -276,7 +292,7 @@ func (l *serverProcess) read(c *conn, req *serving.Request, done func([]byte)) {
 	if next == serving.RunCallbacks {
 		l.hear(req, func() {
 			defer l.catch()
-			l.read(c, req, done)
+			l.read(c, req, repairs, done)
 		})
 		return
 	}
@@ -285,7 +301,7 @@ func (l *serverProcess) read(c *conn, req *serving.Request, done func([]byte)) {
 		done(nil)
 		return
 	}
-	l.await(c, next, func() { l.read(c, req, done) }, done)
+	l.await(c, next, func() { l.read(c, req, repairs, done) }, done)
 }
 
 func (l *serverProcess) propose(c *conn, req *serving.Request, buf []byte, off int, done func([]byte)) {

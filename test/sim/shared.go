@@ -484,9 +484,6 @@ func (d *sharedDisk) room(bytes, files uint64) bool {
 type account struct {
 	disk    *sharedDisk
 	objects map[uint64]int64
-	// While installing is set, writes that do not fit fail instead of waiting. outgrown records
-	// that this happened.
-	installing, outgrown bool
 }
 
 // measure records an object's current size.
@@ -524,21 +521,6 @@ func (st *simStore) measureAll() {
 	for id := range ids {
 		st.measure(id)
 	}
-}
-
-// outgrown discards a partially received replica that did not fit. It is then received again.
-func (n *node) outgrown() {
-	w := n.w
-	w.note("outgrown", n.id)
-	w.stats.Outgrown++
-	n.stop()
-	for id := range n.store.account.objects {
-		_ = n.store.Mem.RemoveObject(id)
-	}
-	n.store.measureAll()
-	n.store = newStore(w, n.rng)
-	n.store.share(n.shared)
-	w.after(2*sec, n.start)
 }
 
 func (st *simStore) share(d *sharedDisk) {

@@ -8,6 +8,7 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/volume"
 )
 
 var errTransferCut = errors.New("sim: the snapshot's connection is gone")
@@ -21,6 +22,7 @@ type transfer struct {
 	begun    bool // the receiver's core has been notified
 	ended    bool
 	since    uint64
+	point    []byte // where the receiver can resume, or nil
 	offer    durable.SnapshotMeta
 	snap     snapshot
 	next     func() ([]byte, bool) // next chunk
@@ -43,7 +45,7 @@ type snapshot interface {
 }
 
 // snapshotChunk is the amount of data per message.
-const snapshotChunk = 8 << 10
+const snapshotChunk = 2 << 10
 
 // sendSnapshot executes a SnapshotWork.
 func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
@@ -97,6 +99,9 @@ func (t *transfer) arriveOffer() {
 					return false
 				}
 				t.since = to.appliedIndex()
+				if to.volume != nil && t.w.cfg.Mutation != RestartSnapshot {
+					t.point = to.volume.ResumePoint()
+				}
 				t.hop(t.accepted)
 				return true
 			})
@@ -143,7 +148,16 @@ func (t *transfer) capture() (uint64, error) {
 		t.snap = durable.SnapshotForWitness(t.work.Index)
 		return t.work.Index, nil
 	}
-	snap, err := t.from.volume.Image(t.since)
+	t.from.n.store.cutting = t.w.cfg.Mutation == CutSnapshot
+	defer func() { t.from.n.store.cutting = false }()
+	var snap *volume.Image
+	var err error
+	if t.point != nil {
+		t.w.stats.Resumed++
+		snap, err = t.from.volume.ResumeImage(t.point)
+	} else {
+		snap, err = t.from.volume.Image(t.since)
+	}
 	if err != nil {
 		return 0, err
 	}
@@ -184,8 +198,7 @@ func (t *transfer) install() {
 	t.resume, t.stopTake = iter.Pull(func(yield func(struct{}) bool) {
 		defer t.to.catch()
 		defer t.to.waitIn(yield)()
-		// A replica that does not fit is not a disk fault. Package volumeserver ends the stream.
-		whole := func() bool { return !t.cut && !t.to.n.store.account.outgrown }
+		whole := func() bool { return !t.cut }
 		meta, err := t.to.manual.Install(t.offer, t.since, &chunkReader{t: t, yield: yield}, whole)
 		if err == nil {
 			t.meta = meta
@@ -236,9 +249,6 @@ func (t *transfer) take() {
 			return
 		}
 		t.done(t.meta != nil)
-		if t.to.n.store.account.outgrown {
-			t.to.n.outgrown()
-		}
 	})
 }
 
@@ -248,9 +258,7 @@ func (t *transfer) sendChunk() {
 		if t.ended {
 			return
 		}
-		t.from.n.store.cutting = t.w.cfg.Mutation == CutSnapshot
 		chunk, more := t.next()
-		t.from.n.store.cutting = false
 		if t.unread {
 			t.abort()
 			return
@@ -276,10 +284,6 @@ func (t *transfer) done(ok bool) {
 	t.w.note("snapshot done", t.from.n.id, t.work.To, uint64(len(t.buffer)), boolean(ok))
 	if ok {
 		t.w.stats.Snapshots++
-		if t.from.n.rotten && !t.to.n.rotten {
-			t.to.n.rotten, t.to.n.rottenAt, t.to.n.faulty, t.to.rot = true, t.w.now, true, true
-			t.w.check()
-		}
 	}
 	t.tellReceiver()
 	if !t.from.ended {

@@ -45,9 +45,7 @@ func (f *fault) injectStorageFault(n *node) {
 			f.rot(n)
 		}
 	case faultObjectRot:
-		if len(w.nodes) >= 3 && w.mayLoseDisk(n) {
-			f.rotObject(n)
-		}
+		f.damageData(n)
 	case faultMetaRot:
 		if len(w.nodes) >= 3 && w.mayLoseDisk(n) {
 			f.rotMeta(n)
@@ -104,6 +102,9 @@ func (n *node) arm(d int64, disarm func()) {
 // mayLoseDisk reports whether the cluster can tolerate the loss of this disk, because a majority of
 // the other nodes is intact.
 func (w *World) mayLoseDisk(n *node) bool {
+	if !n.bad() && !w.othersHaveData(n) {
+		return false
+	}
 	if w.cfg.Kind != Fixed {
 		return w.now >= 2*sec && w.mayGo(n)
 	}
@@ -118,6 +119,9 @@ func (w *World) mayLoseDisk(n *node) bool {
 func (f *fault) rot(n *node) {
 	w := f.w
 	sealed := n.sealed()
+	if f.rng.chance(0.3) && w.cfg.Mutation != IgnoreDamage {
+		sealed = n.logFiles(".pack") // a pack is durable before the log refers to it
+	}
 	if len(sealed) == 0 {
 		return
 	}
@@ -137,14 +141,20 @@ func (f *fault) rot(n *node) {
 
 // sealed returns all log segments except the active segment.
 func (n *node) sealed() []string {
+	names := n.logFiles(".seg")
+	return names[:max(len(names)-1, 0)]
+}
+
+// logFiles returns the paths of the log's files that have a suffix.
+func (n *node) logFiles(suffix string) []string {
 	dir := n.dir() + "/log"
 	names, err := n.disk.List(dir)
 	if err != nil {
 		return nil
 	}
-	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, ".seg") })
+	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, suffix) })
 	for i := range names {
 		names[i] = path.Join(dir, names[i])
 	}
-	return names[:max(len(names)-1, 0)]
+	return names
 }

@@ -25,6 +25,7 @@ var layout = []file{
 	{name: "small", blockBytes: 40, blocks: 2},
 	{name: "large", blockBytes: 5000, blocks: 3},
 	{name: "growing", blockBytes: 1500, blocks: 5},
+	{name: "paged", blockBytes: 8192, blocks: 2},
 }
 
 const (
@@ -50,9 +51,9 @@ type tree struct {
 	dirs     [spaces * spaceDirs]string
 }
 
-// content returns a block's content for a value. Every byte depends on the value, so that a mix of
+// contentOf returns a block's content for a value. Every byte depends on the value, so that a mix of
 // two values is detected. The value 0 is a block that was never written.
-func content(value uint64, size int) []byte {
+func contentOf(value uint64, size int) []byte {
 	b := make([]byte, size)
 	if value == 0 {
 		return b
@@ -66,12 +67,12 @@ func content(value uint64, size int) []byte {
 	return b
 }
 
-// valueOf is the inverse of content. A block is short if the file ends in it.
+// valueOf is the inverse of contentOf. A block is short if the file ends in it.
 func valueOf(b []byte, size int) (uint64, bool) {
 	whole := make([]byte, size)
 	copy(whole, b)
 	v := binary.BigEndian.Uint64(whole)
-	return v, string(content(v, size)) == string(whole)
+	return v, string(contentOf(v, size)) == string(whole)
 }
 
 // setup creates the tree as the first client, before any faults.
@@ -289,7 +290,7 @@ func (p *process) act() {
 func (p *process) pile(f *file, then func()) {
 	left := 4 + p.rng.IntN(12)
 	for i := range left {
-		p.write3(f, uint64(i*pileBytes), content(uint64(p.operations), pileBytes), func(st status) {
+		p.write3(f, uint64(i*pileBytes), contentOf(uint64(p.operations), pileBytes), func(st status) {
 			if st != stOK {
 				p.unexpected("WRITE "+f.name, st)
 				return
@@ -443,19 +444,12 @@ func (p *process) readBlock(f *file, block int, then func()) {
 	})
 }
 
-// garbled reports whether a read must be discarded because it returned data that no client wrote.
-// That is a violation unless the data came from a corrupt disk, which reads are not guaranteed to
-// detect.
+// garbled reports whether a read returned data that no client wrote, which is a violation.
 func (p *process) garbled(ok bool, where string) bool {
-	switch {
-	case ok:
-		return false
-	case p.c.answered.rot:
-		p.c.w.stats.Rotten++
-	default:
+	if !ok {
 		p.c.w.fail("client %d reads a mixture of values %s", p.c.num, where)
 	}
-	return true
+	return !ok
 }
 
 // read reads count bytes from off, fewer at the end of the file.
@@ -496,7 +490,7 @@ func (p *process) writeBlock(f *file, block int, then func()) {
 			return
 		}
 		h := o.begin(p, registerKey(f, block), registerOp{write: true, value: value})
-		p.write(f, id, block, content(value, f.blockBytes), p.changed(h, "WRITE "+f.name, registerOp{}, then))
+		p.write(f, id, block, contentOf(value, f.blockBytes), p.changed(h, "WRITE "+f.name, registerOp{}, then))
 	})
 }
 

@@ -59,35 +59,40 @@ type Config struct {
 
 // Stats counts the events in a run.
 type Stats struct {
-	Events     uint64
-	Simulated  time.Duration
-	Calls      int // answered
-	Retries    int // retransmitted calls
-	Entries    uint64
-	Leaders    int
-	Snapshots  int
-	Unknown    int // histories that the checker gave up on
-	Checks     int // comparisons of all replicas
-	Rotten     int // reads that returned corrupt data
-	Unreadable int // calls that a node with corrupt metadata could not answer while no other node could take over
-	Aside      int // transfers started by a leader with corrupt metadata
-	Moved      int // transfers to a member with better client connectivity
-	Stalled    int // times that a leader stepped down because clients were stalled on it
-	Endured    int // times that a node was stopped in a healthy cluster
-	Expired    int // sessions that clients lost by being silent
-	Cached     int // reads served from a client's cache under a delegation
-	Unsaid     int // changes that clients made locally under write delegations
-	Forgotten  int // times that such changes were lost with the delegation
-	Heard      int // replies from clients that held write delegations
-	Refused    int // calls that found no space on a shared disk
-	FullWaits  int // times that a process waited for space on a shared disk
-	FullStarts int // starts that used the ballast
-	Outgrown   int // replicas that did not fit on a shared disk and were discarded
-	Outdated   int // starts that a node refused because its disk was outdated
-	Void       int // runs that ended because too many replicas were corrupt for any guarantee to apply
-	Faults     [faultKinds]int
-	Histories  int
-	Operations int
+	Events      uint64
+	Simulated   time.Duration
+	Calls       int // answered
+	Retries     int // retransmitted calls
+	Entries     uint64
+	Leaders     int
+	Snapshots   int
+	Unknown     int // histories that the checker gave up on
+	Checks      int // comparisons of all replicas
+	Resumed     int // snapshots that continued an interrupted one
+	Packed      int // writes that a replica left in a pack
+	Folds       int // proposed
+	Fetched     int // blocks received from another replica
+	ReadRepairs int // reads that met a damaged or missing block
+	Unrepaired  int // such reads that failed because the intact copies did not answer
+	LostAppends int // void runs in which an append outlived the last copy of its block
+	Unreadable  int // calls that a node with corrupt metadata could not answer while no other node could take over
+	Aside       int // transfers started by a leader with corrupt metadata
+	Moved       int // transfers to a member with better client connectivity
+	Stalled     int // times that a leader stepped down because clients were stalled on it
+	Endured     int // times that a node was stopped in a healthy cluster
+	Expired     int // sessions that clients lost by being silent
+	Cached      int // reads served from a client's cache under a delegation
+	Unsaid      int // changes that clients made locally under write delegations
+	Forgotten   int // times that such changes were lost with the delegation
+	Heard       int // replies from clients that held write delegations
+	Refused     int // calls that found no space on a shared disk
+	FullWaits   int // times that a process waited for space on a shared disk
+	FullStarts  int // starts that used the ballast
+	Outdated    int // starts that a node refused because its disk was outdated
+	Void        int // runs that ended because too many replicas were corrupt for any guarantee to apply
+	Faults      [faultKinds]int
+	Histories   int
+	Operations  int
 }
 
 // World is one run.
@@ -127,6 +132,7 @@ type World struct {
 	ruinAfter int64
 	ruined    map[*node]bool
 	service   watch
+	damagedAt int64  // when a fault last damaged file data
 	intruder  stream // random source for intruders
 	// rack is the machines that the volume shares with other volumes, or nil. number is the
 	// volume's number in the rack, and turn yields to the other volumes.

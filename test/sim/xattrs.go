@@ -66,7 +66,7 @@ func (p *process) setXattr(f *file, name string, then func()) {
 		c.putFH(f.fh).op(opSetXattr)
 		c.Uint32(0) // create or replace
 		c.String(name)
-		c.Opaque(content(value, xattrBytes))
+		c.Opaque(contentOf(value, xattrBytes))
 	}, p.xattrChanged(h, opSetXattr, f, then))
 }
 

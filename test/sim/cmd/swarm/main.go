@@ -142,6 +142,14 @@ func (t *totals) add(st sim.Stats) {
 	t.stats.Operations += st.Operations
 	t.stats.Expired += st.Expired
 	t.stats.Outdated += st.Outdated
+	t.stats.Resumed += st.Resumed
+	t.stats.Packed += st.Packed
+	t.stats.Folds += st.Folds
+	t.stats.Fetched += st.Fetched
+	t.stats.ReadRepairs += st.ReadRepairs
+	t.stats.Unrepaired += st.Unrepaired
+	t.stats.Void += st.Void
+	t.stats.LostAppends += st.LostAppends
 	if t.faults == nil {
 		t.faults = make([]int, len(st.Faults))
 	}
@@ -154,6 +162,9 @@ func (t *totals) print(took time.Duration) {
 	fmt.Printf("%d seeds in %v (%.1f/s), %.2f simulated hours, %d calls, %d entries, %d leaderships, %d snapshots, %d operations in %d histories (%d undecided), %d failures\n",
 		t.seeds, took.Round(time.Second), float64(t.seeds)/took.Seconds(), t.stats.Simulated.Hours(), t.stats.Calls, t.stats.Entries, t.stats.Leaders, t.stats.Snapshots,
 		t.stats.Operations, t.stats.Histories, t.stats.Unknown, len(t.failures))
+	st := &t.stats
+	fmt.Printf("%d packed writes, %d folds, %d resumed snapshots, %d fetched blocks, %d reads that needed a repair (%d in vain), %d void runs (%d by appends)\n",
+		st.Packed, st.Folds, st.Resumed, st.Fetched, st.ReadRepairs, st.Unrepaired, st.Void, st.LostAppends)
 }
 
 // swarm runs new seeds until time runs out or a seed fails.
