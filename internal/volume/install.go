@@ -42,6 +42,9 @@ func (v *Volume) Install(r io.Reader) error {
 		err = errors.Join(err, in.commit(), v.store.FlushMeta(context.Background())) // keep what has arrived
 	default:
 		if err = in.commit(); err == nil {
+			err = in.freeStrays()
+		}
+		if err == nil {
 			err = v.validate(in.index)
 		}
 	}
@@ -199,6 +202,25 @@ func (in *installer) removeInodes(first, end Ino) error {
 		return err
 	}
 	return in.advance(end)
+}
+
+// freeStrays frees the objects that no record refers to. A crash can keep an object and lose the
+// records of the entry that created it. Replay would restore them, but an image replaces the replay.
+func (in *installer) freeStrays() error {
+	var failed error
+	err := in.store.ListObjects(func(id uint64) bool {
+		var n *Inode
+		if pack, ok := content.IsPack(id); ok {
+			in.blocks.SweepIfUnused(pack)
+		} else if n, failed = loadInode(in.store, Ino(id)); failed == nil && (n == nil || !n.hasBlocks()) {
+			failed = in.store.RemoveObject(id)
+		}
+		return failed == nil
+	})
+	if err := cmp.Or(failed, err); err != nil {
+		return in.v.reportDamage(err, true)
+	}
+	return in.commit()
 }
 
 // commit commits the pending changes together with the progress.

@@ -123,6 +123,13 @@ func (t *Txn) UsesPack(pack uint64) bool {
 	return t.number(Key(prefixUnswept, pack, 0)) != 0 || len(t.overlapping(prefixLive, Range{pack, 0, maxPackBlocks})) > 0
 }
 
+// SweepIfUnused makes a sweep remove a pack that nothing refers to, once the log has released it.
+func (t *Txn) SweepIfUnused(pack uint64) {
+	if !t.UsesPack(pack) {
+		t.setNumber(Key(prefixUnswept, pack, 0), t.index)
+	}
+}
+
 // CopyHome returns the writes that copy the plan's intact blocks from packs to the home object, and
 // the ranges that they cover. data and f are the results of Read.
 func (p *Plan) CopyHome(data []byte, f *Faults) (ops []Op, copied []Range) {
