@@ -32,6 +32,14 @@
 // If most members have lost their disks (Config.Ruin), no node may serve, each of those members
 // must report its loss, and everything that clients saw must be correct.
 //
-// At the end, all replicas must have the same checksum, and the clients' final reads must be
-// consistent with their earlier replies.
+// File data is damaged on any number of replicas at once, but never in the last intact copy of a
+// block. These properties are checked:
+//   - No client reads a wrong byte, and no block is given up while a replica has it.
+//   - A block is damaged only if a fault has damaged it, whatever crashes there were.
+//   - A pack does not change while the log holds it.
+//   - A snapshot leaves a replica the blocks that have not changed, even if it is interrupted.
+//
+// At the end, all replicas must have the same checksum and use the same space. They must have every
+// block intact, and keep no data that no file refers to. The clients' final reads must be consistent
+// with their earlier replies.
 package sim

@@ -85,6 +85,14 @@ type Faults struct {
 	// Rollback is the probability that a node's state at startup is saved for a later rollback.
 	// Zero means 0.03.
 	Rollback float64
+	// BreakSnapshots is the probability that a snapshot is interrupted at each of its chunks.
+	BreakSnapshots float64
+	// RebuildPause is the longest pause between two steps of a rebuild. A long pause keeps replicas
+	// incomplete, as a large volume does.
+	RebuildPause time.Duration
+	// EagerCheckpoints makes checkpoints ten times as frequent, so that even a short absence calls
+	// for a snapshot.
+	EagerCheckpoints bool
 	// KeepClients lets clients reach a node that is isolated from the other nodes.
 	KeepClients bool
 	// RetainBytes is the amount of log kept for lagging replicas. A small value causes many
@@ -116,6 +124,9 @@ func randomFaults(rng stream) Faults {
 	}
 	f.Weights[faultCable] = []int{0, 1, 2, 6}[rng.IntN(4)]
 	f.Weights[faultInodes] = []int{0, 0, 1, 4}[rng.IntN(4)]
+	f.BreakSnapshots = []float64{0, 0.1}[rng.IntN(2)]
+	f.RebuildPause = []time.Duration{0, 50, 500}[rng.IntN(3)] * time.Millisecond
+	f.EagerCheckpoints = rng.chance(0.25)
 	return f
 }
 

@@ -297,7 +297,7 @@ func (h *healer) rebuild(after content.Range) {
 		if faulty, _ := h.stillFaulty(rest.ranges); !rest.hopeful() {
 			l.w.lose(l.n, faulty, began)
 		}
-		next := func(bool) { h.later(20*msec, func() { h.rebuild(ranges[len(ranges)-1]) }) }
+		next := func(bool) { h.later(msec+int64(l.w.faults.RebuildPause), func() { h.rebuild(ranges[len(ranges)-1]) }) }
 		if written && h.rng.chance(0.5) {
 			h.settle(next)
 		} else {

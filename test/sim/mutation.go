@@ -215,7 +215,8 @@ func (m Mutation) faults() *Faults {
 	case CutSnapshot, SettleWithoutSync, ForgetMissing, RestartSnapshot:
 		// Make nodes fall behind the log, and interrupt them while they catch up.
 		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
-		f.Weights[faultCrash], f.Weights[faultTransfer], f.Weights[faultNoise] = 4, 1, 1
+		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
+		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
 	case LoseFile:
 		f.Interval, f.Weights[faultInodes] = 100*time.Millisecond, 1
 	case LeadWithoutDisk:

@@ -137,6 +137,10 @@ func (s *Stats) add(o *Stats) {
 	s.FullWaits += o.FullWaits
 	s.Packed += o.Packed
 	s.Fetched += o.Fetched
+	s.Folds += o.Folds
+	s.Resumed += o.Resumed
+	s.ReadRepairs += o.ReadRepairs
+	s.Unrepaired += o.Unrepaired
 	s.Void += o.Void
 	s.LostAppends += o.LostAppends
 }

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"iter"
@@ -8,6 +9,7 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
 
@@ -44,8 +46,29 @@ type snapshot interface {
 	Close() error
 }
 
+// smallFrames sends each piece of an image in a frame of its own. A simulated image would fit in one
+// frame, and so could never be installed in part.
+type smallFrames struct{ *volume.Image }
+
+func (s smallFrames) WriteTo(w io.Writer) (int64, error) {
+	var whole bytes.Buffer
+	if _, err := s.Image.WriteTo(&whole); err != nil {
+		return 0, err
+	}
+	out := store.NewStreamWriter(w)
+	err := store.ReadStream(&whole, func(key, value []byte) error {
+		out.Add(key, value)
+		out.Flush() // Close reports any error
+		return nil
+	})
+	if err != nil {
+		return out.Written, err
+	}
+	return out.Close()
+}
+
 // snapshotChunk is the amount of data per message.
-const snapshotChunk = 2 << 10
+const snapshotChunk = 1 << 10
 
 // sendSnapshot executes a SnapshotWork.
 func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
@@ -161,7 +184,7 @@ func (t *transfer) capture() (uint64, error) {
 	if err != nil {
 		return 0, err
 	}
-	t.snap = snap
+	t.snap = smallFrames{snap}
 	return snap.Index, nil
 }
 
@@ -264,11 +287,24 @@ func (t *transfer) sendChunk() {
 			return
 		}
 		t.hop(func() {
+			if t.w.chaos && t.to.late.chance(t.w.faults.BreakSnapshots) {
+				t.interrupt()
+				return
+			}
 			t.buffer = append(t.buffer, chunk...)
 			t.whole = !more
 			t.take()
 		})
 	})
+}
+
+// interrupt breaks the connection, and sometimes cuts the receiver's power too.
+func (t *transfer) interrupt() {
+	if n := t.to.n; n.rng.chance(0.3) {
+		n.crash()
+		t.w.after(n.rng.between(5*msec, 100*msec), n.start)
+	}
+	t.abort()
 }
 
 // abort ends a transfer that cannot continue.

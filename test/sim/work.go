@@ -95,7 +95,11 @@ func (l *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
 
 // checkpoint mirrors the replica's checkpoint worker.
 func (l *serverProcess) checkpoint() {
-	l.after(l.rng.between(200*msec, 2*sec), l.checkpoint)
+	d := l.rng.between(200*msec, 2*sec)
+	if l.w.faults.EagerCheckpoints {
+		d /= 10
+	}
+	l.after(d, l.checkpoint)
 	l.checkpointNow()
 }
 
