@@ -2,7 +2,7 @@ package sim
 
 import (
 	"context"
-	"hash/fnv"
+	"hash/crc32"
 	"time"
 
 	"holdfast/internal/volume"
@@ -45,10 +45,11 @@ func (o *oracle) init(w *World) {
 	*o = oracle{w: w, appends: map[uint64]bool{}, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
 }
 
+var castagnoli = crc32.MakeTable(crc32.Castagnoli)
+
+// digest combines two CRCs, which the processor computes much faster than any 64-bit hash.
 func digest(b []byte) uint64 {
-	h := fnv.New64a()
-	h.Write(b)
-	return h.Sum64()
+	return uint64(crc32.Checksum(b, castagnoli))<<32 | uint64(crc32.ChecksumIEEE(b))
 }
 
 // leads records that a node is ready to lead a term.
