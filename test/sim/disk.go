@@ -192,7 +192,9 @@ func (st *simStore) PunchObject(id uint64, off, length int64) error {
 }
 
 func (st *simStore) RemoveObject(id uint64) error {
-	st.checkReleased(id)
+	if !interrupted(st) { // an installation drops its links to stray packs, and then the whole log
+		st.checkReleased(id)
+	}
 	if err := st.change(); err != nil || st.leaks(id) {
 		return err
 	}
