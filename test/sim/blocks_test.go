@@ -36,6 +36,10 @@ func TestDamagedBlocks(t *testing.T) {
 		for _, kind := range []Kind{Fixed, Elastic, Witnessed} {
 			t.Run(fmt.Sprintf("%v/seed=%d", kind, seed), func(t *testing.T) {
 				f := blockFaults()
+				if seed%2 == 1 {
+					// No disk may be lost while another has damage, so leave time between the faults.
+					f.Interval, f.RebuildPause, f.Weights[faultObjectRot] = 120*time.Millisecond, 1500*time.Millisecond, 2
+				}
 				if kind == Fixed {
 					f.Weights[faultMembers] = 0
 				} else if kind == Witnessed {
