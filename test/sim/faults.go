@@ -36,7 +36,7 @@ const (
 	faultClientDrop                   // a client loses its connection
 	faultClientSleep                  // a client is silent beyond its lease
 	faultMembers                      // a node is added, removed or replaced
-	faultObjectRot                    // a bit of file data flips
+	faultObjectRot                    // file data is damaged, on any number of nodes
 	faultMetaRot                      // a metadata block becomes unreadable
 	faultRuin                         // most members lose their disks, once
 	faultOldDisk                      // a disk returns after the node has continued without it
@@ -85,6 +85,14 @@ type Faults struct {
 	// Rollback is the probability that a node's state at startup is saved for a later rollback.
 	// Zero means 0.03.
 	Rollback float64
+	// BreakSnapshots is the probability that a snapshot is interrupted at each of its chunks.
+	BreakSnapshots float64
+	// RebuildPause is the longest pause between two steps of a rebuild. A long pause keeps replicas
+	// incomplete, as a large volume does.
+	RebuildPause time.Duration
+	// EagerCheckpoints makes checkpoints ten times as frequent, so that even a short absence calls
+	// for a snapshot.
+	EagerCheckpoints bool
 	// KeepClients lets clients reach a node that is isolated from the other nodes.
 	KeepClients bool
 	// RetainBytes is the amount of log kept for lagging replicas. A small value causes many
@@ -116,6 +124,9 @@ func randomFaults(rng stream) Faults {
 	}
 	f.Weights[faultCable] = []int{0, 1, 2, 6}[rng.IntN(4)]
 	f.Weights[faultInodes] = []int{0, 0, 1, 4}[rng.IntN(4)]
+	f.BreakSnapshots = []float64{0, 0.1}[rng.IntN(2)]
+	f.RebuildPause = []time.Duration{0, 50, 500}[rng.IntN(3)] * time.Millisecond
+	f.EagerCheckpoints = rng.chance(0.25)
 	return f
 }
 
@@ -129,7 +140,7 @@ func (f *Faults) adaptTo(kind Kind, rng stream) {
 		// Damage appears at the node's next start, when the other replica may be behind, which
 		// amounts to a second failure. With two replicas, it is also impossible to tell which is
 		// corrupt.
-		f.Weights[faultRot], f.Weights[faultObjectRot], f.Weights[faultMetaRot] = 0, 0, 0
+		f.Weights[faultRot], f.Weights[faultMetaRot] = 0, 0
 	}
 }
 
@@ -392,6 +403,9 @@ func (w *World) describe() string {
 		st := n.up.manual.Core.Status(n.clock())
 		fmt.Fprintf(&b, "node %d: %v term %d leader %d last %d commit %d applied %d serving %v needs snapshot %v recovering %v installing %v phase %v voters %v",
 			n.id, st.Role, st.Term, st.Leader, st.Last, st.Commit, st.Applied, st.Serving, st.NeedsSnapshot, st.Recovering, st.Installing, n.up.phase(), st.Voters)
+		if n.lacksData() {
+			fmt.Fprintf(&b, " incomplete %v scarred %v", n.up.incomplete(), n.store.scarred())
+		}
 		if st.Joint {
 			fmt.Fprintf(&b, " outgoing %v", st.Outgoing)
 		}

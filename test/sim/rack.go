@@ -135,7 +135,14 @@ func (s *Stats) add(o *Stats) {
 	s.Snapshots += o.Snapshots
 	s.Refused += o.Refused
 	s.FullWaits += o.FullWaits
-	s.Outgrown += o.Outgrown
+	s.Packed += o.Packed
+	s.Fetched += o.Fetched
+	s.Folds += o.Folds
+	s.Resumed += o.Resumed
+	s.ReadRepairs += o.ReadRepairs
+	s.Unrepaired += o.Unrepaired
+	s.Void += o.Void
+	s.LostAppends += o.LostAppends
 }
 
 // housekeeping mirrors the disk-related part of package node's maintenance loop.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"bytes"
 	"errors"
 	"io"
 	"iter"
@@ -8,6 +9,8 @@ import (
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume"
 )
 
 var errTransferCut = errors.New("sim: the snapshot's connection is gone")
@@ -21,6 +24,7 @@ type transfer struct {
 	begun    bool // the receiver's core has been notified
 	ended    bool
 	since    uint64
+	point    []byte // where the receiver can resume, or nil
 	offer    durable.SnapshotMeta
 	snap     snapshot
 	next     func() ([]byte, bool) // next chunk
@@ -42,8 +46,29 @@ type snapshot interface {
 	Close() error
 }
 
+// smallFrames sends each piece of an image in a frame of its own. A simulated image would fit in one
+// frame, and so could never be installed in part.
+type smallFrames struct{ *volume.Image }
+
+func (s smallFrames) WriteTo(w io.Writer) (int64, error) {
+	var whole bytes.Buffer
+	if _, err := s.Image.WriteTo(&whole); err != nil {
+		return 0, err
+	}
+	out := store.NewStreamWriter(w)
+	err := store.ReadStream(&whole, func(key, value []byte) error {
+		out.Add(key, value)
+		out.Flush() // Close reports any error
+		return nil
+	})
+	if err != nil {
+		return out.Written, err
+	}
+	return out.Close()
+}
+
 // snapshotChunk is the amount of data per message.
-const snapshotChunk = 8 << 10
+const snapshotChunk = 1 << 10
 
 // sendSnapshot executes a SnapshotWork.
 func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
@@ -97,6 +122,9 @@ func (t *transfer) arriveOffer() {
 					return false
 				}
 				t.since = to.appliedIndex()
+				if to.volume != nil && t.w.cfg.Mutation != RestartSnapshot {
+					t.point = to.volume.ResumePoint()
+				}
 				t.hop(t.accepted)
 				return true
 			})
@@ -143,11 +171,20 @@ func (t *transfer) capture() (uint64, error) {
 		t.snap = durable.SnapshotForWitness(t.work.Index)
 		return t.work.Index, nil
 	}
-	snap, err := t.from.volume.Image(t.since)
+	t.from.n.store.cutting = t.w.cfg.Mutation == CutSnapshot
+	defer func() { t.from.n.store.cutting = false }()
+	var snap *volume.Image
+	var err error
+	if t.point != nil {
+		t.w.stats.Resumed++
+		snap, err = t.from.volume.ResumeImage(t.point)
+	} else {
+		snap, err = t.from.volume.Image(t.since)
+	}
 	if err != nil {
 		return 0, err
 	}
-	t.snap = snap
+	t.snap = smallFrames{snap}
 	return snap.Index, nil
 }
 
@@ -184,8 +221,7 @@ func (t *transfer) install() {
 	t.resume, t.stopTake = iter.Pull(func(yield func(struct{}) bool) {
 		defer t.to.catch()
 		defer t.to.waitIn(yield)()
-		// A replica that does not fit is not a disk fault. Package volumeserver ends the stream.
-		whole := func() bool { return !t.cut && !t.to.n.store.account.outgrown }
+		whole := func() bool { return !t.cut }
 		meta, err := t.to.manual.Install(t.offer, t.since, &chunkReader{t: t, yield: yield}, whole)
 		if err == nil {
 			t.meta = meta
@@ -236,9 +272,6 @@ func (t *transfer) take() {
 			return
 		}
 		t.done(t.meta != nil)
-		if t.to.n.store.account.outgrown {
-			t.to.n.outgrown()
-		}
 	})
 }
 
@@ -248,19 +281,30 @@ func (t *transfer) sendChunk() {
 		if t.ended {
 			return
 		}
-		t.from.n.store.cutting = t.w.cfg.Mutation == CutSnapshot
 		chunk, more := t.next()
-		t.from.n.store.cutting = false
 		if t.unread {
 			t.abort()
 			return
 		}
 		t.hop(func() {
+			if t.w.chaos && t.to.late.chance(t.w.faults.BreakSnapshots) {
+				t.interrupt()
+				return
+			}
 			t.buffer = append(t.buffer, chunk...)
 			t.whole = !more
 			t.take()
 		})
 	})
+}
+
+// interrupt breaks the connection, and sometimes cuts the receiver's power too.
+func (t *transfer) interrupt() {
+	if n := t.to.n; n.rng.chance(0.3) {
+		n.crash()
+		t.w.after(n.rng.between(5*msec, 100*msec), n.start)
+	}
+	t.abort()
 }
 
 // abort ends a transfer that cannot continue.
@@ -276,10 +320,6 @@ func (t *transfer) done(ok bool) {
 	t.w.note("snapshot done", t.from.n.id, t.work.To, uint64(len(t.buffer)), boolean(ok))
 	if ok {
 		t.w.stats.Snapshots++
-		if t.from.n.rotten && !t.to.n.rotten {
-			t.to.n.rotten, t.to.n.rottenAt, t.to.n.faulty, t.to.rot = true, t.w.now, true, true
-			t.w.check()
-		}
 	}
 	t.tellReceiver()
 	if !t.from.ended {
