@@ -137,6 +137,9 @@ The command is refused if volumes would survive fewer failures without the node,
 --force. If a volume is limited to certain nodes (` + "`holdfast volume set --nodes`" + `), --force also removes
 the node from that list. If it is the only node on the list, add another one first.
 
+A copy that lacks data waits for the node to supply it. If the node is not responding, --force gives
+up the data that only this node has. You can add it to a removal that has begun.
+
 Exit code: 0 if the node was removed, 1 otherwise.`,
 		Example:           "  holdfast node remove c\n  holdfast node remove c --no-wait\n  holdfast node remove c --force   # even if no other node can take its copies",
 		Args:              cobra.ExactArgs(1),

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
@@ -194,6 +195,9 @@ func recoveryText(r *api.Recovery) string {
 
 // copyText describes what a replica is known to contain and the consequences for clients.
 func copyText(c *api.LastCopy) string {
+	if c.MissingBytes > 0 {
+		return "It was still being copied: " + humanize.IBytes(c.MissingBytes) + " of file data is missing, and reading that will fail. `holdfast check` will list the files."
+	}
 	if c.Complete {
 		return "It has everything that was acknowledged. Clients keep their open files and locks."
 	}

@@ -109,6 +109,8 @@ type RemoveNode struct {
 	Name string `json:"name"`
 	// Force removes the node even if volumes would be left with fewer replicas, or none.
 	Force bool `json:"force,omitempty"`
+	// Lost sets Node.Lost, even if the removal has already begun.
+	Lost bool `json:"lost,omitempty"`
 }
 
 // ForgetNode completes the removal of a node that no longer belongs to any Raft group or holds any

@@ -53,7 +53,7 @@ func (c *change) addNode(a *AddNode) error {
 		return refuse(CodeConflict, "node %s is already the witness; a cluster can have only one", c.witness().Name)
 	}
 	n.Number, n.Role, n.Joined = c.NextNode, t.Role, c.cmd.Time
-	n.Standby, n.Leaving, n.ReplacedBy = false, false, 0
+	n.Standby, n.Leaving, n.Lost, n.ReplacedBy = false, false, false, 0
 	c.NextNode++
 	if n.Role == RoleWitness {
 		n.Number |= replica.WitnessBit
@@ -75,7 +75,7 @@ func (c *change) replaceNode(name string, n *Node) {
 	if old == nil {
 		return // it was removed in the meantime
 	}
-	old.Leaving, old.ReplacedBy = true, n.Number
+	old.Leaving, old.Lost, old.ReplacedBy = true, true, n.Number
 	if n.Zone == "" {
 		n.Zone = old.Zone
 	}
@@ -176,6 +176,10 @@ func (c *change) removeNode(r *RemoveNode) error {
 	n := c.NodeNamed(r.Name)
 	if n == nil {
 		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Name, c.nodeList())
+	}
+	if r.Lost && !n.Lost {
+		n.Lost = true
+		c.Revision++
 	}
 	if n.Leaving {
 		return nil

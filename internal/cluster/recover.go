@@ -77,7 +77,8 @@ func (c *change) abandonOthers(on uint64) {
 		})
 	}
 	c.Nodes = slices.DeleteFunc(c.Nodes, func(n Node) bool { return n.Number != on })
-	c.State.Node(on).Leaving, c.State.Node(on).ReplacedBy = false, 0
+	survivor := c.State.Node(on)
+	survivor.Leaving, survivor.Lost, survivor.ReplacedBy = false, false, 0
 	c.Tokens = nil
 	c.event(EventCluster, self, "", "the cluster continues with node %s alone. These nodes were abandoned and can only rejoin with empty data directories: %s", self, strings.Join(names, ", "))
 	for i := range c.Volumes {

@@ -111,8 +111,8 @@ func TestGrow(t *testing.T) {
 	}
 }
 
-// TestRebuildCopy checks a replica in which one byte of a file is corrupted, and rebuilds it and the leader's
-// replica.
+// TestRebuildCopy checks a replica in which one byte of a file is corrupted, and rebuilds it and
+// the leader's replica.
 func TestRebuildCopy(t *testing.T) {
 	long(t)
 	checkGoroutines(t)

@@ -153,8 +153,8 @@ func TestDamageOnEveryCopy(t *testing.T) {
 	}
 }
 
-// TestLostBlock damages one block on all copies. Only that block fails, an alert names the file, and
-// nothing copies the block.
+// TestLostBlock damages one block on all copies. Only that block fails, an alert names the file,
+// and nothing copies the block.
 func TestLostBlock(t *testing.T) {
 	long(t)
 	c := newCluster(t, clusterOptions{}).startAll()

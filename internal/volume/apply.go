@@ -60,7 +60,8 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	}
 	applied = true
 	if tx.damage != nil {
-		// The read has gone on with zeros, because the state must not depend on this replica's disk.
+		// The read has gone on with zeros, because the state must not depend on this replica's
+		// disk.
 		var failed xdr.Encoder
 		rpc.AppendAccepted(&failed, e.Call.XID, rpc.SystemErr)
 		reply = failed.Bytes()

@@ -93,8 +93,8 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 	return &m, OK
 }
 
-// mayGrow reports whether there is space to write [off, end). Blocks that hold data or are allocated
-// can always be written.
+// mayGrow reports whether there is space to write [off, end). Blocks that hold data or are
+// allocated can always be written.
 func (tx *Tx) mayGrow(n *Inode, off, end uint64) bool {
 	if !tx.full && tx.state.limit == 0 {
 		return true

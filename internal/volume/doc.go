@@ -6,9 +6,10 @@
 //
 // Apply decodes the entry and has a Program run the call on a Tx. The Tx collects changes in
 // memory, where its own reads see them. At the end, the changes to file data ("object operations",
-// which package content derives) are carried out with the volume's lock released. Everything else is
-// then committed to the store in one batch, together with the applied index, and becomes visible to
-// readers. A reader that meets newer data than its records notices by the checksum, and reads again.
+// which package content derives) are carried out with the volume's lock released. Everything else
+// is then committed to the store in one batch, together with the applied index, and becomes visible
+// to readers. A reader that meets newer data than its records notices by the checksum, and reads
+// again.
 //
 // # Crashes
 //
@@ -21,7 +22,7 @@
 // # Damaged and missing data
 //
 // A read that meets a bad block returns a BlockError. The owner obtains the block from another
-// replica (Supply, Accept, Settle). It does the same for the blocks that are missing after an Image
+// replica (Supply, Take, Settle). It does the same for the blocks that are missing after an Image
 // was installed, and for those that Scrub finds.
 //
 // # Determinism

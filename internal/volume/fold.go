@@ -11,8 +11,8 @@ import (
 const (
 	// maxFolds is the number of blocks in one EntryFold.
 	maxFolds = 128
-	// foldBytes is the size of a fold: the file, the block and the version of the patch, each a u64,
-	// and the data.
+	// foldBytes is the size of a fold: the file, the block and the version of the patch, each a
+	// u64, and the data.
 	foldBytes = 24 + blockBytes
 )
 
@@ -22,8 +22,9 @@ type Folding struct {
 	Payload []byte
 	// Next is the argument for the next step, or the zero value after the last.
 	Next content.Patch
-	// Faulty lists the blocks that must be repaired before they can be folded.
-	Faulty []content.Range
+	// Damaged lists the blocks that must be repaired before they can be folded. Missing blocks are
+	// left to the rebuild.
+	Damaged []content.Range
 }
 
 // Patched reports whether Folds may have anything to do. It is cheap.
@@ -52,7 +53,7 @@ func (v *Volume) Folds(after content.Patch) (f Folding, err error) {
 		case err != nil:
 			return f, fmt.Errorf("volume %s: read a patched block of inode %d: %w", v.name, p.File, err)
 		case faults.Any():
-			f.Faulty = append(f.Faulty, r)
+			f.Damaged = append(f.Damaged, faults.Damaged...)
 		case plan.PatchVersion() != 0:
 			plan.Patch(block[:])
 			for _, n := range [...]uint64{p.File, p.Block, plan.PatchVersion()} {

@@ -62,8 +62,8 @@ func (v *Volume) image(base resumePoint) (*Image, error) {
 	if err != nil {
 		return nil, v.reportDamage(fmt.Errorf("volume %s: create full copy: %w", v.name, err), false)
 	}
-	// A state from an earlier epoch is no base: it may include entries that were lost, and the start
-	// of an epoch changes inodes without noting it in them.
+	// A state from an earlier epoch is no base: it may include entries that were lost, and the
+	// start of an epoch changes inodes without noting it in them.
 	for i, s := range base.steps {
 		if n := len(history); n > 0 && s.index < history[n-1].restored {
 			base.steps[i].index = 0

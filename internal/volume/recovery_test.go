@@ -288,7 +288,8 @@ func TestImageWhileApplying(t *testing.T) {
 		if lagging.v.Applied() != img.Index {
 			t.Fatalf("a crash after install leaves %d applied, want %d", lagging.v.Applied(), img.Index)
 		}
-		// A READ in an entry fails while its blocks are missing, so only the states can be compared.
+		// A READ in an entry fails while its blocks are missing, so only the states can be
+		// compared.
 		for _, entry := range log[img.Index:] {
 			lagging.apply(entry)
 		}

@@ -54,9 +54,9 @@ type rangeBuffer [content.MaxRangeBlocks * blockBytes]byte
 
 var rangeBuffers = sync.Pool{New: func() any { return new(rangeBuffer) }}
 
-// Accept writes those blocks from another replica that match this replica's records. Blocks that
+// Take writes those blocks from another replica that match this replica's records. Blocks that
 // were missing remain so until Settle is called.
-func (v *Volume) Accept(b *content.Blocks) (out content.Outcome, err error) {
+func (v *Volume) Take(b *content.Blocks) (out content.Outcome, err error) {
 	v.applyMu.Lock() // no entry may change the blocks between the comparison and the write
 	defer v.applyMu.Unlock()
 	if v.Failed() {
@@ -65,7 +65,7 @@ func (v *Volume) Accept(b *content.Blocks) (out content.Outcome, err error) {
 	var ops []content.Op
 	before := v.missing.Load()
 	err = v.changeLocal(func(t *content.Txn) {
-		out = t.Accept(b)
+		out = t.Take(b)
 		ops = t.Ops
 		if v.unsealed.Load() {
 			t.NoteLost(v.store, 0)
@@ -86,7 +86,7 @@ func (v *Volume) Accept(b *content.Blocks) (out content.Outcome, err error) {
 	return out, nil
 }
 
-// Settle makes the blocks that Accept has written durable, and then records that they are no longer
+// Settle makes the blocks that Take has written durable, and then records that they are no longer
 // missing. An error means that the disk has failed.
 func (v *Volume) Settle(ctx context.Context) error {
 	v.settleMu.Lock()
@@ -119,8 +119,8 @@ func (v *Volume) Settle(ctx context.Context) error {
 	return nil
 }
 
-// SaveProgress is like Settle, but also makes the record of the received blocks durable, so that they
-// are not fetched again after a crash.
+// SaveProgress is like Settle, but also makes the record of the received blocks durable, so that
+// they are not fetched again after a crash.
 func (v *Volume) SaveProgress(ctx context.Context) error {
 	if err := v.Settle(ctx); err != nil {
 		return err
@@ -143,9 +143,9 @@ func (v *Volume) Verify(r content.Range, from content.Source) (content.Faults, e
 	return faults, nil
 }
 
-// Fill makes one pass over the missing blocks, and takes them from another open replica. Blocks that
-// the other replica lacks or has changed remain missing. step is called before each few MiB, and
-// ends the pass if it fails.
+// Fill makes one pass over the missing blocks, and takes them from another open replica. Blocks
+// that the other replica lacks or has changed remain missing. step is called before each few MiB,
+// and ends the pass if it fails.
 func (v *Volume) Fill(ctx context.Context, from *Volume, step func(bytes uint64) error) error {
 	for at := (content.Range{}); ; {
 		ranges, err := v.NextMissing(at)
@@ -156,7 +156,7 @@ func (v *Volume) Fill(ctx context.Context, from *Volume, step func(bytes uint64)
 		if err := cmp.Or(ctx.Err(), step(content.Bytes(ranges))); err != nil {
 			return err
 		}
-		if _, err := from.Supply(ranges, func(b *content.Blocks) error { _, err := v.Accept(b); return err }); err != nil {
+		if _, err := from.Supply(ranges, func(b *content.Blocks) error { _, err := v.Take(b); return err }); err != nil {
 			return err
 		}
 	}

@@ -27,7 +27,7 @@ func repair(t testing.TB, v, from *Volume, ranges ...content.Range) (out content
 	_, err := from.Supply(ranges, func(b *content.Blocks) error {
 		sent, _, err := content.DecodeBlocks(append(b.AppendHead(nil), b.Data...))
 		if err == nil {
-			out, err = v.Accept(&sent)
+			out, err = v.Take(&sent)
 		}
 		return err
 	})
@@ -125,7 +125,7 @@ func TestWrongBlocksAreRefused(t *testing.T) {
 	}
 	_, err := behind.v.Supply([]content.Range{blocksOf(f, 1, 2)}, func(b *content.Blocks) error {
 		b.Data[0] ^= 1
-		out, err := s.v.Accept(b)
+		out, err := s.v.Take(b)
 		if len(out.Written) > 0 || len(out.Lacking) != 1 {
 			t.Errorf("damaged on the way: %+v", out)
 		}

@@ -12,9 +12,9 @@ import (
 // unpackStep is the amount of data that Unpack copies before it frees the originals.
 const unpackStep = 16 << 20
 
-// Unpack verifies all file data, and moves it so that the object with a file's number is a plain copy
-// of the file, apart from its patches and from zeros after its end. It returns the blocks that are
-// damaged or missing, by file. progress is called with the bytes verified so far.
+// Unpack verifies all file data, and moves it so that the object with a file's number is a plain
+// copy of the file, apart from its patches and from zeros after its end. It returns the blocks that
+// are damaged or missing, by file. progress is called with the bytes verified so far.
 //
 // Nothing else may change the volume meanwhile. Unpack can be repeated after a crash.
 func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost map[Ino][]content.Range, err error) {

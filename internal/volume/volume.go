@@ -31,10 +31,10 @@ type Config struct {
 	Inodes *Inodes
 	// Packs is the log, if it stores large writes in packs.
 	Packs content.Packs
-	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while serving
-	// a request or creating an image, a digest or a copy. The stops argument is true if the replica
-	// cannot continue. Damaged runs on the goroutine that found the damage, so it must not block or
-	// use the volume.
+	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while
+	// serving a request or creating an image, a digest or a copy. The stops argument is true if the
+	// replica cannot continue. Damaged runs on the goroutine that found the damage, so it must not
+	// block or use the volume.
 	OnDamage func(err error, stops bool)
 	// OnIO, if not nil, is called with the number of bytes that each Tx.Read and Tx.Write has
 	// transferred. It must not block or use the volume.
@@ -64,7 +64,7 @@ type Volume struct {
 	applyMu sync.Mutex
 	copy    *Copy                               // the copy in progress, or nil; guarded by applyMu
 	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by applyMu
-	// received lists the missing blocks that Accept has written since the last Settle, and installs
+	// received lists the missing blocks that Take has written since the last Settle, and installs
 	// counts the calls to Install. Both are guarded by applyMu.
 	received []content.Range
 	installs uint64

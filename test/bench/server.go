@@ -101,8 +101,8 @@ func startHoldfast(ctx context.Context, o Options, name, binary string, nodes in
 	return &server{name: name, pids: c.PIDs(), addr: c.Addr, mount: c.Addr, export: demo.Export, close: stop}, nil
 }
 
-// formCluster forms a cluster with one volume in dir. It uses only the binary's own commands and the
-// keys that every build knows, because the binary may be an earlier build.
+// formCluster forms a cluster with one volume in dir. It uses only the binary's own commands and
+// the keys that every build knows, because the binary may be an earlier build.
 func formCluster(ctx context.Context, binary, dir string, nodes int) (*demo.Cluster, error) {
 	c, err := demo.NewCluster(binary, dir, nodes, false)
 	if err != nil {

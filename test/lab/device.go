@@ -54,8 +54,8 @@ func (d *Disk) Uncache() error {
 	return run("losetup", "--direct-io=on", "/dev/"+filepath.Base(name))
 }
 
-// Throttle limits the reads and the writes of the device to the given bytes per second each, or lifts
-// the limit if that is 0. It needs the blkio controller of cgroup version 1.
+// Throttle limits the reads and the writes of the device to the given bytes per second each, or
+// lifts the limit if that is 0. It needs the blkio controller of cgroup version 1.
 func (d *Disk) Throttle(rate int64) error {
 	device, err := d.device()
 	if err != nil {

@@ -28,8 +28,8 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-// The tests in this file need more speed than a guest has, so they use local nodes and the user-space
-// client.
+// The tests in this file need more speed than a guest has, so they use local nodes and the
+// user-space client.
 
 // localCluster is three nodes on the loopback network.
 type localCluster struct {
@@ -187,8 +187,8 @@ func (s *scribbler) verify(t *testing.T) (written int64) {
 	return written
 }
 
-// TestPowerCuts cuts the power of all nodes at once, on file systems that lose what was not flushed.
-// No acknowledged byte is lost, and no block is left with the wrong checksum.
+// TestPowerCuts cuts the power of all nodes at once, on file systems that lose what was not
+// flushed. No acknowledged byte is lost, and no block is left with the wrong checksum.
 func TestPowerCuts(t *testing.T) {
 	long(t)
 	for _, kind := range []string{"ext4", "xfs"} {
@@ -328,7 +328,7 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	dirs, saved := rounds(t, 10)*1000, filepath.Join(t.TempDir(), "backup")
 	backUpEmptyFiles(t, saved, dirs)
 	c, ctx := startLocal(t, 1, "", 0), t.Context()
-	c.holdfast(append([]string{"restore", demo.Volume, saved}, slices.DeleteFunc(c.VolumeFlags(), func(f string) bool { return f == "--force" })...)...)
+	c.holdfast("restore", demo.Volume, saved, "--listen", c.Addr, "--copies", "1", "--export", demo.Export, "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
 	cl := c.mount()
 	image, err := cl.Open(ctx, cl.Root(), "image", createNew)
 	mustAll(t, err)

@@ -27,8 +27,8 @@ const (
 	blockIntact
 )
 
-// census returns the state of all blocks in a store. It needs no running volume, and is not affected
-// by the faults and mutations of simStore.
+// census returns the state of all blocks in a store. It needs no running volume, and is not
+// affected by the faults and mutations of simStore.
 func census(s store.Store) map[blockID]blockState {
 	all := map[blockID]blockState{}
 	missing, _ := content.LoadMissing(s) // a store.Mem cannot fail
@@ -229,7 +229,8 @@ func (n *node) checkKept() {
 	}
 }
 
-// checkData checks at the end of a run that a replica has all blocks intact, and keeps nothing else.
+// checkData checks at the end of a run that a replica has all blocks intact, and keeps nothing
+// else.
 func (n *node) checkData() {
 	w, l, st := n.w, n.up, n.store
 	if _, err := l.volume.Checkpoint(context.Background()); err != nil {

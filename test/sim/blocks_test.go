@@ -37,7 +37,8 @@ func TestDamagedBlocks(t *testing.T) {
 			t.Run(fmt.Sprintf("%v/seed=%d", kind, seed), func(t *testing.T) {
 				f := blockFaults()
 				if seed%2 == 1 {
-					// No disk may be lost while another has damage, so leave time between the faults.
+					// No disk may be lost while another has damage, so leave time between the
+					// faults.
 					f.Interval, f.RebuildPause, f.Weights[faultObjectRot] = 120*time.Millisecond, 1500*time.Millisecond, 2
 				}
 				if kind == Fixed {

@@ -40,6 +40,6 @@
 //   - A snapshot leaves a replica the blocks that have not changed, even if it is interrupted.
 //
 // At the end, all replicas must have the same checksum and use the same space. They must have every
-// block intact, and keep no data that no file refers to. The clients' final reads must be consistent
-// with their earlier replies.
+// block intact, and keep no data that no file refers to. The clients' final reads must be
+// consistent with their earlier replies.
 package sim

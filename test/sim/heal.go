@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/volume/content"
 )
 
-// This file mirrors package heal. Each step of a repair, a rebuild, a fold or a scrub is an event of
-// its own, so that entries, snapshots and faults fall between them.
+// This file mirrors package heal. Each step of a repair, a rebuild, a fold or a scrub is an event
+// of its own, so that entries, snapshots and faults fall between them.
 
 // The timings are shorter than those of package heal, because a run lasts only seconds.
 const (
@@ -41,7 +41,8 @@ type healer struct {
 // remainder describes the blocks that no replica has supplied.
 type remainder struct {
 	ranges []content.Range
-	// behind is set if a replica has another version of a block, and silent if one has not answered.
+	// behind is set if a replica has another version of a block, and silent if one has not
+	// answered.
 	behind, silent bool
 }
 
@@ -140,14 +141,14 @@ func (h *healer) accept(b *content.Blocks) (content.Outcome, error) {
 	l := h.l
 	l.n.store.repairing = true
 	defer func() { l.n.store.repairing = false }()
-	out, err := l.volume.Accept(b)
+	out, err := l.volume.Take(b)
 	l.w.stats.Fetched += int(content.Bytes(out.Written) / content.BlockBytes)
 	l.w.note("accept", l.n.id, b.File, b.First, b.End, content.Bytes(out.Written))
 	return out, err
 }
 
-// ask sends one request for blocks. done receives the answers to the first ranges, or to none if the
-// request fails.
+// ask sends one request for blocks. done receives the answers to the first ranges, or to none if
+// the request fails.
 func (h *healer) ask(source *node, ranges []content.Range, done func([]content.Blocks)) {
 	l, w := h.l, h.l.w
 	answered := false
@@ -335,7 +336,7 @@ func (h *healer) fold(after content.Patch) {
 			}
 			l.w.stats.Folds += len(part) / foldBytes
 		}
-		h.repair(f.Faulty, func(remainder) {
+		h.repair(f.Damaged, func(remainder) {
 			if h.folding = f.Next != (content.Patch{}); h.folding {
 				h.fold(f.Next)
 			}

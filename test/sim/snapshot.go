@@ -46,8 +46,8 @@ type snapshot interface {
 	Close() error
 }
 
-// smallFrames sends each piece of an image in a frame of its own. A simulated image would fit in one
-// frame, and so could never be installed in part.
+// smallFrames sends each piece of an image in a frame of its own. A simulated image would fit in
+// one frame, and so could never be installed in part.
 type smallFrames struct{ *volume.Image }
 
 func (s smallFrames) WriteTo(w io.Writer) (int64, error) {

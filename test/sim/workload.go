@@ -51,8 +51,8 @@ type tree struct {
 	dirs     [spaces * spaceDirs]string
 }
 
-// contentOf returns a block's content for a value. Every byte depends on the value, so that a mix of
-// two values is detected. The value 0 is a block that was never written.
+// contentOf returns a block's content for a value. Every byte depends on the value, so that a mix
+// of two values is detected. The value 0 is a block that was never written.
 func contentOf(value uint64, size int) []byte {
 	b := make([]byte, size)
 	if value == 0 {

@@ -281,8 +281,8 @@ type ReplicaStatus struct {
 	Witness bool `json:"witness,omitempty"`
 	// Ahead is set if the replica has data that the others are missing (FaultAhead).
 	Ahead bool `json:"ahead,omitempty"`
-	// FullCopy is set while the replica is receiving a copy of the volume. SentBytes have been sent so
-	// far, at Rate bytes per second.
+	// FullCopy is set while the replica is receiving a copy of the volume. SentBytes have been sent
+	// so far, at Rate bytes per second.
 	FullCopy  bool    `json:"full_copy,omitempty"`
 	SentBytes int64   `json:"sent_bytes,omitempty"`
 	Rate      float64 `json:"rate,omitempty"`
@@ -411,8 +411,8 @@ type LogStatus struct {
 type ReplicaDigest struct {
 	Node  string `json:"node"`
 	Index uint64 `json:"index"`
-	// Digest is a SHA-256 of the whole state, including the checksums of all file data, in hex. It is
-	// empty if Error is set.
+	// Digest is a SHA-256 of the whole state, including the checksums of all file data, in hex. It
+	// is empty if Error is set.
 	Digest string `json:"digest,omitempty"`
 	Error  string `json:"error,omitempty"`
 	// Damaged is set if there is no digest because the replica's metadata could not be read.

@@ -21,14 +21,21 @@ type LastCopy struct {
 	// Complete is set if the replica is known to have all data ever acknowledged, so that clients
 	// can keep using their open files.
 	Complete bool `json:"complete,omitempty"`
+	// MissingBytes is the file data that the replica had yet to receive from the others. Reading it
+	// fails after a recovery from this replica.
+	MissingBytes uint64 `json:"missing_bytes,omitempty"`
 	// Problem explains why the volume cannot be recovered from this replica. It is empty if it can.
 	Problem string `json:"problem,omitempty"`
 }
 
-// Newer reports whether c may have data that o is missing.
+// Newer reports whether c is the better replica to recover from: it has all of its file data and o
+// does not, or it may have entries that o is missing.
 func (c *LastCopy) Newer(o *LastCopy) bool {
 	if (c.Problem == "") != (o.Problem == "") {
 		return c.Problem == ""
+	}
+	if (c.MissingBytes == 0) != (o.MissingBytes == 0) {
+		return c.MissingBytes == 0
 	}
 	return c.Term > o.Term || c.Term == o.Term && c.Index > o.Index
 }

@@ -33,8 +33,8 @@ type ScrubStatus struct {
 	// Running is set during a pass, which has read ReadBytes so far.
 	Running   bool   `json:"running,omitempty"`
 	ReadBytes uint64 `json:"read_bytes,omitempty"`
-	// RepairedBytes is the damaged file data that reads, scrubs and checks have ever repaired on this
-	// replica, the last at RepairedAt.
+	// RepairedBytes is the damaged file data that reads, scrubs and checks have ever repaired on
+	// this replica, the last at RepairedAt.
 	RepairedBytes uint64    `json:"repaired_bytes"`
 	RepairedAt    time.Time `json:"repaired_at,omitzero"`
 }

@@ -32,6 +32,9 @@ func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (al
 		r := cluster.RebuildCopy{Volume: v.Spec.Name, Node: bad.Name, Automatic: true, Why: "its metadata or log is damaged, so it is replaced automatically"}
 		// Count the reserve too, or keeping the old files would make the clients' writes fail.
 		if d := bad.Disk(v.Spec.Disk); d != nil && d.TotalBytes > 0 && d.FreeBytes < vs.UsedBytes+uint64(v.Spec.Reserve)+keptFree {
+			if len(v.DataMembers()) < 3 {
+				continue // the only other copy may have damage that no scrub has found yet
+			}
 			r.Discard, r.Why = true, r.Why+"; the damaged files are deleted because both copies do not fit"
 		}
 		all = append(all, r)
@@ -46,7 +49,7 @@ var doubts = []api.FaultKind{api.FaultDamaged, api.FaultFilesGone, api.FaultRoll
 // othersHealthy reports whether the volume is served by another node than bad, and is known to lose
 // nothing with the replica on bad.
 func othersHealthy(state *cluster.State, s *api.Status, v *cluster.Volume, vs *api.VolumeStatus, bad string) bool {
-	if !vs.Serving || vs.Leader == bad || vs.Changing || vs.Safety == api.SafetyUnknown || vs.Safety == api.SafetyDown {
+	if !vs.Serving || vs.Leader == bad || vs.Changing || len(vs.LostFiles) > 0 || vs.Safety == api.SafetyUnknown || vs.Safety == api.SafetyDown {
 		return false
 	}
 	inDoubt := func(f api.Fault) bool {

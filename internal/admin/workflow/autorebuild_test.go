@@ -24,6 +24,10 @@ func TestAutomaticRebuilds(t *testing.T) {
 		{"the damaged copy has stopped", keep, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.Replicas[2].Active = false }},
 		{"no space for both", discard, func(_ *cluster.Volume, s *api.Status, _ *api.VolumeStatus) { s.Nodes[2].Disks[0].FreeBytes = 99 }},
 		{"both would use up the reserve", discard, func(v *cluster.Volume, _ *api.Status, _ *api.VolumeStatus) { v.Spec.Reserve = 450 }},
+		{"no space, and only one other copy", wait, func(v *cluster.Volume, s *api.Status, _ *api.VolumeStatus) {
+			v.Members, s.Nodes[2].Disks[0].FreeBytes = []uint64{1, 3}, 99
+		}},
+		{"the others have lost blocks", wait, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.LostFiles = make([]api.LostFile, 1) }},
 		{"another cause", wait, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.Faults[0].Corrupt = false }},
 		{"rebuilt this week", wait, func(_ *cluster.Volume, _ *api.Status, vs *api.VolumeStatus) { vs.Faults[0].Rebuilt = time.Unix(1, 0) }},
 		{"maintenance", wait, func(_ *cluster.Volume, s *api.Status, _ *api.VolumeStatus) { s.Maintenance = "work" }},

@@ -69,7 +69,8 @@ func (n Nodes) Remove(ctx context.Context, name string, o api.RemoveNodeOptions)
 	if err != nil {
 		return res, err
 	}
-	_, err = n.do(ctx, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: o.Force}})
+	lost := o.Force && node.State != api.NodeSelf && node.State != api.NodeAnswers
+	_, err = n.do(ctx, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: o.Force, Lost: lost}})
 	// This node gets no more updates once the other nodes have removed it.
 	if err != nil || o.NoWait || node.ID == s.ID {
 		return res, err
@@ -101,6 +102,9 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 			for _, r := range s.Replicas {
 				if r.Learner || r.FullCopy || (!r.InSync && !r.Witness) {
 					text += ": " + copyProgress(&r)
+					if n := status.NodeNamed(name); r.MissingBytes > 0 && r.Rate == 0 && n != nil && n.State == api.NodeSilent {
+						text += " (it may be waiting for data that only node " + name + " has: start that node, or give the data up with --force)"
+					}
 					break
 				}
 			}

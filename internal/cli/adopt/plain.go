@@ -299,7 +299,8 @@ func (w *releaser) content(path, short string, e *entry) error {
 	return err
 }
 
-// zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted losses.
+// zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted
+// losses.
 func (w *releaser) zeroLost(path, short string, n *volume.Inode, lost []content.Range) (err error) {
 	damage := fmt.Errorf("%s of %s is damaged, from offset %d", humanize.IBytes(content.Bytes(lost)), w.inVolume(path), lost[0].First*content.BlockBytes)
 	if w.lose == nil {

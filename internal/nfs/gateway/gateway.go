@@ -103,8 +103,8 @@ type Config struct {
 	// Full reports whether requests that need more space must be refused, because a replica's free
 	// space is below its reserve.
 	Full func() bool
-	// MinPackBytes is the size from which the data of a WRITE goes into a pack, so that it is written
-	// only once. The default is DefaultMinPackBytes.
+	// MinPackBytes is the size from which the data of a WRITE goes into a pack, so that it is
+	// written only once. The default is DefaultMinPackBytes.
 	MinPackBytes uint32
 	// OnRefusal, if set, is called for each client that is refused a mount or all access.
 	OnRefusal func(Refusal)

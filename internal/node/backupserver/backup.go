@@ -152,6 +152,8 @@ func (b *Server) backupAsIs(ctx context.Context, v *cluster.Volume, w io.Writer)
 	}
 	if c := s.LastCopy(); c.Problem != "" {
 		return api.Errorf(http.StatusConflict, "the copy of volume %s on node %s cannot be read: %s", v.Spec.Name, b.cfg.Identity.Name, c.Problem)
+	} else if c.MissingBytes > 0 {
+		return api.Errorf(http.StatusConflict, "the copy of volume %s on node %s has not received all file data: use another node, or run `holdfast recover` and copy the readable files from a client", v.Spec.Name, b.cfg.Identity.Name)
 	}
 	return b.backupCopy(ctx, v, s, w, backup.Options{
 		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(),

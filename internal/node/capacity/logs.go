@@ -6,13 +6,9 @@ import "holdfast/internal/storage/wal"
 // down, most of its share for members that are catching up, and more between two checkpoints. The
 // total must fit in the space that the reserves leave.
 
-const (
-	// logSegments is the minimum number of segments that a log is allowed.
-	logSegments = 4
-	// logHeadroom sets the compaction threshold: a log is compacted when less than 1/logHeadroom of
-	// its share is left.
-	logHeadroom = 4
-)
+// logHeadroom sets the compaction threshold: a log is compacted when less than 1/logHeadroom of its
+// share is left.
+const logHeadroom = 4
 
 // CopyLog is the part of a replica's log interface that concerns disk space.
 type CopyLog interface {
@@ -30,9 +26,10 @@ func (d *Disk) LimitLog(l CopyLog, all []wal.Stats, reserve int64) {
 	if err != nil || len(all) == 0 { // the log is being opened
 		return
 	}
-	share := logShare(int64(free), all, reserve)
+	s := l.Stats()
+	share := max(logShare(int64(free), all, reserve), wal.MinSegments*s.SpareBytes)
 	l.Limit(share)
-	if s := l.Stats(); s.SegmentBytes+s.PackBytes > share-share/logHeadroom {
+	if s.SegmentBytes+s.PackBytes > share-share/logHeadroom {
 		l.Tidy()
 	}
 }
@@ -40,16 +37,14 @@ func (d *Disk) LimitLog(l CopyLog, all []wal.Stats, reserve int64) {
 // logShare returns how many bytes each log may use. It adds the logs' current size to the free
 // space, subtracts half of the reserve, and divides the result equally among the logs.
 func logShare(free int64, all []wal.Stats, reserve int64) int64 {
-	var segment int64
 	for _, l := range all {
 		free += l.DiskBytes()
-		segment = max(segment, l.SpareBytes)
 	}
-	return max((free-reserve/2)/int64(len(all)), logSegments*segment)
+	return (free - reserve/2) / int64(len(all))
 }
 
 // CompactLog immediately drops everything that a log can spare. It is called when the disk is full.
 func CompactLog(l CopyLog) {
-	l.Limit(logSegments * l.Stats().SpareBytes)
+	l.Limit(wal.MinSegments * l.Stats().SpareBytes)
 	l.Tidy()
 }

@@ -20,15 +20,37 @@ const (
 	// readTimeout and rebuildTimeout bound one request to a replica.
 	readTimeout    = 3 * time.Second
 	rebuildTimeout = time.Minute
-	// avoidFor is how long a replica that has failed to answer is asked last.
-	avoidFor = 30 * time.Second
+	// A replica that has failed to answer is asked last for minAvoid. The time doubles with each
+	// failure after that, up to maxAvoid.
+	minAvoid = 2 * time.Minute
+	maxAvoid = time.Hour
 )
+
+// avoidance says since when a source is asked last, and for how long.
+type avoidance struct {
+	since time.Time
+	span  time.Duration
+}
+
+func (a avoidance) active() bool { return time.Since(a.since) < a.span }
+
+// noteAnswer records whether a source has answered a request.
+func (h *Healer) noteAnswer(node uint64, answered bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	switch a := h.avoided[node]; {
+	case answered:
+		delete(h.avoided, node)
+	case !a.active():
+		h.avoided[node] = avoidance{time.Now(), min(max(2*a.span, minAvoid), maxAvoid)}
+	}
+}
 
 // remainder describes the blocks that no replica has supplied.
 type remainder struct {
 	ranges []content.Range
-	// behind is set if a replica has another version of a block, and silent if a replica that is not
-	// leaving has not answered. Asking again may then succeed.
+	// behind is set if a replica has another version of a block, and silent if a replica that is
+	// not lost has not answered. Asking again may then succeed.
 	behind, silent bool
 }
 
@@ -39,7 +61,7 @@ func (h *Healer) sources() []Source {
 	defer h.mu.Unlock()
 	var good, failed []Source
 	for _, s := range all {
-		if at, ok := h.failedAt[s.Node]; ok && time.Since(at) < avoidFor {
+		if h.avoided[s.Node].active() {
 			failed = append(failed, s)
 		} else {
 			good = append(good, s)
@@ -65,7 +87,7 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 				return content.ErrBadMessage
 			}
 			var out content.Outcome
-			if out, local = h.Volume.Accept(b); local != nil {
+			if out, local = h.Volume.Take(b); local != nil {
 				return local
 			}
 			asked, left = asked[1:], slices.Concat(left, out.Lacking, out.Other)
@@ -79,11 +101,9 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 		}
 		if rest.ranges = append(left, asked...); len(asked) > 0 {
 			h.Log.Debug("a replica did not supply blocks", "node", source.Node, "err", err)
-			rest.silent = rest.silent || !source.Leaving
-			h.mu.Lock()
-			h.failedAt[source.Node] = time.Now()
-			h.mu.Unlock()
+			rest.silent = rest.silent || !source.Lost
 		}
+		h.noteAnswer(source.Node, len(asked) == 0)
 	}
 	return written, rest, nil
 }
@@ -100,8 +120,8 @@ func (h *Healer) failed(err error) error {
 var (
 	// ErrLost means that no replica that answers has an intact copy.
 	ErrLost = errors.New("no other copy has it intact")
-	// ErrUnavailable means that this replica has not received the block, and a replica that may have
-	// it is not answering.
+	// ErrUnavailable means that this replica has not received the block, and a replica that may
+	// have it is not answering.
 	ErrUnavailable = errors.New("the node that may have it is not responding")
 )
 
@@ -154,8 +174,8 @@ func (h *Healer) repairAll(ctx context.Context, damaged []content.Range) (repair
 	return repaired, lost, nil
 }
 
-// repair obtains one batch of blocks that are all damaged or all missing, and records those that are
-// lost.
+// repair obtains one batch of blocks that are all damaged or all missing, and records those that
+// are lost.
 func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing bool) (written uint64, rest remainder, err error) {
 	deadline := time.Now().Add(repairTimeout)
 	if len(h.unknown(ranges)) == 0 {
@@ -227,8 +247,8 @@ func overlaps(ranges []content.Range, r content.Range) bool {
 	return slices.ContainsFunc(ranges, func(o content.Range) bool { return o.File == r.File && o.First < r.End && r.First < o.End })
 }
 
-// Supply answers another replica's request. in holds the ranges (content.AppendRange), and w receives
-// a length (u32) and content.Blocks for each.
+// Supply answers another replica's request. in holds the ranges (content.AppendRange), and w
+// receives a length (u32) and content.Blocks for each.
 func (h *Healer) Supply(in []byte, w io.Writer) error {
 	var ranges []content.Range
 	for len(in) > 0 {

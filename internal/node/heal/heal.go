@@ -21,8 +21,9 @@ import (
 // Source is another replica of the volume.
 type Source struct {
 	Node uint64
-	// Leaving is set if the cluster is giving the replica up, so that nothing should wait for it.
-	Leaving bool
+	// Lost is set if the administrator has given the replica up, so that nothing should wait for
+	// it.
+	Lost bool
 	// Fetch calls yield with the replica's answer for each range, in order.
 	Fetch func(ctx context.Context, ranges []content.Range, yield func(b *content.Blocks) error) error
 }
@@ -34,8 +35,8 @@ type Owner interface {
 	// IsServing reports whether this replica leads, and Propose submits an entry if it does.
 	IsServing() bool
 	Propose(kind volume.EntryKind, payload []byte) error
-	// Replayed reports whether the replica has applied the entries that it may have applied before a
-	// crash. Until then its blocks can be newer than their checksums.
+	// Replayed reports whether the replica has applied the entries that it may have applied before
+	// a crash. Until then its blocks can be newer than their checksums.
 	Replayed() bool
 	// Rates returns the limits of the scrub and of rebuilds, in bytes per second. A scrub rate of 0
 	// turns the scrub off, and a rebuild rate of 0 means no limit.
@@ -72,12 +73,13 @@ type Healer struct {
 
 	retryMu sync.Mutex // held by retryLost
 
-	mu       sync.Mutex
-	state    state
-	dirty    bool                 // state differs from the file
-	failedAt map[uint64]time.Time // when each source last failed
-	meter    meter
-	// unreported counts the blocks that were repaired since the last event, which was at reportedAt.
+	mu      sync.Mutex
+	state   state
+	dirty   bool                 // state differs from the file
+	avoided map[uint64]avoidance // the sources that have failed to answer
+	meter   meter
+	// unreported counts the blocks that were repaired since the last event, which was at
+	// reportedAt.
 	unreported uint64
 	reportedAt time.Time
 	retryAt    time.Time // when to look at the lost blocks again
@@ -97,7 +99,7 @@ func (s signal) send() {
 
 // New returns the healer of a replica. Nothing happens in the background until Run is called.
 func New(c Config) *Healer {
-	h := &Healer{Config: c, started: time.Now(), failedAt: map[uint64]time.Time{}}
+	h := &Healer{Config: c, started: time.Now(), avoided: map[uint64]avoidance{}}
 	h.rebuilds, h.scrubs, h.folds, h.chores = make(signal, 1), make(signal, 1), make(signal, 1), make(signal, 1)
 	h.load()
 	return h
@@ -117,6 +119,16 @@ func (h *Healer) Run(ctx context.Context) {
 // errorPause is the delay before work that failed is tried again.
 const errorPause = 10 * time.Second
 
+// errFruitless ends a pass that has achieved nothing. The next one is delayed by restFactor times
+// its duration, up to maxRest: a failing disk takes long for each bad sector, and neither it nor
+// the network should be kept busy in vain.
+var errFruitless = errors.New("no progress")
+
+const (
+	restFactor = 20
+	maxRest    = time.Minute
+)
+
 func (h *Healer) serve(ctx context.Context, wake signal, work func(context.Context) error) {
 	for {
 		select {
@@ -124,8 +136,13 @@ func (h *Healer) serve(ctx context.Context, wake signal, work func(context.Conte
 			return
 		case <-wake:
 		}
-		// An invalid state is being replaced by a snapshot, after which there is another Tick.
-		if err := work(ctx); err != nil && ctx.Err() == nil && !errors.Is(err, volume.ErrInvalid) {
+		began := time.Now()
+		switch err := work(ctx); {
+		case err == nil, ctx.Err() != nil:
+		case errors.Is(err, volume.ErrInvalid): // another Tick follows the snapshot that replaces the state
+		case errors.Is(err, errFruitless):
+			wait.Pause(ctx, min(restFactor*time.Since(began), maxRest))
+		default:
 			h.Log.Warn("failed to verify or repair file data; retrying", "err", err)
 			wait.Pause(ctx, errorPause)
 		}
@@ -172,7 +189,8 @@ type Status struct {
 	Scrubbed   time.Time
 	Scrubbing  bool
 	ScrubBytes uint64
-	// Repaired is the number of damaged blocks that have ever been repaired, the last at RepairedAt.
+	// Repaired is the number of damaged blocks that have ever been repaired, the last at
+	// RepairedAt.
 	Repaired   uint64
 	RepairedAt time.Time
 	// Lost lists the files with blocks that no replica could supply, up to a limit.
@@ -195,6 +213,7 @@ func (h *Healer) Status() Status {
 
 // fold proposes the folds of all patches.
 func (h *Healer) fold(ctx context.Context) error {
+	outcome := errFruitless
 	for at := (content.Patch{}); ctx.Err() == nil; {
 		f, err := h.Volume.Folds(at)
 		if err != nil {
@@ -203,12 +222,16 @@ func (h *Healer) fold(ctx context.Context) error {
 		if f.Payload != nil && h.Owner.Propose(volume.EntryFold, f.Payload) != nil {
 			return nil // the next leader continues
 		}
-		if _, _, err := h.repairAll(ctx, h.unknown(f.Faulty)); err != nil {
+		repaired, _, err := h.repairAll(ctx, h.unknown(f.Damaged))
+		if err != nil {
 			return err
+		}
+		if f.Payload != nil || repaired > 0 {
+			outcome = nil
 		}
 		if at = f.Next; at == (content.Patch{}) {
 			break
 		}
 	}
-	return nil
+	return outcome
 }

@@ -32,6 +32,7 @@ type testReplica struct {
 
 	mu      sync.Mutex
 	silent  bool
+	lost    bool
 	leads   bool
 	rebuild uint64
 	asked   uint64 // bytes that other replicas have asked for
@@ -39,7 +40,7 @@ type testReplica struct {
 
 func (r *testReplica) Sources() (all []Source) {
 	for i, other := range r.others {
-		all = append(all, Source{Node: uint64(i + 1), Fetch: Remote(other.answer)})
+		all = append(all, Source{Node: uint64(i + 1), Lost: other.lost, Fetch: Remote(other.answer)})
 	}
 	return all
 }
@@ -257,12 +258,48 @@ func TestRebuildPassesOverSilentReplica(t *testing.T) {
 	})
 }
 
+// TestRebuildWaitsForOnlySource expects a replica to count as incomplete until the administrator
+// gives up the silent replica that has the data, and to ask another incomplete replica for little
+// meanwhile.
+func TestRebuildWaitsForOnlySource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const size = 8 << 20
+		only := sealed(t, size)
+		f, peer := only.follower(t), only.follower(t)
+		only.setSilent(true)
+		f.others = append(f.others, peer)
+		if f.runFor(t, time.Hour); !f.Incomplete() || len(f.Status().Lost) > 0 || peer.asked > size/10 {
+			t.Fatalf("%+v, after receiving %d bytes", f.Status(), peer.asked)
+		}
+		only.lost = true
+		if f.runFor(t, 10*time.Minute); f.Incomplete() || len(f.Status().Lost) != 1 {
+			t.Errorf("%+v", f.Status())
+		}
+	})
+}
+
+// TestLostBlockIsNotAwaited expects a replica to remain complete when another falls silent,
+// although one block never arrived.
+func TestLostBlockIsNotAwaited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		other := sealed(t, 64<<10)
+		other.store.FlipObject(fileIno, 9, 0)
+		f := other.follower(t)
+		f.runFor(t, time.Minute)
+		other.setSilent(true)
+		f.open(f.Volume)
+		if f.runFor(t, 10*time.Minute); f.Incomplete() {
+			t.Errorf("%+v", f.Status())
+		}
+	})
+}
+
 func FuzzSupply(f *testing.F) {
 	f.Add(content.AppendRange(nil, content.Range{File: fileIno, End: 2}))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		r := adopted(t, 8192)
 		_ = r.Supply(in, io.Discard)
 		ask := func(context.Context, []byte) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(in)), nil }
-		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error { _, err := r.Volume.Accept(b); return err })
+		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error { _, err := r.Volume.Take(b); return err })
 	})
 }

@@ -45,9 +45,13 @@ func (h *Healer) rebuild(ctx context.Context) error {
 			h.mu.Unlock()
 			switch {
 			case err != nil || len(rest.ranges) == 0:
+			case rest.silent && len(h.unknown(rest.ranges)) == 0:
+				// The silent replica did not have these blocks when it last answered.
+				unobtainable.Add(content.Bytes(rest.ranges))
 			case rest.silent:
-				// Go on while some replica supplies blocks, but do not ask in vain for all the others.
-				silent.Store(written == 0 && len(h.unknown(rest.ranges)) > 0 && h.allSilent())
+				// Go on while some replica supplies blocks, but do not ask in vain for all the
+				// others.
+				silent.Store(written == 0 && h.allSilent())
 			case !rest.behind:
 				unobtainable.Add(content.Bytes(rest.ranges))
 				h.noteLost(rest.ranges)
@@ -76,6 +80,8 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		h.meter = meter{}
 		h.mu.Unlock()
 		h.Owner.Changed()
+	} else if h.Volume.Missing() >= before {
+		return errFruitless
 	}
 	return nil
 }
@@ -85,14 +91,14 @@ func (h *Healer) allSilent() bool {
 	sources := h.Owner.Sources()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return !slices.ContainsFunc(sources, func(s Source) bool { return time.Since(h.failedAt[s.Node]) >= avoidFor })
+	return !slices.ContainsFunc(sources, func(s Source) bool { return !h.avoided[s.Node].active() })
 }
 
 // pacer limits a rate.
 type pacer struct{ next time.Time }
 
-// wait waits until bytes more may be transferred. A rate of 0 means no limit. Time that was not used
-// is not saved up for a burst.
+// wait waits until bytes more may be transferred. A rate of 0 means no limit. Time that was not
+// used is not saved up for a burst.
 func (p *pacer) wait(ctx context.Context, bytes, rate uint64) {
 	if rate == 0 {
 		return

@@ -128,8 +128,8 @@ func (h *Healer) seal(ctx context.Context) error {
 	return nil
 }
 
-// Check verifies and repairs the whole replica now, as fast as a rebuild may. progress is called with
-// the findings so far. The check counts as a pass of the scrub.
+// Check verifies and repairs the whole replica now, as fast as a rebuild may. progress is called
+// with the findings so far. The check counts as a pass of the scrub.
 func (h *Healer) Check(ctx context.Context, progress func(f Findings)) (Findings, error) {
 	began := time.Now()
 	rate := func() uint64 { _, rebuild := h.Owner.Rates(); return rebuild }

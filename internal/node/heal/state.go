@@ -19,8 +19,8 @@ import (
 
 // state is what a Healer keeps across restarts. Losing it costs one pass of the scrub.
 type state struct {
-	// Position is where the current pass continues, or nil between passes. It began at Began, and has
-	// read ScrubBytes. The last complete pass ended at Scrubbed.
+	// Position is where the current pass continues, or nil between passes. It began at Began, and
+	// has read ScrubBytes. The last complete pass ended at Scrubbed.
 	Position   []byte    `json:"position,omitempty"`
 	Began      time.Time `json:"began,omitzero"`
 	ScrubBytes uint64    `json:"scrub_bytes,omitempty"`
@@ -28,8 +28,8 @@ type state struct {
 
 	Repaired   uint64    `json:"repaired_blocks,omitempty"`
 	RepairedAt time.Time `json:"repaired_at,omitzero"`
-	// Lost lists blocks that no replica could supply. Paths has the path of each of their files once
-	// it has been looked up, or "" if the file has none.
+	// Lost lists blocks that no replica could supply. Paths has the path of each of their files
+	// once it has been looked up, or "" if the file has none.
 	Lost  []content.Range   `json:"lost,omitempty"`
 	Paths map[uint64]string `json:"paths,omitempty"`
 
@@ -37,8 +37,8 @@ type state struct {
 }
 
 const (
-	// maxLost and maxLostPerFile bound the list of lost ranges. Blocks beyond them are found again by
-	// reads and scrubs.
+	// maxLost and maxLostPerFile bound the list of lost ranges. Blocks beyond them are found again
+	// by reads and scrubs.
 	maxLost        = 4096
 	maxLostPerFile = 64
 	// lostRetry is the least time between attempts to obtain lost blocks.
@@ -205,8 +205,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 	if now := merged(append(still, added...)); !slices.Equal(now, h.state.Lost) {
 		h.state.Lost, h.dirty = now, true
 	}
-	// A failing disk takes long for each bad sector, and should not be kept busy with them.
-	h.retryAt = time.Now().Add(max(lostRetry, 20*time.Since(began)))
+	h.retryAt = time.Now().Add(max(lostRetry, restFactor*time.Since(began)))
 	return nil
 }
 

@@ -17,8 +17,8 @@ type Report struct {
 	// Digest is the digest of the whole state at DigestIndex, the index of the last check.
 	DigestIndex uint64
 	Digest      volume.Digest
-	// Checked, Repaired and Lost are the bytes of file data that the check has read, has repaired, and
-	// could not repair.
+	// Checked, Repaired and Lost are the bytes of file data that the check has read, has repaired,
+	// and could not repair.
 	Checked, Repaired, Lost uint64
 	// Digesting is set while the check is running.
 	Digesting bool
@@ -40,11 +40,11 @@ type Report struct {
 	// Files and AllFiles are the free and total inodes of the replica's disk. Both are 0 if inodes
 	// are allocated on demand.
 	Files, AllFiles uint64
-	// Held is the part of the volume's usage for which the replica's disk has been charged, as of the
-	// time at which Free was measured.
+	// Held is the part of the volume's usage for which the replica's disk has been charged, as of
+	// the time at which Free was measured.
 	Held uint64
-	// Missing is the number of bytes that the replica has yet to fetch. It has fetched Fetched bytes,
-	// recently at Rate bytes per second.
+	// Missing is the number of bytes that the replica has yet to fetch. It has fetched Fetched
+	// bytes, recently at Rate bytes per second.
 	Missing, Fetched, Rate uint64
 }
 

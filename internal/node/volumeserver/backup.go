@@ -27,8 +27,8 @@ func (s *Server) Backup(ctx context.Context, w io.Writer, o backup.Options) erro
 	})
 }
 
-// whileOpen calls write, which reads the replica, and passes its output to w. Close interrupts write
-// without waiting for w, because a slow reader must not keep a disk from being unmounted.
+// whileOpen calls write, which reads the replica, and passes its output to w. Close interrupts
+// write without waiting for w, because a slow reader must not keep a disk from being unmounted.
 func (s *Server) whileOpen(ctx context.Context, w io.Writer, write func(ctx context.Context, w io.Writer) error) error {
 	from, to := io.Pipe()
 	var reading sync.WaitGroup

@@ -26,8 +26,8 @@ type healOwner struct {
 	openedLast uint64
 }
 
-// Sources lists the replicas on other nodes, including those that are being given up. Followers come
-// before the leader, which has the clients to serve.
+// Sources lists the replicas on other nodes, including those that are being given up. Followers
+// come before the leader, which has the clients to serve.
 func (o *healOwner) Sources() (sources []heal.Source) {
 	state, st := o.host.State(), o.replica.Status()
 	const follower, leader, incomplete, silent = 0, 1, 2, 3
@@ -54,7 +54,7 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 		if replica.IsWitness(node) || node == o.node.Number || member == nil {
 			continue
 		}
-		sources = append(sources, heal.Source{Node: node, Leaving: member.Leaving, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+		sources = append(sources, heal.Source{Node: node, Lost: member.Lost, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
 			c, err := o.host.Peer(node)
 			if err != nil {
 				return nil, err

@@ -8,8 +8,9 @@
 //   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
 //     access decides on their rights, and requests passes each NFS record to the gateway.
 //     clientState and lockers manage the state that clients hold.
-//   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata, checker compares the replicas, and space,
-//     peerSpace and intake keep disks from filling up. reporter informs the leader.
+//   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata,
+//     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
+//     reporter informs the leader.
 //   - Leadership: leadership reacts to Raft events as package serving decides. While this node
 //     leads, reconciler keeps the volume in line with its configuration, and mover transfers
 //     leadership as package placement decides.

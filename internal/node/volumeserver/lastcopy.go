@@ -22,11 +22,11 @@ func (s *Server) LastCopy() api.LastCopy {
 	if c.Term, err = s.wal.Term(c.Index); err != nil {
 		c.Problem = fmt.Sprintf("the end of its log cannot be read: %v", err)
 	}
-	c.Until = s.CompleteUntil()
+	c.Until, c.MissingBytes = s.CompleteUntil(), s.healer.Status().Missing
 	switch {
 	case st.Role == replica.RoleBlank:
 		c.Problem = "its files are gone"
-	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing || s.healer.Incomplete():
+	case !s.volume.Valid() || st.NeedsSnapshot || st.Installing:
 		c.Problem = "it was being rebuilt when the other copies were lost, and is incomplete"
 	}
 	// In a pair, the other node may have continued alone without this node's knowledge.

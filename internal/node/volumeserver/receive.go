@@ -128,6 +128,14 @@ type spaceWait struct {
 
 func (w *spaceWait) any() bool { return w.waiting.Load() || w.stalled.Load() }
 
+// recheck ends a stall if the blocks that did not fit are no longer needed. Otherwise only the next
+// pass of the rebuild would, and there is none.
+func (in *intake) recheck() {
+	if !in.healer.Incomplete() && in.spaceWait.stalled.Swap(false) {
+		in.reporter.send()
+	}
+}
+
 // awaitSpace is called before writing the given number of bytes. It waits while this replica has
 // no vote and the disk is nearly full.
 func (in *intake) awaitSpace(bytes int64) {
@@ -148,8 +156,8 @@ func (in *intake) awaitSpace(bytes int64) {
 	in.spaceWait.waiting.Store(false)
 }
 
-// mayFetch reports whether the disk has space for more of the blocks that this replica is missing. A
-// new replica waits until all of them fit, so that it never takes the reserve. A voter may be
+// mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
+// A new replica waits until all of them fit, so that it never takes the reserve. A voter may be
 // overwriting older data, and goes on as long as it can.
 func (in *intake) mayFetch() bool {
 	need := uint64(capacity.KeptFree + 2*volume.MaxSupplyBlocks*content.BlockBytes)

@@ -298,7 +298,8 @@ const (
 	// maxRepairs is the number of repairs after which a request's failure is blamed on the whole
 	// replica, because its disk does not keep what is written.
 	maxRepairs = 8
-	// unavailablePause is the delay before a request asks again for blocks that only a silent node has.
+	// unavailablePause is the delay before a request asks again for blocks that only a silent node
+	// has.
 	unavailablePause = 500 * time.Millisecond
 )
 

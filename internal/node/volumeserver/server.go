@@ -346,6 +346,7 @@ func (s *Server) tick() {
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
 			s.healer.Tick()
+			s.intake.recheck()
 			s.clients.reportLosses()
 			s.space.watch()
 			duplicateOwners = s.clients.logDuplicateOwners(duplicateOwners)

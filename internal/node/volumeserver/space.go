@@ -102,7 +102,8 @@ func (sp *space) publish() {
 	var total, free, was uint64
 	sp.volume.View(func(tx *volume.Tx) { total, free, was = tx.ReplicatedSpace() })
 	step := have.Total / spaceStep
-	// ALLOCATE may use the whole ceiling, so it must not be too high by more than part of the reserve.
+	// ALLOCATE may use the whole ceiling, so it must not be too high by more than part of the
+	// reserve.
 	if total == have.Total && difference(free, have.Free) <= step && ceiling <= was+step && was <= ceiling+min(step, sp.margin()/2) {
 		return
 	}

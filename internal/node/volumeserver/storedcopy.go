@@ -45,7 +45,8 @@ type StoredCopy struct {
 	Dir          string
 	SegmentBytes int64 // log segment size
 	Log          *slog.Logger
-	// Fold makes Read write the patches into their blocks first, so that only damaged blocks keep theirs.
+	// Fold makes Read write the patches into their blocks first, so that only damaged blocks keep
+	// theirs.
 	Fold bool
 }
 

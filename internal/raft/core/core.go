@@ -32,9 +32,9 @@ var (
 
 // Config is the initial state and configuration of a Core.
 type Config struct {
-	// Incomplete, if not nil, reports whether the state machine is still fetching data that the last
-	// snapshot left out. Such a member campaigns last and is not promoted to voter. The function is
-	// called often and must not block.
+	// Incomplete, if not nil, reports whether the state machine is still fetching data that the
+	// last snapshot left out. Such a member campaigns last and is not promoted to voter. The
+	// function is called often and must not block.
 	Incomplete func() bool
 	// ID is this replica's member ID. It must not be 0.
 	ID uint64

@@ -171,7 +171,7 @@ func (h *handover) tickStandIn() {
 	case h.active || h.state.role != raft.StateLeader:
 		return
 	case h.install.needed:
-		tolerated = flagLowPriority
+		tolerated = flagsMild
 	case h.lowPriority && h.applied < h.lease.firstOwn:
 	default:
 		return

@@ -168,7 +168,8 @@ func (m *MemberChange) learnersCaughtUp() bool {
 }
 
 // needsLeavers reports whether a member that stays is still fetching data, which the voters that
-// leave may hold the last copies of. Giving up a voter that has fallen silent loses nothing.
+// leave may hold the last copies of. That includes a voter that is silent,
+// because it may only be restarting.
 func (m *MemberChange) needsLeavers() bool {
 	c := m.c
 	active := func(id uint64) bool {
@@ -178,7 +179,7 @@ func (m *MemberChange) needsLeavers() bool {
 	incomplete := func(id uint64) bool {
 		return id == c.cfg.ID && c.incomplete() || id != c.cfg.ID && active(id) && c.peers[id].report.flags&flagIncomplete != 0
 	}
-	leaves := func(id uint64) bool { return !slices.Contains(m.want, id) && !durable.IsWitness(id) && active(id) }
+	leaves := func(id uint64) bool { return !slices.Contains(m.want, id) && !durable.IsWitness(id) }
 	return slices.ContainsFunc(m.want, incomplete) && slices.ContainsFunc(c.conf.Voters, leaves)
 }
 

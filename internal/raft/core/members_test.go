@@ -275,6 +275,23 @@ func TestMoveSingleMember(t *testing.T) {
 	s.mustPropose()
 }
 
+// A voter that leaves may hold the only copy of data that another is fetching, even while it is
+// down.
+func TestLeaverStaysWhileDataIsFetched(t *testing.T) {
+	s := calm(t, 24, 3)
+	l := s.leader()
+	leaver, fetcher := s.nodes[l.id%3], s.nodes[(l.id+1)%3]
+	fetcher.fetching = true
+	s.run(time.Second)
+	leaver.crash()
+	s.want = []uint64{min(l.id, fetcher.id), max(l.id, fetcher.id)}
+	if s.run(5 * time.Second); !slices.Contains(l.core.conf.Voters, leaver.id) {
+		t.Fatal("the voter was removed")
+	}
+	fetcher.fetching = false
+	s.changeTo(s.want...)
+}
+
 // A removed member that keeps running campaigns forever, because it is never notified. It must not
 // affect the other members.
 func TestRemovedMemberDoesNotDisrupt(t *testing.T) {

@@ -70,6 +70,7 @@ type simNode struct {
 	id       uint64
 	core     *Core // nil while down
 	life     int   // counts starts
+	fetching bool  // see Config.Incomplete
 	log      *durabletest.MemLog
 	meta     *durabletest.MemMeta
 	sm       *durabletest.ToySM
@@ -225,6 +226,7 @@ func (n *simNode) start() {
 	}
 	cfg.Timing, cfg.MessageBytes, cfg.InflightBytes, cfg.ApplyBytes = s.timing, 512, 4096, 1024
 	cfg.Seed = s.rng.Uint64()
+	cfg.Incomplete = func() bool { return n.fetching }
 	if n.core, err = New(n.clock(), cfg); err != nil {
 		s.t.Fatalf("node %d: %v", n.id, err)
 	}

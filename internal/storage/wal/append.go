@@ -231,7 +231,7 @@ func nextHardState(old, next raftpb.HardState) (raftpb.HardState, error) {
 // split divides entries into pieces that each fit in a frame and appends them to parts. There is
 // nearly always just one piece.
 func (l *Log) split(parts [][]raftpb.Entry, entries []raftpb.Entry) ([][]raftpb.Entry, error) {
-	room := maxFrameBytes(l.opts.newSegmentBytes(l.active.seq + 1))
+	room := maxFrameBytes(l.newSegmentBytes())
 	if frameBytes(entries) <= room {
 		return append(parts, entries), nil
 	}

@@ -28,8 +28,8 @@ type Options struct {
 	// SegmentBytes is the size of new segments, rounded up to whole pages.
 	SegmentBytes int64
 	// FirstBytes, if less than SegmentBytes, is the size of the first two segments. Each later
-	// segment doubles in size up to SegmentBytes, so a lightly used log takes little disk space. No
-	// entry can be larger than FirstBytes.
+	// segment doubles in size up to SegmentBytes, as far as LimitBytes allows, so a lightly used
+	// log takes little disk space. No entry can be larger than FirstBytes.
 	FirstBytes int64
 	// CacheBytes bounds the memory used by recent entries. A negative value disables the cache.
 	CacheBytes int64
@@ -114,6 +114,8 @@ type Log struct {
 	limit          int64  // see LimitBytes; 0: none
 	reservedSpares int    // number of spares reserved for the append in progress
 
+	grown atomic.Int64 // see newSegmentBytes; changed with writeMu and dirMu held
+
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
 
 	// bufferedBytesLeft is the number of bytes that must still be written through the page cache
@@ -150,7 +152,7 @@ type Stats struct {
 	Packs                 int   // held by the log
 	PackBytes             int64 // disk space of the packs, which other links to them may share
 	Spares                int   // former segments kept for reuse
-	SpareBytes            int64 // size of each spare, which is also the size of new segments once the log has grown
+	SpareBytes            int64 // size of each spare, and of new segments
 	NextBytes             int64 // disk space of the segment prepared in advance
 	CacheBytes            int64 // data of entries held in memory
 	Appends               uint64
@@ -180,6 +182,7 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	if err := l.recover(); err != nil {
 		return nil, errors.Join(err, l.closeFiles())
 	}
+	l.grown.Store(min(l.active.size, opts.SegmentBytes))
 	if !opts.SyncPrepare {
 		l.requests = make(chan uint64, 1)
 		l.prepared = make(chan prepareResult, 1)
@@ -286,9 +289,9 @@ func (l *Log) Stats() Stats {
 		s.SegmentBytes += seg.size
 	}
 	s.Packs, s.PackBytes = len(l.packs), l.packBytesLocked()
-	s.Spares, s.SpareBytes = int(l.spareCount.Load()), l.opts.SegmentBytes
-	if n := len(l.segs); n > 0 && !l.opts.SyncPrepare {
-		s.NextBytes = l.opts.newSegmentBytes(l.segs[n-1].seq + 1)
+	s.Spares, s.SpareBytes = int(l.spareCount.Load()), l.newSegmentBytes()
+	if !l.opts.SyncPrepare {
+		s.NextBytes = s.SpareBytes
 	}
 	s.CacheBytes = l.cache.bytes
 	return s

@@ -127,7 +127,7 @@ func (l *Log) openSpare(name string) error {
 	if size != l.opts.SegmentBytes || len(l.spares) >= l.opts.Spares {
 		return errors.Join(f.Close(), l.fs.Remove(name))
 	}
-	l.spares = append(l.spares, spare{f, name})
+	l.spares = append(l.spares, spare{f, name, size})
 	l.spareCount.Add(1)
 	return nil
 }

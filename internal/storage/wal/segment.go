@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -38,6 +39,7 @@ func (s *segment) lastLocked() uint64 {
 type spare struct {
 	file vfs.File
 	name string
+	size int64
 }
 
 const (
@@ -128,6 +130,7 @@ func (l *Log) nextSegment() error {
 	l.mu.Lock()
 	l.segs = append(l.segs, seg)
 	l.mu.Unlock()
+	l.grow()
 	l.requestNext()
 	return nil
 }
@@ -155,11 +158,11 @@ func (l *Log) erasePartialFrame() error {
 func (l *Log) prepare(seq uint64) (*segment, error) {
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
-	from, size, err := l.takeSpare(l.opts.newSegmentBytes(seq))
+	from, err := l.takeSpare()
 	if err != nil {
 		return nil, err
 	}
-	h := segmentHeader{seq: seq, salt: l.newSalt(), size: size}
+	h := segmentHeader{seq: seq, salt: l.newSalt(), size: from.size}
 	seg := &segment{file: from.file, name: l.segmentName(seq), seq: seq, salt: h.salt, size: h.size}
 	if _, err := seg.file.WriteAt(h.encode(), 0); err != nil {
 		return nil, errors.Join(err, l.returnSpare(from))
@@ -201,30 +204,47 @@ func (l *Log) random() uint64 {
 	return l.opts.Rand()
 }
 
-// newSegmentBytes returns the minimum size of segment seq.
-func (o *Options) newSegmentBytes(seq uint64) int64 {
-	size := o.FirstBytes
-	for ; seq > 2 && size < o.SegmentBytes; seq-- {
-		size *= 2
+// MinSegments is the number of segments that a log needs: the active one, the one before, the one
+// that is prepared in advance, and a spare.
+const MinSegments = 4
+
+// newSegmentBytes returns the size of new segments. It never decreases.
+func (l *Log) newSegmentBytes() int64 { return max(l.grown.Load(), l.opts.FirstBytes) }
+
+// grow doubles the size of new segments, unless the limit has no room for such segments. A log that
+// has been lightly used thus keeps working when something else fills the disk. writeMu must be
+// held.
+func (l *Log) grow() {
+	size := l.newSegmentBytes()
+	if size == l.opts.SegmentBytes {
+		return
 	}
-	return min(size, o.SegmentBytes)
+	l.dirMu.Lock()
+	defer l.dirMu.Unlock()
+	if size = min(2*size, l.opts.SegmentBytes); l.reservedSpares > 0 || l.limit > 0 && l.limit < MinSegments*size {
+		return
+	}
+	if slices.ContainsFunc(l.spares, func(s spare) bool { return s.size < size }) && l.dropSpares(0) != nil {
+		return // a spare that remains is removed by the next Open
+	}
+	l.grown.Store(size)
 }
 
-// takeSpare returns an unused file of at least size bytes, and its size. dirMu must be held.
-func (l *Log) takeSpare(size int64) (spare, int64, error) {
+// takeSpare returns an unused file for a new segment. dirMu must be held.
+func (l *Log) takeSpare() (spare, error) {
 	if n := len(l.spares); n > 0 {
 		s := l.spares[n-1]
 		l.spares = l.spares[:n-1]
 		l.spareCount.Add(-1)
-		return s, l.opts.SegmentBytes, nil
+		return s, nil
 	}
-	s, err := l.newSpare(size)
-	return s, size, err
+	return l.newSpare()
 }
 
-// newSpare creates a file of the given size. dirMu must be held.
-func (l *Log) newSpare(size int64) (spare, error) {
-	s := spare{name: path.Join(l.dir, prepareName)}
+// newSpare creates a file for a new segment. dirMu must be held.
+func (l *Log) newSpare() (spare, error) {
+	size := l.newSegmentBytes()
+	s := spare{name: path.Join(l.dir, prepareName), size: size}
 	var err error
 	if s.file, err = l.fs.Create(s.name); err != nil {
 		return spare{}, err
@@ -281,13 +301,13 @@ func (l *Log) fill(f vfs.File, size int64) error {
 func (l *Log) retire(segs []*segment) error {
 	most := l.maxSpares()
 	for _, s := range segs {
-		if len(l.spares) >= most || s.size != l.opts.SegmentBytes {
+		if len(l.spares) >= most || s.size != l.newSegmentBytes() {
 			if err := errors.Join(l.fs.Remove(s.name), s.file.Close()); err != nil {
 				return err
 			}
 			continue
 		}
-		err := l.keepSpare(spare{s.file, s.name})
+		err := l.keepSpare(spare{s.file, s.name, s.size})
 		if isFull(err) { // even a rename may need space
 			err = l.fs.Remove(s.name)
 		}

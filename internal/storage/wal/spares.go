@@ -30,7 +30,7 @@ func (l *Log) keepSpare(s spare) error {
 	if err := l.fs.Rename(s.name, to); err != nil {
 		return errors.Join(err, s.file.Close())
 	}
-	l.spares = append(l.spares, spare{s.file, to})
+	l.spares = append(l.spares, spare{s.file, to, s.size})
 	l.spareCount.Add(1)
 	return nil
 }
@@ -44,7 +44,7 @@ func (l *Log) reserveSpares(n int) (release func(), err error) {
 	defer l.dirMu.Unlock()
 	had := len(l.spares)
 	for len(l.spares) < n {
-		s, err := l.newSpare(l.opts.SegmentBytes)
+		s, err := l.newSpare()
 		if err == nil {
 			err = l.keepSpare(s)
 		}
@@ -83,7 +83,7 @@ func (l *Log) normalSpares() int {
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	left := (l.limit-l.packBytesLocked())/l.opts.SegmentBytes - int64(len(l.segs))
+	left := (l.limit-l.packBytesLocked())/l.newSegmentBytes() - int64(len(l.segs))
 	return int(min(max(left, 1), int64(l.opts.Spares)))
 }
 

@@ -143,3 +143,32 @@ func TestLimitBytes(t *testing.T) {
 	want(5)
 	must(t, l.Close())
 }
+
+// TestSmallLogOnFullDisk checks that a log whose segments are still small can take any amount of
+// data in the space that it has been given, even in batches that span segments.
+func TestSmallLogOnFullDisk(t *testing.T) {
+	const first = MinSegmentBytes
+	fsys, o := simdisk.New(1), testOptions(newRand(1))
+	o.FirstBytes, o.SegmentBytes = first, 16*first
+	l := mustOpen(t, fsys, o)
+	must(t, l.LimitBytes(MinSegments*first))
+	fsys.SetFree(8 * first)
+	index := uint64(0)
+	add := func() {
+		must(t, l.Append(Batch{Entries: span(index+1, index+20, 1, 1000)}))
+		index += 20
+		must(t, l.TruncatePrefix(index))
+	}
+	for range 100 {
+		add()
+	}
+	fsys.SetFree(1 << 30)
+	must(t, l.LimitBytes(1<<30))
+	for range 2000 {
+		index++
+		must(t, l.Append(Batch{Entries: span(index, index, 1, 1000)}))
+	}
+	if got := l.Stats().SpareBytes; got != o.SegmentBytes {
+		t.Errorf("with space again, segments have %d bytes", got)
+	}
+}

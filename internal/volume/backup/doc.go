@@ -35,10 +35,10 @@
 // # Incremental backups
 //
 // Every change stamps an inode with its log index, so scanning the inodes finds the changes since
-// an index. The backup contains the changed blocks of files (files of up to 4 KiB as metadata) and all
-// entries of changed directories. Deleted inodes are recognized by gaps in the numbers. Any replica
-// can continue any chain of its volume. After a restore, log indexes continue far beyond those of
-// the previous epoch, and a chain that contains entries lost with that epoch is rejected.
+// an index. The backup contains the changed blocks of files (files of up to 4 KiB as metadata) and
+// all entries of changed directories. Deleted inodes are recognized by gaps in the numbers. Any
+// replica can continue any chain of its volume. After a restore, log indexes continue far beyond
+// those of the previous epoch, and a chain that contains entries lost with that epoch is rejected.
 //
 // # The stream
 //

@@ -3,6 +3,7 @@ package content
 import (
 	"encoding/binary"
 	"errors"
+	"slices"
 )
 
 // MaxRangeBlocks is the length of the longest range that replicas ask each other for.
@@ -18,7 +19,7 @@ type Blocks struct {
 	// of them it could read.
 	Versions []uint64
 	Intact   []bool
-	// Data holds all blocks of the range, without their patches.
+	// Data holds all blocks of the range, without their patches. It is empty if none is intact.
 	Data []byte
 }
 
@@ -31,6 +32,9 @@ func (p *Plan) Answer(data []byte, f *Faults) Blocks {
 	for _, r := range f.Damaged {
 		clear(b.Intact[r.First-p.First : r.End-p.First])
 	}
+	if !slices.Contains(b.Intact, true) {
+		b.Data = nil
+	}
 	return b
 }
 
@@ -38,18 +42,22 @@ func (p *Plan) Answer(data []byte, f *Faults) Blocks {
 type Outcome struct {
 	// Written lists the blocks that were right and have been written.
 	Written []Range
-	// Lacking lists the blocks that the other replica cannot read either. Other lists those of which
-	// it has another version, because one of the two replicas is behind.
+	// Lacking lists the blocks that the other replica cannot read either. Other lists those of
+	// which it has another version, because one of the two replicas is behind.
 	Lacking, Other []Range
 }
 
-// Accept adds the writes of those blocks that are the ones that this replica's records describe.
+// Take adds the writes of those blocks that are the ones that this replica's records describe.
 // The blocks remain missing, if they were, until Received is called.
-func (t *Txn) Accept(b *Blocks) (out Outcome) {
+func (t *Txn) Take(b *Blocks) (out Outcome) {
 	p := t.Plan(b.Range, true)
 	for _, at := range p.places {
 		for n := at.first; n < at.end; n++ {
-			i, data := n-p.First, p.slice(b.Data, n, n+1)
+			i := n - p.First
+			var data []byte
+			if b.Intact[i] {
+				data = p.slice(b.Data, n, n+1)
+			}
 			switch own := &p.blocks[i]; {
 			case own.version == 0:
 			case own.version != b.Versions[i]:
@@ -153,6 +161,9 @@ func DecodeBlocks(in []byte) (b Blocks, rest []byte, err error) {
 			return b, nil, ErrBadMessage
 		}
 		b.Versions[i], b.Intact[i], in = v>>1, v&1 != 0, in[n:]
+	}
+	if !slices.Contains(b.Intact, true) {
+		return b, in, nil
 	}
 	size := b.Blocks() * BlockBytes
 	if uint64(len(in)) < size {

@@ -131,7 +131,8 @@ func (t *Txn) trimAllocated(f *File) {
 	}
 }
 
-// Needs returns the number of blocks by which writing or allocating [off, end) would raise f.Blocks.
+// Needs returns the number of blocks by which writing or allocating [off, end) would raise
+// f.Blocks.
 func (t *Txn) Needs(f *File, off, end uint64) (blocks uint64) {
 	r := Range{f.ID, off / BlockBytes, BlocksTo(end)}
 	for _, gap := range gaps(r, t.allocated(f, r)) {

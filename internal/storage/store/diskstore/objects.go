@@ -353,7 +353,8 @@ func zero(f *file, at, n int64) error {
 }
 
 // AllocateObject implements Store. It reserves nothing if the host file system does not support
-// reservations. Part of the range may be reserved already, so it goes in steps that are sure to fit.
+// reservations. Part of the range may be reserved already, so it goes in steps that are sure to
+// fit.
 func (o *objects) AllocateObject(id uint64, off, length int64) error {
 	for length > 0 {
 		free, _, err := space(o.root)
