@@ -128,7 +128,7 @@ func TestRecover(t *testing.T) {
 		{name: "damaged copy", setup: setup{copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, change: "alone: [], whole []", lost: true},
 		{name: "witness", setup: setup{func(w *world) { w.self |= replica.WitnessBit }}, request: force, refusal: "is a witness"},
 		{name: "unknown volume", request: api.RecoverRequest{Volume: "mian", Do: true}, refusal: "no such volume"},
-		{name: "newer copy elsewhere", setup: setup{newer}, request: do, refusal: "node b has a newer copy"},
+		{name: "newer copy elsewhere", setup: setup{newer}, request: do, refusal: "node b has a newer or more complete copy"},
 		{name: "newer copy elsewhere, forced", setup: setup{newer}, request: force, change: alone},
 		{name: "equal copy elsewhere", setup: setup{copyAt(2, api.LastCopy{Term: 2, Index: 10})}, request: do, change: alone},
 		{name: "served by a node that would be given up", setup: setup{served}, request: do, refusal: "is served by node b"},

@@ -182,7 +182,6 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	if err := l.recover(); err != nil {
 		return nil, errors.Join(err, l.closeFiles())
 	}
-	l.grown.Store(min(l.active.size, opts.SegmentBytes))
 	if !opts.SyncPrepare {
 		l.requests = make(chan uint64, 1)
 		l.prepared = make(chan prepareResult, 1)

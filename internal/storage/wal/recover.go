@@ -297,6 +297,9 @@ func (r *recovery) startWriting() error {
 	unused := slices.Clone(r.segs[r.tail+1:])
 	slices.Reverse(unused) // retire the newest first, so that a crash leaves no gap in the numbering
 	r.segs = r.segs[:r.tail+1]
+	if r.tail >= 0 {
+		r.grown.Store(min(r.segs[r.tail].size, r.opts.SegmentBytes))
+	}
 	err := r.retire(unused)
 	r.dirMu.Unlock()
 	if err != nil {
