@@ -125,7 +125,7 @@ qemu-io -t none /mnt/vm.qcow2 >/tmp/out; ! grep -i fail /tmp/out; qemu-img check
 
 	as := "cd /tmp; setpriv --reuid 65534 --regid 65534 --clear-groups " + filepath.Dir(postgres[0]) + "/"
 	uncache := "sync; echo 1 >/proc/sys/vm/drop_caches; "
-	sh(t, g, "mkdir /mnt/pg; chown 65534 /mnt/pg; "+as+"initdb --no-sync --data-checksums -A trust -D /mnt/pg")
+	sh(t, g, "chmod 1777 /tmp; mkdir /mnt/pg; chown 65534 /mnt/pg; "+as+"initdb --no-sync --data-checksums -A trust -D /mnt/pg")
 	sh(t, g, as+`pg_ctl -w -D /mnt/pg -l /mnt/pg/log -o "-k /tmp -c listen_addresses= -c shared_buffers=2MB -c dynamic_shared_memory_type=sysv" start || { cat /mnt/pg/log; false; }`)
 	sh(t, g, as+"pgbench -h /tmp -i -q -s 2 postgres")
 	for range 3 {
