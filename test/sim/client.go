@@ -710,7 +710,8 @@ func (p *process) exchange(q *request) {
 		r.Uint32()
 		flags := r.Uint32()
 		p.seq++
-		if id != ss.id || seq != p.seq || slot != p.slot {
+		// Another process may have given the session up while this reply was on its way.
+		if id != ss.id && ss.id != "" || seq != p.seq || slot != p.slot {
 			p.c.w.fail("client %d slot %d: the answer to request %d is for request %d of slot %d", p.c.num, p.slot, p.seq, seq, slot)
 			return
 		}
