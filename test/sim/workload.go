@@ -46,6 +46,7 @@ type tree struct {
 	cuts     []file
 	counters []file
 	heap     file // see pile
+	journal  journal
 	shared   []file
 	sized    file
 	dirs     [spaces * spaceDirs]string
@@ -90,6 +91,7 @@ func newSetup(w *World) *setup {
 	}
 	st := &setup{w: w}
 	w.oracle.tree = &tree{files: slices.Clone(layout), cuts: slices.Clone(cuts), heap: file{name: "heap"}, shared: slices.Clone(shared), sized: sized}
+	w.oracle.tree.journal.name = "journal"
 	for i := range counters {
 		w.oracle.tree.counters = append(w.oracle.tree.counters, file{name: fmt.Sprintf("counter%d", i)})
 	}
@@ -121,7 +123,7 @@ func (st *setup) root() {
 // make creates item i of the tree.
 func (st *setup) make(i int) {
 	t := st.w.oracle.tree
-	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), pointers(t.shared)), &t.heap, &t.sized)
+	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), pointers(t.shared)), &t.heap, &t.sized, &t.journal.file)
 	if i < len(all) {
 		st.p.create(t.root, all[i].name, func(s status, fh string) {
 			if s != stOK {
@@ -269,6 +271,8 @@ func (p *process) act() {
 		}
 	case k < 9:
 		p.cut(&t.cuts[p.rng.IntN(len(t.cuts))], p.think)
+	case p.c.v3 && k < 14:
+		p.useJournal(&t.journal, p.think)
 	case k < 16:
 		p.namespace(p.rng.IntN(spaces), p.think)
 	case p.c.v3 && k < 19:
