@@ -229,7 +229,7 @@ func (n *node) checkKept() {
 	}
 }
 
-// checkData checks at the end of a run that a replica has all blocks intact, and keeps nothing else.
+// checkData checks that a replica ends the run with all blocks intact, and keeps nothing else.
 func (n *node) checkData() {
 	w, l, st := n.w, n.up, n.store
 	if _, err := l.volume.Checkpoint(context.Background()); err != nil {
