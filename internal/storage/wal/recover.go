@@ -127,7 +127,7 @@ func (l *Log) openSpare(name string) error {
 	if size != l.opts.SegmentBytes || len(l.spares) >= l.opts.Spares {
 		return errors.Join(f.Close(), l.fs.Remove(name))
 	}
-	l.spares = append(l.spares, spare{f, name})
+	l.spares = append(l.spares, spare{f, name, size})
 	l.spareCount.Add(1)
 	return nil
 }
@@ -297,6 +297,9 @@ func (r *recovery) startWriting() error {
 	unused := slices.Clone(r.segs[r.tail+1:])
 	slices.Reverse(unused) // retire the newest first, so that a crash leaves no gap in the numbering
 	r.segs = r.segs[:r.tail+1]
+	if r.tail >= 0 {
+		r.grown.Store(min(r.segs[r.tail].size, r.opts.SegmentBytes))
+	}
 	err := r.retire(unused)
 	r.dirMu.Unlock()
 	if err != nil {
