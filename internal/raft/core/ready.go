@@ -181,15 +181,6 @@ func (c *Core) applyConf(e *raftpb.Entry) {
 // Conf returns the membership and the index of the last change in it.
 func (c *Core) Conf() (durable.ConfState, uint64) { return c.conf, c.confIndex }
 
-func sortedKeys[V any](m map[uint64]V) []uint64 {
-	keys := make([]uint64, 0, len(m))
-	for k := range m {
-		keys = append(keys, k)
-	}
-	slices.Sort(keys)
-	return keys
-}
-
 // lag caches the result of the last check by anyMemberLags, and the end of the log at that time.
 type lag struct {
 	at    int64
