@@ -195,13 +195,17 @@ func recoveryText(r *api.Recovery) string {
 
 // copyText describes what a replica is known to contain and the consequences for clients.
 func copyText(c *api.LastCopy) string {
+	var lacks string
 	if c.MissingBytes > 0 {
-		return "It was still being copied: " + humanize.IBytes(c.MissingBytes) + " of file data is missing, and reading that will fail. `holdfast check` will list the files."
+		lacks = "It was still being copied: " + humanize.IBytes(c.MissingBytes) + " of file data is missing, and `holdfast check` will list the files. "
 	}
-	if c.Complete {
-		return "It has everything that was acknowledged. Clients keep their open files and locks."
+	switch {
+	case !c.Complete:
+		return lacks + completeText(c.Until) + " Clients keep their mounts, but must reopen their files; all locks are lost."
+	case lacks != "":
+		return lacks + "Clients keep their open files and locks."
 	}
-	return completeText(c.Until) + " Clients keep their mounts, but must reopen their files; all locks are lost."
+	return "It has everything that was acknowledged. Clients keep their open files and locks."
 }
 
 // completeText returns a sentence that states how recent a replica's data is known to be.

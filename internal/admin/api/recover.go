@@ -28,15 +28,17 @@ type LastCopy struct {
 	Problem string `json:"problem,omitempty"`
 }
 
-// Newer reports whether c is the better replica to recover from: it has all of its file data and o
-// does not, or it may have entries that o is missing.
+// Newer reports whether c is the better replica to recover from: it lacks less file data than o, or
+// as much and its log is ahead.
 func (c *LastCopy) Newer(o *LastCopy) bool {
 	if (c.Problem == "") != (o.Problem == "") {
 		return c.Problem == ""
 	}
-	if (c.MissingBytes == 0) != (o.MissingBytes == 0) {
-		return c.MissingBytes == 0
-	}
+	return c.MissingBytes < o.MissingBytes || c.MissingBytes == o.MissingBytes && c.Ahead(o)
+}
+
+// Ahead reports whether the log of c may have entries that o is missing.
+func (c *LastCopy) Ahead(o *LastCopy) bool {
 	return c.Term > o.Term || c.Term == o.Term && c.Index > o.Index
 }
 

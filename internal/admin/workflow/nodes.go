@@ -69,7 +69,8 @@ func (n Nodes) Remove(ctx context.Context, name string, o api.RemoveNodeOptions)
 	if err != nil {
 		return res, err
 	}
-	lost := o.Force && node.State != api.NodeSelf && node.State != api.NodeAnswers
+	silent := node.State != api.NodeSelf && node.State != api.NodeAnswers
+	lost := o.Force && (silent || slices.ContainsFunc(node.Disks, func(d api.DiskStatus) bool { return d.Failed }))
 	_, err = n.do(ctx, cluster.Command{RemoveNode: &cluster.RemoveNode{Name: name, Force: o.Force, Lost: lost}})
 	// This node gets no more updates once the other nodes have removed it.
 	if err != nil || o.NoWait || node.ID == s.ID {

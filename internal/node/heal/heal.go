@@ -173,8 +173,14 @@ func (h *Healer) Tick() {
 	}
 }
 
-// Installing must be called before a snapshot is installed.
-func (h *Healer) Installing() { h.unobtainable.Store(0) }
+// Installing must be called before a snapshot is installed, which may bring new versions of the blocks
+// that were lost.
+func (h *Healer) Installing() {
+	h.unobtainable.Store(0)
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.state.Lost, h.dirty = nil, h.dirty || len(h.state.Lost) > 0
+}
 
 // Incomplete reports whether the replica lacks data that another replica may have. It is cheap.
 func (h *Healer) Incomplete() bool { return h.Volume.Missing() > h.unobtainable.Load() }

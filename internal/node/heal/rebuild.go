@@ -43,6 +43,9 @@ func (h *Healer) rebuild(ctx context.Context) error {
 			h.mu.Lock()
 			h.meter.total += written * content.BlockBytes
 			h.mu.Unlock()
+			if written > 0 {
+				h.unobtainable.Store(0) // the last pass has given up too early
+			}
 			switch {
 			case err != nil || len(rest.ranges) == 0:
 			case rest.silent && len(h.unknown(rest.ranges)) == 0:

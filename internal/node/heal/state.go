@@ -204,6 +204,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 	added := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return slices.Contains(lost, r) })
 	if now := merged(append(still, added...)); !slices.Equal(now, h.state.Lost) {
 		h.state.Lost, h.dirty = now, true
+		h.unobtainable.Store(0) // the next pass of the rebuild counts again
 	}
 	h.retryAt = time.Now().Add(max(lostRetry, restFactor*time.Since(began)))
 	return nil

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/dustin/go-humanize"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
@@ -42,6 +44,17 @@ func (p *plan) best(v *cluster.Volume) (best, own *api.LastCopy) {
 	return best, own
 }
 
+// choose plans to continue a volume from c. It objects if c is preferred only because a more recent
+// replica lacks file data.
+func (p *plan) choose(c *api.LastCopy) {
+	p.Volumes = append(p.Volumes, *c)
+	for i := range p.copies {
+		if o := &p.copies[i]; o.Group == c.Group && o.Problem == "" && o.Ahead(c) && c.Newer(o) {
+			p.addObjection("the copy of volume %s on node %s has more recent changes than the one on node %s, but lacks %s of file data: to continue with it instead, stop node %[3]s", c.Volume, o.Node, c.Node, humanize.IBytes(o.MissingBytes))
+		}
+	}
+}
+
 // continueVolumes plans the recovery of leaderless volumes in a cluster that has a leader.
 func (p *plan) continueVolumes(only string) {
 	for i := range p.state.Volumes {
@@ -55,7 +68,7 @@ func (p *plan) continueVolumes(only string) {
 			p.Lost = append(p.Lost, name)
 			continue
 		}
-		p.Volumes = append(p.Volumes, *best)
+		p.choose(best)
 		if p.healthyMembers(v) == len(v.Members) {
 			p.addObjection("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
@@ -103,7 +116,7 @@ func (p *plan) continueAlone() {
 		case own == nil || own.Problem != "":
 			p.Lost = append(p.Lost, name)
 		default:
-			p.Volumes = append(p.Volumes, *own)
+			p.choose(own)
 		}
 		if s := p.status.Volume(name); s != nil && report.IsServed(s) {
 			p.addObjection("volume %s is served by node %s, which would be abandoned: instead, start enough nodes for the cluster to elect a leader", name, s.Leader)

@@ -160,6 +160,8 @@ func TestRecover(t *testing.T) {
 		{name: "all is well", setup: setup{led, served}, request: force},
 		{name: "the newest copy is chosen", setup: setup{led, newer}, request: do, change: "on 2: [5], whole []"},
 		{name: "a damaged copy is passed over", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, Problem: "damaged"})}, request: do, change: "on 1: [5], whole []"},
+		{name: "an incomplete copy is the last", setup: setup{copyAt(1, api.LastCopy{MissingBytes: 4096})}, request: do, change: alone},
+		{name: "the newest copy is incomplete", setup: setup{led, copyAt(2, api.LastCopy{Term: 9, MissingBytes: 4096})}, request: do, refusal: "lacks 4.0 KiB"},
 		{name: "no copy is usable", setup: setup{led, copyAt(1, api.LastCopy{Problem: "damaged"})}, request: do, lost: true},
 		{name: "all members are up", setup: setup{led, newer, copyAt(3, api.LastCopy{})}, request: do, refusal: "should continue automatically"},
 		{name: "another volume is named", request: api.RecoverRequest{Volume: "db", Do: true}, setup: setup{led, func(w *world) {

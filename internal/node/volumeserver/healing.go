@@ -32,7 +32,9 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 	state, st := o.host.State(), o.replica.Status()
 	const follower, leader, incomplete, silent = 0, 1, 2, 3
 	rank := map[uint64]int{}
+	var replaced []uint64
 	if v := state.VolumeByID(o.number); v != nil {
+		replaced = v.Rebuild
 		for _, node := range v.ReplicaNodes() { // this replica may not know the group's members yet
 			rank[node] = silent
 		}
@@ -54,7 +56,8 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 		if replica.IsWitness(node) || node == o.node.Number || member == nil {
 			continue
 		}
-		sources = append(sources, heal.Source{Node: node, Lost: member.Lost, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+		lost := (member.Lost || slices.Contains(replaced, node)) && node != st.Leader.Node()
+		sources = append(sources, heal.Source{Node: node, Lost: lost, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
 			c, err := o.host.Peer(node)
 			if err != nil {
 				return nil, err
