@@ -137,7 +137,7 @@ The command is refused if volumes would survive fewer failures without the node,
 --force. If a volume is limited to certain nodes (` + "`holdfast volume set --nodes`" + `), --force also removes
 the node from that list. If it is the only node on the list, add another one first.
 
-A copy that lacks data waits for the node to supply it. If the node is not responding, --force gives
+A copy that lacks data waits for the node to supply it. If the node or a disk is down, --force gives
 up the data that only this node has. You can add it to a removal that has begun.
 
 Exit code: 0 if the node was removed, 1 otherwise.`,

@@ -47,7 +47,7 @@ An interruption loses no files: run the command again to finish.
 To confirm, retype the name on a terminal, or add --yes=NAME.
 
 Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/plain --yes=projects",
+		Example:           "  holdfast check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/plain --yes=projects",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -253,7 +253,7 @@ func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (
 			return "", false, api.NotFound("volume", name, volumeNames(&api.Config{Spec: *state.Spec()}))
 		}
 		if !slices.Equal(state.Servers(v), []uint64{status.ID}) {
-			return "", false, fmt.Errorf("this node does not have the only copy of volume %s: run `holdfast volume set %s --nodes %s` first", name, name, status.Node)
+			return "", false, fmt.Errorf("this node does not have the only copy of volume %s: run `holdfast check %[1]s` and then `holdfast volume set %[1]s --nodes %s` first", name, status.Node)
 		}
 		return "waiting until the other copies are gone", len(v.Former) == 0, nil
 	})

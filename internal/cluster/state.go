@@ -101,8 +101,8 @@ type Node struct {
 	// and otherwise to any available node.
 	Leaving    bool   `json:"leaving,omitempty"`
 	ReplacedBy uint64 `json:"replaced_by,omitempty"`
-	// Lost means that the node is being replaced, or removed by force while it or a disk is down, so
-	// that no copy waits for the data that only this node has.
+	// Lost means that the node is being replaced, or removed by force while it or a disk is down,
+	// so that no copy waits for the data that only this node has.
 	Lost bool `json:"lost,omitempty"`
 	// Disks lists the node's named disks that are working, as it last reported them.
 	Disks []string `json:"disks,omitempty"`

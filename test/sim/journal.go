@@ -3,7 +3,8 @@ package sim
 import "bytes"
 
 // journal is a file that only grows, by records that are much smaller than a block. Most of its
-// writes therefore extend a block in place. One record is written at a time, so its content is known.
+// writes therefore extend a block in place. One record is written at a time, so its content is
+// known.
 type journal struct {
 	file
 	records int // acknowledged

@@ -173,8 +173,8 @@ func (h *Healer) Tick() {
 	}
 }
 
-// Installing must be called before a snapshot is installed, which may bring new versions of the blocks
-// that were lost.
+// Installing must be called before a snapshot is installed, which may bring new versions of the
+// blocks that were lost.
 func (h *Healer) Installing() {
 	h.unobtainable.Store(0)
 	h.mu.Lock()
