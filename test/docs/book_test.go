@@ -36,6 +36,7 @@ var scenarios = []struct {
 		"docs/how-to/mount.md",
 		"docs/how-to/release-locks.md",
 		"docs/how-to/read-the-status.md",
+		"docs/how-to/verify-data.md",
 		"docs/how-to/maintain-a-node.md",
 		"docs/how-to/upgrade.md",
 		"docs/how-to/pause-failback.md",

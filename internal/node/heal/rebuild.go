@@ -70,7 +70,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 			settled = time.Now()
 		}
 	}
-	if err := cmp.Or(requests.Wait(), err); err != nil {
+	if err := cmp.Or(requests.Wait(), err, ctx.Err()); err != nil {
 		return err
 	}
 	if err := h.failed(h.Volume.Settle(ctx)); err != nil {

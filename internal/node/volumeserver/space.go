@@ -20,8 +20,31 @@ const spaceStep = 100
 type space struct {
 	*instance
 	reporter *reporter
-	sweptAt  uint64      // the log's first index when watch last looked for packs to sweep
 	full     atomic.Bool // a replica is below its reserve
+
+	// applied is the applied index at the last watch. swept holds the log's first index and the
+	// applied index when it last looked for packs to sweep.
+	applied uint64
+	swept   struct{ first, applied uint64 }
+}
+
+// freePacks requests a checkpoint if that would free dead parts of packs. A busy volume with enough
+// space leaves those of removed files to its next regular checkpoint.
+func (sp *space) freePacks() {
+	first, applied := sp.wal.Stats().FirstIndex, sp.volume.Applied()
+	busy := applied != sp.applied
+	sp.applied = applied
+	if first == sp.swept.first {
+		if applied == sp.swept.applied {
+			return
+		}
+		if low, _ := sp.belowReserve(nil); busy && len(low) == 0 {
+			return
+		}
+	}
+	if sp.swept.first, sp.swept.applied = first, applied; sp.volume.Unswept() {
+		sp.replica.RequestCheckpoint()
+	}
 }
 
 // watch reports this replica's space and, on the leader, records whether growth must be
@@ -29,12 +52,7 @@ type space struct {
 func (sp *space) watch() {
 	sp.reporter.send()
 	sp.disk.LimitLog(copyLog{sp.instance}, sp.host.Logs(), int64(sp.spec.Load().Reserve))
-	// A checkpoint frees the dead parts of the packs that the log has released since the last one.
-	if first := sp.wal.Stats().FirstIndex; first != sp.sweptAt {
-		if sp.sweptAt = first; sp.volume.Unswept() {
-			sp.replica.RequestCheckpoint()
-		}
-	}
+	sp.freePacks()
 	if !sp.replica.Serving() {
 		return
 	}
