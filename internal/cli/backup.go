@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -13,6 +14,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
+	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume/backup"
@@ -134,7 +136,7 @@ func newBackup(o *options) *cobra.Command {
 			p.end()
 			if err != nil {
 				if in.err != nil {
-					err = fmt.Errorf("the node aborted the backup before it was complete; see its log for the reason: %w", err)
+					err = o.abortedBackup(cmd.Context(), c, volume, err)
 				}
 				return err
 			}
@@ -406,4 +408,13 @@ func (o *options) restore(cmd *cobra.Command, spec config.VolumeSpec, how api.Re
 	how.Force = true // the check above has run
 	_, err = c.Restore(cmd.Context(), spec, how, in)
 	return err
+}
+
+// abortedBackup explains a backup whose stream ended early. The stream itself carries no reason.
+func (o *options) abortedBackup(ctx context.Context, c *client.Client, volume string, err error) error {
+	s, _ := o.status(ctx, c) // without it, the message is only less specific
+	if v := s.Volume(volume); v != nil && len(v.LostFiles) > 0 {
+		return fmt.Errorf("the backup is incomplete, because no copy is intact for parts of %s: run `holdfast check %s`, and restore or delete the files that it lists", lostNames(v.LostFiles), volume)
+	}
+	return fmt.Errorf("the node aborted the backup before it was complete; see the log of the volume's leader for the reason: %w", err)
 }

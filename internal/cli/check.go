@@ -114,6 +114,14 @@ func (o *options) compare(ctx context.Context, volume string, request func(conte
 	}
 }
 
+// lostNames names the first of the files, which must not be empty.
+func lostNames(files []api.LostFile) string {
+	if len(files) > 1 {
+		return printable(files[0].Name()) + " and other files"
+	}
+	return printable(files[0].Name())
+}
+
 func printCheck(o *options, res api.CheckResult) {
 	for _, r := range res.Replicas {
 		if r.Error != "" {

@@ -98,7 +98,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	case r == nil && from != "":
 		r, err = site.ReleaseOrphan(name, to, func() error { return o.confirmRelease(cmd, name, to, yes) })
 	case r == nil:
-		r, err = o.endVolume(cmd, site, data, name, to, yes)
+		r, err = o.endVolume(cmd, site, data, name, to, yes, lossy)
 	case r.To != to:
 		err = fmt.Errorf("an earlier command started to release a volume %s into %s: specify that directory to resume", name, r.To)
 	}
@@ -177,7 +177,7 @@ func (o *options) confirmRelease(cmd *cobra.Command, name, to, yes string) error
 
 // endVolume deletes a volume whose only replica is on this node, and returns the pending release of
 // that replica.
-func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string) (*adopt.Release, error) {
+func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to, yes string, lossy bool) (*adopt.Release, error) {
 	c := client.Local(o.dataDir())
 	defer c.Close()
 	ctx := cmd.Context()
@@ -201,6 +201,11 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	if err := o.confirmRelease(cmd, name, to, yes); err != nil {
 		return nil, err
 	}
+	if !lossy {
+		if err := o.refuseLostFiles(ctx, name); err != nil {
+			return nil, err
+		}
+	}
 	if err := site.BeginRelease(r); err != nil {
 		return nil, err
 	}
@@ -216,6 +221,19 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 		return "waiting for the node to release the files" + leftoverReason(ctx, c), kept != nil, err
 	})
 	return kept, err
+}
+
+// refuseLostFiles verifies a volume while its damaged files can still be restored through it. A volume
+// that cannot be checked is not refused, because releasing it may be the way to rescue its files.
+func (o *options) refuseLostFiles(ctx context.Context, name string) error {
+	done, _ := o.compare(ctx, name, func(ctx context.Context, c *client.Client) (done api.Repair, err error) {
+		done.Check, err = c.Check(ctx, name)
+		return done, err
+	})
+	if lost := done.Check.LostFiles; len(lost) > 0 {
+		return fmt.Errorf("nothing was changed, because parts of %s are damaged: restore or delete the files that `holdfast check %s` lists, or add --lossy to replace those parts with zeros", lostNames(lost), name)
+	}
+	return ctx.Err()
 }
 
 // leftoverReason explains why the node failed to move a deleted volume's files aside. The result is

@@ -271,6 +271,9 @@ func printVolume(o *options, v *api.Volume) error {
 		for i := range s.Scrubs {
 			line("scrub on "+s.Scrubs[i].Node, scrubText(&s.Scrubs[i]))
 		}
+		if len(s.LostFiles) > 0 {
+			line("lost", "parts of "+lostNames(s.LostFiles))
+		}
 		full := ""
 		if s.Space.Full {
 			full = "; FULL: growth is refused until every copy has more space"

@@ -40,6 +40,9 @@ func (s *view) summary(worst api.Severity) string {
 	case api.SeverityDown:
 		return "clients of " + volumes + " are getting no response." + s.unresponsiveText()
 	case api.SeverityRisk:
+		if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return len(v.LostFiles) > 0 }); i >= 0 {
+			return "volume " + s.Volumes[i].Name + " is being served, but parts of some files cannot be read." + s.unresponsiveText()
+		}
 		next := " or lose the latest data."
 		if s.onTwoDisks() {
 			next = " until a node returns."
