@@ -223,8 +223,9 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 	return kept, err
 }
 
-// refuseLostFiles verifies a volume while its damaged files can still be restored through it. A volume
-// that cannot be checked is not refused, because releasing it may be the way to rescue its files.
+// refuseLostFiles verifies a volume while its damaged files can still be restored through it. A
+// volume that cannot be checked is not refused, because releasing it may be the way to rescue its
+// files.
 func (o *options) refuseLostFiles(ctx context.Context, name string) error {
 	done, _ := o.compare(ctx, name, func(ctx context.Context, c *client.Client) (done api.Repair, err error) {
 		done.Check, err = c.Check(ctx, name)
