@@ -71,8 +71,8 @@ func (h *Healer) sources() []Source {
 }
 
 // fetch asks the other replicas for ranges, one after the other, and writes the blocks that are
-// right. It returns their number. An error means that this replica could not write them.
-func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time.Duration) (written uint64, rest remainder, err error) {
+// right. It returns them. An error means that this replica could not write them.
+func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time.Duration) (written []content.Range, rest remainder, err error) {
 	rest.ranges = ranges
 	for _, source := range h.sources() {
 		if len(rest.ranges) == 0 {
@@ -91,7 +91,7 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 				return local
 			}
 			asked, left = asked[1:], slices.Concat(left, out.Lacking, out.Other)
-			written += content.Bytes(out.Written) / content.BlockBytes
+			written = append(written, out.Written...)
 			rest.behind = rest.behind || len(out.Other) > 0
 			return nil
 		})
@@ -183,16 +183,16 @@ func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing boo
 	}
 	rest.ranges = ranges
 	for pause := firstRepairPause; ; pause *= 2 {
-		var n uint64
-		if n, rest, err = h.fetch(ctx, rest.ranges, readTimeout); err != nil {
+		var got []content.Range
+		if got, rest, err = h.fetch(ctx, rest.ranges, readTimeout); err != nil {
 			return written, rest, err
 		}
-		switch written += n; {
-		case n == 0:
+		switch written += content.Bytes(got) / content.BlockBytes; {
+		case len(got) == 0:
 		case missing:
 			err = h.failed(h.Volume.Settle(ctx))
 		default:
-			h.noteRepaired(n)
+			h.noteRepaired(got)
 		}
 		if err == nil {
 			rest.ranges, err = h.stillFaulty(rest.ranges)

@@ -82,7 +82,8 @@ type Healer struct {
 	// reportedAt.
 	unreported uint64
 	reportedAt time.Time
-	retryAt    time.Time // when to look at the lost blocks again
+	retryAt    time.Time      // when to look at the lost blocks again
+	recent     []recentRepair // see noteRepaired
 	// suspect lists blocks that failed when another replica asked for them.
 	suspect []content.Range
 }
@@ -179,7 +180,10 @@ func (h *Healer) Installing() {
 	h.unobtainable.Store(0)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.state.Lost, h.dirty = nil, h.dirty || len(h.state.Lost) > 0
+	h.state.Lost, h.dirty = nil, true
+	if h.Volume.Applied() == 0 { // a pass over the empty replica says nothing about the data to come
+		h.state.Began, h.state.Scrubbed = time.Time{}, time.Time{}
+	}
 }
 
 // Incomplete reports whether the replica lacks data that another replica may have. It is cheap.

@@ -245,6 +245,19 @@ func TestRepair(t *testing.T) {
 	}
 }
 
+func TestConcurrentRepairsCountOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := sealed(t, 64<<10).follower(t)
+		r.runFor(t, 5*time.Second)
+		r.store.FlipObject(fileIno, 7, 0)
+		found := r.firstBlock(t)
+		must(t, errors.Join(r.Repair(t.Context(), found), r.Repair(t.Context(), found)))
+		if got := r.Status().Repaired; got != 1 {
+			t.Errorf("%d blocks were repaired", got)
+		}
+	})
+}
+
 // TestRebuildPassesOverSilentReplica expects a frozen replica to delay a rebuild only once.
 func TestRebuildPassesOverSilentReplica(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

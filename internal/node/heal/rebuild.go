@@ -41,9 +41,9 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		requests.Go(func() error {
 			written, rest, err := h.fetch(running, ranges, rebuildTimeout)
 			h.mu.Lock()
-			h.meter.total += written * content.BlockBytes
+			h.meter.total += content.Bytes(written)
 			h.mu.Unlock()
-			if written > 0 {
+			if len(written) > 0 {
 				h.unobtainable.Store(0) // the last pass has given up too early
 			}
 			switch {
@@ -54,7 +54,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 			case rest.silent:
 				// Go on while some replica supplies blocks, but do not ask in vain for all the
 				// others.
-				silent.Store(written == 0 && h.allSilent())
+				silent.Store(len(written) == 0 && h.allSilent())
 			case !rest.behind:
 				unobtainable.Add(content.Bytes(rest.ranges))
 				h.noteLost(rest.ranges)

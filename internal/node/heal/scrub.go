@@ -83,8 +83,6 @@ func (h *Healer) scrub(ctx context.Context) error {
 		return h.seal(ctx)
 	case !due || h.Incomplete(): // the rebuild needs the disk, and verifies what it writes
 		return nil
-	case h.Volume.Applied() == 0:
-		return nil // a pass would vouch for data that has not arrived
 	case h.Volume.Unsealed() && at == nil && now.Sub(h.started) < leaderWait && !h.Owner.IsServing():
 		return nil // the first pass can seal only if this replica leads
 	}

@@ -122,10 +122,31 @@ func (h *Healer) unknown(ranges []content.Range) []content.Range {
 	})
 }
 
-func (h *Healer) noteRepaired(blocks uint64) {
+// recentRepair is a range that was repaired within the last repairTimeout.
+type recentRepair struct {
+	content.Range
+	at time.Time
+}
+
+// maxRecent bounds the list of recent repairs.
+const maxRecent = 256
+
+// noteRepaired counts repaired blocks. Readers and the scrub may find and repair the same damage at
+// the same time, which counts once.
+func (h *Healer) noteRepaired(ranges []content.Range) {
 	h.unsynced.Store(true)
 	h.mu.Lock()
 	defer h.mu.Unlock()
+	h.recent = slices.DeleteFunc(h.recent, func(r recentRepair) bool { return time.Since(r.at) > repairTimeout })
+	var blocks uint64
+	for _, r := range ranges {
+		for n := r.First; n < r.End; n++ {
+			if !slices.ContainsFunc(h.recent, func(o recentRepair) bool { return o.File == r.File && o.First <= n && n < o.End }) {
+				blocks++
+			}
+		}
+		h.recent = append(h.recent[max(len(h.recent)+1-maxRecent, 0):], recentRepair{r, time.Now()})
+	}
 	h.state.Repaired, h.state.RepairedAt = h.state.Repaired+blocks, time.Now()
 	h.unreported, h.dirty = h.unreported+blocks, true
 }
@@ -195,7 +216,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		if still = append(still, rest.ranges...); written > 0 {
+		if still = append(still, rest.ranges...); len(written) > 0 {
 			h.noteRepaired(written)
 		}
 	}
