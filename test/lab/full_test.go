@@ -30,10 +30,10 @@ func TestRefusedWrites(t *testing.T) {
 		}
 		loads = append(loads, l)
 	}
-	awaitProgress := func() {
+	awaitBeats := func(after time.Time, count int) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		defer cancel()
-		if err := loads[0].AwaitBeats(ctx, time.Now(), 25); err != nil { // the node checks its disk in the meantime
+		if err := loads[0].AwaitBeats(ctx, after, count); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -42,12 +42,14 @@ func TestRefusedWrites(t *testing.T) {
 	}); err != nil {
 		t.Fatal(err)
 	}
+	// The probe's first 64 writes extend its file, so a full disk would stop it.
+	awaitBeats(time.Time{}, 64)
 	for range rounds(t, 1) {
 		for _, change := range []func() error{fill, disk.Free} {
 			if err := change(); err != nil {
 				t.Fatal(err)
 			}
-			awaitProgress()
+			awaitBeats(time.Now(), 25) // the node checks its disk in the meantime
 		}
 	}
 	for _, l := range loads {
