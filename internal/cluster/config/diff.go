@@ -155,6 +155,7 @@ func (d *differ) nodes(old, next []NodeSpec) {
 			was = *p.old
 		}
 		d.value("nodes["+p.name+"].zone", was.Zone, p.next.Zone, "")
+		d.value("nodes["+p.name+"].second_peer", was.SecondPeer, p.next.SecondPeer, "")
 		danger := ""
 		if p.next.Fence.IsZero() {
 			danger = "the node can no longer be fenced if it stops responding while it holds a failover group"

@@ -25,6 +25,12 @@ type GroupSpec struct {
 	// MayRunTwice lets the group fail over from an unresponsive node even if no watchdog has
 	// stopped it there.
 	MayRunTwice bool `yaml:"may_run_twice" json:"may_run_twice,omitempty"`
+	// HoldTime is the longest stall or silence of the holder that the group survives without a
+	// restart. 0 means DefaultHoldTime.
+	HoldTime Duration `yaml:"hold_time" json:"hold_time,omitempty"`
+	// Unmanaged means that the cluster leaves the resources as they are: it neither starts, stops,
+	// monitors nor moves them.
+	Unmanaged bool `yaml:"unmanaged" json:"unmanaged,omitempty"`
 	// Stopped means that the group must not run on any node.
 	Stopped   bool            `yaml:"stopped" json:"stopped,omitempty"`
 	Resources []GroupResource `yaml:"resources" json:"resources"`
@@ -68,6 +74,9 @@ type GroupResource struct {
 	Volumes string `yaml:"volumes" json:"volumes,omitempty"`
 	// Address is an IP address that moves with the group.
 	Address Prefix `yaml:"address" json:"address,omitzero"`
+	// Device is the network interface that gets Address. The default is the interface in the
+	// address's network.
+	Device string `yaml:"device" json:"device,omitempty"`
 	// Every is the monitor interval.
 	Every Duration `yaml:"every" json:"every,omitempty"`
 	// Timeout limits the start and stop operations. 0 means the agent's own timeout, or
@@ -96,6 +105,11 @@ const (
 	DefaultResourceEvery   = 10 * time.Second
 	DefaultResourceTimeout = time.Minute
 
+	// DefaultHoldTime, MinHoldTime and MaxHoldTime apply to GroupSpec.HoldTime.
+	DefaultHoldTime = 5 * time.Second
+	MinHoldTime     = 2 * time.Second
+	MaxHoldTime     = 10 * time.Minute
+
 	// MaxGroups is the maximum number of failover groups.
 	MaxGroups = 64
 
@@ -122,6 +136,9 @@ func (g *GroupSpec) Complete() {
 	g.Storage = cmp.Or(g.Storage, StorageExclusive)
 	g.Failback.Policy, g.Failback.After = cmp.Or(g.Failback.Policy, FailbackManual), cmp.Or(g.Failback.After, Duration(defaultFailbackAfter))
 }
+
+// Hold returns HoldTime, or its default.
+func (g *GroupSpec) Hold() time.Duration { return cmp.Or(time.Duration(g.HoldTime), DefaultHoldTime) }
 
 // Addresses returns the IP addresses that move with the group.
 func (g *GroupSpec) Addresses() []netip.Addr {
@@ -217,6 +234,7 @@ func (r *GroupResource) Text() string {
 	add("lvm", quoted(r.LVM))
 	add("volumes", quoted(r.Volumes))
 	add("address", quoted(r.Address.String()))
+	add("device", quoted(r.Device))
 	add("every", durationText(r.Every))
 	add("timeout", durationText(r.Timeout))
 	return "{" + strings.Join(parts, ", ") + "}"
@@ -278,6 +296,9 @@ func (d *decoder) groupSpec(g *GroupSpec, key string, names map[string]string, a
 	d.nodeNames(key+".nodes", g.Nodes)
 	d.placement(key, g.Nodes, g.Prefer, g.Failback, "the group")
 	d.oneOf(key+".storage", g.Storage, StorageExclusive, StorageShared)
+	if hold := time.Duration(g.HoldTime); d.usable(key+".hold_time") && (hold < MinHoldTime || hold > MaxHoldTime) {
+		d.failAt(key+".hold_time", "the hold time must be between %v and %v", Duration(MinHoldTime), Duration(MaxHoldTime))
+	}
 	d.monitors(g, key+".monitors")
 	if !d.required(key+".resources") || d.bad[key+".resources"] {
 		return
@@ -350,6 +371,13 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 		d.checkMovable(key+".address", netip.Prefix(r.Address))
 		unique(d, addresses, key+".address", netip.Prefix(r.Address).Addr(), "the address")
 	}
+	switch {
+	case !d.has(key + ".device"):
+	case d.has(key + ".address"):
+		d.device(key+".device", r.Device)
+	default:
+		d.failAt(key+".device", "only an address has a network interface; a file system's device belongs inside mount")
+	}
 	d.checkTimes(key, r.Every, r.Timeout)
 }
 
@@ -378,6 +406,8 @@ func (w *yamlWriter) group(g *GroupSpec) {
 	w.failback(g.Failback)
 	writeNonDefault(w, StorageExclusive, g.Storage, 2, "storage", "%s")
 	writeNonDefault(w, false, g.MayRunTwice, 2, "may_run_twice", "%v")
+	writeNonDefault(w, 0, g.HoldTime, 2, "hold_time", "%v")
+	writeNonDefault(w, false, g.Unmanaged, 2, "unmanaged", "%v")
 	writeNonDefault(w, false, g.Stopped, 2, "stopped", "%v")
 	w.line(2, "resources:")
 	for _, text := range g.texts() {
@@ -431,6 +461,12 @@ func (d *differ) group(key string, old, next *GroupSpec) {
 		twice = "two nodes may run the group at the same time, which corrupts any data that both write"
 	}
 	d.value(key+".may_run_twice", fmt.Sprint(old.MayRunTwice), fmt.Sprint(next.MayRunTwice), twice)
+	d.value(key+".hold_time", Duration(old.Hold()).String(), Duration(next.Hold()).String(), "")
+	unwatched := ""
+	if next.Unmanaged {
+		unwatched = "the group will be neither restarted nor failed over"
+	}
+	d.value(key+".unmanaged", fmt.Sprint(old.Unmanaged), fmt.Sprint(next.Unmanaged), unwatched)
 	stops := ""
 	if next.Stopped {
 		stops = "the group's resources will be stopped"

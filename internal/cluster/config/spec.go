@@ -34,6 +34,10 @@ type NodeSpec struct {
 	// Zone is the node's failure domain, such as a rack or a building. A volume's replicas are
 	// spread across zones.
 	Zone string `yaml:"zone" json:"zone,omitempty"`
+	// SecondPeer is the node's address on a second network, as HOST or HOST:PORT. Other nodes use
+	// it while they cannot reach the node's peer address. The default port is that of the peer
+	// address.
+	SecondPeer string `yaml:"second_peer" json:"second_peer,omitempty"`
 	// Fence powers off the node if it stops responding while it holds a failover group.
 	Fence Fence `yaml:"fence" json:"fence,omitzero"`
 }
@@ -48,6 +52,9 @@ type VolumeSpec struct {
 	// Disk, if set, names the disk that holds the volume on each node. The default is the data
 	// directory. It cannot be changed.
 	Disk string `yaml:"disk" json:"disk,omitempty"`
+	// Adopt is a directory whose files `holdfast switch` turns into the volume. Clients find them
+	// at the same path. It has no effect once the volume exists.
+	Adopt string `yaml:"adopt" json:"adopt,omitempty"`
 	// Copies is the number of data nodes that hold the volume, if that many exist: 1, 2, 3 or 5.
 	Copies int `yaml:"copies" json:"copies"`
 	// Nodes, if set, pins the volume to these data nodes. Its length equals Copies.

@@ -2,8 +2,11 @@ package config
 
 import (
 	"fmt"
+	"net"
 	"net/netip"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -29,7 +32,7 @@ type usedValues struct {
 // checkSpec validates the values of a specification and fills in defaults.
 func (d *decoder) checkSpec(s *Spec) {
 	d.name("cluster", s.Cluster)
-	nodes := map[string]string{}
+	nodes, secondPeers := map[string]string{}, map[string]string{}
 	for i := range s.Nodes {
 		key := fmt.Sprintf("nodes[%d]", i)
 		if d.required(key + ".name") {
@@ -39,6 +42,7 @@ func (d *decoder) checkSpec(s *Spec) {
 		if s.Nodes[i].Zone != "" {
 			d.name(key+".zone", s.Nodes[i].Zone)
 		}
+		d.secondPeer(s.Nodes[i].SecondPeer, key+".second_peer", secondPeers)
 		d.fence(s.Nodes[i].Fence, key+".fence")
 	}
 	d.required("volumes")
@@ -57,6 +61,9 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 	d.nodeNames(key+".nodes", v.Nodes)
 	if v.Disk != "" {
 		d.name(key+".disk", v.Disk)
+	}
+	if dir := v.Adopt; dir != "" && (!path.IsAbs(dir) || path.Clean(dir) != dir || dir == "/") {
+		d.failAt(key+".adopt", "invalid directory %q; write the absolute path of a directory other than /", dir)
 	}
 	d.volumeOnGroup(v, key)
 	d.copies(v, key)
@@ -99,6 +106,27 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		d.exports(v.Exports, key+".exports")
 	}
 }
+
+// secondPeer validates a node's address on the second network.
+func (d *decoder) secondPeer(peer, key string, seen map[string]string) {
+	if peer == "" {
+		return
+	}
+	host, port, err := net.SplitHostPort(peer)
+	if err != nil {
+		host, port = peer, "1"
+	}
+	ip, notIP := netip.ParseAddr(host)
+	number, _ := strconv.ParseUint(port, 10, 16)
+	isName := host != "" && len(host) <= maxHostName && isParameterName(strings.ReplaceAll(host, ".", "-"))
+	if notIP != nil && !isName || ip.IsUnspecified() || ip.IsMulticast() || strconv.FormatUint(max(number, 1), 10) != port {
+		d.failAt(key, "invalid address %q; write the node's IP address or host name on the second network, such as 10.1.0.11", peer)
+	}
+	unique(d, seen, key, peer, "the address")
+}
+
+// maxHostName is the longest name in the DNS (RFC 1035, section 2.3.4).
+const maxHostName = 253
 
 // nodeNames validates a list of node names.
 func (d *decoder) nodeNames(key string, names []string) {

@@ -27,6 +27,9 @@ func (s *Spec) YAML() []byte {
 			if n.Zone != "" {
 				w.line(2, "zone: %s", Quote(n.Zone))
 			}
+			if n.SecondPeer != "" {
+				w.line(2, "second_peer: %s", Quote(n.SecondPeer))
+			}
 			if f := n.Fence; !f.IsZero() {
 				w.line(2, "fence:")
 				w.line(3, "agent: %s", Quote(f.Agent))
@@ -80,6 +83,9 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	}
 	if v.Disk != "" {
 		w.line(2, "disk: %s", Quote(v.Disk))
+	}
+	if v.Adopt != "" {
+		w.line(2, "adopt: %s", Quote(v.Adopt))
 	}
 	writeNonDefault(w, v.impliedCopies(), v.Copies, 2, "copies", "%d")
 	w.list(2, "nodes", v.Nodes)
