@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -95,9 +96,12 @@ func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Con
 	case len(v.Exports) == 0:
 		return fmt.Errorf("volume %s has no exports to mount: see `holdfast export add --help`", volume)
 	case cfg.Export == "":
-		cfg.Export = v.Exports[0].Path
+		cfg.Export = cmp.Or(v.NFS4Root, v.Exports[0].Path)
 	case exportAt(v, cfg.Export) == nil:
 		return api.NotFound("export", cfg.Export, paths(v))
+	}
+	if cfg.Export = v.NFS4Path(cfg.Export); cfg.Export == "" {
+		return usagef("--export: the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", v.NFS4Root)
 	}
 	to := v.MountAddr()
 	cfg.Address = to.String()

@@ -253,9 +253,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					continue
 				}
 				for _, e := range spec.Exports {
-					port, mount := mountSource(spec, e.Path)
-					if port != "" {
-						mount = "-o " + port + " " + mount
+					options, mount := mountSource(spec, e.Path)
+					if len(options) > 0 {
+						mount = "-o " + strings.Join(options, ",") + " " + mount
 					}
 					rows = append(rows, row{spec.Name, mount, e})
 				}

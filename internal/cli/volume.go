@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -105,16 +106,21 @@ func printCreated(o *options, spec *config.VolumeSpec, dir string) {
 
 // mountCommand returns the mount command to run on a client.
 func mountCommand(spec *config.VolumeSpec, path string) string {
-	port, source := mountSource(spec, path)
-	if port != "" {
-		port = "," + port
+	options, source := mountSource(spec, path)
+	if spec.NFS4Path(path) != "" {
+		options = slices.Insert(options, 0, "vers=4.2")
 	}
-	return fmt.Sprintf("mount -t nfs -o vers=4.2%s %s /mnt", port, source)
+	return fmt.Sprintf("mount -t nfs -o %s %s /mnt", strings.Join(options, ","), source)
 }
 
-// mountSource returns the mount option for a nonstandard port, if any, and the host:path that a
-// client mounts.
-func mountSource(spec *config.VolumeSpec, path string) (port, source string) {
+// mountSource returns the mount options that a client needs for an export, if any, and the
+// host:path that it mounts.
+func mountSource(spec *config.VolumeSpec, path string) (options []string, source string) {
+	if short := spec.NFS4Path(path); short != "" {
+		path = short
+	} else {
+		options = append(options, "vers=3")
+	}
 	at := spec.MountAddr()
 	host := at.Addr().String()
 	if at.Addr().Is6() {
@@ -125,9 +131,9 @@ func mountSource(spec *config.VolumeSpec, path string) (port, source string) {
 		host, number = "NODE", spec.NodePort // clients on other machines can use only the node port
 	}
 	if number != config.DefaultNFSPort {
-		port = fmt.Sprintf("port=%d", number)
+		options = append(options, fmt.Sprintf("port=%d", number))
 	}
-	return port, host + ":" + path
+	return options, host + ":" + path
 }
 
 func newVolumeList(o *options) *cobra.Command {

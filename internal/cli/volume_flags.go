@@ -28,7 +28,7 @@ type volumeFlags struct {
 	size, reserve          string
 	scrubRate, rebuildRate string
 	clientState            string
-	delegations            string
+	delegations, nfs4Root  string
 	failback               string
 	failbackAfter          time.Duration
 
@@ -51,6 +51,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringVar(&f.size, "size", "", "`size` limit of the volume, such as 500GiB, or none")
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
 	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
+	flags.StringVar(&f.nfs4Root, "nfs4-root", "", "`path` of the export that NFSv4 clients see as /, like fsid=0; '' for none. NFSv3 clients always mount full paths")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
 	flags.StringVar(&f.scrubRate, "scrub-rate", "20MiB", "`size` that each copy verifies per second in the background, or 0 for no scrub")
 	flags.StringVar(&f.rebuildRate, "rebuild-rate", "", "`size` that a copy may receive per second while it is rebuilt, such as 320MiB, or none")
@@ -116,6 +117,9 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	}
 	if given("delegations") {
 		spec.Delegations = f.delegations
+	}
+	if given("nfs4-root") {
+		spec.NFS4Root = f.nfs4Root
 	}
 	if given("prefer") {
 		spec.Prefer = words(f.prefer)

@@ -312,7 +312,7 @@ func FuzzDecodeEntry(f *testing.F) {
 }
 
 func FuzzDecodeExports(f *testing.F) {
-	f.Add(EncodeExports([]ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c"}}))
+	f.Add(EncodeExports([]ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c", NFS4Root: true}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if specs, err := DecodeExports(b); err == nil && !bytes.Equal(EncodeExports(specs), b) {
 			t.Fatalf("%x became %x", b, EncodeExports(specs))

@@ -18,10 +18,43 @@ type ExportSpec struct {
 	Path     string
 	UID, GID uint32
 	Mode     uint32 // 0: 0755
+	NFS4Root bool   // see Export.NFS4Root
 }
 
 // ErrBadExport is returned by CheckExports.
 var ErrBadExport = errors.New("volume: invalid export")
+
+// nfs4RootBit is set in the encoded path length of the export that has NFS4Root.
+const nfs4RootBit = 1 << 31
+
+// appendExportPath appends the length of an export's path (u32, with nfs4RootBit) and the path.
+func appendExportPath(b []byte, path string, nfs4Root bool) []byte {
+	n := uint32(len(path))
+	if nfs4Root {
+		n |= nfs4RootBit
+	}
+	return append(binary.BigEndian.AppendUint32(b, n), path...)
+}
+
+// cutExportPath is the inverse of appendExportPath. b must have at least four bytes.
+func cutExportPath(b []byte) (path string, nfs4Root bool, rest []byte, ok bool) {
+	word := binary.BigEndian.Uint32(b)
+	n, b := int(word&^nfs4RootBit), b[4:]
+	if n > len(b) {
+		return "", false, nil, false
+	}
+	return string(b[:n]), word&nfs4RootBit != 0, b[n:], true
+}
+
+// NFS4Root returns the path that NFSv4 clients see as /.
+func NFS4Root(table []Export) string {
+	for i := range table {
+		if table[i].NFS4Root {
+			return table[i].Path
+		}
+	}
+	return "/"
+}
 
 // maxExports bounds the export table.
 const maxExports = 4096
@@ -36,13 +69,19 @@ func ExportID(path string) uint32 {
 
 // CheckExports validates an export table. It rejects a path that is not absolute and clean or is
 // too long, a duplicate directory, and two paths with the same ExportID (about one chance in 2^32
-// per pair; rename one of them).
+// per pair; rename one of them). At most one export may be the NFSv4 root.
 func CheckExports(specs []ExportSpec) error {
 	if len(specs) > maxExports {
 		return fmt.Errorf("%w: %d exports, limit %d", ErrBadExport, len(specs), maxExports)
 	}
-	seen := map[uint32]string{}
+	seen, root := map[uint32]string{}, ""
 	for _, s := range specs {
+		if s.NFS4Root {
+			if root != "" {
+				return fmt.Errorf("%w: both %q and %q are the NFSv4 root", ErrBadExport, root, s.Path)
+			}
+			root = s.Path
+		}
 		if !strings.HasPrefix(s.Path, "/") || path.Clean(s.Path) != s.Path || strings.Contains(s.Path, "\x00") || len(s.Path) > MaxSymlinkBytes {
 			return fmt.Errorf("%w: %q is not an absolute, clean path", ErrBadExport, s.Path)
 		}
@@ -61,15 +100,14 @@ func CheckExports(specs []ExportSpec) error {
 }
 
 // EncodeExports returns the payload of EntryExports: count u32, then for each export uid u32, gid
-// u32, mode u32, path length u32, path.
+// u32, mode u32, and the path (appendExportPath).
 func EncodeExports(specs []ExportSpec) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(specs)))
 	for _, s := range specs {
 		b = binary.BigEndian.AppendUint32(b, s.UID)
 		b = binary.BigEndian.AppendUint32(b, s.GID)
 		b = binary.BigEndian.AppendUint32(b, s.Mode)
-		b = binary.BigEndian.AppendUint32(b, uint32(len(s.Path)))
-		b = append(b, s.Path...)
+		b = appendExportPath(b, s.Path, s.NFS4Root)
 	}
 	return b
 }
@@ -87,15 +125,14 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 	}
 	specs := make([]ExportSpec, count)
 	for i := range specs {
-		if len(b) < 16 || uint64(binary.BigEndian.Uint32(b[12:])) > uint64(len(b)-16) {
+		if len(b) < 16 {
 			return bad()
 		}
-		n := 16 + int(binary.BigEndian.Uint32(b[12:]))
-		specs[i] = ExportSpec{
-			UID: binary.BigEndian.Uint32(b), GID: binary.BigEndian.Uint32(b[4:]), Mode: binary.BigEndian.Uint32(b[8:]),
-			Path: string(b[16:n]),
+		s, ok := &specs[i], false
+		s.UID, s.GID, s.Mode = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:]), binary.BigEndian.Uint32(b[8:])
+		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:]); !ok {
+			return bad()
 		}
-		b = b[n:]
 	}
 	if len(b) > 0 {
 		return bad()
@@ -126,7 +163,7 @@ func (tx *Tx) setExports(payload []byte) error {
 			return tx.err
 		}
 		if errno == OK {
-			table = append(table, Export{ID: ExportID(specs[i].Path), Path: specs[i].Path, Root: root.Ino})
+			table = append(table, Export{ID: ExportID(specs[i].Path), Path: specs[i].Path, Root: root.Ino, NFS4Root: specs[i].NFS4Root})
 		}
 	}
 	tx.stampExports(table, firstNew)
@@ -234,28 +271,24 @@ func encodeExportTable(table []Export) []byte {
 		b = binary.BigEndian.AppendUint32(b, e.ID)
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Root))
 		b = binary.BigEndian.AppendUint64(b, e.Since)
-		b = binary.BigEndian.AppendUint32(b, uint32(len(e.Path)))
-		b = append(b, e.Path...)
+		b = appendExportPath(b, e.Path, e.NFS4Root)
 	}
 	return b
 }
 
 func decodeExportTable(b []byte) ([]Export, error) {
-	const fixed = exportBytes
 	var table []Export
 	for len(b) > 0 {
-		if len(b) < fixed || uint64(binary.BigEndian.Uint32(b[fixed-4:])) > uint64(len(b)-fixed) {
+		var x Export
+		ok := len(b) >= exportBytes
+		if ok {
+			x.ID, x.Root, x.Since = binary.BigEndian.Uint32(b), Ino(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint64(b[12:])
+			x.Path, x.NFS4Root, b, ok = cutExportPath(b[exportBytes-4:])
+		}
+		if !ok {
 			return nil, fmt.Errorf("%w: export table", errCorrupt)
 		}
-		n := fixed + int(binary.BigEndian.Uint32(b[fixed-4:]))
-		x := Export{
-			ID:    binary.BigEndian.Uint32(b),
-			Root:  Ino(binary.BigEndian.Uint64(b[4:])),
-			Path:  string(b[fixed:n]),
-			Since: binary.BigEndian.Uint64(b[12:]),
-		}
 		table = append(table, x)
-		b = b[n:]
 	}
 	return table, nil
 }

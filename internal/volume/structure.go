@@ -327,7 +327,7 @@ func (c *structureChecker) checkExports() error {
 		if n := c.inode(x.Root); x.ID != ExportID(x.Path) || n != nil && n.typ != TypeDir {
 			return badStructure("export %.300q has a wrong ID or is not a directory", x.Path)
 		}
-		specs = append(specs, ExportSpec{Path: x.Path})
+		specs = append(specs, ExportSpec{Path: x.Path, NFS4Root: x.NFS4Root})
 	}
 	if err := CheckExports(specs); err != nil {
 		return badStructure("%v", err)

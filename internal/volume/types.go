@@ -142,6 +142,8 @@ type Export struct {
 	// Since is the log index at which the export's scope last changed, that is, at which the export
 	// or an export nested in it was created. Handles issued before then are stale.
 	Since uint64
+	// NFS4Root means that NFSv4 clients see this export as /, like fsid=0 in exports(5).
+	NFS4Root bool
 }
 
 // Request is one RPC call as a Program sees it. It holds everything that the outcome may depend on,

@@ -28,3 +28,24 @@ func TestExportWithinAnother(t *testing.T) {
 		unmount(t, g, "/mnt")
 	}
 }
+
+// TestNFS4Root mounts one export as / with NFSv4 and by its path with NFSv3, as clients of the
+// kernel's server do if the export has fsid=0.
+func TestNFS4Root(t *testing.T) {
+	l := newLab(t)
+	c, guests := startCluster(t, l, 1)
+	g, full := guests[0], c.Export()
+	top := full
+	top.Path = "/"
+	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--nfs4-root", full.Path, "--force")
+	mount(t, g, full, "3", "/mnt")
+	fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "write", Size: 10}, "")
+	unmount(t, g, "/mnt")
+	if _, err := c.Lose(t.Context(), awaitHealthy(t, c), LossKill); err != nil {
+		t.Fatal(err)
+	}
+	mount(t, g, top, "4.2", "/mnt")
+	fileStep(t, g, work.FileStep{Path: "/mnt/f", Do: "size"}, "")
+	fileStep(t, g, work.FileStep{Path: "/mnt" + full.Path, Do: "size"}, "ENOENT")
+	unmount(t, g, "/mnt")
+}

@@ -83,7 +83,7 @@ func (h host) Prepare(term uint64) {
 			l.serve.Prepared(term, l.newFront())
 		default:
 			if !proposed {
-				spec := []volume.ExportSpec{{Path: exportPath, Mode: 0o777}}
+				spec := []volume.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot()}}
 				proposed = l.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(spec)) == nil
 			}
 			l.after(msec, look)
@@ -91,6 +91,9 @@ func (h host) Prepare(term uint64) {
 	}
 	look()
 }
+
+// exportIsRoot reports whether NFSv4 clients see the export as /, which they do in half of the runs.
+func (w *World) exportIsRoot() bool { return w.cfg.Seed%2 == 1 }
 
 // newFront creates the front for a new term of leadership, or reuses the previous front (mutation).
 func (l *serverProcess) newFront() *nfs4.Leader {

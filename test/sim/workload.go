@@ -106,9 +106,15 @@ func (st *setup) ready() bool { return st.done && st.w.clientsIdle() }
 func (st *setup) root() {
 	var fh string
 	st.p.compound(false, func(c *compound) {
-		c.op(opPutRootFH).named(opLookup, exportPath[1:]).op(opGetFH)
+		if st.w.exportIsRoot() {
+			c.op(opPutRootFH).op(opGetFH)
+		} else {
+			c.op(opPutRootFH).named(opLookup, exportPath[1:]).op(opGetFH)
+		}
 	}, func(r *results) {
-		r.skip(opPutRootFH, opLookup)
+		if r.skip(opPutRootFH); !st.w.exportIsRoot() {
+			r.skip(opLookup)
+		}
 		fh = r.getFH()
 		if r.check() != stOK {
 			st.w.after(100*msec, st.root) // the exports do not exist yet

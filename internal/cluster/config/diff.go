@@ -239,6 +239,7 @@ func (d *differ) volume(old, next *VolumeSpec) {
 	}
 	d.value(key+".client_state", old.ClientMemory().String(), next.ClientMemory().String(), danger)
 	d.value(key+".delegations", old.DelegationMode(), next.DelegationMode(), "")
+	d.value(key+".nfs4_root", old.NFS4Root, next.NFS4Root, "NFSv4 clients will have to use different paths the next time they mount")
 	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")
 	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
 	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")

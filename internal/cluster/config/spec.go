@@ -83,6 +83,9 @@ type VolumeSpec struct {
 	// Delegations selects the delegations that NFSv4 clients get: all, read or none. Empty means
 	// none.
 	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
+	// NFS4Root, if set, is the path of the export that NFSv4 clients see as /, like fsid=0 in
+	// exports(5). NFSv3 clients mount full paths regardless.
+	NFS4Root string `yaml:"nfs4_root" json:"nfs4_root,omitempty"`
 	// MustAnswer lists addresses in the clients' network, such as a gateway, that the leader must
 	// be able to reach. If the leader cannot reach them but another node can, that node takes over.
 	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`
@@ -371,6 +374,9 @@ func (v *VolumeSpec) Table() ([]export.Export, error) {
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: %w", v.Name, err)
 	}
+	for i := range table {
+		table[i].NFS4Root = table[i].Path == v.NFS4Root
+	}
 	return table, nil
 }
 
@@ -408,3 +414,17 @@ func (v *VolumeSpec) Delegates(writes bool) bool {
 
 // ClientMemory returns ClientState, or its default.
 func (v *VolumeSpec) ClientMemory() Size { return cmp.Or(v.ClientState, DefaultClientState) }
+
+// NFS4Path returns the path by which NFSv4 clients mount a directory of the volume, or "" if the
+// directory is outside NFS4Root.
+func (v *VolumeSpec) NFS4Path(dir string) string {
+	switch {
+	case v.NFS4Root == "" || v.NFS4Root == "/":
+		return dir
+	case dir == v.NFS4Root:
+		return "/"
+	case volume.IsBelow(dir, v.NFS4Root):
+		return dir[len(v.NFS4Root):]
+	}
+	return ""
+}

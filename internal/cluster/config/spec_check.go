@@ -104,6 +104,9 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 	d.preference(v, key)
 	if d.required(key+".exports") && !d.bad[key+".exports"] {
 		d.exports(v.Exports, key+".exports")
+		if v.NFS4Root != "" && !slices.ContainsFunc(v.Exports, func(e Export) bool { return e.Path == v.NFS4Root }) {
+			d.failAt(key+".nfs4_root", "the NFSv4 root %q must be one of the volume's exports; export it, or remove the setting (--nfs4-root '')", v.NFS4Root)
+		}
 	}
 }
 

@@ -100,6 +100,9 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	writeNonDefault(w, 0, v.RebuildRate, 2, "rebuild_rate", "%v")
 	writeNonDefault(w, 0, v.ClientState, 2, "client_state", "%v")
 	writeNonDefault(w, "", v.Delegations, 2, "delegations", "%s")
+	if v.NFS4Root != "" {
+		w.line(2, "nfs4_root: %s", Quote(v.NFS4Root))
+	}
 	w.list(2, "must_answer", v.MustAnswer)
 	w.list(2, "prefer", v.Prefer)
 	w.failback(v.Failback)

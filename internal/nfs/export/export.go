@@ -21,6 +21,8 @@ type Export struct {
 	// UID, GID and Mode apply to the directory when the volume creates it. Clients may change them
 	// later.
 	UID, GID, Mode uint32
+	// NFS4Root means that NFSv4 clients see this export as /.
+	NFS4Root bool
 }
 
 // Client is one entry of an export's client list.

@@ -69,7 +69,7 @@ func checkSupported(opt string) error {
 	name, value, _ := strings.Cut(opt, "=")
 	switch {
 	case name == "fsid" && isRoot(value):
-		return fmt.Errorf("%s: clients mount every export by its full path, in all NFS versions. To keep mounts of SERVER:/ working, export / instead of this directory, and export the other directories by their paths below it", opt)
+		return fmt.Errorf("%s: omit the option, and set the volume's nfs4_root (--nfs4-root) to the path of this export", opt)
 	case name == "xprtsec":
 		return fmt.Errorf("%s: client traffic is not encrypted; use a VPN and omit the option", opt)
 	case unsupportedOptions[name] != "":

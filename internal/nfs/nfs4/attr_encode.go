@@ -221,7 +221,7 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 // through an enclosing export, the same directory in that export.
 func (c *compound) mountedOn(ino volume.Ino, fh *filehandle) volume.Ino {
 	x, ok := c.tx.Handles().Export(fh.h.Export)
-	if !ok || x.Root != ino || x.Path == pseudoRoot {
+	if !ok || x.Root != ino || x.Path == pseudoRoot || x.NFS4Root {
 		return ino
 	}
 	if _, nested := c.enclosing(x.Path); nested {

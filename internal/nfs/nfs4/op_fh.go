@@ -31,7 +31,7 @@ func opPutFH(c *compound) status {
 // opPutRootFH is PUTROOTFH and PUTPUBFH (RFC 8881 sections 18.21 and 18.20): the public filehandle
 // is the root.
 func opPutRootFH(c *compound) status {
-	fh, st := c.atPath(pseudoRoot)
+	fh, st := c.atPath(c.root())
 	if st == statusOK {
 		c.setCurrent(fh)
 	}
@@ -127,7 +127,7 @@ func (c *compound) parent() (filehandle, status) {
 		return filehandle{}, errNoFileHandle
 	}
 	if c.cur.pseudo() {
-		if c.cur.path == pseudoRoot {
+		if c.cur.path == pseudoRoot || c.cur.path == c.root() {
 			return filehandle{}, volume.ErrNoEnt
 		}
 		return c.atPath(parentPseudo(c.cur.path))
@@ -141,7 +141,7 @@ func (c *compound) parent() (filehandle, status) {
 	}
 	rule := c.cur.rule
 	if x, ok := c.tx.Handles().Export(rule.Export); ok && x.Root == dir.Ino {
-		if x.Path == pseudoRoot {
+		if x.Path == pseudoRoot || x.NFS4Root {
 			return filehandle{}, volume.ErrNoEnt
 		}
 		var nested bool

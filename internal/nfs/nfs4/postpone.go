@@ -29,7 +29,7 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 			from = saved
 		case opnumPutRootFH, opnumPutPubFH:
 			from = 0
-			enters = target.Path == "/"
+			enters = target.Path == "/" || target.NFS4Root
 		case opnumLookupP: // may lead into the enclosing export
 			enters = from != target.ID && from != 0
 		case opnumLookup:
@@ -48,6 +48,9 @@ func decidingComponent(req *volume.Request, exports []volume.Export, target volu
 		return path.Base(target.Path)
 	}
 	names, shared := strings.Split(target.Path[1:], "/"), 0
+	if root := volume.NFS4Root(exports); root != pseudoRoot && volume.IsBelow(target.Path, root) {
+		shared = strings.Count(root, "/") // clients do not look up the components of the root
+	}
 	for _, x := range exports {
 		if _, ok := req.Rule(x.ID); !ok {
 			continue

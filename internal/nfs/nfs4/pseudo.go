@@ -15,6 +15,9 @@ import (
 
 const pseudoRoot = "/"
 
+// root returns the path of the root filehandle. Clients cannot look up anything outside it.
+func (c *compound) root() string { return volume.NFS4Root(c.tx.Exports()) }
+
 // pseudoIno returns the inode number of the pseudo node at path. It has 63 bits, because some
 // clients treat fileids as signed.
 func pseudoIno(path string) volume.Ino {
@@ -93,7 +96,10 @@ func (c *compound) isPseudo(path string) bool {
 
 // pseudoPath returns the path of the node with number ino.
 func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
-	if ino == pseudoIno(pseudoRoot) {
+	if root := c.root(); ino == pseudoIno(root) {
+		return root, true
+	}
+	if ino == pseudoIno(pseudoRoot) { // the root before the volume got another one
 		return pseudoRoot, true
 	}
 	for _, x := range c.usable() {

@@ -242,3 +242,30 @@ func TestNestedExport(t *testing.T) {
 		t.Errorf("upwards from there, %q is listed", got)
 	}
 }
+
+func TestNFS4Root(t *testing.T) {
+	s := newServer(t)
+	top := exportAt("/srv/nfs")
+	top.NFS4Root = true
+	s.setExports(exportAt("/srv"), top, exportAt("/srv/nfs/home"), exportAt("/other"))
+	c, root := s.newClient("a"), putrootfh()
+	up := &nfsv4.NfsArgop4_OP_LOOKUPP{}
+	check := func(rootID uint32) {
+		t.Helper()
+		if got := c.list(root); !slices.Equal(got, []string{"home"}) {
+			t.Errorf("the root lists %q", got)
+		}
+		if got := c.fsid(root, lookup("home")); got != volume.ExportID("/srv/nfs/home") {
+			t.Errorf("/home has the fsid %d", got)
+		}
+		if a, b := c.fsid(root), c.fsid(root, lookup("home"), up); a != rootID || b != rootID {
+			t.Errorf("the root has the fsid %d, and %d from below; want %d", a, b, rootID)
+		}
+		c.want(volume.ErrNoEnt, root, up)
+		c.want(volume.ErrNoEnt, root, lookup("other"))
+	}
+	check(volume.ExportID(top.Path))
+	// A client that may use only the inner export passes through a pseudo node.
+	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == volume.ExportID(top.Path) })
+	check(0)
+}

@@ -41,7 +41,7 @@ func (rc *reconciler) exportTable() []volume.ExportSpec {
 				continue
 			}
 		}
-		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode})
+		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root})
 	}
 	rc.unexported.Store(&faults)
 	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
@@ -82,15 +82,12 @@ func (rc *reconciler) publishExports(term uint64) error {
 	}
 }
 
-// published reports whether the replicated export table has exactly the paths in want. want must be
-// sorted.
+// published reports whether the replicated export table has exactly the paths and the NFSv4 root
+// in want. want must be sorted.
 func (rc *reconciler) published(want []volume.ExportSpec) bool {
-	var paths []string
-	for _, e := range rc.volume.Exports() {
-		paths = append(paths, e.Path)
-	}
-	slices.Sort(paths)
-	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, paths, func(w volume.ExportSpec, p string) bool { return w.Path == p })
+	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), func(w volume.ExportSpec, x volume.Export) bool {
+		return w.Path == x.Path && w.NFS4Root == x.NFS4Root
+	})
 }
 
 // publishLimit sets the replicated size limit to the configured value.
