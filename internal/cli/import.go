@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/cli/migrate"
+	"holdfast/internal/cli/migrate/corosync"
 	"holdfast/internal/cli/migrate/exports"
 	"holdfast/internal/cli/migrate/ganesha"
 	"holdfast/internal/cli/migrate/heartbeat"
@@ -27,6 +28,7 @@ var importSources = []struct {
 	source migrate.Source
 }{
 	{"exports", exports.Source{}},
+	{"corosync", corosync.Source{}},
 	{"ganesha", ganesha.Source{}},
 	{"heartbeat", heartbeat.Source{}},
 	{"pacemaker", pacemaker.Source{}},
@@ -44,6 +46,9 @@ func sourceOf(file string, text []byte, from string) (migrate.Source, error) {
 	}
 	if from != "" {
 		return nil, usagef("--from: unknown format %q; valid formats are %s", from, strings.Join(names, ", "))
+	}
+	if corosync.Detect(text) {
+		return corosync.Source{}, nil
 	}
 	if reactor.Detect(text) {
 		return reactor.Source{}, nil
@@ -78,22 +83,22 @@ func newImport(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "import [FILE...]",
 		Short: "Convert the configuration of another NFS server or cluster manager",
-		Long: `Read the configuration of another server, and print a file for ` + "`holdfast apply`" + `. The command changes
-nothing, moves no data, and needs no node.
+		Long: `Read the configuration of another server, and print a cluster file. The command changes nothing,
+moves no data, and needs no node. The top of the file lists the next steps.
 
 It can read:
   - the kernel's NFS server: /etc/exports and /etc/exports.d, or the files that you specify
   - NFS-Ganesha: ganesha.conf
   - Heartbeat: haresources, with the ha.cf next to it
-  - Pacemaker: the output of cibadmin --query, pcs cluster cib, pcs config or crm configure show
+  - Pacemaker: the output of cibadmin --query, pcs cluster cib, pcs config or crm configure show,
+    or the pcs or crm commands that built the cluster; and corosync.conf
   - drbd-reactor: the files in /etc/drbd-reactor.d
 
-All exports go into one volume. Resources that always run together become a failover group. Comments
-show the origin of each line and the settings that Holdfast does not need. Lines with "!" mark
-anything that could not be converted, and say what to do instead.
+Exports become a volume. Resources that always run together become a failover group, in the same
+order. Every setting is translated, listed at the end as having no effect, or marked with "!".
 
-If a group runs the kernel's NFS server, a comment suggests Holdfast's server as a replacement, and
---own-server applies it. Pass /etc/exports as well to include the exports on the group's file system.
+With --own-server, Holdfast's server takes over the files where they are, and replaces the NFS server
+in each group. Pass /etc/exports as well, and put the result into effect with ` + "`holdfast switch`" + `.
 
 Exit code: 0 if everything was converted, 3 if there are lines with "!", 2 if a file cannot be read
 or the command line is wrong.`,
@@ -102,7 +107,7 @@ or the command line is wrong.`,
   ssh oldserver cat /etc/exports | holdfast import -
   holdfast import /etc/ha.d/haresources
   holdfast import /etc/ha.d/haresources /etc/exports --own-server
-  crm configure show | holdfast import -`,
+  crm configure show | holdfast import - /etc/corosync/corosync.conf`,
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveDefault
 		},
@@ -127,8 +132,8 @@ or the command line is wrong.`,
 			if err := setup.Check(v); err != nil {
 				return volumeUsageError(volume, err)
 			}
-			text, asks := setup.File(v)
-			err = o.print(setup.Spec(v), func() error {
+			text, asks := setup.File()
+			err = o.print(setup.Spec(), func() error {
 				_, err := o.out.Write(text)
 				return err
 			})
@@ -143,9 +148,9 @@ or the command line is wrong.`,
 		},
 	}
 	cmd.Flags().StringVar(&volume, "volume", "main", "`name` of the volume")
-	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. If omitted, the file shows where to add the address")
-	cmd.Flags().BoolVar(&ownServer, "own-server", false, "in groups, replace the kernel's NFS server with Holdfast's, on the same storage")
-	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker or drbd-reactor")
+	cmd.Flags().StringSliceVar(&addresses, "address", nil, "address that clients will mount, as `IP/LENGTH`, such as 10.0.0.50/24; can be repeated. It also supplies the prefix length of a group's address")
+	cmd.Flags().BoolVar(&ownServer, "own-server", false, "replace the old NFS server with Holdfast's on the same storage, without copying the files")
+	cmd.Flags().StringVar(&from, "from", "", "`kind` of the files, if it cannot be recognized: exports, ganesha, heartbeat, pacemaker, corosync or drbd-reactor")
 	return cmd
 }
 
@@ -153,6 +158,9 @@ or the command line is wrong.`,
 func (o *options) readSetup(files []string, from string) (*migrate.Setup, error) {
 	all := new(migrate.Setup)
 	for _, file := range files {
+		if slices.ContainsFunc(files, func(other string) bool { return other != file && heartbeat.ConfigOf(other) == filepath.Clean(file) }) {
+			continue // it is read together with haresources
+		}
 		text, err := o.readFile(file)
 		if err != nil {
 			return nil, withCode(ExitUsage, err)
@@ -164,7 +172,7 @@ func (o *options) readSetup(files []string, from string) (*migrate.Setup, error)
 		if file == "-" {
 			file = "stdin"
 		}
-		all.Add(source.Read(file, text, os.ReadFile))
+		all.Add(file, source.Read(file, text, os.ReadFile))
 	}
 	return all, nil
 }

@@ -12,7 +12,7 @@ func TestImport(t *testing.T) {
 	s := newSession(newFake(t))
 	const dir = "migrate/testdata/"
 	s.run(ExitOK, "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
-	s.run(ExitOK, "import", dir+"nothing.exports", "-o", "json")
+	s.run(ExitAttention, "import", dir+"nothing.exports", "-o", "json")
 	s.run(ExitAttention, "import", dir+"order.conf", "-o", "json")
 	s.run(ExitUsage, "import", dir+"none.exports")
 	s.run(ExitUsage, "import", dir+"office.exports", "--from", "samba")
@@ -31,6 +31,8 @@ func TestImport(t *testing.T) {
 	s.run(ExitOK, "import", "-")
 	s.in = "<cib><configuration><resources><primitive id=\"web\" class=\"systemd\" type=\"nginx\"/></resources></configuration></cib>"
 	s.run(ExitOK, "import", "-")
+	const setup = dir + "setups/heartbeat/"
+	s.run(ExitOK, "import", setup+"ha.cf", setup+"haresources", setup+"exports", "--own-server", "-o", "json")
 	golden(t, "import.txt", s.text.String())
 }
 

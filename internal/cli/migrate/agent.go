@@ -1,6 +1,7 @@
 package migrate
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 
@@ -24,19 +25,22 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 		return !slices.ContainsFunc(params, func(p Param) bool { return !slices.Contains(known, p.Name) })
 	}
 	switch {
-	case kind == "Filesystem" && only("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " "):
+	case provider == "heartbeat" && kind == "Filesystem" && only("device", "directory", "fstype", "options") && !strings.ContainsAny(given["device"], " "):
 		r.Spec.Mount = config.MountResource{Device: given["device"], At: given["directory"], Type: given["fstype"], Options: given["options"]}
-	case (kind == "IPaddr2" || kind == "IPaddr") && only("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg"):
+	case provider == "heartbeat" && (kind == "IPaddr2" || kind == "IPaddr") && only("ip", "cidr_netmask", "nic", "broadcast", "iflabel", "arp_count", "arp_interval", "arp_bg"):
+		r.Address(given["ip"], given["cidr_netmask"], given["nic"], given["broadcast"])
 		for _, p := range params {
-			if p.Name != "ip" && p.Name != "cidr_netmask" {
-				r.Omit(p.Name, "Holdfast uses the interface that has an address in the same network, and announces the address to its neighbors")
+			switch p.Name {
+			case "iflabel":
+				r.Omit(p.Name+"="+p.Value, "an address works the same without a label")
+			case "arp_count", "arp_interval", "arp_bg":
+				r.Omit(p.Name+"="+p.Value, "Holdfast announces addresses to their neighbors itself")
 			}
 		}
-		r.Address(given["ip"], given["cidr_netmask"])
 	case provider == "linbit" && kind == "drbd" && only("drbd_resource"):
 		r.Spec.DRBD = given["drbd_resource"]
 		r.Note("DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration")
-	case kind == "LVM-activate" && given["vg_access_mode"] == "system_id" && only("vgname", "vg_access_mode", "activation_mode"):
+	case provider == "heartbeat" && kind == "LVM-activate" && cmp.Or(given["activation_mode"], "exclusive") == "exclusive" && given["vg_access_mode"] == "system_id" && only("vgname", "vg_access_mode", "activation_mode"):
 		r.Spec.LVM = given["vgname"]
 	default:
 		r.Spec.OCF = provider + ":" + kind

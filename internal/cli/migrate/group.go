@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 	"unicode"
 
 	"holdfast/internal/cluster/config"
@@ -22,8 +23,6 @@ type Group struct {
 	Omitted   []Omission
 	// Held means that the whole group is commented out until an administrator decides.
 	Held bool
-
-	offer *offer
 }
 
 // Resource is a member of a group.
@@ -39,6 +38,8 @@ type Resource struct {
 	// Optional means that the group can run without the resource, because it is a clone that runs
 	// on all nodes.
 	Optional bool
+
+	guessedLength bool // the source does not give the prefix length of the address
 }
 
 // Node is the imported configuration of a node.
@@ -89,13 +90,13 @@ func (r *Resource) Note(format string, args ...any) {
 // Omit records a setting that is omitted, and the reason.
 func (r *Resource) Omit(name, why string) { r.Omitted = append(r.Omitted, Omission{name, why}) }
 
-// Address configures r as an IP address. The bits argument is a prefix length or a netmask. If it
-// is empty, Address guesses a length and adds a remark that asks for a decision.
-func (r *Resource) Address(ip, bits string) {
+// Address configures r as an IP address. The bits argument is a prefix length or a netmask. All
+// arguments but the first may be empty.
+func (r *Resource) Address(ip, bits, device, broadcast string) {
 	addr, err := netip.ParseAddr(ip)
 	if err != nil {
 		r.RawText, r.Held = "{address: "+ip+"}", true
-		r.Ask("%q is not an IP address; enter the intended address with its prefix length", ip)
+		r.Ask("%q is not an IP address; replace it with the real address and its prefix length, such as 10.0.0.50/24, and import the file again", ip)
 		return
 	}
 	length := 24
@@ -104,29 +105,89 @@ func (r *Resource) Address(ip, bits string) {
 	}
 	if p, err := netip.ParsePrefix(network(ip + "/" + bits)); err == nil {
 		length = p.Bits()
-	} else {
-		r.Ask("no prefix length is given, because the old cluster manager detected it automatically; check that /%d is correct", length)
+	} else if r.guessedLength = bits == ""; !r.guessedLength {
+		r.Ask("%q is neither a prefix length nor a netmask; check that /%d is correct", bits, length)
 	}
-	r.Spec.Address = config.Prefix(netip.PrefixFrom(addr, length))
+	p := netip.PrefixFrom(addr, length)
+	r.Spec.Address, r.Spec.Device = config.Prefix(p), device
+	switch last, _ := netip.ParseAddr(broadcast); {
+	case broadcast == "":
+	case p.Contains(last) && !p.Contains(last.Next()):
+		r.Omit("broadcast="+broadcast, "it follows from the prefix length")
+	default:
+		r.Ask("broadcast address %s was not imported; Holdfast cannot set one", broadcast)
+	}
 }
 
-// MoveAddressesLast moves the addresses after all other resources, so that clients cannot reach a
-// service before it has started.
-func (g *Group) MoveAddressesLast() {
-	isAddress := func(r Resource) int {
-		if r.isAgent("nfsnotify") { // nfsnotify sends from the address, so it must start after the address
-			return 2
+// completeAddresses takes the prefix lengths that the sources do not give from the addresses that
+// the administrator has specified. It returns those that no group has.
+func (s *Setup) completeAddresses(given []config.Prefix) (unused []config.Prefix) {
+	unused = slices.Clone(given)
+	for i := range s.Groups {
+		for k := range s.Groups[i].Resources {
+			r := &s.Groups[i].Resources[k]
+			own := netip.Prefix(r.Spec.Address)
+			at := slices.IndexFunc(unused, func(p config.Prefix) bool { return netip.Prefix(p).Addr() == own.Addr() })
+			switch {
+			case at >= 0:
+				r.Spec.Address = unused[at]
+				unused = slices.Delete(unused, at, at+1)
+			case r.guessedLength:
+				r.Ask("/%d is a guess, because the old cluster manager detected the prefix length; check it, and import again with --address %v", own.Bits(), own)
+			}
 		}
-		if r.Spec.Address != (config.Prefix{}) {
-			return 1
+	}
+	return unused
+}
+
+// Membership is what a cluster manager knows about its nodes.
+type Membership struct {
+	Position Position
+	Nodes    []string
+	// Silence is how long a node may be silent before it counts as lost. 0 means unknown.
+	Silence time.Duration
+	// SilenceAt is the line that sets Silence.
+	SilenceAt Position
+}
+
+// applyMembership gives all groups the cluster's nodes and timing.
+func (s *Setup) applyMembership() {
+	m := s.Membership
+	if m == nil {
+		return
+	}
+	if len(s.Groups) == 0 {
+		s.Ask(m.Position, "the settings of this file apply to groups; import it together with the configuration of the resources")
+	}
+	hold := min(max((m.Silence+time.Second-1).Truncate(time.Second), config.MinHoldTime), config.MaxHoldTime)
+	if m.Silence > hold {
+		s.Ask(m.SilenceAt, "a node could be silent for %v, but the longest hold_time is %v", m.Silence, config.Duration(hold))
+	}
+	for i := range s.Groups {
+		g := &s.Groups[i]
+		if m.Silence > 0 {
+			g.Spec.HoldTime = config.Duration(hold)
 		}
-		return 0
+		if len(g.Spec.Nodes) == 0 && !g.Held {
+			g.Spec.Nodes = slices.Clone(m.Nodes)
+		}
 	}
-	by := func(a, b Resource) int { return isAddress(a) - isAddress(b) }
-	if !slices.IsSortedFunc(g.Resources, by) {
-		slices.SortStableFunc(g.Resources, by)
-		g.Note(g.Position, "the address now starts last, so that clients cannot reach a service before it has started")
+}
+
+// addNode adds a node, or adds its settings to an entry that does not have them yet.
+func (s *Setup) addNode(n Node) {
+	for i := range s.Nodes {
+		o := &s.Nodes[i]
+		if o.Spec.Name != n.Spec.Name || !o.Spec.Fence.IsZero() && !n.Spec.Fence.IsZero() || o.Spec.SecondPeer != "" && n.Spec.SecondPeer != "" {
+			continue
+		}
+		if o.Spec.Fence.IsZero() {
+			o.Spec.Fence = n.Spec.Fence
+		}
+		o.Spec.SecondPeer, o.Remarks = cmp.Or(o.Spec.SecondPeer, n.Spec.SecondPeer), append(o.Remarks, n.Remarks...)
+		return
 	}
+	s.Nodes = append(s.Nodes, n)
 }
 
 // needsDecision reports whether the whole group is waiting for a decision. One held resource is
@@ -252,123 +313,4 @@ func (s *Setup) holdByName(w *config.Error) bool {
 		}
 	}
 	return false
-}
-
-// groups writes the groups.
-func (w *writer) groups(s *Setup) {
-	if len(s.Groups) == 0 {
-		return
-	}
-	w.line("\ngroups:")
-	if len(s.groupSpec().Groups) == 0 {
-		w.line("  [] # remove this line when you uncomment a group below")
-	}
-	for i := range s.Groups {
-		w.group(&s.Groups[i])
-	}
-}
-
-func (w *writer) group(g *Group) {
-	spec := g.spec()
-	off := ""
-	if len(spec.Resources) == 0 {
-		off = "# "
-	}
-	w.remarks("  ", g.Remarks)
-	w.entry("  "+off, "- name: "+config.Quote(spec.Name), g.Position, g.Omitted)
-	add := func(key, value string) {
-		if value != "" {
-			w.line("  %s  %s: %s", off, key, value)
-		}
-	}
-	list := func(names []string) string {
-		if len(names) == 0 {
-			return ""
-		}
-		quoted := make([]string, len(names))
-		for i, n := range names {
-			quoted[i] = config.Quote(n)
-		}
-		return "[" + strings.Join(quoted, ", ") + "]"
-	}
-	add("nodes", list(spec.Nodes))
-	add("prefer", list(spec.Prefer))
-	if spec.Failback.Policy == config.FailbackAuto {
-		add("failback", "{policy: auto}")
-	}
-	if spec.Storage == config.StorageShared {
-		add("storage", spec.Storage)
-	}
-	if spec.Stopped {
-		add("stopped", "true")
-	}
-	w.line("  %s  resources:", off)
-	for _, r := range g.Resources {
-		w.remarks("      "+off, r.Remarks)
-		at := "      " + off
-		if r.Held && off == "" {
-			at += "# "
-		}
-		w.entry(at, "- "+cmp.Or(r.RawText, r.Spec.Text()), r.Position, r.Omitted)
-	}
-	w.offer(g.offer)
-}
-
-// nodes writes the nodes section.
-func (w *writer) nodes(s *Setup) {
-	if len(s.Nodes) == 0 {
-		return
-	}
-	if len(s.groupSpec().Nodes) == 0 {
-		w.line("# nodes:")
-	} else {
-		w.line("nodes:")
-	}
-	for _, n := range s.Nodes {
-		w.remarks("  ", n.Remarks)
-		off := ""
-		if n.Held {
-			off = "# "
-		}
-		w.entry("  "+off, "- name: "+config.Quote(n.Spec.Name), n.Position, nil)
-		if f := n.Spec.Fence; !f.IsZero() {
-			with := make([]string, len(f.With))
-			for i, p := range f.With {
-				with[i] = config.Quote(p)
-			}
-			line := fmt.Sprintf("fence: {agent: %s, with: [%s]}", config.Quote(f.Agent), strings.Join(with, ", "))
-			if off != "" {
-				line = printable(line)
-			}
-			w.line("  %s  %s", off, line)
-		}
-	}
-	w.WriteByte('\n')
-}
-
-// groupHead writes the header and instructions for a file that has groups but no exports.
-func (w *writer) groupHead(asks int, outage string) {
-	w.comment("", "Generated by `holdfast import` from another cluster manager's configuration, for use with `holdfast apply`. Next steps:")
-	steps := []string{
-		"Create a cluster from these machines plus a third, which can be a small witness (`holdfast init`, `holdfast join`). The node names must match the names in this file.",
-		"On all machines, stop and disable the old cluster manager in a way that leaves its resources running. For Pacemaker, run `crm configure property maintenance-mode=true` or `pcs property set maintenance-mode=true`, then `systemctl disable --now pacemaker corosync`.",
-		"Start the failover group service on all machines: `systemctl enable --now holdfast-groups`.",
-		"Run `holdfast diff -f FILE`, then `holdfast apply -f FILE`. If the cluster already has volumes, add the groups to the output of `holdfast export-config` and apply that file instead.",
-	}
-	if outage != "" {
-		steps = []string{
-			steps[0],
-			steps[2],
-			"Check the file with `holdfast diff -f FILE`. If the cluster already has volumes, add the groups to the output of `holdfast export-config` and use that file instead.",
-			"This step starts an outage. " + outage,
-			"Immediately run `holdfast apply -f FILE`. The outage ends when `holdfast group list` shows that the groups are running.",
-		}
-	}
-	if asks > 0 {
-		steps = append([]string{"Review each item marked \"!\" below: it was not recognized, or it behaves differently in Holdfast. Entries that need a decision are commented out."}, steps...)
-	}
-	for i, s := range steps {
-		w.comment("", "%d. %s", i+1, s)
-	}
-	w.WriteByte('\n')
 }

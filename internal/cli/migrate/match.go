@@ -29,6 +29,15 @@ func (c *Client) SetMatch(clients string) {
 	}
 }
 
+// SetKernelMatch is like SetMatch for the kernel NFS server, which compares wildcards with a
+// client's address only if the client has no host name.
+func (c *Client) SetKernelMatch(clients string) {
+	c.SetMatch(clients)
+	if p, ok := parseWildcardNetwork(clients); ok {
+		c.Hold("%s: the kernel NFS server applies wildcards to host names, and prefers any entry for a network, so this entry may never have applied. Uncomment it to give these rights to all of %v", clients, p)
+	}
+}
+
 // network returns the canonical form of a network that is given by any of its addresses, with a
 // netmask, or with wildcards: 10.1.2.3/255.255.0.0 and 10.1.*.* both become 10.1.0.0/16. Other text
 // is returned unchanged.
@@ -58,9 +67,7 @@ func network(clients string) string {
 	return p.String()
 }
 
-// parseWildcardNetwork parses an IPv4 network whose trailing octets are *, such as 10.1.*.*. The
-// kernel NFS server applies wildcards to host names, so such an entry works there only for clients
-// without a host name.
+// parseWildcardNetwork parses an IPv4 network whose trailing octets are *, such as 10.1.*.*.
 func parseWildcardNetwork(clients string) (netip.Prefix, bool) {
 	octets := strings.Split(clients, ".")
 	known := len(octets)

@@ -1,11 +1,12 @@
 // Package migrate converts the configuration of another NFS server or cluster manager into a file
-// for "holdfast apply".
+// for "holdfast apply" or "holdfast switch".
 //
 // A Source reads one file format and translates it into a Setup. Settings that have no effect in
 // Holdfast are omitted, each with a reason. Anything that would behave differently or is not
-// recognized produces a Remark that asks for a decision, and an entry that cannot be used as it is
-// gets held back (commented out). Setup.File writes the result and annotates each entry with its
-// source line.
+// recognized produces a Remark that asks for a decision (see Token), and an entry that cannot be
+// used as it is gets held back (commented out). Setup.Check combines what the sources have read
+// into volumes and groups. Setup.File writes the result and annotates each entry with its source
+// line.
 package migrate
 
 import (
@@ -44,18 +45,35 @@ type Setup struct {
 	// Remarks concern the server as a whole, or lines that belong to no export.
 	Remarks []Remark
 	Omitted []Omission
-	// OwnServer makes Check rewrite groups that run the kernel NFS server to use Holdfast's server
-	// instead.
+	// Membership is the part of a cluster manager's configuration that applies to all groups.
+	Membership *Membership
+	// Manager is the cluster manager that the groups come from.
+	Manager Manager
+	// OwnServer makes Holdfast's server take over the old server's files in place. In groups, it
+	// replaces the old server.
 	OwnServer bool
-	// StopInstructions explains how to stop the other cluster manager. It is set only if stopping
-	// that manager also stops its resources.
-	StopInstructions string
+
+	files   []string // the sources, in the order in which they were added
+	tokens  Tokens
+	volumes []importedVolume // set by Check
+}
+
+// Manager describes how to stop a cluster manager. Each field consists of complete sentences.
+type Manager struct {
+	// Stop stops the manager and its resources.
+	Stop string
+	// Detach stops the manager and leaves its resources running. It is empty if that is impossible.
+	Detach string
 }
 
 // Export is a directory that clients mount.
 type Export struct {
 	Position Position
 	Path     string
+	// Dir is the local directory that holds the files. It is empty if they are stored elsewhere.
+	Dir string
+	// NFS4Root means that NFSv4 clients mount the export as /.
+	NFS4Root bool
 	Clients  []Client
 	Remarks  []Remark
 	Omitted  []Omission
@@ -136,22 +154,45 @@ func (c *Client) Omit(name, why string) {
 // AUTH_SYS.
 const NoKerberos = "Kerberos is not supported; clients that mount with sec=krb5 must use sec=sys instead"
 
-// Add merges other into s. Exports with the same path are combined into one client list.
-func (s *Setup) Add(other *Setup) {
+// Note adds an informational remark.
+func (s *Setup) Note(at Position, format string, args ...any) {
+	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), false})
+}
+
+// Add merges what was read from the named file into s.
+func (s *Setup) Add(file string, other *Setup) {
+	s.files, s.tokens = append(s.files, file), append(s.tokens, other.tokens...)
 	s.Remarks = append(s.Remarks, other.Remarks...)
 	s.Omitted = append(s.Omitted, other.Omitted...)
-	s.StopInstructions = cmp.Or(s.StopInstructions, other.StopInstructions)
-	s.Groups, s.Nodes = append(s.Groups, other.Groups...), append(s.Nodes, other.Nodes...)
-	for _, e := range other.Exports {
-		at := slices.IndexFunc(s.Exports, func(o Export) bool { return o.Path == e.Path })
+	s.Manager = cmp.Or(s.Manager, other.Manager)
+	s.Exports, s.Groups = append(s.Exports, other.Exports...), append(s.Groups, other.Groups...)
+	for _, n := range other.Nodes {
+		s.addNode(n)
+	}
+	if m := other.Membership; m != nil && s.Membership != nil {
+		s.Ask(m.Position, "%s also defines the cluster's nodes; import only one of the two files", s.Membership.Position.File)
+	}
+	s.Membership = cmp.Or(s.Membership, other.Membership)
+}
+
+// mergeExports combines exports with the same path into one client list.
+func mergeExports(all []Export) []Export {
+	var merged []Export
+	for _, e := range all {
+		at := slices.IndexFunc(merged, func(o Export) bool { return o.Path == e.Path })
 		if at < 0 {
-			s.Exports = append(s.Exports, e)
+			merged = append(merged, e)
 			continue
 		}
-		o := &s.Exports[at]
-		o.Clients = append(o.Clients, e.Clients...)
-		o.Remarks = append(o.Remarks, e.Remarks...)
-		o.Omitted = append(o.Omitted, e.Omitted...)
-		o.Held = o.Held || e.Held
+		o := &merged[at]
+		o.Clients = slices.Concat(o.Clients, e.Clients)
+		o.Remarks = slices.Concat(o.Remarks, e.Remarks)
+		o.Omitted = slices.Concat(o.Omitted, e.Omitted)
+		o.Held, o.NFS4Root = o.Held || e.Held, o.NFS4Root || e.NFS4Root
+		if o.Dir != e.Dir {
+			o.Ask("%v exports another directory under the same path", e.Position)
+			o.Held = true
+		}
 	}
+	return merged
 }

@@ -1,8 +1,12 @@
 package migrate_test
 
 import (
+	"bytes"
 	"flag"
+	"fmt"
 	"io/fs"
+	"maps"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -13,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/cli/migrate"
+	"holdfast/internal/cli/migrate/corosync"
 	"holdfast/internal/cli/migrate/exports"
 	"holdfast/internal/cli/migrate/ganesha"
 	"holdfast/internal/cli/migrate/heartbeat"
@@ -23,80 +28,115 @@ import (
 
 var update = flag.Bool("update", false, "write the golden files anew")
 
-// sources maps the file name suffixes in testdata to their sources.
+// sources maps the file names in testdata, or their suffixes, to their sources.
 var sources = map[string]migrate.Source{
 	".exports": exports.Source{}, ".conf": ganesha.Source{}, ".haresources": heartbeat.Source{}, ".crm": pacemaker.Source{}, ".cib": pacemaker.Source{},
-	".pcs": pacemaker.Source{}, ".toml": reactor.Source{},
+	".pcs": pacemaker.Source{}, ".toml": reactor.Source{}, "exports": exports.Source{}, "haresources": heartbeat.Source{}, "corosync.conf": corosync.Source{},
 }
 
-// address is the address of the test volume.
-var address = func() (a config.Address) {
-	a.Kind = config.AddressIP
-	if err := a.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
-		panic(err)
+func sourceOf(name string) migrate.Source {
+	if s := sources[filepath.Base(name)]; s != nil {
+		return s
 	}
-	return a
-}()
+	return sources[filepath.Ext(name)]
+}
 
-// parse generates the file for an imported setup and checks that a cluster accepts it.
-func parse(t *testing.T, s *migrate.Setup) (text string, asks int) {
+// input is what one run of the importer gets.
+type input struct {
+	// files includes those that are only read through another file, such as ha.cf.
+	files     map[string]string
+	ownServer bool
+	address   string
+}
+
+func single(name, text string) input {
+	return input{files: map[string]string{name: text}, address: "10.0.0.50/24"}
+}
+
+// run imports the files.
+func (in input) run(t testing.TB) *migrate.Setup {
 	t.Helper()
-	v := config.NewVolume("main")
-	v.Address = address
-	all := new(migrate.Setup)
-	all.Add(s)
+	open := func(name string) ([]byte, error) {
+		if text, ok := in.files[name]; ok {
+			return []byte(text), nil
+		}
+		if strings.HasPrefix(name, "testdata/") {
+			return os.ReadFile(name)
+		}
+		return nil, fs.ErrNotExist
+	}
+	all, v := &migrate.Setup{OwnServer: in.ownServer}, config.NewVolume("main")
+	for _, name := range slices.Sorted(maps.Keys(in.files)) {
+		if source := sourceOf(name); source != nil {
+			all.Add(name, source.Read(name, []byte(in.files[name]), open))
+		}
+	}
+	if in.address != "" && (len(all.Groups) == 0 || in.ownServer) {
+		v.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix(in.address))}
+	}
 	if err := all.Check(v); err != nil {
 		t.Fatalf("check: %v", err)
 	}
-	b, asks := all.File(v)
+	return all
+}
+
+// parse imports the files and checks that a cluster accepts the result.
+func (in input) parse(t *testing.T) (spec *config.Spec, text string, asks int) {
+	t.Helper()
+	all := in.run(t)
+	b, asks := all.File()
 	spec, err := config.ParseSpec("cluster.yaml", b)
 	if err != nil {
 		t.Fatalf("%v\n%s", err, b)
 	}
-	if changes := config.Diff(all.Spec(v), spec); len(changes) > 0 {
-		t.Errorf("the file is not what was read: %v\n%s", changes, b)
+	if want := all.Spec(); !bytes.Equal(want.YAML(), spec.YAML()) {
+		t.Errorf("the file is not what was read: %v\n%s", config.Diff(want, spec), b)
 	}
-	if len(spec.Volumes) == 0 {
-		return string(b), asks
-	}
-	v.Address = config.Address{}
-	without, _ := all.File(v)
-	if _, err := config.ParseSpec("cluster.yaml", without); err == nil {
-		t.Error("the file has no address and is accepted")
-	}
-	filled := strings.Replace(string(without), "    # address:", "    address:", 1)
-	if _, err := config.ParseSpec("cluster.yaml", []byte(filled)); err != nil {
-		t.Errorf("with the address filled in: %v", err)
-	}
-	return string(b), asks
+	return spec, string(b), asks
 }
 
-// TestFiles imports every file in testdata and compares the result with the golden file next to it.
-func TestFiles(t *testing.T) {
-	files, err := filepath.Glob("testdata/*.*")
-	if err != nil {
-		t.Fatal(err)
-	}
-	count := 0
-	for _, file := range files {
-		source := sources[filepath.Ext(file)]
-		if source == nil {
-			continue
+// inputs returns the inputs in testdata by the names of their golden files. A file is imported
+// alone. The files of a directory in setups are imported together, with --own-server.
+func inputs(t testing.TB) map[string]input {
+	t.Helper()
+	all := map[string]input{}
+	err := filepath.WalkDir("testdata", func(name string, _ fs.DirEntry, err error) error {
+		if sourceOf(name) == nil && filepath.Base(name) != "ha.cf" {
+			return err
 		}
-		count++
-		t.Run(filepath.Base(file), func(t *testing.T) {
-			if !source.Recognizes(file) {
-				t.Error("the source does not know the name")
+		text, err := os.ReadFile(name)
+		switch dir := filepath.Dir(name); {
+		case dir == "testdata" && sourceOf(name) != nil:
+			all[name+".yaml"] = single(name, string(text))
+		case filepath.Dir(dir) == "testdata/setups":
+			in, ok := all[dir+".yaml"]
+			if !ok {
+				in = input{files: map[string]string{}, ownServer: true}
 			}
-			text, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
+			if in.files[name] = string(text); filepath.Base(dir) == "plain" {
+				in.address = "10.0.0.50/24"
 			}
-			got, asks := parse(t, source.Read(file, text, os.ReadFile))
-			if refused := strings.HasPrefix(filepath.Base(file), "refused"); refused != (asks > 10) {
-				t.Errorf("%d remarks ask for a decision", asks)
+			all[dir+".yaml"] = in
+		}
+		return err
+	})
+	if err != nil || len(all) < 30 {
+		t.Fatalf("%d inputs, %v", len(all), err)
+	}
+	return all
+}
+
+// TestFiles compares the result of each input with its golden file.
+func TestFiles(t *testing.T) {
+	for golden, in := range inputs(t) {
+		t.Run(filepath.Base(golden), func(t *testing.T) {
+			for name := range in.files {
+				if s := sourceOf(name); s != nil && !s.Recognizes(name) {
+					t.Errorf("the source does not know the name %s", name)
+				}
 			}
-			golden := file + ".yaml"
+			_, got, _ := in.parse(t)
+			got = strings.ReplaceAll(got, strings.TrimSuffix(golden, ".yaml")+"/", "")
 			if *update {
 				if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
 					t.Fatal(err)
@@ -109,10 +149,102 @@ func TestFiles(t *testing.T) {
 			if diff := cmp.Diff(string(want), got); diff != "" {
 				t.Errorf("%s (run with -update if that is right):\n%s", golden, diff)
 			}
+			if in.ownServer {
+				in.ownServer = false
+				in.parse(t)
+			}
 		})
 	}
-	if count < 7 {
-		t.Errorf("%d files", count)
+}
+
+// TestSetups checks what matters most about each set-up, so that an update of the golden files
+// cannot hide a change.
+func TestSetups(t *testing.T) {
+	all := inputs(t)
+	const sharedDisk = "[mount /nfsdata, volumes /nfsdata/holdfast] /nfsdata at 192.168.16.100:2049, root /nfsdata: /nfsdata 192.168.16.0/24(rw,no_root_squash)"
+	for name, want := range map[string]struct {
+		asks    int
+		summary string
+	}{
+		"heartbeat":             {0, "[drbd r0, mount /data-nfs, volumes /data-nfs/holdfast] /data-nfs at 192.168.0.50:2049, root /data-nfs: /data-nfs 0.0.0.0/0(rw,no_root_squash)"},
+		"heartbeat-placeholder": {1, ""},
+		"drbd-typed":            {0, "[drbd r0, mount /srv, volumes /srv/holdfast] /srv at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure)"},
+		"drbd-shown":            {1, "[drbd r0, mount /srv/drbd, volumes /srv/drbd/holdfast] /srv/drbd at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure)"},
+		"shared-disk":           {0, sharedDisk},
+		"shared-disk-cib":       {0, sharedDisk},
+		"shared-disk-config":    {0, sharedDisk},
+		"state-disk":            {0, "[drbd nfs, mount /var/lib/nfs, mount /srv/nfs/share, volumes /srv/nfs/share/holdfast] /srv/nfs/share at 192.168.1.10:2049, root : /srv/nfs/share 192.168.1.0/24(rw,root_squash)"},
+		"gateway": {1, "[drbd shares, heartbeat:Filesystem, heartbeat:Filesystem, volumes /srv/gateway-exports/shares/holdfast] /srv/gateway-exports/shares at 10.20.117.254:2049, root : " +
+			"/srv/gateway-exports/shares 10.20.117.0/24(rw,all_squash,anonuid=0,anongid=0)"},
+	} {
+		spec, text, asks := all["testdata/setups/"+name+".yaml"].parse(t)
+		var got string
+		for _, g := range spec.Groups {
+			got += "[" + strings.Join(resourceNames(g), ", ") + "]"
+		}
+		for _, v := range spec.Volumes {
+			got += fmt.Sprintf(" %s at %v, root %s:", v.Adopt, v.MountAddr(), v.NFS4Root)
+			for _, e := range v.Exports {
+				for _, c := range e.Clients {
+					got += fmt.Sprintf(" %s %s(%s)", e.Path, c.Match, strings.Join(c.Options, ","))
+				}
+			}
+		}
+		if got != want.summary || asks != want.asks {
+			t.Errorf("%s: got %q and %d decisions, want %v\n%s", name, got, asks, want, text)
+		}
+	}
+}
+
+func resourceNames(g config.GroupSpec) (names []string) {
+	for _, r := range g.Resources {
+		names = append(names, r.String())
+	}
+	return names
+}
+
+// TestStartOrder checks that an address stays in front of a service that may bind to it.
+func TestStartOrder(t *testing.T) {
+	const primitives = "primitive web systemd:web\nprimitive ip IPaddr2 ip=10.0.0.60 cidr_netmask=24\n"
+	for name, text := range map[string]string{
+		"group.crm":     primitives + "group g ip web\n",
+		"order.crm":     primitives + "colocation c inf: web ip\norder o Mandatory: ip web\n",
+		"a.haresources": "a 10.0.0.60/24 web\n",
+	} {
+		spec, text, _ := single(name, text).parse(t)
+		if got := resourceNames(spec.Groups[0]); !slices.Equal(got, []string{"address 10.0.0.60/24", "web.service"}) {
+			t.Errorf("%s: %q\n%s", name, got, text)
+		}
+	}
+}
+
+// TestAddress covers the uses of --address, and its absence.
+func TestAddress(t *testing.T) {
+	const group = "primitive fs Filesystem device=/dev/sdb directory=/srv\nprimitive e exportfs directory=/srv clientspec=* fsid=1\n"
+	const withAddress, without = group + "primitive ip IPaddr2 ip=10.0.0.60\ngroup g fs e ip\n", group + "group g fs e\n"
+	for _, c := range []struct {
+		text, address, want string
+		asks                int
+	}{
+		{withAddress, "", "10.0.0.60/24", 1},
+		{withAddress, "10.0.0.60/16", "10.0.0.60/16", 0},
+		{withAddress, "10.0.0.61/16", "10.0.0.60/24", 2},
+		{without, "10.0.0.61/16", "10.0.0.61/16", 0},
+	} {
+		spec, text, asks := input{map[string]string{"a.crm": c.text}, true, c.address}.parse(t)
+		if len(spec.Volumes) != 1 {
+			t.Fatal(text)
+		}
+		if got := spec.Volumes[0].Address.IP.String(); got != c.want || asks != c.asks {
+			t.Errorf("--address %s: %s and %d decisions\n%s", c.address, got, asks, text)
+		}
+	}
+	text, _ := input{files: map[string]string{"exports": "/srv *(ro)"}}.run(t).File()
+	if _, err := config.ParseSpec("cluster.yaml", text); err == nil {
+		t.Error("the file has no address and is accepted")
+	}
+	if _, err := config.ParseSpec("cluster.yaml", bytes.Replace(text, []byte("# address:"), []byte("address:"), 1)); err != nil {
+		t.Errorf("with the address filled in: %v", err)
 	}
 }
 
@@ -125,7 +257,7 @@ func TestNotations(t *testing.T) {
 		if err != nil || !pacemaker.Detect(text) {
 			t.Fatalf("%s is not recognized: %v", name, err)
 		}
-		spec := pacemaker.Source{}.Read(name, text, nil).Spec(config.NewVolume("main"))
+		spec := single(name, string(text)).run(t).Spec()
 		for _, g := range spec.Groups {
 			for _, r := range g.Resources {
 				slices.Sort(r.With) // as pcs does
@@ -144,7 +276,7 @@ func TestNotations(t *testing.T) {
 func TestDecided(t *testing.T) {
 	const text = "/srv/a *(rw,sec=krb5p)\n/srv/b alpha(ro,sec=krb5) beta(rw)\n"
 	for _, lines := range []string{text, "/srv/a *(rw,sec=krb5p)\n"} {
-		got, asks := parse(t, exports.Source{}.Read("exports", []byte(lines), nil))
+		_, got, asks := single("exports", lines).parse(t)
 		if asks != strings.Count(lines, "krb5") {
 			t.Errorf("%d remarks ask for a decision", asks)
 		}
@@ -174,26 +306,23 @@ func FuzzPCS(f *testing.F) { fuzz(f, ".pcs") }
 
 func FuzzReactor(f *testing.F) { fuzz(f, ".toml") }
 
-// fuzz checks that any input yields a file that a cluster accepts.
+func FuzzCorosync(f *testing.F) { fuzz(f, "corosync.conf") }
+
+// fuzz checks that any input of a kind yields a file that a cluster accepts.
 func fuzz(f *testing.F, kind string) {
-	files, err := filepath.Glob("testdata/*" + kind)
-	if err != nil || len(files) == 0 {
-		f.Fatalf("%d files, %v", len(files), err)
-	}
-	for _, file := range files {
-		text, err := os.ReadFile(file)
-		if err != nil {
-			f.Fatal(err)
+	all := inputs(f)
+	for _, golden := range slices.Sorted(maps.Keys(all)) {
+		for name, text := range all[golden].files {
+			if strings.HasSuffix(name, strings.TrimPrefix(kind, ".")) && sourceOf(name) == sources[kind] {
+				f.Add([]byte(text))
+			}
 		}
-		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text []byte) {
-		open := func(name string) ([]byte, error) {
-			if name == "/self" {
-				return text, nil
-			}
-			return nil, fs.ErrNotExist
+		in := single(kind, string(text))
+		in.files["/self"], in.files["ha.cf"] = string(text), string(text)
+		for _, in.ownServer = range []bool{false, true} {
+			in.parse(t)
 		}
-		parse(t, sources[kind].Read("fuzz"+kind, text, open))
 	})
 }

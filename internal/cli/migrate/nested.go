@@ -9,15 +9,15 @@ import (
 
 // askNested adds remarks about clients that reached an export through an enclosing export and would
 // now lose some or all of that access. Holdfast consults only the export's own client list.
-func (s *Setup) askNested() {
-	for i := range s.Exports {
-		e := &s.Exports[i]
+func askNested(exports []Export) {
+	for i := range exports {
+		e := &exports[i]
 		if !e.AdmitsOuterClients {
 			continue
 		}
 		var out, less []string
-		for k := range s.Exports {
-			if outer := &s.Exports[k]; outer.contains(e.Path) {
+		for k := range exports {
+			if outer := &exports[k]; outer.contains(e.Path) {
 				o, l := e.restrictedClients(outer)
 				out, less = append(out, o...), append(less, l...)
 			}

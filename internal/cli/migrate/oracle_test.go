@@ -14,9 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/cli/migrate"
-	"holdfast/internal/cli/migrate/pacemaker"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
 )
 
 var oracleSeeds = flag.Uint64("oracle", 8, "how many configurations to compare with Pacemaker's scheduler")
@@ -64,18 +62,24 @@ func (k *sketch) primitive(name, meta string) string {
 // constraints.
 func (k *sketch) chain(name string) {
 	var members []string
-	var primitives, refs string
+	var primitives, shuffled, refs string // shuffled defines the primitives in another order than they start
 	for i := range 2 + k.IntN(2) {
 		members = append(members, fmt.Sprintf("%s-%d", name, i))
-		primitives += k.primitive(members[i], k.stickiness())
+		p := k.primitive(members[i], k.stickiness())
+		if primitives += p; k.IntN(2) == 0 {
+			shuffled += p
+		} else {
+			shuffled = p + shuffled
+		}
 		refs += fmt.Sprintf("<resource_ref id='%s'/>", members[i])
 	}
 	switch k.IntN(4) {
 	case 0:
-		k.resources += primitives
+		k.resources += shuffled
 		k.constraints += k.tag("rsc_colocation", k.tag("resource_set", refs, ""), "score='INFINITY'")
+		k.constraints += k.tag("rsc_order", k.tag("resource_set", refs, ""), "kind='Mandatory'")
 	case 1:
-		k.resources += primitives
+		k.resources += shuffled
 		for i, m := range members[1:] {
 			k.constraints += k.tag("rsc_colocation", "", "rsc='%s' with-rsc='%s' score='INFINITY'", m, members[i])
 			k.constraints += k.tag("rsc_order", "", "then='%s' first='%s'", m, members[i])
@@ -140,6 +144,8 @@ func randomCIB(seed uint64) string {
 type oracle struct {
 	t    *testing.T
 	file string
+	// started lists the resources in the order of their last start or promotion.
+	started *[]string
 }
 
 func (o oracle) run(program string, args ...string) string {
@@ -155,6 +161,7 @@ func (o oracle) run(program string, args ...string) string {
 
 var (
 	acted  = regexp.MustCompile(`<(?:rsc|node)_action `)
+	begun  = regexp.MustCompile(`<rsc_action resource="([^":]+)[^>]* op="(?:start|promote)"`)
 	placed = regexp.MustCompile(`<resource id="([^":]+)[^>]* role="(?:Started|Promoted|Master)"[^>]*>\s*<node name="(\w+)"`)
 )
 
@@ -163,6 +170,9 @@ func (o oracle) settle(event ...string) map[string]string {
 	o.t.Helper()
 	for range 10 {
 		out := o.run("crm_simulate", append(event, "--xml-file", o.file, "--save-output", o.file, "--simulate", "--output-as=xml")...)
+		for _, m := range begun.FindAllStringSubmatch(out, -1) {
+			*o.started = append(slices.DeleteFunc(*o.started, func(name string) bool { return name == m[1] }), m[1])
+		}
 		if event = nil; acted.MatchString(out) {
 			continue
 		}
@@ -204,11 +214,13 @@ func settle(s *cluster.State, lost string) {
 // decision.
 func imported(t *testing.T, cib string) *cluster.State {
 	t.Helper()
-	setup := pacemaker.Source{}.Read("cib", []byte(cib), nil)
-	text, _ := parse(t, setup)
-	spec, err := config.ParseSpec("cluster.yaml", []byte(text))
-	if err != nil || len(spec.Groups) != chains {
-		t.Fatalf("want %d groups: %v\n%s", chains, err, text)
+	spec, text, _ := single("a.cib", cib).parse(t)
+	if len(spec.Groups) != chains {
+		t.Fatalf("want %d groups:\n%s", chains, text)
+	}
+	setup := single("a.cib", cib).run(t)
+	if slices.ContainsFunc(setup.Remarks, func(r migrate.Remark) bool { return r.NeedsDecision }) {
+		t.Fatal(text)
 	}
 	s := new(cluster.State)
 	for i, name := range machines {
@@ -226,7 +238,8 @@ func imported(t *testing.T, cib string) *cluster.State {
 }
 
 // TestOracle imports generated configurations and checks that each resource runs on the node that
-// Pacemaker's scheduler chooses, after each node fails, enters standby and returns.
+// Pacemaker's scheduler chooses, after each node fails, enters standby and returns. It also
+// compares the start order.
 func TestOracle(t *testing.T) {
 	if _, err := exec.LookPath("crm_simulate"); err != nil || os.Getenv("LAB_LONG") == "" {
 		t.Skip("takes long: needs LAB_LONG=1, and crm_simulate: apt-get install --no-install-recommends pacemaker-cli-utils")
@@ -234,7 +247,7 @@ func TestOracle(t *testing.T) {
 	for seed := range *oracleSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			cib := randomCIB(seed)
-			o := oracle{t, filepath.Join(t.TempDir(), "cib.xml")}
+			o := oracle{t, filepath.Join(t.TempDir(), "cib.xml"), new([]string)}
 			if err := os.WriteFile(o.file, []byte(cib), 0o600); err != nil {
 				t.Fatal(err)
 			}
@@ -251,6 +264,15 @@ func TestOracle(t *testing.T) {
 				}
 			}
 			compare("the start", "", "--node-up=a", "--node-up=b", "--node-up=c")
+			for _, g := range s.Failover {
+				var order []int
+				for _, r := range g.Spec.Resources {
+					order = append(order, slices.Index(*o.started, strings.TrimPrefix(r.With[0], "name=")))
+				}
+				if !slices.IsSorted(order) || order[0] < 0 {
+					t.Fatalf("Pacemaker starts %q, but the group is %+v\n%s", *o.started, g.Spec, cib)
+				}
+			}
 			for _, n := range machines {
 				compare("the loss of "+n, n, "--node-down="+n)
 				compare("the return of "+n, "", "--node-up="+n)

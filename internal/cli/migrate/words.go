@@ -11,8 +11,8 @@ var (
 	unescape = strings.NewReplacer(`\"`, `"`, `\\`, `\`)
 )
 
-// Words splits text at unquoted white space and removes the quotes.
-func Words(text string) []string {
+// Split splits text at unquoted white space and removes the quotes.
+func Split(text string) []string {
 	words := word.FindAllString(text, -1)
 	for i, w := range words {
 		words[i] = quoted.ReplaceAllStringFunc(w, func(q string) string {
@@ -23,15 +23,4 @@ func Words(text string) []string {
 		})
 	}
 	return words
-}
-
-// Params returns the words that have the form NAME=VALUE.
-func Params(words []string) []Param {
-	var all []Param
-	for _, w := range words {
-		if name, value, ok := strings.Cut(w, "="); ok {
-			all = append(all, Param{name, value})
-		}
-	}
-	return all
 }

@@ -2,9 +2,8 @@ package migrate
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"net/netip"
+	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -12,117 +11,34 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// Spec returns a specification that contains v with the exports of s, excluding held entries.
-func (s *Setup) Spec(v config.VolumeSpec) *config.Spec {
-	v.Exports = []config.Export{}
-	for i := range s.Exports {
-		e := &s.Exports[i]
-		if e.needsDecision() {
-			continue
-		}
-		out := config.NewExport(e.Path)
-		for _, c := range e.Clients {
-			if !c.Held {
-				out.Clients = append(out.Clients, config.Client{Match: c.Match, Options: c.Options.Strings()})
-			}
-		}
-		v.Exports = append(v.Exports, out)
-	}
-	v.Complete()
-	spec := s.groupSpec()
-	if !s.onlyGroups() {
-		spec.Volumes = []config.VolumeSpec{v}
-	}
-	return spec
-}
-
-// onlyGroups reports whether there are groups but no exports that would need a volume.
-func (s *Setup) onlyGroups() bool { return len(s.Exports) == 0 && len(s.Groups) > 0 }
-
-// needsDecision reports whether the whole export is waiting for a decision.
-func (e *Export) needsDecision() bool {
-	return e.Held || !slices.ContainsFunc(e.Clients, func(c Client) bool { return !c.Held })
-}
-
-// placeholderAddress stands in for an address that is not known yet. It is reserved for
-// documentation (RFC 5737).
-var placeholderAddress = config.Prefix(netip.MustParsePrefix("192.0.2.1/24"))
-
-// Check marks as held (commented out) the exports that a cluster would reject, and records the
-// error for each. It also adds remarks about clients that nested exports would lock out. It returns
-// an error if v itself is invalid.
-func (s *Setup) Check(v config.VolumeSpec) error {
-	s.makeOffers(&v)
-	if err := s.checkGroups(); err != nil {
-		return err
-	}
-	s.askNested()
-	if v.Address.Kind == "" {
-		v.Address = config.Address{Kind: config.AddressIP, IP: placeholderAddress}
-	}
-	for {
-		err := s.Spec(v).Validate()
-		var wrong config.Errors
-		if !errors.As(err, &wrong) {
-			return err
-		}
-		if !s.hold(wrong) {
-			return err
-		}
-	}
-}
-
-// hold marks as held the exports that the errors refer to, and reports whether it found any.
-func (s *Setup) hold(wrong config.Errors) bool {
-	var live []*Export // indexed as in Spec
-	for i := range s.Exports {
-		if e := &s.Exports[i]; !e.needsDecision() {
-			live = append(live, e)
-		}
-	}
-	found := false
-	for _, w := range wrong {
-		var volume, at int
-		if n, _ := fmt.Sscanf(w.Key, "volumes[%d].exports[%d]", &volume, &at); n == 2 && at < len(live) {
-			live[at].Ask("%s", w.Message)
-			live[at].Held, found = true, true
-		}
-	}
-	return found
-}
-
-// File returns a configuration file that defines volume v with the exports of s. It also returns
-// the number of remarks that ask for a decision. If v has no address, a comment in the file
-// explains how to add one.
-func (s *Setup) File(v config.VolumeSpec) (text []byte, asks int) {
+// File returns the result of Check as a configuration file. It also returns the number of remarks
+// that ask for a decision. If a volume has no address, a comment explains how to add one.
+func (s *Setup) File() (text []byte, asks int) {
 	var w, b writer // the header and the body; the header depends on the body
-	b.remarks("", s.Remarks)
+	b.remarks("", s.sortedRemarks())
 	b.nodes(s)
-	if s.onlyGroups() {
-		b.line("volumes: []")
-		b.groups(s)
-		b.omissions(s)
-		w.groupHead(b.asks, s.StopInstructions)
-		return []byte(w.String() + b.String()), b.asks
-	}
-	b.line("volumes:")
-	b.line("  - name: %s", config.Quote(v.Name))
-	b.address(&v.Address)
 	switch {
-	case len(s.Exports) == 0:
-		b.line("    exports: []")
-	case !slices.ContainsFunc(s.Exports, func(e Export) bool { return !e.needsDecision() }):
-		b.line("    exports: [] # remove the [] when you uncomment an export below")
+	case len(s.volumes) == 0:
+		b.line("volumes: []")
+	case len(s.Spec().Volumes) == 0:
+		b.line("volumes: [] # remove the [] when you uncomment a volume below")
 	default:
-		b.line("    exports:")
+		b.line("volumes:")
 	}
-	for i := range s.Exports {
-		b.export(&s.Exports[i])
+	for i := range s.volumes {
+		b.volume(&s.volumes[i])
 	}
 	b.groups(s)
 	b.omissions(s)
-	w.head(&v, b.asks)
+	w.head(s, b.asks)
 	return []byte(w.String() + b.String()), b.asks
+}
+
+// sortedRemarks returns the general remarks in the order of the source lines, without duplicates.
+func (s *Setup) sortedRemarks() []Remark {
+	return slices.Compact(slices.SortedStableFunc(slices.Values(s.Remarks), func(a, b Remark) int {
+		return cmp.Or(cmp.Compare(a.Position.File, b.Position.File), a.Position.Line-b.Position.Line)
+	}))
 }
 
 // writer writes the file and counts the remarks that ask for a decision.
@@ -152,28 +68,116 @@ func printable(s string) string {
 	}, s)
 }
 
+// copyCommand copies files with everything that a volume preserves.
+const copyCommand = "`rsync -aHSX --numeric-ids`"
+
 // head writes the file's header and instructions.
-func (w *writer) head(v *config.VolumeSpec, asks int) {
-	w.comment("", "Generated by `holdfast import` from another server's exports, for use with `holdfast apply`. It does not move any data. Next steps:")
-	step := 0
-	next := func(format string, args ...any) {
-		step++
-		w.comment("", "%d. "+format, append([]any{step}, args...)...)
-	}
+func (w *writer) head(s *Setup, asks int) {
+	w.comment("", "Generated by `holdfast import`, which has changed nothing. Next steps:")
+	var steps []string
 	if asks > 0 {
-		next("Review each item marked \"!\" below: it was not recognized, or it behaves differently in Holdfast. Entries that need a decision are commented out;")
-		w.comment("", "   until you uncomment them, any broader entries apply to those clients.")
+		steps = append(steps, "Review each item marked \"!\" below: it was not recognized, or it behaves differently in Holdfast. Entries that need a decision are commented out; until you uncomment a client, any broader entry applies to it.")
 	}
-	if v.Address.Kind == "" {
-		next("Fill in the address.")
+	if slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Address.Kind == "" && !v.held }) {
+		steps = append(steps, "Fill in the address.")
 	}
-	next("Run `holdfast diff -f FILE`, then `holdfast apply -f FILE`. If the cluster already has volumes, add this volume to the output")
-	w.comment("", "   of `holdfast export-config` and apply that file instead.")
-	next("Give the old server root access to each export, mount the export there, and copy the files with `rsync -aHSX --numeric-ids`")
-	w.comment("", "   or `cp -a`. To grant access: `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`.", v.Name)
-	w.comment("", "   ACLs are lost, which can widen access. To list them, run `getfacl -R -s -p PATH` on the old server.")
-	next("Mount the new address on the clients.")
+	for i, step := range append(steps, s.steps()...) {
+		line := fmt.Sprintf("%d.", i+1)
+		for _, word := range commandOrWord.FindAllString(step, -1) {
+			if len(line)+len(word) >= headWidth {
+				w.comment("", "%s", line)
+				line = "  "
+			}
+			line += " " + word
+		}
+		w.comment("", "%s", line)
+	}
 	w.WriteByte('\n')
+}
+
+// headWidth is the width of the header's text. Lines break between matches of commandOrWord.
+const headWidth = 98
+
+var commandOrWord = regexp.MustCompile("(?:`[^`]*`|\\S)+")
+
+// steps returns the instructions for putting the file into effect.
+func (s *Setup) steps() []string {
+	const (
+		form   = "Create a cluster from these machines plus a third, which can be a small witness (`holdfast init`, `holdfast join`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
+		merge  = " If the cluster already has volumes or groups, add these entries to the output of `holdfast export-config`, and use that file instead."
+		check  = "On the machine that serves the files, run `holdfast switch -f FILE --dry-run` while the old server is still running. It changes nothing, and reports what would stop or change."
+		outage = "This step starts an outage. Unmount the exports on the clients, because the file handles will change. "
+		stop   = "Stop the NFS server for good, for example with `systemctl disable --now nfs-server`."
+		finish = "Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports again."
+	)
+	adopts := slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Adopt != "" })
+	var steps []string
+	switch {
+	case adopts && len(s.Groups) > 0:
+		return []string{check, form, outage + s.Manager.Stop + " " + stop, finish}
+	case adopts:
+		return []string{check, "Make that machine a node of a cluster (`holdfast init`, `holdfast join`).", outage + stop, finish,
+			fmt.Sprintf("Replicate the files with `holdfast volume set %s --copies 3`.", s.volumes[0].spec.Name)}
+	case len(s.Groups) > 0 && s.Manager.Detach != "":
+		steps = []string{form, "Check the file with `holdfast diff -f FILE`." + merge, s.Manager.Detach, "Run `holdfast apply -f FILE`. The groups take over the running resources."}
+	case len(s.Groups) > 0:
+		steps = []string{form, "Check the file with `holdfast diff -f FILE`." + merge, "This step starts an outage. " + s.Manager.Stop,
+			"Immediately run `holdfast apply -f FILE`. The outage ends when `holdfast group list` shows that the groups are running."}
+	case len(s.volumes) > 0:
+		steps = []string{"Run `holdfast diff -f FILE`, then `holdfast apply -f FILE`." + merge}
+	}
+	if len(s.volumes) == 0 {
+		return steps
+	}
+	return append(steps,
+		"On the old server, list the files that have ACLs with `getfacl -R -s -p PATH`, and replace the ACLs with Unix groups and modes. A copy drops them silently, which can widen access.",
+		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there with NFSv4.2, and copy the files with %s. To keep the files in place instead, import with --own-server.", s.volumes[0].spec.Name, copyCommand),
+		"Mount the new address on the clients.")
+}
+
+// volume writes a volume. A held volume is commented out as one block.
+func (w *writer) volume(v *importedVolume) {
+	w.remarks("  ", v.remarks)
+	var b writer
+	add := func(key, value string) {
+		if value != "" {
+			b.line("    %s: %s", key, config.Quote(value))
+		}
+	}
+	b.entry("  ", "- name: "+config.Quote(v.spec.Name), v.Position, v.omitted)
+	add("group", v.spec.Group)
+	add("adopt", v.spec.Adopt)
+	if v.spec.Group == "" && v.spec.Copies == 1 {
+		b.line("    copies: 1")
+	}
+	b.address(&v.spec.Address)
+	add("listen", v.spec.Listen)
+	if v.spec.NodePort != 0 {
+		b.line("    node_port: %d", v.spec.NodePort)
+	}
+	switch root := v.nfs4Root(); {
+	case root == nil:
+	case root.needsDecision():
+		b.comment("    ", "nfs4_root: %s # uncomment this together with its export", config.Quote(root.Path))
+	default:
+		b.entry("    ", "nfs4_root: "+config.Quote(root.Path), root.Position, nil)
+	}
+	if slices.ContainsFunc(v.exports, func(e Export) bool { return !e.needsDecision() }) {
+		b.line("    exports:")
+	} else {
+		b.line("    exports: [] # remove the [] when you uncomment an export below")
+	}
+	for i := range v.exports {
+		b.export(&v.exports[i])
+	}
+	w.asks += b.asks
+	if !v.held {
+		w.WriteString(b.String())
+		return
+	}
+	for line := range strings.Lines(b.String()) {
+		w.comment("  ", "%s", strings.TrimSuffix(line[2:], "\n"))
+	}
 }
 
 func (w *writer) address(a *config.Address) {
@@ -182,14 +186,24 @@ func (w *writer) address(a *config.Address) {
 		w.line("    # address: {kind: ip, ip: 10.0.0.50/24}")
 		return
 	}
-	also := ""
+	fields := func(m config.ExtraAddress) string {
+		if m.Device == "" {
+			return "ip: " + config.Quote(m.IP.String())
+		}
+		return "ip: " + config.Quote(m.IP.String()) + ", device: " + config.Quote(m.Device)
+	}
+	parts := []string{"kind: " + a.Kind}
+	if a.IP != (config.Prefix{}) {
+		parts = append(parts, fields(a.All()[0]))
+	}
+	var also []string
 	for _, m := range a.Also {
-		also += ", " + config.Quote(m.IP.String())
+		also = append(also, "{"+fields(m)+"}")
 	}
-	if also != "" {
-		also = ", also: [" + also[2:] + "]"
+	if len(also) > 0 {
+		parts = append(parts, "also: ["+strings.Join(also, ", ")+"]")
 	}
-	w.line("    address: {kind: %s, ip: %s%s}", a.Kind, config.Quote(a.IP.String()), also)
+	w.line("    address: {%s}", strings.Join(parts, ", "))
 }
 
 func (w *writer) remark(indent string, r Remark) {
@@ -249,13 +263,16 @@ func (w *writer) entry(indent, text string, at Position, without []Omission) {
 	w.line("%s%s # %s", indent, text, printable(origin))
 }
 
-// omissions writes a comment that explains each omitted setting once.
+// omissions writes a comment that lists the omitted settings by reason.
 func (w *writer) omissions(s *Setup) {
 	all := slices.Clone(s.Omitted)
-	for _, e := range s.Exports {
-		all = append(all, e.Omitted...)
-		for _, c := range e.Clients {
-			all = append(all, c.Omitted...)
+	for _, v := range s.volumes {
+		all = append(all, v.omitted...)
+		for _, e := range v.exports {
+			all = append(all, e.Omitted...)
+			for _, c := range e.Clients {
+				all = append(all, c.Omitted...)
+			}
 		}
 	}
 	for _, g := range s.Groups {
@@ -264,18 +281,120 @@ func (w *writer) omissions(s *Setup) {
 			all = append(all, r.Omitted...)
 		}
 	}
-	width := 0
-	for i := range all {
-		all[i].Name, _, _ = strings.Cut(all[i].Name, "=")
-		width = max(width, len(all[i].Name))
-	}
 	if len(all) == 0 {
 		return
 	}
-	slices.SortFunc(all, func(a, b Omission) int { return cmp.Compare(strings.ToLower(a.Name), strings.ToLower(b.Name)) })
-	all = slices.CompactFunc(all, func(a, b Omission) bool { return strings.EqualFold(a.Name, b.Name) })
+	names := map[string][]string{}
+	for _, o := range all {
+		if !slices.Contains(names[o.Why], o.Name) {
+			names[o.Why] = append(names[o.Why], o.Name)
+		}
+	}
 	w.line("\n# Omitted because they have no effect in Holdfast:")
 	for _, o := range all {
-		w.comment("", "  %-*s  %s", width, o.Name, o.Why)
+		if list := names[o.Why]; list != nil {
+			w.comment("", "  %s: %s", strings.Join(list, ", "), o.Why)
+			delete(names, o.Why)
+		}
 	}
+}
+
+// groups writes the groups.
+func (w *writer) groups(s *Setup) {
+	if len(s.Groups) == 0 {
+		return
+	}
+	w.line("\ngroups:")
+	if len(s.groupSpec().Groups) == 0 {
+		w.line("  [] # remove this line when you uncomment a group below")
+	}
+	for i := range s.Groups {
+		w.group(&s.Groups[i])
+	}
+}
+
+func (w *writer) group(g *Group) {
+	spec := g.spec()
+	off := ""
+	if len(spec.Resources) == 0 {
+		off = "# "
+	}
+	w.remarks("  ", g.Remarks)
+	w.entry("  "+off, "- name: "+config.Quote(spec.Name), g.Position, g.Omitted)
+	add := func(key, value string) {
+		if value != "" {
+			w.line("  %s  %s: %s", off, key, printable(value))
+		}
+	}
+	list := func(names []string) string {
+		if len(names) == 0 {
+			return ""
+		}
+		quoted := make([]string, len(names))
+		for i, n := range names {
+			quoted[i] = config.Quote(n)
+		}
+		return "[" + strings.Join(quoted, ", ") + "]"
+	}
+	add("nodes", list(spec.Nodes))
+	add("prefer", list(spec.Prefer))
+	if spec.Failback.Policy == config.FailbackAuto {
+		add("failback", "{policy: auto}")
+	}
+	if spec.Storage == config.StorageShared {
+		add("storage", spec.Storage)
+	}
+	if spec.HoldTime != 0 {
+		add("hold_time", spec.HoldTime.String())
+	}
+	if spec.Unmanaged {
+		add("unmanaged", "true")
+	}
+	if spec.Stopped {
+		add("stopped", "true")
+	}
+	w.line("  %s  resources:", off)
+	for _, r := range g.Resources {
+		w.remarks("      "+off, r.Remarks)
+		at := "      " + off
+		if r.Held && off == "" {
+			at += "# "
+		}
+		w.entry(at, "- "+cmp.Or(r.RawText, r.Spec.Text()), r.Position, r.Omitted)
+	}
+}
+
+// nodes writes the nodes section.
+func (w *writer) nodes(s *Setup) {
+	if len(s.Nodes) == 0 {
+		return
+	}
+	if len(s.groupSpec().Nodes) == 0 {
+		w.line("# nodes:")
+	} else {
+		w.line("nodes:")
+	}
+	for _, n := range s.Nodes {
+		w.remarks("  ", n.Remarks)
+		off := ""
+		if n.Held {
+			off = "# "
+		}
+		w.entry("  "+off, "- name: "+config.Quote(n.Spec.Name), n.Position, nil)
+		if n.Spec.SecondPeer != "" {
+			w.line("  %s  second_peer: %s", off, printable(config.Quote(n.Spec.SecondPeer)))
+		}
+		if f := n.Spec.Fence; !f.IsZero() {
+			with := make([]string, len(f.With))
+			for i, p := range f.With {
+				with[i] = config.Quote(p)
+			}
+			line := fmt.Sprintf("fence: {agent: %s, with: [%s]}", config.Quote(f.Agent), strings.Join(with, ", "))
+			if off != "" {
+				line = printable(line)
+			}
+			w.line("  %s  %s", off, line)
+		}
+	}
+	w.WriteByte('\n')
 }

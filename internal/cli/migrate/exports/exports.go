@@ -27,7 +27,7 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 			s.Ask(at, "%q is not a path; if this line continues the previous one, end the previous line with a backslash", dir)
 			continue
 		}
-		e := migrate.Export{Position: at, Path: path.Clean(dir), AdmitsOuterClients: true}
+		e := migrate.Export{Position: at, Path: path.Clean(dir), Dir: path.Clean(dir), AdmitsOuterClients: true}
 		readClients(&e, words[1:])
 		s.Exports = append(s.Exports, e)
 	}
@@ -43,6 +43,9 @@ func readClients(e *migrate.Export, words []word) {
 		text := words[i].text
 		if options, ok := strings.CutPrefix(text, "-"); ok {
 			defaults = append(defaults, strings.Split(options, ",")...)
+			if i == len(words)-1 && len(e.Clients) > 0 {
+				e.Ask("no client follows %s, so exportfs applies these options to all clients; add an entry for * if you want that", text)
+			}
 			continue
 		}
 		for strings.Contains(text, "(") && !strings.Contains(text, ")") && i+1 < len(words) {
@@ -63,8 +66,8 @@ func readClients(e *migrate.Export, words []word) {
 				c.Hold("the space before %q allows all clients and gives %s the default options; did you mean %s(%s)?", "(", bare, bare, list)
 			}
 		}
-		c.SetMatch(match)
-		readOptions(e, &c, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ",")...))
+		c.SetKernelMatch(match)
+		c.SetOptions(e, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ",")...))
 		e.Clients = append(e.Clients, c)
 		if bare = match; listed {
 			bare = ""
@@ -73,7 +76,7 @@ func readClients(e *migrate.Export, words []word) {
 	if len(e.Clients) == 0 {
 		c := migrate.Client{Position: e.Position, Match: "*"}
 		c.Hold("no client is specified, which allows all clients")
-		readOptions(e, &c, defaults)
+		c.SetOptions(e, defaults)
 		e.Clients = append(e.Clients, c)
 	}
 }

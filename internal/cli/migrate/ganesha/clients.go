@@ -12,7 +12,11 @@ import (
 
 // clients adds the entries of a CLIENT block.
 func (r *reader) clients(e *migrate.Export, b, client *block) {
-	for _, match := range list(client.get("clients")) {
+	matches := list(client.get("clients"))
+	if len(matches) == 0 {
+		client.Ask("this block lists no clients")
+	}
+	for _, match := range matches {
 		if match == "0.0.0.0" {
 			match = "*"
 		}
@@ -81,8 +85,10 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 		return false
 	case "rw", "ro":
 		c.Options.ReadOnly = strings.EqualFold(access, "ro")
-	default:
+	case "mdonly", "mdonly_ro":
 		c.Hold("Access_Type = %s: only read-write and read-only access are supported", access)
+	default:
+		c.Hold("Access_Type = %s was not recognized", access)
 	}
 	if squash := text(first("squash", blocks...)); squash != "" {
 		if mode, ok := squashes[strings.ReplaceAll(strings.ToLower(squash), "_", "")]; ok {
@@ -91,11 +97,35 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 			c.Hold("Squash = %s was not recognized", squash)
 		}
 	}
+	if gids := first("manage_gids", blocks...); gids != nil {
+		c.Options.NamedGroups = !isTrue(gids)
+	}
+	readFlavors(e, c, list(first("sectype", blocks...)))
+	if c.Options.Squash != volume.SquashNone || c.Options.NoAuth {
+		c.Options.AnonUID, c.Options.AnonGID = anonymousID, anonymousID
+	}
 	readID(c, &c.Options.AnonUID, first("anonymous_uid", blocks...))
 	readID(c, &c.Options.AnonGID, first("anonymous_gid", blocks...))
-	readFlavors(e, c, list(first("sectype", blocks...)))
 	return true
 }
+
+// anonymousID is Ganesha's default for Anonymous_Uid and Anonymous_Gid: -2.
+const anonymousID = 1<<32 - 2
+
+// checkRight asks for a decision about an invalid permission setting, whether or not any entry
+// ends up using it.
+func checkRight(s *setting) {
+	var e migrate.Export
+	var c migrate.Client
+	readRights(&e, &c, []*block{{settings: []setting{{name: "access_type", values: []string{"rw"}}, *s}}})
+	for _, r := range c.Remarks {
+		if strings.HasSuffix(r.Text, notRecognized) {
+			s.Ask("this value" + notRecognized)
+		}
+	}
+}
+
+const notRecognized = " was not recognized"
 
 // readID reads a user or group ID if the setting is present. Negative IDs wrap around, so -2
 // becomes the second-highest ID.
@@ -103,7 +133,7 @@ func readID(c *migrate.Client, id *uint32, s *setting) {
 	if s == nil {
 		return
 	}
-	n, err := strconv.ParseInt(strings.Join(s.values, ""), 0, 64)
+	n, err := strconv.ParseInt(text(s), 0, 64)
 	if err != nil || n < -1<<31 || n >= 1<<32 {
 		c.Hold("%s = %s was not recognized", s.originalName, strings.Join(s.values, ", "))
 		return
@@ -116,6 +146,8 @@ func readFlavors(e *migrate.Export, c *migrate.Client, flavors []string) {
 	sys := len(flavors) == 0 || slices.Contains(flavors, "sys")
 	kerberos := slices.ContainsFunc(flavors, func(f string) bool { return strings.HasPrefix(f, "krb5") })
 	switch {
+	case slices.ContainsFunc(flavors, func(f string) bool { return !slices.Contains(migrate.Flavors, f) }):
+		c.Hold("SecType = %s was not recognized", strings.Join(flavors, ", "))
 	case kerberos && sys:
 		e.Ask(migrate.NoKerberos)
 	case kerberos:

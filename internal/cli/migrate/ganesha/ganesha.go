@@ -29,21 +29,26 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 			r.defaults = b
 		case "nfs_core_param":
 			r.core = b
+		case "nfsv4":
+			b.Use()
+			b.omit(ignoredServerSettings)
+		case "log", "mdcache", "cacheinode", "vfs", "xfs":
+			b.Omit("it configures Ganesha itself")
 		}
 	}
+	r.core.Use()
+	r.core.omit(ignoredServerSettings)
+	r.defaults.Use()
+	r.defaults.omit(ignoredSettings)
+	r.checkValues(r.core)
+	r.checkValues(r.defaults)
 	for _, b := range p.root.blocks {
-		switch b.name {
-		case "export":
+		if b.name == "export" {
 			r.export(b)
-		case "export_defaults":
-		case "client":
-			r.setup.Ask(b.place, "a CLIENT block outside an EXPORT block has no effect")
-		default:
-			r.setup.Omitted = append(r.setup.Omitted, migrate.Omission{Name: strings.ToUpper(b.name), Why: "it configures Ganesha itself"})
 		}
 	}
-	if port := r.core.get("nfs_port"); port != nil && !slices.Equal(port.values, []string{"2049"}) {
-		r.setup.Ask(port.place, "clients mount with port=%s; remove that mount option, or add listen: IP:%[1]s to the volume", strings.Join(port.values, ", "))
+	if port := r.core.get("nfs_port"); port != nil && port.Value != "2049" {
+		port.Ask("clients mount with this port; remove their mount option, or add listen: IP:%s to the volume", port.Value)
 	}
 	return r.setup
 }
@@ -59,8 +64,6 @@ type reader struct {
 var ignoredSettings = map[string]string{
 	"export_id":                    "Holdfast assigns its own export IDs",
 	"filesystem_id":                "Holdfast assigns its own export IDs",
-	"protocols":                    "Holdfast serves NFS 3, 4.1 and 4.2",
-	"transports":                   "Holdfast serves TCP",
 	"maxread":                      sizes,
 	"maxwrite":                     sizes,
 	"prefread":                     sizes,
@@ -69,67 +72,110 @@ var ignoredSettings = map[string]string{
 	"attr_expiration_time":         caches,
 	"trust_readdir_negative_cache": caches,
 	"usecookieverifier":            caches,
-	"manage_gids":                  "a user may be in more than 16 Unix groups",
-	"disable_acl":                  "Holdfast supports only mode bits, not ACLs",
 	"delegations":                  "delegations are a volume setting, and are off unless it has `delegations: read` or `all`",
 	"disabledircaching":            caches,
 	"disablereaddirplus":           "clients choose how to list directories",
-	"security_label":               "SELinux labels are not supported",
-	"fsal":                         "the files are stored in the volume",
+}
+
+// ignoredServerSettings is like ignoredSettings, for the blocks NFS_CORE_PARAM and NFSv4.
+var ignoredServerSettings = map[string]string{
+	"grace_period": grace, "graceless": grace, "recoverybackend": grace, "recoveryroot": grace, "clustered": grace,
+	"lease_lifetime": "clients learn the lease time from the server", "nb_worker": "it configures Ganesha itself",
+	"enable_nlm": ports, "mnt_port": ports, "nlm_port": ports, "delegations": ignoredSettings["delegations"],
 }
 
 const (
 	sizes  = "clients and nodes negotiate the sizes"
 	caches = "the node that serves a volume always has current data"
+	grace  = "a volume keeps the state of its clients itself, so they have nothing to reclaim"
+	ports  = "a volume serves all protocols on its NFS port, which NFSv3 clients find through the port mapper"
 )
 
-// knownSettings lists the settings that the rest of this package reads.
-var knownSettings = []string{
-	"path", "pseudo", "tag", "access_type", "squash", "sectype", "privilegedport",
-	"anonymous_uid", "anonymous_gid", "clients",
+// omit omits the block's settings that are keys of reasons.
+func (b *block) omit(reasons map[string]string) {
+	for _, s := range b.settings {
+		if why, ok := reasons[s.name]; ok {
+			s.Omit(why)
+		}
+	}
+}
+
+// checkValues handles the settings of a block that have no effect with some values, and no
+// equivalent with others.
+func (r *reader) checkValues(b *block) {
+	for i := range b.settings {
+		s := &b.settings[i]
+		only := func(allowed ...string) bool {
+			return !slices.ContainsFunc(list(s), func(v string) bool { return !slices.Contains(allowed, v) })
+		}
+		switch s.name {
+		case "protocols":
+			if s.Omit("Holdfast serves NFS 3, 4.1 and 4.2"); !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
+				s.Ask("Holdfast serves only NFS 3, 4.1 and 4.2")
+			}
+		case "transports":
+			if s.Omit("Holdfast serves TCP"); !only("tcp") {
+				s.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
+			}
+		case "disable_acl":
+			if s.Omit("volumes have no ACLs"); !s.Bool(true) {
+				s.Ask("volumes have no ACLs; `getfacl -R -s -p DIRECTORY` lists the files that have one")
+			}
+		case "security_label", "enable_rquota", "enable_udp":
+			if s.Omit("Holdfast does not have this feature"); s.Bool(false) {
+				s.Ask("Holdfast does not have this feature")
+			}
+		case "access_type", "squash", "sectype", "privilegedport", "anonymous_uid", "anonymous_gid", "manage_gids":
+			if b != r.core && b.get(s.name) == s {
+				checkRight(s)
+			}
+		}
+	}
 }
 
 // export converts an EXPORT block into an export.
 func (r *reader) export(b *block) {
 	e := migrate.Export{Position: b.place}
-	if !r.paths(&e, b) {
-		r.setup.Ask(b.place, "an EXPORT block without an absolute path was omitted")
+	if b.Use(); !r.paths(&e, b) {
+		b.Ask("omitted, because it has no absolute path")
 		return
 	}
 	if b.broken || r.defaults.broken {
 		e.Ask("some settings of this export could not be parsed")
 		e.Held = true
 	}
-	r.checkSettings(&e, b)
-	r.checkSettings(&e, r.defaults)
-	for _, inner := range b.blocks {
-		switch inner.name {
-		case "client":
-			r.checkSettings(&e, inner)
-			r.clients(&e, b, inner)
-		case "fsal":
-			e.Omit("FSAL", ignoredSettings["fsal"])
-		default:
-			e.Ask("%s was not recognized", strings.ToUpper(inner.name))
+	b.omit(ignoredSettings)
+	r.checkValues(b)
+	clients := b.inner("client")
+	if len(clients) == 0 {
+		clients = r.defaults.inner("client")
+	}
+	for _, client := range clients {
+		client.Use()
+		client.omit(ignoredSettings)
+		r.checkValues(client)
+		r.clients(&e, b, client)
+	}
+	for _, fsal := range b.inner("fsal") {
+		fsal.Use()
+		if name := fsal.get("name"); name != nil && !slices.Contains([]string{"vfs", "xfs"}, strings.ToLower(name.Value)) {
+			e.Note("the files are stored in %s, so copy them from a mount of the old server", name.Value)
+			fsal.Omit("the files are stored in the volume")
+			e.Dir = ""
 		}
 	}
 	if !slices.ContainsFunc(e.Clients, func(c migrate.Client) bool { return c.Match == "*" }) {
 		r.add(&e, migrate.Client{Position: b.place, Match: "*"}, b, r.defaults)
 	}
+	if len(e.Clients) == 0 {
+		e.Ask("no client has access to this export")
+	}
 	r.setup.Exports = append(r.setup.Exports, e)
 }
 
-// checkSettings records a block's ignored settings as omitted, and adds a remark for each unknown
-// setting.
-func (r *reader) checkSettings(e *migrate.Export, b *block) {
-	for _, s := range b.settings {
-		switch why := ignoredSettings[s.name]; {
-		case why != "":
-			e.Omit(s.originalName, why)
-		case !slices.Contains(knownSettings, s.name):
-			e.Remarks = append(e.Remarks, migrate.Remark{Position: s.place, Text: s.originalName + " was not recognized", NeedsDecision: true})
-		}
-	}
+// inner returns the blocks with the given name that b contains directly.
+func (b *block) inner(name string) []*block {
+	return slices.DeleteFunc(slices.Clone(b.blocks), func(in *block) bool { return in.name != name })
 }
 
 // paths sets e.Path to the path that clients mount, and reports whether the block has such a path.
@@ -150,14 +196,20 @@ func (r *reader) paths(e *migrate.Export, b *block) bool {
 		return false
 	}
 	e.Path = path.Clean(e.Path)
-	if dir != "" && path.Clean(dir) != e.Path {
+	if e.Dir = e.Path; dir != "" && path.Clean(dir) != e.Path {
+		e.Dir = path.Clean(dir)
 		e.Note("Ganesha stores this export's files in %s", dir)
 		if serves("3") && !same {
-			e.Note("NFSv3 clients mounted %s. With Holdfast, all clients mount %s", dir, e.Path)
+			e.Ask("NFSv3 clients mounted %s; change them to mount %s, like NFSv4 clients", dir, e.Path)
 		}
 	}
-	if tag := text(b.get("tag")); tag != "" && serves("3") {
-		e.Note("NFSv3 clients may have mounted this export as %s. With Holdfast, all clients mount %s", tag, e.Path)
+	if tag := b.get("tag"); tag != nil && serves("3") {
+		tag.Ask("change any NFSv3 clients that mount this tag to mount %s", e.Path)
+	} else if tag != nil {
+		tag.Omit("only NFSv3 clients use tags")
+	}
+	if pseudo != "" && path.Clean(pseudo) != e.Path {
+		e.Note("the pseudo path %s is not used; clients mount %s", pseudo, e.Path)
 	}
 	return true
 }
@@ -172,10 +224,13 @@ func first(name string, blocks ...*block) *setting {
 	return nil
 }
 
-// text returns the first value of a setting, or "".
+// text returns the value of a setting that takes one, or "".
 func text(s *setting) string {
 	if s == nil || len(s.values) == 0 {
 		return ""
+	}
+	if len(s.values) > 1 {
+		s.Ask("expected a single value")
 	}
 	return s.values[0]
 }
@@ -189,6 +244,4 @@ func list(s *setting) []string {
 	return strings.FieldsFunc(strings.ToLower(strings.Join(s.values, ",")), func(r rune) bool { return r == ',' || r == ' ' })
 }
 
-func isTrue(s *setting) bool {
-	return slices.Contains([]string{"true", "yes", "on", "1"}, strings.ToLower(text(s)))
-}
+func isTrue(s *setting) bool { return s != nil && s.Bool(false) }

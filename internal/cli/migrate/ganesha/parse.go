@@ -9,6 +9,7 @@ import (
 
 // block is a section between braces. Block and setting names are in lower case.
 type block struct {
+	*migrate.Token
 	name     string
 	place    migrate.Position
 	settings []setting
@@ -18,16 +19,18 @@ type block struct {
 
 // setting is a statement of the form NAME = VALUE, VALUE;
 type setting struct {
+	*migrate.Token
 	name, originalName string
 	values             []string
 	place              migrate.Position
 }
 
-// get returns the last setting with the given name, or nil.
+// get claims the last setting with the given name and returns it, or nil.
 func (b *block) get(name string) *setting {
 	for i := len(b.settings) - 1; i >= 0; i-- {
-		if b.settings[i].name == name {
-			return &b.settings[i]
+		if s := &b.settings[i]; s.name == name {
+			s.Use()
+			return s
 		}
 	}
 	return nil
@@ -106,7 +109,7 @@ func (p *parser) directive(f *file, t token) {
 
 // block parses the body that follows a block's name, and reports whether it succeeded.
 func (p *parser) block(f *file, name token, into *block, depth int) bool {
-	b := &block{name: strings.ToLower(name.text), place: f.place(name)}
+	b := &block{Token: p.setup.Word(into.Token, f.place(name), strings.ToUpper(name.text)), name: strings.ToLower(name.text), place: f.place(name)}
 	into.blocks = append(into.blocks, b)
 	f.next() // the brace
 	for len(f.tokens) > 0 {
@@ -121,7 +124,7 @@ func (p *parser) block(f *file, name token, into *block, depth int) bool {
 			if !ok {
 				p.setup.Ask(f.place(t), "%s = %s does not end with a semicolon", t.text, strings.Join(values, ", "))
 			}
-			b.settings = append(b.settings, setting{strings.ToLower(t.text), t.text, values, f.place(t)})
+			b.settings = append(b.settings, setting{p.setup.Setting(b.Token, f.place(t), t.text, strings.Join(values, ",")), strings.ToLower(t.text), t.text, values, f.place(t)})
 		case t.sign == 0 && next.sign == '{' && depth < maxDepth:
 			if !p.block(f, t, b, depth+1) {
 				b.broken = true
@@ -150,6 +153,8 @@ func (f *file) values() (all []string, ok bool) {
 			return all, true
 		case 0:
 			all = append(all, t.text)
+		case '{', '=':
+			return all, false
 		}
 	}
 	return all, true

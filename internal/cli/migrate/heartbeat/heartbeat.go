@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"holdfast/internal/cli/migrate"
 	"holdfast/internal/cluster/config"
@@ -20,9 +21,19 @@ func (Source) Recognizes(name string) bool {
 	return base == "haresources" || base == "ha.cf" || filepath.Ext(base) == ".haresources"
 }
 
+// ConfigOf returns the path of the ha.cf that is read together with the named file, or "" if that
+// is not a haresources file.
+func ConfigOf(name string) string {
+	if !(Source{}).Recognizes(name) || filepath.Base(name) == "ha.cf" {
+		return ""
+	}
+	return filepath.Join(filepath.Dir(name), "ha.cf")
+}
+
 // Read implements migrate.Source.
 func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
-	s := &migrate.Setup{StopInstructions: "Stopping Heartbeat stops all of its resources. Run `systemctl disable --now heartbeat` on all machines, starting with those that run no resources."}
+	s := new(migrate.Setup)
+	s.Manager.Stop = "Run `systemctl disable --now heartbeat` on all machines, starting with those that run no resources. This stops the resources too."
 	at := migrate.Position{File: name, Line: 1}
 	if filepath.Base(name) == "ha.cf" {
 		s.Ask(at, "this file is read together with the haresources file in the same directory; import that file instead")
@@ -31,7 +42,7 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 	config := filepath.Join(filepath.Dir(name), "ha.cf")
 	c := cluster{failback: true} // the default, "legacy", returns resources to their original node
 	if more, err := open(config); err != nil {
-		s.Ask(at, "%s was not found, so the list of nodes and the failback policy (auto_failback) are unknown", config)
+		s.Ask(at, "%s was not found, so the nodes, the timing and the failback policy (auto_failback) are unknown", config)
 	} else {
 		c.read(s, config, string(more))
 	}
@@ -80,42 +91,70 @@ type cluster struct {
 // ignoredDirectives lists the ha.cf directives that Holdfast does not need, each with an
 // explanation.
 var ignoredDirectives = map[string]string{
-	"keepalive": timing, "deadtime": timing, "warntime": timing, "initdead": timing, "deadping": timing,
-	"mcast": links, "bcast": links, "ucast": links, "serial": links, "baud": links, "udpport": links, "ping": "the nodes detect network partitions themselves", "ping_group": "the nodes detect network partitions themselves",
+	"keepalive": "a node renews the leases of its groups every second", "warntime": "status reports a silent node",
+	"initdead": "groups start once a majority of the nodes is in contact",
+	"mcast":    links, "bcast": links, "ucast": links, "baud": links, "udpport": links, "compression": links, "compression_threshold": links,
 	"logfile": logs, "debugfile": logs, "logfacility": logs, "use_logd": logs, "debug": logs, "watchdog": "the kernel watchdog is used automatically",
-	"crm": "", "pacemaker": "",
 }
 
 const (
-	timing = "a node is considered lost after it has not responded for 6 s"
-	links  = "the nodes communicate over TCP, with certificates"
-	logs   = "everything is logged to the journal"
+	links = "the nodes communicate over TCP, with certificates"
+	logs  = "everything is logged to the journal"
 )
 
 func (c *cluster) read(s *migrate.Setup, file, text string) {
+	var all migrate.Tokens
+	var paths []string // the interfaces that carry heartbeats
 	for _, l := range lines(text) {
-		at := migrate.Position{File: file, Line: l.number}
-		why, known := ignoredDirectives[l.words[0]]
-		switch value := strings.Join(l.words[1:], " "); l.words[0] {
+		t := s.Setting(nil, migrate.Position{File: file, Line: l.number}, strings.ToLower(l.words[0]), strings.Join(l.words[1:], " "))
+		all = append(all, t)
+		switch args := l.words[1:]; t.Name {
 		case "node":
-			c.nodes = append(c.nodes, l.words[1:]...)
-		case "auto_failback":
-			c.failback = value != "off"
+			c.nodes = append(c.nodes, strings.Fields(t.Use())...)
 		case "crm", "pacemaker":
-			if value != "off" && value != "no" && value != "false" {
-				s.Ask(at, "Pacemaker manages this cluster, so haresources is ignored; import the output of `cibadmin --query` or `crm configure show` instead")
+			if t.Value == "respawn" || t.Bool(false) {
+				t.Ask("Pacemaker manages this cluster, so haresources is ignored; import the output of `cibadmin --query` or `crm configure show` instead")
 			}
 		case "stonith", "stonith_host":
-			s.Ask(at, "%s: configure fencing for each node with `holdfast node fence`", strings.Join(l.words, " "))
-		default:
-			if !known {
-				s.Ask(at, "%s: no known equivalent in Holdfast", strings.Join(l.words, " "))
-				continue
+			t.Value = strings.Join(args[:min(len(args), 2)], " ") // the rest may be a password
+			t.Ask("configure fencing for each node with `holdfast node fence`")
+		case "ping", "ping_group":
+			t.Ask("to move a group when its node cannot reach an address, add a monitor to the group; see `holdfast group set --help`")
+		case "serial":
+			t.Ask("Holdfast cannot use a serial link; for a second network, set each node's second_peer")
+		case "mcast", "ucast", "bcast":
+			if t.Name != "bcast" {
+				args = args[:min(len(args), 1)]
 			}
-			s.Omitted = append(s.Omitted, migrate.Omission{Name: l.words[0], Why: why})
+			for _, device := range args {
+				if device = strings.TrimSuffix(device, ","); len(paths) > 0 && !slices.Contains(paths, device) {
+					t.Ask("%s is a second link, but this file does not say which address each node has there. Add these addresses to this file as `nodes: [{name: NODE, second_peer: ADDRESS}]`", device)
+				}
+				paths = append(paths, device)
+			}
 		}
 	}
+	all.Omit(ignoredDirectives)
+	if t := all.Find("auto_failback"); t.Use() != "legacy" {
+		c.failback = t.Bool(true)
+	}
+	m := &migrate.Membership{Position: migrate.Position{File: file, Line: 1}, Nodes: c.nodes, Silence: defaultDeadtime}
+	if t := all.Find("deadtime"); t != nil {
+		text := t.Use()
+		if !strings.HasSuffix(text, "s") {
+			text += "s"
+		}
+		if d, err := time.ParseDuration(text); err == nil && d > 0 {
+			m.Silence, m.SilenceAt = d, t.Position
+		} else {
+			t.Ask("expected a number of seconds, or a time such as 1500ms")
+		}
+	}
+	s.Membership = m
 }
+
+// defaultDeadtime applies if ha.cf does not set deadtime.
+const defaultDeadtime = 30 * time.Second
 
 // group parses a line of haresources: a node, followed by its resources in start order.
 func (c *cluster) group(s *migrate.Setup, at migrate.Position, words []string) migrate.Group {
@@ -129,47 +168,57 @@ func (c *cluster) group(s *migrate.Setup, at migrate.Position, words []string) m
 		g.Spec.Failback.Policy = config.FailbackAuto
 	}
 	for _, word := range words[1:] {
-		if r, ok := resource(at, word, &g); ok {
+		if r, ok := resource(s, at, word); ok {
 			g.Resources = append(g.Resources, r)
 		}
 	}
-	g.MoveAddressesLast()
+	if len(words) == 1 {
+		g.Ask(at, "this line names a node but no resources")
+	}
 	g.Spec.Name = s.NewName(name(&g))
 	return g
 }
 
-// ignoredScripts lists the resource scripts that Holdfast does not need, each with an explanation.
-var ignoredScripts = map[string]string{
-	"MailTo": "use `holdfast status --nagios` and the metrics for monitoring", "AudibleAlarm": "use `holdfast status --nagios` and the metrics for monitoring",
-	"WinPopup": "use `holdfast status --nagios` and the metrics for monitoring", "SendArp": "Holdfast announces addresses to their neighbors",
-}
-
-// resource parses a word of haresources: a script name followed by arguments, separated by ::.
-func resource(at migrate.Position, word string, g *migrate.Group) (migrate.Resource, bool) {
+// resource parses a word of haresources: a script name followed by arguments, separated by ::. It
+// reports whether the word becomes a resource.
+func resource(s *migrate.Setup, at migrate.Position, word string) (migrate.Resource, bool) {
 	r := migrate.Resource{Position: at}
-	script, rest, _ := strings.Cut(word, "::")
-	args := append(strings.Split(rest, "::"), "", "", "", "")
-	if why, ok := ignoredScripts[script]; ok {
-		g.Omitted = append(g.Omitted, migrate.Omission{Name: script, Why: why})
-		return r, false
+	t := s.Word(nil, at, word)
+	parts := strings.Split(t.Use(), "::")
+	script := parts[0]
+	var args migrate.Tokens
+	for _, arg := range parts[1:] {
+		args = append(args, s.Word(t, at, arg))
+	}
+	arg := func(i int) string {
+		if i >= len(args) {
+			return ""
+		}
+		return args[i].Use()
 	}
 	switch {
+	case script == "MailTo" || script == "AudibleAlarm" || script == "WinPopup":
+		t.Ask("Holdfast sends no notifications; watch `holdfast status --nagios` or the metrics instead")
+		return r, false
+	case script == "SendArp":
+		t.Omit("Holdfast announces addresses to their neighbors itself")
+		return r, false
 	case script == "IPaddr" || script == "IPaddr2":
-		address(&r, args[0])
+		address(&r, arg(0))
 	case strings.Trim(script, "0123456789./") == "" || strings.Contains(script, "/"):
 		address(&r, script)
 	case script == "drbddisk":
-		r.Agent("linbit", "drbd", []migrate.Param{{Name: "drbd_resource", Value: args[0]}})
+		r.Agent("linbit", "drbd", []migrate.Param{{Name: "drbd_resource", Value: arg(0)}})
 	case script == "Filesystem":
-		params := []migrate.Param{{Name: "device", Value: args[0]}, {Name: "directory", Value: args[1]}, {Name: "fstype", Value: args[2]}, {Name: "options", Value: args[3]}}
+		params := []migrate.Param{{Name: "device", Value: arg(0)}, {Name: "directory", Value: arg(1)}, {Name: "fstype", Value: arg(2)}, {Name: "options", Value: arg(3)}}
 		r.Agent("heartbeat", script, slices.DeleteFunc(params, func(p migrate.Param) bool { return p.Value == "" }))
 	case script == "LVM":
-		r.Spec.LVM = args[0]
-		r.Ask("LVM itself must restrict volume group %s to one node: set system_id_source = \"uname\" in lvm.conf on all nodes, and run `vgchange --systemid $(uname -n) %s` on the node where it is active", args[0], args[0])
+		r.Spec.LVM = arg(0)
+		r.Ask("LVM itself must restrict volume group %s to one node: set system_id_source = \"uname\" in lvm.conf on all nodes, and run `vgchange --systemid $(uname -n) %[1]s` on the node where it is active", arg(0))
 	default:
 		r.Service(script)
-		if rest != "" {
-			r.Ask("%s has arguments, but a systemd service takes none; create a dedicated unit for it, or run it as a program (exec)", word)
+		if len(args) > 0 {
+			t.Ask("a systemd service takes no arguments; create a dedicated unit for this, or run it as a program (exec)")
 			r.Held = true
 		}
 	}
@@ -178,21 +227,27 @@ func resource(at migrate.Position, word string, g *migrate.Group) (migrate.Resou
 
 // address parses ADDRESS/BITS/INTERFACE/BROADCAST. Only ADDRESS is required.
 func address(r *migrate.Resource, text string) {
-	parts := strings.Split(text, "/")
-	bits := ""
-	for i, p := range parts[1:] {
-		if strings.Trim(p, "0123456789.") == "" && i == 0 {
-			bits = p
-			continue
+	ip, rest, _ := strings.Cut(text, "/")
+	// next cuts off the next field if it is numeric or not, as requested.
+	next := func(numeric bool) string {
+		field, after, _ := strings.Cut(rest, "/")
+		if (strings.Trim(field, "0123456789.") == "") != numeric {
+			return ""
 		}
-		r.Omit(p, "Holdfast uses the interface that has an address in the same network")
+		rest = after
+		return field
 	}
-	r.Address(parts[0], bits)
+	bits := next(true)
+	device := next(false)
+	r.Address(ip, bits, device, rest)
 }
 
 // name returns a name for the group, based on its last service.
 func name(g *migrate.Group) string {
 	for _, r := range slices.Backward(g.Resources) {
+		if strings.HasPrefix(r.Spec.Systemd, "nfs") {
+			return "nfs" // the name also fits if Holdfast's server replaces the service
+		}
 		if r.Spec.Systemd != "" {
 			return strings.TrimSuffix(r.Spec.Systemd, ".service")
 		}

@@ -7,205 +7,158 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// statement is a statement from `crm configure show`, including its continuation lines.
-type statement struct {
-	at    migrate.Position
-	words []string
-}
-
-// statements splits text into statements and words. As in the shell, quotes protect white space.
-func statements(name, text string) []statement {
-	var all []statement
-	var word strings.Builder
-	in, quote, more := false, rune(0), false
-	number := 0
-	end := func() {
-		if in {
-			last := &all[len(all)-1]
-			last.words = append(last.words, word.String())
-			word.Reset()
-			in = false
-		}
-	}
-	for l := range strings.Lines(text) {
-		number++
-		l = strings.TrimRight(l, "\r\n")
-		if !more && quote == 0 {
-			if trimmed := strings.TrimSpace(l); trimmed == "" || trimmed[0] == '#' {
-				continue
-			}
-			all = append(all, statement{at: migrate.Position{File: name, Line: number}})
-		}
-		rest, continued := strings.CutSuffix(strings.TrimRight(l, " \t"), "\\")
-		for _, c := range rest {
-			switch {
-			case quote != 0 && c == quote:
-				quote = 0
-			case quote != 0:
-				word.WriteRune(c)
-			case c == '"' || c == '\'':
-				in, quote = true, c
-			case c == ' ' || c == '\t':
-				end()
-			default:
-				in = true
-				word.WriteRune(c)
-			}
-		}
-		if quote == 0 {
-			end()
-		}
-		more = continued
-	}
-	end()
-	return slices.DeleteFunc(all, func(s statement) bool { return len(s.words) == 0 })
-}
-
-// statementKinds are the keywords that a configuration may start with.
-var statementKinds = []string{
-	"crm", "configure", "node", "primitive", "group", "ms", "master", "clone", "location", "colocation", "collocation", "order", "property", "rsc_defaults", "op_defaults",
-}
-
-// sections are the keywords that start a section of a statement.
-var sections = []string{"params", "meta", "op", "operations", "utilization", "attributes", "description"}
-
-// section is a part of a statement, such as "op monitor interval=15s".
+// section is a part of a crm statement, such as "op monitor interval=15s".
 type section struct {
-	kind  string
-	words []string
-	pairs pairs
+	keyword *migrate.Token
+	words   migrate.Tokens
 }
 
-// split divides the words after a statement's keyword into sections. The first section has no name.
-func split(words []string) []section {
-	all := []section{{}}
-	for _, w := range words {
-		last := &all[len(all)-1]
-		name, value, ok := strings.Cut(w, "=")
+// split divides words into those before the first of the keywords, and the sections that the
+// keywords start.
+func split(words migrate.Tokens, keywords ...string) (head migrate.Tokens, all []section) {
+	for i, w := range words {
 		switch {
-		case slices.Contains(sections, w):
-			all = append(all, section{kind: w})
-		case ok && !strings.HasPrefix(w, "$"):
-			last.pairs = append(last.pairs, migrate.Param{Name: name, Value: value})
-		case ok: // an id
+		case w.Name == idName:
+		case slices.Contains(keywords, words[i:].Peek()):
+			all = append(all, section{keyword: w})
+		case len(all) == 0:
+			head = append(head, w)
 		default:
-			last.words = append(last.words, w)
+			all[len(all)-1].words = append(all[len(all)-1].words, w)
 		}
 	}
-	return all
+	return head, all
 }
 
-// readCRM reads the output of `crm configure show`, or commands as typed at the `crm configure`
-// prompt.
-func readCRM(s *migrate.Setup, name, text string) *cib {
-	c := &cib{at: migrate.Position{File: name, Line: 1}}
-	for _, st := range statements(name, text) {
-		words := st.words
-		if words[0] == "crm" {
-			words = words[1:]
+// settingsOf claims the sections with the given keyword and returns their words.
+func settingsOf(all []section, keyword string) migrate.Tokens {
+	var words migrate.Tokens
+	for _, s := range all {
+		if s.keyword.Name == keyword {
+			s.keyword.Use()
+			words = append(words, s.words...)
 		}
-		if len(words) > 0 && words[0] == "configure" {
-			words = words[1:]
-		}
-		if len(words) == 0 {
-			continue
-		}
-		c.statement(s, st.at, words[0], words[1:])
 	}
-	return c
+	return words
 }
 
-func (c *cib) statement(s *migrate.Setup, at migrate.Position, kind string, words []string) {
-	parts := split(words)
-	id := ""
-	if len(parts[0].words) > 0 {
-		id = parts[0].words[0]
+// operations returns the operations in the sections "op NAME SETTINGS [NAME SETTINGS]...".
+func operations(all []section) []operation {
+	var ops []operation
+	for words := settingsOf(all, "op"); words.Peek() != ""; {
+		name := words[0]
+		words = words[1:]
+		attrs := words.Settings()
+		attrs.Within(name)
+		ops = append(ops, operation{name, name.Name, attrs})
 	}
-	rest := parts[0].words[min(1, len(parts[0].words)):]
-	meta := pairs{}
-	for _, p := range parts[1:] {
-		if p.kind == "meta" {
-			meta = append(meta, p.pairs...)
+	return ops
+}
+
+// labeled removes a word of the form "TEXT:" from the start of words, and returns the text.
+func labeled(words *migrate.Tokens) string {
+	if !strings.HasSuffix(words.Peek(), ":") {
+		return ""
+	}
+	return strings.TrimSuffix(words.Next(), ":")
+}
+
+// crmCommand reads a crm command, or a statement of `crm configure`.
+func (c *cib) crmCommand(cmd command) {
+	if cmd.words.Take("crm") {
+		for cmd.words.Take("-w", "--wait", "-F", "--force") {
+		}
+		if action := cmd.words[min(1, len(cmd.words)):].Peek(); cmd.words.Peek() == "node" && oneOf(action, "standby", "online") {
+			cmd.words.Next()
+			c.standby(cmd.skip(), action == "standby")
+			return
+		}
+		if !oneOf(cmd.words.Peek(), "", "configure", "status") {
+			return
 		}
 	}
+	cmd.words.Take("configure")
+	if len(cmd.words) == 0 || oneOf(cmd.words.Peek(), "show", "status", "commit", "quit", "exit", "verify", "end", "bye", "up") {
+		if len(cmd.words) <= 1 {
+			cmd.Omit(onlyRuns)
+		}
+		return
+	}
+	kind := cmd.words.Next()
+	head, sections := split(cmd.words, "params", "meta", "op", "operations", "utilization", "attributes")
+	head.Find("description").Omit(isComment)
+	head = slices.DeleteFunc(head, func(t *migrate.Token) bool { return t.Name == "description" && t.IsSetting() })
+	if settings := map[string]*migrate.Tokens{"property": &c.properties, "rsc_defaults": &c.defaults, "op_defaults": &c.opDefaults}[kind]; settings != nil {
+		cmd.Use()
+		labeled(&head)
+		*settings = override(*settings, head)
+		return
+	}
+	if kind == "node" {
+		labeled(&head) // the node's ID
+	}
+	id := head.Next()
+	cmd.Name = strings.TrimSpace(kind + " " + id)
 	switch kind {
 	case "node":
-		n := node{at: at, name: id}
-		if strings.HasSuffix(id, ":") && len(rest) > 0 { // the node ID comes first
-			n.name = rest[0]
+		if id != "" {
+			cmd.Use()
+			name := strings.TrimSuffix(strings.TrimSuffix(id, ":normal"), ":member")
+			c.node(cmd.Position, name).standby = settingsOf(sections, "attributes").Find("standby").Bool(false)
 		}
-		for _, p := range parts {
-			n.standby = n.standby || isTrue(p.pairs.get("standby"))
-		}
-		c.nodes = append(c.nodes, n)
 	case "primitive":
-		p := primitive{at: at, id: id, class: "ocf", provider: "heartbeat", meta: meta}
-		if len(rest) > 0 {
-			p.agent(rest[0])
+		p := primitive{Token: cmd.Token, id: id, meta: settingsOf(sections, "meta"), ops: operations(sections)}
+		if p.agent(head.Next()); strings.HasPrefix(p.kind, "@") {
+			p.class = "template"
 		}
-		p.params = append(p.params, parts[0].pairs...) // the "params" keyword is optional
-		for _, part := range parts[1:] {
-			switch part.kind {
-			case "params":
-				p.params = append(p.params, part.pairs...)
-			case "op":
-				if len(part.words) > 0 {
-					p.ops = append(p.ops, operation{part.words[0], part.pairs})
-				}
-			}
-		}
+		p.params = append(head, settingsOf(sections, "params")...) // the keyword is optional
+		settingsOf(sections, "operations")
 		c.primitives = append(c.primitives, p)
 	case "group", "ms", "master", "clone":
-		c.sets = append(c.sets, set{at: at, id: id, clone: kind != "group", promotable: kind == "ms" || kind == "master" || isTrue(meta.get("promotable")), members: rest, meta: meta})
+		k := set{Token: cmd.Token, id: id, clone: kind != "group", promotable: kind == "ms" || kind == "master", meta: settingsOf(sections, "meta")}
+		for head.Peek() != "" {
+			k.members = append(k.members, head.Next())
+		}
+		c.sets = append(c.sets, k)
+	case "modgroup":
+		if len(head) == 2 && head.Take("add") && slices.ContainsFunc(c.sets, func(k set) bool { return k.id == id }) {
+			cmd.Use()
+			c.addToGroup(cmd.Position, id, head.Next())
+		}
 	case "location":
-		c.location(at, id, rest, parts[0].pairs)
-	case "colocation", "collocation", "order":
-		k := constraint{at: at, id: id}
-		if len(rest) > 0 && strings.HasSuffix(rest[0], ":") {
-			k.score, rest = strings.TrimSuffix(rest[0], ":"), rest[1:]
-		}
-		k.unsupported = len(rest) != 2 || strings.ContainsAny(strings.Join(rest, ""), "[]()")
-		for _, r := range rest {
-			r, _, _ = strings.Cut(r, ":") // strip the role or action
-			k.names = append(k.names, r)
-		}
-		if kind == "order" {
-			c.orders = append(c.orders, k)
-		} else {
-			c.colocations = append(c.colocations, k)
-		}
-	case "property":
-		c.properties = append(c.properties, parts[0].pairs...)
-	case "rsc_defaults":
-		c.defaults = append(c.defaults, parts[0].pairs...)
-	case "op_defaults":
-		c.opDefaults = append(c.opDefaults, parts[0].pairs...)
-	case "show", "commit", "quit", "exit", "verify", "end":
-	default:
-		s.Ask(at, "%s %s: no known equivalent in Holdfast", kind, id)
+		l := location{Token: cmd.Token, id: id, resource: head.Next(), attrs: head, role: head.Use("role")}
+		head.Settings()
+		l.score = labeled(&head)
+		l.node, l.rule = head.Next(), l.score == ""
+		c.locations = append(c.locations, l)
+	case "colocation", "collocation":
+		c.colocations = append(c.colocations, crmConstraint(cmd, head, false))
+	case "order":
+		c.orders = append(c.orders, crmConstraint(cmd, head, true))
 	}
 }
 
-// agent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
-func (p *primitive) agent(text string) {
-	parts := strings.Split(text, ":")
-	p.kind = parts[len(parts)-1]
-	switch {
-	case len(parts) == 3:
-		p.class, p.provider = parts[0], parts[1]
-	case len(parts) == 2 && parts[0] != "ocf":
-		p.class, p.provider = parts[0], ""
-	}
+// skip returns the command without its next word.
+func (cmd command) skip() command {
+	cmd.words.Next()
+	return cmd
 }
 
-// location parses "RESOURCE SCORE: NODE", or a location constraint with a rule.
-func (c *cib) location(at migrate.Position, id string, rest []string, attrs pairs) {
-	l := location{at: at, id: id, rule: true}
-	if len(rest) > 0 {
-		l.resource = rest[0]
+// crmConstraint reads "[SCORE:] RESOURCE[:QUALIFIER]... [OPTIONS]". Parentheses enclose resources
+// that do not depend on each other; starting them one after another satisfies an order.
+func crmConstraint(cmd command, words migrate.Tokens, order bool) constraint {
+	k := constraint{Token: cmd.Token, score: labeled(&words), attrs: words}
+	for _, w := range words {
+		if w.IsSetting() {
+			continue
+		}
+		text := strings.Trim(w.Use(), "()[]")
+		if strings.ContainsAny(w.Name, "[]") || !order && text != w.Name {
+			cmd.Ask("resource sets are not supported; all of these resources now depend on each other")
+		}
+		if id, qualifier, _ := strings.Cut(text, ":"); text != "" {
+			k.members = append(k.members, member{id, qualifier})
+		}
 	}
-	if len(rest) == 3 && !slices.ContainsFunc(attrs, func(p migrate.Param) bool { return p.Name != "role" && p.Name != "resource-discovery" }) && strings.HasSuffix(rest[1], ":") {
-		l.score, l.node, l.rule = strings.TrimSuffix(rest[1], ":"), rest[2], false
-	}
-	c.locations = append(c.locations, l)
+	return k
 }

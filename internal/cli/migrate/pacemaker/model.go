@@ -7,31 +7,21 @@ import (
 	"holdfast/internal/cli/migrate"
 )
 
-// pairs is an ordered list of name-value pairs.
-type pairs []migrate.Param
-
-func (p pairs) get(name string) string {
-	for _, x := range slices.Backward(p) {
-		if x.Name == name {
-			return x.Value
-		}
-	}
-	return ""
-}
-
 // cib holds the relevant parts of a Pacemaker configuration (Cluster Information Base). All input
-// formats are parsed into this type.
+// formats are parsed into this type. Its entries embed the tokens of their statements, which the
+// parsers leave for the translation to claim.
 type cib struct {
+	s           *migrate.Setup
+	at          migrate.Position
 	nodes       []node
 	primitives  []primitive
 	sets        []set
 	locations   []location
 	colocations []constraint
 	orders      []constraint
-	properties  pairs
-	defaults    pairs // resource defaults
-	opDefaults  pairs
-	at          migrate.Position
+	properties  migrate.Tokens
+	defaults    migrate.Tokens // resource defaults
+	opDefaults  migrate.Tokens
 }
 
 type node struct {
@@ -40,49 +30,80 @@ type node struct {
 	standby bool
 }
 
+// node returns the named node, which it adds if necessary.
+func (c *cib) node(at migrate.Position, name string) *node {
+	i := slices.IndexFunc(c.nodes, func(n node) bool { return n.name == name })
+	if i < 0 {
+		i, c.nodes = len(c.nodes), append(c.nodes, node{at: at, name: name})
+	}
+	return &c.nodes[i]
+}
+
 // primitive is a resource with its agent.
 type primitive struct {
-	at                    migrate.Position
+	*migrate.Token
 	id                    string
 	class, provider, kind string
-	params, meta          pairs
+	params, meta          migrate.Tokens
 	ops                   []operation
 }
 
+// otherProviders lists the well-known agents whose provider is not heartbeat.
+var otherProviders = map[string]string{"drbd": "linbit", "ping": "pacemaker", "controld": "pacemaker"}
+
+// agent parses CLASS:PROVIDER:TYPE. The first two parts are optional.
+func (p *primitive) agent(text string) {
+	class, rest, ok := strings.Cut(strings.Replace(text, "::", ":", 1), ":")
+	if !ok {
+		class, rest = "ocf", text
+	}
+	if p.class, p.kind = class, rest; class != "ocf" {
+		return
+	}
+	if p.provider, p.kind, ok = strings.Cut(rest, ":"); ok {
+		return
+	}
+	if p.provider, p.kind = otherProviders[rest], rest; p.provider == "" {
+		p.provider = "heartbeat"
+	}
+}
+
 type operation struct {
+	*migrate.Token
 	name  string
-	attrs pairs
+	attrs migrate.Tokens
 }
 
 // set is a group or a clone.
 type set struct {
-	at         migrate.Position
+	*migrate.Token
 	id         string
 	clone      bool
-	promotable bool
+	promotable bool // a clone can also be promotable by a meta-attribute
 	members    []string
-	meta       pairs
+	meta       migrate.Tokens
 }
 
 // location is a constraint that attracts a resource to a node or keeps it away.
 type location struct {
-	at       migrate.Position
-	id       string
-	resource string
-	node     string
-	score    string
-	rule     bool // the constraint uses a rule rather than a single node
+	*migrate.Token
+	id, resource, node string
+	score              string
+	attrs              migrate.Tokens
+	role               string
+	rule               bool // the constraint uses a rule rather than a single node
 }
 
-// constraint is a colocation or ordering constraint. Its unsupported field is set if the importer
-// cannot parse this form of constraint.
+// constraint is a colocation or ordering constraint. The members of an order are in start order.
 type constraint struct {
-	at          migrate.Position
-	id          string
-	score       string
-	names       []string
-	unsupported bool
+	*migrate.Token
+	score   string // for an order, it may be the kind
+	members []member
+	attrs   migrate.Tokens // further options of the constraint and of its resource sets
 }
+
+// member is a resource in a constraint, with its role in a colocation or its action in an order.
+type member struct{ id, qualifier string }
 
 // infinitySign returns 1 if score is INFINITY, -1 if it is -INFINITY, and 0 otherwise.
 func infinitySign(score string) int {
@@ -95,10 +116,10 @@ func infinitySign(score string) int {
 	return 0
 }
 
-func isTrue(text string) bool {
-	switch strings.ToLower(text) {
-	case "true", "on", "yes", "y", "1":
-		return true
-	}
-	return false
-}
+// oneOf reports whether text is one of the lower-case words, ignoring case.
+func oneOf(text string, words ...string) bool { return slices.Contains(words, strings.ToLower(text)) }
+
+const (
+	isComment = "it is a comment"
+	itself    = "it configures Pacemaker itself"
+)

@@ -2,186 +2,266 @@ package pacemaker
 
 import (
 	"cmp"
-	"errors"
 	"regexp"
-	"slices"
 	"strings"
 
 	"holdfast/internal/cli/migrate"
 )
 
-// pcsOutput matches the output of `pcs config`, and the parts of it that other pcs commands print.
-var pcsOutput = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
+var (
+	// pcsConfig matches the output of `pcs config`, and pcsOutput also the parts of it that other
+	// pcs commands print.
+	pcsConfig = regexp.MustCompile(`(?m)^Cluster Name:`)
+	pcsOutput = regexp.MustCompile(`(?m)^(?:Cluster [Nn]ame:|\s*Resource: \S+ \(class=)`)
+)
 
-// pcsParser parses the output of `pcs config`. That output is meant for humans and its wording
-// changes between releases, so every unrecognized line produces a remark that asks for a decision.
-type pcsParser struct {
-	*cib
-	s *migrate.Setup
-}
-
-func readPCS(s *migrate.Setup, name, text string) (*cib, error) {
-	sections := outline(name, text)
-	if !slices.ContainsFunc(sections, func(it *item) bool { return it.label == "Cluster Name" }) {
-		// Partial output may be missing the constraints, and without them a file system could be
-		// mounted on a node that does not have its disk.
-		return nil, errors.New("this is only part of the configuration; import the complete output of `pcs config`")
-	}
-	l := pcsParser{&cib{at: migrate.Position{File: name, Line: 1}}, s}
-	for _, section := range sections {
-		for _, it := range section.children {
-			if !strings.HasPrefix(it.text, "No ") { // such as "No tags defined"
-				l.entry(section.label, it)
+// readPCS reads the output of `pcs config`. That output is meant for humans, and its wording
+// changes between releases.
+func (c *cib) readPCS(text string) {
+	for _, section := range c.outline(text) {
+		switch section.label {
+		case "Cluster Name":
+			section.Omit("`holdfast init --cluster` names the cluster")
+		case "Cluster Properties":
+			section.title()
+			c.properties = append(c.properties, c.pcsSettings(section.children)...)
+		case "Resources Defaults":
+			c.defaults = append(c.defaults, c.pcsSettings(section.children)...)
+		case "Operations Defaults":
+			c.opDefaults = append(c.opDefaults, c.pcsSettings(section.children)...)
+		case "Quorum":
+			for _, it := range section.children {
+				if it.label == "Options" {
+					it.Omit("groups run while a majority of the nodes, including any witness, is in contact")
+				}
+			}
+		case "Fencing Levels", "Ticket Constraints", "Alerts", "Tags": // these may be present but empty
+		default:
+			read := c.pcsSection(section.label)
+			if read == nil {
+				continue
+			}
+			for _, it := range section.children {
+				read(it)
 			}
 		}
+		section.Use()
 	}
-	return l.cib, nil
 }
 
-func (l pcsParser) unknown(it *item) {
-	l.s.Ask(it.at, "%s: no known equivalent in Holdfast", it.text)
-}
-
-func (l pcsParser) entry(section string, it *item) {
-	switch section {
+// pcsSection returns the function that reads the entries of a section, or nil.
+func (c *cib) pcsSection(title string) func(*item) {
+	switch title {
 	case "Corosync Nodes", "Pacemaker Nodes":
-		for _, name := range strings.Fields(it.text) {
-			if !slices.ContainsFunc(l.nodes, func(n node) bool { return n.name == name }) {
-				l.nodes = append(l.nodes, node{at: it.at, name: name})
+		return func(it *item) {
+			for it.words.Peek() != "" {
+				c.node(it.Position, it.words.Next())
 			}
 		}
 	case "Node Attributes":
-		if i := slices.IndexFunc(l.nodes, func(n node) bool { return n.name == it.label }); i >= 0 {
-			l.nodes[i].standby = isTrue(it.pairs().get("standby"))
+		return func(it *item) {
+			if it.label != "" {
+				it.Use()
+				c.node(it.Position, it.label).standby = it.settings().Find("standby").Bool(false)
+			}
 		}
 	case "Resources", "Stonith Devices":
-		l.resource(it)
+		return func(it *item) { c.pcsResource(it) }
 	case "Location Constraints":
-		l.location(it)
+		return c.pcsLocation
 	case "Colocation Constraints", "Colocation Set Constraints":
-		l.colocations = append(l.colocations, l.constraints(it, pcsColocation)...)
+		return func(it *item) { c.colocations = append(c.colocations, pcsConstraints(it, false)...) }
 	case "Ordering Constraints", "Order Constraints", "Order Set Constraints":
-		l.orders = append(l.orders, l.constraints(it, pcsOrder)...)
-	case "Resources Defaults":
-		l.defaults = append(l.defaults, l.settings(it)...)
-	case "Operations Defaults":
-		l.opDefaults = append(l.opDefaults, l.settings(it)...)
-	case "Cluster Properties":
-		l.properties = append(l.properties, l.settings(it)...)
-	case "Quorum":
-		l.s.Omitted = append(l.s.Omitted, migrate.Omission{Name: section, Why: "it configures Corosync"})
-	default:
-		l.s.Ask(it.at, "%s, %s: no known equivalent in Holdfast", section, it.text)
+		return func(it *item) { c.orders = append(c.orders, pcsConstraints(it, true)...) }
 	}
+	return nil
 }
 
-// settings parses "NAME: VALUE" or NAME=VALUE pairs.
-func (l pcsParser) settings(it *item) pairs {
-	if !strings.ContainsAny(it.label, "= ") && it.label != "Attributes" {
-		return pairs{{Name: it.label, Value: it.rest}}
-	}
-	if slices.ContainsFunc(it.children, func(b *item) bool { return strings.HasPrefix(b.label, "Rule") }) {
-		l.s.Ask(it.at, "%s: rules are not supported, so these settings were omitted", it.text)
-		return nil
-	}
-	return it.pairs()
-}
-
-// resource reads a primitive, a group or a clone, and returns its id.
-func (l pcsParser) resource(it *item) string {
-	id, agent, _ := strings.Cut(it.rest, " ")
-	if !slices.Contains([]string{"Resource", "Group", "Clone", "Master"}, it.label) {
-		l.unknown(it)
-		return id
-	}
-	is := pairs(migrate.Params(strings.Fields(strings.Trim(agent, "()"))))
-	p := primitive{at: it.at, id: id, class: is.get("class"), provider: is.get("provider"), kind: is.get("type")}
-	var members []string
-	for _, part := range it.children {
-		switch plain := it.label == "Resource"; {
-		case part.label == "Description":
-		case part.label == "Meta Attrs", part.label == "Meta Attributes":
-			p.meta = append(p.meta, l.settings(part)...)
-		case !plain:
-			members = append(members, l.resource(part))
-		case part.label == "Attributes":
-			p.params = append(p.params, l.settings(part)...)
-		case part.label == "Operations":
-			for _, op := range append([]*item{{text: part.rest}}, part.children...) { // the first operation may be on the same line
-				name, _, _ := strings.Cut(op.text, " ")
-				p.ops = append(p.ops, operation{strings.TrimSuffix(name, ":"), op.pairs()})
-			}
-		default:
-			l.unknown(part)
+// pcsSettings reads lines of the forms "NAME: VALUE", NAME=VALUE and "Meta Attrs: ID".
+func (c *cib) pcsSettings(lines []*item) migrate.Tokens {
+	var all migrate.Tokens
+	for _, it := range lines {
+		switch {
+		case it.label == "":
+			all = append(all, it.settings()...)
+		case it.label == "Meta Attrs":
+			all = append(all, it.title()...)
+		case !strings.Contains(it.label, " "):
+			it.Use()
+			all = append(all, c.s.Setting(it.Token, it.Position, it.label, it.words.Next()))
 		}
 	}
-	if it.label == "Resource" {
-		l.primitives = append(l.primitives, p)
-	} else {
-		l.sets = append(l.sets, set{at: it.at, id: id, clone: it.label != "Group", promotable: it.label == "Master" || isTrue(p.meta.get("promotable")), members: members, meta: p.meta})
+	return all
+}
+
+// pcsResource reads a primitive, a group or a clone, and returns its ID, or "" for anything else.
+func (c *cib) pcsResource(it *item) string {
+	if !oneOf(it.label, "resource", "group", "clone", "master") {
+		return ""
 	}
+	id, plain := it.words.Next(), it.label == "Resource"
+	p := primitive{Token: it.statement(it.label + " " + id), id: id}
+	var members []string
+	for _, part := range it.children {
+		switch {
+		case part.label == "Description":
+			part.Omit(isComment)
+		case part.label == "Meta Attrs", part.label == "Meta Attributes":
+			p.meta = append(p.meta, part.title()...)
+		case !plain:
+			if member := c.pcsResource(part); member != "" {
+				members = append(members, member)
+			}
+		case part.label == "Attributes":
+			p.params = append(p.params, part.title()...)
+		case part.label == "Operations":
+			p.ops = append(p.ops, c.pcsOperations(part)...)
+		}
+	}
+	if !plain {
+		c.sets = append(c.sets, set{Token: p.Token, id: id, clone: it.label != "Group", promotable: it.label == "Master", members: members, meta: p.meta})
+		return id
+	}
+	if p.class, p.kind = it.words.Use("class"), it.words.Use("type"); p.class == "ocf" {
+		p.provider = it.words.Use("provider")
+	}
+	c.primitives = append(c.primitives, p)
 	return id
 }
 
-// pcsResource matches a resource in a constraint: either its bare name or "[ROLE] resource 'NAME'".
-const pcsResource = `(?:(?:\w+ )?resource ')?([^\s']+)'?`
-
-var (
-	pcsColocation = regexp.MustCompile(`^` + pcsResource + ` with ` + pcsResource)
-	pcsOrder      = regexp.MustCompile(`^(?:start|promote) ` + pcsResource + ` then (?:start|promote) ` + pcsResource)
-	pcsLocation   = regexp.MustCompile(`^(?:\w+ )?resource '([^']+)'(?: (prefers|avoids) node '([^']+)' with score -?(\S+))?`)
-)
-
-func (l pcsParser) location(it *item) {
-	if m := pcsLocation.FindStringSubmatch(it.text); m != nil {
-		score := m[4]
-		if m[2] == "avoids" {
-			score = "-" + score
+// pcsOperations reads operations of the forms "NAME: ID" and "NAME SETTINGS (ID)". The first may be
+// on the line of the label.
+func (c *cib) pcsOperations(part *item) []operation {
+	part.Use()
+	var all []operation
+	for _, it := range append([]*item{{words: part.words}}, part.children...) {
+		switch {
+		case it.label != "":
+			all = append(all, operation{it.Token, it.label, it.title()})
+		case it.words.Peek() != "":
+			name := it.words[0]
+			attrs := it.settings()
+			attrs.Within(name)
+			all = append(all, operation{name, name.Name, attrs})
 		}
-		l.locations = append(l.locations, location{at: it.at, id: it.note("id"), resource: m[1], node: m[3], score: score, rule: m[3] == ""})
+	}
+	return all
+}
+
+// pcsMember reads "[QUALIFIER] resource 'ID'", "ACTION ID" (if there must be an action) or "ID".
+func pcsMember(words *migrate.Tokens, hasAction bool) member {
+	var m member
+	if hasAction || len(*words) > 1 && (*words)[1:].Peek() == "resource" {
+		m.qualifier = words.Next()
+	}
+	words.Take("resource")
+	m.id = words.Next()
+	return m
+}
+
+func (c *cib) pcsLocation(it *item) {
+	if it.label == "" {
+		m := pcsMember(&it.words, false)
+		l := location{Token: it.statement("location " + it.id()), id: it.id(), resource: m.id, role: m.qualifier, attrs: it.settings(), rule: true}
+		sign := map[string]string{"avoids": "-"}[it.words.Peek()]
+		if it.words.Take("prefers", "avoids") && it.words.Take("node") {
+			l.node = it.words.Next()
+			if l.rule = !it.words.Take("with") || !it.words.Take("score"); !l.rule {
+				l.score = sign + strings.TrimPrefix(it.words.Next(), sign)
+			}
+		}
+		c.locations = append(c.locations, l)
 		return
 	}
 	if it.label != "Resource" {
-		l.unknown(it)
 		return
 	}
+	it.Use()
+	resource := it.words.Next()
 	for _, part := range it.children {
+		if part.label == "Constraint" {
+			c.locations = append(c.locations, location{Token: part.statement("location " + part.words.Next()), resource: resource, rule: true})
+		}
 		if part.label != "Enabled on" && part.label != "Disabled on" {
-			l.locations = append(l.locations, location{at: part.at, id: part.rest, resource: it.rest, rule: true})
 			continue
 		}
-		for _, line := range part.all() { // the node is on the same line or on the lines below
-			if node, _, _ := strings.Cut(line.rest, " "); node != "" {
-				l.locations = append(l.locations, location{at: line.at, id: line.note("id"), resource: it.rest, node: node, score: line.note("score")})
+		part.Use()
+		for _, line := range append([]*item{part}, part.children...) { // the node is on the same line or on the lines below
+			if line.words.Peek() != "" && (line == part || line.label == "Node") {
+				c.locations = append(c.locations, location{
+					Token: line.statement("location " + line.id()), id: line.id(), resource: resource, node: line.words.Next(),
+					score: line.words.Use("score"), role: line.words.Use("role"), attrs: line.words,
+				})
 			}
 		}
 	}
 }
 
-// constraints parses either a constraint between two resources, using the given pattern, or
-// constraints between resource sets.
-func (l pcsParser) constraints(it *item, two *regexp.Regexp) []constraint {
-	k := constraint{at: it.at, id: cmp.Or(it.note("id"), it.rest), score: it.note("score"), unsupported: true}
-	switch m := two.FindStringSubmatch(it.text); {
-	case m != nil:
-		k.names, k.unsupported = m[1:], false
+// pcsConstraints reads a constraint between two resources, or constraints between resource sets.
+func pcsConstraints(it *item, order bool) []constraint {
+	kind, qualifier := "colocation ", "role"
+	if order {
+		kind, qualifier = "order ", "action"
+	}
+	k := constraint{attrs: it.settings()}
+	switch {
 	case it.label == "Resource Sets":
+		it.Use()
 		var all []constraint
 		for _, line := range it.children {
-			all = append(all, l.constraints(line, two)...)
+			all = append(all, pcsConstraints(line, order)...)
 		}
 		return all
-	case strings.HasPrefix(it.text, "set "):
-		k.names = slices.DeleteFunc(strings.Fields(it.text), func(w string) bool { return w == "set" || w == "setoptions" || strings.ContainsAny(w, "=(") })
 	case it.label == "Set Constraint":
-		for _, line := range it.all() {
-			if line.label == "Resources" {
-				k.names = append(k.names, migrate.Words(strings.ReplaceAll(line.rest, ",", ""))...)
+		k.Token = it.statement(kind + it.words.Next())
+		for _, set := range it.children {
+			if set.label != "Resource Set" {
+				continue
+			}
+			options := set.title()
+			k.attrs = append(k.attrs, options...)
+			for _, line := range set.children {
+				for line.label == "Resources" && line.words.Peek() != "" {
+					line.Use()
+					k.members = append(k.members, member{strings.TrimSuffix(line.words.Next(), ","), options.Use(qualifier)})
+				}
 			}
 		}
-	default:
-		l.unknown(it)
+	case it.label != "":
 		return nil
+	case it.words.Peek() == "set":
+		k.Token = it.statement(kind + it.words[len(it.words)-1].Value)
+		k.members = setMembers(&it.words, qualifier)
+	default:
+		k.Token = it.statement(kind + it.id())
+		k.members = []member{pcsMember(&it.words, order)}
+		if !order && !it.words.Take("with") || order && !it.words.Take("then") {
+			k.Ask("could not parse this constraint")
+		}
+		k.members = append(k.members, pcsMember(&it.words, order))
+		if !order {
+			k.members[0].qualifier = cmp.Or(k.members[0].qualifier, k.attrs.Use("rsc-role"))
+			k.members[1].qualifier = cmp.Or(k.members[1].qualifier, k.attrs.Use("with-rsc-role"))
+		}
 	}
+	k.score = cmp.Or(k.attrs.Find("kind"), k.attrs.Find("score")).Use()
 	return []constraint{k}
+}
+
+// setMembers reads "set ID... OPTIONS [set ...] [setoptions]". The qualifier names the option that
+// has the role or action of a set.
+func setMembers(words *migrate.Tokens, qualifier string) []member {
+	var all []member
+	for words.Take("set") {
+		first := len(all)
+		for !oneOf(words.Peek(), "", "set", "setoptions") {
+			all = append(all, member{id: words.Next()})
+		}
+		options := words.Settings()
+		for i := first; i < len(all); i++ {
+			all[i].qualifier = options.Use(qualifier)
+		}
+	}
+	words.Take("setoptions")
+	return all
 }

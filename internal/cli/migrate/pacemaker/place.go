@@ -1,7 +1,6 @@
 package pacemaker
 
 import (
-	"cmp"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,60 +32,61 @@ func addScores(a, b int) int {
 }
 
 // stickiness returns the score that a unit adds to its current node.
-func (t *translation) stickiness(u *unit) int {
+func (u *unit) stickiness() int {
 	if u.promotable || u.cloned {
 		return 0 // a clone adds the same score to every node
 	}
-	score, _ := parseScore(cmp.Or(u.meta.get("resource-stickiness"), u.stickiness, t.defaults.get("resource-stickiness")))
+	score, _ := parseScore(u.inherited("resource-stickiness").Use())
 	return score
 }
 
 // scores sums the location scores of a group's members by node. It also returns the nodes that may
 // run all of the members.
-func (t *translation) scores(g *migrate.Group, members []int, at map[string][]int) (scores map[string]int, nodes []string) {
+func (t *translation) scores(g *migrate.Group, members []int) (scores map[string]int, nodes []string) {
 	scores = map[string]int{}
 	named := map[string][]int{} // for each node, the units that have a location constraint on it
 	for _, n := range t.nodes {
 		nodes = append(nodes, n.name)
 	}
 	for _, l := range t.locations {
-		if !slices.ContainsFunc(at[l.resource], func(u int) bool { return slices.Contains(members, u) }) {
+		if !slices.ContainsFunc(t.unitsOf[l.resource], func(u int) bool { return slices.Contains(members, u) }) {
 			continue
 		}
+		l.Use()
+		l.attrs.Omit(map[string]string{"resource-discovery": "only the nodes of a group check its resources"})
+		if strings.HasPrefix(l.id, "cli-") {
+			g.Note(l.Position, "%v was left behind by a manual move. It is still in effect, so it was imported; check that you want this placement", l.Token)
+		}
 		switch score, ok := parseScore(l.score); {
-		case strings.HasPrefix(l.id, "cli-"):
-			g.Omitted = append(g.Omitted, migrate.Omission{Name: l.id, Why: "left over from a manual move"})
 		case l.rule:
-			g.Ask(l.at, "location %s: rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)", l.id)
+			l.Ask("rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)")
 		case !ok:
-			g.Ask(l.at, "location %s: invalid score %q", l.id, l.score)
+			l.Ask("invalid score %q", l.score)
+		case !oneOf(l.role, "", "started", "master", "promoted"):
+			l.Ask("role %q is not supported; a location applies to the whole group", l.role)
+		case len(t.nodes) > 0 && !slices.Contains(nodes, l.node):
+			l.Ask("node %q is not defined", l.node)
 		case score < 0 && score > -infinity:
-			g.Ask(l.at, "location %s: finite negative scores are not supported; prefer the other nodes instead", l.id)
+			l.Ask("finite negative scores are not supported; prefer the other nodes instead")
 		case score < 0 && len(t.nodes) == 0:
-			g.Ask(l.at, "location %s: the group must not run on %s; list the allowed nodes (nodes)", l.id, l.node)
+			l.Ask("the group must not run on %s; list the allowed nodes (nodes)", l.node)
 		default:
-			scores[l.node], named[l.node] = addScores(scores[l.node], score), append(named[l.node], at[l.resource]...)
+			scores[l.node], named[l.node] = addScores(scores[l.node], score), append(named[l.node], t.unitsOf[l.resource]...)
 			if len(t.nodes) == 0 && !slices.Contains(nodes, l.node) {
 				nodes = append(nodes, l.node)
 			}
 		}
 	}
 	return scores, slices.DeleteFunc(nodes, func(n string) bool {
-		return scores[n] < 0 || t.optIn() && slices.ContainsFunc(members, func(u int) bool { return !slices.Contains(named[n], u) })
+		return scores[n] < 0 || t.optIn && slices.ContainsFunc(members, func(u int) bool { return !slices.Contains(named[n], u) })
 	})
-}
-
-// optIn reports whether this is an opt-in cluster, in which resources run only where a location
-// constraint allows them.
-func (t *translation) optIn() bool {
-	return !isTrue(cmp.Or(t.cib.properties.get("symmetric-cluster"), "true"))
 }
 
 // place sets a group's allowed nodes, preferred nodes and failback policy. The stickiness argument
 // is the total stickiness of the group's members.
-func (t *translation) place(g *migrate.Group, members []int, at map[string][]int, stickiness int) {
-	scores, nodes := t.scores(g, members, at)
-	if len(t.nodes) == 0 && !t.optIn() {
+func (t *translation) place(g *migrate.Group, members []int, stickiness int) {
+	scores, nodes := t.scores(g, members)
+	if len(t.nodes) == 0 && !t.optIn {
 		nodes = append(nodes, "") // stands for the nodes that the source does not name
 	} else if g.Spec.Nodes = slices.Clone(nodes); len(nodes) == 0 {
 		g.Held = true // an empty list would allow all nodes

@@ -1,21 +1,21 @@
 package pacemaker
 
 import (
+	"cmp"
 	"encoding/xml"
 	"errors"
 	"io"
-	"maps"
 	"slices"
 	"strings"
 
 	"holdfast/internal/cli/migrate"
 )
 
-// element is an XML element and the line on which it starts.
+// element is an XML element.
 type element struct {
-	at       migrate.Position
-	name     string
-	attrs    map[string]string
+	*migrate.Token
+	name, id string
+	attrs    migrate.Tokens // without the ID
 	children []*element
 }
 
@@ -23,9 +23,8 @@ type element struct {
 const maxDepth = 100
 
 // parseXML returns the root element.
-func parseXML(name, text string) (*element, error) {
+func (c *cib) parseXML(text string) (*element, error) {
 	d := xml.NewDecoder(strings.NewReader(text))
-	d.Strict = true
 	root := &element{}
 	open := []*element{root}
 	for {
@@ -36,21 +35,28 @@ func parseXML(name, text string) (*element, error) {
 		if err != nil {
 			return nil, err
 		}
+		outer, at := open[len(open)-1], c.at
+		at.Line, _ = d.InputPos()
 		switch t := token.(type) {
 		case xml.StartElement:
-			line, _ := d.InputPos()
-			e := &element{at: migrate.Position{File: name, Line: line}, name: t.Name.Local, attrs: map[string]string{}}
-			for _, a := range t.Attr {
-				e.attrs[a.Name.Local] = a.Value
-			}
 			if len(open) > maxDepth {
 				return nil, errors.New("the XML elements are nested too deeply")
 			}
-			outer := open[len(open)-1]
+			e := &element{Token: c.s.Word(outer.Token, at, t.Name.Local), name: t.Name.Local}
+			for _, a := range t.Attr {
+				if a.Name.Local == "id" {
+					e.id, e.Name = a.Value, e.name+" "+a.Value
+				} else {
+					e.attrs = append(e.attrs, c.s.Setting(e.Token, at, a.Name.Local, a.Value))
+				}
+			}
+			e.attrs.Find("description").Omit(isComment)
 			outer.children = append(outer.children, e)
 			open = append(open, e)
 		case xml.EndElement:
 			open = open[:len(open)-1]
+		case xml.CharData:
+			c.s.Words(outer.Token, at, strings.Fields(string(t)))
 		}
 	}
 	if len(root.children) == 0 {
@@ -59,128 +65,127 @@ func parseXML(name, text string) (*element, error) {
 	return root.children[0], nil
 }
 
-// find returns the elements at the given path of names.
+// find claims and returns the elements at the given path of names.
 func (e *element) find(path ...string) []*element {
-	found := []*element{e}
-	for _, name := range path {
-		var next []*element
-		for _, f := range found {
-			for _, c := range f.children {
-				if c.name == name {
-					next = append(next, c)
-				}
-			}
+	if len(path) == 0 {
+		return []*element{e}
+	}
+	var found []*element
+	for _, c := range e.children {
+		if c.name == path[0] {
+			c.Use()
+			found = append(found, c.find(path[1:]...)...)
 		}
-		found = next
 	}
 	return found
 }
 
-// values returns the name-value pairs in e's attribute sets of the given kind.
-func (e *element) values(kind string) pairs {
-	var all pairs
-	for _, nv := range e.find(kind, "nvpair") {
-		all = append(all, migrate.Param{Name: nv.attrs["name"], Value: nv.attrs["value"]})
+// values returns the name-value pairs in the attribute sets at the given path below e.
+func (c *cib) values(e *element, path ...string) migrate.Tokens {
+	var all migrate.Tokens
+	for _, nv := range e.find(append(path, "nvpair")...) {
+		all = append(all, c.s.Setting(nv.Token, nv.Position, nv.attrs.Use("name"), nv.attrs.Use("value")))
 	}
 	return all
 }
 
+// cibAttributes lists the attributes of the root element.
+var cibAttributes = []string{
+	"crm_feature_set", "validate-with", "epoch", "num_updates", "admin_epoch", "cib-last-written", "update-origin", "update-client", "update-user", "have-quorum", "dc-uuid",
+}
+
 // readXML reads a CIB, as printed by `cibadmin --query` and `pcs cluster cib`.
-func readXML(s *migrate.Setup, name, text string) (*cib, error) {
-	root, err := parseXML(name, text)
+func (c *cib) readXML(text string) error {
+	root, err := c.parseXML(text)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if root.name == "cib" {
-		if inner := root.find("configuration"); len(inner) > 0 {
-			root = inner[0]
+	root.Use()
+	if inner := root.find("configuration"); root.name == "cib" && len(inner) == 1 {
+		for _, name := range cibAttributes {
+			root.attrs.Find(name).Omit("it describes the file, not the cluster")
 		}
+		for _, e := range root.find("status") {
+			e.Omit("Holdfast finds out itself what is running")
+		}
+		root = inner[0]
 	}
 	if root.name != "configuration" {
-		return nil, errors.New("this is not a Pacemaker configuration; import the output of `cibadmin --query`")
+		return errors.New("this is not a Pacemaker configuration; import the output of `cibadmin --query`")
 	}
-	c := &cib{at: root.at}
-	for _, e := range root.find("crm_config") {
-		c.properties = append(c.properties, e.values("cluster_property_set")...)
-	}
-	for _, e := range root.find("rsc_defaults") {
-		c.defaults = append(c.defaults, e.values("meta_attributes")...)
-	}
-	for _, e := range root.find("op_defaults") {
-		c.opDefaults = append(c.opDefaults, e.values("meta_attributes")...)
-	}
+	c.properties = c.values(root, "crm_config", "cluster_property_set")
+	c.defaults = c.values(root, "rsc_defaults", "meta_attributes")
+	c.opDefaults = c.values(root, "op_defaults", "meta_attributes")
 	for _, e := range root.find("nodes", "node") {
-		c.nodes = append(c.nodes, node{at: e.at, name: e.attrs["uname"], standby: isTrue(e.values("instance_attributes").get("standby"))})
+		ifValue(e.attrs, "type", "member", "normal")
+		c.node(e.Position, e.attrs.Use("uname")).standby = c.values(e, "instance_attributes").Find("standby").Bool(false)
 	}
 	for _, e := range root.find("resources") {
-		for _, r := range e.children {
-			c.resource(s, r)
-		}
+		c.resources(e)
 	}
 	for _, e := range root.find("constraints") {
 		for _, k := range e.children {
-			c.constraint(s, k)
+			c.constraint(k)
 		}
 	}
 	for _, name := range []string{"fencing-topology", "acls", "tags", "alerts"} {
-		for _, e := range root.find(name) {
-			if len(e.children) > 0 {
-				s.Ask(e.at, "%s: no known equivalent in Holdfast", name)
-			}
-		}
+		root.find(name) // these may be present but empty
 	}
-	return c, nil
+	return nil
 }
 
-// resource reads a child of the resources element and returns its ID.
-func (c *cib) resource(s *migrate.Setup, e *element) string {
-	id := e.attrs["id"]
-	meta := e.values("meta_attributes")
-	switch e.name {
-	case "primitive":
-		p := primitive{at: e.at, id: id, class: e.attrs["class"], provider: e.attrs["provider"], kind: e.attrs["type"], params: e.values("instance_attributes"), meta: meta}
-		if e.attrs["template"] != "" {
-			s.Ask(e.at, "%s uses the template %s, but templates are not supported; enter its resource agent here", id, e.attrs["template"])
-		}
-		for _, op := range e.find("operations", "op") {
-			o := operation{name: op.attrs["name"]}
-			for _, key := range slices.Sorted(maps.Keys(op.attrs)) {
-				o.attrs = append(o.attrs, migrate.Param{Name: key, Value: op.attrs[key]})
+// resources reads the resources within an element and returns their IDs.
+func (c *cib) resources(outer *element) (ids []string) {
+	for _, e := range outer.children {
+		switch e.name {
+		case "primitive":
+			p := primitive{Token: e.Token, id: e.id, class: e.attrs.Use("class"), kind: e.attrs.Use("type"), params: c.values(e, "instance_attributes"), meta: c.values(e, "meta_attributes")}
+			if p.class == "ocf" {
+				p.provider = e.attrs.Use("provider")
 			}
-			p.ops = append(p.ops, o)
-		}
-		c.primitives = append(c.primitives, p)
-	case "group", "clone", "master":
-		k := set{at: e.at, id: id, clone: e.name != "group", promotable: e.name == "master" || isTrue(meta.get("promotable")), meta: meta}
-		for _, m := range e.children {
-			if m.name == "primitive" || m.name == "group" {
-				k.members = append(k.members, c.resource(s, m))
+			for _, op := range e.find("operations", "op") {
+				p.ops = append(p.ops, operation{op.Token, op.attrs.Use("name"), slices.Concat(op.attrs, c.values(op, "instance_attributes"), c.values(op, "meta_attributes"))})
 			}
+			c.primitives = append(c.primitives, p)
+		case "group", "clone", "master":
+			members := c.resources(e)
+			c.sets = append(c.sets, set{Token: e.Token, id: e.id, clone: e.name != "group", promotable: e.name == "master", members: members, meta: c.values(e, "meta_attributes")})
+		default:
+			continue
 		}
-		c.sets = append(c.sets, k)
-	default:
-		s.Ask(e.at, "%s %s: no known equivalent in Holdfast", e.name, id)
+		ids = append(ids, e.id)
 	}
-	return id
+	return ids
 }
 
-func (c *cib) constraint(s *migrate.Setup, e *element) {
-	id, score := e.attrs["id"], e.attrs["score"]
+func (c *cib) constraint(e *element) {
+	// read reads a constraint between two resources or between sets. The arguments name the
+	// attributes with the first resource, its qualifier, the second, its qualifier, and that of a set.
+	read := func(first, firstAs, second, secondAs, setAs string) constraint {
+		k := constraint{Token: e.Token, attrs: e.attrs}
+		sets := e.find("resource_set")
+		if len(sets) == 0 {
+			k.members = []member{{e.attrs.Use(first), e.attrs.Use(firstAs)}, {e.attrs.Use(second), e.attrs.Use(secondAs)}}
+		}
+		for _, set := range sets {
+			k.attrs = append(k.attrs, set.attrs...)
+			for _, ref := range set.find("resource_ref") {
+				k.members = append(k.members, member{ref.id, set.attrs.Use(setAs)})
+			}
+		}
+		return k
+	}
 	switch e.name {
 	case "rsc_location":
-		c.locations = append(c.locations, location{at: e.at, id: id, resource: e.attrs["rsc"], node: e.attrs["node"], score: score, rule: e.attrs["node"] == "" || e.attrs["rsc"] == ""})
+		node := e.attrs.Use("node")
+		c.locations = append(c.locations, location{Token: e.Token, id: e.id, resource: e.attrs.Use("rsc"), node: node, score: e.attrs.Use("score"), role: e.attrs.Use("role"), attrs: e.attrs, rule: node == ""})
 	case "rsc_colocation":
-		names := []string{e.attrs["rsc"], e.attrs["with-rsc"]}
-		for _, ref := range e.find("resource_set", "resource_ref") {
-			names = append(names, ref.attrs["id"])
-		}
-		c.colocations = append(c.colocations, constraint{at: e.at, id: id, score: score, names: names, unsupported: len(e.children) > 0})
+		k := read("rsc", "rsc-role", "with-rsc", "with-rsc-role", "role")
+		k.score = e.attrs.Use("score")
+		c.colocations = append(c.colocations, k)
 	case "rsc_order":
-		if kind := e.attrs["kind"]; kind != "" {
-			score = kind
-		}
-		c.orders = append(c.orders, constraint{at: e.at, id: id, score: score, names: []string{e.attrs["first"], e.attrs["then"]}, unsupported: len(e.children) > 0})
-	default:
-		s.Ask(e.at, "%s %s: no known equivalent in Holdfast", e.name, id)
+		k := read("first", "first-action", "then", "then-action", "action")
+		k.score = cmp.Or(e.attrs.Find("kind"), e.attrs.Find("score")).Use()
+		c.orders = append(c.orders, k)
 	}
 }

@@ -5,7 +5,6 @@ package reactor
 import (
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 
 	"holdfast/internal/cli/migrate"
@@ -28,7 +27,7 @@ const outage = "On all machines, run `systemctl disable --now drbd-reactor`, the
 
 // Read implements migrate.Source.
 func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
-	s := &migrate.Setup{StopInstructions: outage}
+	s := &migrate.Setup{Manager: migrate.Manager{Stop: outage}}
 	top := migrate.Position{File: name, Line: 1}
 	all, err := parse(name, text)
 	if err != nil {
@@ -39,25 +38,27 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 		return s
 	}
 	var resources []string
-	of := map[string][]setting{}
+	of := map[string]migrate.Tokens{}
 	for _, x := range all {
-		switch key := strings.Join(x.key, "."); {
-		case len(x.key) == 4 && x.key[0] == "promoter" && x.key[1] == "resources":
+		if len(x.key) == 4 && x.key[0] == "promoter" && x.key[1] == "resources" {
 			resource := x.key[2]
 			if of[resource] == nil {
 				resources = append(resources, resource)
 			}
-			of[resource] = append(of[resource], x)
-		case key == "snippets":
-			s.Ask(x.at, "the files in %s are imported only if you specify them", x.value)
-		case x.key[0] == "log", key == "statistics-poll-interval", key == "promoter.id":
-			s.Omitted = append(s.Omitted, migrate.Omission{Name: key, Why: "it configures drbd-reactor itself"})
-		default:
-			s.Ask(x.at, "%s: only the promoter's start lists are imported; drbd-reactor can keep running without them for its other plugins", key)
+			of[resource] = append(of[resource], s.Setting(nil, x.at, x.key[3], x.value))
+			continue
+		}
+		switch t := s.Setting(nil, x.at, strings.Join(x.key, "."), x.value); {
+		case t.Name == "snippets":
+			t.Ask("the files in this directory are imported only if you specify them")
+		case x.key[0] == "log", t.Name == "statistics-poll-interval", t.Name == "promoter.id", strings.HasPrefix(t.Name, "promoter.metadata."):
+			t.Omit("it configures drbd-reactor itself")
+		case x.key[0] != "promoter":
+			t.Ask("only the promoter is imported; drbd-reactor can keep running without it for its other plugins")
 		}
 	}
 	for _, resource := range resources {
-		s.Groups = append(s.Groups, group(s.NewName(resource), resource, of[resource]))
+		s.Groups = append(s.Groups, group(s, resource, of[resource]))
 	}
 	if len(s.Groups) == 0 {
 		s.Ask(top, "this file defines no promoter with resources")
@@ -65,42 +66,43 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	return s
 }
 
+const (
+	dependencies = "each resource depends on the ones above it, and resources stop in reverse order"
+	stopFailure  = "a resource that fails to stop is not started elsewhere unless its node is reset"
+)
+
+// ignoredSettings lists the promoter's settings that Holdfast does not need.
+var ignoredSettings = map[string]string{
+	"dependencies-as": dependencies, "target-as": dependencies, "stop-services-on-exit": "a node stops its groups when it shuts down",
+	"on-drbd-demote-failure": stopFailure, "secondary-force": stopFailure, "sleep-before-promote-factor": "the cluster chooses the next node",
+}
+
 // group builds a group from the settings of a DRBD resource.
-func group(name, resource string, settings []setting) migrate.Group {
-	is := func(key, value string) bool {
-		return slices.ContainsFunc(settings, func(x setting) bool { return x.key[3] == key && x.value == value })
+func group(s *migrate.Setup, resource string, settings migrate.Tokens) migrate.Group {
+	// is reports whether a setting has the value other. It claims the setting only if it has that
+	// value or the default.
+	is := func(key, def, other string) bool {
+		t := settings.Find(key)
+		return t != nil && (t.Value == def || t.Value == other) && t.Use() == other
 	}
-	g := migrate.Group{Position: settings[0].at, Spec: config.NewGroup(name)}
-	g.Ask(g.Position, "the file does not specify which nodes have %s; list the two nodes that have its disks (nodes)", resource)
+	g := migrate.Group{Position: settings[0].Position, Spec: config.NewGroup(s.NewName(resource))}
+	g.Ask(g.Position, "the file does not specify which nodes have %s; list the nodes that have its disks (nodes)", resource)
 	drbd := migrate.Resource{Position: g.Position}
 	drbd.Agent("linbit", "drbd", []migrate.Param{{Name: "drbd_resource", Value: resource}})
 	g.Resources = append(g.Resources, drbd)
-	for _, x := range settings {
-		leave := func(why string) { g.Omitted = append(g.Omitted, migrate.Omission{Name: x.key[3], Why: why}) }
-		switch x.key[3] {
+	shell, stays := is("runner", "systemd", "shell"), is("preferred-nodes-policy", "always", "start-only")
+	if is("on-quorum-loss", "shutdown", "freeze") {
+		settings.Find("on-quorum-loss").Ask("a node that loses quorum stops its groups instead of freezing them")
+	}
+	settings.Omit(ignoredSettings)
+	for _, t := range settings {
+		switch t.Name {
 		case "start":
-			g.Resources = append(g.Resources, entry(x, is("runner", "shell")))
+			g.Resources = append(g.Resources, entry(s, t, shell))
 		case "preferred-nodes":
-			g.Spec.Prefer = append(g.Spec.Prefer, x.value)
-			if !is("preferred-nodes-policy", "start-only") {
+			if g.Spec.Prefer = append(g.Spec.Prefer, t.Use()); !stays {
 				g.Spec.Failback.Policy = config.FailbackAuto
 			}
-		case "runner", "preferred-nodes-policy":
-			// handled together with start and preferred-nodes above
-		case "stop", "dependencies-as", "target-as", "stop-services-on-exit":
-			leave("each resource depends on the ones above it, and resources stop in reverse order")
-		case "on-drbd-demote-failure", "on-stop-failure", "secondary-force":
-			leave("a resource that fails to stop is not started elsewhere unless its node is reset")
-		case "sleep-before-promote-factor":
-			leave("the cluster chooses the next node")
-		case "on-quorum-loss":
-			if x.value == "freeze" {
-				g.Ask(x.at, "on-quorum-loss: a node that loses quorum stops its groups instead of freezing them")
-			} else {
-				leave("a node that loses quorum stops its groups")
-			}
-		default:
-			g.Ask(x.at, "%s: no known equivalent in Holdfast", x.key[3])
 		}
 	}
 	return g
@@ -108,20 +110,22 @@ func group(name, resource string, settings []setting) migrate.Group {
 
 // entry parses a start list entry: a unit, "ocf:PROVIDER:AGENT INSTANCE NAME=VALUE...", or a
 // command.
-func entry(x setting, shell bool) migrate.Resource {
-	r := migrate.Resource{Position: x.at}
-	words := migrate.Words(x.value)
+func entry(s *migrate.Setup, t *migrate.Token, shell bool) migrate.Resource {
+	r := migrate.Resource{Position: t.Position}
+	words := migrate.Split(t.Use())
 	var agent []string
 	if len(words) > 1 {
 		agent = strings.Split(words[0], ":")
 	}
 	switch {
 	case !shell && len(words) == 1 && !strings.HasPrefix(words[0], "ocf:"):
-		r.Service(strings.TrimSpace(x.value)) // use the raw value, because mount unit names contain backslashes
-	case !shell && len(agent) == 3 && agent[0] == "ocf" && len(migrate.Params(words[2:])) == len(words[2:]):
-		r.Agent(agent[1], agent[2], migrate.Params(words[2:]))
+		r.Service(strings.TrimSpace(t.Value)) // use the raw value, because mount unit names contain backslashes
+	case !shell && len(agent) == 3 && agent[0] == "ocf":
+		rest := s.Words(t, t.Position, words[1:])
+		rest.Next() // the instance's name
+		r.Agent(agent[1], agent[2], rest.Params())
 	default:
-		r.Spec.Exec.Start, r.Held = x.value, true
+		r.Spec.Exec.Start, r.Held = t.Value, true
 		r.Ask("this is neither a systemd unit nor a resource agent; add the commands that stop and monitor it (stop, check)")
 	}
 	return r

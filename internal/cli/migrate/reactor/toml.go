@@ -33,7 +33,10 @@ func parse(name string, text []byte) ([]setting, error) {
 		if e := p.Expression(); e.Kind == unstable.KeyValue {
 			d.add(table, migrate.Position{}, e)
 		} else {
-			table, _ = d.key(e)
+			var at migrate.Position
+			if table, at = d.key(e); table[0] != "promoter" && table[0] != "log" {
+				d.settings = append(d.settings, setting{at, table, "[]"}) // even an empty table enables a plugin
+			}
 		}
 	}
 	return d.settings, p.Error()
