@@ -34,6 +34,7 @@ type (
 	FindingStatus       = api.FindingStatus
 	GroupBaseline       = api.GroupBaseline
 	GroupExplanation    = api.GroupExplanation
+	DRBDStatus          = api.DRBDStatus
 	GroupFailure        = api.GroupFailure
 	GroupOptions        = api.GroupOptions
 	GroupRecoverRequest = api.GroupRecoverRequest
@@ -143,6 +144,7 @@ const (
 	GroupStarting     = api.GroupStarting
 	GroupStopping     = api.GroupStopping
 	GroupOff          = api.GroupOff
+	GroupUnmanaged    = api.GroupUnmanaged
 	GroupWaiting      = api.GroupWaiting
 	GroupSilent       = api.GroupSilent
 	GroupUnknown      = api.GroupUnknown

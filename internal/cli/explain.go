@@ -193,7 +193,7 @@ func (o *options) explainGroup(cmd *cobra.Command, s *api.Status, name string, w
 		rows("resources", g.Resources)
 		rows("monitors", g.Monitors)
 		rows("obstacles", g.Obstacles)
-		if err := t.print(o.out, o.painter()); err != nil {
+		if err := errors.Join(t.print(o.out, o.painter()), printDRBD(o, []api.GroupStatus{*g})); err != nil {
 			return err
 		}
 		printAlerts(o, alertsAbout(s, name))

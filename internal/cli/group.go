@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -61,7 +62,7 @@ Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwis
 			}); err != nil {
 				return err
 			}
-			if noWait {
+			if noWait || spec.Unmanaged {
 				return o.print(spec, func() error { o.sayf("group %s was created", spec.Name); return nil })
 			}
 			return o.awaitGroup(cmd, "was created and", func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
@@ -122,4 +123,30 @@ func groupCells(g api.GroupStatus) []any {
 		guard.style = bad
 	}
 	return []any{g.Name, state, cmp.Or(g.Node, "-"), guard, strings.Join(g.Resources, ", ")}
+}
+
+// printDRBD prints each node's copy of the groups' DRBD resources, if there are any.
+func printDRBD(o *options, groups []api.GroupStatus) error {
+	t, rows := newTable("DRBD", "NODE", "ROLE", "DISK", "REPLICATION"), 0
+	for _, g := range groups {
+		for _, d := range g.DRBD {
+			disk, replication := cell{cmp.Or(d.Disk, "-"), warn}, cell{cmp.Or(d.Replication, "-"), warn}
+			if d.Disk == "UpToDate" {
+				disk.style = good
+			}
+			if d.Replication == "Established" {
+				replication.style = good
+			}
+			if strings.Contains(d.Replication, "Sync") {
+				replication.text += fmt.Sprintf(" %.1f%%", d.Percent)
+			}
+			t.row(d.Resource, d.Node, d.Role, disk, replication)
+			rows++
+		}
+	}
+	if rows == 0 {
+		return nil
+	}
+	fmt.Fprintln(o.out)
+	return t.print(o.out, o.painter())
 }

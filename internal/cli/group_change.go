@@ -48,21 +48,49 @@ func newGroupSet(o *options) *cobra.Command {
 		Use:   "set NAME",
 		Short: "Change the settings of a group",
 		Long: `Change the settings of a failover group. Resource flags replace all of the group's resources and
-restart it. Other settings change without a restart.
+restart it. Other settings change without a restart; a shorter hold time applies from the group's
+next start.
+
+With --unmanaged, the command returns when you may start and stop the resources by hand. With
+--unmanaged=false, it returns when the group is running again.
 
 Exit code: 0 if the group was changed, 2 if the command line is wrong, 1 otherwise.`,
-		Example:           "  holdfast group set web --prefer a --failback auto\n  holdfast group set web --mount '/dev/sdb1 /srv/web ext4' --systemd apache2.service --address 10.0.0.60/24",
+		Example:           "  holdfast group set web --prefer a --failback auto\n  holdfast group set web --unmanaged\n  holdfast group set web --mount '/dev/sdb1 /srv/web ext4' --systemd apache2.service --address 10.0.0.60/24",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(groupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error { return flags.apply(cmd, g) }); err != nil {
+			var await api.GroupState
+			if err := o.changeGroup(cmd, args[0], func(g *config.GroupSpec) error {
+				await = managedState(cmd, g, flags.unmanaged)
+				return flags.apply(cmd, g)
+			}); err != nil {
 				return err
+			}
+			if await != "" {
+				if _, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+					return c.Group(ctx, args[0], api.GroupOptions{Wait: await})
+				}); err != nil {
+					return err
+				}
 			}
 			return o.doneGroup(args[0], "was updated")
 		},
 	}
 	flags.register(o, cmd)
 	return cmd
+}
+
+// managedState returns the state that --unmanaged puts a group in, or "" without that flag.
+func managedState(cmd *cobra.Command, g *config.GroupSpec, unmanaged bool) api.GroupState {
+	switch {
+	case !cmd.Flags().Changed("unmanaged"):
+		return ""
+	case unmanaged:
+		return api.GroupUnmanaged
+	case g.Stopped:
+		return api.GroupOff
+	}
+	return api.GroupRunning
 }
 
 func newGroupStart(o *options) *cobra.Command {

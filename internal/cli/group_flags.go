@@ -19,6 +19,8 @@ type groupFlags struct {
 	monitors      []string
 	storage       string
 	mayRunTwice   bool
+	unmanaged     bool
+	holdTime      time.Duration
 	failback      string
 	failbackAfter time.Duration
 }
@@ -64,12 +66,13 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	resource("systemd", "systemd `unit`, such as nginx.service", func(text string) (config.GroupResource, error) {
 		return config.GroupResource{Systemd: text}, nil
 	})
-	resource("address", "address that moves with the group, as `IP/LENGTH`", func(text string) (config.GroupResource, error) {
-		p, err := netip.ParsePrefix(text)
+	resource("address", "address that moves with the group, as `'IP/LENGTH [INTERFACE]'`", func(text string) (config.GroupResource, error) {
+		prefix, device, _ := strings.Cut(text, " ")
+		p, err := netip.ParsePrefix(prefix)
 		if err != nil {
-			return config.GroupResource{}, usagef("%s: specify the address with its prefix length, such as 10.0.0.60/24", text)
+			return config.GroupResource{}, usagef("%s: specify the address with its prefix length, such as 10.0.0.60/24 or '172.16.0.1/32 eth0'", text)
 		}
-		return config.GroupResource{Address: config.Prefix(p)}, nil
+		return config.GroupResource{Address: config.Prefix(p), Device: strings.TrimSpace(device)}, nil
 	})
 	agent := func(text string) (config.GroupResource, error) {
 		fields := strings.Fields(text)
@@ -94,6 +97,8 @@ func (f *groupFlags) register(o *options, cmd *cobra.Command) {
 	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the group returns")
 	flags.StringVar(&f.storage, "storage", config.StorageExclusive, "`kind` of storage: exclusive if use by two machines at a time would damage it; shared if it supports several machines, such as a NAS")
 	flags.BoolVar(&f.mayRunTwice, "may-run-twice", false, "start the group elsewhere when its node stops responding, even if it may still be running there; two machines can then damage the data")
+	durationVar(flags, &f.holdTime, "hold-time", config.DefaultHoldTime, config.MinHoldTime, config.MaxHoldTime, "longest stall or silence of the group's node that restarts nothing; a failover takes that much longer")
+	flags.BoolVar(&f.unmanaged, "unmanaged", false, "leave the resources as they are, for maintenance: no monitoring, restart or failover until --unmanaged=false")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
 }
@@ -121,6 +126,10 @@ func (f *groupFlags) apply(cmd *cobra.Command, spec *config.GroupSpec) error {
 			spec.Failback.After = config.Duration(f.failbackAfter)
 		case "storage":
 			spec.Storage = f.storage
+		case "hold-time":
+			spec.HoldTime = config.Duration(f.holdTime)
+		case "unmanaged":
+			spec.Unmanaged = f.unmanaged
 		case "may-run-twice":
 			spec.MayRunTwice = f.mayRunTwice
 		}

@@ -23,11 +23,11 @@ func newRunGroups(o *options) *cobra.Command {
 holdfast-groups.service runs this command as root, so the right to configure the cluster is also the
 right to run commands as root on this machine.
 
-The command asks the local node what to run. If the node does not respond for several seconds, all
-groups are stopped. If they cannot be stopped in time, the watchdog resets the machine.
+The command asks the local node what to run. If the node does not respond within a group's hold time,
+the group is stopped. If it cannot be stopped in time, the watchdog resets the machine.
 
-SIGTERM or SIGINT stops the groups, so that they start on another node. SIGHUP exits immediately and
-leaves them running; restart the command within 10 seconds, and it takes them over.
+SIGTERM or SIGINT stops the managed groups, so that they start on another node. SIGHUP exits
+immediately and leaves them running; restart the command within the hold time, and it takes them over.
 
 Exit code: 0 after a signal, 1 on failure (see the log).`,
 		Example: "  holdfast run-groups\n  holdfast run-groups --watchdog /dev/watchdog1",

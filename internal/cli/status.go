@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -164,7 +165,7 @@ func printStatus(o *options, s api.Status) error {
 		for _, g := range s.Groups {
 			t.row(groupCells(g)...)
 		}
-		if err := t.print(o.out, p); err != nil {
+		if err := errors.Join(t.print(o.out, p), printDRBD(o, s.Groups)); err != nil {
 			return err
 		}
 	}

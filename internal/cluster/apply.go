@@ -100,7 +100,7 @@ func (c *change) run() error {
 		return c.raiseVersion(cmd.RaiseVersion)
 	case cmd.SetSeal != nil:
 		return c.setSeal(cmd.SetSeal)
-	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:
+	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.ManageGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:
 		return c.failover()
 	case cmd.Note != nil:
 		c.note(cmd.Note)

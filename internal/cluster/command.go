@@ -54,6 +54,7 @@ type Command struct {
 	SetGroup           *SetGroup           `json:"set_group,omitempty"`
 	RemoveGroup        *RemoveGroup        `json:"remove_group,omitempty"`
 	AssignGroup        *AssignGroup        `json:"assign_group,omitempty"`
+	ManageGroup        *ManageGroup        `json:"manage_group,omitempty"`
 	EndGroup           *EndGroup           `json:"end_group,omitempty"`
 	GroupEnded         *GroupEnded         `json:"group_ended,omitempty"`
 	SetCopies          *SetCopies          `json:"set_copies,omitempty"`
@@ -99,6 +100,8 @@ type SetNode struct {
 	Name    string  `json:"name"`
 	Standby *bool   `json:"standby,omitempty"`
 	Zone    *string `json:"zone,omitempty"`
+	// SecondPeer is the node's address on a second network. An empty value removes it.
+	SecondPeer *string `json:"second_peer,omitempty"`
 	// Fence is the node's fencing device. An empty value removes the device.
 	Fence *config.Fence `json:"fence,omitempty"`
 }

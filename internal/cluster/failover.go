@@ -13,9 +13,9 @@ import (
 // there. In between, no other node may start the group, regardless of what happens to the holder.
 type FailoverGroup struct {
 	Spec config.GroupSpec `json:"spec"`
-	// ListRevision is the revision at which the resource list last changed. AssignedRevision is the
-	// ListRevision at the last assignment. If they differ, resources may be running on any node,
-	// because an administrator may have started them.
+	// ListRevision is the revision at which the resource list or Spec.Unmanaged last changed.
+	// AssignedRevision is the ListRevision at the last assignment. If they differ, resources may be
+	// running on any node, because an administrator may have started them.
 	ListRevision     uint64 `json:"list"`
 	AssignedRevision uint64 `json:"given,omitempty"`
 	// Holder is the node that holds the group, or 0 if the group is unassigned. Epoch identifies
@@ -29,10 +29,17 @@ type FailoverGroup struct {
 	// Shared records that the group's storage was configured for concurrent access when the holder
 	// was assigned. Later configuration changes do not affect it.
 	Shared bool `json:"shared,omitempty"`
-	// Found means that the group was already running on the holder when it was assigned, and that
-	// the holder has not acknowledged the assignment yet. A holder that is unaware of its
-	// assignment would neither stop the group in time nor be reset by its watchdog.
+	// HoldTime is the longest hold time that was configured since the holder was assigned. It never
+	// falls during an assignment, because the holder may still have a lease of the old length.
+	HoldTime time.Duration `json:"hold_ns,omitempty"`
+	// Found means that the group was already running on the holder when it was assigned, or was
+	// unmanaged there, and that the holder has not acknowledged the change yet. Such a holder would
+	// neither stop the group in time nor be reset by its watchdog.
 	Found bool `json:"found,omitempty"`
+	// Unmanaged means that nodes leave the group's resources as they are. It is set together with
+	// Spec.Unmanaged, but stays set until ManageGroup, because an administrator may have started the
+	// resources on other nodes in the meantime.
+	Unmanaged bool `json:"unmanaged,omitempty"`
 	// Ending means that the holder must stop the group. Next is the node that should run it
 	// afterward, or 0 for the best node.
 	Ending bool   `json:"ending,omitempty"`
@@ -101,9 +108,16 @@ type AssignGroup struct {
 	WatchdogTimeout time.Duration `json:"reset_ns,omitempty"`
 	Why             string        `json:"why,omitempty"`
 	// Found sets FailoverGroup.Found. If Acknowledged is set, the command only clears that flag for
-	// the assignment identified by Epoch.
+	// the assignment identified by Epoch and List.
 	Found        bool `json:"found,omitempty"`
 	Acknowledged bool `json:"heard,omitempty"`
+}
+
+// ManageGroup returns an unmanaged group to its holder's control, after all other nodes have found
+// none of its resources active.
+type ManageGroup struct {
+	Name string `json:"name"`
+	List uint64 `json:"list"` // the list revision that was probed
 }
 
 // EndGroup asks the holder of a failover group to stop it, so that Next can take over.
@@ -186,6 +200,8 @@ func (c *change) failover() error {
 		return c.removeGroup(cmd.RemoveGroup.Name)
 	case cmd.AssignGroup != nil:
 		return c.assignGroup(cmd.AssignGroup)
+	case cmd.ManageGroup != nil:
+		return c.manageGroup(cmd.ManageGroup)
 	case cmd.EndGroup != nil:
 		return c.endGroup(cmd.EndGroup)
 	case cmd.GroupEnded != nil:
@@ -242,7 +258,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 		return refuse(CodeConflict, "the cluster already has the maximum of %d failover groups", len(c.Failover))
 	case g == nil:
 		c.Revision++
-		c.Failover = append(c.Failover, FailoverGroup{Spec: *spec, ListRevision: c.Revision})
+		c.Failover = append(c.Failover, FailoverGroup{Spec: *spec, ListRevision: c.Revision, Unmanaged: spec.Unmanaged})
 		c.groupEvent(EventConfig, "", &c.Failover[len(c.Failover)-1], "was created")
 		return nil
 	case g.Deleted:
@@ -251,11 +267,14 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	same := g.Spec.Same(spec)
 	sameMonitors := slices.Equal(g.Spec.Monitors, spec.Monitors)
 	if same && sameMonitors && slices.Equal(g.Spec.Nodes, spec.Nodes) && slices.Equal(g.Spec.Prefer, spec.Prefer) && g.Spec.Failback == spec.Failback &&
-		g.Spec.Stopped == spec.Stopped && g.Spec.MayRunTwice == spec.MayRunTwice {
+		g.Spec.Stopped == spec.Stopped && g.Spec.MayRunTwice == spec.MayRunTwice && g.Spec.HoldTime == spec.HoldTime && g.Spec.Unmanaged == spec.Unmanaged {
 		return nil
 	}
-	g.Spec = *spec
 	c.Revision++
+	if g.Spec.Unmanaged != spec.Unmanaged {
+		g.ListRevision, g.Unmanaged = c.Revision, true
+	}
+	g.Spec, g.HoldTime = *spec, max(g.HoldTime, spec.Hold())
 	text := c.cmd.Description
 	if text == "" {
 		text = "was reconfigured"
@@ -330,10 +349,32 @@ func (c *change) removeGroup(name string) error {
 	if err != nil || g.Deleted {
 		return err
 	}
+	if g.Unmanaged && g.Holder != 0 {
+		return errUnmanaged(g)
+	}
 	c.Revision++
 	c.groupEvent(EventConfig, "", g, "was deleted")
 	g.Deleted, g.Ending = true, true
 	c.dropGroups()
+	return nil
+}
+
+func errUnmanaged(g *FailoverGroup) error {
+	return refuse(CodeConflict, "failover group %s is unmanaged; first run `holdfast group set %[1]s --unmanaged=false`", g.Spec.Name)
+}
+
+func (c *change) manageGroup(m *ManageGroup) error {
+	g, err := c.group(m.Name)
+	switch {
+	case err != nil:
+		return err
+	case !g.Unmanaged || g.Spec.Unmanaged || g.ListRevision != m.List:
+		return refuse(CodeConflict, "failover group %s was changed concurrently", m.Name)
+	case g.Holder != 0:
+		g.Found, g.AssignedRevision = true, g.ListRevision
+	}
+	g.Unmanaged = false
+	c.groupEvent(EventMember, "", g, "is managed again")
 	return nil
 }
 
@@ -369,16 +410,16 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	case err != nil:
 		return err
 	case a.Acknowledged:
-		g.Found = g.Found && g.Epoch != a.Epoch
+		g.Found = g.Found && (g.Epoch != a.Epoch || g.ListRevision != a.List)
 		return nil
-	case g.Holder != 0 || g.Epoch != a.Epoch || g.ListRevision != a.List || g.Deleted:
+	case g.Holder != 0 || g.Epoch != a.Epoch || g.ListRevision != a.List || g.Deleted || g.Unmanaged:
 		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", a.Name)
 	case c.State.Node(a.Node) == nil:
 		return refuse(CodeNotFound, "node %s not found", formatNumber(a.Node))
 	}
 	c.Epochs++
 	g.Epoch, g.AssignedRevision, g.Shared = c.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
-	g.Found = a.Found
+	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
 	c.groupEvent(EventMove, c.NodeName(a.Node), g, "was assigned to node %s%s", c.NodeName(a.Node), because(a.Why))
 	return nil
@@ -403,6 +444,8 @@ func (c *change) endGroup(e *EndGroup) error {
 		return refuse(CodeNotFound, "node %s not found", formatNumber(e.Next))
 	case g.Deleted:
 		return refuse(CodeConflict, "failover group %s is being deleted", e.Name)
+	case g.Unmanaged:
+		return errUnmanaged(g)
 	}
 	g.Next = e.Next
 	if e.Next != 0 {
@@ -466,6 +509,9 @@ func (c *change) groupEnded(e *GroupEnded) error {
 	}[e.How]
 	if text == "" {
 		return refuse(CodeInvalid, "invalid stop reason %q for a failover group", e.How)
+	}
+	if e.How == EndingStopped && !g.Ending && e.Failure == "" {
+		text += " because that node lost contact with the cluster for longer than the hold time, or its holdfast-groups.service was stopped"
 	}
 	if e.Failure != "" {
 		text += " after a failure: " + e.Failure

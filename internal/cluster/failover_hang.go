@@ -8,7 +8,7 @@ import (
 // hangs reports whether a group that should be running is blocked by hung storage. It is false
 // for shared storage: every node mounts that, so resetting one node would not help.
 func (g *FailoverGroup) hangs(r *Runners) bool {
-	return !g.Shared && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).HungEpochs, g.Epoch)
+	return !g.Shared && !g.Unmanaged && !g.Spec.Stopped && !g.Deleted && slices.Contains(r.node(g.Holder).HungEpochs, g.Epoch)
 }
 
 // ResetsHolder reports whether the group's holder must be reset or powered off because the group

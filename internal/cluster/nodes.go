@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"crypto/subtle"
+	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -159,6 +160,15 @@ func (c *change) setNode(set *SetNode) error {
 		n.Zone = *set.Zone
 		c.Revision++
 		c.event(EventConfig, n.Name, "", "is now in zone %q", n.Zone)
+	}
+	if set.SecondPeer != nil && *set.SecondPeer != n.SecondPeer {
+		n.SecondPeer = *set.SecondPeer
+		c.Revision++
+		if n.SecondPeer == "" {
+			c.event(EventConfig, n.Name, "", "no longer has a second address")
+		} else {
+			c.event(EventConfig, n.Name, "", "can also be reached at %s", n.SecondAddress())
+		}
 	}
 	if set.Fence != nil && !set.Fence.Equal(n.Fence) {
 		n.Fence = *set.Fence
@@ -352,4 +362,13 @@ func CheckName(kind, name string) error {
 		return refuse(CodeInvalid, "invalid name %q: a %s name must have 1 to %d letters, digits, hyphens, underscores or periods, and start with a letter, digit or underscore", name, kind, maxNameBytes)
 	}
 	return nil
+}
+
+// SecondAddress returns SecondPeer as HOST:PORT, or "" if the node has no second address.
+func (n *Node) SecondAddress() string {
+	if _, _, err := net.SplitHostPort(n.SecondPeer); err == nil || n.SecondPeer == "" {
+		return n.SecondPeer
+	}
+	_, port, _ := net.SplitHostPort(n.Peer)
+	return net.JoinHostPort(n.SecondPeer, port)
 }

@@ -78,21 +78,39 @@ type GroupPlan struct {
 // holdMargin allows for clock drift and for operations in flight.
 const holdMargin = time.Second
 
-// HoldTime returns the lease duration for failover groups, measured from when a node requests the
-// lease. It must be long enough to outlast several leader elections.
-func (s *State) HoldTime() time.Duration {
+// BaseLease returns the shortest lease for failover groups, measured from when a node requests the
+// lease. It must be long enough to outlast several leader elections. It lets a group survive a
+// stall of config.MinHoldTime.
+func (s *State) BaseLease() time.Duration {
 	const least, elections = 6 * time.Second, 12
 	return max(least, elections*time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election))
+}
+
+// Extension returns how much longer than State.BaseLease the group's lease lasts.
+func (g *FailoverGroup) Extension() time.Duration { return max(0, g.HoldTime-config.MinHoldTime) }
+
+// Lease returns the duration of a group's lease.
+func (s *State) Lease(g *FailoverGroup) time.Duration { return s.BaseLease() + g.Extension() }
+
+// LongestExtension returns the longest Extension of any group that has a holder.
+func (s *State) LongestExtension() time.Duration {
+	var longest time.Duration
+	for i := range s.Failover {
+		if g := &s.Failover[i]; g.Holder != 0 {
+			longest = max(longest, g.Extension())
+		}
+	}
+	return longest
 }
 
 // Expiry returns how long after the holder's last lease renewal the group is certain to have
 // stopped. It returns false if waiting alone can never guarantee that.
 func (s *State) Expiry(g *FailoverGroup) (time.Duration, bool) {
-	wait := s.HoldTime()
+	wait := s.Lease(g)
+	if g.Unmanaged || (g.Found || !g.Shared && g.WatchdogTimeout == 0) && !g.Spec.MayRunTwice {
+		return 0, false
+	}
 	if !g.Shared {
-		if (g.WatchdogTimeout == 0 || g.Found) && !g.Spec.MayRunTwice {
-			return 0, false
-		}
 		wait += g.WatchdogTimeout
 	}
 	return wait + wait/50 + holdMargin, true
@@ -124,6 +142,9 @@ func (r *Runners) node(number uint64) Runner {
 
 func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	name := g.Spec.Name
+	if g.Holder == 0 && g.Unmanaged {
+		return s.planUnmanaged(g, r)
+	}
 	if g.Holder == 0 {
 		return s.planAssignment(g, r)
 	}
@@ -134,7 +155,10 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if r.Off[g.Holder] {
 		return GroupPlan{Command: &Command{GroupEnded: &GroupEnded{Name: name, Epoch: g.Epoch, How: EndingFenced}}, Why: fmt.Sprintf("node %s was fenced", on)}
 	}
-	if holder.Silence > s.HoldTime() {
+	if g.Unmanaged {
+		return s.planUnmanaged(g, r)
+	}
+	if holder.Silence > s.Lease(g) {
 		wait, sure := s.Expiry(g)
 		fencing := r.FenceProgress[g.Holder]
 		if fencing != "" {
@@ -144,7 +168,7 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 		case !sure:
 			unguarded := "has no watchdog"
 			if g.Found {
-				unguarded = "may not know that it holds the group"
+				unguarded = "may not know that it has to stop the group"
 			}
 			return GroupPlan{Stuck: true, Why: fmt.Sprintf("node %s is not responding and %s, so %s may still be running there%s. Once you are certain that the node is powered off, run `holdfast node confirm-off %s`", on, unguarded, name, fencing, on)}
 		case holder.Silence <= wait && g.hangs(r):
@@ -163,6 +187,9 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 	if g.Spec.Stopped {
 		return GroupPlan{Command: &Command{EndGroup: &EndGroup{Name: name, Epoch: g.Epoch, Why: "a stop was requested"}}, Why: "a stop was requested"}
 	}
+	if holder.Silence > s.BaseLease()/2 {
+		return GroupPlan{Why: fmt.Sprintf("node %s is not responding; the group stays there for its hold time of %v", on, g.HoldTime)}
+	}
 	stable := map[uint64]time.Time{}
 	able, _ := s.eligibleRunners(g, r)
 	for _, n := range able {
@@ -173,6 +200,21 @@ func (s *State) planGroup(g *FailoverGroup, r *Runners) GroupPlan {
 		return GroupPlan{Why: p.Why}
 	}
 	return GroupPlan{Command: &Command{EndGroup: &EndGroup{Name: name, Epoch: g.Epoch, Next: p.Leader, Why: p.Why}}, Why: p.Why}
+}
+
+// planUnmanaged returns the plan for an unmanaged group. Before a holder takes control again, the
+// other nodes must have probed the group, or the holder might start what is running there. For a
+// group without a holder, planAssignment does that.
+func (s *State) planUnmanaged(g *FailoverGroup, r *Runners) GroupPlan {
+	if g.Spec.Unmanaged {
+		return GroupPlan{Stuck: true, Why: "the group is unmanaged; run `holdfast group set " + g.Spec.Name + " --unmanaged=false` to end that"}
+	}
+	if g.Holder != 0 {
+		if _, p := s.checkStray(g, r); p != nil {
+			return *p
+		}
+	}
+	return GroupPlan{Command: &Command{ManageGroup: &ManageGroup{Name: g.Spec.Name, List: g.ListRevision}}, Why: "the group is being managed again"}
 }
 
 // planAssignment finds a node for an unassigned group.
@@ -230,13 +272,15 @@ func (s *State) checkStray(g *FailoverGroup, r *Runners) (there uint64, wait *Gr
 		found, looked := n.Probes[name]
 		looked = looked && found.List == g.ListRevision
 		runs := looked && found.ActiveResources != "" && number != there
-		silent := n.Silence > s.HoldTime()/2 || n.Problem != ""
+		silent := n.Silence > s.BaseLease()/2 || n.Problem != ""
 		switch {
-		case g.Spec.MayRunTwice, silent && (g.Spec.Storage == config.StorageShared || !untried && !runs):
+		case number == g.Holder, g.Spec.MayRunTwice, silent && (g.Spec.Storage == config.StorageShared || !untried && !runs):
 		case silent:
-			return 0, &GroupPlan{Stuck: n.Silence > s.HoldTime(), Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, such as its file system, are active there. On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`", node, node, enableRunner, name)}
+			return 0, &GroupPlan{Stuck: n.Silence > s.BaseLease(), Why: fmt.Sprintf("node %s has not reported whether any of the group's resources, such as its file system, are active there. On %s, run `%s`, or exclude that node with `holdfast group set %s --nodes NAMES`", node, node, enableRunner, name)}
 		case untried && !looked:
 			return 0, &GroupPlan{Why: fmt.Sprintf("node %s is probing whether the group is already active there", node)}
+		case runs && g.Unmanaged:
+			return 0, &GroupPlan{Stuck: true, Why: fmt.Sprintf("the group stays unmanaged because node %s holds it but some of its resources are active on node %s (%s); stop them there", s.HolderName(g), node, found.ActiveResources)}
 		case runs:
 			return 0, &GroupPlan{Stuck: found.Problem != "", Why: strings.TrimSuffix(fmt.Sprintf("node %s must first stop the group's resources that are active there (%s): %s", node, found.ActiveResources, found.Problem), ": ")}
 		}
@@ -249,7 +293,7 @@ func (s *State) checkStray(g *FailoverGroup, r *Runners) (there uint64, wait *Gr
 // resource comes first in the group's list, because the later resources depend on that resource.
 func (s *State) AdoptingNode(g *FailoverGroup, r *Runners) uint64 {
 	best, first := uint64(0), 0
-	if g.Holder != 0 || g.AssignedRevision == g.ListRevision {
+	if g.Holder != 0 || g.Unmanaged || g.AssignedRevision == g.ListRevision {
 		return 0
 	}
 	for _, number := range s.groupResource(g).Members {
@@ -298,7 +342,7 @@ func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, pr
 			unheard = append(unheard, name)
 		case n.Problem != "":
 			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Problem))
-		case n.Silence > s.HoldTime()/2:
+		case n.Silence > s.BaseLease()/2:
 			problems = append(problems, fmt.Sprintf("node %s is not responding", name))
 		case g.isBehind(number):
 			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; it resynchronizes when that node reaches the node with the latest data. If the latest data is permanently lost, run `holdfast recover %s --on %s`", name, g.Spec.Name, name))
@@ -342,7 +386,7 @@ func (r *Runners) SilentFor(number uint64) time.Duration { return r.node(number)
 // hasOtherRunner reports whether any node except the given node can run groups.
 func (s *State) hasOtherRunner(r *Runners, but uint64) bool {
 	for number, n := range r.Nodes {
-		if number != but && n.Silence <= s.HoldTime()/2 && n.Problem == "" {
+		if number != but && n.Silence <= s.BaseLease()/2 && n.Problem == "" {
 			return true
 		}
 	}
@@ -362,15 +406,15 @@ func (s *State) Simulate(name string, r *Runners, without []string) []string {
 			continue
 		}
 		n := seen.Nodes[lost.Number]
-		n.Silence, n.Problem = next.HoldTime()+holdMargin, ""
+		n.Silence, n.Problem = next.Lease(g)+holdMargin, ""
 		wait, sure := next.Expiry(g)
 		if why := r.FenceProblems[lost.Number]; why != "" && lost.Fence.PowersOff() && g.Holder == lost.Number && !g.Shared {
 			steps = append(steps, fmt.Sprintf("no other node can use the fencing device of node %s: %s", w, why))
 		}
 		switch {
-		case g.Holder != lost.Number:
+		case g.Holder != lost.Number, g.Unmanaged:
 		case lost.Fence.PowersOff() && !g.Shared && r.FenceProblems[lost.Number] == "" && next.hasOtherRunner(&seen, lost.Number):
-			steps = append(steps, fmt.Sprintf("after %v without a response, another node fences node %s", next.HoldTime(), w))
+			steps = append(steps, fmt.Sprintf("after %v without a response, another node fences node %s", next.Lease(g), w))
 			seen.Off = map[uint64]bool{lost.Number: true}
 		case sure:
 			steps = append(steps, fmt.Sprintf("after %v without a response, the group is known to have stopped on node %s", wait.Round(time.Second), w))

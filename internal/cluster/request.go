@@ -26,9 +26,8 @@ func (cmd *Command) Check() error {
 		cmd.SetGroup.Spec.Complete()
 		spec := config.Spec{Groups: []config.GroupSpec{cmd.SetGroup.Spec}}
 		return spec.Validate()
-	case cmd.SetNode != nil && cmd.SetNode.Fence != nil:
-		spec := config.Spec{Nodes: []config.NodeSpec{{Name: cmd.SetNode.Name, Fence: *cmd.SetNode.Fence}}}
-		return spec.Validate()
+	case cmd.SetNode != nil:
+		return cmd.SetNode.check()
 	case cmd.ApplySpec != nil:
 		for i := range cmd.ApplySpec.Spec.Volumes {
 			cmd.ApplySpec.Spec.Volumes[i].Complete()
@@ -39,6 +38,21 @@ func (cmd *Command) Check() error {
 		return cmd.ApplySpec.Spec.Validate()
 	}
 	return nil
+}
+
+func (set *SetNode) check() error {
+	if set.Fence == nil && set.SecondPeer == nil {
+		return nil
+	}
+	n := config.NodeSpec{Name: set.Name}
+	if set.Fence != nil {
+		n.Fence = *set.Fence
+	}
+	if set.SecondPeer != nil {
+		n.SecondPeer = *set.SecondPeer
+	}
+	spec := config.Spec{Nodes: []config.NodeSpec{n}}
+	return spec.Validate()
 }
 
 // maxReportedBytes is enough for the longest host name with a port.

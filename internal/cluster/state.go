@@ -85,9 +85,11 @@ type Node struct {
 	Name   string `json:"name"`
 	Role   Role   `json:"role"`
 	// Peer is the host and port at which other nodes reach this node.
-	Peer   string    `json:"peer"`
-	Zone   string    `json:"zone,omitempty"`
-	Joined time.Time `json:"joined"`
+	Peer string `json:"peer"`
+	// SecondPeer is config.NodeSpec.SecondPeer.
+	SecondPeer string    `json:"second_peer,omitempty"`
+	Zone       string    `json:"zone,omitempty"`
+	Joined     time.Time `json:"joined"`
 	// Release and MaxVersion describe the node's software, as reported at its last start.
 	Release    string `json:"release,omitempty"`
 	MaxVersion uint32 `json:"max_version"`
@@ -401,8 +403,8 @@ func (g *Group) DataMembers() []uint64 {
 func (s *State) Spec() *config.Spec {
 	spec := &config.Spec{Cluster: s.Name}
 	for i := range s.Nodes {
-		if n := &s.Nodes[i]; n.Zone != "" || !n.Fence.IsZero() {
-			spec.Nodes = append(spec.Nodes, config.NodeSpec{Name: n.Name, Zone: n.Zone, Fence: n.Fence})
+		if n := &s.Nodes[i]; n.Zone != "" || n.SecondPeer != "" || !n.Fence.IsZero() {
+			spec.Nodes = append(spec.Nodes, config.NodeSpec{Name: n.Name, Zone: n.Zone, SecondPeer: n.SecondPeer, Fence: n.Fence})
 		}
 	}
 	for i := range s.Volumes {

@@ -31,6 +31,9 @@ func (c *change) createVolume(a *AddVolume) error {
 	if c.FailoverGroup(a.Spec.Name) != nil {
 		return refuse(CodeConflict, "a failover group named %s already exists; choose a different name for the volume", a.Spec.Name)
 	}
+	if a.Spec.Adopt != "" {
+		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
+	}
 	if len(c.Volumes) >= maxVolumes {
 		return refuse(CodeConflict, "the cluster already has the maximum of %d volumes", len(c.Volumes))
 	}
@@ -170,11 +173,13 @@ func (s *State) volumeList() string {
 // changeVolume replaces v's configuration if it differs. The event text comes from
 // Command.Description, because nodes on different releases would word it differently.
 func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec) error {
-	same, err := equalSpecs(&v.Spec, spec)
+	next := *spec
+	next.Adopt = "" // it has no effect on an existing volume
+	same, err := equalSpecs(&v.Spec, &next)
 	if err != nil || same {
 		return err
 	}
-	v.Spec = *spec
+	v.Spec = next
 	c.Revision++
 	text := c.cmd.Description
 	if text == "" {
@@ -216,7 +221,7 @@ func (c *change) applySpec(a *ApplySpec) error {
 		return refuse(CodeConflict, "the file is for cluster %q, but this cluster is %q", a.Spec.Cluster, c.Name)
 	}
 	for _, n := range a.Spec.Nodes {
-		if err := c.setNode(&SetNode{Name: n.Name, Zone: &n.Zone, Fence: &n.Fence}); err != nil {
+		if err := c.setNode(&SetNode{Name: n.Name, Zone: &n.Zone, SecondPeer: &n.SecondPeer, Fence: &n.Fence}); err != nil {
 			return err
 		}
 	}

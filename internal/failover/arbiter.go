@@ -94,7 +94,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 		n.formerBoots = append(n.formerBoots, n.report.Boot)
 		n.formerBoots = n.formerBoots[max(0, len(n.formerBoots)-maxFormer):]
 	}
-	if r.Problem == "" && (n.report.Problem != "" || now-n.lastGrant > s.HoldTime()/2) {
+	if r.Problem == "" && (n.report.Problem != "" || now-n.lastGrant > s.BaseLease()/2) {
 		n.ableSince = now
 	}
 	if n.report = r; a.denyRenewal(s, node, now) {
@@ -104,7 +104,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 	delete(a.fencing, node) // the machine may now run its groups again, so a pending fencing result would prove nothing
 	delete(a.off, node)
 	a.handleFenceReports(r.Fences, now)
-	answer := Answer{For: s.HoldTime(), Fences: a.devices(s, node)}
+	answer := Answer{For: s.BaseLease(), Fences: a.devices(s, node)}
 	var seen *cluster.Runners
 	for i := range s.Failover {
 		g := &s.Failover[i]
@@ -118,13 +118,16 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 				seen = a.Observe(s, now, time.Time{})
 			}
 			there := s.AdoptingNode(g, seen)
-			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
+			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
 			continue
 		}
 		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {
 			a.endedEpochs[g.Spec.Name] = g.Epoch
 		}
-		answer.Groups = append(answer.Groups, Order{Spec: g.Spec, Epoch: g.Epoch, Reset: g.WatchdogTimeout, Behind: g.LastMark(), Retries: g.Retries, Stop: g.Ending, Over: a.endedEpochs[g.Spec.Name] == g.Epoch})
+		answer.Groups = append(answer.Groups, Order{
+			Spec: g.Spec, Epoch: g.Epoch, List: g.ListRevision, Extension: g.Extension(), Unmanaged: g.Unmanaged, Reset: g.WatchdogTimeout,
+			Behind: g.LastMark(), Retries: g.Retries, Stop: g.Ending && !g.Unmanaged, Over: a.endedEpochs[g.Spec.Name] == g.Epoch,
+		})
 	}
 	return answer
 }
@@ -138,7 +141,7 @@ func (a *Arbiter) Confirm(s *cluster.State, name string, epoch uint64, now time.
 	if g == nil || g.Holder == 0 || g.Epoch != epoch {
 		return true // the state machine itself rejects the stale command
 	}
-	if a.Observe(s, now, time.Time{}).SilentFor(g.Holder) <= s.HoldTime() {
+	if a.Observe(s, now, time.Time{}).SilentFor(g.Holder) <= s.Lease(g) {
 		return false
 	}
 	a.endedEpochs[name] = epoch
@@ -154,15 +157,15 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 		g := &s.Failover[i]
 		holder := s.Node(g.Holder)
 		_, off := a.off[g.Holder]
-		if holder != nil && holder.Fence.PowersOff() && !g.Shared && !off && seen.SilentFor(g.Holder) > s.HoldTime() {
-			a.fence(g.Holder, now, s.HoldTime())
+		if holder != nil && holder.Fence.PowersOff() && !g.Shared && !g.Unmanaged && !off && seen.SilentFor(g.Holder) > s.Lease(g) {
+			a.fence(g.Holder, now, s.BaseLease())
 		}
 	}
 	for i := range s.Failover {
 		g := &s.Failover[i]
 		said, heard := a.Report(g.Holder, g.Spec.Name, g.Epoch)
-		if heard && g.Found {
-			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, Acknowledged: true}})
+		if heard && g.Found && said.List == g.ListRevision && !said.Unmanaged {
+			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, Acknowledged: true}})
 		}
 		if said.CaughtUp > 0 && len(g.Behind) > 0 && g.Behind[0].Mark <= said.CaughtUp {
 			commands = append(commands, cluster.Command{SetCopies: &cluster.SetCopies{Name: g.Spec.Name, Epoch: g.Epoch, CaughtUp: said.CaughtUp}})
@@ -226,6 +229,16 @@ func (a *Arbiter) WatchdogProblem(node uint64) string {
 		return n.report.WatchdogProblem
 	}
 	return ""
+}
+
+// DRBD returns what a node last reported about a DRBD resource.
+func (a *Arbiter) DRBD(node uint64, resource string) (DRBDReport, bool) {
+	if n := a.nodes[node]; n != nil {
+		if i := slices.IndexFunc(n.report.DRBD, func(d DRBDReport) bool { return d.Resource == resource }); i >= 0 {
+			return n.report.DRBD[i], true
+		}
+	}
+	return DRBDReport{}, false
 }
 
 // Report returns a node's last report on a group, if it has reported on that epoch.

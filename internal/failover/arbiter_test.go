@@ -36,7 +36,7 @@ func TestConfirm(t *testing.T) {
 			a.Plan(s, now, time.Time{})
 		}
 	}
-	silence(s.HoldTime())
+	silence(s.BaseLease())
 	if a.Confirm(s, "x", 3, now) {
 		t.Error("a machine is off that has just answered")
 	}
@@ -97,7 +97,7 @@ func TestFence(t *testing.T) {
 		return nil
 	}
 	pass := func() {
-		for end := now + s.HoldTime() + second; now < end; now += second {
+		for end := now + s.BaseLease() + second; now < end; now += second {
 			asks(2, "1")
 			asks(3, "1")
 		}
@@ -172,7 +172,7 @@ func TestFound(t *testing.T) {
 			t.Fatalf("it still runs on a: %+v", c[0].GroupEnded)
 		}
 	}
-	if c := after(Report{Groups: []GroupReport{{Name: "x", Epoch: 1}}}); len(c) != 1 || !c[0].AssignGroup.Acknowledged {
+	if c := after(Report{Groups: []GroupReport{{Name: "x", Epoch: 1, List: g.ListRevision}}}); len(c) != 1 || !c[0].AssignGroup.Acknowledged {
 		t.Errorf("the watchdog does not count yet: %+v", c)
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"slices"
 	"time"
 
@@ -42,7 +43,14 @@ type run struct {
 	caughtUp uint64        // see GroupReport.CaughtUp
 }
 
-// Action is a start or stop to perform now. A stop cancels any start that is still in progress.
+// unmanaged reports whether the group is left as it is. A stop that was already due goes ahead.
+func (r *run) unmanaged() bool {
+	o := &r.Order
+	return o.Unmanaged && !o.Stop && !o.Over && r.Failure == "" && r.state != Stopping
+}
+
+// Action is a start or stop to perform now. It cancels any earlier action that is still in progress.
+// A start with Order.Unmanaged starts nothing, and only ends the monitoring of the group.
 type Action struct {
 	Start bool
 	Order Order
@@ -73,7 +81,11 @@ func (t *LeaseHolder) HandleAnswer(asked time.Duration, a Answer) {
 		case o.Epoch > r.Order.Epoch:
 			*r = run{Order: o, state: Starting}
 		}
+		if o.Unmanaged != r.Order.Unmanaged && r.state != Stopping {
+			r.state, r.begun = Starting, false
+		}
 		r.Order.Behind, r.Order.Spec.Monitors = o.Behind, o.Spec.Monitors
+		r.Order.List, r.Order.Extension, r.Order.Unmanaged = o.List, o.Extension, o.Unmanaged
 		r.Order.Stop, r.Order.Over = r.Order.Stop || o.Stop, r.Order.Over || o.Over
 		if !r.Order.Over {
 			r.extend(asked, a.For)
@@ -97,6 +109,7 @@ func (t *LeaseHolder) Keep(asked, more time.Duration) {
 }
 
 func (r *run) extend(asked, more time.Duration) {
+	asked += r.Order.Extension
 	r.Until, r.StopAt = max(r.Until, asked+more), max(r.StopAt, asked+more*2/3)
 }
 
@@ -113,7 +126,7 @@ func (t *LeaseHolder) find(name string) *run {
 
 // shouldRun reports whether a group should be running.
 func (t *LeaseHolder) shouldRun(r *run, now time.Duration) bool {
-	return now < r.StopAt && !r.Order.Stop && !r.Order.Over && r.Failure == ""
+	return r.unmanaged() || now < r.StopAt && !r.Order.Stop && !r.Order.Over && r.Failure == ""
 }
 
 // Next returns the actions to perform now.
@@ -123,7 +136,7 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 		if r.Ended {
 			continue
 		}
-		if o := &r.Order; r.state == Starting && !r.begun && t.shouldRun(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
+		if o := &r.Order; r.state == Starting && !r.begun && !o.Unmanaged && t.shouldRun(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
 			r.Failure = "the watchdog that the node had when it was assigned the group is no longer available"
 		}
 		if r.state != Stopping && !t.shouldRun(r, now) {
@@ -137,16 +150,16 @@ func (t *LeaseHolder) Next(now time.Duration) []Action {
 	return actions
 }
 
-// Started records that a start succeeded.
-func (t *LeaseHolder) Started(name string, epoch uint64) {
-	if r := t.find(name); r != nil && r.Order.Epoch == epoch && r.state == Starting && r.begun {
+// Started records that the start with the given order succeeded.
+func (t *LeaseHolder) Started(o *Order) {
+	if r := t.find(o.Spec.Name); r != nil && r.Order.Epoch == o.Epoch && r.Order.Unmanaged == o.Unmanaged && r.state == Starting && r.begun {
 		r.state = Running
 	}
 }
 
 // Failed records that a group cannot run here, because it failed to start or has stopped running.
 func (t *LeaseHolder) Failed(name string, epoch uint64, why string) {
-	if r := t.find(name); r != nil && r.Order.Epoch == epoch && r.state != Stopping {
+	if r := t.find(name); r != nil && r.Order.Epoch == epoch && r.state != Stopping && !r.unmanaged() {
 		r.Failure = why
 	}
 }
@@ -168,18 +181,45 @@ func (t *LeaseHolder) Stopped(name string, epoch uint64, now time.Duration, prob
 
 // MayFeed reports whether the watchdog may be fed or opened. That is not allowed while a group may
 // be running without a valid lease.
-func (t *LeaseHolder) MayFeed(now time.Duration) bool {
-	return !slices.ContainsFunc(t.runs, func(r *run) bool {
-		return !r.Ended && now >= r.Until && r.Order.Spec.Storage != config.StorageShared
-	})
+func (t *LeaseHolder) MayFeed(now time.Duration) bool { return t.timeLeft(now) > 0 }
+
+// forever is the end of a lease that does not expire.
+const forever = time.Duration(math.MaxInt64)
+
+// timeLeft returns the time until the first lease that the watchdog enforces expires.
+func (t *LeaseHolder) timeLeft(now time.Duration) time.Duration {
+	left := forever
+	for _, r := range t.runs {
+		if !r.Ended && !r.unmanaged() && r.Order.Spec.Storage != config.StorageShared {
+			left = min(left, r.Until-now)
+		}
+	}
+	return left
+}
+
+// Respite returns how much longer than Reset the watchdog may wait after a feed at the given time.
+// It lets a machine survive a stall that is longer than Reset but within a group's hold time. The
+// machine is still reset no later than Reset after a lease expires.
+func (t *LeaseHolder) Respite(now time.Duration) time.Duration {
+	var wanted time.Duration
+	for _, r := range t.runs {
+		if !r.Ended {
+			wanted = max(wanted, r.Order.Extension+2*config.MinHoldTime-t.Reset)
+		}
+	}
+	return max(0, min(wanted, t.timeLeft(now)))
 }
 
 // Until returns when a group's lease expires, or 0 if it has none.
 func (t *LeaseHolder) Until(name string, epoch uint64) time.Duration {
-	if r := t.find(name); r != nil && r.Order.Epoch == epoch {
+	switch r := t.find(name); {
+	case r == nil || r.Order.Epoch != epoch:
+		return 0
+	case r.unmanaged():
+		return forever
+	default:
 		return r.Until
 	}
-	return 0
 }
 
 // Behind returns Order.Behind for a group, or 0 if the group is not held in that epoch.
@@ -210,15 +250,15 @@ func (t *LeaseHolder) Guarded() bool {
 	return slices.ContainsFunc(t.runs, func(r *run) bool { return !r.Ended && r.Order.Reset > 0 })
 }
 
-// Idle reports whether no group is running here.
+// Idle reports whether no managed group is running here.
 func (t *LeaseHolder) Idle() bool {
-	return !slices.ContainsFunc(t.runs, func(r *run) bool { return !r.Ended })
+	return !slices.ContainsFunc(t.runs, func(r *run) bool { return !r.Ended && !r.unmanaged() })
 }
 
-// StopAll stops all groups because the machine is shutting down.
+// StopAll stops all managed groups because the machine is shutting down.
 func (t *LeaseHolder) StopAll() {
 	for _, r := range t.runs {
-		r.Order.Stop = true
+		r.Order.Stop = !r.unmanaged()
 	}
 }
 
@@ -227,6 +267,7 @@ func (t *LeaseHolder) Report() []GroupReport {
 	var all []GroupReport
 	for _, r := range t.runs {
 		g := GroupReport{Name: r.Order.Spec.Name, Epoch: r.Order.Epoch, State: r.state, Problem: cmp.Or(r.problem, r.Failure), CaughtUp: r.caughtUp}
+		g.List, g.Unmanaged = r.Order.List, r.Order.Unmanaged
 		if r.Ended {
 			g.State, g.Problem = Ended, r.Failure
 		}

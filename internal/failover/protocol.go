@@ -25,6 +25,21 @@ type Report struct {
 	// Up is the machine's uptime.
 	Up     time.Duration `json:"up_ns,omitempty"`
 	Fences []FenceReport `json:"fences,omitempty"`
+	// DRBD describes the machine's copies of the DRBD resources of all groups that it may run.
+	DRBD []DRBDReport `json:"drbd,omitempty"`
+}
+
+// DRBDReport describes a machine's copy of a DRBD resource in DRBD's own terms.
+type DRBDReport struct {
+	Resource string `json:"resource"`
+	// Role is Primary, Secondary, or Unconfigured if the resource is down. Disk is the state of the
+	// local disk, such as UpToDate.
+	Role string `json:"role"`
+	Disk string `json:"disk,omitempty"`
+	// Replication is the state of the connection to the other copy, such as Established, Connecting
+	// or SyncTarget. Percent is the progress of a resynchronization.
+	Replication string  `json:"replication,omitempty"`
+	Percent     float64 `json:"percent,omitempty"`
 }
 
 // ProbeReport describes the resources of a group that are active on a machine that does not hold
@@ -59,6 +74,9 @@ type GroupReport struct {
 	// CaughtUp acknowledges a value of Order.Behind: after receiving that value, the machine found
 	// all copies of the group's data up to date.
 	CaughtUp uint64 `json:"whole,omitempty"`
+	// List and Unmanaged repeat the latest order that the machine has received.
+	List      uint64 `json:"list"`
+	Unmanaged bool   `json:"unmanaged,omitempty"`
 }
 
 // State is the state of a group on a machine.
@@ -93,12 +111,20 @@ type Other struct {
 	// Held means that another machine holds the group, was its last holder, or is about to become
 	// its holder. None of the group's resources may then run here.
 	Held bool `json:"held,omitempty"`
+	// Unmanaged means that the machine only probes the group.
+	Unmanaged bool `json:"unmanaged,omitempty"`
 }
 
 // Order is the instruction for a group that a machine holds.
 type Order struct {
 	Spec  config.GroupSpec `json:"spec"`
 	Epoch uint64           `json:"epoch"`
+	List  uint64           `json:"list"` // see cluster.FailoverGroup.ListRevision
+	// Extension is added to Answer.For for this group.
+	Extension time.Duration `json:"extension_ns,omitempty"`
+	// Unmanaged means that the machine must neither start, stop nor monitor the resources, even
+	// after the lease has expired.
+	Unmanaged bool `json:"unmanaged,omitempty"`
 	// Reset is the watchdog timeout that the machine had reported when it was assigned the group.
 	Reset time.Duration `json:"reset_ns,omitempty"`
 	// Behind is the newest mark that the cluster assigned when a copy of the group's data became

@@ -271,6 +271,7 @@ func (n *Node) open() error {
 	paths := link.NewPaths(n.log)
 	n.dialer = &link.Dialer{Creds: n.creds, Paths: paths}
 	n.peers = peers.New(peers.Config{Self: n.id.Node, State: n.state, Dialer: n.dialer, Log: n.log})
+	n.dialer.Detours = n.peers.Detours
 	if n.ledger, err = ledger.Load(n.local.Data); err != nil {
 		return err
 	}
@@ -356,6 +357,8 @@ func (n *Node) serve() error {
 	}
 	n.serveMetrics()
 	n.serveForwarded()
+	relayed := n.mux.Listener(link.ProtoRelay)
+	n.work.Go(func() { n.fail(link.ServeRelay(n.ctx, relayed, n.peers.Address, n.log)) })
 	// Apply the cluster state saved before the node stopped, so that its volumes need not wait for
 	// the cluster leader.
 	if err := n.reconcile(); err != nil {
@@ -373,6 +376,8 @@ func (n *Node) serve() error {
 	n.work.Go(n.watchAlerts)
 	n.work.Go(n.watchFile)
 	n.work.Go(n.watchReturned)
+	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
+	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
 	n.work.Go(func() { n.cluster.Reconcile(n.ctx) })
 	n.work.Go(func() { n.groupController.Run(n.ctx) })
@@ -383,7 +388,7 @@ func (n *Node) serve() error {
 
 // protocolRights maps each protocol on the node's port to the right that it requires.
 var protocolRights = map[string]cluster.Right{
-	link.ProtoRaft: cluster.RightVote, link.ProtoNFS: cluster.RightForward, link.ProtoAPI: cluster.RightStatus,
+	link.ProtoRaft: cluster.RightVote, link.ProtoNFS: cluster.RightForward, link.ProtoRelay: cluster.RightForward, link.ProtoAPI: cluster.RightStatus,
 }
 
 // authorize returns an error if the holder of a certificate may not use a protocol.

@@ -242,6 +242,9 @@ var examples = []struct {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNoLink, Node: "b", Peer: "c"}}
 		silence(s, "c")
 	}, "nodes b and c"},
+	{"one-link", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultOneLink, Node: "b", Peer: "c", Detail: "10.1.0.13:7420"}}
+	}, nil, "node b reaches node c over only one of two links"},
 	{"names-unanswered",
 		func(s *api.Status) {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNames, Node: "c", For: time.Minute}}
@@ -340,6 +343,9 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, DownFor: time.Second}}
 		}, "no node can run it"},
+	{"group-unmanaged", func(s *api.Status) {
+		s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupUnmanaged, Node: "a", Stuck: true}}
+	}, nil, "failover group web is unmanaged"},
 	{"group-unguarded",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardManual}}

@@ -21,6 +21,8 @@ func (s *view) groupRemedy(g *api.GroupStatus) string {
 	switch {
 	case g.State == api.GroupOff:
 		return "Run `holdfast group start " + g.Name + "`"
+	case g.State == api.GroupUnmanaged:
+		return "Run `holdfast group set " + g.Name + " --unmanaged=false`"
 	case g.State == api.GroupUnknown:
 		return "Start a majority of the nodes and check the network between them"
 	case g.State == api.GroupSilent && g.Stuck:
@@ -83,6 +85,18 @@ func groupUnsettled(s *view, found func(api.Alert)) {
 		stopped := slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Group == g.Name && a.Severity == api.SeverityDown })
 		if text != "" && !stopped && !s.isolated {
 			found(api.Alert{Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " " + text, Remedy: "Check again shortly"})
+		}
+	}
+}
+
+// groupUnmanaged reports failover groups that the cluster leaves alone.
+func groupUnmanaged(s *view, found func(api.Alert)) {
+	for i := range s.Groups {
+		if g := &s.Groups[i]; g.State == api.GroupUnmanaged {
+			found(api.Alert{
+				Group: g.Name, Node: g.Node, Text: "failover group " + g.Name + " is unmanaged, so it is neither monitored nor failed over",
+				Remedy: "Run `holdfast group set " + g.Name + " --unmanaged=false` when you have finished", Detail: g.Plan,
+			})
 		}
 	}
 }
@@ -156,6 +170,8 @@ func groupVolumeDown(g *api.GroupStatus) string {
 		return "it is not being served because group " + g.Name + " was stopped"
 	case api.GroupStarting, api.GroupStopping:
 		return "it is not being served while group " + g.Name + " is " + string(g.State) + " on node " + g.Node
+	case api.GroupUnmanaged:
+		return "it is not being served, and group " + g.Name + " is unmanaged"
 	case api.GroupRunning:
 		return "it is not being served although group " + g.Name + " is running on node " + g.Node
 	}

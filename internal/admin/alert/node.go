@@ -233,6 +233,13 @@ var oneWay = eachLink(api.FaultOneWay, false, func(f *api.Fault) api.Alert {
 	}
 })
 
+var oneLink = eachLink(api.FaultOneLink, true, func(f *api.Fault) api.Alert {
+	return api.Alert{
+		Text:   "node " + f.Node + " reaches node " + f.Peer + " over only one of two links",
+		Remedy: "Check the network to " + f.Detail,
+	}
+})
+
 // noLink reports a broken link between two nodes that both respond. An unresponsive node has its
 // own alert.
 func noLink(s *view, found func(api.Alert)) {

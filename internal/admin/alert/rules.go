@@ -319,6 +319,12 @@ var rules = []Rule{
 		Action:  "check the network between them. Meanwhile, volumes are led by the best-connected node",
 	},
 	{
+		Code: "one-link", Severity: api.SeverityAttention, After: unreachableGrace, find: oneLink, Benign: true,
+		Message: "node X reaches node Y over only one of two links",
+		Meaning: "the node has a second address, but one of its two addresses does not respond. The other link carries all traffic between them",
+		Action:  "check the network to the reported address, and that the node listens on it",
+	},
+	{
 		Code: "names-unanswered", Severity: api.SeverityAttention, After: dnsGrace, find: namesUnanswered,
 		Message: "volume V: the name server of node X is not responding",
 		Meaning: "an export's client list contains host names, and their last known addresses are used. Clients whose access depends on a name that has never been resolved must wait. Other clients are unaffected",
@@ -413,6 +419,12 @@ var rules = []Rule{
 		Message: "the configuration cannot be changed",
 		Meaning: "the cluster has no leader because too few nodes, including the witness, are up and connected. Volumes that have their own majority are still served",
 		Action:  "start the listed nodes and check the network between them",
+	},
+	{
+		Code: "group-unmanaged", Severity: api.SeverityAttention, find: groupUnmanaged, Benign: true,
+		Message: "failover group X is unmanaged",
+		Meaning: "its resources are left as they are for maintenance. Nothing is restarted, and the group does not fail over",
+		Action:  "run `holdfast group set web --unmanaged=false` when you have finished",
 	},
 	{
 		Code: "group-unguarded", Severity: api.SeverityAttention, find: groupUnguarded,

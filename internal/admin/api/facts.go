@@ -115,6 +115,9 @@ const (
 	FaultOneWay FaultKind = "one-way"
 	// FaultNoLink means that Node receives nothing from Peer, which may be off.
 	FaultNoLink FaultKind = "no-link"
+	// FaultOneLink means that Node reaches Peer at only one of its two addresses. Detail is the
+	// other address.
+	FaultOneLink FaultKind = "one-link"
 	// FaultNoSuccessor means that Node leads a volume that no other member could take over. Detail
 	// is the reason.
 	FaultNoSuccessor FaultKind = "no-successor"

@@ -12,13 +12,14 @@ type GroupState string
 
 // The values of GroupState.
 const (
-	GroupRunning  GroupState = "running"
-	GroupStarting GroupState = "starting"
-	GroupStopping GroupState = "stopping"
-	GroupOff      GroupState = "off"          // configured to be off
-	GroupWaiting  GroupState = "waiting"      // not assigned to any node
-	GroupSilent   GroupState = "unresponsive" // its node is not responding
-	GroupUnknown  GroupState = "unknown"      // the cluster's leader is unreachable
+	GroupRunning   GroupState = "running"
+	GroupStarting  GroupState = "starting"
+	GroupStopping  GroupState = "stopping"
+	GroupOff       GroupState = "off"          // configured to be off
+	GroupUnmanaged GroupState = "unmanaged"    // its resources are left as they are
+	GroupWaiting   GroupState = "waiting"      // not assigned to any node
+	GroupSilent    GroupState = "unresponsive" // its node is not responding
+	GroupUnknown   GroupState = "unknown"      // the cluster's leader is unreachable
 )
 
 // GroupStatus is a failover group as the cluster's leader sees it.
@@ -54,8 +55,24 @@ type GroupStatus struct {
 	EligibleNodes []string `json:"able,omitempty"`
 	// Obstacles explains why the remaining nodes cannot run the group.
 	Obstacles []string `json:"obstacles,omitempty"`
+	// DRBD describes each node's copy of the group's DRBD resources, for the nodes that respond.
+	DRBD []DRBDStatus `json:"drbd,omitempty"`
 	// Stuck is set if the state will not change until an administrator acts or a long time passes.
 	Stuck bool `json:"stuck,omitempty"`
+}
+
+// DRBDStatus describes a node's copy of a DRBD resource in DRBD's own terms.
+type DRBDStatus struct {
+	Resource string `json:"resource"`
+	Node     string `json:"node"`
+	// Role is Primary, Secondary, or Unconfigured if the resource is down. Disk is the state of the
+	// node's disk, such as UpToDate.
+	Role string `json:"role"`
+	Disk string `json:"disk,omitempty"`
+	// Replication is the state of the connection to the other copy, such as Established, Connecting
+	// or SyncTarget. Percent is the progress of a resynchronization.
+	Replication string  `json:"replication,omitempty"`
+	Percent     float64 `json:"percent,omitempty"`
 }
 
 // GroupFailure records why a failover group failed on a node.

@@ -75,6 +75,8 @@ type MaintenanceRequest struct {
 // NodeSettings changes a node's settings. An omitted field leaves the setting unchanged.
 type NodeSettings struct {
 	Zone *string `json:"zone,omitempty"`
+	// SecondPeer is the node's address on a second network. An empty value removes it.
+	SecondPeer *string `json:"second_peer,omitempty"`
 	// Fence is the node's fencing device. An empty value removes the device.
 	Fence *config.Fence `json:"fence,omitempty"`
 }

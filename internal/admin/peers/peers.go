@@ -30,7 +30,8 @@ type Peers struct {
 	clients map[client]*peerapi.Client
 
 	// hosts holds the last resolved addresses of the nodes that are configured by name.
-	hosts atomic.Pointer[map[string][]netip.Addr]
+	hosts      atomic.Pointer[map[string][]netip.Addr]
+	linkFaults atomic.Pointer[[]api.Fault]
 }
 
 // Config holds the dependencies of Peers.

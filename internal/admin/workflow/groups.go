@@ -28,13 +28,15 @@ func (w Groups) List(ctx context.Context, _ api.None) ([]api.GroupStatus, error)
 	return append([]api.GroupStatus{}, w.status(ctx).Groups...), nil
 }
 
-// Get returns a group's status, optionally after waiting until it is running or off.
+// Get returns a group's status, optionally after waiting until it is running, off or unmanaged.
 func (w Groups) Get(ctx context.Context, name string, o api.GroupOptions) (api.GroupStatus, error) {
 	switch o.Wait {
 	case api.GroupRunning:
 		return w.awaitRunning(ctx, name, "")
 	case api.GroupOff:
 		return w.awaitOff(ctx, name)
+	case api.GroupUnmanaged:
+		return w.awaitUnmanaged(ctx, name)
 	case "":
 		s := w.status(ctx)
 		if g := s.GroupNamed(name); g != nil {
@@ -42,7 +44,7 @@ func (w Groups) Get(ctx context.Context, name string, o api.GroupOptions) (api.G
 		}
 		return api.GroupStatus{}, api.NotFound("failover group", name, namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name }))
 	}
-	return api.GroupStatus{}, invalid("cannot wait for the state %q: use %s or %s", o.Wait, api.GroupRunning, api.GroupOff)
+	return api.GroupStatus{}, invalid("cannot wait for the state %q: use %s, %s or %s", o.Wait, api.GroupRunning, api.GroupOff, api.GroupUnmanaged)
 }
 
 // Create creates a group.
@@ -107,7 +109,7 @@ func (w Groups) Move(ctx context.Context, name string, q api.MoveRequest) (api.G
 		err = conflict("no other node is able to run group %s now: `holdfast explain %[1]s` shows why", name)
 	case n == nil || !state.MayRun(g, n.Number):
 		err = conflict("group %s may not run on node %q", name, to)
-	case g.Holder != n.Number:
+	case g.Holder != n.Number || g.Unmanaged:
 		if err = checkTarget(s, g, n); err == nil {
 			_, err = w.do(ctx, cluster.Command{EndGroup: &cluster.EndGroup{Name: name, Next: n.Number, Why: "it is moving to node " + to}})
 		}
@@ -168,6 +170,26 @@ func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupSta
 		return groupProgress(g), nil
 	})
 	return running, err
+}
+
+// awaitUnmanaged waits until a group's holder has stopped monitoring it.
+func (w Groups) awaitUnmanaged(ctx context.Context, name string) (api.GroupStatus, error) {
+	ctx, cancel := withTimeout(ctx, groupTimeout, "group %s is still managed after %v", name, groupTimeout)
+	defer cancel()
+	var status api.GroupStatus
+	err := w.await(ctx, func(s *api.Status) (string, error) {
+		switch g := s.GroupNamed(name); {
+		case g == nil:
+			return "", api.Errorf(http.StatusNotFound, "failover group %q not found", name)
+		case g.State == api.GroupSilent:
+			return "", conflict("node %s is not responding, so it may still manage group %s", g.Node, name)
+		case g.State == api.GroupUnmanaged:
+			status = *g
+			return "", nil
+		}
+		return "waiting until group " + name + " is no longer monitored", nil
+	})
+	return status, err
 }
 
 // groupProgress describes the progress of a group that an operation is waiting for. The group's

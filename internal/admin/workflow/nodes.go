@@ -30,7 +30,7 @@ func (n Nodes) List(ctx context.Context, _ api.None) ([]api.NodeStatus, error) {
 
 // Set changes a node's settings.
 func (n Nodes) Set(ctx context.Context, name string, q api.NodeSettings) (api.Change, error) {
-	return n.do(ctx, cluster.Command{SetNode: &cluster.SetNode{Name: name, Zone: q.Zone, Fence: q.Fence}})
+	return n.do(ctx, cluster.Command{SetNode: &cluster.SetNode{Name: name, Zone: q.Zone, SecondPeer: q.SecondPeer, Fence: q.Fence}})
 }
 
 // ConfirmOff records that a node's machine is off. The other node of a pair then continues alone.

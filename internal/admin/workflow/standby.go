@@ -217,6 +217,8 @@ func groupsLeave(before, s *api.Status, node string) []string {
 			why = " (" + strings.Join(g.Obstacles, "; ") + ")"
 		}
 		switch {
+		case g.Node == node && g.State == api.GroupUnmanaged:
+			waits = append(waits, "group "+g.Name+" to be managed again (`holdfast group set "+g.Name+" --unmanaged=false`)")
 		case g.Node == node:
 			waits = append(waits, "group "+g.Name+" to move to another node"+why)
 		case g.State != api.GroupRunning && g.State != api.GroupOff && (had || !g.Stuck):

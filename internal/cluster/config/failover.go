@@ -140,6 +140,17 @@ func (g *GroupSpec) Complete() {
 // Hold returns HoldTime, or its default.
 func (g *GroupSpec) Hold() time.Duration { return cmp.Or(time.Duration(g.HoldTime), DefaultHoldTime) }
 
+// DRBDResources returns the names of the group's DRBD resources.
+func (g *GroupSpec) DRBDResources() []string {
+	var names []string
+	for i := range g.Resources {
+		if name := g.Resources[i].DRBD; name != "" {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // Addresses returns the IP addresses that move with the group.
 func (g *GroupSpec) Addresses() []netip.Addr {
 	var all []netip.Addr

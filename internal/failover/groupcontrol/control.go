@@ -56,6 +56,8 @@ type Cluster interface {
 	State() *cluster.State
 	// Leader returns the number of the node that leads the cluster, or 0.
 	Leader() uint64
+	// ReportedLeader is like Leader, but also knows of a leader that has no link to this node.
+	ReportedLeader() uint64
 	// ServingTerm returns the term in which this node is serving as leader, or 0 if it is not.
 	ServingTerm() uint64
 	// Propose executes a command on the leader.
@@ -146,7 +148,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 		}
 		return answer, err
 	}
-	leader := c.cfg.Cluster.Leader()
+	leader := c.cfg.Cluster.ReportedLeader()
 	if leader == 0 || leader == c.cfg.Self {
 		return answer, err
 	}
@@ -265,18 +267,32 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 				}
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
-			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.HoldTime()/2, said, known), said.Problem
+			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.BaseLease()/2, said, known), said.Problem
 			if said.Hangs && st.Stuck {
 				st.Problem = st.Plan
 			}
 			st.Failures, st.Obstacles = failures(s, g, said, seen.Now), s.Obstacles(g, seen)
-			st.DownFor = c.downCondition(g.Spec.Name).Observe(said.Hangs || st.State != api.GroupRunning && st.State != api.GroupOff)
+			st.DownFor = c.downCondition(g.Spec.Name).Observe(!g.Unmanaged && (said.Hangs || st.State != api.GroupRunning && st.State != api.GroupOff))
+			st.DRBD = drbdStatus(a, s, g, seen)
 			all = append(all, st)
 		}
 	})
 	if err != nil {
 		for i := range all {
 			all[i].State = api.GroupUnknown
+		}
+	}
+	return all
+}
+
+// drbdStatus lists the copies of a group's DRBD resources.
+func drbdStatus(a *failover.Arbiter, s *cluster.State, g *cluster.FailoverGroup, seen *cluster.Runners) []api.DRBDStatus {
+	var all []api.DRBDStatus
+	for _, name := range g.Spec.DRBDResources() {
+		for _, node := range s.GroupNodes(g.Spec.Name) {
+			if d, ok := a.DRBD(node, name); ok && seen.SilentFor(node) <= s.BaseLease()/2 {
+				all = append(all, api.DRBDStatus{Resource: name, Node: s.NodeName(node), Role: d.Role, Disk: d.Disk, Replication: d.Replication, Percent: d.Percent})
+			}
 		}
 	}
 	return all
@@ -345,15 +361,17 @@ func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 
 func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport, known bool) api.GroupState {
 	switch {
+	case g.Unmanaged && (g.Holder == 0 || !silent && said.Unmanaged && said.State == failover.Running && (said.List == g.ListRevision || !g.Spec.Unmanaged)):
+		return api.GroupUnmanaged
 	case g.Holder == 0 && g.Spec.Stopped:
 		return api.GroupOff
 	case g.Holder == 0:
 		return api.GroupWaiting
 	case silent:
 		return api.GroupSilent
-	case g.Ending, known && said.State == failover.Stopping, known && said.State == failover.Ended:
+	case g.Ending && !g.Unmanaged, known && said.State == failover.Stopping, known && said.State == failover.Ended:
 		return api.GroupStopping
-	case known && said.State == failover.Running:
+	case known && said.State == failover.Running && !said.Unmanaged:
 		return api.GroupRunning
 	}
 	return api.GroupStarting

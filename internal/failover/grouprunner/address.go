@@ -21,8 +21,8 @@ type floatingAddress struct {
 	cancelHold context.CancelFunc
 }
 
-func (r *Runner) address(prefix netip.Prefix, may func() bool) resource {
-	return &floatingAddress{cfg: address.Config{Host: r.host, Prefix: prefix, MayHold: may, Peers: r.peerAddresses, Logger: r.cfg.Log}}
+func (r *Runner) address(prefix netip.Prefix, device string, may func() bool) resource {
+	return &floatingAddress{cfg: address.Config{Host: r.host, Prefix: prefix, Device: device, MayHold: may, Peers: r.peerAddresses, Logger: r.cfg.Log}}
 }
 
 func (a *floatingAddress) open() error {

@@ -195,6 +195,29 @@ func (g *group) run(ctx context.Context, started func()) error {
 	}
 }
 
+// runUnmanaged leaves the group as it is until ctx is canceled. Addresses and volumes exist only as
+// long as this process attends to them, so it goes on doing that where they were running.
+func (g *group) runUnmanaged(ctx context.Context, started func()) error {
+	g.recovering.Store(false)
+	started()
+	for i := 0; i < len(g.resources) && g.ran.Load(); i++ {
+		is, err := g.check(ctx, i)
+		if _, own := g.resources[i].(*floatingAddress); own && (is != up || err != nil) {
+			_ = g.act(ctx, i, "start", g.resources[i].start) // act logs a failure
+		} else if is != up {
+			break
+		}
+	}
+	for ; ctx.Err() == nil; wait.Pause(ctx, volumesEvery) {
+		for i, res := range g.resources {
+			if _, own := res.(*volumes); own {
+				_, _ = g.check(ctx, i) // prompts a restarted node to reopen the volumes
+			}
+		}
+	}
+	return context.Cause(ctx)
+}
+
 // watch waits for a failure and returns the index of the first resource that may have caused it, or
 // 0 if a monitor failed. It calls the well callback once all monitors have succeeded.
 func (g *group) watch(ctx context.Context, well func()) (int, error) {

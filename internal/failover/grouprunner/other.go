@@ -46,7 +46,7 @@ func (r *Runner) probeOthers(now []failover.Other) {
 			continue // the answer is stale, or the group is being stopped
 		}
 		former := r.others[name]
-		if former != nil && former.Held == o.Held && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
+		if former != nil && former.Held == o.Held && former.Unmanaged == o.Unmanaged && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
 			continue
 		}
 		r.others[name] = r.startProbing(former, o)
@@ -83,6 +83,10 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 		defer g.close()
 		for ctx.Err() == nil {
 			clean := r.probeOnce(ctx, o, g)
+			if o.Unmanaged {
+				wait.Pause(ctx, stopRetryInterval)
+				continue
+			}
 			if unfit, any := g.runUnpromoted(ctx); any {
 				clean = false // promotable resources need continued monitoring
 				r.call(ctx, func() { o.unfitReason = unfit })

@@ -69,7 +69,7 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 	case c.LVM != "":
 		return newLVM(s, c.LVM, instance)
 	case c.Address != config.Prefix{}:
-		return r.address(netip.Prefix(c.Address), g.mayRun)
+		return r.address(netip.Prefix(c.Address), c.Device, g.mayRun)
 	}
 	return unknown{}
 }

@@ -58,9 +58,11 @@ const (
 	// askEvery is the interval between lease requests, and askTimeout is their timeout.
 	askEvery   = time.Second
 	askTimeout = 2 * time.Second
-	// finalReportTries is how many times a machine that is shutting down tries to report that its
-	// groups have stopped. If the report does not arrive, the groups start elsewhere later.
-	finalReportTries = 5
+	// askAgainAfter replaces askEvery after a request has failed, because the lease is running out.
+	askAgainAfter = 250 * time.Millisecond
+	// finalReportTimeout is how long a machine that is shutting down tries to report that its groups
+	// have stopped. If the report does not arrive, the groups start elsewhere later.
+	finalReportTimeout = 5 * time.Second
 	// armEvery is the interval between attempts to open an unavailable watchdog.
 	armEvery = 10 * time.Second
 	// feedSlack is how long after a lease expires a feed of the watchdog is still tolerated. This
@@ -82,6 +84,7 @@ type Runner struct {
 	others      map[string]*other
 	fences      map[uint64]*fence // keyed by the node that each device fences
 	peers       atomic.Pointer[[]netip.Addr]
+	drbd        drbdWatcher
 
 	// poweringOn waits for fenced machines to be powered on again.
 	poweringOn sync.WaitGroup
@@ -97,8 +100,8 @@ type Runner struct {
 	asking          bool
 	silent          bool // the cluster did not answer the last request
 	stopping        bool
-	stopReported    bool // the cluster knows that all groups here have stopped
-	failedReports   int  // failed attempts to report the stop
+	stopReported    bool          // the cluster knows that all groups here have stopped
+	idleSince       time.Duration // time of the first attempt to report that
 }
 
 // savedState is the runner's stored state.
@@ -232,6 +235,7 @@ func (r *Runner) Run(ctx context.Context) error {
 		attending.Go(func() { r.runPartner(life) })
 	}
 	attending.Go(func() { r.followEvents(life) })
+	attending.Go(func() { r.drbd.run(life) })
 	t := time.NewTicker(stepInterval)
 	defer t.Stop()
 	stop := ctx.Done()
@@ -298,7 +302,7 @@ func (r *Runner) step() error {
 			delete(r.work, name)
 		}
 	}
-	if !r.asking && at-r.lastRequestAt >= askEvery {
+	if since := at - r.lastRequestAt; !r.asking && (since >= askEvery || r.silent && since >= askAgainAfter) {
 		r.ask(at)
 	}
 	return nil
@@ -324,12 +328,13 @@ func (r *Runner) feed(at time.Duration) {
 		r.watchdog, r.leaseHolder.Reset = dog, dog.After()
 		r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", dog.After())
 	}
-	if err := r.watchdog.Feed(); err != nil {
+	respite := r.leaseHolder.Respite(at)
+	if err := r.watchdog.Feed(respite); err != nil {
 		r.cfg.Log.Error("failed to feed the watchdog", "err", err)
 	}
 	// This process may have stalled between the check and the feed. The machine would then be reset
 	// later than other nodes expect.
-	if late := now(); !r.leaseHolder.MayFeed(late - feedSlack) {
+	if late := now(); !r.leaseHolder.MayFeed(late + respite - feedSlack) {
 		r.cfg.Log.Error("watchdog was fed too late; resetting this node immediately", "late", late-at)
 		if err := r.watchdog.ResetNow(); err != nil {
 			r.cfg.Log.Error("failed to reset this node", "err", err)
@@ -340,7 +345,7 @@ func (r *Runner) feed(at time.Duration) {
 // ask sends a lease request to the cluster.
 func (r *Runner) ask(at time.Duration) {
 	r.lastRequestAt, r.asking = at, true
-	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, WatchdogProblem: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probes: r.probeResults(), Up: at, Fences: r.fenceReports()}
+	report := failover.Report{Boot: r.savedState.Boot, Reset: r.leaseHolder.Reset, WatchdogProblem: r.watchdogProblem, Groups: r.leaseHolder.Report(), Probes: r.probeResults(), Up: at, Fences: r.fenceReports(), DRBD: r.drbd.reports()}
 	for i, g := range report.Groups {
 		if w := r.work[g.Name]; w != nil && w.group.order.Epoch == g.Epoch {
 			w.group.describe(&report.Groups[i])
@@ -356,10 +361,10 @@ func (r *Runner) ask(at time.Duration) {
 		answer, err := r.cfg.Ask(ctx, report)
 		r.call(r.runCtx, func() {
 			r.asking = false
-			if last && err != nil {
-				r.failedReports++
+			if last && r.idleSince == 0 {
+				r.idleSince = at
 			}
-			r.stopReported = last && (err == nil || r.failedReports > finalReportTries)
+			r.stopReported = last && (err == nil || now()-r.idleSince > finalReportTimeout) && r.leaseHolder.Idle()
 			if err != nil {
 				if !r.silent {
 					r.cfg.Log.Warn("failed to renew the lease with the cluster; groups will be stopped if this persists", "err", err)
@@ -390,6 +395,7 @@ func (r *Runner) handleAnswer(asked time.Duration, a failover.Answer) {
 		r.watchdogWanted = a.Watchdog
 		r.peers.Store(&a.Peers)
 		r.probeOthers(a.Others)
+		r.drbd.follow(&a)
 		r.updateFences(a.Fences)
 	}
 }
@@ -435,7 +441,11 @@ func (r *Runner) act(a failover.Action) {
 			former.group.close()
 		}
 		if a.Start {
-			err := w.group.run(ctx, func() { r.callAndReport(ctx, func() { r.leaseHolder.Started(name, epoch) }) })
+			run := w.group.run
+			if a.Order.Unmanaged {
+				run = w.group.runUnmanaged
+			}
+			err := run(ctx, func() { r.callAndReport(ctx, func() { r.leaseHolder.Started(&a.Order) }) })
 			if ctx.Err() == nil {
 				r.cfg.Log.Error("group cannot run on this node", "group", name, "err", err)
 				r.call(ctx, func() { r.leaseHolder.Failed(name, epoch, err.Error()) })

@@ -91,7 +91,7 @@ func newDog() *dog {
 	return d
 }
 
-func (d *dog) Feed() error {
+func (d *dog) Feed(time.Duration) error {
 	if d.stall != nil {
 		d.stall()
 	}

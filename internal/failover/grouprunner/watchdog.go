@@ -13,8 +13,8 @@ import (
 
 // Watchdog resets the machine unless it is fed.
 type Watchdog interface {
-	// Feed postpones the reset.
-	Feed() error
+	// Feed postpones the reset until After from now, plus at most respite.
+	Feed(respite time.Duration) error
 	// After returns the time from the last feed to the reset.
 	After() time.Duration
 	// ResetNow resets the machine immediately.
@@ -35,6 +35,10 @@ var ErrNoWatchdog = errors.New("no watchdog device was found; load the kernel's 
 type device struct {
 	file  *os.File
 	after time.Duration
+	// timeout is the device's current timeout, which includes a respite. fixed means that the device
+	// cannot be given a respite.
+	timeout time.Duration
+	fixed   bool
 }
 
 // OpenWatchdog arms a kernel watchdog.
@@ -63,7 +67,8 @@ func OpenWatchdog(path string) (Watchdog, error) {
 		d := &device{file: f}
 		return nil, errors.Join(fmt.Errorf("read the timeout of watchdog %s: %w", path, err), d.Disarm())
 	}
-	return &device{f, time.Duration(seconds) * time.Second}, nil
+	after := time.Duration(seconds) * time.Second
+	return &device{file: f, after: after, timeout: after}, nil
 }
 
 // noWayOut reports whether a watchdog can never be stopped.
@@ -82,9 +87,35 @@ func (d *device) ResetNow() error {
 	return errors.Join(err, unix.Reboot(unix.LINUX_REBOOT_CMD_RESTART))
 }
 
-func (d *device) Feed() error {
+func (d *device) Feed(respite time.Duration) error {
+	want := d.after + respite.Truncate(time.Second)
+	if d.fixed {
+		want = d.after
+	}
+	if want != d.timeout && (d.setTimeout(want) != nil || d.timeout != want) {
+		d.fixed = true
+		// A device with a longer timeout than the other nodes assume must not be fed.
+		if err := d.setTimeout(d.after); d.timeout > d.after {
+			return errors.Join(fmt.Errorf("the device's timeout is %v instead of %v", d.timeout, d.after), err)
+		}
+	}
 	_, err := d.file.Write([]byte{0})
 	return err
+}
+
+// setTimeout sets the device's timeout, and records the value that the device has chosen.
+func (d *device) setTimeout(timeout time.Duration) error {
+	fd := int(d.file.Fd())
+	if err := unix.IoctlSetPointerInt(fd, unix.WDIOC_SETTIMEOUT, int(timeout/time.Second)); err != nil {
+		return fmt.Errorf("set the timeout: %w", err)
+	}
+	d.timeout = timeout
+	seconds, err := unix.IoctlGetInt(fd, unix.WDIOC_GETTIMEOUT)
+	if err != nil {
+		return fmt.Errorf("read the timeout: %w", err)
+	}
+	d.timeout = time.Duration(seconds) * time.Second
+	return nil
 }
 
 func (d *device) After() time.Duration { return d.after }

@@ -33,8 +33,11 @@ type View struct {
 	Devices string
 	// First means that this node fences first, because it has more to lose.
 	First bool
-	// Hold is cluster.State.HoldTime, and Lease is the Raft leader lease.
+	// Hold is cluster.State.BaseLease, and Lease is the Raft leader lease.
 	Hold, Lease time.Duration
+	// Extension is cluster.State.LongestExtension. It delays fencing, so that a stall within a
+	// group's hold time has no consequences.
+	Extension time.Duration
 	// Members is keyed by Raft group ID.
 	Members map[uint32]Member
 }
@@ -251,9 +254,9 @@ func timeout(v *View, s *survey, off bool) time.Duration {
 		turns++
 	}
 	if v.Device.PowersOff() {
-		return v.silence() + turns*powerDelay
+		return v.silence() + v.Extension + turns*powerDelay
 	}
-	return v.silence() + turns*diskDelay
+	return v.silence() + v.Extension + turns*diskDelay
 }
 
 // continueAlone makes every member that is ready continue alone.

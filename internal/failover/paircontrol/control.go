@@ -103,7 +103,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 	s := c.cfg.Cluster.State()
 	// No lease is longer than an election timeout.
 	lease := max(time.Duration(s.Timing.Tick)*time.Duration(s.Timing.Election), time.Duration(s.Timing.Lease), core.DefaultTiming().Lease)
-	v := &pair.View{Now: c.now(), Hold: s.HoldTime(), Lease: lease, Members: c.cfg.Members()}
+	v := &pair.View{Now: c.now(), Hold: s.BaseLease(), Extension: s.LongestExtension(), Lease: lease, Members: c.cfg.Members()}
 	other := s.Partner(c.cfg.Self)
 	if other != nil && s.IsPair() {
 		v.Device, v.First = other.Fence, s.FencesFirst() == c.cfg.Self
@@ -234,7 +234,7 @@ func (c *Controller) ConfirmOff(name string) (api.OffResult, error) {
 	})
 	switch {
 	case errors.Is(err, pair.ErrResponding):
-		return api.OffResult{}, api.Errorf(http.StatusConflict, "node %s responded within the last %v; check again that it is off", name, s.HoldTime()/2)
+		return api.OffResult{}, api.Errorf(http.StatusConflict, "node %s responded within the last %v; check again that it is off", name, s.BaseLease()/2)
 	case err != nil:
 		return api.OffResult{}, api.Errorf(http.StatusConflict, "%v. Start node %s to avoid losing data. If it is permanently lost, run `holdfast recover`", err, name)
 	}

@@ -334,7 +334,7 @@ func TestHangingDisk(t *testing.T) {
 				w := start(t, power, nil)
 				time.Sleep(time.Second)
 				w.with(func() { w.member.DiskHangs, w.silent = true, tt.silent })
-				time.Sleep(w.state.HoldTime())
+				time.Sleep(w.state.BaseLease())
 				w.expect(t)
 				time.Sleep(time.Minute)
 				w.expect(t, tt.want...)

@@ -15,6 +15,8 @@ type Conn struct {
 	wire  *wire
 	peer  identity.Peer
 	proto string
+	// detour means that a Dialer did not reach the peer at its own address.
+	detour bool
 
 	userTimeout time.Duration // 0: the default
 	watchdog    *watchdog     // nil unless the connection allows pauses

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"sync"
 	"syscall"
 	"time"
 
@@ -27,22 +28,36 @@ type Dialer struct {
 	UserTimeout time.Duration
 	// Paths, if not nil, monitors the connections and tracks the paths that lose large packets.
 	Paths *Paths
+	// Detours, if not nil, returns the other ways to reach a node.
+	Detours func(node uint64) Detours
+
+	mu       sync.Mutex
+	detoured map[*Conn]struct{} // the open connections that took a detour
 }
 
 // Dial connects to a node at addr (host:port) using protocol proto. The peer must prove that it is
 // the given node; 0 means any node of the cluster. If the peer rejects our certificate, the error
-// appears only on the first read. The error wraps ECONNREFUSED if nothing is listening at addr.
+// appears only on the first read. The error wraps ECONNREFUSED if nothing is listening at addr. If
+// addr does not respond at all, Dial tries the node's Detours.
 func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
-	if d.Paths == nil || node == 0 {
-		return d.dial(ctx, addr, node, proto, 0, nil)
-	}
-	c, err := d.Paths.connect(ctx, node, func(ctx context.Context, segment int, connected func()) (*Conn, error) {
-		return d.dial(ctx, addr, node, proto, segment, connected)
-	})
-	if err == nil {
+	c, err := firstRoute(ctx, d.routes(addr, node, proto))
+	if err == nil && node != 0 {
+		d.trackDetour(c)
 		d.Paths.add(c)
 	}
 	return c, err
+}
+
+// direct returns the route to one of a node's addresses.
+func (d *Dialer) direct(addr string, node uint64, proto string) route {
+	return func(ctx context.Context, responded func()) (*Conn, error) {
+		if d.Paths == nil || node == 0 {
+			return d.dial(ctx, addr, node, proto, 0, responded)
+		}
+		return d.Paths.connect(ctx, node, func(ctx context.Context, segment int, connected func()) (*Conn, error) {
+			return d.dial(ctx, addr, node, proto, segment, func() { responded(); connected() })
+		})
+	}
 }
 
 // DialFullSize is like Dial, but uses full-size segments regardless of the path's state, to test
@@ -102,6 +117,11 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, e
 		s.connected()
 	}
 	tune(conn, s.userTimeout)
+	return clientHandshake(ctx, conn, cfg, s)
+}
+
+// clientHandshake takes ownership of conn and authenticates both sides.
+func clientHandshake(ctx context.Context, conn net.Conn, cfg *tls.Config, s socket) (*Conn, error) {
 	w := newWire(conn)
 	c := tls.Client(w, cfg)
 	if err := c.HandshakeContext(ctx); err != nil {

@@ -4,5 +4,6 @@
 //
 // A Mux accepts connections, performs the handshakes and dispatches the connections to listeners by
 // protocol. A Dialer opens connections. Both return a *Conn, which identifies its peer and supports
-// nonblocking writes.
+// nonblocking writes. If a node's address does not respond, a Dialer takes a detour: the node's
+// second address or, for API calls, a third node as a relay.
 package link

@@ -269,7 +269,9 @@ func (m *Mux) track(c *Conn) error {
 	}
 	m.sources.add(source, unauthenticated, 1)
 	m.conns[c] = struct{}{}
-	m.opts.Paths.add(c)
+	if c.ConnectionState().ServerName != relayedName { // it says nothing about the path to the peer
+		m.opts.Paths.add(c)
+	}
 	c.onClose = func() {
 		m.mu.Lock()
 		defer m.mu.Unlock()

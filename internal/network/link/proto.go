@@ -18,6 +18,9 @@ const (
 	ProtoAPI = "holdfast/api"
 	// ProtoNFS carries clients' NFS requests to the leader of their volume. It is open to nodes.
 	ProtoNFS = "holdfast/nfs"
+	// ProtoRelay carries a connection between two nodes that have no link to each other; see
+	// ServeRelay. It is open to nodes.
+	ProtoRelay = "holdfast/relay"
 	// ProtoJoin is HTTP for a node that asks to join. Such a node has no certificate yet, so any
 	// peer may connect.
 	ProtoJoin = "holdfast/join"
@@ -26,7 +29,7 @@ const (
 // access returns the access level for a protocol.
 func access(proto string) identity.Access {
 	switch proto {
-	case ProtoRaft, ProtoNFS:
+	case ProtoRaft, ProtoNFS, ProtoRelay:
 		return identity.Nodes
 	case ProtoAPI:
 		return identity.Members

@@ -88,6 +88,8 @@ type Member struct {
 	leading atomic.Bool
 	// leaderless tracks how long this node has been without a known leader.
 	leaderless clock.Condition
+	// remoteLeader is the last node that was known to lead; see FindLeader.
+	remoteLeader atomic.Uint64
 	// aloneDecision is the pending decision to continue alone, or nil if there is none.
 	aloneDecision atomic.Pointer[aloneDecision]
 
@@ -316,6 +318,8 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 		var refused *api.Error
 		var unreached *peers.UnreachableError
 		switch {
+		case err == nil && cmd.SetCopies != nil && g.Leader() == 0:
+			return r, nil // it was relayed, and this node receives no entries
 		case err == nil:
 			return r, g.awaitIndex(limited, r.Index)
 		case errors.Is(err, replica.ErrNotLeader), errors.Is(err, replica.ErrTransferring):
@@ -353,6 +357,9 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 		return g.Propose(ctx, cmd)
 	}
 	leader := g.Leader()
+	if cmd.SetCopies != nil && cmd.SetCopies.Behind != 0 {
+		leader = g.ReportedLeader() // DRBD has suspended all writes until this command succeeds
+	}
 	if leader == 0 || leader == g.cfg.Identity.Node {
 		return cluster.Result{}, replica.ErrNotLeader
 	}

@@ -149,7 +149,7 @@ func (w *world) awake(m *machine) bool { return m.node != nil && m.paused <= w.n
 
 func (w *world) view(m *machine) *pair.View {
 	return &pair.View{
-		Now: w.now, Device: w.device, Devices: "both", Hold: w.state.State().HoldTime(), Lease: core.DefaultTiming().Lease,
+		Now: w.now, Device: w.device, Devices: "both", Hold: w.state.State().BaseLease(), Lease: core.DefaultTiming().Lease,
 		First:   m.id == 2 || !w.calm && w.now/time.Minute%2 == 1, // half of the time both nodes fence simultaneously
 		Members: map[uint32]pair.Member{0: m.members[0], 1: m.members[1]},
 	}
@@ -334,7 +334,7 @@ func (w *world) iteration(m *machine) {
 	for _, a := range m.tenant.Next(w.now) {
 		w.note(m, "runs the group:", a.Start)
 		if m.runs = a.Start; a.Start {
-			m.tenant.Started("g", a.Order.Epoch)
+			m.tenant.Started(&a.Order)
 		} else {
 			m.tenant.Stopped("g", a.Order.Epoch, w.now, "")
 		}

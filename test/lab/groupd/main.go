@@ -55,7 +55,7 @@ type watchdog struct {
 	after time.Duration
 }
 
-func (w watchdog) Feed() error          { return os.WriteFile(w.file, nil, 0o600) }
-func (w watchdog) After() time.Duration { return w.after }
-func (w watchdog) ResetNow() error      { return os.Chtimes(w.file, time.Unix(0, 0), time.Unix(0, 0)) }
-func (w watchdog) Disarm() error        { return os.Remove(w.file) }
+func (w watchdog) Feed(time.Duration) error { return os.WriteFile(w.file, nil, 0o600) }
+func (w watchdog) After() time.Duration     { return w.after }
+func (w watchdog) ResetNow() error          { return os.Chtimes(w.file, time.Unix(0, 0), time.Unix(0, 0)) }
+func (w watchdog) Disarm() error            { return os.Remove(w.file) }

@@ -41,11 +41,17 @@ const (
 	// NoLook lets machines report, without checking, that no part of a new group is running on
 	// them.
 	NoLook
+	// HoldLonger lets a holder keep a group for longer than the cluster has recorded.
+	HoldLonger
+	// FullRespite gives the watchdog a respite although a lease is about to expire.
+	FullRespite
+	// StayUnmanaged lets a holder acknowledge the end of maintenance without acting on it.
+	StayUnmanaged
 	mutations
 )
 
 func (m Mutation) String() string {
-	return [...]string{"none", "hasty leader", "late clock", "answer after lease", "feed always", "forget watchdog", "forget runs", "trust stops", "blind fence", "no look"}[m]
+	return [...]string{"none", "hasty leader", "late clock", "answer after lease", "feed always", "forget watchdog", "forget runs", "trust stops", "blind fence", "no look", "hold longer", "full respite", "stay unmanaged"}[m]
 }
 
 // World simulates a cluster with failover groups. The cluster's state machine, the arbiter and the
@@ -187,6 +193,7 @@ func (f *World) make() {
 func (f *World) spec(name string) config.GroupSpec {
 	g := config.NewGroup(name)
 	g.Resources = []config.GroupResource{{Systemd: fmt.Sprintf("%s%d.service", name, f.rand.IntN(2))}}
+	g.HoldTime = config.Duration([]time.Duration{0, config.MinHoldTime, 25 * time.Second}[f.rand.IntN(3)])
 	if f.rand.IntN(2) == 0 {
 		g.Prefer, g.Failback = []string{"n1"}, config.Failback{Policy: config.FailbackAuto, After: config.Duration(5 * time.Second)}
 	}
@@ -226,6 +233,8 @@ func (f *World) Run() error {
 		f.calm = f.now > faults
 		if f.make(); !f.calm {
 			f.injectFault()
+		} else {
+			f.endMaintenance()
 		}
 		f.lead()
 		f.deliver()
@@ -271,7 +280,7 @@ func (f *World) injectFault() {
 		return
 	}
 	m, g := f.machines[f.rand.IntN(len(f.machines))], names[f.rand.IntN(2)]
-	switch f.rand.IntN(13) {
+	switch f.rand.IntN(16) {
 	case 0:
 		f.powerOff(m, "loses its power")
 	case 1:
@@ -312,6 +321,51 @@ func (f *World) injectFault() {
 		f.suspend()
 	case 12:
 		f.hang(m, g)
+	case 13:
+		spec := f.state.State().FailoverGroup(g).Spec
+		spec.Unmanaged = !spec.Unmanaged
+		f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: spec}})
+		f.note("%s is unmanaged: %v", g, spec.Unmanaged)
+	case 14:
+		f.moveByHand(f.state.State().FailoverGroup(g), m)
+	case 15:
+		f.stopStrays(f.state.State().FailoverGroup(g))
+	}
+}
+
+// moveByHand lets an administrator move an unmanaged group without telling the cluster, once its
+// holder has let go of it.
+func (f *World) moveByHand(g *cluster.FailoverGroup, to *machine) {
+	if !g.Spec.Unmanaged || g.Holder == 0 || to.off > f.now || to.tenant.Has(g.Spec.Name) || f.hangs() {
+		return
+	}
+	if !slices.ContainsFunc(f.machines[g.Holder-1].tenant.Report(), func(r failover.GroupReport) bool {
+		return r.Name == g.Spec.Name && r.List == g.ListRevision && r.Unmanaged && r.State == failover.Running
+	}) {
+		return
+	}
+	for _, m := range f.machines {
+		delete(m.runs, g.Spec.Name)
+	}
+	to.runs[g.Spec.Name] = true
+	f.note("%s is moved to machine %d by hand", g.Spec.Name, to.number)
+}
+
+// stopStrays lets an administrator stop what keeps a group from being managed again.
+func (f *World) stopStrays(g *cluster.FailoverGroup) {
+	for _, m := range f.machines {
+		if g.Unmanaged && g.Holder != 0 && g.Holder != m.number && !m.tenant.Has(g.Spec.Name) {
+			delete(m.runs, g.Spec.Name)
+		}
+	}
+}
+
+func (f *World) endMaintenance() {
+	for _, g := range f.state.State().Failover {
+		if f.stopStrays(&g); g.Spec.Unmanaged {
+			g.Spec.Unmanaged = false
+			f.commit(cluster.Command{SetGroup: &cluster.SetGroup{Spec: g.Spec}})
+		}
 	}
 }
 
@@ -453,6 +507,9 @@ func (f *World) deliver() {
 			if f.mutation == LateClock {
 				asked = c.from.clock(f.now)
 			}
+			for i := range c.answer.Groups {
+				f.mutate(c.from, &c.answer.Groups[i])
+			}
 			c.from.tenant.HandleAnswer(asked, *c.answer)
 			if c.answer.For > 0 {
 				c.from.others = c.answer.Others
@@ -468,6 +525,16 @@ func (f *World) deliver() {
 			c.answer, c.at = &a, f.now+f.delay()
 			f.calls = append(f.calls, c)
 		}
+	}
+}
+
+// mutate applies the mutation to an order that a machine has received.
+func (f *World) mutate(m *machine, o *failover.Order) {
+	switch f.mutation {
+	case HoldLonger:
+		o.Extension += 20 * time.Second
+	case StayUnmanaged:
+		o.Unmanaged = o.Unmanaged || slices.ContainsFunc(m.tenant.Report(), func(r failover.GroupReport) bool { return r.Epoch == o.Epoch && r.Unmanaged })
 	}
 }
 
@@ -494,7 +561,11 @@ func (f *World) step(m *machine) {
 	}
 	f.executeFences(m)
 	if f.hasWatchdogs && (m.tenant.MayFeed(now) || f.mutation == FeedAlways) {
-		m.armed, m.fed, m.tenant.Reset = true, now, resetAfter
+		m.tenant.Reset = resetAfter
+		m.armed, m.fed = true, now+m.tenant.Respite(now)
+		if f.mutation == FullRespite {
+			m.fed = now + m.tenant.Respite(0)
+		}
 		if f.mutation == ForgetWatchdog {
 			m.tenant.Reset = 1
 		}
@@ -505,7 +576,7 @@ func (f *World) step(m *machine) {
 		name := a.Order.Spec.Name
 		m.jobs = slices.DeleteFunc(m.jobs, func(j job) bool { return j.action.Order.Spec.Name == name })
 		m.jobs = append(m.jobs, job{a, f.now + f.between(0, 8*time.Second)})
-		if a.Start {
+		if a.Start && !a.Order.Unmanaged {
 			f.starts++
 			f.note("machine %d starts %s, epoch %d", m.number, name, a.Order.Epoch)
 			m.runs[name] = true
@@ -516,6 +587,9 @@ func (f *World) step(m *machine) {
 		r := failover.Report{Boot: fmt.Sprint(m.boot), Reset: m.tenant.Reset, Groups: m.tenant.Report(), Probes: f.probe(m), Up: 10*time.Minute + f.now - m.up}
 		for i := range r.Groups {
 			r.Groups[i].Hangs = m.hung[r.Groups[i].Name]
+			if g := f.state.State().FailoverGroup(r.Groups[i].Name); f.mutation == StayUnmanaged && g != nil {
+				r.Groups[i].Unmanaged = g.Unmanaged
+			}
 		}
 		for _, o := range m.fences {
 			r.Fences = append(r.Fences, o.report)
@@ -598,7 +672,7 @@ func (f *World) work(m *machine, now time.Duration) {
 		m.jobs = slices.DeleteFunc(m.jobs, func(k job) bool { return k.action.Order.Spec.Name == o.Spec.Name })
 		switch {
 		case j.action.Start:
-			m.tenant.Started(o.Spec.Name, o.Epoch)
+			m.tenant.Started(&o)
 		case m.hung[o.Spec.Name], m.bad[o.Spec.Name] > f.now && f.mutation != TrustStops:
 			m.tenant.Stopped(o.Spec.Name, o.Epoch, now, "the device is busy")
 		case m.bad[o.Spec.Name] > f.now:

@@ -3,6 +3,7 @@ package groups
 import (
 	"strings"
 	"testing"
+	"time"
 )
 
 func TestGroups(t *testing.T) {
@@ -37,5 +38,36 @@ func TestMutationsAreFound(t *testing.T) {
 			}
 			t.Error("1000 seeds did not find it")
 		})
+	}
+}
+
+// TestStallWithinHoldTime stalls a holder, and cuts it off, for its whole hold time.
+func TestStallWithinHoldTime(t *testing.T) {
+	for seed := range uint64(20) {
+		f := New(seed, NoMutation)
+		f.calm = true
+		advance := func(d time.Duration) {
+			for end := f.now + d; f.now < end; f.now += step {
+				f.lead()
+				f.deliver()
+				for _, m := range f.machines {
+					f.step(m)
+				}
+			}
+		}
+		advance(2 * time.Minute)
+		// A machine that holds two groups is fenced after the shorter hold time.
+		groups := f.state.State().Failover
+		g, starts := groups[0], f.starts
+		hold := min(g.Spec.Hold(), groups[1].Spec.Hold())
+		if m := f.machines[g.Holder-1]; seed%2 == 0 {
+			m.paused = f.now + hold
+		} else {
+			m.cut = f.now + hold
+		}
+		advance(2 * time.Minute)
+		if f.starts != starts || !f.allRun() {
+			t.Errorf("seed %d: a group was restarted after %v:\n%s", seed, hold, f.tail())
+		}
 	}
 }

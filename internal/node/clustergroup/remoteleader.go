@@ -1,0 +1,65 @@
+package clustergroup
+
+import (
+	"cmp"
+	"context"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+)
+
+// A node that has lost its link to the leader gets no Raft messages, but can still call the leader
+// through a third node. That is enough to keep its failover groups running.
+
+// findLeaderEvery is how often a node without a leader asks the other nodes whether they lead.
+const findLeaderEvery = 300 * time.Millisecond
+
+// ReportedLeader is like Leader, but also knows of a leader that has no link to this node.
+func (g *Member) ReportedLeader() uint64 { return cmp.Or(g.Leader(), g.remoteLeader.Load()) }
+
+// FindLeader maintains the result of ReportedLeader until ctx is canceled.
+func (g *Member) FindLeader(ctx context.Context) {
+	for ctx.Err() == nil {
+		changed := g.Changes.Next()
+		s := g.State()
+		if len(s.Failover) == 0 {
+			g.remoteLeader.Store(0)
+			select {
+			case <-changed:
+			case <-ctx.Done():
+			}
+			continue
+		}
+		if leader := g.Leader(); leader != 0 {
+			g.remoteLeader.Store(leader) // most likely it still leads when the link to it fails
+		} else {
+			g.askForLeader(ctx, s)
+		}
+		wait.Pause(ctx, findLeaderEvery)
+	}
+}
+
+func (g *Member) askForLeader(ctx context.Context, s *cluster.State) {
+	ctx, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+	defer cancel()
+	var asking sync.WaitGroup
+	for i := range s.Nodes {
+		number := s.Nodes[i].Number
+		if number == g.cfg.Identity.Node {
+			continue
+		}
+		c, err := g.cfg.Peers.Client(number, "")
+		if err != nil {
+			continue // a witness
+		}
+		asking.Go(func() {
+			if status, err := c.Status(ctx, true); err == nil && status.Quorum.Serving {
+				g.remoteLeader.Store(number)
+			}
+		})
+	}
+	asking.Wait()
+}
