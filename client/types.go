@@ -132,6 +132,7 @@ const (
 	FindingOK         = api.FindingOK
 	FindingWarning    = api.FindingWarning
 	FindingProblem    = api.FindingProblem
+	FindingPending    = api.FindingPending
 	FindingSkipped    = api.FindingSkipped
 	SeverityOK        = api.SeverityOK
 	SeverityAttention = api.SeverityAttention

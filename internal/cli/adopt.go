@@ -54,7 +54,8 @@ you run ` + "`holdfast volume replicate`" + `.
 
 Volumes preserve owners, modes, times, links, devices, holes and user extended attributes ("user.").
 They do not preserve ACLs, file capabilities or other attributes. Files that have any of these are
-refused unless you add --lossy. --dry-run shows what would be refused.
+refused unless you add --lossy. A file with an ACL then gets a mode that gives no user more access
+than before. --dry-run shows what would be refused, and lists all such files with -o json.
 
 If the command is interrupted, no file is lost. Run it again to finish, or use --undo to put
 everything back. --undo works until the volume has been created.
@@ -101,7 +102,12 @@ something that would be refused, 1 otherwise.`,
 			if err := flags.apply(cmd, &spec); err != nil {
 				return err
 			}
-			return a.run(&spec, lossy, force)
+			a.files.At = spec.Exports[0].Path
+			res, err := a.run(&spec, lossy, force)
+			if res == nil {
+				return err
+			}
+			return a.print(res, func() error { a.describe(res); return nil })
 		},
 	}
 	flags.register(o, cmd)
@@ -219,6 +225,26 @@ func groupDir(path string) (string, error) {
 
 // survey scans the directory and reports the obstacles to adopting it.
 func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
+	s, err := a.scan()
+	if err != nil {
+		return nil, err
+	}
+	if paths := adopt.Exported(a.files.Dir); len(paths) > 0 {
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`", api.List(paths)))
+	}
+	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
+		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the directory is in use by these programs: %s. Stop them", api.List(users)))
+	}
+	if len(s.Lost) > 0 && !lossy {
+		s.Obstacles = append(s.Obstacles, strings.Join(s.Lost, "\n  ")+"\n  "+lossyAdvice)
+	}
+	return s, nil
+}
+
+const lossyAdvice = "Save them with `getfacl -R` and `getcap -r` if they matter, and add --lossy. `--dry-run -o json` lists all such files."
+
+// scan is like survey, but only reports the obstacles in the files and on their disk.
+func (a *adoption) scan() (*adopt.Survey, error) {
 	err := a.files.Check()
 	if errors.Is(err, adopt.ErrOtherMount) && a.group != "" {
 		return nil, fmt.Errorf("%s is not on the file system where group %s stores its volumes (%s)", a.files.Dir, a.group, a.files.Data)
@@ -237,19 +263,10 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 	if err != nil {
 		return nil, err
 	}
-	if paths := adopt.Exported(a.files.Dir); len(paths) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the kernel's NFS server exports %s: stop it with `systemctl disable --now nfs-server`", api.List(paths)))
-	}
-	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
-		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the directory is in use by these programs: %s. Stop them", api.List(users)))
-	}
 	if free, need, err := a.space(s); err != nil {
 		return nil, err
 	} else if free < need {
 		s.Obstacles = append(s.Obstacles, fmt.Sprintf("the metadata of the files needs about %s, but only %s is free", humanize.IBytes(need), humanize.IBytes(free)))
-	}
-	if len(s.Lost) > 0 && !lossy {
-		s.Obstacles = append(s.Obstacles, strings.Join(s.Lost, "\n  ")+". Save them with `getfacl -R` and `getcap -r` if they matter, and add --lossy")
 	}
 	return s, nil
 }
@@ -263,8 +280,8 @@ const (
 
 func (a *adoption) space(s *adopt.Survey) (free, need uint64, err error) {
 	var fs unix.Statfs_t
-	if err := unix.Statfs(a.files.Data, &fs); err != nil {
-		return 0, 0, fmt.Errorf("check free space in %s: %w", a.files.Data, err)
+	if err := unix.Statfs(a.files.Dir, &fs); err != nil {
+		return 0, 0, fmt.Errorf("check free space in %s: %w", a.files.Dir, err)
 	}
 	return fs.Bavail * uint64(fs.Frsize), baseMeta + fileMeta*(s.Files+s.Dirs), nil
 }
@@ -352,59 +369,64 @@ func (a *adoption) undo() error {
 	return nil
 }
 
-func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) error {
+// run adopts the files. It returns nil if it only had to finish an earlier attempt.
+func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult, error) {
 	begin := time.Now()
 	if volume, err := a.resolvePrevious(); err != nil {
-		return err
+		return nil, err
 	} else if volume != "" {
 		a.sayf("the files have already been adopted into volume %s", volume)
-		return nil
+		return nil, nil
 	}
 	ctx := a.cmd.Context()
 	status, err := a.c.Status(ctx, true)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	state, err := a.state(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if state.Volume(spec.Name) != nil {
-		return fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
+		return nil, fmt.Errorf("volume %s already exists: choose another --name", spec.Name)
 	}
 	if err := a.checkServe(a.cmd, spec, force); err != nil {
-		return err
+		return nil, err
 	}
 	s, err := a.survey(lossy)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if len(s.Obstacles) > 0 {
-		return fmt.Errorf("nothing was changed:\n  %s", strings.Join(s.Obstacles, "\n  "))
+		return nil, fmt.Errorf("nothing was changed:\n  %s", strings.Join(s.Obstacles, "\n  "))
 	}
-	a.files.At, a.files.Volume, a.files.Handle = spec.Exports[0].Path, spec.Name, state.FreeHandle(state.NextVolume)
+	a.files.Volume, a.files.Handle = spec.Name, state.FreeHandle(state.NextVolume)
 	a.files.Epoch = volume.Epoch{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
 	p := a.progress()
 	a.files.Say = p.say
 	t, err := a.site.Begin(ctx, &a.files)
 	p.end()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if err := a.propose(t, cluster.AddVolume{Spec: *spec, Restored: t.ID, On: status.ID, Handle: a.files.Handle}); err != nil {
-		return err
+		return nil, err
 	}
 	if err := a.finish(t); err != nil {
-		return err
+		return nil, err
 	}
-	return a.print(adoptResult{Volume: spec, Survey: *s, Seconds: time.Since(begin).Seconds()}, func() error {
-		printCreated(a.options, spec, "")
-		a.sayf("%s, %s, in %s; %s is now empty", count(int(s.Files), "file", "files"), humanize.IBytes(s.Bytes), durationText(time.Since(begin)), a.files.Dir)
-		if free, _, err := a.space(s); err == nil && free < uint64(spec.Reserve) {
-			fmt.Fprintf(a.errOut, "warning: clients cannot write until more than %v is free on the disk\n", spec.Reserve)
-		}
-		return nil
-	})
+	a.warn(s.Lost)
+	return &adoptResult{Volume: spec, Survey: *s, Seconds: time.Since(begin).Seconds()}, nil
+}
+
+// describe prints the result of run.
+func (a *adoption) describe(res *adoptResult) {
+	printCreated(a.options, res.Volume, "")
+	took := time.Duration(res.Seconds * float64(time.Second))
+	a.sayf("%s, %s, in %s; %s is now empty", count(int(res.Files), "file", "files"), humanize.IBytes(res.Bytes), durationText(took), a.files.Dir)
+	if free, _, err := a.space(&res.Survey); err == nil && free < uint64(res.Volume.Reserve) {
+		fmt.Fprintf(a.errOut, "warning: clients cannot write until more than %v is free on the disk\n", res.Volume.Reserve)
+	}
 }
 
 // propose asks the cluster to create the volume, and undoes the attempt if the cluster refuses.

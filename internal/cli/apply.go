@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,8 +22,12 @@ import (
 type plan struct {
 	Revision uint64          `json:"revision"` // revision of the configuration that the file was compared with
 	Changes  []config.Change `json:"changes"`
+	// Findings lists what the nodes lack for the changes.
+	Findings []api.Finding `json:"findings,omitempty"`
 
 	spec *config.Spec
+	// adopted names the volumes that do not exist yet and are to be made of existing files.
+	adopted []string
 }
 
 // dangerous reports whether any change needs confirmation.
@@ -30,19 +35,39 @@ func (p *plan) dangerous() bool {
 	return slices.ContainsFunc(p.Changes, func(c config.Change) bool { return c.Danger != "" })
 }
 
-// makePlan reads a specification and compares it with the current configuration.
-func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (*plan, error) {
-	text, err := o.readFile(file)
-	if err != nil {
-		return nil, withCode(ExitUsage, err)
+// specFile is a valid specification with its source.
+type specFile struct {
+	name string
+	text []byte
+	spec *config.Spec
+}
+
+func (o *options) readSpec(name string) (f specFile, err error) {
+	if f.text, err = o.readFile(name); err != nil {
+		return f, withCode(ExitUsage, err)
 	}
-	spec, err := config.ParseSpec(file, text)
-	if err != nil {
-		return nil, withCode(ExitUsage, err)
+	if f.spec, err = config.ParseSpec(name, f.text); err != nil {
+		return f, withCode(ExitUsage, err)
 	}
-	for _, note := range spec.DropIgnoredOptions() {
+	f.name = name
+	for _, note := range f.spec.DropIgnoredOptions() {
 		fmt.Fprintln(o.errOut, note)
 	}
+	return f, nil
+}
+
+// makePlan reads a specification and compares it with the current configuration.
+func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (*plan, error) {
+	f, err := o.readSpec(file)
+	if err != nil {
+		return nil, err
+	}
+	return o.planFor(ctx, c, f)
+}
+
+// planFor compares a specification with the current configuration.
+func (o *options) planFor(ctx context.Context, c *client.Client, f specFile) (*plan, error) {
+	spec := f.spec
 	cfg, err := o.config(ctx, c)
 	if err != nil {
 		return nil, err
@@ -54,13 +79,38 @@ func (o *options) makePlan(ctx context.Context, c *client.Client, file string) (
 		}
 	}
 	if len(wrong) > 0 {
-		return nil, withCode(ExitUsage, config.Locate(file, text, wrong))
+		return nil, withCode(ExitUsage, config.Locate(f.name, f.text, wrong))
 	}
 	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, spec), spec: spec}
 	if p.Changes == nil {
 		p.Changes = []config.Change{}
 	}
+	for i := range spec.Volumes {
+		if v := &spec.Volumes[i]; v.Adopt != "" && cfg.Spec.Volume(v.Name) == nil {
+			p.adopted = append(p.adopted, v.Name)
+		}
+	}
 	return p, nil
+}
+
+// inspect asks the nodes what they lack for the changes, whether or not the cluster would accept
+// them.
+func (p *plan) inspect(cmd *cobra.Command, o *options) error {
+	if len(p.Changes) == 0 {
+		return nil
+	}
+	res, err := askSaying(cmd, o, "asking the nodes whether they have what the file names", func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return c.Apply(ctx, api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: true, Force: true, DryRun: true})
+	})
+	p.Findings = res.Findings
+	return err
+}
+
+// warnOfFindings prints findings as warnings.
+func (o *options) warnOfFindings(findings []api.Finding) {
+	for i := range findings {
+		fmt.Fprintln(o.errOut, "warning:", findings[i].String())
+	}
 }
 
 // readFile reads a file, or standard input for "-".
@@ -91,8 +141,9 @@ The changes are printed first. Harmful changes, which reduce a volume's redundan
 clients, need confirmation on a terminal, or --yes.
 
 A file that omits an existing volume is refused; with --delete, the volume is deleted with all its
-data. A new address that no node could serve is refused unless you add --force. The command returns
-when new addresses respond.
+data. The nodes are asked whether they have the agents, units, devices and networks that the file
+names. If one is missing, or no node could serve a new address, the file is refused unless you add
+--force. The command returns when new addresses respond.
 
 Nothing is applied if the configuration changes in the meantime. ` + "`holdfast export-config`" + ` prints the current configuration as a file.
 
@@ -112,16 +163,22 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			if err := o.showPlan(p, dry); err != nil {
+			if err := o.showPlan(p, false); err != nil || len(p.Changes) == 0 {
 				return err
 			}
-			if len(p.Changes) == 0 {
-				return nil
-			}
-			q := api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: remove, Confirm: yes, Force: force, DryRun: dry || p.dangerous() && !yes}
+			q := api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: remove, Confirm: yes, Force: force, DryRun: dry || p.dangerous() && !yes || len(p.adopted) > 0}
 			apply := func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Apply(ctx, q) }
 			if q.DryRun {
-				if _, err := o.change(cmd, apply); err != nil || dry {
+				res, err := o.change(cmd, apply)
+				p.Findings = res.Findings
+				o.warnOfFindings(p.Findings)
+				if err == nil && len(p.adopted) > 0 {
+					err = usagef("nothing was applied, because volume %s is to be made of existing files: use `holdfast switch -f %s`", p.adopted[0], file)
+				}
+				if dry && o.json() {
+					return cmp.Or(err, o.printJSON(p))
+				}
+				if err != nil || dry {
 					return err
 				}
 				if err := o.confirmPlan(cmd.Context()); err != nil {
@@ -132,6 +189,9 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 			res, err := o.change(cmd, apply)
 			if err != nil {
 				return err
+			}
+			if p.Findings == nil {
+				o.warnOfFindings(res.Findings)
 			}
 			for _, name := range res.NewAddresses {
 				if noWait {
@@ -145,7 +205,7 @@ if the file is invalid or the changes were not confirmed, 1 otherwise.`,
 				o.warnOfLimits(cmd)
 			}
 			if o.json() {
-				return o.printJSON(plan{Revision: res.Revision, Changes: p.Changes})
+				return o.printJSON(plan{Revision: res.Revision, Changes: p.Changes, Findings: res.Findings})
 			}
 			o.sayf("applied: the configuration is now at revision %d", res.Revision)
 			return nil
@@ -196,9 +256,11 @@ func newDiff(o *options) *cobra.Command {
 		Use:   "diff -f FILE",
 		Short: "Show what a file would change",
 		Long: `Show what ` + "`holdfast apply`" + ` would change. + marks an addition, - a removal and ~ a change. A line
-with ! warns that the change above it can do harm.
+with ! warns that the change above it can do harm. The nodes are asked whether they have the agents,
+units, devices and networks that the changes name.
 
-Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the comparison failed.`,
+Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the comparison failed or a
+node lacks something.`,
 		Example: "  holdfast diff -f cluster.yaml\n  git show HEAD~1:cluster.yaml | holdfast diff -f -",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -211,8 +273,14 @@ Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the c
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
+			if err := p.inspect(cmd, o); err != nil { // a reader may not ask
+				fmt.Fprintln(o.errOut, "warning: the nodes were not asked whether they have what the file names:", err)
+			}
 			if err := o.showPlan(p, true); err != nil {
 				return withCode(ExitUsage, err)
+			}
+			if o.warnOfFindings(p.Findings); hasStatus(p.Findings, api.FindingProblem) {
+				return usagef("the nodes lack what the file needs")
 			}
 			if len(p.Changes) > 0 {
 				return withCode(ExitFailed, errSilent)

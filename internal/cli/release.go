@@ -27,9 +27,12 @@ func newVolumeRelease(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "release NAME DIR",
 		Short: "Turn a volume into a plain directory, without copying its files",
-		Long: `Delete a volume but keep its files in a new DIR on this node, where any program or NFS server can
+		Long: `Delete a volume but keep its files in DIR on this node, where any program or NFS server can
 use them. This is the reverse of ` + "`holdfast adopt`" + `. Run it as root. The data is not moved on disk, and owners,
 modes, times, links and extended attributes are preserved.
+
+If DIR is the directory that was adopted, every file returns to its original path, and the old exports
+and mounts fit again. Any other DIR must be new or empty, and gets the volume's whole tree.
 
 Clients lose the volume immediately. They can mount the directory from the new server.
 
@@ -47,7 +50,7 @@ An interruption loses no files: run the command again to finish.
 To confirm, retype the name on a terminal, or add --yes=NAME.
 
 Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/plain --yes=projects",
+		Example:           "  holdfast check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/projects --yes=projects",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -116,10 +119,11 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	if err != nil {
 		return fmt.Errorf("%w. No file is lost: run this command again to resume", err)
 	}
-	return o.print(releaseResult{r.Volume, r.To, r.Exports}, func() error {
+	exports := exportLines(r.Spec, r.Root())
+	return o.print(releaseResult{r.Volume, r.To, exports}, func() error {
 		o.sayf("the files of volume %s are in %s", r.Volume, r.To)
-		if len(r.Exports) > 0 {
-			o.sayf("for /etc/exports:\n  %s", strings.Join(r.Exports, "\n  "))
+		if len(exports) > 0 {
+			o.sayf("for /etc/exports:\n  %s", strings.Join(exports, "\n  "))
 		}
 		return nil
 	})
@@ -192,7 +196,7 @@ func (o *options) endVolume(cmd *cobra.Command, site *adopt.Site, data, name, to
 			return nil, err
 		}
 	}
-	r := &adopt.Release{Volume: name, Handle: v.Handle, Copy: filepath.Base(dir), To: to, Exports: exportLines(&v.Spec, to)}
+	r := &adopt.Release{Volume: name, Handle: v.Handle, Copy: filepath.Base(dir), To: to, Spec: &v.Spec}
 	if err := site.CheckRelease(r); errors.Is(err, adopt.ErrOtherMount) {
 		return nil, fmt.Errorf("%w, so the files cannot be linked there: specify a directory in or next to %s", err, data)
 	} else if err != nil {
@@ -281,6 +285,9 @@ func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (
 
 // exportLines returns exports(5) lines for the exports of a volume that is now a directory.
 func exportLines(spec *config.VolumeSpec, dir string) (lines []string) {
+	if spec == nil {
+		return nil
+	}
 	for i := range spec.Exports {
 		e := &spec.Exports[i]
 		path := filepath.Join(dir, e.Path)
@@ -289,7 +296,11 @@ func exportLines(spec *config.VolumeSpec, dir string) (lines []string) {
 		}
 		line := path
 		for _, c := range e.Clients {
-			line += fmt.Sprintf(" %s(%s)", c.Match, strings.Join(c.Options, ","))
+			options := c.Options
+			if e.Path == spec.NFS4Root {
+				options = append(slices.Clone(options), "fsid=0")
+			}
+			line += fmt.Sprintf(" %s(%s)", c.Match, strings.Join(options, ","))
 		}
 		lines = append(lines, line)
 	}

@@ -14,6 +14,11 @@ import (
 // to file systems mounted under it.
 const volumeMounts = "/run/holdfast-volumes"
 
+const (
+	fenceAgents     = "/usr/sbin"
+	defaultWatchdog = "/dev/watchdog"
+)
+
 func newRunGroups(o *options) *cobra.Command {
 	var dir, watchdog string
 	cmd := &cobra.Command{
@@ -51,8 +56,8 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 			r, err := grouprunner.New(grouprunner.Config{
 				Dir: dir, Ask: c.RunGroups, Pair: c.PairTurn, Log: newLogger(local.Log),
 				Events: c.Events, Storage: c.GroupStorage, VolumeMounts: volumeMounts,
-				FenceAgents: "/usr/sbin",
-				Watchdog:    func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
+				Inspections: c.NextInspection, FenceAgents: fenceAgents, WatchdogPath: watchdog,
+				Watchdog: func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
 			})
 			if err != nil {
 				return err
@@ -61,6 +66,6 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 		},
 	}
 	cmd.Flags().StringVar(&dir, "state", "/run/holdfast-groups", "`directory` for the state of running groups; it must be empty after a reboot")
-	cmd.Flags().StringVar(&watchdog, "watchdog", "/dev/watchdog", "`device` that resets the machine if it cannot stop its groups in time")
+	cmd.Flags().StringVar(&watchdog, "watchdog", defaultWatchdog, "`device` that resets the machine if it cannot stop its groups in time")
 	return cmd
 }

@@ -37,8 +37,8 @@ type FailoverGroup struct {
 	// neither stop the group in time nor be reset by its watchdog.
 	Found bool `json:"found,omitempty"`
 	// Unmanaged means that nodes leave the group's resources as they are. It is set together with
-	// Spec.Unmanaged, but stays set until ManageGroup, because an administrator may have started the
-	// resources on other nodes in the meantime.
+	// Spec.Unmanaged, but stays set until ManageGroup, because an administrator may have started
+	// the resources on other nodes in the meantime.
 	Unmanaged bool `json:"unmanaged,omitempty"`
 	// Ending means that the holder must stop the group. Next is the node that should run it
 	// afterward, or 0 for the best node.

@@ -106,10 +106,11 @@ func TestSilentHolder(t *testing.T) {
 		why     string
 	}{
 		{"answers", config.StorageExclusive, 10 * time.Second, time.Second, false, "no available node has a higher preference"},
-		{"has time left", config.StorageExclusive, 10 * time.Second, 16 * time.Second, false, "x will be considered stopped there in 1s"},
-		{"was reset", config.StorageExclusive, 10 * time.Second, 18 * time.Second, true, ""},
+		{"has time left", config.StorageExclusive, 10 * time.Second, 19 * time.Second, false, "x will be considered stopped there in 1s"},
+		{"was reset", config.StorageExclusive, 10 * time.Second, 21 * time.Second, true, ""},
 		{"has no watchdog", config.StorageExclusive, 0, 24 * time.Hour, false, "holdfast node confirm-off"},
-		{"shares its storage", config.StorageShared, 0, 8 * time.Second, true, ""},
+		{"shares its storage", config.StorageShared, 0, 11 * time.Second, true, ""},
+		{"stalls", config.StorageShared, 0, 8 * time.Second, false, "for its hold time of 5s"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			b := newBench(t)

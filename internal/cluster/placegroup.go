@@ -372,7 +372,7 @@ func (s *State) groupResource(g *FailoverGroup) *Resource {
 	var members []uint64
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
-		if n.Role == RoleData && (len(g.Spec.Nodes) == 0 || slices.Contains(g.Spec.Nodes, n.Name)) {
+		if n.Role == RoleData && g.Spec.Allows(n.Name) {
 			members = append(members, n.Number)
 		}
 	}

@@ -118,7 +118,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 				seen = a.Observe(s, now, time.Time{})
 			}
 			there := s.AdoptingNode(g, seen)
-			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
+			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, New: g.Epoch == 0, Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
 			continue
 		}
 		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {

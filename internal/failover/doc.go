@@ -17,8 +17,8 @@
 // lease, after which the machine is handled as if it were partitioned, so this case needs no safety
 // rule of its own.
 //
-// The holder of an unmanaged group keeps it without a lease. The Arbiter therefore does not let that
-// lease expire until the holder has acknowledged that it manages the group again.
+// The holder of an unmanaged group keeps it without a lease. The Arbiter therefore does not let
+// that lease expire until the holder has acknowledged that it manages the group again.
 //
 // A new leader has granted no leases, but its predecessor may have granted some right up to the
 // takeover. The new leader therefore assumes that every lease was renewed when its own leadership

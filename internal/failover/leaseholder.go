@@ -49,8 +49,8 @@ func (r *run) unmanaged() bool {
 	return o.Unmanaged && !o.Stop && !o.Over && r.Failure == "" && r.state != Stopping
 }
 
-// Action is a start or stop to perform now. It cancels any earlier action that is still in progress.
-// A start with Order.Unmanaged starts nothing, and only ends the monitoring of the group.
+// Action is a start or stop to perform now. It cancels any earlier action that is still in
+// progress. A start with Order.Unmanaged starts nothing, and only ends the monitoring of the group.
 type Action struct {
 	Start bool
 	Order Order

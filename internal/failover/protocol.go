@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 )
 
@@ -111,6 +112,8 @@ type Other struct {
 	// Held means that another machine holds the group, was its last holder, or is about to become
 	// its holder. None of the group's resources may then run here.
 	Held bool `json:"held,omitempty"`
+	// New means that the group has never been assigned.
+	New bool `json:"new,omitempty"`
 	// Unmanaged means that the machine only probes the group.
 	Unmanaged bool `json:"unmanaged,omitempty"`
 }
@@ -137,4 +140,18 @@ type Order struct {
 	// Over means that the cluster considers the group stopped on this machine and no longer renews
 	// its lease.
 	Over bool `json:"over,omitempty"`
+}
+
+// Inspection asks a machine what it lacks for a configuration, which is not in effect yet.
+type Inspection struct {
+	ID uint64 `json:"id"`
+	// Node is the name of the machine's node. If it is empty, the machine may become any node.
+	Node string      `json:"node"`
+	Spec config.Spec `json:"spec"`
+}
+
+// Inspected is the result of an Inspection.
+type Inspected struct {
+	ID       uint64        `json:"id"`
+	Findings []api.Finding `json:"findings,omitempty"`
 }

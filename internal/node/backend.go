@@ -20,10 +20,10 @@ func (n *Node) routes() []apiserver.Route {
 	return slices.Concat(
 		publicapi.Routes(publicapi.Backend{
 			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n,
-			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
+			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
 		}),
 		peerapi.Routes(n, n, n.checker, n.joinService),
-		failoverapi.Routes(n.groupController, n.groupVolumes, n.pair),
+		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair),
 	)
 }
 

@@ -23,8 +23,8 @@ func hasAlert(s *api.Status, code string) bool {
 	return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Code == code })
 }
 
-// TestGroupTolerates stalls a group's holder and cuts it off from the cluster's leader while a client
-// writes to a volume on the group. The group must keep running where it is.
+// TestGroupTolerates stalls a group's holder and cuts it off from the cluster's leader while a
+// client writes to a volume on the group. The group must keep running where it is.
 func TestGroupTolerates(t *testing.T) {
 	l := newLab(t)
 	booted := startGuests(t, l, 1)
@@ -53,6 +53,14 @@ func TestGroupTolerates(t *testing.T) {
 	awaitProgress(t, []*Load{load}, time.Now(), "the cut")
 	mustAll(t, heal())
 
+	file := filepath.Join(l.Dir, "wrong.yaml")
+	mustAll(t, os.WriteFile(file, []byte(command(t, p.b, "export-config")+"  - {name: more, resources: [{mount: {device: /dev/nosuch, at: /srv/more}}]}\n"), 0o600))
+	for _, args := range [][]string{{"diff"}, {"apply", "--dry-run"}, {"apply"}} {
+		if out := refused(t, p.b, append(args, "-f", file)...); strings.Count(out, "/dev/nosuch does not exist") != 2 {
+			t.Errorf("%s does not say that both nodes lack the disk:\n%s", args, out)
+		}
+	}
+
 	if r, err := load.Stop(); err != nil || r.ErrorCount > 0 {
 		t.Errorf("the client saw %q, %v", r.Errors, err)
 	}
@@ -61,8 +69,8 @@ func TestGroupTolerates(t *testing.T) {
 	}
 }
 
-// TestUnmanagedGroup stops an unmanaged group's application by hand, restarts its runner, and starts
-// the application on the wrong machine.
+// TestUnmanagedGroup stops an unmanaged group's application by hand, restarts its runner, and
+// starts the application on the wrong machine.
 func TestUnmanagedGroup(t *testing.T) {
 	if !allTests() {
 		t.Skip("waits for leases to expire: LAB_LONG=1")

@@ -92,7 +92,8 @@ func (h host) Prepare(term uint64) {
 	look()
 }
 
-// exportIsRoot reports whether NFSv4 clients see the export as /, which they do in half of the runs.
+// exportIsRoot reports whether NFSv4 clients see the export as /, which they do in half of the
+// runs.
 func (w *World) exportIsRoot() bool { return w.cfg.Seed%2 == 1 }
 
 // newFront creates the front for a new term of leadership, or reuses the previous front (mutation).

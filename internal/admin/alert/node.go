@@ -236,7 +236,7 @@ var oneWay = eachLink(api.FaultOneWay, false, func(f *api.Fault) api.Alert {
 var oneLink = eachLink(api.FaultOneLink, true, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " reaches node " + f.Peer + " over only one of two links",
-		Remedy: "Check the network to " + f.Detail,
+		Remedy: "Check both networks between them", Detail: "no response at " + f.Detail,
 	}
 })
 

@@ -1,9 +1,14 @@
 package api
 
-import "time"
+import (
+	"strings"
+	"time"
+)
 
 // Finding is the outcome of one check of a machine.
 type Finding struct {
+	// Node is the node that was checked, in results that cover several nodes.
+	Node string `json:"node,omitempty"`
 	// ID identifies the check for programs and never changes. Name is the human-readable name.
 	ID   string `json:"id"`
 	Name string `json:"name"`
@@ -25,5 +30,15 @@ const (
 	FindingOK      FindingStatus = "ok"
 	FindingWarning FindingStatus = "warning" // works, but is suboptimal or worth knowing about
 	FindingProblem FindingStatus = "problem" // will not work, or puts data at risk
+	FindingPending FindingStatus = "pending" // stands in the way until the old server is stopped
 	FindingSkipped FindingStatus = "skipped" // does not apply, or could not be determined
 )
+
+// String formats the finding on one line.
+func (f *Finding) String() string {
+	text := strings.TrimSpace(f.Name + ": " + f.Found + " " + f.Advice)
+	if f.Node != "" {
+		return "node " + f.Node + ", " + text
+	}
+	return text
+}

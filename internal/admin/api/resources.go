@@ -50,6 +50,9 @@ type Change struct {
 	// NewAddresses lists the volumes that are new or whose addresses have changed.
 	NewAddresses []string `json:"new_addresses,omitempty"`
 	Warnings     []string `json:"warnings,omitempty"`
+	// Findings lists what the nodes lack for new or changed groups and fencing devices, and for
+	// volumes that are yet to be adopted.
+	Findings []Finding `json:"findings,omitempty"`
 }
 
 // ApplyRequest replaces the whole configuration atomically.
@@ -60,7 +63,8 @@ type ApplyRequest struct {
 	Delete bool `json:"delete,omitempty"`
 	// Confirm allows changes that can do harm.
 	Confirm bool `json:"confirm,omitempty"`
-	// Force skips the check that some node could serve each new address.
+	// Force skips the check that some node could serve each new address, and accepts findings that
+	// are problems.
 	Force bool `json:"force,omitempty"`
 	// DryRun runs the checks but changes nothing. It needs no confirmation.
 	DryRun bool `json:"dry_run,omitempty"`

@@ -226,6 +226,11 @@ func Run(ctx context.Context, cfg Config) []Result {
 	return run(ctx, realHost(), &cfg, slices.Concat(checks, diskChecks(cfg.Disks)))
 }
 
+// RunPorts runs only the checks of the ports and the firewall, which change nothing.
+func RunPorts(ctx context.Context, cfg Config) []Result {
+	return run(ctx, realHost(), &cfg, slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.id != "ports" && c.id != "firewall" }))
+}
+
 // diskChecks repeats the checks of the data directory for each named disk.
 func diskChecks(disks map[string]string) (all []check) {
 	for _, name := range slices.Sorted(maps.Keys(disks)) {

@@ -27,6 +27,7 @@ type Backend struct {
 	Pair      workflow.Pair
 	Issuer    workflow.Issuer
 	Checker   workflow.Checker
+	Inspector workflow.Inspector
 	Monitor   Monitor
 	Leaders   Leaders
 	Groups    Groups
@@ -72,7 +73,7 @@ func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 // Routes returns the public routes.
 func Routes(b Backend) []apiserver.Route {
 	nodes := workflow.Nodes{Env: b.Env, Pair: b.Pair}
-	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker}
+	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector}
 	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}

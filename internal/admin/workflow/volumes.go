@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
@@ -20,7 +21,14 @@ type Checker interface {
 // Volumes implements the operations on the configuration of volumes and their exports.
 type Volumes struct {
 	Env
-	Checker Checker
+	Checker   Checker
+	Inspector Inspector
+}
+
+// Inspector asks the data nodes whether their machines have what a configuration names.
+type Inspector interface {
+	// Inspect returns the findings of all data nodes. It changes nothing.
+	Inspect(ctx context.Context, spec *config.Spec) []api.Finding
 }
 
 // List returns the volumes.
@@ -179,6 +187,9 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	}
 	c, err := w.plan(ctx, old, next, q.Force)
 	c.Revision = state.Revision
+	if err == nil {
+		c.Findings, err = w.inspect(ctx, old, next, q.Force)
+	}
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err
 	}
@@ -194,12 +205,42 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	var moved []*config.VolumeSpec
 	for i := range next.Volumes {
 		v := &next.Volumes[i]
-		if was := old.Volume(v.Name); was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
+		if was := old.Volume(v.Name); was == nil && v.Adopt != "" {
+			continue // the old server may still have its address
+		} else if was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
 			moved, c.NewAddresses = append(moved, v), append(c.NewAddresses, v.Name)
 		}
 	}
 	c.Warnings, err = w.checkServe(ctx, force, moved...)
 	return c, err
+}
+
+// inspect asks the nodes about the parts of next that need something from their machines and are
+// not in old. Unless force is set, it refuses a configuration that a node could not run.
+func (w Volumes) inspect(ctx context.Context, old, next *config.Spec, force bool) ([]api.Finding, error) {
+	fresh := next.Clone()
+	fresh.Groups = slices.DeleteFunc(fresh.Groups, func(g config.GroupSpec) bool {
+		was := old.Group(g.Name)
+		return was != nil && was.Same(&g) && slices.Equal(was.Nodes, g.Nodes)
+	})
+	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(v config.VolumeSpec) bool { return v.Adopt == "" || old.Volume(v.Name) != nil })
+	fresh.Nodes = slices.DeleteFunc(fresh.Nodes, func(n config.NodeSpec) bool {
+		return n.Fence.IsZero() || slices.ContainsFunc(old.Nodes, func(was config.NodeSpec) bool { return was.Name == n.Name && was.Fence.Equal(n.Fence) })
+	})
+	if len(fresh.Groups)+len(fresh.Volumes)+len(fresh.Nodes) == 0 {
+		return nil, nil
+	}
+	findings := w.Inspector.Inspect(ctx, fresh)
+	var problems []string
+	for _, f := range findings {
+		if f.Status == api.FindingProblem {
+			problems = append(problems, f.String())
+		}
+	}
+	if len(problems) > 0 && !force {
+		return findings, conflict("nothing was changed, because the nodes lack what the file needs:\n  %s\nIf that is about to change, add --force", strings.Join(problems, "\n  "))
+	}
+	return findings, nil
 }
 
 // commit executes a planned change, and waits until clients see it. It warns about settings that

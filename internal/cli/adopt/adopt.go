@@ -148,7 +148,12 @@ func (o *Options) sameMount() error {
 	var mounts [2]struct{ device, mount uint64 }
 	for i, dir := range []string{o.Dir, o.Data} {
 		var st unix.Statx_t
-		if err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &st); err != nil {
+		err := unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
+		for i == 1 && errors.Is(err, unix.ENOENT) && dir != filepath.Dir(dir) { // there may be no node or group yet
+			dir = filepath.Dir(dir)
+			err = unix.Statx(unix.AT_FDCWD, dir, 0, unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
+		}
+		if err != nil {
 			return &os.PathError{Op: "stat", Path: dir, Err: err}
 		}
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {

@@ -108,7 +108,7 @@ func (w *builder) dir(dir *file, entries []*file) error {
 	if err != nil {
 		return err
 	}
-	n := dir.inode(a.acl)
+	n := dir.inode(&a)
 	n.Parent, n.Entries, n.Nlink = dir.parent, uint64(len(entries)), 2+dirs
 	if err := w.b.Put(n, nil, a.user); err != nil {
 		return fmt.Errorf("%s: %w", dir.open.name, err)
@@ -129,7 +129,7 @@ func (w *builder) file(path string, f *file) error {
 	if err != nil {
 		return err
 	}
-	n, more := f.inode(a.acl), found{xattrs: a.user}
+	n, more := f.inode(&a), found{xattrs: a.user}
 	n.Nlink = 1
 	switch n.Type {
 	case volume.TypeSymlink:
@@ -191,9 +191,9 @@ func (f *file) kind() volume.FileType {
 }
 
 // inode converts the host's attributes of the file to a volume inode.
-func (f *file) inode(acl []byte) *volume.Inode {
+func (f *file) inode(a *attributes) *volume.Inode {
 	n := &volume.Inode{
-		Ino: f.ino, Type: f.kind(), Mode: f.permissions(acl), UID: f.uid, GID: f.gid,
+		Ino: f.ino, Type: f.kind(), Mode: f.permissions(a), UID: f.uid, GID: f.gid,
 		Atime: f.atime, Mtime: f.mtime, Ctime: f.ctime, Btime: f.btime,
 	}
 	switch n.Type {

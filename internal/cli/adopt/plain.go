@@ -322,7 +322,7 @@ func (w *releaser) zeroLost(path, short string, n *volume.Inode, lost []content.
 }
 
 // setXattrs sets the user extended attributes that the file has in the volume, and removes any
-// other user attributes and the ACL from the host file.
+// other user attributes and the ACLs from the host file.
 func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	names, err := readGrowing(func(buf []byte) (int, error) { return unix.Llistxattr(short, buf) })
 	if err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
@@ -330,7 +330,7 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	}
 	for _, name := range strings.Split(string(names), "\x00") {
 		_, wanted := want[strings.TrimPrefix(name, userPrefix)]
-		if isUser := strings.HasPrefix(name, userPrefix); isUser && !wanted || name == aclName {
+		if isUser := strings.HasPrefix(name, userPrefix); isUser && !wanted || name == aclName || name == defaultACLName {
 			if err := unix.Lremovexattr(short, name); err != nil {
 				return &os.PathError{Op: "remove " + name + " of", Path: path, Err: err}
 			}

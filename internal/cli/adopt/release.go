@@ -1,12 +1,14 @@
 package adopt
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -14,6 +16,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
@@ -30,8 +33,8 @@ type Release struct {
 	Volume string `json:"volume"`
 	Handle uint32 `json:"handle"` // the number that identifies the volume in file handles
 	To     string `json:"to"`     // the directory to create
-	// Exports are lines for exports(5).
-	Exports []string `json:"exports,omitempty"`
+	// Spec is the volume's configuration, if it is known.
+	Spec *config.VolumeSpec `json:"spec,omitempty"`
 	// Copy is the name of the replica's directory, and Service is the UID that owned it.
 	Copy       string `json:"copy"`
 	ServiceUID uint32 `json:"service"`
@@ -40,6 +43,13 @@ type Release struct {
 	Seized bool `json:"seized,omitempty"`
 	// Built is set once the directory is complete and at most the final rename remains.
 	Built bool `json:"built,omitempty"`
+	// InPlace is set with Built if all of the volume's files are below the path To within the
+	// volume. Each file then gets the path that it had in the volume, instead of that path below
+	// To.
+	InPlace bool `json:"in_place,omitempty"`
+	// Times holds the access and modification times of the directory once its entries are being
+	// moved one by one, which changes them.
+	Times []int64 `json:"times,omitempty"`
 
 	// Lose is called for each item that is omitted because the file system cannot store it. If Lose
 	// is nil, such an item is an error.
@@ -84,17 +94,21 @@ type Copy interface {
 // volume is still being served, to catch problems that could not be fixed later.
 func (s *Site) CheckRelease(r *Release) error {
 	data, to := s.data.name, r.To
-	above := Options{Data: data, Dir: filepath.Dir(to)}
-	if err := above.sameMount(); err != nil {
+	place := Options{Data: data, Dir: to}
+	left, err := os.ReadDir(to)
+	if errors.Is(err, os.ErrNotExist) {
+		place.Dir = filepath.Dir(to)
+	} else if err != nil {
+		return err
+	}
+	if err := place.sameMount(); err != nil {
 		return err
 	}
 	if below, err := filepath.Rel(data, to); err == nil && (below == "." || isOwn(below)) {
 		return fmt.Errorf("%s belongs to the node: specify another directory", to)
 	}
-	if left, err := os.ReadDir(to); err == nil && len(left) > 0 {
-		return fmt.Errorf("%s is not empty: specify a new directory", to)
-	} else if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return err
+	if i := slices.IndexFunc(left, func(e os.DirEntry) bool { return !place.stays(e.Name()) }); i >= 0 {
+		return fmt.Errorf("%s is not empty, because it contains %q: specify a new directory", to, left[i].Name())
 	}
 	if !isName(r.Copy) {
 		return fmt.Errorf("invalid volume directory name %q", r.Copy)
@@ -203,13 +217,13 @@ func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privil
 		}
 	}
 	if err := r.moveIntoPlace(); err != nil {
-		return fmt.Errorf("%w. The released files are in %s", err, r.dir(plainDir))
+		return fmt.Errorf("%w. The released files that are not there yet are in %s", err, r.dir(plainDir))
 	}
 	if err := r.afterStep("named"); err != nil {
 		return err
 	}
 	// Remove the record last, because without it the other files would never be found.
-	if err := os.RemoveAll(r.dir(copyDir)); err != nil {
+	if err := errors.Join(os.RemoveAll(r.dir(copyDir)), os.RemoveAll(r.dir(plainDir))); err != nil {
 		return err
 	}
 	return os.RemoveAll(r.dir())
@@ -256,22 +270,96 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 		if err := w.run(ctx); err != nil {
 			return err
 		}
+		if r.InPlace, err = onlyBelow(w.top, r.To); err != nil {
+			return err
+		}
 		return r.afterStep("links")
 	})
 }
 
-// moveIntoPlace renames the directory to its destination, unless that has already been done. It
-// replaces an empty directory.
+// onlyBelow reports whether everything in the directory top is at or below path within it.
+func onlyBelow(top, path string) (bool, error) {
+	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
+		entries, err := os.ReadDir(top)
+		if err != nil || len(entries) != 1 || entries[0].Name() != name || !entries[0].IsDir() {
+			return false, err
+		}
+		top = filepath.Join(top, name)
+	}
+	return true, nil
+}
+
+// Root returns the directory that the paths within the volume are relative to after the release.
+func (r *Release) Root() string {
+	if r.InPlace {
+		return "/"
+	}
+	return r.To
+}
+
+// moveIntoPlace moves the files to their destination, unless that has already been done.
 func (r *Release) moveIntoPlace() (err error) {
 	above, err := openDir(filepath.Dir(r.To))
 	if err != nil {
 		return err
 	}
 	defer above.close(&err)
-	if _, err := os.Lstat(r.dir(plainDir)); !errors.Is(err, os.ErrNotExist) {
-		if err := unix.Rename(r.dir(plainDir), above.path(filepath.Base(r.To))); err != nil {
-			return &os.PathError{Op: "make", Path: r.To, Err: err}
+	from := r.dir(plainDir)
+	if r.InPlace {
+		from = r.dir(plainDir, r.To)
+	}
+	if _, err := os.Lstat(from); errors.Is(err, os.ErrNotExist) {
+		return above.f.Sync()
+	}
+	switch err := unix.Rename(from, above.path(filepath.Base(r.To))); {
+	case err == nil:
+		return above.f.Sync()
+	case !slices.Contains([]error{unix.ENOTEMPTY, unix.EEXIST, unix.EXDEV, unix.EBUSY}, err):
+		return &os.PathError{Op: "make", Path: r.To, Err: err}
+	}
+	// The destination is a mount point, or contains the data directory.
+	return r.moveEntries(from)
+}
+
+// moveEntries moves the entries of from into the existing destination, which takes the place of
+// from.
+func (r *Release) moveEntries(from string) (err error) {
+	to, err := openDir(r.To)
+	if err != nil {
+		return err
+	}
+	defer to.close(&err)
+	top, err := statAt(unix.AT_FDCWD, from)
+	if err != nil {
+		return &os.PathError{Op: "stat", Path: from, Err: err}
+	}
+	attrs, err := readAttributes(from)
+	if err != nil {
+		return err
+	}
+	entries, err := os.ReadDir(from)
+	if err != nil {
+		return err
+	}
+	// The permissions come first, so that the files are never less protected than in the volume.
+	n, self := top.inode(&attrs), to.path()+"."
+	if len(r.Times) != 2 {
+		r.Times = []int64{n.Atime, n.Mtime}
+		if err := r.write(); err != nil {
+			return err
 		}
 	}
-	return above.f.Sync()
+	n.Atime, n.Mtime = r.Times[0], r.Times[1]
+	if err := cmp.Or((&releaser{lose: r.Lose}).setXattrs(r.To, self, attrs.user), setAttributes(self, n)); err != nil {
+		return err
+	}
+	for _, e := range entries {
+		if err := unix.Renameat2(unix.AT_FDCWD, filepath.Join(from, e.Name()), to.fd(), e.Name(), unix.RENAME_NOREPLACE); err != nil {
+			return &os.PathError{Op: "make", Path: filepath.Join(r.To, e.Name()), Err: err}
+		}
+		if err := r.afterStep("entry"); err != nil {
+			return err
+		}
+	}
+	return cmp.Or(setAttributes(self, n), to.syncAll())
 }

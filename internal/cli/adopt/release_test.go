@@ -36,7 +36,13 @@ func (c plainCopy) Object(ino volume.Ino) (path string, whole bool) {
 	return diskstore.ObjectFile(filepath.Join(c.dir, "store"), uint64(ino))
 }
 
-func (o *fixture) out() string { return filepath.Join(filepath.Dir(o.Data), "out") }
+// out returns the directory to release into.
+func (o *fixture) out() string {
+	if o.At == o.Dir {
+		return o.Dir
+	}
+	return filepath.Join(filepath.Dir(o.Data), "out")
+}
 
 // startRelease adopts the directory and starts to release it, playing the node's part in both. It
 // returns the resulting location of the replica.
@@ -85,6 +91,31 @@ func TestRoundTrip(t *testing.T) {
 				t.Errorf("it is still there: %+v, %v", r, err)
 			}
 			refused(t, o.site.CheckRelease(&Release{To: o.out()}), "not empty")
+		})
+	}
+}
+
+// TestReleaseInPlace releases a volume into the directory that it was adopted from. If that is the
+// top of a file system, it cannot be replaced.
+func TestReleaseInPlace(t *testing.T) {
+	for _, tt := range []struct {
+		name, crash string
+		top         bool
+	}{{"empty", "", false}, {"top", "", true}, {"crash while moving", "entry", true}, {"crash after moving", "named", true}} {
+		t.Run(tt.name, func(t *testing.T) {
+			o := newFixture(t)
+			o.At = o.Dir
+			if tt.top {
+				must(t, os.Mkdir(filepath.Join(o.Dir, "lost+found"), 0o700))
+			}
+			before := listing(t, o.Dir)
+			o.startRelease(t)
+			must(t, os.Chmod(o.Dir, 0o777))
+			if tt.crash != "" && !errors.Is(o.finish(KeepPrivileged, crashAt(tt.crash)), errCrash) {
+				t.Fatal("it went on")
+			}
+			must(t, o.finish(KeepPrivileged, nil))
+			same(t, before, o.Dir)
 		})
 	}
 }

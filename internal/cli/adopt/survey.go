@@ -2,7 +2,9 @@ package adopt
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,7 +21,19 @@ type Survey struct {
 	Obstacles []string `json:"obstacles,omitempty"`
 	// Lost lists the attributes that a volume would not preserve.
 	Lost []string `json:"lost,omitempty"`
+	// LostFiles lists the files that have such attributes, up to maxLostFiles of them.
+	LostFiles []LostFile `json:"lost_files,omitempty"`
 }
+
+// LostFile is a file that has attributes that a volume does not preserve.
+type LostFile struct {
+	Path       string   `json:"path"`
+	Attributes []string `json:"attributes"`
+	// Mode is the file's mode in the volume, in octal.
+	Mode string `json:"mode"`
+}
+
+const maxLostFiles = 100_000
 
 // findings counts the files that share a problem, and keeps the names of the first few.
 type findings struct {
@@ -68,7 +82,9 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 	locked := &findings{text: "these files are immutable or append-only: clear the flags with `chattr -i -a`"}
 	secret := &findings{text: "these files are encrypted by the file system, and the service has no key: copy them through a client instead"}
 	mounted := &findings{text: "another file system is mounted there: unmount it, and adopt it as a separate volume"}
-	dropped := &findings{text: "these files have attributes that a volume does not preserve, such as ACLs"}
+	dropped := &findings{text: "these files have attributes that a volume does not preserve. Users lose any access that only an ACL gave them"}
+	narrowed := &findings{text: "the ACLs of these files allow less than their modes would, so the files get the narrower modes shown"}
+	inherited := &findings{text: "these directories have default ACLs. New files in them will get the mode that the client asks for, which may be wider"}
 	multiLinked := map[uint64]*linkCount{} // by inode number
 	examine := func(d *dir, name string, f *file) error {
 		path := filepath.Join(d.name, name)
@@ -79,8 +95,22 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 			secret.add(quoted(path))
 		}
 		a, err := readAttributes(d.path(name))
-		if len(a.other) > 0 {
-			dropped.add(quoted(path) + " (" + strings.Join(a.other, ", ") + ")")
+		if errors.Is(err, os.ErrNotExist) {
+			return nil // the old server may still be running
+		}
+		if len(a.other) == 0 {
+			return err
+		}
+		mode := f.permissions(&a)
+		dropped.add(quoted(path) + " (" + strings.Join(a.other, ", ") + ")")
+		if mode != uint32(f.mode)&0o7777 {
+			narrowed.add(fmt.Sprintf("%s (%04o)", quoted(path), mode))
+		}
+		if slices.Contains(a.other, defaultACLName) {
+			inherited.add(quoted(path))
+		}
+		if len(s.LostFiles) < maxLostFiles {
+			s.LostFiles = append(s.LostFiles, LostFile{path, a.other, fmt.Sprintf("%04o", mode)})
 		}
 		return err
 	}
@@ -91,7 +121,7 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 		s.Dirs++
 		for _, f := range entries {
 			path := filepath.Join(dir.open.name, f.name)
-			if f.mounted {
+			if f.mayVanish = true; f.mounted {
 				mounted.add(quoted(path))
 			}
 			if f.isDir() || f.mounted {
@@ -127,7 +157,7 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 		}
 	}
 	slices.Sort(outside.names)
-	s.Obstacles, s.Lost = texts(mounted, locked, secret, outside), texts(dropped)
+	s.Obstacles, s.Lost = texts(mounted, locked, secret, outside), texts(dropped, narrowed, inherited)
 	return &s, nil
 }
 

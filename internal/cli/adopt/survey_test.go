@@ -46,7 +46,7 @@ func TestACL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(s.Lost) != 1 || !strings.Contains(s.Lost[0], "large") || len(s.Obstacles) > 0 {
+	if len(s.Lost) != 2 || s.LostFiles[0].Mode != "0740" || !strings.Contains(s.Lost[0], "large") || len(s.Obstacles) > 0 {
 		t.Errorf("%+v", s)
 	}
 	a, err := o.Begin(ctx)

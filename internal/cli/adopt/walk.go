@@ -31,8 +31,9 @@ type file struct {
 	device     [2]uint32
 	attributes uint64
 
-	top     bool // the root of the walk
-	mounted bool // a mount point of another file system, or a bind mount
+	mayVanish bool // set by a visitor that does not mind if this directory is removed before its visit
+	top       bool // the root of the walk
+	mounted   bool // a mount point of another file system, or a bind mount
 	// ino is the inode number in the volume. For a directory, parent is the inode number of its
 	// parent.
 	ino, parent volume.Ino
@@ -68,10 +69,15 @@ func walk(top *dir, skip func(name string) bool, visit func(dir *file, entries [
 	return walkBelow(top, first, skip, visit)
 }
 
+var errVanished = errors.New("the directory was removed")
+
 func skipNothing(string) bool { return false }
 
 func walkBelow(above *dir, dir *file, skip func(name string) bool, visit func(dir *file, entries []*file) error) (err error) {
 	if dir.open, err = above.open(dir.name); err != nil {
+		if dir.mayVanish && errors.Is(err, os.ErrNotExist) {
+			return errVanished
+		}
 		return err
 	}
 	defer dir.open.close(&err)
@@ -86,7 +92,7 @@ func walkBelow(above *dir, dir *file, skip func(name string) bool, visit func(di
 		return err
 	}
 	for _, e := range slices.DeleteFunc(entries, func(e *file) bool { return !e.isDir() || e.mounted }) {
-		if err := walkBelow(dir.open, e, skipNothing, visit); err != nil {
+		if err := walkBelow(dir.open, e, skipNothing, visit); err != nil && !errors.Is(err, errVanished) {
 			return err
 		}
 	}
@@ -148,9 +154,10 @@ func (f *file) data(path string) ([]volume.DataRange, error) {
 
 // Names of extended attributes.
 const (
-	userPrefix = "user."
-	aclName    = "system.posix_acl_access"
-	labelName  = "security.selinux"
+	userPrefix     = "user."
+	aclName        = "system.posix_acl_access"
+	defaultACLName = "system.posix_acl_default"
+	labelName      = "security.selinux"
 )
 
 // attributes are the extended attributes of a file.
@@ -213,17 +220,4 @@ func readGrowing(fn func(buf []byte) (int, error)) ([]byte, error) {
 		}
 		return slices.Clip(buf[:n]), nil
 	}
-}
-
-// permissions returns the file's mode bits. With an ACL, the group bits of the host's mode are the
-// ACL mask, and the owning group's own permissions are in the ACL.
-func (f *file) permissions(acl []byte) uint32 {
-	const groupTag, head, entry = 4, 4, 8
-	mode := uint32(f.mode) & 0o7777
-	for at := head; at+entry <= len(acl); at += entry {
-		if acl[at] == groupTag && acl[at+1] == 0 {
-			mode = mode&^0o070 | mode&(uint32(acl[at+2])&7<<3)
-		}
-	}
-	return mode
 }

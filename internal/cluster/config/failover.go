@@ -137,6 +137,11 @@ func (g *GroupSpec) Complete() {
 	g.Failback.Policy, g.Failback.After = cmp.Or(g.Failback.Policy, FailbackManual), cmp.Or(g.Failback.After, Duration(defaultFailbackAfter))
 }
 
+// Allows reports whether Nodes lets the named data node run the group.
+func (g *GroupSpec) Allows(node string) bool {
+	return len(g.Nodes) == 0 || slices.Contains(g.Nodes, node)
+}
+
 // Hold returns HoldTime, or its default.
 func (g *GroupSpec) Hold() time.Duration { return cmp.Or(time.Duration(g.HoldTime), DefaultHoldTime) }
 

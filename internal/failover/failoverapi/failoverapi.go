@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/pair"
 )
@@ -20,6 +21,16 @@ type Leases interface {
 	// RunGroups accepts a machine's report on its failover groups and returns the groups that it
 	// may run. node is the machine's node ID, or 0 for this node.
 	RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error)
+}
+
+// Inspections passes questions about a machine to its `holdfast run-groups`, which sees the machine
+// as the resources will: as root, and outside the node's sandbox.
+type Inspections interface {
+	// InspectHere returns what this node's machine lacks for a configuration.
+	InspectHere(ctx context.Context, spec *config.Spec) []api.Finding
+	// NextInspection accepts the result of the last inspection, and waits for the next one. It
+	// returns the zero Inspection if ctx is canceled first.
+	NextInspection(ctx context.Context, last failover.Inspected) failover.Inspection
 }
 
 // Storage manages the volumes on the storage of failover groups.
@@ -39,6 +50,7 @@ type Pair interface {
 
 const (
 	leasesPath  = peerapi.Prefix + "/groups"
+	inspectPath = peerapi.Prefix + "/inspect"
 	partnerPath = peerapi.Prefix + "/pair/partner"
 	fencePath   = peerapi.Prefix + "/pair/fence"
 )
@@ -46,7 +58,7 @@ const (
 var errNotLocal = api.Errorf(http.StatusForbidden, "a node accepts this request only from its own machine")
 
 // Routes returns the routes.
-func Routes(leases Leases, storage Storage, p Pair) []apiserver.Route {
+func Routes(leases Leases, inspections Inspections, storage Storage, p Pair) []apiserver.Route {
 	return []apiserver.Route{
 		apiserver.Handle("POST "+leasesPath, cluster.RightRun, func(ctx context.Context, r failover.Report) (failover.Answer, error) {
 			return leases.RunGroups(ctx, apiserver.CallerOf(ctx).Node, r)
@@ -56,6 +68,15 @@ func Routes(leases Leases, storage Storage, p Pair) []apiserver.Route {
 				return api.StorageStatus{}, errNotLocal
 			}
 			return storage.Order(ctx, group, o), nil
+		}),
+		apiserver.Handle("POST "+inspectPath, cluster.RightCommand, func(ctx context.Context, spec config.Spec) ([]api.Finding, error) {
+			return inspections.InspectHere(ctx, &spec), nil
+		}),
+		apiserver.Handle("POST "+inspectPath+"/next", cluster.RightRun, func(ctx context.Context, last failover.Inspected) (failover.Inspection, error) {
+			if apiserver.CallerOf(ctx).Party != cluster.PartyLocal {
+				return failover.Inspection{}, errNotLocal
+			}
+			return inspections.NextInspection(ctx, last), nil
 		}),
 		apiserver.Handle("POST "+partnerPath, cluster.RightVouch, func(_ context.Context, q pair.Question) (pair.Response, error) {
 			return p.Answer(q), nil
@@ -90,4 +111,14 @@ func (c Client) AskPartner(ctx context.Context, q pair.Question) (pair.Response,
 // PairTurn calls Pair.Turn on the node.
 func (c Client) PairTurn(ctx context.Context, r pair.Report) (pair.Order, error) {
 	return api.Call[pair.Order](ctx, c.Conn, http.MethodPost, fencePath, r)
+}
+
+// Inspect calls Inspections.InspectHere on the node.
+func (c Client) Inspect(ctx context.Context, spec *config.Spec) ([]api.Finding, error) {
+	return api.Call[[]api.Finding](ctx, c.Conn, http.MethodPost, inspectPath, spec)
+}
+
+// NextInspection calls Inspections.NextInspection on the node.
+func (c Client) NextInspection(ctx context.Context, last failover.Inspected) (failover.Inspection, error) {
+	return api.Call[failover.Inspection](ctx, c.Conn, http.MethodPost, inspectPath+"/next", last)
 }

@@ -30,12 +30,16 @@ type Controller struct {
 	due chan struct{}
 	// hanging receives the nodes that report hung storage.
 	hanging chan uint64
+	// inspections hands inspections to the runner.
+	inspections chan failover.Inspection
 
 	mu      sync.Mutex
 	term    uint64 // the arbiter's term
 	arbiter failover.Arbiter
-	off     uint64                      // see TurnedOff
-	down    map[string]*clock.Condition // the groups that should be running but are not
+	off     uint64 // see TurnedOff
+	// inspected maps the IDs of the inspections in progress to the channels for their results.
+	inspected map[uint64]chan []api.Finding
+	down      map[string]*clock.Condition // the groups that should be running but are not
 }
 
 // Config holds a controller's dependencies.
@@ -74,7 +78,7 @@ type Peers interface {
 
 // New returns the controller of a node.
 func New(c Config) *Controller {
-	return &Controller{cfg: c, due: make(chan struct{}, 1), hanging: make(chan uint64, 1)}
+	return &Controller{cfg: c, due: make(chan struct{}, 1), hanging: make(chan uint64, 1), inspections: make(chan failover.Inspection), inspected: make(map[uint64]chan []api.Finding)}
 }
 
 func (c *Controller) wake() {

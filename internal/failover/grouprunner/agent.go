@@ -1,12 +1,13 @@
 package grouprunner
 
 import (
+	"bytes"
 	"context"
 	"encoding/xml"
 	"errors"
 	"fmt"
+	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"time"
@@ -52,7 +53,7 @@ func newAgent(s programTracker, provider, kind, instance string, with []string) 
 	for _, p := range with {
 		env = append(env, "OCF_RESKEY_"+p)
 	}
-	return &agent{path: filepath.Join(ocfRoot, "resource.d", provider, kind), instance: instance, env: env, programTracker: s}
+	return &agent{path: agentPath(provider, kind), instance: instance, env: env, programTracker: s}
 }
 
 // call runs an action of the agent. It returns an error only if there is no exit code.
@@ -156,16 +157,36 @@ func (a *agent) limit(action string) time.Duration {
 	return config.DefaultResourceTimeout
 }
 
+// metadata is the part of an agent's description of itself that Holdfast uses.
+type metadata struct {
+	Parameters []struct {
+		Name     string `xml:"name,attr"`
+		Required string `xml:"required,attr"`
+		Content  struct {
+			Default string `xml:"default,attr"`
+		} `xml:"content"`
+	} `xml:"parameters>parameter"`
+	Actions []struct {
+		Name    string `xml:"name,attr"`
+		Timeout string `xml:"timeout,attr"`
+	} `xml:"actions>action"`
+}
+
+func (a *agent) metadata(ctx context.Context) (meta metadata, err error) {
+	text, err := output(ctx, a.env, a.path, "meta-data")
+	if err != nil {
+		return meta, err
+	}
+	decoder := xml.NewDecoder(bytes.NewReader(text))
+	// Some agents declare another encoding, which matters only for their descriptions.
+	decoder.CharsetReader = func(_ string, r io.Reader) (io.Reader, error) { return r, nil }
+	return meta, decoder.Decode(&meta)
+}
+
 // readTimeouts returns the action timeouts from the agent's metadata.
 func (a *agent) readTimeouts(ctx context.Context) map[string]time.Duration {
-	text, err := output(ctx, a.env, a.path, "meta-data")
-	var meta struct {
-		Actions []struct {
-			Name    string `xml:"name,attr"`
-			Timeout string `xml:"timeout,attr"`
-		} `xml:"actions>action"`
-	}
-	if err != nil || xml.Unmarshal(text, &meta) != nil {
+	meta, err := a.metadata(ctx)
+	if err != nil {
 		return nil
 	}
 	limits := map[string]time.Duration{}

@@ -2,9 +2,11 @@ package grouprunner
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
+	"sync/atomic"
 )
 
 // drbd is a DRBD resource that is promoted through its resource agent. DRBD's own fencing, which
@@ -16,11 +18,15 @@ import (
 // instead.
 type drbd struct {
 	promotable
-	name string
+	name   string
+	fenced *atomic.Bool // see enforceFencing
 }
 
+// fencingPolicy makes DRBD suspend writes until its fence-peer handler has answered.
+const fencingPolicy = "resource-and-stonith"
+
 func newDRBD(s programTracker, name, instance string) drbd {
-	return drbd{newPromotable(s, "linbit", "drbd", instance, []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}), name}
+	return drbd{newPromotable(s, "linbit", "drbd", instance, []string{"drbd_resource=" + name, "ignore_missing_notifications=true"}), name, new(atomic.Bool)}
 }
 
 // checkFencing rejects a configuration in which DRBD keeps writing without its peer, because those
@@ -30,15 +36,49 @@ func (d drbd) checkFencing(ctx context.Context) error {
 	if err != nil {
 		return &unableError{err.Error()}
 	}
-	if text := string(out); !strings.Contains(text, "resource-and-stonith") || !strings.Contains(text, "holdfast group fence-peer") {
+	if !hasFencing(string(out)) {
 		return &unableError{fmt.Sprintf("DRBD resource %s is configured to continue without its peer; add `fencing resource-and-stonith;` and, in the handlers section, `fence-peer \"/usr/bin/holdfast group fence-peer\";`", d.name)}
 	}
 	return nil
 }
 
+// hasFencing reports whether the output of `drbdadm dump` makes DRBD consult the cluster.
+func hasFencing(dump string) bool {
+	return strings.Contains(dump, fencingPolicy) && strings.Contains(dump, "holdfast group fence-peer")
+}
+
+// enforceFencing applies the configuration file to a resource that was brought up before the file
+// had the fencing policy, as it is when another cluster manager hands it over.
+func (d drbd) enforceFencing(ctx context.Context) error {
+	if d.fenced.Load() {
+		return nil
+	}
+	if err := d.checkFencing(ctx); err != nil {
+		return err
+	}
+	out, err := output(ctx, agentEnv, "drbdsetup", "show", d.name)
+	if err == nil && len(bytes.TrimSpace(out)) > 0 && !bytes.Contains(out, []byte(fencingPolicy)) {
+		if code, why, err := d.programTracker.run(ctx, agentEnv, "drbdadm", "adjust", d.name); err != nil || code != 0 {
+			return cmp.Or(err, exited("drbdadm adjust", code, why))
+		}
+	}
+	d.fenced.Store(true) // a resource that is down gets the policy when it is brought up
+	return nil
+}
+
+// unproven implements replicatedResource.
+func (d drbd) unproven(ctx context.Context) string {
+	role, _ := output(ctx, agentEnv, "drbdadm", "role", d.name)
+	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
+	if err == nil && (bytes.HasPrefix(role, []byte("Primary")) || !bytes.Contains(disks, []byte("DUnknown"))) {
+		return ""
+	}
+	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; if this copy is the latest, run `drbdadm primary %[1]s` on this node", d.name)
+}
+
 // runUnpromoted implements clonedResource.
 func (d drbd) runUnpromoted(ctx context.Context) (unfit string, err error) {
-	if err := d.checkFencing(ctx); err != nil {
+	if err := cmp.Or(d.checkFencing(ctx), d.enforceFencing(ctx)); err != nil {
 		return err.Error(), err
 	}
 	return d.promotable.runUnpromoted(ctx)

@@ -266,8 +266,8 @@ func (g *group) checkCaughtUp(ctx context.Context, i int) {
 
 // runUnpromoted starts the group's cloned resources, which run on all nodes. unfit explains why the
 // group could not run here, if that is the case. The second result reports whether the group has
-// any cloned resources.
-func (g *group) runUnpromoted(ctx context.Context) (unfit string, any bool) {
+// any cloned resources. isNew is failover.Other.New.
+func (g *group) runUnpromoted(ctx context.Context, isNew bool) (unfit string, any bool) {
 	for i, res := range g.resources {
 		a, ok := res.(clonedResource)
 		if !ok {
@@ -276,6 +276,9 @@ func (g *group) runUnpromoted(ctx context.Context) (unfit string, any bool) {
 		any = true
 		_, err := withTimeout(ctx, timeout(g.spec(i), res, "start"), func(ctx context.Context) (struct{}, error) {
 			why, err := a.runUnpromoted(ctx)
+			if copies, ok := res.(replicatedResource); ok && isNew && err == nil {
+				why = cmp.Or(copies.unproven(ctx), why)
+			}
 			unfit = cmp.Or(unfit, why)
 			return struct{}{}, err
 		})

@@ -46,7 +46,7 @@ func (r *Runner) probeOthers(now []failover.Other) {
 			continue // the answer is stale, or the group is being stopped
 		}
 		former := r.others[name]
-		if former != nil && former.Held == o.Held && former.Unmanaged == o.Unmanaged && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
+		if former != nil && former.Held == o.Held && former.New == o.New && former.Unmanaged == o.Unmanaged && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
 			continue
 		}
 		r.others[name] = r.startProbing(former, o)
@@ -82,20 +82,27 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 		g := r.newGroup(failover.Order{Spec: is.Spec}, false)
 		defer g.close()
 		for ctx.Err() == nil {
+			cloned := false
+			runCloned := func() {
+				var unfit string
+				if unfit, cloned = g.runUnpromoted(ctx, o.New); cloned {
+					r.call(ctx, func() { o.unfitReason = unfit })
+				}
+			}
+			// A new group is assigned as soon as it has been probed, so the node's fitness must be
+			// known by then. The resources of a group that is held elsewhere must stop first.
+			if !o.Held && !o.Unmanaged {
+				runCloned()
+			}
 			clean := r.probeOnce(ctx, o, g)
-			if o.Unmanaged {
-				wait.Pause(ctx, stopRetryInterval)
-				continue
+			if o.Held && !o.Unmanaged {
+				runCloned()
 			}
-			if unfit, any := g.runUnpromoted(ctx); any {
-				clean = false // promotable resources need continued monitoring
-				r.call(ctx, func() { o.unfitReason = unfit })
-			}
-			if clean && o.Held {
+			if clean && !cloned && o.Held { // cloned resources need continued monitoring
 				return
 			}
 			pause := probeInterval
-			if o.Held {
+			if o.Held || o.Unmanaged || cloned {
 				pause = stopRetryInterval
 			}
 			wait.Pause(ctx, pause)

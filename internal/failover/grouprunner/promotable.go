@@ -23,6 +23,13 @@ type clonedResource interface {
 	runUnpromoted(ctx context.Context) (unfit string, err error)
 }
 
+// replicatedResource is a clonedResource with a copy of the data on each node.
+type replicatedResource interface {
+	// unproven explains why the local copy is not known to be the latest, or returns "". It is for
+	// a group that the cluster has not run yet, so that it has no record of outdated copies.
+	unproven(ctx context.Context) string
+}
+
 // promotableEnv is the environment that Pacemaker passes to promotable agents.
 var promotableEnv = []string{
 	"OCF_RESKEY_CRM_meta_clone_max=2", "OCF_RESKEY_CRM_meta_clone_node_max=1", "OCF_RESKEY_CRM_meta_notify=false",

@@ -36,6 +36,9 @@ type Config struct {
 	// Events waits for cluster events after the given sequence number; see peerapi.Client. It may
 	// be nil.
 	Events func(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error)
+	// Inspections returns the result of the last inspection to the node, and waits for the next
+	// one. It may be nil.
+	Inspections func(ctx context.Context, last failover.Inspected) (failover.Inspection, error)
 	// Storage asks the node to open or close the volumes on a group's storage.
 	Storage func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error)
 	// VolumeMounts is a directory that the node's service may write to. Each group's volumes
@@ -47,6 +50,8 @@ type Config struct {
 	Pair func(ctx context.Context, r pair.Report) (pair.Order, error)
 	// Watchdog arms the machine's watchdog.
 	Watchdog func() (Watchdog, error)
+	// WatchdogPath is the device that Watchdog opens, for inspections. It may be empty.
+	WatchdogPath string
 	// FenceAgents is the directory that contains the fence agents.
 	FenceAgents string
 	Log         *slog.Logger
@@ -60,8 +65,8 @@ const (
 	askTimeout = 2 * time.Second
 	// askAgainAfter replaces askEvery after a request has failed, because the lease is running out.
 	askAgainAfter = 250 * time.Millisecond
-	// finalReportTimeout is how long a machine that is shutting down tries to report that its groups
-	// have stopped. If the report does not arrive, the groups start elsewhere later.
+	// finalReportTimeout is how long a machine that is shutting down tries to report that its
+	// groups have stopped. If the report does not arrive, the groups start elsewhere later.
 	finalReportTimeout = 5 * time.Second
 	// armEvery is the interval between attempts to open an unavailable watchdog.
 	armEvery = 10 * time.Second
@@ -93,6 +98,7 @@ type Runner struct {
 	inherited map[string]uint64
 
 	watchdog        Watchdog
+	armed           atomic.Bool   // watchdog is set; for other goroutines
 	watchdogWanted  bool          // the cluster wants a watchdog here
 	nextArmAt       time.Duration // earliest time for the next attempt to arm the watchdog
 	watchdogProblem string        // why there is no watchdog
@@ -236,6 +242,7 @@ func (r *Runner) Run(ctx context.Context) error {
 	}
 	attending.Go(func() { r.followEvents(life) })
 	attending.Go(func() { r.drbd.run(life) })
+	attending.Go(func() { r.serveInspections(life) })
 	t := time.NewTicker(stepInterval)
 	defer t.Stop()
 	stop := ctx.Done()
@@ -325,6 +332,7 @@ func (r *Runner) feed(at time.Duration) {
 			return
 		}
 		r.watchdogProblem = ""
+		r.armed.Store(true)
 		r.watchdog, r.leaseHolder.Reset = dog, dog.After()
 		r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", dog.After())
 	}

@@ -35,8 +35,8 @@ var ErrNoWatchdog = errors.New("no watchdog device was found; load the kernel's 
 type device struct {
 	file  *os.File
 	after time.Duration
-	// timeout is the device's current timeout, which includes a respite. fixed means that the device
-	// cannot be given a respite.
+	// timeout is the device's current timeout, which includes a respite. fixed means that the
+	// device cannot be given a respite.
 	timeout time.Duration
 	fixed   bool
 }
@@ -72,13 +72,16 @@ func OpenWatchdog(path string) (Watchdog, error) {
 }
 
 // noWayOut reports whether a watchdog can never be stopped.
-func noWayOut(path string) bool {
+func noWayOut(path string) bool { return watchdogAttribute(path, "nowayout") == "1" }
+
+// watchdogAttribute returns what sysfs says about a watchdog, or "".
+func watchdogAttribute(path, attribute string) string {
 	name := filepath.Base(path)
 	if name == "watchdog" {
 		name = "watchdog0" // the first watchdog has two names
 	}
-	b, err := os.ReadFile(filepath.Join("/sys/class/watchdog", name, "nowayout"))
-	return err == nil && string(bytes.TrimSpace(b)) == "1"
+	b, _ := os.ReadFile(filepath.Join("/sys/class/watchdog", name, attribute))
+	return string(bytes.TrimSpace(b))
 }
 
 func (d *device) ResetNow() error {

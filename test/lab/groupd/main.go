@@ -32,7 +32,7 @@ func main() {
 	c := failoverapi.Client{Client: peerapi.NewClient(*data)}
 	r, err := grouprunner.New(grouprunner.Config{
 		Dir: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		Events: c.Events, Storage: c.GroupStorage,
+		Events: c.Events, Inspections: c.NextInspection, Storage: c.GroupStorage,
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
 			if *dog == "" {

@@ -1,0 +1,318 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/prometheus/procfs"
+	"golang.org/x/sys/unix"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/cli/adopt"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+	"holdfast/internal/failover/grouprunner"
+	"holdfast/internal/volume"
+)
+
+// switchReport is the result of the checks of `switch`.
+type switchReport struct {
+	Findings []api.Finding `json:"findings"`
+	// Files describes the directories that are mounted on this machine, by volume name.
+	Files map[string]*adopt.Survey `json:"files"`
+	// Clients lists the machines that are connected to the old server.
+	Clients []netip.Addr `json:"clients,omitempty"`
+	// OutageSeconds estimates how long the command takes. It omits directories that are not in
+	// Files.
+	OutageSeconds float64 `json:"outage_seconds"`
+}
+
+// The IDs of the findings that --force does not override.
+const (
+	findingCluster = "cluster"
+	findingFiles   = "files"
+)
+
+// The estimate of the outage. An adoption walks the files several times, and links and chowns each
+// one, so it depends on the disk as the scan does.
+const (
+	groupStartTime  = 10 * time.Second
+	adoptionTime    = 2 * time.Second
+	adoptionScans   = 3
+	adoptionPerFile = 60 * time.Microsecond
+)
+
+func hasStatus(findings []api.Finding, statuses ...api.FindingStatus) bool {
+	return slices.ContainsFunc(findings, func(f api.Finding) bool { return slices.Contains(statuses, f.Status) })
+}
+
+func (s *switchover) found(id, name string, status api.FindingStatus, found, advice string) {
+	s.report.Findings = append(s.report.Findings, api.Finding{ID: id, Name: name, Status: status, Found: found, Advice: advice})
+}
+
+// check fills in the report. It changes nothing.
+func (s *switchover) check() error {
+	s.report = switchReport{Findings: []api.Finding{}, Files: map[string]*adopt.Survey{}}
+	// What the cluster already runs is not in the way.
+	todo, inspector := s.file.spec.Clone(), grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog}
+	if cfg := s.checkCluster(); cfg != nil {
+		todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return cfg.Spec.Volume(v.Name) != nil })
+		if len(cfg.Spec.Groups) > 0 {
+			inspector.Watchdog = "" // the runner has it, and status reports on it
+		}
+	}
+	local, err := withProgress(s.cmd.Context(), s.options, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
+		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
+		return append(found, s.checkPorts(ctx, todo, found)...), ctx.Err()
+	})
+	if err != nil {
+		return err
+	}
+	s.report.Findings = append(s.report.Findings, local...)
+	var outage time.Duration
+	if len(todo.Groups) > 0 {
+		outage = groupStartTime
+	}
+	for i := range todo.Volumes {
+		if v := &todo.Volumes[i]; v.Adopt != "" {
+			outage += s.checkFiles(v)
+		}
+	}
+	s.report.OutageSeconds = outage.Round(time.Second).Seconds()
+	if len(todo.Volumes) > 0 {
+		s.report.Clients = connectedClients()
+	}
+	return s.cmd.Context().Err()
+}
+
+// checkCluster checks the file against this machine's cluster, and asks the other nodes about their
+// machines. It returns the cluster's configuration, or nil if there is no cluster.
+func (s *switchover) checkCluster() *api.Config {
+	c := client.Local(s.dataDir())
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(s.cmd.Context(), askTimeout)
+	defer cancel()
+	status, err := c.Status(ctx, true)
+	var cfg *api.Config
+	if err == nil {
+		cfg, err = s.config(ctx, c)
+	}
+	if err != nil {
+		s.found(findingCluster, "cluster", api.FindingPending, "No node is running on this machine, so only this machine was checked.",
+			"Run this check on the other machines too. Form the cluster with `holdfast init` and `holdfast join`, which does not disturb the old server.")
+		return nil
+	}
+	p, err := s.planFor(ctx, c, s.file)
+	if err == nil {
+		err = p.inspect(s.cmd, s.options)
+	}
+	if err != nil {
+		s.found(findingCluster, "cluster", api.FindingProblem, err.Error(), "")
+		return cfg
+	}
+	s.node, s.plan = status.Node, p
+	for _, change := range p.Changes {
+		if change.Danger != "" && change.Op != config.OpAdd {
+			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
+				"Merge the file with the output of `holdfast export-config`.")
+		}
+	}
+	for _, f := range p.Findings {
+		if f.Status == api.FindingSkipped {
+			f.Status = api.FindingPending // the old cluster manager may be running there
+		} else if f.Node == s.node {
+			continue // check reports it
+		}
+		s.report.Findings = append(s.report.Findings, f)
+	}
+	fenced := slices.DeleteFunc(slices.Concat(cfg.Spec.Nodes, p.spec.Nodes), func(n config.NodeSpec) bool { return n.Fence.IsZero() })
+	if len(cfg.Members) == 2 && slices.ContainsFunc(cfg.Members, func(m api.Member) bool {
+		return !slices.ContainsFunc(fenced, func(n config.NodeSpec) bool { return n.Name == m.Name })
+	}) {
+		s.found("majority", "cluster", api.FindingWarning, "The cluster has two nodes that cannot fence each other, so the loss of either stops the service.",
+			"Add a witness with `holdfast node add --role witness`, or fencing devices with `holdfast node fence`.")
+	}
+	return cfg
+}
+
+// checkPorts checks the ports that the node and the volumes need. machine holds the other findings.
+func (s *switchover) checkPorts(ctx context.Context, spec *config.Spec, machine []api.Finding) (found []api.Finding) {
+	cfg := doctor.Config{Listen: s.local().Listen, Portmap: len(spec.Volumes) > 0}
+	for i := range spec.Volumes {
+		v := &spec.Volumes[i]
+		if cfg.NFS = append(cfg.NFS, v.Listen); v.NodePort != 0 {
+			cfg.NFS = append(cfg.NFS, fmt.Sprintf(":%d", v.NodePort))
+		}
+	}
+	oldServer := slices.ContainsFunc(machine, func(f api.Finding) bool { return f.ID == grouprunner.FindingOldServer })
+	for _, f := range doctor.RunPorts(ctx, cfg) {
+		if f.ID == "ports" && f.Status == api.FindingProblem && oldServer {
+			f.Status, f.Advice = api.FindingPending, ""
+		}
+		if f.Status != api.FindingOK && f.Status != api.FindingSkipped {
+			found = append(found, f)
+		}
+	}
+	return found
+}
+
+// checkFiles scans the directory of a volume, and returns how long its adoption will take.
+func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
+	name := "files in " + v.Adopt
+	a := &adoption{options: s.options, cmd: s.cmd, group: v.Group}
+	a.files.Data = s.dataDir()
+	if g := s.file.spec.Group(v.Group); g != nil {
+		if a.files.Data = g.VolumesDir(); !isMounted(g, v.Adopt) {
+			s.found(findingFiles, name, api.FindingSkipped, "Their file system is not mounted on this machine.", "Run this check on the machine that serves them, too.")
+			return 0
+		}
+	} else if v.Disk != "" {
+		a.files.Data = cmp.Or(s.localDisks(s.cmd.Context())[v.Disk], a.files.Data)
+	}
+	if data, err := adopt.Resolve(a.files.Data); err == nil {
+		a.files.Data = data
+	}
+	var survey *adopt.Survey
+	var err error
+	began := time.Now()
+	if a.files.Dir, err = adopt.Resolve(v.Adopt); err == nil {
+		survey, err = a.scan()
+	}
+	if err != nil {
+		s.found(findingFiles, name, api.FindingProblem, sentence(err.Error()), "")
+		return 0
+	}
+	s.report.Files[v.Name] = survey
+	for _, text := range survey.Obstacles {
+		s.found(findingFiles, name, api.FindingProblem, sentence(text), "")
+	}
+	for i, text := range survey.Lost {
+		status, advice := api.FindingWarning, ""
+		if !s.lossy {
+			status = api.FindingProblem
+		}
+		if !s.lossy && i == len(survey.Lost)-1 {
+			advice = lossyAdvice
+		}
+		s.found(findingFiles, name, status, sentence(text), advice)
+	}
+	if users := adopt.Users(a.files.Dir, a.files.Data); len(users) > 0 {
+		s.found(findingFiles, name, api.FindingPending, "These programs use them: "+api.List(users)+".",
+			"Stop them. After the switch, programs on this machine reach the files only through an NFS mount.")
+	}
+	if free, _, err := a.space(survey); err == nil && free < uint64(v.Reserve) {
+		s.found("space", name, api.FindingWarning, fmt.Sprintf("The disk has %s free, and clients cannot write with less than %v.", humanize.IBytes(free), v.Reserve),
+			"Free some space, or set a smaller `reserve` for the volume.")
+	}
+	return adoptionTime + adoptionScans*time.Since(began) + time.Duration(survey.Files+survey.Dirs)*adoptionPerFile
+}
+
+// sentence ends a message with a period.
+func sentence(text string) string { return strings.TrimSuffix(text, ".") + "." }
+
+// isMounted reports whether the group's file system that contains dir is mounted on this machine.
+func isMounted(g *config.GroupSpec, dir string) bool {
+	for _, r := range slices.Backward(g.Resources) {
+		if at := r.Mount.At; at != "" && (dir == at || volume.IsBelow(dir, at)) {
+			mounts, _ := procfs.GetMounts()
+			at, _ = adopt.Resolve(at)
+			return slices.ContainsFunc(mounts, func(m *procfs.MountInfo) bool { return m.MountPoint == at })
+		}
+	}
+	// An agent or a program mounts it somewhere.
+	entries, err := os.ReadDir(dir)
+	return len(entries) > 0 || err != nil && !errors.Is(err, os.ErrNotExist)
+}
+
+// connectedClients returns the machines that have a connection to this machine's NFS port.
+func connectedClients() (clients []netip.Addr) {
+	proc, err := procfs.NewDefaultFS()
+	if err != nil {
+		return nil
+	}
+	//lint:ignore SA1019 Netlink is faster, but this runs once.
+	v4, _ := proc.NetTCP()
+	//lint:ignore SA1019 See above.
+	v6, _ := proc.NetTCP6() // missing without IPv6
+	for _, c := range append(v4, v6...) {
+		if addr, ok := netip.AddrFromSlice(c.RemAddr); ok && c.LocalPort == config.DefaultNFSPort && c.St == unix.BPF_TCP_ESTABLISHED {
+			clients = append(clients, addr.Unmap())
+		}
+	}
+	slices.SortFunc(clients, netip.Addr.Compare)
+	return slices.Compact(clients)
+}
+
+// printFindings prints the findings, worst first.
+func (s *switchover) printFindings() {
+	p := s.painter()
+	for _, kind := range []struct {
+		status api.FindingStatus
+		title  cell
+	}{
+		{api.FindingProblem, cell{"Problems, which stop the switch:", bad}},
+		{api.FindingWarning, cell{"Warnings, for what will be different:", warn}},
+		{api.FindingSkipped, cell{"Not checked:", plain}},
+		{api.FindingPending, cell{"To do before the switch:", plain}},
+	} {
+		if !hasStatus(s.report.Findings, kind.status) {
+			continue
+		}
+		fmt.Fprintln(s.out, p.paint(kind.title.style, kind.title.text))
+		for _, f := range s.report.Findings {
+			if f.Status != kind.status {
+				continue
+			}
+			advice := f.Advice
+			f.Advice, f.Node = "", cmp.Or(f.Node, s.node)
+			fmt.Fprintf(s.out, "  %s\n", f.String())
+			if advice != "" {
+				fmt.Fprintf(s.out, "    -> %s\n", advice)
+			}
+		}
+	}
+}
+
+// maxClientsShown limits the clients that the report names.
+const maxClientsShown = 10
+
+func (s *switchover) printReport() error {
+	s.printFindings()
+	if len(s.report.Findings) == 0 {
+		s.sayf("Nothing stands in the way.")
+	}
+	adopts := false
+	for i := range s.file.spec.Volumes {
+		v := &s.file.spec.Volumes[i]
+		adopts = adopts || v.Adopt != ""
+		if f := s.report.Files[v.Name]; f != nil {
+			s.sayf("Volume %s will have the %s in %s (%s).", v.Name, count(int(f.Files), "file", "files"), v.Adopt, humanize.IBytes(f.Bytes))
+		}
+	}
+	if clients := s.report.Clients; adopts {
+		connected := ""
+		if len(clients) > 0 {
+			connected = " Connected now: " + strings.Trim(fmt.Sprint(clients[:min(len(clients), maxClientsShown)]), "[]")
+		}
+		if more := len(clients) - maxClientsShown; more > 0 {
+			connected += fmt.Sprintf(" and %d more", more)
+		}
+		s.sayf("Clients must unmount before the switch and mount again afterward, because their file handles change.%s", connected)
+	}
+	files := ""
+	if slices.ContainsFunc(s.report.Findings, func(f api.Finding) bool { return f.ID == findingFiles && f.Status == api.FindingSkipped }) {
+		files = " and to adopt the files that were not checked"
+	}
+	s.sayf("Expect an outage of about %s, plus the time to stop the old server%s.", durationText(time.Duration(s.report.OutageSeconds)*time.Second), files)
+	return nil
+}

@@ -1,0 +1,83 @@
+package cli
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"holdfast/internal/wire/nfsclient"
+)
+
+func writeFiles(t *testing.T, dir string, files map[string]string) {
+	t.Helper()
+	for name, text := range files {
+		path := filepath.Join(dir, name)
+		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.WriteFile(path, []byte(text), 0o644)); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+func mentions(t *testing.T, out string, texts ...string) {
+	t.Helper()
+	for _, text := range texts {
+		if !strings.Contains(out, text) {
+			t.Errorf("%q is missing from:\n%s", text, out)
+		}
+	}
+}
+
+// TestSwitch checks a server's files without a cluster, switches, and goes back.
+func TestSwitch(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a node: not with -short")
+	}
+	dir, at := t.TempDir(), freePort(t)
+	data, files, file := filepath.Join(dir, "data"), filepath.Join(dir, "files"), filepath.Join(dir, "cluster.yaml")
+	writeFiles(t, dir, map[string]string{"files/team/report": "hello", "cluster.yaml": fmt.Sprintf(`
+volumes:
+  - name: main
+    adopt: %[1]s
+    address: {kind: listen}
+    listen: %[2]s
+    reserve: 1MiB
+    exports:
+      - {path: %[1]s/team, clients: [{match: 127.0.0.1, options: [rw, insecure, no_root_squash]}]}
+`, files, at)})
+	outside := filepath.Join(dir, "outside")
+	if err := os.Link(filepath.Join(files, "team/report"), outside); err != nil {
+		t.Fatal(err)
+	}
+	code, out, errOut := run("switch", "-f", file, "--dry-run", "--data", data)
+	if _, err := os.Stat(data); code != ExitAttention || err == nil {
+		t.Errorf("exit code %d, and the data directory was created: %t", code, err == nil)
+	}
+	mentions(t, out+errOut, "No node is running", "hard links outside", "1 file", "Expect an outage")
+
+	node := liveNode(t, data)
+	mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "hard links outside", "nothing was changed")
+	mentions(t, node(ExitUsage, "apply", "-f", file), "holdfast switch")
+	if err := os.Remove(outside); err != nil {
+		t.Fatal(err)
+	}
+	// Whatever else runs on this machine must not fail the test.
+	mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
+	node(ExitOK, "switch", "-f", file, "--force")
+	node(ExitOK, "diff", "-f", file)
+	c, err := nfsclient.Mount(t.Context(), nfsclient.Config{Address: at, Export: files + "/team"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _, err = c.Lookup(t.Context(), c.Root(), "report")
+	if err := errors.Join(err, c.Close(t.Context())); err != nil {
+		t.Fatal(err)
+	}
+
+	mentions(t, node(ExitOK, "volume", "release", "main", files, "--yes=main"), "\n  "+files+"/team 127.0.0.1(")
+	if text, err := os.ReadFile(filepath.Join(files, "team/report")); string(text) != "hello" {
+		t.Errorf("afterward the file has %q, %v", text, err)
+	}
+}

@@ -1,0 +1,109 @@
+package groupcontrol
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+	"holdfast/internal/failover/failoverapi"
+)
+
+const (
+	// pickUpTimeout is how long the runner may take to accept an inspection. It accepts one at a
+	// time, and reconnects to a restarted node within a second.
+	pickUpTimeout = 2 * time.Second
+	// inspectTimeout limits an inspection, which runs a few programs for each resource.
+	inspectTimeout = time.Minute
+)
+
+// Inspect implements workflow.Inspector.
+func (c *Controller) Inspect(ctx context.Context, spec *config.Spec) []api.Finding {
+	s := c.cfg.Cluster.State()
+	found := make([][]api.Finding, len(s.Nodes))
+	var asking sync.WaitGroup
+	for i := range s.Nodes {
+		if n := &s.Nodes[i]; n.Role == cluster.RoleData && !n.Leaving {
+			asking.Go(func() {
+				found[i] = c.inspectNode(ctx, n, spec)
+				for j := range found[i] {
+					found[i][j].Node = n.Name
+				}
+			})
+		}
+	}
+	asking.Wait()
+	return slices.Concat(found...)
+}
+
+func (c *Controller) inspectNode(ctx context.Context, n *cluster.Node, spec *config.Spec) []api.Finding {
+	if n.Number == c.cfg.Self {
+		return c.InspectHere(ctx, spec)
+	}
+	ctx, cancel := context.WithTimeout(ctx, pickUpTimeout+inspectTimeout)
+	defer cancel()
+	peer, err := c.cfg.Peers.Client(n.Number, "")
+	if err != nil {
+		return notInspected(err.Error(), "")
+	}
+	found, err := failoverapi.Client{Client: peer}.Inspect(ctx, spec)
+	if err != nil {
+		return notInspected(err.Error(), "Start the node.")
+	}
+	return found
+}
+
+func notInspected(why, advice string) []api.Finding {
+	return []api.Finding{{ID: "inspection", Name: "machine", Status: api.FindingSkipped, Found: fmt.Sprintf("It was not checked: %s.", why), Advice: advice}}
+}
+
+// InspectHere implements failoverapi.Inspections.
+func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.Finding {
+	needed := len(spec.Nodes) > 0 || slices.ContainsFunc(spec.Groups, func(g config.GroupSpec) bool { return g.Allows(c.cfg.Name) })
+	if !needed {
+		return nil // the machine need not have a runner
+	}
+	job, result := failover.Inspection{ID: c.cfg.Clock.Random() | 1, Node: c.cfg.Name, Spec: *spec}, make(chan []api.Finding, 1)
+	c.mu.Lock()
+	c.inspected[job.ID] = result
+	c.mu.Unlock()
+	defer func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.inspected, job.ID)
+	}()
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	select {
+	case c.inspections <- job:
+	case <-time.After(pickUpTimeout):
+		return notInspected("holdfast-groups.service is not running, or is busy with another check", "Run `systemctl enable --now holdfast-groups` there.")
+	}
+	select {
+	case found := <-result:
+		return found
+	case <-ctx.Done():
+		return notInspected("holdfast-groups.service did not finish in time", "See `journalctl -u holdfast-groups` there.")
+	}
+}
+
+// NextInspection implements failoverapi.Inspections.
+func (c *Controller) NextInspection(ctx context.Context, last failover.Inspected) failover.Inspection {
+	c.mu.Lock()
+	if result := c.inspected[last.ID]; result != nil {
+		delete(c.inspected, last.ID)
+		result <- last.Findings
+	}
+	c.mu.Unlock()
+	select {
+	case job := <-c.inspections:
+		return job
+	case <-ctx.Done():
+		return failover.Inspection{}
+	}
+}

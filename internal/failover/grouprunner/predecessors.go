@@ -1,0 +1,76 @@
+package grouprunner
+
+import (
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/prometheus/procfs"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+)
+
+// FindingOldServer is the ID of the finding that another NFS server is in the way.
+const FindingOldServer = "old-server"
+
+// predecessor is a program whose work Holdfast takes over.
+type predecessor struct {
+	name, unit string
+	// process is the name of its process, or "" if there is none.
+	process string
+	// server means that it competes with volumes, rather than with failover groups.
+	server bool
+}
+
+var predecessors = []predecessor{
+	{name: "Pacemaker", unit: "pacemaker", process: "pacemakerd"},
+	{name: "Heartbeat", unit: "heartbeat", process: "heartbeat"},
+	{name: "drbd-reactor", unit: "drbd-reactor", process: "drbd-reactor"},
+	{name: "The kernel's NFS server", unit: "nfs-server", server: true},
+	{name: "NFS-Ganesha", unit: "nfs-ganesha", process: "ganesha.nfsd", server: true},
+}
+
+// predecessors finds the programs that would compete for what the specification names, now or after
+// the next boot.
+func (in *inspection) predecessors(spec *config.Spec) {
+	running := processNames()
+	for _, p := range predecessors {
+		if p.server && len(spec.Volumes) == 0 || !p.server && len(spec.Groups) == 0 {
+			continue
+		}
+		in.id, in.name = "old-manager", p.name
+		if p.server {
+			in.id = FindingOldServer
+		}
+		advice := "Run `systemctl disable --now " + p.unit + "`."
+		enabled, _ := in.output("systemctl", "is-enabled", p.unit+".service")
+		switch {
+		case slices.Contains(running, p.process), p.process == "" && kernelServerRuns():
+			in.add(api.FindingPending, advice, "It is running.")
+		case enabled == "enabled":
+			in.add(api.FindingPending, advice, "It starts at boot.")
+		}
+	}
+}
+
+// processNames returns the names of the processes in this network namespace. A container's server
+// does not compete with the machine's.
+func processNames() []string {
+	all, _ := procfs.AllProcs()
+	own, _ := os.Readlink("/proc/self/ns/net")
+	var names []string
+	for _, p := range all {
+		name, err := p.Comm()
+		if network, _ := os.Readlink("/proc/" + strconv.Itoa(p.PID) + "/ns/net"); err == nil && name != "" && (network == own || network == "") {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+func kernelServerRuns() bool {
+	threads, err := os.ReadFile("/proc/fs/nfsd/threads")
+	return err == nil && strings.TrimSpace(string(threads)) != "0"
+}
