@@ -155,6 +155,7 @@ const (
 	GuardManual       = api.GuardManual
 	GuardNone         = api.GuardNone
 	AddressIP         = config.AddressIP
+	AddressAgent      = config.AddressAgent
 	AddressListen     = config.AddressListen
 	FailbackManual    = config.FailbackManual
 	FailbackAuto      = config.FailbackAuto

@@ -16,6 +16,8 @@ volumes:
       ip: 10.94.0.100/24
       device: eth0                 # optional; by default the interface in that network
       lifetime: 3s                 # the kernel drops the address if the node hangs this long
+      # agent: holdfast:aws-route  # with kind agent: publishes the address in a cloud
+      # with: [ip=10.94.0.100]     # the agent's parameters
       # also:                      # more addresses, for clients in other networks
       #   - 10.95.0.100/24
       #   - {ip: "fd00:94::100/64", device: eth0}

@@ -22,7 +22,8 @@ func newDoctor(o *options) *cobra.Command {
 		Short: "Check this machine for problems",
 		Long: `Check the machine's disk, clock, memory, kernel, ports, firewall, host names and connections to
 other nodes. Run it before ` + "`holdfast init`" + ` or ` + "`holdfast join`" + ` to see whether the machine is fit to be
-a node. On a node, it also uses the cluster's information. It changes nothing.
+a node. On a node, it also uses the cluster's information, and checks any AWS permissions that the
+configuration needs by dry runs. It changes nothing.
 
 Exit code: 0 if there is no problem, 3 if something needs attention, 1 if the checks could not run.`,
 		Example: "  holdfast doctor\n  holdfast doctor --all\n  holdfast --node b.example.com --cert admin.pem doctor",
@@ -63,7 +64,14 @@ func (o *options) examine(cmd *cobra.Command) ([]doctor.Result, error) {
 			})
 		}
 	}
-	return withProgress(cmd.Context(), o, "the node is checking its machine", c.Doctor)
+	return withProgress(cmd.Context(), o, "the node is checking its machine", func(ctx context.Context) ([]doctor.Result, error) {
+		results, err := c.Doctor(ctx)
+		if err != nil {
+			return nil, err
+		}
+		cloud, err := o.examineAWS(ctx, c)
+		return append(results, cloud...), err
+	})
 }
 
 // machine returns the doctor configuration for a machine with no running node.

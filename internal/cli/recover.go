@@ -44,6 +44,10 @@ writes are lost, and the complete copy is overwritten if its machine returns. If
 stopped group's storage yourself, use --rolled-back before starting the group. In both cases, the open
 files of volumes on that storage become stale.
 
+If the disk with the only copy of a volume was restored from a snapshot, run this command with the
+volume's name and --rolled-back before clients can reach it. They then do not mistake the older files
+for the ones that they have open or cached.
+
 Exit code: 0 if the volumes are served again or nothing was lost; 2 if the recovery was not
 confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 		Example: `  holdfast recover
@@ -53,7 +57,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			req := api.RecoverRequest{Force: force}
+			req := api.RecoverRequest{Force: force, RolledBack: group.RolledBack}
 			if len(args) > 0 {
 				req.Volume = args[0]
 			}
@@ -61,8 +65,8 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 				return err
 			} else if cfg.Spec.Group(req.Volume) != nil {
 				return o.recoverGroup(cmd, req.Volume, group, yes)
-			} else if group != (api.GroupRecoverRequest{}) {
-				return usagef("--on and --rolled-back apply to a failover group: %w", api.NotFound("failover group", req.Volume, groupNames(cfg)))
+			} else if group.On != "" {
+				return usagef("--on applies to a failover group: %w", api.NotFound("failover group", req.Volume, groupNames(cfg)))
 			}
 			plan, err := o.askRecover(cmd, req)
 			if err != nil {
@@ -103,7 +107,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 	cmd.Flags().BoolVar(&yes, "yes", false, "confirm without prompting")
 	cmd.Flags().BoolVar(&force, "force", false, "recover despite the warnings")
 	cmd.Flags().StringVar(&group.On, "on", "", "start a failover group with the outdated copy on this `node`")
-	cmd.Flags().BoolVar(&group.RolledBack, "rolled-back", false, "a failover group's storage was rolled back to an earlier state")
+	cmd.Flags().BoolVar(&group.RolledBack, "rolled-back", false, "a failover group's storage, or the only copy of a volume, was rolled back to an earlier state")
 	o.completeFlag(cmd, "on", dataNodeNames)
 	return cmd
 }

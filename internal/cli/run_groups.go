@@ -26,7 +26,8 @@ func newRunGroups(o *options) *cobra.Command {
 		Short: "Run this machine's failover groups (as root)",
 		Long: `Start, monitor and stop the failover groups that the cluster assigns to this machine.
 holdfast-groups.service runs this command as root, so the right to configure the cluster is also the
-right to run commands as root on this machine.
+right to run commands as root on this machine. It also operates fencing devices, and the agents that
+publish the addresses of volumes.
 
 The command asks the local node what to run. If the node does not respond within a group's hold time,
 the group is stopped. If it cannot be stopped in time, the watchdog resets the machine.
@@ -54,7 +55,7 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 			c := o.machineClient()
 			defer c.Close()
 			r, err := grouprunner.New(grouprunner.Config{
-				Dir: dir, Ask: c.RunGroups, Pair: c.PairTurn, Log: newLogger(local.Log),
+				Dir: dir, Ask: c.RunGroups, Pair: c.PairTurn, Publish: c.Publish, Log: newLogger(local.Log),
 				Events: c.Events, Storage: c.GroupStorage, VolumeMounts: volumeMounts,
 				Inspections: c.NextInspection, FenceAgents: fenceAgents, WatchdogPath: watchdog,
 				Watchdog: func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },

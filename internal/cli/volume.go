@@ -352,6 +352,9 @@ func addressLines(v *api.Volume, line func(key string, value any)) {
 			}
 		}
 	}
+	if a := &v.Spec.Address; a.Agent != "" {
+		line("agent", strings.Join(append([]string{a.Agent}, a.With...), " "))
+	}
 }
 
 func failbackText(spec *config.VolumeSpec) string {

@@ -19,7 +19,7 @@ import (
 // volumeFlags are the flags that configure a volume.
 type volumeFlags struct {
 	addresses, devices     []string
-	listen                 string
+	listen, agent          string
 	lifetime               time.Duration
 	nodePort               uint16
 	copies                 int
@@ -43,6 +43,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&f.addresses, "address", nil, "address that clients mount, as `IP/LENGTH`, such as 10.0.0.50/24. It moves with the volume. Can be repeated, for several networks or for IPv4 and IPv6")
 	flags.StringSliceVar(&f.devices, "device", nil, "network `device` for the address (default: the one in that network); with several addresses, list the devices in the same order")
+	flags.StringVar(&f.agent, "agent", "", "resource agent that directs clients to the serving node in a cloud, as `'PROVIDER:AGENT [NAME=VALUE...]'`, or '' for none; needs holdfast-groups.service")
 	durationVar(flags, &f.lifetime, "address-lifetime", 3*time.Second, time.Second, time.Hour, "how long a hung node keeps the address")
 	flags.StringVar(&f.listen, "listen", "", "serve the volume at `IP:PORT`. Without --address, clients mount this address, and it does not move")
 	flags.Uint16Var(&f.nodePort, "node-port", 0, "`port` on which all data nodes also serve the volume at their own addresses; 0 for none")
@@ -191,8 +192,19 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 			return err
 		}
 	}
+	if given("agent") {
+		spec.Address.Agent, spec.Address.With = "", nil
+		if fields := strings.Fields(f.agent); len(fields) > 0 {
+			spec.Address.Agent, spec.Address.With = fields[0], fields[1:]
+		}
+	}
+	if a := &spec.Address; a.Properties().Floats() {
+		if a.Kind = config.AddressIP; a.Agent != "" {
+			a.Kind = config.AddressAgent
+		}
+	}
 	if given("address-lifetime") {
-		if spec.Address.Kind != config.AddressIP {
+		if !spec.Address.Properties().Floats() {
 			return usagef("--address-lifetime applies only to a floating address, set with --address")
 		}
 		spec.Address.Lifetime = config.Duration(f.lifetime)

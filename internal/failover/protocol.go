@@ -72,6 +72,8 @@ type GroupReport struct {
 	// RestartReason explains why the group was last restarted on this machine. It is cleared once
 	// that restart no longer counts toward the restart limit.
 	RestartReason string `json:"restarted,omitempty"`
+	// Publications describes the group's cloud addresses.
+	Publications []api.Publication `json:"publications,omitempty"`
 	// CaughtUp acknowledges a value of Order.Behind: after receiving that value, the machine found
 	// all copies of the group's data up to date.
 	CaughtUp uint64 `json:"whole,omitempty"`

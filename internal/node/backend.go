@@ -23,7 +23,7 @@ func (n *Node) routes() []apiserver.Route {
 			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
 		}),
 		peerapi.Routes(n, n, n.checker, n.joinService),
-		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair),
+		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair, n),
 	)
 }
 

@@ -144,7 +144,7 @@ var rules = []Rule{
 	{
 		Code: "address-lost", Severity: api.SeverityDown, After: unreachableGrace, find: addressLost,
 		Message: "volume V: clients cannot reach its leader, node X, at Y",
-		Meaning: "the leader could not acquire address Y or has no connectivity there, because another machine had the address first or a device is missing or down. No other node is in a better position",
+		Meaning: "the leader could not acquire address Y or has no connectivity there, because another machine had the address first or a device is missing or down, or the address's agent has not succeeded yet. No other node is in a better position",
 		Action:  "fix the reported cause, and run `holdfast doctor` on that node",
 	},
 	{
@@ -152,6 +152,12 @@ var rules = []Rule{
 		Message: "volume V: its address X is not responding",
 		Meaning: "other nodes probe the address as a client would and get no response. The fault is in a cable, switch port, VLAN or firewall between the clients and the leader",
 		Action:  "check the cables, switches and firewalls between the clients and the leader, or try another node with `holdfast move`",
+	},
+	{
+		Code: "group-unpublished", Severity: api.SeverityDown, After: unreachableGrace, find: groupUnpublished,
+		Message: "clients cannot reach failover group X on node Y, because its address is not published",
+		Meaning: "the group is running, but the cloud's API has not directed its address to that node. The call is retried, and the group is not restarted",
+		Action:  "run `holdfast doctor` on that node. If only that node cannot use the API, run `holdfast move web`",
 	},
 	{
 		Code: "group-stopped", Severity: api.SeverityDown, After: groupMoveGrace, find: groupStopped,
@@ -437,6 +443,12 @@ var rules = []Rule{
 		Message: "no other node can use the fencing device of node X",
 		Meaning: "if that machine fails, its failover groups start elsewhere only after its watchdog is certain to have reset it, or an administrator confirms that it is off",
 		Action:  "check the reported cause, or reconfigure the device with `holdfast node fence a AGENT NAME=VALUE...`. The device is retried every minute",
+	},
+	{
+		Code: "address-unverified", Severity: api.SeverityAttention, After: retryGrace, find: addressUnverified,
+		Message: "the address of a volume or failover group cannot be verified, and may not follow a failover",
+		Meaning: "the address led to the right node when last checked, but its agent is failing now, holdfast-groups.service is not running, or another machine keeps taking the address",
+		Action:  "run `holdfast doctor` on that node, and check `journalctl -u holdfast-groups`",
 	},
 	{
 		Code: "group-failed", Severity: api.SeverityAttention, find: groupFailed, Benign: true,

@@ -252,6 +252,8 @@ type VolumeStatus struct {
 	Check string `json:"check,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.
 	Addresses []AddressStatus `json:"addresses,omitempty"`
+	// Publication is set if a resource agent publishes Address.
+	Publication *Publication `json:"publication,omitempty"`
 	// AddressProblem explains why Address is missing from the node that should have it.
 	AddressProblem string `json:"address_problem,omitempty"`
 	// AddressGoneFor is how long AddressProblem has lasted.

@@ -202,7 +202,29 @@ func (v *VolumeStatus) Lost() []AddressStatus {
 	if len(all) == 0 && v.AddressProblem != "" {
 		all = append(all, AddressStatus{Address: v.Address, Problem: v.AddressProblem, GoneFor: v.AddressGoneFor})
 	}
+	if p := v.Publication; len(all) == 0 && p != nil && !p.Published {
+		all = append(all, AddressStatus{Address: v.Address, Problem: p.String(), GoneFor: p.For})
+	}
 	return all
+}
+
+// Publication is the state of an address that a resource agent directs to a node.
+type Publication struct {
+	Agent string `json:"agent"`
+	// Published means that the address led to the node when that was last known.
+	Published bool `json:"published"`
+	// Problem explains why the address cannot be published or, if it is published, verified.
+	Problem string `json:"problem,omitempty"`
+	// For is how long the address has been unpublished or unverified.
+	For time.Duration `json:"for_ns,omitempty"`
+}
+
+// String describes a publication that is not in order.
+func (p *Publication) String() string {
+	if p.Problem == "" {
+		return "waiting for " + p.Agent
+	}
+	return p.Agent + ": " + p.Problem
 }
 
 // Answer is the result of a probe in which a node contacts a volume's address as a client would.

@@ -46,6 +46,8 @@ type GroupStatus struct {
 	UnfenceableNodes []GroupFailure `json:"unfenceable,omitempty"`
 	Resources        []string       `json:"resources"`
 	Monitors         []string       `json:"monitors,omitempty"`
+	// Publications describes the resources that direct clients to Node through a cloud's API.
+	Publications []Publication `json:"publications,omitempty"`
 	// Failures lists the failures that have not expired yet. A failure on Node caused a restart,
 	// and a failure on any other node caused that node to release the group.
 	Failures []GroupFailure `json:"failures,omitempty"`

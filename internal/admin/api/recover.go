@@ -67,6 +67,9 @@ func (r *Recovery) Empty() bool { return r.Survivor == "" && len(r.Volumes) == 0
 type RecoverRequest struct {
 	// Volume limits the recovery to one volume. Empty means all volumes.
 	Volume string `json:"volume,omitempty"`
+	// RolledBack states that the only copy of Volume was replaced by an earlier state, such as a
+	// disk snapshot. The volume starts a new epoch although it is being served.
+	RolledBack bool `json:"rolled_back,omitempty"`
 	// Do performs the recovery. Otherwise the request is a dry run.
 	Do bool `json:"do,omitempty"`
 	// Force overrides Recovery.Objections.

@@ -136,7 +136,7 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 		what, known := v.Unreachable(&want.Spec)
 		switch {
 		case known && what == "":
-		case time.Since(served) <= addressPolls*w.Poll:
+		case time.Since(served) <= addressPolls*w.Poll, v.Publication != nil && time.Since(served) <= publishTimeout:
 			return "waiting until clients get a response from volume " + name, nil
 		case what != "":
 			return "", conflict("clients cannot reach it: %s. To change the address, run `holdfast volume set %s --address IP/LENGTH`", what, name)
@@ -144,3 +144,6 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 		return "", nil
 	})
 }
+
+// publishTimeout is how long a resource agent may take to publish an address.
+const publishTimeout = 30 * time.Second

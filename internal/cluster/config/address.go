@@ -79,7 +79,8 @@ func (a *Address) All() []ExtraAddress {
 
 // Equal reports whether two addresses are the same.
 func (a *Address) Equal(b *Address) bool {
-	return a.Kind == b.Kind && a.Lifetime == b.Lifetime && slices.Equal(a.All(), b.All())
+	return a.Kind == b.Kind && a.Lifetime == b.Lifetime && slices.Equal(a.All(), b.All()) &&
+		a.Agent == b.Agent && slices.Equal(a.With, b.With)
 }
 
 // short implements shorthand.

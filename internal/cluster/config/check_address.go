@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 // portmapPort is the port on which NFSv3 clients look up service ports (RFC 1833), on both volume
@@ -151,4 +152,40 @@ func (v *VolumeSpec) listeners(key string) []listener {
 		all = append(all, listener{addr: netip.AddrPortFrom(netip.IPv6Unspecified(), v.NodePort), key: key + ".node_port", node: true})
 	}
 	return all
+}
+
+// addressAgent validates the resource agent of a volume's address.
+func (d *decoder) addressAgent(a *Address, key string) {
+	switch {
+	case a.Kind == AddressAgent && a.Agent == "":
+		d.failAt(key+".agent", "an address of kind agent needs a resource agent, such as holdfast:aws-route")
+	case a.Kind == AddressAgent && len(a.Also) > 0:
+		d.failAt(key+".also", "an agent publishes one address; remove the others")
+	case a.Kind == AddressIP && a.Agent != "":
+		d.failAt(key+".agent", "an address of kind ip moves without an agent; use kind agent")
+	case a.Agent != "":
+		d.agentCall(a.Agent, a.With, key+".agent", key+".with")
+		if len(a.Agent)+len(strings.Join(a.With, " ")) > maxResourceBytes {
+			d.failAt(key+".with", "the agent's parameters are longer than %d bytes", maxResourceBytes)
+		}
+	case len(a.With) > 0:
+		d.failAt(key+".with", "these parameters need an agent")
+	}
+}
+
+// agentCall validates the name of a resource agent, which may be empty, and its parameters.
+func (d *decoder) agentCall(name string, with []string, nameKey, withKey string) {
+	if provider, agent, ok := strings.Cut(name, ":"); name != "" && (!ok || !isPlainFileName(provider) || !isPlainFileName(agent)) {
+		d.failAt(nameKey, "invalid resource agent %q; write PROVIDER:TYPE, such as heartbeat:Filesystem", name)
+	}
+	for i, p := range with {
+		at := fmt.Sprintf("%s[%d]", withKey, i)
+		name, _, ok := strings.Cut(p, "=")
+		if !ok || !isParameterName(name) {
+			d.failAt(at, "invalid parameter %q; write name=value", p)
+		}
+		if strings.ContainsRune(p, 0) {
+			d.failAt(at, "a parameter must not contain a NUL byte")
+		}
+	}
 }

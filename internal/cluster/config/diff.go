@@ -203,6 +203,8 @@ func (d *differ) volume(old, next *VolumeSpec) {
 	d.value(key+".address.kind", old.Address.Kind, next.Address.Kind, moved)
 	d.value(key+".address.ip", old.Address.IP.String(), next.Address.IP.String(), moved)
 	d.value(key+".address.device", old.Address.Device, next.Address.Device, "")
+	d.value(key+".address.agent", old.Address.Agent, next.Address.Agent, "")
+	d.value(key+".address.with", join(old.Address.With), join(next.Address.With), "")
 	d.value(key+".address.lifetime", durationText(old.Address.Lifetime), durationText(next.Address.Lifetime), "")
 	danger := ""
 	for _, at := range old.MountAddrs()[1:] {

@@ -341,19 +341,7 @@ func (d *decoder) resource(r *GroupResource, key string, addresses map[netip.Add
 	if len(r.Text()) > maxResourceBytes {
 		d.failAt(key, "this resource is longer than %d bytes; move it into a script", maxResourceBytes)
 	}
-	if provider, agent, ok := strings.Cut(r.OCF, ":"); r.OCF != "" && (!ok || !isPlainFileName(provider) || !isPlainFileName(agent)) {
-		d.failAt(key+".ocf", "invalid resource agent %q; write PROVIDER:TYPE, such as heartbeat:Filesystem", r.OCF)
-	}
-	for i, p := range r.With {
-		at := fmt.Sprintf("%s.with[%d]", key, i)
-		name, _, ok := strings.Cut(p, "=")
-		if !ok || !isParameterName(name) {
-			d.failAt(at, "invalid parameter %q; write name=value", p)
-		}
-		if strings.ContainsRune(p, 0) {
-			d.failAt(at, "a parameter must not contain a NUL byte")
-		}
-	}
+	d.agentCall(r.OCF, r.With, key+".ocf", key+".with")
 	if r.Promotable && r.OCF == "" {
 		d.failAt(key+".promotable", "only resource agents (ocf) can be promoted")
 	}

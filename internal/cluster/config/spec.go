@@ -122,6 +122,8 @@ type Failback struct {
 const (
 	// AddressIP is an IP address that the leader holds.
 	AddressIP = "ip"
+	// AddressAgent is an IP address that the leader holds and a resource agent publishes.
+	AddressAgent = "agent"
 	// AddressListen means that the leader only binds the listen address and no IP address moves. It
 	// is meant for running several nodes on one machine.
 	AddressListen = "listen"
@@ -129,7 +131,8 @@ const (
 
 // Address specifies how clients find the leader.
 type Address struct {
-	// Kind is required: "ip" for an address that moves with the leader, or "listen" for none.
+	// Kind is required: "ip" for an address that moves with the leader, "agent" for one that also
+	// needs a resource agent to move, or "listen" for none.
 	Kind string `yaml:"kind" json:"kind"`
 	// IP is the address with its prefix length.
 	IP Prefix `yaml:"ip" json:"ip,omitzero"`
@@ -140,6 +143,11 @@ type Address struct {
 	Lifetime Duration `yaml:"lifetime" json:"lifetime,omitzero"`
 	// Also lists additional addresses of the volume, for example in another network.
 	Also []ExtraAddress `yaml:"also" json:"also,omitempty"`
+	// Agent is a resource agent, as PROVIDER:TYPE, that directs clients to the leader. With holds
+	// its parameters, each as name=value. With kind "listen", the agent publishes the leader's own
+	// address, for example in DNS.
+	Agent string   `yaml:"agent" json:"agent,omitempty"`
+	With  []string `yaml:"with" json:"with,omitempty"`
 }
 
 // ExtraAddress is an additional IP address of a volume. In a file, it may be abbreviated to the IP
@@ -309,7 +317,7 @@ func (s *Spec) Clone() *Spec {
 func (v *VolumeSpec) Clone() VolumeSpec {
 	c := *v
 	c.Nodes, c.Prefer, c.MustAnswer, c.Exports = slices.Clone(v.Nodes), slices.Clone(v.Prefer), slices.Clone(v.MustAnswer), slices.Clone(v.Exports)
-	c.Address.Also = slices.Clone(v.Address.Also)
+	c.Address.Also, c.Address.With = slices.Clone(v.Address.Also), slices.Clone(v.Address.With)
 	for i := range c.Exports {
 		c.Exports[i] = v.Exports[i].Clone()
 	}

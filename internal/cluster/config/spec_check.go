@@ -168,7 +168,7 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 		d.failAt(key+".must_answer", "at most %d addresses are allowed", maxMustAnswer)
 	}
 	if kind := v.Address.Properties(); len(v.MustAnswer) > 0 && kind.Name != "" && !kind.OnLink {
-		d.failAt(key+".must_answer", "this setting requires a floating address, not an address of kind %s", kind.Name)
+		d.failAt(key+".must_answer", "this setting requires a floating address of kind ip, not an address of kind %s", kind.Name)
 	}
 	network := netip.Prefix(v.Address.IP)
 	for i, text := range v.MustAnswer {
@@ -229,6 +229,7 @@ func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen
 	if d.bad[at+".kind"] {
 		return
 	}
+	d.addressAgent(a, at)
 	if a.Properties().Floats() {
 		d.ipAddress(v, key, listen, seen)
 		return

@@ -140,6 +140,10 @@ func (w *yamlWriter) address(a *Address) {
 	if !a.fixed() || a.Lifetime != 0 {
 		writeNonDefault(w, Duration(defaultLifetime), a.Lifetime, 3, "lifetime", "%v")
 	}
+	if a.Agent != "" {
+		w.line(3, "agent: %s", Quote(a.Agent))
+	}
+	w.list(3, "with", a.With)
 	if len(a.Also) > 0 {
 		w.line(3, "also:")
 	}

@@ -48,7 +48,15 @@ type Pair interface {
 	Turn(pair.Report) pair.Order
 }
 
+// Addresses is a node's side of the addresses that resource agents publish.
+type Addresses interface {
+	// Publish accepts reports from the local process that runs the agents, and returns an order for
+	// each volume that has an agent.
+	Publish([]failover.PublishReport) []failover.PublishOrder
+}
+
 const (
+	publishPath = peerapi.Prefix + "/addresses"
 	leasesPath  = peerapi.Prefix + "/groups"
 	inspectPath = peerapi.Prefix + "/inspect"
 	partnerPath = peerapi.Prefix + "/pair/partner"
@@ -58,8 +66,14 @@ const (
 var errNotLocal = api.Errorf(http.StatusForbidden, "a node accepts this request only from its own machine")
 
 // Routes returns the routes.
-func Routes(leases Leases, inspections Inspections, storage Storage, p Pair) []apiserver.Route {
+func Routes(leases Leases, inspections Inspections, storage Storage, p Pair, addresses Addresses) []apiserver.Route {
 	return []apiserver.Route{
+		apiserver.Handle("POST "+publishPath, cluster.RightRun, func(ctx context.Context, r []failover.PublishReport) ([]failover.PublishOrder, error) {
+			if apiserver.CallerOf(ctx).Party != cluster.PartyLocal {
+				return nil, errNotLocal
+			}
+			return addresses.Publish(r), nil
+		}),
 		apiserver.Handle("POST "+leasesPath, cluster.RightRun, func(ctx context.Context, r failover.Report) (failover.Answer, error) {
 			return leases.RunGroups(ctx, apiserver.CallerOf(ctx).Node, r)
 		}),
@@ -121,4 +135,9 @@ func (c Client) Inspect(ctx context.Context, spec *config.Spec) ([]api.Finding, 
 // NextInspection calls Inspections.NextInspection on the node.
 func (c Client) NextInspection(ctx context.Context, last failover.Inspected) (failover.Inspection, error) {
 	return api.Call[failover.Inspection](ctx, c.Conn, http.MethodPost, inspectPath+"/next", last)
+}
+
+// Publish calls Addresses.Publish on the node.
+func (c Client) Publish(ctx context.Context, r []failover.PublishReport) ([]failover.PublishOrder, error) {
+	return api.Call[[]failover.PublishOrder](ctx, c.Conn, http.MethodPost, publishPath, r)
 }

@@ -272,6 +272,7 @@ func (c *Controller) Status(state *cluster.State) []api.GroupStatus {
 			}
 			said, known := a.Report(g.Holder, g.Spec.Name, g.Epoch)
 			st.State, st.Problem = groupState(g, seen.SilentFor(g.Holder) > s.BaseLease()/2, said, known), said.Problem
+			st.Publications = said.Publications
 			if said.Hangs && st.Stuck {
 				st.Problem = st.Plan
 			}

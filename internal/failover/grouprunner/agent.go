@@ -39,6 +39,9 @@ type agent struct {
 	instance       string
 	env            []string
 	programTracker programTracker
+	// untracked is set for a publisher's agent. It runs beside a group's other operations, which end
+	// the programs that they track, and a call that outlives it is repaired anyway.
+	untracked bool
 
 	once   sync.Once
 	limits map[string]time.Duration
@@ -66,7 +69,7 @@ func (a *agent) call(ctx context.Context, action string, interval time.Duration)
 		env = append(env, fmt.Sprintf("OCF_RESKEY_CRM_meta_timeout=%d", max(time.Until(deadline), 0).Milliseconds()))
 	}
 	do := run
-	if action != "monitor" {
+	if action != "monitor" && !a.untracked {
 		do = a.programTracker.run
 	}
 	code, out, err := do(ctx, env, a.path, action)

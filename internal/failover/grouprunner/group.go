@@ -62,6 +62,7 @@ func (g *group) describe(report *failover.GroupReport) {
 	if report.State == failover.Running && g.recovering.Load() {
 		report.State, report.Problem = failover.Starting, report.RestartReason
 	}
+	report.Publications = g.publications()
 	report.Hangs = report.State != failover.Ended && g.hangs()
 }
 

@@ -53,7 +53,12 @@ func (r *Runner) open(c *config.GroupResource, g *group, instance string) resour
 		if c.Promotable {
 			return newPromotable(s, provider, kind, instance, c.With)
 		}
-		return newAgent(s, provider, kind, instance, c.With)
+		a := newAgent(s, provider, kind, instance, c.With)
+		if provider != cloudProvider {
+			return a
+		}
+		a.untracked = true
+		return g.cloudAddress(c.OCF, time.Duration(c.Timeout), a)
 	case c.DRBD != "":
 		return newDRBD(s, c.DRBD, instance)
 	case c.Volumes != "":

@@ -48,6 +48,8 @@ type Config struct {
 	// Pair asks the local node whether to fence the other node of a pair. If it is nil, pair
 	// fencing is disabled.
 	Pair func(ctx context.Context, r pair.Report) (pair.Order, error)
+	// Publish asks the local node which volumes' addresses to publish. It may be nil.
+	Publish func(ctx context.Context, r []failover.PublishReport) ([]failover.PublishOrder, error)
 	// Watchdog arms the machine's watchdog.
 	Watchdog func() (Watchdog, error)
 	// WatchdogPath is the device that Watchdog opens, for inspections. It may be empty.
@@ -239,6 +241,9 @@ func (r *Runner) Run(ctx context.Context) error {
 	r.runCtx = life
 	if r.cfg.Pair != nil {
 		attending.Go(func() { r.runPartner(life) })
+	}
+	if r.cfg.Publish != nil {
+		attending.Go(func() { r.publishVolumes(life) })
 	}
 	attending.Go(func() { r.followEvents(life) })
 	attending.Go(func() { r.drbd.run(life) })

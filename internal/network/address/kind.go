@@ -48,6 +48,13 @@ var (
 		}
 		return m, nil
 	}}
+	// Agent is an IP address that the leader adds to its machine, and to which a resource agent
+	// directs the network's traffic, as clouds require. Neighbors are not probed, because such a
+	// network answers for the address itself until the agent has run.
+	Agent = Kind{Name: "agent", New: func(cfg Config) (Holder, error) {
+		cfg.Peers, cfg.routed = nil, true
+		return IP.New(cfg)
+	}}
 	// Listen is an address that every node's machine already has. Only the leader listens on it.
 	Listen = Kind{Name: "listen"}
 )
@@ -56,6 +63,7 @@ var kinds = map[string]Kind{}
 
 func init() {
 	Register(IP)
+	Register(Agent)
 	Register(Listen)
 }
 

@@ -50,6 +50,10 @@ type Config struct {
 	Clients func() (port uint16, clients []netip.AddrPort)
 	// Logger receives background errors. If nil, the default logger is used.
 	Logger *slog.Logger
+
+	// routed means that the address needs no route of its own, because a router delivers its
+	// traffic.
+	routed bool
 }
 
 // Manager adds, maintains and removes one address. It is safe for concurrent use.

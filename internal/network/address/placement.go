@@ -56,7 +56,7 @@ func (m *Manager) placement() (placement, error) {
 		return placement{}, err
 	}
 	carrier, ok := device{}, false
-	if d.member {
+	if m.carriable(d) {
 		carrier, ok = m.host.openCarrier()
 	}
 	return m.placeOn(d, carrier, ok), nil
@@ -69,7 +69,12 @@ func (m *Manager) plannedPlacement() (placement, error) {
 		return placement{}, err
 	}
 	carrier, ok := m.host.currentCarrier()
-	return m.placeOn(d, carrier, ok && d.member), nil
+	return m.placeOn(d, carrier, ok && m.carriable(d)), nil
+}
+
+// carriable reports whether clients on d can reach the address if it is on a carrier.
+func (m *Manager) carriable(d device) bool {
+	return d.member || m.cfg.routed && m.cfg.Prefix.IsSingleIP()
 }
 
 // placeOn returns the placement of the address when its neighbors are on d.

@@ -36,6 +36,9 @@ const (
 	// ObstaclePart means that the node cannot reach one of the volume's additional networks. It
 	// counts only if another node reaches all of them.
 	ObstaclePart
+	// ObstacleAgent means that the node cannot run the resource agent of the volume's address, or
+	// that the agent recently kept failing there.
+	ObstacleAgent
 
 	// ObstaclesPast are the obstacles that result from past failures. The node cannot detect when
 	// they have cleared.
@@ -44,7 +47,7 @@ const (
 	ObstaclesDisk = ObstacleSlow | ObstacleFull
 	// ObstaclesMild are the obstacles that only lower a node's preference. The node still serves
 	// clients if no other node can.
-	ObstaclesMild = ObstaclesPast | ObstaclesDisk | ObstaclePart
+	ObstaclesMild = ObstaclesPast | ObstaclesDisk | ObstaclePart | ObstacleAgent
 )
 
 // Describe describes the obstacles for the named node and one of the volume's addresses.
@@ -69,6 +72,7 @@ func (o Obstacles) Describe(node string, at config.Mount) string {
 		{ObstacleSlow, fmt.Sprintf("the disk of node %s is slow", node)},
 		{ObstacleFull, fmt.Sprintf("the disk of node %s is nearly full", node)},
 		{ObstaclePart, fmt.Sprintf("node %s cannot reach all networks in which the volume has addresses", node)},
+		{ObstacleAgent, fmt.Sprintf("node %s cannot publish the address: check holdfast-groups.service and `holdfast doctor` there", node)},
 	} {
 		if o&x.bit != 0 {
 			all = append(all, x.text)

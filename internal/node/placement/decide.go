@@ -32,6 +32,8 @@ const (
 	Unsound
 	// Rebuild means that the leader's replica is about to be discarded and rebuilt.
 	Rebuild
+	// Publication means that the leader cannot publish the volume's address.
+	Publication
 	// Evacuation means that the leader's node is in standby or leaving.
 	Evacuation
 	// Failback means that a preferred node has been eligible to lead for long enough.
@@ -59,6 +61,7 @@ var policies = [causes]struct {
 	Suspect:      {overridable, afterSuspicion},
 	Unsound:      {lastResort, never},
 	Rebuild:      {lastResort, never},
+	Publication:  {minor, afterSuspicion},
 	Evacuation:   {minor, never},
 	Failback:     {0, never},
 	Connectivity: {0, afterSuspicion},
@@ -93,7 +96,7 @@ const linkDelay = 3 * time.Second
 // call h.Observe(f) first.
 func Decide(f *Facts, h *History) Decision {
 	var stay Decision
-	for _, consider := range []func(*Facts, *History) Decision{stall, network, soundness, evacuation, failback, connectivity} {
+	for _, consider := range []func(*Facts, *History) Decision{stall, network, soundness, publication, evacuation, failback, connectivity} {
 		d := consider(f, h)
 		if pause := h.pause(f.Now, d.Cause); d.To != 0 && pause > 0 {
 			d.To = 0
@@ -183,6 +186,13 @@ func soundness(f *Facts, _ *History) Decision {
 		return f.chooseSuccessor(Unsound, f.describe(f.Leader.Node, Incomplete))
 	case r&Rebuilding != 0:
 		return f.chooseSuccessor(Rebuild, f.describe(f.Leader.Node, Rebuilding))
+	}
+	return Decision{}
+}
+
+func publication(f *Facts, _ *History) Decision {
+	if f.Leader.Reasons&Unpublished != 0 {
+		return f.chooseSuccessor(Publication, f.describe(f.Leader.Node, Unpublished))
 	}
 	return Decision{}
 }

@@ -32,6 +32,8 @@ const (
 	Stalled
 	// Shunned means that the member recently stepped down because clients could not reach it.
 	Shunned
+	// Unpublished means that the member cannot publish the volume's address through its agent.
+	Unpublished
 	// Lagging means that the member is receiving new entries but is missing committed entries.
 	Lagging
 	// Isolated means that no machine on the client network responds to the member.
@@ -64,7 +66,7 @@ const (
 	minor = FullDisk | SlowDisk
 	// overridable reasons are based on past events, and the member cannot detect whether they have
 	// cleared. If an administrator names the member explicitly, they are assumed to have cleared.
-	overridable = minor | Stalled | Shunned
+	overridable = minor | Stalled | Shunned | Unpublished
 	// A member with only lastResort reasons is still better than a leader that is failing its
 	// clients.
 	lastResort = overridable | Standby | Leaving | Partial
@@ -95,6 +97,7 @@ var reasons = []struct {
 	{Incomplete, "incomplete", 0, "the copy on node %s is still receiving file data"},
 	{Isolated, "isolated", peerreport.ObstacleAlone, ""},
 	{Lagging, "lagging", 0, "the copy on node %s is behind"},
+	{Unpublished, "unpublished", peerreport.ObstacleAgent, ""},
 	{Shunned, "shunned", peerreport.ObstacleShunned, ""},
 	{Stalled, "stalled", peerreport.ObstacleStalled, ""},
 	{Partial, "partial", peerreport.ObstaclePart, ""},

@@ -2,6 +2,7 @@ package recovery
 
 import (
 	"fmt"
+	"net/http"
 	"slices"
 
 	"github.com/dustin/go-humanize"
@@ -73,6 +74,30 @@ func (p *plan) continueVolumes(only string) {
 			p.addObjection("all nodes of volume %s are up and have their copies, so it should continue automatically: check `holdfast status` to see what it is waiting for", name)
 		}
 	}
+}
+
+// rolledBack plans a new epoch for a volume whose only replica was rolled back. With several
+// replicas, the others detect a rollback and repair it.
+func (p *plan) rolledBack(name string, leaderless bool) error {
+	v := p.state.Volume(name)
+	switch {
+	case v == nil:
+		return api.Errorf(http.StatusBadRequest, "name the volume that was rolled back")
+	case leaderless:
+		return api.Errorf(http.StatusConflict, "the cluster has no leader: start its nodes, or run `holdfast recover` first")
+	case !backing.Of(&v.Spec).Replicated():
+		return api.Errorf(http.StatusConflict, "volume %s is on the storage of group %s: name the group instead", name, v.Spec.Group)
+	case len(v.ReplicaNodes()) != 1:
+		return api.Errorf(http.StatusConflict, "volume %s has several copies, which detect and repair a rollback themselves", name)
+	}
+	best, _ := p.best(v)
+	if best == nil || best.Problem != "" {
+		p.Lost = append(p.Lost, name)
+		return nil
+	}
+	best.Complete = false
+	p.choose(best)
+	return nil
 }
 
 // healthyMembers counts the members of a volume that are up and either have a usable replica or are

@@ -91,12 +91,18 @@ func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest
 	}
 	state := r.cfg.Cluster.State()
 	p := newPlan(state, &status, r.askCopies(ctx, state))
-	if alone {
+	switch {
+	case q.RolledBack:
+		if err := p.rolledBack(q.Volume, alone); err != nil {
+			return api.Recovery{}, err
+		}
+	case alone:
 		p.continueAlone()
-	} else {
+		r.checkAddresses(ctx, state, p)
+	default:
 		p.continueVolumes(q.Volume)
+		r.checkAddresses(ctx, state, p)
 	}
-	r.checkAddresses(ctx, state, p)
 	switch {
 	case !q.Do || p.Empty():
 		return p.Recovery, nil

@@ -32,7 +32,9 @@ func (r monitorAdapter) Clients() []netip.AddrPort { return r.s.volume.Clients()
 
 func (r monitorAdapter) Contested() bool { return r.s.listeners.contested() }
 
-func (r monitorAdapter) PastObstacles() peerreport.Obstacles { return r.s.mover.placer.obstacles() }
+func (r monitorAdapter) PastObstacles() peerreport.Obstacles {
+	return r.s.mover.placer.obstacles() | r.s.agentObstacles()
+}
 
 func (r monitorAdapter) Suspect() { r.s.mover.placer.wake() }
 

@@ -55,6 +55,8 @@ type Server struct {
 	listeners *listeners
 	clients   *clientState
 
+	publication publication
+
 	damage    *damage
 	checker   *checker
 	space     *space

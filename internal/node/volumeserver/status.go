@@ -69,6 +69,9 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if moving := s.listeners.addresses(); len(moving) > 0 {
 		vs.Addresses, vs.AddressProblem, vs.AddressGoneFor = moving, moving[0].Problem, moving[0].GoneFor
 	}
+	if agent := v.Spec.Address.Agent; agent != "" {
+		vs.Publication = s.publication.status(time.Now(), agent, s.Claim())
+	}
 	vs.Faults = report.MergeFaults(vs.Faults, s.peerSpace.fullNodes.list(state))
 	if text := s.checker.checking.Load(); text != nil {
 		vs.Check = *text

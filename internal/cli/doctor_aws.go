@@ -1,0 +1,57 @@
+package cli
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"holdfast/client"
+	"holdfast/internal/admin/doctor"
+	"holdfast/internal/cluster/config"
+)
+
+// awsProgram makes all calls to AWS. It is packaged separately.
+const awsProgram = "holdfast-aws"
+
+// usesAWS reports whether a configuration names one of the agents of awsProgram.
+func usesAWS(s *config.Spec) bool {
+	agent := func(name string) bool { return strings.HasPrefix(name, "holdfast:aws-") }
+	return slices.ContainsFunc(s.Volumes, func(v config.VolumeSpec) bool { return agent(v.Address.Agent) }) ||
+		slices.ContainsFunc(s.Nodes, func(n config.NodeSpec) bool { return n.Fence.Agent == "fence_holdfast_aws" }) ||
+		slices.ContainsFunc(s.Groups, func(g config.GroupSpec) bool {
+			return slices.ContainsFunc(g.Resources, func(r config.GroupResource) bool { return agent(r.OCF) })
+		})
+}
+
+// examineAWS checks this machine's AWS permissions if the configuration needs any. This command
+// runs the check, because the node's process must not use the machine's credentials.
+func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]doctor.Result, error) {
+	cfg, err := c.Config(ctx)
+	if err != nil || !usesAWS(&cfg.Spec) {
+		return nil, err
+	}
+	only := func(status doctor.Status, found, advice string) ([]doctor.Result, error) {
+		return []doctor.Result{{ID: "aws", Name: "AWS permissions", Status: status, Found: found, Advice: advice}}, nil
+	}
+	if o.node != "" {
+		return only(doctor.Skipped, "they can be checked only on the node itself", "run `holdfast doctor` there")
+	}
+	cmd := exec.CommandContext(ctx, awsProgram, "check", "--data", o.dataDir(), "--output", "json")
+	var complaint bytes.Buffer
+	cmd.Stderr = &complaint
+	out, err := cmd.Output()
+	var results []doctor.Result
+	switch {
+	case errors.Is(err, exec.ErrNotFound), errors.Is(err, os.ErrNotExist):
+		return only(doctor.Problem, "the configuration uses AWS, but "+awsProgram+" is not installed", "install the package "+awsProgram)
+	case json.Unmarshal(out, &results) != nil:
+		return only(doctor.Problem, fmt.Sprintf("%s check failed (%v): %s", awsProgram, err, bytes.TrimSpace(complaint.Bytes())), "")
+	}
+	return results, nil
+}

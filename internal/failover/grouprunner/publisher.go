@@ -1,0 +1,240 @@
+package grouprunner
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+)
+
+const (
+	// verifyEvery is how often a published address is verified. For lateCallWindow after a change
+	// it is verified every verifySoon, because a call of the previous holder may still take effect.
+	verifyEvery    = 5 * time.Second
+	verifySoon     = time.Second
+	lateCallWindow = 30 * time.Second
+	// The pause after a failed attempt doubles from minBackoff to maxBackoff.
+	minBackoff = 500 * time.Millisecond
+	maxBackoff = 10 * time.Second
+	// maxRepairs is the number of repairs, less than lateCallWindow apart, that suggest a rival.
+	maxRepairs = 3
+)
+
+// publisher keeps an address directed to this machine through a resource agent. A cloud's API
+// cannot be fenced, so the last call wins. The publisher therefore keeps verifying the address, and
+// repairs it by starting the agent again, without a stop. It never gives up.
+type publisher struct {
+	name  string
+	agent resource
+	limit func(action string) time.Duration
+	log   *slog.Logger
+
+	mu    sync.Mutex
+	state api.Publication
+	since time.Time // when the present trouble began; zero if there is none
+}
+
+func newPublisher(name string, agent resource, log *slog.Logger) *publisher {
+	return &publisher{name: name, agent: agent, limit: agent.limit, log: log.With("agent", name), since: time.Now()}
+}
+
+// status returns the state of the address. Any goroutine may call it.
+func (p *publisher) status() api.Publication {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	st := p.state
+	if st.Agent = p.name; !p.since.IsZero() {
+		st.For = max(time.Since(p.since), 1)
+	}
+	return st
+}
+
+func (p *publisher) set(published bool, problem error) {
+	next := api.Publication{Published: published}
+	if problem != nil {
+		next.Problem = problem.Error()
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if next.Problem != "" && next.Problem != p.state.Problem {
+		p.log.Warn("the address's agent has a problem; retrying", "published", published, "err", problem)
+	}
+	switch {
+	case published && problem == nil:
+		p.since = time.Time{}
+	case p.since.IsZero(), published != p.state.Published:
+		p.since = time.Now()
+	}
+	p.state = next
+}
+
+func (p *publisher) check(ctx context.Context) (condition, error) {
+	return withTimeout(ctx, p.limit("monitor"), p.agent.check)
+}
+
+func (p *publisher) do(ctx context.Context, action string, f func(context.Context) error) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, p.limit(action), fmt.Errorf("%s timed out after %v", action, p.limit(action)))
+	defer cancel()
+	return f(ctx)
+}
+
+// keep publishes the address until ctx is canceled. It runs the agent only while may returns true.
+// tried, if not nil, receives the result of each attempt.
+func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)) {
+	var (
+		published bool
+		changed   = time.Now() // when the address was last directed here
+		repairs   int
+		backoff   = minBackoff
+	)
+	for ctx.Err() == nil {
+		if !may() {
+			wait.Pause(ctx, stepInterval)
+			continue
+		}
+		if time.Since(changed) > lateCallWindow {
+			repairs = 0
+		}
+		is, err := p.check(ctx)
+		if ctx.Err() != nil || !may() {
+			continue
+		}
+		if is != up || err != nil {
+			if is == down && published {
+				p.log.Warn("the address was directed elsewhere; repairing it", "why", err)
+				published, repairs = false, repairs+1
+				p.set(false, err)
+			}
+			if err = p.do(ctx, "start", p.agent.start); err == nil {
+				p.log.Info("the address is published")
+				changed = time.Now()
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		pause, problem := verifyEvery, err
+		switch {
+		case err != nil:
+			pause, backoff = backoff/2+rand.N(backoff/2), min(2*backoff, maxBackoff)
+		case repairs >= maxRepairs:
+			problem = errors.New("the address keeps being directed elsewhere; another machine may be publishing it")
+		case time.Since(changed) < lateCallWindow:
+			pause = verifySoon
+		}
+		if err == nil {
+			published, backoff = true, minBackoff
+		}
+		if p.set(published, problem); tried != nil {
+			tried(err)
+		}
+		wait.Pause(ctx, pause)
+	}
+}
+
+// withdraw stops the agent if it is active here, and returns an error if it could not do so or if
+// the agent cannot run here.
+func (p *publisher) withdraw(ctx context.Context) error {
+	switch is, err := p.check(ctx); is {
+	case down:
+		return nil
+	case unclear:
+		return err
+	}
+	return p.do(ctx, "stop", p.agent.stop)
+}
+
+// cloudProvider is the provider of Holdfast's own resource agents, which all publish addresses.
+const cloudProvider = "holdfast"
+
+// publishWait is how long the start of a group waits for an address to be published.
+const publishWait = 15 * time.Second
+
+// cloudAddress is a group's resource that a publisher keeps up. While it is started, it never
+// fails: restarting the group's storage and services would not fix the cloud's API. Its problems
+// are reported in the status instead.
+type cloudAddress struct {
+	*publisher
+	may    func() bool
+	cancel context.CancelFunc // nil unless the publisher is running
+	work   sync.WaitGroup
+}
+
+func (g *group) cloudAddress(name string, timeout time.Duration, agent resource) *cloudAddress {
+	a := &cloudAddress{publisher: newPublisher(name, agent, g.r.cfg.Log.With("group", g.order.Spec.Name)), may: g.mayRun}
+	if timeout != 0 {
+		a.publisher.limit = func(string) time.Duration { return timeout }
+	}
+	return a
+}
+
+func (a *cloudAddress) start(ctx context.Context) error {
+	_ = a.close()
+	keeping, cancel := context.WithCancel(context.Background()) // until stop
+	a.cancel = cancel
+	settled := make(chan error, 1)
+	a.work.Go(func() {
+		a.keep(keeping, a.may, func(err error) {
+			if unable := (*unableError)(nil); err == nil || errors.As(err, &unable) {
+				select {
+				case settled <- err:
+				default:
+				}
+			}
+		})
+	})
+	select {
+	case err := <-settled:
+		if err != nil {
+			_ = a.close()
+		}
+		return err
+	case <-time.After(publishWait):
+	case <-ctx.Done():
+	}
+	return nil
+}
+
+func (a *cloudAddress) stop(ctx context.Context) error {
+	_ = a.close()
+	a.set(false, nil)
+	return a.agent.stop(ctx)
+}
+
+// check reports an address without a publisher as stopped, whatever the cloud says. The group's
+// start then starts a publisher even if this process has inherited the group, and its stop needs no
+// API.
+func (a *cloudAddress) check(context.Context) (condition, error) {
+	if a.cancel == nil {
+		return down, errors.New("the address is not being published")
+	}
+	return up, nil
+}
+
+func (a *cloudAddress) close() error {
+	if a.cancel != nil {
+		a.cancel()
+		a.work.Wait()
+		a.cancel = nil
+	}
+	return nil
+}
+
+func (a *cloudAddress) limit(action string) time.Duration { return a.publisher.limit(action) }
+
+// publications returns the state of the group's cloud addresses. Any goroutine may call it.
+func (g *group) publications() []api.Publication {
+	var all []api.Publication
+	for _, res := range g.resources {
+		if a, ok := res.(*cloudAddress); ok {
+			all = append(all, a.status())
+		}
+	}
+	return all
+}

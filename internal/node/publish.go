@@ -1,0 +1,26 @@
+package node
+
+import (
+	"slices"
+
+	"holdfast/internal/failover"
+)
+
+// Publish implements failoverapi.Addresses.
+func (n *Node) Publish(reports []failover.PublishReport) []failover.PublishOrder {
+	orders := []failover.PublishOrder{}
+	s := n.state()
+	for i := range s.Volumes {
+		v := &s.Volumes[i]
+		a, server := &v.Spec.Address, n.server(v.ID)
+		if a.Agent == "" || server == nil {
+			continue
+		}
+		o := failover.PublishOrder{Volume: v.Spec.Name, Agent: a.Agent, With: a.With, Claim: server.Claim()}
+		if at := slices.IndexFunc(reports, func(r failover.PublishReport) bool { return r.Order.Equal(&o) }); at >= 0 {
+			server.NotePublication(o.Claim, reports[at].Publication)
+		}
+		orders = append(orders, o)
+	}
+	return orders
+}

@@ -1,0 +1,37 @@
+package volumeserver
+
+import (
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+)
+
+func TestPublication(t *testing.T) {
+	var p publication
+	now := time.Now()
+	ok, failing := api.Publication{Agent: "a:b", Published: true}, api.Publication{Agent: "a:b", Problem: "denied", For: publishLimit}
+	for _, step := range []struct {
+		name                   string
+		after                  time.Duration
+		report                 *api.Publication
+		claim                  string
+		wake, published, unfit bool
+	}{
+		{name: "a new leader", claim: "1"},
+		{name: "published", report: &ok, claim: "1", wake: true, published: true},
+		{name: "later", after: wakeFor, report: &ok, claim: "1", published: true},
+		{name: "the next term", claim: "2"},
+		{name: "the agent keeps failing", report: &failing, claim: "2", unfit: true},
+		{name: "deposed", report: &api.Publication{}, unfit: true},
+		{name: "a new attempt", report: &api.Publication{}, claim: "3"},
+		{name: "the penalty ends", after: publishPenalty, report: &api.Publication{}},
+		{name: "the runner is gone", after: runnerSilence, unfit: true},
+	} {
+		now = now.Add(step.after)
+		wake := step.report != nil && p.note(now, step.claim, *step.report)
+		if st := p.status(now, "a:b", step.claim); wake != step.wake || st.Published != step.published || p.unfit(now) != step.unfit {
+			t.Errorf("%s: wake %v, unfit %v, status %+v", step.name, wake, p.unfit(now), st)
+		}
+	}
+}
