@@ -4,15 +4,12 @@
 package main
 
 import (
-	"errors"
 	"flag"
 	"fmt"
 	"os"
-	"path/filepath"
-
-	"github.com/spf13/cobra"
 
 	"holdfast/internal/cli"
+	"holdfast/internal/cli/manual"
 )
 
 func main() {
@@ -26,27 +23,25 @@ func main() {
 		flag.Usage()
 		os.Exit(2)
 	}
-	if err := write(flag.Arg(0), cli.Command(*version), *version); err != nil {
+	if err := manual.Write(flag.Arg(0), cli.Command(*version), *version, files); err != nil {
 		fmt.Fprintln(os.Stderr, "holdfast-docs:", err)
 		os.Exit(1)
 	}
 }
 
-// write generates all files in dir.
-func write(dir string, root *cobra.Command, version string) error {
-	completions := filepath.Join(dir, "completions")
-	if err := os.MkdirAll(completions, 0o755); err != nil {
-		return fmt.Errorf("create the directory for completions: %w", err)
-	}
-	// Each shell finds its file by name. Completions come first because generating the manual pages
-	// modifies the commands' descriptions.
-	err := errors.Join(
-		root.GenBashCompletionFileV2(filepath.Join(completions, "holdfast"), true),
-		root.GenZshCompletionFile(filepath.Join(completions, "_holdfast")),
-		root.GenFishCompletionFile(filepath.Join(completions, "holdfast.fish"), true),
-	)
-	if err != nil {
-		return fmt.Errorf("write completions: %w", err)
-	}
-	return writeManual(filepath.Join(dir, "man"), root, version)
-}
+// files is the FILES section of the top-level page.
+const files = `.SH FILES
+.TP
+\fI/var/lib/holdfast\fP
+The node's data directory, which holds its identity and the replicas' logs and file data. It is owned by the user holdfast.
+.TP
+\fI/var/lib/holdfast/holdfast.sock\fP
+The socket through which commands talk to the local node. Root and members of the Unix group holdfast may use it.
+.TP
+\fI/etc/holdfast/holdfast.yaml\fP
+Settings for this machine: the data directory, ports, the load balancers trusted to report client addresses, and logging. All have defaults.
+.TP
+\fI/etc/holdfast/holdfast.env\fP
+Environment and extra arguments for holdfast.service.
+
+`

@@ -360,6 +360,18 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing}}
 		}, "no route to host"},
+	{"group-unpublished",
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Publications: []api.Publication{{Agent: "a:b", Problem: "throttled", For: time.Minute}}}}
+		},
+		func(s *api.Status) {
+			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupStarting, Node: "a", Publications: []api.Publication{{Agent: "a:b", For: time.Minute}}}}
+		}, "a:b: throttled"},
+	{"address-unverified",
+		func(s *api.Status) {
+			s.Volumes[0].Publication = &api.Publication{Agent: "a:b", Published: true, Problem: "throttled", For: time.Minute}
+		},
+		func(s *api.Status) { s.Volumes[0].Publication = &api.Publication{Agent: "a:b", Published: true} }, "a:b: throttled"},
 	{"group-failed",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Failures: []api.GroupFailure{{Node: "a", Why: "ill"}}}}

@@ -28,7 +28,7 @@ func addressUnverified(s *view, found func(api.Alert)) {
 	const risk = " cannot be verified, and may not follow a failover"
 	eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 		if p := v.Publication; p != nil && p.Published && p.Problem != "" {
-			found(api.Alert{Node: v.Leader, For: p.For, Text: "its address" + risk, Detail: p.String(), Remedy: agentRemedy(v.Leader)})
+			found(api.Alert{Node: v.Leader, For: p.For, Text: "the address of the volume" + risk, Detail: p.String(), Remedy: agentRemedy(v.Leader)})
 		}
 	})(s, found)
 	for i := range s.Groups {

@@ -446,7 +446,7 @@ var rules = []Rule{
 	},
 	{
 		Code: "address-unverified", Severity: api.SeverityAttention, After: retryGrace, find: addressUnverified,
-		Message: "the address of a volume or failover group cannot be verified, and may not follow a failover",
+		Message: "the address of X cannot be verified, and may not follow a failover",
 		Meaning: "the address led to the right node when last checked, but its agent is failing now, holdfast-groups.service is not running, or another machine keeps taking the address",
 		Action:  "run `holdfast doctor` on that node, and check `journalctl -u holdfast-groups`",
 	},

@@ -39,8 +39,8 @@ type agent struct {
 	instance       string
 	env            []string
 	programTracker programTracker
-	// untracked is set for a publisher's agent. It runs beside a group's other operations, which end
-	// the programs that they track, and a call that outlives it is repaired anyway.
+	// untracked is set for a publisher's agent. It runs beside a group's other operations, which
+	// end the programs that they track. A stray call is repaired anyway.
 	untracked bool
 
 	once   sync.Once

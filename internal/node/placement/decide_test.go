@@ -73,24 +73,25 @@ func obstacle(o peerreport.Obstacles) func(*world, uint64) {
 
 // faults maps each reason to a function that causes it on a node.
 var faults = map[Reasons]func(w *world, node uint64){
-	FullDisk:   obstacle(peerreport.ObstacleFull),
-	SlowDisk:   obstacle(peerreport.ObstacleSlow),
-	Standby:    func(w *world, node uint64) { w.state.Node(node).Standby = true },
-	Leaving:    func(w *world, node uint64) { w.state.Node(node).Leaving = true },
-	Partial:    obstacle(peerreport.ObstaclePart),
-	Stalled:    obstacle(peerreport.ObstacleStalled),
-	Shunned:    obstacle(peerreport.ObstacleShunned),
-	Lagging:    func(w *world, node uint64) { w.peers[node].InSync = false },
-	Isolated:   obstacle(peerreport.ObstacleAlone),
-	Incomplete: func(w *world, node uint64) { w.reports[node].Missing = 1 },
-	Damaged:    func(w *world, node uint64) { w.reports[node].Damaged = true },
-	NoCarrier:  obstacle(peerreport.ObstacleCarrier),
-	NoNetwork:  obstacle(peerreport.ObstacleNetwork),
-	PortTaken:  obstacle(peerreport.ObstaclePort),
-	Rebuilding: func(w *world, node uint64) { w.volume.Rebuild = append(w.volume.Rebuild, node) },
-	DiskHangs:  func(w *world, node uint64) { w.peers[node].DiskHangs = true },
-	CatchingUp: func(w *world, node uint64) { w.peers[node].Ready = false },
-	Silent:     func(w *world, node uint64) { w.peers[node].Active = false },
+	FullDisk:    obstacle(peerreport.ObstacleFull),
+	SlowDisk:    obstacle(peerreport.ObstacleSlow),
+	Standby:     func(w *world, node uint64) { w.state.Node(node).Standby = true },
+	Leaving:     func(w *world, node uint64) { w.state.Node(node).Leaving = true },
+	Partial:     obstacle(peerreport.ObstaclePart),
+	Stalled:     obstacle(peerreport.ObstacleStalled),
+	Shunned:     obstacle(peerreport.ObstacleShunned),
+	Unpublished: obstacle(peerreport.ObstacleAgent),
+	Lagging:     func(w *world, node uint64) { w.peers[node].InSync = false },
+	Isolated:    obstacle(peerreport.ObstacleAlone),
+	Incomplete:  func(w *world, node uint64) { w.reports[node].Missing = 1 },
+	Damaged:     func(w *world, node uint64) { w.reports[node].Damaged = true },
+	NoCarrier:   obstacle(peerreport.ObstacleCarrier),
+	NoNetwork:   obstacle(peerreport.ObstacleNetwork),
+	PortTaken:   obstacle(peerreport.ObstaclePort),
+	Rebuilding:  func(w *world, node uint64) { w.volume.Rebuild = append(w.volume.Rebuild, node) },
+	DiskHangs:   func(w *world, node uint64) { w.peers[node].DiskHangs = true },
+	CatchingUp:  func(w *world, node uint64) { w.peers[node].Ready = false },
+	Silent:      func(w *world, node uint64) { w.peers[node].Active = false },
 }
 
 func freeze(w *world) {
@@ -118,7 +119,7 @@ func TestSuccessor(t *testing.T) {
 	request := func(node uint64) func(*world) Decision {
 		return func(w *world) Decision { d, _ := Request(w.facts(), node); return d }
 	}
-	const disks, past, away = FullDisk | SlowDisk, Stalled | Shunned, Standby | Leaving | Partial
+	const disks, past, away = FullDisk | SlowDisk, Stalled | Shunned | Unpublished, Standby | Leaving | Partial
 	for _, tt := range []struct {
 		name   string
 		decide func(*world) Decision
@@ -127,6 +128,7 @@ func TestSuccessor(t *testing.T) {
 	}{
 		{"standby", decide(func(w *world) { faults[Standby](w, a) }), Evacuation, disks},
 		{"removal", decide(func(w *world) { w.volume.Members = []uint64{b, c} }), Evacuation, disks},
+		{"a failing agent", decide(func(w *world) { faults[Unpublished](w, a) }), Publication, disks},
 		{"move", request(0), Requested, disks},
 		{"move to b", request(b), Requested, disks | past},
 		{"failback", decide(func(w *world) {

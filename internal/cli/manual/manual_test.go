@@ -1,4 +1,4 @@
-package main
+package manual
 
 import (
 	"os"
@@ -39,7 +39,7 @@ func TestManual(t *testing.T) {
 	}
 	dir := t.TempDir()
 	root := cli.Command("1.2.3")
-	if err := writeManual(dir, root, "1.2.3"); err != nil {
+	if err := writeManual(dir, root, "1.2.3", ".SH FILES\n"); err != nil {
 		t.Fatal(err)
 	}
 	n := 0
@@ -82,7 +82,7 @@ func TestReproducible(t *testing.T) {
 	var all [2]map[string]string
 	for i := range all {
 		dir := t.TempDir()
-		if err := write(dir, cli.Command("1"), "1"); err != nil {
+		if err := Write(dir, cli.Command("1"), "1", ""); err != nil {
 			t.Fatal(err)
 		}
 		all[i] = make(map[string]string)

@@ -1,7 +1,9 @@
-package main
+// Package manual generates manual pages and shell completions from a tree of commands.
+package manual
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -14,30 +16,13 @@ import (
 // section is the manual section for administration commands.
 const section = "8"
 
-// files is the FILES section of the top-level page.
-const files = `.SH FILES
-.TP
-\fI/var/lib/holdfast\fP
-The node's data directory, which holds its identity and the replicas' logs and file data. It is owned by the user holdfast.
-.TP
-\fI/var/lib/holdfast/holdfast.sock\fP
-The socket through which commands talk to the local node. Root and members of the Unix group holdfast may use it.
-.TP
-\fI/etc/holdfast/holdfast.yaml\fP
-Settings for this machine: the data directory, ports, the load balancers trusted to report client addresses, and logging. All have defaults.
-.TP
-\fI/etc/holdfast/holdfast.env\fP
-Environment and extra arguments for holdfast.service.
-
-`
-
 // writeManual writes one page for each command to dir.
-func writeManual(dir string, root *cobra.Command, version string) error {
+func writeManual(dir string, root *cobra.Command, version, files string) error {
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("create the directory for manual pages: %w", err)
 	}
 	return eachCommand(root, func(cmd *cobra.Command) error {
-		page, err := manualPage(cmd, version)
+		page, err := manualPage(cmd, version, files)
 		if err != nil {
 			return fmt.Errorf("manual page of %s: %w", cmd.CommandPath(), err)
 		}
@@ -65,7 +50,7 @@ func eachCommand(cmd *cobra.Command, f func(*cobra.Command) error) error {
 	return nil
 }
 
-func manualPage(cmd *cobra.Command, version string) ([]byte, error) {
+func manualPage(cmd *cobra.Command, version, files string) ([]byte, error) {
 	cmd.DisableAutoGenTag = true
 	text := cmd.Long
 	if text == "" {
@@ -124,4 +109,24 @@ func markdown(text string) string {
 		b.WriteByte('\n')
 	}
 	return b.String()
+}
+
+// Write generates dir/man and dir/completions. files is the FILES section of the first page, in
+// roff.
+func Write(dir string, root *cobra.Command, version, files string) error {
+	completions := filepath.Join(dir, "completions")
+	if err := os.MkdirAll(completions, 0o755); err != nil {
+		return fmt.Errorf("create the directory for completions: %w", err)
+	}
+	// Each shell finds its file by name. Completions come first because generating the manual pages
+	// modifies the commands' descriptions.
+	err := errors.Join(
+		root.GenBashCompletionFileV2(filepath.Join(completions, root.Name()), true),
+		root.GenZshCompletionFile(filepath.Join(completions, "_"+root.Name())),
+		root.GenFishCompletionFile(filepath.Join(completions, root.Name()+".fish"), true),
+	)
+	if err != nil {
+		return fmt.Errorf("write completions: %w", err)
+	}
+	return writeManual(filepath.Join(dir, "man"), root, version, files)
 }

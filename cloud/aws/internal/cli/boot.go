@@ -1,0 +1,169 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"holdfast/cloud/aws/internal/amazon"
+	"holdfast/cloud/aws/internal/boot"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/vfs"
+)
+
+const (
+	// settingsFile holds the flags of `boot` for the service.
+	settingsFile = "/etc/holdfast/aws-boot.json"
+	unit         = "holdfast-aws"
+)
+
+func bootFlags(flags *pflag.FlagSet, s *boot.Settings) {
+	flags.SortFlags = false
+	flags.StringVar(&s.Volume, "volume", "", "`ID` of the EBS volume")
+	flags.StringVar(&s.VolumeTag, "volume-tag", "", "tag that only the EBS volume has, as `KEY=VALUE`")
+	flags.StringVar(&s.Mount, "mount", "/mnt/nfs", "`directory` at which the disk is mounted, and the path that clients mount")
+	flags.StringVar(&s.Adopt, "adopt", "", "at the first use, take over the disk's files if this `file` is among them")
+	flags.BoolVar(&s.Format, "format", false, "at the first use, accept a blank or empty disk, and create a file system if it has none")
+	flags.StringArrayVar(&s.Clients, "client", nil, "at the first use, export to `CLIENT:OPTIONS`, such as 10.0.0.0/16:rw; can be repeated")
+	flags.StringVar(&s.Route, "route", "", "`IP` address outside the VPC's range, routed to this instance in all of the VPC's route tables")
+	flags.StringVar(&s.Address, "address", "", "secondary private `IP` address in this instance's subnet")
+	flags.StringVar(&s.DNSName, "dns-name", "", "`name` of a Route 53 record for --route, --address or else this instance's own address")
+	flags.StringVar(&s.DNSZone, "dns-zone", "", "`ID` of the record's hosted zone")
+	flags.IntVar(&s.DNSTTL, "dns-ttl", 60, "the record's time to live, in `seconds`")
+	flags.DurationVar(&s.OtherZone, "other-zone", 0, "copy a volume that is in another zone; if that zone has failed, use the newest snapshot up to this `age`, such as 2h, and LOSE later writes")
+	flags.DurationVar(&s.Wait, "wait", 5*time.Minute, "how long a step may make no progress before the attempt, or the volume's zone, counts as failed")
+	flags.DurationVar(&s.UnhealthyAfter, "unhealthy-after", time.Minute, "how long the node may fail before Auto Scaling is asked to replace the instance")
+}
+
+func newBoot() *cobra.Command {
+	var s boot.Settings
+	cmd := &cobra.Command{
+		Use:   "boot (--volume ID | --volume-tag KEY=VALUE) (--route IP | --address IP | --dns-name NAME --dns-zone ID)",
+		Short: "Serve an EBS volume from this instance, replacing a failed one",
+		Long: `Make this instance the NFS server for an EBS volume. Run it as root in the boot script of an Auto
+Scaling group with one instance. It attaches the volume, verifies and mounts it, starts Holdfast with
+the state on the disk, publishes the address, and returns when clients are served.
+
+If another instance has the volume and AWS considers it failed, that instance is stopped first. A
+healthy instance is never stopped; the command waits for it.
+
+A disk that Holdfast has not used before is refused without --adopt or --format. Both have no effect
+after the first use, so they can stay in the script.
+
+Existing mounts survive a replacement with --route or --address. With only --dns-name, clients must
+mount again, because they resolve a name only once.
+
+The command also enables holdfast-aws.service, which retries after a failure, repeats these steps after
+a reboot, and reports the node's health to Auto Scaling and as the CloudWatch metric Holdfast/Healthy.
+` + "`holdfast-aws policy boot`" + ` prints the permissions that all this needs.
+
+Exit code: 0 if clients are served, 2 if the command line is invalid, 1 otherwise.`,
+		Example: `  holdfast-aws boot --volume-tag Name=nfs --format --client '10.0.0.0/16:rw' --route 172.16.0.1
+  holdfast-aws boot --volume vol-073769c7 --adopt .NFSMASTER --client '*:rw' --route 172.16.0.1 \
+    --dns-name nfs.example.com --dns-zone Z0123456789ABC --other-zone 2h`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if err := s.Validate(); err != nil {
+				return err
+			}
+			return failed(runBoot(cmd, &s))
+		},
+	}
+	bootFlags(cmd.Flags(), &s)
+	return cmd
+}
+
+func runBoot(cmd *cobra.Command, s *boot.Settings) error {
+	ctx := cmd.Context()
+	server, err := newServer(cmd, s)
+	if err != nil {
+		return err
+	}
+	text, err := json.MarshalIndent(s, "", "  ")
+	if err != nil {
+		return err
+	}
+	// The service must not work on the disk at the same time.
+	if err := errors.Join(systemctl(ctx, "stop"), vfs.WriteFile(vfs.OS(), settingsFile, append(text, '\n')), systemctl(ctx, "enable")); err != nil {
+		return err
+	}
+	if err = server.Start(ctx); ctx.Err() != nil {
+		return err
+	}
+	if err != nil {
+		return errors.Join(err, systemctl(ctx, "start"), errors.New(unit+".service keeps trying"))
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "clients can mount %s:%s\n", cmp.Or(s.DNSName, s.Route, s.Address), s.Mount)
+	return systemctl(ctx, "start")
+}
+
+func systemctl(ctx context.Context, verb string) error {
+	if out, err := exec.CommandContext(ctx, "systemctl", verb, unit).CombinedOutput(); err != nil {
+		return fmt.Errorf("systemctl %s %s: %w: %s", verb, unit, err, out)
+	}
+	return nil
+}
+
+func newServer(cmd *cobra.Command, s *boot.Settings) (*boot.Server, error) {
+	if os.Geteuid() != 0 {
+		return nil, errors.New("only root can mount the disk: run this as root")
+	}
+	local, err := config.LoadLocal("")
+	if err != nil {
+		return nil, err
+	}
+	c, err := amazon.Connect(cmd.Context())
+	if err != nil {
+		return nil, err
+	}
+	return &boot.Server{Settings: *s, Client: c, Data: local.Data, Say: func(text string) { fmt.Fprintln(cmd.ErrOrStderr(), text) }}, nil
+}
+
+// savedSettings returns the settings that `boot` has saved.
+func savedSettings() (*boot.Settings, error) {
+	text, err := os.ReadFile(settingsFile)
+	if err != nil {
+		return nil, err
+	}
+	s := new(boot.Settings)
+	if err = json.Unmarshal(text, s); err == nil {
+		err = s.Validate()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w; run `holdfast-aws boot` again", settingsFile, err)
+	}
+	return s, nil
+}
+
+func newWatch() *cobra.Command {
+	return &cobra.Command{
+		Use:   "watch",
+		Short: "Keep serving as set up by boot, and report health (run by systemd)",
+		Long: `Repeat the last ` + "`holdfast-aws boot`" + ` until it succeeds, and then report the node's health.
+holdfast-aws.service runs this command. Stop that service before you stop the node for maintenance, or
+Auto Scaling replaces the instance.
+
+Exit code: 0 after a signal, or if the EBS volume has been replaced by a copy; 1 on failure.`,
+		Example: "  holdfast-aws watch",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := savedSettings()
+			if err != nil {
+				return failed(err)
+			}
+			server, err := newServer(cmd, s)
+			if err != nil {
+				return failed(err)
+			}
+			return failed(server.Run(cmd.Context()))
+		},
+	}
+}

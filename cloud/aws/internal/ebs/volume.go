@@ -1,0 +1,177 @@
+// Package ebs finds an EBS volume and attaches it to the local instance. It takes the volume from a
+// dead instance, and replaces it with a copy if it is in another zone.
+//
+// Each step reads the state from AWS and makes at most one change, so an interrupted attempt can be
+// repeated from the start, by any instance.
+package ebs
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/ec2"
+	"github.com/aws/aws-sdk-go-v2/service/ec2/types"
+
+	"holdfast/cloud/aws/internal/amazon"
+)
+
+// The tags that Holdfast puts on volumes.
+const (
+	tagPrefix = "holdfast:"
+	// TagFileSystem is the UUID of the file system, recorded at the first use.
+	TagFileSystem = tagPrefix + "filesystem"
+	// tagOrigin is the ID of the volume that a Selector named, on the copies that replace it.
+	tagOrigin = tagPrefix + "origin"
+	// tagReplaces and tagReplacedBy link a copy and its predecessor. The first is set atomically
+	// with the copy's creation, and the second outlives the copy.
+	tagReplaces   = tagPrefix + "replaces"
+	tagReplacedBy = tagPrefix + "replaced-by"
+	// tagComplete names the snapshot that a copy was made from, if nothing was written after it.
+	tagComplete = tagPrefix + "complete"
+)
+
+// Selector names a volume by its ID or by a tag. It also matches the copies that replace it.
+type Selector struct{ ID, Key, Value string }
+
+// String returns the ID or the tag.
+func (s Selector) String() string {
+	if s.ID != "" {
+		return s.ID
+	}
+	return s.Key + "=" + s.Value
+}
+
+// inherited returns the tag by which the selector matches a copy.
+func (s Selector) inherited() (key, value string) {
+	if s.ID != "" {
+		return tagOrigin, s.ID
+	}
+	return s.Key, s.Value
+}
+
+// Volume is an EBS volume.
+type Volume struct{ types.Volume }
+
+// ID returns the volume's ID.
+func (v *Volume) ID() string { return aws.ToString(v.VolumeId) }
+
+// Tag returns the value of a tag, or "".
+func (v *Volume) Tag(key string) string {
+	for _, t := range v.Tags {
+		if aws.ToString(t.Key) == key {
+			return aws.ToString(t.Value)
+		}
+	}
+	return ""
+}
+
+// CompleteCopyOf reports whether v was made from a snapshot with everything that was ever written
+// to the given volume. Backup tools copy tags, so the tag counts only with its own snapshot.
+func (v *Volume) CompleteCopyOf(id string) bool {
+	return v.Tag(tagReplaces) == id && v.Tag(tagComplete) != "" && v.Tag(tagComplete) == aws.ToString(v.SnapshotId)
+}
+
+// attachment returns the volume's attachment, or nil.
+func (v *Volume) attachment() *types.VolumeAttachment {
+	if i := slices.IndexFunc(v.Attachments, func(a types.VolumeAttachment) bool { return a.State != types.VolumeAttachmentStateDetached }); i >= 0 {
+		return &v.Attachments[i]
+	}
+	return nil
+}
+
+// Device returns the device name that the volume was attached with.
+func (v *Volume) Device() string {
+	if a := v.attachment(); a != nil {
+		return aws.ToString(a.Device)
+	}
+	return ""
+}
+
+// SetTag sets a tag of a volume.
+func SetTag(ctx context.Context, c *amazon.Client, id, key, value string) error {
+	_, err := c.EC2.CreateTags(ctx, &ec2.CreateTagsInput{Resources: []string{id}, Tags: []types.Tag{{Key: &key, Value: &value}}})
+	return err
+}
+
+// list returns the volumes that match, including replaced ones.
+func (s Selector) list(ctx context.Context, c *amazon.Client) (all []*Volume, err error) {
+	key, value := s.inherited()
+	filters := []types.Filter{amazon.Filter("tag:"+key, value)}
+	if s.ID != "" {
+		filters = append(filters, amazon.Filter("volume-id", s.ID))
+	}
+	for _, f := range filters {
+		for pages := ec2.NewDescribeVolumesPaginator(c.EC2, &ec2.DescribeVolumesInput{Filters: []types.Filter{f}}); pages.HasMorePages(); {
+			page, err := pages.NextPage(ctx)
+			if err != nil {
+				return nil, err
+			}
+			for _, v := range page.Volumes {
+				known := slices.ContainsFunc(all, func(o *Volume) bool { return o.ID() == aws.ToString(v.VolumeId) })
+				if !known && v.State != types.VolumeStateDeleting && v.State != types.VolumeStateDeleted {
+					all = append(all, &Volume{v})
+				}
+			}
+		}
+	}
+	return all, nil
+}
+
+// successor returns the ID of the volume that replaced v, or "".
+func successor(all []*Volume, v *Volume) string {
+	if i := slices.IndexFunc(all, func(o *Volume) bool { return o.Tag(tagReplaces) == v.ID() }); i >= 0 {
+		return all[i].ID()
+	}
+	return v.Tag(tagReplacedBy)
+}
+
+// current returns the one volume that has not been replaced.
+func (s Selector) current(all []*Volume) (*Volume, error) {
+	var ids []string
+	var found *Volume
+	for _, v := range all {
+		if successor(all, v) == "" {
+			found, ids = v, append(ids, v.ID())
+		}
+	}
+	switch {
+	case len(all) == 0:
+		return nil, amazon.Refuse("no volume in this region matches %s", s)
+	case found == nil:
+		return nil, amazon.Refuse("every volume that matches %s was replaced by a copy that no longer exists. To use an outdated one anyway, remove its tag %s", s, tagReplacedBy)
+	case len(ids) > 1:
+		return nil, amazon.Refuse("several volumes match %s: %s. Remove the tag from all but one", s, strings.Join(ids, ", "))
+	case aws.ToBool(found.MultiAttachEnabled):
+		return nil, amazon.Refuse("%s has Multi-Attach enabled, so two instances could write to it at once; turn that off", found.ID())
+	}
+	return found, nil
+}
+
+// Find returns the volume that the selector names now.
+func (s Selector) Find(ctx context.Context, c *amazon.Client) (*Volume, error) {
+	all, err := s.list(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return s.current(all)
+}
+
+// Successor returns the ID of the volume that has replaced the given one, or "".
+func (s Selector) Successor(ctx context.Context, c *amazon.Client, id string) (string, error) {
+	all, err := s.list(ctx, c)
+	if i := slices.IndexFunc(all, func(v *Volume) bool { return v.ID() == id }); i >= 0 {
+		return successor(all, all[i]), nil
+	}
+	return "", err
+}
+
+// Detach detaches a volume from the local instance, which must not have it mounted.
+func Detach(ctx context.Context, c *amazon.Client, id string) error {
+	if _, err := c.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: &id, InstanceId: &c.Instance}); err != nil {
+		return fmt.Errorf("detach %s: %w", id, err)
+	}
+	return nil
+}

@@ -1,0 +1,145 @@
+// Package publish directs clients to the local instance: by routes, by a secondary private address
+// or by a DNS record. Each way is also an OCF resource agent.
+//
+// Nothing is ever withdrawn. AWS has no conditional delete for routes, so a deposed instance that
+// removed its route could remove its successor's. The successor overwrites it instead.
+package publish
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/service/ec2"
+	"github.com/aws/aws-sdk-go-v2/service/ec2/types"
+
+	"holdfast/cloud/aws/internal/amazon"
+)
+
+// Target is something that leads clients to one instance at a time.
+type Target interface {
+	// Check returns "" if the target leads to the local instance, and the difference otherwise.
+	Check(ctx context.Context, c *amazon.Client) (difference string, err error)
+	// Publish makes the target lead to the local instance.
+	Publish(ctx context.Context, c *amazon.Client) error
+	// Permissions lists the calls that Check and Publish make.
+	Permissions(s amazon.Scope) []amazon.Permission
+}
+
+// Agent is a kind of Target.
+type Agent struct {
+	Name, Summary string
+	parameters    []parameter
+	parse         func(with map[string]string) (Target, error)
+}
+
+type parameter struct {
+	name, text string
+	required   bool
+}
+
+// Provider is the agents' OCF provider.
+const Provider = "holdfast"
+
+var interfaceParameter = parameter{name: "interface", text: "The local network interface that receives the traffic. The default is the instance's primary interface."}
+
+// Agents lists all agents.
+var Agents = []*Agent{routeAgent, addressAgent, recordAgent}
+
+// Named returns the agent with the given name, or nil.
+func Named(name string) *Agent {
+	if i := slices.IndexFunc(Agents, func(a *Agent) bool { return a.Name == name }); i >= 0 {
+		return Agents[i]
+	}
+	return nil
+}
+
+// Parse returns the target that parameters of the form name=value describe.
+func (a *Agent) Parse(with []string) (Target, error) {
+	values := map[string]string{}
+	for _, p := range with {
+		name, value, _ := strings.Cut(p, "=")
+		values[name] = value
+	}
+	var names []string
+	for _, p := range a.parameters {
+		if names = append(names, p.name); p.required && values[p.name] == "" {
+			return nil, fmt.Errorf("%s needs the parameter %s", a.Name, p.name)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		if !slices.Contains(names, name) {
+			return nil, fmt.Errorf("%s has no parameter %s; its parameters are %s", a.Name, name, strings.Join(names, ", "))
+		}
+	}
+	return a.parse(values)
+}
+
+func parseIP(text string) (netip.Addr, error) {
+	ip, err := netip.ParseAddr(text)
+	if err != nil || !ip.IsGlobalUnicast() || ip.Is4In6() || ip.Zone() != "" {
+		return netip.Addr{}, fmt.Errorf("%q is not a unicast IP address without a prefix length, such as 172.16.0.1", text)
+	}
+	return ip, nil
+}
+
+// NIC is a network interface of the local instance.
+type NIC struct {
+	ID, VPC, MAC string
+	IP           netip.Addr // the primary address
+	Subnet       netip.Prefix
+}
+
+// LocalNIC returns the interface with the given local name, or the primary one if name is empty.
+func LocalNIC(ctx context.Context, c *amazon.Client, name string) (n NIC, err error) {
+	if name == "" {
+		if n.MAC, err = c.Metadata(ctx, "mac"); err != nil {
+			return n, err
+		}
+	} else {
+		link, err := net.InterfaceByName(name)
+		if err != nil {
+			return n, amazon.Refuse("this instance has no interface %s", name)
+		}
+		n.MAC = link.HardwareAddr.String()
+	}
+	var ips, subnet string
+	for item, to := range map[string]*string{"interface-id": &n.ID, "vpc-id": &n.VPC, "local-ipv4s": &ips, "subnet-ipv4-cidr-block": &subnet} {
+		if *to, err = c.Metadata(ctx, "network/interfaces/macs/"+n.MAC+"/"+item); err != nil {
+			return n, err
+		}
+	}
+	primary, _, _ := strings.Cut(ips, "\n")
+	if err := errors.Join(n.IP.UnmarshalText([]byte(primary)), n.Subnet.UnmarshalText([]byte(subnet))); err != nil {
+		return n, fmt.Errorf("read the addresses of interface %s: %w", n.ID, err)
+	}
+	return n, nil
+}
+
+// describeNIC returns the API's view of a local interface. The instance metadata lags behind it.
+func describeNIC(ctx context.Context, c *amazon.Client, name string) (NIC, *types.NetworkInterface, error) {
+	n, err := LocalNIC(ctx, c, name)
+	if err != nil {
+		return n, nil, err
+	}
+	out, err := c.EC2.DescribeNetworkInterfaces(ctx, &ec2.DescribeNetworkInterfacesInput{NetworkInterfaceIds: []string{n.ID}})
+	if err != nil {
+		return n, nil, err
+	}
+	if len(out.NetworkInterfaces) != 1 {
+		return n, nil, fmt.Errorf("AWS does not list interface %s", n.ID)
+	}
+	return n, &out.NetworkInterfaces[0], nil
+}
+
+func describeNICPermission(name string) amazon.Permission {
+	return amazon.Permission{Action: "ec2:DescribeNetworkInterfaces", Try: func(ctx context.Context, c *amazon.Client) error {
+		_, _, err := describeNIC(ctx, c, name)
+		return err
+	}}
+}

@@ -1,0 +1,131 @@
+package publish
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/aws/aws-sdk-go-v2/aws"
+	"github.com/aws/aws-sdk-go-v2/service/route53"
+	"github.com/aws/aws-sdk-go-v2/service/route53/types"
+
+	"holdfast/cloud/aws/internal/amazon"
+)
+
+var (
+	zoneID   = regexp.MustCompile(`^[A-Z0-9]+$`)
+	hostName = regexp.MustCompile(`^[a-z0-9_-]+(\.[a-z0-9_-]+)+$`)
+)
+
+var recordAgent = &Agent{
+	Name: "aws-route53", Summary: "Points a Route 53 record at this instance",
+	parameters: []parameter{
+		{name: "zone", required: true, text: "The ID of the hosted zone."},
+		{name: "name", required: true, text: "The record's full name."},
+		{name: "ttl", text: "The record's time to live, in seconds. The default is 60."},
+		{name: "ip", text: "The record's value. The default is the primary private address of the interface."},
+		interfaceParameter,
+	},
+	parse: func(with map[string]string) (_ Target, err error) {
+		r := &record{zone: strings.TrimPrefix(with["zone"], "/hostedzone/"), name: strings.ToLower(strings.TrimSuffix(with["name"], ".")), nic: with["interface"]}
+		switch r.ttl, err = strconv.ParseInt(cmp.Or(with["ttl"], "60"), 10, 32); {
+		case err != nil || r.ttl < 0:
+			return nil, fmt.Errorf("the time to live %q is not a number of seconds", with["ttl"])
+		case !zoneID.MatchString(r.zone):
+			return nil, fmt.Errorf("%q is not the ID of a hosted zone, such as Z0123456789ABC", r.zone)
+		case !hostName.MatchString(r.name):
+			return nil, fmt.Errorf("%q is not a full host name, such as nfs.example.com", with["name"])
+		case with["ip"] != "":
+			r.ip, err = parseIP(with["ip"])
+		}
+		return r, err
+	},
+}
+
+// record is an address record in a hosted zone.
+type record struct {
+	zone, name, nic string
+	ttl             int64
+	ip              netip.Addr // zero for the instance's own address
+}
+
+func (r *record) kind() types.RRType {
+	if r.ip.Is6() {
+		return types.RRTypeAaaa
+	}
+	return types.RRTypeA
+}
+
+func (r *record) value(ctx context.Context, c *amazon.Client) (netip.Addr, error) {
+	if r.ip.IsValid() {
+		return r.ip, nil
+	}
+	n, err := LocalNIC(ctx, c, r.nic)
+	return n.IP, err
+}
+
+func (r *record) Check(ctx context.Context, c *amazon.Client) (string, error) {
+	want, err := r.value(ctx, c)
+	if err != nil {
+		return "", err
+	}
+	out, err := c.Route53.ListResourceRecordSets(ctx, &route53.ListResourceRecordSetsInput{
+		HostedZoneId: &r.zone, StartRecordName: &r.name, StartRecordType: r.kind(), MaxItems: new(int32(1)),
+	})
+	if amazon.Code(err) == "NoSuchHostedZone" {
+		return "", amazon.Refuse("there is no hosted zone %s", r.zone)
+	}
+	if err != nil {
+		return "", err
+	}
+	// The list starts at the next record if this one does not exist.
+	for _, s := range out.ResourceRecordSets {
+		if strings.TrimSuffix(aws.ToString(s.Name), ".") != r.name || s.Type != r.kind() || aws.ToInt64(s.TTL) != r.ttl || len(s.ResourceRecords) != 1 {
+			continue
+		}
+		if has, err := netip.ParseAddr(aws.ToString(s.ResourceRecords[0].Value)); err == nil && has == want {
+			return "", nil
+		}
+	}
+	return fmt.Sprintf("%s does not point at %s", r.name, want), nil
+}
+
+func (r *record) Publish(ctx context.Context, c *amazon.Client) error {
+	if difference, err := r.Check(ctx, c); err != nil || difference == "" {
+		return err
+	}
+	ip, err := r.value(ctx, c)
+	if err != nil {
+		return err
+	}
+	_, err = c.Route53.ChangeResourceRecordSets(ctx, &route53.ChangeResourceRecordSetsInput{
+		HostedZoneId: &r.zone,
+		ChangeBatch: &types.ChangeBatch{Changes: []types.Change{{
+			Action:            types.ChangeActionUpsert,
+			ResourceRecordSet: &types.ResourceRecordSet{Name: &r.name, Type: r.kind(), TTL: &r.ttl, ResourceRecords: []types.ResourceRecord{{Value: new(ip.String())}}},
+		}}},
+	})
+	if amazon.Code(err) == "InvalidChangeBatch" {
+		return amazon.Refuse("%s", amazon.Text(err))
+	}
+	return err
+}
+
+func (r *record) Permissions(amazon.Scope) []amazon.Permission {
+	zone := "arn:*:route53:::hostedzone/" + r.zone
+	return []amazon.Permission{
+		{Action: "route53:ListResourceRecordSets", Grants: []amazon.Grant{{Resource: zone}}, Try: func(ctx context.Context, c *amazon.Client) error {
+			_, err := r.Check(ctx, c)
+			return err
+		}},
+		{Action: "route53:ChangeResourceRecordSets", Grants: []amazon.Grant{{Resource: zone, Condition: amazon.Condition{"ForAllValues:StringEquals": {
+			"route53:ChangeResourceRecordSetsNormalizedRecordNames": {r.name},
+			"route53:ChangeResourceRecordSetsRecordTypes":           {string(r.kind())},
+			"route53:ChangeResourceRecordSetsActions":               {string(types.ChangeActionUpsert)},
+		}}}}},
+	}
+}
