@@ -203,7 +203,8 @@ func (g *group) runUnmanaged(ctx context.Context, started func()) error {
 	started()
 	for i := 0; i < len(g.resources) && g.ran.Load(); i++ {
 		is, err := g.check(ctx, i)
-		if _, own := g.resources[i].(*floatingAddress); own && (is != up || err != nil) {
+		_, cloud := g.resources[i].(*cloudAddress)
+		if _, own := g.resources[i].(*floatingAddress); (own || cloud) && (is != up || err != nil) {
 			_ = g.act(ctx, i, "start", g.resources[i].start) // act logs a failure
 		} else if is != up {
 			break
