@@ -154,6 +154,10 @@ type Membership struct {
 func (s *Setup) applyMembership() {
 	m := s.Membership
 	if m == nil {
+		if s.Manager.Timing != "" && len(s.Groups) > 0 {
+			g := &s.Groups[0]
+			g.Note(g.Position, "groups survive a stall of %v (hold_time). To keep the old timeout, import %s too", config.Duration(config.DefaultHoldTime), s.Manager.Timing)
+		}
 		return
 	}
 	if len(s.Groups) == 0 {

@@ -58,12 +58,14 @@ type Setup struct {
 	volumes []importedVolume // set by Check
 }
 
-// Manager describes how to stop a cluster manager. Each field consists of complete sentences.
+// Manager describes a cluster manager. Stop and Detach are instructions, in complete sentences.
 type Manager struct {
 	// Stop stops the manager and its resources.
 	Stop string
 	// Detach stops the manager and leaves its resources running. It is empty if that is impossible.
 	Detach string
+	// Timing names a separate file that has the manager's timeouts, if there is one.
+	Timing string
 }
 
 // Export is a directory that clients mount.

@@ -10,11 +10,12 @@ import (
 	"holdfast/internal/nfs/export"
 )
 
-// SetOptions sets the options of c, an entry of e, from words in the syntax of exports(5).
-func (c *Client) SetOptions(e *Export, words []string) {
+// SetOptions sets the options of c, an entry of e, from lists in the syntax of exports(5): any
+// lists of defaults, followed by the entry's own.
+func (c *Client) SetOptions(e *Export, lists ...[]string) {
 	var known []string
 	squashAll := false // independent of root_squash, whichever comes first
-	for _, w := range readFlavors(e, c, words) {
+	for _, w := range readFlavors(e, c, lists) {
 		name, _, hasValue := strings.Cut(w, "=")
 		why, idle := export.IsIgnored(w)
 		_, err := export.ParseOptions([]string{toUnsignedID(w)})
@@ -64,25 +65,42 @@ var Flavors = []string{"sys", "unix", "none", "null", "krb5", "krb5i", "krb5p"}
 var perFlavor = []string{"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash"}
 
 // readFlavors processes the sec= options and returns the options that apply to AUTH_SYS, the flavor
-// that Holdfast supports. Once a sec= option has named AUTH_SYS, it drops per-flavor options that
-// follow a sec= option for other flavors only.
-func readFlavors(e *Export, c *Client, words []string) []string {
-	var kept, flavors []string
-	sys, counts := false, true
-	for _, w := range words {
-		list, ok := strings.CutPrefix(w, "sec=")
-		switch {
-		case ok:
-			these := strings.Split(list, ":")
-			flavors = append(flavors, these...)
-			has := slices.Contains(these, "sys") || slices.Contains(these, "unix")
-			counts = has || !sys
-			sys = sys || has
-		case counts || !slices.Contains(perFlavor, w):
-			kept = append(kept, w)
+// that Holdfast supports, or else to the first flavor. As in exportfs, a flavor starts with all
+// options that precede its first mention, and then gets those that follow a mention within a list.
+func readFlavors(e *Export, c *Client, lists [][]string) []string {
+	var kept, flavors, seen []string // seen has the per-flavor options so far
+	own := map[string][]string{}
+	for _, list := range lists {
+		var active []string
+		for _, w := range list {
+			names, isFlavor := strings.CutPrefix(w, "sec=")
+			switch {
+			case isFlavor:
+				active = strings.Split(strings.NewReplacer("unix", "sys", "null", "none").Replace(names), ":")
+				for _, f := range active {
+					if !slices.Contains(flavors, f) {
+						flavors, own[f] = append(flavors, f), slices.Clone(seen)
+					}
+				}
+			case slices.Contains(perFlavor, w):
+				seen = append(seen, w)
+				for _, f := range active {
+					own[f] = append(own[f], w)
+				}
+			default:
+				kept = append(kept, w)
+			}
 		}
 	}
-	anonymous := slices.Contains(flavors, "none") || slices.Contains(flavors, "null")
+	sys := slices.Contains(flavors, "sys")
+	switch {
+	case sys:
+		seen = own["sys"]
+	case len(flavors) > 0:
+		seen = own[flavors[0]]
+	}
+	kept = append(kept, seen...)
+	anonymous := slices.Contains(flavors, "none")
 	kerberos := slices.ContainsFunc(flavors, func(f string) bool { return strings.HasPrefix(f, "krb5") })
 	switch {
 	case slices.ContainsFunc(flavors, func(f string) bool { return !slices.Contains(Flavors, f) }):
@@ -93,6 +111,8 @@ func readFlavors(e *Export, c *Client, words []string) []string {
 		c.Hold("sec=%s: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry", strings.Join(flavors, ":"))
 	case anonymous && !sys:
 		kept = append(kept, "sec=none")
+	case anonymous && !slices.Equal(own["none"], own["sys"]):
+		c.Ask("sec=none has other options than sec=sys, but an entry has only one set of options; those of sec=sys were imported")
 	}
 	return kept
 }

@@ -219,7 +219,8 @@ func imported(t *testing.T, cib string) *cluster.State {
 		t.Fatalf("want %d groups:\n%s", chains, text)
 	}
 	setup := single("a.cib", cib).run(t)
-	if slices.ContainsFunc(setup.Remarks, func(r migrate.Remark) bool { return r.NeedsDecision }) {
+	// The promotion scores stand in for those that an agent would set at run time.
+	if slices.ContainsFunc(setup.Remarks, func(r migrate.Remark) bool { return r.NeedsDecision && !strings.HasPrefix(r.Text, "master-") }) {
 		t.Fatal(text)
 	}
 	s := new(cluster.State)

@@ -36,13 +36,13 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 
 // readClients reads the client list of an export.
 func readClients(e *migrate.Export, words []word) {
-	var defaults []string // options given as -rw,sync, which apply to all following clients
+	var defaults [][]string // options given as -rw,sync, which apply to all following clients
 	bare := ""            // the previous client, if it had no options of its own
 	for i := 0; i < len(words); i++ {
 		c := migrate.Client{Position: migrate.Position{File: e.Position.File, Line: words[i].line}}
 		text := words[i].text
 		if options, ok := strings.CutPrefix(text, "-"); ok {
-			defaults = append(defaults, strings.Split(options, ",")...)
+			defaults = append(defaults, strings.Split(options, ","))
 			if i == len(words)-1 && len(e.Clients) > 0 {
 				e.Ask("no client follows %s, so exportfs applies these options to all clients; add an entry for * if you want that", text)
 			}
@@ -67,7 +67,7 @@ func readClients(e *migrate.Export, words []word) {
 			}
 		}
 		c.SetKernelMatch(match)
-		c.SetOptions(e, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ",")...))
+		c.SetOptions(e, append(defaults[:len(defaults):len(defaults)], strings.Split(list, ","))...)
 		e.Clients = append(e.Clients, c)
 		if bare = match; listed {
 			bare = ""
@@ -76,7 +76,7 @@ func readClients(e *migrate.Export, words []word) {
 	if len(e.Clients) == 0 {
 		c := migrate.Client{Position: e.Position, Match: "*"}
 		c.Hold("no client is specified, which allows all clients")
-		c.SetOptions(e, defaults)
+		c.SetOptions(e, defaults...)
 		e.Clients = append(e.Clients, c)
 	}
 }

@@ -51,6 +51,7 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 	}
 	c.s.Manager = migrate.Manager{
 		Stop:   "Run `systemctl disable --now pacemaker corosync` on all machines, starting with those that run no resources. This stops the resources too.",
+		Timing: "/etc/corosync/corosync.conf",
 		Detach: "Stop Pacemaker but leave its resources running: run `crm configure property maintenance-mode=true` or `pcs property set maintenance-mode=true`, then `systemctl disable --now pacemaker corosync` on all machines.",
 	}
 	t := &translation{cib: c}

@@ -17,6 +17,7 @@
 volumes: []
 
 groups:
+  # testdata/drbd.crm:5: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   # testdata/drbd.crm:5: this group keeps its NFS server. With --own-server, Holdfast's server replaces it on the same storage, and the group moves without a grace period
   - name: HA # testdata/drbd.crm:5
     nodes: [a, b]

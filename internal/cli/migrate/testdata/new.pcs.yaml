@@ -18,6 +18,7 @@ volumes: []
 
 groups:
   # testdata/new.pcs:32: location cli-prefer-files was left behind by a manual move. It is still in effect, so it was imported; check that you want this placement
+  # testdata/new.pcs:23: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: files # testdata/new.pcs:23
     nodes: [a, b]
     prefer: [a, b]

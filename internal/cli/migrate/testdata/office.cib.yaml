@@ -22,6 +22,7 @@ nodes:
 volumes: []
 
 groups:
+  # testdata/office.cib:72: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: site # testdata/office.cib:72
     nodes: [a, b]
     prefer: [a, b]

@@ -21,6 +21,7 @@ nodes:
 volumes: []
 
 groups:
+  # testdata/office.pcs:42: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: site # testdata/office.pcs:42
     nodes: [a, b]
     prefer: [a, b]

@@ -17,6 +17,7 @@ volumes: []
 
 groups:
   # testdata/old.pcs:26: location cli-prefer-files was left behind by a manual move. It is still in effect, so it was imported; check that you want this placement
+  # testdata/old.pcs:16: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: files # testdata/old.pcs:16
     nodes: [a, b]
     prefer: [a, b]

@@ -22,6 +22,7 @@ volumes: []
 
 groups:
   # testdata/shared.cib:46: rsc_location cli-prefer-nfsgrp was left behind by a manual move. It is still in effect, so it was imported; check that you want this placement
+  # testdata/shared.cib:15: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   # testdata/shared.cib:15: this group keeps its NFS server. With --own-server, Holdfast's server replaces it on the same storage, and the group moves without a grace period
   - name: nfsgrp # testdata/shared.cib:15
     nodes: [a, b]

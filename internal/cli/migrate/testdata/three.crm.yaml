@@ -16,6 +16,7 @@
 volumes: []
 
 groups:
+  # testdata/three.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: r0 # testdata/three.crm:1
     resources:
       # testdata/three.crm:1: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration

@@ -31,6 +31,7 @@ volumes:
           - {match: 192.168.7.0/24, options: [rw, root_squash, insecure]} # exports:1, without nohide, no_subtree_check, async
 
 groups:
+  # old.crm:5: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: HA # old.crm:5
     nodes: [alpha, delta]
     prefer: [alpha]

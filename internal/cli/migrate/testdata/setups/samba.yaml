@@ -41,6 +41,7 @@ volumes:
 
 groups:
   # ! old.crm:1: only smb was unmanaged, but in Holdfast that applies to the whole group
+  # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   # ! old.crm:1: the switch needs a group that runs; remove `unmanaged` and `stopped` first
   - name: nfs # old.crm:1
     unmanaged: true

@@ -24,6 +24,7 @@ volumes:
           - {match: 192.168.16.0/24, options: [rw, no_root_squash]} # old.pcs:37, without sync
 
 groups:
+  # old.pcs:9: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: nfsresourcegroup # old.pcs:9
     nodes: [nfs-server1, nfs-server2]
     resources:

@@ -24,6 +24,7 @@ volumes:
           - {match: 192.168.16.0/24, options: [rw, no_root_squash]} # session.pcs:29, without sync
 
 groups:
+  # session.pcs:25: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: nfsresourcegroup # session.pcs:25
     nodes: [nfs-server1, nfs-server2]
     resources:

@@ -40,6 +40,7 @@ volumes:
       #     - {match: "10.0.0.7", options: [rw, root_squash]} # old.crm:4, without fsid=3
 
 groups:
+  # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
   - name: nfs # old.crm:1
     resources:
       - {mount: {device: /dev/vg/home, at: /srv/home, type: ext4, options: "noatime,usrquota"}} # old.crm:1

@@ -14,6 +14,7 @@
 # 5. Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports
 #    again.
 
+# old.crm:3: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too
 # ! old.crm:7: primitive sbd: Holdfast does not use SBD, but needs the same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free
 volumes:
   # old.crm:8: the address stays in the group, because other resources may need it
