@@ -320,7 +320,7 @@ func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 		}
 		for i := range s.Volumes {
 			v := &s.Volumes[i].Spec
-			if slices.ContainsFunc(v.MountAddrs(), func(m netip.AddrPort) bool { return m.Addr() == addr }) {
+			if addressLender(v) != spec.Name && slices.ContainsFunc(v.MountAddrs(), func(m netip.AddrPort) bool { return m.Addr() == addr }) {
 				return refuse(CodeConflict, "failover group %s: volume %s already uses the address %s", spec.Name, v.Name, addr)
 			}
 		}
@@ -333,12 +333,23 @@ func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 	return nil
 }
 
-// groupAt returns the name of the failover group that uses one of addrs, or "".
-func (s *State) groupAt(addrs []netip.AddrPort) string {
+// addressLender returns the name of the group on whose addresses a volume may listen, or "". The
+// volume must always run on that group's node, and leave it to the group to move the addresses.
+func addressLender(v *config.VolumeSpec) string {
+	if v.Address.Properties().Floats() {
+		return ""
+	}
+	return v.Group
+}
+
+// groupAt returns the name of the failover group that uses one of addrs, or "". It ignores the
+// groups named in except.
+func (s *State) groupAt(addrs []netip.AddrPort, except ...string) string {
 	for i := range s.Failover {
-		own := s.Failover[i].Spec.Addresses()
-		if slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return slices.Contains(own, a.Addr()) }) {
-			return s.Failover[i].Spec.Name
+		g := &s.Failover[i].Spec
+		own := g.Addresses()
+		if !slices.Contains(except, g.Name) && slices.ContainsFunc(addrs, func(a netip.AddrPort) bool { return slices.Contains(own, a.Addr()) }) {
+			return g.Name
 		}
 	}
 	return ""

@@ -79,6 +79,9 @@ func (c *change) volumeLeft(l *VolumeLeft) error {
 	if v.Beginnings != l.Beginnings {
 		return refuse(CodeConflict, "volume %s has been served again in the meantime", v.Spec.Name)
 	}
+	if c.groupAt(v.Spec.MountAddrs()) != "" {
+		return refuse(CodeConflict, "volume %s listens on an address of its group, which would not follow a replicated volume; give it its own address first", v.Spec.Name)
+	}
 	g := c.FailoverGroup(v.Spec.Group)
 	*v = Volume{ID: c.NextVolume, Handle: v.Handle, Spec: v.Spec, Created: v.Created, Restored: l.Restored, FormerStamp: v.Stamp()}
 	v.Spec.Group, v.Spec.Copies, v.Members = "", l.Copies, []uint64{g.Holder}

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"slices"
+	"strings"
 	"testing"
 
 	"holdfast/internal/cluster/config"
@@ -87,5 +88,26 @@ func TestStorageRolledBack(t *testing.T) {
 		if s := b.m.State(); s.Volume("v").RollbackMark == was || len(s.Deleted) > 0 {
 			t.Errorf("command %d: %+v; to be deleted: %q", i, s.Volume("v"), s.Deleted)
 		}
+	}
+}
+
+func TestVolumeOnGroupAddress(t *testing.T) {
+	b := newBench(t)
+	g, floating, v := groupSpec("x"), spec("v", "10.0.0.77/24"), config.NewVolume("v")
+	g.Resources = append(g.Resources, config.GroupResource{Address: floating.Address.IP}, config.GroupResource{Volumes: "/srv/holdfast"})
+	b.must(Command{SetGroup: &SetGroup{New: true, Spec: g}})
+	floating.Group, floating.Copies = "x", 1
+	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: floating}})
+	v.Address.Kind, v.Listen, v.Copies = config.AddressListen, "10.0.0.77:2049", 1
+	v.Complete()
+	b.refused(CodeConflict, Command{AddVolume: &AddVolume{Spec: v}})
+	v.Group = "x"
+	b.must(Command{AddVolume: &AddVolume{Spec: v}})
+	b.must(Command{SetGroup: &SetGroup{Spec: g}})
+	give(b, 1, 0)
+	s := b.m.State()
+	left := VolumeLeft{Volume: s.Volume("v").ID, Epoch: s.FailoverGroup("x").Epoch, Restored: "copy", Copies: 1}
+	if why := b.refused(CodeConflict, Command{VolumeLeft: &left}); !strings.Contains(why, "its own address") {
+		t.Error(why)
 	}
 }

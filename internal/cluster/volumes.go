@@ -131,7 +131,7 @@ func (s *State) checkCollisions(spec *config.VolumeSpec) error {
 			return refuse(CodeConflict, "volume %s already uses node port %d", other.Name, spec.NodePort)
 		}
 	}
-	if g := s.groupAt(addrs); g != "" {
+	if g := s.groupAt(addrs, addressLender(spec)); g != "" {
 		return refuse(CodeConflict, "volume %s: failover group %s already uses that address", spec.Name, g)
 	}
 	for i := range s.Nodes {

@@ -2,6 +2,8 @@ package migrate_test
 
 import (
 	"bytes"
+	"encoding/json"
+	"errors"
 	"flag"
 	"fmt"
 	"io/fs"
@@ -13,9 +15,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cli/migrate"
 	"holdfast/internal/cli/migrate/corosync"
 	"holdfast/internal/cli/migrate/exports"
@@ -23,7 +27,9 @@ import (
 	"holdfast/internal/cli/migrate/heartbeat"
 	"holdfast/internal/cli/migrate/pacemaker"
 	"holdfast/internal/cli/migrate/reactor"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/vfs/simdisk"
 )
 
 var update = flag.Bool("update", false, "write the golden files anew")
@@ -126,6 +132,40 @@ func inputs(t testing.TB) map[string]input {
 	return all
 }
 
+// apply applies a file to a cluster with the nodes that it names. A cluster has rules that a file
+// alone is not checked against.
+func apply(t *testing.T, spec *config.Spec) {
+	t.Helper()
+	m, err := cluster.OpenMachine(simdisk.New(1), "state.json", func(*cluster.State) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	now, index := time.Unix(1e9, 0), uint64(0)
+	do := func(cmd cluster.Command) {
+		t.Helper()
+		var result cluster.Result
+		cmd.Time, index = now, index+1
+		entry, encodeErr := cmd.Encode()
+		reply, err := m.Apply(index, entry)
+		if err := errors.Join(encodeErr, err, json.Unmarshal(reply, &result)); err != nil || result.Err() != nil {
+			t.Fatalf("%v, %v", err, result.Err())
+		}
+	}
+	do(cluster.Command{Init: &cluster.Init{ID: "id", Name: "c", Node: cluster.Node{Number: 1, Name: "first", Peer: "first:7420", MaxVersion: clusterversion.Newest}}})
+	var names []string
+	for _, n := range spec.Nodes {
+		names = append(names, n.Name)
+	}
+	for _, g := range spec.Groups {
+		names = slices.Concat(names, g.Nodes, g.Prefer)
+	}
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		do(cluster.Command{AddToken: &cluster.Token{ID: name, Hash: []byte("h"), Role: cluster.RoleData, Expires: now.Add(time.Hour)}})
+		do(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte("h"), Node: cluster.Node{Name: name, Peer: name + ":7420", MaxVersion: clusterversion.Newest}}})
+	}
+	do(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: m.State().Revision, Spec: *spec}})
+}
+
 // TestFiles compares the result of each input with its golden file.
 func TestFiles(t *testing.T) {
 	for golden, in := range inputs(t) {
@@ -135,7 +175,8 @@ func TestFiles(t *testing.T) {
 					t.Errorf("the source does not know the name %s", name)
 				}
 			}
-			_, got, _ := in.parse(t)
+			spec, got, _ := in.parse(t)
+			apply(t, spec)
 			got = strings.ReplaceAll(got, strings.TrimSuffix(golden, ".yaml")+"/", "")
 			if *update {
 				if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
@@ -151,7 +192,8 @@ func TestFiles(t *testing.T) {
 			}
 			if in.ownServer {
 				in.ownServer = false
-				in.parse(t)
+				spec, _, _ = in.parse(t)
+				apply(t, spec)
 			}
 		})
 	}

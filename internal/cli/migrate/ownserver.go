@@ -362,7 +362,7 @@ func (v *importedVolume) takeAddresses(g *Group, spare []config.Prefix) []config
 		return nil
 	default:
 		a.Kind, v.spec.Listen, v.spec.NodePort = config.AddressListen, unusedListen, config.DefaultNFSPort
-		v.note("the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). Nobody uses the listen address")
+		v.note("the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). No client uses the listen address")
 	}
 	return spare
 }

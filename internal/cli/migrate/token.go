@@ -122,8 +122,8 @@ func (t *Token) covered() bool {
 // Tokens is a list of tokens in source order.
 type Tokens []*Token
 
-// Find returns the last setting with the given name, or nil. It does not claim that setting. Earlier
-// settings of the name need a decision if their values differ.
+// Find returns the last setting with the given name, or nil. It does not claim that setting.
+// Earlier settings of the name need a decision if their values differ.
 func (l Tokens) Find(name string) *Token {
 	var last *Token
 	for _, t := range slices.Backward(l) {

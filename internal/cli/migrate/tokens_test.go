@@ -10,8 +10,8 @@ import (
 	"testing"
 )
 
-// stranger is a word that means nothing in any format.
-const stranger = "zq9x"
+// unknown is a word that means nothing in any format.
+const unknown = "zq9x"
 
 // inert matches the parts of each format that configure nothing: comments, the names of things that
 // nothing refers to, and sections that are omitted as a whole. It is independent of the parsers.
@@ -79,12 +79,12 @@ type mutation struct {
 	text       string
 }
 
-// mutations replaces each word with the stranger, and inserts it between any two words, in the forms
-// that the format has for words, settings and sections.
+// mutations replaces each word with the unknown word, and inserts it between any two words, in the
+// forms that the format has for words, settings and sections.
 func mutations(name, text string) []mutation {
 	var all []mutation
 	for _, at := range anyWord.FindAllStringIndex(text, -1) {
-		all = append(all, mutation{at[0], at[1], stranger})
+		all = append(all, mutation{at[0], at[1], unknown})
 	}
 	inLine, ownLine := []string{" @ ", " @=1 "}, []string{"\n@", "\n@: 1"}
 	switch filepath.Ext(name) {
@@ -107,14 +107,14 @@ func mutations(name, text string) []mutation {
 			continue
 		}
 		for _, form := range forms {
-			all = append(all, mutation{at[0], at[0], strings.Replace(form, "@", stranger, 1)})
+			all = append(all, mutation{at[0], at[0], strings.Replace(form, "@", unknown, 1)})
 		}
 	}
 	return all
 }
 
 // TestEveryToken checks that no part of any input is lost silently. After each mutation, the result
-// must contain the stranger or ask for another decision.
+// must contain the unknown word or ask for another decision.
 func TestEveryToken(t *testing.T) {
 	for golden, in := range inputs(t) {
 		t.Run(filepath.Base(golden), func(t *testing.T) {
@@ -132,7 +132,7 @@ func TestEveryToken(t *testing.T) {
 					changed.files[name] = text[:m.start] + m.text + text[m.end:]
 					after, _ := changed.run(t).File()
 					isNew := func(d []string) bool { return !strings.Contains(before, d[1]) }
-					if !strings.Contains(string(after), stranger) && !slices.ContainsFunc(decision.FindAllStringSubmatch(string(after), -1), isNew) {
+					if !strings.Contains(string(after), unknown) && !slices.ContainsFunc(decision.FindAllStringSubmatch(string(after), -1), isNew) {
 						t.Errorf("%s:%d: lost silently: %q", name, 1+strings.Count(text[:m.start], "\n"), text[max(m.start-30, 0):m.start]+m.text+text[m.end:min(m.end+10, len(text))])
 					}
 				}

@@ -115,7 +115,8 @@ func validate(spec *config.Spec) error {
 
 // Check combines what the sources have read, and marks as held (commented out) what a cluster would
 // reject. It must be called once, after Add and before Spec and File. The template has the name and
-// the addresses, if any, that the administrator has chosen; Check returns an error if it is invalid.
+// the addresses, if any, that the administrator has chosen; Check returns an error if it is
+// invalid.
 func (s *Setup) Check(template config.VolumeSpec) error {
 	if err := validate(&config.Spec{Volumes: []config.VolumeSpec{template.Clone()}}); err != nil {
 		return err

@@ -107,7 +107,7 @@ func (s *Setup) steps() []string {
 		merge  = " If the cluster already has volumes or groups, add these entries to the output of `holdfast export-config`, and use that file instead."
 		check  = "On the machine that serves the files, run `holdfast switch -f FILE --dry-run` while the old server is still running. It changes nothing, and reports what would stop or change."
 		outage = "This step starts an outage. Unmount the exports on the clients, because the file handles will change. "
-		stop   = "Stop the NFS server for good, for example with `systemctl disable --now nfs-server`."
+		stop   = "Stop the NFS server permanently, for example with `systemctl disable --now nfs-server`."
 		finish = "Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports again."
 	)
 	adopts := slices.ContainsFunc(s.volumes, func(v importedVolume) bool { return v.spec.Adopt != "" })

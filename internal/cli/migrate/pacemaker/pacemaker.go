@@ -154,7 +154,8 @@ var ignoredFenceParams = map[string]string{
 	"pcmk_delay_max": fenceRace, "pcmk_delay_base": fenceRace, "pcmk_host_check": "each node has its own fencing device",
 }
 
-// singleHost matches the fence agents for a machine's own management controller, which take no plug.
+// singleHost matches the fence agents for a machine's own management controller, which take no
+// plug.
 var singleHost = regexp.MustCompile(`^fence_(ipmilan|ilo|idrac|drac|imm|redfish|amt|alom|rsa|rsb|dummy)`)
 
 func fence(p *primitive, name, plug string) migrate.Node {

@@ -204,7 +204,8 @@ func (c *cib) pcsLocate(cmd command) {
 	}
 }
 
-// pcsConstrain reads "set ...", "add [ROLE] A with [ROLE] B [SCORE]" or "[ACTION] A then [ACTION] B".
+// pcsConstrain reads "set ...", "add [ROLE] A with [ROLE] B [SCORE]" or "[ACTION] A then [ACTION]
+// B".
 func (c *cib) pcsConstrain(cmd command, order bool) {
 	k := constraint{Token: cmd.Token, attrs: cmd.words}
 	all, qualifier, between, qualifiers := &c.colocations, "role", "with", []string{"master", "slave", "promoted", "unpromoted", "started"}

@@ -160,7 +160,8 @@ func (c *cib) resources(outer *element) (ids []string) {
 
 func (c *cib) constraint(e *element) {
 	// read reads a constraint between two resources or between sets. The arguments name the
-	// attributes with the first resource, its qualifier, the second, its qualifier, and that of a set.
+	// attributes with the first resource, its qualifier, the second, its qualifier, and that of a
+	// set.
 	read := func(first, firstAs, second, secondAs, setAs string) constraint {
 		k := constraint{Token: e.Token, attrs: e.attrs}
 		sets := e.find("resource_set")

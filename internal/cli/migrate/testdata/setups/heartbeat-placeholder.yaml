@@ -9,7 +9,7 @@
 #    `systemctl enable --now holdfast-groups` on the machines that run groups.
 # 4. This step starts an outage. Unmount the exports on the clients, because the file handles will
 #    change. Run `systemctl disable --now heartbeat` on all machines, starting with those that run
-#    no resources. This stops the resources too. Stop the NFS server for good, for example with
+#    no resources. This stops the resources too. Stop the NFS server permanently, for example with
 #    `systemctl disable --now nfs-server`.
 # 5. Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports
 #    again.
