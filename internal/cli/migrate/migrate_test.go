@@ -163,6 +163,9 @@ func apply(t *testing.T, spec *config.Spec) {
 		do(cluster.Command{AddToken: &cluster.Token{ID: name, Hash: []byte("h"), Role: cluster.RoleData, Expires: now.Add(time.Hour)}})
 		do(cluster.Command{AddNode: &cluster.AddNode{Token: name, Hash: []byte("h"), Node: cluster.Node{Name: name, Peer: name + ":7420", MaxVersion: clusterversion.Newest}}})
 	}
+	for i := range spec.Volumes {
+		spec.Volumes[i].Adopt = "" // there are no files here
+	}
 	do(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: m.State().Revision, Spec: *spec}})
 }
 

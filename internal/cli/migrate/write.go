@@ -105,7 +105,7 @@ func (s *Setup) steps() []string {
 	const (
 		form   = "Create a cluster from these machines plus a third, which can be a small witness (`holdfast init`, `holdfast join`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
 		merge  = " If the cluster already has volumes or groups, add these entries to the output of `holdfast export-config`, and use that file instead."
-		check  = "On the machine that serves the files, run `holdfast switch -f FILE --dry-run` while the old server is still running. It changes nothing, and reports what would stop or change."
+		check  = "Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is still running. It changes nothing, and reports what would stop or change."
 		outage = "This step starts an outage. Unmount the exports on the clients, because the file handles will change. "
 		stop   = "Stop the NFS server permanently, for example with `systemctl disable --now nfs-server`."
 		finish = "Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports again."
@@ -116,7 +116,7 @@ func (s *Setup) steps() []string {
 	case adopts && len(s.Groups) > 0:
 		return []string{check, form, outage + s.Manager.Stop + " " + stop, finish}
 	case adopts:
-		return []string{check, "Make that machine a node of a cluster (`holdfast init`, `holdfast join`).", outage + stop, finish,
+		return []string{check, "Make the old server a node of a cluster (`holdfast init`, `holdfast join`).", outage + stop, finish,
 			fmt.Sprintf("Replicate the files with `holdfast volume set %s --copies 3`.", s.volumes[0].spec.Name)}
 	case len(s.Groups) > 0 && s.Manager.Detach != "":
 		steps = []string{form, "Check the file with `holdfast diff -f FILE`." + merge, s.Manager.Detach, "Run `holdfast apply -f FILE`. The groups take over the running resources."}

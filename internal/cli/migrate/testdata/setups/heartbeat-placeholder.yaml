@@ -2,8 +2,8 @@
 # 1. Review each item marked "!" below: it was not recognized, or it behaves differently in
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
-# 2. On the machine that serves the files, run `holdfast switch -f FILE --dry-run` while the old
-#    server is still running. It changes nothing, and reports what would stop or change.
+# 2. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
+#    still running. It changes nothing, and reports what would stop or change.
 # 3. Create a cluster from these machines plus a third, which can be a small witness
 #    (`holdfast init`, `holdfast join`). The node names must match the names in this file. Run
 #    `systemctl enable --now holdfast-groups` on the machines that run groups.

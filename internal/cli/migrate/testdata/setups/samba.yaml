@@ -2,15 +2,15 @@
 # 1. Review each item marked "!" below: it was not recognized, or it behaves differently in
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
-# 2. On the machine that serves the files, run `holdfast switch -f FILE --dry-run` while the old
-#    server is still running. It changes nothing, and reports what would stop or change.
+# 2. Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is
+#    still running. It changes nothing, and reports what would stop or change.
 # 3. Create a cluster from these machines plus a third, which can be a small witness
 #    (`holdfast init`, `holdfast join`). The node names must match the names in this file. Run
 #    `systemctl enable --now holdfast-groups` on the machines that run groups.
 # 4. This step starts an outage. Unmount the exports on the clients, because the file handles will
 #    change. Run `systemctl disable --now pacemaker corosync` on all machines, starting with those
-#    that run no resources. This stops the resources too. Stop the NFS server for good, for example
-#    with `systemctl disable --now nfs-server`.
+#    that run no resources. This stops the resources too. Stop the NFS server permanently, for
+#    example with `systemctl disable --now nfs-server`.
 # 5. Run `holdfast switch -f FILE` on the machine that served the files, and mount the exports
 #    again.
 
