@@ -4,6 +4,7 @@ import (
 	"strings"
 	"testing"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 )
 
@@ -23,11 +24,11 @@ func FuzzParseClient(f *testing.F) {
 		f.Add(seed)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		c, err := parseClient(text)
+		c, err := config.ParseClient(text)
 		if err != nil {
 			return
 		}
-		again, err := parseClient(clientText(c))
+		again, err := config.ParseClient(clientText(c))
 		if err != nil || again.Match != c.Match || strings.Join(again.Options, ",") != strings.Join(c.Options, ",") {
 			t.Errorf("%q is %+v, written as %q, which is %+v, %v", text, c, clientText(c), again, err)
 		}

@@ -576,7 +576,7 @@ func TestParseClient(t *testing.T) {
 		":rw":                       "error",
 		"@group:rw":                 "error",
 	} {
-		c, err := parseClient(in)
+		c, err := config.ParseClient(in)
 		got := c.Match + " [" + strings.Join(c.Options, " ") + "]"
 		if err != nil {
 			got = "error"
@@ -585,7 +585,7 @@ func TestParseClient(t *testing.T) {
 			t.Errorf("%q is %s, want %s (%v)", in, got, want, err)
 		}
 		if err == nil {
-			if again, err := parseClient(clientText(c)); err != nil || clientText(again) != clientText(c) {
+			if again, err := config.ParseClient(clientText(c)); err != nil || clientText(again) != clientText(c) {
 				t.Errorf("%q is written as %q, which is %+v, %v", in, clientText(c), again, err)
 			}
 		}

@@ -297,7 +297,7 @@ func parseSize(text string, to *config.Size) error {
 func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Client, error) {
 	clients := []config.Client{}
 	for _, text := range texts {
-		c, err := parseClient(text)
+		c, err := config.ParseClient(text)
 		if err != nil {
 			return nil, usagef("--%s %s: %v", flag, text, err)
 		}
@@ -311,35 +311,7 @@ func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Cli
 	return clients, nil
 }
 
-// parseClient parses CLIENT:OPTIONS, or CLIENT(OPTIONS) as in exports(5). CLIENT alone grants
-// read-only access. An IPv6 address needs no brackets, because text that parses entirely as an
-// address has no options.
-func parseClient(text string) (config.Client, error) {
-	match, options := strings.TrimSpace(text), ""
-	if caller, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
-		match, options = caller, strings.TrimSuffix(rest, ")")
-	} else if _, err := export.ParseMatch(strings.Trim(match, "[]")); err != nil {
-		// Options may also contain colons, as in sec=sys:krb5.
-		first, _, _ := strings.Cut(match, ",")
-		first, _, _ = strings.Cut(first, "=")
-		if at := strings.LastIndexByte(first, ':'); at >= 0 {
-			match, options = match[:at], match[at+1:]
-		}
-	}
-	c := config.Client{Match: strings.Trim(match, "[]")}
-	if options != "" {
-		c.Options = words(strings.Split(options, ","))
-	}
-	if _, err := export.ParseMatch(c.Match); err != nil {
-		return c, err
-	}
-	if _, err := export.ParseOptions(c.Options); err != nil {
-		return c, err
-	}
-	return c, nil
-}
-
-// clientText formats a client in the syntax of parseClient.
+// clientText formats a client in the syntax of config.ParseClient.
 func clientText(c config.Client) string {
 	if len(c.Options) == 0 {
 		return c.Match

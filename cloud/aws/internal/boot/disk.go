@@ -216,8 +216,7 @@ func (s *Server) bound() bool {
 	return errA == nil && errB == nil && os.SameFile(a, b)
 }
 
-// own gives a directory to the service's user, whose ID may differ between machine images. The top
-// comes last, so that an interrupted change is repeated.
+// own gives a directory to the service's user, whose ID may differ between machine images.
 func own(dir string) error {
 	u, err := user.Lookup("holdfast")
 	if err != nil {
@@ -225,11 +224,20 @@ func own(dir string) error {
 	}
 	uid, errU := strconv.Atoi(u.Uid)
 	gid, errG := strconv.Atoi(u.Gid)
-	var top syscall.Stat_t
-	if err := errors.Join(errU, errG, syscall.Stat(dir, &top)); err != nil || int(top.Uid) == uid && int(top.Gid) == gid {
+	if err := errors.Join(errU, errG); err != nil {
 		return err
 	}
-	err = filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+	return chownTree(dir, uid, gid)
+}
+
+// chownTree changes the owner of a directory, and of everything in it that has the same owner. The
+// top comes last, so that an interrupted change is repeated.
+func chownTree(dir string, uid, gid int) error {
+	var top syscall.Stat_t
+	if err := syscall.Stat(dir, &top); err != nil || int(top.Uid) == uid && int(top.Gid) == gid {
+		return err
+	}
+	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || path == dir {
 			return err
 		}

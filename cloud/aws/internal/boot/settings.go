@@ -68,6 +68,11 @@ func (s *Settings) Validate() error {
 	case s.OtherZone < 0 || s.Wait <= 0 || s.UnhealthyAfter <= 0:
 		return errors.New("--other-zone, --wait and --unhealthy-after must be positive")
 	}
+	for _, c := range s.Clients {
+		if _, err := config.ParseClient(c); err != nil {
+			return fmt.Errorf("--client %s: %w", c, err)
+		}
+	}
 	_, err := s.targets()
 	return err
 }

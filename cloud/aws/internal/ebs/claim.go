@@ -76,8 +76,10 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 		if err == nil && (p.failed || p.inZone && stuck) && c.MaxLoss > 0 && c.elsewhere(v) {
 			c.Say(fmt.Sprintf("zone %s has failed: %s", aws.ToString(v.AvailabilityZone), p.text))
 			if err = c.restore(ctx, v); err == nil {
+				since = time.Now()
 				continue
 			}
+			stuck = time.Since(since) > 2*c.Wait // the restore has its own time
 		}
 		if amazon.Refused(err) || errors.Is(err, ErrOtherZone) {
 			return nil, err

@@ -1,0 +1,95 @@
+package boot
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	"holdfast/cloud/aws/internal/amazon"
+	"holdfast/cloud/aws/internal/amazon/amazontest"
+	"holdfast/test/awstest"
+)
+
+func TestFindDevice(t *testing.T) {
+	nitro := fstest.MapFS{
+		"sys/block/nvme0n1/device/serial": {Data: []byte("vol0aaa  \n")}, "dev/nvme0n1": {},
+		"sys/block/nvme1n1/device/serial": {Data: []byte("vol0bbbb\n")}, "dev/nvme1n1": {},
+		"sys/block/nvme2n1/device/serial": {Data: []byte("vol0bbb\n")}, "dev/nvme2n1": {},
+	}
+	xen := fstest.MapFS{"dev/xvda": {}, "dev/xvdf": {}}
+	for _, tt := range []struct {
+		root                 fstest.MapFS
+		id, attachedAs, want string
+	}{
+		{nitro, "vol-0bbb", "/dev/sdf", "nvme2n1"},
+		{nitro, "vol-0ccc", "/dev/sdf", ""},
+		{xen, "vol-0bbb", "/dev/sdf", "xvdf"},
+		{xen, "vol-0bbb", "xvdf", "xvdf"},
+		{xen, "vol-0bbb", "/dev/sdg", ""},
+	} {
+		if got := findDevice(tt.root, tt.id, tt.attachedAs); got != tt.want {
+			t.Errorf("%s as %s is %q, want %q", tt.id, tt.attachedAs, got, tt.want)
+		}
+	}
+}
+
+func TestReporter(t *testing.T) {
+	c := amazontest.New(t)
+	i := c.Launch("a", "10.0.0.11/24", "nfs")
+	needs := healthPermissions(amazon.Scope{Group: "nfs"})
+	amazontest.Restrict(t, c, needs)
+	var said []string
+	r := &reporter{client: amazontest.Connect(t, c, i), volume: "nfs", after: time.Minute, say: func(text string) { said = append(said, text) }}
+	now, down := time.Now(), health{"down", true}
+	for n, step := range []struct {
+		after    time.Duration
+		health   health
+		fault    *awstest.Fault
+		replaced bool
+	}{
+		{},
+		{after: time.Second},
+		{health: down},
+		{after: 59 * time.Second},
+		{health: health{problem: "the API is failing"}},
+		{after: time.Hour, health: health{problem: "the API is failing"}},
+		{health: down},
+		{after: time.Minute, health: down, fault: &awstest.Fault{Code: "Throttling", Status: 400}},
+		{after: time.Second, health: down, replaced: true},
+	} {
+		now = now.Add(step.after)
+		c.Inject("SetInstanceHealth", step.fault)
+		r.report(t.Context(), now, step.health)
+		c.Change(func() {
+			if i.Unhealthy != step.replaced {
+				t.Errorf("step %d: unhealthy is %v\n%s", n, i.Unhealthy, strings.Join(said, "\n"))
+			}
+		})
+	}
+	if got, want := c.Healthy(), []bool{true, false, true, false, false, false, false}; !slices.Equal(got, want) {
+		t.Errorf("the metric is %v, want %v\n%s", got, want, strings.Join(said, "\n"))
+	}
+	amazontest.RequireAllUsed(t, c.Calls(), needs)
+}
+
+func TestChownTree(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("only root can change owners")
+	}
+	dir, outside := t.TempDir(), t.TempDir()
+	err := errors.Join(os.WriteFile(dir+"/own", nil, 0o600), os.WriteFile(dir+"/foreign", nil, 0o600), os.Chown(dir+"/foreign", 5, 5), os.Symlink(outside, dir+"/link"))
+	if err := errors.Join(err, chownTree(dir, 749, 749), chownTree(dir, 750, 750)); err != nil {
+		t.Fatal(err)
+	}
+	for path, want := range map[string]uint32{dir: 750, dir + "/own": 750, dir + "/foreign": 5, outside: 0} {
+		var st syscall.Stat_t
+		if err := syscall.Stat(path, &st); err != nil || st.Uid != want {
+			t.Errorf("%s belongs to %d, want %d (%v)", path, st.Uid, want, err)
+		}
+	}
+}

@@ -1,0 +1,276 @@
+// Package awstest is a strict model of the parts of AWS that holdfast-aws uses. It refuses what AWS
+// documents that it refuses, takes time to change states, answers queries with stale data, enforces
+// an IAM policy, and fails on request. It does not use the SDK.
+//
+// The model's answers were written from the same reading of the API as the code that they test.
+// With Cloud.Moto, the model therefore only refuses and delays: every change is repeated in moto,
+// an independent implementation, and moto answers the queries.
+package awstest
+
+import (
+	"fmt"
+	"net/netip"
+	"net/url"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+)
+
+// Region is the model's only region. Its zones are Region+"a" and so on.
+const Region = "us-west-2"
+
+// Options configure a Cloud.
+type Options struct {
+	// Range is the VPC's address range.
+	Range string
+	// Delay is how long a change of state takes, and how long an answer stays cached.
+	Delay time.Duration
+	// Moto is the URL of a moto server, or empty.
+	Moto string
+	// Effect, if not nil, applies a change to the test's machines. It must not call the Cloud.
+	Effect func(Effect)
+}
+
+// Effect is a change that has happened. Kind is route, assign, stop, start, attach, detach,
+// snapshot or restore.
+type Effect struct {
+	Kind     string
+	Instance *Instance
+	// What is the address, volume or snapshot that has changed. Detail is the route table, the
+	// device name, or the source of the copy.
+	What, Detail string
+}
+
+// Cloud is one VPC with its instances, volumes and one hosted zone.
+type Cloud struct {
+	Options
+	// VPC and HostedZone are IDs.
+	VPC, HostedZone string
+
+	t         testing.TB
+	mu        sync.Mutex
+	closed    bool
+	ids       int
+	subnets   map[netip.Prefix]string
+	instances []*Instance
+	tables    []*table
+	volumes   []*Volume
+	snapshots []*snapshot
+	records   map[string]record
+	tokens    map[string]*Volume // by client token
+	downZone  string
+	policy    *policy
+	faults    map[string]*Fault
+	cache     map[string]cached
+	calls     []string
+	metrics   []bool
+}
+
+// Instance is an EC2 instance with one interface. Use Cloud.Change to access its fields.
+type Instance struct {
+	ID, NIC, MAC, Zone, State string
+	IP                        netip.Addr
+	Subnet                    netip.Prefix
+	Secondary                 []string
+	Filtered                  bool // the source/destination check
+	Impaired                  bool
+	// Group is the Auto Scaling group, or empty.
+	Group     string
+	Unhealthy bool
+}
+
+// Volume is an EBS volume. Use Cloud.Change to access its fields.
+type Volume struct {
+	ID, Zone, State, Snapshot string
+	Tags                      map[string]string
+	MultiAttach               bool
+	// Holder is nil unless the volume is attached. Attachment is then its state.
+	Holder             *Instance
+	Attachment, Device string
+}
+
+type table struct {
+	id      string
+	gateway bool
+	routes  map[string]*Instance
+}
+
+type snapshot struct {
+	id, volume, state string
+	at                time.Time
+}
+
+type record struct{ kind, ttl, value string }
+
+// New returns a cloud whose VPC has only its main route table.
+func New(t testing.TB, o Options) *Cloud {
+	c := &Cloud{
+		Options: o, t: t, subnets: map[netip.Prefix]string{}, records: map[string]record{}, tokens: map[string]*Volume{},
+		faults: map[string]*Fault{}, cache: map[string]cached{},
+	}
+	t.Cleanup(func() { c.Change(func() { c.closed = true }) })
+	c.VPC = c.create("vpc", "vpcId", query("CreateVpc", "CidrBlock", o.Range))
+	c.tables = []*table{{id: c.create("rtb", "routeTableId", query("DescribeRouteTables", "Filter.1.Name", "vpc-id", "Filter.1.Value.1", c.VPC)), routes: map[string]*Instance{}}}
+	c.HostedZone = c.createZone()
+	return c
+}
+
+func query(action string, pairs ...string) url.Values {
+	q := url.Values{"Action": {action}, "Version": {"2016-11-15"}}
+	for i := 0; i < len(pairs); i += 2 {
+		q.Set(pairs[i], pairs[i+1])
+	}
+	return q
+}
+
+// Change runs f with exclusive access to the model.
+func (c *Cloud) Change(f func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	f()
+}
+
+// later runs f after the delay, unless the zone has failed by then.
+func (c *Cloud) later(zone string, f func()) {
+	time.AfterFunc(c.Delay, func() {
+		c.Change(func() {
+			if !c.closed && (zone == "" || zone != c.downZone) {
+				f()
+			}
+		})
+	})
+}
+
+func (c *Cloud) effect(kind string, i *Instance, what, detail string) {
+	if c.Effect != nil {
+		c.Effect(Effect{kind, i, what, detail})
+	}
+}
+
+// AddTable adds a route table and returns its ID. A gateway's table is not repeated in moto.
+func (c *Cloud) AddTable(gateway bool) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	t := &table{id: c.newID("rtb"), gateway: gateway, routes: map[string]*Instance{}}
+	if !gateway {
+		t.id = c.create("rtb", "routeTableId", query("CreateRouteTable", "VpcId", c.VPC))
+	}
+	c.tables = append(c.tables, t)
+	return t.id
+}
+
+// Launch adds a running instance. address is its primary address with the subnet's prefix length,
+// and zone is a letter.
+func (c *Cloud) Launch(zone, address, group string) *Instance {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	p := netip.MustParsePrefix(address)
+	i := &Instance{Zone: Region + zone, State: "running", IP: p.Addr(), Subnet: p.Masked(), Filtered: true, Group: group}
+	if c.subnets[i.Subnet] == "" {
+		c.subnets[i.Subnet] = c.create("subnet", "subnetId", query("CreateSubnet", "VpcId", c.VPC, "CidrBlock", i.Subnet.String(), "AvailabilityZone", i.Zone))
+	}
+	i.ID = c.create("i", "instanceId", query("RunInstances", "ImageId", "ami-12c6146b", "MinCount", "1", "MaxCount", "1", "SubnetId", c.subnets[i.Subnet], "PrivateIpAddress", i.IP.String()))
+	i.NIC = c.create("eni", "networkInterfaceId", query("DescribeInstances", "InstanceId.1", i.ID))
+	i.MAC = fmt.Sprintf("02:00:00:00:00:%02x", len(c.instances)+1)
+	c.instances = append(c.instances, i)
+	return i
+}
+
+// Terminate starts to terminate an instance.
+func (c *Cloud) Terminate(i *Instance) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	i.State = "shutting-down"
+	c.later(i.Zone, func() {
+		c.effect("stop", i, "", "")
+		for _, v := range c.volumes {
+			if v.Holder == i {
+				c.release(v)
+			}
+		}
+		i.State, i.Secondary = "terminated", nil
+		c.mirror(query("TerminateInstances", "InstanceId.1", i.ID))
+	})
+}
+
+// AddVolume adds an available volume with the given Name tag.
+func (c *Cloud) AddVolume(zone, name string) *Volume {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	v := &Volume{Zone: Region + zone, State: "available", Tags: map[string]string{"Name": name}}
+	v.ID = c.create("vol", "volumeId", query("CreateVolume", "AvailabilityZone", v.Zone, "Size", "4",
+		"TagSpecification.1.ResourceType", "volume", "TagSpecification.1.Tag.1.Key", "Name", "TagSpecification.1.Tag.1.Value", name))
+	c.volumes = append(c.volumes, v)
+	return v
+}
+
+// Volumes returns all volumes, oldest first.
+func (c *Cloud) Volumes() (all []*Volume) {
+	c.Change(func() { all = slices.Clone(c.volumes) })
+	return all
+}
+
+// AddSnapshot adds a completed snapshot, as a schedule would. In moto, it has no age.
+func (c *Cloud) AddSnapshot(v *Volume, age time.Duration) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := &snapshot{id: c.create("snap", "snapshotId", query("CreateSnapshot", "VolumeId", v.ID)), volume: v.ID, state: "completed", at: time.Now().Add(-age)}
+	c.snapshots = append(c.snapshots, s)
+	c.effect("snapshot", nil, s.id, v.ID)
+	return s.id
+}
+
+// FailZone makes a zone stop responding: nothing in it changes its state any more.
+func (c *Cloud) FailZone(zone string) { c.Change(func() { c.downZone = Region + zone }) }
+
+// SetRoute directs a destination to an instance in all tables, as an administrator would.
+func (c *Cloud) SetRoute(destination string, i *Instance) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, t := range c.tables {
+		if !t.gateway {
+			c.route(t, destination, i)
+		}
+	}
+}
+
+// Routed reports whether a destination leads to the instance in all tables but those of gateways.
+func (c *Cloud) Routed(destination string, i *Instance) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return !i.Filtered && !slices.ContainsFunc(c.tables, func(t *table) bool { return !t.gateway && t.routes[destination] != i })
+}
+
+// Record returns the value of a DNS record, or "".
+func (c *Cloud) Record(name string) (value string) {
+	c.Change(func() { value = c.records[name].value })
+	return value
+}
+
+// Calls returns the IAM actions of all permitted calls so far, except dry runs.
+func (c *Cloud) Calls() (all []string) {
+	c.Change(func() { all = slices.Clone(c.calls) })
+	return all
+}
+
+// Healthy returns the reported values of the health metric.
+func (c *Cloud) Healthy() (all []bool) {
+	c.Change(func() { all = slices.Clone(c.metrics) })
+	return all
+}
+
+func find[T any](all []*T, match func(*T) bool) *T {
+	if i := slices.IndexFunc(all, match); i >= 0 {
+		return all[i]
+	}
+	return nil
+}
+
+func (c *Cloud) instance(id string) *Instance {
+	return find(c.instances, func(i *Instance) bool { return i.ID == id || i.NIC == id })
+}
+
+func (c *Cloud) volume(id string) *Volume {
+	return find(c.volumes, func(v *Volume) bool { return v.ID == id })
+}
