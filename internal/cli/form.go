@@ -5,264 +5,199 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"net"
 	"os"
-	"path/filepath"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cli/forming"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 )
 
-// formFlags are the flags that init and join share.
-type formFlags struct {
-	name, peer, zone string
-	noStart          bool
+const (
+	secretVariable = "HOLDFAST_SECRET"
+	// minFormPoll keeps the attempts of all machines below the rate at which a node accepts
+	// handshakes.
+	minFormPoll = 200 * time.Millisecond
+)
+
+// formOptions are the flags of form.
+type formOptions struct {
+	cluster, name, secretFile string
+	replace                   []string
+	timeout                   time.Duration
+	timing                    timingFlags
 }
 
-func (f *formFlags) register(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this node (default: the host's name)")
-	cmd.Flags().StringVar(&f.peer, "peer", "", "`host:port` at which other nodes reach this machine (default: this machine's address and the node's port)")
-	cmd.Flags().StringVar(&f.zone, "zone", "", "`zone` of this node: machines that can fail together, such as a rack; copies are spread over zones")
-	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "do not start the service")
-}
-
-func newInit(o *options) *cobra.Command {
-	var flags formFlags
-	opts := join.Options{}
-	var tick, lease time.Duration
+func newForm(o *options) *cobra.Command {
+	var f formOptions
 	cmd := &cobra.Command{
-		Use:   "init",
-		Short: "Create a cluster with this machine as its first node",
-		Long: `Create a cluster with its own certificate authority, and make this machine its first node. One node
-is enough to start with. Volumes get copies on other nodes as they join.
+		Use:   "form NAME=HOST[:PORT][,zone=ZONE][,witness]...",
+		Short: "Form or extend a cluster without an administrator",
+		Long: `Make the listed machines a cluster. Run the same command on all of them, in any order, and as often as
+you like. Each run waits for the others. List every machine of the cluster.
 
-If holdfast.service is installed, the command starts it and waits for the node to respond.
+A cluster is created only when all listed machines confirm that they have none. If a cluster exists,
+the runs on its data nodes invite the machines that it lacks. A blank machine takes the place of a
+lost node only if a data node's run has --replace. No node is ever removed.
 
-Exit code: 0 if the cluster exists and the node, if started, responds; 2 if the command line is
-wrong; 1 otherwise.`,
-		Example: `  holdfast init --cluster office
-  holdfast init --cluster office --name a --peer 10.0.0.11:7420 --zone rack1`,
-		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			opts.Data, opts.Name, opts.Peer, opts.Zone, opts.Release = o.dataDir(), flags.name, o.peer(flags.peer), flags.zone, o.release
-			opts.Timing.Tick, opts.Timing.Lease = config.Duration(tick), config.Duration(lease)
-			if err := opts.Timing.Validate(); err != nil {
+The machines recognize each other by a random secret of at least 32 characters, from --secret-file
+or $` + secretVariable + `. The cluster does not store it, so later runs may use another one.
+
+If holdfast.service is installed, the command starts it. Otherwise it waits until you start the
+node. Zones apply when a node joins, and timing flags when the cluster is created.
+
+Exit code: 0 if all listed machines are nodes and the cluster has a leader; 2 if the command line or
+the secret is wrong; 1 otherwise.`,
+		Example: `  (umask 077; head -c 32 /dev/urandom | base64 > secret)   # once; copy it to all machines
+  holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13
+  holdfast form --secret-file secret a=10.0.0.11,zone=east b=10.0.0.12,zone=west w=10.0.0.19,witness
+  holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace c`,
+		Args: cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			run, opts, err := o.prepareForm(&f, args)
+			if err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
-				return err
-			}
-			id, err := join.Init(opts)
-			if err != nil {
-				return err
-			}
-			o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s", id.ClusterName, id.Name, id.PeerAddress)
-			next := []string{
-				"add other machines:  holdfast node add" + o.dataFlag() + "   (prints the command to run there; three nodes, or two and a witness, survive the loss of any one)",
-				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + o.dataFlag(),
-			}
-			return o.startNode(cmd, id, &flags, next)
+			ctx, cancel := context.WithTimeoutCause(cmd.Context(), f.timeout, fmt.Errorf("timed out after %v", f.timeout))
+			defer cancel()
+			return o.form(ctx, run, opts, f.replace)
 		},
 	}
-	flags.register(cmd)
-	cmd.Flags().StringVar(&opts.Cluster, "cluster", "", "`name` of the cluster (default: holdfast)")
-	durationVar(cmd.Flags(), &tick, "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); increase it on a slow network")
-	countVar(cmd.Flags(), &opts.Timing.Election, "election", "", 0, 0, 1000, "missed heartbeats after which another node takes over (default 10)")
-	durationVar(cmd.Flags(), &lease, "lease", 0, 0, time.Hour, "how long a leader may serve without a response from a majority (default: one tick less than --election)")
+	cmd.Flags().StringVar(&f.secretFile, "secret-file", "", "`file` that holds the secret, or - for standard input (default: $"+secretVariable+")")
+	cmd.Flags().StringVar(&f.cluster, "cluster", "holdfast", "`name` of the cluster")
+	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this machine in the list (default: the entry with its address or host name)")
+	cmd.Flags().StringSliceVar(&f.replace, "replace", nil, "let blank machines take the place of these lost `nodes`")
+	durationVar(cmd.Flags(), &f.timeout, "timeout", 10*time.Minute, time.Second, maxDuration, "how long to wait for the other machines")
+	f.timing.register(cmd)
 	return cmd
 }
 
-func newJoin(o *options) *cobra.Command {
-	var flags formFlags
-	var token string
-	var witness bool
-	cmd := &cobra.Command{
-		Use:   "join ADDRESS --token TOKEN",
-		Short: "Add this machine to a cluster",
-		Long: `Make this machine a node of a cluster. ADDRESS is any node of that cluster. To get a token, run
-` + "`holdfast node add`" + ` on a data node. The token determines whether this machine becomes a data node or a
-witness, and identifies the cluster so that no other machine can impersonate it.
-
-If holdfast.service is installed, the command starts it and waits for the node to respond.
-
-Command arguments are visible to all users of a machine. To keep the token secret, use --token FILE,
-or --token - for standard input.
-
-Exit code: 0 if this machine is a node and, if started, responds; 2 if the command line is wrong; 1
-otherwise.`,
-		Example: `  holdfast join 10.0.0.11:7420 --token hf1-...
-  holdfast join a.example.com --token - --name b --zone rack2 < token
-  holdfast join 10.0.0.11 --token /run/token --witness`,
-		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			secret, err := o.readToken(token)
-			if err != nil {
-				return err
-			}
-			opts := join.Options{Data: o.dataDir(), Name: flags.name, Peer: o.peer(flags.peer), Zone: flags.zone, Release: o.release}
-			if witness {
-				opts.Role = cluster.RoleWitness
-			}
-			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
-				return err
-			}
-			id, err := withProgress(cmd.Context(), o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
-				return join.Join(ctx, config.WithPort(args[0]), secret, opts)
-			})
-			if err != nil {
-				return err
-			}
-			o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
-			return o.startNode(cmd, id, &flags, nil)
-		},
+// prepareForm validates the command line and the secret.
+func (o *options) prepareForm(f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
+	if o.node != "" || o.cert != "" {
+		return nil, opts, errors.New("--node and --cert are for talking to a remote node; run this command on each machine")
 	}
-	cmd.Flags().StringVar(&token, "token", "", "the `token`, a file that holds it, or - for standard input")
-	cmd.Flags().BoolVar(&witness, "witness", false, "join only if the token is for a witness")
-	flags.register(cmd)
-	return cmd
+	run = &forming.Run{Poll: max(o.poll, minFormPoll)}
+	if run.Plan, err = forming.ParsePlan(f.cluster, machines); err != nil {
+		return nil, opts, err
+	}
+	for _, name := range f.replace {
+		if _, err := run.Plan.Named(name); err != nil {
+			return nil, opts, fmt.Errorf("--replace: %w", err)
+		}
+	}
+	if f.name != "" {
+		run.Self, err = run.Plan.Named(f.name)
+	} else {
+		run.Self, err = run.Plan.Local()
+	}
+	if err != nil {
+		return nil, opts, err
+	}
+	secret, err := o.readSecret(f.secretFile)
+	if err != nil {
+		return nil, opts, err
+	}
+	if run.Key, err = forming.NewKey(f.cluster, secret); err != nil {
+		return nil, opts, err
+	}
+	opts = join.Options{Data: o.dataDir(), Release: o.release, Timing: f.timing.timing()}
+	return run, opts, opts.Timing.Validate()
 }
 
-// maxTokenBytes limits the size of token input.
-const maxTokenBytes = 4096
-
-// readToken returns the join token. The flag's value is the token itself, the name of a file that
-// holds it, or "-" for standard input.
-func (o *options) readToken(flag string) (string, error) {
-	text := flag
-	switch {
-	case flag == "":
-		return "", usagef("joining requires a token: create one with `holdfast node add` on a node of the cluster, and pass it with --token")
-	case flag == "-":
-		if isTerminal(o.in) {
-			fmt.Fprint(o.errOut, "Token: ")
+// readSecret returns the secret from a file, from standard input for "-", or from the environment.
+func (o *options) readSecret(file string) (string, error) {
+	in := o.in
+	switch file {
+	case "":
+		if secret := os.Getenv(secretVariable); secret != "" {
+			return secret, nil
 		}
-		line, err := io.ReadAll(io.LimitReader(singleLineReader{o.in}, maxTokenBytes))
+		return "", errors.New("the machines need a common secret: specify it with --secret-file or $" + secretVariable)
+	case "-":
+	default:
+		f, err := os.Open(file)
 		if err != nil {
-			return "", fmt.Errorf("read the token: %w", err)
+			return "", fmt.Errorf("read the secret: %w", err)
 		}
-		text = string(line)
-	case strings.ContainsRune(flag, filepath.Separator) || fileExists(flag):
-		file, err := os.ReadFile(flag)
-		if err != nil {
-			return "", withCode(ExitUsage, fmt.Errorf("read the token: %w", err))
+		defer f.Close()
+		if info, err := f.Stat(); err == nil && info.Mode().IsRegular() && info.Mode()&0o004 != 0 {
+			return "", fmt.Errorf("all users can read the secret in %s: restrict it with `chmod 600`", file)
 		}
-		text = string(file)
+		in = f
 	}
-	text = strings.TrimSpace(text)
-	if _, err := identity.ParseToken(text); err != nil {
-		return "", withCode(ExitUsage, err)
+	secret, err := io.ReadAll(io.LimitReader(in, maxTokenBytes))
+	if err != nil {
+		return "", fmt.Errorf("read the secret: %w", err)
 	}
-	return text, nil
+	return string(secret), nil
 }
 
-func fileExists(name string) bool {
-	_, err := os.Stat(name)
-	return err == nil
-}
-
-// singleLineReader reports EOF at the end of the line, so that a user at a terminal need not press
-// Ctrl-D.
-type singleLineReader struct{ r io.Reader }
-
-func (u singleLineReader) Read(p []byte) (int, error) {
-	if len(p) > 1 {
-		p = p[:1]
-	}
-	n, err := u.r.Read(p)
-	if n == 1 && p[0] == '\n' {
-		return 0, io.EOF
-	}
-	return n, err
-}
-
-// formResult is the JSON output of init and join.
-type formResult struct {
+// formOutput is the JSON output of form.
+type formOutput struct {
 	*identity.Identity
-	Data    string `json:"data"`
-	Started bool   `json:"started"`
+	Action  forming.Action `json:"action"`
+	Started bool           `json:"started"`
+	forming.Completion
+	// Changed reports whether this run did anything.
+	Changed bool `json:"changed"`
 }
 
-// startNode starts the newly created node, or prints how to start it.
-func (o *options) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
-	if err := chownDataDir(o.dataDir()); err != nil {
+func (o *options) form(ctx context.Context, run *forming.Run, opts join.Options, replace []string) (err error) {
+	if err := o.checkPeer(ctx, &formFlags{peer: run.Self.Peer}); err != nil {
 		return err
 	}
-	started := false
-	if !flags.noStart && o.serviceInstalled(cmd.Context()) {
-		if err := o.startService(cmd.Context()); err != nil {
+	p := o.progress()
+	defer p.end()
+	run.Progress = p.say
+	var res formOutput
+	if res.Identity, res.Action, err = run.Enter(ctx, opts); err != nil {
+		return err
+	}
+	p.end()
+	o.sayf("this machine %s node %s of cluster %s", map[forming.Action]string{
+		forming.ActionNone: "is already", forming.ActionCreated: "created the cluster, and is", forming.ActionJoined: "joined, and is",
+	}[res.Action], res.Name, res.ClusterName)
+	c := client.Local(opts.Data)
+	defer c.Close()
+	// An earlier run may have been interrupted before it started the node.
+	if _, err := c.Status(ctx, true); err != nil {
+		if res.Started, err = o.startFormed(ctx, res.PeerAddress); err != nil {
 			return err
 		}
-		started = true
-		o.sayf("holdfast.service was started, and the node is responding")
-	} else {
-		next = append([]string{"start the node:      " + o.serveCommand(id.PeerAddress)}, next...)
 	}
-	if o.json() {
-		return o.printJSON(formResult{id, o.dataDir(), started})
+	if res.Completion, err = run.Complete(ctx, c, replace); err != nil {
+		return err
 	}
-	next = append(next, "check the status:    holdfast status"+o.dataFlag())
-	o.sayf("\nNext:")
-	for _, n := range next {
-		o.sayf("  %s", n)
-	}
-	return nil
-}
-
-// dataFlag returns the --data flag if the data directory is not the configured default.
-func (o *options) dataFlag() string {
-	if filepath.Clean(o.dataDir()) == filepath.Clean(o.local().Data) {
-		return ""
-	}
-	return " --data " + o.dataDir()
-}
-
-// serveCommand returns the command line that runs the node.
-func (o *options) serveCommand(peer string) string {
-	text := "holdfast serve" + o.dataFlag()
-	_, listens, _ := net.SplitHostPort(o.local().Listen)
-	if _, port, err := net.SplitHostPort(peer); err == nil && port != listens {
-		text += " --listen :" + port
-	}
-	return text
-}
-
-// chownDataDir gives the files that root created in a data directory to the directory's owner,
-// which is the service account. It leaves other files alone, because they may be user files that
-// will be adopted later.
-func chownDataDir(dir string) error {
-	if os.Geteuid() != 0 {
-		return nil
-	}
-	info, err := os.Stat(dir)
-	if err != nil {
-		return fmt.Errorf("check the data directory: %w", err)
-	}
-	uid, gid, ok := ownerOf(info)
-	if !ok || uid == 0 {
-		return nil
-	}
-	root, err := os.OpenRoot(dir)
-	if err != nil {
-		return fmt.Errorf("open the data directory: %w", err)
-	}
-	defer root.Close()
-	for _, made := range []string{"identity", "cluster"} {
-		err := fs.WalkDir(root.FS(), made, func(path string, _ fs.DirEntry, err error) error {
-			if err != nil {
-				return err
-			}
-			return root.Lchown(path, uid, gid)
-		})
-		if err != nil && !errors.Is(err, os.ErrNotExist) {
-			return fmt.Errorf("change the owner of files in the data directory: %w", err)
+	p.end()
+	res.Changed = res.Action != forming.ActionNone || res.Started || len(res.Invited) > 0
+	return o.print(res, func() error {
+		if len(res.Invited) > 0 {
+			o.sayf("invited %s", api.List(res.Invited))
 		}
+		o.sayf("all listed machines are nodes")
+		if len(res.Down) > 0 {
+			o.sayf("not responding: %s; see `holdfast status`", api.List(res.Down))
+		}
+		return nil
+	})
+}
+
+// startFormed starts the node, or prints how to start it.
+func (o *options) startFormed(ctx context.Context, peer string) (started bool, err error) {
+	if err := chownDataDir(o.dataDir()); err != nil {
+		return false, err
 	}
-	return nil
+	if !o.serviceInstalled(ctx) {
+		o.sayf("start the node, and leave this command running: %s", o.serveCommand(peer))
+		return false, nil
+	}
+	if _, err := o.systemctl(ctx, "enable", "--now", unit); err != nil {
+		return false, fmt.Errorf("start %s: %w; see its log: journalctl -u holdfast", unit, err)
+	}
+	return true, nil
 }

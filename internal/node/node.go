@@ -289,6 +289,11 @@ func (n *Node) open() error {
 	if n.ledger.Missing && n.cluster.Begun() {
 		return n.ledger.ErrMissing()
 	}
+	// The state is empty until its first checkpoint.
+	alone := len(n.state().Nodes) == 1 || len(n.state().Nodes) == 0 && n.id.Node == 1
+	if err := join.CheckOriginal(n.ctx, n.local.Data, n.id, n.creds, alone); err != nil {
+		return err
+	}
 	n.creds.Revoked = n.cluster.Refuses
 	ln, err := listenPeers(n.ctx, n.local.Listen)
 	if err != nil {

@@ -18,6 +18,7 @@ import (
 var ports = map[string]string{
 	"internal/admin/apiserver/server.go":      "internal/admin/apiserver/server.go", // the admin socket
 	"internal/cli/demo/cluster.go":            "",
+	"internal/cli/forming/exchange.go":        "internal/cli/forming/exchange.go", // a machine that waits for its cluster
 	"internal/cluster/join/peer.go":           "",
 	"internal/node/health.go":                 "internal/network/health/health.go",
 	"internal/node/metrics.go":                "internal/admin/metrics/serve.go",

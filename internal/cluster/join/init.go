@@ -1,6 +1,7 @@
 package join
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -111,6 +112,9 @@ func Init(o Options) (*identity.Identity, error) {
 	if err := saveJSON(filepath.Join(Dir(o.Data), hintsFile), Hints{Timing: o.Timing}); err != nil {
 		return nil, err
 	}
+	if err := saveHome(context.Background(), &o); err != nil {
+		return nil, err
+	}
 	return id, id.Save(identity.Dir(o.Data))
 }
 
@@ -144,6 +148,9 @@ func LoadHints(data string) (Hints, error) {
 	return h, err
 }
 
+// Check returns an error if Init and Join would refuse this machine.
+func (o Options) Check() error { return o.complete("") }
+
 // complete fills in missing options. It also rejects options that would fail later: a data
 // directory that is not writable or already belongs to a cluster, an address that other nodes
 // cannot reach, or a port that is in use. The argument, if set, is the address of the node to join.
@@ -152,6 +159,8 @@ func (o *Options) complete(target string) error {
 		return errors.New("a node needs a data directory")
 	}
 	switch old, err := identity.Load(identity.Dir(o.Data)); {
+	case err == nil && CheckLocal(old.PeerAddress) != nil:
+		return fmt.Errorf("%s belongs to node %s of cluster %s, whose address (%s) this machine does not have. %s", o.Data, old.Name, old.ClusterName, old.PeerAddress, CloneRemedy(o.Data))
 	case err == nil:
 		return fmt.Errorf("this machine is already node %s of cluster %s (its data is in %s); start it with `systemctl start holdfast`. If it was removed from that cluster, stop it and empty that directory first",
 			old.Name, old.ClusterName, o.Data)

@@ -107,6 +107,9 @@ func Join(ctx context.Context, address, token string, o Options) (*identity.Iden
 	if err := saveJSON(filepath.Join(Dir(o.Data), hintsFile), resp.Hints); err != nil {
 		return nil, err
 	}
+	if err := saveHome(ctx, &o); err != nil {
+		return nil, err
+	}
 	return id, id.Save(identity.Dir(o.Data))
 }
 

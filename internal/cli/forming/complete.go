@@ -1,0 +1,166 @@
+package forming
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// Node is the API of this machine's node.
+type Node interface {
+	Status(ctx context.Context, local bool) (api.Status, error)
+	CreateToken(ctx context.Context, q api.TokenRequest) (api.TokenResult, error)
+	DeleteToken(ctx context.Context, id string) (api.Change, error)
+}
+
+// tokenLifetime limits the tokens of a run that is killed before it can withdraw them.
+const tokenLifetime = 5 * time.Minute
+
+// Completion is the result of Complete.
+type Completion struct {
+	// Invited lists the machines that accepted an invitation from this run.
+	Invited []string `json:"invited"`
+	// Down lists the nodes that are not responding.
+	Down []string `json:"down"`
+}
+
+// completer holds the state of Complete.
+type completer struct {
+	*Run
+	node    Node
+	replace []string
+	tokens  map[string]string // the ID of the last token that each machine accepted
+	down    []string
+}
+
+// permanentError is an obstacle that only an administrator can remove.
+type permanentError struct{ error }
+
+// Complete waits until all listed machines are nodes, and on a data node it invites them. A blank
+// machine takes the place of a node that has run only if replace names it.
+func (r *Run) Complete(ctx context.Context, node Node, replace []string) (Completion, error) {
+	c := &completer{Run: r, node: node, replace: replace, tokens: map[string]string{}}
+	defer func() {
+		for _, id := range c.tokens {
+			c.withdraw(ctx, id)
+		}
+	}()
+	for {
+		obstacle, err := c.round(ctx)
+		if err == nil && obstacle == "" {
+			return Completion{Invited: append([]string{}, slices.Sorted(maps.Keys(c.tokens))...), Down: c.down}, nil
+		}
+		if err == nil {
+			err = r.pause(ctx, r.Poll, obstacle)
+		}
+		if err != nil {
+			return Completion{}, err
+		}
+	}
+}
+
+// round advances each machine by one step, and describes those that are not done.
+func (c *completer) round(ctx context.Context) (obstacle string, err error) {
+	s, err := c.node.Status(ctx, false)
+	switch {
+	case err != nil:
+		return fmt.Sprintf("waiting for this machine's node to respond: %v", err), nil
+	case s.ClusterLeader == "":
+		return "waiting for the cluster to have a leader, which needs a majority of its nodes", nil
+	}
+	c.down = []string{}
+	var missing []string
+	for _, m := range c.Plan.Machines {
+		err := c.advance(ctx, &s, m)
+		if permanent, ok := errors.AsType[permanentError](err); ok {
+			return "", permanent.error
+		}
+		if err != nil {
+			missing = append(missing, describe(m, err))
+		}
+	}
+	if len(missing) == 0 {
+		return "", nil
+	}
+	return "waiting for " + strings.Join(missing, "; "), nil
+}
+
+// advance returns nil if nothing remains to be done for a machine, and otherwise the reason.
+func (c *completer) advance(ctx context.Context, s *api.Status, m Machine) error {
+	n := s.NodeNamed(m.Name)
+	switch {
+	case m == c.Self && (n == nil || n.ID != s.ID):
+		return errors.New("its own node has not caught up with the cluster")
+	case n == nil:
+	case n.Role != string(m.Role):
+		return permanentError{fmt.Errorf("node %s is a %s node, but the list describes it as a %s node: correct the list", m.Name, n.Role, m.Role)}
+	case n.Leaving:
+		return permanentError{fmt.Errorf("node %s is being removed: remove it from the list, or wait until the removal is done", m.Name)}
+	case n.State == api.NodeSelf || n.State == api.NodeAnswers:
+		return checkVotes(s, n)
+	}
+	// A node reports its certificate when it first runs. A node that never did so was interrupted
+	// while it joined, and has nothing to lose.
+	established := n != nil && !n.Expires.IsZero() && !slices.Contains(c.replace, m.Name)
+	g, err := c.Key.greet(ctx, m)
+	switch {
+	case established && err == nil:
+		return permanentError{fmt.Errorf("the machine at %s has lost the data of node %s. If its disk is only not mounted, mount it. Otherwise add --replace %[2]s on a data node, which rebuilds its copies from the other nodes", m.Peer, m.Name)}
+	case established && ctx.Err() == nil:
+		c.down = append(c.down, m.Name)
+		return nil
+	case err != nil:
+		return err
+	case c.Self.Role == cluster.RoleWitness:
+		return errors.New("only a data node can invite it, so run this command on one")
+	}
+	q := api.TokenRequest{Role: string(m.Role), Lifetime: tokenLifetime}
+	if n != nil {
+		q.Replaces = m.Name
+	}
+	if err := c.invite(ctx, m, q); err != nil {
+		return err
+	}
+	if g.Failure != "" {
+		return fmt.Errorf("it failed to join: %s", g.Failure)
+	}
+	return errors.New("it is joining")
+}
+
+// checkVotes returns an error until a new node has run and counts toward the cluster's majority.
+func checkVotes(s *api.Status, n *api.NodeStatus) error {
+	if n.Expires.IsZero() || !slices.ContainsFunc(s.Quorum.Voters, func(v api.VoterStatus) bool { return v.ID == n.ID }) {
+		return errors.New("it is not voting yet")
+	}
+	return nil
+}
+
+func (c *completer) invite(ctx context.Context, m Machine, q api.TokenRequest) error {
+	if id, ok := c.tokens[m.Name]; ok {
+		c.withdraw(ctx, id)
+	}
+	token, err := c.node.CreateToken(ctx, q)
+	if err != nil {
+		return err
+	}
+	if err := c.Key.invite(ctx, m, token.Address, token.Token); err != nil {
+		c.withdraw(ctx, token.ID)
+		return err
+	}
+	c.tokens[m.Name] = token.ID
+	return nil
+}
+
+// withdraw removes a token. If that fails, the token was used, or it will soon expire.
+func (c *completer) withdraw(ctx context.Context, id string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), exchangeTimeout)
+	defer cancel()
+	_, _ = c.node.DeleteToken(ctx, id)
+}

@@ -1,0 +1,230 @@
+package forming
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
+)
+
+// Run is one run of the command on one machine.
+type Run struct {
+	Plan *Plan
+	Self Machine
+	Key  *Key
+	// Poll is the pause between attempts to reach the other machines.
+	Poll time.Duration
+	// Progress is told what the run is waiting for.
+	Progress func(text string)
+
+	waitsFor string
+}
+
+// Action is what a run did to make its machine a node.
+type Action string
+
+// The actions.
+const (
+	ActionNone    Action = "none"
+	ActionCreated Action = "created"
+	ActionJoined  Action = "joined"
+)
+
+// maxJoinPause limits the pause after a failed attempt to join. Each attempt adds events to the
+// cluster's history, so the pause doubles.
+const maxJoinPause = time.Minute
+
+// maxFailureRunes keeps a greeting below maxMessageBytes.
+const maxFailureRunes = 500
+
+// Enter makes this machine a node, unless it already is one. The plan supplies the node's name,
+// address, zone and role, and the cluster's name.
+func (r *Run) Enter(ctx context.Context, o join.Options) (*identity.Identity, Action, error) {
+	o.Cluster, o.Name, o.Peer, o.Zone, o.Role = r.Plan.Cluster, r.Self.Name, r.Self.Peer, r.Self.Zone, r.Self.Role
+	unlock, err := r.lock(ctx, o.Data)
+	if err != nil {
+		return nil, "", err
+	}
+	defer unlock()
+	switch id, err := identity.Load(identity.Dir(o.Data)); {
+	case err == nil:
+		return id, ActionNone, r.checkIdentity(id, o.Data)
+	case !errors.Is(err, identity.ErrNone):
+		return nil, "", err
+	}
+	self := greeting{Machine: r.Self, Plan: r.Plan.digest(), Run: rand.Text()}
+	for pause := r.Poll; ; pause = min(2*pause, maxJoinPause) {
+		// This also refuses a directory that has data but no identity, which is not blank.
+		if err := o.Check(); err != nil {
+			return nil, "", err
+		}
+		in, err := r.awaitTurn(ctx, self)
+		if err != nil {
+			return nil, "", err
+		}
+		if in == nil {
+			id, err := join.Init(o)
+			return id, ActionCreated, err
+		}
+		id, err := join.Join(ctx, in.Address, in.Token, o)
+		if err == nil {
+			return id, ActionJoined, nil
+		}
+		self.Failure = fmt.Sprintf("%.*s", maxFailureRunes, err)
+		if err := r.pause(ctx, pause, "joining failed: "+self.Failure); err != nil {
+			return nil, "", err
+		}
+	}
+}
+
+// lock excludes other runs on this machine, which could call it blank while this run is joining.
+func (r *Run) lock(ctx context.Context, data string) (unlock func(), err error) {
+	if err := os.MkdirAll(data, 0o700); err != nil {
+		return nil, fmt.Errorf("create the data directory: %w", err)
+	}
+	dir, err := os.Open(data)
+	if err != nil {
+		return nil, fmt.Errorf("open the data directory: %w", err)
+	}
+	for {
+		err := unix.Flock(int(dir.Fd()), unix.LOCK_EX|unix.LOCK_NB)
+		if err == nil {
+			return func() { dir.Close() }, nil
+		}
+		if errors.Is(err, unix.EWOULDBLOCK) {
+			err = r.pause(ctx, r.Poll, "waiting for another run of this command on this machine")
+		}
+		if err != nil {
+			dir.Close()
+			return nil, err
+		}
+	}
+}
+
+// checkIdentity returns an error if the node in the data directory is not the listed one.
+func (r *Run) checkIdentity(id *identity.Identity, data string) error {
+	switch {
+	case id.ClusterName != r.Plan.Cluster:
+		return fmt.Errorf("this machine is node %s of cluster %s, not of cluster %s: correct --cluster, or stop the node and empty %s if its data is not needed", id.Name, id.ClusterName, r.Plan.Cluster, data)
+	case id.Name != r.Self.Name:
+		return fmt.Errorf("the list describes this machine as %s, but %s belongs to node %s. %s", r.Self.Name, data, id.Name, join.CloneRemedy(data))
+	case id.PeerAddress != r.Self.Peer || string(id.Role) != string(r.Self.Role):
+		return fmt.Errorf("node %s is a %s node at %s, but the list describes it as a %s node at %s: correct the list", id.Name, id.Role, id.PeerAddress, r.Self.Role, r.Self.Peer)
+	}
+	return nil
+}
+
+// awaitTurn waits for an invitation. It returns nil instead if this machine is to create the
+// cluster.
+func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error) {
+	invited, stop, err := r.Key.listen(ctx, self)
+	if err != nil {
+		return nil, err
+	}
+	defer stop()
+	founder := r.Plan.Machines[0]
+	for {
+		runs, obstacle := r.survey(ctx)
+		if obstacle == "" && r.Self == founder {
+			if again, _ := r.survey(ctx); slices.Equal(runs, again) {
+				return nil, r.checkWitness()
+			}
+		}
+		switch {
+		case self.Failure != "":
+			obstacle = "joining failed: " + self.Failure
+		case obstacle == "":
+			obstacle = "waiting for " + founder.Name + " to create the cluster"
+		}
+		r.say(ctx, obstacle)
+		select {
+		case in := <-invited:
+			return &in, nil
+		case <-time.After(r.Poll):
+		case <-ctx.Done():
+			return nil, r.interruption(ctx)
+		}
+	}
+}
+
+// checkWitness refuses to create a cluster that would not admit its witness.
+func (r *Run) checkWitness() error {
+	if data := r.Plan.dataNodes(); data%2 == 1 && data < len(r.Plan.Machines) {
+		return fmt.Errorf("%d data nodes need no witness, and would refuse it: remove it from the list", data)
+	}
+	return nil
+}
+
+// survey asks all other machines whether they are blank and have the same list. It returns the
+// runs that confirmed this, and describes the machines that did not.
+func (r *Run) survey(ctx context.Context) (runs []string, obstacle string) {
+	runs = make([]string, len(r.Plan.Machines))
+	errs := make([]error, len(runs))
+	var asking sync.WaitGroup
+	for i, m := range r.Plan.Machines {
+		if m == r.Self {
+			continue
+		}
+		asking.Go(func() {
+			switch g, err := r.Key.greet(ctx, m); {
+			case err != nil:
+				errs[i] = err
+			case g.Plan != r.Plan.digest():
+				errs[i] = errors.New("it has another list of machines")
+			default:
+				runs[i] = g.Run
+			}
+		})
+	}
+	asking.Wait()
+	var missing []string
+	for i, err := range errs {
+		m := r.Plan.Machines[i]
+		if _, isNode := errors.AsType[*nodeError](err); isNode {
+			return runs, fmt.Sprintf("%s is already a node, so this machine is waiting for an invitation: run this command on a data node too, with --replace %s if this machine replaces a lost node", m.Name, r.Self.Name)
+		}
+		if err != nil {
+			missing = append(missing, describe(m, err))
+		}
+	}
+	if len(missing) > 0 {
+		obstacle = "a cluster is created only when all machines confirm that they have none; waiting for " + strings.Join(missing, "; ")
+	}
+	return runs, obstacle
+}
+
+func describe(m Machine, err error) string { return fmt.Sprintf("%s at %s: %v", m.Name, m.Peer, err) }
+
+// say reports what the run is waiting for. Once ctx is done, all requests fail, so the earlier
+// report is the better one.
+func (r *Run) say(ctx context.Context, text string) {
+	if ctx.Err() == nil || r.waitsFor == "" {
+		r.waitsFor = text
+		r.Progress(text)
+	}
+}
+
+// pause reports what the run is waiting for, and waits. It returns an error if ctx is done.
+func (r *Run) pause(ctx context.Context, d time.Duration, text string) error {
+	r.say(ctx, text)
+	wait.Pause(ctx, d)
+	return r.interruption(ctx)
+}
+
+func (r *Run) interruption(ctx context.Context) error {
+	if ctx.Err() == nil {
+		return nil
+	}
+	return fmt.Errorf("%w: %s", context.Cause(ctx), r.waitsFor)
+}

@@ -1,0 +1,156 @@
+package forming
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"holdfast/internal/base/inbound"
+)
+
+// greeting is a blank machine's description of itself.
+type greeting struct {
+	Machine
+	// Plan is the digest of its list of machines.
+	Plan string `json:"plan"`
+	// Run is a random identifier of this run of the command.
+	Run string `json:"run"`
+	// Failure is the reason why its last attempt to join failed.
+	Failure string `json:"failure,omitempty"`
+}
+
+// invitation asks a blank machine to join a cluster.
+type invitation struct {
+	Name    string `json:"name"`
+	Address string `json:"address"`
+	Token   string `json:"token"`
+}
+
+const (
+	path = "/v1/form"
+
+	exchangeTimeout = 5 * time.Second
+	maxMessageBytes = 4 << 10
+	maxConns        = 64
+)
+
+// listen answers other machines until stop is called, and accepts at most one invitation.
+func (k *Key) listen(ctx context.Context, self greeting) (invited <-chan invitation, stop func(), err error) {
+	ln, err := net.Listen("tcp", self.listenAddress())
+	if err != nil {
+		return nil, nil, fmt.Errorf("listen for the other machines: %w", err)
+	}
+	accepted := make(chan invitation, 1)
+	srv := inbound.HTTP{
+		Limits:  inbound.Limits{Name: "forming machines", Conns: maxConns, PerSource: maxConns / 4, EvictOldest: true},
+		Handler: handler(self, accepted), HeaderBytes: maxMessageBytes, BodyBytes: maxMessageBytes, ReadTimeout: exchangeTimeout, WriteTimeout: exchangeTimeout,
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		// Serve fails only if other code closes the listener.
+		_ = srv.Serve(ctx, tls.NewListener(ln, k.server()), slog.New(slog.DiscardHandler))
+	}()
+	return accepted, func() { cancel(); <-done }, nil
+}
+
+func handler(self greeting, accepted chan<- invitation) http.Handler {
+	var joining atomic.Bool
+	mux := http.NewServeMux()
+	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
+		if joining.Load() {
+			w.WriteHeader(http.StatusConflict)
+			return
+		}
+		_ = json.NewEncoder(w).Encode(self) // the peer asks again
+	})
+	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
+		var in invitation
+		switch err := json.NewDecoder(r.Body).Decode(&in); {
+		case err != nil || in.Name != self.Name:
+			w.WriteHeader(http.StatusBadRequest)
+		case !joining.CompareAndSwap(false, true):
+			w.WriteHeader(http.StatusConflict)
+		default:
+			// Respond before the port is closed, or the inviter would withdraw the token.
+			w.WriteHeader(http.StatusNoContent)
+			_ = http.NewResponseController(w).Flush()
+			accepted <- in
+		}
+	})
+	return mux
+}
+
+// greet returns a machine's greeting. An error means that the machine is not known to be blank.
+func (k *Key) greet(ctx context.Context, m Machine) (greeting, error) {
+	var g greeting
+	body, err := k.call(ctx, m, http.MethodGet, nil)
+	if err != nil {
+		return g, err
+	}
+	if err := json.Unmarshal(body, &g); err != nil {
+		return g, fmt.Errorf("its response is invalid: %w", err)
+	}
+	if g.Name != m.Name || g.Peer != m.Peer || g.Role != m.Role {
+		return g, fmt.Errorf("its own list describes it as %q at %q with the role %q", g.Name, g.Peer, g.Role)
+	}
+	return g, nil
+}
+
+// invite hands a token to a blank machine.
+func (k *Key) invite(ctx context.Context, m Machine, address, token string) error {
+	body, err := json.Marshal(invitation{Name: m.Name, Address: address, Token: token})
+	if err != nil {
+		return fmt.Errorf("encode the invitation: %w", err)
+	}
+	_, err = k.call(ctx, m, http.MethodPost, body)
+	return err
+}
+
+func (k *Key) call(ctx context.Context, m Machine, method string, body []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, exchangeTimeout)
+	defer cancel()
+	req, err := http.NewRequestWithContext(ctx, method, "https://holdfast"+path, bytes.NewReader(body))
+	if err != nil {
+		return nil, err
+	}
+	dialer := tls.Dialer{Config: k.client(), NetDialer: &net.Dialer{Timeout: exchangeTimeout}}
+	transport := &http.Transport{
+		DisableKeepAlives: true,
+		DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			return dialer.DialContext(ctx, "tcp", m.Peer)
+		},
+	}
+	resp, err := (&http.Client{Transport: transport}).Do(req)
+	if wrapped, ok := errors.AsType[*url.Error](err); ok {
+		err = wrapped.Err // the URL is meaningless
+	}
+	switch {
+	case errors.Is(err, syscall.ECONNREFUSED):
+		return nil, errors.New("neither a node nor this command is running there")
+	case errors.Is(err, context.DeadlineExceeded):
+		return nil, errors.New("it does not respond")
+	case err != nil:
+		return nil, err
+	}
+	defer resp.Body.Close()
+	switch resp.StatusCode {
+	case http.StatusOK, http.StatusNoContent:
+		return io.ReadAll(io.LimitReader(resp.Body, maxMessageBytes))
+	case http.StatusConflict:
+		return nil, errors.New("it is joining")
+	}
+	return nil, fmt.Errorf("it refused the request: %s", resp.Status)
+}

@@ -1,0 +1,226 @@
+package forming
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"encoding/base64"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/link/linktest"
+)
+
+func TestParsePlan(t *testing.T) {
+	const two = `[{"a" "10.0.0.1:7420" "" "data"} {"b" "[fd00::2]:9" "west" "data"} {"0" "w.example.com:7420" "" "witness"}]`
+	for list, want := range map[string]string{
+		"a=10.0.0.1 b=[fd00::2]:9,zone=west 0=w.example.com,witness": two,
+		"0=w.example.com,witness b=[fd00::2]:9,zone=west a=10.0.0.1": two,
+		"10.0.0.1":                        "NAME=HOST",
+		"a=":                              "not a host name",
+		"a=h:port":                        "not a host name",
+		"a/b=h":                           "invalid name",
+		"a=h,zone=":                       "invalid name",
+		"a=h,arbiter":                     "unknown option",
+		"a=h a=i":                         "its own name and address",
+		"a=h b=h:7420":                    "its own name and address",
+		"a=h w=i,witness":                 "two data nodes",
+		"a=h b=i v=j,witness w=k,witness": "only one witness",
+		"a=a b=b c=c d=d e=e f=f g=g h=h i=i j=j": "1 to 9",
+	} {
+		p, err := ParsePlan("office", strings.Fields(list))
+		got := fmt.Sprint(err)
+		if err == nil {
+			got = fmt.Sprintf("%q", p.Machines)
+		}
+		if !strings.Contains(got, want) {
+			t.Errorf("%s: got %s, want %s", list, got, want)
+		}
+	}
+}
+
+func TestLocal(t *testing.T) {
+	p, err := ParsePlan("office", []string{"x1=192.0.2.1", "x2=127.0.0.1", "x3=h.example.com"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if m, err := p.Local(); err != nil || m.Name != "x2" {
+		t.Errorf("%v, %v", m, err)
+	}
+	p.Machines[0].Peer = "127.0.0.1:1"
+	if m, err := p.Local(); err == nil {
+		t.Errorf("%v was chosen among two", m)
+	}
+}
+
+func TestWeakness(t *testing.T) {
+	for secret, want := range map[string]string{
+		"":                                       "fewer",
+		"Pa$$word_of_your_choice":                "fewer",
+		"correct horse battery staple and so on": "words",
+		strings.Repeat("ab1", 20):                "different",
+		"0123456789abcdefghijklmnopqrstuvwxyz":   "sequence",
+		strings.Repeat("Changeme1", 4):           "repeats",
+	} {
+		if got := weakness(secret); !strings.Contains(got, want) {
+			t.Errorf("%q: %q, want %q", secret, got, want)
+		}
+	}
+	for i := range 200 {
+		b := sha256.Sum256([]byte{byte(i)})
+		for _, secret := range []string{hex.EncodeToString(b[:16]), base64.StdEncoding.EncodeToString(b[:])} {
+			if why := weakness(secret); why != "" {
+				t.Errorf("%s is refused, because %s", secret, why)
+			}
+		}
+	}
+}
+
+func newKey(t *testing.T, cluster, secret string) *Key {
+	t.Helper()
+	k, err := NewKey(cluster, secret)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return k
+}
+
+func newSecret() string { return rand.Text() + rand.Text() }
+
+func freeAddress(t *testing.T) string {
+	t.Helper()
+	ln, err := net.Listen("tcp", linktest.Loopback())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer ln.Close()
+	return ln.Addr().String()
+}
+
+// pose serves h under the name b.
+func pose(t *testing.T, config *tls.Config, h http.HandlerFunc) Machine {
+	srv := httptest.NewUnstartedServer(h)
+	srv.Listener, srv.Config.ErrorLog = tls.NewListener(srv.Listener, config), log.New(io.Discard, "", 0)
+	srv.Start()
+	t.Cleanup(srv.Close)
+	return Machine{Name: "b", Peer: srv.Listener.Addr().String(), Role: cluster.RoleData}
+}
+
+// TestImpostors checks that a peer without the secret neither receives nor delivers an invitation,
+// even if it accepts any peer and has copied the genuine certificate.
+func TestImpostors(t *testing.T) {
+	secret := newSecret()
+	genuine := newKey(t, "office", secret)
+	copied := newKey(t, "office", newSecret())
+	copied.cert.Certificate = genuine.cert.Certificate
+	self := Machine{Name: "a", Peer: freeAddress(t), Role: cluster.RoleData}
+	invited, stop, err := genuine.listen(t.Context(), greeting{Machine: self})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer stop()
+	for name, k := range map[string]*Key{"another secret": newKey(t, "office", newSecret()), "another cluster": newKey(t, "lab", secret), "a copied certificate": copied} {
+		k.public = genuine.public
+		m := pose(t, k.server(), func(http.ResponseWriter, *http.Request) { t.Errorf("%s: received a request", name) })
+		if err := genuine.invite(t.Context(), m, "address", "token"); err == nil {
+			t.Errorf("%s: was invited", name)
+		}
+		if err := k.invite(t.Context(), self, "address", "false"); err == nil {
+			t.Errorf("%s: could invite", name)
+		}
+	}
+	// An attacker on the network can redirect a connection to another holder of the secret.
+	redirected := Machine{Name: "b", Peer: self.Peer, Role: cluster.RoleData}
+	if _, err := genuine.greet(t.Context(), redirected); err == nil {
+		t.Error("a answered for b")
+	}
+	if err := genuine.invite(t.Context(), redirected, "address", "b's"); err == nil {
+		t.Error("a accepted the invitation of b")
+	}
+
+	if err := genuine.invite(t.Context(), self, "address", "token"); err != nil {
+		t.Fatal(err)
+	}
+	if in := <-invited; in.Token != "token" {
+		t.Errorf("received %+v", in)
+	}
+	if _, err := genuine.greet(t.Context(), self); err == nil {
+		t.Error("a machine that is joining claims to be blank")
+	}
+	if err := genuine.invite(t.Context(), self, "address", "second"); err == nil {
+		t.Error("a second invitation was accepted")
+	}
+}
+
+// TestFounder checks which answers of the other machine let the founder create a cluster.
+func TestFounder(t *testing.T) {
+	key := newKey(t, "office", newSecret())
+	for _, tt := range []struct {
+		name   string
+		change func(g *greeting, asked int64)
+		want   Action
+	}{
+		{"blank", func(*greeting, int64) {}, ActionCreated},
+		{"another list", func(g *greeting, _ int64) { g.Plan = "other" }, ""},
+		{"another role", func(g *greeting, _ int64) { g.Role = cluster.RoleWitness }, ""},
+		// It may have been a node between two of its runs.
+		{"a new run each time", func(g *greeting, _ int64) { g.Run = rand.Text() }, ""},
+		{"blank only once", func(g *greeting, asked int64) {
+			if asked > 1 {
+				g.Name = ""
+			}
+		}, ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			enough := errors.New("asked often enough")
+			ctx, cancel := context.WithCancelCause(t.Context())
+			defer cancel(nil)
+			var plan atomic.Pointer[Plan]
+			var asked atomic.Int64
+			b := pose(t, key.server(), func(w http.ResponseWriter, _ *http.Request) {
+				p := plan.Load()
+				g := greeting{Machine: p.Machines[1], Plan: p.digest(), Run: "first"}
+				tt.change(&g, asked.Add(1))
+				if asked.Load() > 8 {
+					cancel(enough)
+				}
+				_ = json.NewEncoder(w).Encode(g)
+			})
+			a := Machine{Name: "a", Peer: freeAddress(t), Role: cluster.RoleData}
+			plan.Store(&Plan{Cluster: "office", Machines: []Machine{a, b}})
+			r := Run{Plan: plan.Load(), Self: a, Key: key, Poll: time.Millisecond, Progress: func(string) {}}
+			_, got, err := r.Enter(ctx, join.Options{Data: t.TempDir()})
+			if got != tt.want || err != nil && !errors.Is(err, enough) {
+				t.Errorf("%q, %v; want %q", got, err, tt.want)
+			}
+		})
+	}
+}
+
+// FuzzInvitation checks that only an invitation for this machine is accepted.
+func FuzzInvitation(f *testing.F) {
+	f.Add(`{"name":"a","address":"h:1","token":"hf1-"}`)
+	f.Add(`{"name":"b"}`)
+	f.Add(`[`)
+	f.Fuzz(func(t *testing.T, body string) {
+		accepted, w := make(chan invitation, 1), httptest.NewRecorder()
+		handler(greeting{Machine: Machine{Name: "a"}}, accepted).ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
+		if ok := w.Code == http.StatusNoContent; ok != (len(accepted) == 1) || ok && (<-accepted).Name != "a" {
+			t.Errorf("status %d", w.Code)
+		}
+	})
+}

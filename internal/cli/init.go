@@ -1,0 +1,282 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/join"
+	"holdfast/internal/network/identity"
+)
+
+// formFlags are the flags that init and join share.
+type formFlags struct {
+	name, peer, zone string
+	noStart          bool
+}
+
+func (f *formFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this node (default: the host's name)")
+	cmd.Flags().StringVar(&f.peer, "peer", "", "`host:port` at which other nodes reach this machine (default: this machine's address and the node's port)")
+	cmd.Flags().StringVar(&f.zone, "zone", "", "`zone` of this node: machines that can fail together, such as a rack; copies are spread over zones")
+	cmd.Flags().BoolVar(&f.noStart, "no-start", false, "do not start the service")
+}
+
+// timingFlags set the timing of a new cluster.
+type timingFlags struct {
+	tick, lease time.Duration
+	election    int
+}
+
+func (f *timingFlags) register(cmd *cobra.Command) {
+	durationVar(cmd.Flags(), &f.tick, "tick", 0, 0, time.Minute, "heartbeat interval between nodes (default 20ms); increase it on a slow network")
+	countVar(cmd.Flags(), &f.election, "election", "", 0, 0, 1000, "missed heartbeats after which another node takes over (default 10)")
+	durationVar(cmd.Flags(), &f.lease, "lease", 0, 0, time.Hour, "how long a leader may serve without a response from a majority (default: one tick less than --election)")
+}
+
+func (f *timingFlags) timing() config.Timing {
+	return config.Timing{Tick: config.Duration(f.tick), Election: f.election, Lease: config.Duration(f.lease)}
+}
+
+func newInit(o *options) *cobra.Command {
+	var flags formFlags
+	opts := join.Options{}
+	var timing timingFlags
+	cmd := &cobra.Command{
+		Use:   "init",
+		Short: "Create a cluster with this machine as its first node",
+		Long: `Create a cluster with its own certificate authority, and make this machine its first node. One node
+is enough to start with. Volumes get copies on other nodes as they join.
+
+If holdfast.service is installed, the command starts it and waits for the node to respond.
+
+Exit code: 0 if the cluster exists and the node, if started, responds; 2 if the command line is
+wrong; 1 otherwise.`,
+		Example: `  holdfast init --cluster office
+  holdfast init --cluster office --name a --peer 10.0.0.11:7420 --zone rack1`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			opts.Data, opts.Name, opts.Peer, opts.Zone, opts.Release = o.dataDir(), flags.name, o.peer(flags.peer), flags.zone, o.release
+			opts.Timing = timing.timing()
+			if err := opts.Timing.Validate(); err != nil {
+				return withCode(ExitUsage, err)
+			}
+			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
+				return err
+			}
+			id, err := join.Init(opts)
+			if err != nil {
+				return err
+			}
+			o.sayf("cluster %s was created; this machine is its first node, %s, reachable at %s", id.ClusterName, id.Name, id.PeerAddress)
+			next := []string{
+				"add other machines:  holdfast node add" + o.dataFlag() + "   (prints the command to run there; three nodes, or two and a witness, survive the loss of any one)",
+				"create a volume:     holdfast volume create main --address IP/LENGTH --export /data --mode 0777 --client 'NETWORK:rw'" + o.dataFlag(),
+			}
+			return o.startNode(cmd, id, &flags, next)
+		},
+	}
+	flags.register(cmd)
+	cmd.Flags().StringVar(&opts.Cluster, "cluster", "", "`name` of the cluster (default: holdfast)")
+	timing.register(cmd)
+	return cmd
+}
+
+func newJoin(o *options) *cobra.Command {
+	var flags formFlags
+	var token string
+	var witness bool
+	cmd := &cobra.Command{
+		Use:   "join ADDRESS --token TOKEN",
+		Short: "Add this machine to a cluster",
+		Long: `Make this machine a node of a cluster. ADDRESS is any node of that cluster. To get a token, run
+` + "`holdfast node add`" + ` on a data node. The token determines whether this machine becomes a data node or a
+witness, and identifies the cluster so that no other machine can impersonate it.
+
+If holdfast.service is installed, the command starts it and waits for the node to respond.
+
+Command arguments are visible to all users of a machine. To keep the token secret, use --token FILE,
+or --token - for standard input.
+
+Exit code: 0 if this machine is a node and, if started, responds; 2 if the command line is wrong; 1
+otherwise.`,
+		Example: `  holdfast join 10.0.0.11:7420 --token hf1-...
+  holdfast join a.example.com --token - --name b --zone rack2 < token
+  holdfast join 10.0.0.11 --token /run/token --witness`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			secret, err := o.readToken(token)
+			if err != nil {
+				return err
+			}
+			opts := join.Options{Data: o.dataDir(), Name: flags.name, Peer: o.peer(flags.peer), Zone: flags.zone, Release: o.release}
+			if witness {
+				opts.Role = cluster.RoleWitness
+			}
+			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
+				return err
+			}
+			id, err := withProgress(cmd.Context(), o, "asking the cluster to admit this machine", func(ctx context.Context) (*identity.Identity, error) {
+				return join.Join(ctx, config.WithPort(args[0]), secret, opts)
+			})
+			if err != nil {
+				return err
+			}
+			o.sayf("this machine is node %s of cluster %s, a %s node, reachable at %s", id.Name, id.ClusterName, id.Role, id.PeerAddress)
+			return o.startNode(cmd, id, &flags, nil)
+		},
+	}
+	cmd.Flags().StringVar(&token, "token", "", "the `token`, a file that holds it, or - for standard input")
+	cmd.Flags().BoolVar(&witness, "witness", false, "join only if the token is for a witness")
+	flags.register(cmd)
+	return cmd
+}
+
+// maxTokenBytes limits the size of token input.
+const maxTokenBytes = 4096
+
+// readToken returns the join token. The flag's value is the token itself, the name of a file that
+// holds it, or "-" for standard input.
+func (o *options) readToken(flag string) (string, error) {
+	text := flag
+	switch {
+	case flag == "":
+		return "", usagef("joining requires a token: create one with `holdfast node add` on a node of the cluster, and pass it with --token")
+	case flag == "-":
+		if isTerminal(o.in) {
+			fmt.Fprint(o.errOut, "Token: ")
+		}
+		line, err := io.ReadAll(io.LimitReader(singleLineReader{o.in}, maxTokenBytes))
+		if err != nil {
+			return "", fmt.Errorf("read the token: %w", err)
+		}
+		text = string(line)
+	case strings.ContainsRune(flag, filepath.Separator) || fileExists(flag):
+		file, err := os.ReadFile(flag)
+		if err != nil {
+			return "", withCode(ExitUsage, fmt.Errorf("read the token: %w", err))
+		}
+		text = string(file)
+	}
+	text = strings.TrimSpace(text)
+	if _, err := identity.ParseToken(text); err != nil {
+		return "", withCode(ExitUsage, err)
+	}
+	return text, nil
+}
+
+func fileExists(name string) bool {
+	_, err := os.Stat(name)
+	return err == nil
+}
+
+// singleLineReader reports EOF at the end of the line, so that a user at a terminal need not press
+// Ctrl-D.
+type singleLineReader struct{ r io.Reader }
+
+func (u singleLineReader) Read(p []byte) (int, error) {
+	if len(p) > 1 {
+		p = p[:1]
+	}
+	n, err := u.r.Read(p)
+	if n == 1 && p[0] == '\n' {
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+// formResult is the JSON output of init and join.
+type formResult struct {
+	*identity.Identity
+	Data    string `json:"data"`
+	Started bool   `json:"started"`
+}
+
+// startNode starts the newly created node, or prints how to start it.
+func (o *options) startNode(cmd *cobra.Command, id *identity.Identity, flags *formFlags, next []string) error {
+	if err := chownDataDir(o.dataDir()); err != nil {
+		return err
+	}
+	started := false
+	if !flags.noStart && o.serviceInstalled(cmd.Context()) {
+		if err := o.startService(cmd.Context()); err != nil {
+			return err
+		}
+		started = true
+		o.sayf("holdfast.service was started, and the node is responding")
+	} else {
+		next = append([]string{"start the node:      " + o.serveCommand(id.PeerAddress)}, next...)
+	}
+	if o.json() {
+		return o.printJSON(formResult{id, o.dataDir(), started})
+	}
+	next = append(next, "check the status:    holdfast status"+o.dataFlag())
+	o.sayf("\nNext:")
+	for _, n := range next {
+		o.sayf("  %s", n)
+	}
+	return nil
+}
+
+// dataFlag returns the --data flag if the data directory is not the configured default.
+func (o *options) dataFlag() string {
+	if filepath.Clean(o.dataDir()) == filepath.Clean(o.local().Data) {
+		return ""
+	}
+	return " --data " + o.dataDir()
+}
+
+// serveCommand returns the command line that runs the node.
+func (o *options) serveCommand(peer string) string {
+	text := "holdfast serve" + o.dataFlag()
+	_, listens, _ := net.SplitHostPort(o.local().Listen)
+	if _, port, err := net.SplitHostPort(peer); err == nil && port != listens {
+		text += " --listen :" + port
+	}
+	return text
+}
+
+// chownDataDir gives the files that root created in a data directory to the directory's owner,
+// which is the service account. It leaves other files alone, because they may be user files that
+// will be adopted later.
+func chownDataDir(dir string) error {
+	if os.Geteuid() != 0 {
+		return nil
+	}
+	info, err := os.Stat(dir)
+	if err != nil {
+		return fmt.Errorf("check the data directory: %w", err)
+	}
+	uid, gid, ok := ownerOf(info)
+	if !ok || uid == 0 {
+		return nil
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return fmt.Errorf("open the data directory: %w", err)
+	}
+	defer root.Close()
+	for _, made := range []string{"identity", "cluster"} {
+		err := fs.WalkDir(root.FS(), made, func(path string, _ fs.DirEntry, err error) error {
+			if err != nil {
+				return err
+			}
+			return root.Lchown(path, uid, gid)
+		})
+		if err != nil && !errors.Is(err, os.ErrNotExist) {
+			return fmt.Errorf("change the owner of files in the data directory: %w", err)
+		}
+	}
+	return nil
+}

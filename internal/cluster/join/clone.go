@@ -1,0 +1,125 @@
+package join
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"holdfast/internal/network/address"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/network/link"
+)
+
+// A copy of a data directory would vote under the same node number as its original. Nothing in the
+// directory tells a copy from a disk that has moved, and a machine's own identifiers change when it
+// is repaired. So the peer address decides: the machine that has it is the node.
+
+const homeFile = "home.json"
+
+// cloneTimeout limits how long the search for an original delays a node's start.
+const cloneTimeout = 2 * time.Second
+
+// home describes where a node last ran with its peer address.
+type home struct {
+	Peer string `json:"peer"`
+	// Hardware is the hardware address of the interface that had the peer address. A clone gets a
+	// new one, whereas a machine that only lacks its address for the moment keeps it.
+	Hardware string `json:"hardware,omitempty"`
+}
+
+// host is what a node can observe about its machine and the network.
+type host struct {
+	// holder returns the hardware address of the interface that has a peer address.
+	holder func(peer string) (hardware string, ok bool)
+	// hasHardware reports whether any interface has the hardware address.
+	hasHardware func(hardware string) bool
+	// runsAt reports whether the same node is running at a peer address.
+	runsAt func(peer string) bool
+}
+
+// CloneRemedy explains how to turn a cloned machine into a new one.
+func CloneRemedy(data string) string {
+	return fmt.Sprintf("If this machine is a clone, run `systemctl stop holdfast`, delete the contents of %s and of any named disks here, and join it as a new node", data)
+}
+
+// CheckOriginal returns an error if the data directory is a copy of another machine's. It must be
+// called before the node listens. alone means that the cluster has no other nodes; such a node may
+// move to any machine, because it needs no peer address.
+func CheckOriginal(ctx context.Context, data string, id *identity.Identity, creds *identity.Credentials, alone bool) error {
+	return checkOriginal(data, id, alone, host{
+		holder:      func(peer string) (string, bool) { return holder(ctx, peer) },
+		hasHardware: hasHardware,
+		runsAt: func(peer string) bool {
+			ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
+			defer cancel()
+			conn, err := (&link.Dialer{Creds: creds}).Dial(ctx, peer, id.Node, link.ProtoAPI)
+			if err == nil {
+				conn.Close()
+			}
+			return err == nil
+		},
+	})
+}
+
+func checkOriginal(data string, id *identity.Identity, alone bool, h host) error {
+	var last home
+	// Neither a damaged record nor a full disk may keep a node from starting.
+	_, _ = loadJSON(filepath.Join(Dir(data), homeFile), &last)
+	hardware, own := h.holder(id.PeerAddress)
+	original := ""
+	if !own && h.runsAt(id.PeerAddress) {
+		original = id.PeerAddress
+	} else if last.Peer != "" && last.Peer != id.PeerAddress && h.runsAt(last.Peer) {
+		original = last.Peer // the administrator changed the address in a copy
+	}
+	if original != "" {
+		return fmt.Errorf("node %s is already running at %s, so %s is a copy of its data directory and must not be used. %s", id.Name, original, data, CloneRemedy(data))
+	}
+	switch now := (home{id.PeerAddress, hardware}); {
+	case own && now != last:
+		_ = saveJSON(filepath.Join(Dir(data), homeFile), now)
+	case !own && !alone && last.Peer == id.PeerAddress && last.Hardware != "" && !h.hasHardware(last.Hardware):
+		return fmt.Errorf("%s belongs to node %s, but this machine has neither that node's address (%s) nor its network interface (%s). %s. If the node has moved here permanently, give this machine that address, or change peer_address in %s",
+			data, id.Name, id.PeerAddress, last.Hardware, CloneRemedy(data), filepath.Join(identity.Dir(data), "node.json"))
+	}
+	return nil
+}
+
+// saveHome records a new node's machine, which may be cloned before the node first runs.
+func saveHome(ctx context.Context, o *Options) error {
+	hardware, _ := holder(ctx, o.Peer)
+	return saveJSON(filepath.Join(Dir(o.Data), homeFile), home{o.Peer, hardware})
+}
+
+// holder implements host.holder.
+func holder(ctx context.Context, peer string) (hardware string, ok bool) {
+	name, _, err := net.SplitHostPort(peer)
+	if err != nil {
+		return "", false
+	}
+	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
+	defer cancel()
+	// An address that cannot be resolved or listed is not known to be this machine's.
+	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
+	interfaces, _ := net.Interfaces()
+	for _, ifi := range interfaces {
+		addrs, _ := ifi.Addrs()
+		for _, addr := range addrs {
+			own, err := netip.ParsePrefix(addr.String())
+			if err == nil && slices.ContainsFunc(ips, func(ip netip.Addr) bool { return address.Has([]netip.Prefix{own}, ip) }) {
+				return ifi.HardwareAddr.String(), true
+			}
+		}
+	}
+	return "", false
+}
+
+// hasHardware implements host.hasHardware. If the interfaces cannot be listed, it assumes so.
+func hasHardware(hardware string) bool {
+	interfaces, err := net.Interfaces()
+	return err != nil || slices.ContainsFunc(interfaces, func(ifi net.Interface) bool { return ifi.HardwareAddr.String() == hardware })
+}
