@@ -94,6 +94,16 @@ func mount(_ context.Context, a MountArgs, _ func(any)) (any, error) {
 	return nil, nil
 }
 
+// SyscallMountArgs are the arguments of mount(2), to which nothing is added.
+type SyscallMountArgs struct{ Source, Dir, Type, Data string }
+
+func mountSyscall(_ context.Context, a SyscallMountArgs, _ func(any)) (any, error) {
+	if err := unix.Mount(a.Source, a.Dir, a.Type, 0, a.Data); err != nil {
+		return nil, fmt.Errorf("mount %+v: %w", a, err)
+	}
+	return nil, nil
+}
+
 // UnmountArgs names a mount point. Force also aborts requests that are waiting for the server.
 type UnmountArgs struct {
 	Dir   string

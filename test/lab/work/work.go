@@ -19,6 +19,8 @@ var registry = map[string]runner{
 	"ping":   func(context.Context, json.RawMessage, func(any)) (any, error) { return nil, nil },
 	"mount":  with(mount),
 	"umount": with(unmount),
+
+	"mount-syscall": with(mountSyscall),
 }
 
 // with adapts a function with typed arguments.

@@ -1,0 +1,149 @@
+package lab
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/goccy/go-yaml"
+
+	"holdfast/test/lab/work"
+)
+
+// deployFile decodes the first document of a file in deploy, with the lab's address for the volume.
+func deployFile(t *testing.T, name string, v any) {
+	t.Helper()
+	text, err := os.ReadFile("../../deploy/" + name)
+	if err != nil {
+		t.Fatal(err)
+	}
+	first, _, _ := strings.Cut(strings.ReplaceAll(string(text), "10.0.0.50", clusterAddr), "\n---\n")
+	if err := yaml.Unmarshal([]byte(first), v); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// composeVolume returns the arguments with which Docker calls mount(2) for the Compose file.
+func composeVolume(t *testing.T) work.SyscallMountArgs {
+	var compose struct {
+		Volumes map[string]struct {
+			Options map[string]string `yaml:"driver_opts"`
+		}
+	}
+	deployFile(t, "docker/compose.yaml", &compose)
+	o := compose.Volumes["data"].Options
+	return work.SyscallMountArgs{Source: o["device"], Type: o["type"], Data: o["o"]}
+}
+
+// TestContainerMounts loses the leader under mounts with the options of the files in deploy.
+func TestContainerMounts(t *testing.T) {
+	needPrograms(t, "mount.nfs")
+	var static struct {
+		Spec struct {
+			Options []string `yaml:"mountOptions"`
+			NFS     struct{ Server, Path string }
+		}
+	}
+	var class struct {
+		Options    []string `yaml:"mountOptions"`
+		Parameters struct{ Server, Share string }
+	}
+	deployFile(t, "kubernetes/persistent-volume.yaml", &static)
+	deployFile(t, "kubernetes/csi-driver-nfs.yaml", &class)
+	c, guests := startCluster(t, newLab(t), 1)
+	g := guests[0]
+	helper := func(server, export string, options []string) {
+		sh(t, g, fmt.Sprintf("mount -t nfs -o %s %s:%s /mnt", strings.Join(options, ","), server, export))
+	}
+	sh(t, g, "true") // sets up the scripts' /mnt
+	mounted := path.Join(work.HostDir, "mnt")
+	for name, mount := range map[string]func(){
+		"compose": func() {
+			args := composeVolume(t)
+			args.Dir = mounted
+			if err := g.Run(t.Context(), "mount-syscall", args, nil); err != nil {
+				t.Fatal(err)
+			}
+		},
+		"static": func() { helper(static.Spec.NFS.Server, static.Spec.NFS.Path, static.Spec.Options) },
+		"csi":    func() { helper(class.Parameters.Server, class.Parameters.Share, class.Options) },
+	} {
+		mount()
+		// A soft mount would also survive a failover as short as this one.
+		sh(t, g, "grep ' /mnt nfs' /proc/mounts | grep ,hard, && mkdir /mnt/"+name)
+		dir := path.Join(mounted, name)
+		load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: dir, Holds: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Logf("%s: outage %v", name, loseLeader(t, c, []*Load{load}, LossKill))
+		result, err := load.Stop()
+		if err != nil || result.ErrorCount > 0 {
+			t.Fatalf("%s: %v, %q", name, err, result.Errors)
+		}
+		sh(t, g, "umount /mnt")
+		mount()
+		var wrong []string
+		if err := g.Run(t.Context(), "verify", work.VerifyArgs{Dir: dir, Results: []work.LoadResult{result}}, &wrong); err != nil || len(wrong) > 0 {
+			t.Errorf("%s: %v, %q", name, err, wrong)
+		}
+		sh(t, g, "umount /mnt")
+	}
+}
+
+// startDocker starts an engine without networking, and gives it an empty image. Containers get
+// their programs from the host.
+const startDocker = `mount -t cgroup2 none /sys/fs/cgroup; mount -t tmpfs none /etc/docker
+DOCKER_RAMDISK=1 dockerd --storage-driver vfs --iptables=false --ip6tables=false --ip-forward=false --bridge=none --data-root /tmp/docker >/tmp/dockerd.log 2>&1 &
+until docker info >/dev/null 2>&1; do kill -0 $! || { cat /tmp/dockerd.log; exit 1; }; sleep 1; done
+tar -c -T /dev/null | docker import - empty`
+
+// TestDockerEngine loses the leader while a container writes to the volume of the Compose file.
+func TestDockerEngine(t *testing.T) {
+	long(t)
+	needPrograms(t, "dockerd", "docker")
+	l := newLab(t)
+	g, err := l.startGuest(t.Context(), "mem=1G")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3)})
+	if err := AwaitGuests(t.Context(), []*Guest{g}); err != nil {
+		t.Fatal(err)
+	}
+	run := func(script string) (out string) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+		defer cancel()
+		if err := g.Run(ctx, "shell", work.ShellArgs{Script: script}, &out); err != nil {
+			t.Fatalf("%s: %v", script, err)
+		}
+		return out
+	}
+	run(startDocker)
+	v := composeVolume(t)
+	run(fmt.Sprintf("docker volume create --driver local --opt type=%s --opt o=%s --opt device=%s data", v.Type, v.Data, v.Source))
+	const container = "docker run --network none -v /usr:/usr:ro -v /lib:/lib:ro -v /lib64:/lib64:ro -v data:/data:nocopy"
+	run(container + ` -d --name writer empty /usr/bin/sh -ec '
+		exec 3>>/data/log; flock 3; i=0
+		while [ ! -e /data/stop ]; do i=$((i+1)); echo $i >&3; sync /data/log; done; echo $i'
+		mount -t nfs -o vers=4.1 ` + clusterAddr + `:/data /mnt`)
+	const grows = `until [ -s /mnt/log ]; do sleep .2; done; n=$(wc -l </mnt/log)
+		while [ $(wc -l </mnt/log) -lt $((n+5)) ]; do [ -n "$(docker ps -q)" ] || { docker logs writer; exit 1; }; done`
+	run(grows)
+	for _, how := range []Loss{LossKill, LossLink} {
+		heal, err := c.Lose(t.Context(), awaitHealthy(t, c), how)
+		if err != nil {
+			t.Fatal(err)
+		}
+		run(grows + "; if flock -n /mnt/log true; then echo the lock was lost; exit 1; fi")
+		if err := heal(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	t.Logf("lines written: %s", run(`touch /mnt/stop; test "$(docker wait writer)" = 0; seq "$(docker logs writer)" | cmp - /mnt/log; docker logs writer`))
+}
