@@ -47,6 +47,7 @@ contents:
   - {src: packaging/holdfast-drill@.timer, dst: /usr/lib/systemd/system/holdfast-drill@.timer, file_info: {mode: 0644}}
   - {src: packaging/sysusers.d/holdfast.conf, dst: /usr/lib/sysusers.d/holdfast.conf, file_info: {mode: 0644}}
   - {src: packaging/tmpfiles.d/holdfast.conf, dst: /usr/lib/tmpfiles.d/holdfast.conf, file_info: {mode: 0644}}
+  - {src: packaging/firewalld/*.xml, dst: /usr/lib/firewalld/services/, file_info: {mode: 0644}}
   - {src: holdfast.yaml, dst: /etc/holdfast/holdfast.yaml, type: config|noreplace, file_info: {mode: 0644}}
   - {src: packaging/holdfast.env, dst: /etc/holdfast/holdfast.env, type: config|noreplace, file_info: {mode: 0644}}
   - {src: packaging/copyright, dst: /usr/share/doc/holdfast/copyright, packager: deb, file_info: {mode: 0644}}

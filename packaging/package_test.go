@@ -55,7 +55,7 @@ func TestPackage(t *testing.T) {
 		for _, name := range []string{
 			"/etc/holdfast/holdfast.env", "/etc/holdfast/holdfast.yaml", "/usr/share/man/man8/holdfast.8.gz", "/usr/share/man/man8/holdfast-serve.8.gz",
 			"/usr/share/bash-completion/completions/holdfast", "/usr/share/zsh/vendor-completions/_holdfast", "/usr/share/fish/vendor_completions.d/holdfast.fish",
-			"/usr/share/doc/holdfast/copyright", unitPath,
+			"/usr/share/doc/holdfast/copyright", unitPath, "/usr/lib/firewalld/services/holdfast.xml", "/usr/lib/firewalld/services/holdfast-nfs.xml",
 		} {
 			if got := debian.run("stat", "--format=%U %G %a", name); got != "root root 644\n" {
 				t.Errorf("%s has owner, group and mode %q", name, got)
