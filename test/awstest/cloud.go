@@ -109,12 +109,15 @@ func New(t testing.TB, o Options) *Cloud {
 		Options: o, t: t, subnets: map[netip.Prefix]string{}, records: map[string]record{}, tokens: map[string]*Volume{},
 		faults: map[string]*Fault{}, cache: map[string]cached{},
 	}
-	t.Cleanup(func() { c.Change(func() { c.closed = true }) })
+	t.Cleanup(c.Close)
 	c.VPC = c.create("vpc", "vpcId", query("CreateVpc", "CidrBlock", o.Range))
 	c.tables = []*table{{id: c.create("rtb", "routeTableId", query("DescribeRouteTables", "Filter.1.Name", "vpc-id", "Filter.1.Value.1", c.VPC)), routes: map[string]*Instance{}}}
 	c.HostedZone = c.createZone()
 	return c
 }
+
+// Close ends all activity of the cloud.
+func (c *Cloud) Close() { c.Change(func() { c.closed = true }) }
 
 func query(action string, pairs ...string) url.Values {
 	q := url.Values{"Action": {action}, "Version": {"2016-11-15"}}

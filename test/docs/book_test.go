@@ -60,6 +60,8 @@ var scenarios = []struct {
 		"docs/how-to/create-a-failover-group.md",
 		"docs/how-to/serve-a-volume-from-a-group.md",
 	}},
+	{"cloud-addresses", []string{"docs/how-to/move-addresses-in-a-cloud.md"}},
+	{"movable-disk", []string{"docs/how-to/serve-a-movable-disk.md"}},
 	{"cloud-disk", []string{"docs/setups/cloud-disk.md"}},
 	{"drbd-heartbeat", []string{"docs/setups/drbd-heartbeat.md"}},
 	{"drbd-pacemaker", []string{"docs/setups/drbd-pacemaker.md"}},
@@ -167,6 +169,8 @@ type book struct {
 	slowMoves bool
 	// seen holds values that earlier commands printed and later commands need.
 	seen map[string]string
+	// vpc is nil unless the machines are EC2 instances.
+	vpc *vpc
 }
 
 // secrets matches the values that the reader must copy from earlier output. Each key is the
@@ -193,6 +197,10 @@ func (b *book) fresh() {
 }
 
 func (b *book) close() {
+	if b.vpc != nil {
+		b.vpc.close()
+		b.vpc = nil
+	}
 	if b.site != nil {
 		b.ln.Close()
 		b.site.close()
@@ -213,6 +221,7 @@ func (b *book) close() {
 //	nas DIR a b     mount the same storage at a directory on these machines
 //	disk DEVICE a b attach a shared disk with an empty file system
 //	drbd a b        the same, as /dev/drbd0, with a fake DRBD
+//	aws VERB ...    act in a model of AWS; see (*book).aws
 //	needs PROGRAM   skip the rest of the scenario if the program is missing
 //	long            run the rest of the scenario only with LAB_LONG=1
 //	lab TEST        the rest of the scenario needs separate kernels; see that test
@@ -220,6 +229,8 @@ func (b *book) close() {
 func (b *book) direct(d string) error {
 	words := strings.Fields(d)
 	switch words[0] {
+	case "aws":
+		return b.aws(words[1], words[2:])
 	case "drbd":
 		b.slowMoves = true
 		return b.drbd(words[1:])

@@ -27,20 +27,9 @@ func (b *book) disk(device string, machines []string) error {
 	if out, err := exec.Command("mkfs.ext4", "-q", "-L", "files", image, "4G").CombinedOutput(); err != nil {
 		return fmt.Errorf("make a file system: %w: %s", err, out)
 	}
-	out, err := exec.Command("losetup", "--find", "--show", image).CombinedOutput()
+	loop, err := b.loopDevice(image)
 	if err != nil {
-		b.t.Skipf("the rest is not typed, as there is no loop device: %s", out)
-	}
-	loop := strings.TrimSpace(string(out))
-	// A loop device that is detached while open disappears when its last user exits, however that
-	// happens.
-	held, err := os.Open(loop)
-	if err != nil {
-		return err
-	}
-	b.t.Cleanup(func() { held.Close() })
-	if out, err := exec.Command("losetup", "--detach", loop).CombinedOutput(); err != nil {
-		return fmt.Errorf("detach %s: %w: %s", loop, err, out)
+		b.t.Skipf("the rest is not typed: %v", err)
 	}
 	for _, m := range machines {
 		if err := b.run(&step{machine: m, command: fmt.Sprintf(plugDisk, loop, device)}); err != nil {
@@ -68,4 +57,24 @@ func (b *book) drbd(machines []string) error {
 		err = b.run(&step{machine: machines[i], command: fakeDRBD})
 	}
 	return err
+}
+
+// loopDevice returns a device for an image, which exists until the test ends.
+func (b *book) loopDevice(image string) (string, error) {
+	out, err := exec.Command("losetup", "--find", "--show", image).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("there is no loop device: %s", out)
+	}
+	loop := strings.TrimSpace(string(out))
+	// A loop device that is detached while open disappears when its last user exits, however that
+	// happens.
+	held, err := os.Open(loop)
+	if err != nil {
+		return "", err
+	}
+	b.t.Cleanup(func() { held.Close() })
+	if out, err := exec.Command("losetup", "--detach", loop).CombinedOutput(); err != nil {
+		return "", fmt.Errorf("detach %s: %w: %s", loop, err, out)
+	}
+	return loop, nil
 }

@@ -66,6 +66,7 @@ type machine struct {
 	mu     sync.Mutex
 	node   *exec.Cmd // holdfast serve, while it runs
 	second *exec.Cmd // holdfast run-groups, if it was started
+	watch  *exec.Cmd // holdfast-aws watch, while it runs
 	done   chan error
 }
 
@@ -257,6 +258,9 @@ func (m *machine) start() error {
 
 // startGroups starts the machine's second service.
 func (m *machine) startGroups() error {
+	if m.second != nil && m.second.ProcessState == nil {
+		return nil
+	}
 	log, err := os.Create(filepath.Join(m.dir, "groups.log"))
 	if err != nil {
 		return err
@@ -429,6 +433,11 @@ func (s *site) change(m *machine, verb string, args ...string) error {
 			return nil
 		}
 		return errors.Join(m.stop(syscall.SIGTERM), m.start())
+	case "watch-start":
+		return m.startWatch()
+	case "watch-stop":
+		m.stopWatch()
+		return nil
 	case "groups":
 		return m.startGroups()
 	case "ssh":

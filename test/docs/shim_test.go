@@ -55,6 +55,14 @@ func systemctl(args []string) error {
 	if slices.Equal(args, []string{"enable", "--now", "holdfast-groups"}) {
 		return control("groups")
 	}
+	switch strings.Join(args, " ") {
+	case "start holdfast-groups":
+		return control("groups")
+	case "enable holdfast-aws":
+		return nil
+	case "start holdfast-aws", "stop holdfast-aws":
+		return control("watch-" + args[0])
+	}
 	if len(args) < 2 || !slices.Contains([]string{"holdfast", balancer}, strings.TrimSuffix(args[len(args)-1], ".service")) {
 		return fmt.Errorf("systemctl %q: not known", args)
 	}

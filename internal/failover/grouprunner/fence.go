@@ -155,7 +155,7 @@ func (r *Runner) turnOn(ctx context.Context, d *config.Fence) (err error) {
 func (r *Runner) device(ctx context.Context, d *config.Fence, action string) (on bool, err error) {
 	path := filepath.Join(r.cfg.FenceAgents, d.Agent)
 	if _, err := os.Stat(path); errors.Is(err, os.ErrNotExist) {
-		return false, fmt.Errorf("fence agent %s is not installed on this node; install the fence-agents package", path)
+		return false, fmt.Errorf("fence agent %s is not installed on this node; install the %s package", path, fencePackage(d.Agent))
 	}
 	ctx, cancel := context.WithTimeoutCause(ctx, fenceLimit, fmt.Errorf("%s timed out after %v", d.Agent, fenceLimit))
 	defer cancel()

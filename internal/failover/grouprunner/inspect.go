@@ -74,6 +74,9 @@ func (i Inspector) Inspect(ctx context.Context, job *failover.Inspection) []api.
 			for _, m := range v.FloatingMounts() {
 				in.address(m.Prefix, m.Device, api.FindingPending)
 			}
+			if v.Address.Agent != "" {
+				in.agent(v.Address.Agent, v.Address.With)
+			}
 		}
 	}
 	fenced := false
@@ -85,7 +88,7 @@ func (i Inspector) Inspect(ctx context.Context, job *failover.Inspection) []api.
 		case n.Fence.PowersOff():
 			fenced = fenced || own
 			if n.Name != job.Node {
-				in.installed(filepath.Join(i.FenceAgents, n.Fence.Agent), "fence-agents")
+				in.installed(filepath.Join(i.FenceAgents, n.Fence.Agent), fencePackage(n.Fence.Agent))
 			}
 		}
 	}
@@ -151,6 +154,13 @@ func (in *inspection) agent(name string, with []string) {
 			in.add(api.FindingWarning, "Add it to `with`.", "The agent describes its parameter %s as required.", p.Name)
 		}
 	}
+}
+
+func fencePackage(agent string) string {
+	if agent == "fence_holdfast_aws" {
+		return "holdfast-aws"
+	}
+	return "fence-agents"
 }
 
 func agentPackage(provider string) string {
