@@ -6,6 +6,7 @@ import (
 	"bytes"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -243,4 +244,39 @@ func (c *chroot) since(before map[string]bool) []string {
 	}
 	slices.Sort(added)
 	return added
+}
+
+// TestAWSPackage installs holdfast-aws and runs its agents under the names that Holdfast uses.
+func TestAWSPackage(t *testing.T) {
+	if os.Getenv("LAB_LONG") == "" {
+		t.Skip("compiles the AWS SDK; `./dev test-long` runs it, or LAB_LONG=1")
+	}
+	debian, dist := newChroot(t), t.TempDir()
+	build := exec.Command("../dev", "package", "1.0.0", runtime.GOARCH)
+	build.Env = append(os.Environ(), "DIST="+dist, "WITHOUT_AWS=")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("./dev package: %v\n%s", err, out)
+	}
+	for _, name := range []string{"holdfast", "holdfast-aws"} {
+		deb, err := os.ReadFile(filepath.Join(dist, name+"_1.0.0_"+runtime.GOARCH+".deb"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		debian.write("/root/"+name+".deb", deb)
+		debian.run("dpkg", "--install", "/root/"+name+".deb")
+	}
+	const agents = "/usr/lib/ocf/resource.d/holdfast/"
+	for command, want := range map[string]string{
+		"holdfast-aws --version":                               "1.0.0",
+		"dpkg --listfiles holdfast-aws":                        "holdfast-aws-boot.8.gz",
+		"/usr/sbin/fence_holdfast_aws -o metadata":             `name="plug"`,
+		agents + "aws-route meta-data":                         `name="aws-route"`,
+		agents + "aws-address meta-data":                       `name="aws-address"`,
+		agents + "aws-route53 meta-data":                       `name="aws-route53"`,
+		"systemd-analyze verify --man=no holdfast-aws.service": "",
+	} {
+		if got := debian.run(strings.Fields(command)...); !strings.Contains(got, want) {
+			t.Errorf("%s prints %q", command, got)
+		}
+	}
 }

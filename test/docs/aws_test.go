@@ -10,11 +10,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
+	"testing"
 	"time"
 
 	"holdfast/test/awstest"
@@ -47,20 +49,20 @@ type vpc struct {
 //
 //	start                 start the model, in front of moto, with three route tables
 //	instance a ZONE [ASG] make a machine an instance; i-0aaaaaaaaaaaaaaaa stands for its ID
-//	volume ZONE [blank]   create an EBS volume with the article's files, for which vol-073769c7 stands
+//	volume ZONE [blank]   create an EBS volume with files; vol-073769c7 stands for its ID
 //	policy a FILE         enforce the IAM policy in a file on a machine
-//	route IP a            route an address to an instance, as an administrator or a late call would
+//	route IP a            route an address to an instance, as a late call would
 //	routed IP a           wait until all tables route an address to an instance
 //	record NAME VALUE     wait for a DNS record
-//	throttle ACTION [a]   fail an action, or "*", for all instances or one; "recover ACTION" ends it
+//	throttle ACTION [a]   fail an action for all instances or one, until "recover ACTION"
 //	terminate a           terminate an instance
-//	hang a                cut an instance off, and fail its status checks
+//	hang a                fail an instance's status checks, and cut it off until "reconnect a"
 //	state a STATE         wait for an instance's state, or for "unhealthy"
 //	snapshot              take a scheduled snapshot of the newest volume
 //	outage ZONE           make a zone fail
 //	probe COMMAND         run a client that prints the time of each success, in nanoseconds
 //	pause LABEL           wait for the client's next success, and log its longest pause
-//	stale                 expect the client to fail because its open file is stale
+//	stale                 expect the client to fail because the server has dropped its state
 func (b *book) aws(verb string, args []string) error {
 	v := b.vpc
 	switch verb {
@@ -92,6 +94,8 @@ func (b *book) aws(verb string, args []string) error {
 	case "hang":
 		v.Change(func() { v.instances[args[0]].Impaired = true })
 		return host("ip", "link", "set", "to-"+args[0], "down")
+	case "reconnect":
+		return host("ip", "link", "set", "to-"+args[0], "up")
 	case "state":
 		return eventually(func() (is bool) {
 			i := v.instances[args[0]]
@@ -110,8 +114,8 @@ func (b *book) aws(verb string, args []string) error {
 		b.t.Logf("| %s: the client's longest pause was %v", strings.Join(args, " "), longest.Round(10*time.Millisecond))
 		return err
 	case "stale":
-		if err := eventually(v.probe.ended); err != nil || !strings.Contains(strings.ToLower(v.probe.complaint.String()), "stale") {
-			return errors.New("the client has not been told that its file is stale: " + v.probe.stop())
+		if err := eventually(v.probe.ended); err != nil || !strings.Contains(v.probe.complaint.String(), "BADSESSION") {
+			return errors.New("the client has not been told that its state is gone: " + v.probe.stop())
 		}
 	default:
 		return fmt.Errorf("unknown verb %q", verb)
@@ -145,7 +149,7 @@ func findMoto() (string, error) {
 	return exec.LookPath("moto_server")
 }
 
-const router = `set -e; ip link set lo up; ip addr add 10.0.0.1/24 dev br0; ip addr add ` + endpoint + `/32 dev br0
+const router = `set -e; ip link set lo up; ip link set br0 address 02:00:00:00:01:00; ip addr add 10.0.0.1/24 dev br0; ip addr add ` + endpoint + `/32 dev br0
 cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 | tee conf/all/send_redirects conf/br0/send_redirects conf/all/rp_filter conf/br0/rp_filter`
 
 func (b *book) startAWS() error {
@@ -419,4 +423,31 @@ func (p *probe) longestPause() (longest time.Duration, err error) {
 		longest = max(longest, seen[i].Sub(seen[i-1]))
 	}
 	return longest, nil
+}
+
+// TestCloudAgents checks the parameters that the manual passes to other clouds' agents against the
+// metadata in the installed agents.
+func TestCloudAgents(t *testing.T) {
+	uses := regexp.MustCompile(`--agent 'heartbeat:(\S+) ([^']*)'`).FindAllStringSubmatch(documents(t)["docs/how-to/move-addresses-in-a-cloud.md"], -1)
+	if len(uses) == 0 {
+		t.Fatal("the page uses no agent")
+	}
+	for _, use := range uses {
+		t.Run(use[1], func(t *testing.T) {
+			agent, err := os.ReadFile("/usr/lib/ocf/resource.d/heartbeat/" + use[1])
+			if err != nil {
+				t.Skipf("the agent is not installed: %v", err)
+			}
+			for p := range strings.FieldsSeq(use[2]) {
+				if name, _, _ := strings.Cut(p, "="); !strings.Contains(string(agent), `<parameter name="`+name+`"`) {
+					t.Errorf("there is no parameter %s", name)
+				}
+			}
+			for _, required := range regexp.MustCompile(`<parameter name="(\w+)"[^>]* required="1"`).FindAllSubmatch(agent, -1) {
+				if !strings.Contains(use[2], string(required[1])+"=") {
+					t.Errorf("the parameter %s is missing", required[1])
+				}
+			}
+		})
+	}
 }

@@ -2,11 +2,6 @@ package alert
 
 import "holdfast/internal/admin/api"
 
-// agentRemedy returns the remedy for an address agent that fails on a node.
-func agentRemedy(node string) string {
-	return "Run `holdfast doctor` and check `journalctl -u holdfast-groups` on node " + node
-}
-
 // groupUnpublished reports running failover groups whose address does not lead to their node.
 func groupUnpublished(s *view, found func(api.Alert)) {
 	for i := range s.Groups {
@@ -14,9 +9,9 @@ func groupUnpublished(s *view, found func(api.Alert)) {
 		for _, p := range g.Publications {
 			if g.State == api.GroupRunning && !p.Published {
 				found(api.Alert{
-					Group: g.Name, Node: g.Node, For: p.For, Detail: p.String(),
-					Text:   "clients cannot reach failover group " + g.Name + " on node " + g.Node + ", because its address is not published",
-					Remedy: agentRemedy(g.Node) + ", or try another node with `holdfast move " + g.Name + "`",
+					Group: g.Name, Node: g.Node, For: p.For,
+					Text: "clients cannot reach failover group " + g.Name + " on node " + g.Node + ", because its address is not published", Detail: p.String(),
+					Remedy: explain(g.Name) + ", or try another node with `holdfast move " + g.Name + "`",
 				})
 			}
 		}
@@ -28,14 +23,14 @@ func addressUnverified(s *view, found func(api.Alert)) {
 	const risk = " cannot be verified, and may not follow a failover"
 	eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 		if p := v.Publication; p != nil && p.Published && p.Problem != "" {
-			found(api.Alert{Node: v.Leader, For: p.For, Text: "the address of the volume" + risk, Detail: p.String(), Remedy: agentRemedy(v.Leader)})
+			found(api.Alert{Node: v.Leader, For: p.For, Text: "the address of the volume" + risk, Detail: p.String(), Remedy: explain(v.Name)})
 		}
 	})(s, found)
 	for i := range s.Groups {
 		g := &s.Groups[i]
 		for _, p := range g.Publications {
 			if p.Published && p.Problem != "" {
-				found(api.Alert{Group: g.Name, Node: g.Node, For: p.For, Text: "the address of failover group " + g.Name + risk, Detail: p.String(), Remedy: agentRemedy(g.Node)})
+				found(api.Alert{Group: g.Name, Node: g.Node, For: p.For, Text: "the address of failover group " + g.Name + risk, Detail: p.String(), Remedy: explain(g.Name)})
 			}
 		}
 	}

@@ -156,8 +156,11 @@ func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupSta
 			return "", api.Errorf(http.StatusNotFound, "failover group %q not found", name)
 		}
 		if g.State == api.GroupRunning && (on == "" || g.Node == on) {
+			if running.State == "" {
+				began = time.Now()
+			}
 			running = *g
-			return "", nil
+			return awaitPublished("group "+name+" is running on node "+g.Node, began, g.Publications...)
 		}
 		for _, f := range g.Failures { // a move clears earlier failures
 			if f.Node == on && g.Node != on {

@@ -1,7 +1,9 @@
 package workflow
 
 import (
+	"strings"
 	"testing"
+	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
@@ -50,5 +52,15 @@ func TestGroupEnded(t *testing.T) {
 		if done := waits == "" && err == nil; done != x.done || (err != nil) != x.fails {
 			t.Errorf("%s: %v, %v", x.name, done, err)
 		}
+	}
+}
+
+func TestAwaitPublished(t *testing.T) {
+	failing := api.Publication{Agent: "a:b", Problem: "throttled"}
+	if waits, err := awaitPublished("moved", time.Now(), api.Publication{Published: true}, failing); waits != "a:b: throttled" || err != nil {
+		t.Errorf("at first: %q, %v", waits, err)
+	}
+	if _, err := awaitPublished("moved", time.Now().Add(-2*publishTimeout), failing); err == nil || !strings.Contains(err.Error(), "throttled") {
+		t.Errorf("after the timeout: %v", err)
 	}
 }

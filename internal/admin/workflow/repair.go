@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
@@ -28,6 +29,26 @@ type Replicas struct {
 
 // Move moves a volume's leadership.
 func (r Replicas) Move(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
+	res, err := r.move(ctx, volume, q)
+	if err != nil {
+		return res, err
+	}
+	if _, v, err := r.volume(ctx, volume); err != nil || v.Spec.Address.Agent == "" {
+		return res, nil
+	}
+	began := time.Now()
+	err = r.await(ctx, func(s *api.Status) (string, error) {
+		p := api.Publication{Agent: "its agent"}
+		if v := s.Volume(volume); v != nil && v.Publication != nil && v.Leader == res.To {
+			p = *v.Publication
+		}
+		return awaitPublished("volume "+volume+" has moved to node "+res.To, began, p)
+	})
+	res.Seconds += time.Since(began).Seconds()
+	return res, err
+}
+
+func (r Replicas) move(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
 	return r.Leaders.Transfer(ctx, by(ctx), volume, q.To)
 }
 

@@ -146,4 +146,19 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 }
 
 // publishTimeout is how long a resource agent may take to publish an address.
-const publishTimeout = 30 * time.Second
+const publishTimeout = 20 * time.Second
+
+// awaitPublished is a poll function for addresses that have been due since the given time. done
+// says what has been achieved regardless.
+func awaitPublished(done string, since time.Time, all ...api.Publication) (waitsFor string, err error) {
+	for _, p := range all {
+		switch {
+		case p.Published:
+		case time.Since(since) > publishTimeout:
+			return "", conflict("%s, but clients cannot reach it yet (%s). The node keeps trying; see `holdfast status`", done, p.String())
+		default:
+			return p.String(), nil
+		}
+	}
+	return "", nil
+}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"holdfast/client"
@@ -155,22 +156,25 @@ func (s *Server) openDisk(ctx context.Context, v *ebs.Volume) error {
 	return s.bindData(ctx)
 }
 
-// holdfast runs a command of the main program.
-func (s *Server) holdfast(ctx context.Context, args ...string) error {
-	out, err := run(ctx, "holdfast", args...)
-	if err == nil && out != "" {
-		s.Say(out)
-	}
-	return err
-}
-
-// startNode starts the node and brings its volumes into a state that clients may see. They cannot
-// reach it yet, because nothing publishes an address until holdfast-groups.service runs.
+// startNode starts the node, and creates it and its volume at the first use.
 func (s *Server) startNode(ctx context.Context, node *client.Client, v *ebs.Volume, own netip.Addr) error {
-	if !exists(s.Data, identityName) {
+	last, err := s.readMark()
+	if err != nil {
+		return err
+	}
+	used := exists(s.Data, identityName)
+	if last != v.ID() {
+		if used && !v.CompleteCopyOf(last) {
+			s.Say(fmt.Sprintf("%s was restored from a snapshot and may be missing writes; clients must reopen their files", v.ID()))
+			if err := s.newEpoch(ctx, node); err != nil {
+				return err
+			}
+		}
 		if err := s.writeMark(v.ID()); err != nil {
 			return err
 		}
+	}
+	if !used {
 		if _, err := run(ctx, "holdfast", "init", "--cluster", "files", "--name", "server", "--peer", "127.0.0.1", "--no-start"); err != nil {
 			return err
 		}
@@ -178,8 +182,16 @@ func (s *Server) startNode(ctx context.Context, node *client.Client, v *ebs.Volu
 	if _, err := run(ctx, "systemctl", "start", "holdfast"); err != nil {
 		return err
 	}
-	var status client.Status
-	err := s.retry(ctx, localPoll, func() (err error) {
+	status, err := s.awaitNode(ctx, node)
+	if err != nil {
+		return err
+	}
+	return s.adopt(ctx, status.Volume(volumeName) != nil, own)
+}
+
+// awaitNode waits until the node serves all its volumes.
+func (s *Server) awaitNode(ctx context.Context, node *client.Client) (status client.Status, err error) {
+	err = s.retry(ctx, localPoll, func() (err error) {
 		if status, err = node.Status(ctx, false); err != nil {
 			return err
 		}
@@ -188,27 +200,25 @@ func (s *Server) startNode(ctx context.Context, node *client.Client, v *ebs.Volu
 		}
 		return nil
 	})
-	if err != nil {
+	return status, err
+}
+
+// newEpoch tells all volumes that they were rolled back. For that, the node runs without a network:
+// the address may already lead to this instance, and no client may see the old state unwarned.
+func (s *Server) newEpoch(ctx context.Context, node *client.Client) error {
+	if _, err := run(ctx, "systemctl", "stop", "holdfast"); err != nil {
 		return err
 	}
-	last, err := s.readMark()
-	if err != nil {
-		return err
+	ctx, cancel := context.WithCancelCause(ctx)
+	var serving sync.WaitGroup
+	serving.Go(func() { cancel(serveIsolated(ctx, s.Data)) })
+	defer serving.Wait()
+	defer cancel(nil)
+	status, err := s.awaitNode(ctx, node)
+	for i := 0; err == nil && i < len(status.Volumes); i++ {
+		_, err = run(ctx, "holdfast", "recover", status.Volumes[i].Name, "--rolled-back", "--yes")
 	}
-	if last != v.ID() {
-		if !v.CompleteCopyOf(last) {
-			s.Say(fmt.Sprintf("%s was restored from a snapshot and may be missing writes; clients must reopen their files", v.ID()))
-			for i := range status.Volumes {
-				if err := s.holdfast(ctx, "recover", status.Volumes[i].Name, "--rolled-back", "--yes"); err != nil {
-					return err
-				}
-			}
-		}
-		if err := s.writeMark(v.ID()); err != nil {
-			return err
-		}
-	}
-	return s.adopt(ctx, status.Volume(volumeName) != nil, own)
+	return err
 }
 
 // adopt turns the disk's files into the volume, or finishes an interrupted attempt to do so.
@@ -224,7 +234,8 @@ func (s *Server) adopt(ctx context.Context, created bool, own netip.Addr) error 
 	for _, c := range s.Clients {
 		args = append(args, "--client", c)
 	}
-	switch err := s.holdfast(ctx, args...); {
+	s.Say("turning the files in " + s.Mount + " into the volume " + volumeName)
+	switch _, err := run(ctx, "holdfast", args...); {
 	case err == nil:
 	case created: // the file is not left over from the adoption
 		s.Say(fmt.Sprintf("%s has files that are not in the volume, and clients do not see them", s.Mount))

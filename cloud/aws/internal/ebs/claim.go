@@ -1,6 +1,7 @@
 package ebs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -74,15 +75,15 @@ func (c *Claim) Run(ctx context.Context) (*Volume, error) {
 		}
 		stuck := time.Since(since) > c.Wait
 		if err == nil && (p.failed || p.inZone && stuck) && c.MaxLoss > 0 && c.elsewhere(v) {
-			c.Say(fmt.Sprintf("zone %s has failed: %s", aws.ToString(v.AvailabilityZone), p.text))
+			c.Say(fmt.Sprintf("zone %s counts as failed; its last step was: %s", aws.ToString(v.AvailabilityZone), p.text))
 			if err = c.restore(ctx, v); err == nil {
 				since = time.Now()
 				continue
 			}
 			stuck = time.Since(since) > 2*c.Wait // the restore has its own time
 		}
-		if amazon.Refused(err) || errors.Is(err, ErrOtherZone) {
-			return nil, err
+		if amazon.Refused(err) || errors.Is(err, ErrOtherZone) || ctx.Err() != nil {
+			return nil, cmp.Or(ctx.Err(), err)
 		}
 		text := p.text
 		if err != nil {

@@ -3,7 +3,6 @@ package publish
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -150,13 +149,14 @@ func (r *route) Publish(ctx context.Context, c *amazon.Client) error {
 			if amazon.Code(err) == "RouteAlreadyExists" {
 				err = r.replace(ctx, c, table, s.nic.ID, false)
 			}
-			if err != nil {
-				errs[i] = fmt.Errorf("%s: %s", table, amazon.Text(err))
-			}
+			errs[i] = err
 		})
 	}
 	all.Wait()
-	return errors.Join(errs...)
+	if at := slices.IndexFunc(errs, func(err error) bool { return err != nil }); at >= 0 {
+		return fmt.Errorf("%s: %w", s.wrong[at], errs[at])
+	}
+	return nil
 }
 
 func unfilter(ctx context.Context, c *amazon.Client, nic string, dryRun bool) error {
