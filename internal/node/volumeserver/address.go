@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"context"
+	"errors"
 	"net/netip"
 	"time"
 
@@ -120,7 +121,11 @@ func (a *leaderAddress) close() error {
 	if a.holder == nil {
 		return nil
 	}
-	return a.holder.Close()
+	err := a.holder.Close()
+	if errors.As(err, new(*address.DeviceError)) {
+		return nil // without its interface, the address cannot be here
+	}
+	return err
 }
 
 // trouble explains why clients cannot reach this leader at the address, or returns "" if they can.

@@ -1,10 +1,12 @@
 package volumeserver
 
 import (
+	"fmt"
 	"testing"
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/network/address"
 )
 
 func TestPublication(t *testing.T) {
@@ -33,5 +35,19 @@ func TestPublication(t *testing.T) {
 		if st := p.status(now, "a:b", step.claim); wake != step.wake || st.Published != step.published || p.unfit(now) != step.unfit {
 			t.Errorf("%s: wake %v, unfit %v, status %+v", step.name, wake, p.unfit(now), st)
 		}
+	}
+}
+
+// unplaceable is an address whose interface does not exist.
+type unplaceable struct{ address.Holder }
+
+func (unplaceable) Close() error {
+	return fmt.Errorf("release: %w", &address.DeviceError{Device: "eth9"})
+}
+
+// TestCloseWithoutInterface covers recovery, which sets a copy aside if it cannot be closed.
+func TestCloseWithoutInterface(t *testing.T) {
+	if err := (&leaderAddress{holder: unplaceable{}}).close(); err != nil {
+		t.Error(err)
 	}
 }
