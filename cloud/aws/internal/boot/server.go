@@ -59,7 +59,7 @@ func (s *Server) Start(ctx context.Context) error {
 	}
 	if err := s.openDisk(ctx, v); err != nil {
 		if mounted, _ := mountedAt(s.Mount, ""); claim.Attached && amazon.Refused(err) && !mounted {
-			err = errors.Join(err, ebs.Detach(ctx, s.Client, v.ID()))
+			err = errors.Join(err, claim.Detach(ctx, v.ID()))
 		}
 		return err
 	}

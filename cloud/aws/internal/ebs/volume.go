@@ -10,6 +10,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/ec2"
@@ -168,10 +169,19 @@ func (s Selector) Successor(ctx context.Context, c *amazon.Client, id string) (s
 	return "", err
 }
 
-// Detach detaches a volume from the local instance, which must not have it mounted.
-func Detach(ctx context.Context, c *amazon.Client, id string) error {
-	if _, err := c.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: &id, InstanceId: &c.Instance}); err != nil {
-		return fmt.Errorf("detach %s: %w", id, err)
+// detachTimeout limits the wait for a detachment.
+const detachTimeout = 30 * time.Second
+
+// Detach detaches the claimed volume, which must not be mounted. Even if ctx is canceled, it waits
+// until AWS lists the change, so that the next attempt does not mount a disk that is about to go.
+func (c *Claim) Detach(ctx context.Context, id string) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), detachTimeout)
+	defer cancel()
+	_, err := c.Client.EC2.DetachVolume(ctx, &ec2.DetachVolumeInput{VolumeId: &id, InstanceId: &c.Client.Instance})
+	for ; err == nil; err = amazon.Sleep(ctx, c.Poll) {
+		if v, err := c.Selector.Find(ctx, c.Client); err == nil && v.attachment() == nil {
+			return nil
+		}
 	}
-	return nil
+	return fmt.Errorf("detach %s: %w", id, err)
 }
