@@ -5,7 +5,7 @@ cluster: holdfast                  # optional; prevents applying the file to ano
 nodes:                             # nodes that have joined; unlisted nodes do not change
   - {name: a, zone: rack1}         # a zone is a failure domain; copies are spread over zones
   - {name: b, zone: rack2}
-  - {name: c, zone: rack3}
+  - {name: c, zone: rack3}         # also: second_peer, the address on a second network; fence
 
 volumes:
   - name: main
@@ -43,3 +43,14 @@ volumes:
         uid: 0                     # applied when the directory is created
         gid: 0
         mode: "0755"
+
+# groups:                          # failover groups
+#   - name: web
+#     nodes: [a, b]                # by default all data nodes; prefer and failback as above
+#     hold_time: 5s                # the longest stall of its node that restarts nothing
+#     unmanaged: false             # true leaves the resources as they are, for maintenance
+#     resources:                   # started in this order
+#       - drbd: r0
+#       - mount: {device: /dev/drbd0, at: /srv/web, type: ext4}
+#       - systemd: nginx.service
+#       - {address: 10.94.0.60/24, device: eth0}

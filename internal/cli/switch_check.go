@@ -67,9 +67,7 @@ func (s *switchover) check() error {
 	todo, inspector := s.file.spec.Clone(), grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog}
 	if cfg := s.checkCluster(); cfg != nil {
 		todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return cfg.Spec.Volume(v.Name) != nil })
-		if len(cfg.Spec.Groups) > 0 {
-			inspector.Watchdog = "" // the runner has it, and status reports on it
-		}
+		inspector.Watchdog = "" // only the runner knows which device it uses
 	}
 	local, err := withProgress(s.cmd.Context(), s.options, "checking this machine", func(ctx context.Context) ([]api.Finding, error) {
 		found := inspector.Inspect(ctx, &failover.Inspection{Node: s.node, Spec: *todo})
@@ -130,7 +128,7 @@ func (s *switchover) checkCluster() *api.Config {
 	for _, f := range p.Findings {
 		if f.Status == api.FindingSkipped {
 			f.Status = api.FindingPending // the old cluster manager may be running there
-		} else if f.Node == s.node {
+		} else if f.Node == s.node && f.ID != grouprunner.FindingWatchdog {
 			continue // check reports it
 		}
 		s.report.Findings = append(s.report.Findings, f)

@@ -165,8 +165,6 @@ type book struct {
 	site *site
 	ln   net.Listener
 	made int
-	// slowMoves is set if volumes move with a failover group, whose agents are slow.
-	slowMoves bool
 	// seen holds values that earlier commands printed and later commands need.
 	seen map[string]string
 	// vpc is nil unless the machines are EC2 instances.
@@ -220,7 +218,6 @@ func (b *book) close() {
 //	until a COMMAND wait until the command succeeds
 //	nas DIR a b     mount the same storage at a directory on these machines
 //	disk DEVICE a b attach a shared disk with an empty file system
-//	drbd a b        the same, as /dev/drbd0, with a fake DRBD
 //	aws VERB ...    act in a model of AWS; see (*book).aws
 //	needs PROGRAM   skip the rest of the scenario if the program is missing
 //	long            run the rest of the scenario only with LAB_LONG=1
@@ -231,9 +228,6 @@ func (b *book) direct(d string) error {
 	switch words[0] {
 	case "aws":
 		return b.aws(words[1], words[2:])
-	case "drbd":
-		b.slowMoves = true
-		return b.drbd(words[1:])
 	case "disk":
 		return b.disk(words[1], words[2:])
 	case "nas":
@@ -336,9 +330,6 @@ func (b *book) run(s *step) error {
 			}
 			if testing.Verbose() {
 				b.t.Logf("%v\n%s", s, out)
-			}
-			if b.slowMoves {
-				return nil
 			}
 			return checkDrillWaits(out)
 		}

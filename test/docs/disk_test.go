@@ -39,26 +39,6 @@ func (b *book) disk(device string, machines []string) error {
 	return nil
 }
 
-// fakeDRBD replaces the DRBD agent with an agent that only accepts promotion, and drbdadm with a
-// script that only prints the configuration that Holdfast requires.
-const fakeDRBD = `set -e
-printf '#!/bin/sh\n[ $1 = dump ] && echo resource-and-stonith holdfast group fence-peer\n' >/run/drbdadm; chmod +x /run/drbdadm
-mkdir -p /run/resource-agents; cd /usr/lib/ocf/resource.d
-/bin/mount --bind /run/drbdadm /usr/sbin/drbdadm; /bin/mount --bind heartbeat/Stateful linbit/drbd`
-
-// drbd installs a fake DRBD on the machines, because real DRBD needs one kernel per machine.
-// test/lab tests real DRBD.
-func (b *book) drbd(machines []string) error {
-	if _, err := os.Stat("/usr/lib/ocf/resource.d/linbit/drbd"); err != nil {
-		b.t.Skip("the rest is not typed: the package drbd-utils is not installed")
-	}
-	err := b.disk("/dev/drbd0", machines)
-	for i := 0; err == nil && i < len(machines); i++ {
-		err = b.run(&step{machine: machines[i], command: fakeDRBD})
-	}
-	return err
-}
-
 // loopDevice returns a device for an image, which exists until the test ends.
 func (b *book) loopDevice(image string) (string, error) {
 	out, err := exec.Command("losetup", "--find", "--show", image).CombinedOutput()

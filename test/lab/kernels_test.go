@@ -55,7 +55,7 @@ type kernels struct {
 	l        *Lab
 	shared   string // the directory that the machines mount at /mnt
 	machines map[string]*Process
-	options  map[string]string // extra kernel option, by machine
+	options  map[string]string // extra kernel options, by machine
 }
 
 func newKernels(t *testing.T) *kernels {
@@ -87,10 +87,11 @@ func (p *kernels) add(name, script string) {
 func (p *kernels) boot(name string) {
 	p.t.Helper()
 	l, core := p.l, strconv.Itoa(int(name[1]-'0')%runtime.NumCPU())
-	m, err := startProcess(l.spawn, l.Net.hub, name, filepath.Join(l.Dir, name+".console"), "taskset", "-c", core, "linux.uml",
-		"rootfstype=hostfs", "rootflags=/", "ro", "init="+filepath.Join(l.Dir, "init-"+name), "mem=512M",
-		"ubd0="+filepath.Join(l.Dir, name+".disk"), "vec0:transport=tap,ifname="+name+",depth=128,gro=1",
-		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir="+l.Dir, "umid="+name, p.options[name])
+	argv := []string{"taskset", "-c", core, "linux.uml",
+		"rootfstype=hostfs", "rootflags=/", "ro", "init=" + filepath.Join(l.Dir, "init-"+name), "mem=512M",
+		"ubd0=" + filepath.Join(l.Dir, name+".disk"), "vec0:transport=tap,ifname=" + name + ",depth=128,gro=1",
+		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir=" + l.Dir, "umid=" + name}
+	m, err := startProcess(l.spawn, l.Net.hub, name, filepath.Join(l.Dir, name+".console"), append(argv, strings.Fields(p.options[name])...)...)
 	mustAll(p.t, err)
 	p.machines[name] = m
 }
@@ -132,7 +133,7 @@ func (p *kernels) shell(name, commands string) {
 }
 
 // phaseLine matches the line that run-groups logs for a start or stop.
-var phaseLine = regexp.MustCompile(`time=(\S+) level=INFO msg=(start|stop) group=disk resource="?([\w:]+).* took=(\S+)`)
+var phaseLine = regexp.MustCompile(`time=(\S+) level=INFO msg=(start|stop) group=\w+ resource="?([\w:]+).* took=(\S+)`)
 
 // timed runs an action and logs how long clients waited, and for what.
 func (p *kernels) timed(what string, loads []*Load, do func()) {

@@ -110,7 +110,7 @@ func (p kernelPair) image(name, size string) string {
 }
 
 // form boots the machines and creates the cluster. Guests are slow, so it uses the longest tick
-// that leaves the holding time and the fencing delay at their defaults.
+// that leaves the leases and the fencing delay at their defaults.
 func (p kernelPair) form(prepare, watchdog string) {
 	p.t.Helper()
 	for name := range kernelAddrs {
@@ -156,29 +156,17 @@ func (p kernelPair) survives(holder, left, what string, loads []*Load, do func()
 	})
 }
 
-// makeFiles sets up LVM, XFS and files on a disk, as the setup page assumes.
-func (p kernelPair) makeFiles(disk string) {
+// serveFiles makes files on LVM and XFS on a disk, and serves them from a group. first holds the
+// flags of the resources before LVM.
+func (p kernelPair) serveFiles(disk, first string) {
 	p.shell("d1", "vgcreate shared "+disk+`; lvcreate -l 100%FREE -n nfs shared; mkfs.xfs -q -K /dev/shared/nfs
-		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; mkdir /srv/data/nfsinfo; umount /srv/data`)
-}
-
-// follow runs the commands in a section of the setup page. changes lists replacements as old, new
-// pairs.
-func (p kernelPair) follow(section string, changes ...string) {
-	p.t.Helper()
-	book, err := os.ReadFile("../../docs/setups/shared-disk.md")
-	mustAll(p.t, err)
-	_, text, found := strings.Cut(string(book), "\n## "+section+"\n")
-	if text, _, _ = strings.Cut(text, "\n## "); !found {
-		p.t.Fatalf("the page has no section %q", section)
+		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; umount /srv/data`)
+	for _, name := range []string{"d2", "d1"} {
+		p.shell(name, `echo 'global { system_id_source = "uname" }' >>/etc/lvm/lvmlocal.conf; vgchange --activate n shared`)
 	}
-	changes = append(changes, "\\\n", "", "10.0.0.50", clusterAddr, "10.0.0.", "10.94.0.", "systemctl", "true", " a ", " d1 ", " a\n", " d1\n", " b ", " d2 ")
-	for line := range strings.Lines(strings.NewReplacer(changes...).Replace(text)) {
-		prompt, command, _ := strings.Cut(line, "# ")
-		if name := map[string]string{"a": "d1", "b": "d2"}[prompt]; name != "" {
-			p.shell(name, command)
-		}
-	}
+	p.shell("d1", `vgchange --setautoactivation n shared; vgchange --yes --systemid d1 shared
+		holdfast group create disk --prefer d1 `+first+` --lvm shared --mount '/dev/shared/nfs /srv/data xfs' --volumes /srv/data/holdfast
+		holdfast adopt /srv/data --group disk --name files --address `+clusterAddr+`/24 --client 10.94.0.0/24:rw,no_root_squash`)
 }
 
 // Export implements Server.
@@ -189,14 +177,13 @@ func (kernelPair) Export() Export {
 // Processes implements Server.
 func (p kernelPair) Processes() []*Process { return []*Process{p.machines["d1"], p.machines["d2"]} }
 
-// newSharedDisk follows docs/setups/shared-disk.md with two kernels and an iSCSI disk.
+// newSharedDisk creates a pair of two kernels that fence each other through an iSCSI disk.
 func newSharedDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "sg_persist", "tgtd", "iscsistart")
 	p.service(iscsiTarget, p.image("shared.disk", "4G"))
 	p.form(lvmMachine+iscsiMachine, softWatchdog)
-	p.makeFiles(bookDisk)
-	p.follow("Prepare")
-	p.follow("Switch")
+	p.shell("d1", "for name in d1 d2; do holdfast node fence $name reservation device="+bookDisk+"; done")
+	p.serveFiles(bookDisk, "--reservation "+bookDisk)
 	return p
 }
 
@@ -216,7 +203,7 @@ func TestSharedDisk(t *testing.T) {
 	guests := bootGuests(t, p.l, 2)
 	loads, check := holdLock(t, p.Export(), guests)
 	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.timed("a planned move", loads, func() { p.follow("Try it") })
+	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast standby d1; holdfast unstandby d1") })
 	check()
 	const refusesWrites = "dd if=/dev/sda of=/tmp/first count=1 iflag=direct; ! dd if=/tmp/first of=/dev/sda oflag=direct"
 	p.shell("d1", refusesWrites)
@@ -245,8 +232,7 @@ func TestSharedDisk(t *testing.T) {
 	_, err := loads[0].Stop()
 	mustAll(t, err)
 	stopLoads(t, p, guests, full, "4.2")
-	p.follow("Revert")
-	p.shell("d1", "cmp /bin/sh /srv/data/plain/srv/data/old")
+	p.shell("d1", "holdfast volume release files /srv/data --yes=files; cmp /bin/sh /srv/data/old")
 }
 
 // startHypervisor starts the server that fence_virsh connects to. It returns the script that makes
@@ -275,15 +261,14 @@ func (p kernelPair) awaitFenced(name string) {
 	p.boot(name)
 }
 
-// newVirshDisk creates the documented setup on a disk without reservations, and without watchdogs.
+// newVirshDisk creates a pair on a disk without reservations, and without watchdogs.
 func newVirshDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "fence_virsh", "sshd", "ssh")
 	disk := "ubd1c=" + p.image("shared.disk", "4G")
 	p.options = map[string]string{"d1": disk, "d2": disk}
 	p.form(lvmMachine+p.startHypervisor(), noWatchdog)
-	p.makeFiles("/dev/ubdb")
-	p.follow("Switch", "--reservation "+bookDisk, "",
-		" a reservation device="+bookDisk, " d1 "+virshDevice+"d1", " b reservation device="+bookDisk, " d2 "+virshDevice+"d2")
+	p.shell("d1", "for name in d1 d2; do holdfast node fence $name "+virshDevice+"$name; done")
+	p.serveFiles("/dev/ubdb", "")
 	return p
 }
 

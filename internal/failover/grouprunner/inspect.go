@@ -24,6 +24,12 @@ import (
 	"holdfast/internal/network/address"
 )
 
+// The IDs of some findings. Findings about a resource have its kind as their ID.
+const (
+	FindingOldServer = "old-server" // another NFS server is in the way
+	FindingWatchdog  = "watchdog"
+)
+
 // programTimeout limits each program that an inspection runs.
 const programTimeout = 20 * time.Second
 
@@ -181,7 +187,7 @@ func (in *inspection) drbd(name string) {
 	if !in.installed("drbdadm", "drbd-utils") || !in.installed(agentPath("linbit", "drbd"), "drbd-utils") {
 		return
 	}
-	in.installed(filepath.Join(ocfRoot, "lib/heartbeat/ocf-shellfuncs"), "resource-agents")
+	in.installed(agentPath("heartbeat", "Filesystem"), "resource-agents") // DRBD's agent uses that package's library
 	text, err := in.output("drbdadm", "dump", name)
 	switch {
 	case err != nil:
@@ -307,7 +313,7 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 
 // watchdog checks a watchdog without opening it, which would arm it.
 func (in *inspection) watchdog(path string) {
-	in.id, in.name = "watchdog", "watchdog"
+	in.id, in.name = FindingWatchdog, "watchdog"
 	const then = "Without one, a group fails over only after an administrator confirms that its machine is off."
 	if _, err := os.Stat(path); err != nil {
 		in.add(api.FindingWarning, "Run `modprobe softdog`, and add softdog to /etc/modules.", "There is no %s. %s", path, then)

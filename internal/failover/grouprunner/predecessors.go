@@ -12,9 +12,6 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// FindingOldServer is the ID of the finding that another NFS server is in the way.
-const FindingOldServer = "old-server"
-
 // predecessor is a program whose work Holdfast takes over.
 type predecessor struct {
 	name, unit string

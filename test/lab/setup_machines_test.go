@@ -1,0 +1,265 @@
+package lab
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/test/lab/work"
+)
+
+// oldMachine is the boot script of a machine that has Holdfast installed next to an older cluster
+// manager. Its /etc and /var/lib survive a reboot. %[1]s is its host name, and %[2]s an extra script.
+const oldMachine = `
+hostname %[1]s
+ip link set vec0 down; ip link set vec0 name eth0; ip link set eth0 up; ip route add default via 10.94.0.1
+mount /dev/ubda /var/lib
+if [ ! -e /var/lib/etc ]; then
+	cp -a /run/etc /var/lib/etc; cp -a /mnt/etc/. /var/lib/etc
+	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat corosync pacemaker/cib pacemaker/pengine root; touch nfs/etab
+	chown -R hacluster:haclient pacemaker heartbeat
+fi
+mount --bind /var/lib/etc /etc
+mkdir -p /dev/pts /dev/shm /run/bin /run/rpcbind /run/systemd/system /run/heartbeat/ccm /run/heartbeat/crm
+mount -t devpts none /dev/pts; mount -t tmpfs -o mode=1777 none /dev/shm; mount -t tmpfs none /var/log
+mkdir /var/log/pacemaker; chown hacluster:haclient /var/log/pacemaker
+ln -s /mnt/services-%[1]s.log /var/log/ha-log
+modprobe -d /run/kernel nfsd; mount -t nfsd nfsd /proc/fs/nfsd; rpcbind
+ln -s /mnt/holdfast /mnt/systemctl /run/bin; PATH=/run/bin:$PATH
+cd /var/lib/root
+%[2]s
+for unit in holdfast holdfast-groups; do [ ! -e /etc/enabled-$unit ] || systemctl start $unit; done
+`
+
+// systemctlScript stands in for systemd, which the machines do not have.
+const systemctlScript = `#!/bin/sh
+end() { pkill -x $1 || return 0; while pgrep -x $1 >/dev/null; do sleep 1; done; }
+start() {
+	case $1 in
+	holdfast) setsid holdfast serve & ;;
+	holdfast-groups) setsid holdfast run-groups --watchdog ` + softWatchdog + ` & ;;
+	corosync) PATH=/usr/sbin:/usr/bin corosync ;;
+	pacemaker) PATH=/usr/sbin:/usr/bin setsid pacemakerd & ;;
+	heartbeat) PATH=/usr/sbin:/usr/bin /usr/libexec/heartbeat/heartbeat ;;
+	esac >>/mnt/services-$(hostname).log 2>&1
+}
+stop() {
+	case $1 in
+	corosync) end corosync ;;
+	pacemaker) end pacemakerd ;;
+	heartbeat) /usr/libexec/heartbeat/heartbeat -k ;;
+	nfs-server) /etc/init.d/nfs-kernel-server stop ;;
+	esac
+}
+verb=$1; shift
+for word; do
+	unit=${word%.service}
+	case $verb,$word in
+	*,--now) now=true ;;
+	*,-*) ;;
+	show,holdfast*) echo loaded ;;
+	is-enabled,*) [ -e /etc/enabled-$unit ] && echo enabled || exit 1 ;;
+	enable,*) touch /etc/enabled-$unit; [ -z "$now" ] || start $unit ;;
+	disable,*) rm -f /etc/enabled-$unit; [ -z "$now" ] || stop $unit ;;
+	start,* | restart,*) start $unit ;;
+	esac
+done
+`
+
+// nfsInitScript is the init script of the kernel's NFS server.
+const nfsInitScript = `#!/bin/sh
+case $1 in
+start) exportfs -ra && rpc.mountd && rpc.nfsd --lease-time 10 --grace-time 10 8 ;;
+stop) rpc.nfsd 0; pkill -x rpc.mountd; exportfs -au; exportfs -f ;;
+status) read threads </proc/fs/nfsd/threads; [ $threads != 0 ] && echo running || { echo stopped; exit 3; } ;;
+esac
+`
+
+// setup runs a page of docs/setups on the machines d1 and d2, which the page calls a and b.
+type setup struct {
+	kernelPair
+	page   string
+	hosts  map[string]string // the host names of d1 and d2
+	client *Guest
+	// lb is the namespace of the page's machine lb, if it has one.
+	lb string
+	// changes adapts the page's commands to the lab, as pairs of old and new text.
+	changes []string
+	token   string
+}
+
+// newSetup prepares a setup. The caller adds files with etc, and then calls start.
+func newSetup(t *testing.T, page, a, b string, programs ...string) *setup {
+	p := newKernelPair(t, append(programs, "rpc.nfsd", "rpcbind", "mount.nfs", "pkill")...)
+	text, err := os.ReadFile("../../docs/setups/" + page)
+	mustAll(t, err)
+	s := &setup{kernelPair: p, page: string(text), hosts: map[string]string{"d1": a, "d2": b}}
+	s.changes = []string{"holdfast init", "holdfast init --tick 50ms"} // see kernelPair.form
+	s.share("systemctl", systemctlScript)
+	s.etc("init.d/nfs-kernel-server", nfsInitScript)
+	s.etc("hosts", fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n", kernelAddrs["d1"], a, kernelAddrs["d2"], b))
+	s.etc("nsswitch.conf", "hosts: files\n")
+	s.etc("exports", "")
+	t.Cleanup(func() {
+		for _, host := range s.hosts {
+			if t.Failed() {
+				t.Logf("the services of %s:\n%s", host, tailFile(filepath.Join(s.shared, "services-"+host+".log"), 40))
+			}
+		}
+	})
+	return s
+}
+
+// etc gives both machines a file in /etc.
+func (s *setup) etc(name, text string) {
+	s.t.Helper()
+	mustAll(s.t, os.MkdirAll(filepath.Dir(filepath.Join(s.shared, "etc", name)), 0o755))
+	s.share(filepath.Join("etc", name), text)
+}
+
+// start boots the machines, which run script at each boot, and a client.
+func (s *setup) start(script string) {
+	s.t.Helper()
+	booted := startGuests(s.t, s.l, 1)
+	for name, host := range s.hosts {
+		mustAll(s.t, run("mkfs.ext4", "-q", s.image(name+".disk", "4G")))
+		s.options[name] += " mem=1G" // Corosync locks its memory
+		s.add(name, fmt.Sprintf(oldMachine, host, script))
+	}
+	s.client = booted()[0]
+}
+
+// both runs commands on both machines.
+func (s *setup) both(commands string) {
+	s.t.Helper()
+	s.shell("d1", commands)
+	s.shell("d2", commands)
+}
+
+// output runs commands on a machine and returns their output.
+func (s *setup) output(name, commands string) string {
+	s.t.Helper()
+	s.shell(name, "( "+commands+"\n) >/mnt/output 2>&1 || { cat /mnt/output; exit 1; }")
+	out, err := os.ReadFile(filepath.Join(s.shared, "output"))
+	mustAll(s.t, err)
+	return string(out)
+}
+
+var (
+	promptLine = regexp.MustCompile(`(?m)^([a-z]+)# (.*)$`)
+	joinToken  = regexp.MustCompile(`--token (hf1-\S+)`)
+)
+
+// follow runs the commands of a section of the page. If only is not empty, it runs only the commands
+// that contain one of these texts.
+func (s *setup) follow(section string, only ...string) {
+	s.t.Helper()
+	_, text, found := strings.Cut(s.page, "\n## "+section+"\n")
+	if text, _, _ = strings.Cut(text, "\n## "); !found {
+		s.t.Fatalf("the page has no section %q", section)
+	}
+	for _, m := range promptLine.FindAllStringSubmatch(strings.NewReplacer(s.changes...).Replace(text), -1) {
+		machine, line := m[1], strings.ReplaceAll(m[2], "hf1-...", s.token)
+		if len(only) > 0 && !slices.ContainsFunc(only, func(text string) bool { return strings.Contains(line, text) }) {
+			continue
+		}
+		if command, code, ok := strings.Cut(line, " # exit code "); ok {
+			line = "code=0; " + command + " || code=$?; [ $code = " + code + " ]"
+		}
+		began, out := time.Now(), ""
+		switch machine {
+		case "a":
+			out = s.output("d1", line)
+		case "b":
+			out = s.output("d2", line)
+		case "client":
+			out = sh(s.t, s.client, line)
+		case "lb":
+			s.startWitness(line)
+		}
+		if token := joinToken.FindStringSubmatch(out); token != nil {
+			s.token = token[1]
+		}
+		s.t.Logf("%s# %s (%v)\n%s", machine, m[2], time.Since(began).Round(time.Second), out)
+		if s.t.Failed() {
+			s.t.FailNow()
+		}
+	}
+}
+
+// startWitness runs a join command on lb, and starts its node.
+func (s *setup) startWitness(join string) {
+	s.t.Helper()
+	binary, data := holdfastBinary(s.t), filepath.Join(s.l.Dir, "witness")
+	_, err := holdfast(s.t.Context(), binary, s.lb, append(strings.Fields(join)[1:], "--name", "lb", "--no-start", "--data", data)...)
+	mustAll(s.t, err)
+	p, err := startProcess(s.l.spawn, s.lb, "witness", data+".log", binary, "serve", "--data", data)
+	mustAll(s.t, err)
+	s.l.onClose(p.Kill)
+}
+
+// awaitOldServer waits until the client can mount the kernel's server, and write to it.
+func (s *setup) awaitOldServer(mount string) {
+	s.t.Helper()
+	s.until("the old server serves", func() (bool, string) {
+		script := "{ grep ' /mnt nfs' /proc/mounts || timeout 20 " + mount + " -o retry=0; } && touch /mnt/served"
+		err := s.client.Run(s.t.Context(), "shell", work.ShellArgs{Script: script}, nil)
+		return err == nil, fmt.Sprint(err)
+	})
+}
+
+// oldFiles makes files through the old server, and returns a function that checks them.
+func (s *setup) oldFiles() (check func()) {
+	const describe = "cd /mnt; stat -c '%n %u %a %s %Y' old old/*; cksum old/*"
+	before := sh(s.t, s.client, "mkdir -m 750 /mnt/old; cp -p /bin/sh /mnt/old || true; ln /mnt/old/sh /mnt/old/link; "+describe)
+	return func() {
+		s.t.Helper()
+		if after := sh(s.t, s.client, describe); after != before {
+			s.t.Errorf("the files were\n%s\nand are\n%s", before, after)
+		}
+	}
+}
+
+// probe starts a client that writes continuously. The returned function stops it, and checks that it
+// saw no error.
+func (s *setup) probe() (loads []*Load, stop func()) {
+	load, err := s.client.StartLoad(s.t.Context(), work.LoadArgs{Dir: work.HostDir + "/mnt", ProbeOnly: true})
+	mustAll(s.t, err)
+	return []*Load{load}, func() {
+		s.t.Helper()
+		if r, err := load.Stop(); err != nil || r.ErrorCount > 0 {
+			s.t.Errorf("the client saw %q, %v", r.Errors, err)
+		}
+	}
+}
+
+// awaitRedundant waits until either machine could take over, and returns the one that runs the group
+// and the other.
+func (s *setup) awaitRedundant() (holder, other string) {
+	s.t.Helper()
+	holder, other = "d1", "d2"
+	s.awaitStatus("d1", "either machine could take over", func(st *api.Status) bool {
+		if len(st.Groups) != 1 || st.Groups[0].State != api.GroupRunning || len(st.Groups[0].EligibleNodes) != 2 || st.Verdict.Severity != api.SeverityOK && st.Verdict.Severity != api.SeverityAttention {
+			return false
+		}
+		if st.Groups[0].Node == s.hosts["d2"] {
+			holder, other = "d2", "d1"
+		}
+		return true
+	})
+	return holder, other
+}
+
+// awaitRuns waits until the group runs on a machine.
+func (s *setup) awaitRuns(name string) {
+	s.t.Helper()
+	s.awaitStatus(name, "the group runs on "+name, func(st *api.Status) bool {
+		return st.Groups[0].State == api.GroupRunning && st.Groups[0].Node == s.hosts[name]
+	})
+}

@@ -1,0 +1,293 @@
+package lab
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"holdfast/internal/admin/api"
+)
+
+// oldDRBDConfig is DRBD's configuration before the switch.
+const oldDRBDConfig = `
+global { usage-count no; }
+resource r0 {
+	startup { wfc-timeout 30; degr-wfc-timeout 15; }
+	disk { on-io-error detach; c-plan-ahead 0; c-min-rate 0; resync-rate 20M; }
+	device /dev/drbd0;
+	disk /dev/ubdb;
+	meta-disk internal;
+	on %s { address %s:7788; }
+	on %s { address %s:7788; }
+}
+`
+
+// The edits of DRBD's configuration that the pages describe.
+const (
+	addFencing = `cp /etc/drbd.conf /etc/drbd.old
+		sed -i 's|on-io-error detach;|& fencing resource-and-stonith;|; s|^resource r0 {|& handlers { fence-peer "/mnt/holdfast group fence-peer"; }|' /etc/drbd.conf; sync`
+	removeFencing = "cp /etc/drbd.old /etc/drbd.conf"
+)
+
+// startWithDRBD boots the machines with a file system on DRBD. The root of the machines is read-only,
+// so all pages use the mount point /srv/data.
+func (s *setup) startWithDRBD(script string) {
+	s.options = map[string]string{"d1": "ubd1=" + s.image("d1.drbd", "2G"), "d2": "ubd1=" + s.image("d2.drbd", "2G")}
+	s.etc("drbd.conf", fmt.Sprintf(oldDRBDConfig, s.hosts["d1"], kernelAddrs["d1"], s.hosts["d2"], kernelAddrs["d2"]))
+	s.start("modprobe -d /run/kernel drbd\n" + script)
+	s.both("drbdadm create-md --force r0; drbdadm up r0")
+	s.shell("d1", `drbdadm wait-connect r0; drbdadm new-current-uuid --clear-bitmap r0/0; drbdadm primary r0
+		mkfs.ext4 -q /dev/drbd0; mount /dev/drbd0 /srv/data; chmod 777 /srv/data; umount /srv/data; drbdadm secondary r0`)
+}
+
+// TestHeartbeatSetup follows docs/setups/drbd-heartbeat.md from a running Heartbeat and back.
+func TestHeartbeatSetup(t *testing.T) {
+	s := newSetup(t, "drbd-heartbeat.md", "ecs-nfs-master", "ecs-nfs-slave", "drbdadm", "/usr/libexec/heartbeat/heartbeat", "fence_virsh", "sshd", "ssh")
+	const openstack = "fence_openstack openrc=/etc/holdfast/openrc plug="
+	s.changes = append(s.changes, "192.168.0.100", clusterAddr, "192.168.0.11", kernelAddrs["d1"], "/data-nfs", "/srv/data",
+		openstack+"MASTER-ID", virshDevice+"d1", openstack+"SLAVE-ID", virshDevice+"d2")
+	mustAll(t, run("cp", "-a", "/etc/ha.d", filepath.Join(s.shared, "etc")))
+	s.etc("ha.d/ha.cf", "logfile /var/log/ha-log\nmcast eth0 239.0.0.10 694 1 0\nwarntime 4\ndeadtime 5\ninitdead 15\nkeepalive 2\nauto_failback on\nnode ecs-nfs-master\nnode ecs-nfs-slave\n")
+	s.etc("ha.d/haresources", "ecs-nfs-master IPaddr::"+clusterAddr+"/24/eth0 drbddisk::r0 Filesystem::/dev/drbd0::/srv/data::ext4 nfs-kernel-server\n")
+	s.etc("ha.d/authkeys", "auth 3\n3 md5 secret\n")
+	s.etc("exports", "/srv/data 0.0.0.0/0(rw,sync,fsid=0,no_root_squash,no_subtree_check)\n")
+	s.startWithDRBD(s.startHypervisor())
+	s.both("chmod 600 /etc/ha.d/authkeys; systemctl enable --now heartbeat")
+	const mount = "mount -t nfs -o vers=4.2 " + clusterAddr + ":/ /mnt"
+	s.awaitOldServer(mount)
+	check := s.oldFiles()
+
+	s.follow("Check")
+	s.follow("Prepare")
+	s.both(addFencing)
+	s.follow("Switch")
+	check()
+	sh(t, s.client, "mkdir /tmp/v3; mount -t nfs -o vers=3,nolock "+clusterAddr+":/srv/data /tmp/v3; cmp /bin/sh /tmp/v3/old/sh; umount /tmp/v3")
+	s.both("drbdsetup show r0 | grep resource-and-stonith")
+
+	loads, stop := s.probe()
+	s.awaitRedundant()
+	s.timed("a drill", loads, func() { s.follow("Try it") })
+	holder, other := s.awaitRedundant()
+	s.timed("the primary is killed", loads, func() {
+		mustAll(t, s.machines[holder].Kill())
+		s.awaitRuns(other)
+	})
+	// Make the copy fall far enough behind that status can show its progress.
+	sh(t, s.client, "dd if=/dev/zero of=/mnt/missed bs=1M count=300 conv=fsync")
+	s.awaitFenced(holder)
+	s.awaitStatus(other, "status shows the resynchronization", func(st *api.Status) bool {
+		return slices.ContainsFunc(st.Groups[0].DRBD, func(d api.DRBDStatus) bool {
+			return d.Role == "Primary" && d.Replication == "SyncSource" && d.Percent > 0
+		})
+	})
+	t.Log(s.output(other, "holdfast status || true"))
+	s.awaitRedundant()
+	stop()
+
+	s.follow("Revert", "umount", "holdfast")
+	s.both(removeFencing)
+	s.follow("Revert", "systemctl")
+	s.awaitOldServer(mount)
+	check()
+}
+
+const corosyncConfig = `
+totem {
+	version: 2
+	cluster_name: debian
+	token: 10000
+	transport: udpu
+}
+nodelist {
+	node {
+		ring0_addr: %s
+		name: %s
+		nodeid: 1
+	}
+	node {
+		ring0_addr: %s
+		name: %s
+		nodeid: 2
+	}
+}
+quorum {
+	provider: corosync_votequorum
+	two_node: 1
+}
+`
+
+// startPacemaker starts Pacemaker with the configuration that a script makes in the file $CIB_file.
+// The script runs on the host, where Python starts much faster.
+func (s *setup) startPacemaker(script string) {
+	s.t.Helper()
+	cmd := exec.CommandContext(s.t.Context(), "sh", "-ec", "cibadmin --empty >$CIB_file\n"+script)
+	cmd.Env = append(os.Environ(), "CIB_file="+filepath.Join(s.shared, "cib.xml"), "HOME="+s.l.Dir)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		s.t.Fatalf("make the configuration: %v\n%s", err, out)
+	}
+	s.both("install -o hacluster -g haclient -m 600 /mnt/cib.xml /var/lib/pacemaker/cib/cib.xml; systemctl enable --now corosync pacemaker")
+}
+
+func (s *setup) configureCorosync() {
+	s.etc("corosync/corosync.conf", fmt.Sprintf(corosyncConfig, kernelAddrs["d1"], s.hosts["d1"], kernelAddrs["d2"], s.hosts["d2"]))
+}
+
+// drbdCRM has the timeouts that agents need on machines where programs start slowly.
+const drbdCRM = `crm -F configure load update - <<END
+node 1: alpha
+node 2: delta
+property stonith-enabled=false no-quorum-policy=ignore
+op_defaults timeout=240
+primitive drbd_nfs ocf:linbit:drbd params drbd_resource=r0 op monitor interval=15s
+primitive fs_nfs Filesystem params device="/dev/drbd0" directory="/srv/data" fstype=ext4 options="noatime,nodiratime" op start interval=0 timeout=60 op stop interval=0 timeout=120
+primitive nfs nfsserver params nfs_init_script="/etc/init.d/nfs-kernel-server" nfs_shared_infodir="/srv/data/nfs_shared" nfs_ip=nfs.mydomain.com op monitor interval=60s
+group HA fs_nfs nfs meta target-role=Started
+ms ms_drbd_nfs drbd_nfs meta master-max=1 master-node-max=1 clone-max=2 clone-node-max=1 notify=true
+order fs-nfs-before-nfs inf: fs_nfs:start nfs:start
+location loc ms_drbd_nfs 100: alpha
+order ms-drbd-nfs-before-fs-nfs inf: ms_drbd_nfs:promote fs_nfs:start
+colocation ms-drbd-nfs-with-ha inf: ms_drbd_nfs:Master HA
+END`
+
+const balancerConfig = `
+defaults
+	timeout connect 5s
+	timeout client 1h
+	timeout server 1h
+frontend nfs
+	bind *:2049
+	mode tcp
+	default_backend nfs_backend
+backend nfs_backend
+	mode tcp
+	server nfs_backend_alpha %s:2049 check on-marked-down shutdown-sessions
+	server nfs_backend_delta %s:2049 check backup on-marked-down shutdown-sessions
+`
+
+// TestPacemakerSetup follows docs/setups/drbd-pacemaker.md from a running Pacemaker and back.
+func TestPacemakerSetup(t *testing.T) {
+	s := newSetup(t, "drbd-pacemaker.md", "alpha", "delta", "drbdadm", "pacemakerd", "corosync", "crm", "haproxy")
+	s.changes = append(s.changes, "192.168.7.123", kernelAddrs["d1"], "nfs.mydomain.com", servicesAddr, "/srv", "/srv/data")
+	var err error
+	s.lb, err = s.l.Net.AddNode("lb", servicesAddr)
+	mustAll(t, err)
+	s.share("haproxy.cfg", fmt.Sprintf(balancerConfig, kernelAddrs["d1"], kernelAddrs["d2"]))
+	balancer, err := startProcess(s.l.spawn, s.lb, "haproxy", filepath.Join(s.l.Dir, "haproxy.log"), "haproxy", "-f", filepath.Join(s.shared, "haproxy.cfg"))
+	mustAll(t, err)
+	s.l.onClose(balancer.Kill)
+	s.configureCorosync()
+	s.etc("exports", "/srv/data 10.94.0.0/24(rw,nohide,insecure,no_subtree_check,async,fsid=7)\n")
+	s.startWithDRBD("")
+	s.both("drbdadm down r0")
+	s.startPacemaker(drbdCRM)
+	const mount = "mount -t nfs -o proto=tcp,port=2049 " + servicesAddr + ":/srv/data /mnt"
+	s.awaitOldServer(mount)
+	check := s.oldFiles()
+	s.shell("d1", "install -d -m 700 -o 1000 /srv/data/home; touch /srv/data/home/diary")
+	const squashed = "! ls /mnt/home"
+	sh(t, s.client, squashed)
+
+	s.follow("Check")
+	s.follow("Prepare")
+	s.both(addFencing)
+	s.follow("Switch")
+	check()
+	sh(t, s.client, squashed)
+
+	loads, stop := s.probe()
+	s.awaitRedundant()
+	s.timed("standby during dd", loads, func() {
+		sh(t, s.client, `(for i in 1 2 3 4; do dd if=/dev/zero of=/mnt/dummy$i count=50 bs=1M conv=fsync || exit; done; touch /tmp/written) >/tmp/dd 2>&1 &
+			until [ -s /mnt/dummy1 ]; do sleep .1; done`)
+		s.follow("Try it")
+		sh(t, s.client, "until [ -e /tmp/written ]; do sleep 1; done; for i in 1 2 3 4; do cmp -n 50M /dev/zero /mnt/dummy$i; done")
+	})
+	holder, other := s.awaitRedundant()
+	s.timed("the link between the servers is cut", loads, func() {
+		mustAll(t, s.l.Net.Separate(true, "d1", "d2"))
+		s.awaitStatus(holder, "the other copy is outdated", func(st *api.Status) bool { return st.Groups[0].Alone() && hasAlert(st, "no-link") })
+		outlastLease(t)
+	})
+	mustAll(t, s.l.Net.Separate(false, "d1", "d2"))
+	s.awaitRedundant()
+	if events := s.output(holder, "holdfast events"); strings.Contains(events, "lost contact") {
+		t.Errorf("the cut stopped the group:\n%s", events)
+	}
+	s.timed("the primary is killed", loads, func() {
+		mustAll(t, s.machines[holder].Kill())
+		s.awaitRuns(other)
+	})
+	s.boot(holder)
+	s.awaitRedundant()
+	stop()
+
+	s.follow("Revert", "umount", "holdfast")
+	s.both(removeFencing)
+	s.follow("Revert", "systemctl")
+	s.awaitOldServer(mount)
+	check()
+}
+
+// sharedDiskPCS has the timeouts that agents need on machines where programs start slowly.
+const sharedDiskPCS = `pcs() { command pcs -f $CIB_file "$@"; }
+CIB_file=$CIB_file crm -F configure load update - <<END
+node 1: nfs-server1
+node 2: nfs-server2
+END
+pcs resource op defaults update timeout=240
+pcs resource create SharedFS Filesystem device=/dev/mapper/NFS_SHARED-NFS_LVM directory=/srv/data fstype=xfs --group nfsresourcegroup --no-default-ops
+pcs resource create NFSService nfsserver nfs_shared_infodir=/srv/data/nfsinfo nfs_init_script=/etc/init.d/nfs-kernel-server --group nfsresourcegroup --no-default-ops
+pcs resource create NFSExport exportfs clientspec="10.94.0.0/24" options=rw,sync,no_root_squash,no_all_squash directory=/srv/data fsid=0 --group nfsresourcegroup --no-default-ops
+pcs resource create VIP IPaddr2 ip=` + clusterAddr + ` cidr_netmask=24 --group nfsresourcegroup --no-default-ops
+pcs resource create NFSNotify nfsnotify source_host=` + clusterAddr + ` --group nfsresourcegroup --no-default-ops
+pcs property set stonith-enabled=false`
+
+// TestSharedDiskSetup follows docs/setups/shared-disk.md from a running Pacemaker and back.
+func TestSharedDiskSetup(t *testing.T) {
+	s := newSetup(t, "shared-disk.md", "nfs-server1", "nfs-server2", "lvm", "mkfs.xfs", "pacemakerd", "corosync", "pcs", "crm", "fence_virsh", "sshd", "ssh")
+	const virsh = "fence_virsh ip=192.168.16.1 username=root identity_file=/root/.ssh/id_ed25519 plug=nfs-server"
+	s.changes = append(s.changes, virsh, virshDevice+"d", "192.168.16.100", clusterAddr, "192.168.16.11", kernelAddrs["d1"], "/nfsdata", "/srv/data",
+		"10.1.0.11", "10.1.0.1", "10.1.0.12", "10.1.0.2", "mount -t nfs", "mount -t nfs -o nolock")
+	disk := "ubd1c=" + s.image("shared.disk", "4G")
+	s.options = map[string]string{"d1": disk, "d2": disk}
+	s.configureCorosync()
+	s.start(lvmMachine + s.startHypervisor() + "ip addr add 10.1.0.${name#d}/24 dev eth0; vgchange -ay")
+	s.shell("d1", "vgcreate NFS_SHARED /dev/ubdb; lvcreate -l 100%FREE -n NFS_LVM NFS_SHARED; mkfs.xfs -q -K /dev/mapper/NFS_SHARED-NFS_LVM; sync")
+	s.shell("d2", "vgchange -ay")
+	s.startPacemaker(sharedDiskPCS)
+	const mount = "mount -t nfs -o nolock " + clusterAddr + ":/srv/data /mnt"
+	s.awaitOldServer(mount)
+	check := s.oldFiles()
+
+	s.follow("Check")
+	s.follow("Prepare")
+	s.follow("Switch")
+	check()
+	sh(t, s.client, "mkdir /tmp/v4; mount -t nfs -o vers=4.2 "+clusterAddr+":/ /tmp/v4; cmp /bin/sh /tmp/v4/old/sh; umount /tmp/v4")
+
+	loads, stop := s.probe()
+	s.awaitRedundant()
+	s.timed("standby of each machine", loads, func() {
+		sh(t, s.client, "(until [ -e /tmp/enough ]; do touch /mnt/test || touch /tmp/failed; sleep 1; done; rm /tmp/enough) >/dev/null 2>&1 &")
+		s.follow("Try it")
+		sh(t, s.client, "touch /tmp/enough; while [ -e /tmp/enough ]; do sleep 1; done; [ ! -e /tmp/failed ]")
+	})
+	holder, other := s.awaitRedundant()
+	s.timed("the holder is frozen", loads, func() {
+		mustAll(t, run("kill", "-STOP", strconv.Itoa(s.machines[holder].Pid())))
+		s.awaitRuns(other)
+	})
+	s.awaitFenced(holder)
+	s.awaitRedundant()
+	stop()
+
+	s.follow("Revert")
+	s.awaitOldServer(mount)
+	check()
+}
