@@ -37,6 +37,11 @@ func (c *Client) Apply(ctx context.Context, q ApplyRequest) (Change, error) {
 	return api.Call[Change](ctx, c.conn(), http.MethodPut, "/v1/config", q)
 }
 
+// Inspect returns what the nodes' machines lack for a configuration, and changes nothing.
+func (c *Client) Inspect(ctx context.Context, spec Spec) ([]Finding, error) {
+	return api.Call[[]Finding](ctx, c.conn(), http.MethodPost, "/v1/config/inspect", spec)
+}
+
 // StartMaintenance starts maintenance, or changes when it ends.
 func (c *Client) StartMaintenance(ctx context.Context, q MaintenanceRequest) (Change, error) {
 	return api.Call[Change](ctx, c.conn(), http.MethodPut, "/v1/maintenance", q)

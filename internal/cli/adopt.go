@@ -440,5 +440,5 @@ func (a *adoption) propose(t *adopt.Attempt, add cluster.AddVolume) error {
 	case errors.As(err, &refused), errors.As(err, &answer) && answer.Status < http.StatusInternalServerError:
 		return errors.Join(err, t.Undo())
 	}
-	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over otherwise. --undo puts the files back", err)
+	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over otherwise. `holdfast adopt %s --undo`, with any --group or --disk, puts the files back", err, a.files.Dir)
 }

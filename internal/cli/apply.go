@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"os"
 	"slices"
 	"strings"
@@ -99,10 +100,10 @@ func (p *plan) inspect(cmd *cobra.Command, o *options) error {
 	if len(p.Changes) == 0 {
 		return nil
 	}
-	res, err := askSaying(cmd, o, "asking the nodes whether they have what the file names", func(ctx context.Context, c *client.Client) (api.Change, error) {
-		return c.Apply(ctx, api.ApplyRequest{Base: p.Revision, Spec: *p.spec, Delete: true, Force: true, DryRun: true})
+	var err error
+	p.Findings, err = askSaying(cmd, o, "asking the nodes whether they have what the file names", func(ctx context.Context, c *client.Client) ([]api.Finding, error) {
+		return c.Inspect(ctx, *p.spec)
 	})
-	p.Findings = res.Findings
 	return err
 }
 
@@ -257,7 +258,7 @@ func newDiff(o *options) *cobra.Command {
 		Short: "Show what a file would change",
 		Long: `Show what ` + "`holdfast apply`" + ` would change. + marks an addition, - a removal and ~ a change. A line
 with ! warns that the change above it can do harm. The nodes are asked whether they have the agents,
-units, devices and networks that the changes name.
+units, devices and networks that the changes name, unless your certificate is read-only.
 
 Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the comparison failed or a
 node lacks something.`,
@@ -273,8 +274,9 @@ node lacks something.`,
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
-			if err := p.inspect(cmd, o); err != nil { // a reader may not ask
-				fmt.Fprintln(o.errOut, "warning: the nodes were not asked whether they have what the file names:", err)
+			var refused *api.Error
+			if err := p.inspect(cmd, o); err != nil && !(errors.As(err, &refused) && refused.Status == http.StatusForbidden) {
+				return withCode(ExitUsage, err)
 			}
 			if err := o.showPlan(p, true); err != nil {
 				return withCode(ExitUsage, err)

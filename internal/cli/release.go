@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,7 +17,6 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
-	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
 )
@@ -32,7 +32,7 @@ use them. This is the reverse of ` + "`holdfast adopt`" + `. Run it as root. The
 modes, times, links and extended attributes are preserved.
 
 If DIR is the directory that was adopted, every file returns to its original path, and the old exports
-and mounts fit again. Any other DIR must be new or empty, and gets the volume's whole tree.
+and mounts fit again. Any files outside that path go to DIR/other-files. Any other DIR must be new or empty, and gets the volume's whole tree.
 
 Clients lose the volume immediately. They can mount the directory from the new server.
 
@@ -108,6 +108,12 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	if err != nil {
 		return err
 	}
+	if !r.Built {
+		if r.At, err = filepath.Abs(dir); err != nil {
+			return err
+		}
+	}
+	r.Warn = func(text string) { fmt.Fprintln(o.errOut, "warning:", text) }
 	if lossy {
 		r.Lose = func(what error) { fmt.Fprintln(o.errOut, "warning:", what) }
 	}
@@ -119,7 +125,7 @@ func (o *options) releaseVolume(cmd *cobra.Command, name, dir, yes, from string,
 	if err != nil {
 		return fmt.Errorf("%w. No file is lost: run this command again to resume", err)
 	}
-	exports := exportLines(r.Spec, r.Root())
+	exports := exportLines(r)
 	return o.print(releaseResult{r.Volume, r.To, exports}, func() error {
 		o.sayf("the files of volume %s are in %s", r.Volume, r.To)
 		if len(exports) > 0 {
@@ -167,6 +173,9 @@ func (o *options) releasingDisk(cmd *cobra.Command, name string) (string, error)
 
 // newDirPath is adopt.Resolve for a directory that may not exist yet.
 func newDirPath(dir string) (string, error) {
+	if path, err := adopt.Resolve(dir); !errors.Is(err, os.ErrNotExist) {
+		return path, err
+	}
 	above, err := adopt.Resolve(filepath.Dir(filepath.Clean(dir)))
 	if err != nil {
 		return "", usagef("find the parent directory of %s: %w", dir, err)
@@ -284,13 +293,14 @@ func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (
 }
 
 // exportLines returns exports(5) lines for the exports of a volume that is now a directory.
-func exportLines(spec *config.VolumeSpec, dir string) (lines []string) {
+func exportLines(r *adopt.Release) (lines []string) {
+	spec := r.Spec
 	if spec == nil {
 		return nil
 	}
 	for i := range spec.Exports {
 		e := &spec.Exports[i]
-		path := filepath.Join(dir, e.Path)
+		path := r.Path(e.Path)
 		if strings.ContainsAny(path, " \t") {
 			path = `"` + path + `"`
 		}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -38,8 +39,9 @@ interrupted, run it again.
 Volumes do not have ACLs. With --lossy, a file that has one gets a mode that gives no user more access
 than before. ` + "`holdfast volume release`" + ` is the way back.
 
-Exit code: 0 if everything is running (with --dry-run: if stopping the old server is all that is left),
-2 if the file is invalid, 3 if the checks found a problem (with --dry-run: or a warning), 1 otherwise.`,
+Exit code: 0 if everything is running, 2 if the file is invalid, 3 if the checks found something in the
+way, 1 otherwise. With --dry-run: 0 if the report lists only steps to do, and 3 if it has a problem, a
+warning, or something that was not checked.`,
 		Example: `  holdfast import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
   holdfast switch -f cluster.yaml --dry-run
   holdfast switch -f cluster.yaml`,
@@ -64,7 +66,7 @@ Exit code: 0 if everything is running (with --dry-run: if stopping the old serve
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
 	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of ACLs and other attributes that a volume does not preserve")
-	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems")
+	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, or a directory is empty")
 	return cmd
 }
 
@@ -77,9 +79,10 @@ type switchover struct {
 
 	// node is the name of this machine's node, and plan compares the file with its cluster. Both
 	// are zero if the machine is not in a cluster that the file fits.
-	node   string
-	plan   *plan
-	report switchReport
+	node     string
+	plan     *plan
+	existing *config.Spec // the cluster's configuration before the switch
+	report   switchReport
 }
 
 func (s *switchover) dryRun() error {
@@ -89,7 +92,7 @@ func (s *switchover) dryRun() error {
 	if err := s.print(s.report, s.printReport); err != nil {
 		return err
 	}
-	if hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning) {
+	if hasStatus(s.report.Findings, api.FindingProblem, api.FindingWarning, api.FindingSkipped) {
 		return withCode(ExitAttention, errSilent)
 	}
 	return nil
@@ -109,24 +112,50 @@ func (s *switchover) run() error {
 		return withCode(ExitAttention, errors.New("nothing was changed"))
 	}
 	s.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID == findingFiles || f.Status == api.FindingSkipped }))
+	err := s.takeOver()
+	if err != nil {
+		// An interruption replaces the error's text, so the advice is not part of it.
+		fmt.Fprintf(s.errOut, "The switch is not complete. Run this command again to continue. To return to the old server instead, first run those of these commands that apply:\n  %s\n", strings.Join(s.wayBack(), "\n  "))
+	}
+	if err != nil && !s.json() {
+		return err
+	}
+	return cmp.Or(s.print(s.report, func() error { s.sayf("the switch is complete"); return nil }), err)
+}
+
+func (s *switchover) takeOver() error {
 	if err := s.startGroups(); err != nil {
 		return err
 	}
-	results := []*adoptResult{}
+	for i := range s.file.spec.Volumes {
+		if v := &s.file.spec.Volumes[i]; v.Adopt != "" {
+			if err := s.adopt(v); err != nil {
+				return fmt.Errorf("volume %s: %w", v.Name, err)
+			}
+		}
+	}
+	return nil
+}
+
+// wayBack returns the commands that undo a switch at any stage.
+func (s *switchover) wayBack() (commands []string) {
 	for i := range s.file.spec.Volumes {
 		v := &s.file.spec.Volumes[i]
 		if v.Adopt == "" {
 			continue
 		}
-		res, err := s.adopt(v)
-		if err != nil {
-			return fmt.Errorf("volume %s: %w\nRun this command again to continue. Before you start the old server instead, delete the file's groups with `holdfast group delete`", v.Name, err)
+		undo := "holdfast adopt " + v.Adopt + " --undo"
+		if v.Group != "" {
+			undo += " --group " + v.Group
+		} else if v.Disk != "" {
+			undo += " --disk " + v.Disk
 		}
-		if res != nil {
-			results = append(results, res)
-		}
+		commands = append(commands, undo, "holdfast volume release "+v.Name+" "+v.Adopt)
 	}
-	return s.print(results, func() error { s.sayf("the switch is complete"); return nil })
+	for i := range s.file.spec.Groups {
+		commands = append(commands, "holdfast group delete "+s.file.spec.Groups[i].Name)
+	}
+	return commands
 }
 
 // startGroups applies everything but the adoptions, and waits until the groups are running.
@@ -134,7 +163,7 @@ func (s *switchover) startGroups() error {
 	spec := s.file.spec.Clone()
 	spec.Volumes = slices.DeleteFunc(spec.Volumes, func(v config.VolumeSpec) bool { return slices.Contains(s.plan.adopted, v.Name) })
 	res, err := s.change(s.cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-		// The machines have just been checked, and check refuses harmful changes.
+		// The machines have just been checked, and check refuses changes to what is in use.
 		return c.Apply(ctx, api.ApplyRequest{Base: s.plan.Revision, Spec: *spec, Force: true, Confirm: true})
 	})
 	if err != nil {
@@ -149,7 +178,7 @@ func (s *switchover) startGroups() error {
 			return c.Group(ctx, g.Name, api.GroupOptions{Wait: api.GroupRunning})
 		})
 		if err != nil {
-			return fmt.Errorf("%w\nFix that and run this command again, or run `holdfast group delete %s` before you start the old server", err, g.Name)
+			return err
 		}
 		if !s.json() {
 			s.sayf("group %s is running on node %s", g.Name, status.Node)
@@ -163,38 +192,54 @@ func (s *switchover) startGroups() error {
 	return nil
 }
 
-// adopt turns a directory into its volume, or finishes an earlier attempt. It returns nil if the
-// volume already existed.
-func (s *switchover) adopt(v *config.VolumeSpec) (*adoptResult, error) {
-	exists := !slices.Contains(s.plan.adopted, v.Name)
-	if v.Group != "" && !exists {
-		if _, err := ask(s.cmd, s.options, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+// adopt turns a directory into its volume, or finishes an earlier attempt.
+func (s *switchover) adopt(v *config.VolumeSpec) error {
+	exists := s.existing.Volume(v.Name) != nil
+	if v.Group != "" {
+		g, err := ask(s.cmd, s.options, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
+			if exists {
+				return c.Group(ctx, v.Group, api.GroupOptions{})
+			}
 			return c.MoveGroup(ctx, v.Group, s.node)
-		}); err != nil {
-			return nil, fmt.Errorf("move group %s to this node: %w", v.Group, err)
+		})
+		if err != nil {
+			return fmt.Errorf("run group %s on this node: %w", v.Group, err)
+		}
+		if g.Node != s.node {
+			return fmt.Errorf("it exists already, but only node %s can tell whether its adoption was finished: run this command there", g.Node)
 		}
 	}
 	a, err := s.newAdoption(s.cmd, v.Adopt, v.Group, v.Disk)
-	if err != nil && exists {
-		return nil, s.awaitServed(s.cmd, v.Name, "the volume exists") // it was adopted on another machine
+	if exists && errors.Is(err, os.ErrNotExist) {
+		return s.awaitServed(s.cmd, v.Name, "the volume exists") // its directory has been removed, or is on another machine
 	}
 	if err != nil {
-		return nil, err
+		return err
 	}
 	defer a.c.Close()
 	if a.site, err = adopt.Enter(a.files.Data); err != nil {
-		return nil, err
+		return err
 	}
 	defer a.site.Close()
+	if _, err := a.resolvePrevious(); err != nil {
+		return err
+	}
+	// The checks may have run before the file system was mounted.
+	if problem := s.contentProblem(v, &a.files); problem != "" {
+		return errors.New(problem)
+	}
 	if exists {
-		_, err := a.resolvePrevious()
-		return nil, cmp.Or(err, s.awaitServed(s.cmd, v.Name, "the volume exists"))
+		return s.awaitServed(s.cmd, v.Name, "the volume exists")
 	}
 	spec := v.Clone()
 	a.files.At, spec.Adopt = v.Adopt, ""
 	res, err := a.run(&spec, s.lossy, s.force)
-	if res != nil && !s.json() {
+	if res == nil {
+		return err
+	}
+	s.report.Files[v.Name], s.report.Adopted = &res.Survey, append(s.report.Adopted, v.Name)
+	if !s.json() {
 		a.describe(res)
 	}
-	return res, err
+	return nil
 }

@@ -7,8 +7,10 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -35,6 +37,8 @@ type switchReport struct {
 	// OutageSeconds estimates how long the command takes. It omits directories that are not in
 	// Files.
 	OutageSeconds float64 `json:"outage_seconds"`
+	// Adopted lists the volumes that this run has created.
+	Adopted []string `json:"adopted,omitempty"`
 }
 
 // The IDs of the findings that --force does not override.
@@ -65,7 +69,9 @@ func (s *switchover) check() error {
 	s.report = switchReport{Findings: []api.Finding{}, Files: map[string]*adopt.Survey{}}
 	// What the cluster already runs is not in the way.
 	todo, inspector := s.file.spec.Clone(), grouprunner.Inspector{FenceAgents: fenceAgents, Watchdog: defaultWatchdog}
+	s.existing = new(config.Spec)
 	if cfg := s.checkCluster(); cfg != nil {
+		s.existing = &cfg.Spec
 		todo.Volumes = slices.DeleteFunc(todo.Volumes, func(v config.VolumeSpec) bool { return cfg.Spec.Volume(v.Name) != nil })
 		inspector.Watchdog = "" // only the runner knows which device it uses
 	}
@@ -81,8 +87,8 @@ func (s *switchover) check() error {
 	if len(todo.Groups) > 0 {
 		outage = groupStartTime
 	}
-	for i := range todo.Volumes {
-		if v := &todo.Volumes[i]; v.Adopt != "" {
+	for i := range s.file.spec.Volumes {
+		if v := &s.file.spec.Volumes[i]; v.Adopt != "" {
 			outage += s.checkFiles(v)
 		}
 	}
@@ -105,6 +111,10 @@ func (s *switchover) checkCluster() *api.Config {
 	if err == nil {
 		cfg, err = s.config(ctx, c)
 	}
+	if err != nil && !errors.Is(err, os.ErrNotExist) && !errors.Is(err, syscall.ECONNREFUSED) {
+		s.found(findingCluster, "cluster", api.FindingProblem, sentence(err.Error()), "")
+		return nil
+	}
 	if err != nil {
 		s.found(findingCluster, "cluster", api.FindingPending, "No node is running on this machine, so only this machine was checked.",
 			"Run this check on the other machines too. Form the cluster with `holdfast init` and `holdfast join`, which does not disturb the old server.")
@@ -120,9 +130,9 @@ func (s *switchover) checkCluster() *api.Config {
 	}
 	s.node, s.plan = status.Node, p
 	for _, change := range p.Changes {
-		if change.Danger != "" && change.Op != config.OpAdd {
+		if touchesService(&cfg.Spec, change) {
 			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
-				"Merge the file with the output of `holdfast export-config`.")
+				"Merge the file with the output of `holdfast export-config`, or make that change with `holdfast apply`.")
 		}
 	}
 	for _, f := range p.Findings {
@@ -141,6 +151,24 @@ func (s *switchover) checkCluster() *api.Config {
 			"Add a witness with `holdfast node add --role witness`, or fencing devices with `holdfast node fence`.")
 	}
 	return cfg
+}
+
+// touchesService reports whether a change concerns something that the cluster already provides. A
+// switch only adds, so that running an old file again cannot undo later changes. A group without
+// volumes may be corrected, because the switch may have failed to start it.
+func touchesService(old *config.Spec, c config.Change) bool {
+	about := func(list, name string) bool { return strings.HasPrefix(c.Key, list+"["+name+"]") }
+	for i := range old.Volumes {
+		if v := &old.Volumes[i]; about("volumes", v.Name) || about("groups", v.Group) {
+			return true
+		}
+	}
+	for i := range old.Groups {
+		if g := &old.Groups[i]; about("groups", g.Name) {
+			return g.Stopped || g.Unmanaged || c.Key == "groups["+g.Name+"]"
+		}
+	}
+	return c.Op != config.OpAdd
 }
 
 // checkPorts checks the ports that the node and the volumes need. machine holds the other findings.
@@ -168,6 +196,12 @@ func (s *switchover) checkPorts(ctx context.Context, spec *config.Spec, machine 
 func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 	name := "files in " + v.Adopt
 	a := &adoption{options: s.options, cmd: s.cmd, group: v.Group}
+	exists := s.existing.Volume(v.Name) != nil
+	problem := func(text string) time.Duration {
+		s.found(findingFiles, name, api.FindingProblem, sentence(text), "")
+		return 0
+	}
+	var err error
 	a.files.Data = s.dataDir()
 	if g := s.file.spec.Group(v.Group); g != nil {
 		if a.files.Data = g.VolumesDir(); !isMounted(g, v.Adopt) {
@@ -175,24 +209,37 @@ func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 			return 0
 		}
 	} else if v.Disk != "" {
-		a.files.Data = cmp.Or(s.localDisks(s.cmd.Context())[v.Disk], a.files.Data)
+		if a.files.Data = s.localDisks(s.cmd.Context())[v.Disk]; a.files.Data == "" {
+			return problem("this node has no working disk named " + v.Disk)
+		}
 	}
 	if data, err := adopt.Resolve(a.files.Data); err == nil {
 		a.files.Data = data
 	}
-	var survey *adopt.Survey
-	var err error
-	began := time.Now()
-	if a.files.Dir, err = adopt.Resolve(v.Adopt); err == nil {
-		survey, err = a.scan()
-	}
-	if err != nil {
-		s.found(findingFiles, name, api.FindingProblem, sentence(err.Error()), "")
+	switch a.files.Dir, err = adopt.Resolve(v.Adopt); {
+	case exists && errors.Is(err, os.ErrNotExist):
 		return 0
+	case err != nil:
+		return problem(err.Error())
+	case a.files.Unfinished():
+		s.found(findingFiles, name, api.FindingSkipped, "An earlier switch was interrupted.", "Run it again, and it continues.")
+		return 0
+	}
+	if text := s.contentProblem(v, &a.files); text != "" {
+		return problem(text)
+	}
+	if exists {
+		return 0
+	}
+	s.checkAncestors(v)
+	began := time.Now()
+	survey, err := a.scan()
+	if err != nil {
+		return problem(err.Error())
 	}
 	s.report.Files[v.Name] = survey
 	for _, text := range survey.Obstacles {
-		s.found(findingFiles, name, api.FindingProblem, sentence(text), "")
+		problem(text)
 	}
 	for i, text := range survey.Lost {
 		status, advice := api.FindingWarning, ""
@@ -213,6 +260,42 @@ func (s *switchover) checkFiles(v *config.VolumeSpec) time.Duration {
 			"Free some space, or set a smaller `reserve` for the volume.")
 	}
 	return adoptionTime + adoptionScans*time.Since(began) + time.Duration(survey.Files+survey.Dirs)*adoptionPerFile
+}
+
+// contentProblem explains why a directory does not fit its volume, or returns "".
+func (s *switchover) contentProblem(v *config.VolumeSpec, files *adopt.Options) string {
+	empty, err := files.Empty()
+	switch exists := s.existing.Volume(v.Name) != nil; {
+	case err != nil:
+		return err.Error()
+	case exists && !empty:
+		return fmt.Sprintf("volume %s exists, but %s has files that are not in it. If the volume was created by mistake, delete it", v.Name, v.Adopt)
+	case exists:
+		return ""
+	case empty && !s.force:
+		return v.Adopt + " is empty. Run this on the machine that has the files, or add --force to create an empty volume"
+	}
+	for i := range v.Exports {
+		path := v.Exports[i].Path
+		below, inside := strings.CutPrefix(path, v.Adopt+"/")
+		if !inside && path != v.Adopt && !volume.IsBelow(v.Adopt, path) {
+			return fmt.Sprintf("the export %s is outside %s, so clients would find it empty. Adopt a directory that contains both, or make it a volume of its own", path, v.Adopt)
+		}
+		dir := filepath.Join(files.Dir, below)
+		if target, err := filepath.EvalSymlinks(dir); inside && err == nil && target != dir {
+			return fmt.Sprintf("the export %s leads through a symbolic link to %s, which a volume does not follow. Export that directory instead", path, target)
+		}
+	}
+	return ""
+}
+
+// checkAncestors warns about files that clients see through an export above the adopted directory.
+func (s *switchover) checkAncestors(v *config.VolumeSpec) {
+	for dir := v.Adopt; slices.ContainsFunc(v.Exports, func(e config.Export) bool { return volume.IsBelow(dir, e.Path) }); dir = filepath.Dir(dir) {
+		if entries, _ := os.ReadDir(filepath.Dir(dir)); len(entries) > 1 {
+			s.found("ancestors", "files in "+filepath.Dir(dir), api.FindingWarning, "Clients will see nothing there but "+filepath.Base(dir)+".", "Copy anything else that they need into the volume afterward.")
+		}
+	}
 }
 
 // sentence ends a message with a period.

@@ -67,6 +67,14 @@ volumes:
 	mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
 	node(ExitOK, "switch", "-f", file, "--force")
 	node(ExitOK, "diff", "-f", file)
+	// Another run neither ignores files nor undoes later changes.
+	writeFiles(t, files, map[string]string{"stray": ""})
+	mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "has files that are not in it")
+	if err := os.Remove(filepath.Join(files, "stray")); err != nil {
+		t.Fatal(err)
+	}
+	node(ExitOK, "volume", "set", "main", "--size", "1GiB")
+	mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "changes what the cluster already has")
 	c, err := nfsclient.Mount(t.Context(), nfsclient.Config{Address: at, Export: files + "/team"})
 	if err != nil {
 		t.Fatal(err)
@@ -79,5 +87,28 @@ volumes:
 	mentions(t, node(ExitOK, "volume", "release", "main", files, "--yes=main"), "\n  "+files+"/team 127.0.0.1(")
 	if text, err := os.ReadFile(filepath.Join(files, "team/report")); string(text) != "hello" {
 		t.Errorf("afterward the file has %q, %v", text, err)
+	}
+}
+
+// TestSwitchChecksExports checks the directory against the exports, without a cluster.
+func TestSwitchChecksExports(t *testing.T) {
+	dir := t.TempDir()
+	writeFiles(t, dir, map[string]string{"files/team/report": "", "other/report": ""})
+	if err := errors.Join(os.Symlink("team", dir+"/files/link"), os.Mkdir(dir+"/empty", 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	for _, tt := range []struct{ adopt, export, want string }{
+		{"/files", "/other", "clients would find it empty"},
+		{"/files", "/files/link", "symbolic link"},
+		{"/files", "", "nothing there but files"},
+		{"/empty", "/empty", "is empty"},
+		{"/nosuch", "/nosuch", "no such file"},
+	} {
+		writeFiles(t, dir, map[string]string{"cluster.yaml": fmt.Sprintf(
+			`volumes: [{name: main, adopt: %s, address: {kind: listen}, listen: "127.0.0.1:12049", exports: [{path: %s, clients: [{match: 127.0.0.1}]}]}]`, dir+tt.adopt, dir+tt.export)})
+		code, out, errOut := run("switch", "-f", dir+"/cluster.yaml", "--dry-run", "--data", dir+"/data")
+		if mentions(t, out+errOut, tt.want); code != ExitAttention {
+			t.Errorf("%+v: exit code %d", tt, code)
+		}
 	}
 }

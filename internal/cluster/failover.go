@@ -72,6 +72,10 @@ func (g *FailoverGroup) LastMark() uint64 {
 	return g.Behind[len(g.Behind)-1].Mark
 }
 
+// Unproven reports whether the cluster knows nothing about the copies of the group's data, because it
+// has never run the group.
+func (g *FailoverGroup) Unproven() bool { return g.Epoch == 0 && len(g.Behind) == 0 }
+
 func (g *FailoverGroup) isBehind(node uint64) bool {
 	return slices.ContainsFunc(g.Behind, func(c OutdatedCopy) bool { return c.Node == node })
 }
@@ -161,8 +165,8 @@ type SetCopies struct {
 	// CaughtUp is a mark (see OutdatedCopy). All copies with this mark or a lower mark have caught
 	// up.
 	CaughtUp uint64 `json:"whole,omitempty"`
-	// Accept is a node whose outdated copy an administrator has accepted. The writes that it missed
-	// are lost.
+	// Accept is a node whose outdated copy an administrator has accepted, or whose copy an
+	// unproven group is to start with. The writes that it missed are lost.
 	Accept uint64 `json:"accept,omitempty"`
 	// RolledBack means that an administrator has rolled all copies back to an earlier state, such
 	// as a snapshot.
@@ -383,6 +387,9 @@ func (c *change) manageGroup(m *ManageGroup) error {
 		return refuse(CodeConflict, "failover group %s was changed concurrently", m.Name)
 	case g.Holder != 0:
 		g.Found, g.AssignedRevision = true, g.ListRevision
+	default: // the nodes must probe again, now that they may start cloned resources
+		c.Revision++
+		g.ListRevision = c.Revision
 	}
 	g.Unmanaged = false
 	c.groupEvent(EventMember, "", g, "is managed again")
@@ -421,7 +428,13 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	case err != nil:
 		return err
 	case a.Acknowledged:
-		g.Found = g.Found && (g.Epoch != a.Epoch || g.ListRevision != a.List)
+		if g.Found && g.Epoch == a.Epoch && g.ListRevision == a.List {
+			// The machine may have rebooted with another watchdog, or with none.
+			g.Found = false
+			if g.WatchdogTimeout != 0 && (a.WatchdogTimeout == 0 || a.WatchdogTimeout > g.WatchdogTimeout) {
+				g.WatchdogTimeout = a.WatchdogTimeout
+			}
+		}
 		return nil
 	case g.Holder != 0 || g.Epoch != a.Epoch || g.ListRevision != a.List || g.Deleted || g.Unmanaged:
 		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", a.Name)
@@ -493,6 +506,14 @@ func (c *change) setCopies(s *SetCopies) error {
 	case s.Accept != 0 && g.isBehind(s.Accept):
 		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.NodeName(s.Accept))
 		c.markRolledBack(g)
+	case s.Accept != 0 && g.Unproven():
+		for _, node := range c.groupResource(g).Members {
+			if node != s.Accept {
+				c.Epochs++
+				behind = append(behind, OutdatedCopy{Node: node, Mark: c.Epochs})
+			}
+		}
+		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.NodeName(s.Accept))
 	case s.RolledBack:
 		c.groupEvent(EventMember, "", g, "had its storage rolled back")
 		c.markRolledBack(g)

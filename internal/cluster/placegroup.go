@@ -37,6 +37,8 @@ type Runner struct {
 	// Since is when the runner last became healthy.
 	Problem string
 	Since   time.Time
+	// Detached means that the runner can keep its groups, but not start any.
+	Detached bool
 	// WatchdogTimeout is the timeout after which the runner's watchdog resets the machine, or 0 if
 	// there is no watchdog.
 	WatchdogTimeout time.Duration
@@ -344,6 +346,8 @@ func (s *State) eligibleRunners(g *FailoverGroup, r *Runners) (able []uint64, pr
 			problems = append(problems, fmt.Sprintf("node %s: %s", name, n.Problem))
 		case n.Silence > s.BaseLease()/2:
 			problems = append(problems, fmt.Sprintf("node %s is not responding", name))
+		case n.Detached && number != g.Holder:
+			problems = append(problems, fmt.Sprintf("node %s has no link to the cluster's leader", name))
 		case g.isBehind(number):
 			problems = append(problems, fmt.Sprintf("the data on node %s is outdated; it resynchronizes when that node reaches the node with the latest data. If the latest data is permanently lost, run `holdfast recover %s --on %s`", name, g.Spec.Name, name))
 		case number != g.Holder && n.Probes[g.Spec.Name].Obstacle != "":

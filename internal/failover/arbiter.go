@@ -118,7 +118,7 @@ func (a *Arbiter) Ask(s *cluster.State, node uint64, now time.Duration, r Report
 				seen = a.Observe(s, now, time.Time{})
 			}
 			there := s.AdoptingNode(g, seen)
-			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, New: g.Epoch == 0, Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
+			answer.Others = append(answer.Others, Other{Spec: g.Spec, List: g.ListRevision, Unproven: g.Unproven(), Unmanaged: g.Unmanaged, Held: g.AssignedRevision == g.ListRevision || there != 0 && there != node})
 			continue
 		}
 		if said, ok := a.Report(node, g.Spec.Name, g.Epoch); ok && said.State == Ended {
@@ -165,7 +165,7 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 		g := &s.Failover[i]
 		said, heard := a.Report(g.Holder, g.Spec.Name, g.Epoch)
 		if heard && g.Found && said.List == g.ListRevision && !said.Unmanaged {
-			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, Acknowledged: true}})
+			commands = append(commands, cluster.Command{AssignGroup: &cluster.AssignGroup{Name: g.Spec.Name, Epoch: g.Epoch, List: g.ListRevision, WatchdogTimeout: a.nodes[g.Holder].report.Reset, Acknowledged: true}})
 		}
 		if said.CaughtUp > 0 && len(g.Behind) > 0 && g.Behind[0].Mark <= said.CaughtUp {
 			commands = append(commands, cluster.Command{SetCopies: &cluster.SetCopies{Name: g.Spec.Name, Epoch: g.Epoch, CaughtUp: said.CaughtUp}})
@@ -190,7 +190,7 @@ func (a *Arbiter) Plan(s *cluster.State, now time.Duration, wall time.Time) []cl
 func (a *Arbiter) Observe(s *cluster.State, now time.Duration, wall time.Time) *cluster.Runners {
 	r := &cluster.Runners{Now: wall, Nodes: make(map[uint64]cluster.Runner), UnknownSilence: now - a.began, Off: make(map[uint64]bool), FenceProgress: make(map[uint64]string), FenceProblems: make(map[uint64]string)}
 	for number, n := range a.nodes {
-		seen := cluster.Runner{Silence: now - n.lastGrant, Problem: n.report.Problem, Since: wall.Add(n.ableSince - now), WatchdogTimeout: n.report.Reset, Ended: make(map[string]cluster.RunResult), Probes: make(map[string]cluster.ProbeResult)}
+		seen := cluster.Runner{Silence: now - n.lastGrant, Problem: n.report.Problem, Detached: n.report.Detached, Since: wall.Add(n.ableSince - now), WatchdogTimeout: n.report.Reset, Ended: make(map[string]cluster.RunResult), Probes: make(map[string]cluster.ProbeResult)}
 		for _, l := range n.report.Probes {
 			seen.Probes[l.Name] = cluster.ProbeResult{List: l.List, ActiveResources: l.Runs, First: l.First, Problem: l.Problem, Obstacle: l.UnfitReason}
 		}

@@ -43,11 +43,8 @@ type run struct {
 	caughtUp uint64        // see GroupReport.CaughtUp
 }
 
-// unmanaged reports whether the group is left as it is. A stop that was already due goes ahead.
-func (r *run) unmanaged() bool {
-	o := &r.Order
-	return o.Unmanaged && !o.Stop && !o.Over && r.Failure == "" && r.state != Stopping
-}
+// unmanaged reports whether the group is left as it is.
+func (r *run) unmanaged() bool { return r.Order.Unmanaged && !r.Order.Over }
 
 // Action is a start or stop to perform now. It cancels any earlier action that is still in
 // progress. A start with Order.Unmanaged starts nothing, and only ends the monitoring of the group.
@@ -133,7 +130,7 @@ func (t *LeaseHolder) shouldRun(r *run, now time.Duration) bool {
 func (t *LeaseHolder) Next(now time.Duration) []Action {
 	var actions []Action
 	for _, r := range t.runs {
-		if r.Ended {
+		if r.Ended || r.unmanaged() && r.state == Stopping { // a stop that has failed is not repeated
 			continue
 		}
 		if o := &r.Order; r.state == Starting && !r.begun && !o.Unmanaged && t.shouldRun(r, now) && o.Reset > 0 && (t.Reset == 0 || t.Reset > o.Reset) {
@@ -258,7 +255,7 @@ func (t *LeaseHolder) Idle() bool {
 // StopAll stops all managed groups because the machine is shutting down.
 func (t *LeaseHolder) StopAll() {
 	for _, r := range t.runs {
-		r.Order.Stop = !r.unmanaged()
+		r.Order.Stop = r.Order.Stop || !r.unmanaged()
 	}
 }
 

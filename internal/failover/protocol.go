@@ -15,6 +15,9 @@ type Report struct {
 	// Problem explains why the machine cannot run any group. It is empty if the machine can run
 	// groups.
 	Problem string `json:"problem,omitempty"`
+	// Detached means that the machine's node has no link to the leader, so its cluster state is not
+	// updated. It can keep its groups, but not start any.
+	Detached bool `json:"detached,omitempty"`
 	// Reset is the machine's watchdog timeout, or 0 if there is no watchdog. The watchdog resets
 	// the machine unless it is fed within this time.
 	Reset time.Duration `json:"reset_ns,omitempty"`
@@ -114,8 +117,8 @@ type Other struct {
 	// Held means that another machine holds the group, was its last holder, or is about to become
 	// its holder. None of the group's resources may then run here.
 	Held bool `json:"held,omitempty"`
-	// New means that the group has never been assigned.
-	New bool `json:"new,omitempty"`
+	// Unproven is cluster.FailoverGroup.Unproven.
+	Unproven bool `json:"unproven,omitempty"`
 	// Unmanaged means that the machine only probes the group.
 	Unmanaged bool `json:"unmanaged,omitempty"`
 }

@@ -37,7 +37,7 @@ func (h volumeHost) Run(f func(ctx context.Context)) {
 	h.n.work.Go(func() { f(h.n.ctx) })
 }
 
-func (h volumeHost) Peer(node uint64) (*peerapi.Client, error) { return h.n.peers.Client(node, "") }
+func (h volumeHost) Peer(node uint64) (*peerapi.Client, error) { return h.n.peers.BulkClient(node, "") }
 
 func (h volumeHost) ServeNodePort(ctx context.Context, port uint16, p forward.ProxyConfig) {
 	h.n.nodePorts.Serve(ctx, port, p)

@@ -22,7 +22,7 @@ ip link set vec0 down; ip link set vec0 name eth0; ip link set eth0 up; ip route
 mount /dev/ubda /var/lib
 if [ ! -e /var/lib/etc ]; then
 	cp -a /run/etc /var/lib/etc; cp -a /mnt/etc/. /var/lib/etc
-	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat corosync pacemaker/cib pacemaker/pengine root; touch nfs/etab
+	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores corosync pacemaker/cib pacemaker/pengine root; touch nfs/etab
 	chown -R hacluster:haclient pacemaker heartbeat
 fi
 mount --bind /var/lib/etc /etc

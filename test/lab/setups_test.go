@@ -55,7 +55,7 @@ func TestHeartbeatSetup(t *testing.T) {
 	s.etc("ha.d/ha.cf", "logfile /var/log/ha-log\nmcast eth0 239.0.0.10 694 1 0\nwarntime 4\ndeadtime 5\ninitdead 15\nkeepalive 2\nauto_failback on\nnode ecs-nfs-master\nnode ecs-nfs-slave\n")
 	s.etc("ha.d/haresources", "ecs-nfs-master IPaddr::"+clusterAddr+"/24/eth0 drbddisk::r0 Filesystem::/dev/drbd0::/srv/data::ext4 nfs-kernel-server\n")
 	s.etc("ha.d/authkeys", "auth 3\n3 md5 secret\n")
-	s.etc("exports", "/srv/data 0.0.0.0/0(rw,sync,fsid=0,no_root_squash,no_subtree_check)\n")
+	s.etc("exports", "/srv/data 0.0.0.0/0.0.0.0(rw,sync,fsid=0,no_root_squash,no_subtree_check)\n") // this mountd matches no client with /0
 	s.startWithDRBD(s.startHypervisor())
 	s.both("chmod 600 /etc/ha.d/authkeys; systemctl enable --now heartbeat")
 	const mount = "mount -t nfs -o vers=4.2 " + clusterAddr + ":/ /mnt"

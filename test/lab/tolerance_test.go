@@ -85,6 +85,15 @@ func TestUnmanagedGroup(t *testing.T) {
 	hasAddress := func() bool {
 		return run("sh", "-c", "ip -n "+a.netns+" addr show dev eth0 | grep -q "+outside) == nil
 	}
+	// A stall of the runner outlasts the lifetime of the addresses.
+	mustAll(t, syscall.Kill(m.runners[a].Pid(), syscall.SIGSTOP))
+	wait.Pause(t.Context(), config.DefaultHoldTime)
+	mustAll(t, syscall.Kill(m.runners[a].Pid(), syscall.SIGCONT))
+	outlastLease(t)
+	if status := m.until(func(*api.Status) bool { return true }); !hasAddress() || len(status.Groups[0].Failures) > 0 {
+		t.Errorf("after a stall: %+v", status.Groups)
+	}
+
 	command(t, b, "group", "set", "app", "--unmanaged")
 	refused(t, b, "move", "app")
 

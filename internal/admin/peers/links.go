@@ -90,14 +90,8 @@ func (p *Peers) checkLinks(ctx context.Context, s *cluster.State, n *cluster.Nod
 		return ""
 	}
 	first := reaches(n.Peer)
-	if first && len(detoured) > 0 {
-		// A request or a client's connection is not interrupted. Raft reconnects without harm.
-		p.Close()
-		for _, c := range detoured {
-			if c.Proto() == link.ProtoRaft {
-				_ = c.Close()
-			}
-		}
+	if first {
+		p.endDetours(n.Number, detoured)
 	}
 	switch {
 	case !twoLinks || first == reaches(n.SecondAddress()):
@@ -106,6 +100,25 @@ func (p *Peers) checkLinks(ctx context.Context, s *cluster.State, n *cluster.Nod
 		return n.SecondAddress()
 	}
 	return n.Peer
+}
+
+// endDetours closes the connections to a node that took a detour, unless that would interrupt a request
+// or a client. Raft reconnects without harm.
+func (p *Peers) endDetours(node uint64, detoured []*link.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, c := range detoured {
+		switch c.Proto() {
+		case link.ProtoRaft:
+			_ = c.Close()
+		case link.ProtoAPI:
+			for key, client := range p.clients {
+				if key.node == node {
+					client.Close() // only its idle connections
+				}
+			}
+		}
+	}
 }
 
 // LinkFaults returns what WatchLinks has found.

@@ -45,6 +45,7 @@ type Config struct {
 type client struct {
 	node uint64
 	by   string
+	bulk bool // for file data, which relays do not carry
 }
 
 // maxClients limits the number of cached clients and thus their connections.
@@ -56,22 +57,35 @@ func New(c Config) *Peers { return &Peers{cfg: c, clients: make(map[client]*peer
 // Client returns an API client for another data node. It returns an error for a witness, even if
 // the witness leads the cluster, because callers act on the responses, in some cases as root.
 func (p *Peers) Client(number uint64, by string) (*peerapi.Client, error) {
-	if replica.IsWitness(number) {
+	return p.dataClient(client{node: number, by: by})
+}
+
+// BulkClient is like Client, for requests that carry file data.
+func (p *Peers) BulkClient(number uint64, by string) (*peerapi.Client, error) {
+	return p.dataClient(client{node: number, by: by, bulk: true})
+}
+
+func (p *Peers) dataClient(key client) (*peerapi.Client, error) {
+	if number := key.node; replica.IsWitness(number) {
 		return nil, api.Errorf(http.StatusServiceUnavailable, "node %s is a witness, whose responses are not trusted: ask a data node", p.cfg.State().NodeName(number))
 	}
-	return p.StatusClient(number, by)
+	return p.client(key)
 }
 
 // StatusClient is like Client but accepts any node, including a witness. Use it only to request
 // status.
 func (p *Peers) StatusClient(number uint64, by string) (*peerapi.Client, error) {
+	return p.client(client{node: number, by: by})
+}
+
+func (p *Peers) client(key client) (*peerapi.Client, error) {
+	number, by := key.node, key.by
 	member := p.cfg.State().Node(number)
 	if member == nil {
 		return nil, api.Errorf(http.StatusNotFound, "there is no node %d", number)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	key := client{number, by}
 	if c := p.clients[key]; c != nil {
 		return c, nil
 	}
@@ -89,7 +103,13 @@ func (p *Peers) StatusClient(number uint64, by string) (*peerapi.Client, error) 
 		}
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
 		defer cancel()
-		conn, err := p.cfg.Dialer.Dial(limited, now.Peer, number, link.ProtoAPI)
+		var conn *link.Conn
+		var err error
+		if key.bulk {
+			conn, err = p.cfg.Dialer.Dial(limited, now.Peer, number, link.ProtoAPI)
+		} else {
+			conn, err = p.cfg.Dialer.DialCalls(limited, now.Peer, number)
+		}
 		if err != nil {
 			return nil, &UnreachableError{err}
 		}

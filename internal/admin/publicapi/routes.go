@@ -90,6 +90,8 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("Config", "Returns the whole configuration."),
 		apiserver.Handle("PUT /v1/config", cluster.RightChange, volumes.Apply).
 			Doc("Apply", "Replaces the whole configuration atomically."),
+		apiserver.Handle("POST /v1/config/inspect", cluster.RightChange, volumes.Inspect).
+			Doc("Inspect", "Returns what the nodes' machines lack for a configuration, and changes nothing."),
 		apiserver.Handle("PUT /v1/maintenance", cluster.RightChange, b.Env.StartMaintenance).
 			Doc("StartMaintenance", "Starts maintenance, or changes when it ends."),
 		apiserver.Handle("DELETE /v1/maintenance", cluster.RightChange, b.Env.EndMaintenance).

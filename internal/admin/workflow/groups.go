@@ -84,7 +84,7 @@ func (w Groups) Recover(ctx context.Context, name string, q api.GroupRecoverRequ
 	case q.RolledBack == (q.On != ""):
 		return api.Change{}, invalid("specify either --on or --rolled-back")
 	case q.RolledBack:
-	case n == nil || !isBehind(g, n):
+	case n == nil || !isBehind(g, n) && !(g.Unproven() && s.MayRun(g, n.Number)):
 		return api.Change{}, invalid("node %q is not known to have an outdated copy: specify a node that does with --on", q.On)
 	default:
 		set.Accept = n.Number

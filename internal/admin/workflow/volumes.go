@@ -188,7 +188,9 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	c, err := w.plan(ctx, old, next, q.Force)
 	c.Revision = state.Revision
 	if err == nil {
-		c.Findings, err = w.inspect(ctx, old, next, q.Force)
+		if c.Findings = w.inspect(ctx, old, next); !q.Force {
+			err = refuseProblems(c.Findings)
+		}
 	}
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err
@@ -215,9 +217,22 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	return c, err
 }
 
-// inspect asks the nodes about the parts of next that need something from their machines and are
-// not in old. Unless force is set, it refuses a configuration that a node could not run.
-func (w Volumes) inspect(ctx context.Context, old, next *config.Spec, force bool) ([]api.Finding, error) {
+// Inspect returns what the nodes lack for a configuration, without applying it.
+func (w Volumes) Inspect(ctx context.Context, spec config.Spec) ([]api.Finding, error) {
+	state, err := w.Cluster.State(ctx)
+	if err != nil {
+		return nil, err
+	}
+	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: spec}}
+	if err := cmd.Check(); err != nil {
+		return nil, invalid("%v", err)
+	}
+	return append([]api.Finding{}, w.inspect(ctx, state.Spec(), &cmd.ApplySpec.Spec)...), nil
+}
+
+// inspect asks the nodes about the parts of next that need something from their machines and are not
+// in old.
+func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Finding {
 	fresh := next.Clone()
 	fresh.Groups = slices.DeleteFunc(fresh.Groups, func(g config.GroupSpec) bool {
 		was := old.Group(g.Name)
@@ -228,19 +243,23 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec, force bool
 		return n.Fence.IsZero() || slices.ContainsFunc(old.Nodes, func(was config.NodeSpec) bool { return was.Name == n.Name && was.Fence.Equal(n.Fence) })
 	})
 	if len(fresh.Groups)+len(fresh.Volumes)+len(fresh.Nodes) == 0 {
-		return nil, nil
+		return nil
 	}
-	findings := w.Inspector.Inspect(ctx, fresh)
+	return w.Inspector.Inspect(ctx, fresh)
+}
+
+// refuseProblems returns an error if a node could not run a configuration.
+func refuseProblems(findings []api.Finding) error {
 	var problems []string
 	for _, f := range findings {
 		if f.Status == api.FindingProblem {
 			problems = append(problems, f.String())
 		}
 	}
-	if len(problems) > 0 && !force {
-		return findings, conflict("nothing was changed, because the nodes lack what the file needs:\n  %s\nIf that is about to change, add --force", strings.Join(problems, "\n  "))
+	if len(problems) > 0 {
+		return conflict("nothing was changed, because the nodes lack what the file needs:\n  %s\nIf that is about to change, add --force", strings.Join(problems, "\n  "))
 	}
-	return findings, nil
+	return nil
 }
 
 // commit executes a planned change, and waits until clients see it. It warns about settings that

@@ -108,6 +108,18 @@ func (w *releaser) run(ctx context.Context) error {
 	return nil
 }
 
+// hasDir reports whether run has created a directory for a path within the volume.
+func (w *releaser) hasDir(path string) bool {
+	at := w.top
+	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
+		at = filepath.Join(at, name)
+		if info, err := os.Lstat(at); err != nil || !isName(name) || !info.IsDir() {
+			return false
+		}
+	}
+	return true
+}
+
 // inVolume returns the quoted path of a file within the volume, for messages.
 func (w *releaser) inVolume(path string) string {
 	return quoted(filepath.Join("/", strings.TrimPrefix(path, w.top)))

@@ -43,10 +43,10 @@ type Release struct {
 	Seized bool `json:"seized,omitempty"`
 	// Built is set once the directory is complete and at most the final rename remains.
 	Built bool `json:"built,omitempty"`
-	// InPlace is set with Built if all of the volume's files are below the path To within the
-	// volume. Each file then gets the path that it had in the volume, instead of that path below
-	// To.
-	InPlace bool `json:"in_place,omitempty"`
+	// At is the path within the volume that To stands for. If the volume has a directory there, that
+	// directory becomes To, and restDir gets everything else. If not, the volume's root becomes To, and At
+	// is cleared when Built is set.
+	At string `json:"at,omitempty"`
 	// Times holds the access and modification times of the directory once its entries are being
 	// moved one by one, which changes them.
 	Times []int64 `json:"times,omitempty"`
@@ -54,6 +54,9 @@ type Release struct {
 	// Lose is called for each item that is omitted because the file system cannot store it. If Lose
 	// is nil, such an item is an error.
 	Lose func(what error) `json:"-"`
+
+	// Warn reports files that did not get their expected paths. It may be nil.
+	Warn func(string) `json:"-"`
 
 	site *Site
 	step func(name string) error // lets tests simulate a crash after a step
@@ -216,7 +219,11 @@ func (r *Release) Finish(ctx context.Context, open func(dir string) Copy, privil
 			return err
 		}
 	}
-	if err := r.moveIntoPlace(); err != nil {
+	err = r.moveIntoPlace()
+	if err == nil {
+		err = r.moveRest()
+	}
+	if err != nil {
 		return fmt.Errorf("%w. The released files that are not there yet are in %s", err, r.dir(plainDir))
 	}
 	if err := r.afterStep("named"); err != nil {
@@ -270,31 +277,70 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 		if err := w.run(ctx); err != nil {
 			return err
 		}
-		if r.InPlace, err = onlyBelow(w.top, r.To); err != nil {
-			return err
+		if !w.hasDir(r.At) {
+			r.At = ""
 		}
 		return r.afterStep("links")
 	})
 }
 
-// onlyBelow reports whether everything in the directory top is at or below path within it.
-func onlyBelow(top, path string) (bool, error) {
-	for name := range strings.SplitSeq(strings.Trim(path, "/"), "/") {
-		entries, err := os.ReadDir(top)
-		if err != nil || len(entries) != 1 || entries[0].Name() != name || !entries[0].IsDir() {
-			return false, err
-		}
-		top = filepath.Join(top, name)
+// restDir is the directory within To for the files that were not at or below At. Only root can enter
+// it, because the clients of To may have had no access to them.
+const restDir = "other-files"
+
+// Path returns the path that a file of the volume has after the release.
+func (r *Release) Path(inVolume string) string {
+	if r.At == "" || within(inVolume, r.At) {
+		return filepath.Join(r.To, strings.TrimPrefix(inVolume, r.At))
 	}
-	return true, nil
+	if within(r.At, inVolume) {
+		return inVolume // an export above the directory
+	}
+	return filepath.Join(r.To, restDir, inVolume)
 }
 
-// Root returns the directory that the paths within the volume are relative to after the release.
-func (r *Release) Root() string {
-	if r.InPlace {
-		return "/"
+// moveRest moves the files that were not at or below At into place, if there are any.
+func (r *Release) moveRest() (err error) {
+	rest := r.dir(plainDir)
+	for dir := r.dir(plainDir, r.At); r.At != "" && len(dir) >= len(rest); dir = filepath.Dir(dir) {
+		_ = unix.Rmdir(dir) // fails if something is left
 	}
-	return r.To
+	if _, err := os.Lstat(rest); r.At == "" || errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	if err := errors.Join(os.Lchown(rest, os.Geteuid(), os.Getegid()), os.Chmod(rest, 0o700)); err != nil {
+		return err
+	}
+	to, err := openDir(r.To)
+	if err != nil {
+		return err
+	}
+	defer to.close(&err)
+	name, err := moveAs(rest, to, restDir)
+	if err != nil {
+		return err
+	}
+	r.warn(fmt.Sprintf("the files of the volume that were not in %s are in %s", r.At, filepath.Join(r.To, name)))
+	return to.syncAll()
+}
+
+// moveAs moves a file into a directory under the given name or, if that is taken, under a similar
+// name, which it returns.
+func moveAs(from string, to *dir, name string) (string, error) {
+	for n, as := 1, name; ; n++ {
+		if err := unix.Renameat2(unix.AT_FDCWD, from, to.fd(), as, unix.RENAME_NOREPLACE); err == nil {
+			return as, nil
+		} else if !errors.Is(err, unix.EEXIST) {
+			return "", &os.PathError{Op: "make", Path: filepath.Join(to.name, as), Err: err}
+		}
+		as = fmt.Sprintf("%.240s.%d", name, n)
+	}
+}
+
+func (r *Release) warn(text string) {
+	if r.Warn != nil {
+		r.Warn(text)
+	}
 }
 
 // moveIntoPlace moves the files to their destination, unless that has already been done.
@@ -304,10 +350,7 @@ func (r *Release) moveIntoPlace() (err error) {
 		return err
 	}
 	defer above.close(&err)
-	from := r.dir(plainDir)
-	if r.InPlace {
-		from = r.dir(plainDir, r.To)
-	}
+	from := r.dir(plainDir, r.At)
 	if _, err := os.Lstat(from); errors.Is(err, os.ErrNotExist) {
 		return above.f.Sync()
 	}
@@ -354,8 +397,10 @@ func (r *Release) moveEntries(from string) (err error) {
 		return err
 	}
 	for _, e := range entries {
-		if err := unix.Renameat2(unix.AT_FDCWD, filepath.Join(from, e.Name()), to.fd(), e.Name(), unix.RENAME_NOREPLACE); err != nil {
-			return &os.PathError{Op: "make", Path: filepath.Join(r.To, e.Name()), Err: err}
+		if name, err := moveAs(filepath.Join(from, e.Name()), to, e.Name()); err != nil {
+			return err
+		} else if name != e.Name() {
+			r.warn(fmt.Sprintf("%q exists, so the volume's file of that name is now %q", filepath.Join(r.To, e.Name()), name))
 		}
 		if err := r.afterStep("entry"); err != nil {
 			return err

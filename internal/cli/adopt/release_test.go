@@ -68,7 +68,9 @@ func (o *fixture) finish(p Privileged, step func(string) error) error {
 	if err != nil || r == nil {
 		return fmt.Errorf("found %+v, %w", r, err)
 	}
-	r.step = step
+	if r.step = step; !r.Built {
+		r.At = r.To
+	}
 	return r.Finish(context.Background(), func(dir string) Copy { return plainCopy{dir} }, p, func(string) {})
 }
 
@@ -117,6 +119,30 @@ func TestReleaseInPlace(t *testing.T) {
 			must(t, o.finish(KeepPrivileged, nil))
 			same(t, before, o.Dir)
 		})
+	}
+}
+
+// TestReleaseCollision releases a volume in place although it has a file outside the directory, and a
+// file whose name is taken.
+func TestReleaseCollision(t *testing.T) {
+	o := newFixture(t)
+	adopted := o.Dir
+	o.At = o.Dir
+	o.startRelease(t)
+	o.Dir = filepath.Join(adopted, "team")
+	must(t, os.MkdirAll(filepath.Join(o.Dir, "deep"), 0o700))
+	r, err := o.site.FindRelease("files")
+	must(t, err)
+	var warnings []string
+	r.To, r.At, r.Warn = o.Dir, o.Dir, func(text string) { warnings = append(warnings, text) }
+	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
+	for _, path := range []string{r.Path(o.Dir + "/large"), o.Dir + "/deep.1/other name", r.Path(adopted + "/hello")} {
+		if _, err := os.Stat(path); err != nil {
+			t.Error(err)
+		}
+	}
+	if info, err := os.Stat(filepath.Join(o.Dir, restDir)); err != nil || info.Mode().Perm() != 0o700 || len(warnings) != 2 {
+		t.Errorf("%v, %v, %q", info, err, warnings)
 	}
 }
 

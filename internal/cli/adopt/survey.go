@@ -2,8 +2,11 @@ package adopt
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"holdfast/internal/storage/datadir"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -168,3 +171,24 @@ func (o *Options) stays(name string) bool {
 }
 
 func quoted(path string) string { return fmt.Sprintf("%q", path) }
+
+// Empty reports whether the directory has nothing to adopt.
+func (o *Options) Empty() (bool, error) {
+	entries, err := os.ReadDir(o.Dir)
+	return !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !o.stays(e.Name()) }), err
+}
+
+// Unfinished reports whether an attempt to adopt the directory was interrupted. Some of the files are
+// then elsewhere or have additional links, so that a survey would mislead.
+func (o *Options) Unfinished() bool {
+	journals, _ := filepath.Glob(filepath.Join(o.Data, datadir.Adopted, "*", journalFile))
+	return slices.ContainsFunc(journals, func(name string) bool {
+		f, err := os.OpenFile(name, unix.O_NOFOLLOW|unix.O_NONBLOCK, 0)
+		if err != nil {
+			return false
+		}
+		defer f.Close()
+		var a Attempt
+		return json.NewDecoder(io.LimitReader(f, 1<<16)).Decode(&a) == nil && a.Dir == o.Dir
+	})
+}

@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -32,6 +33,7 @@ type Controller struct {
 	hanging chan uint64
 	// inspections hands inspections to the runner.
 	inspections chan failover.Inspection
+	inspecting  atomic.Bool // the runner has accepted one and has not returned its result
 
 	mu      sync.Mutex
 	term    uint64 // the arbiter's term
@@ -160,6 +162,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 	if err != nil {
 		return answer, err
 	}
+	report.Detached = c.cfg.Cluster.Leader() == 0
 	if answer, err = (failoverapi.Client{Client: peer}).RunGroups(ctx, report); err != nil {
 		return failover.Answer{}, err
 	}
@@ -366,7 +369,7 @@ func guardWithoutFencing(g *cluster.FailoverGroup) api.Guard {
 
 func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport, known bool) api.GroupState {
 	switch {
-	case g.Unmanaged && (g.Holder == 0 || !silent && said.Unmanaged && said.State == failover.Running && (said.List == g.ListRevision || !g.Spec.Unmanaged)):
+	case g.Unmanaged && (g.Holder == 0 || !silent && said.Unmanaged && (said.State == failover.Running || said.State == failover.Stopping && said.Problem != "") && (said.List == g.ListRevision || !g.Spec.Unmanaged)):
 		return api.GroupUnmanaged
 	case g.Holder == 0 && g.Spec.Stopped:
 		return api.GroupOff

@@ -15,8 +15,8 @@ import (
 )
 
 const (
-	// pickUpTimeout is how long the runner may take to accept an inspection. It accepts one at a
-	// time, and reconnects to a restarted node within a second.
+	// pickUpTimeout is how long the runner may take to accept an inspection, unless it is busy with
+	// another. It reconnects to a restarted node within a second.
 	pickUpTimeout = 2 * time.Second
 	// inspectTimeout limits an inspection, which runs a few programs for each resource.
 	inspectTimeout = time.Minute
@@ -79,10 +79,16 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 	}()
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
-	select {
-	case c.inspections <- job:
-	case <-time.After(pickUpTimeout):
-		return notInspected("holdfast-groups.service is not running, or is busy with another check", "Run `systemctl enable --now holdfast-groups` there.")
+	for handed := false; !handed; {
+		busy := c.inspecting.Load()
+		select {
+		case c.inspections <- job:
+			handed = true
+		case <-time.After(pickUpTimeout):
+			if !busy && !c.inspecting.Load() || ctx.Err() != nil {
+				return notInspected("holdfast-groups.service is not running", "Run `systemctl enable --now holdfast-groups` there.")
+			}
+		}
 	}
 	select {
 	case found := <-result:
@@ -100,8 +106,10 @@ func (c *Controller) NextInspection(ctx context.Context, last failover.Inspected
 		result <- last.Findings
 	}
 	c.mu.Unlock()
+	c.inspecting.Store(false)
 	select {
 	case job := <-c.inspections:
+		c.inspecting.Store(true)
 		return job
 	case <-ctx.Done():
 		return failover.Inspection{}

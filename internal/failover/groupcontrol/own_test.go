@@ -25,6 +25,7 @@ type follower struct {
 }
 
 func (f follower) State() *cluster.State { return f.state }
+func (follower) Leader() uint64          { return 2 }
 func (follower) ReportedLeader() uint64  { return 2 }
 func (follower) ServingTerm() uint64     { return 0 }
 func (follower) Addresses() []netip.Addr { return nil }

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 )
@@ -58,10 +59,17 @@ func (a *floatingAddress) stop(context.Context) error {
 	return a.manager.Release()
 }
 
-func (a *floatingAddress) check(context.Context) (condition, error) {
+// regainTimeout is how long the manager gets to add an address again. The kernel removes it if this
+// process stalls, which is no reason to restart anything.
+const regainTimeout = 2 * time.Second
+
+func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 	why := errors.New("the address is not assigned to this node")
 	if a.manager != nil {
 		d := a.manager.Describe()
+		for end := time.Now().Add(regainTimeout); !d.Held && a.cancelHold != nil && ctx.Err() == nil && time.Now().Before(end); d = a.manager.Describe() {
+			wait.Pause(ctx, stepInterval)
+		}
 		if d.Held {
 			return up, nil
 		}

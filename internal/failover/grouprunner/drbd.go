@@ -73,7 +73,22 @@ func (d drbd) unproven(ctx context.Context) string {
 	if err == nil && (bytes.HasPrefix(role, []byte("Primary")) || !bytes.Contains(disks, []byte("DUnknown"))) {
 		return ""
 	}
-	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; if this copy is the latest, run `drbdadm primary %[1]s` on this node", d.name)
+	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; if it is lost, choose this copy with `holdfast recover GROUP --on NODE`", d.name)
+}
+
+// outdatePeer implements replicatedResource. DRBD calls its handler only when it loses its peer or is
+// promoted without knowing the peer's state, but the group may have found it alone already.
+func (d drbd) outdatePeer(ctx context.Context) error {
+	const peerOutdated = 4
+	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
+	if err != nil || !bytes.Contains(disks, []byte("/DUnknown")) && !bytes.Contains(disks, []byte("/Outdated")) {
+		return err
+	}
+	code, why, err := run(ctx, agentEnv, "drbdadm", "fence-peer", d.name)
+	if err == nil && code != peerOutdated {
+		err = exited("drbdadm fence-peer", code, why)
+	}
+	return err
 }
 
 // runUnpromoted implements clonedResource.

@@ -123,25 +123,38 @@ func (g *group) start(ctx context.Context, from int) error {
 		return err
 	}
 	for i := from; i < len(g.resources); i++ {
-		is, err := g.check(ctx, i)
-		if is == up && err == nil {
-			continue // it was already running before this process started
-		}
-		if is == up || is == failing {
-			if err := g.act(ctx, i, "stop", g.resources[i].stop); err != nil {
-				return err
-			}
-		}
-		before := g.begun[i]
-		g.begun[i] = true
-		if err := g.act(ctx, i, "start", g.resources[i].start); err != nil {
-			if unable := (*unableError)(nil); errors.As(err, &unable) {
-				g.begun[i] = before
-			}
+		if err := g.startOne(ctx, i); err != nil {
 			return err
+		}
+		if copies, ok := g.resources[i].(replicatedResource); ok && g.behind.Load() == 0 {
+			if _, err := withTimeout(ctx, timeout(g.spec(i), g.resources[i], "start"), func(ctx context.Context) (struct{}, error) {
+				return struct{}{}, copies.outdatePeer(ctx)
+			}); err != nil {
+				return fmt.Errorf("%s: record that the other copy is outdated: %w", g.spec(i), err)
+			}
 		}
 	}
 	return nil
+}
+
+// startOne starts a resource, unless it is running and healthy.
+func (g *group) startOne(ctx context.Context, i int) error {
+	is, err := g.check(ctx, i)
+	if is == up && err == nil {
+		return nil // it was already running before this process started
+	}
+	if is == up || is == failing {
+		if err := g.act(ctx, i, "stop", g.resources[i].stop); err != nil {
+			return err
+		}
+	}
+	before := g.begun[i]
+	g.begun[i] = true
+	err = g.act(ctx, i, "start", g.resources[i].start)
+	if unable := (*unableError)(nil); errors.As(err, &unable) {
+		g.begun[i] = before
+	}
+	return err
 }
 
 // stop stops the resources in reverse order down to index downTo, and verifies each stop. A stop
@@ -268,8 +281,8 @@ func (g *group) checkCaughtUp(ctx context.Context, i int) {
 
 // runUnpromoted starts the group's cloned resources, which run on all nodes. unfit explains why the
 // group could not run here, if that is the case. The second result reports whether the group has
-// any cloned resources. isNew is failover.Other.New.
-func (g *group) runUnpromoted(ctx context.Context, isNew bool) (unfit string, any bool) {
+// any cloned resources. unproven is failover.Other.Unproven.
+func (g *group) runUnpromoted(ctx context.Context, unproven bool) (unfit string, any bool) {
 	for i, res := range g.resources {
 		a, ok := res.(clonedResource)
 		if !ok {
@@ -278,7 +291,7 @@ func (g *group) runUnpromoted(ctx context.Context, isNew bool) (unfit string, an
 		any = true
 		_, err := withTimeout(ctx, timeout(g.spec(i), res, "start"), func(ctx context.Context) (struct{}, error) {
 			why, err := a.runUnpromoted(ctx)
-			if copies, ok := res.(replicatedResource); ok && isNew && err == nil {
+			if copies, ok := res.(replicatedResource); ok && unproven && err == nil {
 				why = cmp.Or(copies.unproven(ctx), why)
 			}
 			unfit = cmp.Or(unfit, why)

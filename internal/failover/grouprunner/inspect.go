@@ -133,6 +133,10 @@ func (in *inspection) group(g *config.GroupSpec) {
 			in.reservation(r.Reservation)
 		case r.LVM != "":
 			in.lvm(r.LVM)
+		case r.Volumes != "":
+			if _, err := checkVolumesDir(r.Volumes); err != nil && !errors.Is(err, os.ErrNotExist) {
+				in.add(api.FindingProblem, "", "%v.", err)
+			}
 		case r.Address != config.Prefix{}:
 			in.address(netip.Prefix(r.Address), r.Device, api.FindingOK)
 		}

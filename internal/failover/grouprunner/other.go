@@ -46,7 +46,7 @@ func (r *Runner) probeOthers(now []failover.Other) {
 			continue // the answer is stale, or the group is being stopped
 		}
 		former := r.others[name]
-		if former != nil && former.Held == o.Held && former.New == o.New && former.Unmanaged == o.Unmanaged && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
+		if former != nil && former.Held == o.Held && former.Unproven == o.Unproven && former.Unmanaged == o.Unmanaged && former.List == o.List && slices.Equal(former.Spec.Monitors, o.Spec.Monitors) {
 			continue
 		}
 		r.others[name] = r.startProbing(former, o)
@@ -85,7 +85,7 @@ func (r *Runner) startProbing(former *other, is failover.Other) *other {
 			cloned := false
 			runCloned := func() {
 				var unfit string
-				if unfit, cloned = g.runUnpromoted(ctx, o.New); cloned {
+				if unfit, cloned = g.runUnpromoted(ctx, o.Unproven); cloned {
 					r.call(ctx, func() { o.unfitReason = unfit })
 				}
 			}

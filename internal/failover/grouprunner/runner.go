@@ -255,7 +255,8 @@ func (r *Runner) Run(ctx context.Context) error {
 		if err := r.step(); err != nil {
 			return err
 		}
-		if r.stopping && r.stopReported {
+		// The last answer may have ended the maintenance of a group, which must then be stopped too.
+		if r.stopReported = r.stopReported && r.leaseHolder.Idle(); r.stopping && r.stopReported {
 			return r.end()
 		}
 		select {
@@ -341,17 +342,22 @@ func (r *Runner) feed(at time.Duration) {
 		r.watchdog, r.leaseHolder.Reset = dog, dog.After()
 		r.cfg.Log.Info("watchdog armed; it resets this node if its groups do not stop in time", "after", dog.After())
 	}
-	respite := r.leaseHolder.Respite(at)
-	if err := r.watchdog.Feed(respite); err != nil {
-		r.cfg.Log.Error("failed to feed the watchdog", "err", err)
-	}
-	// This process may have stalled between the check and the feed. The machine would then be reset
-	// later than other nodes expect.
-	if late := now(); !r.leaseHolder.MayFeed(late + respite - feedSlack) {
-		r.cfg.Log.Error("watchdog was fed too late; resetting this node immediately", "late", late-at)
-		if err := r.watchdog.ResetNow(); err != nil {
-			r.cfg.Log.Error("failed to reset this node", "err", err)
+	// This process may stall between the check and the feed. The machine would then be reset later
+	// than other nodes expect.
+	for _, respite := range []time.Duration{r.leaseHolder.Respite(at), 0} {
+		if err := r.watchdog.Feed(respite); err != nil {
+			r.cfg.Log.Error("failed to feed the watchdog", "err", err)
 		}
+		if r.leaseHolder.MayFeed(now() + respite - feedSlack) {
+			return
+		}
+		if !r.leaseHolder.MayFeed(now()) {
+			break
+		}
+	}
+	r.cfg.Log.Error("watchdog was fed too late; resetting this node immediately", "late", now()-at)
+	if err := r.watchdog.ResetNow(); err != nil {
+		r.cfg.Log.Error("failed to reset this node", "err", err)
 	}
 }
 
@@ -377,7 +383,7 @@ func (r *Runner) ask(at time.Duration) {
 			if last && r.idleSince == 0 {
 				r.idleSince = at
 			}
-			r.stopReported = last && (err == nil || now()-r.idleSince > finalReportTimeout) && r.leaseHolder.Idle()
+			r.stopReported = last && (err == nil || now()-r.idleSince > finalReportTimeout)
 			if err != nil {
 				if !r.silent {
 					r.cfg.Log.Warn("failed to renew the lease with the cluster; groups will be stopped if this persists", "err", err)

@@ -102,26 +102,33 @@ func (f *volumesDir) isBound() bool {
 // inUse reports whether takeBack has anything left to do.
 func (f *volumesDir) inUse() bool { return len(f.busy) > 0 || f.isBound() }
 
+// checkVolumesDir returns an error unless a directory is marked as a volumes directory or is empty.
+func checkVolumesDir(path string) (marked bool, err error) {
+	if info, err := os.Lstat(path); err != nil {
+		return false, err
+	} else if !info.IsDir() {
+		return false, fmt.Errorf("%s is a file or a link; specify a new directory", path)
+	}
+	if _, err := os.Lstat(filepath.Join(path, datadir.GroupMark)); !errors.Is(err, os.ErrNotExist) {
+		return err == nil, err
+	}
+	entries, err := os.ReadDir(path)
+	if len(entries) > 0 {
+		err = fmt.Errorf("%s contains other files; specify a new directory next to them. To turn existing files into a volume, use `holdfast adopt`", path)
+	}
+	return false, err
+}
+
 // mark ensures that the directory is dedicated to volumes, so that the ownership of users' files is
 // never changed.
 func (f *volumesDir) mark() error {
 	if err := os.Mkdir(f.path, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
 		return fmt.Errorf("create the volumes directory: %w", err)
 	}
-	if info, err := os.Lstat(f.path); err != nil {
+	if marked, err := checkVolumesDir(f.path); marked || err != nil {
 		return err
-	} else if !info.IsDir() {
-		return fmt.Errorf("%s is a file or a link; specify a new directory", f.path)
 	}
 	mark := filepath.Join(f.path, datadir.GroupMark)
-	if _, err := os.Lstat(mark); !errors.Is(err, os.ErrNotExist) {
-		return err
-	}
-	if entries, err := os.ReadDir(f.path); err != nil {
-		return err
-	} else if len(entries) > 0 {
-		return fmt.Errorf("%s contains other files; specify a new directory next to them. To turn existing files into a volume, use `holdfast adopt`", f.path)
-	}
 	if err := errors.Join(os.Chmod(f.path, 0o700), os.WriteFile(mark, nil, 0o600)); err != nil {
 		return err
 	}

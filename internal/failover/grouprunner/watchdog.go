@@ -95,15 +95,16 @@ func (d *device) Feed(respite time.Duration) error {
 	if d.fixed {
 		want = d.after
 	}
+	var refused error
 	if want != d.timeout && (d.setTimeout(want) != nil || d.timeout != want) {
-		d.fixed = true
+		d.fixed, refused = true, fmt.Errorf("the device does not accept a timeout of %v, so a stall of %v resets this machine regardless of the hold time", want, d.after)
 		// A device with a longer timeout than the other nodes assume must not be fed.
 		if err := d.setTimeout(d.after); d.timeout > d.after {
 			return errors.Join(fmt.Errorf("the device's timeout is %v instead of %v", d.timeout, d.after), err)
 		}
 	}
 	_, err := d.file.Write([]byte{0})
-	return err
+	return errors.Join(refused, err)
 }
 
 // setTimeout sets the device's timeout, and records the value that the device has chosen.

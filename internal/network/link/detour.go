@@ -15,8 +15,8 @@ const detourAfter = 150 * time.Millisecond
 type Detours struct {
 	// Second is the node's address on a second network, or "".
 	Second string
-	// Relays are nodes that may still have a link to it. They carry only ProtoAPI, because a
-	// witness may be on a link that is too thin for replication.
+	// Relays are nodes that may still have a link to it. Only Dialer.DialCalls uses them, because a
+	// witness may be on a link that is too thin for file data.
 	Relays []Relay
 }
 
@@ -24,7 +24,7 @@ type Detours struct {
 type route func(ctx context.Context, responded func()) (*Conn, error)
 
 // routes returns the ways to connect to a node, best first.
-func (d *Dialer) routes(addr string, node uint64, proto string) []route {
+func (d *Dialer) routes(addr string, node uint64, proto string, relays bool) []route {
 	all := []route{d.direct(addr, node, proto)}
 	if d.Detours == nil || node == 0 {
 		return all
@@ -33,7 +33,7 @@ func (d *Dialer) routes(addr string, node uint64, proto string) []route {
 	if detours.Second != "" {
 		all = append(all, d.direct(detours.Second, node, proto))
 	}
-	if proto == ProtoAPI {
+	if relays {
 		for _, r := range detours.Relays {
 			all = append(all, d.relayed(r, node, proto))
 		}
@@ -87,10 +87,14 @@ func firstRoute(ctx context.Context, routes []route) (*Conn, error) {
 				o.conn.detour = o.index > 0
 				return o.conn, nil
 			case o.index > 0:
-			case responded.Load(), errors.Is(o.err, syscall.ECONNREFUSED):
+			case responded.Load():
 				return nil, o.err // the link works, and no detour would get a better answer
 			default:
-				failed = o.err
+				// A refusal may come from a firewall, but more likely the node is down, which the
+				// caller needs to know soon.
+				if failed = o.err; errors.Is(failed, syscall.ECONNREFUSED) {
+					defer time.AfterFunc(detourAfter, cancel).Stop()
+				}
 			}
 		}
 	}

@@ -38,9 +38,18 @@ type Dialer struct {
 // Dial connects to a node at addr (host:port) using protocol proto. The peer must prove that it is
 // the given node; 0 means any node of the cluster. If the peer rejects our certificate, the error
 // appears only on the first read. The error wraps ECONNREFUSED if nothing is listening at addr. If
-// addr does not respond at all, Dial tries the node's Detours.
+// addr does not respond at all, Dial tries the node's second address.
 func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto string) (*Conn, error) {
-	c, err := firstRoute(ctx, d.routes(addr, node, proto))
+	return d.dialRoutes(ctx, node, d.routes(addr, node, proto, false))
+}
+
+// DialCalls is like Dial with ProtoAPI, but also tries relays. It is for calls that carry little data.
+func (d *Dialer) DialCalls(ctx context.Context, addr string, node uint64) (*Conn, error) {
+	return d.dialRoutes(ctx, node, d.routes(addr, node, ProtoAPI, true))
+}
+
+func (d *Dialer) dialRoutes(ctx context.Context, node uint64, routes []route) (*Conn, error) {
+	c, err := firstRoute(ctx, routes)
 	if err == nil && node != 0 {
 		d.trackDetour(c)
 		d.Paths.add(c)

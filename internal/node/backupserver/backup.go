@@ -77,8 +77,8 @@ type Cluster interface {
 
 // Peers provides access to the other nodes.
 type Peers interface {
-	// Client returns a client for a node's API that acts on behalf of the user named in by.
-	Client(node uint64, by string) (*peerapi.Client, error)
+	// BulkClient returns a client for a node's API that acts on behalf of the user named in by.
+	BulkClient(node uint64, by string) (*peerapi.Client, error)
 }
 
 // New returns a node's backup server.
@@ -114,7 +114,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	if o.Here {
 		return api.Errorf(http.StatusConflict, "node %s no longer holds a copy of volume %s: try again", b.cfg.Identity.Name, name)
 	}
-	c, err := b.cfg.Peers.Client(b.bestForBackup(leader), by)
+	c, err := b.cfg.Peers.BulkClient(b.bestForBackup(leader), by)
 	if err != nil {
 		return err
 	}

@@ -37,7 +37,7 @@ func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
 // readClients reads the client list of an export.
 func readClients(e *migrate.Export, words []word) {
 	var defaults [][]string // options given as -rw,sync, which apply to all following clients
-	bare := ""            // the previous client, if it had no options of its own
+	bare := ""              // the previous client, if it had no options of its own
 	for i := 0; i < len(words); i++ {
 		c := migrate.Client{Position: migrate.Position{File: e.Position.File, Line: words[i].line}}
 		text := words[i].text

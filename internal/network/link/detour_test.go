@@ -1,0 +1,61 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func TestFirstRoute(t *testing.T) {
+	// after returns a route that ends with err after a delay. answers means that TCP connects.
+	after := func(delay time.Duration, answers bool, err error) route {
+		return func(ctx context.Context, responded func()) (*Conn, error) {
+			if answers {
+				responded()
+			}
+			select {
+			case <-time.After(delay):
+			case <-ctx.Done():
+				return nil, ctx.Err()
+			}
+			if err != nil {
+				return nil, err
+			}
+			return new(Conn), nil
+		}
+	}
+	const ms = time.Millisecond
+	errSilent, refused := errors.New("timeout"), fmt.Errorf("dial: %w", syscall.ECONNREFUSED)
+	works, silent := after(10*ms, true, nil), after(5*time.Second, false, errSilent)
+	for _, tt := range []struct {
+		name   string
+		routes []route
+		detour bool
+		err    error
+		took   time.Duration
+	}{
+		{"direct", []route{works, works}, false, nil, 10 * ms},
+		{"slow handshake", []route{after(time.Second, true, nil), works}, false, nil, time.Second},
+		{"silent", []route{silent, works}, true, nil, detourAfter + 10*ms},
+		{"two silent", []route{silent, silent, works}, true, nil, 2*detourAfter + 10*ms},
+		{"no route", []route{after(ms, false, syscall.EHOSTUNREACH), works}, true, nil, 11 * ms},
+		{"rejected by a firewall", []route{after(ms, false, refused), works}, true, nil, 11 * ms},
+		{"node down", []route{after(ms, false, refused), silent}, false, refused, ms + detourAfter},
+		{"wrong certificate", []route{after(ms, true, ErrCertificate), works}, false, ErrCertificate, ms},
+		{"all fail", []route{silent, after(ms, false, refused)}, false, errSilent, 5 * time.Second},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				began := time.Now()
+				c, err := firstRoute(t.Context(), tt.routes)
+				if took := time.Since(began); !errors.Is(err, tt.err) || took != tt.took || err == nil && c.detour != tt.detour {
+					t.Errorf("got %+v, %v after %v", c, err, took)
+				}
+			})
+		})
+	}
+}
