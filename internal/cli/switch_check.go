@@ -182,7 +182,7 @@ func (s *switchover) checkPorts(ctx context.Context, spec *config.Spec, machine 
 	}
 	oldServer := slices.ContainsFunc(machine, func(f api.Finding) bool { return f.ID == grouprunner.FindingOldServer })
 	for _, f := range doctor.RunPorts(ctx, cfg) {
-		if f.ID == "ports" && f.Status == api.FindingProblem && oldServer {
+		if f.Name = f.ID; f.ID == "ports" && f.Status == api.FindingProblem && oldServer {
 			f.Status, f.Advice = api.FindingPending, ""
 		}
 		if f.Status != api.FindingOK && f.Status != api.FindingSkipped {
@@ -344,7 +344,7 @@ func (s *switchover) printFindings() {
 		{api.FindingProblem, cell{"Problems, which stop the switch:", bad}},
 		{api.FindingWarning, cell{"Warnings, for what will be different:", warn}},
 		{api.FindingSkipped, cell{"Not checked:", plain}},
-		{api.FindingPending, cell{"To do before the switch:", plain}},
+		{api.FindingPending, cell{"Still to do; stopping the old server starts the outage:", plain}},
 	} {
 		if !hasStatus(s.report.Findings, kind.status) {
 			continue
