@@ -165,6 +165,8 @@ type book struct {
 	site *site
 	ln   net.Listener
 	made int
+	// slowMoves is set if a move waits for an agent.
+	slowMoves bool
 	// seen holds values that earlier commands printed and later commands need.
 	seen map[string]string
 	// vpc is nil unless the machines are EC2 instances.
@@ -330,6 +332,9 @@ func (b *book) run(s *step) error {
 			}
 			if testing.Verbose() {
 				b.t.Logf("%v\n%s", s, out)
+			}
+			if b.slowMoves {
+				return nil
 			}
 			return checkDrillWaits(out)
 		}

@@ -22,7 +22,7 @@ ip link set vec0 down; ip link set vec0 name eth0; ip link set eth0 up; ip route
 mount /dev/ubda /var/lib
 if [ ! -e /var/lib/etc ]; then
 	cp -a /run/etc /var/lib/etc; cp -a /mnt/etc/. /var/lib/etc
-	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores corosync pacemaker/cib pacemaker/pengine root; touch nfs/etab
+	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores/root corosync pacemaker/cib pacemaker/pengine root; touch nfs/etab
 	chown -R hacluster:haclient pacemaker heartbeat
 fi
 mount --bind /var/lib/etc /etc
@@ -145,9 +145,12 @@ func (s *setup) both(commands string) {
 // output runs commands on a machine and returns their output.
 func (s *setup) output(name, commands string) string {
 	s.t.Helper()
-	s.shell(name, "( "+commands+"\n) >/mnt/output 2>&1 || { cat /mnt/output; exit 1; }")
+	const failed = "\nthe command has failed"
+	s.shell(name, "( "+commands+"\n) >/mnt/output 2>&1 || echo \""+failed+" with exit code $?\" >>/mnt/output")
 	out, err := os.ReadFile(filepath.Join(s.shared, "output"))
-	mustAll(s.t, err)
+	if mustAll(s.t, err); strings.Contains(string(out), failed) {
+		s.t.Fatalf("on %s: %s:\n%s", name, commands, out)
+	}
 	return string(out)
 }
 

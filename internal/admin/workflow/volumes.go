@@ -239,12 +239,19 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 		return was != nil && was.Same(&g) && slices.Equal(was.Nodes, g.Nodes)
 	})
 	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(v config.VolumeSpec) bool { return v.Adopt == "" || old.Volume(v.Name) != nil })
-	fresh.Nodes = slices.DeleteFunc(fresh.Nodes, func(n config.NodeSpec) bool {
-		return n.Fence.IsZero() || slices.ContainsFunc(old.Nodes, func(was config.NodeSpec) bool { return was.Name == n.Name && was.Fence.Equal(n.Fence) })
+	newDevice := slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool {
+		return !n.Fence.IsZero() && !slices.ContainsFunc(old.Nodes, func(was config.NodeSpec) bool { return was.Name == n.Name && was.Fence.Equal(n.Fence) })
 	})
-	if len(fresh.Groups)+len(fresh.Volumes)+len(fresh.Nodes) == 0 {
+	if len(fresh.Groups)+len(fresh.Volumes) == 0 && !newDevice {
 		return nil
 	}
+	// A group needs the devices of all nodes, and those that the file omits stay as they are.
+	for _, was := range old.Nodes {
+		if !slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool { return n.Name == was.Name }) {
+			fresh.Nodes = append(fresh.Nodes, was)
+		}
+	}
+	fresh.Nodes = slices.DeleteFunc(fresh.Nodes, func(n config.NodeSpec) bool { return n.Fence.IsZero() })
 	return w.Inspector.Inspect(ctx, fresh)
 }
 

@@ -325,7 +325,7 @@ func (in *inspection) watchdog(path string) {
 	}
 	options, err := strconv.ParseUint(watchdogAttribute(path, "options"), 0, 32)
 	switch {
-	case watchdogAttribute(path, "identity") == "":
+	case watchdogAttribute(path, "dev") == "":
 		in.add(api.FindingWarning, "If status says so after the switch, run `modprobe softdog` and give that device to `holdfast run-groups --watchdog`.",
 			"The kernel does not describe %s, so it may be unusable. %s", path, then)
 	case err == nil && options&unix.WDIOF_MAGICCLOSE == 0 && !noWayOut(path):
