@@ -3,6 +3,7 @@ package boot
 import (
 	"errors"
 	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"syscall"
@@ -91,5 +92,27 @@ func TestChownTree(t *testing.T) {
 		if err := syscall.Stat(path, &st); err != nil || st.Uid != want {
 			t.Errorf("%s belongs to %d, want %d (%v)", path, st.Uid, want, err)
 		}
+	}
+}
+
+// TestServeIsolated runs a stand-in for the node that reports its user and its interfaces.
+func TestServeIsolated(t *testing.T) {
+	if err := exec.Command("unshare", "--net", "true").Run(); err != nil || os.Geteuid() != 0 {
+		t.Skip("needs root and network namespaces")
+	}
+	dir := t.TempDir()
+	script := "#!/bin/sh\necho user $(id -u) interfaces $(grep -c eth /proc/net/dev) namespace $(readlink /proc/self/ns/net) >&2\n"
+	if err := errors.Join(os.Chmod(dir+"/..", 0o755), os.Chown(dir, 749, 749), os.WriteFile(dir+"/holdfast", []byte(script), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	own, err := os.Readlink("/proc/thread-self/ns/net")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	done := make(chan error)
+	go func() { done <- serveIsolated(t.Context(), dir) }()
+	if got := (<-done).Error(); !strings.Contains(got, "user 749 interfaces 0 namespace net:") || strings.Contains(got, own) {
+		t.Error(got)
 	}
 }
