@@ -138,13 +138,11 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 	}
 }
 
-// withdraw stops the agent if it is active here, and returns an error if it could not do so or if
-// the agent cannot run here.
+// withdraw stops the agent, and returns an error if it could not do so or if the agent cannot run
+// here. An agent whose address leads elsewhere reports that it is not running, but may still have
+// local state, so it is stopped regardless.
 func (p *publisher) withdraw(ctx context.Context) error {
-	switch is, err := p.check(ctx); is {
-	case down:
-		return nil
-	case unclear:
+	if is, err := p.check(ctx); is == unclear {
 		return err
 	}
 	return p.do(ctx, "stop", p.agent.stop)

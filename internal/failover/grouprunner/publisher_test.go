@@ -39,7 +39,11 @@ func (r *route) start(context.Context) (err error) {
 }
 
 func (r *route) stop(context.Context) error {
-	r.with(func() { r.started, r.stops = false, r.stops+1 })
+	r.with(func() {
+		if r.started {
+			r.started, r.stops = false, r.stops+1
+		}
+	})
 	return nil
 }
 
@@ -169,7 +173,7 @@ func TestVolumeAddressFollowsOrders(t *testing.T) {
 			{"a leader", claim("1"), time.Second, 1, 0, true},
 			{"a lapse of the lease", claim(""), withdrawAfter / 2, 1, 0, false},
 			{"the lease again", claim("1"), time.Minute, 1, 0, true},
-			{"deposed", claim(""), time.Minute, 1, 1, false},
+			{"deposed", func() { claim("")(); r.to = "successor" }, time.Minute, 1, 1, false},
 			{"a leader again", claim("2"), time.Minute, 2, 1, true},
 			{"the node hangs", func() { silence = errors.New("timeout") }, time.Minute, 2, 2, false},
 			{"the node is back", func() { silence = nil }, time.Minute, 3, 2, true},

@@ -137,10 +137,11 @@ func (r *route) Publish(ctx context.Context, c *amazon.Client) error {
 			return err
 		}
 	}
-	// One table that fails must not keep the clients of the others waiting.
-	errs := make([]error, len(s.wrong))
+	// Tables that seem right are changed too, because the survey may be out of date. One table that
+	// fails must not keep the clients of the others waiting.
+	errs := make([]error, len(s.tables))
 	var all sync.WaitGroup
-	for i, table := range s.wrong {
+	for i, table := range s.tables {
 		all.Go(func() {
 			err := r.replace(ctx, c, table, s.nic.ID, false)
 			if code := amazon.Code(err); code == "InvalidRoute.NotFound" || code == "InvalidParameterValue" {
@@ -154,7 +155,7 @@ func (r *route) Publish(ctx context.Context, c *amazon.Client) error {
 	}
 	all.Wait()
 	if at := slices.IndexFunc(errs, func(err error) bool { return err != nil }); at >= 0 {
-		return fmt.Errorf("%s: %w", s.wrong[at], errs[at])
+		return fmt.Errorf("%s: %w", s.tables[at], errs[at])
 	}
 	return nil
 }
