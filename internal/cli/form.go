@@ -19,8 +19,9 @@ import (
 
 const (
 	secretVariable = "HOLDFAST_SECRET"
-	// minFormPoll keeps the attempts of all machines below the rate at which a node accepts
-	// handshakes.
+	// Each attempt costs a TLS handshake with every machine, so form polls less often than other
+	// commands.
+	formPolls   = 5
 	minFormPoll = 200 * time.Millisecond
 )
 
@@ -81,7 +82,7 @@ func (o *options) prepareForm(f *formOptions, machines []string) (run *forming.R
 	if o.node != "" || o.cert != "" {
 		return nil, opts, errors.New("--node and --cert are for talking to a remote node; run this command on each machine")
 	}
-	run = &forming.Run{Poll: max(o.poll, minFormPoll)}
+	run = &forming.Run{Poll: max(formPolls*o.poll, minFormPoll)}
 	if run.Plan, err = forming.ParsePlan(f.cluster, machines); err != nil {
 		return nil, opts, err
 	}
