@@ -24,9 +24,9 @@ type chroot struct {
 	root string
 }
 
-// newChroot unpacks a minimal Debian system, or skips the test if none is available. The system is
-// created once with debootstrap and kept in the user's cache directory.
-func newChroot(t *testing.T) *chroot {
+// newChroot unpacks a minimal Debian system with additional packages, or skips the test if none is
+// available. The system is created once with debootstrap and kept in the user's cache directory.
+func newChroot(t *testing.T, packages ...string) *chroot {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("builds packages and installs them; not in short mode")
@@ -39,7 +39,7 @@ func newChroot(t *testing.T) *chroot {
 			t.Skipf("no %s here: apt-get install debootstrap util-linux tar", tool)
 		}
 	}
-	base := debianBase(t)
+	base := debianBase(t, strings.Join(append([]string{include}, packages...), ","))
 	c := &chroot{t, filepath.Join(t.TempDir(), "root")}
 	if err := os.Mkdir(c.root, 0o755); err != nil {
 		t.Fatal(err)
@@ -50,15 +50,15 @@ func newChroot(t *testing.T) *chroot {
 	return c
 }
 
-// debianBase returns an archive of a minimal Debian.
-func debianBase(t *testing.T) string {
+// debianBase returns an archive of a minimal Debian with the given packages.
+func debianBase(t *testing.T, packages string) string {
 	t.Helper()
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		cache = "/var/cache"
 	}
 	dir := filepath.Join(cache, "holdfast-test")
-	archive := filepath.Join(dir, "debian-"+suite+"-"+runtime.GOARCH+"-"+strings.ReplaceAll(include, ",", "+")+".tar")
+	archive := filepath.Join(dir, "debian-"+suite+"-"+runtime.GOARCH+"-"+strings.ReplaceAll(packages, ",", "+")+".tar")
 	if _, err := os.Stat(archive); err == nil {
 		return archive
 	}
@@ -66,7 +66,7 @@ func debianBase(t *testing.T) string {
 		t.Fatal(err)
 	}
 	root := filepath.Join(t.TempDir(), "base")
-	if out, err := exec.Command("debootstrap", "--variant=minbase", "--include="+include, "--arch="+runtime.GOARCH, suite, root, mirror).CombinedOutput(); err != nil {
+	if out, err := exec.Command("debootstrap", "--variant=minbase", "--include="+packages, "--arch="+runtime.GOARCH, suite, root, mirror).CombinedOutput(); err != nil {
 		t.Skipf("debootstrap cannot make a Debian here, is %s out of reach? %v\n%s", mirror, err, out[max(0, len(out)-2000):])
 	}
 	unfinished := archive + ".tmp"

@@ -1,0 +1,58 @@
+# Three data nodes in three zones.
+# ../modules/cluster/variables.tf has more settings.
+
+variable "name" {
+  type    = string
+  default = "holdfast"
+}
+
+variable "subnet_ids" {
+  description = "Three subnets in different zones."
+  type        = list(string)
+
+  validation {
+    condition     = length(var.subnet_ids) >= 3
+    error_message = "List three subnets."
+  }
+}
+
+variable "address" {
+  description = "The address that clients mount, outside the VPC's networks."
+  type        = string
+  default     = "172.16.0.1"
+}
+
+variable "ami" {
+  description = "An image with systemd, cloud-init, curl and the AWS CLI."
+  type        = string
+}
+
+variable "packages" {
+  description = "The packages holdfast and holdfast-aws, at https:// or s3:// URLs."
+  type        = list(object({ url = string, sha256 = string }))
+}
+
+variable "route_table_ids" {
+  description = "The route tables of all subnets with clients or nodes."
+  type        = list(string)
+}
+
+variable "client_cidrs" {
+  description = "The networks that may mount the volume."
+  type        = list(string)
+}
+
+module "cluster" {
+  source          = "../modules/cluster"
+  name            = var.name
+  subnet_ids      = var.subnet_ids
+  ami             = var.ami
+  packages        = var.packages
+  address         = var.address
+  route_table_ids = var.route_table_ids
+  client_cidrs    = var.client_cidrs
+}
+
+output "cluster" {
+  value = module.cluster
+}

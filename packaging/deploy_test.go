@@ -1,0 +1,302 @@
+package packaging
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+)
+
+// site is a network of Debian guests that accept SSH connections from its namespace.
+type site struct {
+	t      *testing.T
+	dir    string
+	netns  string
+	debian *chroot
+	image  string
+	guests map[string]*exec.Cmd
+}
+
+// siteAddresses are the addresses that the files in deploy use.
+var siteAddresses = map[string]string{"a": "10.0.0.11", "b": "10.0.0.12", "c": "10.0.0.13", "w": "10.0.0.19"}
+
+// slowTiming suits guests that share a few CPUs.
+const slowTiming = "--tick=200ms"
+
+const addressService = `[Unit]
+Before=network.target
+[Service]
+Type=oneshot
+ExecStart=/bin/sh -c 'ip link set vec0 up && ip address add $ADDRESS/24 dev vec0'
+[Install]
+WantedBy=multi-user.target
+`
+
+// newSite prepares a system without Holdfast. Change it before the first call of boot.
+func newSite(t *testing.T, tools ...string) *site {
+	if os.Getenv("LAB_LONG") == "" {
+		t.Skip("takes minutes; `./dev test-long` runs it, or LAB_LONG=1")
+	}
+	for _, tool := range append(tools, "linux.uml", "mke2fs", "ip", "ssh", "ssh-keygen") {
+		if _, err := exec.LookPath(tool); err != nil {
+			t.Skipf("no %s here: `./dev test-long` installs it", tool)
+		}
+	}
+	s := &site{
+		t: t, dir: t.TempDir(), netns: fmt.Sprintf("holdfast-site-%d-%s", os.Getpid(), t.Name()), guests: map[string]*exec.Cmd{},
+		// debootstrap does not resolve virtual packages, so the provider of one is listed.
+		debian: newChroot(t, "openssh-server", "cloud-init", "python3-cffi-backend", "curl", "dbus"),
+	}
+	copyModules(t, s.debian, "tun")
+	s.host("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(s.dir, "key"))
+	s.debian.write("/root/.ssh/authorized_keys", []byte(s.read(filepath.Join(s.dir, "key.pub"))))
+	s.debian.write("/etc/systemd/system/address.service", []byte(addressService))
+	s.debian.run("sh", "-ec", "systemctl enable address; rm /etc/hostname; : >/etc/machine-id; : >/etc/resolv.conf")
+	s.write("ssh.conf", fmt.Sprintf("User root\nIdentityFile %s/key\nStrictHostKeyChecking no\nUserKnownHostsFile /dev/null\nLogLevel error\nBatchMode yes\nConnectTimeout 60\n", s.dir))
+	s.host("ip", "netns", "add", s.netns)
+	t.Cleanup(func() { s.host("ip", "netns", "delete", s.netns) })
+	s.host("ip", "netns", "exec", s.netns, "sh", "-ec", "ip link set lo up; ip link add br0 up type bridge; ip address add 10.0.0.90/24 dev br0")
+	return s
+}
+
+func (s *site) read(path string) string {
+	s.t.Helper()
+	text, err := os.ReadFile(path)
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	return string(text)
+}
+
+func (s *site) write(name, text string) string {
+	s.t.Helper()
+	path := filepath.Join(s.dir, name)
+	if err := os.WriteFile(path, []byte(text), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	return path
+}
+
+func (s *site) host(command ...string) {
+	s.t.Helper()
+	if out, err := exec.Command(command[0], command[1:]...).CombinedOutput(); err != nil {
+		s.t.Fatalf("%q: %v\n%s", command, err, out)
+	}
+}
+
+func (s *site) command(ctx context.Context, command ...string) *exec.Cmd {
+	return exec.CommandContext(ctx, "ip", append([]string{"netns", "exec", s.netns}, command...)...)
+}
+
+// boot starts machines with new system disks, in place of any that have the same names. Each keeps
+// its data disk, /dev/ubdb.
+func (s *site) boot(names ...string) {
+	s.t.Helper()
+	if s.image == "" {
+		s.image = filepath.Join(s.dir, "root.img")
+		s.host("mke2fs", "-q", "-t", "ext4", "-d", s.debian.root, s.image, "6G")
+	}
+	for _, name := range names {
+		system, data := filepath.Join(s.dir, name+".cow"), filepath.Join(s.dir, name+".data")
+		if s.guests[name] == nil {
+			s.host("ip", "netns", "exec", s.netns, "sh", "-ec", "ip tuntap add tap-$0 mode tap; ip link set tap-$0 master br0 up", name)
+			s.t.Cleanup(func() { s.kill(name) })
+		}
+		s.kill(name)
+		s.host("rm", "-f", system)
+		s.host("truncate", "--size=4G", data)
+		// A user-mode kernel is much faster on a single core.
+		core := fmt.Sprint(int(name[0]) % runtime.NumCPU())
+		cmd := s.command(context.Background(), "taskset", "-c", core, "linux.uml", "ubd0="+system+","+s.image, "ubd1="+data, "root=/dev/ubda", "rw", "mem=512M", "con=null", "con0=null,fd:1", "quiet",
+			"uml_dir="+s.dir, "vec0:transport=tap,ifname=tap-"+name+",depth=128,gro=1,mac=02:00:00:00:00:"+siteAddresses[name][len("10.0.0."):],
+			"systemd.hostname="+name, "systemd.setenv=ADDRESS="+siteAddresses[name], "systemd.default_timeout_start_sec=600")
+		console, err := os.Create(filepath.Join(s.dir, name+".console"))
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		cmd.Stdout, cmd.Stderr, cmd.SysProcAttr = console, console, &syscall.SysProcAttr{Setsid: true}
+		err = cmd.Start()
+		console.Close()
+		if err != nil {
+			s.t.Fatal(err)
+		}
+		s.guests[name] = cmd
+	}
+	for _, name := range names {
+		s.await(name, "true")
+	}
+}
+
+// kill cuts a machine's power. It waits for the kernel's helper processes, which lock the disks.
+func (s *site) kill(name string) {
+	cmd := s.guests[name]
+	if cmd == nil || cmd.ProcessState != nil {
+		return
+	}
+	_ = syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) // it may have crashed
+	_ = cmd.Wait()
+	for i := 0; i < 50 && syscall.Kill(-cmd.Process.Pid, 0) == nil; i++ {
+		time.Sleep(100 * time.Millisecond)
+	}
+}
+
+func (s *site) ssh(name, script string) (string, error) {
+	ctx, cancel := context.WithTimeout(s.t.Context(), 10*time.Minute)
+	defer cancel()
+	out, err := s.command(ctx, "ssh", "-F", filepath.Join(s.dir, "ssh.conf"), siteAddresses[name], script).CombinedOutput()
+	return string(out), err
+}
+
+// await repeats a script on a machine until it succeeds, and returns its output.
+func (s *site) await(name, script string) string {
+	s.t.Helper()
+	for deadline := time.Now().Add(8 * time.Minute); ; time.Sleep(3 * time.Second) {
+		out, err := s.ssh(name, script)
+		if err == nil {
+			return out
+		}
+		if time.Now().After(deadline) {
+			journal, _ := s.ssh(name, "journalctl --lines 80")
+			s.t.Fatalf("%s# %s: %v\n%s\n%s\n%s", name, script, err, out, journal, s.read(filepath.Join(s.dir, name+".console")))
+		}
+	}
+}
+
+// healthy waits until nothing needs attention and the volume has the given members.
+func (s *site) healthy(members ...string) *api.Status {
+	s.t.Helper()
+	var status api.Status
+	if err := json.Unmarshal([]byte(s.await("b", "holdfast status -o json")), &status); err != nil {
+		s.t.Fatal(err)
+	}
+	if v := status.Volume("main"); v == nil || !slices.Equal(slices.Sorted(slices.Values(v.Members)), members) {
+		s.t.Fatalf("the volume is %+v, want it on %q", v, members)
+	}
+	return &status
+}
+
+// TestCloudInit boots three machines with the user data in deploy, and then replaces one, first
+// with its data disk and then without.
+func TestCloudInit(t *testing.T) {
+	s := newSite(t)
+	deb := buildPackage(t, "1.0.0").deb
+	s.debian.write("/root/holdfast.deb", deb)
+	s.debian.write("/var/lib/cloud/seed/nocloud/user-data", []byte(strings.NewReplacer(
+		"https://example.com/holdfast_1.0.0_amd64.deb#SHA256", fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb)),
+		"FORM='", "FORM='"+slowTiming+" ", "DISK=''", "DISK=/dev/ubdb", "  SECRET\n", "  "+rand.Text()+rand.Text()+"\n",
+	).Replace(s.read("../deploy/cloud-init/node.yaml"))))
+	s.debian.write("/var/lib/cloud/seed/nocloud/meta-data", []byte("instance-id: test\n"))
+	s.debian.write("/etc/cloud/cloud.cfg.d/99-test.cfg", []byte(
+		"datasource_list: [NoCloud]\nnetwork: {config: disabled}\ncloud_init_modules: [write-files]\ncloud_config_modules: [runcmd]\ncloud_final_modules: [scripts-user]\n"))
+	const done = "test -e /etc/holdfast/setup.done && findmnt /var/lib/holdfast"
+	s.boot("c", "b", "a")
+	for name := range s.guests {
+		s.await(name, done)
+	}
+	first := s.healthy("a", "b", "c").NodeNamed("a").ID
+
+	s.await("b", "holdfast volume set main --size 1GiB")
+	s.boot("a")
+	s.await("a", done)
+	if got := s.healthy("a", "b", "c").NodeNamed("a").ID; got != first {
+		t.Errorf("with its disk, node %d became node %d", first, got)
+	}
+
+	s.kill("a")
+	s.host("rm", filepath.Join(s.dir, "a.data"))
+	s.boot("a")
+	s.await("a", "journalctl --unit holdfast-setup | grep -e '--replace a'")
+	s.await("b", "holdfast-setup --replace a")
+	s.await("a", done)
+	if got := s.healthy("a", "b", "c").NodeNamed("a").ID; got == first {
+		t.Error("without its disk, the node kept its number")
+	}
+	if config := s.await("a", "holdfast export-config"); !strings.Contains(config, "size: 1GiB") {
+		t.Errorf("a new machine undid a change:\n%s", config)
+	}
+}
+
+var changedCount = regexp.MustCompile(`(?m)^(\w+) +: ok=\d+ +changed=(\d+)`)
+
+// play runs the playbook in deploy, and returns the machines that it changed.
+func (s *site) play(args ...string) (changed string) {
+	s.t.Helper()
+	start := time.Now()
+	cmd := s.command(s.t.Context(), append([]string{"ansible-playbook", "site.yaml", "--inventory=inventory.yaml", "--timeout=120", "--ssh-common-args=-F " + filepath.Join(s.dir, "ssh.conf"),
+		"--extra-vars", `{"ansible_become": false, "ansible_python_interpreter": "/usr/bin/python3", "holdfast_form_flags": ["` + slowTiming + `"]}`}, args...)...)
+	cmd.Dir, cmd.Env = "../deploy/ansible", append(os.Environ(), "LC_ALL=C.UTF-8", "HOME="+s.dir, "ANSIBLE_SSH_CONTROL_PATH="+s.dir+"/%%h")
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		s.t.Fatalf("%v\n%s", err, out)
+	}
+	for _, m := range changedCount.FindAllStringSubmatch(string(out), -1) {
+		if m[2] != "0" {
+			changed += m[1]
+		}
+	}
+	s.t.Logf("the playbook changed %q in %v", changed, time.Since(start).Round(time.Second))
+	return changed
+}
+
+// TestAnsible forms a cluster with the example inventory, repeats that, and then adds a node while
+// it upgrades the others.
+func TestAnsible(t *testing.T) {
+	s := newSite(t, "ansible-playbook")
+	s.debian.write("/etc/cloud/cloud-init.disabled", nil)
+	release := func(version string) string {
+		return fmt.Sprintf(`--extra-vars={"holdfast_packages": [%q]}`, s.write("holdfast_"+version+".deb", string(buildPackage(t, version).deb)))
+	}
+	old, next := release("1.0.0~rc1"), release("1.0.0")
+	s.boot("a", "b", "w")
+	if got := s.play(old); got != "abw" {
+		t.Errorf("the first run changed %q", got)
+	}
+	s.healthy("a", "b", "w")
+	if got := s.play(old); got != "" {
+		t.Errorf("the second run changed %q", got)
+	}
+
+	s.boot("c")
+	grown := []string{next, "--inventory=" + s.write("more.yaml", "holdfast: {hosts: {c: {ansible_host: 10.0.0.13, holdfast_zone: rack4}}}\n"),
+		`--extra-vars={"holdfast_settings": {"health": ":7421"}}`}
+	s.play(grown...)
+	if got := s.play(grown...); got != "" {
+		t.Errorf("the run after the upgrade changed %q", got)
+	}
+	s.await("a", "curl -s 10.0.0.12:7421/health/main")
+	s.await("b", "holdfast node remove w") // three data nodes need no witness
+	for _, n := range s.healthy("a", "b", "c").Nodes {
+		if !strings.HasSuffix(n.Release, "1.0.0") || n.Standby || n.Zone == "" {
+			t.Errorf("after the upgrade: %+v", n)
+		}
+	}
+	var steps []string
+	for line := range strings.Lines(s.await("b", "holdfast events -n 0 -o json")) {
+		var e cluster.Event
+		if err := json.Unmarshal([]byte(line), &e); err != nil {
+			t.Fatal(err)
+		}
+		for text, step := range map[string]string{"is in standby:": "out", "now runs release": "upgraded", "is no longer in standby": "back"} {
+			if e.Kind == cluster.EventNode && strings.HasPrefix(e.Text, text) {
+				steps = append(steps, e.Node+" "+step)
+			}
+		}
+	}
+	if got, want := strings.Join(steps, ", "), "a out, a upgraded, a back, b out, b upgraded, b back, w out, w upgraded, w back"; got != want {
+		t.Errorf("the upgrade went: %s", got)
+	}
+}

@@ -1,0 +1,132 @@
+// Package deploy checks the files in the deploy directory with the tools that read them. The tests
+// that boot machines with these files are in packaging and test/lab.
+package deploy
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/goccy/go-yaml"
+
+	"holdfast/internal/cli/forming"
+	"holdfast/internal/cluster/config"
+)
+
+const root = "../../deploy"
+
+// tool returns the path of a program, or skips the test. `./dev test-long` installs some programs
+// in environments of their own.
+func tool(t *testing.T, environment, name string) string {
+	t.Helper()
+	if os.Getenv("LAB_LONG") == "" {
+		t.Skipf("needs %s: `./dev test-long` runs it, or LAB_LONG=1", name)
+	}
+	cache, _ := os.UserCacheDir() // without one, only PATH counts
+	for _, candidate := range []string{filepath.Join(cache, "holdfast-test", environment, "bin", name), name} {
+		if path, err := exec.LookPath(candidate); err == nil {
+			return path
+		}
+	}
+	t.Skipf("no %s here: `./dev test-long` installs it", name)
+	return ""
+}
+
+func read(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(text)
+}
+
+// files returns the files that user data writes, by path.
+func files(t *testing.T, userData string) map[string]string {
+	t.Helper()
+	var doc struct {
+		Files []struct{ Path, Content string } `yaml:"write_files"`
+	}
+	if err := yaml.Unmarshal([]byte(userData), &doc); err != nil {
+		t.Fatal(err)
+	}
+	all := map[string]string{}
+	for _, f := range doc.Files {
+		all[f.Path] = f.Content
+	}
+	return all
+}
+
+// setting returns a variable of setup.env, as the shell reads it.
+func setting(t *testing.T, files map[string]string, name string) string {
+	t.Helper()
+	out, err := exec.Command("sh", "-euc", files["/etc/holdfast/setup.env"]+"\nprintf %s \"$"+name+`"`).CombinedOutput()
+	if err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	return string(out)
+}
+
+// checkNode checks the user data of a cluster's machine, and returns the cluster's machines.
+func checkNode(t *testing.T, userData string) []forming.Machine {
+	t.Helper()
+	all := files(t, userData)
+	if spec, err := config.ParseSpec("first-cluster.yaml", []byte(all["/etc/holdfast/first-cluster.yaml"])); err != nil || len(spec.Volumes) != 1 {
+		t.Errorf("%+v, %v", spec, err)
+	}
+	var machines []string
+	for _, word := range strings.Fields(setting(t, all, "FORM")) {
+		if strings.Contains(word, "=") {
+			machines = append(machines, word)
+		}
+	}
+	plan, err := forming.ParsePlan("test", machines)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return plan.Machines
+}
+
+// checkSchema checks user data with cloud-init.
+func checkSchema(t *testing.T, userData string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "user-data")
+	if err := os.WriteFile(file, []byte(userData), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command(tool(t, "", "cloud-init"), "schema", "--config-file", file).CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+// TestExamples checks the examples with Holdfast's own parsers and with the shell.
+func TestExamples(t *testing.T) {
+	node, single := read(t, "cloud-init/node.yaml"), read(t, "cloud-init/single-instance.yaml")
+	checkNode(t, node)
+	if _, err := config.ParseSpec("cluster.yaml", []byte(read(t, "ansible/cluster.yaml"))); err != nil {
+		t.Error(err)
+	}
+	// User data cannot include other files.
+	const install = "/usr/local/sbin/holdfast-install"
+	if script := files(t, node)[install]; script == "" || script != files(t, single)[install] {
+		t.Errorf("the copies of %s differ", install)
+	}
+	for _, userData := range []string{node, single} {
+		for path, text := range files(t, userData) {
+			if !strings.HasPrefix(text, "#!/bin/sh") {
+				continue
+			}
+			if out, err := exec.Command("sh", "-nc", text).CombinedOutput(); err != nil {
+				t.Errorf("%s: %v: %s", path, err, out)
+			}
+		}
+	}
+}
+
+func TestSchema(t *testing.T) {
+	for _, name := range []string{"node.yaml", "single-instance.yaml"} {
+		checkSchema(t, read(t, "cloud-init/"+name))
+	}
+}
