@@ -312,6 +312,12 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
+			root := chain[len(chain)-1].NFS4Root
+			if !cmd.Flags().Changed("nfs4-root") && slices.ContainsFunc(spec.Exports, func(e config.Export) bool { return e.Path == root }) {
+				spec.NFS4Root = root
+			} else if root != "" && spec.NFS4Root != root {
+				fmt.Fprintf(o.errOut, "warning: NFSv4 clients saw %s as /. To keep their paths, export it and set --nfs4-root\n", root)
+			}
 			if err := o.restore(cmd, spec, restore, chain, force); err != nil {
 				return err
 			}

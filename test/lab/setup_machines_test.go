@@ -22,7 +22,7 @@ ip link set vec0 down; ip link set vec0 name eth0; ip link set eth0 up; ip route
 mount /dev/ubda /var/lib
 if [ ! -e /var/lib/etc ]; then
 	cp -a /run/etc /var/lib/etc; cp -a /mnt/etc/. /var/lib/etc
-	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores/root corosync pacemaker/cib pacemaker/pengine root; touch nfs/etab
+	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores/root corosync pacemaker/cib pacemaker/cores pacemaker/pengine root; touch nfs/etab
 	chown -R hacluster:haclient pacemaker heartbeat
 fi
 mount --bind /var/lib/etc /etc
@@ -219,7 +219,7 @@ func (s *setup) awaitOldServer(mount string) {
 
 // oldFiles makes files through the old server, and returns a function that checks them.
 func (s *setup) oldFiles() (check func()) {
-	const describe = "cd /mnt; stat -c '%n %u %a %s %Y' old old/*; cksum old/*"
+	const describe = "cd /mnt; stat -c '%n %u %a %Y' old old/*; cksum old/*"
 	before := sh(s.t, s.client, "mkdir -m 750 /mnt/old; cp -p /bin/sh /mnt/old || true; ln /mnt/old/sh /mnt/old/link; "+describe)
 	return func() {
 		s.t.Helper()

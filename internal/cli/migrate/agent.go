@@ -2,6 +2,7 @@ package migrate
 
 import (
 	"cmp"
+	"path"
 	"slices"
 	"strings"
 
@@ -52,7 +53,7 @@ func (r *Resource) Agent(provider, kind string, params []Param) {
 
 // Service configures r as a systemd service.
 func (r *Resource) Service(name string) {
-	if !strings.Contains(name, ".") {
+	if !slices.Contains([]string{".service", ".socket", ".target", ".mount", ".automount", ".timer", ".path"}, path.Ext(name)) {
 		name += ".service"
 	}
 	r.Spec.Systemd = name

@@ -76,9 +76,11 @@ type Export struct {
 	Dir string
 	// NFS4Root means that NFSv4 clients mount the export as /.
 	NFS4Root bool
-	Clients  []Client
-	Remarks  []Remark
-	Omitted  []Omission
+	// CrossMount means that the old server also exported the file systems that are mounted below Dir.
+	CrossMount bool
+	Clients    []Client
+	Remarks    []Remark
+	Omitted    []Omission
 	// Held means that the export is commented out. An export is also commented out if all of its
 	// clients are held.
 	Held bool

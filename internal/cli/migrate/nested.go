@@ -57,6 +57,12 @@ func (e *Export) restrictedClients(outer *Export) (out, less []string) {
 		case !own.Options.Covers(c.Options):
 			less = append(less, c.Match)
 		}
+		for _, inner := range e.Clients { // an entry for some of these clients
+			some, err := export.ParseMatch(inner.Match)
+			if err == nil && clients.Covers(some) && outer.entryFor(some).Match == c.Match && !inner.Options.Covers(c.Options) {
+				less = append(less, inner.Match)
+			}
+		}
 	}
 	return out, less
 }

@@ -25,6 +25,11 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 			squashAll = w == "all_squash"
 		case w == "acl":
 			c.Ask("acl: volumes have no ACLs; `getfacl -R -s -p %s` lists the files that have one", e.Path)
+		case w == "insecure_locks" || w == "no_auth_nlm":
+			c.Ask("%s: Holdfast checks every lock against the file's permissions, so clients that send no credentials with their locks are refused", w)
+		case w == "crossmnt":
+			e.CrossMount = true
+			c.Omit(w, "a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory")
 		case w == "fsid=0" || w == "fsid=root":
 			e.NFS4Root = true
 		case errors.Is(err, export.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):

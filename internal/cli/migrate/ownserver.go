@@ -267,6 +267,8 @@ func (v *importedVolume) place(e Export, mounts []mounted, home int) bool {
 	e.Remarks, e.Clients = slices.Clone(e.Remarks), slices.Clone(e.Clients) // several volumes may get the export
 	switch on, at := holder(mounts, e.Dir), mounts[home].at; {
 	case on == home:
+	case e.Dir != "" && within(at, e.Dir) && e.CrossMount:
+		e.Note("only the files below %s become part of the volume; `holdfast switch --dry-run` reports any others in %s", at, e.Dir)
 	case e.Dir != "" && within(at, e.Dir):
 		e.Ask("this export is above the mount point %s, and only files below that become part of the volume. Clients of this export can reach them, "+
 			"which the kernel NFS server allowed only with crossmnt or another export. If %s has other files, copy them after the switch", at, e.Dir)

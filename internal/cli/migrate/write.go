@@ -69,7 +69,7 @@ func printable(s string) string {
 }
 
 // copyCommand copies files with everything that a volume preserves.
-const copyCommand = "`rsync -aHSX --numeric-ids`"
+const copyCommand = "`rsync -aHSXx --numeric-ids`"
 
 // head writes the file's header and instructions.
 func (w *writer) head(s *Setup, asks int) {

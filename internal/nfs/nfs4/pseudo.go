@@ -15,7 +15,7 @@ import (
 
 const pseudoRoot = "/"
 
-// root returns the path of the root filehandle. Clients cannot look up anything outside it.
+// root returns the path of the root filehandle. No lookup from there leads outside it.
 func (c *compound) root() string { return volume.NFS4Root(c.tx.Exports()) }
 
 // pseudoIno returns the inode number of the pseudo node at path. It has 63 bits, because some

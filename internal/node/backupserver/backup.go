@@ -108,7 +108,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	}
 	if s := b.cfg.Copy(v.ID); s != nil && (s.Name() == leader.Name) && (o.Here || b.bestForBackup(leader) == b.cfg.Identity.Node) {
 		return b.backupCopy(ctx, v, s, w, backup.Options{
-			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), Since: o.Since, After: leader.Commit,
+			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), NFS4Root: v.Spec.NFS4Root, Since: o.Since, After: leader.Commit,
 		})
 	}
 	if o.Here {
@@ -156,7 +156,7 @@ func (b *Server) backupAsIs(ctx context.Context, v *cluster.Volume, w io.Writer)
 		return api.Errorf(http.StatusConflict, "the copy of volume %s on node %s has not received all file data: use another node, or run `holdfast recover` and copy the readable files from a client", v.Spec.Name, b.cfg.Identity.Name)
 	}
 	return b.backupCopy(ctx, v, s, w, backup.Options{
-		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(),
+		Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), NFS4Root: v.Spec.NFS4Root, AsIs: asIs(s.CompleteUntil()), After: s.Volume().Applied(),
 	})
 }
 

@@ -58,6 +58,8 @@ type Header struct {
 	Begun     time.Time `json:"begun"`
 	// Exports are the paths that clients could mount.
 	Exports []string `json:"exports,omitempty"`
+	// NFS4Root is the export that NFSv4 clients saw as /, if there was one.
+	NFS4Root string `json:"nfs4Root,omitempty"`
 	// AsIs is nonzero if the backup was taken from a replica that was not known to be up to date.
 	// The backup then contains at least the changes acknowledged before this time.
 	AsIs time.Time `json:"asIs,omitzero"`

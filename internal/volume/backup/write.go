@@ -29,8 +29,9 @@ const drainBytes = 512 << 10
 type Options struct {
 	// Cluster and ClusterID are the cluster's name and ID, which are recorded in the header.
 	Cluster, ClusterID string
-	// See Header.Exports.
-	Exports []string
+	// See Header.Exports and Header.NFS4Root.
+	Exports  []string
+	NFS4Root string
 	// Since is the index of the base backup, or 0 for a full backup.
 	Since uint64
 	// After is an index that the replica must have applied before the backup starts; see the
@@ -71,7 +72,7 @@ func Write(ctx context.Context, v *volume.Volume, w io.Writer, o Options) (s Sum
 	if o.Repair != nil {
 		c.Repair = o.Repair
 	}
-	s.Header = Header{Format: formatVersion, Cluster: o.Cluster, ClusterID: o.ClusterID, Volume: v.Name(), VolumeID: v.ID(), Since: o.Since, Begun: time.Now().UTC(), AsIs: o.AsIs, Exports: o.Exports}
+	s.Header = Header{Format: formatVersion, Cluster: o.Cluster, ClusterID: o.ClusterID, Volume: v.Name(), VolumeID: v.ID(), Since: o.Since, Begun: time.Now().UTC(), AsIs: o.AsIs, Exports: o.Exports, NFS4Root: o.NFS4Root}
 	out := newWriter(w)
 	if err := out.begin(&s.Header); err != nil {
 		return s, err

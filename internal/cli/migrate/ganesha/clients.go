@@ -31,7 +31,12 @@ func (r *reader) clients(e *migrate.Export, b, client *block) {
 // the most specific entry, so a remark is added where that makes a difference.
 func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 	none := !readRights(e, &c, blocks)
+	if r.deniesRest {
+		e.Omit("Clients "+c.Match, "an earlier entry already denies all clients")
+		return
+	}
 	if c.Match == "*" && none {
+		r.deniesRest = true
 		return // clients that match no entry are denied anyway
 	}
 	mine, err := export.ParseMatch(c.Match)

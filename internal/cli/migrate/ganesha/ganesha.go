@@ -55,6 +55,8 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 
 // reader converts blocks into exports.
 type reader struct {
+	// deniesRest means that an entry of the current export has denied all remaining clients.
+	deniesRest     bool
 	setup          *migrate.Setup
 	defaults, core *block
 }
@@ -146,6 +148,7 @@ func (r *reader) export(b *block) {
 	}
 	b.omit(ignoredSettings)
 	r.checkValues(b)
+	r.deniesRest = false
 	clients := b.inner("client")
 	if len(clients) == 0 {
 		clients = r.defaults.inner("client")
@@ -164,7 +167,7 @@ func (r *reader) export(b *block) {
 			e.Dir = ""
 		}
 	}
-	if !slices.ContainsFunc(e.Clients, func(c migrate.Client) bool { return c.Match == "*" }) {
+	if !r.deniesRest && !slices.ContainsFunc(e.Clients, func(c migrate.Client) bool { return c.Match == "*" }) {
 		r.add(&e, migrate.Client{Position: b.place, Match: "*"}, b, r.defaults)
 	}
 	if len(e.Clients) == 0 {

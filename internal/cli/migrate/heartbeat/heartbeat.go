@@ -41,6 +41,10 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 	}
 	config := filepath.Join(filepath.Dir(name), "ha.cf")
 	c := cluster{failback: true} // the default, "legacy", returns resources to their original node
+	c.hasScript = func(script string) bool {
+		_, err := open(filepath.Join(filepath.Dir(name), "resource.d", script))
+		return err == nil
+	}
 	if more, err := open(config); err != nil {
 		s.Ask(at, "%s was not found, so the nodes, the timing and the failback policy (auto_failback) are unknown", config)
 	} else {
@@ -84,8 +88,10 @@ func lines(text string) []line {
 
 // cluster holds the settings from ha.cf.
 type cluster struct {
-	nodes    []string
-	failback bool
+	// hasScript reports whether Heartbeat has a script of that name, which it prefers to a service.
+	hasScript func(name string) bool
+	nodes     []string
+	failback  bool
 }
 
 // ignoredDirectives lists the ha.cf directives that Holdfast does not need, each with an
@@ -168,7 +174,7 @@ func (c *cluster) group(s *migrate.Setup, at migrate.Position, words []string) m
 		g.Spec.Failback.Policy = config.FailbackAuto
 	}
 	for _, word := range words[1:] {
-		if r, ok := resource(s, at, word); ok {
+		if r, ok := resource(s, at, word, c.hasScript); ok {
 			g.Resources = append(g.Resources, r)
 		}
 	}
@@ -181,7 +187,7 @@ func (c *cluster) group(s *migrate.Setup, at migrate.Position, words []string) m
 
 // resource parses a word of haresources: a script name followed by arguments, separated by ::. It
 // reports whether the word becomes a resource.
-func resource(s *migrate.Setup, at migrate.Position, word string) (migrate.Resource, bool) {
+func resource(s *migrate.Setup, at migrate.Position, word string, hasScript func(name string) bool) (migrate.Resource, bool) {
 	r := migrate.Resource{Position: at}
 	t := s.Word(nil, at, word)
 	parts := strings.Split(t.Use(), "::")
@@ -217,7 +223,10 @@ func resource(s *migrate.Setup, at migrate.Position, word string) (migrate.Resou
 		r.Ask("LVM itself must restrict volume group %s to one node: set system_id_source = \"uname\" in lvm.conf on all nodes, and run `vgchange --systemid $(uname -n) %[1]s` on the node where it is active", arg(0))
 	default:
 		r.Service(script)
-		if len(args) > 0 {
+		if hasScript(script) {
+			t.Ask("resource.d/%s is a script, not a service; run it as a program (exec), with a check that exits with 0 while it is running", script)
+			r.Held = true
+		} else if len(args) > 0 {
 			t.Ask("a systemd service takes no arguments; create a dedicated unit for this, or run it as a program (exec)")
 			r.Held = true
 		}

@@ -140,7 +140,7 @@ func (c *cib) pcsCreate(cmd command, flags migrate.Tokens, stonith bool) {
 		p.agent(agent)
 	}
 	head, sections := split(cmd.words, "op", "meta", "clone", "promotable", "master")
-	p.params, p.ops = head, operations(sections)
+	p.params, p.ops, p.agentOps = head, operations(sections), true
 	for i, s := range sections {
 		if oneOf(s.keyword.Name, "clone", "promotable", "master") {
 			// The meta-attributes that follow belong to the clone.

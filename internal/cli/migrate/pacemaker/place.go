@@ -71,6 +71,11 @@ func (t *translation) scores(g *migrate.Group, members []int) (scores map[string
 		case score < 0 && len(t.nodes) == 0:
 			l.Ask("the group must not run on %s; list the allowed nodes (nodes)", l.node)
 		default:
+			// A ban on the promoted role, or on what is colocated with it, leaves the other instance running.
+			stopsCopy := oneOf(l.role, "", "started") && slices.ContainsFunc(t.unitsOf[l.resource], t.isPromotable)
+			if score < 0 && !stopsCopy && slices.ContainsFunc(members, t.isPromotable) {
+				l.Ask("Pacemaker kept replicating to %s, but a node that may not run a group gets no copy of its data either. To keep that copy, add the node to the group's nodes and put it in standby", l.node)
+			}
 			scores[l.node], named[l.node] = addScores(scores[l.node], score), append(named[l.node], t.unitsOf[l.resource]...)
 			if len(t.nodes) == 0 && !slices.Contains(nodes, l.node) {
 				nodes = append(nodes, l.node)
@@ -81,6 +86,8 @@ func (t *translation) scores(g *migrate.Group, members []int) (scores map[string
 		return scores[n] < 0 || t.optIn && slices.ContainsFunc(members, func(u int) bool { return !slices.Contains(named[n], u) })
 	})
 }
+
+func (t *translation) isPromotable(u int) bool { return t.units[u].promotable }
 
 // place sets a group's allowed nodes, preferred nodes and failback policy. The stickiness argument
 // is the total stickiness of the group's members.

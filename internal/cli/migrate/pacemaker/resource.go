@@ -75,7 +75,7 @@ func (t *translation) resource(u *unit) migrate.Resource {
 		r.Held, r.Optional = true, true
 		r.Ask("%s is a clone that runs on all nodes; start it on each node outside of the groups, for example with `systemctl enable`", u.id)
 	}
-	t.operations(&r, u.ops)
+	t.operations(&r, u.ops, u.agentOps)
 	return r
 }
 
@@ -83,8 +83,8 @@ func (t *translation) resource(u *unit) migrate.Resource {
 const defaultTimeout = 20 * time.Second
 
 // operations sets a resource's monitor interval, and a timeout that is long enough for all of its
-// operations.
-func (t *translation) operations(r *migrate.Resource, ops []operation) {
+// operations. agentOps is primitive.agentOps.
+func (t *translation) operations(r *migrate.Resource, ops []operation, agentOps bool) {
 	checkOperation("", t.opDefaults)
 	var every, limit time.Duration
 	timed := map[string]bool{}
@@ -109,7 +109,13 @@ func (t *translation) operations(r *migrate.Resource, ops []operation) {
 		d := duration(op.attrs.Find("timeout"))
 		limit, timed[op.name] = max(limit, d), d > 0
 	}
-	if def := duration(t.opDefaults.Find("timeout")); limit+def > 0 && !(timed["start"] && timed["stop"]) {
+	switch def := duration(t.opDefaults.Find("timeout")); {
+	case timed["start"] && timed["stop"]:
+	case agentOps && (timed["start"] || timed["stop"]):
+		limit = max(limit, config.DefaultResourceTimeout) // what most agents suggest for the other one
+	case agentOps:
+		limit = 0 // Holdfast uses the agent's suggestions too
+	case limit+def > 0:
 		limit = max(limit, cmp.Or(def, defaultTimeout))
 	}
 	seconds := func(d time.Duration) config.Duration {

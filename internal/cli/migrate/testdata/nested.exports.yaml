@@ -9,7 +9,7 @@
 #    ACLs with Unix groups and modes. A copy drops them silently, which can widen access.
 # 4. Give the old server root access with
 #    `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export
-#    there with NFSv4.2, and copy the files with `rsync -aHSX --numeric-ids`. To keep the files in
+#    there with NFSv4.2, and copy the files with `rsync -aHSXx --numeric-ids`. To keep the files in
 #    place instead, import with --own-server.
 # 5. Mount the new address on the clients.
 
@@ -33,6 +33,7 @@ volumes:
           - {match: 10.50.0.0/16, options: [rw, root_squash]} # testdata/nested.exports:5
 
 # Omitted because they have no effect in Holdfast:
-#   crossmnt, nohide: a nested export is always visible from its parent export, and has its own client list
+#   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory
 #   no_subtree_check: this is always the case in Holdfast
+#   nohide: a nested export is always visible from its parent export, and has its own client list
 #   mountpoint: a volume is served only by nodes that hold its files

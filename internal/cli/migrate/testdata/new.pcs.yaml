@@ -13,6 +13,7 @@
 # 5. Run `holdfast apply -f FILE`. The groups take over the running resources.
 
 # ! testdata/new.pcs:27: Bundle: not imported, because Holdfast has no known equivalent
+# ! testdata/new.pcs:33: location location-files-c: Pacemaker kept replicating to c, but a node that may not run a group gets no copy of its data either. To keep that copy, add the node to the group's nodes and put it in standby
 # ! testdata/new.pcs:34: location reachable: rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)
 volumes: []
 

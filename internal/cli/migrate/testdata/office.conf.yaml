@@ -6,7 +6,7 @@
 #    ACLs with Unix groups and modes. A copy drops them silently, which can widen access.
 # 3. Give the old server root access with
 #    `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export
-#    there with NFSv4.2, and copy the files with `rsync -aHSX --numeric-ids`. To keep the files in
+#    there with NFSv4.2, and copy the files with `rsync -aHSXx --numeric-ids`. To keep the files in
 #    place instead, import with --own-server.
 # 4. Mount the new address on the clients.
 

@@ -13,6 +13,7 @@
 # 5. Run `holdfast apply -f FILE`. The groups take over the running resources.
 
 # ! testdata/old.pcs:3: node c is in standby; to keep it that way, run `holdfast standby c`
+# ! testdata/old.pcs:27: location location-files-c: Pacemaker kept replicating to c, but a node that may not run a group gets no copy of its data either. To keep that copy, add the node to the group's nodes and put it in standby
 volumes: []
 
 groups:

@@ -23,4 +23,4 @@ volumes:
           - {match: 10.0.0.0/24, options: [rw, no_root_squash]} # exports:2
 
 # Omitted because they have no effect in Holdfast:
-#   crossmnt: a nested export is always visible from its parent export, and has its own client list
+#   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory

@@ -40,8 +40,8 @@ groups:
     hold_time: 10s
     resources:
       # build.pcs:8: DRBD must ask the cluster before it continues without its peer; see `holdfast group fence-peer --help` for the required configuration
-      - {drbd: r0, every: 29s, timeout: 1m30s} # build.pcs:8
-      - {mount: {device: /dev/drbd0, at: /srv, type: xfs}, timeout: 1m30s} # build.pcs:11
+      - {drbd: r0, every: 29s} # build.pcs:8
+      - {mount: {device: /dev/drbd0, at: /srv, type: xfs}} # build.pcs:11
       - {volumes: /srv/holdfast} # build.pcs:11
 
 # Omitted because they have no effect in Holdfast:

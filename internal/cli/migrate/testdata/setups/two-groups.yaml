@@ -25,7 +25,7 @@ volumes:
     listen: 10.0.0.61:2049
     nfs4_root: /srv/nfs # old.crm:4
     exports:
-      # ! old.crm:4: this export is above the mount point /srv/nfs/NW1, and only files below that become part of the volume. Clients of this export can reach them, which the kernel NFS server allowed only with crossmnt or another export. If /srv/nfs has other files, copy them after the switch
+      # old.crm:4: only the files below /srv/nfs/NW1 become part of the volume; `holdfast switch --dry-run` reports any others in /srv/nfs
       - path: /srv/nfs # old.crm:4
         clients:
           - {match: "*", options: [rw, root_squash]} # old.crm:4, without crossmnt
@@ -40,7 +40,7 @@ volumes:
     listen: 10.0.0.62:2049
     nfs4_root: /srv/nfs # old.crm:4
     exports:
-      # ! old.crm:4: this export is above the mount point /srv/nfs/NW2, and only files below that become part of the volume. Clients of this export can reach them, which the kernel NFS server allowed only with crossmnt or another export. If /srv/nfs has other files, copy them after the switch
+      # old.crm:4: only the files below /srv/nfs/NW2 become part of the volume; `holdfast switch --dry-run` reports any others in /srv/nfs
       - path: /srv/nfs # old.crm:4
         clients:
           - {match: "*", options: [rw, root_squash]} # old.crm:4, without crossmnt
@@ -67,5 +67,5 @@ groups:
 # Omitted because they have no effect in Holdfast:
 #   nfs-server.service, heartbeat:exportfs: Holdfast's server replaces it
 #   wait_for_leasetime_on_stop=true: a volume keeps the state of its clients itself, so they have nothing to reclaim
-#   crossmnt: a nested export is always visible from its parent export, and has its own client list
+#   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory
 #   fsid=1, fsid=2: each volume has its own ID, which is the same on all nodes
