@@ -45,7 +45,7 @@ start() {
 	holdfast) setsid holdfast serve & ;;
 	holdfast-groups) setsid holdfast run-groups --watchdog ` + softWatchdog + ` & ;;
 	corosync) PATH=/usr/sbin:/usr/bin corosync ;;
-	pacemaker) PATH=/usr/sbin:/usr/bin setsid pacemakerd & ;;
+	pacemaker) PATH=/usr/sbin:/usr/bin PCMK_logfile=/var/log/pacemaker/log setsid pacemakerd & tail -F /var/log/pacemaker/log | grep --line-buffered -E 'ERROR|error:|Result of' & ;;
 	heartbeat) PATH=/usr/sbin:/usr/bin /usr/libexec/heartbeat/heartbeat ;;
 	esac >>/mnt/services-$(hostname).log 2>&1
 }

@@ -134,6 +134,11 @@ func (s *setup) startPacemaker(script string) {
 	s.both("install -o hacluster -g haclient -m 600 /mnt/cib.xml /var/lib/pacemaker/cib/cib.xml; systemctl enable --now corosync pacemaker")
 }
 
+// serverState returns commands that prepare the agent's nfs_shared_infodir for Debian's rpc.statd.
+func serverState(dir string) string {
+	return "(mkdir /srv/data/" + dir + "; cd /srv/data/" + dir + "; mkdir -p statd/sm statd/sm.bak; ln -s statd/sm statd/sm.bak .)"
+}
+
 func (s *setup) configureCorosync() {
 	s.etc("corosync/corosync.conf", fmt.Sprintf(corosyncConfig, kernelAddrs["d1"], s.hosts["d1"], kernelAddrs["d2"], s.hosts["d2"]))
 }
@@ -184,6 +189,7 @@ func TestPacemakerSetup(t *testing.T) {
 	s.configureCorosync()
 	s.etc("exports", "/srv/data 10.94.0.0/24(rw,nohide,insecure,no_subtree_check,async,fsid=7)\n")
 	s.startWithDRBD("")
+	s.shell("d1", "drbdadm primary r0; mount /dev/drbd0 /srv/data; "+serverState("nfs_shared")+"; umount /srv/data; drbdadm secondary r0")
 	s.both("drbdadm down r0")
 	s.startPacemaker(drbdCRM)
 	const mount = "mount -t nfs -o proto=tcp,port=2049 " + servicesAddr + ":/srv/data /mnt"
@@ -258,7 +264,8 @@ func TestSharedDiskSetup(t *testing.T) {
 	s.options = map[string]string{"d1": disk, "d2": disk}
 	s.configureCorosync()
 	s.start(lvmMachine + s.startHypervisor() + "ip addr add 10.1.0.${name#d}/24 dev eth0; vgchange -ay")
-	s.shell("d1", "vgcreate NFS_SHARED /dev/ubdb; lvcreate -l 100%FREE -n NFS_LVM NFS_SHARED; mkfs.xfs -q -K /dev/mapper/NFS_SHARED-NFS_LVM; sync")
+	s.shell("d1", "vgcreate NFS_SHARED /dev/ubdb; lvcreate -l 100%FREE -n NFS_LVM NFS_SHARED; mkfs.xfs -q -K /dev/mapper/NFS_SHARED-NFS_LVM\n"+
+		"mount /dev/mapper/NFS_SHARED-NFS_LVM /srv/data; "+serverState("nfsinfo")+"; umount /srv/data; sync")
 	s.shell("d2", "vgchange -ay")
 	s.startPacemaker(sharedDiskPCS)
 	const mount = "mount -t nfs -o nolock " + clusterAddr + ":/srv/data /mnt"

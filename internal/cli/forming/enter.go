@@ -128,7 +128,8 @@ func (r *Run) checkIdentity(id *identity.Identity, data string) error {
 // awaitTurn waits for an invitation. It returns nil instead if this machine is to create the
 // cluster.
 func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error) {
-	invited, stop, err := r.Key.listen(ctx, self)
+	b := newBlank(self, r.Plan.Machines)
+	stop, err := r.Key.listen(ctx, b)
 	if err != nil {
 		return nil, err
 	}
@@ -136,8 +137,12 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 	founder := r.Plan.Machines[0]
 	for {
 		runs, obstacle := r.survey(ctx)
-		if obstacle == "" && r.Self == founder {
-			if again, _ := r.survey(ctx); slices.Equal(runs, again) {
+		if at := b.refused.Load(); at != nil {
+			obstacle = fmt.Sprintf("a cluster at %q has invited this machine, but that is not a data node in its list: use the same list on all machines", *at)
+		}
+		// A machine that was ever invited knows that a cluster exists.
+		if obstacle == "" && r.Self == founder && self.Failure == "" {
+			if again, _ := r.survey(ctx); slices.Equal(runs, again) && b.refused.Load() == nil && b.decided.CompareAndSwap(false, true) {
 				return nil, r.checkWitness()
 			}
 		}
@@ -149,7 +154,7 @@ func (r *Run) awaitTurn(ctx context.Context, self greeting) (*invitation, error)
 		}
 		r.say(ctx, obstacle)
 		select {
-		case in := <-invited:
+		case in := <-b.accepted:
 			return &in, nil
 		case <-time.After(r.Poll):
 		case <-ctx.Done():

@@ -12,11 +12,13 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"sync/atomic"
 	"syscall"
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/cluster"
 )
 
 // greeting is a blank machine's description of itself.
@@ -45,16 +47,39 @@ const (
 	maxConns        = 64
 )
 
-// listen answers other machines until stop is called, and accepts at most one invitation.
-func (k *Key) listen(ctx context.Context, self greeting) (invited <-chan invitation, stop func(), err error) {
-	ln, err := net.Listen("tcp", self.listenAddress())
-	if err != nil {
-		return nil, nil, fmt.Errorf("listen for the other machines: %w", err)
+// blank is a machine that waits to become a node. It either accepts one invitation or creates a
+// cluster.
+type blank struct {
+	self greeting
+	// inviters lists the peer addresses of the other data nodes in its list. A witness has the secret
+	// too, but must not be able to lead the machine into a cluster of its own.
+	inviters []string
+	accepted chan invitation
+	// decided is set once the machine is no longer blank.
+	decided atomic.Bool
+	// refused holds the address in an invitation that was refused. A cluster exists nonetheless.
+	refused atomic.Pointer[string]
+}
+
+func newBlank(self greeting, machines []Machine) *blank {
+	b := &blank{self: self, accepted: make(chan invitation, 1)}
+	for _, m := range machines {
+		if m.Role != cluster.RoleWitness && m.Name != self.Name {
+			b.inviters = append(b.inviters, m.Peer)
+		}
 	}
-	accepted := make(chan invitation, 1)
+	return b
+}
+
+// listen answers other machines until stop is called.
+func (k *Key) listen(ctx context.Context, b *blank) (stop func(), err error) {
+	ln, err := net.Listen("tcp", b.self.listenAddress())
+	if err != nil {
+		return nil, fmt.Errorf("listen for the other machines: %w", err)
+	}
 	srv := inbound.HTTP{
 		Limits:  inbound.Limits{Name: "forming machines", Conns: maxConns, PerSource: maxConns / 4, EvictOldest: true},
-		Handler: handler(self, accepted), HeaderBytes: maxMessageBytes, BodyBytes: maxMessageBytes, ReadTimeout: exchangeTimeout, WriteTimeout: exchangeTimeout,
+		Handler: b.handler(), HeaderBytes: maxMessageBytes, BodyBytes: maxMessageBytes, ReadTimeout: exchangeTimeout, WriteTimeout: exchangeTimeout,
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})
@@ -63,31 +88,33 @@ func (k *Key) listen(ctx context.Context, self greeting) (invited <-chan invitat
 		// Serve fails only if other code closes the listener.
 		_ = srv.Serve(ctx, tls.NewListener(ln, k.server()), slog.New(slog.DiscardHandler))
 	}()
-	return accepted, func() { cancel(); <-done }, nil
+	return func() { cancel(); <-done }, nil
 }
 
-func handler(self greeting, accepted chan<- invitation) http.Handler {
-	var joining atomic.Bool
+func (b *blank) handler() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("GET "+path, func(w http.ResponseWriter, _ *http.Request) {
-		if joining.Load() {
+		if b.decided.Load() {
 			w.WriteHeader(http.StatusConflict)
 			return
 		}
-		_ = json.NewEncoder(w).Encode(self) // the peer asks again
+		_ = json.NewEncoder(w).Encode(b.self) // the peer asks again
 	})
 	mux.HandleFunc("POST "+path, func(w http.ResponseWriter, r *http.Request) {
 		var in invitation
 		switch err := json.NewDecoder(r.Body).Decode(&in); {
-		case err != nil || in.Name != self.Name:
+		case err != nil || in.Name != b.self.Name:
 			w.WriteHeader(http.StatusBadRequest)
-		case !joining.CompareAndSwap(false, true):
+		case !slices.Contains(b.inviters, in.Address):
+			b.refused.Store(&in.Address)
+			w.WriteHeader(http.StatusForbidden)
+		case !b.decided.CompareAndSwap(false, true):
 			w.WriteHeader(http.StatusConflict)
 		default:
 			// Respond before the port is closed, or the inviter would withdraw the token.
 			w.WriteHeader(http.StatusNoContent)
 			_ = http.NewResponseController(w).Flush()
-			accepted <- in
+			b.accepted <- in
 		}
 	})
 	return mux

@@ -128,7 +128,8 @@ func TestImpostors(t *testing.T) {
 	copied := newKey(t, "office", newSecret())
 	copied.cert.Certificate = genuine.cert.Certificate
 	self := Machine{Name: "a", Peer: freeAddress(t), Role: cluster.RoleData}
-	invited, stop, err := genuine.listen(t.Context(), greeting{Machine: self})
+	b := newBlank(greeting{Machine: self}, []Machine{self, {Name: "c", Peer: "address", Role: cluster.RoleData}, {Name: "w", Peer: "witness", Role: cluster.RoleWitness}})
+	stop, err := genuine.listen(t.Context(), b)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -151,11 +152,17 @@ func TestImpostors(t *testing.T) {
 	if err := genuine.invite(t.Context(), redirected, "address", "b's"); err == nil {
 		t.Error("a accepted the invitation of b")
 	}
+	// The witness has the secret, but is trusted with less than a data node.
+	for _, from := range []string{"witness", "unlisted"} {
+		if err := genuine.invite(t.Context(), self, from, "rogue"); err == nil || b.refused.Load() == nil {
+			t.Errorf("accepted an invitation to a cluster at %q", from)
+		}
+	}
 
 	if err := genuine.invite(t.Context(), self, "address", "token"); err != nil {
 		t.Fatal(err)
 	}
-	if in := <-invited; in.Token != "token" {
+	if in := <-b.accepted; in.Token != "token" {
 		t.Errorf("received %+v", in)
 	}
 	if _, err := genuine.greet(t.Context(), self); err == nil {
@@ -217,9 +224,10 @@ func FuzzInvitation(f *testing.F) {
 	f.Add(`{"name":"b"}`)
 	f.Add(`[`)
 	f.Fuzz(func(t *testing.T, body string) {
-		accepted, w := make(chan invitation, 1), httptest.NewRecorder()
-		handler(greeting{Machine: Machine{Name: "a"}}, accepted).ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
-		if ok := w.Code == http.StatusNoContent; ok != (len(accepted) == 1) || ok && (<-accepted).Name != "a" {
+		b := newBlank(greeting{Machine: Machine{Name: "a"}}, []Machine{{Name: "b", Peer: "h:1", Role: cluster.RoleData}})
+		w := httptest.NewRecorder()
+		b.handler().ServeHTTP(w, httptest.NewRequest(http.MethodPost, path, strings.NewReader(body)))
+		if ok := w.Code == http.StatusNoContent; ok != (len(b.accepted) == 1) || ok && (<-b.accepted).Name != "a" {
 			t.Errorf("status %d", w.Code)
 		}
 	})
