@@ -72,8 +72,8 @@ func (g *FailoverGroup) LastMark() uint64 {
 	return g.Behind[len(g.Behind)-1].Mark
 }
 
-// Unproven reports whether the cluster knows nothing about the copies of the group's data, because it
-// has never run the group.
+// Unproven reports whether the cluster knows nothing about the copies of the group's data, because
+// it has never run the group.
 func (g *FailoverGroup) Unproven() bool { return g.Epoch == 0 && len(g.Behind) == 0 }
 
 func (g *FailoverGroup) isBehind(node uint64) bool {

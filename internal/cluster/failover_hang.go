@@ -12,8 +12,8 @@ func (g *FailoverGroup) hangs(r *Runners) bool {
 }
 
 // ResetsHolder reports whether the group's holder must be reset or powered off because the group
-// hangs there. A holder that has not acknowledged the group needs answers first, or its watchdog would
-// not count.
+// hangs there. A holder that has not acknowledged the group needs answers first, or its watchdog
+// would not count.
 func (s *State) ResetsHolder(g *FailoverGroup, r *Runners) bool {
 	return g.Ending && !g.Found && g.hangs(r) && !s.planHanging(g, r).Stuck
 }

@@ -15,7 +15,8 @@ import (
 )
 
 // oldMachine is the boot script of a machine that has Holdfast installed next to an older cluster
-// manager. Its /etc and /var/lib survive a reboot. %[1]s is its host name, and %[2]s an extra script.
+// manager. Its /etc and /var/lib survive a reboot. %[1]s is its host name, and %[2]s an extra
+// script.
 const oldMachine = `
 hostname %[1]s
 ip link set vec0 down; ip link set vec0 name eth0; ip link set eth0 up; ip route add default via 10.94.0.1
@@ -159,8 +160,8 @@ var (
 	joinToken  = regexp.MustCompile(`--token (hf1-\S+)`)
 )
 
-// follow runs the commands of a section of the page. If only is not empty, it runs only the commands
-// that contain one of these texts.
+// follow runs the commands of a section of the page. If only is not empty, it runs only the
+// commands that contain one of these texts.
 func (s *setup) follow(section string, only ...string) {
 	s.t.Helper()
 	_, text, found := strings.Cut(s.page, "\n## "+section+"\n")
@@ -229,8 +230,8 @@ func (s *setup) oldFiles() (check func()) {
 	}
 }
 
-// probe starts a client that writes continuously. The returned function stops it, and checks that it
-// saw no error.
+// probe starts a client that writes continuously. The returned function stops it, and checks that
+// it saw no error.
 func (s *setup) probe() (loads []*Load, stop func()) {
 	load, err := s.client.StartLoad(s.t.Context(), work.LoadArgs{Dir: work.HostDir + "/mnt", ProbeOnly: true})
 	mustAll(s.t, err)
@@ -242,8 +243,8 @@ func (s *setup) probe() (loads []*Load, stop func()) {
 	}
 }
 
-// awaitRedundant waits until either machine could take over, and returns the one that runs the group
-// and the other.
+// awaitRedundant waits until either machine could take over, and returns the one that runs the
+// group and the other.
 func (s *setup) awaitRedundant() (holder, other string) {
 	s.t.Helper()
 	holder, other = "d1", "d2"

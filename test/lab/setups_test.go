@@ -34,8 +34,8 @@ const (
 	removeFencing = "cp /etc/drbd.old /etc/drbd.conf"
 )
 
-// startWithDRBD boots the machines with a file system on DRBD. The root of the machines is read-only,
-// so all pages use the mount point /srv/data.
+// startWithDRBD boots the machines with a file system on DRBD. The root of the machines is
+// read-only, so all pages use the mount point /srv/data.
 func (s *setup) startWithDRBD(script string) {
 	s.options = map[string]string{"d1": "ubd1=" + s.image("d1.drbd", "2G"), "d2": "ubd1=" + s.image("d2.drbd", "2G")}
 	s.etc("drbd.conf", fmt.Sprintf(oldDRBDConfig, s.hosts["d1"], kernelAddrs["d1"], s.hosts["d2"], kernelAddrs["d2"]))

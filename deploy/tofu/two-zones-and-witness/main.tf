@@ -1,5 +1,5 @@
 # Two data nodes in two zones, and a small witness in a third.
-# ../modules/cluster/variables.tf has more settings.
+# ../modules/cluster/variables.tf has the defaults of the settings that are null here.
 
 variable "name" {
   type    = string
@@ -42,6 +42,42 @@ variable "client_cidrs" {
   type        = list(string)
 }
 
+variable "instance_type" {
+  description = "The type of the data nodes. It must be a Nitro type, which names disks by their IDs."
+  type        = string
+  default     = null
+}
+
+variable "disk_gib" {
+  description = "The size of each data node's disk."
+  type        = number
+  default     = null
+}
+
+variable "device" {
+  description = "The name of the network interface in the image."
+  type        = string
+  default     = null
+}
+
+variable "host_number" {
+  description = "Each machine gets this address of its subnet. It must be free."
+  type        = number
+  default     = null
+}
+
+variable "key_name" {
+  description = "A key pair for SSH."
+  type        = string
+  default     = null
+}
+
+variable "security_group_ids" {
+  description = "More security groups, such as one that admits SSH."
+  type        = list(string)
+  default     = null
+}
+
 module "cluster" {
   source          = "../modules/cluster"
   name            = var.name
@@ -52,6 +88,13 @@ module "cluster" {
   address         = var.address
   route_table_ids = var.route_table_ids
   client_cidrs    = var.client_cidrs
+
+  instance_type      = var.instance_type
+  disk_gib           = var.disk_gib
+  device             = var.device
+  host_number        = var.host_number
+  key_name           = var.key_name
+  security_group_ids = var.security_group_ids
 }
 
 output "cluster" {

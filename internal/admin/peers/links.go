@@ -102,8 +102,8 @@ func (p *Peers) checkLinks(ctx context.Context, s *cluster.State, n *cluster.Nod
 	return n.Peer
 }
 
-// endDetours closes the connections to a node that took a detour, unless that would interrupt a request
-// or a client. Raft reconnects without harm.
+// endDetours closes the connections to a node that took a detour, unless that would interrupt a
+// request or a client. Raft reconnects without harm.
 func (p *Peers) endDetours(node uint64, detoured []*link.Conn) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -230,8 +230,8 @@ func (w Volumes) Inspect(ctx context.Context, spec config.Spec) ([]api.Finding, 
 	return append([]api.Finding{}, w.inspect(ctx, state.Spec(), &cmd.ApplySpec.Spec)...), nil
 }
 
-// inspect asks the nodes about the parts of next that need something from their machines and are not
-// in old.
+// inspect asks the nodes about the parts of next that need something from their machines and are
+// not in old.
 func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Finding {
 	fresh := next.Clone()
 	fresh.Groups = slices.DeleteFunc(fresh.Groups, func(g config.GroupSpec) bool {

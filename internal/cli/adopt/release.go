@@ -43,9 +43,9 @@ type Release struct {
 	Seized bool `json:"seized,omitempty"`
 	// Built is set once the directory is complete and at most the final rename remains.
 	Built bool `json:"built,omitempty"`
-	// At is the path within the volume that To stands for. If the volume has a directory there, that
-	// directory becomes To, and restDir gets everything else. If not, the volume's root becomes To, and At
-	// is cleared when Built is set.
+	// At is the path within the volume that To stands for. If the volume has a directory there,
+	// that directory becomes To, and restDir gets everything else. If not, the volume's root
+	// becomes To, and At is cleared when Built is set.
 	At string `json:"at,omitempty"`
 	// Times holds the access and modification times of the directory once its entries are being
 	// moved one by one, which changes them.
@@ -284,8 +284,8 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 	})
 }
 
-// restDir is the directory within To for the files that were not at or below At. Only root can enter
-// it, because the clients of To may have had no access to them.
+// restDir is the directory within To for the files that were not at or below At. Only root can
+// enter it, because the clients of To may have had no access to them.
 const restDir = "other-files"
 
 // Path returns the path that a file of the volume has after the release.

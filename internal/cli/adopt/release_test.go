@@ -122,8 +122,8 @@ func TestReleaseInPlace(t *testing.T) {
 	}
 }
 
-// TestReleaseCollision releases a volume in place although it has a file outside the directory, and a
-// file whose name is taken.
+// TestReleaseCollision releases a volume in place although it has a file outside the directory, and
+// a file whose name is taken.
 func TestReleaseCollision(t *testing.T) {
 	o := newFixture(t)
 	adopted := o.Dir

@@ -178,8 +178,8 @@ func (o *Options) Empty() (bool, error) {
 	return !slices.ContainsFunc(entries, func(e os.DirEntry) bool { return !o.stays(e.Name()) }), err
 }
 
-// Unfinished reports whether an attempt to adopt the directory was interrupted. Some of the files are
-// then elsewhere or have additional links, so that a survey would mislead.
+// Unfinished reports whether an attempt to adopt the directory was interrupted. Some of the files
+// are then elsewhere or have additional links, so that a survey would mislead.
 func (o *Options) Unfinished() bool {
 	journals, _ := filepath.Glob(filepath.Join(o.Data, datadir.Adopted, "*", journalFile))
 	return slices.ContainsFunc(journals, func(name string) bool {

@@ -51,8 +51,8 @@ const (
 // cluster.
 type blank struct {
 	self greeting
-	// inviters lists the peer addresses of the other data nodes in its list. A witness has the secret
-	// too, but must not be able to lead the machine into a cluster of its own.
+	// inviters lists the peer addresses of the other data nodes in its list. A witness has the
+	// secret too, but must not be able to lead the machine into a cluster of its own.
 	inviters []string
 	accepted chan invitation
 	// decided is set once the machine is no longer blank.

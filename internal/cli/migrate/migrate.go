@@ -76,7 +76,8 @@ type Export struct {
 	Dir string
 	// NFS4Root means that NFSv4 clients mount the export as /.
 	NFS4Root bool
-	// CrossMount means that the old server also exported the file systems that are mounted below Dir.
+	// CrossMount means that the old server also exported the file systems that are mounted below
+	// Dir.
 	CrossMount bool
 	Clients    []Client
 	Remarks    []Remark

@@ -76,8 +76,8 @@ func (d drbd) unproven(ctx context.Context) string {
 	return fmt.Sprintf("DRBD resource %s has not reached the other copy, which may be newer; if it is lost, choose this copy with `holdfast recover GROUP --on NODE`", d.name)
 }
 
-// outdatePeer implements replicatedResource. DRBD calls its handler only when it loses its peer or is
-// promoted without knowing the peer's state, but the group may have found it alone already.
+// outdatePeer implements replicatedResource. DRBD calls its handler only when it loses its peer or
+// is promoted without knowing the peer's state, but the group may have found it alone already.
 func (d drbd) outdatePeer(ctx context.Context) error {
 	const peerOutdated = 4
 	disks, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)

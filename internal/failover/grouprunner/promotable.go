@@ -28,7 +28,8 @@ type replicatedResource interface {
 	// unproven explains why the local copy is not known to be the latest, or returns "". It is for
 	// a group that the cluster has not run yet, so that it has no record of outdated copies.
 	unproven(ctx context.Context) string
-	// outdatePeer makes the cluster record that the other copy is outdated, if it receives no writes.
+	// outdatePeer makes the cluster record that the other copy is outdated, if it receives no
+	// writes.
 	outdatePeer(ctx context.Context) error
 }
 

@@ -255,7 +255,8 @@ func (r *Runner) Run(ctx context.Context) error {
 		if err := r.step(); err != nil {
 			return err
 		}
-		// The last answer may have ended the maintenance of a group, which must then be stopped too.
+		// The last answer may have ended the maintenance of a group, which must then be stopped
+		// too.
 		if r.stopReported = r.stopReported && r.leaseHolder.Idle(); r.stopping && r.stopReported {
 			return r.end()
 		}

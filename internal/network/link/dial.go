@@ -43,7 +43,8 @@ func (d *Dialer) Dial(ctx context.Context, addr string, node uint64, proto strin
 	return d.dialRoutes(ctx, node, d.routes(addr, node, proto, false))
 }
 
-// DialCalls is like Dial with ProtoAPI, but also tries relays. It is for calls that carry little data.
+// DialCalls is like Dial with ProtoAPI, but also tries relays. It is for calls that carry little
+// data.
 func (d *Dialer) DialCalls(ctx context.Context, addr string, node uint64) (*Conn, error) {
 	return d.dialRoutes(ctx, node, d.routes(addr, node, ProtoAPI, true))
 }

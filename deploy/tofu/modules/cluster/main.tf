@@ -132,6 +132,11 @@ resource "aws_ebs_volume" "this" {
   encrypted         = true
   final_snapshot    = each.value.role == "data"
   tags              = { Name = "${var.name}-${each.key}" }
+
+  # Another order of the subnets would otherwise replace the disks with empty ones.
+  lifecycle {
+    ignore_changes = [availability_zone]
+  }
 }
 
 resource "aws_instance" "this" {
@@ -155,7 +160,7 @@ resource "aws_instance" "this" {
 
   # A change would stop all nodes at once. Replace them one at a time with -replace instead.
   lifecycle {
-    ignore_changes = [ami, instance_type, key_name, user_data]
+    ignore_changes = [ami, instance_type, key_name, private_ip, subnet_id, user_data]
   }
 }
 

@@ -28,6 +28,7 @@ variable "host_number" {
   description = "Each machine gets this address of its subnet. It must be free."
   type        = number
   default     = 10
+  nullable    = false
 }
 
 variable "ami" {
@@ -64,6 +65,7 @@ variable "device" {
   description = "The name of the network interface in the image."
   type        = string
   default     = "ens5"
+  nullable    = false
 }
 
 variable "client_cidrs" {
@@ -75,12 +77,14 @@ variable "instance_type" {
   description = "The type of the data nodes. It must be a Nitro type, which names disks by their IDs."
   type        = string
   default     = "m6i.large"
+  nullable    = false
 }
 
 variable "disk_gib" {
   description = "The size of each data node's disk."
   type        = number
   default     = 100
+  nullable    = false
 }
 
 variable "key_name" {
@@ -93,4 +97,5 @@ variable "security_group_ids" {
   description = "More security groups, such as one that admits SSH."
   type        = list(string)
   default     = []
+  nullable    = false
 }

@@ -46,7 +46,8 @@ type primitive struct {
 	class, provider, kind string
 	params, meta          migrate.Tokens
 	ops                   []operation
-	// agentOps means that the operations that are not listed have the timeouts that the agent suggests.
+	// agentOps means that the operations that are not listed have the timeouts that the agent
+	// suggests.
 	agentOps bool
 }
 

@@ -71,7 +71,8 @@ func (t *translation) scores(g *migrate.Group, members []int) (scores map[string
 		case score < 0 && len(t.nodes) == 0:
 			l.Ask("the group must not run on %s; list the allowed nodes (nodes)", l.node)
 		default:
-			// A ban on the promoted role, or on what is colocated with it, leaves the other instance running.
+			// A ban on the promoted role, or on what is colocated with it, leaves the other
+			// instance running.
 			stopsCopy := oneOf(l.role, "", "started") && slices.ContainsFunc(t.unitsOf[l.resource], t.isPromotable)
 			if score < 0 && !stopsCopy && slices.ContainsFunc(members, t.isPromotable) {
 				l.Ask("Pacemaker kept replicating to %s, but a node that may not run a group gets no copy of its data either. To keep that copy, add the node to the group's nodes and put it in standby", l.node)

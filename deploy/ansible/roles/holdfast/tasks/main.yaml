@@ -34,6 +34,7 @@
   ansible.builtin.shell: |
     [ ! -e /var/lib/holdfast/identity/node.json ] || echo node
     [ ! -e {{ _holdfast_unfinished }} ] || echo unfinished
+    [ ! -e {{ _holdfast_unfinished }} ] || holdfast node list >/dev/null 2>&1 || echo down
     for file in {{ _holdfast_files | map('quote') | join(' ') }}; do
       case $file in
       *.rpm) rpm --quiet --query "$(rpm --query --package "$file")" ;;
@@ -48,6 +49,19 @@
 - name: Install Holdfast on a new machine
   ansible.builtin.include_tasks: install.yaml
   when: "'node' not in _holdfast_state.stdout_lines"
+
+# All later steps need the node to answer.
+- name: Repair a node that an earlier run left down
+  when: "'down' in _holdfast_state.stdout_lines"
+  any_errors_fatal: true
+  block:
+    - name: Install the packages and settings
+      ansible.builtin.import_tasks: install.yaml
+
+    - name: Start the service again
+      ansible.builtin.systemd:
+        name: holdfast
+        state: restarted
 
 - name: Open the firewall
   ansible.builtin.shell: |

@@ -1,6 +1,7 @@
 # All hosts include this file for each node, which keeps them in step. Only that node acts.
 - name: Restart one node
   when: inventory_hostname == _holdfast_node
+  any_errors_fatal: true # whatever the play says, a failed upgrade must not go on to the next node
   vars:
     _holdfast_admin: "{{ _holdfast_node if _holdfast_node in _holdfast_data_nodes else _holdfast_data_nodes[0] }}"
   block:
