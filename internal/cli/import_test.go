@@ -11,7 +11,7 @@ import (
 func TestImport(t *testing.T) {
 	s := newSession(newFake(t))
 	const dir = "migrate/testdata/"
-	s.run(ExitOK, "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
+	s.run(ExitAttention, "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
 	s.run(ExitAttention, "import", dir+"nothing.exports", "-o", "json")
 	s.run(ExitAttention, "import", dir+"order.conf", "-o", "json")
 	s.run(ExitUsage, "import", dir+"none.exports")
