@@ -9,6 +9,7 @@ package awstest
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"net/url"
 	"slices"
@@ -75,6 +76,8 @@ type Instance struct {
 	Secondary                 []string
 	Filtered                  bool // the source/destination check
 	Impaired                  bool
+	// Described, if not empty, is the outdated state that queries return.
+	Described string
 	// Group is the Auto Scaling group, or empty.
 	Group     string
 	Unhealthy bool
@@ -85,6 +88,10 @@ type Volume struct {
 	ID, Zone, State, Snapshot string
 	Tags                      map[string]string
 	MultiAttach               bool
+	// FailSnapshots and FailCopies are the numbers of its next snapshots and copies that fail.
+	FailSnapshots, FailCopies int
+	// SnapshotTime is how much longer than the delay its snapshots take.
+	SnapshotTime time.Duration
 	// Holder is nil unless the volume is attached. Attachment is then its state.
 	Holder             *Instance
 	Attachment, Device string
@@ -99,6 +106,7 @@ type table struct {
 type snapshot struct {
 	id, volume, state string
 	at                time.Time
+	tags              map[string]string
 }
 
 type record struct{ kind, ttl, value string }
@@ -214,17 +222,23 @@ func (c *Cloud) Volumes() (all []*Volume) {
 	return all
 }
 
-// AddSnapshot adds a completed snapshot, as a schedule would. In moto, it has no age.
+// AddSnapshot adds a completed snapshot, as a schedule that copies tags would. In moto, it has no age.
 func (c *Cloud) AddSnapshot(v *Volume, age time.Duration) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	s := &snapshot{id: c.create("snap", "snapshotId", query("CreateSnapshot", "VolumeId", v.ID)), volume: v.ID, state: "completed", at: time.Now().Add(-age)}
+	q := query("CreateSnapshot", "VolumeId", v.ID, "TagSpecification.1.ResourceType", "snapshot")
+	for i, key := range slices.Sorted(maps.Keys(v.Tags)) {
+		q.Set(fmt.Sprintf("TagSpecification.1.Tag.%d.Key", i+1), key)
+		q.Set(fmt.Sprintf("TagSpecification.1.Tag.%d.Value", i+1), v.Tags[key])
+	}
+	s := &snapshot{id: c.create("snap", "snapshotId", q), volume: v.ID, state: "completed", at: time.Now().Add(-age), tags: maps.Clone(v.Tags)}
 	c.snapshots = append(c.snapshots, s)
 	c.effect("snapshot", nil, s.id, v.ID)
 	return s.id
 }
 
-// FailZone makes a zone stop responding: nothing in it changes its state any more.
+// FailZone makes a zone stop responding: nothing in it changes its state any more, and its volumes
+// are impaired.
 func (c *Cloud) FailZone(zone string) { c.Change(func() { c.downZone = Region + zone }) }
 
 // SetRoute directs a destination to an instance in all tables, as an administrator would.

@@ -1,6 +1,7 @@
 package awstest
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/http"
@@ -42,11 +43,20 @@ func (c *Cloud) describeEC2(k *call) (string, *refusal) {
 		return el("volumeSet", items...), nil
 	case "DescribeSnapshots":
 		for _, s := range c.snapshots {
-			if id := k.q.Get("SnapshotId.1"); (id == "" || id == s.id) && selects(k.q, map[string]string{"volume-id": s.volume, "status": s.state}) {
+			attributes := tagged("", "tag:", s.tags).keys
+			attributes["volume-id"], attributes["status"] = s.volume, s.state
+			if id := k.q.Get("SnapshotId.1"); (id == "" || id == s.id) && selects(k.q, attributes) {
 				items = append(items, el("item", text("snapshotId", s.id), text("status", s.state), text("startTime", s.at.UTC().Format(time.RFC3339)), text("progress", "0%")))
 			}
 		}
 		return el("snapshotSet", items...), nil
+	case "DescribeVolumeStatus":
+		v := c.volume(k.q.Get("VolumeId.1"))
+		if v == nil {
+			return "", refuse("InvalidVolume.NotFound", "The volume does not exist")
+		}
+		status := map[bool]string{false: "ok", true: "impaired"}[v.Zone == c.downZone]
+		return el("volumeStatusSet", el("item", text("volumeId", v.ID), el("volumeStatus", text("status", status)))), nil
 	case "DescribeRouteTables":
 		// Two tables to a page.
 		first := max(slices.IndexFunc(c.tables, func(t *table) bool { return t.id == k.q.Get("NextToken") }), 0)
@@ -70,7 +80,7 @@ func (c *Cloud) describeEC2(k *call) (string, *refusal) {
 				items = append(items, el("item", text("deviceName", v.Device)))
 			}
 		}
-		return el("reservationSet", el("item", el("instancesSet", el("item", text("instanceId", i.ID), el("instanceState", text("name", i.State)), el("blockDeviceMapping", items...))))), nil
+		return el("reservationSet", el("item", el("instancesSet", el("item", text("instanceId", i.ID), el("instanceState", text("name", cmp.Or(i.Described, i.State))), el("blockDeviceMapping", items...))))), nil
 	case "DescribeInstanceStatus":
 		status := map[bool]string{false: "ok", true: "impaired"}[i.Impaired]
 		return el("instanceStatusSet", el("item", text("instanceId", i.ID), el("systemStatus", text("status", "ok")), el("instanceStatus", text("status", status)))), nil
@@ -132,7 +142,8 @@ func (c *Cloud) changeEC2(k *call) (string, *refusal) {
 	case "AssignPrivateIpAddresses":
 		return "", c.assign(k, i)
 	case "StopInstances", "StartInstances":
-		return "", c.power(k, i)
+		no := c.power(k, i)
+		return el("instancesSet", el("item", text("instanceId", i.ID), el("currentState", text("name", i.State)))), no
 	case "AttachVolume":
 		return "", c.attach(k, v, i)
 	case "DetachVolume":
@@ -285,19 +296,27 @@ func (c *Cloud) release(v *Volume) {
 }
 
 func (c *Cloud) createSnapshot(k *call, v *Volume) (string, *refusal) {
-	if no := c.permit(k, v.resource(), snapshotResource("*")); no != nil {
+	tags := tagsOf(k.q, "TagSpecification.1.Tag")
+	if len(tags) > 0 && !c.policy.allows("ec2:CreateTags", resource{snapshotARN("*"), map[string]string{"ec2:CreateAction": "CreateSnapshot"}}) {
+		return "", &refusal{http.StatusForbidden, "UnauthorizedOperation", "You are not authorized to perform ec2:CreateTags."}
+	}
+	if no := c.permit(k, v.resource(), resource{arn: snapshotARN("*")}); no != nil {
 		return "", no
 	}
 	if v.Zone == c.downZone {
 		return "", &refusal{http.StatusInternalServerError, "InternalError", "An internal error has occurred"}
 	}
-	s := &snapshot{id: c.create("snap", "snapshotId", k.q), volume: v.ID, state: "pending", at: time.Now()}
+	s := &snapshot{id: c.create("snap", "snapshotId", k.q), volume: v.ID, state: "pending", at: time.Now(), tags: tags}
 	c.snapshots = append(c.snapshots, s)
 	c.effect("snapshot", nil, s.id, v.ID)
 	if c.Moto != "" {
 		s.state = "completed" // as moto says at once
 	}
-	c.later(v.Zone, func() { s.state = "completed" })
+	outcome := "completed"
+	if v.FailSnapshots > 0 {
+		outcome, v.FailSnapshots = "error", v.FailSnapshots-1
+	}
+	time.AfterFunc(v.SnapshotTime, func() { c.later(v.Zone, func() { s.state = outcome }) })
 	return text("snapshotId", s.id), nil
 }
 
@@ -306,18 +325,22 @@ func (c *Cloud) createVolume(k *call) (string, *refusal) {
 	if !c.policy.allows("ec2:CreateTags", resource{ec2ARN("volume", "*"), map[string]string{"ec2:CreateAction": "CreateVolume"}}) {
 		return "", &refusal{http.StatusForbidden, "UnauthorizedOperation", "You are not authorized to perform ec2:CreateTags."}
 	}
-	if no := c.permit(k, tagged(ec2ARN("volume", "*"), "aws:RequestTag/", v.Tags), snapshotResource(v.Snapshot)); no != nil {
+	s := find(c.snapshots, func(s *snapshot) bool { return s.id == v.Snapshot })
+	if s == nil {
+		return "", refuse("InvalidSnapshot.NotFound", "The snapshot does not exist")
+	}
+	if no := c.permit(k, tagged(ec2ARN("volume", "*"), "aws:RequestTag/", v.Tags), s.resource()); no != nil {
 		return "", no
 	}
 	token := k.q.Get("ClientToken")
-	switch s, earlier := find(c.snapshots, func(s *snapshot) bool { return s.id == v.Snapshot }), c.tokens[token]; {
-	case earlier != nil && earlier.Zone != v.Zone:
+	switch earlier := c.tokens[token]; {
+	case earlier != nil && (earlier.Zone != v.Zone || earlier.Snapshot != v.Snapshot):
 		return "", refuse("IdempotentParameterMismatch", "The client token was used with different parameters")
 	case earlier != nil:
 		return text("volumeId", earlier.ID), nil
 	case len(token) > 64:
 		return "", refuse("InvalidParameterValue", "The client token is too long")
-	case s == nil || s.state != "completed":
+	case s.state != "completed":
 		return "", refuse("IncorrectState", "Snapshot is in invalid state")
 	case k.q.Get("VolumeType") == "gp2" && k.q.Has("Iops"):
 		return "", refuse("InvalidParameterCombination", "The parameter iops is not supported for gp2 volumes.")
@@ -330,6 +353,10 @@ func (c *Cloud) createVolume(k *call) (string, *refusal) {
 	v.ID = c.create("vol", "volumeId", k.q)
 	c.volumes, c.tokens[token] = append(c.volumes, v), v
 	c.effect("restore", nil, v.ID, v.Snapshot)
-	c.later(v.Zone, func() { v.State = "available" })
+	outcome := "available"
+	if from := c.volume(s.volume); from.FailCopies > 0 {
+		outcome, from.FailCopies = "error", from.FailCopies-1
+	}
+	c.later(v.Zone, func() { v.State = outcome })
 	return text("volumeId", v.ID), nil
 }

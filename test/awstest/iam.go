@@ -96,6 +96,10 @@ func (i *Instance) resource() resource {
 	return tagged(ec2ARN("instance", i.ID), "aws:ResourceTag/", map[string]string{"aws:autoscaling:groupName": i.Group})
 }
 
-func snapshotResource(id string) resource {
-	return resource{arn: "arn:aws:ec2:" + Region + "::snapshot/" + id}
+func snapshotARN(id string) string { return "arn:aws:ec2:" + Region + "::snapshot/" + id }
+
+func (s *snapshot) resource() resource {
+	r := tagged(snapshotARN(s.id), "aws:ResourceTag/", s.tags)
+	r.keys["ec2:ParentVolume"] = ec2ARN("volume", s.volume)
+	return r
 }

@@ -176,7 +176,7 @@ func (c *Cloud) execute(k *call) (answer string, no *refusal) {
 		return "", no
 	}
 	// moto has no status checks that can fail.
-	if answer = el(k.action+"Response", answer); c.Moto != "" && k.action != "DescribeInstanceStatus" {
+	if answer = el(k.action+"Response", answer); c.Moto != "" && !strings.HasSuffix(k.action, "Status") {
 		answer = c.mirror(k.q)
 	}
 	c.cache[string(k.body)] = cached{answer, time.Now()}
@@ -237,7 +237,7 @@ func (c *Cloud) autoScaling(k *call) (string, *refusal) {
 			return el("AutoScalingInstances"), no
 		}
 		status := map[bool]string{false: "HEALTHY", true: "UNHEALTHY"}[i.Unhealthy]
-		return el("AutoScalingInstances", el("member", text("InstanceId", i.ID), text("HealthStatus", status), text("LifecycleState", "InService"))), nil
+		return el("AutoScalingInstances", el("member", text("InstanceId", i.ID), text("AutoScalingGroupName", i.Group), text("HealthStatus", status), text("LifecycleState", "InService"))), nil
 	case k.action != "SetInstanceHealth":
 		return "", refuse("InvalidAction", "the model has no %s", k.action)
 	case !member:

@@ -32,6 +32,7 @@ contents:
   - {src: ../../../../bin/holdfast-aws, dst: /usr/lib/ocf/resource.d/holdfast/aws-address, type: symlink}
   - {src: ../../../../bin/holdfast-aws, dst: /usr/lib/ocf/resource.d/holdfast/aws-route53, type: symlink}
   - {src: packaging/holdfast-aws.service, dst: /usr/lib/systemd/system/holdfast-aws.service, file_info: {mode: 0644}}
+  - {src: packaging/no-metadata.conf, dst: /usr/lib/systemd/system/holdfast.service.d/no-metadata.conf, file_info: {mode: 0644}}
   - {src: ../packaging/copyright, dst: /usr/share/doc/holdfast-aws/copyright, packager: deb, file_info: {mode: 0644}}
   - {src: changelog.gz, dst: /usr/share/doc/holdfast-aws/changelog.gz, packager: deb, file_info: {mode: 0644}}
   - {src: man/*, dst: /usr/share/man/man8/, file_info: {mode: 0644}}
@@ -41,4 +42,5 @@ contents:
   - {src: completions/holdfast-aws.fish, dst: /usr/share/fish/vendor_completions.d/holdfast-aws.fish, file_info: {mode: 0644}}
   - {src: ../LICENSE, dst: /usr/share/licenses/holdfast-aws/LICENSE, type: license, packager: rpm, file_info: {mode: 0644}}
   - {dst: /usr/lib/ocf/resource.d/holdfast, type: dir, packager: rpm, file_info: {mode: 0755}}
+  - {dst: /usr/lib/systemd/system/holdfast.service.d, type: dir, packager: rpm, file_info: {mode: 0755}}
   - {dst: /usr/share/licenses/holdfast-aws, type: dir, packager: rpm, file_info: {mode: 0755}}

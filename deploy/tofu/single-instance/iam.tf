@@ -62,9 +62,11 @@ resource "aws_iam_role_policy" "boot" {
         },
       ] : s if var.dns != null],
       [for s in [
-        { Action = ["ec2:DescribeSnapshots"], Resource = "*" },
+        { Action = ["ec2:DescribeSnapshots", "ec2:DescribeVolumeStatus"], Resource = "*" },
         { Action = ["ec2:CreateSnapshot"], Resource = "${local.ec2}:volume/*", Condition = local.tagged },
-        { Action = ["ec2:CreateSnapshot", "ec2:CreateVolume"], Resource = local.snapshots },
+        { Action = ["ec2:CreateSnapshot"], Resource = local.snapshots },
+        { Action = ["ec2:CreateTags"], Resource = local.snapshots, Condition = { StringEquals = { "ec2:CreateAction" = "CreateSnapshot" } } },
+        { Action = ["ec2:CreateVolume"], Resource = local.snapshots, Condition = local.tagged },
         { Action = ["ec2:CreateVolume"], Resource = "${local.ec2}:volume/*", Condition = { StringEquals = { "aws:RequestTag/Name" = local.volume } } },
         { Action = ["ec2:CreateTags"], Resource = "${local.ec2}:volume/*", Condition = { StringEquals = { "ec2:CreateAction" = "CreateVolume" } } },
       ] : s if var.other_zone != null],

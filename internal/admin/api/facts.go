@@ -213,6 +213,9 @@ type Publication struct {
 	Agent string `json:"agent"`
 	// Published means that the address led to the node when that was last known.
 	Published bool `json:"published"`
+	// Misdirected means that the agent has found that the address does not lead to the node, or
+	// cannot run there. Otherwise an unpublished address may only be unverified.
+	Misdirected bool `json:"misdirected,omitempty"`
 	// Problem explains why the address cannot be published or, if it is published, verified.
 	Problem string `json:"problem,omitempty"`
 	// For is how long the address has been unpublished or unverified.

@@ -238,7 +238,12 @@ func (w Volumes) inspect(ctx context.Context, old, next *config.Spec) []api.Find
 		was := old.Group(g.Name)
 		return was != nil && was.Same(&g) && slices.Equal(was.Nodes, g.Nodes)
 	})
-	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(v config.VolumeSpec) bool { return v.Adopt == "" || old.Volume(v.Name) != nil })
+	fresh.Volumes = slices.DeleteFunc(fresh.Volumes, func(v config.VolumeSpec) bool {
+		if was := old.Volume(v.Name); was != nil {
+			return v.Address.Agent == "" || v.Address.Equal(&was.Address)
+		}
+		return v.Adopt == "" && v.Address.Agent == ""
+	})
 	newDevice := slices.ContainsFunc(next.Nodes, func(n config.NodeSpec) bool {
 		return !n.Fence.IsZero() && !slices.ContainsFunc(old.Nodes, func(was config.NodeSpec) bool { return was.Name == n.Name && was.Fence.Equal(n.Fence) })
 	})

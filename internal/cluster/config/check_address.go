@@ -165,6 +165,16 @@ func (d *decoder) addressAgent(a *Address, key string) {
 		d.failAt(key+".agent", "an address of kind ip moves without an agent; use kind agent")
 	case a.Agent != "":
 		d.agentCall(a.Agent, a.With, key+".agent", key+".with")
+		// These agents would publish another address successfully, and no client would be served.
+		if a.Kind == AddressAgent && (a.Agent == "holdfast:aws-route" || a.Agent == "holdfast:aws-address") {
+			for i, p := range a.With {
+				text, ok := strings.CutPrefix(p, "ip=")
+				want := netip.Prefix(a.IP).Addr()
+				if ip, _ := netip.ParseAddr(text); ok && want.IsValid() && ip != want {
+					d.failAt(fmt.Sprintf("%s.with[%d]", key, i), "the agent must publish the volume's address; write ip=%s", want)
+				}
+			}
+		}
 		if len(a.Agent)+len(strings.Join(a.With, " ")) > maxResourceBytes {
 			d.failAt(key+".with", "the agent's parameters are longer than %d bytes", maxResourceBytes)
 		}

@@ -71,7 +71,15 @@ func (p *publisher) set(published bool, problem error) {
 	case p.since.IsZero(), published != p.state.Published:
 		p.since = time.Now()
 	}
+	next.Misdirected = p.state.Misdirected && !published && problem != nil
 	p.state = next
+}
+
+// misdirected records evidence that the address does not lead here.
+func (p *publisher) misdirected() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.state.Misdirected = true
 }
 
 func (p *publisher) check(ctx context.Context) (condition, error) {
@@ -89,6 +97,7 @@ func (p *publisher) do(ctx context.Context, action string, f func(context.Contex
 func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)) {
 	var (
 		published bool
+		started   bool         // whether the agent has been started, even in vain
 		changed   = time.Now() // when the address was last directed here
 		repairs   int
 		backoff   = minBackoff
@@ -111,9 +120,14 @@ func (p *publisher) keep(ctx context.Context, may func() bool, tried func(error)
 				published, repairs = false, repairs+1
 				p.set(false, err)
 			}
+			// An agent that has not been started reports that without asking the cloud.
+			elsewhere := is == down && started
+			started = true
 			if err = p.do(ctx, "start", p.agent.start); err == nil {
 				p.log.Info("the address is published")
 				changed = time.Now()
+			} else if !published && (elsewhere || errors.As(err, new(*unableError))) {
+				p.misdirected()
 			}
 		}
 		if ctx.Err() != nil {

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -189,5 +190,40 @@ func TestVolumeAddressFollowsOrders(t *testing.T) {
 		}
 		cancel()
 		running.Wait()
+	})
+}
+
+// scripted is an agent that cannot be started. Its monitor works only while answers is set.
+type scripted struct {
+	route
+	answers, tried atomic.Bool
+}
+
+func (s *scripted) start(context.Context) error {
+	s.tried.Store(true)
+	return errors.New("throttled")
+}
+
+func (s *scripted) check(context.Context) (condition, error) {
+	if !s.tried.Load() || s.answers.Load() {
+		return down, errors.New("not here")
+	}
+	return failing, errors.New("throttled")
+}
+
+func TestMisdirectedNeedsEvidence(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s := &scripted{}
+		p := newPublisher("holdfast:test", s, slog.New(slog.DiscardHandler))
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		go p.keep(ctx, func() bool { return true }, nil)
+		for _, answers := range []bool{false, true} {
+			s.answers.Store(answers)
+			time.Sleep(time.Minute)
+			if st := p.status(); st.Published || st.Misdirected != answers {
+				t.Errorf("the monitor answers: %v; status: %+v", answers, st)
+			}
+		}
 	})
 }

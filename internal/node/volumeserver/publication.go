@@ -13,11 +13,12 @@ import (
 const (
 	// runnerSilence is how long the process that runs the agents may fail to report.
 	runnerSilence = 10 * time.Second
-	// publishLimit is how long a leader tries to publish its address before another node is
-	// preferred. The leader then counts as unfit for publishPenalty, so that an API that fails for
-	// all nodes moves the volume only until each node has tried.
+	// publishLimit is how long a leader tries to publish an address that leads elsewhere before
+	// another node is preferred. The leader then counts as unfit for publishPenalty, which doubles
+	// with each such leadership, so that a fault that all nodes share moves the volume ever less.
 	publishLimit   = 30 * time.Second
 	publishPenalty = 5 * time.Minute
+	maxPenalty     = 6 * time.Hour
 	// wakeFor is how long clients are tickled after the address is published, once every wakeEvery.
 	// The tickles at the takeover are answered to the previous leader, and a cloud applies a change
 	// some time after it has accepted it.
@@ -36,7 +37,13 @@ type publication struct {
 	publishedAt time.Time // when the address was last newly published
 	wokeAt      time.Time
 	unfitUntil  time.Time
+	penalty     time.Duration
+	penalized   string // the leadership that last raised the penalty
 }
+
+// failing reports whether a leader should make way. An address that merely cannot be verified may
+// well lead here, and no other node could publish it while the cloud's API is down.
+func failing(r api.Publication) bool { return !r.Published && r.Misdirected && r.For >= publishLimit }
 
 // note records a report, and returns whether clients should be tickled now.
 func (p *publication) note(now time.Time, claim string, r api.Publication) (wake bool) {
@@ -45,14 +52,17 @@ func (p *publication) note(now time.Time, claim string, r api.Publication) (wake
 	switch {
 	case claim == "":
 	case r.Published:
-		if p.unfitUntil = (time.Time{}); claim != p.claim || !p.last.Published {
+		if p.unfitUntil, p.penalty, p.penalized = (time.Time{}), 0, ""; claim != p.claim || !p.last.Published {
 			p.publishedAt = now
 		}
 		if wake = now.Sub(p.publishedAt) < wakeFor && now.Sub(p.wokeAt) >= wakeEvery; wake {
 			p.wokeAt = now
 		}
-	case r.For >= publishLimit:
-		p.unfitUntil = now.Add(publishPenalty)
+	case failing(r):
+		if claim != p.penalized {
+			p.penalty, p.penalized = min(max(2*p.penalty, publishPenalty), maxPenalty), claim
+		}
+		p.unfitUntil = now.Add(p.penalty)
 	}
 	p.claim, p.last, p.heard = claim, r, now
 	return wake
@@ -88,7 +98,7 @@ func (p *publication) unfit(now time.Time) bool {
 	case p.silence(now) >= runnerSilence:
 		return true
 	case p.claim != "":
-		return !p.last.Published && p.last.For >= publishLimit
+		return failing(p.last)
 	}
 	return now.Before(p.unfitUntil) || p.last.Problem != ""
 }

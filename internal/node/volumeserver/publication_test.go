@@ -12,7 +12,7 @@ import (
 func TestPublication(t *testing.T) {
 	var p publication
 	now := time.Now()
-	ok, failing := api.Publication{Agent: "a:b", Published: true}, api.Publication{Agent: "a:b", Problem: "denied", For: publishLimit}
+	ok, failing := api.Publication{Agent: "a:b", Published: true}, api.Publication{Agent: "a:b", Problem: "denied", Misdirected: true, For: publishLimit}
 	for _, step := range []struct {
 		name                   string
 		after                  time.Duration
@@ -24,10 +24,14 @@ func TestPublication(t *testing.T) {
 		{name: "published", report: &ok, claim: "1", wake: true, published: true},
 		{name: "later", after: wakeFor, report: &ok, claim: "1", published: true},
 		{name: "the next term", claim: "2"},
+		{name: "the API is down", report: &api.Publication{Problem: "throttled", For: time.Hour}, claim: "2"},
 		{name: "the agent keeps failing", report: &failing, claim: "2", unfit: true},
 		{name: "deposed", report: &api.Publication{}, unfit: true},
 		{name: "a new attempt", report: &api.Publication{}, claim: "3"},
 		{name: "the penalty ends", after: publishPenalty, report: &api.Publication{}},
+		{name: "it fails again", report: &failing, claim: "4", unfit: true},
+		{name: "the penalty has grown", after: publishPenalty, report: &api.Publication{}, unfit: true},
+		{name: "that penalty ends", after: publishPenalty, report: &api.Publication{}},
 		{name: "the runner is gone", after: runnerSilence, unfit: true},
 	} {
 		now = now.Add(step.after)

@@ -102,25 +102,44 @@ func (c *Client) Describe(ctx context.Context, id string) (*types.Instance, erro
 	return nil, fmt.Errorf("AWS does not list instance %s", id)
 }
 
-// IsOff reports whether an instance is certain not to be executing.
+// IsOff reports whether an instance was not executing when it was described.
 func IsOff(i *types.Instance) bool {
 	return i.State.Name == types.InstanceStateNameStopped || i.State.Name == types.InstanceStateNameTerminated
 }
 
-// PowerOff asks AWS to stop an instance without waiting for its operating system.
-func (c *Client) PowerOff(ctx context.Context, id string, dryRun bool) error {
-	_, err := c.EC2.StopInstances(ctx, &ec2.StopInstancesInput{InstanceIds: []string{id}, Force: new(true), SkipOsShutdown: new(true), DryRun: &dryRun})
+// PowerOff asks AWS to stop an instance without waiting for its operating system, and reports
+// whether it is off. Unlike the result of Describe, that answer is never out of date.
+func (c *Client) PowerOff(ctx context.Context, id string) (off bool, err error) {
+	out, err := c.EC2.StopInstances(ctx, stopInput(id, false))
+	return err == nil && slices.ContainsFunc(out.StoppingInstances, func(s types.InstanceStateChange) bool {
+		return s.CurrentState != nil && s.CurrentState.Name == types.InstanceStateNameStopped
+	}), err
+}
+
+// TryPowerOff is a dry run of PowerOff.
+func (c *Client) TryPowerOff(ctx context.Context, id string) error {
+	_, err := c.EC2.StopInstances(ctx, stopInput(id, true))
 	return err
+}
+
+func stopInput(id string, dryRun bool) *ec2.StopInstancesInput {
+	return &ec2.StopInstancesInput{InstanceIds: []string{id}, Force: new(true), SkipOsShutdown: new(true), DryRun: &dryRun}
 }
 
 // Refusal is an error that neither a retry nor another instance would fix.
 type Refusal struct{ error }
+
+// Unwrap returns the reason for the refusal.
+func (r Refusal) Unwrap() error { return r.error }
 
 // Refuse returns a Refusal.
 func Refuse(format string, args ...any) error { return Refusal{fmt.Errorf(format, args...)} }
 
 // Refused reports whether err is a Refusal or a missing permission.
 func Refused(err error) bool { return errors.As(err, new(Refusal)) || Denied(err) }
+
+// FromAPI reports whether err is the failure of a call to AWS, whether or not AWS answered.
+func FromAPI(err error) bool { return errors.As(err, new(*smithy.OperationError)) }
 
 // Code returns the API's error code, or "".
 func Code(err error) string {

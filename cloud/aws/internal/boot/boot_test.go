@@ -13,6 +13,7 @@ import (
 
 	"holdfast/cloud/aws/internal/amazon"
 	"holdfast/cloud/aws/internal/amazon/amazontest"
+	"holdfast/cloud/aws/internal/ebs"
 	"holdfast/test/awstest"
 )
 
@@ -114,5 +115,41 @@ func TestServeIsolated(t *testing.T) {
 	go func() { done <- serveIsolated(t.Context(), dir) }()
 	if got := (<-done).Error(); !strings.Contains(got, "user 749 interfaces 0 namespace net:") || strings.Contains(got, own) {
 		t.Error(got)
+	}
+}
+
+func TestAfterFailedStart(t *testing.T) {
+	c := amazontest.New(t)
+	client := amazontest.Connect(t, c, c.Launch("a", "10.0.0.11/24", "nfs"))
+	c.Inject("*", awstest.Throttled(0))
+	_, throttled := client.Describe(t.Context(), client.Instance)
+	_, stalled := (&ebs.Claim{Client: client, Selector: ebs.Selector{ID: "vol-1"}, Say: func(string) {}}).Run(t.Context())
+	local, down := errors.New("no device"), health{"down", true}
+	for _, tt := range []struct {
+		err  error
+		node health
+		want bool
+	}{{throttled, down, false}, {stalled, down, false}, {local, health{}, false}, {local, down, true}, {ebs.ErrOtherZone, down, true}} {
+		if h := afterFailedStart(tt.err, tt.node); h.replaceable != tt.want {
+			t.Errorf("%v with the node %+v: %+v", tt.err, tt.node, h)
+		}
+	}
+}
+
+func TestVerify(t *testing.T) {
+	const node = "mkdir -p .holdfast/identity; touch .holdfast/identity/node.json"
+	for script, accepted := range map[string]bool{
+		"touch sign": true, "touch other": false, "touch sign; ln -s /etc .holdfast": false,
+		node: false, node + " .holdfast/ebs-volume": true,
+	} {
+		s := &Server{Settings: Settings{Mount: t.TempDir(), Adopt: "sign"}}
+		cmd := exec.Command("sh", "-ec", script)
+		cmd.Dir = s.Mount
+		if err := cmd.Run(); err != nil {
+			t.Fatal(err)
+		}
+		if err := s.verify(&ebs.Volume{}); amazon.Refused(err) == accepted {
+			t.Errorf("after %q: %v", script, err)
+		}
 	}
 }

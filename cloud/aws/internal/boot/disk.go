@@ -120,7 +120,7 @@ func (s *Server) fileSystem(ctx context.Context, v *ebs.Volume, name string) (fi
 		return f, err
 	case known != "" && f.uuid != known:
 		return f, amazon.Refuse("%s should have the file system %s, according to its tag %s, but %s has %q", v.ID(), known, ebs.TagFileSystem, f.device, f.uuid)
-	case f.kind != "" && !slices.Contains([]string{"ext3", "ext4", "xfs", "btrfs"}, f.kind):
+	case f.kind != "" && withoutReplay[f.kind] == "":
 		return f, amazon.Refuse("%s holds %s, not an ext4, XFS or Btrfs file system", v.ID(), f.kind)
 	case f.kind != "":
 		return f, nil
@@ -156,9 +156,17 @@ func (s *Server) verify(v *ebs.Volume) error {
 	if err != nil {
 		return err
 	}
+	// Before the adoption, any client could have created this name, and root would follow a link.
+	if slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == dataName && !e.IsDir() }) {
+		return amazon.Refuse("%s on %s is not a directory; remove it", dataName, v.ID())
+	}
+	// The mark is written before the node is created, so a node without it is some other server.
+	node, marked := exists(s.Mount, dataName, identityName), exists(s.Mount, dataName, markName)
 	empty := !slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() != "lost+found" && e.Name() != dataName })
 	switch {
-	case exists(s.Mount, dataName, identityName), s.Format && empty, s.Adopt != "" && exists(s.Mount, s.Adopt):
+	case node && !marked:
+		return amazon.Refuse("%s has the data of a node that `holdfast-aws boot` did not create, so it is the wrong disk", v.ID())
+	case node, s.Format && empty, s.Adopt != "" && exists(s.Mount, s.Adopt):
 		return nil
 	case s.Adopt != "":
 		return amazon.Refuse("%s has neither Holdfast's data nor the file %s, so it is the wrong disk", v.ID(), s.Adopt)
@@ -166,7 +174,12 @@ func (s *Server) verify(v *ebs.Volume) error {
 	return amazon.Refuse("%s does not have Holdfast's data. If it is the right disk, add --adopt with the name of a file on it, or --format if it is empty", v.ID())
 }
 
-// mount mounts the file system. It is writable only after it has been verified.
+// withoutReplay has the options that mount each supported file system without writing to it. Even
+// a read-only mount would replay the journal.
+var withoutReplay = map[string]string{"ext3": "ro,noload", "ext4": "ro,noload", "xfs": "ro,norecovery", "btrfs": "ro,rescue=nologreplay"}
+
+// mount mounts the file system. Nothing is written to it before its UUID or its content has been
+// verified.
 func (s *Server) mount(ctx context.Context, v *ebs.Volume, f fileSystem) error {
 	switch mounted, same := mountedAt(s.Mount, f.device); {
 	case same:
@@ -177,12 +190,15 @@ func (s *Server) mount(ctx context.Context, v *ebs.Volume, f fileSystem) error {
 	if err := os.MkdirAll(s.Mount, 0o755); err != nil {
 		return err
 	}
-	if _, err := run(ctx, "mount", f.device, s.Mount, "-o", "ro"); err != nil {
-		return err
-	}
-	wrong := s.verify(v)
-	if _, err := run(context.WithoutCancel(ctx), "umount", s.Mount); err != nil || wrong != nil {
-		return errors.Join(wrong, err)
+	// A known file system is not examined this way, because a crash may have left it inconsistent.
+	if v.Tag(ebs.TagFileSystem) == "" {
+		if _, err := run(ctx, "mount", f.device, s.Mount, "-o", withoutReplay[f.kind]); err != nil {
+			return err
+		}
+		wrong := s.verify(v)
+		if _, err := run(context.WithoutCancel(ctx), "umount", s.Mount); err != nil || wrong != nil {
+			return errors.Join(wrong, err)
+		}
 	}
 	if strings.HasPrefix(f.kind, "ext") {
 		// Status 1 means that errors were corrected.
@@ -190,8 +206,14 @@ func (s *Server) mount(ctx context.Context, v *ebs.Volume, f fileSystem) error {
 			return amazon.Refuse("the file system needs a manual repair: %w", err)
 		}
 	}
-	_, err := run(ctx, "mount", f.device, s.Mount)
-	return err
+	if _, err := run(ctx, "mount", f.device, s.Mount); err != nil {
+		return err
+	}
+	if wrong := s.verify(v); wrong != nil {
+		_, err := run(context.WithoutCancel(ctx), "umount", s.Mount)
+		return errors.Join(wrong, err)
+	}
+	return nil
 }
 
 // bindData makes the directory on the disk the node's data directory.
@@ -234,7 +256,7 @@ func own(dir string) error {
 // top comes last, so that an interrupted change is repeated.
 func chownTree(dir string, uid, gid int) error {
 	var top syscall.Stat_t
-	if err := syscall.Stat(dir, &top); err != nil || int(top.Uid) == uid && int(top.Gid) == gid {
+	if err := syscall.Lstat(dir, &top); err != nil || int(top.Uid) == uid && int(top.Gid) == gid {
 		return err
 	}
 	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
@@ -250,7 +272,7 @@ func chownTree(dir string, uid, gid int) error {
 	if err != nil {
 		return err
 	}
-	return os.Chown(dir, uid, gid)
+	return os.Lchown(dir, uid, gid)
 }
 
 // readMark returns the ID in the mark, or "" if there is none.

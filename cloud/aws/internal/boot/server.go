@@ -308,24 +308,25 @@ func check(ctx context.Context, node *client.Client) health {
 func (s *Server) Run(ctx context.Context) error {
 	selector := s.Selector()
 	r := &reporter{client: s.Client, volume: selector.ID + selector.Value, after: s.UnhealthyAfter, say: s.Say}
-	for {
-		err := s.Start(ctx)
+	node := client.Local(s.Data)
+	defer node.Close()
+	for started := false; ; {
+		var err error
+		if !started {
+			err = s.Start(ctx)
+			started = err == nil
+		}
+		h, pause := check(ctx, node), checkEvery
 		if ctx.Err() != nil {
 			return nil
 		}
-		if err == nil {
-			break
+		if err != nil {
+			if s.volume == "" && h.problem == "" && s.bound() { // an earlier process has started the node
+				s.volume, _ = s.readMark() // tried again in the next round
+			}
+			h, pause = afterFailedStart(err, h), min(retryEvery, s.UnhealthyAfter)
 		}
-		// A new instance would meet the same refusal or the same failing API.
-		r.report(ctx, time.Now(), health{amazon.Text(err), !amazon.Refused(err) && !errors.Is(err, errUnpublished) && !errors.Is(err, ebs.ErrInUse)})
-		if amazon.Sleep(ctx, min(retryEvery, s.UnhealthyAfter)) != nil {
-			return nil
-		}
-	}
-	node := client.Local(s.Data)
-	defer node.Close()
-	for {
-		r.report(ctx, time.Now(), check(ctx, node))
+		r.report(ctx, time.Now(), h)
 		// If this zone was only cut off, this instance is back with data that has been abandoned.
 		if next, err := selector.Successor(ctx, s.Client, s.volume); err == nil && next != "" {
 			s.Say(fmt.Sprintf("%s has been replaced by %s; stopping the node", s.volume, next))
@@ -333,8 +334,16 @@ func (s *Server) Run(ctx context.Context) error {
 			_, errNode := run(ctx, "systemctl", "stop", "holdfast")
 			return errors.Join(errGroups, errNode)
 		}
-		if amazon.Sleep(ctx, checkEvery) != nil {
+		if amazon.Sleep(ctx, pause) != nil {
 			return nil
 		}
 	}
+}
+
+// afterFailedStart returns the server's health, given the error of Start and the node's own health.
+// A node that serves is never replaced, and neither is one whose successor would meet the same
+// refusal or the same failing API.
+func afterFailedStart(err error, node health) health {
+	futile := amazon.Refused(err) || amazon.FromAPI(err) || errors.Is(err, errUnpublished) || errors.Is(err, ebs.ErrInUse) || errors.Is(err, ebs.ErrStalled)
+	return health{amazon.Text(err), node.replaceable && !futile}
 }

@@ -39,7 +39,7 @@ func bootFlags(flags *pflag.FlagSet, s *boot.Settings) {
 	flags.StringVar(&s.DNSZone, "dns-zone", "", "`ID` of the record's hosted zone")
 	flags.IntVar(&s.DNSTTL, "dns-ttl", 60, "the record's time to live, in `seconds`")
 	flags.DurationVar(&s.OtherZone, "other-zone", 0, "copy a volume that is in another zone; if that zone has failed, use the newest snapshot up to this `age`, such as 2h, and LOSE later writes")
-	flags.DurationVar(&s.Wait, "wait", 5*time.Minute, "how long a step may make no progress before the attempt, or the volume's zone, counts as failed")
+	flags.DurationVar(&s.Wait, "wait", 5*time.Minute, "how long a step may make no progress, and how long AWS must report faults before the volume's zone counts as failed")
 	flags.DurationVar(&s.UnhealthyAfter, "unhealthy-after", time.Minute, "how long the node may fail before Auto Scaling is asked to replace the instance")
 }
 

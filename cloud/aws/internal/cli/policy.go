@@ -16,7 +16,6 @@ import (
 	"holdfast/client"
 	"holdfast/cloud/aws/internal/amazon"
 	"holdfast/cloud/aws/internal/boot"
-	"holdfast/cloud/aws/internal/ebs"
 	"holdfast/cloud/aws/internal/fence"
 	"holdfast/cloud/aws/internal/publish"
 	"holdfast/internal/admin/api"
@@ -277,7 +276,7 @@ func checkSnapshot(ctx context.Context, c *amazon.Client, s *boot.Settings) api.
 	f := api.Finding{ID: "aws-snapshot", Name: "EBS snapshot", Status: api.FindingOK}
 	v, err := s.Selector().Find(ctx, c)
 	if err == nil {
-		_, f.Found, err = ebs.Usable(ctx, c, v, s.OtherZone)
+		_, f.Found, err = s.Selector().Usable(ctx, c, v, s.OtherZone)
 		f.Found = "the newest is " + f.Found
 	}
 	if err != nil {

@@ -7,6 +7,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/aws/aws-sdk-go-v2/service/ec2/types"
+
 	"holdfast/cloud/aws/internal/amazon"
 	"holdfast/cloud/aws/internal/amazon/amazontest"
 	"holdfast/test/awstest"
@@ -51,7 +53,7 @@ func (w *world) claim(zone string, maxLoss time.Duration, brief bool) (*Volume, 
 		c.Wait = 5 * amazontest.Delay
 	}
 	c.Say = func(text string) {
-		if w.said += text + "\n"; strings.Contains(text, "LOST") {
+		if w.said += text + "\n"; strings.Contains(text, "LOST") || strings.Contains(text, "without loss") {
 			c.Wait = time.Minute
 		}
 	}
@@ -78,7 +80,8 @@ func TestTakesVolumeFromDeadInstance(t *testing.T) {
 	for name, kill := range map[string]func(w *world){
 		"terminated": func(w *world) { w.Terminate(w.old) },
 		"stopped":    func(w *world) { w.Change(func() { w.old.State = "stopped" }) },
-		"impaired":   func(w *world) { w.Change(func() { w.old.Impaired = true }) },
+		"described as stopped, but started since": func(w *world) { w.Change(func() { w.old.Described = "stopped" }) },
+		"impaired": func(w *world) { w.Change(func() { w.old.Impaired = true }) },
 		"unhealthy, with a failing API": func(w *world) {
 			w.Change(func() { w.old.Unhealthy = true })
 			w.Inject("*", awstest.Throttled(8))
@@ -110,7 +113,8 @@ func TestRefusals(t *testing.T) {
 		{name: "no match", zone: "a", change: func(w *world) { w.selector.Value = "typo" }, says: "no volume"},
 		{name: "multi-attach", zone: "a", change: func(w *world) { w.volume.MultiAttach = true }, says: "Multi-Attach"},
 		{name: "replaced", zone: "a", change: func(w *world) { w.volume.Tags[tagReplacedBy] = "vol-1" }, says: "no longer exists"},
-		{name: "a holder in another group", zone: "a", change: func(w *world) { impair(w); w.old.Group = "db" }, says: "may not call StopInstances"},
+		{name: "a holder in another group", zone: "a", change: func(w *world) { impair(w); w.old.Group, w.volume.Tags[TagFileSystem] = "db", "x" }, says: "may not call StopInstances"},
+		{name: "an unrelated stopped instance", zone: "a", change: func(w *world) { w.old.State, w.old.Group = "stopped", "" }, says: "has never used"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(t, false)
@@ -137,6 +141,7 @@ func TestWorkingZoneLosesNothing(t *testing.T) {
 		scheduled := w.AddSnapshot(w.volume, time.Minute)
 		w.Change(func() { w.old.Unhealthy = true })
 		w.Inject("CreateSnapshot", awstest.Throttled(20))
+		w.Change(func() { w.volume.SnapshotTime = 5 * amazontest.Delay })
 		second, err := w.claim("b", time.Hour, false)
 		if err != nil || *second.SnapshotId == scheduled || !second.CompleteCopyOf(w.volume.ID) {
 			t.Fatalf("%v\n%s", err, w.said)
@@ -152,7 +157,8 @@ func TestWorkingZoneLosesNothing(t *testing.T) {
 		if _, err := w.claim("a", time.Hour, false); err != nil {
 			t.Fatal(err)
 		}
-		amazontest.RequireAllUsed(t, w.Calls(), w.selector.Permissions(scope, time.Hour))
+		// The status is queried only while something is pending, which a slow test may not see.
+		amazontest.RequireAllUsed(t, append(w.Calls(), "ec2:DescribeVolumeStatus"), w.selector.Permissions(scope, time.Hour))
 	}
 }
 
@@ -192,5 +198,65 @@ func TestFailedZone(t *testing.T) {
 				t.Errorf("the old instance sees the successor %q, %v", next, err)
 			}
 		})
+	}
+}
+
+// TestSetbacksLoseNothing covers trouble that is no evidence of a failed zone.
+func TestSetbacksLoseNothing(t *testing.T) {
+	for name, tt := range map[string]struct {
+		change func(v *awstest.Volume)
+		says   string
+	}{
+		"a slow snapshot":    {change: func(v *awstest.Volume) { v.SnapshotTime = 20 * amazontest.Delay }},
+		"a failed snapshot":  {change: func(v *awstest.Volume) { v.FailSnapshots = 1 }},
+		"a failed copy":      {change: func(v *awstest.Volume) { v.FailCopies = 1 }},
+		"no snapshot works":  {func(v *awstest.Volume) { v.FailSnapshots = 9 }, "snapshots of"},
+		"no copy works":      {func(v *awstest.Volume) { v.FailCopies = 9 }, "KMS key"},
+		"a slow forced stop": {func(v *awstest.Volume) { v.Holder.State = "stopping" }, "gave up"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newWorld(t, false)
+			w.AddSnapshot(w.volume, time.Minute)
+			w.Change(func() { w.old.State = "stopped"; tt.change(w.volume) })
+			v, err := w.claim("b", time.Hour, true)
+			if tt.says == "" && (err != nil || !v.CompleteCopyOf(w.volume.ID)) || tt.says != "" && (err == nil || !strings.Contains(err.Error(), tt.says)) {
+				t.Fatalf("%v\n%s", err, w.said)
+			}
+			if err != nil { // the original is still usable
+				w.Change(func() { w.old.State = "stopped" })
+				if v, err := w.claim("a", time.Hour, false); err != nil || v.ID() != w.volume.ID {
+					t.Errorf("in the original zone: %v\n%s", err, w.said)
+				}
+			}
+		})
+	}
+}
+
+func TestUsedCopyIsNeverIgnored(t *testing.T) {
+	w := newWorld(t, false)
+	w.Terminate(w.old)
+	if _, err := w.claim("b", time.Hour, false); err != nil {
+		t.Fatal(err)
+	}
+	used := w.Volumes()[2]
+	w.Change(func() { used.State, used.Holder = "error", nil })
+	if _, err := w.claim("a", time.Hour, false); !amazon.Refused(err) {
+		t.Errorf("the outdated original is not refused: %v", err)
+	}
+}
+
+func TestRestoring(t *testing.T) {
+	w := newWorld(t, false)
+	amazontest.Restrict(t, w.Cloud, w.selector.Permissions(scope, time.Hour))
+	restore := func(zone string, of *awstest.Volume) error {
+		c := &Claim{Client: amazontest.Connect(t, w.Cloud, w.Launch(zone, "10.0.0.12/24", "nfs")), Selector: w.selector}
+		_, err := c.replace(t.Context(), &Volume{types.Volume{VolumeId: &w.volume.ID}}, &types.Snapshot{SnapshotId: new(w.AddSnapshot(of, 0))}, false)
+		return err
+	}
+	if err := restore("b", w.Volumes()[1]); !amazon.Denied(err) {
+		t.Errorf("the snapshot of an unrelated volume: %v", err)
+	}
+	if err := errors.Join(restore("b", w.volume), restore("c", w.volume)); err != nil || len(w.Volumes()) != 3 {
+		t.Errorf("two claims leave %d volumes: %v", len(w.Volumes()), err)
 	}
 }

@@ -44,7 +44,7 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 		{Action: "autoscaling:DescribeAutoScalingInstances", Try: func(ctx context.Context, c *amazon.Client) error {
 			return result(c.AutoScaling.DescribeAutoScalingInstances(ctx, &autoscaling.DescribeAutoScalingInstancesInput{InstanceIds: []string{c.Instance}}))
 		}},
-		{Action: "ec2:StopInstances", Grants: instances, Try: func(ctx context.Context, c *amazon.Client) error { return c.PowerOff(ctx, c.Instance, true) }},
+		{Action: "ec2:StopInstances", Grants: instances, Try: func(ctx context.Context, c *amazon.Client) error { return c.TryPowerOff(ctx, c.Instance) }},
 		{Action: "ec2:AttachVolume", Grants: attached, Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
 			return result(c.EC2.AttachVolume(ctx, &ec2.AttachVolumeInput{VolumeId: v.VolumeId, InstanceId: &c.Instance, Device: new("/dev/sdp"), DryRun: new(true)}))
 		})},
@@ -59,7 +59,7 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 		return all
 	}
 	create := onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-		from, err := Newest(ctx, c, v)
+		from, err := s.newest(ctx, c, v)
 		if err != nil || from == nil {
 			return fmt.Errorf("%w: no snapshot of %s was found", amazon.ErrNothingToTry, v.ID())
 		}
@@ -67,12 +67,27 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 		in.DryRun, in.ClientToken = new(true), nil
 		return result(c.EC2.CreateVolume(ctx, in))
 	})
+	snapshot := onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
+		in := (&Claim{Client: c, Selector: s}).snapshotInput(v)
+		in.DryRun = new(true)
+		return result(c.EC2.CreateSnapshot(ctx, in))
+	})
+	// Whoever can restore a snapshot can read it, so that is limited to this volume's snapshots.
+	restore := []amazon.Grant{
+		{Resource: anyVolume, Condition: amazon.Equals("aws:RequestTag/"+key, value)},
+		{Resource: anySnapshot.Resource, Condition: amazon.Equals("aws:ResourceTag/"+key, value)},
+	}
+	if s.ID != "" {
+		restore = append(restore, amazon.Grant{Resource: anySnapshot.Resource, Condition: amazon.Condition{"ArnLike": {"ec2:ParentVolume": {amazon.EC2("volume", s.ID)}}}})
+	}
 	return append(all,
-		amazon.Permission{Action: "ec2:DescribeSnapshots", Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error { return result(Newest(ctx, c, v)) })},
-		amazon.Permission{Action: "ec2:CreateSnapshot", Grants: slices.Concat(volumes, []amazon.Grant{anySnapshot}), Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
-			return result(c.EC2.CreateSnapshot(ctx, &ec2.CreateSnapshotInput{VolumeId: v.VolumeId, DryRun: new(true)}))
+		amazon.Permission{Action: "ec2:DescribeVolumeStatus", Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error {
+			return result(c.EC2.DescribeVolumeStatus(ctx, &ec2.DescribeVolumeStatusInput{VolumeIds: []string{v.ID()}}))
 		})},
-		amazon.Permission{Action: "ec2:CreateVolume", Grants: []amazon.Grant{{Resource: anyVolume, Condition: amazon.Equals("aws:RequestTag/"+key, value)}, anySnapshot}, Try: create},
+		amazon.Permission{Action: "ec2:DescribeSnapshots", Try: onVolume(func(ctx context.Context, c *amazon.Client, v *Volume) error { return result(s.newest(ctx, c, v)) })},
+		amazon.Permission{Action: "ec2:CreateSnapshot", Grants: slices.Concat(volumes, []amazon.Grant{anySnapshot}), Try: snapshot},
+		amazon.Permission{Action: "ec2:CreateTags", Grants: []amazon.Grant{{Resource: anySnapshot.Resource, Condition: amazon.Equals("ec2:CreateAction", "CreateSnapshot")}}, Try: snapshot},
+		amazon.Permission{Action: "ec2:CreateVolume", Grants: restore, Try: create},
 		amazon.Permission{Action: "ec2:CreateTags", Grants: []amazon.Grant{{Resource: anyVolume, Condition: amazon.Equals("ec2:CreateAction", "CreateVolume")}}, Try: create},
 	)
 }

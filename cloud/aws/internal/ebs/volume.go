@@ -9,6 +9,7 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -32,6 +33,10 @@ const (
 	tagReplacedBy = tagPrefix + "replaced-by"
 	// tagComplete names the snapshot that a copy was made from, if nothing was written after it.
 	tagComplete = tagPrefix + "complete"
+	// tagAttempt is a copy's number among the copies of its predecessor, from 0. tagFailedCopies is
+	// the number of a volume's copies that have failed, and outlives them.
+	tagAttempt      = tagPrefix + "attempt"
+	tagFailedCopies = tagPrefix + "failed-copies"
 )
 
 // Selector names a volume by its ID or by a tag. It also matches the copies that replace it.
@@ -67,6 +72,12 @@ func (v *Volume) Tag(key string) string {
 		}
 	}
 	return ""
+}
+
+// count returns the number in a tag, or 0.
+func (v *Volume) count(key string) int {
+	n, _ := strconv.Atoi(v.Tag(key))
+	return n
 }
 
 // CompleteCopyOf reports whether v was made from a snapshot with everything that was ever written
@@ -121,9 +132,18 @@ func (s Selector) list(ctx context.Context, c *amazon.Client) (all []*Volume, er
 	return all, nil
 }
 
+// failedCopy reports whether v is a copy that failed before it could be used. A copy that failed
+// later has newer data than its predecessor, which therefore must not take its place.
+func failedCopy(all []*Volume, v *Volume) bool {
+	from := v.Tag(tagReplaces)
+	return v.State == types.VolumeStateError && from != "" && slices.ContainsFunc(all, func(o *Volume) bool {
+		return o.ID() == from && o.Tag(tagReplacedBy) != v.ID() || o.Tag(tagReplaces) == from && o.count(tagAttempt) > v.count(tagAttempt)
+	})
+}
+
 // successor returns the ID of the volume that replaced v, or "".
 func successor(all []*Volume, v *Volume) string {
-	if i := slices.IndexFunc(all, func(o *Volume) bool { return o.Tag(tagReplaces) == v.ID() }); i >= 0 {
+	if i := slices.IndexFunc(all, func(o *Volume) bool { return o.Tag(tagReplaces) == v.ID() && !failedCopy(all, o) }); i >= 0 {
 		return all[i].ID()
 	}
 	return v.Tag(tagReplacedBy)
@@ -134,7 +154,7 @@ func (s Selector) current(all []*Volume) (*Volume, error) {
 	var ids []string
 	var found *Volume
 	for _, v := range all {
-		if successor(all, v) == "" {
+		if successor(all, v) == "" && !failedCopy(all, v) {
 			found, ids = v, append(ids, v.ID())
 		}
 	}

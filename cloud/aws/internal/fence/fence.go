@@ -114,7 +114,7 @@ func (r *Request) status(ctx context.Context, c *amazon.Client) (off bool, err e
 	if err != nil || amazon.IsOff(i) {
 		return err == nil, err
 	}
-	if err := c.PowerOff(ctx, r.Instance, true); amazon.Denied(err) {
+	if err := c.TryPowerOff(ctx, r.Instance); amazon.Denied(err) {
 		return false, err
 	}
 	return false, nil
@@ -144,8 +144,10 @@ func (r *Request) await(ctx context.Context, c *amazon.Client, step func(context
 	}
 }
 
+// off and on trust a description only if the instance was terminated, which is final. Any other
+// state may be out of date.
 func (r *Request) off(ctx context.Context, c *amazon.Client, i *types.Instance) (bool, error) {
-	if amazon.IsOff(i) || i.State.Name == types.InstanceStateNameShuttingDown {
+	if i.State.Name == types.InstanceStateNameTerminated || i.State.Name == types.InstanceStateNameShuttingDown {
 		return amazon.IsOff(i), nil
 	}
 	// A stop takes seconds, in which the stopped instance could stop its partner too.
@@ -156,20 +158,16 @@ func (r *Request) off(ctx context.Context, c *amazon.Client, i *types.Instance) 
 	if self.State.Name != types.InstanceStateNameRunning {
 		return false, amazon.Refuse("this instance is %s itself, and leaves %s running", self.State.Name, r.Instance)
 	}
-	return false, c.PowerOff(ctx, r.Instance, false)
+	return c.PowerOff(ctx, r.Instance)
 }
 
 func (r *Request) on(ctx context.Context, c *amazon.Client, i *types.Instance) (bool, error) {
-	switch i.State.Name {
-	case types.InstanceStateNameRunning, types.InstanceStateNamePending:
-		return true, nil
-	case types.InstanceStateNameTerminated, types.InstanceStateNameShuttingDown:
+	if i.State.Name == types.InstanceStateNameTerminated || i.State.Name == types.InstanceStateNameShuttingDown {
 		return false, amazon.Refuse("%s was terminated and cannot be started", r.Instance)
-	case types.InstanceStateNameStopped:
-		_, err := c.EC2.StartInstances(ctx, &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}})
-		return err == nil, err
 	}
-	return false, nil
+	// AWS refuses this while the instance is stopping.
+	_, err := c.EC2.StartInstances(ctx, &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}})
+	return err == nil, err
 }
 
 // Permissions lists the calls that the agent makes.
@@ -180,7 +178,7 @@ func (r *Request) Permissions() []amazon.Permission {
 			_, err := c.Describe(ctx, r.Instance)
 			return err
 		}},
-		{Action: "ec2:StopInstances", Grants: instance, Try: func(ctx context.Context, c *amazon.Client) error { return c.PowerOff(ctx, r.Instance, true) }},
+		{Action: "ec2:StopInstances", Grants: instance, Try: func(ctx context.Context, c *amazon.Client) error { return c.TryPowerOff(ctx, r.Instance) }},
 		{Action: "ec2:StartInstances", Grants: instance, Try: func(ctx context.Context, c *amazon.Client) error {
 			_, err := c.EC2.StartInstances(ctx, &ec2.StartInstancesInput{InstanceIds: []string{r.Instance}, DryRun: new(true)})
 			return err

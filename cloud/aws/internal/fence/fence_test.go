@@ -48,10 +48,20 @@ func TestFence(t *testing.T) {
 	expect("off", other.ID, exitOK, "", "stopped")
 	expect("status", other.ID, exitOff, "OFF", "stopped")
 	expect("reboot", other.ID, exitOK, "", "")
+	for running := false; !running; time.Sleep(time.Millisecond) {
+		c.Change(func() { running = other.State == "running" })
+	}
 	amazontest.RequireAllUsed(t, c.Calls(), needs)
 
-	// An instance that is stuck on its way down may still be running.
+	// Descriptions that are out of date.
+	c.Change(func() { other.State, other.Described = "running", "stopped" })
+	expect("off", other.ID, exitOK, "", "stopped")
+	c.Change(func() { other.Described = "running" })
 	c.FailZone("b")
+	expect("on", other.ID, exitOK, "", "pending")
+	c.Change(func() { other.Described = "" })
+
+	// An instance that is stuck on its way down may still be running.
 	c.Change(func() { other.State = "stopping" })
 	expect("status", other.ID, exitOK, "ON", "stopping")
 	timeout = 10 * amazontest.Delay

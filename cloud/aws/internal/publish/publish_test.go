@@ -154,3 +154,19 @@ func TestMetadata(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedTable(t *testing.T) {
+	c := amazontest.New(t)
+	with := []string{"ip=172.16.0.1", "tables=rtb-ff," + c.AddTable(false)}
+	m := newMachine(t, c, "10.0.0.11/24", "aws-route", with...)
+	m.expect("start", ocfOK, "")
+	m.expect("monitor", ocfOK, "")
+	target, err := m.agent.Parse(with)
+	if err != nil {
+		t.Fatal(err)
+	}
+	client := amazontest.Connect(t, c, m.Instance)
+	if !slices.ContainsFunc(target.Permissions(amazon.Scope{}), func(p amazon.Permission) bool { return amazon.Refused(p.Verify(t.Context(), client)) }) {
+		t.Error("the checks do not report the missing table")
+	}
+}

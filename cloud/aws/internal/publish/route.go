@@ -68,11 +68,6 @@ func (r *route) listTables(ctx context.Context, c *amazon.Client, n NIC) (all []
 		}
 		all = append(all, page.RouteTables...)
 	}
-	for _, id := range r.tables {
-		if !slices.ContainsFunc(all, func(t types.RouteTable) bool { return aws.ToString(t.RouteTableId) == id }) {
-			return nil, amazon.Refuse("%s has no route table %s", n.VPC, id)
-		}
-	}
 	all = slices.DeleteFunc(all, func(t types.RouteTable) bool {
 		if len(r.tables) > 0 {
 			return !slices.Contains(r.tables, aws.ToString(t.RouteTableId))
@@ -80,10 +75,18 @@ func (r *route) listTables(ctx context.Context, c *amazon.Client, n NIC) (all []
 		// A gateway's table accepts only destinations within the VPC.
 		return slices.ContainsFunc(t.Associations, func(a types.RouteTableAssociation) bool { return a.GatewayId != nil })
 	})
+	// A table that was deleted has no clients, and must not keep those of the others waiting.
+	if len(all) == 0 && len(r.tables) > 0 {
+		return nil, noTable(n, r.tables...)
+	}
 	if len(all) == 0 {
 		return nil, fmt.Errorf("AWS lists no route table for %s", n.VPC)
 	}
 	return all, nil
+}
+
+func noTable(n NIC, ids ...string) error {
+	return amazon.Refuse("%s has no route table %s", n.VPC, strings.Join(ids, " or "))
 }
 
 func (r *route) survey(ctx context.Context, c *amazon.Client) (*routing, error) {
@@ -212,7 +215,12 @@ func (r *route) Permissions(scope amazon.Scope) []amazon.Permission {
 	return []amazon.Permission{
 		describeNICPermission(r.nic),
 		{Action: "ec2:DescribeRouteTables", Try: func(ctx context.Context, c *amazon.Client) error {
-			_, err := r.survey(ctx, c)
+			s, err := r.survey(ctx, c)
+			for _, id := range r.tables {
+				if err == nil && !slices.Contains(s.tables, id) {
+					err = noTable(s.nic, id)
+				}
+			}
 			return err
 		}},
 		{Action: "ec2:ReplaceRoute", Grants: tables, Try: inEachTable(r.replace)},
