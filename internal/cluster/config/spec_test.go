@@ -218,7 +218,7 @@ func TestValidate(t *testing.T) {
 		"no kind at all": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = "" }, `volumes[0].address.kind: unknown value ""; valid values are agent, ip, listen`},
 		"an agent for another address": {func(_ *Spec, v *VolumeSpec) {
 			v.Address.Kind, v.Address.Agent, v.Address.With = AddressAgent, "holdfast:aws-route", []string{"ip=172.16.0.2"}
-		}, "volumes[0].address.with[0]: the agent must publish the volume's address; write ip=@IP@"},
+		}, "volumes[0].address.with[0]: the agent must publish the volume's address; write ip=10.94.0.100"},
 		"kind agent without one":                 {func(_ *Spec, v *VolumeSpec) { v.Address.Kind = AddressAgent }, "volumes[0].address.agent: an address of kind agent needs a resource agent, such as holdfast:aws-route"},
 		"kind ip with an agent":                  {func(_ *Spec, v *VolumeSpec) { v.Address.Agent = "a:b" }, "volumes[0].address.agent: an address of kind ip moves without an agent; use kind agent"},
 		"an agent outside the agents' directory": {func(_ *Spec, v *VolumeSpec) { v.Address.Kind, v.Address.Agent = AddressAgent, "..:sh" }, `volumes[0].address.agent: invalid resource agent "..:sh"; write PROVIDER:TYPE, such as heartbeat:Filesystem`},
