@@ -222,7 +222,8 @@ func (c *Cloud) Volumes() (all []*Volume) {
 	return all
 }
 
-// AddSnapshot adds a completed snapshot, as a schedule that copies tags would. In moto, it has no age.
+// AddSnapshot adds a completed snapshot, as a schedule that copies tags would. In moto, it has no
+// age.
 func (c *Cloud) AddSnapshot(v *Volume, age time.Duration) string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

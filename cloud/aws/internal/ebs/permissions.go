@@ -72,7 +72,7 @@ func (s Selector) Permissions(scope amazon.Scope, maxLoss time.Duration) []amazo
 		in.DryRun = new(true)
 		return result(c.EC2.CreateSnapshot(ctx, in))
 	})
-	// Whoever can restore a snapshot can read it, so that is limited to this volume's snapshots.
+	// Restoring a snapshot reveals its data, so the role may restore only those of this volume.
 	restore := []amazon.Grant{
 		{Resource: anyVolume, Condition: amazon.Equals("aws:RequestTag/"+key, value)},
 		{Resource: anySnapshot.Resource, Condition: amazon.Equals("aws:ResourceTag/"+key, value)},
