@@ -221,7 +221,7 @@ func (s *setup) awaitOldServer(mount string) {
 // oldFiles makes files through the old server, and returns a function that checks them.
 func (s *setup) oldFiles() (check func()) {
 	const describe = "cd /mnt; stat -c '%n %u %a %Y' old old/*; cksum old/*"
-	before := sh(s.t, s.client, "mkdir -m 750 /mnt/old; cp -p /bin/sh /mnt/old || true; ln /mnt/old/sh /mnt/old/link; "+describe)
+	before := sh(s.t, s.client, "mkdir -m 750 /mnt/old; cp --preserve=mode,timestamps /bin/sh /mnt/old; ln /mnt/old/sh /mnt/old/link; "+describe)
 	return func() {
 		s.t.Helper()
 		if after := sh(s.t, s.client, describe); after != before {

@@ -192,7 +192,8 @@ func TestPacemakerSetup(t *testing.T) {
 	s.shell("d1", "drbdadm primary r0; mount /dev/drbd0 /srv/data; "+serverState("nfs_shared")+"; umount /srv/data; drbdadm secondary r0")
 	s.both("drbdadm down r0")
 	s.startPacemaker(drbdCRM)
-	const mount = "mount -t nfs -o proto=tcp,port=2049 " + servicesAddr + ":/srv/data /mnt"
+	// The kernel cannot export the root of these machines, so the old server has no NFSv4 namespace.
+	mount := "mount -t nfs -o vers=3,nolock,proto=tcp,port=2049,mountproto=tcp,mounthost=" + kernelAddrs["d1"] + " " + servicesAddr + ":/srv/data /mnt"
 	s.awaitOldServer(mount)
 	check := s.oldFiles()
 	s.shell("d1", "install -d -m 700 -o 1000 /srv/data/home; touch /srv/data/home/diary")
@@ -241,6 +242,7 @@ func TestPacemakerSetup(t *testing.T) {
 }
 
 // sharedDiskPCS has the timeouts that agents need on machines where programs start slowly.
+// It omits nfsnotify, which fails with the paths of Debian's rpc.statd.
 const sharedDiskPCS = `pcs() { command pcs -f $CIB_file "$@"; }
 CIB_file=$CIB_file crm -F configure load update - <<END
 node 1: nfs-server1
@@ -251,7 +253,6 @@ pcs resource create SharedFS Filesystem device=/dev/mapper/NFS_SHARED-NFS_LVM di
 pcs resource create NFSService nfsserver nfs_shared_infodir=/srv/data/nfsinfo nfs_init_script=/etc/init.d/nfs-kernel-server --group nfsresourcegroup --no-default-ops
 pcs resource create NFSExport exportfs clientspec="10.94.0.0/24" options=rw,sync,no_root_squash,no_all_squash directory=/srv/data fsid=0 --group nfsresourcegroup --no-default-ops
 pcs resource create VIP IPaddr2 ip=` + clusterAddr + ` cidr_netmask=24 --group nfsresourcegroup --no-default-ops
-pcs resource create NFSNotify nfsnotify source_host=` + clusterAddr + ` --group nfsresourcegroup --no-default-ops
 pcs property set stonith-enabled=false`
 
 // TestSharedDiskSetup follows docs/setups/shared-disk.md from a running Pacemaker and back.
