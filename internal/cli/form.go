@@ -52,7 +52,7 @@ If holdfast.service is installed, the command starts it. Otherwise it waits unti
 node. Zones apply when a node joins, and timing flags when the cluster is created.
 
 Exit code: 0 if all listed machines are nodes and the cluster has a leader; 2 if the command line or
-the secret is wrong; 1 otherwise.`,
+the secret is malformed; 1 otherwise, as when the machines have different secrets.`,
 		Example: `  (umask 077; head -c 32 /dev/urandom | base64 > secret)   # once; copy it to all machines
   holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13
   holdfast form --secret-file secret a=10.0.0.11,zone=east b=10.0.0.12,zone=west w=10.0.0.19,witness

@@ -300,7 +300,11 @@ func exportLines(r *adopt.Release) (lines []string) {
 	}
 	for i := range spec.Exports {
 		e := &spec.Exports[i]
-		path := r.Path(e.Path)
+		path, ok := r.Path(e.Path)
+		if !ok { // on the machine, that path has other files
+			lines = append(lines, fmt.Sprintf("# the export %q was outside %s: decide what its clients may see", e.Path, r.At))
+			continue
+		}
 		if strings.ContainsAny(path, " \t") {
 			path = `"` + path + `"`
 		}

@@ -109,7 +109,7 @@ func (s *switchover) run() error {
 		if err := s.print(s.report, func() error { s.printFindings(); return nil }); err != nil {
 			return err
 		}
-		return withCode(ExitAttention, errors.New("nothing was changed"))
+		return withCode(ExitAttention, errors.New("nothing was changed: first resolve any problems, and do what is still to do"))
 	}
 	s.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID == findingFiles || f.Status == api.FindingSkipped }))
 	err := s.takeOver()

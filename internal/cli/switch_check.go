@@ -130,9 +130,9 @@ func (s *switchover) checkCluster() *api.Config {
 	}
 	s.node, s.plan = status.Node, p
 	for _, change := range p.Changes {
-		if touchesService(&cfg.Spec, change) {
+		if touchesService(&cfg.Spec, &status, change) {
 			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
-				"Merge the file with the output of `holdfast export-config`, or make that change with `holdfast apply`.")
+				"To add a volume, import it under a new name with --volume, and merge the file with the output of `holdfast export-config`.")
 		}
 	}
 	for _, f := range p.Findings {
@@ -156,7 +156,7 @@ func (s *switchover) checkCluster() *api.Config {
 // touchesService reports whether a change concerns something that the cluster already provides. A
 // switch only adds, so that running an old file again cannot undo later changes. A group without
 // volumes may be corrected, because the switch may have failed to start it.
-func touchesService(old *config.Spec, c config.Change) bool {
+func touchesService(old *config.Spec, status *api.Status, c config.Change) bool {
 	about := func(list, name string) bool { return strings.HasPrefix(c.Key, list+"["+name+"]") }
 	for i := range old.Volumes {
 		if v := &old.Volumes[i]; about("volumes", v.Name) || about("groups", v.Group) {
@@ -165,7 +165,8 @@ func touchesService(old *config.Spec, c config.Change) bool {
 	}
 	for i := range old.Groups {
 		if g := &old.Groups[i]; about("groups", g.Name) {
-			return g.Stopped || g.Unmanaged || c.Key == "groups["+g.Name+"]"
+			running := slices.ContainsFunc(status.Groups, func(s api.GroupStatus) bool { return s.Name == g.Name && s.State == api.GroupRunning })
+			return g.Stopped || g.Unmanaged || c.Danger != "" && (running || c.Key != "groups["+g.Name+"].resources")
 		}
 	}
 	return c.Op != config.OpAdd
@@ -269,7 +270,7 @@ func (s *switchover) contentProblem(v *config.VolumeSpec, files *adopt.Options) 
 	case err != nil:
 		return err.Error()
 	case exists && !empty:
-		return fmt.Sprintf("volume %s exists, but %s has files that are not in it. If the volume was created by mistake, delete it", v.Name, v.Adopt)
+		return fmt.Sprintf("volume %s exists, but %s has files that are not in it. To serve them too, import them under another name with --volume", v.Name, v.Adopt)
 	case exists:
 		return ""
 	case empty && !s.force:
@@ -364,6 +365,11 @@ func (s *switchover) printFindings() {
 	}
 }
 
+// adopts reports whether the switch has yet to create a volume from existing files.
+func (s *switchover) adopts(v *config.VolumeSpec) bool {
+	return v.Adopt != "" && s.existing.Volume(v.Name) == nil
+}
+
 // maxClientsShown limits the clients that the report names.
 const maxClientsShown = 10
 
@@ -375,7 +381,7 @@ func (s *switchover) printReport() error {
 	adopts := false
 	for i := range s.file.spec.Volumes {
 		v := &s.file.spec.Volumes[i]
-		adopts = adopts || v.Adopt != ""
+		adopts = adopts || s.adopts(v)
 		if f := s.report.Files[v.Name]; f != nil {
 			s.sayf("Volume %s will have the %s in %s (%s).", v.Name, count(int(f.Files), "file", "files"), v.Adopt, humanize.IBytes(f.Bytes))
 		}
@@ -391,7 +397,7 @@ func (s *switchover) printReport() error {
 		s.sayf("Clients must unmount before the switch and mount again afterward, because their file handles change.%s", connected)
 	}
 	files := ""
-	if slices.ContainsFunc(s.report.Findings, func(f api.Finding) bool { return f.ID == findingFiles && f.Status == api.FindingSkipped }) {
+	if slices.ContainsFunc(s.file.spec.Volumes, func(v config.VolumeSpec) bool { return s.adopts(&v) && s.report.Files[v.Name] == nil }) {
 		files = " and to adopt the files that were not checked"
 	}
 	s.sayf("Expect an outage of about %s, plus the time to stop the old server%s.", durationText(time.Duration(s.report.OutageSeconds)*time.Second), files)

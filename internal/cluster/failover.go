@@ -74,7 +74,9 @@ func (g *FailoverGroup) LastMark() uint64 {
 
 // Unproven reports whether the cluster knows nothing about the copies of the group's data, because
 // it has never run the group.
-func (g *FailoverGroup) Unproven() bool { return g.Epoch == 0 && len(g.Behind) == 0 }
+func (g *FailoverGroup) Unproven() bool {
+	return g.Epoch == 0 && len(g.Behind) == 0 && len(g.Spec.DRBDResources()) > 0
+}
 
 func (g *FailoverGroup) isBehind(node uint64) bool {
 	return slices.ContainsFunc(g.Behind, func(c OutdatedCopy) bool { return c.Node == node })
@@ -441,6 +443,10 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	case c.State.Node(a.Node) == nil:
 		return refuse(CodeNotFound, "node %s not found", formatNumber(a.Node))
 	}
+	if g.Unproven() {
+		// The holder may fail before it has compared the copies.
+		g.Behind = c.otherCopies(g, a.Node)
+	}
 	c.Epochs++
 	g.Epoch, g.AssignedRevision, g.Shared = c.Epochs, g.ListRevision, g.Spec.Storage == config.StorageShared
 	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
@@ -507,12 +513,7 @@ func (c *change) setCopies(s *SetCopies) error {
 		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s even though the data there is outdated", c.NodeName(s.Accept))
 		c.markRolledBack(g)
 	case s.Accept != 0 && g.Unproven():
-		for _, node := range c.groupResource(g).Members {
-			if node != s.Accept {
-				c.Epochs++
-				behind = append(behind, OutdatedCopy{Node: node, Mark: c.Epochs})
-			}
-		}
+		behind = c.otherCopies(g, s.Accept)
 		c.groupEvent(EventMember, c.NodeName(s.Accept), g, "may start on node %s, whose data an administrator has chosen", c.NodeName(s.Accept))
 	case s.RolledBack:
 		c.groupEvent(EventMember, "", g, "had its storage rolled back")
@@ -522,6 +523,17 @@ func (c *change) setCopies(s *SetCopies) error {
 	}
 	g.Behind = behind
 	return nil
+}
+
+// otherCopies returns marks for all copies of a group's data except the one on the given node.
+func (c *change) otherCopies(g *FailoverGroup, except uint64) (marks []OutdatedCopy) {
+	for _, node := range c.groupResource(g).Members {
+		if node != except {
+			c.Epochs++
+			marks = append(marks, OutdatedCopy{Node: node, Mark: c.Epochs})
+		}
+	}
+	return marks
 }
 
 func (c *change) groupEnded(e *GroupEnded) error {

@@ -59,6 +59,19 @@ func begunOnDRBD(t *testing.T) (b *bench, two uint64, begun VolumeBegun) {
 	return b, two, begun
 }
 
+// TestFirstAssignment checks that a group cannot fail over to a copy that was never compared.
+func TestFirstAssignment(t *testing.T) {
+	b, two, _ := begunOnDRBD(t)
+	if g := b.m.State().FailoverGroup("x"); !g.isBehind(two) || g.isBehind(1) {
+		t.Errorf("the outdated copies are %+v", g.Behind)
+	}
+	b.must(Command{SetGroup: &SetGroup{New: true, Spec: groupSpec("y")}})
+	b.must(Command{SetCopies: &SetCopies{Name: "y", Accept: 1}})
+	if g := b.m.State().FailoverGroup("y"); len(g.Behind) > 0 {
+		t.Errorf("a group without copies has the outdated copies %+v", g.Behind)
+	}
+}
+
 func TestVolumeLeft(t *testing.T) {
 	b, two, begun := begunOnDRBD(t)
 	was := b.m.State().Volume("v")

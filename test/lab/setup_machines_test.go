@@ -170,7 +170,7 @@ func (s *setup) follow(section string, only ...string) {
 	}
 	for _, m := range promptLine.FindAllStringSubmatch(strings.NewReplacer(s.changes...).Replace(text), -1) {
 		machine, line := m[1], strings.ReplaceAll(m[2], "hf1-...", s.token)
-		if len(only) > 0 && !slices.ContainsFunc(only, func(text string) bool { return strings.Contains(line, text) }) {
+		if len(only) > 0 && !slices.ContainsFunc(only, func(text string) bool { return strings.Contains(line+"\n", text) }) {
 			continue
 		}
 		if command, code, ok := strings.Cut(line, " # exit code "); ok {

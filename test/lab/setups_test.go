@@ -37,7 +37,7 @@ const (
 // startWithDRBD boots the machines with a file system on DRBD. The root of the machines is
 // read-only, so all pages use the mount point /srv/data.
 func (s *setup) startWithDRBD(script string) {
-	s.options = map[string]string{"d1": "ubd1=" + s.image("d1.drbd", "2G"), "d2": "ubd1=" + s.image("d2.drbd", "2G")}
+	s.options = map[string]string{"d1": "ubd1=" + s.image("d1.drbd", "4G"), "d2": "ubd1=" + s.image("d2.drbd", "4G")}
 	s.etc("drbd.conf", fmt.Sprintf(oldDRBDConfig, s.hosts["d1"], kernelAddrs["d1"], s.hosts["d2"], kernelAddrs["d2"]))
 	s.start("modprobe -d /run/kernel drbd\n" + script)
 	s.both("drbdadm create-md --force r0; drbdadm up r0")
@@ -171,9 +171,14 @@ frontend nfs
 	default_backend nfs_backend
 backend nfs_backend
 	mode tcp
-	server nfs_backend_alpha %s:2049 check on-marked-down shutdown-sessions
-	server nfs_backend_delta %s:2049 check backup on-marked-down shutdown-sessions
+	%s
+	server nfs_backend_alpha %s:2049 check
+	server nfs_backend_delta %s:2049 check backup
 `
+
+// healthCheck holds the lines that the page adds to HAProxy's backend.
+const healthCheck = `option httpchk GET /health/main
+default-server port 7421 inter 500ms fall 2 rise 1 on-marked-down shutdown-sessions`
 
 // TestPacemakerSetup follows docs/setups/drbd-pacemaker.md from a running Pacemaker and back.
 func TestPacemakerSetup(t *testing.T) {
@@ -182,17 +187,28 @@ func TestPacemakerSetup(t *testing.T) {
 	var err error
 	s.lb, err = s.l.Net.AddNode("lb", servicesAddr)
 	mustAll(t, err)
-	s.share("haproxy.cfg", fmt.Sprintf(balancerConfig, kernelAddrs["d1"], kernelAddrs["d2"]))
-	balancer, err := startProcess(s.l.spawn, s.lb, "haproxy", filepath.Join(s.l.Dir, "haproxy.log"), "haproxy", "-f", filepath.Join(s.shared, "haproxy.cfg"))
-	mustAll(t, err)
-	s.l.onClose(balancer.Kill)
+	stopBalancer := func() error { return nil }
+	s.l.onClose(func() error { return stopBalancer() })
+	balance := func(lines string) {
+		mustAll(t, stopBalancer())
+		s.share("haproxy.cfg", fmt.Sprintf(balancerConfig, lines, kernelAddrs["d1"], kernelAddrs["d2"]))
+		p, err := startProcess(s.l.spawn, s.lb, "haproxy", filepath.Join(s.l.Dir, "haproxy.log"), "haproxy", "-f", filepath.Join(s.shared, "haproxy.cfg"))
+		mustAll(t, err)
+		stopBalancer = p.Kill
+	}
+	balance("")
+	if !strings.Contains(s.page, healthCheck) {
+		t.Fatal("the page has another health check")
+	}
+	s.etc("holdfast/holdfast.yaml", "")
 	s.configureCorosync()
 	s.etc("exports", "/srv/data 10.94.0.0/24(rw,nohide,insecure,no_subtree_check,async,fsid=7)\n")
 	s.startWithDRBD("")
 	s.shell("d1", "drbdadm primary r0; mount /dev/drbd0 /srv/data; "+serverState("nfs_shared")+"; umount /srv/data; drbdadm secondary r0")
 	s.both("drbdadm down r0")
 	s.startPacemaker(drbdCRM)
-	// The kernel cannot export the root of these machines, so the old server has no NFSv4 namespace.
+	// The kernel cannot export the root of these machines, so the old server has no NFSv4
+	// namespace.
 	mount := "mount -t nfs -o vers=3,nolock,proto=tcp,port=2049,mountproto=tcp,mounthost=" + kernelAddrs["d1"] + " " + servicesAddr + ":/srv/data /mnt"
 	s.awaitOldServer(mount)
 	check := s.oldFiles()
@@ -203,7 +219,9 @@ func TestPacemakerSetup(t *testing.T) {
 	s.follow("Check")
 	s.follow("Prepare")
 	s.both(addFencing)
-	s.follow("Switch")
+	s.follow("Switch", "--dry-run", "umount")
+	balance(healthCheck)
+	s.follow("Switch", "systemctl", "cluster.yaml\n", "mount -t")
 	check()
 	sh(t, s.client, squashed)
 
@@ -235,6 +253,7 @@ func TestPacemakerSetup(t *testing.T) {
 	stop()
 
 	s.follow("Revert", "umount", "holdfast")
+	balance("")
 	s.both(removeFencing)
 	s.follow("Revert", "systemctl")
 	s.awaitOldServer(mount)

@@ -288,15 +288,13 @@ func (r *Release) build(ctx context.Context, c Copy, privileged Privileged, say 
 // enter it, because the clients of To may have had no access to them.
 const restDir = "other-files"
 
-// Path returns the path that a file of the volume has after the release.
-func (r *Release) Path(inVolume string) string {
-	if r.At == "" || within(inVolume, r.At) {
-		return filepath.Join(r.To, strings.TrimPrefix(inVolume, r.At))
+// Path returns the path that a file of the volume has after the release. The result is false for
+// a path that is not at or below At.
+func (r *Release) Path(inVolume string) (string, bool) {
+	if r.At != "" && !within(inVolume, r.At) {
+		return "", false
 	}
-	if within(r.At, inVolume) {
-		return inVolume // an export above the directory
-	}
-	return filepath.Join(r.To, restDir, inVolume)
+	return filepath.Join(r.To, strings.TrimPrefix(inVolume, r.At)), true
 }
 
 // moveRest moves the files that were not at or below At into place, if there are any.

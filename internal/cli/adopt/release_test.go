@@ -136,7 +136,11 @@ func TestReleaseCollision(t *testing.T) {
 	var warnings []string
 	r.To, r.At, r.Warn = o.Dir, o.Dir, func(text string) { warnings = append(warnings, text) }
 	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
-	for _, path := range []string{r.Path(o.Dir + "/large"), o.Dir + "/deep.1/other name", r.Path(adopted + "/hello")} {
+	if path, ok := r.Path(adopted); ok {
+		t.Errorf("an export above the directory would show the machine's %s", path)
+	}
+	large, _ := r.Path(o.Dir + "/large")
+	for _, path := range []string{large, o.Dir + "/deep.1/other name", filepath.Join(o.Dir, restDir, adopted, "hello")} {
 		if _, err := os.Stat(path); err != nil {
 			t.Error(err)
 		}

@@ -103,7 +103,7 @@ var commandOrWord = regexp.MustCompile("(?:`[^`]*`|\\S)+")
 // steps returns the instructions for putting the file into effect.
 func (s *Setup) steps() []string {
 	const (
-		form   = "Create a cluster from these machines plus a third, which can be a small witness (`holdfast init`, `holdfast join`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
+		form   = "Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need either a small third one as a witness, or fencing devices (`holdfast node fence`). The node names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the machines that run groups."
 		merge  = " If the cluster already has volumes or groups, add these entries to the output of `holdfast export-config`, and use that file instead."
 		check  = "Run `holdfast switch -f FILE --dry-run` on each of the old machines while the old server is still running. It changes nothing, and reports what would stop or change."
 		outage = "This step starts an outage. Unmount the exports on the clients, because the file handles will change. "
@@ -129,9 +129,13 @@ func (s *Setup) steps() []string {
 	if len(s.volumes) == 0 {
 		return steps
 	}
+	inPlace := " To keep the files in place instead, import with --own-server."
+	if s.OwnServer {
+		inPlace = "" // a remark explains why that is not possible
+	}
 	return append(steps,
 		"On the old server, list the files that have ACLs with `getfacl -R -s -p PATH`, and replace the ACLs with Unix groups and modes. A copy drops them silently, which can widen access.",
-		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there with NFSv4.2, and copy the files with %s. To keep the files in place instead, import with --own-server.", s.volumes[0].spec.Name, copyCommand),
+		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there with NFSv4.2, and copy the files with %s.%s", s.volumes[0].spec.Name, copyCommand, inPlace),
 		"Mount the new address on the clients.")
 }
 

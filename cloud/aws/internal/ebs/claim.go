@@ -265,7 +265,9 @@ func (c *Claim) stop(ctx context.Context, v *Volume, holder *types.Instance, why
 	case off:
 		return progress{phase: phaseDone}, nil
 	case amazon.Broken(err) && c.elsewhere(v):
-		c.snapshot = ""
+		if c.snapshot = ""; amazon.IsOff(holder) {
+			return c.unlessImpaired(ctx, v, phaseStopping.because("AWS cannot confirm that %s is still stopped", id))
+		}
 		return phaseBroken.because("AWS cannot stop %s", id), nil
 	case err != nil:
 		return progress{}, err

@@ -2,9 +2,10 @@
 # 1. Review each item marked "!" below: it was not recognized, or it behaves differently in
 #    Holdfast. Entries that need a decision are commented out; until you uncomment a client, any
 #    broader entry applies to it.
-# 2. Create a cluster from these machines plus a third, which can be a small witness
-#    (`holdfast init`, `holdfast join`). The node names must match the names in this file. Run
-#    `systemctl enable --now holdfast-groups` on the machines that run groups.
+# 2. Create a cluster from these machines (`holdfast init`, `holdfast join`). Two machines need
+#    either a small third one as a witness, or fencing devices (`holdfast node fence`). The node
+#    names must match the names in this file. Run `systemctl enable --now holdfast-groups` on the
+#    machines that run groups.
 # 3. Check the file with `holdfast diff -f FILE`. If the cluster already has volumes or groups, add
 #    these entries to the output of `holdfast export-config`, and use that file instead.
 # 4. This step starts an outage. Run `systemctl disable --now heartbeat` on all machines, starting

@@ -112,7 +112,10 @@
 
 - name: Upgrade and restart the nodes, one at a time
   ansible.builtin.include_tasks: roll.yaml
-  loop: "{{ ansible_play_hosts }}"
+  # A node that an earlier run left in standby comes first, because no other can be spared until then.
+  loop: >-
+    {{ (ansible_play_hosts | map('extract', hostvars) | selectattr('_holdfast_state.stdout_lines', 'contains', 'unfinished')
+        | map(attribute='inventory_hostname') | list + ansible_play_hosts) | unique }}
   loop_control:
     loop_var: _holdfast_node
   when:
