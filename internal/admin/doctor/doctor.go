@@ -228,7 +228,9 @@ func Run(ctx context.Context, cfg Config) []Result {
 
 // RunPorts runs only the checks of the ports and the firewall, which change nothing.
 func RunPorts(ctx context.Context, cfg Config) []Result {
-	return run(ctx, realHost(), &cfg, slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.id != "ports" && c.id != "firewall" }))
+	h := realHost()
+	h.limit = 20 * time.Second // another server keeps the machine busy, and a timeout stops a switch
+	return run(ctx, h, &cfg, slices.DeleteFunc(slices.Clone(checks), func(c check) bool { return c.id != "ports" && c.id != "firewall" }))
 }
 
 // diskChecks repeats the checks of the data directory for each named disk.
