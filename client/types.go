@@ -35,6 +35,7 @@ type (
 	GroupBaseline       = api.GroupBaseline
 	GroupExplanation    = api.GroupExplanation
 	DRBDStatus          = api.DRBDStatus
+	Publication         = api.Publication
 	GroupFailure        = api.GroupFailure
 	GroupOptions        = api.GroupOptions
 	GroupRecoverRequest = api.GroupRecoverRequest

@@ -174,7 +174,9 @@ func TestVolumeAddressFollowsOrders(t *testing.T) {
 			{"a leader", claim("1"), time.Second, 1, 0, true},
 			{"a lapse of the lease", claim(""), withdrawAfter / 2, 1, 0, false},
 			{"the lease again", claim("1"), time.Minute, 1, 0, true},
-			{"deposed", func() { claim("")(); r.to = "successor" }, time.Minute, 1, 1, false},
+			// Until the runner has heard of it, a check may still restore the route.
+			{"deposed", claim(""), withdrawAfter / 2, 1, 0, false},
+			{"a successor", func() { r.to = "successor" }, time.Minute, 1, 1, false},
 			{"a leader again", claim("2"), time.Minute, 2, 1, true},
 			{"the node hangs", func() { silence = errors.New("timeout") }, time.Minute, 2, 2, false},
 			{"the node is back", func() { silence = nil }, time.Minute, 3, 2, true},
