@@ -178,8 +178,9 @@ func testDemo(t *testing.T, args ...string) {
 // TestDemoFindsLoss overwrites file data on disk, identically in all replicas, and expects the demo
 // to report the errors that clients then get.
 func TestDemoFindsLoss(t *testing.T) {
-	r := startDemo(t, "-o", "json", "--calm", "1500ms", "--kills", "0")
-	r.await("operations per second")
+	r := startDemo(t, "-o", "json", "--calm", "3s", "--kills", "0")
+	// On a busy machine, the first report comes before there is any data to damage.
+	r.await("iB acknowledged")
 	zeroed := 0
 	err := filepath.WalkDir(r.kept(), func(path string, d fs.DirEntry, err error) error {
 		// The tree is in use, so files may appear and disappear.
