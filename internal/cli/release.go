@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/volume"
 )
 
 func newVolumeRelease(o *options) *cobra.Command {
@@ -292,6 +293,9 @@ func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (
 	return v, err
 }
 
+// exportEscaper escapes the characters that would make exportfs read a different path.
+var exportEscaper = strings.NewReplacer(`"`, `\042`, `#`, `\043`, `\`, `\134`)
+
 // exportLines returns exports(5) lines for the exports of a volume that is now a directory.
 func exportLines(r *adopt.Release) (lines []string) {
 	spec := r.Spec
@@ -305,14 +309,22 @@ func exportLines(r *adopt.Release) (lines []string) {
 			lines = append(lines, fmt.Sprintf("# the export %q was outside %s: decide what its clients may see", e.Path, r.At))
 			continue
 		}
-		if strings.ContainsAny(path, " \t") {
-			path = `"` + path + `"`
+		for j := range spec.Exports {
+			// The kernel's server applies an inner client list only to clients that mount it.
+			outer := spec.Exports[j].Path
+			if _, ok := r.Path(outer); ok && volume.IsBelow(e.Path, outer) {
+				lines = append(lines, fmt.Sprintf("# the next line does not restrict the clients of the export %q, which contains it", outer))
+			}
 		}
-		line := path
+		line := exportEscaper.Replace(path)
+		if strings.ContainsAny(line, " \t") {
+			line = `"` + line + `"`
+		}
 		for _, c := range e.Clients {
-			options := c.Options
+			// The kernel's server has this setting in mountd, and rejects it in an export.
+			options := slices.DeleteFunc(slices.Clone(c.Options), func(o string) bool { return strings.HasSuffix(o, "manage_gids") })
 			if e.Path == spec.NFS4Root {
-				options = append(slices.Clone(options), "fsid=0")
+				options = append(options, "fsid=0")
 			}
 			line += fmt.Sprintf(" %s(%s)", c.Match, strings.Join(options, ","))
 		}

@@ -8,6 +8,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -192,10 +193,30 @@ func (s *switchover) startGroups() error {
 	return nil
 }
 
+// copyTimeout limits the wait for a group's first comparison of its DRBD copies.
+const copyTimeout = time.Minute
+
+// awaitCopy waits until a group can move to this node. If the group first started on another node,
+// this node's DRBD copy counts as outdated until that node's next check. Errors are left to the
+// move, which explains them.
+func (s *switchover) awaitCopy(group string) {
+	c := client.Local(s.dataDir())
+	defer c.Close()
+	ctx, cancel := context.WithTimeout(s.cmd.Context(), copyTimeout)
+	defer cancel()
+	_ = s.await(ctx, func(ctx context.Context) (string, bool, error) {
+		g, err := c.Group(ctx, group, api.GroupOptions{})
+		return "waiting until the DRBD copies have been compared", len(g.DRBD) == 0 || g.Node == s.node || slices.Contains(g.EligibleNodes, s.node), err
+	})
+}
+
 // adopt turns a directory into its volume, or finishes an earlier attempt.
 func (s *switchover) adopt(v *config.VolumeSpec) error {
 	exists := s.existing.Volume(v.Name) != nil
 	if v.Group != "" {
+		if !exists {
+			s.awaitCopy(v.Group)
+		}
 		g, err := ask(s.cmd, s.options, func(ctx context.Context, c *client.Client) (api.GroupStatus, error) {
 			if exists {
 				return c.Group(ctx, v.Group, api.GroupOptions{})

@@ -106,7 +106,7 @@ func (s *switchover) checkCluster() *api.Config {
 	defer c.Close()
 	ctx, cancel := context.WithTimeout(s.cmd.Context(), askTimeout)
 	defer cancel()
-	status, err := c.Status(ctx, true)
+	status, err := c.Status(ctx, false) // only the leader knows whether a group is running
 	var cfg *api.Config
 	if err == nil {
 		cfg, err = s.config(ctx, c)
@@ -155,7 +155,7 @@ func (s *switchover) checkCluster() *api.Config {
 
 // touchesService reports whether a change concerns something that the cluster already provides. A
 // switch only adds, so that running an old file again cannot undo later changes. A group without
-// volumes may be corrected, because the switch may have failed to start it.
+// volumes may be corrected until it runs, because the switch may have failed to start it.
 func touchesService(old *config.Spec, status *api.Status, c config.Change) bool {
 	about := func(list, name string) bool { return strings.HasPrefix(c.Key, list+"["+name+"]") }
 	for i := range old.Volumes {
@@ -165,8 +165,9 @@ func touchesService(old *config.Spec, status *api.Status, c config.Change) bool 
 	}
 	for i := range old.Groups {
 		if g := &old.Groups[i]; about("groups", g.Name) {
-			running := slices.ContainsFunc(status.Groups, func(s api.GroupStatus) bool { return s.Name == g.Name && s.State == api.GroupRunning })
-			return g.Stopped || g.Unmanaged || c.Danger != "" && (running || c.Key != "groups["+g.Name+"].resources")
+			s := status.GroupNamed(g.Name)
+			down := s != nil && (s.State == api.GroupWaiting || s.State == api.GroupStarting || s.State == api.GroupStopping)
+			return !down || g.Stopped || g.Unmanaged || c.Danger != "" && c.Key != "groups["+g.Name+"].resources"
 		}
 	}
 	return c.Op != config.OpAdd
