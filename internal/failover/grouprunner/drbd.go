@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 )
@@ -126,6 +127,7 @@ func (d drbd) check(ctx context.Context) (condition, error) {
 
 // inSync reports whether all copies are up to date and connected.
 func (d drbd) inSync(ctx context.Context) bool {
-	code, out, err := run(ctx, agentEnv, "drbdadm", "dstate", d.name)
-	return err == nil && code == 0 && out == "UpToDate/UpToDate"
+	out, err := output(ctx, agentEnv, "drbdadm", "dstate", d.name)
+	volumes := strings.Fields(string(out)) // one line for each
+	return err == nil && len(volumes) > 0 && !slices.ContainsFunc(volumes, func(s string) bool { return s != "UpToDate/UpToDate" })
 }

@@ -270,13 +270,21 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 // (failover.Order.Behind) first, because only a check made after receiving the mark counts.
 func (g *group) checkCaughtUp(ctx context.Context, i int) {
 	behind := g.behind.Load()
-	copied, ok := g.resources[i].(interface {
-		inSync(ctx context.Context) bool
-	})
-	if behind == 0 || !ok || !copied.inSync(ctx) {
+	if _, ok := g.resources[i].(drbd); behind == 0 || !ok || !g.inSync(ctx) {
 		return
 	}
 	g.r.callAndReport(ctx, func() { g.r.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind) })
+}
+
+// inSync reports whether all of the group's DRBD resources are in sync. One is not enough, because
+// a mark covers all of a node's copies.
+func (g *group) inSync(ctx context.Context) bool {
+	for _, res := range g.resources {
+		if d, ok := res.(drbd); ok && !d.inSync(ctx) {
+			return false
+		}
+	}
+	return true
 }
 
 // runUnpromoted starts the group's cloned resources, which run on all nodes. unfit explains why the
