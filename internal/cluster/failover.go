@@ -442,6 +442,8 @@ func (c *change) assignGroup(a *AssignGroup) error {
 		return refuse(CodeConflict, "failover group %s was assigned or changed concurrently", a.Name)
 	case c.State.Node(a.Node) == nil:
 		return refuse(CodeNotFound, "node %s not found", formatNumber(a.Node))
+	case g.isBehind(a.Node) && !a.Found: // the copy was marked after the plan was made
+		return refuse(CodeConflict, "node %s has outdated data of failover group %s", c.NodeName(a.Node), a.Name)
 	}
 	if g.Unproven() {
 		// The holder may fail before it has compared the copies.

@@ -341,6 +341,7 @@ func TestCopies(t *testing.T) {
 	if why := follow(b, r); !strings.Contains(why, "holdfast recover x --on 2") {
 		t.Error(why)
 	}
+	b.refused(CodeConflict, Command{AssignGroup: &AssignGroup{Name: "x", Epoch: 1, List: b.m.State().FailoverGroup("x").ListRevision, Node: two}})
 	b.must(set(SetCopies{Accept: two}))
 	follow(b, r)
 	if g := b.m.State().FailoverGroup("x"); g.Holder != two {
