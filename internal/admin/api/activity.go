@@ -1,0 +1,59 @@
+package api
+
+import "time"
+
+// Load is the rate of requests during a period.
+type Load struct {
+	// Ops is the number of requests per second.
+	Ops float64 `json:"ops"`
+	// ReadBytes and WrittenBytes are bytes of file data per second.
+	ReadBytes    float64 `json:"read_bytes"`
+	WrittenBytes float64 `json:"written_bytes"`
+	// Latency is the mean time from the arrival of a request to its reply, and MaxLatency is the
+	// longest.
+	Latency    time.Duration `json:"latency_ns"`
+	MaxLatency time.Duration `json:"max_latency_ns"`
+}
+
+// History is a volume's load during the last hour, whichever nodes served it.
+type History struct {
+	// Step is the period that each point covers.
+	Step time.Duration `json:"step_ns"`
+	// Points are in ascending order of time. A period whose load is unknown has no point.
+	Points []HistoryPoint `json:"points"`
+}
+
+// HistoryPoint is the load during the period that ends at Time.
+type HistoryPoint struct {
+	Time time.Time `json:"time"`
+	Load
+}
+
+// TopOptions select the busiest clients, users, exports and files.
+type TopOptions struct {
+	Volume string `json:"volume,omitempty"` // omitted means all volumes
+	Sort   string `json:"sort,omitempty"`   // ops (the default), bytes or latency
+	Limit  uint64 `json:"limit,omitempty"`  // rows for each list; 10 by default
+}
+
+// Top lists the sources of the current load, busiest first.
+type Top struct {
+	// Window is the recent period that the rates cover.
+	Window time.Duration `json:"window_ns"`
+	// Volumes has a row for each volume with any load, regardless of the limit.
+	Volumes []TopRow `json:"volumes"`
+	Clients []TopRow `json:"clients"`
+	Users   []TopRow `json:"users"`
+	Exports []TopRow `json:"exports"`
+	Files   []TopRow `json:"files"`
+	// Missing lists the data nodes that did not respond. Their load is not included.
+	Missing []string `json:"missing,omitempty"`
+}
+
+// TopRow is the load of one volume, client address, user, export or file.
+type TopRow struct {
+	Volume string `json:"volume"`
+	// Name is chosen by clients in the case of a file, and must be escaped for display.
+	Name string `json:"name"`
+	Load
+}
