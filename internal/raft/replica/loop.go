@@ -3,6 +3,7 @@ package replica
 import (
 	"context"
 	"fmt"
+	"math"
 	"runtime/debug"
 	"slices"
 	"sync"
@@ -170,9 +171,13 @@ func (r *Replica) processInbox() {
 	now := r.cfg.Clock.MonotonicNS()
 	for i := range t.appended {
 		r.pendingAppends.Add(-1)
+		r.recordMilestone(entryFlushed, t.appended[i].Entries, now)
 		r.core.AppendDone(now, &t.appended[i])
 	}
 	for i := range t.applied {
+		if entries := t.applied[i].Entries; len(entries) > 0 {
+			r.timeline.forget(entries[len(entries)-1].Index)
+		}
 		r.core.ApplyDone(now, &t.applied[i])
 	}
 	for i := range t.messages {
@@ -227,11 +232,18 @@ func (r *Replica) dispatch(now int64) {
 		case LeaderLost:
 			r.proposals.close(ErrNotLeader)
 			r.fairQueue.Drop()
+			r.timeline.forget(math.MaxUint64)
 			r.queued.Store(false)
 		}
 		r.cfg.Logger.Debug("raft", "event", e.Kind.String(), "term", e.Term, "leader", e.Leader)
 	}
 	r.events.put(out.Events)
+	for i := range out.Appends {
+		r.recordMilestone(entryAccepted, out.Appends[i].Entries, now)
+	}
+	for i := range out.Applies {
+		r.recordMilestone(entryCommitted, out.Applies[i].Entries, now)
+	}
 	done := r.putAppends(out.Appends)
 	r.putApplies(out.Applies, r.core.Role() == RoleFollower)
 	if out.StopInstall && r.stopInstall != nil {
@@ -266,6 +278,13 @@ func (r *Replica) dispatch(now int64) {
 			}
 		}
 		r.waiters = waiting
+	}
+}
+
+// recordMilestone adds entries to the timeline if clients may be waiting for them.
+func (r *Replica) recordMilestone(milestone int, entries []raftpb.Entry, now int64) {
+	if r.core.Role() == RoleLeader {
+		r.timeline.reach(milestone, entries, now)
 	}
 }
 

@@ -203,6 +203,7 @@ type Replica struct {
 	events    queue[Event]
 	reads     queue[Message]
 	meta      metaManager
+	timeline  timeline
 	// unwritten is a hard state that is waiting to be saved with the next write. Only the appending
 	// goroutine uses it.
 	unwritten raftpb.HardState
