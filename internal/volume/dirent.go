@@ -153,6 +153,7 @@ func (tx *Tx) find(dir Ino, name string) (cookie uint64, d dirent, found bool, e
 
 func (tx *Tx) setDirent(dir Ino, cookie uint64, d dirent) {
 	tx.dirents[direntID{dir, cookie}] = direntChange{dirent: d}
+	tx.v.notePlace(d.ino, dir, cookie)
 }
 
 // addEntry adds a name to dir. The name must not exist yet.

@@ -61,13 +61,14 @@ func (tx *Tx) Lookup(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	case "..":
 		return tx.inode(dir.Parent)
 	}
-	_, d, found, errno := tx.find(dir.Ino, name)
+	cookie, d, found, errno := tx.find(dir.Ino, name)
 	if errno != OK {
 		return nil, errno
 	}
 	if !found {
 		return nil, ErrNoEnt
 	}
+	tx.v.notePlace(d.ino, dir.Ino, cookie)
 	return tx.inode(d.ino)
 }
 

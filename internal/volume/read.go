@@ -73,6 +73,7 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 		}
 	}
 	tx.v.onIO(count, 0)
+	tx.bytesRead += uint32(count)
 	return count, eof, errno
 }
 

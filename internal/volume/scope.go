@@ -47,3 +47,28 @@ func (s Scope) Of(all []Rule) []Rule {
 		return append(a, b...)
 	}
 }
+
+// Target is the file that a call claims to work on, for statistics. For an operation on a name, it
+// is the directory. It is the zero value if the call has no file handle.
+type Target struct {
+	Export uint32
+	Ino    Ino
+	// Writes is the amount of file data that the call carries. Reads is the amount that it asks
+	// for, and is set only by protocols that can read in a logged call.
+	Reads, Writes uint32
+}
+
+// TargetOf returns the Target of a file handle, without verifying the seal.
+func TargetOf(handle []byte) Target {
+	ino, ok := HandleInode(handle)
+	if !ok {
+		return Target{}
+	}
+	export, _ := HandleExport(handle)
+	return Target{Export: export, Ino: ino}
+}
+
+// Targeted is a Program that can tell the Target of a call. Like Mutates, it sees only the request.
+type Targeted interface {
+	Target(req *Request) Target
+}

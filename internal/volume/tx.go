@@ -25,6 +25,7 @@ type Tx struct {
 	updatesAtime bool   // the Tx serves a client's read, which updates access times
 	clientID     uint64 // see SetClient
 	callbacks    *PendingCallbacks
+	bytesRead    uint32 // see Request.BytesRead
 
 	// The following fields are used only in Apply. They hold the changes so far, which shadow the
 	// published state.

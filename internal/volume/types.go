@@ -167,6 +167,8 @@ type Request struct {
 	Random uint64
 	// PendingCallbacks is used only by read-only requests.
 	PendingCallbacks PendingCallbacks
+	// BytesRead is set by Volume.Read to the amount of file data in the reply.
+	BytesRead uint32
 }
 
 // Rule returns the rule for an export, and false if the client has no access to it.

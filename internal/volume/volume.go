@@ -29,6 +29,8 @@ type Config struct {
 	// Inodes is the cache of decoded inodes, which volumes can share. If it is nil, the volume has
 	// a private cache.
 	Inodes *Inodes
+	// Places, if not nil, receives hints for PathFinder.
+	Places *Places
 	// Packs is the log, if it stores large writes in packs.
 	Packs content.Packs
 	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while
@@ -57,6 +59,7 @@ type Volume struct {
 	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 	onDamage func(err error, stops bool)
 	onIO     func(read, written int)
+	places   *Places // may be nil
 	failed   atomic.Bool
 
 	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
@@ -137,7 +140,7 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // open implements Open. If restoring is set, the state is treated as valid even if it is marked
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, onDamage: cfg.OnDamage, onIO: cfg.OnIO}
+	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, onDamage: cfg.OnDamage, onIO: cfg.OnIO, places: cfg.Places}
 	if v.packs = cfg.Packs; v.packs == nil {
 		v.packs = content.NoPacks{}
 	}
@@ -346,6 +349,7 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	tx.updatesAtime = true
 	tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
 	v.execute(tx, req, reply)
+	req.BytesRead = tx.bytesRead
 	return v.reportDamage(tx.failure(), false)
 }
 

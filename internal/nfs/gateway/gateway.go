@@ -217,6 +217,8 @@ type Request struct {
 	program   volume.Program
 	// Operation identifies the main operation of an NFSv4 compound, for statistics.
 	Operation uint32
+	// Target is the call's file, for statistics.
+	Target volume.Target
 	// compound is the zero value unless the call is an NFSv4 compound.
 	compound nfs4.Summary
 }
@@ -274,10 +276,13 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 	case *nfs4.Program:
 		s := &req.compound
 		s.Decode(&req.Request)
-		req.Mutates, req.Operation = s.Mutates, s.Operation
+		req.Mutates, req.Operation, req.Target = s.Mutates, s.Operation, s.Target
 		return s.Scope, s.Scoped
 	case volume.Scoped:
 		scope, scoped = p.Scope(&req.Request)
+	}
+	if p, ok := req.program.(volume.Targeted); ok {
+		req.Target = p.Target(&req.Request)
 	}
 	req.Mutates = req.program.Mutates(&req.Request)
 	return scope, scoped

@@ -131,6 +131,18 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	return s, true
 }
 
+// Target implements volume.Targeted. The arguments of every procedure begin with a handle.
+func (p *Program) Target(req *volume.Request) volume.Target {
+	d := xdr.NewDecoder(req.Call.Args)
+	t := volume.TargetOf(d.Opaque(maxHandleBytes))
+	if req.Call.Proc == procWrite {
+		d.Uint64() // offset
+		d.Uint64() // count and stable
+		t.Writes = uint32(len(d.Opaque(^uint32(0))))
+	}
+	return t
+}
+
 // Execute implements volume.Program.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	if int(req.Call.Proc) >= len(procedures) {

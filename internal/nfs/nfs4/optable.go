@@ -18,6 +18,7 @@ const (
 	opnumPutFH          = 22
 	opnumPutPubFH       = 23
 	opnumPutRootFH      = 24
+	opnumRead           = 25
 	opnumRemove         = 28
 	opnumRename         = 29
 	opnumRestoreFH      = 31

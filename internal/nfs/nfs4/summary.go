@@ -14,6 +14,8 @@ type Summary struct {
 	Mutates bool
 	// Operation is the number of the compound's main operation, for statistics.
 	Operation uint32
+	// Target is the file of the main operation, with the bytes of all READs and WRITEs.
+	Target volume.Target
 	// Scope holds the exports of the compound's file handles. It is valid only if Scoped is true.
 	// Scoped is false if the compound can reach other exports through the pseudo file system.
 	Scope  volume.Scope
@@ -51,6 +53,7 @@ func (s *Summary) Decode(req *volume.Request) {
 	*s = Summary{Scoped: true}
 	w := walkerPool.Get().(*walker)
 	defer w.release()
+	var current volume.Target
 	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
 		if s.first.op == 0 {
 			s.first = firstOp{
@@ -65,6 +68,13 @@ func (s *Summary) Decode(req *volume.Request) {
 				return false // Execute fails here
 			}
 			s.Scoped = s.Scoped && export != 0 && s.Scope.Add(export)
+			current = volume.TargetOf(a.fh)
+		case opnumPutRootFH, opnumPutPubFH:
+			current = volume.Target{}
+		case opnumRead:
+			s.Target.Reads += min(a.count, MaxIOBytes)
+		case opnumWrite:
+			s.Target.Writes += uint32(min(len(a.data), MaxIOBytes))
 		case opnumOpen:
 			s.recordOwners(a.open.attrs)
 		case opnumCreate, opnumSetattr:
@@ -72,7 +82,7 @@ func (s *Summary) Decode(req *volume.Request) {
 		}
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
 		if !s.Mutates {
-			s.recordOperation(op, info, a)
+			s.recordOperation(op, info, a, current)
 			if op == opnumWrite {
 				s.Bulk = volume.BulkOf(req.Call.Args, a.data[:min(len(a.data), MaxIOBytes)], a.offset)
 			}
@@ -82,11 +92,11 @@ func (s *Summary) Decode(req *volume.Request) {
 }
 
 // recordOperation updates the summary for one operation. It is called for each operation up to and
-// including the first mutating operation.
-func (s *Summary) recordOperation(op uint32, info *opInfo, a *args) {
+// including the first mutating operation. current is the last file handle in the request so far.
+func (s *Summary) recordOperation(op uint32, info *opInfo, a *args, current volume.Target) {
 	s.Mutates = info.flags&opMutates != 0
 	if s.Mutates || significance(op) > significance(s.Operation) {
-		s.Operation = op
+		s.Operation, s.Target.Export, s.Target.Ino = op, current.Export, current.Ino
 	}
 	switch op {
 	case opnumPutFH:

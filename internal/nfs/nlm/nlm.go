@@ -150,6 +150,15 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	return s, true
 }
 
+// Target implements volume.Targeted.
+func (p *Program) Target(req *volume.Request) volume.Target {
+	var a args
+	if proc, _ := syncProc(req.Call.Proc); proc == procFreeAll || !a.decode(proc, req.Call.Args) {
+		return volume.Target{}
+	}
+	return volume.TargetOf(a.handle)
+}
+
 // Changes implements volume.Changer. A delegation must be returned before another client gets an
 // exclusive lock. If the server did not wait for that, Linux would retry only after 5 s.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {

@@ -1,0 +1,77 @@
+package volume
+
+import (
+	"fmt"
+	"maps"
+	"testing"
+
+	"holdfast/internal/storage/store"
+)
+
+func TestPathFinder(t *testing.T) {
+	h := newHarness(t, store.NewMem())
+	root := h.root()
+	var dir, gone *Inode
+	var files []Ino
+	want := map[Ino]string{RootIno: "/"}
+	h.do(func(tx *Tx) {
+		dir = must(t)(tx.Mkdir(nil, must(t)(tx.Mkdir(nil, root, "a", SetAttr{})), "b", SetAttr{}))
+		for i := range 10 * searchBatch {
+			n := must(t)(tx.Create(nil, dir, fmt.Sprint(i), TypeFile, CreateAttr{}))
+			if i%50 == 0 {
+				files, want[n.Ino] = append(files, n.Ino), fmt.Sprint("/a/b/", i)
+			}
+		}
+		gone = must(t)(tx.Create(nil, dir, "gone", TypeFile, CreateAttr{}))
+		if errno := tx.Remove(nil, dir, "gone", RemoveFile); errno != OK {
+			t.Fatal(errno)
+		}
+	})
+	var f PathFinder
+	// find permits a number of steps of the search, and reports whether more were wanted.
+	find := func(steps int, inos ...Ino) (map[Ino]string, bool) {
+		t.Helper()
+		got, err := f.Find(h.v, inos, func() bool { steps--; return steps >= 0 })
+		if err != nil {
+			t.Fatal(err)
+		}
+		return got, steps < 0
+	}
+	all := append(files, RootIno, gone.Ino)
+	calls := 0
+	for more := true; more; calls++ {
+		if _, more = find(2, all...); calls > 30 {
+			t.Fatal("the search does not continue where it stopped")
+		}
+	}
+	if got, searched := find(0, all...); searched || calls < 3 || !maps.Equal(got, want) {
+		t.Errorf("after %d calls: %v, want %v; searched again: %v", calls, got, want, searched)
+	}
+
+	rename := func(from, to string) {
+		h.do(func(tx *Tx) {
+			if errno := tx.Rename(nil, dir, from, root, to); errno != OK {
+				t.Fatal(errno)
+			}
+		})
+	}
+	rename("0", "moved")
+	if got, _ := find(0, files[0]); len(got) != 0 {
+		t.Errorf("a former name was reported: %v", got)
+	}
+	if got, _ := find(100, files[0]); got[files[0]] != "/moved" {
+		t.Errorf("a name before the search's position: %v", got)
+	}
+
+	f, h.v.places = PathFinder{}, new(Places)
+	rename("50", "hinted")
+	h.v.View(func(tx *Tx) {
+		n := root
+		for _, name := range []string{"a", "b", "100"} {
+			n = must(t)(tx.Lookup(nil, n, name))
+		}
+	})
+	if got, searched := find(0, files[1:3]...); searched || got[files[1]] != "/hinted" || got[files[2]] != "/a/b/100" {
+		t.Errorf("recently used names: %v; searched: %v", got, searched)
+	}
+}
