@@ -158,6 +158,16 @@ func (c *Client) Locks(ctx context.Context, volume string) ([]LockStatus, error)
 	return api.Call[[]LockStatus](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/locks", nil)
 }
 
+// Top lists the busiest volumes, clients, users, exports and files.
+func (c *Client) Top(ctx context.Context, o TopOptions) (Top, error) {
+	return api.Call[Top](ctx, c.conn(), http.MethodGet, "/v1/top", o)
+}
+
+// History returns a volume's load during the last hour.
+func (c *Client) History(ctx context.Context, volume string) (History, error) {
+	return api.Call[History](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/history", nil)
+}
+
 // Release drops a client, or all clients of a machine, along with all their state.
 func (c *Client) Release(ctx context.Context, volume, client string) ([]ClientStatus, error) {
 	return api.Call[[]ClientStatus](ctx, c.conn(), http.MethodPost, "/v1/volumes/"+url.PathEscape(volume)+"/release", api.ReleaseRequest{Client: client})

@@ -43,7 +43,10 @@ type (
 	GroupState          = api.GroupState
 	GroupStatus         = api.GroupStatus
 	Guard               = api.Guard
+	History             = api.History
+	HistoryPoint        = api.HistoryPoint
 	LastCopy            = api.LastCopy
+	Load                = api.Load
 	LockStatus          = api.LockStatus
 	LogStatus           = api.LogStatus
 	MaintenanceRequest  = api.MaintenanceRequest
@@ -79,6 +82,9 @@ type (
 	Token               = api.Token
 	TokenRequest        = api.TokenRequest
 	TokenResult         = api.TokenResult
+	Top                 = api.Top
+	TopOptions          = api.TopOptions
+	TopRow              = api.TopRow
 	TransferResult      = api.TransferResult
 	Verdict             = api.Verdict
 	Volume              = api.Volume

@@ -60,6 +60,7 @@ type fakeNode struct {
 	restored []byte
 	how      api.RestoreOptions // of the last restore
 	locks    []api.LockStatus
+	top      api.Top
 	recovery api.Recovery
 }
 
@@ -416,7 +417,7 @@ func (f *fakeNode) Doctor(context.Context) ([]doctor.Result, error) { return f.r
 // routes returns the routes, with the real workflows.
 func (f *fakeNode) routes() []apiserver.Route {
 	return append(peerapi.Routes(f, nil, nil, nil), publicapi.Routes(publicapi.Backend{
-		Env: workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Groups: f, Backups: f, Recoverer: f,
+		Env: workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Activity: f, Groups: f, Backups: f, Recoverer: f,
 	})...)
 }
 

@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"net/http"
 	"os"
 	"os/signal"
+	"regexp"
 	"strings"
 	"syscall"
 	"time"
@@ -83,11 +85,18 @@ const (
 
 func (o *options) json() bool { return o.output == "json" }
 
+// rawControls matches the control characters that encoding/json does not escape. Terminals obey
+// some of them, and clients choose the names of files.
+var rawControls = regexp.MustCompile(`[\x{7f}-\x{9f}]`)
+
 // printJSON prints v as one JSON value.
 func (o *options) printJSON(v any) error {
-	enc := json.NewEncoder(o.out)
-	enc.SetIndent("", "  ")
-	if err := enc.Encode(v); err != nil {
+	text, err := json.MarshalIndent(v, "", "  ")
+	if err == nil {
+		text = rawControls.ReplaceAllFunc(text, func(c []byte) []byte { return fmt.Appendf(nil, `\u%04x`, bytes.Runes(c)[0]) })
+		_, err = o.out.Write(append(text, '\n'))
+	}
+	if err != nil {
 		return fmt.Errorf("print: %w", err)
 	}
 	return nil
@@ -193,7 +202,7 @@ Commands talk to the node on this machine. To use another node, add --node and -
 		}
 	}
 	add("begin", newInit(o), newJoin(o), newForm(o), newServe(o), newRunGroups(o), newDemo(o), newDoctor(o))
-	add("look", newStatus(o), newEvents(o), newExplain(o), newClients(o), newLocks(o), newVersion(o))
+	add("look", newStatus(o), newEvents(o), newExplain(o), newClients(o), newLocks(o), newTop(o), newVersion(o))
 	add("configure", newVolume(o), newExport(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newExportConfig(o), newImport(o), newSwitch(o), newCert(o))
 	add("operate", newMove(o), newStandby(o), newUnstandby(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newBackup(o), newRestore(o), newAdopt(o), newRecover(o))
 	walk(root, finish)

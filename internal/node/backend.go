@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"slices"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
@@ -19,9 +20,10 @@ import (
 func (n *Node) routes() []apiserver.Route {
 	return slices.Concat(
 		publicapi.Routes(publicapi.Backend{
-			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n,
+			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity,
 			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
 		}),
+		activity.Routes(n.activity),
 		peerapi.Routes(n, n, n.checker, n.joinService),
 		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair, n),
 	)

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/metrics"
@@ -100,7 +101,9 @@ type Node struct {
 
 	returnedNodeFaults atomic.Pointer[[]api.Fault]
 
-	clients *metrics.Clients
+	meters   *activity.Recorder
+	activity *activity.Service
+	clients  *metrics.Clients
 	// metricsProblem explains why the metrics port cannot be bound. It is nil if there is no
 	// problem.
 	metricsProblem atomic.Pointer[string]
@@ -172,6 +175,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		groups: make(map[uint32]group), openErrors: make(map[uint32]error), spaceProblems: make(map[uint32]string), fatal: make(chan error, 1),
 		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
+	n.meters = activity.NewRecorder(log)
 	n.neighbors = monitor.NewNeighbors(volumeHost{n}.Run, log)
 	n.data = n.newDisk("", local.Data)
 	n.disks = []*dataDisk{n.data}
@@ -326,6 +330,10 @@ func (n *Node) assemble() {
 	n.checker = servecheck.New(servecheck.Config{
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
 	})
+	n.activity = activity.New(activity.Config{Self: n.id.Node, Recorder: n.meters, State: n.state, Now: n.now, Peer: func(node uint64) (activity.Peer, error) {
+		c, err := n.peers.Client(node, "")
+		return activity.Client{Client: c}, err
+	}})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Dependents: n.dependents, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
@@ -375,6 +383,9 @@ func (n *Node) serve() error {
 	n.work.Go(n.housekeeping)
 	for _, d := range n.disks[1:] {
 		n.work.Go(func() { n.watchDisk(d) })
+	}
+	if !replica.IsWitness(n.id.Node) {
+		n.work.Go(func() { n.activity.Run(n.ctx) })
 	}
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)

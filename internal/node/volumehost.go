@@ -93,7 +93,7 @@ func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config
 		Caches:          n.caches,
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),
 		CheckpointBytes: n.tuning.checkpointBytes, RetainBytes: n.tuning.retainBytes, RetainMaxBytes: n.tuning.retainMaxBytes,
-		PreviousErr: failed, Metrics: n.clients,
+		PreviousErr: failed, Metrics: n.clients, Meters: n.meters,
 		Begin: func(f *volumeserver.CopyFiles) error {
 			return errors.Join(n.initRestored(v, f), n.initFromFormer(v, f))
 		},

@@ -35,6 +35,7 @@ var scenarios = []struct {
 		"docs/how-to/manage-volumes.md",
 		"docs/how-to/mount.md",
 		"docs/how-to/release-locks.md",
+		"docs/how-to/find-the-load.md",
 		"docs/how-to/read-the-status.md",
 		"docs/how-to/verify-data.md",
 		"docs/how-to/maintain-a-node.md",

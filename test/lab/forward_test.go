@@ -34,6 +34,7 @@ func TestForward(t *testing.T) {
 		// The export rules apply to the client, not to the forwarding node.
 		command(t, entry, "export", "set", clusterVolume, "/data", "--client", g.Addr+":rw,no_root_squash")
 		s := fixedExport{c, at(entry.Addr)}
+		checkTop(t, g, entry, s.Export(), "4.2")
 		loads := startLoads(t, s, guests, "4.2")
 		for _, how := range []Loss{LossKill, LossLink} {
 			if runFreely(t, c, loads) == entry {

@@ -2,10 +2,13 @@ package lab
 
 import (
 	"encoding/json"
+	"fmt"
 	"os"
+	"slices"
 	"testing"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
 )
 
@@ -109,9 +112,37 @@ func TestLinuxClient(t *testing.T) {
 				e = exercise{entries: 3000, files: 1000}
 			}
 			exerciseClient(t, guests[0], c, version, e)
+			checkTop(t, guests[0], c.Nodes[0], c.Export(), version)
 			if version != "3" { // NFSv3 is mounted without cross-client locking
 				playLocks(t, guests, c, version)
 			}
 		})
 	}
+}
+
+// checkTop writes and reads a file through the export as a user, and checks that `holdfast top` on
+// a node attributes the bytes to the guest, the user, the export and the file.
+func checkTop(t *testing.T, g *Guest, n *Node, e Export, version string) {
+	t.Helper()
+	mount(t, g, e, version, "/mnt")
+	defer unmount(t, g, "/mnt")
+	name, user := "/top-"+version, 4000+slices.Index(versions, version)
+	var out string
+	// Rates cover only a few seconds, which a busy machine may need for one attempt.
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+		for _, do := range []string{"write", "digest"} {
+			fileStep(t, g, work.FileStep{Path: "/mnt" + name, Do: do, Size: 1 << 20, User: user, Groups: []int{user}}, "")
+		}
+		var top api.Top
+		out, _ = n.Holdfast(t.Context(), "top", "--sort", "bytes", "-n", "100", "-o", "json")
+		has := func(rows []api.TopRow, name string) bool {
+			return slices.ContainsFunc(rows, func(r api.TopRow) bool {
+				return r.Name == name && min(r.ReadBytes, r.WrittenBytes) >= 1<<20/top.Window.Seconds()*0.9
+			})
+		}
+		if json.Unmarshal([]byte(out), &top) == nil && has(top.Clients, g.Addr) && has(top.Users, fmt.Sprint("uid ", user)) && has(top.Exports, e.Path) && has(top.Files, e.Path+name) {
+			return
+		}
+	}
+	t.Errorf("no row for the 1 MiB that user %d at %s wrote to and read from %s:\n%s", user, g.Addr, name, out)
 }

@@ -23,7 +23,8 @@ type History struct {
 	Points []HistoryPoint `json:"points"`
 }
 
-// HistoryPoint is the load during the period that ends at Time.
+// HistoryPoint is the load during the period that ends at Time. If the load is known for only a
+// part of the period, as around a failover, the rates are those of that part.
 type HistoryPoint struct {
 	Time time.Time `json:"time"`
 	Load
@@ -33,8 +34,21 @@ type HistoryPoint struct {
 type TopOptions struct {
 	Volume string `json:"volume,omitempty"` // omitted means all volumes
 	Sort   string `json:"sort,omitempty"`   // ops (the default), bytes or latency
-	Limit  uint64 `json:"limit,omitempty"`  // rows for each list; 10 by default
+	Limit  uint64 `json:"limit,omitempty"`  // rows for each list; 10 by default, at most 100
 }
+
+// The values of TopOptions.Sort.
+const (
+	SortOps     = "ops"
+	SortBytes   = "bytes"
+	SortLatency = "latency"
+)
+
+// The default and the maximum of TopOptions.Limit.
+const (
+	DefaultTopRows = 10
+	MaxTopRows     = 100
+)
 
 // Top lists the sources of the current load, busiest first.
 type Top struct {
@@ -55,5 +69,7 @@ type TopRow struct {
 	Volume string `json:"volume"`
 	// Name is chosen by clients in the case of a file, and must be escaped for display.
 	Name string `json:"name"`
+	// Inode identifies a file. Its Name is "inode N" until its path in the volume is found.
+	Inode uint64 `json:"inode,omitempty"`
 	Load
 }

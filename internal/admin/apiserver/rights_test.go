@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
@@ -19,7 +20,7 @@ import (
 )
 
 // routes holds all routes of a node. Their backends are nil, so a request that reaches one panics.
-var routes = slices.Concat(publicapi.Routes(publicapi.Backend{}), peerapi.Routes(nil, nil, nil, nil), failoverapi.Routes(nil, nil, nil, nil, nil))
+var routes = slices.Concat(publicapi.Routes(publicapi.Backend{}), activity.Routes(nil), peerapi.Routes(nil, nil, nil, nil), failoverapi.Routes(nil, nil, nil, nil, nil))
 
 const (
 	reached  = 0 // the status of a request that reached the backend

@@ -33,6 +33,7 @@ type Backend struct {
 	Groups    Groups
 	Backups   Backups
 	Recoverer Recoverer
+	Activity  Activity
 }
 
 // Monitor reports on the cluster and the machine.
@@ -50,6 +51,12 @@ type Leaders interface {
 	Explain(ctx context.Context, by, volume string) (api.Explanation, error)
 	Locks(ctx context.Context, by, volume string) ([]api.LockStatus, error)
 	Release(ctx context.Context, by, volume, client string) ([]api.ClientStatus, error)
+}
+
+// Activity reports the load of the cluster.
+type Activity interface {
+	Top(ctx context.Context, o api.TopOptions) (api.Top, error)
+	History(ctx context.Context, volume string) (api.History, error)
 }
 
 // Groups explains the placement of failover groups.
@@ -142,6 +149,12 @@ func Routes(b Backend) []apiserver.Route {
 			return b.Leaders.Locks(ctx, by(ctx), volume)
 		}).
 			Doc("Locks", "Lists the locks, share reservations and delegations in a volume."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/history", cluster.RightRead, func(ctx context.Context, volume string, _ api.None) (api.History, error) {
+			return b.Activity.History(ctx, volume)
+		}).
+			Doc("History", "Returns a volume's load during the last hour."),
+		apiserver.Handle("GET /v1/top", cluster.RightRead, func(ctx context.Context, o api.TopOptions) (api.Top, error) { return b.Activity.Top(ctx, o) }).
+			Doc("Top", "Lists the busiest volumes, clients, users, exports and files."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/release", cluster.RightChange, func(ctx context.Context, volume string, q api.ReleaseRequest) ([]api.ClientStatus, error) {
 			return b.Leaders.Release(ctx, by(ctx), volume, q.Client)
 		}).

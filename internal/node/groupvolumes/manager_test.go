@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/clusterversion"
@@ -97,7 +98,8 @@ func newSite(t *testing.T, version uint32) *site {
 	for _, node := range []uint64{1, 2} {
 		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, Data: &s.data, NewEpoch: s.newEpoch, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
 			return &volumeserver.Config{
-				Node: volumeserver.Node{Number: node}, Log: log, Network: network, Neighbors: monitor.NewNeighbors(s.Run, log),
+				Meters: activity.NewRecorder(slog.New(slog.DiscardHandler)),
+				Node:   volumeserver.Node{Number: node}, Log: log, Network: network, Neighbors: monitor.NewNeighbors(s.Run, log),
 				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
 			}
 		}})

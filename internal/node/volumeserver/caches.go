@@ -12,6 +12,9 @@ type Caches struct {
 	recent uint64 // bytes for each volume's newest metadata, taken from blocks
 	inodes *volume.Inodes
 	log    *wal.Memory
+	// places and searches serve to find the paths of busy files.
+	places   *volume.Places
+	searches searchBudget
 }
 
 // NewCaches returns caches with the given total size in bytes. Half is for metadata blocks and
@@ -22,6 +25,7 @@ func NewCaches(bytes int64) *Caches {
 		blocks: diskstore.NewCache(bytes / 2),
 		recent: uint64(min(max(bytes/12, 4<<20), 16<<20)),
 		inodes: volume.NewInodes(bytes / 3),
+		places: new(volume.Places),
 		log:    wal.NewMemory(bytes / 6),
 	}
 }

@@ -49,12 +49,12 @@ type connections struct {
 }
 
 // received records a request for the procedure proc. It is called in the connection's reader.
-func (cs *connections) received(c *clientConn, proc uint32) {
+func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
 	if !c.noted && proc != 0 {
 		// Nothing can be recorded while the lease is lapsed. The next request retries.
 		c.noted = cs.noteClient(c.Conn, volume.ClientOpened) == nil
 	}
-	c.lastRequest.Store(time.Now().UnixNano())
+	c.lastRequest.Store(at.UnixNano())
 }
 
 // opened prepares a client's connection before its first request.

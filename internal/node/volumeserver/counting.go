@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"time"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/mount"
@@ -52,17 +53,47 @@ func operation4(req *gateway.Request) uint32 {
 	return req.Operation
 }
 
-// count adds a request to the metrics.
-func (q *requests) count(u pendingRequest, reply []byte) {
-	if reply == nil {
+// count adds a request to the metrics and to the volume's load, and logs it if it was slow.
+func (q *requests) count(r *request, reply []byte) {
+	u := &r.began
+	took, st := time.Since(u.at), status(u, reply)
+	switch {
+	case reply == nil:
 		q.metrics.Dropped()
+	case st == volume.OK:
+		q.metrics.Answered(u.protocol, u.operation, took, "")
+	default:
+		q.metrics.Answered(u.protocol, u.operation, took, st.String())
+	}
+	if u.probe {
 		return
 	}
-	took := time.Since(u.at)
-	q.metrics.Answered(u.protocol, u.operation, took, failure(u, reply))
-	if !u.probe {
+	load := r.load(st, len(reply))
+	load.Took = u.at.Sub(r.arrived) + took
+	if reply != nil {
 		q.volumeMetrics.Requests.Observe(took)
+		q.meter.Count(&load)
 	}
+	if load.Took >= activity.Slow && q.meter.MayLogSlow() {
+		q.logSlow(r, load, reply != nil)
+	}
+}
+
+// load returns the sources and the bytes of a request, given its reply's status and length.
+func (r *request) load(st volume.Errno, replyBytes int) activity.Request {
+	load := activity.Request{Client: r.Client.Addr(), User: activity.Anonymous, Read: r.BytesRead}
+	if r.Call.Auth.Flavor == rpc.AuthSys {
+		load.User = activity.User(r.Call.Auth.UID)
+	}
+	// A stale handle may be forged, and export 0 is the pseudo file system.
+	if t := &r.Target; st != volume.ErrStale && t.Export != 0 {
+		load.Export, load.File = t.Export, uint64(t.Ino)
+	}
+	if st == volume.OK && r.Mutates {
+		// A logged request is executed from a copy, so its bytes are taken from its arguments.
+		load.Read, load.Written = min(r.Target.Reads, uint32(replyBytes)), r.Target.Writes
+	}
+	return load
 }
 
 // countData implements volume.Config.Moved. All replicas apply each write, but only one must count
@@ -74,17 +105,14 @@ func (in *instance) countData(read, written int) {
 	}
 }
 
-// failure returns the name of the status at the start of a reply's results, or "" if there is none
-// or it is OK. In an accepted reply, the results follow a six-word header (RFC 5531 section 9).
-func failure(u pendingRequest, reply []byte) string {
+// status returns the status at the start of an NFS reply's results, or OK if there is none. In an
+// accepted reply, the results follow a six-word header (RFC 5531 section 9).
+func status(u *pendingRequest, reply []byte) volume.Errno {
 	const results = 24
 	if u.protocol > metrics.NFS3 || len(reply) < results+4 {
-		return ""
+		return volume.OK
 	}
-	if st := volume.Errno(binary.BigEndian.Uint32(reply[results:])); st != volume.OK {
-		return st.String()
-	}
-	return ""
+	return volume.Errno(binary.BigEndian.Uint32(reply[results:]))
 }
 
 // initMetrics initializes the commonly watched metrics to zero.

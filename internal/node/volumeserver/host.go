@@ -7,7 +7,7 @@
 //
 //   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
 //     access decides on their rights, and requests passes each NFS record to the gateway.
-//     clientState and lockers manage the state that clients hold.
+//     clientState and lockers manage the state that clients hold, and namer names their files.
 //   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata,
 //     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
 //     reporter informs the leader.
@@ -21,6 +21,7 @@ import (
 	"log/slog"
 	"net/netip"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
@@ -90,6 +91,7 @@ type Config struct {
 	SegmentBytes            int64 // log segment size
 	Caches                  *Caches
 	Metrics                 *metrics.Clients
+	Meters                  *activity.Recorder
 	// CheckpointBytes, RetainBytes and RetainMaxBytes are passed to replica.Config.
 	CheckpointBytes, RetainBytes, RetainMaxBytes int64
 	// Wrap, if not nil, wraps the store.

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/report"
@@ -45,6 +46,7 @@ type instance struct {
 	leader  forward.Leader
 
 	volumeMetrics *metrics.Volume
+	meter         *activity.Meter
 	problems      *report.Problems
 
 	ctx   context.Context // canceled when the server stops

@@ -142,6 +142,7 @@ func (ld *leadership) ResetConns() { ld.conns.server.CloseConns(true) }
 // PhaseChanged implements serving.Host.
 func (ld *leadership) PhaseChanged(to serving.Phase) {
 	ld.phases.Signal()
+	ld.meter.Lead(to != serving.Following)
 	if to == serving.Serving {
 		ld.leader.Announce(ld.node.Number)
 	}

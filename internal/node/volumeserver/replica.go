@@ -59,6 +59,7 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryMark {
 		s.checker.marked(index, entry)
 	}
+	s.requests.applying.Store(index)
 	s.gate.Applied(entry, reply, more)
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/metrics"
@@ -37,6 +38,7 @@ type requests struct {
 	access  *access
 	conns   *connections
 	metrics *metrics.Clients
+	namer   *namer
 	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
 	escape func(err error) bool
 
@@ -44,6 +46,8 @@ type requests struct {
 	slots  *limit.Semaphores // see newReadSlots
 	stalls stalls
 	aside  tasks // requests that have left their connection's reader
+	// applying is the index of the entry whose reply is being sent.
+	applying atomic.Uint64
 }
 
 // request is a request in progress.
@@ -52,6 +56,9 @@ type request struct {
 	conn  *clientConn
 	rec   rpc.Record
 	stage stage
+
+	arrived time.Time
+	waited  *[outcomes]time.Duration // nil until the first wait for anything but a read slot
 
 	namesUntil time.Time       // the end of the wait for host names
 	answered   <-chan struct{} // closed at the name server's next answer
@@ -93,12 +100,13 @@ const (
 	awaitSuccessor   // the transfer of leadership from a damaged replica
 	awaitRetry       // serving.RetryPause
 	awaitLease       // the end of the phase serving.Pausing
+	outcomes
 )
 
 // Handle takes one NFS record from a connection's reader (rpc.Handler).
 func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer q.catch()
-	q.run(&request{conn: connOf(c), rec: rec}, true)
+	q.run(&request{conn: connOf(c), rec: rec, arrived: time.Now()}, true)
 }
 
 // run steps a request until it is finished. The request stays in its connection's reader, which
@@ -140,6 +148,9 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 // await waits for the reason that a step returned. Apart from the back pressure of the log,
 // this is the only place where a request waits.
 func (q *requests) await(r *request, next outcome) {
+	if next != awaitSlot { // every read passes here, and should not pay for the clock
+		defer r.recordWait(next, time.Now())
+	}
 	switch next {
 	case awaitOwnName:
 		q.access.prepare(r.conn.Conn)
@@ -194,10 +205,10 @@ func (q *requests) step(r *request) outcome {
 	case reading:
 		return q.read(r)
 	case replying:
-		q.done(r.rec, r.began, r.reply.Bytes())
+		q.done(r, r.reply.Bytes())
 		_ = r.conn.SendRelease(r.reply.Bytes(), putReply) // a failure means that the connection is gone
 	case dropping:
-		q.done(r.rec, r.began, nil)
+		q.done(r, nil)
 	}
 	q.releaseSlot(r)
 	return finished
@@ -228,7 +239,7 @@ func (q *requests) decode(r *request) outcome {
 	case reply != nil:
 		r.conn.Reply(reply)
 	default:
-		q.conns.received(r.conn, r.Call.Proc)
+		q.conns.received(r.conn, r.Call.Proc, r.arrived)
 		r.stage = admitting
 		return proceed
 	}
@@ -255,8 +266,7 @@ func (q *requests) admit(r *request) outcome {
 
 // propose tries to send a mutating request to the log, which then owns the record's buffer.
 func (q *requests) propose(r *request) outcome {
-	rec, began := r.rec, r.began
-	next := q.serving.Propose(r.conn, &r.Request, rec.Buf, func(reply []byte) { q.done(rec, began, reply) })
+	next := q.serving.Propose(r.conn, &r.Request, r.rec.Buf, func(reply []byte) { q.done(r, reply) })
 	switch next {
 	case serving.Answered:
 		return finished
@@ -335,13 +345,14 @@ func (q *requests) releaseSlot(r *request) {
 	}
 }
 
-// done records that a request was answered, or dropped if reply is nil.
-func (q *requests) done(rec rpc.Record, began pendingRequest, reply []byte) {
-	if !began.at.IsZero() {
-		q.stalls.watch.End(began.slot)
-		q.count(began, reply)
+// done records that a request was answered, or dropped if reply is nil. The bytes of its record may
+// have been reused.
+func (q *requests) done(r *request, reply []byte) {
+	if !r.began.at.IsZero() {
+		q.stalls.watch.End(r.began.slot)
+		q.count(r, reply)
 	}
-	rec.Done()
+	r.rec.Done()
 }
 
 // newReadSlots limits the number of concurrent read requests for each address. Some requests are

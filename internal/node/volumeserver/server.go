@@ -96,6 +96,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	in.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, in.panicked))
 	in.work.ctx = in.ctx
 	s.connect(c)
+	in.meter = c.Meters.Open(v.ID, in.name, s.requests.namer)
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, s.Close())
@@ -146,7 +147,7 @@ func (s *Server) connect(c *Config) {
 	s.access = newAccess(in, c.Dir)
 	s.conns = &connections{instance: in, network: c.Network}
 	s.requests = &requests{
-		instance: in, access: s.access, conns: s.conns, metrics: c.Metrics,
+		instance: in, access: s.access, conns: s.conns, metrics: c.Metrics, namer: newNamer(in, &c.Caches.searches),
 		phases: wait.NewChanges(), slots: newReadSlots(), aside: tasks{ctx: s.ctx},
 	}
 	s.conns.server = rpc.NewServer(rpc.ServerConfig{
@@ -190,7 +191,7 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 		},
 		wrap:   c.Wrap,
 		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log, Bulk: volume.BulkIn, CacheBulk: s.caches},
-		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, OnDamage: s.damage.record, OnIO: s.countData},
+		volume: volume.Config{ID: v.Handle, Name: s.name, Programs: programs, Inodes: c.Caches.inodes, Places: c.Caches.places, OnDamage: s.damage.record, OnIO: s.countData},
 	})
 	if err != nil {
 		return err
@@ -310,6 +311,7 @@ func (s *Server) Leave() {
 func (s *Server) Close() error {
 	s.requests.metrics.Forget(s.volumeMetrics)
 	s.Leave()
+	s.meter.Close()
 	s.users.End(api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s: try again", s.node.Name, s.name))
 	var failed error
 	if s.replica.Replica != nil {

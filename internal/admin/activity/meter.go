@@ -1,0 +1,225 @@
+package activity
+
+import (
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+)
+
+// Request describes an answered request.
+type Request struct {
+	Client netip.Addr
+	User   User
+	// Export and File are 0 if the request concerns none.
+	Export uint32
+	File   uint64
+	// Read and Written are bytes of file data.
+	Read, Written uint32
+	Took          time.Duration
+}
+
+// User is a user ID as the client sent it, before any squashing, or Anonymous.
+type User int64
+
+// Anonymous is the user of a request without Unix credentials.
+const Anonymous User = -1
+
+func (u User) String() string {
+	if u == Anonymous {
+		return "anonymous"
+	}
+	return "uid " + strconv.FormatInt(int64(u), 10)
+}
+
+// FileName returns a file's path, or its number if the path is unknown.
+func FileName(file uint64, paths map[uint64]string) string {
+	if path, ok := paths[file]; ok {
+		return path
+	}
+	return "inode " + strconv.FormatUint(file, 10)
+}
+
+// Names names the exports and files of a volume.
+type Names interface {
+	// ExportPath returns the path of an export, or "" if it does not exist.
+	ExportPath(export uint32) string
+	// FilePaths returns the paths that it can find in a fraction of a second.
+	FilePaths(ctx context.Context, files []uint64) map[uint64]string
+}
+
+// The lists.
+const (
+	clients = iota
+	users
+	exports
+	files
+	lists
+)
+
+// Recorder holds the meters of a node.
+type Recorder struct {
+	log    *slog.Logger
+	budget budget
+
+	mu     sync.Mutex
+	meters []*Meter
+	// previous and current are the times at which the meters began those periods.
+	previous, current time.Time
+	slow              int // slow requests in this step
+}
+
+// NewRecorder returns a Recorder without meters.
+func NewRecorder(log *slog.Logger) *Recorder {
+	now := time.Now()
+	return &Recorder{log: log, previous: now, current: now}
+}
+
+// Meter counts the requests of one volume on one node. It is safe for concurrent use.
+type Meter struct {
+	recorder *Recorder
+	id       uint32
+	volume   string
+	names    Names
+
+	mu                sync.Mutex
+	previous, current period
+	step              Counts        // of the finished periods in this step
+	led               time.Duration // in this step, before leading
+	leading           time.Time     // zero unless this node is the leader
+	closed            bool
+}
+
+// period holds the requests between two rotations.
+type period struct {
+	total  Counts
+	tables [lists]table
+}
+
+// Open returns a meter for a volume. The caller must close it.
+func (r *Recorder) Open(id uint32, volume string, names Names) *Meter {
+	m := &Meter{recorder: r, id: id, volume: volume, names: names}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.meters = append(r.meters, m)
+	return m
+}
+
+// Close ends the use of the meter. Its counts still become part of the history.
+func (m *Meter) Close() {
+	m.Lead(false)
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.closed = true
+}
+
+// Lead records whether this node is the volume's leader, and therefore knows its load.
+func (m *Meter) Lead(leads bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.lead(time.Now(), leads)
+}
+
+func (m *Meter) lead(now time.Time, leads bool) {
+	if !m.leading.IsZero() {
+		m.led += now.Sub(m.leading)
+	}
+	if m.leading = (time.Time{}); leads {
+		m.leading = now
+	}
+}
+
+// Count counts a request. It allocates only when a table doubles.
+func (m *Meter) Count(r *Request) {
+	c := Counts{Ops: 1, Read: uint64(r.Read), Written: uint64(r.Written), Took: r.Took, Longest: r.Took}
+	addr, weight, b := r.Client.As16(), c.weight(), &m.recorder.budget
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	p := &m.current
+	p.total.add(&c)
+	p.tables[clients].add(key{binary.BigEndian.Uint64(addr[:]), binary.BigEndian.Uint64(addr[8:])}, &c, weight, b)
+	p.tables[users].add(key{1: uint64(r.User)}, &c, weight, b)
+	if r.Export != 0 {
+		p.tables[exports].add(key{1: uint64(r.Export)}, &c, weight, b)
+	}
+	if r.File != 0 {
+		p.tables[files].add(key{1: r.File}, &c, weight, b)
+	}
+}
+
+func (k key) addr() netip.Addr {
+	var a [16]byte
+	binary.BigEndian.PutUint64(a[:], k[0])
+	binary.BigEndian.PutUint64(a[8:], k[1])
+	return netip.AddrFrom16(a).Unmap()
+}
+
+// rotate begins a new period.
+func (r *Recorder) rotate() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.previous, r.current = r.current, time.Now()
+	for _, m := range r.meters {
+		m.mu.Lock()
+		m.previous.release(&r.budget)
+		m.step.add(&m.current.total)
+		m.previous, m.current = m.current, period{}
+		m.mu.Unlock()
+	}
+}
+
+func (p *period) release(b *budget) {
+	for i := range p.tables {
+		p.tables[i].release(b)
+	}
+}
+
+// endStep returns the totals of the periods since its last call, and drops closed meters.
+func (r *Recorder) endStep() (s Step) {
+	r.mu.Lock()
+	r.meters = slices.DeleteFunc(r.meters, func(m *Meter) bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		m.lead(time.Now(), !m.leading.IsZero())
+		switch {
+		case m.step.Ops == 0 && m.led.Round(StepLength/10) == StepLength:
+			s.Idle = append(s.Idle, m.id)
+		case m.step.Ops > 0 || m.led > 0:
+			s.Totals = append(s.Totals, Total{Volume: m.id, Led: m.led, Counts: m.step})
+		}
+		m.step, m.led = Counts{}, 0
+		if m.closed {
+			m.previous.release(&r.budget)
+			m.current.release(&r.budget)
+		}
+		return m.closed
+	})
+	omitted := r.slow - slowLines
+	r.slow = 0
+	r.mu.Unlock()
+	if omitted > 0 {
+		r.log.Warn("more requests were slow; `holdfast top --sort latency` shows their sources", "omitted", omitted)
+	}
+	return s
+}
+
+const (
+	// Slow is the latency from which a request is logged.
+	Slow = time.Second
+	// slowLines is the number of slow requests that a node logs in one step.
+	slowLines = 3
+)
+
+// MayLogSlow reports whether a slow request may be logged. The others are counted, and their number
+// is logged at the end of the step.
+func (m *Meter) MayLogSlow() bool {
+	r := m.recorder
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.slow++
+	return r.slow <= slowLines
+}

@@ -1,0 +1,163 @@
+package activity
+
+import (
+	"math/bits"
+	"math/rand/v2"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/admin/api"
+)
+
+// Counts are the totals of a set of requests.
+type Counts struct {
+	Ops     uint64        `json:"ops,omitempty"`
+	Read    uint64        `json:"read,omitempty"`
+	Written uint64        `json:"written,omitempty"`
+	Took    time.Duration `json:"took,omitempty"`
+	Longest time.Duration `json:"longest,omitempty"`
+}
+
+func (c *Counts) add(d *Counts) {
+	c.Ops += d.Ops
+	c.Read += d.Read
+	c.Written += d.Written
+	c.Took += d.Took
+	c.Longest = max(c.Longest, d.Longest)
+}
+
+// load returns the rates of requests that were counted during the given period.
+func (c *Counts) load(period time.Duration) api.Load {
+	if c.Ops == 0 {
+		return api.Load{}
+	}
+	s := period.Seconds()
+	return api.Load{
+		Ops: float64(c.Ops) / s, ReadBytes: float64(c.Read) / s, WrittenBytes: float64(c.Written) / s,
+		Latency: c.Took / time.Duration(c.Ops), MaxLatency: c.Longest,
+	}
+}
+
+// weight is the claim of requests to a place in a table. A request, 4 KiB and a millisecond count
+// the same, so that one table can be sorted by any of them.
+func (c *Counts) weight() uint64 {
+	return c.Ops + (c.Read+c.Written)/4096 + uint64(c.Took/time.Millisecond)
+}
+
+// key is an IPv6 address, or a number in its second word.
+type key [2]uint64
+
+// seed keeps clients from choosing keys that share a bucket.
+var seed = [3]uint64{rand.Uint64(), rand.Uint64(), rand.Uint64() | 1}
+
+func (k key) hash() uint64 {
+	hi, lo := bits.Mul64(k[0]^seed[0], k[1]^seed[1])
+	hi, lo = bits.Mul64(hi^lo, seed[2])
+	return hi ^ lo
+}
+
+const (
+	ways = 8 // keys in a bucket, which then has 512 bytes
+	// freeBuckets is the size that any table may reach, and maxBuckets the size that none exceeds.
+	freeBuckets, maxBuckets = 8, 512
+	// sharedBuckets limits the total size of a node's larger tables to 8 MiB.
+	sharedBuckets = 16384
+)
+
+// bucket holds its keys without gaps. A weight of 0 marks a free place.
+type bucket struct {
+	keys    [ways]key
+	weights [ways]uint64
+	counts  [ways]Counts
+}
+
+// table counts requests by key in bounded memory. The zero value is empty.
+//
+// Each bucket runs the Space-Saving algorithm (Metwally, Agrawal and El Abbadi, 2005): a new key
+// replaces the lightest key and inherits its weight. A key with more than an eighth of its bucket's
+// weight is therefore never lost. Counts are not inherited, so they are never too high.
+type table struct{ buckets []bucket }
+
+func (t *table) add(k key, c *Counts, weight uint64, b *budget) {
+	if t.buckets == nil {
+		t.buckets = make([]bucket, 1)
+	}
+	for {
+		in := t.bucket(k)
+		for i := range ways {
+			if in.weights[i] == 0 || in.keys[i] == k {
+				in.keys[i] = k
+				in.weights[i] += weight
+				in.counts[i].add(c)
+				return
+			}
+		}
+		if !t.grow(b) {
+			lightest := 0
+			for i := range ways {
+				if in.weights[i] < in.weights[lightest] {
+					lightest = i
+				}
+			}
+			in.keys[lightest], in.counts[lightest] = k, *c
+			in.weights[lightest] += weight
+			return
+		}
+	}
+}
+
+func (t *table) bucket(k key) *bucket { return &t.buckets[k.hash()&uint64(len(t.buckets)-1)] }
+
+// grow doubles the table if it may. Each bucket is split in two, so all keys find a place.
+func (t *table) grow(b *budget) bool {
+	old := t.buckets
+	if len(old) == maxBuckets || !b.take(charge(2*len(old))-charge(len(old))) {
+		return false
+	}
+	t.buckets = make([]bucket, 2*len(old))
+	for i := range old {
+		from := &old[i]
+		for j := 0; j < ways && from.weights[j] != 0; j++ {
+			t.add(from.keys[j], &from.counts[j], from.weights[j], b)
+		}
+	}
+	return true
+}
+
+// release empties the table and returns its memory to the budget.
+func (t *table) release(b *budget) {
+	b.used.Add(-charge(len(t.buckets)))
+	t.buckets = nil
+}
+
+// sum adds the counts of each key to all.
+func (t *table) sum(all map[key]Counts) {
+	for i := range t.buckets {
+		in := &t.buckets[i]
+		for j := 0; j < ways && in.weights[j] != 0; j++ {
+			c := all[in.keys[j]]
+			c.add(&in.counts[j])
+			all[in.keys[j]] = c
+		}
+	}
+}
+
+// budget shares sharedBuckets among the tables of a node.
+type budget struct{ used atomic.Int64 }
+
+// charge returns the part of the budget that a table of the given size uses.
+func charge(buckets int) int64 { return int64(max(buckets-freeBuckets, 0)) }
+
+// take grants a request only if it is a small part of what is left. The largest tables thus stop
+// growing first, and a few busy volumes cannot exhaust the budget.
+func (b *budget) take(n int64) bool {
+	for {
+		used := b.used.Load()
+		if 32*n > sharedBuckets-used {
+			return false
+		}
+		if b.used.CompareAndSwap(used, used+n) {
+			return true
+		}
+	}
+}

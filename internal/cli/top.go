@@ -1,0 +1,224 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+)
+
+const topInterval = 2 * time.Second
+
+var (
+	topLists  = []string{"volumes", "clients", "users", "exports", "files"}
+	topOrders = []string{api.SortOps, api.SortBytes, api.SortLatency}
+)
+
+func topRows(t *api.Top, list string) []api.TopRow {
+	return [][]api.TopRow{t.Volumes, t.Clients, t.Users, t.Exports, t.Files}[slices.Index(topLists, list)]
+}
+
+func newTop(o *options) *cobra.Command {
+	var q api.TopOptions
+	var lists []string
+	var lines int
+	cmd := &cobra.Command{
+		Use:   "top [VOLUME]",
+		Short: "Show the busiest clients, users, exports and files",
+		Long: `Show the requests, bytes and latency of the last 5 to 10 seconds, by volume, client address, user,
+export and file. On a terminal, the lists are updated every 2 seconds until you press Ctrl-C.
+Otherwise, and with -o json, they are printed once.
+
+A user is the ID that the client sent. Requests that create, look up or remove a name count for its
+directory. A file is shown by its inode number until its path is found.
+
+Exit code: 0 if the whole load was shown, 3 if the load of an unresponsive node is missing, 1 if
+the node did not respond or the volume is unknown.`,
+		Example: `  holdfast top
+  holdfast top main --by files --sort bytes -n 20
+  holdfast top -o json | jq -r '.clients[0].name'`,
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: o.complete(volumeNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !slices.Contains(topOrders, q.Sort) {
+				return usagef("cannot sort by %q: use one of %s", q.Sort, strings.Join(topOrders, ", "))
+			}
+			if len(lists) == 0 || slices.ContainsFunc(lists, func(l string) bool { return !slices.Contains(topLists, l) }) {
+				return usagef("cannot list by %q: use some of %s", strings.Join(lists, ","), strings.Join(topLists, ","))
+			}
+			if q.Limit = uint64(lines); len(args) > 0 {
+				q.Volume = args[0]
+			}
+			top, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.Top, error) { return c.Top(ctx, q) })
+			if err != nil {
+				return err
+			}
+			if !o.json() && isTerminal(o.out) {
+				return o.watchTop(cmd.Context(), top, q, lists)
+			}
+			err = o.print(topJSON(&top, lists), func() error { return printTop(o.out, o.painter(), &top, lists, lines, 0) })
+			if err == nil && len(top.Missing) > 0 {
+				err = withCode(ExitAttention, errSilent)
+			}
+			return err
+		},
+	}
+	cmd.Flags().StringVar(&q.Sort, "sort", api.SortOps, "`order` of the rows: ops, bytes or latency")
+	cmd.Flags().StringSliceVar(&lists, "by", topLists, "`lists` to show, separated by commas")
+	countVar(cmd.Flags(), &lines, "lines", "n", api.DefaultTopRows, 1, api.MaxTopRows, "most rows in each list; a terminal shows as many as fit")
+	for flag, values := range map[string][]string{"sort": topOrders, "by": topLists} {
+		// This fails only for a nonexistent flag.
+		_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+	}
+	return cmd
+}
+
+// topJSON returns t without the lists that were not requested.
+func topJSON(t *api.Top, lists []string) map[string]any {
+	v := map[string]any{"window_ns": t.Window}
+	for _, list := range lists {
+		v[list] = topRows(t, list)
+	}
+	if len(t.Missing) > 0 {
+		v["missing"] = t.Missing
+	}
+	return v
+}
+
+// watchTop shows top and then updates it until ctx is done. While the node does not respond, the
+// error replaces the rows, so that old numbers are never taken for current ones.
+func (o *options) watchTop(ctx context.Context, top api.Top, q api.TopOptions, lists []string) error {
+	c, err := o.client()
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for {
+		var screen strings.Builder
+		if err != nil {
+			fmt.Fprintln(&screen, o.painter().paint(bad, err.Error()))
+		} else {
+			width, height, _ := term.GetSize(int(o.out.(*os.File).Fd())) // zero if unknown
+			if err := printTop(&screen, o.painter(), &top, lists, rowsThatFit(&top, lists, int(q.Limit), height), width); err != nil {
+				return err
+			}
+		}
+		fmt.Fprint(o.out, "\x1b[H\x1b[2J", screen.String())
+		if !pause(ctx, topInterval) {
+			return nil
+		}
+		limited, cancel := context.WithTimeout(ctx, 2*topInterval)
+		top, err = c.Top(limited, q)
+		if cancel(); ctx.Err() != nil {
+			return nil
+		}
+	}
+}
+
+// rowsThatFit returns the most rows for each list that fit on a screen of the given height, which
+// is 0 if it is unknown.
+func rowsThatFit(t *api.Top, lists []string, most, height int) int {
+	for ; most > 1 && height > 0; most-- {
+		lines := 2 + min(len(t.Missing), 1) // with the title and the cursor's line
+		for _, list := range lists {
+			lines += 2 + min(len(topRows(t, list)), most)
+		}
+		if lines <= height {
+			break
+		}
+	}
+	return most
+}
+
+// printTop prints up to most rows of each list. Unless width is 0, names are shortened to fit.
+func printTop(w io.Writer, p painter, top *api.Top, lists []string, most, width int) error {
+	title := "load in the last "
+	if len(top.Volumes) == 0 {
+		title = "no requests in the last "
+	}
+	fmt.Fprintln(w, title+durationText(top.Window))
+	if len(top.Missing) > 0 {
+		fmt.Fprintln(w, p.paint(warn, "not included, because they do not respond: "+strings.Join(top.Missing, ", ")))
+	}
+	// One table aligns the columns of all lists. Names come last, because they vary most in length.
+	t := new(table)
+	for _, list := range lists {
+		rows := topRows(top, list)
+		if len(rows) == 0 {
+			continue
+		}
+		name := strings.ToUpper(strings.TrimSuffix(list, "s"))
+		if list == "volumes" {
+			name = ""
+		}
+		t.rows = append(t.rows, make([]cell, 7), newTable("OPS/S", "READ/S", "WRITE/S", "LATENCY", "LONGEST", "VOLUME", name).rows[0])
+		for _, r := range rows[:min(len(rows), most)] {
+			if name == "" {
+				r.Name = ""
+			}
+			t.row(numberText(r.Ops), rateText(r.ReadBytes), rateText(r.WrittenBytes), latencyText(r.Latency), latencyText(r.MaxLatency), r.Volume, sanitize(r.Name))
+		}
+	}
+	if t.rows == nil {
+		return nil
+	}
+	if width > 0 {
+		t.shortenLastColumn(width)
+	}
+	return t.print(w, p)
+}
+
+// shortenLastColumn cuts off the start of the last cells, so that rows fit in width.
+func (t *table) shortenLastColumn(width int) {
+	last := len(t.rows[0]) - 1
+	for c := range last {
+		widest := 0
+		for _, row := range t.rows {
+			widest = max(widest, len([]rune(row[c].text)))
+		}
+		width -= widest + 2
+	}
+	width = max(width, 16) // rather wrap than show nothing
+	for _, row := range t.rows {
+		if text := []rune(row[last].text); len(text) > width {
+			row[last].text = "…" + string(text[len(text)-width+1:])
+		}
+	}
+}
+
+// numberText formats a number with at least two digits.
+func numberText(x float64) string {
+	if x < 9.95 {
+		return fmt.Sprintf("%.1f", x)
+	}
+	return fmt.Sprintf("%.0f", x)
+}
+
+func rateText(bytes float64) string {
+	if bytes == 0 {
+		return "0"
+	}
+	units := []string{"B", "KiB", "MiB", "GiB"}
+	for bytes >= 999.5 && len(units) > 1 {
+		bytes, units = bytes/1024, units[1:]
+	}
+	return numberText(bytes) + " " + units[0]
+}
+
+func latencyText(d time.Duration) string {
+	if d >= time.Second {
+		return numberText(d.Seconds()) + " s"
+	} else if d >= time.Millisecond {
+		return numberText(1000*d.Seconds()) + " ms"
+	}
+	return fmt.Sprintf("%.2f ms", 1000*d.Seconds())
+}

@@ -1,0 +1,114 @@
+package volumeserver
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/volume"
+)
+
+const (
+	// namingTimeout is how long a caller waits for paths. The disk may hang.
+	namingTimeout = 300 * time.Millisecond
+	// searchSlice limits one search through a volume's directories. The next one continues it.
+	searchSlice = 50 * time.Millisecond
+	// searchShare limits a node's searches to 1% of the time, however often paths are requested.
+	searchShare = 100
+)
+
+// searchBudget paces the searches of all volumes on a node. The zero value allows a search.
+type searchBudget struct {
+	mu   sync.Mutex
+	paid time.Time // when the searches so far are within their share
+}
+
+func (b *searchBudget) allows() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return time.Until(b.paid) < searchShare*searchSlice
+}
+
+func (b *searchBudget) spend(d time.Duration) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.paid = time.Now().Add(max(time.Until(b.paid), 0) + searchShare*d)
+}
+
+// namer implements activity.Names.
+type namer struct {
+	*instance
+	budget *searchBudget
+
+	busy   chan struct{} // holds a token while finder is in use
+	finder volume.PathFinder
+	last   atomic.Pointer[map[uint64]string] // the latest result, never modified
+}
+
+func newNamer(in *instance, budget *searchBudget) *namer {
+	n := &namer{instance: in, budget: budget, busy: make(chan struct{}, 1)}
+	n.last.Store(new(map[uint64]string))
+	return n
+}
+
+// ExportPath implements activity.Names.
+func (n *namer) ExportPath(export uint32) string {
+	for _, x := range n.volume.Exports() {
+		if x.ID == export {
+			return x.Path
+		}
+	}
+	return ""
+}
+
+// FilePaths implements activity.Names. It returns the previous result if the disk is slow.
+func (n *namer) FilePaths(ctx context.Context, files []uint64) map[uint64]string {
+	ctx, cancel := context.WithTimeout(ctx, namingTimeout)
+	defer cancel()
+	found := make(chan map[uint64]string, 1)
+	select {
+	case n.busy <- struct{}{}:
+		n.host.Run(func(ctx context.Context) {
+			defer func() { <-n.busy }()
+			defer n.catch()
+			paths := n.find(ctx, files)
+			n.last.Store(&paths)
+			found <- paths
+		})
+	case <-ctx.Done():
+	}
+	select {
+	case paths := <-found:
+		return paths
+	case <-ctx.Done():
+		return *n.last.Load()
+	}
+}
+
+func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
+	inos := make([]volume.Ino, len(files))
+	for i, file := range files {
+		inos[i] = volume.Ino(file)
+	}
+	var found map[volume.Ino]string
+	// Files without a path are shown by number. Requests and the scrub report unreadable metadata.
+	_ = n.users.Do(ctx, func(ctx context.Context) (err error) {
+		var began time.Time // of the search, if one is needed
+		found, err = n.finder.Find(n.volume, inos, func() bool {
+			if began.IsZero() && n.budget.allows() {
+				began = time.Now()
+			}
+			return ctx.Err() == nil && time.Since(began) < searchSlice
+		})
+		if !began.IsZero() {
+			n.budget.spend(time.Since(began))
+		}
+		return err
+	})
+	paths := make(map[uint64]string, len(found))
+	for ino, path := range found {
+		paths[uint64(ino)] = path
+	}
+	return paths
+}

@@ -1,0 +1,54 @@
+package volumeserver
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/raft/replica"
+)
+
+func TestDelays(t *testing.T) {
+	const ms = time.Millisecond
+	for _, tt := range []struct {
+		mutates   bool
+		admission time.Duration
+		waited    *[outcomes]time.Duration
+		stages    *replica.Stages
+		want      string
+	}{
+		{want: "disk read 2s"},
+		{admission: 1500 * ms, waited: &[outcomes]time.Duration{awaitOwnName: 100 * ms, awaitHostNames: 200 * ms}, want: "earlier reads 1.2s, disk read 500ms, DNS 300ms"},
+		{waited: &[outcomes]time.Duration{awaitRepair: 1999 * ms}, want: "repair 1.999s"},
+		{mutates: true, waited: &[outcomes]time.Duration{awaitLease: 300 * ms}, want: "commit 1.7s, leadership 300ms"},
+		{mutates: true, stages: &replica.Stages{Flush: 100 * ms, Replication: 300 * ms, Apply: 200 * ms}, want: "queue 1.4s, replication 300ms, apply 200ms, disk flush 100ms"},
+		{mutates: true, waited: &[outcomes]time.Duration{awaitDelegations: 2000 * ms}, stages: &replica.Stages{Flush: time.Second}, want: "delegations 2s"},
+	} {
+		r := request{arrived: time.Now(), waited: tt.waited}
+		r.Mutates, r.began.at = tt.mutates, r.arrived.Add(tt.admission)
+		if got := delaysText(r.delays(2*time.Second, tt.stages)); got != tt.want {
+			t.Errorf("got %q, want %q", got, tt.want)
+		}
+	}
+	for reason := awaitOwnName; reason < outcomes; reason++ {
+		if waitNames[reason] == "" {
+			t.Errorf("wait %d has no name", reason)
+		}
+	}
+}
+
+func TestSearchBudget(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var b searchBudget
+		var spent time.Duration
+		for began := time.Now(); time.Since(began) < 1000*time.Second; time.Sleep(time.Second) {
+			for b.allows() {
+				b.spend(searchSlice)
+				spent += searchSlice
+			}
+		}
+		if spent.Round(time.Second) != 10*time.Second {
+			t.Errorf("searches took %v of 1000 s", spent)
+		}
+	})
+}
