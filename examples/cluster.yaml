@@ -54,3 +54,18 @@ volumes:
 #       - mount: {device: /dev/drbd0, at: /srv/web, type: ext4}
 #       - systemd: nginx.service
 #       - {address: 10.94.0.60/24, device: eth0}
+
+# notify:                          # where alerts are sent; secrets are in files on the data nodes
+#   - name: ops
+#     mail:
+#       to: [ops@example.com]
+#       from: nfs@example.com
+#       server: smtp.example.com:587
+#       tls: starttls              # or implicit, or none
+#       user: nfs
+#       password_file: /etc/holdfast/smtp-password
+#   - name: chat
+#     webhook: {url_file: /etc/holdfast/chat-url}
+#   - name: pager
+#     severity: down               # the least to send: attention, reduced, at risk or down
+#     command: /usr/local/bin/page

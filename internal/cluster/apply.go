@@ -98,6 +98,9 @@ func (c *change) run() error {
 		return c.recover(cmd.Recover)
 	case cmd.RaiseVersion != nil:
 		return c.raiseVersion(cmd.RaiseVersion)
+	case cmd.Notified != nil:
+		c.notified(cmd.Notified)
+		return nil
 	case cmd.SetSeal != nil:
 		return c.setSeal(cmd.SetSeal)
 	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.ManageGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:

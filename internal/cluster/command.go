@@ -47,6 +47,7 @@ type Command struct {
 	CopyDropped    *CopyDropped    `json:"copy_dropped,omitempty"`
 	Recover        *Recover        `json:"recover,omitempty"`
 	RaiseVersion   *RaiseVersion   `json:"raise_version,omitempty"`
+	Notified       *Notified       `json:"notified,omitempty"`
 	SetSeal        *SetSeal        `json:"set_seal,omitempty"`
 	Note           *Event          `json:"note,omitempty"`
 

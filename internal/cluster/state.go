@@ -50,6 +50,8 @@ type State struct {
 	Events      []Event      `json:"events,omitempty"` // the newest maxEvents
 	// Alerts lists the active alerts.
 	Alerts []OpenAlert `json:"alerts,omitempty"`
+	// Channels are the destinations for notifications.
+	Channels []Channel `json:"channels,omitempty"`
 
 	// SealedBy is the public key that verifies sealed commands, and Count is the count of the last
 	// sealed command; see seal.go.
@@ -231,6 +233,7 @@ func (s *State) clone() *State {
 	c.Revoked = slices.Clone(s.Revoked)
 	c.Certificates = slices.Clone(s.Certificates)
 	c.Volumes = slices.Clone(s.Volumes)
+	c.Channels = slices.Clone(s.Channels)
 	c.Failover = slices.Clone(s.Failover)
 	// Events are only appended and trimmed, so the array can be shared as long as its capacity is
 	// clipped.
@@ -414,6 +417,9 @@ func (s *State) Spec() *config.Spec {
 		if g := &s.Failover[i]; !g.Deleted {
 			spec.Groups = append(spec.Groups, g.Spec)
 		}
+	}
+	for i := range s.Channels {
+		spec.Notify = append(spec.Notify, s.Channels[i].Spec)
 	}
 	return spec
 }

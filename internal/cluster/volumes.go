@@ -251,6 +251,7 @@ func (c *change) applySpec(a *ApplySpec) error {
 			return err
 		}
 	}
+	c.applyChannels(a.Spec.Notify)
 	return c.applyGroups(a)
 }
 

@@ -58,8 +58,9 @@ func (c Change) String() string {
 
 // Diff returns the changes that turn old into next. It matches volumes, exports and nodes by name,
 // so their order in a file does not matter. The result lists changes to the cluster name, the
-// nodes, the removed, changed and added volumes, and the failover groups, in that order and sorted
-// by name. Nodes that are absent from next are unchanged, as is the cluster name if next omits it.
+// nodes, the removed, changed and added volumes, the failover groups and the channels, in that
+// order and sorted by name. Nodes that are absent from next are unchanged, as is the cluster name
+// if next omits it.
 func Diff(old, next *Spec) []Change {
 	d := new(differ)
 	if next.Cluster != "" {
@@ -84,6 +85,7 @@ func Diff(old, next *Spec) []Change {
 		}
 	}
 	d.groups(old.Groups, next.Groups)
+	d.channels(old.Notify, next.Notify)
 	return d.changes
 }
 

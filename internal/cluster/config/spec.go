@@ -26,6 +26,8 @@ type Spec struct {
 	Volumes []VolumeSpec `yaml:"volumes" json:"volumes"`
 	// Groups are failover groups: storage and services that are not volumes.
 	Groups []GroupSpec `yaml:"groups" json:"groups,omitempty"`
+	// Notify lists the channels to which alerts are sent.
+	Notify []Channel `yaml:"notify" json:"notify,omitempty"`
 }
 
 // NodeSpec holds the administrator's settings for a node that has joined.
@@ -309,6 +311,10 @@ func (s *Spec) Clone() *Spec {
 	c.Groups = slices.Clone(s.Groups)
 	for i := range c.Groups {
 		c.Groups[i] = s.Groups[i].Clone()
+	}
+	c.Notify = slices.Clone(s.Notify)
+	for i := range c.Notify {
+		c.Notify[i] = s.Notify[i].Clone()
 	}
 	return &c
 }

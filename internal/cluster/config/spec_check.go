@@ -51,6 +51,7 @@ func (d *decoder) checkSpec(s *Spec) {
 		d.volumeSpec(&s.Volumes[i], fmt.Sprintf("volumes[%d]", i), &seen)
 	}
 	d.groups(s, seen.names)
+	d.channels(s.Notify)
 }
 
 func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {

@@ -59,6 +59,7 @@ func (s *Spec) YAML() []byte {
 		}
 		w.group(&s.Groups[i])
 	}
+	w.channels(s.Notify)
 	return []byte(w.String())
 }
 

@@ -1,0 +1,117 @@
+package cluster
+
+import (
+	"slices"
+
+	"holdfast/internal/cluster/config"
+)
+
+// Channel is a destination for notifications, and what has been sent to it; see package notify.
+type Channel struct {
+	Spec config.Channel `json:"spec"`
+	// Open lists the alerts whose beginning has been sent and whose end has not.
+	Open []SentAlert `json:"open,omitempty"`
+	// Failover is the ID of the newest failover report that needs no notification anymore.
+	Failover uint64 `json:"failover,omitempty"`
+}
+
+// MaxSentAlerts limits Channel.Open.
+const MaxSentAlerts = 1000
+
+// AlertKey identifies an alert by its code and subject.
+type AlertKey struct {
+	Code   string `json:"code"`
+	Node   string `json:"node,omitempty"`
+	Volume string `json:"volume,omitempty"`
+	Group  string `json:"group,omitempty"`
+}
+
+// SentAlert is an alert as it was sent. Its text is repeated when it ends.
+type SentAlert struct {
+	AlertKey
+	Severity string `json:"severity"`
+	Text     string `json:"text"`
+}
+
+// Notified records what has been delivered to a channel. Applying it twice changes nothing.
+type Notified struct {
+	Channel  string      `json:"channel"`
+	Begun    []SentAlert `json:"begun,omitempty"`
+	Ended    []AlertKey  `json:"ended,omitempty"`
+	Failover uint64      `json:"failover,omitempty"`
+}
+
+// After returns the channel as it is after a delivery.
+func (c Channel) After(n *Notified) Channel {
+	c.Open, c.Failover = n.update(c.Open), max(c.Failover, n.Failover)
+	return c
+}
+
+// Then returns one record that has the effect of n followed by next.
+func (n *Notified) Then(next *Notified) *Notified {
+	ended := slices.Clone(n.Ended)
+	for _, key := range next.Ended {
+		if !slices.Contains(ended, key) {
+			ended = append(ended, key)
+		}
+	}
+	return &Notified{Channel: n.Channel, Begun: next.update(n.Begun), Ended: ended, Failover: max(n.Failover, next.Failover)}
+}
+
+// update returns a copy of open without the ended alerts, and then with the begun ones.
+func (n *Notified) update(open []SentAlert) []SentAlert {
+	replaced := make(map[AlertKey]bool)
+	for _, key := range n.Ended {
+		replaced[key] = true
+	}
+	for _, a := range n.Begun {
+		replaced[a.AlertKey] = true
+	}
+	open = append(slices.DeleteFunc(slices.Clone(open), func(a SentAlert) bool { return replaced[a.AlertKey] }), n.Begun...)
+	if len(open) == 0 {
+		return nil
+	}
+	return open[max(0, len(open)-MaxSentAlerts):]
+}
+
+// Channel returns the channel with the given name, or nil.
+func (s *State) Channel(name string) *Channel {
+	if i := slices.IndexFunc(s.Channels, func(c Channel) bool { return c.Spec.Name == name }); i >= 0 {
+		return &s.Channels[i]
+	}
+	return nil
+}
+
+// notified ignores a channel that was removed after the delivery.
+func (c *change) notified(n *Notified) {
+	if ch := c.Channel(n.Channel); ch != nil {
+		*ch = ch.After(n)
+	}
+}
+
+// applyChannels replaces the channels. A channel that keeps its name keeps its open alerts.
+func (c *change) applyChannels(specs []config.Channel) {
+	if len(config.Diff(&config.Spec{Notify: c.Spec().Notify}, &config.Spec{Notify: specs})) == 0 {
+		return
+	}
+	var next []Channel
+	for i := range specs {
+		ch := Channel{Failover: 0}
+		if was := c.Channel(specs[i].Name); was != nil {
+			ch = *was
+		}
+		ch.Spec = specs[i].Clone()
+		next = append(next, ch)
+		if was := c.Channel(ch.Spec.Name); was == nil || !was.Spec.Equal(&ch.Spec) {
+			c.event(EventConfig, "", "", "channel %s sends alerts from severity %q: %s", ch.Spec.Name, ch.Spec.LeastSeverity(), ch.Spec.Destination())
+		}
+	}
+	old := c.Channels
+	c.Channels = next
+	for i := range old {
+		if name := old[i].Spec.Name; c.Channel(name) == nil {
+			c.event(EventConfig, "", "", "channel %s was removed", name)
+		}
+	}
+	c.Revision++
+}
