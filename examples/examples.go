@@ -13,8 +13,3 @@ var Cluster string
 //
 //go:embed node.yaml
 var Node string
-
-// PrometheusRules say what to be told of.
-//
-//go:embed prometheus-rules.yaml
-var PrometheusRules string

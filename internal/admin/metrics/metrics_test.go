@@ -5,6 +5,7 @@ import (
 	"io"
 	"log/slog"
 	"net/http/httptest"
+	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -13,7 +14,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"holdfast/examples"
 	"holdfast/internal/admin/api"
 )
 
@@ -21,7 +21,7 @@ func sample(_ context.Context, local bool) api.Status {
 	s := api.Status{
 		Cluster: "office", Node: "a", Role: "data", Release: "0.2.0", DiskFreeBytes: 5, DiskTotalBytes: 9, Data: "/",
 		Volumes: []api.VolumeStatus{
-			{Name: "main", Serving: true, UsedBytes: 7, Replicas: []api.ReplicaStatus{{Node: "b", InSync: true, Lag: 3, Behind: time.Second}, {Node: "w", Witness: true}}},
+			{Name: "main", Serving: true, UsedBytes: 7, Scrubs: []api.ScrubStatus{{}}, Replicas: []api.ReplicaStatus{{Node: "b", InSync: true, Lag: 3, Behind: time.Second}, {Node: "w", Witness: true}}},
 			{Name: "other", UsedBytes: 8},
 		},
 	}
@@ -120,12 +120,16 @@ func BenchmarkAnswered(b *testing.B) {
 	}
 }
 
-// TestRules checks that the example Prometheus rules refer only to existing metrics.
+// TestRules checks that the Prometheus rules refer only to existing metrics.
 func TestRules(t *testing.T) {
 	clients, scrape := sampleHandler()
 	clients.Answered(NFS4, 38, time.Millisecond, "")
 	text := scrape()
-	names := regexp.MustCompile(`holdfast_\w+`).FindAllString(examples.PrometheusRules, -1)
+	rules, err := os.ReadFile("../../../deploy/prometheus/rules.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	names := regexp.MustCompile(`holdfast_\w+`).FindAllString(string(rules), -1)
 	if len(names) < 5 {
 		t.Errorf("the rules name %q", names)
 	}

@@ -1,0 +1,102 @@
+package node
+
+import (
+	"encoding/json"
+	"fmt"
+	"net/http"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+)
+
+// TestPrometheus has a real Prometheus scrape a cluster under load. Every query of the dashboard
+// must return data, and the rules must fire as nodes are killed.
+func TestPrometheus(t *testing.T) {
+	if os.Getenv("LAB_LONG") == "" {
+		t.Skip("needs the package prometheus: set LAB_LONG=1")
+	}
+	if out, err := exec.Command("promtool", "test", "rules", "../../deploy/prometheus/rules_test.yaml").CombinedOutput(); err != nil {
+		t.Errorf("promtool: %v\n%s", err, out)
+	}
+	rules, err := os.ReadFile("../../deploy/prometheus/rules.yaml")
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := newCluster(t, clusterOptions{processes: true}).startAll()
+	c.workload()
+	at := c.network + ".200:9090"
+	for name, text := range map[string]string{
+		"rules.yaml": regexp.MustCompile(`for: \w+`).ReplaceAllString(string(rules), "for: 2s"),
+		"prometheus.yaml": fmt.Sprintf("global: {scrape_interval: 2s, evaluation_interval: 1s}\nrule_files: [rules.yaml]\n"+
+			"scrape_configs: [{job_name: holdfast, static_configs: [{targets: [%q, %q, %q]}]}]\n", c.nodes[0].metrics(), c.nodes[1].metrics(), c.nodes[2].metrics()),
+	} {
+		if err := os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	server := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", "--web.listen-address="+at, "--log.level=error")
+	server.Dir, server.Stderr, server.SysProcAttr = c.dir, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := server.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = server.Wait() })
+	variables := strings.NewReplacer("$job", "holdfast", "$volume", ".*", "$__rate_interval", "1m")
+	returnsData := func(expr string) {
+		t.Helper()
+		var answer struct {
+			Error string
+			Data  struct{ Result []struct{ Value [2]any } }
+		}
+		await(t, testTimeout, func() bool {
+			time.Sleep(50 * time.Millisecond)
+			resp, err := http.PostForm("http://"+at+"/api/v1/query", url.Values{"query": {variables.Replace(expr)}})
+			if err != nil {
+				return false
+			}
+			defer resp.Body.Close()
+			answer.Data.Result = nil
+			return json.NewDecoder(resp.Body).Decode(&answer) == nil &&
+				slices.ContainsFunc(answer.Data.Result, func(r struct{ Value [2]any }) bool { return r.Value[1] != "NaN" })
+		}, func() string { return fmt.Sprintf("no data for %s: %+v", expr, answer) })
+	}
+	returnsData(`sum(up) == 3 and min(holdfast_clients_served) == 1`)
+	// The other rules depend on this machine's disk.
+	returnsData(`absent(ALERTS{alertname=~"Holdfast(ClientsWait|CopyBehind|NoMetrics|DiskCorrupts)"})`)
+
+	first := c.leader()
+	c.kill(first)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNoMetrics", instance="` + first.metrics() + `"}`)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNeedsYou", code="node-silent", node="` + first.name + `"}`)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastCopyBehind", volume="v", replica="` + first.name + `"}`)
+	returnsData(`absent(ALERTS{alertname="HoldfastClientsWait"})`)
+	for _, name := range regexp.MustCompile(`holdfast_\w+`).FindAllString(string(rules), -1) {
+		returnsData(name)
+	}
+	var dashboard struct {
+		Panels []struct{ Targets []struct{ Expr string } }
+	}
+	text, err := os.ReadFile("../../deploy/grafana/holdfast.json")
+	if err == nil {
+		err = json.Unmarshal(text, &dashboard)
+	}
+	if err != nil || len(dashboard.Panels) == 0 {
+		t.Fatalf("%d panels: %v", len(dashboard.Panels), err)
+	}
+	for _, p := range dashboard.Panels {
+		for _, target := range p.Targets {
+			// A default value would hide a wrong query.
+			expr, _, _ := strings.Cut(target.Expr, " or ")
+			returnsData(expr)
+			returnsData(target.Expr)
+		}
+	}
+	c.kill(c.leader())
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastClientsWait"}`)
+}
