@@ -42,6 +42,17 @@ func (c *Client) Inspect(ctx context.Context, spec Spec) ([]Finding, error) {
 	return api.Call[[]Finding](ctx, c.conn(), http.MethodPost, "/v1/config/inspect", spec)
 }
 
+// TestAlerts sends a test message to a channel, or to all if the name is empty, from every data
+// node. Failed deliveries are in the result, and are no error.
+func (c *Client) TestAlerts(ctx context.Context, channel string) ([]Delivery, error) {
+	return api.Call[[]Delivery](ctx, c.conn(), http.MethodPost, "/v1/alerts/test", api.AlertTestRequest{Channel: channel})
+}
+
+// Diagnostic collects one file of a bug report from a node, without secrets.
+func (c *Client) Diagnostic(ctx context.Context, q DiagnosticRequest) (Diagnostic, error) {
+	return api.Call[Diagnostic](ctx, c.conn(), http.MethodPost, "/v1/diagnostics", q)
+}
+
 // StartMaintenance starts maintenance, or changes when it ends.
 func (c *Client) StartMaintenance(ctx context.Context, q MaintenanceRequest) (Change, error) {
 	return api.Call[Change](ctx, c.conn(), http.MethodPut, "/v1/maintenance", q)

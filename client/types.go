@@ -21,6 +21,9 @@ type (
 	ClientStatus        = api.ClientStatus
 	Quorum              = api.Quorum
 	Config              = api.Config
+	Delivery            = api.Delivery
+	Diagnostic          = api.Diagnostic
+	DiagnosticRequest   = api.DiagnosticRequest
 	DiskStatus          = api.DiskStatus
 	DuplicateOwners     = api.DuplicateOwners
 	Effect              = api.Effect
@@ -103,6 +106,9 @@ type (
 	VolumeSpec    = config.VolumeSpec
 	GroupSpec     = config.GroupSpec
 	Address       = config.Address
+	Channel       = config.Channel
+	Mail          = config.Mail
+	Webhook       = config.Webhook
 	ExtraAddress  = config.ExtraAddress
 	Export        = config.Export
 	Failback      = config.Failback

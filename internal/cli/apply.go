@@ -135,8 +135,8 @@ func newApply(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE",
 		Short: "Apply a configuration file",
-		Long: `Change the cluster's volumes, exports, failover groups and node settings to match a file. Either
-everything changes or nothing does.
+		Long: `Change the cluster's volumes, exports, failover groups, node settings and channels for alerts to match
+a file. Either everything changes or nothing does.
 
 The changes are printed first. Harmful changes, which reduce a volume's redundancy or cut off
 clients, need confirmation on a terminal, or --yes.

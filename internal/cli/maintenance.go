@@ -15,7 +15,8 @@ func newMaintenance(o *options) *cobra.Command {
 		Use:   "maintenance",
 		Short: "Stop volumes from moving back while you work",
 		Long: `During maintenance, volumes and failover groups do not return to their preferred nodes automatically.
-They still move if their node fails or if you move them. Damaged copies are not rebuilt automatically.
+They still move if their node fails or if you move them. Damaged copies are not rebuilt automatically,
+and no notifications are sent.
 
 Exit code: 2 without a subcommand.`,
 		Example: "  holdfast maintenance on --for 2h --why 'new switches'\n  holdfast maintenance off",

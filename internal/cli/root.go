@@ -29,7 +29,7 @@ const (
 	ExitOK        = 0
 	ExitFailed    = 1 // the operation was attempted and failed
 	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was attempted
-	ExitAttention = 3 // `status`, `doctor`, `import`, `switch`: something needs attention; `check`: replicas differ
+	ExitAttention = 3 // `status`, `doctor`, `import`, `switch`, `report`: something needs attention; `check`: replicas differ
 	ExitDown      = 4 // `status`: clients of a volume get no response
 	ExitUnknown   = 5 // `status`: the state is unknown because the queried node cannot reach any other node
 )
@@ -203,8 +203,8 @@ Commands talk to the node on this machine. To use another node, add --node and -
 	}
 	add("begin", newInit(o), newJoin(o), newForm(o), newServe(o), newRunGroups(o), newDemo(o), newDoctor(o))
 	add("look", newStatus(o), newEvents(o), newExplain(o), newClients(o), newLocks(o), newTop(o), newVersion(o))
-	add("configure", newVolume(o), newExport(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newExportConfig(o), newImport(o), newSwitch(o), newCert(o))
-	add("operate", newMove(o), newStandby(o), newUnstandby(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newBackup(o), newRestore(o), newAdopt(o), newRecover(o))
+	add("configure", newVolume(o), newExport(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newAlert(o), newExportConfig(o), newImport(o), newSwitch(o), newCert(o))
+	add("operate", newMove(o), newStandby(o), newUnstandby(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newBackup(o), newRestore(o), newAdopt(o), newRecover(o), newReport(o))
 	walk(root, finish)
 	addRemoved(root)
 	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)))

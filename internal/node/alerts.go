@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/node/capacity"
 )
 
@@ -19,24 +20,31 @@ const (
 	alertsTimeout = 5 * time.Second
 )
 
-// watchAlerts records an event whenever an alert is raised or cleared, and rebuilds damaged
-// replicas, until the node stops. It runs on every node but acts only on the cluster leader, so
-// that each event is recorded once.
+// watchAlerts sends notifications, records an event whenever an alert is raised or cleared, and
+// rebuilds damaged replicas, until the node stops. It runs on every node but acts only on the
+// cluster leader, so that each event is recorded once. Only notifications also work without one.
 func (n *Node) watchAlerts() {
 	var last []cluster.OpenAlert // alerts at the previous check
 	for n.ctx.Err() == nil {
 		wait.Pause(n.ctx, alertsInterval)
-		if !n.cluster.Leads() {
+		state, leads := n.state(), n.cluster.Leads()
+		if !leads && (len(state.Channels) == 0 || n.id.Role != identity.RoleData || n.cluster.Leaderless() == 0) {
+			n.notifier.Observe(n.ctx, nil, nil)
 			last = nil
 			continue
 		}
 		ctx, cancel := context.WithTimeout(n.ctx, alertsTimeout)
-		state := n.state()
 		s := n.Status(ctx, false)
-		n.rebuildDamaged(ctx, state, &s)
-		now := report.EventAlerts(&s)
-		if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
-			n.log.Info("failed to record an alert; retrying", "err", err)
+		if n.ctx.Err() == nil { // otherwise the status is incomplete
+			n.notifier.Observe(n.ctx, &s, n.recentFailovers())
+		}
+		var now []cluster.OpenAlert
+		if leads {
+			n.rebuildDamaged(ctx, state, &s)
+			now = report.EventAlerts(&s)
+			if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
+				n.log.Info("failed to record an alert; retrying", "err", err)
+			}
 		}
 		cancel()
 		last = now

@@ -22,9 +22,11 @@ func (n *Node) routes() []apiserver.Route {
 		publicapi.Routes(publicapi.Backend{
 			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity,
 			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
+			Support: n,
 		}),
 		activity.Routes(n.activity),
 		peerapi.Routes(n, n, n.checker, n.joinService),
+		[]apiserver.Route{peerapi.NotifyRoute(n.deliver)},
 		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair, n),
 	)
 }

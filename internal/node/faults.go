@@ -21,7 +21,7 @@ import (
 // faults returns this node's faults, excluding the faults of its volumes.
 func (n *Node) faults(state *cluster.State) []api.Fault {
 	return slices.Concat(n.linkFaults(state), n.peers.LinkFaults(), n.diskFaults(), n.failedDiskFaults(state), n.exhaustionFaults(), n.crowdFaults(state), n.keptFaults(), n.returnedFaults(), n.addressFaults(), n.lockerFaults(), n.pair.Faults(state),
-		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state))
+		n.groupVolumes.Faults(n.id.Name), n.settingFaults(state), n.notifier.Faults(n.id.Name))
 }
 
 // fault returns a fault of this node.

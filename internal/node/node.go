@@ -15,7 +15,9 @@ import (
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/clock"
@@ -55,6 +57,7 @@ type Node struct {
 	id      *identity.Identity
 	release string
 	log     *slog.Logger
+	tail    *diagnostics.Tail // the end of the log
 	started time.Time
 	tuning  tuning
 
@@ -74,6 +77,7 @@ type Node struct {
 	nodePorts     *nodeport.Ports
 	problems      *report.Problems
 	asker         *report.Asker
+	notifier      *notify.Notifier
 	checker       *servecheck.Checker
 	backups       *backupserver.Server
 	recoverer     *recovery.Recoverer
@@ -161,17 +165,19 @@ func Run(ctx context.Context, local *config.Local, release string, log *slog.Log
 }
 
 func run(ctx context.Context, local *config.Local, release string, log *slog.Logger, t tuning) error {
+	tail := new(diagnostics.Tail)
+	log = tail.Attach(log)
 	for {
-		if err := runOnce(ctx, local, release, log, t); !errors.Is(err, errRestart) {
+		if err := runOnce(ctx, local, release, log, tail, t); !errors.Is(err, errRestart) {
 			return err
 		}
 	}
 }
 
 // runOnce is like Run, but returns errRestart when the node must restart.
-func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, t tuning) error {
+func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, t tuning) error {
 	n := &Node{
-		local: local, release: release, log: log, started: time.Now(), tuning: t,
+		local: local, release: release, log: log, tail: tail, started: time.Now(), tuning: t,
 		groups: make(map[uint32]group), openErrors: make(map[uint32]error), spaceProblems: make(map[uint32]string), fatal: make(chan error, 1),
 		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
@@ -322,6 +328,7 @@ func (n *Node) open() error {
 func (n *Node) assemble() {
 	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
 	n.problems = report.NewProblems(n.log)
+	n.notifier = n.newNotifier()
 	n.nodePorts = nodeport.New(nodeport.Config{
 		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
 		Problems: n.problems, Log: n.log,
@@ -390,6 +397,7 @@ func (n *Node) serve() error {
 	n.work.Go(n.watchRequests)
 	n.work.Go(n.watch)
 	n.work.Go(n.watchAlerts)
+	n.work.Go(func() { n.notifier.Run(n.ctx) })
 	n.work.Go(n.watchFile)
 	n.work.Go(n.watchReturned)
 	n.work.Go(func() { n.peers.WatchLinks(n.ctx) })
@@ -597,6 +605,9 @@ func (n *Node) closeGroups(groups map[uint32]group) error {
 func (n *Node) wait() {
 	if !n.hung {
 		n.work.Wait()
+		if n.notifier != nil {
+			n.notifier.Close()
+		}
 		if n.nodePorts != nil {
 			n.nodePorts.Wait()
 		}

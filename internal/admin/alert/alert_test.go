@@ -193,6 +193,9 @@ var examples = []struct {
 	{"replica-rolled-back", func(s *api.Status) {
 		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
 	}, nil, "`holdfast recover main`"},
+	{"notify-failed", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNotify, Node: "b", Setting: "ops", Detail: "connection refused"}}
+	}, nil, "`holdfast alert test ops`"},
 	{"copies-kept", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultKept, Node: "b", Detail: "/d/kept"}}
 	}, nil, "/d/kept"},

@@ -175,6 +175,14 @@ var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
 	}
 })
 
+var notifyFailed = eachNodeFault(api.FaultNotify, func(f *api.Fault) api.Alert {
+	return api.Alert{
+		Text:   "notifications cannot be delivered to channel " + f.Setting,
+		Remedy: "Run `holdfast alert test " + f.Setting + "` to see why",
+		Detail: f.Detail,
+	}
+})
+
 var strayVolumes = eachNodeFault(api.FaultStray, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "unknown volumes were found on a failover group's storage on node " + f.Node,

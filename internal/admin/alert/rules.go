@@ -469,6 +469,12 @@ var rules = []Rule{
 		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
 	},
 	{
+		Code: "notify-failed", Severity: api.SeverityAttention, find: notifyFailed, Benign: true,
+		Message: "notifications cannot be delivered to channel X",
+		Meaning: "three attempts in a row have failed. They continue, at least every five minutes",
+		Action:  "run `holdfast alert test`, which shows the reason for each node, and [correct the channel](../how-to/get-notified.md)",
+	},
+	{
 		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer, Benign: true,
 		Message: "the clock of node X is N ahead",
 		Meaning: "it is not synchronized with the same time servers as the other nodes. With three or more nodes, the message identifies the wrong clock",

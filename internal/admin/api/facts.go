@@ -78,6 +78,9 @@ const (
 	// FaultNotInEffect means that Setting was accepted but is not in effect. Detail is the reason.
 	// Node is empty if the cause is not specific to a node.
 	FaultNotInEffect FaultKind = "not-in-effect"
+	// FaultNotify means that the node keeps failing to deliver to the channel in Setting. Detail is
+	// the reason.
+	FaultNotify FaultKind = "notify-failed"
 	// FaultShutOut means that new clients cannot connect to Setting. Detail is the reason.
 	FaultShutOut FaultKind = "shut-out"
 	// FaultNames means that the name server is not responding and an export's client list contains

@@ -20,7 +20,8 @@ import (
 )
 
 // routes holds all routes of a node. Their backends are nil, so a request that reaches one panics.
-var routes = slices.Concat(publicapi.Routes(publicapi.Backend{}), activity.Routes(nil), peerapi.Routes(nil, nil, nil, nil), failoverapi.Routes(nil, nil, nil, nil, nil))
+var routes = slices.Concat(publicapi.Routes(publicapi.Backend{}), activity.Routes(nil), peerapi.Routes(nil, nil, nil, nil), failoverapi.Routes(nil, nil, nil, nil, nil),
+	[]apiserver.Route{peerapi.NotifyRoute(nil)})
 
 const (
 	reached  = 0 // the status of a request that reached the backend

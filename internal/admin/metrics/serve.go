@@ -2,6 +2,8 @@ package metrics
 
 import (
 	"context"
+	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -12,6 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/collectors"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"github.com/prometheus/common/expfmt"
 )
 
 const (
@@ -27,14 +30,32 @@ const (
 
 // Handler serves GET /metrics with the metrics of the collectors and of the process.
 func Handler(log *slog.Logger, from ...prometheus.Collector) http.Handler {
-	all := prometheus.NewRegistry()
-	all.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
-	all.MustRegister(from...)
 	mux := http.NewServeMux()
-	mux.Handle("GET /metrics", promhttp.HandlerFor(all, promhttp.HandlerOpts{
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry(from), promhttp.HandlerOpts{
 		ErrorLog: slog.NewLogLogger(log.Handler(), slog.LevelWarn), MaxRequestsInFlight: maxConcurrentScrapes,
 	}))
 	return mux
+}
+
+// Write writes the text that Handler would serve.
+func Write(w io.Writer, from ...prometheus.Collector) error {
+	families, err := registry(from).Gather()
+	if err != nil {
+		return fmt.Errorf("collect the metrics: %w", err)
+	}
+	for _, f := range families {
+		if _, err := expfmt.MetricFamilyToText(w, f); err != nil {
+			return fmt.Errorf("write the metrics: %w", err)
+		}
+	}
+	return nil
+}
+
+func registry(from []prometheus.Collector) *prometheus.Registry {
+	all := prometheus.NewRegistry()
+	all.MustRegister(collectors.NewGoCollector(), collectors.NewProcessCollector(collectors.ProcessCollectorOpts{}))
+	all.MustRegister(from...)
+	return all
 }
 
 // Serve serves requests on ln until ctx is done, and then closes ln. It returns an error if ln

@@ -73,7 +73,7 @@ func (p *Peers) dataClient(key client) (*peerapi.Client, error) {
 }
 
 // StatusClient is like Client but accepts any node, including a witness. Use it only to request
-// status.
+// status, or files for a bug report.
 func (p *Peers) StatusClient(number uint64, by string) (*peerapi.Client, error) {
 	return p.client(client{node: number, by: by})
 }

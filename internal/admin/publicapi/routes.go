@@ -31,6 +31,7 @@ type Backend struct {
 	Monitor   Monitor
 	Leaders   Leaders
 	Groups    Groups
+	Support   Support
 	Backups   Backups
 	Recoverer Recoverer
 	Activity  Activity
@@ -62,6 +63,12 @@ type Activity interface {
 // Groups explains the placement of failover groups.
 type Groups interface {
 	ExplainGroup(ctx context.Context, name string, without []string) (api.GroupExplanation, error)
+}
+
+// Support runs the operations that involve each node's own machine.
+type Support interface {
+	TestAlerts(ctx context.Context, q api.AlertTestRequest) ([]api.Delivery, error)
+	Diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error)
 }
 
 // Backups streams whole volumes.
@@ -99,6 +106,14 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("Apply", "Replaces the whole configuration atomically."),
 		apiserver.Handle("POST /v1/config/inspect", cluster.RightChange, volumes.Inspect).
 			Doc("Inspect", "Returns what the nodes' machines lack for a configuration, and changes nothing."),
+		apiserver.Handle("POST /v1/alerts/test", cluster.RightChange, func(ctx context.Context, q api.AlertTestRequest) ([]api.Delivery, error) {
+			return b.Support.TestAlerts(ctx, q)
+		}).
+			Doc("TestAlerts", "Sends a test message to the channels from every data node, and returns each outcome."),
+		apiserver.Handle("POST /v1/diagnostics", cluster.RightChange, func(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error) {
+			return b.Support.Diagnostic(ctx, q)
+		}).
+			Doc("Diagnostic", "Collects one file of a bug report from a node, without secrets."),
 		apiserver.Handle("PUT /v1/maintenance", cluster.RightChange, b.Env.StartMaintenance).
 			Doc("StartMaintenance", "Starts maintenance, or changes when it ends."),
 		apiserver.Handle("DELETE /v1/maintenance", cluster.RightChange, b.Env.EndMaintenance).

@@ -1,0 +1,34 @@
+package diagnostics
+
+import (
+	"log/slog"
+	"strings"
+	"testing"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+func TestLogIsBoundedAndRedacted(t *testing.T) {
+	const odd = `a "SECRET" \ b`
+	r := NewRedactor(&cluster.State{
+		Nodes:  []cluster.Node{{Fence: config.Fence{With: []string{"ip=10.0.9.1", "community=" + odd, "x=SECRET"}}}},
+		Events: []cluster.Event{{Kind: cluster.EventConfig, Text: "with: [passwd=oldSECRET, a=b]"}},
+	}, "fileSECRET")
+	var tail Tail
+	log := tail.Attach(slog.New(slog.DiscardHandler))
+	for range 1000 {
+		log.Info(strings.Repeat("x", 1000))
+	}
+	for _, text := range []string{
+		"login with " + odd + " failed", "x=SECRET", "tried oldSECRET", "fileSECRET", "--Password='b SECRET'", `api_key="b SECRET"`,
+		"https://u:SECRET@host/", "hf1-SECRET", "$argon2id$v=19$SECRET", "ip=10.0.9.1",
+	} {
+		log.Warn("agent", "err", text)
+	}
+	all := string(tail.Bytes())
+	got := r.Text(all[strings.LastIndex(all, "xxx"):])
+	if len(all) > 2*tailBytes || strings.Contains(got, "SECRET") || !strings.Contains(got, "ip=10.0.9.1") {
+		t.Errorf("%d bytes, ending with\n%s", len(all), got)
+	}
+}

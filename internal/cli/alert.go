@@ -1,0 +1,193 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/notify"
+	"holdfast/internal/cluster/config"
+)
+
+func newAlert(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "alert",
+		Short: "Send alerts by mail, webhook or command",
+		Long: `A channel gets one message when alerts begin, and one when they end. Nothing is sent during
+maintenance. ` + "`holdfast status`" + ` shows the current alerts.
+
+Exit code: 2 without a subcommand.`,
+		Example: "  holdfast alert add chat --webhook-file /etc/holdfast/chat-url\n  holdfast alert test",
+	}
+	cmd.AddCommand(newAlertAdd(o), newAlertList(o), newAlertRemove(o), newAlertTest(o))
+	return cmd
+}
+
+func channelNames(c *api.Config) []string {
+	return namesOf(c.Spec.Notify, func(ch config.Channel) string { return ch.Name })
+}
+
+// editChannels changes the channels in the current configuration.
+func (o *options) editChannels(cmd *cobra.Command, edit func(cfg *api.Config) error) (api.Change, error) {
+	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return api.RetryStale(func() (api.Change, error) {
+			cfg, err := o.config(ctx, c)
+			if err == nil {
+				err = edit(cfg)
+			}
+			if err != nil {
+				return api.Change{}, err
+			}
+			return c.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Spec: cfg.Spec, Confirm: true})
+		})
+	})
+}
+
+func newAlertAdd(o *options) *cobra.Command {
+	var ch config.Channel
+	cmd := &cobra.Command{
+		Use:   "add NAME",
+		Short: "Add a channel for alerts",
+		Long: `Add a channel that sends mail (--to), calls a webhook (--webhook-file) or runs a program (--command).
+
+Any data node may have to send. Put the password, the URL or the program on each of them, where the
+user holdfast can read it, and then run ` + "`holdfast alert test`" + `. Secrets stay in those files, and
+never become part of the configuration.
+
+Exit code: 0 if the channel was added, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast alert add ops --to ops@example.com --from nfs@example.com --server smtp.example.com:587 \
+    --user nfs --password-file /etc/holdfast/smtp-password
+  holdfast alert add chat --webhook-file /etc/holdfast/chat-url
+  holdfast alert add pager --command /usr/local/bin/page --severity down`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			ch.Name = args[0]
+			if err := (&config.Spec{Notify: []config.Channel{ch}}).Validate(); err != nil {
+				return usagef("%w\nsee `holdfast alert add --help`", err)
+			}
+			res, err := o.editChannels(cmd, func(cfg *api.Config) error {
+				switch i := slices.Index(channelNames(cfg), ch.Name); {
+				case i < 0:
+					cfg.Spec.Notify = append(cfg.Spec.Notify, ch)
+				case !cfg.Spec.Notify[i].Equal(&ch):
+					return fmt.Errorf("channel %s exists with other settings: remove it first, or choose another name", ch.Name)
+				}
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(res, func() error {
+				o.sayf("channel %s was added: check it with `holdfast alert test %[1]s`", ch.Name)
+				return nil
+			})
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&ch.Severity, "severity", "", "least `severity` to send: attention (the default), reduced, 'at risk' or down")
+	f.StringSliceVar(&ch.Mail.To, "to", nil, "send mail to this `address`; can be repeated")
+	f.StringVar(&ch.Mail.From, "from", "", "the sender's `address`")
+	f.StringVar(&ch.Mail.Server, "server", "", "the mail server, as `host:port`")
+	f.StringVar(&ch.Mail.TLS, "tls", "", "encryption `mode`: starttls, implicit or none (default: implicit for port 465, otherwise starttls)")
+	f.StringVar(&ch.Mail.User, "user", "", "`name` for the login at the mail server")
+	f.StringVar(&ch.Mail.PasswordFile, "password-file", "", "`file` on the data nodes with the password for that login")
+	f.StringVar(&ch.Webhook.URLFile, "webhook-file", "", "post JSON to the URL in this `file` on the data nodes")
+	f.StringVar(&ch.Command, "command", "", "run this `program` on a data node, with the message as JSON on standard input")
+	for flag, values := range map[string][]string{"severity": config.ChannelSeverities, "tls": {config.TLSStart, config.TLSImplicit, config.TLSNone}} {
+		// This fails only for a nonexistent flag.
+		_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(values, cobra.ShellCompDirectiveNoFileComp))
+	}
+	return cmd
+}
+
+func newAlertList(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:     "list",
+		Aliases: []string{"ls"},
+		Short:   "List the channels for alerts",
+		Long: `List the channels. ` + "`holdfast status`" + ` lists the alerts themselves.
+
+Exit code: 0 if the node responded, 1 otherwise.`,
+		Example: "  holdfast alert list",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			cfg, err := ask(cmd, o, o.config)
+			if err != nil {
+				return err
+			}
+			return printList(o, append([]config.Channel{}, cfg.Spec.Notify...), "there are no channels: add one with `holdfast alert add`", []string{"CHANNEL", "SEVERITY", "DESTINATION"},
+				func(ch config.Channel) []any { return []any{ch.Name, ch.LeastSeverity(), ch.Destination()} })
+		},
+	}
+}
+
+func newAlertRemove(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:     "remove NAME",
+		Aliases: []string{"rm"},
+		Short:   "Remove a channel",
+		Long: `Stop sending alerts to a channel.
+
+Exit code: 0 if the channel was removed, 1 otherwise.`,
+		Example:           "  holdfast alert remove chat",
+		Args:              cobra.ExactArgs(1),
+		ValidArgsFunction: o.complete(channelNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := o.editChannels(cmd, func(cfg *api.Config) error {
+				i := slices.Index(channelNames(cfg), args[0])
+				if i < 0 {
+					return api.NotFound("channel", args[0], channelNames(cfg))
+				}
+				cfg.Spec.Notify = slices.Delete(cfg.Spec.Notify, i, i+1)
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(res, func() error { o.sayf("channel %s was removed", args[0]); return nil })
+		},
+	}
+}
+
+func newAlertTest(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "test [NAME]",
+		Short: "Send a test message from every data node",
+		Long: `Send a test message to one channel, or to all. Every data node sends its own, because any of them may
+be the only one left. This also works during maintenance.
+
+Exit code: 0 if every message was accepted, 1 otherwise.`,
+		Example:           "  holdfast alert test\n  holdfast alert test ops",
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: o.complete(channelNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			all, err := askSaying(cmd, o, "the nodes are sending", func(ctx context.Context, c *client.Client) ([]api.Delivery, error) {
+				ctx, cancel := context.WithTimeout(ctx, notify.SendTimeout+askTimeout)
+				defer cancel()
+				return c.TestAlerts(ctx, strings.Join(args, ""))
+			})
+			if err != nil {
+				return err
+			}
+			err = o.print(all, func() error {
+				for _, d := range all { // a table would cut the reasons short
+					result := "sent"
+					if d.Error != "" {
+						result = "FAILED: " + strings.TrimSuffix(d.Error+": "+d.Output, ": ")
+					}
+					o.sayf("channel %s from node %s: %s", d.Channel, d.Node, sanitize(result))
+				}
+				return nil
+			})
+			if failed := slices.DeleteFunc(slices.Clone(all), func(d api.Delivery) bool { return d.Error == "" }); len(failed) > 0 {
+				return fmt.Errorf("%d of %s failed", len(failed), count(len(all), "delivery", "deliveries"))
+			}
+			return err
+		},
+	}
+}

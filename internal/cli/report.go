@@ -1,0 +1,80 @@
+package cli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/diagnostics"
+	"holdfast/internal/cli/bugreport"
+)
+
+func newReport(o *options) *cobra.Command {
+	opts := bugreport.Options{Release: o.release}
+	cmd := &cobra.Command{
+		Use:   "report [FILE]",
+		Short: "Write an archive for a bug report",
+		Long: `Collect the status, configuration, events, failover reports, recent log, metrics and profiles of every
+node into one .tar.gz file that only you can read. This needs no majority. If this machine's node is
+down or hangs, run the command as root, and it asks the other nodes directly.
+
+The archive has no keys, passwords, tokens or file contents. It does have the names and addresses of
+nodes, clients and some files, so look through it before you publish it.
+
+Exit code: 0 if the archive is complete, 3 if it was written but lists something as missing, 1 if it
+was not written.`,
+		Example: "  holdfast report\n  holdfast report /tmp/slow.tar.gz --profile 30s",
+		Args:    cobra.MaximumNArgs(1),
+		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+			return nil, cobra.ShellCompDirectiveDefault
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			now := time.Now()
+			dir := "holdfast-report-" + now.UTC().Format("20060102-150405")
+			name := dir + ".tar.gz"
+			if len(args) > 0 {
+				name = args[0]
+			}
+			if o.node == "" {
+				opts.Data = o.dataDir()
+			}
+			// An existing file might be readable by others, or be a link that another user has set.
+			f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+			if err != nil {
+				return fmt.Errorf("%w: name a new file in a directory that you can write to", err)
+			}
+			r, err := askSaying(cmd, o, "collecting from the nodes", func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
+				opts.Client = c
+				return bugreport.Collect(ctx, opts)
+			})
+			if err == nil {
+				err = r.Write(f, dir, now)
+			}
+			if err = errors.Join(err, f.Close()); err != nil {
+				return errors.Join(err, os.Remove(name))
+			}
+			err = o.print(struct {
+				File    string            `json:"file"`
+				Missing map[string]string `json:"missing,omitempty"`
+			}{name, r.Missing}, func() error {
+				for _, line := range r.MissingText() {
+					o.sayf("missing: %s", sanitize(line))
+				}
+				o.sayf("wrote %s with %s", name, count(len(r.Files), "file", "files"))
+				return nil
+			})
+			if err == nil && len(r.Missing) > 0 {
+				return withCode(ExitAttention, errSilent)
+			}
+			return err
+		},
+	}
+	durationVar(cmd.Flags(), &opts.Profile, "profile", 5*time.Second, 0, diagnostics.MaxProfile, "how long to profile the nodes' use of the CPU; 0 leaves that out")
+	durationVar(cmd.Flags(), &opts.Timeout, "timeout", askTimeout, time.Second, maxDuration, "how long to wait for a node")
+	return cmd
+}
