@@ -22,6 +22,11 @@ func (c *Client) Events(ctx context.Context, after uint64, wait bool) ([]Event, 
 	return api.Call[[]Event](ctx, c.conn(), http.MethodGet, "/v1/events", api.EventOptions{After: after, Wait: wait})
 }
 
+// Failovers returns the reports of failovers and moves, newest first.
+func (c *Client) Failovers(ctx context.Context, o FailoverOptions) ([]Failover, error) {
+	return api.Call[[]Failover](ctx, c.conn(), http.MethodGet, "/v1/failovers", o)
+}
+
 // Doctor checks the node's machine for problems.
 func (c *Client) Doctor(ctx context.Context) ([]Finding, error) {
 	return api.Call[[]Finding](ctx, c.conn(), http.MethodGet, "/v1/doctor", nil)

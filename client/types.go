@@ -29,6 +29,10 @@ type (
 	Effect              = api.Effect
 	Error               = api.Error
 	Explanation         = api.Explanation
+	Failover            = event.Failover
+	FailoverOptions     = api.FailoverOptions
+	FailoverPhase       = event.FailoverPhase
+	ClientWait          = event.ClientWait
 	Fault               = api.Fault
 	FaultKind           = api.FaultKind
 	LostFile            = api.LostFile

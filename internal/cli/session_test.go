@@ -602,6 +602,7 @@ func TestComplete(t *testing.T) {
 	}{
 		{[]string{"move", ""}, "main\n:4\n"},
 		{[]string{"move", "main", "--to", ""}, "a\nb\n:4\n"},
+		{[]string{"failovers", ""}, "main\n:4\n"},
 		{[]string{"standby", ""}, "a\nb\nw\n:4\n"},
 		{[]string{"export", "set", "main", ""}, "/data\n:4\n"},
 		{[]string{"node", "add", "--role", ""}, "data\nwitness\n:4\n"},

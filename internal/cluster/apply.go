@@ -105,6 +105,11 @@ func (c *change) run() error {
 		return c.setSeal(cmd.SetSeal)
 	case cmd.SetGroup != nil, cmd.RemoveGroup != nil, cmd.AssignGroup != nil, cmd.ManageGroup != nil, cmd.EndGroup != nil, cmd.GroupEnded != nil, cmd.SetCopies != nil, cmd.ClearGroupFailures != nil:
 		return c.failover()
+	case cmd.GroupStarted != nil:
+		return c.groupStarted(cmd.GroupStarted)
+	case cmd.Takeovers != nil:
+		c.takeovers(cmd.Takeovers)
+		return nil
 	case cmd.Note != nil:
 		c.note(cmd.Note)
 		return nil
@@ -115,10 +120,7 @@ func (c *change) run() error {
 // note records an event that a node reported.
 func (c *change) note(e *Event) {
 	c.event(e.Kind, e.Node, e.Volume, "%s", e.Text)
-	switch v, n := c.Volume(e.Volume), c.NodeNamed(e.Node); {
-	case e.Kind == EventMove && v != nil && n != nil:
-		v.LastLeader = n.Number
-	case e.Kind == EventAlert:
+	if e.Kind == EventAlert {
 		last := &c.Events[len(c.Events)-1]
 		last.Alert, last.Over, last.Group = e.Alert, e.Over, e.Group
 		about := OpenAlert{Code: e.Alert, Node: e.Node, Volume: e.Volume, Group: e.Group, Since: c.cmd.Time}

@@ -453,20 +453,18 @@ func TestApplyOrder(t *testing.T) {
 	}
 }
 
-// TestNotes checks that the state tracks the information in events: which node led a volume, and
-// which alerts are open.
+// TestNotes checks that the state tracks which alerts are open.
 func TestNotes(t *testing.T) {
 	b := newBench(t)
 	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
 	full := Event{Kind: EventAlert, Volume: "v", Alert: "volume-full", Text: "it is full"}
 	over := full
 	over.Over = true
-	b.must(Command{Note: &Event{Kind: EventMove, Volume: "v", Node: "a", Text: "moved"}})
 	b.must(Command{Note: &full})
 	b.must(Command{Note: &full})
 	s := b.m.State()
-	if s.Volume("v").LastLeader != 1 || len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" || s.Alerts[0].Since.IsZero() {
-		t.Errorf("led by %d, alerts %+v", s.Volume("v").LastLeader, s.Alerts)
+	if len(s.Alerts) != 1 || s.Alerts[0].Code != "volume-full" || s.Alerts[0].Since.IsZero() {
+		t.Errorf("alerts %+v", s.Alerts)
 	}
 	b.must(Command{Note: &over})
 	s = b.m.State()

@@ -50,6 +50,7 @@ type Command struct {
 	Notified       *Notified       `json:"notified,omitempty"`
 	SetSeal        *SetSeal        `json:"set_seal,omitempty"`
 	Note           *Event          `json:"note,omitempty"`
+	Takeovers      *Takeovers      `json:"takeovers,omitempty"`
 
 	// Failover group commands; see failover.go.
 	SetGroup           *SetGroup           `json:"set_group,omitempty"`
@@ -58,6 +59,7 @@ type Command struct {
 	ManageGroup        *ManageGroup        `json:"manage_group,omitempty"`
 	EndGroup           *EndGroup           `json:"end_group,omitempty"`
 	GroupEnded         *GroupEnded         `json:"group_ended,omitempty"`
+	GroupStarted       *GroupStarted       `json:"group_started,omitempty"`
 	SetCopies          *SetCopies          `json:"set_copies,omitempty"`
 	ClearGroupFailures *ClearGroupFailures `json:"forgive_group,omitempty"`
 }

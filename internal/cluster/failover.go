@@ -44,6 +44,8 @@ type FailoverGroup struct {
 	// afterward, or 0 for the best node.
 	Ending bool   `json:"ending,omitempty"`
 	Next   uint64 `json:"next,omitempty"`
+	// Departure describes the move in progress, for its report.
+	Departure *Departure `json:"departure,omitempty"`
 	// Failures holds the most recent failure on each node.
 	Failures []GroupFailure `json:"failures,omitempty"`
 	// Retries is the number of times that an administrator has cleared the failures. A change
@@ -117,6 +119,8 @@ type AssignGroup struct {
 	// the assignment identified by Epoch and List.
 	Found        bool `json:"found,omitempty"`
 	Acknowledged bool `json:"heard,omitempty"`
+	// Waited is how long the group has been unassigned.
+	Waited time.Duration `json:"waited_ns,omitempty"`
 }
 
 // ManageGroup returns an unmanaged group to its holder's control, after all other nodes have found
@@ -142,6 +146,11 @@ type GroupEnded struct {
 	// Failure explains why the holder could not run the group. It is empty if the holder was asked
 	// to stop.
 	Failure string `json:"failure,omitempty"`
+	// Down is the time since the group was last known to run, or a lower bound if AtLeast is set.
+	// Held is the time since it was assigned.
+	Down    time.Duration `json:"down_ns,omitempty"`
+	AtLeast bool          `json:"at_least,omitempty"`
+	Held    time.Duration `json:"held_ns,omitempty"`
 }
 
 // Ending specifies how the cluster knows that a holder no longer runs its group.
@@ -281,6 +290,9 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 		g.ListRevision, g.Unmanaged = c.Revision, true
 	}
 	g.Spec, g.HoldTime = *spec, max(g.HoldTime, spec.Hold())
+	if spec.Stopped || spec.Unmanaged {
+		g.Departure = nil // the downtime is intended
+	}
 	text := c.cmd.Description
 	if text == "" {
 		text = "was reconfigured"
@@ -295,6 +307,7 @@ func (c *change) putGroup(spec *config.GroupSpec) error {
 	g.ListRevision, g.Failures = c.Revision, nil // the new resources may not fail
 	if g.Holder != 0 && !g.Ending {
 		g.Ending, g.Next = true, g.Holder
+		c.planDeparture(g, "its resources were changed")
 	}
 	return nil
 }
@@ -454,6 +467,7 @@ func (c *change) assignGroup(a *AssignGroup) error {
 	g.Found, g.HoldTime = a.Found, g.Spec.Hold()
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending, g.Next = a.Node, c.cmd.Time, a.WatchdogTimeout, false, 0
 	c.groupEvent(EventMove, c.NodeName(a.Node), g, "was assigned to node %s%s", c.NodeName(a.Node), because(a.Why))
+	c.arrive(g, a.Waited)
 	return nil
 }
 
@@ -487,6 +501,7 @@ func (c *change) endGroup(e *EndGroup) error {
 		return nil
 	}
 	g.Ending = true
+	c.planDeparture(g, e.Why)
 	c.groupEvent(EventMember, c.NodeName(g.Holder), g, "is stopping on node %s%s", c.NodeName(g.Holder), because(e.Why))
 	return nil
 }
@@ -565,6 +580,7 @@ func (c *change) groupEnded(e *GroupEnded) error {
 		g.Failures = append(failures, GroupFailure{Node: g.Holder, Time: c.cmd.Time, Why: e.Failure[:min(len(e.Failure), maxFailureBytes)]})
 	}
 	c.groupEvent(EventMember, node, g, "%s", text)
+	c.depart(g, e)
 	g.Holder, g.Since, g.WatchdogTimeout, g.Ending = 0, time.Time{}, 0, false
 	c.dropGroups()
 	return nil

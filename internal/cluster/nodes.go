@@ -148,9 +148,10 @@ func (c *change) setNode(set *SetNode) error {
 		return refuse(CodeNotFound, "node %q not found; the nodes are %s", set.Name, c.nodeList())
 	}
 	if set.Standby != nil && *set.Standby != n.Standby {
-		n.Standby = *set.Standby
+		n.Standby, n.StandbyBy = *set.Standby, ""
 		c.Revision++
 		if n.Standby {
+			n.StandbyBy = c.cmd.By
 			c.event(EventNode, n.Name, "", "is in standby: it keeps its copies, but leads only when no other node can")
 		} else {
 			c.event(EventNode, n.Name, "", "is no longer in standby")

@@ -53,7 +53,7 @@ func (c *change) recoverVolume(v *Volume, on uint64, whole bool) {
 	v.ID = c.NextVolume
 	c.NextVolume++
 	v.First, v.Members, v.Former = []replica.MemberID{replica.MemberID(on)}, []uint64{on}, nil
-	v.Generations, v.Changes, v.Rebuild, v.Restored = nil, 0, nil, ""
+	v.Generations, v.Changes, v.Rebuild, v.Restored, v.LastTerm = nil, 0, nil, "", 0
 	has := "changes that only other nodes had are lost, and clients must reopen their files"
 	if whole {
 		has = "the copy contains all acknowledged changes"

@@ -92,7 +92,7 @@ func (c *Command) RequiredRight(node uint64) Right {
 	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
 		return RightReport
 	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.Recover != nil, c.SetSeal != nil, c.AssignGroup != nil, c.ManageGroup != nil,
-		c.VolumeBegun != nil, c.VolumeLeft != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
+		c.VolumeBegun != nil, c.VolumeLeft != nil, c.Takeovers != nil, c.GroupStarted != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
 		return RightVouch
 	}
 	return RightCommand

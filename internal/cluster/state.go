@@ -48,6 +48,8 @@ type State struct {
 	// Maintenance suspends all automatic volume moves.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	Events      []Event      `json:"events,omitempty"` // the newest maxEvents
+	// Reports describes the newest failovers and moves, oldest first; see reports.go.
+	Reports []Report `json:"reports,omitempty"`
 	// Alerts lists the active alerts.
 	Alerts []OpenAlert `json:"alerts,omitempty"`
 	// Channels are the destinations for notifications.
@@ -67,6 +69,7 @@ type State struct {
 	NextNode   uint64 `json:"next_node"`
 	NextVolume uint32 `json:"next_volume"`
 	NextEvent  uint64 `json:"next_event"`
+	NextReport uint64 `json:"next_report,omitempty"`
 	// Deleted identifies the volumes most recently deleted from failover group storage; see
 	// Volume.Stamp.
 	Deleted []string `json:"deleted_volumes,omitempty"`
@@ -100,7 +103,9 @@ type Node struct {
 	Serial  string    `json:"serial,omitempty"`
 	Expires time.Time `json:"expires,omitzero"`
 	// Standby means that the node keeps its replicas, but leads only when no other node can.
-	Standby bool `json:"standby,omitempty"`
+	// StandbyBy is the user that requested it.
+	Standby   bool   `json:"standby,omitempty"`
+	StandbyBy string `json:"standby_by,omitempty"`
 	// Leaving means that the node is being removed. Its replicas move to ReplacedBy if that is set,
 	// and otherwise to any available node.
 	Leaving    bool   `json:"leaving,omitempty"`
@@ -168,8 +173,9 @@ type Group struct {
 	Discard bool `json:"discard,omitempty"`
 	// Rebuilt maps nodes to the time of the last automatic rebuild of their replica.
 	Rebuilt map[uint64]time.Time `json:"rebuilt,omitempty"`
-	// LastLeader is the node that became the leader in the last recorded move.
+	// LastLeader is the node that most recently reported that it serves, and LastTerm is its term.
 	LastLeader uint64 `json:"led,omitempty"`
+	LastTerm   uint64 `json:"led_term,omitempty"`
 }
 
 // Volume is a replicated volume.
@@ -235,6 +241,7 @@ func (s *State) clone() *State {
 	c.Volumes = slices.Clone(s.Volumes)
 	c.Channels = slices.Clone(s.Channels)
 	c.Failover = slices.Clone(s.Failover)
+	c.Reports = slices.Clone(s.Reports)
 	// Events are only appended and trimmed, so the array can be shared as long as its capacity is
 	// clipped.
 	c.Events = slices.Clip(s.Events)

@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"holdfast/internal/admin/api"
 )
 
 // TestMetrics reads a node's metrics after it has taken over and served a client.
@@ -118,6 +120,9 @@ func TestOutageIsReported(t *testing.T) {
 	time.Sleep(6 * time.Second) // the outage
 	c.start(others[0])          // this node is missing the file and cannot be elected
 	c.event("which had no leader for at least")
+	if f := c.reported(leader, func(api.Failover) bool { return true }); f.From != leader.name || f.To != leader.name || f.Outage < 6*time.Second || f.AtLeast {
+		t.Errorf("%+v", f)
+	}
 }
 
 // TestMetricsPortTaken checks that the node runs, that doctor reports the problem, and that the

@@ -37,6 +37,7 @@ import (
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/outage"
 	"holdfast/internal/node/recovery"
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/node/volumeserver"
@@ -67,6 +68,7 @@ type Node struct {
 	transport       *transport.Transport
 	ledger          *ledger.Ledger
 	cluster         *clustergroup.Member
+	outages         *outage.Recorder
 	groupController *groupcontrol.Controller
 	pair            *paircontrol.Controller
 	joinService     *admission.Service
@@ -342,7 +344,8 @@ func (n *Node) assemble() {
 		return activity.Client{Client: c}, err
 	}})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
-	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Dependents: n.dependents, Clock: n.clock, Log: n.log})
+	n.outages = n.newRecorder()
+	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: timeline{n.cluster, n.outages}, Dependents: n.dependents, Clock: n.clock, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.data) }, Data: n.data.dir, NewEpoch: n.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
@@ -404,6 +407,7 @@ func (n *Node) serve() error {
 	n.work.Go(func() { n.cluster.FindLeader(n.ctx) })
 	n.work.Go(func() { n.fail(n.portmap.Run(n.ctx)) })
 	n.work.Go(func() { n.cluster.Reconcile(n.ctx) })
+	n.work.Go(func() { n.outages.Run(n.ctx) })
 	n.work.Go(func() { n.groupController.Run(n.ctx) })
 	n.work.Go(func() { n.pair.Run(n.ctx) })
 	n.work.Go(func() { systemd.Run(n.ctx, n.log, n.checkAlive) })

@@ -128,7 +128,7 @@ func (n *Node) Transfer(ctx context.Context, by, name, to string) (api.TransferR
 func (k replicatedVolume) move(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
 	n, name := k.n, v.Spec.Name
 	return onLeader(ctx, n, by, name,
-		func(s *volumeserver.Server) (api.TransferResult, error) { return s.Transfer(ctx, to) },
+		func(s *volumeserver.Server) (api.TransferResult, error) { return s.Transfer(ctx, by, to) },
 		func(c *peerapi.Client) (api.TransferResult, error) { return c.MoveVolume(ctx, name, to) })
 }
 

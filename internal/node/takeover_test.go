@@ -25,7 +25,7 @@ func TestTakeover(t *testing.T) {
 		was := c.leader()
 		c.mustStop(was)
 		c.nodes = slices.DeleteFunc(c.nodes, func(n *testNode) bool { return n == was })
-		want := "took over from " + was.name + ", which is not responding"
+		want := "node " + was.name + " is stopping"
 		var e api.Explanation
 		await(t, testTimeout, func() bool {
 			var err error

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"time"
 
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
@@ -24,6 +25,12 @@ type volumeHost struct{ n *Node }
 func (h volumeHost) State() *cluster.State { return h.n.state() }
 
 func (h volumeHost) Note(e cluster.Event) { h.n.recordEvent(e) }
+
+func (h volumeHost) Report(r cluster.Report) { h.n.outages.Record(r) }
+
+func (h volumeHost) SinceAssignment(group string) time.Duration {
+	return h.n.outages.SinceAssignment(group)
+}
 
 func (h volumeHost) Changed() { h.n.cluster.Changes.Signal() }
 

@@ -48,6 +48,7 @@ var scenarios = []struct {
 		"docs/how-to/add-and-remove-nodes.md",
 		"docs/how-to/back-up-and-restore.md",
 		"docs/how-to/run-a-drill.md",
+		"docs/how-to/review-a-failover.md",
 		"docs/how-to/diagnose-a-machine.md",
 		"docs/how-to/use-a-load-balancer.md",
 		"docs/how-to/configure-with-a-file.md",

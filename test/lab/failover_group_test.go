@@ -239,6 +239,17 @@ func TestSharedStorageGroup(t *testing.T) {
 	if m.lose(next, m.powerOff); time.Since(began) > 7*time.Second+groupReset {
 		t.Error("the group has waited for a watchdog")
 	}
+	down := time.Since(began)
+	var all []api.Failover
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	for ; ctx.Err() == nil && (len(all) != 2 || all[0].Unfinished); wait.Pause(ctx, 100*time.Millisecond) {
+		all, _ = other(t, m.c, next).api.Failovers(ctx, api.FailoverOptions{})
+	}
+	t.Logf("the group was down for %v: %+v", down, all)
+	if len(all) != 2 || all[0].Planned || (all[0].Outage-down).Abs() > 2*time.Second || !all[1].Planned || all[1].By == "" {
+		t.Error("the reports do not match")
+	}
 	m.checkStarts(3)
 }
 

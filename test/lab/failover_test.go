@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 	"holdfast/test/lab/work"
 )
 
@@ -210,6 +212,33 @@ func TestFailover(t *testing.T) {
 	checkEqual(t, c)
 }
 
+// checkReport compares the first failover report since began with the longest gap that a steadily
+// writing client saw.
+func checkReport(t *testing.T, n *Node, name string, began time.Time, gap time.Duration) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	defer cancel()
+	var all []api.Failover
+	for ; ctx.Err() == nil; wait.Pause(ctx, 100*time.Millisecond) {
+		all, _ = n.api.Failovers(ctx, api.FailoverOptions{Name: name}) // the node may be starting
+		for _, f := range slices.Backward(all) {
+			if f.Time.Before(began.Add(-100*time.Millisecond)) || f.Unfinished {
+				continue
+			}
+			waited := f.Outage
+			if len(f.Clients) > 0 {
+				waited = f.Clients[0].Waited
+			}
+			t.Logf("the client saw %v, and the report says %v: %s %v %v", gap, waited.Round(time.Millisecond), f.Cause, f.Phases, f.Clients)
+			if waited > gap+300*time.Millisecond || len(f.Clients) > 0 && waited < gap-300*time.Millisecond-gap/2 {
+				t.Error("the report does not match the client's measurement")
+			}
+			return
+		}
+	}
+	t.Errorf("no report since %v: %+v", began, all)
+}
+
 // outageLimits bounds the median of the longest gap between two acknowledged O_SYNC writes, issued
 // every 10 ms.
 var outageLimits = []struct {
@@ -237,7 +266,10 @@ func TestOutage(t *testing.T) {
 	for _, o := range outageLimits {
 		var gaps []time.Duration
 		for range rounds(t, 3) {
-			gaps = append(gaps, loseLeader(t, c, []*Load{load}, o.how).Round(time.Millisecond))
+			began := time.Now()
+			gap := loseLeader(t, c, []*Load{load}, o.how).Round(time.Millisecond)
+			checkReport(t, c.Nodes[0], clusterVolume, began, gap)
+			gaps = append(gaps, gap)
 		}
 		slices.Sort(gaps)
 		median := gaps[len(gaps)/2]

@@ -182,6 +182,7 @@ func TestGroupVolume(t *testing.T) {
 	took := time.Since(began)
 	gap := awaitProgress(t, []*Load{load}, began, "a move")
 	t.Logf("a planned move kept the client waiting for %v", gap)
+	checkReport(t, p.a, clusterVolume, began, gap)
 	if gap > took+4*time.Second {
 		t.Errorf("the client was not woken: the move took %v", took)
 	}

@@ -95,7 +95,7 @@ func (p *Process) Signal(sig syscall.Signal) error {
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() error {
-	if err := p.Signal(syscall.SIGKILL); err != nil && !errors.Is(err, os.ErrProcessDone) {
+	if err := p.Signal(syscall.SIGKILL); err != nil && !errors.Is(err, os.ErrProcessDone) && !errors.Is(err, syscall.ESRCH) {
 		return fmt.Errorf("kill %s: %w", p.Name, err)
 	}
 	<-p.done

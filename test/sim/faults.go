@@ -338,7 +338,7 @@ func (f *fault) transfer() {
 	if k := f.rng.IntN(len(w.nodes) + 1); k > 0 {
 		to = w.nodes[k-1].id
 	}
-	l.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to) })
+	l.turn(func(member *core.Core, now int64) { _, _ = member.TransferLeader(now, to, "") })
 	if f.rng.chance(0.3) {
 		w.after(f.rng.Int64N(60*msec), func() {
 			if w.chaos {

@@ -201,7 +201,7 @@ func (l *serverProcess) changeMembers() {
 		case err != nil:
 			l.change = nil // another node is or will be the leader
 		case state.HandTo != 0:
-			_, _ = member.TransferLeader(now, state.HandTo)
+			_, _ = member.TransferLeader(now, state.HandTo, "")
 		case state.Done:
 			w.changed(durable.NodesOf(member.Status(now).Voters))
 		}

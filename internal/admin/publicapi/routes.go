@@ -98,6 +98,8 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("Status", "Returns the cluster's status."),
 		apiserver.Handle("GET /v1/events", cluster.RightRead, b.events).
 			Doc("Events", "Returns the cluster's events, oldest first."),
+		apiserver.Handle("GET /v1/failovers", cluster.RightRead, b.Env.Failovers).
+			Doc("Failovers", "Returns the reports of failovers and moves, newest first."),
 		apiserver.Handle("GET /v1/doctor", cluster.RightRead, func(ctx context.Context, _ api.None) ([]api.Finding, error) { return b.Monitor.Doctor(ctx) }).
 			Doc("Doctor", "Checks the node's machine for problems."),
 		apiserver.Handle("GET /v1/config", cluster.RightRead, volumes.Config).

@@ -38,7 +38,8 @@ type Controller struct {
 	mu      sync.Mutex
 	term    uint64 // the arbiter's term
 	arbiter failover.Arbiter
-	off     uint64 // see TurnedOff
+	off     uint64              // see TurnedOff
+	running map[string]sighting // by group
 	// inspected maps the IDs of the inspections in progress to the channels for their results.
 	inspected map[uint64]chan []api.Finding
 	down      map[string]*clock.Condition // the groups that should be running but are not
@@ -46,10 +47,11 @@ type Controller struct {
 
 // Config holds a controller's dependencies.
 type Config struct {
-	Self    uint64 // this node's number
-	Name    string // this node's name
-	Cluster Cluster
-	Peers   Peers
+	Self     uint64 // this node's number
+	Name     string // this node's name
+	Cluster  Cluster
+	Peers    Peers
+	Timeline Timeline
 	// Dependents returns the volumes and groups that could not continue without a node.
 	Dependents func(ctx context.Context, node string) []string
 	Clock      clock.System
@@ -80,7 +82,7 @@ type Peers interface {
 
 // New returns the controller of a node.
 func New(c Config) *Controller {
-	return &Controller{cfg: c, due: make(chan struct{}, 1), hanging: make(chan uint64, 1), inspections: make(chan failover.Inspection), inspected: make(map[uint64]chan []api.Finding)}
+	return &Controller{cfg: c, running: make(map[string]sighting), due: make(chan struct{}, 1), hanging: make(chan uint64, 1), inspections: make(chan failover.Inspection), inspected: make(map[uint64]chan []api.Finding)}
 }
 
 func (c *Controller) wake() {
@@ -137,6 +139,9 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 			c.off = 0
 		}
 		answer = a.Ask(s, from, now, report)
+		if c.noteRunning(s, from, &report, now) {
+			c.wake()
+		}
 	})
 	if err == nil && slices.ContainsFunc(report.Groups, func(g failover.GroupReport) bool { return g.State == failover.Ended }) {
 		c.wake()
@@ -194,11 +199,14 @@ func (c *Controller) Run(ctx context.Context) {
 			continue
 		}
 		var commands []cluster.Command
-		if err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) { commands = a.Plan(s, now, time.Now()) }); err != nil {
+		if err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
+			commands = append(c.arrivals(s), a.Plan(s, now, time.Now())...)
+		}); err != nil {
 			continue
 		}
 		for _, cmd := range commands {
-			cmd.By = "cluster"
+			cmd.By = cluster.ByCluster
+			c.measure(&cmd)
 			limited, cancel := context.WithTimeout(ctx, commandTimeout)
 			r, err := c.cfg.Cluster.Propose(limited, cmd)
 			cancel()
@@ -229,7 +237,7 @@ func (c *Controller) assessResets(ctx context.Context) {
 }
 
 // MayConfirm checks an administrator's statement that a failover group has stopped, and returns an
-// error if the statement is implausible.
+// error if the statement is implausible. It adds the outage's duration to the statement.
 func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
 	var refused error
 	err := c.withArbiter(func(a *failover.Arbiter, s *cluster.State, now time.Duration) {
@@ -238,6 +246,7 @@ func (c *Controller) MayConfirm(e *cluster.GroupEnded) error {
 			refused = api.Errorf(http.StatusConflict, "node %s responded a moment ago and may be running %s; use `holdfast move %s` to stop the group there", s.NodeName(g.Holder), e.Name, e.Name)
 		}
 	})
+	c.measureEnd(e)
 	return errors.Join(refused, err)
 }
 

@@ -4,10 +4,9 @@ import "sync"
 
 // Leader tracks this node's view of a volume's leader, for the proxies that forward clients to it.
 type Leader struct {
-	mu       sync.Mutex
-	node     uint64
-	previous uint64        // the previous leader; 0 if unknown
-	changed  chan struct{} // closed at the next change
+	mu      sync.Mutex
+	node    uint64
+	changed chan struct{} // closed at the next change
 }
 
 // Get returns the leader, 0 if none is known, and a channel that is closed when that changes.
@@ -18,13 +17,6 @@ func (l *Leader) Get() (uint64, <-chan struct{}) {
 		l.changed = make(chan struct{})
 	}
 	return l.node, l.changed
-}
-
-// Former returns the previous leader, or 0 if it is unknown.
-func (l *Leader) Former() uint64 {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	return l.previous
 }
 
 // Set records the leader. 0 means that no leader is known.
@@ -45,9 +37,6 @@ func (l *Leader) Announce(node uint64) {
 }
 
 func (l *Leader) change(node uint64) {
-	if l.node != 0 && l.node != node {
-		l.previous = l.node
-	}
 	l.node = node
 	if l.changed != nil {
 		close(l.changed)

@@ -85,7 +85,8 @@ type Member struct {
 	replica *replica.Replica
 	group   *transport.Group
 	// leading is set while this node is the leader and ready to execute commands.
-	leading atomic.Bool
+	leading    atomic.Bool
+	succession atomic.Pointer[replica.Succession] // of its latest leadership
 	// leaderless tracks how long this node has been without a known leader.
 	leaderless clock.Condition
 	// remoteLeader is the last node that was known to lead; see FindLeader.
@@ -231,7 +232,7 @@ func (g *Member) HandOver(ctx context.Context) {
 		return // there is no other voter
 	}
 	// If the transfer fails, the other nodes elect a leader when the lease expires.
-	if err := g.replica.Transfer(ctx, 0); err != nil {
+	if err := g.replica.Transfer(ctx, 0, ""); err != nil {
 		g.cfg.Log.Info("failed to transfer cluster leadership", "err", err)
 	}
 }
@@ -240,6 +241,7 @@ func (g *Member) HandOver(ctx context.Context) {
 func (g *Member) event(e replica.Event) {
 	switch e.Kind {
 	case replica.LeaderReady:
+		g.succession.Store(e.Succession)
 		g.leading.Store(true)
 		g.cfg.Log.Info("this node is now the cluster leader", "term", e.Term)
 	case replica.LeaderLost:
@@ -390,6 +392,26 @@ func (g *Member) AwaitState(ctx context.Context) (*cluster.State, error) {
 
 // Leader returns the number of the node that leads the cluster, or 0.
 func (g *Member) Leader() uint64 { return g.replica.Status().Leader.Node() }
+
+// FormerLeader returns the leader that this node last replaced, or 0 if it is unknown, and the time
+// since that leader served.
+func (g *Member) FormerLeader() (node uint64, since time.Duration) {
+	s := g.succession.Load()
+	if s == nil {
+		return 0, 0
+	}
+	return s.From.Node(), time.Duration(g.cfg.Clock.MonotonicNS() - s.LastServed)
+}
+
+// Silence returns the time since a node's last message, or 0 if there was none.
+func (g *Member) Silence(node uint64) time.Duration {
+	for _, p := range g.replica.Status().Peers {
+		if p.ID.Node() == node {
+			return time.Duration(max(p.SeenNS, 0))
+		}
+	}
+	return 0
+}
 
 // awaitIndex waits until this node has applied an entry.
 func (g *Member) awaitIndex(ctx context.Context, index uint64) error {

@@ -48,6 +48,7 @@ type site struct {
 }
 
 func (s *site) Note(cluster.Event)          {}
+func (s *site) Report(cluster.Report)       {}
 func (s *site) Changed()                    { s.changes.Signal() }
 func (s *site) PeerAddresses() []netip.Addr { return nil }
 func (s *site) Run(f func(context.Context)) { s.work.Go(func() { f(s.t.Context()) }) }

@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
+	"holdfast/internal/node/outage"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
@@ -20,6 +21,7 @@ type clientConn struct {
 	// as probes and any host may send them. Only the connection's reader uses this field.
 	noted       bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
+	answered    atomic.Bool  // a request other than NULL has been answered
 }
 
 // heardAt returns the time of the client's last request on this connection.
@@ -46,6 +48,7 @@ type connections struct {
 	server   *rpc.Server
 	network  *address.Host
 	activity activityTracker
+	tracker  atomic.Pointer[outage.Tracker] // nil unless a takeover is being reported
 }
 
 // received records a request for the procedure proc. It is called in the connection's reader.

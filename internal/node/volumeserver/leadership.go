@@ -2,7 +2,6 @@ package volumeserver
 
 import (
 	"context"
-	"fmt"
 	"sync"
 	"time"
 
@@ -10,6 +9,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/outage"
 	"holdfast/internal/raft/replica"
 )
 
@@ -22,13 +23,17 @@ type leadership struct {
 	reconciler *reconciler
 	space      *space
 	phases     *wait.Changes
+	monitor    *monitor.Monitor
+	published  func() bool // Server.published
+	reopened   bool        // the replica existed before this server opened it
+	writers    outage.Writers
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
 	mu         *sync.Mutex
-	leaderless time.Time       // when the volume lost its serving leader; zero if it has one
-	leading    *tenure         // nil while this node does not lead
-	leadCtx    context.Context // canceled with leading; nil until clients are admitted
+	succession *replica.Succession // from the last LeaderReady
+	leading    *tenure             // nil while this node does not lead
+	leadCtx    context.Context     // canceled with leading; nil until clients are admitted
 	// reconcileDone is closed when the last run of the reconciler has returned, which may be long
 	// after its term ended if a disk hangs.
 	reconcileDone chan struct{}
@@ -36,9 +41,10 @@ type leadership struct {
 
 // tenure is one term in which this node leads a volume.
 type tenure struct {
-	term uint64
-	ctx  context.Context
-	stop context.CancelFunc
+	term       uint64
+	succession *replica.Succession
+	ctx        context.Context
+	stop       context.CancelFunc
 }
 
 // handleEvent handles this replica's Raft events. It is called from a single goroutine.
@@ -46,6 +52,8 @@ func (ld *leadership) handleEvent(e replica.Event) {
 	ld.mu.Lock()
 	defer ld.mu.Unlock()
 	switch e.Kind {
+	case replica.LeaderReady:
+		ld.succession = e.Succession
 	case replica.LeaseLapsed:
 		ld.volumeMetrics.Lapses.Inc()
 		ld.log.Warn("lease expired because too few nodes are responding; clients are waiting", "term", e.Term)
@@ -54,7 +62,6 @@ func (ld *leadership) handleEvent(e replica.Event) {
 	case replica.LeaderChanged:
 		leader := e.Leader.Node()
 		ld.log.Info("leader", "node", ld.nodeName(leader), "term", e.Term)
-		ld.leaderChanged(leader)
 		ld.leader.Set(leader)
 		if leader == 0 {
 			ld.listeners.probe() // a new leader will be elected, possibly this node
@@ -70,7 +77,7 @@ func (ld *leadership) handleEvent(e replica.Event) {
 // client that mounts a new export is not told that the export does not exist.
 func (ld *leadership) Prepare(term uint64) {
 	ld.space.full.Store(false) // clear any value from a previous leadership; it is recomputed soon
-	l := &tenure{term: term}
+	l := &tenure{term: term, succession: ld.succession}
 	l.ctx, l.stop = context.WithCancel(ld.ctx)
 	ld.leading = l
 	if clients := ld.volume.FormerClients(); clients != nil {
@@ -109,17 +116,19 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		ld.work.Go(func() { front.WatchOffers(l.ctx, ld.gate.CommandNFS4) })
 		ld.conns.activity.begin()
 		ld.work.Go(func() { ld.lockers.run(l.ctx) })
+		tracker := ld.newTracker(l)
+		ld.conns.tracker.Store(tracker)
 		ld.serving.Prepared(l.term, front)
+		if tracker != nil {
+			ld.work.Go(func() { ld.track(l, tracker) })
+		}
 		ld.host.Changed()
 	}
 }
 
 // Lead implements serving.Host.
 func (ld *leadership) Lead(term uint64) {
-	ctx, former := ld.leading.ctx, ld.leader.Former()
-	ld.leadCtx = ctx
-	ld.work.Go(func() { ld.recordTakeover(ctx, former) })
-	ld.tookOver()
+	ld.leadCtx = ld.leading.ctx
 	ld.log.Info("this node is now serving the volume", "term", term, "address", ld.spec.Load().MountAddr().String())
 }
 
@@ -145,46 +154,5 @@ func (ld *leadership) PhaseChanged(to serving.Phase) {
 	ld.meter.Lead(to != serving.Following)
 	if to == serving.Serving {
 		ld.leader.Announce(ld.node.Number)
-	}
-}
-
-// leaderChanged records when the volume lost its leader. It is called with mu held, before the next
-// leader is published.
-func (ld *leadership) leaderChanged(to uint64) {
-	switch was, _ := ld.leader.Get(); {
-	case to != 0 && to != ld.node.Number:
-		ld.leaderless = time.Time{}
-	case was == ld.node.Number && to == 0 && ld.leaderless.IsZero():
-		ld.leaderless = time.Now()
-	case was != 0 && was != to && was != ld.node.Number:
-		ld.leaderless = time.Now().Add(-ld.silence(was))
-	}
-}
-
-// silence returns the time since the last message from a node in the volume's group.
-func (ld *leadership) silence(node uint64) time.Duration {
-	st := ld.replica.Status()
-	for i := range st.Peers {
-		if p := &st.Peers[i]; p.ID.Node() == node {
-			return time.Duration(max(p.SeenNS, 0))
-		}
-	}
-	return 0
-}
-
-// longOutage is the minimum duration of a leaderless period that is recorded as an event. The event
-// is needed because no alert can be recorded while the cluster has no majority either.
-const longOutage = 5 * time.Second
-
-// tookOver records in the metrics that this node has ended an outage.
-func (ld *leadership) tookOver() {
-	if ld.leaderless.IsZero() {
-		return
-	}
-	unserved := time.Since(ld.leaderless)
-	ld.leaderless = time.Time{}
-	ld.volumeMetrics.Takeovers.Observe(unserved)
-	if unserved >= longOutage {
-		ld.recordEvent(fmt.Sprintf("is serving the volume, which had no leader for at least %v", unserved.Truncate(time.Second)))
 	}
 }

@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 
+	"holdfast/internal/node/outage"
 	"holdfast/internal/raft/replica"
 )
 
@@ -11,13 +12,13 @@ type Member struct{ *replica.Replica }
 
 // Transfer transfers leadership to a node, or to the best node if node is 0. See
 // replica.Replica.Transfer.
-func (m Member) Transfer(ctx context.Context, node uint64) error {
-	return m.Replica.Transfer(ctx, m.voterAt(node))
+func (m Member) Transfer(ctx context.Context, node uint64, h outage.Handover) error {
+	return m.Replica.Transfer(ctx, m.voterAt(node), h.Note())
 }
 
 // Resign steps down in favor of a node. See replica.Replica.Resign.
-func (m Member) Resign(ctx context.Context, node uint64, why string) error {
-	return m.Replica.Resign(ctx, m.voterAt(node), why)
+func (m Member) Resign(ctx context.Context, node uint64, h outage.Handover) error {
+	return m.Replica.Resign(ctx, m.voterAt(node), h.Cause, h.Note())
 }
 
 // voterAt returns the voter on a node. If there is none, it returns an ID that Raft rejects.

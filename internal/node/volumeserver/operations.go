@@ -6,9 +6,10 @@ import (
 	"holdfast/internal/admin/api"
 )
 
-// Transfer moves leadership to the named node, or to the best node if the name is empty.
-func (s *Server) Transfer(ctx context.Context, to string) (api.TransferResult, error) {
-	return s.mover.transfer(ctx, to)
+// Transfer moves leadership to the named node, or to the best node if the name is empty. by
+// names the requesting user.
+func (s *Server) Transfer(ctx context.Context, by, to string) (api.TransferResult, error) {
+	return s.mover.transfer(ctx, by, to)
 }
 
 // HandOver transfers leadership before the node stops, if this node leads and another node can.

@@ -170,6 +170,7 @@ func (s *Server) connect(c *Config) {
 	s.reconciler = &reconciler{instance: in, exports: s.access.exports, peerSpace: s.peerSpace, kick: s.kick, changed: make(chan struct{}, 1)}
 	s.leadership = &leadership{
 		instance: in, listeners: s.listeners, conns: s.conns, reconciler: s.reconciler, space: s.space, phases: s.requests.phases, mu: stateMu,
+		monitor: s.monitor, published: s.published,
 	}
 }
 
@@ -237,9 +238,7 @@ func (s *Server) FloatingMounts() []config.Mount { return s.spec.Load().Floating
 // Start starts the server.
 func (s *Server) Start() {
 	s.requests.initMetrics()
-	if s.openedTerm > 0 { // a reopened replica cannot know how long the volume was unserved before
-		s.leadership.leaderless = time.Now()
-	}
+	s.leadership.reopened = s.openedTerm > 0
 	s.work.Go(func() { s.access.exports.Run(s.ctx) })
 	s.work.Go(func() { s.access.groups.Run(s.ctx) })
 	s.work.Go(s.tick)

@@ -2,18 +2,16 @@ package volumeserver
 
 import (
 	"context"
-	"fmt"
 	"net/netip"
 	"time"
 
+	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/node/outage"
 	"holdfast/internal/volume"
 )
-
-// takeoverTimeout is how long a new leader waits for its predecessor to record why the volume
-// moved. After that, the new leader records the move itself.
-const takeoverTimeout = 2 * time.Second
 
 // formerRetention is how long a leader keeps the record of clients' connections to earlier leaders.
 // The leader wakes those clients within seconds, but if it fails soon afterward, the next leader
@@ -32,62 +30,68 @@ func (ld *leadership) forgetFormer(ctx context.Context, former []byte) {
 	}
 }
 
-// recordTakeover records an event if this node became the leader because the previous leader
-// failed, rather than through a transfer. The second argument is the last leader known to this
-// node, or 0. ctx is done when this node loses leadership.
-func (ld *leadership) recordTakeover(ctx context.Context, from uint64) {
-	for complained := false; ctx.Err() == nil; {
-		wait.Pause(ctx, takeoverTimeout)
-		state := ld.host.State()
-		was := lastMove(state, ld.name)
-		if was == "" && from != 0 {
-			was = ld.nodeName(from)
-		}
-		if ctx.Err() != nil || was == "" || was == ld.node.Name {
-			return
-		}
-		note := cluster.Event{Kind: cluster.EventMove, Volume: ld.name, Node: ld.node.Name, Text: fmt.Sprintf("took over from %s, which %s", was, ld.fate(state, was))}
-		if _, err := ld.host.Do(ctx, ld.node.Name, cluster.Command{Note: &note}); err == nil {
-			return
-		} else if ctx.Err() == nil && !complained {
-			complained = true
-			ld.log.Info("failed to record a takeover; retrying", "err", err)
-		}
+// newTracker starts the report of a takeover, just before clients are admitted. It returns nil if
+// the volume is on a failover group's storage and the group has not moved.
+func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
+	state, s := ld.host.State(), l.succession
+	v := state.VolumeByID(ld.number)
+	if v == nil {
+		return nil
 	}
+	r := cluster.Report{VolumeID: ld.number}
+	r.Failover = outage.Describe(s, clock.System{}.MonotonicNS(), state.NodeName(s.From.Node()), ld.node.Name)
+	if s.From != 0 || ld.reopened {
+		ld.volumeMetrics.Takeovers.Observe(r.Outage)
+	}
+	if v.OnGroup() {
+		awaited := state.AwaitedReport(v)
+		if awaited == nil {
+			return nil
+		}
+		r = *awaited
+		r.Extend(event.PhaseStart, ld.host.SinceAssignment(v.Spec.Group))
+	}
+	r.Term = l.term
+	busy := ld.writers.Take(time.Now().Add(-r.Outage))
+	if s.From == 0 || v.OnGroup() {
+		busy = func(netip.Addr) bool { return false } // the entries were replayed, and may be old
+	}
+	return outage.NewTracker(r, busy)
 }
 
-// lastMove returns the node that led a volume after its last recorded move, or "" if there is none.
-// It falls back to the events.
-func lastMove(state *cluster.State, volume string) string {
-	if v := state.Volume(volume); v != nil && v.LastLeader != 0 {
-		return state.NodeName(v.LastLeader)
-	}
-	for i := len(state.Events) - 1; i >= 0; i-- {
-		if e := &state.Events[i]; e.Kind == cluster.EventMove && e.Volume == volume {
-			return e.Node
-		}
-	}
-	return ""
+// track completes the report of a takeover.
+func (ld *leadership) track(l *tenure, t *outage.Tracker) {
+	t.Run(l.ctx, ld.available, ld.host.Report)
+	ld.conns.tracker.CompareAndSwap(t, nil)
 }
 
-// fate describes what happened to a former leader, as this node sees it.
-func (ld *leadership) fate(state *cluster.State, name string) string {
-	n := state.NodeNamed(name)
-	if n == nil {
-		return "is no longer in the cluster"
-	}
-	status := ld.replica.Status()
+// available reports whether clients can reach this leader at the volume's first address.
+func (ld *leadership) available() bool {
+	spec, floating := ld.spec.Load(), ld.listeners.all()
 	switch {
-	case status.ResignedFrom.Node() != n.Number:
-	case status.ResignedDisk:
-		return "stepped down because its disk hung"
-	default:
-		return "stepped down because it could not serve"
+	case spec.Address.Agent != "" && !ld.published():
+		return false
+	case len(floating) > 0:
+		return floating[0].holder != nil && floating[0].holder.Describe().Held
 	}
-	for _, p := range status.Peers {
-		if p.ID.Node() == n.Number && p.Active {
-			return "was stopped or could not reach the other nodes, and is back"
-		}
+	// The address may be one of the group's resources, which start after the volume.
+	g := ld.host.State().FailoverGroup(spec.Group)
+	return !ld.monitor.PortUnavailable() && (g == nil || !g.Arriving())
+}
+
+// published reports whether the address's agent has directed the address to this leader.
+func (s *Server) published() bool {
+	return s.publication.status(time.Now(), s.spec.Load().Address.Agent, s.Claim()).Published
+}
+
+// replied records a reply for the report of a takeover. After a connection's first reply it costs
+// one atomic load.
+func (cs *connections) replied(c *clientConn, began *pendingRequest, reply []byte) {
+	if reply == nil || began.probe || c.answered.Load() {
+		return
 	}
-	return "is not responding"
+	c.answered.Store(true)
+	if t := cs.tracker.Load(); t != nil {
+		t.Replied(c.RemoteAddr().Addr(), began.at)
+	}
 }

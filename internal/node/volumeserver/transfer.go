@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/outage"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/node/placement"
 	"holdfast/internal/node/servecheck"
@@ -30,7 +31,7 @@ type mover struct {
 }
 
 // transfer implements Server.Transfer.
-func (mv *mover) transfer(ctx context.Context, to string) (api.TransferResult, error) {
+func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResult, error) {
 	state := mv.host.State()
 	none := api.TransferResult{}
 	var number uint64
@@ -58,7 +59,7 @@ func (mv *mover) transfer(ctx context.Context, to string) (api.TransferResult, e
 	}
 	mv.clients.recallDelegations(ctx)
 	began := time.Now()
-	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0); {
+	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}); {
 	case errors.Is(err, replica.ErrNoSuccessor):
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: node %s fell behind just now; try again", mv.name, mv.node.Name, mv.nodeName(d.To))
 	case err != nil:
@@ -66,7 +67,6 @@ func (mv *mover) transfer(ctx context.Context, to string) (api.TransferResult, e
 	}
 	took := time.Since(began)
 	leader := mv.nodeName(mv.replica.Status().Leader.Node())
-	mv.recordMove(leader, fmt.Sprintf("moved here from %s in %v: %s", mv.node.Name, took.Round(time.Millisecond), d.Why))
 	return api.TransferResult{Volume: mv.name, From: mv.node.Name, To: leader, Seconds: took.Seconds()}, nil
 }
 
@@ -82,7 +82,7 @@ func (mv *mover) handOver(ctx context.Context) {
 		return
 	}
 	mv.clients.recallDelegations(ctx)
-	if err := mv.replica.Transfer(ctx, d.To); err != nil {
+	if err := mv.replica.Transfer(ctx, d.To, outage.Handover{Cause: d.Why}); err != nil {
 		mv.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
 	}
 }
@@ -90,7 +90,7 @@ func (mv *mover) handOver(ctx context.Context) {
 // moveTimeout bounds one attempt to transfer leadership.
 const moveTimeout = 3 * time.Second
 
-// move carries out a decision of the placer, and records it as an event.
+// move carries out a decision of the placer.
 func (mv *mover) move(d placement.Decision) error {
 	if !d.Urgent() {
 		mv.clients.recallDelegations(mv.ctx)
@@ -98,38 +98,26 @@ func (mv *mover) move(d placement.Decision) error {
 	// Do not use the leadership's context, which is canceled during the transfer.
 	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout)
 	defer cancel()
-	to := mv.nodeName(d.To)
-	if d.Cause == placement.Frozen || d.Cause == placement.Slow {
-		// An orderly transfer would wait for the requests that are stuck.
-		if err := mv.replica.Resign(limited, d.To, d.Why); err != nil {
-			return err
-		}
-		mv.recordMove(to, fmt.Sprintf("moved here from %s, where %s", mv.node.Name, d.Why))
-		return nil
+	h := outage.Handover{Cause: d.Why, Failing: d.Urgent()}
+	if n := mv.host.State().Node(mv.node.Number); n != nil && d.Cause == placement.Evacuation {
+		h.By = n.StandbyBy
 	}
-	began := time.Now()
-	err := mv.replica.Transfer(limited, d.To)
+	if d.Cause == placement.Frozen || d.Cause == placement.Slow {
+		h.Cause = fmt.Sprintf("on node %s, %s", mv.node.Name, d.Why)
+		if stall := mv.stalls.current.Load(); stall != nil && d.Cause == placement.Frozen {
+			h.Stalled = stall.NoProgress
+		}
+		// An orderly transfer would wait for the requests that are stuck.
+		return mv.replica.Resign(limited, d.To, h)
+	}
+	err := mv.replica.Transfer(limited, d.To, h)
 	if err != nil && d.Cause == placement.Unreachable && mv.IsServing() {
 		mv.log.Warn("graceful leadership transfer failed; stepping down", "err", err)
 		again, cancel := context.WithTimeout(mv.ctx, moveTimeout)
 		defer cancel()
-		err = mv.replica.Resign(again, d.To, d.Why)
+		err = mv.replica.Resign(again, d.To, h)
 	}
-	if err != nil {
-		return err
-	}
-	mv.recordMove(to, fmt.Sprintf("moved here from %s in %v: %s", mv.node.Name, time.Since(began).Round(time.Millisecond), d.Why))
-	return nil
-}
-
-// recordMove records an event about a move to the named node, in the background.
-func (mv *mover) recordMove(to, text string) {
-	note := cluster.Event{Kind: cluster.EventMove, Volume: mv.name, Node: to, Text: text}
-	mv.host.Run(func(ctx context.Context) {
-		if _, err := mv.host.Do(ctx, mv.node.Name, cluster.Command{Note: &note}); err != nil {
-			mv.log.Info("failed to record a move", "err", err)
-		}
-	})
+	return err
 }
 
 // members lists the nodes that hold a volume's data.
@@ -147,9 +135,9 @@ func (mv *mover) members(v *cluster.Volume) []string {
 // transferLeadership transfers leadership from this node (self) to a successor. If the successor is
 // too slow, an election follows. The transfer still succeeds if the successor wins that election
 // or, with anyNode set, if any other node wins. If this node wins, the transfer is retried.
-func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool) error {
+func transferLeadership(ctx context.Context, r transferrer, self, to uint64, anyNode bool, h outage.Handover) error {
 	for try := 1; ; try++ {
-		err := r.Transfer(ctx, to)
+		err := r.Transfer(ctx, to, h)
 		if !errors.Is(err, replica.ErrNotTakenOver) {
 			return err
 		}
@@ -188,7 +176,7 @@ const moveTries = 3
 // transferrer is the interface that a leadership transfer needs from a volume's replica. Member
 // implements it.
 type transferrer interface {
-	Transfer(ctx context.Context, node uint64) error
+	Transfer(ctx context.Context, node uint64, h outage.Handover) error
 	Status() replica.Status
 	Serving() bool
 }

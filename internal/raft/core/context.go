@@ -123,8 +123,9 @@ func decodeNonce(b []byte) (nonce uint64, ok bool) {
 	return binary.BigEndian.Uint64(b), true
 }
 
-// encodeResignation returns the context of a MsgTimeoutNow from the last of count leaders in a row
-// that resigned. disk means that its disk is hung. An orderly transfer has no context.
+// encodeResignation returns the start of the context of a MsgTimeoutNow from the last of count
+// leaders in a row that resigned. count is 0 for an orderly transfer, and disk means that the
+// leader's disk is hung. A testimony follows if the leader has one.
 func encodeResignation(count byte, disk bool) []byte {
 	if disk {
 		return []byte{count, 1}
@@ -132,9 +133,58 @@ func encodeResignation(count byte, disk bool) []byte {
 	return []byte{count, 0}
 }
 
-func decodeResignation(b []byte) (count byte, disk, ok bool) {
-	if len(b) != 2 {
-		return 0, false, false
+func cutResignation(b []byte) (count byte, disk bool, rest []byte) {
+	if len(b) < 2 {
+		return 0, false, nil
 	}
-	return b[0], b[1] != 0, true
+	return b[0], b[1] != 0, b[2:]
+}
+
+// testimony is what a member knows about the last leader that served. It is the context of a
+// MsgVoteResp and a MsgPreVoteResp. Its times travel as ages.
+type testimony struct {
+	Succession
+	term uint64 // the leader's term
+	last uint64 // the sender's last index
+}
+
+const (
+	testimonyBytes = 49 // without the note
+	// maxAge bounds the durations in a testimony, so that arithmetic on them cannot overflow.
+	maxAge = 1 << 60
+
+	testimonyGone       = 1
+	testimonyHandedOver = 2
+	testimonyResigned   = 4
+	testimonyCampaigned = 8
+)
+
+func (t testimony) append(b []byte, now int64) []byte {
+	var flags byte
+	for i, set := range []bool{t.Gone, t.HandedOver, t.Resigned, t.Campaigned != 0} {
+		if set {
+			flags |= 1 << i
+		}
+	}
+	for _, n := range []uint64{uint64(t.From), t.term, t.last, uint64(now - t.LastServed), uint64(now - t.Campaigned), uint64(t.DiskHungNS)} {
+		b = binary.BigEndian.AppendUint64(b, n)
+	}
+	return append(append(b, flags), t.Note...)
+}
+
+func decodeTestimony(b []byte, now int64) (t testimony, ok bool) {
+	if len(b) < testimonyBytes || len(b) > testimonyBytes+MaxNoteBytes {
+		return t, false
+	}
+	word := func(i int) uint64 { return binary.BigEndian.Uint64(b[8*i:]) }
+	age := func(i int) int64 { return int64(min(word(i), maxAge)) }
+	flags := b[testimonyBytes-1]
+	t = testimony{term: word(1), last: word(2), Succession: Succession{
+		From: MemberID(word(0)), LastServed: now - age(3), DiskHungNS: age(5), Note: string(b[testimonyBytes:]),
+		Gone: flags&testimonyGone != 0, HandedOver: flags&testimonyHandedOver != 0, Resigned: flags&testimonyResigned != 0,
+	}}
+	if flags&testimonyCampaigned != 0 {
+		t.Campaigned = now - age(4)
+	}
+	return t, true
 }

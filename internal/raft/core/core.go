@@ -95,17 +95,18 @@ func (c Config) withDefaults() Config {
 type Core struct {
 	*member
 
-	blank    blank
-	install  install
-	lease    lease
-	memory   memory
-	election election
-	handover handover
-	insync   insync
-	pair     pairTracker
-	reuse    reuse
-	quiet    quiescence
-	outbox   outbox
+	blank      blank
+	install    install
+	succession succession
+	lease      lease
+	memory     memory
+	election   election
+	handover   handover
+	insync     insync
+	pair       pairTracker
+	reuse      reuse
+	quiet      quiescence
+	outbox     outbox
 
 	lastTick int64
 	lag      lag
@@ -137,7 +138,8 @@ func New(now int64, cfg Config) (*Core, error) {
 	c := &Core{member: mb, lastTick: now}
 	c.blank = blank{member: mb}
 	c.install = install{member: mb, sends: make(map[uint64]uint64)}
-	c.lease = lease{member: mb, install: &c.install}
+	c.succession = succession{member: mb, facts: Succession{LastServed: now}}
+	c.lease = lease{member: mb, install: &c.install, succession: &c.succession}
 	c.memory = memory{member: mb, install: &c.install}
 	c.election = election{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
 	c.handover = handover{member: mb, install: &c.install, lease: &c.lease}
@@ -349,6 +351,7 @@ func (c *Core) admit(m *Message) bool {
 		// message's term, it would wrongly conclude that the follower's log is empty.
 		return m.Reject || m.Index > 0 || m.Term != c.state.term
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
+		c.succession.learn(m)
 		c.election.trackAnswer(m)
 		c.election.learnCommit(m)
 		return c.memory.admitBallot(m)
@@ -377,6 +380,7 @@ func (c *Core) admit(m *Message) bool {
 			return false
 		}
 		c.handover.learnResigned(m)
+		c.succession.learn(m)
 		return true
 	}
 	return false // MsgSnap arrives through BeginInstall; the other types are local
@@ -420,6 +424,7 @@ func (c *Core) startTerm() {
 	if c.handover.streak.term+1 != c.state.term {
 		c.handover.streak = resignation{} // this leadership did not result from a resignation
 	}
+	c.succession.facts.Elected = c.now
 	c.lease.firstOwn = c.last + 1 // the empty entry that Raft has just appended
 	c.lease.released = false
 	c.lease.end = 0

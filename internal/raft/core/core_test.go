@@ -179,7 +179,7 @@ func TestTransferNeedsNoWait(t *testing.T) {
 	for range 100 {
 		l := s.leader()
 		began := s.now
-		to, err := l.core.TransferLeader(l.clock(), 0)
+		to, err := l.core.TransferLeader(l.clock(), 0, "")
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -202,7 +202,7 @@ func TestTransferThatFailsEndsTheTerm(t *testing.T) {
 	s := calm(t, 4, 3)
 	l := s.leader()
 	term := l.core.state.term
-	to, err := l.core.TransferLeader(l.clock(), 0)
+	to, err := l.core.TransferLeader(l.clock(), 0, "")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -134,6 +134,7 @@ func (el *election) campaignsWith(m *Message) bool {
 }
 
 func (el *election) campaign() {
+	el.lease.succession.campaigning()
 	el.leaderGone = false
 	el.tries++
 	el.memory.forgetBallots()
@@ -174,6 +175,7 @@ func (c *Core) PeerGone(now int64, id uint64) {
 		c.election.leaderGone = true
 	}
 	c.peer(id).gone = true
+	c.succession.peerGone(id)
 	c.rn.ReportUnreachable(id)
 	c.insync.update()
 	c.afterStep()
@@ -275,6 +277,7 @@ func (el *election) step(m Message) {
 
 // onLeaderMessage records a message from the leader that this replica follows.
 func (el *election) onLeaderMessage(m *Message) {
+	el.lease.succession.heard(m)
 	el.leaderGone, el.tries = false, 0
 	el.reset()
 	if m.Type != raftpb.MsgHeartbeat {

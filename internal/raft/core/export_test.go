@@ -24,7 +24,7 @@ func (g SimGroup) Run(d time.Duration) {
 	case s.rng.IntN(300) == 0:
 		s.nodes[s.rng.IntN(2)].checkpoint()
 	case s.rng.IntN(500) == 0 && l != nil:
-		_, _ = l.core.TransferLeader(l.clock(), 0)
+		_, _ = l.core.TransferLeader(l.clock(), 0, "")
 		l.flush()
 	case s.rng.IntN(5) == 0:
 		s.propose()

@@ -29,6 +29,7 @@ type transfer struct {
 	resigned bool // skips draining
 	to       uint64
 	deadline int64
+	note     string // for the successor
 	// err explains why the last transfer failed.
 	err error
 }
@@ -47,10 +48,11 @@ var (
 func (t *transfer) end() { t.active = false }
 
 // TransferLeader starts a leadership transfer to a member, or to the most up-to-date member if to
-// is 0, and returns the transferee. LeaderLost is emitted when the lease is released.
-func (c *Core) TransferLeader(now int64, to uint64) (uint64, error) {
+// is 0, and returns the transferee. LeaderLost is emitted when the lease is released. The successor
+// receives note in its Succession.
+func (c *Core) TransferLeader(now int64, to uint64, note string) (uint64, error) {
 	c.now = now
-	to, err := c.handover.start(to)
+	to, err := c.handover.start(to, note)
 	if err == nil {
 		c.afterStep()
 	}
@@ -58,7 +60,7 @@ func (c *Core) TransferLeader(now int64, to uint64) (uint64, error) {
 }
 
 // start starts a transfer. It does not wait for the proposals if the disk is hung.
-func (h *handover) start(to uint64) (uint64, error) {
+func (h *handover) start(to uint64, note string) (uint64, error) {
 	if h.rn == nil || h.state.role != raft.StateLeader || h.applied < h.lease.firstOwn && !h.diskHangs() {
 		return 0, ErrNotLeader
 	}
@@ -66,13 +68,13 @@ func (h *handover) start(to uint64) (uint64, error) {
 		return 0, ErrTransferring
 	}
 	if h.diskHangs() {
-		return h.resignFor(to)
+		return h.resignFor(to, note)
 	}
 	to, err := h.successor(to, 0)
 	if err != nil {
 		return 0, err
 	}
-	h.transfer = transfer{active: true, to: to, deadline: h.now + int64(drainTimeout)}
+	h.transfer = transfer{active: true, to: to, note: note, deadline: h.now + int64(drainTimeout)}
 	h.advance()
 	return to, nil
 }
@@ -143,13 +145,11 @@ func (h *handover) advance() (failed bool) {
 	}
 	switch {
 	case !h.lease.released && h.applied == h.last && h.peer(t.to).report.applied >= h.confIndex:
-		// From here on nothing is served in this term, whatever the outcome of the transfer.
-		h.lease.released = true
 		t.deadline = h.now + h.electionTimeout()
-		h.lease.emitEvents()
+		h.release()
 		h.rn.TransferLeader(t.to)
 	case !h.lease.released && h.diskHangs() && h.mayResignTo(t.to):
-		h.resignTo(t.to) // the disk has started to hang
+		h.resignTo(t.to, t.note) // the disk has started to hang
 	case !h.lease.released && h.now >= t.deadline:
 		t.err = errDrain
 		t.end()
@@ -158,6 +158,14 @@ func (h *handover) advance() (failed bool) {
 		return true
 	}
 	return false
+}
+
+// release releases the lease. From here on nothing is served in this term, whatever the outcome of
+// the transfer.
+func (h *handover) release() {
+	h.lease.released = true
+	h.lease.emitEvents()
+	h.lease.succession.released(&h.transfer)
 }
 
 // tickStandIn hands leadership from a leader that cannot serve to a member that can and that has

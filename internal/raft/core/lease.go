@@ -17,13 +17,16 @@ import (
 // leader's lease ends before the promises do.
 type lease struct {
 	*member
-	install *install
+	install    *install
+	succession *succession
 
 	promisedUntil int64
 	promisedTo    uint64 // 0 after a restart: an earlier promise may still be binding, but it is unknown to which member
 
 	// end is when the leader's lease expires, by its own clock.
 	end int64
+	// confirmed is when the leader sent the newest heartbeat that a majority has answered.
+	confirmed int64
 	// firstOwn is the index of the first entry of the leader's term.
 	firstOwn uint64
 	// released means that the lease was released for a transfer. It is not regained in this term.
@@ -109,6 +112,7 @@ func (l *lease) renew() {
 	if oldest == 0 || oldest == math.MaxInt64 {
 		return
 	}
+	l.confirmed = max(l.confirmed, oldest)
 	l.end = max(l.end, oldest+int64(l.cfg.Timing.Lease-l.cfg.Timing.Drift))
 }
 
@@ -133,6 +137,11 @@ func (c *Core) Term() uint64 { return c.state.term }
 // emitEvents emits the leadership and lease events.
 func (l *lease) emitEvents() {
 	if l.ready && (l.state.role != raft.StateLeader || l.state.term != l.readyTerm || l.released) {
+		if l.released && !l.lapsed {
+			l.succession.lost(l.now)
+		} else {
+			l.succession.lost(l.confirmed)
+		}
 		l.ready, l.lapsed = false, false
 		l.event(LeaderLost, l.readyTerm)
 	}
@@ -140,7 +149,7 @@ func (l *lease) emitEvents() {
 	switch {
 	case serving && !l.ready:
 		l.ready, l.readyTerm = true, l.state.term
-		l.event(LeaderReady, l.readyTerm)
+		l.out.Events = append(l.out.Events, Event{Kind: LeaderReady, Term: l.readyTerm, Succession: l.succession.complete()})
 	case serving && l.lapsed:
 		l.lapsed = false
 		l.event(LeaseRegained, l.readyTerm)

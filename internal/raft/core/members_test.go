@@ -82,7 +82,7 @@ func (n *simNode) changeMembers() {
 		}
 		n.change = nil
 	case state.HandTo != 0:
-		_, _ = n.core.TransferLeader(n.clock(), state.HandTo)
+		_, _ = n.core.TransferLeader(n.clock(), state.HandTo, "")
 	case state.Done:
 		if got := n.core.Status(n.clock()).Voters; !slices.Equal(durable.RaftIDs(got), s.want) {
 			s.t.Fatalf("the voters are %v, wanted were %v", got, s.want)

@@ -53,11 +53,13 @@ func (o *outbox) annotate(m *Message) {
 		o.election.trackRequest(m)
 	case raftpb.MsgTimeoutNow:
 		o.handover.attachResignation(m)
+		o.lease.succession.attach(m)
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
 		if m.Reject {
 			o.election.attachCommit(m)
 		}
 		o.memory.attachLogEnd(m)
+		o.lease.succession.attach(m)
 	}
 }
 

@@ -43,8 +43,8 @@ func TestLeaderWhoseDiskHangsIsReplaced(t *testing.T) {
 				if d := time.Duration(s.now - began); d > 1100*time.Millisecond {
 					t.Errorf("another serves after %v", d)
 				}
-				if st := s.successorOf(l).core.Status(s.now); st.ResignedFrom != MemberID(l.id) || !st.ResignedDisk {
-					t.Errorf("why it leads is not known: from %d, for its disk: %t", st.ResignedFrom, st.ResignedDisk)
+				if got := s.successorOf(l).succession; got.From != MemberID(l.id) || !got.Resigned || got.DiskHungNS < int64(DefaultDiskTimeout) {
+					t.Errorf("why it leads is not known: %+v", got)
 				}
 				s.mustPropose()
 				l.hangs = false
@@ -77,7 +77,7 @@ func TestLeaderWhoseDiskHangsKeepsLeadership(t *testing.T) {
 			s.hang(hang...)
 			readies := s.stats.readies
 			s.run(10 * time.Second)
-			if _, err := l.core.Resign(l.clock(), 0); !errors.Is(err, ErrNoSuccessor) {
+			if _, err := l.core.Resign(l.clock(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
 				t.Errorf("Resign returns %v", err)
 			}
 			if s.leader() != l || s.stats.readies != readies {
@@ -114,7 +114,7 @@ func TestTransferDoesNotWaitForDisk(t *testing.T) {
 		s.hang(l)
 		s.run(hung)
 		to := l.id%3 + 1
-		if _, err := l.core.TransferLeader(l.clock(), to); err != nil {
+		if _, err := l.core.TransferLeader(l.clock(), to, ""); err != nil {
 			t.Fatal(err)
 		}
 		l.flush()
@@ -135,7 +135,7 @@ func TestResignationsAreLimited(t *testing.T) {
 	readies := s.stats.readies
 	for range 2000 {
 		if l := s.leader(); l != nil {
-			if _, err := l.core.Resign(l.clock(), 0); err != nil && !errors.Is(err, ErrNoSuccessor) && !errors.Is(err, ErrTransferring) {
+			if _, err := l.core.Resign(l.clock(), 0, ""); err != nil && !errors.Is(err, ErrNoSuccessor) && !errors.Is(err, ErrTransferring) {
 				t.Fatal(err)
 			}
 			l.flush()

@@ -35,8 +35,8 @@ const (
 // Resign makes a leader that cannot serve step down immediately, and returns the successor's ID.
 // The successor is want, or the most up-to-date member if want is 0. Resign waits neither for
 // proposals nor for this replica's disk. If there is no successor, it returns ErrNoSuccessor and
-// this replica remains the leader.
-func (c *Core) Resign(now int64, want uint64) (uint64, error) {
+// this replica remains the leader. The successor receives note in its Succession.
+func (c *Core) Resign(now int64, want uint64, note string) (uint64, error) {
 	c.now = now
 	switch {
 	case c.rn == nil || c.state.role != raft.StateLeader:
@@ -47,7 +47,7 @@ func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 	if left := c.handover.mayResignAt() - now; left > 0 {
 		return 0, fmt.Errorf("%w: %d leaders in a row have resigned, so this member keeps leadership for another %v", ErrNoSuccessor, c.handover.streak.count, time.Duration(left).Round(time.Millisecond))
 	}
-	to, err := c.handover.resignFor(want)
+	to, err := c.handover.resignFor(want, note)
 	if err == nil {
 		c.afterStep()
 	}
@@ -55,10 +55,10 @@ func (c *Core) Resign(now int64, want uint64) (uint64, error) {
 }
 
 // resignFor resigns in favor of the transferee for want, and returns its ID.
-func (h *handover) resignFor(want uint64) (uint64, error) {
+func (h *handover) resignFor(want uint64, note string) (uint64, error) {
 	to, err := h.transferee(want)
 	if err == nil {
-		h.resignTo(to)
+		h.resignTo(to, note)
 	}
 	return to, err
 }
@@ -114,10 +114,9 @@ func (h *handover) quorumWithoutSelf(successor uint64) bool {
 }
 
 // resignTo releases the lease, regardless of unapplied proposals, and asks a member to campaign.
-func (h *handover) resignTo(to uint64) {
-	h.transfer = transfer{active: true, resigned: true, to: to, deadline: h.now + h.electionTimeout()}
-	h.lease.released = true
-	h.lease.emitEvents()
+func (h *handover) resignTo(to uint64, note string) {
+	h.transfer = transfer{active: true, resigned: true, to: to, note: note, deadline: h.now + h.electionTimeout()}
+	h.release()
 	h.rn.TransferLeader(to)
 }
 
@@ -131,12 +130,13 @@ func (h *handover) tickDisk() {
 		return // remain the leader, and check again at the next tick
 	}
 	h.cfg.Logger.Warn("this member's disk is hung; resigning leadership", "for", time.Duration(h.disk.stalledFor(h.now)).Round(time.Millisecond), "successor", to)
-	h.resignTo(to)
+	h.resignTo(to, "")
 }
 
-// attachResignation marks a MsgTimeoutNow as coming from a leader that resigned.
+// attachResignation records in a MsgTimeoutNow whether it comes from a leader that resigned.
 func (h *handover) attachResignation(m *Message) {
 	if !h.resigned {
+		m.Context = encodeResignation(0, false)
 		return
 	}
 	count := byte(1)
@@ -149,8 +149,9 @@ func (h *handover) attachResignation(m *Message) {
 // learnResigned consumes the information added by attachResignation.
 func (h *handover) learnResigned(m *Message) {
 	h.streak = resignation{}
-	if count, disk, ok := decodeResignation(m.Context); ok {
+	count, disk, rest := cutResignation(m.Context)
+	if count > 0 {
 		h.streak = resignation{count: count, diskHung: disk, from: m.From, term: m.Term, at: h.now}
 	}
-	m.Context = nil
+	m.Context = rest
 }

@@ -66,34 +66,35 @@ type sim struct {
 }
 
 type simNode struct {
-	s        *sim
-	id       uint64
-	core     *Core // nil while down
-	life     int   // counts starts
-	fetching bool  // see Config.Incomplete
-	log      *durabletest.MemLog
-	meta     *durabletest.MemMeta
-	sm       *durabletest.ToySM
-	witness  *durable.WitnessStateMachine // used instead of sm; recreated on each start
-	rate     float64                      // of its clock
-	offset   int64
-	appends  []AppendWork
-	applies  []ApplyWork
-	sending  []*Message // messages with entries that have not arrived yet
-	writing  bool
-	applying bool
-	commit   raftpb.HardState
-	proposed map[uint64]bool // numbers proposed since the last start
-	onInstal func()
-	fresh    bool  // has never hosted the group
-	lost     bool  // permanently
-	outs     int   // OutOfSync events
-	paused   int64 // stalled until this time
-	change   *MemberChange
-	slow     int64 // minimum time to apply
-	unread   bool  // its state is unreadable, so it cannot produce snapshots
-	hangs    bool  // its disk is hung
-	crawls   int64 // maximum duration of each write
+	s          *sim
+	id         uint64
+	core       *Core // nil while down
+	life       int   // counts starts
+	fetching   bool  // see Config.Incomplete
+	log        *durabletest.MemLog
+	meta       *durabletest.MemMeta
+	sm         *durabletest.ToySM
+	witness    *durable.WitnessStateMachine // used instead of sm; recreated on each start
+	rate       float64                      // of its clock
+	offset     int64
+	succession *Succession // from its last LeaderReady
+	appends    []AppendWork
+	applies    []ApplyWork
+	sending    []*Message // messages with entries that have not arrived yet
+	writing    bool
+	applying   bool
+	commit     raftpb.HardState
+	proposed   map[uint64]bool // numbers proposed since the last start
+	onInstal   func()
+	fresh      bool  // has never hosted the group
+	lost       bool  // permanently
+	outs       int   // OutOfSync events
+	paused     int64 // stalled until this time
+	change     *MemberChange
+	slow       int64 // minimum time to apply
+	unread     bool  // its state is unreadable, so it cannot produce snapshots
+	hangs      bool  // its disk is hung
+	crawls     int64 // maximum duration of each write
 }
 
 type simEvent struct {
@@ -377,6 +378,11 @@ func (n *simNode) flush() {
 		}
 	}
 	out := n.core.Take()
+	for _, e := range out.Events {
+		if e.Kind == LeaderReady {
+			n.succession = e.Succession
+		}
+	}
 	for _, m := range out.Messages {
 		s.send(m)
 	}
@@ -699,7 +705,7 @@ func (s *sim) injectFaults() {
 			if k := s.rng.IntN(len(s.nodes) + 1); k > 0 {
 				to = s.nodes[k-1].id
 			}
-			if _, err := l.core.TransferLeader(l.clock(), to); err == nil {
+			if _, err := l.core.TransferLeader(l.clock(), to, ""); err == nil {
 				s.stats.transfers++
 				if s.rng.IntN(2) == 0 {
 					s.after(s.rng.Int64N(60*simMS), func() { s.isolate(l) }) // the worst moment

@@ -39,10 +39,6 @@ type Status struct {
 	// Serving reports whether the replica may answer requests. LeaseNS is the remaining lease time.
 	Serving bool
 	LeaseNS int64
-	// ResignedFrom is the member that resigned in favor of this leader, or 0 if none did.
-	// ResignedDisk means that its disk was hung.
-	ResignedFrom MemberID
-	ResignedDisk bool
 	// Transferring means that a leadership transfer is in progress.
 	Transferring bool
 	// NeedsSnapshot means that the state machine has no valid state. Recovering means that the
@@ -125,7 +121,6 @@ func (c *Core) Status(now int64) Status {
 		Serving: c.Serving(now), Transferring: c.handover.active,
 		NeedsSnapshot: c.install.needed, Recovering: c.recover != 0, RolledBack: c.memory.rolledBack, Ahead: c.memory.ahead, Installing: c.install.active,
 		Voters: c.Voters(), Outgoing: durable.MemberIDs(c.voters[1]), Learners: durable.MemberIDs(c.conf.Learners), Joint: c.conf.Joint(), ConfIndex: c.confIndex,
-		ResignedFrom: MemberID(c.handover.streak.from), ResignedDisk: c.handover.streak.diskHung,
 		LowPriority: c.lowPriority, DiskHangsNS: c.disk.stalledFor(now), DiskLatencyNS: c.disk.avgLatency,
 	}
 	if end := c.ServingUntil(); end > now {

@@ -301,7 +301,7 @@ func TestWitnessCostsNoTimeout(t *testing.T) {
 	s := calmWitness(t, 3)
 	l := s.leader()
 	began := s.now
-	if _, err := l.core.TransferLeader(l.clock(), 0); err != nil {
+	if _, err := l.core.TransferLeader(l.clock(), 0, ""); err != nil {
 		t.Fatal(err)
 	}
 	l.flush()
@@ -464,7 +464,7 @@ func TestTransferToOneThatCameBack(t *testing.T) {
 			t.Fatal("the member that came back does not come in sync")
 		}
 		began := s.now
-		if _, err := l.core.TransferLeader(l.clock(), back.id); err != nil {
+		if _, err := l.core.TransferLeader(l.clock(), back.id, ""); err != nil {
 			t.Fatal(err)
 		}
 		l.flush()

@@ -117,10 +117,11 @@ func (k EventKind) String() string {
 
 // Event is a change in a replica's status within its group.
 type Event struct {
-	Kind   EventKind
-	Term   uint64
-	Leader MemberID // LeaderChanged only
-	Peer   MemberID // OutOfSync and InSync only
+	Kind       EventKind
+	Term       uint64
+	Leader     MemberID    // LeaderChanged only
+	Peer       MemberID    // OutOfSync and InSync only
+	Succession *Succession // LeaderReady only
 }
 
 // Output is the work that a Core requests. Messages may be sent immediately and may be lost. Work

@@ -40,8 +40,8 @@ func TestReplicaWhoseDiskHangs(t *testing.T) {
 		leave func(ctx context.Context, r *Replica) error
 	}{
 		{"by itself", nil},
-		{"transfer", func(ctx context.Context, r *Replica) error { return r.Transfer(ctx, 0) }},
-		{"resign", func(ctx context.Context, r *Replica) error { return r.Resign(ctx, 0, "a test") }},
+		{"transfer", func(ctx context.Context, r *Replica) error { return r.Transfer(ctx, 0, "") }},
+		{"resign", func(ctx context.Context, r *Replica) error { return r.Resign(ctx, 0, "a test", "") }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c.mustDo(c.leader(), 100)

@@ -65,7 +65,7 @@ func (m *memberCall) advance() bool {
 	case state.Done:
 		return m.end(nil)
 	case state.HandTo != 0:
-		m.transfer = m.r.transferCall(m.ctx, state.HandTo)
+		m.transfer = m.r.transferCall(m.ctx, state.HandTo, "")
 		m.to = state.HandTo
 		m.r.proposals.pause()
 		return m.handOver()

@@ -384,7 +384,7 @@ func TestReplicasHandOver(t *testing.T) {
 			l = c.mustDo(l, 1000)
 		}
 		began, term := time.Now(), l.replica.servingTerm.Load()
-		for err := l.replica.Transfer(ctx, 0); err != nil; err = l.replica.Transfer(ctx, 0) {
+		for err := l.replica.Transfer(ctx, 0, ""); err != nil; err = l.replica.Transfer(ctx, 0, "") {
 			// On a busy machine the leader may have changed, or may have had no recent contact with
 			// a follower.
 			if ctx.Err() != nil || !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrNotTakenOver) && !errors.Is(err, ErrNoSuccessor) {
@@ -413,7 +413,7 @@ func TestReplicaKeepsLeadershipWithoutSuccessor(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, 1, nil)
 	l := c.leader()
-	if err := l.replica.Transfer(t.Context(), 0); !errors.Is(err, ErrNoSuccessor) {
+	if err := l.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
 		t.Errorf("Transfer returns %v", err)
 	}
 	c.mustDo(l, 100)

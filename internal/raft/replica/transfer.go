@@ -10,14 +10,15 @@ import (
 // Entries that Raft has already accepted are applied first, unless this member's disk is hung, in
 // which case Transfer behaves like Resign. Proposals that Raft has not accepted yet are dropped, so
 // that the transfer does not wait for one client's whole backlog. If Transfer fails after the lease
-// was released, this or another member becomes the leader shortly.
-func (r *Replica) Transfer(ctx context.Context, to MemberID) error {
-	return r.handOver(r.transferCall(ctx, uint64(to)))
+// was released, this or another member becomes the leader shortly. The next leader receives
+// note in its Succession.
+func (r *Replica) Transfer(ctx context.Context, to MemberID, note string) error {
+	return r.handOver(r.transferCall(ctx, uint64(to), note))
 }
 
-func (r *Replica) transferCall(ctx context.Context, to uint64) *transferCall {
+func (r *Replica) transferCall(ctx context.Context, to uint64, note string) *transferCall {
 	return &transferCall{r: r, ctx: ctx, result: make(chan error, 1), begin: func(now int64) error {
-		_, err := r.core.TransferLeader(now, to)
+		_, err := r.core.TransferLeader(now, to, note)
 		return err
 	}}
 }
@@ -30,9 +31,9 @@ func (r *Replica) transferCall(ctx context.Context, to uint64) *transferCall {
 // If there is no successor, Resign returns ErrNoSuccessor and this member remains the leader. The
 // same happens after several leaders in a row have resigned, so that a disk fault shared by all
 // members does not keep leadership circulating.
-func (r *Replica) Resign(ctx context.Context, to MemberID, why string) error {
+func (r *Replica) Resign(ctx context.Context, to MemberID, why, note string) error {
 	return r.handOver(&transferCall{r: r, ctx: ctx, result: make(chan error, 1), resign: true, begin: func(now int64) error {
-		to, err := r.core.Resign(now, uint64(to))
+		to, err := r.core.Resign(now, uint64(to), note)
 		if err == nil {
 			r.cfg.Logger.Warn("resigning leadership", "why", why, "successor", r.cfg.Name(MemberID(to)))
 		}

@@ -17,6 +17,7 @@ type (
 	EventKind  = core.EventKind
 	PairState  = core.PairState
 	PairStatus = core.PairStatus
+	Succession = core.Succession
 	Voucher    = core.Voucher
 )
 
@@ -50,6 +51,9 @@ var (
 	ErrNoSuccessor  = core.ErrNoSuccessor
 	ErrNotTakenOver = core.ErrNotTakenOver
 )
+
+// MaxNoteBytes is the maximum size of the note of a leadership transfer.
+const MaxNoteBytes = core.MaxNoteBytes
 
 // WitnessBit is set in the IDs of witnesses.
 const WitnessBit = durable.WitnessBit

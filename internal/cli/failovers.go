@@ -1,0 +1,171 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+)
+
+func newFailovers(o *options) *cobra.Command {
+	var id, most int
+	cmd := &cobra.Command{
+		Use:   "failovers [VOLUME|GROUP]",
+		Short: "Show what each failover and move cost",
+		Long: `List the failovers and moves of all volumes and failover groups, or of one, newest first: the cause,
+the length of the outage, and the longest wait of a client. With --id, show one report with its
+timeline and its clients.
+
+A report appears within seconds, and clients are added to it for half a minute. The cluster keeps 256
+reports, and always the newest of each volume and group. Reading them needs no majority.
+
+Exit code: 0 if the node responded, 1 if it did not or if the name or the report is unknown.`,
+		Example: `  holdfast failovers
+  holdfast failovers main -n 5
+  holdfast failovers --id 7
+  holdfast failovers -o json | jq -r '.[] | select(.planned | not) | .cause'`,
+		Args:              cobra.MaximumNArgs(1),
+		ValidArgsFunction: o.complete(volumeAndGroupNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			var q api.FailoverOptions
+			if len(args) > 0 {
+				q.Name = args[0]
+			}
+			if id == 0 {
+				q.Limit = uint64(most)
+			}
+			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Failover, error) {
+				ctx, cancel := context.WithTimeoutCause(ctx, askTimeout, errNoAnswer)
+				defer cancel()
+				all, err := c.Failovers(ctx, q)
+				return all, withCause(ctx, err)
+			})
+			if err != nil {
+				return err
+			}
+			if id == 0 {
+				return printList(o, all, "No failover or move has been recorded.", []string{"ID", "TIME", "NAME", "FROM", "TO", "OUTAGE", "CLIENTS", "LONGEST WAIT", "CAUSE"}, failoverRow)
+			}
+			i := slices.IndexFunc(all, func(f api.Failover) bool { return f.ID == uint64(id) })
+			if i < 0 {
+				return fmt.Errorf("report %d not found; `holdfast failovers -n 0` lists the reports that the cluster still has", id)
+			}
+			return o.print(all[i], func() error { return o.printFailover(&all[i]) })
+		},
+	}
+	countVar(cmd.Flags(), &id, "id", "", 0, 1, math.MaxInt, "show the timeline and the clients of this report")
+	countVar(cmd.Flags(), &most, "lines", "n", 20, 0, math.MaxInt, "how many reports to list; 0 for all")
+	// This fails only for a nonexistent flag.
+	_ = cmd.RegisterFlagCompletionFunc("id", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+		list := func(c *client.Client, ctx context.Context) ([]api.Failover, error) {
+			return c.Failovers(ctx, api.FailoverOptions{Limit: uint64(most)})
+		}
+		return completeFrom(o, list, func(all []api.Failover) []string {
+			return namesOf(all, func(f api.Failover) string { return strconv.FormatUint(f.ID, 10) })
+		})
+	})
+	return cmd
+}
+
+func failoverRow(f api.Failover) []any {
+	clients, longest := "", ""
+	if f.Volume != "" {
+		clients = strconv.Itoa(f.ClientCount)
+	}
+	if len(f.Clients) > 0 {
+		longest = waitText(&f, f.Clients[0])
+	}
+	return []any{f.ID, timeText(f.Time), cmp.Or(f.Volume, f.Group), f.From, f.To, outageText(&f), clients, longest, causeText(&f)}
+}
+
+func (o *options) printFailover(f *api.Failover) error {
+	subject, kind := "Volume "+f.Volume, "failed over"
+	switch {
+	case f.Volume == "":
+		subject = "Group " + f.Group
+	case f.Group != "":
+		subject += " in group " + f.Group
+	}
+	if f.Planned {
+		kind = "moved"
+	}
+	if f.From == f.To {
+		o.sayf("%s was interrupted on node %s at %s.", subject, f.To, timeText(f.Time))
+	} else {
+		o.sayf("%s %s from node %s to node %s at %s.", subject, kind, f.From, f.To, timeText(f.Time))
+	}
+	o.sayf("Cause:  %s\nOutage: %s\n", causeText(f), outageText(f))
+	t := newTable("PHASE", "TOOK", "ENDED AFTER")
+	var sum time.Duration
+	for _, p := range f.Phases {
+		sum += p.Took
+		t.row(p.Name, spanText(p.Took), spanText(sum))
+	}
+	if err := t.print(o.out, o.painter()); err != nil || f.Volume == "" {
+		return err
+	}
+	if f.ClientCount == 0 {
+		o.sayf("\nNo client is known to have waited.")
+		return nil
+	}
+	o.sayf("\n%s waited; the median is %s.\n", count(f.ClientCount, "client", "clients"), spanText(f.MedianWait))
+	t = newTable("CLIENT", "WAITED")
+	for _, c := range f.Clients {
+		t.row(c.Address, waitText(f, c))
+	}
+	if err := t.print(o.out, o.painter()); err != nil {
+		return err
+	}
+	if more := f.ClientCount - len(f.Clients); more > 0 {
+		o.sayf("%s waited no longer.", count(more, "other client", "other clients"))
+	}
+	return nil
+}
+
+func causeText(f *api.Failover) string {
+	if f.By != "" {
+		return sanitize(f.Cause + " (" + f.By + ")")
+	}
+	return sanitize(f.Cause)
+}
+
+func outageText(f *api.Failover) string {
+	switch {
+	case f.Unfinished:
+		return "at least " + spanText(f.Outage) + ", unfinished"
+	case f.AtLeast:
+		return "at least " + spanText(f.Outage)
+	}
+	return spanText(f.Outage)
+}
+
+func waitText(f *api.Failover, c api.ClientWait) string {
+	switch {
+	case f.AtLeast && c.AtMost:
+		return "unknown"
+	case f.AtLeast:
+		return "at least " + spanText(c.Waited)
+	case c.AtMost:
+		return "at most " + spanText(c.Waited)
+	}
+	return spanText(c.Waited)
+}
+
+// spanText formats a duration that may be as short as a millisecond.
+func spanText(d time.Duration) string {
+	switch {
+	case d < time.Second:
+		return fmt.Sprintf("%d ms", d.Round(time.Millisecond).Milliseconds())
+	case d < time.Minute:
+		return fmt.Sprintf("%.2f s", d.Seconds())
+	}
+	return durationText(d)
+}

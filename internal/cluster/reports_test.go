@@ -1,0 +1,141 @@
+package cluster
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/cluster/event"
+)
+
+func takeover(node uint64, volume uint32, term uint64, f event.Failover) Command {
+	return Command{Takeovers: &Takeovers{Node: node, Reports: []Report{{Failover: f, VolumeID: volume, Term: term}}}}
+}
+
+// summary lists the reports with their phases.
+func summary(s *State) string {
+	var all []string
+	for _, r := range s.Reports {
+		all = append(all, fmt.Sprintf("%d %s %s>%s %v %v", r.ID, r.subject(), r.From, r.To, r.Outage, r.Phases))
+	}
+	return strings.Join(all, "; ")
+}
+
+func TestTakeoverReports(t *testing.T) {
+	b := newBench(t)
+	two := b.join("2", RoleData)
+	b.must(Command{AddVolume: &AddVolume{Spec: spec("v", "10.0.0.100/24")}})
+	events := b.m.State().NextEvent
+	for range 2 { // each command may be repeated
+		b.must(takeover(1, 1, 1, event.Failover{}))
+	}
+	if s := b.m.State(); len(s.Reports) != 0 || s.Volume("v").LastLeader != 1 {
+		t.Fatalf("the first leader is %d, with the reports %s", s.Volume("v").LastLeader, summary(s))
+	}
+	b.must(takeover(1, 1, 3, event.Failover{From: "2", Planned: true, By: "alice"}))
+	before := b.m.State()
+	b.must(takeover(1, 1, 3, event.Failover{From: "2", Planned: true, By: "alice", ClientCount: 1}))
+	b.must(takeover(two, 1, 2, event.Failover{From: "a"})) // late
+	b.must(takeover(two, 9, 2, event.Failover{From: "a"})) // deleted
+	s := b.m.State()
+	if got := summary(s); got != "2 v a>2 0s []; 1 v 2>a 0s []" || s.Reports[1].ClientCount != 1 || before.Reports[0].ClientCount != 0 || s.Volume("v").LastLeader != 1 {
+		t.Errorf("%s, led by %d", got, s.Volume("v").LastLeader)
+	}
+	if e := s.Events[len(s.Events)-2]; s.NextEvent != events+2 || e.Kind != EventMove || e.By != "alice" {
+		t.Errorf("%d events, with %+v", s.NextEvent-events, e)
+	}
+	b.must(takeover(two, 1, 4, event.Failover{AtLeast: true})) // after a restart
+	if got := b.m.State().Reports[2]; got.From != "a" {
+		t.Errorf("%+v", got)
+	}
+}
+
+// TestReportsAreBounded lets one volume fail over again and again.
+func TestReportsAreBounded(t *testing.T) {
+	b := newBench(t)
+	b.must(Command{AddVolume: &AddVolume{Spec: spec("calm", "10.0.0.100/24")}})
+	b.must(Command{AddVolume: &AddVolume{Spec: spec("busy", "10.0.0.101/24")}})
+	huge := event.Failover{From: "a", Cause: strings.Repeat("x", 2000), Clients: make([]event.ClientWait, 50), Phases: make([]event.FailoverPhase, 50)}
+	b.must(takeover(1, 1, 1, huge))
+	for term := range uint64(2 * maxReports) {
+		b.must(takeover(1, 2, term+1, event.Failover{From: "a"}))
+	}
+	all := b.m.State().Reports
+	if len(all) != maxReports || all[0].Volume != "calm" || all[maxReports-1].Term != 2*maxReports {
+		t.Errorf("%d reports, from %+v", len(all), all[0])
+	}
+	if text, err := json.Marshal(all[0]); err != nil || len(text) > 2<<10 {
+		t.Errorf("a report has %d bytes, %v", len(text), err)
+	}
+}
+
+func TestGroupReports(t *testing.T) {
+	const second = time.Second
+	type step func(b *bench, g *FailoverGroup)
+	move := func(b *bench, _ *FailoverGroup) { b.must(Command{EndGroup: &EndGroup{Name: "x", Why: "it is moving"}}) }
+	end := func(how Ending, failure string, down time.Duration) step {
+		return func(b *bench, g *FailoverGroup) {
+			b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: g.Epoch, How: how, Failure: failure, Down: down, Held: down}})
+		}
+	}
+	assign := func(node uint64) step {
+		return func(b *bench, g *FailoverGroup) {
+			b.must(Command{AssignGroup: &AssignGroup{Name: "x", Epoch: g.Epoch, List: g.ListRevision, Node: node, Waited: second}})
+		}
+	}
+	start := func(b *bench, g *FailoverGroup) {
+		b.must(Command{GroupStarted: &GroupStarted{Name: "x", Epoch: g.Epoch, Took: 2 * second}})
+	}
+	stopped := func(on bool) step {
+		return func(b *bench, g *FailoverGroup) {
+			spec := g.Spec
+			spec.Stopped = on
+			b.must(Command{SetGroup: &SetGroup{Spec: spec}})
+		}
+	}
+	failed := end(EndingStopped, "no disk", second)
+	for _, tt := range []struct {
+		name        string
+		steps       []step
+		want, cause string
+		by          string
+	}{
+		{"first start", []step{start}, "", "", ""},
+		{"intended stop", []step{stopped(true), move, end(EndingStopped, "", second), stopped(false), assign(2), start}, "", "", ""},
+		{"move", []step{move, end(EndingStopped, "", second), assign(2), start, start}, "1 x a>2 4s [{stop 1s} {assignment 1s} {start 2s}]", "it is moving", "test"},
+		{"watchdog", []step{end(EndingExpired, "", 20*second), assign(2), start}, "1 x a>2 23s [{lease 9s} {watchdog 11s} {assignment 1s} {start 2s}]", "node a stopped responding", ""},
+		{"lost while moving", []step{move, end(EndingFenced, "", 10*second), assign(2), start}, "1 x a>2 13s [{lease 9s} {fencing 1s} {assignment 1s} {start 2s}]", "node a stopped responding and was fenced", ""},
+		{
+			"failed starts", []step{move, end(EndingStopped, "", second), assign(2), failed, assign(2), failed, assign(1), start},
+			"1 x a>a 8s [{stop 1s} {assignment 1s} {failed start 3s} {assignment 1s} {start 2s}]", "it is moving; then the group failed on node 2: no disk", "test",
+		},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			b := newBench(t)
+			b.join("2", RoleData)
+			spec := groupSpec("x")
+			b.must(Command{SetGroup: &SetGroup{New: true, Spec: spec}})
+			give(b, 1, 10*second)
+			lease := b.m.State().Lease(b.m.State().FailoverGroup("x"))
+			if lease != 9*second {
+				t.Fatalf("the lease is %v", lease)
+			}
+			for _, do := range tt.steps {
+				do(b, b.m.State().FailoverGroup("x"))
+			}
+			s := b.m.State()
+			if got := summary(s); got != tt.want {
+				t.Fatalf("got %s, want %s", got, tt.want)
+			}
+			if slices.ContainsFunc(s.Reports, func(r Report) bool { return r.Cause != tt.cause || r.By != tt.by || r.Unfinished }) {
+				t.Errorf("%+v", s.Reports)
+			}
+			if e := s.Events[len(s.Events)-1]; tt.by != "" && e.By != tt.by {
+				t.Errorf("%+v", e)
+			}
+		})
+	}
+}

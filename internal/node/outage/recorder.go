@@ -1,0 +1,152 @@
+package outage
+
+import (
+	"context"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+)
+
+const (
+	// batchDelay is how long a report waits for those of other volumes that failed over with it.
+	batchDelay = 50 * time.Millisecond
+	retryDelay = time.Second
+	// maxPending limits the reports that wait for the cluster to have a majority.
+	maxPending = 512
+)
+
+// Config configures a Recorder.
+type Config struct {
+	Self  uint64 // this node's number
+	State func() *cluster.State
+	// Changes is signaled when the state changes.
+	Changes *wait.Changes
+	// Do executes a cluster command.
+	Do  func(ctx context.Context, cmd cluster.Command) (cluster.Result, error)
+	Log *slog.Logger
+}
+
+// Recorder sends a node's reports to the cluster as soon as it can accept them. It also notes when
+// failover groups change hands, which links a group's timeline to this node's clock. It is safe for
+// concurrent use.
+type Recorder struct {
+	cfg Config
+	due chan struct{}
+
+	mu          sync.Mutex
+	pending     []*cluster.Report
+	assignments map[string]assignment
+}
+
+// assignment is a failover group's holder and epoch, and when this node first saw them.
+type assignment struct {
+	holder, epoch uint64
+	since         time.Time
+}
+
+// NewRecorder returns a Recorder, which does nothing until Run is called.
+func NewRecorder(c Config) *Recorder {
+	return &Recorder{cfg: c, due: make(chan struct{}, 1), assignments: make(map[string]assignment)}
+}
+
+// Record queues a report, in place of any earlier version of it. It does not block.
+func (r *Recorder) Record(report cluster.Report) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	sameVolume := func(o *cluster.Report) bool { return o.VolumeID == report.VolumeID }
+	r.pending = slices.DeleteFunc(r.pending, func(o *cluster.Report) bool { return sameVolume(o) && o.Term == report.Term })
+	if len(r.pending) >= maxPending {
+		if i := slices.IndexFunc(r.pending, sameVolume); i >= 0 {
+			r.pending = slices.Delete(r.pending, i, i+1)
+		}
+	}
+	r.pending = append(r.pending, &report)
+	r.wake()
+}
+
+func (r *Recorder) wake() {
+	select {
+	case r.due <- struct{}{}:
+	default:
+	}
+}
+
+// Run works until ctx is done.
+func (r *Recorder) Run(ctx context.Context) {
+	var watching sync.WaitGroup
+	watching.Go(func() { r.watch(ctx) })
+	defer watching.Wait()
+	for {
+		select {
+		case <-r.due:
+		case <-ctx.Done():
+			return
+		}
+		wait.Pause(ctx, batchDelay)
+		if err := r.send(ctx); err != nil && ctx.Err() == nil {
+			r.cfg.Log.Info("failed to record a failover; retrying", "err", err)
+			wait.Pause(ctx, retryDelay)
+			r.wake()
+		}
+	}
+}
+
+// send sends the pending reports in one command.
+func (r *Recorder) send(ctx context.Context) error {
+	r.mu.Lock()
+	batch := slices.Clone(r.pending)
+	r.mu.Unlock()
+	if len(batch) == 0 {
+		return nil
+	}
+	t := &cluster.Takeovers{Node: r.cfg.Self}
+	for _, report := range batch {
+		t.Reports = append(t.Reports, *report)
+	}
+	if _, err := r.cfg.Do(ctx, cluster.Command{Takeovers: t}); err != nil {
+		return err
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.pending = slices.DeleteFunc(r.pending, func(o *cluster.Report) bool { return slices.Contains(batch, o) })
+	return nil
+}
+
+func (r *Recorder) watch(ctx context.Context) {
+	for {
+		changed := r.cfg.Changes.Next()
+		r.SinceAssignment("")
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// SinceAssignment returns the time since a failover group last got or lost a holder, or since this
+// node started if that is shorter.
+func (r *Recorder) SinceAssignment(group string) time.Duration {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s, now := r.cfg.State(), time.Now()
+	for name := range r.assignments {
+		if s.FailoverGroup(name) == nil {
+			delete(r.assignments, name)
+		}
+	}
+	for i := range s.Failover {
+		g := &s.Failover[i]
+		if a, ok := r.assignments[g.Spec.Name]; !ok || a.holder != g.Holder || a.epoch != g.Epoch {
+			r.assignments[g.Spec.Name] = assignment{g.Holder, g.Epoch, now}
+		}
+	}
+	if a, ok := r.assignments[group]; ok {
+		return now.Sub(a.since)
+	}
+	return 0
+}
