@@ -289,6 +289,7 @@ func TestStandby(t *testing.T) {
 			return e.Kind == cluster.EventMove && strings.Contains(e.Text, "standby")
 		})
 	}, func() string { return fmt.Sprintf("explanation %+v", e) })
+	c.reported(c.nodes[0], func(f api.Failover) bool { return f.Planned && f.Cause == "node b is in standby" && f.By != "" })
 	c.mustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
 	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &off}})
 	c.busy(w, 500)

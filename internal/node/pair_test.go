@@ -107,6 +107,8 @@ func TestPair(t *testing.T) {
 	c.awaitReport(left, warning("on only one disk"))
 	c.busy(w, 50)
 
+	c.reported(left, func(f api.Failover) bool { return f.From == lost.name && f.To == left.name && !f.Planned && !f.AtLeast })
+
 	t.Log("the node that is behind starts alone")
 	c.kill(left)
 	c.start(lost)

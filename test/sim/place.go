@@ -58,7 +58,7 @@ func (l *serverProcess) place() {
 		case placement.Unsound:
 			count = &l.w.stats.Aside
 		}
-		if _, err := transfer(now, d.To); err == nil {
+		if _, err := transfer(now, d.To, ""); err == nil {
 			*count++
 			l.w.note("placed", l.n.id, d.To, uint64(d.Cause))
 			l.clientPathState.history.Moved(l.monotonic(), d)
