@@ -1,7 +1,11 @@
 package replica
 
 import (
+	"context"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
 )
@@ -22,5 +26,51 @@ func TestTimeline(t *testing.T) {
 	}
 	if line.forget(3); len(line.marks[entryAccepted]) != 1 || line.stages(4, 100) != (Stages{60, 0, 20}) {
 		t.Errorf("after entry 3 was applied: %v", line.marks)
+	}
+}
+
+// TestStagesBlameFollowers holds up the followers' disks after the leader has flushed an entry.
+func TestStagesBlameFollowers(t *testing.T) {
+	checkGoroutines(t)
+	var gates [4]sync.RWMutex
+	var leader atomic.Pointer[Replica]
+	var got atomic.Pointer[Stages]
+	c := newCluster(t, 3, func(cfg *Config) {
+		steady(cfg)
+		id, applied := cfg.ID, cfg.Applied
+		cfg.Log = hangingLog{cfg.Log, &gates[id.Node()]}
+		cfg.Applied = func(index uint64, entry, reply []byte, more bool) {
+			if r := leader.Load(); r != nil && r.cfg.ID == id {
+				got.Store(new(r.Stages(index)))
+			}
+			applied(index, entry, reply, more)
+		}
+	})
+	l := c.mustDo(c.leader(), 100)
+	c.agree()
+	leader.Store(l.replica)
+	followers := func(do func(*sync.RWMutex)) {
+		for id := range gates {
+			if uint64(id) != l.id {
+				do(&gates[id])
+			}
+		}
+	}
+	followers((*sync.RWMutex).Lock)
+	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	defer cancel()
+	index, done := currentStatus(t, l.replica).Last+1, make(chan error, 1)
+	go func() { done <- l.do(ctx, 100) }()
+	for l.replica.Stages(index).Replication == 0 && ctx.Err() == nil {
+		time.Sleep(time.Millisecond)
+	}
+	const hang = 20 * time.Millisecond
+	time.Sleep(hang)
+	followers((*sync.RWMutex).Unlock)
+	if err := <-done; err != nil {
+		t.Fatal(err)
+	}
+	if s := got.Load(); s.Flush <= 0 || s.Replication < hang || s.Apply <= 0 {
+		t.Errorf("%+v", s)
 	}
 }
