@@ -142,12 +142,12 @@ func rowsThatFit(t *api.Top, lists []string, most, height int) int {
 // printTop prints up to most rows of each list. Unless width is 0, names are shortened to fit.
 func printTop(w io.Writer, p painter, top *api.Top, lists []string, most, width int) error {
 	title := "load in the last "
-	if len(top.Volumes) == 0 {
+	if len(top.Volumes) == 0 && len(top.Missing) == 0 {
 		title = "no requests in the last "
 	}
 	fmt.Fprintln(w, title+durationText(top.Window))
 	if len(top.Missing) > 0 {
-		fmt.Fprintln(w, p.paint(warn, "not included, because they do not respond: "+strings.Join(top.Missing, ", ")))
+		fmt.Fprintln(w, p.paint(warn, "the load on unresponsive nodes is missing: "+strings.Join(top.Missing, ", ")))
 	}
 	// One table aligns the columns of all lists. Names come last, because they vary most in length.
 	t := new(table)
