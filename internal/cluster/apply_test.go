@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/vfs/simdisk"
 )
@@ -289,7 +290,10 @@ func randomCommand(r *rand.Rand, s *State) Command {
 	if r.IntN(4) == 0 {
 		role = RoleWitness
 	}
-	switch r.IntN(10) {
+	switch r.IntN(12) {
+	case 9, 10:
+		report := event.Failover{From: []string{"", node()}[r.IntN(2)], Planned: on, Outage: time.Duration(r.Int64N(1e10))}
+		return takeover(1+r.Uint64N(3), 1+r.Uint32N(6), 1+r.Uint64N(9), report)
 	case 0:
 		return Command{AddToken: &Token{ID: fmt.Sprint(r.IntN(10)), Hash: []byte("h"), Role: role, Expires: time.Unix(int64(r.IntN(3e9)), 0).UTC()}}
 	case 1, 2:

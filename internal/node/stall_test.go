@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/storage/store"
 )
 
@@ -102,6 +103,10 @@ func TestLeaderStalls(t *testing.T) {
 			if _, _, err := c.view(bad); err != nil {
 				t.Errorf("the node that hangs does not say how it is: %v", err)
 			}
+			// The stall is part of the outage, although the node kept sending heartbeats.
+			c.reported(c.leader(), func(f api.Failover) bool {
+				return f.From == bad.name && !f.Planned && (tc.reads || f.Outage > 150*time.Millisecond)
+			})
 			if tc.why != "" {
 				c.event(tc.why)
 			}

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
 )
@@ -34,6 +35,8 @@ func TestWitnessHoldsNoData(t *testing.T) {
 	c.mustWrite(cl, degraded, small) // stored on one disk, with the witness's vote
 	c.start(lost)
 	c.inSync(3)
+	c.transfer(lost)
+	c.reported(lost, func(f api.Failover) bool { return f.From == leader.name && f.To == lost.name })
 	for _, n := range c.nodes {
 		c.mustStop(n)
 	}

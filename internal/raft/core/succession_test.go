@@ -3,6 +3,8 @@ package core
 import (
 	"testing"
 	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 // TestSuccession checks that a new leader knows when and why its predecessor stopped serving,
@@ -63,4 +65,17 @@ func FuzzTestimony(f *testing.F) {
 			t.Errorf("%+v became %+v", got, again)
 		}
 	})
+}
+
+// TestLateHeartbeat checks that a follower that was frozen does not take an old heartbeat for a
+// sign of life.
+func TestLateHeartbeat(t *testing.T) {
+	s := succession{member: &member{}, term: 1}
+	for _, beat := range []struct{ sent, received time.Duration }{{time.Hour, time.Second}, {time.Hour + 16*time.Millisecond, time.Minute}} {
+		s.now = int64(beat.received)
+		s.heard(&Message{Type: raftpb.MsgHeartbeat, Term: 1, Context: heartbeat{sent: int64(beat.sent)}.encode()})
+	}
+	if got := time.Duration(s.facts.LastServed); got != 1017*time.Millisecond {
+		t.Errorf("the leader last served at %v", got)
+	}
 }
