@@ -12,32 +12,82 @@ import (
 	"testing"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
-// TestNotifications kills the cluster's leader and then a second node, and restarts both.
-func TestNotifications(t *testing.T) {
+func skipUnlessLong(t *testing.T) {
+	t.Helper()
 	if os.Getenv("LAB_LONG") == "" {
-		t.Skip("waits for the periodic checks for most of a minute: set LAB_LONG=1")
+		t.Skip("waits for the periodic checks for half a minute: set LAB_LONG=1")
 	}
-	var mu sync.Mutex
-	var got []api.Notification
+}
+
+// inbox receives a cluster's notifications.
+type inbox struct {
+	t   testing.TB
+	mu  sync.Mutex
+	got []api.Notification
+}
+
+// newInbox adds a webhook to the cluster, and waits until all nodes know it.
+func (c *testCluster) newInbox() *inbox {
+	in := &inbox{t: c.t}
 	hook := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		var m api.Notification
 		if err := json.NewDecoder(r.Body).Decode(&m); err != nil {
-			t.Error(err)
+			c.t.Error(err)
 		}
-		t.Log(m.Text)
-		mu.Lock()
-		defer mu.Unlock()
-		got = append(got, m)
+		c.t.Log(m.Text)
+		in.mu.Lock()
+		defer in.mu.Unlock()
+		in.got = append(in.got, m)
 	}))
-	defer hook.Close()
-	c := newCluster(t, clusterOptions{processes: true}).startAll()
+	c.t.Cleanup(hook.Close)
 	file := filepath.Join(c.dir, "url")
 	if err := os.WriteFile(file, []byte(hook.URL), 0o600); err != nil {
-		t.Fatal(err)
+		c.t.Fatal(err)
 	}
+	cfg, err := c.nodes[0].api().Config(c.context())
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	cfg.Spec.Notify = []config.Channel{{Name: "hook", Webhook: config.Webhook{URLFile: file}}}
+	r := c.mustDo(cluster.Command{ApplySpec: &cluster.ApplySpec{Base: cfg.Revision, Spec: cfg.Spec}})
+	for _, n := range c.nodes {
+		c.awaitReport(n, func(s *api.Status) bool { return s.Revision >= r.Revision })
+	}
+	return in
+}
+
+func (in *inbox) count(is func(m *api.Notification) bool) (n int) {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	for i := range in.got {
+		if is(&in.got[i]) {
+			n++
+		}
+	}
+	return n
+}
+
+// expect waits until the beginning and the end of an alert have been sent so many times.
+func (in *inbox) expect(code, node string, begun, ended int) {
+	in.t.Helper()
+	is := func(a api.Alert) bool { return a.Code == code && a.Node == node }
+	var b, e int
+	await(in.t, 3*testTimeout, func() bool {
+		b = in.count(func(m *api.Notification) bool { return slices.ContainsFunc(m.Begun, is) })
+		e = in.count(func(m *api.Notification) bool { return slices.ContainsFunc(m.Ended, is) })
+		return b == begun && e == ended
+	}, func() string { return fmt.Sprintf("%s on %q began %d times and ended %d times", code, node, b, e) })
+}
+
+// TestNotifications kills the cluster's leader and then a second node, and restarts both.
+func TestNotifications(t *testing.T) {
+	skipUnlessLong(t)
+	t.Parallel()
+	c := newCluster(t, clusterOptions{processes: true}).startAll()
 	var first *testNode
 	c.awaitReport(c.nodes[0], func(s *api.Status) bool {
 		for _, n := range c.nodes {
@@ -48,42 +98,44 @@ func TestNotifications(t *testing.T) {
 		return first != nil && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing
 	})
 	c.transfer(first)
-	cfg, err := first.api().Config(c.context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg.Spec.Notify = []config.Channel{{Name: "hook", Webhook: config.Webhook{URLFile: file}}}
-	if _, err := first.api().Apply(c.context(), api.ApplyRequest{Base: cfg.Revision, Spec: cfg.Spec}); err != nil {
-		t.Fatal(err)
-	}
-	// expect waits until the start and the end of an alert have been sent so many times.
-	expect := func(code, node string, begun, ended int) {
-		t.Helper()
-		is := func(a api.Alert) bool { return a.Code == code && a.Node == node }
-		var b, e int
-		await(t, 3*testTimeout, func() bool {
-			mu.Lock()
-			defer mu.Unlock()
-			b, e = 0, 0
-			for _, m := range got {
-				if slices.ContainsFunc(m.Begun, is) {
-					b++
-				}
-				if slices.ContainsFunc(m.Ended, is) {
-					e++
-				}
-			}
-			return b == begun && e == ended
-		}, func() string { return fmt.Sprintf("%s on %s began %d times and ended %d times", code, node, b, e) })
-	}
+	in := c.newInbox()
 	c.kill(first)
-	expect("node-silent", first.name, 1, 0)
+	in.expect("node-silent", first.name, 1, 0)
 	second := c.other(first)
 	c.kill(second)
 	survivor := c.other(first)
-	expect("node-alone", survivor.name, 1, 0)
+	in.expect("node-alone", survivor.name, 1, 0)
 	c.start(first)
 	c.start(second)
-	expect("node-alone", survivor.name, 1, 1)
-	expect("node-silent", first.name, 1, 1)
+	in.expect("node-alone", survivor.name, 1, 1)
+	in.expect("node-silent", first.name, 1, 1)
+}
+
+// TestNotificationsOfPair has the survivor of a pair report that it cannot continue.
+func TestNotificationsOfPair(t *testing.T) {
+	skipUnlessLong(t)
+	c, _ := newPair(t, true)
+	a, b := c.nodes[0], c.nodes[1]
+	c.awaitReport(b, noRisk)
+	in := c.newInbox()
+	c.kill(a)
+	in.expect("node-alone", b.name, 1, 0)
+	c.start(a)
+	in.expect("node-alone", b.name, 1, 1)
+}
+
+// TestNotificationsOfOneNode restarts a cluster's only node while an alert is open.
+func TestNotificationsOfOneNode(t *testing.T) {
+	skipUnlessLong(t)
+	t.Parallel()
+	c := newCluster(t, clusterOptions{processes: true, roles: []cluster.Role{cluster.RoleData}}).startAll()
+	in := c.newInbox()
+	in.expect("single-copy", "", 1, 0)
+	c.logged(c.nodes[0], "sent a notification")
+	c.mustStop(c.nodes[0])
+	c.start(c.nodes[0])
+	spec := c.spec()
+	spec.Copies = 1
+	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+	in.expect("single-copy", "", 1, 1)
 }
