@@ -26,6 +26,8 @@ var (
 	// private keys.
 	selfEvident = regexp.MustCompile(`hf1-\w+|\$argon2\S+|-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*`)
 	userInfo    = regexp.MustCompile(`://[^/\s]+@`)
+	// arguments matches the commands that failures quote, which may no longer be configured.
+	arguments = regexp.MustCompile(`\b(exec \S+|command /\S+) [^\[\n].*`)
 	// definition matches the place in an event where parameters or a command begin.
 	definition = regexp.MustCompile(`=|\b(exec|command)\b`)
 	// plainValue matches the values that reveal nothing: paths, small numbers and switches.
@@ -131,6 +133,7 @@ func (r *Redactor) Text(text string) string {
 	if strings.Contains(text, "=") {
 		text = assignment.ReplaceAllString(text, "${1}"+hidden)
 	}
+	text = arguments.ReplaceAllString(text, "${1} "+hidden)
 	return userInfo.ReplaceAllLiteralString(text, "://"+hidden+"@")
 }
 

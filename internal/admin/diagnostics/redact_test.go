@@ -22,7 +22,7 @@ func TestLogIsBoundedAndRedacted(t *testing.T) {
 	}
 	for _, text := range []string{
 		"login with " + odd + " failed", "x=SECRET", "tried oldSECRET", "fileSECRET", "--Password='b SECRET'", `api_key="b SECRET"`,
-		"https://u:SECRET@host/", "hf1-SECRET", "$argon2id$v=19$SECRET", "ip=10.0.9.1",
+		"https://u:SECRET@host/", "hf1-SECRET", "$argon2id$v=19$SECRET", "exec /bin/db -pSECRET failed", "ip=10.0.9.1",
 	} {
 		log.Warn("agent", "err", text)
 	}
