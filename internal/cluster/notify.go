@@ -96,7 +96,7 @@ func (c *change) applyChannels(specs []config.Channel) {
 	}
 	var next []Channel
 	for i := range specs {
-		ch := Channel{Failover: 0}
+		ch := Channel{Failover: c.NextReport}
 		if was := c.Channel(specs[i].Name); was != nil {
 			ch = *was
 		}

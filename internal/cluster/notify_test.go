@@ -21,8 +21,11 @@ func TestChannels(t *testing.T) {
 		t.Helper()
 		do(Command{ApplySpec: &ApplySpec{Base: s.Revision, Spec: config.Spec{Notify: all}}})
 	}
-	s = &State{ID: "c"}
+	s = &State{ID: "c", NextReport: 9}
 	apply(config.Channel{Name: "ops", Command: "/a"})
+	if got := s.Channel("ops").Failover; got != 9 {
+		t.Errorf("a new channel would get the failovers after %d", got)
+	}
 	sent := &Notified{Channel: "ops"}
 	for i := range MaxSentAlerts + 5 {
 		sent.Begun = append(sent.Begun, SentAlert{AlertKey: AlertKey{Code: fmt.Sprint(i)}})

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"path/filepath"
+	"slices"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/notify"
@@ -62,4 +63,11 @@ func (n *Node) TestAlerts(ctx context.Context, q api.AlertTestRequest) ([]api.De
 	return n.notifier.Test(ctx, &s, q.Channel)
 }
 
-func (n *Node) recentFailovers() []api.Failover { return nil }
+// recentFailovers returns the failover reports, newest first.
+func (n *Node) recentFailovers() []api.Failover {
+	all := []api.Failover{}
+	for _, r := range slices.Backward(n.state().Reports) {
+		all = append(all, r.Failover)
+	}
+	return all
+}

@@ -99,8 +99,18 @@ func TestNotifications(t *testing.T) {
 	})
 	c.transfer(first)
 	in := c.newInbox()
+	failedOver := func(m *api.Notification) bool {
+		return slices.ContainsFunc(m.Failovers, func(f api.Failover) bool { return f.From == first.name })
+	}
 	c.kill(first)
 	in.expect("node-silent", first.name, 1, 0)
+	// A sender that dies before the cluster has recorded its message causes a duplicate.
+	for _, n := range c.nodes {
+		await(t, 3*testTimeout, func() bool {
+			s, err := n.api().State(c.context())
+			return n == first || err == nil && len(s.Channels[0].Open) > 0 && s.Channels[0].Failover == s.NextReport && in.count(failedOver) > 0
+		}, func() string { return "the failover was not sent and recorded" })
+	}
 	second := c.other(first)
 	c.kill(second)
 	survivor := c.other(first)
@@ -109,6 +119,9 @@ func TestNotifications(t *testing.T) {
 	c.start(second)
 	in.expect("node-alone", survivor.name, 1, 1)
 	in.expect("node-silent", first.name, 1, 1)
+	if n := in.count(failedOver); n != 1 {
+		t.Errorf("the failover was sent %d times", n)
+	}
 }
 
 // TestNotificationsOfPair has the survivor of a pair report that it cannot continue.
@@ -130,12 +143,12 @@ func TestNotificationsOfOneNode(t *testing.T) {
 	t.Parallel()
 	c := newCluster(t, clusterOptions{processes: true, roles: []cluster.Role{cluster.RoleData}}).startAll()
 	in := c.newInbox()
-	in.expect("single-copy", "", 1, 0)
+	in.expect("single-copy", "a", 1, 0)
 	c.logged(c.nodes[0], "sent a notification")
 	c.mustStop(c.nodes[0])
 	c.start(c.nodes[0])
 	spec := c.spec()
 	spec.Copies = 1
 	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-	in.expect("single-copy", "", 1, 1)
+	in.expect("single-copy", "a", 1, 1)
 }

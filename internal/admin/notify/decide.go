@@ -8,8 +8,8 @@
 // does. That node sees only part of the cluster, so it reports no alert as over. A node keeps what
 // it has sent in a file until the cluster has recorded it, and the leader then sends the end.
 //
-// A delivery is recorded after it has succeeded. A node that dies in between therefore causes a
-// duplicate, never a gap.
+// A delivery is recorded after it has succeeded. If the sender dies in between, the next one
+// repeats the alerts that are still open.
 //
 // The decisions are in this file, and use no clock and no I/O. Notifier carries them out.
 package notify

@@ -46,7 +46,14 @@ func compose(m *api.Notification) {
 		if f.Volume == "" {
 			what = "failover group " + f.Group
 		}
-		line("- ", fmt.Sprintf("%s went from node %s to node %s, and was unavailable for %v: %s", what, f.From, f.To, f.Outage.Round(time.Millisecond), cmp.Or(f.Cause, "unknown cause")))
+		where, outage := "went from node "+f.From+" to node "+f.To, f.Outage.Round(time.Millisecond).String()
+		if f.From == f.To {
+			where = "resumed on node " + f.To
+		}
+		if f.AtLeast || f.Unfinished {
+			outage = "at least " + outage
+		}
+		line("- ", fmt.Sprintf("%s %s, and was unavailable for %s: %s", what, where, outage, cmp.Or(f.Cause, "unknown cause")))
 	}
 	if len(m.Ended) > 0 {
 		b.WriteString("\nOver:\n")
