@@ -7,6 +7,8 @@ package client
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"fmt"
 	"net"
 
@@ -50,6 +52,16 @@ func Remote(address string, bundle []byte) (*Client, error) {
 		}
 		return conn, nil
 	})), nil
+}
+
+// Web returns a client that uses an API token at the port of a data node's web page. address is a
+// host and port, and token is the output of `holdfast user add --token`. roots holds the trusted
+// authorities, such as the cluster's; nil means those of this machine.
+func Web(address, token string, roots *x509.CertPool) *Client {
+	dialer := &tls.Dialer{Config: &tls.Config{RootCAs: roots}}
+	c := api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", address) })
+	c.Authorize(token)
+	return (*Client)(c)
 }
 
 // Close closes idle connections.

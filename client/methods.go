@@ -16,6 +16,16 @@ func (c *Client) Status(ctx context.Context, local bool) (Status, error) {
 	return api.Call[Status](ctx, c.conn(), http.MethodGet, "/v1/status", api.StatusOptions{Local: local})
 }
 
+// WhatIf predicts what the loss of the given nodes would do to each volume and failover group.
+func (c *Client) WhatIf(ctx context.Context, without []string) (WhatIf, error) {
+	return api.Call[WhatIf](ctx, c.conn(), http.MethodGet, "/v1/what-if", api.ExplainOptions{Without: without})
+}
+
+// Drill moves a volume while the node writes to it as a client, and measures the outage.
+func (c *Client) Drill(ctx context.Context, volume string, q DrillRequest) (DrillResult, error) {
+	return api.Call[DrillResult](ctx, c.conn(), http.MethodPost, "/v1/volumes/"+url.PathEscape(volume)+"/drill", q)
+}
+
 // Events returns the events after a sequence number. If wait is set and there are none, it waits
 // for one.
 func (c *Client) Events(ctx context.Context, after uint64, wait bool) ([]Event, error) {

@@ -5,6 +5,11 @@ data: /var/lib/holdfast            # the data directory; preferably on a dedicat
 listen: ":7420"                    # for other nodes and remote holdfast commands
 health: 127.0.0.1:7421             # plain HTTP for load balancers and monitoring; off by default
 metrics: 127.0.0.1:7422            # /metrics for Prometheus, unauthenticated; "none" turns it off
+web:                               # the web page of a data node, over HTTPS
+  listen: ":7423"                  # by default on the host of `listen`; "none" turns it off
+  # Your own certificate, instead of one from the cluster's authority. Renewals need no restart.
+  # certificate: /etc/holdfast/web.crt
+  # key: /etc/holdfast/web.key
 # The addresses or networks of TCP load balancers in front of the node ports. Their connections must
 # start with a PROXY header (HAProxy: send-proxy-v2), and client lists then apply to the client in
 # the header. Headers from other addresses are refused.

@@ -1,10 +1,12 @@
 package cli
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -28,10 +30,13 @@ NFSv4.1 clients continuously write files and hold locks. Meanwhile the demo kill
 SIGKILL, restarts it, and performs one planned transfer of the volume. At the end it reads back all
 acknowledged writes, checks that no lock was lost, and compares the copies.
 
+With --keep, the cluster then stays up under a light load. Watch it on its web page, and press Enter
+to kill the leader again.
+
 Exit code: 0 if nothing was lost, 1 otherwise.`,
 		Example: `  holdfast demo
   holdfast demo --witness     # two data nodes and a witness, which holds no data
-  holdfast demo --keep        # leaves the cluster running and prints how to mount it
+  holdfast demo --keep        # leaves the cluster running, and prints a link to its web page
   holdfast demo -o json`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -84,8 +89,7 @@ func runDemo(ctx context.Context, o *options, opts demo.Options, witness, keep b
 		printDemo(o, res)
 	}
 	if keep && err == nil {
-		printMount(o, c, dir)
-		<-ctx.Done()
+		err = keepDemo(ctx, o, c, dir, d)
 	}
 	err = errors.Join(err, c.Close())
 	if err != nil && !interrupted {
@@ -108,14 +112,57 @@ func printDemo(o *options, res demo.Result) {
 	}
 }
 
-func printMount(o *options, c *demo.Cluster, dir string) {
-	// The user must see this even when stdout carries JSON.
-	out := o.errOut
-	fmt.Fprintf(out, "\nThe cluster keeps running until you press Ctrl-C. As root, mount it with:\n\n  mount -t nfs -o vers=4.2,port=%s 127.0.0.1:%s /mnt\n\n", c.Port(), demo.Export)
-	for _, n := range c.Nodes {
-		fmt.Fprintf(out, "  holdfast status --data %s\n", n.Dir)
+// demoDowntime is how long a leader that the user has killed stays down.
+const demoDowntime = 20 * time.Second
+
+// keepDemo keeps the cluster busy until ctx is done, and kills its leader whenever the user presses
+// Enter.
+func keepDemo(ctx context.Context, o *options, c *demo.Cluster, dir string, d *display) error {
+	link, err := c.PageNode().Link(ctx)
+	if err != nil {
+		return err
 	}
-	fmt.Fprintf(out, "\nData and logs are in %s.\n", dir)
+	// The user must see this even when stdout carries JSON.
+	fmt.Fprintf(o.errOut, `
+The cluster keeps running, with four clients, until you press Ctrl-C. Open its web page, and accept
+the browser's warning about the demo's own certificate:
+
+  %s
+
+The link works once. For another link, the status, or a mount as root:
+
+  holdfast web --data %s
+  holdfast status --data %[2]s
+  mount -t nfs -o vers=4.2,port=%s 127.0.0.1:%s /mnt
+
+Data and logs are in %s.
+`, link.URL, c.PageNode().Dir, c.Port(), demo.Export, dir)
+
+	var load sync.WaitGroup
+	defer load.Wait()
+	load.Go(func() {
+		if err := c.Load(ctx); err != nil { // the user may have released a client or changed the export
+			fmt.Fprintln(o.errOut, err)
+		}
+	})
+	// The read cannot be interrupted. After a signal the process exits, which also ends the read.
+	enter := make(chan struct{})
+	go func() {
+		for lines := bufio.NewScanner(o.in); lines.Scan(); {
+			enter <- struct{}{}
+		}
+	}()
+	for {
+		fmt.Fprintln(o.errOut, "Press Enter to kill the leader.")
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-enter:
+		}
+		if err := c.KillLeader(ctx, demoDowntime, d.Note); err != nil && ctx.Err() == nil {
+			d.Note("%v", err)
+		}
+	}
 }
 
 // display shows the progress of a run: one line per event and, on a terminal, a status line that is

@@ -1,25 +1,21 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"fmt"
-	"net/netip"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
 	"holdfast/internal/admin/api"
-	"holdfast/internal/cli/drill"
-	"holdfast/internal/cluster/config"
-	"holdfast/internal/network/address"
+	"holdfast/internal/admin/drill"
 )
 
 // drillOutput is the machine-readable output of `drill`.
 type drillOutput struct {
 	Volume string `json:"volume"`
-	drill.Result
+	api.DrillResult
 	OK bool `json:"ok"`
 }
 
@@ -49,7 +45,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
-			if err := o.resolveMount(cmd, volume, &cfg); err != nil {
+			if err := o.aimDrill(cmd, volume, &cfg); err != nil {
 				return err
 			}
 			c, err := o.client()
@@ -57,7 +53,7 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 				return err
 			}
 			defer c.Close()
-			cfg.Moves = moves(c, volume, to, back)
+			cfg.Moves = drill.Moves(func(ctx context.Context, to string) (api.TransferResult, error) { return c.MoveVolume(ctx, volume, to) }, to, back)
 			p := o.progress()
 			cfg.Note = p.say
 			res, err := drill.Run(cmd.Context(), cfg)
@@ -83,92 +79,30 @@ Exit code: 0 if nothing failed, 1 otherwise.`,
 	return cmd
 }
 
-// resolveMount sets the export, server address and source address in cfg.
-func (o *options) resolveMount(cmd *cobra.Command, volume string, cfg *drill.Config) error {
+// aimDrill sets the export, server address and source address in cfg.
+func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config) error {
 	all, err := ask(cmd, o, o.config)
 	if err != nil {
 		return err
 	}
 	v, err := volumeOf(all, volume)
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case len(v.Exports) == 0:
-		return fmt.Errorf("volume %s has no exports to mount: see `holdfast export add --help`", volume)
-	case cfg.Export == "":
-		cfg.Export = cmp.Or(v.NFS4Root, v.Exports[0].Path)
-	case exportAt(v, cfg.Export) == nil:
-		return api.NotFound("export", cfg.Export, paths(v))
 	}
-	if cfg.Export = v.NFS4Path(cfg.Export); cfg.Export == "" {
-		return usagef("--export: the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", v.NFS4Root)
-	}
-	to := v.MountAddr()
-	cfg.Address = to.String()
-	if o.node == "" && v.Address.Kind == config.AddressIP {
-		// The command is running on a node.
+	peer := ""
+	if o.node == "" { // the command is running on a node
 		status, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Status, error) { return c.Status(ctx, true) })
 		if err != nil {
 			return err
 		}
-		own, err := address.Own()
-		if err != nil {
-			return err
-		}
-		cfg.From = clientNetworkAddr(&all.Spec, own, v.FloatingMounts()[0].Prefix)
-		if n := status.NodeNamed(status.Node); n != nil && !cfg.From.IsValid() {
-			cfg.From = peerAddr(n.Peer, to.Addr())
+		if n := status.NodeNamed(status.Node); n != nil {
+			peer = n.Peer
 		}
 	}
-	return nil
+	return cfg.Aim(&all.Spec, v, peer)
 }
 
-// clientNetworkAddr returns the local address that is in the clients' network (the network of the
-// volume's address), or the zero Addr if there is none. It skips floating addresses, because they
-// can move to another node.
-func clientNetworkAddr(spec *config.Spec, own []netip.Prefix, network netip.Prefix) netip.Addr {
-	floating := map[netip.Addr]bool{}
-	for i := range spec.Volumes {
-		for _, m := range spec.Volumes[i].FloatingMounts() {
-			floating[m.Prefix.Addr()] = true
-		}
-	}
-	for _, p := range own {
-		if network.Contains(p.Addr()) && !floating[p.Addr()] {
-			return p.Addr()
-		}
-	}
-	return netip.Addr{}
-}
-
-// peerAddr returns the IP address of a node's peer endpoint, or the zero Addr if its address family
-// differs from the destination's.
-func peerAddr(peer string, to netip.Addr) netip.Addr {
-	a, err := netip.ParseAddrPort(peer)
-	if err != nil || a.Addr().Is4() != to.Is4() {
-		return netip.Addr{}
-	}
-	return a.Addr()
-}
-
-// moves returns the steps that move a volume to another node and, optionally, back.
-func moves(c *client.Client, volume, to string, back bool) []drill.Move {
-	home := ""
-	list := []drill.Move{func(ctx context.Context) (string, string, error) {
-		res, err := c.MoveVolume(ctx, volume, to)
-		home = res.From
-		return res.From, res.To, err
-	}}
-	if back {
-		list = append(list, func(ctx context.Context) (string, string, error) {
-			res, err := c.MoveVolume(ctx, volume, home)
-			return res.From, res.To, err
-		})
-	}
-	return list
-}
-
-func printDrill(o *options, res drill.Result) {
+func printDrill(o *options, res api.DrillResult) {
 	p := o.painter()
 	for _, x := range res.Outages {
 		fmt.Fprintf(o.out, "%s -> %s: the client waited %.0f ms (the move took %.0f ms)\n", x.From, x.To, x.OutageMS, x.MoveMS)

@@ -24,11 +24,11 @@ func newExplain(o *options) *cobra.Command {
 taking over, and what the cluster will do next. The details of its alerts and its latest events
 follow. For a node, show the details of its alerts.
 
-With --without, show step by step what would happen to a failover group if those nodes failed now.
-Nothing is changed.
+With --without, show what would happen if those nodes failed now: to the named volume or failover
+group, or else to all of them. Nothing is changed.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example:           "  holdfast explain main\n  holdfast explain web --without a",
+		Example:           "  holdfast explain main\n  holdfast explain web --without a\n  holdfast explain --without a,b",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(func(c *api.Config) []string { return append(volumeAndGroupNames(c), nodeNames(c)...) }),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -46,6 +46,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 
 func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []string) error {
 	volumes, groups := namesOf(s.Volumes, func(v api.VolumeStatus) string { return v.Name }), namesOf(s.Groups, func(g api.GroupStatus) string { return g.Name })
+	if len(without) > 0 && len(args) == 0 && len(volumes)+len(groups) > 1 {
+		return o.whatIf(cmd, "", without)
+	}
 	name, err := pickVolumeOrGroup(volumes, groups, args)
 	v := s.Volume(name)
 	switch {
@@ -57,8 +60,10 @@ func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []str
 		return api.NotFound("name", name, slices.Concat(volumes, groups, namesOf(s.Nodes, func(n api.NodeStatus) string { return n.Name })))
 	case v != nil && v.Group != "" && (len(without) > 0 || v.Leader == ""):
 		return o.explainGroup(cmd, s, v.Group, without)
+	case len(without) > 0 && v != nil:
+		return o.whatIf(cmd, name, without)
 	case len(without) > 0:
-		return usagef("--without applies only to failover groups")
+		return usagef("--without applies only to volumes and failover groups")
 	case v == nil:
 		alerts := alertsAbout(s, name)
 		return o.print(alerts, func() error {
@@ -72,6 +77,28 @@ func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []str
 		return o.explainWithoutLeader(s, name, err)
 	}
 	return o.print(x, func() error { printExplanation(o, x, alertsAbout(s, name)); return nil })
+}
+
+// whatIf prints what the loss of nodes would do to the named volume, or to everything if the name
+// is empty.
+func (o *options) whatIf(cmd *cobra.Command, volume string, without []string) error {
+	w, err := query(cmd, o, func(c *client.Client, ctx context.Context) (api.WhatIf, error) { return c.WhatIf(ctx, without) })
+	if err != nil {
+		return err
+	}
+	if volume != "" {
+		w.Volumes, w.Groups = slices.DeleteFunc(w.Volumes, func(x api.Outcome) bool { return x.Name != volume }), nil
+	}
+	return o.print(w, func() error {
+		o.sayf("without %s:", api.List(without))
+		for _, x := range w.Volumes {
+			o.sayf("  volume %s %s", x.Name, x.Text)
+		}
+		for _, x := range w.Groups {
+			o.sayf("  group %s %s", x.Name, x.Text)
+		}
+		return nil
+	})
 }
 
 // explainWithoutLeader prints the alerts, which are all that is known if a leader could not be

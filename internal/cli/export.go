@@ -133,7 +133,7 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			}
 			return o.print(c, func() error {
 				o.sayf("volume %s exports %s", args[0], args[1])
-				o.sayf("on a client, as root: %s", mountCommand(spec, args[1]))
+				o.sayf("on a client, as root: %s", spec.MountCommand(args[1]))
 				return nil
 			})
 		},
@@ -253,7 +253,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					continue
 				}
 				for _, e := range spec.Exports {
-					options, mount := mountSource(spec, e.Path)
+					options, mount := spec.MountSource(e.Path)
 					if len(options) > 0 {
 						mount = "-o " + strings.Join(options, ",") + " " + mount
 					}

@@ -176,6 +176,9 @@ func printStatus(o *options, s api.Status) error {
 	if err := printDisks(o, s); err != nil {
 		return err
 	}
+	if s.Tolerance != nil {
+		fmt.Fprintf(o.out, "\n%s\n", toleranceText(s.Tolerance))
+	}
 	leads := s.ClusterLeader
 	if leads == "" {
 		leads = p.paint(bad, "no node")
@@ -183,6 +186,17 @@ func printStatus(o *options, s api.Status) error {
 	_, err := fmt.Fprintf(o.out, "\ncluster %s, version %d, configuration %d, led by %s%s\nreported by node %s, up %s, %s of memory\n",
 		s.Cluster, s.ClusterVersion, s.Revision, leads, votesText(p, &s.Quorum), s.Node, durationText(time.Since(s.Started)), humanize.IBytes(s.RSSBytes))
 	return err
+}
+
+func toleranceText(t *api.Tolerance) string {
+	if t.Nodes == 0 {
+		return "the next failure of a node can cause an outage"
+	}
+	text := "the cluster survives the failure of any " + count(t.Nodes, "node", "nodes")
+	if t.Zone {
+		text += " or of any zone"
+	}
+	return text
 }
 
 // scrubSummary says since when all responding copies of a volume have been verified, and what has

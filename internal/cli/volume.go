@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -101,39 +100,7 @@ func printCreated(o *options, spec *config.VolumeSpec, dir string) {
 		fmt.Fprintf(o.out, "no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n", spec.Name, dir)
 		return
 	}
-	fmt.Fprintf(o.out, "on a client, as root: %s\n", mountCommand(spec, spec.Exports[0].Path))
-}
-
-// mountCommand returns the mount command to run on a client.
-func mountCommand(spec *config.VolumeSpec, path string) string {
-	options, source := mountSource(spec, path)
-	if spec.NFS4Path(path) != "" {
-		options = slices.Insert(options, 0, "vers=4.2")
-	}
-	return fmt.Sprintf("mount -t nfs -o %s %s /mnt", strings.Join(options, ","), source)
-}
-
-// mountSource returns the mount options that a client needs for an export, if any, and the
-// host:path that it mounts.
-func mountSource(spec *config.VolumeSpec, path string) (options []string, source string) {
-	if short := spec.NFS4Path(path); short != "" {
-		path = short
-	} else {
-		options = append(options, "vers=3")
-	}
-	at := spec.MountAddr()
-	host := at.Addr().String()
-	if at.Addr().Is6() {
-		host = "[" + host + "]"
-	}
-	number := at.Port()
-	if spec.NodePort != 0 && (at.Addr().IsLoopback() || at.Addr().IsUnspecified()) {
-		host, number = "NODE", spec.NodePort // clients on other machines can use only the node port
-	}
-	if number != config.DefaultNFSPort {
-		options = append(options, fmt.Sprintf("port=%d", number))
-	}
-	return options, host + ":" + path
+	fmt.Fprintf(o.out, "on a client, as root: %s\n", spec.MountCommand(spec.Exports[0].Path))
 }
 
 func newVolumeList(o *options) *cobra.Command {

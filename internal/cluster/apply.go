@@ -72,6 +72,12 @@ func (c *change) run() error {
 		return c.revoke(*cmd.Revoke)
 	case cmd.AddCertificate != nil:
 		return c.addCertificate(*cmd.AddCertificate)
+	case cmd.SetUser != nil:
+		return c.setUser(cmd.SetUser)
+	case cmd.RemoveUser != nil:
+		return c.removeUser(cmd.RemoveUser)
+	case cmd.EndSessions != nil:
+		return c.endSessions(cmd.EndSessions)
 	case cmd.SetMaintenance != nil:
 		return c.setMaintenance(cmd.SetMaintenance)
 	case cmd.AddVolume != nil:

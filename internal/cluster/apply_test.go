@@ -290,10 +290,16 @@ func randomCommand(r *rand.Rand, s *State) Command {
 	if r.IntN(4) == 0 {
 		role = RoleWitness
 	}
-	switch r.IntN(12) {
+	switch r.IntN(15) {
 	case 9, 10:
 		report := event.Failover{From: []string{"", node()}[r.IntN(2)], Planned: on, Outage: time.Duration(r.Int64N(1e10))}
 		return takeover(1+r.Uint64N(3), 1+r.Uint32N(6), 1+r.Uint64N(9), report)
+	case 13:
+		return Command{SetUser: &SetUser{New: on, User: User{Name: node(), Role: UserViewer, Hash: strings.Repeat("h", r.IntN(3))}, Issuer: volume()}}
+	case 14:
+		return []Command{{RemoveUser: &RemoveUser{Name: node()}}, {Revoke: &Revocation{Serial: volume()}}}[r.IntN(8)/7]
+	case 12:
+		return Command{EndSessions: &EndSessions{Session: []*EndedSession{nil, {ID: node(), Expires: time.Unix(int64(r.IntN(3e9)), 0).UTC()}}[r.IntN(2)]}}
 	case 0:
 		return Command{AddToken: &Token{ID: fmt.Sprint(r.IntN(10)), Hash: []byte("h"), Role: role, Expires: time.Unix(int64(r.IntN(3e9)), 0).UTC()}}
 	case 1, 2:

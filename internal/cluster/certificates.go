@@ -88,8 +88,9 @@ func (c *change) dropCertificates() {
 	})
 }
 
-// revokeIssued revokes the descendants of a certificate and removes the tokens that were created
-// with any of these certificates. It returns a description of everything that it revoked.
+// revokeIssued revokes the descendants of a certificate and removes the tokens and users that
+// were created with any of these certificates. It returns a description of everything that it
+// revoked.
 func (c *change) revokeIssued(r Revocation) string {
 	if r.Serial == "" {
 		return ""
@@ -107,6 +108,10 @@ func (c *change) revokeIssued(r Revocation) string {
 		}
 		return made
 	})
+	for _, name := range c.UsersOf(serials) {
+		c.Users = slices.DeleteFunc(c.Users, func(u User) bool { return u.Name == name })
+		with = append(with, "user "+name)
+	}
 	c.result.AlsoRevoked = with
 	if len(with) == 0 {
 		return ""

@@ -34,6 +34,9 @@ type Command struct {
 	ForgetNode     *ForgetNode     `json:"forget_node,omitempty"`
 	Revoke         *Revocation     `json:"revoke,omitempty"`
 	AddCertificate *Certificate    `json:"add_certificate,omitempty"`
+	SetUser        *SetUser        `json:"set_user,omitempty"`
+	RemoveUser     *RemoveUser     `json:"remove_user,omitempty"`
+	EndSessions    *EndSessions    `json:"end_sessions,omitempty"`
 	SetMaintenance *SetMaintenance `json:"set_maintenance,omitempty"`
 	AddVolume      *AddVolume      `json:"add_volume,omitempty"`
 	SetVolume      *SetVolume      `json:"set_volume,omitempty"`

@@ -13,11 +13,13 @@ type Party string
 
 // The parties. The zero value is an unknown caller, which has no rights.
 const (
-	PartyLocal   Party = "a local user of the node's socket"
-	PartyAdmin   Party = "an administrator"
-	PartyReader  Party = "a reader"
-	PartyData    Party = "a data node"
-	PartyWitness Party = "a witness"
+	PartyLocal    Party = "a local user of the node's socket"
+	PartyAdmin    Party = "an administrator"
+	PartyReader   Party = "a reader"
+	PartyWebAdmin Party = "a user with the role administrator"
+	PartyViewer   Party = "a viewer"
+	PartyData     Party = "a data node"
+	PartyWitness  Party = "a witness"
 )
 
 // PartyOf returns the party of a certificate's bearer. A witness is identified by its node number,
@@ -60,13 +62,15 @@ const (
 // because access to its disk gives access to its key. Data nodes admit machines that present a
 // token (RightVouch), but only administrators decide on trust. Commands of the cluster's log
 // bypass the public API's safety checks, so only data nodes and programs on their machines may send
-// them (RightCommand).
+// them (RightCommand). Users cannot grant access, so removing a user ends all of its access.
 var rights = map[Party][]Right{
-	PartyLocal:   {RightStatus, RightRun, RightCommand, RightRead, RightChange, RightData, RightCertify},
-	PartyAdmin:   {RightStatus, RightRead, RightChange, RightData, RightCertify},
-	PartyReader:  {RightStatus, RightRead},
-	PartyData:    {RightVote, RightForward, RightStatus, RightReport, RightRun, RightRenew, RightVouch, RightCommand, RightRead, RightChange, RightData},
-	PartyWitness: {RightVote, RightStatus, RightReport, RightRenew},
+	PartyLocal:    {RightStatus, RightRun, RightCommand, RightRead, RightChange, RightData, RightCertify},
+	PartyAdmin:    {RightStatus, RightRead, RightChange, RightData, RightCertify},
+	PartyReader:   {RightStatus, RightRead},
+	PartyWebAdmin: {RightStatus, RightRead, RightChange},
+	PartyViewer:   {RightStatus, RightRead},
+	PartyData:     {RightVote, RightForward, RightStatus, RightReport, RightRun, RightRenew, RightVouch, RightCommand, RightRead, RightChange, RightData},
+	PartyWitness:  {RightVote, RightStatus, RightReport, RightRenew},
 }
 
 // May returns nil if the party has the right, and otherwise an error with code CodeDenied.
@@ -78,6 +82,8 @@ func (p Party) May(r Right) error {
 		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, or from another machine with --node DATA-NODE and an administrator's certificate", r)
 	case p == PartyReader && (r == RightChange || r == RightData || r == RightCertify):
 		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; you need an administrator's certificate (`holdfast cert create`)", r)
+	case (p == PartyViewer || p == PartyWebAdmin) && (r == RightData || r == RightCertify):
+		return refuse(CodeDenied, "users may not %s; run the command on a node, or use a certificate (`holdfast cert create`)", r)
 	case r == RightReport, r == RightRun, r == RightRenew, r == RightVouch, r == RightVote, r == RightForward:
 		return refuse(CodeDenied, "only nodes may %s; create a cluster with `holdfast init`, or join one with `holdfast join`", r)
 	}
@@ -91,7 +97,7 @@ func (c *Command) RequiredRight(node uint64) Right {
 	switch {
 	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
 		return RightReport
-	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.Recover != nil, c.SetSeal != nil, c.AssignGroup != nil, c.ManageGroup != nil,
+	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.SetUser != nil, c.Recover != nil, c.SetSeal != nil, c.AssignGroup != nil, c.ManageGroup != nil,
 		c.VolumeBegun != nil, c.VolumeLeft != nil, c.Takeovers != nil, c.GroupStarted != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
 		return RightVouch
 	}

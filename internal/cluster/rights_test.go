@@ -15,12 +15,12 @@ import (
 // TestRights lists the rights of each party. When you add a right, decide here which parties have
 // it.
 func TestRights(t *testing.T) {
-	const people, nodes, data, all = "LA", "DW", "D", "LARDW"
-	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, '-': ""}
+	const people, nodes, data, all = "LA", "DW", "D", "LARDWUV"
+	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, 'U': PartyWebAdmin, 'V': PartyViewer, '-': ""}
 	want := map[Right]string{
 		RightVote: nodes, RightReport: nodes, RightRenew: nodes, RightStatus: all,
 		RightForward: data, RightVouch: data, RightRun: "L" + data,
-		RightCommand: "L" + data, RightRead: people + "R" + data, RightChange: people + data, RightData: people + data, RightCertify: people,
+		RightCommand: "L" + data, RightRead: people + "RUV" + data, RightChange: people + "U" + data, RightData: people + data, RightCertify: people,
 	}
 	for name, party := range parties {
 		for right, senders := range want {

@@ -45,6 +45,12 @@ type State struct {
 	Revoked []Revocation `json:"revoked,omitempty"`
 	// Certificates are the certificates issued to administrators.
 	Certificates []Certificate `json:"certificates,omitempty"`
+	// Users may use the web page and the API at its port.
+	Users []User `json:"users,omitempty"`
+	// SessionEpoch rises to end all sessions of the web page. EndedSessions lists single sessions
+	// that have ended early.
+	SessionEpoch  uint64         `json:"session_epoch,omitempty"`
+	EndedSessions []EndedSession `json:"ended_sessions,omitempty"`
 	// Maintenance suspends all automatic volume moves.
 	Maintenance *Maintenance `json:"maintenance,omitempty"`
 	Events      []Event      `json:"events,omitempty"` // the newest maxEvents
@@ -238,6 +244,7 @@ func (s *State) clone() *State {
 	c.Tokens = slices.Clone(s.Tokens)
 	c.Revoked = slices.Clone(s.Revoked)
 	c.Certificates = slices.Clone(s.Certificates)
+	c.Users = slices.Clone(s.Users)
 	c.Volumes = slices.Clone(s.Volumes)
 	c.Channels = slices.Clone(s.Channels)
 	c.Failover = slices.Clone(s.Failover)
@@ -431,12 +438,16 @@ func (s *State) Spec() *config.Spec {
 	return spec
 }
 
-// Public returns the state without its secrets: the sealed key and the token hashes.
+// Public returns the state without its secrets: the sealed key, and the hashes of tokens and
+// passwords.
 func (s *State) Public() *State {
 	c := s.clone()
 	c.SealedKey = nil
 	for i := range c.Tokens {
 		c.Tokens[i].Hash = nil
+	}
+	for i := range c.Users {
+		c.Users[i].Hash = ""
 	}
 	return c
 }

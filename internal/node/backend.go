@@ -16,14 +16,17 @@ import (
 	"holdfast/internal/failover/failoverapi"
 )
 
-// routes returns the routes that the node serves on its socket and its port.
-func (n *Node) routes() []apiserver.Route {
+// publicRoutes returns the routes for users, which the node serves on all its ports.
+func (n *Node) publicRoutes() []apiserver.Route {
+	return publicapi.Routes(publicapi.Backend{
+		Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Page: &n.page, Support: n,
+		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
+	})
+}
+
+// internalRoutes returns the routes for other nodes and for programs on this machine.
+func (n *Node) internalRoutes() []apiserver.Route {
 	return slices.Concat(
-		publicapi.Routes(publicapi.Backend{
-			Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity,
-			Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
-			Support: n,
-		}),
 		activity.Routes(n.activity),
 		peerapi.Routes(n, n, n.checker, n.joinService),
 		[]apiserver.Route{peerapi.NotifyRoute(n.deliver)},

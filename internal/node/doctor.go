@@ -20,9 +20,7 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 	for _, d := range n.workingDisks()[1:] {
 		cfg.Disks[d.name] = d.dir.Path
 	}
-	if why := n.metricsProblem.Load(); why != nil {
-		cfg.MetricsProblem = *why
-	}
+	cfg.MetricsProblem = n.metricsPort.problem()
 	others := n.asker.Ask(limited, s)
 	status := n.localStatus(limited, s)
 	others.Merge(&status)

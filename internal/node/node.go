@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/diagnostics"
+	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
@@ -107,12 +108,13 @@ type Node struct {
 
 	returnedNodeFaults atomic.Pointer[[]api.Fault]
 
-	meters   *activity.Recorder
-	activity *activity.Service
-	clients  *metrics.Clients
-	// metricsProblem explains why the metrics port cannot be bound. It is nil if there is no
-	// problem.
-	metricsProblem atomic.Pointer[string]
+	meters      *activity.Recorder
+	activity    *activity.Service
+	clients     *metrics.Clients
+	metricsPort optionalPort
+
+	login *login.Authenticator
+	page  page
 
 	// network holds this machine's interfaces and the state that its volumes' addresses share.
 	network *address.Host
@@ -331,6 +333,8 @@ func (n *Node) assemble() {
 	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
 	n.problems = report.NewProblems(n.log)
 	n.notifier = n.newNotifier()
+	n.login = login.New(n.id.ClusterKey, n.state)
+	n.preparePage()
 	n.nodePorts = nodeport.New(nodeport.Config{
 		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
 		Problems: n.problems, Log: n.log,
@@ -370,7 +374,8 @@ func (n *Node) serve() error {
 	if err != nil {
 		return err
 	}
-	routes := n.routes()
+	public := n.publicRoutes()
+	routes := slices.Concat(public, n.internalRoutes())
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 	remote := n.mux.Listener(link.ProtoAPI)
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, routes, n.caller, n.log)) })
@@ -379,6 +384,7 @@ func (n *Node) serve() error {
 		return err
 	}
 	n.serveMetrics()
+	n.servePage(public)
 	n.serveForwarded()
 	relayed := n.mux.Listener(link.ProtoRelay)
 	n.work.Go(func() { n.fail(link.ServeRelay(n.ctx, relayed, n.peers.Address, n.log)) })

@@ -39,9 +39,11 @@ func (n *Node) settingFaults(state *cluster.State) []api.Fault {
 const fileInterval = 10 * time.Second
 
 // watchFile reports edits of the node's configuration file, which take effect only at a restart.
+// It also rereads the page's certificate.
 func (n *Node) watchFile() {
 	for n.ctx.Err() == nil {
 		n.problems.Note(api.FaultNotInEffect, "the file "+n.local.File(), n.local.CheckFile())
+		n.reloadPageCertificate()
 		wait.Pause(n.ctx, wait.UntilBeat(fileInterval))
 	}
 }

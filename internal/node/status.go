@@ -38,6 +38,7 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 	s.Time = n.now()
 	if !local {
 		alert.Fill(&s)
+		s.Tolerance = report.Tolerance(&s)
 	}
 	return s
 }
@@ -77,7 +78,7 @@ func (n *Node) localStatus(ctx context.Context, state *cluster.State) api.Status
 			ns.State, ns.Release, ns.Started, ns.Expires = api.NodeSelf, n.release, n.started, n.creds.Certificate().NotAfter
 			ns.Faults = n.faults(state)
 			if m.Role == cluster.RoleData {
-				ns.Disks = disks
+				ns.Disks, ns.Page = disks, n.page.url()
 			}
 			if group.RolledBack || group.Ahead {
 				ns.Faults = append(ns.Faults, n.dataLossFaults(&group)...)
@@ -150,6 +151,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	vs.Faults = append(vs.Faults, n.dataLossFaults(&st)...)
 	if s, ok := g.(*volumeserver.Server); ok {
 		s.Describe(&vs, state, v, &st)
+		vs.ClientCount = len(vs.Clients)
 		if s.Corrupt() {
 			n.markCorrupt(&vs, v)
 		}

@@ -21,7 +21,7 @@ var ports = map[string]string{
 	"internal/cli/forming/exchange.go":        "internal/cli/forming/exchange.go", // a machine that waits for its cluster
 	"internal/cluster/join/peer.go":           "",
 	"internal/node/health.go":                 "internal/network/health/health.go",
-	"internal/node/metrics.go":                "internal/admin/metrics/serve.go",
+	"internal/node/optionalport.go":           "internal/admin/web/web.go",    // and internal/admin/metrics/serve.go
 	"internal/node/node.go":                   "internal/network/link/mux.go", // the port for nodes and administrators
 	"internal/node/nodeport/ports.go":         "internal/network/forward/proxy.go",
 	"internal/nfs/portmap/portmap.go":         "internal/wire/rpc/server.go",

@@ -60,6 +60,8 @@ type Status struct {
 	// worst first. Both are derived from the other fields; see package alert.
 	Verdict Verdict `json:"verdict,omitzero"`
 	Alerts  []Alert `json:"alerts,omitempty"`
+	// Tolerance is omitted if nothing is running, or if something is down or in an unknown state.
+	Tolerance *Tolerance `json:"tolerance,omitempty"`
 	// Warnings are the alerts as text, each followed by its detail.
 	Warnings []string `json:"warnings,omitempty"`
 }
@@ -118,6 +120,8 @@ type NodeStatus struct {
 	Started time.Time `json:"started,omitzero"` // set if the node was reachable
 	Standby bool      `json:"standby,omitempty"`
 	Leaving bool      `json:"leaving,omitempty"` // being removed or replaced
+	// Page is the URL of the node's web page, if the node was reachable and serves one.
+	Page string `json:"page,omitempty"`
 	// Expires is when the node's certificate expires. Nodes renew their certificates automatically.
 	Expires time.Time `json:"certificate_expires,omitzero"`
 	// Disks are the data directory and the named disks of a data node that was reachable.
@@ -228,6 +232,8 @@ type VolumeStatus struct {
 	Replicas []ReplicaStatus `json:"replicas,omitempty"` // as the leader sees them; leader only
 	Clients  []ClientStatus  `json:"clients,omitempty"`  // leader only
 	Refusals []Refusal       `json:"refused,omitempty"`  // clients that hit a limit; leader only
+	// ClientCount is the number of Clients, which a brief status omits; leader only.
+	ClientCount int `json:"client_count,omitempty"`
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
 	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
 	Exports         []string          `json:"exports"`

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptrace"
@@ -40,8 +41,8 @@ type Dial func(ctx context.Context) (net.Conn, error)
 
 // Conn sends requests to one node. It is safe for concurrent use.
 type Conn struct {
-	http *http.Client
-	by   string
+	http   *http.Client
+	header http.Header // sent with every request
 	// where names the node in errors. dir is the node's data directory if its socket is used.
 	where, dir string
 	bounded    bool // see Bound
@@ -59,7 +60,11 @@ func LocalConn(dataDir string) *Conn {
 // NewConn returns a Conn for the node that dial connects to. where names the node in errors. by, if
 // not empty, is the caller on whose behalf a node forwards requests.
 func NewConn(where, by string, dial Dial) *Conn {
-	return &Conn{where: where, by: by, http: &http.Client{Transport: &http.Transport{
+	header := http.Header{}
+	if by != "" {
+		header.Set(HeaderBy, by)
+	}
+	return &Conn{where: where, header: header, http: &http.Client{Transport: &http.Transport{
 		DialContext:     func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
 		IdleConnTimeout: IdleTimeout / 2,
 	}}}
@@ -67,6 +72,9 @@ func NewConn(where, by string, dial Dial) *Conn {
 
 // Bound limits responses to MaxBodyBytes. c must not be in use yet.
 func (c *Conn) Bound() { c.bounded = true }
+
+// Authorize sends an API token with every request. c must not be in use yet.
+func (c *Conn) Authorize(token string) { c.header.Set("Authorization", "Bearer "+token) }
 
 // Close closes idle connections.
 func (c *Conn) Close() { c.http.CloseIdleConnections() }
@@ -136,12 +144,8 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader, he
 	if err != nil {
 		return nil, fmt.Errorf("build request: %w", err)
 	}
-	for k, v := range header {
-		req.Header[k] = v
-	}
-	if c.by != "" {
-		req.Header.Set(HeaderBy, c.by)
-	}
+	maps.Copy(req.Header, header)
+	maps.Copy(req.Header, c.header)
 	if progress != nil {
 		req.Header.Set(HeaderProgress, "true")
 	}

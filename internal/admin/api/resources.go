@@ -17,6 +17,8 @@ type None struct{}
 type StatusOptions struct {
 	// Local returns only the responding node's view, without querying other nodes.
 	Local bool `json:"local,omitempty"`
+	// Brief omits the lists of clients. It is for frequent polling, and may be half a second old.
+	Brief bool `json:"brief,omitempty"`
 }
 
 // EventOptions select events.
@@ -161,6 +163,8 @@ type Volume struct {
 	Spec   config.VolumeSpec `json:"spec"`
 	ID     uint32            `json:"id"`
 	Status *VolumeStatus     `json:"status,omitempty"`
+	// Mounts holds the command that mounts each export, in the order of the exports.
+	Mounts []string `json:"mounts,omitempty"`
 }
 
 // VolumeOptions control how a volume is read.
@@ -225,7 +229,7 @@ type GroupOptions struct {
 	Wait GroupState `json:"wait,omitempty"`
 }
 
-// ExplainOptions control the explanation of a failover group.
+// ExplainOptions select the failures to simulate.
 type ExplainOptions struct {
 	Without []string `json:"without,omitempty"` // the nodes whose loss to simulate
 }
@@ -273,7 +277,8 @@ type Revocation struct {
 	Serial string `json:"serial"`
 	// Known is unset if the cluster has no record of that serial number. It is revoked regardless.
 	Known bool `json:"known"`
-	// Also describes the certificates and tokens that were issued with it and are revoked too.
+	// Also describes the certificates, tokens and users that were created with it and are revoked
+	// too.
 	Also []string `json:"also,omitempty"`
 }
 

@@ -35,6 +35,8 @@ type Backend struct {
 	Backups   Backups
 	Recoverer Recoverer
 	Activity  Activity
+	Secrets   workflow.Secrets
+	Page      workflow.Page
 }
 
 // Monitor reports on the cluster and the machine.
@@ -91,11 +93,15 @@ func Routes(b Backend) []apiserver.Route {
 	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}
+	users := workflow.Users{Env: b.Env, Secrets: b.Secrets, Page: b.Page}
+	brief := &briefStatus{cluster: b.Env.Cluster}
 	return []apiserver.Route{
 		apiserver.Handle("GET /v1/openapi.json", cluster.RightRead, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }).
 			Doc("OpenAPI", "Returns the OpenAPI description."),
-		apiserver.Handle("GET /v1/status", cluster.RightStatus, b.status).
+		apiserver.Handle("GET /v1/status", cluster.RightStatus, brief.status).
 			Doc("Status", "Returns the cluster's status."),
+		apiserver.Handle("GET /v1/what-if", cluster.RightRead, brief.whatIf).
+			Doc("WhatIf", "Predicts what the loss of nodes would do to each volume and failover group."),
 		apiserver.Handle("GET /v1/events", cluster.RightRead, b.events).
 			Doc("Events", "Returns the cluster's events, oldest first."),
 		apiserver.Handle("GET /v1/failovers", cluster.RightRead, b.Env.Failovers).
@@ -150,6 +156,8 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("DeleteExport", "Removes an export. Its files stay in the volume."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/move", cluster.RightChange, replicas.Move).
 			Doc("MoveVolume", "Moves a volume to another node, and waits until that node serves it."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/drill", cluster.RightChange, replicas.Drill).
+			Doc("Drill", "Moves a volume while the node writes to it as a client, and measures the outage."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/check", cluster.RightChange, replicas.Check).
 			Doc("Check", "Compares the copies of a volume."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/repair", cluster.RightChange, replicas.Repair).
@@ -208,6 +216,18 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("CreateCertificate", "Signs an administrator's certificate."),
 		apiserver.HandleNamed("DELETE /v1/certificates/{serial}", cluster.RightChange, access.Revoke).
 			Doc("Revoke", "Revokes a certificate and everything that was issued with it."),
+		apiserver.Handle("GET /v1/users", cluster.RightRead, users.List).
+			Doc("Users", "Lists the users of the web page and its API."),
+		apiserver.Handle("POST /v1/users", cluster.RightCertify, users.Add).
+			Doc("AddUser", "Adds a user with a password or an API token."),
+		apiserver.HandleNamed("PATCH /v1/users/{user}", cluster.RightCertify, users.Set).
+			Doc("SetUser", "Changes a user's role, password or token."),
+		apiserver.HandleNamed("DELETE /v1/users/{user}", cluster.RightCertify, users.Remove).
+			Doc("RemoveUser", "Removes a user."),
+		apiserver.Handle("POST /v1/links", cluster.RightCertify, users.Link).
+			Doc("CreateLink", "Creates a link that logs one browser in to the node's web page."),
+		apiserver.Handle("DELETE /v1/sessions", cluster.RightChange, users.EndSessions).
+			Doc("EndSessions", "Ends all sessions of the web page."),
 		flushed(apiserver.Handle("POST /v1/recover", cluster.RightChange, b.recover)).
 			Doc("Recover", "Recovers volumes that have permanently lost their majority, or reports how it would."),
 		{
@@ -223,11 +243,6 @@ func Routes(b Backend) []apiserver.Route {
 			},
 		},
 	}
-}
-
-func (b Backend) status(ctx context.Context, o api.StatusOptions) (api.Status, error) {
-	// A witness queries each node itself and must not be able to make a node query all the others.
-	return b.Env.Cluster.Status(ctx, o.Local || apiserver.CallerOf(ctx).Party == cluster.PartyWitness), nil
 }
 
 func (b Backend) events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {

@@ -47,7 +47,7 @@ func (a *Answers) Merge(s *api.Status) {
 		case answers:
 			ns.State, ns.Release, ns.Started = api.NodeAnswers, o.Release, o.Started
 			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == ns.ID }); at >= 0 {
-				ns.Disks = o.Nodes[at].Disks
+				ns.Disks, ns.Page = o.Nodes[at].Disks, o.Nodes[at].Page
 			}
 		case slices.Contains(a.Refused, ns.ID):
 			ns.State = api.NodeRefuses

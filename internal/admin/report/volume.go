@@ -18,8 +18,7 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 			continue
 		}
 		voters++
-		late := !r.InSync && (r.FullCopy || r.Behind == 0 || r.Behind >= alert.MaxLag)
-		if r.Active && (!late || r.Witness) {
+		if counts(&r) {
 			up++
 			if !r.Witness {
 				copies++
@@ -40,6 +39,12 @@ func Safety(vs *api.VolumeStatus, v *cluster.Volume, pair bool) api.Safety {
 		return api.SafetyReduced
 	}
 	return api.SafetyFull
+}
+
+// counts reports whether a replica responds and is recent enough to take part in a majority.
+func counts(r *api.ReplicaStatus) bool {
+	late := !r.InSync && (r.FullCopy || r.Behind == 0 || r.Behind >= alert.MaxLag)
+	return r.Active && (!late || r.Witness)
 }
 
 // downgradeWithoutSuccessor downgrades the safety of volumes that have enough replicas but would

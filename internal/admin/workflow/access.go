@@ -162,7 +162,11 @@ func (a Access) Revoke(ctx context.Context, serial string, o api.RevokeOptions) 
 	}
 	res.Known = s.Certificate(res.Serial) != nil
 	if o.DryRun {
-		res.Also = namesOf(s.Descendants(res.Serial), func(c cluster.Certificate) string { return c.Serial + " (" + c.Name + ")" })
+		serials := []string{res.Serial}
+		for _, c := range s.Descendants(res.Serial) {
+			serials, res.Also = append(serials, c.Serial), append(res.Also, c.Serial+" ("+c.Name+")")
+		}
+		res.Also = append(res.Also, namesOf(s.UsersOf(serials), func(name string) string { return "user " + name })...)
 		return res, nil
 	}
 	r, err := a.Cluster.Do(ctx, by(ctx), cluster.Command{Revoke: &cluster.Revocation{Serial: res.Serial, Why: cmp.Or(o.Why, "serial number "+res.Serial)}})

@@ -39,9 +39,14 @@ func (w Volumes) List(ctx context.Context, _ api.None) ([]api.Volume, error) {
 	}
 	s, all := w.status(ctx), []api.Volume{}
 	for _, v := range state.Volumes {
-		all = append(all, api.Volume{Spec: v.Spec, ID: v.ID, Status: s.Volume(v.Spec.Name)})
+		all = append(all, describeVolume(&v, s))
 	}
 	return all, nil
+}
+
+func describeVolume(v *cluster.Volume, s *api.Status) api.Volume {
+	mounts := namesOf(v.Spec.Exports, func(e config.Export) string { return v.Spec.MountCommand(e.Path) })
+	return api.Volume{Spec: v.Spec, ID: v.ID, Status: s.Volume(v.Spec.Name), Mounts: mounts}
 }
 
 // Get returns a volume, optionally after waiting until it is served.
@@ -55,7 +60,7 @@ func (w Volumes) Get(ctx context.Context, name string, o api.VolumeOptions) (api
 	if err != nil {
 		return api.Volume{}, err
 	}
-	return api.Volume{Spec: v.Spec, ID: v.ID, Status: w.status(ctx).Volume(name)}, nil
+	return describeVolume(v, w.status(ctx)), nil
 }
 
 // Create creates a volume after checking that some node could serve it.

@@ -2,6 +2,7 @@ package inbound
 
 import (
 	"context"
+	"crypto/tls"
 	"io"
 	"log/slog"
 	"net"
@@ -14,6 +15,8 @@ import (
 type HTTP struct {
 	Limits  Limits
 	Handler http.Handler
+	// TLS, if set, makes the port speak HTTPS. ReadTimeout also limits the handshake.
+	TLS *tls.Config
 	// HeaderBytes bounds the header of a request; net/http adds 4 KiB. It must be positive.
 	HeaderBytes int
 	// BodyBytes bounds the body of a request, unless Stall is set.
@@ -40,7 +43,7 @@ func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) erro
 	if h.HeaderBytes <= 0 || h.ReadTimeout <= 0 || h.WriteTimeout <= 0 && h.Stall <= 0 {
 		panic("inbound: " + h.Limits.Name + " is missing a limit")
 	}
-	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log)}
+	gated := &gatedListener{Listener: ln, ctx: ctx, gate: NewGate(h.Limits, log), tls: h.TLS}
 	srv := &http.Server{
 		MaxHeaderBytes: h.HeaderBytes, ReadHeaderTimeout: h.ReadTimeout, IdleTimeout: h.IdleTimeout,
 		BaseContext: func(net.Listener) context.Context { return ctx }, ConnContext: h.ConnContext, ConnState: gated.onStateChange,
@@ -61,21 +64,26 @@ func (h HTTP) Serve(ctx context.Context, ln net.Listener, log *slog.Logger) erro
 	return nil
 }
 
-// gatedListener puts a Gate in front of an http.Server. It does not wrap the connections, because
-// ConnContext relies on their concrete type to identify the peer.
+// gatedListener puts a Gate in front of an http.Server. It wraps the connections only for TLS,
+// because ConnContext relies on their concrete type to identify the peer.
 type gatedListener struct {
 	net.Listener
 	ctx   context.Context
 	gate  *Gate
+	tls   *tls.Config
 	leave sync.Map // maps each net.Conn to the func() that releases its slot
 }
 
 func (l *gatedListener) Accept() (net.Conn, error) {
 	nc, leave, err := l.gate.accept(l.ctx, l.Listener)
-	if err == nil {
-		l.leave.Store(nc, leave)
+	if err != nil {
+		return nil, err
 	}
-	return nc, err
+	if l.tls != nil {
+		nc = tls.Server(nc, l.tls)
+	}
+	l.leave.Store(nc, leave)
+	return nc, nil
 }
 
 func (l *gatedListener) onStateChange(nc net.Conn, state http.ConnState) {

@@ -45,7 +45,7 @@ func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
 	if witness {
 		n++
 	}
-	ports, err := freePorts(n + 1)
+	ports, err := freePorts(2*n + 1)
 	if err != nil {
 		return nil, err
 	}
@@ -56,7 +56,7 @@ func NewCluster(binary, dir string, data int, witness bool) (*Cluster, error) {
 			Name: name, Dir: filepath.Join(dir, name), Config: filepath.Join(dir, name+".yaml"), Peer: loopback(ports[i]), Witness: i >= data,
 		}
 		node.api = client.Local(node.Dir)
-		text := fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\n", node.Dir, node.Peer)
+		text := fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\nweb: {listen: %q}\n", node.Dir, node.Peer, loopback(ports[n+1+i]))
 		if err := os.WriteFile(node.Config, []byte(text), 0o600); err != nil {
 			return nil, fmt.Errorf("write the configuration file of node %s: %w", name, err)
 		}
@@ -167,14 +167,23 @@ func (c *Cluster) Leader(ctx context.Context) (*Node, api.VolumeStatus, error) {
 				return nil, api.VolumeStatus{}, err
 			}
 			s, err := n.api.Status(ctx, true)
-			if err == nil && len(s.Volumes) == 1 && s.Volumes[0].Serving {
-				return n, s.Volumes[0], nil
+			if v := demoVolume(&s); err == nil && v != nil && v.Serving {
+				return n, *v, nil
 			}
 		}
 		if !pause(ctx, 10*time.Millisecond) {
 			return nil, api.VolumeStatus{}, fmt.Errorf("wait for a leader: %w", context.Cause(ctx))
 		}
 	}
+}
+
+// demoVolume returns the volume that the cluster was formed with, or nil. The user of the web page
+// may have added others.
+func demoVolume(s *api.Status) *api.VolumeStatus {
+	if len(s.Volumes) == 0 {
+		return nil
+	}
+	return &s.Volumes[0]
 }
 
 // checkAlive returns an error if the node has exited. The error includes the end of the node's log.

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -44,6 +45,7 @@ type demoRun struct {
 	t   *testing.T
 	cmd *exec.Cmd
 	dir string // parent of the demo's directory
+	in  io.Writer
 	out bytes.Buffer
 	err *bufio.Scanner
 }
@@ -57,6 +59,9 @@ func startDemo(t *testing.T, args ...string) *demoRun {
 	r.cmd.Stdout = &r.out
 	stderr, err := r.cmd.StderrPipe()
 	if err != nil {
+		t.Fatal(err)
+	}
+	if r.in, err = r.cmd.StdinPipe(); err != nil {
 		t.Fatal(err)
 	}
 	r.err = bufio.NewScanner(stderr)
@@ -265,8 +270,11 @@ func TestDemoFindsEverythingLost(t *testing.T) {
 // TestDemoKeep leaves the cluster running until the demo is interrupted.
 func TestDemoKeep(t *testing.T) {
 	r := startDemo(t, "--keep", "--calm", "100ms", "--kills", "0", "--transfers", "0", "-o", "json")
+	r.await("/#login=")
 	r.await("mount -t nfs")
-	r.await("Data and logs")
+	r.await("Press Enter")
+	fmt.Fprintln(r.in)
+	r.await("sending SIGKILL")
 	if err := r.cmd.Process.Signal(syscall.SIGINT); err != nil {
 		t.Fatal(err)
 	}

@@ -266,10 +266,11 @@ func (c *Cluster) minApplied(ctx context.Context) uint64 {
 	least := uint64(math.MaxUint64)
 	for _, n := range c.Nodes {
 		s, err := n.api.Status(ctx, true)
-		if err != nil || len(s.Volumes) != 1 {
+		v := demoVolume(&s)
+		if err != nil || v == nil {
 			return 0
 		}
-		least = min(least, s.Volumes[0].Applied)
+		least = min(least, v.Applied)
 	}
 	return least
 }

@@ -25,8 +25,9 @@ type Local struct {
 	// Health is the host and port of the plain HTTP endpoint for load balancers and monitoring.
 	// Empty disables it.
 	Health string `yaml:"health" json:"health,omitempty"`
-	// Metrics is the host and port of the Prometheus endpoint. NoMetrics disables it.
+	// Metrics is the host and port of the Prometheus endpoint. Off disables it.
 	Metrics string `yaml:"metrics" json:"metrics,omitempty"`
+	Web     Web    `yaml:"web" json:"web"`
 	// Balancers lists the trusted TCP load balancers. They start each connection to a volume's node
 	// port with a PROXY header that identifies the client. PROXY headers from other sources are not
 	// trusted.
@@ -39,6 +40,28 @@ type Local struct {
 	LogSegment Size `yaml:"log_segment" json:"log_segment"`
 
 	file *localFile // nil unless created by LoadLocal
+}
+
+// Web configures a data node's web page.
+type Web struct {
+	// Listen is the host and port of the page. The default is DefaultWebPort on the host of
+	// Local.Listen, and Off disables the page.
+	Listen string `yaml:"listen" json:"listen,omitempty"`
+	// Certificate and Key are PEM files that replace the certificate from the cluster's authority.
+	Certificate string `yaml:"certificate" json:"certificate,omitempty"`
+	Key         string `yaml:"key" json:"key,omitempty"`
+}
+
+// WebAddress returns the host and port of the web page, or "" if it is disabled.
+func (l *Local) WebAddress() string {
+	switch l.Web.Listen {
+	case Off:
+		return ""
+	case "":
+		host, _, _ := net.SplitHostPort(l.Listen)
+		return net.JoinHostPort(host, strconv.Itoa(DefaultWebPort))
+	}
+	return l.Web.Listen
 }
 
 // Logging is the format and level of the messages that the daemon prints.
@@ -65,8 +88,10 @@ const (
 	DefaultPort = 7420
 	// DefaultMetrics is the default address of the Prometheus endpoint.
 	DefaultMetrics = "127.0.0.1:7422"
-	// NoMetrics disables the Prometheus endpoint.
-	NoMetrics = "none"
+	// DefaultWebPort is the default port of the web page.
+	DefaultWebPort = 7423
+	// Off disables the Prometheus endpoint or the web page.
+	Off = "none"
 
 	defaultInflightBytes = 256 << 20
 	defaultSegmentBytes  = 64 << 20
@@ -155,14 +180,15 @@ func (d *decoder) local(l *Local) {
 	d.disks(l)
 	d.bind("listen", l.Listen, ":7420")
 	d.bind("health", l.Health, ":7421")
-	if l.Metrics == NoMetrics {
+	if l.Metrics == Off {
 		l.Metrics = ""
 	} else {
-		d.bind("metrics", l.Metrics, DefaultMetrics+`; "`+NoMetrics+`" turns metrics off`)
+		d.bind("metrics", l.Metrics, DefaultMetrics+`; "`+Off+`" turns metrics off`)
 	}
 	d.distinctPort("health", l.Health, "listen", l.Listen)
 	d.distinctPort("metrics", l.Metrics, "listen", l.Listen)
 	d.distinctPort("metrics", l.Metrics, "health", l.Health)
+	d.web(l)
 	d.balancers(l.Balancers)
 	d.oneOf("log.format", l.Log.Format, "text", "json")
 	d.oneOf("log.level", l.Log.Level, "debug", "info", "warn", "error")
@@ -172,6 +198,25 @@ func (d *decoder) local(l *Local) {
 	}
 	if d.usable("log_segment") && l.LogSegment < minSegmentBytes {
 		d.failAt("log_segment", "a segment must be at least %v", Size(minSegmentBytes))
+	}
+}
+
+func (d *decoder) web(l *Local) {
+	w := &l.Web
+	if w.Listen != Off {
+		d.bind("web.listen", w.Listen, `:7423; "`+Off+`" turns the page off`)
+		d.distinctPort("web.listen", w.Listen, "listen", l.Listen)
+		d.distinctPort("web.listen", w.Listen, "health", l.Health)
+		d.distinctPort("web.listen", w.Listen, "metrics", l.Metrics)
+	}
+	for _, f := range []struct{ key, path, other string }{{"web.certificate", w.Certificate, w.Key}, {"web.key", w.Key, w.Certificate}} {
+		switch {
+		case !d.usable(f.key):
+		case !filepath.IsAbs(f.path):
+			d.failAt(f.key, "%q must be an absolute path", f.path)
+		case f.other == "":
+			d.failAt(f.key, "set both web.certificate and web.key; they may be the same file")
+		}
 	}
 }
 

@@ -28,7 +28,7 @@ func TestParseLocal(t *testing.T) {
 	}
 	example, limited := *defaults, *defaults
 	example.Limits.Connections, limited.Limits.Connections = 10000, 4096
-	example.Health = "127.0.0.1:7421"
+	example.Health, example.Web.Listen = "127.0.0.1:7421", ":7423"
 	example.Balancers = []Network{Network(netip.MustParsePrefix("10.94.0.5/32")), Network(netip.MustParsePrefix("10.94.1.0/28"))}
 	other := *defaults
 	other.Data, other.Listen, other.Health, other.Log.Level = "/srv", "[fd00::1]:7000", "localhost:80", "debug"

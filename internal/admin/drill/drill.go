@@ -9,6 +9,7 @@ import (
 	"os"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
 )
@@ -71,39 +72,13 @@ const (
 	cleanupTimeout    = 10 * time.Second
 )
 
-// Outage describes one move as the client experienced it.
-type Outage struct {
-	From string `json:"from"`
-	To   string `json:"to"`
-	// MoveMS is how long the move took, and OutageMS is the longest pause between two acknowledged
-	// writes around the move. Both are in milliseconds.
-	MoveMS   float64 `json:"move_ms"`
-	OutageMS float64 `json:"outage_ms"`
-}
-
-// Result is the outcome of a drill.
-type Result struct {
-	Address string   `json:"address"`
-	Export  string   `json:"export"`
-	Outages []Outage `json:"outages"`
-	Writes  uint64   `json:"writes"` // acknowledged writes of RecordBytes each
-	// TypicalMS is the median time that a write took, in milliseconds.
-	TypicalMS  float64 `json:"typical_ms"`
-	Reconnects uint64  `json:"reconnects"`
-	// Failures lists the errors that the client saw. It should be empty.
-	Failures []string `json:"failures,omitempty"`
-}
-
-// OK reports whether the client noticed nothing but a pause.
-func (r *Result) OK() bool { return len(r.Failures) == 0 }
-
-func (r *Result) addFailure(format string, args ...any) {
+func addFailure(r *api.DrillResult, format string, args ...any) {
 	r.Failures = append(r.Failures, fmt.Sprintf(format, args...))
 }
 
 // Run executes a drill. An error means that the drill could not take place and nothing was moved.
-// Failures during the drill are reported in Result.Failures.
-func Run(ctx context.Context, cfg Config) (Result, error) {
+// Failures during the drill are reported in the result's Failures.
+func Run(ctx context.Context, cfg Config) (api.DrillResult, error) {
 	if cfg.SteadyTime <= 0 {
 		cfg.SteadyTime = defaultSteadyTime
 	}
@@ -116,7 +91,7 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	if cfg.Note == nil {
 		cfg.Note = func(string) {}
 	}
-	res := Result{Address: cfg.Address, Export: cfg.Export}
+	res := api.DrillResult{Address: cfg.Address, Export: cfg.Export}
 	cfg.Note("mounting " + cfg.Export + " of " + cfg.Address)
 	p, err := newProbe(ctx, &cfg)
 	if err != nil {
@@ -127,13 +102,13 @@ func Run(ctx context.Context, cfg Config) (Result, error) {
 	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
 	if cleanErr := p.close(cleanup); cleanErr != nil && err == nil {
-		res.addFailure("clean up: %v", cleanErr)
+		addFailure(&res, "clean up: %v", cleanErr)
 	}
 	return res, err
 }
 
 // rehearse writes, moves the volume, and verifies the data at the end.
-func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
+func rehearse(ctx context.Context, cfg *Config, p *probe, res *api.DrillResult) error {
 	p.start(ctx, cfg.Timeout)
 	cfg.Note("writing")
 	stopped := p.runFor(ctx, cfg.SteadyTime)
@@ -150,18 +125,18 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 				_ = p.stop()
 				return fmt.Errorf("move the volume: %w", err)
 			}
-			res.addFailure("move the volume: %v", err)
+			addFailure(res, "move the volume: %v", err)
 			break
 		}
 		cfg.Note(fmt.Sprintf("%s is the leader, continuing to write", to))
 		stopped = p.runFor(ctx, cfg.SteadyTime)
-		res.Outages = append(res.Outages, Outage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.gap(begin, time.Now()))})
+		res.Outages = append(res.Outages, api.DrillOutage{From: from, To: to, MoveMS: millis(took), OutageMS: millis(p.acks.gap(begin, time.Now()))})
 		if !stopped {
 			p.testLock(ctx)
 		}
 	}
 	if err := p.stop(); err != nil {
-		res.addFailure("%v", err)
+		addFailure(res, "%v", err)
 	}
 	if err := ctx.Err(); err != nil {
 		return fmt.Errorf("the drill was interrupted: %w", err)
@@ -172,7 +147,7 @@ func rehearse(ctx context.Context, cfg *Config, p *probe, res *Result) error {
 	res.Writes, res.TypicalMS = p.written(), millis(p.acks.median())
 	res.Reconnects = p.client.Stats().Reconnects
 	if lost := p.client.Stats().LostState; lost > 0 {
-		res.addFailure("the server reported %d times that it lost the client's state", lost)
+		addFailure(res, "the server reported %d times that it lost the client's state", lost)
 	}
 	return nil
 }

@@ -1,0 +1,45 @@
+package api
+
+import "time"
+
+// User is a person or a program that may use the web page and the API at its port.
+type User struct {
+	Name string `json:"name"`
+	Role string `json:"role"` // viewer or administrator
+	// Token is set for a program, which presents an API token instead of a password.
+	Token   bool      `json:"token,omitempty"`
+	Expires time.Time `json:"expires,omitzero"` // when the token expires
+	Changed time.Time `json:"changed"`
+}
+
+// UserRequest adds or changes a user. In a change, anything omitted stays as it is.
+type UserRequest struct {
+	Name string `json:"name,omitempty"` // only for a new user
+	Role string `json:"role,omitempty"` // viewer (the default for a new user) or administrator
+	// Password replaces the user's password or token, and ends the user's sessions.
+	Password string `json:"password,omitempty"`
+	// Token replaces the user's password or token with a new token.
+	Token bool `json:"token,omitempty"`
+	// Lifetime is how long that token is valid. Omitted means indefinitely.
+	Lifetime time.Duration `json:"lifetime_ns,omitempty"`
+}
+
+// UserResult is the outcome of a UserRequest.
+type UserResult struct {
+	User User `json:"user"`
+	// Token is the new API token, if one was requested. It is shown only once.
+	Token string `json:"token,omitempty"`
+}
+
+// LinkRequest asks for a link that logs its first visitor in to the web page.
+type LinkRequest struct {
+	Role string `json:"role,omitempty"` // viewer or administrator (the default)
+}
+
+// Link logs its first visitor in to the web page of the responding node.
+type Link struct {
+	URL     string    `json:"url"`
+	Expires time.Time `json:"expires"`
+	// Fingerprint is the SHA-256 of the certificate that the browser receives, in hex.
+	Fingerprint string `json:"fingerprint"`
+}

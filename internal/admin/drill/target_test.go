@@ -1,0 +1,30 @@
+package drill
+
+import (
+	"holdfast/internal/cluster/config"
+	"net/netip"
+	"testing"
+)
+
+// TestClientSide uses a node that has separate client and peer networks and is currently serving a
+// volume.
+func TestClientSide(t *testing.T) {
+	prefix := netip.MustParsePrefix
+	main, lab := config.NewVolume("main"), config.NewVolume("lab")
+	main.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(prefix("10.77.0.50/24"))}
+	lab.Address = config.Address{Kind: config.AddressIP, IP: config.Prefix(prefix("10.77.0.51/24"))}
+	main.Listen, lab.Listen = "0.0.0.0:2049", "0.0.0.0:2049"
+	state := &config.Spec{Volumes: []config.VolumeSpec{main, lab}}
+	nodes := prefix("10.78.0.11/24")
+	for name, tt := range map[string]struct {
+		own  []netip.Prefix
+		want string
+	}{
+		"in the clients' network": {[]netip.Prefix{nodes, prefix("10.77.0.50/32"), prefix("10.77.0.51/24"), prefix("10.77.0.11/24")}, "10.77.0.11"},
+		"not in it":               {[]netip.Prefix{nodes, prefix("10.77.0.50/24")}, "invalid IP"},
+	} {
+		if got := clientNetworkAddr(state, tt.own, prefix("10.77.0.50/24")); got.String() != tt.want {
+			t.Errorf("a node with an address %s asks from %s, want %s", name, got, tt.want)
+		}
+	}
+}

@@ -1,0 +1,146 @@
+// Package login authenticates the users of the web page and of the API at its port.
+//
+// Logging in must work when the cluster has lost its majority, because that is when the page is
+// needed most. It therefore changes no replicated state. A session is a signed statement that any
+// data node can verify, and that is checked against the node's current cluster state for each
+// request. One-time links and failed attempts are known only to the node that handled them.
+//
+// All hashes and signatures are keyed with the cluster key. A witness stores the cluster state but
+// does not have that key, so its disk is of no use for guessing passwords.
+package login
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/base64"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"golang.org/x/crypto/argon2"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/cluster"
+)
+
+// Authenticator verifies passwords, tokens, links and sessions. It is safe for concurrent use.
+type Authenticator struct {
+	key   []byte
+	state func() *cluster.State
+	// hashing admits one password hash at a time, so that logins take at most one processor from
+	// NFS clients.
+	hashing  chan struct{}
+	failures throttle
+
+	mu    sync.Mutex
+	links map[string]link // by the hash of the secret
+	// spent holds the tickets that were used here, and the sessions that were ended here, until
+	// they expire.
+	spent map[string]time.Time
+}
+
+// New returns an Authenticator. state returns the node's current cluster state.
+func New(clusterKey []byte, state func() *cluster.State) *Authenticator {
+	return &Authenticator{key: clusterKey, state: state, hashing: make(chan struct{}, 1), links: map[string]link{}, spent: map[string]time.Time{}}
+}
+
+var encoding = base64.RawURLEncoding.Strict()
+
+// mac authenticates text for one purpose.
+func (a *Authenticator) mac(purpose string, text ...string) string {
+	h := hmac.New(sha256.New, a.key)
+	fmt.Fprintf(h, "holdfast login %s %q", purpose, text)
+	return encoding.EncodeToString(h.Sum(nil))
+}
+
+func equal(a, b string) bool { return hmac.Equal([]byte(a), []byte(b)) }
+
+func denied(text string) error { return api.Errorf(http.StatusUnauthorized, "%s", text) }
+
+// The bounds of a password, in characters.
+const (
+	MinPassword = 10
+	maxPassword = 256
+)
+
+// The parameters of Argon2id (RFC 9106) follow OWASP's recommendation. A stored hash starts with
+// them, so that a later release can raise them.
+const (
+	argonPasses, argonKiB, argonLanes, argonBytes = 2, 19 << 10, 1, 32
+
+	argonPrefix = "$argon2id$v=19$m=19456,t=2,p=1$"
+)
+
+// HashPassword returns the hash to store for a password.
+func (a *Authenticator) HashPassword(ctx context.Context, password string) (string, error) {
+	if n := utf8.RuneCountInString(password); n < MinPassword || n > maxPassword {
+		return "", api.Errorf(http.StatusBadRequest, "a password must have %d to %d characters", MinPassword, maxPassword)
+	}
+	return a.hash(ctx, password, rand.Text())
+}
+
+func (a *Authenticator) hash(ctx context.Context, password, salt string) (string, error) {
+	select {
+	case a.hashing <- struct{}{}:
+		defer func() { <-a.hashing }()
+	case <-ctx.Done():
+		return "", fmt.Errorf("wait for other logins: %w", ctx.Err())
+	}
+	sum := argon2.IDKey([]byte(a.mac("password", password)), []byte(salt), argonPasses, argonKiB, argonLanes, argonBytes)
+	return argonPrefix + salt + "$" + encoding.EncodeToString(sum), nil
+}
+
+// Password starts a session for a user who knows the password. from is the network of the browser.
+func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, password string) (Session, error) {
+	if err := a.failures.charge(from, name); err != nil {
+		return Session{}, err
+	}
+	state, stored := a.state(), ""
+	u := state.User(name)
+	if u != nil && !u.Token {
+		stored = u.Hash
+	}
+	// An unknown user costs as much time as a wrong password.
+	salt, _, _ := strings.Cut(strings.TrimPrefix(stored, argonPrefix), "$")
+	hash, err := a.hash(ctx, password, salt)
+	if err != nil {
+		return Session{}, err
+	}
+	if !equal(hash, stored) {
+		return Session{}, denied("the name or the password is wrong")
+	}
+	a.failures.refund(from, name)
+	s := newSession(state, name, u.Role)
+	s.Secret = a.mac("secret", u.Hash)
+	return s, nil
+}
+
+// tokenPrefix lets scanners recognize a token that was leaked.
+const tokenPrefix = "holdfast_"
+
+// NewToken returns a new API token for a user, and the hash to store for it.
+func (a *Authenticator) NewToken(user string) (token, hash string) {
+	token = tokenPrefix + user + "_" + rand.Text()
+	return token, a.mac("token", token)
+}
+
+// Token identifies the bearer of an API token. Tokens are too long to guess, so attempts are not
+// limited.
+func (a *Authenticator) Token(token string) (apiserver.Caller, error) {
+	rest := strings.TrimPrefix(token, tokenPrefix)
+	u := a.state().User(rest[:max(strings.LastIndexByte(rest, '_'), 0)])
+	switch {
+	case u == nil || !u.Token || !equal(a.mac("token", token), u.Hash):
+		return apiserver.Caller{}, denied("the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
+	case !u.Expires.IsZero() && !time.Now().Before(u.Expires):
+		return apiserver.Caller{}, denied("the token has expired: replace it with `holdfast user set " + u.Name + " --token`")
+	}
+	return apiserver.Caller{Name: "user " + u.Name, Party: u.Role.Party()}, nil
+}

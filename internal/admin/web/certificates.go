@@ -1,0 +1,108 @@
+package web
+
+import (
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"holdfast/internal/network/identity"
+)
+
+// maxCached bounds the cached certificates. There is one for each local address in use.
+const maxCached = 256
+
+// Certificates chooses the certificate for each connection. It is safe for concurrent use.
+type Certificates struct {
+	// Names lists the node's host names and addresses, starting with the one to use in links.
+	Names []string
+	// Sign issues a certificate from the cluster's authority.
+	Sign func(names []string) (*tls.Certificate, error)
+	// File and KeyFile, if set, hold the administrator's own certificate and its key.
+	File, KeyFile string
+
+	mu     sync.Mutex
+	own    *tls.Certificate
+	signed map[string]*tls.Certificate // by first name
+}
+
+// Reload reads the administrator's certificate, and returns an error if it cannot be used. The page
+// then keeps the last good one or else uses the cluster's, so that it stays available.
+func (c *Certificates) Reload() error {
+	if c.File == "" {
+		return nil
+	}
+	cert, err := tls.LoadX509KeyPair(c.File, c.KeyFile)
+	if err != nil {
+		return fmt.Errorf("read %s and %s: %w", c.File, c.KeyFile, err)
+	}
+	c.mu.Lock()
+	c.own = &cert
+	c.mu.Unlock()
+	if end := cert.Leaf.NotAfter; time.Now().After(end) {
+		return fmt.Errorf("%s expired on %s", c.File, end.Format(time.DateOnly))
+	}
+	return nil
+}
+
+// Host returns the name by which browsers should reach the node.
+func (c *Certificates) Host() string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.own == nil {
+		return c.Names[0]
+	}
+	leaf := c.own.Leaf
+	// A certificate that the nodes share also names the others, so look for this node first.
+	for _, name := range c.Names {
+		if ip, err := netip.ParseAddr(name); name == "localhost" || err == nil && ip.IsLoopback() {
+			continue
+		}
+		if leaf.VerifyHostname(name) == nil {
+			return name
+		}
+		if i := slices.IndexFunc(leaf.DNSNames, func(full string) bool { return strings.HasPrefix(full, name+".") }); i >= 0 {
+			return leaf.DNSNames[i]
+		}
+	}
+	if i := slices.IndexFunc(leaf.DNSNames, func(name string) bool { return !strings.Contains(name, "*") }); i >= 0 {
+		return leaf.DNSNames[i]
+	}
+	return c.Names[0]
+}
+
+// For returns the certificate for a browser that asks for host, which may be empty, at the local IP
+// address ip. An address that is not among the node's names may float, so it gets a certificate of
+// its own, which is the same on every node.
+func (c *Certificates) For(host, ip string) (*tls.Certificate, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.own != nil {
+		return c.own, nil
+	}
+	names := c.Names
+	if !slices.Contains(names, host) && !slices.Contains(names, ip) {
+		names = []string{ip}
+	}
+	if cert := c.signed[names[0]]; cert != nil && time.Until(cert.Leaf.NotAfter) > identity.WebPeriod {
+		return cert, nil
+	}
+	cert, err := c.Sign(names)
+	if err != nil {
+		return nil, err
+	}
+	if c.signed == nil || len(c.signed) >= maxCached {
+		c.signed = map[string]*tls.Certificate{}
+	}
+	c.signed[names[0]] = cert
+	return cert, nil
+}
+
+func (c *Certificates) forHello(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	local := hello.Conn.LocalAddr().(*net.TCPAddr).AddrPort().Addr().Unmap().WithZone("")
+	return c.For(strings.ToLower(hello.ServerName), local.String())
+}

@@ -1,0 +1,112 @@
+package web
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/login"
+	"holdfast/internal/base/limit"
+)
+
+const (
+	// headerProof holds the second half of a session's credential; see login.Authenticator.Cookie.
+	headerProof = "Holdfast-Proof"
+	// maxLoginBytes limits the body of a login.
+	maxLoginBytes = 4 << 10
+	// logOutTimeout is how long a logout waits for the cluster.
+	logOutTimeout = 3 * time.Second
+)
+
+// loginRequest has either a name and a password, or the secret of a link or ticket.
+type loginRequest struct {
+	Name     string `json:"name"`
+	Password string `json:"password"`
+	Secret   string `json:"secret"`
+}
+
+// sessionResponse describes a session to the page.
+type sessionResponse struct {
+	Name   string `json:"name"`
+	Role   string `json:"role"`
+	Proof  string `json:"proof"`
+	Ticket string `json:"ticket"`
+}
+
+func (s *Server) cookie(value string, maxAge int) *http.Cookie {
+	return &http.Cookie{
+		Name: "__Host-holdfast-" + s.cfg.ClusterID[:min(len(s.cfg.ClusterID), 8)], Value: value, Path: "/", MaxAge: maxAge,
+		Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+	}
+}
+
+// errWrongPassword is logged without the name, which may be a password in the wrong field.
+var errWrongPassword = errors.New("a login to the web page failed")
+
+func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
+	var q loginRequest
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxLoginBytes))
+	if err == nil {
+		err = apiserver.UnmarshalStrict(body, &q)
+	}
+	if err != nil {
+		apiserver.Answer(w, nil, api.Errorf(http.StatusBadRequest, "read the request: %v", err))
+		return
+	}
+	addr, _ := netip.ParseAddrPort(r.RemoteAddr) // net/http took it from a TCP connection
+	from := net.TCPAddrFromAddrPort(addr)
+	var session login.Session
+	if q.Secret != "" {
+		session, err = s.cfg.Login.Redeem(q.Secret)
+	} else {
+		session, err = s.cfg.Login.Password(r.Context(), limit.Source(from), q.Name, q.Password)
+	}
+	if err != nil {
+		s.refusals.Log(from, errWrongPassword)
+		refuse(w, err)
+		return
+	}
+	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role, "from", addr.Addr().String())
+	cookie, _ := s.cfg.Login.Cookie(&session)
+	// A duration does not depend on the browser's clock.
+	http.SetCookie(w, s.cookie(cookie, int(time.Until(session.Expires).Seconds())+1))
+	s.describe(w, r, &session)
+}
+
+func (s *Server) withSession(serve func(http.ResponseWriter, *http.Request, *login.Session)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var value string
+		if c, err := r.Cookie(s.cookie("", 0).Name); err == nil {
+			value = c.Value
+		}
+		session, err := s.cfg.Login.Resume(value, r.Header.Get(headerProof))
+		if err != nil {
+			refuse(w, err)
+			return
+		}
+		serve(w, r, &session)
+	}
+}
+
+func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login.Session) {
+	_, proof := s.cfg.Login.Cookie(session)
+	apiserver.Answer(w, sessionResponse{session.Name, string(session.Role), proof, s.cfg.Login.Ticket(session)}, nil)
+}
+
+func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.Session) {
+	http.SetCookie(w, s.cookie("", -1))
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), logOutTimeout)
+	defer cancel()
+	res, err := s.cfg.Do(ctx, session.Caller().Name, s.cfg.Login.End(session))
+	if err = cmp.Or(err, res.Err()); err != nil {
+		err = api.Errorf(http.StatusServiceUnavailable, "you are logged out here, but the other nodes could not be told: %v", err)
+	}
+	apiserver.Answer(w, api.None{}, err)
+}

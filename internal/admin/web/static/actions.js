@@ -1,0 +1,324 @@
+// The dialogs that change the cluster. Each says what it will do, and shows the equivalent command.
+
+import { html, useContext, useEffect, useId, useLayoutEffect, useRef, useState } from "./lib.js";
+import { call, signals, url, usePoll } from "./api.js";
+import { command, count, duration, list, number, visible } from "./format.js";
+import { Cluster, Command, Name, Prose, responds } from "./parts.js";
+
+/** Act is a button that opens a dialog. `about` completes its label for screen readers. */
+export function Act({ label, about = "", dialog }) {
+  const { session, old, open } = useContext(Cluster);
+  if (session.role !== "administrator") return null;
+  return html`<button aria-label=${`${label} ${visible(about)}`.trim()} disabled=${old} onClick=${() => open(dialog)}>${label}</button>`;
+}
+
+/** Dialog calls `run` once the user confirms. `run` returns the sentences that report the result. */
+function Dialog({ title, line, confirm, danger, run, children }) {
+  const { open } = useContext(Cluster);
+  const [state, setState] = useState({});
+  const [element, closer, id] = [useRef(), useRef(), useId()];
+  useLayoutEffect(() => element.current.showModal(), []);
+  useEffect(() => void (state.done && closer.current.focus()), [state.done]);
+  async function submit(event) {
+    event.preventDefault();
+    if (state.busy) return;
+    setState({ busy: true });
+    try {
+      setState({ done: await run() });
+    } catch (error) {
+      setState({ error: error.status === 0 ? "the connection was lost, so it is not known whether this took effect: see the events" : error.message });
+    }
+    signals.dispatchEvent(new Event("changed"));
+  }
+  return html`
+    <dialog ref=${element} aria-labelledby=${id} onClose=${() => open(null)}>
+      <form onSubmit=${submit}>
+        <h2 id=${id}>${title}</h2>
+        ${!state.done &&
+        html`
+          <fieldset disabled=${state.busy}>${children}</fieldset>
+          <p class="muted">The same from a shell:</p>
+          <${Command} text=${line} />
+        `}
+        <div role="status">
+          ${state.busy && html`<p class="note">Working… Closing this dialog does not stop it.</p>`}
+          ${state.error && html`<p class="note bad"><span><${Prose} text=${state.error} /></span></p>`}
+          ${state.done && html`<div class="note good result">${state.done.map((text) => html`<p><${Prose} text=${text} /></p>`)}</div>`}
+        </div>
+        <div class="buttons">
+          <button type="button" ref=${closer} onClick=${() => element.current.close()}>${state.done || state.busy ? "Close" : "Cancel"}</button>
+          ${!state.done && html`<button class=${danger ? "danger" : "primary"} aria-disabled=${state.busy}>${confirm}</button>`}
+        </div>
+      </form>
+    </dialog>
+  `;
+}
+
+export function Field({ label, hint, value, onInput, options, ...rest }) {
+  const id = useId();
+  const props = { id, value, onInput: (e) => onInput(e.target.value), "aria-describedby": hint && id + "-hint", ...rest };
+  return html`
+    <div class="field">
+      <label for=${id}>${label}</label>
+      ${options
+        ? html`<select ...${props}>${options.map(([key, text]) => html`<option value=${key}>${text}</option>`)}</select>`
+        : html`<input autocapitalize="none" spellcheck=${false} ...${props} />`}
+      ${hint && html`<small id="${id}-hint">${hint}</small>`}
+    </div>
+  `;
+}
+
+/** useFields returns a form's values, and a function that returns the props of one Field. */
+export function useFields(initial) {
+  const [values, setValues] = useState(initial);
+  return [values, (name) => ({ name, value: values[name], onInput: (value) => setValues((old) => ({ ...old, [name]: value })) })];
+}
+
+const warnings = (change) => (change.warnings ?? []).map((text) => `warning: ${text}`);
+
+/** targets lists the nodes to which a volume or group could move, for a Field. */
+function targets(volume, group) {
+  const others = group
+    ? (group.nodes ?? []).filter((n) => n !== group.node).map((n) => [n, group.able?.includes(n) ? n : `${n} (not ready)`])
+    : (volume.replicas ?? [])
+        .filter((r) => !r.witness && r.node !== volume.leader)
+        .map((r) => [r.node, r.reasons?.length ? `${r.node} (${r.reasons[0].text})` : r.node]);
+  return [["", "The best node"], ...others];
+}
+
+function useGroupOf(volume, group) {
+  const { status } = useContext(Cluster);
+  return group ?? status.groups?.find((g) => g.name === volume.group);
+}
+
+const pauseOf = (group) =>
+  group
+    ? `Failover group ${group.name} stops, with everything on it, and then starts on the other node. Clients wait for as long as that takes.`
+    : "Clients pause, usually for well under a second, and keep their open files and locks.";
+
+export function Move({ volume, group }) {
+  const [{ to }, field] = useFields({ to: "" });
+  const { name } = volume ?? group;
+  const holder = useGroupOf(volume, group);
+  const from = volume ? volume.leader : group.node;
+  async function run() {
+    if (group) return [`group ${name} is running on node ${(await call("POST", url`/v1/groups/${name}/move`, { to })).node}`];
+    const moved = await call("POST", url`/v1/volumes/${name}/move`, { to });
+    return [`volume ${name} moved from node ${moved.from} to node ${moved.to} in ${duration(moved.seconds * 1e9)}`];
+  }
+  return html`
+    <${Dialog} title="Move ${name}" confirm="Move" line=${command("move", name, to && ["--to", to])} run=${run}>
+      <p>${from ? `Node ${from} hands ${name} over to another node.` : `No node is serving ${name}.`} ${pauseOf(holder)}</p>
+      <${Field} label="Move to" options=${targets(volume, holder)} ...${field("to")} />
+    <//>
+  `;
+}
+
+export function Drill({ volume: v }) {
+  const { status } = useContext(Cluster);
+  const [{ to, back, path }, field] = useFields({ to: "", back: "yes", path: "" });
+  const group = useGroupOf(v);
+  async function run() {
+    const result = await call("POST", url`/v1/volumes/${v.name}/drill`, { to, back: !!back, export: path });
+    if (result.failures) throw new Error(`the drill failed: ${result.failures.join("; ")}`);
+    return [
+      ...result.outages.map((o) => `from node ${o.from} to node ${o.to}, the client waited ${duration(o.outage_ms * 1e6)}`),
+      `nothing was lost: ${number(result.writes)} writes were acknowledged and checked, and the lock was held throughout`,
+    ];
+  }
+  const line = command("drill", v.name, to && ["--to", to], back && "--back", path && ["--export", path]);
+  return html`
+    <${Dialog} title="Run a drill on ${v.name}" confirm="Run the drill" line=${line} run=${run}>
+      <p>
+        Node ${status.node} writes to a small file and holds a lock while the volume moves. It then checks both, reports
+        how long it waited, and removes the file. The export must allow that node to write.
+      </p>
+      <p><b>This is a real move.</b> ${pauseOf(group)}</p>
+      <${Field} label="Move to" options=${targets(v, group)} ...${field("to")} />
+      <${Field} label="Afterward" options=${[["yes", "Move back"], ["", "Stay there"]]} ...${field("back")} />
+      ${v.exports.length > 1 && html`<${Field} label="Write to" options=${[["", "The first export"], ...v.exports.map((p) => [p, p])]} ...${field("path")} />`}
+    <//>
+  `;
+}
+
+function Standby({ node: { name } }) {
+  const { data } = usePoll(url`/v1/what-if?without=${name}`, 5);
+  const named = (fate) => [...data.volumes, ...data.groups].filter((o) => o.fate === fate).map((o) => o.name);
+  async function run() {
+    await call("POST", url`/v1/nodes/${name}/standby`, {});
+    return [`node ${name} is in standby and can be stopped`];
+  }
+  return html`
+    <${Dialog} title="Put node ${name} into standby" confirm="Standby" line=${command("standby", name)} run=${run}>
+      <p>The node hands over everything that it serves, so that you can stop it. It keeps its copies up to date for as long as it runs.</p>
+      ${data && html`<p>${named("moves").length ? `This moves ${list(named("moves"))}, whose clients pause.` : "Nothing has to move."}</p>`}
+      ${data && named("stops").length > 0 && html`<p class="note warn">The cluster may refuse, because ${list(named("stops"))} would stop without this node.</p>`}
+    <//>
+  `;
+}
+
+function Resume({ node: { name } }) {
+  async function run() {
+    await call("POST", url`/v1/nodes/${name}/resume`, {});
+    return [`node ${name} is no longer in standby`];
+  }
+  return html`
+    <${Dialog} title="End the standby of node ${name}" confirm="End standby" line=${command("unstandby", name)} run=${run}>
+      <p>The node may serve again. Volumes and groups move back to it only if they prefer it and have automatic failback.</p>
+    <//>
+  `;
+}
+
+export function StandbyButton({ node }) {
+  if (node.standby) return html`<${Act} label="End standby" about="of node ${node.name}" dialog=${html`<${Resume} node=${node} />`} />`;
+  return responds(node) && html`<${Act} label="Standby" about="node ${node.name}" dialog=${html`<${Standby} node=${node} />`} />`;
+}
+
+export function Retry({ group: { name } }) {
+  async function run() {
+    await call("POST", url`/v1/groups/${name}/retry`, {});
+    return [`the failures of group ${name} are forgotten`];
+  }
+  return html`
+    <${Dialog} title="Retry ${name}" confirm="Retry" line=${command("group", "retry", name)} run=${run}>
+      <p>The nodes on which the group has failed become eligible again. Fix the cause first.</p>
+    <//>
+  `;
+}
+
+export function Release({ volume, client: c }) {
+  async function run() {
+    const released = await call("POST", url`/v1/volumes/${volume}/release`, { client: c.id });
+    return [`released ${count(released.length, "client")} at ${c.address}`];
+  }
+  return html`
+    <${Dialog} title="Release a client" confirm="Release" danger line=${command("clients", "release", volume, c.id)} run=${run}>
+      <p>Client <${Name} text=${c.owner} /> at ${c.address} loses its ${count(c.opens, "open file")} and ${count(c.locks, "lock")} in volume ${volume}.</p>
+      <p class="note warn">
+        Do this only if the machine is permanently gone. If it is still running, its programs lose their locks without
+        warning and may overwrite other clients' data.
+      </p>
+    <//>
+  `;
+}
+
+/** ClientList edits an export's client list, whose entries have their options as one string. */
+function ClientList({ clients, onInput }) {
+  const edit = (i, key) => ({ value: clients[i][key], onInput: (value) => onInput(clients.map((c, k) => (k === i ? { ...c, [key]: value } : c))) });
+  return html`
+    ${clients.map(
+      (_, i) => html`
+        <div class="entry">
+          <${Field} label="Client ${i + 1}" name="match" placeholder="10.0.0.0/24" required ...${edit(i, "match")} />
+          <${Field} label="Options ${i + 1}" name="options" ...${edit(i, "options")} />
+          ${clients.length > 1 && html`<button type="button" aria-label="Remove client ${i + 1}" onClick=${() => onInput(clients.filter((_, k) => k !== i))}>Remove</button>`}
+        </div>
+      `,
+    )}
+    <p>
+      <button type="button" onClick=${() => onInput([...clients, newClient])}>Add a client</button>
+      <small> An address, a network, a host name or *. Options are as in exports(5), such as rw or ro,no_root_squash.</small>
+    </p>
+  `;
+}
+
+const newClient = { match: "", options: "rw" };
+const clientSpec = (c) => ({ match: c.match.trim(), options: c.options.split(/[\s,]+/).filter(Boolean) });
+export const clientText = ({ match, options }) => (options?.length ? `${match}:${options.join()}` : match);
+const clientFlags = (clients) => clients.map((c) => ["--client", clientText(clientSpec(c)) || "CLIENT"]);
+
+const newExport = { path: "", clients: [newClient], uid: "0", gid: "0", mode: "0755" };
+const exportSpec = (f) => ({ path: f.path.trim(), clients: f.clients.map(clientSpec), uid: Number(f.uid), gid: Number(f.gid), mode: f.mode });
+const exportFlags = (f) => [...clientFlags(f.clients), ...["uid", "gid", "mode"].map((key) => f[key] !== newExport[key] && [`--${key}`, f[key]])];
+
+const ExportFields = ({ field }) => html`
+  <${Field} label="Path of the export" placeholder="/data" required ...${field("path")} />
+  <${ClientList} clients=${field("clients").value} onInput=${field("clients").onInput} />
+  <div class="entry">
+    <${Field} label="Owner (UID)" required inputmode="numeric" pattern="[0-9]+" ...${field("uid")} />
+    <${Field} label="Group (GID)" required inputmode="numeric" pattern="[0-9]+" ...${field("gid")} />
+    <${Field} label="Mode" required inputmode="numeric" pattern="[0-7]{3,4}" ...${field("mode")} />
+  </div>
+  <p><small>These apply if the directory is new. Root is mapped to an unprivileged user by default, so choose an owner, or the mode 1777.</small></p>
+`;
+
+export function CreateVolume() {
+  const { status } = useContext(Cluster);
+  const dataNodes = status.nodes.filter((n) => n.role === "data").length;
+  const [f, field] = useFields({ name: "", address: "", copies: String(Math.min(dataNodes, 3)), size: "", ...newExport });
+  const [name, address, size] = [f.name.trim(), f.address.trim(), f.size.trim()];
+  const fixed = /^([\d.]+|\[.*\]):\d+$/.test(address);
+  async function run() {
+    const where = fixed ? { address: { kind: "listen" }, listen: address } : { address: { kind: "ip", ip: address } };
+    const spec = { name, copies: Number(f.copies), size: size || undefined, exports: [exportSpec(f)], ...where };
+    const change = await call("POST", "/v1/volumes", { spec });
+    const volume = await call("GET", url`/v1/volumes/${name}?wait`).catch((error) => {
+      throw new Error(`volume ${name} was created, but is not known to be served: ${error.message}`);
+    });
+    return [`volume ${name} is served by node ${volume.status.leader}`, `on a client, run \`${volume.mounts[0]}\` as root`, ...warnings(change)];
+  }
+  const line = command(
+    "volume", "create", name || "NAME", fixed ? "--listen" : "--address", address || "IP/LENGTH", "--copies", f.copies,
+    size && ["--size", size], "--export", f.path.trim() || "PATH", exportFlags(f),
+  );
+  return html`
+    <${Dialog} title="Create a volume" confirm="Create" line=${line} run=${run}>
+      <p>This creates an empty file system with an address of its own, and exports one directory. Other volumes are not affected.</p>
+      <div class="entry">
+        <${Field} label="Name" required ...${field("name")} />
+        <${Field} label="Copies" options=${["1", "2", "3", "5"].map((n) => [n, n])} ...${field("copies")} />
+        <${Field} label="Size limit" placeholder="none, or 500GiB" ...${field("size")} />
+      </div>
+      <${Field} label="Address" placeholder="10.0.0.50/24" required ...${field("address")}
+        hint="An unused address in the clients' network, with its prefix length. It moves with the volume. IP:PORT is an address that does not move." />
+      <${ExportFields} field=${field} />
+    <//>
+  `;
+}
+
+export function AddExport({ volume }) {
+  const [f, field] = useFields(newExport);
+  async function run() {
+    const change = await call("POST", url`/v1/volumes/${volume}/exports`, exportSpec(f));
+    return [`volume ${volume} exports ${f.path}`, ...warnings(change)];
+  }
+  return html`
+    <${Dialog} title="Add an export to ${volume}" confirm="Export" line=${command("export", "add", volume, f.path.trim() || "PATH", exportFlags(f))} run=${run}>
+      <p>The listed clients can mount this directory and everything below it. It is created if necessary.</p>
+      <${ExportFields} field=${field} />
+    <//>
+  `;
+}
+
+export function EditExport({ volume, exported: e }) {
+  const [clients, setClients] = useState((e.clients ?? []).map((c) => ({ match: c.match, options: c.options?.join() ?? "" })));
+  const removed = (e.clients ?? []).map((c) => c.match).filter((match) => !clients.some((c) => c.match.trim() === match));
+  async function run() {
+    const config = await call("GET", "/v1/config");
+    const spec = config.spec.volumes.find((v) => v.name === volume);
+    const now = spec?.exports.find((x) => x.path === e.path);
+    if (JSON.stringify(now) !== JSON.stringify(e)) throw new Error("the export has changed since you opened this dialog: cancel, and edit it again");
+    now.clients = clients.map(clientSpec);
+    const change = await call("PUT", url`/v1/volumes/${volume}`, { spec, base: config.revision });
+    return [change.changes ? `the client list of ${e.path} was changed` : "nothing was changed", ...warnings(change)];
+  }
+  return html`
+    <${Dialog} title="Edit the export ${e.path}" confirm="Save" line=${command("export", "set", volume, e.path, clientFlags(clients))} run=${run}>
+      <p>This replaces the client list. The change applies immediately, even to existing mounts.</p>
+      <${ClientList} clients=${clients} onInput=${setClients} />
+      ${removed.length > 0 && html`<p class="note warn">Clients that only ${list(removed)} admitted will get errors.</p>`}
+    <//>
+  `;
+}
+
+export function RemoveExport({ volume, path }) {
+  async function run() {
+    await call("DELETE", url`/v1/volumes/${volume}/exports?path=${path}`);
+    return [`volume ${volume} no longer exports ${path}`];
+  }
+  return html`
+    <${Dialog} title="Remove the export ${path}" confirm="Remove" danger line=${command("export", "remove", volume, path)} run=${run}>
+      <p>Clients that have mounted it get errors immediately. Its files stay in the volume, and return if you export the path again.</p>
+    <//>
+  `;
+}

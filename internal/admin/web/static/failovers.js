@@ -1,0 +1,59 @@
+// The reports of failovers and moves, as in `holdfast failovers`.
+
+import { html, useState } from "./lib.js";
+import { url, usePoll } from "./api.js";
+import { count, duration, time } from "./format.js";
+import { Badge, Bar, Link, Polled, Prose, Section, Table, usePages } from "./parts.js";
+
+export const useFailovers = (name = "") => usePoll(url`/v1/failovers?name=${name}`, 4);
+
+function Timeline({ phases }) {
+  return html`
+    <div class="timeline" aria-hidden="true">
+      ${phases.map((p, i) => html`<span class="series-${i % 5}" style=${{ flexGrow: String(p.took_ns) }} />`)}
+    </div>
+    <ol class="phases" aria-label="Timeline">
+      ${phases.map((p, i) => html`<li class="key series-${i % 5}">${p.name} <b>${duration(p.took_ns)}</b></li>`)}
+    </ol>
+  `;
+}
+
+function Details({ failover: f }) {
+  const clients = f.clients ?? [];
+  const columns = [
+    ["Client", (c) => html`${c.address}<${Bar} fraction=${c.waited_ns / clients[0].waited_ns} />`, "grow"],
+    ["Waited", (c) => duration(c.waited_ns), "number"],
+  ];
+  return html`
+    <p><${Prose} text=${f.cause} /> ${f.by && `Requested by ${f.by}.`} See <${Link} kind=${f.volume ? "volumes" : "groups"} name=${f.volume || f.group} />.</p>
+    <${Timeline} phases=${f.phases ?? []} />
+    ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited, typically for ${duration(f.median_wait_ns)}.</p>`}
+    <${Table} label="Clients' waits" columns=${columns} rows=${clients} first=${5} none="No client is known to have waited." />
+  `;
+}
+
+function Report({ failover: f, expanded }) {
+  const [open, setOpen] = useState(expanded);
+  return html`
+    <details class="report" open=${open} onToggle=${(e) => setOpen(e.target.open)}>
+      <summary>
+        <span class="muted">${time(f.time)}</span>
+        <${Badge} word=${f.planned ? "move" : "failover"} tone=${f.planned ? "plain" : "warn"} />
+        <span class="grow"><b>${f.volume || f.group}</b> from ${f.from} to ${f.to}</span>
+        <span>outage <b>${duration(f.outage_ns)}</b></span>
+      </summary>
+      ${open && html`<${Details} failover=${f} />`}
+    </details>
+  `;
+}
+
+function Reports({ all, first }) {
+  const [shown, more] = usePages(all, first);
+  if (all.length === 0) return html`<p class="muted">Nothing has failed over or moved yet.</p>`;
+  return html`${shown.map((f, i) => html`<${Report} key=${f.id} failover=${f} expanded=${i === 0} />`)} ${more}`;
+}
+
+export const Failovers = ({ poll, first = 5, title = "Failovers and moves" }) =>
+  html`<${Section} title=${title}><${Polled} poll=${poll}>${(all) => html`<${Reports} all=${all} first=${first} />`}<//><//>`;
+
+export const FailoversView = () => html`<h1>Failovers and moves</h1><${Failovers} poll=${useFailovers()} first=${25} title="Newest first" />`;

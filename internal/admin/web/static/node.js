@@ -1,0 +1,49 @@
+// The view of one node.
+
+import { html, useContext } from "./lib.js";
+import { bytes, list, time } from "./format.js";
+import { Badge, Bar, Cluster, Facts, NotFound, Section, Table, nodeState } from "./parts.js";
+import { StandbyButton } from "./actions.js";
+import { Events } from "./events.js";
+import { Alerts } from "./verdict.js";
+
+const diskColumns = [
+  ["Disk", (d) => d.name ?? "(default)"],
+  ["Directory", (d) => d.path],
+  [
+    "Space",
+    (d) =>
+      d.failed
+        ? html`<${Badge} word="failed" tone="bad" />`
+        : html`${bytes(d.free_bytes)} free of ${bytes(d.total_bytes)}<${Bar} fraction=${1 - d.free_bytes / d.total_bytes} />`,
+    "grow",
+  ],
+];
+
+export function NodeView({ name }) {
+  const { status } = useContext(Cluster);
+  const n = status.nodes?.find((n) => n.name === name);
+  if (!n) return html`<${NotFound} kind="node" name=${name} />`;
+  const serves = [...(status.volumes ?? []).filter((v) => v.leader === name && v.serving), ...(status.groups ?? []).filter((g) => g.node === name)];
+  const facts = [
+    ["Role", n.role === "witness" ? "witness: it votes, but holds no data" : "data node"],
+    ["Serves", list(serves.map((x) => x.name), 20) || "nothing"],
+    ["Zone", n.zone],
+    ["Address", n.peer],
+    ["Release", n.release],
+    ["Started", n.started && time(n.started)],
+  ];
+  return html`
+    <div class="heading">
+      <h1>Node ${name}</h1>
+      <span class="grow"><${Badge} ...${nodeState(n)} /></span>
+      <div class="tools"><${StandbyButton} node=${n} /></div>
+    </div>
+    <${Alerts} alerts=${status.alerts?.filter((a) => a.node === name)} />
+    <div class="columns">
+      <${Section} title="Machine"><${Facts} facts=${facts} /><//>
+      ${n.disks && html`<${Section} title="Disks"><${Table} label="List of disks" columns=${diskColumns} rows=${n.disks} /><//>`}
+    </div>
+    <${Events} about=${(e) => e.node === name} />
+  `;
+}

@@ -1,0 +1,121 @@
+// The first thing on the page: is the data safe, are clients served, and what is to be done?
+
+import { html, useContext } from "./lib.js";
+import { count, duration, list, time, visible } from "./format.js";
+import { Badge, Cluster, Link, Prose, toneOf, usePages } from "./parts.js";
+
+const names = (all) => list(all.map((x) => x.name), 3);
+const unknown = ["plain", "Unknown"];
+
+/** isolated reports whether the status is only the view of a node that reaches no other. */
+export const isolated = (status) => ["cut off", "removed"].includes(status.verdict.severity);
+
+function clientsAnswer(volumes, groups) {
+  const stopped = (g) => !["running", "off", "unmanaged", "unknown"].includes(g.state);
+  const down = [...volumes.filter((v) => v.down || v.safety === "down"), ...groups.filter(stopped)];
+  const unsure = [...volumes.filter((v) => !v.serving), ...groups.filter((g) => g.state === "unknown")];
+  const full = volumes.filter((v) => v.space.full);
+  if (down.length) return ["bad", "No", `No response from ${names(down)}.`];
+  if (unsure.length) return [...unknown, `This node cannot see ${names(unsure)}.`];
+  if (full.length) return ["warn", "Only reads", `A full disk refuses new data in ${names(full)}.`];
+  if (!volumes.length && !groups.length) return ["plain", "Nothing to serve", "There are no volumes yet."];
+  const clients = volumes.reduce((sum, v) => sum + (v.client_count ?? 0), 0);
+  const what = [volumes.length && count(volumes.length, "volume"), groups.length && count(groups.length, "failover group")];
+  return ["good", "Yes", `${list(what.filter(Boolean))}${volumes.length ? `, ${count(clients, "client")}` : ""}.`];
+}
+
+function dataAnswer(all) {
+  const volumes = all.filter((v) => !v.group);
+  const lost = all.filter((v) => v.lost_files?.length);
+  const unsure = volumes.filter((v) => !v.serving);
+  if (lost.length) return ["bad", "Partly lost", `Some files of ${names(lost)} cannot be read.`];
+  if (unsure.length) return ["plain", "Not verified", `The copies of ${names(unsure)} cannot be compared now. An outage alone loses no data.`];
+  if (!volumes.length) return ["plain", "Not replicated here", "It depends on the storage of the failover groups."];
+  const intact = (v, r) => !v.faults?.some((f) => f.kind === "replica-damaged" && f.node === r.node);
+  const current = (v) => v.replicas.filter((r) => r.active && r.in_sync && !r.witness && intact(v, r)).length;
+  const copies = (v) => (v.one_copy ? 1 : v.safety === "safe" ? v.replicas.filter((r) => !r.witness && !r.learner).length : current(v));
+  const least = Math.min(...volumes.map(copies));
+  const rest = all.length > volumes.length ? " Volumes on failover groups depend on their storage." : "";
+  if (least < 2) return ["risk", "One copy", `Only one disk has the newest data of ${names(volumes.filter((v) => copies(v) < 2))}.${rest}`];
+  return [volumes.every((v) => v.safety === "safe") ? "good" : "warn", "Yes", `At least ${least} copies of every ${rest ? "replicated " : ""}volume are up to date.${rest}`];
+}
+
+function toleranceAnswer({ tolerance: t, verdict }) {
+  if (!t) return verdict.severity === "down" ? ["bad", "None", "There is an outage already."] : unknown;
+  if (t.nodes === 0) return ["risk", "None", "The next failure can cause an outage."];
+  return ["good", count(t.nodes, "node"), `Any ${t.nodes === 1 ? "one node" : `${t.nodes} nodes`}${t.zone ? " or any one zone" : ""} can fail without an outage.`];
+}
+
+const Answer = ({ question, answer: [tone, word, detail] }) => html`
+  <div class="answer ${tone}">
+    <dt>${question}</dt>
+    <dd><strong>${word}</strong> ${detail}</dd>
+  </div>
+`;
+
+export function Verdict() {
+  const { status, old, at } = useContext(Cluster);
+  const { severity, text } = status.verdict;
+  const blind = old || isolated(status);
+  const volumes = status.volumes ?? [];
+  return html`
+    <div class="verdict ${old ? "plain" : toneOf(severity)}">
+      <div class="headline" role="status">
+        <h1>${old ? "Unknown" : severity}</h1>
+        <p><${Prose} text=${old ? `the last verdict, at ${time(at)}, was ${severity.toUpperCase()}` : text} /></p>
+      </div>
+      <dl class="answers">
+        <${Answer} question="Are clients served?" answer=${blind ? unknown : clientsAnswer(volumes, status.groups ?? [])} />
+        <${Answer} question="Is the data safe?" answer=${blind ? unknown : dataAnswer(volumes)} />
+        <${Answer} question="Further failures it can take" answer=${blind ? unknown : toleranceAnswer(status)} />
+      </dl>
+    </div>
+  `;
+}
+
+function Alert({ alert: a }) {
+  const subject = ["volume", "group", "node"].find((kind) => a[kind]);
+  return html`
+    <p>
+      ${a.volume && html`Volume <${Link} kind="volumes" name=${a.volume} />: `}
+      <strong>${a.volume ? visible(a.text) + "." : html`<${Prose} text=${a.text.replaceAll("`", "'")} />`}</strong>
+      ${a.for_ns > 1e9 && html` <span class="muted">For ${duration(a.for_ns)}.</span>`}
+      ${subject && subject !== "volume" && html` <span class="muted">See ${subject} <${Link} kind=${subject + "s"} name=${a[subject]} />.</span>`}
+    </p>
+    ${a.remedy && html`<p class="remedy"><b>What to do:</b> <${Prose} text=${a.remedy} /></p>`}
+    ${a.detail && html`<details><summary>Details</summary><p>${visible(a.detail)}</p></details>`}
+  `;
+}
+
+/** Alerts shows alerts, worst first. A node's failure affects all its volumes, so those are folded. */
+export function Alerts({ alerts = [] }) {
+  const kinds = new Map();
+  for (const a of alerts) {
+    const key = [a.code, a.severity, a.node, a.volume ? "" : a.group + a.text].join();
+    kinds.set(key, [...(kinds.get(key) ?? []), a]);
+  }
+  const [shown, more] = usePages([...kinds], 8);
+  if (alerts.length === 0) return null;
+  return html`
+    <ul class="alerts" aria-label="Alerts">
+      ${shown.map(
+        ([key, [first, ...others]]) => html`
+          <li key=${key} class="alert ${toneOf(first.severity)}">
+            <${Badge} word=${first.severity} />
+            <div>
+              <${Alert} alert=${first} />
+              ${others.length > 0 &&
+              html`
+                <details>
+                  <summary>Likewise for ${list(others.map((a) => a.volume))}</summary>
+                  ${others.map((a) => html`<div class="likewise"><${Alert} alert=${a} /></div>`)}
+                </details>
+              `}
+            </div>
+          </li>
+        `,
+      )}
+    </ul>
+    ${more}
+  `;
+}

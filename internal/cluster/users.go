@@ -1,0 +1,164 @@
+package cluster
+
+import (
+	"slices"
+	"time"
+)
+
+const (
+	// maxUsers limits the number of users, including programs.
+	maxUsers = 1024
+	// maxEndedSessions limits State.EndedSessions. Beyond it, the oldest entry is dropped.
+	maxEndedSessions = 256
+)
+
+// UserRole determines a user's rights.
+type UserRole string
+
+// The roles of users.
+const (
+	UserViewer        UserRole = "viewer"
+	UserAdministrator UserRole = "administrator"
+)
+
+// Party returns the party of a user with this role, or "" for an unknown role.
+func (r UserRole) Party() Party {
+	return map[UserRole]Party{UserViewer: PartyViewer, UserAdministrator: PartyWebAdmin}[r]
+}
+
+// CheckUser checks a user's name and role.
+func CheckUser(name string, role UserRole) error {
+	if role.Party() == "" {
+		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s or %s", role, UserViewer, UserAdministrator)
+	}
+	return CheckName("user", name)
+}
+
+// User is a person or a program that may use the web page and the API at its port.
+type User struct {
+	Name string   `json:"name"`
+	Role UserRole `json:"role"`
+	// Token is set for a program, which presents an API token instead of a password.
+	Token bool `json:"token,omitempty"`
+	// Hash verifies the password or token; see package login. Public omits it.
+	Hash    string    `json:"hash,omitempty"`
+	Expires time.Time `json:"expires,omitzero"` // zero means never
+	// Issuers lists the serial numbers of the certificates that were used to set the user's current
+	// secret and role. Revoking one of them removes the user.
+	Issuers []string  `json:"issuers,omitempty"`
+	Changed time.Time `json:"changed"`
+}
+
+// EndedSession is a session of the web page whose user has logged out.
+type EndedSession struct {
+	ID      string    `json:"id"`
+	Expires time.Time `json:"expires"` // when the session would have ended anyway
+}
+
+// SetUser adds or changes a user. In a change, an empty Role or Hash stays as it is.
+type SetUser struct {
+	New    bool   `json:"new,omitempty"`
+	User   User   `json:"user"`
+	Issuer string `json:"issuer,omitempty"` // the certificate that the requester presented
+}
+
+// RemoveUser removes a user, which ends the user's sessions.
+type RemoveUser struct {
+	Name string `json:"name"`
+}
+
+// EndSessions ends one session of the web page, or all of them if Session is nil.
+type EndSessions struct {
+	Session *EndedSession `json:"session,omitempty"`
+}
+
+// User returns the user with the given name, or nil.
+func (s *State) User(name string) *User {
+	for i := range s.Users {
+		if s.Users[i].Name == name {
+			return &s.Users[i]
+		}
+	}
+	return nil
+}
+
+func (c *change) setUser(set *SetUser) error {
+	next, old := set.User, c.User(set.User.Name)
+	switch {
+	case c.issuerRevoked(set.Issuer):
+		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", set.Issuer)
+	case set.New && old != nil:
+		return refuse(CodeConflict, "user %s already exists; change it with `holdfast user set`", next.Name)
+	case set.New && next.Hash == "":
+		return refuse(CodeInvalid, "a new user requires a password or a token")
+	case set.New && len(c.Users) >= maxUsers:
+		return refuse(CodeConflict, "there are already %d users; remove some with `holdfast user remove`", len(c.Users))
+	case !set.New && old == nil:
+		return errNoUser(next.Name)
+	}
+	what := "was added"
+	next.Issuers, next.Changed = nil, c.cmd.Time
+	switch {
+	case set.New:
+	case next.Hash == "":
+		what = "was changed"
+		next.Hash, next.Token, next.Expires, next.Issuers = old.Hash, old.Token, old.Expires, old.Issuers
+	case next.Token:
+		what = "has a new token"
+	default:
+		what = "has a new password"
+	}
+	if old != nil && next.Role == "" {
+		next.Role = old.Role
+	}
+	if err := CheckUser(next.Name, next.Role); err != nil {
+		return err
+	}
+	if set.Issuer != "" && !slices.Contains(next.Issuers, set.Issuer) {
+		next.Issuers = append(slices.Clone(next.Issuers), set.Issuer)
+	}
+	if old != nil {
+		*old = next
+	} else {
+		c.Users = append(c.Users, next)
+	}
+	c.event(EventConfig, "", "", "user %s %s; its role is %s", next.Name, what, next.Role)
+	return nil
+}
+
+func errNoUser(name string) error {
+	return refuse(CodeNotFound, "user %.80q not found; `holdfast user list` shows the users", name)
+}
+
+func (c *change) removeUser(r *RemoveUser) error {
+	if c.User(r.Name) == nil {
+		return errNoUser(r.Name)
+	}
+	c.Users = slices.DeleteFunc(c.Users, func(u User) bool { return u.Name == r.Name })
+	c.event(EventConfig, "", "", "user %s was removed", r.Name)
+	return nil
+}
+
+// UsersOf returns the names of the users that were added or changed with one of the given
+// certificates.
+func (s *State) UsersOf(serials []string) (names []string) {
+	for i := range s.Users {
+		if u := &s.Users[i]; slices.ContainsFunc(u.Issuers, func(serial string) bool { return slices.Contains(serials, serial) }) {
+			names = append(names, u.Name)
+		}
+	}
+	return names
+}
+
+func (c *change) endSessions(e *EndSessions) error {
+	if e.Session == nil {
+		c.SessionEpoch++
+		c.EndedSessions = nil
+		c.event(EventConfig, "", "", "all sessions of the web page were ended")
+		return nil
+	}
+	ended := slices.DeleteFunc(slices.Clone(c.EndedSessions), func(s EndedSession) bool { return s.ID == e.Session.ID || !s.Expires.After(c.cmd.Time) })
+	ended = append(ended, *e.Session)
+	c.EndedSessions = ended[max(0, len(ended)-maxEndedSessions):]
+	return nil
+}

@@ -1,0 +1,70 @@
+package identity
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/hkdf"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"fmt"
+	"io"
+	"math/big"
+	"net/netip"
+	"time"
+)
+
+// WebPeriod is how long a certificate of the web page is used. It is valid for twice as long, which
+// is below the 825 days that Apple's browsers allow.
+const WebPeriod = 365 * 24 * time.Hour
+
+// WebCertificate returns a server certificate for the given host names and IP addresses. It has no
+// URI, so it identifies no node or administrator.
+//
+// The certificate depends only on the cluster, the names and the current WebPeriod. A browser that
+// was told to accept it therefore still does so after a restart, and when a floating address leads
+// to another node.
+func (ca *CA) WebCertificate(clusterKey []byte, names []string, now time.Time) (*tls.Certificate, error) {
+	born := ca.Certificate.NotBefore
+	from := born.Add(max(now.Sub(born), 0).Truncate(WebPeriod))
+	// The key's first byte is zero, so it is below the order of the curve.
+	const keyBytes, serialBytes = 31, 16
+	secret, err := hkdf.Key(sha256.New, clusterKey, nil, fmt.Sprintf("holdfast web certificate %d %q", from.Unix(), names), keyBytes+serialBytes)
+	if err != nil {
+		return nil, fmt.Errorf("derive the key of the web page: %w", err)
+	}
+	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), append([]byte{0}, secret[:keyBytes]...))
+	if err != nil {
+		return nil, fmt.Errorf("derive the key of the web page: %w", err)
+	}
+	template := &x509.Certificate{
+		SerialNumber: new(big.Int).SetBytes(secret[keyBytes:]), Subject: pkix.Name{CommonName: shorten(names[0])},
+		NotBefore: from.Add(-24 * time.Hour), NotAfter: from.Add(2 * WebPeriod),
+		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true,
+	}
+	for _, name := range names {
+		if ip, err := netip.ParseAddr(name); err == nil {
+			template.IPAddresses = append(template.IPAddresses, ip.AsSlice())
+		} else {
+			template.DNSNames = append(template.DNSNames, name)
+		}
+	}
+	der, err := x509.CreateCertificate(nil, template, ca.Certificate, key.Public(), deterministic{ca.key})
+	if err != nil {
+		return nil, fmt.Errorf("sign the certificate of the web page: %w", err)
+	}
+	leaf, err := x509.ParseCertificate(der)
+	if err != nil {
+		return nil, fmt.Errorf("read the certificate of the web page: %w", err)
+	}
+	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, nil
+}
+
+// deterministic makes an ECDSA key sign as in RFC 6979.
+type deterministic struct{ crypto.Signer }
+
+func (d deterministic) Sign(_ io.Reader, digest []byte, opts crypto.SignerOpts) ([]byte, error) {
+	return d.Signer.Sign(nil, digest, opts)
+}

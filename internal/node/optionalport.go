@@ -1,0 +1,51 @@
+package node
+
+import (
+	"net"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+)
+
+// listenRetry is the delay between attempts to listen on an optional port.
+const listenRetry = 2 * time.Second
+
+// optionalPort is a port whose absence is no reason to stop serving volumes.
+type optionalPort struct{ why atomic.Pointer[string] }
+
+// problem explains why the port cannot be bound, or returns "".
+func (p *optionalPort) problem() string {
+	if why := p.why.Load(); why != nil {
+		return *why
+	}
+	return ""
+}
+
+// serveOptional calls serve in the background, as soon as it can listen on the address. key is the
+// address's key in the node's configuration file. A conflict on a default address raises no alert,
+// because it is expected when several nodes share a machine.
+func (n *Node) serveOptional(p *optionalPort, key, address string, isDefault bool, serve func(net.Listener) error) {
+	setting := "`" + key + "` in the node's configuration file"
+	ln, err := net.Listen("tcp", address)
+	if err != nil {
+		p.why.Store(new(err.Error()))
+		if !isDefault {
+			n.problems.Note(api.FaultNotInEffect, setting, err)
+		}
+		n.log.Warn("a port is unavailable until its address can be bound; if it is wrong, correct it in the node's configuration file and restart the service", "key", key, "err", err)
+	}
+	n.work.Go(func() {
+		for err != nil {
+			if wait.Pause(n.ctx, wait.UntilBeat(listenRetry)); n.ctx.Err() != nil {
+				return
+			}
+			ln, err = net.Listen("tcp", address)
+		}
+		p.why.Store(nil)
+		n.problems.Forget(setting)
+		n.log.Info("listening", "key", key, "address", ln.Addr().String())
+		n.fail(serve(ln))
+	})
+}

@@ -1,0 +1,99 @@
+package node
+
+import (
+	"crypto/tls"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/web"
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
+)
+
+// page is the node's web page. Its server is nil if the node serves none.
+type page struct {
+	server       *web.Server
+	certificates *web.Certificates
+	port         optionalPort
+}
+
+// preparePage creates the page's server, unless the node is a witness or the page is turned off.
+func (n *Node) preparePage() {
+	address := n.local.WebAddress()
+	if address == "" || n.id.ClusterKey == nil {
+		return
+	}
+	host, port, _ := net.SplitHostPort(address) // the configuration was validated
+	n.page.certificates = &web.Certificates{
+		Names: n.pageNames(host), File: n.local.Web.Certificate, KeyFile: n.local.Web.Key,
+		Sign: func(names []string) (*tls.Certificate, error) {
+			s := n.state()
+			ca, err := identity.OpenCA([]byte(s.CA), s.SealedKey, n.id.ClusterKey)
+			if err != nil {
+				return nil, api.Errorf(http.StatusServiceUnavailable, "open the cluster's certificate authority: %v", err)
+			}
+			return ca.WebCertificate(n.id.ClusterKey, names, n.now())
+		},
+	}
+	n.page.server = web.New(web.Config{ClusterID: n.id.ClusterID, Login: n.login, Do: n.cluster.Do, Certificates: n.page.certificates, Port: port, Log: n.log})
+	n.reloadPageCertificate()
+}
+
+// pageNames lists the names by which a browser may know this node. bound is the host on which the
+// page listens.
+func (n *Node) pageNames(bound string) (names []string) {
+	peer, _, _ := net.SplitHostPort(n.id.PeerAddress)
+	machine, _ := os.Hostname() // without it, the other names remain
+	for _, name := range []string{bound, peer, machine, n.id.Name, "localhost", "127.0.0.1", "::1"} {
+		name = strings.ToLower(strings.TrimSuffix(name, "."))
+		ip, err := netip.ParseAddr(name)
+		if err == nil {
+			name = ip.WithZone("").String()
+		}
+		if (err == nil && !ip.IsUnspecified() || cluster.CheckName("host", name) == nil && err != nil) && !slices.Contains(names, name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
+// servePage serves the web page and the given routes, if the node has a page.
+func (n *Node) servePage(routes []apiserver.Route) {
+	if n.page.server != nil {
+		n.serveOptional(&n.page.port, "web.listen", n.local.WebAddress(), n.local.Web.Listen == "", func(ln net.Listener) error {
+			return n.page.server.Serve(n.ctx, ln, routes)
+		})
+	}
+}
+
+// reloadPageCertificate picks up a renewed certificate.
+func (n *Node) reloadPageCertificate() {
+	if n.page.server != nil {
+		n.problems.Note(api.FaultNotInEffect, "`web.certificate` in the node's configuration file", n.page.certificates.Reload())
+	}
+}
+
+// url returns the page's address, or "" if it is not being served.
+func (p *page) url() string {
+	if p.server == nil || p.port.problem() != "" {
+		return ""
+	}
+	return p.server.URL()
+}
+
+// Link implements workflow.Page.
+func (p *page) Link(caller apiserver.Caller, role cluster.UserRole) (api.Link, error) {
+	if p.server == nil {
+		return api.Link{}, api.Errorf(http.StatusConflict, "this node serves no web page: use a data node whose configuration file does not set `web.listen` to none")
+	}
+	if why := p.port.problem(); why != "" {
+		return api.Link{}, api.Errorf(http.StatusConflict, "this node cannot serve its web page (%s): free the port, or set `web.listen` in the node's configuration file", why)
+	}
+	return p.server.Link(caller, role)
+}

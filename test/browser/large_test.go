@@ -1,0 +1,150 @@
+package browser
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/alert"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/login"
+	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/web"
+	"holdfast/internal/cluster"
+	"holdfast/internal/network/identity"
+)
+
+// largeStatus describes five nodes, of which one is dead, with 100 volumes and a failover group.
+func largeStatus() api.Status {
+	s := api.Status{Cluster: "large", Node: "nfs-1", ID: 1, ClusterLeader: "nfs-1", Time: time.Now(), Quorum: api.Quorum{Serving: true, Majority: 3}}
+	for i, zone := range []string{"east", "east", "north", "west", "west"} {
+		n := api.NodeStatus{Name: fmt.Sprint("nfs-", i+1), ID: uint64(i + 1), Role: "data", Zone: zone, State: api.NodeAnswers}
+		n.State = []api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers, api.NodeAnswers, api.NodeSilent}[i]
+		n.Disks = []api.DiskStatus{{Path: "/var/lib/holdfast", FreeBytes: 9 << 40, TotalBytes: 16 << 40}}
+		s.Nodes, s.Quorum.Voters = append(s.Nodes, n), append(s.Quorum.Voters, api.VoterStatus{Node: n.Name, ID: n.ID, State: n.State})
+	}
+	for i := range 100 {
+		v := api.VolumeStatus{
+			Name: fmt.Sprintf("department-%02d", i), Address: fmt.Sprintf("10.0.0.%d:2049", 100+i), Role: "leader", Serving: true, Safety: api.SafetyFull,
+			Copies: 3, UsedBytes: uint64(i+1) << 33, ClientCount: 100, Exports: []string{"/data"}, Space: api.SpaceStatus{FreeBytes: 9 << 40, TotalBytes: 16 << 40},
+		}
+		for _, n := range []api.NodeStatus{s.Nodes[i%2], s.Nodes[2], s.Nodes[3+i/2%2]} {
+			up := n.State != api.NodeSilent
+			v.Members, v.Replicas = append(v.Members, n.Name), append(v.Replicas, api.ReplicaStatus{Node: n.Name, Active: up, InSync: up})
+			if !up {
+				v.Safety = api.SafetyNone
+			}
+		}
+		v.Leader, v.Replicas[0].Role = v.Members[0], "leader"
+		s.Volumes = append(s.Volumes, v)
+	}
+	rebuilt := &s.Volumes[0]
+	rebuilt.Safety, rebuilt.Scrubs = api.SafetyNone, []api.ScrubStatus{{Node: "nfs-1", Running: true, ReadBytes: 2 << 30}}
+	rebuilt.Replicas[1] = api.ReplicaStatus{Node: "nfs-3", Active: true, FullCopy: true, SentBytes: 3 << 30, MissingBytes: 5 << 30, Rate: 100 << 20, Remaining: 51}
+	s.Groups = []api.GroupStatus{{
+		Name: "database", State: api.GroupRunning, Node: "nfs-2", Since: s.Time, Guard: api.GuardWatchdog, Nodes: []string{"nfs-2", "nfs-4"}, EligibleNodes: []string{"nfs-2", "nfs-4"},
+		Resources: []string{"drbd r0", "filesystem /srv/db", "systemd postgresql", "address 10.0.0.60/24"},
+		DRBD:      []api.DRBDStatus{{Resource: "r0", Node: "nfs-4", Role: "Secondary", Disk: "Inconsistent", Replication: "SyncTarget", Percent: 42}},
+	}}
+	alert.Fill(&s)
+	s.Tolerance = report.Tolerance(&s)
+	return s
+}
+
+// largeRoutes serves largeStatus, with 10,000 clients and a full hour of history for any volume.
+func largeRoutes() []apiserver.Route {
+	s := largeStatus()
+	crowded := s.Volumes[0]
+	for i := range 10_000 {
+		crowded.Clients = append(crowded.Clients, api.ClientStatus{ID: fmt.Sprint(i), Owner: fmt.Sprint("Linux NFSv4.2 host-", i), Address: fmt.Sprintf("10.1.%d.%d", i/250, i%250)})
+	}
+	history := api.History{Step: 10 * time.Second}
+	var events []cluster.Event
+	for i := range 1000 {
+		events = append(events, cluster.Event{Seq: uint64(i), Time: s.Time, Kind: cluster.EventConfig, Volume: s.Volumes[i%100].Name, By: "root", Text: fmt.Sprint("change number ", i)})
+		if load := float64(400 + i*7%90); i < 360 && i/10 != 20 {
+			history.Points = append(history.Points, api.HistoryPoint{
+				Time: s.Time.Add(time.Duration(i-359) * history.Step), Load: api.Load{Ops: load, ReadBytes: load * 3e5, WrittenBytes: load * 1e5, Latency: time.Duration(load * 4e3)},
+			})
+		}
+	}
+	failover := api.Failover{
+		Time: s.Time.Add(-26 * time.Minute), Volume: crowded.Name, From: "nfs-5", To: "nfs-1", Cause: "node nfs-5 is not responding", Outage: time.Second,
+		Phases: []api.FailoverPhase{{Name: "detection", Took: 7e8}, {Name: "election", Took: 3e8}},
+	}
+	return []apiserver.Route{
+		apiserver.Handle("GET /v1/status", cluster.RightRead, constant[api.StatusOptions](s)),
+		apiserver.Handle("GET /v1/events", cluster.RightRead, constant[api.EventOptions](events)),
+		apiserver.Handle("GET /v1/top", cluster.RightRead, constant[api.TopOptions](api.Top{Window: 10 * time.Second})),
+		apiserver.Handle("GET /v1/failovers", cluster.RightRead, constant[api.FailoverOptions]([]api.Failover{failover})),
+		apiserver.Handle("GET /v1/volumes/{volume}", cluster.RightRead, constant[api.None](api.Volume{Status: &crowded})),
+		apiserver.Handle("GET /v1/volumes/{volume}/history", cluster.RightRead, constant[api.None](history)),
+		apiserver.Handle("GET /v1/what-if", cluster.RightRead, func(_ context.Context, o api.ExplainOptions) (api.WhatIf, error) {
+			return report.WhatIf(&s, o.Without), nil
+		}),
+	}
+}
+
+func constant[O, T any](v T) func(context.Context, O) (T, error) {
+	return func(context.Context, O) (T, error) { return v, nil }
+}
+
+// TestLargeCluster shows the page more than fits on this machine, and measures the first view.
+func TestLargeCluster(t *testing.T) {
+	b := Start(t, Host{})
+	ca, err := identity.NewCA("large", identity.NewClusterID(), time.Now())
+	if err != nil {
+		t.Fatal(err)
+	}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, port, _ := net.SplitHostPort(ln.Addr().String())
+	key := identity.NewClusterKey()
+	server := web.New(web.Config{
+		Login: login.New(key, func() *cluster.State { return &cluster.State{} }), Port: port, Log: slog.New(slog.DiscardHandler),
+		Certificates: &web.Certificates{Names: []string{"127.0.0.1"}, Sign: func(names []string) (*tls.Certificate, error) { return ca.WebCertificate(key, names, time.Now()) }},
+	})
+	var serving sync.WaitGroup
+	serving.Go(func() { _ = server.Serve(t.Context(), ln, largeRoutes()) })
+	t.Cleanup(serving.Wait)
+	link, err := server.Link(apiserver.Caller{Name: "root"}, cluster.UserAdministrator)
+	if err != nil {
+		t.Fatal(err)
+	}
+
+	b.Open(link.URL)
+	b.Await("main", `AT RISK.*10,000 clients.*Likewise for.*Showing 12 of 101.*change number 999`)
+	var first struct{ Bytes, MS float64 }
+	b.Eval(`
+		const all = [...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")];
+		return {Bytes: all.reduce((sum, e) => sum + e.transferSize, 0), MS: all.find(e => e.name.includes("/v1/status")).responseEnd}`, &first)
+	t.Logf("| the first view took %.0f kB, and had its status after %.0f ms", first.Bytes/1000, first.MS)
+	if first.Bytes < 30_000 || first.Bytes > 300_000 {
+		t.Errorf("the first view took %.0f bytes", first.Bytes)
+	}
+	b.Audit("large")
+
+	b.Fill("Find a volume", "database")
+	b.Click("What if it fails? Node nfs-2")
+	b.Await("main", `takes over.*database moves to node nfs-4 once the watchdog`)
+	b.Click("database")
+	b.Await("main", `drbd r0.*systemd postgresql.*SyncTarget 42 %`)
+	b.Audit("group")
+	b.Click("nfs-2")
+	b.Await("main", `Node nfs-2.*9 TiB free`)
+	b.Audit("node")
+
+	b.Open(server.URL() + "#/volumes/department-00")
+	b.Await("main", `3 GiB so far, 5 GiB to go.*Showing 10 of 10,000`)
+	b.Audit("large-volume")
+	b.Fill("Find a client", "host-9876")
+	b.Await("[aria-label='List of clients']", `10.1.39.126`)
+}
