@@ -24,7 +24,7 @@ import (
 )
 
 // timeout limits each wait for the page. It is long because the machine may be very busy.
-const timeout = time.Minute
+const timeout = 40 * time.Second
 
 // Network starts the browser's processes and connects to them, for example in a namespace.
 type Network interface {

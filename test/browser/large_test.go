@@ -24,7 +24,7 @@ import (
 func largeStatus() api.Status {
 	s := api.Status{Cluster: "large", Node: "nfs-1", ID: 1, ClusterLeader: "nfs-1", Time: time.Now(), Quorum: api.Quorum{Serving: true, Majority: 3}}
 	for i, zone := range []string{"east", "east", "north", "west", "west"} {
-		n := api.NodeStatus{Name: fmt.Sprint("nfs-", i+1), ID: uint64(i + 1), Role: "data", Zone: zone, State: api.NodeAnswers}
+		n := api.NodeStatus{Name: fmt.Sprint("nfs-", i+1), ID: uint64(i + 1), Role: "data", Peer: fmt.Sprintf("10.0.0.%d:7420", 11+i), Zone: zone, State: api.NodeAnswers}
 		n.State = []api.NodeState{api.NodeSelf, api.NodeAnswers, api.NodeAnswers, api.NodeAnswers, api.NodeSilent}[i]
 		n.Disks = []api.DiskStatus{{Path: "/var/lib/holdfast", FreeBytes: 9 << 40, TotalBytes: 16 << 40}}
 		s.Nodes, s.Quorum.Voters = append(s.Nodes, n), append(s.Quorum.Voters, api.VoterStatus{Node: n.Name, ID: n.ID, State: n.State})
@@ -121,7 +121,7 @@ func TestLargeCluster(t *testing.T) {
 	}
 
 	b.Open(link.URL)
-	b.Await("main", `AT RISK.*10,000 clients.*Likewise for.*Showing 12 of 101.*change number 999`)
+	b.Await("main", `AT RISK\s+51 volumes are.*10,000 clients.*Likewise for.*Showing 12 of 101.*change number 999`)
 	var first struct{ Bytes, MS float64 }
 	b.Eval(`
 		const all = [...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")];

@@ -1,7 +1,9 @@
 package alert
 
 import (
+	"fmt"
 	"slices"
+	"strings"
 
 	"holdfast/internal/admin/api"
 )
@@ -66,7 +68,8 @@ func (s *view) summary(worst api.Severity) string {
 		return "there are no volumes yet. Create one with `holdfast volume create`."
 	}
 	if single := s.singleCopyVolumes(); len(single) > 0 {
-		return "all volumes are served. " + plural(single, "Volume ", "Volumes ") + api.List(single) + plural(single, " has", " have") +
+		subject := volumesText(single)
+		return "all volumes are served. " + strings.ToUpper(subject[:1]) + subject[1:] + plural(single, " has", " have") +
 			" one copy, as configured. If that disk fails, the data is lost."
 	}
 	return "all volumes are safe and served. Nothing to do."
@@ -117,7 +120,7 @@ func (s *view) fullVolumesText() string {
 			names = append(names, s.alerts[i].Volume)
 		}
 	}
-	return plural(names, "volume ", "volumes ") + api.List(names)
+	return volumesText(names)
 }
 
 // unresponsiveText returns a sentence that names the nodes that are not responding, or "".
@@ -143,9 +146,19 @@ func (s *view) volumesWith(severity api.Severity) []string {
 
 // volumes formats the result of volumesWith as a phrase.
 func (s *view) volumes(severity api.Severity) string {
-	names := s.volumesWith(severity)
-	if len(names) == 0 {
+	return volumesText(s.volumesWith(severity))
+}
+
+// maxNamed is the number of volumes up to which a verdict names them. The alerts name them all.
+const maxNamed = 4
+
+// volumesText returns a phrase for the named volumes, or "" if there are none.
+func volumesText(names []string) string {
+	switch {
+	case len(names) == 0:
 		return ""
+	case len(names) > maxNamed:
+		return fmt.Sprintf("%d volumes", len(names))
 	}
 	return plural(names, "volume ", "volumes ") + api.List(names)
 }

@@ -56,7 +56,8 @@ function Dialog({ title, line, confirm, danger, run, children }) {
 
 export function Field({ label, hint, value, onInput, options, ...rest }) {
   const id = useId();
-  const props = { id, value, onInput: (e) => onInput(e.target.value), "aria-describedby": hint && id + "-hint", ...rest };
+  const report = (e) => onInput(e.target.value);
+  const props = { id, value, onInput: report, onChange: report, "aria-describedby": hint && id + "-hint", ...rest };
   return html`
     <div class="field">
       <label for=${id}>${label}</label>

@@ -24,7 +24,10 @@ function Overview() {
     <div class="stack ${old ? "old" : ""}">
       <${Alerts} alerts=${status.alerts} />
       <${ClusterMap} />
-      <div class="columns"><${Failovers} poll=${useFailovers()} first=${3} /><${Events} first=${6} /></div>
+      <div class="columns">
+        <${Failovers} poll=${useFailovers("", 4)} tools=${html`<a href="#/failovers">All reports</a>`} />
+        <${Events} first=${6} />
+      </div>
     </div>
   `;
 }

@@ -66,8 +66,8 @@ export function Chart({ title, history, series, format, binary, range, marks }) 
         cursor: { y: false, drag: { x: false }, points: { show: false }, sync: { key: "volume" } },
         scales: { x: { range: () => latest.current.range }, y: { range: (_u, _min, max) => [0, max * 1.1 || 1] } },
         axes: [
-          { ...axis, size: 24, space: 70, incrs: [60, 120, 300, 600, 900, 1800], values: (_u, ticks) => ticks.map((t) => new Date(t * 1000).toTimeString().slice(0, 5)) },
-          { ...axis, size: 66, incrs: binary ? powersOfTwo : undefined, values: (_u, ticks) => ticks.map((y) => format(y)) },
+          { ...axis, grid: { show: false }, size: 24, space: 70, incrs: [60, 120, 300, 600, 900, 1800], values: (_u, ticks) => ticks.map((t) => new Date(t * 1000).toTimeString().slice(0, 5)) },
+          { ...axis, size: 72, incrs: binary ? powersOfTwo : undefined, values: (_u, ticks) => ticks.map((y) => format(y)) },
         ],
         series: [{}, ...series.map((_, i) => ({ stroke: paint(`--series-${i}`), width: 1.75, points: { show: (u) => u.data[0].length < 3 } }))],
         hooks: { draw: [(u) => drawMarks(u, latest.current.marks, color(box, "--mark"))], setCursor: [(u) => setPointed(u.cursor.idx)] },
@@ -77,9 +77,12 @@ export function Chart({ title, history, series, format, binary, range, marks }) 
     );
     const resizing = new ResizeObserver(() => u.setSize({ width: box.clientWidth, height }));
     resizing.observe(box);
+    const scheme = matchMedia("(prefers-color-scheme: dark)");
+    scheme.onchange = () => u.redraw();
     setPlot(u);
     return () => {
       resizing.disconnect();
+      scheme.onchange = null;
       u.destroy();
     };
   }, []);

@@ -5,7 +5,8 @@ import { url, usePoll } from "./api.js";
 import { count, duration, time } from "./format.js";
 import { Badge, Bar, Link, Polled, Prose, Section, Table, usePages } from "./parts.js";
 
-export const useFailovers = (name = "") => usePoll(url`/v1/failovers?name=${name}`, 4);
+/** useFailovers polls the reports of a volume or group, or of all. A `limit` of 0 means none. */
+export const useFailovers = (name = "", limit = 0) => usePoll(url`/v1/failovers?name=${name}&limit=${limit}`, 4);
 
 function Timeline({ phases }) {
   return html`
@@ -22,12 +23,12 @@ function Details({ failover: f }) {
   const clients = f.clients ?? [];
   const columns = [
     ["Client", (c) => html`${c.address}<${Bar} fraction=${c.waited_ns / clients[0].waited_ns} />`, "grow"],
-    ["Waited", (c) => duration(c.waited_ns), "number"],
+    ["Waited", (c) => (c.at_most ? "at most " : "") + duration(c.waited_ns), "number"],
   ];
   return html`
     <p><${Prose} text=${f.cause} /> ${f.by && `Requested by ${f.by}.`} See <${Link} kind=${f.volume ? "volumes" : "groups"} name=${f.volume || f.group} />.</p>
     <${Timeline} phases=${f.phases ?? []} />
-    ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited, typically for ${duration(f.median_wait_ns)}.</p>`}
+    ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited, typically for ${duration(f.median_wait_ns)}.${f.client_count > clients.length && " The longest waits follow."}</p>`}
     <${Table} label="Clients' waits" columns=${columns} rows=${clients} first=${5} none="No client is known to have waited." />
   `;
 }
@@ -39,8 +40,8 @@ function Report({ failover: f, expanded }) {
       <summary>
         <span class="muted">${time(f.time)}</span>
         <${Badge} word=${f.planned ? "move" : "failover"} tone=${f.planned ? "plain" : "warn"} />
-        <span class="grow"><b>${f.volume || f.group}</b> from ${f.from} to ${f.to}</span>
-        <span>outage <b>${duration(f.outage_ns)}</b></span>
+        <span class="grow"><b>${f.volume || f.group}</b> ${f.from === f.to ? `resumed on ${f.to}` : `from ${f.from} to ${f.to}`}</span>
+        <span>outage <b>${f.at_least && "at least "}${duration(f.outage_ns)}${f.unfinished && " so far"}</b></span>
       </summary>
       ${open && html`<${Details} failover=${f} />`}
     </details>
@@ -53,7 +54,7 @@ function Reports({ all, first }) {
   return html`${shown.map((f, i) => html`<${Report} key=${f.id} failover=${f} expanded=${i === 0} />`)} ${more}`;
 }
 
-export const Failovers = ({ poll, first = 5, title = "Failovers and moves" }) =>
-  html`<${Section} title=${title}><${Polled} poll=${poll}>${(all) => html`<${Reports} all=${all} first=${first} />`}<//><//>`;
+export const Failovers = ({ poll, first = 5, title = "Failovers and moves", tools }) =>
+  html`<${Section} title=${title} tools=${tools}><${Polled} poll=${poll}>${(all) => html`<${Reports} all=${all} first=${first} />`}<//><//>`;
 
 export const FailoversView = () => html`<h1>Failovers and moves</h1><${Failovers} poll=${useFailovers()} first=${25} title="Newest first" />`;

@@ -33,6 +33,7 @@ export const Chip = ({ part: [tone, words] }) => html`<span class="chip ${tone}"
 export const Resources = ({ group }) =>
   html`<ol class="chain" aria-label="Resources, in the order in which they start">${group.resources?.map((r) => html`<li>${r}</li>`)}</ol>`;
 
+const columnTone = (node, lost) => (lost ? "lost" : responds(node) ? "" : "bad");
 const fateTones = { continues: "warn", moves: "warn", stops: "bad" };
 
 /** Row shows one volume or group. `outcome` is its predicted fate without the `lost` nodes. */
@@ -53,7 +54,7 @@ function Row({ kind, name, state, detail, below, partOn, nodes, lost, outcome, a
       </th>
       ${nodes.map((n) => {
         const p = part(n);
-        return html`<td class=${lost.includes(n.name) && "lost"}>${p ? html`<${Chip} part=${p} />` : html`<span class="hidden">no part</span>`}</td>`;
+        return html`<td class=${columnTone(n, lost.includes(n.name))}>${p ? html`<${Chip} part=${p} />` : html`<span class="hidden">no part</span>`}</td>`;
       })}
       <td class="wide">${action}</td>
     </tr>
@@ -61,14 +62,14 @@ function Row({ kind, name, state, detail, below, partOn, nodes, lost, outcome, a
   `;
 }
 
-function NodeHeading({ node: n, lost, toggle }) {
+function NodeHeading({ node: n, lost, toggle, share }) {
   const disk = n.disks?.[0];
   return html`
-    <th scope="col" class="node ${lost ? "lost" : ""}">
+    <th scope="col" class="node ${columnTone(n, lost)}" style=${{ width: `${72 * share}%` }}>
       <span class="subject"><${Link} kind="nodes" name=${n.name} /> <${Badge} ...${nodeState(n)} /></span>
       <small>${n.role === "witness" ? "witness: no data" : disk?.total_bytes > 0 ? `${bytes(disk.free_bytes)} free` : "data node"}</small>
       <span class="buttons">
-        <button aria-pressed=${lost} aria-label="What if it fails? Node ${n.name}" onClick=${toggle}>What if it fails?</button>
+        ${(responds(n) || lost) && html`<button aria-pressed=${lost} aria-label="What if it fails? Node ${n.name}" onClick=${toggle}>What if it fails?</button>`}
         <span class="wide"><${StandbyButton} node=${n} /></span>
       </span>
     </th>
@@ -158,7 +159,7 @@ export function ClusterMap() {
             `}
             <tr>
               <td />
-              ${nodes.map((n) => html`<${NodeHeading} key=${n.name} node=${n} lost=${lost.includes(n.name)} toggle=${() => toggle([n.name])} />`)}
+              ${nodes.map((n) => html`<${NodeHeading} key=${n.name} node=${n} lost=${lost.includes(n.name)} share=${1 / nodes.length} toggle=${() => toggle([n.name])} />`)}
               <td class="wide" />
             </tr>
           </thead>

@@ -77,8 +77,8 @@ function Copies({ volume: v }) {
   const on = (all, n) => all?.find((x) => x.node === n.name);
   const columns = [
     ["Node", (n) => html`<${Link} kind="nodes" name=${n.name} />`],
-    ["State", (n) => html`<${Chip} part=${replicaOn(v, n)} /> ${progressOf(on(v.replicas, n))}`],
-    ["Scrub", (n) => scrubOf(v, on(v.scrubs, n)), "grow"],
+    ["State", (n) => html`<${Chip} part=${replicaOn(v, n)} /> ${progressOf(on(v.replicas, n))}`, "half"],
+    ["Scrub", (n) => scrubOf(v, on(v.scrubs, n)), "half"],
   ];
   return html`
     <${Section} title="Copies">
