@@ -91,7 +91,9 @@ groups:
 	if out := on(ExitFailed, "alert", "test", "hook"); strings.Count(out, "FAILED") != 2 || !strings.Contains(out, "refused") || strings.Contains(out, "PLANTED") {
 		t.Errorf("alert test:\n%s", out)
 	}
-	on(ExitOK, "maintenance", "on", "--why", "currentPLANTED2 PLANTED7 http://127.0.0.1:1/PLANTED6 "+token.Token)
+	var user api.UserResult
+	check(json.Unmarshal([]byte(on(ExitOK, "user", "add", "robot", "--token", "-o", "json")), &user))
+	on(ExitOK, "maintenance", "on", "--why", "currentPLANTED2 PLANTED7 http://127.0.0.1:1/PLANTED6 "+token.Token+" "+user.Token)
 
 	contents := make(map[string][]byte)
 	collect := func(name string, want []string, flags ...string) {
@@ -143,7 +145,7 @@ groups:
 	check(err)
 	m, err := cluster.OpenMachine(vfs.OS(), cluster.Name(join.Dir(in("a"))), nil)
 	check(err)
-	secrets := []string{"PLANTED", "PRIVATE KEY", token.Token}
+	secrets := []string{"PLANTED", "PRIVATE KEY", token.Token, user.Token, m.State().User("robot").Hash}
 	for _, key := range [][]byte{id.ClusterKey, m.State().SealedKey, m.State().Token(token.ID).Hash} {
 		secrets = append(secrets, string(key), base64.StdEncoding.EncodeToString(key), fmt.Sprintf("%x", key))
 	}

@@ -41,7 +41,7 @@ func (n *Node) preparePage() {
 			return ca.WebCertificate(n.id.ClusterKey, names, n.now())
 		},
 	}
-	n.page.server = web.New(web.Config{ClusterID: n.id.ClusterID, Login: n.login, Do: n.cluster.Do, Certificates: n.page.certificates, Port: port, Log: n.log})
+	n.page.server = web.New(web.Config{ClusterID: n.id.ClusterID, Login: n.login, State: n.state, Do: n.cluster.Do, Certificates: n.page.certificates, Port: port, Log: n.log})
 	n.reloadPageCertificate()
 }
 

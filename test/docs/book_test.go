@@ -54,6 +54,7 @@ var scenarios = []struct {
 		"docs/how-to/configure-with-a-file.md",
 		"docs/how-to/administer-remotely.md",
 		"docs/how-to/monitor.md",
+		"docs/how-to/use-the-web-page.md",
 		"docs/reference/data-directory.md",
 		"docs/how-to/adopt-files.md",
 		"docs/how-to/migrate-an-nfs-server.md",

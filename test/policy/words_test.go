@@ -67,7 +67,7 @@ func TestWords(t *testing.T) {
 			return err
 		case d.IsDir() && (d.Name() == "testdata" || d.Name() == ".git" || d.Name() == "dist" || strings.HasSuffix(path, "static/lib")):
 			return fs.SkipDir
-		case d.IsDir() || d.Name() == "words_test.go" || d.Name() == "LICENSE" || d.Name() == "holdfast" || filepath.Ext(path) == ".png":
+		case d.IsDir() || d.Name() == "words_test.go" || d.Name() == "LICENSE" || d.Name() == "copyright" || d.Name() == "holdfast" || filepath.Ext(path) == ".png":
 			return nil
 		}
 		b, err := os.ReadFile(path)

@@ -1,6 +1,7 @@
 package diagnostics
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -22,9 +23,9 @@ var (
 	secretName = regexp.MustCompile(secretWords)
 	// assignment matches name=value in free text, where the value may be quoted.
 	assignment = regexp.MustCompile(`(` + secretWords + `[\w.-]*=)(\\?"(?:[^"\\\n]|\\.)*"|'[^'\n]*'|\S+)`)
-	// selfEvident matches secrets that have a recognizable form: join tokens, password hashes and
+	// selfEvident matches secrets that have a recognizable form: tokens, password hashes and
 	// private keys.
-	selfEvident = regexp.MustCompile(`hf1-\w+|\$argon2\S+|-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*`)
+	selfEvident = regexp.MustCompile(`hf1-\w+|holdfast_\S+_[A-Z2-7]{26}|\$argon2\S+|-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*`)
 	userInfo    = regexp.MustCompile(`://[^/\s]+@`)
 	// arguments matches the commands that failures quote, which may no longer be configured.
 	arguments = regexp.MustCompile(`\b(exec \S+|command /\S+) [^\[\n].*`)
@@ -32,7 +33,7 @@ var (
 	definition = regexp.MustCompile(`=|\b(exec|command)\b`)
 	// plainValue matches the values that reveal nothing: paths, small numbers and switches.
 	plainValue = regexp.MustCompile(`^(/[\w./-]*|\d{0,5}|true|false|yes|no|on|off)$`)
-	jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*"`)
+	jsonString = regexp.MustCompile(`"(?:[^"\\]|\\.)*":?`)
 )
 
 // plainNames lists the agents' parameters whose values are shown. Any other parameter may be a
@@ -44,7 +45,10 @@ const minSecret, minUnknown = 4, 8
 
 // Redactor removes secrets from texts. It replaces the values that it knows from the configuration
 // wherever they occur, and also anything that looks like a secret.
-type Redactor struct{ known *strings.Replacer }
+type Redactor struct {
+	known *strings.Replacer
+	empty bool // it knows no secret
+}
 
 // NewRedactor returns a Redactor for the parameters and commands in a state, and for more secrets.
 func NewRedactor(s *cluster.State, secrets ...string) *Redactor {
@@ -78,7 +82,7 @@ func NewRedactor(s *cluster.State, secrets ...string) *Redactor {
 	for _, text := range slices.SortedFunc(maps.Keys(k), func(a, b string) int { return cmp.Compare(len(b), len(a)) }) {
 		pairs = append(pairs, text, k[text])
 	}
-	return &Redactor{strings.NewReplacer(pairs...)}
+	return &Redactor{strings.NewReplacer(pairs...), len(pairs) == 0}
 }
 
 // known maps texts to their replacements.
@@ -143,12 +147,29 @@ func (r *Redactor) JSON(v any) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode: %w", err)
 	}
-	return append(jsonString.ReplaceAllFunc(b, func(quoted []byte) []byte {
+	return append(mapStrings(b, r.Text), '\n'), nil
+}
+
+// HideKnown removes only the known secrets from the strings in encoded JSON, and leaves the rest
+// fit for use.
+func (r *Redactor) HideKnown(encoded []byte) []byte {
+	if r.empty {
+		return encoded
+	}
+	return mapStrings(encoded, r.known.Replace)
+}
+
+// mapStrings applies f to each string value in valid JSON.
+func mapStrings(encoded []byte, f func(string) string) []byte {
+	return jsonString.ReplaceAllFunc(encoded, func(quoted []byte) []byte {
+		if bytes.HasSuffix(quoted, []byte(":")) {
+			return quoted // a key
+		}
 		var text string
-		_ = json.Unmarshal(quoted, &text) // the encoder has just written it
-		quoted, _ = json.Marshal(r.Text(text))
+		_ = json.Unmarshal(quoted, &text) // the input is valid
+		quoted, _ = json.Marshal(f(text))
 		return quoted
-	}), '\n'), nil
+	})
 }
 
 // Public returns the state without its keys and hashes. It also cuts the events that quote

@@ -40,11 +40,8 @@ type sessionResponse struct {
 	Ticket string `json:"ticket"`
 }
 
-func (s *Server) cookie(value string, maxAge int) *http.Cookie {
-	return &http.Cookie{
-		Name: "__Host-holdfast-" + s.cfg.ClusterID[:min(len(s.cfg.ClusterID), 8)], Value: value, Path: "/", MaxAge: maxAge,
-		Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
-	}
+func (s *Server) cookieName() string {
+	return "__Host-holdfast-" + s.cfg.ClusterID[:min(len(s.cfg.ClusterID), 8)]
 }
 
 // errWrongPassword is logged without the name, which may be a password in the wrong field.
@@ -75,15 +72,17 @@ func (s *Server) logIn(w http.ResponseWriter, r *http.Request) {
 	}
 	s.cfg.Log.Info("login to the web page", "user", session.Caller().Name, "role", session.Role, "from", addr.Addr().String())
 	cookie, _ := s.cfg.Login.Cookie(&session)
-	// A duration does not depend on the browser's clock.
-	http.SetCookie(w, s.cookie(cookie, int(time.Until(session.Expires).Seconds())+1))
+	http.SetCookie(w, &http.Cookie{
+		Name: s.cookieName(), Value: cookie, Path: "/", Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
+		MaxAge: int(time.Until(session.Expires).Seconds()) + 1, // a duration does not depend on the browser's clock
+	})
 	s.describe(w, r, &session)
 }
 
 func (s *Server) withSession(serve func(http.ResponseWriter, *http.Request, *login.Session)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var value string
-		if c, err := r.Cookie(s.cookie("", 0).Name); err == nil {
+		if c, err := r.Cookie(s.cookieName()); err == nil {
 			value = c.Value
 		}
 		session, err := s.cfg.Login.Resume(value, r.Header.Get(headerProof))
@@ -100,8 +99,9 @@ func (s *Server) describe(w http.ResponseWriter, _ *http.Request, session *login
 	apiserver.Answer(w, sessionResponse{session.Name, string(session.Role), proof, s.cfg.Login.Ticket(session)}, nil)
 }
 
+// logOut ends a session. It leaves the useless cookie in place, because without a majority its
+// response is slow, and would delete the cookie of the next login.
 func (s *Server) logOut(w http.ResponseWriter, r *http.Request, session *login.Session) {
-	http.SetCookie(w, s.cookie("", -1))
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), logOutTimeout)
 	defer cancel()
 	res, err := s.cfg.Do(ctx, session.Caller().Name, s.cfg.Login.End(session))

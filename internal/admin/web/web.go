@@ -37,6 +37,8 @@ type Config struct {
 	// ClusterID distinguishes the cookies of clusters that share a host.
 	ClusterID string
 	Login     *login.Authenticator
+	// State returns the node's current cluster state.
+	State func() *cluster.State
 	// Do executes a cluster command.
 	Do           func(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
 	Certificates *Certificates
@@ -47,8 +49,9 @@ type Config struct {
 
 // Server serves the page of one node.
 type Server struct {
-	cfg      Config
-	refusals *limit.RejectionLog
+	cfg       Config
+	refusals  *limit.RejectionLog
+	redactors redactors
 }
 
 // New returns a Server.
@@ -137,6 +140,9 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 // authenticated passes on the requests that have an API token or a session.
 func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 	serve := func(w http.ResponseWriter, r *http.Request, c apiserver.Caller) {
+		if c.Party == cluster.PartyViewer {
+			w = &viewerWriter{ResponseWriter: w, redactor: s.redactors.of(s.cfg.State())}
+		}
 		next.ServeHTTP(w, r.WithContext(apiserver.WithCaller(r.Context(), c)))
 	}
 	browser := s.withSession(func(w http.ResponseWriter, r *http.Request, session *login.Session) { serve(w, r, session.Caller()) })

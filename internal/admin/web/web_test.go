@@ -21,10 +21,12 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 )
 
@@ -44,7 +46,8 @@ func newSite(t *testing.T) *site {
 	}
 	s.server = New(Config{
 		Login: login.New(identity.NewClusterKey(), func() *cluster.State { return s.state }), Certificates: newIssuer(t).node("10.0.0.1"), Port: "7423",
-		Do: func(context.Context, string, cluster.Command) (cluster.Result, error) { return cluster.Result{}, nil }, Log: slog.New(slog.DiscardHandler),
+		State: func() *cluster.State { return s.state },
+		Do:    func(context.Context, string, cluster.Command) (cluster.Result, error) { return cluster.Result{}, nil }, Log: slog.New(slog.DiscardHandler),
 	})
 	s.handler = s.server.Handler(s.routes)
 	return s
@@ -132,6 +135,21 @@ func TestEveryRoute(t *testing.T) {
 				t.Errorf("%s: %s: %d %s, want %d", name, rt.Pattern, w.Code, w.Body, want)
 			}
 		}
+	}
+}
+
+func TestViewersSeeNoPasswords(t *testing.T) {
+	s := newSite(t)
+	s.state.Nodes = []cluster.Node{{Name: "a", Fence: config.Fence{Agent: "fence_ipmilan", With: []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`}}}}
+	s.handler = s.server.Handler([]apiserver.Route{
+		apiserver.Handle("GET /v1/config", cluster.RightRead, func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
+	})
+	viewer, admin := s.send("GET /v1/config", "", s.token(cluster.UserViewer)), s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))
+	if want := `{"name":"a","fence":{"agent":"fence_ipmilan","with":["ip=10.0.9.1","password=[hidden]","community=[hidden]"]}}`; !strings.Contains(viewer.Body.String(), want) {
+		t.Errorf("a viewer gets %s", viewer.Body)
+	}
+	if !strings.Contains(admin.Body.String(), "SECRET") { // an administrator sends the configuration back
+		t.Errorf("an administrator gets %s", admin.Body)
 	}
 }
 

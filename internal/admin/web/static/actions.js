@@ -187,6 +187,20 @@ export function Retry({ group: { name } }) {
   `;
 }
 
+export function TestAlert({ channels }) {
+  async function run() {
+    const deliveries = await call("POST", "/v1/alerts/test", {});
+    const failed = deliveries.filter((d) => d.error).map((d) => `from node ${d.node} to ${d.channel}: ${d.error}`);
+    if (failed.length) throw new Error(`the test failed ${failed.join("; ")}`);
+    return [`sent ${count(deliveries.length, "message")}`];
+  }
+  return html`
+    <${Dialog} title="Test the notifications" confirm="Send" line=${command("alert", "test")} run=${run}>
+      <p>Every data node sends a test message to ${list(channels, 20)}, because any of them may have to report a failure.</p>
+    <//>
+  `;
+}
+
 export function Release({ volume, client: c }) {
   async function run() {
     const released = await call("POST", url`/v1/volumes/${volume}/release`, { client: c.id });

@@ -21,12 +21,13 @@ export const url = (parts, ...values) => String.raw({ raw: parts }, ...values.ma
 
 /** call sends a request and returns its result, or throws an ApiError. */
 export async function call(method, path, body, signal) {
+  const { proof = "" } = localStorage;
   let response, result;
   try {
     response = await fetch(path, {
       method,
       signal,
-      headers: { "Content-Type": "application/json", "Holdfast-Proof": localStorage.proof ?? "" },
+      headers: { "Content-Type": "application/json", "Holdfast-Proof": proof },
       body: body && JSON.stringify(body),
     });
     result = await response.json();
@@ -34,7 +35,8 @@ export async function call(method, path, body, signal) {
     throw new ApiError(0, "the node did not respond");
   }
   if (response.ok) return result;
-  if (response.status === 401 && !(method === "POST" && path === "/v1/session")) {
+  // A late refusal of a former session says nothing about the current one.
+  if (response.status === 401 && proof === (localStorage.proof ?? "") && !(method === "POST" && path === "/v1/session")) {
     signals.dispatchEvent(new Event("ended"));
   }
   throw new ApiError(response.status, result.error);

@@ -191,7 +191,7 @@ function App() {
     const ending = call("DELETE", "/v1/session");
     localStorage.clear(); // without the proof, the cookie is useless even if the node is down
     setState({ problem: "" });
-    await ending.catch((error) => setState({ problem: error.status === 0 ? "" : error.message }));
+    await ending.catch((error) => setState((old) => (old.session || !error.status ? old : { problem: error.message })));
   }
   if (session) return html`<${Frame} session=${session} onLogOut=${logOut} />`;
   return problem !== undefined && html`<${Login} problem=${problem} onSession=${(session) => setState({ session })} />`;

@@ -2,8 +2,9 @@
 
 import { html, useContext, useState } from "./lib.js";
 import { usePoll } from "./api.js";
-import { time, visible } from "./format.js";
-import { Cluster, Polled, Search, Section, Table, matches } from "./parts.js";
+import { list, time, visible } from "./format.js";
+import { Cluster, Polled, Prose, Search, Section, Table, matches } from "./parts.js";
+import { Act, TestAlert } from "./actions.js";
 
 const subject = (e) => [e.volume && `volume ${e.volume}`, e.group && `group ${e.group}`, e.node && `node ${e.node}`].filter(Boolean).join(", ");
 
@@ -28,4 +29,12 @@ export function Events({ about = () => true, first = 10, title = "Events" }) {
   `;
 }
 
-export const EventsView = () => html`<h1>Events</h1><${Events} first=${50} title="Newest first" />`;
+function Notifications() {
+  const config = usePoll("/v1/config", 30);
+  const channels = config.data?.spec.notify?.map((c) => c.name) ?? [];
+  const tools = channels.length > 0 && html`<${Act} label="Send a test" dialog=${html`<${TestAlert} channels=${channels} />`} />`;
+  const text = channels.length ? `alerts and failovers are sent to ${list(channels, 20)}` : "alerts are not sent anywhere. Set up mail, a webhook or a command with `holdfast alert add`";
+  return html`<${Section} title="Notifications" tools=${tools}><${Polled} poll=${config}>${() => html`<p><${Prose} text=${text} /></p>`}<//><//>`;
+}
+
+export const EventsView = () => html`<h1>Events</h1><${Notifications} /><${Events} first=${50} title="Newest first" />`;

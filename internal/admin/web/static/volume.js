@@ -187,7 +187,7 @@ function Locks({ name }) {
 export function VolumeView({ name }) {
   const { status } = useContext(Cluster);
   const v = status.volumes?.find((v) => v.name === name);
-  const volume = usePoll(v ? url`/v1/volumes/${name}` : null, 10, slowly);
+  const volume = usePoll(v ? url`/v1/volumes/${name}` : null, 5, slowly);
   const failovers = useFailovers(name);
   if (!v) return html`<${NotFound} kind="volume" name=${name} />`;
   return html`
