@@ -116,7 +116,7 @@ func (o *options) printFailover(f *api.Failover) error {
 		o.sayf("\nNo client is known to have waited.")
 		return nil
 	}
-	o.sayf("\n%s waited; the median is %s.\n", count(f.ClientCount, "client", "clients"), spanText(f.MedianWait))
+	o.sayf("\n%s waited; the median is %s.\n", count(f.ClientCount, "client", "clients"), waitText(f, api.ClientWait{Waited: f.MedianWait, AtMost: true}))
 	t = newTable("CLIENT", "WAITED")
 	for _, c := range f.Clients {
 		t.row(c.Address, waitText(f, c))

@@ -28,7 +28,7 @@ type Failover struct {
 	// Phases are consecutive, and start at Time.
 	Phases []FailoverPhase `json:"phases"`
 	// Clients lists the clients that waited longest, longest first. ClientCount and MedianWait
-	// cover all clients that had to wait.
+	// cover all clients that had to wait. MedianWait is an upper bound.
 	Clients     []ClientWait  `json:"clients,omitempty"`
 	ClientCount int           `json:"client_count"`
 	MedianWait  time.Duration `json:"median_wait_ns,omitempty"`
@@ -65,8 +65,7 @@ type ClientWait struct {
 	Address string `json:"address"`
 	// Waited is the time from the start of the outage to the first reply that the client got.
 	Waited time.Duration `json:"waited_ns"`
-	// AtMost is set if the client is not known to have been busy when the outage began, so that it
-	// may have sent its request later.
+	// AtMost is set if the client may have sent its request well after the outage began.
 	AtMost bool `json:"at_most,omitempty"`
 }
 

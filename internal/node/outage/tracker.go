@@ -7,8 +7,9 @@
 // awaited by the takeover or by a request.
 //
 // A server cannot see when a client sent a request that never arrived. A client therefore counts as
-// having waited only on evidence: it was writing steadily when the outage began (Writers), or its
-// request arrived as soon as the volume was available.
+// having waited only on evidence: its request arrived as soon as the volume was available, or it
+// was writing steadily when the outage began (Writers) and went on writing when it returned. Its
+// wait is an upper bound, unless the evidence also shows when it began to wait.
 package outage
 
 import (
@@ -39,6 +40,8 @@ const (
 	firstUnfinished = 2 * time.Second
 	// maxPoll is the longest interval between two checks of whether the volume is available.
 	maxPoll = 100 * time.Millisecond
+	// A wait counts as exact if at most one part in precision may have been the client's own pause.
+	precision = 10
 	// maxClients limits the number of clients that are tracked.
 	maxClients = 1 << 16
 )
@@ -48,45 +51,64 @@ const (
 type Tracker struct {
 	head     cluster.Report // the phases before admitted
 	admitted time.Time
-	busy     func(netip.Addr) bool
+	busy     Busy
 
-	mu     sync.Mutex
-	visits map[netip.Addr]visit
+	mu      sync.Mutex
+	visits  map[netip.Addr]visit
+	reached time.Time // when the first request arrived at the volume's address, if any has
 }
 
 // visit is a client's first request that was answered.
 type visit struct {
 	client          netip.Addr
 	asked, answered time.Time
+	resumed         bool // the client changed a file with that request, or right after it
 }
 
-// NewTracker continues a report whose phases end now. busy reports whether a client was busy when
-// the outage began.
-func NewTracker(head cluster.Report, busy func(netip.Addr) bool) *Tracker {
+// Reply describes a request that has just been answered.
+type Reply struct {
+	Client netip.Addr
+	Asked  time.Time // when it arrived
+	// AtAddress is set if it came through the address whose availability ends the outage.
+	AtAddress bool
+	Change    bool // it changes a file or directory
+}
+
+// NewTracker continues a report whose phases end now.
+func NewTracker(head cluster.Report, busy Busy) *Tracker {
 	return &Tracker{head: head, admitted: time.Now(), busy: busy, visits: make(map[netip.Addr]visit)}
 }
 
-// Replied records the first reply on a client's connection, to a request that arrived at asked.
-func (t *Tracker) Replied(client netip.Addr, asked time.Time) {
-	v := visit{client.Unmap(), asked, time.Now()}
+// Replied records a reply. Only each connection's first reply and first change matter.
+func (t *Tracker) Replied(r Reply) {
+	client, now := r.Client.Unmap(), time.Now()
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if _, known := t.visits[v.client]; !known && len(t.visits) < maxClients {
-		t.visits[v.client] = v
+	if r.AtAddress && (t.reached.IsZero() || r.Asked.Before(t.reached)) {
+		t.reached = r.Asked
 	}
+	v, known := t.visits[client]
+	if !known {
+		if len(t.visits) >= maxClients {
+			return
+		}
+		v = visit{client: client, asked: r.Asked, answered: now}
+	}
+	v.resumed = v.resumed || r.Change && r.Asked.Sub(v.answered) <= busyGap
+	t.visits[client] = v
 }
 
-func (t *Tracker) count() int {
+func (t *Tracker) wasReached() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return len(t.visits)
+	return !t.reached.IsZero()
 }
 
 // Run passes the report to record, and again when it has changed, until no more clients are
 // expected or ctx is done. available reports whether clients can reach the volume.
 func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cluster.Report)) {
 	due := firstUnfinished
-	for t.count() == 0 && !available() {
+	for !t.wasReached() && !available() {
 		waited := time.Since(t.admitted)
 		if waited >= due || ctx.Err() != nil {
 			r := t.head
@@ -99,11 +121,12 @@ func (t *Tracker) Run(ctx context.Context, available func() bool, record func(cl
 		}
 		wait.Pause(ctx, min(time.Millisecond+waited/20, maxPoll))
 	}
-	end, recorded := time.Now(), -1
+	end := time.Now()
+	var last cluster.Report
 	for due = firstReport; ; due = min(2*due, window) {
 		wait.Pause(ctx, time.Until(end.Add(due)))
-		if r := t.report(end); r.ClientCount != recorded {
-			recorded = r.ClientCount
+		if r := t.report(end); due == firstReport || r.ClientCount != last.ClientCount || !slices.Equal(r.Clients, last.Clients) {
+			last = r
 			record(r)
 		}
 		if due == window || ctx.Err() != nil {
@@ -119,24 +142,32 @@ func (t *Tracker) report(end time.Time) cluster.Report {
 	for _, v := range t.visits {
 		visits = append(visits, v)
 	}
+	if !t.reached.IsZero() && t.reached.Before(end) {
+		end = t.reached
+	}
 	t.mu.Unlock()
 	slices.SortFunc(visits, func(a, b visit) int { return a.asked.Compare(b.asked) })
-	if len(visits) > 0 && visits[0].asked.Before(end) {
-		end = visits[0].asked
-	}
 	r := t.head
 	r.Unfinished = false
 	r.Extend(event.PhaseAddress, end.Sub(t.admitted))
 
 	var waits []event.ClientWait
-	pendingUntil := end.Add(prompt)
+	// Clients that use another address can return as soon as they are admitted.
+	opened, pendingUntil := t.admitted, t.admitted.Add(prompt)
 	for _, v := range visits {
-		pending, busy := !v.asked.After(pendingUntil), t.busy(v.client)
+		if opened.Before(end) && !v.asked.Before(end) {
+			opened, pendingUntil = end, end.Add(prompt)
+		}
+		pending := !v.asked.After(pendingUntil)
 		if next := v.asked.Add(burstGap); pending && next.After(pendingUntil) {
 			pendingUntil = next
 		}
-		if pending || busy {
-			waits = append(waits, event.ClientWait{Address: v.client.String(), Waited: t.head.Outage + v.answered.Sub(t.admitted), AtMost: !busy})
+		pause, busy := t.busy(v.client)
+		if interrupted := busy && v.resumed; pending || interrupted {
+			waited := t.head.Outage + v.answered.Sub(t.admitted)
+			// The client may have paused at the start of the outage, and again after its end.
+			doubt := pause + max(v.asked.Sub(opened), 0)
+			waits = append(waits, event.ClientWait{Address: v.client.String(), Waited: waited, AtMost: !interrupted || doubt > waited/precision})
 		}
 	}
 	if len(waits) == 0 {

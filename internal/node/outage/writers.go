@@ -6,10 +6,12 @@ import (
 	"time"
 )
 
-// A client is busy if it has sent changes for at least busyFor, without a pause of busyGap.
+// A client is busy if it has sent changes for at least busyFor, without a pause of busyGap, and has
+// not been silent since for more than twice its longest pause plus busySlack.
 const (
-	busyFor = 500 * time.Millisecond
-	busyGap = 250 * time.Millisecond
+	busyFor   = 500 * time.Millisecond
+	busyGap   = 250 * time.Millisecond
+	busySlack = 50 * time.Millisecond
 )
 
 // Writers tracks which clients are busy, from the entries that a replica applies. A follower thus
@@ -30,7 +32,16 @@ type activity struct {
 	applied         time.Time // when that entry was applied
 }
 
-type series struct{ first, last int64 }
+type series struct {
+	first, last int64
+	pause       time.Duration // the longest between two changes
+}
+
+// Busy reports whether a client was busy when an outage began, and if so, its longest pause.
+type Busy func(client netip.Addr) (pause time.Duration, busy bool)
+
+// NoneBusy is the Busy of a leader that knows nothing about earlier requests.
+func NoneBusy(netip.Addr) (time.Duration, bool) { return 0, false }
 
 // Applied records a client's entry, whose timestamp is in nanoseconds.
 func (w *Writers) Applied(client netip.Addr, timestamp int64) {
@@ -46,29 +57,31 @@ func (w *Writers) Applied(client netip.Addr, timestamp int64) {
 			return
 		}
 		if s = w.former[client]; s == nil {
-			s = &series{timestamp, timestamp}
+			s = &series{first: timestamp, last: timestamp}
 		}
 		w.current[client] = s
 	}
-	if time.Duration(timestamp-s.last).Abs() > busyGap {
-		s.first = timestamp
+	if s.pause = max(s.pause, time.Duration(timestamp-s.last).Abs()); s.pause > busyGap {
+		s.first, s.pause = timestamp, 0
 	}
 	s.last = timestamp
 }
 
-// Take forgets all clients, and returns a function that reports whether a client was busy when an
-// outage began.
-func (w *Writers) Take(began time.Time) func(netip.Addr) bool {
+// Take forgets all clients, and returns those that were busy when an outage began.
+func (w *Writers) Take(began time.Time) Busy {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	a := w.activity
 	w.activity = activity{}
 	idle := max(began.Sub(a.applied), 0)
-	return func(client netip.Addr) bool {
+	return func(client netip.Addr) (time.Duration, bool) {
 		s := a.current[client]
 		if s == nil {
 			s = a.former[client]
 		}
-		return s != nil && time.Duration(s.last-s.first) >= busyFor && idle+time.Duration(a.newest-s.last).Abs() <= busyGap
+		if s == nil || time.Duration(s.last-s.first) < busyFor {
+			return 0, false
+		}
+		return s.pause, idle+time.Duration(a.newest-s.last).Abs() <= min(2*s.pause+busySlack, busyGap)
 	}
 }

@@ -21,7 +21,8 @@ type clientConn struct {
 	// as probes and any host may send them. Only the connection's reader uses this field.
 	noted       bool
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
-	answered    atomic.Bool  // a request other than NULL has been answered
+	// answered and changed are set once the report of a takeover has the first reply and change.
+	answered, changed atomic.Bool
 }
 
 // heardAt returns the time of the client's last request on this connection.

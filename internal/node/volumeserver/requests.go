@@ -351,7 +351,7 @@ func (q *requests) done(r *request, reply []byte) {
 	if !r.began.at.IsZero() {
 		q.stalls.watch.End(r.began.slot)
 		q.count(r, reply)
-		q.conns.replied(r.conn, &r.began, reply)
+		q.conns.replied(r, reply)
 	}
 	r.rec.Done()
 }

@@ -54,7 +54,7 @@ func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
 	r.Term = l.term
 	busy := ld.writers.Take(time.Now().Add(-r.Outage))
 	if s.From == 0 || v.OnGroup() {
-		busy = func(netip.Addr) bool { return false } // the entries were replayed, and may be old
+		busy = outage.NoneBusy // the entries were replayed, and may be old
 	}
 	return outage.NewTracker(r, busy)
 }
@@ -84,14 +84,25 @@ func (s *Server) published() bool {
 	return s.publication.status(time.Now(), s.spec.Load().Address.Agent, s.Claim()).Published
 }
 
-// replied records a reply for the report of a takeover. After a connection's first reply it costs
-// one atomic load.
-func (cs *connections) replied(c *clientConn, began *pendingRequest, reply []byte) {
-	if reply == nil || began.probe || c.answered.Load() {
+// replied records a reply for the report of a takeover. It costs one atomic load at other times.
+func (cs *connections) replied(r *request, reply []byte) {
+	t, c := cs.tracker.Load(), r.conn
+	if t == nil || reply == nil || r.began.probe {
+		return
+	}
+	// Requests that only manage a session or a lease have no export.
+	change := r.Mutates && r.Target.Export != 0
+	if change && c.changed.Load() || !change && c.answered.Load() {
 		return
 	}
 	c.answered.Store(true)
-	if t := cs.tracker.Load(); t != nil {
-		t.Replied(c.RemoteAddr().Addr(), began.at)
+	if change {
+		c.changed.Store(true)
 	}
+	t.Replied(outage.Reply{Client: c.RemoteAddr().Addr(), Asked: r.began.at, AtAddress: connectsTo(c.LocalAddr(), cs.spec.Load().MountAddr()), Change: change})
+}
+
+// connectsTo reports whether a connection's local address is at, which may be a wildcard.
+func connectsTo(local, at netip.AddrPort) bool {
+	return local.Port() == at.Port() && (at.Addr().IsUnspecified() || local.Addr().Unmap().WithZone("") == at.Addr().WithZone(""))
 }
