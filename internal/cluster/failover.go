@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/event"
 )
 
 // FailoverGroup is a group of resources that one node holds at a time. A node becomes the Holder
@@ -136,6 +137,8 @@ type EndGroup struct {
 	Epoch uint64 `json:"epoch,omitempty"` // 0 means any epoch
 	Next  uint64 `json:"next,omitempty"`
 	Why   string `json:"why,omitempty"`
+	// Failing means that the group has not been serving for an unknown time, and Why is the cause.
+	Failing bool `json:"failing,omitempty"`
 }
 
 // GroupEnded reports that a failover group is no longer running on any node.
@@ -501,7 +504,11 @@ func (c *change) endGroup(e *EndGroup) error {
 		return nil
 	}
 	g.Ending = true
-	c.planDeparture(g, e.Why)
+	if e.Failing {
+		g.Departure = &Departure{Report: event.Failover{Cause: clip(e.Why), AtLeast: true}}
+	} else {
+		c.planDeparture(g, e.Why)
+	}
 	c.groupEvent(EventMember, c.NodeName(g.Holder), g, "is stopping on node %s%s", c.NodeName(g.Holder), because(e.Why))
 	return nil
 }

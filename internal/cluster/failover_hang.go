@@ -42,5 +42,5 @@ func (s *State) planHanging(g *FailoverGroup, r *Runners) GroupPlan {
 	if g.Ending {
 		return GroupPlan{Why: why}
 	}
-	return GroupPlan{Command: &Command{EndGroup: &EndGroup{Name: g.Spec.Name, Epoch: g.Epoch, Next: others[0], Why: why}}, Why: why}
+	return GroupPlan{Command: &Command{EndGroup: &EndGroup{Name: g.Spec.Name, Epoch: g.Epoch, Next: others[0], Why: why, Failing: true}}, Why: why}
 }

@@ -214,13 +214,14 @@ func (c *change) depart(g *FailoverGroup, e *GroupEnded) {
 		d.Report.Extend(event.PhaseFailedStart, took)
 		g.Departure = &d
 		return
-	case g.Departure != nil && g.Ending && e.How == EndingStopped && e.Failure == "":
+	case g.Departure != nil && g.Ending && (!g.Departure.Report.Planned || e.How == EndingStopped && e.Failure == ""):
+		// A failure remains the cause, however the group was then ended.
 		d = *g.Departure
 	default:
 		d.Report.Cause = clip(e.cause(node))
 	}
 	r := &d.Report
-	r.Group, r.From, r.Time, r.AtLeast, r.Unfinished = g.Spec.Name, node, c.cmd.Time.Add(-e.Down), e.AtLeast, true
+	r.Group, r.From, r.Time, r.AtLeast, r.Unfinished = g.Spec.Name, node, c.cmd.Time.Add(-e.Down), r.AtLeast || e.AtLeast, true
 	last := map[Ending]string{EndingStopped: event.PhaseStop, EndingExpired: event.PhaseLease, EndingFenced: event.PhaseFencing, EndingConfirmed: event.PhaseConfirmation}[e.How]
 	if e.How == EndingExpired && !g.Shared && g.WatchdogTimeout != 0 {
 		last = event.PhaseWatchdog

@@ -76,6 +76,9 @@ func TestGroupReports(t *testing.T) {
 	const second = time.Second
 	type step func(b *bench, g *FailoverGroup)
 	move := func(b *bench, _ *FailoverGroup) { b.must(Command{EndGroup: &EndGroup{Name: "x", Why: "it is moving"}}) }
+	hang := func(b *bench, _ *FailoverGroup) {
+		b.must(Command{EndGroup: &EndGroup{Name: "x", Why: "it hangs", Failing: true}})
+	}
 	end := func(how Ending, failure string, down time.Duration) step {
 		return func(b *bench, g *FailoverGroup) {
 			b.must(Command{GroupEnded: &GroupEnded{Name: "x", Epoch: g.Epoch, How: how, Failure: failure, Down: down, Held: down}})
@@ -107,6 +110,8 @@ func TestGroupReports(t *testing.T) {
 		{"intended stop", []step{stopped(true), move, end(EndingStopped, "", second), stopped(false), assign(2), start}, "", "", ""},
 		{"move", []step{move, end(EndingStopped, "", second), assign(2), start, start}, "1 x a>2 4s [{stop 1s} {assignment 1s} {start 2s}]", "it is moving", "test"},
 		{"watchdog", []step{end(EndingExpired, "", 20*second), assign(2), start}, "1 x a>2 23s [{lease 9s} {watchdog 11s} {assignment 1s} {start 2s}]", "node a stopped responding", ""},
+		{"hung and reset", []step{hang, end(EndingExpired, "", 20*second), assign(2), start}, "1 x a>2 23s [{lease 9s} {watchdog 11s} {assignment 1s} {start 2s}]", "it hangs", ""},
+		{"hung and stopped", []step{hang, end(EndingStopped, "", second), assign(2), start}, "1 x a>2 4s [{stop 1s} {assignment 1s} {start 2s}]", "it hangs", ""},
 		{"lost while moving", []step{move, end(EndingFenced, "", 10*second), assign(2), start}, "1 x a>2 13s [{lease 9s} {fencing 1s} {assignment 1s} {start 2s}]", "node a stopped responding and was fenced", ""},
 		{
 			"failed starts", []step{move, end(EndingStopped, "", second), assign(2), failed, assign(2), failed, assign(1), start},
@@ -130,7 +135,9 @@ func TestGroupReports(t *testing.T) {
 			if got := summary(s); got != tt.want {
 				t.Fatalf("got %s, want %s", got, tt.want)
 			}
-			if slices.ContainsFunc(s.Reports, func(r Report) bool { return r.Cause != tt.cause || r.By != tt.by || r.Unfinished }) {
+			if slices.ContainsFunc(s.Reports, func(r Report) bool {
+				return r.Cause != tt.cause || r.By != tt.by || r.Unfinished || r.Planned != (tt.by != "") || r.AtLeast != (tt.cause == "it hangs")
+			}) {
 				t.Errorf("%+v", s.Reports)
 			}
 			if e := s.Events[len(s.Events)-1]; tt.by != "" && e.By != tt.by {
