@@ -59,7 +59,8 @@ type PathFinder struct {
 	next  []byte // the key at which the search continues; nil for the first
 }
 
-// Find returns the current paths of some of the inodes. It takes no lock.
+// Find returns the current paths of some of the inodes. It reads a snapshot, so it delays
+// writes only while the store takes that.
 //
 // Files that were recently used by name or found before cost a few reads. For the others, Find
 // searches the volume's directories for as long as search returns true, and the next call continues

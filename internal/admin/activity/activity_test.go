@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -48,7 +49,11 @@ func localTop(t testing.TB, r *Recorder, o api.TopOptions) api.Top {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return r.top(t.Context(), q)
+	top, err := r.top(t.Context(), q)
+	if err != nil {
+		t.Error(err)
+	}
+	return top
 }
 
 // TestHeavyHitters hides a source of each kind of load among 10,000 clients and files that are used
@@ -360,6 +365,53 @@ func BenchmarkTop(b *testing.B) {
 		}
 	}
 	for b.Loop() {
+		r.sample.Store(nil)
 		localTop(b, r, api.TopOptions{})
 	}
+}
+
+// countedNames counts the calls of FilePaths.
+type countedNames struct {
+	fakeNames
+	calls atomic.Int32
+}
+
+func (c *countedNames) FilePaths(_ context.Context, files []uint64) map[uint64]string {
+	c.calls.Add(1)
+	paths := map[uint64]string{}
+	for _, f := range files {
+		paths[f] = fmt.Sprint("/", f)
+	}
+	return paths
+}
+
+// TestQueriesShareTheirWork sends hundreds of different queries at once.
+func TestQueriesShareTheirWork(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r, named := NewRecorder(discard), &countedNames{}
+		m := r.Open(1, "main", named)
+		for second := range int32(2) {
+			for i := range uint32(300) {
+				m.Count(&Request{File: uint64(1 + i), Read: i, Took: time.Duration(i % 150)})
+			}
+			ops := localTop(t, r, api.TopOptions{Limit: 1}).Volumes[0].Ops
+			m.Count(&Request{})
+			var all sync.WaitGroup
+			for limit := range api.MaxTopRows {
+				for sort := range orders {
+					all.Go(func() {
+						top := localTop(t, r, api.TopOptions{Sort: sort, Limit: uint64(limit + 1)})
+						if top.Volumes[0].Ops != ops || len(top.Files) != limit+1 || strings.Contains(names(top.Files), "inode") {
+							t.Errorf("by %s: %+v", sort, top)
+						}
+					})
+				}
+			}
+			all.Wait()
+			if got := named.calls.Load(); got != 2*(second+1) {
+				t.Fatalf("paths were sought %d times in %d s", got, second+1)
+			}
+			time.Sleep(time.Second)
+		}
+	})
 }

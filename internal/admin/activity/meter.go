@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -66,6 +67,9 @@ type Recorder struct {
 	log    *slog.Logger
 	budget budget
 
+	querying chan struct{}          // holds a token while a query runs
+	sample   atomic.Pointer[sample] // nil if there was no query in this period
+
 	mu     sync.Mutex
 	meters []*Meter
 	// previous and current are the times at which the meters began those periods.
@@ -76,7 +80,7 @@ type Recorder struct {
 // NewRecorder returns a Recorder without meters.
 func NewRecorder(log *slog.Logger) *Recorder {
 	now := time.Now()
-	return &Recorder{log: log, previous: now, current: now}
+	return &Recorder{log: log, querying: make(chan struct{}, 1), previous: now, current: now}
 }
 
 // Meter counts the requests of one volume on one node. It is safe for concurrent use.
@@ -160,6 +164,7 @@ func (k key) addr() netip.Addr {
 
 // rotate begins a new period.
 func (r *Recorder) rotate() {
+	r.sample.Store(nil) // frees its memory
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.previous, r.current = r.current, time.Now()

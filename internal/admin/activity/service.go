@@ -133,7 +133,7 @@ func (s *Service) LocalTop(ctx context.Context, o api.TopOptions) (api.Top, erro
 	if err != nil {
 		return api.Top{}, err
 	}
-	return s.cfg.Recorder.top(ctx, q), nil
+	return s.cfg.Recorder.top(ctx, q)
 }
 
 // Top returns the busiest sources of load in the cluster.
@@ -159,9 +159,13 @@ func (s *Service) Top(ctx context.Context, o api.TopOptions) (api.Top, error) {
 		return err
 	}
 	var local sync.WaitGroup
-	local.Go(func() { _ = ask(s) }) // the options are valid
+	local.Go(func() { err = ask(s) })
 	missing := s.askOthers(ask)
 	local.Wait()
+	if err != nil {
+		missing = append(missing, s.cfg.State().NodeName(s.cfg.Self))
+		slices.Sort(missing)
+	}
 	top := q.combine(parts)
 	top.Missing = missing
 	return top, nil

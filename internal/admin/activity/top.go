@@ -3,9 +3,9 @@ package activity
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"net/http"
 	"slices"
-	"sync"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -21,19 +21,21 @@ var orders = map[string]func(*api.Load) float64{
 // query is a valid api.TopOptions.
 type query struct {
 	volume  string
+	sort    string
 	measure func(*api.Load) float64
 	limit   int
 }
 
 func newQuery(o api.TopOptions) (query, error) {
-	measure := orders[cmp.Or(o.Sort, api.SortOps)]
+	sort := cmp.Or(o.Sort, api.SortOps)
+	measure := orders[sort]
 	switch {
 	case measure == nil:
 		return query{}, api.Errorf(http.StatusBadRequest, "cannot sort by %.40q: use ops, bytes or latency", o.Sort)
 	case o.Limit > api.MaxTopRows:
 		return query{}, api.Errorf(http.StatusBadRequest, "the limit must be at most %d", api.MaxTopRows)
 	}
-	return query{o.Volume, measure, int(cmp.Or(o.Limit, api.DefaultTopRows))}, nil
+	return query{o.Volume, sort, measure, int(cmp.Or(o.Limit, api.DefaultTopRows))}, nil
 }
 
 // compare puts the busier load first.
@@ -43,15 +45,15 @@ func (q query) compare(a, b *api.Load) int {
 
 // entry is a row without a name.
 type entry struct {
-	meter *Meter
-	key   key
-	load  api.Load
+	volume *volumeSample
+	key    key
+	load   api.Load
 }
 
 // insert adds e to a sorted list, unless the list is full of busier entries.
 func (q query) insert(list []entry, e entry) []entry {
 	compare := func(a, b entry) int {
-		return cmp.Or(q.compare(&a.load, &b.load), cmp.Compare(a.meter.volume, b.meter.volume), slices.Compare(a.key[:], b.key[:]))
+		return cmp.Or(q.compare(&a.load, &b.load), cmp.Compare(a.volume.name, b.volume.name), slices.Compare(a.key[:], b.key[:]))
 	}
 	if len(list) == q.limit {
 		if compare(e, list[q.limit-1]) >= 0 {
@@ -63,45 +65,30 @@ func (q query) insert(list []entry, e entry) []entry {
 	return slices.Insert(list, i, e)
 }
 
-// snapshot returns a copy of both periods, so that requests need not wait while a query reads them.
-func (m *Meter) snapshot() (both [2]period, open bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	both = [2]period{m.previous, m.current}
-	for i := range lists { // the previous tables no longer change
-		both[1].tables[i].buckets = slices.Clone(m.current.tables[i].buckets)
+// top returns this node's part of the load. Queries run one at a time and share a sample, so that
+// their number does not affect the volumes.
+func (r *Recorder) top(ctx context.Context, q query) (api.Top, error) {
+	select {
+	case r.querying <- struct{}{}:
+		defer func() { <-r.querying }()
+	case <-ctx.Done():
+		return api.Top{}, fmt.Errorf("wait for other queries of the load: %w", ctx.Err())
 	}
-	return both, !m.closed
-}
-
-// top returns this node's part of the load.
-func (r *Recorder) top(ctx context.Context, q query) api.Top {
-	var meters []*Meter
-	var periods [][2]period
-	r.mu.Lock()
-	top := api.Top{Window: max(time.Since(r.previous), time.Second)}
-	for _, m := range r.meters {
-		if q.volume != "" && q.volume != m.volume {
+	s := r.sample.Load()
+	if s == nil || time.Since(s.taken) >= sampleLife {
+		s = r.takeSample()
+		r.sample.Store(s)
+	}
+	top := api.Top{Window: s.window}
+	var best [lists][]entry
+	for _, v := range s.volumes {
+		if q.volume != "" && q.volume != v.name {
 			continue
 		}
-		if both, open := m.snapshot(); open && both[0].total.Ops+both[1].total.Ops > 0 {
-			meters, periods = append(meters, m), append(periods, both)
-		}
-	}
-	r.mu.Unlock()
-
-	var best [lists][]entry
-	sums := map[key]Counts{}
-	for i, m := range meters {
-		previous, current := &periods[i][0], &periods[i][1]
-		current.total.add(&previous.total)
-		top.Volumes = append(top.Volumes, api.TopRow{Volume: m.volume, Name: m.volume, Load: current.total.load(top.Window)})
-		for list := range lists {
-			clear(sums)
-			previous.tables[list].sum(sums)
-			current.tables[list].sum(sums)
-			for k, c := range sums {
-				best[list] = q.insert(best[list], entry{m, k, c.load(top.Window)})
+		top.Volumes = append(top.Volumes, api.TopRow{Volume: v.name, Name: v.name, Load: v.load})
+		for list, entries := range v.best[q.sort] {
+			for _, e := range entries[:min(len(entries), q.limit)] {
+				best[list] = q.insert(best[list], e)
 			}
 		}
 	}
@@ -112,41 +99,21 @@ func (r *Recorder) top(ctx context.Context, q query) api.Top {
 		top.Users = append(top.Users, e.row(User(e.key[1]).String()))
 	}
 	for _, e := range best[exports] {
-		if path := e.meter.names.ExportPath(uint32(e.key[1])); path != "" {
+		if path := e.volume.names.ExportPath(uint32(e.key[1])); path != "" {
 			top.Exports = append(top.Exports, e.row(path))
 		}
 	}
-	top.Files = fileRows(ctx, best[files])
-	return top
+	s.findPaths(context.WithoutCancel(ctx), best[files]) // other queries need the result too
+	for _, e := range best[files] {
+		row := e.row(FileName(e.key[1], e.volume.paths))
+		row.Inode = e.key[1]
+		top.Files = append(top.Files, row)
+	}
+	return top, nil
 }
 
 func (e entry) row(name string) api.TopRow {
-	return api.TopRow{Volume: e.meter.volume, Name: name, Load: e.load}
-}
-
-// fileRows names files. It asks their volumes concurrently, because each may wait for its disk.
-func fileRows(ctx context.Context, entries []entry) []api.TopRow {
-	places := map[*Meter][]int{}
-	for i, e := range entries {
-		places[e.meter] = append(places[e.meter], i)
-	}
-	rows := make([]api.TopRow, len(entries))
-	var all sync.WaitGroup
-	for m, at := range places {
-		all.Go(func() {
-			var inodes []uint64
-			for _, i := range at {
-				inodes = append(inodes, entries[i].key[1])
-			}
-			paths := m.names.FilePaths(ctx, inodes)
-			for j, i := range at {
-				rows[i] = entries[i].row(FileName(inodes[j], paths))
-				rows[i].Inode = inodes[j]
-			}
-		})
-	}
-	all.Wait()
-	return rows
+	return api.TopRow{Volume: e.volume.name, Name: name, Load: e.load}
 }
 
 // combine adds up the parts of several nodes.

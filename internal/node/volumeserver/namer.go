@@ -16,6 +16,8 @@ const (
 	searchSlice = 50 * time.Millisecond
 	// searchShare limits a node's searches to 1% of the time, however often paths are requested.
 	searchShare = 100
+	// maxSearchCharge limits the cost of one search. One that takes longer has waited for the disk.
+	maxSearchCharge = 4 * searchSlice
 )
 
 // searchBudget paces the searches of all volumes on a node. The zero value allows a search.
@@ -24,15 +26,26 @@ type searchBudget struct {
 	paid time.Time // when the searches so far are within their share
 }
 
-func (b *searchBudget) allows() bool {
+// reserve reports whether a search may begin. If so, it charges a whole slice in advance, so that
+// concurrent searches count, and the caller must call settle.
+func (b *searchBudget) reserve() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return time.Until(b.paid) < searchShare*searchSlice
+	if time.Until(b.paid) >= searchShare*searchSlice {
+		return false
+	}
+	b.charge(searchSlice)
+	return true
 }
 
-func (b *searchBudget) spend(d time.Duration) {
+// settle replaces a reservation with the time that the search took.
+func (b *searchBudget) settle(took time.Duration) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
+	b.charge(min(took, maxSearchCharge) - searchSlice)
+}
+
+func (b *searchBudget) charge(d time.Duration) {
 	b.paid = time.Now().Add(max(time.Until(b.paid), 0) + searchShare*d)
 }
 
@@ -96,13 +109,13 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 	_ = n.users.Do(ctx, func(ctx context.Context) (err error) {
 		var began time.Time // of the search, if one is needed
 		found, err = n.finder.Find(n.volume, inos, func() bool {
-			if began.IsZero() && n.budget.allows() {
+			if began.IsZero() && n.budget.reserve() {
 				began = time.Now()
 			}
 			return ctx.Err() == nil && time.Since(began) < searchSlice
 		})
 		if !began.IsZero() {
-			n.budget.spend(time.Since(began))
+			n.budget.settle(time.Since(began))
 		}
 		return err
 	})

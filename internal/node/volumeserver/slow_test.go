@@ -42,13 +42,38 @@ func TestSearchBudget(t *testing.T) {
 		var b searchBudget
 		var spent time.Duration
 		for began := time.Now(); time.Since(began) < 1000*time.Second; time.Sleep(time.Second) {
-			for b.allows() {
-				b.spend(searchSlice)
+			for b.reserve() {
+				b.settle(searchSlice)
 				spent += searchSlice
 			}
 		}
 		if spent.Round(time.Second) != 10*time.Second {
 			t.Errorf("searches took %v of 1000 s", spent)
+		}
+
+		time.Sleep(time.Minute)
+		running := 0
+		for range 100 {
+			if b.reserve() {
+				running++
+			}
+		}
+		if running != 1 {
+			t.Fatalf("%d searches began at once", running)
+		}
+		b.settle(time.Millisecond)
+		for range 10 {
+			if !b.reserve() {
+				t.Fatal("short searches were charged in full")
+			}
+			b.settle(time.Millisecond)
+		}
+
+		b.reserve()
+		time.Sleep(time.Minute)
+		b.settle(time.Minute)
+		if time.Sleep(20 * time.Second); !b.reserve() {
+			t.Error("searches do not resume after a disk has hung")
 		}
 	})
 }
