@@ -63,9 +63,9 @@ volumes:
 #       server: smtp.example.com:587
 #       tls: starttls              # or implicit, or none
 #       user: nfs
-#       password_file: /etc/holdfast/smtp-password
+#       password_file: /etc/holdfast/notify/smtp-password
 #   - name: chat
-#     webhook: {url_file: /etc/holdfast/chat-url}
+#     webhook: {url_file: /etc/holdfast/notify/chat-url}
 #   - name: pager
 #     severity: down               # the least to send: attention, reduced, at risk or down
-#     command: /usr/local/bin/page
+#     command: /etc/holdfast/notify/page

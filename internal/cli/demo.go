@@ -31,7 +31,8 @@ SIGKILL, restarts it, and performs one planned transfer of the volume. At the en
 acknowledged writes, checks that no lock was lost, and compares the copies.
 
 With --keep, the cluster then stays up under a light load. Watch it on its web page, and press Enter
-to kill the leader again.
+to kill the leader again. A node that dies is restarted after 20 seconds. The nodes share one port
+in place of a floating address, so unlike a real cluster, the demo cannot replace a frozen leader.
 
 Exit code: 0 if nothing was lost, 1 otherwise.`,
 		Example: `  holdfast demo
@@ -112,7 +113,7 @@ func printDemo(o *options, res demo.Result) {
 	}
 }
 
-// demoDowntime is how long a leader that the user has killed stays down.
+// demoDowntime is how long a node that the user has killed stays down.
 const demoDowntime = 20 * time.Second
 
 // keepDemo keeps the cluster busy until ctx is done, and kills its leader whenever the user presses
@@ -124,7 +125,7 @@ func keepDemo(ctx context.Context, o *options, c *demo.Cluster, dir string, d *d
 	}
 	// The user must see this even when stdout carries JSON.
 	fmt.Fprintf(o.errOut, `
-The cluster keeps running, with four clients, until you press Ctrl-C. Open its web page, and accept
+The cluster keeps running under a light load until you press Ctrl-C. Open its web page, and accept
 the browser's warning about the demo's own certificate:
 
   %s
@@ -152,14 +153,17 @@ Data and logs are in %s.
 			enter <- struct{}{}
 		}
 	}()
+	fmt.Fprintln(o.errOut, "Press Enter to kill the leader.")
 	for {
-		fmt.Fprintln(o.errOut, "Press Enter to kill the leader.")
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-time.After(time.Second):
+			err = c.Revive(demoDowntime, d.Note)
 		case <-enter:
+			err = c.KillLeader(ctx, d.Note)
 		}
-		if err := c.KillLeader(ctx, demoDowntime, d.Note); err != nil && ctx.Err() == nil {
+		if err != nil && ctx.Err() == nil {
 			d.Note("%v", err)
 		}
 	}

@@ -1,11 +1,13 @@
 package cli
 
 import (
+	"context"
 	"strings"
 	"testing"
 
 	"holdfast/client"
 	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/drill"
 )
 
 func TestPrintDrill(t *testing.T) {
@@ -25,7 +27,8 @@ func TestMoves(t *testing.T) {
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 	var got []string
-	for _, move := range moves(client.Local(s.dir), "main", "c", true) {
+	c := client.Local(s.dir)
+	for _, move := range drill.Moves(func(ctx context.Context, to string) (api.TransferResult, error) { return c.MoveVolume(ctx, "main", to) }, "c", true) {
 		from, to, err := move(t.Context())
 		if err != nil {
 			t.Fatal(err)

@@ -63,7 +63,7 @@ func (o *options) explain(cmd *cobra.Command, s *api.Status, args, without []str
 	case len(without) > 0 && v != nil:
 		return o.whatIf(cmd, name, without)
 	case len(without) > 0:
-		return usagef("--without applies only to volumes and failover groups")
+		return usagef("%s is a node: to simulate the failure of several nodes, separate them with commas, as in --without a,b", name)
 	case v == nil:
 		alerts := alertsAbout(s, name)
 		return o.print(alerts, func() error {

@@ -49,7 +49,7 @@ type dirFlags struct {
 func (f *dirFlags) register(cmd *cobra.Command) {
 	cmd.Flags().Uint32Var(&f.owner, "uid", 0, "owner of the directory if it is created, as a user `ID`")
 	cmd.Flags().Uint32Var(&f.group, "gid", 0, "Unix group of the directory if it is created, as a numeric `ID`")
-	cmd.Flags().StringVar(&f.mode, "mode", "0755", "`permissions` of the directory if it is created, in octal")
+	cmd.Flags().StringVar(&f.mode, "mode", "0755", "`permissions` of the directory if it is created, in octal: with 0777 all users can create files in it, with 0755 only its owner can")
 }
 
 func (f *dirFlags) apply(cmd *cobra.Command, e *config.Export) error {

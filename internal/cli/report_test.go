@@ -7,6 +7,7 @@ import (
 	"context"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -38,6 +39,7 @@ func TestReport(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
+	check(errors.Join(os.WriteFile(in("node.yaml"), nil, 0o600), os.Mkdir(in("notify"), 0o700), os.Symlink("/bin/true", in("notify/true"))))
 	// on repeats a command on node a until it has the expected exit code.
 	on := func(want int, args ...string) string {
 		t.Helper()
@@ -52,7 +54,9 @@ func TestReport(t *testing.T) {
 	serve := func(name, at string) (stop func()) {
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
-		wg.Go(func() { runContext(ctx, strings.NewReader(""), "serve", "--data", in(name), "--listen", at) })
+		wg.Go(func() {
+			runContext(ctx, strings.NewReader(""), "serve", "--config", in("node.yaml"), "--data", in(name), "--listen", at)
+		})
 		t.Cleanup(wg.Wait)
 		return func() { cancel(); wg.Wait() }
 	}
@@ -81,12 +85,13 @@ groups:
 `, "PLANTED", round+"PLANTED")), 0o600))
 		on(ExitOK, "apply", "-f", in("spec"), "--yes", "--force")
 	}
-	check(os.WriteFile(in("url"), []byte("http://127.0.0.1:1/PLANTED6\n"), 0o600))
-	check(os.WriteFile(in("password"), []byte("PLANTED7\n"), 0o600))
-	on(ExitOK, "alert", "add", "ok", "--command", "/bin/true")
+	check(os.WriteFile(in("notify/url"), []byte("http://127.0.0.1:1/PLANTED6\n"), 0o600))
+	check(os.WriteFile(in("notify/password"), []byte("PLANTED7\n"), 0o600))
+	on(ExitUsage, "alert", "add", "shell", "--command", "/bin/sh")
+	on(ExitOK, "alert", "add", "ok", "--command", in("notify/true"))
 	on(ExitOK, "alert", "test")
-	on(ExitOK, "alert", "add", "hook", "--webhook-file", in("url"))
-	on(ExitOK, "alert", "add", "mail", "--to", "a@x.org", "--from", "b@x.org", "--server", "127.0.0.1:1", "--user", "u", "--password-file", in("password"))
+	on(ExitOK, "alert", "add", "hook", "--webhook-file", in("notify/url"))
+	on(ExitOK, "alert", "add", "mail", "--to", "a@x.org", "--from", "b@x.org", "--server", "127.0.0.1:1", "--user", "u", "--password-file", in("notify/password"))
 	on(ExitOK, "alert", "remove", "ok")
 	if out := on(ExitFailed, "alert", "test", "hook"); strings.Count(out, "FAILED") != 2 || !strings.Contains(out, "refused") || strings.Contains(out, "PLANTED") {
 		t.Errorf("alert test:\n%s", out)

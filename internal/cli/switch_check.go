@@ -120,6 +120,9 @@ func (s *switchover) checkCluster() *api.Config {
 			"Run this check on the other machines too. Form the cluster with `holdfast init` and `holdfast join`, which does not disturb the old server.")
 		return nil
 	}
+	if s.file.spec.Notify == nil { // an imported file has no channels, and a switch only adds
+		s.file.spec.Notify = cfg.Spec.Notify
+	}
 	p, err := s.planFor(ctx, c, s.file)
 	if err == nil {
 		err = p.inspect(s.cmd, s.options)

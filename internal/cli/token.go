@@ -86,7 +86,7 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			if err != nil {
 				return err
 			}
-			return printList(o, tokens, "there are no tokens: create one with `holdfast node add`", []string{"TOKEN", "ROLE", "REPLACES", "EXPIRES"},
+			return printList(o, tokens, "there are no join tokens: create one with `holdfast node add`, or see `holdfast user list` for API tokens", []string{"TOKEN", "ROLE", "REPLACES", "EXPIRES"},
 				func(t api.Token) []any { return []any{t.ID, t.Role, t.Replaces, timeText(t.Expires)} })
 		},
 	}

@@ -60,8 +60,8 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 			if err := flags.apply(cmd, &spec); err != nil {
 				return err
 			}
-			if cmd.Flags().Changed("mode") && len(spec.Exports) == 0 {
-				return usagef("--mode applies to the directory of an export: specify the export with --export")
+			if given := cmd.Flags().Changed; (given("mode") || given("uid") || given("gid")) && len(spec.Exports) == 0 {
+				return usagef("--uid, --gid and --mode apply to the directory of an export: specify the export with --export")
 			}
 			for i := range spec.Exports {
 				if err := dir.apply(cmd, &spec.Exports[i]); err != nil {
@@ -87,7 +87,7 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 	flags.storageFlags(o, cmd)
 	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
 	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
-	cmd.Flags().StringVar(&dir.mode, "mode", "0755", "`permissions` of the exported directory, in octal: with 0777 all users can create files in it, with 0755 only root can")
+	dir.register(cmd)
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return without waiting until the volume is served")
 	forceFlag(cmd, &force)
 	return cmd

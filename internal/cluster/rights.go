@@ -62,7 +62,7 @@ const (
 // because access to its disk gives access to its key. Data nodes admit machines that present a
 // token (RightVouch), but only administrators decide on trust. Commands of the cluster's log
 // bypass the public API's safety checks, so only data nodes and programs on their machines may send
-// them (RightCommand). Users cannot grant access, so removing a user ends all of its access.
+// them (RightCommand).
 var rights = map[Party][]Right{
 	PartyLocal:    {RightStatus, RightRun, RightCommand, RightRead, RightChange, RightData, RightCertify},
 	PartyAdmin:    {RightStatus, RightRead, RightChange, RightData, RightCertify},

@@ -9,7 +9,8 @@ const (
 	// maxUsers limits the number of users, including programs.
 	maxUsers = 1024
 	// maxEndedSessions limits State.EndedSessions. Beyond it, the oldest entry is dropped.
-	maxEndedSessions = 256
+	// maxEndedOfUser keeps one user from pushing out the entries of the others.
+	maxEndedSessions, maxEndedOfUser = 1024, 32
 )
 
 // UserRole determines a user's rights.
@@ -52,6 +53,7 @@ type User struct {
 // EndedSession is a session of the web page whose user has logged out.
 type EndedSession struct {
 	ID      string    `json:"id"`
+	User    string    `json:"user"`
 	Expires time.Time `json:"expires"` // when the session would have ended anyway
 }
 
@@ -157,8 +159,16 @@ func (c *change) endSessions(e *EndSessions) error {
 		c.event(EventConfig, "", "", "all sessions of the web page were ended")
 		return nil
 	}
-	ended := slices.DeleteFunc(slices.Clone(c.EndedSessions), func(s EndedSession) bool { return s.ID == e.Session.ID || !s.Expires.After(c.cmd.Time) })
-	ended = append(ended, *e.Session)
+	ended, own := []EndedSession{*e.Session}, 1
+	for _, s := range slices.Backward(c.EndedSessions) {
+		if s.User == e.Session.User {
+			own++
+		}
+		if s.ID != e.Session.ID && s.Expires.After(c.cmd.Time) && (s.User != e.Session.User || own <= maxEndedOfUser) {
+			ended = append(ended, s)
+		}
+	}
+	slices.Reverse(ended)
 	c.EndedSessions = ended[max(0, len(ended)-maxEndedSessions):]
 	return nil
 }

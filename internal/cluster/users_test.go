@@ -59,17 +59,18 @@ func TestRevokeRemovesUsers(t *testing.T) {
 
 func TestEndedSessionsAreBounded(t *testing.T) {
 	b := newBench(t)
-	end := func(id string) {
-		b.must(Command{EndSessions: &EndSessions{Session: &EndedSession{ID: id, Expires: b.now.Add(time.Hour)}}})
+	end := func(id, user string) {
+		b.must(Command{EndSessions: &EndSessions{Session: &EndedSession{ID: id, User: user, Expires: b.now.Add(time.Hour)}}})
 	}
-	for i := range maxEndedSessions + 1 {
-		end(fmt.Sprint(i))
+	end("first", "alice")
+	for i := range 2 * maxEndedOfUser {
+		end(fmt.Sprint(i), "mallory")
 	}
-	if ended := b.m.State().EndedSessions; len(ended) != maxEndedSessions || ended[0].ID != "1" {
-		t.Errorf("%d sessions, from %s", len(ended), ended[0].ID)
+	if ended := b.m.State().EndedSessions; len(ended) != 1+maxEndedOfUser || ended[0].ID != "first" || ended[1].ID != fmt.Sprint(maxEndedOfUser) {
+		t.Errorf("%d sessions, from %v", len(ended), ended[:2])
 	}
 	b.now = b.now.Add(time.Hour)
-	if end("last"); len(b.m.State().EndedSessions) != 1 {
+	if end("last", "bob"); len(b.m.State().EndedSessions) != 1 {
 		t.Error("expired sessions are kept")
 	}
 }

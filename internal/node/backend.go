@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
 	"slices"
@@ -57,7 +58,7 @@ func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.E
 
 // Do implements workflow.Cluster.
 func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	if err := cmd.Check(); err != nil {
+	if err := errors.Join(cmd.Check(), n.checkChannels(&cmd)); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	if err := n.checkListeners(&cmd); err != nil {

@@ -2,6 +2,7 @@ package node
 
 import (
 	"context"
+	"errors"
 	"path/filepath"
 	"slices"
 
@@ -51,10 +52,24 @@ func (n *Node) deliver(ctx context.Context, channel string, m *api.Notification)
 	if ch := n.state().Channel(channel); n.id.Role != identity.RoleData {
 		d.Error = "a witness sends no notifications"
 	} else if ch != nil {
-		d = notify.Sender{}.Send(ctx, &ch.Spec, m)
+		if err := ch.Spec.CheckFiles(n.local.NotifyDir()); err != nil {
+			d.Error = err.Error()
+		} else {
+			d = notify.Sender{}.Send(ctx, &ch.Spec, m)
+		}
 	}
 	d.Node = n.id.Name
 	return d
+}
+
+// checkChannels refuses a command that configures a channel which this node would refuse to use.
+func (n *Node) checkChannels(cmd *cluster.Command) (err error) {
+	if cmd.ApplySpec != nil {
+		for i := range cmd.ApplySpec.Spec.Notify {
+			err = errors.Join(err, cmd.ApplySpec.Spec.Notify[i].CheckFiles(n.local.NotifyDir()))
+		}
+	}
+	return err
 }
 
 // TestAlerts implements publicapi.Support.

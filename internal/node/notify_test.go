@@ -2,6 +2,7 @@ package node
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -44,8 +45,8 @@ func (c *testCluster) newInbox() *inbox {
 		in.got = append(in.got, m)
 	}))
 	c.t.Cleanup(hook.Close)
-	file := filepath.Join(c.dir, "url")
-	if err := os.WriteFile(file, []byte(hook.URL), 0o600); err != nil {
+	file := filepath.Join(c.dir, "notify", "url")
+	if err := errors.Join(os.Mkdir(filepath.Dir(file), 0o700), os.WriteFile(file, []byte(hook.URL), 0o600)); err != nil {
 		c.t.Fatal(err)
 	}
 	cfg, err := c.nodes[0].api().Config(c.context())

@@ -2,6 +2,7 @@ package browser
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -10,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"holdfast/client"
 	"holdfast/internal/cli/demo"
@@ -22,8 +22,9 @@ var readme = flag.String("readme", "", "run TestReadme, and write the README's s
 // site is a cluster of three processes in three zones, under load.
 type site struct {
 	*demo.Cluster
-	t   *testing.T
-	api *client.Client // of node a
+	t      *testing.T
+	api    *client.Client // of node a
+	binary string
 }
 
 func startSite(t *testing.T) *site {
@@ -37,7 +38,7 @@ func startSite(t *testing.T) *site {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s := &site{c, t, client.Local(c.Nodes[0].Dir)}
+	s := &site{c, t, client.Local(c.Nodes[0].Dir), binary}
 	t.Cleanup(func() {
 		s.api.Close()
 		s.check(c.Close())
@@ -100,7 +101,7 @@ func TestPage(t *testing.T) {
 	b.Audit("login")
 	logIn("bob", password)
 	b.Await(".verdict", `OK.*Yes.*4 clients.*At least 3 copies.*1 node.*any one zone`)
-	if text := b.Text("button"); strings.Contains(text, "Move") || strings.Contains(text, "Standby") {
+	if text := b.Text("button"); strings.Contains(text, "Move") || strings.Contains(text, "standby") {
 		t.Errorf("a viewer is offered actions:\n%s", text)
 	}
 	b.Click("Log out")
@@ -126,7 +127,7 @@ func TestPage(t *testing.T) {
 	b.Await("main", `reaches no other node.*CUT OFF.*Unknown.*Unknown.*Unknown`)
 	b.Click("Log out")
 	b.Open(s.link(c))
-	b.Await("h1", "CUT OFF")
+	b.Await("main", "Open on node a.*Open on node b.*CUT OFF")
 	b.Audit("cut-off")
 	s.check(s.Start(a))
 	b.Await("h1", "AT RISK")
@@ -140,7 +141,7 @@ func TestPage(t *testing.T) {
 	s.check(err)
 	b.Await(".verdict", `One copy.*scratch`)
 	s.check(s.Kill(s.Nodes[1]))
-	b.Await(".verdict", `DOWN.*No response from scratch`)
+	b.Await(".verdict", `DOWN.*Partly.*No response from scratch. Still served: demo and projects.*disks of b survive`)
 	b.Audit("down")
 
 	_, err = s.api.EndSessions(t.Context())
@@ -153,6 +154,11 @@ func act(t *testing.T, s *site, b *Browser) {
 	confirm := func(command, button, result string) {
 		t.Helper()
 		b.Await("dialog .command code", "^holdfast "+command+"$")
+		// With --help, the command only parses its flags.
+		line := "\"$0\"" + strings.TrimPrefix(b.Text("dialog .command code"), "holdfast") + " --help"
+		if out, err := exec.Command("sh", "-c", line, s.binary).CombinedOutput(); err != nil {
+			t.Errorf("%s: %s", line, out)
+		}
 		b.Click(button)
 		b.Await("dialog [role=status]", result)
 		b.Click("Close")
@@ -184,7 +190,7 @@ func act(t *testing.T, s *site, b *Browser) {
 	b.Choose("Move to", to)
 	b.Audit("move")
 	confirm("move demo --to "+to, "Move", "moved from node "+leader.Name+" to node "+to)
-	b.Click("Standby node " + to)
+	b.Click("Put in standby node " + to)
 	confirm("standby "+to, "Standby", "can be stopped")
 	b.Click("End standby of node " + to)
 	confirm("unstandby "+to, "End standby", "no longer")
@@ -197,8 +203,9 @@ func act(t *testing.T, s *site, b *Browser) {
 	b.Click("Create")
 	b.Await("dialog [role=status]", "nonsense")
 	b.Fill("Address", s.address(1))
+	b.Fill("Owner (UID)", "1000")
 	b.Audit("create")
-	confirm(`volume create projects --listen \S+ --copies 3 --export '/my files' --client 127.0.0.0/8:rw`, "Create", `is served.*mount -t nfs .* '127.0.1.1:/my files'`)
+	confirm(`volume create projects --listen \S+ --copies 3 --export '/my files' --client 127.0.0.0/8:rw --uid 1000`, "Create", `is served.*mount -t nfs .* '127.0.1.1:/my files'`)
 
 	b.Click("projects")
 	b.Click("Edit /my files")
@@ -219,7 +226,9 @@ func act(t *testing.T, s *site, b *Browser) {
 	b.Click("demo")
 	b.Click("Run a drill")
 	confirm("drill demo --back", "Run the drill", "the client waited.*Nothing was lost")
-	s.check(s.Holdfast(t.Context(), s.Nodes[0], "alert", "add", "pager", "--command", "/bin/true"))
+	pager := filepath.Join(filepath.Dir(s.Nodes[0].Config), "notify", "pager")
+	s.check(errors.Join(os.Mkdir(filepath.Dir(pager), 0o700), os.Symlink("/bin/true", pager)))
+	s.check(s.Holdfast(t.Context(), s.Nodes[0], "alert", "add", "pager", "--command", pager))
 	b.Click("Events")
 	b.Click("Send a test")
 	confirm("alert test", "Send", "Sent 3 messages")
@@ -272,7 +281,11 @@ func TestReadme(t *testing.T) {
 	b := Start(t, Host{})
 	b.Open(s.link(s.PageNode()))
 	b.Await("h1", "OK")
-	s.check(s.KillLeader(t.Context(), 5*time.Second, t.Logf))
+	s.check(s.KillLeader(t.Context(), t.Logf))
+	b.Await("main", "AT RISK.*clients waited")
+	for range 2 {
+		s.check(s.Revive(0, t.Logf))
+	}
 	b.Await("main", `OK.*[1-9]\d ops/s.*failover.*clients waited`)
 	s.check(os.MkdirAll(filepath.Dir(*readme), 0o755))
 	b.Screenshot(*readme, 940)

@@ -33,7 +33,7 @@ func TestPageWithLinuxClient(t *testing.T) {
 	b.Await("dialog", "moved from node "+leader.Name+" to node "+next.Name)
 	b.Click("Close")
 	t.Logf("the client waited %v", awaitProgress(t, loads, start, "the move"))
-	b.Await("main", `Requested by root \(link\).*1 client waited`)
+	b.Await("main", `root \(link\).*1 client waited`)
 	b.Click(clusterVolume)
 	b.Click("Run a drill")
 	b.Click("Run the drill")

@@ -120,6 +120,9 @@ type NodeStatus struct {
 	Started time.Time `json:"started,omitzero"` // set if the node was reachable
 	Standby bool      `json:"standby,omitempty"`
 	Leaving bool      `json:"leaving,omitempty"` // being removed or replaced
+	// Unaware is set if the node has not noticed that the cluster has no leader, or has an older
+	// configuration than the responding node. It is only for that node's own use.
+	Unaware bool `json:"-"`
 	// Page is the URL of the node's web page, if the node was reachable and serves one.
 	Page string `json:"page,omitempty"`
 	// Expires is when the node's certificate expires. Nodes renew their certificates automatically.

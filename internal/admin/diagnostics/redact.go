@@ -77,6 +77,9 @@ func NewRedactor(s *cluster.State, secrets ...string) *Redactor {
 		if e.Kind == cluster.EventConfig {
 			k.assignments(e.Text)
 		}
+		if cut := cutDefinitions(&e); cut != e.Text {
+			k[e.Text] = cut
+		}
 	}
 	var pairs []string
 	for _, text := range slices.SortedFunc(maps.Keys(k), func(a, b string) int { return cmp.Compare(len(b), len(a)) }) {
@@ -178,10 +181,15 @@ func Public(s *cluster.State) *cluster.State {
 	s = s.Public()
 	s.Events = slices.Clone(s.Events)
 	for i := range s.Events {
-		e := &s.Events[i]
-		if at := definition.FindStringIndex(e.Text); at != nil && (e.Kind == cluster.EventConfig || e.Kind == cluster.EventNode) {
-			e.Text = e.Text[:at[1]] + " " + hidden
-		}
+		s.Events[i].Text = cutDefinitions(&s.Events[i])
 	}
 	return s
+}
+
+// cutDefinitions returns an event's text up to the first parameter or command that it quotes.
+func cutDefinitions(e *cluster.Event) string {
+	if at := definition.FindStringIndex(e.Text); at != nil && (e.Kind == cluster.EventConfig || e.Kind == cluster.EventNode) {
+		return e.Text[:at[1]] + " " + hidden
+	}
+	return e.Text
 }

@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -42,13 +43,13 @@ type Authenticator struct {
 	mu    sync.Mutex
 	links map[string]link // by the hash of the secret
 	// spent holds the tickets that were used here, and the sessions that were ended here, until
-	// they expire.
-	spent map[string]time.Time
+	// they expire. They are listed by user, so that one user cannot fill the list for all.
+	spent map[string]map[string]time.Time
 }
 
 // New returns an Authenticator. state returns the node's current cluster state.
 func New(clusterKey []byte, state func() *cluster.State) *Authenticator {
-	return &Authenticator{key: clusterKey, state: state, hashing: make(chan struct{}, 1), links: map[string]link{}, spent: map[string]time.Time{}}
+	return &Authenticator{key: clusterKey, state: state, hashing: make(chan struct{}, 1), links: map[string]link{}, spent: map[string]map[string]time.Time{}}
 }
 
 var encoding = base64.RawURLEncoding.Strict()
@@ -118,8 +119,13 @@ func (a *Authenticator) Password(ctx context.Context, from netip.Prefix, name, p
 	}
 	a.failures.refund(from, name)
 	s := newSession(state, name, u.Role)
-	s.Secret = a.mac("secret", u.Hash)
+	s.Secret = a.stamp(u)
 	return s, nil
+}
+
+// stamp returns a value that any change of the user changes, even one that is undone later.
+func (a *Authenticator) stamp(u *cluster.User) string {
+	return a.mac("stamp", u.Hash, string(u.Role), strconv.FormatInt(u.Changed.UnixNano(), 10))
 }
 
 // tokenPrefix lets scanners recognize a token that was leaked.

@@ -93,6 +93,7 @@ func TestSessionsEnd(t *testing.T) {
 		{"the user is removed", false, func(f *fixture, _ *Session) { f.state.Users = nil }},
 		{"the password changes", false, func(f *fixture, _ *Session) { f.state.Users[0].Hash += "x" }},
 		{"the role changes", false, func(f *fixture, _ *Session) { f.state.Users[0].Role = cluster.UserViewer }},
+		{"a change is undone", false, func(f *fixture, _ *Session) { f.state.Users[0].Changed = time.Now() }},
 		{"logout without a majority", true, func(f *fixture, s *Session) { f.b.End(s) }},
 		{"logout on another node", true, func(f *fixture, s *Session) {
 			f.state.EndedSessions = []cluster.EndedSession{*f.a.End(s).EndSessions.Session}
@@ -145,6 +146,10 @@ func TestLinksAndTickets(t *testing.T) {
 				t.Errorf("%s: %v", what, err)
 			}
 			return s
+		}
+		flood := Session{ID: "x", Name: "mallory", Expires: time.Now().Add(time.Hour)}
+		for range maxSpent {
+			redeem("another user's ticket", f.b, f.a.Ticket(&flood), true)
 		}
 		first, late := link(), link()
 		redeem("a link on another node", f.b, first, false)

@@ -22,9 +22,9 @@ const (
 	// linkLifetime and ticketLifetime are how long an unused link and an unused ticket are valid.
 	linkLifetime   = 10 * time.Minute
 	ticketLifetime = 5 * time.Minute
-	// maxLinks and maxSpent bound the memory for unused links, and for used tickets and ended
-	// sessions.
-	maxLinks, maxSpent = 256, 1 << 14
+	// maxLinks and maxSpent bound the memory for unused links, and for one user's used tickets and
+	// ended sessions.
+	maxLinks, maxSpent = 256, 1024
 )
 
 // Session is a user's login. The browser keeps it, signed.
@@ -62,7 +62,7 @@ var errEnded = denied("the session has ended: log in again")
 func (a *Authenticator) check(s *Session) error {
 	state, now := a.state(), time.Now()
 	a.mu.Lock()
-	_, ended := a.spent[s.ID]
+	_, ended := a.spent[s.Caller().Name][s.ID]
 	a.mu.Unlock()
 	// A node whose state is behind must still accept a session of a later epoch.
 	if ended || !now.Before(s.Expires) || s.Epoch < state.SessionEpoch ||
@@ -70,7 +70,7 @@ func (a *Authenticator) check(s *Session) error {
 		return errEnded
 	}
 	if s.Secret != "" {
-		if u := state.User(s.Name); u == nil || u.Role != s.Role || !equal(a.mac("secret", u.Hash), s.Secret) {
+		if u := state.User(s.Name); u == nil || !equal(a.stamp(u), s.Secret) {
 			return errEnded
 		}
 	}
@@ -115,20 +115,24 @@ func (a *Authenticator) Resume(cookie, proof string) (Session, error) {
 
 // End ends a session on this node, and returns the command that ends it on all others.
 func (a *Authenticator) End(s *Session) cluster.Command {
-	a.spend(s.ID, s.Expires)
-	return cluster.Command{EndSessions: &cluster.EndSessions{Session: &cluster.EndedSession{ID: s.ID, Expires: s.Expires}}}
+	user := s.Caller().Name
+	a.spend(user, s.ID, s.Expires)
+	return cluster.Command{EndSessions: &cluster.EndSessions{Session: &cluster.EndedSession{ID: s.ID, User: user, Expires: s.Expires}}}
 }
 
-// spend records an ID, and reports whether it was new and there was room for it.
-func (a *Authenticator) spend(id string, expires time.Time) bool {
+// spend records an ID of a user, and reports whether it was new and there was room for it.
+func (a *Authenticator) spend(user, id string, expires time.Time) bool {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	now := time.Now()
-	maps.DeleteFunc(a.spent, func(_ string, until time.Time) bool { return until.Before(now) })
-	if _, used := a.spent[id]; used || len(a.spent) >= maxSpent {
+	if a.spent[user] == nil {
+		a.spent[user] = map[string]time.Time{}
+	}
+	spent, now := a.spent[user], time.Now()
+	maps.DeleteFunc(spent, func(_ string, until time.Time) bool { return until.Before(now) })
+	if _, used := spent[id]; used || len(spent) >= maxSpent {
 		return false
 	}
-	a.spent[id] = expires
+	spent[id] = expires
 	return true
 }
 
@@ -175,7 +179,7 @@ func (a *Authenticator) Redeem(secret string) (Session, error) {
 	delete(a.links, id)
 	a.mu.Unlock()
 	var t ticket
-	if a.open("ticket", secret, &t) && time.Now().Before(t.Expires) && a.spend(t.ID, t.Expires) {
+	if a.open("ticket", secret, &t) && time.Now().Before(t.Expires) && a.spend(t.Session.Caller().Name, t.ID, t.Expires) {
 		l = link{t.Session, t.Expires}
 	}
 	if !time.Now().Before(l.expires) {

@@ -55,7 +55,10 @@ func sends(s *api.Status) bool {
 	if s.Role != string(cluster.RoleData) || s.Verdict.Severity == api.SeverityRemoved {
 		return false
 	}
-	return leads(s) || !s.Quorum.Serving && slices.Min(responding(s)) == s.ID
+	better := func(n api.NodeStatus) bool {
+		return n.ID < s.ID && n.State == api.NodeAnswers && n.Role == string(cluster.RoleData) && !n.Unaware
+	}
+	return leads(s) || !s.Quorum.Serving && !slices.ContainsFunc(s.Nodes, better)
 }
 
 // check is one observation of the cluster.
@@ -64,8 +67,14 @@ type check struct {
 	failovers []api.Failover // newest first
 }
 
+// keyOf identifies an alert across checks. An outage of a volume or group stays the same incident
+// whichever node holds it, and ends even if that node never returns.
 func keyOf(a *api.Alert) cluster.AlertKey {
-	return cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
+	key := cluster.AlertKey{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}
+	if a.Severity == api.SeverityDown && a.Volume+a.Group != "" {
+		key.Node = ""
+	}
+	return key
 }
 
 func rank[S ~string](severity S) int { return slices.Index(api.Severities, api.Severity(severity)) }

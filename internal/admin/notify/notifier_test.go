@@ -21,12 +21,13 @@ import (
 
 // world is a cluster of the data nodes a, b and c, with one channel.
 type world struct {
-	t      *testing.T
-	nodes  [3]*Notifier
-	disks  [3]vfs.FS
-	stop   [3]func()
-	status api.Status // alerts and maintenance
-	moves  []api.Failover
+	t       *testing.T
+	nodes   [3]*Notifier
+	disks   [3]vfs.FS
+	stop    [3]func()
+	status  api.Status // alerts and maintenance
+	moves   []api.Failover
+	unaware string // the nodes that respond, but do not know the channel
 
 	mu          sync.Mutex
 	channel     cluster.Channel
@@ -94,7 +95,7 @@ func (w *world) run(checks int, want string, alerts ...api.Alert) {
 			s.Node, s.ID, s.Role, s.Alerts = names[i:i+1], uint64(i+1), "data", alerts
 			s.ClusterLeader, s.Quorum.Serving = w.leader, w.leader != ""
 			for k := range names {
-				o := api.NodeStatus{Name: names[k : k+1], ID: uint64(k + 1), Role: "data", State: api.NodeAnswers}
+				o := api.NodeStatus{Name: names[k : k+1], ID: uint64(k + 1), Role: "data", State: api.NodeAnswers, Unaware: strings.Contains(w.unaware, names[k:k+1])}
 				if k == i {
 					o.State = api.NodeSelf
 				} else if strings.Contains(w.off, o.Name) {
@@ -102,7 +103,7 @@ func (w *world) run(checks int, want string, alerts ...api.Alert) {
 				}
 				s.Nodes = append(s.Nodes, o)
 			}
-			if !strings.Contains(w.off, s.Node) {
+			if !strings.Contains(w.off+w.unaware, s.Node) {
 				n.Observe(w.t.Context(), &s, w.moves)
 			}
 		}
@@ -170,6 +171,19 @@ func TestNotifier(t *testing.T) {
 			w.run(2, "a +disk-slow", slow)
 			w.set("a", "c", "")
 			w.run(30, "")
+		},
+		"an outage outlives its nodes": func(w *world) {
+			stopped := api.Alert{Code: "group-stopped", Severity: api.SeverityDown, Group: "g", Node: "c"}
+			w.set("a", "c", "")
+			w.run(30, "a +group-stopped", stopped)
+			stopped.Node = "b"
+			w.run(30, "", stopped)
+			w.run(30, "a -group-stopped")
+		},
+		"the first survivor does not know the channel": func(w *world) {
+			w.set("", "", "")
+			w.unaware = "a"
+			w.run(30, "b +volume-down", down)
 		},
 		"maintenance": func(w *world) {
 			w.run(2, "a +volume-weak", weak)

@@ -106,7 +106,7 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("Events", "Returns the cluster's events, oldest first."),
 		apiserver.Handle("GET /v1/failovers", cluster.RightRead, b.Env.Failovers).
 			Doc("Failovers", "Returns the reports of failovers and moves, newest first."),
-		apiserver.Handle("GET /v1/doctor", cluster.RightRead, func(ctx context.Context, _ api.None) ([]api.Finding, error) { return b.Monitor.Doctor(ctx) }).
+		costly(apiserver.Handle("GET /v1/doctor", cluster.RightRead, func(ctx context.Context, _ api.None) ([]api.Finding, error) { return b.Monitor.Doctor(ctx) })).
 			Doc("Doctor", "Checks the node's machine for problems."),
 		apiserver.Handle("GET /v1/config", cluster.RightRead, volumes.Config).
 			Doc("Config", "Returns the whole configuration."),
@@ -170,9 +170,9 @@ func Routes(b Backend) []apiserver.Route {
 			return b.Leaders.Explain(ctx, by(ctx), volume)
 		}).
 			Doc("Explain", "Explains why a volume is on its node."),
-		apiserver.HandleNamed("GET /v1/volumes/{volume}/locks", cluster.RightRead, func(ctx context.Context, volume string, _ api.None) ([]api.LockStatus, error) {
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/locks", cluster.RightRead, func(ctx context.Context, volume string, _ api.None) ([]api.LockStatus, error) {
 			return b.Leaders.Locks(ctx, by(ctx), volume)
-		}).
+		})).
 			Doc("Locks", "Lists the locks, share reservations and delegations in a volume."),
 		apiserver.HandleNamed("GET /v1/volumes/{volume}/history", cluster.RightRead, func(ctx context.Context, volume string, _ api.None) (api.History, error) {
 			return b.Activity.History(ctx, volume)
@@ -214,7 +214,7 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("Certificates", "Lists the administrators' certificates."),
 		apiserver.Handle("POST /v1/certificates", cluster.RightCertify, access.CreateCertificate).
 			Doc("CreateCertificate", "Signs an administrator's certificate."),
-		apiserver.HandleNamed("DELETE /v1/certificates/{serial}", cluster.RightChange, access.Revoke).
+		apiserver.HandleNamed("DELETE /v1/certificates/{serial}", cluster.RightCertify, access.Revoke).
 			Doc("Revoke", "Revokes a certificate and everything that was issued with it."),
 		apiserver.Handle("GET /v1/users", cluster.RightRead, users.List).
 			Doc("Users", "Lists the users of the web page and its API."),

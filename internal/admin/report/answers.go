@@ -46,6 +46,7 @@ func (a *Answers) Merge(s *api.Status) {
 		switch {
 		case answers:
 			ns.State, ns.Release, ns.Started = api.NodeAnswers, o.Release, o.Started
+			ns.Unaware = s.Quorum.Leaderless > 0 && o.Quorum.Leaderless == 0 || o.Revision < s.Revision
 			if at := slices.IndexFunc(o.Nodes, func(o api.NodeStatus) bool { return o.ID == ns.ID }); at >= 0 {
 				ns.Disks, ns.Page = o.Nodes[at].Disks, o.Nodes[at].Page
 			}

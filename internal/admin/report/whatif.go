@@ -30,7 +30,7 @@ func WhatIf(s *api.Status, without []string) api.WhatIf {
 func Tolerance(s *api.Status) *api.Tolerance {
 	now := WhatIf(s, nil)
 	all := slices.Concat(now.Volumes, now.Groups)
-	if slices.ContainsFunc(all, func(o api.Outcome) bool { return o.Fate != api.FateUnaffected }) {
+	if s.Verdict.Severity == api.SeverityDown || slices.ContainsFunc(all, func(o api.Outcome) bool { return o.Fate != api.FateUnaffected }) {
 		return nil
 	}
 	var names []string

@@ -56,6 +56,7 @@ func TestWhatIf(t *testing.T) {
 		{"a pair", "ab", pair, "a", "moves to node b after fencing", one},
 		{"a pair that cannot fence", "ab", func(s *api.Status) { pair(s); s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultPairUnready}} }, "a", "stops", none},
 		{"down already", "abc", func(s *api.Status) { s.Volumes[0].Serving = false }, "a", "is not known", nil},
+		{"an outage that only an alert shows", "abc", func(s *api.Status) { s.Verdict.Severity = api.SeverityDown }, "a", "moves", nil},
 		{"a group", "abw", onGroup(api.GuardWatchdog, "a", "b"), "a", "moves to node b once the watchdog", one},
 		{"a group's majority", "abw", onGroup(api.GuardWatchdog, "a", "b"), "bw", "stops", one},
 		{"a group without a spare", "abw", onGroup(api.GuardWatchdog, "a"), "a", "stops, because no other", none},

@@ -141,12 +141,18 @@ func TestEveryRoute(t *testing.T) {
 func TestViewersSeeNoPasswords(t *testing.T) {
 	s := newSite(t)
 	s.state.Nodes = []cluster.Node{{Name: "a", Fence: config.Fence{Agent: "fence_ipmilan", With: []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`}}}}
+	s.state.Events = []cluster.Event{{Kind: cluster.EventConfig, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"}}
 	s.handler = s.server.Handler([]apiserver.Route{
+		apiserver.Handle("GET /v1/events", cluster.RightRead, func(context.Context, api.None) ([]cluster.Event, error) { return s.state.Events, nil }),
 		apiserver.Handle("GET /v1/config", cluster.RightRead, func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
 	})
 	viewer, admin := s.send("GET /v1/config", "", s.token(cluster.UserViewer)), s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))
 	if want := `{"name":"a","fence":{"agent":"fence_ipmilan","with":["ip=10.0.9.1","password=[hidden]","community=[hidden]"]}}`; !strings.Contains(viewer.Body.String(), want) {
 		t.Errorf("a viewer gets %s", viewer.Body)
+	}
+	s.state.Users = nil
+	if events := s.send("GET /v1/events", "", s.token(cluster.UserViewer)).Body.String(); strings.Contains(events, "SECRET") || !strings.Contains(events, "monitors") {
+		t.Errorf("a viewer gets %s", events)
 	}
 	if !strings.Contains(admin.Body.String(), "SECRET") { // an administrator sends the configuration back
 		t.Errorf("an administrator gets %s", admin.Body)

@@ -29,6 +29,7 @@ type Node struct {
 	api     *client.Client
 	cmd     *exec.Cmd
 	exited  chan struct{} // closed when cmd exits
+	died    time.Time     // when Revive found the node dead
 }
 
 // Cluster is a set of local nodes that serve NFS on one loopback address.

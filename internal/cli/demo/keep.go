@@ -2,10 +2,12 @@ package demo
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"math"
 	"math/rand/v2"
 	"net/netip"
+	"slices"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -96,9 +98,11 @@ func (n *Node) Link(ctx context.Context) (api.Link, error) {
 	return n.api.CreateLink(ctx, api.LinkRequest{})
 }
 
-// KillLeader kills the leader, and restarts it after the given time. It spares PageNode, from which
-// the user is watching.
-func (c *Cluster) KillLeader(ctx context.Context, downtime time.Duration, note func(format string, args ...any)) error {
+// KillLeader kills the leader. It spares PageNode, from which the user is watching.
+func (c *Cluster) KillLeader(ctx context.Context, note func(format string, args ...any)) error {
+	if slices.ContainsFunc(c.Nodes, (*Node).dead) {
+		return errors.New("a node is still down: wait until it has restarted")
+	}
 	leader, err := c.AwaitInSync(ctx, eventTimeout)
 	if err == nil && leader == c.PageNode() {
 		note("moving the volume away from node %s first, because it serves your page", leader.Name)
@@ -109,13 +113,28 @@ func (c *Cluster) KillLeader(ctx context.Context, downtime time.Duration, note f
 	if err != nil {
 		return err
 	}
-	note("sending SIGKILL to node %s, the leader; it restarts in %v", leader.Name, downtime)
-	if err := c.Kill(leader); err != nil {
-		return err
+	note("sending SIGKILL to node %s, the leader", leader.Name)
+	return c.Kill(leader)
+}
+
+func (n *Node) dead() bool { return n.cmd == nil || n.checkAlive() != nil }
+
+// Revive restarts the nodes that have been dead for the given time, whatever killed them. It must
+// be called regularly.
+func (c *Cluster) Revive(downtime time.Duration, note func(format string, args ...any)) error {
+	for _, n := range c.Nodes {
+		switch {
+		case !n.dead():
+		case n.died.IsZero():
+			n.died = time.Now()
+			note("node %s is down, and restarts in %v", n.Name, downtime)
+		case time.Since(n.died) >= downtime:
+			n.died = time.Time{}
+			note("restarting node %s", n.Name)
+			if err := c.Start(n); err != nil {
+				return err
+			}
+		}
 	}
-	if !pause(ctx, downtime) {
-		return ctx.Err()
-	}
-	note("restarting node %s", leader.Name)
-	return c.Start(leader)
+	return nil
 }

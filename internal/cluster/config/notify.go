@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/mail"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 	"unicode"
@@ -237,4 +238,25 @@ func (d *differ) channels(old, next []Channel) {
 			d.value(key+".severity", p.old.LeastSeverity(), p.next.LeastSeverity(), "")
 		}
 	}
+}
+
+// NotifyDir returns the directory for the secrets and programs of channels, which is next to the
+// node's configuration file.
+func (l *Local) NotifyDir() string {
+	file, err := filepath.Abs(cmp.Or(l.File(), DefaultLocalPath))
+	if err != nil { // the working directory is gone
+		file = DefaultLocalPath
+	}
+	return filepath.Join(filepath.Dir(file), "notify")
+}
+
+// CheckFiles returns an error if the channel names a file outside dir. Otherwise any user who may
+// change the configuration could have a node mail out its keys, or run a shell.
+func (c *Channel) CheckFiles(dir string) error {
+	for _, name := range []string{c.Mail.PasswordFile, c.Webhook.URLFile, c.Command} {
+		if name != "" && (filepath.Clean(name) != name || filepath.Dir(name) != dir) {
+			return fmt.Errorf("channel %s can use only files in %s: put its secret or program there on each data node, or a symbolic link to it", c.Name, dir)
+		}
+	}
+	return nil
 }

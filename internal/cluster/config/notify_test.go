@@ -34,3 +34,16 @@ func TestChannels(t *testing.T) {
 		}
 	}
 }
+
+func TestChannelFiles(t *testing.T) {
+	dir := new(Local).NotifyDir()
+	for name, allowed := range map[string]bool{
+		"/etc/holdfast/notify/page": true, "/bin/sh": false, "/etc/holdfast/web.key": false, "/etc/holdfast/notify/link/../web.key": false, "/etc/holdfast/notify/..": false,
+	} {
+		for _, c := range []Channel{{Command: name}, {Mail: Mail{PasswordFile: name}}, {Webhook: Webhook{URLFile: name}}} {
+			if err := c.CheckFiles(dir); (err == nil) != allowed {
+				t.Errorf("%+v: %v", c, err)
+			}
+		}
+	}
+}

@@ -156,7 +156,8 @@ func (cl *clientState) release(ctx context.Context, by, which string) ([]api.Cli
 			return nil, api.Errorf(http.StatusServiceUnavailable, "the leader of volume %s is changing: try again", cl.name)
 		}
 	}
-	limited, cancel := context.WithTimeout(ctx, releaseTimeout)
+	// The locks are gone even if the caller is, so the event must still name the caller.
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
 	defer cancel()
 	var released []api.ClientStatus
 	for _, c := range found {
@@ -169,8 +170,8 @@ func (cl *clientState) release(ctx context.Context, by, which string) ([]api.Cli
 			Kind: cluster.EventClient, Volume: cl.name, Node: cl.node.Name,
 			Text: fmt.Sprintf("client %s at %s was released, with %d opens, %d locks and %d delegations", c.Owner, c.Addr, c.Opens, c.Locks, c.Delegations),
 		}
-		if _, err := cl.host.Do(ctx, by, cluster.Command{Note: &note}); err != nil {
-			cl.log.Warn("failed to record the release of a client", "client", c.Owner, "err", err)
+		if _, err := cl.host.Do(limited, by, cluster.Command{Note: &note}); err != nil {
+			cl.log.Warn("failed to record the release of a client", "client", c.Owner, "by", by, "err", err)
 		}
 		released = append(released, clientStatus(&c, cl.conns.silences()(&c)))
 	}

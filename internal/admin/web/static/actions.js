@@ -1,15 +1,15 @@
 // The dialogs that change the cluster. Each says what it will do, and shows the equivalent command.
 
 import { html, useContext, useEffect, useId, useLayoutEffect, useRef, useState } from "./lib.js";
-import { call, signals, url, usePoll } from "./api.js";
+import { call, signals, url } from "./api.js";
 import { command, count, duration, list, number, visible } from "./format.js";
-import { Cluster, Command, Name, Prose, responds } from "./parts.js";
+import { Cluster, Command, Name, Prose, isolated, responds } from "./parts.js";
 
 /** Act is a button that opens a dialog. `about` completes its label for screen readers. */
 export function Act({ label, about = "", dialog }) {
-  const { session, old, open } = useContext(Cluster);
+  const { status, session, old, open } = useContext(Cluster);
   if (session.role !== "administrator") return null;
-  return html`<button aria-label=${`${label} ${visible(about)}`.trim()} disabled=${old} onClick=${() => open(dialog)}>${label}</button>`;
+  return html`<button aria-label=${`${label} ${visible(about)}`.trim()} disabled=${old || isolated(status)} onClick=${() => open(dialog)}>${label}</button>`;
 }
 
 /** Dialog calls `run` once the user confirms. `run` returns the sentences that report the result. */
@@ -109,7 +109,7 @@ export function Move({ volume, group }) {
   }
   return html`
     <${Dialog} title="Move ${name}" confirm="Move" line=${command("move", name, to && ["--to", to])} run=${run}>
-      <p>${from ? `Node ${from} hands ${name} over to another node.` : `No node is serving ${name}.`} ${pauseOf(holder)}</p>
+      <p>${from ? `Node ${from} hands ${name} over to another node. ${pauseOf(holder)}` : `No node is serving ${name}, so a move will probably be refused.`}</p>
       <${Field} label="Move to" options=${targets(volume, holder)} ...${field("to")} />
     <//>
   `;
@@ -143,8 +143,10 @@ export function Drill({ volume: v }) {
 }
 
 function Standby({ node: { name } }) {
-  const { data } = usePoll(url`/v1/what-if?without=${name}`, 5);
-  const named = (fate) => [...data.volumes, ...data.groups].filter((o) => o.fate === fate).map((o) => o.name);
+  const { status } = useContext(Cluster);
+  const volumes = status.volumes?.filter((v) => v.leader === name) ?? [];
+  const groups = status.groups?.filter((g) => g.node === name) ?? [];
+  const names = (all) => list(all.map((x) => x.name));
   async function run() {
     await call("POST", url`/v1/nodes/${name}/standby`, {});
     return [`node ${name} is in standby and can be stopped`];
@@ -152,8 +154,9 @@ function Standby({ node: { name } }) {
   return html`
     <${Dialog} title="Put node ${name} into standby" confirm="Standby" line=${command("standby", name)} run=${run}>
       <p>The node hands over everything that it serves, so that you can stop it. It keeps its copies up to date for as long as it runs.</p>
-      ${data && html`<p>${named("moves").length ? `This moves ${list(named("moves"))}, whose clients pause.` : "Nothing has to move."}</p>`}
-      ${data && named("stops").length > 0 && html`<p class="note warn">The cluster may refuse, because ${list(named("stops"))} would stop without this node.</p>`}
+      <p>${volumes.length + groups.length ? `This moves ${names([...volumes, ...groups])}, whose clients pause.` : "Nothing has to move."}</p>
+      ${groups.length > 0 && html`<p class="note warn">Each failover group (${names(groups)}) stops, and then starts on another node.</p>`}
+      <p>The cluster refuses if anything could not continue without this node.</p>
     <//>
   `;
 }
@@ -172,7 +175,7 @@ function Resume({ node: { name } }) {
 
 export function StandbyButton({ node }) {
   if (node.standby) return html`<${Act} label="End standby" about="of node ${node.name}" dialog=${html`<${Resume} node=${node} />`} />`;
-  return responds(node) && html`<${Act} label="Standby" about="node ${node.name}" dialog=${html`<${Standby} node=${node} />`} />`;
+  return responds(node) && html`<${Act} label="Put in standby" about="node ${node.name}" dialog=${html`<${Standby} node=${node} />`} />`;
 }
 
 export function Retry({ group: { name } }) {
@@ -282,10 +285,10 @@ export function CreateVolume() {
       <div class="entry">
         <${Field} label="Name" required ...${field("name")} />
         <${Field} label="Copies" options=${["1", "2", "3", "5"].map((n) => [n, n])} ...${field("copies")} />
-        <${Field} label="Size limit" placeholder="none, or 500GiB" ...${field("size")} />
+        <${Field} label="Limit (optional)" placeholder="500GiB" ...${field("size")} />
       </div>
       <${Field} label="Address" placeholder="10.0.0.50/24" required ...${field("address")}
-        hint="An unused address in the clients' network, with its prefix length. It moves with the volume. IP:PORT is an address that does not move." />
+        hint="An unused address in the clients' network, such as 10.0.0.50/24, which moves with the volume. For a trial on one machine, use 127.0.0.1:20490." />
       <${ExportFields} field=${field} />
     <//>
   `;

@@ -3,7 +3,7 @@
 import { html, render, useContext, useEffect, useRef, useState } from "./lib.js";
 import { call, logIn, signals, usePoll } from "./api.js";
 import { duration, time } from "./format.js";
-import { Badge, Cluster, Prose } from "./parts.js";
+import { Badge, Cluster, Prose, isolated } from "./parts.js";
 import { Field, useFields } from "./actions.js";
 import { Events, EventsView } from "./events.js";
 import { Failovers, FailoversView, useFailovers } from "./failovers.js";
@@ -11,7 +11,7 @@ import { GroupView } from "./group.js";
 import { LoadView } from "./load.js";
 import { ClusterMap } from "./map.js";
 import { NodeView } from "./node.js";
-import { Alerts, Verdict, isolated } from "./verdict.js";
+import { Alerts, Verdict } from "./verdict.js";
 import { VolumeView } from "./volume.js";
 
 // A status is old after this many milliseconds even if no request has failed, as after sleep.
@@ -61,19 +61,26 @@ function useAge(at) {
   return age;
 }
 
-/** otherPages remembers each node's page, because a node that is cut off no longer knows them. */
+/**
+ * otherPages lists the other data nodes' pages. A silent node does not report its page, so this
+ * falls back to the last known one, and then to the node's address with this page's port.
+ */
 function otherPages(status) {
-  const known = new Map(JSON.parse(localStorage.pages ?? "[]"));
   if (!status?.nodes) return [];
-  const pages = status.nodes.map((n) => [n.name, n.page ?? known.get(n.name)]).filter(([, page]) => page?.startsWith("https://"));
-  localStorage.pages = JSON.stringify(pages);
-  return pages.filter(([name]) => name !== status.node);
+  const known = new Map(JSON.parse(localStorage.pages ?? "[]"));
+  const reported = status.nodes.map((n) => [n.name, n.state === "unresponsive" ? known.get(n.name) : n.page]).filter(([, page]) => page);
+  localStorage.pages = JSON.stringify(reported);
+  const guess = (n) => n.state === "unresponsive" && `https://${n.peer.replace(/\d+$/, location.port || 443)}/`;
+  return status.nodes
+    .filter((n) => n.role === "data" && n.name !== status.node)
+    .map((n) => ({ name: n.name, page: new Map(reported).get(n.name), guess: guess(n) }))
+    .filter(({ page, guess }) => page || guess);
 }
 
-/** Elsewhere offers the other nodes' pages. The ticket saves a second login if it is still fresh. */
+/** Elsewhere offers the other nodes' pages. The ticket saves a login, but a guess does not get it. */
 function Elsewhere({ pages, ticket }) {
-  const go = (page) => location.assign(`${page}#login=${ticket}`);
-  return html`<span class="buttons">${pages.map(([name, page]) => html`<button onClick=${() => go(page)}>Open on node ${name}</button>`)}</span>`;
+  const go = ({ page, guess }) => location.assign(page ? `${page}#login=${ticket}` : guess);
+  return html`<span class="buttons">${pages.map((p) => html`<button onClick=${() => go(p)}>Open on node ${p.name}</button>`)}</span>`;
 }
 
 function Frame({ session, onLogOut }) {
@@ -189,7 +196,7 @@ function App() {
   useListener(signals, "ended", () => setState((old) => (old.session ? { problem: "your session has ended: log in again" } : old)));
   async function logOut() {
     const ending = call("DELETE", "/v1/session");
-    localStorage.clear(); // without the proof, the cookie is useless even if the node is down
+    delete localStorage.proof; // without the proof, the cookie is useless even if the node is down
     setState({ problem: "" });
     await ending.catch((error) => setState((old) => (old.session || !error.status ? old : { problem: error.message })));
   }

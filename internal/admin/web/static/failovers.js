@@ -8,13 +8,17 @@ import { Badge, Bar, Link, Polled, Prose, Section, Table, usePages } from "./par
 /** useFailovers polls the reports of a volume or group, or of all. A `limit` of 0 means none. */
 export const useFailovers = (name = "", limit = 0) => usePoll(url`/v1/failovers?name=${name}&limit=${limit}`, 4);
 
+// Phases with similar meanings share a color.
+const phaseColors = [["detection", "stop"], ["election", "lease", "watchdog", "fencing", "confirmation"], ["catch-up", "assignment"], ["address", "start"]];
+const colorOf = (phase) => (phaseColors.findIndex((names) => names.includes(phase.name)) + 5) % 5;
+
 function Timeline({ phases }) {
   return html`
     <div class="timeline" aria-hidden="true">
-      ${phases.map((p, i) => html`<span class="series-${i % 5}" style=${{ flexGrow: String(p.took_ns) }} />`)}
+      ${phases.map((p) => html`<span class="series-${colorOf(p)}" style=${{ flexGrow: String(p.took_ns) }} />`)}
     </div>
     <ol class="phases" aria-label="Timeline">
-      ${phases.map((p, i) => html`<li class="key series-${i % 5}">${p.name} <b>${duration(p.took_ns)}</b></li>`)}
+      ${phases.map((p) => html`<li class="key series-${colorOf(p)}">${p.name} <b>${duration(p.took_ns)}</b></li>`)}
     </ol>
   `;
 }
@@ -26,7 +30,7 @@ function Details({ failover: f }) {
     ["Waited", (c) => (c.at_most ? "at most " : "") + duration(c.waited_ns), "number"],
   ];
   return html`
-    <p><${Prose} text=${f.cause} /> ${f.by && `Requested by ${f.by}.`} See <${Link} kind=${f.volume ? "volumes" : "groups"} name=${f.volume || f.group} />.</p>
+    <p><${Prose} text=${f.cause + (f.by ? ` (${f.by})` : "")} /> See <${Link} kind=${f.volume ? "volumes" : "groups"} name=${f.volume || f.group} />.</p>
     <${Timeline} phases=${f.phases ?? []} />
     ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited, typically for ${duration(f.median_wait_ns)}.${f.client_count > clients.length && " The longest waits follow."}</p>`}
     <${Table} label="Clients' waits" columns=${columns} rows=${clients} first=${5} none="No client is known to have waited." />
@@ -34,9 +38,10 @@ function Details({ failover: f }) {
 }
 
 function Report({ failover: f, expanded }) {
-  const [open, setOpen] = useState(expanded);
+  const [chosen, choose] = useState();
+  const open = chosen ?? expanded;
   return html`
-    <details class="report" open=${open} onToggle=${(e) => setOpen(e.target.open)}>
+    <details class="report" open=${open} onToggle=${(e) => e.target.open !== open && choose(e.target.open)}>
       <summary>
         <span class="muted">${time(f.time)}</span>
         <${Badge} word=${f.planned ? "move" : "failover"} tone=${f.planned ? "plain" : "warn"} />

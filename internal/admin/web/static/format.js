@@ -19,6 +19,7 @@ export function duration(ns = 0) {
   if (s < 0.001) return `${digits(s * 1e6)} µs`;
   if (s < 1) return `${digits(s * 1e3)} ms`;
   if (s < 120) return `${digits(s)} s`;
+  if (s < 600) return `${Math.floor(Math.round(s) / 60)} min ${Math.round(s) % 60} s`;
   if (s < 7200) return `${Math.round(s / 60)} min`;
   return s < 172800 ? `${Math.round(s / 3600)} h` : `${Math.round(s / 86400)} days`;
 }

@@ -15,7 +15,7 @@ const drbdColumns = [
   ["Resource", (d) => d.resource],
   ["Node", (d) => d.node],
   ["Role", (d) => d.role],
-  ["Disk", (d) => d.disk],
+  ["Disk", (d) => d.disk && html`<${Badge} word=${d.disk} tone=${d.disk === "UpToDate" ? "good" : "warn"} />`],
   ["Replication", (d) => html`${d.replication} ${d.percent && html`${number(d.percent)} %<${Bar} fraction=${d.percent / 100} />`}`, "grow"],
 ];
 
@@ -30,7 +30,7 @@ export function GroupView({ name }) {
     ["Volumes", lines(volumes?.map((v) => html`<${Link} kind="volumes" name=${v.name} />`))],
     ["Problem", g.problem],
     ["Next", g.plan],
-    ["Guard", g.guard],
+    ["Kept from running twice by", g.guard],
     ["Monitors", lines(g.monitors)],
     ["Obstacles", lines(g.obstacles)],
     ["Failures", lines(g.failures?.map((f) => `on node ${f.node}: ${f.why}`))],

@@ -62,10 +62,10 @@ function Row({ kind, name, state, detail, below, partOn, nodes, lost, outcome, a
   `;
 }
 
-function NodeHeading({ node: n, lost, toggle, share }) {
+function NodeHeading({ node: n, lost, toggle }) {
   const disk = n.disks?.[0];
   return html`
-    <th scope="col" class="node ${columnTone(n, lost)}" style=${{ width: `${72 * share}%` }}>
+    <th scope="col" class="node ${columnTone(n, lost)}">
       <span class="subject"><${Link} kind="nodes" name=${n.name} /> <${Badge} ...${nodeState(n)} /></span>
       <small>${n.role === "witness" ? "witness: no data" : disk?.total_bytes > 0 ? `${bytes(disk.free_bytes)} free` : "data node"}</small>
       <span class="buttons">
@@ -140,7 +140,7 @@ export function ClusterMap() {
         `}
       </div>
       <${Scroll} label="Each node's part in each volume">
-        <table class="map">
+        <table class="map" style=${{ "--nodes": String(nodes.length) }}>
           <thead>
             ${zones.some(([zone]) => zone) &&
             html`
@@ -148,7 +148,7 @@ export function ClusterMap() {
                 <td />
                 ${zones.map(
                   ([zone, names]) => html`
-                    <th scope="col" colspan=${names.length} class="zone">
+                    <th scope="col" colspan=${names.length} class="zone" style=${{ "--span": String(names.length) }}>
                       ${zone ? `Zone ${zone}` : "No zone"}
                       ${names.length > 1 && html` <button aria-pressed=${names.every((name) => lost.includes(name))} onClick=${() => toggle(names)}>What if the zone fails?</button>`}
                     </th>
@@ -159,7 +159,7 @@ export function ClusterMap() {
             `}
             <tr>
               <td />
-              ${nodes.map((n) => html`<${NodeHeading} key=${n.name} node=${n} lost=${lost.includes(n.name)} share=${1 / nodes.length} toggle=${() => toggle([n.name])} />`)}
+              ${nodes.map((n) => html`<${NodeHeading} key=${n.name} node=${n} lost=${lost.includes(n.name)} toggle=${() => toggle([n.name])} />`)}
               <td class="wide" />
             </tr>
           </thead>

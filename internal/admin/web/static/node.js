@@ -15,7 +15,7 @@ const diskColumns = [
     (d) =>
       d.failed
         ? html`<${Badge} word="failed" tone="bad" />`
-        : html`${bytes(d.free_bytes)} free of ${bytes(d.total_bytes)}<${Bar} fraction=${1 - d.free_bytes / d.total_bytes} />`,
+        : html`${bytes(d.total_bytes - d.free_bytes)} used, ${bytes(d.free_bytes)} free<${Bar} fraction=${1 - d.free_bytes / d.total_bytes} />`,
     "grow",
   ],
 ];

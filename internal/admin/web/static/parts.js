@@ -23,6 +23,9 @@ export function volumeState(v) {
   return v.one_copy ? "one copy" : v.safety;
 }
 
+/** isolated reports whether the status is only the view of a node that reaches no other. */
+export const isolated = (status) => ["cut off", "removed"].includes(status.verdict.severity);
+
 export const responds = (node) => node.state === "up" || node.state === "self";
 
 export function nodeState(n) {

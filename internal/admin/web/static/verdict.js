@@ -2,34 +2,45 @@
 
 import { html, useContext } from "./lib.js";
 import { count, duration, list, time, visible } from "./format.js";
-import { Badge, Cluster, Link, Prose, toneOf, usePages } from "./parts.js";
+import { Badge, Cluster, Link, Prose, isolated, toneOf, usePages } from "./parts.js";
 
 const names = (all) => list(all.map((x) => x.name), 3);
 const unknown = ["plain", "Unknown"];
 
-/** isolated reports whether the status is only the view of a node that reaches no other. */
-export const isolated = (status) => ["cut off", "removed"].includes(status.verdict.severity);
-
-function clientsAnswer(volumes, groups) {
-  const stopped = (g) => !["running", "off", "unmanaged", "unknown"].includes(g.state);
-  const down = [...volumes.filter((v) => v.down || v.safety === "down"), ...groups.filter(stopped)];
-  const unsure = [...volumes.filter((v) => !v.serving), ...groups.filter((g) => g.state === "unknown")];
-  const full = volumes.filter((v) => v.space.full);
+function clientsAnswer({ volumes, groups: allGroups = [], alerts = [] }) {
+  const groups = allGroups.filter((g) => g.state !== "off");
+  const all = [...(volumes ?? []), ...groups];
+  const outage = (kind, x) => alerts.some((a) => a.severity === "down" && a[kind] === x.name);
+  const down = [
+    ...(volumes ?? []).filter((v) => v.safety === "down" || outage("volume", v) || outage("group", { name: v.group ?? null })),
+    ...groups.filter((g) => outage("group", g) || !["running", "unmanaged", "unknown"].includes(g.state)),
+  ];
+  const unsure = all.filter((x) => x.serving === false || x.state === "unknown");
+  const full = all.filter((x) => x.space?.full);
+  const others = all.filter((x) => !down.includes(x) && !unsure.includes(x));
+  if (down.length && others.length) return ["bad", "Partly", `No response from ${names(down)}. Still served: ${names(others)}.`];
   if (down.length) return ["bad", "No", `No response from ${names(down)}.`];
+  if (alerts.some((a) => a.severity === "down")) return ["bad", "Not all", "See the first alert."];
   if (unsure.length) return [...unknown, `This node cannot see ${names(unsure)}.`];
-  if (full.length) return ["warn", "Only reads", `A full disk refuses new data in ${names(full)}.`];
-  if (!volumes.length && !groups.length) return ["plain", "Nothing to serve", "There are no volumes yet."];
-  const clients = volumes.reduce((sum, v) => sum + (v.client_count ?? 0), 0);
-  const what = [volumes.length && count(volumes.length, "volume"), groups.length && count(groups.length, "failover group")];
-  return ["good", "Yes", `${list(what.filter(Boolean))}${volumes.length ? `, ${count(clients, "client")}` : ""}.`];
+  if (alerts.some((a) => a.code === "shut-out")) return ["warn", "Partly", "Some new clients cannot connect."];
+  if (full.length) return ["warn", "Partly", `A full disk refuses new data in ${names(full)}.`];
+  if (all.length === 0) return ["plain", "Nothing to serve", "No volume or failover group is in use."];
+  const clients = all.reduce((sum, x) => sum + (x.client_count ?? 0), 0);
+  const what = [volumes?.length && count(volumes.length, "volume"), groups.length && count(groups.length, "failover group")];
+  return ["good", "Yes", `${list(what.filter(Boolean))}${volumes?.length ? `, ${count(clients, "client")}` : ""}.`];
 }
 
-function dataAnswer(all) {
+function dataAnswer({ volumes: listed, groups }) {
+  const all = listed ?? [];
   const volumes = all.filter((v) => !v.group);
   const lost = all.filter((v) => v.lost_files?.length);
   const unsure = volumes.filter((v) => !v.serving);
   if (lost.length) return ["bad", "Partly lost", `Some files of ${names(lost)} cannot be read.`];
-  if (unsure.length) return ["plain", "Not verified", `The copies of ${names(unsure)} cannot be compared now. An outage alone loses no data.`];
+  if (unsure.length) {
+    const holders = list([...new Set(unsure.flatMap((v) => v.members ?? []))]);
+    return ["plain", "Not verified", `An outage loses nothing as long as the disks of ${holders} survive, but ${names(unsure)} cannot be checked now.`];
+  }
+  if (!all.length && !groups) return ["plain", "No data", "There are no volumes yet."];
   if (!volumes.length) return ["plain", "Not replicated here", "It depends on the storage of the failover groups."];
   const intact = (v, r) => !v.faults?.some((f) => f.kind === "replica-damaged" && f.node === r.node);
   const current = (v) => v.replicas.filter((r) => r.active && r.in_sync && !r.witness && intact(v, r)).length;
@@ -57,7 +68,6 @@ export function Verdict() {
   const { status, old, at } = useContext(Cluster);
   const { severity, text } = status.verdict;
   const blind = old || isolated(status);
-  const volumes = status.volumes ?? [];
   return html`
     <div class="verdict ${old ? "plain" : toneOf(severity)}">
       <div class="headline" role="status">
@@ -65,8 +75,8 @@ export function Verdict() {
         <p><${Prose} text=${old ? `the last verdict, at ${time(at)}, was ${severity.toUpperCase()}` : text} /></p>
       </div>
       <dl class="answers">
-        <${Answer} question="Are clients served?" answer=${blind ? unknown : clientsAnswer(volumes, status.groups ?? [])} />
-        <${Answer} question="Is the data safe?" answer=${blind ? unknown : dataAnswer(volumes)} />
+        <${Answer} question="Are clients served?" answer=${blind ? unknown : clientsAnswer(status)} />
+        <${Answer} question="Is the data safe?" answer=${blind ? unknown : dataAnswer(status)} />
         <${Answer} question="Further failures it can take" answer=${blind ? unknown : toleranceAnswer(status)} />
       </dl>
     </div>
@@ -74,6 +84,8 @@ export function Verdict() {
 }
 
 function Alert({ alert: a }) {
+  const { status } = useContext(Cluster);
+  const silent = !a.volume && !a.group && status.nodes?.find((n) => n.name === a.node && n.state === "unresponsive");
   const subject = ["volume", "group", "node"].find((kind) => a[kind]);
   return html`
     <p>
@@ -83,6 +95,7 @@ function Alert({ alert: a }) {
       ${subject && subject !== "volume" && html` <span class="muted">See ${subject} <${Link} kind=${subject + "s"} name=${a[subject]} />.</span>`}
     </p>
     ${a.remedy && html`<p class="remedy"><b>What to do:</b> <${Prose} text=${a.remedy} /></p>`}
+    ${silent && html`<p class="remedy muted">On its machine, <code>systemctl start holdfast</code> starts it, and <code>journalctl -u holdfast</code> shows its log.</p>`}
     ${a.detail && html`<details><summary>Details</summary><p>${visible(a.detail)}</p></details>`}
   `;
 }

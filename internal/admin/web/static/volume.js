@@ -32,7 +32,7 @@ function Charts({ name, failovers }) {
     `;
   }
   return html`
-    <${Section} title="The last hour" tools=${html`<span class="key mark">failover or move</span>`}>
+    <${Section} title="Load in the last hour" tools=${html`<span class="key mark">failover or move</span>`}>
       <${Polled} poll=${poll}>${show}<//>
     <//>
   `;
@@ -48,7 +48,7 @@ function Space({ volume: v }) {
       ${v.size_bytes && html`<${Bar} fraction=${v.used_bytes / v.size_bytes} tone=${tone(v.used_bytes / v.size_bytes)} />`}
     `],
     ["Fullest disk", space.total_bytes > 0 && html`
-      ${bytes(space.free_bytes)} free of ${bytes(space.total_bytes)}${space.node && ` on node ${space.node}`}
+      ${Math.round(disk * 100)} % used, ${bytes(space.free_bytes)} free${space.node && ` on node ${space.node}`}
       <${Bar} fraction=${disk} tone=${space.full ? "bad" : tone(disk)} />
     `],
     ["Addresses", v.addresses?.map((a) => html`<div>${a.address}${a.problem && `: ${a.problem}`}</div>`)],
@@ -97,7 +97,7 @@ function ExportList({ volume: { spec, mounts }, query }) {
         <div class="export" key=${e.path}>
           <div class="heading">
             <h3><${Name} text=${e.path} /></h3>
-            <span class="muted grow">${e.clients?.map(clientText).join("  ·  ")}</span>
+            <span class="muted grow clients">${e.clients?.map(clientText).join("  ·  ")}</span>
             <div class="tools">
               <${Act} label="Edit" about=${e.path} dialog=${html`<${EditExport} volume=${spec.name} exported=${e} />`} />
               <${Act} label="Remove" about=${e.path} dialog=${html`<${RemoveExport} volume=${spec.name} path=${e.path} />`} />
