@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -46,6 +47,8 @@ type listeners struct {
 	ports        map[netip.AddrPort]*listener
 	stopNodePort context.CancelFunc
 	accepting    sync.WaitGroup
+	// listening counts the listeners that are open.
+	listening atomic.Int32
 }
 
 // listener accepts clients at one address.
@@ -257,7 +260,9 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 		}
 		if err == nil {
 			bound()
+			l.listening.Add(1)
 			err = l.server.Serve(ctx, ln)
+			l.listening.Add(-1)
 		}
 		if err != nil && ctx.Err() == nil && !complained {
 			complained = true

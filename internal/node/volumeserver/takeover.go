@@ -76,7 +76,7 @@ func (ld *leadership) available() bool {
 	}
 	// The address may be one of the group's resources, which start after the volume.
 	g := ld.host.State().FailoverGroup(spec.Group)
-	return !ld.monitor.PortUnavailable() && (g == nil || !g.Arriving())
+	return ld.listeners.listening.Load() > 0 && (g == nil || !g.Arriving())
 }
 
 // published reports whether the address's agent has directed the address to this leader.

@@ -32,7 +32,7 @@ function Details({ failover: f }) {
   return html`
     <p><${Prose} text=${f.cause + (f.by ? ` (${f.by})` : "")} /> See <${Link} kind=${f.volume ? "volumes" : "groups"} name=${f.volume || f.group} />.</p>
     <${Timeline} phases=${f.phases ?? []} />
-    ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited, typically for ${duration(f.median_wait_ns)}.${f.client_count > clients.length && " The longest waits follow."}</p>`}
+    ${f.client_count > 0 && html`<p>${count(f.client_count, "client")} waited; the median is at most ${duration(f.median_wait_ns)}.${f.client_count > clients.length && " The longest waits follow."}</p>`}
     <${Table} label="Clients' waits" columns=${columns} rows=${clients} first=${5} none="No client is known to have waited." />
   `;
 }
