@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"io"
 	"net/http"
 	"slices"
@@ -20,7 +19,7 @@ import (
 // publicRoutes returns the routes for users, which the node serves on all its ports.
 func (n *Node) publicRoutes() []apiserver.Route {
 	return publicapi.Routes(publicapi.Backend{
-		Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Page: &n.page, Support: n,
+		Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
 		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
 	})
 }
@@ -58,7 +57,7 @@ func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.E
 
 // Do implements workflow.Cluster.
 func (n *Node) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
-	if err := errors.Join(cmd.Check(), n.checkChannels(&cmd)); err != nil {
+	if err := cmd.Check(); err != nil {
 		return cluster.Result{}, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	if err := n.checkListeners(&cmd); err != nil {

@@ -2,7 +2,6 @@ package node
 
 import (
 	"context"
-	"errors"
 	"path/filepath"
 	"slices"
 
@@ -60,16 +59,6 @@ func (n *Node) deliver(ctx context.Context, channel string, m *api.Notification)
 	}
 	d.Node = n.id.Name
 	return d
-}
-
-// checkChannels refuses a command that configures a channel which this node would refuse to use.
-func (n *Node) checkChannels(cmd *cluster.Command) (err error) {
-	if cmd.ApplySpec != nil {
-		for i := range cmd.ApplySpec.Spec.Notify {
-			err = errors.Join(err, cmd.ApplySpec.Spec.Notify[i].CheckFiles(n.local.NotifyDir()))
-		}
-	}
-	return err
 }
 
 // TestAlerts implements publicapi.Support.

@@ -28,7 +28,7 @@ var (
 	selfEvident = regexp.MustCompile(`hf1-\w+|holdfast_\S+_[A-Z2-7]{26}|\$argon2\S+|-----BEGIN [A-Z ]*PRIVATE KEY-----[^-]*`)
 	userInfo    = regexp.MustCompile(`://[^/\s]+@`)
 	// arguments matches the commands that failures quote, which may no longer be configured.
-	arguments = regexp.MustCompile(`\b(exec \S+|command /\S+) [^\[\n].*`)
+	arguments = regexp.MustCompile(`\b(exec \S+|command /\S+|monitor \\?"(?:always )?command \S+) [^\[\n].*`)
 	// definition matches the place in an event where parameters or a command begin.
 	definition = regexp.MustCompile(`=|\b(exec|command)\b`)
 	// plainValue matches the values that reveal nothing: paths, small numbers and switches.
@@ -72,6 +72,9 @@ func NewRedactor(s *cluster.State, secrets ...string) *Redactor {
 		for _, m := range g.Monitors {
 			k.commands(m.Command)
 		}
+		for _, f := range s.Failover[i].Failures {
+			k.failure(f.Why)
+		}
 	}
 	for _, e := range s.Events { // for former secrets, which the logs may still have
 		if e.Kind == cluster.EventConfig {
@@ -79,7 +82,12 @@ func NewRedactor(s *cluster.State, secrets ...string) *Redactor {
 		}
 		if cut := cutDefinitions(&e); cut != e.Text {
 			k[e.Text] = cut
+		} else {
+			k.failure(e.Text)
 		}
+	}
+	for i := range s.Reports {
+		k.failure(s.Reports[i].Cause)
 	}
 	var pairs []string
 	for _, text := range slices.SortedFunc(maps.Keys(k), func(a, b string) int { return cmp.Compare(len(b), len(a)) }) {
@@ -125,6 +133,13 @@ func (k known) commands(all ...string) {
 			k.add(command, program+" "+hidden)
 		}
 		k.assignments(command)
+	}
+}
+
+// failure hides the arguments of a command that a message quotes.
+func (k known) failure(text string) {
+	if cut := arguments.ReplaceAllString(text, "${1} "+hidden); cut != text {
+		k[text] = cut
 	}
 }
 

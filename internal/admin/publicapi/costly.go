@@ -2,11 +2,11 @@ package publicapi
 
 import (
 	"net/http"
+	"sync"
 	"time"
 
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/cluster"
 )
 
 const (
@@ -22,20 +22,33 @@ func costly(rt apiserver.Route) apiserver.Route {
 	turn <- time.Time{}
 	rt.Serve = func(w http.ResponseWriter, r *http.Request) {
 		ctx := r.Context()
-		if apiserver.CallerOf(ctx).Party.May(cluster.RightChange) == nil {
+		if !readOnly(ctx) {
 			serve(w, r)
 			return
 		}
 		select {
 		case <-ctx.Done():
 		case next := <-turn:
-			defer func() { turn <- next }()
-			if wait.Pause(ctx, time.Until(next)); ctx.Err() == nil {
-				began := time.Now()
-				serve(w, r)
-				next = time.Now().Add(min(restFactor*time.Since(began), maxRest))
+			if wait.Pause(ctx, time.Until(next)); ctx.Err() != nil {
+				turn <- next
+				return
 			}
+			began := time.Now()
+			done := sync.OnceFunc(func() { turn <- time.Now().Add(min(restFactor*time.Since(began), maxRest)) })
+			defer done()
+			serve(beforeWrite{w, done}, r)
 		}
 	}
 	return rt
+}
+
+// beforeWrite ends a turn before the response is sent, because the caller may never read it.
+type beforeWrite struct {
+	http.ResponseWriter
+	done func()
+}
+
+func (w beforeWrite) Write(p []byte) (int, error) {
+	w.done()
+	return w.ResponseWriter.Write(p)
 }

@@ -1,14 +1,18 @@
 package publicapi
 
 import (
+	"context"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
 )
 
@@ -24,6 +28,44 @@ func TestCostly(t *testing.T) {
 			}
 			if requests.Wait(); time.Since(began) != want {
 				t.Errorf("three requests of %s took %v, want %v", party, time.Since(began), want)
+			}
+		}
+	})
+}
+
+// countingCluster counts the queries of the whole cluster's status.
+type countingCluster struct {
+	fakeNode
+	queries *int
+}
+
+func (c countingCluster) Status(context.Context, bool) api.Status {
+	*c.queries++
+	return api.Status{Volumes: []api.VolumeStatus{{Clients: []api.ClientStatus{{Owner: "laptop"}}}}}
+}
+
+func TestStatusIsShared(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		queries := 0
+		h := apiserver.Handler(Routes(Backend{Env: workflow.Env{Cluster: countingCluster{queries: &queries}}}))
+		for _, tt := range []struct {
+			party   cluster.Party
+			path    string
+			after   time.Duration
+			queries int
+			clients bool
+		}{
+			{cluster.PartyLocal, "/v1/status?brief", 0, 1, false},
+			{cluster.PartyViewer, "/v1/status", 0, 1, true},
+			{cluster.PartyViewer, "/v1/volumes", 0, 1, false},
+			{cluster.PartyLocal, "/v1/status", 0, 2, true},
+			{cluster.PartyViewer, "/v1/status", sharedAge, 3, true},
+		} {
+			time.Sleep(tt.after)
+			w := httptest.NewRecorder()
+			h.ServeHTTP(w, httptest.NewRequestWithContext(apiserver.WithCaller(t.Context(), apiserver.Caller{Party: tt.party}), "GET", tt.path, nil))
+			if queries != tt.queries || strings.Contains(w.Body.String(), "laptop") != tt.clients {
+				t.Errorf("%+v: %d queries, and %s", tt, queries, w.Body)
 			}
 		}
 	})

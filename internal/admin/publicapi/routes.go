@@ -37,6 +37,7 @@ type Backend struct {
 	Activity  Activity
 	Secrets   workflow.Secrets
 	Page      workflow.Page
+	NotifyDir string // see config.Local.NotifyDir
 }
 
 // Monitor reports on the cluster and the machine.
@@ -88,19 +89,20 @@ func by(ctx context.Context) string { return apiserver.CallerOf(ctx).Name }
 
 // Routes returns the public routes.
 func Routes(b Backend) []apiserver.Route {
+	shared := &sharedStatus{Cluster: b.Env.Cluster}
+	b.Env.Cluster = shared
 	nodes := workflow.Nodes{Env: b.Env, Pair: b.Pair}
-	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector}
+	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, NotifyDir: b.NotifyDir}
 	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}
 	users := workflow.Users{Env: b.Env, Secrets: b.Secrets, Page: b.Page}
-	brief := &briefStatus{cluster: b.Env.Cluster}
 	return []apiserver.Route{
 		apiserver.Handle("GET /v1/openapi.json", cluster.RightRead, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }).
 			Doc("OpenAPI", "Returns the OpenAPI description."),
-		apiserver.Handle("GET /v1/status", cluster.RightStatus, brief.status).
+		apiserver.Handle("GET /v1/status", cluster.RightStatus, shared.status).
 			Doc("Status", "Returns the cluster's status."),
-		apiserver.Handle("GET /v1/what-if", cluster.RightRead, brief.whatIf).
+		apiserver.Handle("GET /v1/what-if", cluster.RightRead, shared.whatIf).
 			Doc("WhatIf", "Predicts what the loss of nodes would do to each volume and failover group."),
 		apiserver.Handle("GET /v1/events", cluster.RightRead, b.events).
 			Doc("Events", "Returns the cluster's events, oldest first."),

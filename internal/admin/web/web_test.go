@@ -141,7 +141,11 @@ func TestEveryRoute(t *testing.T) {
 func TestViewersSeeNoPasswords(t *testing.T) {
 	s := newSite(t)
 	s.state.Nodes = []cluster.Node{{Name: "a", Fence: config.Fence{Agent: "fence_ipmilan", With: []string{"ip=10.0.9.1", "password=name", `community=<"SECRET">`}}}}
-	s.state.Events = []cluster.Event{{Kind: cluster.EventConfig, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"}}
+	s.state.Events = []cluster.Event{
+		{Kind: cluster.EventConfig, Text: "monitors: command mysqladmin -pSECRET ping -> command /bin/ping-db"},
+		{Kind: cluster.EventMember, Text: "failed on node a: exec /opt/mnt -p SECRET: exit status 1"},
+		{Kind: cluster.EventMember, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
+	}
 	s.handler = s.server.Handler([]apiserver.Route{
 		apiserver.Handle("GET /v1/events", cluster.RightRead, func(context.Context, api.None) ([]cluster.Event, error) { return s.state.Events, nil }),
 		apiserver.Handle("GET /v1/config", cluster.RightRead, func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),

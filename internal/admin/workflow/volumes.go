@@ -3,6 +3,7 @@ package workflow
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -23,6 +24,7 @@ type Volumes struct {
 	Env
 	Checker   Checker
 	Inspector Inspector
+	NotifyDir string // see config.Local.NotifyDir
 }
 
 // Inspector asks the data nodes whether their machines have what a configuration names.
@@ -182,7 +184,7 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration is at revision %d, but the change was planned for %d: plan it again", state.Revision, q.Base)
 	}
 	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: q.Spec, Delete: q.Delete}}
-	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name)); err != nil {
+	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name), w.checkChannels(state, &q.Spec)); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}
 	old, next := state.Spec(), &cmd.ApplySpec.Spec
@@ -204,6 +206,17 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 		return c, invalid("nothing was applied, because the change to %s can do harm and was not confirmed: %s", c.Changes[i].Key, c.Changes[i].Danger)
 	}
 	return w.commit(ctx, state, c, q.Base, cmd, "")
+}
+
+// checkChannels returns an error if this node would refuse to use a new or changed channel.
+func (w Volumes) checkChannels(state *cluster.State, next *config.Spec) (err error) {
+	for i := range next.Notify {
+		c := &next.Notify[i]
+		if was := state.Channel(c.Name); was == nil || !was.Spec.Equal(c) {
+			err = errors.Join(err, c.CheckFiles(w.NotifyDir))
+		}
+	}
+	return err
 }
 
 // plan compares two configurations, and checks that the new addresses could be served.
@@ -229,7 +242,7 @@ func (w Volumes) Inspect(ctx context.Context, spec config.Spec) ([]api.Finding, 
 		return nil, err
 	}
 	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Spec: spec}}
-	if err := cmd.Check(); err != nil {
+	if err := cmp.Or(cmd.Check(), w.checkChannels(state, &spec)); err != nil {
 		return nil, invalid("%v", err)
 	}
 	return append([]api.Finding{}, w.inspect(ctx, state.Spec(), &cmd.ApplySpec.Spec)...), nil
