@@ -198,6 +198,11 @@ const repairTries = 3
 
 // read reads a range into buf, and has it repaired if necessary.
 func (c *Copy) read(ctx context.Context, r content.Range, buf []byte) error {
+	// Wait for the entry that is being applied. Its writes were watched before they took effect, so
+	// the caller may have put them ahead of this piece, which must therefore contain them.
+	if err := c.explain(nil); err != nil {
+		return err
+	}
 	for try := 0; ; try++ {
 		_, faults, err := c.v.readBlocks(r, content.Cache, buf)
 		switch {
@@ -212,7 +217,7 @@ func (c *Copy) read(ctx context.Context, r content.Range, buf []byte) error {
 	}
 }
 
-// explain returns the reason why the copy was aborted, or else err.
+// explain returns the reason why the copy was aborted, or else err. It waits for Apply.
 func (c *Copy) explain(err error) error {
 	c.v.applyMu.Lock()
 	defer c.v.applyMu.Unlock()

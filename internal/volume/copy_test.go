@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
@@ -442,5 +443,57 @@ func TestWaitApplied(t *testing.T) {
 	defer cancel()
 	if err := r.v.WaitApplied(ctx, 100); !errors.Is(err, context.DeadlineExceeded) || len(r.v.waiters) != 0 {
 		t.Fatalf("%v, %d wait", err, len(r.v.waiters))
+	}
+}
+
+// delayingStore calls wait before each write to an object.
+type delayingStore struct {
+	store.Store
+	wait func()
+}
+
+func (s *delayingStore) WriteObject(id uint64, off int64, data []byte) error {
+	s.wait()
+	return s.Store.WriteObject(id, off, data)
+}
+
+// TestCopyDuringEntry has a watched write wait for the disk. No later piece may have the block's
+// former content, because it would overwrite that write in a restore.
+func TestCopyDuringEntry(t *testing.T) {
+	const second = pieceBlocks * blockBytes // the offset of the second piece
+	disk := &delayingStore{store.NewMem(), func() {}}
+	h := newHarness(t, disk)
+	root := h.root()
+	var file *Inode
+	h.do(func(tx *Tx) {
+		file = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
+		file = must(t)(tx.Write(nil, file, 0, bytes.Repeat([]byte("o"), second+blockBytes)))
+	})
+	watched, yielded := make(chan struct{}), make(chan struct{})
+	disk.wait = func() {
+		select {
+		case <-yielded:
+		case <-time.After(50 * time.Millisecond): // the copy is waiting for a mutex, which synctest cannot see
+		}
+	}
+	c, err := h.v.BeginCopy(0, func(*Piece) { close(watched) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	var applying sync.WaitGroup
+	defer applying.Wait()
+	last := byte(0)
+	err = c.Objects(t.Context(), func(p *Piece) error {
+		if last = p.Data[0]; p.Off == second {
+			close(yielded)
+			return nil
+		}
+		applying.Go(func() { h.do(func(tx *Tx) { tx.Write(nil, file, second, bytes.Repeat([]byte("n"), blockBytes)) }) })
+		<-watched
+		return nil
+	})
+	if err != nil || last != 'n' {
+		t.Errorf("the last piece has %q, %v", last, err)
 	}
 }

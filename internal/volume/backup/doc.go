@@ -14,9 +14,10 @@
 //     in their current state, and verified.
 //   - From then on, apply reports each write to a file that is behind the cursor or newer than the
 //     backup. The writes go to a spool and from there to the stream. They are inserted between two
-//     pieces, never between reading a piece and writing it. A write that a piece missed therefore
-//     follows that piece in the stream. Writes ahead of the cursor are not reported, because they
-//     will be read.
+//     pieces, never between reading a piece and writing it. A piece is read only after the
+//     entries of the earlier writes have been applied completely. A write that a piece missed
+//     therefore follows that piece in the stream. Writes ahead of the cursor are not reported,
+//     because they will be read.
 //   - Truncations and holes are not reported, because the metadata says which blocks hold data.
 //   - When the cursor reaches the end, reporting stops and the metadata is captured between two
 //     entries. The applied index at that point is the backup's index. The rest of the spool
