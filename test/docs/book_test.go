@@ -12,6 +12,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -375,7 +376,8 @@ func (b *book) runLine(m *machine, line string) (code int, out string, err error
 	var text, progress bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &text, &text // one pipe
 	if follows {
-		cmd.Stdout = &interrupter{w: &text, f: func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }}
+		// A second signal could arrive after the command has stopped handling them.
+		cmd.Stdout = &interrupter{w: &text, f: sync.OnceFunc(func() { _ = syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) })}
 		cmd.Stderr = &progress
 	}
 	if err := cmd.Run(); err != nil && cmd.ProcessState == nil {
