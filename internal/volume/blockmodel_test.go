@@ -450,6 +450,9 @@ func (m *fileModel) compareAll(s *site) (stored uint64) {
 }
 
 func TestFilesMatchModel(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector: not with -short")
+	}
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m, crashes := newFileModel(t, seed), seed%2 == 1

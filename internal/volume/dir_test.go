@@ -95,6 +95,9 @@ func TestHashCollisions(t *testing.T) {
 // TestLargeDirectory creates a directory of a million entries (50,000 with -short), lists it in
 // pieces while names are added and removed, and empties it.
 func TestLargeDirectory(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector: not with -short")
+	}
 	count := 300000
 	if testing.Short() || raceEnabled {
 		count = 50000

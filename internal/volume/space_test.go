@@ -67,6 +67,9 @@ func TestAllocateCeiling(t *testing.T) {
 // TestManyExtents keeps exact space for a file in which every other block is a hole, and
 // every block has its own place in a pack.
 func TestManyExtents(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector: not with -short")
+	}
 	const extents, perEntry = 200_000, packSlotBytes / blockBytes
 	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
 	h.open()

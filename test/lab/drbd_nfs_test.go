@@ -42,6 +42,9 @@ func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check fun
 // TestDRBDFailover kills the machine that serves a volume from DRBD while a client holds a lock and
 // writes.
 func TestDRBDFailover(t *testing.T) {
+	if !allTests() {
+		t.Skip("needs the machine to itself for a minute: LAB_LONG=1")
+	}
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
 	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)

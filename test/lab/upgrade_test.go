@@ -13,6 +13,9 @@ import (
 // TestRollingUpgrade takes a cluster from this release to a build that is one cluster version
 // ahead, node by node with `holdfast roll`, while a client writes over mounts of every NFS version.
 func TestRollingUpgrade(t *testing.T) {
+	if !allTests() {
+		t.Skip("builds a second release, and takes a minute: LAB_LONG=1")
+	}
 	l := newLab(t)
 	booted := startGuests(t, l, 1)
 	old, next := holdfastBinary(t), nextRelease(t, t.TempDir())

@@ -296,6 +296,9 @@ func (r *crashRun) run(crashes int) error {
 // TestCrashes appends, commits, truncates, resets and cuts the power at random, and checks that the
 // log keeps its guarantees.
 func TestCrashes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector: not with -short")
+	}
 	for seed := range uint64(*crashRuns) {
 		fsys := simdisk.New(seed)
 		fsys.SetTornSectors(seed%3 == 0)

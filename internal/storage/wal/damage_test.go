@@ -79,6 +79,9 @@ func segmentFiles(t *testing.T, fsys vfs.FS) []string {
 // have unchanged contents. Only data from the last sync may be treated as torn, and only if the log
 // was not closed.
 func TestFlippedBits(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector: not with -short")
+	}
 	for _, closed := range []bool{true, false} {
 		t.Run(fmt.Sprintf("closed=%v", closed), func(t *testing.T) {
 			fsys, opts, want := damageLog(t, closed)

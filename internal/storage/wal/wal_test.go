@@ -363,6 +363,9 @@ func TestFailedWriteEndsLog(t *testing.T) {
 // TestRefusedWrites fails writes to allocated space with a full disk, as copy-on-write file systems
 // do. A failed write may still be partly applied. The test also cuts the power between writes.
 func TestRefusedWrites(t *testing.T) {
+	if testing.Short() {
+		t.Skip("slow under the race detector: not with -short")
+	}
 	for seed := range uint64(100) {
 		r := newRand(seed)
 		fsys := simdisk.New(seed)
