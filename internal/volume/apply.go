@@ -40,6 +40,8 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	defer func() { // runs after a panic too
 		if !applied {
 			v.failed.Store(true) // set before any reader can see the partial changes
+			// A copy has watched writes that the metadata will never describe.
+			v.abortCopy(fmt.Errorf("entry %d could not be applied", index))
 		}
 		v.changing = false
 	}()

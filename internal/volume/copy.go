@@ -253,10 +253,10 @@ func (c *Copy) Close() error {
 	return c.meta.Close()
 }
 
-// abortCopy fails any running copy because the state is being replaced. applyMu must be held.
-func (v *Volume) abortCopy() {
+// abortCopy fails any running copy. applyMu must be held.
+func (v *Volume) abortCopy(why error) {
 	if v.copy != nil {
-		v.copy.err = ErrCopyLost
+		v.copy.err = why
 		v.copy, v.onWrite = nil, nil
 	}
 }

@@ -446,14 +446,16 @@ func TestWaitApplied(t *testing.T) {
 	}
 }
 
-// delayingStore calls wait before each write to an object.
+// delayingStore calls wait before each write to an object, which fails if wait does.
 type delayingStore struct {
 	store.Store
-	wait func()
+	wait func() error
 }
 
 func (s *delayingStore) WriteObject(id uint64, off int64, data []byte) error {
-	s.wait()
+	if err := s.wait(); err != nil {
+		return err
+	}
 	return s.Store.WriteObject(id, off, data)
 }
 
@@ -461,7 +463,7 @@ func (s *delayingStore) WriteObject(id uint64, off int64, data []byte) error {
 // former content, because it would overwrite that write in a restore.
 func TestCopyDuringEntry(t *testing.T) {
 	const second = pieceBlocks * blockBytes // the offset of the second piece
-	disk := &delayingStore{store.NewMem(), func() {}}
+	disk := &delayingStore{store.NewMem(), func() error { return nil }}
 	h := newHarness(t, disk)
 	root := h.root()
 	var file *Inode
@@ -470,11 +472,12 @@ func TestCopyDuringEntry(t *testing.T) {
 		file = must(t)(tx.Write(nil, file, 0, bytes.Repeat([]byte("o"), second+blockBytes)))
 	})
 	watched, yielded := make(chan struct{}), make(chan struct{})
-	disk.wait = func() {
+	disk.wait = func() error {
 		select {
 		case <-yielded:
 		case <-time.After(50 * time.Millisecond): // the copy is waiting for a mutex, which synctest cannot see
 		}
+		return nil
 	}
 	c, err := h.v.BeginCopy(0, func(*Piece) { close(watched) })
 	if err != nil {
@@ -495,5 +498,26 @@ func TestCopyDuringEntry(t *testing.T) {
 	})
 	if err != nil || last != 'n' {
 		t.Errorf("the last piece has %q, %v", last, err)
+	}
+}
+
+// TestCopyAfterFailedEntry checks that a copy does not succeed with a write that never took effect.
+func TestCopyAfterFailedEntry(t *testing.T) {
+	log := copyLog(t, 1, 300)
+	disk := &delayingStore{store.NewMem(), func() error { return errors.New("disk on fire") }}
+	r := newReplica(t, disk)
+	c, err := r.v.BeginCopy(0, func(*Piece) {})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer c.Close()
+	for i := 0; err == nil && i < len(log); i++ {
+		_, err = r.v.Apply(r.v.Applied()+1, log[i])
+	}
+	if err == nil {
+		t.Fatal("no entry failed")
+	}
+	if index, err := c.Finish(); err == nil {
+		t.Errorf("the copy finished at entry %d", index)
 	}
 }

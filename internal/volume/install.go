@@ -239,7 +239,7 @@ func (in *installer) commit() error {
 func (v *Volume) invalidate(point resumePoint) error {
 	v.applyMu.Lock()
 	defer v.applyMu.Unlock()
-	v.abortCopy()
+	v.abortCopy(ErrCopyLost)
 	v.received, v.installs = nil, v.installs+1
 	// The blocks that the image leaves alone must be durable, because the log will not be replayed.
 	if err := v.store.SyncObjects(context.Background()); err != nil {

@@ -41,7 +41,8 @@ func readOnly(ctx context.Context) bool {
 func (b *sharedStatus) get(ctx context.Context) api.Status {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	if time.Since(b.at) >= sharedAge {
+	// A caller that waits for the effect of a change must not get a status from before it.
+	if now, err := b.State(ctx); err != nil || now.Revision != b.last.Revision || time.Since(b.at) >= sharedAge {
 		// If this caller's departure ended the queries, the next one would see silent nodes.
 		b.last, b.at = b.Cluster.Status(context.WithoutCancel(ctx), false), time.Now()
 	}

@@ -33,10 +33,10 @@ type viewerWriter struct {
 	refused  bool
 }
 
-// WriteHeader notes a refusal. A refusal quotes the request, so hiding a secret in it would
-// confirm the viewer's guess.
+// WriteHeader notes the refusals that only quote the request. Hiding a secret in them would confirm
+// the viewer's guess.
 func (w *viewerWriter) WriteHeader(code int) {
-	w.refused = code >= http.StatusBadRequest
+	w.refused = code == http.StatusBadRequest || code == http.StatusNotFound || code == http.StatusMethodNotAllowed
 	w.ResponseWriter.WriteHeader(code)
 }
 

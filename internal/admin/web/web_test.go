@@ -147,6 +147,10 @@ func TestViewersSeeNoPasswords(t *testing.T) {
 		{Kind: cluster.EventMember, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
 	}
 	s.handler = s.server.Handler([]apiserver.Route{
+		apiserver.Handle("GET /v1/groups", cluster.RightRead, func(ctx context.Context, none api.None) (api.None, error) {
+			apiserver.Progress(ctx, s.state.Events[1].Text)
+			return none, api.Errorf(http.StatusConflict, "the group %s", s.state.Events[1].Text)
+		}),
 		apiserver.Handle("GET /v1/events", cluster.RightRead, func(context.Context, api.None) ([]cluster.Event, error) { return s.state.Events, nil }),
 		apiserver.Handle("GET /v1/config", cluster.RightRead, func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
 	})
@@ -157,6 +161,10 @@ func TestViewersSeeNoPasswords(t *testing.T) {
 	s.state.Users = nil
 	if events := s.send("GET /v1/events", "", s.token(cluster.UserViewer)).Body.String(); strings.Contains(events, "SECRET") || !strings.Contains(events, "monitors") {
 		t.Errorf("a viewer gets %s", events)
+	}
+	s.state.Users = nil
+	if w := s.send("GET /v1/groups", "", with(s.token(cluster.UserViewer), api.HeaderProgress, "true")); w.Code != http.StatusConflict || strings.Contains(w.Body.String(), "SECRET") {
+		t.Errorf("a viewer gets %d %s", w.Code, w.Body)
 	}
 	if !strings.Contains(admin.Body.String(), "SECRET") { // an administrator sends the configuration back
 		t.Errorf("an administrator gets %s", admin.Body)
