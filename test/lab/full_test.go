@@ -16,7 +16,6 @@ func TestRefusedWrites(t *testing.T) {
 	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
 	enableDelegations(t, c)
 	g, disk := guests[0], c.Nodes[0].Disk
-	fill := func() error { return disk.Fill(chaosReserve / 2) }
 	var loads []*Load
 	seed := chaosSeed(t)
 	for _, version := range []string{"4.2", "3"} {
@@ -45,12 +44,23 @@ func TestRefusedWrites(t *testing.T) {
 	// The probe's first 64 writes extend its file, so a full disk would stop it.
 	awaitBeats(time.Time{}, 64)
 	for range rounds(t, 1) {
-		for _, change := range []func() error{fill, disk.Free} {
-			if err := change(); err != nil {
-				t.Fatal(err)
-			}
-			awaitBeats(time.Now(), 25) // the node checks its disk in the meantime
+		filled := time.Now()
+		if err := disk.Fill(chaosReserve / 2); err != nil {
+			t.Fatal(err)
 		}
+		// The node checks its disk only every few seconds.
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		for _, l := range loads {
+			if err := l.AwaitRefusal(ctx, filled); err != nil {
+				t.Fatalf("nothing was refused: %v", err)
+			}
+		}
+		awaitBeats(time.Now(), 10)
+		if err := disk.Free(); err != nil {
+			t.Fatal(err)
+		}
+		awaitBeats(time.Now(), 25) // the node notices the space in the meantime
 	}
 	for _, l := range loads {
 		r, err := l.Stop()
@@ -58,9 +68,6 @@ func TestRefusedWrites(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Logf("version %s, LAB_SEED=%d: %d operations, %d refusals", r.Name, seed, r.FsxOps(), r.Full)
-		if r.Full == 0 {
-			t.Error("nothing was refused")
-		}
 		for _, text := range r.Errors {
 			t.Error(text)
 		}
