@@ -2,13 +2,20 @@ package node
 
 import (
 	"context"
+	"errors"
 	"io"
 	"net/http"
+	"os"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/admin/peers"
 )
+
+// diagnosticDials limits the attempts to connect to a node for a file of a bug report. Each gets
+// peers.AnswerTimeout, which is too short for the overloaded nodes that such reports are about.
+const diagnosticDials = 10
 
 // Diagnostic implements publicapi.Support.
 func (n *Node) Diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error) {
@@ -29,5 +36,12 @@ func (n *Node) Diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Dia
 		return api.Diagnostic{}, err
 	}
 	q.Node = ""
-	return c.Diagnostic(ctx, q)
+	for attempt := 1; ; attempt++ {
+		d, err := c.Diagnostic(ctx, q)
+		_, unsent := errors.AsType[*peers.UnreachableError](err)
+		timedOut := errors.Is(err, context.DeadlineExceeded) || errors.Is(err, os.ErrDeadlineExceeded)
+		if !unsent || !timedOut || attempt == diagnosticDials || ctx.Err() != nil {
+			return d, err
+		}
+	}
 }
