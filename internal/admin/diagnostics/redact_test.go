@@ -18,7 +18,7 @@ func TestLogIsBoundedAndRedacted(t *testing.T) {
 	var tail Tail
 	log := tail.Attach(slog.New(slog.DiscardHandler))
 	for range 1000 {
-		log.Info(strings.Repeat("x", 1000))
+		log.Info(strings.Repeat("filler", 200))
 	}
 	for _, text := range []string{
 		"login with " + odd + " failed", "x=SECRET", "tried oldSECRET", "fileSECRET", "--Password='b SECRET'", `api_key="b SECRET"`,
@@ -27,7 +27,7 @@ func TestLogIsBoundedAndRedacted(t *testing.T) {
 		log.Warn("agent", "err", text)
 	}
 	all := string(tail.Bytes())
-	got := r.Text(all[strings.LastIndex(all, "xxx"):])
+	got := r.Text(all[strings.LastIndex(all, "filler"):])
 	if len(all) > 2*tailBytes || strings.Contains(got, "SECRET") || !strings.Contains(got, "ip=10.0.9.1") {
 		t.Errorf("%d bytes, ending with\n%s", len(all), got)
 	}
