@@ -222,16 +222,11 @@ func TestStolenInodes(t *testing.T) {
 // ballast left. The node waits while the others serve, and it rejoins when there is space.
 func TestWaitsForSpace(t *testing.T) {
 	blind := testTuning
-	blind.files = func(string) (free, total uint64) { return 1 << 30, 1 << 30 }
+	// Enough inodes for growth, but too few for a ballast. Removing the ballast instead would race
+	// with the node, which recreates it.
+	blind.files = func(string) (free, total uint64) { return 2000, 4096 }
 	c := newCluster(t, clusterOptions{disk: "size=400m,nr_inodes=4000", tuning: blind}).startAll()
-	c.awaitBallast()
 	bad := c.leader()
-	if err := os.RemoveAll(filepath.Join(bad.dir, "ballast.files")); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Remove(filepath.Join(bad.dir, "ballast")); err != nil {
-		t.Fatal(err)
-	}
 	steal(t, bad.dir)
 	cl := c.mount("4.1", "/data")
 	for i := range 20 {
