@@ -35,7 +35,7 @@ func newHost(n network, log *slog.Logger) *Host {
 	return &Host{
 		net: n, log: log, monitor: newMonitor(n, log), sentries: make(map[int]*sentry),
 		sweeper: sweeper{net: n, log: log},
-		orphans: orphans{net: n, log: log, closing: make(chan struct{})},
+		orphans: orphans{net: n, log: log},
 	}
 }
 

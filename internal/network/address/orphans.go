@@ -7,10 +7,6 @@ import (
 	"time"
 )
 
-// orphanGrace is how long a closing Host continues to tickle orphans. A stopping node has handed
-// over its volumes by then, and the successor needs a moment to take the address.
-const orphanGrace = 200 * time.Millisecond
-
 // TickleOrphan notifies the Host of a connection that this machine closed after releasing the
 // server's address. The next holder does not know about the connection and cannot tickle it. This
 // machine's reset is lost, because Linux sends nothing from an address that it does not have. A
@@ -18,15 +14,14 @@ const orphanGrace = 200 * time.Millisecond
 // keepalive.
 //
 // To prevent that, the Host tickles the client itself, several times over two seconds. The client's
-// reply goes to the next holder, which resets the connection. Orphaned does not block.
+// reply goes to the next holder, which resets the connection. TickleOrphan does not block.
 func (h *Host) TickleOrphan(server, client netip.AddrPort) { h.orphans.add(server, client) }
 
 // orphans tickles orphaned connections. Connections that close together form one batch.
 type orphans struct {
-	net     network
-	log     *slog.Logger
-	closing chan struct{}
-	work    sync.WaitGroup
+	net  network
+	log  *slog.Logger
+	work sync.WaitGroup
 
 	mu     sync.Mutex
 	closed bool
@@ -52,15 +47,7 @@ func (o *orphans) run() {
 	began := time.Now()
 	var batch map[netip.AddrPort][]netip.AddrPort
 	for _, after := range announceAfter {
-		var closing <-chan struct{}
-		if after > orphanGrace {
-			closing = o.closing
-		}
-		select {
-		case <-time.After(time.Until(began.Add(after))):
-		case <-closing:
-			return
-		}
+		time.Sleep(time.Until(began.Add(after)))
 		if batch == nil {
 			o.mu.Lock()
 			batch, o.batch = o.batch, nil
@@ -74,13 +61,12 @@ func (o *orphans) run() {
 	}
 }
 
-// close waits for the rounds that are due within orphanGrace, and cancels the rest.
+// close waits for all rounds. The early ones do not suffice: the successor of a stopping node may
+// not have the address yet, and a Linux client answers only one tickle in 500 ms
+// (tcp_invalid_ratelimit).
 func (o *orphans) close() {
 	o.mu.Lock()
-	if !o.closed {
-		o.closed = true
-		close(o.closing)
-	}
+	o.closed = true
 	o.mu.Unlock()
 	o.work.Wait()
 }

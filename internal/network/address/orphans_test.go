@@ -13,10 +13,9 @@ func TestOrphans(t *testing.T) {
 	for _, tc := range []struct {
 		name       string
 		closeAfter time.Duration
-		rounds     int
 	}{
-		{"the node goes on", time.Minute, len(announceAfter)},
-		{"the node stops at once", 0, 2},
+		{"the node goes on", time.Minute},
+		{"the node stops at once", 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -26,12 +25,11 @@ func TestOrphans(t *testing.T) {
 					h.TickleOrphan(server, netip.AddrPortFrom(netip.MustParseAddr("10.94.0.51"), 800+port))
 				}
 				time.Sleep(tc.closeAfter)
-				began := time.Now()
 				if err := h.Close(); err != nil {
 					t.Fatal(err)
 				}
-				if _, rounds := f.counts(); rounds != tc.rounds || time.Since(began) > orphanGrace {
-					t.Errorf("%d rounds of tickles, want %d; Close took %v", rounds, tc.rounds, time.Since(began))
+				if _, rounds := f.counts(); rounds != len(announceAfter) {
+					t.Errorf("%d rounds of tickles, want %d", rounds, len(announceAfter))
 				}
 			})
 		})
