@@ -29,6 +29,12 @@ const (
 	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
 	EntryFold     EntryKind = 11 // writes patches into their blocks: payload of Volume.Folds
 	EntrySeal     EntryKind = 12 // gives adopted blocks their checksums: payload of ScrubStep.Seals
+	EntryDataset  EntryKind = 13 // payload of Command.Encode; the reply is for Outcome
+	EntryReceive  EntryKind = 14 // payload of Batch.Encode; the reply is for Outcome
+	// EntryWork does a bounded step of the background work, and has no payload. The leader proposes
+	// one after another while Volume.HasWork is true. The reply is for Outcome, and is a refusal if
+	// nothing could be done for now.
+	EntryWork EntryKind = 15
 )
 
 // Entry is one command in the log: a header, followed by the payload.

@@ -19,6 +19,7 @@ type ExportSpec struct {
 	UID, GID uint32
 	Mode     uint32 // 0: 0755
 	NFS4Root bool   // see Export.NFS4Root
+	Quota    Quota
 }
 
 // ErrBadExport is returned by CheckExports.

@@ -144,6 +144,7 @@ type Export struct {
 	Since uint64
 	// NFS4Root means that NFSv4 clients see this export as /, like fsid=0 in exports(5).
 	NFS4Root bool
+	Quota    Quota
 }
 
 // Request is one RPC call as a Program sees it. It holds everything that the outcome may depend on,
