@@ -607,7 +607,7 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 	if w.done != nil {
 		w.done(reply)
 	}
-	if reply == nil {
+	if reply == nil || w.conn == nil {
 		return
 	}
 	if conn, ok := w.conn.(queuer); !ok || !more {

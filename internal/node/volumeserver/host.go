@@ -12,8 +12,8 @@
 //     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
 //     reporter informs the leader.
 //   - Leadership: leadership reacts to Raft events as package serving decides. While this node
-//     leads, reconciler keeps the volume in line with its configuration, and mover transfers
-//     leadership as package placement decides.
+//     leads, reconciler keeps the volume in line with its configuration, worker advances its
+//     background work, and mover transfers leadership as package placement decides.
 package volumeserver
 
 import (

@@ -44,6 +44,7 @@ type instance struct {
 	gate    *gateway.Gateway
 	serving *serving.Server
 	leader  forward.Leader
+	worker  *worker
 
 	volumeMetrics *metrics.Volume
 	meter         *activity.Meter

@@ -116,6 +116,7 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		ld.work.Go(func() { front.WatchOffers(l.ctx, ld.gate.CommandNFS4) })
 		ld.conns.activity.begin()
 		ld.work.Go(func() { ld.lockers.run(l.ctx) })
+		ld.work.Go(func() { ld.worker.run(l.ctx) })
 		tracker := ld.newTracker(l)
 		ld.conns.tracker.Store(tracker)
 		ld.serving.Prepared(l.term, front)

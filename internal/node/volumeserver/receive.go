@@ -204,6 +204,9 @@ func (l learnerLog) Append(b wal.Batch) error {
 
 // Apply implements durable.StateMachine.
 func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
+	if len(entry) > 0 && volume.EntryKind(entry[0]) == volume.EntryWork {
+		defer func(began time.Time) { m.in.worker.took.Store(int64(time.Since(began))) }(time.Now())
+	}
 	m.in.awaitSpace(int64(len(entry)))
 	m.in.margin.Applied(len(entry))
 	began := time.Now()

@@ -64,6 +64,9 @@ func (s *Server) applied(index uint64, entry, reply []byte, more bool) {
 		s.leadership.writers.Applied(client, at)
 	}
 	s.gate.Applied(entry, reply, more)
+	if !more {
+		s.worker.applied()
+	}
 }
 
 // caches reports whether clients may soon read the data that this replica writes.

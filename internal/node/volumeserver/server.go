@@ -92,6 +92,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s := &Server{instance: in}
 	in.problems = report.NewProblems(in.log)
+	in.worker = newWorker(in)
 	in.spec.Store(&v.Spec)
 	in.ctx, s.stop = context.WithCancel(wait.WithPanicHandler(ctx, in.panicked))
 	in.work.ctx = in.ctx

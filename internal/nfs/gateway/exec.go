@@ -1,0 +1,44 @@
+package gateway
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+
+	"holdfast/internal/volume"
+)
+
+// ErrInterrupted is returned by Exec if the node stopped leading after the entry was proposed. The
+// entry may still be applied. It wraps ErrNotServing, because the remedy is the same: repeat the
+// request on the next leader.
+var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not have taken effect", ErrNotServing)
+
+// Exec proposes an entry whose reply is for volume.Outcome, waits until it has been applied, and
+// returns the outcome. If ctx ends first, the entry may still be applied.
+func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	e := volume.Entry{
+		Kind: kind, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Payload: payload,
+	}
+	replied := make(chan []byte, 1)
+	g.mu.Lock()
+	g.waiters[e.Proposal] = waiter{done: func(reply []byte) { replied <- bytes.Clone(reply) }}
+	g.mu.Unlock()
+	defer g.take(e.Proposal)
+	// The waiter is registered first, so that no Follow after this check can miss it.
+	if g.serving() == nil {
+		return ErrNotServing
+	}
+	if err := g.cfg.Raft.Propose(e.Encode()); err != nil {
+		return errors.Join(ErrNotServing, err)
+	}
+	select {
+	case reply := <-replied:
+		if reply == nil {
+			return ErrInterrupted
+		}
+		return volume.Outcome(reply)
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
