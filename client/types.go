@@ -115,31 +115,62 @@ type (
 	EventKind           = event.Kind
 )
 
+// The messages about snapshots and quotas.
+type (
+	CloneRequest          = api.CloneRequest
+	Dataset               = api.Dataset
+	DatasetOperation      = api.DatasetOperation
+	DatasetOptions        = api.DatasetOptions
+	DatasetSummary        = api.DatasetSummary
+	DeleteSnapshotOptions = api.DeleteSnapshotOptions
+	Diff                  = api.Diff
+	DiffOptions           = api.DiffOptions
+	Difference            = api.Difference
+	ExportRequest         = api.ExportRequest
+	ExportTrouble         = api.ExportTrouble
+	LockRequest           = api.LockRequest
+	OwnerUsage            = api.OwnerUsage
+	QuotaUse              = api.QuotaUse
+	Reclaim               = api.Reclaim
+	Rollback              = api.Rollback
+	RollbackRequest       = api.RollbackRequest
+	Snapshot              = api.Snapshot
+	SnapshotOptions       = api.SnapshotOptions
+	SnapshotRequest       = api.SnapshotRequest
+	Usage                 = api.Usage
+	UsageOptions          = api.UsageOptions
+	ExportsDigest         = config.ExportsDigest
+)
+
 // The cluster's configuration. docs/reference/configuration.md documents its keys.
 type (
-	Spec          = config.Spec
-	NodeSpec      = config.NodeSpec
-	VolumeSpec    = config.VolumeSpec
-	GroupSpec     = config.GroupSpec
-	Address       = config.Address
-	Channel       = config.Channel
-	Mail          = config.Mail
-	Webhook       = config.Webhook
-	ExtraAddress  = config.ExtraAddress
-	Export        = config.Export
-	Failback      = config.Failback
-	Fence         = config.Fence
-	GroupResource = config.GroupResource
-	ExecResource  = config.ExecResource
-	MountResource = config.MountResource
-	Monitor       = config.Monitor
-	Size          = config.Size
-	Duration      = config.Duration
-	Prefix        = config.Prefix
-	Mode          = config.Mode
-	ExportClient  = config.Client
-	SettingChange = config.Change
-	SettingOp     = config.Op
+	Spec             = config.Spec
+	NodeSpec         = config.NodeSpec
+	VolumeSpec       = config.VolumeSpec
+	GroupSpec        = config.GroupSpec
+	Address          = config.Address
+	Channel          = config.Channel
+	Mail             = config.Mail
+	Webhook          = config.Webhook
+	ExtraAddress     = config.ExtraAddress
+	Export           = config.Export
+	Quota            = config.Quota
+	Limit            = config.Limit
+	OwnerLimit       = config.OwnerLimit
+	SnapshotSchedule = config.SnapshotSchedule
+	Failback         = config.Failback
+	Fence            = config.Fence
+	GroupResource    = config.GroupResource
+	ExecResource     = config.ExecResource
+	MountResource    = config.MountResource
+	Monitor          = config.Monitor
+	Size             = config.Size
+	Duration         = config.Duration
+	Prefix           = config.Prefix
+	Mode             = config.Mode
+	ExportClient     = config.Client
+	SettingChange    = config.Change
+	SettingOp        = config.Op
 )
 
 // The values of the enumerated types.

@@ -43,6 +43,8 @@ volumes:
         uid: 0                     # applied when the directory is created
         gid: 0
         mode: "0755"
+#       quota: {size: 500GiB, each_user: {size: 20GiB}}
+#       snapshots: {hourly: 24, daily: 7, weekly: 4}   # how many to keep
 
 # groups:                          # failover groups
 #   - name: web

@@ -1,7 +1,9 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -76,19 +78,57 @@ func cleanPath(path string) string {
 	return strings.TrimSuffix(path, "/")
 }
 
-// exportAt returns the export with the given path, or nil.
-func exportAt(spec *config.VolumeSpec, path string) *config.Export {
-	for i := range spec.Exports {
-		if spec.Exports[i].Path == path {
-			return &spec.Exports[i]
+// dataFlags are an export's quota and snapshot schedule.
+type dataFlags struct{ quota, snapshots string }
+
+func (f *dataFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.quota, "quota", "", "`size` that the export may store, such as 500GiB, or none; see also holdfast quota")
+	cmd.Flags().StringVar(&f.snapshots, "snapshots", "", "`schedule` with the numbers of snapshots to keep, such as hourly=24,daily=7,weekly=4, or none")
+}
+
+func (f *dataFlags) apply(cmd *cobra.Command, e *config.Export) (err error) {
+	if cmd.Flags().Changed("quota") {
+		if err := parseQuotaSize("quota", f.quota, &e.Quota.Size); err != nil {
+			return err
+		}
+	}
+	if cmd.Flags().Changed("snapshots") {
+		if e.Snapshots, err = config.ParseSnapshotSchedule(f.snapshots); err != nil {
+			return usagef("--snapshots: %v", err)
 		}
 	}
 	return nil
 }
 
+// changeExport reads an export's configuration, modifies it and writes it back, retrying after a
+// concurrent change.
+func (o *options) changeExport(cmd *cobra.Command, name, path string, change func(e *config.Export) error) (api.Change, error) {
+	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
+		return api.RetryStale(func() (api.Change, error) {
+			cfg, err := o.config(ctx, c)
+			if err != nil {
+				return api.Change{}, err
+			}
+			spec, err := volumeOf(cfg, name)
+			if err != nil {
+				return api.Change{}, err
+			}
+			e := spec.Export(path)
+			if e == nil {
+				return api.Change{}, api.NotFound("export", path, spec.ExportPaths())
+			}
+			if err := change(e); err != nil {
+				return api.Change{}, err
+			}
+			return c.UpdateExport(ctx, name, api.ExportRequest{Export: *e, Base: cfg.Revision})
+		})
+	})
+}
+
 func newExportAdd(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir dirFlags
+	var data dataFlags
 	cmd := &cobra.Command{
 		Use:   "add VOLUME PATH --client CLIENT:OPTIONS...",
 		Short: "Export a directory",
@@ -99,6 +139,7 @@ func newExportAdd(o *options) *cobra.Command {
 Exit code: 0 if clients can mount the directory, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw'
   holdfast export add main /build --client '*.ci.example.com:rw,all_squash,anonuid=900,anongid=900' --uid 900 --gid 900
+  holdfast export add main /team --client '10.0.0.0/24:rw' --quota 500GiB --snapshots hourly=24,daily=7
   holdfast export add main /iso --client '*'`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
@@ -111,46 +152,40 @@ Exit code: 0 if clients can mount the directory, 2 if the command line is wrong,
 			if len(clients) == 0 {
 				return usagef("specify which clients may mount it, for example with --client 'NETWORK:rw'")
 			}
-			spec, err := o.volumeSpec(cmd, args[0])
-			if err != nil {
-				return err
-			}
 			e := config.NewExport(args[1])
 			e.Clients = clients
-			if err := dir.apply(cmd, &e); err != nil {
+			if err := cmp.Or(dir.apply(cmd, &e), data.apply(cmd, &e)); err != nil {
 				return err
 			}
 			if given := cmd.Flags().Changed; e.Path == "/" && (given("uid") || given("gid") || given("mode")) {
-				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", spec.Name)
+				return usagef("the root of volume %s already exists, so --uid, --gid and --mode do not apply: omit them, and use chown or chmod on a client", args[0])
 			}
-			spec.Exports = []config.Export{e}
-			if err := checkVolume(spec); err != nil {
-				return err
-			}
-			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.AddExport(ctx, spec.Name, e) })
+			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.AddExport(ctx, args[0], e) })
 			if err != nil {
 				return err
 			}
 			return o.print(c, func() error {
 				o.sayf("volume %s exports %s", args[0], args[1])
-				o.sayf("on a client, as root: %s", spec.MountCommand(args[1]))
+				o.sayf("on a client, as root: %s", c.Mount)
 				return nil
 			})
 		},
 	}
 	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS`; can be repeated")
 	dir.register(cmd)
+	data.register(cmd)
 	return cmd
 }
 
 func newExportSet(o *options) *cobra.Command {
 	var flags volumeFlags
 	var dir dirFlags
+	var data dataFlags
 	var more, less []string
 	cmd := &cobra.Command{
 		Use:   "set VOLUME PATH FLAGS...",
-		Short: "Change which clients may use an export",
-		Long: `Change an export's client list. --client replaces the whole list; --add-client and --remove-client
+		Short: "Change the clients, quota or snapshot schedule of an export",
+		Long: `Change the settings of an export. --client replaces the whole client list; --add-client and --remove-client
 change single entries. The change applies immediately, even to existing mounts.
 
 ` + clientHelp + `
@@ -158,7 +193,8 @@ change single entries. The change applies immediately, even to existing mounts.
 Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast export set main /home --client '10.0.0.0/24:rw'
   holdfast export set main /home --add-client '10.0.0.7:rw,no_root_squash'
-  holdfast export set main /home --remove-client 10.0.0.7`,
+  holdfast export set main /home --remove-client 10.0.0.7
+  holdfast export set main /home --snapshots hourly=24,daily=7,weekly=4`,
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -171,18 +207,14 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 			if err != nil {
 				return err
 			}
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
-				e := exportAt(spec, args[1])
-				if e == nil {
-					return api.NotFound("export", args[1], paths(spec))
-				}
+			c, err := o.changeExport(cmd, args[0], args[1], func(e *config.Export) error {
 				if cmd.Flags().Changed("client") {
 					e.Clients = replace
 				}
 				if err := editClients(e, add, less); err != nil {
 					return err
 				}
-				return dir.apply(cmd, e)
+				return cmp.Or(dir.apply(cmd, e), data.apply(cmd, e))
 			})
 			if err != nil {
 				return err
@@ -194,6 +226,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
 	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
 	dir.register(cmd)
+	data.register(cmd)
 	return cmd
 }
 
@@ -260,36 +293,54 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					rows = append(rows, row{spec.Name, mount, e})
 				}
 			}
-			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", []string{"VOLUME", "PATH", "MOUNT", "CLIENTS"},
-				func(r row) []any { return []any{r.Volume, r.Path, r.Mount, clientList(r.Clients)} })
+			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", []string{"VOLUME", "PATH", "MOUNT", "CLIENTS", "QUOTA", "SNAPSHOTS"},
+				func(r row) []any {
+					return []any{r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots}
+				})
 		},
 	}
 }
 
 func newExportRemove(o *options) *cobra.Command {
-	return &cobra.Command{
+	var destroy bool
+	var yes string
+	cmd := &cobra.Command{
 		Use:     "remove VOLUME PATH",
 		Aliases: []string{"rm", "delete"},
 		Short:   "Stop exporting a directory",
-		Long: `Remove an export. Clients that have it mounted lose access immediately. The files stay in the volume
-and become available if you export the directory again.
+		Long: `Remove an export. Clients that have it mounted lose access immediately. The files and snapshots stay in
+the volume and become available if you export the directory again.
 
-Exit code: 0 if the directory is no longer exported, 1 otherwise.`,
-		Example:           "  holdfast export remove main /home",
+--delete-data also deletes the directory with everything below it and all its snapshots, even if the
+export was removed earlier. This cannot be undone, and is refused while a snapshot is locked. The space
+is reclaimed in the background. To confirm, retype the path on a terminal, or add --yes=PATH.
+
+Exit code: 0 if the directory is no longer exported, 2 if the deletion was not confirmed, 1 otherwise.`,
+		Example:           "  holdfast export remove main /home\n  holdfast export remove main /scratch --delete-data --yes=/scratch",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, exportPaths),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			args[1] = cleanPath(args[1])
-			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-				return c.DeleteExport(ctx, args[0], args[1])
-			})
+			name, path := args[0], cleanPath(args[1])
+			remove, files := (*client.Client).DeleteExport, "the files remain in the volume"
+			if destroy {
+				remove, files = (*client.Client).DestroyExport, "its files and snapshots are deleted"
+				what := fmt.Sprintf("%s in volume %s", path, name)
+				if err := o.confirmByName(cmd, path, cleanPath(yes), "All files and snapshots of "+what+" will be permanently deleted. Type the path to delete them: ",
+					"all files and snapshots of "+what+" would be deleted"); err != nil {
+					return err
+				}
+			}
+			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return remove(c, ctx, name, path) })
 			if err != nil {
 				return err
 			}
 			return o.print(c, func() error {
-				o.sayf("volume %s no longer exports %s; the files remain in the volume", args[0], args[1])
+				o.sayf("volume %s no longer exports %s; %s", name, path, files)
 				return nil
 			})
 		},
 	}
+	cmd.Flags().BoolVar(&destroy, "delete-data", false, "also delete the files and snapshots")
+	cmd.Flags().StringVar(&yes, "yes", "", "confirm --delete-data by repeating the `path`")
+	return cmd
 }

@@ -245,7 +245,11 @@ func (f *fakeNode) volume(s *cluster.State, v *cluster.Volume) api.VolumeStatus 
 		First: 100, Last: 1201, Serving: true, LeaseMS: 150, Copies: v.Spec.Copies, Exports: paths(&v.Spec), Prefer: v.Spec.Prefer, SizeBytes: uint64(v.Spec.Size), UsedBytes: 3 << 30,
 		Space: api.SpaceStatus{FreeBytes: 10 << 30, TotalBytes: 100 << 30}, Log: api.LogStatus{Segments: 3, Bytes: 192 << 20, LastSyncUS: 850},
 	}
-	vs.PublishedExports = slices.Sorted(slices.Values(vs.Exports))
+	vs.ExportCount = len(vs.Exports)
+	for _, e := range v.Spec.Exports {
+		limits := e.Quota.Limits()
+		vs.Published.Add(e.Path, &limits)
+	}
 	for _, at := range mounts(&v.Spec) {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at})
 	}
@@ -417,7 +421,8 @@ func (f *fakeNode) Doctor(context.Context) ([]doctor.Result, error) { return f.r
 // routes returns the routes, with the real workflows.
 func (f *fakeNode) routes() []apiserver.Route {
 	return append(peerapi.Routes(f, nil, nil, nil), publicapi.Routes(publicapi.Backend{
-		Env: workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Activity: f, Groups: f, Backups: f, Recoverer: f,
+		Datasets: f.datasets(),
+		Env:      workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Activity: f, Groups: f, Backups: f, Recoverer: f,
 	})...)
 }
 
@@ -504,4 +509,16 @@ func (f *fakeNode) ExplainGroup(_ context.Context, name string, without []string
 
 func (f *fakeNode) Recover(context.Context, string, api.RecoverRequest) (api.Recovery, error) {
 	return f.recovery, f.err
+}
+
+// datasets returns the steps of volumes without snapshots.
+func (f *fakeNode) datasets() workflow.Datasets {
+	return workflow.Datasets{
+		Snapshots:    func(context.Context, string, api.SnapshotOptions) ([]api.Snapshot, error) { return nil, nil },
+		CheckExports: func(context.Context, string, workflow.ExportsChange) (api.None, error) { return api.None{}, nil },
+		AwaitExport: func(ctx context.Context, volume string, q workflow.ExportRevision) (string, error) {
+			s := f.Status(ctx, false)
+			return s.Volume(volume).ExportProblem(q.Path), nil
+		},
+	}
 }

@@ -40,6 +40,7 @@ type Command struct {
 	SetMaintenance *SetMaintenance `json:"set_maintenance,omitempty"`
 	AddVolume      *AddVolume      `json:"add_volume,omitempty"`
 	SetVolume      *SetVolume      `json:"set_volume,omitempty"`
+	SetExport      *SetExport      `json:"set_export,omitempty"`
 	RemoveVolume   *RemoveVolume   `json:"remove_volume,omitempty"`
 	ApplySpec      *ApplySpec      `json:"apply_spec,omitempty"`
 	SetMembers     *SetMembers     `json:"set_members,omitempty"`

@@ -142,11 +142,8 @@ func encodeDocument(s *State, index uint64) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("encode the cluster's state: %w", err)
 	}
-	b, err := json.Marshal(document{Format: documentFormat, Index: index, CRC: crc32.Checksum(state, castagnoli), State: state})
-	if err != nil {
-		return nil, fmt.Errorf("encode the cluster's state: %w", err)
-	}
-	return b, nil
+	// Marshaling a document would scan the state a second time.
+	return fmt.Appendf(nil, `{"format":%d,"index":%d,"crc32c":%d,"state":%s}`, documentFormat, index, crc32.Checksum(state, castagnoli), state), nil
 }
 
 var errDamaged = errors.New("the cluster state on this node is damaged; check the node's disk. If other nodes are up, replace this node (run `holdfast node replace` on another node). Keep its data directory until then, because it may hold the only copies of some volumes")

@@ -20,6 +20,8 @@ func (cmd *Command) Check() error {
 		return CheckVolume(&cmd.AddVolume.Spec)
 	case cmd.SetVolume != nil:
 		return CheckVolume(&cmd.SetVolume.Spec)
+	case cmd.SetExport != nil:
+		return cmd.SetExport.check()
 	case cmd.ReportNode != nil:
 		return cmd.ReportNode.check()
 	case cmd.SetGroup != nil:
@@ -100,6 +102,11 @@ func CheckVolume(v *config.VolumeSpec) error {
 func (s *State) Changes(cmd *Command) string {
 	old, next := s.Spec(), &config.Spec{}
 	switch {
+	case cmd.SetExport != nil:
+		if v := s.Volume(cmd.SetExport.Volume); v != nil {
+			return describe(v.Spec.DiffExport(cmd.SetExport.Path, cmd.SetExport.Export))
+		}
+		return ""
 	case cmd.SetVolume != nil:
 		next = old.Clone()
 		if v := next.Volume(cmd.SetVolume.Spec.Name); v != nil {
@@ -115,9 +122,19 @@ func (s *State) Changes(cmd *Command) string {
 	default:
 		return ""
 	}
+	return describe(config.Diff(old, next))
+}
+
+// maxDescribed limits the changes in one event, because events are part of the replicated state.
+const maxDescribed = 50
+
+func describe(changes []config.Change) string {
 	var texts []string
-	for _, c := range config.Diff(old, next) {
+	for _, c := range changes[:min(len(changes), maxDescribed)] {
 		texts = append(texts, c.String())
+	}
+	if more := len(changes) - len(texts); more > 0 {
+		texts = append(texts, "and "+strconv.Itoa(more)+" more changes")
 	}
 	return strings.Join(texts, "; ")
 }

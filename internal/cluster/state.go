@@ -466,5 +466,6 @@ const (
 	EventMember  = event.Member
 	EventCluster = event.Cluster
 	EventClient  = event.Client
+	EventData    = event.Data
 	EventAlert   = event.Alert
 )

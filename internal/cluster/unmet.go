@@ -17,10 +17,17 @@ type UnmetSetting struct {
 // can be derived from the cluster state.
 func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
 	all := append(s.unmetPlacement(v), s.unmetDisk(v)...)
-	for _, e := range v.Spec.Exports {
+	valid := ""
+	for i := range v.Spec.Exports {
+		e := &v.Spec.Exports[i]
 		for _, c := range e.Clients {
+			if c.Match == valid && valid != "" {
+				continue // thousands of exports often have the same clients
+			}
 			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release accepted it
 				all = append(all, UnmetSetting{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
+			} else {
+				valid = c.Match
 			}
 		}
 	}

@@ -18,15 +18,19 @@ import (
 
 // publicRoutes returns the routes for users, which the node serves on all its ports.
 func (n *Node) publicRoutes() []apiserver.Route {
+	steps, _ := n.datasetSteps()
 	return publicapi.Routes(publicapi.Backend{
-		Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
+		Datasets: steps,
+		Env:      workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
 		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Recoverer: n.recoverer,
 	})
 }
 
 // internalRoutes returns the routes for other nodes and for programs on this machine.
 func (n *Node) internalRoutes() []apiserver.Route {
+	_, steps := n.datasetSteps()
 	return slices.Concat(
+		steps,
 		activity.Routes(n.activity),
 		peerapi.Routes(n, n, n.checker, n.joinService),
 		[]apiserver.Route{peerapi.NotifyRoute(n.deliver)},

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -15,7 +16,7 @@ func (n *Node) recordEvent(e cluster.Event) {
 	n.work.Go(func() {
 		for n.ctx.Err() == nil {
 			limited, cancel := context.WithTimeout(n.ctx, clustergroup.LeaderTimeout)
-			_, err := n.cluster.Do(limited, n.id.Name, cluster.Command{Note: &e})
+			_, err := n.cluster.Do(limited, cmp.Or(e.By, n.id.Name), cluster.Command{Note: &e})
 			cancel()
 			if err == nil {
 				return

@@ -59,12 +59,13 @@ func TestSettingsNotInEffect(t *testing.T) {
 	c.awaitAlert("not-in-effect", "/data/file is not a directory")
 	add("/other")
 	c.mount("3", "/other") // the bad export does not block other changes
+	_, before, _ := c.view(c.nodes[0])
 	if err := cl.Remove(ctx, cl.Root(), "file"); err != nil {
 		t.Fatal(err)
 	}
 	await(t, testTimeout, func() bool {
 		_, v, _ := c.view(c.nodes[0])
-		return len(v.Faults) == 0 && len(v.PublishedExports) == len(v.Exports)
+		return len(v.Faults) == 0 && v.Published != before.Published
 	}, func() string { return "the export does not come into effect by itself" })
 
 	host, _, _ := net.SplitHostPort(c.nodes[0].peer)

@@ -104,7 +104,8 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	for _, at := range v.Spec.MountAddrs() {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at.String()})
 	}
-	for i := range v.Spec.Exports {
+	vs.ExportCount = len(v.Spec.Exports)
+	for i := range min(vs.ExportCount, api.MaxStatusExports) {
 		vs.Exports = append(vs.Exports, v.Spec.Exports[i].Path)
 	}
 	for _, m := range backing.Of(&v.Spec).Members(state, v) {

@@ -64,6 +64,10 @@ func largeRoutes() []apiserver.Route {
 	for i := range 10_000 {
 		crowded.Clients = append(crowded.Clients, api.ClientStatus{ID: fmt.Sprint(i), Owner: fmt.Sprint("Linux NFSv4.2 host-", i), Address: fmt.Sprintf("10.1.%d.%d", i/250, i%250)})
 	}
+	var datasets []api.Dataset
+	for i := range uint64(5000) {
+		datasets = append(datasets, api.Dataset{Path: fmt.Sprint("/home/", i), Exported: true, Used: api.Usage{Bytes: i << 20, Files: i}, Limit: api.Usage{Bytes: 5 << 30}})
+	}
 	history := api.History{Step: 10 * time.Second}
 	var events []cluster.Event
 	for i := range 1000 {
@@ -84,6 +88,7 @@ func largeRoutes() []apiserver.Route {
 		apiserver.Handle("GET /v1/top", cluster.RightRead, constant[api.TopOptions](api.Top{Window: 10 * time.Second})),
 		apiserver.Handle("GET /v1/failovers", cluster.RightRead, constant[api.FailoverOptions]([]api.Failover{failover})),
 		apiserver.Handle("GET /v1/volumes/{volume}", cluster.RightRead, constant[api.None](api.Volume{Status: &crowded})),
+		apiserver.Handle("GET /v1/volumes/{volume}/datasets", cluster.RightRead, constant[api.None](datasets)),
 		apiserver.Handle("GET /v1/volumes/{volume}/history", cluster.RightRead, constant[api.None](history)),
 		apiserver.Handle("GET /v1/what-if", cluster.RightRead, func(_ context.Context, o api.ExplainOptions) (api.WhatIf, error) {
 			return report.WhatIf(&s, o.Without), nil

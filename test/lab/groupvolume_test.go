@@ -242,8 +242,10 @@ func TestGroupVolumeFaults(t *testing.T) {
 		p.awaitStatus(p.a, func(s *api.Status) bool { return s.Volumes[0].Down })
 		command(t, p.a, "standby", "a", "--force", "--no-wait")
 		p.await(p.a.Process, func() bool { return !strings.Contains(p.shell(p.a, "ip -o address"), clusterAddr+"/") })
+		var before api.VolumeStatus
+		p.awaitStatus(p.a, func(s *api.Status) bool { before = s.Volumes[1]; return before.Serving })
 		command(t, p.a, "export", "add", "own", "/more", "--client", client)
-		p.awaitStatus(p.a, func(s *api.Status) bool { return len(s.Volumes[1].PublishedExports) == 2 })
+		p.awaitStatus(p.a, func(s *api.Status) bool { return s.Volumes[1].Serving && s.Volumes[1].Published != before.Published })
 		unharmed()
 		p.awaitGroup(api.GroupStopping, p.a)
 		thaw()

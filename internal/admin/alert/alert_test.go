@@ -78,6 +78,18 @@ func pairFault(kind api.FaultKind) func(s *api.Status) {
 	}
 }
 
+func summary(d api.DatasetSummary) func(s *api.Status) {
+	return func(s *api.Status) { s.Volumes[0].Datasets = &d }
+}
+
+// usedOf fills the first volume to a percentage of its size.
+func usedOf(percent uint64, r *api.Reclaim) func(s *api.Status) {
+	return func(s *api.Status) {
+		v := &s.Volumes[0]
+		v.UsedBytes, v.SizeBytes, v.Datasets = percent<<30, 100<<30, &api.DatasetSummary{Reclaim: r}
+	}
+}
+
 // examples gives, for each rule, a status that raises the alert and a near miss that does not.
 var examples = []struct {
 	code    string
@@ -262,6 +274,22 @@ var examples = []struct {
 	{"volume-full", func(s *api.Status) {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
 	}, nil, "node c is low on inodes"},
+	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume resize main SIZE`"},
+	{"size-limit", usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 1 << 30}), nil, "Free 1.0 GiB with `holdfast snapshot delete main '/my home' old --older`"},
+	{"export-quota",
+		summary(api.DatasetSummary{ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 9}, Limit: api.Usage{Bytes: 9, Files: 10}}}}),
+		summary(api.DatasetSummary{ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 8}, Limit: api.Usage{Files: 10}}}}), "holdfast quota set main /home --files"},
+	{"owner-quota",
+		summary(api.DatasetSummary{OwnerQuotas: []api.QuotaUse{{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 9}, Limit: api.Usage{Bytes: 9}}}}),
+		summary(api.DatasetSummary{OwnerQuotas: []api.QuotaUse{{Path: "/home", Kind: "user", ID: 7, Used: api.Usage{Bytes: 8}, Limit: api.Usage{Bytes: 9}}}}), "/home --user 7 --size"},
+	{"export-stalled", summary(api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), summary(api.DatasetSummary{}), "why$"},
+	{"export-extent", summary(api.DatasetSummary{Problems: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), nil, "why$"},
+	{"snapshots-failing", summary(api.DatasetSummary{Unscheduled: []api.ExportTrouble{{Path: "/home", Detail: "why"}}}), nil, "why$"},
+	{"nearly-full",
+		func(s *api.Status) {
+			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}
+			s.Volumes[0].Datasets = &api.DatasetSummary{Reclaim: &api.Reclaim{Path: "/home", Name: "old", Bytes: 1}}
+		}, nil, "`holdfast snapshot delete main /home old`"},
 	{"nearly-full",
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}

@@ -181,7 +181,7 @@ var rules = []Rule{
 		Code: codeFull, Severity: api.SeverityAttention, find: volumeFull,
 		Message: "volume V: clients cannot write because the disk of node X is full",
 		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, so the volume cannot grow. Other programs may have used the space",
-		Action:  "free space on that disk (`du -x` shows what is using it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that clients can write again immediately",
+		Action:  "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that clients can write again immediately",
 	},
 	{
 		Code: "one-copy", Severity: api.SeverityRisk, find: oneCopy,
@@ -364,7 +364,43 @@ var rules = []Rule{
 		Code: "nearly-full", Severity: api.SeverityAttention, find: nearlyFull, Benign: true,
 		Message: "volume V: the disk of node X is nearly full",
 		Meaning: "the free space above the volume's reserve is smaller than the reserve itself. When it is used up, the volume cannot grow",
-		Action:  "remove files, or enlarge the file system that holds `/var/lib/holdfast` on that node",
+		Action:  "delete the snapshot that the alert names, remove files, or enlarge the file system that holds `/var/lib/holdfast` on that node",
+	},
+	{
+		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
+		Message: "volume V: it has used N % of its size",
+		Meaning: "files and snapshots take 90 % or more of the volume's `size`. At 100 %, clients cannot write",
+		Action:  "delete the snapshot that the alert names, remove files, or run `holdfast volume resize`",
+	},
+	{
+		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
+		Message: "volume V: an operation on X is stalled",
+		Meaning: "a rollback or a clone cannot continue, usually for lack of space. The export's clients wait until it is complete",
+		Action:  "fix the reported cause; the operation then continues",
+	},
+	{
+		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,
+		Message: "volume V: export X has used N % of its quota",
+		Meaning: "the export has used 90 % or more of its bytes or files. At 100 %, clients get ENOSPC. The ten fullest exports of a volume are reported",
+		Action:  "remove files (`holdfast quota list VOLUME PATH` shows who owns them), or raise the quota",
+	},
+	{
+		Code: "owner-quota", Severity: api.SeverityAttention, find: ownerQuota, Benign: true,
+		Message: "in X has used N % of its quota",
+		Meaning: "a user or Unix group has used 90 % or more of its bytes or files. At 100 %, it gets EDQUOT. The ten fullest in a volume are reported",
+		Action:  "ask the user to remove files, or raise the quota with `holdfast quota set`",
+	},
+	{
+		Code: "snapshots-failing", Severity: api.SeverityAttention, find: scheduleFailed, Benign: true,
+		Message: "volume V: the snapshot schedule of X is failing",
+		Meaning: "for over a minute, a scheduled snapshot could not be taken or an old one not be deleted. Existing snapshots are kept",
+		Action:  "fix the reported cause, such as a full disk or a clock that jumps",
+	},
+	{
+		Code: "export-extent", Severity: api.SeverityAttention, find: exportProblem, Benign: true,
+		Message: "volume V: the snapshots and quotas of X do not cover the same files as its export",
+		Meaning: "an export was added inside another or removed from it, and snapshots keep the files from being reassigned",
+		Action:  "follow the reported advice: revert the change, or delete those snapshots",
 	},
 	{
 		Code: "no-space", Severity: api.SeverityAttention, find: noSpace, Benign: true,

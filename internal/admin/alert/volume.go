@@ -531,7 +531,7 @@ var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	if survivesWithout(v, low) {
 		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
 	}
-	found(a)
+	found(withReclaim(a, v))
 })
 
 // dirOf describes where a volume's files are stored.
@@ -574,10 +574,10 @@ func survivesWithout(v *api.VolumeStatus, nodes []string) bool {
 var nearlyFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	if s := &v.Space; !s.Full && s.FreeBytes < 2*s.ReserveBytes {
 		left := s.FreeBytes - min(s.FreeBytes, s.ReserveBytes)
-		found(api.Alert{
+		found(withReclaim(api.Alert{
 			Text:   fmt.Sprintf("the disk of node %s is nearly full, so the volume can grow by only %s", s.Node, humanize.IBytes(left)),
 			Remedy: "Remove files, or enlarge the file system of " + dirOf(v) + " on that node",
-		})
+		}, v))
 	}
 })
 

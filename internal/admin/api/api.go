@@ -11,6 +11,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )
 
@@ -239,11 +240,15 @@ type VolumeStatus struct {
 	ClientCount int `json:"client_count,omitempty"`
 	// DuplicateOwners are clients that share an owner name and evict each other; leader only.
 	DuplicateOwners []DuplicateOwners `json:"duplicate_owners,omitempty"`
-	Exports         []string          `json:"exports"`
-	// PublishedExports lists the exports known to this node's replica. It can briefly lag behind
-	// Exports.
-	PublishedExports []string `json:"published,omitempty"`
-	Prefer           []string `json:"prefer,omitempty"`
+	// Exports lists the first MaxStatusExports of the ExportCount exports.
+	Exports     []string `json:"exports"`
+	ExportCount int      `json:"export_count"`
+	// Published is a digest of the exports and quotas that this node's replica has. It can briefly
+	// lag behind the configuration.
+	Published config.ExportsDigest `json:"published,omitempty"`
+	// Datasets describes usage, quotas and snapshots; leader only.
+	Datasets *DatasetSummary `json:"datasets,omitempty"`
+	Prefer   []string        `json:"prefer,omitempty"`
 	// Placement explains why the leader is on its current node.
 	Placement string `json:"placement,omitempty"`
 	// Problems lists the nodes whose replica is damaged or could not be opened, with the reasons.

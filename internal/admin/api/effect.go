@@ -51,17 +51,17 @@ func (v *VolumeStatus) ExportProblem(path string) string {
 // Pending explains why the configuration in spec is not yet visible to clients, or returns "" if it
 // is. It ignores exports that have an ExportProblem.
 func (v *VolumeStatus) Pending(spec *config.VolumeSpec) string {
-	var paths []string
+	var want config.ExportsDigest
 	for i := range spec.Exports {
-		if path := spec.Exports[i].Path; v.ExportProblem(path) == "" {
-			paths = append(paths, path)
+		if e := &spec.Exports[i]; v.ExportProblem(e.Path) == "" {
+			limits := e.Quota.Limits()
+			want.Add(e.Path, &limits)
 		}
 	}
-	slices.Sort(paths)
 	switch {
 	case !v.Serving || v.Leader == "":
 		return "no node is serving it yet"
-	case v.SizeBytes != uint64(spec.Size) || !slices.Equal(paths, v.PublishedExports):
+	case v.SizeBytes != uint64(spec.Size) || v.Published != want:
 		return "its leader has not applied the configuration yet"
 	}
 	return ""

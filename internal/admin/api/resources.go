@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -55,6 +56,8 @@ type Change struct {
 	// Findings lists what the nodes lack for new or changed groups and fencing devices, and for
 	// volumes that are yet to be adopted.
 	Findings []Finding `json:"findings,omitempty"`
+	// Mount is the command that mounts an export that was added.
+	Mount string `json:"mount,omitempty"`
 }
 
 // ApplyRequest replaces the whole configuration atomically.
@@ -185,9 +188,12 @@ type VolumeRequest struct {
 	DryRun bool `json:"dry_run,omitempty"`
 }
 
-// ExportOptions identify an export.
+// ExportOptions control the removal of an export.
 type ExportOptions struct {
 	Path string `json:"path"`
+	// DeleteData also deletes the files and snapshots at and below Path. The export may have been
+	// removed earlier.
+	DeleteData bool `json:"delete_data,omitempty"`
 }
 
 // MoveRequest moves a volume or a failover group.
@@ -320,6 +326,9 @@ func NotFound(kind, name string, existing []string) *Error {
 		return Errorf(http.StatusNotFound, "%s %q not found; no %[1]ss exist yet", kind, name)
 	case 1:
 		return Errorf(http.StatusNotFound, "%s %q not found; the only %[1]s is %[3]s", kind, name, existing[0])
+	}
+	if most := 30; len(existing) > most {
+		existing = append(slices.Clip(existing[:most-1]), strconv.Itoa(len(existing)-most+1)+" more")
 	}
 	return Errorf(http.StatusNotFound, "%s %q not found; the %[1]ss are %[3]s", kind, name, List(existing))
 }

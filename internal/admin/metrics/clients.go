@@ -17,10 +17,11 @@ const (
 	NFS3
 	Mount3
 	NLM4
+	Rquota
 	protocols
 )
 
-var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4"}
+var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4", "rquota"}
 
 // operationNumbers is an upper bound on the procedure and operation numbers of all protocols.
 const operationNumbers = 128

@@ -146,6 +146,7 @@ func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.Volu
 	emit(limit, float64(v.SizeBytes), v.Name)
 	emit(clients, float64(len(v.Clients)), v.Name)
 	emit(full, boolValue(v.Space.Full), v.Name)
+	emitDatasets(emit, v.Name, v.Datasets)
 	for _, r := range v.Replicas {
 		if r.Witness {
 			continue

@@ -28,6 +28,7 @@ type Backend struct {
 	Issuer    workflow.Issuer
 	Checker   workflow.Checker
 	Inspector workflow.Inspector
+	Datasets  workflow.Datasets
 	Monitor   Monitor
 	Leaders   Leaders
 	Groups    Groups
@@ -92,7 +93,7 @@ func Routes(b Backend) []apiserver.Route {
 	shared := &sharedStatus{Cluster: b.Env.Cluster}
 	b.Env.Cluster = shared
 	nodes := workflow.Nodes{Env: b.Env, Pair: b.Pair}
-	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, NotifyDir: b.NotifyDir}
+	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, Datasets: b.Datasets, NotifyDir: b.NotifyDir}
 	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}
@@ -155,7 +156,27 @@ func Routes(b Backend) []apiserver.Route {
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/exports", cluster.RightChange, volumes.AddExport).
 			Doc("AddExport", "Exports a directory."),
 		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/exports", cluster.RightChange, volumes.DeleteExport).
-			Doc("DeleteExport", "Removes an export. Its files stay in the volume."),
+			Doc("DeleteExport", "Removes an export. Its files stay in the volume, unless they are to be deleted."),
+		apiserver.HandleNamed("PUT /v1/volumes/{volume}/exports", cluster.RightChange, volumes.UpdateExport).
+			Doc("UpdateExport", "Replaces an export's configuration: its clients, quotas and snapshot schedule."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/datasets", cluster.RightRead, b.Datasets.List).
+			Doc("Datasets", "Returns the usage and the quota of each export."),
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/usage", cluster.RightRead, volumes.Usage)).
+			Doc("Usage", "Returns the usage and the quota of each user and group in an export."),
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/snapshots", cluster.RightRead, b.Datasets.Snapshots)).
+			Doc("Snapshots", "Lists snapshots and the space that they hold, by export and oldest first."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots", cluster.RightChange, volumes.CreateSnapshot).
+			Doc("CreateSnapshot", "Takes a snapshot of an export, or of all exports at one instant."),
+		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/snapshots", cluster.RightChange, volumes.DeleteSnapshots).
+			Doc("DeleteSnapshots", "Deletes snapshots. Their space is reclaimed in the background."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/lock", cluster.RightChange, volumes.LockSnapshot).
+			Doc("LockSnapshot", "Protects a snapshot from deletion until a time."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/rollback", cluster.RightChange, volumes.Rollback).
+			Doc("Rollback", "Returns exports to the state of a snapshot, and keeps their previous state as another."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/clone", cluster.RightChange, volumes.Clone).
+			Doc("Clone", "Creates a writable export that shares the data of a snapshot."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/snapshots/diff", cluster.RightData, volumes.Diff).
+			Doc("Diff", "Lists the paths that differ between a snapshot and another, or the current files."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/move", cluster.RightChange, replicas.Move).
 			Doc("MoveVolume", "Moves a volume to another node, and waits until that node serves it."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/drill", cluster.RightChange, replicas.Drill).

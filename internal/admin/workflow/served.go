@@ -94,12 +94,16 @@ func (e Env) AwaitEffect(ctx context.Context) {
 // unexported returns an error if clients cannot mount one of a volume's exports, other than those
 // in except.
 func unexported(v *api.VolumeStatus, except []string) error {
-	for _, path := range v.Exports {
-		if why := v.ExportProblem(path); why != "" && !slices.Contains(except, path) {
-			return conflict("volume %s: export %s is configured, but clients cannot mount it: %s. To undo it, run `holdfast export remove %[1]s %[2]s`", v.Name, path, why)
+	for _, f := range v.Faults {
+		if path, ok := strings.CutPrefix(f.Setting, api.ExportSetting("")); ok && f.Kind == api.FaultNotInEffect && !slices.Contains(except, path) {
+			return errUnexported(v.Name, path, f.Detail)
 		}
 	}
 	return nil
+}
+
+func errUnexported(volume, path, why string) error {
+	return conflict("volume %s: export %s is configured, but clients cannot mount it: %s. To undo it, run `holdfast export remove %[1]s %[2]s`", volume, path, why)
 }
 
 // serveTimeout is how long to wait for a new volume to be served.

@@ -24,6 +24,7 @@ type Volumes struct {
 	Env
 	Checker   Checker
 	Inspector Inspector
+	Datasets  Datasets
 	NotifyDir string // see config.Local.NotifyDir
 }
 
@@ -106,58 +107,10 @@ func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (
 
 // Delete deletes a volume and its data.
 func (w Volumes) Delete(ctx context.Context, name string, _ api.None) (api.Change, error) {
-	return w.do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}})
-}
-
-// Exports returns a volume's exports.
-func (w Volumes) Exports(ctx context.Context, name string, _ api.None) ([]config.Export, error) {
-	_, v, err := w.volume(ctx, name)
-	if err != nil {
-		return nil, err
+	if err := w.checkUnlocked(ctx, name); err != nil {
+		return api.Change{}, err
 	}
-	return v.Spec.Exports, nil
-}
-
-// AddExport adds an export to a volume.
-func (w Volumes) AddExport(ctx context.Context, name string, e config.Export) (api.Change, error) {
-	return w.edit(ctx, name, func(spec *config.VolumeSpec) error {
-		if slices.Contains(exportPaths(spec), e.Path) {
-			return conflict("volume %s already exports %s: change the export with `holdfast export set`", name, e.Path)
-		}
-		spec.Exports = append(spec.Exports, e)
-		return nil
-	})
-}
-
-// DeleteExport removes an export. Its files stay in the volume.
-func (w Volumes) DeleteExport(ctx context.Context, name string, o api.ExportOptions) (api.Change, error) {
-	return w.edit(ctx, name, func(spec *config.VolumeSpec) error {
-		i := slices.Index(exportPaths(spec), o.Path)
-		if i < 0 {
-			return api.NotFound("export", o.Path, exportPaths(spec))
-		}
-		spec.Exports = slices.Delete(spec.Exports, i, i+1)
-		return nil
-	})
-}
-
-func exportPaths(spec *config.VolumeSpec) []string {
-	return namesOf(spec.Exports, func(e config.Export) string { return e.Path })
-}
-
-// edit modifies a volume's current configuration.
-func (w Volumes) edit(ctx context.Context, name string, change func(spec *config.VolumeSpec) error) (api.Change, error) {
-	return api.RetryStale(func() (api.Change, error) {
-		state, v, err := w.volume(ctx, name)
-		if err != nil {
-			return api.Change{}, err
-		}
-		spec := v.Spec.Clone()
-		if err := change(&spec); err != nil {
-			return api.Change{}, err
-		}
-		return w.Update(ctx, name, api.VolumeRequest{Spec: spec, Base: state.Revision})
-	})
+	return w.do(ctx, cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: name}})
 }
 
 // Config returns the whole configuration.
@@ -192,6 +145,11 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	if len(gone) > 0 && !q.Delete {
 		return api.Change{}, invalid("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast export-config` to keep them", api.List(gone))
 	}
+	for _, name := range gone {
+		if err := w.checkUnlocked(ctx, name); err != nil {
+			return api.Change{}, fmt.Errorf("volume %s: %w", name, err)
+		}
+	}
 	c, err := w.plan(ctx, old, next, q.Force)
 	c.Revision = state.Revision
 	if err == nil {
@@ -225,6 +183,11 @@ func (w Volumes) plan(ctx context.Context, old, next *config.Spec, force bool) (
 	var moved []*config.VolumeSpec
 	for i := range next.Volumes {
 		v := &next.Volumes[i]
+		if was := old.Volume(v.Name); was != nil {
+			if err := w.checkDatasets(ctx, v.Name, exportsChange(was, v)); err != nil {
+				return c, err
+			}
+		}
 		if was := old.Volume(v.Name); was == nil && v.Adopt != "" {
 			continue // the old server may still have its address
 		} else if was == nil || was.MountAddr() != v.MountAddr() || !was.Address.Equal(&v.Address) || was.NodePort != v.NodePort {
@@ -308,7 +271,7 @@ func (w Volumes) commit(ctx context.Context, before *cluster.State, c api.Change
 		}
 		var old []string
 		if was := before.Volume(v.Name); was != nil {
-			old = exportPaths(&was.Spec)
+			old = was.Spec.ExportPaths()
 		}
 		if err := unexported(&v, old); err != nil {
 			return c, err

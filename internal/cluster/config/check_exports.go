@@ -3,6 +3,7 @@ package config
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"unicode"
 	"unicode/utf8"
@@ -12,11 +13,14 @@ import (
 )
 
 func (d *decoder) exports(exports []Export, key string) {
+	seen := make(map[string]string, len(exports))
 	for i := range exports {
 		e, at := &exports[i], fmt.Sprintf("%s[%d]", key, i)
 		if d.required(at + ".path") {
-			d.exportPath(exports, i, key)
+			d.exportPath(e.Path, at+".path", seen)
 		}
+		d.quota(&e.Quota, at+".quota")
+		d.snapshotSchedule(e.Snapshots, at+".snapshots")
 		if !d.required(at+".clients") || d.bad[at+".clients"] {
 			continue
 		}
@@ -30,7 +34,12 @@ func (d *decoder) exports(exports []Export, key string) {
 			}
 		}
 	}
-	if err := checkExportTable(exports); err != nil {
+	valid := slices.DeleteFunc(slices.Clone(exports), func(e Export) bool {
+		_, first := seen[e.Path]
+		delete(seen, e.Path)
+		return !first
+	})
+	if err := CheckExportTable(valid); err != nil {
 		d.failAt(key, "%s", err)
 	}
 }
@@ -55,38 +64,31 @@ func HiddenBy(earlier []Client, c Client) int {
 	return -1
 }
 
-// checkExportTable checks the constraints that apply to a volume's export table as a whole. It
-// skips invalid and duplicate paths, which are reported separately.
-func checkExportTable(exports []Export) error {
-	var specs []volume.ExportSpec
-	seen := make(map[string]bool)
-	for _, e := range exports {
-		if export.CheckPath(e.Path) == nil && !seen[e.Path] {
-			specs, seen[e.Path] = append(specs, volume.ExportSpec{Path: e.Path}), true
-		}
+// CheckExportTable checks the constraints that apply to a volume's exports as a whole.
+func CheckExportTable(exports []Export) error {
+	specs, limits := make([]volume.ExportSpec, len(exports)), 0
+	for i := range exports {
+		specs[i].Path = exports[i].Path
+		limits += len(exports[i].Quota.Users) + len(exports[i].Quota.Groups)
+	}
+	if limits > maxOwnerLimits {
+		return fmt.Errorf("%d users and groups have quotas of their own, but a volume allows %d; use each_user or each_group for the usual limit", limits, maxOwnerLimits)
 	}
 	return volume.CheckExports(specs)
 }
 
-func (d *decoder) exportPath(exports []Export, i int, key string) {
-	at := fmt.Sprintf("%s[%d].path", key, i)
-	if d.bad[at] {
-		return
-	}
-	if err := export.CheckPath(exports[i].Path); err != nil {
-		d.failAt(at, "%s", err)
-		return
-	}
-	if p := exports[i].Path; strings.ContainsRune(p, utf8.RuneError) || strings.ContainsFunc(p, unicode.IsControl) {
-		d.failAt(at, "export path %q must be valid UTF-8 without control characters", p)
-		return
-	}
-	for j := range i {
-		other := fmt.Sprintf("%s[%d].path", key, j)
-		if d.usable(other) && exports[j].Path == exports[i].Path {
-			d.failAt(at, "%s is already exported (%s); an export can have only one client list", exports[i].Path, d.where(other))
-			return
-		}
+// exportPath validates a path, and adds it to seen with its key if it is valid.
+func (d *decoder) exportPath(path, key string, seen map[string]string) {
+	switch err := export.CheckPath(path); {
+	case d.bad[key]:
+	case err != nil:
+		d.failAt(key, "%s", err)
+	case strings.ContainsRune(path, utf8.RuneError) || strings.ContainsFunc(path, unicode.IsControl):
+		d.failAt(key, "export path %q must be valid UTF-8 without control characters", path)
+	case seen[path] != "":
+		d.failAt(key, "%s is already exported (%s); an export can have only one client list", path, d.where(seen[path]))
+	default:
+		seen[path] = key
 	}
 }
 
@@ -109,4 +111,18 @@ func (d *decoder) client(c *Client, key string) {
 			}
 		}
 	}
+}
+
+// Validate validates an export that does not come from a file. The keys of its Errors are relative
+// to the export.
+func (e *Export) Validate() error {
+	v := NewVolume("any")
+	v.Address, v.Listen, v.Exports = Address{Kind: AddressListen}, "127.0.0.1:2049", []Export{*e}
+	err := (&Spec{Volumes: []VolumeSpec{v}}).Validate()
+	if errs, ok := errors.AsType[Errors](err); ok {
+		for _, one := range errs {
+			one.Key = strings.TrimPrefix(one.Key, "volumes[0].exports[0].")
+		}
+	}
+	return err
 }

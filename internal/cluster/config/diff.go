@@ -3,10 +3,12 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
 
 	"holdfast/internal/nfs/export"
+	"holdfast/internal/volume"
 )
 
 // Op is the operation that a change performs on its key.
@@ -131,13 +133,14 @@ type pair[T any] struct {
 
 // byName pairs up the elements of two lists, sorted by name.
 func byName[T any](old, next []T, name func(*T) string) []pair[T] {
-	var pairs []pair[T]
+	pairs, index := make([]pair[T], 0, len(old)), make(map[string]int, len(old))
 	for i := range old {
+		index[name(&old[i])] = i
 		pairs = append(pairs, pair[T]{name(&old[i]), &old[i], nil})
 	}
 	for i := range next {
 		n := name(&next[i])
-		if at := slices.IndexFunc(pairs, func(p pair[T]) bool { return p.name == n }); at >= 0 {
+		if at, ok := index[n]; ok {
 			pairs[at].next = &next[i]
 		} else {
 			pairs = append(pairs, pair[T]{n, nil, &next[i]})
@@ -288,20 +291,55 @@ func sizeText(s Size) string {
 }
 
 func (d *differ) exports(volume string, old, next []Export) {
+	paths := pathsOf(old)
+	slices.Sort(paths)
 	for _, p := range byName(old, next, func(e *Export) string { return e.Path }) {
-		key := volumeKey(volume) + ".exports[" + p.name + "]"
-		switch {
-		case p.next == nil:
-			d.add(Change{Op: OpRemove, Key: key, Old: join(p.old.entries()), Danger: "clients will lose access; the files remain in the volume"})
-		case p.old == nil:
-			danger := ""
-			if e := enclosingExport(old, p.name); e != nil {
-				danger = "clients of " + e.Path + " will have access to this directory only if its own client list allows them"
-			}
-			d.add(Change{Op: OpAdd, Key: key, New: join(p.next.entries()), Danger: danger})
-		default:
-			d.export(key, p.old, p.next)
+		outer := ""
+		if p.old == nil {
+			outer = enclosingExport(paths, p.name)
 		}
+		d.anyExport(volume, p, outer)
+	}
+}
+
+// DiffExport is like Diff for a change to the export at path alone. next is nil for a removal.
+func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
+	outer := ""
+	for i := range v.Exports {
+		if p := v.Exports[i].Path; len(p) > len(outer) && volume.IsBelow(path, p) {
+			outer = p
+		}
+	}
+	d := new(differ)
+	d.anyExport(v.Name, pair[Export]{path, v.Export(path), next}, outer)
+	return d.changes
+}
+
+// anyExport compares two states of an export. outer is the export that a new one lies in, if any.
+func (d *differ) anyExport(volume string, p pair[Export], outer string) {
+	if reflect.DeepEqual(p.old, p.next) {
+		return
+	}
+	key := volumeKey(volume) + ".exports[" + p.name + "]"
+	switch {
+	case p.next == nil:
+		d.add(Change{Op: OpRemove, Key: key, Old: join(p.old.entries()), Danger: "clients will lose access; the files remain in the volume"})
+	case p.old == nil:
+		danger := ""
+		if outer != "" {
+			danger = "clients of " + outer + " will have access to this directory only if its own client list allows them"
+		}
+		d.add(Change{Op: OpAdd, Key: key, New: join(p.next.entries()), Danger: danger})
+		first := len(d.changes)
+		d.quota(key+".quota", &Quota{}, &p.next.Quota)
+		for i := first; i < len(d.changes) && outer == ""; i++ {
+			d.changes[i].Danger = "" // no client is writing there yet
+		}
+		d.snapshotSchedule(key+".snapshots", SnapshotSchedule{}, p.next.Snapshots)
+	default:
+		d.export(key, p.old, p.next)
+		d.quota(key+".quota", &p.old.Quota, &p.next.Quota)
+		d.snapshotSchedule(key+".snapshots", p.old.Snapshots, p.next.Snapshots)
 	}
 }
 

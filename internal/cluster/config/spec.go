@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"path"
 	"slices"
 	"strconv"
 	"time"
@@ -167,6 +168,9 @@ type Export struct {
 	Owner uint32 `yaml:"uid" json:"uid"`
 	Group uint32 `yaml:"gid" json:"gid"`
 	Mode  Mode   `yaml:"mode" json:"mode"`
+
+	Quota     Quota            `yaml:"quota" json:"quota,omitzero"`
+	Snapshots SnapshotSchedule `yaml:"snapshots" json:"snapshots,omitzero"`
 }
 
 // Client is an entry in an export's client list.
@@ -333,7 +337,7 @@ func (v *VolumeSpec) Clone() VolumeSpec {
 // Clone returns a copy that shares nothing with e.
 func (e *Export) Clone() Export {
 	c := *e
-	c.Clients = slices.Clone(e.Clients)
+	c.Clients, c.Quota.Users, c.Quota.Groups = slices.Clone(e.Clients), slices.Clone(e.Quota.Users), slices.Clone(e.Quota.Groups)
 	for i := range c.Clients {
 		c.Clients[i].Options = slices.Clone(e.Clients[i].Options)
 	}
@@ -348,20 +352,42 @@ func (s *Spec) Volume(name string) *VolumeSpec {
 	return nil
 }
 
-// HasNestedExports reports whether any export is inside another.
-func (v *VolumeSpec) HasNestedExports() bool {
-	return slices.ContainsFunc(v.Exports, func(e Export) bool { return enclosingExport(v.Exports, e.Path) != nil })
-}
-
-// enclosingExport returns the innermost export that strictly contains path, or nil.
-func enclosingExport(exports []Export, path string) *Export {
-	var best *Export
-	for i := range exports {
-		if e := &exports[i]; volume.IsBelow(path, e.Path) && (best == nil || len(e.Path) > len(best.Path)) {
-			best = e
+// Export returns the export with the given path, or nil.
+func (v *VolumeSpec) Export(path string) *Export {
+	for i := range v.Exports {
+		if v.Exports[i].Path == path {
+			return &v.Exports[i]
 		}
 	}
-	return best
+	return nil
+}
+
+// ExportPaths returns the paths of the exports.
+func (v *VolumeSpec) ExportPaths() []string { return pathsOf(v.Exports) }
+
+func pathsOf(exports []Export) []string {
+	paths := make([]string, len(exports))
+	for i := range exports {
+		paths[i] = exports[i].Path
+	}
+	return paths
+}
+
+// HasNestedExports reports whether any export is inside another.
+func (v *VolumeSpec) HasNestedExports() bool {
+	paths := v.ExportPaths()
+	slices.Sort(paths)
+	return slices.ContainsFunc(paths, func(p string) bool { return enclosingExport(paths, p) != "" })
+}
+
+// enclosingExport returns the innermost of the sorted paths that strictly contains dir, or "".
+func enclosingExport(paths []string, dir string) string {
+	for parent := path.Dir(dir); parent != dir; dir, parent = parent, path.Dir(parent) {
+		if _, ok := slices.BinarySearch(paths, parent); ok {
+			return parent
+		}
+	}
+	return ""
 }
 
 // DropIgnoredOptions removes options that have no effect from the client lists, and returns a note
@@ -395,9 +421,14 @@ func (v *VolumeSpec) Table() ([]export.Export, error) {
 }
 
 func exportTable(exports []Export) ([]export.Export, error) {
-	var out []export.Export
-	for _, e := range exports {
-		parsed := export.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode)}
+	out := make([]export.Export, len(exports))
+	for i := range exports {
+		e := &exports[i]
+		out[i] = export.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode), Quota: e.Quota.Limits()}
+		if i > 0 && slices.EqualFunc(e.Clients, exports[i-1].Clients, Client.equal) {
+			out[i].Clients = out[i-1].Clients
+			continue
+		}
 		for _, c := range e.Clients {
 			match, err := export.ParseMatch(c.Match)
 			if errors.As(err, &export.NoClientError{}) {
@@ -410,12 +441,13 @@ func exportTable(exports []Export) ([]export.Export, error) {
 			if err != nil {
 				return nil, fmt.Errorf("export %s: clients %s: %w", strconv.Quote(e.Path), c.Match, err)
 			}
-			parsed.Clients = append(parsed.Clients, export.Client{Match: match, Options: options})
+			out[i].Clients = append(out[i].Clients, export.Client{Match: match, Options: options})
 		}
-		out = append(out, parsed)
 	}
 	return out, export.Check(out)
 }
+
+func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }
 
 // DelegationMode returns Delegations, or its default.
 func (v *VolumeSpec) DelegationMode() string { return cmp.Or(v.Delegations, DelegationsNone) }

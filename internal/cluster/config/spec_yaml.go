@@ -174,6 +174,8 @@ func (w *yamlWriter) export(e *Export) {
 	writeNonDefault(w, 0, e.Owner, 4, "uid", "%d")
 	writeNonDefault(w, 0, e.Group, 4, "gid", "%d")
 	writeNonDefault(w, defaultDirMode, e.Mode, 4, "mode", `"%v"`)
+	w.quota(&e.Quota)
+	w.snapshotSchedule(e.Snapshots)
 }
 
 // list writes a list of words on one line, unless it is empty.

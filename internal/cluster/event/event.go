@@ -15,6 +15,7 @@ const (
 	Member  Kind = "member"  // a volume's replicas moved
 	Cluster Kind = "cluster" // the cluster as a whole
 	Client  Kind = "client"  // concerns a volume's clients
+	Data    Kind = "data"    // a user took, deleted or restored a snapshot, or deleted files
 	Alert   Kind = "alert"   // an alert was raised or cleared
 )
 

@@ -23,6 +23,7 @@ type Export struct {
 	UID, GID, Mode uint32
 	// NFS4Root means that NFSv4 clients see this export as /.
 	NFS4Root bool
+	Quota    volume.Quota
 }
 
 // Client is one entry of an export's client list.
@@ -230,7 +231,7 @@ func CheckPath(p string) error {
 	case strings.ContainsRune(p, 0):
 		return fmt.Errorf("export path %q contains a NUL", p)
 	}
-	for _, name := range strings.Split(p, "/") {
+	for name := range strings.SplitSeq(p, "/") {
 		if len(name) > volume.MaxNameBytes {
 			return fmt.Errorf("export path has a component of %d bytes; at most %d are allowed", len(name), volume.MaxNameBytes)
 		}
@@ -241,14 +242,17 @@ func CheckPath(p string) error {
 // Check returns an error if the exports cannot be served together.
 func Check(exports []Export) error {
 	var errs []error
-	for i, e := range exports {
+	seen := make(map[string]bool, len(exports))
+	for i := range exports {
+		e := &exports[i]
 		if err := CheckPath(e.Path); err != nil {
 			errs = append(errs, err)
 			continue
 		}
-		if slices.ContainsFunc(exports[:i], func(o Export) bool { return o.Path == e.Path }) {
+		if seen[e.Path] {
 			errs = append(errs, fmt.Errorf("export %s is listed twice", e.Path))
 		}
+		seen[e.Path] = true
 	}
 	return errors.Join(errs...)
 }

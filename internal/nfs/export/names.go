@@ -287,9 +287,9 @@ func (t *Table) UnknownHosts() []string {
 	t.names.mu.Lock()
 	defer t.names.mu.Unlock()
 	var unknown []string
-	for i := range t.exports {
-		for j := range t.exports[i].Clients {
-			m := &t.exports[i].Clients[j].Match
+	for i := range t.lists {
+		for j := range t.lists[i].Clients {
+			m := &t.lists[i].Clients[j].Match
 			if l := t.names.hosts[m.Name]; m.Kind == MatchHost && l != nil && l.missing {
 				unknown = append(unknown, m.Name)
 			}
@@ -316,8 +316,8 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitle
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	c := t.names.client(addr)
-	for i := range t.exports {
-		e := &t.exports[i]
+	for i := range t.lists {
+		e := &t.lists[i]
 		known := e.match(&c)
 		entitled = entitled || known >= 0
 		candidates := e.candidates(known)

@@ -2,8 +2,10 @@ package export
 
 import (
 	"cmp"
+	"encoding/binary"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 
 	"holdfast/internal/volume"
@@ -20,10 +22,22 @@ type Table struct {
 
 	mu      sync.RWMutex // guards all following fields
 	exports []Export
-	ids     []uint32 // the ID of each element of exports
+	byPath  map[string]*Export
+	// lists holds one export for each distinct client list, and members all exports, sorted by ID.
+	lists   []Export
+	members []member
 	// answers caches the rules of the clients seen so far. It is replaced whenever any of its
 	// inputs changes. The slices are never modified.
 	answers map[netip.Addr]answer
+	// shared holds the same answers by the entries that they follow from, so that thousands of
+	// clients of thousands of exports need only a few.
+	shared map[string]answer
+}
+
+// member is an export's ID and the index of its client list in Table.lists.
+type member struct {
+	id   uint32
+	list int
 }
 
 // answer holds a client's rules for ports below firstUnprivilegedPort (reserved) and for any port
@@ -38,7 +52,8 @@ const firstUnprivilegedPort = 1024
 
 // NewTable returns a table without exports. r resolves host names; net.DefaultResolver is suitable.
 func NewTable(r Resolver) *Table {
-	t := &Table{answers: make(map[netip.Addr]answer)}
+	t := new(Table)
+	t.clearCache()
 	t.names = newNames(r, t.clearCache)
 	return t
 }
@@ -49,23 +64,44 @@ func (t *Table) Set(exports []Export) error {
 	if err := Check(exports); err != nil {
 		return err
 	}
-	ids := make([]uint32, len(exports))
-	for i, e := range exports {
-		ids[i] = volume.ExportID(e.Path)
+	exports = slices.Clone(exports)
+	var lists []Export
+	members, byPath, byText := make([]member, len(exports)), make(map[string]*Export, len(exports)), map[string]int{}
+	list := 0
+	for i := range exports {
+		e := &exports[i]
+		if i == 0 || !slices.Equal(e.Clients, lists[list].Clients) {
+			text, known := listKey(e.Clients), false
+			if list, known = byText[text]; !known {
+				list, byText[text] = len(lists), len(lists)
+				lists = append(lists, *e)
+			}
+		}
+		members[i], byPath[e.Path] = member{volume.ExportID(e.Path), list}, e
 	}
-	t.names.setNames(exports)
+	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.id, b.id) })
+	t.names.setNames(lists)
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.exports, t.ids = slices.Clone(exports), ids
-	t.answers = make(map[netip.Addr]answer)
+	t.exports, t.byPath, t.lists, t.members = exports, byPath, lists, members
+	t.answers, t.shared = map[netip.Addr]answer{}, map[string]answer{}
 	return nil
 }
 
-// Exports returns the current exports. The caller must not modify the data that they refer to.
+// listKey returns a text that only equal client lists have in common.
+func listKey(clients []Client) string {
+	var b strings.Builder
+	for _, c := range clients {
+		b.WriteString(c.String())
+	}
+	return b.String()
+}
+
+// Exports returns the current exports. The caller must not modify them.
 func (t *Table) Exports() []Export {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
-	return slices.Clone(t.exports)
+	return t.exports
 }
 
 // ClientList returns the client specifications of an export, or nil if the export does not exist.
@@ -73,11 +109,9 @@ func (t *Table) ClientList(path string) []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	var list []string
-	for i := range t.exports {
-		if t.exports[i].Path == path {
-			for _, c := range t.exports[i].Clients {
-				list = append(list, c.Match.String())
-			}
+	if e := t.byPath[path]; e != nil {
+		for _, c := range e.Clients {
+			list = append(list, c.Match.String())
 		}
 	}
 	return list
@@ -132,37 +166,69 @@ func (t *Table) compute(addr netip.Addr) answer {
 	// We read names under t.mu, and forget takes t.mu after names has changed, so a result based on
 	// old names is always discarded.
 	client := t.names.client(canonical(addr))
-	var a answer
-	for i := range t.exports {
-		e := &t.exports[i]
+	// The key lists the entries that apply or may apply: in each list, the index of the matching
+	// entry plus one, and then for each candidate whether its name is unresolved.
+	var key []byte
+	for i := range t.lists {
+		e := &t.lists[i]
 		known := e.match(&client)
-		var o Options
-		if known >= 0 {
-			o = e.Clients[known].Options
-			rule := o.rule(t.ids[i])
-			a.reserved = append(a.reserved, rule)
-			if o.Insecure {
-				a.open = append(a.open, rule)
+		key = binary.AppendUvarint(key, uint64(known+1))
+		for _, r := range e.candidates(known) {
+			if known >= 0 && r.Options == e.Clients[known].Options || t.names.knows(&r.Match, client.addr) {
+				key = append(key, 0)
+			} else {
+				key = append(key, 1)
 			}
 		}
-		for _, r := range e.candidates(known) {
-			if known >= 0 && r.Options == o || t.names.knows(&r.Match, client.addr) {
-				continue
+	}
+	if len(t.answers) >= maxCached {
+		clear(t.answers)
+		clear(t.shared)
+	}
+	a, ok := t.shared[string(key)]
+	if !ok {
+		a = t.expand(key)
+		t.shared[string(key)] = a
+	}
+	t.answers[addr] = a
+	return a
+}
+
+// expand returns the answer for a key of Table.shared.
+func (t *Table) expand(key []byte) (a answer) {
+	type outcome struct {
+		known      int
+		unresolved []*Client
+	}
+	outcomes := make([]outcome, len(t.lists))
+	for i := range t.lists {
+		number, size := binary.Uvarint(key)
+		o := &outcomes[i]
+		o.known, key = int(number)-1, key[size:]
+		for _, r := range t.lists[i].candidates(o.known) {
+			if key[0] == 1 {
+				o.unresolved = append(o.unresolved, r)
 			}
-			d := volume.UnresolvedRule{Rule: r.Options.rule(t.ids[i])}
+			key = key[1:]
+		}
+	}
+	for _, m := range t.members {
+		o, insecure := &outcomes[m.list], false
+		if o.known >= 0 {
+			options := t.lists[m.list].Clients[o.known].Options
+			a.reserved = append(a.reserved, options.rule(m.id))
+			if insecure = options.Insecure; insecure {
+				a.open = append(a.open, options.rule(m.id))
+			}
+		}
+		for _, r := range o.unresolved {
+			d := volume.UnresolvedRule{Rule: r.Options.rule(m.id)}
 			a.reservedUnresolved = append(a.reservedUnresolved, d)
-			if d.Denied = !r.Options.Insecure; !d.Denied || known >= 0 && o.Insecure {
+			if d.Denied = !r.Options.Insecure; !d.Denied || insecure {
 				a.openUnresolved = append(a.openUnresolved, d)
 			}
 		}
 	}
-	byExport := func(a, b volume.Rule) int { return cmp.Compare(a.Export, b.Export) }
-	slices.SortFunc(a.reserved, byExport)
-	slices.SortFunc(a.open, byExport)
-	if len(t.answers) >= maxCached {
-		clear(t.answers)
-	}
-	t.answers[addr] = a
 	return a
 }
 
@@ -170,7 +236,7 @@ func (t *Table) compute(addr netip.Addr) answer {
 func (t *Table) clearCache() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.answers = make(map[netip.Addr]answer)
+	t.answers, t.shared = map[netip.Addr]answer{}, map[string]answer{}
 }
 
 // client holds the known information about a client.

@@ -242,7 +242,11 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 	}
 	req.Client = conn.RemoteAddr()
 	req.program = g.program(req.Call.Prog, req.Call.Vers)
-	req.Rules = g.cfg.Rules(req.Client)
+	from := req.Client
+	if req.Call.Prog == rpc.ProgRquota { // quota(1) runs as the user, who has no privileged port
+		from = netip.AddrPortFrom(from.Addr(), 1)
+	}
+	req.Rules = g.cfg.Rules(from)
 	// Clients that no export admits are refused below without the cost of decoding their calls.
 	scope, scoped := volume.Scope{}, false
 	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.Client)) > 0 {

@@ -143,7 +143,7 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 		return volume.Handle{}, stInval
 	}
 	for range maxLinks {
-		export, below, ok := find(tx.Exports(), path.Clean(dir))
+		export, below, ok := Find(tx.Exports(), path.Clean(dir))
 		if !ok {
 			return volume.Handle{}, stNoEnt
 		}
@@ -162,9 +162,9 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 	return volume.Handle{}, stInval
 }
 
-// find returns the export that contains dir and the path from its root to dir. With nested exports,
+// Find returns the export that contains dir and the path from its root to dir. With nested exports,
 // the innermost export wins.
-func find(exports []volume.Export, dir string) (best volume.Export, below string, ok bool) {
+func Find(exports []volume.Export, dir string) (best volume.Export, below string, ok bool) {
 	for _, e := range exports {
 		rest, inside := strings.CutPrefix(dir, strings.TrimSuffix(e.Path, "/"))
 		if !inside || rest != "" && rest[0] != '/' {
@@ -247,13 +247,18 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 
 // isHiddenNested reports whether the client may not use inner but may use an export that contains
 // it. Such an export is not listed, because autofs would put a trigger on its directory, fail to
-// look it up, and then abandon the outer export too.
+// look it up, and then abandon the outer export too. exports is sorted by path.
 func isHiddenNested(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
-	open := func(e volume.Export) bool {
-		_, ok := req.Rule(e.ID)
-		return ok
+	if _, open := req.Rule(inner.ID); open {
+		return false
 	}
-	return !open(inner) && slices.ContainsFunc(exports, func(outer volume.Export) bool {
-		return open(outer) && strings.HasPrefix(inner.Path, strings.TrimSuffix(outer.Path, "/")+"/")
-	})
+	for dir := inner.Path; dir != "/"; {
+		dir = path.Dir(dir)
+		if i, ok := slices.BinarySearchFunc(exports, dir, func(e volume.Export, dir string) int { return strings.Compare(e.Path, dir) }); ok {
+			if _, open := req.Rule(exports[i].ID); open {
+				return true
+			}
+		}
+	}
+	return false
 }

@@ -15,7 +15,7 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 		return false
 	}
 	dir := xdr.NewDecoder(req.Call.Args).String(maxPathBytes)
-	x, _, ok := find(exports, path.Clean(dir))
+	x, _, ok := Find(exports, path.Clean(dir))
 	return ok && x.ID == target.ID
 }
 

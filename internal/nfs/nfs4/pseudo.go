@@ -72,7 +72,16 @@ func (c *compound) usable() []volume.Export {
 
 // exportAt returns the usable export whose path is path.
 func (c *compound) exportAt(path string) (volume.Export, bool) {
-	table := c.usable()
+	if x, ok := exportIn(c.tx.Exports(), path); ok {
+		if _, ok := c.req.Rule(x.ID); ok {
+			return x, true
+		}
+	}
+	return volume.Export{}, false
+}
+
+// exportIn returns the export whose path is path from a table that is sorted by path.
+func exportIn(table []volume.Export, path string) (volume.Export, bool) {
 	i, ok := slices.BinarySearchFunc(table, path, func(x volume.Export, path string) int { return strings.Compare(x.Path, path) })
 	if !ok {
 		return volume.Export{}, false
@@ -116,10 +125,9 @@ func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
 // use that export. The client then reaches path through it.
 func (c *compound) enclosing(path string) (volume.Rule, bool) {
 	var around volume.Export
-	for _, x := range c.tx.Exports() {
-		if volume.IsBelow(path, x.Path) && len(x.Path) > len(around.Path) {
-			around = x
-		}
+	for dir := path; dir != pseudoRoot && around.ID == 0; {
+		dir = parentPseudo(dir)
+		around, _ = exportIn(c.tx.Exports(), dir)
 	}
 	return c.req.Rule(around.ID)
 }

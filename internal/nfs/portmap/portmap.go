@@ -52,9 +52,9 @@ func (s *Service) proto() uint32 {
 	return protoTCP
 }
 
-// NFS returns the services of a volume: NFSv3, NFSv4 and the NFSv3 lock manager and status monitor
-// on one port, and MOUNT v3 on the same or another port. Clients notify the status monitor of their
-// restarts over UDP.
+// NFS returns the services of a volume: NFSv3, NFSv4, quotas and the NFSv3 lock manager and status
+// monitor on one port, and MOUNT v3 on the same or another port. Clients notify the status monitor
+// of their restarts over UDP, and ask for quotas that way.
 func NFS(nfs, mount uint16) []Service {
 	return []Service{
 		{Prog: rpc.ProgNFS, Vers: 3, Port: nfs},
@@ -63,6 +63,10 @@ func NFS(nfs, mount uint16) []Service {
 		{Prog: rpc.ProgNLM, Vers: 4, Port: nfs},
 		{Prog: rpc.ProgNSM, Vers: 1, Port: nfs},
 		{Prog: rpc.ProgNSM, Vers: 1, Port: nfs, UDP: true},
+		{Prog: rpc.ProgRquota, Vers: 1, Port: nfs},
+		{Prog: rpc.ProgRquota, Vers: 1, Port: nfs, UDP: true},
+		{Prog: rpc.ProgRquota, Vers: 2, Port: nfs},
+		{Prog: rpc.ProgRquota, Vers: 2, Port: nfs, UDP: true},
 	}
 }
 

@@ -118,6 +118,7 @@ func TestDump(t *testing.T) {
 	want := []entry{
 		{rpc.ProgNFS, 3, protoTCP, 2049}, {rpc.ProgNFS, 4, protoTCP, 2049}, {rpc.ProgMount, 3, protoTCP, 20048}, {rpc.ProgNLM, 4, protoTCP, 2049},
 		{rpc.ProgNSM, 1, protoTCP, 2049}, {rpc.ProgNSM, 1, protoUDP, 2049},
+		{rpc.ProgRquota, 1, protoTCP, 2049}, {rpc.ProgRquota, 1, protoUDP, 2049}, {rpc.ProgRquota, 2, protoTCP, 2049}, {rpc.ProgRquota, 2, protoUDP, 2049},
 		{rpc.ProgPortmap, 2, protoTCP, 111}, {rpc.ProgPortmap, 3, protoTCP, 111}, {rpc.ProgPortmap, 4, protoTCP, 111},
 		{rpc.ProgPortmap, 2, protoUDP, 111}, {rpc.ProgPortmap, 3, protoUDP, 111}, {rpc.ProgPortmap, 4, protoUDP, 111},
 	}
@@ -137,7 +138,7 @@ func TestDump(t *testing.T) {
 		}
 		n++
 	}
-	if n != 10 || d.Err() != nil || d.Remaining() != 0 {
+	if n != 14 || d.Err() != nil || d.Remaining() != 0 {
 		t.Errorf("%d entries, %v", n, d.Err())
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nlm"
+	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
@@ -29,6 +30,8 @@ func (q *requests) begin(req *gateway.Request) pendingRequest {
 	switch req.Call.Prog {
 	case rpc.ProgMount:
 		u.protocol = metrics.Mount3
+	case rpc.ProgRquota:
+		u.protocol = metrics.Rquota
 	case rpc.ProgNLM:
 		u.protocol = metrics.NLM4
 	default:
@@ -137,6 +140,8 @@ func OperationName(p metrics.Protocol, number uint32) string {
 		names = nfs3.ProcedureNames[:]
 	case metrics.Mount3:
 		names = mount.ProcedureNames[:]
+	case metrics.Rquota:
+		names = rquota.ProcedureNames[:]
 	case metrics.NLM4:
 		names = nlm.ProcedureNames[:]
 	}

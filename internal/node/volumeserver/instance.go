@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/datasets"
 	"holdfast/internal/node/heal"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/wal"
@@ -45,6 +46,7 @@ type instance struct {
 	serving *serving.Server
 	leader  forward.Leader
 	worker  *worker
+	keeper  *datasets.Keeper
 
 	volumeMetrics *metrics.Volume
 	meter         *activity.Meter

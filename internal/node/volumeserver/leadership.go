@@ -117,6 +117,7 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		ld.conns.activity.begin()
 		ld.work.Go(func() { ld.lockers.run(l.ctx) })
 		ld.work.Go(func() { ld.worker.run(l.ctx) })
+		ld.work.Go(func() { ld.keeper.Run(l.ctx) })
 		tracker := ld.newTracker(l)
 		ld.conns.tracker.Store(tracker)
 		ld.serving.Prepared(l.term, front)

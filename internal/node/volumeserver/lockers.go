@@ -66,12 +66,12 @@ func (l *lockers) run(ctx context.Context) {
 			return all
 		},
 	}
-	work.Go(func() { l.listenRestarts(ctx, nlm.NewNotifyVerifier(l.monitor, cfg)) })
+	work.Go(func() { l.listenUDP(ctx, nlm.NewNotifyVerifier(l.monitor, cfg)) })
 	nlm.NewCaller(l.manager, cfg).Run(ctx)
 }
 
-// listenRestarts serves SM_NOTIFY at the volume's addresses, which may change over time.
-func (l *lockers) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifier) {
+// listenUDP serves UDP calls at the volume's addresses, which may change over time.
+func (l *lockers) listenUDP(ctx context.Context, verifier *nlm.NotifyVerifier) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	at := make(map[netip.AddrPort]context.CancelFunc)
@@ -87,7 +87,7 @@ func (l *lockers) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifi
 			if at[m.Addr] == nil {
 				var here context.Context
 				here, at[m.Addr] = context.WithCancel(ctx)
-				wait.Go(ctx, &work, func() { l.listenRestartsAt(here, m.Addr, verifier) })
+				wait.Go(ctx, &work, func() { l.listenUDPAt(here, m.Addr, verifier) })
 			}
 		}
 		wait.Pause(ctx, addressesCheck)
@@ -97,15 +97,15 @@ func (l *lockers) listenRestarts(ctx context.Context, verifier *nlm.NotifyVerifi
 	}
 }
 
-// listenRestartsAt serves SM_NOTIFY at one address. Clients send it only over UDP.
-func (l *lockers) listenRestartsAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
-	setting := "the NFSv3 status monitor at " + at.String()
+// listenUDPAt serves SM_NOTIFY and quota queries at one address. Clients send them over UDP.
+func (l *lockers) listenUDPAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
+	setting := "the UDP port for NFSv3 locks and quotas at " + at.String()
 	defer l.problems.Forget(setting)
 	for ctx.Err() == nil {
 		conn, err := portmap.ListenUDP(ctx, at)
 		if err == nil {
 			l.problems.Forget(setting)
-			err = l.serveRestarts(ctx, conn, verifier)
+			err = l.serveUDP(ctx, conn, verifier)
 		}
 		if ctx.Err() == nil {
 			l.problems.Note(api.FaultNotInEffect, setting, err)
@@ -114,27 +114,27 @@ func (l *lockers) listenRestartsAt(ctx context.Context, at netip.AddrPort, verif
 	}
 }
 
-// serveRestarts serves UDP calls until ctx is done, and then closes conn.
-func (l *lockers) serveRestarts(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
+// serveUDP serves UDP calls until ctx is done, and then closes conn.
+func (l *lockers) serveUDP(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
 	var questions sync.WaitGroup
 	defer questions.Wait()
 	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
 		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
-		l.serveRestart(from, slices.Clone(d.Data), func(req *gateway.Request, verified func()) {
+		l.serveDatagram(from, slices.Clone(d.Data), func(req *gateway.Request, verified func()) {
 			wait.Go(ctx, &questions, func() { verifier.Check(ctx, &req.Request, verified) })
 		})
 	})
 }
 
-// serveRestart answers one SM_NOTIFY call. A call that cannot be answered now is dropped, and the
+// serveDatagram answers one UDP call. A call that cannot be answered now is dropped, and the
 // client retransmits it. check verifies the notification and invokes its callback only if the
 // notification is genuine.
-func (l *lockers) serveRestart(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
+func (l *lockers) serveDatagram(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
 	defer l.catch()
 	var req gateway.Request
 	reply, err := l.gate.Decode(from, record, &req)
 	switch {
-	case err != nil || req.Call.Prog != rpc.ProgNSM && reply == nil:
+	case err != nil || req.Call.Prog != rpc.ProgNSM && req.Call.Prog != rpc.ProgRquota && reply == nil:
 		return
 	case reply != nil:
 		from.Reply(reply)

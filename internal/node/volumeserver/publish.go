@@ -8,11 +8,13 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"sort"
 	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
@@ -28,31 +30,56 @@ const (
 // exportTable returns the desired replicated export table: the configured exports, except for any
 // that the volume would reject. It records the rejected exports for the status.
 func (rc *reconciler) exportTable() []volume.ExportSpec {
-	var want []volume.ExportSpec
 	var faults []api.Fault
-	have := make(map[string]bool)
-	for _, e := range rc.volume.Exports() {
-		have[e.Path] = true
-	}
-	for _, e := range rc.exports.Exports() {
-		if !have[e.Path] {
+	have, configured := rc.volume.Exports(), rc.exports.Exports()
+	want := make([]volume.ExportSpec, 0, len(configured))
+	for i := range configured {
+		e := &configured[i]
+		if exportIn(have, e.Path) == nil {
 			if err := rc.volume.CheckExportPath(e.Path); err != nil {
 				faults = append(faults, api.Fault{Kind: api.FaultNotInEffect, Setting: api.ExportSetting(e.Path), Detail: err.Error()})
 				continue
 			}
 		}
-		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root})
+		want = append(want, volume.ExportSpec{Path: e.Path, UID: e.UID, GID: e.GID, Mode: e.Mode, NFS4Root: e.NFS4Root, Quota: e.Quota})
 	}
 	rc.unexported.Store(&faults)
 	slices.SortFunc(want, func(a, b volume.ExportSpec) int { return cmp.Compare(a.Path, b.Path) })
 	return want
 }
 
+// exportIn returns the export with the given path from a volume's table, or nil.
+func exportIn(table []volume.Export, path string) *volume.Export {
+	i := sort.Search(len(table), func(i int) bool { return table[i].Path >= path })
+	if i == len(table) || table[i].Path != path {
+		return nil
+	}
+	return &table[i]
+}
+
+// exportTables holds the configured and the replicated table. Neither is ever modified.
+type exportTables struct {
+	configured []export.Export
+	replicated []volume.Export
+}
+
+// same reports whether two slices are the same in memory.
+func same[T any](a, b []T) bool { return len(a) == len(b) && (len(a) == 0 || &a[0] == &b[0]) }
+
 // publishExports updates the replicated export table to match the configuration, and waits until it
 // matches or this node loses leadership.
 func (rc *reconciler) publishExports(term uint64) error {
+	// Comparing thousands of exports twice a second would keep an idle node busy.
+	now := &exportTables{rc.exports.Exports(), rc.volume.Exports()}
+	if last := rc.matched.Load(); last != nil && same(last.configured, now.configured) && same(last.replicated, now.replicated) {
+		return nil
+	}
+	rc.matched.Store(nil)
 	want := rc.exportTable()
 	if rc.published(want) {
+		if len(want) == len(now.configured) {
+			rc.matched.Store(now)
+		}
 		return nil
 	}
 	limited, cancel := context.WithTimeout(rc.ctx, publishTimeout)
@@ -82,11 +109,11 @@ func (rc *reconciler) publishExports(term uint64) error {
 	}
 }
 
-// published reports whether the replicated export table has exactly the paths and the NFSv4 root
-// in want. want must be sorted.
+// published reports whether the replicated export table has exactly the paths, the quotas and the
+// NFSv4 root in want. want must be sorted.
 func (rc *reconciler) published(want []volume.ExportSpec) bool {
 	return rc.volume.Handles().Keyed() && slices.EqualFunc(want, rc.volume.Exports(), func(w volume.ExportSpec, x volume.Export) bool {
-		return w.Path == x.Path && w.NFS4Root == x.NFS4Root
+		return w.Path == x.Path && w.NFS4Root == x.NFS4Root && w.Quota.Equal(&x.Quota)
 	})
 }
 

@@ -33,7 +33,8 @@ type reconciler struct {
 	// changed is signaled when the configuration that the leader must publish may have changed.
 	changed chan struct{}
 
-	unexported atomic.Pointer[[]api.Fault] // the exports that the leader has left out
+	unexported atomic.Pointer[[]api.Fault]  // the exports that the leader has left out
+	matched    atomic.Pointer[exportTables] // the tables that were last found to agree
 	// changing is the most recently started membership change. Only run uses it.
 	changing *memberChange
 }

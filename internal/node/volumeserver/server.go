@@ -24,8 +24,10 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/nlm"
+	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/datasets"
 	"holdfast/internal/node/heal"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/raft/replica"
@@ -123,6 +125,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
 		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
+	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Now: time.Now, Log: s.log})
 	s.serving = serving.New(s.gate, s.leadership)
 	return s, nil
 }
@@ -212,7 +215,10 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 // list.
 func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
 	v3, v4 := nfs3.New(), nfs4.New(cfg)
-	return v4, []volume.Program{v4, v3, mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager())}
+	return v4, []volume.Program{
+		v4, v3, mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager()),
+		rquota.Program{Version: rquota.Version}, rquota.Program{Version: rquota.ExtendedVersion},
+	}
 }
 
 // Raft returns this node's member of the volume's group.
@@ -280,7 +286,10 @@ func (s *Server) Configure(v *cluster.Volume) {
 
 // sameSpec reports whether two configurations are the same.
 func sameSpec(a, b *config.VolumeSpec) bool {
-	return reflect.DeepEqual(a, b) || len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
+	if reflect.DeepEqual(a, b) {
+		return true
+	}
+	return len(a.Exports) == len(b.Exports) && len(config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*a}}, &config.Spec{Volumes: []config.VolumeSpec{*b}})) == 0
 }
 
 // kick wakes the leader's loops.
@@ -356,6 +365,7 @@ func (s *Server) tick() {
 			duplicateOwners = s.clients.logDuplicateOwners(duplicateOwners)
 			if s.replica.Serving() {
 				s.space.publish()
+				s.keeper.Tick()
 			}
 		}
 	}

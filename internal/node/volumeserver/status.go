@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -33,10 +32,10 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	}
 	s.describeData(vs)
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
-	for _, e := range s.volume.Exports() {
-		vs.PublishedExports = append(vs.PublishedExports, e.Path)
+	exports := s.volume.Exports()
+	for i := range exports {
+		vs.Published.Add(exports[i].Path, &exports[i].Quota)
 	}
-	slices.Sort(vs.PublishedExports)
 	if have, node, err := s.space.least(st.Peers); err == nil { // only a leader receives reports from the other replicas
 		vs.Space = api.SpaceStatus{Node: node, FreeBytes: have.Free, TotalBytes: have.Total, ReserveBytes: uint64(s.spec.Load().Reserve)}
 		vs.Space.LowNodes, vs.Space.FewInodes = s.space.belowReserve(st.Peers)
@@ -54,6 +53,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		}
 		return
 	}
+	vs.Datasets = s.keeper.Summary()
 	if unknown := s.access.exports.UnknownHosts(); len(unknown) > 0 {
 		vs.Faults = append(vs.Faults, s.fault(api.FaultUnknownHosts, strings.Join(unknown, ", ")))
 	}

@@ -15,6 +15,7 @@ const (
 	ProgPortmap = 100000
 	ProgNFS     = 100003
 	ProgMount   = 100005
+	ProgRquota  = 100011
 	ProgNLM     = 100021
 	ProgNSM     = 100024
 )

@@ -13,7 +13,7 @@ export function Act({ label, about = "", dialog }) {
 }
 
 /** Dialog calls `run` once the user confirms. `run` returns the sentences that report the result. */
-function Dialog({ title, line, confirm, danger, run, children }) {
+export function Dialog({ title, line, confirm, danger, run, children }) {
   const { open } = useContext(Cluster);
   const [state, setState] = useState({});
   const [element, closer, id] = [useRef(), useRef(), useId()];
@@ -75,7 +75,7 @@ export function useFields(initial) {
   return [values, (name) => ({ name, value: values[name], onInput: (value) => setValues((old) => ({ ...old, [name]: value })) })];
 }
 
-const warnings = (change) => (change.warnings ?? []).map((text) => `warning: ${text}`);
+export const warnings = (change) => (change.warnings ?? []).map((text) => `warning: ${text}`);
 
 /** targets lists the nodes to which a volume or group could move, for a Field. */
 function targets(volume, group) {

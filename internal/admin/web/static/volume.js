@@ -6,6 +6,7 @@ import { bytes, count, duration, number, rate, time } from "./format.js";
 import { Badge, Bar, Cluster, Command, Facts, Link, Name, NotFound, Polled, Search, Section, Table, matches, usePages, volumeState } from "./parts.js";
 import { Act, AddExport, Drill, EditExport, Move, Release, RemoveExport, clientText } from "./actions.js";
 import { Chart } from "./chart.js";
+import { Datasets } from "./datasets.js";
 import { Events } from "./events.js";
 import { Failovers, useFailovers } from "./failovers.js";
 import { Top } from "./load.js";
@@ -47,6 +48,7 @@ function Space({ volume: v }) {
       ${bytes(v.used_bytes)}${v.size_bytes ? ` of ${bytes(v.size_bytes)}` : ", no limit"}
       ${v.size_bytes && html`<${Bar} fraction=${v.used_bytes / v.size_bytes} tone=${tone(v.used_bytes / v.size_bytes)} />`}
     `],
+    ["In snapshots", v.datasets?.snapshots > 0 && `${bytes(v.datasets.snapshot_bytes)}, held by ${count(v.datasets.snapshots, "snapshot")}`],
     ["Fullest disk", space.total_bytes > 0 && html`
       ${Math.round(disk * 100)} % used, ${bytes(space.free_bytes)} free${space.node && ` on node ${space.node}`}
       <${Bar} fraction=${disk} tone=${space.full ? "bad" : tone(disk)} />
@@ -114,7 +116,7 @@ function ExportList({ volume: { spec, mounts }, query }) {
 function Exports({ volume: v, poll }) {
   const [query, setQuery] = useState("");
   const tools = html`
-    ${(v.exports.length > 10 || query) && html`<${Search} label="Find an export" value=${query} onInput=${setQuery} />`}
+    ${(v.export_count > 10 || query) && html`<${Search} label="Find an export" value=${query} onInput=${setQuery} />`}
     <${Act} label="Add an export" dialog=${html`<${AddExport} volume=${v.name} />`} />
   `;
   return html`
@@ -204,6 +206,7 @@ export function VolumeView({ name }) {
     <${Charts} name=${name} failovers=${failovers.data ?? []} />
     <div class="columns"><${Copies} volume=${v} /><${Space} volume=${v} /></div>
     <${Exports} volume=${v} poll=${volume} />
+    <${Datasets} volume=${v} />
     <${Top} volume=${name} limit="5" />
     <${Clients} volume=${v} poll=${volume} />
     <${Locks} name=${name} />

@@ -1,0 +1,102 @@
+package alert
+
+import (
+	"fmt"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/internal/admin/api"
+)
+
+// eachSummary builds a rule about the contents of volumes.
+func eachSummary(one func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert))) func(s *view, found func(api.Alert)) {
+	return eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
+		if v.Datasets != nil {
+			one(v, v.Datasets, found)
+		}
+	})
+}
+
+// shellWord quotes a path for a command that the reader may copy.
+func shellWord(word string) string {
+	if strings.ContainsAny(word, " \t\"'`$&;|<>()*?!#\\{}[]~") {
+		return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
+	}
+	return word
+}
+
+// withReclaim makes the deletion of a snapshot the remedy for a lack of space, if that would help.
+func withReclaim(a api.Alert, v *api.VolumeStatus) api.Alert {
+	if v.Datasets == nil || v.Datasets.Reclaim == nil {
+		return a
+	}
+	r, older := v.Datasets.Reclaim, ""
+	if r.Older > 0 {
+		older = " --older"
+	}
+	a.Detail = strings.TrimSuffix(fmt.Sprintf("Snapshots hold %s, and keep the space of removed files in use. %s. %s", humanize.IBytes(v.Datasets.SnapshotBytes), a.Remedy, a.Detail), ". ")
+	a.Remedy = fmt.Sprintf("Free %s with `holdfast snapshot delete %s %s %s%s`", humanize.IBytes(r.Bytes), v.Name, shellWord(r.Path), r.Name, older)
+	return a
+}
+
+var sizeLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
+	used := api.Usage{Bytes: v.UsedBytes}.Fraction(api.Usage{Bytes: v.SizeBytes})
+	if v.Serving && used >= api.QuotaWarning {
+		found(withReclaim(api.Alert{
+			Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(v.SizeBytes)),
+			Remedy: "Remove files, or raise the limit with `holdfast volume resize " + v.Name + " SIZE`",
+		}, v))
+	}
+})
+
+// quotaAlert describes a quota that is nearly used up. owner is the flag that selects it, if any.
+func quotaAlert(v *api.VolumeStatus, q *api.QuotaUse, subject, owner string) api.Alert {
+	limit, flag := humanize.IBytes(q.Limit.Bytes), " --size SIZE"
+	used := q.Used.Fraction(q.Limit)
+	if used > q.Used.Fraction(api.Usage{Bytes: q.Limit.Bytes}) {
+		limit, flag = fmt.Sprintf("%d files", q.Limit.Files), " --files COUNT"
+	}
+	return api.Alert{
+		Text:   fmt.Sprintf("%s has used %d %% of its quota of %s", subject, int(100*used), limit),
+		Remedy: "Remove files, or run `holdfast quota set " + v.Name + " " + shellWord(q.Path) + owner + flag + "`",
+	}
+}
+
+var exportQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+	for i := range d.ExportQuotas {
+		if q := &d.ExportQuotas[i]; q.Used.Fraction(q.Limit) >= api.QuotaWarning {
+			found(quotaAlert(v, q, "export "+q.Path, ""))
+		}
+	}
+})
+
+var ownerQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+	for i := range d.OwnerQuotas {
+		if q := &d.OwnerQuotas[i]; q.Used.Fraction(q.Limit) >= api.QuotaWarning {
+			a := quotaAlert(v, q, fmt.Sprintf("%s %d in %s", q.Kind, q.ID, q.Path), fmt.Sprintf(" --%s %d", q.Kind, q.ID))
+			if i == api.MaxSummarized-1 {
+				a.Detail = fmt.Sprintf("%d quotas are nearly used up, and `holdfast quota list` shows all", d.NearLimit)
+			}
+			found(a)
+		}
+	}
+})
+
+var exportProblem = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+	for _, t := range d.Problems {
+		found(api.Alert{Text: "the snapshots and quotas of " + t.Path + " do not cover the same files as its export", Remedy: "Follow the advice in the details", Detail: t.Detail})
+	}
+})
+
+var exportStalled = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+	for _, t := range d.Stalled {
+		found(api.Alert{Text: "an operation on " + t.Path + " is stalled, and its clients may be waiting", Remedy: "Fix the cause, and it continues by itself", Detail: t.Detail})
+	}
+})
+
+var scheduleFailed = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
+	for _, t := range d.Unscheduled {
+		found(api.Alert{Text: "the snapshot schedule of " + t.Path + " is failing", Remedy: "Fix the cause, and the missing snapshot is taken within a minute", Detail: t.Detail})
+	}
+})

@@ -1,0 +1,230 @@
+package api
+
+import (
+	"time"
+
+	"holdfast/internal/cluster/config"
+)
+
+// Usage is an amount of space. As a limit, zero means none.
+type Usage struct {
+	Bytes uint64 `json:"bytes"`
+	Files uint64 `json:"files"`
+}
+
+// Fraction returns the larger of the fractions of the limit's bytes and files that are used.
+func (u Usage) Fraction(limit Usage) float64 {
+	return max(fraction(u.Bytes, limit.Bytes), fraction(u.Files, limit.Files))
+}
+
+func fraction(used, limit uint64) float64 {
+	if limit == 0 {
+		return 0
+	}
+	return float64(used) / float64(limit)
+}
+
+// Dataset is the files of an export, without those of the exports nested in it. It remains after
+// the export is removed.
+type Dataset struct {
+	Path     string `json:"path"`
+	Exported bool   `json:"exported"`
+	Used     Usage  `json:"used"` // without snapshots
+	Limit    Usage  `json:"limit"`
+	// Counting is set while Used is incomplete, because an export was just added or removed.
+	Counting  bool `json:"counting,omitempty"`
+	Snapshots int  `json:"snapshots"`
+	// SnapshotBytes is the space that only snapshots hold.
+	SnapshotBytes uint64 `json:"snapshot_bytes"`
+	Mirror        bool   `json:"mirror,omitempty"`
+	// Problem says why the dataset's extent differs from its export's, and what to do.
+	Problem string `json:"problem,omitempty"`
+	// Operation is set during a rollback, a clone, a restore or the update of a mirror.
+	Operation *DatasetOperation `json:"operation,omitempty"`
+}
+
+// DatasetOperation is the progress of a background operation on a dataset.
+type DatasetOperation struct {
+	Kind string `json:"kind"` // rollback, clone or receive
+	ID   string `json:"id"`
+	Done Usage  `json:"done"`
+	// Stalled says why the operation cannot continue for now.
+	Stalled string `json:"stalled,omitempty"`
+}
+
+// DatasetOptions select datasets.
+type DatasetOptions struct {
+	Path string `json:"path,omitempty"` // omitted means all
+	// Below selects all datasets at or below Path, which need not exist.
+	Below bool `json:"below,omitempty"`
+}
+
+// OwnerUsage is what one user or Unix group stores in an export.
+type OwnerUsage struct {
+	Kind  string `json:"kind"` // user or group
+	ID    uint32 `json:"id"`
+	Used  Usage  `json:"used"`
+	Limit Usage  `json:"limit"`
+}
+
+// The values of OwnerUsage.Kind.
+const (
+	OwnerUser  = "user"
+	OwnerGroup = "group"
+)
+
+// UsageOptions select the export whose users and groups are listed.
+type UsageOptions struct {
+	Path string `json:"path"`
+}
+
+// ExportRequest replaces the configuration of an export.
+type ExportRequest struct {
+	Export config.Export `json:"export"`
+	// Base is the revision that the change is based on. 0 means any.
+	Base uint64 `json:"base,omitempty"`
+}
+
+// Snapshot is a read-only state of an export.
+type Snapshot struct {
+	Path string    `json:"path"`
+	Name string    `json:"name"`
+	Time time.Time `json:"time"`
+	// Owner names the schedule, backup or mirror that manages the snapshot.
+	Owner       string    `json:"owner,omitempty"`
+	LockedUntil time.Time `json:"locked_until,omitzero"`
+	Used        Usage     `json:"used"` // by the export at that time
+	// UniqueBytes is the space that deleting this snapshot alone would free, and CumulativeBytes
+	// the space that deleting it and all older ones would free. Both include data that clones
+	// share.
+	UniqueBytes     uint64 `json:"unique_bytes"`
+	CumulativeBytes uint64 `json:"cumulative_bytes"`
+}
+
+// SnapshotOptions select snapshots.
+type SnapshotOptions struct {
+	Path string `json:"path,omitempty"` // omitted means all exports
+	Name string `json:"name,omitempty"` // omitted means all snapshots
+}
+
+// SnapshotRequest takes a snapshot.
+type SnapshotRequest struct {
+	Path        string    `json:"path,omitempty"` // omitted means all exports, at one instant
+	Name        string    `json:"name,omitempty"` // the default is the time in UTC
+	LockedUntil time.Time `json:"locked_until,omitzero"`
+}
+
+// DeleteSnapshotOptions select the snapshots to delete.
+type DeleteSnapshotOptions struct {
+	Path string `json:"path,omitempty"` // omitted means all exports that have the snapshot
+	Name string `json:"name"`
+	// Older also deletes all older snapshots of the same exports.
+	Older bool `json:"older,omitempty"`
+}
+
+// LockRequest protects a snapshot from deletion. A lock can be extended, but not shortened.
+type LockRequest struct {
+	Path  string    `json:"path,omitempty"` // omitted means all exports that have the snapshot
+	Name  string    `json:"name"`
+	Until time.Time `json:"until"`
+}
+
+// RollbackRequest returns exports to the state of a snapshot.
+type RollbackRequest struct {
+	Path string `json:"path,omitempty"` // omitted means all exports that have the snapshot
+	Name string `json:"name"`
+}
+
+// Rollback is the outcome of a RollbackRequest.
+type Rollback struct {
+	Paths []string `json:"paths"`
+	// Undo names the snapshot of the state before the rollback.
+	Undo string `json:"undo"`
+}
+
+// CloneRequest creates a writable export from a snapshot.
+type CloneRequest struct {
+	Path string `json:"path"`
+	Name string `json:"name"`
+	To   string `json:"to"` // the new export's path, in the same volume
+	// Clients is the new export's client list. The default is that of the export at Path.
+	Clients []config.Client `json:"clients,omitempty"`
+}
+
+// DiffOptions select two states of an export.
+type DiffOptions struct {
+	Path string `json:"path"`
+	From string `json:"from"`         // a snapshot's name
+	To   string `json:"to,omitempty"` // omitted means the current files
+	// Limit is the maximum number of differences: 10,000 by default, and 1,000,000 at most.
+	Limit uint64 `json:"limit,omitempty"`
+}
+
+// Diff lists the differences between two states of an export, sorted by path.
+type Diff struct {
+	Differences []Difference `json:"differences"`
+	More        bool         `json:"more,omitempty"` // others were omitted
+}
+
+// Difference is a path that differs between two states of an export.
+type Difference struct {
+	Kind      string `json:"kind"` // added, removed, modified or renamed
+	Path      string `json:"path"` // relative to the export
+	OldPath   string `json:"old_path,omitempty"`
+	Directory bool   `json:"directory,omitempty"`
+}
+
+// DatasetSummary is the part of a volume's status that describes its exports' contents. It is a few
+// seconds old, and its lists have at most MaxSummarized entries.
+type DatasetSummary struct {
+	Snapshots int `json:"snapshots"`
+	// SnapshotBytes is the space that only snapshots hold.
+	SnapshotBytes uint64 `json:"snapshot_bytes"`
+	// Largest lists the exports that store the most.
+	Largest []QuotaUse `json:"largest,omitempty"`
+	// ExportQuotas and OwnerQuotas list the quotas that are fullest. NearLimit counts all that are
+	// used to QuotaWarning or more.
+	ExportQuotas []QuotaUse `json:"export_quotas,omitempty"`
+	OwnerQuotas  []QuotaUse `json:"owner_quotas,omitempty"`
+	NearLimit    int        `json:"near_limit,omitempty"`
+	// Problems, Stalled and Unscheduled list the exports with a Dataset.Problem, with a stalled
+	// operation, and whose scheduled snapshots fail.
+	Problems    []ExportTrouble `json:"problems,omitempty"`
+	Stalled     []ExportTrouble `json:"stalled,omitempty"`
+	Unscheduled []ExportTrouble `json:"unscheduled,omitempty"`
+	// Reclaim is the best way to free space by deleting snapshots.
+	Reclaim *Reclaim `json:"reclaim,omitempty"`
+}
+
+const (
+	// MaxSummarized limits the lists of a DatasetSummary.
+	MaxSummarized = 10
+	// MaxStatusExports limits VolumeStatus.Exports.
+	MaxStatusExports = 100
+	// QuotaWarning is the fraction of a limit from which an alert is raised.
+	QuotaWarning = 0.9
+)
+
+// QuotaUse is the usage and the limit of an export, or of a user or group in it.
+type QuotaUse struct {
+	Path  string `json:"path"`
+	Kind  string `json:"kind,omitempty"` // user or group; omitted for the whole export
+	ID    uint32 `json:"id,omitempty"`
+	Used  Usage  `json:"used"`
+	Limit Usage  `json:"limit"`
+}
+
+// ExportTrouble is something that fails in an export.
+type ExportTrouble struct {
+	Path   string `json:"path"`
+	Detail string `json:"detail"`
+}
+
+// Reclaim names a snapshot whose deletion frees space.
+type Reclaim struct {
+	Path string `json:"path"`
+	Name string `json:"name"`
+	// Older is the number of older snapshots that must be deleted with it.
+	Older int    `json:"older,omitempty"`
+	Bytes uint64 `json:"bytes"`
+}

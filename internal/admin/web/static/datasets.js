@@ -1,0 +1,227 @@
+// A volume's snapshots, usage and quotas, with their dialogs.
+
+import { html, useContext, useState } from "./lib.js";
+import { call, url, usePoll } from "./api.js";
+import { bytes, command, count, number, time } from "./format.js";
+import { Badge, Bar, Cluster, Name, Polled, Search, Section, Table, matches } from "./parts.js";
+import { Act, Dialog, Field, useFields, warnings } from "./actions.js";
+
+const slowly = { timeout: 15000 };
+
+/** Used shows an amount and, if there is one, its limit. */
+function Used({ used, limit, format }) {
+  if (!limit) return format(used);
+  return html`${format(used)} of ${format(limit)} <${Bar} fraction=${used / limit} tone=${used / limit >= 0.9 ? "bad" : ""} />`;
+}
+
+const usageColumns = [
+  ["Stored", (u) => html`<${Used} used=${u.used.bytes} limit=${u.limit.bytes} format=${bytes} />`, "nowrap"],
+  ["Files", (u) => html`<${Used} used=${u.used.files} limit=${u.limit.files} format=${number} />`, "nowrap"],
+];
+
+const bySize = (all) => all.toSorted((a, b) => b.used.bytes - a.used.bytes);
+
+function noteOf({ exported, mirror, counting, operation: op, problem }) {
+  const notes = [!exported && "not exported", mirror && "mirror", counting && "still being counted", op && `${op.kind}: ${count(op.done.files, "file")} so far`, op?.stalled, problem];
+  return html`<small><${Name} text=${notes.filter(Boolean).join("; ")} /></small>`;
+}
+
+/** Datasets lists what each export stores, and shows the snapshots and users of the chosen one. */
+export function Datasets({ volume: v }) {
+  const { session } = useContext(Cluster);
+  const poll = usePoll(v.serving ? url`/v1/volumes/${v.name}/datasets` : null, 10, slowly);
+  const [query, setQuery] = useState("");
+  const [chosen, choose] = useState();
+  const all = poll.data ?? [];
+  const shown = all.find((d) => d.path === chosen) ?? (all.length === 1 && all[0]);
+  const columns = [
+    ["Export", (d) => html`<${Name} text=${d.path} /> ${noteOf(d)}`, "grow"],
+    ...usageColumns,
+    ["Snapshots", (d) => (d.snapshots || d.snapshot_bytes ? `${number(d.snapshots)}, holding ${bytes(d.snapshot_bytes)}` : "none"), "nowrap"],
+    (all.length > 1 || session.role === "administrator") && ["Action", (d) => html`
+      <div class="tools">
+        ${all.length > 1 && html`<button aria-label=${`Details of ${d.path}`} aria-pressed=${d === shown} onClick=${() => choose(d.path)}>Details</button>`}
+        ${d.exported && html`<${Act} label="Quota" about=${`of ${d.path}`} dialog=${html`<${SetQuota} volume=${v.name} path=${d.path} />`} />`}
+      </div>
+    `],
+  ].filter(Boolean);
+  const tools = html`
+    ${(all.length > 10 || query) && html`<${Search} label="Find an export's usage" value=${query} onInput=${setQuery} />`}
+    ${all.length > 1 && html`<${Act} label="Take a snapshot" about="of all exports" dialog=${html`<${TakeSnapshot} volume=${v.name} />`} />`}
+  `;
+  const table = (list) =>
+    html`<${Table} label="Usage by export" columns=${columns} rows=${bySize(list.filter((d) => matches(query, d.path)))} id=${(d) => d.path} first=${10} none="No export matches." />`;
+  return html`
+    <${Section} title="Usage and quotas" tools=${tools}>
+      ${v.serving ? html`<${Polled} poll=${poll}>${table}<//>` : html`<p class="muted">The usage is unknown while no node is seen to serve the volume.</p>`}
+    <//>
+    ${shown && html`<${Snapshots} key=${shown.path} volume=${v.name} path=${shown.path} /><${Owners} volume=${v.name} path=${shown.path} />`}
+  `;
+}
+
+function Owners({ volume, path }) {
+  const poll = usePoll(url`/v1/volumes/${volume}/usage?path=${path}`, 30, slowly);
+  const columns = [["Owner", (u) => `${u.kind} ${u.id}`, "grow"], ...usageColumns];
+  return html`
+    <${Section} title=${html`Users and Unix groups in <${Name} text=${path} />`}>
+      <${Polled} poll=${poll}>${(all) => html`<${Table} label="Usage by owner" columns=${columns} rows=${bySize(all)} first=${5} none="There are no files." />`}<//>
+    <//>
+  `;
+}
+
+function Snapshots({ volume, path }) {
+  const { status, session } = useContext(Cluster);
+  const poll = usePoll(url`/v1/volumes/${volume}/snapshots?path=${path}`, 30, slowly);
+  const locked = (s) => Date.parse(s.locked_until) > Date.parse(status.time);
+  const act = (label, Kind, s) => html`<${Act} label=${label} about=${s.name} dialog=${html`<${Kind} volume=${volume} snapshot=${s} />`} />`;
+  const columns = [
+    ["Name", (s) => html`<${Name} text=${s.name} /> ${locked(s) && html`<${Badge} word=${`locked until ${time(s.locked_until)}`} />`}`, "grow"],
+    ["Taken", (s) => time(s.time), "nowrap"],
+    ["Holds", (s) => bytes(s.unique_bytes), "number"],
+    ["With older", (s) => bytes(s.cumulative_bytes), "number"],
+    session.role === "administrator" && ["Action", (s) => html`
+      <div class="tools">${act("Clone", Clone, s)}${act("Roll back to", Rollback, s)}${act("Lock", Lock, s)}${!locked(s) && act("Delete", Delete, s)}</div>
+    `],
+  ].filter(Boolean);
+  const table = (all) => html`<${Table} label="List of snapshots" columns=${columns} rows=${all.toReversed()} id=${(s) => s.name} first=${10} none="There are no snapshots." />`;
+  const tools = html`
+    <${Act} label="Schedule" about=${`snapshots of ${path}`} dialog=${html`<${Schedule} volume=${volume} path=${path} />`} />
+    <${Act} label="Take a snapshot" about=${`of ${path}`} dialog=${html`<${TakeSnapshot} volume=${volume} path=${path} />`} />
+  `;
+  return html`<${Section} title=${html`Snapshots of <${Name} text=${path} />`} tools=${tools}><${Polled} poll=${poll}>${table}<//><//>`;
+}
+
+function TakeSnapshot({ volume, path }) {
+  const [f, field] = useFields({ name: "" });
+  const name = f.name.trim();
+  async function run() {
+    const [first] = await call("POST", url`/v1/volumes/${volume}/snapshots`, { path, name });
+    return [`the snapshot was taken, and clients find it as \`.snapshot/${first.name}\``];
+  }
+  return html`
+    <${Dialog} title="Take a snapshot of ${path ?? "all exports"}" confirm="Take it" line=${command("snapshot", "create", volume, path, name)} run=${run}>
+      <p>This copies nothing. The snapshot needs space only as files are changed or deleted afterward.</p>
+      <${Field} label="Name (optional)" placeholder="before-upgrade" ...${field("name")} />
+    <//>
+  `;
+}
+
+function Delete({ volume, snapshot: { path, name, owner, unique_bytes } }) {
+  async function run() {
+    await call("DELETE", url`/v1/volumes/${volume}/snapshots?path=${path}&name=${name}`);
+    return [`snapshot ${name} was deleted, and its space is being reclaimed`];
+  }
+  return html`
+    <${Dialog} title="Delete snapshot ${name}" confirm="Delete" danger line=${command("snapshot", "delete", volume, path, name)} run=${run}>
+      <p>This cannot be undone, and frees up to ${bytes(unique_bytes)}.${owner && ` The snapshot is managed by ${owner}.`}</p>
+    <//>
+  `;
+}
+
+function Rollback({ volume, snapshot: { path, name } }) {
+  async function run() {
+    const { undo } = await call("POST", url`/v1/volumes/${volume}/snapshots/rollback`, { path, name });
+    return [`${path} was rolled back`, `snapshot ${undo} has the previous state`];
+  }
+  return html`
+    <${Dialog} title="Roll ${path} back to ${name}" confirm="Roll back" danger line=${command("snapshot", "rollback", volume, path, name)} run=${run}>
+      <p>All files return to the state of the snapshot. The current state is kept as another snapshot. Clients wait meanwhile.</p>
+      <p class="note warn">Stop the programs that use the export first. Their open files and directories become stale.</p>
+    <//>
+  `;
+}
+
+function Clone({ volume, snapshot: { path, name } }) {
+  const [f, field] = useFields({ to: "" });
+  const to = f.to.trim();
+  async function run() {
+    const change = await call("POST", url`/v1/volumes/${volume}/snapshots/clone`, { path, name, to });
+    return [`volume ${volume} exports ${to}`, `on a client, run \`${change.mount}\` as root`, ...warnings(change)];
+  }
+  return html`
+    <${Dialog} title="Clone snapshot ${name}" confirm="Clone" line=${command("snapshot", "clone", volume, path, name, to || "NEW-PATH")} run=${run}>
+      <p>This creates a writable export that shares the snapshot's data, with the same client list as <${Name} text=${path} />.</p>
+      <${Field} label="Path of the clone" placeholder="/test" required ...${field("to")} />
+    <//>
+  `;
+}
+
+function Lock({ volume, snapshot: { path, name } }) {
+  const [{ days }, field] = useFields({ days: "30" });
+  async function run() {
+    const until = new Date(Date.now() + days * 864e5);
+    await call("POST", url`/v1/volumes/${volume}/snapshots/lock`, { path, name, until });
+    return [`snapshot ${name} cannot be deleted before ${time(until)}`];
+  }
+  return html`
+    <${Dialog} title="Lock snapshot ${name}" confirm="Lock" danger line=${command("snapshot", "lock", volume, path, name, "--until", `${days}d`)} run=${run}>
+      <${Field} label="Days" required inputmode="numeric" pattern="[0-9]{1,4}" ...${field("days")} />
+      <p class="note warn">A lock cannot be shortened. Until it ends, neither the snapshot nor its export's data or volume can be deleted.</p>
+    <//>
+  `;
+}
+
+/** changeExport lets `edit` change an export's current configuration, and reports the outcome. */
+async function changeExport(volume, path, edit) {
+  const config = await call("GET", "/v1/config");
+  const e = config.spec.volumes.find((v) => v.name === volume)?.exports.find((e) => e.path === path);
+  if (!e) throw new Error(`volume ${volume} does not export ${path}`);
+  edit(e);
+  const change = await call("PUT", url`/v1/volumes/${volume}/exports`, { export: e, base: config.revision });
+  const said = (c) => `the setting was changed from ${c.old ?? "none"} to ${c.new ?? "none"}`;
+  return [...(change.changes?.map(said) ?? ["nothing was changed"]), ...warnings(change)];
+}
+
+function Schedule({ volume, path }) {
+  const poll = usePoll(url`/v1/volumes/${volume}/exports`, 3600, slowly);
+  const [typed, field] = useFields({});
+  const now = poll.data?.find((e) => e.path === path)?.snapshots ?? {};
+  const keep = ["hourly", "daily", "weekly"].map((period) => [period, typed[period] ?? String(now[period] ?? 0)]);
+  const text = keep.filter(([, n]) => n > 0).map((pair) => pair.join("=")).join() || "none";
+  async function run() {
+    if (!poll.data) throw new Error("the current schedule is not known yet: try again");
+    return changeExport(volume, path, (e) => (e.snapshots = Object.fromEntries(keep.map(([period, n]) => [period, Number(n)]))));
+  }
+  return html`
+    <${Dialog} title="Schedule snapshots of ${path}" confirm="Save" line=${command("export", "set", volume, path, "--snapshots", text)} run=${run}>
+      <p>Enter how many snapshots to keep. Older ones are deleted. With 0, none are taken, and the existing ones stay.</p>
+      <div class="entry">
+        ${keep.map(([period, n]) => html`<${Field} label="Keep ${period}" required inputmode="numeric" pattern="[0-9]{1,4}" ...${field(period)} value=${n} />`)}
+      </div>
+    <//>
+  `;
+}
+
+function SetQuota({ volume, path }) {
+  const [f, field] = useFields({ kind: "", id: "default", size: "", files: "" });
+  const [kind, id, size, files] = [f.kind, f.id.trim(), f.size.trim(), f.files.trim()];
+  function limitIn(quota) {
+    if (!kind) return quota;
+    if (id === "default") return (quota[`each_${kind}`] ??= {});
+    const list = (quota[`${kind}s`] ??= []);
+    if (!list.some((o) => o.id === Number(id))) list.push({ ...(Number(id) && quota[`each_${kind}`]), id: Number(id) });
+    return list.find((o) => o.id === Number(id));
+  }
+  async function run() {
+    if (!size && !files) throw new Error("enter a size or a number of files");
+    return changeExport(volume, path, (e) => {
+      const limit = limitIn((e.quota ??= {}));
+      if (size) limit.size = size === "none" ? 0 : size;
+      if (files) limit.files = files === "none" ? 0 : Number(files);
+    });
+  }
+  const line = command("quota", "set", volume, path, kind && [`--${kind}`, id], size && ["--size", size], files && ["--files", files]);
+  return html`
+    <${Dialog} title="Set a quota in ${path}" confirm="Save" line=${line} run=${run}>
+      <p>At the limit, writes fail. An empty field leaves that limit as it is, and "none" removes it.</p>
+      <div class="entry">
+        <${Field} label="Applies to" options=${[["", "The whole export"], ["user", "A user"], ["group", "A Unix group"]]} ...${field("kind")} />
+        ${kind && html`<${Field} label="ID, or default for each" required pattern="[0-9]+|default" ...${field("id")} />`}
+      </div>
+      <div class="entry">
+        <${Field} label="Size" placeholder="50GiB" pattern="\\s*([1-9].*|none)" ...${field("size")} />
+        <${Field} label="Number of files" pattern="[1-9][0-9]*|none" ...${field("files")} />
+      </div>
+    <//>
+  `;
+}

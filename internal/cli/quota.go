@@ -1,0 +1,250 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+)
+
+func newQuota(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "quota",
+		Aliases: []string{"quotas"},
+		Short:   "Show usage, and limit what exports, users and groups can store",
+		Long: `A quota limits the bytes and the files of an export, or of a user or Unix group in it. At the limit,
+clients get "No space left on device" for an export, and "Disk quota exceeded" for a user or group. An
+alert is raised at 90 %. Snapshots and nested exports do not count.
+
+Exit code: 2 without a subcommand.`,
+		Example: `  holdfast quota set main /home --size 2TiB
+  holdfast quota set main /home --user default --size 20GiB
+  holdfast quota list main /home`,
+	}
+	cmd.AddCommand(newQuotaSet(o), newQuotaRemove(o), newQuotaList(o))
+	return cmd
+}
+
+// ownerFlags select one of the limits in an export's quota.
+type ownerFlags struct{ user, group string }
+
+func (f *ownerFlags) register(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.user, "user", "", "the user's numeric `ID`, or default for each user other than root that has no quota of its own")
+	cmd.Flags().StringVar(&f.group, "group", "", "the Unix group's numeric `ID`, or default")
+	cmd.MarkFlagsMutuallyExclusive("user", "group")
+}
+
+// edit passes the selected limit to change, or removes it if change is nil. A user or group without
+// an entry starts with the default.
+func (f *ownerFlags) edit(cmd *cobra.Command, q *config.Quota, change func(l *config.Limit) error) error {
+	update := func(l *config.Limit) error {
+		if change == nil {
+			*l = config.Limit{}
+			return nil
+		}
+		return change(l)
+	}
+	flag, subject, each, list := "user", f.user, &q.EachUser, &q.Users
+	if cmd.Flags().Changed("group") {
+		flag, subject, each, list = "group", f.group, &q.EachGroup, &q.Groups
+	}
+	switch {
+	case !cmd.Flags().Changed(flag):
+		l := q.Total()
+		err := update(&l)
+		q.Size, q.Files = l.Size, l.Files
+		return err
+	case subject == "default":
+		return update(each)
+	}
+	id, err := strconv.ParseUint(subject, 10, 32)
+	if err != nil {
+		return usagef("--%s %q: specify a numeric ID, as `id` prints it on a client, or default", flag, subject)
+	}
+	at, l := slices.IndexFunc(*list, func(o config.OwnerLimit) bool { return o.ID == uint32(id) }), *each
+	switch {
+	case at >= 0:
+		l, *list = (*list)[at].Limit(), slices.Delete(*list, at, at+1)
+	case id == 0:
+		at, l = 0, config.Limit{}
+	default:
+		at = len(*list)
+	}
+	if change != nil {
+		err = change(&l)
+		*list = slices.Insert(*list, at, config.OwnerLimit{ID: uint32(id), Size: l.Size, Files: l.Files})
+	}
+	return err
+}
+
+// parseQuotaSize parses a size other than zero, which would look like the opposite of "none".
+func parseQuotaSize(flag, text string, to *config.Size) error {
+	if err := parseSize(text, to); err != nil {
+		return usagef("--%s: %v", flag, err)
+	}
+	if *to == 0 && text != "none" {
+		return usagef("--%s: a limit of zero is not allowed; for no limit, use none", flag)
+	}
+	return nil
+}
+
+func newQuotaSet(o *options) *cobra.Command {
+	var owner ownerFlags
+	var size, files string
+	cmd := &cobra.Command{
+		Use:   "set VOLUME PATH [--user ID | --group ID] [--size SIZE] [--files COUNT]",
+		Short: "Set the quota of an export, a user or a group",
+		Long: `Set the quota of a whole export, or of a user or Unix group in it. A limit that you omit stays as it is.
+A limit may be below the current usage; nothing more can then be stored until enough is deleted.
+
+Exit code: 0 if the quota was set, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast quota set main /home --size 2TiB --files 10000000
+  holdfast quota set main /home --user default --size 20GiB
+  holdfast quota set main /home --user 1000 --size none     # exempt from the default
+  holdfast quota set main /projects --group 500 --size 1TiB`,
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, exportPaths),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			given := cmd.Flags().Changed
+			if !given("size") && !given("files") {
+				return usagef("specify a limit with --size or --files")
+			}
+			number, err := strconv.ParseUint(files, 10, 63)
+			if given("files") && files != "none" && (err != nil || number == 0) {
+				return usagef("--files %q: specify a positive number, or none", files)
+			}
+			return o.changeQuota(cmd, args, &owner, func(l *config.Limit) error {
+				if given("files") {
+					l.Files = number
+				}
+				if given("size") {
+					return parseQuotaSize("size", size, &l.Size)
+				}
+				return nil
+			})
+		},
+	}
+	owner.register(cmd)
+	cmd.Flags().StringVar(&size, "size", "", "the limit as a `size`, such as 50GiB, or none")
+	cmd.Flags().StringVar(&files, "files", "", "the limit on the `count` of files and directories, or none")
+	return cmd
+}
+
+func (o *options) changeQuota(cmd *cobra.Command, args []string, owner *ownerFlags, change func(l *config.Limit) error) error {
+	c, err := o.changeExport(cmd, args[0], cleanPath(args[1]), func(e *config.Export) error { return owner.edit(cmd, &e.Quota, change) })
+	if err != nil {
+		return err
+	}
+	return printChanges(o, args[0], c)
+}
+
+func newQuotaRemove(o *options) *cobra.Command {
+	var owner ownerFlags
+	cmd := &cobra.Command{
+		Use:     "remove VOLUME PATH [--user ID | --group ID]",
+		Aliases: []string{"rm", "delete"},
+		Short:   "Remove the quota of an export, a user or a group",
+		Long: `Remove one quota. The default then applies to that user or group. Removing the quota of the whole export
+leaves those of its users and groups in place.
+
+Exit code: 0 if the quota no longer exists, 2 if the command line is wrong, 1 otherwise.`,
+		Example:           "  holdfast quota remove main /home --user 1000",
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, exportPaths),
+		RunE:              func(cmd *cobra.Command, args []string) error { return o.changeQuota(cmd, args, &owner, nil) },
+	}
+	owner.register(cmd)
+	return cmd
+}
+
+func newQuotaList(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:     "list VOLUME [PATH]",
+		Aliases: []string{"ls"},
+		Short:   "Show usage and quotas",
+		Long: `Show what each export of a volume stores. With PATH, show what each user and Unix group stores in that
+export, largest first. The figures are exact, and no files are read for them.
+
+Exit code: 0 if the volume's leader responded, 1 otherwise.`,
+		Example:           "  holdfast quota list main\n  holdfast quota list main /home -o json",
+		Args:              cobra.RangeArgs(1, 2),
+		ValidArgsFunction: o.complete(volumeNames, exportPaths),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 2 {
+				return listOwners(cmd, o, args[0], cleanPath(args[1]))
+			}
+			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Dataset, error) {
+				return c.Datasets(ctx, args[0], api.DatasetOptions{})
+			})
+			if err != nil {
+				return err
+			}
+			return printList(o, all, "nothing is exported: see `holdfast export add --help`", []string{"PATH", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL", "IN SNAPSHOTS", "NOTE"},
+				func(d api.Dataset) []any {
+					held := ""
+					if d.Snapshots > 0 || d.SnapshotBytes > 0 {
+						held = humanize.IBytes(d.SnapshotBytes)
+					}
+					return append(usageCells(d.Path, d.Used, d.Limit), held, datasetNote(&d))
+				})
+		},
+	}
+}
+
+func listOwners(cmd *cobra.Command, o *options, name, path string) error {
+	all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.OwnerUsage, error) {
+		return c.Usage(ctx, name, api.UsageOptions{Path: path})
+	})
+	if err != nil {
+		return err
+	}
+	slices.SortStableFunc(all, func(a, b api.OwnerUsage) int {
+		return cmp.Or(cmp.Compare(b.Kind, a.Kind), cmp.Compare(b.Used.Bytes, a.Used.Bytes))
+	})
+	return printList(o, all, path+" has no files", []string{"OWNER", "USED", "QUOTA", "FILES", "FILE QUOTA", "FULL"},
+		func(u api.OwnerUsage) []any { return usageCells(fmt.Sprint(u.Kind, " ", u.ID), u.Used, u.Limit) })
+}
+
+func usageCells(name string, used, limit api.Usage) []any {
+	cells := []any{name, humanize.IBytes(used.Bytes), "", used.Files, "", ""}
+	if limit.Bytes != 0 {
+		cells[2] = humanize.IBytes(limit.Bytes)
+	}
+	if limit.Files != 0 {
+		cells[4] = limit.Files
+	}
+	if fraction := used.Fraction(limit); limit != (api.Usage{}) {
+		full := cell{text: fmt.Sprintf("%d %%", int(100*fraction))}
+		if fraction >= api.QuotaWarning {
+			full.style = warn
+		}
+		cells[5] = full
+	}
+	return cells
+}
+
+func datasetNote(d *api.Dataset) string {
+	var notes []string
+	if !d.Exported {
+		notes = append(notes, "not exported")
+	}
+	if d.Mirror {
+		notes = append(notes, "mirror")
+	}
+	if d.Counting {
+		notes = append(notes, "still being counted")
+	}
+	if op := d.Operation; op != nil {
+		notes = append(notes, op.Kind+" in progress", op.Stalled)
+	}
+	return strings.Join(words(append(notes, d.Problem)), "; ")
+}

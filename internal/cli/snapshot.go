@@ -1,0 +1,416 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+)
+
+func newSnapshot(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "snapshot",
+		Aliases: []string{"snapshots"},
+		Short:   "Manage snapshots: earlier states of an export",
+		Long: `A snapshot is a read-only state of an export. Taking one copies nothing. It needs space only as files are
+changed or deleted afterward. Users find it as .snapshot/NAME in every directory of the export.
+
+Where PATH is optional, omitting it selects all exports of the volume. For snapshots on a schedule, see
+--snapshots in ` + "`holdfast export set --help`" + `.
+
+Exit code: 2 without a subcommand.`,
+		Example: `  holdfast snapshot create main /home before-upgrade
+  holdfast snapshot list main
+  holdfast snapshot rollback main /home before-upgrade`,
+	}
+	cmd.AddCommand(newSnapshotCreate(o), newSnapshotList(o), newSnapshotDiff(o), newSnapshotClone(o), newSnapshotRollback(o), newSnapshotLock(o), newSnapshotDelete(o))
+	return cmd
+}
+
+// snapshotRef is the arguments VOLUME [PATH] [NAME]. Only a path starts with a slash.
+type snapshotRef struct{ volume, path, name string }
+
+func parseSnapshotRef(args []string, needsName bool) (r snapshotRef, err error) {
+	r.volume, args = args[0], args[1:]
+	if len(args) > 0 && strings.HasPrefix(args[0], "/") {
+		r.path, args = cleanPath(args[0]), args[1:]
+	}
+	switch {
+	case len(args) > 1 || slices.Contains(args, ""):
+		return r, usagef("%q is not the path of an export, which starts with a slash", args[0])
+	case len(args) == 1:
+		r.name = args[0]
+	case needsName:
+		return r, usagef("specify the snapshot's name: see `holdfast snapshot list %s`", r.volume)
+	}
+	return r, nil
+}
+
+// checkExportPath keeps an empty or mistaken argument from selecting all exports.
+func checkExportPath(path string) error {
+	if !strings.HasPrefix(path, "/") {
+		return usagef("%q is not the path of an export, which starts with a slash", path)
+	}
+	return nil
+}
+
+func (r snapshotRef) exports() string {
+	if r.path == "" {
+		return "all exports of volume " + r.volume
+	}
+	return r.path + " in volume " + r.volume
+}
+
+// exportsOf names the exports that the snapshots belong to.
+func exportsOf(snapshots []api.Snapshot) string {
+	return pathsText(slices.Compact(namesOf(snapshots, func(s api.Snapshot) string { return s.Path })))
+}
+
+func pathsText(paths []string) string {
+	if len(paths) > 3 {
+		return count(len(paths), "export", "exports")
+	}
+	return api.List(paths)
+}
+
+// completeSnapshot completes VOLUME [PATH] and then the names of up to the given number of
+// snapshots.
+func (o *options) completeSnapshot(names int) completion {
+	return func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
+		if len(args) == 0 || len(args) == 1 && (word == "" || word[0] == '/') {
+			return o.complete(volumeNames, exportPaths)(cmd, args, word)
+		}
+		q, given := api.SnapshotOptions{}, len(args)-1
+		if given > 0 && strings.HasPrefix(args[1], "/") {
+			q.Path, given = cleanPath(args[1]), given-1
+		}
+		if given >= names {
+			return nil, cobra.ShellCompDirectiveNoFileComp
+		}
+		list := func(c *client.Client, ctx context.Context) ([]api.Snapshot, error) {
+			return c.Snapshots(ctx, args[0], q)
+		}
+		return completeFrom(o, list, func(all []api.Snapshot) []string {
+			return slices.Compact(slices.Sorted(slices.Values(namesOf(all, func(s api.Snapshot) string { return s.Name }))))
+		})
+	}
+}
+
+const lockTimeHelp = "a date such as 2030-01-31, a time in RFC 3339, or a duration such as 90d or 12h"
+
+// parseLockTime parses the end of a lock. A date means its start in the local time zone.
+func parseLockTime(flag, text string, now time.Time) (time.Time, error) {
+	for _, layout := range []string{time.DateOnly, time.RFC3339} {
+		if t, err := time.ParseInLocation(layout, text, time.Local); err == nil {
+			return t, nil
+		}
+	}
+	if number, ok := strings.CutSuffix(text, "d"); ok {
+		if days, err := strconv.ParseUint(number, 10, 16); err == nil {
+			return now.AddDate(0, 0, int(days)).Round(time.Second), nil
+		}
+	}
+	if d, err := time.ParseDuration(text); err == nil {
+		return now.Add(d).Round(time.Second), nil
+	}
+	return time.Time{}, usagef("--%s %q: specify %s", flag, text, lockTimeHelp)
+}
+
+func newSnapshotCreate(o *options) *cobra.Command {
+	var until string
+	cmd := &cobra.Command{
+		Use:   "create VOLUME [PATH] [NAME]",
+		Short: "Take a snapshot",
+		Long: `Take a snapshot of an export, or of all exports of a volume at one instant. It has what the server has
+acknowledged, but not what clients still have in their caches. The default name contains the time in UTC.
+
+Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast snapshot create main
+  holdfast snapshot create main /home before-upgrade
+  holdfast snapshot create main /accounts year-end --lock-until 365d`,
+		Args:              cobra.RangeArgs(1, 3),
+		ValidArgsFunction: o.completeSnapshot(0),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := parseSnapshotRef(args, false)
+			q := api.SnapshotRequest{Path: r.path, Name: r.name}
+			if err == nil && cmd.Flags().Changed("lock-until") {
+				q.LockedUntil, err = parseLockTime("lock-until", until, time.Now())
+			}
+			if err != nil {
+				return err
+			}
+			taken, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
+				return c.CreateSnapshot(ctx, r.volume, q)
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(taken, func() error {
+				if len(taken) > 0 {
+					o.sayf("took snapshot %s of %s; clients find it as .snapshot/%[1]s", taken[0].Name, exportsOf(taken))
+				}
+				if !q.LockedUntil.IsZero() {
+					o.sayf("it cannot be deleted before %s", timeText(q.LockedUntil))
+				}
+				return nil
+			})
+		},
+	}
+	cmd.Flags().StringVar(&until, "lock-until", "", "refuse to delete it before this `time`: "+lockTimeHelp)
+	return cmd
+}
+
+func newSnapshotList(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:     "list VOLUME [PATH]",
+		Aliases: []string{"ls"},
+		Short:   "List the snapshots and the space that they hold",
+		Long: `List the snapshots, oldest first. SIZE is what the export stored at the time. HOLDS is the space that
+deleting the snapshot alone would free, and WITH OLDER the space that deleting it and all older ones would
+free. Data that a clone shares is included, but stays in use.
+
+Exit code: 0 if the volume's leader responded, 1 otherwise.`,
+		Example:           "  holdfast snapshot list main\n  holdfast snapshot list main /home -o json",
+		Args:              cobra.RangeArgs(1, 2),
+		ValidArgsFunction: o.completeSnapshot(0),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			var q api.SnapshotOptions
+			if len(args) > 1 {
+				if err := checkExportPath(args[1]); err != nil {
+					return err
+				}
+				q.Path = cleanPath(args[1])
+			}
+			all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
+				return c.Snapshots(ctx, args[0], q)
+			})
+			if err != nil {
+				return err
+			}
+			return printList(o, all, "there are no snapshots: see `holdfast snapshot create --help`", []string{"PATH", "NAME", "TAKEN", "SIZE", "HOLDS", "WITH OLDER", "MANAGED BY", "LOCKED UNTIL"},
+				func(s api.Snapshot) []any {
+					locked := ""
+					if s.LockedUntil.After(time.Now()) {
+						locked = timeText(s.LockedUntil)
+					}
+					return []any{s.Path, s.Name, timeText(s.Time), humanize.IBytes(s.Used.Bytes), humanize.IBytes(s.UniqueBytes), humanize.IBytes(s.CumulativeBytes), sanitize(s.Owner), locked}
+				})
+		},
+	}
+}
+
+func newSnapshotDelete(o *options) *cobra.Command {
+	var yes string
+	var older bool
+	cmd := &cobra.Command{
+		Use:     "delete VOLUME [PATH] NAME",
+		Aliases: []string{"rm", "remove"},
+		Short:   "Delete a snapshot",
+		Long: `Delete a snapshot. This cannot be undone. It works on a full disk, and the space is reclaimed in the
+background. If a backup or a mirror manages the snapshot, its next run may have to copy everything. To
+confirm, retype the name on a terminal, or add --yes=NAME.
+
+Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise, as when it is locked.`,
+		Example: `  holdfast snapshot delete main /home before-upgrade
+  holdfast snapshot delete main /home daily.2030-01-31_0000 --older --yes=daily.2030-01-31_0000`,
+		Args:              cobra.RangeArgs(2, 3),
+		ValidArgsFunction: o.completeSnapshot(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := parseSnapshotRef(args, true)
+			if err != nil {
+				return err
+			}
+			what := r.name + " of " + r.exports()
+			if older {
+				what += ", and all older ones,"
+			}
+			if err := o.confirmByName(cmd, r.name, yes, "Snapshot "+what+" will be permanently deleted. Type its name to delete it: ", "snapshot "+what+" would be deleted"); err != nil {
+				return err
+			}
+			gone, err := askSaying(cmd, o, "deleting", func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
+				return c.DeleteSnapshots(ctx, r.volume, api.DeleteSnapshotOptions{Path: r.path, Name: r.name, Older: older})
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(gone, func() error {
+				o.sayf("deleted %s of %s; the space is reclaimed in the background", count(len(gone), "snapshot", "snapshots"), exportsOf(gone))
+				return nil
+			})
+		},
+	}
+	cmd.Flags().BoolVar(&older, "older", false, "also delete all older snapshots")
+	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the snapshot's `name`")
+	return cmd
+}
+
+func newSnapshotLock(o *options) *cobra.Command {
+	var until string
+	cmd := &cobra.Command{
+		Use:   "lock VOLUME [PATH] NAME --until TIME",
+		Short: "Protect a snapshot from deletion until a date",
+		Long: `Protect a snapshot from deletion until a date. A lock can be extended, but neither shortened nor removed.
+Until it ends, the export's data and the volume cannot be deleted either, even if the disk is full.
+
+Exit code: 0 if the snapshot is locked, 2 if the command line is wrong, 1 otherwise.`,
+		Example:           "  holdfast snapshot lock main /accounts year-end --until 90d",
+		Args:              cobra.RangeArgs(2, 3),
+		ValidArgsFunction: o.completeSnapshot(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := parseSnapshotRef(args, true)
+			q := api.LockRequest{Path: r.path, Name: r.name}
+			if err == nil {
+				q.Until, err = parseLockTime("until", until, time.Now())
+			}
+			if err != nil {
+				return err
+			}
+			locked, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
+				return c.LockSnapshot(ctx, r.volume, q)
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(locked, func() error {
+				o.sayf("snapshot %s of %s cannot be deleted before %s", r.name, exportsOf(locked), timeText(q.Until))
+				return nil
+			})
+		},
+	}
+	cmd.Flags().StringVar(&until, "until", "", "the `time` at which the lock ends: "+lockTimeHelp)
+	return cmd
+}
+
+func newSnapshotRollback(o *options) *cobra.Command {
+	var yes string
+	cmd := &cobra.Command{
+		Use:   "rollback VOLUME [PATH] NAME",
+		Short: "Return an export to the state of a snapshot",
+		Long: `Return an export to the state of a snapshot. All snapshots are kept, and the state before the rollback
+becomes another, so a second rollback undoes the first. To restore single files, copy them from
+.snapshot/NAME instead.
+
+Clients wait during the rollback. Afterward, programs get "Stale file handle" for the files and directories
+that they had open, so stop them first. Mounts of the export's top directory keep working. The rollback
+continues if you interrupt this command. To confirm, retype the name on a terminal, or add --yes=NAME.
+
+Exit code: 0 if the rollback is complete, 2 if it was not confirmed, 1 otherwise.`,
+		Example:           "  holdfast snapshot rollback main /home before-upgrade",
+		Args:              cobra.RangeArgs(2, 3),
+		ValidArgsFunction: o.completeSnapshot(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r, err := parseSnapshotRef(args, true)
+			if err != nil {
+				return err
+			}
+			question := fmt.Sprintf("The files of %s will return to snapshot %s, and open files will become stale. Type the snapshot's name to continue: ", r.exports(), r.name)
+			if err := o.confirmByName(cmd, r.name, yes, question, r.exports()+" would be rolled back"); err != nil {
+				return err
+			}
+			done, err := askSaying(cmd, o, "rolling back", func(ctx context.Context, c *client.Client) (api.Rollback, error) {
+				return c.Rollback(ctx, r.volume, api.RollbackRequest{Path: r.path, Name: r.name})
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(done, func() error {
+				o.sayf("rolled %s back to snapshot %s", pathsText(done.Paths), r.name)
+				o.sayf("snapshot %s has the previous state; to undo this, run `holdfast snapshot rollback %s`", done.Undo, strings.Join(words([]string{r.volume, r.path, done.Undo}), " "))
+				return nil
+			})
+		},
+	}
+	cmd.Flags().StringVar(&yes, "yes", "", "confirm by repeating the snapshot's `name`")
+	return cmd
+}
+
+func newSnapshotClone(o *options) *cobra.Command {
+	var flags volumeFlags
+	cmd := &cobra.Command{
+		Use:   "clone VOLUME PATH NAME NEW-PATH",
+		Short: "Create a writable export from a snapshot",
+		Long: `Create a writable export in the same volume that starts with the files of a snapshot. It shares their
+data, so only changes need space. The metadata is copied, and the clone's clients wait until that is done.
+The clone gets the client list of PATH unless you give one, but no quota and no snapshot schedule.
+
+To delete a clone, run ` + "`holdfast export remove VOLUME NEW-PATH --delete-data`" + `.
+
+Exit code: 0 if clients can use the clone, 2 if the command line is wrong, 1 otherwise.`,
+		Example:           "  holdfast snapshot clone main /db before-upgrade /db-test --client '10.0.0.9:rw'",
+		Args:              cobra.ExactArgs(4),
+		ValidArgsFunction: o.completeSnapshot(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			clients, err := parseClients(cmd, "client", flags.clients)
+			if err != nil {
+				return err
+			}
+			if err := checkExportPath(args[1]); err != nil {
+				return err
+			}
+			q := api.CloneRequest{Path: cleanPath(args[1]), Name: args[2], To: cleanPath(args[3]), Clients: clients}
+			c, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) { return c.Clone(ctx, args[0], q) })
+			if err != nil {
+				return err
+			}
+			return o.print(c, func() error {
+				o.sayf("volume %s exports %s, a clone of snapshot %s of %s", args[0], q.To, q.Name, q.Path)
+				o.sayf("on a client, as root: %s", c.Mount)
+				return nil
+			})
+		},
+	}
+	flags.clientFlag(cmd, "client", "clients that may use the clone, as `CLIENT:OPTIONS`; can be repeated")
+	return cmd
+}
+
+func newSnapshotDiff(o *options) *cobra.Command {
+	var limit int
+	cmd := &cobra.Command{
+		Use:   "diff VOLUME PATH NAME [OTHER-NAME]",
+		Short: "List what has changed since a snapshot",
+		Long: `List the paths that were added, removed, modified or renamed between a snapshot and another, or the
+current files. Directories end in a slash.
+
+Exit code: 0 if the list is complete, 3 if --limit cut it short, 1 otherwise.`,
+		Example:           "  holdfast snapshot diff main /home before-upgrade\n  holdfast snapshot diff main /home before-upgrade after-upgrade -o json",
+		Args:              cobra.RangeArgs(3, 4),
+		ValidArgsFunction: o.completeSnapshot(2),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := checkExportPath(args[1]); err != nil {
+				return err
+			}
+			q := api.DiffOptions{Path: cleanPath(args[1]), From: args[2], To: strings.Join(args[3:], ""), Limit: uint64(limit)}
+			diff, err := askSaying(cmd, o, "comparing", func(ctx context.Context, c *client.Client) (api.Diff, error) { return c.Diff(ctx, args[0], q) })
+			if err != nil {
+				return err
+			}
+			err = o.print(diff, func() error {
+				for _, d := range diff.Differences {
+					path := d.Path
+					if d.Directory && path != "/" {
+						path += "/"
+					}
+					if d.OldPath != "" {
+						path = d.OldPath + " -> " + path
+					}
+					o.sayf("%-8s  %s", d.Kind, sanitize(path))
+				}
+				return nil
+			})
+			if err == nil && diff.More {
+				return withCode(ExitAttention, fmt.Errorf("there are more than %d differences: raise --limit to see others", limit))
+			}
+			return err
+		},
+	}
+	countVar(cmd.Flags(), &limit, "limit", "", 10_000, 1, 1_000_000, "the maximum number of differences")
+	return cmd
+}

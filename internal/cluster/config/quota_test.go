@@ -1,0 +1,74 @@
+package config
+
+import (
+	"slices"
+	"strings"
+	"testing"
+
+	"holdfast/internal/volume"
+)
+
+func specWithExport(keys string) (*Spec, error) {
+	return ParseSpec("f", []byte(`volumes: [{name: v, address: {kind: ip, ip: 10.0.0.5/24}, exports: [{path: /home, clients: [{match: "*"}], `+keys+`}]}]`))
+}
+
+func TestQuotaAndSchedule(t *testing.T) {
+	s, err := specWithExport(`snapshots: {hourly: 24, weekly: 4}, quota: {size: 1TiB, files: 9, each_user: 1GiB, each_group: {files: 5}, users: [{id: 7}], groups: [{id: 8, size: 2GiB}]}`)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.Validate(); err != nil {
+		t.Errorf("the round trip through YAML: %v", err)
+	}
+	want := volume.Quota{
+		Total: volume.Usage{Bytes: 1 << 40, Files: 9}, EachUser: volume.Usage{Bytes: 1 << 30}, EachGroup: volume.Usage{Files: 5},
+		Users: map[uint32]volume.Usage{7: {}}, Groups: map[uint32]volume.Usage{8: {Bytes: 2 << 30}},
+	}
+	if table, err := s.Volumes[0].Table(); err != nil || !table[0].Quota.Equal(&want) {
+		t.Errorf("the table is %+v, %v", table, err)
+	}
+	schedule := s.Volumes[0].Exports[0].Snapshots
+	if again, err := ParseSnapshotSchedule(schedule.String()); err != nil || again != (SnapshotSchedule{Hourly: 24, Weekly: 4}) {
+		t.Errorf("%v is parsed as %v, %v", schedule, again, err)
+	}
+	for _, text := range []string{"", "hourly", "monthly=1", "daily=-1", "daily=1,daily=2"} {
+		if _, err := ParseSnapshotSchedule(text); err == nil {
+			t.Errorf("the schedule %q was accepted", text)
+		}
+	}
+	for keys, want := range map[string]string{
+		`quota: 50`:                          "Write a size with a unit",
+		`quota: {users: [{size: 1GiB}]}`:     "users[0].id",
+		`quota: {users: [{id: 1}, {id: 1}]}`: "users[1].id",
+		`quota: {soft: 1GiB}`:                "all limits are hard limits",
+		`snapshots: {hourly: 4001}`:          "the maximum is 4000",
+	} {
+		if _, err := specWithExport(keys); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", keys, err, want)
+		}
+	}
+}
+
+func TestDiffOfQuotaAndSchedule(t *testing.T) {
+	for _, tc := range []struct {
+		old, next, want string
+		danger          bool
+	}{
+		{`quota: 1GiB`, `quota: 2GiB`, "quota: 1GiB -> 2GiB", false},
+		{`quota: 2GiB`, `quota: {size: 2GiB, files: 5}`, "quota: 2GiB -> 2GiB, 5 files", true},
+		{`quota: {each_user: 1GiB}`, `quota: {each_user: 1GiB, users: [{id: 7, size: 2GiB}]}`, "quota.users[7]: 2GiB", false},
+		{`quota: {each_user: 1GiB, users: [{id: 7}]}`, `quota: {each_user: 1GiB}`, "quota.users[7]: no limit", true},
+		{`snapshots: {daily: 7}`, `snapshots: {daily: 3}`, "snapshots: daily=7 -> daily=3", true},
+		{`snapshots: {daily: 7}`, `snapshots: {hourly: 1}`, "snapshots: daily=7 -> hourly=1", false},
+	} {
+		old, _ := specWithExport(tc.old)
+		next, _ := specWithExport(tc.next)
+		changes := Diff(old, next)
+		if len(changes) != 1 || !strings.Contains(changes[0].String(), tc.want) || (changes[0].Danger != "") != tc.danger {
+			t.Errorf("from %s to %s: %v", tc.old, tc.next, changes)
+		}
+		if alone := old.Volumes[0].DiffExport("/home", &next.Volumes[0].Exports[0]); !slices.Equal(alone, changes) {
+			t.Errorf("DiffExport returns %v, and Diff %v", alone, changes)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+package cluster
+
+import (
+	"cmp"
+	"reflect"
+	"slices"
+
+	"holdfast/internal/cluster/config"
+)
+
+// SetExport adds, replaces or removes one export. Unlike SetVolume, it stays small however many
+// exports the volume has, and does not conflict with concurrent changes to others.
+type SetExport struct {
+	Volume string `json:"volume"`
+	Path   string `json:"path"`
+	// Export is the new configuration, or nil to remove the export.
+	Export *config.Export `json:"export,omitempty"`
+	// Add means that the export must not exist yet. Otherwise it must exist.
+	Add  bool   `json:"add,omitempty"`
+	Base uint64 `json:"base,omitempty"` // see SetVolume.Base
+}
+
+// check validates the export by itself.
+func (set *SetExport) check() error {
+	if set.Export == nil {
+		return nil
+	}
+	if set.Export.Path != set.Path {
+		return refuse(CodeInvalid, "export %s cannot be renamed to %q", set.Path, set.Export.Path)
+	}
+	return set.Export.Validate()
+}
+
+func (c *change) setExport(set *SetExport) error {
+	if set.Base != 0 && set.Base != c.Revision {
+		return refuse(CodeConflict, "the configuration was changed concurrently; review it and try again")
+	}
+	v := c.Volume(set.Volume)
+	if v == nil {
+		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.volumeList())
+	}
+	exports, err := set.Result(&v.Spec)
+	if err != nil || reflect.DeepEqual(v.Spec.Export(set.Path), set.Export) {
+		return err
+	}
+	v.Spec.Exports = exports
+	c.Revision++
+	c.event(EventConfig, "", set.Volume, "%s", cmp.Or(c.cmd.Description, "was reconfigured"))
+	return nil
+}
+
+// Result returns the exports that the volume would have after the command, or why it is refused.
+func (set *SetExport) Result(v *config.VolumeSpec) ([]config.Export, error) {
+	at := 0
+	for at < len(v.Exports) && v.Exports[at].Path != set.Path {
+		at++
+	}
+	switch exists := at < len(v.Exports); {
+	case exists && set.Add:
+		return nil, refuse(CodeConflict, "volume %s already exports %s: change the export with `holdfast export set`", v.Name, set.Path)
+	case !exists && (!set.Add || set.Export == nil):
+		return nil, refuse(CodeNotFound, "volume %s does not export %s: see `holdfast export list %[1]s`", v.Name, set.Path)
+	case set.Export == nil && v.NFS4Root == set.Path:
+		return nil, refuse(CodeInvalid, "%s is the NFSv4 root of volume %s: remove that setting first (`holdfast volume set %[2]s --nfs4-root ''`)", set.Path, v.Name)
+	case set.Export == nil:
+		return slices.Delete(slices.Clone(v.Exports), at, at+1), nil
+	}
+	exports := slices.Concat(v.Exports[:at], []config.Export{*set.Export}, v.Exports[min(at+1, len(v.Exports)):])
+	if err := config.CheckExportTable(exports); err != nil {
+		return nil, refuse(CodeInvalid, "volume %s: %v", v.Name, err)
+	}
+	return exports, nil
+}

@@ -1,0 +1,132 @@
+// Package datasets does a volume leader's work for snapshots and quotas. It takes and deletes
+// scheduled snapshots, summarizes usage for the status, and describes datasets in the API's terms.
+//
+// It keeps no durable state. Everything follows from the configuration and the volume's replicated
+// records, so the next leader continues where this one stopped.
+package datasets
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/volume"
+)
+
+// Volume is the part of a volume.Volume that this package reads.
+type Volume interface {
+	Applied() uint64
+	Dataset(path string) (volume.Dataset, error)
+	Datasets() ([]volume.Dataset, error)
+	Snapshots(path string) ([]volume.Snapshot, error)
+	Owners(path string, fn func(u volume.OwnerUsage) bool) error
+	Diff(ctx context.Context, path, from, to string, limit int) ([]volume.Difference, bool, error)
+}
+
+// selected returns the dataset at path, or all if path is empty.
+func selected(v Volume, path string) ([]volume.Dataset, error) {
+	if path == "" {
+		return v.Datasets()
+	}
+	d, err := v.Dataset(path)
+	if err != nil {
+		return nil, err
+	}
+	return []volume.Dataset{d}, nil
+}
+
+// List describes datasets.
+func List(_ context.Context, v Volume, o api.DatasetOptions) ([]api.Dataset, error) {
+	one := o.Path
+	if o.Below {
+		one = ""
+	}
+	all, err := selected(v, one)
+	if o.Below && o.Path != "" {
+		all = slices.DeleteFunc(all, func(d volume.Dataset) bool { return d.Path != o.Path && !volume.IsBelow(d.Path, o.Path) })
+	}
+	list := make([]api.Dataset, len(all))
+	for i, d := range all {
+		list[i] = api.Dataset{
+			Path: d.Path, Exported: d.Exported, Used: api.Usage(d.Usage), Limit: api.Usage(d.Limit), Counting: d.Counting,
+			Snapshots: d.Snapshots, SnapshotBytes: d.SnapshotBytes, Mirror: d.Mirror, Problem: d.Problem,
+		}
+		if t := d.Transfer; t != nil {
+			list[i].Operation = &api.DatasetOperation{Kind: string(t.Kind), ID: t.ID, Done: api.Usage{Bytes: t.Bytes, Files: t.Files}, Stalled: t.Stalled}
+		}
+	}
+	return list, err
+}
+
+// Snapshots describes snapshots, by path and then oldest first.
+func Snapshots(ctx context.Context, v Volume, o api.SnapshotOptions) ([]api.Snapshot, error) {
+	all, err := selected(v, o.Path)
+	if err != nil {
+		return nil, err
+	}
+	list := []api.Snapshot{}
+	for _, d := range all {
+		if d.Snapshots == 0 {
+			continue
+		}
+		snapshots, err := v.Snapshots(d.Path)
+		if err = cmp.Or(ctx.Err(), unlessGone(err)); err != nil {
+			return nil, err
+		}
+		for _, s := range snapshots {
+			if o.Name != "" && s.Name != o.Name {
+				continue
+			}
+			one := api.Snapshot{
+				Path: d.Path, Name: s.Name, Time: time.Unix(0, s.Time).UTC(), Owner: s.Owner,
+				Used: api.Usage(s.Usage), UniqueBytes: s.UniqueBytes, CumulativeBytes: s.CumulativeBytes,
+			}
+			if s.LockedUntil != 0 {
+				one.LockedUntil = time.Unix(0, s.LockedUntil).UTC()
+			}
+			list = append(list, one)
+		}
+	}
+	return list, nil
+}
+
+// unlessGone ignores the error for something that was deleted a moment ago.
+func unlessGone(err error) error {
+	if errors.Is(err, volume.ErrNotFound) {
+		return nil
+	}
+	return err
+}
+
+// Owners describes the users and groups that own files in an export.
+func Owners(_ context.Context, v Volume, o api.UsageOptions) ([]api.OwnerUsage, error) {
+	list := []api.OwnerUsage{}
+	err := v.Owners(o.Path, func(u volume.OwnerUsage) bool {
+		list = append(list, api.OwnerUsage{Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
+		return true
+	})
+	return list, err
+}
+
+func kindOf(u volume.OwnerUsage) string {
+	if u.Kind == volume.Group {
+		return api.OwnerGroup
+	}
+	return api.OwnerUser
+}
+
+// The default and the maximum of api.DiffOptions.Limit.
+const defaultDifferences, maxDifferences = 10_000, 1_000_000
+
+// Diff compares two states of an export.
+func Diff(ctx context.Context, v Volume, o api.DiffOptions) (api.Diff, error) {
+	found, more, err := v.Diff(ctx, o.Path, o.From, o.To, int(min(cmp.Or(o.Limit, defaultDifferences), maxDifferences)))
+	diff := api.Diff{Differences: make([]api.Difference, len(found)), More: more}
+	for i, d := range found {
+		diff.Differences[i] = api.Difference{Kind: string(d.Kind), Path: d.Path, OldPath: d.OldPath, Directory: d.Type == volume.TypeDir}
+	}
+	return diff, err
+}

@@ -1,0 +1,50 @@
+package datasets
+
+import (
+	"slices"
+	"time"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/volume"
+)
+
+// periods holds the lengths of config.SnapshotPeriods. Time.Truncate counts from a Monday.
+var periods = [len(config.SnapshotPeriods)]time.Duration{time.Hour, 24 * time.Hour, 7 * 24 * time.Hour}
+
+// maxSkew is how far the previous leader's clock may be ahead without causing a second snapshot.
+const maxSkew = 30 * time.Minute
+
+// plan returns the snapshots that a schedule must take now, and those that it must delete. existing
+// is in the order of creation.
+//
+// Names identify periods, so every leader agrees on whether a snapshot is due. Retention counts
+// snapshots and ignores their age, so a clock that jumps costs only one for each kind of period.
+// Only existing snapshots count, so none is deleted for a successor that cannot be taken.
+func plan(s config.SnapshotSchedule, existing []volume.Snapshot, now time.Time) (take []volume.SnapshotSpec, drop []string) {
+	for i, keep := range s.Keeps() {
+		if keep == 0 {
+			continue
+		}
+		period := config.SnapshotPeriods[i]
+		next := volume.SnapshotSpec{Owner: "schedule:" + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
+		own := slices.DeleteFunc(slices.Clone(existing), func(s volume.Snapshot) bool { return s.Owner != next.Owner })
+		if !slices.ContainsFunc(own, func(s volume.Snapshot) bool {
+			ahead := time.Unix(0, s.Time).Sub(now)
+			return s.Name == next.Name || ahead > 0 && ahead <= maxSkew
+		}) {
+			take = append(take, next)
+		}
+		excess := max(len(own)-int(keep), 0)
+		// A lock has expired only if the clocks that took all kept snapshots say so too.
+		certain := now.UnixNano()
+		for _, s := range own[excess:] {
+			certain = min(certain, s.Time)
+		}
+		for _, s := range own[:excess] {
+			if s.LockedUntil == 0 || s.LockedUntil <= certain {
+				drop = append(drop, s.Name)
+			}
+		}
+	}
+	return take, drop
+}

@@ -1,0 +1,76 @@
+package volumeserver
+
+import (
+	"context"
+	"slices"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/workflow"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/volume"
+)
+
+func (in *instance) execCommand(ctx context.Context, cmd volume.Command) error {
+	return in.gate.Exec(ctx, volume.EntryDataset, cmd.Encode())
+}
+
+// ReadAsLeader calls f while the replica is open. It fails with gateway.ErrNotServing unless the
+// replica had all acknowledged changes when f began.
+func (s *Server) ReadAsLeader(ctx context.Context, f func(ctx context.Context, v *volume.Volume) error) error {
+	return s.users.Do(ctx, func(ctx context.Context) error {
+		if !s.IsServing() {
+			return gateway.ErrNotServing
+		}
+		return f(ctx, s.volume)
+	})
+}
+
+// CheckExports calls Volume.CheckDatasets for the exports that a change would result in.
+func (s *Server) CheckExports(ctx context.Context, c workflow.ExportsChange) error {
+	return s.ReadAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
+		slices.Sort(c.Remove)
+		paths := slices.DeleteFunc(s.spec.Load().ExportPaths(), func(path string) bool {
+			_, removed := slices.BinarySearch(c.Remove, path)
+			return removed
+		})
+		paths = append(paths, c.Add...)
+		slices.Sort(paths)
+		return v.CheckDatasets(slices.Compact(paths))
+	})
+}
+
+// AwaitExport waits until clients see an export as the configuration has it at a revision or later,
+// or no longer see it if it is not configured. It returns why it cannot be exported, if so.
+func (s *Server) AwaitExport(ctx context.Context, q workflow.ExportRevision) (problem string, err error) {
+	for done := false; !done && err == nil; {
+		err = s.ReadAsLeader(ctx, func(ctx context.Context, _ *volume.Volume) error {
+			if problem, done = s.exportInEffect(q); !done {
+				wait.Pause(ctx, publishPoll)
+				return ctx.Err()
+			}
+			return nil
+		})
+	}
+	return problem, err
+}
+
+func (s *Server) exportInEffect(q workflow.ExportRevision) (problem string, done bool) {
+	state := s.host.State()
+	v := state.VolumeByID(s.number)
+	if v == nil || state.Revision < q.Revision {
+		return "", false
+	}
+	want, have := v.Spec.Export(q.Path), exportIn(s.volume.Exports(), q.Path)
+	if want == nil {
+		return "", have == nil
+	}
+	if own := s.spec.Load().Export(q.Path); own != want && len(s.spec.Load().DiffExport(q.Path, want)) > 0 {
+		return "", false
+	}
+	if faults := s.reconciler.unexported.Load(); faults != nil && have == nil {
+		problem = (&api.VolumeStatus{Faults: *faults}).ExportProblem(q.Path)
+	}
+	limits := want.Quota.Limits()
+	return problem, problem != "" || have != nil && have.Quota.Equal(&limits)
+}
