@@ -38,7 +38,7 @@ func needsAtimeUpdate(n *Inode, now int64) bool {
 
 // recordRead records that a client has read n.
 func (tx *Tx) recordRead(n *Inode) {
-	if !tx.updatesAtime || !needsAtimeUpdate(n, tx.now) {
+	if !tx.updatesAtime || n.view != nil || !needsAtimeUpdate(n, tx.now) {
 		return
 	}
 	a := &tx.v.pendingAtimes

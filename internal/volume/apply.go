@@ -15,8 +15,8 @@ import (
 // replica must stop, because skipping the entry would make it diverge.
 var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or version; this program is too old")
 
-// Apply executes the entry at Applied()+1 and returns the RPC reply record, or nil if the entry is
-// not a call. An error means that this replica cannot continue (for example, after a disk failure),
+// Apply executes the entry at Applied()+1 and returns the RPC reply record, the argument of
+// Outcome, or nil if the entry has no reply. An error means that this replica cannot continue (for example, after a disk failure),
 // never that the request failed. An empty entry (internal to Raft) only advances Applied. entry is
 // not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
@@ -119,6 +119,12 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		return nil, tx.applySeals(e.Payload)
 	case EntryRestored:
 		return nil, tx.applyRestored(e)
+	case EntryDataset:
+		return tx.applyCommand(e.Payload).reply(), nil
+	case EntryReceive:
+		return tx.applyBatch(e.Payload).reply(), nil
+	case EntryWork:
+		return tx.work().reply(), nil
 	}
 	return nil, fmt.Errorf("%w: kind %d", ErrUnknownEntry, e.Kind)
 }
@@ -232,6 +238,11 @@ func (tx *Tx) publish() error {
 		}
 	}
 	tx.publishXattrs(b)
+	tx.records.Publish(b)
+	tx.publishDatasets(b)
+	for key, u := range tx.counters {
+		key.set(b, u)
+	}
 	tx.blocks.Publish(b)
 	if len(tx.blocks.Ops) > 0 {
 		b.Set(effectsKey(tx.index), content.EncodeOps(tx.blocks.Ops, tx.entry))
@@ -246,6 +257,11 @@ func (tx *Tx) publish() error {
 	if tx.blocks.Patched {
 		v.patched.Store(true)
 	}
+	if tx.working != nil {
+		v.working.Store(*tx.working)
+	}
+	v.datasets.update(tx.datasets)
+	v.cacheCounters(tx.counters)
 	v.updateStatus()
 	if len(v.waiters) > 0 {
 		v.wakeWaiters()

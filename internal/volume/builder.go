@@ -76,8 +76,6 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 			return err
 		}
 	}
-	b.state.inodes++
-	b.state.used += m.cost()
 	return b.r.set(inodeKey(m.Ino), encodeInode(&m))
 }
 

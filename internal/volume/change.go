@@ -51,6 +51,8 @@ type Change struct {
 
 	// source is the file that holds the Len bytes of a ChangeData without Data.
 	source *Inode
+	// before and after are the versions of the file, or for a name the directory and the file.
+	before, after *Inode
 }
 
 // FileAttr holds the attributes of a ChangeInode, with the meanings that they have in Inode.

@@ -60,7 +60,7 @@ func (c *changes) replaceAll(prefixes ...byte) error {
 
 // all yields the changes. since returns the index at which the copy has an inode, or 0 if it does
 // not have it. The changes are found by scanning the inodes, because every change to an inode's
-// records is noted in the inode. The remaining metadata is small, and is yielded in full.
+// records is noted in the inode. The remaining metadata is yielded in full.
 func (c *changes) all(since func(ino Ino) uint64) error {
 	next, seen := Ino(0), 0
 	err := scanInodes(c.meta, func(n *Inode) error {
@@ -84,7 +84,7 @@ func (c *changes) all(since func(ino Ino) uint64) error {
 	if err != nil {
 		return err
 	}
-	return c.replaceAll(prefixClient, prefixMeta, prefixOrphan, prefixProgram)
+	return c.replaceAll(prefixClient, prefixJob, prefixOrigin, prefixDataset, prefixMeta, prefixSnapshot, prefixOrphan, prefixProgram, prefixChanged, prefixCounter)
 }
 
 // inode yields an inode, followed by its records that may have changed after since.
@@ -110,6 +110,9 @@ func (c *changes) inode(n *Inode, since uint64) error {
 		case TypeFile:
 			replace(prefixInline, n.Inline && n.Size > 0)
 		}
+	}
+	if n.versioned() {
+		replace(prefixVersion, true)
 	}
 	if n.Type != TypeFile || n.Inline && since == 0 {
 		return err

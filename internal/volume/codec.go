@@ -11,16 +11,23 @@ import (
 // Key prefixes in the metadata store. Package content has more of them. All replicas hold the same
 // records under replicatedPrefixes at the same applied index.
 const (
-	prefixXattr   = 'a' // inode u64, name -> extended attribute
-	prefixClient  = 'c' // sequence u64 -> address 16 bytes, port u16
-	prefixDirent  = 'd' // directory u64, cookie u64 -> inode u64, type u8, flags u8, name
-	prefixEffects = 'e' // log index u64 -> object changes of that entry (local: dropped at checkpoints)
-	prefixInline  = 'f' // inode u64 -> content
-	prefixInode   = 'i' // inode u64 -> inode
-	prefixMeta    = 'm' // name -> value: the records below
-	prefixOrphan  = 'o' // inode u64 -> empty; the inode is unlinked but open
-	prefixProgram = 'p' // program u8, key -> value
-	prefixLocal   = 'x' // name -> value: state local to this replica
+	prefixXattr    = 'a' // inode u64, name -> extended attribute
+	prefixClient   = 'c' // sequence u64 -> address 16 bytes, port u16
+	prefixDirent   = 'd' // directory u64, cookie u64 -> inode u64, type u8, flags u8, name
+	prefixEffects  = 'e' // log index u64 -> object changes of that entry (local: dropped at checkpoints)
+	prefixInline   = 'f' // inode u64 -> content
+	prefixInode    = 'i' // inode u64 -> inode
+	prefixJob      = 'j' // jobKey -> position of background work
+	prefixOrigin   = 'k' // dataset u64, FileID u64 -> inode u64, for files that a transfer has created
+	prefixDataset  = 'l' // root u64 -> dataset
+	prefixSnapshot = 'n' // dataset u64, index u64 -> snapshot
+	prefixVersion  = 'v' // versionKey -> earlier version of a record, extent or share
+	prefixChanged  = 'w' // dataset u64, snapshot index u64, inode u64 -> 1: changed after that snapshot
+	prefixCounter  = 'y' // counterKey -> Usage
+	prefixMeta     = 'm' // name -> value: the records below
+	prefixOrphan   = 'o' // inode u64 -> empty; the inode is unlinked but open
+	prefixProgram  = 'p' // program u8, key -> value
+	prefixLocal    = 'x' // name -> value: state local to this replica
 )
 
 var (
@@ -30,6 +37,7 @@ var (
 	keyUnsealed   = []byte("munsealed")   // u8: present while blocks may have no checksum
 	keySecret     = []byte("msecret")     // Secret
 	keyHistory    = []byte("mhistory")    // for each restore: the backup's index u64, the first index of the new epoch u64
+	keyWork       = []byte("mwork")       // jobKey from which the next EntryWork looks for a job
 	keyCheckpoint = []byte("xcheckpoint") // index u64: object writes up to it are durable
 	keyResume     = []byte("xresume")     // resumePoint of an unfinished Install
 	keyValid      = []byte("xvalid")      // u8: 0 while an Install is unfinished
@@ -43,10 +51,10 @@ type state struct {
 	applied    uint64
 	lastTime   int64  // Tx.Now of the last entry
 	nextIno    Ino    // the next inode number
-	inodes     uint64 // existing inodes, including orphans
+	inodes     uint64 // existing inodes, including orphans but not remnants
 	nextClient uint64 // sequence number of the next client
 	version    uint32 // cluster version
-	used       uint64 // space charged for the inodes
+	used       uint64 // space charged for the inodes and their versions
 	limit      uint64 // limit on used; 0 means none
 }
 
@@ -99,6 +107,48 @@ func key9(prefix byte, n uint64) []byte {
 	return k
 }
 
+// keyOf returns a key made of a prefix byte and numbers.
+func keyOf(prefix byte, numbers ...uint64) []byte {
+	return appendNumbers(append(make([]byte, 0, 1+8*len(numbers)), prefix), numbers...)
+}
+
+func appendNumbers(b []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		b = binary.BigEndian.AppendUint64(b, n)
+	}
+	return b
+}
+
+// readNumbers is the inverse of appendNumbers. It reports whether b has exactly that many.
+func readNumbers(b []byte, numbers ...*uint64) bool {
+	if len(b) != 8*len(numbers) {
+		return false
+	}
+	for i, n := range numbers {
+		*n = binary.BigEndian.Uint64(b[8*i:])
+	}
+	return true
+}
+
+func appendUvarints(b []byte, numbers ...uint64) []byte {
+	for _, n := range numbers {
+		b = binary.AppendUvarint(b, n)
+	}
+	return b
+}
+
+// cutUvarints is the inverse of appendUvarints, and returns the rest of b.
+func cutUvarints(b []byte, numbers ...*uint64) (rest []byte, ok bool) {
+	for _, n := range numbers {
+		v, size := binary.Uvarint(b)
+		if size <= 0 {
+			return nil, false
+		}
+		*n, b = v, b[size:]
+	}
+	return b, true
+}
+
 func inodeKey(ino Ino) []byte          { return key9(prefixInode, uint64(ino)) }
 func inlineKey(ino Ino) []byte         { return key9(prefixInline, uint64(ino)) }
 func orphanKey(ino Ino) []byte         { return key9(prefixOrphan, uint64(ino)) }
@@ -113,10 +163,11 @@ func direntKey(dir Ino, cookie uint64) []byte {
 	return k
 }
 
-// An inode record starts with version u8, flags u8, type u8, zero u8 and the fixed fields in the
+// An inode record starts with version u8, flags u8, type u8, more flags u8 and the fixed fields in the
 // order that encodeInode writes them. Depending on the flags, these are followed by the verifier,
 // the sizes of the extended attributes (two u32), the quiet index (u64) and the number of unwritten
-// blocks (u64). The record ends with the symlink target.
+// blocks (u64), and then by the uvarints that the second flags select. The record ends with the
+// symlink target.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8
@@ -130,6 +181,14 @@ const (
 	// inodeExtents is set in backups from before clusterversion.BlockChecksums if the record ends
 	// with a summary of the file's holes, which is ignored.
 	inodeExtents = 8
+
+	// The second flags.
+	inodeDataset  = 1 // the dataset
+	inodeBorn     = 2 // born, written
+	inodeOrigin   = 4 // the origin
+	inodeMapped   = 8 // the fields of the storage
+	inodeRemnant  = 16
+	inodeTrimming = 32
 )
 
 func encodeInode(n *Inode) []byte {
@@ -152,8 +211,10 @@ func encodeInode(n *Inode) []byte {
 	if n.quietIndex != 0 {
 		flags |= inodeQuiet
 	}
-	b := make([]byte, 0, inodeFixedBytes+24+len(n.Target))
-	b = append(b, inodeVersion, flags, byte(n.Type), 0)
+	second := bit(n.dataset > RootIno)*inodeDataset | bit(n.born|n.written != 0)*inodeBorn | bit(n.origin != 0)*inodeOrigin |
+		bit(n.mapped)*inodeMapped | bit(n.remnant)*inodeRemnant | bit(n.trimming)*inodeTrimming
+	b := make([]byte, 0, inodeFixedBytes+40+len(n.Target))
+	b = append(b, inodeVersion, flags, byte(n.Type), second)
 	for _, v := range [...]uint32{n.Gen, n.Mode, n.Nlink, n.UID, n.GID} {
 		b = binary.BigEndian.AppendUint32(b, v)
 	}
@@ -174,7 +235,38 @@ func encodeInode(n *Inode) []byte {
 	if n.unwritten != 0 {
 		b = binary.BigEndian.AppendUint64(b, n.unwritten)
 	}
+	if second&inodeDataset != 0 {
+		b = appendUvarints(b, uint64(n.dataset))
+	}
+	if second&inodeBorn != 0 {
+		b = appendUvarints(b, n.born, n.written)
+	}
+	if second&inodeOrigin != 0 {
+		b = appendUvarints(b, uint64(n.origin))
+	}
+	if s := &n.storage; n.mapped {
+		b = appendUvarints(b, s.size, s.blocks, s.refs, s.extra)
+	}
 	return append(b, n.Target...)
+}
+
+// decodeSharing decodes the fields that the second flags of an inode record select.
+func (n *Inode) decodeSharing(second byte, b []byte) (rest []byte, ok bool) {
+	n.dataset, ok = RootIno, true
+	n.mapped, n.remnant, n.trimming = second&inodeMapped != 0, second&inodeRemnant != 0, second&inodeTrimming != 0
+	if second&inodeDataset != 0 {
+		b, ok = cutUvarints(b, (*uint64)(&n.dataset))
+	}
+	if ok && second&inodeBorn != 0 {
+		b, ok = cutUvarints(b, &n.born, &n.written)
+	}
+	if ok && second&inodeOrigin != 0 {
+		b, ok = cutUvarints(b, (*uint64)(&n.origin))
+	}
+	if s := &n.storage; ok && n.mapped {
+		b, ok = cutUvarints(b, &s.size, &s.blocks, &s.refs, &s.extra)
+	}
+	return b, ok
 }
 
 func decodeInode(ino Ino, b []byte) (*Inode, error) {
@@ -217,10 +309,13 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 		}
 		n.unwritten, rest = binary.BigEndian.Uint64(rest), rest[8:]
 	}
+	rest, ok := n.decodeSharing(b[3], rest)
+	if !ok {
+		return nil, fmt.Errorf("%w: inode %d: the record is truncated", errCorrupt, ino)
+	}
 	if b[1]&inodeExtents == 0 {
 		n.Target = string(rest)
 	}
-	n.accountedBytes = n.cost()
 	return n, nil
 }
 
@@ -231,26 +326,35 @@ type dirent struct {
 	typ  FileType
 	more bool // ordinal 0 only: entries with the same hash exist at higher ordinals
 	name string
+	born uint64 // see Inode.born
 }
 
+// The flags of a directory entry.
+const (
+	direntMore = 1
+	direntBorn = 2 // a uvarint precedes the name
+)
+
 func (d *dirent) encode() []byte {
-	b := make([]byte, 10, 10+len(d.name))
+	b := make([]byte, 10, 20+len(d.name))
 	binary.BigEndian.PutUint64(b, uint64(d.ino))
-	b[8] = byte(d.typ)
-	if d.more {
-		b[9] = 1
+	b[8], b[9] = byte(d.typ), bit(d.more)*direntMore|bit(d.born != 0)*direntBorn
+	if d.born != 0 {
+		b = appendUvarints(b, d.born)
 	}
 	return append(b, d.name...)
 }
 
 func decodeDirent(b []byte) (dirent, error) {
-	if len(b) < 10 {
-		return dirent{}, fmt.Errorf("%w: directory entry of %d bytes", errCorrupt, len(b))
+	if len(b) >= 10 {
+		d := dirent{ino: Ino(binary.BigEndian.Uint64(b)), typ: FileType(b[8]), more: b[9]&direntMore != 0}
+		name, ok := b[10:], true
+		if b[9]&direntBorn != 0 {
+			name, ok = cutUvarints(name, &d.born)
+		}
+		if d.name = string(name); ok {
+			return d, nil
+		}
 	}
-	return dirent{
-		ino:  Ino(binary.BigEndian.Uint64(b)),
-		typ:  FileType(b[8]),
-		more: b[9]&1 != 0,
-		name: string(b[10:]),
-	}, nil
+	return dirent{}, fmt.Errorf("%w: directory entry of %d bytes", errCorrupt, len(b))
 }

@@ -1,6 +1,9 @@
 package volume
 
-import "holdfast/internal/volume/content"
+import (
+	"holdfast/internal/volume/content"
+	"slices"
+)
 
 const blockBytes = content.BlockBytes
 
@@ -11,12 +14,15 @@ func (tx *Tx) inlineContent(n *Inode) ([]byte, Errno) {
 	if n.Size == 0 {
 		return nil, OK
 	}
+	if n.preserved() {
+		return n.view.inline, OK
+	}
 	if tx.writable {
-		if b, ok := tx.inline[n.Ino]; ok {
+		if b, ok := tx.inline[n.Ino.real()]; ok {
 			return b, OK
 		}
 	}
-	b, err := tx.store.Get(inlineKey(n.Ino))
+	b, err := tx.store.Get(inlineKey(n.Ino.real()))
 	if err != nil {
 		return nil, tx.fail("read inline content", err)
 	}
@@ -37,8 +43,16 @@ func (tx *Tx) setContent(n *Inode, b []byte) {
 // inlineUsed returns Used for an inline file of the given size.
 func inlineUsed(size uint64) uint64 { return roundUp(size, 512) }
 
-// changeBlocks calls change with the blocks of n, which must be an unpublished copy. The content of
-// an inline file is first moved to a block.
+// frozen reports whether a snapshot sees the blocks of n, which must not be mapped.
+func (tx *Tx) frozen(n *Inode) bool {
+	return !n.Inline && n.Size > 0 && tx.dataset(n.dataset).sees(n.written)
+}
+
+// inPlace reports whether the blocks of n can be changed without a mapper.
+func (tx *Tx) inPlace(n *Inode) bool { return !n.mapped && !tx.frozen(n) }
+
+// changeBlocks calls change with the blocks of n, which must be an unpublished copy that can be
+// changed in place. The content of an inline file is first moved to a block.
 func (tx *Tx) changeBlocks(n *Inode, change func(f *content.File)) Errno {
 	f := n.file()
 	if n.Inline && n.Size > 0 {
@@ -51,7 +65,10 @@ func (tx *Tx) changeBlocks(n *Inode, change func(f *content.File)) Errno {
 	}
 	change(&f)
 	n.setFile(&f)
-	return tx.blocksErrno()
+	if tx.dataset(n.dataset).latest() != 0 {
+		n.written = tx.index
+	}
+	return tx.recordsErrno()
 }
 
 // MaxFile returns the maximum size in bytes to which a file may grow.
@@ -69,20 +86,14 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 	if limit := max(tx.MaxFile(), n.Size); off > limit || uint64(len(data)) > limit-off {
 		return nil, ErrFBig
 	}
-	end := off + uint64(len(data))
-	if !tx.mayGrow(n, off, end) {
-		return nil, ErrNoSpace
+	if errno := tx.mayGrow(n, off, off+uint64(len(data))); errno != OK {
+		return nil, errno
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
 	m := *n
-	if m.Inline && end <= InlineBytes {
-		errno = tx.writeInline(&m, off, data)
-	} else {
-		errno = tx.changeBlocks(&m, func(f *content.File) { tx.blocks.Write(f, off, data, tx.bulk) })
-	}
-	if errno != OK {
+	if errno := tx.writeData(&m, off, data); errno != OK {
 		return nil, errno
 	}
 	if c != nil && c.UID != 0 {
@@ -93,20 +104,34 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 	return &m, OK
 }
 
-// mayGrow reports whether there is space to write [off, end). Blocks that hold data or are
-// allocated can always be written.
-func (tx *Tx) mayGrow(n *Inode, off, end uint64) bool {
-	if !tx.full && tx.state.limit == 0 {
-		return true
+// writeData writes to n, which must be an unpublished copy.
+func (tx *Tx) writeData(n *Inode, off uint64, data []byte) Errno {
+	switch {
+	case n.Inline && off+uint64(len(data)) <= InlineBytes:
+		return tx.writeInline(n, off, data)
+	case tx.inPlace(n):
+		return tx.changeBlocks(n, func(f *content.File) { tx.blocks.Write(f, off, data, tx.bulk) })
 	}
-	bytes := tx.needs(n, off, end)
-	return tx.hasSpace(bytes) && !(tx.full && (bytes > 0 || n.Inline && end > n.Size))
+	return tx.remap(n, func(m *mapper) { m.write(off, data) })
+}
+
+// mayGrow checks that there is space to write [off, end). Blocks that hold data or are allocated
+// can always be written, unless they are shared.
+func (tx *Tx) mayGrow(n *Inode, off, end uint64) Errno {
+	if !tx.full && tx.state.limit == 0 && tx.quota(n) == nil {
+		return OK
+	}
+	used, space := tx.needs(n, off, end)
+	if !tx.hasSpace(space) || tx.full && (space > 0 || n.Inline && end > n.Size) {
+		return ErrNoSpace
+	}
+	return tx.checkQuota(charge{n, Usage{Bytes: used}})
 }
 
 // writableFile returns the current version of n, or an error if the Tx cannot make changes or n is
 // not a regular file.
 func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(n); errno != OK {
 		return nil, errno
 	}
 	n, errno := tx.current(n)
@@ -117,6 +142,10 @@ func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
 		return nil, ErrIsDir
 	case n.Type != TypeFile:
 		return nil, ErrInval
+	case n.trimming:
+		return nil, ErrDelay
+	case n.storage.size > maxStorageBytes:
+		return nil, ErrFBig
 	}
 	return n, OK
 }
@@ -141,7 +170,8 @@ func (tx *Tx) writeInline(n *Inode, off uint64, data []byte) Errno {
 	return OK
 }
 
-// resize truncates or extends n, which must be an unpublished copy.
+// resize truncates or extends n, which must be an unpublished copy. It must not be extended while it
+// is being trimmed.
 func (tx *Tx) resize(n *Inode, size uint64) {
 	switch {
 	case size == n.Size:
@@ -153,6 +183,8 @@ func (tx *Tx) resize(n *Inode, size uint64) {
 		b := make([]byte, size)
 		copy(b, old)
 		tx.setContent(n, b)
+	case !tx.inPlace(n):
+		tx.remap(n, func(m *mapper) { m.resize(size) })
 	case size == 0:
 		f := n.file()
 		tx.blocks.Remove(&f)
@@ -178,31 +210,42 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 		return nil, ErrFBig
 	}
 	end := off + length
-	if bytes := tx.needs(n, off, end); bytes > 0 && (tx.full || !tx.hasSpace(bytes) || bytes > tx.allocatable()) {
+	bytes, _ := tx.needs(n, off, end)
+	if bytes > 0 && (tx.full || !tx.hasSpace(bytes) || bytes > tx.allocatable()) {
 		return nil, ErrNoSpace
+	}
+	if errno := tx.checkQuota(charge{n, Usage{Bytes: bytes}}); errno != OK {
+		return nil, errno
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
-	m := *n
-	if m.Inline && end <= InlineBytes {
-		if end > m.Size {
-			tx.resize(&m, end)
-		}
-	} else if errno := tx.changeBlocks(&m, func(f *content.File) { tx.blocks.Allocate(f, off, end) }); errno != OK {
+	m, done := *n, true
+	switch {
+	case m.Inline && end <= InlineBytes:
+		tx.resize(&m, max(end, m.Size))
+	case tx.inPlace(&m):
+		errno = tx.changeBlocks(&m, func(f *content.File) { tx.blocks.Allocate(f, off, end) })
+	default:
+		errno = tx.remap(&m, func(p *mapper) { done = p.allocate(off, end) })
+	}
+	if errno != OK {
 		return nil, errno
 	}
-	tx.markAllocated(c, &m)
-	return &m, OK
+	return tx.markAllocated(c, &m, done)
 }
 
 // markAllocated updates the attributes of n after ALLOCATE or DEALLOCATE, in the same way as after
-// a write.
-func (tx *Tx) markAllocated(c *Cred, n *Inode) {
+// a write. If the range had too many extents for one entry, done is false, and the client's retry
+// continues the work.
+func (tx *Tx) markAllocated(c *Cred, n *Inode, done bool) (*Inode, Errno) {
 	if c != nil && c.UID != 0 {
 		n.Mode = withoutPrivileges(n.Mode)
 	}
-	tx.markWritten(n)
+	if tx.markWritten(n); !done {
+		return nil, ErrDelay
+	}
+	return n, OK
 }
 
 // allocatable returns the number of bytes that every replica can still reserve. There is no limit
@@ -230,25 +273,33 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}
-	end := min(off+length, n.Size)
 	m := *n
+	done, errno := tx.punch(&m, off, min(off+length, n.Size))
+	if errno != OK {
+		return nil, errno
+	}
+	return tx.markAllocated(c, &m, done)
+}
+
+// punch makes [off, end) of n a hole, or a part of it if done is false. n must be an unpublished
+// copy, and end must not exceed its size.
+func (tx *Tx) punch(n *Inode, off, end uint64) (done bool, errno Errno) {
 	switch {
 	case off >= end:
-	case m.Inline:
-		old, errno := tx.inlineContent(&m)
-		if errno != OK {
-			return nil, errno
+		return true, OK
+	case n.Inline:
+		old, errno := tx.inlineContent(n)
+		if errno == OK {
+			b := slices.Clone(old)
+			clear(b[off:end])
+			tx.setContent(n, b)
 		}
-		b := append([]byte(nil), old...)
-		clear(b[off:end])
-		tx.setContent(&m, b)
-	default:
-		if errno := tx.changeBlocks(&m, func(f *content.File) { tx.blocks.Punch(f, off, end) }); errno != OK {
-			return nil, errno
-		}
+		return true, errno
+	case tx.inPlace(n):
+		return true, tx.changeBlocks(n, func(f *content.File) { tx.blocks.Punch(f, off, end) })
 	}
-	tx.markAllocated(c, &m)
-	return &m, OK
+	errno = tx.remap(n, func(m *mapper) { done = m.punch(off, end) })
+	return done, errno
 }
 
 // Seek implements SEEK (RFC 7862 section 15.11). It returns the first offset at or after off that
@@ -266,13 +317,13 @@ func (tx *Tx) Seek(n *Inode, off uint64, hole bool) (at uint64, eof bool, errno 
 	case off >= n.Size:
 		return 0, false, ErrNXIO
 	}
-	switch f := n.file(); {
+	switch {
 	case !n.Inline:
-		at = tx.blocks.Seek(&f, off, hole)
+		at = min(max(off, tx.seekBlock(n, off/blockBytes, hole)*blockBytes), n.Size)
 	case hole:
 		at = n.Size
 	default:
 		at = off
 	}
-	return at, at == n.Size, tx.blocksErrno()
+	return at, at == n.Size, tx.recordsErrno()
 }

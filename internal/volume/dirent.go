@@ -19,6 +19,7 @@ const (
 	maxOrdinal  = 1<<ordinalBits - 1
 	// FirstCookie is the lowest cookie of an entry. Lower values are available for "." and "..".
 	FirstCookie = 2 << ordinalBits
+	endCookie   = 1 << 63
 	lastHash    = 1<<(63-ordinalBits) - 1
 )
 
@@ -152,8 +153,14 @@ func (tx *Tx) find(dir Ino, name string) (cookie uint64, d dirent, found bool, e
 }
 
 func (tx *Tx) setDirent(dir Ino, cookie uint64, d dirent) {
+	d.born = tx.preserveDirent(dir, cookie)
 	tx.dirents[direntID{dir, cookie}] = direntChange{dirent: d}
 	tx.v.notePlace(d.ino, dir, cookie)
+}
+
+func (tx *Tx) deleteDirent(dir Ino, cookie uint64) {
+	tx.preserveDirent(dir, cookie)
+	tx.dirents[direntID{dir, cookie}] = direntChange{gone: true}
 }
 
 // addEntry adds a name to dir. The name must not exist yet.
@@ -204,11 +211,11 @@ func (tx *Tx) removeEntry(dir Ino, cookie uint64) Errno {
 		if head.more {
 			tx.setDirent(dir, first, dirent{more: true})
 		} else {
-			tx.dirents[direntID{dir, first}] = direntChange{gone: true}
+			tx.deleteDirent(dir, first)
 		}
 		return OK
 	}
-	tx.dirents[direntID{dir, cookie}] = direntChange{gone: true}
+	tx.deleteDirent(dir, cookie)
 	others := false
 	errno = tx.scanDir(dir, first+1, first+maxOrdinal+1, func(uint64, *dirent) bool {
 		others = true
@@ -217,8 +224,11 @@ func (tx *Tx) removeEntry(dir Ino, cookie uint64) Errno {
 	if others || errno != OK {
 		return errno
 	}
-	head.more = false
-	tx.dirents[direntID{dir, first}] = direntChange{dirent: head, gone: head.ino == 0}
+	if head.more = false; head.ino == 0 {
+		tx.deleteDirent(dir, first)
+	} else {
+		tx.setDirent(dir, first, head)
+	}
 	return OK
 }
 
@@ -233,6 +243,7 @@ func (tx *Tx) replaceEntry(dir Ino, cookie uint64, old dirent, ino Ino, typ File
 type DirEntry struct {
 	Name   string
 	Ino    Ino
+	Gen    uint32 // the second argument for Tx.Inode
 	Type   FileType
 	Cookie uint64 // >= 512 and < 1<<63; stable while the entry exists, and the same on every replica
 }
@@ -248,13 +259,15 @@ func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof 
 	if dir.Type != TypeDir {
 		return false, ErrNotDir
 	}
-	const end = 1 << 63
-	if cookie >= end {
+	if cookie >= endCookie {
 		return false, ErrBadCookie
+	}
+	if dir.view != nil {
+		return tx.readView(dir, cookie, fn)
 	}
 	tx.recordRead(dir)
 	eof = true
-	errno = tx.scanDir(dir.Ino, cookie+1, end, func(at uint64, d *dirent) bool {
+	errno = tx.scanDir(dir.Ino, cookie+1, endCookie, func(at uint64, d *dirent) bool {
 		if d.ino == 0 {
 			return true
 		}

@@ -17,7 +17,7 @@ func (tx *Tx) flushObjects() {
 		tx.blocks.NoteLost(tx.store, tx.opsDone)
 	}
 	ops := tx.blocks.Ops[tx.opsDone:]
-	if tx.blocksErrno() != OK || len(ops) == 0 || tx.err != nil {
+	if tx.recordsErrno() != OK || len(ops) == 0 || tx.err != nil {
 		return
 	}
 	tx.opsDone = tx.blocks.Fence()

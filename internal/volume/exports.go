@@ -6,8 +6,8 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"iter"
 	"path"
-	"slices"
 	"sort"
 	"strings"
 )
@@ -58,7 +58,7 @@ func NFS4Root(table []Export) string {
 }
 
 // maxExports bounds the export table.
-const maxExports = 4096
+const maxExports = 16384
 
 // ExportID returns the ID of the export at path, which is part of its file handles. It depends only
 // on the path and is never 0.
@@ -83,13 +83,8 @@ func CheckExports(specs []ExportSpec) error {
 			}
 			root = s.Path
 		}
-		if !strings.HasPrefix(s.Path, "/") || path.Clean(s.Path) != s.Path || strings.Contains(s.Path, "\x00") || len(s.Path) > MaxSymlinkBytes {
-			return fmt.Errorf("%w: %q is not an absolute, clean path", ErrBadExport, s.Path)
-		}
-		for _, name := range strings.Split(s.Path, "/") {
-			if len(name) > MaxNameBytes {
-				return fmt.Errorf("%w: a name in %q is longer than %d bytes", ErrBadExport, s.Path, MaxNameBytes)
-			}
+		if err := checkPath(s.Path); err != nil {
+			return fmt.Errorf("%w: %w", ErrBadExport, err)
 		}
 		id := ExportID(s.Path)
 		if other, ok := seen[id]; ok {
@@ -100,15 +95,28 @@ func CheckExports(specs []ExportSpec) error {
 	return nil
 }
 
+// checkPath checks a path in the volume.
+func checkPath(p string) error {
+	if !strings.HasPrefix(p, "/") || path.Clean(p) != p || strings.Contains(p, "\x00") || len(p) > MaxSymlinkBytes {
+		return fmt.Errorf("%q is not an absolute, clean path", p)
+	}
+	for name := range strings.SplitSeq(p, "/") {
+		if len(name) > MaxNameBytes {
+			return fmt.Errorf("a name in %q is longer than %d bytes", p, MaxNameBytes)
+		}
+	}
+	return nil
+}
+
 // EncodeExports returns the payload of EntryExports: count u32, then for each export uid u32, gid
-// u32, mode u32, and the path (appendExportPath).
+// u32, mode u32, the path (appendExportPath) and the quota (Quota.append).
 func EncodeExports(specs []ExportSpec) []byte {
 	b := binary.BigEndian.AppendUint32(nil, uint32(len(specs)))
 	for _, s := range specs {
 		b = binary.BigEndian.AppendUint32(b, s.UID)
 		b = binary.BigEndian.AppendUint32(b, s.GID)
 		b = binary.BigEndian.AppendUint32(b, s.Mode)
-		b = appendExportPath(b, s.Path, s.NFS4Root)
+		b = s.Quota.append(appendExportPath(b, s.Path, s.NFS4Root))
 	}
 	return b
 }
@@ -131,7 +139,10 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 		}
 		s, ok := &specs[i], false
 		s.UID, s.GID, s.Mode = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:]), binary.BigEndian.Uint32(b[8:])
-		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:]); !ok {
+		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:]); ok {
+			b, ok = s.Quota.cut(b)
+		}
+		if !ok {
 			return bad()
 		}
 	}
@@ -153,24 +164,39 @@ func (tx *Tx) setExports(payload []byte) error {
 		return nil
 	}
 	sort.Slice(specs, func(i, j int) bool { return specs[i].Path < specs[j].Path })
-	// An administrator may create an export's directory no matter how full the volume is.
-	limit := tx.state.limit
-	tx.state.limit = 0
-	defer func() { tx.state.limit = limit }()
+	before := make(map[string]Export, len(tx.exports))
+	for _, x := range tx.exports {
+		before[x.Path] = x
+	}
 	table, firstNew := make([]Export, 0, len(specs)), tx.state.nextIno
 	for i := range specs {
-		root, errno := tx.exportDir(&specs[i])
-		if tx.err != nil {
-			return tx.err
+		s := &specs[i]
+		x, known := before[s.Path]
+		if !known {
+			root, errno := tx.exportDir(s)
+			if tx.err != nil {
+				return tx.err
+			}
+			if errno != OK {
+				continue
+			}
+			x = Export{ID: ExportID(s.Path), Path: s.Path, Root: root.Ino, Since: tx.index}
+			tx.split(x.Root, x.Path) // now, so that the exports in a new directory start out in its dataset
 		}
-		if errno == OK {
-			table = append(table, Export{ID: ExportID(specs[i].Path), Path: specs[i].Path, Root: root.Ino, NFS4Root: specs[i].NFS4Root})
-		}
+		x.NFS4Root, x.Quota = s.NFS4Root, s.Quota
+		table = append(table, x)
 	}
 	tx.stampExports(table, firstNew)
+	tx.putExports(table)
+	tx.reshape()
+	return nil
+}
+
+// putExports replaces the export table.
+func (tx *Tx) putExports(table []Export) {
 	tx.exports, tx.handles = table, tx.handles.with(table)
 	tx.batch.Set(keyExports, encodeExportTable(table))
-	return nil
+	tx.v.datasets.pinned = nil
 }
 
 // stampExports sets Since for each export in a new table, which determines whether the export's old
@@ -179,16 +205,28 @@ func (tx *Tx) setExports(payload []byte) error {
 // rules. An inner export whose directory was just created (inode number >= firstNew) does not
 // count, because no old handle can point into it.
 func (tx *Tx) stampExports(table []Export, firstNew Ino) {
-	before := make(map[string]Export, len(tx.exports))
-	for _, x := range tx.exports {
-		before[x.Path] = x
+	outer := map[string]bool{}
+	for _, x := range table {
+		if x.Since == tx.index && x.Root < firstNew {
+			for dir := range ancestors(x.Path) {
+				outer[dir] = true
+			}
+		}
 	}
-	known := func(x Export) bool { return before[x.Path].ID == x.ID && before[x.Path].Root == x.Root }
 	for i := range table {
-		x := &table[i]
-		x.Since = before[x.Path].Since
-		if !known(*x) || slices.ContainsFunc(table, func(in Export) bool { return in.Root < firstNew && !known(in) && IsBelow(in.Path, x.Path) }) {
-			x.Since = tx.index
+		if outer[table[i].Path] {
+			table[i].Since = tx.index
+		}
+	}
+}
+
+// ancestors yields the directories above a clean path, the nearest first.
+func ancestors(p string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for p != "/" {
+			if p = p[:max(strings.LastIndexByte(p, '/'), 1)]; !yield(p) {
+				return
+			}
 		}
 	}
 }
@@ -205,6 +243,7 @@ func IsBelow(path, dir string) bool {
 // because a component of the path exists and is not a directory.
 func (v *Volume) CheckExportPath(p string) (err error) {
 	v.View(func(tx *Tx) {
+		tx.internal = true
 		at := ""
 		dir, errno := tx.inode(RootIno)
 		for name := range strings.SplitSeq(strings.Trim(p, "/"), "/") {
@@ -229,6 +268,10 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 // exportDir finds or creates the directory of an export. Parent directories that it creates are
 // owned by root.
 func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
+	// An administrator may create an export's directory no matter how full the volume is.
+	limit, full := tx.state.limit, tx.full
+	tx.state.limit, tx.full = 0, false
+	defer func() { tx.state.limit, tx.full = limit, full }()
 	dir, errno := tx.inode(RootIno)
 	// The root directory always exists. In a new volume, give it the export's owner and mode as if
 	// it had just been created for the export.
@@ -263,16 +306,22 @@ func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
 }
 
 // exportBytes is the size of an export in the table, without its path: ID (u32), root (u64), since
-// (u64) and path length (u32).
-const exportBytes = 24
+// (u64) and path length (u32). The quota follows the path if quotaBit is set in since.
+const (
+	exportBytes = 24
+	quotaBit    = 1 << 63
+)
 
 func encodeExportTable(table []Export) []byte {
 	var b []byte
 	for _, e := range table {
 		b = binary.BigEndian.AppendUint32(b, e.ID)
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Root))
-		b = binary.BigEndian.AppendUint64(b, e.Since)
-		b = appendExportPath(b, e.Path, e.NFS4Root)
+		limited := !e.Quota.Equal(&Quota{})
+		b = binary.BigEndian.AppendUint64(b, e.Since|uint64(bit(limited))*quotaBit)
+		if b = appendExportPath(b, e.Path, e.NFS4Root); limited {
+			b = e.Quota.append(b)
+		}
 	}
 	return b
 }
@@ -285,6 +334,10 @@ func decodeExportTable(b []byte) ([]Export, error) {
 		if ok {
 			x.ID, x.Root, x.Since = binary.BigEndian.Uint32(b), Ino(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint64(b[12:])
 			x.Path, x.NFS4Root, b, ok = cutExportPath(b[exportBytes-4:])
+		}
+		if ok && x.Since&quotaBit != 0 {
+			x.Since &^= quotaBit
+			b, ok = x.Quota.cut(b)
 		}
 		if !ok {
 			return nil, fmt.Errorf("%w: export table", errCorrupt)

@@ -14,6 +14,8 @@ const (
 	// foldBytes is the size of a fold: the file, the block and the version of the patch, each a
 	// u64, and the data.
 	foldBytes = 24 + blockBytes
+	// extentFold is set in the file of a fold if the patch is part of an extent.
+	extentFold = 1 << 63
 )
 
 // Folding is one step of writing patches into their blocks.
@@ -34,35 +36,90 @@ func (v *Volume) Patched() bool { return v.patched.Load() }
 // calls it regularly.
 func (v *Volume) Folds(after content.Patch) (f Folding, err error) {
 	var patches []content.Patch
-	err = v.viewBlocks(func(t *content.Txn) {
-		if patches = t.Patches(after, maxFolds); len(patches) == 0 && after == (content.Patch{}) {
+	err = v.inspect(func(tx *Tx) error {
+		patches = tx.blocks.Patches(after, maxFolds)
+		if patches = tx.appendExtentPatches(patches, after); len(patches) == 0 && after == (content.Patch{}) {
 			v.patched.Store(false)
 		}
+		return nil
 	})
 	if err != nil {
-		return f, v.reportDamage(fmt.Errorf("volume %s: list patches: %w", v.name, err), false)
+		return f, fmt.Errorf("list patches: %w", err)
 	}
 	if len(patches) == maxFolds {
 		f.Next = patches[maxFolds-1]
 	}
 	var block [blockBytes]byte
 	for _, p := range patches {
-		r := content.Range{File: p.File, First: p.Block, End: p.Block + 1}
-		plan, faults, err := v.readBlocks(r, content.Cache, block[:])
-		switch {
-		case err != nil:
-			return f, fmt.Errorf("volume %s: read a patched block of inode %d: %w", v.name, p.File, err)
-		case faults.Any():
-			f.Damaged = append(f.Damaged, faults.Damaged...)
-		case plan.PatchVersion() != 0:
-			plan.Patch(block[:])
-			for _, n := range [...]uint64{p.File, p.Block, plan.PatchVersion()} {
-				f.Payload = binary.BigEndian.AppendUint64(f.Payload, n)
-			}
-			f.Payload = append(f.Payload, block[:]...)
+		read := v.readPatched
+		if p.File&extentFold != 0 {
+			read = v.readPatchedExtent
+		}
+		version, damaged, err := read(p, block[:])
+		if err != nil {
+			return f, fmt.Errorf("volume %s: read a patched block of inode %d: %w", v.name, p.File&^extentFold, err)
+		}
+		if f.Damaged = append(f.Damaged, damaged...); version != 0 {
+			f.Payload = append(appendNumbers(f.Payload, p.File, p.Block, version), block[:]...)
 		}
 	}
 	return f, nil
+}
+
+// readPatched reads a block with its patch, and returns the version of the patch. That is 0 if the
+// patch is gone or the block cannot be read.
+func (v *Volume) readPatched(p content.Patch, block []byte) (version uint64, damaged []content.Range, err error) {
+	plan, faults, err := v.readBlocks(content.Range{File: p.File, First: p.Block, End: p.Block + 1}, content.Cache, block)
+	if err != nil || faults.Any() {
+		return 0, faults.Damaged, err
+	}
+	plan.Patch(block)
+	return plan.PatchVersion(), nil, nil
+}
+
+// appendExtentPatches appends the patches of extents that follow after, up to maxFolds in all.
+func (tx *Tx) appendExtentPatches(patches []content.Patch, after content.Patch) []content.Patch {
+	from := jobKey{kind: queuePatch}
+	if after.File&extentFold != 0 {
+		from.id, from.n = Ino(after.File&^extentFold), after.Block+1
+	}
+	tx.scanJobs(from, jobKey{kind: queuePatch + 1}, func(k jobKey, _ []byte) bool {
+		if len(patches) < maxFolds {
+			patches = append(patches, content.Patch{File: uint64(k.id) | extentFold, Block: k.n})
+		}
+		return len(patches) < maxFolds
+	})
+	return patches
+}
+
+// patchedExtent returns the file and the extent of a patch, unless they are gone.
+func (tx *Tx) patchedExtent(p content.Patch) (*Inode, extent, bool) {
+	n, errno := tx.inode(Ino(p.File &^ extentFold))
+	if errno == OK && n.mapped && p.Block < content.BlocksTo(n.Size) {
+		for e := range tx.eachExtent(n, p.Block, p.Block+1) {
+			return n, e, e.patch != nil
+		}
+	}
+	return nil, extent{}, false
+}
+
+// readPatchedExtent is like readPatched, for the patch of an extent.
+func (v *Volume) readPatchedExtent(p content.Patch, block []byte) (version uint64, damaged []content.Range, err error) {
+	err = v.inspect(func(tx *Tx) error {
+		n, e, ok := tx.patchedExtent(p)
+		if !ok {
+			return nil
+		}
+		// If the block changes during the read, so does its version, and the fold is ignored.
+		count, _, errno := tx.Read(n, p.Block*blockBytes, block)
+		if clear(block[count:]); tx.damage != nil {
+			damaged = tx.damage.Damaged
+		} else if errno == OK {
+			version = e.born
+		}
+		return nil
+	})
+	return version, damaged, err
 }
 
 // applyFolds applies an EntryFold.
@@ -72,7 +129,15 @@ func (tx *Tx) applyFolds(b []byte) error {
 	}
 	for fold := range slices.Chunk(b, foldBytes) {
 		p := content.Patch{File: binary.BigEndian.Uint64(fold), Block: binary.BigEndian.Uint64(fold[8:]), Version: binary.BigEndian.Uint64(fold[16:])}
-		n, errno := tx.inode(Ino(p.File))
+		if p.File&extentFold != 0 {
+			if n, e, ok := tx.patchedExtent(p); ok && e.born == p.Version {
+				m := *n
+				tx.remap(&m, func(to *mapper) { to.writeBlocks(p.Block, fold[24:]) })
+				tx.changeQuietly(&m)
+			}
+			continue
+		}
+		n, errno := tx.record(Ino(p.File))
 		if errno != OK || !n.hasBlocks() {
 			continue // disk errors are in tx.err
 		}

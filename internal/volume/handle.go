@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
-	"path"
 	"slices"
 
 	"github.com/dchest/siphash"
@@ -42,6 +41,8 @@ type Handles struct {
 	exports []Export // sorted by ID
 	// inner holds the nested exports, keyed by the inode of their directory.
 	inner map[Ino]Export
+	// quotas holds the quotas of the exports that have one, keyed by the inode of their directory.
+	quotas map[Ino]*Quota
 }
 
 // newHandles returns the Handles of a volume. secret is nil if the volume has none yet.
@@ -63,7 +64,12 @@ func (s *Handles) with(exports []Export) *Handles {
 	t := *s
 	t.exports = slices.Clone(exports)
 	slices.SortFunc(t.exports, func(a, b Export) int { return cmp.Compare(a.ID, b.ID) })
-	t.inner = innerExports(exports)
+	t.inner, t.quotas = innerExports(exports), map[Ino]*Quota{}
+	for i := range t.exports {
+		if x := &t.exports[i]; !x.Quota.Equal(&Quota{}) {
+			t.quotas[x.Root] = &x.Quota
+		}
+	}
 	return &t
 }
 
@@ -74,8 +80,8 @@ func innerExports(exports []Export) map[Ino]Export {
 	}
 	inner := make(map[Ino]Export)
 	for _, x := range exports {
-		for dir := x.Path; dir != "/"; {
-			if dir = path.Dir(dir); paths[dir] {
+		for dir := range ancestors(x.Path) {
+			if paths[dir] {
 				inner[x.Root] = x
 				break
 			}

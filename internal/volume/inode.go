@@ -1,28 +1,54 @@
 package volume
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
 	"holdfast/internal/storage/store"
 )
 
-// Inode returns an inode, or ErrStale if there is none (gen 0 matches any generation).
+// Inode returns an inode as clients see it, or ErrStale if there is none (gen 0 matches any
+// generation).
 func (tx *Tx) Inode(ino Ino, gen uint32) (*Inode, Errno) {
-	n, errno := tx.inode(ino)
-	if errno == OK && gen != 0 && gen != n.Gen {
+	if ino.isVirtual() {
+		return tx.virtualInode(ino, gen)
+	}
+	n, errno := tx.record(ino)
+	if errno != OK {
+		return nil, errno
+	}
+	if s := tx.shown(n); s != nil {
+		if n = tx.version(n, s); n == nil {
+			return nil, cmp.Or(tx.recordsErrno(), ErrStale)
+		}
+	}
+	if n.remnant || gen != 0 && gen != n.Gen {
+		return nil, ErrStale
+	}
+	return n, OK
+}
+
+// inode returns the newest version of an inode, or ErrStale.
+func (tx *Tx) inode(ino Ino) (*Inode, Errno) {
+	n, errno := tx.record(ino)
+	if errno == OK && n.remnant {
 		return nil, ErrStale
 	}
 	return n, errno
 }
 
-func (tx *Tx) inode(ino Ino) (*Inode, Errno) {
+// record is like inode, but also returns a remnant.
+func (tx *Tx) record(ino Ino) (*Inode, Errno) {
 	if tx.writable {
 		if n, ok := tx.inodes[ino]; ok {
 			if n == nil {
 				return nil, ErrStale
 			}
 			return n, OK
+		}
+		if ino >= tx.v.state.nextIno {
+			return nil, ErrStale
 		}
 	}
 	cached := tx.store != noStore
@@ -48,8 +74,15 @@ func (tx *Tx) inode(ino Ino) (*Inode, Errno) {
 	return n, OK
 }
 
-// current returns the latest version of n, including any changes made in this Tx.
+// current returns the latest version of n, including any changes made in this Tx. It returns
+// ErrDelay while a transfer has the dataset in an intermediate state.
 func (tx *Tx) current(n *Inode) (*Inode, Errno) {
+	if n.view != nil {
+		return n, OK
+	}
+	if ds := tx.dataset(n.dataset); ds != nil && ds.Transfer != nil && !tx.internal {
+		return nil, ErrDelay
+	}
 	if !tx.writable {
 		return n, OK
 	}
@@ -57,28 +90,58 @@ func (tx *Tx) current(n *Inode) (*Inode, Errno) {
 }
 
 // touch updates the ctime and change attribute of n and records it in the Tx as the current
-// version. n must be an unshared copy.
+// version. n must be an unshared copy, and must not be changed afterwards.
 func (tx *Tx) touch(n *Inode) {
 	n.Ctime = tx.now
-	if n.Change < tx.index {
-		n.Change = tx.index
-	} else {
-		n.Change++
-	}
-	tx.updateUsage(n)
+	tx.revise(n)
+}
+
+// revise is like touch, but leaves the ctime alone.
+func (tx *Tx) revise(n *Inode) {
+	n.Change = max(tx.index, n.Change+1)
+	tx.supersede(n)
+}
+
+// put records n as the current version of its inode, and accounts for the difference.
+func (tx *Tx) put(n *Inode) {
+	old, _ := tx.record(n.Ino) // disk errors are in tx.err
+	tx.account(old, n)
 	tx.inodes[n.Ino] = n
 }
 
-// newInode creates an inode without a name.
-func (tx *Tx) newInode(typ FileType) *Inode {
-	n := &Inode{
+// changeQuietly records a copy of n whose records have changed in a way that neither clients nor
+// snapshots can see. A remnant goes with its last record.
+func (tx *Tx) changeQuietly(n *Inode) {
+	if n.remnant && !n.trimming && n.storage.refs == 0 && !tx.hasVersions(n) {
+		tx.erase(n.Ino)
+		return
+	}
+	m := *n
+	m.quietIndex = tx.index
+	tx.put(&m)
+}
+
+// erase deletes the record of an inode that has no other records.
+func (tx *Tx) erase(ino Ino) {
+	old, errno := tx.record(ino)
+	if errno != OK {
+		return
+	}
+	tx.account(old, nil)
+	tx.inodes[ino] = nil
+	tx.forgetOrigin(old)
+	if s := tx.dataset(old.dataset).latest(); s != 0 {
+		tx.records.Delete(changedKey(old.dataset, s, ino))
+	}
+}
+
+// newInode returns an inode for the directory dir. The caller must raise nextIno if it keeps it.
+func (tx *Tx) newInode(dir *Inode, typ FileType) *Inode {
+	return &Inode{
 		Ino: tx.state.nextIno, Gen: randomGeneration(tx.random, tx.state.nextIno), Type: typ, Nlink: 1,
 		Atime: tx.now, Mtime: tx.now, Btime: tx.now,
-		Inline: typ == TypeFile,
+		Inline: typ == TypeFile, Parent: dir.Ino, dataset: dir.dataset,
 	}
-	tx.state.nextIno++
-	tx.state.inodes++
-	return n
 }
 
 // dropLink drops one link from n, and frees n if that was the last link and n is not open.
@@ -88,15 +151,18 @@ func (tx *Tx) dropLink(n *Inode) {
 	if m.Type == TypeDir {
 		m.Nlink = 0
 	}
-	tx.touch(&m)
-	if m.Nlink > 0 {
-		return
+	if tx.touch(&m); m.Nlink == 0 {
+		tx.dispose(&m)
 	}
-	if m.Type != TypeDir && tx.v.inUse(m.Ino) {
-		tx.orphans[m.Ino] = true
-		return
+}
+
+// dispose frees an inode that has no name, or makes it an orphan if it is open.
+func (tx *Tx) dispose(n *Inode) {
+	if n.Type != TypeDir && tx.v.inUse(n.Ino) {
+		tx.orphans[n.Ino] = true
+	} else {
+		tx.free(n)
 	}
-	tx.free(&m)
 }
 
 func (v *Volume) inUse(ino Ino) bool {
@@ -108,23 +174,23 @@ func (v *Volume) inUse(ino Ino) bool {
 	return false
 }
 
-// free drops an inode that has no name.
+// free drops an inode that has no name. It leaves a remnant if snapshots or other files need it.
 func (tx *Tx) free(n *Inode) {
-	tx.inodes[n.Ino] = nil
-	tx.state.inodes--
-	tx.state.used -= n.accountedBytes
-	tx.dropXattrs(n)
-	if n.Type != TypeFile {
+	m := *n
+	tx.dropXattrs(&m)
+	if m.Type == TypeFile {
+		tx.resize(&m, 0)
+	}
+	if !m.versioned() && tx.dataset(m.dataset).latest() == 0 {
+		tx.erase(m.Ino)
 		return
 	}
-	if n.Inline {
-		if n.Size > 0 {
-			tx.inline[n.Ino] = nil
-		}
-		return
+	m.remnant, m.Nlink, m.Size, m.Target = true, 0, 0, ""
+	if !m.mapped {
+		m.Used = 0
 	}
-	f := n.file()
-	tx.blocks.Remove(&f)
+	tx.revise(&m)
+	tx.changeQuietly(&m)
 }
 
 // ReleaseOrphan frees an unlinked inode unless a program still holds it open. A program calls it
@@ -134,7 +200,7 @@ func (tx *Tx) ReleaseOrphan(ino Ino) {
 		return
 	}
 	n, errno := tx.inode(ino)
-	if errno != OK || n.Nlink > 0 || tx.v.inUse(ino) {
+	if errno != OK || n.Nlink > 0 || tx.v.inUse(ino) || tx.isLoose(n) {
 		return
 	}
 	tx.orphans[ino] = false

@@ -179,7 +179,7 @@ func (in *installer) removeInode(n *Inode) error {
 	if n.hasBlocks() {
 		in.blocks.Discard(uint64(n.Ino))
 	}
-	if err := in.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline); err != nil {
+	if err := in.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline, prefixVersion); err != nil {
 		return err
 	}
 	if n.Ino == in.done { // new records follow, and must not be overtaken by these deletions

@@ -1,6 +1,10 @@
 package volume
 
-import "strings"
+import (
+	"maps"
+	"slices"
+	"strings"
+)
 
 // CreateAttr holds the initial attributes of a new inode.
 type CreateAttr struct {
@@ -59,17 +63,20 @@ func (tx *Tx) Lookup(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	case ".":
 		return dir, OK
 	case "..":
-		return tx.inode(dir.Parent)
+		return tx.Inode(dir.Parent, dir.anchorFor(dir.Parent, TypeDir))
+	}
+	if dir.view != nil {
+		return tx.lookupInView(dir, name)
 	}
 	cookie, d, found, errno := tx.find(dir.Ino, name)
 	if errno != OK {
 		return nil, errno
 	}
 	if !found {
-		return nil, ErrNoEnt
+		return tx.lookupListing(dir, name)
 	}
 	tx.v.notePlace(d.ino, dir.Ino, cookie)
-	return tx.inode(d.ino)
+	return tx.Inode(d.ino, 0)
 }
 
 // Parent returns "..".
@@ -78,7 +85,7 @@ func (tx *Tx) Parent(c *Cred, dir *Inode) (*Inode, Errno) { return tx.Lookup(c, 
 // checkVacant checks that name does not exist in dir and that the caller may add it. It returns the
 // current version of dir.
 func (tx *Tx) checkVacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(dir); errno != OK {
 		return nil, errno
 	}
 	dir, errno := tx.directory(c, dir, permExec)
@@ -152,7 +159,7 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 	if !tx.hasSpace(inodeCost + nameCost + initialUsed(typ, &attr)) {
 		return nil, ErrNoSpace
 	}
-	n := tx.newInode(typ)
+	n := tx.newInode(dir, typ)
 	tx.initAttributes(c, dir, n, &attr.SetAttr, 0o600)
 	switch typ {
 	case TypeBlock, TypeChar:
@@ -181,10 +188,17 @@ func initialUsed(typ FileType, attr *CreateAttr) uint64 {
 
 // linkNew links a new inode into dir. If that fails, the inode is discarded.
 func (tx *Tx) linkNew(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, Errno) {
-	if errno := tx.addName(dir, name, n); errno != OK {
-		tx.state.inodes--
+	grows := n.usage()
+	if n.Type == TypeFile && attr.Size != nil {
+		grows.Bytes += usedAfterResize(n, *attr.Size)
+	}
+	if errno := tx.checkQuota(charge{n, grows}, charge{dir, Usage{Bytes: nameCost}}); errno != OK {
 		return nil, errno
 	}
+	if errno := tx.addName(dir, name, n); errno != OK {
+		return nil, errno
+	}
+	tx.state.nextIno++
 	if n.Type == TypeFile && attr.Size != nil {
 		tx.resize(n, *attr.Size)
 	}
@@ -201,8 +215,8 @@ func (tx *Tx) Mkdir(c *Cred, dir *Inode, name string, attr SetAttr) (*Inode, Err
 	if dir.Nlink >= MaxLinks {
 		return nil, ErrMLink
 	}
-	n := tx.newInode(TypeDir)
-	n.Nlink, n.Parent = 2, dir.Ino
+	n := tx.newInode(dir, TypeDir)
+	n.Nlink = 2
 	tx.initAttributes(c, dir, n, &attr, 0o700)
 	return tx.linkNew(dir, name, n, &attr)
 }
@@ -258,6 +272,11 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 		return ErrNoEnt
 	case n.Nlink >= MaxLinks:
 		return ErrMLink
+	case n.view != nil || !tx.mayJoin(n, dir):
+		return ErrXDev
+	}
+	if errno := tx.checkQuota(charge{dir, Usage{Bytes: nameCost}}); errno != OK {
+		return errno
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return errno
@@ -267,6 +286,7 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 	}
 	m := *n
 	m.Nlink++
+	tx.join(&m, dir)
 	tx.touch(&m)
 	return OK
 }
@@ -274,7 +294,7 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 // Remove removes a name. Removing the last name also frees the inode, unless a program holds it
 // open.
 func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(dir); errno != OK {
 		return errno
 	}
 	dir, errno := tx.directory(c, dir, permExec)
@@ -335,35 +355,27 @@ func (tx *Tx) dropName(dir *Inode, cookie uint64, n *Inode) Errno {
 	return OK
 }
 
-// pinnedByExport reports whether n is the root of an export or an ancestor of a nested export. Such
-// a directory must not be renamed or removed.
+// pinnedByExport reports whether n is the root of an export or a dataset, or an ancestor of one.
+// Such a directory must not be renamed or removed.
 func (tx *Tx) pinnedByExport(n *Inode) bool {
-	for i := range tx.exports {
-		if tx.exports[i].Root == n.Ino {
-			return true
-		}
-	}
-	if n.Type != TypeDir || n.Entries == 0 {
+	if n.Type != TypeDir {
 		return false
 	}
-	for root := range tx.handles.inner {
-		if tx.isAncestor(n.Ino, root) {
-			return true
+	all := &tx.v.datasets
+	if all.pinned == nil {
+		all.pinned = map[Ino]bool{}
+		roots := slices.Collect(maps.Keys(all.byRoot))
+		for i := range tx.exports {
+			roots = append(roots, tx.exports[i].Root)
+		}
+		for _, ino := range roots {
+			for !all.pinned[ino] {
+				all.pinned[ino] = true
+				if dir, errno := tx.inode(ino); errno == OK {
+					ino = dir.Parent
+				}
+			}
 		}
 	}
-	return false
-}
-
-// isAncestor reports whether ino is an ancestor of the directory dir.
-func (tx *Tx) isAncestor(ino, dir Ino) bool {
-	for dir != RootIno {
-		n, errno := tx.inode(dir)
-		if errno != OK {
-			return false
-		}
-		if dir = n.Parent; dir == ino {
-			return true
-		}
-	}
-	return false
+	return all.pinned[n.Ino]
 }

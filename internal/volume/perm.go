@@ -69,6 +69,9 @@ func AccessSupported(t FileType) uint32 {
 // section 18.1 and the constants AccessRead, AccessLookup and so on.
 func (tx *Tx) Access(c *Cred, n *Inode, want uint32) uint32 {
 	p := perms(c, n)
+	if tx.Immutable(n) {
+		p &^= permWrite
+	}
 	var have uint32
 	if p&permRead != 0 {
 		have |= AccessRead | AccessXattrRead | AccessXattrList
@@ -98,6 +101,9 @@ func (tx *Tx) Access(c *Cred, n *Inode, want uint32) uint32 {
 // always passes, so a file stays usable for its creator after chmod 0. Execute permission implies
 // read permission, because a client must read a file to run it.
 func (tx *Tx) MayOpen(c *Cred, n *Inode, read, write bool) Errno {
+	if write && tx.Immutable(n) {
+		return ErrROFS
+	}
 	if owns(c, n) {
 		return OK
 	}

@@ -98,7 +98,7 @@ func (tx *Tx) PendingCallbacks() *PendingCallbacks { return tx.callbacks }
 // because the client may have set a different time since the callback.
 func (tx *Tx) MarkModified(ino Ino) {
 	n, errno := tx.inode(ino)
-	if errno != OK {
+	if errno != OK || tx.Immutable(n) {
 		return
 	}
 	m := *n

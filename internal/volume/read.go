@@ -13,7 +13,14 @@ import (
 // able to (Volume.Supply), after which the read can be repeated.
 type BlockError struct{ content.Faults }
 
-// Ino returns the file.
+// readFault is the first part of a read that failed.
+type readFault struct {
+	content.Faults
+	off uint64 // of the first failed block in the file, which may differ from that in its storage
+}
+
+// Ino returns the file whose storage has the blocks. It may have been removed since a snapshot or a
+// clone was made of it.
 func (e *BlockError) Ino() Ino { return Ino(e.Ranges()[0].File) }
 
 // Ranges returns all of the blocks.
@@ -64,22 +71,24 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 	}
 	if errno == OK && faults != nil && faults.Any() {
 		if tx.damage == nil {
-			tx.damage = &BlockError{*faults}
+			tx.damage = &BlockError{faults.Faults}
 		}
 		if !tx.writable {
-			if count, eof = int(max(faults.First()*blockBytes, off)-off), false; count == 0 {
+			if count, eof = int(max(faults.off, off)-off), false; count == 0 {
 				errno = ErrIO
 			}
 		}
 	}
-	tx.v.onIO(count, 0)
+	if !tx.internal {
+		tx.v.onIO(count, 0)
+	}
 	tx.bytesRead += uint32(count)
 	return count, eof, errno
 }
 
 // read makes one attempt at a Read, with the lock released for the disk. faults is nil if the data
 // is known to be right.
-func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, faults *content.Faults, errno Errno) {
+func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, faults *readFault, errno Errno) {
 	if off >= n.Size {
 		return 0, true, nil, OK
 	}
@@ -98,40 +107,79 @@ func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, fault
 	if tx.writable {
 		tx.flushObjects()
 	}
-	plan := tx.blocks.Plan(content.Range{File: uint64(n.Ino), First: off / blockBytes, End: content.BlocksTo(end)}, n.packed)
-	defer plan.Release()
-	if errno := tx.blocksErrno(); errno != OK {
+	var few [1]readPart
+	parts, unsealed := tx.planRead(few[:0], n, off/blockBytes, content.BlocksTo(end))
+	defer func() {
+		for _, p := range parts {
+			p.plan.Release()
+		}
+	}()
+	if errno := tx.recordsErrno(); errno != OK {
 		return 0, false, nil, errno
 	}
-	var found content.Faults
+	var found readFault
 	var err error
 	before := tx.v.changeMark()
-	tx.unlocked(func() { found, err = readPlan(plan, tx.store, off, buf) })
+	tx.unlocked(func() { found, err = readParts(parts, tx.store, off, buf) })
 	if err != nil {
 		return 0, false, nil, tx.fail("read file data", err)
 	}
-	if found.Any() || plan.Unsealed() && tx.v.changedSince(before) {
+	if found.Any() || unsealed && tx.v.changedSince(before) {
 		faults = new(found) // a copy, so that other reads allocate nothing for it
 	}
 	return len(buf), end == n.Size, faults, OK
 }
 
+// readPart is the plan for the blocks of a file from first on that one extent maps.
+type readPart struct {
+	first uint64
+	plan  *content.Plan
+	patch []byte
+}
+
+// planRead appends the parts of the blocks [first, end) of n. Blocks between the parts are holes.
+func (tx *Tx) planRead(parts []readPart, n *Inode, first, end uint64) (_ []readPart, unsealed bool) {
+	if !n.mapped && n.view == nil {
+		parts = append(parts, readPart{first: first, plan: tx.blocks.Plan(content.Range{File: uint64(n.Ino), First: first, End: end}, n.packed)})
+	} else {
+		for e := range tx.eachExtent(n, first, end) {
+			packed := n.packed || e.file != n.Ino || n.view != nil
+			parts = append(parts, readPart{e.first, tx.blocks.Plan(e.stored(), packed), e.patch})
+		}
+	}
+	return parts, slices.ContainsFunc(parts, func(p readPart) bool { return p.plan.Unsealed() })
+}
+
 // blockBuffers holds buffers for reads that do not start and end at block boundaries.
 var blockBuffers = sync.Pool{New: func() any { return new([]byte) }}
 
-// readPlan fills buf with the bytes of a plan from the file offset off, including its patches.
-func readPlan(plan *content.Plan, s store.Store, off uint64, buf []byte) (content.Faults, error) {
-	blocks := buf
-	if size := int(plan.Blocks() * blockBytes); size != len(buf) {
+// readParts fills buf with the bytes of a file from the offset off, including all patches.
+func readParts(parts []readPart, s store.Store, off uint64, buf []byte) (fault readFault, err error) {
+	blocks, first := buf, off/blockBytes
+	if size := int(roundUp(off%blockBytes+uint64(len(buf)), blockBytes)); size != len(buf) {
 		pooled := blockBuffers.Get().(*[]byte)
 		defer blockBuffers.Put(pooled)
 		*pooled = slices.Grow((*pooled)[:0], size)
 		blocks = (*pooled)[:size]
 		defer copy(buf, blocks[off%blockBytes:])
 	}
-	faults, err := plan.Read(s, content.Cache, blocks)
-	plan.Patch(blocks)
-	return faults, err
+	filled := uint64(0)
+	for _, p := range parts {
+		at := (p.first - first) * blockBytes
+		clear(blocks[filled:at])
+		filled = at + p.plan.Blocks()*blockBytes
+		faults, err := p.plan.Read(s, content.Cache, blocks[at:filled])
+		if err != nil {
+			return fault, err
+		}
+		p.plan.Patch(blocks[at:filled])
+		content.LayPatch(blocks[at:filled], p.patch)
+		if faults.Any() && !fault.Any() {
+			fault = readFault{faults, (p.first + faults.First() - p.plan.First) * blockBytes}
+		}
+	}
+	clear(blocks[filled:])
+	return fault, nil
 }
 
 // changeMark returns the argument for changedSince. mu must be held.
@@ -190,7 +238,7 @@ func (v *Volume) viewBlocks(fn func(t *content.Txn)) error {
 
 // failure returns the error of a read Tx.
 func (tx *Tx) failure() error {
-	if tx.err == nil && tx.damage != nil {
+	if tx.recordsErrno() == OK && tx.damage != nil {
 		return tx.damage
 	}
 	return tx.err

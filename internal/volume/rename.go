@@ -16,7 +16,7 @@ type renameOp struct {
 // replace only an empty directory and cannot move below itself. If both names are links to the same
 // file, nothing happens.
 func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName string) Errno {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(from, to); errno != OK {
 		return errno
 	}
 	r := renameOp{newName: newName}
@@ -90,6 +90,9 @@ func (tx *Tx) checkRename(c *Cred, r *renameOp) Errno {
 	if tx.pinnedByExport(r.n) {
 		return ErrAccess
 	}
+	if r.from.dataset != r.to.dataset && !tx.mayJoin(r.n, r.to) {
+		return ErrXDev
+	}
 	if r.replaced == nil {
 		return checkPerm(c, r.to, permWrite|permExec)
 	}
@@ -118,7 +121,7 @@ func (tx *Tx) checkNotBelow(ino Ino, dir *Inode) Errno {
 		if dir.Ino == ino {
 			return ErrInval
 		}
-		if dir.Ino == RootIno {
+		if dir.Ino == RootIno || dir.Parent == 0 { // a transfer may have taken its name
 			return OK
 		}
 		parent, errno := tx.inode(dir.Parent)
@@ -152,7 +155,6 @@ func (tx *Tx) rename(r *renameOp) Errno {
 	}
 	n := *r.n
 	if n.Type == TypeDir {
-		n.Parent = to.Ino
 		from.Nlink--
 		if r.replaced == nil {
 			to.Nlink++
@@ -162,6 +164,7 @@ func (tx *Tx) rename(r *renameOp) Errno {
 	if to != &from {
 		tx.touchDir(to)
 	}
+	tx.join(&n, to)
 	tx.touch(&n)
 	if r.replaced != nil {
 		tx.dropLink(r.replaced)

@@ -130,7 +130,7 @@ func (r *Restorer) Put(p *Piece) error {
 // replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
 var replicatedPrefixes = []byte{
 	prefixXattr, content.PrefixChunk, prefixClient, prefixDirent, prefixInline, content.PrefixAllocated, content.PrefixPatch,
-	prefixInode, prefixMeta, prefixOrphan, prefixProgram,
+	prefixInode, prefixJob, prefixOrigin, prefixDataset, prefixMeta, prefixSnapshot, prefixOrphan, prefixProgram, prefixVersion, prefixChanged, prefixCounter,
 }
 
 func isReplicatedKey(key []byte) bool {
@@ -229,7 +229,7 @@ func (r *Restorer) removeInodes(first Ino, count uint64) error {
 		return fmt.Errorf("%w: %d inodes from %d", ErrBadPiece, count, first)
 	}
 	return eachInode(r.store, first, first+Ino(count), func(n *Inode) error {
-		err := r.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline, content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch)
+		err := r.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline, prefixVersion, content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch)
 		return cmp.Or(err, r.commitIfFull(0))
 	})
 }
@@ -280,7 +280,7 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 	if r.index == 0 {
 		return nil, fmt.Errorf("%w: no part is complete", ErrBadPiece)
 	}
-	var checked state
+	var checked *structureChecker
 	if err = r.convert(); err == nil {
 		checked, err = checkStructure(r.store, r.hash)
 	}
@@ -291,8 +291,11 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 		// The protocol state is dropped without being decoded, so that a backup stays restorable
 		// when the format of that state changes.
 		r.deleteProtocolState()
-		checked.version = max(checked.version, clusterversion.Oldest)
-		err = errors.Join(r.set(keyState, checked.encode()), r.commit())
+		for key, u := range checked.counters {
+			key.set(&r.batch, u)
+		}
+		checked.state.version = max(checked.state.version, clusterversion.Oldest)
+		err = errors.Join(r.set(keyState, checked.state.encode()), r.commit())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: restore: %w", cfg.Name, err)

@@ -92,16 +92,9 @@ func (tx *Tx) applySeals(b []byte) error {
 		if b = rest; !changed {
 			continue
 		}
-		if n, errno := tx.inode(Ino(file)); errno == OK {
+		if n, errno := tx.record(Ino(file)); errno == OK {
 			tx.changeQuietly(n)
 		}
 	}
 	return nil
-}
-
-// changeQuietly records that the records of n have changed in a way that clients cannot see.
-func (tx *Tx) changeQuietly(n *Inode) {
-	m := *n
-	m.quietIndex = tx.index
-	tx.inodes[m.Ino] = &m
 }

@@ -19,7 +19,7 @@ func (a *SetAttr) empty() bool { return *a == SetAttr{} }
 // utimensat. canWrite means that an open stateid has already proved write access (for truncate).
 // The change is atomic.
 func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, Errno) {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(n); errno != OK {
 		return nil, errno
 	}
 	n, errno := tx.current(n)
@@ -35,6 +35,12 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	}
 	if attr.Size != nil && (tx.full && tx.spills(n, *attr.Size) || !tx.hasSpace(more(n, usedAfterResize(n, *attr.Size)))) {
 		return nil, ErrNoSpace
+	}
+	if errno := tx.checkSetAttrQuota(c, n, &attr); errno != OK {
+		return nil, errno
+	}
+	if attr.Size != nil && *attr.Size > n.Size && n.trimming {
+		return nil, ErrDelay
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
@@ -133,4 +139,18 @@ func modeAfter(c *Cred, n *Inode, a *SetAttr) uint32 {
 		mode = withoutPrivileges(mode)
 	}
 	return mode
+}
+
+// checkSetAttrQuota checks a new size and a new group. As in Linux, the superuser may give a file to
+// a user or a group that has no space for it.
+func (tx *Tx) checkSetAttrQuota(c *Cred, n *Inode, a *SetAttr) Errno {
+	if a.GID != nil && *a.GID != n.GID && c != nil && c.UID != 0 {
+		if q := tx.quota(n); q != nil && tx.exceeds(q, ownerKey(n.dataset, Group, *a.GID), n.usage()) {
+			return ErrDQuot
+		}
+	}
+	if a.Size == nil {
+		return OK
+	}
+	return tx.checkQuota(charge{n, Usage{Bytes: more(n, usedAfterResize(n, *a.Size))}})
 }

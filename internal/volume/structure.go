@@ -29,6 +29,7 @@ type structureChecker struct {
 	store store.Store
 	hash  func(name string) uint64
 	state state
+	counters map[counterKey]Usage // of usage
 	// blockRecords is the number of records of package content that belong to files.
 	blockRecords uint64
 
@@ -55,16 +56,16 @@ type dirSummary struct {
 	reached          bool // there is a path from the root
 }
 
-// checkStructure verifies the metadata in s. It returns the state record with its totals
-// recomputed, because a wrong total is no reason to reject the only backup of a volume.
-func checkStructure(s store.Store, hash func(string) uint64) (state, error) {
-	c := &structureChecker{store: s, hash: hash, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
-	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkBlocks, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkCounts, c.checkTree, c.checkExports} {
+// checkStructure verifies the metadata in s. It recomputes the totals in the state record and the
+// counters, because a wrong total is no reason to reject the only backup of a volume.
+func checkStructure(s store.Store, hash func(string) uint64) (*structureChecker, error) {
+	c := &structureChecker{store: s, hash: hash, counters: map[counterKey]Usage{}, dirs: map[Ino]*dirSummary{}, xattrs: map[Ino]xattrs{}}
+	for _, check := range []func() error{c.checkState, c.checkInodes, c.checkContents, c.checkBlocks, c.checkXattrs, c.checkEntries, c.checkOrphans, c.checkLoose, c.checkCounts, c.checkTree, c.checkExports} {
 		if err := check(); err != nil {
-			return state{}, err
+			return nil, err
 		}
 	}
-	return c.state, nil
+	return c, nil
 }
 
 // scan calls fn for each record whose key starts with prefix. It fails if a key's length is not
@@ -131,6 +132,13 @@ func (c *structureChecker) checkInodes() error {
 				return err
 			}
 		}
+		if c.state.used += n.cost(); n.remnant {
+			c.inodes = append(c.inodes, inodeSummary{ino: n.Ino}) // of no type, so nothing can name it
+			return nil
+		}
+		for _, key := range countersOf(n) {
+			c.counters[key] = c.counters[key].plus(n.usage())
+		}
 		sum := inodeSummary{ino: n.Ino, typ: n.Type, names: max(n.Nlink, 1), orphan: n.Nlink == 0}
 		if n.Inline {
 			sum.inline = uint16(n.Size)
@@ -146,7 +154,6 @@ func (c *structureChecker) checkInodes() error {
 		}
 		c.inodes = append(c.inodes, sum)
 		c.state.inodes++
-		c.state.used += n.cost()
 		return nil
 	})
 }
@@ -161,11 +168,11 @@ func (n *Inode) flaw() string {
 		return "an invalid mode"
 	case n.Size > MaxFileBytes || n.Used > roundUp(MaxFileBytes, blockBytes) || n.Inline && n.Size > InlineBytes:
 		return "an impossible size"
-	case n.Type == TypeDir && n.Nlink < 2:
+	case n.Type == TypeDir && n.Nlink < 2 && !n.remnant:
 		return "a link count that is too low"
-	case n.Type != TypeFile && n.Inline, !n.hasBlocks() && (n.unwritten != 0 || n.packed), n.hasBlocks() && n.Used%blockBytes != 0, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
+	case n.Type != TypeFile && n.Inline, !n.hasBlocks() && (n.unwritten != 0 || n.packed || n.mapped), n.hasBlocks() && n.Used%blockBytes != 0, n.Type != TypeDir && n.Entries != 0, n.Type != TypeSymlink && n.Target != "":
 		return "fields of another type"
-	case n.Type == TypeSymlink && (n.Target == "" || len(n.Target) > MaxSymlinkBytes || n.Size != uint64(len(n.Target)) || strings.Contains(n.Target, "\x00")):
+	case n.Type == TypeSymlink && !n.remnant && (n.Target == "" || len(n.Target) > MaxSymlinkBytes || n.Size != uint64(len(n.Target)) || strings.Contains(n.Target, "\x00")):
 		return "an invalid link target"
 	case n.xattrs.bytes > maxXattrsBytes:
 		return "too many extended attributes"
@@ -248,7 +255,7 @@ func (c *structureChecker) checkEntries() error {
 			return badStructure("a lookup would not find %q in directory %d", d.name, in)
 		case slices.Contains(names, d.name):
 			return badStructure("directory %d has %q twice", in, d.name)
-		case n == nil || n.typ != d.typ:
+		case n == nil || n.typ != d.typ || n.typ == 0:
 			return badStructure("%q in directory %d names inode %d, which is missing or of another type", d.name, in, d.ino)
 		case n.orphan || n.names == 0:
 			return badStructure("inode %d has more names than its link count, such as %q", d.ino, d.name)
@@ -272,6 +279,21 @@ func (c *structureChecker) checkOrphans() error {
 			return badStructure("inode %d is listed as removed, but is missing or has a name", inoOfKey(key))
 		}
 		n.names = 0
+		return nil
+	})
+}
+
+// checkLoose accounts for the inodes that a transfer or a deletion has yet to deal with.
+func (c *structureChecker) checkLoose() error {
+	return c.scan(prefixJob, 26, 26, func(key, _ []byte) error {
+		k, _ := decodeJobKey(key)
+		switch n, dir := c.inode(k.id), c.dirs[k.id]; {
+		case k.kind != queueLoose || n == nil:
+		case dir != nil && dir.parent == 0:
+			n.names, dir.reached = 0, true
+		case n.orphan:
+			n.names = 0
+		}
 		return nil
 	})
 }

@@ -1,7 +1,9 @@
 package volume
 
 import (
+	"cmp"
 	"fmt"
+	"slices"
 	"sync"
 
 	"holdfast/internal/storage/store"
@@ -26,6 +28,10 @@ type Tx struct {
 	clientID     uint64 // see SetClient
 	callbacks    *PendingCallbacks
 	bytesRead    uint32 // see Request.BytesRead
+	// internal is set for the volume's own work, to which quotas and mirrors do not apply.
+	internal bool
+	// records holds those under prefixVersion, prefixChanged, prefixJob and prefixOrigin.
+	records store.Overlay
 
 	// The following fields are used only in Apply. They hold the changes so far, which shadow the
 	// published state.
@@ -38,7 +44,10 @@ type Tx struct {
 	inline      map[Ino][]byte            // nil: gone
 	orphans     map[Ino]bool              // false: no longer an orphan
 	xattrs      map[xattrID][]byte        // nil: gone
-	batch       store.Batch               // everything else
+	datasets    map[Ino]*dataset          // nil: gone
+	counters    map[counterKey]Usage
+	working     *bool       // the new value of Volume.HasWork, if it is known
+	batch       store.Batch // everything else
 	exports     []Export
 	handles     *Handles
 	random      uint64 // the entry's random number
@@ -73,6 +82,7 @@ func (v *Volume) readTx(now int64) *Tx {
 	if !v.valid {
 		tx.store = noStore
 	}
+	tx.records.Reset(tx.store)
 	tx.blocks.Begin(tx.store, v.packs, tx.index, v.missing.Load())
 	if now == 0 {
 		tx.now = v.state.lastTime
@@ -91,6 +101,7 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 		tx.inodes, tx.dirents = map[Ino]*Inode{}, map[direntID]direntChange{}
 		tx.inline, tx.orphans = map[Ino][]byte{}, map[Ino]bool{}
 		tx.direntCache, tx.xattrs = map[direntID]direntChange{}, map[xattrID][]byte{}
+		tx.datasets, tx.counters = map[Ino]*dataset{}, map[counterKey]Usage{}
 	}
 	clear(tx.inodes)
 	clear(tx.dirents)
@@ -98,6 +109,10 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	clear(tx.inline)
 	clear(tx.orphans)
 	clear(tx.xattrs)
+	clear(tx.datasets)
+	clear(tx.counters)
+	tx.records.Reset(v.store)
+	tx.internal, tx.working = e.Kind != EntryCall && e.Kind != EntryCommand, nil
 	tx.blocks.Begin(v.store, v.packs, index, v.missing.Load())
 	tx.blocks.OnWrite = v.onWrite
 	tx.batch.Reset()
@@ -119,12 +134,17 @@ func (tx *Tx) fail(doing string, err error) Errno {
 	return ErrIO
 }
 
-// blocksErrno returns the outcome of the preceding calls to package content.
-func (tx *Tx) blocksErrno() Errno {
-	if err := tx.blocks.Err(); err != nil {
+// recordsErrno returns the outcome of the preceding calls to package content and to tx.records.
+func (tx *Tx) recordsErrno() Errno {
+	if err := cmp.Or(tx.err, tx.blocks.Err(), tx.records.Err()); err != nil {
 		return tx.fail("map file data", err)
 	}
 	return OK
+}
+
+// corrupt records that a record cannot be decoded, or contradicts another.
+func (tx *Tx) corrupt(what string, key []byte) Errno {
+	return tx.fail("read "+what, fmt.Errorf("%w: key %x", errCorrupt, key))
 }
 
 // unlocked calls wait with the volume's lock released; it is used for blocking I/O on file data. It
@@ -265,10 +285,10 @@ type Capacity struct {
 // replicated statistics.
 func (v *Volume) SetCapacity(r Capacity) { v.capacity.Store(&r) }
 
-// checkWritable returns ErrROFS in a read-only Tx. A request runs in one if Program.Mutates
-// reported that it changes nothing.
-func (tx *Tx) checkWritable() Errno {
-	if !tx.writable {
+// checkWritable returns ErrROFS in a read-only Tx, or if one of the inodes is immutable. A request
+// runs in a read-only Tx if Program.Mutates reported that it changes nothing.
+func (tx *Tx) checkWritable(inodes ...*Inode) Errno {
+	if !tx.writable || slices.ContainsFunc(inodes, tx.Immutable) {
 		return ErrROFS
 	}
 	return OK

@@ -7,7 +7,8 @@ import (
 	"holdfast/internal/wire/rpc"
 )
 
-// Ino is an inode number. Numbers are never used twice within a volume.
+// Ino is an inode number. Numbers are never used twice within a volume. The files in .snapshot have
+// numbers of their own (virtualIno).
 type Ino uint64
 
 // RootIno is the root directory of the volume. Exports are directories below it.
@@ -63,7 +64,7 @@ type Inode struct {
 	Ctime  int64
 	Btime  int64
 	Change uint64 // grows with every change (RFC 8881 section 5.8.1.4); at least the index of the entry that made the last change
-	Parent Ino    // directories only: "..". The root is its own parent
+	Parent Ino    // of a directory: "..", and the root is its own parent. Otherwise a hint where the file has a name
 	// Entries counts a directory's entries, excluding "." and "..".
 	Entries uint64
 	Target  string // symbolic links
@@ -76,13 +77,28 @@ type Inode struct {
 	HasVerifier bool
 
 	// unwritten and packed are fields of content.File.
-	unwritten      uint64
-	packed         bool
-	xattrs         xattrs
-	accountedBytes uint64 // amount included in state.used for this inode; not stored, because it is recomputed with cost on loading
+	unwritten uint64
+	packed    bool
+	xattrs    xattrs
 	// quietIndex is the index of the last entry that changed the inode or its records but not
 	// Change: an access time, a fold or a seal. Images and incremental backups use it.
 	quietIndex uint64
+
+	dataset Ino // the root of the dataset that the inode belongs to
+	// born is the entry that made this version of the inode, and written the one that last changed
+	// the blocks of a file that is not mapped. A snapshot sees what is not newer than its index.
+	// Both are left alone while the dataset has no snapshot, since every future one is newer anyway.
+	born, written uint64
+	origin        FileID // set if a transfer has created the inode
+	// mapped means that extents say where the file's blocks are. Otherwise each is at its own offset
+	// in the file's storage.
+	mapped bool
+	// remnant means that the file is gone, and the record remains for its versions or its storage.
+	remnant bool
+	// trimming means that a job is dropping the extents beyond Size.
+	trimming bool
+	storage  storage // only if mapped
+	view     *view   // nil unless this is a version that a snapshot sees
 }
 
 // Cred is the identity that an operation runs as, after squashing.
@@ -224,15 +240,25 @@ func (n *Inode) changedAfter(index uint64) bool {
 // hasBlocks reports whether n is a file whose content is kept by package content.
 func (n *Inode) hasBlocks() bool { return n.Type == TypeFile && !n.Inline }
 
-// file returns n as package content sees it. An inline file is empty.
+// file returns the storage of n as package content sees it. That of an inline file is empty.
 func (n *Inode) file() content.File {
-	if n.Inline {
+	switch {
+	case n.Inline:
 		return content.File{ID: uint64(n.Ino)}
+	case n.mapped:
+		return content.File{ID: uint64(n.Ino), Size: n.storage.size, Blocks: n.storage.blocks, Unwritten: n.unwritten, Packed: n.packed}
 	}
 	return content.File{ID: uint64(n.Ino), Size: n.Size, Blocks: n.Used / blockBytes, Unwritten: n.unwritten, Packed: n.packed}
 }
 
 // setFile is the inverse of file.
 func (n *Inode) setFile(f *content.File) {
-	n.Inline, n.Size, n.Used, n.unwritten, n.packed = false, f.Size, f.Blocks*blockBytes, f.Unwritten, f.Packed
+	if n.Inline, n.unwritten, n.packed = false, f.Unwritten, f.Packed; n.mapped {
+		n.storage.size, n.storage.blocks = f.Size, f.Blocks
+	} else {
+		n.Size, n.Used = f.Size, f.Blocks*blockBytes
+	}
 }
+
+// versioned reports whether n may have records under prefixVersion.
+func (n *Inode) versioned() bool { return n.born != 0 || n.mapped }

@@ -3,31 +3,61 @@ package volume
 import (
 	"encoding/binary"
 	"fmt"
+	"holdfast/internal/volume/content"
 )
 
 // A volume may have a limit in bytes. Usage is computed in apply from the inodes alone, so that all
 // replicas refuse the same requests. It consists of the storage of each file (Inode.Used) and the
 // metadata cost of each inode and name. Changes that need no more space always succeed, even if the
 // limit was lowered below the current usage: removal, truncation, renaming, and overwriting
-// existing data.
+// existing data that no snapshot or clone shares.
 const (
 	// inodeCost and nameCost are the bytes charged for an inode and a directory entry, roughly
 	// their size in one replica's metadata.
 	inodeCost = 512
 	nameCost  = 128
+	// extentCost is the same for an extent or a share.
+	extentCost = 64
 )
 
-// cost returns the bytes charged for an inode, including its extended attributes and directory
-// entries.
+// cost returns the bytes charged to the volume for an inode, including its extended attributes and
+// directory entries. Blocks count for the inode whose storage has them.
 func (n *Inode) cost() uint64 {
-	return inodeCost + n.Used + nameCost*n.Entries + uint64(n.xattrs.bytes)
+	if n.mapped {
+		return n.usage().Bytes - n.Used + n.storage.blocks*blockBytes
+	}
+	return n.usage().Bytes
 }
 
-// updateUsage updates the volume's usage with the current cost of n.
-func (tx *Tx) updateUsage(n *Inode) {
-	cost := n.cost()
-	tx.state.used += cost - n.accountedBytes
-	n.accountedBytes = cost
+// usage returns what n counts against quotas.
+func (n *Inode) usage() Usage {
+	return Usage{Bytes: inodeCost + n.Used + nameCost*n.Entries + uint64(n.xattrs.bytes), Files: 1}
+}
+
+// account updates all totals for an inode that changes from old to n. Either may be nil.
+func (tx *Tx) account(old, n *Inode) {
+	if old != nil {
+		tx.state.used -= old.cost()
+	}
+	if n != nil {
+		tx.state.used += n.cost()
+	}
+	existed, exists := old != nil && !old.remnant, n != nil && !n.remnant
+	if existed && exists && old.usage() == n.usage() && countersOf(old) == countersOf(n) {
+		return
+	}
+	if existed {
+		tx.state.inodes--
+		for _, key := range countersOf(old) {
+			tx.counters[key] = tx.counter(key).minus(old.usage())
+		}
+	}
+	if exists {
+		tx.state.inodes++
+		for _, key := range countersOf(n) {
+			tx.counters[key] = tx.counter(key).plus(n.usage())
+		}
+	}
 }
 
 // hasSpace reports whether the volume may grow by the given number of bytes.
@@ -40,8 +70,20 @@ func (tx *Tx) hasSpace(bytes uint64) bool {
 // would not grow.
 func more(n *Inode, used uint64) uint64 { return max(used, n.Used) - n.Used }
 
-// needs returns the number of bytes by which writing or reserving [off, end) would raise n.Used.
-func (tx *Tx) needs(n *Inode, off, end uint64) uint64 {
+// needs returns the number of bytes by which writing or reserving [off, end) would raise n.Used, and
+// the space that writing it would take. That is more if some of the blocks are shared.
+func (tx *Tx) needs(n *Inode, off, end uint64) (used, space uint64) {
+	if n.mapped {
+		m := tx.mapper(n)
+		return m.needs(off/blockBytes, content.BlocksTo(end))
+	}
+	if used = tx.needsInPlace(n, off, end); tx.frozen(n) {
+		return used, (content.BlocksTo(end) - off/blockBytes) * blockBytes
+	}
+	return used, used
+}
+
+func (tx *Tx) needsInPlace(n *Inode, off, end uint64) uint64 {
 	f := n.file()
 	switch {
 	case !n.Inline:
@@ -57,7 +99,7 @@ func (tx *Tx) needs(n *Inode, off, end uint64) uint64 {
 // usedAfterResize returns an upper bound on Used after a size change.
 func usedAfterResize(n *Inode, size uint64) uint64 {
 	switch {
-	case size <= n.Size:
+	case size <= n.Size, n.mapped:
 		return n.Used
 	case n.Inline && size <= InlineBytes:
 		return inlineUsed(size)

@@ -50,17 +50,18 @@ type Config struct {
 // a time; everything else may be called at any time. Valid, Applied, Version, Exports, Clients and
 // Usage never wait for the disk.
 type Volume struct {
-	id       uint32
-	name     string
-	store    store.Store
-	packs    content.Packs
-	programs []registeredProgram
-	guard    Guard                    // the program that is a Guard, or nil
-	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
-	onDamage func(err error, stops bool)
-	onIO     func(read, written int)
-	places   *Places // may be nil
-	failed   atomic.Bool
+	id          uint32
+	name        string
+	store       store.Store
+	packs       content.Packs
+	programs    []registeredProgram
+	guard       Guard                    // the program that is a Guard, or nil
+	hash        func(name string) uint64 // hashes file names; tests replace it to provoke collisions
+	stepRecords int                      // the constant of that name; tests lower it to interrupt jobs everywhere
+	onDamage    func(err error, stops bool)
+	onIO        func(read, written int)
+	places      *Places // may be nil
+	failed      atomic.Bool
 
 	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
 	// and metadata at the same index. It is acquired before mu.
@@ -78,6 +79,8 @@ type Volume struct {
 	patched atomic.Bool
 	// unsealed is set while keyUnsealed exists.
 	unsealed atomic.Bool
+	// working is false if there is no job.
+	working atomic.Bool
 
 	// capacity is the value set by SetCapacity.
 	capacity atomic.Pointer[Capacity]
@@ -100,6 +103,8 @@ type Volume struct {
 	changing bool
 	exports  []Export
 	handles  *Handles // handle codec for the current exports
+	datasets datasets
+	counters map[counterKey]Usage // a cache that only Apply fills
 	space    space
 	clients  clientSet
 	cache    inodeCache
@@ -140,7 +145,7 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // open implements Open. If restoring is set, the state is treated as valid even if it is marked
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, onDamage: cfg.OnDamage, onIO: cfg.OnIO, places: cfg.Places}
+	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, stepRecords: stepRecords, onDamage: cfg.OnDamage, onIO: cfg.OnIO, places: cfg.Places}
 	if v.packs = cfg.Packs; v.packs == nil {
 		v.packs = content.NoPacks{}
 	}
@@ -179,6 +184,8 @@ func (v *Volume) load(restoring bool) error {
 	v.cache.clear()
 	v.state, v.checkpoint, v.valid = state{}, 0, false
 	v.exports, v.handles, v.space = nil, newHandles(nil, nil), space{}
+	v.datasets, v.counters = newDatasets(), map[counterKey]Usage{}
+	v.working.Store(false)
 	v.clients.clear()
 	b, err := get(v.store, keyValid)
 	if err != nil {
@@ -254,16 +261,29 @@ func (v *Volume) loadRecords() error {
 		return err
 	}
 	v.handles = newHandles(secret, v.exports)
+	if err := v.datasets.load(v.store); err != nil {
+		return err
+	}
+	err = v.store.Scan(jobKey{}.encode(), jobKey{kind: firstQueue}.encode(), func(_, _ []byte) bool {
+		v.working.Store(true)
+		return false
+	})
+	if err != nil {
+		return err
+	}
 	return v.clients.load(v.store)
 }
 
 // format creates the empty file system. It has no inputs, so replicas that start empty are
 // identical.
 func (v *Volume) format() error {
-	root := &Inode{Ino: RootIno, Gen: 1, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno}
+	root := &Inode{Ino: RootIno, Gen: 1, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno, dataset: RootIno}
 	v.state = state{nextIno: RootIno + 1, inodes: 1, version: clusterversion.Oldest, used: root.cost()}
 	var b store.Batch
 	b.Set(inodeKey(RootIno), encodeInode(root))
+	for _, key := range countersOf(root) {
+		key.set(&b, root.usage())
+	}
 	b.Set(keyState, v.state.encode())
 	if err := v.store.Commit(&b); err != nil {
 		return fmt.Errorf("format: %w", err)
@@ -361,5 +381,24 @@ func (v *Volume) View(fn func(tx *Tx)) {
 	tx := v.readTx(0)
 	defer v.endRead(tx)
 	fn(tx)
+	tx.recordsErrno()
 	_ = v.reportDamage(tx.err, false) // fn has already seen the error
+}
+
+// inspect runs fn with a read-only Tx for the volume's own purposes, and returns its error or that
+// of the disk.
+func (v *Volume) inspect(fn func(tx *Tx) error) error {
+	v.mu.RLock()
+	defer v.mu.RUnlock()
+	if !v.valid {
+		return fmt.Errorf("volume %s: %w", v.name, ErrInvalid)
+	}
+	tx := v.readTx(0)
+	defer v.endRead(tx)
+	tx.internal = true
+	err := fn(tx)
+	if tx.recordsErrno() != OK {
+		return v.reportDamage(fmt.Errorf("volume %s: %w", v.name, tx.err), false)
+	}
+	return err
 }

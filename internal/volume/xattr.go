@@ -101,10 +101,17 @@ func (tx *Tx) xattr(n *Inode, name string) (value []byte, found bool, errno Errn
 	if n.xattrs.bytes == 0 {
 		return nil, false, OK
 	}
-	if value, changed := tx.xattrs[xattrID{n.Ino, name}]; changed {
+	if n.preserved() {
+		i := slices.IndexFunc(n.view.xattrs, func(x Xattr) bool { return x.Name == name })
+		if i < 0 {
+			return nil, false, OK
+		}
+		return n.view.xattrs[i].Value, true, OK
+	}
+	if value, changed := tx.xattrs[xattrID{n.Ino.real(), name}]; changed {
 		return value, value != nil, OK
 	}
-	value, err := tx.store.Get(xattrKey(n.Ino, name))
+	value, err := tx.store.Get(xattrKey(n.Ino.real(), name))
 	switch {
 	case errors.Is(err, store.ErrNotFound):
 		return nil, false, OK
@@ -130,9 +137,16 @@ func (tx *Tx) xattrNames(n *Inode) (names []string, errno Errno) {
 	if n.xattrs.bytes == 0 {
 		return nil, OK
 	}
-	err := tx.store.Scan(xattrKey(n.Ino, ""), xattrKey(n.Ino+1, ""), func(key, _ []byte) bool {
+	if n.preserved() {
+		for _, x := range n.view.xattrs {
+			names = append(names, x.Name)
+		}
+		return names, OK
+	}
+	ino := n.Ino.real()
+	err := tx.store.Scan(xattrKey(ino, ""), xattrKey(ino+1, ""), func(key, _ []byte) bool {
 		name := string(key[len(xattrKey(0, "")):])
-		if _, changed := tx.xattrs[xattrID{n.Ino, name}]; !changed {
+		if _, changed := tx.xattrs[xattrID{ino, name}]; !changed {
 			names = append(names, name)
 		}
 		return true
@@ -141,7 +155,7 @@ func (tx *Tx) xattrNames(n *Inode) (names []string, errno Errno) {
 		return nil, tx.fail("list extended attributes", err)
 	}
 	for id, value := range tx.xattrs {
-		if id.ino == n.Ino && value != nil {
+		if id.ino == ino && value != nil {
 			names = append(names, id.name)
 		}
 	}
@@ -151,7 +165,7 @@ func (tx *Tx) xattrNames(n *Inode) (names []string, errno Errno) {
 
 // SetXattr sets an extended attribute.
 func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrMode) (*Inode, Errno) {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(n); errno != OK {
 		return nil, errno
 	}
 	n, errno := tx.checkXattrAccess(c, n, permWrite)
@@ -186,6 +200,9 @@ func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrM
 		case tx.full, !tx.hasSpace(more):
 			return nil, ErrNoSpace
 		}
+		if errno := tx.checkQuota(charge{n, Usage{Bytes: more}}); errno != OK {
+			return nil, errno
+		}
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
@@ -197,7 +214,7 @@ func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrM
 
 // RemoveXattr removes an extended attribute.
 func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
-	if errno := tx.checkWritable(); errno != OK {
+	if errno := tx.checkWritable(n); errno != OK {
 		return nil, errno
 	}
 	n, errno := tx.checkXattrAccess(c, n, permWrite)
@@ -221,12 +238,23 @@ func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
 	return &m, OK
 }
 
-// dropXattrs removes the extended attributes of an inode that is being freed.
+// dropXattrs removes the extended attributes of n, which must be an unpublished copy.
 func (tx *Tx) dropXattrs(n *Inode) {
 	names, _ := tx.xattrNames(n)
 	for _, name := range names {
 		tx.xattrs[xattrID{n.Ino, name}] = nil
 	}
+	n.xattrs.bytes, n.xattrs.list = 0, 0
+}
+
+// allXattrs returns the extended attributes of n, in order. Disk errors are in tx.err.
+func (tx *Tx) allXattrs(n *Inode) (all []Xattr) {
+	names, _ := tx.xattrNames(n)
+	for _, name := range names {
+		value, _, _ := tx.xattr(n, name)
+		all = append(all, Xattr{name, value})
+	}
+	return all
 }
 
 // publishXattrs puts the changes of extended attributes into the entry's batch.

@@ -142,7 +142,7 @@ func (l *listing) add(e volume.DirEntry) bool {
 		// use LOOKUP to get them.
 		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export {
 			n = nil
-		} else if n, errno = l.c.tx.Inode(e.Ino, 0); errno == volume.OK {
+		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == volume.OK {
 			size = plusFixedBytes + name
 		}
 	}

@@ -93,7 +93,7 @@ func (r *readdir) addEntry(ent volume.DirEntry) bool {
 
 // addInode appends an entry with attributes of its inode.
 func (r *readdir) addInode(ent volume.DirEntry) bool {
-	n, st := r.c.tx.Inode(ent.Ino, 0)
+	n, st := r.c.tx.Inode(ent.Ino, ent.Gen)
 	if st == statusOK {
 		n, st = r.c.visibleInode(n, r.c.a.bits)
 	}

@@ -108,10 +108,10 @@ func (c *chunk) decode(b []byte) bool {
 // chunk reads the record of chunk n into c. A chunk without a record is all holes.
 func (t *Txn) chunk(file, n uint64, c *chunk) {
 	key := putKey(&t.keyBuf, PrefixChunk, file, n)
-	if b := t.get(key); b == nil {
+	if b := t.records.Get(key); b == nil {
 		c.data, c.unsealed, c.patched = 0, 0, 0
 	} else if !c.decode(b) {
-		t.fail(corrupt("chunk", key))
+		t.records.Fail(corrupt("chunk", key))
 		*c = chunk{}
 	}
 }
@@ -119,11 +119,11 @@ func (t *Txn) chunk(file, n uint64, c *chunk) {
 // putChunk stores c as changed by the current entry.
 func (t *Txn) putChunk(file, n uint64, c *chunk) {
 	if c.data == 0 {
-		t.delete(Key(PrefixChunk, file, n))
+		t.records.Delete(Key(PrefixChunk, file, n))
 		return
 	}
 	c.version = t.index
-	t.set(Key(PrefixChunk, file, n), c.encode())
+	t.records.Set(Key(PrefixChunk, file, n), c.encode())
 }
 
 var chunks = sync.Pool{New: func() any { return new(chunk) }}
@@ -145,7 +145,7 @@ func (t *Txn) eachChunk(r Range, whole bool, fn func(n uint64, c *chunk) bool) {
 		}
 		return
 	}
-	t.scan(Key(PrefixChunk, r.File, lo), Key(PrefixChunk, r.File, hi), func(key, value []byte) bool {
+	t.records.Scan(Key(PrefixChunk, r.File, lo), Key(PrefixChunk, r.File, hi), func(key, value []byte) bool {
 		_, n, err := splitKey(key)
 		var ok bool
 		if whole {
@@ -154,7 +154,7 @@ func (t *Txn) eachChunk(r Range, whole bool, fn func(n uint64, c *chunk) bool) {
 			_, ok = c.decodeMasks(value)
 		}
 		if err != nil || !ok {
-			t.fail(corrupt("chunk", key))
+			t.records.Fail(corrupt("chunk", key))
 			return false
 		}
 		return fn(n, c)

@@ -52,9 +52,9 @@ func decodeExtent(key, b []byte) (id uint64, e extent, err error) {
 
 // scanExtents calls fn for the extents with keys in [lo, hi), until it returns false.
 func (t *Txn) scanExtents(lo, hi []byte, fn func(id uint64, e extent) bool) {
-	t.scan(lo, hi, func(key, value []byte) bool {
+	t.records.Scan(lo, hi, func(key, value []byte) bool {
 		id, e, err := decodeExtent(key, value)
-		t.fail(err)
+		t.records.Fail(err)
 		return err == nil && fn(id, e)
 	})
 }
@@ -86,10 +86,10 @@ func (t *Txn) extents(prefix byte, r Range) []extent {
 func (t *Txn) cut(prefix byte, r Range) []extent {
 	found := t.overlapping(prefix, r)
 	for i, e := range found {
-		t.delete(Key(prefix, r.File, e.end))
+		t.records.Delete(Key(prefix, r.File, e.end))
 		for _, rest := range [...]extent{e.clip(0, r.First), e.clip(r.End, MaxBlocks)} {
 			if rest.blocks() > 0 {
-				t.set(Key(prefix, r.File, rest.end), rest.encode())
+				t.records.Set(Key(prefix, r.File, rest.end), rest.encode())
 			}
 		}
 		found[i] = e.clip(r.First, r.End)
@@ -101,14 +101,14 @@ func (t *Txn) cut(prefix byte, r Range) []extent {
 // that a file that is written in order needs one record for each pack.
 func (t *Txn) add(prefix byte, id uint64, e extent) {
 	key := Key(prefix, id, e.first)
-	if b := t.get(key); b != nil {
+	if b := t.records.Get(key); b != nil {
 		_, before, err := decodeExtent(key, b)
-		if t.fail(err); err == nil && before.pack == e.pack && (e.pack == 0 || before.at+before.blocks() == e.at) {
-			t.delete(key)
+		if t.records.Fail(err); err == nil && before.pack == e.pack && (e.pack == 0 || before.at+before.blocks() == e.at) {
+			t.records.Delete(key)
 			e.first, e.at = before.first, before.at
 		}
 	}
-	t.set(Key(prefix, id, e.end), e.encode())
+	t.records.Set(Key(prefix, id, e.end), e.encode())
 }
 
 // gaps returns the parts of r that are not in extents, which must be sorted and lie within r.

@@ -59,10 +59,10 @@ func walkPatch(b []byte, fn func(at int, data []byte)) (version uint64, ok bool)
 // patchOf returns the record and the version of a patch that must exist.
 func (t *Txn) patchOf(file, block uint64) (record []byte, version uint64) {
 	key := Key(PrefixPatch, file, block)
-	record = t.get(key)
+	record = t.records.Get(key)
 	version, ok := walkPatch(record, func(int, []byte) {})
 	if !ok {
-		t.fail(corrupt("patch", key))
+		t.records.Fail(corrupt("patch", key))
 	}
 	return record, version
 }
@@ -85,14 +85,14 @@ func (t *Txn) patch(f *File, off uint64, data []byte, size uint64) {
 	}
 	c.patched |= bit
 	t.putChunk(f.ID, n, &c)
-	t.set(Key(PrefixPatch, f.ID, block), p.encode())
+	t.records.Set(Key(PrefixPatch, f.ID, block), p.encode())
 	t.Patched = true
 }
 
 // dropPatches deletes the patches of the blocks of c that mask selects.
 func (t *Txn) dropPatches(file, n uint64, c *chunk, mask uint64) {
 	for i := range eachBit(c.patched & mask) {
-		t.delete(Key(PrefixPatch, file, n*ChunkBlocks+i))
+		t.records.Delete(Key(PrefixPatch, file, n*ChunkBlocks+i))
 	}
 	c.patched &^= mask
 }
@@ -102,11 +102,11 @@ type Patch struct{ File, Block, Version uint64 }
 
 // Patches returns up to limit patches that follow the given one in order of file and block.
 func (t *Txn) Patches(after Patch, limit int) (found []Patch) {
-	t.scan(Key(PrefixPatch, after.File, after.Block+1), []byte{PrefixPatch + 1}, func(key, value []byte) bool {
+	t.records.Scan(Key(PrefixPatch, after.File, after.Block+1), []byte{PrefixPatch + 1}, func(key, value []byte) bool {
 		file, block, err := splitKey(key)
 		version, ok := walkPatch(value, func(int, []byte) {})
 		if err != nil || !ok {
-			t.fail(corrupt("patch", key))
+			t.records.Fail(corrupt("patch", key))
 			return false
 		}
 		found = append(found, Patch{file, block, version})
@@ -118,9 +118,26 @@ func (t *Txn) Patches(after Patch, limit int) (found []Patch) {
 // Fold replaces a block and its patch by data, the block as readers saw it with p. It reports
 // whether it did; it does nothing if the patch has changed since.
 func (t *Txn) Fold(f *File, p Patch, data []byte) bool {
-	version, ok := walkPatch(t.get(Key(PrefixPatch, p.File, p.Block)), func(int, []byte) {})
+	version, ok := walkPatch(t.records.Get(Key(PrefixPatch, p.File, p.Block)), func(int, []byte) {})
 	if ok = ok && version == p.Version; ok {
 		t.replaceBlock(f, p.Block, 0, data[:min(BlockBytes, f.Size-p.Block*BlockBytes)])
 	}
 	return ok
+}
+
+// AddPatch returns the record of a patch that has data at the offset at, laid over the patch in
+// record, which may be nil. If the result would cover the block, it returns the block instead. It is
+// for patches of shared blocks, which the caller stores.
+func AddPatch(record []byte, at uint64, data []byte) (merged, block []byte) {
+	p := new(patch)
+	walkPatch(record, p.put)
+	if p.put(int(at), data); bytes.IndexByte(p.set[:], 0) < 0 {
+		return nil, p.data[:]
+	}
+	return p.encode(), nil
+}
+
+// LayPatch copies the bytes of a patch into a block.
+func LayPatch(block, record []byte) {
+	walkPatch(record, func(at int, data []byte) { copy(block[at:], data) })
 }

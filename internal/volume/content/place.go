@@ -97,9 +97,9 @@ const maxPackBlocks = 1 << 31 / BlockBytes
 
 // Unswept returns up to limit packs that the log has released and that may have dead ranges.
 func (t *Txn) Unswept(limit int) (packs []uint64) {
-	t.scan([]byte{prefixUnswept}, []byte{prefixUnswept + 1}, func(key, _ []byte) bool {
+	t.records.Scan([]byte{prefixUnswept}, []byte{prefixUnswept + 1}, func(key, _ []byte) bool {
 		pack, _, err := splitKey(key)
-		if t.fail(err); err == nil && !t.packs.Holds(pack) {
+		if t.records.Fail(err); err == nil && !t.packs.Holds(pack) {
 			packs = append(packs, pack)
 		}
 		return err == nil && len(packs) < limit
@@ -129,7 +129,7 @@ func (t *Txn) Sweep(pack uint64) Sweep {
 // Swept records that a sweep is done, unless more of its pack has died in the meantime.
 func (t *Txn) Swept(s *Sweep) {
 	if key := Key(prefixUnswept, s.pack, 0); t.number(key) == s.version {
-		t.delete(key)
+		t.records.Delete(key)
 	}
 }
 

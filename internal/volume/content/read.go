@@ -209,15 +209,13 @@ func (p *Plan) readRun(s store.Store, from Source, at place, buf []byte, f *Faul
 // Patch lays the patches over the blocks that Read has put in buf.
 func (p *Plan) Patch(buf []byte) {
 	for _, patch := range p.patches {
-		block := p.slice(buf, patch.block, patch.block+1)
-		walkPatch(patch.record, func(at int, data []byte) { copy(block[at:], data) })
+		LayPatch(p.slice(buf, patch.block, patch.block+1), patch.record)
 	}
 }
 
-// Seek returns the first offset at or after off that is in a hole if hole is true, or that holds
-// data if it is false. It returns the size of f if there is none.
-func (t *Txn) Seek(f *File, off uint64, hole bool) uint64 {
-	first, end := off/BlockBytes, BlocksTo(f.Size)
+// Seek returns the first block in [first, end) that is a hole if hole is true, or that holds data if
+// it is false. It returns end if there is none. The blocks must lie within f.
+func (t *Txn) Seek(f *File, first, end uint64, hole bool) uint64 {
 	found := end
 	switch {
 	case f.dense() && !hole:
@@ -240,7 +238,7 @@ func (t *Txn) Seek(f *File, off uint64, hole bool) uint64 {
 			return true
 		})
 	}
-	return min(max(off, found*BlockBytes), f.Size)
+	return found
 }
 
 // Written returns the first ranges in r whose blocks were written after the index since. Each range

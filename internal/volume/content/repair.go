@@ -3,6 +3,7 @@ package content
 import (
 	"encoding/binary"
 	"errors"
+	"holdfast/internal/storage/store"
 	"slices"
 )
 
@@ -75,10 +76,11 @@ func (t *Txn) Take(b *Blocks) (out Outcome) {
 }
 
 // LoadMissing returns the number of blocks that the records list as missing.
-func LoadMissing(records Records) (uint64, error) {
-	t := Txn{records: records}
+func LoadMissing(records store.Reader) (uint64, error) {
+	var t Txn
+	t.records.Reset(records)
 	n := t.number(Key(prefixCount, 0, 0))
-	return n, t.err
+	return n, t.Err()
 }
 
 // Received records that no block of r is missing.

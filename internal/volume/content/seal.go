@@ -83,7 +83,7 @@ func (t *Txn) NoteLost(s store.Store, from int) {
 		}
 		if op.object != object {
 			n, err := s.ObjectLength(op.object)
-			t.fail(err)
+			t.records.Fail(err)
 			object, length = op.object, uint64(n)
 		}
 		var lost []Range

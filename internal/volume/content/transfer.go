@@ -41,7 +41,7 @@ func (t *Txn) Install(key, value []byte) {
 	file, n, err := splitKey(key)
 	var old, c chunk
 	if err != nil || n >= MaxBlocks/ChunkBlocks || !c.decode(value) {
-		t.fail(corrupt("chunk", key))
+		t.records.Fail(corrupt("chunk", key))
 		return
 	}
 	t.chunk(file, n, &old)
@@ -61,7 +61,7 @@ func (t *Txn) Install(key, value []byte) {
 		}
 		t.lack(r)
 	}
-	t.set(key, value)
+	t.records.Set(key, value)
 }
 
 // Uninstall deletes the chunk records in [lo, hi), which another replica does not have, and frees
@@ -73,13 +73,13 @@ func (t *Txn) Uninstall(lo, hi []byte) {
 		end = MaxBlocks / ChunkBlocks
 	}
 	if err != nil || badEnd != nil || first > end || end > MaxBlocks/ChunkBlocks {
-		t.fail(corrupt("range of chunks", lo))
+		t.records.Fail(corrupt("range of chunks", lo))
 		return
 	}
 	r, some := Range{file, first * ChunkBlocks, end * ChunkBlocks}, false
 	t.eachChunk(r, false, func(uint64, *chunk) bool { some = true; return false })
 	if some {
-		t.deleteRange(lo, Key(PrefixChunk, file, end))
+		t.records.DeleteRange(lo, Key(PrefixChunk, file, end))
 		t.free(r)
 	}
 }
@@ -99,7 +99,7 @@ func (t *Txn) free(r Range) {
 // the inode, so it also works for a file that is partly installed.
 func (t *Txn) Discard(file uint64) {
 	for _, prefix := range [...]byte{PrefixChunk, PrefixAllocated, PrefixPatch} {
-		t.deleteRange(Key(prefix, file, 0), Key(prefix, file+1, 0))
+		t.records.DeleteRange(Key(prefix, file, 0), Key(prefix, file+1, 0))
 	}
 	all := Range{file, 0, MaxBlocks}
 	t.Received(all)
@@ -171,8 +171,8 @@ func (t *Txn) Check(f *File) (records uint64, err error) {
 		}
 		records, at = records+1, e.end
 	}
-	if t.err != nil {
-		return 0, t.err
+	if t.Err() != nil {
+		return 0, t.Err()
 	}
 	if allocated != f.Unwritten || data+allocated != f.Blocks {
 		return bad("another number of blocks than its inode says")

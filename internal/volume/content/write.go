@@ -127,7 +127,7 @@ func (t *Txn) allocated(f *File, r Range) []extent {
 // trimAllocated drops the allocated ranges of a file once they all hold data.
 func (t *Txn) trimAllocated(f *File) {
 	if f.Unwritten == 0 {
-		t.deleteRange(Key(PrefixAllocated, f.ID, 0), Key(PrefixAllocated, f.ID+1, 0))
+		t.records.DeleteRange(Key(PrefixAllocated, f.ID, 0), Key(PrefixAllocated, f.ID+1, 0))
 	}
 }
 
@@ -226,8 +226,8 @@ func (t *Txn) drop(f *File, r Range) {
 	// The chunks in [lo, hi) are dropped without being read.
 	lo, hi := chunksTo(r.First), r.End/ChunkBlocks
 	if lo < hi {
-		t.deleteRange(Key(PrefixChunk, f.ID, lo), Key(PrefixChunk, f.ID, hi))
-		t.deleteRange(Key(PrefixPatch, f.ID, lo*ChunkBlocks), Key(PrefixPatch, f.ID, hi*ChunkBlocks))
+		t.records.DeleteRange(Key(PrefixChunk, f.ID, lo), Key(PrefixChunk, f.ID, hi))
+		t.records.DeleteRange(Key(PrefixPatch, f.ID, lo*ChunkBlocks), Key(PrefixPatch, f.ID, hi*ChunkBlocks))
 	}
 	if r.First%ChunkBlocks != 0 {
 		t.dropInChunk(r, lo-1)

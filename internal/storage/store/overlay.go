@@ -1,0 +1,142 @@
+package store
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"slices"
+)
+
+// Reader is the metadata that an Overlay reads. Store implements it.
+type Reader interface {
+	Get(key []byte) ([]byte, error)
+	Scan(lo, hi []byte, fn func(key, value []byte) bool) error
+}
+
+// Overlay collects changes to metadata, which its own reads see. No value may be empty. The first
+// error is kept (Err), and later reads then find nothing. It takes many changes in linear time only
+// if they come in the order of their keys. An Overlay is not safe for concurrent use.
+type Overlay struct {
+	base   Reader
+	points []Op // OpSet and OpDelete, sorted by key
+	ranges []Op // OpDeleteRange; points take precedence
+	err    error
+}
+
+// Reset drops all changes, and makes o read from base.
+func (o *Overlay) Reset(base Reader) {
+	clear(o.points)
+	*o = Overlay{base: base, points: o.points[:0]}
+}
+
+// Err returns the first error.
+func (o *Overlay) Err() error { return o.err }
+
+// Fail records err, unless it is nil or there is an earlier error.
+func (o *Overlay) Fail(err error) {
+	if o.err == nil {
+		o.err = err
+	}
+}
+
+// Len returns the number of changes.
+func (o *Overlay) Len() int { return len(o.points) + len(o.ranges) }
+
+// Publish appends the changes to b.
+func (o *Overlay) Publish(b *Batch) { b.Ops = append(append(b.Ops, o.ranges...), o.points...) }
+
+func (o *Overlay) find(key []byte) (int, bool) {
+	return slices.BinarySearchFunc(o.points, key, func(op Op, key []byte) int { return bytes.Compare(op.Key, key) })
+}
+
+func (o *Overlay) change(op Op) {
+	if i, ok := o.find(op.Key); ok {
+		o.points[i] = op
+	} else {
+		o.points = slices.Insert(o.points, i, op)
+	}
+}
+
+// Set adds or replaces a key. It retains both slices.
+func (o *Overlay) Set(key, value []byte) { o.change(Op{Kind: OpSet, Key: key, Value: value}) }
+
+// Delete removes a key. It retains the slice.
+func (o *Overlay) Delete(key []byte) { o.change(Op{Kind: OpDelete, Key: key}) }
+
+// fewKeys is the number of keys up to which DeleteRange deletes them one by one. A range deletion
+// slows down all reads until it is compacted away.
+const fewKeys = 64
+
+// DeleteRange deletes the keys in [lo, hi).
+func (o *Overlay) DeleteRange(lo, hi []byte) {
+	var keys [][]byte
+	o.Scan(lo, hi, func(key, _ []byte) bool {
+		keys = append(keys, bytes.Clone(key))
+		return len(keys) <= fewKeys
+	})
+	if len(keys) <= fewKeys {
+		for _, key := range keys {
+			o.Delete(key)
+		}
+		return
+	}
+	from, _ := o.find(lo)
+	to, _ := o.find(hi)
+	o.points = slices.Delete(o.points, from, to)
+	o.ranges = append(o.ranges, Op{Kind: OpDeleteRange, Key: lo, Value: hi})
+}
+
+func (o *Overlay) deleted(key []byte) bool {
+	return slices.ContainsFunc(o.ranges, func(op Op) bool {
+		return bytes.Compare(op.Key, key) <= 0 && bytes.Compare(key, op.Value) < 0
+	})
+}
+
+// Get returns the value of a key, or nil. The caller must not change it.
+func (o *Overlay) Get(key []byte) []byte {
+	if i, ok := o.find(key); ok {
+		return o.points[i].Value
+	}
+	if o.err != nil || o.deleted(key) {
+		return nil
+	}
+	b, err := o.base.Get(key)
+	if err != nil && !errors.Is(err, ErrNotFound) {
+		o.Fail(fmt.Errorf("read the record %x: %w", key, err))
+	}
+	return b
+}
+
+// Scan is like Store.Scan. fn must not change o.
+func (o *Overlay) Scan(lo, hi []byte, fn func(key, value []byte) bool) {
+	if o.err != nil || bytes.Compare(lo, hi) >= 0 {
+		return
+	}
+	from, _ := o.find(lo)
+	to, _ := o.find(hi)
+	newer, more := o.points[from:to], true
+	next := func() {
+		op := newer[0]
+		newer, more = newer[1:], op.Kind == OpDelete || fn(op.Key, op.Value)
+	}
+	err := o.base.Scan(lo, hi, func(key, value []byte) bool {
+		for more && len(newer) > 0 && bytes.Compare(newer[0].Key, key) < 0 {
+			next()
+		}
+		switch {
+		case !more:
+		case len(newer) > 0 && bytes.Equal(newer[0].Key, key):
+			next()
+		case !o.deleted(key):
+			more = fn(key, value)
+		}
+		return more
+	})
+	if err != nil {
+		o.Fail(fmt.Errorf("read the records from %x: %w", lo, err))
+		return
+	}
+	for more && len(newer) > 0 {
+		next()
+	}
+}

@@ -1,0 +1,221 @@
+package volume
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"slices"
+)
+
+// DiffKind is the type of a Difference.
+type DiffKind string
+
+// The values of DiffKind.
+const (
+	DiffAdded    DiffKind = "added"
+	DiffRemoved  DiffKind = "removed"
+	DiffModified DiffKind = "modified"
+	DiffRenamed  DiffKind = "renamed"
+)
+
+// Difference is a path that differs between two states of a dataset. Paths are relative to the
+// dataset, and start with a slash.
+type Difference struct {
+	Kind    DiffKind
+	Type    FileType
+	Path    string
+	OldPath string // DiffRenamed only
+}
+
+// Diff returns up to limit differences between two snapshots, given by name, sorted by path. If to is
+// empty, it stands for the current files. more reports whether others were left out. A directory is
+// modified only if its owner, mode or extended attributes are.
+func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []Difference, more bool, err error) {
+	c := comparison{limit: limit}
+	d := differ{emit: c.add}
+	c.d = &d
+	current := &snapshot{index: liveEpoch - 1}
+	for done := false; !done && !c.more; {
+		done, err = v.differStep(ctx, &d, path, func(ds *dataset) (base, target *snapshot, ok bool) {
+			if base, target = ds.named(from), ds.named(to); to == "" {
+				target = current
+			}
+			return base, target, base != nil && target != nil
+		})
+		if err != nil {
+			return nil, false, err
+		}
+	}
+	found, err = c.paths(&pathsIn{ctx: ctx, v: v, root: d.ds.Root, s: d.base}, &pathsIn{ctx: ctx, v: v, root: d.ds.Root, s: d.target})
+	slices.SortFunc(found, func(a, b Difference) int { return cmp.Or(cmp.Compare(a.Path, b.Path), cmp.Compare(b.Kind, a.Kind)) })
+	return found[:min(len(found), limit)], c.more || len(found) > limit, err
+}
+
+// comparison collects the changes of a Diff.
+type comparison struct {
+	d     *differ
+	limit int
+	more  bool
+
+	removed, added []placed
+	modified       []placed // without names
+	// unchanged is the last file whose attributes are the same, and whose data may differ.
+	unchanged *Inode
+}
+
+// placed is a name of an inode.
+type placed struct {
+	ino, dir Ino
+	typ      FileType
+	name     string
+}
+
+func (c *comparison) add(change *Change) bool {
+	// A rename is two changes.
+	if c.more = len(c.modified)+max(len(c.removed), len(c.added)) > c.limit; c.more {
+		return false
+	}
+	modify := func(n *Inode) {
+		c.modified, c.unchanged = append(c.modified, placed{ino: n.Ino.real(), dir: n.Parent.real(), typ: n.Type}), nil
+	}
+	switch a, b := change.before, change.after; change.Kind {
+	case ChangeUnlink:
+		c.removed = append(c.removed, placed{b.Ino, a.Ino.real(), b.Type, change.Name})
+	case ChangeLink:
+		c.added = append(c.added, placed{b.Ino, a.Ino.real(), b.Type, change.Name})
+	case ChangeInode:
+		switch c.unchanged = nil; {
+		case a == nil || a.Nlink == 0 || a.Change == b.Change:
+		case change.Fresh || !sameAttributes(c.d.tx.attributes(a), change.Attr):
+			modify(b)
+		default:
+			c.unchanged = b
+		}
+	case ChangeData, ChangeZero:
+		if c.unchanged != nil {
+			modify(c.unchanged)
+		}
+	}
+	return true
+}
+
+func sameAttributes(a, b FileAttr) bool {
+	return a.Mode == b.Mode && a.UID == b.UID && a.GID == b.GID && a.Size == b.Size && (a.Type == TypeDir || a.Mtime == b.Mtime) &&
+		slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y Xattr) bool { return x.Name == y.Name && bytes.Equal(x.Value, y.Value) })
+}
+
+// paths turns the changes into differences.
+func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
+	removed := map[Ino][]placed{}
+	for _, p := range c.removed {
+		removed[p.ino] = append(removed[p.ino], p)
+	}
+	for _, p := range c.added {
+		d := Difference{Kind: DiffAdded, Type: p.typ, Path: now.of(p)}
+		if from := removed[p.ino]; len(from) > 0 {
+			d.Kind, d.OldPath, removed[p.ino] = DiffRenamed, old.of(from[0]), from[1:]
+		}
+		found = append(found, d)
+	}
+	for _, names := range removed {
+		for _, p := range names {
+			found = append(found, Difference{Kind: DiffRemoved, Type: p.typ, Path: old.of(p)})
+		}
+	}
+	now.name(c.modified)
+	for _, p := range c.modified {
+		if p.name != "" || p.ino == now.root {
+			found = append(found, Difference{Kind: DiffModified, Type: p.typ, Path: cmp.Or(now.of(p), "/")})
+		}
+	}
+	return found, cmp.Or(old.err, now.err)
+}
+
+// pathsIn finds paths in a snapshot. It keeps the first error.
+type pathsIn struct {
+	ctx  context.Context
+	v    *Volume
+	root Ino
+	s    *snapshot
+	dirs map[Ino]placed // the subdirectories of all directories that were read
+	err  error
+}
+
+// read calls fn for the entries of a directory, and returns its parent.
+func (p *pathsIn) read(dir Ino, fn func(e placed)) (parent Ino) {
+	for next := uint64(0); next < endCookie && p.err == nil; {
+		p.err = p.v.inspect(func(tx *Tx) error {
+			n := tx.versionOf(p.root, dir, p.s)
+			if n == nil || n.Type != TypeDir {
+				next = endCookie
+				return nil
+			}
+			if parent = n.Parent.real(); fn == nil {
+				next = endCookie
+				return nil
+			}
+			var entries []DirEntry
+			entries, next = tx.entryPage(n, next, endCookie, stepRecords)
+			for _, e := range entries {
+				fn(placed{e.Ino.real(), dir, e.Type, e.Name})
+			}
+			return p.ctx.Err()
+		})
+	}
+	return parent
+}
+
+// of returns the path of a name.
+func (p *pathsIn) of(at placed) (path string) {
+	if p.dirs == nil {
+		p.dirs = map[Ino]placed{}
+	}
+	for depth := 0; at.ino != p.root; depth++ {
+		path = "/" + at.name + path
+		if _, known := p.dirs[at.dir]; !known && at.dir != p.root {
+			p.read(p.read(at.dir, nil), func(e placed) {
+				if e.typ == TypeDir {
+					p.dirs[e.ino] = e
+				}
+			})
+		}
+		next, known := p.dirs[at.dir]
+		switch {
+		case at.dir == p.root:
+			return path
+		case !known || depth > maxWalkDepth: // the current files have changed meanwhile
+			return "/?" + path
+		}
+		at = next
+	}
+	return path
+}
+
+// name fills in a name for each inode. It walks the tree only if the hints in the inodes are wrong,
+// which takes a hard link.
+func (p *pathsIn) name(all []placed) {
+	wanted, hints := map[Ino]*placed{}, map[Ino]bool{}
+	for i := range all {
+		if all[i].ino != p.root {
+			wanted[all[i].ino], hints[all[i].dir] = &all[i], true
+		}
+	}
+	note := func(e placed) {
+		if at := wanted[e.ino]; at != nil {
+			*at = e
+			delete(wanted, e.ino)
+		}
+	}
+	for dir := range hints {
+		p.read(dir, note)
+	}
+	for stack := []Ino{p.root}; len(stack) > 0 && len(wanted) > 0 && p.err == nil; {
+		dir := stack[len(stack)-1]
+		stack = stack[:len(stack)-1]
+		p.read(dir, func(e placed) {
+			if note(e); e.typ == TypeDir {
+				stack = append(stack, e.ino)
+			}
+		})
+	}
+}
