@@ -62,16 +62,15 @@ func (w *worker) reclaimInode(root Ino, epoch, previous uint64, at *position) (d
 		m.end()
 		w.changeQuietly(m.n)
 	}
-	if !done {
-		return false
-	}
-	w.records.Delete(changedKey(root, epoch, at.ino))
 	if _, errno := w.record(at.ino); previous != 0 && errno == OK {
 		w.records.Set(changedKey(root, previous, at.ino), present)
 	} else if previous != 0 {
 		w.records.Delete(changedKey(root, previous, at.ino))
 	}
-	return true
+	if done {
+		w.records.Delete(changedKey(root, epoch, at.ino))
+	}
+	return done
 }
 
 func (w *worker) reclaimVersions(m *mapper, epoch, previous uint64, at *position) (done bool) {

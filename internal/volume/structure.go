@@ -26,9 +26,9 @@ const maxCounter = 1 << 62
 // structureChecker checks the invariants that Apply and the read operations rely on. It uses 16
 // bytes of memory for each inode, and more for directories and inodes with extended attributes.
 type structureChecker struct {
-	store store.Store
-	hash  func(name string) uint64
-	state state
+	store    store.Store
+	hash     func(name string) uint64
+	state    state
 	counters map[counterKey]Usage // of usage
 	// blockRecords is the number of records of package content that belong to files.
 	blockRecords uint64

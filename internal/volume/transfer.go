@@ -212,12 +212,12 @@ func (tx *Tx) beginTransfer(c *BeginTransfer) *refusal {
 	case ds != nil && ds.Mirror && ds.receiving():
 		tx.abandon(ds)
 		return tx.dataset(ds.Root).idle()
+	case ds != nil && ds.Transfer != nil:
+		r = ds.idle()
 	case c.Base == "":
 		ds, r = tx.emptyDataset(c.Path)
 	case ds == nil:
 		_, r = tx.datasetAt(c.Path)
-	case ds.Transfer != nil:
-		r = ds.idle()
 	case !ds.Mirror:
 		r = refuse(ErrConflict, "%s is not a mirror", c.Path)
 	case ds.Matches == 0 || ds.withIndex(ds.Matches).ID != c.Base:
