@@ -1,0 +1,93 @@
+// Package miniotest runs MinIO on loopback for long tests.
+package miniotest
+
+import (
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+)
+
+const (
+	user, password = "holdfast", "only-for-tests"
+
+	// Bucket exists on every Server, and Credentials is a credentials file for it.
+	Bucket      = "backups"
+	Credentials = "aws_access_key_id=" + user + "\naws_secret_access_key=" + password + "\n"
+)
+
+// Server is a MinIO process.
+type Server struct {
+	Endpoint string
+
+	t                     testing.TB
+	program, address, dir string
+	cmd                   *exec.Cmd
+}
+
+// Start starts a server that ends with the test. It skips the test unless LAB_LONG is set.
+func Start(t testing.TB) *Server {
+	if os.Getenv("LAB_LONG") == "" {
+		t.Skip("needs MinIO; set LAB_LONG=1")
+	}
+	s := &Server{t: t, program: find(t), dir: t.TempDir()}
+	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.address, s.Endpoint = ln.Addr().String(), "http://"+ln.Addr().String()
+	ln.Close()
+	t.Cleanup(s.Stop)
+	s.Restart()
+	return s
+}
+
+// find returns MinIO's program, which `./dev test-long` installs from conda-forge.
+func find(t testing.TB) string {
+	cache, _ := os.UserCacheDir() // without it, only PATH is searched
+	for _, name := range []string{filepath.Join(cache, "holdfast-test/minio/bin/minio"), "minio"} {
+		if program, err := exec.LookPath(name); err == nil {
+			return program
+		}
+	}
+	t.Skip("needs minio in PATH; `./dev test-long` installs it with micromamba")
+	return ""
+}
+
+// Restart starts a stopped server with its data, and waits until it responds.
+func (s *Server) Restart() {
+	s.cmd = exec.Command(s.program, "server", "--quiet", "--address", s.address, filepath.Join(s.dir, "data"))
+	s.cmd.Env = []string{"HOME=" + s.dir, "PATH=" + os.Getenv("PATH"), "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := s.cmd.Start(); err != nil {
+		s.t.Fatal(err)
+	}
+	c, err := minio.New(s.address, &minio.Options{Creds: credentials.NewStaticV4(user, password, ""), MaxRetries: 1})
+	if err != nil {
+		s.t.Fatal(err)
+	}
+	for begin := time.Now(); ; time.Sleep(100 * time.Millisecond) {
+		err := c.MakeBucket(s.t.Context(), Bucket, minio.MakeBucketOptions{})
+		if err == nil || minio.ToErrorResponse(err).Code == minio.BucketAlreadyOwnedByYou {
+			return
+		}
+		if time.Since(begin) > 2*time.Minute {
+			s.t.Fatalf("MinIO has not started: %v", err)
+		}
+	}
+}
+
+// Stop kills the server.
+func (s *Server) Stop() {
+	if s.cmd != nil && s.cmd.Process != nil {
+		_ = s.cmd.Process.Kill() // it may have exited
+		_ = s.cmd.Wait()
+		s.cmd = nil
+	}
+}
