@@ -1,0 +1,36 @@
+// Package repository keeps the backups of one job in a bucket. It stores the changes that
+// volume.Send yields, and yields any backup again as changes that start from nothing.
+//
+// # Objects
+//
+//	format                the format's version, the owner, and a check of the key; plain JSON
+//	sessions/S            an empty object by which the writer S claims the repository
+//	catalogs/S-N-a, -b    two copies of the list of backups, and an unfinished one's progress
+//	manifests/S-N         one backup: the tables of each export
+//	packs/S-N             about 16 MiB of frames, which hold either file data or a table
+//
+// No object is ever modified. Everything but the first two kinds consists of frames: a length
+// (u32, big-endian) and a Zstandard frame that is either sealed with XChaCha20-Poly1305 or followed
+// by a SHA-256. Both cover the object's name and the frame's offset, so frames cannot be swapped.
+//
+// # Tables
+//
+// An export is a stack of sorted tables, as in a log-structured merge tree. Their records are
+// inodes, directory entries, and extents that point into packs, and newer records hide older ones.
+// A backup shares the tables of its predecessor and adds one with the changes, so any backup can be
+// deleted without touching the others. Tables of similar size are merged, which keeps the stack
+// logarithmic. When much of the data is hidden, the whole stack is merged, and the rest of the
+// mostly dead packs is copied. A pack is deleted when no table of any backup refers to it.
+//
+// Memory holds a bounded number of records, the tables' indexes (one entry per 64 KiB of records),
+// and one entry per pack.
+//
+// # Writers
+//
+// A leader that was deposed may still be writing, and no clock is trusted. Each writer therefore
+// first claims a session number above all that it sees, and then reads the last catalog. After it
+// has written a catalog, it lists the sessions, and stops if there is a later one. Otherwise every
+// later writer will start from this catalog or a successor, and it is safe to delete the objects of
+// this and earlier sessions that the catalog does not refer to. Catalogs are ordered by session, so
+// one that a former writer adds late is ignored, or else is read before anything was deleted.
+package repository

@@ -1,0 +1,277 @@
+package repository
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+
+	"holdfast/internal/volume"
+)
+
+// Reader reads one backup. It is not safe for concurrent use.
+type Reader struct {
+	Backup
+	trees []tree
+	f     *frameReader
+}
+
+// Read opens the backup with the given name, or the newest if the name is empty.
+func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
+	all, err := r.Backups(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if len(all) == 0 {
+		return nil, fmt.Errorf("%s holds %w", r.bucket, ErrNone)
+	}
+	for _, b := range slices.Backward(all) {
+		if name == "" || b.Name == name {
+			rd := &Reader{Backup: b, f: r.newFrameReader()}
+			return rd, r.getJSON(ctx, b.Manifest, &rd.trees)
+		}
+	}
+	return nil, fmt.Errorf("backup %q %w in %s: `holdfast backup list` shows the backups", name, ErrNotFound, r.bucket)
+}
+
+// Exports returns the paths of the backup's exports.
+func (rd *Reader) Exports() (paths []string) {
+	for i := range rd.trees {
+		paths = append(paths, rd.trees[i].Path)
+	}
+	slices.Sort(paths)
+	return paths
+}
+
+// Selection is the part of a backup to restore.
+type Selection struct {
+	Export string
+	// Path is a file or directory, relative to the export. It is empty for the whole export.
+	Path string
+	// As, if set, makes the selection the only entry of a top directory, under this name. Otherwise
+	// the selection is the top directory itself.
+	As string
+	// Skip is the number of changes that have been applied already. Their data is not read.
+	Skip uint64
+}
+
+// Changes yields the changes that create a selection from nothing, in batches. done is the value of
+// Selection.Skip that continues after a batch. A batch is valid only during the call.
+func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes []volume.Change, done uint64) error) error {
+	w, top, err := rd.find(ctx, sel)
+	if err != nil {
+		return err
+	}
+	w.yield = yield
+	if w.path = []string{sel.Export, sel.Path}; sel.As == "" {
+		err = w.file(ctx, top, 0, "")
+	} else if err = w.emit(ctx, volume.Change{Kind: volume.ChangeInode, ID: volume.RootID, Attr: volume.FileAttr{Type: volume.TypeDir, Mode: 0o700}}, nil); err == nil {
+		w.shift = 1 // makes room for that directory
+		err = w.file(ctx, top, volume.RootID, sel.As)
+	}
+	if errors.Is(err, ErrDamaged) {
+		return fmt.Errorf("%s: %w", path.Join(w.path...), err)
+	} else if err != nil {
+		return err
+	}
+	return w.flush()
+}
+
+// Check returns an error if the backup does not have a selection.
+func (rd *Reader) Check(ctx context.Context, sel Selection) error {
+	_, _, err := rd.find(ctx, sel)
+	return err
+}
+
+// find returns the top file of a selection.
+func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id volume.FileID, err error) {
+	t := findTree(rd.trees, sel.Export)
+	if t == nil {
+		return nil, 0, fmt.Errorf("export %s %w in backup %s", sel.Export, ErrNotFound, rd.Name)
+	}
+	w = &walker{f: rd.f, skip: sel.Skip, seen: map[volume.FileID]uint64{}, above: map[volume.FileID]bool{}}
+	if w.stack, err = rd.f.indexes(ctx, t.Tables); err != nil {
+		return nil, 0, err
+	}
+	id = volume.RootID
+	for _, name := range strings.FieldsFunc(sel.Path, func(r rune) bool { return r == '/' }) {
+		records, want := rd.f.scan(ctx, w.stack, id, id), key{id: id, kind: kindEntry, name: name}
+		r, err := records()
+		for err == nil && r != nil && r.compare(&want) < 0 {
+			r, err = records()
+		}
+		if err != nil {
+			return nil, 0, err
+		}
+		if r == nil || r.key != want || r.child == 0 {
+			return nil, 0, fmt.Errorf("%s %w in backup %s", path.Join(sel.Export, sel.Path), ErrNotFound, rd.Name)
+		}
+		id = r.child
+	}
+	return w, id, nil
+}
+
+// Verify reads everything that a restore would, and checks it. It calls progress with the number of
+// names and bytes of data so far.
+func (rd *Reader) Verify(ctx context.Context, progress func(names, bytes uint64)) error {
+	var names, bytes uint64
+	for _, export := range rd.Exports() {
+		err := rd.Changes(ctx, Selection{Export: export}, func(changes []volume.Change, _ uint64) error {
+			for i := range changes {
+				if bytes += uint64(len(changes[i].Data)); changes[i].Kind == volume.ChangeLink {
+					names++
+				}
+			}
+			if _, err := volume.DecodeBatch((&volume.Batch{Changes: changes}).Encode()); err != nil {
+				return damaged("%v", err)
+			}
+			progress(names, bytes)
+			return context.Cause(ctx)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const (
+	// maxSeenWords bounds walker.seen, which is enough for 130 million files with dense IDs. Beyond
+	// it, a file with several names may be sent again. The order of changes depends on both
+	// constants.
+	maxSeenWords = 2 << 20
+	// entriesAtOnce is how many entries of a directory are visited in the order of their IDs, which
+	// is roughly the order of their records and their data.
+	entriesAtOnce = 1 << 16
+)
+
+// walker visits a tree depth first.
+type walker struct {
+	f     *frameReader
+	stack []*index
+	shift volume.FileID            // is added to the IDs
+	seen  map[volume.FileID]uint64 // a bitmap of the files that were sent
+	above map[volume.FileID]bool   // the directories that are being visited
+	path  []string
+
+	skip, done uint64
+	batch      []volume.Change
+	batchBytes int
+	yield      func([]volume.Change, uint64) error
+}
+
+// file sends a file and its name in the directory parent, if there is one.
+func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string) error {
+	link := volume.Change{Kind: volume.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
+	records := w.f.scan(ctx, w.stack, id, id)
+	n, err := records()
+	if err != nil {
+		return err
+	}
+	if n == nil || n.attr == nil {
+		return damaged("the file has no inode")
+	}
+	if seen := w.visit(id); w.above[id] || seen && n.attr.Type == volume.TypeDir {
+		return damaged("the directory has two names")
+	} else if seen {
+		return w.emit(ctx, link, nil)
+	}
+	err = w.emit(ctx, volume.Change{Kind: volume.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == volume.TypeFile}, nil)
+	if err == nil && parent != 0 {
+		err = w.emit(ctx, link, nil)
+	}
+	if err != nil {
+		return err
+	}
+	if n.attr.Type == volume.TypeDir {
+		return w.directory(ctx, id, records)
+	}
+	return records.each(func(r *record) error {
+		if r.isTombstone() {
+			return nil
+		} else if r.kind != kindExtent || r.end() > n.attr.Size {
+			return damaged("the file has a stray record")
+		}
+		return w.emit(ctx, volume.Change{Kind: volume.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r)
+	})
+}
+
+// visit marks a file as seen, and reports whether it already was.
+func (w *walker) visit(id volume.FileID) bool {
+	if len(w.seen) == maxSeenWords {
+		clear(w.seen)
+	}
+	word, bit := w.seen[id/64], uint64(1)<<(id%64)
+	w.seen[id/64] = word | bit
+	return word&bit != 0
+}
+
+func (w *walker) directory(ctx context.Context, id volume.FileID, records source) error {
+	w.above[id] = true
+	defer delete(w.above, id)
+	type entry struct {
+		name  string
+		child volume.FileID
+	}
+	var entries []entry
+	visit := func() error {
+		slices.SortStableFunc(entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
+		for _, e := range entries {
+			w.path = append(w.path, e.name)
+			if err := w.file(ctx, e.child, id+w.shift, e.name); err != nil {
+				return err
+			}
+			w.path = w.path[:len(w.path)-1]
+		}
+		entries = entries[:0]
+		return context.Cause(ctx)
+	}
+	err := records.each(func(r *record) error {
+		if r.child != 0 {
+			entries = append(entries, entry{r.name, r.child})
+		}
+		if len(entries) < entriesAtOnce {
+			return nil
+		}
+		return visit()
+	})
+	if err != nil {
+		return err
+	}
+	return visit()
+}
+
+// emit adds a change to the batch, with the data of an extent if there is one.
+func (w *walker) emit(ctx context.Context, c volume.Change, extent *record) (err error) {
+	if w.done < w.skip {
+		w.done++
+		return nil
+	}
+	if extent != nil {
+		if c.Data, err = w.f.data(ctx, extent); err != nil {
+			return err
+		}
+	}
+	size := len(c.Data) + len(c.Attr.Target)
+	for _, x := range c.Attr.Xattrs {
+		size += len(x.Name) + len(x.Value)
+	}
+	if len(w.batch) == volume.MaxBatchChanges || w.batchBytes+size > volume.MaxBatchData {
+		if err := w.flush(); err != nil {
+			return err
+		}
+	}
+	w.batch, w.batchBytes, w.done = append(w.batch, c), w.batchBytes+size, w.done+1
+	return nil
+}
+
+func (w *walker) flush() error {
+	batch := w.batch
+	if w.batch, w.batchBytes = batch[:0], 0; len(batch) == 0 {
+		return nil
+	}
+	return w.yield(batch, w.done)
+}

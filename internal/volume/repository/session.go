@@ -1,0 +1,341 @@
+package repository
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strconv"
+	"time"
+
+	"holdfast/internal/volume"
+)
+
+// ErrSuperseded means that another writer has claimed the repository.
+var ErrSuperseded = errors.New("another node has started to write to the repository")
+
+// Session is the right to write to a repository until the next call of Claim by anyone. It is not
+// safe for concurrent use, and must be dropped after an error.
+type Session struct {
+	r       *Repository
+	last    objectID
+	catalog catalog
+	saved   time.Time // when the catalog was last read or written
+	added   uint64    // bytes that the catalog does not count yet
+}
+
+// sessionOf returns the session that wrote an object, given its name within its directory.
+func sessionOf(name string) (uint64, bool) {
+	const digits = 16
+	n, err := strconv.ParseUint(name[:min(len(name), digits)], 16, 64)
+	return n, err == nil && len(name) >= digits
+}
+
+func (r *Repository) lastSession(ctx context.Context, dir string) (last uint64, err error) {
+	names, err := r.bucket.List(ctx, dir)
+	for _, name := range names {
+		if n, ok := sessionOf(name); ok {
+			last = max(last, n)
+		}
+	}
+	return last, err
+}
+
+// Claim starts a session.
+func (r *Repository) Claim(ctx context.Context) (*Session, error) {
+	claimed, err := r.lastSession(ctx, sessionsDir)
+	if err != nil {
+		return nil, err
+	}
+	// A copy of the repository may have lost the claims, which are empty objects.
+	wrote, err := r.lastSession(ctx, catalogsDir)
+	if err != nil {
+		return nil, err
+	}
+	s := &Session{r: r, last: objectID{Session: (max(claimed, wrote)>>32+1)<<32 | uint64(rand.Uint32())}, saved: time.Now()}
+	if err := r.bucket.Put(ctx, s.claim(), nil); err != nil {
+		return nil, err
+	}
+	if s.catalog, err = r.readCatalog(ctx); err != nil || wrote != 0 {
+		return s, err
+	}
+	// Without this check, the packs of backups whose catalog was lost would be deleted.
+	if packs, err := r.lastSession(ctx, packsDir); err != nil {
+		return nil, err
+	} else if packs != 0 {
+		return nil, damaged("%s has data but no catalog: restore its directory %q, or use a new location", r.bucket, catalogsDir)
+	}
+	return s, s.commit(ctx)
+}
+
+func (s *Session) claim() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.last.Session) }
+
+func (s *Session) newID() objectID {
+	s.last.Number++
+	return s.last
+}
+
+// commit writes the catalog.
+func (s *Session) commit(ctx context.Context) error {
+	if p := s.catalog.Pending; p != nil {
+		p.Backup.AddedBytes, s.added = p.Backup.AddedBytes+s.added, 0
+	}
+	name := s.newID().in(catalogsDir)
+	for _, suffix := range []string{"-a", "-b"} {
+		if err := s.r.putJSON(ctx, name+suffix, &s.catalog); err != nil {
+			return err
+		}
+	}
+	s.saved = time.Now()
+	if last, err := s.r.lastSession(ctx, sessionsDir); err != nil {
+		return err
+	} else if last != s.last.Session {
+		return ErrSuperseded
+	}
+	return s.sweep(ctx, catalogsDir, map[string]bool{name + "-a": true, name + "-b": true})
+}
+
+// Backups returns the complete backups, oldest first.
+func (s *Session) Backups() []Backup { return slices.Clone(s.catalog.Backups) }
+
+// Pending returns the unfinished backup and its exports, if there is one.
+func (s *Session) Pending() (b Backup, exports []string) {
+	if p := s.catalog.Pending; p != nil {
+		for i := range p.Exports {
+			exports = append(exports, p.Exports[i].Path)
+		}
+		b = Backup{Name: p.Backup.Name, ID: p.Backup.ID, Time: p.Backup.Time}
+	}
+	return b, exports
+}
+
+// NeedsPruning reports whether Prune has yet to succeed after the last backup.
+func (s *Session) NeedsPruning() bool { return s.catalog.Unpruned }
+
+// Export is an export of which a snapshot is to be saved.
+type Export struct {
+	Path  string
+	Usage volume.Usage
+	// HasBase means that the snapshot of the newest backup still exists, and is to be used.
+	HasBase bool
+	// Send is volume.Send for this export and snapshot.
+	Send func(base string, cursor []byte, yield func(changes []volume.Change, cursor []byte) error) error
+}
+
+// Save adds a backup, of which b gives the name, the ID and the time. If the unfinished backup has
+// this ID, Save continues it.
+func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup, error) {
+	c := &s.catalog
+	if c.Pending == nil || c.Pending.Backup.ID != b.ID {
+		c.Pending = &progress{Backup: b}
+	}
+	var base string
+	var before []tree
+	if n := len(c.Backups); n > 0 && slices.ContainsFunc(exports, func(x Export) bool { return x.HasBase }) {
+		base = c.Backups[n-1].ID
+		// If the manifest is damaged, all exports start from nothing.
+		if err := s.r.getJSON(ctx, c.Backups[n-1].Manifest, &before); err != nil && !errors.Is(err, ErrDamaged) {
+			return b, err
+		}
+	}
+	trees := make([]tree, len(exports))
+	for i, x := range exports {
+		trees[i].Path = x.Path
+		if t := findTree(before, x.Path); t != nil && x.HasBase {
+			trees[i].Tables, trees[i].Excess, trees[i].Base = t.Tables, t.Excess, base
+		}
+		if t := findTree(c.Pending.Exports, x.Path); t != nil && (t.Base == "" || t.Base == trees[i].Base) {
+			trees[i] = *t
+		}
+	}
+	c.Pending.Exports = trees
+	for i, x := range exports {
+		if err := s.saveTree(ctx, &trees[i], &x); err != nil {
+			return b, fmt.Errorf("export %s: %w", x.Path, err)
+		}
+		b.Files, b.Bytes = b.Files+x.Usage.Files, b.Bytes+x.Usage.Bytes
+	}
+	b.Manifest, b.AddedBytes, s.added = s.newID().in(manifestsDir), c.Pending.Backup.AddedBytes+s.added, 0
+	if err := s.r.putJSON(ctx, b.Manifest, trees); err != nil {
+		return b, err
+	}
+	c.Backups, c.Pending, c.Unpruned = append(c.Backups, b), nil, true
+	return b, s.commit(ctx)
+}
+
+func findTree(all []tree, path string) *tree {
+	if i := slices.IndexFunc(all, func(t tree) bool { return t.Path == path }); i >= 0 {
+		return &all[i]
+	}
+	return nil
+}
+
+func (s *Session) checkpointDue() bool { return time.Since(s.saved) >= s.r.limits.checkpoint }
+
+// saveTree brings a tree up to the export's snapshot.
+func (s *Session) saveTree(ctx context.Context, t *tree, x *Export) error {
+	if !t.Done {
+		w := &treeWriter{s: s, tree: t, data: s.newDataWriter()}
+		defer w.data.wait() // flush reports it, unless there is another error
+		err := x.Send(t.Base, t.Cursor, func(changes []volume.Change, cursor []byte) error { return w.add(ctx, changes, cursor) })
+		if err == nil {
+			err = w.flush(ctx)
+		}
+		if err != nil {
+			return err
+		}
+		t.Base, t.Cursor, t.Done = "", nil, true
+	}
+	if err := s.compact(ctx, t, x.Usage.Bytes); err != nil || !s.checkpointDue() {
+		return err
+	}
+	return s.commit(ctx)
+}
+
+// treeWriter turns changes into tables.
+type treeWriter struct {
+	s       *Session
+	tree    *tree
+	data    *dataWriter
+	records memtable
+}
+
+func (w *treeWriter) add(ctx context.Context, changes []volume.Change, cursor []byte) (err error) {
+	for i := 0; i < len(changes) && err == nil; i++ {
+		c := &changes[i]
+		switch extent := (key{id: c.ID, kind: kindExtent, off: c.Off}); c.Kind {
+		case volume.ChangeInode, volume.ChangeGone:
+			w.records.setInode(c)
+		case volume.ChangeLink:
+			w.records.setEntry(c.ID, c.Name, c.Child)
+		case volume.ChangeUnlink:
+			w.records.setEntry(c.ID, c.Name, 0)
+		case volume.ChangeZero:
+			err = w.records.setExtent(record{key: extent, len: c.Len})
+		case volume.ChangeData:
+			err = w.data.write(ctx, extent, c.Data, w.records.setExtent)
+		default:
+			err = fmt.Errorf("unknown kind of change %d", c.Kind)
+		}
+	}
+	if err != nil || w.records.bytes < w.s.r.limits.memory && !w.s.checkpointDue() {
+		return err
+	}
+	if err := w.flush(ctx); err != nil {
+		return err
+	}
+	w.tree.Cursor = bytes.Clone(cursor)
+	return w.s.commit(ctx)
+}
+
+// flush adds a table with the changes so far.
+func (w *treeWriter) flush(ctx context.Context) error {
+	if err := w.data.flush(ctx); err != nil || len(w.records.files) == 0 {
+		return err
+	}
+	t, _, err := w.s.writeTable(ctx, func(id objectID) uint64 { return w.data.totals[id] }, w.records.each)
+	if err != nil {
+		return err
+	}
+	w.records, w.tree.Tables = memtable{}, append(slices.Clip(w.tree.Tables), t)
+	clear(w.data.totals)
+	return w.s.mergeSimilar(ctx, w.tree)
+}
+
+// Prune deletes the backups for which keep reports false, except for the newest, and frees the
+// space that no backup needs, including an unfinished one's. It returns ErrDamaged if the newest
+// backup refers to a missing object.
+func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
+	c := &s.catalog
+	if len(c.Backups) == 0 {
+		return nil
+	}
+	newest := c.Backups[len(c.Backups)-1]
+	c.Backups = slices.DeleteFunc(c.Backups, func(b Backup) bool { return b.ID != newest.ID && !keep(b) })
+	c.Pending, c.Unpruned = nil, true
+	if err := s.commit(ctx); err != nil {
+		return err
+	}
+	m := marker{f: s.r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{s.claim(): true}}
+	for i, b := range slices.Backward(c.Backups) {
+		var trees []tree
+		err := s.r.getJSON(ctx, b.Manifest, &trees)
+		if err == nil {
+			err = m.mark(ctx, trees)
+		}
+		if err == nil && i == len(c.Backups)-1 {
+			err = s.checkPacks(ctx, m.objects)
+		}
+		if err != nil {
+			return fmt.Errorf("no space is freed while backup %s cannot be read: %w", b.Name, err)
+		}
+		m.objects[b.Manifest] = true
+	}
+	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
+		if err := s.sweep(ctx, dir, m.objects); err != nil {
+			return err
+		}
+	}
+	c.Unpruned = false
+	return s.commit(ctx)
+}
+
+// marker collects the objects that tables need.
+type marker struct {
+	f       *frameReader
+	tables  map[place]bool
+	objects map[string]bool
+}
+
+func (m *marker) mark(ctx context.Context, trees []tree) error {
+	for _, tree := range trees {
+		for _, t := range tree.Tables {
+			if m.tables[t.Index] {
+				continue
+			}
+			x, err := m.f.index(ctx, t)
+			if err != nil {
+				return err
+			}
+			m.tables[t.Index], m.objects[t.Index.Pack.in(packsDir)] = true, true
+			for _, b := range x.blocks {
+				m.objects[b.at.Pack.in(packsDir)] = true
+			}
+			for id := range x.packs {
+				m.objects[id.in(packsDir)] = true
+			}
+		}
+	}
+	return nil
+}
+
+// checkPacks returns an error if a needed pack is missing, as after a bucket's own expiry rule.
+func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error {
+	names, err := s.r.bucket.List(ctx, packsDir)
+	if err != nil {
+		return err
+	}
+	missing := maps.Clone(needed)
+	delete(missing, s.claim())
+	for _, name := range names {
+		delete(missing, packsDir+"/"+name)
+	}
+	if len(missing) > 0 {
+		return damaged("%s is missing from %s", slices.Min(slices.Collect(maps.Keys(missing))), s.r.bucket)
+	}
+	return nil
+}
+
+// sweep deletes the objects of this and earlier sessions in a directory that are not needed.
+func (s *Session) sweep(ctx context.Context, dir string, needed map[string]bool) error {
+	names, err := s.r.bucket.List(ctx, dir)
+	for i := 0; i < len(names) && err == nil; i++ {
+		if n, ok := sessionOf(names[i]); ok && n <= s.last.Session && !needed[dir+"/"+names[i]] {
+			err = s.r.bucket.Delete(ctx, dir+"/"+names[i])
+		}
+	}
+	return err
+}
