@@ -275,10 +275,10 @@ func (c *Client) Revoke(ctx context.Context, serial string, q RevokeOptions) (Re
 	return api.Call[Revocation](ctx, c.conn(), http.MethodDelete, "/v1/certificates/"+url.PathEscape(serial), q)
 }
 
-// Backup starts a backup. The caller must read the stream to its end to find out whether the backup
-// is complete, and must then close the stream.
-func (c *Client) Backup(ctx context.Context, volume string, o BackupOptions) (io.ReadCloser, error) {
-	return c.conn().Send(ctx, http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/backup"+api.EncodeQuery(o), nil, nil)
+// SaveVolume streams a whole volume for Restore. The caller must read the stream to its end to find
+// out whether it is complete, and must then close it.
+func (c *Client) SaveVolume(ctx context.Context, volume string, o SaveOptions) (io.ReadCloser, error) {
+	return c.conn().Send(ctx, http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/save"+api.EncodeQuery(o), nil, nil)
 }
 
 // Restore creates a volume from a full backup and its incremental backups, which r yields in order.

@@ -12,7 +12,7 @@ type (
 	Alert               = api.Alert
 	Answer              = api.Answer
 	ApplyRequest        = api.ApplyRequest
-	BackupOptions       = api.BackupOptions
+	SaveOptions         = api.SaveOptions
 	Certificate         = api.Certificate
 	CertificateRequest  = api.CertificateRequest
 	CertificateResult   = api.CertificateResult
@@ -226,4 +226,25 @@ const (
 	FailbackAuto      = config.FailbackAuto
 	StorageExclusive  = config.StorageExclusive
 	StorageShared     = config.StorageShared
+)
+
+// The messages of backups and mirrors.
+type (
+	Backup               = api.Backup
+	BackupJob            = config.Backup
+	BackupListOptions    = api.BackupListOptions
+	BackupRequest        = api.BackupRequest
+	BackupRestoreRequest = api.BackupRestoreRequest
+	BackupSource         = api.BackupSource
+	BackupStatus         = api.BackupStatus
+	JobState             = api.JobState
+	Mirror               = config.Mirror
+	MirrorAction         = api.MirrorAction
+	MirrorRequest        = api.MirrorRequest
+	MirrorResult         = api.MirrorResult
+	MirrorStatus         = api.MirrorStatus
+	Repository           = config.Repository
+	RestoredBackup       = api.RestoredBackup
+	Retention            = config.Retention
+	VerifiedBackup       = api.VerifiedBackup
 )

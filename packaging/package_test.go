@@ -75,10 +75,6 @@ func TestPackage(t *testing.T) {
 		if out := debian.run("systemd-analyze", "verify", "--man=no", unitPath); out != "" {
 			t.Errorf("systemd-analyze verify:\n%s", out)
 		}
-		const backup = "/usr/share/doc/holdfast/examples/holdfast-backup@"
-		if out := debian.run("systemd-analyze", "verify", "--man=no", backup+".service", backup+".timer"); out != "" {
-			t.Errorf("systemd-analyze verify, of the example:\n%s", out)
-		}
 		// This fails if the unit's exposure exceeds 2.5 on systemd's scale of 10.
 		debian.run("systemd-analyze", "security", "--offline=true", "--threshold=25", unitPath)
 	})

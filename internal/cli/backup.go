@@ -1,426 +1,436 @@
 package cli
 
 import (
+	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 
 	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume/backup"
+	"holdfast/internal/node/offsite"
+	"holdfast/internal/volume/repository"
 )
 
-// backupResult is the JSON output of a backup.
-type backupResult struct {
-	Volume  string  `json:"volume"`
-	File    string  `json:"file,omitempty"` // empty if nothing changed since the newest backup
-	Index   uint64  `json:"index"`
-	Since   uint64  `json:"since,omitempty"`
-	Bytes   int64   `json:"bytes"`
-	Seconds float64 `json:"seconds"`
-	// Removed lists the older backup files that --keep removed.
-	Removed []string `json:"removed,omitempty"`
-	// AsIs is set only for a backup made with --as-is. The backup contains all data that was
-	// acknowledged before this time.
-	AsIs time.Time `json:"as_is,omitzero"`
+func newBackup(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "backup",
+		Aliases: []string{"backups"},
+		Short:   "Manage backups in a directory or in S3",
+		Long: `A backup job takes snapshots of a volume's exports on a schedule, and saves what has changed in a
+repository: a directory or a prefix in S3. The volume's leader runs it, and the next leader continues
+after a failover. JOB may be omitted if the volume has only one.
+
+Exit code: 2 without a subcommand.`,
+		Example: `  holdfast backup set main nightly --repository s3://backups/main --key-file main.key
+  holdfast backup list
+  holdfast backup restore main --path /data/report.txt --to /data/report.old`,
+	}
+	cmd.AddCommand(newBackupSet(o), newBackupRemove(o), newBackupRun(o), newBackupList(o), newBackupVerify(o), newBackupRestore(o))
+	return cmd
 }
 
-const backupHelp = `Save a point-in-time backup of a volume to a new file, without affecting clients. In a DIR, the file
-is named after the volume, the time (UTC) and the log index. It gets its name only once it is
-complete and verified. The next backup to the same directory cleans up after a killed one.
+func backupJobNames(c *api.Config) (names []string) {
+	for i := range c.Spec.Volumes {
+		names = append(names, namesOf(c.Spec.Volumes[i].Backups, func(b config.Backup) string { return b.Name })...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
 
-DIR must exist, so that a backup cannot fill another disk while the backup disk is unmounted. Use a
-directory on the backup disk, and create it once with --mkdir. A nonexistent path with an extension,
-such as .holdfast, is treated as a FILE.
+func optionalArg(args []string, i int) string {
+	if i < len(args) {
+		return args[i]
+	}
+	return ""
+}
 
---incremental saves only the changes since the volume's newest backup in DIR, or a full backup if
-there is none. A restore needs the full backup and all later incremental ones.
+func repositoryFlags(f *pflag.FlagSet, r *config.Repository) {
+	f.StringVar(&r.Location, "repository", "", "`location` of the backups: s3://BUCKET/PREFIX, or a directory")
+	f.StringVar(&r.Endpoint, "endpoint", "", "`URL` of the S3 server (default: Amazon's)")
+	f.StringVar(&r.Region, "region", "", "`name` of the bucket's region (default: ask the server)")
+	f.StringVar(&r.CredentialsFile, "credentials-file", "", "`file` in /etc/holdfast/secrets with the S3 access key (default: the machine's IAM role)")
+	f.StringVar(&r.KeyFile, "key-file", "", "`file` in /etc/holdfast/secrets with the encryption key")
+}
 
---keep N removes the volume's older backups from DIR once the new one is complete, keeping the
-newest N full backups and their incremental ones. By default nothing is removed.
+// setIfGiven copies the value of a flag that is on the command line.
+func setIfGiven[T any](cmd *cobra.Command, flag string, to *T, value T) {
+	if cmd.Flags().Changed(flag) {
+		*to = value
+	}
+}
 
---as-is saves the queried node's copy of a volume that has no leader because most of its nodes are
-lost. That copy may be out of date; the command prints the time up to which it is complete.
+func parseRetention(text string) (r config.Retention, err error) {
+	unset := map[string]*uint16{"last": &r.Last, "daily": &r.Daily, "weekly": &r.Weekly, "monthly": &r.Monthly}
+	for part := range strings.SplitSeq(text, ",") {
+		rule, number, _ := strings.Cut(part, "=")
+		n, err := strconv.ParseUint(number, 10, 16)
+		if err != nil || unset[rule] == nil {
+			return r, usagef("--keep: write how many backups to keep, such as last=3,daily=7,weekly=4,monthly=12")
+		}
+		*unset[rule] = uint16(n)
+		delete(unset, rule)
+	}
+	return r, nil
+}
 
---kept saves a replaced copy that the node has kept. ` + "`holdfast events`" + ` shows its directory.
-
-Exit code: 0 if the backup is on disk, 1 otherwise.`
-
-func newBackup(o *options) *cobra.Command {
-	var incremental, mkdir, asIs bool
-	var kept string
-	var keep int
+func newBackupSet(o *options) *cobra.Command {
+	var given config.Backup
+	var keep string
+	var every, maxAge time.Duration
 	cmd := &cobra.Command{
-		Use:   "backup VOLUME DIR|FILE",
-		Short: "Back up a volume while it is in use",
-		Long:  backupHelp,
-		Example: `  holdfast backup main /srv/backups/ --mkdir     # the first backup
-  holdfast backup main /srv/backups/ --incremental
-  holdfast backup main /srv/backups/ --keep 4    # full backup; keep the newest four
-  holdfast backup main main.holdfast
-  holdfast backup main /srv/backups/ --as-is     # the last surviving copy`,
-		Args: cobra.ExactArgs(2),
-		ValidArgsFunction: func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
-			if len(args) == 0 {
-				return o.complete(volumeNames)(cmd, args, word)
+		Use:   "set VOLUME JOB --repository LOCATION",
+		Short: "Add or change a backup job",
+		Long: `Add a backup job, or change only the settings given as flags. The first backup starts at once.
+
+A directory must exist on all data nodes, be the same storage on each, and be writable by the node.
+Keep a copy of the key outside the cluster: without it, the backups cannot be read.
+
+Exit code: 0 if the job is configured, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
+  holdfast backup set main hourly --repository s3://backups/main --endpoint https://minio.example.com:9000 \
+    --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12`,
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
+		RunE: func(cmd *cobra.Command, args []string) (err error) {
+			if cmd.Flags().Changed("keep") {
+				if given.Keep, err = parseRetention(keep); err != nil {
+					return err
+				}
 			}
-			return nil, cobra.ShellCompDirectiveDefault
+			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+				if spec.Backup(args[1]) == nil {
+					if given.Repository.Location == "" {
+						return usagef("a new job needs --repository")
+					}
+					spec.Backups = append(spec.Backups, config.Backup{Name: args[1]})
+				}
+				b := spec.Backup(args[1])
+				r, from := &b.Repository, &given.Repository
+				setIfGiven(cmd, "repository", &r.Location, from.Location)
+				setIfGiven(cmd, "endpoint", &r.Endpoint, from.Endpoint)
+				setIfGiven(cmd, "region", &r.Region, from.Region)
+				setIfGiven(cmd, "credentials-file", &r.CredentialsFile, from.CredentialsFile)
+				setIfGiven(cmd, "key-file", &r.KeyFile, from.KeyFile)
+				setIfGiven(cmd, "export", &b.Exports, namesOf(words(given.Exports), cleanPath))
+				setIfGiven(cmd, "every", &b.Every, config.Duration(every))
+				setIfGiven(cmd, "at", &b.At, given.At)
+				setIfGiven(cmd, "max-age", &b.MaxAge, config.Duration(maxAge))
+				setIfGiven(cmd, "keep", &b.Keep, given.Keep)
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+			return printChanges(o, args[0], c)
 		},
+	}
+	f := cmd.Flags()
+	repositoryFlags(f, &given.Repository)
+	f.StringArrayVar(&given.Exports, "export", nil, "`path` of an export to back up; can be repeated (default: all except mirrors)")
+	durationVar(f, &every, "every", 24*time.Hour, time.Minute, maxDuration, "interval between backups")
+	f.StringVar(&given.At, "at", "", "`time` of day from which the intervals count, as HH:MM in UTC (default 00:00)")
+	durationVar(f, &maxAge, "max-age", 0, 0, 2*maxDuration, "age of the newest backup that raises an alert; 0 means twice the interval")
+	f.StringVar(&keep, "keep", "", "`rules` for the backups to keep (default last=3,daily=7,weekly=4)")
+	o.completeFlag(cmd, "export", exportPaths)
+	return cmd
+}
+
+func newBackupRemove(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "remove VOLUME JOB",
+		Short: "Remove a backup job",
+		Long: `Remove a backup job and its snapshots. The backups stay in the repository.
+
+Exit code: 0 if the job was removed, 1 otherwise.`,
+		Example:           "  holdfast backup remove main nightly",
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			volume, target := args[0], args[1]
-			dir := isDir(target) || !fileExists(target) && filepath.Ext(target) == ""
-			if incremental && !dir {
-				return usagef("--incremental needs a directory of backups: specify an existing directory, or end the name with a slash")
-			}
-			if cmd.Flags().Changed("keep") && (keep < 1 || !dir) {
-				return usagef("--keep is the number of full backups to keep in a directory: specify a directory and a value of 1 or more")
-			}
-			if (asIs || kept != "") && incremental {
-				return usagef("--as-is and --kept make a full backup of a copy that may be out of date: omit --incremental")
-			}
-			if err := prepareTarget(target, dir, mkdir); err != nil {
-				return err
-			}
-			if dir {
-				o.warnOfUnusable(target)
-			}
-			var since uint64
-			if incremental {
-				var err error
-				if since, err = newestBackupIndex(backup.Dir(target), volume); err != nil {
-					return err
+			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+				if spec.Backup(args[1]) == nil {
+					return api.NotFound("backup job", args[1], namesOf(spec.Backups, func(b config.Backup) string { return b.Name }))
 				}
-			}
-			c, err := o.client()
+				spec.Backups = slices.DeleteFunc(spec.Backups, func(b config.Backup) bool { return b.Name == args[1] })
+				return nil
+			})
 			if err != nil {
 				return err
 			}
-			defer c.Close()
-			if since != 0 {
-				// An idle volume has no changes to save. Report success so that a nightly job does
-				// not fail.
-				s, err := o.status(cmd.Context(), c)
-				if err != nil {
-					return err
-				}
-				if v := s.Volume(volume); v != nil && v.Applied == since {
-					return o.print(backupResult{Volume: volume, Index: since, Since: since}, func() error {
-						o.sayf("volume %s has not changed since its newest backup, at index %d", volume, since)
-						return nil
-					})
-				}
-			}
-			begin := time.Now()
-			stream, err := c.Backup(cmd.Context(), volume, api.BackupOptions{Since: since, AsIs: asIs, KeptDir: kept})
+			return printChanges(o, args[0], c)
+		},
+	}
+}
+
+func newBackupRun(o *options) *cobra.Command {
+	var full bool
+	cmd := &cobra.Command{
+		Use:   "run VOLUME [JOB]",
+		Short: "Make a backup now",
+		Long: `Make a backup of the current files, and wait until it is complete. If the command is interrupted, the
+backup continues.
+
+Exit code: 0 if the backup is complete, 1 otherwise.`,
+		Example:           "  holdfast backup run main",
+		Args:              cobra.RangeArgs(1, 2),
+		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			b, err := askSaying(cmd, o, "backing up volume "+args[0], func(ctx context.Context, c *client.Client) (api.Backup, error) {
+				return c.RunBackup(ctx, args[0], api.BackupRequest{Job: optionalArg(args, 1), Full: full})
+			})
 			if err != nil {
 				return err
 			}
-			defer stream.Close()
-			p := o.progress()
-			in := &meter{r: stream, say: p.say, label: "backup of volume " + volume, begin: begin}
-			save := backup.SaveFile
-			if dir {
-				save = func(name string, r io.Reader) (backup.File, error) { return backup.Dir(name).Save(r) }
-			}
-			file, err := save(target, in)
-			p.end()
-			if err != nil {
-				if in.err != nil {
-					err = o.abortedBackup(cmd.Context(), c, volume, err)
-				}
-				return err
-			}
-			path, sum := file.Path, &file.Summary
-			res := backupResult{Volume: volume, File: path, Index: sum.Index, Since: sum.Since, Bytes: sum.Bytes, Seconds: time.Since(begin).Seconds(), AsIs: sum.AsIs}
-			if keep > 0 {
-				if res.Removed, err = prune(backup.Dir(target), &file, keep); err != nil {
-					return err
-				}
-			}
-			return o.print(res, func() error {
-				kind := "full backup"
-				if !sum.Full() {
-					kind = fmt.Sprintf("changes since index %d", sum.Since)
-				}
-				o.sayf("%s: volume %s at index %d, %s; %s in %s", path, volume, sum.Index, kind, humanize.IBytes(uint64(sum.Bytes)), durationText(time.Since(begin)))
-				if !sum.AsIs.IsZero() {
-					o.sayf("the backup may be out of date. %s", completeText(sum.AsIs))
-				}
-				for _, old := range res.Removed {
-					o.sayf("%s: removed", old)
-				}
+			return o.print(b, func() error {
+				o.sayf("backup %s is complete: %s, %s; it added %s to the repository", b.Name, count(int(b.Files), "file", "files"), humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes))
 				return nil
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&incremental, "incremental", false, "save only the changes since the newest backup in the directory")
-	cmd.Flags().BoolVar(&asIs, "as-is", false, "save this node's copy, even though it may be out of date")
-	cmd.Flags().StringVar(&kept, "kept", "", "save the replaced copy that this node keeps in `directory`")
-	cmd.Flags().BoolVar(&mkdir, "mkdir", false, "create the directory if it does not exist")
-	cmd.Flags().IntVar(&keep, "keep", 0, "keep the newest `N` full backups and their incremental ones, and remove older ones (default: remove nothing)")
+	cmd.Flags().BoolVar(&full, "full", false, "send everything again, for example because an earlier backup is damaged")
 	return cmd
 }
 
-// prune removes the backups that are no longer needed after a new backup, and returns their paths.
-func prune(dir backup.Dir, file *backup.File, keep int) (removed []string, err error) {
-	files, err := dir.Prune(file, keep)
-	for _, f := range files {
-		removed = append(removed, f.Path)
+const withoutClusterHelp = `With --repository instead of a volume, the command reads the repository itself and needs no cluster.
+A key or credentials file may then also be a path.`
+
+// readRepository opens a repository in this process, and calls f.
+func readRepository[T any](cmd *cobra.Command, o *options, where config.Repository, f func(ctx context.Context, r *repository.Repository, say func(string)) (T, error)) (none T, err error) {
+	if !where.IsS3() {
+		if where.Location, err = filepath.Abs(where.Location); err != nil {
+			return none, err
+		}
 	}
+	checked := where
+	checked.KeyFile, checked.CredentialsFile = "", ""
+	if err := checked.Validate(); err != nil {
+		return none, withCode(ExitUsage, err)
+	}
+	p := o.progress()
+	defer p.end()
+	r, err := offsite.Open(cmd.Context(), &where, func(name string) ([]byte, error) {
+		if name == "" {
+			return nil, nil
+		} else if !fileExists(name) && !strings.Contains(name, "/") {
+			name = filepath.Join(cmp.Or(o.local(), &config.Local{}).SecretsDir(), name)
+		}
+		return os.ReadFile(name)
+	})
 	if err != nil {
-		return removed, fmt.Errorf("%s is complete, but removing old backups failed: %w", file.Path, err)
+		return none, err
 	}
-	return removed, nil
+	var last time.Time
+	return f(cmd.Context(), r, func(text string) {
+		if time.Since(last) > defaultPoll {
+			last = time.Now()
+			p.say(text)
+		}
+	})
 }
 
-// prepareTarget checks that the backup's destination exists, before any node is contacted.
-func prepareTarget(target string, directory, mkdir bool) error {
-	dir := target
-	if !directory {
-		if fileExists(target) {
-			return usagef("%s already exists: remove it, or specify another file or a directory", target)
-		}
-		dir = filepath.Dir(target)
-	}
-	if mkdir {
-		if err := os.MkdirAll(dir, 0o700); err != nil {
-			return fmt.Errorf("create the backup directory: %w", err)
-		}
-		return nil
-	}
-	info, err := os.Stat(filepath.Clean(dir)) // without Clean, a trailing slash would make Stat fail for a regular file
-	switch {
-	case errors.Is(err, os.ErrNotExist):
-		return usagef("directory %s does not exist: if it is on a separate disk, mount the disk; to create it, add --mkdir", dir)
-	case err != nil:
-		return fmt.Errorf("check the backup directory: %w", err)
-	case !info.IsDir():
-		return usagef("%s is not a directory: specify a directory or a new file", dir)
+func checkSource(args []string, where *config.Repository) error {
+	if *where != (config.Repository{}) && (len(args) > 0 || where.Location == "") {
+		return usagef("specify either a volume, or --repository with the flags that it needs")
 	}
 	return nil
 }
 
-func isDir(target string) bool {
-	info, err := os.Stat(target)
-	return strings.HasSuffix(target, string(filepath.Separator)) || (err == nil && info.IsDir())
+// jobText describes what a backup job or a mirror is doing.
+func jobText(s *api.JobState) string {
+	switch {
+	case s.Error != "":
+		return "failed: " + printable(s.Error)
+	case s.Progress != "":
+		return printable(s.Progress)
+	case s.Age > s.MaxAge:
+		return "late"
+	case s.Newest.IsZero():
+		return "waiting"
+	}
+	return "ok"
 }
 
-// newestBackupIndex returns the index of a volume's newest backup in a directory, or 0 if there is
-// none.
-func newestBackupIndex(dir backup.Dir, volume string) (uint64, error) {
-	files, err := dir.List(volume)
-	if err != nil || len(files) == 0 {
-		return 0, err
+// jobRow is the JSON output for a backup job. Status is absent if the volume is not served.
+type jobRow struct {
+	Volume string            `json:"volume"`
+	Spec   config.Backup     `json:"spec"`
+	Status *api.BackupStatus `json:"status,omitempty"`
+}
+
+// configAndStatus fetches both.
+func (o *options) configAndStatus(cmd *cobra.Command) (cfg *api.Config, s api.Status, err error) {
+	if cfg, err = ask(cmd, o, o.config); err == nil {
+		s, err = ask(cmd, o, o.status)
 	}
-	// Check that the chain is complete, because a chain with a gap cannot be restored.
-	chain, err := dir.Chain(volume, 0)
+	return cfg, s, err
+}
+
+func (o *options) listBackupJobs(cmd *cobra.Command) error {
+	cfg, s, err := o.configAndStatus(cmd)
 	if err != nil {
-		return 0, fmt.Errorf("%w; omit --incremental to start a new chain with a full backup", err)
+		return err
 	}
-	return chain[len(chain)-1].Index, nil
+	rows := []jobRow{}
+	for _, v := range cfg.Spec.Volumes {
+		known := cmp.Or(s.Volume(v.Name), &api.VolumeStatus{}).Backups
+		for _, b := range v.Backups {
+			row := jobRow{Volume: v.Name, Spec: b}
+			if i := slices.IndexFunc(known, func(k api.BackupStatus) bool { return k.Name == b.Name }); i >= 0 {
+				row.Status = &known[i]
+			}
+			rows = append(rows, row)
+		}
+	}
+	return printList(o, rows, "no backup jobs found: add one with `holdfast backup set`", []string{"VOLUME", "JOB", "REPOSITORY", "EVERY", "NEWEST", "STATE"}, func(r jobRow) []any {
+		newest, state := "", "unknown"
+		if r.Status != nil {
+			newest, state = timeText(r.Status.Newest), jobText(&r.Status.JobState)
+		}
+		return []any{r.Volume, r.Spec.Name, r.Spec.Repository.Location, config.Duration(r.Spec.Interval()).String(), newest, state}
+	})
 }
 
-// meter counts the bytes read and reports progress.
-type meter struct {
-	r     io.Reader
-	say   func(string)
-	label string
-	begin time.Time
-	total int64 // if known
-	n     int64
-	err   error // the first error other than io.EOF
-	last  time.Time
-}
-
-func (m *meter) Read(p []byte) (int, error) {
-	n, err := m.r.Read(p)
-	m.n += int64(n)
-	if err != nil && err != io.EOF && m.err == nil {
-		m.err = err
-	}
-	if now := time.Now(); now.Sub(m.last) > defaultPoll {
-		m.last = now
-		m.say(m.text(now.Sub(m.begin)))
-	}
-	return n, err
-}
-
-func (m *meter) text(took time.Duration) string {
-	text := m.label + ": " + humanize.IBytes(uint64(m.n))
-	rate := float64(m.n) / max(took.Seconds(), 0.001)
-	if m.total > 0 {
-		text += " of " + humanize.IBytes(uint64(m.total))
-	}
-	text += ", " + humanize.IBytes(uint64(rate)) + "/s"
-	if m.total > m.n && rate > 0 {
-		text += ", " + durationText(time.Duration(float64(m.total-m.n)/rate*float64(time.Second))) + " left"
-	}
-	return text
-}
-
-func newRestore(o *options) *cobra.Command {
-	var flags volumeFlags
-	var from string
-	var index uint64
-	var restore api.RestoreOptions
-	var force bool
+func newBackupList(o *options) *cobra.Command {
+	var where config.Repository
 	cmd := &cobra.Command{
-		Use:   "restore VOLUME (DIR | FILE...) (--address IP/LENGTH | --listen IP:PORT)",
-		Short: "Create a volume from backups",
-		Long: `Create a new volume from backups. From a DIR, restore the newest backup or the one at --index. With
-FILEs, list the full backup first, then the incremental ones in order.
+		Use:   "list [VOLUME [JOB] | --repository LOCATION]",
+		Short: "List the backup jobs, or the backups of one",
+		Long: `Without arguments, list the backup jobs and their state. With a volume, list its job's backups.
 
-The volume's name must be unused. A backup contains the files but not the address or the exports:
-set them here, as with ` + "`holdfast volume create`" + `.
+` + withoutClusterHelp + `
 
-Clients see the new volume as a different server. Existing mounts get "stale file handle" until they
-are remounted.
-
-With --take-over, the new volume replaces the original, and clients keep their mounts if the address
-and exports are the same. Programs must still reopen their files, because any file may have changed
-after the backup. Use --take-over only if the original is permanently lost: if both exist, clients
-mix up their files.
-
-Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast restore main /srv/backups/ --address 10.0.0.50/24 --export /data --client '10.0.0.0/24:rw'
-  holdfast restore lab /srv/backups/ --from main --address 10.0.0.59/24
-  holdfast restore main full.holdfast monday.holdfast --address 10.0.0.50/24
-  holdfast restore main /srv/backups/ --take-over --address 10.0.0.50/24 --export /data --client '10.0.0.0/24:rw'`,
-		Args: cobra.MinimumNArgs(2),
-		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-			return nil, cobra.ShellCompDirectiveDefault
-		},
+Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast backup list
+  holdfast backup list main
+  holdfast backup list --repository s3://backups/main --key-file ./main.key`,
+		Args:              cobra.MaximumNArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			spec := config.NewVolume(args[0])
-			if err := flags.apply(cmd, &spec); err != nil {
-				return err
+			var all []api.Backup
+			err := checkSource(args, &where)
+			switch {
+			case err != nil:
+			case where.Location != "":
+				all, err = readRepository(cmd, o, where, func(ctx context.Context, r *repository.Repository, _ func(string)) ([]api.Backup, error) {
+					return offsite.List(ctx, r)
+				})
+			case len(args) == 0:
+				return o.listBackupJobs(cmd)
+			default:
+				all, err = askSaying(cmd, o, "reading the repository", func(ctx context.Context, c *client.Client) ([]api.Backup, error) {
+					return c.Backups(ctx, args[0], api.BackupListOptions{Job: optionalArg(args, 1)})
+				})
 			}
-			if from == "" {
-				from = spec.Name
-			}
-			chain, err := o.chainOf(args[1:], from, index)
 			if err != nil {
-				return withCode(ExitUsage, err)
-			}
-			root := chain[len(chain)-1].NFS4Root
-			if !cmd.Flags().Changed("nfs4-root") && slices.ContainsFunc(spec.Exports, func(e config.Export) bool { return e.Path == root }) {
-				spec.NFS4Root = root
-			} else if root != "" && spec.NFS4Root != root {
-				fmt.Fprintf(o.errOut, "warning: NFSv4 clients saw %s as /. To keep their paths, export it and set --nfs4-root\n", root)
-			}
-			if err := o.restore(cmd, spec, restore, chain, force); err != nil {
 				return err
 			}
-			if err := o.awaitServed(cmd, spec.Name, "the volume was created"); err != nil {
+			return printList(o, all, "no backup is complete yet", []string{"BACKUP", "FILES", "SIZE", "ADDED"}, func(b api.Backup) []any {
+				return []any{printable(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
+			})
+		},
+	}
+	repositoryFlags(cmd.Flags(), &where)
+	return cmd
+}
+
+func sourceFlags(f *pflag.FlagSet, from *api.BackupSource) {
+	repositoryFlags(f, &from.Repository)
+	f.StringVar(&from.Backup, "backup", "", "`name` of the backup (default: the newest)")
+}
+
+func newBackupVerify(o *options) *cobra.Command {
+	var from api.BackupSource
+	cmd := &cobra.Command{
+		Use:   "verify (VOLUME [JOB] | --repository LOCATION)",
+		Short: "Check a backup without restoring it",
+		Long: `Read everything that a restore of the backup would read, and check its checksums and its structure.
+
+` + withoutClusterHelp + `
+
+Exit code: 0 if the backup is intact, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast backup verify main
+  holdfast backup verify --repository /mnt/backups/main --backup 2026-03-01T02:30:00Z`,
+		Args:              cobra.MaximumNArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			var v api.VerifiedBackup
+			err := checkSource(args, &from.Repository)
+			switch from.Job = optionalArg(args, 1); {
+			case err != nil:
+			case from.Repository.Location != "":
+				v, err = readRepository(cmd, o, from.Repository, func(ctx context.Context, r *repository.Repository, say func(string)) (api.VerifiedBackup, error) {
+					return offsite.Verify(ctx, r, from.Backup, say)
+				})
+			case len(args) == 0:
+				err = usagef("specify a volume or --repository")
+			default:
+				v, err = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.VerifiedBackup, error) {
+					return c.VerifyBackup(ctx, args[0], from)
+				})
+			}
+			if err != nil {
 				return err
 			}
-			return o.print(spec, func() error {
-				last := chain[len(chain)-1]
-				o.sayf("restored from %s, as of %s", last.Path, timeText(last.Ended))
-				if !last.AsIs.IsZero() {
-					o.sayf("the backup was taken from the last surviving copy. %s", completeText(last.AsIs))
-				}
-				dir := "/data"
-				if len(last.Exports) > 0 {
-					dir = last.Exports[0]
-				}
-				printCreated(o, &spec, dir)
-				o.reportExports(&spec, last.Exports)
+			return o.print(v, func() error {
+				o.sayf("backup %s is intact: %s and %s of data in %s", printable(v.Name), count(int(v.ReadNames), "name", "names"), humanize.IBytes(v.ReadBytes), printable(api.List(v.Exports)))
 				return nil
 			})
 		},
 	}
-	flags.register(o, cmd)
-	flags.storageFlags(o, cmd)
-	cmd.Flags().StringVar(&flags.export, "export", "", "`path` of a directory to export")
-	flags.clientFlag(cmd, "client", "clients that may use the export, as `CLIENT:OPTIONS` (see `holdfast export add`); can be repeated")
-	cmd.Flags().StringVar(&from, "from", "", "`name` of the backed-up volume in DIR (default: the same name)")
-	cmd.Flags().Uint64Var(&index, "index", 0, "log index of the backup in DIR (default: the newest)")
-	cmd.Flags().BoolVar(&restore.TakeOver, "take-over", false, "replace the original volume so that clients keep their mounts; use only if it is permanently lost")
-	forceFlag(cmd, &force)
+	sourceFlags(cmd.Flags(), &from)
 	return cmd
 }
 
-// reportExports lists the exports that the original volume had and the restored volume does not. It
-// also warns about new exports, because a mistyped path would be exported as an empty directory.
-func (o *options) reportExports(spec *config.VolumeSpec, before []string) {
-	has := func(path string) bool {
-		return slices.ContainsFunc(spec.Exports, func(e config.Export) bool { return e.Path == path })
-	}
-	if missing := slices.DeleteFunc(slices.Clone(before), has); len(missing) > 0 {
-		o.sayf("the original volume also exported %s", api.List(missing))
-	}
-	for i := range spec.Exports {
-		path := spec.Exports[i].Path
-		if len(before) > 0 && !slices.ContainsFunc(before, func(b string) bool { return path == b || strings.HasPrefix(path+"/", strings.TrimSuffix(b, "/")+"/") }) {
-			fmt.Fprintf(o.errOut, "warning: %s was not exported before: if the backup has no such directory, it is new and empty\n", path)
-		}
-	}
-}
+func newBackupRestore(o *options) *cobra.Command {
+	var q api.BackupRestoreRequest
+	cmd := &cobra.Command{
+		Use:   "restore VOLUME [JOB | --repository LOCATION]",
+		Short: "Restore exports, a directory or a file from a backup",
+		Long: `Restore all exports of a backup into a volume, or only the export, directory or file that --path names.
+Nothing is replaced: the destination must not exist, or must be an empty export. Repeat the command to
+continue an interrupted restore.
 
-// warnOfUnusable warns about ignored files in a backup directory.
-func (o *options) warnOfUnusable(dir string) {
-	for _, err := range backup.Dir(dir).Unusable() {
-		fmt.Fprintf(o.errOut, "warning: ignoring %v. It may be newer than the other backups: copy it again, or remove it\n", err)
-	}
-}
+--repository selects the backups of another volume or cluster. The volume's leader reads them.
 
-// chainOf returns the backups to restore from, and checks that they form a chain.
-func (o *options) chainOf(names []string, volume string, index uint64) ([]backup.File, error) {
-	if len(names) == 1 && isDir(names[0]) {
-		o.warnOfUnusable(names[0])
-		return backup.Dir(names[0]).Chain(volume, index)
+Exit code: 0 if the files are restored, 2 if the command line is wrong, 1 otherwise.`,
+		Example: `  holdfast backup restore main --path /data/report.txt
+  holdfast backup restore main --backup 2026-03-01T02:30:00Z --path /data/project --to /data/project.march
+  holdfast backup restore main --repository s3://backups/main --key-file main.key   # in a new cluster`,
+		Args:              cobra.RangeArgs(1, 2),
+		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			q.Job, q.Path, q.To = optionalArg(args, 1), cleanPath(q.Path), cleanPath(q.To)
+			if q.Job != "" && q.Repository.Location != "" {
+				return usagef("specify either a job or --repository")
+			} else if q.To != "" && q.Path == "" {
+				return usagef("--to needs --path")
+			}
+			res, err := askSaying(cmd, o, "restoring", func(ctx context.Context, c *client.Client) (api.RestoredBackup, error) {
+				return c.RestoreBackup(ctx, args[0], q)
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(res, func() error {
+				o.sayf("restored %s from backup %s", printable(api.List(res.Paths)), printable(res.Name))
+				for _, path := range res.Unexported {
+					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", printable(path), args[0])
+				}
+				return nil
+			})
+		},
 	}
-	if index != 0 {
-		return nil, errors.New("--index selects a backup in a directory: specify a directory, or omit --index")
-	}
-	return backup.Files(names...)
-}
-
-// restore sends the backups in order, after checking that some node could serve the volume.
-func (o *options) restore(cmd *cobra.Command, spec config.VolumeSpec, how api.RestoreOptions, chain []backup.File, force bool) error {
-	c, err := o.client()
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	if err := o.checkServe(cmd, &spec, force); err != nil {
-		return err
-	}
-	var readers []io.Reader
-	var total int64
-	for _, file := range chain {
-		f, err := os.Open(file.Path)
-		if err != nil {
-			return fmt.Errorf("read the backup: %w", err)
-		}
-		defer f.Close()
-		readers = append(readers, f)
-		total += file.Bytes
-	}
-	p := o.progress()
-	defer p.end()
-	in := &meter{r: io.MultiReader(readers...), say: p.say, label: "restoring volume " + spec.Name, begin: time.Now(), total: total}
-	how.Force = true // the check above has run
-	_, err = c.Restore(cmd.Context(), spec, how, in)
-	return err
-}
-
-// abortedBackup explains a backup whose stream ended early. The stream itself carries no reason.
-func (o *options) abortedBackup(ctx context.Context, c *client.Client, volume string, err error) error {
-	s, _ := o.status(ctx, c) // without it, the message is only less specific
-	if v := s.Volume(volume); v != nil && len(v.LostFiles) > 0 {
-		return fmt.Errorf("the backup is incomplete, because no copy is intact for parts of %s: run `holdfast check %s`, and restore or delete the files that it lists", lostNames(v.LostFiles), volume)
-	}
-	return fmt.Errorf("the node aborted the backup before it was complete; see the log of the volume's leader for the reason: %w", err)
+	sourceFlags(cmd.Flags(), &q.BackupSource)
+	cmd.Flags().StringVar(&q.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
+	cmd.Flags().StringVar(&q.To, "to", "", "`path` to restore it to (default: the same)")
+	return cmd
 }

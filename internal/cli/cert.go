@@ -35,7 +35,7 @@ Exit code: 2 without a subcommand.`,
 func newCertCreate(o *options) *cobra.Command {
 	var lifetime time.Duration
 	var file string
-	var readOnly bool
+	var readOnly, mirror bool
 	cmd := &cobra.Command{
 		Use:   "create NAME",
 		Short: "Create a certificate for an administrator or a monitoring system",
@@ -44,7 +44,8 @@ that holds the key, the certificate and the cluster's certificate authority. The
 this machine.
 
 Events attribute actions taken with the certificate to NAME. A --read-only certificate can view
-everything but change nothing; use it for monitoring.
+everything but change nothing; use it for monitoring. A --mirror certificate is for another cluster,
+and can only send changes to the mirrors that accept NAME. It is valid for five years by default.
 
 Exit code: 0 if the certificate was created, 1 otherwise.`,
 		Example: `  holdfast cert create alice --out alice.pem
@@ -59,6 +60,9 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			if file != "" && fileExists(file) {
 				return fmt.Errorf("%s already exists: specify another file, or remove it", file)
 			}
+			if mirror && !cmd.Flags().Changed("lifetime") {
+				lifetime = 5 * maxDuration
+			}
 			key, err := identity.NewKey()
 			if err != nil {
 				return err
@@ -68,7 +72,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 				return err
 			}
 			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.CertificateResult, error) {
-				return c.CreateCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly})
+				return c.CreateCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly, Mirror: mirror})
 			})
 			if err != nil {
 				return err
@@ -82,6 +86,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 	}
 	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*maxDuration, "how long the certificate is valid")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything but changing nothing")
+	cmd.Flags().BoolVar(&mirror, "mirror", false, "allow only sending changes to mirrors")
 	cmd.Flags().StringVar(&file, "out", "", "`file` to write the certificate to; only you can read it (default: standard output)")
 	return cmd
 }
@@ -151,6 +156,8 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					access := "full"
 					if c.ReadOnly {
 						access = "read-only"
+					} else if c.Mirror {
+						access = "mirror"
 					}
 					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.SignedBy, timeText(c.Issued), timeText(c.Expires), access, c.State}
 				})

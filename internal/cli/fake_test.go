@@ -56,7 +56,7 @@ type fakeNode struct {
 	check    api.CheckResult
 	results  []doctor.Result
 	checks   []api.ServeCheck
-	backups  map[uint64][]byte // by Since
+	saved    []byte
 	restored []byte
 	how      api.RestoreOptions // of the last restore
 	locks    []api.LockStatus
@@ -379,11 +379,8 @@ func (f *fakeNode) Explain(_ context.Context, _, volume string) (api.Explanation
 	return x, nil
 }
 
-func (f *fakeNode) Backup(_ context.Context, _, _ string, o api.BackupOptions, w io.Writer) error {
-	b, ok := f.backups[o.Since]
-	if !ok {
-		return api.Errorf(http.StatusConflict, "the backup at %d is from an earlier epoch", o.Since)
-	}
+func (f *fakeNode) Backup(_ context.Context, _, _ string, _ api.SaveOptions, w io.Writer) error {
+	b := f.saved
 	if f.err != nil {
 		b = b[:len(b)-1]
 	}

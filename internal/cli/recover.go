@@ -53,7 +53,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 		Example: `  holdfast recover
   holdfast recover main --yes
   holdfast recover web --on b
-  holdfast backup main /srv/backups/ --as-is   # first, if there is space: save this node's copy`,
+  holdfast volume save main /srv/backups/ --as-is   # first, if there is space: save this node's copy`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -99,7 +99,7 @@ confirmed; 3 if no copy of a volume remains; 1 otherwise.`,
 				return err
 			}
 			if len(plan.Lost) > 0 {
-				return withCode(ExitAttention, fmt.Errorf("no copy is left of %s: restore a backup (`holdfast restore`)", api.List(plan.Lost)))
+				return withCode(ExitAttention, fmt.Errorf("no copy is left of %s: restore a backup (`holdfast backup restore`)", api.List(plan.Lost)))
 			}
 			return nil
 		},
@@ -154,7 +154,7 @@ func (o *options) noCopyLeft(cmd *cobra.Command, lost []string) error {
 		start = append(start, v.Members...)
 	}
 	slices.Sort(start)
-	return withCode(ExitAttention, fmt.Errorf("no usable copy is left, and nothing was changed: %s. Start %s, or restore a backup (`holdfast restore`)",
+	return withCode(ExitAttention, fmt.Errorf("no usable copy is left, and nothing was changed: %s. Start %s, or restore a backup (`holdfast backup restore`)",
 		strings.Join(where, "; "), api.List(slices.Compact(start))))
 }
 

@@ -28,7 +28,7 @@ Exit code: 2 without a subcommand.`,
   holdfast volume list
   holdfast volume show main`,
 	}
-	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeResize(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
+	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeSave(o), newVolumeResize(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
 	return cmd
 }
 

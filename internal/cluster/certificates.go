@@ -16,6 +16,8 @@ type Certificate struct {
 	Name   string `json:"name"`
 	// ReadOnly means that the bearer may view the cluster but not change it.
 	ReadOnly bool `json:"read_only,omitempty"`
+	// Mirror means that the bearer may only send changes to the mirrors that name it.
+	Mirror bool `json:"mirror,omitempty"`
 	// By is the requester. Issuer is the serial number of the certificate that the requester
 	// presented; it is empty for a request made locally on a node.
 	By     string `json:"by"`

@@ -18,6 +18,7 @@ const (
 	PartyReader   Party = "a reader"
 	PartyWebAdmin Party = "a user with the role administrator"
 	PartyViewer   Party = "a viewer"
+	PartyMirror   Party = "another cluster's mirror"
 	PartyData     Party = "a data node"
 	PartyWitness  Party = "a witness"
 )
@@ -31,6 +32,8 @@ func (s *State) PartyOf(p identity.Peer) Party {
 		return PartyAdmin
 	case p.Kind == identity.KindReader:
 		return PartyReader
+	case p.Kind == identity.KindMirror:
+		return PartyMirror
 	case p.Kind != identity.KindNode:
 		return ""
 	case replica.IsWitness(p.Node), n != nil && n.Role == RoleWitness:
@@ -55,6 +58,7 @@ const (
 	RightRead    Right = "read the configuration and client activity"
 	RightChange  Right = "make changes"
 	RightData    Right = "read or write entire volumes"
+	RightMirror  Right = "send the changes of a mirror"
 	RightCertify Right = "grant access to the cluster"
 )
 
@@ -69,6 +73,7 @@ var rights = map[Party][]Right{
 	PartyReader:   {RightStatus, RightRead},
 	PartyWebAdmin: {RightStatus, RightRead, RightChange},
 	PartyViewer:   {RightStatus, RightRead},
+	PartyMirror:   {RightMirror},
 	PartyData:     {RightVote, RightForward, RightStatus, RightReport, RightRun, RightRenew, RightVouch, RightCommand, RightRead, RightChange, RightData},
 	PartyWitness:  {RightVote, RightStatus, RightReport, RightRenew},
 }
@@ -78,6 +83,8 @@ func (p Party) May(r Right) error {
 	switch {
 	case slices.Contains(rights[p], r):
 		return nil
+	case r == RightMirror && p != PartyWitness:
+		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", r)
 	case p == PartyWitness:
 		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, or from another machine with --node DATA-NODE and an administrator's certificate", r)
 	case p == PartyReader && (r == RightChange || r == RightData || r == RightCertify):

@@ -16,11 +16,12 @@ import (
 // it.
 func TestRights(t *testing.T) {
 	const people, nodes, data, all = "LA", "DW", "D", "LARDWUV"
-	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, 'U': PartyWebAdmin, 'V': PartyViewer, '-': ""}
+	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, 'U': PartyWebAdmin, 'V': PartyViewer, 'M': PartyMirror, '-': ""}
 	want := map[Right]string{
 		RightVote: nodes, RightReport: nodes, RightRenew: nodes, RightStatus: all,
 		RightForward: data, RightVouch: data, RightRun: "L" + data,
 		RightCommand: "L" + data, RightRead: people + "RUV" + data, RightChange: people + "U" + data, RightData: people + data, RightCertify: people,
+		RightMirror: "M",
 	}
 	for name, party := range parties {
 		for right, senders := range want {
@@ -46,6 +47,7 @@ func TestPartyOf(t *testing.T) {
 		{identity.Peer{}, ""},
 		{identity.Peer{Kind: identity.KindAdmin, Name: "alice"}, PartyAdmin},
 		{identity.Peer{Kind: identity.KindReader, Name: "nagios"}, PartyReader},
+		{identity.Peer{Kind: identity.KindMirror, Name: "paris"}, PartyMirror},
 		{identity.Peer{Kind: identity.KindNode, Node: 1}, PartyData},
 		{identity.Peer{Kind: identity.KindNode, Node: 9}, PartyData}, // joined a moment ago
 		{identity.Peer{Kind: identity.KindNode, Node: witness}, PartyWitness},

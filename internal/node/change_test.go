@@ -479,9 +479,9 @@ func TestBackup(t *testing.T) {
 			}
 		}
 	}()
-	read := func(o api.BackupOptions) []byte {
+	read := func(o api.SaveOptions) []byte {
 		t.Helper()
-		r, err := c.nodes[0].api().Backup(c.context(), "v", o)
+		r, err := c.nodes[0].api().SaveVolume(c.context(), "v", o)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -492,7 +492,7 @@ func TestBackup(t *testing.T) {
 		}
 		return b.Bytes()
 	}
-	full := read(api.BackupOptions{})
+	full := read(api.SaveOptions{})
 	close(stop)
 	if err := <-done; err != nil {
 		t.Fatal(err)

@@ -93,7 +93,7 @@ func TestNamedDisk(t *testing.T) {
 	c.remake(late)
 	c.inSync(3)
 	kept := awaitFiles(t, 1, late.fast(), datadir.Kept, "v-*")
-	r, err := late.api().Backup(c.context(), "v", api.BackupOptions{KeptDir: filepath.Base(kept[0])})
+	r, err := late.api().SaveVolume(c.context(), "v", api.SaveOptions{KeptDir: filepath.Base(kept[0])})
 	if err != nil {
 		t.Fatal(err)
 	}

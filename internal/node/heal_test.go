@@ -184,7 +184,7 @@ func TestLostBlock(t *testing.T) {
 	if want := (api.LostFile{Path: "/data/f", Offset: 8192, Bytes: 4096}); err != nil || res.Equal || len(res.LostFiles) != 1 || res.LostFiles[0].Path != want.Path || res.LostFiles[0].Offset != want.Offset || res.LostFiles[0].Bytes != want.Bytes {
 		t.Errorf("check: %+v, %v", res, err)
 	}
-	stream, err := c.leader().api().Backup(ctx, "v", api.BackupOptions{})
+	stream, err := c.leader().api().SaveVolume(ctx, "v", api.SaveOptions{})
 	if err == nil {
 		defer stream.Close()
 		_, err = backup.Verify(stream)

@@ -38,6 +38,7 @@ import (
 	"holdfast/internal/node/groupvolumes"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/offsite"
 	"holdfast/internal/node/outage"
 	"holdfast/internal/node/recovery"
 	"holdfast/internal/node/servecheck"
@@ -83,6 +84,7 @@ type Node struct {
 	notifier      *notify.Notifier
 	checker       *servecheck.Checker
 	backups       *backupserver.Server
+	offsite       *offsite.Host
 	recoverer     *recovery.Recoverer
 	clock         clock.System
 	ticks         replica.Ticks // shared by all groups
@@ -185,6 +187,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		groups: make(map[uint32]group), openErrors: make(map[uint32]error), spaceProblems: make(map[uint32]string), fatal: make(chan error, 1),
 		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
+	n.offsite = offsite.NewHost(local.SecretsDir())
 	n.meters = activity.NewRecorder(log)
 	n.neighbors = monitor.NewNeighbors(volumeHost{n}.Run, log)
 	n.data = n.newDisk("", local.Data)
@@ -375,7 +378,7 @@ func (n *Node) serve() error {
 		return err
 	}
 	public := n.publicRoutes()
-	routes := slices.Concat(public, n.internalRoutes())
+	routes := slices.Concat(public, n.internalRoutes(), n.mirrorRoutes())
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 	remote := n.mux.Listener(link.ProtoAPI)
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, routes, n.caller, n.log)) })
@@ -427,7 +430,11 @@ var protocolRights = map[string]cluster.Right{
 
 // authorize returns an error if the holder of a certificate may not use a protocol.
 func (n *Node) authorize(p identity.Peer, proto string) error {
-	return n.state().PartyOf(p).May(protocolRights[proto])
+	party := n.state().PartyOf(p)
+	if proto == link.ProtoAPI && party.May(cluster.RightMirror) == nil {
+		return nil
+	}
+	return party.May(protocolRights[proto])
 }
 
 // caller identifies the API client on a connection to the node's port.
@@ -440,6 +447,9 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 	caller := apiserver.Caller{Name: p.String(), Node: p.Node, Party: n.state().PartyOf(p)}
 	if p.Kind == identity.KindAdmin || p.Kind == identity.KindReader {
 		caller.Serial = p.Serial
+	}
+	if p.Kind == identity.KindMirror {
+		caller.Mirror = p.Name
 	}
 	return caller
 }

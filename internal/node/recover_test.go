@@ -50,7 +50,7 @@ func TestRecoverAlone(t *testing.T) {
 	}
 
 	// The backup may not be the newest state, and is marked accordingly.
-	stream, err := last.api().Backup(c.context(), "v", api.BackupOptions{AsIs: true})
+	stream, err := last.api().SaveVolume(c.context(), "v", api.SaveOptions{AsIs: true})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -92,7 +92,7 @@ func TestRecoverAlone(t *testing.T) {
 		t.Fatal(err)
 	}
 	copyDir(t, volumeDir(t, lost[1]), filepath.Join(last.dir, datadir.Kept, "found-1"))
-	stream, err = last.api().Backup(c.context(), "found", api.BackupOptions{KeptDir: "found-1"})
+	stream, err = last.api().SaveVolume(c.context(), "found", api.SaveOptions{KeptDir: "found-1"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -172,7 +172,7 @@ func TestRecoverVolume(t *testing.T) {
 		t.Fatalf("%v, %v", dirs, err)
 	}
 	for range 2 { // repeat, as an administrator would after losing the file
-		stream, err := lost.api().Backup(c.context(), "v", api.BackupOptions{KeptDir: dirs[0]})
+		stream, err := lost.api().SaveVolume(c.context(), "v", api.SaveOptions{KeptDir: dirs[0]})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -207,8 +207,8 @@ func TestRecoverOlderCopy(t *testing.T) {
 }
 
 // TestRecoverWithoutNewest loses the most recently acknowledged writes along with the nodes that
-// had them. Clients and a backup have seen those writes, and neither may treat the recovered volume
-// as their continuation.
+// had them. Clients have seen those writes, and must not treat the recovered volume as their
+// continuation.
 func TestRecoverWithoutNewest(t *testing.T) {
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -232,14 +232,6 @@ func TestRecoverWithoutNewest(t *testing.T) {
 		c.mustWrite(cl, fmt.Sprint("lost", i), nil)
 	}
 	seen := c.changeOfRoot()
-	stream, err := lost[0].api().Backup(c.context(), "v", api.BackupOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	saved, err := backup.Verify(stream)
-	if err := errors.Join(err, stream.Close()); err != nil {
-		t.Fatal(err)
-	}
 	for _, n := range lost {
 		c.mustStop(n)
 	}
@@ -256,18 +248,6 @@ func TestRecoverWithoutNewest(t *testing.T) {
 	}
 	if _, err := cl.Mkdir(c.context(), dir, "new", 0o755); err != nil {
 		t.Errorf("in a directory that a client has open: %v", err)
-	}
-	for i := range 20 { // so that the log is longer than it was
-		c.mustWrite(cl, fmt.Sprint("new", i), nil)
-		c.mustWrite(cl, fmt.Sprint("new", i), []byte("again"))
-	}
-	stream, err = last.api().Backup(c.context(), "v", api.BackupOptions{Since: saved.Index})
-	if err == nil {
-		_, err = backup.Verify(stream)
-		err = errors.Join(err, stream.Close())
-	}
-	if err == nil {
-		t.Error("a backup continues one that has what was lost")
 	}
 }
 

@@ -61,7 +61,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 			return err
 		},
 		"a backup": func() error {
-			r, err := thief.Backup(c.context(), "v", api.BackupOptions{})
+			r, err := thief.SaveVolume(c.context(), "v", api.SaveOptions{})
 			if err == nil {
 				r.Close()
 			}

@@ -95,7 +95,7 @@ func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config
 	n.mu.Unlock()
 	c := &volumeserver.Config{
 		Host: diskHost{volumeHost{n}, d}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: d.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
-		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicaFailed(d, err) }, Network: n.network, Neighbors: n.neighbors,
+		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicaFailed(d, err) }, Network: n.network, Neighbors: n.neighbors, Offsite: n.offsite,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
 		Caches:          n.caches,
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),

@@ -197,7 +197,8 @@ func (tx *Tx) createSnapshots(c *CreateSnapshot) *refusal {
 		return first
 	}
 	for _, ds := range all {
-		if s := tx.addSnapshot(ds, c.SnapshotSpec); ds.Mirror {
+		// A mirror stays at the snapshot that its source also has, so that it needs no rollback.
+		if s := tx.addSnapshot(ds, c.SnapshotSpec); ds.Mirror && ds.Matches == 0 {
 			tx.edit(ds).Matches = s.index
 		}
 	}

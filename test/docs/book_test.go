@@ -64,6 +64,7 @@ var scenarios = []struct {
 		"docs/how-to/create-a-failover-group.md",
 		"docs/how-to/serve-a-volume-from-a-group.md",
 	}},
+	{"mirror", []string{"docs/how-to/mirror-an-export.md"}},
 	{"cloud-addresses", []string{"docs/how-to/move-addresses-in-a-cloud.md"}},
 	{"movable-disk", []string{"docs/how-to/serve-a-movable-disk.md"}},
 	{"cloud-disk", []string{"docs/setups/cloud-disk.md"}},

@@ -26,27 +26,29 @@ func TestBackup(t *testing.T) {
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
 	}
-	backup := func(flags ...string) (size int64) {
+	command(t, c.Nodes[0], "backup", "set", clusterVolume, "job", "--repository", dir)
+	backup := func() (size int64) {
 		t.Helper()
 		runFreely(t, c, loads)
 		size = fileStep(t, g, grows, "").Size
 		start := time.Now()
-		command(t, c.Nodes[1], append([]string{"backup", clusterVolume, dir}, flags...)...)
-		t.Logf("backup %v: %v, longest gap %v", flags, round(time.Since(start)), awaitProgress(t, loads, start, "the backup"))
+		command(t, c.Nodes[1], "backup", "run", clusterVolume)
+		t.Logf("backup: %v, longest gap %v", round(time.Since(start)), awaitProgress(t, loads, start, "the backup"))
 		return size
 	}
 	backup()
 	fileStep(t, g, work.FileStep{Path: "/main/late", Do: "write", Size: 3 << 20}, "")
 	late := fileStep(t, g, work.FileStep{Path: "/main/late", Do: "digest"}, "")
-	size := backup("--incremental")
+	size := backup()
 	// Changes made after the backup are not in it.
 	fileStep(t, g, work.FileStep{Path: "/main/late", Do: "remove"}, "")
 
 	e := c.Export()
 	e.Addr = "10.94.0.102"
 	start := time.Now()
-	command(t, c.Nodes[2], "restore", "copy", dir, "--from", clusterVolume, "--address", e.Addr+"/24", "--reserve", "64MiB",
+	command(t, c.Nodes[2], "volume", "create", "copy", "--address", e.Addr+"/24", "--reserve", "64MiB",
 		"--export", e.Path, "--client", "10.94.0.0/24:rw,no_root_squash")
+	command(t, c.Nodes[2], "backup", "restore", "copy", "--repository", dir)
 	t.Logf("restored in %v", round(time.Since(start)))
 	mount(t, g, e, "4.2", "/copy")
 	tree.Dir = "/copy"
@@ -79,7 +81,7 @@ func TestTakeOver(t *testing.T) {
 	g, e := guests[0], c.Export()
 	logs := writeLogs(t, g, e)
 	dir := filepath.Join(l.Dir, "backups")
-	command(t, c.Nodes[0], "backup", clusterVolume, dir+"/", "--mkdir")
+	command(t, c.Nodes[0], "volume", "save", clusterVolume, dir+"/", "--mkdir")
 	logs.grow(t, g)
 	command(t, c.Nodes[0], "volume", "delete", clusterVolume, "--yes="+clusterVolume)
 	start := time.Now()

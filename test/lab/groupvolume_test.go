@@ -174,7 +174,7 @@ func TestGroupVolume(t *testing.T) {
 	lockStep(t, g, "/mnt/old", "fcntl")
 	load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
 	mustAll(t, err)
-	unread, err := p.a.api.Backup(t.Context(), clusterVolume, api.BackupOptions{})
+	unread, err := p.a.api.SaveVolume(t.Context(), clusterVolume, api.SaveOptions{})
 	mustAll(t, err)
 	defer unread.Close()
 	began := time.Now()
@@ -199,7 +199,7 @@ func TestGroupVolume(t *testing.T) {
 	unmount(t, g, "/mnt")
 
 	backups := t.TempDir()
-	command(t, p.a, "backup", clusterVolume, backups)
+	command(t, p.a, "volume", "save", clusterVolume, backups)
 	command(t, p.b, "restore", "again", backups, "--from", clusterVolume, "--group", "disk", "--address", groupAddr+"/24")
 	refused(t, p.a, "group", "delete", "disk")
 	p.shell(p.b, "holdfast volume release again $D/again --yes=again; holdfast volume release "+clusterVolume+" $D/plain --yes="+clusterVolume)

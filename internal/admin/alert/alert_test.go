@@ -391,6 +391,34 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Guard: api.GuardFencing}}
 		}, "no route to host"},
+	{"backup-old",
+		func(s *api.Status) {
+			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Age: 3 * time.Hour, MaxAge: 2 * time.Hour}}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Age: time.Hour, MaxAge: 2 * time.Hour}}}
+		}, "No complete copy"},
+	{"backup-failed",
+		func(s *api.Status) {
+			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Error: "wrong key", FailingFor: time.Second}}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Backups = []api.BackupStatus{{Name: "nightly", JobState: api.JobState{Progress: "saving"}}}
+		}, "wrong key"},
+	{"mirror-lag",
+		func(s *api.Status) {
+			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Age: time.Hour, MaxAge: time.Minute, Newest: time.Unix(0, 0)}}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Age: time.Second, MaxAge: time.Minute}}}
+		}, "is from 1970"},
+	{"mirror-failed",
+		func(s *api.Status) {
+			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Error: "promoted", FailingFor: time.Hour}}}
+		},
+		func(s *api.Status) {
+			s.Volumes[0].Mirrors = []api.MirrorStatus{{Export: "/data", JobState: api.JobState{Error: "promoted", FailingFor: time.Second}}}
+		}, "promoted"},
 	{"group-unpublished",
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Publications: []api.Publication{{Agent: "a:b", Problem: "throttled", For: time.Minute}}}}

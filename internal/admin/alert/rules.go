@@ -223,7 +223,7 @@ var rules = []Rule{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
 		Message: "volume V: the copy on node X has acknowledged data that the other copies are missing",
 		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
-		Action:  "back it up on that node (`holdfast backup main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast check main --repair --wrong NODE`",
+		Action:  "back it up on that node (`holdfast volume save main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast check main --repair --wrong NODE`",
 	},
 	{
 		Code: "replica-rolled-back", Severity: api.SeverityReduced, find: rolledBack,
@@ -515,6 +515,30 @@ var rules = []Rule{
 		Message: "the clock of node X is N ahead",
 		Meaning: "it is not synchronized with the same time servers as the other nodes. With three or more nodes, the message identifies the wrong clock",
 		Action:  "check `chronyc sources` or `timedatectl` on that node",
+	},
+	{
+		Code: "backup-old", Severity: api.SeverityAttention, find: eachVolume(backupOld), Benign: true,
+		Message: "volume V: backup job X has no recent backup",
+		Meaning: "the job's newest complete backup is older than its `max_age`",
+		Action:  "see its error or progress in `holdfast backup list`",
+	},
+	{
+		Code: "backup-failed", Severity: api.SeverityAttention, find: eachVolume(backupFailed), Benign: true,
+		Message: "volume V: backup job X has failed",
+		Meaning: "its last attempt ended with the reported error. It is retried at least every five minutes, and continues where it stopped",
+		Action:  "fix the reported cause",
+	},
+	{
+		Code: "mirror-lag", Severity: api.SeverityAttention, find: eachVolume(mirrorLag), Benign: true,
+		Message: "volume V: the mirror of X is lagging",
+		Meaning: "the newest snapshot that both clusters have is older than the mirror's `max_lag`. Losing the writable side would lose the changes since then",
+		Action:  "see `holdfast mirror list` in the writable cluster. If that is lost, [promote this side](../how-to/mirror-an-export.md#after-the-loss-of-a-site)",
+	},
+	{
+		Code: "mirror-failed", Severity: api.SeverityAttention, find: eachVolume(mirrorFailed), After: mirrorGrace, Benign: true,
+		Message: "volume V: the mirror of X cannot send its changes",
+		Meaning: "the other cluster is unreachable or refuses them, for example because its side was promoted",
+		Action:  "fix the reported cause. If both sides are writable, [reverse the mirror](../how-to/mirror-an-export.md#when-the-lost-site-returns)",
 	},
 	{
 		Code: "two-voters", Severity: api.SeverityAttention, find: twoVoters, Benign: true,

@@ -81,7 +81,7 @@ func repair(v *api.VolumeStatus, node string) string {
 // recovery returns the advice for the permanent loss of most replicas.
 func recovery(s *view, v *api.VolumeStatus) string {
 	if len(s.unreachableCopies(v)) > 0 {
-		return "If the loss is permanent, restore from a backup (`holdfast restore`)"
+		return "If the loss is permanent, restore from a backup (`holdfast backup restore`)"
 	}
 	return "If the loss is permanent, run `holdfast recover " + v.Name + "` to continue with the best remaining copy"
 }
@@ -472,7 +472,7 @@ func replicaAhead(s *view, found func(api.Alert)) {
 	eachFault(api.FaultAhead, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 		return api.Alert{
 			Text:   "the copy on node " + f.Node + " has acknowledged data that the other copies are missing",
-			Remedy: "Save it with `holdfast backup " + v.Name + " FILE --as-is` on that node",
+			Remedy: "Save it with `holdfast volume save " + v.Name + " FILE --as-is` on that node",
 			Detail: "The other copies were rolled back. Restore that backup as another volume, copy over the missing data, and then run " + repair(v, f.Node),
 		}
 	})(s, found)

@@ -262,6 +262,9 @@ type VolumeStatus struct {
 	Scrubs []ScrubStatus `json:"scrubs,omitempty"`
 	// LostFiles lists files with blocks that no replica has intact, up to MaxLostFiles.
 	LostFiles []LostFile `json:"lost_files,omitempty"`
+	// Backups and Mirrors describe the copies outside the cluster; leader only.
+	Backups []BackupStatus `json:"backups,omitempty"`
+	Mirrors []MirrorStatus `json:"mirrors,omitempty"`
 	// Check is the progress of a running replica comparison.
 	Check string `json:"check,omitempty"`
 	// Addresses are all addresses that clients can mount, starting with Address.
@@ -539,6 +542,8 @@ type CertificateRequest struct {
 	// ReadOnly limits the certificate's holder to read access.
 	ReadOnly bool   `json:"read_only,omitempty"`
 	Issuer   string `json:"-"` // the certificate that the caller presented
+	// Mirror lets the bearer only send changes to the mirrors that accept its name.
+	Mirror bool `json:"mirror,omitempty"`
 }
 
 // CertificateResult holds a certificate and the CA's certificates, in PEM.
@@ -569,10 +574,8 @@ type Successor struct {
 	Reasons []Reason `json:"reasons,omitempty"` // empty if the node is eligible to lead
 }
 
-// BackupOptions select the contents of a backup.
-type BackupOptions struct {
-	// Since is the index of the previous backup for an incremental backup, or 0 for a full backup.
-	Since uint64 `json:"since,omitempty"`
+// SaveOptions select the copy of a volume that is saved.
+type SaveOptions struct {
 	// Here restricts the backup to the queried node's own replica.
 	Here bool `json:"here,omitempty"`
 	// AsIs reads the queried node's own replica even if it is not known to be up to date.

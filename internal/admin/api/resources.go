@@ -269,6 +269,8 @@ type Certificate struct {
 	Issued   time.Time `json:"issued"`
 	Expires  time.Time `json:"expires"`
 	State    string    `json:"state"` // valid, expired or revoked
+	// Mirror lets the bearer only send changes to the mirrors that accept its name.
+	Mirror bool `json:"mirror,omitempty"`
 }
 
 // RevokeOptions control the revocation of a certificate.

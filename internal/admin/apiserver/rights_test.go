@@ -98,7 +98,7 @@ func TestCertificatesStayPublic(t *testing.T) {
 		if internal {
 			check(t, admin, rt.Pattern, "{}", http.StatusForbidden)
 		}
-		if internal || !strings.HasPrefix(rt.Pattern, "GET ") || rt.ID == "Backup" {
+		if internal || !strings.HasPrefix(rt.Pattern, "GET ") || rt.ID == "SaveVolume" {
 			check(t, reader, rt.Pattern, "{}", http.StatusForbidden)
 		}
 	}

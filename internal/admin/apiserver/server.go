@@ -54,6 +54,8 @@ type Caller struct {
 	Party cluster.Party
 
 	forwarded bool
+	// Mirror is the name in the certificate of a cluster.PartyMirror.
+	Mirror string
 }
 
 // Listen opens the admin socket in the data directory.

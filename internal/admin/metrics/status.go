@@ -140,6 +140,7 @@ func emitVolume(emit func(g gauge, value float64, labels ...string), v *api.Volu
 	if !v.Serving {
 		return
 	}
+	emitOffsite(emit, v)
 	emit(lease, float64(v.LeaseMS)/1e3, v.Name)
 	emit(waiting, v.WaitingFor.Seconds(), v.Name)
 	emit(used, float64(v.UsedBytes), v.Name)

@@ -61,11 +61,11 @@ func (f fakeNode) Events(_ context.Context, after uint64, wait bool) ([]cluster.
 	return []cluster.Event{{Seq: after + 1}}, f.err
 }
 
-func (f fakeNode) Backup(_ context.Context, _, volume string, o api.BackupOptions, w io.Writer) error {
+func (f fakeNode) Backup(_ context.Context, _, volume string, o api.SaveOptions, w io.Writer) error {
 	if volume == "none" {
 		return api.Errorf(http.StatusNotFound, "there is no such volume")
 	}
-	if _, err := fmt.Fprintf(w, "%s since %d here %t", volume, o.Since, o.Here); err != nil {
+	if _, err := fmt.Fprintf(w, "%s kept %s here %t", volume, o.KeptDir, o.Here); err != nil {
 		return err
 	}
 	return f.err
@@ -161,15 +161,15 @@ func TestRequests(t *testing.T) {
 			t.Errorf("events after %d: %v, %v", after, list, err)
 		}
 	}
-	r, err := c.Backup(ctx, "v", api.BackupOptions{Since: 7, Here: true})
+	r, err := c.SaveVolume(ctx, "v", api.SaveOptions{KeptDir: "7", Here: true})
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer r.Close()
-	if b, err := io.ReadAll(r); err != nil || string(b) != "v since 7 here true" {
+	if b, err := io.ReadAll(r); err != nil || string(b) != "v kept 7 here true" {
 		t.Errorf("backup %q, %v", b, err)
 	}
-	if _, err := c.Backup(ctx, "none", api.BackupOptions{}); !errors.As(err, &e) || e.Status != http.StatusNotFound {
+	if _, err := c.SaveVolume(ctx, "none", api.SaveOptions{}); !errors.As(err, &e) || e.Status != http.StatusNotFound {
 		t.Errorf("backup of nothing: %v", err)
 	}
 	spec := config.NewVolume("w")
@@ -185,7 +185,7 @@ func TestRequests(t *testing.T) {
 // TestBackupBreaks checks that a backup that fails midway cannot be mistaken for a complete backup.
 func TestBackupBreaks(t *testing.T) {
 	dir, _ := serve(t, fakeNode{err: errors.New("disk on fire")})
-	r, err := client.Local(dir).Backup(context.Background(), "v", api.BackupOptions{})
+	r, err := client.Local(dir).SaveVolume(context.Background(), "v", api.SaveOptions{})
 	if err != nil {
 		return // the error was reported before the first byte
 	}

@@ -155,7 +155,7 @@ func describe(t *testing.T) *document {
 			op.Body = bodyOf("The options.", rt.Options)
 		}
 		if rt.Stream {
-			op.Body, op.Parameters = bodyOf("The backups.", nil), append(op.Parameters, parameter{api.HeaderVolume, "header", true, text})
+			op.Body, op.Parameters = bodyOf("The saved volume.", nil), append(op.Parameters, parameter{api.HeaderVolume, "header", true, text})
 		}
 		if doc.Paths[path] == nil {
 			doc.Paths[path] = map[string]operation{}

@@ -34,6 +34,7 @@ type Backend struct {
 	Groups    Groups
 	Support   Support
 	Backups   Backups
+	Offsite   Offsite
 	Recoverer Recoverer
 	Activity  Activity
 	Secrets   workflow.Secrets
@@ -77,7 +78,7 @@ type Support interface {
 
 // Backups streams whole volumes.
 type Backups interface {
-	Backup(ctx context.Context, by, volume string, o api.BackupOptions, w io.Writer) error
+	Backup(ctx context.Context, by, volume string, o api.SaveOptions, w io.Writer) error
 	Restore(ctx context.Context, by string, spec config.VolumeSpec, o api.RestoreOptions, r io.Reader) error
 }
 
@@ -98,7 +99,7 @@ func Routes(b Backend) []apiserver.Route {
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}
 	users := workflow.Users{Env: b.Env, Secrets: b.Secrets, Page: b.Page}
-	return []apiserver.Route{
+	return append([]apiserver.Route{
 		apiserver.Handle("GET /v1/openapi.json", cluster.RightRead, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }).
 			Doc("OpenAPI", "Returns the OpenAPI description."),
 		apiserver.Handle("GET /v1/status", cluster.RightStatus, shared.status).
@@ -254,18 +255,18 @@ func Routes(b Backend) []apiserver.Route {
 		flushed(apiserver.Handle("POST /v1/recover", cluster.RightChange, b.recover)).
 			Doc("Recover", "Recovers volumes that have permanently lost their majority, or reports how it would."),
 		{
-			Pattern: "GET /v1/volumes/{volume}/backup", Right: cluster.RightData, Serve: b.backup, Options: reflect.TypeFor[api.BackupOptions](),
-			ID: "Backup", Summary: "Streams a full or incremental backup.",
+			Pattern: "GET /v1/volumes/{volume}/save", Right: cluster.RightData, Serve: b.backup, Options: reflect.TypeFor[api.SaveOptions](),
+			ID: "SaveVolume", Summary: "Streams a whole volume as one file.",
 		},
 		{
 			Pattern: "POST /v1/restore", Right: cluster.RightData, Stream: true, Options: reflect.TypeFor[api.RestoreOptions](), Result: reflect.TypeFor[api.Change](),
-			ID: "Restore", Summary: "Creates a volume from a full backup and its incremental backups, concatenated in the body. The header " + api.HeaderVolume + " holds its VolumeSpec.",
+			ID: "Restore", Summary: "Creates a volume from a saved one in the body, which incremental files of earlier builds may follow. The header " + api.HeaderVolume + " holds its VolumeSpec.",
 			Serve: func(w http.ResponseWriter, r *http.Request) {
 				c, err := b.restore(r, volumes)
 				apiserver.Answer(w, c, err)
 			},
 		},
-	}
+	}, offsiteRoutes(b.Offsite)...)
 }
 
 func (b Backend) events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {
@@ -316,7 +317,7 @@ func (b Backend) restore(r *http.Request, volumes workflow.Volumes) (api.Change,
 // backup streams a backup. An error after the first byte aborts the connection in the middle of a
 // chunk, so that the stream cannot be mistaken for a complete backup.
 func (b Backend) backup(w http.ResponseWriter, r *http.Request) {
-	var o api.BackupOptions
+	var o api.SaveOptions
 	out := &lazyWriter{w: w}
 	err := api.DecodeQuery(r.URL.Query(), &o)
 	if err == nil {

@@ -78,12 +78,14 @@ func Diff(old, next *Spec) []Change {
 	for _, p := range volumes {
 		if p.old != nil && p.next != nil {
 			d.volume(p.old, p.next)
+			d.offsite(p.old, p.next)
 		}
 	}
 	for _, p := range volumes {
 		if p.old == nil {
 			d.add(Change{Op: OpAdd, Key: volumeKey(p.name), New: p.next.summary()})
 			d.exports(p.name, nil, p.next.Exports)
+			d.offsite(&VolumeSpec{}, p.next)
 		}
 	}
 	d.groups(old.Groups, next.Groups)
@@ -198,7 +200,7 @@ func (v *VolumeSpec) summary() string {
 func (d *differ) volume(old, next *VolumeSpec) {
 	key := volumeKey(old.Name)
 	d.value(key+".group", old.Group, next.Group, "")
-	d.value(key+".disk", old.Disk, next.Disk, "the cluster refuses this change; back the volume up and restore it with --disk")
+	d.value(key+".disk", old.Disk, next.Disk, "the cluster refuses this change; save the volume and restore it with --disk")
 	d.value(key+".copies", fmt.Sprint(old.Copies), fmt.Sprint(next.Copies), copiesDanger(old.Copies, next.Copies))
 	d.value(key+".nodes", join(old.Nodes), join(next.Nodes), "")
 	moved := ""

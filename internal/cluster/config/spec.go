@@ -96,6 +96,8 @@ type VolumeSpec struct {
 	Prefer   []string `yaml:"prefer" json:"prefer,omitempty"`
 	Failback Failback `yaml:"failback" json:"failback"`
 	Exports  []Export `yaml:"exports" json:"exports"`
+	Backups  []Backup `yaml:"backups" json:"backups,omitempty"`
+	Mirrors  []Mirror `yaml:"mirrors" json:"mirrors,omitempty"`
 }
 
 // Values of VolumeSpec.Delegations.
@@ -327,6 +329,7 @@ func (s *Spec) Clone() *Spec {
 func (v *VolumeSpec) Clone() VolumeSpec {
 	c := *v
 	c.Nodes, c.Prefer, c.MustAnswer, c.Exports = slices.Clone(v.Nodes), slices.Clone(v.Prefer), slices.Clone(v.MustAnswer), slices.Clone(v.Exports)
+	c.cloneOffsite()
 	c.Address.Also, c.Address.With = slices.Clone(v.Address.Also), slices.Clone(v.Address.With)
 	for i := range c.Exports {
 		c.Exports[i] = v.Exports[i].Clone()

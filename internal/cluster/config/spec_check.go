@@ -47,8 +47,11 @@ func (d *decoder) checkSpec(s *Spec) {
 	}
 	d.required("volumes")
 	seen := usedValues{names: map[string]string{}, addresses: map[netip.Addr]string{}}
+	locations := map[string]string{}
 	for i := range s.Volumes {
-		d.volumeSpec(&s.Volumes[i], fmt.Sprintf("volumes[%d]", i), &seen)
+		key := fmt.Sprintf("volumes[%d]", i)
+		d.volumeSpec(&s.Volumes[i], key, &seen)
+		d.offsite(&s.Volumes[i], key, locations)
 	}
 	d.groups(s, seen.names)
 	d.channels(s.Notify)

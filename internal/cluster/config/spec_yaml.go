@@ -48,6 +48,7 @@ func (s *Spec) YAML() []byte {
 			w.WriteByte('\n')
 		}
 		w.volume(&s.Volumes[i])
+		w.offsite(&s.Volumes[i])
 	}
 	if len(s.Groups) > 0 {
 		w.WriteByte('\n')

@@ -175,6 +175,11 @@ func (ca *CA) SignReader(requestPEM []byte, name string, validity time.Duration,
 	return ca.signUser(requestPEM, readerPath, name, validity, now)
 }
 
+// SignMirror issues a certificate for another cluster's mirrors, in PEM.
+func (ca *CA) SignMirror(requestPEM []byte, name string, validity time.Duration, now time.Time) ([]byte, error) {
+	return ca.signUser(requestPEM, mirrorPath, name, validity, now)
+}
+
 func (ca *CA) signUser(requestPEM []byte, path, name string, validity time.Duration, now time.Time) ([]byte, error) {
 	if validity <= 0 {
 		return nil, fmt.Errorf("invalid certificate validity %v", validity)

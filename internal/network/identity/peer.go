@@ -25,6 +25,7 @@ const (
 	KindNode
 	KindAdmin
 	KindReader // has read-only access to everything that an administrator sees
+	KindMirror // another cluster, which may send changes to the mirrors that name it
 )
 
 // String returns the kind as a single word.
@@ -36,6 +37,8 @@ func (k Kind) String() string {
 		return "administrator"
 	case KindReader:
 		return "reader"
+	case KindMirror:
+		return "mirror"
 	}
 	return "unauthenticated"
 }
@@ -60,6 +63,8 @@ func (p Peer) String() string {
 		return "administrator " + p.Name
 	case KindReader:
 		return "reader " + p.Name
+	case KindMirror:
+		return "mirror " + p.Name
 	}
 	return "an unauthenticated peer"
 }
@@ -92,11 +97,8 @@ func PeerOfCertificate(cert *x509.Certificate) (Peer, error) {
 		if err != nil || p.Node == 0 || strconv.FormatUint(p.Node, 10) != rest {
 			return Peer{}, fmt.Errorf("%w: invalid node number %q", ErrForeign, rest)
 		}
-	case adminPath, readerPath:
-		p.Kind = KindAdmin
-		if kind == readerPath {
-			p.Kind = KindReader
-		}
+	case adminPath, readerPath, mirrorPath:
+		p.Kind = map[string]Kind{adminPath: KindAdmin, readerPath: KindReader, mirrorPath: KindMirror}[kind]
 		if rest != p.Name || checkName(rest) != nil {
 			return Peer{}, fmt.Errorf("%w: it names both %q and %q", ErrForeign, rest, p.Name)
 		}
@@ -116,6 +118,7 @@ func nodeURI(cluster string, number uint64) *url.URL {
 const (
 	adminPath  = "admin"
 	readerPath = "reader"
+	mirrorPath = "mirror"
 )
 
 func userURI(cluster, path, name string) *url.URL {

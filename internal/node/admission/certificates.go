@@ -64,8 +64,13 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 		return api.CertificateResult{}, err
 	}
 	sign := ca.SignAdmin
-	if r.ReadOnly {
+	switch {
+	case r.ReadOnly && r.Mirror:
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate is either read-only or for a mirror")
+	case r.ReadOnly:
 		sign = ca.SignReader
+	case r.Mirror:
+		sign = ca.SignMirror
 	}
 	cert, err := sign([]byte(r.Request), r.Name, r.Lifetime, o.now())
 	if err != nil {
@@ -76,7 +81,7 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 		return result, err
 	}
 	// Never hand out a certificate that the cluster has not recorded.
-	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
+	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Mirror: r.Mirror, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
 	done, err := o.cluster.Do(ctx, by, cmd)
 	if err == nil {
 		err = done.Err()

@@ -86,7 +86,7 @@ func New(c Config) *Server { return &Server{cfg: c} }
 
 // Backup implements publicapi.Backups. It reads from a follower if one is in sync, to minimize the
 // impact on clients.
-func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOptions, w io.Writer) (err error) {
+func (b *Server) Backup(ctx context.Context, by, name string, o api.SaveOptions, w io.Writer) (err error) {
 	defer func() {
 		if err != nil && ctx.Err() == nil { // log it, because the error cannot be sent once streaming has started
 			b.cfg.Log.Warn("backup failed", "volume", name, "err", err)
@@ -108,7 +108,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 	}
 	if s := b.cfg.Copy(v.ID); s != nil && (s.Name() == leader.Name) && (o.Here || b.bestForBackup(leader) == b.cfg.Identity.Node) {
 		return b.backupCopy(ctx, v, s, w, backup.Options{
-			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), NFS4Root: v.Spec.NFS4Root, Since: o.Since, After: leader.Commit,
+			Cluster: b.cfg.Identity.ClusterName, ClusterID: b.cfg.Identity.ClusterID, Exports: exportPaths(&v.Spec), NFS4Root: v.Spec.NFS4Root, After: leader.Commit,
 		})
 	}
 	if o.Here {
@@ -119,7 +119,7 @@ func (b *Server) Backup(ctx context.Context, by, name string, o api.BackupOption
 		return err
 	}
 	o.Here = true
-	r, err := c.Backup(ctx, name, o)
+	r, err := c.SaveVolume(ctx, name, o)
 	if err != nil {
 		return err
 	}

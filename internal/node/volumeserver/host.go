@@ -30,6 +30,7 @@ import (
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/monitor"
+	"holdfast/internal/node/offsite"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store"
@@ -90,6 +91,7 @@ type Config struct {
 
 	Network   *address.Host
 	Neighbors *monitor.Neighbors
+	Offsite   *offsite.Host
 	// MaxConns limits the number of connected clients. InflightBytes limits the total size of their
 	// unanswered requests.
 	MaxConns, InflightBytes int

@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/datasets"
 	"holdfast/internal/node/heal"
+	"holdfast/internal/node/offsite"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
@@ -47,6 +48,9 @@ type instance struct {
 	leader  forward.Leader
 	worker  *worker
 	keeper  *datasets.Keeper
+
+	offsiteHost *offsite.Host
+	offsite     atomic.Pointer[offsite.Jobs] // nil unless this node leads
 
 	volumeMetrics *metrics.Volume
 	meter         *activity.Meter

@@ -90,7 +90,7 @@ const headroomRules = 2
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	in := &instance{
 		host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name),
-		users: wait.NewUsers(), volumeMetrics: c.Metrics.Volume(v.Spec.Name),
+		users: wait.NewUsers(), offsiteHost: c.Offsite, volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
 	s := &Server{instance: in}
 	in.problems = report.NewProblems(in.log)
@@ -275,6 +275,9 @@ func (s *Server) Configure(v *cluster.Volume) {
 	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.access.setExports(&v.Spec))
 	spec := v.Spec
 	s.spec.Store(&spec)
+	if jobs := s.Offsite(); jobs != nil {
+		jobs.Configure()
+	}
 	s.leadership.mu.Lock()
 	defer s.leadership.mu.Unlock()
 	if s.ctx.Err() != nil {

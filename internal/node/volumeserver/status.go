@@ -81,6 +81,9 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
 		vs.WaitingFor = kept
 	}
+	if jobs := s.Offsite(); jobs != nil {
+		vs.Backups, vs.Mirrors = jobs.Status()
+	}
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
 	facts := s.mover.factsOf(state, v, st)
 	vs.Placement = s.mover.placer.explain(facts)

@@ -11,7 +11,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
 )
 
 // Suffix is the name suffix of the files in a Dir.
@@ -97,7 +96,7 @@ func explainFull(dir string, err error) error {
 	if !errors.Is(err, syscall.ENOSPC) && !errors.Is(err, syscall.EDQUOT) {
 		return err
 	}
-	return fmt.Errorf("the backup does not fit on the disk of %s, and the partial file was removed: free up space, for example by removing older backups (--keep), or choose a directory on another disk (%w)", dir, err)
+	return fmt.Errorf("the backup does not fit on the disk of %s, and the partial file was removed: free up space, or choose a directory on another disk (%w)", dir, err)
 }
 
 // List returns the backups of a volume, sorted by index. It omits the files that Unusable reports.
@@ -258,47 +257,6 @@ func newest(files []File, index uint64) *File {
 		}
 	}
 	return found
-}
-
-// Prune removes a volume's old backups. It retains the most recent full backups, up to the number
-// given by keep, along with their incremental backups. The backup passed as newest and its bases
-// are always retained, regardless of timestamps. Prune orders by time rather than by index, because
-// indexes restart when a volume is recreated under the same name.
-func (f Dir) Prune(newest *File, keep int) (removed []File, err error) {
-	files, err := f.List(newest.Volume)
-	if err != nil {
-		return nil, err
-	}
-	var full []time.Time
-	for i := range files {
-		if files[i].Full() {
-			full = append(full, files[i].Ended)
-		}
-	}
-	if len(full) <= keep {
-		return nil, nil
-	}
-	slices.SortFunc(full, time.Time.Compare)
-	oldest := full[len(full)-keep]
-	needed := make(map[string]bool)
-	for i := range files {
-		if files[i].Ended.Before(oldest) && files[i].Path != newest.Path {
-			continue
-		}
-		for at := &files[i]; at != nil && !needed[at.Path]; at = before(files, at) {
-			needed[at.Path] = true
-		}
-	}
-	for _, file := range files {
-		if needed[file.Path] {
-			continue
-		}
-		if err := os.Remove(file.Path); err != nil {
-			return removed, fmt.Errorf("remove an old backup: %w", err)
-		}
-		removed = append(removed, file)
-	}
-	return removed, nil
 }
 
 // before returns the base of file, or nil if file is a full backup or its base is missing.

@@ -1,5 +1,7 @@
 // Package backup writes a volume to a stream while it is in use, and restores a volume from such
-// streams.
+// streams. It serves `holdfast volume save` and `holdfast restore`, for the cases that the backup
+// jobs of package repository cannot cover: a replica that has no leader to take a snapshot, and a
+// restored volume that keeps the original's file handles.
 //
 // # Exactly one index
 //

@@ -127,54 +127,6 @@ type crashing struct {
 
 func (c crashing) Read([]byte) (int, error) { return 0, errPower }
 
-func TestPrune(t *testing.T) {
-	m := newMember(t, store.NewMem(), 9)
-	dir := Dir(t.TempDir())
-	save := func(since uint64) *File {
-		m.advance(20)
-		b, _ := m.backup(since)
-		file, err := dir.Save(bytes.NewReader(b))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return &file
-	}
-	first := save(0)
-	second := save(first.Index)
-	third := save(0)
-	late := save(second.Index) // based on the first, although there is a newer full backup
-	fourth := save(0)
-	fifth := save(fourth.Index)
-	for _, tt := range []struct {
-		newest *File
-		keep   int
-		left   []*File
-	}{
-		{fifth, 3, []*File{first, second, third, late, fourth, fifth}},
-		{fifth, 2, []*File{first, second, third, late, fourth, fifth}}, // late needs the first
-		{late, 1, []*File{first, second, late, fourth, fifth}},         // as if a clock had been wrong
-		{fifth, 1, []*File{fourth, fifth}},
-	} {
-		if _, err := dir.Prune(tt.newest, tt.keep); err != nil {
-			t.Fatal(err)
-		}
-		left, err := dir.List("home")
-		if err != nil {
-			t.Fatal(err)
-		}
-		var got, want []uint64
-		for i := range left {
-			got = append(got, left[i].Index)
-		}
-		for _, file := range tt.left {
-			want = append(want, file.Index)
-		}
-		if !slices.Equal(got, want) {
-			t.Errorf("keeping %d, %v are left, want %v", tt.keep, got, want)
-		}
-	}
-}
-
 func TestChains(t *testing.T) {
 	m := newMember(t, store.NewMem(), 9)
 	dir := Dir(t.TempDir())

@@ -32,7 +32,8 @@ type Options struct {
 	// See Header.Exports and Header.NFS4Root.
 	Exports  []string
 	NFS4Root string
-	// Since is the index of the base backup, or 0 for a full backup.
+	// Since is the index of the base backup, or 0 for a full backup. Only the tests of Restore set
+	// it, to obtain the incremental backups that earlier builds wrote.
 	Since uint64
 	// After is an index that the replica must have applied before the backup starts; see the
 	// package documentation.

@@ -10,6 +10,7 @@ import { Datasets } from "./datasets.js";
 import { Events } from "./events.js";
 import { Failovers, useFailovers } from "./failovers.js";
 import { Top } from "./load.js";
+import { Offsite } from "./offsite.js";
 import { Chip, replicaOn } from "./map.js";
 import { Alerts } from "./verdict.js";
 
@@ -207,6 +208,7 @@ export function VolumeView({ name }) {
     <div class="columns"><${Copies} volume=${v} /><${Space} volume=${v} /></div>
     <${Exports} volume=${v} poll=${volume} />
     <${Datasets} volume=${v} />
+    <${Offsite} volume=${v} />
     <${Top} volume=${name} limit="5" />
     <${Clients} volume=${v} poll=${volume} />
     <${Locks} name=${name} />

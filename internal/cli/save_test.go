@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bytes"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
@@ -42,31 +43,27 @@ func stream(t *testing.T, volume string, since, index uint64) []byte {
 	return b
 }
 
-func TestBackups(t *testing.T) {
+func TestSave(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
 	dir := filepath.Join(t.TempDir(), "001")
-	f.backups = map[uint64][]byte{0: stream(t, "main", 0, 100), 100: stream(t, "main", 100, 250)}
-	s.run(ExitUsage, "backup", "main", dir+"/", "--incremental") // its disk may not be mounted
-	s.run(ExitUsage, "backup", "main", filepath.Join(dir, "one.holdfast"))
-	s.run(ExitUsage, "backup", "main", dir)                              // the same without a slash
-	s.run(ExitOK, "backup", "main", dir+"/", "--incremental", "--mkdir") // the first backup is a full backup
-	s.run(ExitOK, "backup", "main", dir, "--incremental")
-	s.run(ExitFailed, "backup", "main", dir, "--incremental") // the node has nothing since 250
-	f.tweakWith(func(s *api.Status) { s.Volumes = []api.VolumeStatus{{Name: "main", Applied: 250}} })
-	s.run(ExitOK, "backup", "main", dir, "--incremental")
-	f.tweakWith(nil)
+	f.saved = stream(t, "main", 0, 100)
+	s.run(ExitUsage, "volume", "save", "main", dir+"/") // its disk may not be mounted
+	s.run(ExitUsage, "volume", "save", "main", filepath.Join(dir, "one.holdfast"))
+	s.run(ExitUsage, "volume", "save", "main", dir) // the same without a slash
+	s.run(ExitOK, "volume", "save", "main", dir+"/", "--mkdir")
+	incremental := stream(t, "main", 100, 250) // as an earlier build wrote it
+	if _, err := backup.Dir(dir).Save(bytes.NewReader(incremental)); err != nil {
+		t.Fatal(err)
+	}
 	file := filepath.Join(dir, "one.holdfast")
-	s.run(ExitUsage, "backup", "main", file, "--incremental")
-	s.run(ExitOK, "backup", "main", file)
-	s.run(ExitUsage, "backup", "main", file)
-	s.run(ExitUsage, "backup", "main", file+"/")
-	s.run(ExitUsage, "backup", "main", filepath.Join(file, "two.holdfast"))
-	s.run(ExitUsage, "backup", "main", filepath.Join(dir, "two.holdfast"), "--keep", "1")
-	s.run(ExitUsage, "backup", "main", dir, "--keep", "0")
+	s.run(ExitOK, "volume", "save", "main", file)
+	s.run(ExitUsage, "volume", "save", "main", file)
+	s.run(ExitUsage, "volume", "save", "main", file+"/")
+	s.run(ExitUsage, "volume", "save", "main", filepath.Join(file, "two.holdfast"))
 	f.err = errors.New("the disk is gone")
-	s.run(ExitFailed, "backup", "main", filepath.Join(dir, "two.holdfast"))
-	s.run(ExitFailed, "backup", "main", dir)
+	s.run(ExitFailed, "volume", "save", "main", filepath.Join(dir, "two.holdfast"))
+	s.run(ExitFailed, "volume", "save", "main", dir)
 	f.err = nil
 	f.setChecks(api.ServeCheck{Node: "a", Problems: []api.ServeProblem{{Kind: api.ServePortTaken, Detail: "ganesha.nfsd on node a has port 2049: stop it there"}}})
 	s.run(ExitFailed, "restore", "main", dir, "--address", "10.9.0.50/24")
@@ -76,11 +73,11 @@ func TestBackups(t *testing.T) {
 	}
 	full, more := filepath.Join(dir, "main-20260102T030405Z-100-full.holdfast"), filepath.Join(dir, "main-20260102T030405Z-250-since-100.holdfast")
 	s.run(ExitOK, "restore", "main", dir, "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
-	if string(f.restored) != string(f.backups[0])+string(f.backups[100]) {
+	if string(f.restored) != string(f.saved)+string(incremental) {
 		t.Errorf("%d bytes were restored", len(f.restored))
 	}
 	s.run(ExitOK, "restore", "lab", dir, "--from", "main", "--index", "100", "--address", "10.0.0.51/24")
-	if string(f.restored) != string(f.backups[0]) {
+	if string(f.restored) != string(f.saved) {
 		t.Errorf("%d bytes were restored", len(f.restored))
 	}
 	if f.how.TakeOver {
@@ -95,7 +92,7 @@ func TestBackups(t *testing.T) {
 	s.run(ExitUsage, "restore", "x", dir, "--address", "10.0.0.53/24")
 	s.run(ExitUsage, "restore", "x", filepath.Join(dir, "none"), "--address", "10.0.0.53/24")
 	s.run(ExitUsage, "restore", "main", dir)
-	golden(t, "backup.txt", s.text.String())
+	golden(t, "save.txt", s.text.String())
 	entries, err := os.ReadDir(dir)
 	if err != nil || len(entries) != 3 {
 		t.Errorf("%v in the directory, %v", entries, err)

@@ -1,0 +1,127 @@
+package api
+
+import (
+	"time"
+
+	"holdfast/internal/cluster/config"
+)
+
+// JobState is what a backup job and a mirror have in common.
+type JobState struct {
+	// Newest is the time of the snapshot that was last copied completely. It is absent if there is
+	// none, or if the other side has not responded since the volume got its leader.
+	Newest time.Time `json:"newest,omitzero"`
+	// Age is the time since Newest, or else since the job has been trying. MaxAge raises an alert.
+	Age    time.Duration `json:"age_ns"`
+	MaxAge time.Duration `json:"max_age_ns"`
+	// Progress describes the running transfer.
+	Progress string `json:"progress,omitempty"`
+	// Error says why the last attempt failed, and FailingFor is the time since the first such
+	// attempt.
+	Error      string        `json:"error,omitempty"`
+	FailingFor time.Duration `json:"failing_ns,omitempty"`
+	// SentBytes is the file data that this leader has sent or received, before compression.
+	SentBytes uint64 `json:"sent_bytes"`
+}
+
+// BackupStatus is the state of a backup job.
+type BackupStatus struct {
+	Name     string `json:"name"`
+	Location string `json:"location"`
+	JobState
+}
+
+// MirrorStatus is the state of one side of a mirror. Its Age is the lag.
+type MirrorStatus struct {
+	Export string `json:"export"`
+	// ReadOnly is set on the side that receives changes.
+	ReadOnly bool `json:"read_only"`
+	JobState
+}
+
+// Backup describes a complete backup.
+type Backup struct {
+	Name string    `json:"name"`
+	Time time.Time `json:"time"`
+	// Files and Bytes are the usage of its exports. AddedBytes is what it added to the repository.
+	Files      uint64 `json:"files"`
+	Bytes      uint64 `json:"bytes"`
+	AddedBytes uint64 `json:"added_bytes"`
+}
+
+// BackupListOptions select a backup job.
+type BackupListOptions struct {
+	// Job may be omitted if the volume has only one.
+	Job string `json:"job,omitempty"`
+}
+
+// BackupRequest asks for a backup now.
+type BackupRequest struct {
+	// Job may be omitted if the volume has only one.
+	Job string `json:"job,omitempty"`
+	// Full sends everything again, so that the backup shares nothing with earlier ones.
+	Full bool `json:"full,omitempty"`
+}
+
+// BackupSource selects a backup.
+type BackupSource struct {
+	// Job may be omitted if the volume has only one. Repository replaces it for the backups of
+	// another volume or cluster.
+	Job        string            `json:"job,omitempty"`
+	Repository config.Repository `json:"repository,omitzero"`
+	// Backup is the backup's name. The default is the newest.
+	Backup string `json:"backup,omitempty"`
+}
+
+// VerifiedBackup is a backup that was read completely.
+type VerifiedBackup struct {
+	Backup
+	Exports []string `json:"exports"`
+	// ReadNames and ReadBytes count the names and the file data that a restore would create.
+	ReadNames uint64 `json:"read_names"`
+	ReadBytes uint64 `json:"read_bytes"`
+}
+
+// BackupRestoreRequest asks for files from a backup. Repeating it continues an interrupted restore.
+type BackupRestoreRequest struct {
+	BackupSource
+	// Path is an export, a directory or a file of the backup. The default is all its exports.
+	Path string `json:"path,omitempty"`
+	// To is where Path is restored; the default is Path. It must not exist, or be an empty export.
+	To string `json:"to,omitempty"`
+}
+
+// RestoredBackup is the result of a restore.
+type RestoredBackup struct {
+	Backup
+	// Paths lists what was restored, and Unexported those of them that lie in no export.
+	Paths      []string `json:"paths"`
+	Unexported []string `json:"unexported,omitempty"`
+}
+
+// MirrorAction is an operation on a mirror.
+type MirrorAction string
+
+// The values of MirrorAction.
+const (
+	MirrorSync    MirrorAction = "sync"    // send the changes now
+	MirrorPromote MirrorAction = "promote" // make the export writable
+	MirrorDemote  MirrorAction = "demote"  // make it read-only, and send its last changes
+)
+
+// MirrorRequest asks for an operation on a mirror.
+type MirrorRequest struct {
+	Export string `json:"export"`
+	// Action is sync, promote or demote.
+	Action MirrorAction `json:"action"`
+	// Force promotes although the other side is writable or has newer changes, or demotes although
+	// the other side does not respond.
+	Force bool `json:"force,omitempty"`
+}
+
+// MirrorResult is the result of an operation on a mirror.
+type MirrorResult struct {
+	MirrorStatus
+	// Note says what the operation means for the data.
+	Note string `json:"note,omitempty"`
+}

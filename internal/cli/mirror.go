@@ -1,0 +1,206 @@
+package cli
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+)
+
+func newMirror(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "mirror",
+		Aliases: []string{"mirrors"},
+		Short:   "Manage mirrors of exports in another cluster",
+		Long: `A mirror pairs an export with one in another cluster. One side is writable, and sends its changes at
+an interval. The other side is read-only until it is promoted.
+
+Exit code: 2 without a subcommand.`,
+		Example: `  holdfast mirror set main /data --accept paris      # in the receiving cluster,
+  holdfast mirror demote main /data                  # whose export is empty
+  holdfast mirror set main /data --to lyon1,lyon2 --certificate-file lyon.pem   # in the source
+  holdfast mirror list`,
+	}
+	cmd.AddCommand(newMirrorSet(o), newMirrorRemove(o), newMirrorList(o),
+		newMirrorAction(o, api.MirrorSync, "Send a mirror's changes now", `Send the changes up to now, and wait until the other cluster has them.
+
+Exit code: 0 if it has them, 1 otherwise.`, ""),
+		newMirrorAction(o, api.MirrorPromote, "Make this side of a mirror writable", `Make the export writable, with the content of the last complete transfer. The other cluster cannot
+overwrite it afterward.
+
+If the other cluster responds, it must have been demoted first, so that nothing is lost.
+
+Exit code: 0 if the export is writable, 1 otherwise.`, "promote even if the other side is writable or has newer changes"),
+		newMirrorAction(o, api.MirrorDemote, "Make this side of a mirror read-only", `Make the export read-only, so that it can receive changes. If the other side is read-only too, send it
+the last changes, so that it can be promoted without loss.
+
+If the other side is writable, its next transfer makes this export equal to it. Changes that were made
+only here are kept in a snapshot whose name starts with "unsent-".
+
+Exit code: 0 if the export is read-only and has nothing left to send, 1 otherwise.`, "demote without contacting the other side"))
+	return cmd
+}
+
+func mirroredExports(c *api.Config) (paths []string) {
+	for i := range c.Spec.Volumes {
+		paths = append(paths, namesOf(c.Spec.Volumes[i].Mirrors, func(m config.Mirror) string { return m.Export })...)
+	}
+	slices.Sort(paths)
+	return slices.Compact(paths)
+}
+
+func newMirrorSet(o *options) *cobra.Command {
+	var given config.Mirror
+	var every, maxLag time.Duration
+	cmd := &cobra.Command{
+		Use:   "set VOLUME EXPORT FLAGS...",
+		Short: "Add or change this cluster's side of a mirror",
+		Long: `Add a mirror, or change only the settings given as flags. A side needs --accept to receive changes, and
+--to and --certificate-file to send them. Give both sides all three, so that the mirror can be
+reversed. The receiving cluster issues the certificate, with ` + "`holdfast cert create NAME --mirror`" + `.
+
+Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 otherwise.`,
+		Example:           "  holdfast mirror set main /data --to lyon1,lyon2,lyon3 --certificate-file lyon.pem --accept lyon --every 1m",
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, exportPaths),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			export := cleanPath(args[1])
+			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+				if spec.Mirror(export) == nil {
+					spec.Mirrors = append(spec.Mirrors, config.Mirror{Export: export})
+				}
+				m := spec.Mirror(export)
+				setIfGiven(cmd, "accept", &m.Accept, given.Accept)
+				setIfGiven(cmd, "to", &m.To, words(given.To))
+				setIfGiven(cmd, "certificate-file", &m.CertificateFile, given.CertificateFile)
+				setIfGiven(cmd, "to-volume", &m.ToVolume, given.ToVolume)
+				setIfGiven(cmd, "to-export", &m.ToExport, cleanPath(given.ToExport))
+				setIfGiven(cmd, "every", &m.Every, config.Duration(every))
+				setIfGiven(cmd, "max-lag", &m.MaxLag, config.Duration(maxLag))
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+			return printChanges(o, args[0], c)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&given.Accept, "accept", "", "`name` of the certificate with which the other cluster may send changes")
+	f.StringSliceVar(&given.To, "to", nil, "all data `nodes` of the other cluster, as HOST or HOST:PORT")
+	f.StringVar(&given.CertificateFile, "certificate-file", "", "`file` in /etc/holdfast/secrets with the certificate from the other cluster")
+	f.StringVar(&given.ToVolume, "to-volume", "", "`name` of the volume in the other cluster (default: the same)")
+	f.StringVar(&given.ToExport, "to-export", "", "`path` of the export in the other cluster (default: the same)")
+	durationVar(f, &every, "every", 5*time.Minute, time.Second, maxDuration, "interval between transfers")
+	durationVar(f, &maxLag, "max-lag", 0, 0, 3*maxDuration, "lag that raises an alert; 0 means three intervals, and at least 5m")
+	return cmd
+}
+
+func newMirrorRemove(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "remove VOLUME EXPORT",
+		Short: "Remove this cluster's side of a mirror",
+		Long: `Stop sending and accepting changes, and delete the mirror's snapshots. The files stay. A read-only side
+stays read-only, so promote it first if clients are to write to it.
+
+Exit code: 0 if the mirror was removed, 1 otherwise.`,
+		Example:           "  holdfast mirror remove main /data",
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, mirroredExports),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			export := cleanPath(args[1])
+			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+				if spec.Mirror(export) == nil {
+					return api.NotFound("mirror", export, namesOf(spec.Mirrors, func(m config.Mirror) string { return m.Export }))
+				}
+				spec.Mirrors = slices.DeleteFunc(spec.Mirrors, func(m config.Mirror) bool { return m.Export == export })
+				return nil
+			})
+			if err != nil {
+				return err
+			}
+			return printChanges(o, args[0], c)
+		},
+	}
+}
+
+// mirrorRow is the JSON output for a mirror. Status is absent if the volume is not served.
+type mirrorRow struct {
+	Volume string            `json:"volume"`
+	Spec   config.Mirror     `json:"spec"`
+	Status *api.MirrorStatus `json:"status,omitempty"`
+}
+
+func sideText(m *api.MirrorStatus) string {
+	if m.ReadOnly {
+		return "read-only"
+	}
+	return "writable"
+}
+
+func newMirrorList(o *options) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list",
+		Short: "List the mirrors and their lag",
+		Long: `List this cluster's sides of mirrors. The lag is the age of the newest snapshot that both sides have.
+
+Exit code: 0 if the node responded, 1 otherwise.`,
+		Example: "  holdfast mirror list",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			cfg, s, err := o.configAndStatus(cmd)
+			if err != nil {
+				return err
+			}
+			rows := []mirrorRow{}
+			for _, v := range cfg.Spec.Volumes {
+				known := cmp.Or(s.Volume(v.Name), &api.VolumeStatus{}).Mirrors
+				for _, m := range v.Mirrors {
+					row := mirrorRow{Volume: v.Name, Spec: m}
+					if i := slices.IndexFunc(known, func(k api.MirrorStatus) bool { return k.Export == m.Export }); i >= 0 {
+						row.Status = &known[i]
+					}
+					rows = append(rows, row)
+				}
+			}
+			return printList(o, rows, "no mirrors found: add one with `holdfast mirror set`", []string{"VOLUME", "EXPORT", "SIDE", "LAG", "STATE"}, func(r mirrorRow) []any {
+				if r.Status == nil {
+					return []any{r.Volume, printable(r.Spec.Export), "", "", "unknown"}
+				}
+				return []any{r.Volume, printable(r.Spec.Export), sideText(r.Status), durationText(r.Status.Age), jobText(&r.Status.JobState)}
+			})
+		},
+	}
+}
+
+func newMirrorAction(o *options, action api.MirrorAction, short, long, forceHelp string) *cobra.Command {
+	var force bool
+	cmd := &cobra.Command{
+		Use: string(action) + " VOLUME EXPORT", Short: short, Long: long,
+		Example:           "  holdfast mirror " + string(action) + " main /data",
+		Args:              cobra.ExactArgs(2),
+		ValidArgsFunction: o.complete(volumeNames, mirroredExports),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.MirrorResult, error) {
+				return c.Mirror(ctx, args[0], api.MirrorRequest{Export: cleanPath(args[1]), Action: action, Force: force})
+			})
+			if err != nil {
+				return err
+			}
+			return o.print(res, func() error {
+				o.sayf("%s is %s; %s", printable(res.Export), sideText(&res.MirrorStatus), printable(cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))))
+				return nil
+			})
+		},
+	}
+	if forceHelp != "" {
+		cmd.Flags().BoolVar(&force, "force", false, forceHelp)
+	}
+	return cmd
+}

@@ -1,0 +1,378 @@
+package offsite
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/bucket"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/repository"
+)
+
+// backupOwner, followed by a job's name, owns the job's snapshots.
+const backupOwner = "backup:"
+
+type backupJob struct {
+	*job
+	spec config.Backup
+	// known is set while job.newest agrees with the repository and nothing is left to do there.
+	known bool
+}
+
+// Locate returns a repository's bucket and key. secret returns the content of a file, or nil for an
+// empty name.
+func Locate(r *config.Repository, secret func(name string) ([]byte, error)) (b bucket.Bucket, key []byte, err error) {
+	if key, err = secret(r.KeyFile); err != nil || !r.IsS3() {
+		return bucket.Dir(r.Location), key, err
+	}
+	credentials, err := secret(r.CredentialsFile)
+	if err == nil {
+		b, err = bucket.S3(bucket.S3Config{URL: r.Location, Endpoint: r.Endpoint, Region: r.Region, Credentials: credentials})
+	}
+	return b, key, err
+}
+
+// untilDue returns the time until the next backup is due, given the time of the newest one.
+func untilDue(spec *config.Backup, newest, now time.Time) time.Duration {
+	every := spec.Interval()
+	slot := now.Add(-spec.Offset()).Truncate(every).Add(spec.Offset())
+	// A backup from the far future means that a clock was wrong, and must not hold up the next
+	// ones.
+	if newest.Before(slot) || newest.After(now.Add(every)) {
+		return 0
+	}
+	return slot.Add(every).Sub(now)
+}
+
+func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
+	if pause := untilDue(&b.spec, b.state(0).Newest, time.Now()); b.known && pause > 0 {
+		return pause, nil
+	}
+	_, err := b.run(ctx, nil)
+	return 0, err
+}
+
+// run finishes an interrupted backup, makes a new one if it is due or requested, and deletes the
+// expired ones. It returns the newest.
+func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repository.Backup, err error) {
+	b.known = false
+	own, err := b.snapshots()
+	if err != nil {
+		return newest, err
+	}
+	place, key, err := Locate(&b.spec.Repository, b.Host.secret)
+	if err != nil {
+		return newest, err
+	}
+	b.say("opening " + place.String())
+	name := fmt.Sprintf("%s of volume %s in cluster %s", b.spec.Name, b.Spec().Name, b.Cluster)
+	repo, err := repository.OpenAs(ctx, place, key, repository.Owner{ID: b.ID + "/" + b.spec.Name, Name: name})
+	if err != nil {
+		return newest, err
+	}
+	s, err := repo.Claim(ctx)
+	if err != nil {
+		return newest, err
+	}
+	newest = b.noteNewest(s)
+	full := q != nil && q.Full
+	if pending, paths := s.Pending(); !full && pending.ID != "" {
+		// Exports that were removed meanwhile are left out, but not those whose snapshot was
+		// deleted.
+		paths = slices.DeleteFunc(paths, func(p string) bool { _, ok := own[p]; return !ok })
+		if len(paths) > 0 && !slices.ContainsFunc(paths, func(p string) bool { return findSnapshot(own[p], pending.ID) == nil }) {
+			if newest, err = b.save(ctx, s, pending, paths, newest.ID); err != nil {
+				return newest, err
+			}
+		}
+	}
+	if q != nil || untilDue(&b.spec, newest.Time, time.Now()) == 0 {
+		if newest, err = b.saveNew(ctx, s, slices.Sorted(maps.Keys(own)), newest.ID, full); err != nil {
+			return newest, err
+		}
+	} else if _, unfinished := s.Pending(); unfinished == nil && !s.NeedsPruning() {
+		b.known = true
+		return newest, b.keepOnly(ctx, newest.ID)
+	}
+	b.say("deleting expired backups")
+	if err = b.keepOnly(ctx, newest.ID); err == nil {
+		err = s.Prune(ctx, b.retained(s.Backups()))
+	}
+	b.known = err == nil
+	return newest, adviseFull(err)
+}
+
+func adviseFull(err error) error {
+	if errors.Is(err, repository.ErrDamaged) {
+		return fmt.Errorf("%w; `holdfast backup run --full` makes a backup that does not depend on it", err)
+	}
+	return err
+}
+
+func (b *backupJob) noteNewest(s *repository.Session) (newest repository.Backup) {
+	if all := s.Backups(); len(all) > 0 {
+		newest = all[len(all)-1]
+	}
+	b.update(func() { b.newest = newest.Time })
+	return newest
+}
+
+// snapshots returns the job's snapshots for each export that it covers.
+func (b *backupJob) snapshots() (map[string][]volume.Snapshot, error) {
+	all, err := b.Volume.Datasets()
+	if err != nil {
+		return nil, err
+	}
+	own := map[string][]volume.Snapshot{}
+	for _, d := range all {
+		// An export that is being restored would hold up the others for hours.
+		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind == volume.TransferReceive
+		if slices.Contains(b.spec.Exports, d.Path) || len(b.spec.Exports) == 0 && d.Exported && !incoming {
+			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); err != nil {
+				return nil, err
+			}
+			b.triedSince(own[d.Path])
+		}
+	}
+	if len(own) < max(1, len(b.spec.Exports)) {
+		return nil, conflict("the volume has no export that is not a mirror, or lacks one that the job names")
+	}
+	return own, nil
+}
+
+// keepOnly deletes the job's other snapshots.
+func (b *backupJob) keepOnly(ctx context.Context, id string) error {
+	all, err := b.Volume.Datasets()
+	for i := 0; i < len(all) && err == nil; i++ {
+		if all[i].Snapshots > 0 {
+			err = b.dropSnapshots(ctx, all[i].Path, func(s *volume.Snapshot) bool { return s.Owner == backupOwner+b.spec.Name && s.ID != id })
+		}
+	}
+	return err
+}
+
+// saveNew takes snapshots and saves them. base is the ID of the newest backup.
+func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []string, base string, full bool) (next repository.Backup, err error) {
+	if err := b.keepOnly(ctx, base); err != nil {
+		return next, err
+	}
+	next.ID, next.Time = rand.Text(), time.Now().UTC()
+	for slices.ContainsFunc(s.Backups(), func(b repository.Backup) bool { return b.Name == timeText(next.Time) }) && ctx.Err() == nil {
+		wait.Pause(ctx, time.Until(next.Time.Truncate(time.Second).Add(time.Second)))
+		next.Time = time.Now().UTC()
+	}
+	next.Name = timeText(next.Time)
+	b.say("taking snapshots")
+	spec := volume.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
+	if err := b.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: paths, SnapshotSpec: spec}}); err != nil {
+		return next, fmt.Errorf("take a snapshot: %w", err)
+	}
+	if full {
+		base = ""
+	}
+	return b.save(ctx, s, next, paths, base)
+}
+
+// save saves existing snapshots.
+func (b *backupJob) save(ctx context.Context, s *repository.Session, next repository.Backup, paths []string, base string) (repository.Backup, error) {
+	b.say("waiting for the backups of other volumes")
+	select {
+	case b.Host.slots <- struct{}{}:
+		defer func() { <-b.Host.slots }()
+	case <-ctx.Done():
+		return next, context.Cause(ctx)
+	}
+	var exports []repository.Export
+	var sent tally
+	for _, path := range paths {
+		own, err := b.owned(path, backupOwner+b.spec.Name)
+		if err != nil {
+			return next, err
+		}
+		target := findSnapshot(own, next.ID)
+		if target == nil {
+			return next, conflict("the backup's snapshot of %s was deleted", path)
+		}
+		exports = append(exports, repository.Export{
+			Path: path, Usage: target.Usage, HasBase: findSnapshot(own, base) != nil,
+			Send: func(base string, cursor []byte, yield func([]volume.Change, []byte) error) error {
+				return b.Volume.Send(ctx, volume.SendOptions{Path: path, Base: base, Target: next.ID, Cursor: cursor}, func(changes []volume.Change, cursor []byte) error {
+					b.count("saving "+path, &sent, changes)
+					return yield(changes, cursor)
+				})
+			},
+		})
+	}
+	begin := time.Now()
+	next, err := s.Save(ctx, next, exports)
+	if err != nil {
+		return next, adviseFull(err)
+	}
+	b.log.Info("backup complete", "name", next.Name, "changes", sent.String(), "added", humanize.IBytes(next.AddedBytes), "took", time.Since(begin))
+	return b.noteNewest(s), nil
+}
+
+// retained returns the filter for Session.Prune.
+func (b *backupJob) retained(all []repository.Backup) func(repository.Backup) bool {
+	keep := retain(all, b.spec.Retention())
+	b.Jobs.mu.Lock()
+	defer b.Jobs.mu.Unlock()
+	beingRead := b.reading[b.spec.Repository.Location] > 0
+	return func(b repository.Backup) bool { return beingRead || keep[b.ID] }
+}
+
+// retain returns the IDs of the backups to keep. It counts backups rather than measuring their age,
+// so that neither a wrong clock nor a long outage makes them expire.
+func retain(all []repository.Backup, r config.Retention) map[string]bool {
+	keep := map[string]bool{}
+	for _, rule := range []struct {
+		count  uint16
+		period func(b repository.Backup) string
+	}{
+		{r.Last, func(b repository.Backup) string { return b.ID }},
+		{r.Daily, func(b repository.Backup) string { return b.Time.UTC().Format(time.DateOnly) }},
+		{r.Weekly, func(b repository.Backup) string { return fmt.Sprint(b.Time.UTC().ISOWeek()) }},
+		{r.Monthly, func(b repository.Backup) string { return b.Time.UTC().Format("2006-01") }},
+	} {
+		seen := map[string]bool{}
+		for _, b := range slices.Backward(all) {
+			if period := rule.period(b); !seen[period] && len(seen) < int(rule.count) {
+				seen[period], keep[b.ID] = true, true
+			}
+		}
+	}
+	return keep
+}
+
+// findBackup returns a job. The name may be empty if there is only one.
+func (js *Jobs) findBackup(ctx context.Context, name string) (*backupJob, error) {
+	return await(ctx, js, func() (*backupJob, error) {
+		names := slices.Sorted(maps.Keys(js.backups))
+		switch {
+		case name == "" && len(names) == 1:
+			return js.backups[names[0]], nil
+		case name == "" && len(names) == 0:
+			return nil, api.Errorf(http.StatusNotFound, "volume %s has no backup job: add one with `holdfast backup set`, or specify a repository", js.Spec().Name)
+		case name == "":
+			return nil, api.Errorf(http.StatusBadRequest, "specify one of the backup jobs %s", api.List(names))
+		case js.backups[name] == nil:
+			return nil, api.NotFound("backup job", name, names)
+		}
+		return js.backups[name], nil
+	})
+}
+
+// Backup makes a backup now.
+func (js *Jobs) Backup(ctx context.Context, q api.BackupRequest, say func(string)) (api.Backup, error) {
+	b, err := js.findBackup(ctx, q.Job)
+	if err != nil {
+		return api.Backup{}, err
+	}
+	var made repository.Backup
+	if err := b.request(ctx, say, func(ctx context.Context) (err error) {
+		made, err = b.run(ctx, &q)
+		return b.report(err)
+	}); err != nil {
+		return api.Backup{}, err
+	}
+	return describe(made), nil
+}
+
+func describe(b repository.Backup) api.Backup {
+	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes}
+}
+
+// read calls f with an open repository, whose backups this node does not delete meanwhile.
+func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository) error) error {
+	where := from.Repository
+	if where == (config.Repository{}) {
+		b, err := js.findBackup(ctx, from.Job)
+		if err != nil {
+			return err
+		}
+		where = b.spec.Repository
+	} else if err := where.Validate(); err != nil {
+		return api.Errorf(http.StatusBadRequest, "%v", err)
+	}
+	count := func(n int) {
+		js.mu.Lock()
+		defer js.mu.Unlock()
+		if js.reading[where.Location] += n; js.reading[where.Location] == 0 {
+			delete(js.reading, where.Location)
+		}
+	}
+	count(1)
+	defer count(-1)
+	return within(ctx, js.ctx, func(ctx context.Context) error {
+		r, err := Open(ctx, &where, js.Host.secret)
+		if err != nil {
+			return err
+		}
+		return f(ctx, r)
+	})
+}
+
+// Open opens a repository for reading. See Locate.
+func Open(ctx context.Context, where *config.Repository, secret func(name string) ([]byte, error)) (*repository.Repository, error) {
+	b, key, err := Locate(where, secret)
+	if err != nil {
+		return nil, err
+	}
+	return repository.Open(ctx, b, key)
+}
+
+// List returns the backups in a repository, oldest first.
+func List(ctx context.Context, r *repository.Repository) ([]api.Backup, error) {
+	all, err := r.Backups(ctx)
+	list := []api.Backup{}
+	for _, b := range all {
+		list = append(list, describe(b))
+	}
+	return list, err
+}
+
+// Verify reads a backup completely. The empty name stands for the newest.
+func Verify(ctx context.Context, r *repository.Repository, name string, say func(string)) (v api.VerifiedBackup, err error) {
+	rd, err := r.Read(ctx, name)
+	if err != nil {
+		return v, err
+	}
+	v.Backup, v.Exports = describe(rd.Backup), rd.Exports()
+	err = rd.Verify(ctx, func(names, bytes uint64) {
+		v.ReadNames, v.ReadBytes = names, bytes
+		say(fmt.Sprintf("verifying backup %s: %s of %s", rd.Name, humanize.IBytes(bytes), humanize.IBytes(rd.Bytes)))
+	})
+	return v, err
+}
+
+// List returns the backups of a job, oldest first.
+func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string)) (list []api.Backup, err error) {
+	err = js.read(ctx, &api.BackupSource{Job: o.Job}, func(ctx context.Context, r *repository.Repository) (err error) {
+		list, err = List(ctx, r)
+		return err
+	})
+	if errors.Is(err, repository.ErrNone) {
+		return []api.Backup{}, nil
+	}
+	return list, err
+}
+
+// Verify reads a backup completely.
+func (js *Jobs) Verify(ctx context.Context, q api.BackupSource, say func(string)) (v api.VerifiedBackup, err error) {
+	err = js.read(ctx, &q, func(ctx context.Context, r *repository.Repository) (err error) {
+		v, err = Verify(ctx, r, q.Backup, say)
+		return err
+	})
+	return v, err
+}

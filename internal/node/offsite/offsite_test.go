@@ -1,0 +1,381 @@
+package offsite
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume"
+)
+
+// testVolume applies entries at once, including their background work.
+type testVolume struct {
+	*volume.Volume
+	t    *testing.T
+	mu   sync.Mutex
+	spec config.VolumeSpec
+	// pace is the time that each batch takes.
+	pace    time.Duration
+	batches int
+}
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func newTestVolume(t *testing.T, exports ...string) *testVolume {
+	v, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
+	check(t, err)
+	tv := &testVolume{Volume: v, t: t, spec: config.NewVolume("v")}
+	var specs []volume.ExportSpec
+	for _, path := range exports {
+		specs, tv.spec.Exports = append(specs, volume.ExportSpec{Path: path}), append(tv.spec.Exports, config.NewExport(path))
+	}
+	tv.apply(volume.EntryExports, volume.EncodeExports(specs))
+	return tv
+}
+
+func (v *testVolume) apply(kind volume.EntryKind, payload []byte) []byte {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	one := func(kind volume.EntryKind, payload []byte) []byte {
+		e := volume.Entry{Kind: kind, Time: time.Now().UnixNano(), Random: rand.Uint64(), Payload: payload}
+		reply, err := v.Apply(v.Applied()+1, e.Encode())
+		if err != nil {
+			v.t.Error(err)
+		}
+		return bytes.Clone(reply)
+	}
+	reply := one(kind, payload)
+	for i := 0; i < 1000 && v.HasWork(); i++ {
+		one(volume.EntryWork, nil)
+	}
+	return reply
+}
+
+func (v *testVolume) step(ctx context.Context) error {
+	time.Sleep(v.pace)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.batches++
+	return ctx.Err()
+}
+
+func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	if kind == volume.EntryReceive {
+		if err := v.step(ctx); err != nil {
+			return err
+		}
+	}
+	return volume.Outcome(v.apply(kind, payload))
+}
+
+func (v *testVolume) Send(ctx context.Context, o volume.SendOptions, yield func([]volume.Change, []byte) error) error {
+	return v.Volume.Send(ctx, o, func(changes []volume.Change, cursor []byte) error {
+		if err := v.step(ctx); err != nil {
+			return err
+		}
+		return yield(changes, cursor)
+	})
+}
+
+func (v *testVolume) do(c volume.Command) {
+	v.t.Helper()
+	check(v.t, volume.Outcome(v.apply(volume.EntryDataset, c.Encode())))
+}
+
+// fill creates the files f0, f1 and so on in an empty export.
+func (v *testVolume) fill(path string, files, size int) {
+	v.do(volume.Command{BeginTransfer: &volume.BeginTransfer{Path: path, ID: "fill"}})
+	for i := range files {
+		id := volume.FileID(2 + i)
+		b := volume.Batch{Path: path, Transfer: "fill", Changes: []volume.Change{
+			{Kind: volume.ChangeInode, ID: id, Attr: volume.FileAttr{Type: volume.TypeFile, Mode: 0o644, Size: uint64(size)}},
+			{Kind: volume.ChangeLink, ID: volume.RootID, Name: fmt.Sprint("f", i), Child: id},
+			{Kind: volume.ChangeData, ID: id, Data: bytes.Repeat([]byte{byte(i + len(path))}, size)},
+		}}
+		check(v.t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
+	}
+	v.do(volume.Command{FinishTransfer: &volume.FinishTransfer{Path: path, ID: "fill"}})
+}
+
+// contents returns the sum of the bytes of each file of an export, by name.
+func (v *testVolume) contents(path string) map[string]int {
+	v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{path}, SnapshotSpec: volume.SnapshotSpec{Name: "look", ID: "look"}}})
+	defer v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: path, Name: "look"}})
+	sums, names := map[volume.FileID]int{}, map[volume.FileID]string{}
+	check(v.t, v.Volume.Send(v.t.Context(), volume.SendOptions{Path: path, Target: "look"}, func(changes []volume.Change, _ []byte) error {
+		for _, c := range changes {
+			if c.Kind == volume.ChangeLink {
+				names[c.Child] = names[c.ID] + "/" + c.Name
+			} else if len(c.Data) > 0 {
+				sums[c.ID] += int(c.Data[0]) * bytes.Count(c.Data, c.Data[:1])
+			}
+		}
+		return nil
+	}))
+	all := map[string]int{}
+	for id, name := range names {
+		all[name] = sums[id]
+	}
+	return all
+}
+
+// lead starts a leadership. stop ends it.
+func (v *testVolume) lead() (js *Jobs, stop func()) {
+	ctx, cancel := context.WithCancel(v.t.Context())
+	spec := v.spec.Clone()
+	js = New(ctx, Config{Host: NewHost(""), Volume: v, Spec: func() *config.VolumeSpec { return &spec }, ID: "id", Note: func(string) {}, Log: slog.New(slog.DiscardHandler)})
+	var running sync.WaitGroup
+	running.Go(js.Run)
+	stop = func() {
+		cancel()
+		running.Wait()
+	}
+	v.t.Cleanup(stop)
+	synctest.Wait()
+	return js, stop
+}
+
+func (v *testVolume) addJob() *config.Backup {
+	v.spec.Backups = []config.Backup{{Name: "job", Repository: config.Repository{Location: v.t.TempDir()}}}
+	return &v.spec.Backups[0]
+}
+
+func quiet(string) {}
+
+func backupState(js *Jobs) api.JobState {
+	all, _ := js.Status()
+	return all[0].JobState
+}
+
+func names(t *testing.T, js *Jobs) (names []string) {
+	t.Helper()
+	all, err := js.List(t.Context(), api.BackupListOptions{}, quiet)
+	check(t, err)
+	for _, b := range all {
+		names = append(names, b.Name)
+	}
+	return names
+}
+
+// TestSchedule starts at midnight on 2000-01-01.
+func TestSchedule(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		job := v.addJob()
+		job.At, job.Keep = "02:30", config.Retention{Last: 2, Weekly: 2}
+		_, stop := v.lead()
+		time.Sleep(50 * time.Hour)
+		stop()
+		js, stop := v.lead() // a new leader makes no extra backup
+		time.Sleep(25 * time.Hour)
+		if got, want := names(t, js), []string{"2000-01-02T02:30:00Z", "2000-01-03T02:30:00Z", "2000-01-04T02:30:00Z"}; !slices.Equal(got, want) {
+			t.Errorf("the backups are %q, want %q", got, want)
+		}
+
+		away := job.Repository.Location + ".away"
+		check(t, os.Rename(job.Repository.Location, away))
+		time.Sleep(49 * time.Hour)
+		stop()
+		js, stop = v.lead()
+		if s := backupState(js); s.Age <= s.MaxAge || !strings.Contains(s.Error, "does not exist") {
+			t.Errorf("a new leader without the repository: %+v", s)
+		}
+		check(t, os.Rename(away, job.Repository.Location))
+		time.Sleep(maxRetry)
+		if s := backupState(js); s.Age > maxRetry || s.Error != "" {
+			t.Errorf("after the repository is back: %+v", s)
+		}
+		if all, err := v.Snapshots("/a"); err != nil || len(all) != 1 {
+			t.Errorf("the job has %d snapshots: %v", len(all), err)
+		}
+
+		stop()
+		v.spec.Backups = nil
+		v.lead()
+		if all, err := v.Snapshots("/a"); err != nil || len(all) != 0 {
+			t.Errorf("a removed job has %d snapshots: %v", len(all), err)
+		}
+	})
+}
+
+// TestInterruptions changes the leader in the middle of a backup, and of its restore.
+func TestInterruptions(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a", "/b")
+		v.fill("/a", 2, 1000)
+		v.fill("/b", 12, 1<<20)
+		job := v.addJob()
+		v.pace = 16 * time.Second
+		_, stop := v.lead()
+		time.Sleep(10 * v.pace)
+		stop()
+		v.batches = 0
+		js, _ := v.lead()
+		time.Sleep(time.Hour)
+		if got := names(t, js); v.batches > 6 || !slices.Equal(got, []string{"2000-01-01T00:00:00Z"}) {
+			t.Errorf("the next leader sent %d batches for the backups %q", v.batches, got)
+		}
+
+		w := newTestVolume(t, "/a", "/b")
+		w.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}}})
+		w.pace = time.Second
+		q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
+		js, stop = w.lead()
+		time.AfterFunc(9*w.pace+w.pace/2, stop)
+		if _, err := js.Restore(t.Context(), q, quiet); !errors.Is(err, ErrInterrupted) {
+			t.Fatalf("an interrupted restore: %v", err)
+		}
+		w.batches = 0
+		js, _ = w.lead()
+		_, err := js.Restore(t.Context(), q, quiet)
+		if check(t, err); w.batches > 6 {
+			t.Errorf("the next leader restored %d batches", w.batches)
+		}
+		for _, path := range []string{"/a", "/b"} {
+			if all, _ := w.Snapshots(path); len(all) > 0 || !maps.Equal(w.contents(path), v.contents(path)) {
+				t.Errorf("%s has %d snapshots and %v, want none and %v", path, len(all), w.contents(path), v.contents(path))
+			}
+		}
+	})
+}
+
+// TestDeletedSnapshot deletes the job's snapshot, as an administrator may on a full disk.
+func TestDeletedSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 3, 5000)
+		v.addJob()
+		js, _ := v.lead()
+		all, err := v.Snapshots("/a")
+		check(t, err)
+		v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: "/a", Name: all[0].Name}})
+		_, err = js.Backup(t.Context(), api.BackupRequest{}, quiet)
+		check(t, err)
+		if got, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err != nil || got.ReadBytes != 15000 || len(names(t, js)) != 2 {
+			t.Errorf("the next backup: %+v, %v", got, err)
+		}
+	})
+}
+
+func TestRestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 2, 5000)
+		v.spec.Exports = append(v.spec.Exports, config.NewExport("/a/inner"))
+		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+		v.fill("/a/inner", 1, 10)
+		job := v.addJob()
+		js, _ := v.lead()
+		for _, c := range []struct{ path, to, refusal string }{
+			{"/a/f1", "/a/copy", ""},
+			{"/a/inner", "/a/dir", ""},
+			{"/a", "/elsewhere", ""},
+			{"/a/f1", "", "/a/f1 exists"},
+			{"/a/f1", "/a/none/f1", "create that directory"},
+			{"/a/f9", "/a/x", "/a/f9 not found in backup"},
+			{"/b", "", "is not in backup"},
+			{"", "", "/a is not empty"},
+			{"/a/../b", "", "absolute paths"},
+		} {
+			_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: c.path, To: c.to}, quiet)
+			if (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) {
+				t.Errorf("%s to %s: %v, want %q", c.path, c.to, err, c.refusal)
+			}
+		}
+		want := map[string]int{"/f0": 10000, "/f1": 15000, "/copy": 15000, "/dir": 0, "/dir/f0": 80}
+		if got := v.contents("/a"); !maps.Equal(got, want) || len(v.contents("/elsewhere")) != 2 {
+			t.Errorf("/a has %v, want %v; /elsewhere has %v", got, want, v.contents("/elsewhere"))
+		}
+
+		w := newTestVolume(t, "/a")
+		other, _ := w.lead()
+		_, err := other.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+		check(t, err)
+		if got, want := w.contents("/a"), (map[string]int{"/f0": 10000, "/f1": 15000, "/inner": 0, "/inner/f0": 80}); !maps.Equal(got, want) {
+			t.Errorf("nested exports were restored as %v, want %v", got, want)
+		}
+
+		packs, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
+		check(t, errors.Join(err, os.Truncate(packs[0], 10)))
+		if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet); err == nil || !strings.Contains(err.Error(), "/a/f1: the backup is damaged") {
+			t.Errorf("a damaged backup: %v", err)
+		}
+		if all, _ := v.Datasets(); len(all) != 3 || !maps.Equal(v.contents("/a"), want) {
+			t.Errorf("the restores have left %+v", all)
+		}
+		_, err = js.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
+		check(t, err)
+		_, err = js.Verify(t.Context(), api.BackupSource{}, quiet)
+		check(t, err)
+	})
+}
+
+func TestUntilDue(t *testing.T) {
+	now := time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC)
+	for _, c := range []struct {
+		spec      config.Backup
+		age, want time.Duration
+	}{
+		{config.Backup{}, 12 * time.Hour, 12 * time.Hour},
+		{config.Backup{}, 13 * time.Hour, 0},
+		{config.Backup{At: "12:30"}, 23 * time.Hour, 30 * time.Minute},
+		{config.Backup{At: "00:10", Every: config.Duration(time.Hour)}, time.Minute, 10 * time.Minute},
+		{config.Backup{}, -time.Minute, 12 * time.Hour}, // the former leader's clock was ahead
+		{config.Backup{}, -1000 * time.Hour, 0},
+	} {
+		if got := untilDue(&c.spec, now.Add(-c.age), now); got != c.want {
+			t.Errorf("%+v at the age %v: %v, want %v", c.spec, c.age, got, c.want)
+		}
+	}
+}
+
+func FuzzReadBatches(f *testing.F) {
+	var stream bytes.Buffer
+	check(f, writeBatches(&stream, func(write func(*volume.Batch) error) error {
+		return write(&volume.Batch{Cursor: []byte("c"), Changes: []volume.Change{{Kind: volume.ChangeData, ID: 2, Data: []byte("data")}}})
+	}))
+	count := func(b []byte) (n int, err error) {
+		err = readBatches(bytes.NewReader(b), func(*volume.Batch) error { n++; return nil })
+		return n, err
+	}
+	if n, err := count(stream.Bytes()); n != 1 || err != nil {
+		f.Fatalf("%d batches, %v", n, err)
+	}
+	if _, err := count(stream.Bytes()[:stream.Len()/2]); err == nil {
+		f.Fatal("half a stream is complete")
+	}
+	f.Add(bytes.Clone(stream.Bytes()))
+	stream.Reset()
+	large := volume.Change{Kind: volume.ChangeData, ID: 2, Data: make([]byte, volume.MaxBatchData)}
+	check(f, writeBatches(&stream, func(write func(*volume.Batch) error) error {
+		return write(&volume.Batch{Changes: []volume.Change{large, large}})
+	}))
+	if n, _ := count(stream.Bytes()); n > 0 {
+		f.Fatal("a batch that may not fit the log is accepted")
+	}
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if _, err := count(b); err != nil && statusOf(err) == 0 {
+			t.Error(err)
+		}
+	})
+}

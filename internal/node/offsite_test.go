@@ -1,0 +1,439 @@
+package node
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/identity"
+	"holdfast/internal/storage/bucket"
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/repository"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/miniotest"
+)
+
+var oneDataNode = []cluster.Role{cluster.RoleData}
+
+// newSite starts a cluster whose log has the smallest segments that a node file allows.
+func newSite(t *testing.T, roles []cluster.Role) *testCluster {
+	return newCluster(t, clusterOptions{roles: roles, tuning: tuning{segmentBytes: 4 << 20}}).startAll()
+}
+
+func (c *testCluster) putSecret(name, text string) {
+	c.t.Helper()
+	dir := filepath.Join(c.dir, "secrets")
+	if err := errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, name), []byte(text), 0o600)); err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *testCluster) setOffsite(backups []config.Backup, mirrors []config.Mirror) {
+	c.t.Helper()
+	spec := c.spec()
+	spec.Backups, spec.Mirrors = backups, mirrors
+	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+}
+
+func noise(n int) []byte {
+	b := make([]byte, n)
+	rand.Read(b)
+	return b
+}
+
+func wantRefusal(t testing.TB, what string, err error, text string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), text) {
+		t.Errorf("%s: %v, want %q", what, err, text)
+	}
+}
+
+func (c *testCluster) runBackup(n *testNode) api.Backup {
+	c.t.Helper()
+	b, err := n.api().RunBackup(c.context(), "v", api.BackupRequest{})
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return b
+}
+
+// testBackupJob makes backups on two leaders, and restores them there and in another cluster.
+// outage makes the repository unavailable.
+func testBackupJob(t *testing.T, where config.Repository, outage func() (end func())) {
+	secrets := func(c *testCluster) *testCluster {
+		c.putSecret("key", strings.Repeat("k", 32))
+		c.putSecret("wrong", strings.Repeat("w", 32))
+		c.putSecret("s3", miniotest.Credentials)
+		return c
+	}
+	c := secrets(newSite(t, twoAndWitness))
+	cl, large := c.mount("3", "/data"), noise(2<<20)
+	c.mustWrite(cl, "large", large)
+	c.mustWrite(cl, "small", []byte("first"))
+	c.mustWrite(cl, "gone", []byte("gone"))
+	where.KeyFile = "key"
+	c.setOffsite([]config.Backup{{Name: "job", Repository: where, Keep: config.Retention{Last: 10}}}, nil)
+	first := c.runBackup(c.other(c.leader()))
+
+	c.transfer(c.other(c.leader()))
+	copy(large, "changed")
+	c.mustWrite(cl, "large", large[:7])
+	c.mustWrite(cl, "small", []byte("second"))
+	if err := cl.Remove(c.context(), cl.Root(), "gone"); err != nil {
+		t.Fatal(err)
+	}
+	end := outage()
+	if _, err := c.leader().api().RunBackup(c.context(), "v", api.BackupRequest{}); err == nil {
+		t.Error("a backup succeeded without its repository")
+	}
+	await(t, testTimeout, func() bool { return len(c.alerts(c.nodes[0], "backup-failed")) == 1 }, func() string { return "no alert" })
+	end()
+	if b := c.runBackup(c.leader()); b.AddedBytes > 64<<10 {
+		t.Errorf("the next leader added %d bytes for a few changes", b.AddedBytes)
+	}
+	if _, err := c.nodes[0].api().RestoreBackup(c.context(), "v", api.BackupRestoreRequest{BackupSource: api.BackupSource{Backup: first.Name}, Path: "/data/gone"}); err != nil {
+		t.Fatal(err)
+	}
+	c.mustRead(cl, "gone", []byte("gone"))
+	c.equal()
+
+	fresh := secrets(newSite(t, oneDataNode))
+	admin, q := fresh.nodes[0].api(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: where}}
+	for file, refusal := range map[string]string{"wrong": "wrong key", "": "is encrypted", "../a.yaml": "without the directory"} {
+		bad := q
+		bad.Repository.KeyFile = file
+		_, err := admin.RestoreBackup(c.context(), "v", bad)
+		wantRefusal(t, "the key file "+file, err, refusal)
+	}
+	if v, err := admin.VerifyBackup(c.context(), "v", q.BackupSource); err != nil || v.ReadNames != 2 {
+		t.Errorf("verified %+v: %v", v, err)
+	}
+	if _, err := admin.RestoreBackup(c.context(), "v", q); err != nil {
+		t.Fatal(err)
+	}
+	restored := fresh.mount("4.1", "/data")
+	fresh.mustRead(restored, "large", large)
+	fresh.mustRead(restored, "small", []byte("second"))
+	fresh.mustWrite(restored, "new", []byte("new"))
+	fresh.setOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
+	_, err := fresh.nodes[0].api().RunBackup(c.context(), "v", api.BackupRequest{})
+	wantRefusal(t, "another cluster's repository", err, "belongs to another job")
+}
+
+func TestBackupJob(t *testing.T) {
+	checkGoroutines(t)
+	dir := t.TempDir()
+	rename := func(from, to string) {
+		if err := os.Rename(from, to); err != nil {
+			t.Fatal(err)
+		}
+	}
+	testBackupJob(t, config.Repository{Location: dir}, func() func() {
+		rename(dir, dir+".away")
+		return func() { rename(dir+".away", dir) }
+	})
+}
+
+func TestBackupJobInS3(t *testing.T) {
+	s := miniotest.Start(t)
+	testBackupJob(t, config.Repository{Location: "s3://" + miniotest.Bucket + "/v", Endpoint: s.Endpoint, CredentialsFile: "s3"}, func() func() {
+		s.Stop()
+		return s.Restart
+	})
+}
+
+// wan carries the connections to a cluster, until they have sent a number of bytes.
+type wan struct {
+	addresses []string
+	budget    atomic.Int64
+}
+
+const unlimited = 1 << 60
+
+func (c *testCluster) behindWAN() *wan {
+	w := new(wan)
+	w.budget.Store(unlimited)
+	var work sync.WaitGroup
+	ctx, cancel := context.WithCancel(context.Background())
+	c.t.Cleanup(func() {
+		cancel()
+		work.Wait()
+	})
+	for _, n := range c.nodes[:min(2, len(c.nodes))] {
+		ln, err := net.Listen("tcp", c.network+".200:0")
+		if err != nil {
+			c.t.Fatal(err)
+		}
+		context.AfterFunc(ctx, func() { ln.Close() })
+		w.addresses = append(w.addresses, ln.Addr().String())
+		work.Go(func() {
+			for {
+				in, err := ln.Accept()
+				if err != nil {
+					return
+				}
+				work.Go(func() { w.carry(ctx, in, n.peer) })
+			}
+		})
+	}
+	return w
+}
+
+func (w *wan) carry(ctx context.Context, in net.Conn, to string) {
+	defer in.Close()
+	defer context.AfterFunc(ctx, func() { in.Close() })()
+	out, err := net.Dial("tcp", to)
+	if err != nil {
+		return
+	}
+	var back sync.WaitGroup
+	defer out.Close()
+	defer back.Wait()
+	defer out.(*net.TCPConn).CloseWrite() // a reset would discard what the node has not read yet
+	back.Go(func() {
+		defer in.Close()
+		_, _ = io.Copy(in, out) // either side may have gone
+	})
+	for buf := make([]byte, 32<<10); ; {
+		n, err := in.Read(buf)
+		if err != nil || w.budget.Add(-int64(n)) < 0 {
+			return
+		}
+		if _, err := out.Write(buf[:n]); err != nil {
+			return
+		}
+	}
+}
+
+// mirrorCertificate returns a certificate for sending to c.
+func (c *testCluster) mirrorCertificate(name string) string {
+	c.t.Helper()
+	key, err := identity.NewKey()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	request, errRequest := identity.NewRequest(key, name)
+	keyPEM, errKey := identity.MarshalKey(key)
+	res, err := c.nodes[0].api().CreateCertificate(c.context(), api.CertificateRequest{Name: name, Lifetime: time.Hour, Request: string(request), Mirror: true})
+	if err := errors.Join(err, errRequest, errKey); err != nil {
+		c.t.Fatal(err)
+	}
+	return res.Certificate + string(keyPEM) + res.CA
+}
+
+func (c *testCluster) mirror(action api.MirrorAction) (api.MirrorResult, error) {
+	return c.nodes[0].api().Mirror(c.context(), "v", api.MirrorRequest{Export: "/data", Action: action})
+}
+
+func (c *testCluster) mustMirror(action api.MirrorAction) api.MirrorResult {
+	c.t.Helper()
+	res, err := c.mirror(action)
+	if err != nil {
+		c.t.Fatalf("%s: %v", action, err)
+	}
+	return res
+}
+
+// awaitMirror waits until the leader's status of the mirror meets a condition.
+func (c *testCluster) awaitMirror(what string, ok func(m *api.MirrorStatus) bool) {
+	c.t.Helper()
+	var v api.VolumeStatus
+	await(c.t, testTimeout, func() bool {
+		_, v, _ = c.view(c.leader())
+		return len(v.Mirrors) == 1 && ok(&v.Mirrors[0])
+	}, func() string { return fmt.Sprintf("%s: %+v", what, v.Mirrors) })
+}
+
+// TestMirror follows a mirror through interruptions, the loss of its source, its reversal, and a
+// planned switch back.
+func TestMirror(t *testing.T) {
+	long(t)
+	checkGoroutines(t)
+	a, b := newSite(t, twoAndWitness), newSite(t, twoAndWitness)
+	toA, toB := a.behindWAN(), b.behindWAN()
+	a.putSecret("b.pem", b.mirrorCertificate("other"))
+	b.putSecret("a.pem", a.mirrorCertificate("b"))
+	const size = 8 << 20
+	onA, large := a.mount("3", "/data"), noise(size)
+	a.mustWrite(onA, "large", large)
+	a.mustWrite(onA, "f", []byte("1"))
+	side := func(to *wan, file, accept string) []config.Mirror {
+		return []config.Mirror{{Export: "/data", To: to.addresses, CertificateFile: file, Accept: accept, Every: config.Duration(time.Hour)}}
+	}
+	b.setOffsite(nil, side(toA, "a.pem", "a"))
+	b.mustMirror(api.MirrorDemote)
+	a.setOffsite(nil, side(toB, "b.pem", "b"))
+	_, err := a.mirror(api.MirrorSync)
+	wantRefusal(t, "another certificate", err, "no mirror of /data that accepts mirror other")
+	bundle := b.mirrorCertificate("a")
+	remote, err := client.Remote(b.nodes[0].peer, []byte(bundle))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, err = remote.Status(b.context(), true)
+	remote.Close()
+	wantRefusal(t, "the status with a mirror's certificate", err, "may not")
+
+	// The first transfer breaks off, and continues between two other leaders.
+	toB.budget.Store(size * 3 / 4)
+	a.putSecret("b.pem", bundle)
+	if _, err := a.mirror(api.MirrorSync); err == nil {
+		t.Fatal("a transfer succeeded over a broken link")
+	}
+	b.awaitMirror("the first half", func(m *api.MirrorStatus) bool { return m.SentBytes >= size/2 && m.Progress == "" })
+	_, err = b.mirror(api.MirrorPromote)
+	wantRefusal(t, "promoting while the source is there", err, "still writable")
+	a.transfer(a.other(a.leader()))
+	b.transfer(b.other(b.leader()))
+	toB.budget.Store(size * 3 / 4)
+	a.mustMirror(api.MirrorSync)
+	onB := b.mount("3", "/data")
+	b.mustRead(onB, "large", large)
+	if err := b.write(onB, "f", []byte("x")); err == nil {
+		t.Error("a client wrote to the mirror")
+	}
+	b.awaitMirror("the lag", func(m *api.MirrorStatus) bool { return m.ReadOnly && !m.Newest.IsZero() })
+
+	// The source is cut off in the middle of a transfer, and the mirror is promoted.
+	a.mustWrite(onA, "f", []byte("2"))
+	a.mustWrite(onA, "unsent", large[:size/2])
+	toB.budget.Store(size / 3)
+	toA.budget.Store(0)
+	if _, err := a.mirror(api.MirrorSync); err == nil {
+		t.Fatal("a transfer succeeded over a broken link")
+	}
+	b.mustRead(onB, "f", []byte("1"))
+	b.mustMirror(api.MirrorPromote)
+	b.mustRead(onB, "f", []byte("1"))
+	b.mustWrite(onB, "f", []byte("3"))
+
+	// The source returns, and becomes the mirror without a full copy.
+	toB.budget.Store(unlimited)
+	_, err = a.mirror(api.MirrorSync)
+	wantRefusal(t, "the former source", err, "writable in cluster test too")
+	b.mustRead(onB, "f", []byte("3"))
+	a.mustMirror(api.MirrorDemote)
+	toA.budget.Store(size / 8)
+	b.mustMirror(api.MirrorSync)
+	onA = a.mount("3", "/data")
+	a.mustRead(onA, "f", []byte("3"))
+	a.mustRead(onA, "large", large)
+	if _, _, err := onA.Lookup(a.context(), onA.Root(), "unsent"); !errors.Is(err, nfsclient.ErrNoEnt) {
+		t.Errorf("a file that only the former source had: %v", err)
+	}
+	if snapshots := a.snapshotDirs(onA); !slices.ContainsFunc(snapshots, func(name string) bool { return strings.HasPrefix(name, "unsent-") }) || len(snapshots) > 3 {
+		t.Errorf("the former source has the snapshots %q", snapshots)
+	}
+
+	// A planned switch loses nothing.
+	b.mustWrite(onB, "f", []byte("4"))
+	toB.budget.Store(size / 8)
+	b.mustMirror(api.MirrorDemote)
+	a.mustMirror(api.MirrorDemote) // in the wrong cluster, it changes nothing
+	a.mustMirror(api.MirrorPromote)
+	a.mustRead(onA, "f", []byte("4"))
+	a.mustWrite(onA, "f", []byte("5"))
+	a.mustMirror(api.MirrorSync)
+	b.mustRead(onB, "f", []byte("5"))
+	if snapshots := b.snapshotDirs(onB); len(snapshots) != 2 {
+		t.Errorf("the mirror has the snapshots %q", snapshots)
+	}
+	a.equal()
+	b.equal()
+}
+
+func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {
+	c.t.Helper()
+	dir, _, err := cl.Lookup(c.context(), cl.Root(), volume.SnapshotDir)
+	if err == nil {
+		err = cl.ReadDir(c.context(), dir, false, func(e nfsclient.DirEntry) error {
+			names = append(names, e.Name)
+			return nil
+		})
+	}
+	if err != nil {
+		c.t.Fatal(err)
+	}
+	return names
+}
+
+// BenchmarkIncrementalBackup changes 10 of a million files before each backup. The files come from
+// a restore, whose duration it reports as well as that of the full backup.
+func BenchmarkIncrementalBackup(b *testing.B) {
+	const dirs, perDir = 1000, 1000
+	ctx, seed := b.Context(), b.TempDir()
+	must := func(err error) {
+		b.Helper()
+		if err != nil {
+			b.Fatal(err)
+		}
+	}
+	r, err := repository.OpenAs(ctx, bucket.Dir(seed), nil, repository.Owner{})
+	must(err)
+	s, err := r.Claim(ctx)
+	must(err)
+	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]volume.Change, []byte) error) (err error) {
+		dir, id := volume.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
+		changes := []volume.Change{{Kind: volume.ChangeInode, ID: id, Attr: dir}}
+		add := func(parent volume.FileID, name int, attr volume.FileAttr) volume.FileID {
+			id++
+			changes = append(changes, volume.Change{Kind: volume.ChangeInode, ID: id, Attr: attr}, volume.Change{Kind: volume.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
+			return id
+		}
+		for d := 0; d < dirs && err == nil; d++ {
+			parent := add(volume.RootID, d, dir)
+			for f := range perDir {
+				file := add(parent, f, volume.FileAttr{Type: volume.TypeFile, Mode: 0o666, Size: 16})
+				changes = append(changes, volume.Change{Kind: volume.ChangeData, ID: file, Data: noise(16)})
+			}
+			err, changes = yield(changes, nil), nil
+		}
+		return err
+	}}})
+	must(err)
+
+	c := newCluster(b, clusterOptions{roles: oneDataNode, processes: true}).startAll()
+	begin := time.Now()
+	_, err = c.nodes[0].api().RestoreBackup(ctx, "v", api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: config.Repository{Location: seed}}})
+	must(err)
+	restore := time.Since(begin)
+	c.putSecret("key", strings.Repeat("k", 32))
+	c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: b.TempDir(), KeyFile: "key"}}}, nil)
+	begin = time.Now()
+	_, err = c.nodes[0].api().RunBackup(ctx, "v", api.BackupRequest{})
+	must(err)
+	full := time.Since(begin)
+
+	cl, added := c.mount("3", "/data"), uint64(0)
+	for round := 0; b.Loop(); round++ {
+		b.StopTimer()
+		for i := range 10 {
+			dir, _, err := cl.Lookup(ctx, cl.Root(), fmt.Sprint((i*dirs/10+round)%dirs))
+			must(err)
+			f, err := cl.Open(ctx, dir, fmt.Sprint(i), nfsclient.OpenOptions{Write: true})
+			must(err)
+			must(f.Write(ctx, noise(16), 0, nfsclient.FileSync))
+		}
+		time.Sleep(time.Second) // backups are named after their second
+		b.StartTimer()
+		added = c.runBackup(c.nodes[0]).AddedBytes
+	}
+	b.ReportMetric(float64(added), "added-B")
+	b.ReportMetric(restore.Seconds(), "restore-s")
+	b.ReportMetric(full.Seconds(), "full-backup-s")
+}

@@ -1,0 +1,74 @@
+package volumeserver
+
+import (
+	"context"
+	"fmt"
+
+	"holdfast/internal/cluster"
+	"holdfast/internal/node/offsite"
+	"holdfast/internal/volume"
+)
+
+// Offsite returns the volume's backup jobs and mirrors, or nil unless this node leads it.
+func (s *Server) Offsite() *offsite.Jobs { return s.offsite.Load() }
+
+// runOffsite runs the backup jobs and mirrors during a leadership.
+func (in *instance) runOffsite(ctx context.Context) {
+	state := in.host.State()
+	v := state.VolumeByID(in.number)
+	if v == nil {
+		return // it is being deleted
+	}
+	jobs := offsite.New(ctx, offsite.Config{
+		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log,
+		ID: fmt.Sprintf("%s/%s/%d", state.ID, in.name, v.Created.UnixNano()), Cluster: state.Name,
+		Note: func(text string) { in.host.Note(cluster.Event{Kind: cluster.EventConfig, Volume: in.name, Text: text}) },
+	})
+	in.offsite.Store(jobs)
+	defer in.offsite.CompareAndSwap(jobs, nil)
+	jobs.Run()
+}
+
+// openVolume implements offsite.Volume. It keeps the replica open during each call.
+type openVolume struct{ in *instance }
+
+func whileOpen[T any](in *instance, f func(path string) (T, error), path string) (v T, err error) {
+	err = in.users.Do(in.ctx, func(context.Context) (err error) {
+		v, err = f(path)
+		return err
+	})
+	return v, err
+}
+
+func (o openVolume) Datasets() ([]volume.Dataset, error) {
+	return whileOpen(o.in, func(string) ([]volume.Dataset, error) { return o.in.volume.Datasets() }, "")
+}
+
+func (o openVolume) Dataset(path string) (volume.Dataset, error) {
+	return whileOpen(o.in, o.in.volume.Dataset, path)
+}
+
+func (o openVolume) Snapshots(path string) ([]volume.Snapshot, error) {
+	return whileOpen(o.in, o.in.volume.Snapshots, path)
+}
+
+func (o openVolume) CheckVacant(path string) error {
+	return o.in.users.Do(o.in.ctx, func(context.Context) error { return o.in.volume.CheckVacant(path) })
+}
+
+func (o openVolume) Diff(ctx context.Context, path, from, to string, limit int) (found []volume.Difference, more bool, err error) {
+	err = o.in.users.Do(ctx, func(ctx context.Context) (err error) {
+		found, more, err = o.in.volume.Diff(ctx, path, from, to, limit)
+		return err
+	})
+	return found, more, err
+}
+
+func (o openVolume) Send(ctx context.Context, options volume.SendOptions, yield func([]volume.Change, []byte) error) error {
+	options.Repair = o.in.healer.Repair
+	return o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.volume.Send(ctx, options, yield) })
+}
+
+func (o openVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	return o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.gate.Exec(ctx, kind, payload) })
+}
