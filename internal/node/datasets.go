@@ -85,7 +85,11 @@ func leaderStep[O, T any](n *Node, routes *[]apiserver.Route, name string, f fun
 		if err != nil {
 			return result, err
 		}
-		ctx, stop := n.whileLeader(ctx, v, leader)
+		// A leader that hangs or has lost its power never closes the connection.
+		ctx, stop := wait.While(ctx, leaderWatch, func(ctx context.Context) bool {
+			now, _ := n.findLeader(ctx, v)
+			return now == leader
+		})
 		defer stop()
 		if result, err = api.Call[T](ctx, c.Conn, http.MethodPost, path(url.PathEscape(v.Spec.Name)), o); err != nil && !isAnswer(err) {
 			err = api.Errorf(statusNotLeader, "%v", err)
@@ -99,7 +103,10 @@ func leaderStep[O, T any](n *Node, routes *[]apiserver.Route, name string, f fun
 			if err != nil {
 				return result, err
 			}
-			result, err = try(ctx, v, o)
+			began := time.Now()
+			if result, err = try(ctx, v, o); time.Since(began) > failoverTimeout {
+				failing = time.Time{} // a leader was working on it
+			}
 			if !hasStatus(err, statusNotLeader) && !hasStatus(err, http.StatusServiceUnavailable) {
 				return result, err
 			}
@@ -112,22 +119,6 @@ func leaderStep[O, T any](n *Node, routes *[]apiserver.Route, name string, f fun
 	}
 }
 
-// whileLeader returns a context that ends when a node no longer leads a volume. A request to a node
-// that lost its power would otherwise wait for minutes.
-func (n *Node) whileLeader(ctx context.Context, v *cluster.Volume, leader uint64) (context.Context, func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		defer cancel()
-		for wait.Pause(ctx, leaderWatch); ctx.Err() == nil; wait.Pause(ctx, leaderWatch) {
-			if now, _ := n.findLeader(ctx, v); now != leader {
-				return
-			}
-		}
-	}()
-	return ctx, func() { cancel(); <-done }
-}
 
 // refusalOf gives the error of a step its HTTP status.
 func refusalOf(err error) error {

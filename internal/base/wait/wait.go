@@ -73,3 +73,17 @@ func Beats(period time.Duration) uint64 { return uint64(max(time.Since(origin), 
 func UntilBeatNumber(period time.Duration, number uint64) time.Duration {
 	return time.Duration(number)*period - time.Since(origin)
 }
+
+// While returns a context that is canceled once holds returns false, which is asked at the given
+// interval. The caller must call stop.
+func While(ctx context.Context, interval time.Duration, holds func(ctx context.Context) bool) (_ context.Context, stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		defer cancel()
+		for Pause(ctx, interval); ctx.Err() == nil && holds(ctx); {
+			Pause(ctx, interval)
+		}
+	})
+	return ctx, func() { cancel(); watcher.Wait() }
+}

@@ -7,10 +7,12 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net/http"
 	"path/filepath"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -369,7 +371,18 @@ func (g *Member) try(ctx context.Context, by string, cmd cluster.Command) (clust
 	if err != nil {
 		return cluster.Result{}, replica.ErrNotLeader
 	}
-	return c.Do(ctx, cmd)
+	// A leader that hangs or has lost its power never closes the connection.
+	known := g.Leader()
+	asking, stop := wait.While(ctx, LeaderPoll, func(context.Context) bool {
+		now := g.Leader()
+		return now == 0 || now == known || now == leader
+	})
+	defer stop()
+	r, err := c.Do(asking, cmd)
+	if lost := errors.Is(err, context.Canceled) || errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET); lost && ctx.Err() == nil {
+		err = ErrUnknownOutcome
+	}
+	return r, err
 }
 
 // AwaitState returns the state once it exists. There is briefly no state while the cluster is being
