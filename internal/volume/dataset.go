@@ -191,13 +191,17 @@ func (tx *Tx) describe(ds *dataset, counting map[string]bool) Dataset {
 
 // Datasets returns all datasets, sorted by path. Like all methods that describe datasets, it may
 // wait for the disk.
-func (v *Volume) Datasets() (out []Dataset, err error) {
+func (v *Volume) Datasets() ([]Dataset, error) { return v.DatasetsIn("/") }
+
+// DatasetsIn is like Datasets for those at or below dir.
+func (v *Volume) DatasetsIn(dir string) (out []Dataset, err error) {
 	var all []*dataset
 	var counting map[string]bool
 	err = v.inspect(func(tx *Tx) error {
 		all, counting = slices.Collect(maps.Values(v.datasets.byRoot)), tx.counting()
 		return nil
 	})
+	all = slices.DeleteFunc(all, func(ds *dataset) bool { return ds.Path != dir && !IsBelow(ds.Path, dir) })
 	slices.SortFunc(all, func(a, b *dataset) int { return cmp.Compare(a.Path, b.Path) })
 	for page := range slices.Chunk(all, listPage) {
 		err = cmp.Or(err, v.inspect(func(tx *Tx) error {

@@ -33,7 +33,9 @@ func (q *Quota) Equal(o *Quota) bool {
 func (q *Quota) append(b []byte) []byte {
 	b = appendUvarints(b, q.Total.Bytes, q.Total.Files, q.EachUser.Bytes, q.EachUser.Files, q.EachGroup.Bytes, q.EachGroup.Files)
 	for _, limits := range [...]map[uint32]Usage{q.Users, q.Groups} {
-		b = appendUvarints(b, uint64(len(limits)))
+		if b = appendUvarints(b, uint64(len(limits))); len(limits) == 0 {
+			continue // sorting nothing allocates, for each of thousands of exports
+		}
 		for _, id := range slices.Sorted(maps.Keys(limits)) {
 			b = appendUvarints(b, uint64(id), limits[id].Bytes, limits[id].Files)
 		}
@@ -169,8 +171,8 @@ func (tx *Tx) scanCounters(lo, hi counterKey, fn func(key counterKey, u Usage) b
 // maxCachedCounters bounds the cache, because clients can invent any number of owners.
 const maxCachedCounters = 1 << 14
 
-// cacheCounters keeps the counters that an entry has changed, since the next one is likely to change
-// them too. mu must be held.
+// cacheCounters keeps the counters that an entry has changed, since the next one is likely to
+// change them too. mu must be held.
 func (v *Volume) cacheCounters(changed map[counterKey]Usage) {
 	if len(v.counters)+len(changed) > maxCachedCounters {
 		clear(v.counters)

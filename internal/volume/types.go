@@ -87,11 +87,12 @@ type Inode struct {
 	dataset Ino // the root of the dataset that the inode belongs to
 	// born is the entry that made this version of the inode, and written the one that last changed
 	// the blocks of a file that is not mapped. A snapshot sees what is not newer than its index.
-	// Both are left alone while the dataset has no snapshot, since every future one is newer anyway.
+	// Both are left alone while the dataset has no snapshot, since every future one is newer
+	// anyway.
 	born, written uint64
 	origin        FileID // set if a transfer has created the inode
-	// mapped means that extents say where the file's blocks are. Otherwise each is at its own offset
-	// in the file's storage.
+	// mapped means that extents say where the file's blocks are. Otherwise each is at its own
+	// offset in the file's storage.
 	mapped bool
 	// remnant means that the file is gone, and the record remains for its versions or its storage.
 	remnant bool
@@ -188,9 +189,18 @@ type Request struct {
 	BytesRead uint32
 }
 
-// Rule returns the rule for an export, and false if the client has no access to it.
+// Rule returns the rule for an export, and false if the client has no access to it. A long list of
+// rules must be sorted by export, as the leader's are.
 func (r *Request) Rule(export uint32) (Rule, bool) {
-	for _, rule := range r.Rules {
+	rules := r.Rules
+	for len(rules) > 16 {
+		if half := len(rules) / 2; rules[half].Export <= export {
+			rules = rules[half:]
+		} else {
+			rules = rules[:half]
+		}
+	}
+	for _, rule := range rules {
 		if rule.Export == export {
 			return rule, true
 		}

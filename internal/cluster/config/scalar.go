@@ -203,7 +203,10 @@ func (m *Mode) parse(text string) error {
 }
 
 // String formats m as in a file.
-func (m Mode) String() string { return fmt.Sprintf("%04o", uint32(m)) }
+func (m Mode) String() string {
+	digits := strconv.FormatUint(uint64(m), 8)
+	return "0000"[min(len(digits), 4):] + digits
+}
 
 // MarshalText writes m as String does.
 func (m Mode) MarshalText() ([]byte, error) { return []byte(m.String()), nil }

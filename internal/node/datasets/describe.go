@@ -9,7 +9,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"slices"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -20,7 +19,7 @@ import (
 type Volume interface {
 	Applied() uint64
 	Dataset(path string) (volume.Dataset, error)
-	Datasets() ([]volume.Dataset, error)
+	DatasetsIn(dir string) ([]volume.Dataset, error)
 	Snapshots(path string) ([]volume.Snapshot, error)
 	Owners(path string, fn func(u volume.OwnerUsage) bool) error
 	Diff(ctx context.Context, path, from, to string, limit int) ([]volume.Difference, bool, error)
@@ -29,7 +28,7 @@ type Volume interface {
 // selected returns the dataset at path, or all if path is empty.
 func selected(v Volume, path string) ([]volume.Dataset, error) {
 	if path == "" {
-		return v.Datasets()
+		return v.DatasetsIn("/")
 	}
 	d, err := v.Dataset(path)
 	if err != nil {
@@ -40,13 +39,12 @@ func selected(v Volume, path string) ([]volume.Dataset, error) {
 
 // List describes datasets.
 func List(_ context.Context, v Volume, o api.DatasetOptions) ([]api.Dataset, error) {
-	one := o.Path
+	var all []volume.Dataset
+	var err error
 	if o.Below {
-		one = ""
-	}
-	all, err := selected(v, one)
-	if o.Below && o.Path != "" {
-		all = slices.DeleteFunc(all, func(d volume.Dataset) bool { return d.Path != o.Path && !volume.IsBelow(d.Path, o.Path) })
+		all, err = v.DatasetsIn(cmp.Or(o.Path, "/"))
+	} else {
+		all, err = selected(v, o.Path)
 	}
 	list := make([]api.Dataset, len(all))
 	for i, d := range all {

@@ -100,6 +100,8 @@ type scheduler struct {
 	// spec and hour are what the last pass was made for.
 	spec *config.VolumeSpec
 	hour time.Time
+	// done holds the schedules that have been carried out in that hour, by path.
+	done map[string]config.SnapshotSchedule
 	// failures are the first of that pass. failing is when passes began to fail.
 	failures       []api.ExportTrouble
 	failing, retry time.Time
@@ -128,15 +130,22 @@ func (s *scheduler) step(ctx context.Context) {
 	if len(s.failures) == 0 {
 		s.failing = read
 	}
-	s.spec, s.hour, s.failures = spec, hour, nil
+	var before map[string]config.SnapshotSchedule
+	if s.spec != nil && hour.Equal(s.hour) {
+		before = s.done
+	}
+	s.spec, s.hour, s.failures, s.done = spec, hour, nil, map[string]config.SnapshotSchedule{}
 	s.retry = read.Add(min(read.Sub(s.failing), scheduleRetry))
 	var scheduled []*config.Export
 	for i := range spec.Exports {
 		if e := &spec.Exports[i]; e.Snapshots != (config.SnapshotSchedule{}) {
-			scheduled = append(scheduled, e)
+			if s.done[e.Path] = e.Snapshots; before[e.Path] != e.Snapshots {
+				scheduled = append(scheduled, e)
+			}
 		}
 	}
 	if len(scheduled) > 0 && read.Before(s.settled) {
+		clear(s.done)
 		s.fail(scheduled[0].Path, fmt.Errorf("the leader's clock has jumped, so schedules pause until it has been steady for %v", config.Duration(clockSettle)))
 		return
 	}
@@ -203,7 +212,11 @@ func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time
 
 // fail records an export's first error, unless it is nil.
 func (s *scheduler) fail(path string, err error) {
-	if err != nil && !slices.ContainsFunc(s.failures, func(t api.ExportTrouble) bool { return t.Path == path }) {
+	if err == nil {
+		return
+	}
+	delete(s.done, path)
+	if !slices.ContainsFunc(s.failures, func(t api.ExportTrouble) bool { return t.Path == path }) {
 		s.failures = addTrouble(s.failures, path, err.Error())
 	}
 }

@@ -118,7 +118,7 @@ func (f *fakeVolume) Dataset(path string) (volume.Dataset, error) {
 	return volume.Dataset{Path: path}, nil
 }
 
-func (f *fakeVolume) Datasets() (all []volume.Dataset, _ error) {
+func (f *fakeVolume) DatasetsIn(string) (all []volume.Dataset, _ error) {
 	f.with(func() { f.reads++ })
 	for i, e := range f.spec.Exports {
 		all = append(all, volume.Dataset{Path: e.Path, Usage: volume.Usage{Bytes: uint64(i)}, Limit: volume.Usage{Bytes: uint64(len(f.spec.Exports))}})
@@ -226,9 +226,9 @@ func TestManyExports(t *testing.T) {
 		if len(s.ExportQuotas) != api.MaxSummarized || s.ExportQuotas[0].Path != "/4999" || s.Largest[1].Path != "/4998" || s.NearLimit != 500 {
 			t.Errorf("the summary is %+v", s)
 		}
-		f.with(func() { f.refused = "" })
-		if s := run(scheduleGrace); len(s.Unscheduled) > 0 || len(f.names("/7")) != 1 {
-			t.Errorf("after the cause is gone, the report is %v", s.Unscheduled)
+		f.with(func() { f.refused, f.reads = "", 0 })
+		if s := run(scheduleGrace); len(s.Unscheduled) > 0 || len(f.names("/7")) != 1 || f.reads > 20 {
+			t.Errorf("after the cause is gone and %d reads, the report is %v", f.reads, s.Unscheduled)
 		}
 		f.with(func() { f.reads = 0 })
 		if run(50 * time.Minute); f.reads != 0 {

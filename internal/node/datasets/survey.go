@@ -14,7 +14,7 @@ import (
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
 // where they have quotas.
 func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Time) (s api.DatasetSummary, err error) {
-	all, err := v.Datasets()
+	all, err := v.DatasetsIn("/")
 	if err != nil {
 		return s, err
 	}

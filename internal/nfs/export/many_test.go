@@ -1,0 +1,34 @@
+package export
+
+import (
+	"fmt"
+	"net"
+	"net/netip"
+	"testing"
+
+	"holdfast/internal/volume"
+)
+
+// TestManyExports checks that clients with the same rights share their rules, and only those.
+func TestManyExports(t *testing.T) {
+	anyone := Client{Match: Match{Kind: MatchAnyone}, Options: DefaultOptions()}
+	owner := Client{Match: Match{Kind: MatchHost, Addr: netip.MustParseAddr("10.0.0.1")}}
+	exports := make([]Export, 5000)
+	for i := range exports {
+		exports[i] = Export{Path: fmt.Sprint("/", i), Clients: []Client{anyone, owner}[:1+i%2]}
+	}
+	table := NewTable(net.DefaultResolver)
+	if err := table.Set(exports); err != nil {
+		t.Fatal(err)
+	}
+	a, b := table.Rules(netip.MustParseAddr("10.0.0.2")), table.Rules(netip.MustParseAddr("10.0.0.3"))
+	if len(a) != len(exports) || &a[0] != &b[0] {
+		t.Errorf("two clients have %d and %d rules in different slices", len(a), len(b))
+	}
+	req := volume.Request{Rules: table.Rules(owner.Match.Addr)}
+	for i, e := range exports {
+		if rule, ok := req.Rule(volume.ExportID(e.Path)); !ok || rule.ReadOnly != (i%2 == 0) {
+			t.Fatalf("%s: %+v, %v", e.Path, rule, ok)
+		}
+	}
+}
