@@ -241,6 +241,9 @@ func printVolume(o *options, v *api.Volume) error {
 	line("rates", ratesText(spec))
 	if s := v.Status; s != nil {
 		line("used", humanize.IBytes(s.UsedBytes))
+		if d := s.Datasets; d != nil && d.Snapshots > 0 {
+			line("snapshots", fmt.Sprintf("%d, which hold %s of that", d.Snapshots, humanize.IBytes(d.SnapshotBytes)))
+		}
 		for i := range s.Scrubs {
 			line("scrub on "+s.Scrubs[i].Node, scrubText(&s.Scrubs[i]))
 		}

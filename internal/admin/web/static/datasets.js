@@ -80,7 +80,7 @@ function Snapshots({ volume, path }) {
     ["Holds", (s) => bytes(s.unique_bytes), "number"],
     ["With older", (s) => bytes(s.cumulative_bytes), "number"],
     session.role === "administrator" && ["Action", (s) => html`
-      <div class="tools">${act("Clone", Clone, s)}${act("Roll back to", Rollback, s)}${act("Lock", Lock, s)}${!locked(s) && act("Delete", Delete, s)}</div>
+      <div class="tools">${act("Clone", Clone, s)}${act("Roll back", Rollback, s)}${act("Lock", Lock, s)}${!locked(s) && act("Delete", Delete, s)}</div>
     `],
   ].filter(Boolean);
   const table = (all) => html`<${Table} label="List of snapshots" columns=${columns} rows=${all.toReversed()} id=${(s) => s.name} first=${10} none="There are no snapshots." />`;
