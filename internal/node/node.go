@@ -76,6 +76,7 @@ type Node struct {
 	joinService     *admission.Service
 	peers           *peers.Peers
 	portmap         *portmap.Server
+	stateSaved      time.Time // owned by reconcile
 	// reportedPeers holds nodes that may not be in the cluster state yet. See setPeers.
 	reportedPeers map[uint64]string
 	nodePorts     *nodeport.Ports

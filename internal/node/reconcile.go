@@ -61,6 +61,29 @@ func (n *Node) reconcile() error {
 		n.stopFailed(v)
 		n.recordOpenError(v, n.ensureReplica(v))
 	}
+	if err := n.saveAndDrop(s); err != nil {
+		return err
+	}
+	n.nodePorts.OpenMissing(n.ctx, s)
+	n.mapPorts()
+	return nil
+}
+
+// manyExports is the number of exports from which saving the cluster state takes milliseconds.
+const manyExports = 1000
+
+// saveAndDrop saves the cluster state, and deletes the replicas that it does not assign to this
+// node.
+func (n *Node) saveAndDrop(s *cluster.State) error {
+	exports := 0
+	for i := range s.Volumes {
+		exports += len(s.Volumes[i].Spec.Exports)
+	}
+	// In a series of changes, a large state is not saved after each. The log has them all.
+	if exports >= manyExports && time.Since(n.stateSaved) < reconcileRetry/2 && len(n.unassignedVolumes(s)) == 0 {
+		return nil
+	}
+	n.stateSaved = time.Now()
 	// Checkpoint before deleting anything, so that after a crash this node knows that it no longer
 	// holds the replica.
 	saved, err := n.cluster.Checkpoint(n.ctx)
@@ -72,17 +95,10 @@ func (n *Node) reconcile() error {
 	if err != nil {
 		return err
 	}
-	if saved > 0 {
-		err = n.dropUnassigned(s)
-	} else {
-		err = n.emptyTrash() // the disk is full
+	if saved == 0 {
+		return n.emptyTrash() // the disk is full
 	}
-	if err != nil {
-		return err
-	}
-	n.nodePorts.OpenMissing(n.ctx, s)
-	n.mapPorts()
-	return nil
+	return n.dropUnassigned(s)
 }
 
 // isFatal reports whether the failure of a volume's replica must stop the process. In a pair, every

@@ -6,9 +6,9 @@ import (
 	"path"
 )
 
-// Every inode names its dataset. When an export is added to existing files or removed from them, a job
-// walks the tree and reassigns them. No file leaves a dataset that has snapshots, so all versions of
-// an inode belong to one dataset.
+// Every inode names its dataset. When an export is added to existing files or removed from them, a
+// job walks the tree and reassigns them. No file leaves a dataset that has snapshots, so all
+// versions of an inode belong to one dataset.
 
 // mayLeave reports whether files can be taken from a dataset.
 func (tx *Tx) mayLeave(root Ino) bool {
@@ -66,8 +66,9 @@ func (tx *Tx) splittable(n *Inode) bool {
 	return n.Ino == RootIno || tx.mayLeave(n.dataset) || n.Entries == 0 && n.born > ds.latest() && !tx.hasVersions(n) && ds != nil && ds.Transfer == nil
 }
 
-// split makes a directory the root of a dataset, if it can. It returns the dataset that the directory
-// belongs to afterwards, which is nil only after an error of the disk or during a deletion.
+// split makes a directory the root of a dataset, if it can. It returns the dataset that the
+// directory belongs to afterwards, which is nil only after an error of the disk or during a
+// deletion.
 func (tx *Tx) split(root Ino, path string) *dataset {
 	if ds := tx.dataset(root); ds != nil {
 		return ds
@@ -135,7 +136,7 @@ func (tx *Tx) reshape() {
 			problems[ds.Root] = cmp.Or(problems[ds.Root], splitProblem(ds.Path, x.Path))
 		}
 	}
-	for _, ds := range tx.allDatasets() {
+	for _, ds := range tx.datasetsWhere(func(ds *dataset) bool { return ds.Problem != problems[ds.Root] || !tx.exported(ds.Path) }) {
 		// A dataset that a transfer has filled is about to be exported, grafted or destroyed.
 		if ds.Transfer == nil && !tx.exported(ds.Path) {
 			switch outer := enclosing(ds.Path, tx.exported); {
@@ -196,8 +197,8 @@ func (tx *Tx) counting() map[string]bool {
 	return paths
 }
 
-// Files that existed before their exports may have hard links in several of them. Such a file belongs
-// to one dataset, and the snapshots of the others would lack it.
+// Files that existed before their exports may have hard links in several of them. Such a file
+// belongs to one dataset, and the snapshots of the others would lack it.
 type linkState uint8
 
 const (
@@ -218,8 +219,8 @@ func (tx *Tx) suspectLinks(root Ino) {
 	}
 }
 
-// settled checks that a snapshot of ds would have all its files and no others. It starts the check for
-// foreign links if that is due.
+// settled checks that a snapshot of ds would have all its files and no others. It starts the check
+// for foreign links if that is due.
 func (tx *Tx) settled(ds *dataset, counting map[string]bool) *refusal {
 	switch {
 	case counting[ds.Path]:

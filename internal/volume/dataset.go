@@ -153,13 +153,24 @@ func (tx *Tx) datasetAt(path string) (*dataset, *refusal) {
 	return nil, refuse(ErrNotFound, "volume %s has no export %s", tx.v.name, path)
 }
 
-// allDatasets returns the datasets, sorted by path.
-func (tx *Tx) allDatasets() []*dataset {
-	all := maps.Clone(tx.v.datasets.byRoot)
-	maps.Copy(all, tx.datasets)
-	maps.DeleteFunc(all, func(_ Ino, ds *dataset) bool { return ds == nil })
-	return slices.SortedFunc(maps.Values(all), func(a, b *dataset) int { return cmp.Compare(a.Path, b.Path) })
+// datasetsWhere returns the datasets that match, sorted by path.
+func (tx *Tx) datasetsWhere(match func(ds *dataset) bool) (found []*dataset) {
+	for root, ds := range tx.v.datasets.byRoot {
+		if _, changed := tx.datasets[root]; !changed && match(ds) {
+			found = append(found, ds)
+		}
+	}
+	for _, ds := range tx.datasets {
+		if ds != nil && match(ds) {
+			found = append(found, ds)
+		}
+	}
+	slices.SortFunc(found, func(a, b *dataset) int { return cmp.Compare(a.Path, b.Path) })
+	return found
 }
+
+// allDatasets returns the datasets, sorted by path.
+func (tx *Tx) allDatasets() []*dataset { return tx.datasetsWhere(func(*dataset) bool { return true }) }
 
 // exported reports whether an export has the given path.
 func (tx *Tx) exported(path string) bool {

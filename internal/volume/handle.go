@@ -62,8 +62,15 @@ func (s *Handles) Keyed() bool { return s.keyed }
 // with returns the Handles for another export table.
 func (s *Handles) with(exports []Export) *Handles {
 	t := *s
-	t.exports = slices.Clone(exports)
-	slices.SortFunc(t.exports, func(a, b Export) int { return cmp.Compare(a.ID, b.ID) })
+	order := make([]uint64, len(exports)) // an Export is too large to be moved around by a sort
+	for i := range exports {
+		order[i] = uint64(exports[i].ID)<<32 | uint64(i)
+	}
+	slices.Sort(order)
+	t.exports = make([]Export, len(exports))
+	for i, key := range order {
+		t.exports[i] = exports[uint32(key)]
+	}
 	t.inner, t.quotas = innerExports(exports), map[Ino]*Quota{}
 	for i := range t.exports {
 		if x := &t.exports[i]; !x.Quota.Equal(&Quota{}) {

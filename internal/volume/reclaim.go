@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// reclaim continues the deletion of the snapshot epoch. The previous snapshot takes over the versions
-// that it sees too, and the others are freed.
+// reclaim continues the deletion of the snapshot epoch. The previous snapshot takes over the
+// versions that it sees too, and the others are freed.
 func (w *worker) reclaim(root Ino, epoch uint64, at *position) (done bool) {
 	previous := w.dataset(root).before(epoch)
 	for {
@@ -37,8 +37,8 @@ func (w *worker) reclaim(root Ino, epoch uint64, at *position) (done bool) {
 	return true
 }
 
-// changedPage returns up to limit inodes from first on that have changed after the snapshot epoch and
-// before the next.
+// changedPage returns up to limit inodes from first on that have changed after the snapshot epoch
+// and before the next.
 func (tx *Tx) changedPage(root Ino, epoch uint64, first Ino, limit int) (inos []Ino) {
 	tx.records.Scan(changedKey(root, epoch, first), changedKey(root, epoch+1, 0), func(key, _ []byte) bool {
 		var ino Ino
@@ -127,8 +127,8 @@ func (tx *Tx) isLoose(n *Inode) bool {
 
 func (n *Inode) nameless() bool { return n.Nlink == 0 || n.Type == TypeDir && n.Parent == 0 }
 
-// detach removes an entry without changing the times of the directory, and returns the inode that it
-// named. The caller must free that inode, or list it as loose, if it has no other name.
+// detach removes an entry without changing the times of the directory, and returns the inode that
+// it named. The caller must free that inode, or list it as loose, if it has no other name.
 func (tx *Tx) detach(dir Ino, cookie uint64, ino Ino) (*Inode, Errno) {
 	d, errno := tx.inode(dir)
 	if errno != OK {
@@ -225,7 +225,7 @@ func (tx *Tx) destroy(p string) *refusal {
 	if r := tx.changeable(dir); r != nil {
 		return r
 	}
-	doomed := slices.DeleteFunc(tx.allDatasets(), func(ds *dataset) bool { return !inside(ds.Path) })
+	doomed := tx.datasetsWhere(func(ds *dataset) bool { return inside(ds.Path) })
 	for _, ds := range doomed {
 		for _, s := range ds.snapshots {
 			if r := tx.mayDelete(ds, s); r != nil {

@@ -28,13 +28,6 @@ func TestIneffectiveSettings(t *testing.T) {
 		{"a subnet after its network", clients("10.0.0.0/16 rw", "10.0.5.0/24 ro"), "would never apply"},
 		{"the same client twice", clients("* rw", "* ro"), "would never apply"},
 		{"must_answer without a moving address", func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} }, "requires a floating address"},
-		{"too many exports", func(v *VolumeSpec) {
-			for i := range 4096 {
-				e := v.Exports[0]
-				e.Path = "/" + strconv.Itoa(i)
-				v.Exports = append(v.Exports, e)
-			}
-		}, "limit 4096"},
 	} {
 		v := VolumeSpec{Name: "main", Address: Address{Kind: AddressListen}, Listen: "10.0.0.11:2049", Exports: []Export{NewExport("/data")}}
 		clients("* rw")(&v)
@@ -44,5 +37,22 @@ func TestIneffectiveSettings(t *testing.T) {
 		if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%s: %v, want %q", tt.name, err, tt.want)
 		}
+	}
+}
+
+func TestExportTableLimits(t *testing.T) {
+	exports := make([]Export, 16385)
+	for i := range exports {
+		exports[i].Path = "/" + strconv.Itoa(i)
+	}
+	if err := CheckExportTable(exports[1:]); err != nil {
+		t.Error(err)
+	}
+	if err := CheckExportTable(exports); err == nil || !strings.Contains(err.Error(), "limit 16384") {
+		t.Errorf("too many exports: %v", err)
+	}
+	exports[0].Quota.Users, exports[1].Quota.Groups = make([]OwnerLimit, maxOwnerLimits), make([]OwnerLimit, 1)
+	if err := CheckExportTable(exports[:2]); err == nil {
+		t.Error("too many quotas were accepted")
 	}
 }
