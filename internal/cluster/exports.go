@@ -62,6 +62,8 @@ func (set *SetExport) Result(v *config.VolumeSpec) ([]config.Export, error) {
 		return nil, refuse(CodeNotFound, "volume %s does not export %s: see `holdfast export list %[1]s`", v.Name, set.Path)
 	case set.Export == nil && v.NFS4Root == set.Path:
 		return nil, refuse(CodeInvalid, "%s is the NFSv4 root of volume %s: remove that setting first (`holdfast volume set %[2]s --nfs4-root ''`)", set.Path, v.Name)
+	case set.Export == nil && (v.Mirror(set.Path) != nil || slices.ContainsFunc(v.Backups, func(b config.Backup) bool { return slices.Contains(b.Exports, set.Path) })):
+		return nil, refuse(CodeConflict, "a backup job or a mirror of volume %s names %s: remove it from there first", v.Name, set.Path)
 	case set.Export == nil:
 		return slices.Delete(slices.Clone(v.Exports), at, at+1), nil
 	}

@@ -32,6 +32,12 @@ func TestSetExport(t *testing.T) {
 		t.Errorf("the export is %+v, and in the earlier state %+v", now, then)
 	}
 	b.refused(CodeInvalid, Command{SetExport: &SetExport{Volume: "v", Path: root}})
+	for _, named := range []config.VolumeSpec{{Mirrors: []config.Mirror{{Export: e.Path}}}, {Backups: []config.Backup{{Exports: []string{e.Path}}}}} {
+		named.Exports = []config.Export{e}
+		if _, err := (&SetExport{Path: e.Path}).Result(&named); err == nil {
+			t.Errorf("the export was removed from %+v", named)
+		}
+	}
 	b.must(Command{SetExport: &SetExport{Volume: "v", Path: e.Path}})
 	b.refused(CodeNotFound, Command{SetExport: &SetExport{Volume: "v", Path: e.Path}})
 	if got := b.m.State().Volume("v").Spec.ExportPaths(); !slices.Equal(got, v.ExportPaths()) {

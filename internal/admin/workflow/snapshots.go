@@ -36,6 +36,9 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 		return nil, invalid("names that start with %q are reserved for schedules: choose another name", period+".")
 	}
 	if q.Path != "" {
+		if err := w.refuseMirror(ctx, name, q.Path); err != nil {
+			return nil, err
+		}
 		create.Paths = []string{q.Path}
 	}
 	lock := ""
@@ -58,6 +61,16 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
 	return taken, nil
+}
+
+// refuseMirror returns an error for the read-only side of a mirror, whose next transfer must start
+// from the state that the other cluster has sent.
+func (w Volumes) refuseMirror(ctx context.Context, name, path string) error {
+	list, err := w.Datasets.List(ctx, name, api.DatasetOptions{Path: path})
+	if err == nil && list[0].Mirror {
+		return conflict("%s is a mirror, which only the other cluster changes: clone one of its snapshots, or promote it", path)
+	}
+	return err
 }
 
 func checkLockTime(until time.Time) error {
@@ -188,6 +201,11 @@ func (w Volumes) Rollback(ctx context.Context, name string, q api.RollbackReques
 	found, err := w.named(ctx, name, q.Path, q.Name)
 	if err != nil {
 		return api.Rollback{}, err
+	}
+	for _, s := range found {
+		if err := w.refuseMirror(ctx, name, s.Path); err != nil {
+			return api.Rollback{}, err
+		}
 	}
 	id := rand.Text()
 	undo := volume.SnapshotSpec{ID: id, Name: "before-rollback." + time.Now().UTC().Format(nameLayout) + "." + strings.ToLower(id[:4])}

@@ -256,7 +256,7 @@ func TestReclaim(t *testing.T) {
 				all[i].LockedUntil = 2
 			}
 		}
-		if got := reclaim(all, time.Unix(0, 1)); got != tc.want {
+		if got := reclaim(all, "", time.Unix(0, 1)); got != tc.want {
 			t.Errorf("%s: got %+v, want %+v", tc.name, got, tc.want)
 		}
 	}

@@ -64,7 +64,7 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 		if err = unlessGone(err); err != nil {
 			return s, err
 		}
-		if r := reclaim(snapshots, now); r.Bytes > 0 && (s.Reclaim == nil || r.Bytes > s.Reclaim.Bytes) {
+		if r := reclaim(snapshots, d.Matches, now); r.Bytes > 0 && (s.Reclaim == nil || r.Bytes > s.Reclaim.Bytes) {
 			r.Path, s.Reclaim = d.Path, &r
 		}
 	}
@@ -73,9 +73,9 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 
 // reclaim returns the unlocked snapshot whose deletion frees the most. Data that several snapshots
 // share is freed only with the last of them, so if that is most of the space, it returns the fewest
-// of the oldest snapshots that free half of it.
-func reclaim(snapshots []volume.Snapshot, now time.Time) (best api.Reclaim) {
-	locked := func(s volume.Snapshot) bool { return s.LockedUntil > now.UnixNano() }
+// of the oldest snapshots that free half of it. needed is the ID of a snapshot that must stay.
+func reclaim(snapshots []volume.Snapshot, needed string, now time.Time) (best api.Reclaim) {
+	locked := func(s volume.Snapshot) bool { return s.LockedUntil > now.UnixNano() || needed != "" && s.ID == needed }
 	for _, s := range snapshots {
 		if !locked(s) && s.UniqueBytes > best.Bytes {
 			best = api.Reclaim{Name: s.Name, Bytes: s.UniqueBytes}
