@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
 )
 
 // Inode returns an inode as clients see it, or ErrStale if there is none (gen 0 matches any
@@ -130,6 +131,9 @@ func (tx *Tx) erase(ino Ino) {
 	tx.account(old, nil)
 	tx.inodes[ino] = nil
 	tx.forgetOrigin(old)
+	if old.mapped { // a replica that got the empty storage from an Image still has an object for it
+		tx.blocks.Remove(&content.File{ID: uint64(ino)})
+	}
 	if s := tx.dataset(old.dataset).latest(); s != 0 {
 		tx.records.Delete(changedKey(old.dataset, s, ino))
 	}

@@ -12,7 +12,7 @@ import (
 // unpackStep is the amount of data that Unpack copies before it frees the originals.
 const unpackStep = 16 << 20
 
-// Unpack verifies all file data, and moves it so that the object with a file's number is a plain
+// Unpack verifies all file data, and moves it so that the object with a Plain file's number is a
 // copy of the file, apart from its patches and from zeros after its end. It returns the blocks that
 // are damaged or missing, by file. progress is called with the bytes verified so far.
 //
@@ -96,3 +96,7 @@ func (u *unpacker) free(ctx context.Context) error {
 	}
 	return err
 }
+
+// Plain reports whether the object with the number of n is a copy of the file after Unpack. Otherwise
+// n is inline, or shares or has shared blocks, and must be read with Tx.Read.
+func (n *Inode) Plain() bool { return n.hasBlocks() && !n.mapped && n.view == nil }

@@ -100,8 +100,8 @@ func (st *simStore) Commit(b *store.Batch) error {
 	if err := st.change(); err != nil {
 		return err
 	}
-	if st.w.cfg.Mutation == ForgetMissing {
-		b = &store.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), func(op store.Op) bool { return op.Key[0] == 'r' || op.Key[0] == 'u' })}
+	if m := st.w.cfg.Mutation; slices.ContainsFunc(b.Ops, m.loses) {
+		b = &store.Batch{Ops: slices.DeleteFunc(slices.Clone(b.Ops), m.loses)}
 	}
 	return st.Mem.Commit(b)
 }

@@ -39,6 +39,12 @@
 //   - A pack does not change while the log holds it.
 //   - A snapshot leaves a replica the blocks that have not changed, even if it is interrupted.
 //
+// In some runs an administrator takes, clones, mirrors, rolls back and deletes snapshots meanwhile:
+//   - A snapshot never changes, on any replica or for any client.
+//   - A clone, a mirror and a dataset that was rolled back are equal to their snapshot.
+//   - All usage figures and reference counts are exact, and once everything is deleted, nothing is
+//     held.
+//
 // At the end, all replicas must have the same checksum and use the same space. They must have every
 // block intact, and keep no data that no file refers to. The clients' final reads must be
 // consistent with their earlier replies.

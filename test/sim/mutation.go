@@ -89,12 +89,19 @@ const (
 	SkipSweep
 	// RestartSnapshot starts an interrupted snapshot again from nothing.
 	RestartSnapshot
+	// ForgetVersions changes directories without keeping the entries that a snapshot sees.
+	ForgetVersions
+	// SkipReclaim leaves the versions of deleted snapshots behind.
+	SkipReclaim
+	// MiscountUsage does not store the usage of users.
+	MiscountUsage
 	mutations
 )
 
 func (m Mutation) String() string {
 	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "ask-nobody", "endless-logs", "grow-on-full-disk", "no-ballast",
-		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot"}
+		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
+		"forget-versions", "skip-reclaim", "miscount-usage"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -155,6 +162,21 @@ func (n *node) cutLog(err error) bool {
 type releasedPacks struct{ content.Packs }
 
 func (releasedPacks) Holds(uint64) bool { return false }
+
+// loses reports whether a mutation loses a change of the metadata. See the keys in package volume.
+func (m Mutation) loses(op store.Op) bool {
+	switch prefix := op.Key[0]; m {
+	case ForgetMissing:
+		return prefix == 'r' || prefix == 'u'
+	case ForgetVersions:
+		return prefix == 'v' && len(op.Key) > 17 && op.Key[17] == 1
+	case SkipReclaim:
+		return prefix == 'w'
+	case MiscountUsage:
+		return prefix == 'y' && len(op.Key) > 9 && op.Key[9] == byte(volume.User)
+	}
+	return false
+}
 
 // cutSnapshot has no records of blocks (CutSnapshot).
 type cutSnapshot struct{ store.MetaSnapshot }
@@ -217,6 +239,8 @@ func (m Mutation) faults() *Faults {
 		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
 		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
+	case ForgetVersions, SkipReclaim, MiscountUsage:
+		f.Interval = time.Second // they need no faults
 	case LoseFile:
 		f.Interval, f.Weights[faultInodes] = 100*time.Millisecond, 1
 	case LeadWithoutDisk:

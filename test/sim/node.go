@@ -218,6 +218,9 @@ func (n *node) start() {
 	l.after(int64(serving.WatchInterval), l.watchRequests)
 	if l.healer != nil {
 		l.after(0, l.healer.tick)
+		if l.w.admin != nil {
+			l.after(0, l.work)
+		}
 	}
 }
 

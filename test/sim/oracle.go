@@ -22,7 +22,8 @@ type oracle struct {
 	leaders map[uint64]uint64 // term -> node
 	appends map[uint64]bool   // indexes of the entries that extended a block in place
 
-	// reference is a replica on a disk that never fails, or nil in runs without corruption. marks
+	// reference is a replica on a disk that never fails, or nil in runs without corruption and
+	// snapshots. marks
 	// holds its digests at the check marks.
 	reference *volume.Volume
 	marks     map[uint64]volume.Digest

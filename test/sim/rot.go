@@ -348,6 +348,9 @@ func (o *oracle) refer(index uint64, entry, reply []byte) {
 	} else if !bytes.Equal(got, reply) && !readsFile(entry) {
 		o.w.fail("the reference replies otherwise to entry %d than the nodes did", index)
 	}
+	if o.w.admin != nil {
+		o.w.admin.applied(entry, got)
+	}
 	if isMark(entry) {
 		o.marks[index] = o.referTo(index)
 	}

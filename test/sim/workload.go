@@ -252,6 +252,8 @@ func (p *process) act() {
 	// One process per client only reads, so that it continues while the writers have to wait.
 	reads := p.slot == slotCount-1
 	switch k := p.rng.IntN(20); {
+	case w.admin != nil && p.rng.chance(0.1):
+		p.useSnapshot(p.think)
 	case reads && k < 6:
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)
 	case reads && k >= 17, !reads && k == 7 && p.c.v3:
@@ -473,20 +475,24 @@ func (p *process) read(f *file, off uint64, count int, got func(b []byte, st sta
 			got(nil, stLost)
 			return
 		}
-		p.stateful(false, func(c *compound) {
-			c.putFH(f.fh).op(opRead)
-			c.Fixed([]byte(id))
-			c.Uint64(off)
-			c.Uint32(uint32(count))
-		}, func(r *results) {
-			if st := r.skip(opPutFH, opRead); st != stOK {
-				got(nil, st)
-				return
-			}
-			r.Bool()
-			b := r.Opaque(maxOpaque)
-			got(b, r.check())
-		})
+		p.read4(f.fh, id, off, count, got)
+	})
+}
+
+func (p *process) read4(fh, id string, off uint64, count int, got func(b []byte, st status)) {
+	p.stateful(false, func(c *compound) {
+		c.putFH(fh).op(opRead)
+		c.Fixed([]byte(id))
+		c.Uint64(off)
+		c.Uint32(uint32(count))
+	}, func(r *results) {
+		if st := r.skip(opPutFH, opRead); st != stOK {
+			got(nil, st)
+			return
+		}
+		r.Bool()
+		b := r.Opaque(maxOpaque)
+		got(b, r.check())
 	})
 }
 

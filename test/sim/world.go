@@ -59,40 +59,46 @@ type Config struct {
 
 // Stats counts the events in a run.
 type Stats struct {
-	Events      uint64
-	Simulated   time.Duration
-	Calls       int // answered
-	Retries     int // retransmitted calls
-	Entries     uint64
-	Leaders     int
-	Snapshots   int
-	Unknown     int // histories that the checker gave up on
-	Checks      int // comparisons of all replicas
-	Resumed     int // snapshots that continued an interrupted one
-	Packed      int // writes that a replica left in a pack
-	Folds       int // proposed
-	Fetched     int // blocks received from another replica
-	ReadRepairs int // reads that met a damaged or missing block
-	Unrepaired  int // such reads that failed because the intact copies did not answer
-	LostAppends int // void runs in which an append outlived the last copy of its block
-	Unreadable  int // calls that a node with corrupt metadata could not answer while no other node could take over
-	Aside       int // transfers started by a leader with corrupt metadata
-	Moved       int // transfers to a member with better client connectivity
-	Stalled     int // times that a leader stepped down because clients were stalled on it
-	Endured     int // times that a node was stopped in a healthy cluster
-	Expired     int // sessions that clients lost by being silent
-	Cached      int // reads served from a client's cache under a delegation
-	Unsaid      int // changes that clients made locally under write delegations
-	Forgotten   int // times that such changes were lost with the delegation
-	Heard       int // replies from clients that held write delegations
-	Refused     int // calls that found no space on a shared disk
-	FullWaits   int // times that a process waited for space on a shared disk
-	FullStarts  int // starts that used the ballast
-	Outdated    int // starts that a node refused because its disk was outdated
-	Void        int // runs that ended because too many replicas were corrupt for any guarantee to apply
-	Faults      [faultKinds]int
-	Histories   int
-	Operations  int
+	Events        uint64
+	Simulated     time.Duration
+	Calls         int // answered
+	Retries       int // retransmitted calls
+	Entries       uint64
+	Leaders       int
+	Snapshots     int
+	Unknown       int // histories that the checker gave up on
+	Checks        int // comparisons of all replicas
+	Resumed       int // snapshots that continued an interrupted one
+	Packed        int // writes that a replica left in a pack
+	Folds         int // proposed
+	Fetched       int // blocks received from another replica
+	ReadRepairs   int // reads that met a damaged or missing block
+	Unrepaired    int // such reads that failed because the intact copies did not answer
+	LostAppends   int // void runs in which an append outlived the last copy of its block
+	Unreadable    int // calls that a node with corrupt metadata could not answer while no other node could take over
+	Aside         int // transfers started by a leader with corrupt metadata
+	Moved         int // transfers to a member with better client connectivity
+	Stalled       int // times that a leader stepped down because clients were stalled on it
+	Endured       int // times that a node was stopped in a healthy cluster
+	Expired       int // sessions that clients lost by being silent
+	Cached        int // reads served from a client's cache under a delegation
+	Unsaid        int // changes that clients made locally under write delegations
+	Forgotten     int // times that such changes were lost with the delegation
+	Heard         int // replies from clients that held write delegations
+	Commands      int // of the administrator that succeeded
+	Rollbacks     int
+	Transfers     int // to a mirror, that were finished
+	Compared      int // snapshots and clones that were read and compared with the model
+	SnapshotReads int // by clients
+	Clones        int // of blocks, by clients
+	Refused       int // calls that found no space on a shared disk
+	FullWaits     int // times that a process waited for space on a shared disk
+	FullStarts    int // starts that used the ballast
+	Outdated      int // starts that a node refused because its disk was outdated
+	Void          int // runs that ended because too many replicas were corrupt for any guarantee to apply
+	Faults        [faultKinds]int
+	Histories     int
+	Operations    int
 }
 
 // World is one run.
@@ -134,6 +140,9 @@ type World struct {
 	service   watch
 	damagedAt int64  // when a fault last damaged file data
 	intruder  stream // random source for intruders
+	// admin is nil unless the run has snapshots, which it can only if administered is set.
+	admin        *administrator
+	administered bool
 	// rack is the machines that the volume shares with other volumes, or nil. number is the
 	// volume's number in the rack, and turn yields to the other volumes.
 	rack   *rack
@@ -181,6 +190,7 @@ func (w *World) init() {
 		w.cfg.Duration = 6 * time.Second
 	}
 	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(idleChance)
+	w.administered = cfg.Mutation == 0 && cfg.Faults == nil
 	w.byID, w.vague = map[uint64]*node{}, map[uint32]bool{}
 	kind := w.drawKind() // depends on whether the number of nodes was specified
 	if w.cfg.Nodes == 0 {
@@ -198,7 +208,7 @@ func (w *World) init() {
 	w.oracle.init(w)
 	w.drawRuin()
 	w.drawLease()
-	if w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {
+	if w.drawAdministrator(); w.admin != nil || w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {
 		w.oracle.beginReference()
 	}
 	w.net.init(w)
@@ -379,6 +389,9 @@ func (w *World) run() {
 	w.startClients()
 	w.began = w.now
 	w.after(0, w.strike)
+	if w.admin != nil {
+		w.admin.tick()
+	}
 	w.watchService()
 	if w.ruinAfter > 0 {
 		w.after(w.ruinAfter, w.ruin)
@@ -423,5 +436,10 @@ func (w *World) settle() {
 		w.fail("the replicas did not come together within %v: %s", time.Duration(settleBound), w.describe())
 		return
 	}
-	w.oracle.final()
+	if w.admin != nil {
+		w.admin.finish()
+	}
+	if w.err == nil {
+		w.oracle.final()
+	}
 }

@@ -54,6 +54,8 @@ type entry struct {
 	n       *volume.Inode
 	xattrs  map[string][]byte
 	content []byte // for an inline file
+	// incomplete is set for the directory of a restore or a clone that has not finished.
+	incomplete bool
 }
 
 func (w *releaser) run(ctx context.Context) error {
@@ -81,6 +83,12 @@ func (w *releaser) run(ctx context.Context) error {
 				return fmt.Errorf("the volume is damaged or forged: invalid entry %q in %q", e.name, all[i].path)
 			}
 			path := filepath.Join(all[i].path, e.name)
+			if e.incomplete {
+				if err := w.leaveOutIncomplete(path); err != nil {
+					return err
+				}
+				continue
+			}
 			if e.n.Type == volume.TypeDir {
 				w.names[e.n.Ino] = path
 				if err := w.dir(path, &e); err != nil {
@@ -158,6 +166,16 @@ func (w *releaser) leaveOut(what, path string, err error) error {
 	return nil
 }
 
+// leaveOutIncomplete is like leaveOut, for a directory whose files had not all arrived.
+func (w *releaser) leaveOutIncomplete(path string) error {
+	err := fmt.Errorf("%s was still being restored or cloned", w.inVolume(path))
+	if w.lose == nil {
+		return fmt.Errorf("%w. Add --lossy to omit it", err)
+	}
+	w.lose(err)
+	return nil
+}
+
 // isName reports whether name is a valid name for a directory entry.
 func isName(name string) bool {
 	return name != "" && name != "." && name != ".." && !strings.Contains(name, "/")
@@ -223,6 +241,9 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 		return errno
 	}
 	names, errno := tx.Xattrs(nil, e.n)
+	if e.incomplete = errno == volume.ErrDelay; e.incomplete {
+		return volume.OK
+	}
 	for _, name := range names {
 		if e.xattrs == nil {
 			e.xattrs = map[string][]byte{}
@@ -287,6 +308,9 @@ func (w *releaser) content(path, short string, e *entry) error {
 	if e.n.Inline {
 		return create(short, e.content)
 	}
+	if !e.n.Plain() {
+		return w.copy(path, short, e.n)
+	}
 	object, whole := w.c.Object(e.n.Ino)
 	if !whole {
 		return errors.New("the volume stores this file in several parts")
@@ -309,6 +333,36 @@ func (w *releaser) content(path, short string, e *entry) error {
 		err = w.zeroLost(path, short, e.n, lost)
 	}
 	return err
+}
+
+// copy creates a regular file whose blocks may be shared with others.
+func (w *releaser) copy(path, short string, n *volume.Inode) (err error) {
+	f, err := os.OpenFile(short, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, f.Close()) }()
+	var lost []content.Range
+	buf := make([]byte, min(n.Size, 1<<20))
+	for off := uint64(0); off < n.Size; {
+		var count int
+		var errno volume.Errno
+		w.v.View(func(tx *volume.Tx) {
+			if off, _, errno = tx.Seek(n, off, false); errno == volume.OK {
+				count, _, errno = tx.Read(n, off, buf)
+			}
+		})
+		if block := off / content.BlockBytes; errno != volume.OK {
+			lost, off = append(lost, content.Range{First: block, End: block + 1}), (block+1)*content.BlockBytes
+		} else if _, err := f.WriteAt(buf[:count], int64(off)); err != nil {
+			return fmt.Errorf("copy a file that shares data with a snapshot or a clone: %w", err)
+		}
+		off += uint64(count)
+	}
+	if err := w.leaveOut("the hole at the end of", path, f.Truncate(int64(n.Size))); err != nil || len(lost) == 0 {
+		return err
+	}
+	return w.zeroLost(path, short, n, lost)
 }
 
 // zeroLost overwrites the damaged blocks of a file with zeros, if the administrator has accepted

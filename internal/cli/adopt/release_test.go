@@ -1,11 +1,14 @@
 package adopt
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -200,5 +203,57 @@ func TestLossyRelease(t *testing.T) {
 	refused(t, lost, `"user.large" of "/srv/files/hello"`)
 	if a, err := readAttributes(filepath.Join(o.out(), o.At, "hello")); len(a.user) != 1 || string(a.user["color"]) != "red" {
 		t.Errorf("it has %q, %v", a.user, err)
+	}
+}
+
+// TestReleaseSharedFile releases a file whose blocks are no longer at their own offsets, because it
+// was changed after a snapshot.
+func TestReleaseSharedFile(t *testing.T) {
+	o := newFixture(t)
+	want := bytes.Repeat([]byte("0123456789"), 2000)
+	must(t, os.WriteFile(filepath.Join(o.Dir, "shared"), want, 0o644))
+	st, err := diskstore.Open(filepath.Join(o.startRelease(t), "store"), diskstore.Options{})
+	must(t, err)
+	v, err := volume.Open(volume.Config{ID: 5, Name: "files", Store: st})
+	must(t, err)
+	apply := func(kind volume.EntryKind, payload []byte) {
+		reply, err := v.Apply(v.Applied()+1, (&volume.Entry{Kind: kind, Payload: payload}).Encode())
+		if must(t, err); reply != nil {
+			must(t, volume.Outcome(reply))
+		}
+	}
+	settle := func() {
+		for v.HasWork() {
+			apply(volume.EntryWork, nil)
+		}
+	}
+	apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/"}}))
+	for _, c := range []volume.Command{
+		{SetMirror: &volume.SetMirror{Path: "/", Mirror: true}},
+		{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{"/"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}},
+		{BeginTransfer: &volume.BeginTransfer{Path: "/", ID: "t", Base: "s"}},
+	} {
+		apply(volume.EntryDataset, c.Encode())
+	}
+	b := volume.Batch{Path: "/", Transfer: "t"}
+	must(t, v.Send(t.Context(), volume.SendOptions{Path: "/", Target: "s"}, func(changes []volume.Change, _ []byte) error {
+		if i := slices.IndexFunc(changes, func(c volume.Change) bool { return c.Name == "shared" }); i >= 0 {
+			b.Changes = []volume.Change{{Kind: volume.ChangeData, ID: changes[i].Child, Off: 100, Data: bytes.Repeat([]byte("x"), 9000)}}
+		}
+		return nil
+	}))
+	apply(volume.EntryReceive, b.Encode())
+	apply(volume.EntryDataset, (&volume.Command{FinishTransfer: &volume.FinishTransfer{Path: "/", ID: "t", Snapshot: &volume.SnapshotSpec{Name: "t", ID: "t"}}}).Encode())
+	settle()
+	_, err = v.Checkpoint(t.Context())
+	must(t, err, st.Close())
+	must(t, filepath.WalkDir(filepath.Join(o.Data, datadir.Released), func(path string, _ fs.DirEntry, err error) error {
+		return errors.Join(err, os.Lchown(path, int(o.site.uid), -1))
+	}))
+
+	must(t, o.finish(KeepPrivileged, nil))
+	copy(want[100:], b.Changes[0].Data)
+	if got, err := os.ReadFile(filepath.Join(o.out(), o.At, "shared")); err != nil || !bytes.Equal(got, want) {
+		t.Errorf("the file has %d bytes %.120q: %v", len(got), got, err)
 	}
 }

@@ -35,6 +35,7 @@ type args struct {
 	seq      sequenceArgs
 	open     openArgs
 	lock     lockArgs
+	source   copyArgs
 	exchange exchangeArgs
 	create   createSessionArgs
 	stateids []locks.StateID

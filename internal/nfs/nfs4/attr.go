@@ -53,6 +53,7 @@ const (
 	attrModeSetMasked     = 74
 	attrSuppattrExclcreat = 75
 	attrFSCharsetCap      = 76
+	attrCloneBlksize      = 77
 	attrChangeAttrType    = 79
 	attrModeUmask         = 81
 	attrXattrSupport      = 82
@@ -81,7 +82,7 @@ var (
 		attrTimeAccessSet, attrTimeCreate, attrTimeDelta, attrTimeMetadata, attrTimeModify, attrTimeModifySet, attrMountedOnFileID,
 		attrFSLayoutTypes, attrModeSetMasked, attrSuppattrExclcreat, attrFSCharsetCap,
 	)
-	attrsSupported42 = attrsSupported41.or(bitmapOf(attrChangeAttrType, attrModeUmask, attrXattrSupport, attrOpenArguments))
+	attrsSupported42 = attrsSupported41.or(bitmapOf(attrCloneBlksize, attrChangeAttrType, attrModeUmask, attrXattrSupport, attrOpenArguments))
 
 	// attrsSettable are the attributes that SETATTR accepts. mode_umask is valid only at creation
 	// (RFC 8275 section 4.1).

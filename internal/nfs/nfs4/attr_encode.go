@@ -24,7 +24,7 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 	}
 	o := object{fh: fh}
 	if !want.and(attrsSpace).empty() {
-		o.space = c.tx.FSStat()
+		o.space = c.tx.ExportStat(fh.h.Export)
 	}
 	if fh.pseudo() {
 		return o, statusOK
@@ -111,6 +111,8 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 		e.Uint32(volume.MaxNameBytes)
 	case attrMaxRead, attrMaxWrite:
 		e.Uint64(MaxIOBytes)
+	case attrCloneBlksize:
+		e.Uint32(volume.CloneBlockBytes)
 	case attrTimeDelta:
 		encodeTime(e, 1)
 	case attrFSCharsetCap:

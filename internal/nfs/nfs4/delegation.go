@@ -19,7 +19,8 @@ func (c *compound) delegate(g *openState) {
 	if f := c.p.leader.Load(); f != nil {
 		f.openHistory.record(c.client, g, writes)
 	}
-	if !c.mayDelegate(o, writes) || writes && g.created && !o.wantsDelegation() {
+	// Nothing recalls a delegation when a snapshot is deleted.
+	if !c.mayDelegate(o, writes) || c.tx.Immutable(g.n) || writes && g.created && !o.wantsDelegation() {
 		c.encodeNoDelegation(o.access)
 		return
 	}

@@ -55,6 +55,7 @@ func fuzzSeeds(t testing.TB) [][]byte {
 	in(putfh(fh), setattr(sid, modeAttr(0o600)), setattr(sid, sizeAttr(9)), savefh(), putfh(dir), &nfsv4.NfsArgop4_OP_LINK{Oplink: nfsv4.Link4args{Newname: "l"}}, remove("f"))
 	in(putfh(dir), mkdir("e", 0o700), putfh(dir), &nfsv4.NfsArgop4_OP_CREATE{Opcreate: nfsv4.Create4args{Objtype: &nfsv4.Createtype4_NF4LNK{Linkdata: []byte("f")}, Objname: "s"}}, &nfsv4.NfsArgop4_OP_READLINK{})
 	in(putfh(fh), &nfsv4.NfsArgop4_OP_ALLOCATE{Opallocate: nfsv4.Allocate4args{AaLength: 100}}, &nfsv4.NfsArgop4_OP_DEALLOCATE{Opdeallocate: nfsv4.Deallocate4args{DaLength: 3}})
+	in(putfh(fh), readPlusOp(0, 100), savefh(), cloneOp(0, 4096, 0), copyOp(0, 8192, 4096))
 	in(&nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{sid}}}, &nfsv4.NfsArgop4_OP_FREE_STATEID{})
 	in(&nfsv4.NfsArgop4_OP_BACKCHANNEL_CTL{OpbackchannelCtl: nfsv4.BackchannelCtl4args{BcaSecParms: []nfsv4.CallbackSecParms4{&nfsv4.CallbackSecParms4_AUTH_NONE{}}}})
 	in(putfh(dir), &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: "f"}}, putfh(dir), &nfsv4.NfsArgop4_OP_GET_DIR_DELEGATION{}, &nfsv4.NfsArgop4_OP_SECINFO_NO_NAME{})

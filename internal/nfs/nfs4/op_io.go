@@ -19,48 +19,90 @@ const (
 
 // opRead is READ (RFC 8881 section 18.22). The data is read straight into the reply.
 func opRead(c *compound) status {
-	n, sid, st := c.regularAndStateid()
+	n, count, st := c.beginRead(16)
 	if st != statusOK {
 		return st
-	}
-	if st := c.checkIO(n, sid, locks.AccessRead); st != statusOK {
-		return st
-	}
-	if st := c.tx.Observe(n); st != statusOK {
-		return st
-	}
-	count := uint64(min(c.a.count, MaxIOBytes))
-	if c.a.offset >= n.Size {
-		count = 0
-	} else {
-		count = min(count, n.Size-c.a.offset)
-	}
-	if !c.fits(int(count) + 16) {
-		return c.tooBig()
-	}
-	if count > 0 && !n.Inline && !c.tx.ReadOnly() {
-		if st := c.readInApply(); st != statusOK {
-			return st
-		}
 	}
 	at := c.e.Len()
-	c.e.Bool(c.a.offset+count >= n.Size)
-	c.e.Uint32(0)
-	if count == 0 {
-		return statusOK
-	}
-	got, eof, st := c.tx.Read(n, c.a.offset, c.e.Extend(int(count)))
-	if st != statusOK {
-		return st
-	}
-	c.e.Truncate(at + 8 + got)
-	c.e.PadTo(got)
-	c.e.PutUint32(at, 0)
+	c.e.Bool(false)
+	eof, st := c.readData(n, c.a.offset, count)
 	if eof {
 		c.e.PutUint32(at, 1)
 	}
-	c.e.PutUint32(at+4, uint32(got))
-	return statusOK
+	return st
+}
+
+// opReadPlus is READ_PLUS (RFC 7862 section 15.10). It reports a hole only at the start of the range,
+// which spares the client the long ones and costs one lookup.
+func opReadPlus(c *compound) status {
+	const contentData, contentHole = 0, 1
+	n, count, st := c.beginRead(48)
+	if st != statusOK {
+		return st
+	}
+	off, end := c.a.offset, c.a.offset+count
+	data := off
+	if count > 0 && n.Used < n.Size {
+		if data, _, st = c.tx.Seek(n, off, false); st != statusOK {
+			return st
+		}
+		data = min(data, end)
+	}
+	at, segments, eof := c.e.Len(), uint32(0), end >= n.Size
+	c.e.Bool(false)
+	c.e.Uint32(0)
+	if data > off {
+		segments++
+		c.e.Uint32(contentHole)
+		c.e.Uint64(off)
+		c.e.Uint64(data - off)
+	}
+	if data < end {
+		segments++
+		c.e.Uint32(contentData)
+		c.e.Uint64(data)
+		eof, st = c.readData(n, data, end-data)
+	}
+	if c.e.PutUint32(at+4, segments); eof {
+		c.e.PutUint32(at, 1)
+	}
+	return st
+}
+
+// beginRead makes the checks of a read whose result has overhead bytes besides the data. It returns
+// the file and the number of bytes to read.
+func (c *compound) beginRead(overhead int) (n *volume.Inode, count uint64, st status) {
+	n, sid, st := c.regularAndStateid()
+	if st == statusOK {
+		st = c.checkIO(n, sid, locks.AccessRead)
+	}
+	if st == statusOK {
+		st = c.tx.Observe(n)
+	}
+	if st != statusOK {
+		return nil, 0, st
+	}
+	count = min(uint64(min(c.a.count, MaxIOBytes)), n.Size-min(n.Size, c.a.offset))
+	switch {
+	case !c.fits(int(count) + overhead):
+		st = c.tooBig()
+	case count > 0 && !n.Inline && !c.tx.ReadOnly():
+		st = c.readInApply()
+	}
+	return n, count, st
+}
+
+// readData appends up to count bytes of a file as an opaque value.
+func (c *compound) readData(n *volume.Inode, off, count uint64) (eof bool, st status) {
+	at := c.e.Len()
+	if c.e.Uint32(0); count == 0 {
+		return off >= n.Size, statusOK
+	}
+	got, eof, st := c.tx.Read(n, off, c.e.Extend(int(count)))
+	c.e.Truncate(at + 4 + got)
+	c.e.PadTo(got)
+	c.e.PutUint32(at, uint32(got))
+	return eof, st
 }
 
 // readInApply prevents the reply from being cached when a mutating compound reads file data. A
@@ -80,7 +122,7 @@ func (c *compound) readInApply() status {
 func opWrite(c *compound) status {
 	st := c.write()
 	switch st {
-	case volume.ErrNoSpace, volume.ErrFBig, volume.ErrROFS, volume.ErrAccess:
+	case volume.ErrNoSpace, volume.ErrDQuot, volume.ErrFBig, volume.ErrROFS, volume.ErrAccess:
 		if c.p.table.Delegations.RefuseWrite(&c.kv, c.client, c.cur.h.Ino, c.tx.Now()) {
 			return errDelay
 		}

@@ -244,7 +244,7 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 		return locks.StateID{}, volume.ErrSymlink
 	}
 	writes := o.access&locks.AccessWrite != 0 || g.truncate
-	if writes && g.fh.rule.ReadOnly {
+	if writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n)) {
 		return locks.StateID{}, volume.ErrROFS
 	}
 	if st := c.mayOpen(g, writes); st != statusOK {

@@ -45,7 +45,7 @@ func opReaddir(c *compound) status {
 	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
 	r.limit = min(r.limit, c.spaceLeft())
 	if !a.bits.and(attrsSpace).empty() {
-		r.space = c.tx.FSStat()
+		r.space = c.tx.ExportStat(c.cur.h.Export)
 	}
 	c.e.Fixed(cookieVerifier[:])
 	eof, st := r.list()

@@ -31,7 +31,10 @@ const (
 	opnumDestroySession = 44
 	opnumSequence       = 53
 	opnumAllocate       = 59
+	opnumCopy           = 60
 	opnumDeallocate     = 62
+	opnumReadPlus       = 68
+	opnumClone          = 71
 	opnumGetXattr       = 72 // the first of RFC 8276
 	opnumSetXattr       = 73
 	opnumRemoveXattr    = 75
@@ -146,7 +149,7 @@ func init() {
 		57: {"DESTROY_CLIENTID", 1, opMutates | opAlone, decodeClientIDOnly, opDestroyClientID},
 		58: {"RECLAIM_COMPLETE", 1, opMutates, decodeFlagOnly, opReclaimComplete},
 		59: {"ALLOCATE", 2, opMutates, decodeIO, opAllocate},
-		60: notSupp("COPY", 2),
+		60: {"COPY", 2, opMutates, decodeCopy, opCopy},
 		61: notSupp("COPY_NOTIFY", 2),
 		62: {"DEALLOCATE", 2, opMutates, decodeIO, opDeallocate},
 		63: {"IO_ADVISE", 2, none, decodeIOAdvise, opIOAdvise},
@@ -154,10 +157,10 @@ func init() {
 		65: notSupp("LAYOUTSTATS", 2),
 		66: notSupp("OFFLOAD_CANCEL", 2),
 		67: notSupp("OFFLOAD_STATUS", 2),
-		68: notSupp("READ_PLUS", 2),
+		68: {"READ_PLUS", 2, none, decodeRead, opReadPlus},
 		69: {"SEEK", 2, none, decodeSeek, opSeek},
 		70: notSupp("WRITE_SAME", 2),
-		71: notSupp("CLONE", 2),
+		71: {"CLONE", 2, opMutates, decodeClone, opClone},
 		72: {"GETXATTR", 2, none, decodeName, opGetXattr},
 		73: {"SETXATTR", 2, opMutates, decodeSetXattr, opSetXattr},
 		74: {"LISTXATTRS", 2, none, decodeListXattrs, opListXattrs},

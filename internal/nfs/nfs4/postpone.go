@@ -71,7 +71,7 @@ func (p *Program) Writes(req *volume.Request) bool {
 	writes := false
 	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
 		switch op {
-		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate, opnumSetXattr, opnumRemoveXattr:
+		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate, opnumCopy, opnumClone, opnumSetXattr, opnumRemoveXattr:
 			writes = true
 		case opnumOpen:
 			writes = a.open.access&locks.AccessWrite != 0 || a.open.create

@@ -88,7 +88,7 @@ func TestCompoundRules(t *testing.T) {
 		{"too many operations", 2, many, errTooManyOps, 1},
 		{"4.2 operation in 4.1", 1, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_SEEK{}}, errOpIllegal, 2},
 		{"operation of 4.0", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_RENEW{}}, errNotSupp, 2},
-		{"copy", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_CLONE{}}, errNotSupp, 2},
+		{"offload", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_OFFLOAD_STATUS{}}, errNotSupp, 2},
 		{"layout", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_LAYOUTGET{Oplayoutget: nfsv4.Layoutget4args{LogaIomode: 1, LogaLayoutType: 1}}}, errLayoutUnavailable, 2},
 		{"illegal", 2, []nfsv4.NfsArgop4{seq(), &nfsv4.NfsArgop4_OP_ILLEGAL{}}, errOpIllegal, 2},
 		{"no filehandle", 2, []nfsv4.NfsArgop4{seq(), getfh()}, errNoFileHandle, 2},

@@ -71,7 +71,7 @@ func (s *Summary) Decode(req *volume.Request) {
 			current = volume.TargetOf(a.fh)
 		case opnumPutRootFH, opnumPutPubFH:
 			current = volume.Target{}
-		case opnumRead:
+		case opnumRead, opnumReadPlus:
 			s.Target.Reads += min(a.count, MaxIOBytes)
 		case opnumWrite:
 			s.Target.Writes += uint32(min(len(a.data), MaxIOBytes))

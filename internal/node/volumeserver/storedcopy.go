@@ -81,16 +81,30 @@ func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *
 	return use(reading, k.files.Volume, until)
 }
 
-// fold writes the patches into their blocks, as a leader does.
+// fold finishes the background work and writes the patches into their blocks, as a leader does.
 func (k *openCopy) fold(ctx context.Context) error {
 	v := k.files.Volume
+	apply := func(kind volume.EntryKind, payload []byte) error {
+		e, next := volume.Entry{Kind: kind, Payload: payload}, k.files.Log.LastIndex()+1
+		if err := k.replica.Propose(ctx, e.Encode()); err != nil {
+			return err
+		}
+		return v.WaitApplied(ctx, next)
+	}
+	if v.HasWork() { // without a limit, no job has to wait for space
+		if err := apply(volume.EntryLimit, volume.LimitPayload(0)); err != nil {
+			return err
+		}
+	}
+	for v.HasWork() {
+		if err := apply(volume.EntryWork, nil); err != nil {
+			return err
+		}
+	}
 	for at := (content.Patch{}); ; {
 		f, err := v.Folds(at)
 		if err == nil && f.Payload != nil {
-			e, next := volume.Entry{Kind: volume.EntryFold, Payload: f.Payload}, k.files.Log.LastIndex()+1
-			if err = k.replica.Propose(ctx, e.Encode()); err == nil {
-				err = v.WaitApplied(ctx, next)
-			}
+			err = apply(volume.EntryFold, f.Payload)
 		}
 		if at = f.Next; err != nil || at == (content.Patch{}) {
 			return err

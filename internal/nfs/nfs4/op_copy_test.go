@@ -1,0 +1,163 @@
+package nfs4
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/volume"
+)
+
+func cloneOp(from, to, count uint64) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_CLONE{Opclone: nfsv4.Clone4args{ClSrcOffset: from, ClDstOffset: to, ClCount: count}}
+}
+
+func copyOp(from, to, count uint64, servers ...nfsv4.Netloc4) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_COPY{Opcopy: nfsv4.Copy4args{CaSrcOffset: from, CaDstOffset: to, CaCount: count, CaSourceServer: servers}}
+}
+
+func readPlusOp(off uint64, count uint32) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_READ_PLUS{OpreadPlus: nfsv4.ReadPlus4args{RpaOffset: off, RpaCount: count}}
+}
+
+// fill creates a file with content of any length.
+func (c *client) fill(name, content string) []byte {
+	c.t.Helper()
+	fh := c.create(name, "")
+	for off := 0; off < len(content); off += 2048 {
+		c.ok(putfh(fh), write(nfsv4.Stateid4{}, uint64(off), content[off:min(len(content), off+2048)]))
+	}
+	return fh
+}
+
+func (c *client) content(fh []byte) string {
+	c.t.Helper()
+	c.cache = false
+	data, _ := dataOf(c.ok(putfh(fh), read(nfsv4.Stateid4{}, 0, 1<<15))[1])
+	return data
+}
+
+func TestCloneAndCopy(t *testing.T) {
+	source := strings.Repeat("a", 4096) + strings.Repeat("b", 4096) + "tail"
+	old := strings.Repeat("-", 3*4096)
+	for _, tc := range []struct {
+		name      string
+		op        nfsv4.NfsArgop4
+		old, want string
+		st        status
+		copied    uint64
+	}{
+		{name: "a whole file", op: cloneOp(0, 0, 0), want: source},
+		{name: "a block", op: cloneOp(4096, 4096, 4096), old: old, want: old[:4096] + source[4096:8192] + old[:4096]},
+		{name: "beyond the end", op: cloneOp(8192, 4096, 0), want: strings.Repeat("\x00", 4096) + "tail"},
+		{name: "unaligned", op: cloneOp(1, 1, 4096), st: volume.ErrInval},
+		{name: "a tail into the middle", op: cloneOp(0, 0, 0), old: old, want: old, st: volume.ErrInval},
+		{name: "more than the source", op: cloneOp(0, 0, 1<<20), st: volume.ErrInval},
+		{name: "too far", op: cloneOp(0, 1<<62, 0), st: volume.ErrFBig},
+		{name: "a copy", op: copyOp(0, 0, 0), want: source, copied: 8196},
+		{name: "a short copy", op: copyOp(0, 0, 0), old: old, want: source[:8192] + old[:4096], copied: 8192},
+		{name: "an unaligned copy", op: copyOp(1, 0, 5000), st: volume.ErrNotSupp},
+		{name: "a copy from another server", op: copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}), st: volume.ErrNotSupp},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			c := newServer(t).newClient("a")
+			src, dst := c.fill("src", source), c.fill("dst", tc.old)
+			res := c.want(tc.st, putfh(src), savefh(), putfh(dst), tc.op)
+			if r, ok := res[3].(*nfsv4.NfsResop4_OP_COPY); ok && tc.st == statusOK {
+				if got := r.Opcopy.(*nfsv4.Copy4res_NFS4_OK).CrResok4.CrResponse; got.WrCount != tc.copied || got.WrCommitted != nfsv4.FILE_SYNC4 {
+					t.Errorf("the response is %+v, want %d stable bytes", got, tc.copied)
+				}
+			}
+			c.ok(putfh(src), write(nfsv4.Stateid4{}, 4100, "changed"))
+			if got := c.content(dst); got != tc.want {
+				t.Errorf("the destination has %d bytes %.20q, want %d", len(got), got, len(tc.want))
+			}
+		})
+	}
+}
+
+// TestCloneNeedsRights checks each file under the rules of its own export.
+func TestCloneNeedsRights(t *testing.T) {
+	s := newServer(t)
+	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777}, volume.ExportSpec{Path: "/other", Mode: 0o777})
+	c := s.newClient("a")
+	src := c.fill("src", "secret")
+	c.ok(putfh(src), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
+	dst := fhOf(c.ok(putrootfh(), lookup("other"), open("o", "dst", 2, 0, unchecked(modeAttr(0o666))), getfh())[3])
+	clone := func(want status) { t.Helper(); c.want(want, putfh(src), savefh(), putfh(dst), cloneOp(0, 0, 0)) }
+	s.rules[0].Squash = volume.SquashRoot
+	clone(volume.ErrAccess)
+	s.rules[0].Squash, s.rules[1].ReadOnly = volume.SquashNone, true
+	clone(volume.ErrROFS)
+	s.rules[0].ReadOnly, s.rules[1].ReadOnly = true, false
+	clone(statusOK)
+	c.want(errNoFileHandle, putfh(dst), cloneOp(0, 0, 0))
+	c.want(volume.ErrIsDir, putfh(c.data()), savefh(), putfh(dst), cloneOp(0, 0, 0))
+}
+
+func TestReadPlus(t *testing.T) {
+	c := newServer(t).newClient("a")
+	fh := c.create("f", "")
+	c.cache = false
+	c.ok(putfh(fh), write(nfsv4.Stateid4{}, 8192, "data"), setattr(nfsv4.Stateid4{}, sizeAttr(20000)))
+	for _, tc := range []struct {
+		off   uint64
+		count uint32
+		want  string
+	}{
+		{0, 100, "hole 0+100 "},
+		{8000, 196, `hole 8000+192 data 8192 "data" `},
+		{8193, 4, `data 8193 "ata\x00" `},
+		{12288, 1 << 14, "hole 12288+7712 eof"},
+		{20000, 10, "eof"},
+	} {
+		res := c.ok(putfh(fh), readPlusOp(tc.off, tc.count))[1].(*nfsv4.NfsResop4_OP_READ_PLUS).OpreadPlus.(*nfsv4.ReadPlus4res_NFS4_OK).RpResok4
+		var got string
+		for _, segment := range res.RprContents {
+			switch s := segment.(type) {
+			case *nfsv4.ReadPlusContent_NFS4_CONTENT_HOLE:
+				got += fmt.Sprintf("hole %d+%d ", s.RpcHole.DiOffset, s.RpcHole.DiLength)
+			case *nfsv4.ReadPlusContent_NFS4_CONTENT_DATA:
+				got += fmt.Sprintf("data %d %q ", s.RpcData.DOffset, s.RpcData.DData)
+			}
+		}
+		if res.RprEof {
+			got += "eof"
+		}
+		if got != tc.want {
+			t.Errorf("%d bytes at %d: %s, want %s", tc.count, tc.off, got, tc.want)
+		}
+	}
+}
+
+func (s *server) administer(c volume.Command) {
+	s.t.Helper()
+	if err := volume.Outcome(s.apply(&volume.Entry{Kind: volume.EntryDataset, Payload: c.Encode()})); err != nil {
+		s.t.Fatal(err)
+	}
+}
+
+// TestRollbackAndClientState checks that what a client holds does not reach the files after a
+// rollback, and that the client can still let go of it.
+func TestRollbackAndClientState(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	root, fh := c.data(), c.create("f", "before")
+	s.administer(volume.Command{CreateSnapshot: &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+	sid := openOf(c.ok(putfh(root), open("o", "f", 3, 0, noCreate()))[1]).Stateid
+	c.ok(putfh(fh), write(sid, 0, "after!"))
+	c.want(volume.ErrROFS, putfh(root), lookup(volume.SnapshotDir), lookup("s"), open("o", "f", 3, 0, noCreate()))
+
+	s.administer(volume.Command{Rollback: &volume.Rollback{Path: testDir, Name: "s", Undo: volume.SnapshotSpec{ID: "undo"}}})
+	c.want(errDelay, putfh(root), lookup("f"))
+	for s.v.HasWork() {
+		s.apply(&volume.Entry{Kind: volume.EntryWork})
+	}
+	c.want(volume.ErrStale, putfh(fh), write(sid, 0, "stale!"))
+	c.ok(putfh(fh), closeOp(sid))
+	if got := c.content(fhOf(c.ok(putfh(root), lookup("f"), getfh())[2])); got != "before" {
+		t.Errorf("the file has %q", got)
+	}
+}

@@ -1,0 +1,617 @@
+package volume
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"holdfast/internal/volume/content"
+)
+
+// put creates a file and its directories, and writes data to it.
+func (s *site) put(p string, uid uint32, data []byte) (errno Errno) {
+	s.t.Helper()
+	return s.at("/", func(tx *Tx, n *Inode) Errno {
+		names := strings.Split(p[1:], "/")
+		for i, name := range names {
+			next, errno := tx.Lookup(nil, n, name)
+			if errno == ErrNoEnt && i < len(names)-1 {
+				next, errno = tx.Mkdir(nil, n, name, SetAttr{})
+			} else if errno == ErrNoEnt {
+				next, errno = tx.Create(nil, n, name, TypeFile, CreateAttr{SetAttr: SetAttr{UID: &uid, GID: &uid}})
+			}
+			if n = next; errno != OK {
+				return errno
+			}
+		}
+		return second(tx.Write(nil, n, 0, data))
+	})
+}
+
+func (s *site) unlink(p string) {
+	s.t.Helper()
+	s.ok(s.at(path.Dir(p), func(tx *Tx, dir *Inode) Errno { return tx.Remove(nil, dir, path.Base(p), RemoveAny) }))
+}
+
+func (s *site) move(from, to string) Errno {
+	s.t.Helper()
+	return s.at(path.Dir(from), func(tx *Tx, dir *Inode) Errno {
+		return tx.Rename(nil, dir, path.Base(from), must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
+	})
+}
+
+func (s *site) hardLink(from, to string) {
+	s.t.Helper()
+	s.ok(s.at(from, func(tx *Tx, n *Inode) Errno {
+		return tx.Link(nil, n, must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
+	}))
+}
+
+func (s *site) dataset(p string) Dataset {
+	s.t.Helper()
+	d, err := s.v.Dataset(p)
+	check(s.t, err)
+	return d
+}
+
+func (s *site) wantPaths(top string, want ...string) {
+	s.t.Helper()
+	var got []string
+	for p := range s.list(top) {
+		if p != "" {
+			got = append(got, p)
+		}
+	}
+	if slices.Sort(got); !slices.Equal(got, want) {
+		s.t.Fatalf("%s has %q, want %q", top, got, want)
+	}
+}
+
+func (s *site) refuses(c Command, kind error, text string) {
+	s.t.Helper()
+	if err := s.patiently(EntryDataset, c.Encode()); !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {
+		s.t.Fatalf("%s: %v, want %v with %q", c.Encode(), err, kind, text)
+	}
+}
+
+func TestQuotas(t *testing.T) {
+	const file = inodeCost + 2*blockBytes
+	data := make([]byte, 2*blockBytes)
+	for _, tc := range []struct {
+		name  string
+		quota Quota
+		uid   uint32
+		want  Errno // for the third file
+	}{
+		{"the export's bytes", Quota{Total: Usage{Bytes: inodeCost + 3*(file+nameCost) - 1}}, 7, ErrNoSpace},
+		{"exactly enough", Quota{Total: Usage{Bytes: inodeCost + 3*(file+nameCost), Files: 4}}, 7, OK},
+		{"the export's files", Quota{Total: Usage{Files: 3}}, 0, ErrNoSpace},
+		{"a user's bytes", Quota{Users: map[uint32]Usage{7: {Bytes: 3*file - 1}}}, 7, ErrDQuot},
+		{"another user's", Quota{Users: map[uint32]Usage{8: {Bytes: 1}}}, 7, OK},
+		{"a group's files", Quota{Groups: map[uint32]Usage{7: {Files: 2}}}, 7, ErrDQuot},
+		{"each user", Quota{EachUser: Usage{Files: 2}}, 7, ErrDQuot},
+		{"except root", Quota{EachUser: Usage{Files: 2}, EachGroup: Usage{Files: 2}}, 0, OK},
+		{"an exception", Quota{EachUser: Usage{Files: 2}, Users: map[uint32]Usage{7: {}}}, 7, OK},
+	} {
+		t.Run(tc.name, func(t *testing.T) {
+			s := newSite(t)
+			s.exportSpecs(ExportSpec{Path: "/x", Quota: tc.quota}, ExportSpec{Path: "/y"})
+			s.ok(s.put("/y/other", tc.uid, data))
+			s.ok(s.put("/x/a", tc.uid, data))
+			s.snapshot("/x", "s") // what it holds does not count
+			s.ok(s.put("/x/a", tc.uid, data))
+			s.open()
+			s.ok(s.put("/x/b", tc.uid, data))
+			if got := s.put("/x/c", tc.uid, data); got != tc.want {
+				t.Fatalf("the third file gets %v, want %v", got, tc.want)
+			}
+			s.ok(s.put("/x/a", tc.uid, data))
+			s.unlink("/x/a")
+			s.ok(s.put("/x/c", tc.uid, data))
+			var owners []Usage
+			check(t, s.v.Owners("/x", func(u OwnerUsage) bool {
+				if u.ID == 7 {
+					owners = append(owners, u.Usage)
+				}
+				return true
+			}))
+			if want := (Usage{2 * file, 2}); tc.uid == 7 && !slices.Equal(owners, []Usage{want, want}) {
+				t.Errorf("the user and the group have %v, want %v", owners, want)
+			}
+			check(t, s.v.Audit())
+		})
+	}
+}
+
+// TestQuotaCoversEveryGrowth tries each way to take space in a full export.
+func TestQuotaCoversEveryGrowth(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/small", 7, []byte("x")))
+	s.ok(s.put("/x/large", 7, make([]byte, 3*blockBytes)))
+	used := s.dataset("/x").Usage
+	s.exportSpecs(ExportSpec{Path: "/x", Quota: Quota{Total: Usage{Bytes: used.Bytes}, Groups: map[uint32]Usage{9: {Bytes: 1}}}})
+	for name, op := range map[string]func(tx *Tx, dir, small, large *Inode) Errno{
+		"write":    func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Write(nil, n, n.Size, []byte("x"))) },
+		"allocate": func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Allocate(nil, n, n.Size, 1)) },
+		"extend": func(tx *Tx, _, n, _ *Inode) Errno {
+			return second(tx.SetAttr(nil, n, SetAttr{Size: new(uint64(1000))}, false))
+		},
+		"xattr": func(tx *Tx, _, n, _ *Inode) Errno { return second(tx.SetXattr(nil, n, "a", nil, XattrEither)) },
+		"link":  func(tx *Tx, dir, n, _ *Inode) Errno { return tx.Link(nil, n, dir, "link") },
+		"mkdir": func(tx *Tx, dir, _, _ *Inode) Errno { return second(tx.Mkdir(nil, dir, "d", SetAttr{})) },
+		"clone": func(tx *Tx, _, dst, src *Inode) Errno {
+			_, _, errno := tx.CloneRange(nil, dst, 0, src, 0, 0, false)
+			return errno
+		},
+		"chgrp": func(tx *Tx, _, n, _ *Inode) Errno {
+			return second(tx.SetAttr(&Cred{UID: 7, GID: 9}, n, SetAttr{GID: new(uint32(9))}, false))
+		},
+	} {
+		errno := s.at("/x", func(tx *Tx, dir *Inode) Errno {
+			return op(tx, dir, must(t)(tx.Lookup(nil, dir, "small")), must(t)(tx.Lookup(nil, dir, "large")))
+		})
+		if got := s.dataset("/x").Usage; errno != ErrNoSpace && errno != ErrDQuot || got != used {
+			t.Errorf("%s: %v, and the usage is %v, was %v", name, errno, got, used)
+		}
+	}
+	s.v.View(func(tx *Tx) {
+		if got := tx.ExportStat(ExportID("/x")); got.TotalBytes != used.Bytes || got.AvailBytes != 0 {
+			t.Errorf("the statistics are %+v", got)
+		}
+	})
+}
+
+// TestCountingUnderRenames exports existing files, and moves them about while they are counted.
+func TestCountingUnderRenames(t *testing.T) {
+	for seed := range *seeds {
+		s, rnd := newSite(t), rand.New(rand.NewPCG(seed, 1))
+		s.v.stepRecords = 4
+		s.export("/")
+		var dirs []string
+		for i := range 6 {
+			dirs = append(dirs, fmt.Sprint("/in/d", i))
+			s.ok(s.put(dirs[i]+"/sub/f", 1, []byte("x")))
+			s.ok(s.put(dirs[i]+"/sub/deeper/f", 1, []byte("x")))
+		}
+		for _, step := range []struct {
+			exports []string
+			files   uint64
+		}{{[]string{"/", "/in"}, 1}, {[]string{"/"}, 32}} {
+			s.export(step.exports...)
+			if err := s.exec(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named("s")}}); !errors.Is(err, ErrBusy) || !s.dataset("/").Counting {
+				t.Fatalf("a snapshot while files are counted: %v", err)
+			}
+			for i := 0; s.v.HasWork(); i++ {
+				if s.step(); i < 20 {
+					from, to := pick(rnd, dirs), pick(rnd, dirs)
+					s.ok(s.move(from+"/sub", "/in/tmp"))
+					s.move(to+"/sub", from+"/sub")
+					s.ok(s.move("/in/tmp", to+"/sub"))
+				}
+			}
+			if got := s.dataset("/").Usage.Files; got != step.files {
+				t.Fatalf("seed %d, exports %v: / has %d files, want %d", seed, step.exports, got, step.files)
+			}
+			check(t, s.v.Audit())
+		}
+	}
+}
+
+func TestNestedExports(t *testing.T) {
+	s := newSite(t)
+	s.export("/out")
+	s.ok(s.put("/out/old/f", 0, []byte("x")))
+	s.snapshot("/out", "first")
+	s.export("/out", "/out/in", "/out/new/in")
+	s.ok(s.put("/out/in/private", 0, []byte("x")))
+	s.snapshot("/out", "second")
+	s.snapshot("/out/in", "inner")
+	s.wantPaths("/out/.snapshot/second", "/new", "/old", "/old/f")
+	s.refuses(Command{Rollback: &Rollback{"/out", "first", named("undo")}}, ErrConflict, "/out/new/in")
+	s.unlink("/out/old/f")
+	s.run(Command{Rollback: &Rollback{"/out", "second", SnapshotSpec{ID: "undo"}}})
+	s.settle()
+	s.wantPaths("/out", "/in", "/in/private", "/new", "/new/in", "/old", "/old/f")
+
+	// Snapshots keep the extent of their datasets, until they are gone.
+	for _, exports := range [][]string{{"/out", "/out/in", "/out/old"}, {"/out"}} {
+		if err := s.v.CheckDatasets(exports); !errors.Is(err, ErrConflict) {
+			t.Errorf("exports %v: %v", exports, err)
+		}
+	}
+	s.export("/out", "/out/old")
+	if s.settle(); s.dataset("/out").Problem == "" || s.dataset("/out/in").Problem == "" {
+		t.Fatal("no problem is reported")
+	}
+	if errno := s.move("/out/in/private", "/out/public"); errno != ErrXDev {
+		t.Errorf("a file leaves its snapshots: %v", errno)
+	}
+	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/out/in", "inner"}})
+	s.settle()
+	s.snapshot("/out", "third")
+	s.wantPaths("/out/.snapshot/second", "/new", "/old", "/old/f")
+	s.wantDiff("/out", "second", "third", "added /in", "added /in/private", "added /new/in")
+	for _, name := range []string{"first", "second", "third"} {
+		s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/out", name}})
+	}
+	if s.settle(); s.dataset("/out").Problem != "" || s.dataset("/out/old").Usage.Files != 2 {
+		t.Errorf("in the end: %+v", s.dataset("/out"))
+	}
+	s.export()
+	s.run(Command{Destroy: &Destroy{"/out"}})
+	s.wantNoLeak()
+}
+
+func TestHardLinksBetweenExports(t *testing.T) {
+	s := newSite(t)
+	s.v.stepRecords = 2
+	for _, p := range []string{"/a/f", "/a/g", "/b/d/x"} {
+		s.ok(s.put(p, 0, []byte("x")))
+	}
+	s.hardLink("/a/f", "/b/d/link")
+	s.hardLink("/a/g", "/a/inside")
+	s.export("/a", "/b")
+	all := Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named("s")}}
+	s.refuses(all, ErrConflict, "is a hard link to a file of another export")
+	s.unlink("/b/d/link")
+	s.unlink("/a/f")
+	s.run(all)
+	s.wantPaths("/a/.snapshot/s", "/g", "/inside")
+	check(t, s.v.Audit())
+}
+
+func TestSnapshotDirectory(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/d/e/f", 7, []byte("old")))
+	if errno := s.at("/x/.snapshot", nil); errno != ErrNoEnt {
+		t.Errorf("without snapshots: %v", errno)
+	}
+	s.ok(s.put("/x/own/.snapshot/mine", 7, nil))
+	s.ok(s.at("/x/d", func(tx *Tx, n *Inode) Errno {
+		return second(tx.SetAttr(nil, n, SetAttr{Mode: new(uint32(0o700))}, false))
+	}))
+	s.snapshot("/x", "one")
+	s.ok(s.put("/x/later/f", 7, nil))
+	s.ok(s.at("/x/d", func(tx *Tx, n *Inode) Errno {
+		return second(tx.SetAttr(nil, n, SetAttr{Mode: new(uint32(0o777))}, false))
+	}))
+	s.snapshot("/x", "two")
+	s.wantPaths("/x/later/.snapshot", "/two", "/two/f")
+	s.wantPaths("/x/own/.snapshot", "/mine")
+
+	var file *Inode
+	s.call(func(tx *Tx) {
+		get := func(p string) *Inode { return must(t)(lookupPath(tx, p)) }
+		if _, errno := tx.Lookup(&Cred{UID: 7}, get("/x/d/.snapshot/one"), "e"); errno != ErrAccess {
+			t.Errorf("the permissions of that time give %v", errno)
+		}
+		file = get("/x/d/.snapshot/one/e/f")
+		if ids := []Ino{file.Ino, get("/x/d/e/f").Ino, get("/x/d/.snapshot/two/e/f").Ino}; len(slices.Compact(slices.Sorted(slices.Values(ids)))) != 3 {
+			t.Errorf("the file IDs are %x", ids)
+		}
+		if a, b := get("/x/.snapshot/one/d/e"), get("/x/d/.snapshot/one/e"); a.Gen == b.Gen {
+			t.Error("two paths to a directory give the same handle")
+		}
+		for p, want := range map[string]string{
+			"/x/.snapshot/one/d/e/../..": "/x/.snapshot/one", "/x/d/.snapshot/one/e/../..": "/x/d/.snapshot", "/x/.snapshot/one/../..": "/x",
+		} {
+			if a, b := get(p), get(want); a.Ino != b.Ino || a.Gen != b.Gen {
+				t.Errorf("%s is not %s", p, want)
+			}
+		}
+		dir := get("/x/.snapshot/one/d/e")
+		for i, errno := range []Errno{
+			second(tx.Write(nil, file, 0, []byte("x"))), second(tx.SetAttr(nil, file, SetAttr{Mode: new(uint32(0))}, true)),
+			second(tx.SetXattr(nil, file, "a", nil, XattrEither)), second(tx.Mkdir(nil, dir, "n", SetAttr{})), tx.Remove(nil, dir, "f", RemoveAny),
+			tx.Rename(nil, dir, "f", get("/x"), "f"), tx.Remove(nil, get("/x/.snapshot"), "one", RemoveAny), tx.MayOpen(nil, file, false, true),
+		} {
+			if errno != ErrROFS {
+				t.Errorf("change %d of a snapshot gives %v", i, errno)
+			}
+		}
+		if errno := tx.Link(nil, file, get("/x"), "link"); errno != ErrXDev {
+			t.Errorf("a link to a file of a snapshot gives %v", errno)
+		}
+	})
+	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "one"}})
+	if _, errno := s.stat(file.Ino); errno != ErrStale {
+		t.Errorf("after the deletion: %v", errno)
+	}
+}
+
+func TestSnapshotLock(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.snapshot("/x", "s")
+	s.snapshot("/x", "s") // a repetition
+	s.refuses(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: "s", ID: "other"}}}, ErrConflict, "already has")
+	s.refuses(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named("a/b")}}, ErrBadCommand, "not a valid snapshot name")
+	s.run(Command{LockSnapshot: &LockSnapshot{"/x", "s", 50}})
+	s.open()
+	s.export()
+	s.refuses(Command{LockSnapshot: &LockSnapshot{"/x", "s", 49}}, ErrConflict, "cannot be shortened")
+	s.refuses(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}}, ErrConflict, "locked until")
+	s.refuses(Command{Destroy: &Destroy{"/x"}}, ErrConflict, "locked until")
+	for range 50 { // each entry takes a nanosecond
+		s.step()
+	}
+	s.run(Command{Destroy: &Destroy{"/x"}})
+	s.wantNoLeak()
+}
+
+// TestSnapshotSpace checks that the listed space is what a deletion frees, also on a full disk.
+func TestSnapshotSpace(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	for i, name := range []string{"a", "b", "c"} {
+		s.ok(s.put("/x/long", 0, noise(1, 100*blockBytes)[:(3-i)*30*blockBytes]))
+		s.ok(s.put("/x/"+name, 0, noise(2, (i+1)*10*blockBytes)))
+		s.snapshot("/x", name)
+		s.unlink("/x/" + name)
+	}
+	s.full = true
+	if errno := s.put("/x/long", 0, []byte("x")); errno != ErrNoSpace {
+		t.Errorf("overwriting a snapshot's block on a full disk gives %v", errno)
+	}
+	s.unlink("/x/long")
+	for _, i := range []int{1, 0, 0} {
+		all, err := s.v.Snapshots("/x")
+		check(t, err)
+		if total := s.dataset("/x").SnapshotBytes; all[len(all)-1].CumulativeBytes != total {
+			t.Errorf("all snapshots hold %d bytes, but the list is %+v", total, all)
+		}
+		before, _ := s.v.Usage()
+		s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", all[i].Name}})
+		s.settle()
+		// The remnants of files go too, which no snapshot is charged for.
+		if after, _ := s.v.Usage(); before-after-all[i].UniqueBytes > 2*inodeCost {
+			t.Errorf("deleting %+v has freed %d bytes", all[i], before-after)
+		}
+	}
+	if s.sweep(); s.hostBytes() != 0 {
+		t.Errorf("the host keeps %d bytes", s.hostBytes())
+	}
+}
+
+func (s *site) wantDiff(p, from, to string, want ...string) {
+	s.t.Helper()
+	found, more, err := s.v.Diff(s.t.Context(), p, from, to, 100)
+	var got []string
+	for _, d := range found {
+		got = append(got, strings.TrimSpace(fmt.Sprint(d.Kind, " ", d.Path, " ", d.OldPath)))
+	}
+	if diff := cmp.Diff(want, got); diff != "" || more || err != nil {
+		s.t.Errorf("from %q to %q: more %t, %v (-want +got):\n%s", from, to, more, err, diff)
+	}
+}
+
+func TestDiff(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	for _, p := range []string{"/x/same", "/x/d/e/changed", "/x/d/moved", "/x/gone/f", "/x/linked"} {
+		s.ok(s.put(p, 0, noise(1, 2*blockBytes)))
+	}
+	s.hardLink("/x/linked", "/x/d/tmp")
+	s.unlink("/x/d/tmp") // the file's hint is now wrong
+	s.snapshot("/x", "a")
+	s.ok(s.put("/x/d/e/changed", 0, []byte("x")))
+	s.ok(s.put("/x/linked", 0, []byte("x")))
+	s.ok(s.put("/x/d/new", 0, nil))
+	s.ok(s.move("/x/d/moved", "/x/here"))
+	s.unlink("/x/gone/f")
+	s.unlink("/x/gone")
+	want := []string{"modified /d/e/changed", "added /d/new", "removed /gone", "removed /gone/f", "renamed /here /d/moved", "modified /linked"}
+	s.wantDiff("/x", "a", "", want...)
+	s.snapshot("/x", "b")
+	s.fold()
+	s.wantDiff("/x", "a", "b", want...)
+	s.wantDiff("/x", "b", "")
+	if found, more, err := s.v.Diff(t.Context(), "/x", "a", "b", 2); len(found) != 2 || !more || err != nil {
+		t.Errorf("with a limit: %v, %t, %v", found, more, err)
+	}
+	s.run(Command{Rollback: &Rollback{"/x", "a", SnapshotSpec{ID: "undo"}}})
+	s.settle()
+	s.wantDiff("/x", "a", "")
+}
+
+// mirrorTo transfers the changes from base to target, and returns before the end if stop says so.
+func (s *site) mirrorTo(to *site, base, target string, stop func() bool) {
+	s.t.Helper()
+	o, id := SendOptions{Path: "/x", Target: named(target).ID}, "to-"+target
+	if base != "" {
+		o.Base = named(base).ID
+	}
+	to.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: id, Base: o.Base, Mirror: true}})
+	if err := send(s, o, to, "/x", id, stop); !errors.Is(err, errInterrupted) {
+		check(s.t, err)
+		to.run(Command{FinishTransfer: &FinishTransfer{"/x", id, to.cursor("/x"), new(named(target))}})
+		to.settle()
+	}
+}
+
+// TestMirrorIsReversed promotes a mirror in the middle of a transfer, and then makes its source follow
+// it.
+func TestMirrorIsReversed(t *testing.T) {
+	a, b := newSite(t), newSite(t)
+	b.random = 1 << 40
+	a.export("/x")
+	a.ok(a.put("/x/d/large", 0, noise(1, 200*blockBytes)))
+	a.ok(a.put("/x/removed", 0, noise(2, 200*blockBytes)))
+	a.snapshot("/x", "common")
+	a.mirrorTo(b, "", "common", nil)
+	b.export("/x")
+	if errno := b.put("/x/new", 0, nil); errno != ErrROFS {
+		t.Errorf("a mirror gives %v", errno)
+	}
+	a.unlink("/x/removed")
+	a.ok(a.put("/x/lost", 0, noise(3, 300*blockBytes)))
+	a.snapshot("/x", "late")
+	a.mirrorTo(b, "common", "late", func() bool { return true })
+	b.run(Command{SetMirror: &SetMirror{"/x", false}})
+	b.settle()
+	b.wantPaths("/x", "/d", "/d/large", "/removed")
+
+	b.ok(b.put("/x/d/large", 0, []byte("changed")))
+	b.ok(b.put("/x/d/new", 0, []byte("new")))
+	b.snapshot("/x", "back")
+	a.run(Command{SetMirror: &SetMirror{"/x", true}})
+	a.refuses(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "t", Base: named("common").ID}}, ErrConflict, "is not at the snapshot")
+	a.run(Command{Rollback: &Rollback{"/x", "common", named("diverged")}})
+	a.settle()
+	before := len(a.log)
+	b.mirrorTo(a, "common", "back", nil)
+	sent := 0
+	for _, e := range a.log[before:] {
+		sent += len(e.entry)
+	}
+	if a.wantListed("the former source", plain(a.list("/x"), true), plain(b.list("/x"), true)); sent > 3*blockBytes {
+		t.Errorf("the reversal took %d bytes", sent)
+	}
+	a.wantPaths("/x/.snapshot/diverged", "/d", "/d/large", "/lost")
+	check(t, errors.Join(a.v.Audit(), b.v.Audit()))
+}
+
+// TestSharedBlocksAreRepaired damages blocks that only a snapshot and a clone of a removed file have.
+func TestSharedBlocksAreRepaired(t *testing.T) {
+	s, other := newSite(t), newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/f", 0, noise(1, 8*blockBytes)))
+	s.snapshot("/x", "s")
+	s.run(Command{Clone: &Clone{"/x", "s", "/clone", "c"}})
+	s.settle()
+	var storage uint64
+	s.ok(s.at("/x/f", func(_ *Tx, n *Inode) Errno { storage = uint64(n.Ino); return OK }))
+	s.unlink("/x/f")
+	want := s.list("/clone")
+	rebuild(t, other, s)
+	s.mem.FlipObject(storage, 3*blockBytes, 0)
+	if damaged := scrubAll(t, s.v); !slices.Equal(damaged, []content.Range{{File: storage, First: 3, End: 4}}) {
+		t.Fatalf("the scrub finds %v", damaged)
+	}
+	o := SendOptions{Path: "/x", Target: named("s").ID}
+	ignore := func([]Change, []byte) error { return nil }
+	if _, ok := errors.AsType[*BlockError](s.v.Send(t.Context(), o, ignore)); !ok {
+		t.Error("a damaged block was sent")
+	}
+	o.Repair = func(_ context.Context, e *BlockError) error {
+		_, err := other.v.Supply(e.Ranges(), func(b *content.Blocks) error { _, err := s.v.Take(b); return err })
+		return err
+	}
+	check(t, s.v.Send(t.Context(), o, ignore))
+	s.wantListed("the clone", s.list("/clone"), want)
+}
+
+func TestCloneWaitsForSpace(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/f", 0, noise(1, 2*blockBytes)))
+	s.snapshot("/x", "s")
+	s.run(Command{Clone: &Clone{"/x", "s", "/clone", "c"}})
+	s.refuses(Command{Clone: &Clone{"/x", "s", "/x", "d"}}, ErrConflict, "not empty")
+	if err := s.exec(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}}); !errors.Is(err, ErrBusy) {
+		t.Errorf("deleting the source gives %v", err)
+	}
+	s.full = true
+	if err := s.execEntry(EntryWork, nil); !errors.Is(err, ErrFull) || s.dataset("/clone").Transfer.Stalled == "" || s.at("/clone/f", nil) != ErrDelay {
+		t.Errorf("on a full disk: %v", err)
+	}
+	s.full = false
+	s.settle()
+	s.run(Command{Graft: &Graft{"/clone", "f", "/x/restored"}})
+	s.run(Command{Destroy: &Destroy{"/clone"}})
+	s.settle()
+	s.wantDiff("/x", "s", "", "added /restored")
+	check(t, s.v.Audit())
+}
+
+// TestFragmentedClone checks the limit on the work of one entry.
+func TestFragmentedClone(t *testing.T) {
+	const extents = requestExtents + 100
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/src", 0, noise(1, 2*blockBytes)))
+	s.ok(s.put("/x/dst", 0, nil))
+	clone := func(dst string, to, from, length uint64, partial bool) (count uint64, errno Errno) {
+		errno = s.at(dst, func(tx *Tx, n *Inode) (errno Errno) {
+			_, count, errno = tx.CloneRange(nil, n, to, must(t)(lookupPath(tx, "/x/src")), from, length, partial)
+			return errno
+		})
+		return count, errno
+	}
+	for i := range uint64(extents) {
+		_, errno := clone("/x/src", (i+2)*blockBytes, 0, blockBytes, false)
+		s.ok(errno)
+	}
+	if _, errno := clone("/x/dst", 0, 0, 0, false); errno != ErrNotSupp {
+		t.Fatalf("an atomic clone gives %v", errno)
+	}
+	for off := uint64(0); off < (extents+2)*blockBytes; {
+		count, errno := clone("/x/dst", off, off, 0, true)
+		s.ok(errno)
+		off += count
+	}
+	if all := s.list("/x"); all["/src"].Sum != all["/dst"].Sum {
+		t.Error("the copy differs")
+	}
+	s.export()
+	s.run(Command{Destroy: &Destroy{"/x"}})
+	s.wantNoLeak()
+}
+
+// FuzzBatch checks that no changes can damage the dataset that receives them.
+func FuzzBatch(f *testing.F) {
+	dir, file := FileAttr{Type: TypeDir}, FileAttr{Type: TypeFile, Size: 9000, Xattrs: []Xattr{{"a", []byte("b")}}}
+	link := func(dir FileID, name string, child FileID) Change {
+		return Change{Kind: ChangeLink, ID: dir, Name: name, Child: child}
+	}
+	tree := []Change{
+		{Kind: ChangeInode, ID: 2, Attr: dir}, {Kind: ChangeInode, ID: 3, Attr: dir}, {Kind: ChangeInode, ID: 4, Attr: file},
+		{Kind: ChangeData, ID: 4, Off: 4000, Data: []byte("data")}, link(2, "b", 3), link(3, "f", 4),
+	}
+	for _, c := range []Change{
+		link(RootID, "a", 2), link(3, "cycle", 2), link(RootID, "twice", 3), link(3, "root", RootID), link(3, "f", 2), link(4, "x", 2), link(2, "x", 9),
+		{Kind: ChangeInode, ID: 2, Attr: file}, {Kind: ChangeZero, ID: 4, Off: 1, Len: 9000}, {Kind: ChangeUnlink, ID: 2, Name: "b"}, {Kind: ChangeGone, ID: 4},
+	} {
+		f.Add((&Batch{Path: "/x", Transfer: "t", Changes: append(slices.Clip(tree), c)}).Encode())
+	}
+	f.Fuzz(func(t *testing.T, payload []byte) {
+		s := newSite(t)
+		s.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "t", Mirror: true}})
+		for range 2 {
+			_ = s.execEntry(EntryReceive, payload) // it may be refused
+			check(t, s.v.Audit())
+		}
+		s.run(Command{FinishTransfer: &FinishTransfer{"/x", "t", s.cursor("/x"), new(named("s"))}})
+		s.settle()
+		check(t, s.v.Audit())
+		s.run(Command{Destroy: &Destroy{"/x"}})
+		s.wantNoLeak()
+	})
+}
+
+// TestEmptiedStorageIsRemoved gives a replica an empty storage by an image, and then removes the file.
+func TestEmptiedStorageIsRemoved(t *testing.T) {
+	s, follower := newSite(t), newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/f", 0, noise(1, 2*blockBytes)))
+	s.snapshot("/x", "s")
+	rebuild(t, follower, s)
+	s.ok(s.at("/x/f", func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: new(uint64(0))}, false)) }))
+	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}})
+	s.settle()
+	rebuild(t, follower, s)
+	s.export()
+	s.run(Command{Destroy: &Destroy{"/x"}})
+	s.settle()
+	follower.follow(s.log, s.v.Applied())
+	follower.wantNoLeak()
+}

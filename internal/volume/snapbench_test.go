@@ -1,0 +1,200 @@
+package volume
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"testing"
+	"time"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/storage/store/diskstore"
+)
+
+// diskSite is a site on a disk store, which keeps no log.
+type diskSite struct{ *harness }
+
+// newDiskSite returns a volume that exports /, with the files that build adds to the root.
+func newDiskSite(b *testing.B, build func(vb *Builder) []DirEntry) diskSite {
+	s, err := diskstore.Open(b.TempDir(), diskstore.Options{})
+	check(b, err)
+	b.Cleanup(func() { check(b, s.Close()) })
+	vb, err := NewBuilder(s, Epoch{Version: clusterversion.Newest})
+	check(b, err)
+	entries := build(vb)
+	root := &Inode{Ino: RootIno, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno, Entries: uint64(len(entries))}
+	for _, e := range entries {
+		root.Nlink += uint32(bit(e.Type == TypeDir))
+	}
+	check(b, vb.Put(root, nil, nil))
+	check(b, vb.PutNames(RootIno, entries))
+	_, err = vb.Finish(Config{})
+	check(b, err)
+	d := diskSite{newHarness(b, s)}
+	d.apply(EntryExports, EncodeExports([]ExportSpec{{Path: "/"}}))
+	return d
+}
+
+// apply applies an entry, and returns how long that took.
+func (d diskSite) apply(kind EntryKind, payload []byte) time.Duration {
+	began := time.Now()
+	reply, err := d.v.Apply(d.v.Applied()+1, (&Entry{Kind: kind, Payload: payload}).Encode())
+	if check(d.t, err); reply != nil {
+		check(d.t, Outcome(reply))
+	}
+	return time.Since(began)
+}
+
+func (d diskSite) snapshot(name string) time.Duration {
+	return d.apply(EntryDataset, (&Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named(name)}}).Encode())
+}
+
+// settle does all background work, and reports how long it and its longest step took.
+func (d diskSite) settle(b *testing.B, what string) {
+	var longest, total time.Duration
+	for d.v.HasWork() {
+		took := d.apply(EntryWork, nil)
+		longest, total = max(longest, took), total+took
+	}
+	b.ReportMetric(total.Seconds(), what+"-s")
+	b.ReportMetric(longest.Seconds()*1e3, what+"-longest-step-ms")
+}
+
+// BenchmarkManySnapshots reads and writes a file of 64 MiB, of which 8 blocks were overwritten before
+// each snapshot. The case without snapshots has had the same writes.
+func BenchmarkManySnapshots(b *testing.B) {
+	const blocks = 16 << 10
+	for _, snapshots := range []int{0, 1000} {
+		d, rnd := newDiskSite(b, func(*Builder) []DirEntry { return nil }), rand.New(rand.NewPCG(1, 2))
+		var ino Ino
+		data := noise(1, 1<<20)
+		write := func(block uint64, data []byte) {
+			d.do(func(tx *Tx) { must(b)(tx.Write(nil, d.inodeIn(tx, ino), block*blockBytes, data)) })
+		}
+		d.do(func(tx *Tx) { ino = must(b)(tx.Create(nil, d.inodeIn(tx, RootIno), "f", TypeFile, CreateAttr{})).Ino })
+		for block := uint64(0); block < blocks; block += 256 {
+			write(block, data)
+		}
+		for i := range 1000 {
+			for range 8 {
+				write(rnd.Uint64N(blocks), data[:blockBytes])
+			}
+			if i < snapshots {
+				d.snapshot(fmt.Sprint("s", i))
+			}
+		}
+		read := func(path string, size uint64) func() {
+			return func() {
+				d.v.View(func(tx *Tx) {
+					_, _, errno := tx.Read(must(b)(lookupPath(tx, path)), rnd.Uint64N(blocks*blockBytes/size)*size, data[:size])
+					must(b)(nil, errno)
+				})
+			}
+		}
+		files := 0
+		for _, op := range []struct {
+			name string
+			run  func()
+		}{
+			{"read-4KiB", read("/f", blockBytes)},
+			{"read-1MiB", read("/f", 1<<20)},
+			{"read-1MiB-oldest", read("/.snapshot/s0/f", 1<<20)},
+			{"write-4KiB", func() { write(rnd.Uint64N(blocks), data[:blockBytes]) }},
+			{"create", func() {
+				files++
+				d.do(func(tx *Tx) {
+					must(b)(tx.Create(nil, d.inodeIn(tx, RootIno), fmt.Sprint(files), TypeFile, CreateAttr{}))
+				})
+			}},
+		} {
+			if snapshots == 0 && op.name == "read-1MiB-oldest" {
+				continue
+			}
+			_, err := d.v.Checkpoint(b.Context())
+			check(b, err)
+			b.Run(fmt.Sprint(op.name, "/snapshots=", snapshots), func(b *testing.B) {
+				for b.Loop() {
+					op.run()
+				}
+			})
+		}
+	}
+}
+
+// BenchmarkLargeFile clones and overwrites a file that has the records of 100 GB of data.
+func BenchmarkLargeFile(b *testing.B) {
+	for b.Loop() {
+		d := newDiskSite(b, func(vb *Builder) []DirEntry {
+			n := &Inode{Ino: vb.Next(), Type: TypeFile, Nlink: 1, Size: 100e9}
+			check(b, vb.Put(n, nil, nil))
+			check(b, vb.r.store.TruncateObject(uint64(n.Ino), int64(n.Size)))
+			return []DirEntry{{Name: "f", Ino: n.Ino, Type: TypeFile}}
+		})
+		d.snapshot("s")
+		before, _ := d.v.Usage()
+		d.do(func(tx *Tx) {
+			must(b)(tx.Write(nil, must(b)(lookupPath(tx, "/f")), 5e9/blockBytes*blockBytes, noise(1, blockBytes)))
+		})
+		after, _ := d.v.Usage()
+		b.ReportMetric(float64(after-before), "overwrite-bytes")
+		began := time.Now()
+		d.do(func(tx *Tx) {
+			dst := must(b)(tx.Create(nil, d.inodeIn(tx, RootIno), "copy", TypeFile, CreateAttr{}))
+			_, _, errno := tx.CloneRange(nil, dst, 0, must(b)(lookupPath(tx, "/f")), 0, 0, false)
+			must(b)(nil, errno)
+		})
+		b.ReportMetric(time.Since(began).Seconds()*1e3, "clone-ms")
+		for _, name := range []string{"f", "copy"} {
+			d.do(func(tx *Tx) { must(b)(nil, tx.Remove(nil, d.inodeIn(tx, RootIno), name, RemoveAny)) })
+		}
+		d.apply(EntryDataset, (&Command{DeleteSnapshot: &DeleteSnapshot{"/", "s"}}).Encode())
+		d.settle(b, "free")
+	}
+}
+
+// BenchmarkMillionFiles takes, sends, clones and deletes snapshots of a million empty files.
+func BenchmarkMillionFiles(b *testing.B) {
+	const dirs, files = 1000, 1000
+	for b.Loop() {
+		d := newDiskSite(b, func(vb *Builder) (top []DirEntry) {
+			for i := range dirs {
+				dir := &Inode{Ino: vb.Next(), Type: TypeDir, Nlink: 2, Parent: RootIno, Entries: files}
+				var entries []DirEntry
+				for j := range files {
+					n := &Inode{Ino: vb.Next(), Type: TypeFile, Nlink: 1}
+					entries = append(entries, DirEntry{Name: fmt.Sprint(j), Ino: n.Ino, Type: TypeFile})
+					check(b, vb.Put(n, nil, nil))
+				}
+				check(b, vb.Put(dir, nil, nil))
+				check(b, vb.PutNames(dir.Ino, entries))
+				top = append(top, DirEntry{Name: fmt.Sprint(i), Ino: dir.Ino, Type: TypeDir})
+			}
+			return top
+		})
+		b.ReportMetric(d.snapshot("a").Seconds()*1e3, "snapshot-ms")
+		for i := range 10 {
+			d.do(func(tx *Tx) {
+				must(b)(tx.Write(nil, must(b)(lookupPath(tx, fmt.Sprint("/", i*99, "/7"))), 0, []byte("x")))
+			})
+		}
+		d.snapshot("b")
+		began := time.Now()
+		check(b, d.v.Send(context.Background(), SendOptions{Path: "/", Base: named("a").ID, Target: named("b").ID}, func([]Change, []byte) error { return nil }))
+		b.ReportMetric(time.Since(began).Seconds()*1e3, "send-10-ms")
+
+		for i := range dirs * files / 50 {
+			d.do(func(tx *Tx) {
+				dir := must(b)(lookupPath(tx, fmt.Sprint("/", i*50/files)))
+				for j := range 50 {
+					must(b)(nil, tx.Remove(nil, dir, fmt.Sprint(i*50%files+j), RemoveAny))
+				}
+			})
+		}
+		d.apply(EntryDataset, (&Command{Clone: &Clone{"/", "b", "/clone", "c"}}).Encode())
+		d.settle(b, "clone")
+		for _, name := range []string{"a", "b"} {
+			d.apply(EntryDataset, (&Command{DeleteSnapshot: &DeleteSnapshot{"/", name}}).Encode())
+		}
+		d.settle(b, "delete")
+	}
+}
