@@ -160,7 +160,7 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("DeleteExport", "Removes an export. Its files stay in the volume, unless they are to be deleted."),
 		apiserver.HandleNamed("PUT /v1/volumes/{volume}/exports", cluster.RightChange, volumes.UpdateExport).
 			Doc("UpdateExport", "Replaces an export's configuration: its clients, quotas and snapshot schedule."),
-		apiserver.HandleNamed("GET /v1/volumes/{volume}/datasets", cluster.RightRead, b.Datasets.List).
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/datasets", cluster.RightRead, b.Datasets.List)).
 			Doc("Datasets", "Returns the usage and the quota of each export."),
 		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/usage", cluster.RightRead, volumes.Usage)).
 			Doc("Usage", "Returns the usage and the quota of each user and group in an export."),
