@@ -248,9 +248,9 @@ func checkSource(args []string, where *config.Repository) error {
 func jobText(s *api.JobState) string {
 	switch {
 	case s.Error != "":
-		return "failed: " + printable(s.Error)
+		return "failed: " + sanitize(s.Error)
 	case s.Progress != "":
-		return printable(s.Progress)
+		return sanitize(s.Progress)
 	case s.Age > s.MaxAge:
 		return "late"
 	case s.Newest.IsZero():
@@ -334,7 +334,7 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 				return err
 			}
 			return printList(o, all, "no backup is complete yet", []string{"BACKUP", "FILES", "SIZE", "ADDED"}, func(b api.Backup) []any {
-				return []any{printable(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
+				return []any{sanitize(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
 			})
 		},
 	}
@@ -381,7 +381,7 @@ Exit code: 0 if the backup is intact, 2 if the command line is wrong, 1 otherwis
 				return err
 			}
 			return o.print(v, func() error {
-				o.sayf("backup %s is intact: %s and %s of data in %s", printable(v.Name), count(int(v.ReadNames), "name", "names"), humanize.IBytes(v.ReadBytes), printable(api.List(v.Exports)))
+				o.sayf("backup %s is intact: %s and %s of data in %s", sanitize(v.Name), count(int(v.ReadNames), "name", "names"), humanize.IBytes(v.ReadBytes), sanitize(api.List(v.Exports)))
 				return nil
 			})
 		},
@@ -421,9 +421,9 @@ Exit code: 0 if the files are restored, 2 if the command line is wrong, 1 otherw
 				return err
 			}
 			return o.print(res, func() error {
-				o.sayf("restored %s from backup %s", printable(api.List(res.Paths)), printable(res.Name))
+				o.sayf("restored %s from backup %s", sanitize(api.List(res.Paths)), sanitize(res.Name))
 				for _, path := range res.Unexported {
-					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", printable(path), args[0])
+					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", sanitize(path), args[0])
 				}
 				return nil
 			})

@@ -144,6 +144,30 @@ func sideText(m *api.MirrorStatus) string {
 	return "writable"
 }
 
+// offsiteSummary returns the lines of `holdfast status` for a volume's backups and its slowest
+// mirror.
+func offsiteSummary(v *api.VolumeStatus) (lines []string) {
+	for _, b := range v.Backups {
+		age := durationText(b.Age) + " ago"
+		if b.Newest.IsZero() {
+			age = "none is known"
+		}
+		lines = append(lines, "last backup of "+v.Name+" by job "+b.Name+": "+age)
+	}
+	if len(v.Mirrors) == 0 {
+		return lines
+	}
+	m := slices.MaxFunc(v.Mirrors, func(a, b api.MirrorStatus) int { return cmp.Compare(a.Age, b.Age) })
+	text := "mirror of " + sanitize(m.Export) + " in " + v.Name + ": " + sideText(&m) + " here, lag " + durationText(m.Age)
+	if m.Newest.IsZero() {
+		text += " (no complete transfer is known)"
+	}
+	if n := len(v.Mirrors) - 1; n > 0 {
+		text += "; " + count(n, "other mirror has", "other mirrors have") + " less"
+	}
+	return append(lines, text)
+}
+
 func newMirrorList(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:   "list",
@@ -171,9 +195,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 			return printList(o, rows, "no mirrors found: add one with `holdfast mirror set`", []string{"VOLUME", "EXPORT", "SIDE", "LAG", "STATE"}, func(r mirrorRow) []any {
 				if r.Status == nil {
-					return []any{r.Volume, printable(r.Spec.Export), "", "", "unknown"}
+					return []any{r.Volume, sanitize(r.Spec.Export), "", "", "unknown"}
 				}
-				return []any{r.Volume, printable(r.Spec.Export), sideText(r.Status), durationText(r.Status.Age), jobText(&r.Status.JobState)}
+				return []any{r.Volume, sanitize(r.Spec.Export), sideText(r.Status), durationText(r.Status.Age), jobText(&r.Status.JobState)}
 			})
 		},
 	}
@@ -194,7 +218,7 @@ func newMirrorAction(o *options, action api.MirrorAction, short, long, forceHelp
 				return err
 			}
 			return o.print(res, func() error {
-				o.sayf("%s is %s; %s", printable(res.Export), sideText(&res.MirrorStatus), printable(cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))))
+				o.sayf("%s is %s; %s", sanitize(res.Export), sideText(&res.MirrorStatus), sanitize(cmp.Or(res.Note, "the other cluster has its changes up to "+timeText(res.Newest))))
 				return nil
 			})
 		},

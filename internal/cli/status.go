@@ -155,6 +155,9 @@ func printStatus(o *options, s api.Status) error {
 		}
 	}
 	for i := range s.Volumes {
+		for _, text := range offsiteSummary(&s.Volumes[i]) {
+			fmt.Fprintln(o.out, text)
+		}
 		if text := scrubSummary(&s.Volumes[i]); text != "" {
 			fmt.Fprintln(o.out, text)
 		}

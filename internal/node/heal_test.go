@@ -16,6 +16,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume/backup"
 	"holdfast/internal/wire/nfsclient"
@@ -190,8 +191,12 @@ func TestLostBlock(t *testing.T) {
 		_, err = backup.Verify(stream)
 	}
 	if err == nil {
-		t.Error("a backup has copied a damaged block")
+		t.Error("a saved volume has a damaged block")
 	}
+	c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
+	_, err = c.leader().api().RunBackup(ctx, "v", api.BackupRequest{})
+	wantRefusal(t, "a backup", err, "a file has no intact copy")
+	c.setOffsite(nil, nil)
 
 	// A lost block does not keep a new copy from being completed.
 	c.outrunLog(cl)

@@ -92,7 +92,10 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 		// deleted.
 		paths = slices.DeleteFunc(paths, func(p string) bool { _, ok := own[p]; return !ok })
 		if len(paths) > 0 && !slices.ContainsFunc(paths, func(p string) bool { return findSnapshot(own[p], pending.ID) == nil }) {
-			if newest, err = b.save(ctx, s, pending, paths, newest.ID); err != nil {
+			switch made, err := b.save(ctx, s, pending, paths, newest.ID); {
+			case err == nil:
+				newest = made
+			case !isUnreadable(err) || q == nil && untilDue(&b.spec, pending.Time, time.Now()) > 0:
 				return newest, err
 			}
 		}
@@ -111,6 +114,13 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	}
 	b.known = err == nil
 	return newest, adviseFull(err)
+}
+
+// isUnreadable reports whether a snapshot has a block of which no copy is intact. Resuming its
+// transfer may never succeed, but a new snapshot does once the file has been restored or deleted.
+func isUnreadable(err error) bool {
+	_, ok := errors.AsType[*volume.BlockError](err)
+	return ok
 }
 
 func adviseFull(err error) error {
@@ -138,14 +148,20 @@ func (b *backupJob) snapshots() (map[string][]volume.Snapshot, error) {
 	for _, d := range all {
 		// An export that is being restored would hold up the others for hours.
 		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind == volume.TransferReceive
-		if slices.Contains(b.spec.Exports, d.Path) || len(b.spec.Exports) == 0 && d.Exported && !incoming {
+		covered := slices.Contains(b.spec.Exports, d.Path) || len(b.spec.Exports) == 0 && d.Exported && !incoming
+		// Clients see the files of a former export as part of the enclosing one, but its snapshots
+		// do not.
+		if !d.Exported && d.Problem != "" && !incoming {
+			covered = slices.ContainsFunc(slices.Collect(maps.Keys(own)), func(outer string) bool { return volume.IsBelow(d.Path, outer) })
+		}
+		if covered {
 			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); err != nil {
 				return nil, err
 			}
 			b.triedSince(own[d.Path])
 		}
 	}
-	if len(own) < max(1, len(b.spec.Exports)) {
+	if len(own) == 0 || slices.ContainsFunc(b.spec.Exports, func(p string) bool { _, ok := own[p]; return !ok }) {
 		return nil, conflict("the volume has no export that is not a mirror, or lacks one that the job names")
 	}
 	return own, nil

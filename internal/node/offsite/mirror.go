@@ -93,10 +93,12 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 		m.update(func() { m.newest = timeOf(s) })
 	}
 	if s := findSnapshot(own, p.state.Transfer); s != nil && s.ID != base && p.state.Matches == base {
-		if err := m.transfer(ctx, p, base, s.SnapshotSpec); err != nil || !current {
+		err := m.transfer(ctx, p, base, s.SnapshotSpec)
+		if !current || err != nil && !isUnreadable(err) {
 			return err
+		} else if err == nil {
+			base = s.ID
 		}
-		base = s.ID
 	}
 	if err := m.keepOnly(ctx, base); err != nil {
 		return err

@@ -189,7 +189,7 @@ func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string) error 
 		err = js.dropSnapshots(js.ctx, d.Path, func(s *volume.Snapshot) bool {
 			if name, ok := strings.CutPrefix(s.Owner, backupOwner); ok {
 				b := js.Spec().Backup(name)
-				return b == nil || len(b.Exports) > 0 && !slices.Contains(b.Exports, d.Path)
+				return b == nil || len(b.Exports) > 0 && d.Exported && !slices.Contains(b.Exports, d.Path)
 			}
 			return s.Owner == mirrorOwner && s.ID != d.Matches && slices.Contains(unmirrored, d.Path) && spec.Mirror(d.Path) == nil
 		})

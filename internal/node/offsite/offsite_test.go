@@ -32,6 +32,8 @@ type testVolume struct {
 	// pace is the time that each batch takes.
 	pace    time.Duration
 	batches int
+	// unreadable is the ID of a snapshot that has a lost block.
+	unreadable string
 }
 
 func check(t testing.TB, err error) {
@@ -92,6 +94,9 @@ func (v *testVolume) Send(ctx context.Context, o volume.SendOptions, yield func(
 	return v.Volume.Send(ctx, o, func(changes []volume.Change, cursor []byte) error {
 		if err := v.step(ctx); err != nil {
 			return err
+		}
+		if o.Target == v.unreadable {
+			return &volume.BlockError{}
 		}
 		return yield(changes, cursor)
 	})
@@ -327,6 +332,57 @@ func TestRestore(t *testing.T) {
 		check(t, err)
 		_, err = js.Verify(t.Context(), api.BackupSource{}, quiet)
 		check(t, err)
+	})
+}
+
+// TestLostBlock checks that a job gives up a snapshot that cannot be read when the next one is due.
+func TestLostBlock(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 3, 1<<20)
+		v.addJob()
+		v.pace = time.Minute
+		_, stop := v.lead()
+		time.Sleep(v.pace * 3 / 2)
+		stop()
+		all, err := v.Snapshots("/a")
+		check(t, err)
+		v.unreadable = all[0].ID
+		js, _ := v.lead()
+		if time.Sleep(23 * time.Hour); backupState(js).Error == "" {
+			t.Error("the job has not failed")
+		}
+		if time.Sleep(2 * time.Hour); len(names(t, js)) != 1 {
+			t.Errorf("the next day: %+v", backupState(js))
+		}
+	})
+}
+
+// TestUnusualExports backs up the volume's root, a former export in it, and a mirror.
+func TestUnusualExports(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/", "/former", "/m")
+		v.fill("/former", 1, 10)
+		v.fill("/m", 2, 10)
+		v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
+		v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{"/former", "/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/"}, {Path: "/m"}}))
+		v.addJob().Exports = []string{"/", "/m"}
+		js, _ := v.lead()
+		if got, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err != nil || got.ReadBytes != 30 {
+			t.Errorf("the backup: %+v, %v", got, err)
+		}
+		if d, err := v.Dataset("/m"); err != nil || d.Matches != "s" {
+			t.Errorf("the mirror has left its common snapshot: %+v, %v", d, err)
+		}
+		_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/copy"}, quiet)
+		check(t, err)
+		if got := v.contents("/"); !maps.Equal(got, map[string]int{"/copy": 30}) {
+			t.Errorf("the root has %v", got)
+		}
+		if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/m/copy"}, quiet); err == nil {
+			t.Error("a file was restored into a mirror")
+		}
 	})
 }
 

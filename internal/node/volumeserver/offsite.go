@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"holdfast/internal/cluster"
@@ -66,7 +67,12 @@ func (o openVolume) Diff(ctx context.Context, path, from, to string, limit int) 
 
 func (o openVolume) Send(ctx context.Context, options volume.SendOptions, yield func([]volume.Change, []byte) error) error {
 	options.Repair = o.in.healer.Repair
-	return o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.volume.Send(ctx, options, yield) })
+	err := o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.volume.Send(ctx, options, yield) })
+	if _, ok := errors.AsType[*volume.BlockError](err); ok {
+		// The status is visible to the witness, so this error names no file.
+		return fmt.Errorf("a file has no intact copy: restore or delete the files that `holdfast check %s` lists, then run `holdfast backup run` or `holdfast mirror sync`: %w", o.in.name, err)
+	}
+	return err
 }
 
 func (o openVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {

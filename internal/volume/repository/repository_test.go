@@ -474,6 +474,25 @@ func TestDamageIsFound(t *testing.T) {
 	}
 }
 
+// TestDamagedOldBackup checks that a lost manifest neither stops later backups nor costs any data.
+func TestDamagedOldBackup(t *testing.T) {
+	h, b := newHistory(7), newMemory()
+	h.churn(50)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
+	maps.DeleteFunc(b.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, manifestsDir) })
+	before := maps.Clone(b.objects)
+	h.churn(5)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
+	for name := range before {
+		if strings.HasPrefix(name, packsDir) && b.objects[name] == nil {
+			t.Errorf("%s was deleted", name)
+		}
+	}
+	h.churn(5)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
+	h.checkAll(t, b, nil)
+}
+
 func TestOpenRefuses(t *testing.T) {
 	plain, sealed, foreign, newer := newMemory(), newMemory(), newMemory(), newMemory()
 	ok(OpenAs(t.Context(), plain, nil, testOwner))(t)

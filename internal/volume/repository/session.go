@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"holdfast/internal/volume"
@@ -18,7 +19,7 @@ import (
 var ErrSuperseded = errors.New("another node has started to write to the repository")
 
 // Session is the right to write to a repository until the next call of Claim by anyone. It is not
-// safe for concurrent use, and must be dropped after an error.
+// safe for concurrent use, and must be dropped after an error other than that of Export.Send.
 type Session struct {
 	r       *Repository
 	last    objectID
@@ -95,7 +96,7 @@ func (s *Session) commit(ctx context.Context) error {
 	} else if last != s.last.Session {
 		return ErrSuperseded
 	}
-	return s.sweep(ctx, catalogsDir, map[string]bool{name + "-a": true, name + "-b": true})
+	return s.sweep(ctx, catalogsDir, 0, map[string]bool{name + "-a": true, name + "-b": true})
 }
 
 // Backups returns the complete backups, oldest first.
@@ -260,6 +261,7 @@ func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
 		return err
 	}
 	m := marker{f: s.r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{s.claim(): true}}
+	var spared uint64
 	for i, b := range slices.Backward(c.Backups) {
 		var trees []tree
 		err := s.r.getJSON(ctx, b.Manifest, &trees)
@@ -269,13 +271,17 @@ func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
 		if err == nil && i == len(c.Backups)-1 {
 			err = s.checkPacks(ctx, m.objects)
 		}
-		if err != nil {
-			return fmt.Errorf("no space is freed while backup %s cannot be read: %w", b.Name, err)
+		if errors.Is(err, ErrDamaged) && i < len(c.Backups)-1 {
+			// What remains of it may be worth salvaging, and is among the objects that precede it.
+			wrote, _ := sessionOf(strings.TrimPrefix(b.Manifest, manifestsDir+"/"))
+			spared = max(spared, wrote)
+		} else if err != nil {
+			return fmt.Errorf("backup %s: %w", b.Name, err)
 		}
 		m.objects[b.Manifest] = true
 	}
 	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
-		if err := s.sweep(ctx, dir, m.objects); err != nil {
+		if err := s.sweep(ctx, dir, spared, m.objects); err != nil {
 			return err
 		}
 	}
@@ -329,11 +335,12 @@ func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error 
 	return nil
 }
 
-// sweep deletes the objects of this and earlier sessions in a directory that are not needed.
-func (s *Session) sweep(ctx context.Context, dir string, needed map[string]bool) error {
+// sweep deletes the objects of this and earlier sessions in a directory that are not needed, except
+// for those up to the session spared.
+func (s *Session) sweep(ctx context.Context, dir string, spared uint64, needed map[string]bool) error {
 	names, err := s.r.bucket.List(ctx, dir)
 	for i := 0; i < len(names) && err == nil; i++ {
-		if n, ok := sessionOf(names[i]); ok && n <= s.last.Session && !needed[dir+"/"+names[i]] {
+		if n, ok := sessionOf(names[i]); ok && n > spared && n <= s.last.Session && !needed[dir+"/"+names[i]] {
 			err = s.r.bucket.Delete(ctx, dir+"/"+names[i])
 		}
 	}
