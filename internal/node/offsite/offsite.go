@@ -334,9 +334,12 @@ func (j *job) request(ctx context.Context, say func(string), f func(ctx context.
 			return
 		}
 		wait.Go(j.ctx, &j.work, func() {
-			done <- within(ctx, j.ctx, func(ctx context.Context) error {
+			err := within(ctx, j.ctx, func(ctx context.Context) error {
 				return j.exclusively(ctx, func(context.Context) error { return f(j.ctx) })
 			})
+			if done <- err; err != nil {
+				return
+			}
 			select {
 			case j.wake <- struct{}{}:
 			default:
@@ -443,10 +446,15 @@ func poll(ctx context.Context, f func() (done bool, err error)) error {
 // busyTimeout is how long a volume may be busy before that is reported as a failure.
 const busyTimeout = time.Minute
 
+// exec repeats an entry while the volume is busy. It waits for a proposed entry even if ctx ends,
+// so that a stopped job cannot take a snapshot after its snapshots were deleted.
 func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	begin := time.Now()
 	return poll(ctx, func() (bool, error) {
-		err := js.Volume.Exec(ctx, kind, payload)
+		if ctx.Err() != nil {
+			return true, context.Cause(ctx)
+		}
+		err := js.Volume.Exec(js.ctx, kind, payload)
 		if errors.Is(err, volume.ErrBusy) && time.Since(begin) < busyTimeout {
 			return false, nil
 		}

@@ -32,6 +32,8 @@ type testVolume struct {
 	// pace is the time that each batch takes.
 	pace    time.Duration
 	batches int
+	// commit is the time after which a command takes effect, even if its caller has gone.
+	commit time.Duration
 	// unreadable is the ID of a snapshot that has a lost block.
 	unreadable string
 }
@@ -87,7 +89,17 @@ func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []
 			return err
 		}
 	}
-	return volume.Outcome(v.apply(kind, payload))
+	if v.commit == 0 {
+		return volume.Outcome(v.apply(kind, payload))
+	}
+	done := make(chan error, 1)
+	time.AfterFunc(v.commit, func() { done <- volume.Outcome(v.apply(kind, payload)) })
+	select {
+	case err := <-done:
+		return err
+	case <-ctx.Done():
+		return ctx.Err()
+	}
 }
 
 func (v *testVolume) Send(ctx context.Context, o volume.SendOptions, yield func([]volume.Change, []byte) error) error {
@@ -382,6 +394,21 @@ func TestUnusualExports(t *testing.T) {
 		}
 		if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m/f1", To: "/m/copy"}, quiet); err == nil {
 			t.Error("a file was restored into a mirror")
+		}
+	})
+}
+
+func TestRemovalDuringSnapshot(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.addJob()
+		v.commit = time.Second
+		js, _ := v.lead()
+		js.Spec().Backups = nil
+		js.Configure()
+		time.Sleep(time.Minute)
+		if all, err := v.Snapshots("/a"); err != nil || len(all) != 0 {
+			t.Errorf("a removed job has %d snapshots: %v", len(all), err)
 		}
 	})
 }
