@@ -174,11 +174,11 @@ func TestFind(t *testing.T) {
 	}{
 		"/": {1, ""}, "/x/y": {1, "x/y"}, "/a": {2, ""}, "/ab": {1, "ab"}, "/a/c": {2, "c"}, "/a/b": {3, ""}, "/a/b/c/d": {3, "c/d"},
 	} {
-		if e, below, ok := find(table, path); !ok || e.ID != want.id || below != want.below {
+		if e, below, ok := Find(table, path); !ok || e.ID != want.id || below != want.below {
 			t.Errorf("%s: export %d and %q, want %d and %q", path, e.ID, below, want.id, want.below)
 		}
 	}
-	if _, _, ok := find(table[1:], "/b"); ok {
+	if _, _, ok := Find(table[1:], "/b"); ok {
 		t.Error("/b was found")
 	}
 }
