@@ -47,6 +47,8 @@ func largeStatus() api.Status {
 	rebuilt := &s.Volumes[0]
 	rebuilt.Safety, rebuilt.Scrubs = api.SafetyNone, []api.ScrubStatus{{Node: "nfs-1", Running: true, ReadBytes: 2 << 30}}
 	rebuilt.Replicas[1] = api.ReplicaStatus{Node: "nfs-3", Active: true, FullCopy: true, SentBytes: 3 << 30, MissingBytes: 5 << 30, Rate: 100 << 20, Remaining: 51}
+	rebuilt.Backups = []api.BackupStatus{{Name: "nightly", Location: "s3://backups/00", JobState: api.JobState{Error: "wrong key", MaxAge: time.Hour}}}
+	rebuilt.Mirrors = []api.MirrorStatus{{Export: "/data", ReadOnly: true, JobState: api.JobState{Newest: s.Time, Age: 40 * time.Second, MaxAge: time.Hour}}}
 	s.Groups = []api.GroupStatus{{
 		Name: "database", State: api.GroupRunning, Node: "nfs-2", Since: s.Time, Guard: api.GuardWatchdog, Nodes: []string{"nfs-2", "nfs-4"}, EligibleNodes: []string{"nfs-2", "nfs-4"},
 		Resources: []string{"drbd r0", "filesystem /srv/db", "systemd postgresql", "address 10.0.0.60/24"},
@@ -149,6 +151,8 @@ func TestLargeCluster(t *testing.T) {
 
 	b.Open(server.URL() + "#/volumes/department-00")
 	b.Await("main", `3 GiB so far, 5 GiB to go.*Showing 10 of 10,000`)
+	b.Await("[aria-label='List of backup jobs']", `nightly.*s3://backups/00.*failed.*Wrong key`)
+	b.Await("[aria-label='List of mirrors']", `/data.*read-only.*40.*ok`)
 	b.Audit("large-volume")
 	b.Fill("Find a client", "host-9876")
 	b.Await("[aria-label='List of clients']", `10.1.39.126`)

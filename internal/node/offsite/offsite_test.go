@@ -211,8 +211,8 @@ func TestSchedule(t *testing.T) {
 
 		away := job.Repository.Location + ".away"
 		check(t, os.Rename(job.Repository.Location, away))
-		time.Sleep(49 * time.Hour)
 		stop()
+		time.Sleep(49 * time.Hour)
 		js, stop = v.lead()
 		if s := backupState(js); s.Age <= s.MaxAge || !strings.Contains(s.Error, "does not exist") {
 			t.Errorf("a new leader without the repository: %+v", s)
@@ -351,8 +351,8 @@ func TestRestore(t *testing.T) {
 func TestLostBlock(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTestVolume(t, "/a")
-		v.fill("/a", 3, 1<<20)
-		v.addJob()
+		v.fill("/a", 2, 1<<20)
+		v.addJob().Every = config.Duration(time.Hour)
 		v.pace = time.Minute
 		_, stop := v.lead()
 		time.Sleep(v.pace * 3 / 2)
@@ -361,11 +361,11 @@ func TestLostBlock(t *testing.T) {
 		check(t, err)
 		v.unreadable = all[0].ID
 		js, _ := v.lead()
-		if time.Sleep(23 * time.Hour); backupState(js).Error == "" {
+		if time.Sleep(50 * time.Minute); backupState(js).Error == "" {
 			t.Error("the job has not failed")
 		}
-		if time.Sleep(2 * time.Hour); len(names(t, js)) != 1 {
-			t.Errorf("the next day: %+v", backupState(js))
+		if time.Sleep(30 * time.Minute); len(names(t, js)) != 1 {
+			t.Errorf("the next hour: %+v", backupState(js))
 		}
 	})
 }
