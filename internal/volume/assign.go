@@ -106,6 +106,9 @@ func (tx *Tx) dissolve(ds *dataset) {
 	tx.datasets[ds.Root], n, dir = nil, new(*n), new(*dir)
 	tx.assign(n, dir.dataset)
 	tx.supersede(n)
+	if outer := tx.dataset(dir.dataset); outer != nil {
+		tx.edit(outer).Merged = tx.index
+	}
 	dir.quietIndex = tx.index
 	tx.supersede(dir) // its snapshots have one more entry from now on
 }
@@ -227,6 +230,8 @@ func (tx *Tx) settled(ds *dataset, counting map[string]bool) *refusal {
 		return refuse(ErrBusy, "the files of %s are still being counted", ds.Path)
 	case tx.records.Get(jobKey{kind: jobSweep, dataset: ds.Root}.encode()) != nil:
 		return refuse(ErrBusy, "a directory in %s is still being deleted", ds.Path)
+	case ds.Problem != "" && len(ds.snapshots) == 0 && tx.hasJob(jobReclaim, ds.Root):
+		return refuse(ErrBusy, "the exports in %s are waiting for its deleted snapshots to be freed", ds.Path)
 	case ds.Links == linksOwn:
 		return nil
 	}

@@ -53,7 +53,7 @@ func (tx *Tx) CloneRange(c *Cred, dst *Inode, dstOff uint64, src *Inode, srcOff,
 	if count = min(length, blocks*blockBytes); count == 0 || count < length && !partial {
 		return nil, 0, ErrNotSupp
 	}
-	if tx.full || !tx.hasSpace(extentCost) {
+	if tx.full || !tx.hasSpace(extentCost*uint64(tx.effort)) {
 		return nil, 0, ErrNoSpace
 	}
 	if tx.quota(dst) != nil {
@@ -130,6 +130,12 @@ func (tx *Tx) shareBlocks(dst Ino, to uint64, src *Inode, from, blocks uint64) (
 	}
 	n = new(*n)
 	return n, tx.remap(n, func(m *mapper) {
+		// No quota would limit the records of extents that have only holes.
+		extents = slices.DeleteFunc(extents, func(e extent) bool {
+			taken := m.taken(e)
+			n.Used += taken * blockBytes
+			return taken == 0
+		})
 		for _, e := range extents { // first, because the cut may drop other references to the same blocks
 			tx.recount(m.owner(e), e.stored(), true)
 		}
@@ -137,7 +143,6 @@ func (tx *Tx) shareBlocks(dst Ino, to uint64, src *Inode, from, blocks uint64) (
 		for _, e := range extents {
 			e.first, e.end = e.first-from+to, e.end-from+to
 			m.add(e)
-			n.Used += m.taken(e) * blockBytes
 		}
 	})
 }

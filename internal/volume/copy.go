@@ -175,7 +175,7 @@ func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Pi
 	if n == nil || err != nil {
 		return err
 	}
-	for rest.End = content.BlocksTo(n.Size); rest.First < rest.End; {
+	for rest.End = content.BlocksTo(n.file().Size); rest.First < rest.End; {
 		var ranges []content.Range
 		if err := c.v.viewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, c.since, pieceBlocks) }); err != nil {
 			return c.explain(err)

@@ -142,9 +142,9 @@ func (tx *Tx) writableFile(n *Inode) (*Inode, Errno) {
 		return nil, ErrIsDir
 	case n.Type != TypeFile:
 		return nil, ErrInval
-	case n.trimming:
+	case n.trimming, tx.effort > requestExtents && !tx.internal: // a compound can have many operations
 		return nil, ErrDelay
-	case n.storage.size > maxStorageBytes:
+	case !tx.inPlace(n) && n.file().Size > maxStorageBytes:
 		return nil, ErrFBig
 	}
 	return n, OK
@@ -210,6 +210,14 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 		return nil, ErrFBig
 	}
 	end := off + length
+	if n.mapped {
+		if n.Used == roundUp(n.Size, blockBytes) { // there are no holes to look for
+			off = max(off, min(n.Size, end-1))
+		}
+		if first, blocks := off/blockBytes, content.BlocksTo(end)-off/blockBytes; tx.reach(n, first, blocks, allocateExtents) < blocks {
+			return nil, ErrNotSupp
+		}
+	}
 	bytes, _ := tx.needs(n, off, end)
 	if bytes > 0 && (tx.full || !tx.hasSpace(bytes) || bytes > tx.allocatable()) {
 		return nil, ErrNoSpace
@@ -269,6 +277,14 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 		return nil, ErrInval
 	case off > MaxFileBytes || length > MaxFileBytes-off:
 		return nil, ErrFBig
+	}
+	// Zeroing a part of a shared block takes a new block.
+	for _, at := range [...]uint64{off, off + length} {
+		if at%blockBytes != 0 && at < n.Size && !tx.inPlace(n) {
+			if used, space := tx.needs(n, at, at+1); used == 0 && space > 0 && (tx.full || !tx.hasSpace(space)) {
+				return nil, ErrNoSpace
+			}
+		}
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno

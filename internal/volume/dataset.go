@@ -42,7 +42,8 @@ type dataset struct {
 	Path string `json:"path"`
 	// Salt is added to an inode's number to give its FileID.
 	Salt    uint64 `json:"salt"`
-	Created uint64 `json:"created"` // log index
+	Created uint64 `json:"created"`          // log index
+	Merged  uint64 `json:"merged,omitempty"` // log index at which it last took over a nested dataset
 	Problem string `json:"problem,omitempty"`
 
 	// Number is that of the last snapshot taken. Listed and ListChange are the time and the index

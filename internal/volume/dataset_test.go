@@ -231,13 +231,16 @@ func TestNestedExports(t *testing.T) {
 	if s.settle(); s.dataset("/out").Problem == "" || s.dataset("/out/in").Problem == "" {
 		t.Fatal("no problem is reported")
 	}
+	if errno := s.at("/out/.snapshot/second/old", nil); errno != ErrAccess {
+		t.Errorf("the snapshot of a directory with its own rules gives %v", errno)
+	}
 	if errno := s.move("/out/in/private", "/out/public"); errno != ErrXDev {
 		t.Errorf("a file leaves its snapshots: %v", errno)
 	}
 	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/out/in", "inner"}})
 	s.settle()
 	s.snapshot("/out", "third")
-	s.wantPaths("/out/.snapshot/second", "/new", "/old", "/old/f")
+	s.refuses(Command{Rollback: &Rollback{"/out", "second", named("undo2")}}, ErrConflict, "would remove them")
 	s.wantDiff("/out", "second", "third", "added /in", "added /in/private", "added /new/in")
 	for _, name := range []string{"first", "second", "third"} {
 		s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/out", name}})
@@ -361,6 +364,9 @@ func TestSnapshotSpace(t *testing.T) {
 	s.full = true
 	if errno := s.put("/x/long", 0, []byte("x")); errno != ErrNoSpace {
 		t.Errorf("overwriting a snapshot's block on a full disk gives %v", errno)
+	}
+	if errno := s.at("/x/long", func(tx *Tx, n *Inode) Errno { return second(tx.Deallocate(nil, n, 1, 1)) }); errno != ErrNoSpace {
+		t.Errorf("zeroing a part of it gives %v", errno)
 	}
 	s.unlink("/x/long")
 	for _, i := range []int{1, 0, 0} {
@@ -497,6 +503,9 @@ func TestSharedBlocksAreRepaired(t *testing.T) {
 	if damaged := scrubAll(t, s.v); !slices.Equal(damaged, []content.Range{{File: storage, First: 3, End: 4}}) {
 		t.Fatalf("the scrub finds %v", damaged)
 	}
+	if got, err := s.v.Holders(t.Context(), scrubAll(t, s.v)); err != nil || got[Ino(storage)] != "/clone/f, snapshots of /x" {
+		t.Errorf("the block is held by %v: %v", got, err)
+	}
 	o := SendOptions{Path: "/x", Target: named("s").ID}
 	ignore := func([]Change, []byte) error { return nil }
 	if _, ok := errors.AsType[*BlockError](s.v.Send(t.Context(), o, ignore)); !ok {
@@ -559,6 +568,14 @@ func TestFragmentedClone(t *testing.T) {
 		s.ok(errno)
 		off += count
 	}
+	s.ok(s.at("/x/dst", func(tx *Tx, dst *Inode) Errno {
+		for range 3 {
+			if _, _, errno := tx.CloneRange(nil, dst, 0, must(t)(lookupPath(tx, "/x/src")), 0, 0, true); errno == ErrDelay {
+				return OK
+			}
+		}
+		return ErrServerFault // one entry can do unlimited work
+	}))
 	if all := s.list("/x"); all["/src"].Sum != all["/dst"].Sum {
 		t.Error("the copy differs")
 	}
@@ -614,4 +631,61 @@ func TestEmptiedStorageIsRemoved(t *testing.T) {
 	s.settle()
 	follower.follow(s.log, s.v.Applied())
 	follower.wantNoLeak()
+}
+
+// TestLargestFileInMirror checks that a storage cannot outgrow the addresses of blocks.
+func TestLargestFileInMirror(t *testing.T) {
+	s := newSite(t)
+	inode := Change{Kind: ChangeInode, ID: 2, Attr: FileAttr{Type: TypeFile, Size: MaxFileBytes}}
+	data := Change{Kind: ChangeData, ID: 2, Data: noise(1, blockBytes)}
+	receive := func(id string, changes ...Change) error {
+		return s.patiently(EntryReceive, (&Batch{Path: "/x", Transfer: id, Changes: changes}).Encode())
+	}
+	s.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "a", Mirror: true}})
+	check(t, receive("a", inode, data, Change{Kind: ChangeLink, ID: RootID, Name: "f", Child: 2}))
+	s.run(Command{FinishTransfer: &FinishTransfer{"/x", "a", nil, new(named("s"))}})
+	s.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "b", Base: named("s").ID}})
+	if err := receive("b", data); !errors.Is(err, ErrConflict) {
+		t.Errorf("a write gives %v", err)
+	}
+	inode.Attr.Size = 100
+	check(t, receive("b", inode))
+	s.fold()
+	s.run(Command{SetMirror: &SetMirror{"/x", false}})
+	s.settle()
+	check(t, s.v.Audit())
+	s.v.View(func(tx *Tx) {
+		if n := must(t)(lookupPath(tx, "/x/f")); n.Size != MaxFileBytes {
+			t.Errorf("the size is %d", n.Size)
+		}
+	})
+}
+
+func TestRollbackOfDeepTree(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	deep := "/x" + strings.Repeat("/d", maxRenameDepth+2)
+	s.ok(s.put(deep+"/moved/f", 0, nil))
+	s.snapshot("/x", "s")
+	s.ok(s.move(deep+"/moved", "/x/moved"))
+	s.run(Command{Rollback: &Rollback{"/x", "s", named("undo")}})
+	s.settle()
+	s.wantPaths(deep, "/moved", "/moved/f")
+}
+
+// TestDestroyUnderCreates adds files to a directory through its handle while it is being deleted.
+func TestDestroyUnderCreates(t *testing.T) {
+	s := newSite(t)
+	s.v.stepRecords = 2
+	var dir Ino
+	for i := range 20 {
+		s.ok(s.put(fmt.Sprint("/d/", i), 0, nil))
+	}
+	s.ok(s.at("/d", func(_ *Tx, n *Inode) Errno { dir = n.Ino; return OK }))
+	s.run(Command{Destroy: &Destroy{"/d"}})
+	for i := range 10 {
+		s.step()
+		s.ok(s.on(dir, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Mkdir(nil, n, fmt.Sprint("new", i), SetAttr{}) }))
+	}
+	s.wantNoLeak()
 }

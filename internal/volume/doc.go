@@ -25,6 +25,11 @@
 // replica (Supply, Take, Settle). It does the same for the blocks that are missing after an Image
 // was installed, and for those that Scrub finds.
 //
+// # Datasets
+//
+// Each export is a Dataset with its own usage, quotas and snapshots. DESIGN.md explains how snapshots
+// and clones share records and blocks, and how Volume.Send and a Batch move them between volumes.
+//
 // # Determinism
 //
 // Apply must depend only on the entry and the state. It must not depend on time, randomness, map

@@ -95,7 +95,7 @@ func (tx *Tx) appendExtentPatches(patches []content.Patch, after content.Patch) 
 // patchedExtent returns the file and the extent of a patch, unless they are gone.
 func (tx *Tx) patchedExtent(p content.Patch) (*Inode, extent, bool) {
 	n, errno := tx.inode(Ino(p.File &^ extentFold))
-	if errno == OK && n.mapped && p.Block < content.BlocksTo(n.Size) {
+	if errno == OK && n.mapped && n.storage.size <= maxStorageBytes && p.Block < content.BlocksTo(n.Size) {
 		for e := range tx.eachExtent(n, p.Block, p.Block+1) {
 			return n, e, e.patch != nil
 		}

@@ -11,10 +11,14 @@ const (
 	unlimited = math.MaxInt32
 	// requestExtents is the number of extents and shares that a client's request may change.
 	requestExtents = 2048
+	// allocateExtents is the number that an ALLOCATE may look at.
+	allocateExtents = 16 * requestExtents
 	// trimExtents is the number that a truncation drops at once. A job drops the others.
 	trimExtents = 64
-	// freeBlocks is the number of blocks whose freeing costs about as much as one extent.
-	freeBlocks = 4096
+	// freeBlocks and countBlocks are the numbers of blocks that cost about as much as one extent to
+	// free, and to count in a storage that has holes.
+	freeBlocks  = 4096
+	countBlocks = 16384
 )
 
 // mapper changes the blocks of a mapped file. It changes a block in place only if the block is in the
@@ -136,18 +140,25 @@ func (m *mapper) add(e extent) {
 // afford returns as much of the start of e as the budget allows to free or to share, and at least one
 // block.
 func (m *mapper) afford(e extent) extent {
-	owner := m.owner(e)
+	owner, before := m.owner(e), m.budget
 	m.budget--
-	if all := owner.storage.refs; m.paced && e.blocks() > freeBlocks && (e.blocks() != all || all != content.BlocksTo(owner.storage.size)) {
+	f, unit := owner.file(), uint64(countBlocks)
+	whole := e.blocks() == content.BlocksTo(f.Size)
+	cheap := whole || f.Unwritten == 0 && f.Blocks == content.BlocksTo(f.Size)
+	if m.paced {
+		unit, cheap = freeBlocks, whole && owner.storage.extra == 0
+	}
+	if !cheap && e.blocks() > unit {
 		data := m.tx.seekIn(owner, e, false)
-		e = e.clip(0, data+uint64(max(m.budget, 1))*freeBlocks)
-		m.budget -= int((e.end - data) / freeBlocks)
+		e = e.clip(0, data+uint64(max(m.budget, 1))*unit)
+		m.budget -= int((e.end - data) / unit)
 	}
 	limit := max(m.budget, 1)
 	shares := m.tx.shares(owner, e.stored(), limit)
 	if m.budget -= len(shares); len(shares) == limit {
 		e = e.clip(0, e.first+shares[limit-1].end-e.at)
 	}
+	m.tx.effort += before - m.budget
 	return e
 }
 
@@ -383,7 +394,7 @@ func (m *mapper) allocate(off, end uint64) (done bool) {
 	for first, last := off/blockBytes, content.BlocksTo(end); first < last && m.tx.recordsErrno() == OK; {
 		for _, p := range m.pieces(first, last, listPage) {
 			for first = p.end; m.taken(p.extent) < p.blocks(); {
-				if changes++; changes > requestExtents {
+				if changes, m.tx.effort = changes+1, m.tx.effort+1; changes > requestExtents {
 					return false
 				}
 				hole := p

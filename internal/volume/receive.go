@@ -170,6 +170,9 @@ func (in *receiver) setData(c *Change) *refusal {
 		return nil
 	}
 	n, errno := in.writableFile(n)
+	if errno == ErrFBig && in.t.Kind == TransferRollback { // it takes no new blocks
+		n, errno = in.existing(c.ID, TypeFile), OK
+	}
 	if errno == OK {
 		errno = in.BreakDelegations(n)
 	}
@@ -242,7 +245,7 @@ func (in *receiver) link(c *Change) *refusal {
 		return in.misfit(c, "has another entry of that name")
 	case n.Type != TypeDir && n.Nlink >= MaxLinks, n.Type == TypeDir && dir.Nlink >= MaxLinks:
 		return in.outcome(c, ErrMLink)
-	case n.Type == TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || n.Entries > 0 && in.checkNotBelow(n.Ino, dir) != OK):
+	case n.Type == TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || n.Entries > 0 && in.t.Kind == TransferReceive && in.checkNotBelow(n.Ino, dir) != OK):
 		return in.misfit(c, "would give a directory two names, or put it below itself")
 	}
 	if errno = in.BreakDelegations(n); errno == OK {

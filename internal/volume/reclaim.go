@@ -172,6 +172,10 @@ func (w *worker) sweep(k jobKey, cookie *uint64) (done bool) {
 		if n, errno = w.inode(k.id); errno != OK || !done {
 			return false
 		}
+		if n.Entries > 0 { // a client that had its handle has added some
+			*cookie = 0
+			return false
+		}
 	}
 	w.dispose(n)
 	return true

@@ -80,6 +80,9 @@ func (tx *Tx) rollback(c *Rollback) *refusal {
 	if r = cmp.Or(r, ds.hasRoom(&c.Undo), tx.settled(ds, tx.counting())); r != nil {
 		return r
 	}
+	if ds.Merged > s.index {
+		return refuse(ErrConflict, "snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove them: copy the files that you need from %s instead", s.Name, ds.Path, SnapshotDir)
+	}
 	for _, inner := range tx.allDatasets() {
 		if IsBelow(inner.Path, ds.Path) && inner.Created > s.index && !tx.sameParents(inner, ds, s) {
 			return refuse(ErrConflict, "the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: copy the files that you need from %s instead", inner.Path, s.Name, SnapshotDir)

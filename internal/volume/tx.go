@@ -46,6 +46,7 @@ type Tx struct {
 	xattrs      map[xattrID][]byte        // nil: gone
 	datasets    map[Ino]*dataset          // nil: gone
 	counters    map[counterKey]Usage
+	effort      int         // the records that mappers have changed or looked at
 	working     *bool       // the new value of Volume.HasWork, if it is known
 	batch       store.Batch // everything else
 	exports     []Export
@@ -113,6 +114,7 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	clear(tx.counters)
 	tx.records.Reset(v.store)
 	tx.internal, tx.working = e.Kind != EntryCall && e.Kind != EntryCommand, nil
+	tx.effort = 0
 	tx.blocks.Begin(v.store, v.packs, index, v.missing.Load())
 	tx.blocks.OnWrite = v.onWrite
 	tx.batch.Reset()

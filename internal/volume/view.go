@@ -150,6 +150,9 @@ func (tx *Tx) virtualInode(ino Ino, gen uint32) (*Inode, Errno) {
 	if n == nil {
 		return nil, cmp.Or(tx.recordsErrno(), ErrStale)
 	}
+	if _, inner := tx.Handles().Inner(record.Ino); inner && record.Ino != record.dataset && !tx.internal {
+		return nil, ErrAccess // it has been exported since, perhaps to fewer clients
+	}
 	if n.Type != TypeDir {
 		if n.Gen = randomGeneration(s.index, record.Ino); gen != 0 && gen != n.Gen {
 			return nil, ErrStale

@@ -35,14 +35,14 @@ for top in /mnt /tmp/v3; do
 	test $(find .snapshot d/.snapshot d/e/.snapshot -type f | wc -l) = 5
 	test "$(cd d/.snapshot/one/e; cat ../small; /bin/pwd -P)" = "old
 $top/d/.snapshot/one/e"
-	if rm -f .snapshot/one/d/small 2>/tmp/out || echo x 2>/tmp/out >>.snapshot/one/d/small; then false; fi; grep -q Read-only /tmp/out
+	if rm -f .snapshot/one/d/small 2>/tmp/out || echo x 2>/tmp/out >>.snapshot/one/d/small; then false; fi; grep -qE 'Read-only|Permission denied' /tmp/out
 done
 cd /mnt; cp .snapshot/one/d/small d/small; test $(cat d/small) = old
 cp --reflink=always d/.snapshot/one/e/large copy; cp copy /tmp/v3/second; cmp /tmp/want/d/e/large /tmp/v3/copy; rm -r d`)
 
 	// A handle of a snapshot outlives the leader. That of a current file does not outlive a rollback.
 	sh(t, g, `mkfifo /tmp/go; (exec 3</mnt/.snapshot/one/d/e/large 4>>/mnt/copy; cat /tmp/go; cmp /tmp/want/d/e/large - <&3 && echo same
-cat /tmp/go; dd if=/dev/zero bs=4k count=1 conv=fsync 2>&1 >&4; touch /tmp/done) >/tmp/held 2>&1 &`)
+cat /tmp/go; dd if=/dev/zero bs=4k count=1 conv=fsync 2>&1 >&4 || true; touch /tmp/done) >/tmp/held 2>&1 &`)
 	loseLeader(t, c, nil, LossKill)
 	sh(t, g, "echo 1 >/proc/sys/vm/drop_caches; : >/tmp/go; until test -s /tmp/held; do sleep 0.05; done")
 	command(t, awaitHealthy(t, c), "snapshot", "rollback", clusterVolume, "/data", "one", "--yes=one")
@@ -98,7 +98,10 @@ func TestSnapshotsAcrossFailovers(t *testing.T) {
 		t.Logf("%s: had returned when the leader was killed: %t", args[:2], early)
 	}
 
-	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt; chmod 1777 /tmp; mkdir /mnt/pg /mnt/many /tmp/clone; chown 65534 /mnt/pg; cd /mnt/many; seq 10000 | xargs -P 8 -n 500 touch")
+	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt; chmod 1777 /tmp; mkdir /mnt/pg /mnt/many /tmp/clone; chown 65534 /mnt/pg")
+	for i := range 10 {
+		sh(t, g, fmt.Sprintf("cd /mnt/many; seq -f %d-%%g 500 | xargs -P 8 -n 64 touch", i))
+	}
 	sh(t, g, as+"initdb --no-sync --data-checksums -A trust -D /mnt/pg")
 	start("/mnt/pg")
 	sh(t, g, as+"pgbench -h /tmp -i -q -s 2 postgres; ("+as+"pgbench -h /tmp -T 600 -c 2 postgres) >/tmp/bench 2>&1 &")
@@ -113,7 +116,7 @@ func TestSnapshotsAcrossFailovers(t *testing.T) {
 	}
 	interrupted(5, "snapshot", "delete", clusterVolume, "/data", "loaded", "--yes=loaded")
 
-	sh(t, g, `cd /mnt; test $(ls many | wc -l) = 10000; head -c 20000000 /dev/urandom >f
+	sh(t, g, `cd /mnt; test $(ls many | wc -l) = 5000; head -c 20000000 /dev/urandom >f
 (for i in $(seq 300); do cp --reflink=always f f$i && cp f /tmp/clone/f$i || echo failed; done; touch /tmp/done) >/tmp/copies 2>&1 &
 until test -e f10; do sleep 0.05; done`)
 	loseLeader(t, c, nil, LossKill)

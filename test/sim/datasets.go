@@ -160,14 +160,14 @@ func (a *administrator) applied(entry, reply []byte) {
 
 // check compares the snapshots and clones of a replica with the model. Unless the replica is known to
 // be intact and up to date, it skips what cannot be read, and the clones.
-func (a *administrator) check(who string, v *volume.Volume, intact bool) {
+func (a *administrator) check(replica string, v *volume.Volume, intact bool) {
 	compare := func(p string, want listing) {
 		got, ok := list(v, p)
 		if ok {
 			a.w.stats.Compared++
 		}
 		if ok && !maps.Equal(got, want) || !ok && intact {
-			a.w.fail("%s has other files in %s than it should at index %d", who, p, v.Applied())
+			a.w.fail("%s has other files in %s than it should at index %d", replica, p, v.Applied())
 		}
 	}
 	for _, p := range slices.Sorted(maps.Keys(a.snapshots)) {
@@ -187,7 +187,7 @@ func (a *administrator) check(who string, v *volume.Volume, intact bool) {
 		return
 	}
 	if err := v.Audit(); err != nil {
-		a.w.fail("%s has inconsistent records: %v", who, err)
+		a.w.fail("%s has inconsistent records: %v", replica, err)
 	}
 }
 

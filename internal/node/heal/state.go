@@ -54,8 +54,8 @@ func (s *state) scrubDue(now time.Time) bool {
 // LostFile is a file with blocks that no replica could supply.
 type LostFile struct {
 	Ino  volume.Ino
-	Path string // "" if it is not known
-	// Offset is the first lost byte, and Bytes is the number of lost bytes that are known.
+	Path string // "" if it is not known; see volume.Volume.Holders
+	// Offset is the first lost byte, unless the file has shared blocks, and Bytes is the number of lost bytes that are known.
 	Offset, Bytes uint64
 }
 
@@ -243,9 +243,10 @@ func (h *Healer) nameLost(ctx context.Context) {
 			inos = append(inos, f.Ino)
 		}
 	}
+	blocks := slices.DeleteFunc(slices.Clone(h.state.Lost), func(r content.Range) bool { return !slices.Contains(inos, volume.Ino(r.File)) })
 	h.mu.Unlock()
 	if len(inos) > 0 {
-		found, err := h.Volume.Paths(ctx, inos)
+		found, err := h.Volume.Holders(ctx, blocks)
 		if err := cmp.Or(err, ctx.Err()); err != nil {
 			h.Log.Warn("failed to find the names of damaged files", "err", err)
 			return
