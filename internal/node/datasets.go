@@ -119,7 +119,6 @@ func leaderStep[O, T any](n *Node, routes *[]apiserver.Route, name string, f fun
 	}
 }
 
-
 // refusalOf gives the error of a step its HTTP status.
 func refusalOf(err error) error {
 	for kind, status := range map[error]int{

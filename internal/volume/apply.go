@@ -16,9 +16,9 @@ import (
 var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or version; this program is too old")
 
 // Apply executes the entry at Applied()+1 and returns the RPC reply record, the argument of
-// Outcome, or nil if the entry has no reply. An error means that this replica cannot continue (for example, after a disk failure),
-// never that the request failed. An empty entry (internal to Raft) only advances Applied. entry is
-// not retained.
+// Outcome, or nil if the entry has no reply. An error means that this replica cannot continue (for
+// example, after a disk failure), never that the request failed. An empty entry (internal to Raft)
+// only advances Applied. entry is not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	v.applyMu.Lock()
 	defer v.applyMu.Unlock()

@@ -9,8 +9,8 @@ import (
 )
 
 // Audit recomputes every total and reference count from the records, and verifies that they form a
-// file system with consistent snapshots. It holds off Apply and keeps all extents in memory, so it is
-// meant for tests.
+// file system with consistent snapshots. It holds off Apply and keeps all extents in memory, so it
+// is meant for tests.
 func (v *Volume) Audit() error {
 	return v.inspect(func(tx *Tx) error {
 		c, err := checkStructure(v.store, v.hash)

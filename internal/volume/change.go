@@ -29,8 +29,8 @@ const (
 	ChangeZero ChangeKind = 3
 	// ChangeUnlink removes Name from the directory ID.
 	ChangeUnlink ChangeKind = 4
-	// ChangeLink adds Name for the file Child to the directory ID. Child must exist, and must have no
-	// other name if it is a directory.
+	// ChangeLink adds Name for the file Child to the directory ID. Child must exist, and must have
+	// no other name if it is a directory.
 	ChangeLink ChangeKind = 5
 	// ChangeGone says that the file ID no longer exists. Its names, and its entries if it is a
 	// directory, are removed by other changes. A transfer drops all files without a name anyway.

@@ -8,9 +8,9 @@ import (
 // CloneBlockBytes is the alignment that CloneRange requires.
 const CloneBlockBytes = blockBytes
 
-// CloneRange makes the length bytes of dst at dstOff share the data of src at srcOff, which may be in
-// a snapshot (RFC 7862 section 15.13). A length of 0 extends to the end of src. The caller must check
-// permissions; c is used as in Write.
+// CloneRange makes the length bytes of dst at dstOff share the data of src at srcOff, which may be
+// in a snapshot (RFC 7862 section 15.13). A length of 0 extends to the end of src. The caller must
+// check permissions; c is used as in Write.
 //
 // It returns ErrInval for ranges that overlap or exceed src. It returns ErrNotSupp for a range that
 // does not consist of whole blocks, apart from the ends of both files, or that has too many extents
@@ -109,7 +109,8 @@ func (tx *Tx) usedIn(n *Inode, first, blocks uint64) (bytes uint64) {
 	return bytes
 }
 
-// shareBlocks replaces blocks of the file dst by those of src. It returns an unpublished copy of dst.
+// shareBlocks replaces blocks of the file dst by those of src. It returns an unpublished copy of
+// dst.
 func (tx *Tx) shareBlocks(dst Ino, to uint64, src *Inode, from, blocks uint64) (*Inode, Errno) {
 	record, errno := tx.record(src.Ino.real())
 	if errno != OK {

@@ -163,11 +163,11 @@ func direntKey(dir Ino, cookie uint64) []byte {
 	return k
 }
 
-// An inode record starts with version u8, flags u8, type u8, more flags u8 and the fixed fields in the
-// order that encodeInode writes them. Depending on the flags, these are followed by the verifier,
-// the sizes of the extended attributes (two u32), the quiet index (u64) and the number of unwritten
-// blocks (u64), and then by the uvarints that the second flags select. The record ends with the
-// symlink target.
+// An inode record starts with version u8, flags u8, type u8, more flags u8 and the fixed fields in
+// the order that encodeInode writes them. Depending on the flags, these are followed by the
+// verifier, the sizes of the extended attributes (two u32), the quiet index (u64) and the number of
+// unwritten blocks (u64), and then by the uvarints that the second flags select. The record ends
+// with the symlink target.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8

@@ -27,7 +27,8 @@ type Command struct {
 type SnapshotSpec struct {
 	// Name is the snapshot's directory in .snapshot. See CheckSnapshotName.
 	Name string `json:"name"`
-	// ID identifies the snapshot in all clusters and backups. It must be random, and at most 64 bytes.
+	// ID identifies the snapshot in all clusters and backups. It must be random, and at most 64
+	// bytes.
 	ID string `json:"id"`
 	// Owner names the schedule, backup or mirror that manages the snapshot, or is empty.
 	Owner string `json:"owner,omitempty"`
@@ -63,8 +64,8 @@ type LockSnapshot struct {
 type Rollback struct {
 	Path string `json:"path"`
 	Name string `json:"name"`
-	// Undo is the snapshot of the state before the rollback. Its ID is required, and becomes that of
-	// the transfer. If it has no name, it is hidden and deleted at the end.
+	// Undo is the snapshot of the state before the rollback. Its ID is required, and becomes that
+	// of the transfer. If it has no name, it is hidden and deleted at the end.
 	Undo SnapshotSpec `json:"undo"`
 }
 

@@ -170,8 +170,8 @@ func (tx *Tx) writeInline(n *Inode, off uint64, data []byte) Errno {
 	return OK
 }
 
-// resize truncates or extends n, which must be an unpublished copy. It must not be extended while it
-// is being trimmed.
+// resize truncates or extends n, which must be an unpublished copy. It must not be extended while
+// it is being trimmed.
 func (tx *Tx) resize(n *Inode, size uint64) {
 	switch {
 	case size == n.Size:

@@ -444,8 +444,8 @@ func (s *site) mirrorTo(to *site, base, target string, stop func() bool) {
 	}
 }
 
-// TestMirrorIsReversed promotes a mirror in the middle of a transfer, and then makes its source follow
-// it.
+// TestMirrorIsReversed promotes a mirror in the middle of a transfer, and then makes its source
+// follow it.
 func TestMirrorIsReversed(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	b.random = 1 << 40
@@ -486,7 +486,8 @@ func TestMirrorIsReversed(t *testing.T) {
 	check(t, errors.Join(a.v.Audit(), b.v.Audit()))
 }
 
-// TestSharedBlocksAreRepaired damages blocks that only a snapshot and a clone of a removed file have.
+// TestSharedBlocksAreRepaired damages blocks that only a snapshot and a clone of a removed file
+// have.
 func TestSharedBlocksAreRepaired(t *testing.T) {
 	s, other := newSite(t), newSite(t)
 	s.export("/x")
@@ -615,7 +616,8 @@ func FuzzBatch(f *testing.F) {
 	})
 }
 
-// TestEmptiedStorageIsRemoved gives a replica an empty storage by an image, and then removes the file.
+// TestEmptiedStorageIsRemoved gives a replica an empty storage by an image, and then removes the
+// file.
 func TestEmptiedStorageIsRemoved(t *testing.T) {
 	s, follower := newSite(t), newSite(t)
 	s.export("/x")

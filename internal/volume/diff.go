@@ -27,9 +27,9 @@ type Difference struct {
 	OldPath string // DiffRenamed only
 }
 
-// Diff returns up to limit differences between two snapshots, given by name, sorted by path. If to is
-// empty, it stands for the current files. more reports whether others were left out. A directory is
-// modified only if its owner, mode or extended attributes are.
+// Diff returns up to limit differences between two snapshots, given by name, sorted by path. If to
+// is empty, it stands for the current files. more reports whether others were left out. A directory
+// is modified only if its owner, mode or extended attributes are.
 func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []Difference, more bool, err error) {
 	c := comparison{limit: limit}
 	d := differ{emit: c.add}

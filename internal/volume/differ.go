@@ -10,9 +10,9 @@ import (
 
 // differ produces the changes between two snapshots of a dataset, a few at a time.
 //
-// With a base, it makes two passes over the inodes that have changed between the snapshots. The first
-// removes names and the second adds them, so that a directory never has two and no cycle arises.
-// Without a base, it walks the tree.
+// With a base, it makes two passes over the inodes that have changed between the snapshots. The
+// first removes names and the second adds them, so that a directory never has two and no cycle
+// arises. Without a base, it walks the tree.
 type differ struct {
 	tx           *Tx
 	ds           *dataset
@@ -20,11 +20,11 @@ type differ struct {
 	at           cursor
 	// budget is the number of records that may still be read or changed.
 	budget int
-	// emit takes a change, or returns false if the change must wait. It may shorten a ChangeData that
-	// has a source to whole blocks.
+	// emit takes a change, or returns false if the change must wait. It may shorten a ChangeData
+	// that has a source to whole blocks.
 	emit func(c *Change) bool
-	// sent is not nil if data is copied rather than shared. Holes are then left out, and it lists the
-	// files with several names that need not be sent again.
+	// sent is not nil if data is copied rather than shared. Holes are then left out, and it lists
+	// the files with several names that need not be sent again.
 	sent    map[Ino]bool
 	refused *refusal
 }
@@ -33,7 +33,8 @@ type differ struct {
 type cursor struct {
 	pass uint64
 	ino  Ino
-	// part is what remains to be done for the current file. pos is the block or the cookie within it.
+	// part is what remains to be done for the current file. pos is the block or the cookie within
+	// it.
 	part, pos uint64
 	// stack holds the directories of a walk, with the cookie of the current entry.
 	stack []direntID
@@ -273,8 +274,8 @@ func (d *differ) entries(kind ChangeKind, dir, other *Inode) (done bool) {
 	return true
 }
 
-// blocks emits the changes of the data from a, which may be nil, to b. Shared blocks never change, so
-// it compares their addresses.
+// blocks emits the changes of the data from a, which may be nil, to b. Shared blocks never change,
+// so it compares their addresses.
 func (d *differ) blocks(id FileID, a, b *Inode) (done bool) {
 	end := content.BlocksTo(b.Size)
 	for d.at.pos < end {

@@ -27,8 +27,9 @@
 //
 // # Datasets
 //
-// Each export is a Dataset with its own usage, quotas and snapshots. DESIGN.md explains how snapshots
-// and clones share records and blocks, and how Volume.Send and a Batch move them between volumes.
+// Each export is a Dataset with its own usage, quotas and snapshots. DESIGN.md explains how
+// snapshots and clones share records and blocks, and how Volume.Send and a Batch move them between
+// volumes.
 //
 // # Determinism
 //

@@ -9,9 +9,9 @@ import (
 	"holdfast/internal/volume/content"
 )
 
-// storage describes the blocks that package content keeps under the number of a mapped file. Extents
-// of any file or snapshot may refer to them. New blocks are added at the end, so the address of a
-// block stands for its content for as long as the block is shared.
+// storage describes the blocks that package content keeps under the number of a mapped file.
+// Extents of any file or snapshot may refer to them. New blocks are added at the end, so the
+// address of a block stands for its content for as long as the block is shared.
 type storage struct {
 	size, blocks uint64 // see content.File
 	// refs is the total length of the extents that refer to the storage. extra is the part of that
@@ -74,7 +74,8 @@ func (tx *Tx) decodeExtent(k versionKey, born uint64, body []byte) (e extent, ok
 	return e, true
 }
 
-// liveExtents returns up to limit current extents of a mapped file that overlap [first, end), whole.
+// liveExtents returns up to limit current extents of a mapped file that overlap [first, end),
+// whole.
 func (tx *Tx) liveExtents(ino Ino, first, end uint64, limit int) (found []extent) {
 	tx.scanVersions(versionKey{ino, liveEpoch, versionExtent, first + 1}, versionKey{ino, liveEpoch, versionExtent + 1, 0}, func(k versionKey, born uint64, body []byte) bool {
 		e, ok := tx.decodeExtent(k, born, body)
@@ -168,8 +169,8 @@ func (tx *Tx) storageOf(e extent) *Inode {
 // allowed.
 const maxSeekExtents = 4096
 
-// seekBlock returns the first block of n from first on that is a hole if hole is true, or that holds
-// data if it is false, or else the end of the file.
+// seekBlock returns the first block of n from first on that is a hole if hole is true, or that
+// holds data if it is false, or else the end of the file.
 func (tx *Tx) seekBlock(n *Inode, first uint64, hole bool) uint64 {
 	end := content.BlocksTo(n.Size)
 	if f := n.file(); !n.mapped && n.view == nil {
@@ -199,7 +200,8 @@ func (tx *Tx) seekBlock(n *Inode, first uint64, hole bool) uint64 {
 	return end
 }
 
-// share says that count more extents than one refer to each of the blocks [first, end) of a storage.
+// share says that count more extents than one refer to each of the blocks [first, end) of a
+// storage.
 type share struct{ first, end, count uint64 }
 
 func (s share) key(ino Ino) []byte { return versionKey{ino, liveEpoch, versionShare, s.end}.encode() }
@@ -222,8 +224,8 @@ func (tx *Tx) shares(owner *Inode, r content.Range, limit int) (found []share) {
 	return found
 }
 
-// recount adds one reference to each block of r if add is set, and otherwise removes one. It returns
-// the blocks that have none left. owner must be an unpublished copy.
+// recount adds one reference to each block of r if add is set, and otherwise removes one. It
+// returns the blocks that have none left. owner must be an unpublished copy.
 func (tx *Tx) recount(owner *Inode, r content.Range, add bool) (unused []content.Range) {
 	var after []share
 	note := func(first, end, count uint64) {

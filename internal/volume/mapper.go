@@ -21,8 +21,8 @@ const (
 	countBlocks = 16384
 )
 
-// mapper changes the blocks of a mapped file. It changes a block in place only if the block is in the
-// file's own storage, and no snapshot or other extent refers to it.
+// mapper changes the blocks of a mapped file. It changes a block in place only if the block is in
+// the file's own storage, and no snapshot or other extent refers to it.
 type mapper struct {
 	tx *Tx
 	n  *Inode
@@ -137,8 +137,8 @@ func (m *mapper) add(e extent) {
 	m.set(e)
 }
 
-// afford returns as much of the start of e as the budget allows to free or to share, and at least one
-// block.
+// afford returns as much of the start of e as the budget allows to free or to share, and at least
+// one block.
 func (m *mapper) afford(e extent) extent {
 	owner, before := m.owner(e), m.budget
 	m.budget--
@@ -225,8 +225,8 @@ type piece struct {
 	changes int
 }
 
-// pieces divides the blocks from first on into pieces. They reach end unless there are more than limit
-// extents.
+// pieces divides the blocks from first on into pieces. They reach end unless there are more than
+// limit extents.
 func (m *mapper) pieces(first, end uint64, limit int) (all []piece) {
 	extents := m.tx.liveExtents(m.n.Ino, first, end, limit)
 	for _, whole := range extents {
@@ -266,8 +266,9 @@ func (m *mapper) needs(first, end uint64) (used, space uint64) {
 	return used, space
 }
 
-// change calls fn with the file's storage and the offset of p there, after giving p new blocks unless
-// they are the file's own. The new blocks are holes, and fn must extend the storage into the last.
+// change calls fn with the file's storage and the offset of p there, after giving p new blocks
+// unless they are the file's own. The new blocks are holes, and fn must extend the storage into the
+// last.
 func (m *mapper) change(p piece, fn func(f *content.File, off uint64)) {
 	n := m.n
 	if !p.own {

@@ -114,9 +114,10 @@ func nameIn(meta store.MetaSnapshot, dir, ino Ino) (name string, err error) {
 // maxHolders is the number of files that Holders names for one storage.
 const maxHolders = 8
 
-// Holders says what needs the given blocks, for each storage that they are in. That is the path of a
-// file, unless the blocks are or were shared. It is then a list of files and of exports whose snapshots
-// have them. Like Paths, it may read all metadata, and returns what it has found when ctx is canceled.
+// Holders says what needs the given blocks, for each storage that they are in. That is the path of
+// a file, unless the blocks are or were shared. It is then a list of files and of exports whose
+// snapshots have them. Like Paths, it may read all metadata, and returns what it has found when ctx
+// is canceled.
 func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[Ino]string, error) {
 	files, datasets := map[Ino][]Ino{}, map[Ino][]string{}
 	var shared []content.Range

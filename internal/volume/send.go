@@ -8,20 +8,20 @@ import (
 // SendOptions are the arguments of Volume.Send.
 type SendOptions struct {
 	Path string
-	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the changes
-	// start from nothing.
+	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the
+	// changes start from nothing.
 	Base, Target string
 	// Cursor is that of an earlier batch for the same snapshots, from any replica, or nil.
 	Cursor []byte
-	// Repair is called for blocks that this replica cannot deliver. If it returns nil, they are read
-	// again.
+	// Repair is called for blocks that this replica cannot deliver. If it returns nil, they are
+	// read again.
 	Repair func(ctx context.Context, e *BlockError) error
 }
 
-// Send yields the changes between two snapshots in batches, each with the cursor that follows it. It
-// yields at least one batch, which may be empty. A batch is valid only during the call. The work is
-// proportional to the changed files and directories. If a snapshot is deleted meanwhile, the error
-// wraps ErrNotFound.
+// Send yields the changes between two snapshots in batches, each with the cursor that follows it.
+// It yields at least one batch, which may be empty. A batch is valid only during the call. The work
+// is proportional to the changed files and directories. If a snapshot is deleted meanwhile, the
+// error wraps ErrNotFound.
 //
 // The ChangeInode of a file precedes its data and its new names. Without a Base, the order is depth
 // first, and a file with several names may be sent again after a resumption.

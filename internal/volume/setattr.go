@@ -141,8 +141,8 @@ func modeAfter(c *Cred, n *Inode, a *SetAttr) uint32 {
 	return mode
 }
 
-// checkSetAttrQuota checks a new size and a new group. As in Linux, the superuser may give a file to
-// a user or a group that has no space for it.
+// checkSetAttrQuota checks a new size and a new group. As in Linux, the superuser may give a file
+// to a user or a group that has no space for it.
 func (tx *Tx) checkSetAttrQuota(c *Cred, n *Inode, a *SetAttr) Errno {
 	if a.GID != nil && *a.GID != n.GID && c != nil && c.UID != 0 {
 		if q := tx.quota(n); q != nil && tx.exceeds(q, ownerKey(n.dataset, Group, *a.GID), n.usage()) {

@@ -60,8 +60,8 @@ func (d diskSite) settle(b *testing.B, what string) {
 	b.ReportMetric(longest.Seconds()*1e3, what+"-longest-step-ms")
 }
 
-// BenchmarkManySnapshots reads and writes a file of 64 MiB, of which 8 blocks were overwritten before
-// each snapshot. The case without snapshots has had the same writes.
+// BenchmarkManySnapshots reads and writes a file of 64 MiB, of which 8 blocks were overwritten
+// before each snapshot. The case without snapshots has had the same writes.
 func BenchmarkManySnapshots(b *testing.B) {
 	const blocks = 16 << 10
 	for _, snapshots := range []int{0, 1000} {

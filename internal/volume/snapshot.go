@@ -26,7 +26,8 @@ type Snapshot struct {
 	// Usage is that of the dataset at the time.
 	Usage Usage
 	// UniqueBytes is the space that deleting this snapshot alone would free, and CumulativeBytes
-	// the space that deleting it and all older ones would free. Both include data that clones share.
+	// the space that deleting it and all older ones would free. Both include data that clones
+	// share.
 	UniqueBytes, CumulativeBytes uint64
 }
 
@@ -245,7 +246,8 @@ func (tx *Tx) lockSnapshot(c *LockSnapshot) *refusal {
 
 func formatTime(ns int64) string { return time.Unix(0, ns).UTC().Format(time.RFC3339) }
 
-// mayDelete checks that a snapshot is not locked, and that no other dataset is being cloned from it.
+// mayDelete checks that a snapshot is not locked, and that no other dataset is being cloned from
+// it.
 func (tx *Tx) mayDelete(ds *dataset, s *snapshot) (r *refusal) {
 	if s.LockedUntil > tx.now {
 		return refuse(ErrConflict, "snapshot %s of %s is locked until %s", s.Name, ds.Path, formatTime(s.LockedUntil))

@@ -35,8 +35,8 @@ type Transfer struct {
 // transfer is the record of a Transfer.
 type transfer struct {
 	Transfer
-	// A rollback or a clone applies the changes between the snapshots with the indexes Base and Target
-	// of the dataset Source.
+	// A rollback or a clone applies the changes between the snapshots with the indexes Base and
+	// Target of the dataset Source.
 	Source Ino    `json:"source,omitempty"`
 	Base   uint64 `json:"base,omitempty"`
 	Target uint64 `json:"target,omitempty"`
@@ -53,8 +53,8 @@ func (ds *dataset) idle() *refusal {
 	return nil
 }
 
-// repeats reports whether the transfer with the given ID is running or was the last to end. ds may be
-// nil.
+// repeats reports whether the transfer with the given ID is running or was the last to end. ds may
+// be nil.
 func (ds *dataset) repeats(id string) bool {
 	return ds != nil && (ds.LastTransfer == id || ds.Transfer != nil && ds.Transfer.ID == id)
 }
@@ -92,8 +92,8 @@ func (tx *Tx) rollback(c *Rollback) *refusal {
 	return nil
 }
 
-// sameParents reports whether the directories of ds above a nested dataset were in the same places in a
-// snapshot, and the name of the nested dataset was free.
+// sameParents reports whether the directories of ds above a nested dataset were in the same places
+// in a snapshot, and the name of the nested dataset was free.
 func (tx *Tx) sameParents(inner, ds *dataset, s *snapshot) bool {
 	dir := tx.versionOf(ds.Root, ds.Root, &snapshot{index: s.index})
 	now, errno := tx.inode(ds.Root)
@@ -142,8 +142,8 @@ func (tx *Tx) abandon(ds *dataset) {
 	tx.startRollback(ds, ds.withIndex(ds.Matches), SnapshotSpec{ID: fmt.Sprint("abandon-", tx.index)})
 }
 
-// emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files and
-// no snapshots.
+// emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files
+// and no snapshots.
 func (tx *Tx) emptyDataset(path string) (*dataset, *refusal) {
 	if err := checkPath(path); err != nil {
 		return nil, refuse(ErrBadCommand, "%v", err)
@@ -240,7 +240,8 @@ func (tx *Tx) beginTransfer(c *BeginTransfer) *refusal {
 	return nil
 }
 
-// receivingAt returns the dataset that is receiving the transfer id, if that is at the given cursor.
+// receivingAt returns the dataset that is receiving the transfer id, if that is at the given
+// cursor.
 func (tx *Tx) receivingAt(path, id string, cursor []byte) (*dataset, *refusal) {
 	switch ds, r := tx.datasetAt(path); {
 	case r != nil:

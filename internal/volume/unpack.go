@@ -97,6 +97,6 @@ func (u *unpacker) free(ctx context.Context) error {
 	return err
 }
 
-// Plain reports whether the object with the number of n is a copy of the file after Unpack. Otherwise
-// n is inline, or shares or has shared blocks, and must be read with Tx.Read.
+// Plain reports whether the object with the number of n is a copy of the file after Unpack.
+// Otherwise n is inline, or shares or has shared blocks, and must be read with Tx.Read.
 func (n *Inode) Plain() bool { return n.hasBlocks() && !n.mapped && n.view == nil }

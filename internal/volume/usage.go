@@ -70,8 +70,8 @@ func (tx *Tx) hasSpace(bytes uint64) bool {
 // would not grow.
 func more(n *Inode, used uint64) uint64 { return max(used, n.Used) - n.Used }
 
-// needs returns the number of bytes by which writing or reserving [off, end) would raise n.Used, and
-// the space that writing it would take. That is more if some of the blocks are shared.
+// needs returns the number of bytes by which writing or reserving [off, end) would raise n.Used,
+// and the space that writing it would take. That is more if some of the blocks are shared.
 func (tx *Tx) needs(n *Inode, off, end uint64) (used, space uint64) {
 	if n.mapped {
 		m := tx.mapper(n)

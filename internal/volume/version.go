@@ -22,8 +22,8 @@ const (
 // liveEpoch is the epoch of the current extents and shares.
 const liveEpoch = math.MaxUint64
 
-// versionKey is the key of a version. Every value starts with the uvarint index at which the version
-// was born.
+// versionKey is the key of a version. Every value starts with the uvarint index at which the
+// version was born.
 type versionKey struct {
 	ino Ino
 	// epoch is the index of the newest snapshot that sees the version.
@@ -54,9 +54,9 @@ func (tx *Tx) scanVersions(lo, hi versionKey, fn func(k versionKey, born uint64,
 	})
 }
 
-// scanEpochs calls fn for the versions of the inode and kind of from, in each epoch from that of from
-// on, except liveEpoch. In each, it starts at from.n and continues until fn returns false. seen is
-// the number of earlier calls for the epoch.
+// scanEpochs calls fn for the versions of the inode and kind of from, in each epoch from that of
+// from on, except liveEpoch. In each, it starts at from.n and continues until fn returns false.
+// seen is the number of earlier calls for the epoch.
 func (tx *Tx) scanEpochs(from versionKey, fn func(k versionKey, born uint64, body []byte, seen int) bool) {
 	for from.epoch != liveEpoch {
 		next, seen := uint64(liveEpoch), 0

@@ -5,13 +5,14 @@ import (
 	"slices"
 )
 
-// SnapshotDir is the name under which every directory of a dataset with snapshots offers its earlier
-// states. It is not listed, and a real entry of that name hides it.
+// SnapshotDir is the name under which every directory of a dataset with snapshots offers its
+// earlier states. It is not listed, and a real entry of that name hides it.
 const SnapshotDir = ".snapshot"
 
 // The number of an inode in SnapshotDir consists of virtualBit, the number of the snapshot, and the
-// number of the real inode. Protocols therefore keep its handles, file IDs and locks apart from those
-// of the current file without knowing of snapshots. The snapshot 0 stands for SnapshotDir itself.
+// number of the real inode. Protocols therefore keep its handles, file IDs and locks apart from
+// those of the current file without knowing of snapshots. The snapshot 0 stands for SnapshotDir
+// itself.
 const (
 	virtualBit        = 1 << 63
 	realBits          = 43
@@ -71,8 +72,8 @@ func (tx *Tx) shown(n *Inode) *snapshot {
 	return &snapshot{index: ds.Matches}
 }
 
-// version returns the version of an inode that a snapshot of its dataset sees, or nil. record is the
-// current one.
+// version returns the version of an inode that a snapshot of its dataset sees, or nil. record is
+// the current one.
 func (tx *Tx) version(record *Inode, s *snapshot) (n *Inode) {
 	if record.born > s.index {
 		// The versions of an inode follow each other, so only the first can be old enough.
@@ -116,9 +117,9 @@ func (tx *Tx) versionOf(dataset, ino Ino, s *snapshot) *Inode {
 	return tx.version(record, s)
 }
 
-// A directory of a snapshot can be reached through the SnapshotDir of each of its ancestors. Clients
-// cannot cope with a directory that has several paths, so it has another handle for each: its
-// generation names the ancestor, the anchor.
+// A directory of a snapshot can be reached through the SnapshotDir of each of its ancestors.
+// Clients cannot cope with a directory that has several paths, so it has another handle for each:
+// its generation names the ancestor, the anchor.
 func anchorOf(ino Ino) uint32 { return max(uint32(ino.real()), 1) }
 
 // anchorFor returns the generation under which dir refers to its entry or its parent.
@@ -226,8 +227,8 @@ func (tx *Tx) readView(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof
 	return true, OK
 }
 
-// entryPage returns the entries of a directory in a snapshot with cookies from lo up to next, which is
-// at most hi. It reads at most limit records from each epoch. Nested datasets are left out.
+// entryPage returns the entries of a directory in a snapshot with cookies from lo up to next, which
+// is at most hi. It reads at most limit records from each epoch. Nested datasets are left out.
 func (tx *Tx) entryPage(dir *Inode, lo, hi uint64, limit int) (entries []DirEntry, next uint64) {
 	s, next := dir.view.snapshot, hi
 	add := func(cookie uint64, d *dirent, seen int) bool {

@@ -7,8 +7,8 @@ import "cmp"
 type jobKind uint8
 
 const (
-	// jobTrim drops the extents beyond the end of the file dataset. It comes first, because writes to
-	// that file wait for it.
+	// jobTrim drops the extents beyond the end of the file dataset. It comes first, because writes
+	// to that file wait for it.
 	jobTrim     jobKind = 0
 	jobReclaim  jobKind = 1 // frees or passes on the versions of the deleted snapshot n
 	jobAssign   jobKind = 2 // empties the dataset's queueAssign

@@ -40,7 +40,8 @@ done
 cd /mnt; cp .snapshot/one/d/small d/small; test $(cat d/small) = old
 cp --reflink=always d/.snapshot/one/e/large copy; cp copy /tmp/v3/second; cmp /tmp/want/d/e/large /tmp/v3/copy; rm -r d`)
 
-	// A handle of a snapshot outlives the leader. That of a current file does not outlive a rollback.
+	// A handle of a snapshot outlives the leader. That of a current file does not outlive a
+	// rollback.
 	sh(t, g, `mkfifo /tmp/go; (exec 3</mnt/.snapshot/one/d/e/large 4>>/mnt/copy; cat /tmp/go; cmp /tmp/want/d/e/large - <&3 && echo same
 cat /tmp/go; dd if=/dev/zero bs=4k count=1 conv=fsync 2>&1 >&4 || true; touch /tmp/done) >/tmp/held 2>&1 &`)
 	loseLeader(t, c, nil, LossKill)
@@ -53,8 +54,8 @@ cat /tmp/go; dd if=/dev/zero bs=4k count=1 conv=fsync 2>&1 >&4 || true; touch /t
 	checkEqual(t, c)
 }
 
-// TestSnapshotsAcrossFailovers kills the leader in the middle of each operation, and starts PostgreSQL
-// from a clone of a snapshot that was taken under load.
+// TestSnapshotsAcrossFailovers kills the leader in the middle of each operation, and starts
+// PostgreSQL from a clone of a snapshot that was taken under load.
 func TestSnapshotsAcrossFailovers(t *testing.T) {
 	long(t)
 	needPrograms(t, "mount.nfs", "setpriv")
@@ -78,7 +79,8 @@ func TestSnapshotsAcrossFailovers(t *testing.T) {
 		sh(t, g, as+"pg_ctl -w -D "+dir+" stop; "+as+"pg_checksums --check -D "+dir)
 		return got[0]
 	}
-	// interrupted runs a command, and kills the leader as soon as it has committed some more entries.
+	// interrupted runs a command, and kills the leader as soon as it has committed some more
+	// entries.
 	interrupted := func(entries uint64, args ...string) {
 		t.Helper()
 		leader := awaitHealthy(t, c)
@@ -127,8 +129,9 @@ until test -e f10; do sleep 0.05; done`)
 	checkEqual(t, c)
 }
 
-// TestSnapshotSpeed compares an export that has 1,000 snapshots with one that has none, in turns. One
-// file in each was written before the snapshots, and 8 blocks of another were overwritten before each.
+// TestSnapshotSpeed compares an export that has 1,000 snapshots with one that has none, in turns.
+// One file in each was written before the snapshots, and 8 blocks of another were overwritten
+// before each.
 func TestSnapshotSpeed(t *testing.T) {
 	long(t)
 	const size, block = 256 << 20, 4096
@@ -201,8 +204,8 @@ func TestSnapshotSpeed(t *testing.T) {
 	}
 }
 
-// TestSnapshotWaits measures the longest wait of a writer while a snapshot of a million files is taken,
-// and while it is deleted after those files.
+// TestSnapshotWaits measures the longest wait of a writer while a snapshot of a million files is
+// taken, and while it is deleted after those files.
 func TestSnapshotWaits(t *testing.T) {
 	long(t)
 	const dirs, files = 1000, 1000

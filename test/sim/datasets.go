@@ -24,7 +24,8 @@ const (
 	administerChance = 0.4
 	maxSnapshots     = 4 // of a dataset
 	maxClones        = 2
-	// batchBytes is the amount of data in a batch, because the simulated log takes only small entries.
+	// batchBytes is the amount of data in a batch, because the simulated log takes only small
+	// entries.
 	batchBytes = 16 << 10
 	opClone    = 71
 )
@@ -45,8 +46,8 @@ type administrator struct {
 	w      *World
 	rng    stream
 	serial int
-	// snapshots holds what each snapshot must show, by path and name. clones holds what each clone must
-	// show when no transfer is changing it.
+	// snapshots holds what each snapshot must show, by path and name. clones holds what each clone
+	// must show when no transfer is changing it.
 	snapshots map[string]map[string]listing
 	clones    map[string]listing
 	// takenAt holds the index of each snapshot of the export.
@@ -158,8 +159,8 @@ func (a *administrator) applied(entry, reply []byte) {
 	}
 }
 
-// check compares the snapshots and clones of a replica with the model. Unless the replica is known to
-// be intact and up to date, it skips what cannot be read, and the clones.
+// check compares the snapshots and clones of a replica with the model. Unless the replica is known
+// to be intact and up to date, it skips what cannot be read, and the clones.
 func (a *administrator) check(replica string, v *volume.Volume, intact bool) {
 	compare := func(p string, want listing) {
 		got, ok := list(v, p)
@@ -326,7 +327,8 @@ func (a *administrator) finish() {
 	}
 }
 
-// useSnapshot reads a file of a snapshot as a client, or clones a block of it into the current file.
+// useSnapshot reads a file of a snapshot as a client, or clones a block of it into the current
+// file.
 func (p *process) useSnapshot(then func()) {
 	w := p.c.w
 	name, f := w.admin.anySnapshot(exportPath), &w.oracle.tree.files[p.rng.IntN(len(w.oracle.tree.files))]

@@ -46,9 +46,9 @@ func opClone(c *compound) status {
 	return volume.ErrInval // after NFS4ERR_NOTSUPP, Linux would never try CLONE again on that mount
 }
 
-// opCopy is COPY (RFC 7862 section 15.2). It shares blocks as CLONE does, and may copy less than was
-// asked. Apply never reads file data, so a range that cannot be shared gets NFS4ERR_NOTSUPP, and the
-// client then copies it itself.
+// opCopy is COPY (RFC 7862 section 15.2). It shares blocks as CLONE does, and may copy less than
+// was asked. Apply never reads file data, so a range that cannot be shared gets NFS4ERR_NOTSUPP,
+// and the client then copies it itself.
 func opCopy(c *compound) status {
 	if c.a.source.remote {
 		return volume.ErrNotSupp

@@ -32,8 +32,8 @@ func opRead(c *compound) status {
 	return st
 }
 
-// opReadPlus is READ_PLUS (RFC 7862 section 15.10). It reports a hole only at the start of the range,
-// which spares the client the long ones and costs one lookup.
+// opReadPlus is READ_PLUS (RFC 7862 section 15.10). It reports a hole only at the start of the
+// range, which spares the client the long ones and costs one lookup.
 func opReadPlus(c *compound) status {
 	const contentData, contentHole = 0, 1
 	n, count, st := c.beginRead(48)

@@ -55,7 +55,8 @@ func (s *state) scrubDue(now time.Time) bool {
 type LostFile struct {
 	Ino  volume.Ino
 	Path string // "" if it is not known; see volume.Volume.Holders
-	// Offset is the first lost byte, unless the file has shared blocks, and Bytes is the number of lost bytes that are known.
+	// Offset is the first lost byte, unless the file has shared blocks, and Bytes is the number of
+	// lost bytes that are known.
 	Offset, Bytes uint64
 }
 

@@ -126,8 +126,8 @@ func (t *Txn) Fold(f *File, p Patch, data []byte) bool {
 }
 
 // AddPatch returns the record of a patch that has data at the offset at, laid over the patch in
-// record, which may be nil. If the result would cover the block, it returns the block instead. It is
-// for patches of shared blocks, which the caller stores.
+// record, which may be nil. If the result would cover the block, it returns the block instead. It
+// is for patches of shared blocks, which the caller stores.
 func AddPatch(record []byte, at uint64, data []byte) (merged, block []byte) {
 	p := new(patch)
 	walkPatch(record, p.put)

@@ -213,8 +213,8 @@ func (p *Plan) Patch(buf []byte) {
 	}
 }
 
-// Seek returns the first block in [first, end) that is a hole if hole is true, or that holds data if
-// it is false. It returns end if there is none. The blocks must lie within f.
+// Seek returns the first block in [first, end) that is a hole if hole is true, or that holds data
+// if it is false. It returns end if there is none. The blocks must lie within f.
 func (t *Txn) Seek(f *File, first, end uint64, hole bool) uint64 {
 	found := end
 	switch {
