@@ -455,8 +455,8 @@ func TestNodePort(t *testing.T) {
 	}
 }
 
-// TestBackup takes a backup under load and restores it as a second volume.
-func TestBackup(t *testing.T) {
+// TestSave saves a volume that has a snapshot under load, and restores it as a second volume.
+func TestSave(t *testing.T) {
 	long(t)
 	checkGoroutines(t)
 	c := newCluster(t, clusterOptions{}).startAll()
@@ -464,6 +464,12 @@ func TestBackup(t *testing.T) {
 	cl := c.mount("3", "/data")
 	content := bytes.Repeat([]byte("0123456789abcdef"), 32<<10)
 	c.mustWrite(cl, "f", content)
+	old := randomBytes(40 << 10)
+	c.mustWrite(cl, "9", old)
+	if _, err := c.nodes[0].api().CreateSnapshot(c.context(), "v", api.SnapshotRequest{Name: "s"}); err != nil {
+		t.Fatal(err)
+	}
+	c.mustWrite(cl, "9", content[:9000])
 	done, stop := make(chan error, 1), make(chan struct{})
 	go func() {
 		for i := 0; ; i++ {
@@ -515,6 +521,10 @@ func TestBackup(t *testing.T) {
 	defer restored.Close(c.context())
 	c.mustRead(restored, "f", content)
 	c.mustWrite(restored, "g", content)
+	if _, err := c.nodes[0].api().Rollback(c.context(), "w", api.RollbackRequest{Name: "s"}); err != nil {
+		t.Fatal(err)
+	}
+	c.mustRead(restored, "9", old)
 	await(t, testTimeout, func() bool {
 		s, err := c.nodes[0].api().Status(c.context(), false)
 		if err != nil {

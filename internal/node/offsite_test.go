@@ -357,6 +357,53 @@ func TestMirror(t *testing.T) {
 	b.equal()
 }
 
+// TestMirrorStartsOver deletes the snapshot of an unfinished transfer, first of the initial one and
+// then of a later one. Afterward, the mirror runs by itself.
+func TestMirrorStartsOver(t *testing.T) {
+	checkGoroutines(t)
+	a, b := newSite(t, oneDataNode), newSite(t, oneDataNode)
+	toB, onA, onB := b.behindWAN(), a.mount("3", "/data"), b.mount("3", "/data")
+	a.putSecret("b.pem", b.mirrorCertificate("a"))
+	b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
+	b.mustMirror(api.MirrorDemote)
+	source := []config.Mirror{{Export: "/data", To: toB.addresses, CertificateFile: "b.pem", Every: config.Duration(time.Hour)}}
+	const size = 3 << 20
+	for _, name := range []string{"first", "second"} {
+		a.mustWrite(onA, name, noise(size))
+		toB.budget.Store(size * 5 / 6)
+		a.setOffsite(nil, source)
+		if _, err := a.mirror(api.MirrorSync); err == nil {
+			t.Fatal("a transfer succeeded over a broken link")
+		}
+		if name == "first" {
+			_, err := b.mirror(api.MirrorPromote)
+			wantRefusal(t, "promoting half a copy", err, "not received a complete copy")
+		}
+		q := api.DeleteSnapshotOptions{Path: "/data", Name: slices.Max(a.snapshotDirs(onA))}
+		if _, err := a.nodes[0].api().DeleteSnapshots(a.context(), "v", q); err != nil {
+			t.Fatal(err)
+		}
+		if err := onA.Rename(a.context(), onA.Root(), name, onA.Root(), "renamed"); err != nil {
+			t.Fatal(err)
+		}
+		content := noise(size)
+		a.mustWrite(onA, "renamed", content)
+		toB.budget.Store(unlimited)
+		a.mustMirror(api.MirrorSync)
+		b.mustRead(onB, "renamed", content)
+		if _, _, err := onB.Lookup(b.context(), onB.Root(), name); !errors.Is(err, nfsclient.ErrNoEnt) {
+			t.Errorf("a file of the abandoned transfer: %v", err)
+		}
+	}
+	source[0].Every = config.Duration(time.Second)
+	a.setOffsite(nil, source)
+	a.mustMirror(api.MirrorSync)
+	a.mustWrite(onA, "later", []byte("later"))
+	written := time.Now()
+	b.awaitMirror("the next transfer", func(m *api.MirrorStatus) bool { return m.Newest.After(written) })
+	b.mustRead(onB, "later", []byte("later"))
+}
+
 func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {
 	c.t.Helper()
 	dir, _, err := cl.Lookup(c.context(), cl.Root(), volume.SnapshotDir)

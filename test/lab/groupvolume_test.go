@@ -198,6 +198,11 @@ func TestGroupVolume(t *testing.T) {
 	lockStep(t, g, "/mnt/old", "close")
 	unmount(t, g, "/mnt")
 
+	repository := filepath.Join(l.Dir, "repository")
+	mustAll(t, os.Mkdir(repository, 0o700), os.Chown(repository, 902, 902))
+	command(t, p.a, "backup", "set", clusterVolume, "job", "--repository", repository)
+	command(t, p.a, "backup", "run", clusterVolume)
+	command(t, p.b, "backup", "verify", clusterVolume)
 	backups := t.TempDir()
 	command(t, p.a, "volume", "save", clusterVolume, backups)
 	command(t, p.b, "restore", "again", backups, "--from", clusterVolume, "--group", "disk", "--address", groupAddr+"/24")
