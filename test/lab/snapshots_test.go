@@ -47,7 +47,7 @@ cat /tmp/go; dd if=/dev/zero bs=4k count=1 conv=fsync 2>&1 >&4 || true; touch /t
 	loseLeader(t, c, nil, LossKill)
 	sh(t, g, "echo 1 >/proc/sys/vm/drop_caches; : >/tmp/go; until test -s /tmp/held; do sleep 0.05; done")
 	command(t, awaitHealthy(t, c), "snapshot", "rollback", clusterVolume, "/data", "one", "--yes=one")
-	held := sh(t, g, `: >/tmp/go; until test -e /tmp/done; do sleep 0.05; done; cat /tmp/held; diff -r /tmp/want/d /mnt/d; umount /mnt /tmp/v3`)
+	held := sh(t, g, `: >/tmp/go; until test -e /tmp/done; do sleep 0.05; done; cat /tmp/held; ls /mnt; diff -r /tmp/want/d /mnt/d; umount /mnt /tmp/v3`)
 	if !strings.HasPrefix(held, "same") || !strings.Contains(held, "Stale file handle") {
 		t.Errorf("the open files gave: %s", held)
 	}
