@@ -140,8 +140,7 @@ func (tx *Tx) reshape() {
 		}
 	}
 	for _, ds := range tx.datasetsWhere(func(ds *dataset) bool { return ds.Problem != problems[ds.Root] || !tx.exported(ds.Path) }) {
-		// A dataset that a transfer has filled is about to be exported, grafted or destroyed.
-		if ds.Transfer == nil && !tx.exported(ds.Path) {
+		if ds.Transfer == nil && !ds.Detached && !tx.exported(ds.Path) {
 			switch outer := enclosing(ds.Path, tx.exported); {
 			case outer == "":
 			case tx.mayLeave(ds.Root):
@@ -174,7 +173,7 @@ func (v *Volume) CheckDatasets(exports []string) error {
 			}
 		}
 		for _, ds := range v.datasets.byRoot {
-			if wanted[ds.Path] || len(ds.snapshots) == 0 || ds.Problem != "" {
+			if wanted[ds.Path] || len(ds.snapshots) == 0 || ds.Detached || ds.Problem != "" {
 				continue
 			}
 			if outer := enclosing(ds.Path, func(p string) bool { return wanted[p] }); outer != "" {

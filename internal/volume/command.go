@@ -84,6 +84,9 @@ type Clone struct {
 // below it. The space is reclaimed in the background.
 type Destroy struct {
 	Path string `json:"path"`
+	// Prepare deletes nothing. It keeps the dataset at Path apart from an enclosing export, and
+	// closed to its clients, once the dataset's own export has been removed.
+	Prepare bool `json:"prepare,omitempty"`
 }
 
 // SetMirror makes a dataset read-only, or writable again. A mirror that becomes writable in the

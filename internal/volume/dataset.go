@@ -44,7 +44,10 @@ type dataset struct {
 	Salt    uint64 `json:"salt"`
 	Created uint64 `json:"created"`          // log index
 	Merged  uint64 `json:"merged,omitempty"` // log index at which it last took over a nested dataset
-	Problem string `json:"problem,omitempty"`
+	// Detached keeps a dataset without an export out of an enclosing one, because it is about to be
+	// exported, grafted or destroyed.
+	Detached bool   `json:"detached,omitempty"`
+	Problem  string `json:"problem,omitempty"`
 
 	// Number is that of the last snapshot taken. Listed and ListChange are the time and the index
 	// of the last change to .snapshot.
@@ -257,7 +260,7 @@ func (tx *Tx) applyCommand(payload []byte) *refusal {
 	case c.Clone != nil:
 		return tx.clone(c.Clone)
 	case c.Destroy != nil:
-		return tx.destroy(c.Destroy.Path)
+		return tx.destroy(c.Destroy)
 	case c.SetMirror != nil:
 		return tx.setMirror(c.SetMirror)
 	case c.BeginTransfer != nil:

@@ -249,7 +249,7 @@ func TestNestedExports(t *testing.T) {
 		t.Errorf("in the end: %+v", s.dataset("/out"))
 	}
 	s.export()
-	s.run(Command{Destroy: &Destroy{"/out"}})
+	s.run(Command{Destroy: &Destroy{Path: "/out"}})
 	s.wantNoLeak()
 }
 
@@ -343,11 +343,11 @@ func TestSnapshotLock(t *testing.T) {
 	s.export()
 	s.refuses(Command{LockSnapshot: &LockSnapshot{"/x", "s", 49}}, ErrConflict, "cannot be shortened")
 	s.refuses(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}}, ErrConflict, "locked until")
-	s.refuses(Command{Destroy: &Destroy{"/x"}}, ErrConflict, "locked until")
+	s.refuses(Command{Destroy: &Destroy{Path: "/x"}}, ErrConflict, "locked until")
 	for range 50 { // each entry takes a nanosecond
 		s.step()
 	}
-	s.run(Command{Destroy: &Destroy{"/x"}})
+	s.run(Command{Destroy: &Destroy{Path: "/x"}})
 	s.wantNoLeak()
 }
 
@@ -537,7 +537,7 @@ func TestCloneWaitsForSpace(t *testing.T) {
 	s.full = false
 	s.settle()
 	s.run(Command{Graft: &Graft{"/clone", "f", "/x/restored"}})
-	s.run(Command{Destroy: &Destroy{"/clone"}})
+	s.run(Command{Destroy: &Destroy{Path: "/clone"}})
 	s.settle()
 	s.wantDiff("/x", "s", "", "added /restored")
 	check(t, s.v.Audit())
@@ -581,7 +581,7 @@ func TestFragmentedClone(t *testing.T) {
 		t.Error("the copy differs")
 	}
 	s.export()
-	s.run(Command{Destroy: &Destroy{"/x"}})
+	s.run(Command{Destroy: &Destroy{Path: "/x"}})
 	s.wantNoLeak()
 }
 
@@ -611,7 +611,7 @@ func FuzzBatch(f *testing.F) {
 		s.run(Command{FinishTransfer: &FinishTransfer{"/x", "t", s.cursor("/x"), new(named("s"))}})
 		s.settle()
 		check(t, s.v.Audit())
-		s.run(Command{Destroy: &Destroy{"/x"}})
+		s.run(Command{Destroy: &Destroy{Path: "/x"}})
 		s.wantNoLeak()
 	})
 }
@@ -629,7 +629,7 @@ func TestEmptiedStorageIsRemoved(t *testing.T) {
 	s.settle()
 	rebuild(t, follower, s)
 	s.export()
-	s.run(Command{Destroy: &Destroy{"/x"}})
+	s.run(Command{Destroy: &Destroy{Path: "/x"}})
 	s.settle()
 	follower.follow(s.log, s.v.Applied())
 	follower.wantNoLeak()
@@ -684,10 +684,38 @@ func TestDestroyUnderCreates(t *testing.T) {
 		s.ok(s.put(fmt.Sprint("/d/", i), 0, nil))
 	}
 	s.ok(s.at("/d", func(_ *Tx, n *Inode) Errno { dir = n.Ino; return OK }))
-	s.run(Command{Destroy: &Destroy{"/d"}})
+	s.run(Command{Destroy: &Destroy{Path: "/d"}})
 	for i := range 10 {
 		s.step()
 		s.ok(s.on(dir, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Mkdir(nil, n, fmt.Sprint("new", i), SetAttr{}) }))
 	}
 	s.wantNoLeak()
+}
+
+// TestDetachedDatasets checks that a nested dataset before its export is added, or after it is
+// removed for deletion, affects neither the clients nor the snapshots of the outer export.
+func TestDetachedDatasets(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/f", 0, nil))
+	s.snapshot("/x", "s")
+	closed := func() {
+		t.Helper()
+		s.export("/x")
+		if s.settle(); s.at("/x/clone/f", nil) != ErrAccess {
+			t.Error("the clients of the outer export can reach its files")
+		}
+	}
+	s.run(Command{Clone: &Clone{"/x", "s", "/x/clone", "c"}})
+	s.settle()
+	closed()
+	s.export("/x", "/x/clone")
+	s.wantPaths("/x/clone", "/f")
+	s.run(Command{Destroy: &Destroy{Path: "/x/clone", Prepare: true}})
+	s.wantPaths("/x/clone", "/f")
+	closed()
+	s.run(Command{Destroy: &Destroy{Path: "/x/clone"}})
+	s.run(Command{Rollback: &Rollback{"/x", "s", named("undo")}})
+	s.settle()
+	s.wantPaths("/x", "/f")
 }

@@ -181,7 +181,10 @@ func (tx *Tx) setExports(payload []byte) error {
 				continue
 			}
 			x = Export{ID: ExportID(s.Path), Path: s.Path, Root: root.Ino, Since: tx.index}
-			tx.split(x.Root, x.Path) // now, so that the exports in a new directory start out in its dataset
+			// Split now, so that the exports in a new directory start out in its dataset.
+			if ds := tx.split(x.Root, x.Path); ds != nil && ds.Root == x.Root && ds.Detached {
+				tx.edit(ds).Detached = false
+			}
 		}
 		x.NFS4Root, x.Quota = s.NFS4Root, s.Quota
 		table = append(table, x)

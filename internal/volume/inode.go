@@ -81,8 +81,12 @@ func (tx *Tx) current(n *Inode) (*Inode, Errno) {
 	if n.view != nil {
 		return n, OK
 	}
-	if ds := tx.dataset(n.dataset); ds != nil && ds.Transfer != nil && !tx.internal {
+	switch ds := tx.dataset(n.dataset); {
+	case ds == nil || tx.internal:
+	case ds.Transfer != nil:
 		return nil, ErrDelay
+	case ds.Detached && !tx.exported(ds.Path) && enclosing(ds.Path, tx.exported) != "":
+		return nil, ErrAccess
 	}
 	if !tx.writable {
 		return n, OK

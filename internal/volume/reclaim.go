@@ -210,7 +210,15 @@ func (tx *Tx) changeable(dir *Inode) *refusal {
 	}
 }
 
-func (tx *Tx) destroy(p string) *refusal {
+func (tx *Tx) destroy(c *Destroy) *refusal {
+	p := c.Path
+	if c.Prepare {
+		ds, r := tx.datasetAt(p)
+		if r == nil {
+			tx.edit(ds).Detached = true
+		}
+		return r
+	}
 	n, r := tx.resolvePath(p)
 	switch {
 	case r != nil:

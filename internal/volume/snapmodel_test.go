@@ -551,7 +551,7 @@ func (m *snapshotModel) administer(ds *modelDataset) {
 func (m *snapshotModel) destroy(ds *modelDataset) {
 	m.datasets = slices.DeleteFunc(m.datasets, func(o *modelDataset) bool { return o == ds })
 	m.exportAll()
-	m.run(Command{Destroy: &Destroy{ds.path}})
+	m.run(Command{Destroy: &Destroy{Path: ds.path}})
 }
 
 var errInterrupted = errors.New("interrupted")
@@ -705,7 +705,7 @@ func TestSnapshotsMatchModel(t *testing.T) {
 			m.wantNoLeak()
 			rebuild(t, follower, m.site)
 			follower.wantNoLeak()
-			if m.mirror.exec(Command{Destroy: &Destroy{"/copy"}}) == nil {
+			if m.mirror.exec(Command{Destroy: &Destroy{Path: "/copy"}}) == nil {
 				m.mirror.wantNoLeak()
 			}
 		})

@@ -165,7 +165,12 @@ func (tx *Tx) emptyDataset(path string) (*dataset, *refusal) {
 	if ds == nil || ds.Root != root.Ino || ds.find(func(s *snapshot) bool { return !s.hidden() }) != nil {
 		return nil, refuse(ErrConflict, "%s has snapshots or is part of one: choose another path", path)
 	}
-	return ds, cmp.Or(ds.idle(), tx.settled(ds, tx.counting()))
+	if r := cmp.Or(ds.idle(), tx.settled(ds, tx.counting())); r != nil {
+		return nil, r
+	}
+	ds = tx.edit(ds)
+	ds.Detached = !tx.exported(path)
+	return ds, nil
 }
 
 func (tx *Tx) clone(c *Clone) *refusal {

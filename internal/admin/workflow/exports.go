@@ -160,6 +160,11 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	}
 	ctx = context.WithoutCancel(ctx)
 	c := api.Change{Revision: state.Revision}
+	if exported && slices.ContainsFunc(v.Spec.ExportPaths(), func(outer string) bool { return volume.IsBelow(path, outer) }) {
+		if err := w.exec(ctx, name, volume.Command{Destroy: &volume.Destroy{Path: path, Prepare: true}}); err != nil {
+			return c, fmt.Errorf("nothing was deleted: %w", err)
+		}
+	}
 	if exported {
 		if c, err = w.doAt(ctx, 0, cluster.Command{SetExport: &cluster.SetExport{Volume: name, Path: path}}); err != nil {
 			return c, err

@@ -54,7 +54,8 @@ type entry struct {
 	n       *volume.Inode
 	xattrs  map[string][]byte
 	content []byte // for an inline file
-	// incomplete is set for the directory of a restore or a clone that has not finished.
+	// incomplete is set for the directory of a restore, a clone or a deletion that has not
+	// finished.
 	incomplete bool
 }
 
@@ -168,7 +169,7 @@ func (w *releaser) leaveOut(what, path string, err error) error {
 
 // leaveOutIncomplete is like leaveOut, for a directory whose files had not all arrived.
 func (w *releaser) leaveOutIncomplete(path string) error {
-	err := fmt.Errorf("%s was still being restored or cloned", w.inVolume(path))
+	err := fmt.Errorf("%s was still being restored, cloned or deleted", w.inVolume(path))
 	if w.lose == nil {
 		return fmt.Errorf("%w. Add --lossy to omit it", err)
 	}
@@ -241,7 +242,7 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 		return errno
 	}
 	names, errno := tx.Xattrs(nil, e.n)
-	if e.incomplete = errno == volume.ErrDelay; e.incomplete {
+	if e.incomplete = errno == volume.ErrDelay || errno == volume.ErrAccess; e.incomplete {
 		return volume.OK
 	}
 	for _, name := range names {
