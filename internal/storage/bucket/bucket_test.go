@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"holdfast/test/miniotest"
 )
@@ -55,6 +57,29 @@ func TestDirIsNotCreated(t *testing.T) {
 	if _, err := os.Stat(string(d)); err == nil {
 		t.Error("the directory was created")
 	}
+}
+
+func TestDirHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		back := make(chan struct{})
+		call := func() error {
+			_, err := abandonable(t.Context(), "d", func() (any, error) { return <-back, nil })
+			return err
+		}
+		begin := time.Now()
+		for range 2 * maxStuck {
+			if call() == nil {
+				t.Error("a call that hangs has succeeded")
+			}
+		}
+		if took := time.Since(begin); took != maxStuck*requestTimeout {
+			t.Errorf("the calls took %v", took)
+		}
+		close(back)
+		if synctest.Wait(); call() != nil {
+			t.Error("a call fails after the directory is back")
+		}
+	})
 }
 
 func TestCredentialsAreNotQuoted(t *testing.T) {

@@ -8,6 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"sync"
+	"time"
 )
 
 // Dir is a Bucket in a directory. It never creates that directory, because the disk that should
@@ -18,22 +20,56 @@ func (d Dir) String() string { return string(d) }
 
 func (d Dir) path(name string) string { return filepath.Join(string(d), name) }
 
-// abandonable calls f, but stops waiting when ctx ends. The directory is usually on another server,
-// and a system call that hangs there must not keep a volume from closing.
-func abandonable[T any](ctx context.Context, f func() (T, error)) (none T, _ error) {
+// maxStuck limits the calls that have timed out in one directory, each of which holds a thread.
+const maxStuck = 4
+
+// stuck counts those calls.
+var stuck = struct {
+	sync.Mutex
+	calls map[Dir]int
+}{calls: map[Dir]int{}}
+
+func (d Dir) addStuck(n int) int {
+	stuck.Lock()
+	defer stuck.Unlock()
+	if n += stuck.calls[d]; n == 0 {
+		delete(stuck.calls, d)
+	} else {
+		stuck.calls[d] = n
+	}
+	return n
+}
+
+// abandonable calls f, but stops waiting when ctx ends or after requestTimeout. The directory is
+// usually on another server, and a system call that hangs there must neither keep a volume from
+// closing nor hold up the jobs that use other places.
+func abandonable[T any](ctx context.Context, d Dir, f func() (T, error)) (none T, _ error) {
+	hung := func() error {
+		return fmt.Errorf("directory %s has not responded for %v: check its disk or its server", d, requestTimeout)
+	}
 	if ctx.Err() != nil {
 		return none, context.Cause(ctx)
+	} else if d.addStuck(0) >= maxStuck {
+		return none, hung()
 	}
 	var v T
-	done := make(chan error, 1)
+	done, late := make(chan error, 1), make(chan struct{})
+	timer := time.AfterFunc(requestTimeout, func() {
+		d.addStuck(1)
+		close(late)
+	})
 	go func() {
 		var err error
-		v, err = f()
+		if v, err = f(); !timer.Stop() {
+			d.addStuck(-1)
+		}
 		done <- err
 	}()
 	select {
 	case err := <-done:
 		return v, err
+	case <-late:
+		return none, hung()
 	case <-ctx.Done():
 		return none, context.Cause(ctx)
 	}
@@ -41,7 +77,7 @@ func abandonable[T any](ctx context.Context, f func() (T, error)) (none T, _ err
 
 // Put implements Bucket.
 func (d Dir) Put(ctx context.Context, name string, data []byte) error {
-	_, err := abandonable(ctx, func() (any, error) { return nil, d.put(d.path(name), data) })
+	_, err := abandonable(ctx, d, func() (any, error) { return nil, d.put(d.path(name), data) })
 	return err
 }
 
@@ -82,7 +118,7 @@ func syncDir(dir string) error {
 
 // Get implements Bucket.
 func (d Dir) Get(ctx context.Context, name string, off, n int64) ([]byte, error) {
-	return abandonable(ctx, func() ([]byte, error) {
+	return abandonable(ctx, d, func() ([]byte, error) {
 		if n == 0 {
 			return os.ReadFile(d.path(name))
 		}
@@ -106,7 +142,7 @@ func (d Dir) Get(ctx context.Context, name string, off, n int64) ([]byte, error)
 
 // List implements Bucket.
 func (d Dir) List(ctx context.Context, dir string) ([]string, error) {
-	return abandonable(ctx, func() (names []string, _ error) {
+	return abandonable(ctx, d, func() (names []string, _ error) {
 		entries, err := os.ReadDir(d.path(dir))
 		if errors.Is(err, fs.ErrNotExist) {
 			if _, err = os.Stat(string(d)); errors.Is(err, fs.ErrNotExist) {
@@ -122,7 +158,7 @@ func (d Dir) List(ctx context.Context, dir string) ([]string, error) {
 
 // Delete implements Bucket.
 func (d Dir) Delete(ctx context.Context, name string) error {
-	_, err := abandonable(ctx, func() (any, error) { return nil, os.Remove(d.path(name)) })
+	_, err := abandonable(ctx, d, func() (any, error) { return nil, os.Remove(d.path(name)) })
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
