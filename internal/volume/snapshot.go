@@ -16,6 +16,9 @@ const (
 	// file takes a lookup for each later snapshot after which the file has changed.
 	MaxSnapshots = 4096
 
+	// MirrorOwner is the SnapshotSpec.Owner of the snapshots from which a mirror's transfers start.
+	MirrorOwner = "mirror"
+
 	maxIDBytes           = 64
 	maxSnapshotNameBytes = 128
 )
@@ -199,7 +202,8 @@ func (tx *Tx) createSnapshots(c *CreateSnapshot) *refusal {
 	}
 	for _, ds := range all {
 		// A mirror stays at the snapshot that its source also has, so that it needs no rollback.
-		if s := tx.addSnapshot(ds, c.SnapshotSpec); ds.Mirror && ds.Matches == 0 {
+		// An empty one needs none, and must be able to delete its snapshots for the first transfer.
+		if s := tx.addSnapshot(ds, c.SnapshotSpec); ds.Mirror && ds.Matches == 0 && s.usage.Files > 1 {
 			tx.edit(ds).Matches = s.index
 		}
 	}

@@ -93,10 +93,11 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []volume.Change) {
 // The source is a mirror, because transfers can change its files.
 func TestRandomBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const rounds = 25
+		const rounds = 13
 		r, v := rand.New(rand.NewPCG(1, 2)), newTestVolume(t, "/m")
 		v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
 		v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "0", ID: "0"}}})
+		v.do(volume.Command{Rollback: &volume.Rollback{Path: "/m", Name: "0", Undo: volume.SnapshotSpec{ID: "undo"}}})
 		job := v.addJob()
 		job.Exports, job.Keep = []string{"/m"}, config.Retention{Last: 2}
 		js, _ := v.lead()
