@@ -360,6 +360,9 @@ func TestMirror(t *testing.T) {
 // TestMirrorStartsOver deletes the snapshot of an unfinished transfer, first of the initial one and
 // then of a later one. Afterward, the mirror runs by itself.
 func TestMirrorStartsOver(t *testing.T) {
+	if os.Getenv("LAB_LONG") == "" {
+		t.Skip("takes long; `./dev test-long` runs it, or LAB_LONG=1")
+	}
 	checkGoroutines(t)
 	a, b := newSite(t, oneDataNode), newSite(t, oneDataNode)
 	toB, onA, onB := b.behindWAN(), a.mount("3", "/data"), b.mount("3", "/data")

@@ -1,6 +1,7 @@
 package offsite
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -28,6 +30,15 @@ type backupJob struct {
 	spec config.Backup
 	// known is set while job.newest agrees with the repository and nothing is left to do there.
 	known bool
+	// damage is the repository's Session.Damage.
+	damage error
+	// found is damage that a reader has found, and that the repository does not record yet.
+	found atomic.Pointer[finding]
+}
+
+type finding struct {
+	backup repository.Backup
+	err    error
 }
 
 // Locate returns a repository's bucket and key. secret returns the content of a file, or nil for an
@@ -56,8 +67,8 @@ func untilDue(spec *config.Backup, newest, now time.Time) time.Duration {
 }
 
 func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
-	if pause := untilDue(&b.spec, b.state(0).Newest, time.Now()); b.known && pause > 0 {
-		return pause, nil
+	if pause := untilDue(&b.spec, b.state(0).Newest, time.Now()); b.known && b.found.Load() == nil && pause > 0 {
+		return pause, b.damage
 	}
 	_, err := b.run(ctx, nil)
 	return 0, err
@@ -66,6 +77,7 @@ func (b *backupJob) step(ctx context.Context) (time.Duration, error) {
 // run finishes an interrupted backup, makes a new one if it is due or requested, and deletes the
 // expired ones. It returns the newest.
 func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repository.Backup, err error) {
+	retry := !b.known // the last attempt has failed, or was another leader's
 	b.known = false
 	own, err := b.snapshots()
 	if err != nil {
@@ -77,7 +89,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	}
 	b.say("opening " + place.String())
 	name := fmt.Sprintf("%s of volume %s in cluster %s", b.spec.Name, b.Spec().Name, b.Cluster)
-	repo, err := repository.OpenAs(ctx, place, key, repository.Owner{ID: b.ID + "/" + b.spec.Name, Name: name})
+	repo, err := repository.OpenAs(ctx, place, key, repository.Owner{ID: b.ownerID(), Name: name})
 	if err != nil {
 		return newest, err
 	}
@@ -85,7 +97,23 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	if err != nil {
 		return newest, err
 	}
+	if f := b.found.Load(); f != nil {
+		if err := s.MarkDamaged(ctx, f.backup, f.err); err != nil {
+			return newest, errors.Join(f.err, err)
+		}
+		b.found.CompareAndSwap(f, nil)
+	}
 	newest = b.noteNewest(s)
+	if _, unfinished := s.Pending(); retry && (q != nil || unfinished != nil || untilDue(&b.spec, newest.Time, time.Now()) == 0) {
+		// The repository may be full. If nothing can be deleted, a backup is still worth trying.
+		b.say("deleting what failed attempts have left")
+		if err := s.MakeRoom(ctx, b.retained(s.Backups())); err != nil {
+			b.warn("failed to free space in a repository", err)
+			if s, err = repo.Claim(ctx); err != nil {
+				return newest, err
+			}
+		}
+	}
 	full := q != nil && q.Full
 	if pending, paths := s.Pending(); !full && pending.ID != "" {
 		// Exports that were removed meanwhile are left out, but not those whose snapshot was
@@ -105,16 +133,24 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 			return newest, err
 		}
 	} else if _, unfinished := s.Pending(); unfinished == nil && !s.NeedsPruning() {
-		b.known = true
-		return newest, b.keepOnly(ctx, newest.ID)
+		return newest, b.settle(s, b.keepOnly(ctx, newest.ID))
 	}
 	b.say("deleting expired backups")
 	if err = b.keepOnly(ctx, newest.ID); err == nil {
 		err = s.Prune(ctx, b.retained(s.Backups()))
 	}
-	b.known = err == nil
-	return newest, adviseFull(err)
+	return newest, b.settle(s, err)
 }
+
+// settle ends a run that has left nothing to do unless err is set, and returns its outcome.
+func (b *backupJob) settle(s *repository.Session, err error) error {
+	if b.known, b.damage = err == nil, s.Damage(); b.damage != nil {
+		b.damage = fmt.Errorf("%w; the next backup will be a full one, and none expires until then", b.damage)
+	}
+	return cmp.Or(err, b.damage)
+}
+
+func (b *backupJob) ownerID() string { return b.ID + "/" + b.spec.Name }
 
 // isUnreadable reports whether a snapshot has a block of which no copy is intact. Resuming its
 // transfer may never succeed, but a new snapshot does once the file has been restored or deleted.
@@ -309,15 +345,16 @@ func describe(b repository.Backup) api.Backup {
 	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes}
 }
 
-// read calls f with an open repository, whose backups this node does not delete meanwhile.
-func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository) error) error {
+// read calls f with an open repository, whose backups this node does not delete meanwhile. If f
+// finds damage in a job's newest backup, the job learns of it.
+func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository) error) (err error) {
 	where := from.Repository
+	var job *backupJob
 	if where == (config.Repository{}) {
-		b, err := js.findBackup(ctx, from.Job)
-		if err != nil {
+		if job, err = js.findBackup(ctx, from.Job); err != nil {
 			return err
 		}
-		where = b.spec.Repository
+		where = job.spec.Repository
 	} else if err := where.Validate(); err != nil {
 		return api.Errorf(http.StatusBadRequest, "%v", err)
 	}
@@ -332,10 +369,24 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx con
 	defer count(-1)
 	return within(ctx, js.ctx, func(ctx context.Context) error {
 		r, err := Open(ctx, &where, js.Host.secret)
+		switch {
+		case err != nil:
+			return err
+		case job == nil:
+			return f(ctx, r)
+		case r.Owner().ID != job.ownerID():
+			return conflict("%s belongs to another job (%.200s): check the location, or specify it with --repository to read that job's backups", where.Location, r.Owner().Name)
+		}
+		all, err := r.Backups(ctx)
 		if err != nil {
 			return err
 		}
-		return f(ctx, r)
+		err = f(ctx, r)
+		if n := len(all) - 1; errors.Is(err, repository.ErrDamaged) && n >= 0 && (from.Backup == "" || from.Backup == all[n].Name) {
+			job.found.Store(&finding{all[n], err})
+			job.wakeUp()
+		}
+		return err
 	})
 }
 

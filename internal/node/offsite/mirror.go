@@ -21,7 +21,7 @@ import (
 )
 
 // mirrorOwner owns a mirror's snapshots on both sides.
-const mirrorOwner = "mirror"
+const mirrorOwner = volume.MirrorOwner
 
 type mirrorJob struct {
 	*job
@@ -104,7 +104,7 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 		return err
 	}
 	now := time.Now()
-	next := volume.SnapshotSpec{Name: "mirror-" + now.UTC().Format("2006-01-02T15:04:05.000Z"), ID: m.origin() + rand.Text(), Owner: mirrorOwner, Time: now.UnixNano()}
+	next := volume.SnapshotSpec{Name: mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"), ID: m.origin() + rand.Text(), Owner: mirrorOwner, Time: now.UnixNano()}
 	if err := m.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{m.spec.Export}, SnapshotSpec: next}}); err != nil {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}

@@ -303,6 +303,13 @@ func (j *job) start(step func(ctx context.Context) (time.Duration, error)) {
 	})
 }
 
+func (j *job) wakeUp() {
+	select {
+	case j.wake <- struct{}{}:
+	default:
+	}
+}
+
 func (j *job) stop() {
 	j.update(j.cancel) // orders it with request
 	j.work.Wait()
@@ -337,12 +344,8 @@ func (j *job) request(ctx context.Context, say func(string), f func(ctx context.
 			err := within(ctx, j.ctx, func(ctx context.Context) error {
 				return j.exclusively(ctx, func(context.Context) error { return f(j.ctx) })
 			})
-			if done <- err; err != nil {
-				return
-			}
-			select {
-			case j.wake <- struct{}{}:
-			default:
+			if done <- err; err == nil {
+				j.wakeUp()
 			}
 		})
 	})

@@ -3,11 +3,15 @@ package offsite
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -19,6 +23,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/network/link"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 )
@@ -320,7 +325,7 @@ func TestRestore(t *testing.T) {
 			}
 		}
 		want := map[string]int{"/f0": 10000, "/f1": 15000, "/copy": 15000, "/dir": 0, "/dir/f0": 80}
-		if got := v.contents("/a"); !maps.Equal(got, want) || len(v.contents("/elsewhere")) != 2 {
+		if got := v.contents("/a"); !maps.Equal(got, want) || v.contents("/elsewhere")["/inner/f0"] != 80 {
 			t.Errorf("/a has %v, want %v; /elsewhere has %v", got, want, v.contents("/elsewhere"))
 		}
 
@@ -345,6 +350,131 @@ func TestRestore(t *testing.T) {
 		_, err = js.Verify(t.Context(), api.BackupSource{}, quiet)
 		check(t, err)
 	})
+}
+
+// TestRepeatedRestore interrupts the restore of a nested export. Before it is repeated, a client
+// takes that name, and a newer backup is made.
+func TestRepeatedRestore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 1, 10)
+		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+		v.fill("/a/inner", 1, 10)
+		from := api.BackupSource{Repository: v.addJob().Repository}
+		source, _ := v.lead()
+		for _, taken := range []bool{true, false} {
+			w, q := newTestVolume(t, "/a"), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: "/a/old"}
+			w.pace = time.Second
+			js, stop := w.lead()
+			time.AfterFunc(w.pace*3/2, stop)
+			first, err := js.Restore(t.Context(), q, quiet)
+			if !errors.Is(err, ErrInterrupted) {
+				t.Fatalf("an interrupted restore: %v", err)
+			}
+			_, err = source.Backup(t.Context(), api.BackupRequest{}, quiet)
+			check(t, err)
+			if js, _ = w.lead(); taken {
+				_, err = js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a/f0", To: "/a/old/inner"}, quiet)
+				check(t, err)
+			}
+			res, err := js.Restore(t.Context(), q, quiet)
+			if taken && (err == nil || !strings.Contains(err.Error(), "/a/inner of the backup was not restored")) {
+				t.Errorf("with the name taken: %v", err)
+			} else if !taken && (err != nil || res.Name != first.Name || w.contents("/a")["/old/inner/f0"] != 80) {
+				t.Errorf("restored %v from %s, which began with %s: %v", w.contents("/a"), res.Name, first.Name, err)
+			}
+		}
+	})
+}
+
+func packs(t *testing.T, job *config.Backup) []string {
+	all, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
+	check(t, err)
+	return all
+}
+
+func TestDamageIsRemembered(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 2, 5000)
+		job := v.addJob()
+		js, stop := v.lead()
+		check(t, os.Truncate(packs(t, job)[0], 10))
+		if _, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err == nil {
+			t.Fatal("the damage was not found")
+		}
+		synctest.Wait()
+		stop()
+		js, stop = v.lead()
+		if time.Sleep(time.Hour); !strings.Contains(backupState(js).Error, "damaged") {
+			t.Errorf("the next leader: %+v", backupState(js))
+		}
+		time.Sleep(24 * time.Hour)
+		if _, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err != nil || backupState(js).Error != "" {
+			t.Errorf("the next backup: %v, %+v", err, backupState(js))
+		}
+
+		stop()
+		job.Name = "another"
+		js, _ = v.lead()
+		if _, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err == nil || !strings.Contains(err.Error(), "belongs to another job") {
+			t.Errorf("another job's repository: %v", err)
+		}
+	})
+}
+
+// TestFailingBackups checks that space is freed while no backup succeeds, as in a full repository.
+func TestFailingBackups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 2, 5000)
+		job := v.addJob()
+		js, stop := v.lead()
+		_, err := js.Backup(t.Context(), api.BackupRequest{}, quiet)
+		check(t, err)
+		stop()
+		before := packs(t, job)
+		check(t, os.WriteFile(before[0]+"0", nil, 0o600)) // as a failed attempt leaves it
+		time.Sleep(24 * time.Hour)
+		job.Keep, v.pace = config.Retention{Last: 1}, time.Hour
+		js, _ = v.lead()
+		if got := names(t, js); len(got) != 1 || !slices.Equal(packs(t, job), before) {
+			t.Errorf("before the next backup is complete, there are the backups %q and the packs %q", got, packs(t, job))
+		}
+	})
+}
+
+// TestBackupOfEmptyMirror checks that a job's snapshot does not stand in the way of the first
+// transfer.
+func TestBackupOfEmptyMirror(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/m")
+		v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
+		v.addJob().Exports, v.spec.Mirrors = []string{"/m"}, []config.Mirror{{Export: "/m", Accept: "a"}}
+		js, _ := v.lead()
+		m, err := js.findMirror(t.Context(), "/m")
+		check(t, err)
+		_, err = m.begin(t.Context(), &beginRequest{Export: "/m", Target: "first"})
+		check(t, err)
+	})
+}
+
+func TestOnlySilenceIsUnreachable(t *testing.T) {
+	for _, c := range []struct {
+		err  error
+		lost bool
+	}{
+		{&net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}, true},
+		{io.EOF, true},
+		{link.ErrCertificate, false},
+		{x509.UnknownAuthorityError{}, false},
+		{api.Errorf(http.StatusServiceUnavailable, "starting"), false},
+	} {
+		conn := api.NewConn("the node", "", func(context.Context) (net.Conn, error) { return nil, c.err })
+		if _, err := findLeader(t.Context(), []peer{{conn: conn, url: "/"}}); err == nil || errors.Is(err, errUnreachable) != c.lost {
+			t.Errorf("%v: %v", c.err, err)
+		}
+	}
 }
 
 // TestLostBlock checks that a job gives up a snapshot that cannot be read when the next one is due.

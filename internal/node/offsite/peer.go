@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"net/http"
 	"net/url"
 	"sync"
@@ -16,6 +17,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/internal/admin/api"
+	"holdfast/internal/network/link"
 	"holdfast/internal/volume"
 )
 
@@ -81,6 +83,7 @@ type peer struct {
 	state       peerState
 }
 
+// errUnreachable means that no node of the other side responds, so that it may be lost.
 var errUnreachable = errors.New("the other cluster's volume is not reachable")
 
 // withPeer finds the other side's leader, and calls f.
@@ -138,13 +141,26 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 			return leader, refusal(errs[i])
 		}
 	}
-	answered := errs[0]
 	for _, err := range errs {
 		if statusOf(err) != 0 {
-			answered = fmt.Errorf("%v; check that `to` lists all its data nodes", err)
+			return nil, fmt.Errorf("the other cluster responds, but no leader of its volume does: %v; check that `to` lists all its data nodes", err)
+		} else if !isSilence(err) {
+			return nil, remote(err)
 		}
 	}
-	return nil, fmt.Errorf("%w: %v", errUnreachable, answered)
+	return nil, fmt.Errorf("%w: %v", errUnreachable, errs[0])
+}
+
+// isSilence reports whether a request has failed without a sign of a running node. A failed TLS
+// handshake, for example, is such a sign.
+func isSilence(err error) bool {
+	if errors.Is(err, link.ErrRefused) || errors.Is(err, link.ErrCertificate) {
+		return false
+	} else if op, ok := errors.AsType[*net.OpError](err); ok {
+		return op.Op != "remote error" && op.Op != "local error" // these are alerts of TLS
+	}
+	_, ok := errors.AsType[net.Error](err)
+	return ok || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF)
 }
 
 func statusOf(err error) int {

@@ -50,22 +50,36 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		}
 	}
 	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository) error {
+		if q.Backup == "" {
+			if q.Backup, err = js.unfinished(ctx, r, &q); err != nil {
+				return err
+			}
+		}
 		rd, err := r.Read(ctx, q.Backup)
 		if err != nil {
 			return err
 		}
 		res.Backup = describe(rd.Backup)
 		parts, err := js.plan(ctx, rd, &q)
+		for i := range parts {
+			release := js.claim(parts[i].dataset)
+			if release == nil {
+				return conflict("%s is already being restored", parts[i].to)
+			}
+			defer release()
+		}
 		for i := 0; i < len(parts) && err == nil; i++ {
 			err = js.restore(ctx, rd, &parts[i], say)
 		}
 		for i := 0; i < len(parts) && err == nil; i++ {
 			p := &parts[i]
-			if res.Paths = append(res.Paths, p.to); !js.inExport(p.to) {
+			if res.Paths = append(res.Paths, p.to); !p.nested && !js.inExport(p.to) {
 				res.Unexported = append(res.Unexported, p.to)
 			}
 			if p.dataset == p.to {
 				err = js.dropSnapshots(ctx, p.to, func(s *volume.Snapshot) bool { return s.Owner == restoreOwner })
+			} else {
+				js.discard(ctx, p)
 			}
 		}
 		return err
@@ -76,14 +90,52 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 	return res, err
 }
 
+func digest(texts ...string) string {
+	return fmt.Sprintf("%.8x", sha256.Sum256(fmt.Appendf(nil, "%q", texts)))
+}
+
+// restoreID starts the IDs of all parts of a restore.
+func restoreID(b repository.Backup, q *api.BackupRestoreRequest) string {
+	return digest(b.ID, q.Path, cmp.Or(q.To, q.Path))
+}
+
+// unfinished returns the name of the backup from which an interrupted restore of the same paths
+// read, if there is one. Newer backups may have been made since.
+func (js *Jobs) unfinished(ctx context.Context, r *repository.Repository, q *api.BackupRestoreRequest) (string, error) {
+	datasets, err := js.Volume.Datasets()
+	if err != nil {
+		return "", err
+	}
+	var ids []string
+	for _, d := range datasets {
+		if id, ok := strings.CutPrefix(d.Path, scratchPrefix); ok {
+			ids = append(ids, id)
+		} else if d.Transfer != nil {
+			ids = append(ids, d.Transfer.ID)
+		} else if d.Snapshots > 0 && contains(cmp.Or(q.To, q.Path, "/"), d.Path) {
+			marks, _ := js.owned(d.Path, restoreOwner) // the export may have been removed
+			for i := range marks {
+				ids = append(ids, marks[i].ID)
+			}
+		}
+	}
+	all, err := r.Backups(ctx)
+	for _, b := range slices.Backward(all) {
+		if prefix := restoreID(b, q); slices.ContainsFunc(ids, func(id string) bool { return strings.HasPrefix(id, prefix) }) {
+			return b.Name, nil
+		}
+	}
+	return "", err
+}
+
 // plan returns the parts of a restore, outer exports first, after checking that none is in the way.
 func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRestoreRequest) (parts []part, err error) {
-	exports := rd.Exports()
+	exports, from, to := rd.Exports(), cmp.Or(q.Path, "/"), cmp.Or(q.To, q.Path, "/")
 	for _, x := range exports {
-		if q.Path == "" {
-			parts = append(parts, part{from: repository.Selection{Export: x}, to: x})
-		} else if contains(x, q.Path) { // the innermost comes last
-			parts = []part{{from: repository.Selection{Export: x, Path: strings.TrimPrefix(q.Path, x)}, to: cmp.Or(q.To, q.Path)}}
+		if contains(x, from) { // the innermost comes last, and before those below from
+			parts = []part{{from: repository.Selection{Export: x, Path: strings.TrimPrefix(from, x)}, to: to}}
+		} else if contains(from, x) {
+			parts = append(parts, part{from: repository.Selection{Export: x}, to: path.Join(to, strings.TrimPrefix(x, from))})
 		}
 	}
 	if len(parts) == 0 {
@@ -91,7 +143,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 	}
 	for i := range parts {
 		p := &parts[i]
-		p.id = fmt.Sprintf("%.16x", sha256.Sum256(fmt.Appendf(nil, "%q", []string{rd.ID, p.from.Export, p.from.Path, p.to})))
+		p.id = restoreID(rd.Backup, q) + digest(p.to)
 		d, err := js.Volume.Dataset(p.to)
 		if err != nil && !errors.Is(err, volume.ErrNotFound) {
 			return nil, err
@@ -105,7 +157,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 			return nil, err
 		}
 		switch {
-		case p.dataset != p.to && !p.nested:
+		case p.dataset != p.to && !p.nested && !js.grafted(p):
 			err = js.Volume.CheckVacant(p.to)
 		case p.dataset != p.to || !isDataset || js.finished(p):
 			continue
@@ -134,6 +186,19 @@ func (js *Jobs) finished(p *part) bool {
 	return findSnapshot(marks, p.id) != nil
 }
 
+// grafted reports whether a part has been moved into place. Its empty scratch dataset proves that,
+// and therefore stays until all parts are done.
+func (js *Jobs) grafted(p *part) bool {
+	d, err := js.Volume.Dataset(p.dataset)
+	return err == nil && d.Transfer == nil && js.Volume.CheckVacant(path.Join(p.dataset, scratchName)) == nil &&
+		errors.Is(js.Volume.CheckVacant(p.to), volume.ErrConflict)
+}
+
+// discard deletes a part's scratch dataset.
+func (js *Jobs) discard(ctx context.Context, p *part) {
+	js.warn("failed to clean up after a restore", js.command(ctx, volume.Command{Destroy: &volume.Destroy{Path: p.dataset}}))
+}
+
 // claim marks a dataset as being restored. It returns nil if it already is.
 func (js *Jobs) claim(dataset string) (release func()) {
 	js.mu.Lock()
@@ -150,16 +215,15 @@ func (js *Jobs) claim(dataset string) (release func()) {
 }
 
 func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
-	release := js.claim(p.dataset)
-	if release == nil {
-		return conflict("%s is already being restored", p.to)
-	}
-	defer release()
-	if p.nested && p.dataset != p.to && errors.Is(js.Volume.CheckVacant(p.to), volume.ErrConflict) {
-		return nil // the request was interrupted after this part
+	if p.dataset != p.to {
+		if js.grafted(p) {
+			return nil
+		} else if err := js.Volume.CheckVacant(p.to); errors.Is(err, volume.ErrConflict) {
+			return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command", err, p.from.Export)
+		}
 	}
 	d, err := js.settled(ctx, p.dataset)
-	complete := d.Transfer == nil && (js.finished(p) || p.dataset != p.to && d.Usage.Files > 1)
+	complete := d.Transfer == nil && (js.finished(p) || p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), volume.ErrConflict))
 	if errors.Is(err, volume.ErrNotFound) || err == nil && !complete {
 		err = js.receiveBackup(ctx, rd, p, say)
 	}
@@ -169,8 +233,8 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 	if err == nil {
 		err = js.command(ctx, volume.Command{Graft: &volume.Graft{Path: p.dataset, Name: scratchName, To: p.to}})
 	}
-	if err == nil || errors.Is(err, repository.ErrDamaged) || errors.Is(err, volume.ErrFull) || errors.Is(err, volume.ErrConflict) {
-		js.warn("failed to clean up after a restore", js.command(ctx, volume.Command{Destroy: &volume.Destroy{Path: p.dataset}}))
+	if errors.Is(err, repository.ErrDamaged) || errors.Is(err, volume.ErrFull) || errors.Is(err, volume.ErrConflict) {
+		js.discard(ctx, p)
 	}
 	return err
 }

@@ -72,7 +72,13 @@ func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes
 		w.shift = 1 // makes room for that directory
 		err = w.file(ctx, top, volume.RootID, sel.As)
 	}
+	for err == nil && len(w.dirs) > 0 {
+		err = w.step(ctx)
+	}
 	if errors.Is(err, ErrDamaged) {
+		if extra := len(w.path) - 2*shownNames; extra > 0 {
+			w.path = slices.Replace(w.path, shownNames, shownNames+extra, "...")
+		}
 		return fmt.Errorf("%s: %w", path.Join(w.path...), err)
 	} else if err != nil {
 		return err
@@ -146,15 +152,18 @@ const (
 	// entriesAtOnce is how many entries of a directory are visited in the order of their IDs, which
 	// is roughly the order of their records and their data.
 	entriesAtOnce = 1 << 16
+	// shownNames is how many names from each end of a long path an error has.
+	shownNames = 32
 )
 
-// walker visits a tree depth first.
+// walker visits a tree depth first. It does not recurse, because a tree can have any depth.
 type walker struct {
 	f     *frameReader
 	stack []*index
 	shift volume.FileID            // is added to the IDs
 	seen  map[volume.FileID]uint64 // a bitmap of the files that were sent
-	above map[volume.FileID]bool   // the directories that are being visited
+	dirs  []directory              // the directories that are being visited, outermost first
+	above map[volume.FileID]bool   // their IDs
 	path  []string
 
 	skip, done uint64
@@ -163,7 +172,21 @@ type walker struct {
 	yield      func([]volume.Change, uint64) error
 }
 
-// file sends a file and its name in the directory parent, if there is one.
+// directory is what remains to be visited of a directory.
+type directory struct {
+	id      volume.FileID
+	depth   int // the length of its walker.path
+	entries []entry
+	records source // nil after the last
+}
+
+type entry struct {
+	name  string
+	child volume.FileID
+}
+
+// file sends a file and its name in the directory parent, if there is one. It leaves a directory's
+// entries to step.
 func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string) error {
 	link := volume.Change{Kind: volume.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
 	records := w.f.scan(ctx, w.stack, id, id)
@@ -187,7 +210,8 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 		return err
 	}
 	if n.attr.Type == volume.TypeDir {
-		return w.directory(ctx, id, records)
+		w.dirs, w.above[id] = append(w.dirs, directory{id: id, depth: len(w.path), records: records}), true
+		return nil
 	}
 	return records.each(func(r *record) error {
 		if r.isTombstone() {
@@ -209,39 +233,31 @@ func (w *walker) visit(id volume.FileID) bool {
 	return word&bit != 0
 }
 
-func (w *walker) directory(ctx context.Context, id volume.FileID, records source) error {
-	w.above[id] = true
-	defer delete(w.above, id)
-	type entry struct {
-		name  string
-		child volume.FileID
+// step visits the next entry of the innermost directory, reads more of them, or leaves it.
+func (w *walker) step(ctx context.Context) error {
+	d := &w.dirs[len(w.dirs)-1]
+	switch w.path = w.path[:d.depth]; {
+	case len(d.entries) > 0:
+		e := d.entries[0]
+		d.entries, w.path = d.entries[1:], append(w.path, e.name)
+		return w.file(ctx, e.child, d.id+w.shift, e.name)
+	case d.records == nil:
+		delete(w.above, d.id)
+		w.dirs = w.dirs[:len(w.dirs)-1]
+		return nil
 	}
-	var entries []entry
-	visit := func() error {
-		slices.SortStableFunc(entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
-		for _, e := range entries {
-			w.path = append(w.path, e.name)
-			if err := w.file(ctx, e.child, id+w.shift, e.name); err != nil {
-				return err
-			}
-			w.path = w.path[:len(w.path)-1]
+	for d.records != nil && len(d.entries) < entriesAtOnce {
+		switch r, err := d.records(); {
+		case err != nil:
+			return err
+		case r == nil:
+			d.records = nil
+		case r.child != 0:
+			d.entries = append(d.entries, entry{r.name, r.child})
 		}
-		entries = entries[:0]
-		return context.Cause(ctx)
 	}
-	err := records.each(func(r *record) error {
-		if r.child != 0 {
-			entries = append(entries, entry{r.name, r.child})
-		}
-		if len(entries) < entriesAtOnce {
-			return nil
-		}
-		return visit()
-	})
-	if err != nil {
-		return err
-	}
-	return visit()
+	slices.SortStableFunc(d.entries, func(a, b entry) int { return cmp.Compare(a.child, b.child) })
+	return context.Cause(ctx)
 }
 
 // emit adds a change to the batch, with the data of an extent if there is one.

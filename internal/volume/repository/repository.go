@@ -45,6 +45,12 @@ func damaged(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrDamaged, fmt.Sprintf(format, args...))
 }
 
+// recordedDamage is an ErrDamaged from the catalog.
+type recordedDamage string
+
+func (d recordedDamage) Error() string { return string(d) }
+func (recordedDamage) Unwrap() error   { return ErrDamaged }
+
 // Owner identifies the only job that may write to a repository.
 type Owner struct {
 	ID   string `json:"id"`
@@ -136,6 +142,9 @@ func OpenAs(ctx context.Context, b bucket.Bucket, key []byte, owner Owner) (*Rep
 	return r, err
 }
 
+// Owner returns the job that writes to the repository.
+func (r *Repository) Owner() Owner { return r.owner }
+
 func create(ctx context.Context, b bucket.Bucket, key []byte, owner Owner) error {
 	_, check, err := deriveKeys(key, owner)
 	if err != nil {
@@ -175,6 +184,8 @@ type Backup struct {
 	Bytes      uint64 `json:"bytes"`
 	AddedBytes uint64 `json:"added_bytes"`
 	Manifest   string `json:"manifest"`
+	// Full means that it shares nothing with earlier backups.
+	Full bool `json:"full,omitempty"`
 }
 
 // catalog is the root of a repository.
@@ -183,6 +194,8 @@ type catalog struct {
 	Pending *progress `json:"pending,omitempty"`
 	// Unpruned means that Session.Prune has not succeeded since the last backup.
 	Unpruned bool `json:"unpruned,omitempty"`
+	// Damage says why the newest backup cannot be relied on.
+	Damage string `json:"damage,omitempty"`
 }
 
 // progress is an unfinished backup.

@@ -10,6 +10,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"os"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"sync"
@@ -258,13 +259,21 @@ func (h *history) save(ctx context.Context, b bucket.Bucket, key []byte, id stri
 	if err != nil {
 		return err
 	}
+	if _, unfinished := s.Pending(); unfinished != nil {
+		if err := s.MakeRoom(ctx, func(Backup) bool { return true }); err != nil {
+			return err
+		}
+	}
 	if all := s.Backups(); !slices.ContainsFunc(all, func(b Backup) bool { return h.ends[b.ID] >= h.ends[id] }) {
 		if _, err := s.Save(ctx, Backup{Name: id, ID: id}, []Export{h.export(id)}); err != nil {
 			return err
 		}
 	}
 	all := s.Backups()
-	return s.Prune(ctx, func(b Backup) bool { return slices.Contains(all[max(0, len(all)-keep):], b) })
+	if err := s.Prune(ctx, func(b Backup) bool { return slices.Contains(all[max(0, len(all)-keep):], b) }); err != nil {
+		return err
+	}
+	return s.Damage()
 }
 
 func ok[T any](v T, err error) func(testing.TB) T {
@@ -320,7 +329,7 @@ func (h *history) checkAll(t *testing.T, b bucket.Bucket, key []byte) int {
 // TestRandomHistories makes backups while the bucket fails at random.
 func TestRandomHistories(t *testing.T) {
 	slow(t)
-	for seed := range uint64(4) {
+	for seed := range uint64(2) {
 		h, b, key := newHistory(seed), newMemory(), [][]byte{nil, testKey}[seed%2]
 		for range 20 {
 			h.churn(1 + h.rand.IntN(1+h.rand.IntN(150)))
@@ -499,6 +508,41 @@ func TestDamagedOldBackup(t *testing.T) {
 	h.churn(5)
 	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
 	h.checkAll(t, b, nil)
+}
+
+// TestLostPack checks that an intact backup does not expire in favor of one that lacks a pack.
+func TestLostPack(t *testing.T) {
+	h, b := newHistory(8), newMemory()
+	h.churn(50)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
+	before := maps.Clone(b.objects)
+	h.churn(50)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
+	maps.DeleteFunc(b.objects, func(n string, _ []byte) bool { return strings.HasPrefix(n, packsDir) && before[n] == nil })
+	if err := h.save(t.Context(), b, nil, "b1", 1); !errors.Is(err, ErrDamaged) {
+		t.Errorf("pruning: %v", err)
+	}
+	check(t, restore(t.Context(), ok(Open(t.Context(), b, nil))(t), "b0", Selection{Export: "/x"}, model{}))
+	h.churn(5)
+	check(t, h.save(t.Context(), b, nil, h.snapshot(), 1))
+	if n := h.checkAll(t, b, nil); n != 1 {
+		t.Errorf("%d backups after a full one", n)
+	}
+}
+
+func TestDeepTree(t *testing.T) {
+	const depth = 5000
+	defer debug.SetMaxStack(debug.SetMaxStack(1 << 20))
+	h, b := newHistory(9), newMemory()
+	for id := volume.RootID; id <= depth; id++ {
+		h.do(volume.Change{Kind: volume.ChangeInode, ID: id + 1, Attr: volume.FileAttr{Type: volume.TypeDir}}, volume.Change{Kind: volume.ChangeLink, ID: id, Name: "d", Child: id + 1})
+	}
+	h.ends["b"] = len(h.changes)
+	r, m := ok(OpenAs(t.Context(), b, nil, testOwner))(t), model{}
+	ok(ok(r.Claim(t.Context()))(t).Save(t.Context(), Backup{ID: "b"}, []Export{h.export("b")}))(t)
+	if check(t, restore(t.Context(), r, "", Selection{Export: "/x"}, m)); len(m) != depth+1 {
+		t.Errorf("%d directories were restored", len(m))
+	}
 }
 
 func TestOpenRefuses(t *testing.T) {

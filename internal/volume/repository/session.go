@@ -116,6 +116,32 @@ func (s *Session) Pending() (b Backup, exports []string) {
 // NeedsPruning reports whether Prune has yet to succeed after the last backup.
 func (s *Session) NeedsPruning() bool { return s.catalog.Unpruned }
 
+// Damage returns an ErrDamaged if the newest backup is known to be damaged. No backup expires then,
+// and the next one is a full one.
+func (s *Session) Damage() error {
+	if s.catalog.Damage == "" {
+		return nil
+	}
+	return recordedDamage(s.catalog.Damage)
+}
+
+// MarkDamaged records that a backup is damaged, and so are presumably those that build on it.
+func (s *Session) MarkDamaged(ctx context.Context, b Backup, why error) error {
+	s.markDamaged(b, why)
+	return s.commit(ctx)
+}
+
+func (s *Session) markDamaged(b Backup, why error) {
+	c := &s.catalog
+	i := slices.IndexFunc(c.Backups, func(o Backup) bool { return o.ID == b.ID })
+	if i < 0 || slices.ContainsFunc(c.Backups[i+1:], func(o Backup) bool { return o.Full }) {
+		return
+	}
+	if c.Damage = fmt.Sprintf("backup %s: %v", b.Name, why); c.Pending != nil && !c.Pending.Backup.Full {
+		c.Pending = nil
+	}
+}
+
 // Export is an export of which a snapshot is to be saved.
 type Export struct {
 	Path  string
@@ -130,18 +156,20 @@ type Export struct {
 // this ID, Save continues it.
 func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup, error) {
 	c := &s.catalog
-	if c.Pending == nil || c.Pending.Backup.ID != b.ID {
-		c.Pending = &progress{Backup: b}
-	}
 	var base string
 	var before []tree
-	if n := len(c.Backups); n > 0 && slices.ContainsFunc(exports, func(x Export) bool { return x.HasBase }) {
+	if n := len(c.Backups); n > 0 && c.Damage == "" && slices.ContainsFunc(exports, func(x Export) bool { return x.HasBase }) {
 		base = c.Backups[n-1].ID
 		// If the manifest is damaged, all exports start from nothing.
 		if err := s.r.getJSON(ctx, c.Backups[n-1].Manifest, &before); err != nil && !errors.Is(err, ErrDamaged) {
 			return b, err
 		}
 	}
+	if c.Pending == nil || c.Pending.Backup.ID != b.ID {
+		b.Full = len(before) == 0
+		c.Pending = &progress{Backup: b}
+	}
+	b.Full = c.Pending.Backup.Full
 	trees := make([]tree, len(exports))
 	for i, x := range exports {
 		trees[i].Path = x.Path
@@ -163,7 +191,7 @@ func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup,
 	if err := s.r.putJSON(ctx, b.Manifest, trees); err != nil {
 		return b, err
 	}
-	c.Backups, c.Pending, c.Unpruned = append(c.Backups, b), nil, true
+	c.Backups, c.Pending, c.Unpruned, c.Damage = append(c.Backups, b), nil, true, ""
 	return b, s.commit(ctx)
 }
 
@@ -247,31 +275,44 @@ func (w *treeWriter) flush(ctx context.Context) error {
 }
 
 // Prune deletes the backups for which keep reports false, except for the newest, and frees the
-// space that no backup needs, including an unfinished one's. It returns ErrDamaged if the newest
-// backup refers to a missing object.
+// space that no backup needs, including an unfinished one's. It first checks that the newest backup
+// has all its objects: see Damage.
 func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
+	s.catalog.Pending = nil
+	return s.MakeRoom(ctx, keep)
+}
+
+// MakeRoom is like Prune, but keeps what the unfinished backup needs to continue.
+func (s *Session) MakeRoom(ctx context.Context, keep func(b Backup) bool) error {
 	c := &s.catalog
-	if len(c.Backups) == 0 {
-		return nil
+	m := marker{f: s.r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{}}
+	if len(c.Backups) > 0 {
+		newest := c.Backups[len(c.Backups)-1]
+		err := m.markBackup(ctx, newest)
+		if err == nil {
+			err = s.checkPacks(ctx, m.objects)
+		}
+		if errors.Is(err, ErrDamaged) {
+			s.markDamaged(newest, err)
+		} else if err != nil {
+			return fmt.Errorf("backup %s: %w", newest.Name, err)
+		}
+		c.Backups = slices.DeleteFunc(c.Backups, func(b Backup) bool { return c.Damage == "" && b.ID != newest.ID && !keep(b) })
 	}
-	newest := c.Backups[len(c.Backups)-1]
-	c.Backups = slices.DeleteFunc(c.Backups, func(b Backup) bool { return b.ID != newest.ID && !keep(b) })
-	c.Pending, c.Unpruned = nil, true
+	if c.Pending != nil {
+		if err := m.mark(ctx, c.Pending.Exports); errors.Is(err, ErrDamaged) {
+			c.Pending = nil
+		} else if err != nil {
+			return err
+		}
+	}
+	c.Unpruned = true
 	if err := s.commit(ctx); err != nil {
 		return err
 	}
-	m := marker{f: s.r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{s.claim(): true}}
 	var spared uint64
-	for i, b := range slices.Backward(c.Backups) {
-		var trees []tree
-		err := s.r.getJSON(ctx, b.Manifest, &trees)
-		if err == nil {
-			err = m.mark(ctx, trees)
-		}
-		if err == nil && i == len(c.Backups)-1 {
-			err = s.checkPacks(ctx, m.objects)
-		}
-		if errors.Is(err, ErrDamaged) && i < len(c.Backups)-1 {
+	for _, b := range c.Backups {
+		if err := m.markBackup(ctx, b); errors.Is(err, ErrDamaged) {
 			// What remains of it may be worth salvaging, and is among the objects that precede it.
 			wrote, _ := sessionOf(strings.TrimPrefix(b.Manifest, manifestsDir+"/"))
 			spared = max(spared, wrote)
@@ -280,6 +321,7 @@ func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
 		}
 		m.objects[b.Manifest] = true
 	}
+	m.objects[s.claim()] = true
 	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
 		if err := s.sweep(ctx, dir, spared, m.objects); err != nil {
 			return err
@@ -294,6 +336,14 @@ type marker struct {
 	f       *frameReader
 	tables  map[place]bool
 	objects map[string]bool
+}
+
+func (m *marker) markBackup(ctx context.Context, b Backup) error {
+	var trees []tree
+	if err := m.f.r.getJSON(ctx, b.Manifest, &trees); err != nil {
+		return err
+	}
+	return m.mark(ctx, trees)
 }
 
 func (m *marker) mark(ctx context.Context, trees []tree) error {
@@ -325,7 +375,6 @@ func (s *Session) checkPacks(ctx context.Context, needed map[string]bool) error 
 		return err
 	}
 	missing := maps.Clone(needed)
-	delete(missing, s.claim())
 	for _, name := range names {
 		delete(missing, packsDir+"/"+name)
 	}
