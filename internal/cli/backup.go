@@ -95,7 +95,7 @@ func newBackupSet(o *options) *cobra.Command {
 A directory must exist on all data nodes, be the same storage on each, and be writable by the node.
 Keep a copy of the key outside the cluster: without it, the backups cannot be read.
 
-Exit code: 0 if the job is configured, 2 if the command line is wrong, 1 otherwise.`,
+Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
 		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
   holdfast backup set main hourly --repository s3://backups/main --endpoint https://minio.example.com:9000 \
     --credentials-file minio --key-file main.key --every 1h --keep last=24,daily=7,monthly=12`,
@@ -104,6 +104,13 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong, 1 otherwi
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if cmd.Flags().Changed("keep") {
 				if given.Keep, err = parseRetention(keep); err != nil {
+					return err
+				}
+				if err := o.confirmLoss(cmd, args[0], func(spec *config.VolumeSpec) {
+					if b := spec.Backup(args[1]); b != nil {
+						b.Keep = given.Keep
+					}
+				}); err != nil {
 					return err
 				}
 			}
@@ -141,6 +148,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong, 1 otherwi
 	f.StringVar(&given.At, "at", "", "`time` of day from which the intervals count, as HH:MM in UTC (default 00:00)")
 	durationVar(f, &maxAge, "max-age", 0, 0, 2*maxDuration, "age of the newest backup that raises an alert; 0 means twice the interval")
 	f.StringVar(&keep, "keep", "", "`rules` for the backups to keep (default last=3,daily=7,weekly=4)")
+	f.BoolP("yes", "y", false, "confirm that a lower --keep deletes backups")
 	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
 }
@@ -395,9 +403,9 @@ func newBackupRestore(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "restore VOLUME [JOB | --repository LOCATION]",
 		Short: "Restore exports, a directory or a file from a backup",
-		Long: `Restore all exports of a backup into a volume, or only the export, directory or file that --path names.
-Nothing is replaced: the destination must not exist, or must be an empty export. Repeat the command to
-continue an interrupted restore.
+		Long: `Restore all exports of a backup into a volume, or only the export, directory or file that --path names,
+with the exports below it. Nothing is replaced: the destination must not exist, or must be an empty
+export. Repeat the command to continue an interrupted restore from the same backup.
 
 --repository selects the backups of another volume or cluster. The volume's leader reads them.
 

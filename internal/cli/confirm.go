@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
+
+	"holdfast/internal/cluster/config"
 
 	"github.com/spf13/cobra"
 )
@@ -57,4 +60,28 @@ func (o *options) confirmByName(cmd *cobra.Command, name, yes, question, would s
 		return usagef("%q is not %q: nothing was changed", yes, name)
 	}
 	return nil
+}
+
+// confirmLoss asks before an edit of a volume's configuration deletes snapshots or backups, as
+// `holdfast apply` does.
+func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *config.VolumeSpec)) error {
+	if yes, err := cmd.Flags().GetBool("yes"); yes || err != nil {
+		return err
+	}
+	cfg, err := ask(cmd, o, o.config)
+	if err != nil {
+		return err
+	}
+	old, err := volumeOf(cfg, name)
+	if err != nil {
+		return err
+	}
+	next := old.Clone()
+	edit(&next)
+	changes := config.Diff(&config.Spec{Volumes: []config.VolumeSpec{*old}}, &config.Spec{Volumes: []config.VolumeSpec{next}})
+	if !slices.ContainsFunc(changes, func(c config.Change) bool { return c.Danger != "" }) {
+		return nil
+	}
+	fmt.Fprint(o.errOut, config.Render(changes))
+	return o.confirmPlan(cmd.Context())
 }

@@ -190,7 +190,7 @@ change single entries. The change applies immediately, even to existing mounts.
 
 ` + clientHelp + `
 
-Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherwise.`,
+Exit code: 0 if the export was changed, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
 		Example: `  holdfast export set main /home --client '10.0.0.0/24:rw'
   holdfast export set main /home --add-client '10.0.0.7:rw,no_root_squash'
   holdfast export set main /home --remove-client 10.0.0.7
@@ -206,6 +206,15 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 			add, err := parseClients(cmd, "add-client", more)
 			if err != nil {
 				return err
+			}
+			if schedule, err := config.ParseSnapshotSchedule(data.snapshots); err == nil && cmd.Flags().Changed("snapshots") {
+				if err := o.confirmLoss(cmd, args[0], func(spec *config.VolumeSpec) {
+					if e := spec.Export(args[1]); e != nil {
+						e.Snapshots = schedule
+					}
+				}); err != nil {
+					return err
+				}
 			}
 			c, err := o.changeExport(cmd, args[0], args[1], func(e *config.Export) error {
 				if cmd.Flags().Changed("client") {
@@ -225,6 +234,7 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong, 1 otherw
 	flags.clientFlag(cmd, "client", "replace the whole client list with `CLIENT:OPTIONS`; can be repeated")
 	cmd.Flags().StringArrayVar(&more, "add-client", nil, "add the entry `CLIENT:OPTIONS`, or replace the entry for CLIENT; can be repeated")
 	cmd.Flags().StringArrayVar(&less, "remove-client", nil, "remove the entry for `CLIENT`; can be repeated")
+	cmd.Flags().BoolP("yes", "y", false, "confirm that a lower --snapshots deletes snapshots")
 	dir.register(cmd)
 	data.register(cmd)
 	return cmd

@@ -34,7 +34,7 @@ Exit code: 0 if it has them, 1 otherwise.`, ""),
 		newMirrorAction(o, api.MirrorPromote, "Make this side of a mirror writable", `Make the export writable, with the content of the last complete transfer. The other cluster cannot
 overwrite it afterward.
 
-If the other cluster responds, it must have been demoted first, so that nothing is lost.
+If any node of the other cluster responds, it must have been demoted first, so that nothing is lost.
 
 Exit code: 0 if the export is writable, 1 otherwise.`, "promote even if the other side is writable or has newer changes"),
 		newMirrorAction(o, api.MirrorDemote, "Make this side of a mirror read-only", `Make the export read-only, so that it can receive changes. If the other side is read-only too, send it
@@ -103,23 +103,29 @@ Exit code: 0 if the mirror is configured, 2 if the command line is wrong, 1 othe
 }
 
 func newMirrorRemove(o *options) *cobra.Command {
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use:   "remove VOLUME EXPORT",
 		Short: "Remove this cluster's side of a mirror",
 		Long: `Stop sending and accepting changes, and delete the mirror's snapshots. The files stay. A read-only side
 stays read-only, so promote it first if clients are to write to it.
 
-Exit code: 0 if the mirror was removed, 1 otherwise.`,
+Exit code: 0 if the mirror was removed, 2 if that was not confirmed, 1 otherwise.`,
 		Example:           "  holdfast mirror remove main /data",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, mirroredExports),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			export := cleanPath(args[1])
+			remove := func(spec *config.VolumeSpec) {
+				spec.Mirrors = slices.DeleteFunc(spec.Mirrors, func(m config.Mirror) bool { return m.Export == export })
+			}
+			if err := o.confirmLoss(cmd, args[0], remove); err != nil {
+				return err
+			}
 			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
 				if spec.Mirror(export) == nil {
 					return api.NotFound("mirror", export, namesOf(spec.Mirrors, func(m config.Mirror) string { return m.Export }))
 				}
-				spec.Mirrors = slices.DeleteFunc(spec.Mirrors, func(m config.Mirror) bool { return m.Export == export })
+				remove(spec)
 				return nil
 			})
 			if err != nil {
@@ -128,6 +134,8 @@ Exit code: 0 if the mirror was removed, 1 otherwise.`,
 			return printChanges(o, args[0], c)
 		},
 	}
+	cmd.Flags().BoolP("yes", "y", false, "confirm without prompting")
+	return cmd
 }
 
 // mirrorRow is the JSON output for a mirror. Status is absent if the volume is not served.

@@ -13,6 +13,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/internal/admin/api"
+	"holdfast/internal/volume"
 )
 
 func newSnapshot(o *options) *cobra.Command {
@@ -231,6 +232,9 @@ Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise
 			what := r.name + " of " + r.exports()
 			if older {
 				what += ", and all older ones,"
+			}
+			if strings.HasPrefix(r.name, volume.MirrorOwner+"-") {
+				o.warn([]string{"if this is the only snapshot that both sides of a mirror have, the mirror must start again with an empty export and copy everything; `holdfast mirror sync` replaces it safely"})
 			}
 			if err := o.confirmByName(cmd, r.name, yes, "Snapshot "+what+" will be permanently deleted. Type its name to delete it: ", "snapshot "+what+" would be deleted"); err != nil {
 				return err

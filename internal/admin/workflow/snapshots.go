@@ -148,6 +148,9 @@ func (w Volumes) DeleteSnapshots(ctx context.Context, name string, o api.DeleteS
 			doomed = append(doomed, all[:1+slices.IndexFunc(all, func(s api.Snapshot) bool { return s.Name == o.Name })]...)
 		}
 	}
+	if i := slices.IndexFunc(doomed, func(s api.Snapshot) bool { return s.Owner == volume.MirrorOwner && s.Name != o.Name }); i >= 0 {
+		return nil, api.Errorf(http.StatusConflict, "nothing was deleted, because the mirror of %s may need a full copy without the older snapshot %s: run `holdfast mirror sync`, which replaces it, or delete it by name first", doomed[i].Path, doomed[i].Name)
+	}
 	if err := refuseLocked(doomed); err != nil {
 		return nil, err
 	}

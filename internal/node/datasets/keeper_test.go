@@ -256,6 +256,13 @@ func TestReclaim(t *testing.T) {
 				all[i].LockedUntil = 2
 			}
 		}
+		if tc.locked > 0 {
+			mirrored := slices.Clone(all)
+			mirrored[tc.locked-1].SnapshotSpec = volume.SnapshotSpec{Owner: volume.MirrorOwner}
+			if got := reclaim(mirrored, "", time.Unix(0, 1)); got != tc.want {
+				t.Errorf("with a mirror's snapshot: got %+v, want %+v", got, tc.want)
+			}
+		}
 		if got := reclaim(all, "", time.Unix(0, 1)); got != tc.want {
 			t.Errorf("%s: got %+v, want %+v", tc.name, got, tc.want)
 		}

@@ -73,9 +73,12 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 
 // reclaim returns the unlocked snapshot whose deletion frees the most. Data that several snapshots
 // share is freed only with the last of them, so if that is most of the space, it returns the fewest
-// of the oldest snapshots that free half of it. needed is the ID of a snapshot that must stay.
+// of the oldest snapshots that free half of it. needed is the ID of a snapshot that must stay, as
+// must a mirror's, any of which may be the only one that its other side has.
 func reclaim(snapshots []volume.Snapshot, needed string, now time.Time) (best api.Reclaim) {
-	locked := func(s volume.Snapshot) bool { return s.LockedUntil > now.UnixNano() || needed != "" && s.ID == needed }
+	locked := func(s volume.Snapshot) bool {
+		return s.LockedUntil > now.UnixNano() || needed != "" && s.ID == needed || s.Owner == volume.MirrorOwner
+	}
 	for _, s := range snapshots {
 		if !locked(s) && s.UniqueBytes > best.Bytes {
 			best = api.Reclaim{Name: s.Name, Bytes: s.UniqueBytes}
