@@ -405,6 +405,20 @@ func TestMirrorStartsOver(t *testing.T) {
 	written := time.Now()
 	b.awaitMirror("the next transfer", func(m *api.MirrorStatus) bool { return m.Newest.After(written) })
 	b.mustRead(onB, "later", []byte("later"))
+
+	// Neither a careless deletion nor a refused certificate ends the mirror.
+	source[0].Every = config.Duration(time.Hour)
+	a.setOffsite(nil, source)
+	a.mustMirror(api.MirrorSync)
+	if _, err := a.nodes[0].api().CreateSnapshot(a.context(), "v", api.SnapshotRequest{Name: "new"}); err != nil {
+		t.Fatal(err)
+	}
+	_, err := a.nodes[0].api().DeleteSnapshots(a.context(), "v", api.DeleteSnapshotOptions{Name: "new", Older: true})
+	wantRefusal(t, "deleting all older snapshots", err, "may need a full copy")
+	b.putSecret("a.pem", b.mirrorCertificate("b"))
+	b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a", To: []string{a.nodes[0].peer}, CertificateFile: "a.pem"}})
+	_, err = b.mirror(api.MirrorPromote)
+	wantRefusal(t, "promoting with another cluster's certificate", err, "--force")
 }
 
 func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {
