@@ -406,8 +406,7 @@ func TestDiff(t *testing.T) {
 	for _, p := range []string{"/x/same", "/x/d/e/changed", "/x/d/moved", "/x/gone/f", "/x/linked"} {
 		s.ok(s.put(p, 0, noise(1, 2*blockBytes)))
 	}
-	s.hardLink("/x/linked", "/x/d/tmp")
-	s.unlink("/x/d/tmp") // the file's hint is now wrong
+	s.hardLink("/x/linked", "/x/d/link")
 	s.snapshot("/x", "a")
 	s.ok(s.put("/x/d/e/changed", 0, []byte("x")))
 	s.ok(s.put("/x/linked", 0, []byte("x")))
@@ -415,7 +414,7 @@ func TestDiff(t *testing.T) {
 	s.ok(s.move("/x/d/moved", "/x/here"))
 	s.unlink("/x/gone/f")
 	s.unlink("/x/gone")
-	want := []string{"modified /d/e/changed", "added /d/new", "removed /gone", "removed /gone/f", "renamed /here /d/moved", "modified /linked"}
+	want := []string{"modified /d/e/changed", "modified /d/link", "added /d/new", "removed /gone", "removed /gone/f", "renamed /here /d/moved", "modified /linked"}
 	s.wantDiff("/x", "a", "", want...)
 	s.snapshot("/x", "b")
 	s.fold()

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"maps"
 	"slices"
 )
 
@@ -58,7 +59,7 @@ type comparison struct {
 	more  bool
 
 	removed, added []placed
-	modified       []placed // without names
+	modified       []*Inode
 	// unchanged is the last file whose attributes are the same, and whose data may differ.
 	unchanged *Inode
 }
@@ -76,7 +77,7 @@ func (c *comparison) add(change *Change) bool {
 		return false
 	}
 	modify := func(n *Inode) {
-		c.modified, c.unchanged = append(c.modified, placed{ino: n.Ino.real(), dir: n.Parent.real(), typ: n.Type}), nil
+		c.modified, c.unchanged = append(c.modified, n), nil
 	}
 	switch a, b := change.before, change.after; change.Kind {
 	case ChangeUnlink:
@@ -122,11 +123,8 @@ func (c *comparison) paths(old, now *pathsIn) (found []Difference, err error) {
 			found = append(found, Difference{Kind: DiffRemoved, Type: p.typ, Path: old.of(p)})
 		}
 	}
-	now.name(c.modified)
-	for _, p := range c.modified {
-		if p.name != "" || p.ino == now.root {
-			found = append(found, Difference{Kind: DiffModified, Type: p.typ, Path: cmp.Or(now.of(p), "/")})
-		}
+	for _, p := range now.names(c.modified) {
+		found = append(found, Difference{Kind: DiffModified, Type: p.typ, Path: cmp.Or(now.of(p), "/")})
 	}
 	return found, cmp.Or(old.err, now.err)
 }
@@ -191,25 +189,32 @@ func (p *pathsIn) of(at placed) (path string) {
 	return path
 }
 
-// name fills in a name for each inode. It walks the tree only if the hints in the inodes are wrong,
-// which takes a hard link.
-func (p *pathsIn) name(all []placed) {
-	wanted, hints := map[Ino]*placed{}, map[Ino]bool{}
-	for i := range all {
-		if all[i].ino != p.root {
-			wanted[all[i].ino], hints[all[i].dir] = &all[i], true
+// names returns all names of the inodes. It walks the tree only if the hints in the inodes do not
+// lead to them, which takes a hard link.
+func (p *pathsIn) names(inodes []*Inode) []placed {
+	found, lacking, hints := map[placed]bool{}, map[Ino]uint32{}, map[Ino]bool{}
+	for _, n := range inodes {
+		switch ino := n.Ino.real(); {
+		case ino == p.root:
+			found[placed{ino: ino, typ: TypeDir}] = true
+		case n.Type == TypeDir:
+			lacking[ino], hints[n.Parent.real()] = 1, true
+		default:
+			lacking[ino], hints[n.Parent] = n.Nlink, true
 		}
 	}
 	note := func(e placed) {
-		if at := wanted[e.ino]; at != nil {
-			*at = e
-			delete(wanted, e.ino)
+		if lacking[e.ino] == 0 || found[e] {
+			return
+		}
+		if found[e], lacking[e.ino] = true, lacking[e.ino]-1; lacking[e.ino] == 0 {
+			delete(lacking, e.ino)
 		}
 	}
 	for dir := range hints {
 		p.read(dir, note)
 	}
-	for stack := []Ino{p.root}; len(stack) > 0 && len(wanted) > 0 && p.err == nil; {
+	for stack := []Ino{p.root}; len(stack) > 0 && len(lacking) > 0 && p.err == nil; {
 		dir := stack[len(stack)-1]
 		stack = stack[:len(stack)-1]
 		p.read(dir, func(e placed) {
@@ -218,4 +223,5 @@ func (p *pathsIn) name(all []placed) {
 			}
 		})
 	}
+	return slices.Collect(maps.Keys(found))
 }

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"fmt"
 	"slices"
 
 	"holdfast/internal/volume/content"
@@ -239,10 +240,10 @@ func (in *receiver) link(c *Change) *refusal {
 	switch {
 	case errno != OK || found && d.ino == n.Ino:
 		return in.outcome(c, errno)
-	case found && in.pinnedByExport(&Inode{Ino: d.ino, Type: d.typ}), in.pinnedByExport(n):
+	case in.t.Kind == TransferRollback && (found && in.pinnedByExport(&Inode{Ino: d.ino, Type: d.typ}) || in.pinnedByExport(n)):
 		return nil // see unlink
 	case found:
-		return in.misfit(c, "has another entry of that name")
+		return in.misfit(c, fmt.Sprintf("already has an entry %q, perhaps for a nested export", c.Name))
 	case n.Type != TypeDir && n.Nlink >= MaxLinks, n.Type == TypeDir && dir.Nlink >= MaxLinks:
 		return in.outcome(c, ErrMLink)
 	case n.Type == TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || n.Entries > 0 && in.t.Kind == TransferReceive && in.checkNotBelow(n.Ino, dir) != OK):

@@ -158,7 +158,7 @@ func (tx *Tx) emptyDataset(path string) (*dataset, *refusal) {
 	switch {
 	case errno != OK:
 		return nil, refuse(ErrConflict, "%s cannot be created: %v", path, errno)
-	case root.Entries > 0:
+	case root.Entries > 0 && !tx.onlyDatasets(root):
 		return nil, occupied
 	}
 	ds := tx.split(root.Ino, path)
@@ -171,6 +171,12 @@ func (tx *Tx) emptyDataset(path string) (*dataset, *refusal) {
 	ds = tx.edit(ds)
 	ds.Detached = !tx.exported(path)
 	return ds, nil
+}
+
+// onlyDatasets reports whether all entries of a directory are nested datasets.
+func (tx *Tx) onlyDatasets(dir *Inode) bool {
+	eof, _ := tx.ReadDir(dir, 0, func(e DirEntry) bool { return tx.dataset(e.Ino) != nil })
+	return eof
 }
 
 func (tx *Tx) clone(c *Clone) *refusal {

@@ -91,7 +91,7 @@ var exportProblem = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary,
 
 var exportStalled = eachSummary(func(_ *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {
 	for _, t := range d.Stalled {
-		found(api.Alert{Text: "an operation on " + t.Path + " is stalled, and its clients may be waiting", Remedy: "Fix the cause, and it continues by itself", Detail: t.Detail})
+		found(api.Alert{Text: "an operation on " + t.Path + " is unfinished, and its clients have to wait", Remedy: "Fix the cause in the details", Detail: t.Detail})
 	}
 })
 

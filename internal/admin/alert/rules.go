@@ -374,9 +374,9 @@ var rules = []Rule{
 	},
 	{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
-		Message: "volume V: an operation on X is stalled",
-		Meaning: "a rollback or a clone cannot continue, usually for lack of space. The export's clients wait until it is complete",
-		Action:  "fix the reported cause; the operation then continues",
+		Message: "volume V: an operation on X is unfinished",
+		Meaning: "a rollback or a clone cannot continue, usually for lack of space, or a restore is running or has failed. The export's clients wait until it is complete",
+		Action:  "fix the reported cause. A rollback or a clone then continues by itself, and a restore must be repeated",
 	},
 	{
 		Code: "export-quota", Severity: api.SeverityAttention, find: exportQuota, Benign: true,

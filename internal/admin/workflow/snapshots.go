@@ -40,6 +40,8 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 			return nil, err
 		}
 		create.Paths = []string{q.Path}
+	} else if _, v, err := w.volume(ctx, name); err == nil && v.Spec.Export("/"+q.Name) != nil && q.Name != "" {
+		return nil, invalid("%q would name a snapshot of all exports: write /%[1]s for that export, or choose another name", q.Name)
 	}
 	lock := ""
 	if !q.LockedUntil.IsZero() {

@@ -37,6 +37,8 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 		s.Problems = addTrouble(s.Problems, d.Path, d.Problem)
 		if t := d.Transfer; t != nil && t.Stalled != "" {
 			s.Stalled = addTrouble(s.Stalled, d.Path, "the "+string(t.Kind)+" cannot continue: "+t.Stalled)
+		} else if t != nil && t.Kind == volume.TransferReceive && d.Exported && !d.Mirror {
+			s.Stalled = addTrouble(s.Stalled, d.Path, "its restore has not finished. Unless `holdfast backup restore` is still running, repeat it, or discard the export with `holdfast export remove --delete-data`")
 		}
 		if d.Snapshots > 0 && d.SnapshotBytes > 0 {
 			holders = append(holders, d)

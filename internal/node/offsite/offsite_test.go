@@ -313,6 +313,7 @@ func TestRestore(t *testing.T) {
 			{"/a/inner", "/a/dir", ""},
 			{"/a", "/elsewhere", ""},
 			{"/a/f1", "", "/a/f1 exists"},
+			{"/a/f1", "/outside", "no client could reach"},
 			{"/a/f1", "/a/none/f1", "create that directory"},
 			{"/a/f9", "/a/x", "/a/f9 not found in backup"},
 			{"/b", "", "is not in backup"},
@@ -325,16 +326,22 @@ func TestRestore(t *testing.T) {
 			}
 		}
 		want := map[string]int{"/f0": 10000, "/f1": 15000, "/copy": 15000, "/dir": 0, "/dir/f0": 80}
-		if got := v.contents("/a"); !maps.Equal(got, want) || v.contents("/elsewhere")["/inner/f0"] != 80 {
+		if got := v.contents("/a"); !maps.Equal(got, want) || v.contents("/elsewhere/inner")["/f0"] != 80 {
 			t.Errorf("/a has %v, want %v; /elsewhere has %v", got, want, v.contents("/elsewhere"))
 		}
 
-		w := newTestVolume(t, "/a")
-		other, _ := w.lead()
-		_, err := other.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
-		check(t, err)
-		if got, want := w.contents("/a"), (map[string]int{"/f0": 10000, "/f1": 15000, "/inner": 0, "/inner/f0": 80}); !maps.Equal(got, want) {
-			t.Errorf("nested exports were restored as %v, want %v", got, want)
+		for _, exported := range []bool{false, true} {
+			w := newTestVolume(t, "/a")
+			if exported {
+				w.spec.Exports = v.spec.Exports
+				w.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+			}
+			other, _ := w.lead()
+			res, err := other.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+			check(t, err)
+			if len(w.contents("/a")) != 2 || w.contents("/a/inner")["/f0"] != 80 || (len(res.Unexported) == 0) != exported {
+				t.Errorf("nested exports were restored as %v and %v: %+v", w.contents("/a"), w.contents("/a/inner"), res)
+			}
 		}
 
 		packs, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
@@ -342,7 +349,7 @@ func TestRestore(t *testing.T) {
 		if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet); err == nil || !strings.Contains(err.Error(), "/a/f1: the backup is damaged") {
 			t.Errorf("a damaged backup: %v", err)
 		}
-		if all, _ := v.Datasets(); len(all) != 3 || !maps.Equal(v.contents("/a"), want) {
+		if all, _ := v.Datasets(); len(all) != 4 || !maps.Equal(v.contents("/a"), want) {
 			t.Errorf("the restores have left %+v", all)
 		}
 		_, err = js.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)

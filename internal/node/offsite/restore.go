@@ -73,7 +73,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		}
 		for i := 0; i < len(parts) && err == nil; i++ {
 			p := &parts[i]
-			if res.Paths = append(res.Paths, p.to); !p.nested && !js.inExport(p.to) {
+			if res.Paths = append(res.Paths, p.to); p.dataset == p.to && js.Spec().Export(p.to) == nil {
 				res.Unexported = append(res.Unexported, p.to)
 			}
 			if p.dataset == p.to {
@@ -149,9 +149,19 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 			return nil, err
 		}
 		isDataset := err == nil
-		p.nested = slices.ContainsFunc(parts[:i], func(o part) bool { return contains(o.to, p.to) })
-		if p.dataset = p.to; p.from.Path != "" || !isDataset && (p.nested || js.inExport(p.to)) {
+		// An export in a restored export stays a dataset. Once it is merged, the snapshots of the
+		// outer one could keep it from being exported.
+		apart := isDataset || !js.inExport(p.to)
+		for _, o := range parts[:i] {
+			if contains(o.to, p.to) {
+				p.nested, apart = true, isDataset || o.dataset == o.to
+			}
+		}
+		if p.dataset = p.to; p.from.Path != "" || !apart {
 			p.dataset, p.from.As = scratchPrefix+p.id, scratchName
+		}
+		if p.from.Path != "" && !js.inExport(p.to) {
+			return nil, conflict("no client could reach %s: restore it to a path in an export with --to", p.to)
 		}
 		if err := rd.Check(ctx, p.from); err != nil {
 			return nil, err
@@ -166,9 +176,9 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		case d.Transfer != nil && d.Transfer.ID != p.id:
 			return nil, conflict("%s is the destination of another transfer: finish that, or discard it with `holdfast export remove --delete-data`", p.to)
 		case d.Transfer == nil && d.Usage.Files > 1:
-			err = fmt.Errorf("%s is not empty", p.to)
-		case d.Transfer == nil && slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return volume.IsBelow(e.Path, p.to) }):
-			return nil, conflict("%s contains other exports: delete them with `holdfast export remove --delete-data`, and add them again after the restore", p.to)
+			if err = fmt.Errorf("%s is not empty", p.to); slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return volume.IsBelow(e.Path, p.to) }) {
+				err = fmt.Errorf("%w (the directories that lead to a nested export count too, so add such an export after the restore)", err)
+			}
 		default:
 			continue
 		}

@@ -62,11 +62,16 @@ type slot struct {
 func newSession(ctx context.Context, t *transport) (*session, serverChannel, error) {
 	s := &session{transport: t}
 	var ch serverChannel
-	seq, err := s.exchangeID(ctx)
-	if err != nil {
-		return nil, ch, err
+	// An EXCHANGE_ID that was sent twice replaces its own client ID if the first copy arrives late
+	// (RFC 8881 section 18.35.4, case 4). The client must then start over.
+	var err error = ErrStaleClientID
+	for try := 0; try < 3 && errors.Is(err, ErrStaleClientID); try++ {
+		var seq uint32
+		if seq, err = s.exchangeID(ctx); err == nil {
+			ch, err = s.createSession(ctx, seq)
+		}
 	}
-	if ch, err = s.createSession(ctx, seq); err != nil {
+	if err != nil {
 		return nil, ch, err
 	}
 	n := min(t.cfg.Slots, int(ch.maxRequests))
