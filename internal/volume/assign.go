@@ -106,8 +106,9 @@ func (tx *Tx) dissolve(ds *dataset) {
 	tx.datasets[ds.Root], n, dir = nil, new(*n), new(*dir)
 	tx.assign(n, dir.dataset)
 	tx.supersede(n)
-	if outer := tx.dataset(dir.dataset); outer != nil {
-		tx.edit(outer).Merged = tx.index
+	if outer := tx.dataset(dir.dataset); outer.latest() >= ds.Created && n.Entries > 0 {
+		outer = tx.edit(outer)
+		outer.MergedFrom, outer.Merged = min(cmp.Or(outer.MergedFrom, ds.Created), ds.Created), tx.index
 	}
 	dir.quietIndex = tx.index
 	tx.supersede(dir) // its snapshots have one more entry from now on

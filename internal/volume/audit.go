@@ -124,9 +124,10 @@ func (a *auditor) storage(ino Ino) error {
 	for _, s := range a.tx.shares(&Inode{Ino: ino, storage: storage{extra: 1}}, content.Range{End: content.MaxBlocks}, unlimited) {
 		recorded[s.first] += int(s.count)
 		recorded[s.end] -= int(s.count)
-		steps[s.first], steps[s.end] = steps[s.first], steps[s.end] // make both points of the sweep
 	}
-	points, f := slices.Sorted(maps.Keys(steps)), n.file()
+	points, f := slices.AppendSeq(slices.Collect(maps.Keys(steps)), maps.Keys(recorded)), n.file()
+	slices.Sort(points)
+	points = slices.Compact(points)
 	want := storage{size: f.Size}
 	count, extra := 0, 0
 	for i, at := range points[:len(points)-1] {

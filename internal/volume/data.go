@@ -215,7 +215,7 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 			off = max(off, min(n.Size, end-1))
 		}
 		if first, blocks := off/blockBytes, content.BlocksTo(end)-off/blockBytes; tx.reach(n, first, blocks, allocateExtents) < blocks {
-			return nil, ErrNotSupp
+			return nil, ErrInval // after ErrNotSupp, Linux would never try ALLOCATE again on that mount
 		}
 	}
 	bytes, _ := tx.needs(n, off, end)

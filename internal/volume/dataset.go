@@ -42,8 +42,11 @@ type dataset struct {
 	Path string `json:"path"`
 	// Salt is added to an inode's number to give its FileID.
 	Salt    uint64 `json:"salt"`
-	Created uint64 `json:"created"`          // log index
-	Merged  uint64 `json:"merged,omitempty"` // log index at which it last took over a nested dataset
+	Created uint64 `json:"created"` // log index
+	// The snapshots with indexes in [MergedFrom, Merged) may lack the files of a nested dataset
+	// that this one has taken over since.
+	MergedFrom uint64 `json:"mergedFrom,omitempty"`
+	Merged     uint64 `json:"merged,omitempty"`
 	// Detached keeps a dataset without an export out of an enclosing one, because it is about to be
 	// exported, grafted or destroyed.
 	Detached bool   `json:"detached,omitempty"`

@@ -80,7 +80,7 @@ func (tx *Tx) rollback(c *Rollback) *refusal {
 	if r = cmp.Or(r, ds.hasRoom(&c.Undo), tx.settled(ds, tx.counting())); r != nil {
 		return r
 	}
-	if ds.Merged > s.index {
+	if ds.MergedFrom <= s.index && s.index < ds.Merged && !ds.Mirror { // a mirror keeps what it had in Undo
 		return refuse(ErrConflict, "snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove them: copy the files that you need from %s instead", s.Name, ds.Path, SnapshotDir)
 	}
 	for _, inner := range tx.allDatasets() {
@@ -143,8 +143,8 @@ func (tx *Tx) abandon(ds *dataset) {
 }
 
 // emptyDataset returns the dataset at a path, which it creates if necessary. It must have no files
-// and no snapshots.
-func (tx *Tx) emptyDataset(path string) (*dataset, *refusal) {
+// and no snapshots, and may contain other datasets only if nesting is set.
+func (tx *Tx) emptyDataset(path string, nesting bool) (*dataset, *refusal) {
 	if err := checkPath(path); err != nil {
 		return nil, refuse(ErrBadCommand, "%v", err)
 	}
@@ -158,7 +158,7 @@ func (tx *Tx) emptyDataset(path string) (*dataset, *refusal) {
 	switch {
 	case errno != OK:
 		return nil, refuse(ErrConflict, "%s cannot be created: %v", path, errno)
-	case root.Entries > 0 && !tx.onlyDatasets(root):
+	case root.Entries > 0 && !(nesting && tx.onlyDatasets(root)):
 		return nil, occupied
 	}
 	ds := tx.split(root.Ino, path)
@@ -187,7 +187,7 @@ func (tx *Tx) clone(c *Clone) *refusal {
 	if r := tx.checkRoom(inodeCost); r != nil {
 		return r
 	}
-	ds, r := tx.emptyDataset(c.To)
+	ds, r := tx.emptyDataset(c.To, false)
 	if r != nil {
 		return r
 	}
@@ -229,7 +229,7 @@ func (tx *Tx) beginTransfer(c *BeginTransfer) *refusal {
 	case ds != nil && ds.Transfer != nil:
 		r = ds.idle()
 	case c.Base == "":
-		ds, r = tx.emptyDataset(c.Path)
+		ds, r = tx.emptyDataset(c.Path, true)
 	case ds == nil:
 		_, r = tx.datasetAt(c.Path)
 	case !ds.Mirror:

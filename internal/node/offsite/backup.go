@@ -268,6 +268,9 @@ func (b *backupJob) save(ctx context.Context, s *repository.Session, next reposi
 	}
 	begin := time.Now()
 	next, err := s.Save(ctx, next, exports)
+	if all := s.Backups(); errors.Is(err, repository.ErrDamaged) && len(all) > 0 {
+		b.found.Store(&finding{all[len(all)-1], err}) // so that the next attempt is a full backup
+	}
 	if err != nil {
 		return next, adviseFull(err)
 	}

@@ -343,6 +343,11 @@ func TestRestore(t *testing.T) {
 				t.Errorf("nested exports were restored as %v and %v: %+v", w.contents("/a"), w.contents("/a/inner"), res)
 			}
 		}
+		clashing, _ := newTestVolume(t, "/a", "/a/f1").lead()
+		_, err := clashing.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+		if err == nil || !strings.Contains(err.Error(), "/a/f1 is an export") {
+			t.Errorf("an export with the name of a file: %v", err)
+		}
 
 		packs, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
 		check(t, errors.Join(err, os.Truncate(packs[0], 10)))

@@ -151,7 +151,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		isDataset := err == nil
 		// An export in a restored export stays a dataset. Once it is merged, the snapshots of the
 		// outer one could keep it from being exported.
-		apart := isDataset || !js.inExport(p.to)
+		apart := isDataset || !js.inExport(p.to) || p.to == p.from.Export
 		for _, o := range parts[:i] {
 			if contains(o.to, p.to) {
 				p.nested, apart = true, isDataset || o.dataset == o.to
@@ -180,7 +180,9 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 				err = fmt.Errorf("%w (the directories that lead to a nested export count too, so add such an export after the restore)", err)
 			}
 		default:
-			continue
+			if err = js.checkNested(ctx, rd, p); err == nil {
+				continue
+			}
 		}
 		if errors.Is(err, volume.ErrNotFound) {
 			return nil, conflict("%v: create that directory, or restore to another path with --to", err)
@@ -189,6 +191,17 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		}
 	}
 	return parts, nil
+}
+
+// checkNested checks that no file of a part has the name of a dataset that lies in its destination.
+func (js *Jobs) checkNested(ctx context.Context, rd *repository.Reader, p *part) error {
+	all, err := js.Volume.Datasets()
+	for _, d := range all {
+		if d.Path != p.to && path.Dir(d.Path) == p.to && rd.Check(ctx, repository.Selection{Export: p.from.Export, Path: "/" + path.Base(d.Path)}) == nil {
+			return fmt.Errorf("%s is an export, but the backup has it as a part of %s", d.Path, p.from.Export)
+		}
+	}
+	return err
 }
 
 func (js *Jobs) finished(p *part) bool {
