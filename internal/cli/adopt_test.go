@@ -125,7 +125,7 @@ func TestAdopt(t *testing.T) {
 	}
 	node(ExitOK, "check", "projects")
 	node(ExitOK, "status")
-	node(ExitOK, "backup", "projects", filepath.Join(dir, "backups"), "--mkdir")
+	node(ExitOK, "volume", "save", "projects", filepath.Join(dir, "backups"), "--mkdir")
 	err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
 		if err == nil && !e.IsDir() {
 			t.Errorf("%s is left", path)

@@ -187,7 +187,7 @@ func newRestore(o *options) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
 		Use:   "restore VOLUME (DIR | FILE...) (--address IP/LENGTH | --listen IP:PORT)",
-		Short: "Create a volume from a file that `volume save` wrote",
+		Short: "Create a volume from a saved one",
 		Long: `Create a new volume from a saved one. From a DIR, restore the newest file or the one at --index. With
 the incremental FILEs of an earlier build, list the full one first. For the backups of a backup job,
 see ` + "`holdfast backup restore`" + `.

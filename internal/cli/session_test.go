@@ -212,7 +212,7 @@ func TestConflict(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			f := newFake(t)
 			s := newSession(f)
-			s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+			s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24", "--export", "/data", "--client", "10.0.0.1")
 			left := tt.others
 			zone := ""
 			f.runBefore(func(cluster.Command) {
@@ -222,9 +222,9 @@ func TestConflict(t *testing.T) {
 				zone += "x"
 				f.must(cluster.Command{SetNode: &cluster.SetNode{Name: "a", Zone: &zone}})
 			})
-			s.run(tt.code, "export", "add", "main", "/data", "--client", "*")
-			if tt.code == ExitOK && len(f.machine.State().Volume("main").Spec.Exports) != 1 {
-				t.Error("the export is not there")
+			s.run(tt.code, "export", "set", "main", "/data", "--add-client", "10.0.0.2")
+			if tt.code == ExitOK && len(f.machine.State().Volume("main").Spec.Exports[0].Clients) != 2 {
+				t.Error("the client is not there")
 			}
 			if tt.code != ExitOK && !strings.Contains(s.text.String(), "changed concurrently") {
 				t.Error(s.text.String())

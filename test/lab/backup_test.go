@@ -12,6 +12,7 @@ import (
 
 // TestBackup backs up a volume while clients write, and verifies a volume restored from the backup.
 func TestBackup(t *testing.T) {
+	long(t)
 	l := newLab(t)
 	c, guests := startCluster(t, l, 2)
 	g := guests[1]
