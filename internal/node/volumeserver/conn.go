@@ -64,6 +64,12 @@ func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
 // opened prepares a client's connection before its first request.
 func (cs *connections) opened(c *rpc.Conn) {
 	c.SetValue(&clientConn{Conn: c})
+	if cs.atMovingAddress(c) {
+		// If the address moved during a graceful close, the socket would linger. Once the address
+		// is back, it would swallow the packets of a new connection from the same port, without a
+		// reset.
+		c.ResetOnClose()
+	}
 	if !cs.serving.Admits() {
 		c.Reset()
 	}

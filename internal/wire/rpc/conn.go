@@ -266,6 +266,10 @@ func (c *Conn) peer() string {
 // connection is gone.
 func (c *Conn) resetOnExit() { c.setLinger(0) }
 
+// ResetOnClose makes the connection end with a reset, whichever side closes it, so that no socket
+// stays behind.
+func (c *Conn) ResetOnClose() { c.reset.Store(true) }
+
 // setLinger sets SO_LINGER. With 0, closing sends a reset; with -1, it shuts down gracefully in the
 // background. An error means that the socket is already gone.
 func (c *Conn) setLinger(seconds int) {
