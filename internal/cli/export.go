@@ -100,28 +100,17 @@ func (f *dataFlags) apply(cmd *cobra.Command, e *config.Export) (err error) {
 	return nil
 }
 
-// changeExport reads an export's configuration, modifies it and writes it back, retrying after a
-// concurrent change.
+// changeExport modifies an export's configuration.
 func (o *options) changeExport(cmd *cobra.Command, name, path string, change func(e *config.Export) error) (api.Change, error) {
-	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
-		return api.RetryStale(func() (api.Change, error) {
-			cfg, err := o.config(ctx, c)
-			if err != nil {
-				return api.Change{}, err
-			}
-			spec, err := volumeOf(cfg, name)
-			if err != nil {
-				return api.Change{}, err
-			}
-			e := spec.Export(path)
-			if e == nil {
-				return api.Change{}, api.NotFound("export", path, spec.ExportPaths())
-			}
-			if err := change(e); err != nil {
-				return api.Change{}, err
-			}
-			return c.UpdateExport(ctx, name, api.ExportRequest{Export: *e, Base: cfg.Revision})
-		})
+	return o.updateVolume(cmd, name, func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
+		e := spec.Export(path)
+		if e == nil {
+			return api.Change{}, api.NotFound("export", path, spec.ExportPaths())
+		}
+		if err := change(e); err != nil {
+			return api.Change{}, err
+		}
+		return c.UpdateExport(ctx, name, api.ExportRequest{Export: *e, Base: base})
 	})
 }
 

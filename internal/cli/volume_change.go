@@ -13,9 +13,9 @@ import (
 	"holdfast/internal/cluster/config"
 )
 
-// changeVolume reads a volume's configuration, modifies it and writes it back, retrying after a
-// concurrent change.
-func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error) (api.Change, error) {
+// updateVolume reads a volume's configuration and calls write with it and its revision. It starts
+// again after a concurrent change.
+func (o *options) updateVolume(cmd *cobra.Command, name string, write func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error)) (api.Change, error) {
 	return o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {
 		return api.RetryStale(func() (api.Change, error) {
 			cfg, err := o.config(ctx, c)
@@ -26,14 +26,21 @@ func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, chan
 			if err != nil {
 				return api.Change{}, err
 			}
-			if err := change(spec); err != nil {
-				return api.Change{}, err
-			}
-			if err := checkVolume(spec); err != nil {
-				return api.Change{}, err
-			}
-			return c.UpdateVolume(ctx, name, api.VolumeRequest{Spec: *spec, Base: cfg.Revision, Force: force})
+			return write(ctx, c, spec, cfg.Revision)
 		})
+	})
+}
+
+// changeVolume modifies a volume's configuration.
+func (o *options) changeVolume(cmd *cobra.Command, name string, force bool, change func(spec *config.VolumeSpec) error) (api.Change, error) {
+	return o.updateVolume(cmd, name, func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
+		if err := change(spec); err != nil {
+			return api.Change{}, err
+		}
+		if err := checkVolume(spec); err != nil {
+			return api.Change{}, err
+		}
+		return c.UpdateVolume(ctx, name, api.VolumeRequest{Spec: *spec, Base: base, Force: force})
 	})
 }
 

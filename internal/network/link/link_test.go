@@ -573,11 +573,10 @@ func TestTryWriteDoesNotWait(t *testing.T) {
 // Close does not wait for buffer space, and it interrupts a Flush that is waiting.
 func TestCloseWhileFull(t *testing.T) {
 	c, _ := pair(t)
-	for done := true; done; {
-		var err error
-		if done, err = c.TryWrite([][]byte{make([]byte, 1<<20)}); err != nil {
-			t.Fatal(err)
-		}
+	// Far more than the sockets can take, because the kernel enlarges their buffers even after they
+	// have been full once.
+	if done, err := c.TryWrite([][]byte{make([]byte, 64<<20)}); done || err != nil {
+		t.Fatalf("the write is done: %t, %v", done, err)
 	}
 	flushed := make(chan error)
 	go func() { flushed <- c.Flush() }()
