@@ -28,6 +28,7 @@ type volumeFlags struct {
 	size, reserve          string
 	scrubRate, rebuildRate string
 	clientState            string
+	durability             string
 	delegations, nfs4Root  string
 	failback               string
 	failbackAfter          time.Duration
@@ -51,6 +52,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringSliceVar(&f.nodes, "nodes", nil, "`nodes` that hold a copy; replaces --copies (default: the cluster chooses)")
 	flags.StringVar(&f.size, "size", "", "`size` limit of the volume, such as 500GiB, or none")
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
+	flags.StringVar(&f.durability, "durability", config.DurabilityDisk, "`where` most copies must have a change before it is acknowledged: disk or memory. Memory is faster, but "+config.MemoryRisk)
 	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
 	flags.StringVar(&f.nfs4Root, "nfs4-root", "", "`path` of the export that NFSv4 clients see as /, like fsid=0; '' for none. NFSv3 clients always mount full paths")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
@@ -62,6 +64,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
+	_ = cmd.RegisterFlagCompletionFunc("durability", cobra.FixedCompletions([]string{config.DurabilityDisk, config.DurabilityMemory}, cobra.ShellCompDirectiveNoFileComp))
 }
 
 // storageFlags adds the flags that choose where a new volume is stored.
@@ -115,6 +118,9 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	}
 	if given("must-answer") {
 		spec.MustAnswer = words(f.mustAnswer)
+	}
+	if given("durability") {
+		spec.Durability = f.durability
 	}
 	if given("delegations") {
 		spec.Delegations = f.delegations

@@ -247,6 +247,11 @@ func (d *differ) volume(old, next *VolumeSpec) {
 		danger = "opens and locks will be refused if client state exceeds this"
 	}
 	d.value(key+".client_state", old.ClientMemory().String(), next.ClientMemory().String(), danger)
+	danger = ""
+	if next.Durability == DurabilityMemory {
+		danger = MemoryRisk
+	}
+	d.value(key+".durability", old.DurabilityMode(), next.DurabilityMode(), danger)
 	d.value(key+".delegations", old.DelegationMode(), next.DelegationMode(), "")
 	d.value(key+".nfs4_root", old.NFS4Root, next.NFS4Root, "NFSv4 clients will have to use different paths the next time they mount")
 	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")

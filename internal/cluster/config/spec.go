@@ -83,6 +83,9 @@ type VolumeSpec struct {
 	// ClientState limits the memory, in bytes, that NFSv4 client state may use on each node:
 	// sessions, opens, locks and cached replies. 0 means DefaultClientState.
 	ClientState Size `yaml:"client_state" json:"client_state,omitempty"`
+	// Durability says where a majority of the copies must have a change before it is acknowledged:
+	// disk or memory. Empty means disk.
+	Durability string `yaml:"durability" json:"durability,omitempty"`
 	// Delegations selects the delegations that NFSv4 clients get: all, read or none. Empty means
 	// none.
 	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
@@ -99,6 +102,15 @@ type VolumeSpec struct {
 	Backups  []Backup `yaml:"backups" json:"backups,omitempty"`
 	Mirrors  []Mirror `yaml:"mirrors" json:"mirrors,omitempty"`
 }
+
+// Values of VolumeSpec.Durability.
+const (
+	DurabilityDisk   = "disk"
+	DurabilityMemory = "memory"
+)
+
+// MemoryRisk says what DurabilityMemory puts at risk.
+const MemoryRisk = "the last moments of acknowledged writes can be lost if most copies lose power at once"
 
 // Values of VolumeSpec.Delegations.
 const (
@@ -451,6 +463,9 @@ func exportTable(exports []Export) ([]export.Export, error) {
 }
 
 func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }
+
+// DurabilityMode returns Durability, or its default.
+func (v *VolumeSpec) DurabilityMode() string { return cmp.Or(v.Durability, DurabilityDisk) }
 
 // DelegationMode returns Delegations, or its default.
 func (v *VolumeSpec) DelegationMode() string { return cmp.Or(v.Delegations, DelegationsNone) }

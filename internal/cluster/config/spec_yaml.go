@@ -101,6 +101,7 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	writeNonDefault(w, defaultScrubRate, v.ScrubRate, 2, "scrub_rate", "%v")
 	writeNonDefault(w, 0, v.RebuildRate, 2, "rebuild_rate", "%v")
 	writeNonDefault(w, 0, v.ClientState, 2, "client_state", "%v")
+	writeNonDefault(w, "", v.Durability, 2, "durability", "%s")
 	writeNonDefault(w, "", v.Delegations, 2, "delegations", "%s")
 	if v.NFS4Root != "" {
 		w.line(2, "nfs4_root: %s", Quote(v.NFS4Root))
