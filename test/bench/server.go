@@ -2,144 +2,175 @@ package bench
 
 import (
 	"context"
-	"errors"
+	"encoding/json"
 	"fmt"
-	"os"
+	"os/exec"
 	"path/filepath"
-	"time"
+	"strings"
 
-	"holdfast/internal/cli/demo"
-	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/admin/api"
 	"holdfast/test/lab"
 )
 
-// server is a running server.
+// server is a column of the table.
 type server struct {
-	name   string
-	pids   loadgen.Processes
-	addr   string // host:port of NFS
-	mount  string // host:port of MOUNT
-	export string
-	// namespaceOf is the PID of a process in the server's network namespace, or 0 for the current
-	// namespace. Either way, all traffic uses a loopback device.
-	namespaceOf int
-	close       func() error
+	name     string
+	machines int
+	inGuests bool
+	modules  []string
+	needs    []string // programs
+	// start returns what to mount. The machines' disks are still empty.
+	start func(context.Context, *turn) (export string, err error)
+	// peers are the servers with which a Holdfast server is compared.
+	peers  []string
+	binary string
 }
 
-// startTimeout bounds how long a server may take to start serving.
-const startTimeout = 30 * time.Second
+var servers = []server{
+	{name: "ganesha", machines: 1, needs: []string{"ganesha.nfsd", "rpcbind"}, start: startGanesha},
+	{name: "holdfast", machines: 3, start: startHoldfast("disk"), peers: []string{"ganesha"}},
+	{name: "holdfast-memory", machines: 3, start: startHoldfast("memory"), peers: []string{"ganesha"}},
+	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync")},
+	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async")},
+	{name: "drbd", machines: 2, inGuests: true, modules: []string{"nfsd", "drbd"}, needs: []string{"rpc.nfsd", "drbdadm"}, start: startDRBD},
+	{name: "guest", machines: 3, inGuests: true, start: startHoldfast("disk"), peers: []string{"drbd"}},
+	{name: "guest-memory", machines: 3, inGuests: true, start: startHoldfast("memory"), peers: []string{"drbd"}},
+}
 
-// startServers starts the named servers side by side. If the baseline server cannot run, it is
-// skipped with a log message.
-func startServers(ctx context.Context, o Options) (all []*server, err error) {
-	for _, name := range o.Servers {
-		if name == ServerBaseline {
-			if reason := baselineMissing(); reason != "" {
-				fmt.Fprintln(o.Log, "bench: without the yardstick:", reason)
-				continue
-			}
+// withBuilds gives the Holdfast servers their binary, and adds a copy of each for Options.Against.
+func withBuilds(chosen []server, o Options) (all []server) {
+	for _, s := range chosen {
+		if s.peers != nil && o.Against != "" {
+			before := s
+			before.name, before.binary, before.peers = s.name+"-before", o.Against, nil
+			s.peers = append([]string{before.name}, s.peers...)
+			all = append(all, before)
 		}
-		s, err := startServer(ctx, o, name)
-		if err != nil {
-			return nil, errors.Join(fmt.Errorf("start %s: %w", name, err), closeServers(all))
-		}
+		s.binary = o.Holdfast
 		all = append(all, s)
 	}
-	return all, nil
+	return all
 }
 
-func closeServers(all []*server) error {
-	var errs []error
-	for _, s := range all {
-		errs = append(errs, s.close())
-	}
-	return errors.Join(errs...)
+// format creates the file system of any server on a device. Nothing is left for the background.
+func format(device string) string {
+	return fmt.Sprintf(`mkfs.ext4 -qF -b4096 -N65536 -J size=64 -E nodiscard,lazy_itable_init=0,lazy_journal_init=0 %[1]s
+mount -t ext4 %[1]s /mnt; mkdir -m 777 /mnt/data
+`, device)
 }
 
-// baselineMissing returns the reason why Ganesha cannot run here.
-func baselineMissing() string {
-	if os.Geteuid() != 0 {
-		return "it needs root, for a network namespace of its own"
+// noDirectoryDelegations stops new clients from asking for what makes Ganesha 4 fail the request.
+const noDirectoryDelegations = "p=/sys/module/nfsv4/parameters/directory_delegations; [ ! -e $p ] || echo N >$p"
+
+func startGanesha(ctx context.Context, t *turn) (string, error) {
+	if _, err := t.client.Shell(ctx, noDirectoryDelegations); err != nil {
+		return "", err
 	}
-	return lab.GaneshaMissing()
+	m := t.machines[0]
+	_, err := m.Shell(ctx, format(m.Device)+"cat >/run/ganesha.conf <<END\n"+fmt.Sprintf(lab.GaneshaConfig, "/mnt/recovery", "/mnt/data")+`END
+mkdir /mnt/recovery; rpcbind
+ganesha.nfsd -f /run/ganesha.conf -L /run/log -p /run/pid >>/run/log 2>&1
+until ss -Hltn sport 2049 | grep -q .; do sleep .1; done`)
+	return m.Addr + ":/data", err
 }
 
-func startServer(ctx context.Context, o Options, name string) (*server, error) {
-	ctx, cancel := context.WithTimeout(ctx, startTimeout)
-	defer cancel()
-	switch name {
-	case ServerOne:
-		return startHoldfast(ctx, o, name, o.Holdfast, 1)
-	case ServerThree:
-		return startHoldfast(ctx, o, name, o.Holdfast, 3)
-	case ServerOneBefore:
-		return startHoldfast(ctx, o, name, o.Against, 1)
-	case ServerThreeBefore:
-		return startHoldfast(ctx, o, name, o.Against, 3)
-	case ServerBaseline:
-		return startBaseline(ctx)
-	}
-	return nil, fmt.Errorf("there is no such server: there are %s, %s and %s", ServerBaseline, ServerOne, ServerThree)
+// knfsd starts the kernel's server with a thread for each request that the workloads have in
+// flight, and with the request size that it would choose on a machine with more memory.
+func knfsd(mode string) string {
+	return `mount -t nfsd none /proc/fs/nfsd
+echo 1048576 >/proc/fs/nfsd/max_block_size
+mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes
+touch /var/lib/nfs/etab /var/lib/nfs/rmtab
+rpcbind
+exportfs -i -o rw,` + mode + `,no_root_squash,no_subtree_check,fsid=0 '*:/mnt/data'
+rpc.mountd
+rpc.nfsd --grace-time 10 -N 3 32
+until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`
 }
 
-// startHoldfast runs nodes as processes of this machine, all on one disk.
-func startHoldfast(ctx context.Context, o Options, name, binary string, nodes int) (_ *server, err error) {
-	dir, err := os.MkdirTemp(dataDir, "holdfast-bench-")
-	if err != nil {
-		return nil, err
+func startKnfsd(mode string) func(context.Context, *turn) (string, error) {
+	return func(ctx context.Context, t *turn) (string, error) {
+		m := t.machines[0]
+		_, err := m.Shell(ctx, format(m.Device)+knfsd(mode))
+		return m.Addr + ":/", err
 	}
-	binary, err = filepath.Abs(binary)
-	if err != nil {
-		return nil, err
-	}
-	c, err := formCluster(ctx, binary, dir, nodes)
-	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(dir))
-	}
-	fmt.Fprintf(o.Log, "bench: %s is running\n", name)
-	stop := func() error { return errors.Join(c.Close(), os.RemoveAll(dir)) }
-	return &server{name: name, pids: c.PIDs(), addr: c.Addr, mount: c.Addr, export: demo.Export, close: stop}, nil
 }
 
-// formCluster forms a cluster with one volume in dir. It uses only the binary's own commands and
-// the keys that every build knows, because the binary may be an earlier build.
-func formCluster(ctx context.Context, binary, dir string, nodes int) (*demo.Cluster, error) {
-	c, err := demo.NewCluster(binary, dir, nodes, false)
-	if err != nil {
-		return nil, err
+// drbdUp starts DRBD with its defaults, except for the larger buffers that its manual recommends.
+const drbdUp = `cat >/run/drbd.conf <<END
+global { usage-count no; }
+resource r0 {
+	net { protocol C; max-buffers 8000; max-epoch-size 8000; }
+	device /dev/drbd0; disk %s; meta-disk internal;
+	on %s { address %s:7788; }
+	on %s { address %s:7788; }
+}
+END
+mount -t tmpfs none /var/lib/drbd; mkdir /run/lock
+drbdadm -c /run/drbd.conf create-md --force r0; drbdadm -c /run/drbd.conf up r0`
+
+// drbdPromote skips the first synchronization, because both disks are zeros.
+const drbdPromote = `drbd() { drbdadm -c /run/drbd.conf "$@"; }
+until grep -q cs:Connected /proc/drbd; do sleep .1; done
+drbd new-current-uuid --clear-bitmap r0/0; drbd primary r0
+grep -q ds:UpToDate/UpToDate /proc/drbd
+`
+
+func startDRBD(ctx context.Context, t *turn) (string, error) {
+	a, b := t.machines[0], t.machines[1]
+	for _, m := range t.machines {
+		if _, err := m.Shell(ctx, fmt.Sprintf(drbdUp, m.Device, a.Name, a.Addr, b.Name, b.Addr)); err != nil {
+			return "", err
+		}
 	}
-	for _, n := range c.Nodes {
-		err = errors.Join(err, os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600))
-	}
-	if err == nil {
-		err = c.FormNodes(ctx, func(string, ...any) {})
-	}
-	if err == nil {
-		err = c.Holdfast(ctx, c.Nodes[0], append([]string{"volume", "create", demo.Volume}, c.VolumeFlags()...)...)
-	}
-	if err == nil {
-		_, err = c.AwaitInSync(ctx, startTimeout)
-	}
-	if err != nil {
-		return nil, errors.Join(err, c.Close())
-	}
-	return c, nil
+	_, err := a.Shell(ctx, drbdPromote+format("/dev/drbd0")+knfsd("sync"))
+	return a.Addr + ":/", err
 }
 
-// startBaseline runs Ganesha in its own network namespace, because Ganesha needs the well-known
-// ports.
-func startBaseline(ctx context.Context) (*server, error) {
-	l, err := lab.New()
-	if err != nil {
-		return nil, err
+const (
+	volumeAddr = "10.94.0.100"
+	// serve starts a node, and waits until it has heard from its cluster.
+	serve = `
+echo 'data: /mnt/data/node' >/run/node.yaml
+$binary serve --config /run/node.yaml >/run/log 2>&1 &
+until holdfast status -o json 2>/dev/null | grep -q "\"$name\""; do kill -0 $!; sleep .2; done`
+)
+
+// holdfast runs a script in which `holdfast` administers the machine's node.
+func (t *turn) holdfast(ctx context.Context, m *lab.Machine, script string) (string, error) {
+	return m.Shell(ctx, fmt.Sprintf("name=%s binary=%s; holdfast() { $binary --data /mnt/data/node \"$@\"; }\n%s", m.Name, filepath.Join(t.lab.Dir, "holdfast"), script))
+}
+
+func startHoldfast(durability string) func(context.Context, *turn) (string, error) {
+	return func(ctx context.Context, t *turn) (string, error) {
+		if out, err := exec.CommandContext(ctx, "cp", t.server.binary, filepath.Join(t.lab.Dir, "holdfast")).CombinedOutput(); err != nil {
+			return "", fmt.Errorf("copy the binary: %w: %s", err, out)
+		}
+		first := t.machines[0]
+		for _, m := range t.machines {
+			enter := "init --cluster bench"
+			if m != first {
+				out, err := t.holdfast(ctx, first, "holdfast node add -o json 2>>/run/log")
+				if err != nil {
+					return "", err
+				}
+				var token api.TokenResult
+				if err := json.Unmarshal([]byte(out), &token); err != nil {
+					return "", fmt.Errorf("decode the token %q: %w", out, err)
+				}
+				enter = fmt.Sprintf("join %s --token %s", token.Address, token.Token)
+			}
+			if _, err := t.holdfast(ctx, m, format(m.Device)+fmt.Sprintf("holdfast %s --name $name --peer %s:7420 --no-start", enter, m.Addr)+serve); err != nil {
+				return "", err
+			}
+		}
+		// The first machine leads, as it does for DRBD, so that it has a CPU without the client.
+		flags := []string{"--copies 3 --address", volumeAddr + "/24 --device", first.Link, "--prefer", first.Name, "--delegations", t.Delegations}
+		if durability != "disk" { // earlier builds lack the flag
+			flags = append(flags, "--durability", durability)
+		}
+		_, err := t.holdfast(ctx, first, "holdfast volume create main "+strings.Join(flags, " ")+`
+holdfast export add main /data --mode 0777 --client 10.94.0.0/24:rw,no_root_squash`)
+		return volumeAddr + ":/data", err
 	}
-	g, err := l.StartGanesha(ctx)
-	if err != nil {
-		return nil, errors.Join(err, l.Close())
-	}
-	pid, e := g.Process.Pid(), g.Export()
-	return &server{
-		name: ServerBaseline, pids: loadgen.Processes{pid}, addr: fmt.Sprintf("127.0.0.1:%d", e.Port), mount: fmt.Sprintf("127.0.0.1:%d", e.MountPort),
-		export: e.Path, namespaceOf: pid, close: l.Close,
-	}, nil
 }

@@ -295,3 +295,28 @@ func (r *storageRun) rebuild(offset func(int) int64) {
 	r.add("the same during a rebuild, ms", p99)
 	r.add("rebuild, MB/s", float64(r.Bytes)/1e6/time.Since(began).Seconds())
 }
+
+// formCluster forms a cluster with one volume in dir. It uses only the binary's own commands and
+// the keys that every build knows, because the binary may be an earlier build.
+func formCluster(ctx context.Context, binary, dir string, nodes int) (*demo.Cluster, error) {
+	c, err := demo.NewCluster(binary, dir, nodes, false)
+	if err != nil {
+		return nil, err
+	}
+	for _, n := range c.Nodes {
+		err = errors.Join(err, os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600))
+	}
+	if err == nil {
+		err = c.FormNodes(ctx, func(string, ...any) {})
+	}
+	if err == nil {
+		err = c.Holdfast(ctx, c.Nodes[0], append([]string{"volume", "create", demo.Volume}, c.VolumeFlags()...)...)
+	}
+	if err == nil {
+		_, err = c.AwaitInSync(ctx, 30*time.Second)
+	}
+	if err != nil {
+		return nil, errors.Join(err, c.Close())
+	}
+	return c, nil
+}

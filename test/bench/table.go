@@ -2,170 +2,167 @@ package bench
 
 import (
 	"bufio"
+	"cmp"
 	"fmt"
 	"io"
-	"text/tabwriter"
+	"maps"
+	"slices"
+	"strings"
+
+	"holdfast/test/lab/slow"
 )
 
-// bulkBytes is the payload per operation at or above which a case is reported as byte throughput.
-const bulkBytes = 256 << 10
+// Report is the outcome of one profile.
+type Report struct {
+	Profile   string    `json:"profile"`
+	Kernel    string    `json:"guest_kernel"`
+	Workloads []string  `json:"workloads"`
+	Servers   []*Column `json:"servers"`
+}
 
-// Print writes a human-readable report with one table per client and version and one line per case.
+// Column is the outcome of one server.
+type Column struct {
+	Name string `json:"name"`
+	// Delays are those of the latest round.
+	Delays Delays `json:"delays"`
+	// Rounds has the measurements of each workload, in order.
+	Rounds map[string][]Measurement `json:"rounds"`
+
+	peers []string
+}
+
+// Delays are measured on a server's first machine. The disk figures are those of its file system,
+// and so include DRBD.
+type Delays struct {
+	FlushMS         float64 `json:"flush_ms"` // overwriting 4 KiB with O_DSYNC
+	DiskMBPerSecond float64 `json:"disk_mb_per_second"`
+	BetweenMS       float64 `json:"round_trip_between_nodes_ms,omitempty"`
+	ClientMS        float64 `json:"round_trip_to_client_ms"`
+}
+
+// Measurement is one run of a workload.
+type Measurement struct {
+	Ops     float64 `json:"ops"`
+	Seconds float64 `json:"seconds"`
+	// Disks has the counts of each machine's disk, starting with the one that serves.
+	Disks []slow.Counts `json:"disks"`
+	// Requests counts the client's requests by name.
+	Requests map[string]int `json:"requests"`
+	// CPUBusy is the fraction of all the host's CPU time that was used, by any program.
+	CPUBusy float64 `json:"cpu_busy"`
+}
+
+func (m Measurement) rate() float64 { return m.Ops / m.Seconds }
+
+// costs returns the serving machine's flushes and the requests for each operation.
+func (m Measurement) costs() string {
+	requests := 0
+	for _, count := range m.Requests {
+		requests += count
+	}
+	return fmt.Sprintf("%.2f / %.1f", float64(m.Disks[0].Flushes)/m.Ops, float64(requests)/m.Ops)
+}
+
+func (m Measurement) details() string {
+	var flushes []string
+	for _, d := range m.Disks {
+		flushes = append(flushes, fmt.Sprintf("%.2f", float64(d.Flushes)/m.Ops))
+	}
+	text := fmt.Sprintf("CPUs %.0f%% busy; each %s flushes, %s KB", m.CPUBusy*100, strings.Join(flushes, "+"), number(float64(m.Disks[0].BytesWritten)/1e3/m.Ops))
+	for _, name := range slices.Sorted(maps.Keys(m.Requests)) {
+		if each := float64(m.Requests[name]) / m.Ops; each >= 0.05 {
+			text += fmt.Sprintf(", %.1f %s", each, name)
+		}
+	}
+	return text
+}
+
+// column returns the server's column, which it adds if necessary.
+func (r *Report) column(s server, d Delays) *Column {
+	c := r.find(s.name)
+	if c == nil {
+		c = &Column{Name: s.name, Rounds: map[string][]Measurement{}, peers: s.peers}
+		r.Servers = append(r.Servers, c)
+	}
+	c.Delays = d
+	return c
+}
+
+func (r *Report) find(name string) *Column {
+	if i := slices.IndexFunc(r.Servers, func(c *Column) bool { return c.Name == name }); i >= 0 {
+		return r.Servers[i]
+	}
+	return nil
+}
+
+func (c *Column) add(workload string, m Measurement) {
+	c.Rounds[workload] = append(c.Rounds[workload], m)
+}
+
+// median returns the round with the median rate, if there is any.
+func (c *Column) median(workload string) (Measurement, bool) {
+	if c == nil || len(c.Rounds[workload]) == 0 {
+		return Measurement{}, false
+	}
+	sorted := slices.SortedFunc(slices.Values(c.Rounds[workload]), func(a, b Measurement) int { return cmp.Compare(a.rate(), b.rate()) })
+	return sorted[len(sorted)/2], true
+}
+
+// Print writes the report as Markdown tables.
 func (r *Report) Print(out io.Writer) error {
-	fmt.Fprintf(out, "%d CPUs. The disk itself: 4 KiB write and fdatasync, one at a time: p50 %.2f ms, p99 %.2f ms.\n", r.CPUs, r.DiskSyncP50MS, r.DiskSyncP99MS)
-	for _, s := range columns {
-		if rss, ok := r.IdleRSS[s]; ok {
-			fmt.Fprintf(out, "%s, idle: %.0f MiB resident in its largest process.\n", s, float64(rss)/(1<<20))
-		}
-	}
-	for i := 0; i < len(r.Rows); {
-		first := &r.Rows[i]
-		n := i
-		for n < len(r.Rows) && r.Rows[n].Client == first.Client && r.Rows[n].Version == first.Version {
-			n++
-		}
-		fmt.Fprintf(out, "\nclient %s, NFS %s\n\n", first.Client, first.Version)
-		if err := printRows(out, r.Rows[i:n]); err != nil {
-			return err
-		}
-		i = n
-	}
-	_, err := fmt.Fprint(out, "\nLatency is p50/p99 of one operation. CPU is that of all the server's processes: an operation, or a GB where the case is about bytes.\n"+
-		"The ratio is the rate of holdfast-3 to that of ganesha, which keeps one copy; more is better.\n")
-	return err
-}
-
-// columns are the servers in the order of the table.
-var columns = []string{ServerBaseline, ServerOneBefore, ServerOne, ServerThreeBefore, ServerThree}
-
-// WithBefore inserts, before each Holdfast server, its counterpart from the other build.
-func WithBefore(servers []string) []string {
-	var all []string
-	for _, s := range servers {
-		switch s {
-		case ServerOne:
-			all = append(all, ServerOneBefore)
-		case ServerThree:
-			all = append(all, ServerThreeBefore)
-		}
-		all = append(all, s)
-	}
-	return all
-}
-
-func printRows(out io.Writer, rows []Row) error {
-	var servers []string
-	for _, s := range columns {
-		if _, ok := rows[0].Servers[s]; ok {
-			servers = append(servers, s)
-		}
-	}
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprint(w, "case")
-	for _, s := range servers {
-		fmt.Fprintf(w, "\t%s\tlatency ms\tCPU", s)
-	}
-	if rows[0].Change > 0 {
-		fmt.Fprint(w, "\tto before")
-	}
-	fmt.Fprintln(w, "\tratio")
-	for i := range rows {
-		fmt.Fprint(w, rows[i].Case)
-		for _, s := range servers {
-			f := rows[i].Servers[s]
-			fmt.Fprintf(w, "\t%s\t%s\t%s", f.rate(), f.latency(), f.cpu())
-		}
-		if rows[i].Change > 0 {
-			fmt.Fprintf(w, "\t%.2f", rows[i].Change)
-		}
-		if rows[i].Ratio > 0 {
-			fmt.Fprintf(w, "\t%.2f", rows[i].Ratio)
+	w := bufio.NewWriter(out)
+	row := func(label string, cell func(*Column) string) {
+		fmt.Fprintf(w, "| %s |", label)
+		for _, c := range r.Servers {
+			fmt.Fprintf(w, " %s |", cell(c))
 		}
 		fmt.Fprintln(w)
 	}
-	return w.Flush()
-}
-
-func (f *Measurement) bulk() bool { return f.Ops > 0 && f.Bytes/int64(f.Ops) >= bulkBytes }
-
-func (f *Measurement) rate() string {
-	if f.bulk() {
-		return fmt.Sprintf("%.0f MB/s", f.MBPerSec)
+	table := func(title string) {
+		fmt.Fprintln(w)
+		row(title, func(c *Column) string { return c.Name })
+		row("---", func(*Column) string { return "---" })
 	}
-	return fmt.Sprintf("%.0f/s", f.PerSec)
-}
-
-func (f *Measurement) latency() string {
-	if f.P50 == 0 {
-		return "-"
-	}
-	return fmt.Sprintf("%.2f/%.2f", f.P50, f.P99)
-}
-
-func (f *Measurement) cpu() string {
-	if f.bulk() {
-		return fmt.Sprintf("%.2f s/GB", f.CPUPerGB)
-	}
-	return fmt.Sprintf("%.0f us", f.CPUPerOp)
-}
-
-// PrintSummary writes the tables for docs/explanation/performance.md, which compare this build with
-// the other build and with the baseline.
-func (r *Report) PrintSummary(out io.Writer) error {
-	w := bufio.NewWriter(out)
-	times := func(a, b float64) string {
-		if a == 0 || b == 0 {
-			return "-"
-		}
-		return fmt.Sprintf("%.2f", a/b)
-	}
-	fmt.Fprintln(w, "| case (NFS version) | three nodes | rate to before | CPU to before | rate to Ganesha | one node to Ganesha |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- | --- | --- |")
-	for _, row := range r.Rows {
-		now, before, yardstick := row.Servers[ServerThree], row.Servers[ServerThreeBefore], row.Servers[ServerBaseline]
-		fmt.Fprintf(w, "| %s (%s) | %s | %s | %s | %s | %s |\n", row.Case, row.Version, now.rate(),
-			times(now.PerSec, before.PerSec), times(now.CPUPerOp, before.CPUPerOp),
-			times(now.PerSec, yardstick.PerSec), times(row.Servers[ServerOne].PerSec, yardstick.PerSec))
-	}
-	fmt.Fprintln(w, "\n| server | idle, all processes: CPU | largest process: idle | at most |")
-	fmt.Fprintln(w, "| --- | --- | --- | --- |")
-	for _, s := range columns {
-		if peak, ok := r.PeakRSS[s]; ok {
-			idle := r.Idle[s]
-			fmt.Fprintf(w, "| %s | %.1f %% | %d MiB | %d MiB |\n", s, idle.CPUPerOp/1e4, r.IdleRSS[s]>>20, peak>>20)
-		}
-	}
-	return w.Flush()
-}
-
-// PrintCounts writes the cost per operation across a server's processes, using metrics that are
-// less sensitive to other load on the machine.
-func (r *Report) PrintCounts(out io.Writer) error {
-	w := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
-	fmt.Fprintln(w, "client\tNFS\tcase\tserver\trate\tCPU us\tswitches\tI/O calls\tKB out\tpage faults")
-	line := func(client, version, name, server string, f *Measurement) {
-		each := func(n int64) float64 { return float64(n) / float64(max(f.Ops, 1)) }
-		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%.0f\t%.1f\t%.1f\t%.1f\t%.1f\n", client, version, name, server, f.rate(),
-			f.CPUPerOp, each(f.Switches), each(f.Calls), each(f.Written)/1e3, each(f.Faults))
-	}
-	for _, s := range columns {
-		if f, ok := r.Idle[s]; ok {
-			line("-", "-", "a second without load", s, &f)
-		}
-	}
-	for i := range r.Rows {
-		row := &r.Rows[i]
-		for _, s := range columns {
-			if f, ok := row.Servers[s]; ok {
-				line(row.Client, row.Version, row.Case, s, &f)
+	rows := func(label func(workload) string, cell func(c *Column, workload string, m Measurement) string) {
+		for _, load := range workloads {
+			if slices.Contains(r.Workloads, load.name) {
+				row(label(load), func(c *Column) string {
+					if m, ok := c.median(load.name); ok {
+						return cell(c, load.name, m)
+					}
+					return "-"
+				})
 			}
 		}
 	}
-	fmt.Fprint(w, `
-holdfast-1 is one node and holdfast-3 three; before is the other build.
-Counts are for one operation (readdir: one entry), of all processes of a server together.
-Switches are context switches. I/O calls read or write files and sockets, and "KB out" is what they
-write, replies too. Linux leaves recv and send out of these two, so they say nothing of Ganesha.
-`)
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. In parentheses: the ratio to -against, if any, and to ganesha or, in guests, to drbd.\n", r.Profile, r.Kernel)
+	table("per second")
+	rows(func(w workload) string { return w.name + ", " + w.unit }, func(c *Column, workload string, m Measurement) string {
+		var ratios []string
+		for _, name := range c.peers {
+			if peer, ok := r.find(name).median(workload); ok {
+				ratios = append(ratios, fmt.Sprintf("%.2f", m.rate()/peer.rate()))
+			}
+		}
+		if ratios == nil {
+			return number(m.rate())
+		}
+		return fmt.Sprintf("%s (%s)", number(m.rate()), strings.Join(ratios, ", "))
+	})
+	table("flushes / requests for each")
+	rows(workload.String, func(_ *Column, _ string, m Measurement) string { return m.costs() })
+	table("CPUs busy")
+	rows(workload.String, func(_ *Column, _ string, m Measurement) string { return fmt.Sprintf("%.0f%%", m.CPUBusy*100) })
+	table("measured delays")
+	row("flushed write, ms", func(c *Column) string { return number(c.Delays.FlushMS) })
+	row("disk, MB/s", func(c *Column) string { return number(c.Delays.DiskMBPerSecond) })
+	row("round trip to the client, ms", func(c *Column) string { return number(c.Delays.ClientMS) })
+	row("round trip between nodes, ms", func(c *Column) string {
+		if c.Delays.BetweenMS == 0 {
+			return "-"
+		}
+		return number(c.Delays.BetweenMS)
+	})
+	fmt.Fprintln(w)
 	return w.Flush()
 }

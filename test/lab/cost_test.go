@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster/config"
 	"holdfast/test/lab/work"
@@ -110,4 +111,17 @@ func TestCostOfWork(t *testing.T) {
 	})
 	checkEqual(t, c)
 	unmount(t, guests[0], "/mnt")
+}
+
+// committed returns the index of the last committed entry in the volume's log.
+func committed(t *testing.T, c *Cluster) (index uint64) {
+	t.Helper()
+	_, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool {
+		index = s.Commit
+		return true
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return index
 }

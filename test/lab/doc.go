@@ -12,7 +12,8 @@
 //
 //	Lab ── Network (namespaces, links, partitions)
 //	├─ Guest (a kernel; runs test/lab/work, driven by test/lab/control)
-//	└─ Server: Ganesha or Knfsd (the baselines), or Cluster (Holdfast nodes)
+//	├─ Machine (a guest or namespaces, with a disk and links from test/lab/slow; for benchmarks)
+//	└─ Server: Ganesha (the baseline) or Cluster (Holdfast nodes)
 package lab
 
 import (

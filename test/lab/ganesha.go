@@ -20,7 +20,9 @@ func GaneshaMissing() string {
 	return ""
 }
 
-const ganeshaConfig = `NFS_CORE_PARAM {
+// GaneshaConfig is the format of Ganesha's configuration. Its arguments are the directory for
+// recovery records and the directory to export as /data.
+const GaneshaConfig = `NFS_CORE_PARAM {
 	Protocols = 3, 4; NFS_Port = 2049; MNT_Port = 20048;
 	Enable_NLM = false; Enable_RQUOTA = false; Enable_UDP = false; mount_path_pseudo = true;
 }
@@ -58,7 +60,7 @@ func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 		return nil, err
 	}
 	config := filepath.Join(dir, "ganesha.conf")
-	if err := os.WriteFile(config, fmt.Appendf(nil, ganeshaConfig, recovery, data), 0o644); err != nil {
+	if err := os.WriteFile(config, fmt.Appendf(nil, GaneshaConfig, recovery, data), 0o644); err != nil {
 		return nil, err
 	}
 	g := &Ganesha{addr: "10.94.0.40"}

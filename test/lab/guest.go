@@ -74,6 +74,8 @@ func AwaitGuests(ctx context.Context, guests []*Guest) error {
 	return nil
 }
 
+func guestAddr(index int) string { return fmt.Sprintf("10.94.0.%d", 50+index) }
+
 // startGuest starts one guest with extra kernel command-line arguments.
 func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 	l.image.once.Do(func() { l.image.path, l.image.err = writeImage(ctx, l.Dir) })
@@ -85,7 +87,7 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 	index := l.guests
 	l.mu.Unlock()
 	g := &Guest{
-		Name: fmt.Sprintf("guest%d", index), Addr: fmt.Sprintf("10.94.0.%d", 50+index),
+		Name: fmt.Sprintf("guest%d", index), Addr: guestAddr(index),
 		lab: l, ready: make(chan struct{}), done: make(chan struct{}),
 	}
 	g.console = filepath.Join(l.Dir, g.Name+".console")

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"sort"
 	"strings"
+
+	"holdfast/test/lab/work"
 )
 
 // modulesRoot is where Debian's user-mode-linux package puts the modules of its kernel, by version.
@@ -18,15 +20,16 @@ func kernelRoot() string { return os.Getenv("LAB_KERNEL") }
 
 // enterKernelRoot runs a command in the directory $1, with the host resources that a user-mode
 // kernel needs. A chroot is required because newer kernels cannot be started through their own
-// dynamic loader.
+// dynamic loader. The machine's own files, which scripts need, appear in /machine.
 const enterKernelRoot = `root=$1; shift
+mkdir -p $root/machine && mount --bind / $root/machine && mount --bind ` + labsDir + ` $root/machine` + labsDir + ` &&
 mount --rbind /dev $root/dev && mount -t tmpfs shm $root/dev/shm && mount -t proc proc $root/proc &&
 mount --bind ` + labsDir + ` $root` + labsDir + ` && exec chroot $root "$@"`
 
 // kernelCommand returns the command that starts a guest's kernel, without the kernel's arguments.
 func kernelCommand() []string {
 	if root := kernelRoot(); root != "" {
-		return []string{"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/linux.uml"}
+		return []string{"unshare", "--mount", "sh", "-c", enterKernelRoot, "sh", root, "/usr/bin/linux.uml", work.HostRootVariable + "=/machine"}
 	}
 	return []string{"linux.uml"}
 }

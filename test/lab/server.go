@@ -13,18 +13,4 @@ type Export struct {
 type Server interface {
 	// Export returns the location to mount.
 	Export() Export
-	// Processes returns the server's processes.
-	Processes() []*Process
-}
-
-// Processes implements Server.
-func (g *Ganesha) Processes() []*Process { return []*Process{g.Process} }
-
-// Processes implements Server.
-func (c *Cluster) Processes() []*Process {
-	var all []*Process
-	for _, n := range c.Nodes {
-		all = append(all, n.Process)
-	}
-	return all
 }

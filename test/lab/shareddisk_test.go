@@ -174,9 +174,6 @@ func (kernelPair) Export() Export {
 	return Export{Addr: clusterAddr, Path: "/srv/data", Port: clusterNFSPort}
 }
 
-// Processes implements Server.
-func (p kernelPair) Processes() []*Process { return []*Process{p.machines["d1"], p.machines["d2"]} }
-
 // newSharedDisk creates a pair of two kernels that fence each other through an iSCSI disk.
 func newSharedDisk(t *testing.T) kernelPair {
 	p := newKernelPair(t, "lvm", "mkfs.xfs", "sg_persist", "tgtd", "iscsistart")

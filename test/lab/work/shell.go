@@ -1,6 +1,7 @@
 package work
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -16,6 +17,10 @@ func init() { registry["shell"] = with(shell) }
 
 // HostDir is where the guest sees the host's file system, read-only.
 const HostDir = "/host"
+
+// HostRootVariable is a kernel argument that names the host's root directory, if the guest's kernel
+// runs in a chroot.
+const HostRootVariable = "LAB_HOST_ROOT"
 
 // ShellArgs is a script for sh. It uses the host's programs, but runs with the guest's kernel,
 // network and mounts.
@@ -63,7 +68,7 @@ func mountHost() error {
 	if err := os.MkdirAll(HostDir, 0o755); err != nil {
 		return err
 	}
-	if err := unix.Mount("none", HostDir, "hostfs", unix.MS_RDONLY, "/"); err != nil {
+	if err := unix.Mount("none", HostDir, "hostfs", unix.MS_RDONLY, cmp.Or(os.Getenv(HostRootVariable), "/")); err != nil {
 		return fmt.Errorf("mount the machine's files: %w", err)
 	}
 	for _, dir := range []string{"/proc", "/sys", "/dev"} {

@@ -1,0 +1,232 @@
+package lab
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/test/lab/slow"
+	"holdfast/test/lab/work"
+)
+
+// Machine runs shell scripts with the host's programs, and has a disk whose speed can be set. It is
+// either a guest or a set of namespaces on the host. /run, /tmp and /mnt are its own, and programs
+// that a script leaves running end when the lab is closed.
+type Machine struct {
+	// Name is the name of its bridge port, and Addr its address on the interface Link.
+	Name, Addr, Link string
+	Disk             *slow.Disk
+	// Device is the path of Disk on the machine.
+	Device string
+
+	guest *Guest
+	init  *Process // holds the namespaces, if guest is nil
+}
+
+const machineDiskBytes = 4 << 30
+
+// loadModules lets a guest's scripts call `modprobe -d /run/kernel`.
+const loadModules = "mkdir -p /run/kernel/lib; ln -s %s /run/kernel/lib/modules; modprobe -d /run/kernel -a %s"
+
+// BootMachines boots machines that are guests with 1 GiB of memory, and loads kernel modules.
+func (l *Lab) BootMachines(ctx context.Context, count int, modules ...string) ([]*Machine, error) {
+	var machines []*Machine
+	var guests []*Guest
+	for range count {
+		disk, socket, err := l.listenVirtio()
+		if err != nil {
+			return nil, err
+		}
+		g, err := l.startGuest(ctx, "mem=1G", "seccomp=auto", fmt.Sprintf("virtio_uml.device=%s:%d", socket, slow.VirtioBlock))
+		if err != nil {
+			return nil, err
+		}
+		guests = append(guests, g)
+		machines = append(machines, &Machine{Name: g.Name, Addr: g.Addr, Link: "vec0", Disk: disk, Device: "/dev/vda", guest: g})
+	}
+	if err := AwaitGuests(ctx, guests); err != nil {
+		return nil, err
+	}
+	script := fmt.Sprintf(loadModules, filepath.Join(kernelRoot(), modulesRoot), strings.Join(append(modules, "virtio_blk"), " "))
+	for _, m := range machines {
+		if _, err := m.Shell(ctx, script); err != nil {
+			return nil, err
+		}
+	}
+	return machines, nil
+}
+
+// listenVirtio returns a new disk, and a socket on which it is served to one guest.
+func (l *Lab) listenVirtio() (disk *slow.Disk, socket string, err error) {
+	if disk, err = slow.NewDisk(machineDiskBytes); err != nil {
+		return nil, "", err
+	}
+	l.onClose(disk.Close)
+	listener, err := unix.Socket(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, "", fmt.Errorf("open a disk's socket: %w", err)
+	}
+	l.onClose(func() error { return unix.Close(listener) })
+	socket = filepath.Join(l.Dir, fmt.Sprintf("disk%d.socket", listener))
+	if err := errors.Join(unix.Bind(listener, &unix.SockaddrUnix{Name: socket}), unix.Listen(listener, 1)); err != nil {
+		return nil, "", fmt.Errorf("listen on %s: %w", socket, err)
+	}
+	done := make(chan error, 1)
+	go func() {
+		fd, _, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
+		if err == nil {
+			err = errors.Join(disk.ServeVirtio(fd), unix.Close(fd))
+		}
+		done <- err
+	}()
+	l.onClose(func() error { return errors.Join(unix.Shutdown(listener, unix.SHUT_RDWR), <-done) })
+	return disk, socket, nil
+}
+
+// machineInit is the first process of a machine on the host. It creates the file $0 when it is
+// ready.
+const machineInit = `for dir in /run /tmp /mnt; do mount -t tmpfs none $dir; done; touch /run/disk "$0"; exec sleep infinity`
+
+// AddMachines adds machines that consist of namespaces on the host.
+func (l *Lab) AddMachines(ctx context.Context, count int) ([]*Machine, error) {
+	var machines []*Machine
+	for range count {
+		l.mu.Lock()
+		l.guests++ // machines take their addresses from the same range
+		m := &Machine{Name: fmt.Sprintf("host%d", l.guests), Addr: guestAddr(l.guests), Link: "eth0", Device: "/run/disk"}
+		l.mu.Unlock()
+		if err := l.startMachine(ctx, m); err != nil {
+			return nil, fmt.Errorf("start %s: %w", m.Name, err)
+		}
+		machines = append(machines, m)
+	}
+	return machines, nil
+}
+
+func (l *Lab) startMachine(ctx context.Context, m *Machine) error {
+	netns, err := l.Net.AddNode(m.Name, m.Addr)
+	if err != nil {
+		return err
+	}
+	if m.Disk, err = slow.NewDisk(machineDiskBytes); err != nil {
+		return err
+	}
+	l.onClose(m.Disk.Close)
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return fmt.Errorf("open /dev/fuse: %w", err)
+	}
+	fuse := os.NewFile(uintptr(fd), "/dev/fuse")
+	l.onClose(fuse.Close)
+	ready := filepath.Join(l.Dir, m.Name+".ready")
+	m.init, err = startProcess(l.spawn, netns, m.Name, filepath.Join(l.Dir, m.Name+".log"),
+		"unshare", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", machineInit, ready)
+	if err != nil {
+		return err
+	}
+	l.onClose(m.init.Kill)
+	for _, err := os.Stat(ready); err != nil; _, err = os.Stat(ready) {
+		if err := m.init.pause(ctx, pollEvery); err != nil {
+			return fmt.Errorf("%w: %s", err, m.init.tail(5))
+		}
+	}
+	mount := m.command(ctx, "mount -i -c -t fuse -o fd=3,"+slow.FileOptions+" disk "+m.Device)
+	mount.ExtraFiles = []*os.File{fuse}
+	if out, err := mount.CombinedOutput(); err != nil {
+		return fmt.Errorf("mount the disk: %w: %s", err, out)
+	}
+	done := make(chan error, 1)
+	go func() { done <- m.Disk.ServeFile(fd) }()
+	// The disk is served until the end of the namespaces has unmounted it.
+	l.onClose(func() error { m.Disk.SetSpeed(slow.Speed{}); return errors.Join(m.init.Kill(), <-done) })
+	return nil
+}
+
+func (m *Machine) command(ctx context.Context, script string) *exec.Cmd {
+	pid := fmt.Sprint(m.init.Pid())
+	cmd := exec.CommandContext(ctx, "nsenter", "--target", pid, "--net", "--mount", "--pid=/proc/"+pid+"/ns/pid_for_children", "sh", "-euc", script)
+	cmd.Env, cmd.WaitDelay = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}, time.Minute
+	return cmd
+}
+
+// Shell runs a script and returns its output. Programs that it leaves running must redirect theirs.
+func (m *Machine) Shell(ctx context.Context, script string) (out string, err error) {
+	if m.guest != nil {
+		err = m.guest.Run(ctx, "shell", work.ShellArgs{Script: script}, &out)
+		return out, err
+	}
+	text, err := m.command(ctx, script).CombinedOutput()
+	if err != nil {
+		return "", fmt.Errorf("%s: %w\n%s", m.Name, err, text)
+	}
+	return string(text), nil
+}
+
+// Guest returns the machine's guest, or nil if it runs on the host.
+func (m *Machine) Guest() *Guest { return m.guest }
+
+// Delay adds round-trip times to IPv4 traffic: one between any two of the servers, and one between
+// them and the client, which may have several addresses. It can be called once.
+func (l *Lab) Delay(servers []*Machine, between time.Duration, client *Machine, toClient time.Duration) error {
+	n := l.Net
+	lines := map[time.Duration]string{}
+	for _, roundTrip := range []time.Duration{between, toClient} {
+		if roundTrip == 0 || lines[roundTrip] != "" {
+			continue
+		}
+		name := fmt.Sprint("delay", len(lines))
+		lines[roundTrip] = name
+		err := inNamespace(n.hub, func() error {
+			line, err := slow.NewLine(name, roundTrip/2)
+			if err == nil {
+				l.onClose(line.Close)
+			}
+			return err
+		})
+		if err != nil {
+			return err
+		}
+		// The bridge learns the ports of machines only from ARP, which is not delayed, and must not
+		// forget them.
+		if err := ipAll([]inNetns{
+			{n.hub, "link set dev " + bridge + " type bridge ageing_time 8640000"},
+			{n.hub, "link set dev " + name + " master " + bridge + " txqueuelen 10000"},
+			{n.hub, "link set dev " + name + " type bridge_slave learning off flood off mcast_flood off bcast_flood off"},
+			{n.hub, "link set dev " + name + " up"},
+		}); err != nil {
+			return err
+		}
+	}
+	var batch strings.Builder
+	for _, from := range append([]*Machine{client}, servers...) {
+		fmt.Fprintf(&batch, "qdisc add dev %s clsact\n", from.Name)
+		route := func(to string, roundTrip time.Duration) { // the first match counts
+			fmt.Fprintf(&batch, "filter add dev %s ingress protocol ip prio 1 u32 match ip dst %s", from.Name, to)
+			if roundTrip > 0 {
+				fmt.Fprintf(&batch, " action mirred egress redirect dev %s\n", lines[roundTrip])
+			} else {
+				batch.WriteString(" classid :1\n")
+			}
+		}
+		route(hubAddr, 0)
+		for _, to := range servers {
+			if from != client {
+				route(to.Addr, between)
+			}
+		}
+		route("0.0.0.0/0", toClient)
+	}
+	tc := exec.Command("tc", "-n", n.hub, "-batch", "-")
+	tc.Stdin = strings.NewReader(batch.String())
+	if out, err := tc.CombinedOutput(); err != nil {
+		return fmt.Errorf("redirect traffic to the delay lines: %w: %s", err, out)
+	}
+	return nil
+}

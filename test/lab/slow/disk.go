@@ -1,0 +1,132 @@
+// Package slow provides disks and network links with the delays of real ones. The delays are
+// applied outside the machine under test, so every server gets the same ones.
+//
+// A Disk is attached to a user-mode Linux guest as a virtio block device (ServeVirtio), or to the
+// host as a file for a loop device (ServeFile). A Line delays the frames of a tap device. They need
+// neither netem nor dm-delay, which many kernels lack, and user-mode Linux's own block device does
+// not pass flushes on.
+package slow
+
+import (
+	"fmt"
+	"runtime"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Speed describes a disk. The zero value adds no delay.
+type Speed struct {
+	// Flush is how long a flush takes after all earlier writes have been transferred.
+	Flush time.Duration
+	// BytesPerSecond is shared by reads and writes. Zero means no limit.
+	BytesPerSecond int64
+}
+
+// Counts is what a disk has done so far.
+type Counts struct {
+	Flushes      int64 `json:"flushes"`
+	BytesWritten int64 `json:"bytes_written"`
+}
+
+// writeCache is how far the acknowledgment of a write may be ahead of its transfer. It keeps the
+// disk busy between requests.
+const writeCache = 2 * time.Millisecond
+
+// Disk is a disk in memory that has a volatile write cache and serves one request at a time. The
+// kernel's block layer merges the flushes that wait for it, as it does for any disk.
+type Disk struct {
+	data []byte
+
+	mu     sync.Mutex
+	speed  Speed
+	counts Counts
+	idle   time.Time // when the accepted requests will be complete
+}
+
+// NewDisk returns a disk of zeros. Only the parts that are written take up memory.
+func NewDisk(size int) (*Disk, error) {
+	data, err := unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON|unix.MAP_NORESERVE)
+	if err != nil {
+		return nil, fmt.Errorf("allocate a disk: %w", err)
+	}
+	_ = unix.Madvise(data, unix.MADV_HUGEPAGE) // only saves page faults
+	return &Disk{data: data}, nil
+}
+
+// Close frees the disk, which must no longer be served.
+func (d *Disk) Close() error { return unix.Munmap(d.data) }
+
+// SetSpeed changes the speed for future requests.
+func (d *Disk) SetSpeed(s Speed) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.speed = s
+}
+
+// Counts returns the disk's counters.
+func (d *Disk) Counts() Counts {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.counts
+}
+
+type operation int
+
+const (
+	read operation = iota
+	write
+	flush
+)
+
+// schedule accounts for a request that arrives at now, and returns when to acknowledge it.
+func (d *Disk) schedule(now time.Time, op operation, bytes int) time.Time {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.idle.Before(now) {
+		d.idle = now
+	}
+	if d.speed.BytesPerSecond > 0 {
+		d.idle = d.idle.Add(time.Duration(bytes) * time.Second / time.Duration(d.speed.BytesPerSecond))
+	}
+	switch op {
+	case write:
+		d.counts.BytesWritten += int64(bytes)
+		return d.idle.Add(-writeCache)
+	case flush:
+		d.counts.Flushes++
+		d.idle = d.idle.Add(d.speed.Flush)
+	}
+	return d.idle
+}
+
+// do carries out a request on consecutive buffers. It returns false if they exceed the disk.
+func (d *Disk) do(op operation, offset uint64, buffers ...[]byte) bool {
+	now, at := time.Now(), offset
+	for _, b := range buffers {
+		if size := uint64(len(d.data)); at > size || uint64(len(b)) > size-at {
+			return false
+		}
+		if op == write {
+			copy(d.data[at:], b)
+		} else {
+			copy(b, d.data[at:])
+		}
+		at += uint64(len(b))
+	}
+	due := d.schedule(now, op, int(at-offset))
+	for left := time.Until(due); left > 0; left = time.Until(due) {
+		ts := unix.NsecToTimespec(int64(left))
+		_ = unix.Nanosleep(&ts, nil) // Go's timers round up to a millisecond
+	}
+	return true
+}
+
+// bePunctual dedicates a thread to the calling goroutine, and makes the thread wake up on time even
+// if the CPUs are busy. Failures are ignored: the delays only become less exact.
+func bePunctual() {
+	runtime.LockOSThread() // never unlocked, so that the thread ends with the goroutine
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0)
+	_ = unix.SchedSetAttr(0, &unix.SchedAttr{Policy: unix.SCHED_FIFO, Priority: 1, Flags: unix.SCHED_FLAG_RESET_ON_FORK}, 0)
+}

@@ -1,0 +1,42 @@
+package slow
+
+import (
+	"bytes"
+	"testing"
+	"time"
+)
+
+func TestSchedule(t *testing.T) {
+	const ms = time.Millisecond
+	d, start := &Disk{speed: Speed{Flush: 2 * ms, BytesPerSecond: 100e6}}, time.Now()
+	for _, step := range []struct {
+		what    string
+		at, due time.Duration
+		op      operation
+		bytes   int
+	}{
+		{"a flush of an idle disk", 0, 2 * ms, flush, 0},
+		{"a small write fits in the cache", 10 * ms, 9 * ms, write, 100e3},
+		{"a flush waits for its transfer", 10 * ms, 13 * ms, flush, 0},
+		{"a large write does not fit", 20 * ms, 28 * ms, write, 1e6},
+		{"a read shares the bandwidth", 28 * ms, 31 * ms, read, 100e3},
+	} {
+		if due := d.schedule(start.Add(step.at), step.op, step.bytes).Sub(start); due != step.due {
+			t.Errorf("%s: due at %v, want %v", step.what, due, step.due)
+		}
+	}
+	if got, want := d.Counts(), (Counts{Flushes: 2, BytesWritten: 1.1e6}); got != want {
+		t.Errorf("counts %+v, want %+v", got, want)
+	}
+}
+
+func TestData(t *testing.T) {
+	d := &Disk{data: make([]byte, 8)}
+	got := make([]byte, 5)
+	if !d.do(write, 4, []byte("ab"), []byte("cd")) || !d.do(read, 3, got) || !bytes.Equal(got, []byte("\x00abcd")) {
+		t.Errorf("read %q", got)
+	}
+	if d.do(write, 7, []byte("ab")) || d.do(read, 1<<63, got) {
+		t.Error("a request beyond the end succeeded")
+	}
+}

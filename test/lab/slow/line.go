@@ -1,0 +1,92 @@
+package slow
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Line is a tap device that returns each frame that is sent to it after a delay, in order.
+type Line struct {
+	tap, stop int
+	done      chan error
+}
+
+// maxFrame is the size of a frame that has not been segmented, with its headers.
+const maxFrame = 65 << 10
+
+// NewLine creates the tap device in the network namespace of the calling thread.
+func NewLine(name string, delay time.Duration) (*Line, error) {
+	request, err := unix.NewIfreq(name)
+	if err != nil {
+		return nil, fmt.Errorf("name the tap %s: %w", name, err)
+	}
+	l := &Line{done: make(chan error, 1)}
+	if l.tap, err = unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err != nil {
+		return nil, fmt.Errorf("open /dev/net/tun: %w", err)
+	}
+	// With offloads, 64 KiB pass as one frame.
+	request.SetUint16(unix.IFF_TAP | unix.IFF_NO_PI | unix.IFF_VNET_HDR)
+	if err = unix.IoctlIfreq(l.tap, unix.TUNSETIFF, request); err == nil {
+		err = unix.IoctlSetInt(l.tap, unix.TUNSETOFFLOAD, unix.TUN_F_CSUM|unix.TUN_F_TSO4|unix.TUN_F_TSO6)
+	}
+	if err == nil {
+		l.stop, err = unix.Eventfd(0, unix.EFD_CLOEXEC)
+	}
+	if err != nil {
+		unix.Close(l.tap)
+		return nil, fmt.Errorf("create the tap %s: %w", name, err)
+	}
+	go func() { l.done <- l.run(delay) }()
+	return l, nil
+}
+
+// Close removes the device.
+func (l *Line) Close() error {
+	if _, err := unix.Write(l.stop, le.AppendUint64(nil, 1)); err != nil {
+		return fmt.Errorf("stop a delay line: %w", err)
+	}
+	return errors.Join(<-l.done, unix.Close(l.tap), unix.Close(l.stop))
+}
+
+func (l *Line) run(delay time.Duration) error {
+	bePunctual()
+	type frame struct {
+		data []byte
+		due  time.Time
+	}
+	var queue []frame
+	free := [][]byte{make([]byte, maxFrame)} // never empty
+	ready := []unix.PollFd{{Fd: int32(l.tap), Events: unix.POLLIN}, {Fd: int32(l.stop), Events: unix.POLLIN}}
+	for {
+		for len(queue) > 0 && time.Until(queue[0].due) <= 0 {
+			if _, err := unix.Write(l.tap, queue[0].data); err != nil {
+				return fmt.Errorf("send a delayed frame: %w", err)
+			}
+			free, queue = append(free, queue[0].data[:maxFrame]), queue[1:]
+		}
+		var timeout *unix.Timespec
+		if len(queue) > 0 {
+			timeout = new(unix.NsecToTimespec(int64(max(0, time.Until(queue[0].due)))))
+		}
+		switch n, err := unix.Ppoll(ready, timeout, nil); {
+		case errors.Is(err, unix.EINTR), err == nil && n == 0:
+			continue
+		case err != nil:
+			return fmt.Errorf("wait for a frame: %w", err)
+		case ready[1].Revents != 0:
+			return nil
+		}
+		buffer := free[len(free)-1]
+		n, err := unix.Read(l.tap, buffer)
+		if err != nil {
+			return fmt.Errorf("receive a frame: %w", err)
+		}
+		queue = append(queue, frame{buffer[:n], time.Now().Add(delay)})
+		if free = free[:len(free)-1]; len(free) == 0 {
+			free = append(free, make([]byte, maxFrame))
+		}
+	}
+}

@@ -1,0 +1,234 @@
+package slow
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// VirtioBlock is the virtio device ID of a block device.
+const VirtioBlock = 2
+
+// Requests of the vhost-user protocol. The others need no action.
+const (
+	getFeatures         = 1
+	setMemTable         = 5
+	setVringNum         = 8
+	setVringAddr        = 9
+	setVringKick        = 12
+	setVringCall        = 13
+	getProtocolFeatures = 15
+	getConfig           = 24
+)
+
+const (
+	// SEG_MAX, FLUSH, INDIRECT_DESC, PROTOCOL_FEATURES and VERSION_1.
+	features = 1<<2 | 1<<9 | 1<<28 | 1<<30 | 1<<32
+	// BACKEND_REQ, without which older guests allocate no interrupt, and CONFIG.
+	protocolFeatures = 1<<5 | 1<<9
+
+	vhostHeader, vhostReply = 12, 1 | 1<<2
+	descNext, descIndirect  = 1, 4
+	descBytes, sectorBytes  = 16, 512
+	maxSegments             = 254
+)
+
+// virtio is a block device with one split queue in the memory of a user-mode Linux guest. It
+// trusts the guest.
+type virtio struct {
+	disk *Disk
+	fds  []int // all that were received
+
+	memory     []byte
+	base       uint64 // the guest's address of memory[0]
+	kick, call int
+
+	size, next        uint16 // entries in the queue, and the next one to serve
+	desc, avail, used []byte
+	buffers           [][]byte
+}
+
+// ServeVirtio serves the disk to the guest at the other end of a vhost-user socket, until the guest
+// closes it.
+func (d *Disk) ServeVirtio(socket int) error {
+	bePunctual()
+	v := &virtio{disk: d, kick: -1}
+	defer v.close()
+	for {
+		ready := []unix.PollFd{{Fd: int32(socket), Events: unix.POLLIN}, {Fd: int32(v.kick), Events: unix.POLLIN}}
+		_, err := unix.Poll(ready, -1)
+		switch {
+		case err != nil:
+		case ready[0].Revents != 0:
+			err = v.control(socket)
+		default:
+			err = v.serve()
+		}
+		if errors.Is(err, io.EOF) || errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
+			return nil
+		} else if err != nil && !errors.Is(err, unix.EINTR) {
+			return fmt.Errorf("serve a virtio disk: %w", err)
+		}
+	}
+}
+
+func (v *virtio) close() {
+	for _, fd := range v.fds {
+		unix.Close(fd)
+	}
+	if v.memory != nil {
+		_ = unix.Munmap(v.memory) // fails only for memory that is not mapped
+	}
+}
+
+// receive fills b from the socket, and keeps the descriptors that come with it.
+func (v *virtio) receive(socket int, b []byte) error {
+	oob := make([]byte, unix.CmsgSpace(8*4))
+	for len(b) > 0 {
+		n, oobn, _, _, err := unix.Recvmsg(socket, b, oob, unix.MSG_CMSG_CLOEXEC)
+		switch {
+		case errors.Is(err, unix.EINTR):
+			continue
+		case err != nil:
+			return err
+		case n == 0:
+			return io.EOF
+		}
+		messages, err := unix.ParseSocketControlMessage(oob[:oobn])
+		if err != nil {
+			return err
+		}
+		for _, m := range messages {
+			fds, err := unix.ParseUnixRights(&m)
+			if err != nil {
+				return err
+			}
+			v.fds = append(v.fds, fds...)
+		}
+		b = b[n:]
+	}
+	return nil
+}
+
+// control handles one vhost-user request.
+func (v *virtio) control(socket int) (err error) {
+	header := make([]byte, vhostHeader)
+	if err := v.receive(socket, header); err != nil {
+		return err
+	}
+	body := make([]byte, le.Uint32(header[8:]))
+	if err := v.receive(socket, body); err != nil {
+		return err
+	}
+	var reply []byte
+	switch le.Uint32(header) {
+	case getFeatures:
+		reply = le.AppendUint64(nil, features)
+	case getProtocolFeatures:
+		reply = le.AppendUint64(nil, protocolFeatures)
+	case getConfig:
+		config := make([]byte, 256) // struct virtio_blk_config
+		le.PutUint64(config, uint64(len(v.disk.data)/sectorBytes))
+		le.PutUint32(config[12:], maxSegments)
+		copy(body[12:], config[le.Uint32(body):])
+		reply = body
+	case setMemTable:
+		if regions := le.Uint32(body); regions != 1 {
+			return fmt.Errorf("the guest has %d memory regions instead of one", regions)
+		}
+		v.base = le.Uint64(body[8:])
+		size, offset := le.Uint64(body[16:]), le.Uint64(body[32:])
+		v.memory, err = unix.Mmap(v.fds[len(v.fds)-1], int64(offset), int(size), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	case setVringNum:
+		v.size = uint16(le.Uint32(body[4:]))
+	case setVringAddr:
+		v.desc, v.used, v.avail = v.at(body[8:]), v.at(body[16:]), v.at(body[24:])
+	case setVringKick:
+		v.kick = v.fds[len(v.fds)-1]
+	case setVringCall:
+		v.call = v.fds[len(v.fds)-1]
+	}
+	if reply != nil {
+		le.PutUint32(header[4:], vhostReply)
+		le.PutUint32(header[8:], uint32(len(reply)))
+		_, err = unix.Write(socket, append(header, reply...))
+	}
+	return err
+}
+
+// at returns the guest's memory from the address that b starts with.
+func (v *virtio) at(b []byte) []byte {
+	if le.Uint64(b) < v.base { // the kernel's image is not shared, and its only buffer is the zero page
+		return make([]byte, unix.Getpagesize())
+	}
+	return v.memory[le.Uint64(b)-v.base:]
+}
+
+// ringHead returns the first word of a ring, which has flags in its low half and the index in its
+// high half.
+func ringHead(ring []byte) *atomic.Uint32 { return (*atomic.Uint32)(unsafe.Pointer(&ring[0])) }
+
+// serve carries out the requests in the queue.
+func (v *virtio) serve() error {
+	var event [8]byte
+	if _, err := unix.Read(v.kick, event[:]); err != nil && !errors.Is(err, unix.EAGAIN) {
+		return err
+	}
+	for v.next != uint16(ringHead(v.avail).Load()>>16) {
+		slot := int(v.next % v.size)
+		head := le.Uint16(v.avail[4+2*slot:])
+		le.PutUint32(v.used[4+8*slot:], uint32(head))
+		le.PutUint32(v.used[8+8*slot:], v.request(v.chain(head)))
+		v.next++
+		ringHead(v.used).Store(uint32(v.next) << 16)
+		le.PutUint64(event[:], 1)
+		// A full pipe already has an interrupt pending.
+		if _, err := unix.Write(v.call, event[:]); err != nil && !errors.Is(err, unix.EAGAIN) {
+			return err
+		}
+	}
+	return nil
+}
+
+// chain returns the buffers of a request. They are valid until the next call.
+func (v *virtio) chain(index uint16) [][]byte {
+	v.buffers = v.buffers[:0]
+	for table := v.desc; ; {
+		desc := table[descBytes*int(index):]
+		buffer, flags := v.at(desc)[:le.Uint32(desc[8:])], le.Uint16(desc[12:])
+		if flags&descIndirect != 0 {
+			table, index = buffer, 0
+			continue
+		}
+		if v.buffers = append(v.buffers, buffer); flags&descNext == 0 {
+			return v.buffers
+		}
+		index = le.Uint16(desc[14:])
+	}
+}
+
+// request carries out a request, which consists of a header, data and a status byte. It returns how
+// many bytes it has stored in them.
+func (v *virtio) request(buffers [][]byte) (stored uint32) {
+	const ok, failed, unsupported = 0, 1, 2
+	header, data, status := buffers[0], buffers[1:len(buffers)-1], buffers[len(buffers)-1]
+	op, known := map[uint32]operation{0: read, 1: write, 4: flush}[le.Uint32(header)]
+	switch {
+	case !known:
+		status[0] = unsupported
+	case !v.disk.do(op, le.Uint64(header[8:])*sectorBytes, data...):
+		status[0] = failed
+	default:
+		status[0] = ok
+		for _, b := range data {
+			if op == read {
+				stored += uint32(len(b))
+			}
+		}
+	}
+	return stored + 1
+}

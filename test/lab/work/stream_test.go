@@ -1,0 +1,33 @@
+package work
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+func TestCheckStreamFindsLosses(t *testing.T) {
+	for _, kind := range []StreamKind{StreamCreate, StreamMail, StreamSync, StreamLarge} {
+		dir := t.TempDir()
+		must := func(_ any, err error) {
+			t.Helper()
+			if err != nil {
+				t.Fatalf("%s: %v", kind, err)
+			}
+		}
+		must(nil, os.Mkdir(filepath.Join(dir, "tmp"), 0o755))
+		must(nil, os.Mkdir(filepath.Join(dir, "new"), 0o755))
+		a := StreamArgs{Kind: kind, Dirs: []string{dir, dir}, Counts: []int{2, 3}}
+		must(stream(t.Context(), a, nil))
+		must(checkStream(t.Context(), a, nil))
+
+		path, offset := (&streamer{StreamArgs: a, worker: 1, data: make([]byte, 4096)}).place(2)
+		f, err := os.OpenFile(path, os.O_WRONLY, 0)
+		must(nil, err)
+		must(f.WriteAt(make([]byte, 100), offset))
+		must(nil, f.Close())
+		if _, err := checkStream(t.Context(), a, nil); err == nil {
+			t.Errorf("%s: the check missed a lost write", kind)
+		}
+	}
+}
