@@ -4,7 +4,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"hash/fnv"
-	"slices"
 	"sort"
 
 	"holdfast/internal/storage/store"
@@ -252,6 +251,18 @@ type DirEntry struct {
 // beginning, and "." and ".." are omitted. eof reports whether the end was reached. The caller must
 // first check read permission with Access. fn may read through the Tx but must not change anything.
 func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
+	return tx.readDir(dir, cookie, false, fn)
+}
+
+// ReadDirPlus is like ReadDir, for callers that also read the inode of each entry.
+func (tx *Tx) ReadDirPlus(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
+	return tx.readDir(dir, cookie, true, fn)
+}
+
+// listAhead is the number of entries that a listing processes at a time.
+const listAhead = 16
+
+func (tx *Tx) readDir(dir *Inode, cookie uint64, inodes bool, fn func(e DirEntry) bool) (eof bool, errno Errno) {
 	dir, errno = tx.current(dir)
 	if errno != OK {
 		return false, errno
@@ -266,6 +277,9 @@ func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof 
 		return tx.readView(dir, cookie, fn)
 	}
 	tx.recordRead(dir)
+	if y := &tx.yielder; tx.store == y && !y.holding && !y.interrupted {
+		return tx.listYielding(dir, cookie, inodes, fn)
+	}
 	eof = true
 	errno = tx.scanDir(dir.Ino, cookie+1, endCookie, func(at uint64, d *dirent) bool {
 		if d.ino == 0 {
@@ -275,23 +289,4 @@ func (tx *Tx) ReadDir(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof 
 		return eof
 	})
 	return eof && errno == OK, errno
-}
-
-// listAhead is the number of entries that ReadDirPlus processes at a time.
-const listAhead = 16
-
-// ReadDirPlus is like ReadDir, for callers that also read the inode of each entry.
-func (tx *Tx) ReadDirPlus(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
-	ahead := make([]DirEntry, 0, listAhead)
-	pass := func() bool {
-		entries := ahead
-		ahead = ahead[:0]
-		tx.v.cache.prefetch(entries)
-		return !slices.ContainsFunc(entries, func(e DirEntry) bool { return !fn(e) })
-	}
-	eof, errno = tx.ReadDir(dir, cookie, func(e DirEntry) bool {
-		ahead = append(ahead, e)
-		return len(ahead) < listAhead || pass()
-	})
-	return eof && pass(), errno
 }

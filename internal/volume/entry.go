@@ -50,8 +50,10 @@ type Entry struct {
 	Client   netip.AddrPort
 	Full     bool
 	Delegate bool // Request.Delegate
+	Unlogged bool // Request.Unlogged
 	SeqFlags uint32
 	Random   uint64
+	Settled  []Ino // Request.Settled
 	Rules    []Rule
 	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
 	// then used instead of Payload.
@@ -73,6 +75,7 @@ const (
 	entryFixedBytes = 56
 	flagFull        = 1
 	flagDelegate    = 2
+	flagUnlogged    = 4
 
 	fieldRules   = 1 // per rule: export u32, read-only u8, squash u8, named groups u8, 0, UID, GID
 	fieldCall    = 2 // XID, program, version, procedure
@@ -80,6 +83,7 @@ const (
 	fieldMachine = 4 // the caller's machine name
 	fieldGroups  = 5 // GIDs that the leader looked up
 	fieldBulk    = 6 // offset in the arguments, length
+	fieldSettled = 7 // inodes u64
 
 	fieldTagBytes = 4
 	ruleBytes     = 16
@@ -93,7 +97,7 @@ func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes + f
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
 func (e *Entry) HeaderBytes() int {
-	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups))
+	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups)) + fieldBytes(8*len(e.Settled))
 	if e.Bulk.Len > 0 {
 		n += fieldBytes(bulkBytes)
 	}
@@ -136,7 +140,7 @@ func bit(set bool) byte {
 
 // AppendHeader appends the encoding of everything but the payload to b.
 func (e *Entry) AppendHeader(b []byte) []byte {
-	b = append(b, byte(e.Kind), bit(e.Full)*flagFull|bit(e.Delegate)*flagDelegate)
+	b = append(b, byte(e.Kind), bit(e.Full)*flagFull|bit(e.Delegate)*flagDelegate|bit(e.Unlogged)*flagUnlogged)
 	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
 	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
 	b = binary.BigEndian.AppendUint64(b, e.Proposal)
@@ -164,6 +168,10 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 		b = appendWords(b, a.Groups...)
 		b = append(appendTag(b, fieldMachine, len(a.Machine)), a.Machine...)
 		b = append(b, "\x00\x00\x00"[:-len(a.Machine)&3]...)
+	}
+	b = appendTag(b, fieldSettled, 8*len(e.Settled))
+	for _, ino := range e.Settled {
+		b = binary.BigEndian.AppendUint64(b, uint64(ino))
 	}
 	return appendWords(appendTag(b, fieldGroups, 4*len(e.Groups)), e.Groups...)
 }
@@ -195,6 +203,7 @@ func DecodeEntry(b []byte, e *Entry) error {
 		Kind:     EntryKind(b[0]),
 		Full:     b[1]&flagFull != 0,
 		Delegate: b[1]&flagDelegate != 0,
+		Unlogged: b[1]&flagUnlogged != 0,
 		Client:   netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
 		Proposal: binary.BigEndian.Uint64(b[8:]),
 		Time:     int64(binary.BigEndian.Uint64(b[16:])),
@@ -239,7 +248,11 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		e.Groups = decodeWords(v)
 	case tag == fieldBulk && isCall && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
 		e.Bulk = Span{word(0), word(1)}
-	case tag > fieldBulk:
+	case tag == fieldSettled && len(v)%8 == 0:
+		for ; len(v) > 0; v = v[8:] {
+			e.Settled = append(e.Settled, Ino(binary.BigEndian.Uint64(v)))
+		}
+	case tag > fieldSettled:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	default:
 		return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, len(v))
@@ -272,6 +285,7 @@ func (e *Entry) Request(index uint64) Request {
 	return Request{
 		Call: e.Call, Client: e.Client, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
 		Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
+		Unlogged: e.Unlogged, Settled: e.Settled,
 	}
 }
 

@@ -166,20 +166,24 @@ func (tx *Tx) dropLink(n *Inode) {
 
 // dispose frees an inode that has no name, or makes it an orphan if it is open.
 func (tx *Tx) dispose(n *Inode) {
-	if n.Type != TypeDir && tx.v.inUse(n.Ino) {
+	if n.Type != TypeDir && tx.inUse(n) {
 		tx.orphans[n.Ino] = true
 	} else {
 		tx.free(n)
 	}
 }
 
-func (v *Volume) inUse(ino Ino) bool {
-	for _, p := range v.programs {
-		if p.InUse(ino) {
+// inUse reports whether a client has, or may have, a file open.
+func (tx *Tx) inUse(n *Inode) bool {
+	for _, p := range tx.v.programs {
+		if p.InUse(n.Ino) {
 			return true
 		}
 	}
-	return false
+	if ds := tx.dataset(n.dataset); ds != nil && ds.Detached && !tx.exported(ds.Path) {
+		return false // no client can reach it, and a purge would make orphans of all its files
+	}
+	return n.Type == TypeFile && tx.v.guard != nil && tx.v.guard.Retains(tx, n.Ino)
 }
 
 // free drops an inode that has no name. It leaves a remnant if snapshots or other files need it.
@@ -208,7 +212,7 @@ func (tx *Tx) ReleaseOrphan(ino Ino) {
 		return
 	}
 	n, errno := tx.inode(ino)
-	if errno != OK || n.Nlink > 0 || tx.v.inUse(ino) || tx.isLoose(n) {
+	if errno != OK || n.Nlink > 0 || tx.isLoose(n) || tx.inUse(n) {
 		return
 	}
 	tx.orphans[ino] = false

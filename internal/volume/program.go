@@ -3,6 +3,7 @@ package volume
 import (
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
+	"slices"
 )
 
 // Program is one RPC program and version whose calls the volume executes. A Program keeps its state
@@ -31,8 +32,11 @@ type Program interface {
 }
 
 // Guard is a Program whose clients may hold delegations, which promise that a file does not change
-// until the client is notified.
+// until the client is notified, and opens that only the leader knows.
 type Guard interface {
+	// Retains is called in Apply before a file that has no name and is not in use is freed. If the
+	// result is true, the file stays as an orphan, and the Guard must release it later.
+	Retains(tx *Tx, ino Ino) bool
 	// BreakDelegations is called in Apply before a request changes ino. Tx.Client identifies the
 	// requesting client. Any result other than OK is sent as the reply; the request has then
 	// changed nothing and must be retried.
@@ -111,6 +115,29 @@ type Changer interface {
 	// Changes calls fn for each such file that it can identify. tx is read-only.
 	Changes(tx *Tx, req *Request, fn func(n *Inode))
 }
+
+// Previewer is a Program that can predict what a mutating call will read.
+type Previewer interface {
+	// Preview reads the records that the call will need, so that Apply does not wait for the disk.
+	// It calls fn for each file whose opens decide the outcome: one that may lose its last name, or
+	// for which the call asks for a share reservation (denies). tx is read-only.
+	Preview(tx *Tx, req *Request, fn func(n *Inode, denies bool))
+}
+
+// Settled reports whether the entry that is being applied proves that a file has no unlogged opens:
+// it creates the file, or lists it in Entry.Settled.
+func (tx *Tx) Settled(ino Ino) bool {
+	return ino.CreatedSince(tx.v.state.nextIno) || slices.Contains(tx.settledFiles, ino)
+}
+
+// Settle replaces Entry.Settled for the rest of the entry.
+func (tx *Tx) Settle(inos ...Ino) { tx.settledFiles = inos }
+
+// NextIno returns the number that the next new file will get.
+func (tx *Tx) NextIno() Ino { return tx.v.state.nextIno }
+
+// CreatedSince reports whether the file was created after Tx.NextIno returned next.
+func (ino Ino) CreatedSince(next Ino) bool { return ino >= next && !ino.isVirtual() }
 
 // execute appends the whole reply record of req to reply.
 func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {

@@ -120,7 +120,7 @@ func (tx *Tx) read(n *Inode, off uint64, buf []byte) (count int, eof bool, fault
 	var found readFault
 	var err error
 	before := tx.v.changeMark()
-	tx.unlocked(func() { found, err = readParts(parts, tx.store, off, buf) })
+	tx.unlocked(func() { found, err = readParts(parts, tx.v.store, off, buf) })
 	if err != nil {
 		return 0, false, nil, tx.fail("read file data", err)
 	}

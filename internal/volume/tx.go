@@ -30,32 +30,34 @@ type Tx struct {
 	bytesRead    uint32 // see Request.BytesRead
 	// internal is set for the volume's own work, to which quotas and mirrors do not apply.
 	internal bool
+	yielder  yielder // the store of a Tx that serves a client's read
 	// records holds those under prefixVersion, prefixChanged, prefixJob and prefixOrigin.
 	records store.Overlay
 
 	// The following fields are used only in Apply. They hold the changes so far, which shadow the
 	// published state.
-	full        bool
-	entry       []byte
-	state       state
-	inodes      map[Ino]*Inode // nil: gone
-	dirents     map[direntID]direntChange
-	direntCache map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
-	inline      map[Ino][]byte            // nil: gone
-	orphans     map[Ino]bool              // false: no longer an orphan
-	xattrs      map[xattrID][]byte        // nil: gone
-	datasets    map[Ino]*dataset          // nil: gone
-	counters    map[counterKey]Usage
-	effort      int         // the records that mappers have changed or looked at
-	working     *bool       // the new value of Volume.HasWork, if it is known
-	batch       store.Batch // everything else
-	exports     []Export
-	handles     *Handles
-	random      uint64 // the entry's random number
-	space       *space
-	bulk        []byte      // Entry.Bulk
-	blocks      content.Txn // also used by readers
-	opsDone     int         // blocks.Ops[:opsDone] have run
+	full         bool
+	entry        []byte
+	state        state
+	inodes       map[Ino]*Inode // nil: gone
+	dirents      map[direntID]direntChange
+	direntCache  map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
+	inline       map[Ino][]byte            // nil: gone
+	orphans      map[Ino]bool              // false: no longer an orphan
+	xattrs       map[xattrID][]byte        // nil: gone
+	datasets     map[Ino]*dataset          // nil: gone
+	counters     map[counterKey]Usage
+	effort       int         // the records that mappers have changed or looked at
+	working      *bool       // the new value of Volume.HasWork, if it is known
+	batch        store.Batch // everything else
+	exports      []Export
+	handles      *Handles
+	random       uint64 // the entry's random number
+	settledFiles []Ino  // Entry.Settled
+	space        *space
+	bulk         []byte      // Entry.Bulk
+	blocks       content.Txn // also used by readers
+	opsDone      int         // blocks.Ops[:opsDone] have run
 	// damage is the first read that met damaged or missing blocks.
 	damage *BlockError
 	err    error
@@ -79,16 +81,19 @@ var txPool = sync.Pool{New: func() any { return new(Tx) }}
 // readTx returns a read-only Tx. mu must be held until endRead.
 func (v *Volume) readTx(now int64) *Tx {
 	tx := txPool.Get().(*Tx)
-	tx.v, tx.store, tx.index, tx.now = v, v.store, v.state.applied, now
-	if !v.valid {
-		tx.store = noStore
-	}
-	tx.records.Reset(tx.store)
-	tx.blocks.Begin(tx.store, v.packs, tx.index, v.missing.Load())
-	if now == 0 {
-		tx.now = v.state.lastTime
+	tx.v, tx.index, tx.now = v, v.state.applied, cmp.Or(now, v.state.lastTime)
+	if v.valid {
+		tx.readFrom(v.store)
+	} else {
+		tx.readFrom(noStore)
 	}
 	return tx
+}
+
+func (tx *Tx) readFrom(s store.Store) {
+	tx.store = s
+	tx.records.Reset(s)
+	tx.blocks.Begin(s, tx.v.packs, tx.index, tx.v.missing.Load())
 }
 
 func (v *Volume) endRead(tx *Tx) {
@@ -114,7 +119,7 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	clear(tx.counters)
 	tx.records.Reset(v.store)
 	tx.internal, tx.working = e.Kind != EntryCall && e.Kind != EntryCommand, nil
-	tx.effort = 0
+	tx.effort, tx.settledFiles = 0, e.Settled
 	tx.blocks.Begin(v.store, v.packs, index, v.missing.Load())
 	tx.blocks.OnWrite = v.onWrite
 	tx.batch.Reset()

@@ -178,6 +178,15 @@ type Request struct {
 	Full   bool // a replica's free space is below its reserve, so requests that need space fail with ErrNoSpace
 	// Delegate means that the leader recommends delegating the file that the call opens.
 	Delegate bool
+	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the
+	// replicated state does not have.
+	Unlogged bool
+	// Settled lists files that have no unlogged opens, and get none before the call is applied.
+	Settled []Ino
+	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
+	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its reply
+	// must be discarded.
+	Bypass, NeedsLog bool
 	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader
 	// knows.
 	SeqFlags uint32

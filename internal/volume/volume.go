@@ -46,7 +46,7 @@ type Config struct {
 // Volume is one replica's copy of the state machine.
 //
 // Locking: mu is held shared by readers and exclusively by apply, per request; it is released
-// around the I/O of file data. Apply, AdvanceTo, Redo and Install are called from one goroutine at
+// around the I/O of file data, and while a client's request reads metadata (yielder). Apply, AdvanceTo, Redo and Install are called from one goroutine at
 // a time; everything else may be called at any time. Valid, Applied, Version, Exports, Clients and
 // Usage never wait for the disk.
 type Volume struct {
@@ -93,7 +93,7 @@ type Volume struct {
 	cachedStatus  cachedStatus
 	pendingAtimes atimeUpdates
 
-	mu         sync.RWMutex // guards the following fields
+	mu         stateLock // guards the following fields
 	valid      bool
 	state      state
 	checkpoint uint64
@@ -358,19 +358,26 @@ func (v *Volume) HasClient(addr netip.AddrPort) bool {
 // corresponding protocol error, but another replica may be able to serve the request or, for a
 // BlockError, to supply the blocks.
 func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	if !v.valid {
-		rpc.AppendAccepted(reply, req.Call.XID, rpc.SystemErr)
-		return nil
-	}
-	tx := v.readTx(req.Time)
-	defer v.endRead(tx)
-	tx.updatesAtime = true
-	tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
-	v.execute(tx, req, reply)
-	req.BytesRead = tx.bytesRead
-	return v.reportDamage(tx.failure(), false)
+	start := reply.Len()
+	err := v.readYielding(req.Time, func(tx *Tx) {
+		reply.Truncate(start)
+		if !v.valid {
+			rpc.AppendAccepted(reply, req.Call.XID, rpc.SystemErr)
+			return
+		}
+		tx.updatesAtime = true
+		tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
+		req.NeedsLog = false
+		v.execute(tx, req, reply)
+		req.BytesRead = tx.bytesRead
+	})
+	return v.reportDamage(err, false)
+}
+
+// Peek is like View, but does not hold up Apply while it waits for the disk. It may call fn more
+// than once. Only the last call saw a consistent state.
+func (v *Volume) Peek(fn func(tx *Tx)) {
+	_ = v.readYielding(0, fn) // the request that the caller prepares meets the same error
 }
 
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds

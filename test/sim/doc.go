@@ -27,6 +27,9 @@
 //     call took effect once.
 //   - A lock is held by one client at a time, and a client that renews its lease does not lose it.
 //   - A client that renews its lease keeps its session and state.
+//   - An open file stays readable when it is removed, and share reservations exclude other opens,
+//     whether or not the open was logged (see noteOpen.atRisk for the one exception). In the end no
+//     open is left over, and the removed files are freed.
 //   - After the faults stop, every call is answered within a bounded time.
 //
 // If most members have lost their disks (Config.Ruin), no node may serve, each of those members

@@ -95,13 +95,28 @@ const (
 	SkipReclaim
 	// MiscountUsage does not store the usage of users.
 	MiscountUsage
+	// FreeUnsettled frees a removed file although the leader has not ruled out unlogged opens.
+	FreeUnsettled
+	// DenyUnsettled grants a share reservation on such a file.
+	DenyUnsettled
+	// TrustPredecessor lets a new leader assume that its predecessor left no unlogged opens.
+	TrustPredecessor
+	// LoseOpens loses unlogged opens on their way into the log.
+	LoseOpens
+	// ForgetOpenReplies logs opens without the replies to their OPENs.
+	ForgetOpenReplies
+	// KeepOrphans never frees the removed files that were retained.
+	KeepOrphans
+	// NeverLogOpens leaves opens in the leader's memory however long they last.
+	NeverLogOpens
 	mutations
 )
 
 func (m Mutation) String() string {
 	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "ask-nobody", "endless-logs", "grow-on-full-disk", "no-ballast",
 		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
-		"forget-versions", "skip-reclaim", "miscount-usage"}
+		"forget-versions", "skip-reclaim", "miscount-usage",
+		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -240,6 +255,12 @@ func (m Mutation) faults() *Faults {
 		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
 	case ForgetVersions, SkipReclaim, MiscountUsage:
+		f.Interval = time.Second // they need no faults
+	case FreeUnsettled, DenyUnsettled, TrustPredecessor, ForgetOpenReplies:
+		// Change leaders often, and lose replies.
+		f.Interval, f.AtLeader = 150*time.Millisecond, 1
+		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
+	case LoseOpens, KeepOrphans, NeverLogOpens:
 		f.Interval = time.Second // they need no faults
 	case LoseFile:
 		f.Interval, f.Weights[faultInodes] = 100*time.Millisecond, 1

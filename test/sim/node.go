@@ -143,6 +143,7 @@ type serverProcess struct {
 	log             *wal.Log
 	volume          *volume.Volume
 	gate            *gateway.Gateway
+	nfs4            *nfs4.Program
 	healer          *healer // nil on a witness
 	rng             stream
 	late            stream // for events that are delivered late
@@ -271,6 +272,7 @@ func (l *serverProcess) begin() (err error) {
 	}
 	p4 := n.w.nfs4Server()
 	programs := n.w.programs(p4)
+	l.nfs4 = p4
 	if err := n.w.format(n.store); err != nil {
 		return err
 	}
@@ -279,7 +281,7 @@ func (l *serverProcess) begin() (err error) {
 	if n.w.cfg.Mutation == OverwriteHeldPack {
 		packs = releasedPacks{packs}
 	}
-	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Packs: packs, Programs: programs, OnDamage: l.metDamage})
+	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Packs: packs, Programs: n.w.mutate(programs), OnDamage: l.metDamage})
 	if err != nil {
 		return err
 	}
@@ -316,6 +318,15 @@ func (w *World) programs(p4 *nfs4.Program) []volume.Program {
 		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}
 	return all
+}
+
+// mutate returns the programs that a volume executes, given those that the gateway sees.
+func (w *World) mutate(programs []volume.Program) []volume.Program {
+	switch w.cfg.Mutation {
+	case FreeUnsettled, DenyUnsettled, LoseOpens, ForgetOpenReplies, KeepOrphans:
+		return append([]volume.Program{opensMutant{programs[0].(*nfs4.Program), w}}, programs[1:]...)
+	}
+	return programs
 }
 
 // lender invalidates each entry after it is applied, because a real node reuses the buffers of

@@ -39,11 +39,13 @@ type oracle struct {
 	holders   map[string]*holder            // lock holders, by file handle
 	claimed   map[string]map[*process]int64 // by file handle: the time until which each process may have held the lock
 	deserted  map[string]bool               // by file handle: a process silently stopped waiting for the lock
-	last      bool                          // the final reads are in progress
+	notes     notes
+	last      bool // the final reads are in progress
 }
 
 func (o *oracle) init(w *World) {
 	*o = oracle{w: w, appends: map[uint64]bool{}, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
+	o.notes = notes{values: map[string]uint64{}, denying: w.cfg.Mutation == DenyUnsettled || w.stream("denying").chance(0.3)}
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -70,6 +72,7 @@ func (o *oracle) applied(l *serverProcess, index uint64, entry, reply []byte) {
 		o.noteStamp(index, entry)
 		o.highest = max(o.highest, index)
 		o.w.note("applied", l.n.id, index, got[0], got[1])
+		o.notes.applied(entry)
 		o.refer(index, entry, reply)
 		return
 	}

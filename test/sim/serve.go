@@ -102,14 +102,31 @@ func (l *serverProcess) newFront() *nfs4.Leader {
 		l.serve.front = l.gate.NewLeader()
 		l.serve.recalled = nil
 	}
+	if l.w.cfg.Mutation == TrustPredecessor {
+		l.serve.front = nfs4.NewLeader(l.nfs4, l.volume, processClock{l}.MonotonicNS()-int64(l.w.cfg.Lease))
+	}
 	return l.serve.front
 }
 
 // Lead implements serving.Host.
-func (h host) Lead(uint64) {
+func (h host) Lead(term uint64) {
+	h.l.settle(term)
 	if h.l.w.stats.Leaders++; h.l.w.stats.Leaders > 1 {
 		h.l.w.takeovers = append(h.l.w.takeovers, h.l.appliedIndex())
 	}
+}
+
+// settle mirrors nfs4.Leader.RunSettle for as long as the process leads in term.
+func (l *serverProcess) settle(term uint64) {
+	l.after(int64(nfs4.SettleInterval), func() {
+		if l.w.cfg.Mutation == NeverLogOpens && l.w.working {
+			return
+		}
+		if l.serve.Term() == term && l.failed == nil {
+			l.gate.Settle()
+			l.settle(term)
+		}
+	})
 }
 
 // StopLeading implements serving.Host.
@@ -257,23 +274,27 @@ func (l *serverProcess) handle(c *conn, record []byte) {
 	default:
 		began := l.serve.watch.Begin()
 		done := func([]byte) { l.serve.watch.End(began) }
-		if req.Mutates {
+		log := func() {
 			if m := l.w.cfg.Mutation; m != IgnoreDelegations && m != ForgetDelegations {
 				l.gate.Conflict(&req.Request) // does not wait; the client is told to retry
 			}
 			l.propose(c, &req, buf, off, done)
+		}
+		if req.Mutates && !req.Bypass {
+			log()
 		} else {
-			l.read(c, &req, 0, done)
+			l.read(c, &req, 0, log, done)
 		}
 	}
 }
 
-// read answers a request that has caused the given number of repairs so far.
-func (l *serverProcess) read(c *conn, req *serving.Request, repairs int, done func([]byte)) {
+// read answers a request that has caused the given number of repairs so far. It calls log if the
+// request has to be proposed after all.
+func (l *serverProcess) read(c *conn, req *serving.Request, repairs int, log func(), done func([]byte)) {
 	var e xdr.Encoder
 	next, err := l.serve.Read(c, req, &e)
 	if blocks, ok := errors.AsType[*volume.BlockError](err); ok {
-		again := func(repaired bool) { l.read(c, req, repairs+int(boolean(repaired)), done) }
+		again := func(repaired bool) { l.read(c, req, repairs+int(boolean(repaired)), log, done) }
 		// World.lose has judged the case that all replicas have answered. Otherwise the client
 		// would get an I/O error, and tries again instead.
 		giveUp := func() {
@@ -296,8 +317,12 @@ func (l *serverProcess) read(c *conn, req *serving.Request, repairs int, done fu
 	if next == serving.RunCallbacks {
 		l.hear(req, func() {
 			defer l.catch()
-			l.read(c, req, repairs, done)
+			l.read(c, req, repairs, log, done)
 		})
+		return
+	}
+	if next == serving.Log {
+		log()
 		return
 	}
 	if next == serving.Answered {
@@ -305,7 +330,7 @@ func (l *serverProcess) read(c *conn, req *serving.Request, repairs int, done fu
 		done(nil)
 		return
 	}
-	l.await(c, next, func() { l.read(c, req, repairs, done) }, done)
+	l.await(c, next, func() { l.read(c, req, repairs, log, done) }, done)
 }
 
 func (l *serverProcess) propose(c *conn, req *serving.Request, buf []byte, off int, done func([]byte)) {
@@ -321,7 +346,7 @@ func (l *serverProcess) await(c *conn, next serving.Next, try func(), done func(
 		try()
 	}
 	switch next {
-	case serving.Pause:
+	case serving.Pause, serving.AwaitOpens:
 		l.after(int64(serving.RetryPause), again)
 	case serving.Wait:
 		l.serve.waiting = append(l.serve.waiting, again)

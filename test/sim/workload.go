@@ -254,6 +254,8 @@ func (p *process) act() {
 	switch k := p.rng.IntN(20); {
 	case w.admin != nil && p.rng.chance(0.1):
 		p.useSnapshot(p.think)
+	case p.rng.chance(0.1):
+		p.useNote(p.think)
 	case reads && k < 6:
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)
 	case reads && k >= 17, !reads && k == 7 && p.c.v3:

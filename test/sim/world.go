@@ -82,6 +82,7 @@ type Stats struct {
 	Endured       int // times that a node was stopped in a healthy cluster
 	Expired       int // sessions that clients lost by being silent
 	Cached        int // reads served from a client's cache under a delegation
+	Unlogged      int // opens of notes that a leader granted without the log
 	Unsaid        int // changes that clients made locally under write delegations
 	Forgotten     int // times that such changes were lost with the delegation
 	Heard         int // replies from clients that held write delegations
@@ -432,6 +433,7 @@ func (w *World) settle() {
 		w.fail("the last reads were not answered within %v: %s", time.Duration(settleBound), w.describe())
 		return
 	}
+	w.checkNotesReleased()
 	if !w.runUntil(settleBound, w.converged) {
 		w.fail("the replicas did not come together within %v: %s", time.Duration(settleBound), w.describe())
 		return

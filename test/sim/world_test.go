@@ -31,6 +31,9 @@ func TestWithoutFaults(t *testing.T) {
 				t.Errorf("the clients did next to nothing: %+v", st)
 			}
 			cached, localChange, heard = cached+st.Cached, localChange+st.Unsaid, heard+st.Heard
+			if st.Unlogged == 0 {
+				t.Error("every open went through the log")
+			}
 			if st.Leaders != 1 {
 				t.Errorf("%d leaderships although nothing went wrong", st.Leaders)
 			}

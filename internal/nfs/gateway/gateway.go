@@ -39,6 +39,13 @@ var ErrDamaged = errors.New("gateway: this node's copy of the volume is damaged"
 // read.
 var ErrCallbacksPending = errors.New("gateway: callbacks to clients are pending")
 
+// ErrOpensPending is returned by Read and Propose when the request depends on opens that are on
+// their way into the log. The caller should retry when Request.OpensLogged is closed.
+var ErrOpensPending = errors.New("gateway: opens are being logged")
+
+// ErrNeedsLog is returned by Read when a request with Bypass set must be proposed after all.
+var ErrNeedsLog = errors.New("gateway: the request changes replicated state")
+
 // Raft is the part of a Raft group that the gateway uses.
 type Raft interface {
 	// ServingTerm returns the current term if this node is the leader, holds the lease and has
@@ -186,8 +193,9 @@ type leadership struct {
 }
 
 type waiter struct {
-	conn Conn
-	done func(reply []byte) // releases the request's resources; may be nil
+	conn    Conn
+	done    func(reply []byte) // releases the request's resources; may be nil
+	release func()             // that of nfs4.Leader.Prepare; may be nil
 }
 
 // New returns a gateway in the follower state.
@@ -206,8 +214,11 @@ const counterBits = 48
 // Request is a decoded call passing through the gateway.
 type Request struct {
 	volume.Request
-	// Mutates is true if the call must go through the log.
+	// Mutates is true if the call must go through the log. If Bypass is set too, the caller tries
+	// Read first.
 	Mutates bool
+	// OpensLogged is set with ErrOpensPending.
+	OpensLogged <-chan struct{}
 	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
 	// must then call ResolveIDs.
 	PendingLookup <-chan struct{}
@@ -264,8 +275,8 @@ func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, 
 	if scoped && len(req.Rules) > 1 {
 		req.Rules = scope.Of(req.Rules)
 	}
-	if l := g.current.Load(); !req.Mutates && l != nil {
-		req.Mutates = l.leader.FromCourtesyClient(&req.compound)
+	if l := g.current.Load(); l != nil && l.leader.FromCourtesyClient(&req.compound) {
+		req.Mutates, req.Bypass = true, false
 	}
 	g.ResolveIDs(req)
 	return nil, nil
@@ -280,7 +291,7 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 	case *nfs4.Program:
 		s := &req.compound
 		s.Decode(&req.Request)
-		req.Mutates, req.Operation, req.Target = s.Mutates, s.Operation, s.Target
+		req.Mutates, req.Bypass, req.Operation, req.Target = s.Mutates, s.Unlogged, s.Operation, s.Target
 		return s.Scope, s.Scoped
 	case volume.Scoped:
 		scope, scoped = p.Scope(&req.Request)
@@ -371,19 +382,33 @@ func (g *Gateway) serving() *leadership {
 
 // admit runs the leader's checks on an NFSv4 request (slot order, lease renewal) and fills in the
 // fields that only the leader knows. It returns a reply if there is nothing left to execute.
-func (g *Gateway) admit(conn Conn, req *Request) (reply []byte, err error) {
+// Otherwise the caller must call release, unless that is nil, when the request has been executed.
+func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, release func(), err error) {
 	l := g.serving()
 	if l == nil {
-		return nil, ErrNotServing
+		return nil, nil, ErrNotServing
 	}
 	req.Time = g.cfg.Clock.WallNS()
 	now := g.cfg.Clock.MonotonicNS()
-	if reply, done := l.leader.Admit(conn, &req.Request, &req.compound, req.Mutates, now); done {
-		return reply, nil
+	if reply, done := l.leader.Admit(conn, &req.Request, &req.compound, logged, now); done {
+		return reply, nil, nil
 	}
 	req.SeqFlags = l.leader.SeqFlags(&req.compound)
 	req.Delegate = l.leader.ShouldDelegate(&req.compound, now)
-	return nil, nil
+	var previewer volume.Previewer
+	if logged {
+		previewer, _ = req.program.(volume.Previewer)
+	} else if req.Bypass {
+		return nil, nil, nil
+	}
+	if release, req.OpensLogged = l.leader.Prepare(&req.Request, &req.compound, previewer, now); req.OpensLogged != nil {
+		return nil, nil, cmp.Or(g.settle(l), ErrOpensPending)
+	}
+	// Prepare may have waited for the disk, and what it has decided holds only for its own term.
+	if logged && g.serving() != l {
+		return nil, nil, ErrNotServing
+	}
+	return nil, release, nil
 }
 
 // Read executes a read-only request and appends the reply record to reply. It can return these
@@ -393,9 +418,10 @@ func (g *Gateway) admit(conn Conn, req *Request) (reply []byte, err error) {
 //   - ErrDamaged: the reply is the protocol's I/O error. Send it only if no other replica can take
 //     over and answer correctly.
 //   - ErrCallbacksPending: the caller must call RunCallbacks first.
+//   - ErrOpensPending and ErrNeedsLog.
 func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
-	ready, err := g.admit(conn, req)
+	ready, _, err := g.admit(conn, req, false)
 	if err != nil {
 		return err
 	}
@@ -410,6 +436,11 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	if g.cfg.Volume.Failed() || g.serving() == nil {
 		reply.Truncate(start)
 		return ErrNotServing
+	}
+	if req.NeedsLog {
+		reply.Truncate(start)
+		req.Bypass = false
+		return ErrNeedsLog
 	}
 	if damage != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, damage)
@@ -433,7 +464,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 // if there are enough of them (see volume.HeadroomBytes). If Propose returns an error, done is not
 // called.
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
-	ready, err := g.admit(conn, req)
+	ready, release, err := g.admit(conn, req, true)
 	if err != nil {
 		return err
 	}
@@ -447,6 +478,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	e := volume.Entry{
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
 		Time: req.Time, Client: req.Client, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
+		Unlogged: req.Unlogged, Settled: req.Settled,
 	}
 	// On a full disk data is overwritten in place, because a pack frees the old space only later.
 	if least := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes); len(e.Call.Args) >= int(least) && !e.Full {
@@ -454,12 +486,16 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 			e.Bulk = bulk
 		}
 	}
-	entry := frame(&e, buf)
+	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release})
+}
+
+// propose submits an entry for which w waits. If it returns an error, w.done is not called.
+func (g *Gateway) propose(proposal uint64, entry []byte, w waiter) error {
 	g.mu.Lock()
-	g.waiters[e.Proposal] = waiter{conn, done}
+	g.waiters[proposal] = w
 	g.mu.Unlock()
 	if err := g.cfg.Raft.Propose(entry); err != nil {
-		if _, ours := g.take(e.Proposal); !ours {
+		if _, ours := g.take(proposal); !ours {
 			// A concurrent Follow has dropped all waiters, including this one: done was called, and
 			// the connection is being closed.
 			return nil
@@ -467,6 +503,48 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		return errors.Join(ErrNotServing, err)
 	}
 	return nil
+}
+
+// proposeNFS4 proposes a command of nfs4.Program. Unless it returns an error, it calls then when the
+// command has been applied or this node has stopped leading.
+func (g *Gateway) proposeNFS4(command []byte, then func()) error {
+	prog, vers := g.cfg.NFS4.Number()
+	e := volume.Entry{
+		Kind: volume.EntryCommand, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(),
+		Payload: volume.CommandPayload(prog, vers, command),
+	}
+	return g.propose(e.Proposal, e.Encode(), waiter{done: func([]byte) { then() }})
+}
+
+// Settle proposes the command of nfs4.Leader.Settle, if this node is serving and there is one.
+func (g *Gateway) Settle() {
+	if l := g.serving(); l != nil {
+		_ = g.settle(l) // the next call tries again
+	}
+}
+
+func (g *Gateway) settle(l *leadership) error {
+	command, done := l.leader.Settle(g.cfg.Clock.MonotonicNS())
+	if command == nil {
+		return nil
+	}
+	err := ErrNotServing
+	if g.serving() == l {
+		err = g.proposeNFS4(command, func() { done(true) })
+	}
+	if err != nil {
+		done(false)
+	}
+	return err
+}
+
+// LogOpens calls nfs4.Leader.LogOpens if this node is serving the volume.
+func (g *Gateway) LogOpens(ctx context.Context) error {
+	l := g.serving()
+	if l == nil {
+		return nil
+	}
+	return l.leader.LogOpens(ctx, g.cfg.Clock.MonotonicNS(), func() error { return g.settle(l) })
 }
 
 // Conflict returns the delegations that conflict with a mutating request and starts recalling them.
@@ -511,23 +589,8 @@ func (g *Gateway) StartInquiry(req *Request) *nfs4.Inquiry {
 // FinishInquiry completes an inquiry after all holders have been queried. It invokes the callback
 // once, when their answers have been applied or it is certain that they never will be.
 func (g *Gateway) FinishInquiry(q *nfs4.Inquiry, then func()) {
-	payload := q.Command()
-	if payload == nil {
+	if payload := q.Command(); payload == nil || g.proposeNFS4(payload, then) != nil {
 		then()
-		return
-	}
-	prog, vers := g.cfg.NFS4.Number()
-	e := volume.Entry{
-		Kind: volume.EntryCommand, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(),
-		Payload: volume.CommandPayload(prog, vers, payload),
-	}
-	g.mu.Lock()
-	g.waiters[e.Proposal] = waiter{done: func([]byte) { then() }}
-	g.mu.Unlock()
-	if g.cfg.Raft.Propose(e.Encode()) != nil {
-		if w, ours := g.take(e.Proposal); ours {
-			w.done(nil)
-		}
 	}
 }
 
@@ -571,12 +634,14 @@ func (g *Gateway) RecallDelegations(ctx context.Context) error {
 	return l.leader.RecallAll(ctx, g.cfg.Clock.MonotonicNS(), g.CommandNFS4)
 }
 
+// take removes the waiter of an entry that has been applied or never will be.
 func (g *Gateway) take(proposal uint64) (waiter, bool) {
 	g.mu.Lock()
-	defer g.mu.Unlock()
 	w, ok := g.waiters[proposal]
-	if ok {
-		delete(g.waiters, proposal)
+	delete(g.waiters, proposal)
+	g.mu.Unlock()
+	if w.release != nil {
+		w.release()
 	}
 	return w, ok
 }
@@ -657,6 +722,7 @@ func (g *Gateway) Tick() {
 	if l == nil {
 		return
 	}
+	g.Settle()
 	for _, p := range g.cfg.Programs {
 		if v3, ok := p.(*nfs3.Program); ok {
 			if command := l.replies.Expired(v3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {

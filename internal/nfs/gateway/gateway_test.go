@@ -521,6 +521,7 @@ func TestProposalNumbers(t *testing.T) {
 func TestTickExpires(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
+	h.settle()
 	h.g.Tick()
 	if len(h.raft.entries) != 0 {
 		t.Fatal("a client with a lease was expired")
@@ -558,6 +559,7 @@ func TestTickExpires(t *testing.T) {
 	if n := h.applyAll(); n != 1 {
 		t.Fatalf("%d commands", n)
 	}
+	h.settle()
 	h.g.Tick()
 	if len(h.raft.entries) != 0 {
 		t.Error("expired again")

@@ -38,6 +38,8 @@ type fakeRaft struct {
 	entries [][]byte
 	// refuse, if set, is called instead of accepting the entry.
 	refuse func() error
+	// applied, if set, gets each entry at once.
+	applied func(entry []byte)
 }
 
 func (r *fakeRaft) ServingTerm() uint64 {
@@ -50,6 +52,10 @@ func (r *fakeRaft) ServingTerm() uint64 {
 func (r *fakeRaft) Propose(entry []byte) error {
 	if r.refuse != nil {
 		return r.refuse()
+	}
+	if r.applied != nil {
+		r.applied(entry)
+		return nil
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -336,9 +342,11 @@ func (h *harness) newClient(owner string) nfsv4.ExchangeId4resok {
 	return res.Resarray[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
 }
 
-func (h *harness) newSession() *session4 {
+func (h *harness) newSession() *session4 { return h.newSessionOf("owner") }
+
+func (h *harness) newSessionOf(owner string) *session4 {
 	h.t.Helper()
-	id := h.newClient("owner")
+	id := h.newClient(owner)
 	channel := nfsv4.ChannelAttrs4{CaMaxrequestsize: 1 << 20, CaMaxresponsesize: 1 << 20, CaMaxresponsesizeCached: 4096, CaMaxoperations: 16, CaMaxrequests: 8}
 	res := h.log(h.compound(&nfsv4.NfsArgop4_OP_CREATE_SESSION{OpcreateSession: nfsv4.CreateSession4args{
 		CsaClientid: id.EirClientid, CsaSequence: id.EirSequenceid, CsaForeChanAttrs: channel, CsaBackChanAttrs: channel, CsaCbProgram: 1 << 30,

@@ -243,7 +243,7 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 			opens++
 			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny)
 			want.count(o.access, o.deny, 1)
-			if ts.Opens.byID[o.id] != o || o.client.opens[openKey{o.owner, f.ino}] != o || o.file != f {
+			if ts.Opens.byID[o.id] != o || o.client.opens[openKey{owner: o.owner, ino: f.ino}] != o || o.file != f {
 				t.Errorf("open %d is not in the indexes", o.id)
 			}
 			for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {

@@ -42,7 +42,7 @@ type loader struct {
 func Corrupt(key []byte, why string) error { return fmt.Errorf("%w: key %x: %s", ErrCorrupt, key, why) }
 
 // keyBytes maps the first byte of a key to the key's length. Address keys vary in length.
-var keyBytes = map[byte]int{keyMeta: 1, keyClient: 9, keyOpen: 9, keyLock: 9, keyRange: 25, keyBudget: 1, keyWaiter: 9,
+var keyBytes = map[byte]int{keyMeta: 1, keyUnlogged: 1, keyClient: 9, keyOpen: 9, keyLock: 9, keyRange: 25, keyBudget: 1, keyWaiter: 9,
 	keyV3Client: 9, keyV3Owner: 9, keyV3Share: 9, keyV3Waiter: 9, keyDelegation: 9, keyRecentRecall: 9}
 
 // record loads one key and value.
@@ -62,6 +62,8 @@ func (l *loader) record(key, value []byte) error {
 	switch key[0] {
 	case keyMeta:
 		l.t.mirror.next = d.Uint64()
+	case keyUnlogged:
+		l.t.Opens.unlogged, l.t.Opens.generation = d.Bool(), d.Uint32()
 	case keyClient:
 		l.client(key, d)
 	case keyOpen:
@@ -116,7 +118,7 @@ func (l *loader) open(key []byte, d *xdr.Decoder) error {
 	c := l.t.index.clients[ClientID(d.Uint64())]
 	ino := volume.Ino(d.Uint64())
 	o := &open{id: binary.BigEndian.Uint64(key[1:]), client: c, seqid: d.Uint32(), combos: uint16(d.Uint32())}
-	o.owner = d.String(MaxStoredBytes)
+	o.owner, o.adopted = d.String(MaxStoredBytes), d.Bool()
 	if c == nil || d.Err() != nil {
 		return Corrupt(key, "client not found, or invalid value")
 	}

@@ -123,6 +123,9 @@ func (m *Manager) CancelV3(tx *volume.Tx, l *V3Lock) Status {
 
 // ShareV3 creates a share reservation.
 func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
+	if a.Deny != 0 && !m.Table.Opens.Settled(tx, a.Ino) {
+		return ErrGrace
+	}
 	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0 || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
 		return ErrGrace
 	}

@@ -11,6 +11,7 @@ import (
 // visits each record after the records that it refers to, and in creation order.
 const (
 	keyMeta         = 'a' // no fields
+	keyUnlogged     = 'b' // no fields
 	keyClient       = 'c' // client ID
 	keyOpen         = 'f' // counter of the stateid
 	keyLock         = 'g' // counter of the stateid
@@ -65,6 +66,15 @@ func (t *Budget) putBudget(kv KV) {
 	kv.Put(t.mirror.key, t.mirror.value.Bytes())
 }
 
+func (t *mirror) putUnlogged(kv KV, allowed bool, generation uint32) {
+	e := &t.value
+	e.Reset(e.Bytes()[:0])
+	e.Bool(allowed)
+	e.Uint32(generation)
+	t.key = append(t.key[:0], keyUnlogged)
+	kv.Put(t.key, e.Bytes())
+}
+
 func (t *mirror) putClient(kv KV, c *Client) {
 	e := &t.value
 	e.Reset(e.Bytes()[:0])
@@ -84,6 +94,7 @@ func (t *mirror) putOpen(kv KV, o *open) {
 	e.Uint32(o.seqid)
 	e.Uint32(uint32(o.combos))
 	e.String(o.owner)
+	e.Bool(o.adopted)
 	kv.Put(t.openKey(o.id), e.Bytes())
 }
 

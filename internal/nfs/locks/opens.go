@@ -74,7 +74,10 @@ func (t *Opens) checkOpen(a *OpenArgs) (*Client, *open, Status) {
 	if st := c.mayLock(a.Reclaim); st != OK {
 		return nil, nil, st
 	}
-	o := c.opens[openKey{string(a.Owner), a.Ino}]
+	o := c.opens[openKey{owner: string(a.Owner), ino: a.Ino}]
+	if o == nil {
+		o = c.opens[openKey{ino: a.Ino, adopted: true, tag: TagOf(a.Owner)}]
+	}
 	if f := t.index.files[a.Ino]; f != nil && (f.denies(a.Access) || f.hasAccess(a.Deny)) {
 		return nil, nil, ErrShareDenied
 	}
@@ -96,12 +99,18 @@ func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	if st != OK {
 		return StateID{}, st
 	}
-	if o == nil {
+	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5 s
+	// for a missing one. If the seqid of an adopted open is unknown, a new stateid replaces it.
+	if old := o; o == nil || o.seqid == 0 && len(o.locks) == 0 {
 		o = &open{id: t.mirror.nextID(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
 		t.addOpen(o, a.Ino)
 		t.mirror.putMeta(kv)
+		if old != nil {
+			o.reserve(o.combos | old.combos)
+			t.dropOpen(kv, old)
+		}
 	} else {
-		o.seqid = nextSeqid(o.seqid)
+		o.seqid = nextSeqid(max(o.seqid, 1))
 		o.reserve(o.combos | combo(a.Access, a.Deny))
 	}
 	t.mirror.putOpen(kv, o)
@@ -113,7 +122,8 @@ func (t *Opens) addOpen(o *open, ino volume.Ino) {
 	o.file = t.index.fileFor(ino)
 	o.file.opens++
 	t.index.users[clientOnFile{o.file, o.client}]++
-	o.client.opens[openKey{o.owner, ino}] = o
+	o.client.opens[o.key(ino)] = o
+	t.tags[tagOnFile{o.client, ino, o.tag()}]++
 	t.byID[o.id] = o
 	t.budget.Charge(o.client, openBytes+len(o.owner))
 	o.reserve(o.combos)
@@ -143,6 +153,7 @@ func (t *Opens) Downgrade(kv KV, client ClientID, ino volume.Ino, sid StateID, a
 	if a, d := union(left); a != access || d != deny {
 		return StateID{}, ErrInval
 	}
+	t.observe(kv, o, sid)
 	o.seqid = nextSeqid(o.seqid)
 	o.reserve(left)
 	t.mirror.putOpen(kv, o)
@@ -171,7 +182,8 @@ func (t *Opens) dropOpen(kv KV, o *open) {
 	}
 	f.count(o.access, o.deny, -1)
 	f.opens--
-	delete(o.client.opens, openKey{o.owner, f.ino})
+	delete(o.client.opens, o.key(f.ino))
+	decrement(t.tags, tagOnFile{o.client, f.ino, o.tag()})
 	delete(t.byID, o.id)
 	t.budget.Charge(o.client, -openBytes-len(o.owner))
 	kv.Del(t.mirror.openKey(o.id))

@@ -29,6 +29,9 @@ func (t *Opens) Lock(kv KV, a *LockArgs) (LockResult, Status) {
 	if need := requiredAccess(a.Type); need&^o.access != 0 {
 		return LockResult{}, ErrOpenMode
 	}
+	if l == nil {
+		t.observe(kv, o, a.StateID)
+	}
 	var owner *lockOwner
 	name := string(a.Owner)
 	if l != nil {

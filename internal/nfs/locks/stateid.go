@@ -15,7 +15,18 @@ func stateID(c *Client, id uint64, seqid uint32) StateID {
 	return s
 }
 
-func (o *open) stateID() StateID { return stateID(o.client, o.id, o.seqid) }
+// belongsTo reports whether s has the form of a stateid that was given to the client.
+func (s StateID) belongsTo(client ClientID) bool {
+	_, unlogged := s.OpenID(client)
+	return unlogged || binary.BigEndian.Uint32(s.Other[:]) == uint32(client)
+}
+
+func (o *open) stateID() StateID {
+	if o.id&unloggedBit != 0 {
+		return OpenID(o.id).StateID(o.client.id, o.file.ino, o.seqid)
+	}
+	return stateID(o.client, o.id, o.seqid)
+}
 
 func (l *lockState) stateID() StateID { return stateID(l.open.client, l.id, l.seqid) }
 
@@ -54,7 +65,7 @@ func (t *Opens) resolve(id ClientID, ino volume.Ino, sid StateID) (*open, *lockS
 
 // find is like resolve but does not check the file.
 func (t *Opens) find(id ClientID, sid StateID) (o *open, l *lockState, st Status) {
-	if binary.BigEndian.Uint32(sid.Other[:]) != uint32(id) {
+	if !sid.belongsTo(id) {
 		return nil, nil, ErrBadStateID
 	}
 	n := binary.BigEndian.Uint64(sid.Other[4:])
@@ -70,7 +81,7 @@ func (t *Opens) find(id ClientID, sid StateID) (o *open, l *lockState, st Status
 	if o == nil || o.client.id != id {
 		return nil, nil, ErrBadStateID
 	}
-	if st := compareSeqid(sid.Seqid, seqid); st != OK {
+	if st := compareOpenSeqid(sid.Seqid, seqid, l == nil && o.adopted); st != OK {
 		return nil, nil, st
 	}
 	return o, l, OK

@@ -48,6 +48,11 @@ type Opens struct {
 	// hundred thousand opens and lock states, and applying an entry blocks the whole volume.
 	lockOf  map[ownerOnOpen]*lockState
 	holders map[ownerOnFile]int32
+	tags    map[tagOnFile]int32 // the number of opens
+
+	// unlogged is set while a leader may have unlogged opens. generation counts the times it was set.
+	unlogged   bool
+	generation uint32
 }
 
 // Delegations holds the delegations, and the stateids that were revoked.
@@ -127,7 +132,7 @@ func NewTable(limits Limits) *Table {
 		Opens: &Opens{
 			parts: p, queue: queue, delegations: delegations,
 			byID: make(map[uint64]*open), lockStates: make(map[uint64]*lockState),
-			lockOf: make(map[ownerOnOpen]*lockState), holders: make(map[ownerOnFile]int32),
+			lockOf: make(map[ownerOnOpen]*lockState), holders: make(map[ownerOnFile]int32), tags: make(map[tagOnFile]int32),
 		},
 		Delegations: delegations, Queue: queue, Budget: budget,
 		parts: p, courtesy: make(map[ClientID]*Client),
@@ -187,6 +192,9 @@ type clientOnFile struct {
 type openKey struct {
 	owner string
 	ino   volume.Ino
+	// An adopted open has a tag in place of its owner.
+	adopted bool
+	tag     Tag
 }
 
 // file is an inode that is open, delegated, or locked by an NFSv3 client. It is removed when none
@@ -211,15 +219,16 @@ type file struct {
 // open is the state behind an open stateid. It merges all opens of one file by one open-owner (RFC
 // 8881 section 9.8).
 type open struct {
-	id     uint64
-	client *Client
-	owner  string
-	file   *file
-	seqid  uint32
-	combos uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
-	access uint32 // union over combos
-	deny   uint32
-	locks  []*lockState // unordered
+	id      uint64
+	client  *Client
+	owner   string
+	file    *file
+	seqid   uint32
+	combos  uint16 // share reservations in effect: bit access<<2|deny, see OPEN_DOWNGRADE
+	access  uint32 // union over combos
+	deny    uint32
+	locks   []*lockState // unordered
+	adopted bool         // see UnloggedOpen
 }
 
 // lockOwner is an owner of byte-range locks. Its id is used to order the locks on a file.

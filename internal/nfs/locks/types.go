@@ -19,7 +19,7 @@ type KV interface {
 type ClientID uint64
 
 // StateID is a stateid4. Other consists of the lower half of the client ID followed by a counter,
-// both big-endian.
+// both big-endian, except for an open that began as an unlogged one (OpenID).
 type StateID struct {
 	Seqid uint32
 	Other [12]byte

@@ -49,3 +49,30 @@ func peekName(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
 	n, _ := tx.Lookup(nil, dir, string(name))
 	return n
 }
+
+// Preview implements volume.Previewer.
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool)) {
+	d := xdr.NewDecoder(req.Call.Args)
+	var removed *volume.Inode
+	switch req.Call.Proc {
+	case procSetAttr:
+		peekHandle(tx, d)
+	case procWrite:
+		if n := peekHandle(tx, d); n != nil {
+			tx.PreviewWrite(n, d.Uint64(), int(min(d.Uint32(), uint32(len(req.Call.Args)))))
+		}
+	case procLink:
+		peekHandle(tx, d)
+		peekName(tx, d)
+	case procRename:
+		peekName(tx, d)
+		removed = peekName(tx, d)
+	case procRemove:
+		removed = peekName(tx, d)
+	default: // the other mutating procedures start with a directory and a name
+		peekName(tx, d)
+	}
+	if removed != nil {
+		fn(removed, false)
+	}
+}

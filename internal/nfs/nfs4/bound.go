@@ -36,6 +36,7 @@ func (u *sessionConns) has(from netip.AddrPort) bool {
 
 // recordNewSession records the result of a CREATE_SESSION. It is called in apply.
 func (f *Leader) recordNewSession(id state.SessionID) {
+	f.opens.wake() // this may be the first client
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if c, ok := f.pendingSessions[id.Client()]; ok {

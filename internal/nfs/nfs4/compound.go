@@ -61,6 +61,7 @@ type compound struct {
 	keepResult         bool   // the failed operation has a result besides its status
 	unrepeatable       bool   // the reply may differ between replicas; see readInApply
 
+	bypass      bypass
 	kv          locks.TxKV
 	notify      []locks.Waiter
 	closedFiles []volume.Ino
@@ -80,6 +81,9 @@ func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder)
 
 // release returns c to the pool, keeping only the slices it grew.
 func (c *compound) release() {
+	if c.bypass.locked {
+		c.bypass.opens.mu.Unlock()
+	}
 	usable, ids := c.usableExports[:0], c.a.stateids[:0]
 	*c = compound{}
 	c.usableExports, c.a.stateids = usable, ids
@@ -125,14 +129,17 @@ func (c *compound) run() rpc.AcceptStat {
 	if servedMinor(h.minor) {
 		st, done = c.runOps()
 	}
+	c.e.PutUint32(c.start, uint32(st))
+	c.e.PutUint32(countAt, done)
+	if c.bypass.opens != nil {
+		c.endBypass(st)
+	}
 	if c.replay {
 		c.e.Truncate(c.start)
 		c.e.Raw(c.cachedReply)
 		c.refreshFlags()
 		return rpc.Success
 	}
-	c.e.PutUint32(c.start, uint32(st))
-	c.e.PutUint32(countAt, done)
 	if c.record && (st == statusOK || done > 1) { // a failed SEQUENCE leaves its slot unchanged
 		if c.unrepeatable {
 			c.p.sessions.RecordUncached(&c.kv, c.seq.session, c.seq.slot, c.seq.seqid, c.requestFingerprint)
@@ -211,10 +218,8 @@ func (c *compound) execute(info *opInfo) status {
 		return c.cur.accessErr
 	}
 	if info.flags&opMutates != 0 {
-		if c.tx.ReadOnly() {
-			// This cannot happen, because Mutates uses the same table. An error is still better
-			// than an unlogged change.
-			return volume.ErrServerFault
+		if c.tx.ReadOnly() && c.bypass.opens == nil {
+			return c.needsLog()
 		}
 		if info.flags&opStatusOnly == 0 && !c.fits(mutatingResultBytes) {
 			return c.tooBig()
@@ -281,6 +286,12 @@ func (c *compound) encodeStateid(sid locks.StateID) {
 // has that permission. One user's open does not grant access to other users of the same client (RFC
 // 8881 section 18.32.3).
 func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) status {
+	if id, ok := sid.OpenIDOf(c.client, n.Ino); ok && c.req.Unlogged && !c.p.table.Opens.Knows(id) {
+		if access&^id.Access() != 0 {
+			return locks.ErrOpenMode
+		}
+		sid = locks.AnonymousStateID
+	}
 	st := c.p.table.Opens.CheckIO(c.client, n.Ino, sid, access)
 	if st == locks.ErrLocked && c.revokeOpens(&locks.OpenArgs{Client: c.client, Ino: n.Ino, Access: access}) {
 		st = statusOK

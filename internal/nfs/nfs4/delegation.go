@@ -19,8 +19,7 @@ func (c *compound) delegate(g *openState) {
 	if f := c.p.leader.Load(); f != nil {
 		f.openHistory.record(c.client, g, writes)
 	}
-	// Nothing recalls a delegation when a snapshot is deleted.
-	if !c.mayDelegate(o, writes) || c.tx.Immutable(g.n) || writes && g.created && !o.wantsDelegation() {
+	if !c.mayDelegate(g) || !c.p.table.Opens.Settled(c.tx, g.n.Ino) || writes && g.created && !o.wantsDelegation() {
 		c.encodeNoDelegation(o.access)
 		return
 	}
@@ -71,12 +70,13 @@ func (o *openArgs) wantsDelegation() bool {
 const limitSize = 1
 
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
-func (c *compound) mayDelegate(o *openArgs, writes bool) bool {
-	kind := uint32(wantRead)
-	if writes {
+func (c *compound) mayDelegate(g *openState) bool {
+	o, kind := &c.a.open, uint32(wantRead)
+	if o.access&locks.AccessWrite != 0 {
 		kind = wantWrite
 	}
-	if !c.req.Delegate || !c.callable {
+	// Nothing recalls a delegation when a snapshot is deleted.
+	if !c.req.Delegate || !c.callable || c.tx.Immutable(g.n) {
 		return false
 	}
 	want := o.access & wantMask

@@ -27,9 +27,9 @@ type BackChannel interface {
 // replicated, and its decisions reach the replicas only in log entries (Request.SeqFlags and
 // commands). It is safe for concurrent use.
 //
-// The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags after a
+// The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare after a
 // successful Admit, Expired every few seconds, and ConnClosed for each closed connection. It runs
-// Run and WatchOffers for as long as it is the leader.
+// Run, WatchOffers and RunSettle for as long as it is the leader.
 type Leader struct {
 	p      *Program
 	v      *volume.Volume
@@ -42,6 +42,7 @@ type Leader struct {
 	// returns is signaled when delegations are returned or revoked.
 	returns     *wait.Changes
 	openHistory openHistory
+	opens       *unloggedOpens
 	// holdUntil is the monotonic time before which no delegation is granted; see RecallAll.
 	holdUntil atomic.Int64
 	// offerStarted is signaled when a lock is offered to a waiter; see WatchOffers.
@@ -127,7 +128,8 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 		unreachable:      make(map[locks.ClientID]bool),
 	}
 	f.holdUntil.Store(nowNS)
-	v.View(func(*volume.Tx) {
+	v.View(func(tx *volume.Tx) {
+		f.opens = newUnloggedOpens(p, tx, nowNS)
 		f.leases = state.NewSessionTracker[BackChannel](state.TrackerConfig{Lease: int64(p.cfg.Lease), Courtesy: int64(p.cfg.Courtesy)}, p.sessions.NextCounter(), nowNS)
 		for _, id := range p.table.CourtesyClientIDs() {
 			f.leases.MarkLapsed(id, nowNS)
@@ -307,6 +309,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 			}
 			out = append(out, clientCommand(kind, end.Client))
 		}
+		f.opens.pruneSlots(f.p.sessions, nowNS)
 		out = append(out, returnCommands(f.idleWriteDelegations(tx, nowNS))...)
 		f.mu.Lock()
 		defer f.mu.Unlock()

@@ -79,26 +79,14 @@ func OperationName(op uint32) string {
 // succeed while another client has a delegation. A write delegation conflicts with any OPEN,
 // regardless of the access mode.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	var cur, saved *volume.Inode
 	changes := func(n *volume.Inode) {
 		if n != nil && n.Type == volume.TypeFile {
 			fn(n)
 		}
 	}
-	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
+	peek(tx, req, func(op uint32, a *args, cur, saved *volume.Inode) {
 		switch op {
-		case opnumPutFH:
-			cur = peekHandle(tx, a.fh)
-		case opnumSaveFH:
-			saved = cur
-		case opnumRestoreFH:
-			cur = saved
-		case opnumLookup:
-			cur = peekName(tx, cur, a.name)
 		case opnumOpen:
-			cur = peekOpen(tx, cur, &a.open)
 			if a.open.access&locks.AccessWrite != 0 || cur != nil && p.locks.WriteDelegated(cur.Ino) {
 				changes(cur)
 			}
@@ -112,6 +100,31 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 			changes(peekName(tx, saved, a.name))
 			changes(peekName(tx, cur, a.newName))
 		}
+	})
+}
+
+// peek calls fn for each operation of a compound, with the current and the saved file as they would
+// be after it. They are nil if they cannot be predicted.
+func peek(tx *volume.Tx, req *volume.Request, fn func(op uint32, a *args, cur, saved *volume.Inode)) {
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	var cur, saved *volume.Inode
+	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
+		switch op {
+		case opnumPutFH:
+			cur = peekHandle(tx, a.fh)
+		case opnumPutRootFH, opnumPutPubFH, opnumLookupP:
+			cur = nil
+		case opnumSaveFH:
+			saved = cur
+		case opnumRestoreFH:
+			cur = saved
+		case opnumLookup:
+			cur = peekName(tx, cur, a.name)
+		case opnumOpen:
+			cur = peekOpen(tx, cur, &a.open)
+		}
+		fn(op, a, cur, saved)
 		return true
 	})
 }
@@ -134,7 +147,7 @@ func peekName(tx *volume.Tx, dir *volume.Inode, name []byte) *volume.Inode {
 }
 
 func peekOpen(tx *volume.Tx, cur *volume.Inode, o *openArgs) *volume.Inode {
-	if o.claim == claimNull {
+	if o.claim == claimNull || o.claim == claimDelegateCur {
 		return peekName(tx, cur, o.name)
 	}
 	return cur

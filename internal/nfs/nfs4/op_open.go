@@ -49,6 +49,7 @@ type openState struct {
 // opOpen is OPEN (RFC 8881 section 18.16).
 func opOpen(c *compound) status {
 	o := &c.a.open
+	c.bypass.opening = true
 	if o.access&locks.AccessBoth == 0 || o.access&^uint32(shareKnownBits) != 0 || o.deny&^locks.DenyBoth != 0 {
 		return volume.ErrInval
 	}
@@ -184,6 +185,9 @@ func (c *compound) createFile(g *openState) status {
 	if c.cur.rule.ReadOnly {
 		return volume.ErrROFS
 	}
+	if c.tx.ReadOnly() {
+		return c.needsLog()
+	}
 	if st := c.checkOpen(c.stateArgs(0)); st != statusOK {
 		return st
 	}
@@ -252,6 +256,15 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 	}
 	args := c.stateArgs(g.n.Ino)
 	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino) || c.p.locks.WriteDelegated(g.n.Ino)
+	if c.tx.ReadOnly() {
+		if g.truncate || breaksDelegation || c.mayDelegate(g) {
+			return locks.StateID{}, c.needsLog()
+		}
+		return c.openUnlogged(g.n, args)
+	}
+	if o.deny != 0 && !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
+		return locks.StateID{}, errDelay
+	}
 	if g.truncate || breaksDelegation || c.p.table.AnyCourtesy() {
 		check := *args
 		if g.truncate {
@@ -272,7 +285,11 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 			return locks.StateID{}, st
 		}
 	}
-	return c.p.table.Opens.Open(&c.kv, args)
+	sid, st := c.p.table.Opens.Open(&c.kv, args)
+	if st == statusOK {
+		c.noteLogged(g.n.Ino)
+	}
+	return sid, st
 }
 
 // mayOpen checks the permission bits, even for the owner: an application that opens its own
@@ -341,15 +358,28 @@ func opClose(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	res, st := c.p.table.Opens.Close(&c.kv, c.client, n.Ino, sid)
+	if c.tx.ReadOnly() {
+		st = c.closeUnlogged(n.Ino, sid)
+	} else {
+		st = c.closeLogged(n.Ino, sid)
+	}
+	if st != statusOK {
+		return st
+	}
+	c.curState, c.curStateSet = locks.StateID{}, false
+	c.encodeStateid(locks.InvalidStateID)
+	return statusOK
+}
+
+func (c *compound) closeLogged(ino volume.Ino, sid locks.StateID) status {
+	res, st := c.p.table.Opens.Close(&c.kv, c.client, ino, sid)
 	if st != statusOK {
 		return st
 	}
 	if res.LastClose {
-		c.closedFiles = append(c.closedFiles, n.Ino)
+		c.closedFiles = append(c.closedFiles, ino)
 	}
 	c.notify = append(c.notify, res.Notify...)
-	c.curState, c.curStateSet = locks.StateID{}, false
-	c.encodeStateid(res.StateID)
+	c.noteClosed(sid)
 	return statusOK
 }

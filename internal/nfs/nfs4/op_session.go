@@ -45,6 +45,8 @@ func opSequence(c *compound) status {
 			return statusOK
 		}
 		c.record = true
+	} else if c.req.Bypass {
+		c.beginBypass()
 	}
 	c.inSession, c.client = true, info.Client
 	c.callable = info.Flags&state.SessionBackChan != 0 && c.req.SeqFlags&state.StatusCBPathDown == 0

@@ -6,7 +6,11 @@ import "holdfast/internal/volume"
 func opTestStateid(c *compound) status {
 	c.e.Uint32(uint32(len(c.a.stateids)))
 	for _, sid := range c.a.stateids {
-		c.e.Uint32(uint32(c.p.table.Opens.TestStateID(c.client, sid)))
+		st := c.p.table.Opens.TestStateID(c.client, sid)
+		if st == errBadStateid {
+			st = c.testUnlogged(sid)
+		}
+		c.e.Uint32(uint32(st))
 	}
 	return statusOK
 }

@@ -8,44 +8,49 @@ import (
 // Operation numbers that the code refers to by name (RFC 8881 section 16.2.1, RFC 7862 section 15,
 // RFC 8276 section 8.4).
 const (
-	opnumCreate         = 6
-	opnumGetAttr        = 9
-	opnumGetFH          = 10
-	opnumLink           = 11
-	opnumLookup         = 15
-	opnumLookupP        = 16
-	opnumOpen           = 18
-	opnumPutFH          = 22
-	opnumPutPubFH       = 23
-	opnumPutRootFH      = 24
-	opnumRead           = 25
-	opnumRemove         = 28
-	opnumRename         = 29
-	opnumRestoreFH      = 31
-	opnumSaveFH         = 32
-	opnumSetattr        = 34
-	opnumWrite          = 38
-	opnumBindConn       = 41
-	opnumExchangeID     = 42
-	opnumCreateSession  = 43
-	opnumDestroySession = 44
-	opnumSequence       = 53
-	opnumAllocate       = 59
-	opnumCopy           = 60
-	opnumDeallocate     = 62
-	opnumReadPlus       = 68
-	opnumClone          = 71
-	opnumGetXattr       = 72 // the first of RFC 8276
-	opnumSetXattr       = 73
-	opnumRemoveXattr    = 75
-	opnumIllegal        = 10044
+	opnumAccess          = 3
+	opnumClose           = 4
+	opnumCreate          = 6
+	opnumDelegReturn     = 8
+	opnumGetAttr         = 9
+	opnumGetFH           = 10
+	opnumLink            = 11
+	opnumLookup          = 15
+	opnumLookupP         = 16
+	opnumOpen            = 18
+	opnumPutFH           = 22
+	opnumPutPubFH        = 23
+	opnumPutRootFH       = 24
+	opnumRead            = 25
+	opnumRemove          = 28
+	opnumRename          = 29
+	opnumRestoreFH       = 31
+	opnumSaveFH          = 32
+	opnumSetattr         = 34
+	opnumWrite           = 38
+	opnumBindConn        = 41
+	opnumExchangeID      = 42
+	opnumCreateSession   = 43
+	opnumDestroySession  = 44
+	opnumSequence        = 53
+	opnumTestStateid     = 55
+	opnumDestroyClientID = 57
+	opnumAllocate        = 59
+	opnumCopy            = 60
+	opnumDeallocate      = 62
+	opnumReadPlus        = 68
+	opnumClone           = 71
+	opnumGetXattr        = 72 // the first of RFC 8276
+	opnumSetXattr        = 73
+	opnumRemoveXattr     = 75
+	opnumIllegal         = 10044
 
 	firstOpnum = 3
 	lastOpnum  = 75
 )
 
 // opFlags describe where an operation may appear in a compound and what it may do.
-type opFlags uint8
+type opFlags uint16
 
 const (
 	// opMutates marks an operation that may change the file system or the protocol state, so its
@@ -68,6 +73,10 @@ const (
 	// opStatusOnly marks an operation whose result is only a status, which always fits in the
 	// reply.
 	opStatusOnly
+	// opChecksState marks an operation that only checks whether its stateids permit it, and
+	// opUsesState one that needs the state itself.
+	opChecksState
+	opUsesState
 )
 
 // opInfo describes one operation.
@@ -93,7 +102,7 @@ func init() {
 	notSupp := func(name string, minor uint32) opInfo { return refused(name, minor, volume.ErrNotSupp) }
 	opTable = [lastOpnum + 1]opInfo{
 		3:  {"ACCESS", 1, none, decodeCountOnly, opAccess},
-		4:  {"CLOSE", 1, opMutates | opReleases, decodeClose, opClose},
+		4:  {"CLOSE", 1, opMutates | opReleases | opUsesState, decodeClose, opClose},
 		5:  {"COMMIT", 1, none, decodeCommit, opCommit},
 		6:  {"CREATE", 1, opMutates, decodeCreate, opCreate},
 		7:  notSupp("DELEGPURGE", 1),
@@ -101,7 +110,7 @@ func init() {
 		9:  {"GETATTR", 1, opReleases, decodeBitsOnly, opGetattr},
 		10: {"GETFH", 1, none, decodeNothing, opGetFH},
 		11: {"LINK", 1, opMutates, decodeName, opLink},
-		12: {"LOCK", 1, opMutates, decodeLock, opLock},
+		12: {"LOCK", 1, opMutates | opUsesState, decodeLock, opLock},
 		13: {"LOCKT", 1, none, decodeLockt, opLockT},
 		14: {"LOCKU", 1, opMutates | opReleases, decodeLocku, opLockU},
 		15: {"LOOKUP", 1, opLeavesExport, decodeName, opLookup},
@@ -110,11 +119,11 @@ func init() {
 		18: {"OPEN", 1, opMutates, decodeOpen, opOpen},
 		19: notSupp("OPENATTR", 1),
 		20: notSupp("OPEN_CONFIRM", 1),
-		21: {"OPEN_DOWNGRADE", 1, opMutates, decodeOpenDowngrade, opOpenDowngrade},
+		21: {"OPEN_DOWNGRADE", 1, opMutates | opUsesState, decodeOpenDowngrade, opOpenDowngrade},
 		22: {"PUTFH", 1, none, decodePutFH, opPutFH},
 		23: {"PUTPUBFH", 1, opLeavesExport, decodeNothing, opPutRootFH},
 		24: {"PUTROOTFH", 1, opLeavesExport, decodeNothing, opPutRootFH},
-		25: {"READ", 1, none, decodeRead, opRead},
+		25: {"READ", 1, opChecksState, decodeRead, opRead},
 		26: {"READDIR", 1, opLeavesExport, decodeReaddir, opReaddir},
 		27: {"READLINK", 1, none, decodeNothing, opReadlink},
 		28: {"REMOVE", 1, opMutates, decodeName, opRemove},
@@ -123,18 +132,18 @@ func init() {
 		31: {"RESTOREFH", 1, none, decodeNothing, opRestoreFH},
 		32: {"SAVEFH", 1, none, decodeNothing, opSaveFH},
 		33: {"SECINFO", 1, opLeavesExport, decodeName, opSecinfo},
-		34: {"SETATTR", 1, opMutates, decodeSetattr, opSetattr},
+		34: {"SETATTR", 1, opMutates | opChecksState, decodeSetattr, opSetattr},
 		35: notSupp("SETCLIENTID", 1),
 		36: notSupp("SETCLIENTID_CONFIRM", 1),
 		37: {"VERIFY", 1, none, decodeAttrsOnly, opVerify},
-		38: {"WRITE", 1, opMutates, decodeWrite, opWrite},
+		38: {"WRITE", 1, opMutates | opChecksState, decodeWrite, opWrite},
 		39: notSupp("RELEASE_LOCKOWNER", 1),
 		40: {"BACKCHANNEL_CTL", 1, opMutates, decodeBackchannelCtl, opBackchannelCtl},
 		41: {"BIND_CONN_TO_SESSION", 1, opAlone | opNeverWithSequence, decodeBindConn, opBindConn},
 		42: {"EXCHANGE_ID", 1, opMutates | opAlone, decodeExchangeID, opExchangeID},
 		43: {"CREATE_SESSION", 1, opMutates | opAlone, decodeCreateSession, opCreateSession},
 		44: {"DESTROY_SESSION", 1, opMutates | opAlone, decodeSessionOnly, opDestroySession},
-		45: {"FREE_STATEID", 1, opMutates, decodeStateidOnly, opFreeStateid},
+		45: {"FREE_STATEID", 1, opMutates | opUsesState, decodeStateidOnly, opFreeStateid},
 		46: {"GET_DIR_DELEGATION", 1, none, decodeGetDirDelegation, opGetDirDelegation},
 		47: notSupp("GETDEVICEINFO", 1),
 		48: notSupp("GETDEVICELIST", 1),
@@ -148,19 +157,19 @@ func init() {
 		56: notSupp("WANT_DELEGATION", 1),
 		57: {"DESTROY_CLIENTID", 1, opMutates | opAlone, decodeClientIDOnly, opDestroyClientID},
 		58: {"RECLAIM_COMPLETE", 1, opMutates, decodeFlagOnly, opReclaimComplete},
-		59: {"ALLOCATE", 2, opMutates, decodeIO, opAllocate},
-		60: {"COPY", 2, opMutates, decodeCopy, opCopy},
+		59: {"ALLOCATE", 2, opMutates | opChecksState, decodeIO, opAllocate},
+		60: {"COPY", 2, opMutates | opChecksState, decodeCopy, opCopy},
 		61: notSupp("COPY_NOTIFY", 2),
-		62: {"DEALLOCATE", 2, opMutates, decodeIO, opDeallocate},
+		62: {"DEALLOCATE", 2, opMutates | opChecksState, decodeIO, opDeallocate},
 		63: {"IO_ADVISE", 2, none, decodeIOAdvise, opIOAdvise},
 		64: notSupp("LAYOUTERROR", 2),
 		65: notSupp("LAYOUTSTATS", 2),
 		66: notSupp("OFFLOAD_CANCEL", 2),
 		67: notSupp("OFFLOAD_STATUS", 2),
-		68: {"READ_PLUS", 2, none, decodeRead, opReadPlus},
-		69: {"SEEK", 2, none, decodeSeek, opSeek},
+		68: {"READ_PLUS", 2, opChecksState, decodeRead, opReadPlus},
+		69: {"SEEK", 2, opChecksState, decodeSeek, opSeek},
 		70: notSupp("WRITE_SAME", 2),
-		71: {"CLONE", 2, opMutates, decodeClone, opClone},
+		71: {"CLONE", 2, opMutates | opChecksState, decodeClone, opClone},
 		72: {"GETXATTR", 2, none, decodeName, opGetXattr},
 		73: {"SETXATTR", 2, opMutates, decodeSetXattr, opSetXattr},
 		74: {"LISTXATTRS", 2, none, decodeListXattrs, opListXattrs},

@@ -135,6 +135,7 @@ const (
 	commandInquiryResult = 10 // u64 client ID, u64 n, n u64 delegations, u64 m, m u64 delegations, u64 inodes; see Inquiry
 	commandCallbackSeq   = 11 // pairs of session ID and u32 callback sequence number
 	commandReturn        = 12 // u64 delegations: recall them, although no request conflicts with them
+	commandSettle        = 13 // see settlement
 )
 
 func clientCommand(kind byte, id locks.ClientID) []byte {
@@ -206,6 +207,8 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		for d.Err() == nil && d.Remaining() > 0 {
 			p.table.Delegations.Recall(kv, d.Uint64())
 		}
+	case commandSettle:
+		p.applySettlement(tx, d)
 	case commandInquiryResult:
 		p.applyInquiry(tx, d)
 	case commandCallbackSeq:

@@ -12,6 +12,10 @@ import (
 type Summary struct {
 	// Mutates is set if Execute may reach an operation that can change state.
 	Mutates bool
+	// Unlogged is set if the compound's only such operation is an OPEN or a CLOSE that the leader may
+	// be able to answer from its memory. It is then tried on a read-only Tx first, and proposed only
+	// if that sets volume.Request.NeedsLog.
+	Unlogged bool
 	// Operation is the number of the compound's main operation, for statistics.
 	Operation uint32
 	// Target is the file of the main operation, with the bytes of all READs and WRITEs.
@@ -31,6 +35,10 @@ type Summary struct {
 	// OPEN asks for a delegation.
 	open            openHistoryKey
 	wantsDelegation bool
+	// uses lists the stateids that may be those of unlogged opens.
+	uses []stateUse
+	// destroys is the client of a DESTROY_CLIENTID.
+	destroys locks.ClientID
 }
 
 // firstOp is the first operation of a compound, which determines the leader's admission checks.
@@ -54,6 +62,8 @@ func (s *Summary) Decode(req *volume.Request) {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
 	var current volume.Target
+	var handle, savedHandle []byte
+	tests := false
 	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
 		if s.first.op == 0 {
 			s.first = firstOp{
@@ -68,7 +78,17 @@ func (s *Summary) Decode(req *volume.Request) {
 				return false // Execute fails here
 			}
 			s.Scoped = s.Scoped && export != 0 && s.Scope.Add(export)
-			current = volume.TargetOf(a.fh)
+			current, handle = volume.TargetOf(a.fh), a.fh
+		case opnumSaveFH:
+			savedHandle = handle
+		case opnumRestoreFH:
+			handle = savedHandle
+		case opnumCopy, opnumClone:
+			s.recordUse(a.source.stateid, savedHandle, true)
+		case opnumTestStateid:
+			tests = true
+		case opnumDestroyClientID:
+			s.destroys = locks.ClientID(a.clientID)
 		case opnumPutRootFH, opnumPutPubFH:
 			current = volume.Target{}
 		case opnumRead, opnumReadPlus:
@@ -81,7 +101,14 @@ func (s *Summary) Decode(req *volume.Request) {
 			s.recordOwners(a.attrs)
 		}
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
-		if !s.Mutates {
+		if info.flags&(opChecksState|opUsesState) != 0 {
+			s.recordUse(a.stateid, handle, info.flags&opChecksState != 0)
+		}
+		if s.Mutates {
+			// These need no disk, and cannot fail in a way that makes the gateway repeat the request.
+			s.Unlogged = s.Unlogged && (op == opnumGetFH || op == opnumGetAttr || op == opnumAccess)
+		} else {
+			s.Unlogged = !tests && s.mayBypassLog(op, a)
 			s.recordOperation(op, info, a, current)
 			if op == opnumWrite {
 				s.Bulk = volume.BulkOf(req.Call.Args, a.data[:min(len(a.data), MaxIOBytes)], a.offset)
@@ -89,6 +116,28 @@ func (s *Summary) Decode(req *volume.Request) {
 		}
 		return true
 	})
+}
+
+// mayBypassLog reports whether an operation is an OPEN or a CLOSE that may change nothing but the
+// leader's unlogged opens.
+func (s *Summary) mayBypassLog(op uint32, a *args) bool {
+	if s.first.op != opnumSequence || s.first.ops > maxUnloggedOps || len(s.first.tag) > maxUnloggedTagBytes {
+		return false
+	}
+	switch o := &a.open; op {
+	case opnumOpen:
+		return len(s.uses) == 0 && o.deny == 0 && (o.claim == claimNull || o.claim == claimFH) && (!o.create || o.mode == createUnchecked)
+	case opnumClose:
+		_, unlogged := a.stateid.OpenID(s.client())
+		return unlogged && len(s.uses) == 1
+	}
+	return false
+}
+
+func (s *Summary) recordUse(sid locks.StateID, handle []byte, checks bool) {
+	if _, ok := sid.OpenID(s.client()); ok && !sid.Special() {
+		s.uses = append(s.uses, stateUse{sid, handle, checks})
+	}
 }
 
 // recordOperation updates the summary for one operation. It is called for each operation up to and

@@ -174,6 +174,17 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	}
 }
 
+// Preview implements volume.Previewer.
+func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool)) {
+	c := call{p: p, tx: tx, req: req}
+	if c.proc, _ = syncProc(req.Call.Proc); c.proc != procShare || !c.a.decode(c.proc, req.Call.Args) {
+		return
+	}
+	if n, st := c.file(); st == granted && c.a.mode != 0 {
+		fn(n, true)
+	}
+}
+
 // Execute implements volume.Program.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	proc, message := syncProc(req.Call.Proc)
@@ -197,7 +208,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	} else {
 		c.run()
 	}
-	if h := tx.PendingCallbacks(); message && (h == nil || !h.Pending()) { // if callbacks are pending, the request is executed again later
+	if h := tx.PendingCallbacks(); message && (h == nil || !h.Pending()) && tx.Hold() { // if callbacks are pending, the request is executed again later
 		p.answerMessage(req, proc, c.e.Bytes())
 	}
 	return rpc.Success

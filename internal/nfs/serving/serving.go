@@ -209,6 +209,10 @@ const (
 	// RunCallbacks means run the pending callbacks (gateway.Gateway.RunCallbacks) and then retry
 	// the request.
 	RunCallbacks
+	// AwaitOpens means retry the request when its OpensLogged is closed.
+	AwaitOpens
+	// Log means propose the request, because Read cannot answer it.
+	Log
 )
 
 // RetryPause is the delay before retrying a request that was rejected while the phase is still
@@ -233,8 +237,10 @@ func (s *Server) Read(conn Conn, req *Request, reply *xdr.Encoder) (Next, error)
 		return HandOver, err
 	case errors.Is(err, gateway.ErrCallbacksPending):
 		return RunCallbacks, nil
+	case errors.Is(err, gateway.ErrNeedsLog):
+		return Log, nil
 	}
-	return s.deferRequest(req), nil
+	return s.deferRequest(req, err), nil
 }
 
 // Propose tries to submit a mutating request to the log; see gateway.Propose. done is called if and
@@ -252,12 +258,15 @@ func (s *Server) Propose(conn Conn, req *Request, buf []byte, done func(reply []
 	case errors.Is(err, replica.ErrTooLarge):
 		return Reset
 	}
-	return s.deferRequest(req)
+	return s.deferRequest(req, err)
 }
 
 // deferRequest decides when to retry a request that the gateway has just rejected.
-func (s *Server) deferRequest(req *Request) Next {
+func (s *Server) deferRequest(req *Request, err error) Next {
 	req.deferred = true
+	if errors.Is(err, gateway.ErrOpensPending) {
+		return AwaitOpens
+	}
 	switch s.Phase() {
 	case Following:
 		return Drop

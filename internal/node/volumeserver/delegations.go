@@ -14,16 +14,19 @@ import (
 // recallTimeout bounds how long a planned move waits for delegations to be returned.
 const recallTimeout = 2 * time.Second
 
-// recallDelegations asks clients to return their delegations before a planned move, and waits for
-// at most recallTimeout while this node is still serving. It returns immediately if there are none.
-// Delegations that are not returned stay valid under the next leader.
-func (cl *clientState) recallDelegations(ctx context.Context) {
+// prepareHandover asks clients to return their delegations before a planned move, and logs the
+// opens that only this node knows. It waits for at most recallTimeout while this node is still
+// serving. Delegations that are not returned stay valid under the next leader.
+func (cl *clientState) prepareHandover(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, recallTimeout)
 	defer cancel()
 	// The recall takes the volume's lock, which apply holds for as long as a disk hangs.
 	done := make(chan struct{})
 	cl.host.Run(func(context.Context) {
 		defer close(done)
+		if err := cl.gate.LogOpens(ctx); err != nil {
+			cl.log.Info("not all opens were logged before the move; the next leader treats it as a failover", "err", err)
+		}
 		if err := cl.gate.RecallDelegations(ctx); err != nil {
 			cl.log.Info("not all delegations were returned before the move; clients that need these files may wait for the holders", "err", err)
 		}

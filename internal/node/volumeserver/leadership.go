@@ -121,6 +121,7 @@ func (ld *leadership) prepared(l *tenure, front *nfs4.Leader) {
 		tracker := ld.newTracker(l)
 		ld.conns.tracker.Store(tracker)
 		ld.serving.Prepared(l.term, front)
+		ld.work.Go(func() { front.RunSettle(l.ctx, ld.gate.Settle) })
 		ld.work.Go(func() { ld.runOffsite(l.ctx) })
 		if tracker != nil {
 			ld.work.Go(func() { ld.track(l, tracker) })

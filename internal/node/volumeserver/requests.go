@@ -94,6 +94,7 @@ const (
 	awaitHostNames   // the next answer of the name server
 	awaitIdentities  // the lookup of users and groups
 	awaitDelegations // the return of conflicting delegations
+	awaitOpens       // the logging of opens
 	awaitSlot        // a read slot
 	awaitCallbacks   // the answers of delegation holders
 	awaitRepair      // blocks from another replica
@@ -134,7 +135,7 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 	switch next {
 	case awaitIdentities:
 		return true // wait in a goroutine, so that one user's lookup does not block the client's other users
-	case awaitRepair:
+	case awaitRepair, awaitOpens:
 		return true // the client's other requests need not wait for another node
 	case awaitDelegations, awaitCallbacks:
 		return true // the awaited messages may arrive on the same connection
@@ -166,6 +167,11 @@ func (q *requests) await(r *request, next outcome) {
 		q.gate.ResolveIDs(&r.Request.Request)
 	case awaitDelegations:
 		r.conflict.Wait(q.ctx)
+	case awaitOpens:
+		select {
+		case <-r.OpensLogged:
+		case <-q.ctx.Done():
+		}
 	case awaitSlot:
 		r.slot = q.slots.Acquire(q.ctx, r.conn.RemoteAddr().Addr())
 	case awaitCallbacks:
@@ -253,11 +259,13 @@ func (q *requests) admit(r *request) outcome {
 		r.lookups++
 		return awaitIdentities
 	}
-	if !r.Mutates {
+	if !r.Mutates || r.Bypass {
 		r.stage = reading
 		return awaitSlot
 	}
-	r.stage, r.began = proposing, q.begin(&r.Request.Request)
+	if r.stage = proposing; r.began.at.IsZero() {
+		r.began = q.begin(&r.Request.Request)
+	}
 	if r.conflict = q.gate.Conflict(&r.Request.Request); r.conflict != nil {
 		return awaitDelegations
 	}
@@ -297,6 +305,11 @@ func (q *requests) read(r *request) outcome {
 			return awaitRepair
 		}
 		return awaitSuccessor
+	case serving.Log:
+		q.releaseSlot(r)
+		putReply(r.reply.Bytes())
+		r.stage = admitting
+		return proceed
 	case serving.RunCallbacks:
 		q.releaseSlot(r)
 		return awaitCallbacks
@@ -333,6 +346,8 @@ func (r *request) postpone(next serving.Next) outcome {
 		return awaitRetry
 	case serving.Wait:
 		return awaitLease
+	case serving.AwaitOpens:
+		return awaitOpens
 	}
 	r.stage = dropping
 	return proceed

@@ -15,7 +15,7 @@ import (
 // waitNames names each wait in the log. docs/how-to/find-the-load.md explains the names.
 var waitNames = [outcomes]string{
 	awaitOwnName: "DNS", awaitHostNames: "DNS", awaitIdentities: "user lookup",
-	awaitDelegations: "delegations", awaitCallbacks: "delegations", awaitSlot: "earlier reads",
+	awaitDelegations: "delegations", awaitCallbacks: "delegations", awaitOpens: "commit", awaitSlot: "earlier reads",
 	awaitRepair: "repair", awaitSuccessor: "leadership", awaitRetry: "leadership", awaitLease: "leadership",
 }
 
@@ -51,7 +51,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[awaitIdentities]
 	}
 	switch {
-	case !r.Mutates:
+	case !r.Mutates || r.Bypass:
 		add(waitNames[awaitSlot], admission)
 		add("disk read", latency)
 	case stages == nil:
@@ -83,7 +83,7 @@ func (q *requests) logSlow(r *request, load activity.Request, answered bool) {
 	message := "a slow request was dropped; its client will send it again"
 	if answered {
 		message = "a request was slow"
-		if r.Mutates {
+		if r.Mutates && !r.Bypass {
 			stages = new(q.replica.Stages(q.applying.Load()))
 		}
 	}

@@ -91,7 +91,7 @@ func (cs *connections) replied(r *request, reply []byte) {
 		return
 	}
 	// Requests that only manage a session or a lease have no export.
-	change := r.Mutates && r.Target.Export != 0
+	change := r.Mutates && !r.Bypass && r.Target.Export != 0
 	if change && c.changed.Load() || !change && c.answered.Load() {
 		return
 	}

@@ -57,7 +57,7 @@ func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResul
 	if d.To == 0 {
 		return none, api.Errorf(http.StatusConflict, "volume %s stays on node %s: %s%s", mv.name, mv.node.Name, d.Why, mv.portOwner(ctx, number))
 	}
-	mv.clients.recallDelegations(ctx)
+	mv.clients.prepareHandover(ctx)
 	began := time.Now()
 	switch err := transferLeadership(ctx, mv.replica, mv.node.Number, d.To, number == 0, outage.Handover{Cause: d.Why, By: by}); {
 	case errors.Is(err, replica.ErrNoSuccessor):
@@ -81,7 +81,7 @@ func (mv *mover) handOver(ctx context.Context) {
 		mv.log.Warn("clients must wait until this node is back or another node can lead", "why", d.Why)
 		return
 	}
-	mv.clients.recallDelegations(ctx)
+	mv.clients.prepareHandover(ctx)
 	if err := mv.replica.Transfer(ctx, d.To, outage.Handover{Cause: d.Why}); err != nil {
 		mv.log.Warn("failed to transfer the volume before stopping; another node takes over when the lease expires", "err", err)
 	}
@@ -93,7 +93,7 @@ const moveTimeout = 3 * time.Second
 // move carries out a decision of the placer.
 func (mv *mover) move(d placement.Decision) error {
 	if !d.Urgent() {
-		mv.clients.recallDelegations(mv.ctx)
+		mv.clients.prepareHandover(mv.ctx)
 	}
 	// Do not use the leadership's context, which is canceled during the transfer.
 	limited, cancel := context.WithTimeout(mv.ctx, moveTimeout)

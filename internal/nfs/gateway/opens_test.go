@@ -1,0 +1,418 @@
+package gateway
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// settle runs the leader's work on unlogged opens until nothing is due.
+func (h *harness) settle() {
+	for h.g.Settle(); h.applyAll() > 0; {
+		h.g.Settle()
+	}
+}
+
+// pass lets time go by.
+func (h *harness) pass(d time.Duration) {
+	h.settle()
+	h.clock.now += int64(d)
+	h.settle()
+}
+
+// failOver replaces the leader, as a crash does.
+func (h *harness) failOver() {
+	h.raft.entries = nil
+	h.g.Follow()
+	h.raft.term++
+	h.g.Lead(h.raft.term, h.g.NewLeader())
+	h.settle()
+}
+
+// submit takes a record through the gateway as package volumeserver does. It returns the reply, or
+// nil if the request has been proposed.
+func (h *harness) submit(record []byte) []byte {
+	h.t.Helper()
+	req := new(Request)
+	_, err := h.g.Decode(h.conn, record, req)
+	h.must(err)
+	for {
+		var e xdr.Encoder
+		if req.Mutates && !req.Bypass {
+			err = h.g.Propose(h.conn, req, record, nil)
+		} else {
+			err = h.g.Read(h.conn, req, &e)
+		}
+		if errors.Is(err, ErrOpensPending) {
+			h.applyAll()
+		} else if !errors.Is(err, ErrNeedsLog) {
+			h.must(err)
+			return e.Bytes()
+		}
+	}
+}
+
+// serve returns the reply to a compound.
+func (h *harness) serve(record []byte) *nfsv4.Compound4res {
+	h.t.Helper()
+	reply := h.submit(record)
+	if reply == nil {
+		h.applyAll()
+		reply = h.lastReply()
+	}
+	_, results, err := rpc.ParseReply(reply)
+	h.must(err)
+	var res nfsv4.Compound4res
+	_, err = res.ReadFrom(bytes.NewReader(results))
+	h.must(err)
+	return &res
+}
+
+// opened is an open file.
+type opened struct {
+	s   *session4
+	fh  nfsv4.NfsArgop4
+	sid nfsv4.Stateid4
+}
+
+func (s *session4) want(st nfsv4.Nfsstat4, ops ...nfsv4.NfsArgop4) *nfsv4.Compound4res {
+	s.t.Helper()
+	res := s.serve(s.next(ops...))
+	if res.Status != st {
+		s.t.Fatalf("%T: status %d, want %d", ops[len(ops)-1], res.Status, st)
+	}
+	return res
+}
+
+func open4(name string, access, deny uint32, how nfsv4.Openflag4) *nfsv4.NfsArgop4_OP_OPEN {
+	if how == nil {
+		how = &nfsv4.Openflag4_default{Opentype: nfsv4.OPEN4_NOCREATE}
+	}
+	return &nfsv4.NfsArgop4_OP_OPEN{Opopen: nfsv4.Open4args{
+		ShareAccess: access, ShareDeny: deny, Owner: nfsv4.OpenOwner4{Owner: []byte("user")},
+		Openhow: how, Claim: &nfsv4.OpenClaim4_CLAIM_NULL{File: name},
+	}}
+}
+
+var unchecked = &nfsv4.Openflag4_OPEN4_CREATE{How: &nfsv4.Createhow4_UNCHECKED4{}}
+
+func (s *session4) openedBy(res *nfsv4.Compound4res) *opened {
+	return &opened{
+		s:   s,
+		sid: res.Resarray[2].(*nfsv4.NfsResop4_OP_OPEN).Opopen.(*nfsv4.Open4res_NFS4_OK).Resok4.Stateid,
+		fh: &nfsv4.NfsArgop4_OP_PUTFH{Opputfh: nfsv4.Putfh4args{
+			Object: res.Resarray[3].(*nfsv4.NfsResop4_OP_GETFH).Opgetfh.(*nfsv4.Getfh4res_NFS4_OK).Resok4.Object,
+		}},
+	}
+}
+
+func (s *session4) openWith(op nfsv4.NfsArgop4) *opened {
+	s.t.Helper()
+	return s.openedBy(s.want(nfsv4.NFS4_OK, s.putfh(), op, &nfsv4.NfsArgop4_OP_GETFH{}))
+}
+
+func (s *session4) open(name string, access uint32) *opened {
+	s.t.Helper()
+	return s.openWith(open4(name, access, 0, nil))
+}
+
+func (s *session4) create(name string) {
+	s.t.Helper()
+	s.openWith(open4(name, 3, 0, unchecked)).close(nfsv4.NFS4_OK)
+}
+
+func remove4(name string) nfsv4.NfsArgop4 {
+	return &nfsv4.NfsArgop4_OP_REMOVE{Opremove: nfsv4.Remove4args{Target: name}}
+}
+
+func (s *session4) remove(name string) {
+	s.t.Helper()
+	s.want(nfsv4.NFS4_OK, s.putfh(), remove4(name))
+}
+
+// read reads with the seqid 0, as Linux does.
+func (o *opened) read(st nfsv4.Nfsstat4) {
+	o.s.t.Helper()
+	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_READ{Opread: nfsv4.Read4args{Stateid: nfsv4.Stateid4{Other: o.sid.Other}, Count: 10}})
+}
+
+func (o *opened) write(st nfsv4.Nfsstat4) {
+	o.s.t.Helper()
+	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_WRITE{Opwrite: nfsv4.Write4args{Stateid: o.sid, Data: []byte("data")}})
+}
+
+func (o *opened) lock(st nfsv4.Nfsstat4) {
+	o.s.t.Helper()
+	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_LOCK{Oplock: nfsv4.Lock4args{Locktype: nfsv4.WRITE_LT, Length: 1, Locker: &nfsv4.Locker4_TRUE{
+		OpenOwner: nfsv4.OpenToLockOwner4{OpenStateid: o.sid, LockOwner: nfsv4.LockOwner4{Owner: []byte("locker")}},
+	}}})
+}
+
+func (o *opened) close(st nfsv4.Nfsstat4) {
+	o.s.t.Helper()
+	o.s.want(st, o.fh, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: o.sid}})
+}
+
+func (o *opened) test(want nfsv4.Nfsstat4) {
+	o.s.t.Helper()
+	res := o.s.want(nfsv4.NFS4_OK, &nfsv4.NfsArgop4_OP_TEST_STATEID{OptestStateid: nfsv4.TestStateid4args{TsStateids: []nfsv4.Stateid4{o.sid}}})
+	if got := res.Resarray[1].(*nfsv4.NfsResop4_OP_TEST_STATEID).OptestStateid.(*nfsv4.TestStateid4res_NFS4_OK).TsrResok4.TsrStatusCodes[0]; got != want {
+		o.s.t.Fatalf("TEST_STATEID: status %d, want %d", got, want)
+	}
+}
+
+// entries checks the number of log entries that fn causes.
+func (h *harness) entries(want uint64, fn func()) {
+	h.t.Helper()
+	before := h.index
+	fn()
+	if h.settle(); h.index-before != want {
+		h.t.Fatalf("%d log entries, want %d", h.index-before, want)
+	}
+}
+
+// loggedOpens checks the number of opens in the replicated state, once all have had time to get
+// there.
+func (h *harness) loggedOpens(want int) {
+	h.t.Helper()
+	h.pass(time.Second)
+	got := 0
+	for _, c := range h.g.cfg.NFS4.Clients(h.volume) {
+		got += c.Opens
+	}
+	if got != want {
+		h.t.Fatalf("%d logged opens, want %d", got, want)
+	}
+}
+
+func TestUnloggedOpens(t *testing.T) {
+	const (
+		ok, stale, bad = nfsv4.NFS4_OK, nfsv4.NFS4ERR_STALE, nfsv4.NFS4ERR_BAD_STATEID
+		read, both     = 1, 3
+	)
+	// Each test has the clients a and b, and the file f.
+	for name, test := range map[string]func(h *harness, a, b *session4){
+		"reading costs no entry": func(h *harness, a, _ *session4) {
+			h.entries(0, func() {
+				a.want(nfsv4.NFS4ERR_NOENT, a.putfh(), open4("missing", read, 0, nil))
+				o := a.open("f", read)
+				o.read(ok)
+				o.test(ok)
+				o.close(ok)
+				o.read(bad)
+				o.test(bad)
+				o.close(bad)
+			})
+			h.loggedOpens(0)
+		},
+		"appending costs only the write": func(h *harness, a, _ *session4) {
+			h.entries(1, func() {
+				o := a.openWith(open4("f", both, 0, unchecked))
+				o.write(ok)
+				o.close(ok)
+			})
+		},
+		"the stateid is checked": func(_ *harness, a, b *session4) {
+			a.create("g")
+			o, other := a.open("f", read), a.open("g", both)
+			o.write(nfsv4.NFS4ERR_OPENMODE)
+			(&opened{b, o.fh, o.sid}).read(bad)
+			(&opened{a, other.fh, o.sid}).read(bad)
+			(&opened{a, o.fh, other.sid}).write(bad)
+			other.close(ok)
+			other.write(bad)
+		},
+		"an owner has one stateid": func(h *harness, a, _ *session4) {
+			first := a.open("f", read)
+			for i, access := range []uint32{read, both, read} {
+				if o := a.open("f", access); o.sid != (nfsv4.Stateid4{Seqid: uint32(i + 2), Other: first.sid.Other}) {
+					h.t.Fatalf("stateid %v after %v", o.sid, first.sid)
+				}
+				first.close(nfsv4.NFS4ERR_OLD_STATEID)
+			}
+			h.loggedOpens(1)
+		},
+		"an open that lasts is logged": func(h *harness, a, b *session4) {
+			o := a.open("f", read)
+			h.loggedOpens(1)
+			h.failOver()
+			h.pass(nfs4.DefaultLease)
+			b.remove("f")
+			h.settle()
+			o.read(ok)
+			o.close(ok)
+			o.read(stale)
+		},
+		"a retry gets the same reply": func(h *harness, a, b *session4) {
+			ops := []nfsv4.NfsArgop4{a.putfh(), open4("f", read, 0, nil), &nfsv4.NfsArgop4_OP_GETFH{}}
+			first := a.openedBy(a.want(ok, ops...))
+			for _, between := range []func(){func() {}, func() { b.remove("f") }, h.failOver} {
+				between()
+				if again := a.openedBy(h.serve(a.same(ops...))); again.sid != first.sid {
+					h.t.Fatalf("stateid %v, then %v", first.sid, again.sid)
+				}
+			}
+		},
+		"a removed file stays readable": func(h *harness, a, b *session4) {
+			o := a.open("f", read)
+			b.remove("f")
+			h.settle()
+			o.read(ok)
+			o.close(ok)
+			o.read(stale)
+		},
+		"a removed file that is not open goes at once": func(h *harness, a, b *session4) {
+			o := a.open("f", read)
+			o.close(ok)
+			h.entries(1, func() { b.remove("f") })
+			o.read(stale)
+		},
+		"an open cannot overtake a removal": func(h *harness, a, b *session4) {
+			h.submit(b.next(b.putfh(), remove4("f")))
+			if reply := h.submit(a.next(a.putfh(), open4("f", read, 0, nil))); reply != nil {
+				h.t.Fatal("the open was granted")
+			}
+		},
+		"the removal hits another file than expected": func(h *harness, a, b *session4) {
+			a.create("g")
+			c := h.newSessionOf("c")
+			o := a.open("g", read)
+			h.submit(b.next(b.putfh(), &nfsv4.NfsArgop4_OP_SAVEFH{}, &nfsv4.NfsArgop4_OP_RENAME{Oprename: nfsv4.Rename4args{Oldname: "g", Newname: "f"}}))
+			h.submit(c.next(c.putfh(), remove4("f")))
+			h.settle()
+			h.conn.replies = nil
+			o.read(ok)
+			o.close(ok)
+			h.settle()
+			o.read(stale)
+		},
+		"locks": func(h *harness, a, b *session4) {
+			first, second := a.open("f", both), b.open("f", both)
+			first.lock(ok)
+			h.failOver()
+			second.lock(nfsv4.NFS4ERR_DENIED)
+			first.close(ok)
+			second.lock(ok)
+		},
+		"share reservations": func(h *harness, a, b *session4) {
+			o := a.open("f", read)
+			b.want(nfsv4.NFS4ERR_SHARE_DENIED, b.putfh(), open4("f", read, read, nil))
+			o.close(ok)
+			h.settle()
+			h.failOver() // a volume with share reservations has no unlogged opens, and so no wait
+			b.openWith(open4("f", read, read, nil))
+			h.settle()
+			a.want(nfsv4.NFS4ERR_SHARE_DENIED, a.putfh(), open4("f", read, 0, nil))
+		},
+		"the next leader adopts an open": func(h *harness, a, b *session4) {
+			o := a.open("f", both)
+			h.failOver()
+			b.remove("f")
+			h.settle()
+			o.test(ok)
+			o.write(ok)
+			h.pass(nfs4.DefaultLease)
+			o.read(ok)
+			o.close(ok)
+			o.read(stale)
+		},
+		"the next leader closes an open": func(h *harness, a, _ *session4) {
+			o := a.open("f", read)
+			h.failOver()
+			h.entries(0, func() { o.close(ok) })
+			o.read(bad)
+			h.loggedOpens(0)
+		},
+		"the retry of a CLOSE does not revive the open": func(h *harness, a, _ *session4) {
+			o := a.open("f", read)
+			h.loggedOpens(1)
+			o.close(ok)
+			h.failOver()
+			a.seq--
+			o.close(ok)
+			h.loggedOpens(0)
+		},
+		"the owner opens the file again under the next leader": func(h *harness, a, _ *session4) {
+			for _, adopted := range []bool{false, true} {
+				old := a.open("f", both)
+				if h.failOver(); adopted {
+					old.read(ok)
+				}
+				o := a.open("f", read)
+				if o.sid.Seqid != 1 {
+					h.t.Fatalf("seqid %d", o.sid.Seqid)
+				}
+				old.read(ok)
+				o.close(ok)
+				h.loggedOpens(0)
+			}
+		},
+		"the next leader allows for unknown opens": func(h *harness, a, b *session4) {
+			o := a.open("f", read)
+			o.close(ok)
+			h.failOver()
+			b.create("new")
+			b.openWith(open4("new", read, read, nil))
+			b.want(nfsv4.NFS4ERR_DELAY, b.putfh(), open4("f", read, read, nil))
+			b.remove("f")
+			h.pass(nfs4.DefaultLease - time.Second)
+			a.want(ok, o.fh)
+			h.pass(time.Second)
+			a.want(stale, o.fh)
+		},
+		"a planned move leaves no unknown opens": func(h *harness, a, b *session4) {
+			a.open("f", read)
+			h.raft.applied = h.applyEntry
+			h.must(h.g.LogOpens(h.t.Context()))
+			h.raft.applied = nil
+			h.failOver()
+			b.want(nfsv4.NFS4ERR_SHARE_DENIED, b.putfh(), open4("f", read, read, nil))
+		},
+		"a file can be closed without access": func(h *harness, a, _ *session4) {
+			o := a.open("f", read)
+			h.rules = []volume.Rule{{Export: 1}}
+			o.close(ok)
+			h.loggedOpens(0)
+		},
+		"the leader's memory is bounded": func(h *harness, a, _ *session4) {
+			const many = 1500
+			before := h.index
+			for i := range many {
+				op := open4("f", read, 0, nil)
+				op.Opopen.Owner.Owner = fmt.Append(nil, i)
+				a.openWith(op)
+			}
+			if h.index == before {
+				h.t.Fatal("no open was logged")
+			}
+			h.loggedOpens(many)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newHarness(t)
+			a, b := h.newSessionOf("a"), h.newSessionOf("b")
+			a.create("f")
+			h.settle()
+			test(h, a, b)
+		})
+	}
+}
+
+func BenchmarkOpenAndClose(b *testing.B) {
+	h := newHarness(b)
+	s := h.newSession()
+	s.create("f")
+	h.settle()
+	for b.Loop() {
+		s.open("f", 1).close(nfsv4.NFS4_OK)
+	}
+}

@@ -1,0 +1,209 @@
+package locks
+
+import (
+	"encoding/binary"
+	"hash/fnv"
+
+	"holdfast/internal/volume"
+)
+
+// An unlogged open is one that the leader has granted from its own memory; see DESIGN.md in package
+// nfs4. This file has the replicated side: the stateids, the entry of such an open into the table,
+// and whether any may exist.
+
+// OpenID is the number in the stateid of an open that began as an unlogged one. It describes the
+// open well enough for a later leader to adopt it. From the top, it has one bit that is set, the
+// access mode (2 bits), the owner's tag (20), the generation (9) and a serial number (32).
+type OpenID uint64
+
+const (
+	unloggedBit     = 1 << 63
+	accessShift     = 61
+	tagShift        = 41
+	tagMask         = 1<<20 - 1
+	generationShift = 32
+	generationMask  = 1<<9 - 1
+)
+
+// Tag is a short digest of an open-owner.
+type Tag uint32
+
+// TagOf returns the tag of an open-owner.
+func TagOf(owner []byte) Tag {
+	h := fnv.New64a()
+	h.Write(owner)
+	return Tag(mix(h.Sum64()) & tagMask)
+}
+
+// mix is the finalizer of MurmurHash3.
+func mix(h uint64) uint64 {
+	h = (h ^ h>>33) * 0xff51afd7ed558ccd
+	h = (h ^ h>>33) * 0xc4ceb9fe1a85ec53
+	return h ^ h>>33
+}
+
+// NewOpenID returns the ID of an unlogged open. generation is that of Opens.Unlogged.
+func NewOpenID(access uint32, owner Tag, generation, serial uint32) OpenID {
+	return unloggedBit | OpenID(access)<<accessShift | OpenID(owner)<<tagShift | OpenID(generation&generationMask)<<generationShift | OpenID(serial)
+}
+
+// Access returns the access mode with which the file was opened.
+func (id OpenID) Access() uint32 { return uint32(id>>accessShift) & AccessBoth }
+
+// Tag returns the tag of the open's owner.
+func (id OpenID) Tag() Tag { return Tag(id>>tagShift) & tagMask }
+
+// Within reports whether the ID may belong to one of the count generations from first on.
+func (id OpenID) Within(first, count uint32) bool {
+	return (uint32(id>>generationShift)-first)&generationMask < count
+}
+
+// check binds an ID to a client or a file. It rejects mistakes, not forgeries: a stateid grants
+// nothing that the caller could not get with an OPEN, since every use checks the permissions.
+func (id OpenID) check(of uint64) uint16 { return uint16(mix(mix(uint64(id)) ^ of)) }
+
+// StateID returns the open's stateid.
+func (id OpenID) StateID(client ClientID, ino volume.Ino, seqid uint32) StateID {
+	s := StateID{Seqid: seqid}
+	binary.BigEndian.PutUint16(s.Other[:], id.check(uint64(client)))
+	binary.BigEndian.PutUint16(s.Other[2:], id.check(uint64(ino)))
+	binary.BigEndian.PutUint64(s.Other[4:], uint64(id))
+	return s
+}
+
+// OpenID returns the ID in s, if s has the form of a client's unlogged open.
+func (s StateID) OpenID(client ClientID) (OpenID, bool) {
+	id := OpenID(binary.BigEndian.Uint64(s.Other[4:]))
+	return id, id&unloggedBit != 0 && id.Access() != 0 && binary.BigEndian.Uint16(s.Other[:]) == id.check(uint64(client))
+}
+
+// OpenIDOf is like OpenID, but also requires s to name the file ino.
+func (s StateID) OpenIDOf(client ClientID, ino volume.Ino) (OpenID, bool) {
+	id, ok := s.OpenID(client)
+	return id, ok && id.StateID(client, ino, s.Seqid) == s
+}
+
+// UnloggedOpen is an open that only the leader knows.
+type UnloggedOpen struct {
+	ID     OpenID
+	Client ClientID
+	Ino    volume.Ino
+	Owner  string
+	Seqid  uint32
+	// Modes has the bit 1<<access for each access mode that was requested.
+	Modes uint32
+	// Adopted means that an earlier leader granted the open, so that all but ID, Client and Ino had
+	// to be guessed. Seqid is then the highest one that the client has presented, or 0.
+	Adopted bool
+}
+
+// StateID returns the open's current stateid.
+func (o *UnloggedOpen) StateID() StateID { return o.ID.StateID(o.Client, o.Ino, o.Seqid) }
+
+// Upgrade records another OPEN by the same owner.
+func (o *UnloggedOpen) Upgrade(access uint32) {
+	o.Seqid, o.Modes = nextSeqid(o.Seqid), o.Modes|1<<access
+}
+
+// CheckSeqid checks the seqid with which the client has presented the open's stateid.
+func (o *UnloggedOpen) CheckSeqid(seqid uint32) Status {
+	return compareOpenSeqid(seqid, o.Seqid, o.Adopted)
+}
+
+// compareOpenSeqid is compareSeqid for an open. The true seqid of an adopted one may be higher.
+func compareOpenSeqid(presented, current uint32, adopted bool) Status {
+	st := compareSeqid(presented, current)
+	if adopted && st == ErrBadStateID {
+		return OK
+	}
+	return st
+}
+
+// Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
+func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged, t.generation }
+
+// SetUnlogged starts a new generation of unlogged opens, or records that there are none.
+func (t *Opens) SetUnlogged(kv KV, allowed bool) {
+	if t.unlogged = allowed; allowed {
+		t.generation++
+	}
+	t.mirror.putUnlogged(kv, t.unlogged, t.generation)
+}
+
+// Settled reports whether the table has all opens of a file while the entry of tx is applied.
+func (t *Opens) Settled(tx *volume.Tx, ino volume.Ino) bool { return !t.unlogged || tx.Settled(ino) }
+
+// Knows reports whether an ID belongs to an open in the table, or to one that was revoked.
+func (t *Opens) Knows(id OpenID) bool {
+	return t.byID[uint64(id)] != nil || t.delegations.byID[uint64(id)] != nil
+}
+
+// HasOwner reports whether an owner with the given tag has the file open.
+func (t *Opens) HasOwner(client ClientID, ino volume.Ino, owner Tag) bool {
+	return t.tags[tagOnFile{t.index.clients[client], ino, owner}] > 0
+}
+
+// Admits reports whether a client may have an unlogged open of a file, in addition to the given
+// number of them: nothing conflicts with it, and the table has space for all.
+func (t *Opens) Admits(client ClientID, ino volume.Ino, access uint32, ownerBytes, others int) bool {
+	c := t.index.clients[client]
+	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
+		return false
+	}
+	if f := t.index.files[ino]; f != nil && f.denies(access) {
+		return false
+	}
+	return len(c.opens)+others < t.limits.OpensPerClient && len(t.byID)+others < t.limits.Opens &&
+		t.budget.exceededLimit(c.host, (others+1)*(openBytes+ownerBytes)) == ""
+}
+
+// Log enters an unlogged open into the table. The open has been granted, so limits do not apply. It
+// is dropped if its client is gone, or if its owner has since been given another stateid for the
+// file, which has replaced it.
+func (t *Opens) Log(kv KV, u *UnloggedOpen) {
+	o := &open{id: uint64(u.ID), client: t.index.clients[u.Client], owner: u.Owner, seqid: u.Seqid, adopted: u.Adopted}
+	if o.client == nil || t.Knows(u.ID) || o.client.opens[o.key(u.Ino)] != nil || u.Adopted && t.HasOwner(u.Client, u.Ino, u.ID.Tag()) {
+		return
+	}
+	for access := AccessRead; access <= AccessBoth; access++ {
+		// The client may downgrade an adopted open to a mode that only the earlier leader saw.
+		if u.Modes&(1<<access) != 0 || u.Adopted && access&^u.ID.Access() == 0 {
+			o.combos |= combo(access, 0)
+		}
+	}
+	t.addOpen(o, u.Ino)
+	t.mirror.putOpen(kv, o)
+}
+
+// AnyClient reports whether any client has a lease.
+func (t *Table) AnyClient() bool { return len(t.index.clients) > 0 }
+
+// tagOnFile identifies the owners with one tag that have a file open.
+type tagOnFile struct {
+	client *Client
+	ino    volume.Ino
+	tag    Tag
+}
+
+func (o *open) tag() Tag {
+	if o.adopted {
+		return OpenID(o.id).Tag()
+	}
+	return TagOf([]byte(o.owner))
+}
+
+// key returns the key of an open of ino in Client.opens.
+func (o *open) key(ino volume.Ino) openKey {
+	if o.adopted {
+		return openKey{ino: ino, adopted: true, tag: o.tag()}
+	}
+	return openKey{owner: o.owner, ino: ino}
+}
+
+// observe learns the seqid of an adopted open from a stateid that a logged request presents.
+func (t *Opens) observe(kv KV, o *open, sid StateID) {
+	if o.adopted && sid.Seqid > o.seqid {
+		o.seqid = sid.Seqid
+		t.mirror.putOpen(kv, o)
+	}
+}

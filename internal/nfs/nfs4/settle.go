@@ -1,0 +1,298 @@
+package nfs4
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"holdfast/internal/nfs/locks"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+const (
+	// SettleInterval is how often Leader.Settle must be called while there are unlogged opens.
+	SettleInterval = 25 * time.Millisecond
+	// unloggedTime is how long an open may stay unlogged. It is long enough to read a small file, and
+	// beyond it the log's cost is a small share of the time for which the file is open.
+	unloggedTime = int64(100 * time.Millisecond)
+	// maxSettledOpens and maxReleased bound the size of a command and the time to apply it.
+	maxSettledOpens = 512
+	maxReleased     = 64
+)
+
+// settlement is the command that brings the replicated state up to date with the leader's memory.
+type settlement struct {
+	opens []locks.UnloggedOpen
+	// replies are those of the OPENs, for a client that has to retry one with the next leader.
+	replies []settledReply
+	// released lists removed files that have no unlogged opens but those in opens.
+	released []volume.Ino
+	// begin starts a generation of unlogged opens. end declares that none is left.
+	begin, end bool
+}
+
+type settledReply struct {
+	slotID
+	slotRecord
+}
+
+func (s *settlement) encode() []byte {
+	e := xdr.NewEncoder([]byte{commandSettle})
+	e.Uint32(uint32(len(s.opens)))
+	for _, o := range s.opens {
+		e.Uint64(uint64(o.ID))
+		e.Uint64(uint64(o.Client))
+		e.Uint64(uint64(o.Ino))
+		e.String(o.Owner)
+		e.Uint32(o.Seqid)
+		e.Uint32(o.Modes)
+		e.Bool(o.Adopted)
+	}
+	e.Uint32(uint32(len(s.replies)))
+	for _, r := range s.replies {
+		e.Fixed(r.session[:])
+		e.Uint32(r.slot)
+		e.Uint32(r.seq)
+		e.Uint32(r.fingerprint)
+		e.Opaque(r.reply)
+	}
+	e.Uint32(uint32(len(s.released)))
+	for _, ino := range s.released {
+		e.Uint64(uint64(ino))
+	}
+	e.Bool(s.begin)
+	e.Bool(s.end)
+	return e.Bytes()
+}
+
+func (s *settlement) decode(d *xdr.Decoder) {
+	const many = 1 << 20
+	for range d.Count(many, 40) {
+		s.opens = append(s.opens, locks.UnloggedOpen{
+			ID: locks.OpenID(d.Uint64()), Client: locks.ClientID(d.Uint64()), Ino: volume.Ino(d.Uint64()),
+			Owner: d.String(locks.MaxStoredBytes), Seqid: d.Uint32(), Modes: d.Uint32(), Adopted: d.Bool(),
+		})
+	}
+	for range d.Count(many, 32) {
+		var r settledReply
+		copy(r.session[:], d.Fixed(len(state.SessionID{})))
+		r.slot, r.seq, r.fingerprint, r.reply = d.Uint32(), d.Uint32(), d.Uint32(), d.Opaque(locks.MaxStoredBytes)
+		s.replies = append(s.replies, r)
+	}
+	for range d.Count(many, 8) {
+		s.released = append(s.released, volume.Ino(d.Uint64()))
+	}
+	s.begin, s.end = d.Bool(), d.Bool()
+}
+
+// applySettlement applies a settlement.
+func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
+	var s settlement
+	if s.decode(d); d.Err() != nil {
+		return
+	}
+	kv := &locks.TxKV{Tx: tx}
+	for i := range s.opens {
+		p.table.Opens.Log(kv, &s.opens[i])
+	}
+	for _, r := range s.replies {
+		if verdict, _, st := p.sessions.BeginMutating(r.session, r.slot, r.seq, r.fingerprint); st == statusOK && verdict == state.New {
+			p.sessions.Record(kv, r.session, r.slot, r.seq, r.fingerprint, r.reply)
+		}
+	}
+	tx.Settle(s.released...)
+	for _, ino := range s.released {
+		tx.ReleaseOrphan(ino)
+	}
+	if s.begin || s.end {
+		p.table.Opens.SetUnlogged(kv, s.begin)
+	}
+}
+
+// beStrict sends all new opens through the log until the given time, and has the others logged.
+func (u *unloggedOpens) beStrict(until int64) {
+	u.granting, u.strictUntil = false, max(u.strictUntil, until)
+	u.wake()
+}
+
+// Settle returns the payload of a command (Program.Command) that logs the opens which have lasted or
+// are needed, frees the removed files that turned out not to be open, and records whether unlogged
+// opens may exist. It returns nil if there is nothing to do or the last command is still on its way.
+// The caller proposes the command, and calls done when it has been applied or never will be.
+func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
+	u, t := f.opens, f.p.table
+	var s settlement
+	var opens []*unloggedOpen
+	var fences []fenceKey
+	f.v.View(func(tx *volume.Tx) {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		u.advance(nowNS)
+		if u.settling {
+			return
+		}
+		allowed, _ := t.Opens.Unlogged()
+		wanted := t.AnyClient() && nowNS >= u.strictUntil
+		u.granting = wanted && allowed && u.generations(t.Opens) > 0
+		opens = u.takeDue(nowNS, !wanted)
+		s.begin = wanted && !u.granting
+		s.end = !wanted && allowed && !u.inherited && len(opens) == len(u.byID)
+		s.released = u.takeOrphans(tx, t)
+		for _, ino := range s.released {
+			fences = append(fences, fenceKey{ino: ino})
+		}
+		u.hold(fences)
+		for _, o := range opens {
+			s.opens = append(s.opens, o.UnloggedOpen)
+			for _, id := range o.slots {
+				if r := u.slots[id.session][id.slot]; r.reply != nil && !slices.ContainsFunc(s.replies, func(x settledReply) bool { return x.slotID == id }) {
+					s.replies = append(s.replies, settledReply{id, r})
+				}
+			}
+		}
+		if u.settling = len(opens)+len(fences) > 0 || s.begin || s.end; u.settling {
+			payload = s.encode()
+		}
+	})
+	if payload == nil {
+		return nil, nil
+	}
+	return payload, func(applied bool) {
+		u.mu.Lock()
+		defer u.mu.Unlock()
+		for _, o := range opens {
+			if applied {
+				u.remove(o)
+			}
+			o.logging = false
+		}
+		u.release(fences)
+		u.settling = false
+		u.changed.Signal()
+		if applied {
+			u.wake()
+		} else {
+			u.orphans = append(u.orphans, s.released...)
+		}
+	}
+}
+
+// advance runs the timers.
+func (u *unloggedOpens) advance(nowNS int64) {
+	if u.inherited && nowNS >= u.inheritedUntil {
+		u.inherited, u.findOrphans = false, true
+	}
+	for _, o := range u.byID {
+		o.due = cmp.Or(o.due, nowNS+unloggedTime)
+	}
+	for k, f := range u.fences {
+		if f.holders == 0 && nowNS >= f.until {
+			delete(u.fences, k)
+		}
+	}
+}
+
+// takeDue selects the opens for the next command, the urgent ones first.
+func (u *unloggedOpens) takeDue(nowNS int64, all bool) []*unloggedOpen {
+	opens := slices.DeleteFunc(slices.Collect(maps.Values(u.byID)), func(o *unloggedOpen) bool {
+		return !all && !o.urgent && nowNS < o.due
+	})
+	priority := func(o *unloggedOpen) int64 {
+		if o.urgent {
+			return 0
+		}
+		return o.due
+	}
+	slices.SortFunc(opens, func(a, b *unloggedOpen) int {
+		return cmp.Or(cmp.Compare(priority(a), priority(b)), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Client, b.Client))
+	})
+	opens = opens[:min(len(opens), maxSettledOpens)]
+	for _, o := range opens {
+		o.logging = true
+	}
+	return opens
+}
+
+// takeOrphans selects the removed files for the next command. A file that still has unlogged opens
+// waits until they have been logged.
+func (u *unloggedOpens) takeOrphans(tx *volume.Tx, t *locks.Table) (released []volume.Ino) {
+	if u.findOrphans && len(u.orphans) == 0 {
+		u.findOrphans = false
+		u.orphans = slices.DeleteFunc(tx.Orphans(), func(ino volume.Ino) bool { return t.InUse(ino) || !u.knowsAll(ino) })
+	}
+	next := u.orphans[:min(len(u.orphans), maxReleased)]
+	u.orphans = u.orphans[len(next):]
+	for _, ino := range next {
+		if slices.ContainsFunc(u.byFile[ino], func(o *unloggedOpen) bool { return !o.logging }) {
+			u.orphans = append(u.orphans, ino)
+		} else {
+			released = append(released, ino)
+		}
+	}
+	return released
+}
+
+// RunSettle calls settle, which proposes the command of Settle, whenever there may be one, until ctx
+// is done. An idle volume does not wake it, so the caller must also call Settle every few seconds.
+func (f *Leader) RunSettle(ctx context.Context, settle func()) {
+	u := f.opens
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for work := u.work; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-work:
+		case <-timer.C:
+		}
+		settle()
+		u.mu.Lock()
+		busy, backlog := len(u.byID)+len(u.orphans) > 0, u.settling || !u.granting
+		u.mu.Unlock()
+		// Each open signals work. While opens come and go, the timer serves them in bulk.
+		if work = u.work; busy {
+			timer.Reset(SettleInterval)
+			if !backlog {
+				work = nil
+			}
+		}
+	}
+}
+
+// handoverTime is how long all opens are logged after LogOpens, in case the transfer fails.
+const handoverTime = int64(5 * time.Second)
+
+// LogOpens prepares a transfer of leadership. It returns when all opens are in the log, so that the
+// successor need not allow for unknown ones. settle proposes the command of Settle.
+func (f *Leader) LogOpens(ctx context.Context, nowNS int64, settle func() error) error {
+	u := f.opens
+	u.mu.Lock()
+	u.beStrict(nowNS + handoverTime)
+	u.mu.Unlock()
+	for {
+		changed := u.changed.Next()
+		if err := settle(); err != nil {
+			return fmt.Errorf("log the open files: %w", err)
+		}
+		logged := false
+		f.v.View(func(*volume.Tx) {
+			allowed, _ := f.p.table.Opens.Unlogged()
+			u.mu.Lock()
+			defer u.mu.Unlock()
+			logged = len(u.byID) == 0 && (!allowed || u.inherited)
+		})
+		if logged {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return fmt.Errorf("log the open files: %w", context.Cause(ctx))
+		}
+	}
+}
