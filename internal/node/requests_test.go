@@ -1,10 +1,20 @@
 package node
 
 import (
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
+
+	"golang.org/x/sync/errgroup"
 )
 
 // BenchmarkRequests sends requests to a single node, one at a time. The allocations include both
@@ -35,6 +45,57 @@ func BenchmarkRequests(b *testing.B) {
 					b.Fatal(err)
 				}
 			}
+		})
+	}
+}
+
+// BenchmarkBusyNeighbor measures one client's writes and reads while another client lists a large
+// directory on 16 connections.
+func BenchmarkBusyNeighbor(b *testing.B) {
+	const files, connections = 20000, 16
+	c := newCluster(b, clusterOptions{processes: true}).startAll()
+	c.leader()
+	ctx, cl := b.Context(), c.mount("3", "/data")
+	var group errgroup.Group
+	group.SetLimit(32)
+	for i := range files {
+		group.Go(func() error {
+			_, err := cl.Mkdir(ctx, cl.Root(), strconv.Itoa(i), 0o755)
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		b.Fatal(err)
+	}
+	for _, listers := range []int{0, connections} {
+		b.Run(fmt.Sprint("listers=", listers), func(b *testing.B) {
+			ctx, stop := context.WithCancel(ctx)
+			var running sync.WaitGroup
+			defer running.Wait()
+			defer stop()
+			var listed atomic.Int64
+			for range listers {
+				busy, err := nfsclient.Mount(ctx, nfsclient.Config{Address: c.addr, Export: "/data", From: netip.MustParseAddr("127.0.0.2")})
+				if err != nil {
+					b.Fatal(err)
+				}
+				running.Go(func() {
+					defer busy.Close(b.Context())
+					for busy.ReadDir(ctx, busy.Root(), true, func(nfsclient.DirEntry) error { listed.Add(1); return nil }) == nil {
+					}
+				})
+			}
+			var waits []time.Duration
+			for b.Loop() {
+				began := time.Now()
+				c.mustWrite(cl, "file", []byte("data"))
+				c.mustRead(cl, "file", []byte("data"))
+				waits = append(waits, time.Since(began))
+			}
+			slices.Sort(waits)
+			b.ReportMetric(waits[len(waits)*99/100].Seconds()*1000, "p99-ms")
+			b.ReportMetric(waits[len(waits)-1].Seconds()*1000, "max-ms")
+			b.ReportMetric(float64(listed.Load())/b.Elapsed().Seconds(), "listed/s")
 		})
 	}
 }

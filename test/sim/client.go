@@ -28,6 +28,7 @@ type client struct {
 	// connecting is set while a connection attempt is in progress.
 	connecting bool
 	sleeping   bool
+	doomed     uint32   // the XID of a call whose reply is lost in a brief outage of the client
 	session    *session // version 4
 	vague      bool     // the last reply was sent without consulting a client that may have newer data
 	busy       int      // processes with an operation in progress
@@ -183,6 +184,11 @@ func (c *client) received(from *conn, record []byte) {
 	c.w.note("reply", uint64(c.num), uint64(xid), digest(record))
 	if i < 0 {
 		return // duplicate reply to a retransmitted call
+	}
+	if xid == c.doomed {
+		c.doomed = 0
+		c.sleep(c.rng.between(50*msec, 400*msec))
+		return
 	}
 	k := c.calls[i]
 	c.vague = c.w.vague[xid]

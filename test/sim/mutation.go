@@ -256,9 +256,12 @@ func (m Mutation) faults() *Faults {
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
 	case ForgetVersions, SkipReclaim, MiscountUsage:
 		f.Interval = time.Second // they need no faults
-	case FreeUnsettled, DenyUnsettled, TrustPredecessor, ForgetOpenReplies:
-		// Change leaders often, and lose replies.
+	case FreeUnsettled, DenyUnsettled, TrustPredecessor:
 		f.Interval, f.AtLeader = 150*time.Millisecond, 1
+		f.Weights[faultTransfer] = 1
+	case ForgetOpenReplies:
+		// Lose replies, and change the leader before the clients retry.
+		f.Interval, f.AtLeader = 50*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
 	case LoseOpens, KeepOrphans, NeverLogOpens:
 		f.Interval = time.Second // they need no faults

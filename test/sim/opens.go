@@ -26,7 +26,17 @@ const (
 type notes struct {
 	values  map[string]uint64 // by file handle
 	open    []*noteOpen
-	denying bool // clients use share reservations in this run
+	denying bool    // clients use share reservations in this run
+	share   float64 // of all operations
+}
+
+func newNotes(w *World) notes {
+	rng, m := w.stream("notes"), w.cfg.Mutation
+	ns := notes{values: map[string]uint64{}, denying: m == DenyUnsettled || m == NoMutation && rng.chance(0.3), share: 0.1}
+	if m >= FreeUnsettled && m <= NeverLogOpens || m == NoMutation && w.cfg.Faults == nil && rng.chance(0.15) {
+		ns.share = 0.9
+	}
+	return ns
 }
 
 // noteOpen is an open of a note, from the reply to its OPEN until its CLOSE is sent.
@@ -128,10 +138,14 @@ func (p *process) openNote(name string, then func()) {
 	w := p.c.w
 	ns := &w.oracle.notes
 	o := &noteOpen{p: p, access: 1 + 2*uint32(p.rng.IntN(2)), sent: w.now, leaders: w.stats.Leaders}
-	if ns.denying && p.rng.chance(0.15) {
+	// The first share reservation makes a leader log all opens, so most leaders see few.
+	if ns.denying && p.rng.chance([]float64{0.3, 0.002, 0.002}[w.stats.Leaders%3]) {
 		o.deny = 1 + uint32(p.rng.IntN(3))
 	}
 	p.compound(true, func(c *compound) {
+		if w.chaos && w.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.03) {
+			p.c.doomed = p.c.xid + 1
+		}
 		c.putFH(w.oracle.tree.root).op(opOpen)
 		c.Uint32(0)
 		c.Uint32(o.access | 0x400) // no delegation
@@ -262,7 +276,7 @@ func (w *World) checkNotesReleased() {
 	if w.runUntil(settleBound, func() bool { return left(open) >= 0 }) && left(open) > 0 {
 		w.fail("%d notes are open although every client has closed them", left(open))
 	}
-	for deadline := w.now + settleBound; w.err == nil && left(orphan) != 0; w.runFor(100 * msec) {
+	for deadline := w.now + 2*int64(w.cfg.Lease) + 2*sec; w.err == nil && left(orphan) != 0; w.runFor(100 * msec) {
 		if w.now > deadline {
 			w.fail("%d removed notes are not freed", left(orphan))
 		}

@@ -45,7 +45,7 @@ type oracle struct {
 
 func (o *oracle) init(w *World) {
 	*o = oracle{w: w, appends: map[uint64]bool{}, truth: map[uint64][2]uint64{}, leaders: map[uint64]uint64{}, histories: map[string][]*record{}, holders: map[string]*holder{}, claimed: map[string]map[*process]int64{}, deserted: map[string]bool{}}
-	o.notes = notes{values: map[string]uint64{}, denying: w.cfg.Mutation == DenyUnsettled || w.stream("denying").chance(0.3)}
+	o.notes = newNotes(w)
 }
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -254,7 +254,7 @@ func (p *process) act() {
 	switch k := p.rng.IntN(20); {
 	case w.admin != nil && p.rng.chance(0.1):
 		p.useSnapshot(p.think)
-	case p.rng.chance(0.1):
+	case p.rng.chance(w.oracle.notes.share):
 		p.useNote(p.think)
 	case reads && k < 6:
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)

@@ -20,7 +20,7 @@ type Semaphores struct {
 
 type addrSemaphore struct {
 	slots *semaphore.Weighted
-	users int // holders and waiters
+	users int // slots that are held or waited for
 }
 
 // NewSemaphores returns semaphores with the given number of slots for each address.
@@ -43,31 +43,31 @@ func (s *Semaphores) use(a netip.Addr, n int) *semaphore.Weighted {
 	return sem.slots
 }
 
-// Available reports whether an address has a free slot at the moment.
-func (s *Semaphores) Available(a netip.Addr) bool {
+// Available reports whether an address has n free slots at the moment.
+func (s *Semaphores) Available(a netip.Addr, n int) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	sem := s.byAddr[a]
-	return sem == nil || sem.users < s.each
+	return sem == nil || sem.users+n <= s.each
 }
 
-// Acquire waits for a slot. It returns false if ctx is done first.
-func (s *Semaphores) Acquire(ctx context.Context, a netip.Addr) bool {
-	if s.use(a, 1).Acquire(ctx, 1) != nil {
-		s.use(a, -1)
+// Acquire waits for n slots. It returns false if ctx is done first.
+func (s *Semaphores) Acquire(ctx context.Context, a netip.Addr, n int) bool {
+	if s.use(a, n).Acquire(ctx, int64(n)) != nil {
+		s.use(a, -n)
 		return false
 	}
 	return true
 }
 
-// TryAcquire takes a slot if one is free, and reports whether it did.
-func (s *Semaphores) TryAcquire(a netip.Addr) bool {
-	if !s.use(a, 1).TryAcquire(1) {
-		s.use(a, -1)
+// TryAcquire takes n slots if they are free, and reports whether it did.
+func (s *Semaphores) TryAcquire(a netip.Addr, n int) bool {
+	if !s.use(a, n).TryAcquire(int64(n)) {
+		s.use(a, -n)
 		return false
 	}
 	return true
 }
 
-// Release frees a slot that the caller has acquired.
-func (s *Semaphores) Release(a netip.Addr) { s.use(a, -1).Release(1) }
+// Release frees n slots that the caller has acquired.
+func (s *Semaphores) Release(a netip.Addr, n int) { s.use(a, -n).Release(int64(n)) }

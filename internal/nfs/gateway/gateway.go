@@ -234,6 +234,14 @@ type Request struct {
 	compound nfs4.Summary
 }
 
+// Listing reports whether the call lists a directory, and from which cookie on.
+func (r *Request) Listing() (cookie uint64, ok bool) {
+	if cookie, ok = r.compound.Listing(); ok {
+		return cookie, true
+	}
+	return nfs3.Listing(&r.Call)
+}
+
 // Decode parses a record. If the RPC layer can answer the call itself (unknown program, bad
 // credentials), Decode returns that reply record. It returns ErrHangUp if no reply is possible.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {

@@ -2,6 +2,7 @@ package nfs3
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -172,4 +173,15 @@ func (l *listing) addPlus(n *volume.Inode) {
 	}
 	l.c.postOp(l.dir, n)
 	l.c.postHandle(l.dir, n)
+}
+
+// Listing reports whether a call is a READDIR or READDIRPLUS, and its cookie.
+func Listing(c *rpc.Call) (cookie uint64, ok bool) {
+	if c.Prog != rpc.ProgNFS || c.Vers != Version || c.Proc != procReaddir && c.Proc != procReaddirplus {
+		return 0, false
+	}
+	var d xdr.Decoder
+	d.Reset(c.Args)
+	d.Opaque(maxHandleBytes)
+	return d.Uint64(), true
 }

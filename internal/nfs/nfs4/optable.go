@@ -22,6 +22,7 @@ const (
 	opnumPutPubFH        = 23
 	opnumPutRootFH       = 24
 	opnumRead            = 25
+	opnumReaddir         = 26
 	opnumRemove          = 28
 	opnumRename          = 29
 	opnumRestoreFH       = 31

@@ -39,6 +39,9 @@ type Summary struct {
 	uses []stateUse
 	// destroys is the client of a DESTROY_CLIENTID.
 	destroys locks.ClientID
+	// lists and cookie are for Listing.
+	lists  bool
+	cookie uint64
 }
 
 // firstOp is the first operation of a compound, which determines the leader's admission checks.
@@ -85,6 +88,8 @@ func (s *Summary) Decode(req *volume.Request) {
 			handle = savedHandle
 		case opnumCopy, opnumClone:
 			s.recordUse(a.source.stateid, savedHandle, true)
+		case opnumReaddir:
+			s.lists, s.cookie = true, max(s.cookie, a.length)
 		case opnumTestStateid:
 			tests = true
 		case opnumDestroyClientID:
@@ -167,6 +172,9 @@ func (s *Summary) client() locks.ClientID {
 	}
 	return s.first.seq.session.Client()
 }
+
+// Listing reports whether the compound has a READDIR, and its cookie.
+func (s *Summary) Listing() (cookie uint64, ok bool) { return s.cookie, s.lists }
 
 // Mounts reports whether the compound is the EXCHANGE_ID with which a mount starts.
 func (s *Summary) Mounts() bool { return s.first.op == opnumExchangeID }

@@ -186,17 +186,17 @@ func (c *Caller) forgetRemoved(now time.Time) {
 // sendAsync sends a reply in the background. If too many replies are in flight, it drops the reply
 // and the client retries.
 func (c *Caller) sendAsync(ctx context.Context, work *sync.WaitGroup, m *message) {
-	if !c.answers.TryAcquire(m.to) {
+	if !c.answers.TryAcquire(m.to, 1) {
 		return
 	}
 	select {
 	case c.inFlight <- struct{}{}:
 	default:
-		c.answers.Release(m.to)
+		c.answers.Release(m.to, 1)
 		return
 	}
 	wait.Go(ctx, work, func() {
-		defer func() { <-c.inFlight; c.answers.Release(m.to) }()
+		defer func() { <-c.inFlight; c.answers.Release(m.to, 1) }()
 		c.send(ctx, m)
 	})
 }
@@ -279,10 +279,10 @@ func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) out
 	if err != nil {
 		return undelivered
 	}
-	if !c.calls.Acquire(reach, to) {
+	if !c.calls.Acquire(reach, to, 1) {
 		return undelivered
 	}
-	defer c.calls.Release(to)
+	defer c.calls.Release(to, 1)
 	if !c.p.locks.GrantedV3(c.cfg.Volume, g.ID) { // the client has polled in the meantime
 		return undelivered
 	}

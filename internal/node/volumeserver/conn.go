@@ -23,6 +23,19 @@ type clientConn struct {
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 	// answered and changed are set once the report of a takeover has the first reply and change.
 	answered, changed atomic.Bool
+	// slowReads is positive while the connection's reads are expected to be slow; see noteRead.
+	slowReads atomic.Int32
+}
+
+// noteRead records how long a read took. A read from memory is fastest in the connection's reader.
+// There is no way to tell in advance that a read needs the disk, but such reads come in runs.
+func (c *clientConn) noteRead(took time.Duration) {
+	const slow, run = 500 * time.Microsecond, 256
+	if took >= slow {
+		c.slowReads.Store(run)
+	} else if c.slowReads.Load() > 0 {
+		c.slowReads.Add(-1)
+	}
 }
 
 // heardAt returns the time of the client's last request on this connection.

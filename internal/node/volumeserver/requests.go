@@ -64,7 +64,7 @@ type request struct {
 	answered   <-chan struct{} // closed at the name server's next answer
 	lookups    int             // waits for users and groups so far
 	conflict   *nfs4.Conflict
-	slot       bool           // it holds a read slot
+	slots      int            // the read slots that it holds
 	began      pendingRequest // zero until it counts as waiting for this node
 	reply      xdr.Encoder    // has a pooled buffer once it is being read
 	damage     error
@@ -140,8 +140,9 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 	case awaitDelegations, awaitCallbacks:
 		return true // the awaited messages may arrive on the same connection
 	case awaitSlot:
-		// A client with many reads in flight is not served one read at a time.
-		return r.conn.Buffered() > 0 || !q.slots.Available(r.conn.RemoteAddr().Addr())
+		// A client with many reads in flight is not served one read at a time, and a read from the
+		// disk does not hold up those that arrive meanwhile.
+		return r.conn.Buffered() > 0 || r.conn.slowReads.Load() > 0 || !q.slots.Available(r.conn.RemoteAddr().Addr(), r.weight())
 	}
 	return false
 }
@@ -173,7 +174,9 @@ func (q *requests) await(r *request, next outcome) {
 		case <-q.ctx.Done():
 		}
 	case awaitSlot:
-		r.slot = q.slots.Acquire(q.ctx, r.conn.RemoteAddr().Addr())
+		if n := r.weight(); q.slots.Acquire(q.ctx, r.conn.RemoteAddr().Addr(), n) {
+			r.slots = n
+		}
 	case awaitCallbacks:
 		q.gate.RunCallbacks(q.ctx, &r.Request.Request)
 	case awaitRepair:
@@ -296,6 +299,7 @@ func (q *requests) read(r *request) outcome {
 	next, err := q.serving.Read(r.conn, &r.Request, &r.reply)
 	switch next {
 	case serving.Answered:
+		r.conn.noteRead(time.Since(r.began.at))
 		r.stage = replying
 		return proceed
 	case serving.HandOver:
@@ -354,9 +358,9 @@ func (r *request) postpone(next serving.Next) outcome {
 }
 
 func (q *requests) releaseSlot(r *request) {
-	if r.slot {
-		r.slot = false
-		q.slots.Release(r.conn.RemoteAddr().Addr())
+	if r.slots > 0 {
+		q.slots.Release(r.conn.RemoteAddr().Addr(), r.slots)
+		r.slots = 0
 	}
 }
 
@@ -371,8 +375,30 @@ func (q *requests) done(r *request, reply []byte) {
 	r.rec.Done()
 }
 
-// newReadSlots limits the number of concurrent read requests for each address. Some requests are
-// slow, such as listing a large directory. With hundreds of them running, the leader's heartbeats
-// would wait for a processor until it lost its lease. Two slots for each processor let a client
-// keep all processors busy while some of its requests wait for the disk.
-func newReadSlots() *limit.Semaphores { return limit.NewSemaphores(max(4, 2*runtime.GOMAXPROCS(0))) }
+// A request takes read slots according to the processor time that it needs.
+const (
+	bytesPerSlot = 128 << 10 // of file data; every request takes at least one slot
+	// shortListing is for the first part of a listing, which is all of most directories.
+	shortListing = 8
+	// longListing is for any further part, and stands for a whole processor.
+	longListing = 32
+)
+
+// newReadSlots limits the concurrent read requests of each address. An address gets many small
+// reads, because those mostly wait for the disk, which serves them in parallel. Its listings leave
+// one processor free: while all are busy, the runtime polls the network only every 10 ms, which
+// other clients and the leader's heartbeats would wait at each step.
+func newReadSlots() *limit.Semaphores {
+	return limit.NewSemaphores(longListing*max(2, runtime.GOMAXPROCS(0)) - 1)
+}
+
+// weight returns the number of read slots that a request needs.
+func (r *request) weight() int {
+	switch cookie, lists := r.Listing(); {
+	case !lists:
+		return min(1+int(r.Target.Reads/bytesPerSlot), longListing)
+	case cookie == 0:
+		return shortListing
+	}
+	return longListing
+}

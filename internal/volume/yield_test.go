@@ -1,0 +1,173 @@
+package volume
+
+import (
+	"fmt"
+	"slices"
+	"testing"
+
+	"holdfast/internal/storage/store"
+)
+
+// coldStore calls wait wherever a real store might wait for its disk.
+type coldStore struct {
+	store.Store
+	wait func()
+}
+
+func (s *coldStore) Get(key []byte) ([]byte, error) {
+	defer s.wait()
+	return s.Store.Get(key)
+}
+
+func (s *coldStore) Scan(lo, hi []byte, fn func(key, value []byte) bool) error {
+	var records [][2][]byte
+	err := s.Store.Scan(lo, hi, func(key, value []byte) bool {
+		records = append(records, [2][]byte{slices.Clone(key), slices.Clone(value)})
+		return true
+	})
+	for _, r := range records {
+		if s.wait(); !fn(r[0], r[1]) {
+			return err
+		}
+	}
+	s.wait()
+	return err
+}
+
+// coldHarness returns a harness with the files 0 to n-1 in its root and nothing in its cache. From
+// then on, it calls during whenever a reader waits for the disk, and says whether Apply could run.
+func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *harness {
+	s := &coldStore{Store: store.NewMem(), wait: func() {}}
+	h := newHarness(t, s)
+	root := h.root()
+	for i := range n {
+		h.do(func(tx *Tx) {
+			f := must(t)(tx.Create(nil, root, fmt.Sprint(i), TypeFile, CreateAttr{}))
+			must(t)(tx.Write(nil, f, 0, fmt.Append(nil, i)))
+		})
+	}
+	h.open()
+	nested := false
+	s.wait = func() {
+		if nested {
+			return
+		}
+		nested = true
+		defer func() { nested = false }()
+		unlocked := h.v.mu.TryLock()
+		if unlocked {
+			h.v.mu.Unlock()
+		}
+		during(h, unlocked)
+	}
+	return h
+}
+
+// readByName looks up a file in the root and reads it.
+func readByName(tx *Tx, name string) (string, Errno) {
+	n, errno := tx.Inode(RootIno, 0)
+	if errno == OK {
+		n, errno = tx.Lookup(nil, n, name)
+	}
+	if errno != OK {
+		return "", errno
+	}
+	buf := make([]byte, 100)
+	count, _, errno := tx.Read(n, 0, buf)
+	return string(buf[:count]), errno
+}
+
+// listRoot returns the names in the root.
+func listRoot(tx *Tx) (names []string, errno Errno) {
+	root, errno := tx.Inode(RootIno, 0)
+	if errno != OK {
+		return nil, errno
+	}
+	var failed Errno
+	_, errno = tx.ReadDirPlus(root, 0, func(e DirEntry) bool {
+		_, failed = tx.Inode(e.Ino, e.Gen)
+		names = append(names, e.Name)
+		return failed == OK
+	})
+	return names, max(errno, failed)
+}
+
+func TestColdReadsDoNotHoldUpApply(t *testing.T) {
+	waits := 0
+	h := coldHarness(t, 3*listAhead, func(_ *harness, unlocked bool) {
+		if waits++; !unlocked {
+			t.Error("a reader waits for the disk under the volume's lock")
+		}
+	})
+	h.v.Peek(func(tx *Tx) {
+		if got, errno := readByName(tx, "1"); got != "1" || errno != OK {
+			t.Errorf("read %q, %v", got, errno)
+		}
+		if names, errno := listRoot(tx); len(names) != 3*listAhead || errno != OK {
+			t.Errorf("listed %d names, %v", len(names), errno)
+		}
+	})
+	if waits == 0 {
+		t.Error("nothing was read from the store")
+	}
+}
+
+// TestReadSeesOneState replaces a file at each point at which its reader waits, in turn.
+func TestReadSeesOneState(t *testing.T) {
+	for at, replaced := 0, true; replaced; at++ {
+		replaced = false
+		waits := 0
+		h := coldHarness(t, 2, func(h *harness, _ bool) {
+			if waits++; waits == at+1 {
+				replaced = true
+				h.do(func(tx *Tx) {
+					root := must(t)(tx.Inode(RootIno, 0))
+					if errno := tx.Rename(nil, root, "1", root, "0"); errno != OK {
+						t.Fatal(errno)
+					}
+				})
+			}
+		})
+		var got string
+		var errno Errno
+		h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, "0") })
+		if want := map[bool]string{false: "0", true: "1"}[replaced]; got != want || errno != OK {
+			t.Errorf("wait %d: read %q, %v, want %q", at, got, errno, want)
+		}
+		if waits = at + 1; replaced && h.inode(RootIno+1) != nil {
+			t.Errorf("wait %d: the replaced file is still in the cache", at)
+		}
+	}
+}
+
+// TestReadsFinishUnderConstantChange applies an entry whenever a reader lets it.
+func TestReadsFinishUnderConstantChange(t *testing.T) {
+	const files = 4 * listAhead
+	removed := 0
+	h := coldHarness(t, files, func(h *harness, unlocked bool) {
+		if !unlocked {
+			return
+		}
+		h.do(func(tx *Tx) {
+			if removed < files/2 {
+				if errno := tx.Remove(nil, must(t)(tx.Inode(RootIno, 0)), fmt.Sprint(removed), RemoveAny); errno != OK {
+					t.Fatal(errno)
+				}
+				removed++
+			}
+		})
+	})
+	var names []string
+	var got string
+	var errno Errno
+	h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) })
+	for i := files / 2; i < files; i++ {
+		if errno != OK || !slices.Contains(names, fmt.Sprint(i)) {
+			t.Fatalf("listed %q, %v", names, errno)
+		}
+	}
+	h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, fmt.Sprint(files-1)) })
+	if got != fmt.Sprint(files-1) || errno != OK {
+		t.Errorf("read %q, %v", got, errno)
+	}
+}
