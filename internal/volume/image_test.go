@@ -138,6 +138,20 @@ func TestImageIsNotResent(t *testing.T) {
 	}
 }
 
+// TestSenderKeepsTheOnlyCopy has the sender of an image lose power while the receiver still lacks
+// the blocks, and then get an image from that receiver before it has applied any entry again.
+func TestSenderKeepsTheOnlyCopy(t *testing.T) {
+	for seed := range uint64(8) {
+		s, r := newSite(t), newSite(t)
+		f, data := s.create("f"), noise(1, 2*blockBytes)
+		s.ok(s.write(f, 0, data, false))
+		installFrom(t, s.v, r.v)
+		s.crash(rand.New(rand.NewPCG(seed, 1)))
+		installFrom(t, r.v, s.v)
+		s.wantData(f, 0, data)
+	}
+}
+
 func TestOnlyChangedBlocksAreMissing(t *testing.T) {
 	s, r := newSite(t), newSite(t)
 	f, other, data := s.create("f"), s.create("other"), noise(1, 200*blockBytes)
