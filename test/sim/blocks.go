@@ -149,6 +149,9 @@ func (f *fault) drawDamage(st *simStore, objects []uint64) func(m *store.Mem) {
 		off = at
 	}
 	last, bit := st.lastWrite, uint(f.rng.IntN(8))
+	if now, _ := st.Mem.ObjectLength(last.object); now <= last.off {
+		last.old = nil // losing the write would not bring a removed object back
+	}
 	switch kind := f.rng.IntN(6); {
 	case f.w.cfg.Mutation == SkipVerification:
 		return func(m *store.Mem) { flipUnnoticed(m, objects) }
