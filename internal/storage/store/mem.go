@@ -11,6 +11,10 @@ import (
 // Mem is an in-memory Store with the same crash semantics as the disk store (see Crash). It has no
 // background activity and no randomness, so simulations that use it are deterministic.
 type Mem struct {
+	// MayFlush, if not nil, reports whether the batch being committed could reach the disk before
+	// the next one. It stands for diskstore.Options.BeforeFlush.
+	MayFlush func() bool
+
 	mu   sync.RWMutex
 	root tree
 	// crashRoots holds the metadata states that a crash may leave: the state at the last FlushMeta,
@@ -91,6 +95,9 @@ func (m *Mem) Commit(b *Batch) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.root = m.root.apply(b)
+	if m.MayFlush != nil && !m.MayFlush() {
+		return nil
+	}
 	m.crashRoots = append(m.crashRoots, m.root)
 	if len(m.crashRoots) > memCrashRoots {
 		m.thinLocked()

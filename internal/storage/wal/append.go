@@ -1,9 +1,9 @@
 package wal
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
-	"time"
 
 	"holdfast/internal/storage/vfs"
 
@@ -24,6 +24,10 @@ type Batch struct {
 	// NoSync skips the sync if the batch changes only Commit, so that the change may be lost in a
 	// crash. It is ignored for any other batch.
 	NoSync bool
+	// Buffered allows Append to return once the entries are in the page cache, where they survive
+	// the process but not the machine. The caller must call Sync soon. It is ignored if the term or
+	// vote changes, or if too much is waiting for a sync already.
+	Buffered bool
 	// Cached indicates that the entries are likely to be read and belong in the page cache.
 	Cached bool
 }
@@ -54,8 +58,9 @@ type frameLocation struct {
 var zeros [fillBytes]byte
 
 // Append writes b and makes it durable, in one system call unless it has bulk. When it returns nil,
-// b is durable (but see Batch.NoSync). An invalid batch is rejected and changes nothing. If the
-// disk is full, the same batch can be appended later. Any other error makes the Log unusable.
+// b is durable (but see Batch.NoSync and Batch.Buffered). An invalid batch is rejected and changes
+// nothing. If the disk is full, the same batch can be appended later. Any other error makes the Log
+// unusable.
 //
 // An empty batch syncs any data that earlier batches left unsynced.
 func (l *Log) Append(b Batch) error {
@@ -85,9 +90,13 @@ func (l *Log) Append(b Batch) error {
 	if hard.Commit > last {
 		return fmt.Errorf("wal: commit index %d is beyond the last entry %d", hard.Commit, last)
 	}
-	needSync := !b.NoSync || len(entries) > 0 || hard.Term != old.Term || hard.Vote != old.Vote
+	votes := hard.Term != old.Term || hard.Vote != old.Vote
+	l.buffering = b.Buffered && len(entries) > 0 && !votes && !l.backlog.full(l.opts.Now())
+	defer func() { l.buffering = false }()
+	needSync := !l.buffering && (!b.NoSync || len(entries) > 0 || votes)
 	if len(entries) > 0 || hard != old {
 		f := frame{entries: entries, whole: entries, sums: b.Sums, hard: hard, trunc: trunc}
+		defer l.dropPending()
 		if err := l.packEntries(&f); err != nil {
 			return err
 		}
@@ -287,19 +296,27 @@ func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 	l.gather = append(l.gather, zeros[:align+padding])
 	start := l.opts.Now()
 	syncWithWrite := durable && l.synced == l.end // no earlier data is waiting for a sync
+	finishPack := l.beginPackWrite(syncWithWrite)
 	n, err := l.put(syncWithWrite)
 	clear(l.gather)
 	l.gather = l.gather[:0]
 	if err != nil {
 		err = fmt.Errorf("write %d bytes at %d of %s: %w", length, l.end, l.active.name, err)
-		if isFull(err) {
-			// A copy-on-write file system (btrfs, ZFS) needs space even for an overwrite. No
-			// durable data is lost, and the next frame overwrites this one.
-			l.locs = l.locs[:len(l.locs)-p.count]
-			l.partialFrame = true
-			return frameLocation{}, err
+		if !isFull(err) {
+			err = l.fail(err)
 		}
-		return frameLocation{}, l.fail(err)
+	}
+	packed, packErr := finishPack()
+	if err = cmp.Or(err, packErr); err != nil {
+		// Unless the Log has failed, the disk is full. A copy-on-write file system (btrfs, ZFS)
+		// needs space even for an overwrite. No durable data is lost, and the next frame overwrites
+		// this one.
+		l.locs = l.locs[:len(l.locs)-p.count]
+		l.partialFrame = true
+		return frameLocation{}, cmp.Or(l.Err(), err)
+	}
+	if l.buffering {
+		l.backlog.add(n+packed, start)
 	}
 	l.partialFrame = false
 	l.end += length
@@ -309,7 +326,7 @@ func (l *Log) write(f frame, durable bool) (frameLocation, error) {
 	l.stats.AppendedBytes += uint64(n)
 	l.mu.Unlock()
 	if syncWithWrite {
-		l.recordSync(start)
+		l.recordSync(l.unsynced(), start)
 	} else if durable {
 		return p, l.sync()
 	}
@@ -380,29 +397,4 @@ func (l *Log) encode(f frame, length int64) {
 	h.descriptorSum = checksum(l.header[frameHeaderBytes:])
 	h.encode(l.header)
 	l.gather = append(l.gather, l.header)
-}
-
-// sync makes the active segment durable. writeMu is held.
-func (l *Log) sync() error {
-	if l.synced == l.end {
-		return nil
-	}
-	start := l.opts.Now()
-	if err := l.active.file.Sync(); err != nil {
-		return l.fail(fmt.Errorf("sync %s: %w", l.active.name, err))
-	}
-	l.recordSync(start)
-	return nil
-}
-
-// recordSync records that the active segment is fully durable after a sync that began at the given
-// time. writeMu must be held.
-func (l *Log) recordSync(start time.Time) {
-	took := l.opts.Now().Sub(start)
-	l.synced = l.end
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.stats.Syncs++
-	l.stats.LastSync = took
-	l.stats.SlowestSync = max(l.stats.SlowestSync, took)
 }

@@ -11,6 +11,9 @@
 // After entries have been read from disk for a lagging follower, the next segment's worth of writes
 // goes through the page cache, as does a Batch that requests it.
 //
+// A buffered append (Batch.Buffered) only writes to the page cache. Sync makes it durable while
+// further appends continue.
+//
 // # Packs
 //
 // The bulk of a large entry (Options.Bulk) goes into a pack, a file that holds only such payloads,
@@ -19,8 +22,10 @@
 // it. It starts a new pack after Open and after a failed write. A pack may end in preallocated
 // space, or in payloads that no frame refers to.
 //
-// A pack's name and data are durable before a frame refers to them, so recovery need not read
-// payloads. Damage to a payload is found when the entry is read, and is reported as a PayloadError.
+// A pack's name is durable before a frame refers to it. A payload and its frame are written at the
+// same time, so that a large entry waits for the disk only once. Recovery therefore reads the
+// payloads that no later frame proves durable, and treats a frame with an incomplete one as torn.
+// Damage to any other payload is found when the entry is read, and is reported as a PayloadError.
 // A pack is released only after a durable frame has truncated or replaced all of its entries.
 // Recovery removes the packs that no entry refers to.
 //
@@ -77,7 +82,7 @@
 // # What recovery may conclude
 //
 // A frame is written only after the previous frame is durable. The exceptions are the frame after
-// an unsynced frame (which changes only the commit index) and the parts of one large batch; the
+// an unsynced frame (buffered, or with only a commit index) and the parts of one large batch; the
 // synced field identifies them. A bad frame at offset x is therefore considered torn, and is cut
 // off, only if every valid frame header after it has synced <= x. In that case the bad frame was
 // never reported as durable. Otherwise it was durable and has since been damaged. A segment is
@@ -104,6 +109,7 @@
 // # Locks
 //
 // writeMu serializes writers and guards the active segment's write state; it is held across I/O.
+// Only Sync lets go of it during a sync, and holds syncMu instead, which it takes under writeMu.
 // dirMu guards spares and the names of segments. mu guards the state visible to readers (index,
 // cache, hard state) and is never held across I/O. The lock order is writeMu, dirMu, mu. A reader
 // uses a segment or pack without a lock. If the file is released in the meantime, the read may

@@ -37,8 +37,8 @@ type Options struct {
 	Memory *Memory
 	// Spares is the number of former segments kept for reuse. A negative value keeps none.
 	Spares int
-	// SyncPrepare makes Append prepare the next segment on demand, instead of having a goroutine
-	// prepare it in advance. It is for simulations, which must be deterministic.
+	// SyncPrepare makes the Log start no goroutines: Append prepares the next segment on demand,
+	// and writes a pack after its frame. It is for simulations, which must be deterministic.
 	SyncPrepare bool
 	// Bulk returns the part of a normal entry's data that goes into a pack. n must be a multiple of
 	// 4096. If it is 0 or out of range, or if Bulk is nil, the whole entry goes into a segment.
@@ -99,11 +99,16 @@ type Log struct {
 	partialFrame bool        // a write failed for lack of space and may have left a partial frame at offset end
 	closed       bool        // the last frame on disk has flagClosed
 	cached       bool        // Batch.Cached of the last append
-	header       []byte      // scratch: frame header and descriptors
-	gather       [][]byte    // scratch: the buffers of a write
-	locs         []loc       // scratch: the entries of a frame
-	requested    bool        // the next segment has been requested
-	packer       *packer     // the active pack, or nil
+	buffering    bool        // the append in progress is left for Sync
+	backlog      backlog
+	header       []byte   // scratch: frame header and descriptors
+	gather       [][]byte // scratch: the buffers of a write
+	locs         []loc    // scratch: the entries of a frame
+	requested    bool     // the next segment has been requested
+	packer       *packer  // the active pack, or nil
+
+	flushMu sync.Mutex // serializes Sync, so that a second caller does not hold up appends
+	syncMu  sync.Mutex // held while the active segment and pack are synced
 
 	randMu sync.Mutex // serializes Options.Rand; dirMu may be held for too long
 
@@ -174,13 +179,12 @@ func Open(fsys vfs.FS, dir string, opts Options) (*Log, error) {
 	if err := opts.setDefaults(); err != nil {
 		return nil, err
 	}
-	l := &Log{fs: fsys, dir: dir, opts: opts, packs: make(map[uint64]*pack)}
-	l.cache.limit = opts.CacheBytes
 	if err := vfs.MkdirDurable(fsys, dir); err != nil {
 		return nil, fmt.Errorf("wal: create %s: %w", dir, err)
 	}
-	if err := l.recover(); err != nil {
-		return nil, errors.Join(err, l.closeFiles())
+	l, err := recoverLog(fsys, dir, opts)
+	if err != nil {
+		return nil, err
 	}
 	if !opts.SyncPrepare {
 		l.requests = make(chan uint64, 1)
@@ -229,8 +233,8 @@ func (l *Log) Close() error {
 // writeClosed appends a frame with flagClosed, which proves to the next Open that no earlier frame
 // is torn.
 func (l *Log) writeClosed() error {
-	if l.closed {
-		return l.sync()
+	if err := l.sync(); err != nil || l.closed {
+		return err
 	}
 	l.mu.RLock()
 	f := frame{hard: l.hard, trunc: l.trunc, flags: flagClosed}

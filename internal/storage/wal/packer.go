@@ -29,7 +29,8 @@ type packer struct {
 	file      vfs.File
 	direct    *vfs.Direct // nil if the pack does not support direct I/O
 	end       int64       // end of the payloads, including the pending ones
-	written   int64       // end of the durable payloads
+	written   int64       // end of the payloads in the file
+	synced    int64       // end of the durable payloads
 	allocated int64
 	pending   [][]byte
 }
@@ -47,8 +48,9 @@ func (l *Log) bulkOf(e *raftpb.Entry) (off, n int) {
 	return off, n
 }
 
-// packEntries makes the bulk of f's entries durable in packs, and replaces it with references. If
-// the disk is full, the Log remains usable. writeMu must be held.
+// packEntries assigns the bulk of f's entries to packs, and replaces it with references. The
+// payloads of the last pack stay pending, and are written with the frame. If the disk is full, the
+// Log remains usable. writeMu must be held.
 func (l *Log) packEntries(f *frame) error {
 	for i := range f.whole {
 		e := &f.whole[i]
@@ -69,7 +71,15 @@ func (l *Log) packEntries(f *frame) error {
 		f.entries[i].Data = slices.Concat(ref.encode(), e.Data[:at], e.Data[at+n:])
 		f.bulks = append(f.bulks, bulk{e.Index, ref.pack, ref.off, uint16(n / pageBytes)})
 	}
-	return l.flushPack()
+	return nil
+}
+
+// dropPending forgets the payloads of an append that failed before it wrote them.
+func (l *Log) dropPending() {
+	if p := l.packer; p != nil {
+		clear(p.pending)
+		p.pending, p.end = p.pending[:0], p.written
+	}
 }
 
 // makePackRoom ensures that there is an active pack with room for n bytes.
@@ -77,7 +87,10 @@ func (l *Log) makePackRoom(n int64) error {
 	if l.packer != nil && l.packer.end+n <= l.opts.SegmentBytes {
 		return nil
 	}
-	if err := l.flushPack(); err != nil {
+	if _, err := l.beginPackWrite(l.synced == l.end)(); err != nil {
+		return err
+	}
+	if err := l.sync(); err != nil {
 		return err
 	}
 	l.sealPack()
@@ -99,41 +112,53 @@ func (l *Log) makePackRoom(n int64) error {
 	return nil
 }
 
-// flushPack makes the pending payloads durable.
-func (l *Log) flushPack() error {
+// beginPackWrite starts to write the pending payloads, and makes them durable on request, which
+// requires that no Sync is running. The result must be called, and returns their size.
+func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 	p := l.packer
 	if p == nil || len(p.pending) == 0 {
-		return nil
+		return func() (int64, error) { return 0, nil }
 	}
-	n := p.end - p.written
 	cached := l.cached || l.bufferedBytesLeft.Load() > 0 ||
 		l.opts.CacheBulk != nil && l.opts.CacheBulk()
-	err := p.allocate(l.opts.SegmentBytes)
-	if err == nil {
-		err = p.write(cached)
+	write := func() error {
+		if err := p.allocate(l.opts.SegmentBytes); err != nil {
+			return err
+		}
+		return p.write(cached, durable)
 	}
-	clear(p.pending)
-	p.pending = p.pending[:0]
-	if err != nil {
-		return l.abandonPack(fmt.Errorf("write %d bytes to %s: %w", n, l.PackPath(p.id), err))
+	if durable {
+		write = l.alongside(write)
 	}
-	p.written = p.end
-	l.bufferedBytesLeft.Add(-n)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	l.packs[p.id].size = max(p.allocated, p.end)
-	l.stats.AppendedBytes += uint64(n)
-	return nil
+	return func() (int64, error) {
+		n := p.end - p.written
+		if err := write(); err != nil {
+			return 0, l.abandonPack(fmt.Errorf("write %d bytes to %s: %w", n, l.PackPath(p.id), err))
+		}
+		if p.written = p.end; durable {
+			p.synced = p.end
+		}
+		l.dropPending()
+		l.bufferedBytesLeft.Add(-n)
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		l.packs[p.id].size = max(p.allocated, p.end)
+		l.stats.AppendedBytes += uint64(n)
+		return n, nil
+	}
 }
 
 // abandonPack ends the active pack after a failed write, because a retry would overwrite whatever
 // that write has left. It returns the error for Append.
 func (l *Log) abandonPack(cause error) error {
 	p := l.packer
-	l.sealPack()
 	if !isFull(cause) {
 		return l.fail(cause)
 	}
+	if err := l.sync(); err != nil {
+		return err
+	}
+	l.sealPack()
 	if p.written > 0 {
 		return cause
 	}
@@ -169,9 +194,9 @@ func (p *packer) allocate(limit int64) error {
 	return nil
 }
 
-// write writes the pending payloads and syncs them.
-func (p *packer) write(cached bool) error {
-	if !cached && p.direct != nil {
+// write writes the pending payloads, and syncs the pack if durable is set.
+func (p *packer) write(cached, durable bool) error {
+	if durable && !cached && p.direct != nil && p.synced == p.written {
 		_, err := p.direct.WriteVSync(p.pending, p.written)
 		if !errors.Is(err, vfs.ErrNotDirect) {
 			return err
@@ -187,6 +212,9 @@ func (p *packer) write(cached bool) error {
 			}
 			off += int64(len(piece))
 		}
+	}
+	if !durable {
+		return nil
 	}
 	return p.file.Sync()
 }

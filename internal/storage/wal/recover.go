@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"path"
 	"slices"
+
+	"holdfast/internal/storage/vfs"
 )
 
 // recovery rebuilds a Log from its directory. The package documentation explains what it may
@@ -14,7 +16,26 @@ type recovery struct {
 	ends      []int64     // for each segment, the offset at which its intact frames end
 	tail      int         // position in segs of the last non-empty segment, or -1
 	last      frameHeader // header of the last intact frame
+	packed    []int64     // offsets of the frames with bulk in the segment at tail
 	lastKnown bool        // whether Log.last is known; false while the entries that determine it lie before the oldest segment
+}
+
+// errCut means that recovery has removed a frame, and must start again.
+var errCut = errors.New("wal: a frame was written without its payload")
+
+// recoverLog returns the Log in dir, ready for writing.
+func recoverLog(fsys vfs.FS, dir string, opts Options) (*Log, error) {
+	for {
+		l := &Log{fs: fsys, dir: dir, opts: opts, packs: make(map[uint64]*pack)}
+		l.cache.limit = opts.CacheBytes
+		err := l.recover()
+		if err == nil {
+			return l, nil
+		}
+		if closeErr := l.closeFiles(); closeErr != nil || !errors.Is(err, errCut) {
+			return nil, errors.Join(err, closeErr)
+		}
+	}
 }
 
 // recover loads the contents of the directory and prepares the Log for writing.
@@ -33,6 +54,9 @@ func (l *Log) recover() error {
 		return err
 	}
 	if err := r.checkState(); err != nil {
+		return err
+	}
+	if err := r.checkPayloads(); err != nil {
 		return err
 	}
 	if err := r.startWriting(); err != nil {
@@ -154,6 +178,12 @@ func (r *recovery) scan(i int) error {
 		}
 		if err := r.apply(seg, &h, ds); err != nil {
 			return err
+		}
+		if r.tail != i {
+			r.packed = nil
+		}
+		if slices.ContainsFunc(ds, func(d descriptor) bool { return d.pages > 0 }) {
+			r.packed = append(r.packed, off)
 		}
 		r.tail, r.last = i, h
 		off += h.length
@@ -287,6 +317,57 @@ func (r *recovery) checkState() error {
 		break
 	}
 	return nil
+}
+
+// checkPayloads verifies the payloads that no frame proves durable, and makes them durable. A frame
+// whose payload is incomplete is torn. checkPayloads erases it and returns errCut.
+func (r *recovery) checkPayloads() error {
+	if r.tail < 0 || len(r.segs[r.tail].locs) == 0 {
+		return nil
+	}
+	seg := r.segs[r.tail]
+	var unproven bulks
+	for _, b := range r.bulks[r.bulks.search(seg.first):] {
+		off := int64(seg.locs[b.index-seg.first].off)
+		if off < r.last.synced {
+			continue
+		}
+		_, err := r.Entries(b.index, b.index+1, 0)
+		if _, torn := errors.AsType[*PayloadError](err); torn {
+			next, _ := slices.BinarySearch(r.packed, off)
+			if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, r.packed[next-1]); err != nil {
+				return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
+			}
+			return errCut
+		}
+		if err != nil {
+			return err
+		}
+		unproven = append(unproven, b)
+	}
+	for i, b := range unproven {
+		if err := r.rewritePayload(b, i+1 == len(unproven) || unproven[i+1].pack != b.pack); err != nil {
+			return fmt.Errorf("wal: rewrite the end of %s: %w", r.PackPath(b.pack), err)
+		}
+	}
+	return nil
+}
+
+// rewritePayload rewrites a payload for the same reason as rewrite, and syncs its pack on request.
+func (r *recovery) rewritePayload(b bulk, sync bool) error {
+	f, err := r.fs.Open(r.PackPath(b.pack))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	payload := make([]byte, int(b.pages)*pageBytes)
+	if n, err := f.ReadAt(payload, int64(b.off)); n < len(payload) {
+		return err
+	}
+	if _, err := f.WriteAt(payload, int64(b.off)); err != nil || !sync {
+		return err
+	}
+	return f.Sync()
 }
 
 // startWriting makes the recovered data durable and activates the last non-empty segment. Any later

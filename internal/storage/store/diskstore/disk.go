@@ -32,6 +32,9 @@ type Options struct {
 	// Caches is called before each large write, and reports whether clients may read the data soon.
 	// If it is nil, they may.
 	Caches func() bool
+	// BeforeFlush, if not nil, is called before metadata is written to disk, after the batches
+	// concerned were committed. An error stops the store.
+	BeforeFlush func() error
 	// abandoned is true while metadata writes have stopped waiting for space because Refused
 	// returned an error.
 	abandoned *atomic.Bool

@@ -18,6 +18,8 @@ type manifestFS struct {
 	vfs.FS
 	d      *database
 	frozen atomic.Bool
+	// beforeFlush is Options.BeforeFlush.
+	beforeFlush func() error
 }
 
 // isManifest reports whether a file is a manifest or a marker that names the current manifest.
@@ -47,6 +49,11 @@ func (m *manifestFS) freeze(err error) {
 }
 
 func (m *manifestFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	if m.beforeFlush != nil && strings.HasSuffix(name, ".sst") {
+		if err := m.beforeFlush(); err != nil {
+			m.freeze(err)
+		}
+	}
 	if !m.isManifest(name) {
 		return m.FS.Create(name, category)
 	}

@@ -204,7 +204,7 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 	}
 	defer runtime.KeepAlive(cache) // until Pebble has its own reference
 	o := &pebble.Options{
-		FS:                    &manifestFS{FS: m.fs, d: d},
+		FS:                    &manifestFS{FS: m.fs, d: d, beforeFlush: m.opt.BeforeFlush},
 		Cache:                 cache.blocks,
 		DisableWAL:            true, // the Raft log is the WAL
 		FormatMajorVersion:    formatVersion,

@@ -1,0 +1,153 @@
+package wal
+
+import (
+	"cmp"
+	"fmt"
+	"sync/atomic"
+	"time"
+)
+
+// The limits of the data that buffered appends leave for Sync. An append beyond them waits for the
+// disk, so a slow or hung disk is noticed, and a power failure costs a bounded amount.
+const (
+	MaxBacklogBytes = 8 << 20
+	MaxBacklogAge   = 100 * time.Millisecond
+)
+
+// backlog tracks the buffered appends that are not durable yet. It changes under Log.writeMu.
+type backlog struct {
+	// written counts the bytes of all buffered appends, and synced those that are durable.
+	written, synced atomic.Int64
+	// since is no later than the oldest append that is not durable.
+	since time.Time
+}
+
+func (b *backlog) bytes() int64 { return b.written.Load() - b.synced.Load() }
+
+func (b *backlog) add(n int64, now time.Time) {
+	if b.bytes() == 0 {
+		b.since = now
+	}
+	b.written.Add(n)
+}
+
+func (b *backlog) full(now time.Time) bool {
+	n := b.bytes()
+	return n >= MaxBacklogBytes || n > 0 && now.Sub(b.since) >= MaxBacklogAge
+}
+
+// Backlog returns two positions that never decrease. Everything appended before the call is durable
+// once synced has reached the value that written has now. Backlog does not wait for the disk.
+func (l *Log) Backlog() (written, synced int64) {
+	synced = l.backlog.synced.Load()
+	return l.backlog.written.Load(), synced
+}
+
+// Sync makes the entries of all earlier appends durable. Buffered appends continue meanwhile. If
+// there is nothing to do, Sync succeeds even on a Log that is closed or has failed.
+func (l *Log) Sync() error {
+	want := l.backlog.written.Load()
+	done := func() bool { return l.backlog.synced.Load() >= want }
+	if done() {
+		return nil
+	}
+	l.flushMu.Lock()
+	defer l.flushMu.Unlock()
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if done() {
+		return nil
+	}
+	u, start := l.unsynced(), l.opts.Now()
+	l.syncMu.Lock()
+	l.writeMu.Unlock()
+	err := l.syncFiles(u)
+	l.syncMu.Unlock()
+	l.writeMu.Lock()
+	if err == nil {
+		l.recordSync(u, start)
+	}
+	return err
+}
+
+// unsynced describes what a sync covers.
+type unsynced struct {
+	seg     *segment
+	end     int64
+	pack    *packer // nil if the active pack is durable
+	packEnd int64
+	written int64 // see backlog
+}
+
+// unsynced returns what a sync that begins now covers. writeMu must be held.
+func (l *Log) unsynced() unsynced {
+	u := unsynced{seg: l.active, end: l.end, written: l.backlog.written.Load()}
+	if p := l.packer; p != nil && p.synced < p.written {
+		u.pack, u.packEnd = p, p.written
+	}
+	return u
+}
+
+// sync makes the active segment and pack durable. writeMu is held.
+func (l *Log) sync() error {
+	u := l.unsynced()
+	if l.synced == l.end && u.pack == nil {
+		return nil
+	}
+	start := l.opts.Now()
+	l.syncMu.Lock()
+	defer l.syncMu.Unlock()
+	if err := l.syncFiles(u); err != nil {
+		return err
+	}
+	l.recordSync(u, start)
+	return nil
+}
+
+// syncFiles syncs the files of u. syncMu must be held, because the kernel reports a failed write to
+// only one of two concurrent syncs.
+func (l *Log) syncFiles(u unsynced) error {
+	if err := l.Err(); err != nil {
+		return err
+	}
+	packErr := func() error { return nil }
+	if u.pack != nil {
+		packErr = l.alongside(u.pack.file.Sync)
+	}
+	if err := cmp.Or(u.seg.file.Sync(), packErr()); err != nil {
+		return l.fail(fmt.Errorf("sync %s or its pack: %w", u.seg.name, err))
+	}
+	return nil
+}
+
+// alongside starts f, and returns a function that waits for its result and must be called once. In
+// a simulation f runs only then, which is the order that recovery has to cope with.
+func (l *Log) alongside(f func() error) (wait func() error) {
+	if l.opts.SyncPrepare {
+		return f
+	}
+	result := make(chan error, 1)
+	go func() { result <- f() }()
+	return func() error { return <-result }
+}
+
+// recordSync records that u is durable after a sync that began at the given time. writeMu must be
+// held.
+func (l *Log) recordSync(u unsynced, start time.Time) {
+	took := l.opts.Now().Sub(start)
+	if u.seg == l.active {
+		l.synced = max(l.synced, u.end)
+	}
+	if u.pack != nil {
+		u.pack.synced = max(u.pack.synced, u.packEnd)
+	}
+	if u.written > l.backlog.synced.Load() {
+		l.backlog.synced.Store(u.written)
+		l.backlog.since = start
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.stats.Syncs++
+	l.stats.LastSync = took
+	l.stats.SlowestSync = max(l.stats.SlowestSync, took)
+}

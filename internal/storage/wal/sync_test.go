@@ -1,0 +1,129 @@
+package wal
+
+import (
+	"bytes"
+	"sync"
+	"testing"
+	"time"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/vfs/simdisk"
+)
+
+func bufferedEntry(index uint64, size int) Batch {
+	return Batch{Entries: []raftpb.Entry{{Index: index, Term: 1, Data: bytes.Repeat([]byte{byte(index)}, size)}}, Buffered: true}
+}
+
+// TestBufferedAppendsThroughCrashes checks that a crash of the process loses nothing, and that a
+// power failure leaves a readable prefix with everything that was synced.
+func TestBufferedAppendsThroughCrashes(t *testing.T) {
+	lost := 0
+	for seed := range uint64(100) {
+		disk, rng, opts := simdisk.New(seed), newRand(seed), packOptions()
+		disk.SetTornSectors(false)
+		opts.Rand, opts.SegmentBytes, opts.Now = rng.Uint64, 64<<10, func() time.Time { return time.Time{} }
+		var last, synced uint64
+		for range 8 {
+			l, err := Open(disk, "/log", opts)
+			must(t, err)
+			if got := l.LastIndex(); got < synced || got > last {
+				t.Fatalf("seed %d: the log ends at %d, want %d to %d", seed, got, synced, last)
+			} else if got < last {
+				lost++
+			}
+			last, synced = l.LastIndex(), l.LastIndex()
+			for index := uint64(1); index <= last; index++ {
+				if got, err := l.Entries(index, index+1, 0); err != nil || got[0].Data[0] != byte(index) {
+					t.Fatalf("seed %d: entry %d: %v", seed, index, err)
+				}
+			}
+			for range rng.IntN(8) {
+				last++
+				b := bufferedEntry(last, []int{50, 3000, packedBytes}[rng.IntN(3)])
+				b.Buffered = rng.IntN(6) > 0
+				must(t, l.Append(b))
+				if rng.IntN(6) == 0 {
+					must(t, l.Sync())
+					synced = last
+				} else if !b.Buffered {
+					synced = last
+				}
+			}
+			if rng.IntN(3) == 0 {
+				synced = last // only the process ends
+			} else {
+				disk.Crash()
+			}
+		}
+	}
+	if lost == 0 {
+		t.Error("no entry was ever buffered")
+	}
+}
+
+func TestBacklogIsBounded(t *testing.T) {
+	var now time.Time
+	l, err := Open(simdisk.New(1), "/log", Options{SyncPrepare: true, Now: func() time.Time { return now }})
+	must(t, err)
+	defer l.Close()
+	backlog := func(b Batch) int64 {
+		must(t, l.Append(b))
+		written, synced := l.Backlog()
+		return written - synced
+	}
+	for i, step := range []struct {
+		what     string
+		size     int
+		after    time.Duration
+		term     uint64
+		buffered bool
+	}{
+		{"a small entry", 10, 0, 0, true},
+		{"one after a pause", 10, MaxBacklogAge, 0, false},
+		{"one that fills the backlog", MaxBacklogBytes, 0, 0, true},
+		{"the next", 10, 0, 0, false},
+		{"one in a new term", 10, 0, 2, false},
+	} {
+		now = now.Add(step.after)
+		b := bufferedEntry(uint64(i+1), step.size)
+		b.HardState.Term = step.term
+		if got := backlog(b) > 0; got != step.buffered {
+			t.Errorf("%s: buffered = %v", step.what, got)
+		}
+	}
+}
+
+// TestSyncDuringAppends is for the race detector, and crosses the ends of segments and packs.
+func TestSyncDuringAppends(t *testing.T) {
+	opts := Options{SegmentBytes: 64 << 10, Bulk: testBulk}
+	dir := t.TempDir()
+	l, err := Open(vfs.OS(), dir, opts)
+	must(t, err)
+	const entries = 100
+	var wg sync.WaitGroup
+	for range 2 {
+		wg.Go(func() {
+			for l.LastIndex() < entries && l.Err() == nil {
+				if err := l.Sync(); err != nil {
+					t.Error(err)
+				}
+				time.Sleep(50 * time.Microsecond)
+			}
+		})
+	}
+	for index := uint64(1); index <= entries; index++ {
+		b := bufferedEntry(index, []int{3000, packedBytes}[index%2])
+		b.Buffered = index%7 > 0
+		must(t, l.Append(b))
+	}
+	wg.Wait()
+	must(t, l.Close())
+	l, err = Open(vfs.OS(), dir, opts)
+	must(t, err)
+	defer l.Close()
+	if got, err := l.Entries(1, entries+1, 1<<30); err != nil || len(got) != entries {
+		t.Errorf("%d entries: %v", len(got), err)
+	}
+}
