@@ -158,6 +158,9 @@ func printStatus(o *options, s api.Status) error {
 		for _, text := range offsiteSummary(&s.Volumes[i]) {
 			fmt.Fprintln(o.out, text)
 		}
+		if v := &s.Volumes[i]; v.Durability != "" {
+			fmt.Fprintf(o.out, "Volume %s has durability %s.\n", v.Name, durabilityText(v))
+		}
 		if text := scrubSummary(&s.Volumes[i]); text != "" {
 			fmt.Fprintln(o.out, text)
 		}

@@ -236,6 +236,11 @@ func printVolume(o *options, v *api.Volume) error {
 		line("failback", failbackText(spec))
 	}
 	line("client state", fmt.Sprintf("at most %v of memory", spec.ClientMemory()))
+	if v.Status != nil {
+		line("durability", durabilityText(v.Status))
+	} else {
+		line("durability", spec.DurabilityMode())
+	}
 	line("delegations", spec.DelegationMode())
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
 	line("rates", ratesText(spec))
@@ -268,6 +273,21 @@ func printVolume(o *options, v *api.Volume) error {
 		return err
 	}
 	return printParts(o, v)
+}
+
+// durabilityText describes the durability that is in effect.
+func durabilityText(v *api.VolumeStatus) string {
+	text := config.DurabilityDisk
+	if v.Durability != "" {
+		text = v.Durability + ": " + config.MemoryRisk
+		if v.Serving && !v.Buffering {
+			text += "; for now, with too few healthy copies or changing members, writes wait for the disks"
+		}
+	}
+	if v.Losses > 0 {
+		text += fmt.Sprintf("; power failures that may have cost writes so far: %d", v.Losses)
+	}
+	return text
 }
 
 func ratesText(spec *config.VolumeSpec) string {

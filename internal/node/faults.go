@@ -35,6 +35,8 @@ func (n *Node) dataLossFaults(st *replica.Status) []api.Fault {
 	switch {
 	case st.Ahead:
 		return []api.Fault{n.fault(api.FaultAhead, "")}
+	case st.PowerLost:
+		return []api.Fault{n.fault(api.FaultPowerLost, "")}
 	case st.RolledBack:
 		return []api.Fault{n.fault(api.FaultRolledBack, "")}
 	case st.Role == replica.RoleBlank || st.Recovering:

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/backing"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/core"
@@ -100,6 +101,9 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 	vs := api.VolumeStatus{
 		Name: v.Spec.Name, ID: v.ID, Address: v.Spec.MountAddr().String(), Copies: v.Spec.Copies, Prefer: v.Spec.Prefer,
 		SizeBytes: uint64(v.Spec.Size), Exports: []string{}, Safety: api.SafetyDown, Group: v.Spec.Group, Disk: v.Spec.Disk,
+	}
+	if v.Spec.Durability == config.DurabilityMemory {
+		vs.Durability = config.DurabilityMemory
 	}
 	for _, at := range v.Spec.MountAddrs() {
 		vs.Addresses = append(vs.Addresses, api.AddressStatus{Address: at.String()})

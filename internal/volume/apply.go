@@ -57,6 +57,9 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 	if err == nil {
 		err = tx.publish()
 	}
+	if err == nil && e.Kind == EntryLoss {
+		err = v.loadPrograms()
+	}
 	if err != nil {
 		return nil, v.reportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err), true)
 	}
@@ -119,6 +122,9 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 		return nil, tx.applySeals(e.Payload)
 	case EntryRestored:
 		return nil, tx.applyRestored(e)
+	case EntryLoss:
+		tx.applyLoss()
+		return nil, nil
 	case EntryDataset:
 		return tx.applyCommand(e.Payload).reply(), nil
 	case EntryReceive:

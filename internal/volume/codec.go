@@ -56,12 +56,14 @@ type state struct {
 	version    uint32 // cluster version
 	used       uint64 // space charged for the inodes and their versions
 	limit      uint64 // limit on used; 0 means none
+	losses     uint32 // number of applied EntryLoss
 }
 
+// stateBytes is the size of a state record without losses, which is stored only if it is not 0.
 const stateBytes = 60
 
 func (s *state) encode() []byte {
-	b := make([]byte, 0, stateBytes)
+	b := make([]byte, 0, stateBytes+4)
 	b = binary.BigEndian.AppendUint64(b, s.applied)
 	b = binary.BigEndian.AppendUint64(b, uint64(s.lastTime))
 	b = binary.BigEndian.AppendUint64(b, uint64(s.nextIno))
@@ -69,7 +71,11 @@ func (s *state) encode() []byte {
 	b = binary.BigEndian.AppendUint64(b, s.nextClient)
 	b = binary.BigEndian.AppendUint32(b, s.version)
 	b = binary.BigEndian.AppendUint64(b, s.used)
-	return binary.BigEndian.AppendUint64(b, s.limit)
+	b = binary.BigEndian.AppendUint64(b, s.limit)
+	if s.losses > 0 {
+		b = binary.BigEndian.AppendUint32(b, s.losses)
+	}
+	return b
 }
 
 func errTooOld(version uint32) error {
@@ -77,7 +83,7 @@ func errTooOld(version uint32) error {
 }
 
 func decodeState(b []byte) (state, error) {
-	if len(b) != stateBytes {
+	if len(b) != stateBytes && len(b) != stateBytes+4 {
 		return state{}, fmt.Errorf("%w: state record of %d bytes", errCorrupt, len(b))
 	}
 	s := state{
@@ -89,6 +95,9 @@ func decodeState(b []byte) (state, error) {
 		version:    binary.BigEndian.Uint32(b[40:]),
 		used:       binary.BigEndian.Uint64(b[44:]),
 		limit:      binary.BigEndian.Uint64(b[52:]),
+	}
+	if len(b) > stateBytes {
+		s.losses = binary.BigEndian.Uint32(b[stateBytes:])
 	}
 	if s.version > clusterversion.Newest {
 		return state{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.version, clusterversion.Newest)

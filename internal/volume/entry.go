@@ -35,6 +35,9 @@ const (
 	// one after another while Volume.HasWork is true. The reply is for Outcome, and is a refusal if
 	// nothing could be done for now.
 	EntryWork EntryKind = 15
+	// EntryLoss says that acknowledged entries may be missing before it (Tx.applyLoss). It has no
+	// payload.
+	EntryLoss EntryKind = 20
 )
 
 // Entry is one command in the log: a header, followed by the payload.

@@ -9,8 +9,8 @@ import (
 	"holdfast/internal/volume/content"
 )
 
-// Inode returns an inode as clients see it, or ErrStale if there is none (gen 0 matches any
-// generation).
+// Inode returns an inode as clients see it, or ErrStale if there is none. gen is the result of
+// Generation, or 0 to match any.
 func (tx *Tx) Inode(ino Ino, gen uint32) (*Inode, Errno) {
 	if ino.isVirtual() {
 		return tx.virtualInode(ino, gen)
@@ -24,7 +24,7 @@ func (tx *Tx) Inode(ino Ino, gen uint32) (*Inode, Errno) {
 			return nil, cmp.Or(tx.recordsErrno(), ErrStale)
 		}
 	}
-	if n.remnant || gen != 0 && gen != n.Gen {
+	if n.remnant || gen != 0 && gen != tx.Generation(n) {
 		return nil, ErrStale
 	}
 	return n, OK

@@ -64,7 +64,7 @@ func (tx *Tx) Read(n *Inode, off uint64, buf []byte) (count int, eof bool, errno
 			return 0, false, ErrIO
 		}
 		tx.blocks.Missing = tx.v.missing.Load()
-		if n, errno = tx.Inode(n.Ino, n.Gen); errno != OK {
+		if n, errno = tx.Inode(n.Ino, tx.Generation(n)); errno != OK {
 			return 0, false, errno
 		}
 		count, eof, faults, errno = tx.read(n, off, buf)

@@ -82,6 +82,7 @@ var txPool = sync.Pool{New: func() any { return new(Tx) }}
 func (v *Volume) readTx(now int64) *Tx {
 	tx := txPool.Get().(*Tx)
 	tx.v, tx.index, tx.now = v, v.state.applied, cmp.Or(now, v.state.lastTime)
+	tx.state.losses = v.state.losses
 	if v.valid {
 		tx.readFrom(v.store)
 	} else {

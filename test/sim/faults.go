@@ -95,6 +95,9 @@ type Faults struct {
 	EagerCheckpoints bool
 	// KeepClients lets clients reach a node that is isolated from the other nodes.
 	KeepClients bool
+	// Memory gives the volume the durability "memory". Blackout ends such a run with a power
+	// failure of the majority.
+	Memory, Blackout bool
 	// RetainBytes is the amount of log kept for lagging replicas. A small value causes many
 	// snapshots.
 	RetainBytes int64
@@ -252,8 +255,11 @@ func (f *fault) down(n *node) {
 	if f.kind == faultCrashAll {
 		nodes = w.nodes
 	}
+	if w.faults.Memory && f.kind == faultCrash && f.rng.chance(0.7) && f.worstCasePowerLoss(n) {
+		return
+	}
 	for _, n := range nodes {
-		if f.kind == faultKill {
+		if f.kind == faultKill || w.faults.Memory && f.kind == faultCrashAll || !w.mayLosePower(n) {
 			if n.up != nil {
 				n.stop()
 			}

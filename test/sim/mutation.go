@@ -109,6 +109,12 @@ const (
 	KeepOrphans
 	// NeverLogOpens leaves opens in the leader's memory however long they last.
 	NeverLogOpens
+	// ForgetPowerLoss lets a node that has lost buffered entries vote as if it had them.
+	ForgetPowerLoss
+	// StoreAheadOfLog changes objects before the entries that change them are durable.
+	StoreAheadOfLog
+	// HideLoss continues after a blackout without telling the volume.
+	HideLoss
 	mutations
 )
 
@@ -116,7 +122,8 @@ func (m Mutation) String() string {
 	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "ask-nobody", "endless-logs", "grow-on-full-disk", "no-ballast",
 		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
 		"forget-versions", "skip-reclaim", "miscount-usage",
-		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens"}
+		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
+		"forget-power-loss", "store-ahead-of-log", "hide-loss"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -265,6 +272,11 @@ func (m Mutation) faults() *Faults {
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1
 	case LoseOpens, KeepOrphans, NeverLogOpens:
 		f.Interval = time.Second // they need no faults
+	case ForgetPowerLoss:
+		f.Interval, f.AtLeader, f.Memory = 400*time.Millisecond, 0.01, true
+		f.Weights[faultCrash] = 1
+	case StoreAheadOfLog, HideLoss:
+		f.Interval, f.Memory, f.Blackout = time.Second, true, true
 	case LoseFile:
 		f.Interval, f.Weights[faultInodes] = 100*time.Millisecond, 1
 	case LeadWithoutDisk:

@@ -43,6 +43,7 @@ type node struct {
 	id    uint64
 	rng   stream
 	disks uint64 // number of disks that it has had
+	boots int    // number of power failures
 	disk  *simdisk.Disk
 	store *simStore
 	// shared is the disk, if other volumes share it.
@@ -141,6 +142,8 @@ type serverProcess struct {
 	started         int64
 	manual          *replica.Manual
 	log             *wal.Log
+	proven          uint64 // the last index of the log before its latest write
+	ahead           *store.WriteAhead
 	volume          *volume.Volume
 	gate            *gateway.Gateway
 	nfs4            *nfs4.Program
@@ -273,6 +276,7 @@ func (l *serverProcess) begin() (err error) {
 	p4 := n.w.nfs4Server()
 	programs := n.w.programs(p4)
 	l.nfs4 = p4
+	n.store.MayFlush = nil
 	if err := n.w.format(n.store); err != nil {
 		return err
 	}
@@ -281,7 +285,7 @@ func (l *serverProcess) begin() (err error) {
 	if n.w.cfg.Mutation == OverwriteHeldPack {
 		packs = releasedPacks{packs}
 	}
-	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: n.store, Packs: packs, Programs: n.w.mutate(programs), OnDamage: l.metDamage})
+	l.volume, err = volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: l.writeAhead(), Packs: packs, Programs: n.w.mutate(programs), OnDamage: l.metDamage})
 	if err != nil {
 		return err
 	}
@@ -352,6 +356,7 @@ func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
 	l.manual, err = replica.NewManual(n.clock(), replica.Config{
 		ID: replica.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
 		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet, Incomplete: l.incomplete,
+		MayBuffer: volume.MayBuffer, LossEntry: l.lossEntry, Boot: n.boot(),
 		CheckpointBytes: 64 << 10, RetainBytes: retain, RetainMaxBytes: 2 * retain, MaxEntryBytes: 30 << 10,
 		MessageBytes: 16 << 10, InflightBytes: 128 << 10, ApplyBytes: 64 << 10, DiskTimeout: n.w.cfg.Mutation.diskTimeout(),
 	}, l.rng.Uint64())
@@ -359,6 +364,7 @@ func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
 		return err
 	}
 	n.fresh = false // package node records this durably before the replica runs
+	l.manual.Core.SetBuffering(n.clock(), n.w.faults.Memory)
 	if n.w.cfg.Mutation == WitnessAhead {
 		l.manual.Core.LetWitnessesRunAhead()
 	}
@@ -465,6 +471,8 @@ func (l *serverProcess) dispatch() {
 		case replica.LeaderReady:
 			l.open = true
 			l.w.oracle.leads(l.n.id, e.Term)
+		case replica.MayHaveLost:
+			l.mayHaveLost()
 		case replica.LeaderLost:
 			l.open, l.pending = false, nil
 			l.turns.Drop()
@@ -486,6 +494,9 @@ func (l *serverProcess) dispatch() {
 	}
 	for _, w := range out.Snapshots {
 		l.sendSnapshot(w)
+	}
+	if out.Flush {
+		l.flush()
 	}
 	if out.StopInstall {
 		l.w.after(0, l.stopInstall)
@@ -560,6 +571,7 @@ func (n *node) crash() {
 		n.interrupt(l)
 	}
 	n.w.note("crash", n.id)
+	n.boots++
 	n.disk.Crash()
 	n.store.Crash(n.rng.Rand)
 	n.pausedUntil = 0

@@ -13,7 +13,7 @@ import (
 func (n *node) snapshotDisk() {
 	w := n.w
 	rng := w.stream("set back", n.id, uint64(n.starts))
-	if w.cfg.Kind != Fixed || n.lost || n.bad() || n.marked || n.armed > 0 || !rng.chance(cmp.Or(w.faults.Rollback, 0.03)) || slices.Contains(w.cfg.Off, faultRollback.String()) {
+	if w.cfg.Kind != Fixed || w.faults.Memory || n.lost || n.bad() || n.marked || n.armed > 0 || !rng.chance(cmp.Or(w.faults.Rollback, 0.03)) || slices.Contains(w.cfg.Off, faultRollback.String()) {
 		return
 	}
 	old := disk{n.disk.Copy(rng.Uint64()), newStore(w, n.rng)}

@@ -120,7 +120,7 @@ func (f *fault) rot(n *node) {
 	w := f.w
 	sealed := n.sealed()
 	if f.rng.chance(0.3) && w.cfg.Mutation != IgnoreDamage {
-		sealed = n.logFiles(".pack") // a pack is durable before the log refers to it
+		sealed = n.provenPacks()
 	}
 	if len(sealed) == 0 {
 		return
@@ -155,6 +155,21 @@ func (n *node) logFiles(suffix string) []string {
 	names = slices.DeleteFunc(names, func(name string) bool { return !strings.HasSuffix(name, suffix) })
 	for i := range names {
 		names[i] = path.Join(dir, names[i])
+	}
+	return names
+}
+
+// provenPacks returns the packs that hold nothing of the log's latest write.
+func (n *node) provenPacks() []string {
+	l := n.up
+	if l == nil || l.log == nil {
+		return nil
+	}
+	names := n.logFiles(".pack")
+	for index := max(l.proven+1, l.log.FirstIndex()); index <= l.log.LastIndex(); index++ {
+		if pack, _, ok := l.log.Locate(index); ok {
+			names = slices.DeleteFunc(names, func(name string) bool { return name == l.log.PackPath(pack) })
+		}
 	}
 	return names
 }

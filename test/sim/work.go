@@ -43,6 +43,9 @@ func (l *serverProcess) writeNext() {
 
 func (l *serverProcess) store(works []core.AppendWork) (err error) {
 	defer l.catch()
+	if i := slices.IndexFunc(works, func(w core.AppendWork) bool { return len(w.Entries) > 0 }); i >= 0 {
+		l.proven = works[i].Entries[0].Index - 1
+	}
 	return l.manual.Append(works)
 }
 

@@ -95,6 +95,8 @@ type Stats struct {
 	Refused       int // calls that found no space on a shared disk
 	FullWaits     int // times that a process waited for space on a shared disk
 	FullStarts    int // starts that used the ballast
+	Flushes       int // of buffered entries
+	Lost          int // times that a blackout cost acknowledged entries
 	Outdated      int // starts that a node refused because its disk was outdated
 	Void          int // runs that ended because too many replicas were corrupt for any guarantee to apply
 	Faults        [faultKinds]int
@@ -138,6 +140,7 @@ type World struct {
 	// ruined lists the nodes that lost their disks, and is nil until then.
 	ruinAfter int64
 	ruined    map[*node]bool
+	dark      bool // a blackout has begun
 	service   watch
 	damagedAt int64  // when a fault last damaged file data
 	intruder  stream // random source for intruders
@@ -189,6 +192,9 @@ func (w *World) init() {
 	cfg := w.cfg
 	if w.cfg.Duration == 0 {
 		w.cfg.Duration = 6 * time.Second
+		if f := cfg.Mutation.faults(); f != nil && f.Blackout {
+			w.cfg.Duration = time.Second // only the end matters
+		}
 	}
 	w.idlePeriods = cfg.Mutation == 0 && cfg.Faults == nil && w.stream("lulls").chance(idleChance)
 	w.administered = cfg.Mutation == 0 && cfg.Faults == nil
@@ -208,6 +214,7 @@ func (w *World) init() {
 	}
 	w.oracle.init(w)
 	w.drawRuin()
+	w.drawMemory()
 	w.drawLease()
 	if w.drawAdministrator(); w.admin != nil || w.faults.Weights[faultObjectRot]+w.faults.Weights[faultMetaRot] > 0 {
 		w.oracle.beginReference()
@@ -410,6 +417,10 @@ func (w *World) settle() {
 	}
 	if w.ruined != nil {
 		w.settleRuined()
+		return
+	}
+	if w.faults.Blackout {
+		w.blackout()
 		return
 	}
 	w.note("settle")

@@ -205,6 +205,9 @@ var examples = []struct {
 	{"replica-rolled-back", func(s *api.Status) {
 		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultRolledBack, Node: "c"}}, ""
 	}, nil, "`holdfast recover main`"},
+	{"replica-rolled-back", func(s *api.Status) {
+		s.Volumes[0].Faults, s.Volumes[0].Leader = []api.Fault{{Kind: api.FaultPowerLost, Node: "c"}}, ""
+	}, nil, "lost power"},
 	{"notify-failed", func(s *api.Status) {
 		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultNotify, Node: "b", Setting: "ops", Detail: "connection refused"}}
 	}, nil, "`holdfast alert test ops`"},

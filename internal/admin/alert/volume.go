@@ -446,18 +446,18 @@ var replicaFilesGone = eachVolume(func(_ *view, v *api.VolumeStatus, found func(
 // rolledBack reports volume replicas, and members of the cluster's Raft group, that were rolled
 // back.
 func rolledBack(s *view, found func(api.Alert)) {
-	eachFault(api.FaultRolledBack, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-		a := api.Alert{
-			Severity: severity(v),
-			Text:     "the copy on node " + f.Node + " was rolled back and is missing data that it acknowledged",
-			Remedy:   "Wait for it to catch up, after which it counts again",
-		}
-		if unserved(v) {
-			a.Severity = api.SeverityDown
-			a.Remedy, a.Detail = s.startMembers(v), "The volume is waiting for a node that may have that data. "+recovery(s, v)
-		}
-		return a
-	})(s, found)
+	missing := func(kind api.FaultKind, what string) {
+		eachFault(kind, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+			a := api.Alert{Severity: severity(v), Text: "the copy on node " + f.Node + what, Remedy: "Wait for it to catch up, after which it counts again"}
+			if unserved(v) {
+				a.Severity = api.SeverityDown
+				a.Remedy, a.Detail = s.startMembers(v), "The volume is waiting for a node that may have that data. "+recovery(s, v)
+			}
+			return a
+		})(s, found)
+	}
+	missing(api.FaultRolledBack, " was rolled back and is missing data that it acknowledged")
+	missing(api.FaultPowerLost, " lost power and may be missing data that it acknowledged from memory")
 	eachNodeFault(api.FaultRolledBack, func(f *api.Fault) api.Alert {
 		return api.Alert{
 			Text:   "node " + f.Node + " was rolled back to an earlier cluster state, so its vote does not count",

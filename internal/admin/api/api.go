@@ -215,6 +215,15 @@ type VolumeStatus struct {
 	Down bool `json:"down,omitempty"`
 	// OneCopy is set if one of two data nodes is lost and only the other has the newest data.
 	OneCopy bool `json:"one_copy,omitempty"`
+	// Durability is memory if the volume is configured so, or if changes that were acknowledged
+	// from memory are not on disk yet. Otherwise it is empty.
+	Durability string `json:"durability,omitempty"`
+	// Buffering is set while the leader acknowledges changes from memory. With durability memory it
+	// still waits for the disks while a copy is missing or the members change.
+	Buffering bool `json:"buffering,omitempty"`
+	// Losses counts the times that the volume continued after most copies had lost power, each of
+	// which may have cost acknowledged changes.
+	Losses uint32 `json:"losses,omitempty"`
 	// UnservedFor is how long the volume has been without a known serving node.
 	UnservedFor time.Duration `json:"unserved_ns,omitempty"`
 	// WaitingFor is the age of the oldest request at a stalled leader, or 0 if the leader responds

@@ -46,6 +46,9 @@ const (
 	// FaultRolledBack means that a replica was rolled back and is missing data that it had
 	// acknowledged.
 	FaultRolledBack FaultKind = "rolled-back"
+	// FaultPowerLost means that a replica lost power while it had acknowledged changes in memory,
+	// and has not caught up since.
+	FaultPowerLost FaultKind = "power-lost"
 	// FaultAhead means that a replica holds acknowledged data that the other replicas lost in a
 	// rollback.
 	FaultAhead FaultKind = "ahead"

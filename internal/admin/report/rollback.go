@@ -17,6 +17,14 @@ func RollbackText(kind replica.EventKind, node string, until func() time.Time) s
 		return fmt.Sprintf("node %s was rolled back to an earlier state, for example from an image of its machine: it does not count until it has recovered the data it acknowledged since then", node)
 	case replica.Diverged:
 		return fmt.Sprintf("node %s has acknowledged data that the other nodes are missing because they were rolled back: it is left unchanged", node)
+	case replica.LostPower:
+		return fmt.Sprintf("node %s went down while it had acknowledged changes in memory: it does not count until it has caught up", node)
+	case replica.MayHaveLost:
+		text := "most copies lost power at once, so acknowledged writes may have been lost"
+		if at := until(); !at.IsZero() {
+			text += " after " + at.Local().Format(time.DateTime)
+		}
+		return text + fmt.Sprintf("; continuing with node %s, which has the most recent data: clients must reopen their files", node)
 	case replica.NoNewerReplica:
 		text := fmt.Sprintf("most nodes were rolled back to an earlier state; continuing with node %s, which has the most recent data", node)
 		if at := until(); !at.IsZero() {

@@ -3,7 +3,10 @@ package clock
 
 import (
 	"math/rand/v2"
+	"os"
 	"strconv"
+	"strings"
+	"sync"
 	"time"
 )
 
@@ -22,3 +25,9 @@ func (System) Random() uint64 { return rand.Uint64() }
 
 // ID returns a random unique identifier.
 func (s System) ID() string { return strconv.FormatUint(s.Random(), 36) }
+
+// Boot returns the kernel's identifier of the machine's current boot, or "" if it cannot be read.
+var Boot = sync.OnceValue(func() string {
+	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
+	return strings.TrimSpace(string(id))
+})

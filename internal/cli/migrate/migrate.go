@@ -76,6 +76,8 @@ type Export struct {
 	Dir string
 	// NFS4Root means that NFSv4 clients mount the export as /.
 	NFS4Root bool
+	// Async means that some clients have the option async.
+	Async bool
 	// CrossMount means that the old server also exported the file systems that are mounted below
 	// Dir.
 	CrossMount bool
@@ -193,7 +195,7 @@ func mergeExports(all []Export) []Export {
 		o.Clients = slices.Concat(o.Clients, e.Clients)
 		o.Remarks = slices.Concat(o.Remarks, e.Remarks)
 		o.Omitted = slices.Concat(o.Omitted, e.Omitted)
-		o.Held, o.NFS4Root = o.Held || e.Held, o.NFS4Root || e.NFS4Root
+		o.Held, o.NFS4Root, o.Async = o.Held || e.Held, o.NFS4Root || e.NFS4Root, o.Async || e.Async
 		if o.Dir != e.Dir {
 			o.Ask("%v exports another directory under the same path", e.Position)
 			o.Held = true

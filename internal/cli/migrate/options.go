@@ -30,6 +30,9 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 		case w == "crossmnt":
 			e.CrossMount = true
 			c.Omit(w, "a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory")
+		case w == "async":
+			e.Async = true
+			c.Omit(w, why)
 		case w == "fsid=0" || w == "fsid=root":
 			e.NFS4Root = true
 		case errors.Is(err, export.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):

@@ -52,6 +52,11 @@ func (v *importedVolume) nfs4Root() *Export {
 	return nil
 }
 
+// wasAsync reports whether the old server acknowledged any client's writes from memory.
+func (v *importedVolume) wasAsync() bool {
+	return slices.ContainsFunc(v.exports, func(e Export) bool { return e.Async })
+}
+
 // complete returns the volume's specification without the held entries.
 func (v *importedVolume) complete() config.VolumeSpec {
 	spec := v.spec.Clone()

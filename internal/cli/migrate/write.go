@@ -154,6 +154,13 @@ func (w *writer) volume(v *importedVolume) {
 	if v.spec.Group == "" && v.spec.Copies == 1 {
 		b.line("    copies: 1")
 	}
+	switch {
+	case !v.wasAsync():
+	case v.spec.Group != "" || v.spec.Copies == 1:
+		b.comment("    ", "durability: memory # like async, once Holdfast keeps several copies; %s", config.MemoryRisk)
+	default:
+		b.comment("    ", "durability: memory # like async; %s", config.MemoryRisk)
+	}
 	b.address(&v.spec.Address)
 	add("listen", v.spec.Listen)
 	if v.spec.NodePort != 0 {

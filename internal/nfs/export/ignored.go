@@ -12,7 +12,7 @@ var ignoredOptions = map[string]string{
 	"sync":             "",
 	"no_subtree_check": "",
 	"subtree_check":    "file handles never give access outside their export",
-	"async":            "every change is on disk on a majority of nodes before it is acknowledged",
+	"async":            "changes are on disk when they are acknowledged, unless the volume has `durability: memory`",
 	"wdelay":           "concurrent writes are stored together",
 	"no_wdelay":        "concurrent writes are stored together, and no write waits for others",
 	"hide":             nestedExportsVisible,

@@ -112,12 +112,12 @@ func (c *call) isExportRoot(o *object) bool {
 // putHandle appends the file handle of n within the export that o belongs to.
 func (c *call) putHandle(o *object, n *volume.Inode) {
 	var buf [volume.HandleBytes]byte
-	c.e.Opaque(c.tx.Handles().Append(buf[:0], volume.Handle{Export: o.h.Export, Ino: n.Ino, Gen: n.Gen}))
+	c.e.Opaque(c.tx.Handles().Append(buf[:0], volume.Handle{Export: o.h.Export, Ino: n.Ino, Gen: c.tx.Generation(n)}))
 }
 
 // latest returns the current version of the inode, or nil if it is gone.
 func (c *call) latest(n *volume.Inode) *volume.Inode {
-	if now, errno := c.tx.Inode(n.Ino, n.Gen); errno == volume.OK {
+	if now, errno := c.tx.Inode(n.Ino, c.tx.Generation(n)); errno == volume.OK {
 		return now
 	}
 	return nil

@@ -158,7 +158,7 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 	case attrType:
 		e.Uint32(uint32(n.Type))
 	case attrChange:
-		e.Uint64(n.Change)
+		e.Uint64(c.tx.ChangeAttr(n))
 	case attrSize:
 		e.Uint64(n.Size)
 	case attrFileID:

@@ -30,7 +30,7 @@ func (c *compound) delegate(g *openState) {
 	if !writes {
 		sid, given = c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
 	} else if n, st := c.tx.Inode(g.n.Ino, 0); st == statusOK { // the inode after this OPEN's changes
-		sid, given = c.p.table.Delegations.DelegateWrite(&c.kv, c.client, n.Ino, handle, n.Change, c.tx.Now())
+		sid, given = c.p.table.Delegations.DelegateWrite(&c.kv, c.client, n.Ino, handle, c.tx.ChangeAttr(n), c.tx.Now())
 	}
 	if !given {
 		c.encodeNoDelegation(o.access)

@@ -76,7 +76,7 @@ func (c *compound) atPseudo(path string) filehandle {
 }
 
 func (c *compound) atInode(n *volume.Inode, rule volume.Rule) filehandle {
-	return filehandle{set: true, rule: rule, h: volume.Handle{Export: rule.Export, Ino: n.Ino, Gen: n.Gen}}
+	return filehandle{set: true, rule: rule, h: volume.Handle{Export: rule.Export, Ino: n.Ino, Gen: c.tx.Generation(n)}}
 }
 
 // childHandle returns the filehandle of n, a directory entry found under the given rule. If n is

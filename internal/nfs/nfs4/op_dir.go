@@ -7,13 +7,13 @@ import (
 // changeInfo appends a change_info4 (RFC 8881 section 3.3.3). It is always atomic, because a
 // compound in apply has exclusive access to the volume.
 func (c *compound) changeInfo(before *volume.Inode) {
-	after := before.Change
+	after := before
 	if n, st := c.tx.Inode(before.Ino, before.Gen); st == statusOK {
-		after = n.Change
+		after = n
 	}
 	c.e.Bool(true)
-	c.e.Uint64(before.Change)
-	c.e.Uint64(after)
+	c.e.Uint64(c.tx.ChangeAttr(before))
+	c.e.Uint64(c.tx.ChangeAttr(after))
 }
 
 // opCreate is CREATE (RFC 8881 section 18.4), which creates all types except regular files.

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"path/filepath"
+	"sync/atomic"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/nfs/nfs4"
@@ -22,8 +23,10 @@ import (
 
 // CopyFiles holds the open files of a volume's replica.
 type CopyFiles struct {
-	dir    string
-	store  store.Store
+	dir   string
+	store store.Store
+	// ahead is store as the volume uses it.
+	ahead  *store.WriteAhead
 	Log    *wal.Log
 	Volume *volume.Volume
 }
@@ -47,6 +50,13 @@ type fileOptions struct {
 
 // open opens the files in dir. The caller must call close even if open fails or panics.
 func (f *CopyFiles) open(dir string, o fileOptions) error {
+	var log atomic.Pointer[wal.Log] // the store's background work starts before the log is open
+	o.store.BeforeFlush = func() error {
+		if l := log.Load(); l != nil {
+			return l.Sync()
+		}
+		return nil
+	}
 	st, err := openStore(dir, o.store)
 	if err != nil {
 		return err
@@ -55,11 +65,13 @@ func (f *CopyFiles) open(dir string, o fileOptions) error {
 	if o.wrap != nil {
 		f.store = o.wrap(st)
 	}
-	o.log.FirstBytes, o.volume.Store = firstSegmentBytes, f.store
+	o.log.FirstBytes = firstSegmentBytes
 	if f.Log, err = wal.Open(vfs.OS(), filepath.Join(dir, "log"), o.log); err != nil {
 		return fmt.Errorf("open its log: %w", err)
 	}
-	o.volume.Packs = f.Log
+	log.Store(f.Log)
+	f.ahead = store.NewWriteAhead(f.store, f.Log)
+	o.volume.Store, o.volume.Packs = f.ahead, f.Log
 	f.Volume, err = volume.Open(o.volume)
 	return err
 }

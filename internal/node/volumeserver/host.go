@@ -89,6 +89,8 @@ type Config struct {
 
 	// The remaining fields do not apply to witnesses.
 
+	// Boot is replica.Config.Boot.
+	Boot      string
 	Network   *address.Host
 	Neighbors *monitor.Neighbors
 	Offsite   *offsite.Host

@@ -21,8 +21,8 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 		others = noTransport{}
 	}
 	r, err := newMember(v, c, s.intake.waiter, replica.Config{
-		Log: learnerLog{s.intake.waiter.Log(s.wal), s.intake}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
-		Reuse: buffers.Put, Incomplete: s.healer.Incomplete,
+		Log: drainingLog{learnerLog{s.intake.waiter.Log(s.wal), s.intake}, s.files.ahead}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
+		Reuse: buffers.Put, Incomplete: s.healer.Incomplete, MayBuffer: volume.MayBuffer, LossEntry: lossEntry, Boot: c.Boot,
 		// The real limit on in-flight requests is enforced by the RPC server, which gives each
 		// address a share.
 		QueueBytes:      2 * int64(c.InflightBytes),
@@ -32,6 +32,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 		return err
 	}
 	s.replica = r
+	s.setDurability(&v.Spec)
 	if c.Transport != nil {
 		link.Group = c.Transport.Join(uint64(v.ID), v.MemberID(s.node.Number), receiver{r.Replica, s.intake})
 		s.group = link.Group

@@ -275,6 +275,7 @@ func (s *Server) Configure(v *cluster.Volume) {
 	s.problems.Note(api.FaultNotInEffect, "the list of exports", s.access.setExports(&v.Spec))
 	spec := v.Spec
 	s.spec.Store(&spec)
+	s.setDurability(&spec)
 	if jobs := s.Offsite(); jobs != nil {
 		jobs.Configure()
 	}

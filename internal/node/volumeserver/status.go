@@ -31,6 +31,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
 	s.describeData(vs)
+	s.describeDurability(vs, st)
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()
 	exports := s.volume.Exports()
 	for i := range exports {

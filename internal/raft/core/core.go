@@ -36,6 +36,12 @@ type Config struct {
 	// last snapshot left out. Such a member campaigns last and is not promoted to voter. The
 	// function is called often and must not block.
 	Incomplete func() bool
+	// MayBuffer reports whether an entry may be acknowledged before it is durable, after
+	// SetBuffering. If it is nil, none may.
+	MayBuffer func(entry []byte) bool
+	// LossEntry, if not nil, returns the first entry of a leader that may be missing acknowledged
+	// entries, because a majority lost power while they were buffered.
+	LossEntry func() []byte
 	// ID is this replica's member ID. It must not be 0.
 	ID uint64
 	// Peers are the members of the group's initial configuration, and must be the same on all
@@ -104,6 +110,7 @@ type Core struct {
 	handover   handover
 	insync     insync
 	pair       pairTracker
+	buffer     buffering
 	reuse      reuse
 	quiet      quiescence
 	outbox     outbox
@@ -145,6 +152,7 @@ func New(now int64, cfg Config) (*Core, error) {
 	c.handover = handover{member: mb, install: &c.install, lease: &c.lease}
 	c.insync = insync{member: mb, lease: &c.lease, handover: &c.handover, gates: make(map[uint64]gate)}
 	c.pair = pairTracker{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory}
+	c.buffer = buffering{member: mb, insync: &c.insync, pair: &c.pair}
 	c.reuse = reuse{member: mb, install: &c.install}
 	c.quiet = quiescence{member: mb, install: &c.install, lease: &c.lease, memory: &c.memory, handover: &c.handover, insync: &c.insync, pair: &c.pair}
 	c.outbox = outbox{
@@ -168,6 +176,10 @@ func New(now int64, cfg Config) (*Core, error) {
 	if err := c.enter(*cfg.Meta, cfg.HardState); err != nil {
 		return nil, err
 	}
+	if cfg.PowerLost {
+		cfg.Logger.Warn("the machine went down while this copy had acknowledged changes in memory; it does not count until it has caught up", "last", c.last)
+		c.event(LostPower, c.state.term)
+	}
 	return c, nil
 }
 
@@ -175,6 +187,7 @@ func New(now int64, cfg Config) (*Core, error) {
 func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 	c.recover = m.Recover
 	c.memory.rolledBack, c.memory.acked = m.RolledBack && m.Recover != 0, maps.Clone(m.Acked)
+	c.memory.powerLost = c.memory.rolledBack && m.PowerLost
 	c.conf, c.confIndex = m.Conf, m.ConfIndex
 	c.insync.shownOut = c.conf.Out
 	c.log.hs, c.log.conf = hs, c.conf.Raft()
@@ -224,7 +237,7 @@ func (c *Core) enter(m durable.Meta, hs raftpb.HardState) error {
 // markStable records that the stable log ends in an entry of term.
 func (c *Core) markStable(term uint64) {
 	if c.recover != 0 && term >= c.recover {
-		c.recover, c.memory.rolledBack = 0, false
+		c.recover, c.memory.rolledBack, c.memory.powerLost = 0, false, false
 	}
 }
 
@@ -275,6 +288,7 @@ func (c *Core) Tick(now int64) {
 		c.blank.onTick()
 		return
 	}
+	c.buffer.onTick()
 	if c.tickQuietly() {
 		return
 	}
@@ -289,8 +303,9 @@ func (c *Core) Tick(now int64) {
 		c.handover.tickRemoved()
 		c.insync.update()
 		c.pair.onTick()
+		c.buffer.endIfUnsafe()
 	} else {
-		c.election.onTick(c.mayLead())
+		c.election.onTick(c.mayCampaign())
 		c.install.onTick()
 	}
 	c.afterStep()
@@ -341,6 +356,7 @@ func (c *Core) admit(m *Message) bool {
 	switch m.Type {
 	case raftpb.MsgApp:
 		c.outbox.sums.learn(m)
+		c.buffer.offered, m.Vote = m.Vote == mayBuffer, 0
 		return !c.memory.contradicts(m)
 	case raftpb.MsgAppResp:
 		if !m.Reject && m.Term == c.state.term {
@@ -426,6 +442,8 @@ func (c *Core) startTerm() {
 	}
 	c.succession.facts.Elected = c.now
 	c.lease.firstOwn = c.last + 1 // the empty entry that Raft has just appended
+	c.buffer.plan = bufferPlan{strict: c.lease.firstOwn, change: c.lease.firstOwn}
+	c.memory.startTerm(c.lease.firstOwn)
 	c.lease.released = false
 	c.lease.end = 0
 	c.handover.transfer = transfer{err: c.handover.err}
@@ -451,8 +469,12 @@ func (c *Core) endTerm() {
 // may campaign, after all others, because it may be the only member with the newest entries. It
 // never serves, and transfers leadership as soon as another member has those entries
 // (handover.tickStandIn).
-func (c *Core) mayLead() bool {
-	return c.rn != nil && c.recover == 0 && !c.install.active && !durable.IsWitness(c.cfg.ID) && !c.pair.waits()
+func (c *Core) mayLead() bool { return c.recover == 0 && c.mayCampaign() }
+
+// mayCampaign is like mayLead, but includes a replica that lost power. It may have the longest log,
+// and wins only if all voters confirm that (memory.admitBallot).
+func (c *Core) mayCampaign() bool {
+	return c.rn != nil && (c.recover == 0 || c.memory.powerLost) && !c.install.active && !durable.IsWitness(c.cfg.ID) && !c.pair.waits()
 }
 
 // Propose appends each element of data to the log as one entry, and returns how many it accepted.
@@ -501,7 +523,7 @@ func (c *Core) admits(others uint64, size int) bool {
 // ProposeConfChange proposes a membership change.
 func (c *Core) ProposeConfChange(now int64, cc raftpb.ConfChangeV2) error {
 	c.now = now
-	if !c.Leads() || c.pair.droppedVoter != 0 {
+	if !c.Leads() || c.pair.droppedVoter != 0 || !c.conf.Has(c.cfg.ID) {
 		return ErrNotLeader
 	}
 	if c.handover.active {

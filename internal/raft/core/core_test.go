@@ -400,7 +400,7 @@ func TestInvalidMessagesAreIgnored(t *testing.T) {
 }
 
 func TestEventKindsHaveNames(t *testing.T) {
-	for k := LeaderReady; k <= NoNewerReplica; k++ {
+	for k := LeaderReady; k <= MayHaveLost; k++ {
 		if s := k.String(); s == "?" || strings.TrimSpace(s) == "" {
 			t.Errorf("kind %d has no name", k)
 		}

@@ -66,7 +66,7 @@ func (el *election) onTick(mayLead bool) {
 	if el.disk.lastLatency >= el.tick {
 		due += min(2*el.disk.lastLatency, 2*el.electionTimeout()) // members with faster disks go first
 	}
-	last := el.install.needed || el.lowPriority || el.incomplete()
+	last := el.install.needed || el.lowPriority || el.incomplete() || el.memory.powerLost
 	if last {
 		due += 2 * el.electionTimeout() // members that can serve and have normal priority go first
 	}

@@ -30,8 +30,9 @@ func (s *insync) hold(m Message) {
 	s.gates[m.To] = append(held[:n], m)
 }
 
-// release sends the held messages that may now pass their gates.
-func (s *insync) release(send func(Message)) {
+// release sends the held messages that may now pass their gates. The leader's own log is durable
+// up to the given index.
+func (s *insync) release(durableUpTo uint64, send func(Message)) {
 	if len(s.gates) == 0 || s.state.role != raft.StateLeader {
 		return
 	}
@@ -41,7 +42,7 @@ func (s *insync) release(send func(Message)) {
 			continue
 		}
 		if !known {
-			limit, known = s.witnessLimit(), true
+			limit, known = s.witnessLimit(durableUpTo), true
 		}
 		s.gates[id] = s.releaseUpTo(limit, s.gates[id], send)
 	}
@@ -70,8 +71,8 @@ func (s *insync) releaseUpTo(limit uint64, held gate, send func(Message)) gate {
 }
 
 // witnessLimit returns the highest index that a witness may receive.
-func (s *insync) witnessLimit() uint64 {
-	limit := uint64(math.MaxUint64)
+func (s *insync) witnessLimit(durableUpTo uint64) uint64 {
+	limit := durableUpTo
 	s.rn.WithProgress(func(id uint64, _ raft.ProgressType, pr tracker.Progress) {
 		if id == s.cfg.ID || !s.runAhead && s.gating(id) {
 			limit = min(limit, pr.Match)

@@ -13,9 +13,9 @@ const DefaultDiskTimeout = time.Second
 // ownDisk tracks the work pending on a replica's own disk and state machine, and when they last
 // made progress. A hung disk reports neither an error nor a completion.
 type ownDisk struct {
-	appends, applies, reads busy
-	lastLatency             int64 // duration of the last write
-	avgLatency              int64 // moving average of the write duration, weighted toward the last eight writes
+	appends, applies, reads, flushes busy
+	lastLatency                      int64 // duration of the last write
+	avgLatency                       int64 // moving average of the write duration, weighted toward the last eight writes
 }
 
 // busy tracks a queue of work that is processed in order.
@@ -46,18 +46,30 @@ func (b *busy) stalledFor(now int64) int64 {
 
 // stalledFor returns how long the disk or the state machine has made no progress on pending work.
 func (d *ownDisk) stalledFor(now int64) int64 {
-	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now))
+	return max(d.appends.stalledFor(now), d.applies.stalledFor(now), d.reads.stalledFor(now), d.flushes.stalledFor(now))
 }
 
 // recordWrite records a completed append. If several work items shared one write, it is called for
-// each of them with the same time.
-func (d *ownDisk) recordWrite(now int64) {
-	if took := d.appends.stalledFor(now); took > 0 {
+// each of them with the same time. A buffered write says nothing about the disk; its flush does.
+func (d *ownDisk) recordWrite(now int64, buffered bool) {
+	if !buffered {
+		d.sample(d.appends.stalledFor(now))
+	}
+	d.appends.end(now)
+}
+
+// recordFlush records a completed flush.
+func (d *ownDisk) recordFlush(now int64) {
+	d.sample(d.flushes.stalledFor(now))
+	d.flushes.end(now)
+}
+
+func (d *ownDisk) sample(took int64) {
+	if took > 0 {
 		// Cap the sample, or a single hung write would make an idle disk look slow for a long time.
 		d.avgLatency += (min(took, max(d.lastLatency, int64(time.Second))) - d.avgLatency) / 8
 		d.lastLatency = took
 	}
-	d.appends.end(now)
 }
 
 // discount excludes ns nanoseconds from the stall times, because during that period the process was
@@ -66,6 +78,7 @@ func (d *ownDisk) discount(ns int64) {
 	d.appends.progressAt += ns
 	d.applies.progressAt += ns
 	d.reads.progressAt += ns
+	d.flushes.progressAt += ns
 }
 
 // AppendProgressed reports that part of the pending append work has finished, such as one of

@@ -205,7 +205,7 @@ func TestUsualTimeOfWrites(t *testing.T) {
 	var d ownDisk
 	write := func() time.Duration {
 		d.appends.begin(0, 1)
-		d.recordWrite(int64(8 * time.Second))
+		d.recordWrite(int64(8*time.Second), false)
 		return time.Duration(d.avgLatency)
 	}
 	if first, second := write(), write(); first > 150*time.Millisecond || second < time.Second {

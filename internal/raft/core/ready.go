@@ -32,7 +32,10 @@ func (c *Core) collect() {
 	for c.rn.HasReady() {
 		rd := c.rn.Ready()
 		var votes []Message
+		c.memory.stampLoss(rd.Entries)
+		c.buffer.classify(rd.Entries)
 		for _, m := range rd.Messages {
+			c.memory.stampLoss(m.Entries)
 			switch {
 			case m.To == raft.LocalAppendThread:
 				c.out.Appends = append(c.out.Appends, c.appendWork(m, votes))
@@ -55,6 +58,9 @@ func (c *Core) collect() {
 				if m.Type == raftpb.MsgApp && c.outbox.holdCommit(&m) {
 					continue
 				}
+				if m.Type == raftpb.MsgApp {
+					c.buffer.offer(&m)
+				}
 				c.outbox.emit(m)
 			}
 		}
@@ -64,8 +70,8 @@ func (c *Core) collect() {
 			panic(fmt.Sprintf("replica: Raft requested votes in term %d without writing the term", c.state.term))
 		}
 	}
-	c.insync.release(c.outbox.send)
-	c.outbox.sums = checksums{}
+	c.insync.release(c.buffer.durableUpTo(), c.outbox.send)
+	c.outbox.sums, c.buffer.offered = checksums{}, false
 	if c.confWrite {
 		// Commit indexes are normally not synced, but the commit of a membership change is.
 		// Otherwise the replica could depend on removed members again after a restart.
@@ -99,7 +105,9 @@ func (c *Core) appendWork(m Message, votes []Message) AppendWork {
 	}
 	// Responses alone need no sync, because the data that they acknowledge is in this work item or
 	// an earlier one.
-	w.Sync = c.hardStateMatters(w.HardState) || len(m.Entries) > 0 || m.Snapshot != nil
+	matters := c.hardStateMatters(w.HardState)
+	w.Sync = matters || len(m.Entries) > 0 || m.Snapshot != nil
+	c.buffer.prepare(&w, matters)
 	return w
 }
 
@@ -115,7 +123,7 @@ func (mb *member) hardStateMatters(hs raftpb.HardState) bool {
 // AppendDone reports that w is done. Work items must be completed and reported in order.
 func (c *Core) AppendDone(now int64, w *AppendWork) {
 	c.now = now
-	c.disk.recordWrite(now)
+	c.disk.recordWrite(now, w.Buffered)
 	if c.rn == nil {
 		c.blankDone(w)
 		return
@@ -127,6 +135,7 @@ func (c *Core) AppendDone(now int64, w *AppendWork) {
 	if n := len(w.Entries); n > 0 {
 		c.markStable(w.Entries[n-1].Term)
 	}
+	c.buffer.appended(w)
 	c.confStable = max(c.confStable, w.conf)
 	for _, m := range w.responses {
 		if m.To != c.cfg.ID {

@@ -37,6 +37,12 @@ type memory struct {
 	// rolledBack means that this replica has fewer entries than it acknowledged. It is cleared when
 	// recover returns to 0.
 	rolledBack bool
+	// powerLost means that the rollback is at most the loss of buffered entries.
+	powerLost bool
+	// ledTerm is the last term in which this process was the leader.
+	ledTerm uint64
+	// loss is the first entry of the last term that this process started with Config.LossEntry.
+	loss raftpb.Entry
 	// forgetful disables the recording of acknowledgements, for tests; see Manual.ForgetAcks.
 	forgetful bool
 	// ahead means that the other members have agreed on entries that conflict with entries
@@ -52,7 +58,16 @@ type memory struct {
 type ballot struct {
 	kind       raftpb.MessageType
 	term, last uint64
+	// suspect means that the voter may have forgotten acknowledgements, and powerLost that only
+	// buffered entries are concerned.
+	suspect, powerLost bool
 }
+
+// Values of Vote in a vote response.
+const (
+	voterRolledBack = 1
+	voterLostPower  = 2
+)
 
 // onTick periodically adds each member's acknowledged index to the heartbeats of the current
 // tick, once the leader is ready.
@@ -104,28 +119,39 @@ func (mem *memory) attachLogEnd(m *Message) {
 	if term, err := mem.log.Term(mem.cfg.Log.LastIndex()); err == nil {
 		m.Index, m.LogTerm = mem.cfg.Log.LastIndex()+1, term
 	}
-	if mem.rolledBack {
-		m.Vote = 1
+	switch {
+	case mem.powerLost:
+		m.Vote = voterLostPower
+	case mem.rolledBack:
+		m.Vote = voterRolledBack
 	}
 }
 
-// admitBallot reports whether a vote response to this candidate counts now.
+// admitBallot reports whether a vote response to this candidate counts now. If the candidate itself
+// has lost power, its own vote is suspect, so all votes wait.
 func (mem *memory) admitBallot(m *Message) bool {
-	b, flagged := ballot{m.Type, m.LogTerm, m.Index}, m.Vote != 0
+	b := ballot{kind: m.Type, term: m.LogTerm, last: m.Index, suspect: m.Vote != 0, powerLost: m.Vote == voterLostPower}
 	m.Index, m.LogTerm, m.Vote = 0, 0, 0
-	if b.last == 0 || mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
+	if mem.state.role != raft.StateCandidate && mem.state.role != raft.StatePreCandidate {
 		return true
 	}
+	if b.last == 0 {
+		return m.Reject || !b.suspect && !mem.powerLost
+	}
 	b.last--
+	if b.last < mem.acked[m.From] {
+		b.suspect = true
+		mem.sendRolledBack(m.From)
+	}
+	// A late response must not stand for the voter's present log.
+	if candidate := mem.state.role == raft.StateCandidate; candidate != (m.Type == raftpb.MsgVoteResp) || candidate && m.Term != mem.state.term {
+		return m.Reject || !b.suspect && !mem.powerLost
+	}
 	if mem.ballots == nil {
 		mem.ballots = make(map[uint64]ballot)
 	}
 	mem.ballots[m.From] = b
-	behind := b.last < mem.acked[m.From]
-	if behind {
-		mem.sendRolledBack(m.From)
-	}
-	if m.Reject || !behind && !flagged {
+	if m.Reject || !b.suspect && !mem.powerLost {
 		return true
 	}
 	mem.suspectVotes = append(mem.suspectVotes, *m)
@@ -156,10 +182,52 @@ func (mem *memory) releaseSuspectVotes() []Message {
 			}
 		}
 	}
-	mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
-	mem.event(NoNewerReplica, mem.state.term)
+	if slices.ContainsFunc(votes, func(m Message) bool { b := mem.ballots[m.From]; return b.suspect && !b.powerLost }) {
+		mem.cfg.Logger.Warn("members were rolled back to an earlier state, and no other member has more data than this one; data acknowledged since then may be missing", "members", len(votes))
+		mem.event(NoNewerReplica, mem.state.term)
+	}
 	mem.suspectVotes = nil
 	return slices.DeleteFunc(votes, func(m Message) bool { return m.Type != kind })
+}
+
+// startTerm checks whether this new leader may be missing buffered entries, and if so makes its
+// first entry say so. That entry is what ends the members' suspicion, so no later leader can be
+// elected without either having it or repeating this check.
+func (mem *memory) startTerm(first uint64) {
+	lastTerm, err := mem.log.Term(first - 1)
+	hasAll := err == nil && lastTerm == mem.ledTerm // a leader has all entries of its own term
+	mem.ledTerm = mem.state.term
+	lost := !hasAll && slices.ContainsFunc(mem.voters[:], mem.mostLostPower)
+	mem.forgetBallots()
+	if !lost {
+		return
+	}
+	mem.cfg.Logger.Error("most copies lost power at once; continuing with the longest log, which may be missing the last acknowledged changes", "last", first-1)
+	mem.event(MayHaveLost, mem.state.term)
+	if mem.cfg.LossEntry != nil {
+		mem.loss = raftpb.Entry{Term: mem.state.term, Index: first, Data: mem.cfg.LossEntry()}
+	}
+}
+
+// mostLostPower reports whether a majority of voters, according to this election, lost power.
+func (mem *memory) mostLostPower(voters []uint64) bool {
+	n := 0
+	for _, id := range voters {
+		if id == mem.cfg.ID && mem.powerLost || mem.ballots[id].powerLost {
+			n++
+		}
+	}
+	return 2*n > len(voters)
+}
+
+// stampLoss puts the loss entry in place of the empty entry with which Raft starts a term.
+func (mem *memory) stampLoss(entries []raftpb.Entry) {
+	if len(entries) == 0 {
+		return
+	}
+	if i := mem.loss.Index - entries[0].Index; i < uint64(len(entries)) && entries[i].Term == mem.loss.Term && len(entries[i].Data) == 0 {
+		entries[i].Data = mem.loss.Data
+	}
 }
 
 // forgetBallots resets the ballots for a new campaign.

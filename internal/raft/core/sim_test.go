@@ -63,6 +63,7 @@ type sim struct {
 	want, members []uint64
 	changes       int
 	ahead         bool // witnesses run ahead, on purpose
+	power         power
 }
 
 type simNode struct {
@@ -70,6 +71,7 @@ type simNode struct {
 	id         uint64
 	core       *Core // nil while down
 	life       int   // counts starts
+	boots      int   // counts power failures
 	fetching   bool  // see Config.Incomplete
 	log        *durabletest.MemLog
 	meta       *durabletest.MemMeta
@@ -195,6 +197,7 @@ func (s *sim) check() {
 			s.t.Fatalf("%v: nodes %d (term %d) and %d (term %d) both serve", time.Duration(s.now), serving.id, serving.core.state.term, n.id, n.core.state.term)
 		}
 		serving = n
+		s.checkLosses(n)
 		if a := n.sm.Applied(); a < s.acked {
 			s.t.Fatalf("%v: node %d serves at %d, but %d was acknowledged", time.Duration(s.now), n.id, a, s.acked)
 		}
@@ -221,17 +224,21 @@ func (n *simNode) start() {
 	if durable.IsWitness(n.id) {
 		n.witness = durable.NewWitnessStateMachine(n.log)
 	}
-	cfg, err := load(durable.Config{ID: MemberID(n.id), Peers: durable.MemberIDs(s.first), Fresh: n.fresh, Log: n.log, Meta: n.meta, StateMachine: n.machine()})
+	_ = n.log.Sync() // as opening a log does
+	cfg, err := load(durable.Config{ID: MemberID(n.id), Peers: durable.MemberIDs(s.first), Fresh: n.fresh, Boot: n.boot(), Log: n.log, Meta: n.meta, StateMachine: n.machine()})
 	if err != nil {
 		s.t.Fatalf("node %d: %v", n.id, err)
 	}
 	cfg.Timing, cfg.MessageBytes, cfg.InflightBytes, cfg.ApplyBytes = s.timing, 512, 4096, 1024
 	cfg.Seed = s.rng.Uint64()
 	cfg.Incomplete = func() bool { return n.fetching }
+	cfg.MayBuffer = func(entry []byte) bool { return len(entry)%32 != 0 }
+	cfg.LossEntry = func() []byte { return []byte(s.power.lossEntry) }
 	if n.core, err = New(n.clock(), cfg); err != nil {
 		s.t.Fatalf("node %d: %v", n.id, err)
 	}
 	n.core.insync.runAhead = s.ahead
+	n.core.SetBuffering(n.clock(), s.power.buffering)
 	n.appends, n.applies, n.writing, n.applying, n.commit, n.onInstal = nil, nil, false, false, raftpb.HardState{}, nil
 	n.proposed, n.change, n.fresh, n.sending = map[uint64]bool{}, nil, false, nil
 	s.note(1, n.id)
@@ -328,6 +335,7 @@ func (n *simNode) wipe() {
 }
 
 func (n *simNode) write(w *AppendWork) {
+	s := n.s
 	fail := func(err error) {
 		if err != nil {
 			n.s.t.Fatalf("node %d: %v", n.id, err)
@@ -338,7 +346,7 @@ func (n *simNode) write(w *AppendWork) {
 	}
 	if w.Recover != 0 {
 		m, _ := n.meta.Load()
-		m.Recover, m.RolledBack = w.Recover, true
+		m.Recover, m.RolledBack, m.PowerLost = w.Recover, true, false
 		fail(n.meta.Save(m))
 	}
 	if w.Snapshot != nil {
@@ -350,8 +358,14 @@ func (n *simNode) write(w *AppendWork) {
 	if w.HardState != (raftpb.HardState{}) {
 		n.commit = w.HardState
 	}
+	if w.Buffered {
+		n.markBuffering(n.boot())
+	}
+	if w.Settle {
+		defer n.markBuffering("")
+	}
 	if w.Sync {
-		fail(n.log.Append(wal.Batch{Entries: w.Entries, HardState: n.commit}))
+		fail(n.log.Append(wal.Batch{Entries: w.Entries, HardState: n.commit, Buffered: w.Buffered || s.power.neverFlush && len(w.Entries) > 0}))
 		n.commit = raftpb.HardState{}
 	} else if len(w.Entries) > 0 {
 		n.s.t.Fatalf("entries without a sync")
@@ -367,6 +381,9 @@ func (n *simNode) flush() {
 		}
 		if e.Kind == NoNewerReplica {
 			n.s.doubts++
+		}
+		if e.Kind == MayHaveLost {
+			s.forgetLost(n)
 		}
 		if e.Kind == LeaderReady {
 			if other, ok := s.ready[e.Term]; ok && other != n.id {
@@ -389,6 +406,9 @@ func (n *simNode) flush() {
 	n.appends = append(n.appends, out.Appends...)
 	n.applies = append(n.applies, out.Applies...)
 	n.checkReusable(out.Reusable)
+	if out.Flush {
+		n.flushLog()
+	}
 	for _, w := range out.Snapshots {
 		n.sendSnapshot(w)
 	}
@@ -490,6 +510,9 @@ func (n *simNode) apply(entries []raftpb.Entry) {
 		}
 		s.truth[e.Index] = hash
 		s.stats.applied++
+		if string(e.Data) == lossEntry && e.Index >= s.power.lostFrom {
+			s.power.lostFrom = 0
+		}
 		if len(e.Data) >= 8 && n.proposed[binary.BigEndian.Uint64(e.Data)] {
 			// The client gets its reply now.
 			s.acked = max(s.acked, e.Index)
@@ -563,6 +586,7 @@ func (n *simNode) sendSnapshot(w SnapshotWork) {
 				to.flush()
 				return
 			}
+			_ = n.log.Sync() // see store.WriteAhead
 			snap, _ := n.machine().Snapshot(to.machine().Applied())
 			if to.witness != nil {
 				snap = durable.SnapshotForWitness(w.Index)
@@ -655,6 +679,7 @@ func (n *simNode) checkpoint() {
 	if n.core == nil || n.core.rn == nil || n.core.install.active || n.machine().Applied() == 0 {
 		return
 	}
+	_ = n.log.Sync() // see store.WriteAhead
 	index, _ := n.machine().Checkpoint(context.Background())
 	n.rememberAcks()
 	laggards := uint64(0)
@@ -727,7 +752,7 @@ func (s *sim) injectFaults() {
 	case 11:
 		if s.changing {
 			s.newMembers()
-		} else if len(s.byID) == len(s.first) && (len(s.first) == 0 || !durable.IsWitness(s.first[len(s.first)-1])) && len(s.nodes) > 1 && s.wiped == 0 && s.now > 3000*simMS && n.core != nil && n.core.rn != nil {
+		} else if len(s.byID) == len(s.first) && (len(s.first) == 0 || !durable.IsWitness(s.first[len(s.first)-1])) && len(s.nodes) > 1 && s.wiped == 0 && !s.power.fails && s.now > 3000*simMS && n.core != nil && n.core.rn != nil {
 			s.wiped = n.id
 			n.wipe()
 			s.after(s.rng.Int64N(500*simMS), n.start)

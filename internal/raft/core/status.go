@@ -47,6 +47,11 @@ type Status struct {
 	// RolledBack means that the replica is recovering because it was rolled back. Ahead means that
 	// it has committed entries that the other members lost in a rollback.
 	RolledBack, Ahead bool
+	// PowerLost means that the rollback is at most the loss of buffered entries.
+	PowerLost bool
+	// Buffering means that this replica is the leader, and that acknowledged entries may not be
+	// durable on a majority.
+	Buffering bool
 	// Voters and Learners are the configuration as of entry ConfIndex. If Joint is set, the group
 	// is changing its voters, Outgoing lists the previous voters, and decisions require a majority
 	// of both sets.
@@ -130,7 +135,7 @@ func (c *Core) Status(now int64) Status {
 		return s
 	}
 	s.Commit = c.rn.BasicStatus().Commit
-	s.OneCopy = c.conf.Alone
+	s.OneCopy, s.PowerLost, s.Buffering = c.conf.Alone, c.memory.powerLost, c.buffer.atRisk()
 	if len(c.witnesses) > 0 {
 		s.Out = durable.MemberIDs(c.insync.outNow())
 		s.InSync = len(s.Out) == 0

@@ -29,7 +29,10 @@ const (
 //
 //   - Durably save Meta, if it is set.
 //   - If Snapshot is set, reset the log to its index and term.
-//   - Append HardState (unless it is empty) and Entries, durably if Sync is set.
+//   - If Buffered is set, durably set Meta.Buffering.
+//   - Append HardState (unless it is empty) and Entries, durably if Sync is set and Buffered is
+//     not.
+//   - If Settle is set, make the whole log durable, and then durably clear Meta.Buffering.
 //
 // AppendDone must then be called for each item in order.
 type AppendWork struct {
@@ -41,9 +44,12 @@ type AppendWork struct {
 	HardState raftpb.HardState
 	Entries   []raftpb.Entry
 	Sums      wal.Sums // checksums of some of the Entries
-	// Sync reports whether the write must be durable before AppendDone. It is not needed when only
-	// the commit index changed.
+	// Sync reports whether the write must be made before AppendDone. It is not needed when only the
+	// commit index changed.
 	Sync bool
+	// Buffered means that the write need only reach the page cache. Settle means that the replica
+	// stops buffering.
+	Buffered, Settle bool
 	// Cached is wal.Batch.Cached.
 	Cached bool
 
@@ -105,10 +111,15 @@ const (
 	// NoNewerReplica means that this replica may be elected with the votes of rolled-back members,
 	// because no other member has a longer log.
 	NoNewerReplica
+	// LostPower means that this replica's machine went down while entries were buffered.
+	// MayHaveLost means that this replica was elected after that had happened to a majority, so
+	// that acknowledged entries may be lost.
+	LostPower
+	MayHaveLost
 )
 
 func (k EventKind) String() string {
-	names := [...]string{"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync", "in sync", "was rolled back", "diverged", "no newer replica"}
+	names := [...]string{"?", "leader ready", "leader lost", "lease lapsed", "lease regained", "leader changed", "out of sync", "in sync", "was rolled back", "diverged", "no newer replica", "lost power", "may have lost entries"}
 	if int(k) < len(names) {
 		return names[k]
 	}
@@ -137,6 +148,9 @@ type Output struct {
 	Reusable Reusable
 	// StopInstall requests that the installation in progress be aborted because it has stalled.
 	StopInstall bool
+	// Flush requests a call of Log.Sync, which may run concurrently with appends, and then of
+	// FlushDone.
+	Flush bool
 }
 
 // MemberID identifies a member of a group. Raft and Core represent it as a uint64.

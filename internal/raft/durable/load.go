@@ -3,6 +3,7 @@ package durable
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -30,6 +31,8 @@ type Config struct {
 	Fresh bool
 	// Stateless marks a witness that stores no payloads and no state.
 	Stateless bool
+	// Boot identifies the machine's current boot, and with it the content of the page cache.
+	Boot string
 
 	Log          Log
 	Meta         MetaStore
@@ -51,6 +54,8 @@ type State struct {
 	// Invalid means that a snapshot installation was started but not finished, so there is not even
 	// an empty state to apply the log to.
 	Invalid bool
+	// PowerLost means that this start has found that the member may have lost buffered entries.
+	PowerLost bool
 }
 
 // Load checks a member's files, recovers its state machine, and returns its state.
@@ -89,6 +94,9 @@ func Load(cfg Config) (State, error) {
 	if start.Applied > log.LastIndex() {
 		return start, fmt.Errorf("%w: %d < %d", ErrNoLog, log.LastIndex(), start.Applied)
 	}
+	if start.PowerLost, err = endBuffering(cfg, meta); err != nil {
+		return start, err
+	}
 	// The log's commit index is not always synced, but every applied entry is committed.
 	start.HardState = log.HardState()
 	start.HardState.Commit = max(start.HardState.Commit, start.Applied)
@@ -119,6 +127,37 @@ func begin(cfg Config, start State) (State, error) {
 	}
 	start.Meta = &m
 	return start, nil
+}
+
+// endBuffering clears Meta.Buffering, and reports whether buffered entries may have been lost. If
+// only the process was restarted they were not, and opening the log has made them durable.
+// Otherwise the member counts as rolled back.
+func endBuffering(cfg Config, meta *Meta) (lost bool, err error) {
+	if meta.Buffering == "" {
+		return false, nil
+	}
+	if lost = meta.Buffering != cfg.Boot; lost {
+		last := cfg.Log.LastIndex()
+		lastTerm, err := cfg.Log.Term(last)
+		if err != nil {
+			return false, fmt.Errorf("read the last term of the log: %w", err)
+		}
+		// The new term makes a leader that relies on the lost entries step down.
+		hs := raftpb.HardState{Term: max(cfg.Log.HardState().Term+1, meta.Recover)}
+		if err := cfg.Log.Append(wal.Batch{HardState: hs}); err != nil {
+			return false, fmt.Errorf("start a new term after a power failure: %w", err)
+		}
+		if lastTerm >= meta.Recover { // otherwise the stricter rules of an earlier loss still apply
+			meta.RolledBack, meta.PowerLost = true, true
+		}
+		meta.Recover = hs.Term
+		meta.Acked = maps.Clone(meta.Acked)
+		for id, index := range meta.Acked {
+			meta.Acked[id] = min(index, last) // later indexes may be given to other entries
+		}
+	}
+	meta.Buffering = ""
+	return lost, cfg.Meta.Save(meta)
 }
 
 // finishInstall completes a snapshot installation if the process crashed after installing the state

@@ -20,6 +20,11 @@ type Meta struct {
 	// RolledBack means that Recover is set because the replica was rolled back, not because it lost
 	// its files.
 	RolledBack bool `json:"setBack,omitempty"`
+	// PowerLost means that the rollback is the loss of buffered entries.
+	PowerLost bool `json:"powerLost,omitempty"`
+	// Buffering, if not empty, is the Config.Boot in which the replica may have acknowledged
+	// entries that were not durable (core/DESIGN.md, "Buffered entries").
+	Buffering string `json:"buffering,omitempty"`
 	// Acked holds the index that each other member has acknowledged. It is used to detect that a
 	// member was rolled back.
 	Acked map[uint64]uint64 `json:"acked,omitempty"`

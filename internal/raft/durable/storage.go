@@ -38,9 +38,11 @@ type Log interface {
 	Release(after, upTo uint64, reuse func(data []byte))
 	// HardState returns the hard state that was last appended.
 	HardState() raftpb.HardState
-	// Append writes a batch and makes it durable unless NoSync is set. An error means that the log
-	// is unusable.
+	// Append writes a batch and makes it durable unless NoSync or Buffered is set. An error means
+	// that the log is unusable.
 	Append(b wal.Batch) error
+	// Sync makes all earlier appends durable. It may be called while another goroutine appends.
+	Sync() error
 	// Reset durably drops all entries and makes the log continue after index, whose entry has the
 	// given term.
 	Reset(index, term uint64) error

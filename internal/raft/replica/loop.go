@@ -246,6 +246,9 @@ func (r *Replica) dispatch(now int64) {
 	}
 	done := r.putAppends(out.Appends)
 	r.putApplies(out.Applies, r.core.Role() == RoleFollower)
+	if out.Flush {
+		r.flushes.put([]struct{}{{}})
+	}
 	if out.StopInstall && r.stopInstall != nil {
 		r.stopInstall()
 	}

@@ -45,6 +45,9 @@ func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 // for each.
 func (m *Manual) Append(works []core.AppendWork) error { return m.r.appendAll(works) }
 
+// Flush performs Output.Flush. The caller must then call FlushDone.
+func (m *Manual) Flush() error { return m.r.syncLog() }
+
 // Apply applies entries. The caller must then call ApplyDone.
 func (m *Manual) Apply(entries []raftpb.Entry) error { return m.r.apply(entries) }
 

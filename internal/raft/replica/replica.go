@@ -81,6 +81,11 @@ type Config struct {
 	Clock        Clock
 	// Incomplete is core.Config.Incomplete.
 	Incomplete func() bool
+	// MayBuffer and LossEntry are as in core.Config. Boot identifies the machine's current boot. If
+	// it is empty, this replica makes every entry durable before it acknowledges it.
+	MayBuffer func(entry []byte) bool
+	LossEntry func() []byte
+	Boot      string
 	// Applied is called with each applied normal entry and its reply, in log order and on every
 	// member. The proposing member uses the entry to find the waiting caller. Applied must not
 	// block. If more is true, the next call follows immediately, so replies may be batched.
@@ -186,7 +191,7 @@ func (c Config) withDefaults() (Config, error) {
 // Replica is a running member of a Raft group.
 //
 // The core and its related state are accessed only by the goroutine that is running a loop
-// iteration (loop.go). The goroutines are run, appendWorker, applyWorker, readWorker,
+// iteration (loop.go). The goroutines are run, appendWorker, flushWorker, applyWorker, readWorker,
 // checkpointWorker, eventWorker, and one for each snapshot being sent or received. All exit when
 // ctx is done, and Close waits for them. Ticks come from a goroutine that the replicas share.
 type Replica struct {
@@ -200,6 +205,7 @@ type Replica struct {
 	proposals proposals
 	appends   queue[core.AppendWork]
 	applies   queue[core.ApplyWork]
+	flushes   queue[struct{}]
 	events    queue[Event]
 	reads     queue[Message]
 	meta      metaManager
@@ -287,13 +293,14 @@ func New(cfg Config) (*Replica, error) {
 // load recovers a member's files and returns the configuration of its Core.
 func load(cfg Config) (core.Config, error) {
 	state, err := durable.Load(durable.Config{
-		ID: cfg.ID, Peers: cfg.Peers, Group: cfg.Group, Name: cfg.Name, Fresh: cfg.Fresh, Stateless: cfg.stateless(),
+		ID: cfg.ID, Peers: cfg.Peers, Group: cfg.Group, Name: cfg.Name, Fresh: cfg.Fresh, Stateless: cfg.stateless(), Boot: cfg.Boot,
 		Log: cfg.Log, Meta: cfg.Meta, StateMachine: cfg.StateMachine, Incarnations: cfg.Incarnations,
 	})
 	return core.Config{
 		ID: uint64(cfg.ID), Peers: durable.RaftIDs(cfg.Peers), Timing: cfg.Timing, Log: outlineLog{cfg.Log}, State: state,
 		MessageBytes: cfg.MessageBytes, InflightBytes: cfg.InflightBytes, ApplyBytes: cfg.ApplyBytes, Logger: cfg.Logger,
 		WitnessState: cfg.WitnessState, SyncTimeout: cfg.SyncTimeout, DiskTimeout: cfg.DiskTimeout, Solitary: cfg.Solitary, Incomplete: cfg.Incomplete,
+		MayBuffer: cfg.MayBuffer, LossEntry: cfg.LossEntry,
 	}, err
 }
 
@@ -304,7 +311,7 @@ func newReplica(cfg Config, c *core.Core, start core.Config) *Replica {
 	r.burst.began = make(chan struct{}, 1)
 	r.inbox.wake = make(chan struct{}, 1)
 	r.proposals = proposals{limit: cfg.QueueBytes, wake: r.onProposal, space: make(chan struct{})}
-	for _, q := range []interface{ init() }{&r.appends, &r.applies, &r.events, &r.reads} {
+	for _, q := range []interface{ init() }{&r.appends, &r.flushes, &r.applies, &r.events, &r.reads} {
 		q.init()
 	}
 	r.fairQueue.Sender = cfg.Sender
@@ -320,7 +327,7 @@ func newReplica(cfg Config, c *core.Core, start core.Config) *Replica {
 
 // Start starts the replica. The transport may deliver messages before Start is called.
 func (r *Replica) Start() {
-	for _, f := range []func(){r.run, r.appendWorker, r.applyWorker, r.readWorker, r.checkpointWorker, r.eventWorker} {
+	for _, f := range []func(){r.run, r.appendWorker, r.flushWorker, r.applyWorker, r.readWorker, r.checkpointWorker, r.eventWorker} {
 		r.goRun(f)
 	}
 	r.cfg.Ticks.join(r)
@@ -359,10 +366,16 @@ func (r *Replica) Close() error {
 	r.open = false // from here on no iteration runs, so none starts another goroutine
 	r.loopMu.Unlock()
 	r.wg.Wait()
-	if acked := r.core.Acked(); len(acked) > 0 && r.err() == nil {
+	if err := r.err(); err != nil {
+		return err
+	}
+	if err := r.settle(); err != nil {
+		return err
+	}
+	if acked := r.core.Acked(); len(acked) > 0 {
 		return r.meta.saveAcked(acked)
 	}
-	return r.err()
+	return nil
 }
 
 // fail stops the replica permanently.
@@ -451,6 +464,12 @@ func (r *Replica) SetReport(report []byte) {
 // current leader remains the leader; use Transfer to move leadership.
 func (r *Replica) SetLowPriority(lowPriority bool) {
 	r.call(func(int64) { r.core.SetLowPriority(lowPriority) })
+}
+
+// SetBuffering sets whether members may acknowledge entries before they are durable, while this
+// replica is the leader. After it is turned off, Status.Buffering tells when all are durable.
+func (r *Replica) SetBuffering(on bool) {
+	r.call(func(now int64) { r.core.SetBuffering(now, on) })
 }
 
 // Voters returns the voters of the current configuration, sorted. It is cheap.

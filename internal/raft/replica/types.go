@@ -36,6 +36,8 @@ const (
 	WasRolledBack  = core.WasRolledBack
 	Diverged       = core.Diverged
 	NoNewerReplica = core.NoNewerReplica
+	LostPower      = core.LostPower
+	MayHaveLost    = core.MayHaveLost
 
 	PairBehind = core.PairBehind
 	PairReady  = core.PairReady

@@ -35,19 +35,19 @@ const maxWriteBytes = 8 << 20
 func (r *Replica) appendAll(works []core.AppendWork) error {
 	var entries []raftpb.Entry
 	var sums wal.Sums
-	sync, cached, bytes := false, false, 0
+	sync, strict, cached, bytes := false, false, false, 0
 	var entered *durable.Meta
 	flush := func() error {
 		if !sync {
 			return nil
 		}
-		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten, Cached: cached}
+		b := wal.Batch{Entries: entries, Sums: sums, HardState: r.unwritten, Cached: cached, Buffered: !strict}
 		if err := r.cfg.Log.Append(b); err != nil {
-			return fmt.Errorf("append: %w", err)
+			return r.logFailed(fmt.Errorf("append: %w", err))
 		}
 		r.recordAppended(entries)
 		r.written.Add(1)
-		entries, sums, r.unwritten, sync, bytes = nil, nil, raftpb.HardState{}, false, 0
+		entries, sums, r.unwritten, sync, strict, bytes = nil, nil, raftpb.HardState{}, false, false, 0
 		return nil
 	}
 	for i := range works {
@@ -61,6 +61,12 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 			}
 			entered = cmp.Or(w.Meta, entered)
 		}
+		buffered := w.Buffered && r.cfg.Boot != ""
+		if buffered {
+			if err := r.meta.setBuffering(r.cfg.Boot); err != nil {
+				return err
+			}
+		}
 		if !raft.IsEmptyHardState(w.HardState) {
 			r.unwritten = w.HardState
 		}
@@ -70,9 +76,14 @@ func (r *Replica) appendAll(works []core.AppendWork) error {
 			entries = append(entries, w.Entries...)
 		}
 		sums = append(sums, w.Sums...)
-		sync, cached = sync || w.Sync, cached || w.Cached
-		if bytes += dataBytes(w.Entries); bytes >= maxWriteBytes {
+		sync, strict, cached = sync || w.Sync, strict || w.Sync && !buffered, cached || w.Cached
+		if bytes += dataBytes(w.Entries); bytes >= maxWriteBytes || w.Settle {
 			if err := flush(); err != nil {
+				return err
+			}
+		}
+		if w.Settle {
+			if err := r.settle(); err != nil {
 				return err
 			}
 		}
@@ -91,7 +102,7 @@ func (r *Replica) prepareAppend(w *core.AppendWork) error {
 		}
 	}
 	if w.Recover != 0 {
-		if err := r.meta.update(func(m *durable.Meta) { m.Recover, m.RolledBack = w.Recover, true }); err != nil {
+		if err := r.meta.update(func(m *durable.Meta) { m.Recover, m.RolledBack, m.PowerLost = w.Recover, true, false }); err != nil {
 			return err
 		}
 	}

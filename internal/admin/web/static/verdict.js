@@ -38,7 +38,8 @@ function dataAnswer({ volumes: listed, groups }) {
   if (lost.length) return ["bad", "Partly lost", `Some files of ${names(lost)} cannot be read.`];
   if (unsure.length) {
     const holders = list([...new Set(unsure.flatMap((v) => v.members ?? []))]);
-    return ["plain", "Not verified", `An outage loses nothing as long as the disks of ${holders} survive, but ${names(unsure)} cannot be checked now.`];
+    const loses = unsure.some((v) => v.durability) ? "at most the last moments of writes" : "nothing";
+    return ["plain", "Not verified", `An outage loses ${loses} as long as the disks of ${holders} survive, but ${names(unsure)} cannot be checked now.`];
   }
   if (!all.length && !groups) return ["plain", "No data", "There are no volumes yet."];
   if (!volumes.length) return ["plain", "Not replicated here", "It depends on the storage of the failover groups."];

@@ -86,6 +86,8 @@ function Copies({ volume: v }) {
   return html`
     <${Section} title="Copies">
       <${Table} label="List of copies" columns=${columns} rows=${status.nodes.filter((n) => replicaOn(v, n))} none="No node has a copy yet." />
+      ${v.durability && html`<p class="muted">Durability is memory: the last moments of acknowledged writes can be lost if most copies lose power at once.</p>`}
+      ${v.losses > 0 && html`<p class="muted">Power failures that may have cost writes so far: ${v.losses}.</p>`}
     <//>
   `;
 }

@@ -18,7 +18,7 @@ import (
 	"holdfast/internal/storage/wal"
 )
 
-// MemLog is an in-memory Log. Everything appended counts as durable.
+// MemLog is an in-memory Log.
 type MemLog struct {
 	Mu            sync.RWMutex
 	State         raftpb.HardState
@@ -26,6 +26,39 @@ type MemLog struct {
 	TruncatedTerm uint64
 	List          []raftpb.Entry
 	Err           error // returned by Append
+
+	// undo holds the log as it was before each buffered append that is not durable yet.
+	undo []logVersion
+}
+
+type logVersion struct {
+	state raftpb.HardState
+	last  uint64
+}
+
+// Sync implements durable.Log.
+func (l *MemLog) Sync() error {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	l.undo = nil
+	return l.Err
+}
+
+// SyncTo makes the buffered appends durable that begin at or before index.
+func (l *MemLog) SyncTo(index uint64) {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	l.undo = slices.DeleteFunc(l.undo, func(v logVersion) bool { return v.last < index })
+}
+
+// LosePower undoes the appends that are not durable.
+func (l *MemLog) LosePower() {
+	l.Mu.Lock()
+	defer l.Mu.Unlock()
+	if len(l.undo) > 0 {
+		l.State, l.List = l.undo[0].state, slices.Clip(l.List[:l.undo[0].last-l.Truncated])
+	}
+	l.undo = nil
 }
 
 // FirstIndex implements durable.Log.
@@ -104,6 +137,11 @@ func (l *MemLog) Append(b wal.Batch) error {
 	if l.Err != nil {
 		return l.Err
 	}
+	if last := l.Truncated + uint64(len(l.List)); b.Buffered && len(b.Entries) > 0 && b.Entries[0].Index > last {
+		l.undo = append(l.undo, logVersion{l.State, last})
+	} else {
+		l.undo = nil
+	}
 	for _, e := range b.Entries {
 		if e.Index <= l.Truncated || e.Index > l.Truncated+uint64(len(l.List))+1 {
 			return fmt.Errorf("entry %d does not follow (%d, %d]", e.Index, l.Truncated, l.Truncated+uint64(len(l.List)))
@@ -130,7 +168,7 @@ func (l *MemLog) Reset(index, term uint64) error {
 	if index < l.State.Commit {
 		return fmt.Errorf("reset to %d below commit %d", index, l.State.Commit)
 	}
-	l.Truncated, l.TruncatedTerm, l.List = index, term, nil
+	l.Truncated, l.TruncatedTerm, l.List, l.undo = index, term, nil, nil
 	l.State.Commit = index
 	if l.State.Term < term {
 		l.State.Term, l.State.Vote = term, 0
@@ -145,6 +183,7 @@ func (l *MemLog) TruncatePrefix(index uint64) error {
 	if index <= l.Truncated {
 		return nil
 	}
+	l.undo = nil
 	l.TruncatedTerm = l.List[index-l.Truncated-1].Term
 	l.List = slices.Clone(l.List[index-l.Truncated:])
 	l.Truncated = index

@@ -19,6 +19,7 @@ volumes:
   - name: main # old.crm:7
     group: HA
     adopt: /srv
+    # durability: memory # like async, once Holdfast keeps several copies; the last moments of acknowledged writes can be lost if most copies lose power at once
     address: {kind: listen}
     listen: 127.0.0.1:12049
     node_port: 2049
@@ -52,4 +53,4 @@ groups:
 #   nfs_shared_infodir=/srv/nfs_shared, nfs_ip=nfs.mydomain.com: a volume keeps the state of its clients itself, so they have nothing to reclaim
 #   nohide: a nested export is always visible from its parent export, and has its own client list
 #   no_subtree_check: this is always the case in Holdfast
-#   async: every change is on disk on a majority of nodes before it is acknowledged
+#   async: changes are on disk when they are acknowledged, unless the volume has `durability: memory`

@@ -1,0 +1,44 @@
+package volumeserver
+
+import (
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume"
+)
+
+// setDurability puts the configured durability into effect.
+func (s *Server) setDurability(spec *config.VolumeSpec) {
+	s.replica.SetBuffering(spec.Durability == config.DurabilityMemory)
+}
+
+// describeDurability reports what is in effect, which lags behind the configuration.
+func (s *Server) describeDurability(vs *api.VolumeStatus, st *replica.Status) {
+	vs.Buffering, vs.Losses = st.Buffering, s.volume.Losses()
+	if st.Buffering {
+		vs.Durability = config.DurabilityMemory
+	}
+}
+
+// lossEntry returns the entry with which a leader continues if acknowledged entries may be missing.
+func lossEntry() []byte {
+	e := volume.Entry{Kind: volume.EntryLoss, Time: time.Now().UnixNano()}
+	return e.Encode()
+}
+
+// drainingLog lets the store make the changes that have waited for a sync of the log.
+type drainingLog struct {
+	learnerLog
+	store *store.WriteAhead
+}
+
+// Sync implements durable.Log.
+func (l drainingLog) Sync() error {
+	if err := l.Log.Sync(); err != nil {
+		return err
+	}
+	return l.store.Drain()
+}

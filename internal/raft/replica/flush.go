@@ -1,0 +1,77 @@
+package replica
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"holdfast/internal/base/wait"
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/storage/wal"
+)
+
+// flushInterval is the least time from the start of one flush of buffered entries to the next. No
+// client waits for these flushes, and cloud disks ration them.
+const flushInterval = 4 * time.Millisecond
+
+// flushWorker makes buffered entries durable.
+func (r *Replica) flushWorker() {
+	r.flushes.serve(r.ctx.Done(), func([]struct{}) bool {
+		began := time.Now()
+		if err := r.syncLog(); err != nil {
+			r.fail(fmt.Errorf("%w: log: %w", ErrNotDurable, err))
+			return false
+		}
+		r.call(r.core.FlushDone)
+		wait.Pause(r.ctx, flushInterval-time.Since(began))
+		return true
+	})
+}
+
+func (r *Replica) syncLog() error {
+	if err := r.cfg.Log.Sync(); err != nil {
+		return r.logFailed(fmt.Errorf("flush: %w", err))
+	}
+	return nil
+}
+
+// settle makes the log durable, and records that a power failure can no longer cost any entries.
+func (r *Replica) settle() error {
+	if r.meta.buffering() == "" {
+		return nil
+	}
+	if err := r.syncLog(); err != nil {
+		return err
+	}
+	return r.meta.setBuffering("")
+}
+
+// failedBoot is a value of Meta.Buffering that matches no boot.
+const failedBoot = "failed"
+
+// logFailed tries to record that buffered entries may be lost, and returns cause. The kernel may
+// drop pages that it could not write, although the machine keeps running.
+func (r *Replica) logFailed(cause error) error {
+	if r.meta.buffering() == "" || !errors.Is(cause, wal.ErrFailed) {
+		return cause
+	}
+	return errors.Join(cause, r.meta.setBuffering(failedBoot))
+}
+
+func (k *metaManager) buffering() string {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	return k.current.Buffering
+}
+
+// setBuffering saves Meta.Buffering if it differs. Only the next start replaces failedBoot.
+func (k *metaManager) setBuffering(boot string) error {
+	if k.buffering() == boot {
+		return nil
+	}
+	return k.update(func(m *durable.Meta) {
+		if m.Buffering != failedBoot {
+			m.Buffering = boot
+		}
+	})
+}

@@ -1,0 +1,26 @@
+package sim
+
+import (
+	"testing"
+	"time"
+)
+
+// TestMemory runs a volume that acknowledges from memory through kills and power failures, and ends
+// every other run with a blackout.
+func TestMemory(t *testing.T) {
+	last := uint64(12)
+	if testing.Short() {
+		last = 4
+	}
+	flushes, lost := 0, 0
+	for seed := range last {
+		f := memoryFaults()
+		f.Blackout = seed%2 == 0
+		st := run(t, Config{Seed: seed, Kind: []Kind{Fixed, Witnessed, Elastic}[seed%3], Faults: f, Duration: 3 * time.Second}).Stats()
+		flushes, lost = flushes+st.Flushes, lost+st.Lost
+	}
+	t.Logf("%d flushes, %d losses", flushes, lost)
+	if flushes == 0 || lost == 0 && !testing.Short() {
+		t.Error("the runs did not reach their subject")
+	}
+}
