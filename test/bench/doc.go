@@ -42,9 +42,10 @@ func (p profile) String() string  { return p.name }
 func (s server) String() string   { return s.name }
 func (w workload) String() string { return w.name }
 
-// Names returns the names of all profiles, servers and workloads.
+// Names returns the names of the profiles, of the usual servers, and of the workloads.
 func Names() (profileNames, serverNames, workloadNames []string) {
-	return names(profiles), names(servers), names(workloads)
+	usual := slices.DeleteFunc(slices.Clone(servers), func(s server) bool { return s.optional })
+	return names(profiles), names(usual), names(workloads)
 }
 
 func names[T fmt.Stringer](all []T) (list []string) {

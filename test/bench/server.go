@@ -19,34 +19,46 @@ type server struct {
 	inGuests bool
 	modules  []string
 	needs    []string // programs
-	// start returns what to mount. The machines' disks are still empty.
-	start func(context.Context, *turn) (export string, err error)
-	// peers are the servers with which a Holdfast server is compared.
-	peers  []string
+	start    starter
+	// peers are the servers with which this one is compared.
+	peers []string
+	// optional servers run only if they are named.
+	optional bool
+	// binary is set for Holdfast only. withBuilds replaces it with the path.
 	binary string
 }
 
+// starter starts a server on machines with empty disks, and returns what to mount.
+type starter func(context.Context, *turn) (export string, err error)
+
 var servers = []server{
-	{name: "ganesha", machines: 1, needs: []string{"ganesha.nfsd", "rpcbind"}, start: startGanesha},
-	{name: "holdfast", machines: 3, start: startHoldfast("disk"), peers: []string{"ganesha"}},
-	{name: "holdfast-memory", machines: 3, start: startHoldfast("memory"), peers: []string{"ganesha"}},
-	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync")},
-	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async")},
+	{name: "ganesha", machines: 1, needs: []string{"ganesha.nfsd", "rpcbind"}, start: withoutDirectoryDelegations(startGanesha)},
+	{name: "holdfast", machines: 3, binary: "holdfast", start: startHoldfast("disk"), peers: []string{"ganesha"}},
+	{name: "holdfast-memory", machines: 3, binary: "holdfast", start: startHoldfast("memory"), peers: []string{"ganesha"}},
+	{name: "knfsd", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("sync", "")},
+	{name: "knfsd-async", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, start: startKnfsd("async", "")},
 	{name: "drbd", machines: 2, inGuests: true, modules: []string{"nfsd", "drbd"}, needs: []string{"rpc.nfsd", "drbdadm"}, start: startDRBD},
-	{name: "guest", machines: 3, inGuests: true, start: startHoldfast("disk"), peers: []string{"drbd"}},
-	{name: "guest-memory", machines: 3, inGuests: true, start: startHoldfast("memory"), peers: []string{"drbd"}},
+	{name: "guest", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("disk"), peers: []string{"drbd"}},
+	{name: "guest-memory", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("memory"), peers: []string{"drbd"}},
+	// These show what knfsd gains from directory delegations, and from all delegations.
+	{name: "knfsd-no-dir-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, optional: true,
+		start: withoutDirectoryDelegations(startKnfsd("sync", "")), peers: []string{"knfsd"}},
+	{name: "knfsd-no-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, optional: true,
+		start: startKnfsd("sync", "echo 0 >/proc/sys/fs/leases-enable\n"), peers: []string{"knfsd"}},
 }
 
 // withBuilds gives the Holdfast servers their binary, and adds a copy of each for Options.Against.
 func withBuilds(chosen []server, o Options) (all []server) {
 	for _, s := range chosen {
-		if s.peers != nil && o.Against != "" {
+		if s.binary != "" && o.Against != "" {
 			before := s
 			before.name, before.binary, before.peers = s.name+"-before", o.Against, nil
 			s.peers = append([]string{before.name}, s.peers...)
 			all = append(all, before)
 		}
-		s.binary = o.Holdfast
+		if s.binary != "" {
+			s.binary = o.Holdfast
+		}
 		all = append(all, s)
 	}
 	return all
@@ -59,13 +71,17 @@ mount -t ext4 %[1]s /mnt; mkdir -m 777 /mnt/data
 `, device)
 }
 
-// noDirectoryDelegations stops new clients from asking for what makes Ganesha 4 fail the request.
-const noDirectoryDelegations = "p=/sys/module/nfsv4/parameters/directory_delegations; [ ! -e $p ] || echo N >$p"
+// withoutDirectoryDelegations keeps a client from asking for them, which Ganesha 4 cannot handle.
+func withoutDirectoryDelegations(start starter) starter {
+	return func(ctx context.Context, t *turn) (string, error) {
+		if _, err := t.client.Shell(ctx, "p=/sys/module/nfsv4/parameters/directory_delegations; [ ! -e $p ] || echo N >$p"); err != nil {
+			return "", err
+		}
+		return start(ctx, t)
+	}
+}
 
 func startGanesha(ctx context.Context, t *turn) (string, error) {
-	if _, err := t.client.Shell(ctx, noDirectoryDelegations); err != nil {
-		return "", err
-	}
 	m := t.machines[0]
 	_, err := m.Shell(ctx, format(m.Device)+"cat >/run/ganesha.conf <<END\n"+fmt.Sprintf(lab.GaneshaConfig, "/mnt/recovery", "/mnt/data")+`END
 mkdir /mnt/recovery; rpcbind
@@ -88,10 +104,10 @@ rpc.nfsd --grace-time 10 -N 3 32
 until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`
 }
 
-func startKnfsd(mode string) func(context.Context, *turn) (string, error) {
+func startKnfsd(mode, prepare string) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
 		m := t.machines[0]
-		_, err := m.Shell(ctx, format(m.Device)+knfsd(mode))
+		_, err := m.Shell(ctx, format(m.Device)+prepare+knfsd(mode))
 		return m.Addr + ":/", err
 	}
 }
@@ -141,7 +157,7 @@ func (t *turn) holdfast(ctx context.Context, m *lab.Machine, script string) (str
 	return m.Shell(ctx, fmt.Sprintf("name=%s binary=%s; holdfast() { $binary --data /mnt/data/node \"$@\"; }\n%s", m.Name, filepath.Join(t.lab.Dir, "holdfast"), script))
 }
 
-func startHoldfast(durability string) func(context.Context, *turn) (string, error) {
+func startHoldfast(durability string) starter {
 	return func(ctx context.Context, t *turn) (string, error) {
 		if out, err := exec.CommandContext(ctx, "cp", t.server.binary, filepath.Join(t.lab.Dir, "holdfast")).CombinedOutput(); err != nil {
 			return "", fmt.Errorf("copy the binary: %w: %s", err, out)

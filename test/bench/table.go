@@ -135,7 +135,7 @@ func (r *Report) Print(out io.Writer) error {
 			}
 		}
 	}
-	fmt.Fprintf(w, "Profile %s, guests with Linux %s. In parentheses: the ratio to -against, if any, and to ganesha or, in guests, to drbd.\n", r.Profile, r.Kernel)
+	fmt.Fprintf(w, "Profile %s, guests with Linux %s. In parentheses: Holdfast's ratio to -against, if any, and to ganesha or, in guests, to drbd.\n", r.Profile, r.Kernel)
 	table("per second")
 	rows(func(w workload) string { return w.name + ", " + w.unit }, func(c *Column, workload string, m Measurement) string {
 		var ratios []string
