@@ -1,0 +1,235 @@
+package replica
+
+import (
+	"context"
+	"encoding/binary"
+	"path"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"holdfast/internal/raft/durable/durabletest"
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/internal/storage/wal"
+)
+
+// The delays of a cloud. They pass in simulated time, in which computing is free.
+const (
+	cloudFlush     = 2 * time.Millisecond
+	cloudRoundTrip = time.Millisecond
+	cloudRate      = 125e6 // bytes per second
+)
+
+// cloudDisk transfers one write at a time, and its flushes may overlap. It discards the content of
+// packs.
+type cloudDisk struct {
+	vfs.FS
+	slow    atomic.Bool
+	flushes atomic.Int64
+
+	mu   sync.Mutex
+	idle time.Time // when the transfers so far will be done
+}
+
+type cloudFile struct {
+	vfs.File
+	d    *cloudDisk
+	pack bool
+	done time.Time // when its transfers will be done; guarded by d.mu
+}
+
+func (d *cloudDisk) Create(name string) (vfs.File, error) {
+	f, err := d.FS.Create(name)
+	return &cloudFile{File: f, d: d, pack: path.Ext(name) == ".pack"}, err
+}
+
+func (f *cloudFile) transfer(n int64) {
+	d := f.d
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if d.slow.Load() {
+		d.idle = time.Now().Add(max(time.Until(d.idle), 0) + time.Duration(float64(n)/cloudRate*1e9))
+		f.done = d.idle
+	}
+}
+
+func (f *cloudFile) Preallocate(off, length int64, keepSize bool) error {
+	if f.pack {
+		return nil
+	}
+	return f.File.Preallocate(off, length, keepSize)
+}
+
+func (f *cloudFile) WriteAt(b []byte, off int64) (int, error) {
+	if f.transfer(int64(len(b))); f.pack {
+		return len(b), nil
+	}
+	return f.File.WriteAt(b, off)
+}
+
+func (f *cloudFile) WriteVAt(bufs [][]byte, off int64) (int64, error) {
+	n, err := f.File.WriteVAt(bufs, off)
+	f.transfer(n)
+	return n, err
+}
+
+func (f *cloudFile) WriteVSync(bufs [][]byte, off int64) (int64, error) {
+	n, err := f.WriteVAt(bufs, off)
+	if err != nil {
+		return n, err
+	}
+	return n, f.Sync()
+}
+
+func (f *cloudFile) Sync() error {
+	if d := f.d; d.slow.Load() {
+		d.mu.Lock()
+		wait := max(time.Until(f.done), 0) + cloudFlush
+		d.mu.Unlock()
+		d.flushes.Add(1)
+		time.Sleep(wait)
+	}
+	return nil
+}
+
+// cloudNetwork delivers messages in order, after half a round trip.
+type cloudNetwork struct {
+	noTransport
+	queue chan delivery
+}
+
+type delivery struct {
+	due  time.Time
+	msgs []Message
+}
+
+func (n cloudNetwork) Send(msgs []Message) {
+	n.queue <- delivery{time.Now().Add(cloudRoundTrip / 2), slices.Clone(msgs)}
+}
+
+type wallClock struct{}
+
+func (wallClock) MonotonicNS() int64 { return time.Now().UnixNano() }
+
+// counter is a state machine that ignores the content of entries.
+type counter struct{ *durabletest.ToySM }
+
+func (c counter) Apply(index uint64, _ []byte) ([]byte, error) { return nil, c.AdvanceTo(index) }
+
+// cloudGroup starts three replicas. propose returns once the leader has applied an entry, whose
+// first two bytes must be the number of a client.
+func cloudGroup(t *testing.T, clients int, buffering bool) (propose func(entry []byte), leader *cloudDisk) {
+	network := cloudNetwork{queue: make(chan delivery, 1<<12)}
+	applied := make([]chan struct{}, clients)
+	for i := range applied {
+		applied[i] = make(chan struct{}, 1)
+	}
+	var replicas []*Replica
+	var disks []*cloudDisk
+	t.Cleanup(func() {
+		close(network.queue)
+		time.Sleep(time.Second) // for the last ticks and deliveries
+	})
+	for id := range MemberID(3) {
+		disk := &cloudDisk{FS: simdisk.New(1)}
+		log, err := wal.Open(disk, "/log", wal.Options{FirstBytes: 1 << 20, Bulk: func(data []byte) (int, int) { return 0, len(data) &^ 4095 }})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r, err := New(Config{
+			ID: id + 1, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: new(durabletest.MemMeta), StateMachine: counter{durabletest.NewToySM()},
+			Transport: network, Clock: wallClock{}, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
+			Boot: "first", MayBuffer: func([]byte) bool { return true }, BurstPause: time.Hour, CheckpointBytes: 1 << 40,
+			Applied: func(_ uint64, entry, _ []byte, _ bool) {
+				if replicas[id].Serving() {
+					applied[binary.BigEndian.Uint16(entry)] <- struct{}{}
+				}
+			},
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		replicas, disks = append(replicas, r), append(disks, disk)
+		t.Cleanup(func() { _, _ = r.Close(), log.Close() })
+	}
+	go func() {
+		for d := range network.queue {
+			time.Sleep(time.Until(d.due))
+			for _, m := range d.msgs {
+				replicas[m.To-1].Receive([]Message{m})
+			}
+		}
+	}()
+	for _, r := range replicas {
+		r.SetBuffering(buffering)
+		r.Start()
+	}
+	time.Sleep(3 * time.Second)
+	at := slices.IndexFunc(replicas, (*Replica).Serving)
+	if at < 0 {
+		t.Fatal("no member leads")
+	}
+	for _, d := range disks {
+		d.slow.Store(true)
+	}
+	return func(entry []byte) {
+		if err := replicas[at].Propose(context.Background(), entry); err != nil {
+			t.Error(err)
+			return
+		}
+		<-applied[binary.BigEndian.Uint16(entry)]
+	}, disks[at]
+}
+
+// TestLatencyInCloud counts what an entry waits for: one round trip, and one flush unless it is
+// buffered. Concurrent entries also wait for the flush in progress.
+func TestLatencyInCloud(t *testing.T) {
+	const once = cloudRoundTrip + cloudFlush
+	transfer := func(bytes float64) time.Duration { return time.Duration(bytes / cloudRate * 1e9) }
+	for _, tt := range []struct {
+		name                 string
+		clients, size, count int
+		buffering            bool
+		want                 time.Duration // for each entry of a client
+	}{
+		{"small", 1, 200, 50, false, once},
+		{"16 small", 16, 200, 50, false, once + cloudFlush},
+		{"256 KiB", 1, 256 << 10, 10, false, once + transfer(256<<10)},
+		{"1 MiB", 1, 1 << 20, 10, false, once + transfer(1<<20)},
+		{"16 of 1 MiB", 16, 1 << 20, 10, false, transfer(16<<20) * 100 / 85},
+		{"small, buffered", 1, 200, 50, true, cloudRoundTrip},
+		{"16 small, buffered", 16, 200, 50, true, cloudRoundTrip},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			now := time.Now()
+			synctest.Test(t, func(t *testing.T) {
+				time.Sleep(time.Until(now)) // ticks count from the start of the process
+				propose, disk := cloudGroup(t, tt.clients, tt.buffering)
+				propose(make([]byte, 2)) // the first entry of a leader is never buffered
+				time.Sleep(10 * time.Millisecond)
+				began, before := time.Now(), disk.flushes.Load()
+				var wg sync.WaitGroup
+				for client := range tt.clients {
+					entry := make([]byte, tt.size)
+					binary.BigEndian.PutUint16(entry, uint16(client))
+					wg.Go(func() {
+						for range tt.count {
+							propose(entry)
+						}
+					})
+				}
+				wg.Wait()
+				took, entries := time.Since(began), float64(tt.clients*tt.count)
+				each := took / time.Duration(tt.count)
+				t.Logf("%v for each entry, %.2f flushes, %.0f MB/s", each, float64(disk.flushes.Load()-before)/entries, entries*float64(tt.size)/1e6/took.Seconds())
+				if each > tt.want*105/100 {
+					t.Errorf("an entry takes %v, want %v", each, tt.want)
+				}
+			})
+		})
+	}
+}
