@@ -29,23 +29,28 @@ type profile struct {
 	name              string
 	disk              slow.Speed
 	between, toClient time.Duration // round-trip times
-	files             int           // how many files to extract and clone
+	files, tree       int           // how many files to extract and clone, and how many to read
+	servers           []string      // the default
 }
 
 var profiles = []profile{
-	{name: "cloud", disk: slow.Speed{Flush: 2 * time.Millisecond, BytesPerSecond: 125e6}, between: time.Millisecond, toClient: 200 * time.Microsecond, files: 100},
-	{name: "nvme", disk: slow.Speed{Flush: 100 * time.Microsecond}, files: 100},
-	{name: "hdd", disk: slow.Speed{Flush: 8 * time.Millisecond}, files: 30},
+	{
+		name: "cloud", disk: slow.Speed{Flush: 2 * time.Millisecond, BytesPerSecond: 125e6}, between: time.Millisecond, toClient: 200 * time.Microsecond,
+		files: 100, tree: 480, servers: append([]string{"holdfast-memory", "knfsd", "knfsd-async", "guest-memory"}, mainServers...),
+	},
+	{name: "nvme", disk: slow.Speed{Flush: 100 * time.Microsecond}, files: 100, tree: 480, servers: mainServers},
+	{name: "hdd", disk: slow.Speed{Flush: 8 * time.Millisecond}, files: 30, tree: 160, servers: mainServers},
 }
+
+var mainServers = []string{"ganesha", "holdfast", "drbd", "guest"}
 
 func (p profile) String() string  { return p.name }
 func (s server) String() string   { return s.name }
 func (w workload) String() string { return w.name }
 
-// Names returns the names of the profiles, of the usual servers, and of the workloads.
+// Names returns the names of all profiles, servers and workloads.
 func Names() (profileNames, serverNames, workloadNames []string) {
-	usual := slices.DeleteFunc(slices.Clone(servers), func(s server) bool { return s.optional })
-	return names(profiles), names(usual), names(workloads)
+	return names(profiles), names(servers), names(workloads)
 }
 
 func names[T fmt.Stringer](all []T) (list []string) {
@@ -70,7 +75,7 @@ type Options struct {
 	// Holdfast is the binary to measure. Against is an optional second build, which gets a turn
 	// after each turn of the first.
 	Holdfast, Against string
-	// Every combination of these is measured; see Names.
+	// Every combination of these is measured; see Names. Each profile has default servers.
 	Profiles, Servers, Workloads []string
 	// Version is the NFS version to mount.
 	Version string
@@ -87,7 +92,7 @@ type Options struct {
 // Run runs the benchmark. On error, the reports contain the measurements taken so far.
 func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 	ps, profileErr := choose("profile", profiles, o.Profiles)
-	ss, serverErr := choose("server", servers, o.Servers)
+	_, serverErr := choose("server", servers, o.Servers)
 	ws, workloadErr := choose("workload", workloads, o.Workloads)
 	if err := errors.Join(profileErr, serverErr, workloadErr); err != nil {
 		return nil, err
@@ -105,7 +110,6 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 		}
 		return reason != ""
 	}
-	ss = slices.DeleteFunc(withBuilds(ss, o), func(s server) bool { return skip(s.name, s.needs) })
 	ws = slices.DeleteFunc(ws, func(w workload) bool { return skip(w.name, w.needs) })
 
 	// Unlike /tmp, all machines can read this directory.
@@ -118,6 +122,14 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 		if err := writeInputs(ctx, inputs, p, ws); err != nil {
 			return reports, fmt.Errorf("prepare the workloads: %w", err)
 		}
+		if o.Servers != nil {
+			p.servers = o.Servers
+		}
+		ss, err := choose("server", servers, p.servers)
+		if err != nil {
+			return reports, err
+		}
+		ss = slices.DeleteFunc(withBuilds(ss, o), func(s server) bool { return skip(s.name, s.needs) })
 		r := &Report{Profile: p.name, Workloads: names(ws)}
 		reports = append(reports, r)
 		for range o.Rounds {

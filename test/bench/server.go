@@ -22,8 +22,6 @@ type server struct {
 	start    starter
 	// peers are the servers with which this one is compared.
 	peers []string
-	// optional servers run only if they are named.
-	optional bool
 	// binary is set for Holdfast only. withBuilds replaces it with the path.
 	binary string
 }
@@ -41,9 +39,9 @@ var servers = []server{
 	{name: "guest", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("disk"), peers: []string{"drbd"}},
 	{name: "guest-memory", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("memory"), peers: []string{"drbd"}},
 	// These show what knfsd gains from directory delegations, and from all delegations.
-	{name: "knfsd-no-dir-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, optional: true,
+	{name: "knfsd-no-dir-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"},
 		start: withoutDirectoryDelegations(startKnfsd("sync", "")), peers: []string{"knfsd"}},
-	{name: "knfsd-no-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"}, optional: true,
+	{name: "knfsd-no-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"},
 		start: startKnfsd("sync", "echo 0 >/proc/sys/fs/leases-enable\n"), peers: []string{"knfsd"}},
 }
 

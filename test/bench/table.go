@@ -27,6 +27,8 @@ type Column struct {
 	Delays Delays `json:"delays"`
 	// Rounds has the measurements of each workload, in order.
 	Rounds map[string][]Measurement `json:"rounds"`
+	// Failovers distort the rates, and the counts of the machine that served at first.
+	Failovers int `json:"failovers,omitempty"`
 
 	peers []string
 }
@@ -164,5 +166,10 @@ func (r *Report) Print(out io.Writer) error {
 		return number(c.Delays.BetweenMS)
 	})
 	fmt.Fprintln(w)
+	for _, c := range r.Servers {
+		if c.Failovers > 0 {
+			fmt.Fprintf(w, "%s had %d failovers, which distort its figures. The CPUs may be overloaded.\n\n", c.Name, c.Failovers)
+		}
+	}
 	return w.Flush()
 }

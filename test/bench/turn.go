@@ -57,7 +57,20 @@ func (t *turn) run(ctx context.Context, ws []workload, r *Report) (err error) {
 		column.add(w.name, m)
 		fmt.Fprintf(t.Log, "bench: %3.0f s: %s: %s %s/s; %s\n", time.Since(began).Seconds(), w.name, number(m.rate()), w.unit, m.details())
 	}
+	if t.server.binary != "" {
+		column.Failovers += t.failovers(ctx)
+	}
 	return nil
+}
+
+// failovers returns how often Holdfast's volume has changed its leader, which starved nodes do.
+func (t *turn) failovers(ctx context.Context) int {
+	starts := 0
+	for _, m := range t.machines {
+		log, _ := m.Shell(ctx, "cat /run/log")
+		starts += strings.Count(log, "now serving the volume")
+	}
+	return max(0, starts-1)
 }
 
 // withLogs adds the end of the servers' logs to an error.
@@ -180,7 +193,7 @@ func (t *turn) shell(ctx context.Context, script string) (string, error) {
 	if script == "" {
 		return "", nil
 	}
-	return t.client.Shell(ctx, fmt.Sprintf("%s\nfiles=%d seconds=%.0f; cd /mnt/1\n%s", functions, t.profile.files, max(1, t.Duration.Seconds()), script))
+	return t.client.Shell(ctx, fmt.Sprintf("%s\nfiles=%d tree=%d seconds=%.0f; cd /mnt/1\n%s", functions, t.profile.files, t.profile.tree, max(1, t.Duration.Seconds()), script))
 }
 
 // measure prepares a workload, runs it, and checks its result, each on fresh mounts.

@@ -30,10 +30,9 @@ type job interface {
 }
 
 const (
-	treeFiles   = 480
 	webRequests = 1500
 	sources     = 8
-	largeMiB    = 192
+	largeMiB    = 128
 )
 
 var workloads = []workload{
@@ -41,7 +40,7 @@ var workloads = []workload{
 		work: "mkdir untar; tar xf /tmp/small.tar -C untar; echo $files", check: "diff -r /tmp/small untar",
 	}},
 	{name: "read-tree", unit: "files", job: script{
-		setup: "tree", work: fmt.Sprintf("cd tree; find . -type f -exec cksum {} + >/tmp/got; echo %d", treeFiles),
+		setup: "tree", work: "cd tree; find . -type f -exec cksum {} + >/tmp/got; echo $tree",
 		check: "cd /tmp/tree; find . -type f -exec cksum {} + | sort >/tmp/want; sort /tmp/got | cmp /tmp/want",
 	}},
 	{name: "web-root", unit: "requests", job: script{
@@ -205,14 +204,14 @@ func writeInputs(ctx context.Context, dir string, p profile, ws []workload) erro
 	root := filepath.Join(dir, p.name)
 	files, random := map[string]string{}, rand.New(rand.NewPCG(1, 1))
 	header := func(i int) string { return fmt.Sprintf("d%d/%d.h", i%16, i) }
-	for i := range treeFiles {
+	for i := range p.tree {
 		text := fmt.Sprintf("int f%d(void); /* %*s */\n", i, random.IntN(8000), "")
 		files["tree/"+header(i)] = text
 		if i < p.files {
 			files[fmt.Sprintf("small/d%d/%d.h", i/20, i)] = text
 		}
 	}
-	popular := rand.NewZipf(random, 1.1, 4, treeFiles-1)
+	popular := rand.NewZipf(random, 1.1, 4, uint64(p.tree-1))
 	for range webRequests {
 		files["requests"] += header(int(popular.Uint64())) + "\n"
 	}

@@ -33,7 +33,10 @@ func run(ctx context.Context) error {
 	o, storage := bench.Options{Log: os.Stderr}, bench.StorageOptions{Log: os.Stderr}
 	allProfiles, allServers, allWorkloads := bench.Names()
 	profiles := flag.String("profiles", allProfiles[0], "`list` of profiles: "+strings.Join(allProfiles, ", "))
-	servers := flag.String("servers", strings.Join(allServers, ","), "`list` of servers; guest is Holdfast in guests, like knfsd and drbd")
+	flag.Func("servers", "`list` of servers, in place of the profile's: "+strings.Join(allServers, ", ")+"; guest is Holdfast in guests", func(list string) error {
+		o.Servers = strings.Split(list, ",")
+		return nil
+	})
 	workloads := flag.String("workloads", strings.Join(allWorkloads, ","), "`list` of workloads")
 	flag.StringVar(&o.Holdfast, "holdfast", "./holdfast", "`binary` to measure")
 	flag.StringVar(&o.Against, "against", "", "`binary` of another build that takes turns with this one; ./dev bench takes a commit")
@@ -55,7 +58,7 @@ func run(ctx context.Context) error {
 	if *output != "text" && *output != "json" {
 		return fmt.Errorf("unknown output format %q: use -o text or -o json", *output)
 	}
-	o.Profiles, o.Servers, o.Workloads = strings.Split(*profiles, ","), strings.Split(*servers, ","), strings.Split(*workloads, ",")
+	o.Profiles, o.Workloads = strings.Split(*profiles, ","), strings.Split(*workloads, ",")
 	reports, err := bench.Run(ctx, o)
 	if *output == "json" {
 		enc := json.NewEncoder(os.Stdout)
