@@ -82,9 +82,9 @@ func (s *Image) Close() error { return s.meta.Close() }
 // WriteTo streams the image. If w has a method Flush() error, it is called while there is nothing
 // to send.
 func (s *Image) WriteTo(w io.Writer) (int64, error) {
-	// This replica may have the only copy of the blocks that the receiver is about to lack. If a crash
-	// took it back before Index, and the receiver then led, a snapshot could replace its log before it
-	// had applied those entries again.
+	// This replica may have the only copy of the blocks that the receiver is about to lack. If a
+	// crash took it back before Index, and the receiver then led, a snapshot could replace its log
+	// before it had applied those entries again.
 	if err := s.v.store.FlushMeta(context.Background()); err != nil {
 		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.name, err)
 	}

@@ -184,8 +184,8 @@ type Request struct {
 	// Settled lists files that have no unlogged opens, and get none before the call is applied.
 	Settled []Ino
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
-	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its reply
-	// must be discarded.
+	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its
+	// reply must be discarded.
 	Bypass, NeedsLog bool
 	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader
 	// knows.

@@ -46,9 +46,9 @@ type Config struct {
 // Volume is one replica's copy of the state machine.
 //
 // Locking: mu is held shared by readers and exclusively by apply, per request; it is released
-// around the I/O of file data, and while a client's request reads metadata (yielder). Apply, AdvanceTo, Redo and Install are called from one goroutine at
-// a time; everything else may be called at any time. Valid, Applied, Version, Exports, Clients and
-// Usage never wait for the disk.
+// around the I/O of file data, and while a client's request reads metadata (yielder). Apply,
+// AdvanceTo, Redo and Install are called from one goroutine at a time; everything else may be
+// called at any time. Valid, Applied, Version, Exports, Clients and Usage never wait for the disk.
 type Volume struct {
 	id          uint32
 	name        string

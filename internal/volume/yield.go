@@ -134,8 +134,8 @@ func (tx *Tx) Hold() bool {
 
 // listYielding implements ReadDir and ReadDirPlus for a client's read. A listing can take long even
 // if it is in memory, so it takes the lock only for a few entries at a time, and goes on although
-// the state changes. The names are those of one moment. Their inodes may be newer, and the names of
-// inodes that have been freed since are omitted.
+// the state changes. As with a listing in several requests, an entry that is added or removed
+// meanwhile may or may not appear, and all others do.
 func (tx *Tx) listYielding(dir *Inode, cookie uint64, inodes bool, fn func(e DirEntry) bool) (eof bool, errno Errno) {
 	v, y := tx.v, &tx.yielder
 	began, loads := v.mu.writers, v.cache.view
@@ -156,10 +156,8 @@ func (tx *Tx) listYielding(dir *Inode, cookie uint64, inodes bool, fn func(e Dir
 		y.holding = true
 		defer func() { y.holding = false }()
 		for _, e := range batch {
-			if inodes && changed {
-				if _, errno := tx.Inode(e.Ino, e.Gen); errno == ErrStale {
-					continue
-				}
+			if inodes && changed && !tx.refresh(dir.Ino, &e) {
+				continue
 			}
 			if !fn(e) {
 				return false
@@ -187,6 +185,17 @@ func (tx *Tx) listYielding(dir *Inode, cookie uint64, inodes bool, fn func(e Dir
 		return false, tx.fail("read directory", err)
 	}
 	return eof, OK
+}
+
+// refresh updates an entry of dir whose inode has been freed since the entry was read. It returns
+// false if the name is gone too.
+func (tx *Tx) refresh(dir Ino, e *DirEntry) bool {
+	if _, errno := tx.Inode(e.Ino, e.Gen); errno != ErrStale {
+		return true
+	}
+	d, found, _ := tx.dirent(dir, e.Cookie) // disk errors are in tx.err
+	e.Ino, e.Type = d.ino, d.typ
+	return found && d.name == e.Name
 }
 
 // warmInodes brings the inodes of entries into memory, without the lock if they are not cached.

@@ -112,30 +112,48 @@ func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 	}
 }
 
+// replaceAt returns a function for coldHarness that renames file 1 to 0 during the given wait.
+func replaceAt(t *testing.T, wait int, replaced *bool) func(*harness, bool) {
+	return func(h *harness, unlocked bool) {
+		if wait--; wait != -1 || !unlocked {
+			return
+		}
+		*replaced = true
+		h.do(func(tx *Tx) {
+			root := must(t)(tx.Inode(RootIno, 0))
+			if errno := tx.Rename(nil, root, "1", root, "0"); errno != OK {
+				t.Fatal(errno)
+			}
+		})
+	}
+}
+
 // TestReadSeesOneState replaces a file at each point at which its reader waits, in turn.
 func TestReadSeesOneState(t *testing.T) {
 	for at, replaced := 0, true; replaced; at++ {
 		replaced = false
-		waits := 0
-		h := coldHarness(t, 2, func(h *harness, _ bool) {
-			if waits++; waits == at+1 {
-				replaced = true
-				h.do(func(tx *Tx) {
-					root := must(t)(tx.Inode(RootIno, 0))
-					if errno := tx.Rename(nil, root, "1", root, "0"); errno != OK {
-						t.Fatal(errno)
-					}
-				})
-			}
-		})
+		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
 		var got string
 		var errno Errno
 		h.v.Peek(func(tx *Tx) { got, errno = readByName(tx, "0") })
 		if want := map[bool]string{false: "0", true: "1"}[replaced]; got != want || errno != OK {
 			t.Errorf("wait %d: read %q, %v, want %q", at, got, errno, want)
 		}
-		if waits = at + 1; replaced && h.inode(RootIno+1) != nil {
+		if replaced && h.inode(RootIno+1) != nil {
 			t.Errorf("wait %d: the replaced file is still in the cache", at)
+		}
+	}
+}
+
+// TestListingKeepsReplacedName replaces a file at each point at which a listing waits, in turn.
+func TestListingKeepsReplacedName(t *testing.T) {
+	for at, replaced := 0, true; replaced; at++ {
+		replaced = false
+		h := coldHarness(t, 2, replaceAt(t, at, &replaced))
+		var names []string
+		var errno Errno
+		if h.v.Peek(func(tx *Tx) { names, errno = listRoot(tx) }); !slices.Contains(names, "0") || errno != OK {
+			t.Errorf("wait %d: listed %q, %v", at, names, errno)
 		}
 	}
 }

@@ -414,6 +414,9 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	}
 	// Prepare may have waited for the disk, and what it has decided holds only for its own term.
 	if logged && g.serving() != l {
+		if release != nil {
+			release()
+		}
 		return nil, nil, ErrNotServing
 	}
 	return nil, release, nil
@@ -513,8 +516,8 @@ func (g *Gateway) propose(proposal uint64, entry []byte, w waiter) error {
 	return nil
 }
 
-// proposeNFS4 proposes a command of nfs4.Program. Unless it returns an error, it calls then when the
-// command has been applied or this node has stopped leading.
+// proposeNFS4 proposes a command of nfs4.Program. Unless it returns an error, it calls then when
+// the command has been applied or this node has stopped leading.
 func (g *Gateway) proposeNFS4(command []byte, then func()) error {
 	prog, vers := g.cfg.NFS4.Number()
 	e := volume.Entry{

@@ -370,11 +370,14 @@ func TestUnloggedOpens(t *testing.T) {
 			a.want(stale, o.fh)
 		},
 		"a planned move leaves no unknown opens": func(h *harness, a, b *session4) {
+			closed := b.open("f", read)
+			closed.close(ok)
 			a.open("f", read)
 			h.raft.applied = h.applyEntry
 			h.must(h.g.LogOpens(h.t.Context()))
 			h.raft.applied = nil
 			h.failOver()
+			closed.read(bad)
 			b.want(nfsv4.NFS4ERR_SHARE_DENIED, b.putfh(), open4("f", read, read, nil))
 		},
 		"a file can be closed without access": func(h *harness, a, _ *session4) {
@@ -382,6 +385,50 @@ func TestUnloggedOpens(t *testing.T) {
 			h.rules = []volume.Rule{{Export: 1}}
 			o.close(ok)
 			h.loggedOpens(0)
+		},
+		"files are predicted by path too": func(h *harness, a, b *session4) {
+			root, export := &nfsv4.NfsArgop4_OP_PUTROOTFH{}, &nfsv4.NfsArgop4_OP_LOOKUP{Oplookup: nfsv4.Lookup4args{Objname: testExport[1:]}}
+			o := a.open("f", read)
+			a.want(ok, root, export, open4("f", both, 0, nil))
+			o.sid.Seqid = 2
+			o.write(ok)
+			o.close(ok)
+			b.want(ok, root, export, open4("f", read, read, nil))
+		},
+		"a long reply is not kept": func(h *harness, a, _ *session4) {
+			o := a.open("f", read)
+			req := h.decode(a.next(o.fh, &nfsv4.NfsArgop4_OP_READ{}, a.putfh(), open4("f", read, 0, nil)), true)
+			if req.Bypass {
+				h.t.Fatal("a compound with a READ may bypass the log")
+			}
+		},
+		"a late duplicate has no effect": func(h *harness, a, _ *session4) {
+			late := h.decode(a.next(a.putfh(), open4("f", read, 0, nil), &nfsv4.NfsArgop4_OP_GETFH{}), true)
+			a.seq--
+			a.open("f", read).close(ok)
+			var e xdr.Encoder
+			if h.must(h.volume.Read(&late.Request, &e)); !late.NeedsLog { // it was admitted long ago
+				h.t.Fatal("it was executed")
+			}
+		},
+		"an open is adopted only with its permissions": func(h *harness, a, _ *session4) {
+			o := a.open("f", both)
+			h.failOver()
+			h.rules[0].ReadOnly = true
+			o.read(ok)
+			h.loggedOpens(0)
+		},
+		"an invalid share reservation changes nothing": func(h *harness, a, b *session4) {
+			b.want(nfsv4.NFS4ERR_INVAL, b.putfh(), open4("f", 0, 99, nil))
+			h.entries(0, func() { a.open("f", read).close(ok) })
+		},
+		"a lapse of the lease leaves no fence": func(h *harness, a, b *session4) {
+			looks := 0
+			h.raft.serving = func() bool { looks++; return looks != 2 }
+			if _, err := h.propose(b.next(b.putfh(), remove4("f"))); !errors.Is(err, ErrNotServing) {
+				h.t.Fatalf("error %v", err)
+			}
+			h.entries(0, func() { a.open("f", read).close(ok) })
 		},
 		"the leader's memory is bounded": func(h *harness, a, _ *session4) {
 			const many = 1500

@@ -64,6 +64,9 @@ func (l *loader) record(key, value []byte) error {
 		l.t.mirror.next = d.Uint64()
 	case keyUnlogged:
 		l.t.Opens.unlogged, l.t.Opens.generation = d.Bool(), d.Uint32()
+		for i := range l.t.Opens.unfinished {
+			l.t.Opens.unfinished[i] = d.Bool()
+		}
 	case keyClient:
 		l.client(key, d)
 	case keyOpen:

@@ -66,11 +66,14 @@ func (t *Budget) putBudget(kv KV) {
 	kv.Put(t.mirror.key, t.mirror.value.Bytes())
 }
 
-func (t *mirror) putUnlogged(kv KV, allowed bool, generation uint32) {
+func (t *mirror) putUnlogged(kv KV, opens *Opens) {
 	e := &t.value
 	e.Reset(e.Bytes()[:0])
-	e.Bool(allowed)
-	e.Uint32(generation)
+	e.Bool(opens.unlogged)
+	e.Uint32(opens.generation)
+	for _, unfinished := range opens.unfinished {
+		e.Bool(unfinished)
+	}
 	t.key = append(t.key[:0], keyUnlogged)
 	kv.Put(t.key, e.Bytes())
 }

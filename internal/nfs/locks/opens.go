@@ -99,8 +99,8 @@ func (t *Opens) Open(kv KV, a *OpenArgs) (StateID, Status) {
 	if st != OK {
 		return StateID{}, st
 	}
-	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5 s
-	// for a missing one. If the seqid of an adopted open is unknown, a new stateid replaces it.
+	// A client cannot order the replies to its OPENs without consecutive seqids, and Linux waits 5
+	// s for a missing one. If the seqid of an adopted open is unknown, a new stateid replaces it.
 	if old := o; o == nil || o.seqid == 0 && len(o.locks) == 0 {
 		o = &open{id: t.mirror.nextID(), client: c, owner: string(a.Owner), seqid: 1, combos: combo(a.Access, a.Deny)}
 		t.addOpen(o, a.Ino)

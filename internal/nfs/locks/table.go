@@ -50,9 +50,11 @@ type Opens struct {
 	holders map[ownerOnFile]int32
 	tags    map[tagOnFile]int32 // the number of opens
 
-	// unlogged is set while a leader may have unlogged opens. generation counts the times it was set.
+	// unlogged is set while a leader may have unlogged opens. generation counts the times it was
+	// set.
 	unlogged   bool
 	generation uint32
+	unfinished [generationMask + 1]bool // by generation; see Unfinished
 }
 
 // Delegations holds the delegations, and the stateids that were revoked.

@@ -122,13 +122,25 @@ func compareOpenSeqid(presented, current uint32, adopted bool) Status {
 // Unlogged reports whether unlogged opens may exist, and the generation of the newest ones.
 func (t *Opens) Unlogged() (allowed bool, generation uint32) { return t.unlogged, t.generation }
 
-// SetUnlogged starts a new generation of unlogged opens, or records that there are none.
-func (t *Opens) SetUnlogged(kv KV, allowed bool) {
-	if t.unlogged = allowed; allowed {
-		t.generation++
-	}
-	t.mirror.putUnlogged(kv, t.unlogged, t.generation)
+// BeginUnlogged starts a new generation of unlogged opens.
+func (t *Opens) BeginUnlogged(kv KV) {
+	t.unlogged = true
+	t.generation++
+	t.unfinished[t.generation&generationMask] = true
+	t.mirror.putUnlogged(kv, t)
 }
+
+// EndUnlogged records that no unlogged open has to be allowed for. finished means that those of the
+// newest generation are all logged or closed, which only the leader that granted them can know.
+func (t *Opens) EndUnlogged(kv KV, finished bool) {
+	if t.unlogged = false; finished {
+		t.unfinished[t.generation&generationMask] = false
+	}
+	t.mirror.putUnlogged(kv, t)
+}
+
+// Unfinished reports whether an ID's generation may have left opens that were never logged.
+func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id>>generationShift&generationMask] }
 
 // Settled reports whether the table has all opens of a file while the entry of tx is applied.
 func (t *Opens) Settled(tx *volume.Tx, ino volume.Ino) bool { return !t.unlogged || tx.Settled(ino) }
@@ -150,7 +162,7 @@ func (t *Opens) Admits(client ClientID, ino volume.Ino, access uint32, ownerByte
 	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
 	}
-	if f := t.index.files[ino]; f != nil && f.denies(access) {
+	if f := t.index.files[ino]; f != nil && (f.denies(access) || f.writer != nil || access&AccessWrite != 0 && len(f.delegations) > 0) {
 		return false
 	}
 	return len(c.opens)+others < t.limits.OpensPerClient && len(t.byID)+others < t.limits.Opens &&

@@ -27,9 +27,9 @@ type BackChannel interface {
 // replicated, and its decisions reach the replicas only in log entries (Request.SeqFlags and
 // commands). It is safe for concurrent use.
 //
-// The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare after a
-// successful Admit, Expired every few seconds, and ConnClosed for each closed connection. It runs
-// Run, WatchOffers and RunSettle for as long as it is the leader.
+// The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare
+// after a successful Admit, Expired every few seconds, and ConnClosed for each closed connection.
+// It runs Run, WatchOffers and RunSettle for as long as it is the leader.
 type Leader struct {
 	p      *Program
 	v      *volume.Volume

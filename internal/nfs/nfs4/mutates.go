@@ -13,6 +13,8 @@ type walker struct {
 	d      xdr.Decoder
 	header header
 	a      args
+	// discarded stays empty; see peek.
+	discarded xdr.Encoder
 }
 
 var walkerPool = sync.Pool{New: func() any { return new(walker) }}
@@ -84,49 +86,68 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 			fn(n)
 		}
 	}
-	peek(tx, req, func(op uint32, a *args, cur, saved *volume.Inode) {
-		switch op {
+	p.peek(tx, req, func(c *compound, op uint32) {
+		switch a := &c.a; op {
 		case opnumOpen:
-			if a.open.access&locks.AccessWrite != 0 || cur != nil && p.locks.WriteDelegated(cur.Ino) {
-				changes(cur)
+			if n := c.peekFile(&c.cur); a.open.access&locks.AccessWrite != 0 || n != nil && p.locks.WriteDelegated(n.Ino) {
+				changes(n)
 			}
 		case opnumSetattr, opnumSetXattr, opnumRemoveXattr:
-			changes(cur)
+			changes(c.peekFile(&c.cur))
 		case opnumLink:
-			changes(saved)
+			changes(c.peekFile(&c.saved))
 		case opnumRemove:
-			changes(peekName(tx, cur, a.name))
+			changes(c.peekName(&c.cur, a.name))
 		case opnumRename:
-			changes(peekName(tx, saved, a.name))
-			changes(peekName(tx, cur, a.newName))
+			changes(c.peekName(&c.saved, a.name))
+			changes(c.peekName(&c.cur, a.newName))
 		}
 	})
 }
 
-// peek calls fn for each operation of a compound, with the current and the saved file as they would
-// be after it. They are nil if they cannot be predicted.
-func peek(tx *volume.Tx, req *volume.Request, fn func(op uint32, a *args, cur, saved *volume.Inode)) {
+// peek predicts the files that a compound will use. It runs the operations that set filehandles,
+// and calls fn for each other operation, with the arguments in c.a. For an OPEN, the current
+// filehandle is then that of the file, or unset if the file does not exist.
+func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32)) {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
-	var cur, saved *volume.Inode
-	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
-		switch op {
-		case opnumPutFH:
-			cur = peekHandle(tx, a.fh)
-		case opnumPutRootFH, opnumPutPubFH, opnumLookupP:
-			cur = nil
-		case opnumSaveFH:
-			saved = cur
-		case opnumRestoreFH:
-			cur = saved
-		case opnumLookup:
-			cur = peekName(tx, cur, a.name)
-		case opnumOpen:
-			cur = peekOpen(tx, cur, &a.open)
+	c := newCompound(p, tx, req, &w.discarded)
+	defer c.release()
+	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
+		if info.flags&(opNavigates|opMutates) == 0 {
+			return true
 		}
-		fn(op, a, cur, saved)
+		c.a, c.a.stateids = *a, c.a.stateids
+		if info.flags&opNavigates != 0 {
+			return info.run(c) == statusOK
+		}
+		if op == opnumOpen && (a.open.claim == claimNull || a.open.claim == claimDelegateCur) {
+			c.cur, _ = c.lookup(a.open.name)
+		}
+		if fn(c, op); op == opnumCreate {
+			c.cur = filehandle{}
+		}
 		return true
 	})
+}
+
+// peekFile returns the inode of fh, or nil.
+func (c *compound) peekFile(fh *filehandle) *volume.Inode {
+	if fh.pseudo() {
+		return nil
+	}
+	n, _ := c.node(fh)
+	return n
+}
+
+// peekName returns the inode that has a name in the directory fh, or nil.
+func (c *compound) peekName(fh *filehandle, name []byte) *volume.Inode {
+	dir := c.peekFile(fh)
+	if dir == nil || dir.Type != volume.TypeDir || checkName(name) != statusOK {
+		return nil
+	}
+	n, _ := c.tx.Lookup(c.cred(fh.rule), dir, string(name))
+	return n
 }
 
 func peekHandle(tx *volume.Tx, b []byte) *volume.Inode {
@@ -136,19 +157,4 @@ func peekHandle(tx *volume.Tx, b []byte) *volume.Inode {
 	}
 	n, _ := tx.Inode(h.Ino, h.Gen)
 	return n
-}
-
-func peekName(tx *volume.Tx, dir *volume.Inode, name []byte) *volume.Inode {
-	if dir == nil || dir.Type != volume.TypeDir || checkName(name) != statusOK {
-		return nil
-	}
-	n, _ := tx.Lookup(nil, dir, string(name))
-	return n
-}
-
-func peekOpen(tx *volume.Tx, cur *volume.Inode, o *openArgs) *volume.Inode {
-	if o.claim == claimNull || o.claim == claimDelegateCur {
-		return peekName(tx, cur, o.name)
-	}
-	return cur
 }

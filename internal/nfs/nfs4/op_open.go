@@ -50,7 +50,7 @@ type openState struct {
 func opOpen(c *compound) status {
 	o := &c.a.open
 	c.bypass.opening = true
-	if o.access&locks.AccessBoth == 0 || o.access&^uint32(shareKnownBits) != 0 || o.deny&^locks.DenyBoth != 0 {
+	if !o.valid() {
 		return volume.ErrInval
 	}
 	if !c.cur.set {
@@ -88,6 +88,11 @@ func opOpen(c *compound) status {
 	g.attrset.encode(c.e)
 	c.delegate(&g)
 	return statusOK
+}
+
+// valid reports whether the share access and deny modes are defined.
+func (o *openArgs) valid() bool {
+	return o.access&locks.AccessBoth != 0 && o.access&^uint32(shareKnownBits) == 0 && o.deny&^locks.DenyBoth == 0
 }
 
 // stateArgs returns the arguments that the tables need for an OPEN of ino.

@@ -8,7 +8,6 @@ import (
 // Operation numbers that the code refers to by name (RFC 8881 section 16.2.1, RFC 7862 section 15,
 // RFC 8276 section 8.4).
 const (
-	opnumAccess          = 3
 	opnumClose           = 4
 	opnumCreate          = 6
 	opnumDelegReturn     = 8
@@ -34,7 +33,6 @@ const (
 	opnumCreateSession   = 43
 	opnumDestroySession  = 44
 	opnumSequence        = 53
-	opnumTestStateid     = 55
 	opnumDestroyClientID = 57
 	opnumAllocate        = 59
 	opnumCopy            = 60
@@ -78,6 +76,10 @@ const (
 	// opUsesState one that needs the state itself.
 	opChecksState
 	opUsesState
+	// opNavigates marks an operation that only sets the current or the saved filehandle.
+	opNavigates
+	// opReports marks an operation with a short result that describes the current file.
+	opReports
 )
 
 // opInfo describes one operation.
@@ -102,36 +104,36 @@ func init() {
 	const none opFlags = 0
 	notSupp := func(name string, minor uint32) opInfo { return refused(name, minor, volume.ErrNotSupp) }
 	opTable = [lastOpnum + 1]opInfo{
-		3:  {"ACCESS", 1, none, decodeCountOnly, opAccess},
+		3:  {"ACCESS", 1, opReports, decodeCountOnly, opAccess},
 		4:  {"CLOSE", 1, opMutates | opReleases | opUsesState, decodeClose, opClose},
 		5:  {"COMMIT", 1, none, decodeCommit, opCommit},
 		6:  {"CREATE", 1, opMutates, decodeCreate, opCreate},
 		7:  notSupp("DELEGPURGE", 1),
 		8:  {"DELEGRETURN", 1, opMutates | opReleases | opStatusOnly, decodeStateidOnly, opDelegReturn},
-		9:  {"GETATTR", 1, opReleases, decodeBitsOnly, opGetattr},
-		10: {"GETFH", 1, none, decodeNothing, opGetFH},
+		9:  {"GETATTR", 1, opReleases | opReports, decodeBitsOnly, opGetattr},
+		10: {"GETFH", 1, opReports, decodeNothing, opGetFH},
 		11: {"LINK", 1, opMutates, decodeName, opLink},
 		12: {"LOCK", 1, opMutates | opUsesState, decodeLock, opLock},
 		13: {"LOCKT", 1, none, decodeLockt, opLockT},
 		14: {"LOCKU", 1, opMutates | opReleases, decodeLocku, opLockU},
-		15: {"LOOKUP", 1, opLeavesExport, decodeName, opLookup},
-		16: {"LOOKUPP", 1, opLeavesExport, decodeNothing, opLookupP},
+		15: {"LOOKUP", 1, opLeavesExport | opNavigates, decodeName, opLookup},
+		16: {"LOOKUPP", 1, opLeavesExport | opNavigates, decodeNothing, opLookupP},
 		17: {"NVERIFY", 1, none, decodeAttrsOnly, opNverify},
 		18: {"OPEN", 1, opMutates, decodeOpen, opOpen},
 		19: notSupp("OPENATTR", 1),
 		20: notSupp("OPEN_CONFIRM", 1),
 		21: {"OPEN_DOWNGRADE", 1, opMutates | opUsesState, decodeOpenDowngrade, opOpenDowngrade},
-		22: {"PUTFH", 1, none, decodePutFH, opPutFH},
-		23: {"PUTPUBFH", 1, opLeavesExport, decodeNothing, opPutRootFH},
-		24: {"PUTROOTFH", 1, opLeavesExport, decodeNothing, opPutRootFH},
+		22: {"PUTFH", 1, opNavigates, decodePutFH, opPutFH},
+		23: {"PUTPUBFH", 1, opLeavesExport | opNavigates, decodeNothing, opPutRootFH},
+		24: {"PUTROOTFH", 1, opLeavesExport | opNavigates, decodeNothing, opPutRootFH},
 		25: {"READ", 1, opChecksState, decodeRead, opRead},
 		26: {"READDIR", 1, opLeavesExport, decodeReaddir, opReaddir},
 		27: {"READLINK", 1, none, decodeNothing, opReadlink},
 		28: {"REMOVE", 1, opMutates, decodeName, opRemove},
 		29: {"RENAME", 1, opMutates, decodeRename, opRename},
 		30: notSupp("RENEW", 1),
-		31: {"RESTOREFH", 1, none, decodeNothing, opRestoreFH},
-		32: {"SAVEFH", 1, none, decodeNothing, opSaveFH},
+		31: {"RESTOREFH", 1, opNavigates, decodeNothing, opRestoreFH},
+		32: {"SAVEFH", 1, opNavigates, decodeNothing, opSaveFH},
 		33: {"SECINFO", 1, opLeavesExport, decodeName, opSecinfo},
 		34: {"SETATTR", 1, opMutates | opChecksState, decodeSetattr, opSetattr},
 		35: notSupp("SETCLIENTID", 1),

@@ -21,8 +21,8 @@ func (k fenceKey) covers(o *unloggedOpen) bool {
 // fence sends new opens through the log, for the sake of requests that rely on the table.
 type fence struct {
 	holders int // requests that have been proposed
-	// until keeps the fence up for a request that waits, so that a popular file cannot starve it. It
-	// is a time because the request may never come back.
+	// until keeps the fence up for a request that waits, so that a popular file cannot starve it.
+	// It is a time because the request may never come back.
 	until int64
 }
 
@@ -67,8 +67,8 @@ type stateUse struct {
 }
 
 // Prepare readies an admitted request, of any program, for a state that lacks the leader's unlogged
-// opens. It sets req.Unlogged and req.Settled. p is the request's program if the request is about to
-// be proposed, and otherwise nil.
+// opens. It sets req.Unlogged and req.Settled. p is the request's program if the request is about
+// to be proposed, and otherwise nil.
 //
 // If the request needs opens in the table that are not there yet, Prepare returns retry. The caller
 // must then call Settle, and Prepare again when retry is closed. Otherwise the caller must call
@@ -165,11 +165,10 @@ func (f *Leader) usedFiles(tx *volume.Tx, req *volume.Request, sum *Summary) []v
 		export, _ := volume.HandleExport(use.handle)
 		rule, admitted := req.Rule(export)
 		n := peekHandle(tx, use.handle)
-		if !admitted || n == nil || n.Type != volume.TypeFile {
+		if !admitted || n == nil {
 			continue
 		}
-		cred := req.Cred(rule)
-		if _, ok := use.stateid.OpenIDOf(sum.client(), n.Ino); ok && tx.MayOpenAtAll(&cred, n, rule) {
+		if _, ok := use.stateid.OpenIDOf(sum.client(), n.Ino); ok && mayHaveOpen(tx, req, rule, n, id.Access()) {
 			files[i] = n.Ino
 		}
 	}
@@ -188,14 +187,18 @@ func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, ino volume.Ino
 	key := clientOpen{client, id}
 	o := u.byID[key]
 	if o == nil {
-		if ino == 0 || !u.adoptable(t, key) || !t.Admits(client, ino, id.Access(), 0, u.perClient[client]) {
+		if !u.adoptable(t, key) {
 			return false
 		}
-		if t.HasOwner(client, ino, id.Tag()) || u.ofOwner(client, ino, id.Tag()) != nil {
-			return true // the owner has a newer stateid, which this request was sent too early to use
+		// A stateid that is not adopted still allows what the anonymous stateid does. That is all
+		// that a request needs which was sent just before its owner got a newer one.
+		_, settling := u.fences[fenceKey{ino: ino}]
+		if ino == 0 || settling && u.knowsAll(ino) || !t.Admits(client, ino, id.Access(), 0, u.perClient[client]) ||
+			t.HasOwner(client, ino, id.Tag()) || u.ofOwner(client, ino, id.Tag()) != nil {
+			return true
 		}
-		// The file may have been removed, so the open is not left to age. That also bounds the number
-		// of adopted opens in memory.
+		// The file may have been removed, so the open is not left to age. That also bounds the
+		// number of adopted opens in memory.
 		o = &unloggedOpen{UnloggedOpen: locks.UnloggedOpen{ID: id, Client: client, Ino: ino, Seqid: use.stateid.Seqid, Adopted: true}, urgent: true}
 		u.add(o)
 	}
@@ -213,35 +216,40 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 // preview implements Preview. It also calls opens for each OPEN that depends only on its owner's
 // earlier open of the file.
 func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.Inode, denies bool), opens func(ino volume.Ino, owner []byte)) {
-	peek(tx, req, func(op uint32, a *args, cur, saved *volume.Inode) {
+	p.peek(tx, req, func(c *compound, op uint32) {
 		var removed *volume.Inode
-		switch op {
-		case opnumOpen:
-			switch {
-			case cur == nil:
-			case a.open.deny != 0 || req.Delegate:
-				fn(cur, a.open.deny != 0)
-			default:
-				opens(cur.Ino, a.open.owner)
-			}
-		case opnumWrite:
-			if cur != nil {
-				tx.PreviewWrite(cur, a.offset, len(a.data))
-			}
-		case opnumCreate, opnumLink:
-			peekName(tx, cur, a.name)
-		case opnumRemove:
-			removed = peekName(tx, cur, a.name)
-		case opnumRename:
-			peekName(tx, saved, a.name)
-			removed = peekName(tx, cur, a.newName)
-		case opnumClose, opnumDelegReturn:
-			if cur != nil && cur.Nlink == 0 {
-				removed = cur
-			}
+		switch a, cur := &c.a, c.peekFile(&c.cur); {
+		case cur == nil:
+		case op == opnumOpen && (a.open.deny != 0 || req.Delegate) && c.mightOpen(cur):
+			fn(cur, a.open.deny != 0)
+		case op == opnumOpen:
+			opens(cur.Ino, a.open.owner)
+		case op == opnumWrite:
+			tx.PreviewWrite(cur, a.offset, len(a.data))
+		case op == opnumCreate, op == opnumLink:
+			c.peekName(&c.cur, a.name)
+		case op == opnumRemove:
+			removed = c.peekName(&c.cur, a.name)
+		case op == opnumRename:
+			c.peekName(&c.saved, a.name)
+			removed = c.peekName(&c.cur, a.newName)
+		case op == opnumClose && cur.Nlink == 0, op == opnumDelegReturn && cur.Nlink == 0:
+			removed = cur
 		}
 		if removed != nil {
 			fn(removed, false)
 		}
 	})
+}
+
+// mightOpen reports whether the OPEN in c.a is valid, and its caller may open the current file n.
+func (c *compound) mightOpen(n *volume.Inode) bool {
+	o := &c.a.open
+	return o.valid() && mayHaveOpen(c.tx, c.req, c.cur.rule, n, o.access&locks.AccessBoth)
+}
+
+// mayHaveOpen reports whether the caller could have a file open with the given access.
+func mayHaveOpen(tx *volume.Tx, req *volume.Request, rule volume.Rule, n *volume.Inode, access uint32) bool {
+	cred, writes := req.Cred(rule), access&locks.AccessWrite != 0
+	return n.Type == volume.TypeFile && !(writes && rule.ReadOnly) && tx.MayOpen(&cred, n, access&locks.AccessRead != 0, writes) == statusOK
 }

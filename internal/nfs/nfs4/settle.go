@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
@@ -17,11 +18,12 @@ import (
 const (
 	// SettleInterval is how often Leader.Settle must be called while there are unlogged opens.
 	SettleInterval = 25 * time.Millisecond
-	// unloggedTime is how long an open may stay unlogged. It is long enough to read a small file, and
-	// beyond it the log's cost is a small share of the time for which the file is open.
+	// unloggedTime is how long an open may stay unlogged. It is long enough to read a small file,
+	// and beyond it the log's cost is a small share of the time for which the file is open.
 	unloggedTime = int64(100 * time.Millisecond)
-	// maxSettledOpens and maxReleased bound the size of a command and the time to apply it.
+	// These bound the size of a command and the time to apply it.
 	maxSettledOpens = 512
+	maxSettledBytes = 512 << 10 // of replies
 	maxReleased     = 64
 )
 
@@ -32,8 +34,8 @@ type settlement struct {
 	replies []settledReply
 	// released lists removed files that have no unlogged opens but those in opens.
 	released []volume.Ino
-	// begin starts a generation of unlogged opens. end declares that none is left.
-	begin, end bool
+	// begin, end and finished are for locks.Opens.BeginUnlogged and EndUnlogged.
+	begin, end, finished bool
 }
 
 type settledReply struct {
@@ -67,6 +69,7 @@ func (s *settlement) encode() []byte {
 	}
 	e.Bool(s.begin)
 	e.Bool(s.end)
+	e.Bool(s.finished)
 	return e.Bytes()
 }
 
@@ -87,7 +90,7 @@ func (s *settlement) decode(d *xdr.Decoder) {
 	for range d.Count(many, 8) {
 		s.released = append(s.released, volume.Ino(d.Uint64()))
 	}
-	s.begin, s.end = d.Bool(), d.Bool()
+	s.begin, s.end, s.finished = d.Bool(), d.Bool(), d.Bool()
 }
 
 // applySettlement applies a settlement.
@@ -109,8 +112,10 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	for _, ino := range s.released {
 		tx.ReleaseOrphan(ino)
 	}
-	if s.begin || s.end {
-		p.table.Opens.SetUnlogged(kv, s.begin)
+	if s.begin {
+		p.table.Opens.BeginUnlogged(kv)
+	} else if s.end {
+		p.table.Opens.EndUnlogged(kv, s.finished)
 	}
 }
 
@@ -120,16 +125,18 @@ func (u *unloggedOpens) beStrict(until int64) {
 	u.wake()
 }
 
-// Settle returns the payload of a command (Program.Command) that logs the opens which have lasted or
-// are needed, frees the removed files that turned out not to be open, and records whether unlogged
-// opens may exist. It returns nil if there is nothing to do or the last command is still on its way.
-// The caller proposes the command, and calls done when it has been applied or never will be.
+// Settle returns the payload of a command (Program.Command) that logs the opens which have lasted
+// or are needed, frees the removed files that turned out not to be open, and records whether
+// unlogged opens may exist. It returns nil if there is nothing to do or the last command is still
+// on its way. The caller proposes the command, and calls done when it has been applied or never
+// will be.
 func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 	u, t := f.opens, f.p.table
 	var s settlement
 	var opens []*unloggedOpen
 	var fences []fenceKey
-	f.v.View(func(tx *volume.Tx) {
+	f.findOrphans(nowNS)
+	f.v.View(func(*volume.Tx) {
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		u.advance(nowNS)
@@ -139,22 +146,15 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 		allowed, _ := t.Opens.Unlogged()
 		wanted := t.AnyClient() && nowNS >= u.strictUntil
 		u.granting = wanted && allowed && u.generations(t.Opens) > 0
-		opens = u.takeDue(nowNS, !wanted)
+		opens = u.takeDue(&s, nowNS, !wanted)
 		s.begin = wanted && !u.granting
 		s.end = !wanted && allowed && !u.inherited && len(opens) == len(u.byID)
-		s.released = u.takeOrphans(tx, t)
+		s.finished = u.generations(t.Opens) > 0
+		s.released = u.takeOrphans()
 		for _, ino := range s.released {
 			fences = append(fences, fenceKey{ino: ino})
 		}
 		u.hold(fences)
-		for _, o := range opens {
-			s.opens = append(s.opens, o.UnloggedOpen)
-			for _, id := range o.slots {
-				if r := u.slots[id.session][id.slot]; r.reply != nil && !slices.ContainsFunc(s.replies, func(x settledReply) bool { return x.slotID == id }) {
-					s.replies = append(s.replies, settledReply{id, r})
-				}
-			}
-		}
 		if u.settling = len(opens)+len(fences) > 0 || s.begin || s.end; u.settling {
 			payload = s.encode()
 		}
@@ -182,11 +182,29 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 	}
 }
 
-// advance runs the timers.
-func (u *unloggedOpens) advance(nowNS int64) {
+// findOrphans ends the allowance for a predecessor's opens when its time is up, and completes the
+// list of orphans if that is needed.
+func (f *Leader) findOrphans(nowNS int64) {
+	u := f.opens
+	u.mu.Lock()
 	if u.inherited && nowNS >= u.inheritedUntil {
 		u.inherited, u.findOrphans = false, true
 	}
+	scan := u.findOrphans && len(u.orphans) == 0
+	u.findOrphans = u.findOrphans && !scan
+	u.mu.Unlock()
+	if !scan {
+		return
+	}
+	var found []volume.Ino
+	f.v.Peek(func(tx *volume.Tx) { found = slices.DeleteFunc(tx.Orphans(), f.p.InUse) })
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.orphans = append(u.orphans, slices.DeleteFunc(found, func(ino volume.Ino) bool { return !u.knowsAll(ino) })...)
+}
+
+// advance runs the timers of opens and fences.
+func (u *unloggedOpens) advance(nowNS int64) {
 	for _, o := range u.byID {
 		o.due = cmp.Or(o.due, nowNS+unloggedTime)
 	}
@@ -197,8 +215,8 @@ func (u *unloggedOpens) advance(nowNS int64) {
 	}
 }
 
-// takeDue selects the opens for the next command, the urgent ones first.
-func (u *unloggedOpens) takeDue(nowNS int64, all bool) []*unloggedOpen {
+// takeDue adds the opens that are due to s, the urgent ones first, and returns them.
+func (u *unloggedOpens) takeDue(s *settlement, nowNS int64, all bool) []*unloggedOpen {
 	opens := slices.DeleteFunc(slices.Collect(maps.Values(u.byID)), func(o *unloggedOpen) bool {
 		return !all && !o.urgent && nowNS < o.due
 	})
@@ -211,20 +229,26 @@ func (u *unloggedOpens) takeDue(nowNS int64, all bool) []*unloggedOpen {
 	slices.SortFunc(opens, func(a, b *unloggedOpen) int {
 		return cmp.Or(cmp.Compare(priority(a), priority(b)), cmp.Compare(a.ID, b.ID), cmp.Compare(a.Client, b.Client))
 	})
-	opens = opens[:min(len(opens), maxSettledOpens)]
-	for _, o := range opens {
+	carried, bytes := make(map[slotID]bool), 0
+	for i, o := range opens {
+		if i == maxSettledOpens || bytes > maxSettledBytes {
+			return opens[:i]
+		}
 		o.logging = true
+		s.opens = append(s.opens, o.UnloggedOpen)
+		for _, id := range o.slots {
+			if r := u.slots[id.session][id.slot]; r.reply != nil && !carried[id] {
+				carried[id], bytes = true, bytes+len(r.reply)
+				s.replies = append(s.replies, settledReply{id, r})
+			}
+		}
 	}
 	return opens
 }
 
 // takeOrphans selects the removed files for the next command. A file that still has unlogged opens
 // waits until they have been logged.
-func (u *unloggedOpens) takeOrphans(tx *volume.Tx, t *locks.Table) (released []volume.Ino) {
-	if u.findOrphans && len(u.orphans) == 0 {
-		u.findOrphans = false
-		u.orphans = slices.DeleteFunc(tx.Orphans(), func(ino volume.Ino) bool { return t.InUse(ino) || !u.knowsAll(ino) })
-	}
+func (u *unloggedOpens) takeOrphans() (released []volume.Ino) {
 	next := u.orphans[:min(len(u.orphans), maxReleased)]
 	u.orphans = u.orphans[len(next):]
 	for _, ino := range next {
@@ -237,30 +261,35 @@ func (u *unloggedOpens) takeOrphans(tx *volume.Tx, t *locks.Table) (released []v
 	return released
 }
 
-// RunSettle calls settle, which proposes the command of Settle, whenever there may be one, until ctx
-// is done. An idle volume does not wake it, so the caller must also call Settle every few seconds.
+// RunSettle calls settle, which proposes the command of Settle, whenever there may be one, until
+// ctx is done. An idle volume does not wake it, so the caller must also call Settle every few
+// seconds.
 func (f *Leader) RunSettle(ctx context.Context, settle func()) {
 	u := f.opens
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for work := u.work; ; {
-		select {
-		case <-ctx.Done():
-			return
-		case <-work:
-		case <-timer.C:
-		}
+	for ctx.Err() == nil {
 		settle()
 		u.mu.Lock()
-		busy, backlog := len(u.byID)+len(u.orphans) > 0, u.settling || !u.granting
+		busy, backlog := len(u.byID) > 0, len(u.orphans) > 0 || !u.granting
 		u.mu.Unlock()
-		// Each open signals work. While opens come and go, the timer serves them in bulk.
-		if work = u.work; busy {
-			timer.Reset(SettleInterval)
-			if !backlog {
-				work = nil
-			}
+		// Each open signals work. While opens come and go, they are served in bulk instead.
+		if busy && !backlog {
+			wait.Pause(ctx, SettleInterval)
+		} else {
+			u.awaitWork(ctx, busy)
 		}
+	}
+}
+
+// awaitWork waits for a signal, and if timed is set for no longer than SettleInterval.
+func (u *unloggedOpens) awaitWork(ctx context.Context, timed bool) {
+	if timed {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, SettleInterval)
+		defer cancel()
+	}
+	select {
+	case <-u.work:
+	case <-ctx.Done():
 	}
 }
 

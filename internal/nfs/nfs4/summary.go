@@ -12,9 +12,9 @@ import (
 type Summary struct {
 	// Mutates is set if Execute may reach an operation that can change state.
 	Mutates bool
-	// Unlogged is set if the compound's only such operation is an OPEN or a CLOSE that the leader may
-	// be able to answer from its memory. It is then tried on a read-only Tx first, and proposed only
-	// if that sets volume.Request.NeedsLog.
+	// Unlogged is set if the compound's only such operation is an OPEN or a CLOSE that the leader
+	// may be able to answer from its memory. It is then tried on a read-only Tx first, and proposed
+	// only if that sets volume.Request.NeedsLog.
 	Unlogged bool
 	// Operation is the number of the compound's main operation, for statistics.
 	Operation uint32
@@ -66,7 +66,7 @@ func (s *Summary) Decode(req *volume.Request) {
 	defer w.release()
 	var current volume.Target
 	var handle, savedHandle []byte
-	tests := false
+	brief := true // so far
 	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
 		if s.first.op == 0 {
 			s.first = firstOp{
@@ -90,8 +90,6 @@ func (s *Summary) Decode(req *volume.Request) {
 			s.recordUse(a.source.stateid, savedHandle, true)
 		case opnumReaddir:
 			s.lists, s.cookie = true, max(s.cookie, a.length)
-		case opnumTestStateid:
-			tests = true
 		case opnumDestroyClientID:
 			s.destroys = locks.ClientID(a.clientID)
 		case opnumPutRootFH, opnumPutPubFH:
@@ -110,10 +108,10 @@ func (s *Summary) Decode(req *volume.Request) {
 			s.recordUse(a.stateid, handle, info.flags&opChecksState != 0)
 		}
 		if s.Mutates {
-			// These need no disk, and cannot fail in a way that makes the gateway repeat the request.
-			s.Unlogged = s.Unlogged && (op == opnumGetFH || op == opnumGetAttr || op == opnumAccess)
+			s.Unlogged = s.Unlogged && info.flags&opReports != 0
 		} else {
-			s.Unlogged = !tests && s.mayBypassLog(op, a)
+			s.Unlogged = brief && s.mayBypassLog(op, a)
+			brief = brief && (op == opnumSequence || info.flags&(opNavigates|opReports) != 0)
 			s.recordOperation(op, info, a, current)
 			if op == opnumWrite {
 				s.Bulk = volume.BulkOf(req.Call.Args, a.data[:min(len(a.data), MaxIOBytes)], a.offset)
@@ -124,17 +122,18 @@ func (s *Summary) Decode(req *volume.Request) {
 }
 
 // mayBypassLog reports whether an operation is an OPEN or a CLOSE that may change nothing but the
-// leader's unlogged opens.
+// leader's unlogged opens. The leader keeps the reply of such a compound, so its other operations
+// must be brief.
 func (s *Summary) mayBypassLog(op uint32, a *args) bool {
 	if s.first.op != opnumSequence || s.first.ops > maxUnloggedOps || len(s.first.tag) > maxUnloggedTagBytes {
 		return false
 	}
 	switch o := &a.open; op {
 	case opnumOpen:
-		return len(s.uses) == 0 && o.deny == 0 && (o.claim == claimNull || o.claim == claimFH) && (!o.create || o.mode == createUnchecked)
+		return o.deny == 0 && (o.claim == claimNull || o.claim == claimFH) && (!o.create || o.mode == createUnchecked)
 	case opnumClose:
 		_, unlogged := a.stateid.OpenID(s.client())
-		return unlogged && len(s.uses) == 1
+		return unlogged
 	}
 	return false
 }

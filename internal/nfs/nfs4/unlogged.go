@@ -21,6 +21,7 @@ const (
 	maxUnlogged          = 1 << 14
 	maxUnloggedPerClient = 1 << 10
 	maxSlotRecords       = 1 << 17
+	maxSlotsPerOpen      = 64
 	maxClosed            = 1 << 16
 	// maxUnloggedOps and maxUnloggedTagBytes bound the size of a slotRecord's reply.
 	maxUnloggedOps      = 8
@@ -165,7 +166,7 @@ func (u *unloggedOpens) generations(t *locks.Opens) uint32 {
 // adoptable reports whether an open that neither the table nor u has may still be in effect,
 // because an earlier leader granted it.
 func (u *unloggedOpens) adoptable(t *locks.Opens, o clientOpen) bool {
-	return o.id.Within(1, u.firstGeneration-1) && !o.id.Within(u.firstGeneration, u.generations(t)) && !u.closed[o]
+	return t.Unfinished(o.id) && !o.id.Within(u.firstGeneration, u.generations(t)) && !u.closed[o]
 }
 
 // noteClosed prevents a late request from reviving an open.
@@ -237,16 +238,18 @@ func (c *compound) noteClosed(sid locks.StateID) {
 // bypass is the state of a compound that has an OPEN or a CLOSE, but runs on a read-only Tx.
 type bypass struct {
 	opens *unloggedOpens // nil for any other compound
-	// locked is set once the compound holds opens.mu. It keeps the lock until its reply is recorded,
-	// so that neither a retry nor Leader.Settle sees its effect without the reply.
+	// locked is set once the compound holds opens.mu. It keeps the lock until its reply is
+	// recorded, so that neither a retry nor Leader.Settle sees its effect without the reply.
 	locked  bool
+	claimed bool // see claimSlot
 	opening bool // it has reached an OPEN
 }
 
-// recorded reports whether a request is the retry of one whose reply is in the replicated state.
+// recorded reports whether the replicated state has the reply to a request, or to a later one on
+// its slot.
 func (p *Program) recorded(seq *sequenceArgs) bool {
 	slot, _ := p.sessions.Slot(seq.session, seq.slot)
-	return slot.Used && slot.Seq == seq.seqid
+	return slot.Used && (slot.Seq == seq.seqid || state.IsLateDuplicate(slot.Seq, seq.seqid))
 }
 
 // beginBypass is called by SEQUENCE on a read-only Tx, for a compound that Summary.Unlogged
@@ -261,59 +264,58 @@ func (c *compound) beginBypass() {
 	c.bypass = bypass{opens: f.opens}
 }
 
-// lockBypass acquires the right to change the leader's opens. If the result is false, the compound
-// must not change them: it is a retry, or is about to be executed again.
-func (c *compound) lockBypass() bool {
+// claimSlot locks the leader's opens until the compound is released, and reports whether the
+// compound may change them. It may not if it is a duplicate, or is about to be executed again.
+func (c *compound) claimSlot() bool {
 	b := &c.bypass
-	if !c.tx.Hold() {
+	if c.req.PendingCallbacks.Pending() || !c.tx.Hold() {
 		return false
 	}
 	b.opens.mu.Lock()
 	b.locked = true
-	switch last, ok := b.opens.slots[c.seq.session][c.seq.slot]; {
-	case !ok:
-		c.req.NeedsLog = b.opens.slotCount >= maxSlotRecords
-	case last.seq != c.seq.seqid:
-	case last.reply == nil || last.fingerprint != c.requestFingerprint:
-		c.req.NeedsLog = true
-	default:
+	last, known := b.opens.slots[c.seq.session][c.seq.slot]
+	switch retry := known && last.seq == c.seq.seqid; {
+	case retry && last.reply != nil && last.fingerprint == c.requestFingerprint:
 		c.replay, c.cachedReply = true, last.reply
+	case retry, known && state.IsLateDuplicate(last.seq, c.seq.seqid), !known && b.opens.slotCount >= maxSlotRecords:
+		c.req.NeedsLog = true // the checks on that path tell these apart
+	default:
+		b.claimed = true
 	}
-	return !c.replay && !c.req.NeedsLog
+	return b.claimed
 }
 
 // endBypass records the compound's reply, or that it is left to the log. st is its status.
 func (c *compound) endBypass(st status) {
 	b := &c.bypass
-	if !b.locked {
-		// The compound has had no effect. After a failed read or a callback, it is executed again.
-		// A failure outside of OPEN is left to the log, where a CLOSE works even if its file handle
-		// no longer does; see resolveHeld.
-		needsLog := c.req.NeedsLog || !b.opening
-		if c.req.NeedsLog = false; st == volume.ErrIO || c.req.PendingCallbacks.Pending() || !c.lockBypass() {
-			return
-		}
-		c.req.NeedsLog = needsLog
-	} else if c.replay {
+	// After a failed read, the compound is executed again.
+	if !b.locked && st != volume.ErrIO {
+		// In the log, a CLOSE works even if its file handle no longer does; see resolveHeld.
+		c.req.NeedsLog = c.req.NeedsLog || !b.opening
+		c.claimSlot()
+	}
+	if c.replay {
+		c.req.NeedsLog = false
+	}
+	if !b.claimed {
 		return
 	}
-	u := b.opens
 	record := slotRecord{seq: c.seq.seqid, fingerprint: c.requestFingerprint}
 	if !c.req.NeedsLog {
 		record.reply = bytes.Clone(c.e.Bytes()[c.start:])
 	}
-	slots := u.slots[c.seq.session]
-	switch last, ok := slots[c.seq.slot]; {
-	case ok && last.seq == record.seq, !ok && u.slotCount >= maxSlotRecords:
-		return
-	case slots == nil:
+	b.opens.record(slotID{c.seq.session, c.seq.slot}, record)
+}
+
+func (u *unloggedOpens) record(id slotID, r slotRecord) {
+	slots := u.slots[id.session]
+	if slots == nil {
 		slots = make(map[uint32]slotRecord)
-		u.slots[c.seq.session] = slots
-		fallthrough
-	case !ok:
-		u.slotCount++
+		u.slots[id.session] = slots
 	}
-	slots[c.seq.slot] = record
+	before := len(slots)
+	slots[id.slot] = r
+	u.slotCount += len(slots) - before
 }
 
 // needsLog abandons a compound that has turned out to change replicated state.
@@ -324,7 +326,7 @@ func (c *compound) needsLog() status {
 
 // openUnlogged grants an open that has passed all checks of the file system.
 func (c *compound) openUnlogged(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status) {
-	if c.req.PendingCallbacks.Pending() || !c.lockBypass() {
+	if !c.claimSlot() {
 		return locks.StateID{}, errDelay
 	}
 	u, t, owner := c.bypass.opens, c.p.table.Opens, locks.TagOf(a.Owner)
@@ -343,7 +345,7 @@ func (c *compound) openUnlogged(n *volume.Inode, a *locks.OpenArgs) (locks.State
 			return locks.StateID{}, c.needsLog()
 		}
 		u.add(o)
-	} else if o.logging || o.Adopted || o.Owner != string(a.Owner) || a.Access&^o.ID.Access() != 0 {
+	} else if o.logging || o.Adopted || o.Owner != string(a.Owner) || a.Access&^o.ID.Access() != 0 || len(o.slots) >= maxSlotsPerOpen {
 		return locks.StateID{}, c.needsLog()
 	}
 	o.Upgrade(a.Access)
@@ -355,7 +357,7 @@ func (c *compound) openUnlogged(n *volume.Inode, a *locks.OpenArgs) (locks.State
 
 // closeUnlogged closes an open that is not in the table.
 func (c *compound) closeUnlogged(ino volume.Ino, sid locks.StateID) status {
-	if c.req.PendingCallbacks.Pending() || !c.lockBypass() {
+	if !c.claimSlot() {
 		return errDelay
 	}
 	u, t := c.bypass.opens, c.p.table.Opens

@@ -312,6 +312,7 @@ func (q *requests) read(r *request) outcome {
 	case serving.Log:
 		q.releaseSlot(r)
 		putReply(r.reply.Bytes())
+		r.reply.Reset(nil)
 		r.stage = admitting
 		return proceed
 	case serving.RunCallbacks:

@@ -36,7 +36,7 @@ type exactlyOnce struct {
 	current  []copyOfRequest // the outstanding request on each of the client's slots
 	answered []bool
 	nextID   int
-	stats    struct{ done, retries, replays, isLateDuplicate, leaders int }
+	stats    struct{ done, retries, replays, IsLateDuplicate, leaders int }
 }
 
 func newExactlyOnce(t *testing.T, seed uint64, slots int) *exactlyOnce {
@@ -127,7 +127,7 @@ func (e *exactlyOnce) arrive(c copyOfRequest) {
 	case st != OK && e.isCurrent(c):
 		e.t.Fatalf("the request that the client waits for is refused: %+v: %d", c, st)
 	case st != OK:
-		e.stats.isLateDuplicate++
+		e.stats.IsLateDuplicate++
 	case c.mutating:
 		e.pending = append(e.pending, c)
 	default:
@@ -146,7 +146,7 @@ func (e *exactlyOnce) propose(c copyOfRequest) {
 	case st != OK && e.isCurrent(c):
 		e.t.Fatalf("the request that the client waits for is refused in apply: %+v: %d", c, st)
 	case st != OK:
-		e.stats.isLateDuplicate++
+		e.stats.IsLateDuplicate++
 		return
 	case v == Replay:
 		e.stats.replays++
@@ -196,7 +196,7 @@ func TestExactlyOnceAcrossFailovers(t *testing.T) {
 			}
 		}
 		done, retries, replays = done+e.stats.done, retries+e.stats.retries, replays+e.stats.replays
-		late, leaders = late+e.stats.isLateDuplicate, leaders+e.stats.leaders
+		late, leaders = late+e.stats.IsLateDuplicate, leaders+e.stats.leaders
 	}
 	t.Logf("%d requests answered, %d sent again, %d replayed, %d late copies refused, %d leaders", done, retries, replays, late, leaders)
 	if done == 0 || replays == 0 || late == 0 {

@@ -38,9 +38,9 @@ func (s slot) reply() []byte {
 // consecutive reads on one slot.
 const lateWindow = 1 << 20
 
-// isLateDuplicate reports whether seq is slightly below the recorded sequence number, in which case
+// IsLateDuplicate reports whether seq is slightly below the recorded sequence number, in which case
 // its request must be a duplicate that newer requests have overtaken.
-func isLateDuplicate(recorded, seq uint32) bool {
+func IsLateDuplicate(recorded, seq uint32) bool {
 	d := recorded - seq
 	return d > 0 && d <= lateWindow
 }
@@ -96,7 +96,7 @@ func (t *Tables) BeginMutating(id SessionID, slot, seq, fingerprint uint32) (v V
 	case !sl.used():
 		return New, nil, OK
 	case seq != sl.seq():
-		if isLateDuplicate(sl.seq(), seq) {
+		if IsLateDuplicate(sl.seq(), seq) {
 			return New, nil, ErrSeqMisordered
 		}
 		return New, nil, OK

@@ -240,7 +240,7 @@ func (sl *trackedSlot) adopt(a SequenceArgs, info SlotInfo, mutating bool) Statu
 	if a.Highest >= info.Slots {
 		return ErrBadHighSlot
 	}
-	if info.Used && isLateDuplicate(info.Seq, a.Seq) {
+	if info.Used && IsLateDuplicate(info.Seq, a.Seq) {
 		return ErrSeqMisordered
 	}
 	sl.see(a.Seq, mutating)
