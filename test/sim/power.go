@@ -2,6 +2,7 @@ package sim
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strconv"
 	"time"
@@ -137,8 +138,12 @@ func (w *World) blackout() {
 		c.sleep(int64(time.Hour)) // their models know of no loss
 	}
 	rng := w.stream("blackout")
+	harsh := rng.chance(0.75) // otherwise some node usually keeps everything
 	for _, i := range rng.Perm(len(w.nodes))[rng.IntN(4)/3*(len(w.nodes)-1)/2:] {
 		n := w.nodes[i]
+		if n.disk.SetHarsh(harsh); harsh && n.up != nil {
+			n.up.failed = errors.New("power cut") // so that nothing more reaches the disk
+		}
 		n.crash()
 		w.after(rng.between(10*msec, sec), n.start)
 	}
@@ -183,7 +188,9 @@ func (f *fault) worstCasePowerLoss(n *node) bool {
 	}
 	w.after(f.rng.between(5*msec, 30*msec), func() {
 		if w.chaos && w.mayLosePower(n) {
+			n.disk.SetHarsh(true)
 			n.crash()
+			n.disk.SetHarsh(false)
 			l.n.stop()
 			w.net.heal()
 			w.after(f.rng.between(5*msec, 100*msec), n.start)

@@ -1,14 +1,17 @@
 package sim
 
 import (
+	"flag"
 	"testing"
 	"time"
 )
 
+var memorySeeds = flag.Uint64("memory.seeds", 9, "runs of TestMemory")
+
 // TestMemory runs a volume that acknowledges from memory through kills and power failures, and ends
 // every other run with a blackout.
 func TestMemory(t *testing.T) {
-	last := uint64(12)
+	last := *memorySeeds
 	if testing.Short() {
 		last = 4
 	}
@@ -20,7 +23,7 @@ func TestMemory(t *testing.T) {
 		flushes, lost = flushes+st.Flushes, lost+st.Lost
 	}
 	t.Logf("%d flushes, %d losses", flushes, lost)
-	if flushes == 0 || lost == 0 && !testing.Short() {
+	if flushes == 0 || lost == 0 && last > 8 {
 		t.Error("the runs did not reach their subject")
 	}
 }

@@ -38,3 +38,21 @@ func TestDiskFailsInAFlush(t *testing.T) {
 		check(t, m.close())
 	}
 }
+
+// Metadata must not become durable unless BeforeFlush has succeeded.
+func TestBeforeFlush(t *testing.T) {
+	for _, failure := range []error{nil, unix.EIO} {
+		disk := vfs.NewCrashableMem()
+		m, err := openMetadata(disk, "/", Options{BeforeFlush: func() error { return failure }}.withDefaults())
+		check(t, err)
+		check(t, m.Commit(&store.Batch{Ops: []store.Op{{Kind: store.OpSet, Key: []byte("key")}}}))
+		flushErr := m.FlushMeta(t.Context())
+		_ = m.close() // fails unless the flush succeeded
+		m, err = openMetadata(disk, "/", Options{}.withDefaults())
+		check(t, err)
+		if _, err := m.Get([]byte("key")); (err == nil) != (failure == nil) || (flushErr == nil) != (failure == nil) {
+			t.Errorf("BeforeFlush returned %v: the flush gives %v, and a later read %v", failure, flushErr, err)
+		}
+		check(t, m.close())
+	}
+}

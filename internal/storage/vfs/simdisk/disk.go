@@ -33,6 +33,7 @@ type Disk struct {
 	stopAfter int // operations until the power fails; 0 means never
 	stopped   bool
 	torn      bool
+	harsh     bool
 
 	capacity      int64 // bytes; 0: no limit
 	noFiles       bool  // no more files can be created

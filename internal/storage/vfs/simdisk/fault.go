@@ -140,6 +140,14 @@ func (s *Disk) SetTornSectors(torn bool) {
 	s.torn = torn
 }
 
+// SetHarsh sets whether a crash always loses the newest content of every sector that is not
+// durable.
+func (s *Disk) SetHarsh(harsh bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.harsh = harsh
+}
+
 // SetFree sets the capacity so that the given number of bytes, rounded up to a 4 KiB page, remains
 // free. A negative value removes the limit.
 func (s *Disk) SetFree(free int64) {
@@ -196,6 +204,9 @@ func (s *Disk) Crash() {
 	// Pick one survival probability per crash, so that the extremes (nothing or everything
 	// survives) are likely.
 	keep := []float64{0, 0.5, 0.9, 1}[s.rand.IntN(4)]
+	if s.harsh {
+		keep = 0
+	}
 	s.walk("/", s.root, func(_ string, n *node) {
 		n.handles = 0
 		n.revert(s, s.rand, keep, s.torn)

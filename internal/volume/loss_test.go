@@ -1,0 +1,47 @@
+package volume
+
+import (
+	"testing"
+
+	"holdfast/internal/storage/store"
+)
+
+func TestLoss(t *testing.T) {
+	st := store.NewMem()
+	h := newHarness(t, st)
+	var dir, file *Inode
+	h.do(func(tx *Tx) {
+		dir = must(t)(tx.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", SetAttr{}))
+		file = must(t)(tx.Create(nil, dir, "file", TypeFile, CreateAttr{}))
+	})
+	var clientState store.Batch
+	clientState.Set([]byte{prefixProgram, 4, 'x'}, []byte("session"))
+	if err := st.Commit(&clientState); err != nil {
+		t.Fatal(err)
+	}
+	gens := []uint32{file.Gen}
+	seen := h.v.Applied() + 1<<20 // a client may have seen the change attribute of any lost entry
+	for losses := uint32(1); losses <= 2; losses++ {
+		h.mustApply(Entry{Kind: EntryLoss})
+		if h = newHarness(t, st); h.v.Losses() != losses {
+			t.Errorf("%d losses after a restart, want %d", h.v.Losses(), losses)
+		}
+		h.v.View(func(tx *Tx) {
+			for _, gen := range gens {
+				if _, errno := tx.Inode(file.Ino, gen); errno != ErrStale {
+					t.Errorf("an earlier handle of a file gives %v", errno)
+				}
+			}
+			gens = append(gens, tx.Generation(file))
+			must(t)(tx.Inode(file.Ino, tx.Generation(file)))
+			change := tx.ChangeAttr(must(t)(tx.Inode(dir.Ino, dir.Gen)))
+			if change <= seen {
+				t.Errorf("a directory has the change attribute %d, but clients may have seen %d", change, seen)
+			}
+			seen = change + 1<<20
+		})
+	}
+	if _, err := st.Get(clientState.Ops[0].Key); err == nil {
+		t.Error("the state of clients is kept")
+	}
+}
