@@ -299,7 +299,7 @@ func (l *serverProcess) begin() (err error) {
 	rules := []volume.Rule{{Export: volume.ExportID(exportPath), Squash: volume.SquashNone, AnonUID: 65534, AnonGID: 65534}}
 	l.gate = gateway.New(gateway.Config{
 		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
-		Rules: n.w.rulesOf(rules), MinPackBytes: content.BlockBytes,
+		Rules: n.w.rulesOf(rules), MinPackBytes: n.w.minPackBytes(),
 		Full: func() bool { return l.diskShare.full },
 	})
 	l.serve.Server = serving.New(l.gate, host{l})
@@ -386,6 +386,9 @@ func (l *serverProcess) openLog(fsys simFS) (*wal.Log, error) {
 	opt := wal.Options{
 		SegmentBytes: 32 << 10, CacheBytes: 32 << 10, Spares: 3, SyncPrepare: true, Rand: l.rng.Uint64, Bulk: volume.BulkIn,
 		Now: func() time.Time { return time.Unix(0, l.n.clock()) },
+	}
+	if l.w.faults.Blackout {
+		opt.SegmentBytes *= 16 // the end of a segment syncs the log
 	}
 	log, err := wal.Open(fsys, l.n.dir()+"/log", opt)
 	for tries := 0; err != nil && tries < 20 && l.n.cutLog(err); tries++ {

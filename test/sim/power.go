@@ -7,10 +7,12 @@ import (
 	"strconv"
 	"time"
 
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/content"
 )
 
 // With Faults.Memory, the volume acknowledges entries that are only in the page cache. While
@@ -33,6 +35,15 @@ func (w *World) drawMemory() {
 	for _, k := range []faultKind{faultRot, faultReplace, faultObjectRot, faultMetaRot, faultSyncError, faultWriteError} {
 		w.faults.Weights[k] = 0
 	}
+}
+
+// minPackBytes returns gateway.Config.MinPackBytes. Most runs with a blackout overwrite blocks in
+// place, which is what destroys old data if it gets ahead of the log.
+func (w *World) minPackBytes() uint32 {
+	if w.faults.Blackout && w.stream("packs").chance(0.7) {
+		return gateway.DefaultMinPackBytes
+	}
+	return content.BlockBytes
 }
 
 // boot identifies the machine's current boot.
@@ -74,6 +85,9 @@ func (l *serverProcess) writeAhead() store.Store {
 // flush mirrors the replica's flush worker.
 func (l *serverProcess) flush() {
 	d := l.rng.between(40*usec, 90*msec) // slow, so that there is something to lose
+	if l.w.faults.Blackout && !l.w.chaos {
+		d = 90 * msec // and on all nodes at once
+	}
 	if l.n.slowDisk > 0 {
 		d += l.rng.Int64N(l.n.slowDisk)
 	}
@@ -118,6 +132,20 @@ func (l *serverProcess) mayHaveLost() {
 	}
 }
 
+// checkUndamaged checks that lost entries have left no trace in the objects, before the other
+// replicas can repair any.
+func (l *serverProcess) checkUndamaged() {
+	damaged := 0
+	for _, state := range census(l.ahead) {
+		if state == blockDamaged {
+			damaged++
+		}
+	}
+	if damaged > 0 {
+		l.w.fail("node %d has %d damaged blocks after a blackout", l.n.id, damaged)
+	}
+}
+
 // blackout cuts the power of a majority while clients work, and checks what becomes of the volume.
 func (w *World) blackout() {
 	buffers := func() bool {
@@ -126,7 +154,7 @@ func (w *World) blackout() {
 				return true
 			}
 			written, synced := n.up.log.Backlog()
-			return written-synced < 12<<10
+			return written-synced < 64<<10
 		})
 	}
 	w.chaos = false

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/volume"
 )
 
 // writeNext mirrors the replica's append worker. All queued work goes into one write, which takes
@@ -91,6 +92,9 @@ func (l *serverProcess) applied(index uint64, entry, reply []byte, more bool) {
 	l.gate.Applied(entry, reply, more)
 	l.serve.applying = 0
 	l.recall(false)
+	if volume.EntryKind(entry[0]) == volume.EntryLoss {
+		l.checkUndamaged()
+	}
 	if isMark(entry) {
 		l.digestMark(index)
 	}
