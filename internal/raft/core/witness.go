@@ -28,7 +28,8 @@ func (c *Core) admitWitness(m *Message) bool {
 		}
 		return m.Index <= c.peer(m.From).releasedIndex || m.Index <= c.rn.BasicStatus().Commit
 	case raftpb.MsgVoteResp, raftpb.MsgPreVoteResp:
-		m.Commit, m.RejectHint = 0, 0 // see learnCommit
+		m.Commit, m.RejectHint = 0, 0         // see learnCommit
+		m.Vote = min(m.Vote, voterRolledBack) // it never buffers, and must not feign a loss
 		return true
 	case raftpb.MsgHeartbeatResp:
 		// Strip the report. A witness has no data and no clients to report on, and a false report
