@@ -62,6 +62,9 @@ func dump(t testing.TB, ts *Table) string {
 	t.Helper()
 	var b strings.Builder
 	fmt.Fprintf(&b, "next %d\n", ts.mirror.next)
+	if o := ts.Opens; o.generation > 0 {
+		fmt.Fprintf(&b, "unlogged %v, generation %d, unfinished %v\n", o.unlogged, o.generation, o.unfinished)
+	}
 	opens, locks := 0, 0
 	for _, c := range ts.index.sortedClients() {
 		fmt.Fprintf(&b, "client %x %q %q ready %v lapsed %d\n", c.id, c.owner, c.addr, c.ready, c.lapsedAt)
@@ -241,9 +244,9 @@ func dumpFiles(t testing.TB, ts *Table, b *strings.Builder) {
 		want := file{}
 		for _, o := range ts.opensOf(f) {
 			opens++
-			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny)
+			fmt.Fprintf(b, " open %d of %x %q seqid %d combos %x access %d deny %d adopted %v\n", o.id, o.client.id, o.owner, o.seqid, o.combos, o.access, o.deny, o.adopted)
 			want.count(o.access, o.deny, 1)
-			if ts.Opens.byID[o.id] != o || o.client.opens[openKey{owner: o.owner, ino: f.ino}] != o || o.file != f {
+			if ts.Opens.byID[o.id] != o || o.client.opens[o.key(f.ino)] != o || !ts.Opens.HasOwner(o.client.id, f.ino, o.tag()) || o.file != f {
 				t.Errorf("open %d is not in the indexes", o.id)
 			}
 			for _, l := range slices.SortedFunc(slices.Values(o.locks), func(a, b *lockState) int { return cmp.Compare(a.id, b.id) }) {
