@@ -73,7 +73,7 @@ func (n *simNode) losePower() {
 // suspect reports whether a node may have lost buffered entries and has not caught up since.
 func (n *simNode) suspect() bool {
 	m, _ := n.meta.Load()
-	if m == nil {
+	if m == nil || n.lost || !n.s.power.fails {
 		return false
 	}
 	term, _ := n.log.Term(n.log.LastIndex())
@@ -150,6 +150,8 @@ func (s *sim) failPower() {
 			return
 		}
 		switch {
+		case slices.ContainsFunc(s.members, func(id uint64) bool { return s.byID[id].lost }):
+			return // the group would rightly wait for that member
 		case s.power.everywhere:
 			victims = victims[s.rng.IntN(2)*s.rng.IntN(len(victims)):]
 		case slices.ContainsFunc(s.nodes, (*simNode).suspect):
@@ -197,7 +199,7 @@ func runPowerFailures(t testing.TB, seed uint64, p power) *sim {
 func TestSimulationOfPowerFailures(t *testing.T) {
 	for _, everywhere := range []bool{false, true} {
 		var flushes, losses int
-		for seed := *firstSeed; seed < *firstSeed+max(seeds(24), 6); seed++ {
+		for seed := *firstSeed; seed < *firstSeed+max(seeds(24), 12); seed++ {
 			t.Run(fmt.Sprintf("everywhere=%v,seed=%d", everywhere, seed), func(t *testing.T) {
 				s := runPowerFailures(t, seed, power{everywhere: everywhere, lossEntry: lossEntry})
 				flushes, losses = flushes+s.power.flushes, losses+s.power.losses

@@ -3,6 +3,9 @@ package core
 import (
 	"testing"
 	"time"
+
+	"holdfast/internal/raft/durable"
+	"holdfast/internal/raft/durable/durabletest"
 )
 
 func TestKeepFrom(t *testing.T) {
@@ -44,4 +47,18 @@ func TestKeepFrom(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestStartDuringInstallAfterTruncation restarts a member whose log has dropped more than its saved
+// commit index covers, and whose state machine no longer knows what it had applied.
+func TestStartDuringInstallAfterTruncation(t *testing.T) {
+	s := calm(t, 1, 3)
+	s.work(time.Second)
+	n := s.nodes[s.leader().id%3]
+	n.checkpoint()
+	n.crash()
+	n.log.State.Commit = n.log.FirstIndex() - 2
+	n.meta.Saved.Installing = &durable.SnapshotMeta{Index: n.log.LastIndex() + 1, Term: 1}
+	n.sm = durabletest.NewToySM()
+	s.settle()
 }

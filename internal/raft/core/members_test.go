@@ -38,7 +38,7 @@ func (s *sim) newMembers() {
 	case 2: // replace a member that may be lost
 		want, fresh = slices.Clone(able), 1
 		i := s.rng.IntN(len(want))
-		if len(s.members) >= 3 && s.want == nil {
+		if len(s.members) >= 3 && s.want == nil && !slices.ContainsFunc(s.nodes, (*simNode).suspect) {
 			lost := s.byID[want[i]]
 			lost.crash()
 			lost.lost = true

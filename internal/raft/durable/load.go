@@ -97,9 +97,10 @@ func Load(cfg Config) (State, error) {
 	if start.PowerLost, err = endBuffering(cfg, meta); err != nil {
 		return start, err
 	}
-	// The log's commit index is not always synced, but every applied entry is committed.
+	// The log's commit index is not always synced, but every applied or dropped entry is committed.
+	// The two differ after an unfinished installation.
 	start.HardState = log.HardState()
-	start.HardState.Commit = max(start.HardState.Commit, start.Applied)
+	start.HardState.Commit = max(start.HardState.Commit, start.Applied, log.FirstIndex()-1)
 	saved := meta.ConfIndex
 	if err := catchUpConf(log, meta, start.Applied); err != nil {
 		return start, err
