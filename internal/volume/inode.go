@@ -180,8 +180,8 @@ func (tx *Tx) inUse(n *Inode) bool {
 			return true
 		}
 	}
-	if ds := tx.dataset(n.dataset); ds != nil && ds.Detached && !tx.exported(ds.Path) {
-		return false // no client can reach it, and a purge would make orphans of all its files
+	if tx.internal && tx.dataset(n.dataset) == nil {
+		return false // the files of a destroyed dataset would all become orphans, for no client's sake
 	}
 	return n.Type == TypeFile && tx.v.guard != nil && tx.v.guard.Retains(tx, n.Ino)
 }

@@ -411,12 +411,23 @@ func TestUnloggedOpens(t *testing.T) {
 				h.t.Fatal("it was executed")
 			}
 		},
-		"an open is adopted only with its permissions": func(h *harness, a, _ *session4) {
+		"an open is adopted only with the caller's permissions": func(h *harness, a, b *session4) {
 			o := a.open("f", both)
 			h.failOver()
 			h.rules[0].ReadOnly = true
 			o.read(ok)
-			h.loggedOpens(0)
+			h.loggedOpens(1)
+			h.pass(nfs4.DefaultLease)
+			b.openWith(open4("f", read, 2, nil))
+		},
+		"an open that comes too late is invalid": func(h *harness, a, b *session4) {
+			o := a.open("f", both)
+			h.failOver()
+			h.pass(nfs4.DefaultLease)
+			b.openWith(open4("f", read, both, nil))
+			o.read(nfsv4.NFS4ERR_LOCKED)
+			o.lock(bad)
+			o.test(bad)
 		},
 		"an invalid share reservation changes nothing": func(h *harness, a, b *session4) {
 			b.want(nfsv4.NFS4ERR_INVAL, b.putfh(), open4("f", 0, 99, nil))

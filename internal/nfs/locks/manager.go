@@ -173,8 +173,11 @@ func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
 }
 
 func (m *Manager) removedV3(tx *volume.Tx, ino volume.Ino, since int64) bool {
+	if !m.Table.V3.OnlyV3(ino) {
+		return false
+	}
 	n, errno := tx.Inode(ino, 0)
-	return errno == volume.OK && n.Nlink == 0 && n.Ctime < since && m.Table.V3.OnlyV3(ino)
+	return errno == volume.OK && n.Nlink == 0 && n.Ctime < since
 }
 
 // ForgetRemovedV3 releases a file returned by RemovedV3.

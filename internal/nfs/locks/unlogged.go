@@ -178,8 +178,7 @@ func (t *Opens) Log(kv KV, u *UnloggedOpen) {
 		return
 	}
 	for access := AccessRead; access <= AccessBoth; access++ {
-		// The client may downgrade an adopted open to a mode that only the earlier leader saw.
-		if u.Modes&(1<<access) != 0 || u.Adopted && access&^u.ID.Access() == 0 {
+		if u.Modes&(1<<access) != 0 {
 			o.combos |= combo(access, 0)
 		}
 	}

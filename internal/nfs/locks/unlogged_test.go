@@ -32,7 +32,7 @@ func TestAdoptedOpen(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			w := newWorld(t)
-			u := UnloggedOpen{ID: NewOpenID(AccessBoth, TagOf([]byte(owner)), 1, 1), Client: w.client("a"), Ino: ino, Adopted: true}
+			u := UnloggedOpen{ID: NewOpenID(AccessBoth, TagOf([]byte(owner)), 1, 1), Client: w.client("a"), Ino: ino, Modes: 1 << AccessBoth, Adopted: true}
 			w.Opens.Log(w.kv, &u)
 			w.Opens.Log(w.kv, &u)
 			w.check()

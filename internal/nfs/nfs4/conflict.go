@@ -34,7 +34,8 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *
 	}
 	c := Conflict{f: f, client: sum.client()}
 	var asked []volume.Ino
-	f.v.View(func(tx *volume.Tx) {
+	f.v.Peek(func(tx *volume.Tx) {
+		c.files, asked = nil, nil
 		p.Changes(tx, req, func(n *volume.Inode) {
 			others, all := f.p.table.Delegations.DelegatedToOthers(c.client, n.Ino)
 			if others {

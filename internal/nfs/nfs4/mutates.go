@@ -106,15 +106,18 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 }
 
 // peek predicts the files that a compound will use. It runs the operations that set filehandles,
-// and calls fn for each other operation, with the arguments in c.a. For an OPEN, the current
-// filehandle is then that of the file, or unset if the file does not exist.
+// and calls fn for each that mutates or takes a stateid, with the arguments in c.a. For an OPEN,
+// the current filehandle is then that of the file, or unset if the file does not exist.
 func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32)) {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
 	c := newCompound(p, tx, req, &w.discarded)
 	defer c.release()
 	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
-		if info.flags&(opNavigates|opMutates) == 0 {
+		if w.header.ops > p.cfg.Limits.MaxOps {
+			return false // SEQUENCE will refuse it
+		}
+		if info.flags&(opNavigates|opMutates|opChecksState) == 0 {
 			return true
 		}
 		c.a, c.a.stateids = *a, c.a.stateids
@@ -147,14 +150,5 @@ func (c *compound) peekName(fh *filehandle, name []byte) *volume.Inode {
 		return nil
 	}
 	n, _ := c.tx.Lookup(c.cred(fh.rule), dir, string(name))
-	return n
-}
-
-func peekHandle(tx *volume.Tx, b []byte) *volume.Inode {
-	h, errno := tx.Handles().Decode(b)
-	if errno != volume.OK || h.Export == 0 {
-		return nil
-	}
-	n, _ := tx.Inode(h.Ino, h.Gen)
 	return n
 }

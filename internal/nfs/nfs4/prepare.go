@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"slices"
 	"time"
 
 	"holdfast/internal/nfs/locks"
@@ -61,7 +62,6 @@ func (u *unloggedOpens) release(keys []fenceKey) {
 // stateUse is an operation's stateid that has the form of an unlogged open.
 type stateUse struct {
 	stateid locks.StateID
-	handle  []byte // of the last PUTFH
 	// checks is set if the operation only checks that the open permits it.
 	checks bool
 }
@@ -98,16 +98,16 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 	u := f.opens
 	ready := true
 	f.v.Peek(func(tx *volume.Tx) {
-		files := f.usedFiles(tx, req, sum)
+		uses, adoptions := f.inspectUses(tx, req, sum)
 		if !tx.Hold() {
 			return
 		}
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		needs := func(o *unloggedOpen) { o.urgent, ready = true, false }
-		req.Unlogged = len(sum.uses) > 0
-		for i := range sum.uses {
-			req.Unlogged = f.prepareUse(sum.client(), &sum.uses[i], files[i], needs) && req.Unlogged
+		req.Unlogged = len(uses) > 0
+		for i := range uses {
+			req.Unlogged = f.prepareUse(sum.client(), &uses[i], adoptions, needs) && req.Unlogged
 		}
 		if u.perClient[sum.destroys] > 0 {
 			for _, o := range u.byID {
@@ -150,35 +150,54 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 	}, nil
 }
 
-// usedFiles returns, for each of the request's stateids that may have to be adopted, the file that
-// it names, provided that the caller could have opened that file. All other elements are 0.
-func (f *Leader) usedFiles(tx *volume.Tx, req *volume.Request, sum *Summary) []volume.Ino {
-	t, files := f.p.table.Opens, make([]volume.Ino, len(sum.uses))
+// adoption is what a request proves about an open that an earlier leader may have granted.
+type adoption struct {
+	ino    volume.Ino
+	access uint32 // the part of the open's access that the caller is permitted
+}
+
+// inspectUses returns the stateids of a request that prepareUse has to see, and what is needed to
+// adopt those of earlier leaders.
+func (f *Leader) inspectUses(tx *volume.Tx, req *volume.Request, sum *Summary) ([]stateUse, map[locks.OpenID]adoption) {
+	t, client := f.p.table.Opens, sum.client()
+	foreign := func(use stateUse) bool {
+		id, _ := use.stateid.OpenID(client)
+		return !t.Knows(id) && !id.Within(f.opens.firstGeneration, f.opens.generations(t))
+	}
+	if !slices.ContainsFunc(sum.uses, foreign) {
+		return sum.uses, nil
+	}
 	if f.p.recorded(&sum.first.seq) {
-		return files // a retry, perhaps of the CLOSE
+		return nil, nil // a retry, perhaps of the CLOSE
 	}
-	for i, use := range sum.uses {
-		id, _ := use.stateid.OpenID(sum.client())
-		if t.Knows(id) || id.Within(f.opens.firstGeneration, f.opens.generations(t)) {
-			continue
+	adoptions := make(map[locks.OpenID]adoption)
+	inspect := func(c *compound, fh *filehandle, sid locks.StateID) {
+		n := c.peekFile(fh)
+		if n == nil {
+			return
 		}
-		export, _ := volume.HandleExport(use.handle)
-		rule, admitted := req.Rule(export)
-		n := peekHandle(tx, use.handle)
-		if !admitted || n == nil {
-			continue
-		}
-		if _, ok := use.stateid.OpenIDOf(sum.client(), n.Ino); ok && mayHaveOpen(tx, req, rule, n, id.Access()) {
-			files[i] = n.Ino
+		id, ok := sid.OpenIDOf(client, n.Ino)
+		for _, access := range []uint32{locks.AccessRead, locks.AccessWrite} {
+			if ok && id.Access()&access != 0 && c.mayHaveOpen(fh, n, access) {
+				adoptions[id] = adoption{n.Ino, adoptions[id].access | access}
+			}
 		}
 	}
-	return files
+	f.p.peek(tx, req, func(c *compound, op uint32) {
+		if opTable[op].flags&(opChecksState|opUsesState) != 0 {
+			inspect(c, &c.cur, c.a.stateid)
+		}
+		if op == opnumCopy || op == opnumClone {
+			inspect(c, &c.saved, c.a.source.stateid)
+		}
+	})
+	return sum.uses, adoptions
 }
 
 // prepareUse adopts the open of a stateid if an earlier leader granted it, and calls needs if the
 // operation requires it to be in the table. It reports whether the stateid is valid or for the
 // table to judge. The caller holds the volume's lock and that of the opens.
-func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, ino volume.Ino, needs func(*unloggedOpen)) bool {
+func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, adoptions map[locks.OpenID]adoption, needs func(*unloggedOpen)) bool {
 	u, t := f.opens, f.p.table.Opens
 	id, _ := use.stateid.OpenID(client)
 	if t.Knows(id) {
@@ -190,22 +209,39 @@ func (f *Leader) prepareUse(client locks.ClientID, use *stateUse, ino volume.Ino
 		if !u.adoptable(t, key) {
 			return false
 		}
-		// A stateid that is not adopted still allows what the anonymous stateid does. That is all
-		// that a request needs which was sent just before its owner got a newer one.
-		_, settling := u.fences[fenceKey{ino: ino}]
-		if ino == 0 || settling && u.knowsAll(ino) || !t.Admits(client, ino, id.Access(), 0, u.perClient[client]) ||
-			t.HasOwner(client, ino, id.Tag()) || u.ofOwner(client, ino, id.Tag()) != nil {
+		if o = u.adopt(t, key, use.stateid.Seqid, adoptions[id]); o == nil {
+			// The stateid still allows what the anonymous one does. If that is not enough, it has
+			// to fail TEST_STATEID too, or the client would never open the file again.
+			if !use.checks {
+				u.noteClosed(t, key)
+			}
 			return true
 		}
-		// The file may have been removed, so the open is not left to age. That also bounds the
-		// number of adopted opens in memory.
-		o = &unloggedOpen{UnloggedOpen: locks.UnloggedOpen{ID: id, Client: client, Ino: ino, Seqid: use.stateid.Seqid, Adopted: true}, urgent: true}
-		u.add(o)
 	}
 	if !use.checks || o.CheckSeqid(use.stateid.Seqid) != statusOK || o.Adopted && u.full(client) {
 		needs(o)
 	}
 	return true
+}
+
+// adopt adds an earlier leader's open. It returns nil if the open conflicts with what has been
+// granted since, or its owner has a newer stateid for the file.
+func (u *unloggedOpens) adopt(t *locks.Opens, key clientOpen, seqid uint32, a adoption) *unloggedOpen {
+	client, owner := key.client, key.id.Tag()
+	_, settling := u.fences[fenceKey{ino: a.ino}]
+	if a.access == 0 || settling && u.knowsAll(a.ino) || !t.Admits(client, a.ino, a.access, 0, u.perClient[client]) ||
+		t.HasOwner(client, a.ino, owner) || u.ofOwner(client, a.ino, owner) != nil {
+		return nil
+	}
+	// The file may have been removed, so the open is not left to age.
+	o := &unloggedOpen{UnloggedOpen: locks.UnloggedOpen{ID: key.id, Client: client, Ino: a.ino, Seqid: seqid, Adopted: true}, urgent: true}
+	for access := locks.AccessRead; access <= locks.AccessBoth; access++ {
+		if access&^a.access == 0 { // the client may downgrade to a mode that only the earlier leader saw
+			o.Modes |= 1 << access
+		}
+	}
+	u.add(o)
+	return o
 }
 
 // Preview implements volume.Previewer.
@@ -245,11 +281,13 @@ func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 // mightOpen reports whether the OPEN in c.a is valid, and its caller may open the current file n.
 func (c *compound) mightOpen(n *volume.Inode) bool {
 	o := &c.a.open
-	return o.valid() && mayHaveOpen(c.tx, c.req, c.cur.rule, n, o.access&locks.AccessBoth)
+	return o.valid() && (o.claim == claimNull || o.claim == claimFH || o.claim == claimDelegateCur || o.claim == claimDelegCurFH) &&
+		c.mayHaveOpen(&c.cur, n, o.access&locks.AccessBoth)
 }
 
-// mayHaveOpen reports whether the caller could have a file open with the given access.
-func mayHaveOpen(tx *volume.Tx, req *volume.Request, rule volume.Rule, n *volume.Inode, access uint32) bool {
-	cred, writes := req.Cred(rule), access&locks.AccessWrite != 0
-	return n.Type == volume.TypeFile && !(writes && rule.ReadOnly) && tx.MayOpen(&cred, n, access&locks.AccessRead != 0, writes) == statusOK
+// mayHaveOpen reports whether the caller could have the file n of fh open with the given access.
+func (c *compound) mayHaveOpen(fh *filehandle, n *volume.Inode, access uint32) bool {
+	writes := access&locks.AccessWrite != 0
+	return n.Type == volume.TypeFile && !(writes && fh.rule.ReadOnly) &&
+		c.tx.MayOpen(c.cred(fh.rule), n, access&locks.AccessRead != 0, writes) == statusOK
 }

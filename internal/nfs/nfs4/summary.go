@@ -65,7 +65,6 @@ func (s *Summary) Decode(req *volume.Request) {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
 	var current volume.Target
-	var handle, savedHandle []byte
 	brief := true // so far
 	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
 		if s.first.op == 0 {
@@ -81,13 +80,9 @@ func (s *Summary) Decode(req *volume.Request) {
 				return false // Execute fails here
 			}
 			s.Scoped = s.Scoped && export != 0 && s.Scope.Add(export)
-			current, handle = volume.TargetOf(a.fh), a.fh
-		case opnumSaveFH:
-			savedHandle = handle
-		case opnumRestoreFH:
-			handle = savedHandle
+			current = volume.TargetOf(a.fh)
 		case opnumCopy, opnumClone:
-			s.recordUse(a.source.stateid, savedHandle, true)
+			s.recordUse(a.source.stateid, true)
 		case opnumReaddir:
 			s.lists, s.cookie = true, max(s.cookie, a.length)
 		case opnumDestroyClientID:
@@ -105,7 +100,7 @@ func (s *Summary) Decode(req *volume.Request) {
 		}
 		s.Scoped = s.Scoped && info.flags&opLeavesExport == 0
 		if info.flags&(opChecksState|opUsesState) != 0 {
-			s.recordUse(a.stateid, handle, info.flags&opChecksState != 0)
+			s.recordUse(a.stateid, info.flags&opChecksState != 0)
 		}
 		if s.Mutates {
 			s.Unlogged = s.Unlogged && info.flags&opReports != 0
@@ -138,9 +133,9 @@ func (s *Summary) mayBypassLog(op uint32, a *args) bool {
 	return false
 }
 
-func (s *Summary) recordUse(sid locks.StateID, handle []byte, checks bool) {
+func (s *Summary) recordUse(sid locks.StateID, checks bool) {
 	if _, ok := sid.OpenID(s.client()); ok && !sid.Special() {
-		s.uses = append(s.uses, stateUse{sid, handle, checks})
+		s.uses = append(s.uses, stateUse{sid, checks})
 	}
 }
 

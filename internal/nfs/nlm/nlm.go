@@ -180,7 +180,7 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 	if c.proc, _ = syncProc(req.Call.Proc); c.proc != procShare || !c.a.decode(c.proc, req.Call.Args) {
 		return
 	}
-	if n, st := c.file(); st == granted && c.a.mode != 0 {
+	if n, st := c.file(); st == granted && c.a.mode != 0 && c.a.mode <= locks.DenyBoth {
 		fn(n, true)
 	}
 }
