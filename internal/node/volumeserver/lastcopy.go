@@ -53,7 +53,7 @@ func CompleteUntil(log durable.LogReader) time.Time {
 			break
 		}
 		var e volume.Entry
-		if entries[0].Type == raftpb.EntryNormal && volume.DecodeEntry(entries[0].Data, &e) == nil && e.Time != 0 {
+		if entries[0].Type == raftpb.EntryNormal && volume.DecodeEntry(entries[0].Data, &e) == nil && e.Time != 0 && e.Kind != volume.EntryLoss {
 			return time.Unix(0, e.Time)
 		}
 	}

@@ -53,8 +53,9 @@ const (
 	settleAfter = int64(5 * time.Second)
 )
 
-// SetBuffering sets whether this replica, while it is the leader, lets members acknowledge entries
-// that are not durable yet. See Config.MayBuffer.
+// SetBuffering sets whether this replica may acknowledge entries that are not durable yet, and as
+// the leader lets the others do so. A leader with an outdated setting thus cannot overrule them.
+// See Config.MayBuffer.
 func (c *Core) SetBuffering(now int64, on bool) {
 	c.now, c.buffer.wanted = now, on
 	if c.rn != nil && c.state.role == raft.StateLeader {
@@ -63,9 +64,8 @@ func (c *Core) SetBuffering(now int64, on bool) {
 	}
 }
 
-// possible reports whether this leader wants buffering and the group can afford it. That needs a
-// spare voter beyond a majority, if the group has one, so that a single power failure leaves a
-// majority that has forgotten nothing.
+// possible reports whether this leader wants buffering and the group can afford it. That needs all
+// voters, so that the power failure of any minority leaves a majority that has forgotten nothing.
 func (b *buffering) possible() bool {
 	voters := b.voters[0]
 	if !b.wanted || b.state.role != raft.StateLeader || len(voters)-len(b.witnesses) < 2 || len(voters) < len(b.members) || b.conf.Joint() || b.pair.droppedVoter != 0 {
@@ -81,7 +81,7 @@ func (b *buffering) possible() bool {
 			healthy++
 		}
 	}
-	return healthy >= min(len(voters), len(voters)/2+2)
+	return healthy == len(voters)
 }
 
 // classify decides about the entries that this leader has just appended.
@@ -142,7 +142,7 @@ func (b *buffering) atRisk() bool {
 // hard state.
 func (b *buffering) prepare(w *AppendWork, votes bool) {
 	switch {
-	case len(w.Entries) > 0 && !votes && w.Snapshot == nil && (b.offered || b.allows(w.Entries)):
+	case len(w.Entries) > 0 && !votes && w.Snapshot == nil && (b.offered && b.wanted || b.allows(w.Entries)):
 		w.Buffered, b.marked, b.usedAt = true, true, b.now
 	case b.marked && slices.ContainsFunc(w.Entries, raftsOwn):
 		w.Settle, b.marked = true, false

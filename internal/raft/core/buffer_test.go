@@ -260,15 +260,14 @@ func (s *sim) marked() bool {
 
 func TestBufferingNeedsRedundancy(t *testing.T) {
 	for _, tt := range []struct {
-		name     string
-		start    func() *sim
-		whole    bool // entries are buffered while all members are up
-		degraded bool // and while one is down
+		name  string
+		start func() *sim
+		whole bool // entries are buffered while all members are up
 	}{
-		{"one", func() *sim { return calm(t, 1, 1) }, false, false},
-		{"three", func() *sim { return calm(t, 1, 3) }, true, false},
-		{"five", func() *sim { return calm(t, 1, 5) }, true, true},
-		{"witness", func() *sim { return calmWitness(t, 1) }, true, false},
+		{"one", func() *sim { return calm(t, 1, 1) }, false},
+		{"three", func() *sim { return calm(t, 1, 3) }, true},
+		{"five", func() *sim { return calm(t, 1, 5) }, true},
+		{"witness", func() *sim { return calmWitness(t, 1) }, true},
 	} {
 		s := tt.start()
 		if s.buffers() {
@@ -287,11 +286,24 @@ func TestBufferingNeedsRedundancy(t *testing.T) {
 				continue
 			}
 			n.crash()
-			if got := s.buffers(); got != tt.degraded || s.marked() != got || l.core.Status(l.clock()).Buffering != got {
-				t.Errorf("%s without %d: buffers = %v and marked = %v, want %v", tt.name, n.id, got, s.marked(), tt.degraded)
+			if got := s.buffers(); got || s.marked() || l.core.Status(l.clock()).Buffering {
+				t.Errorf("%s without %d: buffers = %v and marked = %v", tt.name, n.id, got, s.marked())
 			}
 			n.start()
 			s.work(2 * time.Second)
+		}
+	}
+}
+
+// TestOutdatedLeaderIsOverruled has a leader buffer after the others have learned to stop.
+func TestOutdatedLeaderIsOverruled(t *testing.T) {
+	s := calm(t, 1, 3)
+	l := s.leader()
+	l.core.SetBuffering(l.clock(), true)
+	s.work(time.Second)
+	for _, n := range s.nodes {
+		if n != l && n.meta.Saved.Buffering != "" {
+			t.Errorf("node %d buffers", n.id)
 		}
 	}
 }

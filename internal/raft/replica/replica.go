@@ -366,8 +366,11 @@ func (r *Replica) Close() error {
 	r.open = false // from here on no iteration runs, so none starts another goroutine
 	r.loopMu.Unlock()
 	r.wg.Wait()
-	if err := r.err(); err != nil {
+	switch err := r.err(); {
+	case errors.Is(err, ErrNotDurable):
 		return err
+	case err != nil: // the log is intact, and a reboot must not count as a power failure
+		return errors.Join(err, r.settle())
 	}
 	if err := r.settle(); err != nil {
 		return err

@@ -45,6 +45,8 @@ func (e *CorruptError) Is(target error) bool { return target == ErrCorrupt }
 // entries and the hard state are not affected.
 type PayloadError struct {
 	Index uint64
+	// Unreadable means that the disk reported an error, so the bulk may be intact.
+	Unreadable bool
 }
 
 // Error names the entry.

@@ -171,7 +171,7 @@ func (l *Log) unpack(e *raftpb.Entry, at loc) error {
 		return ErrUnavailable // the entry was replaced in the meantime
 	case err == nil, errors.Is(err, io.EOF), errors.Is(err, fs.ErrNotExist),
 		errors.Is(err, syscall.EIO):
-		return &PayloadError{Index: e.Index}
+		return &PayloadError{Index: e.Index, Unreadable: errors.Is(err, syscall.EIO)}
 	}
 	return fmt.Errorf("wal: read entry %d from its pack: %w", e.Index, err)
 }

@@ -10,6 +10,8 @@ import (
 
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
+
+	"go.etcd.io/raft/v3/raftpb"
 )
 
 const (
@@ -182,6 +184,21 @@ func TestDamagedPayload(t *testing.T) {
 			must(t, l.TruncatePrefix(2))
 			wantLog(t, l, 3, want[2:])
 		})
+	}
+}
+
+// TestUnreadablePayloadIsNotTorn checks that a read error at startup costs no entry and no vote.
+func TestUnreadablePayloadIsNotTorn(t *testing.T) {
+	fsys, opts := simdisk.New(1), packOptions()
+	want, state := span(1, 2, 1, packedBytes), raftpb.HardState{Term: 2, Vote: 7}
+	must(t, mustOpen(t, fsys, opts).Append(Batch{Entries: want, HardState: state}))
+	fsys.AddFault(simdisk.Fault{Ops: simdisk.OpRead, Name: "*.pack", Times: 1})
+	if _, err := Open(fsys, testDir, opts); err == nil {
+		t.Fatal("the log was opened although its last payload could not be verified")
+	}
+	l := mustOpen(t, fsys, opts)
+	if wantLog(t, l, 1, want); l.HardState() != state {
+		t.Errorf("hard state %+v", l.HardState())
 	}
 }
 

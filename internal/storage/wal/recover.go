@@ -333,7 +333,7 @@ func (r *recovery) checkPayloads() error {
 			continue
 		}
 		_, err := r.Entries(b.index, b.index+1, 0)
-		if _, torn := errors.AsType[*PayloadError](err); torn {
+		if bad, ok := errors.AsType[*PayloadError](err); ok && !bad.Unreadable {
 			next, _ := slices.BinarySearch(r.packed, off)
 			if _, err := seg.file.WriteVSync([][]byte{zeros[:frameHeaderBytes]}, r.packed[next-1]); err != nil {
 				return fmt.Errorf("wal: erase a torn frame of %s: %w", seg.name, err)
