@@ -45,6 +45,7 @@ type simStore struct {
 	repairing, settling bool
 	applying            uint64
 	lastWrite           pastWrite
+	repairs             map[objectOffset]bool // see repairNoter
 	// scars counts the faults that have damaged file data. A scrub has repaired the first healed.
 	scars, healed int
 	// kept holds the blocks that the store had before an unfinished snapshot.
@@ -121,7 +122,11 @@ func (st *simStore) leaks(id uint64) bool {
 }
 
 func (st *simStore) WriteObject(id uint64, off int64, data []byte) error {
-	st.checkReleased(id)
+	if at := (objectOffset{id, off}); st.repairs[at] {
+		delete(st.repairs, at)
+	} else {
+		st.checkReleased(id)
+	}
 	// Only an append begins within a block. Other writes put zeros before their data.
 	last := &st.lastWrite
 	continues := last.index == st.applying && last.object == id && last.off+int64(len(last.old)) == off

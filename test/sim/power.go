@@ -79,7 +79,26 @@ func (l *serverProcess) writeAhead() store.Store {
 	if l.w.cfg.Mutation == StoreAheadOfLog {
 		return st
 	}
-	return l.ahead
+	st.repairs = map[objectOffset]bool{}
+	return repairNoter{l.ahead, st}
+}
+
+type objectOffset struct {
+	id  uint64
+	off int64
+}
+
+// repairNoter notes which writes are repairs, because they may reach the simStore only later.
+type repairNoter struct {
+	store.Store
+	below *simStore
+}
+
+func (n repairNoter) WriteObject(id uint64, off int64, data []byte) error {
+	if n.below.repairing {
+		n.below.repairs[objectOffset{id, off}] = true
+	}
+	return n.Store.WriteObject(id, off, data)
 }
 
 // flush mirrors the replica's flush worker.
