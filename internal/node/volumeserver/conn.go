@@ -23,20 +23,28 @@ type clientConn struct {
 	lastRequest atomic.Int64 // time of the last request, in nanoseconds since the Unix epoch; 0 if none
 	// answered and changed are set once the report of a takeover has the first reply and change.
 	answered, changed atomic.Bool
-	// slowReads is positive while the connection's reads are expected to be slow; see noteRead.
-	slowReads atomic.Int32
+	slowness          atomic.Int32 // see noteRead
 }
+
+// Each slow read raises a connection's slowness by slowStep, and each fast one lowers it by one.
+const (
+	slowRead    = 500 * time.Microsecond
+	slowStep    = 16
+	maxSlowness = 16 * slowStep
+)
 
 // noteRead records how long a read took. A read from memory is fastest in the connection's reader.
 // There is no way to tell in advance that a read needs the disk, but such reads come in runs.
 func (c *clientConn) noteRead(took time.Duration) {
-	const slow, run = 500 * time.Microsecond, 256
-	if took >= slow {
-		c.slowReads.Store(run)
-	} else if c.slowReads.Load() > 0 {
-		c.slowReads.Add(-1)
+	step := int32(-1)
+	if took >= slowRead {
+		step = slowStep
 	}
+	c.slowness.Store(min(max(c.slowness.Load()+step, 0), maxSlowness)) // a lost update does no harm
 }
+
+// readsSlowly reports whether the next read is likely to be slow. One slow read may be chance.
+func (c *clientConn) readsSlowly() bool { return c.slowness.Load() > slowStep }
 
 // heardAt returns the time of the client's last request on this connection.
 func (c *clientConn) heardAt() time.Time {

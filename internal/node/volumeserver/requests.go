@@ -142,7 +142,7 @@ func (q *requests) leavesReader(r *request, next outcome) bool {
 	case awaitSlot:
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
-		return r.conn.Buffered() > 0 || r.conn.slowReads.Load() > 0 || !q.slots.Available(r.conn.RemoteAddr().Addr(), r.weight())
+		return r.conn.Buffered() > 0 || r.conn.readsSlowly() || !q.slots.Available(r.conn.RemoteAddr().Addr(), r.weight())
 	}
 	return false
 }
