@@ -163,9 +163,9 @@ func newRoot(o *options) *cobra.Command {
 	root := &cobra.Command{
 		Use:   "holdfast",
 		Short: "A highly available NFS server",
-		Long: `Holdfast is a highly available NFS server. Every acknowledged write is on the disks of a majority of
-nodes. If the node that serves a volume fails, another takes over within a second, and clients keep
-their open files and locks.
+		Long: `Holdfast is a highly available NFS server. By default, every acknowledged write is on the disks of a
+majority of nodes. If the node that serves a volume fails, another takes over within a second, and
+clients keep their open files and locks.
 
 Commands talk to the node on this machine. To use another node, add --node and --cert.`,
 		Example: `  holdfast demo                             # run a test cluster on this machine

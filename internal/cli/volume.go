@@ -96,6 +96,9 @@ Exit code: 0 if the volume is served, 2 if the command line is wrong, 1 otherwis
 // printCreated prints the result of creating a volume. dir is the suggested first export.
 func printCreated(o *options, spec *config.VolumeSpec, dir string) {
 	fmt.Fprintf(o.out, "volume %s was created and is served at %s\n", spec.Name, api.List(mounts(spec)))
+	if spec.Durability == config.DurabilityMemory {
+		fmt.Fprintf(o.out, "it has durability memory: %s\n", config.MemoryRisk)
+	}
 	if len(spec.Exports) == 0 {
 		fmt.Fprintf(o.out, "no client can mount it yet; add an export: `holdfast export add %s %s --client 'NETWORK:rw'`\n", spec.Name, dir)
 		return

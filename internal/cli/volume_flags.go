@@ -64,6 +64,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
+	_ = cmd.RegisterFlagCompletionFunc("delegations", cobra.FixedCompletions([]string{config.DelegationsNone, config.DelegationsRead, config.DelegationsAll}, cobra.ShellCompDirectiveNoFileComp))
 	_ = cmd.RegisterFlagCompletionFunc("durability", cobra.FixedCompletions([]string{config.DurabilityDisk, config.DurabilityMemory}, cobra.ShellCompDirectiveNoFileComp))
 }
 
@@ -120,7 +121,9 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 		spec.MustAnswer = words(f.mustAnswer)
 	}
 	if given("durability") {
-		spec.Durability = f.durability
+		if spec.Durability = f.durability; f.durability == "" {
+			return usagef("--durability must be disk or memory")
+		}
 	}
 	if given("delegations") {
 		spec.Delegations = f.delegations

@@ -33,6 +33,8 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 		case w == "async":
 			e.Async = true
 			c.Omit(w, why)
+		case w == "sync":
+			c.Omit(w, "this is the default, `durability: disk`, which applies to the whole volume")
 		case w == "fsid=0" || w == "fsid=root":
 			e.NFS4Root = true
 		case errors.Is(err, export.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):

@@ -158,6 +158,8 @@ func (w *writer) volume(v *importedVolume) {
 	case !v.wasAsync():
 	case v.spec.Group != "" || v.spec.Copies == 1:
 		b.comment("    ", "durability: memory # like async, once Holdfast keeps several copies; %s", config.MemoryRisk)
+	case slices.ContainsFunc(v.exports, func(e Export) bool { return !e.Async }):
+		b.comment("    ", "durability: memory # like async, but also for this volume's sync exports; %s", config.MemoryRisk)
 	default:
 		b.comment("    ", "durability: memory # like async; %s", config.MemoryRisk)
 	}

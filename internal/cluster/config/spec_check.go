@@ -93,7 +93,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		d.failAt(key+".size", "%v is too small for a volume; the minimum is %v. Write a size with a unit, such as 500GiB, or 0 for no limit", v.Size, Size(minVolumeBytes))
 	}
 	d.oneOf(key+".durability", v.DurabilityMode(), DurabilityDisk, DurabilityMemory)
-	if v.Durability == DurabilityMemory && (v.Copies == 1 || v.Group != "") {
+	if v.Durability == DurabilityMemory && (v.Copies == 1 || len(v.Nodes) == 1 || v.Group != "") {
 		d.failAt(key+".durability", "a volume with one copy would lose acknowledged writes whenever its node loses power; use disk, or keep more copies")
 	}
 	d.oneOf(key+".delegations", v.DelegationMode(), DelegationsAll, DelegationsRead, DelegationsNone)

@@ -12,7 +12,7 @@ var ignoredOptions = map[string]string{
 	"sync":             "",
 	"no_subtree_check": "",
 	"subtree_check":    "file handles never give access outside their export",
-	"async":            "changes are on disk when they are acknowledged, unless the volume has `durability: memory`",
+	"async":            "the volume's `durability` decides whether changes are on disk when they are acknowledged",
 	"wdelay":           "concurrent writes are stored together",
 	"no_wdelay":        "concurrent writes are stored together, and no write waits for others",
 	"hide":             nestedExportsVisible,

@@ -65,5 +65,6 @@ volumes:
           - {match: alpha, options: [rw, root_squash]} # testdata/forms.exports:10
 
 # Omitted because they have no effect in Holdfast:
-#   sync, no_subtree_check: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume
+#   no_subtree_check: this is always the case in Holdfast
 #   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory

@@ -15,7 +15,7 @@
 
 volumes:
   - name: main # testdata/office.exports:5
-    # durability: memory # like async; the last moments of acknowledged writes can be lost if most copies lose power at once
+    # durability: memory # like async, but also for this volume's sync exports; the last moments of acknowledged writes can be lost if most copies lose power at once
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
       - path: /srv/home # testdata/office.exports:5
@@ -37,8 +37,9 @@ volumes:
           - {match: "*", options: [ro, no_root_squash]} # testdata/office.exports:14, without no_wdelay, crossmnt, nohide
 
 # Omitted because they have no effect in Holdfast:
-#   sync, no_subtree_check: this is always the case in Holdfast
-#   async: changes are on disk when they are acknowledged, unless the volume has `durability: memory`
+#   sync: this is the default, `durability: disk`, which applies to the whole volume
+#   no_subtree_check: this is always the case in Holdfast
+#   async: the volume's `durability` decides whether changes are on disk when they are acknowledged
 #   fsid=31: each volume has its own ID, which is the same on all nodes
 #   no_wdelay: concurrent writes are stored together, and no write waits for others
 #   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory

@@ -113,5 +113,6 @@ volumes:
       #     - {match: "al\x1bpha", options: [ro, root_squash]} # testdata/refused.exports:19
 
 # Omitted because they have no effect in Holdfast:
-#   sync, xprtsec=none: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume
 #   mountpoint: a volume is served only by nodes that hold its files
+#   xprtsec=none: this is always the case in Holdfast

@@ -53,4 +53,4 @@ groups:
 #   nfs_shared_infodir=/srv/nfs_shared, nfs_ip=nfs.mydomain.com: a volume keeps the state of its clients itself, so they have nothing to reclaim
 #   nohide: a nested export is always visible from its parent export, and has its own client list
 #   no_subtree_check: this is always the case in Holdfast
-#   async: changes are on disk when they are acknowledged, unless the volume has `durability: memory`
+#   async: the volume's `durability` decides whether changes are on disk when they are acknowledged

@@ -41,4 +41,5 @@ groups:
 #   warntime=4: status reports a silent node
 #   initdead=15: groups start once a majority of the nodes is in contact
 #   keepalive=2: a node renews the leases of its groups every second
-#   sync, no_subtree_check: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume
+#   no_subtree_check: this is always the case in Holdfast

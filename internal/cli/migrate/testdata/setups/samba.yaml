@@ -55,5 +55,5 @@ groups:
 # Omitted because they have no effect in Holdfast:
 #   heartbeat:nfsserver, heartbeat:exportfs: Holdfast's server replaces it
 #   nfs_shared_infodir=/srv/info: a volume keeps the state of its clients itself, so they have nothing to reclaim
-#   sync: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume
 #   fsid=1, fsid=2: each volume has its own ID, which is the same on all nodes

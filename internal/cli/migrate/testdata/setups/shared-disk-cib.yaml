@@ -38,4 +38,4 @@ groups:
 #   crm_feature_set=3.16.1, validate-with=pacemaker-3.9, epoch=8, num_updates=0, admin_epoch=0: it describes the file, not the cluster
 #   status: Holdfast finds out itself what is running
 #   nfs_shared_infodir=/nfsdata/nfsinfo, source_host=192.168.16.100: a volume keeps the state of its clients itself, so they have nothing to reclaim
-#   sync: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume

@@ -38,4 +38,4 @@ groups:
 #   Cluster Name: `holdfast init --cluster` names the cluster
 #   Options: groups run while a majority of the nodes, including any witness, is in contact
 #   nfs_shared_infodir=/nfsdata/nfsinfo, source_host=192.168.16.100: a volume keeps the state of its clients itself, so they have nothing to reclaim
-#   sync: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume

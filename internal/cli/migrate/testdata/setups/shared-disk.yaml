@@ -39,4 +39,4 @@ groups:
 #   lines without a prompt: they are the output of commands
 #   nfs-server-cluster: `holdfast init --cluster` names the cluster
 #   nfs_shared_infodir=/nfsdata/nfsinfo, source_host=192.168.16.100: a volume keeps the state of its clients itself, so they have nothing to reclaim
-#   sync: this is always the case in Holdfast
+#   sync: this is the default, `durability: disk`, which applies to the whole volume
