@@ -112,6 +112,13 @@ func Run(ctx context.Context, o Options) (reports []*Report, err error) {
 	}
 	ws = slices.DeleteFunc(ws, func(w workload) bool { return skip(w.name, w.needs) })
 
+	// While this file is open, idle CPUs poll. A virtual CPU that has halted may take milliseconds
+	// to wake up, which would be added to every message.
+	if latency, err := os.OpenFile("/dev/cpu_dma_latency", os.O_WRONLY, 0); err == nil {
+		defer latency.Close()
+		_, _ = latency.Write(make([]byte, 4)) // the measured delays show whether it has helped
+	}
+
 	// Unlike /tmp, all machines can read this directory.
 	inputs, err := os.MkdirTemp("/var/tmp", "holdfast-bench-")
 	if err != nil {
