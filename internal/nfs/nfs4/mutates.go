@@ -120,7 +120,9 @@ func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, 
 		if info.flags&(opNavigates|opMutates|opChecksState) == 0 {
 			return true
 		}
-		c.a, c.a.stateids = *a, c.a.stateids
+		own := c.a.stateids
+		c.a = *a
+		c.a.stateids = own
 		if info.flags&opNavigates != 0 {
 			return info.run(c) == statusOK
 		}
