@@ -195,3 +195,12 @@ func (s *Handles) Identity() string {
 	a, b := siphash.Hash128(s.k0, s.k1, []byte("identity"))
 	return fmt.Sprintf("%016x%016x", a, b)
 }
+
+// Digest returns a hash of x that only the volume's replicas can compute. Each use has a purpose of
+// its own.
+func (s *Handles) Digest(purpose byte, x uint64) uint64 {
+	var in [9]byte // differs in length from the inputs of seal and Identity
+	in[0] = purpose
+	binary.BigEndian.PutUint64(in[1:], x)
+	return siphash.Hash(s.k0, s.k1, in[:])
+}

@@ -273,8 +273,7 @@ func (l *serverProcess) begin() (err error) {
 	if n.witness() {
 		return l.join(fsys, nil)
 	}
-	p4 := n.w.nfs4Server()
-	programs := n.w.programs(p4)
+	p4, programs := n.w.programs()
 	l.nfs4 = p4
 	n.store.MayFlush = nil
 	if err := n.w.format(n.store); err != nil {
@@ -306,22 +305,24 @@ func (l *serverProcess) begin() (err error) {
 	return nil
 }
 
-func (w *World) nfs4Server() *nfs4.Program {
+func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
 	limits := state.DefaultLimits
 	limits.RecallBackoff = 50 * msec // a run lasts only seconds
-	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits})
+	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits, Replies: replies})
 }
 
-func (w *World) programs(p4 *nfs4.Program) []volume.Program {
-	p3, locks := nfs3.New(), p4
+func (w *World) programs() (*nfs4.Program, []volume.Program) {
+	p3 := nfs3.New()
+	p4 := w.nfs4Server(p3)
+	locks := p4
 	if w.cfg.Mutation == LocksApart {
-		locks = w.nfs4Server()
+		locks = w.nfs4Server(p3)
 	}
 	all := []volume.Program{p4, p3, mount.New(nil), nlm.New(p3, locks.LockManager())}
 	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations || m == SkipInquiries {
 		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}
-	return all
+	return p4, all
 }
 
 // mutate returns the programs that a volume executes, given those that the gateway sees.

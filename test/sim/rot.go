@@ -329,7 +329,8 @@ func (o *oracle) beginReference() {
 	if err != nil {
 		panic(fmt.Sprintf("sim: format the reference: %v", err))
 	}
-	v, err := volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: st, Programs: o.w.programs(o.w.nfs4Server())})
+	_, programs := o.w.programs()
+	v, err := volume.Open(volume.Config{ID: volumeID, Name: "sim", Store: st, Programs: programs})
 	if err != nil {
 		panic(fmt.Sprintf("sim: the reference does not start: %v", err)) // an empty in-memory store cannot fail
 	}

@@ -138,7 +138,6 @@ type Unsupported string
 // The values of Unsupported.
 const (
 	UnsupportedVersion  Unsupported = "NFSv2 or another unknown version"
-	UnsupportedMinor0   Unsupported = "NFSv4.0"
 	UnsupportedKerberos Unsupported = "Kerberos"
 	UnsupportedTLS      Unsupported = "TLS"
 	UnsupportedFlavor   Unsupported = "an unknown authentication flavor"
@@ -162,10 +161,8 @@ func unsupported(c *rpc.Call) Unsupported {
 	default:
 		return UnsupportedFlavor
 	}
-	switch minor, unserved := nfs4.UnservedMinor(c); {
-	case unserved && minor == 0:
-		return UnsupportedMinor0
-	case unserved, c.Prog == rpc.ProgNFS && c.Vers != 0 && c.Vers != nfs3.Version && c.Vers != 4:
+	switch {
+	case nfs4.UnservedMinor(c), c.Prog == rpc.ProgNFS && c.Vers != 0 && c.Vers != nfs3.Version && c.Vers != 4:
 		return UnsupportedVersion
 	case c.Prog == rpc.ProgMount && c.Vers != 0 && c.Vers != mount.Version && mount.Mounts(c):
 		return UnsupportedVersion

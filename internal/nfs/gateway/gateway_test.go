@@ -105,7 +105,7 @@ func TestUnsupportedIsReported(t *testing.T) {
 		prog, vers, proc, flavor, minor uint32
 		want                            Unsupported
 	}{
-		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 0, UnsupportedMinor0},
+		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 0, ""},
 		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 1, ""},
 		{rpc.ProgNFS, 4, 1, rpc.AuthNone, 3, UnsupportedVersion},
 		{rpc.ProgNFS, 4, 0, rpc.AuthNone, 0, ""},

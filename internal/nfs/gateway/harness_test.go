@@ -125,8 +125,9 @@ type harness struct {
 func newHarness(t testing.TB) *harness {
 	t.Helper()
 	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
-	p4 := nfs4.New(nfs4.Config{})
-	programs := []volume.Program{p4, nfs3.New()}
+	p3 := nfs3.New()
+	p4 := nfs4.New(nfs4.Config{Replies: p3})
+	programs := []volume.Program{p4, p3}
 	var err error
 	h.store = &corruptStore{Store: store.NewMem()}
 	h.volume, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: h.store, Programs: programs})

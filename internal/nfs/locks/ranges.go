@@ -178,6 +178,9 @@ func (t *Opens) addLockState(l *lockState) {
 		t.budget.Charge(c, lockOwnerBytes+len(l.owner.owner))
 	}
 	t.budget.Charge(c, lockStateBytes)
+	if l.older, l.owner.newest = l.owner.newest, l; l.older != nil {
+		l.older.newer = l
+	}
 	l.at = len(l.open.locks)
 	l.open.locks = append(l.open.locks, l)
 	t.lockStates[l.id] = l
@@ -195,6 +198,14 @@ func (t *Opens) dropLockState(kv KV, l *lockState) {
 	o.locks[l.at], last.at = last, l.at
 	o.locks[len(o.locks)-1] = nil
 	o.locks = o.locks[:len(o.locks)-1]
+	if l.older != nil {
+		l.older.newer = l.newer
+	}
+	if l.newer != nil {
+		l.newer.older = l.older
+	} else {
+		owner.newest = l.older
+	}
 	owner.states--
 	c.lockStates--
 	delete(t.lockStates, l.id)

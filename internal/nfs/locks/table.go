@@ -238,7 +238,8 @@ type lockOwner struct {
 	id     uint64
 	client *Client
 	owner  string
-	states int // number of lock states
+	states int        // number of lock states
+	newest *lockState // the start of their list
 	// For NFSv3 clients only: the NSM state, the files that the owner has locked or waits for, and
 	// its waits in arrival order.
 	state int32
@@ -253,6 +254,8 @@ type lockState struct {
 	owner *lockOwner
 	seqid uint32
 	at    int // index in open.locks
+	// older and newer link the owner's lock states.
+	older, newer *lockState
 }
 
 // HasOpen reports whether a client has the inode open.

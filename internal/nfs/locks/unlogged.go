@@ -186,9 +186,6 @@ func (t *Opens) Log(kv KV, u *UnloggedOpen) {
 	t.mirror.putOpen(kv, o)
 }
 
-// AnyClient reports whether any client has a lease.
-func (t *Table) AnyClient() bool { return len(t.index.clients) > 0 }
-
 // tagOnFile identifies the owners with one tag that have a file open.
 type tagOnFile struct {
 	client *Client

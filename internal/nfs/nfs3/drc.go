@@ -14,8 +14,8 @@ import (
 // eviction depends only on the order of the log. Its limits are therefore part of the state
 // machine, and changing a limit requires a new cluster version.
 const (
-	// drcEntries bounds the cache of a volume. With replies of at most about 300 bytes, that is
-	// about 10 MiB.
+	// drcEntries bounds the cache of a volume. With replies of about 300 bytes, that is about 10
+	// MiB. Those of NFSv4.0 may have up to 2 KiB.
 	drcEntries = 16384
 	// drcClientEntries limits the entries per client address. A Linux client can have 16
 	// connections (nconnect) to a node, each with rpc.DefaultMaxInflight calls in flight. The limit

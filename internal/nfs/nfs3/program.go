@@ -158,17 +158,25 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // Once calls run to execute a mutating call and append its results to reply. If the call was
 // already executed, Once appends the recorded results instead. It is exported for package nlm.
 func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() rpc.AcceptStat) rpc.AcceptStat {
+	base, stat := reply.Len(), rpc.Success
+	p.Record(tx, req, reply, func() []byte {
+		if stat = run(); stat == rpc.Success && shouldCacheReply(reply.Bytes()[base:]) {
+			return reply.Bytes()[base:]
+		}
+		return nil
+	})
+	return stat
+}
+
+// Record is like Once, but run returns the results that a retransmission gets, or nil if a
+// retransmission is to be executed. It is exported for NFSv4.0.
+func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() (results []byte)) {
 	key, recorded, ok := p.drc.find(req)
 	if ok {
 		reply.Raw(recorded)
-		return rpc.Success
+	} else if results := run(); results != nil {
+		p.drc.add(tx, &key, results)
 	}
-	base := reply.Len()
-	stat := run()
-	if stat == rpc.Success && shouldCacheReply(reply.Bytes()[base:]) {
-		p.drc.add(tx, &key, reply.Bytes()[base:])
-	}
-	return stat
 }
 
 // calls pools *call values, which escape through the procedure table and would otherwise cost an

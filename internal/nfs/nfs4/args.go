@@ -28,6 +28,7 @@ type args struct {
 	count    uint32 // also access bits, direction or style, for operations with a single numeric argument
 	dirCount uint32
 	clientID uint64
+	seqid    uint32 // of the state-owner, in NFSv4.0
 	session  state.SessionID
 	flag     bool
 	typ      uint32

@@ -61,9 +61,8 @@ type openArgs struct {
 func decodeOpen(a *args, d *xdr.Decoder) {
 	o := &a.open
 	*o = openArgs{}
-	d.Uint32() // seqid
-	o.access, o.deny = d.Uint32(), d.Uint32()
-	o.owner = decodeOwner(d)
+	a.seqid, o.access, o.deny = d.Uint32(), d.Uint32(), d.Uint32()
+	o.owner = a.decodeOwner(d)
 	switch d.Uint32() {
 	case openNoCreate:
 	case openCreate:
@@ -104,21 +103,21 @@ func (o *openArgs) decodeHow(a *args, d *xdr.Decoder) {
 	}
 }
 
-// decodeOwner reads a state_owner4 and discards its client ID, because NFSv4.1 uses the session's
+// decodeOwner reads a state_owner4. Only NFSv4.0 uses its client ID; NFSv4.1 uses the session's
 // (RFC 8881 sections 2.4, 18.10.3 and 18.16.3).
-func decodeOwner(d *xdr.Decoder) []byte {
-	d.Uint64()
+func (a *args) decodeOwner(d *xdr.Decoder) []byte {
+	a.clientID = d.Uint64()
 	return d.Opaque(maxOpaqueBytes)
 }
 
 func decodeOpenDowngrade(a *args, d *xdr.Decoder) {
 	a.stateid = decodeStateid(d)
-	d.Uint32() // seqid
+	a.seqid = d.Uint32()
 	a.open.access, a.open.deny = d.Uint32(), d.Uint32()
 }
 
 func decodeClose(a *args, d *xdr.Decoder) {
-	d.Uint32() // seqid
+	a.seqid = d.Uint32()
 	a.stateid = decodeStateid(d)
 }
 
@@ -128,6 +127,7 @@ type lockArgs struct {
 	reclaim  bool
 	newOwner bool
 	owner    []byte
+	seqid    uint32 // of a new owner, in NFSv4.0
 }
 
 func (l *lockArgs) decodeType(d *xdr.Decoder) {
@@ -143,25 +143,25 @@ func decodeLock(a *args, d *xdr.Decoder) {
 	a.offset, a.length = d.Uint64(), d.Uint64()
 	l.owner = nil
 	if l.newOwner = d.Bool(); l.newOwner {
-		d.Uint32() // open_seqid
+		a.seqid = d.Uint32()
 		a.stateid = decodeStateid(d)
-		d.Uint32() // lock_seqid
-		l.owner = decodeOwner(d)
+		l.seqid = d.Uint32()
+		l.owner = a.decodeOwner(d)
 		return
 	}
 	a.stateid = decodeStateid(d)
-	d.Uint32() // lock_seqid
+	a.seqid = d.Uint32()
 }
 
 func decodeLockt(a *args, d *xdr.Decoder) {
 	a.lock.decodeType(d)
 	a.offset, a.length = d.Uint64(), d.Uint64()
-	a.lock.owner = decodeOwner(d)
+	a.lock.owner = a.decodeOwner(d)
 }
 
 func decodeLocku(a *args, d *xdr.Decoder) {
 	a.lock.decodeType(d)
-	d.Uint32() // seqid
+	a.seqid = d.Uint32()
 	a.stateid = decodeStateid(d)
 	a.offset, a.length = d.Uint64(), d.Uint64()
 }

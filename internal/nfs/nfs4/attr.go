@@ -97,7 +97,10 @@ var (
 
 // supported returns the supported_attrs of a minor version.
 func supported(minor uint32) bitmap {
-	if minor < 2 {
+	switch minor {
+	case 0:
+		return attrsSupported41.and(attrsDefined40)
+	case 1:
 		return attrsSupported41
 	}
 	return attrsSupported42

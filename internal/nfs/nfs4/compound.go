@@ -101,17 +101,17 @@ func decodeHeader(d *xdr.Decoder) (header, bool) {
 	return h, d.Err() == nil
 }
 
-func servedMinor(minor uint32) bool { return minor == 1 || minor == 2 }
+func servedMinor(minor uint32) bool { return minor <= 2 }
 
 // UnservedMinor reports whether a call is a COMPOUND with an unsupported minor version.
-func UnservedMinor(c *rpc.Call) (minor uint32, unserved bool) {
+func UnservedMinor(c *rpc.Call) bool {
 	if c.Prog != progNFS || c.Vers != versNFS || c.Proc != procCompound {
-		return 0, false
+		return false
 	}
 	var d xdr.Decoder
 	d.Reset(c.Args)
 	h, ok := decodeHeader(&d)
-	return h.minor, ok && !servedMinor(h.minor)
+	return ok && !servedMinor(h.minor)
 }
 
 // run executes the compound and appends COMPOUND4res (RFC 8881 section 16.2.2).
@@ -120,7 +120,10 @@ func (c *compound) run() rpc.AcceptStat {
 	if !ok {
 		return rpc.GarbageArgs
 	}
-	c.minor, c.ops = h.minor, h.ops
+	if c.minor, c.ops = h.minor, h.ops; h.minor == 0 {
+		c.run40(h.tag)
+		return rpc.Success
+	}
 	c.e.Uint32(uint32(statusOK))
 	c.e.Opaque(h.tag)
 	countAt := c.e.Len()

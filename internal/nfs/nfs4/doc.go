@@ -1,5 +1,6 @@
-// Package nfs4 implements NFS version 4, minor versions 1 and 2 (RFC 8881, RFC 7862, RFC 8275), on
-// top of internal/volume.
+// Package nfs4 implements NFS version 4, minor versions 0, 1 and 2 (RFC 7530, RFC 8881, RFC 7862,
+// RFC 8275), on top of internal/volume. The operations are written for minor versions 1 and 2. The
+// files v40*.go wrap them for minor version 0.
 //
 // A COMPOUND is processed in two steps. Program.Mutates walks its operations to decide whether the
 // record must be logged. Program.Execute then runs them, on a read-only Tx for a read-only compound

@@ -51,10 +51,10 @@ func TestProtocolPage(t *testing.T) {
 }
 
 func operationsTable() string {
-	b := "| number | operation | 4.1 | 4.2 |\n| --- | --- | --- | --- |\n"
+	b := "| number | operation | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
 	for op := uint32(firstOpnum); op <= lastOpnum; op++ {
 		b += fmt.Sprintf("| %d | %s |", op, opTable[op].name)
-		for _, minor := range []uint32{1, 2} {
+		for _, minor := range []uint32{0, 1, 2} {
 			switch info := opOf(op, minor); {
 			case info == &illegalOp:
 				b += " – |"
@@ -70,10 +70,10 @@ func operationsTable() string {
 }
 
 func attributesTable() string {
-	b := "| number | attribute | 4.1 | 4.2 |\n| --- | --- | --- | --- |\n"
+	b := "| number | attribute | 4.0 | 4.1 | 4.2 |\n| --- | --- | --- | --- | --- |\n"
 	for number, name := range attributeNames {
 		b += fmt.Sprintf("| %d | %s |", number, name)
-		for _, minor := range []uint32{1, 2} {
+		for _, minor := range []uint32{0, 1, 2} {
 			var can []string
 			if attr := uint(number); supported(minor).has(attr) {
 				if !attrsWriteOnly.has(attr) {

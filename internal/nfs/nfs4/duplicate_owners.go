@@ -80,7 +80,8 @@ func (f *Leader) recordReplacement(r *state.Replacement, now int64) {
 // after a restart. But if the original is still running, accepting the newcomer would let a clone,
 // or an attacker that found the owner name in a client listing, destroy the original's opens and
 // locks. The leader therefore first probes the original on its back channel and tells the new
-// machine to retry, which Linux does once a second.
+// machine to retry, which Linux does once a second. An NFSv4.0 client has no back channel, so it
+// counts as running until its lease expires.
 
 const (
 	// maxProbes limits the number of clients that are probed at a time.
@@ -104,15 +105,19 @@ type probeState struct {
 func (f *Leader) ownerInUse(owner string, m state.Machine, now, nowNS int64) bool {
 	var id locks.ClientID
 	var old state.Machine
-	var ok bool
-	f.v.View(func(*volume.Tx) { id, old, ok = f.p.sessions.ConflictingClient(owner, m.Verifier) })
+	var ok, v40, wait, there bool
+	f.v.View(func(*volume.Tx) {
+		id, old, ok = f.p.sessions.ConflictingClient(owner, m.Verifier)
+		v40 = f.p.sessions.Client40(id) != nil
+	})
 	if !ok || host(old.Addr) == host(m.Addr) {
 		return false
 	}
-	if _, _, connected := f.leases.BackChannelOf(id); !connected {
-		return false
+	if v40 {
+		wait, there = true, f.leases.Contest(id, nowNS)
+	} else if _, _, connected := f.leases.BackChannelOf(id); connected {
+		wait, there = f.probeClient(id, nowNS)
 	}
-	wait, there := f.probeClient(id, nowNS)
 	if there {
 		f.recordReplacement(&state.Replacement{Owner: owner, Old: old, New: m}, now)
 	}

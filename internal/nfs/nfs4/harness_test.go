@@ -10,6 +10,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -28,6 +29,7 @@ type server struct {
 	now    int64
 	rules  []volume.Rule
 	auth   rpc.Auth
+	calls  uint32 // added to the XID
 	flags  uint32
 	full   bool
 	random uint64 // the entries' random number; 0 means arbitrary
@@ -64,8 +66,9 @@ func newServerWithSecret(t testing.TB, secret volume.Secret) *server {
 
 func (s *server) open() {
 	s.t.Helper()
-	s.p = New(Config{})
-	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p}})
+	replies := nfs3.New()
+	s.p = New(Config{Replies: replies})
+	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, replies}})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -99,7 +102,7 @@ var testClient = netip.MustParseAddrPort("192.0.2.1:700")
 // record is the RPC record of a call to NFS version 4.
 func (s *server) record(proc uint32, args []byte) []byte {
 	var e xdr.Encoder
-	rpc.AppendCall(&e, 77, rpc.ProgNFS, 4, proc, &s.auth)
+	rpc.AppendCall(&e, 77+s.calls, rpc.ProgNFS, 4, proc, &s.auth)
 	e.Raw(args)
 	return e.Bytes()
 }
@@ -131,7 +134,7 @@ func (s *server) raw(args []byte) []byte {
 		reply = e.Bytes()
 	}
 	xid, results, err := rpc.ParseReply(reply)
-	if err != nil || xid != 77 {
+	if err != nil || xid != 77+s.calls {
 		s.t.Fatalf("reply %x: %v", reply, err)
 	}
 	return results

@@ -32,7 +32,7 @@ func (s *leaderServer) elapse(d time.Duration, alive ...*client) {
 	for range d / time.Second {
 		s.mono += int64(time.Second)
 		for _, c := range alive {
-			s.f.leases.Renew(locks.ClientID(c.id), s.mono)
+			s.f.leases.Renew(locks.ClientID(c.id), s.mono, true)
 		}
 		for _, command := range s.f.Expired(s.mono) {
 			s.apply(commandEntry(command))

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -153,6 +154,12 @@ func (r slotRecorder) Slot(id state.SessionID, slot uint32) (info state.SlotInfo
 // mutating requests and to all requests for which Silent is true.
 func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logged bool, nowNS int64) (reply []byte, done bool) {
 	op := &sum.first
+	if sum.v40 != nil {
+		if st := f.admit40(req, sum.v40, logged, nowNS); st != statusOK {
+			return firstOpError(req, op, st), true
+		}
+		return nil, false
+	}
 	switch op.op {
 	case opnumSequence:
 		s := &op.seq
@@ -202,7 +209,13 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 // whose lease has expired. Any such request must go through the log, because that is how the client
 // is reinstated.
 func (f *Leader) FromCourtesyClient(sum *Summary) bool {
-	return sum.first.op == opnumSequence && f.leases.AnyCourtesy() && f.leases.IsCourtesy(sum.first.seq.session)
+	switch {
+	case !f.leases.AnyCourtesy():
+		return false
+	case sum.v40 != nil:
+		return slices.ContainsFunc(f.clients40(sum.v40), f.leases.IsCourtesy)
+	}
+	return sum.first.op == opnumSequence && f.leases.IsCourtesy(sum.client())
 }
 
 // admitCreateSession records the connection of a CREATE_SESSION and renews the client's lease. If
@@ -218,7 +231,7 @@ func (f *Leader) admitCreateSession(conn BackChannel, from netip.AddrPort, id lo
 	if !known {
 		return statusOK
 	}
-	if st := f.leases.Renew(id, nowNS); st != statusOK {
+	if st := f.leases.Renew(id, nowNS, true); st != statusOK {
 		return st
 	}
 	f.mu.Lock()
@@ -268,12 +281,25 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 func firstOpError(req *volume.Request, op *firstOp, st status) []byte {
 	e := xdr.NewEncoder(make([]byte, 0, 64+len(op.tag)))
 	rpc.AppendAccepted(e, req.Call.XID, rpc.Success)
-	e.Uint32(uint32(st))
-	e.Opaque(op.tag)
-	e.Uint32(1)
-	e.Uint32(op.op)
-	e.Uint32(uint32(st))
+	failFirstOp(e, op.tag, op.op, st)
 	return e.Bytes()
+}
+
+// failFirstOp appends the COMPOUND4res of a compound whose first operation failed.
+func failFirstOp(e *xdr.Encoder, tag []byte, op uint32, st status) {
+	e.Uint32(uint32(st))
+	e.Opaque(tag)
+	e.Uint32(1)
+	failOp(e, op, st)
+}
+
+// failOp appends the nfs_resop4 of an operation that failed.
+func failOp(e *xdr.Encoder, op uint32, st status) {
+	e.Uint32(op)
+	e.Uint32(uint32(st))
+	if op == opnumSetattr { // SETATTR4res includes attrsset regardless of the status
+		bitmap{}.encode(e)
+	}
 }
 
 // SeqFlags returns sr_status_flags for the reply to an admitted request (RFC 8881 section 18.46.3).

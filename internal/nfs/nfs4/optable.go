@@ -14,9 +14,14 @@ const (
 	opnumGetAttr         = 9
 	opnumGetFH           = 10
 	opnumLink            = 11
+	opnumLock            = 12
+	opnumLockT           = 13
+	opnumLockU           = 14
 	opnumLookup          = 15
 	opnumLookupP         = 16
 	opnumOpen            = 18
+	opnumOpenConfirm     = 20
+	opnumOpenDowngrade   = 21
 	opnumPutFH           = 22
 	opnumPutPubFH        = 23
 	opnumPutRootFH       = 24
@@ -24,10 +29,15 @@ const (
 	opnumReaddir         = 26
 	opnumRemove          = 28
 	opnumRename          = 29
+	opnumRenew           = 30
 	opnumRestoreFH       = 31
 	opnumSaveFH          = 32
+	opnumSecinfo         = 33
 	opnumSetattr         = 34
+	opnumSetClientID     = 35
+	opnumConfirmClientID = 36
 	opnumWrite           = 38
+	opnumReleaseOwner    = 39
 	opnumBindConn        = 41
 	opnumExchangeID      = 42
 	opnumCreateSession   = 43
@@ -49,7 +59,7 @@ const (
 )
 
 // opFlags describe where an operation may appear in a compound and what it may do.
-type opFlags uint16
+type opFlags uint32
 
 const (
 	// opMutates marks an operation that may change the file system or the protocol state, so its
@@ -80,12 +90,17 @@ const (
 	opNavigates
 	// opReports marks an operation with a short result that describes the current file.
 	opReports
+	// opV40 marks the operations of NFSv4.0, which need no session. Of these, opNamesClient marks
+	// one whose arguments have a client ID, and opNamesState one whose arguments have a stateid.
+	opV40
+	opNamesClient
+	opNamesState
 )
 
 // opInfo describes one operation.
 type opInfo struct {
 	name   string
-	minor  uint32 // the first minor version that has it
+	minor  uint32 // the first minor version that has it in this form
 	flags  opFlags
 	decode func(*args, *xdr.Decoder)
 	run    func(*compound) status
@@ -178,16 +193,21 @@ func init() {
 		74: {"LISTXATTRS", 2, none, decodeListXattrs, opListXattrs},
 		75: {"REMOVEXATTR", 2, opMutates, decodeName, opRemoveXattr},
 	}
+	initOpTable40()
 }
 
 var illegalOp = refused("ILLEGAL", 0, errOpIllegal)
 
 // opOf returns the description of op in a minor version, or illegalOp if op is not defined there.
 func opOf(op, minor uint32) *opInfo {
-	if op < firstOpnum || op > lastOpnum || opTable[op].minor > minor {
-		return &illegalOp
+	switch {
+	case op < firstOpnum || op > lastOpnum:
+	case opTable[op].minor <= minor:
+		return &opTable[op]
+	case minor == 0 && op <= lastOpnum40:
+		return &opTable40[op]
 	}
-	return &opTable[op]
+	return &illegalOp
 }
 
 // checkPosition checks whether an operation may appear at position i in a compound of n operations
@@ -196,6 +216,9 @@ func checkPosition(info *opInfo, op uint32, i, n uint32) status {
 	switch {
 	case i == 0 && (op == opnumSequence || info == &illegalOp):
 		return statusOK
+	case info.flags&opV40 != 0 && n > maxOps40:
+		return errResource
+	case info.flags&opV40 != 0:
 	case i == 0 && info.flags&opAlone == 0:
 		return errOpNotInSession
 	case i == 0 && n != 1, i > 0 && info.flags&opNeverWithSequence != 0:

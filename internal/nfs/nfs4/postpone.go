@@ -93,10 +93,6 @@ func (p *Program) Postpone(req *volume.Request, reply *xdr.Encoder) bool {
 	if info := opOf(op, h.minor); d.Err() != nil || checkPosition(info, op, 0, h.ops) != statusOK || info.flags&opRefused != 0 {
 		return false
 	}
-	reply.Uint32(uint32(errDelay))
-	reply.Opaque(h.tag)
-	reply.Uint32(1)
-	reply.Uint32(op)
-	reply.Uint32(uint32(errDelay))
+	failFirstOp(reply, h.tag, op, errDelay)
 	return true
 }

@@ -85,7 +85,9 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 			}
 			if v4, ok := p.(*Program); ok {
 				v4.preview(tx, req, all, func(ino volume.Ino, owner []byte) {
-					keys = append(keys, fenceKey{ino, sum.client(), locks.TagOf(owner)})
+					if client := sum.client(); client != 0 { // an NFSv4.0 client has no unlogged opens
+						keys = append(keys, fenceKey{ino, client, locks.TagOf(owner)})
+					}
 				})
 			} else {
 				p.Preview(tx, req, all)

@@ -37,6 +37,8 @@ type Config struct {
 	Courtesy time.Duration
 	// Limits bound the protocol state; the zero value means state.DefaultLimits.
 	Limits state.Limits
+	// Replies is the cache that makes NFSv4.0 requests execute once. It is required.
+	Replies ReplyCache
 	// Delegates, if set, reports whether write delegations (if writes is true) or read delegations
 	// are enabled. Only the leader calls it, so it may differ between replicas.
 	Delegates func(writes bool) bool

@@ -71,7 +71,8 @@ func TestCompoundRules(t *testing.T) {
 		want    status
 		results int
 	}{
-		{"minor 0", 0, []nfsv4.NfsArgop4{putrootfh()}, errMinorVersMismatch, 0},
+		{"minor 0", 0, []nfsv4.NfsArgop4{putrootfh()}, statusOK, 1},
+		{"SEQUENCE in minor 0", 0, []nfsv4.NfsArgop4{seq()}, errOpIllegal, 1},
 		{"minor 3", 3, []nfsv4.NfsArgop4{seq()}, errMinorVersMismatch, 0},
 		{"no operations", 2, nil, statusOK, 0},
 		{"no SEQUENCE", 2, []nfsv4.NfsArgop4{putrootfh()}, errOpNotInSession, 1},

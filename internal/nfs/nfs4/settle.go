@@ -144,7 +144,7 @@ func (f *Leader) Settle(nowNS int64) (payload []byte, done func(applied bool)) {
 			return
 		}
 		allowed, _ := t.Opens.Unlogged()
-		wanted := t.AnyClient() && nowNS >= u.strictUntil
+		wanted := f.p.sessions.AnySessionClient() && nowNS >= u.strictUntil
 		u.granting = wanted && allowed && u.generations(t.Opens) > 0
 		opens = u.takeDue(&s, nowNS, !wanted)
 		s.begin = wanted && !u.granting

@@ -47,5 +47,11 @@ const (
 	errWrongType         = nfsstatus.ErrWrongType
 	errUnionNotSupp      = nfsstatus.ErrUnionNotSupp
 	errSeqMisordered     = nfsstatus.ErrSeqMisordered
+	errResource          = nfsstatus.ErrResource
+	errExpired           = nfsstatus.ErrExpired
+	errBadSeqid          = nfsstatus.ErrBadSeqID
+	errStaleClientID     = nfsstatus.ErrStaleClientID
+	errStaleStateid      = nfsstatus.ErrStaleStateID
+	errClientInUse       = nfsstatus.ErrClientInUse
 	errSeqFalseRetry     = nfsstatus.ErrSeqFalseRetry
 )

@@ -29,6 +29,8 @@ type Summary struct {
 	Bulk volume.Span
 
 	first firstOp
+	// v40 is nil unless the compound names an NFSv4.0 client or stateid, or sets a client ID.
+	v40 *summary40
 	// ownerAttrs holds the attribute lists in the request that give an owner or group by name.
 	ownerAttrs []fattr
 	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
@@ -102,6 +104,9 @@ func (s *Summary) Decode(req *volume.Request) {
 		if info.flags&(opChecksState|opUsesState) != 0 {
 			s.recordUse(a.stateid, info.flags&opChecksState != 0)
 		}
+		if info.flags&opV40 != 0 {
+			s.record40(op, info, a)
+		}
 		if s.Mutates {
 			s.Unlogged = s.Unlogged && info.flags&opReports != 0
 		} else {
@@ -170,8 +175,10 @@ func (s *Summary) client() locks.ClientID {
 // Listing reports whether the compound has a READDIR, and its cookie.
 func (s *Summary) Listing() (cookie uint64, ok bool) { return s.cookie, s.lists }
 
-// Mounts reports whether the compound is the EXCHANGE_ID with which a mount starts.
-func (s *Summary) Mounts() bool { return s.first.op == opnumExchangeID }
+// Mounts reports whether the compound is the EXCHANGE_ID or SETCLIENTID with which a mount starts.
+func (s *Summary) Mounts() bool {
+	return s.first.op == opnumExchangeID || s.first.op == opnumSetClientID
+}
 
 // Mutates implements volume.Program. The gateway uses a Summary instead.
 func (p *Program) Mutates(req *volume.Request) bool {

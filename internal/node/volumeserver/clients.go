@@ -216,11 +216,19 @@ func clientAddr(c *state.ClientView) netip.Addr {
 	return addr.Unmap().WithZone("")
 }
 
-// hostName extracts the host name from a Linux client's owner string, such as "Linux NFSv4.2 ws1"
-// or "Linux NFSv4.2 IDENTIFIER/ws1". Other owner strings are returned unchanged.
+// hostName extracts the host name from a Linux client's owner string, such as "Linux NFSv4.2 ws1",
+// "Linux NFSv4.2 IDENTIFIER/ws1" or "Linux NFSv4.0 ws1/SERVER-ADDRESS". Other owner strings are
+// returned unchanged.
 func hostName(owner string) string {
 	if !strings.HasPrefix(owner, "Linux NFSv4.") {
 		return owner
 	}
-	return owner[strings.LastIndexAny(owner, " /")+1:]
+	last := owner[strings.LastIndexAny(owner, " /")+1:]
+	if rest, v40 := strings.CutPrefix(owner, "Linux NFSv4.0 "); v40 {
+		if _, err := netip.ParseAddr(last); err == nil {
+			name, _, _ := strings.Cut(rest, "/")
+			return name
+		}
+	}
+	return last
 }

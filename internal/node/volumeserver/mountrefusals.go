@@ -34,8 +34,7 @@ type refusal struct {
 
 // remedies holds the advice for a client that requests an unsupported feature.
 var remedies = map[gateway.Unsupported]string{
-	gateway.UnsupportedVersion:  "mount with vers=4.2, 4.1 or 3",
-	gateway.UnsupportedMinor0:   "mount with vers=4.2, 4.1 or 3; in Docker and busybox, vers=4 and the type nfs4 mean 4.0",
+	gateway.UnsupportedVersion:  "mount with vers=4.2, 4.1, 4.0 or 3",
 	gateway.UnsupportedKerberos: "mount with sec=sys",
 	gateway.UnsupportedTLS:      "mount without xprtsec",
 	gateway.UnsupportedFlavor:   "mount with sec=sys",

@@ -214,7 +214,9 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 // newPrograms creates the RPC programs that a volume serves. clients returns an export's client
 // list.
 func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.Program, []volume.Program) {
-	v3, v4 := nfs3.New(), nfs4.New(cfg)
+	v3 := nfs3.New()
+	cfg.Replies = v3
+	v4 := nfs4.New(cfg)
 	return v4, []volume.Program{
 		v4, v3, mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager()),
 		rquota.Program{Version: rquota.Version}, rquota.Program{Version: rquota.ExtendedVersion},

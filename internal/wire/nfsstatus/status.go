@@ -46,6 +46,7 @@ const (
 	ErrShareDenied       Status = 10015
 	ErrWrongSec          Status = 10016
 	ErrClientInUse       Status = 10017
+	ErrResource          Status = 10018
 	ErrNoFileHandle      Status = 10020
 	ErrMinorVersMismatch Status = 10021
 	ErrStaleClientID     Status = 10022
@@ -135,6 +136,7 @@ var names = map[Status]string{
 	ErrShareDenied:       "SHARE_DENIED",
 	ErrWrongSec:          "WRONGSEC",
 	ErrClientInUse:       "CLID_INUSE",
+	ErrResource:          "RESOURCE",
 	ErrNoFileHandle:      "NOFILEHANDLE",
 	ErrMinorVersMismatch: "MINOR_VERS_MISMATCH",
 	ErrStaleClientID:     "STALE_CLIENTID",

@@ -17,7 +17,7 @@ type MountArgs struct {
 	Server  string // IP address of the server
 	Path    string // exported path
 	Dir     string // mount point, created if missing
-	Version string // "3", "4.1" or "4.2"
+	Version string // "3", "4.0", "4.1" or "4.2"
 	Port    int    // NFS port; if 0, NFSv3 asks the server's port mapper and other versions use 2049
 	// MountPort is the port of the MOUNT protocol, for version 3; if 0, the port mapper is asked.
 	MountPort int

@@ -24,6 +24,9 @@ func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Statu
 	recs := t.owners[string(a.Owner)]
 	conf := recs.confirmed
 	if a.Update {
+		if conf != nil && conf.v40 != nil {
+			conf = nil
+		}
 		return t.updateClient(kv, conf, a)
 	}
 	if conf != nil {
@@ -33,7 +36,7 @@ func (t *Tables) ExchangeID(kv locks.KV, a *ExchangeArgs) (ExchangeResult, Statu
 				return ExchangeResult{}, ErrClientInUse // 3. collision
 			}
 			dropped = t.drop(kv, conf) // 3. collision with a stateless or courtesy client: treated as case 1
-		case conf.verifier == a.Verifier:
+		case conf.verifier == a.Verifier && conf.v40 == nil:
 			return conf.exchangeResult(), OK // 2. not an update: a retry, or trunking
 		}
 		// 5. the client restarted: the confirmed record stays until the new one is confirmed.
@@ -102,7 +105,7 @@ func (t *Tables) confirm(kv locks.KV, c *client) {
 // client has sessions, opens or locks.
 func (t *Tables) DestroyClientID(kv locks.KV, id locks.ClientID) Status {
 	c := t.clients[id]
-	if c == nil {
+	if c == nil || c.v40 != nil {
 		return ErrStaleClientID
 	}
 	if c.busy() {
@@ -144,6 +147,10 @@ func (t *Tables) newClient(kv locks.KV, a *ExchangeArgs) *client {
 	for id == 0 || t.clients[id] != nil {
 		id++
 	}
+	return t.newClientWithID(kv, id, a)
+}
+
+func (t *Tables) newClientWithID(kv locks.KV, id locks.ClientID, a *ExchangeArgs) *client {
 	c := &client{verifier: a.Verifier, principal: a.Principal, impl: truncate(a.Impl, maxImplBytes)}
 	c.Client = t.locks.AddClient(kv, id, string(a.Owner), truncate(a.Addr, maxAddrBytes), t)
 	t.addClient(c)
@@ -174,6 +181,9 @@ func (t *Tables) Forget(kv locks.KV, id locks.ClientID) {
 	c := t.clients[id]
 	for _, s := range slices.Clone(c.sessions) {
 		t.dropSession(kv, s)
+	}
+	if c.v40 != nil {
+		c.v40.forget(kv)
 	}
 	recs := t.owners[c.Owner()]
 	if recs.confirmed == c {
@@ -209,9 +219,10 @@ func (t *Tables) ReclaimComplete(kv locks.KV, id locks.ClientID) Status {
 }
 
 // Lapse handles the expiry of a client's lease at the Unix time now, in nanoseconds. The client
-// becomes a courtesy client. An unconfirmed record has no state to keep and is dropped.
+// becomes a courtesy client. An unconfirmed record has no state to keep and is dropped. So is an
+// NFSv4.0 client without open files, which has no way to say that it has unmounted.
 func (t *Tables) Lapse(kv locks.KV, id locks.ClientID, now int64) {
-	if c := t.clients[id]; c != nil && !c.confirmed {
+	if c := t.clients[id]; c != nil && (!c.confirmed || c.v40 != nil && !c.busy()) {
 		t.drop(kv, c)
 		return
 	}

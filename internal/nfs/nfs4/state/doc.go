@@ -1,5 +1,6 @@
 // Package state holds the replicated client records and sessions of NFSv4.1 and 4.2 (RFC 8881),
-// with the reply caches of their slots. Opens, locks and delegations are in package locks.
+// with the reply caches of their slots, and the client records and state-owners of NFSv4.0 (RFC
+// 7530). Opens, locks and delegations are in package locks.
 //
 // Tables is the replicated part. It is a plain in-memory structure that mirrors every change, key
 // by key, into the KV that the caller passes, so that Load can rebuild it exactly. It is

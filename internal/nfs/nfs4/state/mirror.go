@@ -11,10 +11,12 @@ import (
 
 // These keys come after the lock table's keys, and are built in the same way.
 const (
-	keyCounter = locks.ProtocolKeys + iota // no fields
-	keyClient                              // client ID
-	keySession                             // session ID
-	keySlot                                // session ID, slot
+	keyCounter  = locks.ProtocolKeys + iota // no fields
+	keyClient                               // client ID
+	keySession                              // session ID
+	keySlot                                 // session ID, slot
+	keyClient40                             // client ID
+	keyOwner                                // client ID, 1 for a lock-owner or else 0, name
 )
 
 func (t *Tables) clientKey(id locks.ClientID) []byte {
@@ -101,6 +103,10 @@ func (t *Tables) load(key, value []byte) (err error) {
 		err = t.loadSession(key, d)
 	case table == keySlot && len(key) == 1+16+4:
 		return t.loadSlot(key, value)
+	case table == keyClient40 && len(key) == 1+8:
+		err = t.loadClient40(key, d)
+	case table == keyOwner && len(key) >= 1+8+1:
+		err = t.loadOwner(key, d)
 	default:
 		return locks.Corrupt(key, "unknown table, or wrong length")
 	}

@@ -40,7 +40,7 @@ type session struct {
 func (t *Tables) BeginCreateSession(id locks.ClientID, seq uint32) (Verdict, []byte, Status) {
 	c := t.clients[id]
 	switch {
-	case c == nil:
+	case c == nil || c.v40 != nil:
 		return New, nil, ErrStaleClientID
 	case seq == c.createSeq && c.createUsed:
 		return Replay, c.createResult, OK

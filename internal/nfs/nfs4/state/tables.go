@@ -14,6 +14,8 @@ type Tables struct {
 	clients  map[locks.ClientID]*client
 	owners   map[string]records
 	sessions map[SessionID]*session
+	// clients40 is the number of NFSv4.0 clients.
+	clients40 int
 	// replyBytes is the total size of the recorded replies.
 	replyBytes int
 
@@ -44,6 +46,8 @@ type client struct {
 
 	sessions   []*session // oldest first
 	replyBytes int        // in the slots of all sessions
+
+	v40 *Client40 // nil unless it is an NFSv4.0 client
 }
 
 // These are the amounts, in bytes, that sessions are charged in the lock table's budget.

@@ -67,6 +67,8 @@ type trackedClient struct {
 	// promisedUntil is the time until which a courtesy client may rely on a lease, because one of
 	// its requests is going through the log.
 	promisedUntil int64
+	// contestedSince and contestedUntil delimit the latest series of calls to Contest.
+	contestedSince, contestedUntil int64
 }
 
 // leasePhase is the state of a client's lease.
@@ -277,11 +279,26 @@ func (s *trackedSession[C]) checkSeq(a SequenceArgs, mutating bool) (st Status, 
 	return OK, sl.seen == seenRead && mutating
 }
 
-// Renew renews a client's lease before a CREATE_SESSION, which goes through the log. It returns
-// NFS4ERR_DELAY if the client's expiry is in progress (see Expired), in which case the request must
-// not be executed.
-func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64) Status {
+// Renew renews a client's lease for a request without a session. It returns NFS4ERR_DELAY as Admit
+// does, in which case the request must not be executed.
+func (f *SessionTracker[C]) Renew(id locks.ClientID, now int64, logged bool) Status {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return f.renew(f.client(id, now), now, true)
+	return f.renew(f.client(id, now), now, logged)
+}
+
+// contestPause is the longest pause within a series of calls to Contest, in nanoseconds.
+const contestPause int64 = 20e9
+
+// Contest records that another machine wants to replace a client. It reports whether the client has
+// renewed its lease since that machine began to ask, which shows that both are running.
+func (f *SessionTracker[C]) Contest(id locks.ClientID, now int64) (running bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	c := f.client(id, now)
+	if c.contestedUntil == 0 || now > c.contestedUntil {
+		c.contestedSince = now
+	}
+	c.contestedUntil = now + contestPause
+	return c.renewedAt > c.contestedSince
 }

@@ -106,12 +106,12 @@ func (f *SessionTracker[C]) MarkReinstated(id locks.ClientID) {
 // AnyCourtesy reports whether there are courtesy clients.
 func (f *SessionTracker[C]) AnyCourtesy() bool { return f.courtesyCount.Load() != 0 }
 
-// IsCourtesy reports whether a session belongs to a courtesy client, whose requests must all go
-// through the log.
-func (f *SessionTracker[C]) IsCourtesy(id SessionID) bool {
+// IsCourtesy reports whether a client is a courtesy client, whose requests must all go through
+// the log.
+func (f *SessionTracker[C]) IsCourtesy(id locks.ClientID) bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	c := f.clients[id.Client()]
+	c := f.clients[id]
 	return c != nil && c.phase == courtesy
 }
 

@@ -161,7 +161,7 @@ func TestLease(t *testing.T) {
 		t.Fatal(st)
 	}
 	// The leases started when the tracker first saw the clients, at 1001 s.
-	f.Renew(c, 1090*second)
+	f.Renew(c, 1090*second, true)
 	want(1091)
 	want(1092, b)
 	want(1093, b)
@@ -210,7 +210,7 @@ func TestLapse(t *testing.T) {
 		}
 	}
 	f.Bind(session, "c", 120)
-	if st := f.Renew(id, 120); st != ErrDelay {
+	if st := f.Renew(id, 120, true); st != ErrDelay {
 		t.Errorf("CREATE_SESSION: status %d", st)
 	}
 	if got := ended(f.Expired(w.Tables, 120)); len(got) != 1 || got[0] != id {

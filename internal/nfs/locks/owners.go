@@ -1,0 +1,88 @@
+package locks
+
+import (
+	"encoding/binary"
+
+	"holdfast/internal/volume"
+)
+
+// NFSv4.0 orders requests by open-owner and lock-owner. It keeps their sequence numbers itself, and
+// needs the following to relate them to the table.
+
+// Owner names an open-owner or a lock-owner of a client.
+type Owner struct {
+	Name string
+	Lock bool
+}
+
+// OwnerOf returns the owner of an open or lock stateid, whatever its seqid is.
+func (t *Opens) OwnerOf(client ClientID, sid StateID) (Owner, Status) {
+	sid.Seqid = 0
+	o, l, st := t.find(client, sid)
+	switch {
+	case st != OK:
+		return Owner{}, st
+	case l != nil:
+		return Owner{Name: l.owner.owner, Lock: true}, OK
+	}
+	return Owner{Name: o.owner}, OK
+}
+
+// LockOwnersOf returns the owners that have a lock stateid under an open stateid.
+func (t *Opens) LockOwnersOf(sid StateID) (all []Owner) {
+	if o := t.byID[binary.BigEndian.Uint64(sid.Other[4:])]; o != nil {
+		for _, l := range o.locks {
+			all = append(all, Owner{Name: l.owner.owner, Lock: true})
+		}
+	}
+	return all
+}
+
+// HasLockOwner reports whether a lock-owner has any lock stateid.
+func (c *Client) HasLockOwner(name string) bool { return c.lockOwners[name] != nil }
+
+// OpenOf returns the stateid with which an open-owner has a file open, or InvalidStateID.
+func (c *Client) OpenOf(owner string, ino volume.Ino) StateID {
+	if o := c.opens[openKey{owner: owner, ino: ino}]; o != nil {
+		return o.stateID()
+	}
+	return InvalidStateID
+}
+
+// OpenCount returns the number of the client's open stateids.
+func (c *Client) OpenCount() int { return len(c.opens) }
+
+// LostState reports whether any of the client's opens or locks were revoked.
+func (c *Client) LostState() bool { return c.expiredCount > 0 }
+
+// Confirm advances the seqid of an open stateid, as OPEN_CONFIRM does (RFC 7530 section 16.18).
+func (t *Opens) Confirm(kv KV, client ClientID, ino volume.Ino, sid StateID) (StateID, Status) {
+	o, l, st := t.resolve(client, ino, sid)
+	switch {
+	case st != OK:
+		return StateID{}, st
+	case l != nil:
+		return StateID{}, ErrBadStateID
+	}
+	o.seqid = nextSeqid(o.seqid)
+	t.mirror.putOpen(kv, o)
+	return o.stateID(), OK
+}
+
+// ReleaseLockOwner frees all stateids of a lock-owner (RFC 7530 section 16.37). It returns
+// NFS4ERR_LOCKS_HELD, and frees none, if the owner has a lock.
+func (t *Opens) ReleaseLockOwner(kv KV, c *Client, name string) Status {
+	owner := c.lockOwners[name]
+	if owner == nil {
+		return OK
+	}
+	for l := owner.newest; l != nil; l = l.older {
+		if l.open.file.locks.Held(owner) {
+			return ErrLocksHeld
+		}
+	}
+	for owner.newest != nil {
+		t.dropLockState(kv, owner.newest)
+	}
+	return OK
+}

@@ -1,0 +1,156 @@
+package nfs4
+
+import (
+	"encoding/binary"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+// NFSv4.0 (RFC 7530) has the file operations of the later versions, but no sessions. Each operation
+// names its client itself, by a client ID or a stateid, and a retransmission is recognized by its
+// XID or by the sequence number of a state-owner. opTable40 wraps the shared operations in these
+// checks; see DESIGN.md.
+
+const (
+	lastOpnum40 = opnumReleaseOwner
+	// maxOps40 and maxReplyBytes40 take the place of a session's limits.
+	maxOps40        = 64
+	maxReplyBytes40 = MaxIOBytes + 8192 - rpcReplyBytes - replySlack
+	// maxRecordedBytes40 bounds a reply in the ReplyCache.
+	maxRecordedBytes40 = 2048
+)
+
+// attrsDefined40 are the attributes that RFC 7530 defines.
+var attrsDefined40 = bitmap{^uint32(0), 1<<(attrMountedOnFileID+1-32) - 1}
+
+// ReplyCache is a replicated cache of replies by XID. *nfs3.Program implements it.
+type ReplyCache interface {
+	// Record appends the recorded results of req to reply. If there are none, it calls run, and
+	// records what that returns unless it is nil.
+	Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() (results []byte))
+}
+
+var opTable40 [lastOpnum40 + 1]opInfo
+
+func initOpTable40() {
+	t := &opTable40
+	copy(t[:], opTable[:])
+	wrap := func(op uint32, flags opFlags, wrapper func(c *compound, run func(*compound) status) status) {
+		run := t[op].run
+		t[op].flags |= flags
+		t[op].run = func(c *compound) status { return wrapper(c, run) }
+	}
+	own := func(op uint32, flags opFlags, decode func(*args, *xdr.Decoder), run func(*compound) status) {
+		t[op] = opInfo{name: t[op].name, flags: flags, decode: decode, run: run}
+	}
+	own(opnumSetClientID, opMutates, decodeSetClientID, opSetClientID)
+	own(opnumConfirmClientID, opMutates|opNamesClient, decodeConfirmClientID, opConfirmClientID)
+	own(opnumRenew, opNamesClient, decodeClientIDOnly, opRenew)
+	own(opnumReleaseOwner, opMutates|opNamesClient, decodeReleaseOwner, opReleaseOwner)
+	own(opnumOpenConfirm, opMutates|opNamesState, decodeOpenConfirm, opOpenConfirm)
+	t[opnumOpen].decode = decodeOpen40
+	wrap(opnumOpen, opNamesClient, (*compound).open40)
+	wrap(opnumOpenDowngrade, opNamesState, (*compound).downgrade40)
+	wrap(opnumClose, opNamesState, (*compound).close40)
+	wrap(opnumLock, opNamesState, (*compound).lock40)
+	wrap(opnumLockU, opNamesState, (*compound).unlock40)
+	wrap(opnumLockT, opNamesClient, (*compound).testLock40)
+	wrap(opnumRead, opNamesState, (*compound).read40)
+	wrap(opnumWrite, opNamesState, (*compound).io40)
+	wrap(opnumSetattr, opNamesState, (*compound).setattr40)
+	wrap(opnumDelegReturn, opNamesState, (*compound).io40)
+	wrap(opnumPutFH, 0, (*compound).putFH40)
+	wrap(opnumSecinfo, 0, (*compound).secinfo40)
+	for op := range t {
+		// The flags that are cleared serve unlogged opens, which only sessions have.
+		t[op].minor, t[op].flags = 0, t[op].flags&^(opChecksState|opUsesState)|opV40
+	}
+}
+
+// run40 executes a compound of minor version 0 and appends COMPOUND4res.
+func (c *compound) run40(tag []byte) {
+	if c.tx.ReadOnly() {
+		c.runOps40(tag)
+		return
+	}
+	c.p.cfg.Replies.Record(c.tx, c.req, c.e, func() []byte { return c.runOps40(tag) })
+	c.finish()
+}
+
+// runOps40 is run40 for a request that is not a retransmission. It returns the reply for a
+// retransmission, or nil if the compound can be executed again.
+func (c *compound) runOps40(tag []byte) (recorded []byte) {
+	c.limit = maxReplyBytes40
+	c.e.Uint32(uint32(statusOK))
+	c.e.Opaque(tag)
+	countAt := c.e.Len()
+	c.e.Uint32(0)
+	st, done, mutated := statusOK, uint32(0), false
+	for st == statusOK && done < c.ops {
+		at := c.e.Len()
+		st = status40(c.runOp(done))
+		c.e.PutUint32(at+4, uint32(st))
+		done++
+		op := binary.BigEndian.Uint32(c.e.Bytes()[at:])
+		mutated = mutated || opOf(op, 0).flags&opMutates != 0
+		// A retransmission gets the results that can be recorded, and then an error.
+		if recorded == nil && !c.tx.ReadOnly() && (c.unrepeatable || c.e.Len()-c.start > maxRecordedBytes40) {
+			e := xdr.NewEncoder(nil)
+			e.Raw(c.e.Bytes()[c.start:at])
+			failOp(e, op, errResource)
+			e.PutUint32(0, uint32(errResource))
+			e.PutUint32(countAt-c.start, done)
+			recorded = e.Bytes()
+		}
+	}
+	c.e.PutUint32(c.start, uint32(st))
+	c.e.PutUint32(countAt, done)
+	switch {
+	case !mutated:
+		return nil
+	case recorded != nil:
+		return recorded
+	}
+	return c.e.Bytes()[c.start:]
+}
+
+// status40 replaces the statuses that later minor versions introduced.
+func status40(st status) status {
+	switch st {
+	case errWrongType:
+		return errInval
+	case errRepTooBig:
+		return errResource
+	}
+	return st
+}
+
+// secinfo40 keeps the current filehandle, which later versions consume (RFC 7530 section 16.31.4).
+func (c *compound) secinfo40(run func(*compound) status) status {
+	cur := c.cur
+	st := run(c)
+	c.cur = cur
+	return st
+}
+
+// putFH40 lets resolveHeld know the client, which only a later operation names.
+func (c *compound) putFH40(run func(*compound) status) status {
+	st := run(c)
+	if st == statusOK || c.tx.ReadOnly() {
+		return st
+	}
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	w.walk(c.req, func(_ uint32, info *opInfo, a *args) bool {
+		if info.flags&opNamesState == 0 {
+			return true
+		}
+		if id, _, ok := c.ids40().unseal(a.stateid); ok && info.flags&opReleases != 0 {
+			c.client = id
+			st = run(c)
+		}
+		return false
+	})
+	return st
+}

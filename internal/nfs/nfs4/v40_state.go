@@ -1,0 +1,336 @@
+package nfs4
+
+import (
+	"hash/crc32"
+
+	"holdfast/internal/nfs/locks"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/wire/xdr"
+)
+
+const (
+	// openFlagsAt is the offset of rflags in OPEN4resok. openPOSIXLocks and openNeedsConfirm are the
+	// flags that NFSv4.0 has.
+	openFlagsAt      = 16 + 20
+	openNeedsConfirm = 0x02
+	openPOSIXLocks   = 0x04
+	// sequencedResultBytes is the size of the longest result that an owner records: LOCK4denied.
+	sequencedResultBytes = 32 + maxOpaqueBytes
+)
+
+func decodeOpen40(a *args, d *xdr.Decoder) {
+	if decodeOpen(a, d); a.open.mode == createExclusive41 || a.open.claim > claimDelegatePrev {
+		d.Fail(errBadEnum)
+	}
+}
+
+func decodeOpenConfirm(a *args, d *xdr.Decoder) { a.stateid, a.seqid = decodeStateid(d), d.Uint32() }
+
+func decodeReleaseOwner(a *args, d *xdr.Decoder) { a.lock.owner = a.decodeOwner(d) }
+
+// useStateid40 replaces the operation's stateid with the table's form of it, and makes the
+// operation act for its client. It returns the stateid's owner, which for a stateid that was just
+// closed is the one that closed it.
+func (c *compound) useStateid40() (*state.Client40, *state.Owner, status) {
+	if !c.cur.set {
+		return nil, nil, errNoFileHandle
+	}
+	if other := c.a.stateid.Other; other == locks.AnonymousStateID.Other || other == locks.BypassStateID.Other {
+		return nil, nil, errBadStateid
+	}
+	id, sid, ok := c.ids40().unseal(c.a.stateid)
+	if !ok {
+		return nil, nil, errStaleStateid
+	}
+	client, st := c.useClient40(id)
+	if st != statusOK {
+		return nil, nil, st
+	}
+	if sid.Seqid == 0 { // it precedes 1; only later versions take it for the current seqid
+		sid.Seqid--
+	}
+	c.a.stateid = sid
+	owner := client.Closer(sid)
+	if name, st := c.p.table.Opens.OwnerOf(id, sid); st == statusOK {
+		owner = client.StateOwner(name)
+	}
+	if owner == nil {
+		return nil, nil, errBadStateid
+	}
+	return client, owner, statusOK
+}
+
+// io40 runs an operation that only checks what its stateid permits.
+func (c *compound) io40(run func(*compound) status) status {
+	if !c.a.stateid.Special() {
+		_, owner, st := c.useStateid40()
+		if st != statusOK {
+			return st
+		}
+		if !owner.Confirmed {
+			return errBadStateid
+		}
+	}
+	return run(c)
+}
+
+// read40 also accepts an open for writing only, with which clients read to fill their caches (RFC
+// 7530 section 9.1.6).
+func (c *compound) read40(run func(*compound) status) status {
+	st := c.io40(run)
+	if st == errOpenMode {
+		c.a.stateid = locks.AnonymousStateID
+		st = run(c)
+	}
+	return st
+}
+
+// setattr40 ignores the stateid unless the size is set.
+func (c *compound) setattr40(run func(*compound) status) status {
+	if !c.a.attrs.mask.has(attrSize) {
+		if id, _, ok := c.ids40().unseal(c.a.stateid); ok {
+			c.useClient40(id) // a courtesy client is reinstated or dropped
+		}
+		return run(c)
+	}
+	return c.io40(run)
+}
+
+func (c *compound) testLock40(run func(*compound) status) status {
+	if _, st := c.useClient40(locks.ClientID(c.a.clientID)); st != statusOK {
+		return st
+	}
+	return run(c)
+}
+
+// advances reports whether a request with the given outcome uses up its sequence number (RFC 7530
+// section 9.1.7).
+func advances(st status) bool {
+	switch st {
+	case errStaleClientID, errStaleStateid, errBadStateid, errBadSeqid, errBadXDR, errResource, errNoFileHandle:
+		return false
+	}
+	return true
+}
+
+// requestDigest returns a digest of the operation's file and of the arguments of any operation that
+// has a sequence number. It tells a retransmission from another request with the same number.
+func (c *compound) requestDigest(op uint32) uint32 {
+	var buf [256]byte
+	e, a := xdr.NewEncoder(buf[:0]), &c.a
+	e.Uint32(op)
+	e.Uint64(uint64(c.cur.h.Ino))
+	e.Uint32(c.req.Call.Auth.UID)
+	switch op {
+	case opnumOpen:
+		e.Opaque(a.open.name)
+		e.Bool(a.open.create)
+		fallthrough
+	case opnumOpenDowngrade:
+		e.Uint32(a.open.access)
+		e.Uint32(a.open.deny)
+	case opnumLock, opnumLockU:
+		e.Uint32(uint32(a.lock.typ))
+		e.Uint64(a.offset)
+		e.Uint64(a.length)
+	}
+	if op == opnumLock {
+		e.Opaque(a.lock.owner)
+	}
+	if op != opnumOpen {
+		e.Fixed(a.stateid.Other[:])
+	}
+	return crc32.Checksum(e.Bytes(), fingerprintTable)
+}
+
+// sequenced executes an operation of a state-owner exactly once. last is the owner's record, which
+// is new if it has no Index. run gets the next record, with the sequence number filled in. If run
+// succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
+func (c *compound) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) status) status {
+	digest, known := c.requestDigest(op), last.Index != 0
+	switch {
+	case !c.fits(sequencedResultBytes):
+		return errResource
+	case known && c.a.seqid == last.Seqid && digest == last.Fingerprint:
+		return c.replay40(last)
+	case known && c.a.seqid != last.Seqid+1:
+		return errBadSeqid
+	}
+	next := state.Owner{
+		Owner: last.Owner, Confirmed: last.Confirmed, Opens: last.Opens, First: last.First,
+		Seqid: c.a.seqid, Fingerprint: digest, Index: c.tx.Index(),
+	}
+	at, opens := c.e.Len(), client.OpenCount()
+	if next.Status = run(&next); !advances(next.Status) || !known && next.Status != statusOK {
+		return next.Status
+	}
+	result := c.e.Bytes()[at:]
+	if next.Status == statusOK && op != opnumClose {
+		c.ids40().seal(result[4:16])
+	}
+	if next.Status == statusOK || c.keepResult {
+		next.Result = string(result)
+	}
+	next.Opens += client.OpenCount() - opens
+	client.PutOwner(&c.kv, next)
+	return next.Status
+}
+
+// replay40 repeats the result of an owner's last operation.
+func (c *compound) replay40(last *state.Owner) status {
+	if last.Handle != "" {
+		fh, st := c.resolve([]byte(last.Handle))
+		if st != statusOK {
+			return st
+		}
+		c.setCurrent(fh)
+	}
+	c.e.Raw([]byte(last.Result))
+	c.keepResult = true
+	return last.Status
+}
+
+// open40 is OPEN (RFC 7530 section 16.16).
+func (c *compound) open40(run func(*compound) status) status {
+	if !c.cur.set {
+		return errNoFileHandle
+	}
+	client, st := c.useClient40(locks.ClientID(c.a.clientID))
+	if st != statusOK {
+		return st
+	}
+	name := locks.Owner{Name: string(c.a.open.owner)}
+	last := client.StateOwner(name)
+	if last != nil && !last.Confirmed && (last.Seqid != c.a.seqid || last.Fingerprint != c.requestDigest(opnumOpen)) {
+		c.abandon40(client, last)
+		last = nil
+	}
+	if last == nil {
+		last = &state.Owner{Owner: name}
+	}
+	return c.sequenced(opnumOpen, client, last, func(next *state.Owner) status {
+		if c.a.open.access&^locks.AccessBoth != 0 {
+			return errInval
+		}
+		at := c.e.Len()
+		if st := run(c); st != statusOK {
+			return st
+		}
+		flags := uint32(openPOSIXLocks)
+		if !next.Confirmed {
+			flags, next.First = flags|openNeedsConfirm, c.cur.h.Ino
+		}
+		c.e.PutUint32(at+openFlagsAt, flags)
+		next.Handle = string(c.tx.Handles().Append(nil, c.cur.h))
+		return statusOK
+	})
+}
+
+// abandon40 drops an open-owner whose client went on without confirming it, and the one open that
+// it has (RFC 7530 section 16.18.5).
+func (c *compound) abandon40(client *state.Client40, owner *state.Owner) {
+	c.closeLogged(owner.First, client.OpenOf(owner.Name, owner.First))
+	client.DropOwner(&c.kv, owner)
+}
+
+// byStateid40 executes an operation of the owner of its stateid. lock selects a lock-owner.
+func (c *compound) byStateid40(op uint32, lock bool, run func(*state.Client40, *state.Owner) status) status {
+	client, owner, st := c.useStateid40()
+	if st != statusOK {
+		return st
+	}
+	if owner.Lock != lock {
+		return errBadStateid
+	}
+	return c.sequenced(op, client, owner, func(next *state.Owner) status {
+		if owner.Confirmed == (op == opnumOpenConfirm) {
+			return errBadStateid
+		}
+		return run(client, next)
+	})
+}
+
+// opOpenConfirm is OPEN_CONFIRM (RFC 7530 section 16.18).
+func opOpenConfirm(c *compound) status {
+	return c.byStateid40(opnumOpenConfirm, false, func(_ *state.Client40, next *state.Owner) status {
+		sid, st := c.p.table.Opens.Confirm(&c.kv, c.client, c.cur.h.Ino, c.a.stateid)
+		if st == statusOK {
+			next.Confirmed = true
+			c.encodeStateid(sid)
+		}
+		return st
+	})
+}
+
+// downgrade40 is OPEN_DOWNGRADE (RFC 7530 section 16.19).
+func (c *compound) downgrade40(run func(*compound) status) status {
+	return c.byStateid40(opnumOpenDowngrade, false, func(*state.Client40, *state.Owner) status {
+		if c.a.open.access&^locks.AccessBoth != 0 {
+			return errInval
+		}
+		return run(c)
+	})
+}
+
+// close40 is CLOSE (RFC 7530 section 16.2).
+func (c *compound) close40(run func(*compound) status) status {
+	return c.byStateid40(opnumClose, false, func(client *state.Client40, next *state.Owner) status {
+		lockOwners := c.p.table.Opens.LockOwnersOf(c.a.stateid)
+		st := run(c)
+		if st == statusOK {
+			next.Closed = c.a.stateid.Other
+			for _, name := range lockOwners {
+				client.PruneLockOwner(&c.kv, name)
+			}
+		}
+		return st
+	})
+}
+
+// lock40 is LOCK (RFC 7530 section 16.10).
+func (c *compound) lock40(run func(*compound) status) status {
+	l := &c.a.lock
+	return c.byStateid40(opnumLock, !l.newOwner, func(client *state.Client40, next *state.Owner) status {
+		// The client cannot be told that a lock is free, so it gets no place in the queue, where it
+		// would hold up the others until it happens to ask again.
+		switch l.typ {
+		case locks.LockReadW:
+			l.typ = locks.LockRead
+		case locks.LockWriteW:
+			l.typ = locks.LockWrite
+		}
+		if !l.newOwner {
+			return run(c)
+		}
+		if id := locks.ClientID(c.a.clientID); !c.ids40().issued(id) {
+			return errStaleClientID
+		} else if id != c.client {
+			return errBadStateid
+		}
+		st := run(c)
+		// The open-owner orders this request and has its result. The lock-owner starts over.
+		if name := string(l.owner); advances(st) && client.HasLockOwner(name) {
+			client.PutOwner(&c.kv, state.Owner{
+				Owner: locks.Owner{Name: name, Lock: true}, Confirmed: true, Seqid: l.seqid, Index: next.Index, Status: errBadSeqid,
+			})
+		}
+		return st
+	})
+}
+
+// unlock40 is LOCKU (RFC 7530 section 16.12).
+func (c *compound) unlock40(run func(*compound) status) status {
+	return c.byStateid40(opnumLockU, true, func(*state.Client40, *state.Owner) status { return run(c) })
+}
+
+// opReleaseOwner is RELEASE_LOCKOWNER (RFC 7530 section 16.37).
+func opReleaseOwner(c *compound) status {
+	client, st := c.useClient40(locks.ClientID(c.a.clientID))
+	if st != statusOK {
+		return st
+	}
+	name := locks.Owner{Name: string(c.a.lock.owner), Lock: true}
+	st = c.p.table.Opens.ReleaseLockOwner(&c.kv, client.Client, name.Name)
+	client.PruneLockOwner(&c.kv, name)
+	return st
+}
