@@ -52,10 +52,11 @@ If the directory is on a failover group's storage, such as DRBD, add --group and
 node where the group is running. The volume stays on that storage and moves with the group until
 you run ` + "`holdfast volume replicate`" + `.
 
-Volumes preserve owners, modes, times, links, devices, holes and user extended attributes ("user.").
-They do not preserve ACLs, file capabilities or other attributes. Files that have any of these are
-refused unless you add --lossy. A file with an ACL then gets a mode that gives no user more access
-than before. --dry-run shows what would be refused, and lists all such files with -o json.
+Volumes preserve owners, modes, POSIX ACLs, times, links, devices, holes and user extended
+attributes ("user."). They do not preserve file capabilities, the NFSv4 ACLs of ZFS, or other
+attributes. Files that have any of these are refused unless you add --lossy. A file that loses an
+ACL is then left to its owner. --dry-run shows what would be refused, and lists all such files with
+-o json.
 
 If the command is interrupted, no file is lost. Run it again to finish, or use --undo to put
 everything back. --undo works until the volume has been created.
@@ -241,7 +242,7 @@ func (a *adoption) survey(lossy bool) (*adopt.Survey, error) {
 	return s, nil
 }
 
-const lossyAdvice = "Save them with `getfacl -R` and `getcap -r` if they matter, and add --lossy. `--dry-run -o json` lists all such files."
+const lossyAdvice = "Save them with `getfattr -R -d -m -` if they matter, and add --lossy. `--dry-run -o json` lists all such files."
 
 // scan is like survey, but only reports the obstacles in the files and on their disk.
 func (a *adoption) scan() (*adopt.Survey, error) {

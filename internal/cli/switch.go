@@ -37,8 +37,7 @@ run the command without --dry-run. It repeats the checks, starts the failover gr
 directory that the file names with ` + "`adopt`" + ` into its volume. Nothing is copied. If the command is
 interrupted, run it again.
 
-Volumes do not have ACLs. With --lossy, a file that has one gets a mode that gives no user more access
-than before. ` + "`holdfast volume release`" + ` is the way back.
+` + "`holdfast volume release`" + ` is the way back.
 
 Exit code: 0 if everything is running, 2 if the file is invalid, 3 if the checks found something in the
 way, 1 otherwise. With --dry-run: 0 if the report lists only steps to do, and 3 if it has a problem, a
@@ -66,7 +65,7 @@ warning, or something that was not checked.`,
 	}
 	cmd.Flags().StringVarP(&file, "file", "f", "", "the `file`, YAML or JSON; - for standard input")
 	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "report what would stop or change, and change nothing")
-	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of ACLs and other attributes that a volume does not preserve")
+	cmd.Flags().BoolVar(&s.lossy, "lossy", false, "accept the loss of attributes that a volume does not preserve, such as file capabilities")
 	cmd.Flags().BoolVar(&s.force, "force", false, "proceed although the checks of the machines found problems, or a directory is empty")
 	return cmd
 }

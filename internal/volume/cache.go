@@ -84,7 +84,7 @@ func (s *cacheShard) find(view uint32, ino Ino) int {
 }
 
 func cachedBytes(n *Inode) int64 {
-	return int64(unsafe.Sizeof(*n)) + inodeOverhead + int64(len(n.Target))
+	return int64(unsafe.Sizeof(*n)) + inodeOverhead + int64(len(n.Target)) + int64(n.aclBytes())
 }
 
 func (c *inodeCache) shard(ino Ino) *cacheShard { return &c.shards[ino%cacheShards] }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -63,7 +64,21 @@ type FileAttr struct {
 	Atime, Mtime, Ctime, Btime int64
 	Target                     string
 	Xattrs                     []Xattr // sorted by name
+	ACL, DefaultACL            acl.ACL
 }
+
+// Bytes returns the size of the attributes whose length varies.
+func (a *FileAttr) Bytes() int {
+	size := len(a.Target) + len(a.ACL) + len(a.DefaultACL)
+	for _, x := range a.Xattrs {
+		size += len(x.Name) + len(x.Value)
+	}
+	return size
+}
+
+// withACLs is added to the type in an encoded ChangeInode that ends with ACLs. A receiver that does
+// not know of ACLs therefore refuses exactly the files that it could not protect.
+const withACLs = 1 << 8
 
 // Xattr is an extended attribute. Its name has no "user." prefix.
 type Xattr struct {
@@ -116,14 +131,18 @@ func (c *Change) encode(e *xdr.Encoder) {
 	case ChangeInode:
 		a := &c.Attr
 		e.Bool(c.Fresh)
-		for _, v := range [...]uint32{uint32(a.Type), a.Mode, a.UID, a.GID} {
+		flags := uint32(bit(a.ACL != "" || a.DefaultACL != "")) * withACLs
+		for _, v := range [...]uint32{uint32(a.Type) | flags, a.Mode, a.UID, a.GID} {
 			e.Uint32(v)
 		}
 		for _, v := range [...]uint64{a.Size, a.Rdev, uint64(a.Atime), uint64(a.Mtime), uint64(a.Ctime), uint64(a.Btime)} {
 			e.Uint64(v)
 		}
 		e.String(a.Target)
-		encodeXattrs(e, a.Xattrs)
+		if encodeXattrs(e, a.Xattrs); flags != 0 {
+			e.String(string(a.ACL))
+			e.String(string(a.DefaultACL))
+		}
 	case ChangeData:
 		e.Uint64(c.Off)
 		e.Opaque(c.Data)
@@ -175,10 +194,14 @@ func (c *Change) decode(d *xdr.Decoder) bool {
 	switch c.Kind {
 	case ChangeInode:
 		c.Fresh = d.Bool()
+		typ := d.Uint32()
 		c.Attr = FileAttr{
-			Type: FileType(min(d.Uint32(), 255)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
+			Type: FileType(min(typ&^withACLs, 255)), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
 			Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(),
 			Target: d.String(MaxSymlinkBytes), Xattrs: decodeXattrs(d),
+		}
+		if typ&withACLs != 0 {
+			c.Attr.ACL, c.Attr.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
 		}
 		return c.ID != 0 && c.Attr.valid()
 	case ChangeData:
@@ -197,7 +220,7 @@ func (c *Change) decode(d *xdr.Decoder) bool {
 }
 
 func (a *FileAttr) valid() bool {
-	n := Inode{Type: a.Type, Mode: a.Mode, Size: a.Size, Target: a.Target, Nlink: 2}
+	n := Inode{Type: a.Type, Mode: a.Mode, Size: a.Size, Target: a.Target, Nlink: 2, ACL: a.ACL, DefaultACL: a.DefaultACL}
 	for i, x := range a.Xattrs {
 		if x.Name == "" || slices.Contains([]byte(x.Name), 0) || i > 0 && a.Xattrs[i-1].Name >= x.Name {
 			return false

@@ -5,6 +5,7 @@ import (
 	"fmt"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/content"
 )
 
@@ -176,7 +177,7 @@ func direntKey(dir Ino, cookie uint64) []byte {
 // the order that encodeInode writes them. Depending on the flags, these are followed by the
 // verifier, the sizes of the extended attributes (two u32), the quiet index (u64) and the number of
 // unwritten blocks (u64), and then by the uvarints that the second flags select. The record ends
-// with the symlink target.
+// with the ACLs and the symlink target.
 const (
 	inodeVersion    = 1
 	inodeFixedBytes = 4 + 5*4 + 10*8
@@ -198,6 +199,7 @@ const (
 	inodeMapped   = 8 // the fields of the storage
 	inodeRemnant  = 16
 	inodeTrimming = 32
+	inodeACLs     = 64 // the lengths of the access ACL and the default ACL
 )
 
 func encodeInode(n *Inode) []byte {
@@ -221,8 +223,8 @@ func encodeInode(n *Inode) []byte {
 		flags |= inodeQuiet
 	}
 	second := bit(n.dataset > RootIno)*inodeDataset | bit(n.born|n.written != 0)*inodeBorn | bit(n.origin != 0)*inodeOrigin |
-		bit(n.mapped)*inodeMapped | bit(n.remnant)*inodeRemnant | bit(n.trimming)*inodeTrimming
-	b := make([]byte, 0, inodeFixedBytes+40+len(n.Target))
+		bit(n.mapped)*inodeMapped | bit(n.remnant)*inodeRemnant | bit(n.trimming)*inodeTrimming | bit(n.aclBytes() > 0)*inodeACLs
+	b := make([]byte, 0, inodeFixedBytes+40+int(n.aclBytes())+len(n.Target))
 	b = append(b, inodeVersion, flags, byte(n.Type), second)
 	for _, v := range [...]uint32{n.Gen, n.Mode, n.Nlink, n.UID, n.GID} {
 		b = binary.BigEndian.AppendUint32(b, v)
@@ -256,7 +258,22 @@ func encodeInode(n *Inode) []byte {
 	if s := &n.storage; n.mapped {
 		b = appendUvarints(b, s.size, s.blocks, s.refs, s.extra)
 	}
+	if second&inodeACLs != 0 {
+		b = appendUvarints(b, uint64(len(n.ACL)), uint64(len(n.DefaultACL)))
+		b = append(append(b, n.ACL...), n.DefaultACL...)
+	}
 	return append(b, n.Target...)
+}
+
+// decodeACLs decodes the ACLs of an inode record.
+func (n *Inode) decodeACLs(b []byte) (rest []byte, ok bool) {
+	var access, defaults uint64
+	b, ok = cutUvarints(b, &access, &defaults)
+	if !ok || max(access, defaults) > acl.MaxBytes || access+defaults > uint64(len(b)) {
+		return nil, false
+	}
+	n.ACL, n.DefaultACL = acl.ACL(b[:access]), acl.ACL(b[access:][:defaults])
+	return b[access+defaults:], n.validACLs()
 }
 
 // decodeSharing decodes the fields that the second flags of an inode record select.
@@ -321,6 +338,11 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 	rest, ok := n.decodeSharing(b[3], rest)
 	if !ok {
 		return nil, fmt.Errorf("%w: inode %d: the record is truncated", errCorrupt, ino)
+	}
+	if b[3]&inodeACLs != 0 {
+		if rest, ok = n.decodeACLs(rest); !ok {
+			return nil, fmt.Errorf("%w: inode %d: invalid ACL", errCorrupt, ino)
+		}
 	}
 	if b[1]&inodeExtents == 0 {
 		n.Target = string(rest)

@@ -30,7 +30,7 @@ type Difference struct {
 
 // Diff returns up to limit differences between two snapshots, given by name, sorted by path. If to
 // is empty, it stands for the current files. more reports whether others were left out. A directory
-// is modified only if its owner, mode or extended attributes are.
+// is modified only if its owner, mode, ACLs or extended attributes are.
 func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []Difference, more bool, err error) {
 	c := comparison{limit: limit}
 	d := differ{emit: c.add}
@@ -102,6 +102,7 @@ func (c *comparison) add(change *Change) bool {
 
 func sameAttributes(a, b FileAttr) bool {
 	return a.Mode == b.Mode && a.UID == b.UID && a.GID == b.GID && a.Size == b.Size && (a.Type == TypeDir || a.Mtime == b.Mtime) &&
+		a.ACL == b.ACL && a.DefaultACL == b.DefaultACL &&
 		slices.EqualFunc(a.Xattrs, b.Xattrs, func(x, y Xattr) bool { return x.Name == y.Name && bytes.Equal(x.Value, y.Value) })
 }
 

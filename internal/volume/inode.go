@@ -197,7 +197,7 @@ func (tx *Tx) free(n *Inode) {
 		tx.erase(m.Ino)
 		return
 	}
-	m.remnant, m.Nlink, m.Size, m.Target = true, 0, 0, ""
+	m.remnant, m.Nlink, m.Size, m.Target, m.ACL, m.DefaultACL = true, 0, 0, "", "", ""
 	if !m.mapped {
 		m.Used = 0
 	}

@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"holdfast/internal/volume/acl"
 )
 
 // CreateAttr holds the initial attributes of a new inode.
@@ -39,7 +41,7 @@ func isDots(name string) bool { return name == "." || name == ".." }
 
 // directory returns the current version of dir. It fails unless dir is a directory on which the
 // caller has the permissions in want.
-func (tx *Tx) directory(c *Cred, dir *Inode, want uint32) (*Inode, Errno) {
+func (tx *Tx) directory(c *Cred, dir *Inode, want acl.Perm) (*Inode, Errno) {
 	dir, errno := tx.current(dir)
 	if errno != OK {
 		return nil, errno
@@ -107,7 +109,7 @@ func (tx *Tx) checkVacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	case tx.full || !tx.hasSpace(inodeCost+nameCost):
 		return nil, ErrNoSpace
 	}
-	return dir, checkPerm(c, dir, permWrite)
+	return dir, checkPerm(c, dir, permWrite|permExec)
 }
 
 // addName adds an entry for n to dir and updates the directory's attributes.
@@ -156,9 +158,6 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 	if typ == TypeFile && attr.Size != nil && *attr.Size > tx.MaxFile() {
 		return nil, ErrFBig
 	}
-	if !tx.hasSpace(inodeCost + nameCost + initialUsed(typ, &attr)) {
-		return nil, ErrNoSpace
-	}
 	n := tx.newInode(dir, typ)
 	tx.initAttributes(c, dir, n, &attr.SetAttr, 0o600)
 	switch typ {
@@ -175,22 +174,14 @@ func (tx *Tx) Create(c *Cred, dir *Inode, name string, typ FileType, attr Create
 	return tx.linkNew(dir, name, n, &attr.SetAttr)
 }
 
-// initialUsed returns an upper bound on Used for a new inode.
-func initialUsed(typ FileType, attr *CreateAttr) uint64 {
-	switch {
-	case typ == TypeSymlink:
-		return uint64(len(attr.Target))
-	case typ == TypeFile && attr.Size != nil:
-		return usedAfterResize(&Inode{Inline: true}, *attr.Size)
-	}
-	return 0
-}
-
 // linkNew links a new inode into dir. If that fails, the inode is discarded.
 func (tx *Tx) linkNew(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode, Errno) {
 	grows := n.usage()
 	if n.Type == TypeFile && attr.Size != nil {
 		grows.Bytes += usedAfterResize(n, *attr.Size)
+	}
+	if !tx.hasSpace(grows.Bytes + nameCost) {
+		return nil, ErrNoSpace
 	}
 	if errno := tx.checkQuota(charge{n, grows}, charge{dir, Usage{Bytes: nameCost}}); errno != OK {
 		return nil, errno
@@ -221,9 +212,9 @@ func (tx *Tx) Mkdir(c *Cred, dir *Inode, name string, attr SetAttr) (*Inode, Err
 	return tx.linkNew(dir, name, n, &attr)
 }
 
-// initAttributes sets the owner, mode and times of a new inode. As is usual for NFS servers, it
-// ignores a requested owner or group that the caller may not set, because a squashed client sends
-// them in good faith.
+// initAttributes sets the owner, mode, ACLs and times of a new inode. As is usual for NFS servers,
+// it ignores a requested owner or group that the caller may not set, because a squashed client
+// sends them in good faith.
 func (tx *Tx) initAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32) {
 	if c != nil {
 		n.UID, n.GID = c.UID, c.GID
@@ -247,7 +238,10 @@ func (tx *Tx) initAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32)
 	if n.Type == TypeDir {
 		mode |= dir.Mode & modeSetGID
 	}
-	n.Mode = mode
+	if n.Mode = mode; n.Type != TypeSymlink {
+		n.inherit(dir.DefaultACL, attr.Umask)
+		n.setACLs(attr)
+	}
 	if attr.Atime != nil {
 		n.Atime = *attr.Atime
 	}

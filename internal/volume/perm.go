@@ -1,5 +1,7 @@
 package volume
 
+import "holdfast/internal/volume/acl"
+
 // Permission bits of a mode.
 const (
 	modeSetUID = 0o4000
@@ -7,10 +9,12 @@ const (
 	modeSticky = 0o1000
 	modeGroupX = 0o010
 	modeBits   = 0o7777
+	modeGroup  = 0o070
+	modePerms  = 0o777
 
-	permRead  = 4
-	permWrite = 2
-	permExec  = 1
+	permRead  = acl.Read
+	permWrite = acl.Write
+	permExec  = acl.Execute
 )
 
 // The bits of ACCESS (RFC 8881 section 18.1.1, RFC 1813 section 3.3.4).
@@ -27,27 +31,29 @@ const (
 	AccessXattrList  = 256
 )
 
-// perms returns the permissions (permRead...) that the caller has.
-func perms(c *Cred, n *Inode) uint32 {
+// perms returns the requests (permRead...) that the caller is granted.
+func perms(c *Cred, n *Inode) acl.Grants {
 	switch {
 	case c == nil:
-		return permRead | permWrite | permExec
+		return acl.Granting(permRead | permWrite | permExec)
 	case c.UID == 0:
 		// The superuser may do anything, but may execute a file only if an execute bit is set.
 		if n.Type == TypeDir || n.Mode&0o111 != 0 {
-			return permRead | permWrite | permExec
+			return acl.Granting(permRead | permWrite | permExec)
 		}
-		return permRead | permWrite
+		return acl.Granting(permRead | permWrite)
 	case c.UID == n.UID:
-		return n.Mode >> 6 & 7
+		return acl.Granting(acl.Perm(n.Mode >> 6))
+	case n.ACL != "" && n.Mode&modeGroup != 0: // Linux, too, ignores an ACL whose mask is empty
+		return n.ACL.Grants(c.UID, n.GID, c.InGroup)
 	case c.InGroup(n.GID):
-		return n.Mode >> 3 & 7
+		return acl.Granting(acl.Perm(n.Mode >> 3))
 	}
-	return n.Mode & 7
+	return acl.Granting(acl.Perm(n.Mode))
 }
 
-func checkPerm(c *Cred, n *Inode, want uint32) Errno {
-	if perms(c, n)&want != want {
+func checkPerm(c *Cred, n *Inode, want acl.Perm) Errno {
+	if !perms(c, n).Has(want) {
 		return ErrAccess
 	}
 	return OK
@@ -70,27 +76,27 @@ func AccessSupported(t FileType) uint32 {
 func (tx *Tx) Access(c *Cred, n *Inode, want uint32) uint32 {
 	p := perms(c, n)
 	if tx.Immutable(n) {
-		p &^= permWrite
+		p &= acl.Granting(permRead | permExec)
 	}
 	var have uint32
-	if p&permRead != 0 {
+	if p.Has(permRead) {
 		have |= AccessRead | AccessXattrRead | AccessXattrList
 	}
-	if p&permWrite != 0 {
+	if p.Has(permWrite) {
 		have |= AccessXattrWrite
 	}
 	if n.Type == TypeDir {
-		if p&permExec != 0 {
+		if p.Has(permExec) {
 			have |= AccessLookup
-			if p&permWrite != 0 {
+			if p.Has(permWrite | permExec) {
 				have |= AccessModify | AccessExtend | AccessDelete
 			}
 		}
 	} else {
-		if p&permWrite != 0 {
+		if p.Has(permWrite) {
 			have |= AccessModify | AccessExtend
 		}
-		if p&permExec != 0 {
+		if p.Has(permExec) {
 			have |= AccessExecute
 		}
 	}
@@ -108,11 +114,15 @@ func (tx *Tx) MayOpen(c *Cred, n *Inode, read, write bool) Errno {
 		return OK
 	}
 	p := perms(c, n)
-	if read && p&(permRead|permExec) == 0 || write && p&permWrite == 0 {
+	if read && !p.Has(permRead) && !p.Has(permExec) || write && !p.Has(permWrite) {
 		return ErrAccess
 	}
 	return OK
 }
+
+// MayReadAndWrite reports whether the caller is granted both permissions at once. With an ACL, it
+// is not enough to have each of them through a different group.
+func (tx *Tx) MayReadAndWrite(c *Cred, n *Inode) bool { return perms(c, n).Has(permRead | permWrite) }
 
 // MayOpenAtAll reports whether the export rule and the permissions allow the caller to open n for
 // either reading or writing.

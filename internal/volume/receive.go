@@ -142,6 +142,7 @@ func (in *receiver) setInode(c *Change) *refusal {
 		in.putJob(looseKey(n.dataset, n.Ino), position{})
 	}
 	n.Mode, n.UID, n.GID, n.Rdev, n.HasVerifier, n.Verifier = a.Mode, a.UID, a.GID, a.Rdev, false, [8]byte{}
+	n.ACL, n.DefaultACL = a.ACL, a.DefaultACL
 	n.Atime, n.Mtime, n.Ctime, n.Btime = a.Atime, a.Mtime, a.Ctime, a.Btime
 	if in.t.Kind == TransferRollback {
 		n.Ctime = in.now // so that programs which look for changes find this one
@@ -275,7 +276,7 @@ func (in *receiver) link(c *Change) *refusal {
 // attributes returns the attributes of n for a ChangeInode.
 func (tx *Tx) attributes(n *Inode) FileAttr {
 	a := FileAttr{
-		Type: n.Type, Mode: n.Mode, UID: n.UID, GID: n.GID, Rdev: n.Rdev, Target: n.Target,
+		Type: n.Type, Mode: n.Mode, UID: n.UID, GID: n.GID, Rdev: n.Rdev, Target: n.Target, ACL: n.ACL, DefaultACL: n.DefaultACL,
 		Atime: n.Atime, Mtime: n.Mtime, Ctime: n.Ctime, Btime: n.Btime, Xattrs: tx.allXattrs(n),
 	}
 	if slices.Contains([]FileType{TypeFile, TypeSymlink}, n.Type) {

@@ -86,10 +86,7 @@ func (s *sender) add(c *Change) bool {
 	if c.source != nil && c.Len > s.room && s.room >= blockBytes {
 		c.Len = s.room / blockBytes * blockBytes
 	}
-	size := uint64(len(c.Attr.Target))
-	for _, x := range c.Attr.Xattrs {
-		size += uint64(len(x.Name) + len(x.Value))
-	}
+	size := uint64(c.Attr.Bytes())
 	if c.Kind == ChangeData {
 		size = c.Len
 	}

@@ -1,7 +1,10 @@
 package volume
 
 import (
+	"cmp"
 	"math"
+
+	"holdfast/internal/volume/acl"
 )
 
 // SetAttr specifies the attributes to change. A nil pointer or false leaves an attribute unchanged.
@@ -11,12 +14,16 @@ type SetAttr struct {
 	Atime, Mtime   *int64 // explicit times
 	AtimeNow       bool   // server time
 	MtimeNow       bool
+	// ACL is applied after Mode, and replaces its permission bits. The empty ACL removes one.
+	ACL, DefaultACL *acl.ACL
+	// Umask is removed from the mode of a new file, unless the file inherits an ACL.
+	Umask uint32
 }
 
 func (a *SetAttr) empty() bool { return *a == SetAttr{} }
 
-// SetAttr changes attributes, with the permission checks of POSIX chmod, chown, truncate and
-// utimensat. canWrite means that an open stateid has already proved write access (for truncate).
+// SetAttr changes attributes, with the permission checks of POSIX chmod, chown, truncate, utimensat
+// and setfacl. canWrite means that an open stateid has already proved write access (for truncate).
 // The change is atomic.
 func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, Errno) {
 	if errno := tx.checkWritable(n); errno != OK {
@@ -33,10 +40,13 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	if errno := tx.maySetAttr(c, n, &attr, canWrite); errno != OK {
 		return nil, errno
 	}
-	if attr.Size != nil && (tx.full && tx.spills(n, *attr.Size) || !tx.hasSpace(more(n, usedAfterResize(n, *attr.Size)))) {
-		return nil, ErrNoSpace
+	var grows uint64
+	if attr.Size != nil {
+		if grows = more(n, usedAfterResize(n, *attr.Size)); tx.full && tx.spills(n, *attr.Size) || !tx.hasSpace(grows) {
+			return nil, ErrNoSpace
+		}
 	}
-	if errno := tx.checkSetAttrQuota(c, n, &attr); errno != OK {
+	if errno := cmp.Or(tx.checkACLSpace(n, &attr, grows), tx.checkSetAttrQuota(c, n, &attr)); errno != OK {
 		return nil, errno
 	}
 	if attr.Size != nil && *attr.Size > n.Size && n.trimming {
@@ -48,6 +58,8 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	m := *n
 	m.HasVerifier, m.Verifier = false, [8]byte{}
 	m.Mode = modeAfter(c, n, &attr)
+	m.ACL = m.ACL.WithMode(m.Mode)
+	m.setACLs(&attr)
 	if attr.UID != nil {
 		m.UID = *attr.UID
 	}
@@ -107,8 +119,11 @@ func (tx *Tx) maySetAttr(c *Cred, n *Inode, a *SetAttr, canWrite bool) Errno {
 			}
 		}
 	}
+	if errno := a.checkACLs(n); errno != OK {
+		return errno
+	}
 	switch {
-	case a.Mode != nil && !owner,
+	case (a.Mode != nil || a.ACL != nil || a.DefaultACL != nil) && !owner,
 		a.UID != nil && !root && !(owner && *a.UID == n.UID),
 		a.GID != nil && !root && !(owner && (*a.GID == n.GID || c.InGroup(*a.GID))),
 		(a.Atime != nil || a.Mtime != nil) && !owner:
@@ -120,17 +135,17 @@ func (tx *Tx) maySetAttr(c *Cred, n *Inode, a *SetAttr, canWrite bool) Errno {
 	return OK
 }
 
-// modeAfter applies chmod, and the effects of chown and truncate on the setuid and setgid bits. As
-// in Linux, chown clears them for all users including the superuser, since NFS clients leave that
-// to the server. truncate clears them for all users except the superuser.
+// modeAfter applies chmod, and the effects of chown, truncate and a new ACL on the setuid and
+// setgid bits. As in Linux, chown clears them for all users including the superuser, since NFS
+// clients leave that to the server. truncate clears them for all users except the superuser.
 func modeAfter(c *Cred, n *Inode, a *SetAttr) uint32 {
 	root := c == nil || c.UID == 0
 	mode := n.Mode
 	if a.Mode != nil {
 		mode = *a.Mode & modeBits
-		if !root && !c.InGroup(n.GID) {
-			mode &^= modeSetGID
-		}
+	}
+	if (a.Mode != nil || a.ACL != nil && *a.ACL != "") && !root && !c.InGroup(n.GID) {
+		mode &^= modeSetGID
 	}
 	if n.Type == TypeDir {
 		return mode

@@ -176,6 +176,8 @@ func (n *Inode) flaw() string {
 		return "an invalid link target"
 	case n.xattrs.bytes > maxXattrsBytes:
 		return "too many extended attributes"
+	case !n.validACLs():
+		return "an invalid ACL"
 	}
 	return ""
 }

@@ -3,6 +3,7 @@ package volume
 import (
 	"net/netip"
 
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc"
 )
@@ -69,6 +70,9 @@ type Inode struct {
 	Entries uint64
 	Target  string // symbolic links
 	Inline  bool   // the content is in the metadata, not in an object
+	// ACL is empty if Mode says it all, and otherwise agrees with Mode. DefaultACL is what the new
+	// files in a directory inherit.
+	ACL, DefaultACL acl.ACL
 
 	// Verifier is the create verifier of EXCLUSIVE and EXCLUSIVE4(_1) creates. A retried create
 	// with the same verifier finds the file that it created.

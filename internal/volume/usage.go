@@ -31,7 +31,7 @@ func (n *Inode) cost() uint64 {
 
 // usage returns what n counts against quotas.
 func (n *Inode) usage() Usage {
-	return Usage{Bytes: inodeCost + n.Used + nameCost*n.Entries + uint64(n.xattrs.bytes), Files: 1}
+	return Usage{Bytes: inodeCost + n.Used + nameCost*n.Entries + uint64(n.xattrs.bytes) + n.aclBytes(), Files: 1}
 }
 
 // account updates all totals for an inode that changes from old to n. Either may be nil.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/acl"
 )
 
 // Extended attributes (RFC 8276) are stored as separate records, and the inode tracks their total
@@ -68,7 +69,7 @@ func xattrKey(ino Ino, name string) []byte { return append(key9(prefixXattr, uin
 // checkXattrAccess checks that the caller has the permissions in want on the extended attributes of
 // n, and returns the current version of n. As in Linux, only files and directories have extended
 // attributes. On a sticky directory, which many users may write to, only the owner may set them.
-func (tx *Tx) checkXattrAccess(c *Cred, n *Inode, want uint32) (*Inode, Errno) {
+func (tx *Tx) checkXattrAccess(c *Cred, n *Inode, want acl.Perm) (*Inode, Errno) {
 	n, errno := tx.current(n)
 	if errno != OK {
 		return nil, errno

@@ -18,10 +18,11 @@ const (
 	Mount3
 	NLM4
 	Rquota
+	NFSACL
 	protocols
 )
 
-var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4", "rquota"}
+var protocolNames = [protocols]string{"nfs4", "nfs3", "mount3", "nlm4", "rquota", "nfsacl3"}
 
 // operationNumbers is an upper bound on the procedure and operation numbers of all protocols.
 const operationNumbers = 128

@@ -193,10 +193,12 @@ func (f *file) kind() volume.FileType {
 // inode converts the host's attributes of the file to a volume inode.
 func (f *file) inode(a *attributes) *volume.Inode {
 	n := &volume.Inode{
-		Ino: f.ino, Type: f.kind(), Mode: f.permissions(a), UID: f.uid, GID: f.gid,
+		Ino: f.ino, Type: f.kind(), UID: f.uid, GID: f.gid,
 		Atime: f.atime, Mtime: f.mtime, Ctime: f.ctime, Btime: f.btime,
 	}
-	switch n.Type {
+	switch n.Mode, n.ACL = f.permissions(a); n.Type {
+	case volume.TypeDir:
+		n.DefaultACL = a.defaultACL
 	case volume.TypeFile:
 		n.Size = f.size
 	case volume.TypeBlock, volume.TypeChar:

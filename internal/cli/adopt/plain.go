@@ -106,7 +106,7 @@ func (w *releaser) run(ctx context.Context) error {
 		}
 	}
 	for _, d := range slices.Backward(all) {
-		if err := w.withShortPath(d.path, func(short string) error { return setAttributes(short, w.safeAttributes(d.path, d.n)) }); err != nil {
+		if err := w.withShortPath(d.path, func(short string) error { return w.setAttributes(d.path, short, w.safeAttributes(d.path, d.n)) }); err != nil {
 			return err
 		}
 	}
@@ -192,7 +192,7 @@ func (w *releaser) safeAttributes(path string, n *volume.Inode) *volume.Inode {
 	case n.Type == volume.TypeFile && runsAsOwner(n.Mode):
 		safe.Mode &^= setID
 	case n.Type == volume.TypeBlock || n.Type == volume.TypeChar:
-		safe.UID, safe.Mode = 0, n.Mode&0o700
+		safe.UID, safe.Mode, safe.ACL = 0, n.Mode&0o700, ""
 	case n.Type == volume.TypeDir && (isPrivate(n.UID, n.Mode) || n.UID == sameOwner):
 		safe.Mode &^= unix.S_ISVTX // otherwise it could pass for the private work directory
 	default:
@@ -300,7 +300,7 @@ func (w *releaser) file(path, short string, e *entry) error {
 	if err != nil {
 		return err
 	}
-	return setAttributes(short, w.safeAttributes(path, n))
+	return w.setAttributes(path, short, w.safeAttributes(path, n))
 }
 
 // content creates a regular file. If the file has an object in the store, content hard-links that
@@ -417,18 +417,22 @@ func (w *releaser) setXattrs(path, short string, want map[string][]byte) error {
 	return nil
 }
 
-// setAttributes sets the owner, mode and times that the file has in the volume.
-func setAttributes(path string, n *volume.Inode) error {
-	if err := os.Lchown(path, int(n.UID), int(n.GID)); err != nil {
+// setAttributes sets the owner, ACLs, mode and times that the file has in the volume.
+func (w *releaser) setAttributes(path, short string, n *volume.Inode) error {
+	if err := os.Lchown(short, int(n.UID), int(n.GID)); err != nil {
 		return err
 	}
 	if n.Type != volume.TypeSymlink {
-		if err := unix.Chmod(path, n.Mode); err != nil { // after chown, which clears setuid
+		mode, err := w.setACLs(path, short, n)
+		if err != nil {
+			return err
+		}
+		if err := unix.Chmod(short, mode); err != nil { // after chown, which clears setuid
 			return &os.PathError{Op: "chmod", Path: path, Err: err}
 		}
 	}
 	times := []unix.Timespec{unix.NsecToTimespec(n.Atime), unix.NsecToTimespec(n.Mtime)}
-	if err := unix.UtimesNanoAt(unix.AT_FDCWD, path, times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+	if err := unix.UtimesNanoAt(unix.AT_FDCWD, short, times, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return &os.PathError{Op: "set the times of", Path: path, Err: err}
 	}
 	return nil

@@ -391,7 +391,8 @@ func (r *Release) moveEntries(from string) (err error) {
 		}
 	}
 	n.Atime, n.Mtime = r.Times[0], r.Times[1]
-	if err := cmp.Or((&releaser{lose: r.Lose}).setXattrs(r.To, self, attrs.user), setAttributes(self, n)); err != nil {
+	w := &releaser{lose: r.Lose}
+	if err := cmp.Or(w.setXattrs(r.To, self, attrs.user), w.setAttributes(r.To, self, n)); err != nil {
 		return err
 	}
 	for _, e := range entries {
@@ -404,5 +405,5 @@ func (r *Release) moveEntries(from string) (err error) {
 			return err
 		}
 	}
-	return cmp.Or(setAttributes(self, n), to.syncAll())
+	return cmp.Or(w.setAttributes(r.To, self, n), to.syncAll())
 }

@@ -85,9 +85,9 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 	locked := &findings{text: "these files are immutable or append-only: clear the flags with `chattr -i -a`"}
 	secret := &findings{text: "these files are encrypted by the file system, and the service has no key: copy them through a client instead"}
 	mounted := &findings{text: "another file system is mounted there: unmount it, and adopt it as a separate volume"}
-	dropped := &findings{text: "these files have attributes that a volume does not preserve. Users lose any access that only an ACL gave them"}
-	narrowed := &findings{text: "the ACLs of these files allow less than their modes would, so the files get the narrower modes shown"}
-	inherited := &findings{text: "these directories have default ACLs. New files in them will get the mode that the client asks for, which may be wider"}
+	dropped := &findings{text: "these files have attributes that a volume does not preserve"}
+	narrowed := &findings{text: "the ACLs of these files are not POSIX ACLs, or have over 1024 entries, so only the owners keep their access"}
+	inherited := &findings{text: "the default ACLs of these directories have over 1024 entries. New files in them will get the mode that the client asks for, which may be wider"}
 	multiLinked := map[uint64]*linkCount{} // by inode number
 	examine := func(d *dir, name string, f *file) error {
 		path := filepath.Join(d.name, name)
@@ -104,7 +104,7 @@ func (o *Options) Scan(ctx context.Context) (_ *Survey, err error) {
 		if len(a.other) == 0 {
 			return err
 		}
-		mode := f.permissions(&a)
+		mode, _ := f.permissions(&a)
 		dropped.add(quoted(path) + " (" + strings.Join(a.other, ", ") + ")")
 		if mode != uint32(f.mode)&0o7777 {
 			narrowed.add(fmt.Sprintf("%s (%04o)", quoted(path), mode))

@@ -16,9 +16,9 @@ import (
 	"holdfast/internal/volume"
 )
 
-// acl returns a POSIX ACL in the kernel's format: full access for the owner and user 1000, read
+// hostACL returns a POSIX ACL in the kernel's format: full access for the owner and user 1000, read
 // access for the group, and none for others.
-func acl() []byte {
+func hostACL() []byte {
 	b := binary.LittleEndian.AppendUint32(nil, 2)
 	for _, e := range []struct {
 		tag, perm uint16
@@ -31,13 +31,12 @@ func acl() []byte {
 	return b
 }
 
-// TestACL adopts a file with an ACL, which a volume does not preserve. The file's group must not
-// gain permissions, and an undo must leave the ACL intact.
+// TestACL adopts a file with an ACL. The volume must have it, and an undo must leave it intact.
 func TestACL(t *testing.T) {
 	ctx := context.Background()
 	o := newFixture(t)
 	name := filepath.Join(o.Dir, "team/large")
-	if err := unix.Setxattr(name, aclName, acl(), 0); errors.Is(err, unix.EOPNOTSUPP) {
+	if err := unix.Setxattr(name, aclName, hostACL(), 0); errors.Is(err, unix.EOPNOTSUPP) {
 		t.Skip("there are no ACLs here")
 	} else if err != nil {
 		t.Fatal(err)
@@ -46,7 +45,7 @@ func TestACL(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if len(s.Lost) != 2 || s.LostFiles[0].Mode != "0740" || !strings.Contains(s.Lost[0], "large") || len(s.Obstacles) > 0 {
+	if len(s.Lost)+len(s.Obstacles) > 0 {
 		t.Errorf("%+v", s)
 	}
 	a, err := o.Begin(ctx)
@@ -61,7 +60,7 @@ func TestACL(t *testing.T) {
 					n, errno = tx.Lookup(nil, n, name)
 				}
 			}
-			if errno != volume.OK || n.Mode != 0o740 {
+			if errno != volume.OK || n.Mode != 0o770 || n.ACL.String() != "u::rwx,u:1000:rwx,g::r--,m::rwx,o::---" {
 				t.Errorf("in the volume: %+v, %v", n, errno)
 			}
 		})
@@ -74,7 +73,7 @@ func TestACL(t *testing.T) {
 		t.Fatal(err)
 	}
 	got, err := readGrowing(func(buf []byte) (int, error) { return unix.Lgetxattr(name, aclName, buf) })
-	if err != nil || !bytes.Equal(got, acl()) {
+	if err != nil || !bytes.Equal(got, hostACL()) {
 		t.Errorf("afterwards the ACL is %x, %v", got, err)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/acl"
 )
 
 // file holds the host's attributes of a file.
@@ -162,9 +163,9 @@ const (
 
 // attributes are the extended attributes of a file.
 type attributes struct {
-	user  map[string][]byte // without their prefix
-	acl   []byte            // POSIX ACL
-	other []string          // names of attributes that a volume does not preserve
+	user            map[string][]byte // without their prefix
+	acl, defaultACL acl.ACL
+	other           []string // names of attributes that a volume does not preserve
 }
 
 // readAttributes reads the extended attributes of a file.
@@ -179,7 +180,7 @@ func readAttributes(path string) (a attributes, err error) {
 	for _, name := range strings.Split(strings.TrimSuffix(string(names), "\x00"), "\x00") {
 		user := strings.HasPrefix(name, userPrefix)
 		switch {
-		case user, name == aclName:
+		case user, name == aclName, name == defaultACLName:
 		case name != labelName:
 			a.other = append(a.other, name)
 			continue
@@ -191,8 +192,14 @@ func readAttributes(path string) (a attributes, err error) {
 			return a, &os.PathError{Op: "read " + name + " of", Path: path, Err: err}
 		}
 		if !user {
-			a.acl = value
-			a.other = append(a.other, name)
+			switch list, err := decodeACL(value); {
+			case err != nil: // XFS allows more entries than NFS does
+				a.other = append(a.other, name)
+			case name == aclName:
+				a.acl = list
+			default:
+				a.defaultACL = list
+			}
 			continue
 		}
 		if a.user == nil {

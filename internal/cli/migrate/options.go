@@ -23,8 +23,6 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 		case w == "":
 		case w == "all_squash" || w == "no_all_squash":
 			squashAll = w == "all_squash"
-		case w == "acl":
-			c.Ask("acl: volumes have no ACLs; `getfacl -R -s -p %s` lists the files that have one", e.Path)
 		case w == "insecure_locks" || w == "no_auth_nlm":
 			c.Ask("%s: Holdfast checks every lock against the file's permissions, so clients that send no credentials with their locks are refused", w)
 		case w == "crossmnt":

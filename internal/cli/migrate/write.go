@@ -69,7 +69,7 @@ func printable(s string) string {
 }
 
 // copyCommand copies files with everything that a volume preserves.
-const copyCommand = "`rsync -aHSXx --numeric-ids`"
+const copyCommand = "`rsync -aHAXSx --numeric-ids`"
 
 // head writes the file's header and instructions.
 func (w *writer) head(s *Setup, asks int) {
@@ -134,7 +134,6 @@ func (s *Setup) steps() []string {
 		inPlace = "" // a remark explains why that is not possible
 	}
 	return append(steps,
-		"On the old server, list the files that have ACLs with `getfacl -R -s -p PATH`, and replace the ACLs with Unix groups and modes. A copy drops them silently, which can widen access.",
 		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there with NFSv4.2, and copy the files with %s.%s", s.volumes[0].spec.Name, copyCommand, inPlace),
 		"Mount the new address on the clients.")
 }

@@ -94,19 +94,22 @@ func New() *Program {
 // Number implements volume.Program.
 func (p *Program) Number() (prog, vers uint32) { return rpc.ProgNFS, Version }
 
-// Mutates implements volume.Program. A mutating procedure that the request's rules already refuse
-// (no access, read-only) need not be logged, because it fails regardless of the state.
-func (p *Program) Mutates(req *volume.Request) bool {
-	if int(req.Call.Proc) >= len(procedures) || !procedures[req.Call.Proc].mutates {
-		return false
-	}
-	d := xdr.NewDecoder(req.Call.Args)
-	export, ok := volume.HandleExport(d.Opaque(maxHandleBytes))
+// Mutates implements volume.Program.
+func (p *Program) Mutates(req *volume.Request) bool { return p.Writes(req) && mayChange(req) }
+
+// mayChange reports whether the request's rules allow changes in the export of its first handle. A
+// mutating procedure that they refuse need not be logged, because it fails regardless of the state.
+func mayChange(req *volume.Request) bool {
+	export, ok := volume.HandleExport(firstHandle(req))
 	if !ok {
 		return false
 	}
 	rule, ok := req.Rule(export)
 	return ok && !rule.ReadOnly
+}
+
+func firstHandle(req *volume.Request) []byte {
+	return xdr.NewDecoder(req.Call.Args).Opaque(maxHandleBytes)
 }
 
 // Scope implements volume.Scoped. An invalid or truncated handle adds no export, because no rule is
@@ -145,10 +148,14 @@ func (p *Program) Target(req *volume.Request) volume.Target {
 
 // Execute implements volume.Program.
 func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
-	if int(req.Call.Proc) >= len(procedures) {
+	return p.execute(procedures[:], tx, req, reply)
+}
+
+func (p *Program) execute(table []procedure, tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
+	if int(req.Call.Proc) >= len(table) {
 		return rpc.ProcUnavail
 	}
-	proc := &procedures[req.Call.Proc]
+	proc := &table[req.Call.Proc]
 	if !proc.mutates || tx.ReadOnly() {
 		return p.run(proc, tx, req, reply)
 	}

@@ -15,6 +15,7 @@ const (
 	attrUniqueHandles     = 9
 	attrLeaseTime         = 10
 	attrRdattrError       = 11
+	attrACL               = 12
 	attrACLSupport        = 13
 	attrCanSetTime        = 15
 	attrCaseInsensitive   = 16
@@ -75,7 +76,7 @@ var (
 
 	attrsSupported41 = bitmapOf(
 		attrSupportedAttrs, attrType, attrFHExpireType, attrChange, attrSize, attrLinkSupport, attrSymlinkSupport, attrNamedAttr,
-		attrFSID, attrUniqueHandles, attrLeaseTime, attrRdattrError, attrACLSupport, attrCanSetTime, attrCaseInsensitive,
+		attrFSID, attrUniqueHandles, attrLeaseTime, attrRdattrError, attrACL, attrACLSupport, attrCanSetTime, attrCaseInsensitive,
 		attrCasePreserving, attrChownRestricted, attrFilehandle, attrFileID, attrFilesAvail, attrFilesFree, attrFilesTotal,
 		attrHomogeneous, attrMaxFileSize, attrMaxLink, attrMaxName, attrMaxRead, attrMaxWrite, attrMode, attrNoTrunc, attrNumLinks,
 		attrOwner, attrOwnerGroup, attrRawDev, attrSpaceAvail, attrSpaceFree, attrSpaceTotal, attrSpaceUsed, attrTimeAccess,
@@ -86,7 +87,7 @@ var (
 
 	// attrsSettable are the attributes that SETATTR accepts. mode_umask is valid only at creation
 	// (RFC 8275 section 4.1).
-	attrsSettable  = bitmapOf(attrSize, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeModifySet, attrModeSetMasked)
+	attrsSettable  = bitmapOf(attrSize, attrACL, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeModifySet, attrModeSetMasked)
 	attrsCreatable = attrsSettable.without(bitmapOf(attrModeSetMasked)).or(bitmapOf(attrModeUmask))
 
 	// attrsSpace are the attributes that need the volume's space statistics.

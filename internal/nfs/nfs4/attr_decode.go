@@ -7,26 +7,29 @@ import (
 	"time"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
 
 // setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
 // volume.SetAttr, the result points to these fields.
 type setAttrs struct {
-	mask         bitmap
-	mode         uint32
-	modeMask     uint32 // from mode_set_masked; otherwise all bits
-	uid, gid     uint32
-	size         uint64
-	atime, mtime int64
-	atimeNow     bool
-	mtimeNow     bool
+	mask            bitmap
+	mode            uint32
+	modeMask        uint32 // from mode_set_masked; otherwise all bits
+	umask           uint32
+	acl, defaultACL acl.ACL
+	uid, gid        uint32
+	size            uint64
+	atime, mtime    int64
+	atimeNow        bool
+	mtimeNow        bool
 }
 
-// decode reads f, which may contain only the attributes in allowed. It returns NFS4ERR_ATTRNOTSUPP
-// for attributes that this minor version does not support, and NFS4ERR_INVAL for attributes that
-// cannot be set (RFC 8881 section 18.30.3).
-func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap) status {
+// decode reads the attributes f for a file of the given type. They may be only those in allowed. It
+// returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support, and
+// NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
+func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap, typ volume.FileType) status {
 	*s = setAttrs{mask: f.mask, modeMask: 0o7777}
 	if !f.mask.without(supported(minor)).empty() {
 		return errAttrNotSupp
@@ -46,7 +49,7 @@ func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap) status {
 	d := xdr.NewDecoder(f.vals)
 	st := statusOK
 	f.mask.each(func(attr uint) bool {
-		st = s.decodeOne(d, attr)
+		st = s.decodeOne(d, attr, typ)
 		return st == statusOK && d.Err() == nil
 	})
 	if st != statusOK {
@@ -58,25 +61,23 @@ func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap) status {
 	return statusOK
 }
 
-func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint) (st status) {
+func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ volume.FileType) (st status) {
 	switch attr {
 	case attrSize:
 		if s.size = d.Uint64(); s.size > volume.MaxFileBytes {
 			return volume.ErrFBig
 		}
+	case attrACL:
+		return s.decodeACL(d, typ)
 	case attrMode:
 		s.mode = d.Uint32()
 		return checkMode(s.mode)
 	case attrModeSetMasked: // RFC 8881 section 6.2.5: value, mask
 		s.mode, s.modeMask = d.Uint32(), d.Uint32()
 		return checkMode(s.mode | s.modeMask)
-	case attrModeUmask: // RFC 8275 section 4: mode, umask. Without inherited ACLs the umask always applies.
-		mode, umask := d.Uint32(), d.Uint32()
-		s.mode = mode &^ (umask & 0o777)
-		if checkMode(umask) != statusOK {
-			return volume.ErrInval
-		}
-		return checkMode(mode)
+	case attrModeUmask: // RFC 8275 section 4: mode, umask
+		s.mode, s.umask = d.Uint32(), d.Uint32()
+		return checkMode(s.mode | s.umask)
 	case attrOwner:
 		s.uid, st = decodeID(d)
 	case attrOwnerGroup:
@@ -98,7 +99,10 @@ func checkMode(mode uint32) status {
 
 // toSetAttr returns the changes to apply to an object with the given current mode (0 at creation).
 func (s *setAttrs) toSetAttr(mode uint32) volume.SetAttr {
-	var out volume.SetAttr
+	out := volume.SetAttr{Umask: s.umask}
+	if s.mask.has(attrACL) {
+		out.ACL, out.DefaultACL = &s.acl, &s.defaultACL
+	}
 	if s.mask.has(attrMode) || s.mask.has(attrModeUmask) || s.mask.has(attrModeSetMasked) {
 		s.mode = mode&^s.modeMask | s.mode&s.modeMask
 		out.Mode = &s.mode
@@ -135,6 +139,10 @@ func decodeID(d *xdr.Decoder) (uint32, status) {
 	if d.Err() != nil {
 		return 0, errBadXDR
 	}
+	return parseID(b)
+}
+
+func parseID(b []byte) (uint32, status) {
 	if len(b) == 0 {
 		return 0, volume.ErrInval
 	}

@@ -96,7 +96,9 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 		e.Uint32(uint32(c.p.leaseOf(c.client) / time.Second))
 	case attrRdattrError:
 		e.Uint32(uint32(statusOK))
-	case attrACLSupport, attrFSLayoutTypes: // no ACL type; an empty list
+	case attrACLSupport:
+		e.Uint32(aclSupport)
+	case attrFSLayoutTypes: // an empty list
 		e.Uint32(0)
 	case attrFilehandle:
 		c.putHandle(e, o.fh)
@@ -165,6 +167,8 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 		e.Uint64(uint64(n.Ino))
 	case attrMountedOnFileID:
 		e.Uint64(uint64(c.mountedOn(n.Ino, o.fh)))
+	case attrACL:
+		encodeACL(e, n)
 	case attrMode:
 		e.Uint32(n.Mode & 0o7777)
 	case attrNumLinks:
@@ -193,6 +197,8 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 // pseudoDirBytes is the reported size of a pseudo node: one block, like a small directory.
 const pseudoDirBytes = 4096
 
+const pseudoMode = 0o555
+
 func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	switch attr {
 	case attrType:
@@ -203,8 +209,10 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 		e.Uint64(pseudoDirBytes)
 	case attrFileID, attrMountedOnFileID:
 		e.Uint64(uint64(c.pseudoFileID(path)))
+	case attrACL:
+		encodeACL(e, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
 	case attrMode:
-		e.Uint32(0o555)
+		e.Uint32(pseudoMode)
 	case attrNumLinks:
 		e.Uint32(uint32(2 + len(c.pseudoEntries(path))))
 	case attrOwner, attrOwnerGroup:

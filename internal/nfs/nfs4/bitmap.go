@@ -9,11 +9,11 @@ import (
 
 // Limits on client input. Exceeding one results in NFS4ERR_BADXDR.
 const (
-	maxTagBytes    = 1024 // COMPOUND tag
-	maxAttrBytes   = 8192 // fattr4 values of a SETATTR, CREATE, OPEN or VERIFY
-	maxHandleBytes = 128  // NFS4_FHSIZE
-	maxOpaqueBytes = 1024 // NFS4_OPAQUE_LIMIT: owners
-	maxNameOnWire  = 4096 // component4; longer than MaxNameBytes, so that an overlong name gets NFS4ERR_NAMETOOLONG rather than NFS4ERR_BADXDR
+	maxTagBytes    = 1024      // COMPOUND tag
+	maxAttrBytes   = 256 << 10 // fattr4 values of a SETATTR, CREATE, OPEN or VERIFY; enough for the longest ACL
+	maxHandleBytes = 128       // NFS4_FHSIZE
+	maxOpaqueBytes = 1024      // NFS4_OPAQUE_LIMIT: owners
+	maxNameOnWire  = 4096      // component4; longer than MaxNameBytes, so that an overlong name gets NFS4ERR_NAMETOOLONG rather than NFS4ERR_BADXDR
 )
 
 // attrUnknown marks a bitmap that had bits set beyond the third word. No attribute has this number,

@@ -76,8 +76,11 @@ func opSetattr(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if st := c.set.decode(c.a.attrs, c.minor, attrsSettable); st != statusOK {
+	if st := c.set.decode(c.a.attrs, c.minor, attrsSettable, n.Type); st != statusOK {
 		return st
+	}
+	if n.Type == volume.TypeSymlink && c.set.mask.has(attrACL) {
+		return errAttrNotSupp
 	}
 	canWrite := false
 	if c.set.mask.has(attrSize) {

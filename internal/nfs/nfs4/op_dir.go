@@ -34,11 +34,14 @@ func opCreate(c *compound) status {
 			return st
 		}
 	}
-	if st := c.set.decode(c.a.attrs, c.minor, attrsCreatable); st != statusOK {
+	if st := c.set.decode(c.a.attrs, c.minor, attrsCreatable, typ); st != statusOK {
 		return st
 	}
 	if c.set.mask.has(attrSize) {
 		return volume.ErrInval
+	}
+	if typ == volume.TypeSymlink { // it has no ACL, and the result says that none was set
+		c.set.mask = c.set.mask.without(bitmapOf(attrACL))
 	}
 	cred := c.cred(c.cur.rule)
 	var n *volume.Inode

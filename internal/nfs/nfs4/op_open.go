@@ -160,7 +160,7 @@ func (c *compound) decodeCreateAttrs() status {
 	if o.mode == createExclusive41 {
 		allowed = exclcreat(c.minor)
 	}
-	return c.set.decode(o.attrs, c.minor, allowed)
+	return c.set.decode(o.attrs, c.minor, allowed, volume.TypeFile)
 }
 
 // openExisting applies the create mode to an existing file.
@@ -315,6 +315,9 @@ func (c *compound) mayOpen(g *openState, writes bool) status {
 		return volume.ErrAccess
 	}
 	if writes && c.tx.Access(cred, g.n, accessModify) == 0 {
+		return volume.ErrAccess
+	}
+	if writes && c.a.open.access&locks.AccessRead != 0 && !c.tx.MayReadAndWrite(cred, g.n) {
 		return volume.ErrAccess
 	}
 	return statusOK

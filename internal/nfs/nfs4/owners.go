@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"strconv"
 
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -27,7 +28,7 @@ func (s *Summary) MapOwnerNames(number func(name string, group bool) (uint32, bo
 func (s *Summary) HasOwnerNames() bool { return len(s.ownerAttrs) > 0 }
 
 func (s *Summary) recordOwners(attrs fattr) {
-	if (attrs.mask.has(attrOwner) || attrs.mask.has(attrOwnerGroup)) && bytes.IndexByte(attrs.vals, '@') >= 0 {
+	if (attrs.mask.has(attrACL) || attrs.mask.has(attrOwner) || attrs.mask.has(attrOwnerGroup)) && bytes.IndexByte(attrs.vals, '@') >= 0 {
 		s.ownerAttrs = append(s.ownerAttrs, attrs)
 	}
 }
@@ -44,19 +45,32 @@ func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bo
 		case attrMode:
 			d.Uint32()
 		case attrOwner, attrOwnerGroup:
-			owner := d.Opaque(maxOwnerBytes)
-			if at := bytes.LastIndexByte(owner, '@'); at <= 0 || owner[0] >= '0' && owner[0] <= '9' {
-				continue
-			}
-			id, known := number(string(owner), attr == attrOwnerGroup)
-			if digits := strconv.AppendUint(nil, uint64(id), 10); known && len(digits) <= len(owner) {
-				// Anything after the '@' is ignored.
-				if copy(owner, digits); len(digits) < len(owner) {
-					owner[len(digits)] = '@'
+			mapOwnerName(d.Opaque(maxOwnerBytes), attr == attrOwnerGroup, number)
+		case attrACL:
+			st := readACEs(d, func(ace acl.ACE, who []byte) status {
+				if ace.Who.Named() {
+					mapOwnerName(who, ace.Who == acl.Group, number)
 				}
+				return statusOK
+			})
+			if st != statusOK {
+				return
 			}
 		default: // nothing else can be set
 			return
+		}
+	}
+}
+
+func mapOwnerName(owner []byte, group bool, number func(name string, group bool) (uint32, bool)) {
+	if at := bytes.LastIndexByte(owner, '@'); at <= 0 || owner[0] >= '0' && owner[0] <= '9' {
+		return
+	}
+	id, known := number(string(owner), group)
+	if digits := strconv.AppendUint(nil, uint64(id), 10); known && len(digits) <= len(owner) {
+		// Anything after the '@' is ignored.
+		if copy(owner, digits); len(digits) < len(owner) {
+			owner[len(digits)] = '@'
 		}
 	}
 }

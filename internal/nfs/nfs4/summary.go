@@ -107,11 +107,12 @@ func (s *Summary) Decode(req *volume.Request) {
 		if info.flags&opV40 != 0 {
 			s.record40(op, info, a)
 		}
+		reports := info.flags&opReports != 0 && (op != opnumGetAttr || !a.bits.has(attrACL)) // an ACL is not brief
 		if s.Mutates {
-			s.Unlogged = s.Unlogged && info.flags&opReports != 0
+			s.Unlogged = s.Unlogged && reports
 		} else {
 			s.Unlogged = brief && s.mayBypassLog(op, a)
-			brief = brief && (op == opnumSequence || info.flags&(opNavigates|opReports) != 0)
+			brief = brief && (op == opnumSequence || info.flags&opNavigates != 0 || reports)
 			s.recordOperation(op, info, a, current)
 			if op == opnumWrite {
 				s.Bulk = volume.BulkOf(req.Call.Args, a.data[:min(len(a.data), MaxIOBytes)], a.offset)

@@ -59,6 +59,7 @@ func NFS(nfs, mount uint16) []Service {
 	return []Service{
 		{Prog: rpc.ProgNFS, Vers: 3, Port: nfs},
 		{Prog: rpc.ProgNFS, Vers: 4, Port: nfs},
+		{Prog: rpc.ProgNFSACL, Vers: 3, Port: nfs},
 		{Prog: rpc.ProgMount, Vers: 3, Port: mount},
 		{Prog: rpc.ProgNLM, Vers: 4, Port: nfs},
 		{Prog: rpc.ProgNSM, Vers: 1, Port: nfs},

@@ -116,7 +116,7 @@ func TestDump(t *testing.T) {
 		got = append(got, entry{d.Uint32(), d.Uint32(), d.Uint32(), uint16(d.Uint32())})
 	}
 	want := []entry{
-		{rpc.ProgNFS, 3, protoTCP, 2049}, {rpc.ProgNFS, 4, protoTCP, 2049}, {rpc.ProgMount, 3, protoTCP, 20048}, {rpc.ProgNLM, 4, protoTCP, 2049},
+		{rpc.ProgNFS, 3, protoTCP, 2049}, {rpc.ProgNFS, 4, protoTCP, 2049}, {rpc.ProgNFSACL, 3, protoTCP, 2049}, {rpc.ProgMount, 3, protoTCP, 20048}, {rpc.ProgNLM, 4, protoTCP, 2049},
 		{rpc.ProgNSM, 1, protoTCP, 2049}, {rpc.ProgNSM, 1, protoUDP, 2049},
 		{rpc.ProgRquota, 1, protoTCP, 2049}, {rpc.ProgRquota, 1, protoUDP, 2049}, {rpc.ProgRquota, 2, protoTCP, 2049}, {rpc.ProgRquota, 2, protoUDP, 2049},
 		{rpc.ProgPortmap, 2, protoTCP, 111}, {rpc.ProgPortmap, 3, protoTCP, 111}, {rpc.ProgPortmap, 4, protoTCP, 111},

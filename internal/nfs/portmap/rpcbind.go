@@ -81,6 +81,8 @@ func (r *registrar) set(ctx context.Context, services map[netip.Addr][]Service) 
 			}
 		case !ok && reg.prog == rpc.ProgRquota: // the host has its own rpc.rquotad; mounts work regardless
 			delete(r.registered, reg)
+		case !ok && reg.prog == rpc.ProgNFSACL: // clients use the port of NFS without asking
+			delete(r.registered, reg)
 		case !ok:
 			errs = append(errs, fmt.Errorf("rpcbind already has program %d version %d for %s on another port: stop that service, or remove its stale registration with \"rpcinfo -d %d %d\"",
 				reg.prog, reg.vers, reg.netID, reg.prog, reg.vers))

@@ -32,6 +32,8 @@ func (q *requests) begin(req *gateway.Request) pendingRequest {
 		u.protocol = metrics.Mount3
 	case rpc.ProgRquota:
 		u.protocol = metrics.Rquota
+	case rpc.ProgNFSACL:
+		u.protocol = metrics.NFSACL
 	case rpc.ProgNLM:
 		u.protocol = metrics.NLM4
 	default:
@@ -138,6 +140,8 @@ func OperationName(p metrics.Protocol, number uint32) string {
 		return nfs4.OperationName(number)
 	case metrics.NFS3:
 		names = nfs3.ProcedureNames[:]
+	case metrics.NFSACL:
+		names = nfs3.ACLProcedureNames[:]
 	case metrics.Mount3:
 		names = mount.ProcedureNames[:]
 	case metrics.Rquota:

@@ -218,7 +218,7 @@ func newPrograms(cfg nfs4.Config, clients func(export string) []string) (*nfs4.P
 	cfg.Replies = v3
 	v4 := nfs4.New(cfg)
 	return v4, []volume.Program{
-		v4, v3, mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager()),
+		v4, v3, v3.ACL(), mount.New(clients), nlm.New(v3, v4.LockManager()), nlm.NewMonitor(v4.LockManager()),
 		rquota.Program{Version: rquota.Version}, rquota.Program{Version: rquota.ExtendedVersion},
 	}
 }

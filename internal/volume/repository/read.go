@@ -271,10 +271,7 @@ func (w *walker) emit(ctx context.Context, c volume.Change, extent *record) (err
 			return err
 		}
 	}
-	size := len(c.Data) + len(c.Attr.Target)
-	for _, x := range c.Attr.Xattrs {
-		size += len(x.Name) + len(x.Value)
-	}
+	size := len(c.Data) + c.Attr.Bytes()
 	if len(w.batch) == volume.MaxBatchChanges || w.batchBytes+size > volume.MaxBatchData {
 		if err := w.flush(); err != nil {
 			return err

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -127,9 +128,16 @@ func (r *record) encode(e *xdr.Encoder) {
 	}
 }
 
+// withACLs is added to the type of a file whose attributes end with ACLs.
+const withACLs = 1 << 8
+
 // encodeAttr does not share its code with volume.Batch, whose format may change.
 func encodeAttr(e *xdr.Encoder, a *volume.FileAttr) {
-	for _, v := range [...]uint32{uint32(a.Type), a.Mode, a.UID, a.GID} {
+	typ := uint32(a.Type)
+	if a.ACL != "" || a.DefaultACL != "" {
+		typ |= withACLs
+	}
+	for _, v := range [...]uint32{typ, a.Mode, a.UID, a.GID} {
 		e.Uint32(v)
 	}
 	for _, v := range [...]uint64{a.Size, a.Rdev, uint64(a.Atime), uint64(a.Mtime), uint64(a.Ctime), uint64(a.Btime)} {
@@ -141,15 +149,23 @@ func encodeAttr(e *xdr.Encoder, a *volume.FileAttr) {
 		e.String(x.Name)
 		e.Opaque(x.Value)
 	}
+	if typ&withACLs != 0 {
+		e.String(string(a.ACL))
+		e.String(string(a.DefaultACL))
+	}
 }
 
 func decodeAttr(d *xdr.Decoder) *volume.FileAttr {
+	typ := d.Uint32()
 	a := &volume.FileAttr{
-		Type: volume.FileType(d.Uint32()), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
+		Type: volume.FileType(typ &^ withACLs), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
 		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(volume.MaxSymlinkBytes),
 	}
 	for n := d.Uint32(); n > 0 && d.Err() == nil; n-- {
 		a.Xattrs = append(a.Xattrs, volume.Xattr{Name: d.String(volume.MaxNameBytes), Value: d.Opaque(volume.MaxXattrBytes)})
+	}
+	if typ&withACLs != 0 {
+		a.ACL, a.DefaultACL = acl.ACL(d.String(acl.MaxBytes)), acl.ACL(d.String(acl.MaxBytes))
 	}
 	return a
 }

@@ -291,9 +291,8 @@ func (m *memtable) setInode(c *volume.Change) {
 		r.attr.Xattrs = slices.Clone(c.Attr.Xattrs)
 		for i, x := range c.Attr.Xattrs {
 			r.attr.Xattrs[i].Value = bytes.Clone(x.Value)
-			m.bytes += len(x.Name) + len(x.Value)
 		}
-		if m.bytes += len(c.Attr.Target); !c.Fresh {
+		if m.bytes += c.Attr.Bytes(); !c.Fresh {
 			r.cut = c.Attr.Size
 		}
 	}

@@ -18,6 +18,7 @@ const (
 	ProgRquota  = 100011
 	ProgNLM     = 100021
 	ProgNSM     = 100024
+	ProgNFSACL  = 100227
 )
 
 // Authentication flavors (RFC 5531 section 8.2).

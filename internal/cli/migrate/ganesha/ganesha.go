@@ -120,9 +120,7 @@ func (r *reader) checkValues(b *block) {
 				s.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
 			}
 		case "disable_acl":
-			if s.Omit("volumes have no ACLs"); !s.Bool(true) {
-				s.Ask("volumes have no ACLs; `getfacl -R -s -p DIRECTORY` lists the files that have one")
-			}
+			s.Omit("ACLs are always enforced, and are stored as POSIX ACLs")
 		case "security_label", "enable_rquota", "enable_udp":
 			if s.Omit("Holdfast does not have this feature"); s.Bool(false) {
 				s.Ask("Holdfast does not have this feature")

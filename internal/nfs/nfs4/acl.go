@@ -1,0 +1,84 @@
+package nfs4
+
+import (
+	"errors"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/acl"
+	"holdfast/internal/wire/xdr"
+)
+
+// aclSupport is ACL4_SUPPORT_ALLOW_ACL and ACL4_SUPPORT_DENY_ACL (RFC 8881 section 6.2.1.2).
+const aclSupport = 1 | 2
+
+// minACEBytes is the size of an nfsace4 whose who is empty.
+const minACEBytes = 16
+
+// The special identifiers (RFC 8881 section 6.2.1.5) that POSIX ACLs can express.
+var (
+	whoNames = map[acl.Tag]string{acl.Owner: "OWNER@", acl.OwningGroup: "GROUP@", acl.Other: "EVERYONE@"}
+	whoTags  = map[string]acl.Tag{"OWNER@": acl.Owner, "GROUP@": acl.OwningGroup, "EVERYONE@": acl.Other}
+)
+
+// encodeACL appends the acl attribute of n.
+func encodeACL(e *xdr.Encoder, n *volume.Inode) {
+	aces := acl.ToNFS4(n.AccessACL(), n.DefaultACL, n.Type == volume.TypeDir)
+	e.Uint32(uint32(len(aces)))
+	for _, ace := range aces {
+		e.Uint32(ace.Type)
+		e.Uint32(ace.Flags)
+		e.Uint32(ace.Access)
+		if ace.Who.Named() {
+			encodeID(e, ace.ID)
+		} else {
+			e.String(whoNames[ace.Who])
+		}
+	}
+}
+
+// readACEs reads an acl attribute. It calls fn for each ACE, and leaves its who to fn.
+func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, who []byte) status) status {
+	count := d.Count(maxAttrBytes, minACEBytes)
+	if count > acl.MaxACEs {
+		return volume.ErrFBig
+	}
+	for range count {
+		ace := acl.ACE{Type: d.Uint32(), Flags: d.Uint32(), Access: d.Uint32()}
+		who := d.Opaque(maxOwnerBytes)
+		if d.Err() != nil {
+			return errBadXDR
+		}
+		if ace.Who = whoTags[string(who)]; ace.Who == 0 {
+			if ace.Who = acl.User; ace.Flags&acl.IdentifierGroup != 0 {
+				ace.Who = acl.Group
+			}
+		}
+		if st := fn(ace, who); st != statusOK {
+			return st
+		}
+	}
+	return statusOK
+}
+
+// decodeACL reads the acl attribute of a file of the given type.
+func (s *setAttrs) decodeACL(d *xdr.Decoder, typ volume.FileType) status {
+	var aces []acl.ACE
+	st := readACEs(d, func(ace acl.ACE, who []byte) (st status) {
+		if ace.Who.Named() {
+			ace.ID, st = parseID(who)
+		}
+		aces = append(aces, ace)
+		return st
+	})
+	if st != statusOK {
+		return st
+	}
+	var err error
+	switch s.acl, s.defaultACL, err = acl.FromNFS4(aces, typ == volume.TypeDir); {
+	case errors.Is(err, acl.ErrTooLong):
+		return volume.ErrFBig
+	case err != nil:
+		return errAttrNotSupp
+	}
+	return statusOK
+}
