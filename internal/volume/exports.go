@@ -299,6 +299,9 @@ func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
 				}
 			}
 			next, errno = tx.Mkdir(nil, dir, name, attr)
+			if errno == OK && dir.DefaultACL != "" && attr.Mode == &s.Mode { // the ACL may have narrowed it
+				next, errno = tx.SetAttr(nil, next, SetAttr{Mode: new(s.Mode | next.Mode&modeSetGID)}, true)
+			}
 		}
 		dir = next
 	}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
@@ -110,14 +111,15 @@ func (s *site) at(p string, op func(tx *Tx, n *Inode) Errno) (errno Errno) {
 
 // listed is what a client sees of a file.
 type listed struct {
-	Type         FileType
-	Mode, UID    uint32
-	Links        uint32 // 0 for a directory
-	Size         uint64
-	Sum          uint32
-	Xattr        string
-	Mtime, Ctime int64
-	Used         uint64
+	Type            FileType
+	Mode, UID       uint32
+	Links           uint32 // 0 for a directory
+	Size            uint64
+	Sum             uint32
+	Xattr           string
+	ACL, DefaultACL acl.ACL
+	Mtime, Ctime    int64
+	Used            uint64
 }
 
 // list returns the files at and below a path by their relative paths.
@@ -126,7 +128,7 @@ func (h *harness) list(top string) map[string]listed {
 	all := map[string]listed{}
 	var walk func(tx *Tx, p string, n *Inode)
 	walk = func(tx *Tx, p string, n *Inode) {
-		l := listed{Type: n.Type, Mode: n.Mode, UID: n.UID, Size: n.Size, Mtime: n.Mtime, Ctime: n.Ctime, Used: n.Used, Links: n.Nlink}
+		l := listed{Type: n.Type, Mode: n.Mode, UID: n.UID, Size: n.Size, Mtime: n.Mtime, Ctime: n.Ctime, Used: n.Used, Links: n.Nlink, ACL: n.ACL, DefaultACL: n.DefaultACL}
 		value, _ := tx.Xattr(nil, n, "x")
 		switch l.Xattr = string(value); n.Type {
 		case TypeFile:
@@ -200,6 +202,8 @@ type modelFile struct {
 	mode, uid uint32
 	data      []byte
 	xattr     string
+	// The classes of acl are those of mode.
+	acl, defaultACL acl.ACL
 }
 
 // modelTree holds the files of a dataset by their relative paths.
@@ -224,7 +228,7 @@ func (t modelTree) list() map[string]listed {
 	}
 	all := map[string]listed{}
 	for p, f := range t {
-		l := listed{Type: f.typ, Mode: f.mode, UID: f.uid, Xattr: f.xattr}
+		l := listed{Type: f.typ, Mode: f.mode, UID: f.uid, Xattr: f.xattr, ACL: f.acl.WithMode(f.mode), DefaultACL: f.defaultACL}
 		if f.typ != TypeDir {
 			l.Links, l.Size, l.Sum = links[f], uint64(len(f.data)), crc32.ChecksumIEEE(f.data)
 		}
@@ -429,6 +433,10 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 		if t[to] = f; f.typ == TypeSymlink {
 			attr.Target = m.name("target")
 			f.data = []byte(attr.Target)
+		} else if f.acl = t[dir].defaultACL; f.acl != "" {
+			if f.mode = f.acl.Mode(); f.typ == TypeDir {
+				f.defaultACL = f.acl
+			}
 		}
 		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno {
 			if f.typ == TypeDir {
@@ -457,6 +465,15 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno {
 			return tx.Rename(nil, must(m.t)(lookupPath(tx, ds.path+path.Dir(p))), path.Base(p), n, name)
 		})
+	case k < 88 && k%2 == 0 && f.typ != TypeSymlink:
+		if f.acl = *aclWith(m.t, f.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)}); m.rnd.IntN(4) == 0 {
+			f.acl = ""
+		}
+		if f.typ == TypeDir {
+			f.defaultACL = f.acl.WithMode(m.rnd.Uint32())
+		}
+		attr := SetAttr{ACL: new(f.acl), DefaultACL: new(f.defaultACL)}
+		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, attr, false)) })
 	case k < 88 && f.typ != TypeSymlink:
 		f.xattr = m.name("value")
 		value := []byte(f.xattr)

@@ -91,6 +91,11 @@ func newFixture(t *testing.T) *fixture {
 	if err := unix.Setxattr(at("hello"), "user.color", []byte("red"), 0); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
 		t.Fatal(err)
 	}
+	for _, a := range [][2]string{{"fifo", aclName}, {"team/ünï\xff \n", aclName}, {"team/deep", aclName}, {"team/deep", defaultACLName}, {"", defaultACLName}} {
+		if err := unix.Setxattr(at(a[0]), a[1], hostACL(), 0); err != nil && !errors.Is(err, unix.EOPNOTSUPP) {
+			t.Fatal(err)
+		}
+	}
 	old := time.Date(2001, 2, 3, 4, 5, 6, 7, time.UTC)
 	for _, name := range []string{"hello", "team/large", "team/deep", "team", ""} {
 		must(t, os.Chtimes(at(name), old, old))
@@ -118,6 +123,7 @@ func listing(t *testing.T, dir string) (lines []string) {
 		}
 		below, _ := filepath.Rel(dir, path)
 		line := fmt.Sprintf("%q: mode %o, %d links, %d:%d, %d bytes, device %x, changed %d, %v", below, f.mode, f.links, f.uid, f.gid, f.size, f.rdev, f.mtime, a.user)
+		line += fmt.Sprintf(", ACL %v, default ACL %v", a.acl, a.defaultACL)
 		if f.isRegular() {
 			text, err := os.ReadFile(path)
 			if err != nil {

@@ -66,7 +66,7 @@ func newServer(t testing.TB) *server {
 func (s *server) open() {
 	s.t.Helper()
 	s.p = New()
-	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p}})
+	v, err := volume.Open(volume.Config{ID: testVolume, Name: "test", Store: s.store, Programs: []volume.Program{s.p, s.p.ACL()}})
 	if err != nil {
 		s.t.Fatal(err)
 	}
@@ -118,7 +118,7 @@ func (s *server) send(record []byte) []byte {
 	s.t.Helper()
 	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Full: s.full, Call: rpctest.MustParse(record)}
 	req := entry.Request(0)
-	if s.p.Mutates(&req) {
+	if req.Call.Prog == rpc.ProgNFS && s.p.Mutates(&req) || req.Call.Prog == rpc.ProgNFSACL && s.p.ACL().Mutates(&req) {
 		return s.apply(&entry)
 	}
 	req.Time = s.now

@@ -155,7 +155,7 @@ func TestSetattrAndVerify(t *testing.T) {
 	c.want(errNotSame, putfh(fh), verify(owner("125")))
 	c.want(errSame, putfh(fh), nverify(owner("124")))
 	c.want(errInval, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << attrRdattrError}}))
-	c.want(errAttrNotSupp, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << 12}}))
+	c.want(errAttrNotSupp, putfh(fh), verify(nfsv4.Fattr4{Attrmask: []uint32{1 << 14}}))
 
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, sizeAttr(3)))
 	if got, _ := dataOf(c.ok(putfh(fh), read(nfsv4.Stateid4{}, 0, 10))[1]); got != "con" {
@@ -219,7 +219,7 @@ func TestEveryAttribute(t *testing.T) {
 		})
 	}
 	c.want(errInval, putfh(fh), getattr(attrTimeAccessSet))
-	if f := attrsOf(c.ok(putfh(fh), getattr(12, 90))[1]); len(f.AttrVals) != 0 || len(f.Attrmask) != 0 {
+	if f := attrsOf(c.ok(putfh(fh), getattr(14, 90))[1]); len(f.AttrVals) != 0 || len(f.Attrmask) != 0 {
 		t.Errorf("unsupported attributes: %+v", f)
 	}
 }

@@ -40,7 +40,7 @@ func TestOpenCreateModes(t *testing.T) {
 		{"slash", "a/b", unchecked(mode), errBadChar},
 		{"long name", string(make([]byte, 256)), unchecked(mode), volume.ErrNameTooLong},
 		{"read-only attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << attrChange}, AttrVals: make([]byte, 8)}), errInval},
-		{"unknown attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << 12}, AttrVals: make([]byte, 4)}), errAttrNotSupp},
+		{"unknown attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: []uint32{1 << 14}, AttrVals: make([]byte, 4)}), errAttrNotSupp},
 		{"truncated attribute", "new5", unchecked(nfsv4.Fattr4{Attrmask: mode.Attrmask}), errBadXDR},
 	} {
 		t.Run(tc.name, func(t *testing.T) {

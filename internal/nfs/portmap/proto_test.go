@@ -138,7 +138,7 @@ func TestDump(t *testing.T) {
 		}
 		n++
 	}
-	if n != 14 || d.Err() != nil || d.Remaining() != 0 {
+	if n != 15 || d.Err() != nil || d.Remaining() != 0 {
 		t.Errorf("%d entries, %v", n, d.Err())
 	}
 }

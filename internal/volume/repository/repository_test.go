@@ -21,6 +21,7 @@ import (
 
 	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -192,7 +193,9 @@ func (h *history) churn(steps int) {
 		attr := volume.FileAttr{Type: volume.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []volume.Xattr{{Name: "x", Value: h.bytes(3)}}}
 		link := volume.Change{Kind: volume.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
 		if id <= 4 {
-			attr.Type, attr.Size = volume.TypeDir, 0
+			attr.Type, attr.Size, attr.DefaultACL = volume.TypeDir, 0, acl.FromMode(uint32(attr.Mtime))
+		} else if id%2 == 0 {
+			attr.ACL = acl.FromMode(uint32(attr.Mtime))
 		}
 		f := h.model[id]
 		switch choice := h.rand.IntN(20); {

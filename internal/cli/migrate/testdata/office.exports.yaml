@@ -5,13 +5,11 @@
 # 2. Run `holdfast diff -f FILE`, then `holdfast apply -f FILE`. If the cluster already has volumes
 #    or groups, add these entries to the output of `holdfast export-config`, and use that file
 #    instead.
-# 3. On the old server, list the files that have ACLs with `getfacl -R -s -p PATH`, and replace the
-#    ACLs with Unix groups and modes. A copy drops them silently, which can widen access.
-# 4. Give the old server root access with
+# 3. Give the old server root access with
 #    `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export
-#    there with NFSv4.2, and copy the files with `rsync -aHSXx --numeric-ids`. To keep the files in
+#    there with NFSv4.2, and copy the files with `rsync -aHAXSx --numeric-ids`. To keep the files in
 #    place instead, import with --own-server.
-# 5. Mount the new address on the clients.
+# 4. Mount the new address on the clients.
 
 volumes:
   - name: main # testdata/office.exports:5

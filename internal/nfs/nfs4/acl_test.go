@@ -1,0 +1,73 @@
+package nfs4
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
+)
+
+type testACE struct {
+	typ, flags, access uint32
+	who                string
+}
+
+func aclAttr(aces ...testACE) nfsv4.Fattr4 {
+	var e xdr.Encoder
+	e.Uint32(uint32(len(aces)))
+	for _, ace := range aces {
+		e.Uint32(ace.typ)
+		e.Uint32(ace.flags)
+		e.Uint32(ace.access)
+		e.String(ace.who)
+	}
+	return nfsv4.Fattr4{Attrmask: []uint32{1 << attrACL}, AttrVals: e.Bytes()}
+}
+
+func TestACL(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	s.numbers = func(name string, group bool) (uint32, bool) { return 7, name == "staff@example.org" && group }
+	asked := aclAttr(testACE{0, 0, 7, "OWNER@"}, testACE{0, 0x40, 1, "staff@example.org"})
+	shown := aclAttr(testACE{0, 0, 0x160187, "OWNER@"}, testACE{0, 0, 0x120080, "GROUP@"}, testACE{0, 0x40, 0x120081, "7"}, testACE{0, 0, 0x120080, "EVERYONE@"})
+	verify := &nfsv4.NfsArgop4_OP_VERIFY{Opverify: nfsv4.Verify4args{ObjAttributes: shown}}
+	fh := c.create("f", "")
+	c.want(errNotSame, putfh(fh), verify)
+	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, asked), verify)
+	c.ok(putfh(c.data()), open("o", "g", 3, 0, guarded(asked)), verify)
+	if mode := attrsOf(c.ok(putfh(fh), getattr(attrMode))[1]); !bytes.Equal(mode.AttrVals, modeAttr(0o640).AttrVals) {
+		t.Errorf("mode %x", mode.AttrVals)
+	}
+	entries := entriesOf(c.ok(putfh(c.data()), readdirOp(0, 0, 4096, attrACL))[1])
+	if len(entries) != 2 || !bytes.Equal(entries[0].Attrs.AttrVals, shown.AttrVals) {
+		t.Errorf("READDIR: %+v", entries)
+	}
+	for ace, want := range map[testACE]status{
+		{0, 0, 1, "staff@example.org"}: errBadOwner, {0, 0, 1, "NETWORK@"}: errBadOwner, {2, 0, 1, "OWNER@"}: errAttrNotSupp, {0, 3, 1, "OWNER@"}: errAttrNotSupp,
+	} {
+		c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, aclAttr(ace)))
+	}
+	c.ok(putfh(fh), verify)
+}
+
+func FuzzDecodeACL(f *testing.F) {
+	f.Add(aclAttr(testACE{1, 0x4b, 1, "staff@example.org"}, testACE{0, 3, 0x67, "EVERYONE@"}).AttrVals)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		attrs := fattr{mask: bitmapOf(attrACL), vals: bytes.Clone(b)}
+		mapOwnerNames(attrs, func(string, bool) (uint32, bool) { return 7, true })
+		var s setAttrs
+		if s.decode(attrs, 2, attrsSettable, volume.TypeDir) != statusOK {
+			return
+		}
+		var e xdr.Encoder
+		encodeACL(&e, &volume.Inode{Type: volume.TypeDir, ACL: s.acl, DefaultACL: s.defaultACL})
+		attrs.vals = e.Bytes()
+		before := s
+		if st := s.decode(attrs, 2, attrsSettable, volume.TypeDir); st != statusOK || s.acl != before.acl || s.defaultACL != before.defaultACL {
+			t.Errorf("%v and %v became %v and %v: %v", before.acl, before.defaultACL, s.acl, s.defaultACL, st)
+		}
+	})
+}
