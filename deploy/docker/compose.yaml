@@ -15,6 +15,6 @@ volumes:
     driver: local
     driver_opts:
       type: nfs
-      # Give the minor version: without it, Docker asks for 4.0, which Holdfast does not support.
+      # Give the minor version: without it, Docker asks for 4.0, which is slower.
       o: addr=10.0.0.50,nfsvers=4.2,hard
       device: ":/data"

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/rand"
 	"encoding/json"
+	"fmt"
 	"os"
 	"path"
 	"path/filepath"
@@ -123,19 +124,24 @@ func TestLibnfs(t *testing.T) {
 		}
 		return string(out)
 	}
-	url := func(name string) string { return "nfs://" + clusterAddr + "/data" + name + "?version=4" }
-	content := make([]byte, 5<<20+1)
-	rand.Read(content)
-	in, out := filepath.Join(t.TempDir(), "in"), filepath.Join(t.TempDir(), "out")
-	if err := os.WriteFile(in, content, 0o644); err != nil {
-		t.Fatal(err)
+	url := func(name, version string) string {
+		return "nfs://" + clusterAddr + "/data" + name + "?version=" + version
 	}
-	run("nfs-cp", in, url("/copy"))
-	if list := run("nfs-ls", url("")); !strings.Contains(list, "5242881 copy") {
-		t.Errorf("nfs-ls lists:\n%s", list)
-	}
-	run("nfs-cp", url("/copy"), out)
-	if got, err := os.ReadFile(out); err != nil || !bytes.Equal(got, content) {
-		t.Errorf("the copy differs: %d bytes, %v", len(got), err)
+	// libnfs 4.0 fails to encode an NFSv4 WRITE of more than 4 KiB, for any server.
+	for version, size := range map[string]int{"4": 3000, "3": 5<<20 + 1} {
+		content, name := make([]byte, size), "/by-"+version
+		rand.Read(content)
+		in, out := filepath.Join(t.TempDir(), "in"), filepath.Join(t.TempDir(), "out")
+		if err := os.WriteFile(in, content, 0o644); err != nil {
+			t.Fatal(err)
+		}
+		run("nfs-cp", in, url(name, version))
+		if list := run("nfs-ls", url("", "4")); !strings.Contains(list, fmt.Sprint(size, " ", name[1:])) {
+			t.Errorf("nfs-ls lists:\n%s", list)
+		}
+		run("nfs-cp", url(name, "4"), out)
+		if got, err := os.ReadFile(out); err != nil || !bytes.Equal(got, content) {
+			t.Errorf("the copy of %s differs: %d bytes, %v", name, len(got), err)
+		}
 	}
 }

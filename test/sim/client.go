@@ -19,6 +19,7 @@ type client struct {
 	w     *World
 	num   int
 	v3    bool
+	v40   bool // see v40.go
 	addr  netip.Addr
 	rng   stream
 	port  uint16
@@ -66,6 +67,7 @@ const (
 
 func newClient(w *World, num int, v3 bool) *client {
 	c := &client{w: w, num: num, v3: v3, addr: netip.AddrFrom4([4]byte{192, 0, 2, byte(num + 1)}), port: 700, xid: uint32(num+1) << 24, rng: w.stream("client", uint64(num))}
+	c.v40 = !v3 && w.speaks40(num)
 	c.delegations, c.writes = map[string]*delegation{}, map[string]ownWrites{}
 	c.returner = &process{c: c, num: slotCount, slot: slotCount}
 	c.timeout = c.rng.between(minTimeout, maxTimeout)
@@ -305,6 +307,10 @@ type compound struct {
 	client *client // nil if it sends no handles
 	opsAt  int
 	ops    uint32
+	// stateOp is its last operation that has a sequence number in NFSv4.0, or 0. stateIndex counts
+	// the operations up to that one, and stateAt is the offset of its arguments.
+	stateOp, stateIndex uint32
+	stateAt             int
 }
 
 func newCompound() *compound {
@@ -323,6 +329,10 @@ func (c *compound) op(n uint32) *compound {
 	c.Uint32(n)
 	c.ops++
 	c.PutUint32(c.opsAt, c.ops)
+	switch n {
+	case opOpen, opOpenConfirm, opClose, opLock, opLockU:
+		c.stateOp, c.stateIndex, c.stateAt = n, c.ops, c.Len()
+	}
 	return c
 }
 
@@ -497,8 +507,11 @@ func (ss *session) make() {
 	if ss.making {
 		return
 	}
-	ss.making = true
-	ss.exchange()
+	if ss.making = true; ss.c.v40 {
+		ss.setClientID()
+	} else {
+		ss.exchange()
+	}
 }
 
 func (ss *session) exchange() {
@@ -579,15 +592,20 @@ func (ss *session) complete(id string) {
 			ss.c.w.fail("client %d: RECLAIM_COMPLETE: status %d", ss.c.num, st)
 			return
 		}
-		ss.id, ss.making, ss.renewed = id, false, began
-		ss.generation++
-		ss.c.w.oracle.begins(ss.c)
-		waiting := ss.waiting
-		ss.waiting = nil
-		for _, fn := range waiting {
-			fn()
-		}
+		ss.established(id, began)
 	})
+}
+
+// established resumes the processes that wait for a session. began is when its lease started.
+func (ss *session) established(id string, began int64) {
+	ss.id, ss.making, ss.renewed = id, false, began
+	ss.generation++
+	ss.c.w.oracle.begins(ss.c)
+	waiting := ss.waiting
+	ss.waiting = nil
+	for _, fn := range waiting {
+		fn()
+	}
 }
 
 func (ss *session) retry(what string, st status, fn func()) {
@@ -625,9 +643,11 @@ type process struct {
 	generation int
 	opens      map[string]string // file handle -> stateid
 	locks      map[string]string // file handle -> lock stateid
-	id         int               // in histories
-	operations int               // number started
-	rng        stream            // for the current operation
+	owners     owners40
+	confirmed  string // the stateid of the last OPEN_CONFIRM
+	id         int    // in histories
+	operations int    // number started
+	rng        stream // for the current operation
 }
 
 // compound executes a COMPOUND exactly once. done receives the results after SEQUENCE, or results
@@ -658,7 +678,7 @@ func (p *process) renew() bool {
 	if p.slot == 0 {
 		p.seq = 1 // RECLAIM_COMPLETE
 	}
-	p.opens, p.locks = map[string]string{}, map[string]string{}
+	p.opens, p.locks, p.owners = map[string]string{}, map[string]string{}, owners40{}
 	return true
 }
 
@@ -674,6 +694,10 @@ type request struct {
 }
 
 func (p *process) inSession(cache bool, build func(c *compound), done func(r *results)) {
+	if p.c.v40 {
+		p.call40(build, done)
+		return
+	}
 	ss := p.c.session
 	p.renew()
 	c := newCompound().op(opSequence)

@@ -137,7 +137,7 @@ func (p *process) cut(f *file, then func()) {
 		op = cutOp{kind: cutWrite, block: p.rng.IntN(cutBlocks), value: o.values}
 	case k < 7:
 		op = cutOp{kind: cutSize, halves: p.rng.IntN(2*cutBlocks + 1)}
-	case k < 8 && !p.c.v3:
+	case k < 8 && !p.c.v3 && !p.c.v40:
 		block := p.rng.IntN(cutBlocks)
 		op = cutOp{kind: cutPunch, block: block, halves: p.rng.IntN(2*block + 2)}
 	default:

@@ -349,7 +349,7 @@ func (p *process) useSnapshot(then func()) {
 			then()
 		case st != stOK:
 			p.unexpected("LOOKUP in a snapshot", st)
-		case !p.c.v3 && p.slot != slotCount-1 && f.blockBytes%volume.CloneBlockBytes == 0:
+		case !p.c.v3 && !p.c.v40 && p.slot != slotCount-1 && f.blockBytes%volume.CloneBlockBytes == 0:
 			p.cloneBlock(fh, f, block, want, gone, then)
 		default:
 			p.readAnonymously(fh, uint64(off), len(want), func(b []byte, st status) {

@@ -69,6 +69,7 @@ func (p *process) readShared(f *file, then func()) {
 		c.Uint32(0) // no create
 		c.Uint32(0) // CLAIM_NULL
 		c.String(f.name)
+		c.op(opGetFH)
 	}, func(r *results) {
 		r.next(opPutFH)
 		id := r.openResult()

@@ -27,6 +27,7 @@
 //     call took effect once.
 //   - A lock is held by one client at a time, and a client that renews its lease does not lose it.
 //   - A client that renews its lease keeps its session and state.
+//   - An NFSv4.0 owner that repeats its last request gets the same reply, from any leader.
 //   - An open file stays readable when it is removed, and share reservations exclude other opens,
 //     whether or not the open was logged (see noteOpen.atRisk for the one exception). In the end no
 //     open is left over, and the removed files are freed.

@@ -9,6 +9,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/wal"
@@ -115,6 +116,10 @@ const (
 	StoreAheadOfLog
 	// HideLoss continues after a blackout without telling the volume.
 	HideLoss
+	// ForgetXIDs executes the retransmissions of NFSv4.0 requests that have no sequence number.
+	ForgetXIDs
+	// ForgetOwners does not store the sequence numbers of NFSv4.0 owners.
+	ForgetOwners
 	mutations
 )
 
@@ -123,7 +128,7 @@ func (m Mutation) String() string {
 		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
 		"forget-versions", "skip-reclaim", "miscount-usage",
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
-		"forget-power-loss", "store-ahead-of-log", "hide-loss"}
+		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -192,6 +197,8 @@ func (m Mutation) loses(op store.Op) bool {
 		return prefix == 'r' || prefix == 'u'
 	case ForgetVersions:
 		return prefix == 'v' && len(op.Key) > 17 && op.Key[17] == 1
+	case ForgetOwners:
+		return len(op.Key) > 2 && prefix == 'p' && op.Key[1] == 4 && op.Key[2] == locks.ProtocolKeys+5
 	case SkipReclaim:
 		return prefix == 'w'
 	case MiscountUsage:
@@ -266,7 +273,10 @@ func (m Mutation) faults() *Faults {
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor:
 		f.Interval, f.AtLeader = 150*time.Millisecond, 1
 		f.Weights[faultTransfer] = 1
-	case ForgetOpenReplies:
+	case ForgetOwners:
+		f.Interval, f.AtLeader, f.EagerCheckpoints = 250*time.Millisecond, 1, true
+		f.Weights[faultCrash] = 1
+	case ForgetOpenReplies, ForgetXIDs:
 		// Lose replies, and change the leader before the clients retry.
 		f.Interval, f.AtLeader = 50*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1

@@ -306,6 +306,9 @@ func (l *serverProcess) begin() (err error) {
 }
 
 func (w *World) nfs4Server(replies nfs4.ReplyCache) *nfs4.Program {
+	if w.cfg.Mutation == ForgetXIDs {
+		replies = noReplies{}
+	}
 	limits := state.DefaultLimits
 	limits.RecallBackoff = 50 * msec // a run lasts only seconds
 	return nfs4.New(nfs4.Config{Lease: w.cfg.Lease, Courtesy: w.courtesy(), Limits: limits, Replies: replies})

@@ -165,7 +165,7 @@ func (p *process) openNote(name string, then func()) {
 			then()
 		case st != stOK:
 			p.unexpected("OPEN "+name, st)
-		case o.id[:4] != "\x00\x00\x00\x01":
+		case o.id[:4] != "\x00\x00\x00\x01" && (o.id != p.confirmed || o.id[:4] != "\x00\x00\x00\x02"):
 			w.fail("client %d: the first OPEN of %s has taken effect twice", p.c.num, name)
 		default:
 			ns.opened(o)
@@ -177,7 +177,7 @@ func (p *process) openNote(name string, then func()) {
 // opened checks a new open against the share reservations of the others.
 func (ns *notes) opened(o *noteOpen) {
 	w := o.p.c.w
-	if o.logged = o.id[8]&0x80 == 0; !o.logged {
+	if o.logged = o.p.c.v40 || o.id[8]&0x80 == 0; !o.logged {
 		w.stats.Unlogged++
 	}
 	for _, other := range ns.open {
@@ -201,7 +201,7 @@ func (p *process) readNote(o *noteOpen, times int, then func()) {
 			return
 		}
 		id := o.id
-		if p.c.num%2 == 0 { // as Linux does
+		if p.c.num%2 == 0 && !p.c.v40 { // as Linux does
 			id = "\x00\x00\x00\x00" + id[4:]
 		}
 		p.read4(o.fh, id, 0, noteBytes, func(b []byte, st status) {

@@ -92,10 +92,15 @@ func readsFile(entry []byte) bool {
 		return false
 	}
 	d := xdr.NewDecoder(e.Call.Args)
-	d.Opaque(100)   // tag
-	d.Uint32()      // minor version
-	d.Uint32()      // operation count: SEQUENCE, PUTFH and the actual operation
-	d.Fixed(36 + 4) // SEQUENCE with its arguments, PUTFH
+	d.Opaque(100) // tag
+	d.Uint32()    // minor version
+	d.Uint32()    // operation count: perhaps SEQUENCE or RENEW, then PUTFH and the actual operation
+	switch d.Uint32() {
+	case opSequence:
+		d.Fixed(32 + 4) // its arguments, PUTFH
+	case opRenew:
+		d.Fixed(8 + 4)
+	}
 	d.Opaque(128)
 	return d.Uint32() == 25 && d.Err() == nil
 }

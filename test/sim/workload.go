@@ -258,13 +258,13 @@ func (p *process) act() {
 		p.useNote(p.think)
 	case reads && k < 6:
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)
-	case reads && k >= 17, !reads && k == 7 && p.c.v3:
+	case reads && k >= 17, !reads && k == 7 && (p.c.v3 || p.c.v40):
 		p.measure(p.think)
 	case !reads && k == 7:
 		p.resize(p.think)
 	case reads && k >= 12 && !p.c.v3, !reads && k == 6:
 		f := &t.shared[p.rng.IntN(len(t.shared))]
-		if p.c.v3 || p.rng.chance(0.1) {
+		if p.c.v3 || p.c.v40 && !reads || p.rng.chance(0.1) {
 			p.writeShared(f, p.think)
 		} else {
 			p.readShared(f, p.think)
@@ -291,7 +291,7 @@ func (p *process) act() {
 		p.pile(&t.heap, p.think)
 	case k < 19:
 		p.increment(&t.counters[p.rng.IntN(counters)], p.think)
-	case p.rng.chance(0.7):
+	case !p.c.v40 && p.rng.chance(0.7):
 		p.xattr(&t.files[p.rng.IntN(len(t.files))], p.think)
 	default:
 		p.close(&t.files[p.rng.IntN(len(t.files))], p.think)
@@ -567,7 +567,7 @@ func (p *process) create(dir, name string, done func(st status, fh string)) {
 		c.putFH(dir)
 		c.open(clientID, p.owner(), 3)
 		c.Uint32(1)
-		if p.c.num%2 == 0 {
+		if p.c.num%2 == 0 || p.c.v40 {
 			c.Uint32(1) // GUARDED4
 		} else {
 			c.Uint32(3) // EXCLUSIVE4_1

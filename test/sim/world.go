@@ -83,6 +83,7 @@ type Stats struct {
 	Expired       int // sessions that clients lost by being silent
 	Cached        int // reads served from a client's cache under a delegation
 	Unlogged      int // opens of notes that a leader granted without the log
+	Repeated      int // requests that NFSv4.0 clients sent again under a new XID
 	Unsaid        int // changes that clients made locally under write delegations
 	Forgotten     int // times that such changes were lost with the delegation
 	Heard         int // replies from clients that held write delegations

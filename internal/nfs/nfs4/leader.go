@@ -41,7 +41,9 @@ type Leader struct {
 	// probeQueue holds the clients to probe for liveness.
 	probeQueue chan locks.ClientID
 	// returns is signaled when delegations are returned or revoked.
-	returns     *wait.Changes
+	returns *wait.Changes
+	// leasesEnded is signaled when the expiry of a lease may have been completed.
+	leasesEnded *wait.Changes
 	openHistory openHistory
 	opens       *unloggedOpens
 	// holdUntil is the monotonic time before which no delegation is granted; see RecallAll.
@@ -122,6 +124,7 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 		probeQueue:       make(chan locks.ClientID, maxProbes),
 		probes:           make(map[locks.ClientID]*probeState),
 		returns:          wait.NewChanges(),
+		leasesEnded:      wait.NewChanges(),
 		lastOverdueCheck: nowNS,
 		sessions:         make(map[state.SessionID]*leaderSession),
 		pendingSessions:  make(map[locks.ClientID]pendingSession),
@@ -326,6 +329,7 @@ func (f *Leader) SeqFlags(sum *Summary) uint32 {
 // it again. Once a client's expiry has been returned, its requests get NFS4ERR_DELAY.
 func (f *Leader) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
+	defer f.leasesEnded.Signal()
 	var out [][]byte
 	f.v.View(func(tx *volume.Tx) {
 		for _, end := range f.leases.Expired(f.p.sessions, nowNS) {

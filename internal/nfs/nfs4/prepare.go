@@ -70,11 +70,17 @@ type stateUse struct {
 // opens. It sets req.Unlogged and req.Settled. p is the request's program if the request is about
 // to be proposed, and otherwise nil.
 //
-// If the request needs opens in the table that are not there yet, Prepare returns retry. The caller
-// must then call Settle, and Prepare again when retry is closed. Otherwise the caller must call
-// release, if that is not nil, when the request has been applied or dropped.
+// If the request needs opens in the table that are not there yet, or must wait for the expiry of an
+// NFSv4.0 lease to be applied, Prepare returns retry. The caller must then call Settle, and Prepare
+// again when retry is closed. Otherwise the caller must call release, if that is not nil, when the
+// request has been applied or dropped.
 func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, nowNS int64) (release func(), retry <-chan struct{}) {
 	req.Unlogged, req.Settled = false, nil
+	if sum.v40 != nil && p != nil {
+		if retry = f.prepare40(sum.v40, nowNS); retry != nil {
+			return nil, retry
+		}
+	}
 	var keys []fenceKey
 	denies := false
 	if p != nil {

@@ -182,6 +182,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		p.sessions.Lapse(kv, id, tx.Now())
 		if f := p.leader.Load(); f != nil {
 			f.leases.MarkLapsed(id, 0)
+			f.leasesEnded.Signal()
 		}
 	case commandBudget:
 		if budget := d.Uint64(); d.Err() == nil {

@@ -149,10 +149,29 @@ func (f *Leader) admit40(req *volume.Request, v *summary40, logged bool, nowNS i
 			return errDelay
 		}
 	}
-	for _, id := range f.clients40(v) {
-		if st := f.leases.Renew(id, nowNS, logged); st != statusOK {
-			return st
-		}
+	if !logged && !f.renew40(v, nowNS, false) {
+		return errDelay
 	}
 	return statusOK
+}
+
+// renew40 renews the leases of a compound's clients. It returns false if the expiry of one is on
+// its way through the log.
+func (f *Leader) renew40(v *summary40, nowNS int64, logged bool) bool {
+	for _, id := range f.clients40(v) {
+		if f.leases.Renew(id, nowNS, logged) != statusOK {
+			return false
+		}
+	}
+	return true
+}
+
+// prepare40 renews the leases for a compound that is about to be proposed, or returns the channel
+// on which it must wait. NFS4ERR_DELAY would make the client send the request under a new XID,
+// although an earlier transmission may have been executed.
+func (f *Leader) prepare40(v *summary40, nowNS int64) (retry <-chan struct{}) {
+	if retry = f.leasesEnded.Next(); f.renew40(v, nowNS, true) {
+		return nil
+	}
+	return retry
 }

@@ -112,8 +112,8 @@ func (r *reader) checkValues(b *block) {
 		}
 		switch s.name {
 		case "protocols":
-			if s.Omit("Holdfast serves NFS 3, 4.1 and 4.2"); !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
-				s.Ask("Holdfast serves only NFS 3, 4.1 and 4.2")
+			if s.Omit("Holdfast serves NFS 3, 4.0, 4.1 and 4.2"); !only("3", "4", "v3", "v4", "nfs3", "nfs4", "nfsv3", "nfsv4") {
+				s.Ask("Holdfast serves only NFS 3, 4.0, 4.1 and 4.2")
 			}
 		case "transports":
 			if s.Omit("Holdfast serves TCP"); !only("tcp") {

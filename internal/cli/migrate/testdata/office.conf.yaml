@@ -28,7 +28,7 @@ volumes:
           - {match: 10.40.1.0/24, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/included/one.conf:6
 
 # Omitted because they have no effect in Holdfast:
-#   Protocols=3,4: Holdfast serves NFS 3, 4.1 and 4.2
+#   Protocols=3,4: Holdfast serves NFS 3, 4.0, 4.1 and 4.2
 #   Grace_Period=90: a volume keeps the state of its clients itself, so they have nothing to reclaim
 #   Lease_Lifetime=60: clients learn the lease time from the server
 #   Transports=TCP: Holdfast serves TCP

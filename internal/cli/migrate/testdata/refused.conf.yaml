@@ -69,4 +69,4 @@ volumes:
 
 # Omitted because they have no effect in Holdfast:
 #   Export_Id=1, Export_Id=2, Export_Id=3, Export_Id=4, Export_Id=6, Export_Id=7: Holdfast assigns its own export IDs
-#   Protocols=3: Holdfast serves NFS 3, 4.1 and 4.2
+#   Protocols=3: Holdfast serves NFS 3, 4.0, 4.1 and 4.2
