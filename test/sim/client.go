@@ -644,7 +644,6 @@ type process struct {
 	opens      map[string]string // file handle -> stateid
 	locks      map[string]string // file handle -> lock stateid
 	owners     owners40
-	confirmed  string // the stateid of the last OPEN_CONFIRM
 	id         int    // in histories
 	operations int    // number started
 	rng        stream // for the current operation

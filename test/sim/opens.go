@@ -165,7 +165,7 @@ func (p *process) openNote(name string, then func()) {
 			then()
 		case st != stOK:
 			p.unexpected("OPEN "+name, st)
-		case o.id[:4] != "\x00\x00\x00\x01" && (o.id != p.confirmed || o.id[:4] != "\x00\x00\x00\x02"):
+		case o.id[:4] != "\x00\x00\x00\x01" && (o.id != p.owners.confirmed || o.id[:4] != "\x00\x00\x00\x02"):
 			w.fail("client %d: the first OPEN of %s has taken effect twice", p.c.num, name)
 		default:
 			ns.opened(o)

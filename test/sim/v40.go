@@ -75,7 +75,10 @@ func (ss *session) setClientID() {
 }
 
 // owners40 holds the sequence numbers of a process's open-owner and lock-owner.
-type owners40 struct{ open, lock uint32 }
+type owners40 struct {
+	open, lock uint32
+	confirmed  string // the stateid that OPEN_CONFIRM returned
+}
 
 // request40 is a COMPOUND of minor version 0.
 type request40 struct {
@@ -103,11 +106,11 @@ func (p *process) call40(build func(c *compound), done func(r *results)) {
 			done(r)
 			return
 		}
-		next := func() { p.confirm40(q, r, done) }
-		if p.rng.chance(0.1) && r.all != stDelay {
-			p.repeat40(q, reply, next)
+		// An owner is recorded from its first successful OPEN on.
+		if recorded := r.all == stOK || p.owners.confirmed != ""; recorded && p.rng.chance(0.1) {
+			p.repeat40(q, reply, func() { p.confirm40(q, r, done) }, done)
 		} else {
-			next()
+			p.confirm40(q, r, done)
 		}
 	})
 }
@@ -174,19 +177,20 @@ func (p *process) exchange40(q *request40, done func(reply []byte, r *results)) 
 
 // repeat40 sends an owner's last request again under a new XID, perhaps to another leader. The
 // owner's record must supply the same reply.
-func (p *process) repeat40(q *request40, first []byte, then func()) {
+func (p *process) repeat40(q *request40, first []byte, then func(), lost func(r *results)) {
 	w := p.c.w
 	again := *q
 	again.advance = nil
 	w.after(p.rng.Int64N(200*msec), func() {
 		p.exchange40(&again, func(second []byte, r *results) {
-			// An owner is recorded from its first successful OPEN on, and a CLOSE may free its file.
-			exempt := q.stateOp == opOpen && parseResults(first).all != stOK || r.all == stStale || r.last == stLost
-			if w.stats.Repeated++; !exempt && !bytes.Equal(first, second) {
+			switch w.stats.Repeated++; {
+			case r.last == stLost:
+				lost(r)
+			case bytes.Equal(first, second), r.all == stStale: // a CLOSE may free its file
+				then()
+			default:
 				w.fail("client %d: operation %d gets another reply when it is repeated: status %d", p.c.num, q.stateOp, r.all)
-				return
 			}
-			then()
 		})
 	})
 }
@@ -213,8 +217,8 @@ func (p *process) confirm40(q *request40, r *results, done func(r *results)) {
 	}, func(confirmed *results) {
 		switch st := confirmed.skip(opPutFH, opOpenConfirm); st {
 		case stOK:
-			p.confirmed = string(confirmed.Fixed(stateIDBytes))
-			r.Decoder = xdr.NewDecoder(bytes.Replace(r.Rest(), []byte(id), []byte(p.confirmed), 1))
+			p.owners.confirmed = string(confirmed.Fixed(stateIDBytes))
+			r.Decoder = xdr.NewDecoder(bytes.Replace(r.Rest(), []byte(id), []byte(p.owners.confirmed), 1))
 			done(r)
 		case stLost:
 			done(confirmed)

@@ -1,0 +1,13 @@
+package sim
+
+import "testing"
+
+// TestV40ClientsWork checks that ordinary runs have NFSv4.0 clients that reach their own check.
+func TestV40ClientsWork(t *testing.T) {
+	for seed := range uint64(20) {
+		if run(t, Config{Seed: seed}).Stats().Repeated > 0 {
+			return
+		}
+	}
+	t.Error("no NFSv4.0 client has repeated a request")
+}
