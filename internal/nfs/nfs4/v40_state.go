@@ -9,8 +9,8 @@ import (
 )
 
 const (
-	// openFlagsAt is the offset of rflags in OPEN4resok. openPOSIXLocks and openNeedsConfirm are the
-	// flags that NFSv4.0 has.
+	// openFlagsAt is the offset of rflags in OPEN4resok. openPOSIXLocks and openNeedsConfirm are
+	// the flags that NFSv4.0 has.
 	openFlagsAt      = 16 + 20
 	openNeedsConfirm = 0x02
 	openPOSIXLocks   = 0x04

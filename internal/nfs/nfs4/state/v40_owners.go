@@ -14,8 +14,8 @@ import (
 const (
 	// ownerBytes is what an owner is charged in the budget, besides its name and its last result.
 	ownerBytes = 384
-	// maxIdleOwners limits a client's open-owners that have no opens. One that was dropped costs its
-	// client an OPEN_CONFIRM when it is used again.
+	// maxIdleOwners limits a client's open-owners that have no opens. One that was dropped costs
+	// its client an OPEN_CONFIRM when it is used again.
 	maxIdleOwners = 64
 )
 
@@ -30,8 +30,8 @@ type Owner struct {
 	First volume.Ino
 	// Opens is the number of an open-owner's stateids.
 	Opens int
-	// Seqid is the sequence number of the last request, Fingerprint its digest and Index its position
-	// in the log.
+	// Seqid is the sequence number of the last request, Fingerprint its digest and Index its
+	// position in the log.
 	Seqid, Fingerprint uint32
 	Index              uint64
 	// Status and Result are the answer to it.
