@@ -37,7 +37,7 @@ run the command without --dry-run. It repeats the checks, starts the failover gr
 directory that the file names with ` + "`adopt`" + ` into its volume. Nothing is copied. If the command is
 interrupted, run it again.
 
-` + "`holdfast volume release`" + ` is the way back.
+The way back is ` + "`holdfast volume release`" + `.
 
 Exit code: 0 if everything is running, 2 if the file is invalid, 3 if the checks found something in the
 way, 1 otherwise. With --dry-run: 0 if the report lists only steps to do, and 3 if it has a problem, a

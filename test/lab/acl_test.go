@@ -35,6 +35,7 @@ func aclServers(t *testing.T, count int) (l *Lab, c *Cluster, knfsd *Machine, ot
 		mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes
 		touch /var/lib/nfs/etab /var/lib/nfs/rmtab; rpcbind
 		for dir in fsid=0:/mnt fsid=1:/mnt/acl; do exportfs -i -o rw,async,insecure,no_root_squash,no_subtree_check,${dir%:*} "*:${dir#*:}"; done
+		[ ! -e /etc/nfs.conf ] || mount --bind /dev/null /etc/nfs.conf # its manage-gids ignores the groups in a call
 		rpc.mountd -p 20048; rpc.nfsd --grace-time 10 -V 4.0 8
 		until grep -q Y /proc/fs/nfsd/v4_end_grace; do sleep .2; done`)
 	return l, c, machines[0], machines[1:]
@@ -43,7 +44,7 @@ func aclServers(t *testing.T, count int) (l *Lab, c *Cluster, knfsd *Machine, ot
 // TestACLs uses ACLs with the tools of a Linux client, before and after a failover.
 func TestACLs(t *testing.T) {
 	long(t)
-	needPrograms(t, "mount.nfs", "setfacl", "nfs4_setfacl", "setpriv", "rsync")
+	needPrograms(t, "mount.nfs", "setfacl", "setfattr", "nfs4_setfacl", "setpriv", "rsync")
 	_, c, knfsd, clients := aclServers(t, 1)
 	run := func(script, want string) {
 		t.Helper()
@@ -56,7 +57,7 @@ func TestACLs(t *testing.T) {
 	}
 	run(fmt.Sprintf(`mount -t tmpfs none /mnt; cd /mnt; mkdir 3 4.1 4.2 old3 old4.2
 		for v in 3 4.1 4.2; do mount -t nfs -o nolock,actimeo=0,vers=$v %s:/acl $v; done
-		mount -t nfs -o nolock,vers=3 %[2]s:/mnt/acl old3; mount -t nfs -o vers=4.2 %[2]s:/acl old4.2`, clusterAddr, knfsd.Addr), "")
+		mount -t nfs -o nolock,actimeo=0,vers=3 %[2]s:/mnt/acl old3; mount -t nfs -o vers=4.2 %[2]s:/acl old4.2`, clusterAddr, knfsd.Addr), "")
 	run(`umask 077; touch 3/posix 4.2/nfs4; mkdir 3/team
 		setfacl -m u:4001:r 3/posix; nfs4_setfacl -a A::4001:RW 4.2/nfs4; setfacl -m g:4002:rwx,d:g:4002:rwx 3/team`, "")
 	for round := range 2 {
@@ -84,12 +85,15 @@ func TestACLs(t *testing.T) {
 
 	sh(t, knfsd.Guest(), `cd /mnt/acl; mkdir -p tree/dir/plain; cd tree; echo 1 >secret; echo 2 >dir/plain/f; mkfifo fifo; ln secret link; ln -s secret symlink
 		chmod 600 secret; setfacl -m u:4001:rw secret fifo; setfacl -m u:4003:-,g:4002:rx,d:g:4002:rwx dir; touch dir/inherited masked
-		setfacl -m u:4001:rwx,m::r masked`)
+		setfacl -m u:4001:rwx,m::r masked; setfattr -n user.k -v v secret`)
 	const list = `list() { (cd $1; find . ! -type l | sort | xargs getfacl -n); }; `
 	run(list+`cp -a old3/tree 3/cp; rsync -aHAX old3/tree/ 3/rsync; list old3/tree >want; for d in cp rsync; do list 3/$d | diff want -; done; grep -c 400 want`, "8")
-	// NFSv4 has no mask, so a copy has only the permissions that were in effect.
-	run(list+`cp -a old4.2/tree old4.2/cp; cp -a old4.2/tree 4.2/cp4; list old3/cp >want; list 3/cp4 | diff want -; grep -c 400 want`, "8")
-	run(list+`rsync -aHAX old4.2/tree/ old4.2/rsync; rsync -aHAX old4.2/tree/ 4.2/rsync4; list old3/rsync >want; list 3/rsync4 | diff want -; grep -c 400 want`, "8")
+	run(list+`rsync -aHX old4.2/tree/ 4.2/rsync; list 3/rsync | diff want -; getfattr --only-values -n user.k 4.2/rsync/secret`, "v")
+	// Whether the tools copy NFSv4 ACLs depends on their version and options, but not on the server.
+	for _, copier := range []string{"cp -aT", "rsync -aHAX", "rsync -aHX --filter='+x *'"} {
+		run(list+fmt.Sprintf(`for to in old4.2 4.2; do rm -rf $to/copy; %s old4.2/tree/ $to/copy; done; list old3/copy >want; list 3/copy | diff want -`, copier), "")
+	}
+	run("grep -c 400 want", "8")
 }
 
 // TestACLsMatchKnfsd gives random files the same random ACLs and modes on both servers, and

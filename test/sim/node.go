@@ -321,7 +321,7 @@ func (w *World) programs() (*nfs4.Program, []volume.Program) {
 	if w.cfg.Mutation == LocksApart {
 		locks = w.nfs4Server(p3)
 	}
-	all := []volume.Program{p4, p3, mount.New(nil), nlm.New(p3, locks.LockManager())}
+	all := []volume.Program{p4, p3, p3.ACL(), mount.New(nil), nlm.New(p3, locks.LockManager())}
 	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations || m == SkipInquiries {
 		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}

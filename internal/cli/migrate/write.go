@@ -68,8 +68,8 @@ func printable(s string) string {
 	}, s)
 }
 
-// copyCommand copies files with everything that a volume preserves.
-const copyCommand = "`rsync -aHAXSx --numeric-ids`"
+// copyCommand copies files with everything that a volume preserves. rsync needs NFSv3 for ACLs.
+const copyCommand = "`rsync -aHASx --numeric-ids` over NFSv3, then `rsync -aHXx --numeric-ids` over NFSv4.2 for extended attributes"
 
 // head writes the file's header and instructions.
 func (w *writer) head(s *Setup, asks int) {
@@ -134,7 +134,7 @@ func (s *Setup) steps() []string {
 		inPlace = "" // a remark explains why that is not possible
 	}
 	return append(steps,
-		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there with NFSv4.2, and copy the files with %s.%s", s.volumes[0].spec.Name, copyCommand, inPlace),
+		fmt.Sprintf("Give the old server root access with `holdfast export set %s PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export there, and copy the files with %s.%s", s.volumes[0].spec.Name, copyCommand, inPlace),
 		"Mount the new address on the clients.")
 }
 

@@ -149,6 +149,7 @@ type history struct {
 	ends    map[string]int
 	states  map[string]map[string]string
 	sent    int // changes that were passed to a session
+	noACLs  bool
 }
 
 func newHistory(seed uint64) *history {
@@ -193,9 +194,10 @@ func (h *history) churn(steps int) {
 		attr := volume.FileAttr{Type: volume.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []volume.Xattr{{Name: "x", Value: h.bytes(3)}}}
 		link := volume.Change{Kind: volume.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
 		if id <= 4 {
-			attr.Type, attr.Size, attr.DefaultACL = volume.TypeDir, 0, acl.FromMode(uint32(attr.Mtime))
-		} else if id%2 == 0 {
-			attr.ACL = acl.FromMode(uint32(attr.Mtime))
+			attr.Type, attr.Size = volume.TypeDir, 0
+		}
+		if id%2 == 0 && !h.noACLs {
+			attr.ACL, attr.DefaultACL = acl.FromMode(uint32(attr.Mtime)), acl.FromMode(uint32(id))
 		}
 		f := h.model[id]
 		switch choice := h.rand.IntN(20); {
@@ -613,6 +615,7 @@ var update = flag.Bool("update", false, "rewrite testdata/format1")
 // TestFormat1 reads a repository that an earlier build wrote.
 func TestFormat1(t *testing.T) {
 	h, dir := newHistory(6), bucket.Dir("testdata/format1")
+	h.noACLs = true // the stored backups are older than ACLs
 	if *update {
 		check(t, errors.Join(os.RemoveAll(string(dir)), os.MkdirAll(string(dir), 0o755)))
 	}

@@ -7,8 +7,9 @@
 #    instead.
 # 3. Give the old server root access with
 #    `holdfast export set main PATH --add-client 'OLDSERVER:rw,no_root_squash'`. Mount each export
-#    there with NFSv4.2, and copy the files with `rsync -aHAXSx --numeric-ids`. To keep the files in
-#    place instead, import with --own-server.
+#    there, and copy the files with `rsync -aHASx --numeric-ids` over NFSv3, then
+#    `rsync -aHXx --numeric-ids` over NFSv4.2 for extended attributes. To keep the files in place
+#    instead, import with --own-server.
 # 4. Mount the new address on the clients.
 
 volumes:

@@ -27,7 +27,7 @@ volumes:
       - path: /srv/home # exports:1
         clients:
           - {match: 10.0.0.0/24, options: [rw, root_squash]} # exports:1
-      # ! exports:2: this export is on /srv/work, but a group keeps its volumes on one file system, /srv/home. After the switch, add the export and copy its files (`rsync -aHAXSx --numeric-ids`), or move them to that file system first and import again
+      # ! exports:2: this export is on /srv/work, but a group keeps its volumes on one file system, /srv/home. After the switch, add the export and copy its files (`rsync -aHASx --numeric-ids` over NFSv3, then `rsync -aHXx --numeric-ids` over NFSv4.2 for extended attributes), or move them to that file system first and import again
       # - path: /srv/work # exports:2
       #   clients:
       #     - {match: 10.0.0.0/24, options: [rw, root_squash]} # exports:2
