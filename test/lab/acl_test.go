@@ -89,7 +89,7 @@ func TestACLs(t *testing.T) {
 	const list = `list() { (cd $1; find . ! -type l | sort | xargs getfacl -n); }; `
 	run(list+`cp -a old3/tree 3/cp; rsync -aHAX old3/tree/ 3/rsync; list old3/tree >want; for d in cp rsync; do list 3/$d | diff want -; done; grep -c 400 want`, "8")
 	run(list+`rsync -aHX old4.2/tree/ 4.2/rsync; list 3/rsync | diff want -; getfattr --only-values -n user.k 4.2/rsync/secret`, "v")
-	// Whether the tools copy NFSv4 ACLs depends on their version and options, but not on the server.
+	// Whether the tools copy NFSv4 ACLs must not depend on the server.
 	for _, copier := range []string{"cp -aT", "rsync -aHAX", "rsync -aHX --filter='+x *'"} {
 		run(list+fmt.Sprintf(`for to in old4.2 4.2; do rm -rf $to/copy; %s old4.2/tree/ $to/copy; done; list old3/copy >want; list 3/copy | diff want -`, copier), "")
 	}
@@ -244,14 +244,14 @@ func (c *aclClient) nfs4ACL(dir bool) (aces []any) {
 	pick := func(from ...int) int { return from[c.rnd.IntN(len(from))] }
 	aces = append(aces, []any{0, flags[len(flags)/2] | 0x40, 1, "4999"}) // so that the mask is not empty
 	for range c.rnd.IntN(9) {
-		who, flag := []string{"OWNER@", "GROUP@", "EVERYONE@", fmt.Sprint(c.id()), fmt.Sprint(c.id())}[c.rnd.IntN(5)], pick(flags...)
-		if who[0] == '4' {
+		name, flag := []string{"OWNER@", "GROUP@", "EVERYONE@", fmt.Sprint(c.id()), fmt.Sprint(c.id())}[c.rnd.IntN(5)], pick(flags...)
+		if name[0] == '4' {
 			flag |= pick(0, 0x40)
 		}
-		aces = append(aces, []any{pick(0, 0, 1), flag, pick(0, 1) | pick(0, 0, 2, 6, 0x46, 0x46) | pick(0, 0x20) | pick(0, 0x160180), who})
+		aces = append(aces, []any{pick(0, 0, 1), flag, pick(0, 1) | pick(0, 0, 2, 6, 0x46, 0x46) | pick(0, 0x20) | pick(0, 0x160180), name})
 	}
-	for _, who := range []string{"OWNER@", "GROUP@", "EVERYONE@"} {
-		aces = append(aces, []any{0, flags[len(flags)/2], 0x80, who})
+	for _, name := range []string{"OWNER@", "GROUP@", "EVERYONE@"} {
+		aces = append(aces, []any{0, flags[len(flags)/2], 0x80, name})
 	}
 	return aces
 }

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// A file whose ACL is lost must not become accessible to anyone whom it may have shut out.
+// A file whose ACL is lost must not become accessible to anyone that it may have shut out.
 func TestLostACL(t *testing.T) {
 	for _, name := range []string{"system.nfs4_acl", aclName} {
 		if mode, list := (&file{mode: 0o2775}).permissions(&attributes{other: []string{name}}); mode != 0o2700 || list != "" {

@@ -11,13 +11,13 @@ import (
 // aclSupport is ACL4_SUPPORT_ALLOW_ACL and ACL4_SUPPORT_DENY_ACL (RFC 8881 section 6.2.1.2).
 const aclSupport = 1 | 2
 
-// minACEBytes is the size of an nfsace4 whose who is empty.
+// minACEBytes is the size of an nfsace4 whose name is empty.
 const minACEBytes = 16
 
 // The special identifiers (RFC 8881 section 6.2.1.5) that POSIX ACLs can express.
 var (
-	whoNames = map[acl.Tag]string{acl.Owner: "OWNER@", acl.OwningGroup: "GROUP@", acl.Other: "EVERYONE@"}
-	whoTags  = map[string]acl.Tag{"OWNER@": acl.Owner, "GROUP@": acl.OwningGroup, "EVERYONE@": acl.Other}
+	specialNames = map[acl.Tag]string{acl.Owner: "OWNER@", acl.OwningGroup: "GROUP@", acl.Other: "EVERYONE@"}
+	specialTags  = map[string]acl.Tag{"OWNER@": acl.Owner, "GROUP@": acl.OwningGroup, "EVERYONE@": acl.Other}
 )
 
 // encodeACL appends the acl attribute of n.
@@ -28,32 +28,32 @@ func encodeACL(e *xdr.Encoder, n *volume.Inode) {
 		e.Uint32(ace.Type)
 		e.Uint32(ace.Flags)
 		e.Uint32(ace.Access)
-		if ace.Who.Named() {
+		if ace.Tag.Named() {
 			encodeID(e, ace.ID)
 		} else {
-			e.String(whoNames[ace.Who])
+			e.String(specialNames[ace.Tag])
 		}
 	}
 }
 
-// readACEs reads an acl attribute. It calls fn for each ACE, and leaves its who to fn.
-func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, who []byte) status) status {
+// readACEs reads an acl attribute. It calls fn for each ACE, and leaves its name to fn.
+func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, name []byte) status) status {
 	count := d.Count(maxAttrBytes, minACEBytes)
 	if count > acl.MaxACEs {
 		return volume.ErrFBig
 	}
 	for range count {
 		ace := acl.ACE{Type: d.Uint32(), Flags: d.Uint32(), Access: d.Uint32()}
-		who := d.Opaque(maxOwnerBytes)
+		name := d.Opaque(maxOwnerBytes)
 		if d.Err() != nil {
 			return errBadXDR
 		}
-		if ace.Who = whoTags[string(who)]; ace.Who == 0 {
-			if ace.Who = acl.User; ace.Flags&acl.IdentifierGroup != 0 {
-				ace.Who = acl.Group
+		if ace.Tag = specialTags[string(name)]; ace.Tag == 0 {
+			if ace.Tag = acl.User; ace.Flags&acl.IdentifierGroup != 0 {
+				ace.Tag = acl.Group
 			}
 		}
-		if st := fn(ace, who); st != statusOK {
+		if st := fn(ace, name); st != statusOK {
 			return st
 		}
 	}
@@ -63,9 +63,9 @@ func readACEs(d *xdr.Decoder, fn func(ace acl.ACE, who []byte) status) status {
 // decodeACL reads the acl attribute of a file of the given type.
 func (s *setAttrs) decodeACL(d *xdr.Decoder, typ volume.FileType) status {
 	var aces []acl.ACE
-	st := readACEs(d, func(ace acl.ACE, who []byte) (st status) {
-		if ace.Who.Named() {
-			ace.ID, st = parseID(who)
+	st := readACEs(d, func(ace acl.ACE, name []byte) (st status) {
+		if ace.Tag.Named() {
+			ace.ID, st = parseID(name)
 		}
 		aces = append(aces, ace)
 		return st

@@ -12,7 +12,7 @@ import (
 
 type testACE struct {
 	typ, flags, access uint32
-	who                string
+	name               string
 }
 
 func aclAttr(aces ...testACE) nfsv4.Fattr4 {
@@ -22,7 +22,7 @@ func aclAttr(aces ...testACE) nfsv4.Fattr4 {
 		e.Uint32(ace.typ)
 		e.Uint32(ace.flags)
 		e.Uint32(ace.access)
-		e.String(ace.who)
+		e.String(ace.name)
 	}
 	return nfsv4.Fattr4{Attrmask: []uint32{1 << attrACL}, AttrVals: e.Bytes()}
 }

@@ -47,9 +47,9 @@ func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bo
 		case attrOwner, attrOwnerGroup:
 			mapOwnerName(d.Opaque(maxOwnerBytes), attr == attrOwnerGroup, number)
 		case attrACL:
-			st := readACEs(d, func(ace acl.ACE, who []byte) status {
-				if ace.Who.Named() {
-					mapOwnerName(who, ace.Who == acl.Group, number)
+			st := readACEs(d, func(ace acl.ACE, name []byte) status {
+				if ace.Tag.Named() {
+					mapOwnerName(name, ace.Tag == acl.Group, number)
 				}
 				return statusOK
 			})

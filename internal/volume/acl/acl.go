@@ -27,7 +27,7 @@ const (
 	all = Read | Write | Execute
 )
 
-// Tag says whom an entry applies to. Tags have the values of Linux and of the NFSACL protocol,
+// Tag says which users an entry applies to. Tags have the values of Linux and of NFSACL,
 // which are also the order of the entries.
 type Tag uint8
 

@@ -13,8 +13,8 @@ const ids = 3
 // aceAllows is the algorithm of RFC 8881 section 6.2.1. groups has a bit for each of the user's.
 func aceAllows(aces []ACE, want, owner, uid, groups uint32) bool {
 	for _, ace := range aces {
-		matches := ace.Who == Other || ace.Who == Owner && uid == owner || ace.Who == User && uid == ace.ID ||
-			ace.Who == OwningGroup && groups&1 != 0 || ace.Who == Group && groups>>ace.ID&1 != 0
+		matches := ace.Tag == Other || ace.Tag == Owner && uid == owner || ace.Tag == User && uid == ace.ID ||
+			ace.Tag == OwningGroup && groups&1 != 0 || ace.Tag == Group && groups>>ace.ID&1 != 0
 		switch {
 		case !matches || ace.Flags&InheritOnly != 0:
 		case ace.Type == Allow:
@@ -101,14 +101,14 @@ func check(t *testing.T, aces []ACE, dir bool) {
 				inherited = append(inherited, ace)
 			}
 		}
-		narrower(defaults, append(inherited, ACE{Who: Owner, Access: access.at(0).Perm.rights(dir)}))
+		narrower(defaults, append(inherited, ACE{Tag: Owner, Access: access.at(0).Perm.rights(dir)}))
 	}
 }
 
 func acesOf(b []byte) (aces []ACE) {
 	for ; len(b) >= 3; b = b[3:] {
-		ace := ACE{Type: uint32(b[0] & 1), Flags: []uint32{0, 0, 0, 0, 3, 3, 11, 1}[b[0]>>1&7], Access: uint32(b[1] | b[0]>>4&6), Who: []Tag{Owner, User, OwningGroup, Group, Other}[b[2]%5]}
-		if ace.Who.Named() {
+		ace := ACE{Type: uint32(b[0] & 1), Flags: []uint32{0, 0, 0, 0, 3, 3, 11, 1}[b[0]>>1&7], Access: uint32(b[1] | b[0]>>4&6), Tag: []Tag{Owner, User, OwningGroup, Group, Other}[b[2]%5]}
+		if ace.Tag.Named() {
 			ace.ID = uint32(b[2] / 5 % ids)
 		}
 		aces = append(aces, ace)
@@ -134,7 +134,7 @@ func TestFromNFS4(t *testing.T) {
 	const rw = readData | writeData | appendData
 	many := make([]ACE, MaxEntries-minimal)
 	for i := range many {
-		many[i] = ACE{Who: User, ID: uint32(i)}
+		many[i] = ACE{Tag: User, ID: uint32(i)}
 	}
 	for _, tt := range []struct {
 		name             string
@@ -144,17 +144,17 @@ func TestFromNFS4(t *testing.T) {
 		err              error
 	}{
 		{name: "empty", access: "u::---,g::---,o::---"},
-		{name: "everyone", aces: []ACE{{Who: Other, Access: rw}}, access: "u::rw-,g::rw-,o::rw-"},
-		{name: "appending only", aces: []ACE{{Who: Other, Access: appendData}}, access: "u::---,g::---,o::---"},
-		{name: "a denied group", aces: []ACE{{Type: Deny, Who: Group, ID: 7, Access: rw}, {Who: Other, Access: readData}}, access: "u::---,g::---,g:7:---,m::r--,o::r--"},
+		{name: "everyone", aces: []ACE{{Tag: Other, Access: rw}}, access: "u::rw-,g::rw-,o::rw-"},
+		{name: "appending only", aces: []ACE{{Tag: Other, Access: appendData}}, access: "u::---,g::---,o::---"},
+		{name: "a denied group", aces: []ACE{{Type: Deny, Tag: Group, ID: 7, Access: rw}, {Tag: Other, Access: readData}}, access: "u::---,g::---,g:7:---,m::r--,o::r--"},
 		{
-			name: "inherited", aces: []ACE{{Who: Owner, Access: readData}, {Who: User, ID: 7, Flags: inherit | InheritOnly, Access: execute}}, dir: true,
+			name: "inherited", aces: []ACE{{Tag: Owner, Access: readData}, {Tag: User, ID: 7, Flags: inherit | InheritOnly, Access: execute}}, dir: true,
 			access: "u::r--,g::---,o::---", defaults: "u::r--,u:7:--x,g::---,m::--x,o::---",
 		},
-		{name: "inherited by files only", aces: []ACE{{Who: Other, Flags: FileInherit}}, dir: true, err: ErrUnsupported},
-		{name: "inherited from a file", aces: []ACE{{Who: Other, Flags: inherit}}, err: ErrUnsupported},
-		{name: "one level only", aces: []ACE{{Who: Other, Flags: inherit | 4}}, dir: true, err: ErrUnsupported},
-		{name: "audit", aces: []ACE{{Type: 2, Who: Other}}, err: ErrUnsupported},
+		{name: "inherited by files only", aces: []ACE{{Tag: Other, Flags: FileInherit}}, dir: true, err: ErrUnsupported},
+		{name: "inherited from a file", aces: []ACE{{Tag: Other, Flags: inherit}}, err: ErrUnsupported},
+		{name: "one level only", aces: []ACE{{Tag: Other, Flags: inherit | 4}}, dir: true, err: ErrUnsupported},
+		{name: "audit", aces: []ACE{{Type: 2, Tag: Other}}, err: ErrUnsupported},
 		{name: "too long", aces: many, err: ErrTooLong},
 	} {
 		access, defaults, err := FromNFS4(tt.aces, tt.dir)

@@ -8,8 +8,8 @@ import (
 // ACE is an entry of an NFSv4 ACL (RFC 8881 section 6.2.1).
 type ACE struct {
 	Type, Flags, Access uint32
-	// Who is Owner for OWNER@, OwningGroup for GROUP@, Other for EVERYONE@, or User or Group.
-	Who Tag
+	// Tag is Owner for OWNER@, OwningGroup for GROUP@, Other for EVERYONE@, or User or Group.
+	Tag Tag
 	ID  uint32
 }
 
@@ -99,7 +99,7 @@ func (a ACL) appendACEs(aces []ACE, flags uint32, dir bool) []ACE {
 		}
 	}
 	add := func(typ uint32, e Entry, access uint32) {
-		ace := ACE{Type: typ, Flags: flags, Access: access, Who: e.Tag, ID: e.ID}
+		ace := ACE{Type: typ, Flags: flags, Access: access, Tag: e.Tag, ID: e.ID}
 		if e.Tag == Group {
 			ace.Flags |= IdentifierGroup
 		}
@@ -162,8 +162,8 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 		return access, "", err
 	}
 	// Users would be locked out of their own new files. An owner could change the ACL anyway.
-	if !slices.ContainsFunc(inherited, func(ace ACE) bool { return ace.Who == Owner }) {
-		inherited = append(inherited, ACE{Type: Allow, Access: access.at(0).Perm.rights(dir), Who: Owner})
+	if !slices.ContainsFunc(inherited, func(ace ACE) bool { return ace.Tag == Owner }) {
+		inherited = append(inherited, ACE{Type: Allow, Access: access.at(0).Perm.rights(dir), Tag: Owner})
 	}
 	defaults, err = translate(inherited, dir)
 	return access, defaults, err
@@ -185,8 +185,8 @@ func (v *verdict) apply(typ, access uint32) {
 func translate(aces []ACE, dir bool) (ACL, error) {
 	entries := []Entry{{Tag: Owner}, {Tag: OwningGroup}, {Tag: Other}}
 	for _, ace := range aces {
-		if ace.Who.Named() {
-			entries = append(entries, Entry{Tag: ace.Who, ID: ace.ID})
+		if ace.Tag.Named() {
+			entries = append(entries, Entry{Tag: ace.Tag, ID: ace.ID})
 		}
 	}
 	slices.SortFunc(entries, Entry.compare)
@@ -195,15 +195,15 @@ func translate(aces []ACE, dir bool) (ACL, error) {
 	}
 	verdicts := make([]verdict, len(entries))
 	for _, ace := range aces {
-		at, _ := slices.BinarySearchFunc(entries, Entry{Tag: ace.Who, ID: ace.ID}, Entry.compare)
+		at, _ := slices.BinarySearchFunc(entries, Entry{Tag: ace.Tag, ID: ace.ID}, Entry.compare)
 		verdicts[at].apply(ace.Type, ace.Access)
 		// These are the entries whose users the ACE concerns too, and the rights in question.
 		others, access := verdicts[:0], verdicts[at].denied
 		switch {
-		case ace.Who == Other:
+		case ace.Tag == Other:
 			others, access = verdicts, ace.Access
-		case ace.Type == Allow, ace.Who == Owner:
-		case ace.Who == User:
+		case ace.Type == Allow, ace.Tag == Owner:
+		case ace.Tag == User:
 			others = verdicts[:1] // the owner
 		default:
 			others = verdicts[:len(verdicts)-1] // all but Other, whose users are in none of the groups
