@@ -49,7 +49,7 @@ func newServer(t *testing.T) *server {
 	v4 := nfs4.New(nfs4.Config{Replies: v3})
 	s := &server{t: t, p: New(v3, v4.LockManager()), m: NewMonitor(v4.LockManager()), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
 	var err error
-	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, s.p, s.m}})
+	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, v3.ACL(), s.p, s.m}})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -84,3 +84,24 @@ func TestLocksWithWriteDelegation(t *testing.T) {
 	wantStat(t, "share after the return", shares(), nlm.NLM4_GRANTED)
 	wantStat(t, "shared lock after the return", s.reads("a", 1), nlm.NLM4_GRANTED)
 }
+
+// The holder of a delegation decides on access from its cache, so an ACL must not change under it.
+func TestSetACLWithDelegation(t *testing.T) {
+	s := newServer(t)
+	giveBack := s.writer()
+	e := xdr.NewEncoder(nil)
+	e.Opaque(s.fh)
+	for _, v := range []uint32{1, 3, 3, 1, 0, 6, 4, 0, 0, 32, 0, 0, 0, 0} { // u::rw-,g::---,o::---
+		e.Uint32(v)
+	}
+	set := func() volume.Errno {
+		return volume.Errno(xdr.NewDecoder(s.log(rpc.ProgNFSACL, 3, 2, e.Bytes())).Uint32())
+	}
+	if st := set(); st != volume.ErrDelay {
+		t.Errorf("during the delegation: %v", st)
+	}
+	giveBack()
+	if st := set(); st != volume.OK {
+		t.Errorf("after the return: %v", st)
+	}
+}

@@ -25,7 +25,7 @@ import (
 const replyBufferBytes = 4 << 10
 
 // maxLookups is the maximum number of name service lookups that a request waits for: one each for
-// the owner, the group, and the caller's groups.
+// the owner, the group, and the caller's groups. The names in an ACL are looked up together.
 const maxLookups = 3
 
 var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}

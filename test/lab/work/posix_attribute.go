@@ -174,10 +174,11 @@ func checkXattrs(s *scene) error {
 	)
 }
 
-// sameXattrs compares all extended attributes of a file. Like real programs, it sizes the list
+// sameXattrs compares the user attributes of a file. Like real programs, it sizes the list
 // buffer to fit the names exactly.
 func sameXattrs(path string, want map[string][]byte) error {
-	size := 0
+	const acl = "system.nfs4_acl\x00" // Linux lists it for every file if the server has ACLs
+	size := len(acl)
 	for attr := range want {
 		size += len(attr) + 1
 	}
@@ -186,7 +187,7 @@ func sameXattrs(path string, want map[string][]byte) error {
 	if err != nil {
 		return fmt.Errorf("list: %w", err)
 	}
-	names := strings.Split(strings.TrimSuffix(string(list[:n]), "\x00"), "\x00")
+	names := strings.Split(strings.TrimSuffix(strings.Replace(string(list[:n]), acl, "", 1), "\x00"), "\x00")
 	if len(names) != len(want) {
 		return fmt.Errorf("listed are %.100q, want %d", names, len(want))
 	}
