@@ -242,7 +242,10 @@ func (c *aclClient) nfs4ACL(dir bool) (aces []any) {
 		flags = []int{0, 3, 11}
 	}
 	pick := func(from ...int) int { return from[c.rnd.IntN(len(from))] }
-	aces = append(aces, []any{0, flags[len(flags)/2] | 0x40, 1, "4999"}) // so that the mask is not empty
+	// An unused group keeps the masks from becoming empty.
+	if aces = append(aces, []any{0, 0x40, 1, "4999"}); len(flags) > 1 {
+		aces = append(aces, []any{0, 0x4b, 0x67, "4999"})
+	}
 	for range c.rnd.IntN(9) {
 		name, flag := []string{"OWNER@", "GROUP@", "EVERYONE@", fmt.Sprint(c.id()), fmt.Sprint(c.id())}[c.rnd.IntN(5)], pick(flags...)
 		if name[0] == '4' {

@@ -101,7 +101,10 @@ func check(t *testing.T, aces []ACE, dir bool) {
 				inherited = append(inherited, ace)
 			}
 		}
-		narrower(defaults, append(inherited, ACE{Tag: Owner, Access: access.at(0).Perm.rights(dir)}))
+		inherited = append(inherited, ACE{Tag: Owner, Access: access.at(0).Perm.rights(dir)})
+		for _, mode := range []uint32{0o777, 0o666, 0o644} {
+			narrower(defaults.WithMode(defaults.Mode()&mode), inherited)
+		}
 	}
 }
 

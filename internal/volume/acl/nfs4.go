@@ -165,7 +165,10 @@ func FromNFS4(aces []ACE, dir bool) (access, defaults ACL, err error) {
 	if !slices.ContainsFunc(inherited, func(ace ACE) bool { return ace.Tag == Owner }) {
 		inherited = append(inherited, ACE{Type: Allow, Access: access.at(0).Perm.rights(dir), Tag: Owner})
 	}
-	defaults, err = translate(inherited, dir)
+	// The mode of a new file, such as 0644, must not leave an empty mask and something for others.
+	if defaults, err = translate(inherited, dir); defaults.Extended() {
+		defaults = defaults.WithMode(defaults.Mode() | defaults.Mode()&0o007<<3)
+	}
 	return access, defaults, err
 }
 
