@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
@@ -65,15 +66,38 @@ func TestV40(t *testing.T) {
 	}
 }
 
-// releaseByName finds a holder's lock in the listings, and releases the holder by its host name.
-func releaseByName(t *testing.T, n *Node, holder, other *Guest) {
-	step := func(g *Guest, do, want string) {
+// lockStepper returns a function that takes a step on a file, and requires the given error.
+func lockStepper(t *testing.T, file string) func(g *Guest, do, want string) {
+	return func(g *Guest, do, want string) {
 		t.Helper()
 		var o work.LockOutcome
-		if err := g.Run(t.Context(), "lock", work.LockStep{File: "/mnt/released", Do: do, Kind: "w"}, &o); err != nil || o.Errno != want {
+		if err := g.Run(t.Context(), "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &o); err != nil || o.Errno != want {
 			t.Fatalf("%s: %q, %v; want %q", do, o.Errno, err, want)
 		}
 	}
+}
+
+// TestV40IdleHolder has a client hold a lock and do nothing else for longer than its lease, with
+// the loss of the leader at the start.
+func TestV40IdleHolder(t *testing.T) {
+	long(t)
+	c, guests := startCluster(t, newLab(t), 2)
+	holder, other := guests[0], guests[1]
+	mountLocking(t, holder, "4.0")
+	mountLocking(t, other, "4.2")
+	step := lockStepper(t, "/mnt/held")
+	step(holder, "fcntl", "")
+	loseLeader(t, c, nil, LossKill)
+	time.Sleep(2 * time.Minute)
+	step(other, "fcntl", "EAGAIN")
+	step(holder, "close", "")
+	step(other, "fcntl", "")
+	step(other, "close", "")
+}
+
+// releaseByName finds a holder's lock in the listings, and releases the holder by its host name.
+func releaseByName(t *testing.T, n *Node, holder, other *Guest) {
+	step := lockStepper(t, "/mnt/released")
 	step(holder, "fcntl", "")
 	step(other, "fcntl", "EAGAIN")
 	owner := "Linux NFSv4.0 " + holder.Name

@@ -694,7 +694,7 @@ type request struct {
 
 func (p *process) inSession(cache bool, build func(c *compound), done func(r *results)) {
 	if p.c.v40 {
-		p.call40(build, done)
+		p.call40(cache, build, done)
 		return
 	}
 	ss := p.c.session

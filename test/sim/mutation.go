@@ -276,7 +276,9 @@ func (m Mutation) faults() *Faults {
 	case ForgetOwners:
 		f.Interval, f.AtLeader, f.EagerCheckpoints = 250*time.Millisecond, 1, true
 		f.Weights[faultCrash] = 1
-	case ForgetOpenReplies, ForgetXIDs:
+	case ForgetXIDs:
+		f.Interval, f.Weights[faultClientDrop] = 250*time.Millisecond, 1
+	case ForgetOpenReplies:
 		// Lose replies, and change the leader before the clients retry.
 		f.Interval, f.AtLeader = 50*time.Millisecond, 1
 		f.Weights[faultTransfer], f.Weights[faultClientDrop] = 1, 1

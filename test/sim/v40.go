@@ -90,7 +90,7 @@ type request40 struct {
 }
 
 // call40 is inSession for NFSv4.0.
-func (p *process) call40(build func(c *compound), done func(r *results)) {
+func (p *process) call40(changes bool, build func(c *compound), done func(r *results)) {
 	w, ss := p.c.w, p.c.session
 	p.renew()
 	q := &request40{compound: newCompound(), generation: ss.generation}
@@ -101,6 +101,9 @@ func (p *process) call40(build func(c *compound), done func(r *results)) {
 	}
 	build(q.compound)
 	p.number(q)
+	if changes && q.stateOp == 0 && w.chaos && w.faults.Weights[faultClientDrop] > 0 && p.rng.chance(0.05) {
+		p.c.doomed = p.c.xid + 1 // only the XID identifies its retransmission
+	}
 	p.exchange40(q, func(reply []byte, r *results) {
 		if r.last == stLost || len(q.advance) == 0 {
 			done(r)
