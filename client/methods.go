@@ -179,6 +179,16 @@ func (c *Client) Explain(ctx context.Context, volume string) (Explanation, error
 	return api.Call[Explanation](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/explain", nil)
 }
 
+// Keys describes a volume's keytab and TLS certificates.
+func (c *Client) Keys(ctx context.Context, volume string) (Keys, error) {
+	return api.Call[Keys](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/keys", nil)
+}
+
+// SetKeys replaces or removes a volume's keytab and TLS certificates.
+func (c *Client) SetKeys(ctx context.Context, volume string, q KeysRequest) (Keys, error) {
+	return api.Call[Keys](ctx, c.conn(), http.MethodPatch, "/v1/volumes/"+url.PathEscape(volume)+"/keys", q)
+}
+
 // Locks lists the locks, share reservations and delegations in a volume.
 func (c *Client) Locks(ctx context.Context, volume string) ([]LockStatus, error) {
 	return api.Call[[]LockStatus](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/locks", nil)
@@ -260,12 +270,12 @@ func (c *Client) DeleteToken(ctx context.Context, id string) (Change, error) {
 	return api.Call[Change](ctx, c.conn(), http.MethodDelete, "/v1/tokens/"+url.PathEscape(id), nil)
 }
 
-// Certificates lists the administrators' certificates.
+// Certificates lists the certificates of administrators and NFS clients.
 func (c *Client) Certificates(ctx context.Context) ([]Certificate, error) {
 	return api.Call[[]Certificate](ctx, c.conn(), http.MethodGet, "/v1/certificates", nil)
 }
 
-// CreateCertificate signs an administrator's certificate.
+// CreateCertificate signs the certificate of an administrator or an NFS client.
 func (c *Client) CreateCertificate(ctx context.Context, q CertificateRequest) (CertificateResult, error) {
 	return api.Call[CertificateResult](ctx, c.conn(), http.MethodPost, "/v1/certificates", q)
 }

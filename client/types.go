@@ -16,6 +16,10 @@ type (
 	Certificate         = api.Certificate
 	CertificateRequest  = api.CertificateRequest
 	CertificateResult   = api.CertificateResult
+	CertificateSummary  = api.CertificateSummary
+	KerberosKey         = api.KerberosKey
+	Keys                = api.Keys
+	KeysRequest         = api.KeysRequest
 	Change              = api.Change
 	CheckResult         = api.CheckResult
 	ClientStatus        = api.ClientStatus

@@ -20,7 +20,7 @@ const defaultCertLifetime = 30 * 24 * time.Hour
 func newCert(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "cert",
-		Short: "Manage certificates for administrators on other machines",
+		Short: "Manage certificates for administrators on other machines, and for NFS clients",
 		Long: `On a node, root may run every command. On other machines you need a certificate, which works with
 any data node: ` + "`holdfast --node a.example.com --cert admin.pem status`" + `. Nodes have their own
 certificates and renew them automatically.
@@ -35,22 +35,24 @@ Exit code: 2 without a subcommand.`,
 func newCertCreate(o *options) *cobra.Command {
 	var lifetime time.Duration
 	var file string
-	var readOnly, mirror bool
+	var readOnly, mirror, nfs bool
 	cmd := &cobra.Command{
 		Use:   "create NAME",
-		Short: "Create a certificate for an administrator or a monitoring system",
+		Short: "Create a certificate for an administrator, a monitoring system or an NFS client",
 		Long: `Create a key and have the cluster sign a certificate for it. The result is one PEM file for --cert
 that holds the key, the certificate and the cluster's certificate authority. The key never leaves
 this machine.
 
 Events attribute actions taken with the certificate to NAME. A --read-only certificate can view
 everything but change nothing; use it for monitoring. A --mirror certificate is for another cluster,
-and can only send changes to the mirrors that accept NAME. It is valid for five years by default.
+and can only send changes to the mirrors that accept NAME. An --nfs certificate is for a client
+that mounts with xprtsec=mtls, and has no other rights. Both are valid for five years by default.
 
 Exit code: 0 if the certificate was created, 1 otherwise.`,
 		Example: `  holdfast cert create alice --out alice.pem
   holdfast cert create ci --lifetime 24h > ci.pem
   holdfast cert create nagios --read-only --out nagios.pem
+  holdfast cert create web1 --nfs --out web1.pem
   holdfast --node a.example.com --cert alice.pem status`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -60,7 +62,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 			if file != "" && fileExists(file) {
 				return fmt.Errorf("%s already exists: specify another file, or remove it", file)
 			}
-			if mirror && !cmd.Flags().Changed("lifetime") {
+			if (mirror || nfs) && !cmd.Flags().Changed("lifetime") {
 				lifetime = 5 * maxDuration
 			}
 			key, err := identity.NewKey()
@@ -72,7 +74,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 				return err
 			}
 			res, err := ask(cmd, o, func(ctx context.Context, c *client.Client) (api.CertificateResult, error) {
-				return c.CreateCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly, Mirror: mirror})
+				return c.CreateCertificate(ctx, api.CertificateRequest{Name: args[0], Lifetime: lifetime, Request: string(request), ReadOnly: readOnly, Mirror: mirror, NFS: nfs})
 			})
 			if err != nil {
 				return err
@@ -87,6 +89,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*maxDuration, "how long the certificate is valid")
 	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything but changing nothing")
 	cmd.Flags().BoolVar(&mirror, "mirror", false, "allow only sending changes to mirrors")
+	cmd.Flags().BoolVar(&nfs, "nfs", false, "allow only mounting exports that demand xprtsec=mtls")
 	cmd.Flags().StringVar(&file, "out", "", "`file` to write the certificate to; only you can read it (default: standard output)")
 	return cmd
 }
@@ -138,8 +141,8 @@ func newCertList(o *options) *cobra.Command {
 	return &cobra.Command{
 		Use:     "list",
 		Aliases: []string{"ls"},
-		Short:   "List the certificates of administrators",
-		Long: `List the administrators' certificates: the requester and the certificate used for the request, the
+		Short:   "List the certificates of administrators and NFS clients",
+		Long: `List the certificates that the cluster has issued: the requester and the certificate used for the request, the
 creation and expiry times, and whether each is revoked. Expired certificates drop off the list after
 a while.
 
@@ -154,10 +157,13 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			return printList(o, all, "no certificates found: create one with `holdfast cert create`", []string{"SERIAL", "NAME", "ISSUED BY", "USING", "SIGNED ON", "ISSUED", "EXPIRES", "ACCESS", "STATE"},
 				func(c api.Certificate) []any {
 					access := "full"
-					if c.ReadOnly {
+					switch {
+					case c.ReadOnly:
 						access = "read-only"
-					} else if c.Mirror {
+					case c.Mirror:
 						access = "mirror"
+					case c.NFS:
+						access = "nfs"
 					}
 					return []any{c.Serial, c.Name, printable(c.By), c.Issuer, c.SignedBy, timeText(c.Issued), timeText(c.Expires), access, c.State}
 				})
@@ -170,7 +176,7 @@ func newCertRevoke(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "revoke SERIAL",
 		Short: "Revoke a certificate and all certificates issued with it",
-		Long: `Revoke an administrator's certificate on all nodes, along with all certificates and join tokens
+		Long: `Revoke the certificate of an administrator or an NFS client on all nodes, along with all certificates and join tokens
 issued with it, directly or indirectly. The command lists those certificates first.
 ` + "`holdfast cert list`" + ` shows the SERIAL.
 

@@ -203,7 +203,7 @@ Commands talk to the node on this machine. To use another node, add --node and -
 	}
 	add("begin", newInit(o), newJoin(o), newForm(o), newServe(o), newRunGroups(o), newDemo(o), newDoctor(o))
 	add("look", newStatus(o), newWeb(o), newEvents(o), newFailovers(o), newExplain(o), newClients(o), newLocks(o), newTop(o), newVersion(o))
-	add("configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newAlert(o), newExportConfig(o), newImport(o), newSwitch(o), newCert(o), newUser(o))
+	add("configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newAlert(o), newExportConfig(o), newImport(o), newSwitch(o), newCert(o), newKeys(o), newUser(o))
 	add("operate", newMove(o), newStandby(o), newUnstandby(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newSnapshot(o), newBackup(o), newMirror(o), newRestore(o), newAdopt(o), newRecover(o), newReport(o))
 	walk(root, finish)
 	addRemoved(root)

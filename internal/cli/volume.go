@@ -245,6 +245,12 @@ func printVolume(o *options, v *api.Volume) error {
 		line("durability", spec.DurabilityMode())
 	}
 	line("delegations", spec.DelegationMode())
+	if len(spec.Hostnames) > 0 {
+		line("host names", strings.Join(spec.Hostnames, ", "))
+	}
+	if len(spec.Principals) > 0 {
+		line("principals", strings.Join(spec.Principals, ", "))
+	}
 	line("size", fmt.Sprintf("%s, every node keeps %v free", sizeText(spec.Size), spec.Reserve))
 	line("rates", ratesText(spec))
 	if s := v.Status; s != nil {

@@ -25,6 +25,7 @@ type volumeFlags struct {
 	copies                 int
 	nodes, prefer          []string
 	mustAnswer             []string
+	hostnames, principals  []string
 	size, reserve          string
 	scrubRate, rebuildRate string
 	clientState            string
@@ -58,6 +59,8 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
 	flags.StringVar(&f.scrubRate, "scrub-rate", "20MiB", "`size` that each copy verifies per second in the background, or 0 for no scrub")
 	flags.StringVar(&f.rebuildRate, "rebuild-rate", "", "`size` that a copy may receive per second while it is rebuilt, such as 320MiB, or none")
+	flags.StringSliceVar(&f.hostnames, "hostnames", nil, "DNS `names` by which clients mount the volume, for its TLS certificate; '' for none")
+	flags.StringSliceVar(&f.principals, "principals", nil, "`rules` that map Kerberos principals to users, such as host/*@EXAMPLE.COM=backup; '' for none")
 	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")
 	flags.StringVar(&f.failback, "failback", config.FailbackManual, "failback `policy`: with auto, the volume returns to a preferred node automatically; with manual, it does not")
@@ -116,6 +119,12 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	}
 	if given("node-port") {
 		spec.NodePort = f.nodePort
+	}
+	if given("hostnames") {
+		spec.Hostnames = words(f.hostnames)
+	}
+	if given("principals") {
+		spec.Principals = words(f.principals)
 	}
 	if given("must-answer") {
 		spec.MustAnswer = words(f.mustAnswer)

@@ -84,6 +84,8 @@ func (c *change) run() error {
 		return c.addVolume(cmd.AddVolume)
 	case cmd.SetVolume != nil:
 		return c.setVolume(cmd.SetVolume)
+	case cmd.SetKeys != nil:
+		return c.setKeys(cmd.SetKeys)
 	case cmd.SetExport != nil:
 		return c.setExport(cmd.SetExport)
 	case cmd.RemoveVolume != nil:

@@ -18,6 +18,8 @@ type Certificate struct {
 	ReadOnly bool `json:"read_only,omitempty"`
 	// Mirror means that the bearer may only send changes to the mirrors that name it.
 	Mirror bool `json:"mirror,omitempty"`
+	// NFS means that the bearer is an NFS client, and has no rights in the API.
+	NFS bool `json:"nfs,omitempty"`
 	// By is the requester. Issuer is the serial number of the certificate that the requester
 	// presented; it is empty for a request made locally on a node.
 	By     string `json:"by"`
@@ -67,10 +69,14 @@ func (c *change) addCertificate(cert Certificate) error {
 	case c.issuerRevoked(cert.Issuer):
 		return refuse(CodeDenied, "certificate %s, which was used for this request, is revoked", cert.Issuer)
 	case len(c.Certificates) >= maxCertificates:
-		return refuse(CodeConflict, "there are already %d unexpired administrator certificates; revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime", len(c.Certificates))
+		return refuse(CodeConflict, "there are already %d unexpired certificates; revoke the unused ones (`holdfast cert list`), and issue new ones with a shorter --lifetime", len(c.Certificates))
 	}
 	c.Certificates = append(c.Certificates, cert)
-	c.event(EventConfig, "", "", "certificate %s was issued to administrator %s, valid until %s", cert.Serial, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
+	bearer := "administrator"
+	if cert.NFS {
+		bearer = "NFS client"
+	}
+	c.event(EventConfig, "", "", "certificate %s was issued to %s %s, valid until %s", cert.Serial, bearer, cert.Name, cert.Expires.UTC().Format(time.RFC3339))
 	return nil
 }
 

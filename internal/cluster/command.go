@@ -41,6 +41,7 @@ type Command struct {
 	AddVolume      *AddVolume      `json:"add_volume,omitempty"`
 	SetVolume      *SetVolume      `json:"set_volume,omitempty"`
 	SetExport      *SetExport      `json:"set_export,omitempty"`
+	SetKeys        *SetKeys        `json:"set_keys,omitempty"`
 	RemoveVolume   *RemoveVolume   `json:"remove_volume,omitempty"`
 	ApplySpec      *ApplySpec      `json:"apply_spec,omitempty"`
 	SetMembers     *SetMembers     `json:"set_members,omitempty"`

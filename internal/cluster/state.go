@@ -194,6 +194,7 @@ type Volume struct {
 	Handle uint32            `json:"handle"`
 	Spec   config.VolumeSpec `json:"spec"`
 	Group
+	Keys    Keys      `json:"keys,omitzero"`
 	Created time.Time `json:"created"`
 	// Restored is the backup that the volume starts from, or empty if the volume starts empty.
 	Restored string `json:"restored,omitempty"`
@@ -438,11 +439,15 @@ func (s *State) Spec() *config.Spec {
 	return spec
 }
 
-// Public returns the state without its secrets: the sealed key, and the hashes of tokens and
+// Public returns the state without its secrets: the sealed keys, and the hashes of tokens and
 // passwords.
 func (s *State) Public() *State {
 	c := s.clone()
 	c.SealedKey = nil
+	for i := range c.Volumes {
+		keys := &c.Volumes[i].Keys
+		keys.Keytab.Sealed, keys.Certificate.Sealed = nil, nil
+	}
 	for i := range c.Tokens {
 		c.Tokens[i].Hash = nil
 	}

@@ -17,6 +17,9 @@ type UnmetSetting struct {
 // can be derived from the cluster state.
 func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
 	all := append(s.unmetPlacement(v), s.unmetDisk(v)...)
+	if path := v.Spec.KerberosExport(); path != "" && v.Keys.Keytab.Public == "" {
+		all = append(all, UnmetSetting{"Kerberos for export " + path, "the volume has no keytab; give it one with `holdfast keys set " + v.Spec.Name + " --keytab FILE`"})
+	}
 	valid := ""
 	for i := range v.Spec.Exports {
 		e := &v.Spec.Exports[i]

@@ -21,7 +21,7 @@ func (n *Node) publicRoutes() []apiserver.Route {
 	steps, _ := n.datasetSteps()
 	return publicapi.Routes(publicapi.Backend{
 		Datasets: steps,
-		Env:      workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
+		Env:      workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Keyring: n.keyring, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
 		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Offsite: offsiteJobs{n}, Recoverer: n.recoverer,
 	})
 }

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/doctor"
+	"holdfast/internal/cluster"
 )
 
 // Doctor implements publicapi.Monitor.
@@ -36,12 +37,32 @@ func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
 		for _, at := range spec.MountAddrs() {
 			cfg.NFS = append(cfg.NFS, at.String())
 		}
+		if v := &s.Volumes[i]; n.id.ClusterKey != nil && (v.Keys.Keytab.Public != "" || spec.KerberosExport() != "") {
+			cfg.Kerberos = append(cfg.Kerberos, n.kerberosFacts(v))
+		}
 		cfg.Reserve = max(cfg.Reserve, uint64(spec.Reserve))
 		for _, m := range spec.FloatingMounts() {
 			cfg.Addresses = append(cfg.Addresses, doctor.Address{Prefix: m.Prefix, Device: m.Device, Held: true, Rival: rivalOf(&status, m.Addr)})
 		}
 	}
 	return doctor.Run(limited, cfg), nil
+}
+
+func (n *Node) kerberosFacts(v *cluster.Volume) doctor.KerberosVolume {
+	keytab, err := n.keyring.Keytab(v)
+	facts := doctor.KerberosVolume{Name: v.Spec.Name, Err: err}
+	if keytab != nil {
+		facts.Keys = keytab.Keys()
+	}
+	if v.Spec.NodePort == 0 { // otherwise the name may be that of a node or a balancer
+		for _, m := range v.Spec.FloatingMounts() {
+			facts.Addresses = append(facts.Addresses, m.Addr.Addr())
+		}
+	}
+	if s := n.server(v.ID); s != nil {
+		facts.ClientAhead = s.KerberosClockAhead()
+	}
+	return facts
 }
 
 // rivalOf returns the hardware address of a machine that is using a volume's address at the same

@@ -36,6 +36,7 @@ import (
 	"holdfast/internal/node/backupserver"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/groupvolumes"
+	"holdfast/internal/node/keyring"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/nodeport"
 	"holdfast/internal/node/offsite"
@@ -76,6 +77,7 @@ type Node struct {
 	joinService     *admission.Service
 	peers           *peers.Peers
 	portmap         *portmap.Server
+	keyring         *keyring.Ring
 	stateSaved      time.Time // owned by reconcile
 	// reportedPeers holds nodes that may not be in the cluster state yet. See setPeers.
 	reportedPeers map[uint64]string
@@ -337,6 +339,7 @@ func (n *Node) assemble() {
 	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
 	n.problems = report.NewProblems(n.log)
 	n.notifier = n.newNotifier()
+	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.now)
 	n.login = login.New(n.id.ClusterKey, n.state)
 	n.preparePage()
 	n.nodePorts = nodeport.New(nodeport.Config{

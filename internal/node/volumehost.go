@@ -98,7 +98,7 @@ func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config
 		Host: diskHost{volumeHost{n}, d}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: d.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
 		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicaFailed(d, err) }, Network: n.network, Neighbors: n.neighbors, Offsite: n.offsite,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
-		Caches: n.caches, Boot: clock.Boot(),
+		Caches: n.caches, Keyring: n.keyring, Boot: clock.Boot(),
 		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),
 		CheckpointBytes: n.tuning.checkpointBytes, RetainBytes: n.tuning.retainBytes, RetainMaxBytes: n.tuning.retainMaxBytes,
 		PreviousErr: failed, Metrics: n.clients, Meters: n.meters,

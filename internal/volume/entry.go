@@ -48,16 +48,17 @@ type Entry struct {
 	Kind EntryKind
 	// Proposal identifies the request that waits for this entry on the proposing node. It is
 	// node<<48 | counter. Other replicas ignore it.
-	Proposal uint64
-	Time     int64
-	Client   netip.AddrPort
-	Full     bool
-	Delegate bool // Request.Delegate
-	Unlogged bool // Request.Unlogged
-	SeqFlags uint32
-	Random   uint64
-	Settled  []Ino // Request.Settled
-	Rules    []Rule
+	Proposal  uint64
+	Time      int64
+	Client    netip.AddrPort
+	Transport Transport
+	Full      bool
+	Delegate  bool // Request.Delegate
+	Unlogged  bool // Request.Unlogged
+	SeqFlags  uint32
+	Random    uint64
+	Settled   []Ino // Request.Settled
+	Rules     []Rule
 	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
 	// then used instead of Payload.
 	Call rpc.Call
@@ -70,7 +71,7 @@ type Entry struct {
 }
 
 // The header starts with a fixed part, big-endian: kind u8, flags u8, port u16, header length u32,
-// proposal u64, time i64, SEQUENCE flags u32, zero u32, random u64, address 16 bytes.
+// proposal u64, time i64, SEQUENCE flags u32, transport u32, random u64, address 16 bytes.
 //
 // Optional fields follow, each with a tag (u8), the length of its value in bytes (u24), and the
 // value, padded to a multiple of 4 bytes.
@@ -80,16 +81,18 @@ const (
 	flagDelegate    = 2
 	flagUnlogged    = 4
 
-	fieldRules   = 1 // per rule: export u32, read-only u8, squash u8, named groups u8, 0, UID, GID
-	fieldCall    = 2 // XID, program, version, procedure
-	fieldCaller  = 3 // authentication flavor, UID, GID, supplementary GIDs
-	fieldMachine = 4 // the caller's machine name
-	fieldGroups  = 5 // GIDs that the leader looked up
-	fieldBulk    = 6 // offset in the arguments, length
-	fieldSettled = 7 // inodes u64
+	fieldRules     = 1 // see appendRule
+	fieldCall      = 2 // XID, program, version, procedure
+	fieldCaller    = 3 // authentication flavor, UID, GID, supplementary GIDs
+	fieldMachine   = 4 // the caller's machine name
+	fieldGroups    = 5 // GIDs that the leader looked up
+	fieldBulk      = 6 // offset in the arguments, length
+	fieldSettled   = 7 // inodes u64
+	fieldPrincipal = 8 // the caller's Kerberos principal
+	lastField      = fieldPrincipal
 
 	fieldTagBytes = 4
-	ruleBytes     = 16
+	ruleBytes     = 24
 	bulkBytes     = 8
 )
 
@@ -106,7 +109,7 @@ func (e *Entry) HeaderBytes() int {
 	}
 	if e.Kind == EntryCall {
 		a := &e.Call.Auth
-		n += fieldBytes(4*4) + fieldBytes(4*(3+len(a.Groups))) + fieldBytes(len(a.Machine))
+		n += fieldBytes(4*4) + fieldBytes(4*(3+len(a.Groups))) + fieldBytes(len(a.Machine)) + fieldBytes(len(a.Principal))
 	}
 	return n
 }
@@ -141,6 +144,34 @@ func bit(set bool) byte {
 	return 0
 }
 
+func appendText(b []byte, tag uint32, text string) []byte {
+	return append(append(appendTag(b, tag, len(text)), text...), "\x00\x00\x00"[:-len(text)&3]...)
+}
+
+// appendRule appends export u32, read-only u8, squash u8, named groups u8, refused transports u8,
+// UID, GID, a byte for each grant (flavor<<3 | squash<<1 | read-only), and padding.
+func appendRule(b []byte, r *Rule) []byte {
+	b = append(appendWords(b, r.Export), bit(r.ReadOnly), byte(r.Squash), bit(r.NamedGroups), byte(r.Security.Refused))
+	b = appendWords(b, r.AnonUID, r.AnonGID)
+	for _, g := range r.Security.Grants {
+		b = append(b, byte(g.Flavor)<<3|byte(g.Squash)<<1|bit(g.ReadOnly))
+	}
+	return append(b, 0, 0, 0)
+}
+
+func decodeRule(v []byte, r *Rule) (ok bool) {
+	word := binary.BigEndian.Uint32
+	*r = Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
+	r.Security.Refused = TransportSet(v[7])
+	for i, g := range v[16:][:Flavors] {
+		if int(g>>3) > Flavors {
+			return false
+		}
+		r.Security.Grants[i] = Grant{Flavor: Flavor(g >> 3), Squash: SquashMode(g >> 1 & 3), ReadOnly: g&1 != 0}
+	}
+	return true
+}
+
 // AppendHeader appends the encoding of everything but the payload to b.
 func (e *Entry) AppendHeader(b []byte) []byte {
 	b = append(b, byte(e.Kind), bit(e.Full)*flagFull|bit(e.Delegate)*flagDelegate|bit(e.Unlogged)*flagUnlogged)
@@ -148,7 +179,7 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
 	b = binary.BigEndian.AppendUint64(b, e.Proposal)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.Time))
-	b = appendWords(b, e.SeqFlags, 0)
+	b = appendWords(b, e.SeqFlags, uint32(e.Transport))
 	b = binary.BigEndian.AppendUint64(b, e.Random)
 	var addr [16]byte
 	if e.Client.Addr().IsValid() {
@@ -160,17 +191,15 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 		b = appendWords(appendTag(b, fieldBulk, bulkBytes), e.Bulk.Off, e.Bulk.Len)
 	}
 	b = appendTag(b, fieldRules, len(e.Rules)*ruleBytes)
-	for _, r := range e.Rules {
-		b = append(appendWords(b, r.Export), bit(r.ReadOnly), byte(r.Squash), bit(r.NamedGroups), 0)
-		b = appendWords(b, r.AnonUID, r.AnonGID)
+	for i := range e.Rules {
+		b = appendRule(b, &e.Rules[i])
 	}
 	if e.Kind == EntryCall {
 		c, a := &e.Call, &e.Call.Auth
 		b = appendWords(appendTag(b, fieldCall, 4*4), c.XID, c.Prog, c.Vers, c.Proc)
 		b = appendWords(appendTag(b, fieldCaller, 4*(3+len(a.Groups))), a.Flavor, a.UID, a.GID)
 		b = appendWords(b, a.Groups...)
-		b = append(appendTag(b, fieldMachine, len(a.Machine)), a.Machine...)
-		b = append(b, "\x00\x00\x00"[:-len(a.Machine)&3]...)
+		b = appendText(appendText(b, fieldMachine, a.Machine), fieldPrincipal, a.Principal)
 	}
 	b = appendTag(b, fieldSettled, 8*len(e.Settled))
 	for _, ino := range e.Settled {
@@ -203,15 +232,16 @@ func DecodeEntry(b []byte, e *Entry) error {
 		return fmt.Errorf("%w: header of %d bytes in an entry of %d", ErrBadEntry, header, len(b))
 	}
 	*e = Entry{
-		Kind:     EntryKind(b[0]),
-		Full:     b[1]&flagFull != 0,
-		Delegate: b[1]&flagDelegate != 0,
-		Unlogged: b[1]&flagUnlogged != 0,
-		Client:   netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
-		Proposal: binary.BigEndian.Uint64(b[8:]),
-		Time:     int64(binary.BigEndian.Uint64(b[16:])),
-		SeqFlags: binary.BigEndian.Uint32(b[24:]),
-		Random:   binary.BigEndian.Uint64(b[32:]),
+		Kind:      EntryKind(b[0]),
+		Full:      b[1]&flagFull != 0,
+		Delegate:  b[1]&flagDelegate != 0,
+		Unlogged:  b[1]&flagUnlogged != 0,
+		Client:    netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
+		Proposal:  binary.BigEndian.Uint64(b[8:]),
+		Time:      int64(binary.BigEndian.Uint64(b[16:])),
+		SeqFlags:  binary.BigEndian.Uint32(b[24:]),
+		Transport: Transport(b[31]),
+		Random:    binary.BigEndian.Uint64(b[32:]),
 	}
 	if e.Kind == EntryCall {
 		e.Call.Args = b[header:]
@@ -238,8 +268,9 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 	case tag == fieldRules && len(v)%ruleBytes == 0:
 		e.Rules = make([]Rule, len(v)/ruleBytes)
 		for i := range e.Rules {
-			e.Rules[i] = Rule{Export: word(0), ReadOnly: v[4] != 0, Squash: SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(2), AnonGID: word(3)}
-			v = v[ruleBytes:]
+			if !decodeRule(v[i*ruleBytes:], &e.Rules[i]) {
+				return fmt.Errorf("%w: unknown security flavor", ErrBadEntry)
+			}
 		}
 	case tag == fieldCall && isCall && len(v) == 4*4:
 		c.XID, c.Prog, c.Vers, c.Proc = word(0), word(1), word(2), word(3)
@@ -247,6 +278,8 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		c.Auth.Flavor, c.Auth.UID, c.Auth.GID, c.Auth.Groups = word(0), word(1), word(2), decodeWords(v[3*4:])
 	case tag == fieldMachine && isCall:
 		c.Auth.Machine = string(v)
+	case tag == fieldPrincipal && isCall:
+		c.Auth.Principal = string(v)
 	case tag == fieldGroups && len(v)%4 == 0:
 		e.Groups = decodeWords(v)
 	case tag == fieldBulk && isCall && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
@@ -255,7 +288,7 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		for ; len(v) > 0; v = v[8:] {
 			e.Settled = append(e.Settled, Ino(binary.BigEndian.Uint64(v)))
 		}
-	case tag > fieldSettled:
+	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	default:
 		return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, len(v))
@@ -286,7 +319,7 @@ func Sender(entry []byte) netip.Addr {
 // Request converts an EntryCall at the given log index to the Request that a Program executes.
 func (e *Entry) Request(index uint64) Request {
 	return Request{
-		Call: e.Call, Client: e.Client, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
+		Call: e.Call, Client: e.Client, Transport: e.Transport, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
 		Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
 		Unlogged: e.Unlogged, Settled: e.Settled,
 	}

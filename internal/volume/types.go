@@ -152,6 +152,9 @@ type Rule struct {
 	// NamedGroups means that only the groups listed in a call apply, not the groups that the leader
 	// has looked up.
 	NamedGroups bool
+	// Security can give each flavor its own ReadOnly and Squash. The fields above are then the most
+	// permissive of them, until Request.Rule selects those of the caller's flavor.
+	Security Security
 }
 
 // Export is a directory of the volume that clients can mount. The table is replicated; client lists
@@ -173,9 +176,11 @@ type Export struct {
 type Request struct {
 	Call   rpc.Call
 	Client netip.AddrPort
-	Time   int64  // nanoseconds since the epoch, stamped by the leader
-	Index  uint64 // log index; 0 for a read-only request
-	Rules  []Rule // for the exports that the client may use
+	// Transport is the protection of the client's connection.
+	Transport Transport
+	Time      int64  // nanoseconds since the epoch, stamped by the leader
+	Index     uint64 // log index; 0 for a read-only request
+	Rules     []Rule // for the exports that the client may use
 	// Groups lists all of the caller's groups if the leader has looked them up. If it is nil, the
 	// groups in the call apply.
 	Groups []uint32
@@ -198,34 +203,18 @@ type Request struct {
 	Random uint64
 	// PendingCallbacks is used only by read-only requests.
 	PendingCallbacks PendingCallbacks
+	// Unprotected is set by a Program to an export that has refused the request for its flavor or
+	// transport.
+	Unprotected uint32
 	// BytesRead is set by Volume.Read to the amount of file data in the reply.
 	BytesRead uint32
 }
 
-// Rule returns the rule for an export, and false if the client has no access to it. A long list of
-// rules must be sorted by export, as the leader's are.
-func (r *Request) Rule(export uint32) (Rule, bool) {
-	rules := r.Rules
-	for len(rules) > 16 {
-		if half := len(rules) / 2; rules[half].Export <= export {
-			rules = rules[half:]
-		} else {
-			rules = rules[:half]
-		}
-	}
-	for _, rule := range rules {
-		if rule.Export == export {
-			return rule, true
-		}
-	}
-	return Rule{}, false
-}
-
-// Cred returns the identity that the request runs as within an export: the AUTH_SYS identity,
+// Cred returns the identity that the request runs as within an export: that of the caller,
 // squashed according to the rule.
 func (r *Request) Cred(rule Rule) Cred {
 	a := &r.Call.Auth
-	if a.Flavor != rpc.AuthSys || rule.Squash == SquashAll {
+	if !a.HasUser() || rule.Squash == SquashAll {
 		return Cred{UID: rule.AnonUID, GID: rule.AnonGID}
 	}
 	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups}

@@ -33,12 +33,13 @@ type Postponer interface {
 }
 
 // Affects reports whether the outcome of a request could differ if d replaced the client's current
-// rule. The now argument is that current rule, and writes is the result of Postponer.Writes.
+// rule. The now argument is the result of Request.Rule, and writes is that of Postponer.Writes.
 func (d *UnresolvedRule) Affects(req *Request, now Rule, writes bool) bool {
-	if d.Denied || writes && d.ReadOnly != now.ReadOnly || d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups {
+	then, ok := req.Apply(d.Rule)
+	if d.Denied || !ok || writes && then.ReadOnly != now.ReadOnly || d.NamedGroups != now.NamedGroups && len(req.Call.Auth.Groups) >= rpc.MaxGroups {
 		return true
 	}
-	a, b := req.Cred(now), req.Cred(d.Rule)
+	a, b := req.Cred(now), req.Cred(then)
 	return a.UID != b.UID || a.GID != b.GID || !slices.Equal(a.Groups, b.Groups)
 }
 

@@ -300,6 +300,9 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 2 << 30, ReserveBytes: 1 << 30}
 		}, "only 512 MiB"},
+	{"tls-expiry", func(s *api.Status) {
+		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultTLSExpiry, Node: "a", Detail: "its TLS certificate expires on 2027-01-20"}}
+	}, nil, "expires on 2027-01-20"},
 	{"names-unknown", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultUnknownHosts, Node: "a", Detail: "nosuchhost"}}
 	}, nil, "allow nosuchhost"},

@@ -337,6 +337,12 @@ var rules = []Rule{
 		Action:  "check `/etc/resolv.conf` on that node and the name server, or allow clients by address",
 	},
 	{
+		Code: "tls-expiry", Severity: api.SeverityAttention, find: tlsExpiry,
+		Message: "volume V: its TLS certificate expires on DATE",
+		Meaning: "the certificate that you gave the volume, or that of a connected client, has expired or expires within 30 days or a quarter of its lifetime. Open connections continue, but clients cannot reconnect after a failover",
+		Action:  "renew the volume's certificate (`holdfast keys set`) or the client's (`holdfast cert create --nfs`). The alert for a client ends when the client reconnects, as after `holdfast move`",
+	},
+	{
 		Code: "names-unknown", Severity: api.SeverityAttention, After: dnsGrace, find: unknownNames,
 		Message: "volume V: its exports allow X, but node Y cannot resolve that name",
 		Meaning: "a client list contains a host name that does not exist or cannot be resolved on that node. The name matches no client, and while the name server is failing, clients whose access might depend on the name must wait",

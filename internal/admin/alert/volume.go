@@ -581,6 +581,14 @@ var nearlyFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Al
 	}
 })
 
+var tlsExpiry = leaderFault(api.FaultTLSExpiry, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
+	return api.Alert{
+		Text:   f.Detail,
+		Detail: "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
+		Remedy: "Renew it: `holdfast keys set " + v.Name + " --certificate` for the volume, `holdfast cert create --nfs` for a client",
+	}
+})
+
 var unknownNames = leaderFault(api.FaultUnknownHosts, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "its exports allow " + f.Detail + ", but node " + f.Node + " cannot resolve that name",

@@ -542,7 +542,7 @@ type TokenResult struct {
 	Warnings []string `json:"warnings,omitempty"`
 }
 
-// CertificateRequest asks for an administrator's certificate for remote use of the API.
+// CertificateRequest asks for a certificate for remote use of the API, or for an NFS client.
 type CertificateRequest struct {
 	Name     string        `json:"name"`
 	Lifetime time.Duration `json:"lifetime_ns"`
@@ -553,6 +553,8 @@ type CertificateRequest struct {
 	Issuer   string `json:"-"` // the certificate that the caller presented
 	// Mirror lets the bearer only send changes to the mirrors that accept its name.
 	Mirror bool `json:"mirror,omitempty"`
+	// NFS asks for the certificate of an NFS client, which has no rights in the API.
+	NFS bool `json:"nfs,omitempty"`
 }
 
 // CertificateResult holds a certificate and the CA's certificates, in PEM.

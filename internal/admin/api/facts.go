@@ -93,6 +93,9 @@ const (
 	// FaultUnknownHosts means that the name server does not know some host names in client lists.
 	// Detail lists them.
 	FaultUnknownHosts FaultKind = "names-unknown"
+	// FaultTLSExpiry means that a certificate of the volume or of a connected client has expired or
+	// expires soon. Detail names it and says when.
+	FaultTLSExpiry FaultKind = "tls-expiry"
 	// FaultMustAnswer means that the leader cannot reach addresses that it is required to reach.
 	// Detail lists them.
 	FaultMustAnswer FaultKind = "must-answer"

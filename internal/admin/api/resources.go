@@ -271,6 +271,8 @@ type Certificate struct {
 	State    string    `json:"state"` // valid, expired or revoked
 	// Mirror lets the bearer only send changes to the mirrors that accept its name.
 	Mirror bool `json:"mirror,omitempty"`
+	// NFS means that the bearer is an NFS client.
+	NFS bool `json:"nfs,omitempty"`
 }
 
 // RevokeOptions control the revocation of a certificate.

@@ -122,6 +122,8 @@ type Config struct {
 	// machines that use them.
 	Addresses []Address
 	Prober    Prober
+	// Kerberos lists the volumes that use Kerberos.
+	Kerberos []KerberosVolume
 	// Resolver is net.DefaultResolver if nil.
 	Resolver Resolver
 }
@@ -214,6 +216,7 @@ var checks = []check{
 	{"mtu", "Packet sizes", checkMTU},
 	{"links", "Links between nodes", checkLinks},
 	{"addresses", "Floating addresses", checkAddresses},
+	{"kerberos", "Kerberos", checkKerberos},
 	{"mounts", "Mounts of volumes on this machine", checkMounts},
 }
 

@@ -38,6 +38,7 @@ type Backend struct {
 	Recoverer Recoverer
 	Activity  Activity
 	Secrets   workflow.Secrets
+	Keyring   workflow.Keyring
 	Page      workflow.Page
 	NotifyDir string // see config.Local.NotifyDir
 }
@@ -98,6 +99,7 @@ func Routes(b Backend) []apiserver.Route {
 	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}
+	keys := workflow.Keys{Env: b.Env, Keyring: b.Keyring}
 	users := workflow.Users{Env: b.Env, Secrets: b.Secrets, Page: b.Page}
 	return append([]apiserver.Route{
 		apiserver.Handle("GET /v1/openapi.json", cluster.RightRead, func(context.Context, api.None) (json.RawMessage, error) { return description, nil }).
@@ -152,6 +154,10 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("UpdateVolume", "Replaces a volume's configuration."),
 		apiserver.HandleNamed("DELETE /v1/volumes/{volume}", cluster.RightChange, volumes.Delete).
 			Doc("DeleteVolume", "Deletes a volume and all its data."),
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/keys", cluster.RightRead, keys.Get).
+			Doc("Keys", "Describes a volume's keytab and TLS certificates."),
+		apiserver.HandleNamed("PATCH /v1/volumes/{volume}/keys", cluster.RightCertify, keys.Set).
+			Doc("SetKeys", "Replaces or removes a volume's keytab and TLS certificates."),
 		apiserver.HandleNamed("GET /v1/volumes/{volume}/exports", cluster.RightRead, volumes.Exports).
 			Doc("Exports", "Lists a volume's exports."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/exports", cluster.RightChange, volumes.AddExport).
@@ -235,9 +241,9 @@ func Routes(b Backend) []apiserver.Route {
 		apiserver.HandleNamed("DELETE /v1/tokens/{id}", cluster.RightChange, access.DeleteToken).
 			Doc("DeleteToken", "Withdraws an unused token."),
 		apiserver.Handle("GET /v1/certificates", cluster.RightRead, access.Certificates).
-			Doc("Certificates", "Lists the administrators' certificates."),
+			Doc("Certificates", "Lists the certificates of administrators and NFS clients."),
 		apiserver.Handle("POST /v1/certificates", cluster.RightCertify, access.CreateCertificate).
-			Doc("CreateCertificate", "Signs an administrator's certificate."),
+			Doc("CreateCertificate", "Signs the certificate of an administrator or an NFS client."),
 		apiserver.HandleNamed("DELETE /v1/certificates/{serial}", cluster.RightCertify, access.Revoke).
 			Doc("Revoke", "Revokes a certificate and everything that was issued with it."),
 		apiserver.Handle("GET /v1/users", cluster.RightRead, users.List).

@@ -138,7 +138,7 @@ func (a Access) Certificates(ctx context.Context, _ api.None) ([]api.Certificate
 			state = "expired"
 		}
 		all = append(all, api.Certificate{
-			Serial: c.Serial, Name: c.Name, ReadOnly: c.ReadOnly, Mirror: c.Mirror, By: c.By, Issuer: c.Issuer, SignedBy: c.SignedBy, Issued: c.Issued, Expires: c.Expires, State: state,
+			Serial: c.Serial, Name: c.Name, ReadOnly: c.ReadOnly, Mirror: c.Mirror, NFS: c.NFS, By: c.By, Issuer: c.Issuer, SignedBy: c.SignedBy, Issued: c.Issued, Expires: c.Expires, State: state,
 		})
 	}
 	return all, nil

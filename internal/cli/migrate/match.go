@@ -16,7 +16,7 @@ func (c *Client) SetMatch(clients string) {
 	switch {
 	case strings.HasPrefix(clients, "gss/"):
 		c.Match = "*"
-		c.Hold("%s: Kerberos is not supported; allow clients by address instead", clients)
+		c.Hold("%s: this old form is not supported; allow clients by address, with the option sec=", clients)
 	case netgroup:
 		c.Hold("%s: netgroups are not supported; add an entry for each host that `getent netgroup %s` lists", clients, group)
 	case strings.ContainsAny(clients, "[]"):

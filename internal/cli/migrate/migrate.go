@@ -157,10 +157,6 @@ func (c *Client) Omit(name, why string) {
 	}
 }
 
-// NoKerberos is the remark for clients that the old server allowed to use both Kerberos and
-// AUTH_SYS.
-const NoKerberos = "Kerberos is not supported; clients that mount with sec=krb5 must use sec=sys instead"
-
 // Note adds an informational remark.
 func (s *Setup) Note(at Position, format string, args ...any) {
 	s.Remarks = append(s.Remarks, Remark{at, fmt.Sprintf(format, args...), false})

@@ -8,21 +8,20 @@ import (
 	"strings"
 
 	"holdfast/internal/nfs/export"
+	"holdfast/internal/volume"
 )
 
 // SetOptions sets the options of c, an entry of e, from lists in the syntax of exports(5): any
 // lists of defaults, followed by the entry's own.
 func (c *Client) SetOptions(e *Export, lists ...[]string) {
+	common, grants := readFlavors(c, lists)
 	var known []string
-	squashAll := false // independent of root_squash, whichever comes first
-	for _, w := range readFlavors(e, c, lists) {
+	for _, w := range common {
 		name, _, hasValue := strings.Cut(w, "=")
 		why, idle := export.IsIgnored(w)
 		_, err := export.ParseOptions([]string{toUnsignedID(w)})
 		switch {
 		case w == "":
-		case w == "all_squash" || w == "no_all_squash":
-			squashAll = w == "all_squash"
 		case w == "insecure_locks" || w == "no_auth_nlm":
 			c.Ask("%s: Holdfast checks every lock against the file's permissions, so clients that send no credentials with their locks are refused", w)
 		case w == "crossmnt":
@@ -45,14 +44,23 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 			known = append(known, toUnsignedID(w))
 		}
 	}
-	if squashAll {
-		known = append(known, "all_squash")
-	}
 	c.Options, _ = export.ParseOptions(known) // each option was validated above
+	c.Options.SetGrants(grants)
+	c.AskForKeys(e)
+}
+
+// AskForKeys adds remarks about the keys that the options of c, an entry of e, need.
+func (c *Client) AskForKeys(e *Export) {
+	if c.Options.NeedsKerberos() {
+		e.Ask("Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`")
+	}
+	if c.Options.Security.Refused.Has(volume.TransportPlain) {
+		e.Ask("clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast keys set`")
+	}
 }
 
 // ignoredWithValue lists the ignored options that take a value.
-var ignoredWithValue = []string{"fsid", "mountpoint", "mp", "reexport", "xprtsec"}
+var ignoredWithValue = []string{"fsid", "mountpoint", "mp", "reexport"}
 
 // toUnsignedID converts a negative user or group ID to the unsigned form that Holdfast expects:
 // anonuid=-2 is the second-highest ID.
@@ -65,26 +73,24 @@ func toUnsignedID(option string) string {
 	return name + "=" + strconv.FormatUint(uint64(uint32(n)), 10)
 }
 
-// Flavors lists the names of the security flavors.
-var Flavors = []string{"sys", "unix", "none", "null", "krb5", "krb5i", "krb5p"}
-
 // perFlavor lists the options that apply only to the security flavors named by the preceding sec=
 // option.
 var perFlavor = []string{"ro", "rw", "secure", "insecure", "root_squash", "no_root_squash", "all_squash", "no_all_squash"}
 
-// readFlavors processes the sec= options and returns the options that apply to AUTH_SYS, the flavor
-// that Holdfast supports, or else to the first flavor. As in exportfs, a flavor starts with all
-// options that precede its first mention, and then gets those that follow a mention within a list.
-func readFlavors(e *Export, c *Client, lists [][]string) []string {
-	var kept, flavors, seen []string // seen has the per-flavor options so far
-	own := map[string][]string{}
+// readFlavors returns the options that apply to all flavors, and the rights of each flavor. As in
+// exportfs, a flavor starts with all options that precede its first mention, and then gets those
+// that follow a mention within a list.
+func readFlavors(c *Client, lists [][]string) (common []string, grants []volume.Grant) {
+	var flavors []volume.Flavor
+	var seen []string // the per-flavor options so far
+	own := map[volume.Flavor][]string{}
 	for _, list := range lists {
-		var active []string
+		var active []volume.Flavor
 		for _, w := range list {
 			names, isFlavor := strings.CutPrefix(w, "sec=")
 			switch {
 			case isFlavor:
-				active = strings.Split(strings.NewReplacer("unix", "sys", "null", "none").Replace(names), ":")
+				active = c.ParseFlavors(w, strings.Split(names, ":"))
 				for _, f := range active {
 					if !slices.Contains(flavors, f) {
 						flavors, own[f] = append(flavors, f), slices.Clone(seen)
@@ -96,31 +102,55 @@ func readFlavors(e *Export, c *Client, lists [][]string) []string {
 					own[f] = append(own[f], w)
 				}
 			default:
-				kept = append(kept, w)
+				common = append(common, w)
 			}
 		}
 	}
-	sys := slices.Contains(flavors, "sys")
-	switch {
-	case sys:
-		seen = own["sys"]
-	case len(flavors) > 0:
-		seen = own[flavors[0]]
+	if flavors == nil {
+		flavors, own[volume.FlavorSys] = []volume.Flavor{volume.FlavorSys}, seen
 	}
-	kept = append(kept, seen...)
-	anonymous := slices.Contains(flavors, "none")
-	kerberos := slices.ContainsFunc(flavors, func(f string) bool { return strings.HasPrefix(f, "krb5") })
-	switch {
-	case slices.ContainsFunc(flavors, func(f string) bool { return !slices.Contains(Flavors, f) }):
-		c.Hold("sec=%s was not recognized", strings.Join(flavors, ":"))
-	case kerberos && sys:
-		e.Ask(NoKerberos)
-	case kerberos:
-		c.Hold("sec=%s: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry", strings.Join(flavors, ":"))
-	case anonymous && !sys:
-		kept = append(kept, "sec=none")
-	case anonymous && !slices.Equal(own["none"], own["sys"]):
-		c.Ask("sec=none has other options than sec=sys, but an entry has only one set of options; those of sec=sys were imported")
+	var anyPort []bool // of the flavors for which the port matters
+	for _, f := range flavors {
+		o := rightsOf(own[f])
+		if grants = append(grants, volume.Grant{Flavor: f, ReadOnly: o.ReadOnly, Squash: o.Squash}); !f.Kerberos() {
+			anyPort = append(anyPort, o.Insecure)
+		}
 	}
-	return kept
+	if anyPort == nil { // MOUNT still depends on it
+		anyPort = []bool{rightsOf(own[flavors[0]]).Insecure}
+	}
+	switch {
+	case !slices.Contains(anyPort, false):
+		common = append(common, "insecure")
+	case slices.Contains(anyPort, true):
+		c.Ask("only one of sec=sys and sec=none is insecure, but here that option applies to both; it was left out")
+	}
+	return common, grants
+}
+
+// rightsOf parses options in perFlavor. In exportfs, all_squash is independent of root_squash.
+func rightsOf(options []string) export.Options {
+	var rest, all []string
+	for _, w := range options {
+		if strings.HasSuffix(w, "all_squash") {
+			all = []string{w}
+		} else {
+			rest = append(rest, w)
+		}
+	}
+	o, _ := export.ParseOptions(append(rest, all...)) // all of them are valid
+	return o
+}
+
+// ParseFlavors returns the distinct flavors with the given names. If one is unknown, it holds the
+// entry because of the named setting.
+func (c *Client) ParseFlavors(setting string, names []string) (flavors []volume.Flavor) {
+	for _, name := range names {
+		if f, ok := export.ParseFlavor(name); !ok {
+			c.Hold("%s was not recognized", setting)
+		} else if !slices.Contains(flavors, f) {
+			flavors = append(flavors, f)
+		}
+	}
+	return flavors
 }

@@ -254,6 +254,12 @@ func (d *differ) volume(old, next *VolumeSpec) {
 	d.value(key+".durability", old.DurabilityMode(), next.DurabilityMode(), danger)
 	d.value(key+".delegations", old.DelegationMode(), next.DelegationMode(), "")
 	d.value(key+".nfs4_root", old.NFS4Root, next.NFS4Root, "NFSv4 clients will have to use different paths the next time they mount")
+	danger = ""
+	if slices.ContainsFunc(old.Hostnames, func(name string) bool { return !slices.Contains(next.Hostnames, name) }) {
+		danger = "clients that mounted a removed name with TLS will fail to reconnect"
+	}
+	d.value(key+".hostnames", join(old.Hostnames), join(next.Hostnames), danger)
+	d.value(key+".principals", join(old.Principals), join(next.Principals), "")
 	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")
 	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
 	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")

@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"holdfast/internal/nfs/export"
@@ -92,6 +93,10 @@ type VolumeSpec struct {
 	// NFS4Root, if set, is the path of the export that NFSv4 clients see as /, like fsid=0 in
 	// exports(5). NFSv3 clients mount full paths regardless.
 	NFS4Root string `yaml:"nfs4_root" json:"nfs4_root,omitempty"`
+	// Hostnames lists the DNS names by which clients mount the volume, for its TLS certificate.
+	Hostnames []string `yaml:"hostnames" json:"hostnames,omitempty"`
+	// Principals maps Kerberos principals to users, each as PATTERN=USER; see idmap.ParseRule.
+	Principals []string `yaml:"principals" json:"principals,omitempty"`
 	// MustAnswer lists addresses in the clients' network, such as a gateway, that the leader must
 	// be able to reach. If the leader cannot reach them but another node can, that node takes over.
 	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`
@@ -340,6 +345,7 @@ func (s *Spec) Clone() *Spec {
 // Clone returns a copy that shares nothing with v.
 func (v *VolumeSpec) Clone() VolumeSpec {
 	c := *v
+	c.Hostnames, c.Principals = slices.Clone(v.Hostnames), slices.Clone(v.Principals)
 	c.Nodes, c.Prefer, c.MustAnswer, c.Exports = slices.Clone(v.Nodes), slices.Clone(v.Prefer), slices.Clone(v.MustAnswer), slices.Clone(v.Exports)
 	c.cloneOffsite()
 	c.Address.Also, c.Address.With = slices.Clone(v.Address.Also), slices.Clone(v.Address.With)
@@ -463,6 +469,19 @@ func exportTable(exports []Export) ([]export.Export, error) {
 }
 
 func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }
+
+// KerberosExport returns the path of an export that accepts Kerberos, or "" if there is none.
+func (v *VolumeSpec) KerberosExport() string {
+	kerberos := func(option string) bool { return strings.HasPrefix(option, "sec=") && strings.Contains(option, "krb5") }
+	for i := range v.Exports {
+		for _, c := range v.Exports[i].Clients {
+			if slices.ContainsFunc(c.Options, kerberos) {
+				return v.Exports[i].Path
+			}
+		}
+	}
+	return ""
+}
 
 // DurabilityMode returns Durability, or its default.
 func (v *VolumeSpec) DurabilityMode() string { return cmp.Or(v.Durability, DurabilityDisk) }

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"holdfast/internal/network/address"
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/nfs/idmap"
 )
 
 // minVolumeBytes is the minimum volume size. It catches sizes that were mistakenly written without
@@ -108,6 +110,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 			d.failAt(rate.key, "%v per second is too slow; the minimum is %v. Write a size with a unit, such as 100MiB", rate.bytes, minRate)
 		}
 	}
+	d.security(v, key)
 	d.mustAnswer(v, key)
 	d.preference(v, key)
 	if d.required(key+".exports") && !d.bad[key+".exports"] {
@@ -303,6 +306,30 @@ func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *usedValues) {
 		if m.Listen == m.Addr && d.usable(at) {
 			d.checkListenable(at, m.Listen)
 			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Properties().Floats()})
+		}
+	}
+}
+
+// The limits of VolumeSpec.Hostnames and Principals. Every Kerberos request is compared with the
+// latter.
+const maxHostnames, maxPrincipals = 64, 256
+
+// security validates the settings for TLS and Kerberos.
+func (d *decoder) security(v *VolumeSpec, key string) {
+	if len(v.Hostnames) > maxHostnames {
+		d.failAt(key+".hostnames", "at most %d names are allowed", maxHostnames)
+	}
+	for i, name := range v.Hostnames {
+		if m, err := export.ParseMatch(name); err != nil || m.Kind != export.MatchHost || m.Name == "" || strings.HasSuffix(name, ".") {
+			d.failAt(fmt.Sprintf("%s.hostnames[%d]", key, i), "%q is not a host name such as files.example.com; the volume's addresses need not be listed", name)
+		}
+	}
+	if len(v.Principals) > maxPrincipals {
+		d.failAt(key+".principals", "at most %d rules are allowed; use patterns, or the name service", maxPrincipals)
+	}
+	for i, rule := range v.Principals {
+		if _, err := idmap.ParseRule(rule); err != nil {
+			d.failAt(fmt.Sprintf("%s.principals[%d]", key, i), "%s", err)
 		}
 	}
 }

@@ -106,6 +106,8 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	if v.NFS4Root != "" {
 		w.line(2, "nfs4_root: %s", Quote(v.NFS4Root))
 	}
+	w.list(2, "hostnames", v.Hostnames)
+	w.list(2, "principals", v.Principals)
 	w.list(2, "must_answer", v.MustAnswer)
 	w.list(2, "prefer", v.Prefer)
 	w.failback(v.Failback)

@@ -144,6 +144,30 @@ func sealer(clusterKey []byte) (cipher.AEAD, error) {
 	return cipher.NewGCMWithRandomNonce(block)
 }
 
+// SealSecret encrypts a secret with the cluster key. Only OpenSecret with the same purpose can
+// decrypt it.
+func SealSecret(clusterKey []byte, purpose string, secret []byte) ([]byte, error) {
+	aead, err := sealer(clusterKey)
+	if err != nil {
+		return nil, err
+	}
+	return aead.Seal([]byte{sealVersion}, nil, secret, []byte("holdfast secret "+purpose)), nil
+}
+
+// OpenSecret is the inverse of SealSecret.
+func OpenSecret(clusterKey []byte, purpose string, sealed []byte) ([]byte, error) {
+	aead, err := sealer(clusterKey)
+	if err != nil {
+		return nil, err
+	}
+	if len(sealed) > 0 && sealed[0] == sealVersion {
+		if secret, err := aead.Open(nil, nil, sealed[1:], []byte("holdfast secret "+purpose)); err == nil {
+			return secret, nil
+		}
+	}
+	return nil, fmt.Errorf("cannot decrypt the %s with this node's cluster key (cluster.key)", purpose)
+}
+
 func sealAAD(cert *x509.Certificate) []byte {
 	sum := sha256.Sum256(cert.Raw)
 	return append([]byte("holdfast CA key "), sum[:]...)

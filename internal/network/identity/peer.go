@@ -119,6 +119,7 @@ const (
 	adminPath  = "admin"
 	readerPath = "reader"
 	mirrorPath = "mirror"
+	clientPath = "nfs-client" // never a Peer
 )
 
 func userURI(cluster, path, name string) *url.URL {

@@ -29,19 +29,30 @@ const WebPeriod = 365 * 24 * time.Hour
 func (ca *CA) WebCertificate(clusterKey []byte, names []string, now time.Time) (*tls.Certificate, error) {
 	born := ca.Certificate.NotBefore
 	from := born.Add(max(now.Sub(born), 0).Truncate(WebPeriod))
+	key, serial, err := deriveKey(clusterKey, fmt.Sprintf("holdfast web certificate %d %q", from.Unix(), names))
+	if err != nil {
+		return nil, fmt.Errorf("derive the key of the web page: %w", err)
+	}
+	return ca.serverCertificate(key, serial, names, from.Add(-24*time.Hour), from.Add(2*WebPeriod))
+}
+
+// deriveKey returns a key and a serial number that depend only on the cluster key and a label.
+func deriveKey(clusterKey []byte, label string) (*ecdsa.PrivateKey, *big.Int, error) {
 	// The key's first byte is zero, so it is below the order of the curve.
 	const keyBytes, serialBytes = 31, 16
-	secret, err := hkdf.Key(sha256.New, clusterKey, nil, fmt.Sprintf("holdfast web certificate %d %q", from.Unix(), names), keyBytes+serialBytes)
+	secret, err := hkdf.Key(sha256.New, clusterKey, nil, label, keyBytes+serialBytes)
 	if err != nil {
-		return nil, fmt.Errorf("derive the key of the web page: %w", err)
+		return nil, nil, err
 	}
 	key, err := ecdsa.ParseRawPrivateKey(elliptic.P256(), append([]byte{0}, secret[:keyBytes]...))
-	if err != nil {
-		return nil, fmt.Errorf("derive the key of the web page: %w", err)
-	}
+	return key, new(big.Int).SetBytes(secret[keyBytes:]), err
+}
+
+// serverCertificate signs a certificate for host names and IP addresses.
+func (ca *CA) serverCertificate(key crypto.Signer, serial *big.Int, names []string, from, to time.Time) (*tls.Certificate, error) {
 	template := &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes(secret[keyBytes:]), Subject: pkix.Name{CommonName: shorten(names[0])},
-		NotBefore: from.Add(-24 * time.Hour), NotAfter: from.Add(2 * WebPeriod),
+		SerialNumber: serial, Subject: pkix.Name{CommonName: shorten(names[0])},
+		NotBefore: from, NotAfter: to,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}, BasicConstraintsValid: true,
 	}
 	for _, name := range names {
@@ -53,11 +64,11 @@ func (ca *CA) WebCertificate(clusterKey []byte, names []string, now time.Time) (
 	}
 	der, err := x509.CreateCertificate(nil, template, ca.Certificate, key.Public(), deterministic{ca.key})
 	if err != nil {
-		return nil, fmt.Errorf("sign the certificate of the web page: %w", err)
+		return nil, fmt.Errorf("sign the certificate for %s: %w", names[0], err)
 	}
 	leaf, err := x509.ParseCertificate(der)
 	if err != nil {
-		return nil, fmt.Errorf("read the certificate of the web page: %w", err)
+		return nil, fmt.Errorf("read the certificate for %s: %w", names[0], err)
 	}
 	return &tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, nil
 }

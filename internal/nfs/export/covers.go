@@ -5,16 +5,22 @@ import "holdfast/internal/volume"
 // Covers reports whether o allows clients everything that other allows, and maps their users to the
 // same identities.
 func (o Options) Covers(other Options) bool {
-	if o.ReadOnly && !other.ReadOnly || o.grantsLess(other) {
+	if o.grantsLess(other) || o.Security.Refused&^other.Security.Refused != 0 {
 		return false
 	}
-	mine, theirs := o.rule(0), other.rule(0)
-	if squashRank(mine.Squash) > squashRank(theirs.Squash) {
-		return false
+	for _, f := range other.Security.Flavors() {
+		mine, ok := o.rule(0).For(f.Number())
+		theirs, _ := other.rule(0).For(f.Number())
+		if !ok || mine.ReadOnly && !theirs.ReadOnly || squashRank(mine.Squash) > squashRank(theirs.Squash) {
+			return false
+		}
+		// A user that both option sets squash must map to the same anonymous identity. This applies
+		// even if only root is squashed.
+		if mine.Squash != volume.SquashNone && (mine.AnonUID != theirs.AnonUID || mine.AnonGID != theirs.AnonGID) {
+			return false
+		}
 	}
-	// A user that both option sets squash must map to the same anonymous identity. This applies
-	// even if only root is squashed.
-	return mine.Squash == volume.SquashNone || mine.AnonUID == theirs.AnonUID && mine.AnonGID == theirs.AnonGID
+	return true
 }
 
 // squashRank returns a rank for m that is higher the more users m makes anonymous.

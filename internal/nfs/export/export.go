@@ -35,11 +35,12 @@ type Client struct {
 // Options specifies what the clients of an entry may do, and under which identity. The zero value
 // is not useful; see DefaultOptions.
 type Options struct {
+	// ReadOnly and Squash are the most permissive values of any flavor in Security.
 	ReadOnly         bool
 	Squash           volume.SquashMode
 	AnonUID, AnonGID uint32
-	// NoAuth is sec=none. Callers' credentials are ignored, and all callers are the anonymous user.
-	NoAuth bool
+	// Security holds sec= and xprtsec=.
+	Security volume.Security
 	// Insecure admits requests from unprivileged ports, which lets any user on a client impersonate
 	// another user. The default, "secure", requires a port below 1024, which only root can use.
 	Insecure bool
@@ -59,7 +60,8 @@ var ErrUnknownOption = errors.New("unknown export option")
 
 // OptionNames lists every option that ParseOptions knows, for suggestions in messages.
 var OptionNames = func() []string {
-	names := []string{"ro", "rw", "root_squash", "no_root_squash", "all_squash", "no_all_squash", "anonuid=N", "anongid=N"}
+	names := []string{"ro", "rw", "root_squash", "no_root_squash", "all_squash", "no_all_squash", "anonuid=N", "anongid=N",
+		"sec=" + strings.Join(flavorNames[1:], ":"), "xprtsec=" + strings.Join(transportNames[:], ":")}
 	for _, s := range switches {
 		names = append(names, s.off, s.on)
 	}
@@ -69,7 +71,6 @@ var OptionNames = func() []string {
 // switches lists the boolean options. Parsing, printing, comparison and the option lists in
 // messages and help texts are all driven by this table.
 var switches = []optionSwitch{
-	{off: "sec=sys", on: "sec=none", field: func(o *Options) *bool { return &o.NoAuth }, grants: same},
 	{off: "secure", on: "insecure", field: func(o *Options) *bool { return &o.Insecure }, grants: more},
 	{off: "manage_gids", on: "no_manage_gids", field: func(o *Options) *bool { return &o.NamedGroups }, grants: less},
 }
@@ -84,8 +85,7 @@ type optionSwitch struct {
 type grant int
 
 const (
-	less grant = iota - 1
-	same       // no effect on rights, or Options.rule already reflects the effect
+	less grant = iota
 	more
 )
 
@@ -109,66 +109,73 @@ func (o Options) grantsLess(other Options) bool {
 }
 
 // ParseOptions parses export options in the syntax of exports(5). Later options override earlier
-// options, except that only no_all_squash overrides all_squash. Options for which IsIgnored is true
-// are accepted.
+// options, except that only no_all_squash overrides all_squash. The options for writing and
+// squashing apply to the flavors of the preceding sec=, and to flavors that are first named later.
+// Options for which IsIgnored is true are accepted.
 func ParseOptions(options []string) (Options, error) {
-	o := DefaultOptions()
+	p := parser{Options: DefaultOptions()}
 	var errs []error
 	for _, opt := range options {
-		if err := o.set(opt); err != nil {
+		if err := p.set(opt); err != nil {
 			errs = append(errs, err)
 		}
 	}
-	return o, errors.Join(errs...)
+	p.SetGrants(p.grants)
+	return p.Options, errors.Join(errs...)
 }
 
-func (o *Options) set(opt string) error {
+// parser holds the options so far.
+type parser struct {
+	Options
+	grants  []volume.Grant
+	current []volume.Flavor // those of the last sec=
+}
+
+func (p *parser) set(opt string) error {
 	if _, ok := IsIgnored(opt); ok {
 		return nil
 	}
 	if err := checkSupported(opt); err != nil {
 		return err
 	}
-	name, value, _ := strings.Cut(opt, "=")
-	switch name {
-	case "anonuid":
-		return parseID(opt, value, &o.AnonUID)
-	case "anongid":
-		return parseID(opt, value, &o.AnonGID)
-	case "sec":
-		if strings.Contains(value, "krb5") {
-			return fmt.Errorf("%s: Kerberos is not supported; use sec=sys", opt)
+	switch name, value, _ := strings.Cut(opt, "="); {
+	case name == "anonuid":
+		return parseID(opt, value, &p.AnonUID)
+	case name == "anongid":
+		return parseID(opt, value, &p.AnonGID)
+	case name == "sec":
+		return p.setFlavors(value)
+	case name == "xprtsec":
+		return p.setTransports(value)
+	case setRights(opt, &p.ReadOnly, &p.Squash):
+		for i := range p.grants {
+			if g := &p.grants[i]; slices.Contains(p.current, g.Flavor) {
+				setRights(opt, &g.ReadOnly, &g.Squash)
+			}
 		}
-	}
-	switch opt {
-	case "ro":
-		o.ReadOnly = true
-	case "rw":
-		o.ReadOnly = false
-	case "root_squash":
-		o.squashRoot(volume.SquashRoot)
-	case "no_root_squash":
-		o.squashRoot(volume.SquashNone)
-	case "all_squash":
-		o.Squash = volume.SquashAll
-	case "no_all_squash":
-		if o.Squash == volume.SquashAll {
-			o.Squash = volume.SquashRoot
-		}
-	default:
-		if o.setSwitch(opt) {
-			return nil
-		}
+	case !p.setSwitch(opt):
 		return fmt.Errorf("%w %q; valid options are %s", ErrUnknownOption, opt, strings.Join(OptionNames, ", "))
 	}
 	return nil
 }
 
-// squashRoot sets the squash mode for root, unless all users are squashed.
-func (o *Options) squashRoot(mode volume.SquashMode) {
-	if o.Squash != volume.SquashAll {
-		o.Squash = mode
+// setRights applies opt if it is one of the options that can differ between flavors, and reports
+// whether it is.
+func setRights(opt string, readOnly *bool, squash *volume.SquashMode) bool {
+	all := *squash == volume.SquashAll
+	switch {
+	case opt == "ro", opt == "rw":
+		*readOnly = opt == "ro"
+	case opt == "all_squash":
+		*squash = volume.SquashAll
+	case opt == "root_squash" && !all, opt == "no_all_squash" && all:
+		*squash = volume.SquashRoot
+	case opt == "no_root_squash" && !all:
+		*squash = volume.SquashNone
+	default:
+		return opt == "root_squash" || opt == "no_root_squash" || opt == "no_all_squash"
 	}
+	return true
 }
 
 func parseID(opt, value string, id *uint32) error {
@@ -182,11 +189,7 @@ func parseID(opt, value string, id *uint32) error {
 
 // Strings returns o in the form that ParseOptions accepts, omitting default anonymous IDs.
 func (o Options) Strings() []string {
-	s := []string{"rw"}
-	if o.ReadOnly {
-		s[0] = "ro"
-	}
-	s = append(s, [...]string{volume.SquashRoot: "root_squash", volume.SquashNone: "no_root_squash", volume.SquashAll: "all_squash"}[o.Squash])
+	s := o.securityStrings()
 	if o.AnonUID != anonymousID {
 		s = append(s, fmt.Sprintf("anonuid=%d", o.AnonUID))
 	}
@@ -203,8 +206,8 @@ func (o Options) Strings() []string {
 
 // rule converts o to a rule for an export.
 func (o Options) rule(export uint32) volume.Rule {
-	r := volume.Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups}
-	if o.NoAuth {
+	r := volume.Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups, Security: o.Security}
+	if slices.Equal(o.Security.Flavors(), []volume.Flavor{volume.FlavorNone}) {
 		r.Squash = volume.SquashAll
 	}
 	return r

@@ -96,7 +96,7 @@ func TestParseOptions(t *testing.T) {
 		"rw,ro":                                nobody,
 		"no_root_squash":                       {ReadOnly: true, Squash: volume.SquashNone, AnonUID: 65534, AnonGID: 65534},
 		"all_squash,anonuid=1,anongid=2":       {ReadOnly: true, Squash: volume.SquashAll, AnonUID: 1, AnonGID: 2},
-		"sec=none,rw":                          {NoAuth: true, AnonUID: 65534, AnonGID: 65534},
+		"sec=none,rw":                          {Security: volume.Security{Grants: [volume.Flavors]volume.Grant{{Flavor: volume.FlavorNone}}}, AnonUID: 65534, AnonGID: 65534},
 		"sync,no_subtree_check,secure":         nobody,
 		"insecure":                             {ReadOnly: true, AnonUID: 65534, AnonGID: 65534, Insecure: true},
 		"insecure,secure":                      nobody,

@@ -54,9 +54,6 @@ func IsIgnored(opt string) (why string, ok bool) {
 	if name == "fsid" && isRoot(value) {
 		return "", false
 	}
-	if opt == "xprtsec=none" {
-		return "", true
-	}
 	why, ok = ignoredOptions[name]
 	return why, ok
 }
@@ -70,8 +67,6 @@ func checkSupported(opt string) error {
 	switch {
 	case name == "fsid" && isRoot(value):
 		return fmt.Errorf("%s: omit the option, and set the volume's nfs4_root (--nfs4-root) to the path of this export", opt)
-	case name == "xprtsec":
-		return fmt.Errorf("%s: client traffic is not encrypted; use a VPN and omit the option", opt)
 	case unsupportedOptions[name] != "":
 		return fmt.Errorf("%s: %s", opt, unsupportedOptions[name])
 	}

@@ -66,6 +66,25 @@ type Conn interface {
 	RemoteAddr() netip.AddrPort
 }
 
+// secureConn is a Conn that may have TLS.
+type secureConn interface {
+	Transport() volume.Transport
+}
+
+// Protector signs or encrypts the reply to one call, as gss.Request does.
+type Protector interface {
+	// Protect returns the record to send in place of reply.
+	Protect(reply []byte) []byte
+}
+
+// protect returns the record to send for a reply. p may be nil.
+func protect(p Protector, reply []byte) []byte {
+	if p == nil {
+		return reply
+	}
+	return p.Protect(reply)
+}
+
 // queuer is a Conn that can batch replies, such as rpc.Conn.
 type queuer interface {
 	Queue(record []byte) error
@@ -130,6 +149,11 @@ type Refusal struct {
 	// Unsupported is the unsupported protocol that the client requested, or "" if that is not the
 	// reason.
 	Unsupported Unsupported
+	// Unprotected, if its Export is not 0, is the rule of an export that admits the client, but
+	// demands another flavor or transport than those of the call, Flavor and Transport.
+	Unprotected volume.Rule
+	Flavor      uint32
+	Transport   volume.Transport
 }
 
 // Unsupported names a protocol that clients may request but this server does not implement.
@@ -137,27 +161,15 @@ type Unsupported string
 
 // The values of Unsupported.
 const (
-	UnsupportedVersion  Unsupported = "NFSv2 or another unknown version"
-	UnsupportedKerberos Unsupported = "Kerberos"
-	UnsupportedTLS      Unsupported = "TLS"
-	UnsupportedFlavor   Unsupported = "an unknown authentication flavor"
-)
-
-// Rejected authentication flavors, with their IANA numbers.
-const (
-	authGSS = 6
-	authTLS = 7
+	UnsupportedVersion Unsupported = "NFSv2 or another unknown version"
+	UnsupportedFlavor  Unsupported = "an unknown authentication flavor"
 )
 
 // unsupported returns the unsupported protocol that a call requests, or "". Version 0 is exempt
 // because rpcinfo uses it to list the available versions.
 func unsupported(c *rpc.Call) Unsupported {
 	switch c.Auth.Flavor {
-	case rpc.AuthNone, rpc.AuthSys:
-	case authGSS:
-		return UnsupportedKerberos
-	case authTLS:
-		return UnsupportedTLS
+	case rpc.AuthNone, rpc.AuthSys, rpc.AuthTLS, rpc.AuthKrb5, rpc.AuthKrb5i, rpc.AuthKrb5p:
 	default:
 		return UnsupportedFlavor
 	}
@@ -190,9 +202,10 @@ type leadership struct {
 }
 
 type waiter struct {
-	conn    Conn
-	done    func(reply []byte) // releases the request's resources; may be nil
-	release func()             // that of nfs4.Leader.Prepare; may be nil
+	conn      Conn
+	done      func(reply []byte) // releases the request's resources; may be nil
+	protector Protector          // may be nil
+	release   func()             // that of nfs4.Leader.Prepare; may be nil
 }
 
 // New returns a gateway in the follower state.
@@ -222,6 +235,8 @@ type Request struct {
 	// Postponed is true if Decode could not determine the client's access and asked the client to
 	// retry.
 	Postponed bool
+	// Protector, if the caller sets it after Decode, protects the replies that Propose sends.
+	Protector Protector
 	program   volume.Program
 	// Operation identifies the main operation of an NFSv4 compound, for statistics.
 	Operation uint32
@@ -243,29 +258,61 @@ func (r *Request) Listing() (cookie uint64, ok bool) {
 // credentials), Decode returns that reply record. It returns ErrHangUp if no reply is possible.
 func (g *Gateway) Decode(conn Conn, record []byte, req *Request) (reply []byte, err error) {
 	*req = Request{}
-	err = rpc.ParseCall(record, &req.Call)
-	if what := unsupported(&req.Call); what != "" {
+	if err = rpc.ParseCall(record, &req.Call); err == nil {
+		return g.route(conn, req)
+	}
+	g.reportUnsupported(conn, &req.Call)
+	if rej, ok := errors.AsType[*rpc.RejectError](err); ok {
+		var e xdr.Encoder
+		rpc.AppendRejected(&e, rej)
+		return e.Bytes(), nil
+	}
+	return nil, errors.Join(ErrHangUp, err)
+}
+
+// DecodeVerified is like Decode for a call that package gss has verified, and whose principal has
+// been mapped to a user. If that mapping is not known yet (identified is false), the reply asks the
+// client to retry.
+func (g *Gateway) DecodeVerified(conn Conn, call *rpc.Call, identified bool, req *Request) (reply []byte, err error) {
+	*req = Request{}
+	req.Call = *call
+	if reply, err = g.route(conn, req); reply != nil || err != nil || identified || call.Proc == 0 {
+		return reply, err
+	}
+	if _, ok := req.program.(volume.Postponer); !ok {
+		return nil, ErrRetryLater
+	}
+	return postpone(req)
+}
+
+func (g *Gateway) reportUnsupported(conn Conn, call *rpc.Call) {
+	if what := unsupported(call); what != "" {
 		g.reportRefusal(Refusal{Client: conn.RemoteAddr(), Unsupported: what})
 	}
-	if err != nil {
-		var rej *rpc.RejectError
-		if errors.As(err, &rej) {
-			var e xdr.Encoder
-			rpc.AppendRejected(&e, rej)
-			return e.Bytes(), nil
-		}
-		return nil, errors.Join(ErrHangUp, err)
+}
+
+// source returns the address and port by which the client lists judge the request. A privileged
+// port shows that root vouches for the caller's IDs. Kerberos proves them, and quota(1) runs as the
+// user, so neither needs one.
+func (r *Request) source() netip.AddrPort {
+	if r.Call.Prog == rpc.ProgRquota || r.Call.Auth.Principal != "" {
+		return netip.AddrPortFrom(r.Client.Addr(), 1)
 	}
+	return r.Client
+}
+
+// route is the part of Decode that follows the parsing of req.Call.
+func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
+	g.reportUnsupported(conn, &req.Call)
 	req.Client = conn.RemoteAddr()
-	req.program = g.program(req.Call.Prog, req.Call.Vers)
-	from := req.Client
-	if req.Call.Prog == rpc.ProgRquota { // quota(1) runs as the user, who has no privileged port
-		from = netip.AddrPortFrom(from.Addr(), 1)
+	if c, ok := conn.(secureConn); ok {
+		req.Transport = c.Transport()
 	}
-	req.Rules = g.cfg.Rules(from)
+	req.program = g.program(req.Call.Prog, req.Call.Vers)
+	req.Rules = g.cfg.Rules(req.source())
 	// Clients that no export admits are refused below without the cost of decoding their calls.
 	scope, scoped := volume.Scope{}, false
-	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.Client)) > 0 {
+	if len(req.Rules) > 0 || allowedWithoutExport(&req.Call) || g.cfg.UnresolvedRules != nil && len(g.cfg.UnresolvedRules(req.source())) > 0 {
 		scope, scoped = g.summarize(req)
 	}
 	if req.Postponed = g.dependsOnUnresolved(req, scope); req.Postponed {
@@ -330,7 +377,7 @@ func (g *Gateway) ResolveIDs(req *Request) {
 // truncated.
 func (g *Gateway) resolveGroups(req *Request) {
 	a := &req.Call.Auth
-	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups ||
+	if g.cfg.Groups == nil || len(a.Groups) < rpc.MaxGroups || a.Principal != "" ||
 		!slices.ContainsFunc(req.Rules, func(r volume.Rule) bool { return !r.NamedGroups }) {
 		return
 	}
@@ -457,6 +504,10 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		reply.Truncate(start)
 		return ErrCallbacksPending
 	}
+	if req.Unprotected != 0 {
+		rule, _ := req.Listed(req.Unprotected)
+		g.reportRefusal(Refusal{Client: req.Client, Unprotected: rule, Flavor: req.Call.Auth.Flavor, Transport: req.Transport})
+	}
 	if req.Call.Prog == rpc.ProgMount {
 		if path, refused := mount.Refused(&req.Request, reply.Bytes()[start:]); refused {
 			g.reportRefusal(Refusal{Client: req.Client, Path: path})
@@ -480,12 +531,12 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		if done != nil {
 			done(ready)
 		}
-		conn.Reply(ready)
+		conn.Reply(protect(req.Protector, ready))
 		return nil
 	}
 	e := volume.Entry{
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
-		Time: req.Time, Client: req.Client, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
+		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
 		Unlogged: req.Unlogged, Settled: req.Settled,
 	}
 	// On a full disk data is overwritten in place, because a pack frees the old space only later.
@@ -494,7 +545,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 			e.Bulk = bulk
 		}
 	}
-	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release})
+	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector})
 }
 
 // propose submits an entry for which w waits. If it returns an error, w.done is not called.
@@ -687,6 +738,7 @@ func (g *Gateway) answer(entry, reply []byte, more bool) {
 	if reply == nil || w.conn == nil {
 		return
 	}
+	reply = protect(w.protector, reply)
 	if conn, ok := w.conn.(queuer); !ok || !more {
 		w.conn.Reply(reply)
 	} else if conn.Queue(reply) == nil {

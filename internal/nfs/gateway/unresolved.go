@@ -20,7 +20,7 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 	if g.cfg.UnresolvedRules == nil || req.Call.Proc == 0 {
 		return false
 	}
-	unresolved := g.cfg.UnresolvedRules(req.Client)
+	unresolved := g.cfg.UnresolvedRules(req.source())
 	p, ok := req.program.(volume.Postponer)
 	if len(unresolved) == 0 || !ok {
 		return false

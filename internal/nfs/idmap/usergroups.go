@@ -1,6 +1,6 @@
 // Package idmap queries the machine's name service for a user's groups, because an NFS call with
-// AUTH_SYS lists at most 16 (RFC 5531 appendix A), and for the numeric IDs of the user and group
-// names that clients send.
+// AUTH_SYS lists at most 16 (RFC 5531 appendix A), for the numeric IDs of the user and group
+// names that clients send, and for the users of Kerberos principals.
 //
 // It runs id(1) and getent(1), because programs built without cgo read only /etc/group. These tools
 // follow nsswitch.conf, and therefore use SSSD, LDAP or any other configured source.
@@ -57,10 +57,13 @@ type Table struct {
 	failedAt  time.Time
 }
 
-// query asks for a user's groups, or for the ID of a name in a getent(1) database.
+// query asks for a user's groups, for the ID of a name in a getent(1) database, or for an account.
 type query struct {
 	uid            uint32
 	name, database string
+	// account asks for the UID, the GID and the groups of the user name or, failing that, alias.
+	account bool
+	alias   string
 }
 
 // user is the cache entry for a query. A failed or empty lookup does not replace the last answer,
@@ -70,6 +73,7 @@ type user struct {
 	groups     []uint32 // nil if unknown
 	due        time.Time
 	inProgress bool
+	absent     bool          // the last lookup succeeded, and found nothing
 	settled    chan struct{} // closed when the first lookup finishes, even if it fails
 }
 
@@ -122,6 +126,10 @@ func (t *Table) Number(client netip.Addr, name string, group bool) (id uint32, k
 func (t *Table) answer(client netip.Addr, q query) (numbers []uint32, settled <-chan struct{}) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.answerLocked(client, q)
+}
+
+func (t *Table) answerLocked(client netip.Addr, q query) (numbers []uint32, settled <-chan struct{}) {
 	u := t.users[q]
 	if u == nil {
 		if len(t.users) >= maxUsers {
@@ -187,7 +195,7 @@ func (t *Table) resolve(ctx context.Context, q query) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	u := t.users[q]
-	u.inProgress, u.due = false, time.Now().Add(refresh)
+	u.inProgress, u.due, u.absent = false, time.Now().Add(refresh), groups == nil && err == nil
 	if groups != nil {
 		u.groups = groups
 	} else {
@@ -207,7 +215,7 @@ func (t *Table) resolve(ctx context.Context, q query) {
 func (t *Table) recordResult(err error) {
 	switch {
 	case err != nil && t.lastErr == nil:
-		t.log.Warn("cannot look up users and Unix groups on this node: users in more than 16 Unix groups get only the Unix groups that the client sends, and owner names are refused", "err", err)
+		t.log.Warn("cannot look up users and Unix groups on this node: users in more than 16 Unix groups get only the Unix groups that the client sends, owner names are refused, and Kerberos users that are new to this node wait", "err", err)
 	case err == nil && t.lastErr != nil:
 		t.log.Info("user and Unix group lookups are working again")
 	}
@@ -228,6 +236,9 @@ func (t *Table) Failure() error {
 // lookup queries the name service. A nil result without an error means that the user does not
 // exist.
 func lookup(ctx context.Context, q query) ([]uint32, error) {
+	if q.account {
+		return lookupAccount(ctx, q)
+	}
 	if q.database != "" {
 		// Most services know only the bare name. Try the full name first, because a multi-domain
 		// service resolves the bare name in one of its domains, possibly to a different user.

@@ -117,8 +117,12 @@ func (p *Program) mnt(tx *volume.Tx, req *volume.Request, dir string, reply *xdr
 		return
 	}
 	reply.Opaque(tx.Handles().Append(nil, h))
-	reply.Uint32(1) // one flavor
-	reply.Uint32(rpc.AuthSys)
+	rule, _ := req.Listed(h.Export)
+	flavors := rule.Security.Flavors()
+	reply.Uint32(uint32(len(flavors)))
+	for _, f := range flavors {
+		reply.Uint32(f.Number())
+	}
 }
 
 // Mounts reports whether a call is MNT, in any version.

@@ -2,6 +2,7 @@ package nfs3
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -52,7 +53,9 @@ func (c *call) resolve(handle []byte, o *object) status {
 	}
 	rule, ok := c.req.Rule(h.Export)
 	if !ok {
-		return c.refuse(h.Export)
+		if rule, ok = c.ruleForMounting(h); !ok {
+			return c.refuse(h.Export)
+		}
 	}
 	n, errno := c.tx.Inode(h.Ino, h.Gen)
 	if errno != volume.OK {
@@ -94,9 +97,23 @@ func wantDir(st status, o *object) status {
 	return st
 }
 
+// ruleForMounting returns a rule for the calls with which a client examines the root of an export
+// when it mounts. An automounter has no Kerberos ticket, so they may have any flavor (RFC 2623
+// section 2.3.2).
+func (c *call) ruleForMounting(h volume.Handle) (volume.Rule, bool) {
+	rule, listed := c.req.Listed(h.Export)
+	x, _ := c.tx.Handles().Export(h.Export)
+	call := &c.req.Call
+	examines := call.Prog == rpc.ProgNFS && (call.Proc == procGetAttr || call.Proc >= procFSStat && call.Proc <= procPathConf)
+	return rule, listed && examines && x.Root == h.Ino && !rule.Security.Refused.Has(c.req.Transport)
+}
+
 // refuse returns the status for a client without a rule for an export: access denied, or stale if
 // the export is gone.
 func (c *call) refuse(export uint32) status {
+	if _, listed := c.req.Listed(export); listed {
+		c.req.Unprotected = export
+	}
 	if _, exists := c.tx.Handles().Export(export); exists {
 		return stAccess
 	}

@@ -77,8 +77,9 @@ func keyOf(req *volume.Request) drcKey {
 	call := &req.Call
 	var id [12]byte
 	binary.BigEndian.PutUint32(id[0:], call.Auth.Flavor)
-	binary.BigEndian.PutUint32(id[4:], call.Auth.UID)
-	binary.BigEndian.PutUint32(id[8:], call.Auth.GID)
+	user, group := call.Auth.Caller()
+	binary.BigEndian.PutUint32(id[4:], user)
+	binary.BigEndian.PutUint32(id[8:], group)
 	k := drcKey{
 		xid:    call.XID,
 		proc:   call.Proc,

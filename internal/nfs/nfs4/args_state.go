@@ -180,6 +180,7 @@ type exchangeArgs struct {
 	flags          uint32
 	protect        uint32
 	implementation []byte // nii_name
+	allow          bitmap // spo_must_allow
 }
 
 func decodeExchangeID(a *args, d *xdr.Decoder) {
@@ -193,7 +194,7 @@ func decodeExchangeID(a *args, d *xdr.Decoder) {
 	case protectNone:
 	case protectMachCred:
 		decodeBitmap(d)
-		decodeBitmap(d)
+		x.allow = decodeBitmap(d)
 	case protectSSV:
 		decodeBitmap(d)
 		decodeBitmap(d)

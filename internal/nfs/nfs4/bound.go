@@ -26,6 +26,12 @@ func (u *sessionConns) add(from netip.AddrPort) {
 	}
 }
 
+func (u *sessionConns) contains(from netip.AddrPort) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	return slices.Contains(u.from, from)
+}
+
 // has reports whether a connection is in the set. An empty set matches every connection, because an
 // idle client's first action after a failover may be to unmount.
 func (u *sessionConns) has(from netip.AddrPort) bool {

@@ -52,6 +52,7 @@ type compound struct {
 	credSet            bool
 	inSession          bool
 	client             locks.ClientID
+	fromMachine        bool // the request has the machine credential of a client with state protection
 	callable           bool // the client can receive callbacks
 	seq                sequenceArgs
 	requestFingerprint uint32
@@ -195,7 +196,7 @@ func (c *compound) runOp(i uint32) status {
 	c.e.Uint32(uint32(statusOK))
 	st := checkPosition(info, op, i, c.ops)
 	if st == statusOK {
-		st = c.execute(info)
+		st = c.execute(op, info)
 	}
 	body := statusAt + 4
 	if c.e.Len()-c.start > c.limit && !c.replay {
@@ -212,10 +213,13 @@ func (c *compound) runOp(i uint32) status {
 	return st
 }
 
-func (c *compound) execute(info *opInfo) status {
+func (c *compound) execute(op uint32, info *opInfo) status {
 	info.decode(&c.a, &c.d)
 	if c.d.Err() != nil {
 		return errBadXDR
+	}
+	if c.cur.unprotected && !c.mayRunUnprotected(op) {
+		return c.wrongSecurity()
 	}
 	if c.cur.accessErr != statusOK && info.flags&opReleases == 0 {
 		return c.cur.accessErr
@@ -228,7 +232,11 @@ func (c *compound) execute(info *opInfo) status {
 			return c.tooBig()
 		}
 	}
-	return info.run(c)
+	st := info.run(c)
+	if st == statusOK && c.cur.unprotected && info.flags&opNavigates != 0 {
+		return c.checkSecurity(op)
+	}
+	return st
 }
 
 // result appends an nfs_resop4 that holds a status only.

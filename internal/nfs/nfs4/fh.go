@@ -16,6 +16,9 @@ type filehandle struct {
 	// accessErr explains why the handle no longer grants access, or is OK if it still does; see
 	// resolveHeld.
 	accessErr status
+	// unprotected means that the request lacks the protection that the export demands. The rule
+	// then grants nothing; see checkSecurity.
+	unprotected bool
 }
 
 func (f *filehandle) pseudo() bool { return f.path != "" }
@@ -34,7 +37,7 @@ func (c *compound) resolve(b []byte) (filehandle, status) {
 		}
 		return c.atPseudo(path), statusOK
 	}
-	rule, ok := c.req.Rule(h.Export)
+	listed, ok := c.req.Listed(h.Export)
 	if !ok {
 		if _, exists := c.tx.Handles().Export(h.Export); exists {
 			return filehandle{}, volume.ErrAccess
@@ -47,7 +50,7 @@ func (c *compound) resolve(b []byte) (filehandle, status) {
 	if _, errno := c.tx.Inode(h.Ino, h.Gen); errno != volume.OK {
 		return filehandle{}, errno
 	}
-	return filehandle{set: true, h: h, rule: rule}, statusOK
+	return c.inExport(h, listed), statusOK
 }
 
 // putHandle appends the encoding of fh's handle.
@@ -67,8 +70,8 @@ func (c *compound) atPath(path string) (filehandle, status) {
 	if errno != volume.OK {
 		return filehandle{}, errno
 	}
-	rule, _ := c.req.Rule(x.ID)
-	return c.atInode(root, rule), statusOK
+	listed, _ := c.req.Listed(x.ID)
+	return c.inExport(c.atInode(root, listed).h, listed), statusOK
 }
 
 func (c *compound) atPseudo(path string) filehandle {
@@ -85,10 +88,10 @@ func (c *compound) atInode(n *volume.Inode, rule volume.Rule) filehandle {
 // use a deeper export, in which case it gets a pseudo node.
 func (c *compound) childHandle(n *volume.Inode, rule volume.Rule) (filehandle, status) {
 	if x, inner := c.tx.Handles().Inner(n.Ino); inner && x.ID != rule.Export {
-		own, usable := c.req.Rule(x.ID)
+		listed, usable := c.req.Listed(x.ID)
 		switch {
 		case usable:
-			rule = own
+			return c.inExport(c.atInode(n, listed).h, listed), statusOK
 		case c.isPseudo(x.Path):
 			return c.atPseudo(x.Path), statusOK
 		default:

@@ -73,6 +73,7 @@ type leaderSession struct {
 	fore      state.ChannelAttrs
 	back      backSlot
 	users     sessionConns
+	machine   *state.Principal // nil without state protection
 }
 
 // sequenceResultBytes is the size of a COMPOUND4res that ends with the SEQUENCE result, excluding
@@ -167,7 +168,12 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 	case opnumSequence:
 		s := &op.seq
 		if known := f.session(s.session, nowNS); known != nil {
-			known.users.add(req.Client)
+			if st := f.admitProtected(req, op, known); st != statusOK {
+				return firstOpError(req, op, st), true
+			}
+			if known.machine == nil {
+				known.users.add(req.Client)
+			}
 			if st := known.fits(op, len(req.Call.Args)); st != statusOK {
 				return firstOpError(req, op, st), true
 			}
@@ -183,6 +189,9 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		known := f.session(op.session, nowNS)
 		if known == nil {
 			break
+		}
+		if st := f.admitProtected(req, op, known); st != statusOK {
+			return firstOpError(req, op, st), true
 		}
 		if known.users.add(req.Client); op.channels != bindFore {
 			f.leases.Bind(op.session, conn, nowNS)
@@ -201,7 +210,7 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		if f.wouldReplaceLiveClient(op.client, req.Time, nowNS) {
 			return firstOpError(req, op, errDelay), true
 		}
-		if st := f.admitCreateSession(conn, req.Client, op.client, nowNS); st != statusOK {
+		if st := f.admitCreateSession(conn, req, op.client, nowNS); st != statusOK {
 			return firstOpError(req, op, st), true
 		}
 	}
@@ -223,13 +232,14 @@ func (f *Leader) FromCourtesyClient(sum *Summary) bool {
 
 // admitCreateSession records the connection of a CREATE_SESSION and renews the client's lease. If
 // the result is not OK, the request must not be proposed.
-func (f *Leader) admitCreateSession(conn BackChannel, from netip.AddrPort, id locks.ClientID, nowNS int64) status {
+func (f *Leader) admitCreateSession(conn BackChannel, req *volume.Request, id locks.ClientID, nowNS int64) status {
 	known := false
 	var next uint64
 	f.v.View(func(*volume.Tx) {
 		next = f.p.sessions.NextCounter()
 		_, _, st := f.p.sessions.BeginCreateSession(id, 0)
-		known = st != state.ErrStaleClientID
+		machine, protected := f.p.sessions.MachineCredential(id)
+		known = st != state.ErrStaleClientID && (!protected || machine == principalOf(&req.Call.Auth))
 	})
 	if !known {
 		return statusOK
@@ -240,7 +250,7 @@ func (f *Leader) admitCreateSession(conn BackChannel, from netip.AddrPort, id lo
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if _, ok := f.pendingSessions[id]; ok || len(f.pendingSessions) < maxPendingSessions {
-		f.pendingSessions[id] = pendingSession{conn: conn, from: from, next: next}
+		f.pendingSessions[id] = pendingSession{conn: conn, from: req.Client, next: next}
 	}
 	return statusOK
 }
@@ -266,6 +276,9 @@ func (f *Leader) session(id state.SessionID, nowNS int64) *leaderSession {
 		return s
 	}
 	s = &leaderSession{wantsBack: info.Flags&state.SessionBackChan != 0, fore: info.Fore, back: backSlot{busy: make(chan struct{}, 1)}}
+	if info.Protected {
+		s.machine = new(info.Principal)
+	}
 	s.back.last.Store(info.CBSeq)
 	f.sessions[id] = s
 	if c, ok := f.pendingSessions[info.Client]; ok && binary.BigEndian.Uint64(id[8:]) >= c.next {

@@ -3,6 +3,7 @@ package nfs4
 import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/wire/rpc"
 )
 
 // Flags of EXCHANGE_ID (RFC 8881 section 18.35.1).
@@ -42,16 +43,17 @@ func opExchangeID(c *compound) status {
 	if x.flags&^uint32(exchangeArgFlags) != 0 || c.minor < 2 && x.flags&exchangeSuppFenceOps != 0 {
 		return errInval
 	}
-	switch x.protect {
-	case protectMachCred: // needs RPCSEC_GSS, which rpc.ParseCall rejects
+	switch {
+	case x.protect == protectMachCred && c.principal().Flavor != rpc.AuthGSS:
 		return errInval
-	case protectSSV:
+	case x.protect == protectSSV:
 		return errEncrAlgUnsupp
 	}
 	args := state.ExchangeArgs{
 		Owner:     x.owner,
 		Verifier:  x.verifier,
 		Principal: c.principal(),
+		Protected: x.protect == protectMachCred,
 		Update:    x.flags&exchangeUpdateConfirmed != 0,
 		Addr:      c.req.Client.String(),
 		Impl:      string(x.implementation),
@@ -74,7 +76,13 @@ func opExchangeID(c *compound) status {
 	e.Uint64(uint64(res.Client))
 	e.Uint32(res.Sequence)
 	e.Uint32(flags)
-	e.Uint32(protectNone)
+	if res.Protected {
+		e.Uint32(protectMachCred)
+		mustEnforce.encode(e)
+		mustAllow.and(x.allow).encode(e)
+	} else {
+		e.Uint32(protectNone)
+	}
 	e.Uint64(0) // so_minor_id: all nodes act as one server, which allows session trunking
 	e.String(owner)
 	e.String(owner) // eir_server_scope
@@ -91,6 +99,9 @@ func opDestroyClientID(c *compound) status {
 	id := locks.ClientID(c.a.clientID)
 	if c.inSession && id == c.client {
 		return errClientIDBusy
+	}
+	if st := c.checkMachine(id); st != statusOK {
+		return st
 	}
 	return c.p.sessions.DestroyClientID(&c.kv, id)
 }

@@ -3,7 +3,6 @@ package nfs4
 import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
-	"holdfast/internal/wire/rpc"
 )
 
 // setCurrent makes fh the current filehandle and clears the current stateid (RFC 8881 section
@@ -144,9 +143,13 @@ func (c *compound) parent() (filehandle, status) {
 		if x.Path == pseudoRoot || x.NFS4Root {
 			return filehandle{}, volume.ErrNoEnt
 		}
-		var nested bool
-		if rule, nested = c.enclosing(x.Path); !nested {
+		listed, nested := c.enclosing(x.Path)
+		if !nested {
 			return c.atPath(parentPseudo(x.Path))
+		}
+		outer := c.inExport(volume.Handle{Export: listed.Export}, listed)
+		if rule = outer.rule; outer.unprotected {
+			return outer, statusOK // only its rule is used
 		}
 	}
 	up, st := c.tx.Parent(c.cred(rule), dir)
@@ -154,36 +157,4 @@ func (c *compound) parent() (filehandle, status) {
 		return filehandle{}, st
 	}
 	return c.childHandle(up, rule)
-}
-
-// opSecinfo is SECINFO (RFC 8881 section 18.29). The name must exist; the current filehandle is
-// consumed.
-func opSecinfo(c *compound) status {
-	if _, st := c.lookup(c.a.name); st != statusOK {
-		return st
-	}
-	return c.secinfo()
-}
-
-// opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).
-func opSecinfoNoName(c *compound) status {
-	const styleParent = 1
-	if !c.cur.set {
-		return errNoFileHandle
-	}
-	if c.a.count == styleParent {
-		if _, st := c.parent(); st != statusOK {
-			return st
-		}
-	}
-	return c.secinfo()
-}
-
-// secinfo appends the security flavors, preferred flavor first. They are the same for all exports.
-func (c *compound) secinfo() status {
-	c.e.Uint32(2)
-	c.e.Uint32(rpc.AuthSys)
-	c.e.Uint32(rpc.AuthNone)
-	c.setCurrent(filehandle{})
-	return statusOK
 }

@@ -101,6 +101,9 @@ func (r *readdir) addInode(ent volume.DirEntry) bool {
 		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
 	fh, st := r.c.childHandle(n, r.c.cur.rule)
+	if fh.unprotected {
+		st = errWrongSec
+	}
 	if st != statusOK {
 		return r.addInaccessible(ent, st)
 	}
@@ -129,6 +132,14 @@ func (r *readdir) listPseudo() {
 			continue
 		}
 		fh, st := r.c.atPath(ent.path)
+		if fh.unprotected { // like a mount point, whose attributes are those of the directory below
+			fh = r.c.atPseudo(ent.path)
+			if r.c.a.bits.has(attrRdattrError) {
+				st = errWrongSec
+			} else if r.c.a.bits.has(attrFilehandle) {
+				continue
+			}
+		}
 		if st != statusOK {
 			if !r.addAttrError(ent.cookie, ent.name, st) {
 				return

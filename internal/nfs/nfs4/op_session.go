@@ -49,6 +49,7 @@ func opSequence(c *compound) status {
 		c.beginBypass()
 	}
 	c.inSession, c.client = true, info.Client
+	c.fromMachine = info.Protected && info.Principal == c.principal()
 	c.callable = info.Flags&state.SessionBackChan != 0 && c.req.SeqFlags&state.StatusCBPathDown == 0
 	c.tx.SetClient(uint64(info.Client))
 	c.limit, c.cache = s.replyLimit(&info.Fore)
@@ -105,7 +106,8 @@ func (c *compound) fingerprint() uint32 {
 	fixed := &c.fingerprintBuf
 	binary.BigEndian.PutUint32(fixed[0:], c.ops)
 	binary.BigEndian.PutUint32(fixed[4:], uint32(len(rest)))
-	binary.BigEndian.PutUint32(fixed[8:], c.req.Call.Auth.UID)
+	user, _ := c.req.Call.Auth.Caller()
+	binary.BigEndian.PutUint32(fixed[8:], user)
 	n := min(len(rest), fingerprintBytes)
 	if at := c.writeOffset(rest); n >= at+writeArgsBytes && binary.BigEndian.Uint32(rest[at:]) == opnumWrite {
 		n = at + writeArgsBytes
@@ -132,6 +134,9 @@ func opCreateSession(c *compound) status {
 	const knownFlags = state.SessionPersist | state.SessionBackChan | state.SessionRDMA
 	a := &c.a.create
 	id := locks.ClientID(c.a.clientID)
+	if st := c.checkMachine(id); st != statusOK {
+		return st
+	}
 	verdict, recorded, st := c.p.sessions.BeginCreateSession(id, a.sequence)
 	if st != statusOK {
 		return st
@@ -234,19 +239,14 @@ func (c *compound) addDropResult(d *locks.DropResult) {
 	c.notify = append(c.notify, d.Notify...)
 }
 
-func (c *compound) principal() state.Principal {
-	a := &c.req.Call.Auth
-	if a.Flavor != rpc.AuthSys {
-		return state.Principal{Flavor: a.Flavor}
-	}
-	return state.Principal{Flavor: a.Flavor, UID: a.UID}
-}
-
 // opDestroySession is DESTROY_SESSION (RFC 8881 section 18.37). If it destroys the compound's own
 // session, it must be the last operation.
 func opDestroySession(c *compound) status {
 	if c.inSession && c.a.session == c.seq.session && c.d.Remaining() != 0 {
 		return errNotOnlyOp
+	}
+	if st := c.checkMachine(c.a.session.Client()); st != statusOK {
+		return st
 	}
 	return c.p.sessions.DestroySession(&c.kv, c.a.session)
 }

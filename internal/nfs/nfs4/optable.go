@@ -42,7 +42,10 @@ const (
 	opnumExchangeID      = 42
 	opnumCreateSession   = 43
 	opnumDestroySession  = 44
+	opnumFreeStateid     = 45
+	opnumSecinfoNoName   = 52
 	opnumSequence        = 53
+	opnumTestStateid     = 55
 	opnumDestroyClientID = 57
 	opnumAllocate        = 59
 	opnumCopy            = 60
@@ -137,7 +140,7 @@ func init() {
 		18: {"OPEN", 1, opMutates, decodeOpen, opOpen},
 		19: notSupp("OPENATTR", 1),
 		20: notSupp("OPEN_CONFIRM", 1),
-		21: {"OPEN_DOWNGRADE", 1, opMutates | opUsesState, decodeOpenDowngrade, opOpenDowngrade},
+		21: {"OPEN_DOWNGRADE", 1, opMutates | opReleases | opUsesState, decodeOpenDowngrade, opOpenDowngrade},
 		22: {"PUTFH", 1, opNavigates, decodePutFH, opPutFH},
 		23: {"PUTPUBFH", 1, opLeavesExport | opNavigates, decodeNothing, opPutRootFH},
 		24: {"PUTROOTFH", 1, opLeavesExport | opNavigates, decodeNothing, opPutRootFH},

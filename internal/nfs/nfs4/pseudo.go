@@ -62,7 +62,7 @@ func (c *compound) usable() []volume.Export {
 	}
 	c.usableExports = c.usableExports[:0]
 	for _, x := range c.tx.Exports() {
-		if _, ok := c.req.Rule(x.ID); ok {
+		if _, ok := c.req.Listed(x.ID); ok {
 			c.usableExports = append(c.usableExports, x)
 		}
 	}
@@ -73,7 +73,7 @@ func (c *compound) usable() []volume.Export {
 // exportAt returns the usable export whose path is path.
 func (c *compound) exportAt(path string) (volume.Export, bool) {
 	if x, ok := exportIn(c.tx.Exports(), path); ok {
-		if _, ok := c.req.Rule(x.ID); ok {
+		if _, ok := c.req.Listed(x.ID); ok {
 			return x, true
 		}
 	}
@@ -121,15 +121,15 @@ func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
 	return "", false
 }
 
-// enclosing returns the rule of the innermost export that strictly contains path, if the client may
-// use that export. The client then reaches path through it.
+// enclosing returns the listed rule of the innermost export that strictly contains path, if that
+// export admits the client. The client then reaches path through it.
 func (c *compound) enclosing(path string) (volume.Rule, bool) {
 	var around volume.Export
 	for dir := path; dir != pseudoRoot && around.ID == 0; {
 		dir = parentPseudo(dir)
 		around, _ = exportIn(c.tx.Exports(), dir)
 	}
-	return c.req.Rule(around.ID)
+	return c.req.Listed(around.ID)
 }
 
 // pseudoEntry is a child of a pseudo node.

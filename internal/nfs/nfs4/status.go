@@ -14,6 +14,8 @@ const (
 	errDelay             = nfsstatus.ErrDelay
 	errTooSmall          = nfsstatus.ErrTooSmall
 	errSame              = nfsstatus.ErrSame
+	errWrongSec          = nfsstatus.ErrWrongSec
+	errWrongCred         = nfsstatus.ErrWrongCred
 	errConnNotBound      = nfsstatus.ErrConnNotBound
 	errDenied            = nfsstatus.ErrDenied
 	errShareDenied       = nfsstatus.ErrShareDenied

@@ -283,7 +283,7 @@ func (p *Program) mayWrite(w *locks.Writer) bool {
 		return true
 	}
 	export, _ := volume.HandleExport([]byte(w.Handle))
-	rule, ok := (&volume.Request{Rules: p.cfg.Rules(addr)}).Rule(export)
+	rule, ok := (&volume.Request{Rules: p.cfg.Rules(addr)}).Listed(export)
 	return ok && !rule.ReadOnly
 }
 

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -51,7 +52,8 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 // maxAdminLifetime limits the lifetime of an administrator's certificate.
 const maxAdminLifetime = 5 * 365 * 24 * time.Hour
 
-// AdminCertificate signs a certificate for an administrator or a read-only user.
+// AdminCertificate signs a certificate for an administrator, a read-only user, a mirror or an NFS
+// client.
 func (o *Service) AdminCertificate(ctx context.Context, by string, r api.CertificateRequest) (api.CertificateResult, error) {
 	if r.Lifetime <= 0 || r.Lifetime > maxAdminLifetime {
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
@@ -63,10 +65,16 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 	if err != nil {
 		return api.CertificateResult{}, err
 	}
-	sign := ca.SignAdmin
+	sign, authority := ca.SignAdmin, ""
 	switch {
-	case r.ReadOnly && r.Mirror:
-		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate is either read-only or for a mirror")
+	case r.ReadOnly && r.Mirror, r.NFS && (r.ReadOnly || r.Mirror):
+		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate is either read-only, or for a mirror, or for an NFS client")
+	case r.NFS:
+		nfs, err := identity.NewNFSAuthority(o.id.ClusterKey, ca.CertificatePEM())
+		if err != nil {
+			return api.CertificateResult{}, err
+		}
+		sign, authority = nfs.SignClient, string(nfs.CertificatePEM())
 	case r.ReadOnly:
 		sign = ca.SignReader
 	case r.Mirror:
@@ -80,8 +88,9 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 	if err != nil {
 		return result, err
 	}
+	result.CA = cmp.Or(authority, result.CA)
 	// Never hand out a certificate that the cluster has not recorded.
-	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Mirror: r.Mirror, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
+	cmd := cluster.Command{AddCertificate: &cluster.Certificate{Serial: result.Serial, Name: r.Name, ReadOnly: r.ReadOnly, Mirror: r.Mirror, NFS: r.NFS, Issuer: r.Issuer, SignedBy: o.id.Name, Expires: result.Expires}}
 	done, err := o.cluster.Do(ctx, by, cmd)
 	if err == nil {
 		err = done.Err()
@@ -95,11 +104,7 @@ func (o *Service) certificate(pem []byte) (api.CertificateResult, error) {
 	if err != nil {
 		return api.CertificateResult{}, fmt.Errorf("read the new certificate: %w", err)
 	}
-	peer, err := identity.PeerOfCertificate(cert)
-	if err != nil {
-		return api.CertificateResult{}, err
-	}
-	return api.CertificateResult{Certificate: string(pem), CA: o.cluster.State().CA, Serial: peer.Serial, Expires: cert.NotAfter}, nil
+	return api.CertificateResult{Certificate: string(pem), CA: o.cluster.State().CA, Serial: cert.SerialNumber.Text(16), Expires: cert.NotAfter}, nil
 }
 
 // askDataNode forwards a request that a witness cannot handle. It tries the data nodes in turn

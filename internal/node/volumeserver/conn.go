@@ -16,6 +16,7 @@ import (
 // rpc.Conn, so there is one per connection.
 type clientConn struct {
 	*rpc.Conn
+	openedAt time.Time
 	// noted is set once the connection is recorded in the replicated state. That happens on its
 	// first request other than NULL; NULL requests do not count, because nodes send them constantly
 	// as probes and any host may send them. Only the connection's reader uses this field.
@@ -69,6 +70,7 @@ type connections struct {
 	*instance
 	server   *rpc.Server
 	network  *address.Host
+	tls      *transportSecurity
 	activity activityTracker
 	tracker  atomic.Pointer[outage.Tracker] // nil unless a takeover is being reported
 }
@@ -84,7 +86,7 @@ func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
 
 // opened prepares a client's connection before its first request.
 func (cs *connections) opened(c *rpc.Conn) {
-	c.SetValue(&clientConn{Conn: c})
+	c.SetValue(&clientConn{Conn: c, openedAt: time.Now()})
 	if cs.atMovingAddress(c) {
 		// If the address moved during a graceful close, the socket would linger. Once the address
 		// is back, it would swallow the packets of a new connection from the same port, without a
@@ -96,7 +98,8 @@ func (cs *connections) opened(c *rpc.Conn) {
 	}
 }
 
-func (cs *connections) closed(c *rpc.Conn, _ error) {
+func (cs *connections) closed(c *rpc.Conn, err error) {
+	cs.tls.closed(c, err)
 	cs.serving.Closed(connOf(c))
 	cs.activity.end(c.RemoteAddr().Addr(), connOf(c).heardAt())
 	if !cs.serving.Admits() && cs.atMovingAddress(c) && !cs.volume.HasClient(c.RemoteAddr()) {

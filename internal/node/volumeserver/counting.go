@@ -87,7 +87,7 @@ func (q *requests) count(r *request, reply []byte) {
 // load returns the sources and the bytes of a request, given its reply's status and length.
 func (r *request) load(st volume.Errno, replyBytes int) activity.Request {
 	load := activity.Request{Client: r.Client.Addr(), User: activity.Anonymous, Read: r.BytesRead}
-	if r.Call.Auth.Flavor == rpc.AuthSys {
+	if r.Call.Auth.HasUser() {
 		load.User = activity.User(r.Call.Auth.UID)
 	}
 	// A stale handle may be forged, and export 0 is the pseudo file system.

@@ -6,8 +6,8 @@
 // A Server consists of parts with one job each, which share the open replica (instance):
 //
 //   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
-//     access decides on their rights, and requests passes each NFS record to the gateway.
-//     clientState and lockers manage the state that clients hold, and namer names their files.
+//     access decides on their rights, kerberos and transport authenticate them, and requests passes
+//     each NFS record to the gateway. clientState and lockers manage the state that clients hold, and namer names their files.
 //   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata,
 //     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
 //     reporter informs the leader.
@@ -29,6 +29,7 @@ import (
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/keyring"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/raft/replica"
@@ -94,6 +95,7 @@ type Config struct {
 	Network   *address.Host
 	Neighbors *monitor.Neighbors
 	Offsite   *offsite.Host
+	Keyring   *keyring.Ring
 	// MaxConns limits the number of connected clients. InflightBytes limits the total size of their
 	// unanswered requests.
 	MaxConns, InflightBytes int

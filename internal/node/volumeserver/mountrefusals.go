@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/volume"
 )
 
 const (
@@ -34,10 +35,8 @@ type refusal struct {
 
 // remedies holds the advice for a client that requests an unsupported feature.
 var remedies = map[gateway.Unsupported]string{
-	gateway.UnsupportedVersion:  "mount with vers=4.2, 4.1, 4.0 or 3",
-	gateway.UnsupportedKerberos: "mount with sec=sys",
-	gateway.UnsupportedTLS:      "mount without xprtsec",
-	gateway.UnsupportedFlavor:   "mount with sec=sys",
+	gateway.UnsupportedVersion: "mount with vers=4.2, 4.1, 4.0 or 3",
+	gateway.UnsupportedFlavor:  "mount with sec=sys, krb5, krb5i or krb5p",
 }
 
 // fresh reports whether a refusal should be logged now.
@@ -66,6 +65,8 @@ func (r *mountRefusals) fresh(key refusal, now time.Time) bool {
 func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gateway.Refusal) {
 	return func(f gateway.Refusal) {
 		switch {
+		case f.Unprotected.Export != 0:
+			r.logUnprotected(log, exports, &f)
 		case !r.fresh(refusal{f.Client.Addr(), string(f.Unsupported)}, time.Now()):
 		case f.Unsupported != "":
 			log.Info("a client asked for "+string(f.Unsupported)+", which is not supported: "+remedies[f.Unsupported], "client", f.Client)
@@ -76,7 +77,7 @@ func (r *mountRefusals) log(log *slog.Logger, exports *export.Table) func(gatewa
 		case f.Path != "":
 			log.Info("a client was refused a mount: its address is not in any client list of that export (`holdfast export list`)", "client", f.Client, "path", f.Path)
 		default:
-			log.Info("a client was refused: its address is not in the client list of any export (`holdfast export list`)", "client", f.Client)
+			log.Info(unlistedMessage, "client", f.Client)
 		}
 	}
 }
@@ -86,4 +87,29 @@ func (r *mountRefusals) logUnresolved(log *slog.Logger, client netip.AddrPort) {
 	if r.fresh(refusal{client.Addr(), "waits"}, time.Now()) {
 		log.Info("a client is waiting because its rights depend on a host name that the name server has not resolved yet (`holdfast export list`)", "client", client)
 	}
+}
+
+const unlistedMessage = "a client was refused: its address is not in the client list of any export (`holdfast export list`)"
+
+// logUnlisted logs a client that no export admits.
+func (r *mountRefusals) logUnlisted(log *slog.Logger, client netip.AddrPort) {
+	if r.fresh(refusal{client.Addr(), ""}, time.Now()) {
+		log.Info(unlistedMessage, "client", client)
+	}
+}
+
+// logUnprotected logs a request that lacks the protection that an export demands.
+func (r *mountRefusals) logUnprotected(log *slog.Logger, exports *export.Table, f *gateway.Refusal) {
+	demands := export.Demands(f.Unprotected)
+	if !r.fresh(refusal{f.Client.Addr(), demands}, time.Now()) {
+		return
+	}
+	var path string
+	for _, e := range exports.Exports() {
+		if volume.ExportID(e.Path) == f.Unprotected.Export {
+			path = e.Path
+		}
+	}
+	log.Info("a request lacks the protection that its export demands: unless the client negotiates it, mount with these options",
+		"client", f.Client, "path", path, "demands", demands, "has", export.Describe(f.Flavor, f.Transport))
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/metrics"
+	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/limit"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
@@ -16,6 +17,7 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/heal"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/gss"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -35,10 +37,11 @@ func putReply(b []byte) { replyPool.Put(&b) }
 // requests takes the requests of NFS clients to the log or answers them from the local state.
 type requests struct {
 	*instance
-	access  *access
-	conns   *connections
-	metrics *metrics.Clients
-	namer   *namer
+	access   *access
+	kerberos *kerberos
+	conns    *connections
+	metrics  *metrics.Clients
+	namer    *namer
 	// escape handles a request that hit damage, and reports whether to retry it (mover.escape).
 	escape func(err error) bool
 
@@ -56,6 +59,10 @@ type request struct {
 	conn  *clientConn
 	rec   rpc.Record
 	stage stage
+
+	// verified is set for a call with RPCSEC_GSS, and identified once its user is known.
+	verified   *gss.Request
+	identified bool
 
 	arrived time.Time
 	waited  *[outcomes]time.Duration // nil until the first wait for anything but a read slot
@@ -75,8 +82,10 @@ type request struct {
 type stage uint8
 
 const (
-	decoding   stage = iota
-	redecoding       // its rights depend on host names
+	decoding  stage = iota
+	verifying       // it has RPCSEC_GSS, so this step and the next come first
+	identifying
+	redecoding // its rights depend on host names
 	admitting
 	proposing
 	reading
@@ -93,6 +102,7 @@ const (
 	awaitOwnName     // the lookup of the client's host name
 	awaitHostNames   // the next answer of the name server
 	awaitIdentities  // the lookup of users and groups
+	awaitPrincipal   // the lookup of the user of a Kerberos principal
 	awaitDelegations // the return of conflicting delegations
 	awaitOpens       // the logging of opens
 	awaitSlot        // a read slot
@@ -107,7 +117,11 @@ const (
 // Handle takes one NFS record from a connection's reader (rpc.Handler).
 func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 	defer q.catch()
-	q.run(&request{conn: connOf(c), rec: rec, arrived: time.Now()}, true)
+	r := &request{conn: connOf(c), rec: rec, arrived: time.Now()}
+	if rpc.FlavorOf(rec.Bytes()) == rpc.AuthGSS {
+		r.stage = verifying
+	}
+	q.run(r, true)
 }
 
 // run steps a request until it is finished. The request stays in its connection's reader, which
@@ -133,7 +147,7 @@ func (q *requests) run(r *request, inReader bool) {
 // leavesReader reports whether the connection's reader must continue while a request waits.
 func (q *requests) leavesReader(r *request, next outcome) bool {
 	switch next {
-	case awaitIdentities:
+	case awaitIdentities, awaitPrincipal:
 		return true // wait in a goroutine, so that one user's lookup does not block the client's other users
 	case awaitRepair, awaitOpens:
 		return true // the client's other requests need not wait for another node
@@ -166,6 +180,8 @@ func (q *requests) await(r *request, next outcome) {
 	case awaitIdentities:
 		idmap.Wait(q.ctx, r.PendingLookup)
 		q.gate.ResolveIDs(&r.Request.Request)
+	case awaitPrincipal:
+		idmap.Wait(q.ctx, r.PendingLookup)
 	case awaitDelegations:
 		r.conflict.Wait(q.ctx)
 	case awaitOpens:
@@ -205,6 +221,10 @@ func (q *requests) await(r *request, next outcome) {
 // step performs the next step of a request.
 func (q *requests) step(r *request) outcome {
 	switch r.stage {
+	case verifying:
+		return q.kerberos.verify(r)
+	case identifying:
+		return q.kerberos.identify(r)
 	case decoding, redecoding:
 		return q.decode(r)
 	case admitting:
@@ -215,12 +235,34 @@ func (q *requests) step(r *request) outcome {
 		return q.read(r)
 	case replying:
 		q.done(r, r.reply.Bytes())
-		_ = r.conn.SendRelease(r.reply.Bytes(), putReply) // a failure means that the connection is gone
+		r.send(r.reply.Bytes(), putReply)
 	case dropping:
 		q.done(r, nil)
 	}
 	q.releaseSlot(r)
 	return finished
+}
+
+// send sends a reply, and calls release, unless it is nil, when the reply is no longer needed.
+func (r *request) send(reply []byte, release func([]byte)) {
+	if r.verified != nil {
+		protected := r.verified.Protect(reply)
+		if release != nil {
+			release(reply)
+		}
+		reply, release = protected, buffers.Put
+	}
+	_ = r.conn.SendRelease(reply, release) // a failure means that the connection is gone
+}
+
+// decodeCall passes a request to the gateway's Decode, or to DecodeVerified.
+func (q *requests) decodeCall(r *request) (reply []byte, err error) {
+	if r.verified == nil {
+		return q.gate.Decode(r.conn, r.rec.Bytes(), &r.Request.Request)
+	}
+	reply, err = q.gate.DecodeVerified(r.conn, &r.verified.Call, r.identified, &r.Request.Request)
+	r.Protector = r.verified
+	return reply, err
 }
 
 // decode decodes a request, and answers it if that needs no state. A request that depends on host
@@ -229,7 +271,7 @@ func (q *requests) decode(r *request) outcome {
 	if r.stage == redecoding {
 		r.answered = q.access.exports.NextLookupDone()
 	}
-	reply, err := q.gate.Decode(r.conn, r.rec.Bytes(), &r.Request.Request)
+	reply, err := q.decodeCall(r)
 	later := errors.Is(err, gateway.ErrRetryLater)
 	switch {
 	case r.Postponed && r.stage == decoding:
@@ -246,7 +288,7 @@ func (q *requests) decode(r *request) outcome {
 	case err != nil:
 		r.conn.Fail(err)
 	case reply != nil:
-		r.conn.Reply(reply)
+		r.send(reply, nil)
 	default:
 		q.conns.received(r.conn, r.Call.Proc, r.arrived)
 		r.stage = admitting
@@ -277,7 +319,11 @@ func (q *requests) admit(r *request) outcome {
 
 // propose tries to send a mutating request to the log, which then owns the record's buffer.
 func (q *requests) propose(r *request) outcome {
-	next := q.serving.Propose(r.conn, &r.Request, r.rec.Buf, func(reply []byte) { q.done(r, reply) })
+	buf := r.rec.Buf
+	if r.verified != nil { // a checksum may follow the arguments
+		buf = buf[:r.rec.Off+r.verified.End]
+	}
+	next := q.serving.Propose(r.conn, &r.Request, buf, func(reply []byte) { q.done(r, reply) })
 	switch next {
 	case serving.Answered:
 		return finished

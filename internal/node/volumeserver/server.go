@@ -52,6 +52,8 @@ type Server struct {
 	group      *transport.Group
 
 	access    *access
+	kerberos  *kerberos
+	tls       *transportSecurity
 	conns     *connections
 	requests  *requests
 	listeners *listeners
@@ -109,6 +111,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	if err := s.access.setExports(&v.Spec); err != nil {
 		return nil, err
 	}
+	s.kerberos.configure(v)
+	s.tls.configure(v)
 	exports, groups := s.access.exports, s.access.groups
 	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
 	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Rules: exports.RulesFrom}, exports.ClientList)
@@ -149,17 +153,20 @@ func (s *Server) connect(c *Config) {
 	}
 
 	s.access = newAccess(in, c.Dir)
-	s.conns = &connections{instance: in, network: c.Network}
+	s.kerberos = &kerberos{instance: in, access: s.access, keyring: c.Keyring}
+	s.tls = &transportSecurity{instance: in, access: s.access, keyring: c.Keyring}
+	s.conns = &connections{instance: in, network: c.Network, tls: s.tls}
 	s.requests = &requests{
-		instance: in, access: s.access, conns: s.conns, metrics: c.Metrics, namer: newNamer(in, &c.Caches.searches),
+		instance: in, access: s.access, kerberos: s.kerberos, conns: s.conns, metrics: c.Metrics, namer: newNamer(in, &c.Caches.searches),
 		phases: wait.NewChanges(), slots: newReadSlots(), aside: tasks{ctx: s.ctx},
 	}
 	s.conns.server = rpc.NewServer(rpc.ServerConfig{
-		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, Log: s.log},
+		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, TLS: s.tls.config, Log: s.log},
 		MaxConns: c.MaxConns, MaxInflightBytes: c.InflightBytes,
 		Authorized: func(a netip.Addr) bool { return len(s.access.exports.Rules(a)) > 0 || s.monitor.ClientNode(a.Unmap()) },
 		Prepare:    s.access.prepare, Opened: s.conns.opened, Closed: s.conns.closed, Log: s.log,
 	})
+	s.tls.server = s.conns.server
 	s.listeners = &listeners{
 		instance: in, server: s.conns.server, network: c.Network, monitor: s.monitor, stateMu: stateMu, ports: make(map[netip.AddrPort]*listener),
 	}
@@ -266,6 +273,8 @@ func (s *Server) Start() {
 
 // Configure applies a configuration change.
 func (s *Server) Configure(v *cluster.Volume) {
+	s.kerberos.configure(v)
+	s.tls.configure(v)
 	old := s.spec.Load()
 	if sameSpec(old, &v.Spec) {
 		s.kick() // members may have changed

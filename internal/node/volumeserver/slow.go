@@ -14,7 +14,7 @@ import (
 
 // waitNames names each wait in the log. docs/how-to/find-the-load.md explains the names.
 var waitNames = [outcomes]string{
-	awaitOwnName: "DNS", awaitHostNames: "DNS", awaitIdentities: "user lookup",
+	awaitOwnName: "DNS", awaitHostNames: "DNS", awaitIdentities: "user lookup", awaitPrincipal: "user lookup",
 	awaitDelegations: "delegations", awaitCallbacks: "delegations", awaitOpens: "commit", awaitSlot: "earlier reads",
 	awaitRepair: "repair", awaitSuccessor: "leadership", awaitRetry: "leadership", awaitLease: "leadership",
 }
@@ -48,7 +48,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 		for reason, took := range r.waited {
 			add(waitNames[reason], took)
 		}
-		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[awaitIdentities]
+		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[awaitIdentities] + r.waited[awaitPrincipal]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:

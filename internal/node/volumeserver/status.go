@@ -64,6 +64,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if faults := s.reconciler.unexported.Load(); faults != nil {
 		vs.Faults = append(vs.Faults, *faults...)
 	}
+	vs.Faults = append(vs.Faults, s.tls.faults()...)
 	vs.Faults = append(vs.Faults, s.listeners.foreign(&v.Spec)...)
 	vs.Faults = append(vs.Faults, s.monitor.RequiredFaults()...)
 	vs.Faults = append(vs.Faults, s.monitor.PathFaults()...)

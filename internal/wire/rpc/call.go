@@ -1,11 +1,13 @@
 // Package rpc implements ONC RPC version 2 (RFC 5531) over TCP: record marking, call and reply
-// headers, the AUTH_NONE and AUTH_SYS flavors, and connections on which both ends may make calls
-// (the NFSv4.1 back channel, RFC 8881 section 2.10.3.1).
+// headers, the AUTH_NONE and AUTH_SYS flavors, TLS (RFC 9289), and connections on which both ends
+// may make calls (the NFSv4.1 back channel, RFC 8881 section 2.10.3.1).
 package rpc
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 
 	"holdfast/internal/wire/xdr"
 )
@@ -21,12 +23,24 @@ const (
 	ProgNFSACL  = 100227
 )
 
-// Authentication flavors (RFC 5531 section 8.2).
+// Authentication flavors (RFC 5531 section 8.2, RFC 9289 section 4.1).
 const (
 	AuthNone = 0
 	AuthSys  = 1
 	AuthGSS  = 6
+	AuthTLS  = 7
 )
+
+// The pseudo flavors of RPCSEC_GSS with Kerberos (RFC 2623 section 4.2): authentication, integrity
+// and privacy. They never appear in a call header. Package gss puts them in Auth.Flavor.
+const (
+	AuthKrb5  = 390003
+	AuthKrb5i = 390004
+	AuthKrb5p = 390005
+)
+
+// NoID is the UID and GID of a Kerberos principal that is not a user.
+const NoID = 1<<32 - 1
 
 // AcceptStat is the status of an accepted call (RFC 5531 section 9).
 type AcceptStat uint32
@@ -58,12 +72,26 @@ const (
 // (RFC 5531 appendix A). For a user in more groups, the list is incomplete.
 const MaxGroups = 16
 
-// Auth is the identity that a caller claims in its credential.
+// Auth is the identity that a caller claims in its credential, or has proved with Kerberos.
 type Auth struct {
 	Flavor   uint32
 	UID, GID uint32
 	Groups   []uint32
 	Machine  string
+	// Principal is set only with Kerberos. The IDs are then those of the user that it maps to.
+	Principal string
+}
+
+// HasUser reports whether the IDs are those of a user. Otherwise the caller is anonymous.
+func (a *Auth) HasUser() bool { return a.Flavor == AuthSys || a.Principal != "" && a.UID != NoID }
+
+// Caller returns two numbers that tell callers apart, for recognizing retries. They do not depend
+// on the mapping of a principal, which may differ on the node that gets the retry.
+func (a *Auth) Caller() (user, group uint32) {
+	if a.Principal == "" {
+		return a.UID, a.GID
+	}
+	return crc32.ChecksumIEEE([]byte(a.Principal)), 0
 }
 
 // Call is a decoded RPC call. Args aliases the record.
@@ -100,7 +128,17 @@ const (
 	AuthRejected = 2
 )
 
-// ParseCall decodes the header of one record into c.
+// FlavorOf returns the flavor of the credential of a call, or AuthNone if the record is too short.
+func FlavorOf(record []byte) uint32 {
+	const at = 6 * 4
+	if len(record) < at+4 {
+		return AuthNone
+	}
+	return binary.BigEndian.Uint32(record[at:])
+}
+
+// ParseCall decodes the header of one record into c. It rejects flavors other than AUTH_NONE and
+// AUTH_SYS, after it has set the fields up to c.Auth.Flavor.
 func ParseCall(record []byte, c *Call) error {
 	d := xdr.NewDecoder(record)
 	c.XID = d.Uint32()
@@ -130,6 +168,8 @@ func ParseCall(record []byte, c *Call) error {
 		if err := parseSys(body, &c.Auth); err != nil {
 			return &RejectError{XID: c.XID, AuthStat: AuthBadCred}
 		}
+	case AuthTLS: // a Conn answers the only valid use itself (RFC 9289 section 4.1)
+		return &RejectError{XID: c.XID, AuthStat: AuthBadCred}
 	default:
 		return &RejectError{XID: c.XID, AuthStat: AuthRejected}
 	}
@@ -154,11 +194,16 @@ func parseSys(body []byte, a *Auth) error {
 // AppendAccepted appends the header of an accepted reply with an AUTH_NONE verifier. For Success
 // the results follow; for ProgMismatch the lowest and highest supported version must follow.
 func AppendAccepted(e *xdr.Encoder, xid uint32, stat AcceptStat) {
+	AppendVerified(e, xid, AuthNone, nil, stat)
+}
+
+// AppendVerified is like AppendAccepted with any verifier.
+func AppendVerified(e *xdr.Encoder, xid, flavor uint32, verifier []byte, stat AcceptStat) {
 	e.Uint32(xid)
 	e.Uint32(msgReply)
 	e.Uint32(replyOK)
-	e.Uint32(AuthNone)
-	e.Uint32(0)
+	e.Uint32(flavor)
+	e.Opaque(verifier)
 	e.Uint32(uint32(stat))
 }
 

@@ -3,6 +3,7 @@ package rpc
 import (
 	"bufio"
 	"context"
+	"crypto/tls"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -101,6 +102,9 @@ type ConnConfig struct {
 	Free func(buf []byte)
 	// Handler receives the peer's calls. If nil, an incoming call closes the connection.
 	Handler Handler
+	// TLS, if set, returns the configuration for a peer that asks for TLS, or nil to pass its probe
+	// to Handler like any other call.
+	TLS func(c *Conn) *tls.Config
 	// Log receives one line for each connection that is closed because of a peer error. If nil,
 	// slog.Default is used.
 	Log *slog.Logger
@@ -144,6 +148,7 @@ type Conn struct {
 	host         *host
 	unauthorized bool
 
+	tls    atomic.Pointer[secured]
 	reader recordReader
 	out    output
 
@@ -180,7 +185,7 @@ func newConn(nc net.Conn, cfg ConnConfig, sh *shared) *Conn {
 		done:   make(chan struct{}),
 	}
 	c.canRead.L = &c.mu
-	c.reader = recordReader{br: bufio.NewReaderSize(nc, firstBufferBytes), conn: c}
+	c.reader = recordReader{source: nc, br: bufio.NewReaderSize(nc, firstBufferBytes), conn: c}
 	if sc, ok := nc.(syscall.Conn); ok {
 		if raw, err := sc.SyscallConn(); err == nil {
 			c.raw = raw
@@ -331,6 +336,7 @@ func (c *Conn) readNext() error {
 	if err := c.waitCanRead(); err != nil {
 		return err
 	}
+	first := !c.reader.started
 	buf, err := c.reader.next()
 	if errors.Is(err, net.ErrClosed) {
 		return ErrClosed
@@ -338,7 +344,7 @@ func (c *Conn) readNext() error {
 	if err != nil {
 		return err
 	}
-	if err := c.dispatch(buf); err != nil {
+	if err := c.dispatch(buf, first); err != nil {
 		return err
 	}
 	if c.isUnauthorized() {
@@ -347,8 +353,9 @@ func (c *Conn) readNext() error {
 	return nil
 }
 
-// dispatch routes one record. buf holds the headroom followed by the message.
-func (c *Conn) dispatch(buf []byte) error {
+// dispatch routes one record. buf holds the headroom followed by the message. first is true
+// for the first record of the connection.
+func (c *Conn) dispatch(buf []byte, first bool) error {
 	msg := buf[c.cfg.Headroom:]
 	if len(msg) < 8 {
 		c.releaseBudget(len(msg))
@@ -356,6 +363,12 @@ func (c *Conn) dispatch(buf []byte) error {
 	}
 	switch kind := binary.BigEndian.Uint32(msg[4:]); {
 	case kind == msgCall && c.cfg.Handler != nil:
+		if first && c.cfg.TLS != nil && isProbe(msg) {
+			if config := c.cfg.TLS(c); config != nil {
+				c.releaseBudget(len(msg))
+				return c.startTLS(msg, config)
+			}
+		}
 		c.mu.Lock()
 		c.inflight++
 		c.mu.Unlock()

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"encoding/binary"
+	"io"
 	"net"
 	"sync"
 	"time"
@@ -252,7 +253,7 @@ func (o *output) buildVectors() {
 // tryWrite writes as much as the socket accepts without blocking and reports whether the batch is
 // finished.
 func (o *output) tryWrite() bool {
-	if o.conn.raw == nil {
+	if o.conn.raw == nil || o.conn.tls.Load() != nil {
 		return false
 	}
 	for len(o.vecs) > 0 {
@@ -297,7 +298,7 @@ func consume(vecs *net.Buffers, n int) {
 }
 
 // flush writes the queue from a background goroutine, which acts as the driver. It is used while
-// the peer is slow, or if the connection is not a socket.
+// the peer is slow, or if the connection has TLS or is not a socket.
 func (o *output) flush() {
 	defer o.conn.flushWait.Done()
 	for o.next() {
@@ -314,6 +315,12 @@ func (o *output) flush() {
 
 // write writes the entire batch, waiting for the peer as necessary.
 func (o *output) write() error {
+	if s := o.conn.tls.Load(); s != nil {
+		if err := s.under.batch(func() error { return o.writePieces(s.conn) }); err != nil {
+			return err
+		}
+		return o.conn.nc.SetWriteDeadline(time.Time{}) // the reader may have to answer a key update
+	}
 	if o.conn.raw != nil {
 		_, err := o.vecs.WriteTo(o.conn.nc)
 		if err == nil {
@@ -329,12 +336,17 @@ func (o *output) write() error {
 		o.vecs = nil
 		return nil
 	}
+	return o.writePieces(o.conn.nc)
+}
+
+// writePieces writes the batch to a writer that has no writev.
+func (o *output) writePieces(w io.Writer) error {
 	for len(o.vecs) > 0 {
 		piece := o.vecs[0]
 		if len(piece) < gatherBytes {
 			piece = o.gather()
 		}
-		if _, err := o.conn.nc.Write(piece); err != nil {
+		if _, err := w.Write(piece); err != nil {
 			return err
 		}
 		consume(&o.vecs, len(piece))

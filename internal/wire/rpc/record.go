@@ -21,6 +21,7 @@ const firstBufferBytes = 512
 
 // recordReader extracts records from a stream (RFC 5531 section 11).
 type recordReader struct {
+	source  io.Reader // the socket, or the TLS session
 	br      *bufio.Reader
 	conn    *Conn
 	started bool // data has arrived
@@ -91,7 +92,7 @@ func (r *recordReader) widen() {
 	}
 	// Neither Peek can block or fail, because the bytes are already buffered.
 	buffered, _ := r.br.Peek(r.br.Buffered())
-	r.br = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(buffered), r.conn.nc), readBufferBytes)
+	r.br = bufio.NewReaderSize(io.MultiReader(bytes.NewReader(buffered), r.source), readBufferBytes)
 	_, _ = r.br.Peek(len(buffered))
 }
 

@@ -105,8 +105,16 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	if gids := first("manage_gids", blocks...); gids != nil {
 		c.Options.NamedGroups = !isTrue(gids)
 	}
-	readFlavors(e, c, list(first("sectype", blocks...)))
-	if c.Options.Squash != volume.SquashNone || c.Options.NoAuth {
+	names := list(first("sectype", blocks...))
+	flavors := c.ParseFlavors("SecType = "+strings.Join(names, ", "), names)
+	slices.Sort(flavors) // Ganesha offers the strongest first, whatever the order of the list
+	var grants []volume.Grant
+	for _, f := range slices.Backward(flavors) {
+		grants = append(grants, volume.Grant{Flavor: f, ReadOnly: c.Options.ReadOnly, Squash: c.Options.Squash})
+	}
+	c.Options.SetGrants(grants)
+	c.AskForKeys(e)
+	if c.Options.Squash != volume.SquashNone || slices.Equal(flavors, []volume.Flavor{volume.FlavorNone}) {
 		c.Options.AnonUID, c.Options.AnonGID = anonymousID, anonymousID
 	}
 	readID(c, &c.Options.AnonUID, first("anonymous_uid", blocks...))
@@ -144,20 +152,4 @@ func readID(c *migrate.Client, id *uint32, s *setting) {
 		return
 	}
 	*id = uint32(n)
-}
-
-// readFlavors translates the security flavors and adds a remark if they include Kerberos.
-func readFlavors(e *migrate.Export, c *migrate.Client, flavors []string) {
-	sys := len(flavors) == 0 || slices.Contains(flavors, "sys")
-	kerberos := slices.ContainsFunc(flavors, func(f string) bool { return strings.HasPrefix(f, "krb5") })
-	switch {
-	case slices.ContainsFunc(flavors, func(f string) bool { return !slices.Contains(migrate.Flavors, f) }):
-		c.Hold("SecType = %s was not recognized", strings.Join(flavors, ", "))
-	case kerberos && sys:
-		e.Ask(migrate.NoKerberos)
-	case kerberos:
-		c.Hold("SecType = %s: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry", strings.Join(flavors, ", "))
-	case !sys:
-		c.Options.NoAuth = true
-	}
 }

@@ -70,7 +70,7 @@ func (t *Tables) updateClient(kv locks.KV, conf *client, a *ExchangeArgs) (Excha
 }
 
 func (c *client) exchangeResult() ExchangeResult {
-	return ExchangeResult{Client: c.ID(), Sequence: c.createSeq + 1, Confirmed: c.confirmed}
+	return ExchangeResult{Client: c.ID(), Sequence: c.createSeq + 1, Confirmed: c.confirmed, Protected: c.protected}
 }
 
 // ConflictingClient returns the client that would be replaced if a machine presented the given
@@ -82,6 +82,14 @@ func (t *Tables) ConflictingClient(owner string, verifier [8]byte) (id locks.Cli
 		return 0, Machine{}, false
 	}
 	return c.ID(), Machine{c.verifier, c.Addr()}, true
+}
+
+// MachineCredential returns the principal of a client that has state protection (SP4_MACH_CRED).
+func (t *Tables) MachineCredential(id locks.ClientID) (p Principal, protected bool) {
+	if c := t.clients[id]; c != nil && c.protected {
+		return c.principal, true
+	}
+	return Principal{}, false
 }
 
 // Unconfirmed returns the owner and machine of a client that has not created a session yet.
@@ -151,7 +159,7 @@ func (t *Tables) newClient(kv locks.KV, a *ExchangeArgs) *client {
 }
 
 func (t *Tables) newClientWithID(kv locks.KV, id locks.ClientID, a *ExchangeArgs) *client {
-	c := &client{verifier: a.Verifier, principal: a.Principal, impl: truncate(a.Impl, maxImplBytes)}
+	c := &client{verifier: a.Verifier, principal: a.Principal, protected: a.Protected, impl: truncate(a.Impl, maxImplBytes)}
 	c.Client = t.locks.AddClient(kv, id, string(a.Owner), truncate(a.Addr, maxAddrBytes), t)
 	t.addClient(c)
 	t.putClient(kv, c)

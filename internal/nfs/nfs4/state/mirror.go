@@ -38,6 +38,7 @@ func (t *Tables) putClient(kv locks.KV, c *client) {
 	e.Uint32(c.principal.Flavor)
 	e.Uint32(c.principal.UID)
 	e.String(c.principal.Name)
+	e.Bool(c.protected)
 	e.String(c.impl)
 	e.Bool(c.confirmed)
 	e.Uint32(c.createSeq)
@@ -123,7 +124,7 @@ func (t *Tables) loadClient(key []byte, d *xdr.Decoder) error {
 	}
 	copy(c.verifier[:], d.Fixed(len(c.verifier)))
 	c.principal = Principal{Flavor: d.Uint32(), UID: d.Uint32(), Name: d.String(locks.MaxStoredBytes)}
-	c.impl, c.confirmed = d.String(locks.MaxStoredBytes), d.Bool()
+	c.protected, c.impl, c.confirmed = d.Bool(), d.String(locks.MaxStoredBytes), d.Bool()
 	c.createSeq, c.createUsed, c.createResult = d.Uint32(), d.Bool(), slices.Clone(d.Opaque(locks.MaxStoredBytes))
 	t.addClient(c)
 	return nil

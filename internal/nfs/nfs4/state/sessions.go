@@ -190,6 +190,7 @@ type SessionInfo struct {
 	CBSec      []byte
 	CBSeq      uint32    // see Tables.SetCallbackSeq
 	Principal  Principal // of the client
+	Protected  bool      // see Tables.MachineCredential
 }
 
 // Session returns a session's description, or NFS4ERR_BADSESSION.
@@ -198,7 +199,7 @@ func (t *Tables) Session(id SessionID) (SessionInfo, Status) {
 	if s == nil {
 		return SessionInfo{}, ErrBadSession
 	}
-	return SessionInfo{s.client.ID(), s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal}, OK
+	return SessionInfo{s.client.ID(), s.flags, s.fore, s.back, s.cbProgram, s.cbSec, s.cbSeq, s.client.principal, s.client.protected}, OK
 }
 
 // BackChannel replaces the callback program and security of a session (BACKCHANNEL_CTL, RFC 8881

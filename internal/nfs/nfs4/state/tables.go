@@ -35,6 +35,7 @@ type client struct {
 	*locks.Client
 	verifier  [8]byte
 	principal Principal
+	protected bool // see Tables.MachineCredential
 	impl      string
 	confirmed bool
 

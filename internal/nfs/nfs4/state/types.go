@@ -80,6 +80,8 @@ type ExchangeArgs struct {
 	Owner     []byte
 	Verifier  [8]byte
 	Principal Principal
+	// Protected is SP4_MACH_CRED: Principal becomes the machine credential of a new client.
+	Protected bool
 	// Update is EXCHGID4_FLAG_UPD_CONFIRMED_REC_A.
 	Update bool
 	// Random becomes the ID of a new client, and is also part of its session IDs. It must be kept
@@ -96,6 +98,8 @@ type ExchangeResult struct {
 	Sequence uint32
 	// Confirmed is EXCHGID4_FLAG_CONFIRMED_R.
 	Confirmed bool
+	// Protected means that the client has state protection.
+	Protected bool
 	// Dropped describes the state removed from a courtesy client that had the same client owner but
 	// a different principal.
 	Dropped locks.DropResult

@@ -1,0 +1,59 @@
+package cluster
+
+import "strings"
+
+// Keys holds what a volume needs for Kerberos, and for TLS with the administrator's certificates.
+// The secrets are encrypted with the cluster key, which a witness does not have.
+type Keys struct {
+	Keytab Secret `json:"keytab,omitzero"`
+	// Certificate is the server's private key, and its chain in PEM.
+	Certificate Secret `json:"certificate,omitzero"`
+	// ClientCA holds further authorities for the certificates of clients, in PEM.
+	ClientCA string `json:"client_ca,omitempty"`
+}
+
+// Secret is an encrypted secret with its public part.
+type Secret struct {
+	Public string `json:"public"`
+	Sealed []byte `json:"sealed,omitempty"`
+}
+
+// SetKeys replaces the keys of a volume that are not nil. A zero value removes a key.
+type SetKeys struct {
+	Volume      string  `json:"volume"`
+	Keytab      *Secret `json:"keytab,omitempty"`
+	Certificate *Secret `json:"certificate,omitempty"`
+	ClientCA    *string `json:"client_ca,omitempty"`
+}
+
+func (c *change) setKeys(set *SetKeys) error {
+	v := c.Volume(set.Volume)
+	if v == nil {
+		return refuse(CodeNotFound, "volume %q not found%s", set.Volume, c.volumeList())
+	}
+	var changes []string
+	note := func(what string, removed bool) {
+		if removed {
+			changes = append(changes, "no "+what)
+		} else {
+			changes = append(changes, "a new "+what)
+		}
+	}
+	if set.Keytab != nil {
+		v.Keys.Keytab = *set.Keytab
+		note("keytab", set.Keytab.Public == "")
+	}
+	if set.Certificate != nil {
+		v.Keys.Certificate = *set.Certificate
+		note("certificate of its own", set.Certificate.Public == "")
+	}
+	if set.ClientCA != nil {
+		v.Keys.ClientCA = *set.ClientCA
+		note("CA of its own for clients", *set.ClientCA == "")
+	}
+	if changes == nil {
+		return refuse(CodeInvalid, "the request changes no key")
+	}
+	c.event(EventConfig, "", set.Volume, "has %s", strings.Join(changes, " and "))
+	return nil
+}

@@ -1,0 +1,178 @@
+package nfs4
+
+import (
+	"slices"
+
+	"holdfast/internal/nfs/locks"
+	"holdfast/internal/nfs/nfs4/state"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// inExport returns the filehandle of h, given the result of Request.Listed for its export.
+func (c *compound) inExport(h volume.Handle, listed volume.Rule) filehandle {
+	rule, ok := c.req.Apply(listed)
+	if !ok {
+		rule = volume.Rule{Export: listed.Export, ReadOnly: true, Squash: volume.SquashAll, AnonUID: rpc.NoID, AnonGID: rpc.NoID, Security: listed.Security}
+	}
+	return filehandle{set: true, h: h, rule: rule, unprotected: !ok}
+}
+
+// replacesFH reports whether an operation sets the current filehandle without using it.
+func replacesFH(op uint32) bool {
+	return op == opnumPutFH || op == opnumPutRootFH || op == opnumPutPubFH || op == opnumRestoreFH
+}
+
+// mayRunUnprotected reports whether an operation may run although the current filehandle is
+// unprotected.
+func (c *compound) mayRunUnprotected(op uint32) bool {
+	if replacesFH(op) || op == opnumSecinfo || op == opnumSecinfoNoName {
+		return true
+	}
+	// A client's machine credential releases the state of users whose tickets have expired.
+	return c.fromMachine && opOf(op, c.minor).flags&opReleases != 0 && !c.cur.rule.Security.Refused.Has(c.req.Transport)
+}
+
+// checkSecurity returns the status of an operation that has made an unprotected filehandle the
+// current one (RFC 8881 section 2.6.3.1). An operation that replaces the filehandle leaves the
+// error to the next operation, if that is allowed to report it.
+func (c *compound) checkSecurity(op uint32) status {
+	if replacesFH(op) {
+		d := xdr.NewDecoder(c.d.Rest())
+		next := d.Uint32()
+		if d.Err() != nil || c.mayRunUnprotected(next) || next == opnumLookup || next == opnumLookupP || next == opnumOpen {
+			return statusOK
+		}
+	}
+	return c.wrongSecurity()
+}
+
+func (c *compound) wrongSecurity() status {
+	c.req.Unprotected = c.cur.h.Export
+	return errWrongSec
+}
+
+// opSecinfo is SECINFO (RFC 8881 section 18.29). The name must exist, but that is not revealed to a
+// request that may not read the directory.
+func opSecinfo(c *compound) status {
+	if c.cur.unprotected {
+		return c.secinfo(&c.cur)
+	}
+	fh, st := c.lookup(c.a.name)
+	if st != statusOK {
+		return st
+	}
+	return c.secinfo(&fh)
+}
+
+// opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).
+func opSecinfoNoName(c *compound) status {
+	const styleParent = 1
+	if !c.cur.set {
+		return errNoFileHandle
+	}
+	if c.a.count != styleParent || c.cur.unprotected {
+		return c.secinfo(&c.cur)
+	}
+	fh, st := c.parent()
+	if st != statusOK {
+		return st
+	}
+	return c.secinfo(&fh)
+}
+
+// kerberosOID is the content of the mechanism's object identifier (RFC 2623 section 4.2).
+const kerberosOID = "\x2a\x86\x48\x86\xf7\x12\x01\x02\x02"
+
+// secinfo appends the flavors of a filehandle, the preferred one first, and consumes the current
+// filehandle.
+func (c *compound) secinfo(fh *filehandle) status {
+	flavors := fh.rule.Security.Flavors()
+	if fh.pseudo() {
+		flavors = c.pseudoFlavors()
+	}
+	c.e.Uint32(uint32(len(flavors)))
+	for _, f := range flavors {
+		if !f.Kerberos() {
+			c.e.Uint32(f.Number())
+			continue
+		}
+		c.e.Uint32(rpc.AuthGSS)
+		c.e.String(kerberosOID)
+		c.e.Uint32(0)                               // the default quality of protection
+		c.e.Uint32(uint32(f-volume.FlavorKrb5) + 1) // rpc_gss_svc_t
+	}
+	c.setCurrent(filehandle{})
+	return statusOK
+}
+
+// pseudoFlavors returns the flavors to offer for the pseudo file system, which accepts all. A
+// client keeps its first choice until an export refuses it, so AUTH_SYS is first only if no export
+// that accepts it prefers another flavor.
+func (c *compound) pseudoFlavors() (all []volume.Flavor) {
+	for i := range c.req.Rules {
+		for _, f := range c.req.Rules[i].Security.Flavors() {
+			if !slices.Contains(all, f) {
+				all = append(all, f)
+			}
+		}
+	}
+	if !slices.Contains(all, volume.FlavorSys) {
+		all = append(all, volume.FlavorSys)
+	}
+	return all
+}
+
+// The operations of SP4_MACH_CRED (RFC 8881 section 2.10.8.3): those that only a client's machine
+// credential may send, and those that it may send in place of a user.
+var (
+	mustEnforce = bitmapOf(opnumBindConn, opnumExchangeID, opnumCreateSession, opnumDestroySession, opnumDestroyClientID)
+	mustAllow   = bitmapOf(opnumClose, opnumOpenDowngrade, opnumLockU, opnumDelegReturn, opnumTestStateid, opnumFreeStateid)
+)
+
+// principalOf returns the principal of a call. Kerberos without integrity counts as another
+// principal, because its arguments can be replaced on their way.
+func principalOf(a *rpc.Auth) state.Principal {
+	switch a.Flavor {
+	case rpc.AuthSys:
+		return state.Principal{Flavor: a.Flavor, UID: a.UID}
+	case rpc.AuthKrb5i, rpc.AuthKrb5p:
+		return state.Principal{Flavor: rpc.AuthGSS, Name: a.Principal}
+	}
+	return state.Principal{Flavor: a.Flavor, Name: a.Principal}
+}
+
+func (c *compound) principal() state.Principal { return principalOf(&c.req.Call.Auth) }
+
+// checkMachine returns NFS4ERR_WRONG_CRED if a client has state protection, and the request does not
+// have its machine credential.
+func (c *compound) checkMachine(id locks.ClientID) status {
+	if machine, ok := c.p.sessions.MachineCredential(id); ok && machine != c.principal() {
+		return errWrongCred
+	}
+	return statusOK
+}
+
+// admitProtected checks the first operation of a request against the state protection of its
+// client, before the request can disturb the client's slots or connections.
+func (f *Leader) admitProtected(req *volume.Request, op *firstOp, known *leaderSession) status {
+	if known == nil || known.machine == nil {
+		return statusOK
+	}
+	if op.op != opnumSequence {
+		if *known.machine != principalOf(&req.Call.Auth) {
+			return errWrongCred
+		}
+		return statusOK
+	}
+	if known.users.contains(req.Client) {
+		return statusOK
+	}
+	// After a failover no connection is bound. A request that was executed must get its recorded
+	// reply nonetheless, because the client would send it again on another slot.
+	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != statusOK || slot.Used && slot.Seq == op.seq.seqid {
+		return statusOK
+	}
+	return errConnNotBound
+}

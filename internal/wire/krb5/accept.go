@@ -1,0 +1,172 @@
+package krb5
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"encoding/asn1"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/jcmturner/gokrb5/v8/crypto"
+	"github.com/jcmturner/gokrb5/v8/iana/flags"
+	"github.com/jcmturner/gokrb5/v8/iana/keyusage"
+	"github.com/jcmturner/gokrb5/v8/iana/msgtype"
+	"github.com/jcmturner/gokrb5/v8/messages"
+	"github.com/jcmturner/gokrb5/v8/types"
+)
+
+// MaxSkew is the largest difference between the clocks of a client and the acceptor. It is the
+// default of MIT Kerberos and of Active Directory.
+const MaxSkew = 5 * time.Minute
+
+// MaxPrincipalBytes limits the name of a client, which every log entry of the client carries.
+const MaxPrincipalBytes = 512
+
+// The kinds of error that Accept returns.
+var (
+	ErrDefective = errors.New("the Kerberos token is invalid")
+	ErrNoKey     = errors.New("the keytab has no key for the ticket")
+	ErrExpired   = errors.New("the Kerberos ticket has expired")
+)
+
+// SkewError means that the clocks differ by more than MaxSkew.
+type SkewError struct {
+	Ahead time.Duration // how far the client's clock is ahead
+}
+
+func (e *SkewError) Error() string {
+	return fmt.Sprintf("the clocks of this node and of the client or its KDC differ by %v, and Kerberos allows %v", e.Ahead.Abs().Round(time.Second), MaxSkew)
+}
+
+// OID is the DER encoding of the mechanism's object identifier, 1.2.840.113554.1.2.2.
+const OID = "\x06\x09\x2a\x86\x48\x86\xf7\x12\x01\x02\x02"
+
+// What precedes the message in a context establishment token (RFC 4121 section 4.1).
+const requestPrefix, replyPrefix = OID + "\x01\x00", OID + "\x02\x00"
+
+// Session is an established security context.
+type Session struct {
+	*Context
+	// Client is the client's principal, as in alice@EXAMPLE.COM. The characters /, @ and \ within a
+	// component or the realm are escaped with a backslash.
+	Client string
+	// Realm is the realm of the acceptor.
+	Realm string
+	// Expires is the end of the ticket, plus MaxSkew.
+	Expires time.Time
+	// Ahead is how far the client's clock was ahead.
+	Ahead time.Duration
+	// Authenticator is a digest that only a replay of the same token has in common.
+	Authenticator [sha256.Size]byte
+	// Reply is the token for the client. It is empty unless the client asked for mutual
+	// authentication: Linux does not, and fails if it gets one.
+	Reply []byte
+}
+
+// Accept verifies a client's first token (RFC 4120 section 3.2.3). An error is a *SkewError, or
+// wraps ErrDefective, ErrNoKey or ErrExpired.
+func (k *Keytab) Accept(token []byte, now time.Time) (*Session, error) {
+	var outer asn1.RawValue
+	_, err := asn1.Unmarshal(token, &outer)
+	message, ok := bytes.CutPrefix(outer.Bytes, []byte(requestPrefix))
+	if err != nil || outer.Class != asn1.ClassApplication || outer.Tag != 0 || !ok {
+		return nil, fmt.Errorf("%w: it is not a Kerberos 5 request", ErrDefective)
+	}
+	var req messages.APReq
+	if guarded(func() error { return req.Unmarshal(message) }) != nil {
+		return nil, fmt.Errorf("%w: its request cannot be decoded", ErrDefective)
+	}
+	if err := k.decrypt(&req); err != nil {
+		return nil, err
+	}
+	ticket, auth := &req.Ticket.DecryptedEncPart, &req.Authenticator
+	s := &Session{
+		Client: principalName(ticket.CName, ticket.CRealm), Realm: req.Ticket.Realm, Expires: ticket.EndTime.Add(MaxSkew),
+		Ahead: auth.CTime.Sub(now), Authenticator: sha256.Sum256(req.EncryptedAuthenticator.Cipher),
+	}
+	switch {
+	case len(s.Client) > MaxPrincipalBytes:
+		return nil, fmt.Errorf("%w: its principal has more than %d bytes", ErrDefective, MaxPrincipalBytes)
+	case principalName(auth.CName, auth.CRealm) != s.Client:
+		return nil, fmt.Errorf("%w: the authenticator is not that of %s", ErrDefective, s.Client)
+	case s.Ahead.Abs() > MaxSkew:
+		return nil, &SkewError{s.Ahead}
+	case ticket.StartTime.Sub(now) > MaxSkew:
+		return nil, &SkewError{ticket.StartTime.Sub(now)}
+	case now.After(s.Expires):
+		return nil, fmt.Errorf("%w: that of %s ended at %s", ErrExpired, s.Client, ticket.EndTime.UTC().Format(time.RFC3339))
+	case ticket.Flags.At(flags.Invalid) != 0:
+		return nil, fmt.Errorf("%w: the ticket of %s has not been validated", ErrDefective, s.Client)
+	case len(ticket.Transited.Contents) > 0 && ticket.Flags.At(flags.TransitedPolicyChecked) == 0:
+		return nil, fmt.Errorf("%w: the KDC has not checked the realms that vouch for %s", ErrDefective, s.Client)
+	}
+	key, seq := ticket.Key, uint32(auth.SeqNumber)
+	if len(auth.SubKey.KeyValue) > 0 {
+		key = auth.SubKey
+	}
+	if s.Context, err = NewContext(Acceptor, key.KeyType, key.KeyValue, uint64(seq)); err != nil {
+		return nil, fmt.Errorf("%w: %w", ErrDefective, err)
+	}
+	if req.APOptions.At(flags.APOptionMutualRequired) != 0 {
+		if s.Reply, err = reply(&req, seq); err != nil {
+			return nil, fmt.Errorf("%w: %w", ErrDefective, err)
+		}
+	}
+	return s, nil
+}
+
+// decrypt decrypts the ticket and the authenticator of a request.
+func (k *Keytab) decrypt(req *messages.APReq) error {
+	t := &req.Ticket
+	for _, key := range k.candidates(t.SName.NameString, t.Realm, t.EncPart.EType) {
+		if guarded(func() error { return t.Decrypt(key) }) != nil {
+			continue
+		}
+		if _, ok := enctypes[t.DecryptedEncPart.Key.KeyType]; !ok {
+			return fmt.Errorf("%w: its session key has the encryption type %d, which is not AES", ErrDefective, t.DecryptedEncPart.Key.KeyType)
+		}
+		if guarded(func() error { return req.DecryptAuthenticator(t.DecryptedEncPart.Key) }) != nil {
+			return fmt.Errorf("%w: its authenticator cannot be decrypted", ErrDefective)
+		}
+		return nil
+	}
+	enctype := fmt.Sprint("encryption type ", t.EncPart.EType)
+	if known, ok := enctypes[t.EncPart.EType]; ok {
+		enctype = known.name
+	}
+	return fmt.Errorf("%w, which is for %.200s, version %d, %s", ErrNoKey, principalName(t.SName, t.Realm), t.EncPart.KVNO, enctype)
+}
+
+var escaper = strings.NewReplacer(`\`, `\\`, "/", `\/`, "@", `\@`)
+
+func principalName(name types.PrincipalName, realm string) string {
+	parts := make([]string, len(name.NameString))
+	for i, part := range name.NameString {
+		parts[i] = escaper.Replace(part)
+	}
+	return strings.Join(parts, "/") + "@" + escaper.Replace(realm)
+}
+
+// reply returns the token with the KRB_AP_REP (RFC 4120 section 5.5.2), which gokrb5 cannot encode.
+func reply(req *messages.APReq, seq uint32) ([]byte, error) {
+	part, err := asn1.MarshalWithParams(struct {
+		Time         time.Time `asn1:"generalized,explicit,tag:0"`
+		Microseconds int       `asn1:"explicit,tag:1"`
+		Sequence     int64     `asn1:"explicit,tag:3"`
+	}{req.Authenticator.CTime.UTC(), req.Authenticator.Cusec, int64(seq)}, "application,explicit,tag:27")
+	if err != nil {
+		return nil, fmt.Errorf("encode the reply: %w", err)
+	}
+	encrypted, err := crypto.GetEncryptedData(part, req.Ticket.DecryptedEncPart.Key, keyusage.AP_REP_ENCPART, 0)
+	if err != nil {
+		return nil, fmt.Errorf("encrypt the reply: %w", err)
+	}
+	const version = 5
+	message, err := asn1.MarshalWithParams(messages.APRep{PVNO: version, MsgType: msgtype.KRB_AP_REP, EncPart: encrypted}, "application,explicit,tag:15")
+	if err != nil {
+		return nil, fmt.Errorf("encode the reply: %w", err)
+	}
+	return asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: append([]byte(replyPrefix), message...)})
+}

@@ -1,0 +1,136 @@
+// Package krb5 is the acceptor's side of the Kerberos 5 mechanism of the GSS-API (RFC 4121). A
+// Keytab accepts a client's first token, and the resulting Context protects messages. An acceptor
+// never contacts a KDC.
+//
+// Only the AES encryption types are supported (RFC 3962, RFC 8009). The library gokrb5 reads
+// keytabs and tickets, and derives keys. Messages use the standard library's ciphers, with keys
+// that are derived once, because gokrb5 derives them again for each message.
+package krb5
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/jcmturner/gokrb5/v8/keytab"
+	"github.com/jcmturner/gokrb5/v8/types"
+)
+
+// Service is the first component of an NFS server's principal (RFC 2623 section 2.6).
+const Service = "nfs"
+
+// MaxKeytabBytes limits the size of a keytab.
+const MaxKeytabBytes = 64 << 10
+
+// Keytab holds the keys of the principals nfs/HOST@REALM. It is immutable.
+type Keytab struct{ file *keytab.Keytab }
+
+// Key describes a key without revealing it.
+type Key struct {
+	Host, Realm string
+	Version     uint32
+	Type        string // as in krb5.conf
+}
+
+// Principal returns the name of the key's principal.
+func (k Key) Principal() string { return Service + "/" + k.Host + "@" + k.Realm }
+
+// ParseKeytab reads a keytab file in the format of MIT Kerberos. It keeps only the AES keys of NFS
+// principals, and fails if there are none.
+func ParseKeytab(b []byte) (*Keytab, error) {
+	if len(b) > MaxKeytabBytes {
+		return nil, fmt.Errorf("the keytab has %d bytes, and at most %d are allowed: remove the old keys with `k5srvutil delold`", len(b), MaxKeytabBytes)
+	}
+	all := keytab.New()
+	if guarded(func() error { return all.Unmarshal(b) }) != nil { // its errors quote the keys
+		return nil, errors.New("the file is not a keytab: create one with `ktadd -k FILE nfs/HOST` in kadmin")
+	}
+	usable, others := keytab.New(), []string(nil)
+	for _, e := range all.Entries {
+		name := e.Principal.Components
+		if len(name) != 2 || !strings.EqualFold(name[0], Service) {
+			others = append(others, strings.Join(name, "/"))
+		} else if t, ok := enctypes[e.Key.KeyType]; ok && len(e.Key.KeyValue) == t.keyBytes {
+			usable.Entries = append(usable.Entries, e)
+		}
+	}
+	switch {
+	case len(usable.Entries) > 0:
+		return &Keytab{usable}, nil
+	case len(others) < len(all.Entries):
+		return nil, errors.New("the keytab has no AES key for nfs/HOST: create one with `ktadd -e aes256-cts -k FILE nfs/HOST` in kadmin")
+	}
+	slices.Sort(others)
+	return nil, fmt.Errorf("the keytab has no principal nfs/HOST, where HOST is the name that clients mount, but only %q", slices.Compact(others))
+}
+
+// Marshal returns the keytab as a file.
+func (k *Keytab) Marshal() ([]byte, error) {
+	b, err := k.file.Marshal()
+	if err != nil {
+		return nil, fmt.Errorf("encode the keytab: %w", err)
+	}
+	return b, nil
+}
+
+func (k *Keytab) describe(i int) Key {
+	e := &k.file.Entries[i]
+	return Key{Host: e.Principal.Components[1], Realm: e.Principal.Realm, Version: e.KVNO, Type: enctypes[e.Key.KeyType].name}
+}
+
+// Keys describes the keys, by principal and with the newest version first.
+func (k *Keytab) Keys() []Key {
+	all := make([]Key, len(k.file.Entries))
+	for i := range all {
+		all[i] = k.describe(i)
+	}
+	slices.SortStableFunc(all, func(a, b Key) int {
+		return cmp.Or(cmp.Compare(a.Principal(), b.Principal()), cmp.Compare(b.Version, a.Version))
+	})
+	return all
+}
+
+// Succeeding returns k and, for each of its principals, the version in old that precedes those in
+// k. Clients keep their tickets for that version until the tickets expire.
+func (k *Keytab) Succeeding(old *Keytab) *Keytab {
+	oldest, newest := map[string]uint32{}, map[string]uint32{}
+	for _, key := range k.Keys() {
+		oldest[key.Principal()] = key.Version
+	}
+	for _, key := range old.Keys() {
+		if p := key.Principal(); key.Version < oldest[p] {
+			newest[p] = max(newest[p], key.Version)
+		}
+	}
+	merged := keytab.New()
+	merged.Entries = slices.Clone(k.file.Entries)
+	for i, e := range old.file.Entries {
+		if key := old.describe(i); key.Version == newest[key.Principal()] && key.Version < oldest[key.Principal()] {
+			merged.Entries = append(merged.Entries, e)
+		}
+	}
+	return &Keytab{merged}
+}
+
+// candidates returns the keys that may decrypt a ticket. Active Directory ignores the case of
+// names, and its version numbers are unreliable, so the decryption itself decides.
+func (k *Keytab) candidates(name []string, realm string, enctype int32) (keys []types.EncryptionKey) {
+	for _, e := range k.file.Entries {
+		if e.Key.KeyType == enctype && e.Principal.Realm == realm && slices.EqualFunc(e.Principal.Components, name, strings.EqualFold) {
+			keys = append(keys, e.Key)
+		}
+	}
+	return keys
+}
+
+// guarded turns a panic of f into an error. gokrb5 panics on some truncated input.
+func guarded(f func() error) (err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("malformed input: %v", p)
+		}
+	}()
+	return f()
+}

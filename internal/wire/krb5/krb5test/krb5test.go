@@ -1,0 +1,92 @@
+// Package krb5test issues Kerberos tickets for tests, without a KDC.
+package krb5test
+
+import (
+	"encoding/asn1"
+	"testing"
+	"time"
+
+	"github.com/jcmturner/gokrb5/v8/crypto"
+	"github.com/jcmturner/gokrb5/v8/iana/etypeID"
+	"github.com/jcmturner/gokrb5/v8/iana/flags"
+	"github.com/jcmturner/gokrb5/v8/iana/nametype"
+	"github.com/jcmturner/gokrb5/v8/keytab"
+	"github.com/jcmturner/gokrb5/v8/messages"
+	"github.com/jcmturner/gokrb5/v8/types"
+
+	"holdfast/internal/wire/krb5"
+)
+
+// Realm and Server are the names of the service for which tickets are issued.
+const Realm, Server = "EXAMPLE.COM", "nfs/files.example.com"
+
+// KDC knows one key of the service.
+type KDC struct {
+	t       testing.TB
+	keytab  *keytab.Keytab
+	version int
+	enctype int32
+}
+
+// New returns a KDC with the first version of an AES-256 key.
+func New(t testing.TB) *KDC { return NewKey(t, Server, 1, etypeID.AES256_CTS_HMAC_SHA1_96) }
+
+// NewKey returns a KDC whose key depends only on the arguments.
+func NewKey(t testing.TB, principal string, version uint8, enctype int32) *KDC {
+	k := &KDC{t, keytab.New(), int(version), enctype}
+	k.must(k.keytab.AddEntry(principal, Realm, string(rune('a'+version)), time.Unix(1e9, 0), version, enctype))
+	return k
+}
+
+func (k *KDC) must(err error) {
+	if k.t.Helper(); err != nil {
+		k.t.Fatal(err)
+	}
+}
+
+// Keytab returns the service's keytab file.
+func (k *KDC) Keytab() []byte {
+	b, err := k.keytab.Marshal()
+	k.must(err)
+	return b
+}
+
+// Request describes a client's first token.
+type Request struct {
+	Client, Realm string        // the default realm is that of the service
+	Lifetime      time.Duration // of the ticket, from now; the default is an hour
+	Ahead         time.Duration // how far the client's clock is ahead
+	Mutual        bool
+}
+
+// Token returns a client's first token, and the client's end of the context.
+func (k *KDC) Token(r Request) ([]byte, *krb5.Context) {
+	if r.Realm == "" {
+		r.Realm = Realm
+	}
+	if r.Lifetime == 0 {
+		r.Lifetime = time.Hour
+	}
+	now, client := time.Now().UTC(), types.NewPrincipalName(nametype.KRB_NT_PRINCIPAL, r.Client)
+	server := types.PrincipalName{NameType: nametype.KRB_NT_SRV_HST, NameString: k.keytab.Entries[0].Principal.Components}
+	ticket, key, err := messages.NewTicket(client, r.Realm, server, Realm, types.NewKrbFlags(), k.keytab, k.enctype, k.version, now, now, now.Add(r.Lifetime), now)
+	k.must(err)
+	auth, err := types.NewAuthenticator(r.Realm, client)
+	k.must(err)
+	library, err := crypto.GetEtype(k.enctype)
+	k.must(err)
+	k.must(auth.GenerateSeqNumberAndSubKey(k.enctype, library.GetKeyByteSize()))
+	auth.CTime = auth.CTime.Add(r.Ahead)
+	req, err := messages.NewAPReq(ticket, key, auth)
+	k.must(err)
+	if r.Mutual {
+		types.SetFlag(&req.APOptions, flags.APOptionMutualRequired)
+	}
+	message, err := req.Marshal()
+	k.must(err)
+	token, err := asn1.Marshal(asn1.RawValue{Class: asn1.ClassApplication, IsCompound: true, Bytes: append([]byte(krb5.OID+"\x01\x00"), message...)})
+	k.must(err)
+	c, err := krb5.NewContext(krb5.Initiator, k.enctype, auth.SubKey.KeyValue, uint64(auth.SeqNumber))
+	k.must(err)
+	return token, c
+}

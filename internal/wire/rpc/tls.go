@@ -1,0 +1,121 @@
+package rpc
+
+import (
+	"bufio"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"holdfast/internal/base/buffers"
+	"holdfast/internal/wire/xdr"
+)
+
+// StartTLS is the verifier with which a server agrees to TLS (RFC 9289 section 4.1).
+const StartTLS = "STARTTLS"
+
+// ALPN is the protocol name of RPC with TLS. Some clients offer no name.
+const ALPN = "sunrpc"
+
+// ErrHandshake wraps the error of a TLS handshake.
+var ErrHandshake = errors.New("rpc: TLS handshake")
+
+// secured is the TLS session of a connection.
+type secured struct {
+	conn  *tls.Conn
+	under *batchingConn
+	state tls.ConnectionState
+}
+
+// TLS returns the state of the connection's TLS session, or nil if it has none. The caller must not
+// modify it.
+func (c *Conn) TLS() *tls.ConnectionState {
+	if s := c.tls.Load(); s != nil {
+		return &s.state
+	}
+	return nil
+}
+
+// isProbe reports whether a call asks for TLS: it is a NULL call with the flavor AuthTLS.
+func isProbe(call []byte) bool {
+	const procAt = 5 * 4
+	return FlavorOf(call) == AuthTLS && binary.BigEndian.Uint32(call[procAt:]) == 0
+}
+
+// startTLS answers a probe and performs the handshake. The probe must be the first record of the
+// connection, so that nothing else is written meanwhile, and nothing that was sent in clear text is
+// taken for part of the session.
+func (c *Conn) startTLS(probe []byte, config *tls.Config) error {
+	if c.reader.br.Buffered() > 0 {
+		return fmt.Errorf("%w: the client did not wait for the reply to its probe", ErrHandshake)
+	}
+	e := xdr.NewEncoder(make([]byte, 4, 64))
+	AppendVerified(e, binary.BigEndian.Uint32(probe), AuthNone, []byte(StartTLS), Success)
+	e.PutUint32(0, uint32(e.Len()-4)|lastFragment)
+	s := &secured{under: &batchingConn{Conn: c.nc}}
+	s.conn = tls.Server(s.under, config)
+	err := c.nc.SetDeadline(time.Now().Add(c.cfg.ReadTimeout))
+	if err == nil {
+		_, err = c.nc.Write(e.Bytes())
+	}
+	if err == nil {
+		err = s.conn.Handshake()
+	}
+	if err == nil {
+		err = c.nc.SetDeadline(time.Time{})
+	}
+	if err != nil {
+		return fmt.Errorf("%w: %w", ErrHandshake, err)
+	}
+	s.state = s.conn.ConnectionState()
+	c.reader.source, c.reader.br = s.conn, bufio.NewReaderSize(s.conn, firstBufferBytes)
+	c.tls.Store(s)
+	return nil
+}
+
+// batchBytes is the amount of TLS records that are written with one system call.
+const batchBytes = buffers.MinBytes
+
+// batchingConn collects the TLS records of a batch of replies. crypto/tls would make a system call
+// for each 16 KiB.
+type batchingConn struct {
+	net.Conn
+	// mu guards pending. The reader writes too, when it sends an alert or answers a key update.
+	mu      sync.Mutex
+	pending []byte // nil outside a batch
+}
+
+func (b *batchingConn) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.pending == nil {
+		return b.Conn.Write(p)
+	}
+	if len(b.pending)+len(p) > cap(b.pending) {
+		if _, err := b.Conn.Write(b.pending); err != nil {
+			return 0, err
+		}
+		b.pending = b.pending[:0]
+	}
+	b.pending = append(b.pending, p...)
+	return len(p), nil
+}
+
+// batch calls write, and then sends what it has written.
+func (b *batchingConn) batch(write func() error) error {
+	b.mu.Lock()
+	b.pending = buffers.Get(batchBytes)[:0]
+	b.mu.Unlock()
+	err := write()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if err == nil {
+		_, err = b.Conn.Write(b.pending)
+	}
+	buffers.Put(b.pending)
+	b.pending = nil
+	return err
+}
