@@ -339,7 +339,7 @@ func (n *Node) assemble() {
 	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
 	n.problems = report.NewProblems(n.log)
 	n.notifier = n.newNotifier()
-	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.now)
+	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.now)
 	n.login = login.New(n.id.ClusterKey, n.state)
 	n.preparePage()
 	n.nodePorts = nodeport.New(nodeport.Config{

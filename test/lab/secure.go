@@ -12,13 +12,14 @@ import (
 const Realm, ServerName = "LAB.TEST", "files.lab.test"
 
 // SecurityModules are the kernel modules of a machine that uses Kerberos or TLS.
-var SecurityModules = []string{"rpcsec_gss_krb5", "tls"}
+var SecurityModules = []string{"rpcsec_gss_krb5", "cts", "cbc", "ecb", "hmac", "authenc", "tls", "gcm", "ctr", "ccm"}
 
 // NameServer gives a guest a writable /etc, in which ServerName stands for an address.
 func (m *Machine) NameServer(ctx context.Context, addr string) error {
 	_, err := m.Shell(ctx, fmt.Sprintf(`if [ ! -d /run/etc ]; then
 	mkdir /run/etc; cd /etc; cp -a passwd group nsswitch.conf ld.so.cache alternatives netconfig services protocols rpc idmapd.conf /run/etc
 	mount --bind /run/etc /etc
+	modprobe -q -d /run/kernel krb5enc || true # only newer kernels have it
 fi
 printf '127.0.0.1 localhost\n%s %s\n%s %s.lab.test %[4]s\n' >/etc/hosts`, addr, ServerName, m.Addr, m.Name))
 	return err
@@ -95,7 +96,8 @@ func (k *KDC) Enroll(ctx context.Context, m *Machine) error {
 	}
 	_, err = m.Shell(ctx, fmt.Sprintf(`cp %s /etc/krb5.conf; cp %s /etc/krb5.keytab; chmod 1777 /tmp
 mkdir -p /run/pipes; mountpoint -q /run/pipes || mount -t rpc_pipefs none /run/pipes
-rpc.gssd -p /run/pipes -d /tmp`, k.config(), keytab))
+rpc.gssd -fvvr -p /run/pipes -d /tmp >/run/gssd.log 2>&1 &
+timeout 30 sh -c "until ls -l /proc/$!/fd | grep -q gssd/clntXX; do sleep .1; done"`, k.config(), keytab))
 	return err
 }
 
@@ -116,9 +118,9 @@ func (m *Machine) StartTLS(ctx context.Context, file string, anonymous bool) err
 	}
 	_, err := m.Shell(ctx, fmt.Sprintf(`root=%s; install -m 600 %s /run/tls.pem
 printf '[authenticate.client]\n%s[authenticate.server]\n%[3]s' >/run/tlshd.conf
-[ ! -e /run/tlshd.pid ] || kill $(cat /run/tlshd.pid)
+[ ! -e /run/tlshd.pid ] || { kill $(cat /run/tlshd.pid); while [ -s /proc/$(cat /run/tlshd.pid)/exe ]; do sleep .1; done; }
 $root/usr/lib64/ld-linux-*.so.* --library-path $root/usr/lib/*-linux-gnu $root/usr/sbin/tlshd -s -c /run/tlshd.conf >>/run/tlshd.log 2>&1 &
 echo $! >/run/tlshd.pid
-until grep -q "^[0-9a-f]* *16 *$! " /proc/net/netlink; do kill -0 $!; sleep .1; done`, os.Getenv("LAB_TLSHD"), file, settings))
+timeout 30 sh -c 'until grep -Eq "^[0-9a-f]+ +16 +[0-9]+ +0*[1-9a-f]" /proc/net/netlink; do sleep .1; done'`, os.Getenv("LAB_TLSHD"), file, settings))
 	return err
 }

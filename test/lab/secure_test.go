@@ -53,7 +53,7 @@ func (s *secureLab) shell(m *Machine, script string) string {
 	s.Helper()
 	out, err := s.try(m, script)
 	if err != nil {
-		details, _ := s.try(m, "dmesg | tail; tail /run/tlshd.log || true")
+		details, _ := s.try(m, "dmesg | tail -n 5; tail -n 20 /run/tlshd.log /run/gssd.log || true")
 		s.Fatalf("%s: %v\n%s", script, err, details)
 	}
 	return out
@@ -154,14 +154,15 @@ func (s *secureLab) readable(options string) bool {
 	}
 	await("the capture begins here")
 	s.mount(m, ServerName, options)
-	s.shell(m, "yes "+content+" | head -c 3000001 >/tmp/f; cp /tmp/f /mnt/a/f; umount /mnt/a")
+	// The script crosses the link too, so it must not have the same text.
+	s.shell(m, "yes "+content+" | head -c 3000001 | tr a-z A-Z >/tmp/f; cp /tmp/f /mnt/a/f; umount /mnt/a")
 	s.mount(m, ServerName, options)
 	s.shell(m, "cmp /tmp/f /mnt/a/f; rm /mnt/a/f; umount /mnt/a")
 	capture := await(last)
 	if len(capture) < 6e6 {
 		s.Fatalf("the capture has only %d bytes", len(capture))
 	}
-	return bytes.Contains(capture, []byte(content))
+	return bytes.Contains(capture, []byte(strings.ToUpper(content)))
 }
 
 // TestKerberos uses the Linux client with an MIT KDC.
@@ -181,7 +182,7 @@ func TestKerberos(t *testing.T) {
 	s.mount(a, ServerName, "vers=4.2,sec=sys") // the client tries its machine credential first
 	s.shell(a, "umount /mnt/a")
 	s.holdfast("keys", "set", clusterVolume, "--keytab", serverKeys)
-	s.underLoad(ServerName, "vers=4.2,sec=sys", s.lose(LossKill)) // with state protection
+	s.underLoad(ServerName, "vers=4.2,sec=sys", s.lose(LossKill), s.lose(LossLink)) // with state protection
 
 	s.demand("sec=krb5p:krb5i:krb5")
 	rotate := func([]*Load) { s.holdfast("keys", "set", clusterVolume, "--keytab", keytab("nfs/"+ServerName)) }

@@ -2,7 +2,6 @@ package workflow
 
 import (
 	"context"
-	"net/http"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
@@ -10,9 +9,9 @@ import (
 
 // Keyring reads and encrypts the keys of volumes.
 type Keyring interface {
-	Describe(v *cluster.Volume) (api.Keys, error)
+	Describe(volume string) (api.Keys, error)
 	// Change checks a request, and returns the command that carries it out.
-	Change(v *cluster.Volume, q api.KeysRequest) (*cluster.SetKeys, error)
+	Change(volume string, q api.KeysRequest) (*cluster.SetKeys, error)
 }
 
 // Keys implements the operations on a volume's keytab and certificates.
@@ -21,35 +20,16 @@ type Keys struct {
 	Keyring Keyring
 }
 
-func (k Keys) volume(ctx context.Context, name string) (*cluster.Volume, error) {
-	s, err := k.Cluster.State(ctx)
-	if err != nil {
-		return nil, err
-	}
-	if v := s.Volume(name); v != nil {
-		return v, nil
-	}
-	return nil, api.Errorf(http.StatusNotFound, "volume %q not found: see `holdfast volume list`", name)
-}
-
 // Get describes the keys of a volume.
-func (k Keys) Get(ctx context.Context, volume string, _ api.None) (api.Keys, error) {
-	v, err := k.volume(ctx, volume)
-	if err != nil {
-		return api.Keys{}, err
-	}
-	return k.Keyring.Describe(v)
+func (k Keys) Get(_ context.Context, volume string, _ api.None) (api.Keys, error) {
+	return k.Keyring.Describe(volume)
 }
 
 // Set changes the keys of a volume, and describes the result.
 func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Keys, error) {
-	v, err := k.volume(ctx, volume)
+	set, err := k.Keyring.Change(volume, q)
 	if err != nil {
 		return api.Keys{}, err
-	}
-	set, err := k.Keyring.Change(v, q)
-	if err != nil {
-		return api.Keys{}, invalid("%v", err)
 	}
 	if _, err := k.do(ctx, cluster.Command{SetKeys: set}); err != nil {
 		return api.Keys{}, err

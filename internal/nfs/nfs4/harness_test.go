@@ -102,7 +102,11 @@ var testClient = netip.MustParseAddrPort("192.0.2.1:700")
 // record is the RPC record of a call to NFS version 4.
 func (s *server) record(proc uint32, args []byte) []byte {
 	var e xdr.Encoder
-	rpc.AppendCall(&e, 77+s.calls, rpc.ProgNFS, 4, proc, &s.auth)
+	auth := &s.auth
+	if auth.Principal != "" { // see raw
+		auth = new(rpc.Auth)
+	}
+	rpc.AppendCall(&e, 77+s.calls, rpc.ProgNFS, 4, proc, auth)
 	e.Raw(args)
 	return e.Bytes()
 }
@@ -116,13 +120,17 @@ func (s *server) raw(args []byte) []byte {
 	if err := rpc.ParseCall(record, &req.Call); err != nil {
 		s.t.Fatal(err)
 	}
+	logged := rpctest.MustParse(record)
+	if s.auth.Principal != "" { // as if package gss had verified the call
+		req.Call.Auth, logged.Auth = s.auth, s.auth
+	}
 	var reply []byte
 	mutates := s.p.Mutates(&req)
 	if s.numbers != nil {
 		summarize(&req).MapOwnerNames(s.numbers)
 	}
 	if s.logged || mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Full: s.full, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: rpctest.MustParse(record)})
+		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Full: s.full, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: logged})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)

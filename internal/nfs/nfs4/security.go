@@ -41,7 +41,9 @@ func (c *compound) checkSecurity(op uint32) status {
 	if replacesFH(op) {
 		d := xdr.NewDecoder(c.d.Rest())
 		next := d.Uint32()
-		if d.Err() != nil || c.mayRunUnprotected(next) || next == opnumLookup || next == opnumLookupP || next == opnumOpen {
+		// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
+		reports := next == opnumLookup || next == opnumLookupP || next == opnumOpen && c.minor > 0
+		if d.Err() != nil || reports || c.mayRunUnprotected(next) {
 			return statusOK
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -27,13 +28,23 @@ const maxPEMBytes = 64 << 10
 // Ring is a node's access to the keys of all volumes. It is safe for concurrent use.
 type Ring struct {
 	clusterKey []byte
+	state      func() *cluster.State
 	now        func() time.Time
 	authority  func() (*identity.NFSAuthority, error)
 }
 
-// New returns the keyring of a node. ca is the certificate of the cluster's CA, in PEM.
-func New(clusterKey, ca []byte, now func() time.Time) *Ring {
-	return &Ring{clusterKey, now, sync.OnceValues(func() (*identity.NFSAuthority, error) { return identity.NewNFSAuthority(clusterKey, ca) })}
+// New returns the keyring of a node. ca is the certificate of the cluster's CA, in PEM, and state
+// returns the node's cluster state with its secrets.
+func New(clusterKey, ca []byte, state func() *cluster.State, now func() time.Time) *Ring {
+	authority := func() (*identity.NFSAuthority, error) { return identity.NewNFSAuthority(clusterKey, ca) }
+	return &Ring{clusterKey, state, now, sync.OnceValues(authority)}
+}
+
+func (r *Ring) volume(name string) (*cluster.Volume, error) {
+	if v := r.state().Volume(name); v != nil {
+		return v, nil
+	}
+	return nil, api.Errorf(http.StatusNotFound, "volume %q not found: see `holdfast volume list`", name)
 }
 
 // Authority returns the cluster's authority for NFS.
@@ -83,7 +94,19 @@ func (r *Ring) ClientCAs(v *cluster.Volume) (*x509.CertPool, error) {
 }
 
 // Change implements workflow.Keyring.
-func (r *Ring) Change(v *cluster.Volume, q api.KeysRequest) (set *cluster.SetKeys, err error) {
+func (r *Ring) Change(volume string, q api.KeysRequest) (*cluster.SetKeys, error) {
+	v, err := r.volume(volume)
+	if err != nil {
+		return nil, err
+	}
+	set, err := r.change(v, q)
+	if err != nil {
+		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
+	}
+	return set, nil
+}
+
+func (r *Ring) change(v *cluster.Volume, q api.KeysRequest) (set *cluster.SetKeys, err error) {
 	set = &cluster.SetKeys{Volume: v.Spec.Name}
 	for _, what := range q.Remove {
 		switch what {
@@ -211,7 +234,11 @@ func Names(spec *config.VolumeSpec) []string {
 }
 
 // Describe implements workflow.Keyring.
-func (r *Ring) Describe(v *cluster.Volume) (api.Keys, error) {
+func (r *Ring) Describe(volume string) (api.Keys, error) {
+	v, err := r.volume(volume)
+	if err != nil {
+		return api.Keys{}, err
+	}
 	own, authorityErr := r.authority()
 	keytab, keytabErr := r.Keytab(v)
 	cert, certErr := r.Certificate(v)

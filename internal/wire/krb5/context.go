@@ -142,7 +142,7 @@ func (c *Context) MICBytes() int { return headerBytes + c.macBytes }
 
 // PutMIC writes the MIC token of message to token, which must have MICBytes.
 func (c *Context) PutMIC(token, message []byte) {
-	binary.BigEndian.PutUint64(token, micID<<48|uint64(c.role)<<40|1<<40-1)
+	binary.BigEndian.PutUint64(token, micID<<48|uint64(c.role)<<40|(1<<40-1))
 	binary.BigEndian.PutUint64(token[8:], c.seq.Add(1)-1)
 	c.own.checksum.sum(token[headerBytes:c.MICBytes()], message, token[:headerBytes])
 }

@@ -1,0 +1,53 @@
+package doctor
+
+import (
+	"context"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/wire/krb5"
+)
+
+// oneRecord resolves files.example.com to 10.0.0.50, and every address to its own value.
+type oneRecord string
+
+func (oneRecord) LookupNetIP(_ context.Context, _, host string) ([]netip.Addr, error) {
+	if host != "files.example.com" {
+		return nil, nil
+	}
+	return []netip.Addr{netip.MustParseAddr("10.0.0.50")}, nil
+}
+
+func (r oneRecord) LookupAddr(context.Context, string) ([]string, error) {
+	return []string{string(r)}, nil
+}
+
+func TestKerberos(t *testing.T) {
+	for _, tt := range []struct {
+		change func(*Config, *KerberosVolume)
+		status Status
+		found  string
+	}{
+		{func(*Config, *KerberosVolume) {}, OK, "has a key for nfs/files.example.com"},
+		{func(c *Config, _ *KerberosVolume) { c.Kerberos = nil }, Skipped, "No volume"},
+		{func(_ *Config, v *KerberosVolume) { v.Keys = nil }, Problem, "no keytab"},
+		{func(_ *Config, v *KerberosVolume) { v.Keys[0].Host = "node1" }, Warning, "is for node1"},
+		{func(c *Config, _ *KerberosVolume) { c.Resolver = oneRecord("vip.example.com.") }, Warning, "resolves to vip.example.com"},
+		{func(_ *Config, v *KerberosVolume) { v.ClientAhead = -2 * time.Minute }, Warning, "differed by 2m0s"},
+		{func(_ *Config, v *KerberosVolume) { v.ClientAhead = time.Hour }, Problem, "differed by 1h"},
+		{func(c *Config, _ *KerberosVolume) {
+			c.Peers = []Peer{{Name: "b", ClockKnown: true, ClockOffset: time.Hour}}
+		}, Problem, "node b"},
+	} {
+		cfg := Config{Resolver: oneRecord("Files.example.com."), Kerberos: []KerberosVolume{
+			{Name: "main", Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.50")}, Keys: []krb5.Key{{Host: "files.example.com"}}},
+		}}
+		tt.change(&cfg, &cfg.Kerberos[0])
+		var r Result
+		if summarize(&r, checkKerberos(t.Context(), nil, &cfg)); r.Status != tt.status || !strings.Contains(r.Found, tt.found) {
+			t.Errorf("%s: %s; want %s: %s", r.Status, r.Found, tt.status, tt.found)
+		}
+	}
+}

@@ -1,0 +1,61 @@
+package export
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+func TestSecurity(t *testing.T) {
+	// The rights are those of none, sys, krb5, krb5i and krb5p: r or w, then the UID that root gets.
+	for options, want := range map[string]struct{ text, rights, transports string }{
+		"rw":                                    {"rw,root_squash", "w9 w9 - - -", "012"},
+		"sec=unix,rw,xprtsec=none:tls":          {"rw,root_squash", "w9 w9 - - -", "012"},
+		"sec=none,no_root_squash":               {"sec=none,ro,no_root_squash", "r9 r9 - - -", "012"},
+		"rw,sec=krb5p:krb5,xprtsec=tls":         {"sec=krb5p:krb5,rw,root_squash,xprtsec=tls", "- - w9 - w9", "12"},
+		"sec=krb5i,rw,sec=sys":                  {"sec=krb5i:sys,rw,root_squash", "w9 w9 - w9 -", "012"},
+		"xprtsec=mtls:none":                     {"ro,root_squash,xprtsec=none:mtls", "r9 r9 - - -", "02"},
+		"sec=sys,rw,no_root_squash,sec=none,ro": {"sec=sys,rw,no_root_squash,sec=none,ro,no_root_squash", "r9 w0 - - -", "012"},
+		"sec=sys,all_squash,sec=krb5p,rw,no_all_squash,no_root_squash,xprtsec=mtls": {
+			"sec=sys,ro,all_squash,sec=krb5p,no_all_squash,rw,no_root_squash,xprtsec=mtls", "r9 r9 - - w0", "2",
+		},
+	} {
+		o, err := ParseOptions(strings.Split(options, ","))
+		again, _ := ParseOptions(o.Strings())
+		if text := strings.Join(o.Strings(), ","); err != nil || text != want.text || again != o || !o.Covers(again) {
+			t.Errorf("%s: %s, %v; want %s", options, text, err, want.text)
+		}
+		o.AnonUID = 9
+		var rights []string
+		transports := map[volume.Transport]string{}
+		for f := volume.FlavorNone; f <= volume.FlavorKrb5p; f++ {
+			right := "-"
+			for transport := range volume.TransportMutualTLS + 1 {
+				req := volume.Request{Rules: []volume.Rule{o.rule(1)}, Transport: transport, Call: rpc.Call{Prog: rpc.ProgNFS, Auth: rpc.Auth{Flavor: f.Number()}}}
+				if f.Kerberos() {
+					req.Call.Auth.Principal = "root@EXAMPLE.COM"
+				}
+				if rule, ok := req.Rule(1); ok {
+					right, transports[transport] = fmt.Sprint(map[bool]string{true: "r", false: "w"}[rule.ReadOnly], req.Cred(rule).UID), fmt.Sprint(transport)
+				}
+			}
+			rights = append(rights, right)
+		}
+		if got, over := strings.Join(rights, " "), transports[0]+transports[1]+transports[2]; got != want.rights || over != want.transports {
+			t.Errorf("%s grants %s over %s, want %s over %s", options, got, over, want.rights, want.transports)
+		}
+	}
+}
+
+func TestSecurityTakesAccess(t *testing.T) {
+	for _, change := range [][2]string{{"sec=sys", "sec=krb5"}, {"sec=krb5:krb5p", "sec=krb5p"}, {"rw", "rw,xprtsec=tls"}, {"sec=krb5:sys,rw", "sec=krb5,rw,sec=sys,ro"}} {
+		old, _ := ParseOptions(strings.Split(change[0], ","))
+		next, _ := ParseOptions(strings.Split(change[1], ","))
+		if next.Covers(old) {
+			t.Errorf("%s covers %s", change[1], change[0])
+		}
+	}
+}

@@ -1,0 +1,138 @@
+package nfs4
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+)
+
+func kerberos(flavor uint32, principal string) rpc.Auth {
+	return rpc.Auth{Flavor: flavor, Principal: principal + "@EXAMPLE.COM"}
+}
+
+// demand makes the first export accept only the flavors.
+func (s *server) demand(flavors ...volume.Flavor) {
+	for i, f := range flavors {
+		s.rules[0].Security.Grants[i] = volume.Grant{Flavor: f, Squash: volume.SquashNone}
+	}
+}
+
+func TestWrongSecurity(t *testing.T) {
+	s := newServer(t)
+	c := s.newClient("a")
+	file := c.create("f", "secret")
+	dir := c.ok(putrootfh(), lookup("data"), getfh())[2].(*nfsv4.NfsResop4_OP_GETFH).Opgetfh.(*nfsv4.Getfh4res_NFS4_OK).Resok4.Object
+	s.demand(volume.FlavorKrb5p, volume.FlavorKrb5)
+	secinfo := func(name string) nfsv4.NfsArgop4 {
+		return &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: name}}
+	}
+	for _, s.auth = range []rpc.Auth{rootAuth, {}, kerberos(rpc.AuthKrb5i, "alice")} {
+		for i, tt := range []struct {
+			ops    []nfsv4.NfsArgop4
+			failed int // the operation that reports the error
+		}{
+			{[]nfsv4.NfsArgop4{putrootfh(), lookup("data"), getfh()}, 1},
+			{[]nfsv4.NfsArgop4{putfh(file), read(nfsv4.Stateid4{}, 0, 10)}, 0},
+			{[]nfsv4.NfsArgop4{putfh(file), getattr(attrSize)}, 0},
+			{[]nfsv4.NfsArgop4{putfh(file), savefh(), putrootfh()}, 0},
+			{[]nfsv4.NfsArgop4{putfh(dir), lookup("absent")}, 1},
+			{[]nfsv4.NfsArgop4{putfh(dir), lookupp()}, 1},
+			{[]nfsv4.NfsArgop4{putfh(dir), open("o", "f", 1, 0, noCreate())}, 1},
+			{[]nfsv4.NfsArgop4{putfh(dir), remove("f")}, 0},
+		} {
+			if got := len(c.want(errWrongSec, tt.ops...)) - 1; got != tt.failed {
+				t.Errorf("flavor %d, compound %d: operation %d failed, want %d", s.auth.Flavor, i, got, tt.failed)
+			}
+		}
+		c.ok(putfh(file), putrootfh(), getattr(attrType))
+		for _, results := range [][]nfsv4.NfsResop4{c.ok(putrootfh(), secinfo("data")), c.ok(putfh(dir), secinfo("absent"))} {
+			var services []uint32
+			for _, f := range results[1].(*nfsv4.NfsResop4_OP_SECINFO).Opsecinfo.(*nfsv4.Secinfo4res_NFS4_OK).Resok4 {
+				services = append(services, uint32(f.(*nfsv4.Secinfo4_RPCSEC_GSS).FlavorInfo.Service))
+			}
+			if !slices.Equal(services, []uint32{3, 1}) {
+				t.Errorf("SECINFO offers the services %v", services)
+			}
+		}
+	}
+	s.auth = kerberos(rpc.AuthKrb5p, "root")
+	c.ok(putfh(file), read(nfsv4.Stateid4{}, 0, 10))
+	c.ok(putfh(dir), mkdir("d", 0o700))
+	s.rules[0].Security.Refused = 1 << volume.TransportPlain
+	c.want(errWrongSec, putfh(file), read(nfsv4.Stateid4{}, 0, 10))
+	c.want(errWrongSec, putfh(dir), mkdir("e", 0o700))
+}
+
+func TestStateProtection(t *testing.T) {
+	s, machine := newServer(t), kerberos(rpc.AuthKrb5i, "host/a")
+	exchange := exchangeID("a", [8]byte{1}, 0).(*nfsv4.NfsArgop4_OP_EXCHANGE_ID)
+	exchange.OpexchangeId.EiaStateProtect = &nfsv4.StateProtect4A_SP4_MACH_CRED{SpaMachOps: nfsv4.StateProtectOps4{SpoMustAllow: []uint32{1 << opnumClose, 1 << (opnumWrite - 32)}}}
+	want := func(st status, op nfsv4.NfsArgop4) nfsv4.NfsResop4 {
+		t.Helper()
+		res := s.compound(2, op)
+		if status(res.Status) != st {
+			t.Fatalf("%T as %+v: status %d, want %d", op, s.auth, res.Status, st)
+		}
+		return res.Resarray[0]
+	}
+	s.auth = kerberos(rpc.AuthKrb5, "host/a")
+	want(errInval, exchange)
+	s.auth = machine
+	ok := want(statusOK, exchange).(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
+	if allowed := ok.EirStateProtect.(*nfsv4.StateProtect4R_SP4_MACH_CRED).SprMachOps.SpoMustAllow; !slices.Equal(allowed, []uint32{1 << opnumClose}) {
+		t.Errorf("spo_must_allow is %x", allowed)
+	}
+	others := []rpc.Auth{rootAuth, kerberos(rpc.AuthKrb5, "host/a"), kerberos(rpc.AuthKrb5p, "alice")}
+	for _, s.auth = range others {
+		want(errWrongCred, createSession(ok.EirClientid, ok.EirSequenceid))
+	}
+	s.auth = machine
+	c := &client{server: s, minor: 2, id: ok.EirClientid, cache: true}
+	c.session = want(statusOK, createSession(c.id, ok.EirSequenceid)).(*nfsv4.NfsResop4_OP_CREATE_SESSION).OpcreateSession.(*nfsv4.CreateSession4res_NFS4_OK).CsrResok4.CsrSessionid
+	c.ok(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
+	s.open() // the protection is stored
+	for _, s.auth = range others {
+		want(errWrongCred, &nfsv4.NfsArgop4_OP_DESTROY_SESSION{OpdestroySession: nfsv4.DestroySession4args{DsaSessionid: c.session}})
+		want(errWrongCred, &nfsv4.NfsArgop4_OP_DESTROY_CLIENTID{OpdestroyClientid: nfsv4.DestroyClientid4args{DcaClientid: c.id}})
+	}
+
+	// The machine closes a user's file in an export that does not accept its flavor.
+	s.auth = rootAuth
+	results := c.ok(putrootfh(), lookup("data"), open("o", "f", 3, 0, unchecked(modeAttr(0o600))), getfh())
+	closeOp := &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: results[2].(*nfsv4.NfsResop4_OP_OPEN).Opopen.(*nfsv4.Open4res_NFS4_OK).Resok4.Stateid}}
+	file := results[3].(*nfsv4.NfsResop4_OP_GETFH).Opgetfh.(*nfsv4.Getfh4res_NFS4_OK).Resok4.Object
+	s.auth = kerberos(rpc.AuthKrb5i, "alice")
+	c.want(errWrongSec, putfh(file), getattr(attrSize), closeOp)
+	s.auth = machine
+	c.want(errWrongSec, putfh(file), getattr(attrSize), read(nfsv4.Stateid4{}, 0, 1))
+	c.ok(putfh(file), getattr(attrSize), closeOp)
+
+	// A new leader answers only retries on a connection that the machine has not bound.
+	leader := NewLeader(s.p, s.v, 0)
+	admit := func(want status, auth rpc.Auth, port uint16, ops ...nfsv4.NfsArgop4) {
+		t.Helper()
+		req := volume.Request{Client: netip.AddrPortFrom(testClient.Addr(), port), Call: rpc.Call{Prog: rpc.ProgNFS, Vers: 4, Proc: 1, Auth: auth, Args: encodeCompound(t, 2, ops)}}
+		got := statusOK
+		if reply, done := leader.Admit(nil, &req, summarize(&req), true, 0); done {
+			got = status(binary.BigEndian.Uint32(reply[rpcReplyBytes:]))
+		}
+		if got != want {
+			t.Errorf("%T from port %d: status %d, want %d", ops[0], port, got, want)
+		}
+	}
+	bind := &nfsv4.NfsArgop4_OP_BIND_CONN_TO_SESSION{OpbindConnToSession: nfsv4.BindConnToSession4args{BctsaSessid: c.session, BctsaDir: bindFore}}
+	c.seq--
+	admit(statusOK, machine, 1, c.sequence(), putfh(file), getattr(attrSize), closeOp)
+	next := c.sequence()
+	admit(errConnNotBound, rootAuth, 1, next)
+	admit(errWrongCred, rootAuth, 1, bind)
+	admit(statusOK, machine, 1, bind)
+	admit(errConnNotBound, rootAuth, 2, next)
+	admit(statusOK, rootAuth, 1, next)
+}

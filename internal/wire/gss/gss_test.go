@@ -1,0 +1,269 @@
+package gss
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"math/rand/v2"
+	"slices"
+	"testing"
+	"time"
+
+	"holdfast/internal/wire/krb5"
+	"holdfast/internal/wire/krb5/krb5test"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// client is the initiator of one context.
+type client struct {
+	*krb5.Context
+	server *Server
+	keytab *krb5.Keytab
+	init   []byte // the call that has established the context
+	handle []byte
+}
+
+func header(proc uint32, c credential) *xdr.Encoder {
+	var cred, e xdr.Encoder
+	for _, v := range []uint32{c.version, c.proc, c.seq, c.service} {
+		cred.Uint32(v)
+	}
+	cred.Opaque(c.handle)
+	for _, v := range []uint32{77, 0, 2, rpc.ProgNFS, 4, proc, rpc.AuthGSS} {
+		e.Uint32(v)
+	}
+	e.Opaque(cred.Bytes())
+	return &e
+}
+
+func initCall(token []byte) []byte {
+	e := header(0, credential{version: version, proc: procInit})
+	e.Uint64(0)
+	e.Opaque(token)
+	return e.Bytes()
+}
+
+func newClient(t testing.TB) *client {
+	kdc := krb5test.New(t)
+	keytab, err := krb5.ParseKeytab(kdc.Keytab())
+	if err != nil {
+		t.Fatal(err)
+	}
+	token, context := kdc.Token(krb5test.Request{Client: "alice"})
+	c := &client{Context: context, server: new(Server), keytab: keytab, init: initCall(token)}
+	c.server.SetKeytab(keytab)
+	d := c.accepted(t, c.server.Open(c.init, time.Now()).Reply, windowSize, rpc.Success)
+	if c.handle = d.Opaque(400); d.Uint64() != 0 || d.Uint32() != windowSize {
+		t.Fatal("no context")
+	}
+	return c
+}
+
+// accepted checks that the verifier of a reply covers a number, and returns the results.
+func (c *client) accepted(t testing.TB, reply []byte, number uint32, stat rpc.AcceptStat) *xdr.Decoder {
+	t.Helper()
+	d := xdr.NewDecoder(reply)
+	if d.Uint32() != 77 || d.Uint64() != 1<<32 || d.Uint32() != rpc.AuthGSS ||
+		c.VerifyMIC(d.Opaque(400), binary.BigEndian.AppendUint32(nil, number)) != nil || d.Uint32() != uint32(stat) {
+		t.Fatalf("the reply is %x", reply)
+	}
+	return d
+}
+
+func (c *client) cred(seq, service uint32) credential {
+	return credential{version: version, seq: seq, service: service, handle: c.handle}
+}
+
+// call returns a call whose arguments carry the sequence number inner.
+func (c *client) call(cred credential, inner uint32, args []byte) []byte {
+	proc := uint32(1)
+	if cred.proc == procDestroy {
+		proc = 0
+	}
+	e := header(proc, cred)
+	signed := e.Bytes()
+	e.Uint32(rpc.AuthGSS)
+	c.PutMIC(extendOpaque(e, c.MICBytes()), signed)
+	switch body := append(binary.BigEndian.AppendUint32(nil, inner), args...); cred.service {
+	case serviceIntegrity:
+		e.Opaque(body)
+		c.PutMIC(extendOpaque(e, c.MICBytes()), body)
+	case servicePrivacy:
+		token := extendOpaque(e, c.SealedBytes(len(body)))
+		copy(token[krb5.SealOffset:], body)
+		c.Seal(token)
+	default:
+		e.Raw(args)
+	}
+	return e.Bytes()
+}
+
+func TestServices(t *testing.T) {
+	c, args, results := newClient(t), []byte("the arguments..."), []byte("the results.")
+	for service := uint32(serviceNone); service <= servicePrivacy; service++ {
+		record := c.call(c.cred(service, service), service, args)
+		r := c.server.Open(record, time.Now()).Request
+		if r == nil || !bytes.Equal(r.Call.Args, args) || !bytes.HasSuffix(record[:r.End], args) || r.Call.Auth.HasUser() ||
+			r.Call.Auth.Flavor != rpc.AuthKrb5+service-1 || r.Call.Auth.Principal != "alice@EXAMPLE.COM" {
+			t.Fatalf("service %d: %+v", service, r)
+		}
+		var plain xdr.Encoder
+		rpc.AppendAccepted(&plain, 77, rpc.Success)
+		plain.Raw(results)
+		reply := r.Protect(plain.Bytes())
+		if bytes.Contains(reply, results) == (service == servicePrivacy) {
+			t.Errorf("service %d: the reply is %q", service, reply)
+		}
+		d, want := c.accepted(t, reply, service, rpc.Success), append(binary.BigEndian.AppendUint32(nil, service), results...)
+		var got []byte
+		var err error
+		switch service {
+		case serviceNone:
+			got, want = d.Rest(), results
+		case serviceIntegrity:
+			got = d.Opaque(400)
+			err = c.VerifyMIC(d.Opaque(400), got)
+		default:
+			token, n := d.Opaque(400), 0
+			n, err = c.Unseal(token)
+			got = token[krb5.SealOffset:][:n]
+		}
+		if err != nil || !bytes.Equal(got, want) {
+			t.Errorf("service %d: the results are %q: %v", service, got, err)
+		}
+	}
+}
+
+func TestRefusals(t *testing.T) {
+	const dropped, garbage = 100, 101 // besides the values of auth_stat
+	valid := func(c *client) []byte {
+		return c.call(c.cred(windowSize+5, serviceIntegrity), windowSize+5, make([]byte, 8))
+	}
+	with := func(change func(*credential)) func(*client) []byte {
+		return func(c *client) []byte {
+			cred := c.cred(1, serviceNone)
+			change(&cred)
+			return c.call(cred, 1, nil)
+		}
+	}
+	after := func(first func(*client), then func(*client) []byte) func(*client) []byte {
+		return func(c *client) []byte { first(c); return then(c) }
+	}
+	flip := func(at int) func(*client) []byte {
+		return func(c *client) []byte {
+			b := valid(c)
+			b[(at+len(b))%len(b)] ^= 1
+			return b
+		}
+	}
+	sent := func(c *client) { c.server.Open(valid(c), time.Now()) }
+	destroyed := func(c *client) { c.server.Open(with(func(c *credential) { c.proc = procDestroy })(c), time.Now()) }
+	for name, tt := range map[string]struct {
+		call  func(*client) []byte
+		later time.Duration
+		want  uint32
+		why   error
+	}{
+		"replayed":           {after(sent, valid), 0, dropped, ErrReplay},
+		"below the window":   {after(sent, with(func(*credential) {})), 0, dropped, ErrReplay},
+		"changed header":     {flip(19), 0, CredProblem, ErrBadChecksum},
+		"changed arguments":  {flip(-36), 0, garbage, ErrBadChecksum},
+		"spliced arguments":  {func(c *client) []byte { return c.call(c.cred(2, servicePrivacy), 1, nil) }, 0, garbage, ErrReplay},
+		"expired":            {valid, 2 * time.Hour, ContextProblem, krb5.ErrExpired},
+		"numbers used up":    {with(func(c *credential) { c.seq = maxSeq }), 0, ContextProblem, nil},
+		"another node":       {after(func(c *client) { c.server = newClient(t).server }, valid), 0, CredProblem, nil},
+		"destroyed":          {after(destroyed, valid), 0, CredProblem, nil},
+		"new keytab":         {after(func(c *client) { c.server.SetKeytab(c.keytab) }, valid), 0, CredProblem, nil},
+		"no keytab":          {after(func(c *client) { c.server.SetKeytab(nil) }, func(c *client) []byte { return c.init }), 0, rpc.AuthRejected, ErrNoKeytab},
+		"unknown version":    {with(func(c *credential) { c.version = 2 }), 0, rpc.AuthBadCred, ErrBadRequest},
+		"unknown service":    {with(func(c *credential) { c.service = 4 }), 0, rpc.AuthBadCred, ErrBadRequest},
+		"control with a job": {with(func(c *credential) { c.proc = procInit }), 0, rpc.AuthBadCred, ErrBadRequest},
+	} {
+		c := newClient(t)
+		call := tt.call(c)
+		o, got := c.server.Open(call, time.Now().Add(tt.later)), uint32(dropped)
+		if o.Reply != nil {
+			if got = binary.BigEndian.Uint32(o.Reply[len(o.Reply)-4:]); o.Reply[11] == 0 && got == uint32(rpc.GarbageArgs) {
+				got = garbage
+			}
+		}
+		if o.Request != nil || got != tt.want || !errors.Is(o.Err, tt.why) {
+			t.Errorf("%s: %d, %v; want %d, %v", name, got, o.Err, tt.want, tt.why)
+		}
+	}
+}
+
+func TestRefusedTokens(t *testing.T) {
+	c := newClient(t)
+	token := func(r krb5test.Request) []byte {
+		b, _ := krb5test.New(t).Token(r)
+		return initCall(b)
+	}
+	for major, call := range map[uint32][]byte{
+		majorFailure | majorDuplicateToken: c.init,
+		majorDefectiveToken:                initCall([]byte("text")),
+		majorExpired:                       token(krb5test.Request{Client: "alice", Lifetime: -time.Hour}),
+		majorFailure:                       token(krb5test.Request{Client: "alice", Ahead: time.Hour}),
+	} {
+		o := c.server.Open(call, time.Now())
+		_, results, err := rpc.ParseReply(o.Reply)
+		if d := xdr.NewDecoder(results); err != nil || o.Err == nil || len(d.Opaque(400)) != 0 || d.Uint32() != major {
+			t.Errorf("%x, %v; want the status %#x", o.Reply, o.Err, major)
+		}
+	}
+	if ahead := c.server.ClientAhead(); ahead < 59*time.Minute {
+		t.Errorf("the last client was %v ahead", ahead)
+	}
+}
+
+func TestContextsAreBounded(t *testing.T) {
+	c, now := newClient(t), time.Now()
+	for i := range maxContexts + 1000 {
+		s := &krb5.Session{Expires: now.Add(time.Hour)}
+		binary.BigEndian.PutUint32(s.Authenticator[:], uint32(i))
+		c.server.add(c.keytab, s, now.Add(-time.Minute))
+	}
+	if len(c.server.contexts) != maxContexts || len(c.server.authenticators) != maxContexts || c.server.find(c.handle) == nil {
+		t.Errorf("%d contexts and %d authenticators, or the busiest one is gone", len(c.server.contexts), len(c.server.authenticators))
+	}
+}
+
+func TestWindow(t *testing.T) {
+	var w window
+	r, seen, highest := rand.New(rand.NewPCG(1, 2)), map[uint32]bool{}, 0
+	for range 100_000 {
+		reach := []int{4, 300, windowSize + 2, 3 * windowSize}[r.IntN(100)/33]
+		seq := max(0, highest+r.IntN(reach+reach/8)-reach)
+		if r.IntN(3000) == 0 {
+			seq += 2 * reach
+		}
+		want := !seen[uint32(seq)] && seq > highest-windowSize
+		if got := w.admit(uint32(seq)); got != want {
+			t.Fatalf("%d after %d: %v", seq, highest, got)
+		}
+		seen[uint32(seq)], highest = true, max(highest, seq)
+	}
+}
+
+func FuzzOpen(f *testing.F) {
+	c := newClient(f)
+	f.Add(c.init, uint32(0))
+	for service := range uint32(4) {
+		f.Add(c.call(c.cred(1, service), 1, nil), service)
+	}
+	seq := uint32(1)
+	f.Fuzz(func(t *testing.T, b []byte, service uint32) {
+		c.server.Open(slices.Clone(b), time.Now())
+		// The same bytes as the body of a call with a genuine header.
+		seq++
+		e := header(1, c.cred(seq, service%4))
+		signed := e.Bytes()
+		e.Uint32(rpc.AuthGSS)
+		c.PutMIC(extendOpaque(e, c.MICBytes()), signed)
+		e.Raw(b)
+		if o := c.server.Open(e.Bytes(), time.Now()); o.Request != nil && service%4 != serviceNone {
+			t.Error("forged arguments")
+		}
+	})
+}

@@ -1,0 +1,192 @@
+package krb5_test
+
+import (
+	"bytes"
+	"encoding/asn1"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/jcmturner/gokrb5/v8/crypto"
+	"github.com/jcmturner/gokrb5/v8/gssapi"
+	"github.com/jcmturner/gokrb5/v8/iana/keyusage"
+	"github.com/jcmturner/gokrb5/v8/messages"
+	"github.com/jcmturner/gokrb5/v8/types"
+
+	"holdfast/internal/wire/krb5"
+	"holdfast/internal/wire/krb5/krb5test"
+)
+
+const aes256, rc4 = 18, 23
+
+// keyBytes has the AES encryption types.
+var keyBytes = map[int32]int{17: 16, 18: 32, 19: 16, 20: 32}
+
+func must[T any](v T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return v
+}
+
+// TestTokens compares the tokens with those that gokrb5's own ciphers make and accept.
+func TestTokens(t *testing.T) {
+	for enctype, size := range keyBytes {
+		key := types.EncryptionKey{KeyType: enctype, KeyValue: bytes.Repeat([]byte{7}, size)}
+		c, library := must(krb5.NewContext(krb5.Acceptor, enctype, key.KeyValue, 5)), must(crypto.GetEtype(enctype))
+		for n := range 35 {
+			message := []byte(strings.Repeat("message", 5)[:n])
+			mic, parsed := make([]byte, c.MICBytes()), gssapi.MICToken{}
+			c.PutMIC(mic, message)
+			err := parsed.Unmarshal(mic, true)
+			parsed.Payload = message
+			if ok, _ := parsed.Verify(key, keyusage.GSSAPI_ACCEPTOR_SIGN); err != nil || !ok || c.VerifyMIC(mic, message) == nil {
+				t.Fatalf("type %d, %d bytes: our MIC is wrong, or is accepted back: %v", enctype, n, err)
+			}
+			if err := c.VerifyMIC(must(must(gssapi.NewInitiatorMICToken(message, key)).Marshal()), message); err != nil {
+				t.Fatalf("type %d, %d bytes: the peer's MIC: %v", enctype, n, err)
+			}
+
+			sealed := make([]byte, c.SealedBytes(n))
+			copy(sealed[krb5.SealOffset:], message)
+			c.Seal(sealed)
+			if got, err := library.DecryptMessage(key.KeyValue, sealed[16:], keyusage.GSSAPI_ACCEPTOR_SEAL); err != nil || !bytes.Equal(got, append(message, sealed[:16]...)) {
+				t.Fatalf("type %d, %d bytes: our sealed token has %q: %v", enctype, n, got, err)
+			}
+
+			filler, rotation := n%3, n%2*28
+			header := []byte{5, 4, 2, 0xff, 0, byte(filler), 0, 0, 0, 0, 0, 0, 0, 0, 0, 9}
+			_, body, _ := library.EncryptMessage(key.KeyValue, slices.Concat(message, make([]byte, filler), header), keyusage.GSSAPI_INITIATOR_SEAL)
+			token := slices.Concat(header, body[len(body)-rotation:], body[:len(body)-rotation])
+			binary.BigEndian.PutUint16(token[6:], uint16(rotation))
+			for i := range token {
+				changed := slices.Clone(token)
+				changed[i] ^= 1
+				if _, err := c.Unseal(changed); err == nil {
+					t.Fatalf("type %d, %d bytes: a change of byte %d is not noticed", enctype, n, i)
+				}
+			}
+			if got, err := c.Unseal(token); err != nil || !bytes.Equal(token[krb5.SealOffset:][:got], message) {
+				t.Fatalf("type %d, %d bytes: the peer's sealed token: %v", enctype, n, err)
+			}
+		}
+	}
+}
+
+func TestAccept(t *testing.T) {
+	kdc := krb5test.New(t)
+	keytab := must(krb5.ParseKeytab(kdc.Keytab()))
+	for _, tt := range []struct {
+		kdc     *krb5test.KDC
+		request krb5test.Request
+		want    string // the principal, or a part of the error
+		kind    error
+	}{
+		{kdc, krb5test.Request{Client: "alice"}, "alice@EXAMPLE.COM", nil},
+		{kdc, krb5test.Request{Client: "host/a", Realm: "OTHER", Mutual: true, Ahead: -time.Minute}, "host/a@OTHER", nil},
+		{kdc, krb5test.Request{Client: "root@EXAMPLE.COM", Realm: "OTHER"}, `root\@EXAMPLE.COM@OTHER`, nil},
+		{kdc, krb5test.Request{Client: "alice", Lifetime: -time.Hour}, "that of alice@EXAMPLE.COM ended", krb5.ErrExpired},
+		{kdc, krb5test.Request{Client: "alice", Ahead: time.Hour}, "differ by", new(krb5.SkewError)},
+		{kdc, krb5test.Request{Client: strings.Repeat("a", 600)}, "more than 512 bytes", krb5.ErrDefective},
+		{krb5test.NewKey(t, krb5test.Server, 2, aes256), krb5test.Request{Client: "alice"}, "nfs/files.example.com@EXAMPLE.COM, version 2", krb5.ErrNoKey},
+		{krb5test.NewKey(t, "nfs/other", 1, aes256), krb5test.Request{Client: "alice"}, "nfs/other@", krb5.ErrNoKey},
+	} {
+		token, client := tt.kdc.Token(tt.request)
+		s, err := keytab.Accept(token, time.Now())
+		if tt.kind != nil {
+			if !strings.Contains(fmt.Sprint(err), tt.want) || !errors.Is(err, tt.kind) && fmt.Sprintf("%T", err) != "*krb5.SkewError" {
+				t.Errorf("%+v: %v, want %q", tt.request, err, tt.want)
+			}
+			continue
+		}
+		if err != nil || s.Client != tt.want || (s.Reply != nil) != tt.request.Mutual {
+			t.Fatalf("%+v: %+v, %v", tt.request, s, err)
+		}
+		mic := make([]byte, s.MICBytes())
+		if s.PutMIC(mic, nil); client.VerifyMIC(mic, nil) != nil {
+			t.Errorf("%+v: the two ends have different keys", tt.request)
+		}
+		if tt.request.Mutual {
+			var outer asn1.RawValue
+			must(asn1.Unmarshal(s.Reply, &outer))
+			if err := new(messages.APRep).Unmarshal(outer.Bytes[len(krb5.OID)+2:]); err != nil {
+				t.Error(err)
+			}
+		}
+	}
+}
+
+func TestKeytab(t *testing.T) {
+	file := func(principal string, version uint8, enctype int32) []byte {
+		return krb5test.NewKey(t, principal, version, enctype).Keytab()
+	}
+	for want, b := range map[string][]byte{
+		"not a keytab": []byte("text"), `only ["host/a"]`: file("host/a", 1, aes256), "no AES key": file("nfs/a", 1, rc4), "at most": make([]byte, 1<<20),
+	} {
+		if _, err := krb5.ParseKeytab(b); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%v, want %q", err, want)
+		}
+	}
+	current := must(krb5.ParseKeytab(append(file("nfs/gone", 1, aes256), file("host/a", 1, aes256)[2:]...)))
+	for _, step := range []struct {
+		version uint8
+		want    string
+	}{{1, "a1"}, {2, "a2a1"}, {2, "a2a1"}, {5, "a5a2"}, {1, "a1"}} {
+		current = must(krb5.ParseKeytab(must(must(krb5.ParseKeytab(file("nfs/a", step.version, aes256))).Succeeding(current).Marshal())))
+		var got string
+		for _, k := range current.Keys() {
+			got += fmt.Sprint(k.Host, k.Version)
+		}
+		if got != step.want {
+			t.Errorf("after version %d: %s, want %s", step.version, got, step.want)
+		}
+	}
+}
+
+func FuzzParseKeytab(f *testing.F) {
+	f.Add(krb5test.New(f).Keytab())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if k, err := krb5.ParseKeytab(b); err == nil && len(k.Keys()) == 0 {
+			t.Error("a keytab without keys")
+		}
+	})
+}
+
+func FuzzAccept(f *testing.F) {
+	kdc := krb5test.New(f)
+	keytab := must(krb5.ParseKeytab(kdc.Keytab()))
+	token, _ := kdc.Token(krb5test.Request{Client: "alice", Mutual: true})
+	f.Add(token)
+	f.Fuzz(func(t *testing.T, token []byte) {
+		if s, err := keytab.Accept(token, time.Now()); err == nil && s.Client != "alice@EXAMPLE.COM" {
+			t.Errorf("a forged ticket of %s", s.Client)
+		}
+	})
+}
+
+func FuzzUnseal(f *testing.F) {
+	c := must(krb5.NewContext(krb5.Acceptor, aes256, make([]byte, 32), 0))
+	f.Add(append([]byte{5, 4, 2, 0xff, 0, 0, 0, 28}, make([]byte, 70)...))
+	f.Fuzz(func(t *testing.T, token []byte) {
+		if _, err := c.Unseal(token); err == nil || c.VerifyMIC(token, nil) == nil {
+			t.Error("a forged token")
+		}
+	})
+}
+
+func BenchmarkSeal(b *testing.B) {
+	for _, enctype := range []int32{18, 20} {
+		b.Run(fmt.Sprint(enctype), func(b *testing.B) {
+			c := must(krb5.NewContext(krb5.Acceptor, enctype, make([]byte, 32), 0))
+			token := make([]byte, c.SealedBytes(1<<20))
+			b.SetBytes(1 << 20)
+			for b.Loop() {
+				c.Seal(token)
+			}
+		})
+	}
+}
