@@ -81,7 +81,8 @@ func (s *secureLab) mount(m *Machine, server, options string) {
 	}
 }
 
-// refused checks that a client cannot list the export with the options, and that the leader logs why.
+// refused checks that a client cannot list the export with the options, and that the leader logs
+// why.
 func (s *secureLab) refused(m *Machine, options, logged string) {
 	s.Helper()
 	out, err := s.try(m, fmt.Sprintf("trap 'umount /mnt/a || true' EXIT; timeout 15 mount -t nfs -o retry=0,%s %s:/data /mnt/a; ls /mnt/a", options, ServerName))

@@ -248,6 +248,15 @@ func textOf(n ast.Node) (string, bool) {
 		return n.Value, true
 	case *ast.LiteralNode:
 		return n.Value.Value, true
+	case *ast.MappingNode: // between braces, the parser splits sec=krb5:sys at its first colon
+		if len(n.Values) != 1 || n.Start.Type == token.MappingStartType {
+			return "", false
+		}
+		pair := n.Values[0]
+		colon, next := pair.Start.Position, pair.Value.GetToken().Position
+		key, keyOK := textOf(pair.Key)
+		value, valueOK := textOf(pair.Value)
+		return key + ":" + value, keyOK && valueOK && next.Line == colon.Line && next.Column == colon.Column+1
 	case *ast.IntegerNode, *ast.FloatNode, *ast.BoolNode:
 		return n.GetToken().Value, true
 	}

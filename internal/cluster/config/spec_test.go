@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"flag"
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -334,5 +335,19 @@ func TestTooManyValues(t *testing.T) {
 	var errs Errors
 	if !errors.As(err, &errs) || !slices.ContainsFunc(errs, func(e *Error) bool { return strings.Contains(e.Message, "more than 262144 values") }) {
 		t.Errorf("%d errors", len(errs))
+	}
+}
+
+func TestColonsInOptions(t *testing.T) {
+	const file = "volumes:\n  - {name: v, listen: '127.0.0.1:2049', address: {kind: listen}, principals: [a@B=1:2], exports: [{path: /a, clients: [{match: '*', options: [%s]}]}]}\n"
+	spec, err := ParseSpec("f", fmt.Appendf(nil, file, "sec=krb5p:krb5:sys, rw, xprtsec=tls:mtls"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if v := spec.Volumes[0]; fmt.Sprint(v.Principals, v.Exports[0].Clients[0].Options) != "[a@B=1:2] [sec=krb5p:krb5:sys rw xprtsec=tls:mtls]" {
+		t.Errorf("%+v", v)
+	}
+	if _, err := ParseSpec("f", fmt.Appendf(nil, file, "sec=krb5p: sys")); err == nil {
+		t.Error("a mapping was taken for an option")
 	}
 }

@@ -107,7 +107,7 @@ func TestParseOptions(t *testing.T) {
 		"all_squash,no_all_squash":             nobody,
 		"async,fsid=7,crossmnt,nohide,no_acl":  nobody,
 		"anonuid=4294967295":                   {ReadOnly: true, AnonUID: 4294967295, AnonGID: 65534},
-		"sec=none,sec=sys,all_squash,ro,ro,ro": {ReadOnly: true, Squash: volume.SquashAll, AnonUID: 65534, AnonGID: 65534},
+		"sec=sys,sec=sys,all_squash,ro,ro,ro": {ReadOnly: true, Squash: volume.SquashAll, AnonUID: 65534, AnonGID: 65534},
 	} {
 		var list []string
 		if text != "" {
@@ -121,7 +121,7 @@ func TestParseOptions(t *testing.T) {
 			t.Errorf("%s: %+v after a round trip, %v", text, again, err)
 		}
 	}
-	for _, text := range []string{"fsid=0", "fsid=root", "refer=/a@b", "xprtsec=mtls", "sec=krb5", "no_rot_squash", "anonuid=-1", "anongid=4294967296", "anonuid", "", "RW"} {
+	for _, text := range []string{"fsid=0", "fsid=root", "refer=/a@b", "xprtsec=ssl", "xprtsec=", "sec=krb4", "sec=sys:", "no_rot_squash", "anonuid=-1", "anongid=4294967296", "anonuid", "", "RW"} {
 		if o, err := ParseOptions([]string{"rw", text}); err == nil {
 			t.Errorf("%q: no error, but %+v", text, o)
 		}
@@ -315,7 +315,7 @@ func BenchmarkRules(b *testing.B) {
 }
 
 func TestDropIgnored(t *testing.T) {
-	rest, notes := DropIgnored([]string{"rw", "sync", "no_wdelay", "fsid=3", "xprtsec=none", "no_root_squash"})
+	rest, notes := DropIgnored([]string{"rw", "sync", "no_wdelay", "fsid=3", "no_root_squash"})
 	if want := []string{"rw", "no_root_squash"}; !cmp.Equal(rest, want) {
 		t.Errorf("%q are left, want %q", rest, want)
 	}

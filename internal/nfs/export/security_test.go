@@ -10,7 +10,8 @@ import (
 )
 
 func TestSecurity(t *testing.T) {
-	// The rights are those of none, sys, krb5, krb5i and krb5p: r or w, then the UID that root gets.
+	// The rights are those of none, sys, krb5, krb5i and krb5p: r or w, then the UID that root
+	// gets.
 	for options, want := range map[string]struct{ text, rights, transports string }{
 		"rw":                                    {"rw,root_squash", "w9 w9 - - -", "012"},
 		"sec=unix,rw,xprtsec=none:tls":          {"rw,root_squash", "w9 w9 - - -", "012"},

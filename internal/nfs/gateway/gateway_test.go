@@ -112,8 +112,7 @@ func TestUnsupportedIsReported(t *testing.T) {
 		{rpc.ProgNFS, 2, 0, rpc.AuthNone, 0, UnsupportedVersion},
 		{rpc.ProgNFS, 0, 0, rpc.AuthNone, 0, ""},
 		{rpc.ProgMount, 1, 1, rpc.AuthNone, 0, UnsupportedVersion},
-		{rpc.ProgNFS, 4, 0, 6, 0, UnsupportedKerberos},
-		{rpc.ProgNFS, 4, 0, 7, 0, UnsupportedTLS},
+		{rpc.ProgNFS, 4, 0, rpc.AuthTLS, 0, ""},
 		{rpc.ProgNFS, 3, 1, 3, 0, UnsupportedFlavor},
 	} {
 		var got Unsupported

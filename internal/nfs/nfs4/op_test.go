@@ -85,8 +85,8 @@ func TestSecinfo(t *testing.T) {
 	}
 	res := c.ok(putrootfh(), secinfo("data"))
 	flavors := res[1].(*nfsv4.NfsResop4_OP_SECINFO).Opsecinfo.(*nfsv4.Secinfo4res_NFS4_OK).Resok4
-	if len(flavors) != 2 || flavors[0].GetFlavor() != rpc.AuthSys {
-		t.Errorf("flavors %v, want AUTH_SYS first", flavors)
+	if len(flavors) != 1 || flavors[0].GetFlavor() != rpc.AuthSys {
+		t.Errorf("flavors %v, want AUTH_SYS", flavors)
 	}
 	parent := &nfsv4.NfsArgop4_OP_SECINFO_NO_NAME{OpsecinfoNoName: 1}
 	c.ok(putfh(c.data()), parent)

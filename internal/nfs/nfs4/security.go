@@ -147,8 +147,8 @@ func principalOf(a *rpc.Auth) state.Principal {
 
 func (c *compound) principal() state.Principal { return principalOf(&c.req.Call.Auth) }
 
-// checkMachine returns NFS4ERR_WRONG_CRED if a client has state protection, and the request does not
-// have its machine credential.
+// checkMachine returns NFS4ERR_WRONG_CRED if a client has state protection, and the request does
+// not have its machine credential.
 func (c *compound) checkMachine(id locks.ClientID) status {
 	if machine, ok := c.p.sessions.MachineCredential(id); ok && machine != c.principal() {
 		return errWrongCred

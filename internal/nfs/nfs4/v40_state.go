@@ -120,7 +120,8 @@ func (c *compound) requestDigest(op uint32) uint32 {
 	e, a := xdr.NewEncoder(buf[:0]), &c.a
 	e.Uint32(op)
 	e.Uint64(uint64(c.cur.h.Ino))
-	e.Uint32(c.req.Call.Auth.UID)
+	user, _ := c.req.Call.Auth.Caller()
+	e.Uint32(user)
 	switch op {
 	case opnumOpen:
 		e.Opaque(a.open.name)

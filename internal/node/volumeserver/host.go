@@ -6,8 +6,9 @@
 // A Server consists of parts with one job each, which share the open replica (instance):
 //
 //   - Clients: listeners holds the addresses and accepts connections, connections tracks them,
-//     access decides on their rights, kerberos and transport authenticate them, and requests passes
-//     each NFS record to the gateway. clientState and lockers manage the state that clients hold, and namer names their files.
+//     kerberos and transportSecurity authenticate them, access decides on their rights, and
+//     requests passes each NFS record to the gateway. clientState and lockers manage the state that
+//     clients hold, and namer names their files.
 //   - The replica: heal.Healer repairs and fetches file data, damage tracks unreadable metadata,
 //     checker compares the replicas, and space, peerSpace and intake keep disks from filling up.
 //     reporter informs the leader.

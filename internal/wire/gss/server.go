@@ -61,7 +61,7 @@ const (
 	maxTokenBytes = 64 << 10
 )
 
-// Errors in Outcome.Err, besides those of krb5.Keytab.Accept.
+// Errors in Outcome.Err, besides those of krb5.Keytab.Establish.
 var (
 	ErrNoKeytab     = errors.New("the volume has no keytab")
 	ErrReplay       = errors.New("the request is a replay, or was delayed for too long")
@@ -209,7 +209,7 @@ func (s *Server) establish(m *message, now time.Time) Outcome {
 	if m.cred.proc == procContinueInit { // Kerberos needs only one request
 		return m.refuse(majorNoContext, ErrBadRequest)
 	}
-	session, err := keytab.Accept(xdr.NewDecoder(m.record[m.body:]).Opaque(maxTokenBytes), now)
+	session, err := keytab.Establish(xdr.NewDecoder(m.record[m.body:]).Opaque(maxTokenBytes), now)
 	switch skew, skewed := errors.AsType[*krb5.SkewError](err); {
 	case skewed:
 		s.mu.Lock()

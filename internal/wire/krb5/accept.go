@@ -24,7 +24,7 @@ const MaxSkew = 5 * time.Minute
 // MaxPrincipalBytes limits the name of a client, which every log entry of the client carries.
 const MaxPrincipalBytes = 512
 
-// The kinds of error that Accept returns.
+// The kinds of error that Establish returns.
 var (
 	ErrDefective = errors.New("the Kerberos token is invalid")
 	ErrNoKey     = errors.New("the keytab has no key for the ticket")
@@ -65,9 +65,9 @@ type Session struct {
 	Reply []byte
 }
 
-// Accept verifies a client's first token (RFC 4120 section 3.2.3). An error is a *SkewError, or
+// Establish verifies a client's first token (RFC 4120 section 3.2.3). An error is a *SkewError, or
 // wraps ErrDefective, ErrNoKey or ErrExpired.
-func (k *Keytab) Accept(token []byte, now time.Time) (*Session, error) {
+func (k *Keytab) Establish(token []byte, now time.Time) (*Session, error) {
 	var outer asn1.RawValue
 	_, err := asn1.Unmarshal(token, &outer)
 	message, ok := bytes.CutPrefix(outer.Bytes, []byte(requestPrefix))

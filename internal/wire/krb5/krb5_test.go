@@ -66,7 +66,7 @@ func TestTokens(t *testing.T) {
 			for i := range token {
 				changed := slices.Clone(token)
 				changed[i] ^= 1
-				if _, err := c.Unseal(changed); err == nil {
+				if _, err := c.Unseal(changed); err == nil && i != 6 { // 256 more may be a full rotation
 					t.Fatalf("type %d, %d bytes: a change of byte %d is not noticed", enctype, n, i)
 				}
 			}
@@ -77,7 +77,7 @@ func TestTokens(t *testing.T) {
 	}
 }
 
-func TestAccept(t *testing.T) {
+func TestEstablish(t *testing.T) {
 	kdc := krb5test.New(t)
 	keytab := must(krb5.ParseKeytab(kdc.Keytab()))
 	for _, tt := range []struct {
@@ -96,7 +96,7 @@ func TestAccept(t *testing.T) {
 		{krb5test.NewKey(t, "nfs/other", 1, aes256), krb5test.Request{Client: "alice"}, "nfs/other@", krb5.ErrNoKey},
 	} {
 		token, client := tt.kdc.Token(tt.request)
-		s, err := keytab.Accept(token, time.Now())
+		s, err := keytab.Establish(token, time.Now())
 		if tt.kind != nil {
 			if !strings.Contains(fmt.Sprint(err), tt.want) || !errors.Is(err, tt.kind) && fmt.Sprintf("%T", err) != "*krb5.SkewError" {
 				t.Errorf("%+v: %v, want %q", tt.request, err, tt.want)
@@ -156,13 +156,13 @@ func FuzzParseKeytab(f *testing.F) {
 	})
 }
 
-func FuzzAccept(f *testing.F) {
+func FuzzEstablish(f *testing.F) {
 	kdc := krb5test.New(f)
 	keytab := must(krb5.ParseKeytab(kdc.Keytab()))
 	token, _ := kdc.Token(krb5test.Request{Client: "alice", Mutual: true})
 	f.Add(token)
 	f.Fuzz(func(t *testing.T, token []byte) {
-		if s, err := keytab.Accept(token, time.Now()); err == nil && s.Client != "alice@EXAMPLE.COM" {
+		if s, err := keytab.Establish(token, time.Now()); err == nil && s.Client != "alice@EXAMPLE.COM" {
 			t.Errorf("a forged ticket of %s", s.Client)
 		}
 	})

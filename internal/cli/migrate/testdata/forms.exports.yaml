@@ -38,13 +38,13 @@ volumes:
           - {match: a, options: [ro, all_squash]} # testdata/forms.exports:4
           - {match: b, options: [ro, root_squash]} # testdata/forms.exports:4
           - {match: c, options: [ro, root_squash]} # testdata/forms.exports:4
-      # ! testdata/forms.exports:5: Kerberos is not supported; clients that mount with sec=krb5 must use sec=sys instead
+      # ! testdata/forms.exports:5: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/flavors # testdata/forms.exports:5
         clients:
           - {match: a, options: [rw, root_squash]} # testdata/forms.exports:5
-          - {match: b, options: [rw, root_squash]} # testdata/forms.exports:5
-          - {match: c, options: [ro, root_squash]} # testdata/forms.exports:5
-          - {match: d, options: [rw, root_squash, sec=none]} # testdata/forms.exports:5
+          - {match: b, options: [sec=krb5, ro, root_squash, sec=sys, rw, root_squash]} # testdata/forms.exports:5
+          - {match: c, options: [sec=sys, ro, root_squash, sec=krb5p, rw, root_squash]} # testdata/forms.exports:5
+          - {match: d, options: [sec=none, rw, root_squash]} # testdata/forms.exports:5
       - path: /srv/root # testdata/forms.exports:6
         clients:
           - {match: 10.1.0.0/16, options: [ro, root_squash]} # testdata/forms.exports:6, without crossmnt

@@ -30,10 +30,10 @@ volumes:
     exports:
       # testdata/refused.conf:2: Ganesha stores this export's files in /srv/a
       # ! testdata/refused.conf:2: NFSv3 clients mounted /srv/a; change them to mount /a, like NFSv4 clients
-      # ! testdata/refused.conf:2: SecType = krb5, krb5p: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry
-      # - path: /a # testdata/refused.conf:2
-      #   clients:
-      #     - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:2
+      # ! testdata/refused.conf:2: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
+      - path: /a # testdata/refused.conf:2
+        clients:
+          - {match: "*", options: [sec=krb5p:krb5, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:2
       # testdata/refused.conf:3: Ganesha stores this export's files in /srv/b
       # ! testdata/refused.conf:3: NFSv3 clients mounted /srv/b; change them to mount /b, like NFSv4 clients
       # ! testdata/refused.conf:3: Access_Type = MDONLY: only read-write and read-only access are supported
@@ -47,17 +47,17 @@ volumes:
       # - path: /c # testdata/refused.conf:4
       #   clients:
       #     - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:4
-      # ! testdata/refused.conf:5: Kerberos is not supported; clients that mount with sec=krb5 must use sec=sys instead
+      # ! testdata/refused.conf:5: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/d # testdata/refused.conf:5
         clients:
-          - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:5
+          - {match: "*", options: [sec=krb5:sys, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:5
       - path: /srv/e # testdata/refused.conf:7
         clients:
           # ! testdata/refused.conf:7: @desks: netgroups are not supported; add an entry for each host that `getent netgroup desks` lists
-          # - {match: "@desks", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, sec=none, insecure]} # testdata/refused.conf:7
+          # - {match: "@desks", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7
           # ! testdata/refused.conf:7: "10.1.0.0/99" is not a network such as 10.0.0.0/24
-          # - {match: "10.1.0.0/99", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, sec=none, insecure]} # testdata/refused.conf:7
-          - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, sec=none, insecure]} # testdata/refused.conf:7
+          # - {match: "10.1.0.0/99", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7
+          - {match: "*", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7
       - path: /srv/f # testdata/refused.conf:12
         clients:
           - {match: "*", options: [rw, no_root_squash, insecure]} # testdata/refused.conf:12

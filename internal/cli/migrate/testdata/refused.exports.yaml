@@ -19,13 +19,13 @@ volumes:
     exports:
       - path: /srv/safe # testdata/refused.exports:1
         clients:
-          # ! testdata/refused.exports:1: gss/krb5i: Kerberos is not supported; allow clients by address instead
+          # ! testdata/refused.exports:1: gss/krb5i: this old form is not supported; allow clients by address, with the option sec=
           # - {match: "*", options: [rw, root_squash]} # testdata/refused.exports:1, without sync
           - {match: 10.1.0.0/16, options: [ro, root_squash]} # testdata/refused.exports:1
-      # ! testdata/refused.exports:2: sec=krb5p: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry
-      # - path: /srv/private # testdata/refused.exports:2
-      #   clients:
-      #     - {match: "*", options: [rw, root_squash]} # testdata/refused.exports:2
+      # ! testdata/refused.exports:2: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
+      - path: /srv/private # testdata/refused.exports:2
+        clients:
+          - {match: "*", options: [sec=krb5p, rw, root_squash]} # testdata/refused.exports:2
       # ! testdata/refused.exports:3: @desks: netgroups are not supported; add an entry for each host that `getent netgroup desks` lists
       # ! testdata/refused.exports:3: @servers: netgroups are not supported; add an entry for each host that `getent netgroup servers` lists
       # - path: /srv/groups # testdata/refused.exports:3
@@ -66,13 +66,13 @@ volumes:
       # - path: /srv/labels # testdata/refused.exports:11
       #   clients:
       #     - {match: 10.1.0.0/16, options: [rw, root_squash]} # testdata/refused.exports:11
+      # ! testdata/refused.exports:12: clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast keys set`
       - path: /srv/some # testdata/refused.exports:12
         clients:
           # ! testdata/refused.exports:12: squash_uids=0-99 was not recognized
           # - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:12
-          # ! testdata/refused.exports:12: xprtsec=mtls: client traffic is not encrypted; use a VPN and omit the option
-          # - {match: beta, options: [rw, root_squash]} # testdata/refused.exports:12
-          - {match: gamma, options: [rw, root_squash]} # testdata/refused.exports:12, without xprtsec=none
+          - {match: beta, options: [rw, root_squash, xprtsec=mtls]} # testdata/refused.exports:12
+          - {match: gamma, options: [rw, root_squash, xprtsec=none]} # testdata/refused.exports:12
           # ! testdata/refused.exports:12: sec=lipkey was not recognized
           # - {match: delta, options: [rw, root_squash]} # testdata/refused.exports:12
       # ! testdata/refused.exports:13: no_rot_squash was not recognized
@@ -114,4 +114,3 @@ volumes:
 # Omitted because they have no effect in Holdfast:
 #   sync: this is the default, `durability: disk`, which applies to the whole volume
 #   mountpoint: a volume is served only by nodes that hold its files
-#   xprtsec=none: this is always the case in Holdfast

@@ -31,14 +31,14 @@ volumes:
       # - path: /srv/work # exports:2
       #   clients:
       #     - {match: 10.0.0.0/24, options: [rw, root_squash]} # exports:2
+      # ! old.crm:4: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       # ! old.crm:4: these clients of the exports that enclose this directory lose access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system, the kernel NFS server admitted them through the enclosing export; Holdfast uses only this export's list. Add them if they need access
-      # ! old.crm:4: @mail: netgroups are not supported; add an entry for each host that `getent netgroup mail` lists
-      # ! old.crm:4: sec=krb5p: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry
-      # ! old.crm:4: sec=krb5p: Kerberos is not supported. With sec=sys, the server trusts the user IDs that a client sends; if that is acceptable, uncomment this entry
-      # - path: /srv/home/mail # old.crm:4
-      #   clients:
-      #     - {match: "@mail", options: [rw, root_squash]} # old.crm:4, without fsid=3
-      #     - {match: "10.0.0.7", options: [rw, root_squash]} # old.crm:4, without fsid=3
+      # ! old.crm:4: these clients of the exports that enclose this directory have less access to it, unless another entry here matches them: 10.0.0.7. Within one file system, the kernel NFS server admitted them through the enclosing export; Holdfast uses only this export's list. Add them if they need access
+      - path: /srv/home/mail # old.crm:4
+        clients:
+          # ! old.crm:4: @mail: netgroups are not supported; add an entry for each host that `getent netgroup mail` lists
+          # - {match: "@mail", options: [sec=krb5p, rw, root_squash]} # old.crm:4, without fsid=3
+          - {match: "10.0.0.7", options: [sec=krb5p, rw, root_squash]} # old.crm:4, without fsid=3
 
 groups:
   # old.crm:1: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too

@@ -19,4 +19,4 @@ volumes:
       - path: /data
         clients:
           - match: 10.94.0.0/33
-            options: [rw, no_rootsquash, fsid=0, sec=krb5, anonuid=x]
+            options: [rw, no_rootsquash, fsid=0, sec=krb4, anonuid=x]
