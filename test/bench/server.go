@@ -38,6 +38,10 @@ var servers = []server{
 	{name: "drbd", machines: 2, inGuests: true, modules: []string{"nfsd", "drbd"}, needs: []string{"rpc.nfsd", "drbdadm"}, start: startDRBD},
 	{name: "guest", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("disk"), peers: []string{"drbd"}},
 	{name: "guest-memory", machines: 3, inGuests: true, binary: "holdfast", start: startHoldfast("memory"), peers: []string{"drbd"}},
+	{name: "holdfast-tls", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withTLS(startHoldfast("disk")), peers: []string{"holdfast"}},
+	{name: "holdfast-krb5p", machines: 3, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(holdfastWithKeytab), peers: []string{"knfsd-krb5p"}},
+	{name: "knfsd-krb5p", machines: 1, inGuests: true, modules: append([]string{"nfsd"}, lab.SecurityModules...), needs: []string{"rpc.svcgssd"}, start: withKerberos(knfsdWithKeytab)},
+	{name: "guest-krb5p", machines: 3, inGuests: true, binary: "holdfast", modules: lab.SecurityModules, start: withKerberos(holdfastWithKeytab), peers: []string{"knfsd-krb5p"}},
 	// These show what knfsd gains from directory delegations, and from all delegations.
 	{name: "knfsd-no-dir-delegations", machines: 1, inGuests: true, modules: []string{"nfsd"}, needs: []string{"rpc.nfsd"},
 		start: withoutDirectoryDelegations(startKnfsd("sync", "")), peers: []string{"knfsd"}},
@@ -93,7 +97,8 @@ until ss -Hltn sport 2049 | grep -q .; do sleep .1; done`)
 func knfsd(mode string) string {
 	return `mount -t nfsd none /proc/fs/nfsd
 echo 1048576 >/proc/fs/nfsd/max_block_size
-mkdir /run/pipes; mount -t rpc_pipefs none /run/pipes; nfsdcld -p /run/pipes
+mkdir -p /run/pipes; mountpoint -q /run/pipes || mount -t rpc_pipefs none /run/pipes
+nfsdcld -p /run/pipes
 touch /var/lib/nfs/etab /var/lib/nfs/rmtab
 rpcbind
 exportfs -i -o rw,` + mode + `,no_root_squash,no_subtree_check,fsid=0 '*:/mnt/data'

@@ -30,6 +30,8 @@ type turn struct {
 	client   *lab.Machine
 	machines []*lab.Machine
 	export   string
+	// mountOptions follow the version, with a leading comma.
+	mountOptions string
 }
 
 func (t *turn) run(ctx context.Context, ws []workload, r *Report) (err error) {
@@ -178,7 +180,7 @@ done`
 
 // mounted runs f on fresh mounts, so that the client has neither cached data nor delegations.
 func (t *turn) mounted(ctx context.Context, clients int, f func() error) error {
-	if _, err := t.client.Shell(ctx, fmt.Sprintf("clients=%d version=%s export=%s\n%s", clients, t.Version, t.export, mountClients)); err != nil {
+	if _, err := t.client.Shell(ctx, fmt.Sprintf("clients=%d version=%s export=%s\n%s", clients, t.Version+t.mountOptions, t.export, mountClients)); err != nil {
 		return fmt.Errorf("mount: %w", err)
 	}
 	if err := f(); err != nil {

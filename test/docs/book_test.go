@@ -60,6 +60,7 @@ var scenarios = []struct {
 		"docs/how-to/monitor.md",
 		"docs/how-to/use-the-web-page.md",
 		"docs/reference/data-directory.md",
+		"docs/how-to/use-tls.md",
 		"docs/how-to/adopt-files.md",
 		"docs/how-to/migrate-an-nfs-server.md",
 	}},
