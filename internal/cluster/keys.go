@@ -10,6 +10,8 @@ type Keys struct {
 	Certificate Secret `json:"certificate,omitzero"`
 	// ClientCA holds further authorities for the certificates of clients, in PEM.
 	ClientCA string `json:"client_ca,omitempty"`
+	// Revision is the State.Revision of the last change.
+	Revision uint64 `json:"revision,omitempty"`
 }
 
 // Secret is an encrypted secret with its public part.
@@ -54,6 +56,8 @@ func (c *change) setKeys(set *SetKeys) error {
 	if changes == nil {
 		return refuse(CodeInvalid, "the request changes no key")
 	}
+	c.Revision++
+	v.Keys.Revision = c.Revision
 	c.event(EventConfig, "", set.Volume, "has %s", strings.Join(changes, " and "))
 	return nil
 }

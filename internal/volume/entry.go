@@ -57,7 +57,8 @@ type Entry struct {
 	Unlogged  bool // Request.Unlogged
 	SeqFlags  uint32
 	Random    uint64
-	Settled   []Ino // Request.Settled
+	Settled   []Ino   // Request.Settled
+	FormerXID *uint32 // Request.FormerXID
 	Rules     []Rule
 	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
 	// then used instead of Payload.
@@ -89,7 +90,8 @@ const (
 	fieldBulk      = 6 // offset in the arguments, length
 	fieldSettled   = 7 // inodes u64
 	fieldPrincipal = 8 // the caller's Kerberos principal
-	lastField      = fieldPrincipal
+	fieldFormerXID = 9
+	lastField      = fieldFormerXID
 
 	fieldTagBytes = 4
 	ruleBytes     = 24
@@ -106,6 +108,9 @@ func (e *Entry) HeaderBytes() int {
 	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups)) + fieldBytes(8*len(e.Settled))
 	if e.Bulk.Len > 0 {
 		n += fieldBytes(bulkBytes)
+	}
+	if e.FormerXID != nil {
+		n += fieldBytes(4)
 	}
 	if e.Kind == EntryCall {
 		a := &e.Call.Auth
@@ -201,6 +206,9 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 		b = appendWords(b, a.Groups...)
 		b = appendText(appendText(b, fieldMachine, a.Machine), fieldPrincipal, a.Principal)
 	}
+	if e.FormerXID != nil {
+		b = appendWords(appendTag(b, fieldFormerXID, 4), *e.FormerXID)
+	}
 	b = appendTag(b, fieldSettled, 8*len(e.Settled))
 	for _, ino := range e.Settled {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
@@ -280,6 +288,8 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		c.Auth.Machine = string(v)
 	case tag == fieldPrincipal && isCall:
 		c.Auth.Principal = string(v)
+	case tag == fieldFormerXID && len(v) == 4:
+		e.FormerXID = new(word(0))
 	case tag == fieldGroups && len(v)%4 == 0:
 		e.Groups = decodeWords(v)
 	case tag == fieldBulk && isCall && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
@@ -321,7 +331,7 @@ func (e *Entry) Request(index uint64) Request {
 	return Request{
 		Call: e.Call, Client: e.Client, Transport: e.Transport, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
 		Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
-		Unlogged: e.Unlogged, Settled: e.Settled,
+		Unlogged: e.Unlogged, Settled: e.Settled, FormerXID: e.FormerXID,
 	}
 }
 

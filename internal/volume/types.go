@@ -192,6 +192,8 @@ type Request struct {
 	Unlogged bool
 	// Settled lists files that have no unlogged opens, and get none before the call is applied.
 	Settled []Ino
+	// FormerXID, if set, is the XID with which the client has sent the same call before.
+	FormerXID *uint32
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
 	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its
 	// reply must be discarded.

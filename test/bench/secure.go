@@ -79,6 +79,6 @@ func knfsdWithKeytab(ctx context.Context, t *turn, kdc *lab.KDC, keytab string) 
 	t.mountOptions = ",sec=krb5p"
 	_, err := m.Shell(ctx, format(m.Device)+knfsd("sync,sec=krb5p,all_squash,anonuid=0,anongid=0")+fmt.Sprintf(`
 printf '[general]\npipefs-directory=/run/pipes\n' >/etc/nfs.conf
-rpc.idmapd; KRB5_KTNAME=%s rpc.svcgssd -n`, keytab))
+rpc.idmapd; KRB5_KTNAME=%s KRB5RCACHETYPE=none rpc.svcgssd -n`, keytab))
 	return m.Addr + ":/", err
 }

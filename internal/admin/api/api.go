@@ -255,6 +255,8 @@ type VolumeStatus struct {
 	// Published is a digest of the exports and quotas that this node's replica has. It can briefly
 	// lag behind the configuration.
 	Published config.ExportsDigest `json:"published,omitempty"`
+	// KeysRevision is the revision of the configuration that set the keys in effect.
+	KeysRevision uint64 `json:"keys_revision,omitempty"`
 	// Datasets describes usage, quotas and snapshots; leader only.
 	Datasets *DatasetSummary `json:"datasets,omitempty"`
 	Prefer   []string        `json:"prefer,omitempty"`

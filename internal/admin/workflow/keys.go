@@ -2,8 +2,10 @@ package workflow
 
 import (
 	"context"
+	"slices"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
 
@@ -31,8 +33,18 @@ func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Ke
 	if err != nil {
 		return api.Keys{}, err
 	}
-	if _, err := k.do(ctx, cluster.Command{SetKeys: set}); err != nil {
+	change, err := k.do(ctx, cluster.Command{SetKeys: set})
+	if err != nil {
 		return api.Keys{}, err
+	}
+	// Wait briefly, so that the next mount can rely on the keys.
+	limited, cancel := context.WithTimeout(ctx, effectTimeout)
+	defer cancel()
+	outdated := func(v api.VolumeStatus) bool {
+		return v.Name == volume && v.Serving && v.KeysRevision < change.Revision
+	}
+	for limited.Err() == nil && slices.ContainsFunc(k.status(limited).Volumes, outdated) {
+		wait.Pause(limited, effectPoll)
 	}
 	return k.Get(ctx, volume, api.None{})
 }

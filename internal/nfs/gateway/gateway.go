@@ -186,6 +186,7 @@ func unsupported(c *rpc.Call) Unsupported {
 type Gateway struct {
 	cfg     Config
 	current atomic.Pointer[leadership] // nil while not leading
+	nfs3    *nfs3.Program              // nil if Config.Programs has none
 
 	counter atomic.Uint64
 	mu      sync.Mutex
@@ -196,9 +197,10 @@ type Gateway struct {
 
 // leadership is the state of one term as leader, created by Lead.
 type leadership struct {
-	term    uint64
-	leader  *nfs4.Leader
-	replies nfs3.ReplyAges // owned by Tick
+	term       uint64
+	leader     *nfs4.Leader
+	replies    nfs3.ReplyAges // owned by Tick
+	rejections rejections
 }
 
 type waiter struct {
@@ -211,6 +213,7 @@ type waiter struct {
 // New returns a gateway in the follower state.
 func New(cfg Config) *Gateway {
 	g := &Gateway{cfg: cfg, waiters: make(map[uint64]waiter)}
+	g.nfs3, _ = g.program(rpc.ProgNFS, nfs3.Version).(*nfs3.Program)
 	// Entries proposed before this node restarted may still be applied, so their numbers must not
 	// match new waiters.
 	g.counter.Store(cfg.Clock.Random() & (1<<counterBits - 1) >> 1)
@@ -279,10 +282,13 @@ func (g *Gateway) DecodeVerified(conn Conn, call *rpc.Call, identified bool, req
 	if reply, err = g.route(conn, req); reply != nil || err != nil || identified || call.Proc == 0 {
 		return reply, err
 	}
+	if _, v4 := req.program.(*nfs4.Program); v4 && !req.compound.UsesFiles() {
+		return nil, nil // a lease must not depend on the name service
+	}
 	if _, ok := req.program.(volume.Postponer); !ok {
 		return nil, ErrRetryLater
 	}
-	return postpone(req)
+	return g.postpone(req)
 }
 
 func (g *Gateway) reportUnsupported(conn Conn, call *rpc.Call) {
@@ -292,10 +298,11 @@ func (g *Gateway) reportUnsupported(conn Conn, call *rpc.Call) {
 }
 
 // source returns the address and port by which the client lists judge the request. A privileged
-// port shows that root vouches for the caller's IDs. Kerberos proves them, and quota(1) runs as the
-// user, so neither needs one.
+// port shows that root vouches for the caller's IDs. quota(1) runs as the user, so it has none.
+// Kerberos proves the IDs, but MOUNT and NLM do not go by them.
 func (r *Request) source() netip.AddrPort {
-	if r.Call.Prog == rpc.ProgRquota || r.Call.Auth.Principal != "" {
+	proved := r.Call.Auth.Principal != "" && (r.Call.Prog == rpc.ProgNFS || r.Call.Prog == rpc.ProgNFSACL)
+	if proved || r.Call.Prog == rpc.ProgRquota {
 		return netip.AddrPortFrom(r.Client.Addr(), 1)
 	}
 	return r.Client
@@ -316,7 +323,7 @@ func (g *Gateway) route(conn Conn, req *Request) (reply []byte, err error) {
 		scope, scoped = g.summarize(req)
 	}
 	if req.Postponed = g.dependsOnUnresolved(req, scope); req.Postponed {
-		return postpone(req)
+		return g.postpone(req)
 	}
 	if len(req.Rules) == 0 && !allowedWithoutExport(&req.Call) {
 		g.reportRefusal(Refusal{Client: req.Client})
@@ -534,10 +541,13 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		conn.Reply(protect(req.Protector, ready))
 		return nil
 	}
+	if l := g.current.Load(); l != nil && req.FormerXID == nil && !req.compound.InSession() {
+		l.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
+	}
 	e := volume.Entry{
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
 		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
-		Unlogged: req.Unlogged, Settled: req.Settled,
+		Unlogged: req.Unlogged, Settled: req.Settled, FormerXID: req.FormerXID,
 	}
 	// On a full disk data is overwritten in place, because a pack frees the old space only later.
 	if least := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes); len(e.Call.Args) >= int(least) && !e.Full {
@@ -783,11 +793,10 @@ func (g *Gateway) Tick() {
 		return
 	}
 	g.Settle()
-	for _, p := range g.cfg.Programs {
-		if v3, ok := p.(*nfs3.Program); ok {
-			if command := l.replies.Expired(v3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
-				_ = g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(rpc.ProgNFS, nfs3.Version, command))
-			}
+	l.rejections.expire(g.cfg.Clock.MonotonicNS())
+	if g.nfs3 != nil {
+		if command := l.replies.Expired(g.nfs3, g.cfg.Volume, g.cfg.Clock.MonotonicNS()); command != nil {
+			_ = g.Command(volume.EntryCommand, netip.AddrPort{}, volume.CommandPayload(rpc.ProgNFS, nfs3.Version, command))
 		}
 	}
 	if payload := g.cfg.Volume.Accessed(); payload != nil {

@@ -54,11 +54,15 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 }
 
 // postpone returns a reply that asks the client to retry.
-func postpone(req *Request) ([]byte, error) {
+func (g *Gateway) postpone(req *Request) ([]byte, error) {
 	var e xdr.Encoder
 	rpc.AppendAccepted(&e, req.Call.XID, rpc.Success)
-	if !req.program.(volume.Postponer).Postpone(&req.Request, &e) {
+	p := req.program.(volume.Postponer)
+	if !p.Postpone(&req.Request, &e) {
 		return nil, ErrRetryLater
+	}
+	if (req.Mutates || p.Writes(&req.Request)) && !req.compound.InSession() {
+		g.Rejected(req.Client, req.Call.XID)
 	}
 	return e.Bytes(), nil
 }

@@ -179,11 +179,35 @@ func (p *Program) Once(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, r
 // retransmission is to be executed. It is exported for NFSv4.0.
 func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() (results []byte)) {
 	key, recorded, ok := p.drc.find(req)
+	if !ok && req.FormerXID != nil {
+		former := key
+		former.xid = *req.FormerXID
+		if e := p.drc.entries[former]; e != nil {
+			recorded, ok = e.reply, true
+			p.drc.add(tx, &key, recorded) // this reply can be lost too
+		}
+	}
 	if ok {
 		reply.Raw(recorded)
 	} else if results := run(); results != nil {
 		p.drc.add(tx, &key, results)
 	}
+}
+
+// Executed returns those of the XIDs under which a reply to the same call is recorded.
+func (p *Program) Executed(v *volume.Volume, req *volume.Request, xids []uint32) (found []uint32) {
+	if len(xids) == 0 {
+		return nil
+	}
+	key := keyOf(req)
+	v.View(func(*volume.Tx) {
+		for _, key.xid = range xids {
+			if p.drc.entries[key] != nil {
+				found = append(found, key.xid)
+			}
+		}
+	})
+	return found
 }
 
 // calls pools *call values, which escape through the procedure table and would otherwise cost an

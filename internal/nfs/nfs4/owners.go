@@ -63,8 +63,8 @@ func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bo
 }
 
 func mapOwnerName(owner []byte, group bool, number func(name string, group bool) (uint32, bool)) {
-	if at := bytes.LastIndexByte(owner, '@'); at <= 0 || owner[0] >= '0' && owner[0] <= '9' {
-		return
+	if at := bytes.LastIndexByte(owner, '@'); at <= 0 || at == len(owner)-1 || owner[0] >= '0' && owner[0] <= '9' {
+		return // a number, or a special name such as SERVICE@
 	}
 	id, known := number(string(owner), group)
 	if digits := strconv.AppendUint(nil, uint64(id), 10); known && len(digits) <= len(owner) {

@@ -55,17 +55,24 @@ func (c *compound) wrongSecurity() status {
 	return errWrongSec
 }
 
-// opSecinfo is SECINFO (RFC 8881 section 18.29). The name must exist, but that is not revealed to a
-// request that may not read the directory.
+// opSecinfo is SECINFO (RFC 8881 section 18.29). The name must exist, but a request that may not
+// read the directory learns only of nested exports. Linux asks with its machine credential.
 func opSecinfo(c *compound) status {
-	if c.cur.unprotected {
-		return c.secinfo(&c.cur)
+	if !c.cur.unprotected {
+		fh, st := c.lookup(c.a.name)
+		if st != statusOK {
+			return st
+		}
+		return c.secinfo(&fh)
 	}
-	fh, st := c.lookup(c.a.name)
-	if st != statusOK {
-		return st
+	if dir, st := c.node(&c.cur); st == statusOK && dir.Type == volume.TypeDir && checkName(c.a.name) == statusOK {
+		if n, st := c.tx.Lookup(&volume.Cred{}, dir, string(c.a.name)); st == statusOK {
+			if fh, st := c.childHandle(n, c.cur.rule); st == statusOK {
+				return c.secinfo(&fh)
+			}
+		}
 	}
-	return c.secinfo(&fh)
+	return c.secinfo(&c.cur)
 }
 
 // opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).
@@ -74,7 +81,8 @@ func opSecinfoNoName(c *compound) status {
 	if !c.cur.set {
 		return errNoFileHandle
 	}
-	if c.a.count != styleParent || c.cur.unprotected {
+	x, _ := c.tx.Handles().Export(c.cur.h.Export)
+	if c.a.count != styleParent || c.cur.unprotected && x.Root != c.cur.h.Ino {
 		return c.secinfo(&c.cur)
 	}
 	fh, st := c.parent()
@@ -168,11 +176,11 @@ func (f *Leader) admitProtected(req *volume.Request, op *firstOp, known *leaderS
 		}
 		return statusOK
 	}
-	if known.users.contains(req.Client) {
+	// A new connection is not bound. A request that was or is being executed must get its reply
+	// there nonetheless, because the client would send it again on another slot.
+	if known.users.contains(req.Client) || f.leases.IsProposed(op.seq.session, op.seq.slot, op.seq.seqid) {
 		return statusOK
 	}
-	// After a failover no connection is bound. A request that was executed must get its recorded
-	// reply nonetheless, because the client would send it again on another slot.
 	if slot, st := (slotRecorder{f}).Slot(op.seq.session, op.seq.slot); st != statusOK || slot.Used && slot.Seq == op.seq.seqid {
 		return statusOK
 	}

@@ -69,6 +69,21 @@ func TestWrongSecurity(t *testing.T) {
 	c.want(errWrongSec, putfh(dir), mkdir("e", 0o700))
 }
 
+func TestSecinfoOfNestedExport(t *testing.T) {
+	s := newServer(t)
+	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o700}, volume.ExportSpec{Path: testDir + "/secret", Mode: 0o700})
+	s.rules[1].Security.Grants[0].Flavor = volume.FlavorKrb5p
+	c := s.newClient("a")
+	dir := c.data()
+	s.auth = kerberos(rpc.AuthKrb5i, "host/a") // which neither export accepts
+	for name, want := range map[string]int32{"secret": rpc.AuthGSS, "absent": rpc.AuthSys} {
+		results := c.ok(putfh(dir), &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: name}})
+		if got := results[1].(*nfsv4.NfsResop4_OP_SECINFO).Opsecinfo.(*nfsv4.Secinfo4res_NFS4_OK).Resok4; len(got) != 1 || int32(got[0].GetFlavor()) != want {
+			t.Errorf("%s has the flavors %v", name, got)
+		}
+	}
+}
+
 func TestStateProtection(t *testing.T) {
 	s, machine := newServer(t), kerberos(rpc.AuthKrb5i, "host/a")
 	exchange := exchangeID("a", [8]byte{1}, 0).(*nfsv4.NfsArgop4_OP_EXCHANGE_ID)
@@ -135,4 +150,7 @@ func TestStateProtection(t *testing.T) {
 	admit(statusOK, machine, 1, bind)
 	admit(errConnNotBound, rootAuth, 2, next)
 	admit(statusOK, rootAuth, 1, next)
+	next = c.sequence()
+	admit(statusOK, rootAuth, 1, next, putfh(file), remove("f"))
+	admit(statusOK, rootAuth, 2, next, putfh(file), remove("f")) // before it is applied
 }

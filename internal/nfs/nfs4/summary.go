@@ -173,6 +173,12 @@ func (s *Summary) client() locks.ClientID {
 	return s.first.seq.session.Client()
 }
 
+// InSession reports whether the compound starts with SEQUENCE.
+func (s *Summary) InSession() bool { return s.first.op == opnumSequence }
+
+// UsesFiles reports whether the compound may reach an export.
+func (s *Summary) UsesFiles() bool { return !s.Scoped || s.Scope != volume.Scope{} }
+
 // Listing reports whether the compound has a READDIR, and its cookie.
 func (s *Summary) Listing() (cookie uint64, ok bool) { return s.cookie, s.lists }
 

@@ -149,10 +149,11 @@ func (c *compound) requestDigest(op uint32) uint32 {
 // succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
 func (c *compound) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) status) status {
 	digest, known := c.requestDigest(op), last.Index != 0
-	switch {
+	switch repeated := known && c.a.seqid == last.Seqid && digest == last.Fingerprint; {
 	case !c.fits(sequencedResultBytes):
 		return errResource
-	case known && c.a.seqid == last.Seqid && digest == last.Fingerprint:
+	case repeated && last.Status == errDelay: // macOS retries with the same number, Linux with the next
+	case repeated:
 		return c.replay40(last)
 	case known && c.a.seqid != last.Seqid+1:
 		return errBadSeqid

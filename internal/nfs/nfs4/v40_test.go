@@ -542,6 +542,8 @@ func TestV40RecallsDelegations(t *testing.T) {
 	}
 	s.delegate = false
 	c.want40(errDelay, putfh(c.dir), c.openOp(0, "o", "f", 3, 0, noCreate()))
+	c.confirmed("known", "other", 3)
+	c.want40(errDelay, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate()))
 	c.want40(errDelay, putfh(fh), write(nfsv4.Stateid4{}, 0, "x"))
 	if len(s.f.Recalls()) != 1 {
 		t.Fatalf("recalls %+v", s.f.Recalls())
@@ -549,6 +551,7 @@ func TestV40RecallsDelegations(t *testing.T) {
 	sid := given.(*nfsv4.OpenDelegation4_OPEN_DELEGATE_READ).Read.Stateid
 	holder.ok(putfh(fh), &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: sid}})
 	c.confirmed("o", "f", 3)
+	c.want40(statusOK, putfh(c.dir), c.openOp(2, "known", "f", 3, 0, noCreate())) // as macOS retries
 }
 
 // fuzzScene40 returns a client with an open and a lock, and the seeds that use them.

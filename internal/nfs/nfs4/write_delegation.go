@@ -283,7 +283,8 @@ func (p *Program) mayWrite(w *locks.Writer) bool {
 		return true
 	}
 	export, _ := volume.HandleExport([]byte(w.Handle))
-	rule, ok := (&volume.Request{Rules: p.cfg.Rules(addr)}).Listed(export)
+	// With Kerberos, the holder may have any port.
+	rule, ok := (&volume.Request{Rules: p.cfg.Rules(netip.AddrPortFrom(addr.Addr(), 1))}).Listed(export)
 	return ok && !rule.ReadOnly
 }
 

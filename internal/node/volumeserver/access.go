@@ -3,6 +3,7 @@ package volumeserver
 import (
 	"context"
 	"net"
+	"net/netip"
 	"path/filepath"
 	"time"
 
@@ -36,6 +37,11 @@ func (a *access) setExports(spec *config.VolumeSpec) error {
 		return err
 	}
 	return a.exports.Set(table)
+}
+
+// mayAdmit reports whether an export admits an address, or may do so once host names are resolved.
+func (a *access) mayAdmit(addr netip.Addr) bool {
+	return len(a.exports.Rules(addr)) > 0 || len(a.exports.UnresolvedRules(netip.AddrPortFrom(addr, 1))) > 0
 }
 
 // prepare waits for pending lookups of the host names that determine a client's access rights. The

@@ -52,6 +52,9 @@ func (k *kerberos) verify(r *request) outcome {
 	if o.Err != nil {
 		k.logRefusal(r.conn.RemoteAddr(), o.Err)
 	}
+	if client := r.conn.RemoteAddr(); o.Stale && k.access.mayAdmit(client.Addr()) {
+		k.gate.Rejected(client, o.XID)
+	}
 	switch {
 	case o.Request != nil:
 		r.verified, r.stage = o.Request, identifying

@@ -30,6 +30,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	if since, silent := s.access.exports.Silent(); silent {
 		vs.Faults = append(vs.Faults, api.Fault{Kind: api.FaultNames, Node: s.node.Name, For: time.Since(since)})
 	}
+	vs.KeysRevision = s.tls.revision()
 	s.describeData(vs)
 	s.describeDurability(vs, st)
 	vs.UsedBytes, vs.SizeBytes = s.volume.Usage()

@@ -73,6 +73,13 @@ func (t *transportSecurity) configure(v *cluster.Volume) {
 	}
 }
 
+// revision returns the Keys.Revision in effect. Server.Configure applies the keytab first.
+func (t *transportSecurity) revision() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.keys.Revision
+}
+
 func (t *transportSecurity) closeUntrusted() {
 	for _, c := range t.server.Conns() {
 		if s := c.TLS(); s != nil && len(s.PeerCertificates) > 0 {
@@ -87,7 +94,7 @@ func (t *transportSecurity) closeUntrusted() {
 // config implements rpc.ConnConfig.TLS.
 func (t *transportSecurity) config(c *rpc.Conn) *tls.Config {
 	client := c.RemoteAddr()
-	if exports := t.access.exports; len(exports.Rules(client.Addr())) == 0 && len(exports.UnresolvedRules(netip.AddrPortFrom(client.Addr(), 1))) == 0 {
+	if !t.access.mayAdmit(client.Addr()) {
 		t.access.refusals.logUnlisted(t.log, client)
 		return nil // a handshake costs far more than the probe
 	}

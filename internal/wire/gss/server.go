@@ -112,6 +112,10 @@ type Outcome struct {
 	Reply []byte
 	// Err is the reason for a refusal, for the log. It is nil for those that clients recover from.
 	Err error
+	// Stale means that the client will send the call again with a new context, and perhaps with
+	// another XID than this one.
+	Stale bool
+	XID   uint32
 }
 
 // credential is rpc_gss_cred_t.
@@ -147,7 +151,7 @@ func (m *message) parse(record []byte) (ok bool) {
 func (m *message) reject(stat uint32, why error) Outcome {
 	var e xdr.Encoder
 	rpc.AppendRejected(&e, &rpc.RejectError{XID: m.call.XID, AuthStat: stat})
-	return Outcome{Reply: e.Bytes(), Err: why}
+	return Outcome{Reply: e.Bytes(), Err: why, XID: m.call.XID, Stale: (stat == CredProblem || stat == ContextProblem) && why != ErrBadChecksum}
 }
 
 // Open handles a call for which rpc.FlavorOf returns rpc.AuthGSS. It decrypts the record in place.

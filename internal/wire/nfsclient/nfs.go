@@ -11,6 +11,7 @@ package nfsclient
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -168,6 +169,8 @@ type Config struct {
 	Version string
 	// Auth is the credential for calls. The default is root with AUTH_SYS.
 	Auth *rpc.Auth
+	// TLS, if set, makes every connection use TLS (RFC 9289).
+	TLS *tls.Config
 	// Name is the client owner (version 4), which must be unique among clients. If it is empty, a
 	// unique name is generated.
 	Name string

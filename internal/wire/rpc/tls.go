@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"bufio"
+	"bytes"
 	"crypto/tls"
 	"encoding/binary"
 	"errors"
@@ -55,11 +56,36 @@ func (c *Conn) startTLS(probe []byte, config *tls.Config) error {
 	e := xdr.NewEncoder(make([]byte, 4, 64))
 	AppendVerified(e, binary.BigEndian.Uint32(probe), AuthNone, []byte(StartTLS), Success)
 	e.PutUint32(0, uint32(e.Len()-4)|lastFragment)
+	return c.handshake(c.cfg.ReadTimeout, func(under net.Conn) (*tls.Conn, error) {
+		_, err := under.Write(e.Bytes())
+		return tls.Server(under, config), err
+	})
+}
+
+// UseTLS asks the server for TLS on behalf of a program, and performs the handshake. It must be
+// called before Run and before anything is sent.
+func (c *Conn) UseTLS(prog, vers uint32, config *tls.Config, timeout time.Duration) error {
+	e := xdr.NewEncoder(make([]byte, 4, 64))
+	AppendCall(e, c.NextXID(), prog, vers, 0, &Auth{Flavor: AuthTLS})
+	e.PutUint32(0, uint32(e.Len()-4)|lastFragment)
+	return c.handshake(timeout, func(under net.Conn) (*tls.Conn, error) {
+		if _, err := under.Write(e.Bytes()); err != nil {
+			return nil, err
+		}
+		reply, err := c.reader.next()
+		if err == nil && !bytes.Contains(reply, []byte(StartTLS)) {
+			err = errors.New("the server does not offer TLS")
+		}
+		return tls.Client(under, config), err
+	})
+}
+
+// handshake makes the connection use the session that begin returns.
+func (c *Conn) handshake(timeout time.Duration, begin func(under net.Conn) (*tls.Conn, error)) error {
 	s := &secured{under: &batchingConn{Conn: c.nc}}
-	s.conn = tls.Server(s.under, config)
-	err := c.nc.SetDeadline(time.Now().Add(c.cfg.ReadTimeout))
+	err := c.nc.SetDeadline(time.Now().Add(timeout))
 	if err == nil {
-		_, err = c.nc.Write(e.Bytes())
+		s.conn, err = begin(s.under)
 	}
 	if err == nil {
 		err = s.conn.Handshake()

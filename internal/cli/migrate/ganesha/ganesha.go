@@ -120,7 +120,9 @@ func (r *reader) checkValues(b *block) {
 				s.Ask("Holdfast serves only TCP; clients that mount with another transport must be changed")
 			}
 		case "disable_acl":
-			s.Omit("ACLs are always enforced, and are stored as POSIX ACLs")
+			if s.Omit("ACLs are always enforced, and are stored as POSIX ACLs"); !s.Bool(true) {
+				s.Ask("a copy over NFSv3 has only POSIX ACLs, so native NFSv4 ACLs and their denials would be lost; compare `nfs4_getfacl -R` on both servers")
+			}
 		case "security_label", "enable_rquota", "enable_udp":
 			if s.Omit("Holdfast does not have this feature"); s.Bool(false) {
 				s.Ask("Holdfast does not have this feature")

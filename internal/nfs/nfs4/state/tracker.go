@@ -302,3 +302,12 @@ func (f *SessionTracker[C]) Contest(id locks.ClientID, now int64) (running bool)
 	c.contestedUntil = now + contestPause
 	return c.renewedAt > c.contestedSince
 }
+
+// IsProposed reports whether the last request that was admitted on a slot is a mutating one with a
+// sequence number.
+func (f *SessionTracker[C]) IsProposed(id SessionID, slot, seq uint32) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.sessions[id]
+	return s != nil && uint64(slot) < uint64(len(s.slots)) && s.slots[slot].seen == seenMutating && s.slots[slot].last == seq
+}

@@ -1,0 +1,109 @@
+package gateway
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"testing"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/nfsstatus"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// verified sends a call as if package gss had verified it, and returns the status of its reply.
+func (h *harness) verified(call rpc.Call, identified bool) volume.Errno {
+	h.t.Helper()
+	h.rules[0].Security.Grants[0] = volume.Grant{Flavor: volume.FlavorKrb5p, Squash: volume.SquashNone}
+	call.Auth.Flavor, call.Auth.Principal = rpc.AuthKrb5p, "alice@EXAMPLE.COM"
+	var req Request
+	reply, err := h.g.DecodeVerified(h.conn, &call, identified, &req)
+	switch h.must(err); {
+	case reply != nil:
+	case req.Mutates:
+		h.must(h.g.Propose(h.conn, &req, call.Args, nil))
+		h.applyAll()
+		reply = h.conn.replies[len(h.conn.replies)-1]
+	default:
+		var e xdr.Encoder
+		h.must(h.g.Read(h.conn, &req, &e))
+		reply = e.Bytes()
+	}
+	xid, results, err := rpc.ParseReply(reply)
+	if err != nil || xid != call.XID {
+		h.t.Fatalf("the reply to %d is %x: %v", call.XID, reply, err)
+	}
+	return volume.Errno(binary.BigEndian.Uint32(results))
+}
+
+func TestRetryWithNewXID(t *testing.T) {
+	for _, version := range []uint32{3, 4} {
+		h := newHarness(t)
+		var e xdr.Encoder
+		words := func(all ...uint32) {
+			for _, w := range all {
+				e.Uint32(w)
+			}
+		}
+		proc := uint32(9) // MKDIR
+		if version == 4 {
+			words(0, 0, 2, 22) // NFSv4.0 with PUTFH and CREATE
+			e.Opaque(h.fh)
+			words(6, 2)
+			e.String("d")
+			words(0, 0)
+			proc = 1
+		} else {
+			e.Opaque(h.fh)
+			e.String("d")
+			words(0, 0, 0, 0, 0, 0)
+		}
+		mkdir := func(xid, uid uint32, identified bool, want volume.Errno) {
+			t.Helper()
+			call := rpc.Call{XID: xid, Prog: rpc.ProgNFS, Vers: version, Proc: proc, Args: e.Bytes(), Auth: rpc.Auth{UID: uid}}
+			if got := h.verified(call, identified); got != want {
+				t.Errorf("version %d, XID %d: %v, want %v", version, xid, got, want)
+			}
+		}
+		failover := func(retransmitted uint32) {
+			h.g.Follow()
+			h.g.Lead(1, h.g.NewLeader())
+			h.g.Rejected(h.conn.addr, 999)
+			h.g.Rejected(h.conn.addr, retransmitted)
+		}
+		pass := func(ns int64) { h.clock.now += ns; h.g.Tick(); h.applyAll() }
+		mkdir(1, 0, true, volume.OK)
+		failover(1)
+		pass(rejectionTTL * 2 / 3)
+		mkdir(2, rpc.NoID, false, volume.ErrDelay)
+		pass(rejectionTTL * 2 / 3)
+		mkdir(3, 5, true, volume.OK) // this leader has another UID for the principal
+		mkdir(3, 5, true, volume.OK)
+		mkdir(4, 0, true, volume.ErrExist)
+		failover(3)
+		mkdir(5, 0, true, volume.OK)
+		failover(5)
+		pass(rejectionTTL + 1)
+		mkdir(6, 0, true, volume.ErrExist)
+	}
+}
+
+func TestLeaseWithoutNameService(t *testing.T) {
+	var renew xdr.Encoder
+	for _, w := range []uint32{0, 0, 1, 30, 0, 1} {
+		renew.Uint32(w)
+	}
+	if got := newHarness(t).verified(rpc.Call{Prog: rpc.ProgNFS, Vers: 4, Proc: 1, Args: renew.Bytes()}, false); got == nfsstatus.ErrDelay {
+		t.Errorf("RENEW: %v", got)
+	}
+}
+
+func TestKerberosNeedsNoPrivilegedPort(t *testing.T) {
+	for prog, want := range map[uint32]bool{rpc.ProgNFS: true, rpc.ProgNFSACL: true, rpc.ProgMount: false, rpc.ProgNLM: false} {
+		var r Request
+		r.Client, r.Call = netip.MustParseAddrPort("192.0.2.1:5000"), rpc.Call{Prog: prog, Auth: rpc.Auth{Principal: "alice@EXAMPLE.COM"}}
+		if got := r.source().Port() < 1024; got != want {
+			t.Errorf("program %d: %v", prog, got)
+		}
+	}
+}
