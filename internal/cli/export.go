@@ -24,8 +24,8 @@ func newExport(o *options) *cobra.Command {
 may mount it, and with which options.
 
 If several entries match a client, the most specific one wins: an address or host name, then a
-network, then a name pattern, then *. Among equals, the first wins. As in exports(5), clients must
-use a port below 1024 unless the entry has the option "insecure".
+network, then a name pattern, then a netgroup, then *. Among equals, the first wins. As in
+exports(5), clients must use a port below 1024 unless the entry has the option "insecure".
 
 Exit code: 2 without a subcommand.`,
 		Example: `  holdfast export add main /home --client '10.0.0.0/24:rw' --client '10.0.0.7:rw,no_root_squash'
@@ -35,7 +35,7 @@ Exit code: 2 without a subcommand.`,
 	return cmd
 }
 
-var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), or * for all clients.
+var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), a netgroup (@name), or * for all clients.
 
 The options are as in exports(5): ` + strings.Join(export.OptionNames, ", ") + `.
 

@@ -90,7 +90,7 @@ const (
 	// host names.
 	FaultNames FaultKind = "names-unanswered"
 
-	// FaultUnknownHosts means that the name server does not know some host names in client lists.
+	// FaultUnknownHosts means that the name server does not know some names in client lists.
 	// Detail lists them.
 	FaultUnknownHosts FaultKind = "names-unknown"
 	// FaultTLSExpiry means that a certificate of the volume or of a connected client has expired or

@@ -12,13 +12,10 @@ import (
 // equivalent for the specification, the entry is marked as held.
 func (c *Client) SetMatch(clients string) {
 	c.Match = clients
-	group, netgroup := strings.CutPrefix(clients, "@")
 	switch {
 	case strings.HasPrefix(clients, "gss/"):
 		c.Match = "*"
 		c.Hold("%s: this old form is not supported; allow clients by address, with the option sec=", clients)
-	case netgroup:
-		c.Hold("%s: netgroups are not supported; add an entry for each host that `getent netgroup %s` lists", clients, group)
 	case strings.ContainsAny(clients, "[]"):
 		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", clients)
 	default:

@@ -6,7 +6,7 @@
 // never see the client lists. Results are cached per address, so a typical request costs one map
 // lookup.
 //
-// Client lists may contain host names. Table.Run resolves them in the background and refreshes them
+// Client lists may contain host names and netgroups. Table.Run resolves them in the background,
 // periodically. If the name server does not respond, its last answer stays in force, even across a
 // restart (Table.Remember). Only clients whose rights depend on a name that has never been resolved
 // have to wait; see Table.Prepare and Table.UnresolvedRules.

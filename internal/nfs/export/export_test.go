@@ -32,7 +32,7 @@ func TestParseMatch(t *testing.T) {
 		"under_score.example.com":   {MatchHost, "under_score.example.com"},
 		"fd00::/ffff:ffff::":        {},
 		"":                          {},
-		"@group":                    {},
+		"@-group":                    {},
 		"10.0.0.1/24":               {},
 		"10.0.0.0/33":               {},
 		"10.0.0.0/255.0.255.0":      {},

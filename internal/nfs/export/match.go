@@ -15,17 +15,18 @@ type MatchKind uint8
 
 // The values of MatchKind, the most specific first.
 const (
-	MatchHost    MatchKind = iota + 1 // one address or one host name
-	MatchNetwork                      // a network in CIDR notation
-	MatchPattern                      // host names with the wildcards * and ?
-	MatchAnyone                       // "*"
+	MatchHost     MatchKind = iota + 1 // one address or one host name
+	MatchNetwork                       // a network in CIDR notation
+	MatchPattern                       // host names with the wildcards * and ?
+	MatchNetgroup                      // the hosts of a netgroup
+	MatchAnyone                        // "*"
 )
 
 // Match specifies the clients to which an entry of a client list applies.
 type Match struct {
 	Kind    MatchKind
 	Addr    netip.Addr   // MatchHost by address
-	Name    string       // the host name for MatchHost (lower case), or the pattern for MatchPattern
+	Name    string       // the host name for MatchHost (lower case), the pattern, or @ and the netgroup
 	Network netip.Prefix // MatchNetwork
 }
 
@@ -34,7 +35,7 @@ var errEmptyMatch = errors.New("a client must be an address, a network such as 1
 
 // ParseMatch parses a client specification in the syntax of exports(5): an address, a network
 // (10.0.0.0/24 or 10.0.0.0/255.255.255.0), a host name, a host name pattern (*.example.com; * also
-// matches dots) or "*" for all clients. Netgroups are not supported.
+// matches dots), a netgroup (@name) or "*" for all clients.
 func ParseMatch(s string) (Match, error) {
 	switch {
 	case s == "":
@@ -42,7 +43,7 @@ func ParseMatch(s string) (Match, error) {
 	case s == "*":
 		return Match{Kind: MatchAnyone}, nil
 	case s[0] == '@':
-		return Match{}, fmt.Errorf("%q: netgroups are not supported; list networks or hosts instead", s)
+		return parseNetgroup(s)
 	case strings.ContainsRune(s, '/'):
 		return parseNetwork(s)
 	}

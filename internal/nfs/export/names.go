@@ -44,10 +44,11 @@ const (
 	giveUpAfter = 30 * time.Second
 )
 
-// names caches the addresses of the hosts in client lists and, if the lists contain patterns, the
-// names of the clients seen.
+// names caches the addresses of the hosts in client lists and the members of their netgroups. If
+// the lists contain patterns or netgroups, it also caches the names of the clients seen.
 type names struct {
 	resolver Resolver
+	netgroup func(ctx context.Context, name string) (hosts []string, err error)
 	changed  func()        // called without mu whenever an answer changes
 	wake     chan struct{} // signals Run that a lookup may be due
 	file     string        // see Remember; "" for none
@@ -57,7 +58,8 @@ type names struct {
 	mu       sync.Mutex                     // guards all following fields
 	hosts    map[string]*lookup[netip.Addr] // includes the domains of patterns; resolving them reveals an unresponsive name server early
 	clients  map[netip.Addr]*lookup[string]
-	patterns []string // patterns in the client lists; if there are any, client names matter
+	groups   map[string]*netgroup // by Match.Name
+	patterns []string             // patterns in the client lists
 	inFlight int
 	unsaved  bool      // an answer has not been written to the file yet
 	saving   bool      // the file is being written
@@ -84,6 +86,8 @@ type lookup[T comparable] struct {
 func newNames(r Resolver, changed func()) *names {
 	return &names{
 		resolver: r,
+		netgroup: getentNetgroup,
+		groups:   make(map[string]*netgroup),
 		changed:  changed,
 		wake:     make(chan struct{}, 1),
 		next:     make(chan struct{}),
@@ -103,6 +107,7 @@ func (s *names) setNames(exports []Export) {
 			hosts[name] = &lookup[netip.Addr]{}
 		}
 	}
+	groups := make(map[string]*netgroup)
 	s.patterns = nil
 	for _, e := range exports {
 		for _, c := range e.Clients {
@@ -112,17 +117,24 @@ func (s *names) setNames(exports []Export) {
 				if domain := domainOf(m.Name); domain != "" {
 					keep(domain)
 				}
+			case m.Kind == MatchNetgroup:
+				if groups[m.Name] = s.groups[m.Name]; groups[m.Name] == nil {
+					groups[m.Name] = new(netgroup)
+				}
 			case m.Kind == MatchHost && m.Name != "":
 				keep(m.Name)
 			}
 		}
 	}
-	s.hosts = hosts
-	if s.patterns == nil {
+	s.hosts, s.groups = hosts, groups
+	if !s.clientNamesMatter() {
 		clear(s.clients)
 	}
 	s.poke()
 }
+
+// clientNamesMatter reports whether clients need reverse lookups. s.mu must be held.
+func (s *names) clientNamesMatter() bool { return len(s.patterns) > 0 || len(s.groups) > 0 }
 
 // domainOf returns the fixed part of a pattern: the labels after the last wildcard.
 func domainOf(pattern string) string {
@@ -177,6 +189,11 @@ func (s *names) client(addr netip.Addr) client {
 	if l := s.clientLookup(addr); l != nil {
 		c.names = l.answer
 	}
+	for name, g := range s.groups {
+		if g.has(addr, c.names) {
+			c.groups = append(c.groups, name)
+		}
+	}
 	return c
 }
 
@@ -184,6 +201,10 @@ func (s *names) client(addr netip.Addr) client {
 func (s *names) knows(m *Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if g := s.groups[m.Name]; g != nil {
+		l := s.clientLookup(addr)
+		return g.known && (l == nil || l.known || !g.hasNames())
+	}
 	if m.Kind == MatchPattern {
 		l := s.clientLookup(addr)
 		return l == nil || l.known
@@ -196,7 +217,7 @@ func (s *names) knows(m *Match, addr netip.Addr) bool {
 // held. Clients are not evicted while there is space, because a client that was idle for days must
 // not be refused when it resumes on its old connection.
 func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
-	if s.patterns == nil {
+	if !s.clientNamesMatter() {
 		return nil
 	}
 	l := s.clients[addr]
@@ -270,8 +291,8 @@ func (t *Table) Unresolvable(addr netip.Addr) bool {
 		return false
 	}
 	return !slices.ContainsFunc(hosts, func(h string) bool {
-		l := s.hosts[h]
-		return l != nil && pending(l.known, l.firstQuery)
+		l, g := s.hosts[h], s.groups[h]
+		return l != nil && pending(l.known, l.firstQuery) || g != nil && pending(g.known, g.firstQuery)
 	})
 }
 
@@ -280,7 +301,7 @@ func (t *Table) Unresolvable(addr netip.Addr) bool {
 func (t *Table) Silent() (since time.Time, ok bool) { return t.names.silent() }
 
 // UnknownHosts returns the sorted host names in client lists that have no address or cannot be
-// resolved. Names whose lookups merely time out are not included.
+// resolved, and the unknown netgroups. Names whose lookups merely time out are not included.
 func (t *Table) UnknownHosts() []string {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -293,6 +314,11 @@ func (t *Table) UnknownHosts() []string {
 			if l := t.names.hosts[m.Name]; m.Kind == MatchHost && l != nil && l.missing {
 				unknown = append(unknown, m.Name)
 			}
+		}
+	}
+	for name, g := range t.names.groups {
+		if g.missing || !g.vanished.IsZero() {
+			unknown = append(unknown, name)
 		}
 	}
 	slices.Sort(unknown)
@@ -308,10 +334,10 @@ func (s *names) recordTimeout(err error) {
 	}
 }
 
-// nameDependencies returns the host names on which the rules for addr depend, and whether the rules
-// depend on the reverse lookup of addr. A name is irrelevant if an entry that already matches is at
-// least as specific or has the same options. entitled reports whether an export already admits
-// addr.
+// nameDependencies returns the host names and netgroups on which the rules for addr depend, and
+// whether the rules depend on the reverse lookup of addr. A name is irrelevant if an entry that
+// already matches is at least as specific or has the same options. entitled reports whether an
+// export already admits addr.
 func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitled bool) {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
@@ -325,9 +351,8 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitle
 			continue
 		}
 		for _, r := range candidates {
-			if r.Match.Kind == MatchPattern {
-				name = true
-			} else {
+			name = name || r.Match.Kind != MatchHost
+			if r.Match.Kind != MatchPattern {
 				hosts = append(hosts, r.Match.Name)
 			}
 		}
@@ -368,6 +393,9 @@ func (s *names) unsettled(addr netip.Addr, hosts []string, name bool) (asked tim
 	for _, h := range hosts {
 		if l := s.hosts[h]; l != nil {
 			note(l.settled, l.firstQuery)
+		}
+		if g := s.groups[h]; g != nil {
+			note(g.settled, g.firstQuery)
 		}
 	}
 	if !name {
@@ -427,6 +455,13 @@ func (s *names) start(ctx context.Context, lookups *sync.WaitGroup) time.Duratio
 	for name, l := range s.hosts {
 		if begin(s, l, now, &next) {
 			wait.Go(ctx, lookups, func() { finish(s, l, refreshHosts, func() ([]netip.Addr, error) { return s.addressesOf(ctx, name) }) })
+		}
+	}
+	for name, g := range s.groups {
+		if begin(s, &g.lookup, now, &next) {
+			wait.Go(ctx, lookups, func() {
+				finish(s, &g.lookup, refreshHosts, func() ([]string, error) { return s.membersOf(ctx, name, g) })
+			})
 		}
 	}
 	for addr, l := range s.clients {

@@ -24,8 +24,10 @@ type savedAnswers struct {
 	// does not exist.
 	Hosts map[string][]netip.Addr `json:"hosts"`
 	// Clients maps client addresses to their host names. It includes only clients that match a
-	// pattern in a client list.
+	// pattern or a netgroup in a client list.
 	Clients map[netip.Addr][]string `json:"clients,omitempty"`
+	// Netgroups holds the sorted hosts of the netgroups in client lists.
+	Netgroups map[string][]string `json:"netgroups,omitempty"`
 }
 
 // Remember loads resolved names from a file and saves them there from now on. Call it before Set
@@ -49,6 +51,9 @@ func (t *Table) Remember(file string, log *slog.Logger) error {
 	for name, addrs := range r.Hosts {
 		s.hosts[name] = &lookup[netip.Addr]{answer: addrs, known: true, settled: true, missing: len(addrs) == 0}
 	}
+	for name, hosts := range r.Netgroups {
+		s.groups[name] = &netgroup{lookup: lookup[string]{answer: hosts, known: true, settled: true}}
+	}
 	for addr, names := range r.Clients {
 		s.clients[addr] = &lookup[string]{answer: names, known: true, settled: true}
 	}
@@ -69,14 +74,19 @@ func (t *Table) save(wait bool) time.Duration {
 		return left
 	}
 	s.saving, s.unsaved, s.lastSave = true, false, time.Now()
-	r := savedAnswers{Hosts: make(map[string][]netip.Addr), Clients: make(map[netip.Addr][]string)}
+	r := savedAnswers{Hosts: make(map[string][]netip.Addr), Clients: make(map[netip.Addr][]string), Netgroups: make(map[string][]string)}
 	for name, l := range s.hosts {
 		if l.known {
 			r.Hosts[name] = l.answer
 		}
 	}
+	for name, g := range s.groups {
+		if g.known {
+			r.Netgroups[name] = g.answer
+		}
+	}
 	for addr, l := range s.clients {
-		if slices.ContainsFunc(l.answer, s.matchesPattern) {
+		if slices.ContainsFunc(l.answer, s.matchesPattern) || s.inNetgroup(addr, l.answer) {
 			r.Clients[addr] = l.answer
 		}
 	}
@@ -101,4 +111,14 @@ func (t *Table) save(wait bool) time.Duration {
 // matchesPattern reports whether a pattern in a client list matches a name. s.mu must be held.
 func (s *names) matchesPattern(name string) bool {
 	return slices.ContainsFunc(s.patterns, func(p string) bool { return matchPattern(p, name) })
+}
+
+// inNetgroup reports whether a netgroup in a client list contains a client. s.mu must be held.
+func (s *names) inNetgroup(addr netip.Addr, names []string) bool {
+	for _, g := range s.groups {
+		if g.has(addr, names) {
+			return true
+		}
+	}
+	return false
 }

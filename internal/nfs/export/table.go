@@ -241,9 +241,10 @@ func (t *Table) clearCache() {
 
 // client holds the known information about a client.
 type client struct {
-	addr  netip.Addr
-	names []string            // reverse lookup results, confirmed by a forward lookup
-	hosts map[string]struct{} // names in client lists that resolve to the address
+	addr   netip.Addr
+	names  []string            // reverse lookup results, confirmed by a forward lookup
+	hosts  map[string]struct{} // names in client lists that resolve to the address
+	groups []string            // netgroups in client lists that contain the client
 }
 
 // match returns the index of the entry that applies to a client, or -1.
@@ -266,6 +267,8 @@ func (m *Match) matches(c *client) bool {
 		return m.Network.Contains(c.addr)
 	case MatchPattern:
 		return slices.ContainsFunc(c.names, func(name string) bool { return matchPattern(m.Name, name) })
+	case MatchNetgroup:
+		return slices.Contains(c.groups, m.Name)
 	case MatchHost:
 		if m.Addr.IsValid() {
 			return m.Addr == c.addr

@@ -53,8 +53,7 @@ volumes:
           - {match: "*", options: [sec=krb5:sys, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:5
       - path: /srv/e # testdata/refused.conf:7
         clients:
-          # ! testdata/refused.conf:7: @desks: netgroups are not supported; add an entry for each host that `getent netgroup desks` lists
-          # - {match: "@desks", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7
+          - {match: "@desks", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7
           # ! testdata/refused.conf:7: "10.1.0.0/99" is not a network such as 10.0.0.0/24
           # - {match: "10.1.0.0/99", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7
           - {match: "*", options: [sec=none, rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/refused.conf:7

@@ -26,12 +26,10 @@ volumes:
       - path: /srv/private # testdata/refused.exports:2
         clients:
           - {match: "*", options: [sec=krb5p, rw, root_squash]} # testdata/refused.exports:2
-      # ! testdata/refused.exports:3: @desks: netgroups are not supported; add an entry for each host that `getent netgroup desks` lists
-      # ! testdata/refused.exports:3: @servers: netgroups are not supported; add an entry for each host that `getent netgroup servers` lists
-      # - path: /srv/groups # testdata/refused.exports:3
-      #   clients:
-      #     - {match: "@desks", options: [rw, root_squash]} # testdata/refused.exports:3
-      #     - {match: "@servers", options: [rw, no_root_squash]} # testdata/refused.exports:3
+      - path: /srv/groups # testdata/refused.exports:3
+        clients:
+          - {match: "@desks", options: [rw, root_squash]} # testdata/refused.exports:3
+          - {match: "@servers", options: [rw, no_root_squash]} # testdata/refused.exports:3
       - path: /srv/blank # testdata/refused.exports:4
         clients:
           - {match: "10.1.2.3", options: [ro, root_squash]} # testdata/refused.exports:4

@@ -36,8 +36,7 @@ volumes:
       # ! old.crm:4: these clients of the exports that enclose this directory have less access to it, unless another entry here matches them: 10.0.0.7. Within one file system, the kernel NFS server admitted them through the enclosing export; Holdfast uses only this export's list. Add them if they need access
       - path: /srv/home/mail # old.crm:4
         clients:
-          # ! old.crm:4: @mail: netgroups are not supported; add an entry for each host that `getent netgroup mail` lists
-          # - {match: "@mail", options: [sec=krb5p, rw, root_squash]} # old.crm:4, without fsid=3
+          - {match: "@mail", options: [sec=krb5p, rw, root_squash]} # old.crm:4, without fsid=3
           - {match: "10.0.0.7", options: [sec=krb5p, rw, root_squash]} # old.crm:4, without fsid=3
 
 groups:
