@@ -120,7 +120,11 @@ func (s *switchover) run() error {
 	if err != nil && !s.json() {
 		return err
 	}
-	return cmp.Or(s.print(s.report, func() error { s.sayf("the switch is complete"); return nil }), err)
+	return cmp.Or(s.print(s.report, func() error {
+		s.sayf("the switch is complete")
+		s.warnOfFindings(slices.DeleteFunc(slices.Clone(s.report.Findings), func(f api.Finding) bool { return f.ID != findingKeys }))
+		return nil
+	}), err)
 }
 
 func (s *switchover) takeOver() error {

@@ -47,6 +47,9 @@ const (
 	findingFiles   = "files"
 )
 
+// findingKeys is about keys that a volume can be given only once it exists.
+const findingKeys = "keys"
+
 // The estimate of the outage. An adoption walks the files several times, and links and chowns each
 // one, so it depends on the disk as the scan does.
 const (
@@ -83,6 +86,9 @@ func (s *switchover) check() error {
 		return err
 	}
 	s.report.Findings = append(s.report.Findings, local...)
+	for i := range todo.Volumes {
+		s.report.Findings = append(s.report.Findings, keyFindings(&todo.Volumes[i])...)
+	}
 	var outage time.Duration
 	if len(todo.Groups) > 0 {
 		outage = groupStartTime
@@ -97,6 +103,31 @@ func (s *switchover) check() error {
 		s.report.Clients = connectedClients()
 	}
 	return s.cmd.Context().Err()
+}
+
+// keyFindings warns of the exports of a new volume that need the old server's keys.
+func keyFindings(v *config.VolumeSpec) (found []api.Finding) {
+	warn := func(text, flags string) {
+		found = append(found, api.Finding{
+			ID: findingKeys, Name: "keys of volume " + v.Name, Status: api.FindingWarning, Found: text,
+			Advice: "Right after the switch, run `holdfast keys set " + v.Name + " " + flags + "`.",
+		})
+	}
+	if path := v.KerberosExport(); path != "" {
+		warn("Export "+path+" uses Kerberos. Those clients cannot mount until the volume has the old server's keytab.", "--keytab /etc/krb5.keytab")
+	}
+	tls := func(option string) bool {
+		return strings.HasPrefix(option, "xprtsec=") && strings.Contains(option, "tls")
+	}
+	for i := range v.Exports {
+		for _, c := range v.Exports[i].Clients {
+			if slices.ContainsFunc(c.Options, tls) {
+				warn("Export "+v.Exports[i].Path+" uses TLS. Those clients cannot mount until the volume has a certificate that they trust, and for mtls their authority (--client-ca).", "--certificate FILE --key FILE")
+				return found
+			}
+		}
+	}
+	return found
 }
 
 // checkCluster checks the file against this machine's cluster, and asks the other nodes about their

@@ -147,3 +147,12 @@ func TestTouchesService(t *testing.T) {
 		}
 	}
 }
+
+func TestSwitchWarnsOfKeys(t *testing.T) {
+	for option, want := range map[string]string{"sec=sys": "", "xprtsec=none": "", "sec=sys:krb5p": "--keytab", "xprtsec=mtls": "--certificate"} {
+		v := config.VolumeSpec{Name: "v", Exports: []config.Export{{Path: "/x", Clients: []config.Client{{Match: "*", Options: []string{option}}}}}}
+		if got := keyFindings(&v); (len(got) == 0) != (want == "") || want != "" && !strings.Contains(got[0].Advice, want) {
+			t.Errorf("%s: %+v", option, got)
+		}
+	}
+}

@@ -193,6 +193,8 @@ func explainMount(cfg *Config, err error) error {
 	var status nfsclient.Status
 	var reply *rpc.ReplyError
 	switch {
+	case errors.As(err, &status) && status == nfsclient.ErrWrongSec:
+		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)", cfg.Export, sourceAddr(cfg), plainOnly, err)
 	case errors.As(err, &reply) && reply.Denied, errors.As(err, &status) && (status == nfsclient.ErrNoEnt || status == nfsclient.ErrAccess || status == nfsclient.ErrPerm):
 		root := ""
 		if os.Geteuid() != 0 {

@@ -10,23 +10,36 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
+	"holdfast/internal/nfs/export"
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 )
 
 // Aim sets Address and Export for a volume of the given configuration. If Export is set already, it
 // names the export to use. If the drill runs on a node, peer is that node's peer address, and Aim
 // also sets From.
 func (cfg *Config) Aim(all *config.Spec, v *config.VolumeSpec, peer string) error {
-	var paths []string
+	var paths, plain []string
 	for i := range v.Exports {
 		paths = append(paths, v.Exports[i].Path)
+		if !demandsProtection(&v.Exports[i]) {
+			plain = append(plain, v.Exports[i].Path)
+		}
 	}
 	switch {
 	case len(paths) == 0:
 		return api.Errorf(http.StatusConflict, "volume %s has no exports to mount: see `holdfast export add --help`", v.Name)
 	case cfg.Export == "":
 		cfg.Export = cmp.Or(v.NFS4Root, paths[0])
+		reachable := slices.IndexFunc(plain, func(path string) bool { return v.NFS4Path(path) != "" })
+		if !slices.Contains(plain, cfg.Export) && reachable >= 0 {
+			cfg.Export = plain[reachable]
+		}
 	case !slices.Contains(paths, cfg.Export):
 		return api.NotFound("export", cfg.Export, paths)
+	}
+	if slices.Contains(paths, cfg.Export) && !slices.Contains(plain, cfg.Export) {
+		return api.Errorf(http.StatusConflict, "export %s demands Kerberos or TLS, but %s", cfg.Export, plainOnly)
 	}
 	if cfg.Export = v.NFS4Path(cfg.Export); cfg.Export == "" {
 		return api.Errorf(http.StatusBadRequest, "the drill uses NFSv4, so choose an export within the volume's NFSv4 root, %s", v.NFS4Root)
@@ -39,6 +52,20 @@ func (cfg *Config) Aim(all *config.Spec, v *config.VolumeSpec, peer string) erro
 	own, err := address.Own()
 	cfg.From = cmp.Or(clientNetworkAddr(all, own, v.FloatingMounts()[0].Prefix), peerAddr(peer, to.Addr()))
 	return err
+}
+
+// plainOnly is the advice for an export that demands Kerberos or TLS.
+const plainOnly = "the drill uses sec=sys without TLS: choose or add an export that admits this machine that way, and name it with --export"
+
+// demandsProtection reports whether all of an export's clients need Kerberos or TLS.
+func demandsProtection(e *config.Export) bool {
+	for _, c := range e.Clients {
+		o, _ := export.ParseOptions(c.Options) // the cluster has validated them
+		if _, ok := (volume.Rule{Security: o.Security}).For(rpc.AuthSys); ok && !o.Security.Refused.Has(volume.TransportPlain) {
+			return false
+		}
+	}
+	return len(e.Clients) > 0
 }
 
 // Moves returns the steps that move a volume to another node and, optionally, back.

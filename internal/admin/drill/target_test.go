@@ -1,9 +1,11 @@
 package drill
 
 import (
-	"holdfast/internal/cluster/config"
 	"net/netip"
+	"strings"
 	"testing"
+
+	"holdfast/internal/cluster/config"
 )
 
 // TestClientSide uses a node that has separate client and peer networks and is currently serving a
@@ -26,5 +28,20 @@ func TestClientSide(t *testing.T) {
 		if got := clientNetworkAddr(state, tt.own, prefix("10.77.0.50/24")); got.String() != tt.want {
 			t.Errorf("a node with an address %s asks from %s, want %s", name, got, tt.want)
 		}
+	}
+}
+
+func TestAimAvoidsProtectedExports(t *testing.T) {
+	v := &config.VolumeSpec{Name: "v", Listen: "127.0.0.1:2049"}
+	for _, option := range []string{"sec=krb5", "xprtsec=tls", "sec=krb5:sys"} {
+		v.Exports = append(v.Exports, config.Export{Path: "/" + option, Clients: []config.Client{{Match: "*", Options: []string{option}}}})
+	}
+	var cfg Config
+	if err := cfg.Aim(&config.Spec{}, v, ""); err != nil || cfg.Export != "/sec=krb5:sys" {
+		t.Errorf("the default is %q: %v", cfg.Export, err)
+	}
+	cfg.Export = "/xprtsec=tls"
+	if err := cfg.Aim(&config.Spec{}, v, ""); err == nil || !strings.Contains(err.Error(), plainOnly) {
+		t.Errorf("an export with TLS: %v", err)
 	}
 }

@@ -31,6 +31,7 @@ const (
 	ErrLocked        Status = 10012
 	ErrGrace         Status = 10013
 	ErrShareDenied   Status = 10015
+	ErrWrongSec      Status = 10016
 	ErrStaleClientID Status = 10022
 	ErrStaleStateID  Status = 10023
 	ErrBadStateID    Status = 10025
@@ -48,7 +49,7 @@ const (
 )
 
 var statusNames = map[Status]string{
-	OK: "OK", ErrPerm: "PERM", ErrNoEnt: "NOENT", ErrIO: "IO", ErrAccess: "ACCESS", ErrExist: "EXIST", ErrNotDir: "NOTDIR", ErrIsDir: "ISDIR",
+	OK: "OK", ErrWrongSec: "WRONGSEC", ErrPerm: "PERM", ErrNoEnt: "NOENT", ErrIO: "IO", ErrAccess: "ACCESS", ErrExist: "EXIST", ErrNotDir: "NOTDIR", ErrIsDir: "ISDIR",
 	ErrInval: "INVAL", ErrNoSpc: "NOSPC", ErrROFS: "ROFS", ErrNotEmpty: "NOTEMPTY", ErrStale: "STALE", ErrNotSupp: "NOTSUPP",
 	ErrServerFault: "SERVERFAULT", ErrDelay: "DELAY", ErrDenied: "DENIED", ErrExpired: "EXPIRED", ErrLocked: "LOCKED", ErrGrace: "GRACE",
 	ErrShareDenied: "SHARE_DENIED", ErrStaleClientID: "STALE_CLIENTID", ErrStaleStateID: "STALE_STATEID", ErrBadStateID: "BAD_STATEID",
