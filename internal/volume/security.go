@@ -35,6 +35,7 @@ const (
 	TransportPlain Transport = iota
 	TransportTLS
 	TransportMutualTLS // the client has presented a valid certificate
+	TransportUDP       // only for the side protocols; the source address may be forged
 )
 
 // TransportSet has the bit 1<<t for each Transport t in the set.

@@ -27,7 +27,7 @@ var ports = map[string]string{
 	"internal/nfs/portmap/portmap.go":         "internal/wire/rpc/server.go",
 	"internal/nfs/portmap/udp.go":             "internal/nfs/portmap/portmap.go",
 	"internal/node/volumeserver/listeners.go": "internal/wire/rpc/server.go",           // NFS, MOUNT, NLM
-	"internal/node/volumeserver/lockers.go":   "internal/node/volumeserver/lockers.go", // NSM over UDP
+	"internal/node/volumeserver/lockers.go":   "internal/node/volumeserver/lockers.go", // MOUNT, NLM, NSM and rquota over UDP
 }
 
 var (

@@ -18,11 +18,14 @@ import (
 // rule is the part of an nftables or iptables rule that concerns the destination ports of incoming
 // packets.
 type rule struct {
-	ports  []portRange // empty if the rule mentions no ports
-	accept bool
-	drop   bool // or reject
-	named  bool // refers to a named set, whose content is not checked
+	ports    []portRange // empty if the rule mentions no ports
+	tcp, udp bool        // the protocols of the ports
+	accept   bool
+	drop     bool // or reject
+	named    bool // refers to a named set, whose content is not checked
 }
+
+const standardNFSPort = 2049
 
 type portRange struct{ from, to uint16 }
 
@@ -77,23 +80,38 @@ func (h *host) rules(ctx context.Context) (all ruleset, found bool, failed error
 
 func evaluateFirewall(r ruleset, want []requiredPort) []finding {
 	var all []finding
-	open := func(port uint16) string {
-		return fmt.Sprintf("Allow TCP port %d (firewall-cmd --permanent --add-port=%d/tcp, or ufw allow %d/tcp) from the clients or nodes that need it.", port, port, port)
+	type need struct {
+		requiredPort
+		proto string
 	}
+	var needs []need
+	// Only NFSv3 uses UDP, and only at floating addresses, which have a port mapper.
+	mapper := slices.ContainsFunc(want, func(w requiredPort) bool { return w.port == portmapPort })
 	for _, w := range want {
+		needs = append(needs, need{w, "tcp"})
+		if mapper && (w.port == portmapPort || w.port == standardNFSPort) {
+			w.purpose = "UDP, for the mounts and locks of NFSv3"
+			needs = append(needs, need{w, "udp"})
+		}
+	}
+	for _, w := range needs {
+		open := fmt.Sprintf("Allow %s port %d (firewall-cmd --permanent --add-port=%[2]d/%[3]s, or ufw allow %[2]d/%[3]s) from the clients or nodes that need it.", strings.ToUpper(w.proto), w.port, w.proto)
 		var accepted, dropped, unsure bool
 		for _, ru := range r.rules {
+			if w.proto == "tcp" && !ru.tcp || w.proto == "udp" && !ru.udp {
+				continue
+			}
 			accepted = accepted || ru.accept && ru.names(w.port)
 			dropped = dropped || ru.drop && ru.names(w.port)
 			unsure = unsure || ru.accept && ru.named
 		}
 		switch {
 		case dropped && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.purpose), open(w.port)})
+			all = append(all, finding{Warning, fmt.Sprintf("A rule drops packets for port %d (%s).", w.port, w.purpose), open})
 		case r.closed && !accepted && unsure:
 			all = append(all, fine("Incoming packets are dropped by default; whether port %d (%s) is allowed depends on named sets.", w.port, w.purpose))
 		case r.closed && !accepted:
-			all = append(all, finding{Warning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.purpose), open(w.port)})
+			all = append(all, finding{Warning, fmt.Sprintf("Incoming packets are dropped by default, and no rule allows port %d (%s).", w.port, w.purpose), open})
 		}
 	}
 	switch {
@@ -129,7 +147,10 @@ func parseNft(s string) ruleset {
 			}
 			ru := rule{accept: words[verdict] == "accept", drop: words[verdict] != "accept"}
 			for i, w := range words[:verdict] {
-				if w == "dport" && slices.Contains(words[:i], "tcp") || w == "dport" && slices.Contains(words[:i], "th") {
+				if w == "dport" {
+					tcp, udp := slices.Contains(words[:i], "tcp"), slices.Contains(words[:i], "udp")
+					both := !tcp && !udp && slices.Contains(words[:i], "th")
+					ru.tcp, ru.udp = tcp || both, udp || both
 					ru.ports, ru.named = parsePorts(words[i+1 : verdict])
 				}
 			}
@@ -167,6 +188,7 @@ func parseIptables(s string) ruleset {
 		}
 		for i, x := range w[:jump] {
 			if x == "--dport" || x == "--dports" {
+				ru.tcp, ru.udp = slices.Contains(w, "tcp"), slices.Contains(w, "udp")
 				ru.ports, ru.named = parsePorts(strings.Split(w[i+1], ","))
 			}
 		}

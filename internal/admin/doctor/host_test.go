@@ -3,6 +3,7 @@ package doctor
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"os/user"
@@ -227,6 +228,19 @@ func TestFirewall(t *testing.T) {
 				t.Errorf("it is %s: %q; want %s with %q", r.Status, r.Found, tt.want, tt.says)
 			}
 		})
+	}
+}
+
+func TestFirewallUDP(t *testing.T) {
+	const tcp = "-P INPUT DROP\n-A INPUT -p tcp -m multiport --dports 111,2049 -j ACCEPT\n"
+	want := []requiredPort{{port: 111}, {port: 2049}}
+	got := fmt.Sprint(evaluateFirewall(parseIptables(tcp+"-A INPUT -p udp --dport 111 -j ACCEPT\n"), want))
+	if !strings.Contains(got, "2049/udp") || strings.Contains(got, "111/") || strings.Contains(got, "/tcp") {
+		t.Errorf("with 2049/udp closed: %s", got)
+	}
+	got = fmt.Sprint(evaluateFirewall(parseNft("type filter hook input priority 0; policy drop;\nmeta l4proto { tcp, udp } th dport { 111, 2049 } accept\n"), want))
+	if !strings.Contains(got, "allow Holdfast's ports") {
+		t.Errorf("with all ports open: %s", got)
 	}
 }
 

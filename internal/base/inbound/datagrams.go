@@ -26,6 +26,7 @@ type Datagram struct {
 	From    netip.AddrPort
 	Data    []byte
 	Control []byte // the socket's control messages
+	Favored bool   // see ServeDatagramsFavoring
 }
 
 // ServeDatagrams calls handle for each datagram, one at a time. It drops datagrams that are longer
@@ -33,9 +34,16 @@ type Datagram struct {
 // socket. When ctx is done, it closes conn and returns nil. It returns an error only if conn was
 // closed by other code.
 func ServeDatagrams(ctx context.Context, conn *net.UDPConn, maxBytes int, handle func(Datagram)) error {
+	return ServeDatagramsFavoring(ctx, conn, maxBytes, func([]byte) bool { return false }, handle)
+}
+
+// ServeDatagramsFavoring is like ServeDatagrams, but has separate and higher limits for datagrams
+// that favored accepts, so that a flood of others cannot displace them. favored must require
+// a secret, because the source address proves nothing.
+func ServeDatagramsFavoring(ctx context.Context, conn *net.UDPConn, maxBytes int, favored func(data []byte) bool, handle func(Datagram)) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer conn.Close()
-	limit := newLimiter()
+	ordinary, known := newLimiter(), newFavoredLimiter()
 	buf, oob := make([]byte, maxBytes), make([]byte, controlBytes)
 	for {
 		n, oobn, flags, from, err := conn.ReadMsgUDPAddrPort(buf, oob)
@@ -46,8 +54,14 @@ func ServeDatagrams(ctx context.Context, conn *net.UDPConn, maxBytes int, handle
 			return fmt.Errorf("receive datagrams: %w", err)
 		case err != nil: // such as an ICMP error about a reply
 			wait.Pause(ctx, readPause)
-		case flags&unix.MSG_TRUNC == 0 && limit.allow(from.Addr().Unmap(), time.Now()):
-			handle(Datagram{From: from, Data: buf[:n], Control: oob[:oobn]})
+		case flags&unix.MSG_TRUNC == 0:
+			d, limit := Datagram{From: from, Data: buf[:n], Control: oob[:oobn]}, ordinary
+			if d.Favored = favored(d.Data); d.Favored {
+				limit = known
+			}
+			if limit.allow(from.Addr().Unmap(), time.Now()) {
+				handle(d)
+			}
 		}
 	}
 }

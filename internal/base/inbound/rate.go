@@ -16,6 +16,10 @@ const (
 	// totalRate and totalBurst limit the UDP replies to all networks combined.
 	totalRate  = 2000
 	totalBurst = 2000
+	// favoredRate and favoredTotal limit the favored datagrams per second, and their bursts, from
+	// one address and from all.
+	favoredRate  = 5000
+	favoredTotal = 20000
 	// buckets is the number of per-network token buckets. Networks that share a bucket share its
 	// rate.
 	buckets = 1024
@@ -24,20 +28,27 @@ const (
 // limiter rate-limits replies to senders, whose addresses may be spoofed. It is not safe for
 // concurrent use.
 type limiter struct {
-	seed     maphash.Seed
-	total    *rate.Limiter
-	networks [buckets]*rate.Limiter // created on first use
+	seed         maphash.Seed
+	bits4, bits6 int        // the prefix lengths of a network
+	rate         rate.Limit // of a network
+	burst        int
+	total        *rate.Limiter
+	networks     [buckets]*rate.Limiter // created on first use
 }
 
 func newLimiter() *limiter {
-	return &limiter{seed: maphash.MakeSeed(), total: rate.NewLimiter(totalRate, totalBurst)}
+	return &limiter{seed: maphash.MakeSeed(), bits4: 24, bits6: 56, rate: networkRate, burst: networkBurst, total: rate.NewLimiter(totalRate, totalBurst)}
+}
+
+func newFavoredLimiter() *limiter {
+	return &limiter{seed: maphash.MakeSeed(), bits4: 32, bits6: 128, rate: favoredRate, burst: favoredRate, total: rate.NewLimiter(favoredTotal, favoredTotal)}
 }
 
 // allow reports whether a reply may be sent to the sender now.
 func (l *limiter) allow(from netip.Addr, now time.Time) bool {
-	bits := 24
+	bits := l.bits4
 	if from.Is6() {
-		bits = 56
+		bits = l.bits6
 	}
 	network, err := from.WithZone("").Prefix(bits)
 	if err != nil {
@@ -45,7 +56,7 @@ func (l *limiter) allow(from netip.Addr, now time.Time) bool {
 	}
 	b := &l.networks[maphash.Comparable(l.seed, network)%buckets]
 	if *b == nil {
-		*b = rate.NewLimiter(networkRate, networkBurst)
+		*b = rate.NewLimiter(l.rate, l.burst)
 	}
 	return (*b).AllowN(now, 1) && l.total.AllowN(now, 1)
 }

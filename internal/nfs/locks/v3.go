@@ -370,9 +370,14 @@ func (t *V3) clientsByName(addr, name string) []*Client {
 	return out
 }
 
+// UDPSuffix ends the names of NFSv3 clients that lock over UDP. It keeps their owners apart from
+// those of TCP, on which a datagram with a forged source must not act.
+const UDPSuffix = " (UDP)"
+
 // SameMachine reports whether two names can refer to the same machine. Either may omit the domain
 // or use the multicast DNS domain, as macOS does.
 func SameMachine(a, b string) bool {
+	a, b = strings.TrimSuffix(a, UDPSuffix), strings.TrimSuffix(b, UDPSuffix)
 	a, b = strings.TrimSuffix(a, ".local"), strings.TrimSuffix(b, ".local")
 	if strings.EqualFold(a, b) {
 		return true

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"time"
 
@@ -89,7 +90,13 @@ type peer struct {
 	busy     chan struct{} // a lock with a cancelable wait; guards the following fields
 	conn     *rpc.Conn
 	lastUsed time.Time
+	// udpPort and udpErr are the result of the last lookup, which holds until udpUntil.
+	udpPort  uint16
+	udpErr   error
+	udpUntil time.Time
 }
+
+func (p *peer) release() { <-p.busy }
 
 // NewCaller returns a Caller for the clients of p's volume. The Caller is active while Run is
 // running. The node must already be the leader. Grants that exist at this point are delivered
@@ -290,15 +297,19 @@ func (c *Caller) notifyGranted(ctx, reach context.Context, g *locks.V3Grant) out
 	e := xdr.NewEncoder(nil)
 	e.Opaque(cookie[:])
 	e.Bool(g.Write)
-	e.String(g.Name)
+	name, udp := strings.CutSuffix(g.Name, locks.UDPSuffix)
+	e.String(name)
 	e.String(g.Handle)
 	e.String(g.OH)
 	e.Uint32(uint32(g.Svid))
 	e.Uint64(g.Offset)
 	e.Uint64(g.Length)
-	best := undelivered
+	best, grant := undelivered, c.grant
+	if udp {
+		grant = c.grantUDP
+	}
 	for _, from := range c.routes(to) {
-		got := c.grant(ctx, reach, from, e.Bytes())
+		got := grant(ctx, reach, from, e.Bytes())
 		if got == accepted {
 			return got
 		}
@@ -345,6 +356,9 @@ func (c *Caller) reach(ctx context.Context, r route) (*rpc.Conn, error) {
 
 func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome {
 	conn, err := c.reach(reach, r)
+	if errors.Is(err, portmap.ErrNotRegistered) {
+		return c.grantUDP(ctx, reach, r, args)
+	}
 	if err != nil {
 		c.cfg.Log.Debug("failed to connect to client for lock callback", "client", r.to, "from", r.from, "err", err)
 		return undelivered
@@ -352,12 +366,18 @@ func (c *Caller) grant(ctx, reach context.Context, r route, args []byte) outcome
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	results, err := conn.Call(ctx, rpc.ProgNLM, Version, procGranted, &rpc.Auth{}, args)
-	var reply *rpc.ReplyError
-	switch {
-	case errors.As(err, &reply):
-		return refused
-	case err != nil:
+	if _, answered := errors.AsType[*rpc.ReplyError](err); err != nil && !answered {
 		c.drop(r, conn)
+	}
+	return outcomeOf(results, err)
+}
+
+// outcomeOf interprets the results of NLM_GRANTED.
+func outcomeOf(results []byte, err error) outcome {
+	if _, answered := errors.AsType[*rpc.ReplyError](err); answered {
+		return refused
+	}
+	if err != nil {
 		return uncertain
 	}
 	d := xdr.NewDecoder(results)
@@ -377,7 +397,15 @@ func (c *Caller) send(ctx context.Context, m *message) {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
 	r := c.routes(m.to)[0]
+	if m.udp {
+		c.sendUDP(ctx, r, m)
+		return
+	}
 	conn, err := c.connect(ctx, r)
+	if errors.Is(err, portmap.ErrNotRegistered) {
+		c.sendUDP(ctx, r, m)
+		return
+	}
 	if err != nil {
 		c.cfg.Log.Debug("failed to send lock reply to client", "client", m.to, "err", err)
 		return
@@ -394,9 +422,8 @@ func (c *Caller) send(ctx context.Context, m *message) {
 	call.Forget()
 }
 
-// connect returns a connection to a client's lock manager, whose port it gets from the client's
-// port mapper.
-func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
+// acquire returns the peer of a route, which the caller must release.
+func (c *Caller) acquire(ctx context.Context, r route) (*peer, error) {
 	c.mu.Lock()
 	p := c.peers[r]
 	if p == nil {
@@ -406,11 +433,21 @@ func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
 	c.mu.Unlock()
 	select {
 	case p.busy <- struct{}{}:
-		defer func() { <-p.busy }()
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
 	p.lastUsed = time.Now()
+	return p, nil
+}
+
+// connect returns a connection to a client's lock manager, whose port it gets from the client's
+// port mapper.
+func (c *Caller) connect(ctx context.Context, r route) (*rpc.Conn, error) {
+	p, err := c.acquire(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	defer p.release()
 	if p.conn != nil && p.conn.Err() == nil {
 		return p.conn, nil
 	}

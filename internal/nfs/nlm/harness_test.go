@@ -28,15 +28,16 @@ const (
 // server is a volume whose log entries come directly from the test. Calls are encoded and replies
 // decoded with go-xdr, which shares no code with this package.
 type server struct {
-	t      *testing.T
-	p      *Program
-	m      *Monitor
-	v      *volume.Volume
-	rule   volume.Rule
-	client netip.AddrPort
-	auth   rpc.Auth
-	root   []byte // of the export
-	fh     []byte // of a file
+	t         *testing.T
+	p         *Program
+	m         *Monitor
+	v         *volume.Volume
+	rule      volume.Rule
+	client    netip.AddrPort
+	auth      rpc.Auth
+	transport volume.Transport
+	root      []byte // of the export
+	fh        []byte // of a file
 
 	mu    sync.Mutex
 	index uint64
@@ -122,7 +123,7 @@ func (s *server) again(prog, vers, proc uint32, args []byte) []byte {
 	e := xdr.NewEncoder(nil)
 	rpc.AppendCall(e, s.xid, prog, vers, proc, &s.auth)
 	e.Raw(args)
-	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpctest.MustParse(e.Bytes())}))
+	_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: s.transport, Rules: []volume.Rule{s.rule}, Call: rpctest.MustParse(e.Bytes())}))
 	if err != nil {
 		s.t.Fatalf("procedure %d: %v", proc, err)
 	}

@@ -113,7 +113,7 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	case procFreeAll:
 		return fromPrivilegedPort(req)
 	case procCancel, procUnlock, procUnshare:
-		if fromPrivilegedPort(req) {
+		if fromRoot(req) {
 			return true
 		}
 	case procLock, procNMLock, procShare:
@@ -137,6 +137,9 @@ func fromPrivilegedPort(req *volume.Request) bool {
 	port := req.Client.Port()
 	return port > 0 && port < 1024
 }
+
+// fromRoot reports whether a call is known to come from root on the client.
+func fromRoot(req *volume.Request) bool { return fromPrivilegedPort(req) && !overUDP(req) }
 
 // Scope implements volume.Scoped.
 func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
@@ -200,7 +203,13 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if !c.a.decode(proc, req.Call.Args) {
 		return rpc.GarbageArgs
 	}
+	if overUDP(req) {
+		c.a.name += locks.UDPSuffix
+	}
 	if message {
+		if overUDP(req) && !c.a.validHandle(tx) {
+			return rpc.Success
+		}
 		c.e = xdr.NewEncoder(nil)
 	}
 	if p.Mutates(req) && !tx.ReadOnly() {
@@ -311,9 +320,9 @@ func (c *call) lock() status {
 // fileToRelease finds the file for a call that releases state. A client can always release its own
 // state from a privileged port, even if it has lost access to the export or the handle is no longer
 // valid. A call from an unprivileged port requires both access and a valid handle, because any user
-// on the machine could have sent it.
+// on the machine could have sent it. So does a datagram, which anyone could have sent.
 func (c *call) fileToRelease() (volume.Ino, status) {
-	if !fromPrivilegedPort(c.req) {
+	if !fromRoot(c.req) {
 		h, errno := c.tx.Handles().Decode(c.a.handle)
 		if errno != volume.OK {
 			return 0, staleHandle
@@ -445,7 +454,7 @@ func (p *Program) InUse(volume.Ino) bool { return false }
 // answerMessage sends the results of a _MSG call if this node is the leader.
 func (p *Program) answerMessage(req *volume.Request, proc uint32, results []byte) {
 	if c := p.caller.Load(); c != nil {
-		c.answer(message{to: clientAddr(req), proc: proc + 2*messageStep, args: results})
+		c.answer(message{to: clientAddr(req), proc: proc + 2*messageStep, args: results, udp: overUDP(req)})
 	}
 }
 
@@ -454,4 +463,5 @@ type message struct {
 	to   netip.Addr
 	proc uint32
 	args []byte
+	udp  bool // the request came over UDP
 }

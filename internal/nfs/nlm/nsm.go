@@ -73,8 +73,12 @@ func (m *Monitor) Execute(tx *volume.Tx, req *volume.Request, _ *xdr.Encoder) rp
 // reservations carry no state number.
 func (m *Monitor) NeedsLogging(v *volume.Volume, req *volume.Request) bool {
 	n, ok := decodeNotice(req.Call.Args)
-	if !ok || req.Call.Proc != procNotify {
+	if !ok || req.Call.Proc != procNotify && req.Call.Proc != procFreeAll {
 		return false
+	}
+	if req.Call.Proc == procFreeAll {
+		locks, shares := m.locks.HeldV3(v, address(req), n.name, 0)
+		return locks || shares
 	}
 	locks, shares := m.locks.HeldV3(v, address(req), n.name, n.state)
 	if !locks && !shares {

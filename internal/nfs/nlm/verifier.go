@@ -71,7 +71,7 @@ func (a *NotifyVerifier) Check(ctx context.Context, req *volume.Request, accept 
 	switch {
 	case ctx.Err() != nil || isLocalError(err):
 		return
-	case err == nil && now != n.state:
+	case err == nil && (now != n.state || req.Call.Prog == rpc.ProgNLM): // NLM_FREE_ALL spares no state
 		// Do not reject on the mismatch alone, because behind a NAT a different machine may have
 		// answered. Reject if the locks were acquired under the reported number, or if the client
 		// has only share reservations, which carry no state number.

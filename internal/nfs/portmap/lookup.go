@@ -29,17 +29,31 @@ func Lookup(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers 
 	}()
 	defer func() { <-done }()
 	defer c.Close()
+	return lookup(at.Addr(), prog, vers, protoTCP, func(by uint32, args []byte) ([]byte, error) {
+		return c.Call(ctx, rpc.ProgPortmap, by, procGet, &rpc.Auth{}, args)
+	})
+}
+
+// LookupUDP is like Lookup for a program's UDP port. It sends a single datagram.
+func LookupUDP(ctx context.Context, from netip.Addr, at netip.AddrPort, prog, vers uint32) (uint16, error) {
+	return lookup(at.Addr(), prog, vers, protoUDP, func(by uint32, args []byte) ([]byte, error) {
+		return rpc.UDPCall{From: from, To: at, Prog: rpc.ProgPortmap, Vers: by, Proc: procGet, Args: args}.Do(ctx)
+	})
+}
+
+// lookup asks for a port with call, which gets the port mapper's version and the arguments.
+func lookup(at netip.Addr, prog, vers, proto uint32, call func(by uint32, args []byte) ([]byte, error)) (uint16, error) {
 	e := xdr.NewEncoder(nil)
 	by := uint32(versPortmap)
-	if at.Addr().Is6() {
+	if at.Is6() {
 		by = versRPCBind4
-		appendRPCB(e, prog, vers, netID(protoTCP, at.Addr()), "", "")
+		appendRPCB(e, prog, vers, netID(proto, at), "", "")
 	} else {
-		for _, v := range []uint32{prog, vers, protoTCP, 0} {
+		for _, v := range []uint32{prog, vers, proto, 0} {
 			e.Uint32(v)
 		}
 	}
-	results, err := c.Call(ctx, rpc.ProgPortmap, by, procGet, &rpc.Auth{}, e.Bytes())
+	results, err := call(by, e.Bytes())
 	if err != nil {
 		return 0, fmt.Errorf("query the port mapper: %w", err)
 	}

@@ -53,15 +53,17 @@ func (s *Service) proto() uint32 {
 }
 
 // NFS returns the services of a volume: NFSv3, NFSv4, quotas and the NFSv3 lock manager and status
-// monitor on one port, and MOUNT v3 on the same or another port. Clients notify the status monitor
-// of their restarts over UDP, and ask for quotas that way.
+// monitor on one port, and MOUNT v3 on the same or another port. All but NFS and NFSACL are also
+// served over UDP.
 func NFS(nfs, mount uint16) []Service {
 	return []Service{
 		{Prog: rpc.ProgNFS, Vers: 3, Port: nfs},
 		{Prog: rpc.ProgNFS, Vers: 4, Port: nfs},
 		{Prog: rpc.ProgNFSACL, Vers: 3, Port: nfs},
 		{Prog: rpc.ProgMount, Vers: 3, Port: mount},
+		{Prog: rpc.ProgMount, Vers: 3, Port: mount, UDP: true},
 		{Prog: rpc.ProgNLM, Vers: 4, Port: nfs},
+		{Prog: rpc.ProgNLM, Vers: 4, Port: nfs, UDP: true},
 		{Prog: rpc.ProgNSM, Vers: 1, Port: nfs},
 		{Prog: rpc.ProgNSM, Vers: 1, Port: nfs, UDP: true},
 		{Prog: rpc.ProgRquota, Vers: 1, Port: nfs},

@@ -116,7 +116,8 @@ func TestDump(t *testing.T) {
 		got = append(got, entry{d.Uint32(), d.Uint32(), d.Uint32(), uint16(d.Uint32())})
 	}
 	want := []entry{
-		{rpc.ProgNFS, 3, protoTCP, 2049}, {rpc.ProgNFS, 4, protoTCP, 2049}, {rpc.ProgNFSACL, 3, protoTCP, 2049}, {rpc.ProgMount, 3, protoTCP, 20048}, {rpc.ProgNLM, 4, protoTCP, 2049},
+		{rpc.ProgNFS, 3, protoTCP, 2049}, {rpc.ProgNFS, 4, protoTCP, 2049}, {rpc.ProgNFSACL, 3, protoTCP, 2049},
+		{rpc.ProgMount, 3, protoTCP, 20048}, {rpc.ProgMount, 3, protoUDP, 20048}, {rpc.ProgNLM, 4, protoTCP, 2049}, {rpc.ProgNLM, 4, protoUDP, 2049},
 		{rpc.ProgNSM, 1, protoTCP, 2049}, {rpc.ProgNSM, 1, protoUDP, 2049},
 		{rpc.ProgRquota, 1, protoTCP, 2049}, {rpc.ProgRquota, 1, protoUDP, 2049}, {rpc.ProgRquota, 2, protoTCP, 2049}, {rpc.ProgRquota, 2, protoUDP, 2049},
 		{rpc.ProgPortmap, 2, protoTCP, 111}, {rpc.ProgPortmap, 3, protoTCP, 111}, {rpc.ProgPortmap, 4, protoTCP, 111},
@@ -138,7 +139,7 @@ func TestDump(t *testing.T) {
 		}
 		n++
 	}
-	if n != 15 || d.Err() != nil || d.Remaining() != 0 {
+	if n != 17 || d.Err() != nil || d.Remaining() != 0 {
 		t.Errorf("%d entries, %v", n, d.Err())
 	}
 }
@@ -157,7 +158,7 @@ func TestGetAddrList(t *testing.T) {
 	for d.Bool() {
 		got = append(got, item{d.String(100), d.String(10), d.Uint32(), d.String(10), d.String(10)})
 	}
-	if diff := cmp.Diff([]item{{"fd00::64.78.80", "tcp6", 3, "inet6", "tcp"}}, got); diff != "" || d.Err() != nil || d.Remaining() != 0 {
+	if diff := cmp.Diff([]item{{"fd00::64.78.80", "tcp6", 3, "inet6", "tcp"}, {"fd00::64.78.80", "udp6", 1, "inet6", "udp"}}, got); diff != "" || d.Err() != nil || d.Remaining() != 0 {
 		t.Errorf("%v, %s", d.Err(), diff)
 	}
 }

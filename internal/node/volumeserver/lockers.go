@@ -2,6 +2,7 @@ package volumeserver
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"net"
 	"net/netip"
@@ -14,6 +15,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
@@ -22,8 +24,15 @@ import (
 )
 
 const (
-	// maxNotice is the maximum size in bytes of a restart notification over UDP.
-	maxNotice = 4 << 10
+	// maxDatagram is the maximum size in bytes of a call over UDP.
+	maxDatagram = 4 << 10
+	// maxAmplification is the maximum size of a UDP reply, as a multiple of the call's size. It
+	// leaves room for the longest reply to MNT, but not for a long list of exports.
+	maxAmplification = 3
+	// maxWaitingDatagrams limits the calls that wait at one address. Further calls are dropped.
+	maxWaitingDatagrams = 64
+	// udpBufferBytes is the receive buffer, in which calls queue while the log is busy.
+	udpBufferBytes = 1 << 20
 	// addressesCheck is the interval between checks for changes to the volume's addresses.
 	addressesCheck = 10 * time.Second
 )
@@ -49,7 +58,7 @@ func newLockers(in *instance, programs []volume.Program) *lockers {
 }
 
 // run performs the leader's background work for NFSv3 locks until ctx is done. It calls
-// clients back and receives their restart notifications over UDP.
+// clients back and serves MOUNT, NLM, NSM and rquota over UDP.
 func (l *lockers) run(ctx context.Context) {
 	work := tasks{ctx: l.ctx}
 	defer work.Wait()
@@ -97,9 +106,9 @@ func (l *lockers) listenUDP(ctx context.Context, verifier *nlm.NotifyVerifier) {
 	}
 }
 
-// listenUDPAt serves SM_NOTIFY and quota queries at one address. Clients send them over UDP.
+// listenUDPAt serves UDP calls at one address.
 func (l *lockers) listenUDPAt(ctx context.Context, at netip.AddrPort, verifier *nlm.NotifyVerifier) {
-	setting := "the UDP port for NFSv3 locks and quotas at " + at.String()
+	setting := "the UDP port for NFSv3 mounts, locks and quotas at " + at.String()
 	defer l.problems.Forget(setting)
 	for ctx.Err() == nil {
 		conn, err := portmap.ListenUDP(ctx, at)
@@ -116,50 +125,123 @@ func (l *lockers) listenUDPAt(ctx context.Context, at netip.AddrPort, verifier *
 
 // serveUDP serves UDP calls until ctx is done, and then closes conn.
 func (l *lockers) serveUDP(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
-	var questions sync.WaitGroup
-	defer questions.Wait()
-	return inbound.ServeDatagrams(ctx, conn, maxNotice, func(d inbound.Datagram) {
-		from := &datagram{conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port())}
-		l.serveDatagram(from, slices.Clone(d.Data), func(req *gateway.Request, verified func()) {
-			wait.Go(ctx, &questions, func() { verifier.Check(ctx, &req.Request, verified) })
+	s := &udpServer{lockers: l, verifier: verifier, waiting: make(chan struct{}, maxWaitingDatagrams)}
+	defer s.work.Wait()
+	_ = conn.SetReadBuffer(udpBufferBytes) // the default only drops calls sooner
+	validHandle := func(record []byte) bool {
+		defer l.catch()
+		var call rpc.Call
+		return rpc.ParseCall(record, &call) == nil && nlm.HasValidHandle(l.volume, &call)
+	}
+	return inbound.ServeDatagramsFavoring(ctx, conn, maxDatagram, validHandle, func(d inbound.Datagram) {
+		s.serve(ctx, &datagram{
+			conn: conn, from: netip.AddrPortFrom(d.From.Addr().Unmap(), d.From.Port()),
+			record: slices.Clone(d.Data), validHandle: d.Favored,
 		})
 	})
 }
 
-// serveDatagram answers one UDP call. A call that cannot be answered now is dropped, and the
-// client retransmits it. check verifies the notification and invokes its callback only if the
-// notification is genuine.
-func (l *lockers) serveDatagram(from *datagram, record []byte, check func(req *gateway.Request, verified func())) {
-	defer l.catch()
-	var req gateway.Request
-	reply, err := l.gate.Decode(from, record, &req)
-	switch {
-	case err != nil || req.Call.Prog != rpc.ProgNSM && req.Call.Prog != rpc.ProgRquota && reply == nil:
+// udpServer answers the UDP calls at one address. A call that cannot be answered now is dropped,
+// and the client retransmits it.
+type udpServer struct {
+	*lockers
+	verifier *nlm.NotifyVerifier
+	work     sync.WaitGroup
+	waiting  chan struct{} // holds a token for each call that waits
+}
+
+// serve answers one call. Calls enter the log in their order of arrival, unless they have to wait.
+func (s *udpServer) serve(ctx context.Context, d *datagram) {
+	defer s.catch()
+	var call rpc.Call
+	if rpc.ParseCall(d.record, &call) == nil && !slices.Contains([]uint32{rpc.ProgMount, rpc.ProgNLM, rpc.ProgNSM, rpc.ProgRquota}, call.Prog) {
+		d.refuse(call.XID, rpc.ProgUnavail)
 		return
+	}
+	req := new(gateway.Request)
+	switch reply, err := s.gate.Decode(d, d.record, req); {
+	case err != nil:
 	case reply != nil:
-		from.Reply(reply)
+		d.Reply(reply)
+	case req.Mutates && nlm.ReportsRestart(&req.Call) && s.monitor.NeedsLogging(s.volume, &req.Request):
+		wait.Go(ctx, &s.work, func() {
+			s.verifier.Check(ctx, &req.Request, func() { _ = s.gate.Propose(d, req, d.record, nil) })
+		})
+	case req.PendingLookup != nil:
+		s.after(ctx, d, req, func() { idmap.Wait(ctx, req.PendingLookup); s.gate.ResolveIDs(req) })
+	default:
+		s.execute(ctx, d, req)
+	}
+}
+
+// execute proposes a decoded call, or answers it from the local state.
+func (s *udpServer) execute(ctx context.Context, d *datagram, req *gateway.Request) {
+	var err error
+	if req.Mutates && d.validHandle {
+		s.gate.Conflict(req) // starts any recall; until it ends, the client is told to retry
+		err = s.gate.Propose(d, req, d.record, nil)
+	} else {
+		var e xdr.Encoder
+		if err = s.gate.Read(d, req, &e); err == nil {
+			d.Reply(e.Bytes())
+		}
+	}
+	switch {
+	case errors.Is(err, gateway.ErrCallbacksPending):
+		s.after(ctx, d, req, func() { s.gate.RunCallbacks(ctx, req) })
+	case errors.Is(err, gateway.ErrOpensPending):
+		s.after(ctx, d, req, func() {
+			select {
+			case <-req.OpensLogged:
+			case <-ctx.Done():
+			}
+		})
+	}
+}
+
+// after executes a call in the background once await has returned, unless too many calls wait.
+func (s *udpServer) after(ctx context.Context, d *datagram, req *gateway.Request, await func()) {
+	select {
+	case s.waiting <- struct{}{}:
+	default:
 		return
 	}
-	if req.Mutates && l.monitor.NeedsLogging(l.volume, &req.Request) {
-		check(&req, func() { _ = l.gate.Propose(from, &req, record, nil) })
-		return
-	}
-	var e xdr.Encoder
-	if l.gate.Read(from, &req, &e) == nil {
-		from.Reply(e.Bytes())
-	}
+	wait.Go(ctx, &s.work, func() {
+		defer s.catch()
+		defer func() { <-s.waiting }()
+		if await(); ctx.Err() == nil {
+			s.execute(ctx, d, req)
+		}
+	})
 }
 
 // datagram is the gateway's view of a UDP call.
 type datagram struct {
-	conn *net.UDPConn
-	from netip.AddrPort
+	conn        *net.UDPConn
+	from        netip.AddrPort
+	record      []byte
+	validHandle bool // see nlm.HasValidHandle
 }
 
-// Reply implements gateway.Conn.
+// Reply implements gateway.Conn. A reply that would amplify a forged call becomes an error.
 func (d *datagram) Reply(record []byte) {
-	_, _ = d.conn.WriteToUDPAddrPort(record, d.from) // the client retransmits
+	if len(record) <= maxAmplification*len(d.record) {
+		_, _ = d.conn.WriteToUDPAddrPort(record, d.from) // the client retransmits
+	} else {
+		d.refuse(binary.BigEndian.Uint32(record), rpc.SystemErr)
+	}
 }
+
+// refuse replies with an error, unless even that would amplify the call.
+func (d *datagram) refuse(xid uint32, why rpc.AcceptStat) {
+	var e xdr.Encoder
+	if rpc.AppendAccepted(&e, xid, why); e.Len() <= len(d.record) {
+		d.Reply(e.Bytes())
+	}
+}
+
+// Transport tells the gateway that the source may be forged.
+func (d *datagram) Transport() volume.Transport { return volume.TransportUDP }
 
 // RemoteAddr implements gateway.Conn.
 func (d *datagram) RemoteAddr() netip.AddrPort { return d.from }

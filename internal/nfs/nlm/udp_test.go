@@ -1,0 +1,85 @@
+package nlm
+
+import (
+	"bytes"
+	"testing"
+
+	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
+
+	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
+)
+
+// Datagrams that have the address, name and svid of a TCP client do not affect its lock.
+func TestDatagramsSpareLocksOfTCP(t *testing.T) {
+	s := newServer(t)
+	s.locks("a", 1, false)
+	s.transport = volume.TransportUDP
+	s.unlocks("a", 1)
+	// Over TCP, another state number would release the owner's locks.
+	restarted := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1), State: 5})
+	if st := s.result(s.log(rpc.ProgNLM, Version, procLock, restarted)); status(st) != denied {
+		t.Errorf("a forged LOCK has the status %v", st)
+	}
+	if st := s.locks("b", 1, false); status(st) != denied {
+		t.Errorf("the lock is gone: %v", st)
+	}
+}
+
+func TestDatagramsNeedValidHandles(t *testing.T) {
+	s := newServer(t)
+	c := s.newCaller(1, nil)
+	s.p.caller.Store(c)
+	s.transport = volume.TransportUDP
+	s.locks("a", 1, false)
+	valid := s.fh
+	s.fh = bytes.Clone(valid)
+	s.fh[len(s.fh)-1] ^= 1
+	if st := s.unlocks("a", 1); status(st) != staleHandle {
+		t.Errorf("UNLOCK with a guessed handle has the status %v", st)
+	}
+	for want, fh := range [][]byte{s.fh, valid} {
+		s.fh = fh
+		args := encode(t, &nlm.Nlm4Unlockargs{Alock: s.lock("b", 1)})
+		s.log(rpc.ProgNLM, Version, procUnlockMsg, args)
+		ok := HasValidHandle(s.v, &rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: procUnlockMsg, Args: args})
+		if len(c.messages) != want || ok != (want == 1) {
+			t.Errorf("%d callbacks, want %d; the handle is valid: %v", len(c.messages), want, ok)
+		}
+	}
+	if st := s.locks("b", 1, false); status(st) != denied {
+		t.Errorf("the lock is gone: %v", st)
+	}
+}
+
+func TestRestartReleasesLocksOfUDP(t *testing.T) {
+	s := newServer(t)
+	s.transport = volume.TransportUDP
+	s.locks("a.local", 1, false)
+	e := xdr.NewEncoder(nil)
+	e.String("a")
+	e.Uint32(5)
+	s.log(rpc.ProgNSM, MonitorVersion, procNotify, e.Bytes())
+	if st := s.locks("b", 1, false); status(st) != granted {
+		t.Errorf("the lock has survived the restart: %v", st)
+	}
+}
+
+// NLM_FREE_ALL is ignored if the client has not restarted, whatever state number it carries.
+func TestForgedFreeAll(t *testing.T) {
+	s, client := newServer(t), newLockd(t)
+	s.locks("a", 1, false)
+	e := xdr.NewEncoder(nil)
+	e.String("a")
+	e.Uint32(3)
+	req := &volume.Request{Client: s.client, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: procFreeAll, Args: e.Bytes()}}
+	for state, want := range map[int32]bool{3: false, 5: true} {
+		client.state.Store(state)
+		got := false
+		NewNotifyVerifier(s.m, s.newCaller(client.port, nil).cfg).Check(t.Context(), req, func() { got = true })
+		if got != want || !s.m.NeedsLogging(s.v, req) {
+			t.Errorf("state %d: accepted is %v", state, got)
+		}
+	}
+}

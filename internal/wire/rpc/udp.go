@@ -1,0 +1,71 @@
+package rpc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+
+	"holdfast/internal/wire/xdr"
+)
+
+// maxUDPReply is the size of the largest reply that UDPCall.Do receives whole.
+const maxUDPReply = 2 << 10
+
+// UDPCall is a call in one datagram, without credentials. It is never retransmitted, because only
+// the caller knows whether that is safe. Each call has a random port and XID, which makes its reply
+// hard to forge.
+type UDPCall struct {
+	From             netip.Addr // the zero value lets the kernel choose
+	To               netip.AddrPort
+	Prog, Vers, Proc uint32
+	Args             []byte
+}
+
+// Send sends a call that has no reply.
+func (c UDPCall) Send() error {
+	conn, _, err := c.start()
+	if err != nil {
+		return err
+	}
+	return conn.Close()
+}
+
+// Do sends the call and waits for its results until ctx is done. A *ReplyError means that the call
+// was not executed.
+func (c UDPCall) Do(ctx context.Context) ([]byte, error) {
+	conn, xid, err := c.start()
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+	buf := make([]byte, maxUDPReply)
+	for {
+		n, err := conn.Read(buf)
+		if err != nil {
+			return nil, fmt.Errorf("rpc: awaiting a datagram: %w", errors.Join(ctx.Err(), err))
+		}
+		if got, results, err := ParseReply(buf[:n]); got == xid {
+			return results, err
+		}
+	}
+}
+
+func (c UDPCall) start() (conn *net.UDPConn, xid uint32, err error) {
+	conn, err = net.DialUDP("udp", &net.UDPAddr{IP: c.From.AsSlice()}, net.UDPAddrFromAddrPort(c.To))
+	if err != nil {
+		return nil, 0, fmt.Errorf("rpc: opening a socket: %w", err)
+	}
+	xid = rand.Uint32()
+	var e xdr.Encoder
+	AppendCall(&e, xid, c.Prog, c.Vers, c.Proc, &Auth{})
+	e.Raw(c.Args)
+	if _, err := conn.Write(e.Bytes()); err != nil {
+		_ = conn.Close()
+		return nil, 0, fmt.Errorf("rpc: sending a datagram: %w", err)
+	}
+	return conn, xid, nil
+}
