@@ -179,7 +179,7 @@ func TestExports(t *testing.T) {
 	s.run(ExitOK, "export", "list")
 	s.run(ExitUsage, "export", "add", "main", "/home")
 	s.run(ExitUsage, "export", "add", "main", "/home", "--client", "10.0.0.0/24:rx")
-	s.run(ExitUsage, "export", "add", "main", "/home", "--client", "fd00::/64:rw,sec=sys:krb5")
+	s.run(ExitUsage, "export", "add", "main", "/home", "--client", "fd00::/64:rw,sec=sys:krb4")
 	s.run(ExitUsage, "export", "add", "main", "home", "--client", "*")
 	s.run(ExitOK, "export", "add", "main", "/home", "--client", "10.0.0.0/24:rw", "--client", "*.example.com(ro,all_squash)", "--uid", "100", "--mode", "1777")
 	s.run(ExitFailed, "export", "add", "main", "/home", "--client", "*")

@@ -102,6 +102,9 @@ func TestLinuxClient(t *testing.T) {
 	c, guests := startCluster(t, l, 2)
 	for _, version := range versions {
 		t.Run("v"+version, func(t *testing.T) {
+			if version == "4.1" { // it is a subset of 4.2
+				long(t)
+			}
 			// The underlying code is the same for all versions, so the slow cases need to run with
 			// only one.
 			e := exercise{entries: 1000, files: 250}

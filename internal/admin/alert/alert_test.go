@@ -691,6 +691,7 @@ func withLongReasons(s *api.Status) {
 	// The detail of these faults is a name, an address or a number.
 	named := []api.FaultKind{
 		api.FaultForeign, api.FaultDiskSlow, api.FaultCrowded, api.FaultLockers, api.FaultReturned, api.FaultKept, api.FaultPairFencing, api.FaultUnknownHosts, api.FaultMustAnswer,
+		api.FaultTLSExpiry,
 	}
 	faults := func(all []api.Fault) {
 		for i := range all {

@@ -585,7 +585,7 @@ var tlsExpiry = leaderFault(api.FaultTLSExpiry, func(v *api.VolumeStatus, f *api
 	return api.Alert{
 		Text:   f.Detail,
 		Detail: "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
-		Remedy: "Renew it: `holdfast keys set " + v.Name + " --certificate` for the volume, `holdfast cert create --nfs` for a client",
+		Remedy: "Renew it with `holdfast keys set " + v.Name + "` or, for a client, `holdfast cert create --nfs`",
 	}
 })
 
