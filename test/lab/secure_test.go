@@ -203,6 +203,14 @@ func TestKerberos(t *testing.T) {
 	s.refused(a, "vers=4.2,sec=sys", "demands=\"sec=krb5p\"")
 	s.refused(a, "vers=4.2,sec=krb5i", "demands=\"sec=krb5p\"")
 
+	// The client changes its flavor when it enters a nested export.
+	s.holdfast("export", "add", clusterVolume, "/open", "--client", "10.94.0.0/24")
+	s.holdfast("export", "add", clusterVolume, "/open/secret", "--mode", "0777", "--client", "10.94.0.0/24:sec=krb5p,rw")
+	for _, version := range []string{"4.0", "4.2"} {
+		s.shell(a, "mount -t nfs -o vers="+version+" "+ServerName+":/open /mnt/a; touch /mnt/a/secret/f; grep 'secret.*sec=krb5p' /proc/mounts; umount -R /mnt/a")
+		s.shell(a, "mount -t nfs -o sec=krb5p:sys,vers="+version+" "+ServerName+":/open/secret /mnt/a; rm /mnt/a/f; umount /mnt/a")
+	}
+
 	// The owner of a file is the user of the principal, whatever the client's UID is.
 	s.mount(a, ServerName, "vers=4.2,sec=krb5p")
 	const as = "setpriv --reuid %d --regid %[1]d --clear-groups sh -ec '%s'"

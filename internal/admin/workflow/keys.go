@@ -29,6 +29,7 @@ func (k Keys) Get(_ context.Context, volume string, _ api.None) (api.Keys, error
 
 // Set changes the keys of a volume, and describes the result.
 func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Keys, error) {
+	before, _ := k.Keyring.Describe(volume) // unreadable keys can be replaced
 	set, err := k.Keyring.Change(volume, q)
 	if err != nil {
 		return api.Keys{}, err
@@ -46,5 +47,12 @@ func (k Keys) Set(ctx context.Context, volume string, q api.KeysRequest) (api.Ke
 	for limited.Err() == nil && slices.ContainsFunc(k.status(limited).Volumes, outdated) {
 		wait.Pause(limited, effectPoll)
 	}
-	return k.Get(ctx, volume, api.None{})
+	keys, err := k.Keyring.Describe(volume)
+	for _, old := range before.Keytab {
+		gone := "the keytab no longer has " + old.Principal + ", so clients that mount that name with Kerberos are refused"
+		if !slices.ContainsFunc(keys.Keytab, func(key api.KerberosKey) bool { return key.Principal == old.Principal }) && !slices.Contains(keys.Warnings, gone) {
+			keys.Warnings = append(keys.Warnings, gone)
+		}
+	}
+	return keys, err
 }

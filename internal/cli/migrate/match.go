@@ -14,8 +14,7 @@ func (c *Client) SetMatch(clients string) {
 	c.Match = clients
 	switch {
 	case strings.HasPrefix(clients, "gss/"):
-		c.Match = "*"
-		c.Hold("%s: this old form is not supported; allow clients by address, with the option sec=", clients)
+		c.Match, c.flavor = "*", strings.TrimPrefix(clients, "gss/") // the old form of sec=
 	case strings.ContainsAny(clients, "[]"):
 		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", clients)
 	default:

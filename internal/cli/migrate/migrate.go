@@ -102,6 +102,8 @@ type Client struct {
 	Omitted []Omission
 	// Held means that the entry is commented out until an administrator decides.
 	Held bool
+
+	flavor string // from a match such as gss/krb5
 }
 
 // Remark is a note to the administrator about a source line.

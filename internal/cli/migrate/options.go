@@ -14,6 +14,9 @@ import (
 // SetOptions sets the options of c, an entry of e, from lists in the syntax of exports(5): any
 // lists of defaults, followed by the entry's own.
 func (c *Client) SetOptions(e *Export, lists ...[]string) {
+	if c.flavor != "" {
+		lists = append(slices.Clip(lists), []string{"sec=" + c.flavor})
+	}
 	common, grants := readFlavors(c, lists)
 	var known []string
 	for _, w := range common {

@@ -368,6 +368,9 @@ func (d *differ) export(key string, old, next *Export) {
 	if len(lost) > 0 {
 		danger = "clients will lose the access granted by " + join(lost) + ""
 	}
+	if old.isProtected() && len(next.Clients) > 0 && !next.isProtected() {
+		danger = strings.TrimSuffix("clients will need neither Kerberos nor TLS; "+danger, "; ")
+	}
 	d.value(key+".clients", join(was), join(is), danger)
 	d.value(key+".uid", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), existingDirWarning("owner", "chown", next.Owner))
 	d.value(key+".gid", fmt.Sprint(old.Group), fmt.Sprint(next.Group), existingDirWarning("Unix group", "chgrp", next.Group))
@@ -378,6 +381,14 @@ func (d *differ) export(key string, old, next *Export) {
 // on a directory that already exists.
 func existingDirWarning(label, command string, value any) string {
 	return fmt.Sprintf("the directory already exists and keeps its %s; to change that, run `%s %v` as root on a client that has no_root_squash", label, command, value)
+}
+
+// isProtected reports whether e has clients, and demands Kerberos or TLS of them all.
+func (e *Export) isProtected() bool {
+	return len(e.Clients) > 0 && !slices.ContainsFunc(e.Clients, func(c Client) bool {
+		o, _ := export.ParseOptions(c.Options) // an invalid option protects nothing
+		return o.AdmitsUnprotected()
+	})
 }
 
 // covers reports whether e grants the clients of an old entry at least the access that the old

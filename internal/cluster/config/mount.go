@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"holdfast/internal/nfs/export"
 	"slices"
 	"strings"
 )
@@ -11,6 +12,12 @@ func (v *VolumeSpec) MountCommand(path string) string {
 	options, source := v.MountSource(path)
 	if v.NFS4Path(path) != "" {
 		options = slices.Insert(options, 0, "vers=4.2")
+	}
+	if e := v.Export(path); e != nil && len(e.Clients) > 0 {
+		first, _ := export.ParseOptions(e.Clients[0].Options) // the cluster has validated them
+		if options = append(options, first.MountOptions()...); !first.AdmitsUnprotected() && len(v.Hostnames) > 0 {
+			source = v.Hostnames[0] + source[strings.Index(source, ":/"):]
+		}
 	}
 	if strings.ContainsAny(source, " \t\"'`$&;|<>()*?!#\\{}~") {
 		source = "'" + strings.ReplaceAll(source, "'", `'\''`) + "'"

@@ -351,3 +351,22 @@ func TestColonsInOptions(t *testing.T) {
 		t.Error("a mapping was taken for an option")
 	}
 }
+
+func TestProtectedExports(t *testing.T) {
+	volume := func(options string) *VolumeSpec {
+		v := &VolumeSpec{Name: "v", Listen: "10.0.0.50:2049", Address: Address{Kind: AddressListen}, Hostnames: []string{"files"}}
+		v.Exports = []Export{{Path: "/a", Clients: []Client{{Match: "*", Options: strings.Split(options, ",")}}}}
+		return v
+	}
+	for options, want := range map[string]string{
+		"sec=krb5p:sys,xprtsec=none:tls": "vers=4.2 10.0.0.50:/a",
+		"xprtsec=tls":                    "vers=4.2,xprtsec=tls files:/a",
+		"sec=krb5i:krb5,xprtsec=mtls":    "vers=4.2,sec=krb5i,xprtsec=mtls files:/a",
+	} {
+		v := volume(options)
+		warned := strings.Contains(Render(v.DiffExport("/a", &volume("ro").Exports[0])), "neither Kerberos nor TLS")
+		if got := v.MountCommand("/a"); got != "mount -t nfs -o "+want+" /mnt" || warned != strings.Contains(want, "files") {
+			t.Errorf("%s: %s; warning of the removal: %v", options, got, warned)
+		}
+	}
+}

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 )
 
 var (
@@ -131,6 +132,24 @@ func Describe(flavor uint32, t volume.Transport) string {
 		}
 	}
 	return "sec=" + name + ",xprtsec=" + transportNames[t]
+}
+
+// AdmitsUnprotected reports whether o accepts requests that have neither Kerberos nor TLS.
+func (o Options) AdmitsUnprotected() bool { return o.MountOptions() == nil }
+
+// MountOptions returns the options without which a client cannot mount.
+func (o Options) MountOptions() (options []string) {
+	if _, ok := o.rule(0).For(rpc.AuthSys); !ok {
+		options = append(options, "sec="+flavorNames[o.Security.Grants[0].Flavor])
+	}
+	switch refused := o.Security.Refused; {
+	case !refused.Has(volume.TransportPlain):
+	case !refused.Has(volume.TransportTLS):
+		options = append(options, "xprtsec=tls")
+	default:
+		options = append(options, "xprtsec=mtls")
+	}
+	return options
 }
 
 // NeedsKerberos reports whether o accepts any Kerberos flavor.

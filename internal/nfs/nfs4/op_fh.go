@@ -88,6 +88,12 @@ func (c *compound) lookup(name []byte) (filehandle, status) {
 		}
 		return c.atPath(path)
 	}
+	if c.cur.unprotected {
+		if fh, ok := c.nestedExport(name); ok {
+			return fh, statusOK
+		}
+		return filehandle{}, c.wrongSecurity()
+	}
 	n, st := c.entry(name)
 	if st != statusOK {
 		return filehandle{}, st

@@ -27,7 +27,7 @@ func replacesFH(op uint32) bool {
 // mayRunUnprotected reports whether an operation may run although the current filehandle is
 // unprotected.
 func (c *compound) mayRunUnprotected(op uint32) bool {
-	if replacesFH(op) || op == opnumSecinfo || op == opnumSecinfoNoName {
+	if replacesFH(op) || op == opnumLookup || op == opnumSecinfo || op == opnumSecinfoNoName {
 		return true
 	}
 	// A client's machine credential releases the state of users whose tickets have expired.
@@ -42,7 +42,7 @@ func (c *compound) checkSecurity(op uint32) status {
 		d := xdr.NewDecoder(c.d.Rest())
 		next := d.Uint32()
 		// In NFSv4.0, an OPEN that fails this early would not advance its owner's sequence number.
-		reports := next == opnumLookup || next == opnumLookupP || next == opnumOpen && c.minor > 0
+		reports := next == opnumLookupP || next == opnumOpen && c.minor > 0
 		if d.Err() != nil || reports || c.mayRunUnprotected(next) {
 			return statusOK
 		}
@@ -55,24 +55,33 @@ func (c *compound) wrongSecurity() status {
 	return errWrongSec
 }
 
-// opSecinfo is SECINFO (RFC 8881 section 18.29). The name must exist, but a request that may not
-// read the directory learns only of nested exports. Linux asks with its machine credential.
+// nestedExport looks a name up in an unprotected directory. Such a request may learn only of the
+// exports in it that admit the client, which have their own demands.
+func (c *compound) nestedExport(name []byte) (filehandle, bool) {
+	dir, st := c.node(&c.cur)
+	if st != statusOK || dir.Type != volume.TypeDir || checkName(name) != statusOK {
+		return filehandle{}, false
+	}
+	n, st := c.tx.Lookup(&volume.Cred{}, dir, string(name))
+	if st != statusOK {
+		return filehandle{}, false
+	}
+	fh, st := c.childHandle(n, c.cur.rule)
+	return fh, st == statusOK && fh.h.Export != c.cur.h.Export
+}
+
+// opSecinfo is SECINFO (RFC 8881 section 18.29). Linux sends it with its machine credential, which
+// the directory may not accept.
 func opSecinfo(c *compound) status {
-	if !c.cur.unprotected {
-		fh, st := c.lookup(c.a.name)
-		if st != statusOK {
-			return st
-		}
-		return c.secinfo(&fh)
+	fh, st := c.lookup(c.a.name)
+	if st == errWrongSec {
+		c.req.Unprotected = 0
+		return c.secinfo(&c.cur)
 	}
-	if dir, st := c.node(&c.cur); st == statusOK && dir.Type == volume.TypeDir && checkName(c.a.name) == statusOK {
-		if n, st := c.tx.Lookup(&volume.Cred{}, dir, string(c.a.name)); st == statusOK {
-			if fh, st := c.childHandle(n, c.cur.rule); st == statusOK {
-				return c.secinfo(&fh)
-			}
-		}
+	if st != statusOK {
+		return st
 	}
-	return c.secinfo(&c.cur)
+	return c.secinfo(&fh)
 }
 
 // opSecinfoNoName is SECINFO_NO_NAME (RFC 8881 section 18.45).

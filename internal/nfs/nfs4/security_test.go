@@ -82,6 +82,12 @@ func TestSecinfoOfNestedExport(t *testing.T) {
 			t.Errorf("%s has the flavors %v", name, got)
 		}
 	}
+	c.want(errWrongSec, putfh(dir), lookup("secret"))
+	s.auth = rootAuth
+	c.ok(putfh(dir), mkdir("plain", 0o777))
+	s.auth = kerberos(rpc.AuthKrb5p, "alice")
+	c.want(errWrongSec, putfh(dir), lookup("plain"))
+	c.ok(putfh(dir), lookup("secret"), getattr(attrType))
 }
 
 func TestStateProtection(t *testing.T) {

@@ -17,10 +17,10 @@ volumes:
   - name: main # testdata/refused.exports:1
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
+      # ! testdata/refused.exports:1: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/safe # testdata/refused.exports:1
         clients:
-          # ! testdata/refused.exports:1: gss/krb5i: this old form is not supported; allow clients by address, with the option sec=
-          # - {match: "*", options: [rw, root_squash]} # testdata/refused.exports:1, without sync
+          - {match: "*", options: [sec=krb5i, rw, root_squash]} # testdata/refused.exports:1, without sync
           - {match: 10.1.0.0/16, options: [ro, root_squash]} # testdata/refused.exports:1
       # ! testdata/refused.exports:2: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/private # testdata/refused.exports:2
