@@ -27,6 +27,8 @@ type lockd struct {
 	answer chan nlm.Nlm4Stats // answers to the calls that need one
 	state  atomic.Int32       // state of its status monitor; 0 if it has no monitor
 	dead   atomic.Bool        // its connections stay open, and nothing is answered
+
+	udpOnly atomic.Bool // nothing is registered for TCP
 }
 
 func newLockd(t *testing.T) *lockd {
@@ -58,7 +60,7 @@ func (l *lockd) Handle(c *rpc.Conn, rec rpc.Record) {
 	rpc.AppendAccepted(&e, call.XID, rpc.Success)
 	state := l.state.Load()
 	switch {
-	case call.Prog == rpc.ProgPortmap && binary.BigEndian.Uint32(call.Args) == rpc.ProgNSM && state == 0:
+	case call.Prog == rpc.ProgPortmap && binary.BigEndian.Uint32(call.Args) == rpc.ProgNSM && state == 0, l.udpOnly.Load():
 		e.Uint32(0)
 	case call.Prog == rpc.ProgPortmap:
 		e.Uint32(uint32(l.port))

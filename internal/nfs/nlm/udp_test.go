@@ -2,10 +2,14 @@ package nlm
 
 import (
 	"bytes"
+	"net"
+	"slices"
+	"sync"
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
+	"holdfast/internal/base/inbound"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -81,5 +85,45 @@ func TestForgedFreeAll(t *testing.T) {
 		if got != want || !s.m.NeedsLogging(s.v, req) {
 			t.Errorf("state %d: accepted is %v", state, got)
 		}
+	}
+}
+
+// A client that calls over TCP may still listen only on UDP.
+func TestCallbacksFallBackToUDP(t *testing.T) {
+	s, client, applied := newServer(t), newLockd(t), make(chan byte, 1)
+	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(client.port)})
+	if err != nil {
+		t.Skipf("another program has the port: %v", err)
+	}
+	client.udpOnly.Store(true)
+	var work sync.WaitGroup
+	defer work.Wait()
+	defer conn.Close()
+	work.Go(func() {
+		_ = inbound.ServeDatagrams(t.Context(), conn, 1024, func(d inbound.Datagram) {
+			var call rpc.Call
+			if rpc.ParseCall(bytes.Clone(d.Data), &call) != nil {
+				return
+			}
+			var e xdr.Encoder
+			if rpc.AppendAccepted(&e, call.XID, rpc.Success); call.Prog == rpc.ProgPortmap {
+				e.Uint32(uint32(client.port))
+			} else if call.Proc != procNull {
+				client.calls <- call
+				e.Uint64(uint64(granted)) // after an empty cookie
+			}
+			_, _ = conn.WriteToUDPAddrPort(e.Bytes(), d.From)
+		})
+	})
+	defer s.lead(client.port, applied)()
+	s.locks("a", 1, false)
+	s.locks("b", 1, true)
+	s.log(rpc.ProgNLM, Version, procUnlockMsg, encode(t, &nlm.Nlm4Unlockargs{Alock: s.lock("a", 1)}))
+	got := []uint32{client.next(t).Proc, client.next(t).Proc}
+	if !slices.Contains(got, procGranted) || !slices.Contains(got, procUnlockMsg+messageStep) {
+		t.Errorf("the client got the procedures %v", got)
+	}
+	if kind := <-applied; kind != commandAckGrant {
+		t.Errorf("the grant ended with command %d", kind)
 	}
 }
