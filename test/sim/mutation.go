@@ -120,6 +120,8 @@ const (
 	ForgetXIDs
 	// ForgetOwners does not store the sequence numbers of NFSv4.0 owners.
 	ForgetOwners
+	// MisreadACL stores an ACL for another user than the one that was named.
+	MisreadACL
 	mutations
 )
 
@@ -128,7 +130,7 @@ func (m Mutation) String() string {
 		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
 		"forget-versions", "skip-reclaim", "miscount-usage",
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",
-		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners"}
+		"forget-power-loss", "store-ahead-of-log", "hide-loss", "forget-xids", "forget-owners", "misread-acl"}
 	if int(m) < len(names) {
 		return names[m]
 	}
@@ -268,7 +270,7 @@ func (m Mutation) faults() *Faults {
 		f.Interval, f.RetainBytes, f.AtLeader, f.Long = 250*time.Millisecond, 4<<10, 0.01, 0.4
 		f.Weights[faultCrash], f.Weights[faultTransfer], f.BreakSnapshots = 4, 1, 0.1
 		f.EagerCheckpoints = m != SettleWithoutSync // a checkpoint syncs the blocks too
-	case ForgetVersions, SkipReclaim, MiscountUsage:
+	case ForgetVersions, SkipReclaim, MiscountUsage, MisreadACL:
 		f.Interval = time.Second // they need no faults
 	case FreeUnsettled, DenyUnsettled, TrustPredecessor:
 		f.Interval, f.AtLeader = 150*time.Millisecond, 1

@@ -653,6 +653,9 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	if m.n.w.cfg.Mutation == FoldStalePatch {
 		st.renewFolds(entry)
 	}
+	if m.n.w.cfg.Mutation == MisreadACL {
+		entry = misreadACL(entry)
+	}
 	return m.Volume.Apply(index, entry)
 }
 

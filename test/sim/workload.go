@@ -291,6 +291,8 @@ func (p *process) act() {
 		p.pile(&t.heap, p.think)
 	case k < 19:
 		p.increment(&t.counters[p.rng.IntN(counters)], p.think)
+	case p.c.w.usesACLs() && p.rng.chance(0.4):
+		p.acl(&t.files[p.rng.IntN(len(t.files))], p.think)
 	case !p.c.v40 && p.rng.chance(0.7):
 		p.xattr(&t.files[p.rng.IntN(len(t.files))], p.think)
 	default:
