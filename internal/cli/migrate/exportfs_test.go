@@ -14,6 +14,7 @@ import (
 
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/rpc"
 )
 
 // randomExports returns an exports file for directories below dir, in all notations of exports(5).
@@ -101,7 +102,7 @@ func holdfastRights(table *export.Table, path string, client netip.Addr) rights 
 	if i < 0 {
 		return rights{}
 	}
-	r := rules[i]
+	r, _ := rules[i].For(rpc.AuthSys) // the files have only sec=sys and sec=none, which both admit it
 	return rights{true, !r.ReadOnly, slices.ContainsFunc(table.RulesFrom(netip.AddrPortFrom(client, 2000)), isPath), r.Squash, r.AnonUID, r.AnonGID}
 }
 
