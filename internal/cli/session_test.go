@@ -574,7 +574,7 @@ func TestParseClient(t *testing.T) {
 		"10.0.0.1/24:rw":            "error",
 		"":                          "error",
 		":rw":                       "error",
-		"@group:rw":                 "error",
+		"@group:rw":                 "@group [rw]",
 	} {
 		c, err := config.ParseClient(in)
 		got := c.Match + " [" + strings.Join(c.Options, " ") + "]"

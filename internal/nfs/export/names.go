@@ -223,7 +223,7 @@ func (s *names) clientLookup(addr netip.Addr) *lookup[string] {
 	l := s.clients[addr]
 	if l == nil {
 		if len(s.clients) >= maxAddresses {
-			maps.DeleteFunc(s.clients, func(_ netip.Addr, l *lookup[string]) bool { return !l.inProgress && len(l.answer) == 0 })
+			maps.DeleteFunc(s.clients, func(addr netip.Addr, l *lookup[string]) bool { return !l.inProgress && !s.admitsByName(addr, l) })
 		}
 		if len(s.clients) >= maxAddresses {
 			return nil

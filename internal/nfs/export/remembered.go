@@ -86,7 +86,7 @@ func (t *Table) save(wait bool) time.Duration {
 		}
 	}
 	for addr, l := range s.clients {
-		if slices.ContainsFunc(l.answer, s.matchesPattern) || s.inNetgroup(addr, l.answer) {
+		if s.admitsByName(addr, l) {
 			r.Clients[addr] = l.answer
 		}
 	}
@@ -106,6 +106,11 @@ func (t *Table) save(wait bool) time.Duration {
 		s.poke()
 	})
 	return 0
+}
+
+// admitsByName reports whether a client has a name that a client list matches. s.mu must be held.
+func (s *names) admitsByName(addr netip.Addr, l *lookup[string]) bool {
+	return slices.ContainsFunc(l.answer, s.matchesPattern) || s.inNetgroup(addr, l.answer)
 }
 
 // matchesPattern reports whether a pattern in a client list matches a name. s.mu must be held.

@@ -541,7 +541,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		conn.Reply(protect(req.Protector, ready))
 		return nil
 	}
-	if l := g.current.Load(); l != nil && req.FormerXID == nil && !req.compound.InSession() {
+	if l := g.current.Load(); l != nil && req.FormerXID == nil && req.Transport != volume.TransportUDP && !req.compound.InSession() {
 		l.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
 	}
 	e := volume.Entry{

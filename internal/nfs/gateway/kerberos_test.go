@@ -74,14 +74,16 @@ func TestRetryWithNewXID(t *testing.T) {
 		pass := func(ns int64) { h.clock.now += ns; h.g.Tick(); h.applyAll() }
 		mkdir(1, 0, true, volume.OK)
 		failover(1)
-		pass(rejectionTTL * 2 / 3)
 		mkdir(2, rpc.NoID, false, volume.ErrDelay)
-		pass(rejectionTTL * 2 / 3)
+		pass(rejectionTTL / 2)
 		mkdir(3, 5, true, volume.OK) // this leader has another UID for the principal
 		mkdir(3, 5, true, volume.OK)
 		mkdir(4, 0, true, volume.ErrExist)
 		failover(3)
 		mkdir(5, 0, true, volume.OK)
+		failover(5)
+		mkdir(5, 0, true, volume.OK) // this client keeps its XID
+		mkdir(999, 0, true, volume.ErrExist)
 		failover(5)
 		pass(rejectionTTL + 1)
 		mkdir(6, 0, true, volume.ErrExist)

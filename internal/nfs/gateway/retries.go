@@ -19,77 +19,78 @@ import (
 // take the next identical call of the same user for a retry. That needs access to the client's
 // traffic, which also suffices to forge rejections and so have calls executed twice.
 const (
-	// rejectionTTL is the time in nanoseconds for which a client may take to try again.
-	rejectionTTL int64 = 60e9
-	// The limits cover the calls that a client can have in flight, and all of the reply cache.
-	maxRejectedPerClient, maxRejected = 4096, 1 << 16
+	// rejectionTTL is the time in nanoseconds for which a client may take to try again. That is how
+	// long replies are kept.
+	rejectionTTL int64 = 120e9
+	// maxRejected covers the calls that a client can have in flight.
+	maxRejected = 4096
 )
 
-// rejections holds the XIDs that a leader has rejected.
+// rejections holds, for each client and oldest first, the rejected calls that have been executed.
 type rejections struct {
 	mu       sync.Mutex
-	byClient map[netip.Addr]*rejected
-	count    int
+	byClient map[netip.Addr][]rejection
 }
 
-type rejected struct {
-	xids []uint32
-	at   int64 // when the client was last turned away
+type rejection struct {
+	xid uint32
+	at  int64
 }
 
 // Rejected records that a call with an XID was turned away, and that the client will try again.
 func (g *Gateway) Rejected(client netip.AddrPort, xid uint32) {
-	l := g.current.Load()
-	if l == nil {
+	l, addr := g.current.Load(), client.Addr()
+	if l == nil || !g.nfs3.HasReply(g.cfg.Volume, addr, xid) {
 		return
 	}
 	r, now := &l.rejections, g.cfg.Clock.MonotonicNS()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	c := r.byClient[client.Addr()]
-	if c == nil {
-		c = new(rejected)
-	}
-	if c.at = now; r.count >= maxRejected || len(c.xids) >= maxRejectedPerClient || slices.Contains(c.xids, xid) {
-		return
-	}
 	if r.byClient == nil {
-		r.byClient = map[netip.Addr]*rejected{}
+		r.byClient = map[netip.Addr][]rejection{}
 	}
-	c.xids, r.byClient[client.Addr()] = append(c.xids, xid), c
-	r.count++
+	r.takeLocked(addr, xid)
+	list := r.byClient[addr]
+	r.byClient[addr] = append(list[max(0, len(list)+1-maxRejected):], rejection{xid, now})
+}
+
+// takeLocked removes a rejection, and reports whether there was one.
+func (r *rejections) takeLocked(client netip.Addr, xid uint32) bool {
+	i := slices.IndexFunc(r.byClient[client], func(e rejection) bool { return e.xid == xid })
+	if i >= 0 {
+		r.byClient[client] = slices.Delete(r.byClient[client], i, i+1)
+	}
+	return i >= 0
 }
 
 func (r *rejections) expire(now int64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for client, c := range r.byClient {
-		if now-c.at > rejectionTTL {
-			r.count -= len(c.xids)
+	for client, list := range r.byClient {
+		if r.byClient[client] = slices.DeleteFunc(list, func(e rejection) bool { return now-e.at > rejectionTTL }); len(r.byClient[client]) == 0 {
 			delete(r.byClient, client)
 		}
 	}
 }
 
-// findRetry sets req.FormerXID if the request is the retry of a rejected call that was executed.
-// Each rejected call has one retry.
+// findRetry sets req.FormerXID if the request is the retry of a rejected call. Each rejected call
+// has one retry, which may also have its XID.
 func (r *rejections) findRetry(replies *nfs3.Program, v *volume.Volume, req *volume.Request) {
-	r.mu.Lock()
-	c := r.byClient[req.Client.Addr()]
+	client := req.Client.Addr()
 	var xids []uint32
-	if c != nil {
-		xids = slices.Clone(c.xids)
+	r.mu.Lock()
+	if !r.takeLocked(client, req.Call.XID) {
+		for _, e := range r.byClient[client] {
+			xids = append(xids, e.xid)
+		}
 	}
 	r.mu.Unlock() // the volume's lock may be held for long
-	for _, xid := range replies.Executed(v, req, xids) {
-		r.mu.Lock()
-		i := slices.Index(c.xids, xid)
-		if i >= 0 && r.byClient[req.Client.Addr()] == c {
-			c.xids, req.FormerXID = slices.Delete(c.xids, i, i+1), &xid
-			r.count--
-		}
-		r.mu.Unlock()
-		if req.FormerXID != nil {
+	xids = replies.Executed(v, req, xids)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, xid := range xids {
+		if r.takeLocked(client, xid) {
+			req.FormerXID = &xid
 			return
 		}
 	}

@@ -61,7 +61,7 @@ func (g *Gateway) postpone(req *Request) ([]byte, error) {
 	if !p.Postpone(&req.Request, &e) {
 		return nil, ErrRetryLater
 	}
-	if (req.Mutates || p.Writes(&req.Request)) && !req.compound.InSession() {
+	if (req.Mutates || p.Writes(&req.Request)) && req.Transport != volume.TransportUDP && !req.compound.InSession() {
 		g.Rejected(req.Client, req.Call.XID)
 	}
 	return e.Bytes(), nil

@@ -86,7 +86,11 @@ func (t *Budget) Charge(c *Client, n int) {
 // attachHost moves a client and its usage to the host for its address.
 func (t *Budget) attachHost(c *Client) {
 	t.detachHost(c)
-	c.host = t.hostOf(c.addr)
+	addr := c.addr
+	if c.v3 != nil {
+		addr = budgetKey(addr, c.owner)
+	}
+	c.host = t.hostOf(addr)
 	c.host.clients++
 	c.host.bytes += c.bytes
 }

@@ -374,6 +374,15 @@ func (t *V3) clientsByName(addr, name string) []*Client {
 // those of TCP, on which a datagram with a forged source must not act.
 const UDPSuffix = " (UDP)"
 
+// budgetKey returns the address whose share of the budget an NFSv3 client uses. All clients over
+// UDP have one share together, so that forged sources cannot use up those of others.
+func budgetKey(addr, name string) string {
+	if strings.HasSuffix(name, UDPSuffix) {
+		return "UDP"
+	}
+	return addr
+}
+
 // SameMachine reports whether two names can refer to the same machine. Either may omit the domain
 // or use the multicast DNS domain, as macOS does.
 func SameMachine(a, b string) bool {
@@ -498,7 +507,7 @@ func (t *V3) enqueue(kv KV, f *file, a *V3Request) bool {
 			return true
 		}
 	}
-	if h := t.budget.hosts[a.Addr]; t.queue.v3Waits >= t.limits.V3Waits || h != nil && h.waits >= t.limits.V3WaitsPerHost {
+	if h := t.budget.hosts[budgetKey(a.Addr, a.Name)]; t.queue.v3Waits >= t.limits.V3Waits || h != nil && h.waits >= t.limits.V3WaitsPerHost {
 		return t.budget.RecordLimit(LimitWaits)
 	}
 	if len(a.Handle) > maxHandleBytes || len(a.OH) > t.limits.OwnerBytes {
@@ -682,7 +691,7 @@ func (t *V3) clientV3(kv KV, v3Owner *V3Owner, need int) *Client {
 		}
 		return c
 	}
-	h := t.budget.hosts[v3Owner.Addr]
+	h := t.budget.hosts[budgetKey(v3Owner.Addr, v3Owner.Name)]
 	if h == nil {
 		h = &host{}
 	}

@@ -43,6 +43,10 @@ type drcKey struct {
 
 const drcKeyBytes = 32
 
+// datagramClient, a multicast address, stands for the clients of all calls over UDP. Their sources
+// can be forged, so their entries do not count toward drcEntries, and evict only each other.
+var datagramClient = [16]byte{0: 0xff}
+
 // drcEntry is a recorded reply. Each entry is in a global list and in its client's list, both in
 // log order.
 type drcEntry struct {
@@ -90,6 +94,10 @@ func keyOf(req *volume.Request) drcKey {
 	if addr := req.Client.Addr(); addr.IsValid() {
 		k.client = addr.As16()
 	}
+	if req.Transport == volume.TransportUDP {
+		source := k.client
+		k.client, k.sum = datagramClient, crc32.Update(k.sum, castagnoli, source[:])
+	}
 	return k
 }
 
@@ -131,10 +139,14 @@ func (rc *replyCache) add(tx *volume.Tx, k *drcKey, reply []byte) {
 // be evicted. When the whole cache is full, it picks the client with the most entries, so that busy
 // clients cannot push out replies that a quiet client may still need.
 func (rc *replyCache) victim(client [16]byte) *drcEntry {
+	datagrams := 0
+	if c := rc.clients[datagramClient]; c != nil {
+		datagrams = c.count
+	}
 	switch own := rc.clients[client]; {
 	case own.count > drcClientEntries:
 		return own.oldest
-	case len(rc.entries) <= drcEntries:
+	case len(rc.entries)-datagrams <= drcEntries:
 		return nil
 	case len(rc.clients) > drcFairClients:
 		return rc.oldest

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/rpc/rpctest"
 )
 
 // mutating returns one call of each mutating procedure, chosen so that a second execution would
@@ -408,4 +409,18 @@ func TestRepliesAge(t *testing.T) {
 	create = s.record(xid, procCreate, encode(t, &nfsv3.Create3args{Where: in(root, "f"), How: &nfsv3.Createhow3_GUARDED{ObjAttributes: attrs{}.sattr()}}))
 	send("another machine with the same address", true)
 	checkCache(t, &s.p.drc)
+}
+
+func TestDatagramsEvictOnlyEachOther(t *testing.T) {
+	s := newServer(t)
+	s.fill("192.0.2.1:700", 1)
+	first := s.p.drc.oldest
+	call := rpctest.MustParse(s.record(s.xid, procRemove, encode(t, &nfsv3.Remove3args{Object: in(s.root("/data"), "nothing")})))
+	for range drcClientEntries + 1 {
+		s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: volume.TransportUDP, Rules: s.rules, Call: call})
+		call.XID++
+	}
+	if checkCache(t, &s.p.drc); s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcClientEntries {
+		t.Errorf("%d entries; that of TCP is kept: %v", len(s.p.drc.entries), s.p.drc.oldest == first)
+	}
 }

@@ -3,6 +3,7 @@ package nfs3
 import (
 	"encoding/binary"
 	"errors"
+	"net/netip"
 	"sync"
 
 	"holdfast/internal/volume"
@@ -192,6 +193,18 @@ func (p *Program) Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder,
 	} else if results := run(); results != nil {
 		p.drc.add(tx, &key, results)
 	}
+}
+
+// HasReply reports whether the reply to a client's call with an XID is recorded.
+func (p *Program) HasReply(v *volume.Volume, client netip.Addr, xid uint32) (found bool) {
+	v.View(func(*volume.Tx) {
+		if c := p.drc.clients[client.As16()]; c != nil {
+			for e := c.oldest; e != nil && !found; e = e.newer {
+				found = e.key.xid == xid
+			}
+		}
+	})
+	return found
 }
 
 // Executed returns those of the XIDs under which a reply to the same call is recorded.

@@ -2,6 +2,7 @@ package nlm
 
 import (
 	"bytes"
+	"fmt"
 	"net"
 	"slices"
 	"sync"
@@ -10,6 +11,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -125,5 +127,19 @@ func TestCallbacksFallBackToUDP(t *testing.T) {
 	}
 	if kind := <-applied; kind != commandAckGrant {
 		t.Errorf("the grant ended with command %d", kind)
+	}
+}
+
+func TestDatagramsShareOneBudget(t *testing.T) {
+	s := newServer(t)
+	s.transport = volume.TransportUDP
+	for i := 0; status(s.reads(fmt.Sprint("forged", i), 1)) == granted; i++ {
+		if i > locks.DefaultLimits.Clients {
+			t.Fatal("there is no limit")
+		}
+	}
+	s.transport = volume.TransportPlain
+	if st := s.reads("a", 1); status(st) != granted {
+		t.Errorf("a lock over TCP from the same address: %v", st)
 	}
 }

@@ -29,6 +29,8 @@ const (
 	// maxAmplification is the maximum size of a UDP reply, as a multiple of the call's size. It
 	// leaves room for the longest reply to MNT, but not for a long list of exports.
 	maxAmplification = 3
+	// maxReply fits one packet, so that padding a call gains nothing.
+	maxReply = 1400
 	// maxWaitingDatagrams limits the calls that wait at one address. Further calls are dropped.
 	maxWaitingDatagrams = 64
 	// udpBufferBytes is the receive buffer, in which calls queue while the log is busy.
@@ -225,7 +227,7 @@ type datagram struct {
 
 // Reply implements gateway.Conn. A reply that would amplify a forged call becomes an error.
 func (d *datagram) Reply(record []byte) {
-	if len(record) <= maxAmplification*len(d.record) {
+	if len(record) <= min(maxAmplification*len(d.record), maxReply) {
 		_, _ = d.conn.WriteToUDPAddrPort(record, d.from) // the client retransmits
 	} else {
 		d.refuse(binary.BigEndian.Uint32(record), rpc.SystemErr)
