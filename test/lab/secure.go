@@ -19,7 +19,7 @@ func (m *Machine) NameServer(ctx context.Context, addr string) error {
 	_, err := m.Shell(ctx, fmt.Sprintf(`if [ ! -d /run/etc ]; then
 	mkdir /run/etc; cd /etc; cp -a passwd group nsswitch.conf ld.so.cache alternatives netconfig services protocols rpc idmapd.conf /run/etc
 	mount --bind /run/etc /etc
-	modprobe -q -d /run/kernel krb5enc || true # only newer kernels have it
+	modprobe -q -d /run/kernel -a krb5enc sha512 || true # only newer kernels have these
 fi
 printf '127.0.0.1 localhost\n%s %s\n%s %s.lab.test %[4]s\n' >/etc/hosts`, addr, ServerName, m.Addr, m.Name))
 	return err
@@ -43,6 +43,7 @@ func KDCMissing() string {
 
 const krb5Config = `[libdefaults]
 default_realm = LAB.TEST
+permitted_enctypes = aes256-cts
 rdns = false
 dns_lookup_kdc = false
 dns_canonicalize_hostname = false
