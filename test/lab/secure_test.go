@@ -258,6 +258,17 @@ func TestTLS(t *testing.T) {
 	entry := other(t, s.Cluster, awaitHealthy(t, s.Cluster))
 	s.underLoad(entry.Addr, fmt.Sprintf("vers=4.1,port=%d,xprtsec=mtls", forwardPort), s.lose(LossKill))
 
+	startHaproxy(t, s.lab, s.Cluster)
+	s.demand("xprtsec=mtls,insecure")
+	name := func(addr string) {
+		for _, m := range s.clients {
+			mustAll(t, m.NameServer(t.Context(), addr))
+		}
+	}
+	name(balancerAddr)
+	s.underLoad(ServerName, fmt.Sprintf("vers=4.2,port=%d,xprtsec=mtls", forwardPort), s.lose(LossKill))
+	name(clusterAddr)
+
 	// Change to the administrator's own authority while the clients work, and then renew.
 	openssl := func(name, args string) {
 		out, err := exec.Command("sh", "-ec", fmt.Sprintf("cd %s; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -noenc -subj /CN=%s -days 90 -keyout key -out %[2]s.pem %s; cat key >>%[2]s.pem",
