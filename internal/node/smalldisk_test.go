@@ -13,6 +13,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -99,7 +100,9 @@ func TestFewInodes(t *testing.T) {
 			t.Fatalf("remove %s: %v", name, err)
 		}
 	}
-	await(t, testTimeout, func() bool { return c.write(cl, "again", make([]byte, 5000)) == nil }, func() string { return "there is no room again" })
+	// A leader that stops last has no majority with which to log its opens. Its successor then
+	// keeps removed files for one lease, in case they are open.
+	await(t, nfs4.DefaultLease+testTimeout, func() bool { return c.write(cl, "again", make([]byte, 5000)) == nil }, func() string { return "there is no room again" })
 	c.equal()
 }
 
