@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"time"
@@ -11,6 +12,22 @@ import (
 
 // answerTimeout bounds the response time of an idle guest.
 const answerTimeout = 5 * time.Second
+
+// describe returns the state of the guests and the ends of all logs, for a test that hangs.
+func (l *Lab) describe() string {
+	var b strings.Builder
+	l.mu.Lock()
+	guests := l.started
+	l.mu.Unlock()
+	for _, g := range guests {
+		fmt.Fprintf(&b, "%s:\n%s\n%s\n", g.Name, g.network(), g.Console(5))
+	}
+	logs, _ := filepath.Glob(filepath.Join(l.Dir, "*.log")) // the pattern is valid
+	for _, log := range logs {
+		fmt.Fprintf(&b, "%s:\n%s\n", filepath.Base(log), tailFile(log, 8))
+	}
+	return b.String()
+}
 
 // diagnose returns a human-readable report on why a guest has, or seems to have, stopped. A
 // user-mode kernel depends on signals from its host, SIGIO for devices and SIGALRM for the clock. A

@@ -70,6 +70,11 @@ func newLab(t *testing.T) *Lab {
 	if err != nil {
 		t.Fatal(err)
 	}
+	if deadline, ok := t.Deadline(); ok {
+		// At the deadline, the process exits without running the cleanups that would show the logs.
+		report := time.AfterFunc(time.Until(deadline)-4*answerTimeout, func() { fmt.Printf("%s is about to time out\n%s", t.Name(), l.describe()) })
+		t.Cleanup(func() { report.Stop() })
+	}
 	t.Cleanup(func() {
 		if err := l.Close(); err != nil {
 			t.Errorf("close the lab: %v", err)
