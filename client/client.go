@@ -59,7 +59,13 @@ func Remote(address string, bundle []byte) (*Client, error) {
 // authorities, such as the cluster's; nil means those of this machine.
 func Web(address, token string, roots *x509.CertPool) *Client {
 	dialer := &tls.Dialer{Config: &tls.Config{RootCAs: roots}}
-	c := api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", address) })
+	return WebVia(address, token, func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", address) })
+}
+
+// WebVia is like Web for a caller that makes the TLS connections itself. dial must verify the
+// node's certificate, and address only names the node in errors.
+func WebVia(address, token string, dial func(context.Context) (net.Conn, error)) *Client {
+	c := api.NewConn("the node at "+address, "", dial)
 	c.Authorize(token)
 	return (*Client)(c)
 }

@@ -13,6 +13,22 @@ func (c *Client) DestroyExport(ctx context.Context, volume, path string) (Change
 	return api.Call[Change](ctx, c.conn(), http.MethodDelete, "/v1/volumes/"+url.PathEscape(volume)+"/exports", api.ExportOptions{Path: path, DeleteData: true})
 }
 
+// Export returns one export, as a request that would leave it unchanged.
+func (c *Client) Export(ctx context.Context, volume, path string) (ExportRequest, error) {
+	return api.Call[ExportRequest](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/export", api.PathOptions{Path: path})
+}
+
+// Health returns a volume's free space and redundancy, as its leader sees them.
+func (c *Client) Health(ctx context.Context, volume string) (Health, error) {
+	return api.Call[Health](ctx, c.conn(), http.MethodGet, "/v1/volumes/"+url.PathEscape(volume)+"/health", nil)
+}
+
+// Tunnel waits until the node serves a volume, and returns an NFS connection that counts as
+// xprtsec=mtls. It needs a provisioner's token. To follow the leader, call it on every data node.
+func (c *Client) Tunnel(ctx context.Context, volume string) (*Tunnel, error) {
+	return c.conn().Tunnel(ctx, "/v1/volumes/"+url.PathEscape(volume)+"/tunnel")
+}
+
 // UpdateExport replaces an export's configuration: its clients, quotas and snapshot schedule.
 func (c *Client) UpdateExport(ctx context.Context, volume string, q ExportRequest) (Change, error) {
 	return api.Call[Change](ctx, c.conn(), http.MethodPut, "/v1/volumes/"+url.PathEscape(volume)+"/exports", q)

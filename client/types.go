@@ -130,6 +130,9 @@ type (
 	Diff                  = api.Diff
 	DiffOptions           = api.DiffOptions
 	Difference            = api.Difference
+	Health                = api.Health
+	Tunnel                = api.Tunnel
+	Claim                 = config.Claim
 	ExportRequest         = api.ExportRequest
 	ExportTrouble         = api.ExportTrouble
 	LockRequest           = api.LockRequest

@@ -20,7 +20,7 @@ func main() {
 	if version == "" {
 		version = buildVersion()
 	}
-	if slices.Contains(os.Args[1:], "serve") {
+	if slices.Contains(os.Args[1:], "serve") || slices.Contains(os.Args[1:], "--serve") {
 		prepareThreads()
 	}
 	os.Exit(cli.Main(version, os.Args[1:], os.Stdout, os.Stderr))

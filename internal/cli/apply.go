@@ -82,7 +82,7 @@ func (o *options) planFor(ctx context.Context, c *client.Client, f specFile) (*p
 	if len(wrong) > 0 {
 		return nil, withCode(ExitUsage, config.Locate(f.name, f.text, wrong))
 	}
-	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, spec), spec: spec}
+	p := &plan{Revision: cfg.Revision, Changes: config.Diff(&cfg.Spec, spec.WithClaimsOf(&cfg.Spec)), spec: spec}
 	if p.Changes == nil {
 		p.Changes = []config.Change{}
 	}
@@ -136,7 +136,7 @@ func newApply(o *options) *cobra.Command {
 		Use:   "apply -f FILE",
 		Short: "Apply a configuration file",
 		Long: `Change the cluster's volumes, exports, failover groups, node settings and channels for alerts to match
-a file. Either everything changes or nothing does.
+a file. Either everything changes or nothing does. The exports of Kubernetes claims stay as they are.
 
 The changes are printed first. Harmful changes, which reduce a volume's redundancy or cut off
 clients, need confirmation on a terminal, or --yes.

@@ -294,6 +294,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 			}
 			return printList(o, rows, "nothing is exported: see `holdfast export add --help`", []string{"VOLUME", "PATH", "MOUNT", "CLIENTS", "QUOTA", "SNAPSHOTS"},
 				func(r row) []any {
+					if r.IsClaim() {
+						r.Mount = "claim " + r.Claim.Name
+					}
 					return []any{r.Volume, r.Path, r.Mount, clientList(r.Clients), r.Quota.Total(), r.Snapshots}
 				})
 		},

@@ -29,6 +29,8 @@ const (
 type formOptions struct {
 	cluster, name, secretFile string
 	replace                   []string
+	serve                     bool
+	initial, tokenFile        string
 	timeout                   time.Duration
 	timing                    timingFlags
 }
@@ -51,17 +53,26 @@ or $` + secretVariable + `. The cluster does not store it, so later runs may use
 If holdfast.service is installed, the command starts it. Otherwise it waits until you start the
 node. Zones apply when a node joins, and timing flags when the cluster is created.
 
+With --serve, the command is a container's main process. It waits without a time limit, runs the
+node as ` + "`holdfast serve`" + ` does and with its exit codes, and keeps inviting the machines that the
+cluster lacks. It can also create the first volume, and a provisioner for it. The token has the form
+holdfast_USER_SECRET, where SECRET is at least 26 random letters and digits.
+
 Exit code: 0 if all listed machines are nodes and the cluster has a leader; 2 if the command line or
 the secret is malformed; 1 otherwise, as when the machines have different secrets.`,
 		Example: `  (umask 077; head -c 32 /dev/urandom | base64 > secret)   # once; copy it to all machines
   holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13
   holdfast form --secret-file secret a=10.0.0.11,zone=east b=10.0.0.12,zone=west w=10.0.0.19,witness
-  holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace c`,
+  holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace c
+  holdfast form --serve --initial cluster.yaml a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace a,b,c`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			run, opts, err := o.prepareForm(&f, args)
 			if err != nil {
 				return withCode(ExitUsage, err)
+			}
+			if f.serve {
+				return o.formAndServe(cmd.Context(), run, opts, &f)
 			}
 			ctx, cancel := context.WithTimeoutCause(cmd.Context(), f.timeout, fmt.Errorf("timed out after %v", f.timeout))
 			defer cancel()
@@ -73,6 +84,10 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 	cmd.Flags().StringVar(&f.name, "name", "", "`name` of this machine in the list (default: the entry with its address or host name)")
 	cmd.Flags().StringSliceVar(&f.replace, "replace", nil, "let blank machines take the place of these lost `nodes`")
 	durationVar(cmd.Flags(), &f.timeout, "timeout", 10*time.Minute, time.Second, maxDuration, "how long to wait for the other machines")
+	cmd.Flags().BoolVar(&f.serve, "serve", false, "run the node in this process")
+	cmd.Flags().StringVar(&f.initial, "initial", "", "with --serve: apply this `file` if the cluster has no configuration yet")
+	cmd.Flags().StringVar(&f.tokenFile, "provisioner-token", "", "with --initial: let the token in this `file` provision the first volume")
+	cmd.MarkFlagsMutuallyExclusive("serve", "timeout")
 	f.timing.register(cmd)
 	return cmd
 }
@@ -81,6 +96,9 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 func (o *options) prepareForm(f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
 	if o.node != "" || o.cert != "" {
 		return nil, opts, errors.New("--node and --cert are for talking to a remote node; run this command on each machine")
+	}
+	if f.initial != "" && !f.serve || f.tokenFile != "" && f.initial == "" {
+		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; otherwise use `holdfast apply` and `holdfast user add`")
 	}
 	run = &forming.Run{Poll: max(formPolls*o.poll, minFormPoll)}
 	if run.Plan, err = forming.ParsePlan(f.cluster, machines); err != nil {

@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"cmp"
+	"context"
 	"io"
 	"log/slog"
 	"maps"
@@ -39,15 +41,9 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 			if o.node != "" || o.cert != "" {
 				return usagef("--node and --cert are for talking to a remote node; this command runs a node")
 			}
-			if file == "" {
-				file = o.localFile
-			}
-			local, err := config.LoadLocal(file)
+			local, err := o.loadLocal(cmp.Or(file, o.localFile))
 			if err != nil {
-				return withCode(ExitUsage, err)
-			}
-			if o.data != "" || os.Getenv("HOLDFAST_DATA") != "" {
-				local.Data = o.dataDir()
+				return err
 			}
 			if listen != "" {
 				local.Listen = listen
@@ -61,15 +57,7 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 					return nil
 				})
 			}
-			log := newLogger(local.Log)
-			warnOwner(log, local.Data)
-			for _, name := range local.DiskNames() {
-				warnOwner(log, local.Disks[name])
-			}
-			if !isFlusher() {
-				log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
-			}
-			return node.Run(cmd.Context(), local, o.release, log)
+			return o.serve(cmd.Context(), local, newLogger(local.Log))
 		},
 	}
 	cmd.Flags().StringVarP(&file, "config", "c", "", "configuration `file` of this machine (default: "+config.DefaultLocalPath+", if it exists)")
@@ -77,6 +65,30 @@ Exit code: 0 after a signal, 2 if the file is invalid, 1 if the node failed (see
 	cmd.Flags().StringArrayVar(&disks, "disk", nil, "an additional disk for volumes, as `NAME=DIR`; can be repeated, and overrides that name in the file")
 	cmd.Flags().BoolVar(&check, "check", false, "check the file and exit; with -o json, also print the settings")
 	return cmd
+}
+
+// loadLocal reads this machine's settings. --data and $HOLDFAST_DATA override the file.
+func (o *options) loadLocal(file string) (*config.Local, error) {
+	local, err := config.LoadLocal(file)
+	if err != nil {
+		return nil, withCode(ExitUsage, err)
+	}
+	if o.data != "" || os.Getenv("HOLDFAST_DATA") != "" {
+		local.Data = o.dataDir()
+	}
+	return local, nil
+}
+
+// serve runs the node until ctx is done.
+func (o *options) serve(ctx context.Context, local *config.Local, log *slog.Logger) error {
+	warnOwner(log, local.Data)
+	for _, name := range local.DiskNames() {
+		warnOwner(log, local.Disks[name])
+	}
+	if !isFlusher() {
+		log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
+	}
+	return node.Run(ctx, local, o.release, log)
 }
 
 // addDisks adds the disks from --disk flags to the settings.

@@ -58,10 +58,11 @@ Exit code: 0 if the link was printed or the sessions were ended, 1 otherwise.`,
 	return cmd
 }
 
-func roleFlag(cmd *cobra.Command, role *string, note string) {
-	cmd.Flags().StringVar(role, "role", "", strings.TrimSpace("`role`: viewer, which can only look, or administrator "+note))
+func roleFlag(cmd *cobra.Command, role *string, note string, more ...string) {
+	roles := append([]string{string(cluster.UserViewer), string(cluster.UserAdministrator)}, more...)
+	cmd.Flags().StringVar(role, "role", "", strings.TrimSpace("`role`: "+strings.Join(roles, ", ")+" "+note))
 	// This fails only for a nonexistent flag.
-	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions([]string{string(cluster.UserViewer), string(cluster.UserAdministrator)}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("role", cobra.FixedCompletions(roles, cobra.ShellCompDirectiveNoFileComp))
 }
 
 func newUser(o *options) *cobra.Command {
@@ -71,6 +72,9 @@ func newUser(o *options) *cobra.Command {
 		Short:   "Manage the people and programs that may use the web page and its API",
 		Long: `A person logs in to the web page with a password. A program sends an API token to the same port. A
 viewer can look, and an administrator can also make changes. Events name the user who made a change.
+
+A provisioner, such as the CSI driver for Kubernetes, manages the exports and snapshots of one volume
+and can read and write their files. It can do nothing else.
 
 Users cannot manage users, create certificates or read backups. NFS clients need no user.
 
@@ -83,6 +87,7 @@ Exit code: 2 without a subcommand.`,
 
 func tokenFlagsOfUser(cmd *cobra.Command, q *api.UserRequest, usage string) {
 	cmd.Flags().BoolVar(&q.Token, "token", false, usage)
+	cmd.Flags().StringVar(&q.Volume, "volume", "", "the `volume` to which a provisioner is limited")
 	durationVar(cmd.Flags(), &q.Lifetime, "lifetime", 0, time.Minute, 5*maxDuration, "how long the token is valid (default: indefinitely)")
 }
 
@@ -95,14 +100,14 @@ func newUserAdd(o *options) *cobra.Command {
 terminal. With --token, it prints an API token instead, which is not shown again.
 
 Exit code: 0 if the user was added, 2 if the name, role or password is unsuitable, 1 otherwise.`,
-		Example: "  holdfast user add alice --role administrator\n  holdfast user add bob < password.txt\n  holdfast user add dashboard --token --lifetime 2160h > token",
+		Example: "  holdfast user add alice --role administrator\n  holdfast user add bob < password.txt\n  holdfast user add dashboard --token --lifetime 2160h > token\n  holdfast user add csi --token --role provisioner --volume main > token",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q.Name = args[0]
 			return o.setUser(cmd, q, !q.Token, (*client.Client).AddUser)
 		},
 	}
-	roleFlag(cmd, &q.Role, "(default: viewer)")
+	roleFlag(cmd, &q.Role, "(default: viewer)", string(cluster.UserProvisioner))
 	tokenFlagsOfUser(cmd, &q, "create an API token for a program, instead of asking for a password")
 	return cmd
 }
@@ -125,7 +130,7 @@ otherwise.`,
 			return o.setUser(cmd, q, password, (*client.Client).SetUser)
 		},
 	}
-	roleFlag(cmd, &q.Role, "")
+	roleFlag(cmd, &q.Role, "", string(cluster.UserProvisioner))
 	cmd.Flags().BoolVar(&password, "password", false, "ask for a new password, or read it from standard input")
 	tokenFlagsOfUser(cmd, &q, "create a new API token; the old one stops working")
 	cmd.MarkFlagsMutuallyExclusive("password", "token")
@@ -231,6 +236,9 @@ Exit code: 0 if the node responded, 1 otherwise.`,
 					how.text = "token, until " + timeText(u.Expires)
 				default:
 					how = cell{"token, expired", warn}
+				}
+				if u.Volume != "" {
+					u.Role += " of " + u.Volume
 				}
 				return []any{u.Name, u.Role, how, timeText(u.Changed)}
 			})

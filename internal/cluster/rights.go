@@ -18,9 +18,11 @@ const (
 	PartyReader   Party = "a reader"
 	PartyWebAdmin Party = "a user with the role administrator"
 	PartyViewer   Party = "a viewer"
-	PartyMirror   Party = "another cluster's mirror"
-	PartyData     Party = "a data node"
-	PartyWitness  Party = "a witness"
+	// A PartyProvisioner has no rights. It may use the routes that are marked for it, on one volume.
+	PartyProvisioner Party = "a provisioner"
+	PartyMirror      Party = "another cluster's mirror"
+	PartyData        Party = "a data node"
+	PartyWitness     Party = "a witness"
 )
 
 // PartyOf returns the party of a certificate's bearer. A witness is identified by its node number,

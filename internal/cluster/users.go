@@ -20,25 +20,34 @@ type UserRole string
 const (
 	UserViewer        UserRole = "viewer"
 	UserAdministrator UserRole = "administrator"
+	// UserProvisioner is for a program that manages and mounts the exports of one volume.
+	UserProvisioner UserRole = "provisioner"
 )
 
 // Party returns the party of a user with this role, or "" for an unknown role.
 func (r UserRole) Party() Party {
-	return map[UserRole]Party{UserViewer: PartyViewer, UserAdministrator: PartyWebAdmin}[r]
+	return map[UserRole]Party{UserViewer: PartyViewer, UserAdministrator: PartyWebAdmin, UserProvisioner: PartyProvisioner}[r]
 }
 
-// CheckUser checks a user's name and role.
-func CheckUser(name string, role UserRole) error {
-	if role.Party() == "" {
-		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s or %s", role, UserViewer, UserAdministrator)
+// Check checks a user's name and role.
+func (u *User) Check() error {
+	switch provisions := u.Role == UserProvisioner; {
+	case u.Role.Party() == "":
+		return refuse(CodeInvalid, "unknown role %.40q: the role must be %s, %s or %s", u.Role, UserViewer, UserAdministrator, UserProvisioner)
+	case provisions && (!u.Token || u.Volume == ""):
+		return refuse(CodeInvalid, "a provisioner needs a token and a volume: use `holdfast user add NAME --token --role provisioner --volume VOLUME`")
+	case !provisions && u.Volume != "":
+		return refuse(CodeInvalid, "only a provisioner can be limited to a volume: add --role provisioner")
 	}
-	return CheckName("user", name)
+	return CheckName("user", u.Name)
 }
 
 // User is a person or a program that may use the web page and the API at its port.
 type User struct {
 	Name string   `json:"name"`
 	Role UserRole `json:"role"`
+	// Volume is the volume to which a provisioner is limited.
+	Volume string `json:"volume,omitempty"`
 	// Token is set for a program, which presents an API token instead of a password.
 	Token bool `json:"token,omitempty"`
 	// Hash verifies the password or token; see package login. Public omits it.
@@ -57,7 +66,7 @@ type EndedSession struct {
 	Expires time.Time `json:"expires"` // when the session would have ended anyway
 }
 
-// SetUser adds or changes a user. In a change, an empty Role or Hash stays as it is.
+// SetUser adds or changes a user. In a change, an empty Role, Volume or Hash stays as it is.
 type SetUser struct {
 	New    bool   `json:"new,omitempty"`
 	User   User   `json:"user"`
@@ -97,6 +106,8 @@ func (c *change) setUser(set *SetUser) error {
 		return refuse(CodeConflict, "there are already %d users; remove some with `holdfast user remove`", len(c.Users))
 	case !set.New && old == nil:
 		return errNoUser(next.Name)
+	case next.Volume != "" && c.Volume(next.Volume) == nil:
+		return refuse(CodeNotFound, "volume %.80q not found%s", next.Volume, c.volumeList())
 	}
 	what := "was added"
 	next.Issuers, next.Changed = nil, c.cmd.Time
@@ -105,6 +116,8 @@ func (c *change) setUser(set *SetUser) error {
 	case next.Hash == "":
 		what = "was changed"
 		next.Hash, next.Token, next.Expires, next.Issuers = old.Hash, old.Token, old.Expires, old.Issuers
+	case next.Hash == old.Hash && next.Role == old.Role && next.Volume == old.Volume && next.Expires.Equal(old.Expires):
+		return nil // a chosen token was set again
 	case next.Token:
 		what = "has a new token"
 	default:
@@ -113,7 +126,10 @@ func (c *change) setUser(set *SetUser) error {
 	if old != nil && next.Role == "" {
 		next.Role = old.Role
 	}
-	if err := CheckUser(next.Name, next.Role); err != nil {
+	if old != nil && next.Volume == "" && next.Role == old.Role {
+		next.Volume = old.Volume
+	}
+	if err := next.Check(); err != nil {
 		return err
 	}
 	if set.Issuer != "" && !slices.Contains(next.Issuers, set.Issuer) {

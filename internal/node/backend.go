@@ -11,6 +11,7 @@ import (
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/publicapi"
+	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
 	"holdfast/internal/failover/failoverapi"
@@ -20,8 +21,8 @@ import (
 func (n *Node) publicRoutes() []apiserver.Route {
 	steps, _ := n.datasetSteps()
 	return publicapi.Routes(publicapi.Backend{
-		Datasets: steps,
-		Env:      workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Keyring: n.keyring, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
+		Datasets: steps, Tunnel: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer),
+		Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Keyring: n.keyring, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
 		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Offsite: offsiteJobs{n}, Recoverer: n.recoverer,
 	})
 }

@@ -44,6 +44,7 @@ func (n *Node) datasetSteps() (workflow.Datasets, []apiserver.Route) {
 		Snapshots:   leaderStep(n, &routes, "snapshots", reading(datasets.Snapshots)),
 		Owners:      leaderStep(n, &routes, "owners", reading(datasets.Owners)),
 		Diff:        leaderStep(n, &routes, "diff", reading(datasets.Diff)),
+		Health:      leaderStep(n, &routes, "health", (*volumeserver.Server).Health),
 		Record:      n.recordEvent,
 	}
 	return steps, routes

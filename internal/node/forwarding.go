@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 
+	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/network/link"
 )
@@ -24,6 +25,18 @@ func (n *Node) serveForwarded() {
 	})
 	ln := n.mux.Listener(link.ProtoNFS)
 	n.work.Go(func() { n.fail(receiver.Serve(n.ctx, ln)) })
+}
+
+// tunnelServer returns this node's server of a volume, or nil if it has none at present.
+func (n *Node) tunnelServer(volume string) (tunnel.Server, error) {
+	v, err := n.cluster.Volume(volume)
+	if err != nil {
+		return nil, err
+	}
+	if s := n.server(v.ID); s != nil {
+		return s, nil
+	}
+	return nil, nil
 }
 
 // dialNFS opens a stream for a client that another node serves.

@@ -325,9 +325,12 @@ type ReplicaStatus struct {
 	Reasons []Reason `json:"reasons,omitempty"`
 }
 
+// Counts reports whether the member votes, responds and is in sync.
+func (r *ReplicaStatus) Counts() bool { return r.Active && r.InSync && !r.Learner }
+
 // Eligible reports whether the leader would choose the replica's node in a planned transfer.
 func (r *ReplicaStatus) Eligible() bool {
-	follows := r.Role != "leader" && r.Active && r.InSync && !r.Learner && !r.Witness
+	follows := r.Role != "leader" && r.Counts() && !r.Witness
 	return follows && !slices.ContainsFunc(r.Reasons, func(x Reason) bool { return x.Effect != EffectAvoided })
 }
 

@@ -36,12 +36,16 @@ const (
 	HeaderProgress = "Holdfast-Progress"
 )
 
+// maxIdleConns spares concurrent callers a TLS handshake for each request.
+const maxIdleConns = 16
+
 // Dial opens a connection to a node.
 type Dial func(ctx context.Context) (net.Conn, error)
 
 // Conn sends requests to one node. It is safe for concurrent use.
 type Conn struct {
 	http   *http.Client
+	dial   Dial
 	header http.Header // sent with every request
 	// where names the node in errors. dir is the node's data directory if its socket is used.
 	where, dir string
@@ -64,9 +68,9 @@ func NewConn(where, by string, dial Dial) *Conn {
 	if by != "" {
 		header.Set(HeaderBy, by)
 	}
-	return &Conn{where: where, header: header, http: &http.Client{Transport: &http.Transport{
+	return &Conn{where: where, dial: dial, header: header, http: &http.Client{Transport: &http.Transport{
 		DialContext:     func(ctx context.Context, _, _ string) (net.Conn, error) { return dial(ctx) },
-		IdleConnTimeout: IdleTimeout / 2,
+		IdleConnTimeout: IdleTimeout / 2, MaxIdleConnsPerHost: maxIdleConns,
 	}}}
 }
 
@@ -156,6 +160,11 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader, he
 	if resp.StatusCode == http.StatusOK {
 		return resp.Body, nil
 	}
+	return nil, c.refusal(resp)
+}
+
+// refusal returns the error in a response, and closes its body.
+func (c *Conn) refusal(resp *http.Response) error {
 	defer resp.Body.Close()
 	e := &Error{Status: resp.StatusCode}
 	var into any = e
@@ -167,7 +176,7 @@ func (c *Conn) Send(ctx context.Context, method, path string, body io.Reader, he
 	if err := json.NewDecoder(io.LimitReader(resp.Body, MaxBodyBytes)).Decode(into); err != nil || e.Message == "" {
 		e.Message = c.where + " responded with " + resp.Status
 	}
-	return nil, e
+	return e
 }
 
 // explain adds advice for the administrator to a connection error.

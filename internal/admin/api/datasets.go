@@ -78,6 +78,26 @@ type UsageOptions struct {
 	Path string `json:"path"`
 }
 
+// PathOptions select one export.
+type PathOptions struct {
+	Path string `json:"path"`
+}
+
+// Health is the part of a volume's status that matters to the users of its exports.
+type Health struct {
+	// AvailableBytes is the space that clients can still use. Quotas reserve none of it.
+	AvailableBytes uint64 `json:"available_bytes"`
+	// Copies is the configured number of copies, and Complete the number that are in sync.
+	Copies   int `json:"copies"`
+	Complete int `json:"complete"`
+	// Lagging lists the members that do not respond or are not in sync.
+	Lagging []string `json:"lagging,omitempty"`
+	// LostFiles lists files with blocks that no replica has intact, up to MaxLostFiles.
+	LostFiles []LostFile `json:"lost_files,omitempty"`
+	// NFS4Root is the export that NFSv4 clients see as /, if any.
+	NFS4Root string `json:"nfs4_root,omitempty"`
+}
+
 // ExportRequest replaces the configuration of an export.
 type ExportRequest struct {
 	Export config.Export `json:"export"`
@@ -149,6 +169,9 @@ type CloneRequest struct {
 	To   string `json:"to"` // the new export's path, in the same volume
 	// Clients is the new export's client list. The default is that of the export at Path.
 	Clients []config.Client `json:"clients,omitempty"`
+	// Quota and Claim are those of the new export.
+	Quota config.Quota `json:"quota,omitzero"`
+	Claim config.Claim `json:"claim,omitzero"`
 }
 
 // DiffOptions select two states of an export.

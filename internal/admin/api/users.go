@@ -5,7 +5,9 @@ import "time"
 // User is a person or a program that may use the web page and the API at its port.
 type User struct {
 	Name string `json:"name"`
-	Role string `json:"role"` // viewer or administrator
+	Role string `json:"role"` // viewer, administrator or provisioner
+	// Volume is the volume to which a provisioner is limited.
+	Volume string `json:"volume,omitempty"`
 	// Token is set for a program, which presents an API token instead of a password.
 	Token   bool      `json:"token,omitempty"`
 	Expires time.Time `json:"expires,omitzero"` // when the token expires
@@ -15,11 +17,16 @@ type User struct {
 // UserRequest adds or changes a user. In a change, anything omitted stays as it is.
 type UserRequest struct {
 	Name string `json:"name,omitempty"` // only for a new user
-	Role string `json:"role,omitempty"` // viewer (the default for a new user) or administrator
+	Role string `json:"role,omitempty"` // viewer (the default for a new user), administrator or provisioner
+	// Volume is the volume to which a provisioner is limited.
+	Volume string `json:"volume,omitempty"`
 	// Password replaces the user's password or token, and ends the user's sessions.
 	Password string `json:"password,omitempty"`
 	// Token replaces the user's password or token with a new token.
 	Token bool `json:"token,omitempty"`
+	// ChosenToken is that token, if it has to be known in advance. It consists of holdfast_, the
+	// user's name, an underscore, and at least 26 random letters and digits.
+	ChosenToken string `json:"chosen_token,omitempty"`
 	// Lifetime is how long that token is valid. Omitted means indefinitely.
 	Lifetime time.Duration `json:"lifetime_ns,omitempty"`
 }

@@ -24,6 +24,8 @@ type Route struct {
 	// Stream is set if the request body is a stream of unlimited size. The options are then in the
 	// query.
 	Stream bool
+	// Provisioner opens the route to the provisioner of the volume in its pattern.
+	Provisioner bool
 	// ID and Summary identify and describe a public route in the OpenAPI description.
 	ID, Summary string
 }
@@ -32,6 +34,23 @@ type Route struct {
 func (rt Route) Doc(id, summary string) Route {
 	rt.ID, rt.Summary = id, summary
 	return rt
+}
+
+// ForProvisioner returns the route with Provisioner set.
+func (rt Route) ForProvisioner() Route {
+	rt.Provisioner = true
+	return rt
+}
+
+// admit returns an error if the caller may not make the request.
+func (rt Route) admit(c Caller, r *http.Request) error {
+	switch {
+	case c.Party != cluster.PartyProvisioner:
+		return c.Party.May(rt.Right)
+	case rt.Provisioner && r.PathValue("volume") == c.Volume:
+		return nil
+	}
+	return api.Errorf(http.StatusForbidden, "this token is limited to the exports and snapshots of volume %s", c.Volume)
 }
 
 // Wildcard returns the name of the pattern's wildcard, or "" if it has none.
@@ -128,7 +147,7 @@ func Handler(routes []Route) http.Handler {
 
 func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
 	c := CallerOf(r.Context())
-	if err := c.Party.May(rt.Right); err != nil {
+	if err := rt.admit(c, r); err != nil {
 		Answer(w, nil, err)
 		return
 	}

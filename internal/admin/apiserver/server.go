@@ -52,6 +52,8 @@ type Caller struct {
 	Serial string
 	// Party determines the caller's rights.
 	Party cluster.Party
+	// Volume is the volume to which a cluster.PartyProvisioner is limited.
+	Volume string
 
 	forwarded bool
 	// Mirror is the name in the certificate of a cluster.PartyMirror.

@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"regexp"
 	"strconv"
 	"strings"
 	"sync"
@@ -137,16 +138,38 @@ func (a *Authenticator) NewToken(user string) (token, hash string) {
 	return token, a.mac("token", token)
 }
 
+// tokenForm matches a token, and captures its user. The random part is as long as rand.Text's.
+var tokenForm = regexp.MustCompile(`^` + tokenPrefix + `(.+)_[A-Za-z0-9]{26,256}$`)
+
+// UserOfToken returns the user that a token names, or an error if the token is malformed.
+func UserOfToken(token string) (string, error) {
+	if m := tokenForm.FindStringSubmatch(token); m != nil {
+		return m[1], nil
+	}
+	return "", api.Errorf(http.StatusBadRequest, "a token must have the form %sUSER_SECRET, where SECRET is 26 to 256 random letters and digits", tokenPrefix)
+}
+
+// HashToken returns the hash to store for a token that an administrator has chosen.
+func (a *Authenticator) HashToken(user, token string) (string, error) {
+	switch named, err := UserOfToken(token); {
+	case err != nil:
+		return "", err
+	case named != user:
+		return "", api.Errorf(http.StatusBadRequest, "the token must start with %s%s_", tokenPrefix, user)
+	}
+	return a.mac("token", token), nil
+}
+
 // Token identifies the bearer of an API token. Tokens are too long to guess, so attempts are not
 // limited.
 func (a *Authenticator) Token(token string) (apiserver.Caller, error) {
-	rest := strings.TrimPrefix(token, tokenPrefix)
-	u := a.state().User(rest[:max(strings.LastIndexByte(rest, '_'), 0)])
+	name, _ := UserOfToken(token) // no user has the empty name
+	u := a.state().User(name)
 	switch {
 	case u == nil || !u.Token || !equal(a.mac("token", token), u.Hash):
 		return apiserver.Caller{}, denied("the token is unknown, or was replaced: create one with `holdfast user add NAME --token`")
 	case !u.Expires.IsZero() && !time.Now().Before(u.Expires):
 		return apiserver.Caller{}, denied("the token has expired: replace it with `holdfast user set " + u.Name + " --token`")
 	}
-	return apiserver.Caller{Name: "user " + u.Name, Party: u.Role.Party()}, nil
+	return apiserver.Caller{Name: "user " + u.Name, Party: u.Role.Party(), Volume: u.Volume}, nil
 }

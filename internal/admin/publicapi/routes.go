@@ -13,6 +13,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -40,6 +41,7 @@ type Backend struct {
 	Secrets   workflow.Secrets
 	Keyring   workflow.Keyring
 	Page      workflow.Page
+	Tunnel    http.HandlerFunc
 	NotifyDir string // see config.Local.NotifyDir
 }
 
@@ -154,33 +156,41 @@ func Routes(b Backend) []apiserver.Route {
 			Doc("UpdateVolume", "Replaces a volume's configuration."),
 		apiserver.HandleNamed("DELETE /v1/volumes/{volume}", cluster.RightChange, volumes.Delete).
 			Doc("DeleteVolume", "Deletes a volume and all its data."),
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/health", cluster.RightRead, b.Datasets.Health)).ForProvisioner().
+			Doc("Health", "Returns a volume's free space and redundancy, as its leader sees them."),
+		{
+			Pattern: tunnel.Pattern, Right: cluster.RightData, Provisioner: true, Serve: b.Tunnel, Options: reflect.TypeFor[api.None](),
+			ID: "Tunnel", Summary: "Turns an HTTPS connection into an NFS connection, once the node serves the volume.",
+		},
 		apiserver.HandleNamed("GET /v1/volumes/{volume}/keys", cluster.RightRead, keys.Get).
 			Doc("Keys", "Describes a volume's keytab and TLS certificates."),
 		apiserver.HandleNamed("PATCH /v1/volumes/{volume}/keys", cluster.RightCertify, keys.Set).
 			Doc("SetKeys", "Replaces or removes a volume's keytab and TLS certificates."),
-		apiserver.HandleNamed("GET /v1/volumes/{volume}/exports", cluster.RightRead, volumes.Exports).
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/exports", cluster.RightRead, volumes.Exports).ForProvisioner().
 			Doc("Exports", "Lists a volume's exports."),
-		apiserver.HandleNamed("POST /v1/volumes/{volume}/exports", cluster.RightChange, volumes.AddExport).
+		apiserver.HandleNamed("GET /v1/volumes/{volume}/export", cluster.RightRead, volumes.Export).ForProvisioner().
+			Doc("Export", "Returns one export, as a request that would leave it unchanged."),
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/exports", cluster.RightChange, volumes.AddExport).ForProvisioner().
 			Doc("AddExport", "Exports a directory."),
-		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/exports", cluster.RightChange, volumes.DeleteExport).
+		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/exports", cluster.RightChange, volumes.DeleteExport).ForProvisioner().
 			Doc("DeleteExport", "Removes an export. Its files stay in the volume, unless they are to be deleted."),
-		apiserver.HandleNamed("PUT /v1/volumes/{volume}/exports", cluster.RightChange, volumes.UpdateExport).
+		apiserver.HandleNamed("PUT /v1/volumes/{volume}/exports", cluster.RightChange, volumes.UpdateExport).ForProvisioner().
 			Doc("UpdateExport", "Replaces an export's configuration: its clients, quotas and snapshot schedule."),
-		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/datasets", cluster.RightRead, b.Datasets.List)).
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/datasets", cluster.RightRead, b.Datasets.List)).ForProvisioner().
 			Doc("Datasets", "Returns the usage and the quota of each export."),
 		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/usage", cluster.RightRead, volumes.Usage)).
 			Doc("Usage", "Returns the usage and the quota of each user and group in an export."),
-		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/snapshots", cluster.RightRead, b.Datasets.Snapshots)).
+		costly(apiserver.HandleNamed("GET /v1/volumes/{volume}/snapshots", cluster.RightRead, b.Datasets.Snapshots)).ForProvisioner().
 			Doc("Snapshots", "Lists snapshots and the space that they hold, by export and oldest first."),
-		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots", cluster.RightChange, volumes.CreateSnapshot).
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots", cluster.RightChange, volumes.CreateSnapshot).ForProvisioner().
 			Doc("CreateSnapshot", "Takes a snapshot of an export, or of all exports at one instant."),
-		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/snapshots", cluster.RightChange, volumes.DeleteSnapshots).
+		apiserver.HandleNamed("DELETE /v1/volumes/{volume}/snapshots", cluster.RightChange, volumes.DeleteSnapshots).ForProvisioner().
 			Doc("DeleteSnapshots", "Deletes snapshots. Their space is reclaimed in the background."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/lock", cluster.RightChange, volumes.LockSnapshot).
 			Doc("LockSnapshot", "Protects a snapshot from deletion until a time."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/rollback", cluster.RightChange, volumes.Rollback).
 			Doc("Rollback", "Returns exports to the state of a snapshot, and keeps their previous state as another."),
-		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/clone", cluster.RightChange, volumes.Clone).
+		apiserver.HandleNamed("POST /v1/volumes/{volume}/snapshots/clone", cluster.RightChange, volumes.Clone).ForProvisioner().
 			Doc("Clone", "Creates a writable export that shares the data of a snapshot."),
 		apiserver.HandleNamed("GET /v1/volumes/{volume}/snapshots/diff", cluster.RightData, volumes.Diff).
 			Doc("Diff", "Lists the paths that differ between a snapshot and another, or the current files."),

@@ -35,7 +35,8 @@ func (b *sharedStatus) Status(ctx context.Context, local bool) api.Status {
 }
 
 func readOnly(ctx context.Context) bool {
-	return apiserver.CallerOf(ctx).Party.May(cluster.RightChange) != nil
+	party := apiserver.CallerOf(ctx).Party
+	return party != cluster.PartyProvisioner && party.May(cluster.RightChange) != nil
 }
 
 func (b *sharedStatus) get(ctx context.Context) api.Status {

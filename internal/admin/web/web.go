@@ -24,8 +24,10 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
+	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/limit"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
 
@@ -122,7 +124,9 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.HandleFunc("POST /v1/session", s.logIn)
 	mux.HandleFunc("GET /v1/session", s.withSession(s.describe))
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
-	mux.Handle("/v1/", gzhttp.GzipHandler(s.authenticated(apiserver.Handler(routes))))
+	public := s.authenticated(apiserver.Handler(routes))
+	mux.Handle(tunnel.Pattern, s.whileValid(public))
+	mux.Handle("/v1/", gzhttp.GzipHandler(public))
 	mux.Handle("/", gzhttp.GzipHandler(files()))
 	sameOrigin := http.NewCrossOriginProtection()
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -148,14 +152,35 @@ func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 	}
 	browser := s.withSession(func(w http.ResponseWriter, r *http.Request, session *login.Session) { serve(w, r, session.Caller()) })
 	return func(w http.ResponseWriter, r *http.Request) {
-		scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
-		if !strings.EqualFold(scheme, "Bearer") {
+		if token, ok := bearer(r); !ok {
 			browser(w, r)
 		} else if c, err := s.cfg.Login.Token(token); err != nil {
 			refuse(w, err)
 		} else {
 			serve(w, r, c)
 		}
+	}
+}
+
+func bearer(r *http.Request) (token string, ok bool) {
+	scheme, token, _ := strings.Cut(r.Header.Get("Authorization"), " ")
+	return token, strings.EqualFold(scheme, "Bearer")
+}
+
+// tokenCheck is how long a tunnel may outlive its token.
+const tokenCheck = 2 * time.Second
+
+// whileValid ends a request when its token stops working, or its user gets other rights.
+func (s *Server) whileValid(next http.Handler) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		token, _ := bearer(r)
+		first, _ := s.cfg.Login.Token(token) // next refuses an invalid token
+		ctx, stop := wait.While(r.Context(), tokenCheck, func(context.Context) bool {
+			now, err := s.cfg.Login.Token(token)
+			return err == nil && now == first
+		})
+		defer stop()
+		next.ServeHTTP(w, r.WithContext(ctx))
 	}
 }
 

@@ -24,6 +24,7 @@ type Datasets struct {
 	Snapshots Step[api.SnapshotOptions, []api.Snapshot]
 	Owners    Step[api.UsageOptions, []api.OwnerUsage]
 	Diff      Step[api.DiffOptions, api.Diff]
+	Health    Step[api.None, api.Health]
 	// CheckExports refuses a change of exports that a volume's snapshots are in the way of.
 	CheckExports Step[ExportsChange, api.None]
 	// AwaitExport waits until clients see an export as configured, or returns why they cannot.

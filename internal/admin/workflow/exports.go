@@ -23,6 +23,19 @@ func (w Volumes) Exports(ctx context.Context, name string, _ api.None) ([]config
 	return v.Spec.Exports, nil
 }
 
+// Export returns an export with the revision of the configuration.
+func (w Volumes) Export(ctx context.Context, name string, o api.PathOptions) (api.ExportRequest, error) {
+	state, v, err := w.volume(ctx, name)
+	if err != nil {
+		return api.ExportRequest{}, err
+	}
+	e := v.Spec.Export(o.Path)
+	if e == nil {
+		return api.ExportRequest{}, api.Errorf(http.StatusNotFound, "volume %s does not export %.200q", name, o.Path)
+	}
+	return api.ExportRequest{Export: *e, Base: state.Revision}, nil
+}
+
 // AddExport adds an export to a volume.
 func (w Volumes) AddExport(ctx context.Context, name string, e config.Export) (api.Change, error) {
 	return w.setExport(ctx, &cluster.SetExport{Volume: name, Path: e.Path, Export: &e, Add: true})

@@ -249,6 +249,7 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 		return api.Change{}, err
 	}
 	e := config.NewExport(q.To)
+	e.Quota, e.Claim = q.Quota, q.Claim
 	if e.Clients = q.Clients; len(e.Clients) == 0 {
 		source := v.Spec.Export(q.Path)
 		if source == nil {

@@ -15,6 +15,8 @@ type Secrets interface {
 	// HashPassword refuses a password that is too weak.
 	HashPassword(ctx context.Context, password string) (hash string, err error)
 	NewToken(user string) (token, hash string)
+	// HashToken refuses a token that NewToken could not have made for the user.
+	HashToken(user, token string) (hash string, err error)
 }
 
 // Page is the web page of this node.
@@ -31,7 +33,7 @@ type Users struct {
 }
 
 func describeUser(u cluster.User) api.User {
-	return api.User{Name: u.Name, Role: string(u.Role), Token: u.Token, Expires: u.Expires, Changed: u.Changed}
+	return api.User{Name: u.Name, Role: string(u.Role), Volume: u.Volume, Token: u.Token, Expires: u.Expires, Changed: u.Changed}
 }
 
 // List returns the users.
@@ -65,12 +67,18 @@ func (u Users) Set(ctx context.Context, name string, q api.UserRequest) (api.Use
 }
 
 func (u Users) set(ctx context.Context, q api.UserRequest, add bool) (res api.UserResult, err error) {
-	user := cluster.User{Name: q.Name, Role: cluster.UserRole(q.Role), Token: q.Token}
+	user := cluster.User{Name: q.Name, Role: cluster.UserRole(q.Role), Volume: q.Volume, Token: q.Token}
 	switch {
 	case q.Token && q.Password != "":
 		return res, invalid("a user has either a password or a token")
 	case q.Lifetime < 0 || q.Lifetime > 0 && !q.Token:
 		return res, invalid("a lifetime must be positive, and applies only to a new token")
+	case q.ChosenToken != "" && !q.Token:
+		return res, invalid("chosen_token requires token")
+	case q.ChosenToken != "":
+		if user.Hash, err = u.Secrets.HashToken(q.Name, q.ChosenToken); err != nil {
+			return res, err
+		}
 	case q.Token:
 		res.Token, user.Hash = u.Secrets.NewToken(q.Name)
 	case q.Password != "":
@@ -103,7 +111,7 @@ func (u Users) Remove(ctx context.Context, name string, _ api.None) (api.Change,
 // Link returns a one-time link to this node's page. It needs no majority.
 func (u Users) Link(ctx context.Context, q api.LinkRequest) (api.Link, error) {
 	role := cmp.Or(cluster.UserRole(q.Role), cluster.UserAdministrator)
-	if err := cluster.CheckUser("link", role); err != nil {
+	if err := (&cluster.User{Name: "link", Role: role}).Check(); err != nil {
 		return api.Link{}, err
 	}
 	return u.Page.Link(apiserver.CallerOf(ctx), role)

@@ -136,7 +136,7 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	if q.Base != state.Revision {
 		return api.Change{}, api.Errorf(http.StatusPreconditionFailed, "the configuration is at revision %d, but the change was planned for %d: plan it again", state.Revision, q.Base)
 	}
-	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: q.Spec, Delete: q.Delete}}
+	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: *q.Spec.WithClaimsOf(state.Spec()), Delete: q.Delete}}
 	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name), w.checkChannels(state, &q.Spec)); err != nil {
 		return api.Change{}, invalid("%v", err)
 	}

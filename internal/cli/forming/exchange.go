@@ -73,7 +73,7 @@ func newBlank(self greeting, machines []Machine) *blank {
 
 // listen answers other machines until stop is called.
 func (k *Key) listen(ctx context.Context, b *blank) (stop func(), err error) {
-	ln, err := net.Listen("tcp", b.self.listenAddress())
+	ln, err := net.Listen("tcp", b.self.ListenAddress())
 	if err != nil {
 		return nil, fmt.Errorf("listen for the other machines: %w", err)
 	}

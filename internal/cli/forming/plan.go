@@ -133,9 +133,9 @@ func (p *Plan) Local() (Machine, error) {
 	return Machine{}, fmt.Errorf("neither this machine's addresses nor its host name (%s) identify it in the list of machines: add it to the list, or specify its entry with --name", short)
 }
 
-// listenAddress returns the address at which a machine listens for its peer address. Only the other
+// ListenAddress returns the address at which a machine listens for its peer address. Only the other
 // machines know how a host name resolves.
-func (m Machine) listenAddress() string {
+func (m Machine) ListenAddress() string {
 	if _, err := netip.ParseAddrPort(m.Peer); err == nil {
 		return m.Peer
 	}

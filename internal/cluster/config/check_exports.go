@@ -20,6 +20,7 @@ func (d *decoder) exports(exports []Export, key string) {
 			d.exportPath(e.Path, at+".path", seen)
 		}
 		d.quota(&e.Quota, at+".quota")
+		d.claim(e.Claim, at+".claim")
 		d.snapshotSchedule(e.Snapshots, at+".snapshots")
 		if !d.required(at+".clients") || d.bad[at+".clients"] {
 			continue

@@ -372,6 +372,7 @@ func (d *differ) export(key string, old, next *Export) {
 		danger = strings.TrimSuffix("clients will need neither Kerberos nor TLS; "+danger, "; ")
 	}
 	d.value(key+".clients", join(was), join(is), danger)
+	d.value(key+".claim", old.Claim.String(), next.Claim.String(), "")
 	d.value(key+".uid", fmt.Sprint(old.Owner), fmt.Sprint(next.Owner), existingDirWarning("owner", "chown", next.Owner))
 	d.value(key+".gid", fmt.Sprint(old.Group), fmt.Sprint(next.Group), existingDirWarning("Unix group", "chgrp", next.Group))
 	d.value(key+".mode", old.Mode.String(), next.Mode.String(), existingDirWarning("mode", "chmod", next.Mode))

@@ -190,6 +190,9 @@ type Export struct {
 
 	Quota     Quota            `yaml:"quota" json:"quota,omitzero"`
 	Snapshots SnapshotSchedule `yaml:"snapshots" json:"snapshots,omitzero"`
+
+	// Claim is set if a provisioner manages the export.
+	Claim Claim `yaml:"claim" json:"claim,omitzero"`
 }
 
 // Client is an entry in an export's client list.

@@ -180,6 +180,7 @@ func (w *yamlWriter) export(e *Export) {
 	writeNonDefault(w, defaultDirMode, e.Mode, 4, "mode", `"%v"`)
 	w.quota(&e.Quota)
 	w.snapshotSchedule(e.Snapshots)
+	w.claim(e.Claim)
 }
 
 // list writes a list of words on one line, unless it is empty.

@@ -4,6 +4,7 @@
 //
 //	GET /health/NAME   the volume with that name or number; 404 if unknown
 //	GET /health, /     any volume; for clusters with a single volume
+//	GET /live, /ready  the node as a whole; see Probes
 //
 // HEAD and OPTIONS get the same response, because haproxy's "option httpchk" sends OPTIONS / with
 // HTTP/1.0.
@@ -17,6 +18,7 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"holdfast/internal/base/inbound"
@@ -45,8 +47,33 @@ type Volume struct {
 	Why string
 }
 
-// Handler returns a handler that reports the health of this node's current volumes.
-func Handler(volumes func() []Volume) http.Handler {
+// Probes maps paths to checks of the whole node. A check's error is the body of a 503 response.
+type Probes map[string]func(context.Context) error
+
+// cacheTime is how long Cached reuses a result.
+const cacheTime = 500 * time.Millisecond
+
+// Cached limits how often unauthenticated callers can run a costly check.
+func Cached(check func(context.Context) error) func(context.Context) error {
+	var mu sync.Mutex
+	var last error
+	var at time.Time
+	return func(ctx context.Context) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if time.Since(at) >= cacheTime {
+			// A caller that hangs up must not spoil the result for the others.
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
+			defer cancel()
+			last = check(ctx)
+			at = time.Now()
+		}
+		return last
+	}
+}
+
+// Handler returns a handler that reports the health of this node and its current volumes.
+func Handler(volumes func() []Volume, probes Probes) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		h := w.Header()
 		h.Set("Content-Type", "text/plain; charset=utf-8")
@@ -58,7 +85,12 @@ func Handler(volumes func() []Volume) http.Handler {
 			answer(w, http.StatusMethodNotAllowed, "only GET, HEAD and OPTIONS are allowed")
 			return
 		}
-		code, line := statusForPath(r.URL.Path, volumes())
+		code, line := http.StatusOK, "ok"
+		if probe := probes[r.URL.Path]; probe == nil {
+			code, line = statusForPath(r.URL.Path, volumes())
+		} else if err := probe(r.Context()); err != nil {
+			code, line = http.StatusServiceUnavailable, err.Error()
+		}
 		answer(w, code, line)
 	})
 }
@@ -106,17 +138,17 @@ func verdict(volumes []Volume) (code int, line string) {
 
 // Serve answers requests on ln until ctx is canceled, then closes ln and all connections and
 // returns nil. It returns an error if ln fails permanently. If log is nil, slog.Default is used.
-func Serve(ctx context.Context, ln net.Listener, volumes func() []Volume, log *slog.Logger) error {
-	return serveWithin(ctx, ln, volumes, log, requestTimeout)
+func Serve(ctx context.Context, ln net.Listener, volumes func() []Volume, probes Probes, log *slog.Logger) error {
+	return serveWithin(ctx, ln, volumes, probes, log, requestTimeout)
 }
 
 // serveWithin is Serve with timeout in place of requestTimeout.
-func serveWithin(ctx context.Context, ln net.Listener, volumes func() []Volume, log *slog.Logger, timeout time.Duration) error {
+func serveWithin(ctx context.Context, ln net.Listener, volumes func() []Volume, probes Probes, log *slog.Logger, timeout time.Duration) error {
 	if log == nil {
 		log = slog.Default()
 	}
 	return inbound.HTTP{
 		Limits:  inbound.Limits{Name: "health checks", Conns: MaxConns, PerSource: MaxPerSource, EvictOldest: true, Essential: true},
-		Handler: Handler(volumes), HeaderBytes: maxHeaderBytes, ReadTimeout: timeout, WriteTimeout: 2 * timeout,
+		Handler: Handler(volumes, probes), HeaderBytes: maxHeaderBytes, ReadTimeout: timeout, WriteTimeout: 2 * timeout,
 	}.Serve(ctx, ln, log)
 }

@@ -22,7 +22,7 @@ func serve(t *testing.T, volumes func() []Volume) (addr string, stop func()) {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
-	go func() { ended <- serveWithin(ctx, ln, volumes, slog.New(slog.DiscardHandler), time.Hour) }()
+	go func() { ended <- serveWithin(ctx, ln, volumes, nil, slog.New(slog.DiscardHandler), time.Hour) }()
 	stopped := false
 	stop = func() {
 		if cancel(); !stopped {
@@ -61,7 +61,7 @@ func TestStop(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	time.AfterFunc(time.Millisecond, cancel)
-	if err := Serve(late{ctx}, until{ln, ctx.Done()}, nil, slog.New(slog.DiscardHandler)); err != nil {
+	if err := Serve(late{ctx}, until{ln, ctx.Done()}, nil, nil, slog.New(slog.DiscardHandler)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := ln.Accept(); !errors.Is(err, net.ErrClosed) {

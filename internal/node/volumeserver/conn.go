@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/node/outage"
@@ -17,6 +18,7 @@ import (
 type clientConn struct {
 	*rpc.Conn
 	openedAt time.Time
+	tunneled bool // see package tunnel
 	// noted is set once the connection is recorded in the replicated state. That happens on its
 	// first request other than NULL; NULL requests do not count, because nodes send them constantly
 	// as probes and any host may send them. Only the connection's reader uses this field.
@@ -86,7 +88,8 @@ func (cs *connections) received(c *clientConn, proc uint32, at time.Time) {
 
 // opened prepares a client's connection before its first request.
 func (cs *connections) opened(c *rpc.Conn) {
-	c.SetValue(&clientConn{Conn: c, openedAt: time.Now()})
+	_, tunneled := c.NetConn().(*tunnel.Conn)
+	c.SetValue(&clientConn{Conn: c, openedAt: time.Now(), tunneled: tunneled})
 	if cs.atMovingAddress(c) {
 		// If the address moved during a graceful close, the socket would linger. Once the address
 		// is back, it would swallow the packets of a new connection from the same port, without a

@@ -32,6 +32,13 @@ func (s *Server) Leader() uint64 {
 	return leader
 }
 
+// Serving reports whether this node serves the volume. The channel is closed when it may have begun
+// to.
+func (s *Server) Serving() (bool, <-chan struct{}) {
+	t := s.target()
+	return t.Local, t.Changed
+}
+
 // target returns where this volume's clients are served.
 func (in *instance) target() forward.Target {
 	node, changed := in.leader.Get()

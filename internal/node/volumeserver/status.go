@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"context"
 	"strings"
 	"sync"
 	"time"
@@ -8,9 +9,11 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/volume"
 )
 
 // Describe adds this replica's information to the volume's status.
@@ -102,6 +105,35 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	}
 	vs.Clients, vs.Refusals, vs.DuplicateOwners = s.clients.list(), s.clients.refused(), s.clients.duplicateOwners()
 	vs.Safety = report.Safety(vs, v, state.IsPair())
+}
+
+// Health summarizes the volume's status. It fails with gateway.ErrNotServing on a follower.
+func (s *Server) Health(ctx context.Context, _ api.None) (h api.Health, err error) {
+	var vs api.VolumeStatus
+	err = s.ReadAsLeader(ctx, func(context.Context, *volume.Volume) error {
+		state, st := s.host.State(), s.replica.Status()
+		v := state.VolumeByID(s.number)
+		if v == nil || st.Role != replica.RoleLeader {
+			return gateway.ErrNotServing
+		}
+		s.Describe(&vs, state, v, &st)
+		h = api.Health{Copies: v.Spec.Copies, NFS4Root: v.Spec.NFS4Root, LostFiles: vs.LostFiles}
+		return nil
+	})
+	if !vs.Space.Full {
+		h.AvailableBytes = vs.Space.FreeBytes - min(vs.Space.FreeBytes, vs.Space.ReserveBytes)
+	}
+	if vs.SizeBytes > 0 {
+		h.AvailableBytes = min(h.AvailableBytes, vs.SizeBytes-min(vs.SizeBytes, vs.UsedBytes))
+	}
+	for _, r := range vs.Replicas {
+		if !r.Counts() {
+			h.Lagging = append(h.Lagging, r.Node)
+		} else if !r.Witness {
+			h.Complete++
+		}
+	}
+	return h, err
 }
 
 // replicaStatus returns the leader's view of another replica.

@@ -211,6 +211,8 @@ func (t *transportSecurity) faults() (all []api.Fault) {
 // Transport tells the gateway how the connection is protected.
 func (c *clientConn) Transport() volume.Transport {
 	switch s := c.TLS(); {
+	case c.tunneled:
+		return volume.TransportMutualTLS // a token stands in for the certificate
 	case s == nil:
 		return volume.TransportPlain
 	case len(s.PeerCertificates) == 0:

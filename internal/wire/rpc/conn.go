@@ -275,6 +275,9 @@ func (c *Conn) resetOnExit() { c.setLinger(0) }
 // stays behind.
 func (c *Conn) ResetOnClose() { c.reset.Store(true) }
 
+// NetConn returns the underlying connection. The caller must not read from it or write to it.
+func (c *Conn) NetConn() net.Conn { return c.nc }
+
 // setLinger sets SO_LINGER. With 0, closing sends a reset; with -1, it shuts down gracefully in the
 // background. An error means that the socket is already gone.
 func (c *Conn) setLinger(seconds int) {

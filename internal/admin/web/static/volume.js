@@ -108,7 +108,7 @@ function ExportList({ volume: { spec, mounts }, query }) {
               <${Act} label="Remove" about=${e.path} dialog=${html`<${RemoveExport} volume=${spec.name} path=${e.path} />`} />
             </div>
           </div>
-          <${Command} text=${mount} />
+          ${e.claim ? html`<p class="muted">Kubernetes claim <${Name} text=${e.claim.name} /></p>` : html`<${Command} text=${mount} />`}
         </div>
       `,
     )}

@@ -1,0 +1,125 @@
+// Package tunnel serves NFS inside HTTPS connections to the API. It is for clients whose address
+// proves nothing and to which no address can move, as in Kubernetes.
+//
+// A tunnel counts as mutual TLS for the option xprtsec, because it is encrypted and its client has
+// presented a token. Only the leader serves a tunnel. Any other node keeps it waiting, so a client
+// with a tunnel to every node learns of a failover from the new leader, and need not find out that
+// the old one is dead. api.Conn.Tunnel is the client's side.
+package tunnel
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"net/http"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/wait"
+)
+
+// Pattern is the route's pattern.
+const Pattern = "GET /v1/volumes/{volume}/tunnel"
+
+// writeTimeout limits each write before NFS begins.
+const writeTimeout = 10 * time.Second
+
+// Server is a node's replica of a volume.
+type Server interface {
+	// Serving reports whether the node serves the volume. The channel is closed when it may have
+	// begun to.
+	Serving() (bool, <-chan struct{})
+	// ServeConn serves a client until ctx is done or the connection closes.
+	ServeConn(ctx context.Context, nc net.Conn)
+}
+
+// Conn is the connection of an authenticated client.
+type Conn struct{ *tls.Conn }
+
+// Close resets the connection. An orderly close would block on a client that does not read.
+func (c *Conn) Close() error {
+	if tcp, ok := c.NetConn().(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // an error means that the socket is gone
+	}
+	return c.NetConn().Close()
+}
+
+// Lookup returns the node's replica of a volume, nil if it has none at present, or an error if
+// there is no such volume.
+type Lookup func(volume string) (Server, error)
+
+// Handler returns the handler for Pattern on the named node, for at most limit tunnels at a time.
+// The caller must authorize the requests.
+func Handler(node string, limit int, lookup Lookup) http.HandlerFunc {
+	var open atomic.Int64
+	return func(w http.ResponseWriter, r *http.Request) {
+		volume := r.PathValue("volume")
+		_, err := lookup(volume)
+		defer open.Add(-1)
+		if open.Add(1) > int64(limit) {
+			err = api.Errorf(http.StatusServiceUnavailable, "node %s has too many tunnels: raise `limits.connections` in its configuration file", node)
+		}
+		if r.TLS == nil || !strings.EqualFold(r.Header.Get("Upgrade"), api.TunnelProtocol) {
+			err = api.Errorf(http.StatusBadRequest, "a tunnel needs the port of the web page, and the header `Upgrade: %s`", api.TunnelProtocol)
+		}
+		var nc net.Conn
+		if err == nil {
+			nc, _, err = http.NewResponseController(w).Hijack()
+		}
+		if err != nil {
+			apiserver.Answer(w, nil, err)
+			return
+		}
+		secured, ok := nc.(*tls.Conn)
+		if !ok {
+			nc.Close()
+			return
+		}
+		c := &Conn{secured}
+		defer c.Close()
+		const response = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n%s: %s\r\n\r\n"
+		if c.send(fmt.Appendf(nil, response, api.TunnelProtocol, api.HeaderNode, node)...) {
+			c.serve(r.Context(), volume, lookup)
+		}
+	}
+}
+
+// serve waits until the node serves the volume, and then hands the connection over.
+func (c *Conn) serve(ctx context.Context, volume string, lookup Lookup) {
+	for ctx.Err() == nil {
+		s, err := lookup(volume)
+		if err != nil {
+			return
+		}
+		var serving bool
+		var changed <-chan struct{}
+		if s != nil {
+			serving, changed = s.Serving()
+		}
+		if serving {
+			if c.send(api.TunnelOpen) && c.SetDeadline(time.Time{}) == nil {
+				s.ServeConn(ctx, c)
+			}
+			return
+		}
+		if !c.send(api.TunnelWaits) {
+			return
+		}
+		select {
+		case <-changed:
+		case <-wait.Beat(api.TunnelHeartbeat):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// send reports whether the client is still there.
+func (c *Conn) send(b ...byte) bool {
+	_ = c.SetWriteDeadline(time.Now().Add(writeTimeout)) // the write reports a closed connection
+	_, err := c.Write(b)
+	return err == nil
+}

@@ -1,0 +1,113 @@
+package forming
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"os"
+	"strings"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/login"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+// Administered is the API of this machine's node, as Maintain needs it.
+type Administered interface {
+	Node
+	Config(ctx context.Context) (api.Config, error)
+	Apply(ctx context.Context, q api.ApplyRequest) (api.Change, error)
+	AddUser(ctx context.Context, q api.UserRequest) (api.UserResult, error)
+	SetUser(ctx context.Context, q api.UserRequest) (api.UserResult, error)
+}
+
+// Setup is what a cluster without an administrator starts with.
+type Setup struct {
+	// Initial, if not nil, is applied if the cluster has no configuration yet. It has a volume.
+	Initial *config.Spec
+	// TokenFile, if set, holds the token of a provisioner for the first volume of Initial.
+	TokenFile string
+
+	applied bool
+	token   string // the content of TokenFile that the cluster has accepted
+}
+
+const (
+	// maintainPolls is the pause between two rounds of Maintain, as a multiple of Run.Poll.
+	maintainPolls = 5
+	// setupTimeout limits one attempt to set the cluster up.
+	setupTimeout = time.Minute
+)
+
+// Maintain repeats Complete and applies the setup until ctx is done. It logs failures and tries
+// again, because none is a reason to stop serving.
+func (r *Run) Maintain(ctx context.Context, node Administered, replace []string, setup Setup, log *slog.Logger) {
+	wait.Pause(ctx, r.Poll) // the node is starting
+	for last := ""; ctx.Err() == nil; wait.Pause(ctx, maintainPolls*r.Poll) {
+		done, err := r.Complete(ctx, node, replace)
+		if len(done.Invited) > 0 {
+			log.Info("machines have joined the cluster", "nodes", done.Invited)
+		}
+		if err == nil {
+			err = setup.apply(ctx, node)
+		}
+		if text := fmt.Sprint(err); text != last && ctx.Err() == nil {
+			if last = text; err != nil {
+				log.Error("failed to set up the cluster; retrying", "err", err)
+			}
+		}
+	}
+}
+
+func (s *Setup) apply(ctx context.Context, node Administered) error {
+	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
+	defer cancel()
+	for s.Initial != nil && !s.applied {
+		now, err := node.Config(ctx)
+		if err == nil && len(now.Spec.Volumes)+len(now.Spec.Groups)+len(now.Spec.Notify) == 0 {
+			_, err = node.Apply(ctx, api.ApplyRequest{Base: now.Revision, Spec: *s.Initial, Confirm: true})
+		}
+		// The precondition fails if another node was faster.
+		if s.applied = err == nil; err != nil && !hasStatus(err, http.StatusPreconditionFailed) {
+			return fmt.Errorf("apply the initial configuration: %w", err)
+		}
+	}
+	if s.TokenFile == "" {
+		return nil
+	}
+	q, err := s.Provisioner()
+	if err != nil || q.ChosenToken == s.token {
+		return err
+	}
+	if _, err = node.AddUser(ctx, q); hasStatus(err, http.StatusConflict) {
+		_, err = node.SetUser(ctx, q)
+	}
+	if err != nil {
+		return fmt.Errorf("set the token of user %s: %w", q.Name, err)
+	}
+	s.token = q.ChosenToken
+	return nil
+}
+
+// Provisioner reads TokenFile, and returns the user that it stands for.
+func (s *Setup) Provisioner() (api.UserRequest, error) {
+	text, err := os.ReadFile(s.TokenFile)
+	if err != nil {
+		return api.UserRequest{}, fmt.Errorf("read the provisioner's token: %w", err)
+	}
+	q := api.UserRequest{Role: string(cluster.UserProvisioner), Volume: s.Initial.Volumes[0].Name, Token: true, ChosenToken: strings.TrimSpace(string(text))}
+	if q.Name, err = login.UserOfToken(q.ChosenToken); err != nil {
+		return api.UserRequest{}, fmt.Errorf("%s: %w", s.TokenFile, err)
+	}
+	return q, nil
+}
+
+func hasStatus(err error, status int) bool {
+	refused, ok := errors.AsType[*api.Error](err)
+	return ok && refused.Status == status
+}

@@ -1,0 +1,59 @@
+package config
+
+import (
+	"slices"
+	"strings"
+	"unicode"
+)
+
+// Claim is a provisioner's record of an export that it has created, as for a Kubernetes
+// PersistentVolumeClaim. With it, the provisioner needs no state of its own.
+type Claim struct {
+	// Name tells administrators what the export is for, such as NAMESPACE/CLAIM.
+	Name string `yaml:"name" json:"name"`
+	// Source is the export or snapshot from which the export was cloned.
+	Source string `yaml:"source" json:"source,omitempty"`
+}
+
+// maxClaimBytes limits the texts of a Claim together.
+const maxClaimBytes = 1024
+
+// IsClaim reports whether a provisioner manages the export.
+func (e Export) IsClaim() bool { return e.Claim != Claim{} }
+
+func (c Claim) String() string {
+	if c.Source != "" {
+		return c.Name + ", from " + c.Source
+	}
+	return c.Name
+}
+
+// WithClaimsOf returns a copy of s whose volumes have the claims that they have in current, and no
+// others. Claims come and go without an administrator, so no file can be up to date about them.
+func (s *Spec) WithClaimsOf(current *Spec) *Spec {
+	next := s.Clone()
+	for i := range next.Volumes {
+		v := &next.Volumes[i]
+		v.Exports = slices.DeleteFunc(v.Exports, Export.IsClaim)
+		if was := current.Volume(v.Name); was != nil {
+			for _, e := range was.Exports {
+				if e.IsClaim() {
+					v.Exports = append(v.Exports, e.Clone())
+				}
+			}
+		}
+	}
+	return next
+}
+
+func (d *decoder) claim(c Claim, key string) {
+	if text := c.Name + c.Source; len(text) > maxClaimBytes || strings.ContainsFunc(text, unicode.IsControl) {
+		d.failAt(key, "the name and the source must have at most %d bytes, and no control characters", maxClaimBytes)
+	}
+}
+
+func (w *yamlWriter) claim(c Claim) {
+	if c != (Claim{}) {
+		w.line(4, "claim: {name: %s, source: %s}", Quote(c.Name), Quote(c.Source))
+	}
+}
