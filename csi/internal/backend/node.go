@@ -1,0 +1,159 @@
+package backend
+
+import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/client"
+)
+
+const (
+	defaultPort = "7423"
+	// connectTimeout allows for one lost SYN. lookupTimeout is added for a name.
+	connectTimeout, lookupTimeout = 1500 * time.Millisecond, 2 * time.Second
+	handshakeTimeout              = 4 * time.Second
+	// A connection ends when the node's machine has acknowledged nothing for deadAfter.
+	deadAfter = 6 * time.Second
+)
+
+// node is one data node.
+type node struct {
+	cfg           *Config
+	host, address string
+	// known is the IP address and port at which the node last proved its identity.
+	known atomic.Pointer[string]
+
+	mu    sync.Mutex // guards the fields below
+	token string
+	roots *x509.CertPool
+	api   *client.Client
+}
+
+func newNode(cfg *Config, address string) (*node, error) {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		host, port = strings.Trim(address, "[]"), defaultPort
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil || host == "" || strings.ContainsAny(host, "/ ") {
+		return nil, fmt.Errorf("invalid node %q: write HOST or HOST:PORT", address)
+	}
+	return &node{cfg: cfg, host: host, address: net.JoinHostPort(host, port)}, nil
+}
+
+func (c *Config) token() (string, error) {
+	text, err := os.ReadFile(c.TokenFile)
+	if err != nil {
+		return "", fmt.Errorf("read the token: %w", err)
+	}
+	if words := strings.Fields(string(text)); len(words) == 1 {
+		return words[0], nil
+	}
+	return "", fmt.Errorf("%s must hold only the token from `holdfast user add NAME --token --role provisioner --volume %s`", c.TokenFile, c.Volume)
+}
+
+func (c *Config) roots() (*x509.CertPool, error) {
+	text, err := os.ReadFile(c.CAFile)
+	if err != nil {
+		return nil, fmt.Errorf("read the certificate authority: %w", err)
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(text) {
+		return nil, fmt.Errorf("%s has no certificate: use identity/ca.crt from a node's data directory", c.CAFile)
+	}
+	return roots, nil
+}
+
+// client returns a client with the current token.
+func (n *node) client() (*client.Client, error) {
+	token, err := n.cfg.token()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch {
+	case err != nil && n.api == nil:
+		return nil, err
+	case err == nil && token != n.token:
+		// The connections of the previous client close when they have been idle for a minute.
+		n.token, n.api = token, client.WebVia(n.address, token, n.dial)
+	}
+	return n.api, nil
+}
+
+func (n *node) close() {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if n.api != nil {
+		n.api.Close()
+	}
+}
+
+// trusted returns the current authorities. Like client, it falls back on what it last read, because
+// a machine that shuts down unmounts the Secret while its claims still need the relay.
+func (n *node) trusted() (*x509.CertPool, error) {
+	roots, err := n.cfg.roots()
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	if err == nil {
+		n.roots = roots
+	} else if n.roots == nil {
+		return nil, err
+	}
+	return n.roots, nil
+}
+
+// dial tries the last known address first, because the failure that calls for a new connection may
+// have taken the name server with it.
+func (n *node) dial(ctx context.Context) (net.Conn, error) {
+	if known := n.known.Load(); known != nil && *known != n.address {
+		if nc, err := n.dialAt(ctx, *known, connectTimeout); err == nil {
+			return nc, nil
+		}
+	}
+	return n.dialAt(ctx, n.address, lookupTimeout+connectTimeout)
+}
+
+func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration) (net.Conn, error) {
+	roots, err := n.trusted()
+	if err != nil {
+		return nil, err
+	}
+	dialer := net.Dialer{
+		Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: time.Second},
+		Control: func(_, _ string, raw syscall.RawConn) (err error) {
+			closed := raw.Control(func(fd uintptr) {
+				err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadAfter.Milliseconds()))
+			})
+			return errors.Join(closed, err)
+		},
+	}
+	nc, err := dialer.DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
+	defer cancel()
+	secured := tls.Client(nc, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots, ServerName: n.host, DynamicRecordSizingDisabled: true})
+	if err := secured.HandshakeContext(ctx); err != nil {
+		nc.Close()
+		return nil, fmt.Errorf("TLS handshake: %w", err)
+	}
+	n.known.Store(new(nc.RemoteAddr().String()))
+	return abruptConn{secured}, nil
+}
+
+// abruptConn closes without TLS's notification, which can block for seconds if the node is dead.
+type abruptConn struct{ *tls.Conn }
+
+func (c abruptConn) Close() error { return c.NetConn().Close() }

@@ -1,0 +1,151 @@
+// Package cli holds the commands of holdfast-csi.
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"log/slog"
+	"net/netip"
+
+	"github.com/spf13/cobra"
+
+	"holdfast/csi/internal/backend"
+	"holdfast/csi/internal/driver"
+	"holdfast/csi/internal/relay"
+)
+
+// The exit codes other than 0.
+const (
+	exitFailed = 1
+	exitUsage  = 2
+)
+
+// options holds the flags of all commands.
+type options struct {
+	server  driver.Server
+	cluster backend.Config
+	port    uint16
+	log     *slog.Logger
+	// valid is set once the command line has been accepted.
+	valid bool
+}
+
+// Main runs a command until ctx is done, and returns its exit code.
+func Main(ctx context.Context, version string, args []string, out, errOut io.Writer) int {
+	o := &options{log: slog.New(slog.NewJSONHandler(errOut, nil))}
+	o.server = driver.Server{Version: version, Log: o.log}
+	root := &cobra.Command{
+		Use:   "holdfast-csi",
+		Short: "The CSI driver for Holdfast",
+		Long: `Provide Kubernetes claims as exports of one Holdfast volume. The Helm chart runs these commands.
+
+Exit code: 0 after a signal, 2 if the command line or a file is invalid, 1 otherwise.`,
+		Example: "  helm install holdfast deploy/helm/holdfast --set image.registry=registry.example.com/storage",
+		Version: version, SilenceUsage: true, SilenceErrors: true,
+	}
+	root.AddCommand(newController(o), newNode(o), newRelay(o))
+	root.SetArgs(args)
+	root.SetOut(out)
+	root.SetErr(errOut)
+	err := root.ExecuteContext(ctx)
+	if err == nil {
+		return 0
+	}
+	fmt.Fprintln(errOut, "holdfast-csi:", err)
+	if o.valid {
+		return exitFailed
+	}
+	return exitUsage
+}
+
+func newController(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:     "controller",
+		Short:   "Create, expand, snapshot and delete claims",
+		Example: "  holdfast-csi controller --nodes 10.0.0.11,10.0.0.12,10.0.0.13 --volume main --token-file token --ca-file ca.crt",
+		Args:    cobra.NoArgs,
+		RunE: o.withCluster(func(ctx context.Context, c *backend.Cluster) error {
+			o.server.Controller = driver.NewController(c)
+			return o.server.Serve(ctx)
+		}),
+	}
+	o.serverFlags(cmd)
+	o.clusterFlags(cmd)
+	return cmd
+}
+
+func newNode(o *options) *cobra.Command {
+	var id string
+	cmd := &cobra.Command{
+		Use:     "node",
+		Short:   "Mount claims on this machine, through its relay",
+		Example: "  holdfast-csi node --node-id worker1",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			o.valid, o.server.Node = true, driver.NewNode(id, o.relay(), driver.Kernel{})
+			return o.server.Serve(cmd.Context())
+		},
+	}
+	cmd.Flags().StringVar(&id, "node-id", "", "`name` of this machine in Kubernetes")
+	require(cmd, "node-id")
+	o.serverFlags(cmd)
+	o.relayFlag(cmd)
+	return cmd
+}
+
+func newRelay(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "relay",
+		Short: "Connect this machine's mounts to the volume's leader",
+		Long: `Accept this machine's NFS connections on the loopback address, and carry them to the volume's leader
+over TLS. After SIGTERM, the relay continues until another has started or nothing is mounted.`,
+		Example: "  holdfast-csi relay --nodes 10.0.0.11,10.0.0.12,10.0.0.13 --volume main --token-file token --ca-file ca.crt",
+		Args:    cobra.NoArgs,
+		RunE: o.withCluster(func(ctx context.Context, c *backend.Cluster) error {
+			return relay.New(c.Tunnels(), o.log).Run(ctx, o.relay())
+		}),
+	}
+	o.clusterFlags(cmd)
+	o.relayFlag(cmd)
+	return cmd
+}
+
+func (o *options) withCluster(run func(context.Context, *backend.Cluster) error) func(*cobra.Command, []string) error {
+	return func(cmd *cobra.Command, _ []string) error {
+		c, err := backend.Open(o.cluster)
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		o.valid = true
+		return run(cmd.Context(), c)
+	}
+}
+
+func (o *options) serverFlags(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&o.server.Socket, "socket", "/csi/csi.sock", "`path` of the socket for CSI calls")
+	cmd.Flags().StringVar(&o.server.Name, "driver-name", "csi.holdfast", "`name` of the driver in StorageClasses")
+}
+
+func (o *options) clusterFlags(cmd *cobra.Command) {
+	cmd.Flags().StringSliceVar(&o.cluster.Nodes, "nodes", nil, "all data nodes, each as `HOST[:PORT]` of its web page")
+	cmd.Flags().StringVar(&o.cluster.Volume, "volume", "", "`name` of the volume that holds the claims")
+	cmd.Flags().StringVar(&o.cluster.TokenFile, "token-file", "", "`file` with the token of a provisioner for that volume")
+	cmd.Flags().StringVar(&o.cluster.CAFile, "ca-file", "", "`file` with the authority of the web page's certificate")
+	require(cmd, "nodes", "volume", "token-file", "ca-file")
+}
+
+func (o *options) relayFlag(cmd *cobra.Command) {
+	cmd.Flags().Uint16Var(&o.port, "relay-port", relay.DefaultPort, "`port` of the relay on 127.0.0.1")
+}
+
+func (o *options) relay() netip.AddrPort {
+	return netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), o.port)
+}
+
+func require(cmd *cobra.Command, flags ...string) {
+	for _, name := range flags {
+		_ = cmd.MarkFlagRequired(name) // this fails only for a nonexistent flag
+	}
+}

@@ -1,0 +1,157 @@
+package driver
+
+import (
+	"context"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/status"
+
+	"holdfast/client"
+	"holdfast/csi/internal/backend"
+)
+
+// Controller implements csi.ControllerServer.
+type Controller struct {
+	csi.UnimplementedControllerServer
+	cluster *backend.Cluster
+	changes inFlight
+}
+
+// NewController returns a Controller for the claims of one volume.
+func NewController(cluster *backend.Cluster) *Controller { return &Controller{cluster: cluster} }
+
+// call runs an idempotent operation on a node that can serve it.
+func call[T any](ctx context.Context, c *Controller, op func(context.Context, volume) (T, error)) (result T, err error) {
+	err = c.cluster.Do(ctx, func(ctx context.Context, api *client.Client) (err error) {
+		result, err = op(ctx, volume{api, c.cluster.Volume})
+		return err
+	})
+	return result, err
+}
+
+// change is like call, but refuses to run beside another change with the same key.
+func change[T any](ctx context.Context, c *Controller, key string, op func(context.Context, volume) (T, error)) (result T, err error) {
+	err = c.changes.do(key, func() (err error) {
+		result, err = call(ctx, c, op)
+		return err
+	})
+	return result, err
+}
+
+// ControllerGetCapabilities implements csi.ControllerServer.
+func (c *Controller) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
+	resp := &csi.ControllerGetCapabilitiesResponse{}
+	for _, rpc := range []csi.ControllerServiceCapability_RPC_Type{
+		csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME,
+		csi.ControllerServiceCapability_RPC_CLONE_VOLUME,
+		csi.ControllerServiceCapability_RPC_EXPAND_VOLUME,
+		csi.ControllerServiceCapability_RPC_GET_VOLUME,
+		csi.ControllerServiceCapability_RPC_LIST_VOLUMES,
+		csi.ControllerServiceCapability_RPC_GET_CAPACITY,
+		csi.ControllerServiceCapability_RPC_CREATE_DELETE_SNAPSHOT,
+		csi.ControllerServiceCapability_RPC_GET_SNAPSHOT,
+		csi.ControllerServiceCapability_RPC_LIST_SNAPSHOTS,
+		csi.ControllerServiceCapability_RPC_GET_VOLUME_HEALTH,
+		csi.ControllerServiceCapability_RPC_LIST_VOLUME_HEALTH,
+	} {
+		resp.Capabilities = append(resp.Capabilities, &csi.ControllerServiceCapability{
+			Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: rpc}},
+		})
+	}
+	return resp, nil
+}
+
+func describeClaim(e client.Export) *csi.Volume {
+	return &csi.Volume{VolumeId: e.Path, CapacityBytes: int64(e.Quota.Size)}
+}
+
+// CreateVolume implements csi.ControllerServer.
+func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
+	want, err := exportFor(req)
+	if err != nil {
+		return nil, err
+	}
+	return change(ctx, c, want.Path, func(ctx context.Context, v volume) (*csi.CreateVolumeResponse, error) {
+		have, err := v.create(ctx, want, req.GetCapacityRange())
+		created := describeClaim(have)
+		created.ContentSource = req.GetVolumeContentSource()
+		return &csi.CreateVolumeResponse{Volume: created}, err
+	})
+}
+
+// DeleteVolume implements csi.ControllerServer.
+func (c *Controller) DeleteVolume(ctx context.Context, req *csi.DeleteVolumeRequest) (*csi.DeleteVolumeResponse, error) {
+	if req.GetVolumeId() == "" {
+		return nil, missing("a volume ID")
+	}
+	return change(ctx, c, req.GetVolumeId(), func(ctx context.Context, v volume) (*csi.DeleteVolumeResponse, error) {
+		return &csi.DeleteVolumeResponse{}, v.delete(ctx, req.GetVolumeId())
+	})
+}
+
+// ControllerExpandVolume raises a claim's quota, which its mounts see at once.
+func (c *Controller) ControllerExpandVolume(ctx context.Context, req *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
+	if req.GetVolumeId() == "" || req.GetCapacityRange() == nil {
+		return nil, missing("a volume ID and a size")
+	}
+	size, err := sizeFor(req.GetCapacityRange())
+	if err != nil {
+		return nil, err
+	}
+	return change(ctx, c, req.GetVolumeId(), func(ctx context.Context, v volume) (*csi.ControllerExpandVolumeResponse, error) {
+		size, err := v.expand(ctx, req.GetVolumeId(), size)
+		return &csi.ControllerExpandVolumeResponse{CapacityBytes: int64(size)}, err
+	})
+}
+
+// ControllerGetVolume implements csi.ControllerServer.
+func (c *Controller) ControllerGetVolume(ctx context.Context, req *csi.ControllerGetVolumeRequest) (*csi.ControllerGetVolumeResponse, error) {
+	found, err := c.get(ctx, req.GetVolumeId())
+	if err != nil {
+		return nil, err
+	}
+	return &csi.ControllerGetVolumeResponse{Volume: describeClaim(found.config.Export), Status: &csi.ControllerGetVolumeResponse_VolumeStatus{}}, nil
+}
+
+func (c *Controller) get(ctx context.Context, id string) (claim, error) {
+	if id == "" {
+		return claim{}, missing("a volume ID")
+	}
+	return call(ctx, c, func(ctx context.Context, v volume) (claim, error) { return v.get(ctx, id) })
+}
+
+// ValidateVolumeCapabilities implements csi.ControllerServer.
+func (c *Controller) ValidateVolumeCapabilities(ctx context.Context, req *csi.ValidateVolumeCapabilitiesRequest) (*csi.ValidateVolumeCapabilitiesResponse, error) {
+	if len(req.GetVolumeCapabilities()) == 0 {
+		return nil, missing("capabilities")
+	}
+	if _, err := c.get(ctx, req.GetVolumeId()); err != nil {
+		return nil, err
+	}
+	if err := checkCapabilities(req.GetVolumeCapabilities()...); err != nil {
+		return &csi.ValidateVolumeCapabilitiesResponse{Message: status.Convert(err).Message()}, nil
+	}
+	return &csi.ValidateVolumeCapabilitiesResponse{Confirmed: &csi.ValidateVolumeCapabilitiesResponse_Confirmed{VolumeCapabilities: req.GetVolumeCapabilities()}}, nil
+}
+
+// ListVolumes implements csi.ControllerServer.
+func (c *Controller) ListVolumes(ctx context.Context, req *csi.ListVolumesRequest) (*csi.ListVolumesResponse, error) {
+	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]client.Export, error) { return v.list(ctx) })
+	if err != nil {
+		return nil, err
+	}
+	part, next, err := page(req, all, func(e client.Export) string { return e.Path })
+	resp := &csi.ListVolumesResponse{NextToken: next}
+	for _, e := range part {
+		resp.Entries = append(resp.Entries, &csi.ListVolumesResponse_Entry{Volume: describeClaim(e)})
+	}
+	return resp, err
+}
+
+// GetCapacity implements csi.ControllerServer.
+func (c *Controller) GetCapacity(ctx context.Context, _ *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
+	return call(ctx, c, func(ctx context.Context, v volume) (*csi.GetCapacityResponse, error) {
+		h, err := v.api.Health(ctx, v.name)
+		return &csi.GetCapacityResponse{AvailableCapacity: int64(h.AvailableBytes)}, err
+	})
+}

@@ -1,0 +1,89 @@
+package driver
+
+import (
+	"fmt"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/moby/sys/mountinfo"
+	"golang.org/x/sys/unix"
+)
+
+// Mounter mounts NFS.
+type Mounter interface {
+	// Mount and Unmount return the errors of mount(2) and umount(2).
+	Mount(source, target string, flags uintptr, data string) error
+	Unmount(target string) error
+	// Mounted describes the mount at target, or returns nil. It does not contact the server.
+	Mounted(target string) (*Mount, error)
+}
+
+// Mount is an entry of the mount table.
+type Mount struct {
+	Source   string
+	ReadOnly bool
+}
+
+// Kernel is the Mounter for this machine. NFSv4 needs no helper programs.
+type Kernel struct{}
+
+// Mount implements Mounter.
+func (Kernel) Mount(source, target string, flags uintptr, data string) error {
+	return unix.Mount(source, target, "nfs4", flags, data)
+}
+
+// Unmount implements Mounter. It uses no force, which would discard cached writes, and fail the
+// requests of other pods.
+func (Kernel) Unmount(target string) error { return unix.Unmount(target, unix.UMOUNT_NOFOLLOW) }
+
+// Mounted implements Mounter.
+func (Kernel) Mounted(target string) (*Mount, error) {
+	target = filepath.Clean(target)
+	if dir, err := filepath.EvalSymlinks(filepath.Dir(target)); err == nil {
+		target = filepath.Join(dir, filepath.Base(target))
+	}
+	switch found, err := mountinfo.GetMounts(mountinfo.SingleEntryFilter(target)); {
+	case err != nil:
+		return nil, fmt.Errorf("read the mount table: %w", err)
+	case len(found) > 0:
+		return &Mount{Source: found[0].Source, ReadOnly: slices.Contains(strings.Split(found[0].Options, ","), "ro")}, nil
+	}
+	return nil, nil
+}
+
+// mountOptions are the last arguments of mount(2), without the relay's address.
+type mountOptions struct {
+	flags uintptr
+	data  []string
+}
+
+var (
+	mountFlags = map[string]uintptr{
+		"defaults": 0, "rw": 0, "ro": unix.MS_RDONLY, "sync": unix.MS_SYNCHRONOUS, "nosuid": unix.MS_NOSUID, "nodev": unix.MS_NODEV,
+		"noexec": unix.MS_NOEXEC, "noatime": unix.MS_NOATIME, "nodiratime": unix.MS_NODIRATIME, "relatime": unix.MS_RELATIME,
+	}
+	// relayOptions would bypass the relay, or be refused by it.
+	relayOptions = []string{"addr", "clientaddr", "port", "proto", "udp", "rdma", "noresvport", "xprtsec", "sec", "minorversion"}
+)
+
+// parseMountOptions translates the mountOptions of a StorageClass or PersistentVolume.
+func parseMountOptions(options []string) (mountOptions, error) {
+	o := mountOptions{data: []string{"vers=4.2", "hard"}}
+	for option := range strings.SplitSeq(strings.Join(options, ","), ",") {
+		key, value, _ := strings.Cut(option, "=")
+		switch flag, isFlag := mountFlags[option]; {
+		case isFlag || option == "":
+			o.flags |= flag
+		case slices.Contains(relayOptions, key):
+			return o, invalid("remove the mount option %s: the driver makes and secures the connection", option)
+		case key != "vers" && key != "nfsvers":
+			o.data = append(o.data, option)
+		case value == "4.1" || value == "4.2":
+			o.data[0] = option
+		default:
+			return o, invalid("remove the mount option %s: claims are mounted with NFS 4.2 or 4.1", option)
+		}
+	}
+	return o, nil
+}

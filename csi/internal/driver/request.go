@@ -1,0 +1,162 @@
+package driver
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"fmt"
+	"maps"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+
+	"holdfast/client"
+)
+
+const (
+	// claimsDir holds the exports of all claims.
+	claimsDir = "/claims/"
+	// sidecarPrefix starts the parameters that the sidecars add.
+	sidecarPrefix = "csi.storage.k8s.io/"
+
+	minBytes, defaultBytes = 1 << 20, 1 << 30
+)
+
+// exportOptions admit relays, and no client without a certificate. Pods may be root in their own
+// claims, and bring their own groups.
+var exportOptions = []string{"rw", "no_root_squash", "insecure", "no_manage_gids", "xprtsec=mtls"}
+
+// plainName matches the names that fit into paths, and two at a time into an ID of 128 bytes.
+var plainName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,55}$`)
+
+// safeName returns name if it is plain, and otherwise a digest that is no plain name.
+func safeName(name string) string {
+	if plainName.MatchString(name) {
+		return name
+	}
+	return fmt.Sprintf("_%.20x", sha256.Sum256([]byte(name)))
+}
+
+// exportFor returns the export that a request asks for.
+func exportFor(req *csi.CreateVolumeRequest) (client.Export, error) {
+	name := safeName(req.GetName())
+	e := client.NewExport(claimsDir + name)
+	if req.GetName() == "" || len(req.GetVolumeCapabilities()) == 0 {
+		return e, missing("a name and capabilities")
+	}
+	e.Claim.Name, e.Clients = name, []client.ExportClient{{Match: "*", Options: exportOptions}}
+	params := req.GetParameters()
+	if claim := params[sidecarPrefix+"pvc/name"]; claim != "" {
+		e.Claim.Name = params[sidecarPrefix+"pvc/namespace"] + "/" + claim
+	}
+	if source := req.GetVolumeContentSource(); source != nil {
+		if e.Claim.Source = cmp.Or(source.GetSnapshot().GetSnapshotId(), source.GetVolume().GetVolumeId()); e.Claim.Source == "" {
+			return e, missing("the ID of its source")
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(params)) {
+		if remedy := setParameter(&e, key, params[key]); remedy != "" {
+			return e, invalid("the StorageClass has the invalid parameter %s: %q; %s", key, params[key], remedy)
+		}
+	}
+	var err error
+	e.Quota.Size, err = sizeFor(req.GetCapacityRange())
+	return e, cmp.Or(checkCapabilities(req.GetVolumeCapabilities()...), err)
+}
+
+// setParameter applies a parameter of a StorageClass, or says how to correct it.
+func setParameter(e *client.Export, key, value string) (remedy string) {
+	number := func(bits int) uint64 {
+		n, err := strconv.ParseUint(value, 10, bits)
+		if err != nil {
+			remedy = `write a number, such as "1000"`
+		}
+		return n
+	}
+	switch key {
+	case "uid":
+		e.Owner = uint32(number(32))
+	case "gid":
+		e.Group = uint32(number(32))
+	case "files":
+		e.Quota.Files = number(63)
+	case "mode":
+		if e.Mode.UnmarshalText([]byte(value)) != nil {
+			return `write an octal mode, such as "0770"`
+		}
+	case "clients":
+		e.Clients = nil
+		for text := range strings.SplitSeq(value, ",") {
+			network, err := netip.ParsePrefix(strings.TrimSpace(text))
+			if err != nil {
+				return `write networks, such as "10.0.0.0/24,10.0.1.0/24"`
+			}
+			e.Clients = append(e.Clients, client.ExportClient{Match: network.Masked().String(), Options: exportOptions})
+		}
+	default:
+		if !strings.HasPrefix(key, sidecarPrefix) {
+			return "use only uid, gid, mode, files and clients"
+		}
+	}
+	return remedy
+}
+
+// sizeFor returns the quota for a range.
+func sizeFor(r *csi.CapacityRange) (client.Size, error) {
+	if r.GetRequiredBytes() < 0 || r.GetLimitBytes() < 0 {
+		return 0, invalid("a size must not be negative")
+	}
+	size := client.Size(max(cmp.Or(r.GetRequiredBytes(), min(r.GetLimitBytes(), defaultBytes), defaultBytes), minBytes))
+	if !fits(size, r) {
+		return 0, status.Errorf(codes.OutOfRange, "the claim needs at least %v, which exceeds its limit", size)
+	}
+	return size, nil
+}
+
+func fits(size client.Size, r *csi.CapacityRange) bool {
+	return int64(size) >= r.GetRequiredBytes() && (r.GetLimitBytes() == 0 || int64(size) <= r.GetLimitBytes())
+}
+
+func checkCapabilities(all ...*csi.VolumeCapability) error {
+	for _, c := range all {
+		switch {
+		case c.GetBlock() != nil:
+			return invalid("Holdfast provides no block devices: use volumeMode Filesystem")
+		case c.GetMount() == nil || c.GetAccessMode().GetMode() == csi.VolumeCapability_AccessMode_UNKNOWN:
+			return missing("an access type and an access mode")
+		}
+		if _, err := parseMountOptions(c.GetMount().GetMountFlags()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// pageRequest is a request for part of a list.
+type pageRequest interface {
+	GetMaxEntries() int32
+	GetStartingToken() string
+}
+
+// page returns the requested part of a list, and the token for the next part. A token names an
+// element, so that no element is skipped if others are deleted meanwhile.
+func page[T any](req pageRequest, all []T, id func(T) string) (part []T, next string, err error) {
+	token, most := req.GetStartingToken(), int(req.GetMaxEntries())
+	switch {
+	case most < 0:
+		return nil, "", invalid("max_entries must not be negative")
+	case token != "" && !strings.HasPrefix(token, "/"):
+		return nil, "", status.Errorf(codes.Aborted, "invalid starting token %q", token)
+	}
+	all = slices.DeleteFunc(all, func(x T) bool { return id(x) < token })
+	slices.SortFunc(all, func(a, b T) int { return cmp.Compare(id(a), id(b)) })
+	if most == 0 || len(all) <= most {
+		return all, "", nil
+	}
+	return all[:most], id(all[most]), nil
+}

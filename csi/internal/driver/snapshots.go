@@ -1,0 +1,167 @@
+package driver
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
+	"google.golang.org/protobuf/types/known/timestamppb"
+
+	"holdfast/client"
+)
+
+// snapshotPrefix tells the driver's snapshots from those of schedules, backups and people.
+const snapshotPrefix = "csi."
+
+// tombstone is the snapshot that marks a deleted claim. A missing export cannot be that mark,
+// because an administrator may have removed it from a claim that is still needed.
+const tombstone = "csi-claim-deleted"
+
+// snapshotID names a snapshot. As a filter, an empty field matches all.
+type snapshotID struct{ path, name string }
+
+func parseSnapshotID(text string) (id snapshotID, ok bool) {
+	id.path, id.name, _ = strings.Cut(text, "@")
+	return id, isPath(id.path) && id.name != ""
+}
+
+func (id snapshotID) String() string { return id.path + "@" + id.name }
+
+func idOf(s client.Snapshot) string { return snapshotID{s.Path, s.Name}.String() }
+
+func isOwn(s client.Snapshot) bool { return strings.HasPrefix(s.Name, snapshotPrefix) }
+
+func isTombstone(s client.Snapshot) bool { return s.Name == tombstone }
+
+func describeSnapshot(s client.Snapshot) *csi.Snapshot {
+	return &csi.Snapshot{SnapshotId: idOf(s), SourceVolumeId: s.Path, SizeBytes: int64(s.Used.Bytes), CreationTime: timestamppb.New(s.Time), ReadyToUse: true}
+}
+
+func (v volume) snapshots(ctx context.Context, filter snapshotID) ([]client.Snapshot, error) {
+	found, err := v.api.Snapshots(ctx, v.name, client.SnapshotOptions{Path: filter.path, Name: filter.name})
+	return found, unless(http.StatusNotFound, err)
+}
+
+func (v volume) snapshot(ctx context.Context, id snapshotID) (client.Snapshot, error) {
+	switch found, err := v.snapshots(ctx, id); {
+	case err != nil:
+		return client.Snapshot{}, err
+	case len(found) > 0:
+		return found[0], nil
+	}
+	return client.Snapshot{}, status.Errorf(codes.NotFound, "Holdfast volume %s has no snapshot %s: see `holdfast snapshot list %[1]s`", v.name, id)
+}
+
+// takeSnapshot makes sure that a snapshot exists. No other claim may have one of that name.
+func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none client.Snapshot, _ error) {
+	switch found, err := v.snapshots(ctx, snapshotID{name: id.name}); {
+	case err != nil:
+		return none, err
+	case len(found) > 0 && found[0].Path != id.path:
+		return none, status.Errorf(codes.AlreadyExists, "the snapshot %s exists: choose another name", idOf(found[0]))
+	case len(found) > 0:
+		return found[0], nil
+	}
+	if _, err := v.get(ctx, id.path); err != nil {
+		return none, err
+	}
+	_, refused := v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id.path, Name: id.name})
+	if err := unless(http.StatusConflict, refused); err != nil { // an earlier attempt may have won
+		return none, err
+	}
+	taken, err := v.snapshot(ctx, id)
+	if refused != nil && status.Code(err) == codes.NotFound {
+		return none, refused
+	}
+	return taken, err
+}
+
+func (v volume) dropSnapshot(ctx context.Context, id snapshotID) error {
+	_, err := v.api.DeleteSnapshots(ctx, v.name, client.DeleteSnapshotOptions{Path: id.path, Name: id.name})
+	return unless(http.StatusNotFound, err)
+}
+
+// deleteSnapshot deletes a snapshot, and its claim if that is deleted and has no other.
+func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
+	if err := v.dropSnapshot(ctx, id); err != nil {
+		return err
+	}
+	if marks, err := v.snapshots(ctx, snapshotID{id.path, tombstone}); err != nil || len(marks) == 0 {
+		return err
+	}
+	return v.delete(ctx, id.path)
+}
+
+// CreateSnapshot implements csi.ControllerServer.
+func (c *Controller) CreateSnapshot(ctx context.Context, req *csi.CreateSnapshotRequest) (*csi.CreateSnapshotResponse, error) {
+	if req.GetName() == "" || req.GetSourceVolumeId() == "" {
+		return nil, missing("a name and a source")
+	}
+	for key := range req.GetParameters() {
+		if !strings.HasPrefix(key, sidecarPrefix) {
+			return nil, invalid("the VolumeSnapshotClass has the parameter %s, but takes none: remove it", key)
+		}
+	}
+	id := snapshotID{req.GetSourceVolumeId(), snapshotPrefix + safeName(req.GetName())}
+	return change(ctx, c, id.name, func(ctx context.Context, v volume) (*csi.CreateSnapshotResponse, error) {
+		s, err := v.takeSnapshot(ctx, id)
+		return &csi.CreateSnapshotResponse{Snapshot: describeSnapshot(s)}, err
+	})
+}
+
+// DeleteSnapshot implements csi.ControllerServer.
+func (c *Controller) DeleteSnapshot(ctx context.Context, req *csi.DeleteSnapshotRequest) (*csi.DeleteSnapshotResponse, error) {
+	if req.GetSnapshotId() == "" {
+		return nil, missing("a snapshot ID")
+	}
+	id, ok := parseSnapshotID(req.GetSnapshotId())
+	if !ok {
+		return &csi.DeleteSnapshotResponse{}, nil
+	}
+	return change(ctx, c, id.name, func(ctx context.Context, v volume) (*csi.DeleteSnapshotResponse, error) {
+		return &csi.DeleteSnapshotResponse{}, v.deleteSnapshot(ctx, id)
+	})
+}
+
+// GetSnapshot implements csi.ControllerServer.
+func (c *Controller) GetSnapshot(ctx context.Context, req *csi.GetSnapshotRequest) (*csi.GetSnapshotResponse, error) {
+	if req.GetSnapshotId() == "" {
+		return nil, missing("a snapshot ID")
+	}
+	id, ok := parseSnapshotID(req.GetSnapshotId())
+	if !ok {
+		return nil, status.Errorf(codes.NotFound, "%q is not of the form PATH@NAME", req.GetSnapshotId())
+	}
+	return call(ctx, c, func(ctx context.Context, v volume) (*csi.GetSnapshotResponse, error) {
+		s, err := v.snapshot(ctx, id)
+		return &csi.GetSnapshotResponse{Snapshot: describeSnapshot(s)}, err
+	})
+}
+
+// ListSnapshots lists the driver's snapshots. By its ID, it also finds any other snapshot, so that
+// a claim can be restored from a scheduled one.
+func (c *Controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRequest) (*csi.ListSnapshotsResponse, error) {
+	source := req.GetSourceVolumeId()
+	filter, ok := snapshotID{path: source}, source == "" || isPath(source)
+	if req.GetSnapshotId() != "" {
+		filter, ok = parseSnapshotID(req.GetSnapshotId())
+	}
+	if !ok || source != "" && source != filter.path {
+		return &csi.ListSnapshotsResponse{}, nil
+	}
+	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]client.Snapshot, error) { return v.snapshots(ctx, filter) })
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(s client.Snapshot) bool { return filter.name == "" && !isOwn(s) })
+	part, next, err := page(req, all, idOf)
+	resp := &csi.ListSnapshotsResponse{NextToken: next}
+	for _, s := range part {
+		resp.Entries = append(resp.Entries, &csi.ListSnapshotsResponse_Entry{Snapshot: describeSnapshot(s)})
+	}
+	return resp, err
+}

@@ -1,0 +1,167 @@
+// Package relay connects the NFS client of a Kubernetes node to a volume's leader.
+//
+// A mount of a Service would stay connected to a dead pod until TCP times out, and the Service
+// would keep choosing that pod until Kubernetes notices. So the kernel mounts the loopback address
+// instead. For each connection, the relay requests a tunnel from every data node, and only the
+// leader opens it. When another node opens its tunnel, that node has taken over, and the relay
+// resets the connection. Linux then reconnects at once and repeats its requests.
+//
+// The relay has no state and does not parse NFS. It never refuses the kernel's connections, because
+// Linux would wait for 3 s.
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"holdfast/client"
+)
+
+// DefaultPort is privileged, so that no user can take it while the relay restarts, and is below the
+// ports from which the kernel connects.
+const DefaultPort = 649
+
+const (
+	// firstUnprivileged is the lowest port from which any user can connect.
+	firstUnprivileged = 1024
+	// redialPause is the pause before a node is asked again.
+	redialPause = 250 * time.Millisecond
+	// openTimeout limits how long a connection waits for a leader. Its client may be gone, which
+	// the relay does not notice before it reads.
+	openTimeout = 30 * time.Second
+	bufferBytes = 256 << 10
+)
+
+// Open waits until a node serves the volume, and returns a tunnel to it.
+type Open = func(context.Context) (*client.Tunnel, error)
+
+// Relay carries connections to the leader among some nodes.
+type Relay struct {
+	// Unprivileged admits connections from any port. It is for tests that do not run as root.
+	Unprivileged bool
+
+	nodes    []*node
+	log      *slog.Logger
+	refusals rate.Sometimes
+}
+
+type node struct {
+	open     Open
+	failures rate.Sometimes
+}
+
+// New returns a Relay.
+func New(nodes []Open, log *slog.Logger) *Relay {
+	r := &Relay{log: log, refusals: rate.Sometimes{Interval: time.Minute}}
+	for _, open := range nodes {
+		r.nodes = append(r.nodes, &node{open: open, failures: rate.Sometimes{Interval: time.Minute}})
+	}
+	return r
+}
+
+// Serve relays the connections of ln until ctx is done.
+func (r *Relay) Serve(ctx context.Context, ln net.Listener) error {
+	var conns sync.WaitGroup
+	defer conns.Wait()
+	// The listener closes first, so that the kernel reconnects to the next relay.
+	relaying, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	defer ln.Close()
+	defer context.AfterFunc(ctx, func() { ln.Close() })()
+	for {
+		nc, err := ln.Accept()
+		switch {
+		case err == nil:
+			conns.Go(func() { r.relay(relaying, nc) })
+		case ctx.Err() != nil:
+			return nil
+		case errors.Is(err, net.ErrClosed):
+			return fmt.Errorf("accept connections: %w", err)
+		default:
+			r.refusals.Do(func() { r.log.Warn("failed to accept a connection", "err", err) })
+			pause(ctx, redialPause)
+		}
+	}
+}
+
+// relay serves one connection until it ends or the leader changes.
+func (r *Relay) relay(ctx context.Context, local net.Conn) {
+	var work sync.WaitGroup
+	defer work.Wait()
+	defer local.Close()
+	if tcp, ok := local.(*net.TCPConn); ok {
+		_ = tcp.SetLinger(0) // an error means that the socket is gone
+	}
+	if from, _ := netip.ParseAddrPort(local.RemoteAddr().String()); from.Port() >= firstUnprivileged && !r.Unprivileged {
+		return // such as the kubelet's probes
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	opened := make(chan *client.Tunnel)
+	for _, n := range r.nodes {
+		work.Go(func() { r.await(ctx, n, opened) })
+	}
+	var leader *client.Tunnel
+	select {
+	case leader = <-opened:
+		defer leader.Close()
+	case <-time.After(openTimeout):
+		r.refusals.Do(func() { r.log.Warn("no listed node serves the volume, so pods are waiting; see `holdfast status`") })
+		return
+	case <-ctx.Done():
+		return
+	}
+	work.Go(func() { pump(leader, local); cancel() })
+	work.Go(func() { pump(local, leader); cancel() })
+	for {
+		select {
+		case next := <-opened:
+			if next.Close(); next.Node != leader.Node { // a node may be listed under two names
+				r.log.Info("following the volume to its new leader", "from", leader.Node, "to", next.Node)
+				return
+			}
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// await sends a tunnel to a node on opened when that node serves the volume.
+func (r *Relay) await(ctx context.Context, n *node, opened chan<- *client.Tunnel) {
+	for ; ctx.Err() == nil; pause(ctx, redialPause) {
+		tunnel, err := n.open(ctx)
+		if err == nil {
+			select {
+			case opened <- tunnel:
+			case <-ctx.Done():
+				tunnel.Close()
+			}
+			return
+		}
+		if ctx.Err() == nil {
+			n.failures.Do(func() { r.log.Warn("cannot use a node; retrying", "err", err) })
+		}
+	}
+}
+
+// pump copies until either side fails. The cause does not matter, because the kernel reconnects.
+func pump(to io.Writer, from io.Reader) {
+	// The wrappers hide ReadFrom and WriteTo, which would use a small buffer of their own.
+	_, _ = io.CopyBuffer(struct{ io.Writer }{to}, struct{ io.Reader }{from}, make([]byte, bufferBytes))
+}
+
+func pause(ctx context.Context, d time.Duration) {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+}
