@@ -1,0 +1,131 @@
+// Command image makes a container image of a static program, without a container engine. The same
+// program and flags produce the same bytes. `./dev image` runs it.
+//
+//	image [-push] [-version V] -o DIR REPOSITORY:TAG ARCH=PROGRAM...
+//
+// It writes DIR/PROGRAM_ARCH.tar for `docker load` or `ctr images import`. With -push, it also
+// uploads one image for all architectures, with the credentials of `docker login`.
+package main
+
+import (
+	"archive/tar"
+	"bytes"
+	"encoding/pem"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/google/go-containerregistry/pkg/authn"
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/empty"
+	"github.com/google/go-containerregistry/pkg/v1/mutate"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/tarball"
+	"github.com/google/go-containerregistry/pkg/v1/types"
+	"golang.org/x/crypto/x509roots/fallback/bundle"
+)
+
+// user is the customary ID for a container without root.
+const user = 65532
+
+func main() {
+	if err := run(os.Args[1:]); err != nil {
+		fmt.Fprintln(os.Stderr, "image:", err)
+		os.Exit(1)
+	}
+}
+
+func run(args []string) error {
+	flags := flag.NewFlagSet("image", flag.ExitOnError)
+	dir := flags.String("o", ".", "`directory` for the archives")
+	push := flags.Bool("push", false, "also upload the image")
+	version := flags.String("version", "", "`version` for the image's label")
+	if _ = flags.Parse(args); flags.NArg() < 2 { // Parse exits on an error
+		return errors.New("specify REPOSITORY:TAG and ARCH=PROGRAM")
+	}
+	tag, err := name.NewTag(flags.Arg(0))
+	if err != nil {
+		return err
+	}
+	var index v1.ImageIndex = empty.Index
+	for _, arg := range flags.Args()[1:] {
+		arch, program, _ := strings.Cut(arg, "=")
+		image, err := build(program, arch, *version)
+		if err != nil {
+			return fmt.Errorf("build the image of %s: %w", program, err)
+		}
+		file := filepath.Join(*dir, filepath.Base(program)+"_"+arch+".tar")
+		if err := tarball.WriteToFile(file, tag, image); err != nil {
+			return fmt.Errorf("write the image: %w", err)
+		}
+		fmt.Printf("wrote %s as %s\n", tag, file)
+		index = mutate.AppendManifests(index, mutate.IndexAddendum{Add: image, Descriptor: v1.Descriptor{Platform: &v1.Platform{OS: "linux", Architecture: arch}}})
+	}
+	if !*push {
+		return nil
+	}
+	fmt.Println("pushing", tag)
+	if err := remote.WriteIndex(tag, index, remote.WithAuthFromKeychain(authn.DefaultKeychain)); err != nil {
+		return fmt.Errorf("push %s (check the registry's name, and `docker login`): %w", tag, err)
+	}
+	return nil
+}
+
+func build(program, arch, version string) (v1.Image, error) {
+	files, err := archive(program)
+	if err != nil {
+		return nil, err
+	}
+	open := func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(files)), nil }
+	layer, err := tarball.LayerFromOpener(open, tarball.WithMediaType(types.OCILayer), tarball.WithCompressedCaching)
+	if err != nil {
+		return nil, err
+	}
+	title := filepath.Base(program)
+	image, err := mutate.ConfigFile(mutate.ConfigMediaType(mutate.MediaType(empty.Image, types.OCIManifestSchema1), types.OCIConfigJSON), &v1.ConfigFile{
+		OS: "linux", Architecture: arch, Created: v1.Time{Time: time.Unix(0, 0).UTC()}, RootFS: v1.RootFS{Type: "layers"},
+		Config: v1.Config{
+			Entrypoint: []string{"/usr/bin/" + title}, Env: []string{"PATH=/usr/bin"}, User: fmt.Sprintf("%d:%[1]d", user),
+			Labels: map[string]string{"org.opencontainers.image.title": title, "org.opencontainers.image.version": version, "org.opencontainers.image.licenses": "Apache-2.0"},
+		},
+	})
+	if err != nil {
+		return nil, err
+	}
+	return mutate.AppendLayers(image, layer)
+}
+
+// archive returns the files of an image. The public authorities are for S3, mail and webhooks.
+func archive(program string) ([]byte, error) {
+	code, err := os.ReadFile(program)
+	if err != nil {
+		return nil, err
+	}
+	var roots []byte
+	for root := range bundle.Roots() {
+		if root.Constraint == nil { // a file cannot express the others
+			roots = append(roots, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: root.Certificate})...)
+		}
+	}
+	var out bytes.Buffer
+	w := tar.NewWriter(&out)
+	add := func(name string, mode int64, owner int, content []byte) {
+		err = errors.Join(err, w.WriteHeader(&tar.Header{Name: name, Mode: mode, Uid: owner, Gid: owner, Size: int64(len(content))}))
+		_, _ = w.Write(content) // Close reports the error
+	}
+	for _, dir := range []string{"etc/", "etc/ssl/", "etc/ssl/certs/", "usr/", "usr/bin/", "var/", "var/lib/"} {
+		add(dir, 0o755, 0, nil)
+	}
+	add("tmp/", 0o1777, 0, nil)
+	add("var/lib/holdfast/", 0o750, user, nil)
+	add("etc/ssl/certs/ca-certificates.crt", 0o644, 0, roots)
+	add("usr/bin/"+filepath.Base(program), 0o755, 0, code)
+	err = errors.Join(err, w.Close())
+	return out.Bytes(), err
+}
