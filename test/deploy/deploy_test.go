@@ -130,3 +130,11 @@ func TestSchema(t *testing.T) {
 		checkSchema(t, read(t, "cloud-init/"+name))
 	}
 }
+
+// TestChartRules checks the copy of the alerting rules, because a chart cannot read other files.
+func TestChartRules(t *testing.T) {
+	want, _ := os.ReadFile(root + "/prometheus/rules.yaml")
+	if got, err := os.ReadFile(root + "/helm/holdfast/files/rules.yaml"); err != nil || string(got) != string(want) {
+		t.Errorf("copy deploy/prometheus/rules.yaml to deploy/helm/holdfast/files (%v)", err)
+	}
+}

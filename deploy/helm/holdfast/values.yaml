@@ -1,0 +1,90 @@
+# docs/how-to/run-in-kubernetes.md explains the choices.
+
+image:
+  # Required: the registry that you gave to `./dev image`.
+  registry: ""
+  tag: ""                  # default: the chart's appVersion
+  pullPolicy: IfNotPresent
+  pullSecrets: []          # such as [{name: registry}]
+
+# A Secret to use instead of the one that the chart generates. It is required with `external`, and
+# with tools that only render the chart, such as Argo CD. docs/reference/kubernetes.md lists its keys.
+existingSecret: ""
+
+# If `nodes` lists the data nodes of an existing cluster, the chart installs only the driver.
+external:
+  nodes: []                # such as [10.0.0.11, 10.0.0.12, 10.0.0.13]
+
+# The Holdfast volume that holds all claims, with any keys of a volume in a cluster file, such as
+# `size`. They apply when the volume is created; afterward use `holdfast volume set`.
+volume:
+  name: main
+
+server:
+  # 3, 5, 2 (which adds a witness), or 1 for a trial. It cannot be changed later.
+  copies: 3
+  # The pods' own disks. Choose a class of local volumes, because Holdfast replicates by itself.
+  storage:
+    className: ""          # default: the cluster's default class
+    size: 100Gi
+    witnessSize: 2Gi
+  # Pods never share a node. With DoNotSchedule they must also be spread evenly over the zones.
+  zoneSpread: ScheduleAnyway
+  # The heartbeat interval, fixed at the installation. A failover takes 10 to 15 of them.
+  tick: 20ms
+  # More keys for the nodes' configuration file, such as `cache` or `log`.
+  config: {}
+  # Set no CPU limit, because throttling delays heartbeats.
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+  priorityClassName: system-cluster-critical
+  nodeSelector: {}
+  tolerations: []
+  podAnnotations: {}
+  # For files that the cluster's settings name, such as the credentials of backups.
+  extraVolumes: []
+  extraVolumeMounts: []
+
+# A Service for NFS clients that do not use the driver. It needs `volume.node_port: 2049`.
+nfsService:
+  enabled: false
+  type: ClusterIP
+  annotations: {}
+
+csi:
+  # A second release needs its own name and port. Neither can be changed later.
+  driverName: csi.holdfast
+  relayPort: 649
+  controller:
+    replicas: 2
+    priorityClassName: system-cluster-critical
+    nodeSelector: {}
+    tolerations: []
+  # The nodes whose pods can use claims.
+  node:
+    kubeletDir: /var/lib/kubelet
+    priorityClassName: system-node-critical
+    nodeSelector: {kubernetes.io/os: linux}
+    tolerations: [{operator: Exists}]
+  # For each container of the driver, except the relay, which carries all of a node's file data.
+  resources:
+    requests: {cpu: 10m, memory: 32Mi}
+  relayResources:
+    requests: {cpu: 100m, memory: 32Mi}
+  sidecars:
+    provisioner: registry.k8s.io/sig-storage/csi-provisioner:v6.4.1
+    resizer: registry.k8s.io/sig-storage/csi-resizer:v2.3.1
+    snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
+    registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0
+
+# The StorageClass and the VolumeSnapshotClass, which are named after the release.
+storageClass:
+  enabled: true
+  default: false
+  reclaimPolicy: Delete
+  parameters: {}           # uid, gid, mode, files, clients
+  mountOptions: []
+
+# A PodMonitor and a PrometheusRule are installed if the cluster has the Prometheus Operator.
+monitoring:
+  labels: {}               # those by which your Prometheus selects them
