@@ -46,10 +46,10 @@ func (l *Lab) Boot(ctx context.Context, count int) ([]*Guest, error) {
 
 // StartGuests starts guests without waiting, so that they boot during other preparations. Call
 // AwaitGuests afterward.
-func (l *Lab) StartGuests(ctx context.Context, count int) ([]*Guest, error) {
+func (l *Lab) StartGuests(ctx context.Context, count int, kernelArgs ...string) ([]*Guest, error) {
 	var guests []*Guest
 	for range count {
-		g, err := l.startGuest(ctx)
+		g, err := l.startGuest(ctx, kernelArgs...)
 		if err != nil {
 			return nil, err
 		}
@@ -215,6 +215,9 @@ func (g *Guest) PowerOff() error {
 		return g.Kill()
 	}
 }
+
+// Done returns a channel that is closed when the guest is off.
+func (g *Guest) Done() <-chan struct{} { return g.done }
 
 // Kill stops the guest as a power failure would.
 func (g *Guest) Kill() error { return g.process().Kill() }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -75,6 +76,15 @@ func startProcess(s *spawner, netns, name, logPath string, argv ...string) (*Pro
 		close(p.done)
 	}()
 	return p, nil
+}
+
+// Start runs a program in a network namespace until the lab is closed. "" stands for the hub.
+func (l *Lab) Start(netns, name string, argv ...string) (*Process, error) {
+	p, err := startProcess(l.spawn, cmp.Or(netns, l.Net.hub), name, filepath.Join(l.Dir, name+".log"), argv...)
+	if err == nil {
+		l.onClose(p.Kill)
+	}
+	return p, err
 }
 
 // Pid returns the process ID, which is also the process group ID.

@@ -247,3 +247,22 @@ func TestRoutes(t *testing.T) {
 		}
 	}
 }
+
+// TestProvisioner tries every route with a token that is limited to one volume.
+func TestProvisioner(t *testing.T) {
+	ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Party: cluster.PartyProvisioner, Volume: "own"})
+	for volume, want := range map[string]string{
+		"own":   " Health Tunnel Exports Export AddExport DeleteExport UpdateExport Datasets Snapshots CreateSnapshot DeleteSnapshots Clone",
+		"other": "",
+	} {
+		admitted := ""
+		for _, rt := range Routes(Backend{}) {
+			rt.Serve = func(http.ResponseWriter, *http.Request) { admitted += " " + rt.ID }
+			method, path, _ := strings.Cut(strings.Replace(rt.Pattern, "{"+rt.Wildcard()+"}", volume, 1), " ")
+			apiserver.Handler([]apiserver.Route{rt}).ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, method, path, nil))
+		}
+		if admitted != want {
+			t.Errorf("volume %s: admitted%s", volume, admitted)
+		}
+	}
+}

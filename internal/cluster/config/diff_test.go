@@ -167,7 +167,8 @@ func TestDiffSeesEveryField(t *testing.T) {
 		"policy":      func(v *VolumeSpec) { v.Failback.Policy += "x" }, "after": func(v *VolumeSpec) { v.Failback.After++ },
 		"path": func(v *VolumeSpec) { v.Exports[0].Path += "x" }, "match": func(v *VolumeSpec) { v.Exports[0].Clients[0].Match += "x" },
 		"options": func(v *VolumeSpec) { v.Exports[0].Clients[0].Options = nil }, "uid": func(v *VolumeSpec) { v.Exports[0].Owner++ },
-		"gid": func(v *VolumeSpec) { v.Exports[0].Group++ }, "mode": func(v *VolumeSpec) { v.Exports[0].Mode++ },
+		"claim": func(v *VolumeSpec) { v.Exports[0].Claim.Source = "x" },
+		"gid":   func(v *VolumeSpec) { v.Exports[0].Group++ }, "mode": func(v *VolumeSpec) { v.Exports[0].Mode++ },
 	} {
 		s := mustParseSpec(t, examples.Cluster)
 		spoil(&s.Volumes[0])

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func init() { registry["shell"] = with(shell) }
+func init() { registry["shell"], registry["init"] = with(shell), with(replaceInit) }
 
 // HostDir is where the guest sees the host's file system, read-only.
 const HostDir = "/host"
@@ -26,6 +26,8 @@ const HostRootVariable = "LAB_HOST_ROOT"
 // network and mounts.
 type ShellArgs struct{ Script string }
 
+var hostEnv = []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
+
 var host struct {
 	sync.Mutex
 	mounted bool
@@ -37,7 +39,7 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 		return "", err
 	}
 	cmd := exec.CommandContext(ctx, "/bin/sh", "-euc", a.Script)
-	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL=C.UTF-8"}
+	cmd.Dir, cmd.Env = "/", hostEnv
 	cmd.SysProcAttr = &syscall.SysProcAttr{Chroot: HostDir}
 	// Use a file, because services started by the script would keep a pipe open.
 	out, err := os.CreateTemp("", "shell")
@@ -56,6 +58,15 @@ func shell(ctx context.Context, a ShellArgs, _ func(any)) (string, error) {
 		return "", fmt.Errorf("%w\n%s", err, text)
 	}
 	return string(text), nil
+}
+
+// replaceInit makes one of the host's programs process 1 in place of the agent, with the host's
+// files as its root. It returns only if that fails.
+func replaceInit(_ context.Context, argv []string, _ func(any)) (any, error) {
+	if err := cmp.Or(mountHost(), os.Chdir(HostDir), unix.Mount(".", "/", "", unix.MS_MOVE, ""), unix.Chroot(".")); err != nil {
+		return nil, fmt.Errorf("change the root: %w", err)
+	}
+	return nil, unix.Exec(argv[0], argv, hostEnv)
 }
 
 // mountHost mounts the host's files at HostDir, with guest-local directories where programs write.

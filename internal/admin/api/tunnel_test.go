@@ -1,0 +1,30 @@
+package api
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"net"
+	"testing"
+	"testing/synctest"
+)
+
+// FuzzTunnel checks that a tunnel opens only when the node says so, and that silence ends the wait.
+func FuzzTunnel(f *testing.F) {
+	const accepted = "HTTP/1.1 101 Switching Protocols\r\nHoldfast-Node: a\r\n\r\n\x00\x00"
+	f.Add([]byte(accepted))
+	f.Add([]byte(accepted + "\x01"))
+	f.Add([]byte("HTTP/1.1 403 Forbidden\r\n\r\n{\"error\": \"no\"}"))
+	f.Fuzz(func(t *testing.T, response []byte) {
+		synctest.Test(t, func(t *testing.T) {
+			own, node := net.Pipe()
+			defer own.Close()
+			go io.Copy(io.Discard, node)
+			go node.Write(response)
+			tunnel, err := NewConn("a", "", func(context.Context) (net.Conn, error) { return own, nil }).Tunnel(t.Context(), "/")
+			if err == nil && bytes.IndexByte(response, TunnelOpen) < 0 || string(response) == accepted+"\x01" && (err != nil || tunnel.Node != "a") {
+				t.Errorf("got %v, %v", tunnel, err)
+			}
+		})
+	})
+}

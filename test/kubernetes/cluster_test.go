@@ -1,0 +1,230 @@
+// Package kubernetes tests the Helm chart, the images and the CSI driver in a real Kubernetes.
+// `./dev test-kubernetes` installs the parts and runs it. The scripts in testdata describe the
+// nodes.
+package kubernetes
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"holdfast/test/lab"
+)
+
+var keep = flag.Bool("keep", false, "leave the cluster running until the test is interrupted")
+
+// timeout limits each step. All five nodes may share two cores.
+const timeout = 5 * time.Minute
+
+// numbers holds the last byte of each node's address.
+var numbers = map[string]int{"server1": 21, "server2": 22, "server3": 23, "guest1": 51, "guest2": 52}
+
+var servers = []string{"server1", "server2", "server3"}
+
+// cluster is a running Kubernetes, as one test sees it.
+type cluster struct {
+	*testing.T
+	lab    *lab.Lab
+	cache  string
+	guests []*lab.Guest
+}
+
+func (c cluster) check(err error) {
+	if c.Helper(); err != nil {
+		c.Fatal(err)
+	}
+}
+
+// step runs a subtest, unless an earlier one has failed and left the cluster in an unknown state.
+func (c cluster) step(name string, test func(cluster)) {
+	if !c.Run(name, func(t *testing.T) { c := c; c.T = t; test(c) }) {
+		c.FailNow()
+	}
+}
+
+func startCluster(t *testing.T) cluster {
+	c := cluster{T: t, cache: os.Getenv("LAB_KUBERNETES")}
+	if c.cache == "" {
+		t.Skip("needs the parts of Kubernetes: `./dev test-kubernetes` runs it")
+	}
+	if reason := lab.Missing(); reason != "" {
+		t.Fatal(reason)
+	}
+	cgroups := map[string][]string{}
+	for _, name := range servers {
+		cgroups[name] = c.makeCgroups(name)
+	}
+	var err error
+	c.lab, err = lab.New()
+	c.check(err)
+	t.Cleanup(func() { c.check(c.lab.Close()) })
+	t.Cleanup(c.inspect)
+	work := c.lab.Dir
+	c.check(os.CopyFS(filepath.Join(work, "bin"), os.DirFS("testdata")))
+	for _, tool := range []string{"kubectl", "helm"} {
+		command := c.lab.Net.Command(t.Context(), filepath.Join(c.cache, "kubernetes/bin", tool))
+		c.check(os.WriteFile(filepath.Join(work, "bin", tool), fmt.Appendf(nil, "#!/bin/sh\nHOME=%s KUBECONFIG=%[1]s/kubeconfig exec %s \"$@\"\n", work, command), 0o755))
+	}
+	_, err = c.lab.Start("", "control", "unshare", "--pid", "--mount-proc", "--kill-child", work+"/bin/control.sh", c.cache, work)
+	c.check(err)
+	c.guests, err = c.lab.StartGuests(t.Context(), 2, "mem=3G", "seccomp=on")
+	c.check(err)
+	c.until("kubectl get --raw /readyz")
+	c.check(lab.AwaitGuests(t.Context(), c.guests))
+	boot := func(name string) []string {
+		return []string{work + "/bin/node.sh", c.cache, work, name, fmt.Sprint(numbers[name])}
+	}
+	for _, g := range c.guests {
+		_, err := g.Start(t.Context(), "init", boot(g.Name), nil)
+		c.check(err)
+	}
+	for _, name := range servers {
+		netns, err := c.lab.Net.AddNode(name, fmt.Sprint("10.94.0.", numbers[name]))
+		c.check(errors.Join(err, os.Mkdir(filepath.Join(work, name), 0o755)))
+		// `ip netns exec` hides the cgroups, so the node reaches them through this process's root.
+		const enter = `for dir in $0; do echo $$ >/proc/$PPID/root$dir/cgroup.procs; done; exec unshare --mount --pid --uts --ipc --cgroup --kill-child "$@"`
+		_, err = c.lab.Start(netns, name, append([]string{"sh", "-ec", enter, strings.Join(cgroups[name], " ")}, boot(name)...)...)
+		c.check(err)
+	}
+	c.sh(`cd test/kubernetes/sidecars; crds=github.com/kubernetes-csi/external-snapshotter/client/v8
+		go mod download $crds; kubectl create -k $(go list -m -f {{.Dir}} $crds)/config/crd`)
+	c.apply(`{apiVersion: storage.k8s.io/v1, kind: StorageClass, provisioner: kubernetes.io/no-provisioner, volumeBindingMode: WaitForFirstConsumer,
+		metadata: {name: local, annotations: {storageclass.kubernetes.io/is-default-class: "true"}}}`)
+	c.until(`test $(kubectl get nodes | grep -cw Ready) = %d`, len(numbers))
+	return c
+}
+
+// makeCgroups makes a cgroup for a node in each hierarchy, and returns their directories.
+func (c cluster) makeCgroups(node string) (dirs []string) {
+	own, err := os.ReadFile("/proc/self/cgroup")
+	c.check(err)
+	lines := strings.Fields(string(own))
+	for _, line := range lines {
+		fields := strings.SplitN(line, ":", 3)
+		parent := filepath.Join("/sys/fs/cgroup", fields[1], fields[2])
+		if len(lines) == 1 {
+			parent = "/sys/fs/cgroup" // in version 2, a cgroup with processes cannot pass controllers on
+		} else if fields[1] == "" || strings.HasPrefix(fields[1], "name=") {
+			continue
+		}
+		dir := filepath.Join(parent, fmt.Sprintf("holdfast-%d-%s", os.Getpid(), node))
+		c.check(os.Mkdir(dir, 0o755))
+		c.Cleanup(func() { c.eventually(func() error { return removeCgroup(dir) }) })
+		for _, file := range []string{"cpuset.cpus", "cpuset.mems"} {
+			if value, err := os.ReadFile(filepath.Join(parent, file)); err == nil {
+				c.check(os.WriteFile(filepath.Join(dir, file), value, 0))
+			}
+		}
+		dirs = append(dirs, dir)
+	}
+	return dirs
+}
+
+func removeCgroup(dir string) error {
+	entries, err := os.ReadDir(dir)
+	for _, e := range slices.DeleteFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() }) {
+		err = errors.Join(err, removeCgroup(filepath.Join(dir, e.Name())))
+	}
+	return errors.Join(err, os.Remove(dir))
+}
+
+// inspect describes the cluster after a failure, and implements -keep.
+func (c cluster) inspect() {
+	if c.Failed() {
+		out, _ := c.try("kubectl get nodes,pods -A -o wide; kubectl events -A --types Warning | tail -n 20; kubectl logs -n holdfast -l app.kubernetes.io/name=holdfast --prefix")
+		c.Log(out)
+	}
+	if *keep {
+		c.Logf("the cluster runs until you interrupt the test; for kubectl and helm: PATH=%s/bin:$PATH", c.lab.Dir)
+		ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+		defer stop()
+		<-ctx.Done()
+	}
+}
+
+// try runs a script in the repository's root, with kubectl and helm, and returns its output.
+func (c cluster) try(format string, args ...any) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 2*timeout)
+	defer cancel()
+	script := fmt.Sprintf(format, args...)
+	var stderr bytes.Buffer
+	cmd := exec.CommandContext(ctx, "bash", "-ec", script)
+	cmd.Dir, cmd.Env, cmd.Stderr, cmd.WaitDelay = "../..", append(os.Environ(), "PATH="+c.lab.Dir+"/bin:"+os.Getenv("PATH")), &stderr, time.Second
+	out, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%.500s: %w\n%s%s", script, err, out, &stderr)
+	}
+	return strings.TrimSpace(string(out)), err
+}
+
+// sh is like try for a script that must succeed.
+func (c cluster) sh(format string, args ...any) string {
+	c.Helper()
+	out, err := c.try(format, args...)
+	c.check(err)
+	return out
+}
+
+// until repeats a script until it succeeds.
+func (c cluster) until(format string, args ...any) (out string) {
+	c.Helper()
+	c.eventually(func() (err error) { out, err = c.try(format, args...); return err })
+	return out
+}
+
+func (c cluster) eventually(try func() error) {
+	c.Helper()
+	for began, tick := time.Now(), time.Tick(time.Second); ; <-tick {
+		if err := try(); err == nil || time.Since(began) > timeout {
+			c.check(err)
+			return
+		}
+	}
+}
+
+// apply creates the objects of a manifest.
+func (c cluster) apply(format string, args ...any) {
+	c.Helper()
+	file := filepath.Join(c.TempDir(), "objects.yaml")
+	c.check(os.WriteFile(file, fmt.Appendf([]byte("---\n"), format, args...), 0o600))
+	c.sh("kubectl create --validate=false -f %q", file)
+}
+
+// on runs a script on a node, and returns its output.
+func (c cluster) on(node, format string, args ...any) string {
+	c.Helper()
+	nc, err := c.lab.Net.Dial(c.Context(), fmt.Sprintf("10.94.0.%d:7000", numbers[node]))
+	c.check(err)
+	defer nc.Close()
+	c.check(nc.SetDeadline(time.Now().Add(timeout)))
+	script := fmt.Sprintf(format, args...)
+	fmt.Fprintf(nc, "(set -e; %s) </dev/null 2>&1; echo status $?; exit\n", script)
+	text, err := io.ReadAll(nc)
+	out, ok := strings.CutSuffix(string(text), "status 0\n")
+	if !ok {
+		c.Fatalf("on %s: %s: %v\n%s", node, script, err, out)
+	}
+	return strings.TrimSpace(out)
+}
+
+// addDisks gives each of the nodes a local PersistentVolume.
+func (c cluster) addDisks(nodes ...string) {
+	for _, node := range nodes {
+		c.apply(`{apiVersion: v1, kind: PersistentVolume, metadata: {generateName: %s-}, spec: {storageClassName: local, capacity: {storage: 100Gi}, accessModes: [ReadWriteOnce],
+			local: {path: %s}, nodeAffinity: {required: {nodeSelectorTerms: [{matchExpressions: [{key: kubernetes.io/hostname, operator: In, values: [%[1]s]}]}]}}}}`,
+			node, c.on(node, "mktemp -d -p /disks"))
+	}
+}

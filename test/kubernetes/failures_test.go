@@ -1,0 +1,183 @@
+package kubernetes
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/http"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// The aims for a pod's longest wait. A test fails only beyond slack times the aim, because starting
+// a container can stall a guest's only processor.
+const (
+	planned, unplanned = time.Second, 3 * time.Second
+	slack              = 2.5
+)
+
+// writers are two pods on different kernels that run command writer on one claim.
+type writers struct {
+	cluster
+	release string
+	ips     []string
+}
+
+func (c cluster) startWriters(release string) writers {
+	c.bind("counter", release, "1Gi", "")
+	for _, g := range c.guests {
+		c.startPod(g.Name, g.Name, `image: "writer:dev", args: [/counter]`, "counter")
+	}
+	return writers{c, release, strings.Fields(c.sh("kubectl get pod guest1 guest2 -o jsonpath={..podIP}"))}
+}
+
+// longest waits until both writers have made progress, and returns their longest round since the
+// last call.
+func (w writers) longest() (longest time.Duration) {
+	w.Helper()
+	web := http.Client{Timeout: time.Minute, Transport: &http.Transport{
+		DisableKeepAlives: true, DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) { return w.lab.Net.Dial(ctx, addr) },
+	}}
+	for _, ip := range w.ips {
+		var goal uint64
+		w.eventually(func() error {
+			var report struct {
+				Rounds  uint64
+				Longest time.Duration
+				Error   string
+			}
+			resp, err := web.Get("http://" + ip + ":8080/")
+			if err != nil {
+				return err
+			}
+			defer resp.Body.Close()
+			if w.check(json.NewDecoder(resp.Body).Decode(&report)); report.Error != "" {
+				w.Fatalf("the writer at %s: %s", ip, report.Error)
+			}
+			if longest = max(longest, report.Longest); goal == 0 {
+				goal = report.Rounds + 10
+			}
+			if report.Rounds < goal {
+				return fmt.Errorf("the writer at %s makes no progress", ip)
+			}
+			return nil
+		})
+	}
+	return longest
+}
+
+func (w writers) record(what string, aim time.Duration) {
+	w.Helper()
+	wait := w.longest()
+	w.Logf("| %s | %.2f s | aim: %v |", what, wait.Seconds(), aim)
+	if wait.Seconds() > slack*aim.Seconds() {
+		w.Errorf("%s: a pod waited for %v", what, wait)
+	}
+}
+
+// during measures a fault, which is given the leader's pod and node, and the recovery from it.
+func (w writers) during(what string, aim time.Duration, fault func(pod, node string)) {
+	w.Helper()
+	pod, node := w.awaitHealthy(w.release)
+	w.longest()
+	fault(pod, node)
+	w.awaitHealthy(w.release)
+	w.record(what, aim)
+}
+
+func testFailures(c cluster) {
+	w := c.startWriters("holdfast")
+	w.during("no fault", planned, func(_, _ string) {})
+	w.during("the leader's pod is deleted", planned, func(pod, _ string) { c.sh("kubectl -n holdfast delete pod %s", pod) })
+	w.during("the leader's node is drained", planned, func(pod, node string) {
+		c.sh("kubectl drain %s --delete-emptydir-data", node)
+		c.sh("kubectl drain -l kind=server,kubernetes.io/hostname!=%s --delete-emptydir-data --dry-run=server --timeout 3s 2>&1 | grep 'disruption budget'", node)
+		c.sh("kubectl uncordon %s", node)
+	})
+	w.during("helm upgrade replaces every pod", planned, func(_, _ string) {
+		c.helm("upgrade", "holdfast", "--set image.pullPolicy=Never")
+	})
+	c.Log(c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast failovers"))
+	w.during("the leader is killed", unplanned, func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
+
+	_, node := c.awaitHealthy("holdfast")
+	const signalControlPlane = "pkill -%s --ns $(pgrep -of '^/bin/bash %s/bin/control.sh') -x 'kube-apiserver|coredns'"
+	w.longest()
+	c.sh(signalControlPlane, "STOP", c.lab.Dir)
+	c.check(c.lab.Net.Cut(node))
+	w.record("the leader's node is cut off, and the API server and DNS hang", unplanned)
+	c.sh(signalControlPlane, "CONT", c.lab.Dir)
+	c.bind("degraded", "holdfast", "1Gi", "")
+	c.check(c.lab.Net.Reconnect(node))
+
+	w.during("the leader's pod loses its disk", planned, func(pod, node string) {
+		c.addDisks(node)
+		c.sh("kubectl -n holdfast delete pvc/data-%s pod/%[1]s", pod)
+	})
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast check main")
+	w.during("the node's driver is killed", planned, func(_, _ string) { c.on("guest1", "pkill -9 -f '^/usr/bin/holdfast-csi node'") })
+	w.during("the node's relay is killed", 2*unplanned, func(_, _ string) { c.on("guest1", "pkill -9 -f '^/usr/bin/holdfast-csi relay'") })
+	c.clear()
+}
+
+// testScale compares the idle CPU time of the servers and controllers with 1 and 1,000 claims.
+func testScale(c cluster) {
+	const claims, seconds = 1000, 30
+	used := func() (total time.Duration) {
+		for _, node := range servers {
+			for field := range strings.FieldsSeq(c.on(node, `for p in $(pgrep ^holdfast); do cut -d' ' -f14,15 /proc/$p/stat; done`)) {
+				ticks, err := strconv.Atoi(field)
+				c.check(err)
+				total += time.Duration(ticks) * 10 * time.Millisecond
+			}
+		}
+		return total
+	}
+	idle := func() float64 {
+		c.awaitHealthy("holdfast")
+		before := used()
+		time.Sleep(seconds * time.Second)
+		return 100 * (used() - before).Seconds() / seconds
+	}
+	c.bind("first", "holdfast", "1Gi", "")
+	one := idle()
+	var all []string
+	for i := range claims - 2 {
+		all = append(all, claim(fmt.Sprint("many", i), "holdfast", "1Gi", ""))
+	}
+	began := time.Now()
+	c.apply("%s", strings.Join(all, "\n---\n"))
+	c.until("test $(kubectl get pvc | grep -cw Bound) = %d", claims-1)
+	c.Logf("| %d claims at once | %.0f s |", len(all), time.Since(began).Seconds())
+	c.bind("last", "holdfast", "1Gi", "")
+	many := idle()
+	c.Logf("| idle CPU with 1 and %d claims | %.1f %% and %.1f %% of a core |", claims, one, many)
+	if many > 1.5*one {
+		c.Error("idle claims use CPU time")
+	}
+}
+
+// testShutdown powers off an undrained node that runs the leader, and a pod with cached writes.
+func testShutdown(c cluster) {
+	guest := c.guests[1]
+	c.awaitHealthy("holdfast")
+	c.addDisks(guest.Name)
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast volume set main --reserve 64MiB; kubectl -n holdfast delete pvc/data-holdfast-2 pod/holdfast-2")
+	c.awaitHealthy("holdfast")
+	c.bind("cached", "holdfast", "10Mi", "")
+	c.startPod("survivor", "guest1", sleeper, "cached")
+	// The pod writes well after the relay and the server have been told to stop.
+	c.startPod("stopping", guest.Name, `image: "busybox:1.37", args: [-c, 'exec >/cached/file; trap "sleep 5; echo last; exit" TERM; echo first; while :; do sleep 1; done']`, "cached")
+	c.until("kubectl -n holdfast exec holdfast-0 -- holdfast move main --to holdfast-2")
+	began := time.Now()
+	c.on(guest.Name, "pgrep -x holdfast; systemd-run --on-active=1 --timer-property AccuracySec=1ms systemctl start poweroff.target")
+	select {
+	case <-guest.Done():
+		c.Logf("| a node with the leader and a client powers off | %.0f s |", time.Since(began).Seconds())
+	case <-time.After(time.Minute): // systemd would use force after 90 s
+		c.Fatalf("the node hangs:\n%s", guest.Console(40))
+	}
+	c.expect("survivor", "cat /cached/file", "first\nlast")
+}

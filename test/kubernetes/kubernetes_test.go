@@ -1,0 +1,223 @@
+package kubernetes
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/client"
+	"holdfast/test/lab"
+)
+
+func TestKubernetes(t *testing.T) {
+	c := startCluster(t)
+	c.addDisks(servers...)
+	// The Prometheus Operator is not installed, so these only make the chart create its objects.
+	for _, kind := range []string{"PodMonitor", "PrometheusRule"} {
+		c.apply(`{apiVersion: apiextensions.k8s.io/v1, kind: CustomResourceDefinition, metadata: {name: %ss.monitoring.coreos.com},
+			spec: {group: monitoring.coreos.com, scope: Namespaced, names: {plural: %[1]ss, kind: %s},
+			versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}`, strings.ToLower(kind), kind)
+	}
+	c.step("Sanity", testSanity)
+	c.step("Witness", testWitness)
+	c.step("External", testExternal)
+	c.step("Chart", func(c cluster) {
+		c.helm("install", "holdfast", "")
+		c.awaitHealthy("holdfast")
+		c.step("Guide", testGuide)
+		c.step("Claims", testClaims)
+		c.step("Events", testEvents)
+		c.step("Failures", testFailures)
+		c.step("Scale", testScale)
+		c.step("Shutdown", testShutdown)
+	})
+}
+
+// helm installs or upgrades a release, in the namespace of the same name.
+func (c cluster) helm(verb, release, flags string) {
+	c.Helper()
+	c.sh("helm %s %s deploy/helm/holdfast -n %[2]s --create-namespace --wait -f test/kubernetes/testdata/values.yaml %s", verb, release, flags)
+}
+
+// awaitHealthy waits until a release's status is OK, and returns the pod and node of the leader.
+func (c cluster) awaitHealthy(release string) (pod, node string) {
+	c.Helper()
+	var s client.Status
+	c.until("kubectl -n %s wait --for condition=Ready --timeout 20s pod %[1]s-{0,1,2}", release)
+	c.check(json.Unmarshal([]byte(c.until("kubectl -n %s exec %[1]s-0 -- holdfast status -o json", release)), &s))
+	pod = s.Volumes[0].Leader
+	return pod, c.sh("kubectl -n %s get pod %s -o jsonpath={.spec.nodeName}", release, pod)
+}
+
+func claim(name, class, size, source string) string {
+	return fmt.Sprintf(`{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: %s}, spec: {storageClassName: %s,
+		accessModes: [ReadWriteMany], resources: {requests: {storage: %s}}, dataSource: %s }}`, name, class, size, source)
+}
+
+// bind creates a claim and waits until it is bound. source is a dataSource, or "".
+func (c cluster) bind(name, class, size, source string) {
+	c.Helper()
+	began := time.Now()
+	c.apply("%s", claim(name, class, size, source))
+	c.sh("kubectl wait --for jsonpath={.status.phase}=Bound --timeout %v pvc/%s", timeout, name)
+	c.Logf("| claim %s to bound | %.2f s |", name, time.Since(began).Seconds())
+}
+
+const sleeper = `image: "busybox:1.37", args: [-c, sleep 1d]`
+
+// createPod creates a pod that runs as a user and has each claim in a directory of the same name.
+func (c cluster) createPod(name, node, container string, claims ...string) {
+	var volumes, mounts string
+	for _, claim := range claims {
+		volumes += fmt.Sprintf("{name: %s, persistentVolumeClaim: {claimName: %[1]s}},", claim)
+		mounts += fmt.Sprintf("{name: %s, mountPath: /%[1]s},", claim)
+	}
+	c.apply(`{apiVersion: v1, kind: Pod, metadata: {name: %s}, spec: {nodeName: %s, restartPolicy: Never, terminationGracePeriodSeconds: 1,
+		securityContext: {runAsUser: 1000, runAsGroup: 1000, fsGroup: 2000}, volumes: [%s], containers: [{name: main, %s, volumeMounts: [%s]}]}}`, name, node, volumes, container, mounts)
+}
+
+func (c cluster) startPod(name, node, container string, claims ...string) {
+	c.Helper()
+	c.createPod(name, node, container, claims...)
+	c.sh("kubectl wait --for condition=Ready --timeout %v pod/%s", timeout, name)
+}
+
+// expect runs a script in a pod, and checks that its output contains want.
+func (c cluster) expect(pod, script, want string) {
+	c.Helper()
+	if got := c.sh("kubectl exec %s -- sh -c '{ %s; } 2>&1; true'", pod, script); !strings.Contains(got, want) {
+		c.Errorf("%s: got %q, want %q", script, got, want)
+	}
+}
+
+// clear deletes the test's pods, claims and snapshots, and waits until the driver has done so too.
+func (c cluster) clear() {
+	c.Helper()
+	c.sh("kubectl delete deployments,pods,pvc,volumesnapshots --all")
+	c.until(`test -z "$(kubectl get pv,volumesnapshotcontents -o name | grep -e pvc- -e snapcontent-)"`)
+}
+
+// testSanity runs csi-sanity with the kernel's NFS client.
+func testSanity(c cluster) {
+	c.Log(c.on("guest1", "cd /cache/kubernetes-images; TMPDIR=/disks LAB_HOLDFAST=$PWD/holdfast ./driver.test -test.run TestSanity -kernel -ginkgo.no-color"))
+}
+
+// testGuide follows docs/how-to/run-in-kubernetes.md, including the way out and back in.
+func testGuide(c cluster) {
+	const start = `sed 's/^      containers:/      nodeSelector: {kind: guest}\n&/' deploy/kubernetes/two-pods.yaml | kubectl apply -f -
+		kubectl rollout status deployment/shared --timeout 5m`
+	c.sh(start)
+	c.expect("deployment/shared", "grep -c hello file", "2")
+	c.sh("kubectl -n holdfast get podmonitor/holdfast prometheusrule/holdfast")
+	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/pods/holdfast-0:7422/proxy/metrics | grep '^holdfast_clients_served.* 1'")
+	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/services/https:holdfast-web:web/proxy/ | grep Holdfast")
+	c.sh("helm upgrade holdfast deploy/helm/holdfast -n holdfast --reuse-values --set volume.size=1TiB 2>&1 | grep 'holdfast volume set'")
+
+	c.sh("kubectl delete deployment shared --cascade=foreground; helm uninstall holdfast -n holdfast --wait --cascade foreground")
+	c.helm("install", "holdfast", "")
+	c.sh(start)
+	c.expect("deployment/shared", "grep -c hello file", "4")
+	c.clear()
+}
+
+func testClaims(c cluster) {
+	c.bind("other", "holdfast", "1Gi", "")
+	c.bind("data", "holdfast", "20Mi", "")
+	c.startPod("neighbor", "guest1", sleeper, "other")
+	c.startPod("user", "guest1", sleeper, "data")
+	c.expect("user", `echo secret >/data/file; chmod 600 /data/file; stat -c "%a %u:%g" /data /data/file`, "2775 0:2000\n600 1000:2000")
+	c.expect("user", "dd if=/dev/zero of=/data/large bs=1M count=30 conv=fsync", "No space left")
+	c.until(`kubectl get --raw /api/v1/nodes/guest1/proxy/metrics | grep 'kubelet_volume_stats_capacity_bytes.*"data"} 2.097152e+07'`)
+
+	c.expect("neighbor", "echo found: $(ls -A /other) $(ls /other/.. | grep pvc-).", "found: .")
+	leader, _ := c.awaitHealthy("holdfast")
+	ip := c.sh("kubectl -n holdfast get pod %s -o jsonpath={.status.podIP}", leader)
+	for _, address := range []string{"127.0.0.1 649", "10.94.0.51 649", ip + " 2049", ip + " 12049"} {
+		c.expect("neighbor", "nc -w 5 "+address, "Connection refused")
+	}
+
+	began := time.Now()
+	c.apply(`{apiVersion: snapshot.storage.k8s.io/v1, kind: VolumeSnapshot, metadata: {name: full}, spec: {source: {persistentVolumeClaimName: data}}}`)
+	c.sh("kubectl wait --for jsonpath={.status.readyToUse}=true --timeout %v volumesnapshot/full", timeout)
+	c.Logf("| snapshot to ready | %.2f s |", time.Since(began).Seconds())
+	c.sh(`kubectl patch pvc data -p '{"spec": {"resources": {"requests": {"storage": "60Mi"}}}}'
+		kubectl wait --for jsonpath={.status.capacity.storage}=60Mi --timeout %v pvc/data`, timeout)
+	c.expect("user", "echo changed >/data/file && dd if=/dev/zero of=/data/large bs=1M count=30 conv=fsync && df -m /data", " 60 ")
+	c.bind("clone", "holdfast", "60Mi", "{kind: PersistentVolumeClaim, name: data}")
+	c.sh("kubectl delete pod/user pvc/data")
+	c.bind("restored", "holdfast", "20Mi", "{apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: full}")
+	c.startPod("reader", "guest2", sleeper, "clone", "restored")
+	// A walk by the kubelet would have made the mode 660.
+	c.expect("reader", "cat /restored/file /clone/file; stat -c %a /clone/file", "secret\nchanged\n600")
+	c.clear()
+	if left := c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast quota list main"); strings.Contains(left, "pvc-") {
+		c.Errorf("left over:\n%s", left)
+	}
+}
+
+func testEvents(c cluster) {
+	event := func(object, text string) {
+		c.Helper()
+		c.Log(c.until("kubectl events --for %s | grep -m1 '%s'", object, text))
+	}
+	c.bind("early", "holdfast", "1Gi", "")
+	c.apply("{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: typo}, provisioner: csi.holdfast, parameters: {user: alice}}\n---\n%s", claim("typo", "typo", "1Gi", ""))
+	event("pvc/typo", "use only uid")
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast volume set main --reserve 900TiB")
+	c.apply("%s", claim("full", "holdfast", "1Mi", ""))
+	event("pvc/full", "enlarge the volume")
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast volume set main --reserve 1GiB")
+	c.sh("kubectl -n holdfast scale statefulset holdfast --replicas 0; kubectl -n holdfast wait --for delete pod holdfast-{0,1,2} --timeout %v", timeout)
+	c.apply("%s", claim("unreachable", "holdfast", "1Gi", ""))
+	c.createPod("waiting", "guest1", sleeper, "early")
+	event("pvc/unreachable", "check .holdfast status")
+	event("pod/waiting", "check .holdfast status")
+	c.sh("kubectl -n holdfast scale statefulset holdfast --replicas 3")
+	c.sh("kubectl wait --for jsonpath={.status.phase}=Bound --timeout %v pvc full unreachable; kubectl wait --for condition=Ready --timeout %[1]v pod/waiting", timeout)
+	c.clear()
+}
+
+func testWitness(c cluster) {
+	const flags = "--set server.copies=2,csi.controller.replicas=1"
+	c.helm("install", "small", flags)
+	w := c.startWriters("small")
+	w.during("with a witness: the leader is killed", unplanned, func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
+	w.during("with a witness: helm upgrade", planned, func(_, _ string) { c.helm("upgrade", "small", flags+",server.config.cache=128MiB") })
+	c.clear()
+	c.sh("helm uninstall small -n small; kubectl -n small get pvc data-small-{0,1,2}; kubectl delete namespace small")
+	c.addDisks(servers...)
+}
+
+func testExternal(c cluster) {
+	outside, err := c.lab.StartCluster(c.Context(), 3, c.cache+"/kubernetes-images/holdfast")
+	c.check(err)
+	token, err := outside.Nodes[0].Holdfast(c.Context(), "user", "add", "kubernetes", "--token", "--role", "provisioner", "--volume", "main")
+	c.check(err)
+	c.sh("kubectl create namespace outside; kubectl -n outside create secret generic credentials --from-literal token='%s' --from-file %s/identity/ca.crt", token, outside.Nodes[0].Data)
+	// These machines have no route to pods, so pods appear with a translated address.
+	c.check(c.lab.Net.Command(c.Context(), "nft", "add table ip outside { chain nat { type nat hook postrouting priority 100; ip saddr 10.97.0.0/16 ip daddr 10.94.0.11-10.94.0.13 masquerade; }; }").Run())
+	for _, node := range servers {
+		c.on(node, "ip route add 10.94.0.8/29 via 10.94.0.254")
+	}
+	c.helm("install", "outside", "--set 'existingSecret=credentials,external.nodes={10.94.0.11,10.94.0.12,10.94.0.13},csi.controller.replicas=1'")
+	w := c.startWriters("outside")
+	for _, how := range []lab.Loss{lab.LossKill, lab.LossLink} {
+		ctx, cancel := context.WithTimeout(c.Context(), timeout)
+		defer cancel()
+		leader, err := outside.AwaitHealthy(ctx)
+		c.check(err)
+		w.longest()
+		heal, err := outside.Lose(ctx, leader, how)
+		c.check(err)
+		w.record(fmt.Sprint("outside Kubernetes: ", how), unplanned)
+		c.check(heal())
+	}
+	c.clear()
+	c.sh("helm uninstall outside -n outside; kubectl delete namespace outside")
+	for _, n := range outside.Nodes {
+		c.check(n.Process.Kill())
+	}
+}
