@@ -136,7 +136,8 @@ func newApply(o *options) *cobra.Command {
 		Use:   "apply -f FILE",
 		Short: "Apply a configuration file",
 		Long: `Change the cluster's volumes, exports, failover groups, node settings and channels for alerts to match
-a file. Either everything changes or nothing does. The exports of Kubernetes claims stay as they are.
+a file. Either everything changes or nothing does. If a volume has Kubernetes claims, they stay as
+they are, and the file's are ignored.
 
 The changes are printed first. Harmful changes, which reduce a volume's redundancy or cut off
 clients, need confirmation on a terminal, or --yes.

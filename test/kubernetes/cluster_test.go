@@ -27,7 +27,7 @@ import (
 var keep = flag.Bool("keep", false, "leave the cluster running until the test is interrupted")
 
 // timeout limits each step. All five nodes may share two cores.
-const timeout = 5 * time.Minute
+const timeout = 3 * time.Minute
 
 // numbers holds the last byte of each node's address.
 var numbers = map[string]int{"server1": 21, "server2": 22, "server3": 23, "guest1": 51, "guest2": 52}
@@ -144,7 +144,7 @@ func removeCgroup(dir string) error {
 // inspect describes the cluster after a failure, and implements -keep.
 func (c cluster) inspect() {
 	if c.Failed() {
-		out, _ := c.try("kubectl get nodes,pods -A -o wide; kubectl events -A --types Warning | tail -n 20; kubectl logs -n holdfast -l app.kubernetes.io/name=holdfast --prefix")
+		out, _ := c.try("kubectl get nodes,pods -A -o wide; kubectl events -A --types Warning | tail; kubectl logs -n holdfast -l app.kubernetes.io/name=holdfast --prefix --tail 3")
 		c.Log(out)
 	}
 	if *keep {

@@ -91,9 +91,13 @@ func testFailures(c cluster) {
 	w := c.startWriters("holdfast")
 	w.during("no fault", planned, func(_, _ string) {})
 	w.during("the leader's pod is deleted", planned, func(pod, _ string) { c.sh("kubectl -n holdfast delete pod %s", pod) })
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast move main --to holdfast-1")
 	w.during("the leader's node is drained", planned, func(pod, node string) {
 		c.sh("kubectl drain %s --delete-emptydir-data", node)
 		c.sh("kubectl drain -l kind=server,kubernetes.io/hostname!=%s --delete-emptydir-data --dry-run=server --timeout 3s 2>&1 | grep 'disruption budget'", node)
+		if pod != "holdfast-2" { // the pod that an upgrade stops first
+			c.sh("helm upgrade holdfast deploy/helm/holdfast -n holdfast --reuse-values 2>&1 | grep 'could stop all claims'")
+		}
 		c.sh("kubectl uncordon %s", node)
 	})
 	w.during("helm upgrade replaces every pod", planned, func(_, _ string) {

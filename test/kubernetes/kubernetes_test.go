@@ -47,7 +47,8 @@ func (c cluster) awaitHealthy(release string) (pod, node string) {
 	c.Helper()
 	var s client.Status
 	c.until("kubectl -n %s wait --for condition=Ready --timeout 20s pod %[1]s-{0,1,2}", release)
-	c.check(json.Unmarshal([]byte(c.until("kubectl -n %s exec %[1]s-0 -- holdfast status -o json", release)), &s))
+	const status = "kubectl -n %[1]s exec %[1]s-0 -- holdfast status"
+	c.check(json.Unmarshal([]byte(c.until(status+" >&2; "+status+" -o json", release)), &s))
 	pod = s.Volumes[0].Leader
 	return pod, c.sh("kubectl -n %s get pod %s -o jsonpath={.spec.nodeName}", release, pod)
 }
@@ -124,6 +125,7 @@ func testGuide(c cluster) {
 }
 
 func testClaims(c cluster) {
+	leader, _ := c.awaitHealthy("holdfast")
 	c.bind("other", "holdfast", "1Gi", "")
 	c.bind("data", "holdfast", "20Mi", "")
 	c.startPod("neighbor", "guest1", sleeper, "other")
@@ -133,7 +135,6 @@ func testClaims(c cluster) {
 	c.until(`kubectl get --raw /api/v1/nodes/guest1/proxy/metrics | grep 'kubelet_volume_stats_capacity_bytes.*"data"} 2.097152e+07'`)
 
 	c.expect("neighbor", "echo found: $(ls -A /other) $(ls /other/.. | grep pvc-).", "found: .")
-	leader, _ := c.awaitHealthy("holdfast")
 	ip := c.sh("kubectl -n holdfast get pod %s -o jsonpath={.status.podIP}", leader)
 	for _, address := range []string{"127.0.0.1 649", "10.94.0.51 649", ip + " 2049", ip + " 12049"} {
 		c.expect("neighbor", "nc -w 5 "+address, "Connection refused")
@@ -186,6 +187,7 @@ func testWitness(c cluster) {
 	w := c.startWriters("small")
 	w.during("with a witness: the leader is killed", unplanned, func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
 	w.during("with a witness: helm upgrade", planned, func(_, _ string) { c.helm("upgrade", "small", flags+",server.config.cache=128MiB") })
+	w.during("with a witness: helm rollback", planned, func(_, _ string) { c.sh("helm rollback small 1 -n small --wait") })
 	c.clear()
 	c.sh("helm uninstall small -n small; kubectl -n small get pvc data-small-{0,1,2}; kubectl delete namespace small")
 	c.addDisks(servers...)
@@ -215,6 +217,10 @@ func testExternal(c cluster) {
 		w.record(fmt.Sprint("outside Kubernetes: ", how), unplanned)
 		c.check(heal())
 	}
+	c.sh("helm upgrade outside deploy/helm/holdfast -n outside --reuse-values --set 'external.nodes={10.94.0.11:1}'")
+	c.until("kubectl -n outside get pods -l app.kubernetes.io/component=relay -o yaml | grep 'not replacing the running relay'")
+	c.sh("helm rollback outside -n outside --wait")
+	w.record("an upgrade with a wrong list of nodes, and its rollback", planned)
 	c.clear()
 	c.sh("helm uninstall outside -n outside; kubectl delete namespace outside")
 	for _, n := range outside.Nodes {

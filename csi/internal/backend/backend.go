@@ -71,7 +71,11 @@ func (c *Cluster) Tunnels() (all []func(context.Context) (*client.Tunnel, error)
 			if err != nil {
 				return nil, err
 			}
-			return api.Tunnel(ctx, c.Volume)
+			tunnel, err := api.Tunnel(ctx, c.Volume)
+			if err == nil {
+				setUserTimeout(tunnel.Conn.(abruptConn).NetConn(), stalledAfter)
+			}
+			return tunnel, err
 		})
 	}
 	return all
@@ -100,11 +104,8 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 	for i := 0; i < len(c.nodes) && ctx.Err() == nil; i++ {
 		at := (first + i) % len(c.nodes)
 		err := c.nodes[at].repeat(ctx, op)
-		if _, final := status.FromError(err); final {
-			return err
-		}
-		if code, final := finalCodes[HTTPStatus(err)]; final {
-			return status.Error(code, err.Error())
+		if refusal := Refusal(err); err == nil || refusal != nil {
+			return refusal
 		}
 		c.preferred.CompareAndSwap(int32(at), int32((at+1)%len(c.nodes)))
 		if errors.Is(err, ErrAgain) {
@@ -115,6 +116,17 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 		}
 	}
 	return status.Errorf(codes.Unavailable, "no Holdfast node can serve the request; check `holdfast status`, and the driver's list of nodes and its Secret: %s", strings.Join(failures, "; "))
+}
+
+// Refusal returns an operation's error as a gRPC status if it is final, and nil otherwise.
+func Refusal(err error) error {
+	if _, final := status.FromError(err); final {
+		return err
+	}
+	if code, final := finalCodes[HTTPStatus(err)]; final {
+		return status.Error(code, err.Error())
+	}
+	return nil
 }
 
 // finalCodes maps the refusals that every node would repeat. An unknown token is not among them,

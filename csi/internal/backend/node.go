@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -12,7 +11,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -26,7 +24,9 @@ const (
 	connectTimeout, lookupTimeout = 1500 * time.Millisecond, 2 * time.Second
 	handshakeTimeout              = 4 * time.Second
 	// A connection ends when the node's machine has acknowledged nothing for deadAfter.
-	deadAfter = 6 * time.Second
+	deadAfter = 4 * time.Second
+	// stalledAfter replaces deadAfter in an open tunnel, whose leader may be throttling writes.
+	stalledAfter = 30 * time.Second
 )
 
 // node is one data node.
@@ -129,19 +129,12 @@ func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration
 	if err != nil {
 		return nil, err
 	}
-	dialer := net.Dialer{
-		Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: time.Second},
-		Control: func(_, _ string, raw syscall.RawConn) (err error) {
-			closed := raw.Control(func(fd uintptr) {
-				err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(deadAfter.Milliseconds()))
-			})
-			return errors.Join(closed, err)
-		},
-	}
+	dialer := net.Dialer{Timeout: timeout, KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: deadAfter / 2, Interval: time.Second}}
 	nc, err := dialer.DialContext(ctx, "tcp", address)
 	if err != nil {
 		return nil, err
 	}
+	setUserTimeout(nc, deadAfter)
 	ctx, cancel := context.WithTimeout(ctx, handshakeTimeout)
 	defer cancel()
 	secured := tls.Client(nc, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: roots, ServerName: n.host, DynamicRecordSizingDisabled: true})
@@ -151,6 +144,15 @@ func (n *node) dialAt(ctx context.Context, address string, timeout time.Duration
 	}
 	n.known.Store(new(nc.RemoteAddr().String()))
 	return abruptConn{secured}, nil
+}
+
+// setUserTimeout sets TCP_USER_TIMEOUT. That fails only for a socket that is closed.
+func setUserTimeout(nc net.Conn, d time.Duration) {
+	if raw, err := nc.(*net.TCPConn).SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) {
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(d.Milliseconds()))
+		})
+	}
 }
 
 // abruptConn closes without TLS's notification, which can block for seconds if the node is dead.

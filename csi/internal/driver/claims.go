@@ -109,6 +109,14 @@ func (v volume) create(ctx context.Context, want client.Export, sizes *csi.Capac
 	return c.config.Export, v.dropCloneSnapshot(ctx, want)
 }
 
+// abandon cleans up after create has been refused, because no deletion will follow.
+func (v volume) abandon(ctx context.Context, e client.Export) error {
+	if c, err := v.lookup(ctx, e.Path); err != nil || c.dataset != nil {
+		return err
+	}
+	return v.dropCloneSnapshot(ctx, e)
+}
+
 // add exports a new claim. left is the dataset at its path, if any.
 func (v volume) add(ctx context.Context, e client.Export, left *client.Dataset) error {
 	switch {
@@ -163,9 +171,6 @@ func (v volume) clone(ctx context.Context, e client.Export) error {
 		return err
 	}
 	if source.Used.Bytes > uint64(e.Quota.Size) {
-		if err := v.dropCloneSnapshot(ctx, e); err != nil {
-			return err
-		}
 		return status.Errorf(codes.OutOfRange, "the source holds %d bytes: request at least that much", source.Used.Bytes)
 	}
 	_, err = v.api.Clone(ctx, v.name, client.CloneRequest{Path: id.path, Name: id.name, To: e.Path, Clients: e.Clients, Quota: e.Quota, Claim: e.Claim})

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
@@ -73,6 +74,9 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 	}
 	return change(ctx, c, want.Path, func(ctx context.Context, v volume) (*csi.CreateVolumeResponse, error) {
 		have, err := v.create(ctx, want, req.GetCapacityRange())
+		if backend.Refusal(err) != nil {
+			return nil, cmp.Or(v.abandon(ctx, want), err)
+		}
 		created := describeClaim(have)
 		created.ContentSource = req.GetVolumeContentSource()
 		return &csi.CreateVolumeResponse{Volume: created}, err

@@ -2,6 +2,7 @@ package driver
 
 import (
 	"context"
+	"crypto/rand"
 	"flag"
 	"fmt"
 	"net/http"
@@ -22,6 +23,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/csi/internal/backend"
+	"holdfast/internal/wire/nfsclient"
 )
 
 var kernel = flag.Bool("kernel", false, "let csi-sanity mount with this machine's NFS client, as `./dev test-kubernetes` does in a guest")
@@ -131,10 +133,10 @@ func testAdministrators(f *fixture) {
 	wantCode(f.t, err, codes.FailedPrecondition, "did not create")
 	must(admin.DestroyExport(f.ctx, "main", own.Path))
 
-	snapshot, was := f.snapshot(id, "last"), must(admin.Export(f.ctx, "main", id))
+	snapshot, saved := f.snapshot(id, "last"), must(admin.Config(f.ctx)).Spec
 	must(admin.DeleteExport(f.ctx, "main", id))
 	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
-	must(admin.AddExport(f.ctx, "main", was.Export))
+	must(admin.Apply(f.ctx, client.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
 	f.wantContent(id, "data")
 	f.remove(id)
 }
@@ -144,6 +146,10 @@ func testAccess(f *fixture) {
 	if _, err := f.mountAt(f.net+"200:12049", id); err == nil || f.ctx.Err() != nil {
 		f.t.Errorf("a mount without the relay: %v", err)
 	}
+	_, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) ([]client.Snapshot, error) {
+		return v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
+	})
+	wantCode(f.t, err, codes.PermissionDenied, "cannot lock")
 	f.remove(id)
 
 	config := f.config
@@ -199,6 +205,8 @@ func TestFailures(t *testing.T) {
 			return nil
 		})
 		if how == "wiped" {
+			f.file("token", "holdfast_csi_"+rand.Text()) // the others must accept it without this node
+			insist(f, (*Controller).GetCapacity, nil)
 			check(os.RemoveAll(f.data(leader)))
 		}
 		f.start(leader)
@@ -289,4 +297,51 @@ func TestOnlyPublicAPI(t *testing.T) {
 	if !strings.Contains(imports, "holdfast/client") || strings.Contains(imports, "holdfast/internal") {
 		t.Errorf("the driver imports %s", imports)
 	}
+}
+
+// TestRestore follows the guide after the loss of a whole cluster.
+func TestRestore(t *testing.T) {
+	t.Parallel()
+	lost, next, repository := newFixture(t, 1), newFixture(t, 1), t.TempDir()
+	id := lost.create("saved", 1, "")
+	check(lost.write(lost.open(id), "data", 0))
+	config := strings.ReplaceAll(lost.holdfast("export-config"), lost.net, next.net)
+	lost.holdfast("backup", "set", "main", "nightly", "--repository", repository)
+	lost.holdfast("backup", "run", "main")
+	next.holdfast("apply", "-f", next.file("saved.yaml", config))
+	next.holdfast("backup", "restore", "main", "--repository", repository)
+	next.wantContent(id, "data")
+	next.remove(id)
+	next.wantEmpty()
+}
+
+// BenchmarkRelay compares requests through the relay with requests to the NFS port.
+func BenchmarkRelay(b *testing.B) {
+	f := newFixture(b, 3)
+	e := client.NewExport("/open")
+	e.Mode, e.Clients = 0o777, []client.ExportClient{{Match: "*", Options: []string{"rw", "insecure"}}}
+	must(f.admin().AddExport(f.ctx, "main", e))
+	measure := func(way, address string) {
+		c := must(f.mountAt(address, e.Path))
+		file := must(c.Open(f.ctx, c.Root(), "file", nfsclient.OpenOptions{Create: nfsclient.Unchecked}))
+		for _, buf := range [][]byte{make([]byte, 4<<10), make([]byte, 1<<20)} {
+			b.Run(fmt.Sprintf("%s/write-%d", way, len(buf)), func(b *testing.B) {
+				for b.SetBytes(int64(len(buf))); b.Loop(); {
+					check(file.Write(f.ctx, buf, 0, nfsclient.FileSync))
+				}
+			})
+			b.Run(fmt.Sprintf("%s/read-%d", way, len(buf)), func(b *testing.B) {
+				for b.SetBytes(int64(len(buf))); b.Loop(); {
+					_, _, err := file.Read(f.ctx, buf, 0)
+					check(err)
+				}
+			})
+		}
+	}
+	measure("direct", f.net+"200:12049")
+	measure("relay", f.relay.String())
+	for i := range 1000 {
+		f.create(fmt.Sprint(i), 1, "")
+	}
+	measure("relay-1000-claims", f.relay.String())
 }

@@ -58,7 +58,7 @@ func check(err error) {
 // controller.
 type fixture struct {
 	*Controller
-	t        *testing.T
+	t        testing.TB
 	ctx      context.Context
 	dir, net string
 	config   backend.Config
@@ -67,7 +67,7 @@ type fixture struct {
 	log      *slog.Logger
 }
 
-func newFixture(t *testing.T, nodes int) *fixture {
+func newFixture(t testing.TB, nodes int) *fixture {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	t.Cleanup(cancel)
 	ln := must(net.Listen("tcp", "127.0.0.1:0"))
@@ -136,6 +136,15 @@ func (f *fixture) admin() *client.Client {
 	return c
 }
 
+func (f *fixture) holdfast(args ...string) string {
+	f.t.Helper()
+	out, err := exec.CommandContext(f.ctx, binary, append(args, "--data", f.data(0))...).CombinedOutput()
+	if err != nil {
+		f.t.Fatalf("holdfast %v: %v\n%s", args, err, out)
+	}
+	return string(out)
+}
+
 func (f *fixture) eventually(try func() error) {
 	f.t.Helper()
 	for err := try(); err != nil; err = try() {
@@ -200,7 +209,7 @@ func (f *fixture) wantEmpty() {
 	}
 }
 
-func wantCode(t *testing.T, err error, code codes.Code, text string) {
+func wantCode(t testing.TB, err error, code codes.Code, text string) {
 	t.Helper()
 	if status.Code(err) != code || !strings.Contains(fmt.Sprint(err), text) {
 		t.Errorf("got %v, want %v with %q", err, code, text)

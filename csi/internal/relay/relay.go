@@ -98,18 +98,15 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 	var work sync.WaitGroup
 	defer work.Wait()
 	defer local.Close()
+	if from, _ := netip.ParseAddrPort(local.RemoteAddr().String()); from.Port() >= firstUnprivileged && !r.Unprivileged {
+		return // any user could claim to be root
+	}
 	if tcp, ok := local.(*net.TCPConn); ok {
 		_ = tcp.SetLinger(0) // an error means that the socket is gone
 	}
-	if from, _ := netip.ParseAddrPort(local.RemoteAddr().String()); from.Port() >= firstUnprivileged && !r.Unprivileged {
-		return // such as the kubelet's probes
-	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	opened := make(chan *client.Tunnel)
-	for _, n := range r.nodes {
-		work.Go(func() { r.await(ctx, n, opened) })
-	}
+	opened := r.request(ctx, &work)
 	var leader *client.Tunnel
 	select {
 	case leader = <-opened:
@@ -133,6 +130,15 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 			return
 		}
 	}
+}
+
+// request asks every node for one tunnel, until ctx is done.
+func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *client.Tunnel {
+	opened := make(chan *client.Tunnel)
+	for _, n := range r.nodes {
+		work.Go(func() { r.await(ctx, n, opened) })
+	}
+	return opened
 }
 
 // await sends a tunnel to a node on opened when that node serves the volume.

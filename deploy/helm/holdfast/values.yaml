@@ -32,6 +32,8 @@ server:
   zoneSpread: ScheduleAnyway
   # The heartbeat interval, fixed at the installation. A failover takes 10 to 15 of them.
   tick: 20ms
+  # Allow an upgrade that may stop a second pod. Claims wait while the majority is down.
+  upgradeWhileDegraded: false
   # More keys for the nodes' configuration file, such as `cache` or `log`.
   config: {}
   # Set no CPU limit, because throttling delays heartbeats.

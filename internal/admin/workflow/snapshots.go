@@ -45,6 +45,9 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 	}
 	lock := ""
 	if !q.LockedUntil.IsZero() {
+		if apiserver.CallerOf(ctx).Party == cluster.PartyProvisioner {
+			return nil, api.Errorf(http.StatusForbidden, "a provisioner cannot lock snapshots, because no administrator could undo that")
+		}
 		if err := checkLockTime(q.LockedUntil); err != nil {
 			return nil, err
 		}

@@ -8,6 +8,8 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -38,7 +40,7 @@ type Setup struct {
 }
 
 const (
-	// maintainPolls is the pause between two rounds of Maintain, as a multiple of Run.Poll.
+	// maintainPolls is the pause between two calls of Complete, as a multiple of Run.Poll.
 	maintainPolls = 5
 	// setupTimeout limits one attempt to set the cluster up.
 	setupTimeout = time.Minute
@@ -47,29 +49,48 @@ const (
 // Maintain repeats Complete and applies the setup until ctx is done. It logs failures and tries
 // again, because none is a reason to stop serving.
 func (r *Run) Maintain(ctx context.Context, node Administered, replace []string, setup Setup, log *slog.Logger) {
-	wait.Pause(ctx, r.Poll) // the node is starting
-	for last := ""; ctx.Err() == nil; wait.Pause(ctx, maintainPolls*r.Poll) {
-		done, err := r.Complete(ctx, node, replace)
-		if len(done.Invited) > 0 {
-			log.Info("machines have joined the cluster", "nodes", done.Invited)
-		}
-		if err == nil {
-			err = setup.apply(ctx, node)
-		}
-		if text := fmt.Sprint(err); text != last && ctx.Err() == nil {
-			if last = text; err != nil {
-				log.Error("failed to set up the cluster; retrying", "err", err)
+	for _, err := node.Config(ctx); err != nil && ctx.Err() == nil; _, err = node.Config(ctx) {
+		wait.Pause(ctx, r.Poll/maintainPolls) // the node is starting
+	}
+	var formed atomic.Bool
+	var inviting sync.WaitGroup
+	defer inviting.Wait()
+	inviting.Go(func() {
+		repeat(ctx, maintainPolls*r.Poll, log, func() error {
+			done, err := r.Complete(ctx, node, replace)
+			if len(done.Invited) > 0 {
+				log.Info("machines have joined the cluster", "nodes", done.Invited)
 			}
+			formed.Store(err == nil)
+			return err
+		})
+	})
+	// Complete does not return while a node is down, and a new token must not wait for that.
+	repeat(ctx, r.Poll, log, func() error { return setup.apply(ctx, node, formed.Load()) })
+}
+
+// repeat calls step until ctx is done, and logs each new error.
+func repeat(ctx context.Context, pause time.Duration, log *slog.Logger, step func() error) {
+	for last := ""; ctx.Err() == nil; wait.Pause(ctx, pause) {
+		err := step()
+		if err != nil && err.Error() != last && ctx.Err() == nil {
+			log.Warn("failed to set up the cluster; retrying", "err", err)
 		}
+		last = fmt.Sprint(err)
 	}
 }
 
-func (s *Setup) apply(ctx context.Context, node Administered) error {
+// apply does what remains to be done. The first volume waits until the cluster is formed, so that
+// it has all its copies from the start.
+func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
 	for s.Initial != nil && !s.applied {
 		now, err := node.Config(ctx)
 		if err == nil && len(now.Spec.Volumes)+len(now.Spec.Groups)+len(now.Spec.Notify) == 0 {
+			if !formed {
+				return nil
+			}
 			_, err = node.Apply(ctx, api.ApplyRequest{Base: now.Revision, Spec: *s.Initial, Confirm: true})
 		}
 		// The precondition fails if another node was faster.

@@ -28,18 +28,21 @@ func (c Claim) String() string {
 	return c.Name
 }
 
-// WithClaimsOf returns a copy of s whose volumes have the claims that they have in current, and no
-// others. Claims come and go without an administrator, so no file can be up to date about them.
+// WithClaimsOf returns a copy of s whose volumes have the claims that they have in current. Claims
+// come and go without an administrator, so no file can be up to date about them. Those of s apply
+// only to a volume that has none, as before a restore.
 func (s *Spec) WithClaimsOf(current *Spec) *Spec {
 	next := s.Clone()
 	for i := range next.Volumes {
 		v := &next.Volumes[i]
+		was := current.Volume(v.Name)
+		if was == nil || !slices.ContainsFunc(was.Exports, Export.IsClaim) {
+			continue
+		}
 		v.Exports = slices.DeleteFunc(v.Exports, Export.IsClaim)
-		if was := current.Volume(v.Name); was != nil {
-			for _, e := range was.Exports {
-				if e.IsClaim() {
-					v.Exports = append(v.Exports, e.Clone())
-				}
+		for _, e := range was.Exports {
+			if e.IsClaim() {
+				v.Exports = append(v.Exports, e.Clone())
 			}
 		}
 	}

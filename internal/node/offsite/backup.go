@@ -182,8 +182,8 @@ func (b *backupJob) snapshots() (map[string][]volume.Snapshot, error) {
 	}
 	own := map[string][]volume.Snapshot{}
 	for _, d := range all {
-		// An export that is being restored would hold up the others for hours.
-		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind == volume.TransferReceive
+		// An export that is being restored or cloned would hold up the others for hours.
+		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind != volume.TransferRollback
 		covered := slices.Contains(b.spec.Exports, d.Path) || len(b.spec.Exports) == 0 && d.Exported && !incoming
 		// Clients see the files of a former export as part of the enclosing one, but its snapshots
 		// do not.

@@ -1,7 +1,7 @@
 {{- $labels := include "holdfast.labels" (list . "controller") }}
 apiVersion: storage.k8s.io/v1
 kind: CSIDriver
-metadata: {name: {{ .Values.csi.driverName }}, labels: {{ $labels }}}
+metadata: {name: {{ .Values.csi.driverName }}, labels: {{ $labels }}, annotations: {holdfast/relay-port: {{ quote .Values.csi.relayPort }}}}
 spec:
   attachRequired: false
   fsGroupPolicy: File # the driver applies it, to the top directory only

@@ -6,7 +6,9 @@ metadata:
 spec:
   # The new relay listens before the old one stops, so an upgrade costs one reconnection.
   updateStrategy: {rollingUpdate: {maxSurge: 25%, maxUnavailable: 0}}
-  minReadySeconds: 5
+  # A new relay that cannot reach the leader exits within this time, which stops the upgrade. A probe
+  # of the port would be answered by the old relay.
+  minReadySeconds: 15
   selector: {matchLabels: {{ $labels }}}
   template:
     metadata:
@@ -29,7 +31,6 @@ spec:
             - relay
             - --relay-port={{ .Values.csi.relayPort }}
             {{- include "holdfast.clusterArgs" . | nindent 12 }}
-          readinessProbe: {tcpSocket: {host: 127.0.0.1, port: {{ .Values.csi.relayPort }}}, periodSeconds: 5}
           terminationMessagePolicy: FallbackToLogsOnError
           resources: {{ toJson .Values.csi.relayResources }}
           volumeMounts: [{name: credentials, mountPath: /credentials, readOnly: true}]

@@ -98,7 +98,9 @@ spec:
         storageClassName: {{ . }}
         {{- end }}
 {{- $witness := printf "data-%s-2" .Release.Name }}
-{{- if and (eq (int $server.copies) 2) (not (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $witness)) }}
+{{- /* After a repair, the StatefulSet has made the claim, and Helm could not take it over. */}}
+{{- $found := lookup "v1" "PersistentVolumeClaim" .Release.Namespace $witness }}
+{{- if and (eq (int $server.copies) 2) (or (not $found) (dig "metadata" "annotations" "helm.sh/resource-policy" "" $found)) }}
 ---
 # The witness is in the same StatefulSet, so that an upgrade stops one voter at a time. It uses this
 # small claim instead of one from the template.
