@@ -87,6 +87,9 @@ var ErrAgain = errors.New("not finished yet")
 const (
 	// firstPause and maxPause bound the pause before an operation is repeated on the same node.
 	firstPause, maxPause = 10 * time.Millisecond, 500 * time.Millisecond
+	// maxConflicts is how many conflicts are not taken as final. Any step of an operation can lose
+	// to the same step of an abandoned attempt that a node is still executing.
+	maxConflicts = 4
 	// replyMargin is kept of a caller's deadline, so that the caller gets the cause of a timeout.
 	replyMargin = time.Second
 )
@@ -147,8 +150,11 @@ func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Clie
 	}
 	var progress atomic.Pointer[string]
 	ctx = client.WithProgress(ctx, func(text string) { progress.Store(&text) })
-	for pause := firstPause; ; pause = min(2*pause, maxPause) {
+	for pause, conflicts := firstPause, 0; ; pause = min(2*pause, maxPause) {
 		switch err = op(ctx, api); {
+		case HTTPStatus(err) == http.StatusConflict && conflicts < maxConflicts:
+			conflicts++
+			fallthrough
 		case HTTPStatus(err) == http.StatusPreconditionFailed:
 			err = fmt.Errorf("%w: %v", ErrAgain, err)
 		case errors.Is(err, context.DeadlineExceeded) && ctx.Err() != nil && progress.Load() != nil:

@@ -1,6 +1,7 @@
 package driver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -82,18 +83,7 @@ func (v volume) get(ctx context.Context, id string) (claim, error) {
 func (v volume) create(ctx context.Context, want client.Export, sizes *csi.CapacityRange) (client.Export, error) {
 	c, err := v.lookup(ctx, want.Path)
 	if err == nil && c.config == nil {
-		// An earlier attempt that is still running on a node may have won, so look again.
-		refused := v.add(ctx, want, c.dataset)
-		if err := unless(http.StatusConflict, refused); err != nil {
-			return want, err
-		}
-		switch c, err = v.lookup(ctx, want.Path); {
-		case err != nil || c.config != nil:
-		case c.dataset == nil && refused != nil:
-			err = refused
-		default:
-			err = again("%s is not exported yet: %v", want.Path, refused)
-		}
+		err = cmp.Or(v.add(ctx, want, c.dataset), again("%s is being exported", want.Path))
 	}
 	if err != nil {
 		return want, err

@@ -69,15 +69,10 @@ func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none client.Sn
 	if _, err := v.get(ctx, id.path); err != nil {
 		return none, err
 	}
-	_, refused := v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id.path, Name: id.name})
-	if err := unless(http.StatusConflict, refused); err != nil { // an earlier attempt may have won
+	if _, err := v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id.path, Name: id.name}); err != nil {
 		return none, err
 	}
-	taken, err := v.snapshot(ctx, id)
-	if refused != nil && status.Code(err) == codes.NotFound {
-		return none, refused
-	}
-	return taken, err
+	return v.snapshot(ctx, id)
 }
 
 func (v volume) dropSnapshot(ctx context.Context, id snapshotID) error {
