@@ -27,6 +27,7 @@ type leadership struct {
 	published  func() bool // Server.published
 	reopened   bool        // the replica existed before this server opened it
 	writers    outage.Writers
+	frontMu    sync.Mutex // serializes newFront, which may wait for the disk and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
@@ -98,13 +99,25 @@ func (ld *leadership) Prepare(term uint64) {
 			}
 			wait.Pause(l.ctx, 100*time.Millisecond)
 		}
-		front := ld.gate.NewLeader()
-		ld.prepared(l, front)
+		if front := ld.newFront(l); front != nil {
+			ld.prepared(l, front)
+		}
 		if former != nil {
 			<-former
 		}
 		ld.reconciler.run(l.ctx, term)
 	})
+}
+
+// newFront returns the NFSv4 state of a term, or nil if the term has ended. Apply uses the state
+// that was created last, so a term that is over must not overtake its successor.
+func (ld *leadership) newFront(l *tenure) *nfs4.Leader {
+	ld.frontMu.Lock()
+	defer ld.frontMu.Unlock()
+	if l.ctx.Err() != nil {
+		return nil
+	}
+	return ld.gate.NewLeader()
 }
 
 // prepared admits clients, unless the leadership has ended.
