@@ -1,6 +1,8 @@
 package lab
 
 import (
+	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -14,13 +16,20 @@ func enableDelegations(t *testing.T, c *Cluster) {
 	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--delegations", "all")
 }
 
-// awaitDelegations waits until clients hold the given number of delegations.
-func awaitDelegations(t *testing.T, c *Cluster, want int) {
+// awaitDelegations waits until clients hold the given number of delegations. While they hold fewer,
+// it calls reopen, because no particular OPEN is entitled to one: after an election, for example,
+// existing files get none for a lease period.
+func awaitDelegations(t *testing.T, c *Cluster, want int, reopen ...func()) {
 	t.Helper()
-	_, err := c.AwaitStatus(t.Context(), "delegations", func(s *api.VolumeStatus) bool {
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	_, err := c.AwaitStatus(ctx, fmt.Sprint(want, " delegations"), func(s *api.VolumeStatus) bool {
 		n := 0
 		for i := range s.Clients {
 			n += s.Clients[i].Delegations
+		}
+		for i := 0; n < want && i < len(reopen); i++ {
+			reopen[i]()
 		}
 		return n == want
 	})
@@ -62,7 +71,11 @@ func TestDelegationOutlivesItsLeader(t *testing.T) {
 			read(file, 1000)
 		}
 	}
-	awaitDelegations(t, c, len(files))
+	awaitDelegations(t, c, len(files), func() {
+		for _, file := range files {
+			read(file, 1000)
+		}
+	})
 	// Linux waits 5 s when it is told to retry.
 	change(work.FileStep{Path: files[0], Do: "write", Size: 2000}, 4*time.Second)
 	read(files[0], 2000)

@@ -55,6 +55,20 @@ func (x *idleLab) use(dir string) {
 	}
 }
 
+// earnDelegations has the holder open the files of use, and some more, until all are delegated.
+func (x *idleLab) earnDelegations(dir string, more ...string) {
+	x.t.Helper()
+	awaitDelegations(x.t, x.c, 2*idleFiles+len(more), func() {
+		for i := range idleFiles {
+			fileStep(x.t, x.holder, work.FileStep{Path: fmt.Sprint(dir, "/conf", i), Do: "read"}, "")
+			fileStep(x.t, x.holder, work.FileStep{Path: fmt.Sprint(dir, "/log", i), Do: "append"}, "")
+		}
+		for _, file := range more {
+			fileStep(x.t, x.holder, work.FileStep{Path: file, Do: "append", Size: 1}, "")
+		}
+	})
+}
+
 // visit has the other client list a directory and, with edit, change and remove its files.
 func (x *idleLab) visit(dir, when string, edit bool) {
 	x.t.Helper()
@@ -186,11 +200,12 @@ func TestIdleClientDelaysNoOther(t *testing.T) {
 func TestIdleDelegationHolder(t *testing.T) {
 	x := newIdleLab(t, true)
 	x.use("/mnt/a")
-	awaitDelegations(t, x.c, 2*idleFiles)
+	x.earnDelegations("/mnt/a")
 	x.move()
 	x.visit("/mnt/a", "idle, leader moved", true)
 
 	x.use("/mnt/b")
+	x.earnDelegations("/mnt/b", keptLock)
 	x.lockAndCut(keptLock)
 	awaitDelegations(t, x.c, 2*idleFiles+1)
 	x.visit("/mnt/b", "cut off", false)
