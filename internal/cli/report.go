@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"time"
 
@@ -28,7 +29,7 @@ nodes, clients and some files, so look through it before you publish it.
 
 Exit code: 0 if the archive is complete, 3 if it was written but lists something as missing, 1 if it
 was not written.`,
-		Example: "  holdfast report\n  holdfast report /tmp/slow.tar.gz --profile 30s",
+		Example: "  holdfast report\n  holdfast report /tmp/slow.tar.gz --profile 30s\n  kubectl exec holdfast-0 -- holdfast report - > report.tar.gz",
 		Args:    cobra.MaximumNArgs(1),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveDefault
@@ -43,20 +44,19 @@ was not written.`,
 			if o.node == "" {
 				opts.Data = o.dataDir()
 			}
-			// An existing file might be readable by others, or be a link that another user has set.
-			f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-			if err != nil {
-				return fmt.Errorf("%w: name a new file in a directory that you can write to", err)
-			}
-			r, err := askSaying(cmd, o, "collecting from the nodes", func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
-				opts.Client = c
-				return bugreport.Collect(ctx, opts)
+			var r *bugreport.Report
+			err := o.writeNew(name, func(w io.Writer) (err error) {
+				r, err = askSaying(cmd, o, "collecting from the nodes", func(ctx context.Context, c *client.Client) (*bugreport.Report, error) {
+					opts.Client = c
+					return bugreport.Collect(ctx, opts)
+				})
+				if err != nil {
+					return err
+				}
+				return r.Write(w, dir, now)
 			})
-			if err == nil {
-				err = r.Write(f, dir, now)
-			}
-			if err = errors.Join(err, f.Close()); err != nil {
-				return errors.Join(err, os.Remove(name))
+			if err != nil {
+				return err
 			}
 			err = o.print(struct {
 				File    string            `json:"file"`
@@ -77,4 +77,21 @@ was not written.`,
 	durationVar(cmd.Flags(), &opts.Profile, "profile", 5*time.Second, 0, diagnostics.MaxProfile, "how long to profile the nodes' use of the CPU; 0 leaves that out")
 	durationVar(cmd.Flags(), &opts.Timeout, "timeout", askTimeout, time.Second, maxDuration, "how long to wait for a node")
 	return cmd
+}
+
+// writeNew fills a new file, or standard output for "-". Messages then go to standard error.
+func (o *options) writeNew(name string, write func(io.Writer) error) error {
+	if out := o.out; name == "-" {
+		o.out = o.errOut
+		return write(out)
+	}
+	// An existing file might be readable by others, or be a link that another user has set.
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return fmt.Errorf("%w: name a new file in a directory that you can write to, or - for standard output", err)
+	}
+	if err = errors.Join(write(f), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(name))
+	}
+	return nil
 }

@@ -22,6 +22,7 @@ func TestKubernetes(t *testing.T) {
 			versions: [{name: v1, served: true, storage: true, schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}}]}}`, strings.ToLower(kind), kind)
 	}
 	c.step("Sanity", testSanity)
+	c.step("Compose", testCompose)
 	c.step("Witness", testWitness)
 	c.step("External", testExternal)
 	c.step("Chart", func(c cluster) {
@@ -106,12 +107,29 @@ func testSanity(c cluster) {
 	c.Log(c.on("guest1", "cd /cache/kubernetes-images; TMPDIR=/disks LAB_HOLDFAST=$PWD/holdfast ./driver.test -test.run TestSanity -kernel -ginkgo.no-color"))
 }
 
+// testCompose follows the trial in docs/how-to/use-with-containers.md.
+func testCompose(c cluster) {
+	c.sh("cp deploy/docker/trial/compose.yaml %s", c.lab.Dir)
+	c.Log(c.on("guest1", `cd /lab; modprobe bridge
+		systemd-run --unit engine --service-type notify dockerd --data-root /disks/docker --iptables=false --ip6tables=false --bridge none
+		docker load -q -i /cache/kubernetes-images/holdfast_amd64.tar
+		docker compose --progress quiet up -d
+		until docker compose exec -T a holdfast status 2>&1 | grep '^main *safe'; do sleep 2; done
+		mount -t nfs -o vers=4.2,addr=172.29.20.250 172.29.20.250:/data /mnt
+		echo before >/mnt/file
+		docker compose exec -T a holdfast move main --to a
+		docker compose --progress quiet kill a
+		echo after >>/mnt/file; grep before /mnt/file
+		umount /mnt; docker compose --progress quiet down --volumes; systemctl stop engine`))
+}
+
 // testGuide follows docs/how-to/run-in-kubernetes.md, including the way out and back in.
 func testGuide(c cluster) {
 	const start = `sed 's/^      containers:/      nodeSelector: {kind: guest}\n&/' deploy/kubernetes/two-pods.yaml | kubectl apply -f -
 		kubectl rollout status deployment/shared --timeout 5m`
 	c.sh(start)
 	c.expect("deployment/shared", "grep -c hello file", "2")
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast report - --profile 0 | tar -tz | grep status")
 	c.sh("kubectl -n holdfast get podmonitor/holdfast prometheusrule/holdfast")
 	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/pods/holdfast-0:7422/proxy/metrics | grep '^holdfast_clients_served.* 1'")
 	c.sh("kubectl get --raw /api/v1/namespaces/holdfast/services/https:holdfast-web:web/proxy/ | grep Holdfast")
@@ -132,6 +150,7 @@ func testClaims(c cluster) {
 	c.startPod("user", "guest1", sleeper, "data")
 	c.expect("user", `echo secret >/data/file; chmod 600 /data/file; stat -c "%a %u:%g" /data /data/file`, "2775 0:2000\n600 1000:2000")
 	c.expect("user", "dd if=/dev/zero of=/data/large bs=1M count=30 conv=fsync", "No space left")
+	c.until("kubectl -n holdfast exec holdfast-0 -- holdfast status | grep 'expand the Kubernetes claim default/data'")
 	c.until(`kubectl get --raw /api/v1/nodes/guest1/proxy/metrics | grep 'kubelet_volume_stats_capacity_bytes.*"data"} 2.097152e+07'`)
 
 	c.expect("neighbor", "echo found: $(ls -A /other) $(ls /other/.. | grep pvc-).", "found: .")

@@ -58,7 +58,7 @@ func (c *Config) token() (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("read the token: %w", err)
 	}
-	if words := strings.Fields(string(text)); len(words) == 1 {
+	if words := strings.Fields(string(text)); len(words) == 1 && strings.HasPrefix(words[0], "holdfast_") {
 		return words[0], nil
 	}
 	return "", fmt.Errorf("%s must hold only the token from `holdfast user add NAME --token --role provisioner --volume %s`", c.TokenFile, c.Volume)

@@ -15,9 +15,9 @@ x-node: &node
   configs: [{source: cluster, target: /cluster.yaml}]
 
 services:
-  a: {<<: *node, volumes: ["a:/data"], networks: {default: {ipv4_address: 172.29.20.11}}}
-  b: {<<: *node, volumes: ["b:/data"], networks: {default: {ipv4_address: 172.29.20.12}}}
-  c: {<<: *node, volumes: ["c:/data"], networks: {default: {ipv4_address: 172.29.20.13}}}
+  a: {<<: *node, volumes: ["data-a:/data"], networks: {default: {ipv4_address: 172.29.20.11}}}
+  b: {<<: *node, volumes: ["data-b:/data"], networks: {default: {ipv4_address: 172.29.20.12}}}
+  c: {<<: *node, volumes: ["data-c:/data"], networks: {default: {ipv4_address: 172.29.20.13}}}
 
 configs:
   cluster:
@@ -32,4 +32,4 @@ networks:
   default:
     ipam: {config: [{subnet: 172.29.20.0/24}]}
 
-volumes: {a: {}, b: {}, c: {}}
+volumes: {data-a: {}, data-b: {}, data-c: {}}

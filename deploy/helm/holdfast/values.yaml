@@ -47,7 +47,8 @@ server:
   extraVolumes: []
   extraVolumeMounts: []
 
-# A Service for NFS clients that do not use the driver. It needs `volume.node_port: 2049`.
+# A Service for NFS clients that do not use the driver. If you enable it after the installation,
+# also run `holdfast volume set main --node-port 2049`.
 nfsService:
   enabled: false
   type: ClusterIP
@@ -79,7 +80,8 @@ csi:
     snapshotter: registry.k8s.io/sig-storage/csi-snapshotter:v8.7.1
     registrar: registry.k8s.io/sig-storage/csi-node-driver-registrar:v2.18.0
 
-# The StorageClass and the VolumeSnapshotClass, which are named after the release.
+# The StorageClass and the VolumeSnapshotClass, which are named after the release. Before you change
+# its policy or parameters, delete the StorageClass. Existing claims keep theirs.
 storageClass:
   enabled: true
   default: false

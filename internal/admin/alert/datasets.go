@@ -54,13 +54,15 @@ var sizeLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Ale
 func quotaAlert(v *api.VolumeStatus, q *api.QuotaUse, subject, owner string) api.Alert {
 	limit, flag := humanize.IBytes(q.Limit.Bytes), " --size SIZE"
 	used := q.Used.Fraction(q.Limit)
-	if used > q.Used.Fraction(api.Usage{Bytes: q.Limit.Bytes}) {
+	files := used > q.Used.Fraction(api.Usage{Bytes: q.Limit.Bytes})
+	if files {
 		limit, flag = fmt.Sprintf("%d files", q.Limit.Files), " --files COUNT"
 	}
-	return api.Alert{
-		Text:   fmt.Sprintf("%s has used %d %% of its quota of %s", subject, int(100*used), limit),
-		Remedy: "Remove files, or run `holdfast quota set " + v.Name + " " + shellWord(q.Path) + owner + flag + "`",
+	remedy := "run `holdfast quota set " + v.Name + " " + shellWord(q.Path) + owner + flag + "`"
+	if q.Claim != "" && !files {
+		remedy = "expand the Kubernetes claim " + q.Claim
 	}
+	return api.Alert{Text: fmt.Sprintf("%s has used %d %% of its quota of %s", subject, int(100*used), limit), Remedy: "Remove files, or " + remedy}
 }
 
 var exportQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, found func(api.Alert)) {

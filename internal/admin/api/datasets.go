@@ -231,7 +231,8 @@ const (
 // QuotaUse is the usage and the limit of an export, or of a user or group in it.
 type QuotaUse struct {
 	Path  string `json:"path"`
-	Kind  string `json:"kind,omitempty"` // user or group; omitted for the whole export
+	Claim string `json:"claim,omitempty"` // the export's claim; only in ExportQuotas
+	Kind  string `json:"kind,omitempty"`  // user or group; omitted for the whole export
 	ID    uint32 `json:"id,omitempty"`
 	Used  Usage  `json:"used"`
 	Limit Usage  `json:"limit"`

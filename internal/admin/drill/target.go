@@ -3,6 +3,7 @@ package drill
 import (
 	"cmp"
 	"context"
+	"net"
 	"net/http"
 	"net/netip"
 	"slices"
@@ -19,6 +20,9 @@ import (
 // names the export to use. If the drill runs on a node, peer is that node's peer address, and Aim
 // also sets From.
 func (cfg *Config) Aim(all *config.Spec, v *config.VolumeSpec, peer string) error {
+	if host, _, _ := net.SplitHostPort(peer); v.MountAddr().Addr().IsLoopback() && host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
+		return api.Errorf(http.StatusConflict, "the drill cannot follow volume %s, which listens on a loopback address: run `holdfast move %[1]s` while clients work, and see their wait in `holdfast failovers`", v.Name)
+	}
 	var paths, plain []string
 	for i := range v.Exports {
 		paths = append(paths, v.Exports[i].Path)

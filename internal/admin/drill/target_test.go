@@ -45,3 +45,12 @@ func TestAimAvoidsProtectedExports(t *testing.T) {
 		t.Errorf("an export with TLS: %v", err)
 	}
 }
+
+func TestAimNeedsOneMachineForLoopback(t *testing.T) {
+	v := &config.VolumeSpec{Name: "v", Listen: "127.0.0.1:2049", Exports: []config.Export{{Path: "/data"}}}
+	for peer, works := range map[string]bool{"127.0.0.2:7420": true, "localhost:7420": true, "10.0.0.11:7420": false, "pod.svc:7420": false} {
+		if err := new(Config).Aim(&config.Spec{}, v, peer); (err == nil) != works {
+			t.Errorf("on the node at %s: %v", peer, err)
+		}
+	}
+}

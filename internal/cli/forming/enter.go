@@ -197,7 +197,7 @@ func (r *Run) survey(ctx context.Context) (runs []string, obstacle string) {
 	for i, err := range errs {
 		m := r.Plan.Machines[i]
 		if _, isNode := errors.AsType[*nodeError](err); isNode {
-			return runs, fmt.Sprintf("%s is already a node, so this machine is waiting for an invitation: run this command on a data node too, with --replace %s if this machine replaces a lost node", m.Name, r.Self.Name)
+			return runs, fmt.Sprintf("%s is already a node, so this machine is waiting for an invitation: run this command on a data node too, with --replace %s if this machine replaces a lost node. If most nodes are lost, `holdfast recover` must run there first", m.Name, r.Self.Name)
 		}
 		if err != nil {
 			missing = append(missing, describe(m, err))

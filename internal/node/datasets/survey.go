@@ -57,6 +57,11 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 			return s, err
 		}
 	}
+	for i := range s.ExportQuotas {
+		if e := spec.Export(s.ExportQuotas[i].Path); e != nil {
+			s.ExportQuotas[i].Claim = e.Claim.Name
+		}
+	}
 	slices.SortStableFunc(holders, func(a, b *volume.Dataset) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) })
 	for i, d := range holders {
 		if s.Reclaim != nil && (i >= api.MaxSummarized || d.SnapshotBytes <= s.Reclaim.Bytes) {

@@ -18,7 +18,7 @@ users: [{name: admin, user: {token: "$token"}}]
 clusters: [{name: lab, cluster: {server: "https://$hub:6443", certificate-authority-data: $(base64 -w0 api.crt)}}]
 YAML
 printf '. {\nbind %s\nkubernetes cluster.local {\nkubeconfig kubeconfig lab\n}\n}\n' $hub >Corefile
-sysctl -q net.ipv4.ip_forward=1 net.ipv4.conf.{all,br0}.send_redirects=0 # of this namespace
+sysctl -qe net.bridge.bridge-nf-call-iptables=0 net.ipv4.ip_forward=1 net.ipv4.conf.{all,br0}.send_redirects=0 # of this namespace
 ip route add 10.96.0.0/24 dev br0
 for n in 21 22 23 51 52; do ip route add 10.97.$n.0/24 via 10.94.0.$n; done
 

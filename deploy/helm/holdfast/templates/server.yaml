@@ -5,9 +5,13 @@
 {{- $web := dict "certificate" "/credentials/tls.crt" "key" "/credentials/tls.key" }}
 {{- $config := merge (dict "data" "/data/node" "health" ":7421" "metrics" ":7422" "web" $web) $server.config | toYaml }}
 {{- /* Claims are served through tunnels, so no NFS port is open outside the pod by default. */}}
-{{- $volume := merge (dict "copies" (int $server.copies) "address" (dict "kind" "listen") "listen" "127.0.0.1:12049") .Values.volume (dict "exports" list) }}
+{{- $volume := merge (dict "copies" (int $server.copies) "address" (dict "kind" "listen") "listen" "127.0.0.1:12049") .Values.volume (dict "exports" list) (.Values.nfsService.enabled | ternary (dict "node_port" 2049) dict) }}
 {{- if and .Values.storageClass.default (not $server.storage.className) }}
 {{- fail "storageClass.default needs server.storage.className, or Holdfast would ask itself for its disks" }}
+{{- end }}
+{{- $storage := print $server.storage.size " " $server.storage.className }}
+{{- if lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name | dig "metadata" "annotations" "holdfast/storage" $storage | ne $storage }}
+{{- fail (printf "server.storage applies only to new disks, and a StatefulSet cannot change it: run `kubectl -n %s delete statefulset %s --cascade=orphan`, which keeps the pods, and upgrade again. Then expand or replace the disks" .Release.Namespace .Release.Name) }}
 {{- end }}
 apiVersion: v1
 kind: ConfigMap
@@ -21,6 +25,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   {{- include "holdfast.metadata" (list . "" "server") | nindent 2 }}
+  annotations: {holdfast/storage: {{ quote $storage }}}
 spec:
   replicas: {{ $pods }}
   serviceName: {{ .Release.Name }}-web
