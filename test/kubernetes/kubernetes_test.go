@@ -205,7 +205,15 @@ func testWitness(c cluster) {
 	c.helm("install", "small", flags)
 	w := c.startWriters("small")
 	w.during("with a witness: the leader is killed", unplanned, func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
-	w.during("with a witness: helm upgrade", planned, func(_, _ string) { c.helm("upgrade", "small", flags+",server.config.cache=128MiB") })
+	w.during("with a witness: helm upgrade", planned, func(_, _ string) {
+		c.sh("helm upgrade small deploy/helm/holdfast -n small --reuse-values --set server.storage.size=200Gi 2>&1 | grep cascade=orphan")
+		c.sh("kubectl -n small create secret generic backup --from-literal key=$(openssl rand -hex 32)")
+		c.helm("upgrade", "small", flags+` --set-json 'server.extraVolumes=[{"name": "key", "secret": {"secretName": "backup"}}, {"name": "nas", "emptyDir": {}}]' \
+			--set-json 'server.extraVolumeMounts=[{"name": "key", "mountPath": "/etc/holdfast/secrets"}, {"name": "nas", "mountPath": "/nas"}]'`)
+	})
+	for _, command := range []string{"set main nightly --repository /nas --key-file key", "run main", "remove main nightly"} {
+		c.sh("kubectl -n small exec small-0 -- holdfast backup %s", command)
+	}
 	w.during("with a witness: helm rollback", planned, func(_, _ string) { c.sh("helm rollback small 1 -n small --wait") })
 	c.clear()
 	c.sh("helm uninstall small -n small; kubectl -n small get pvc data-small-{0,1,2}; kubectl delete namespace small")

@@ -107,8 +107,8 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 	for i := 0; i < len(c.nodes) && ctx.Err() == nil; i++ {
 		at := (first + i) % len(c.nodes)
 		err := c.nodes[at].repeat(ctx, op)
-		if refusal := Refusal(err); err == nil || refusal != nil {
-			return refusal
+		if final := refusal(err); err == nil || final != nil {
+			return final
 		}
 		c.preferred.CompareAndSwap(int32(at), int32((at+1)%len(c.nodes)))
 		if errors.Is(err, ErrAgain) {
@@ -121,8 +121,8 @@ func (c *Cluster) Do(ctx context.Context, op func(context.Context, *client.Clien
 	return status.Errorf(codes.Unavailable, "no Holdfast node can serve the request; check `holdfast status`, and the driver's list of nodes and its Secret: %s", strings.Join(failures, "; "))
 }
 
-// Refusal returns an operation's error as a gRPC status if it is final, and nil otherwise.
-func Refusal(err error) error {
+// refusal returns an operation's error as a gRPC status if it is final, and nil otherwise.
+func refusal(err error) error {
 	if _, final := status.FromError(err); final {
 		return err
 	}

@@ -216,12 +216,13 @@ func (v volume) delete(ctx context.Context, id string) error {
 	case !slices.ContainsFunc(held, isOwn):
 		_, err = v.api.DestroyExport(ctx, v.name, id)
 	case !slices.ContainsFunc(held, isTombstone):
-		// The last snapshot may be deleted before the tombstone exists, so look again.
 		if _, err = v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id, Name: tombstone}); err == nil {
 			err = again("%s is being deleted", id)
 		}
-	default:
+	case c.config != nil:
+		// Look again, because the last snapshot may go while the export still exists.
 		_, err = v.api.DeleteExport(ctx, v.name, id)
+		err = cmp.Or(unless(http.StatusNotFound, err), again("%s is being deleted", id))
 	}
 	return unless(http.StatusNotFound, err)
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
 	"holdfast/client"
@@ -72,15 +73,20 @@ func (c *Controller) CreateVolume(ctx context.Context, req *csi.CreateVolumeRequ
 	if err != nil {
 		return nil, err
 	}
-	return change(ctx, c, want.Path, func(ctx context.Context, v volume) (*csi.CreateVolumeResponse, error) {
-		have, err := v.create(ctx, want, req.GetCapacityRange())
-		if backend.Refusal(err) != nil {
-			return nil, cmp.Or(v.abandon(ctx, want), err)
+	var have client.Export
+	err = c.changes.do(want.Path, func() (err error) {
+		have, err = call(ctx, c, func(ctx context.Context, v volume) (client.Export, error) {
+			return v.create(ctx, want, req.GetCapacityRange())
+		})
+		if code := status.Code(err); code == codes.OK || code == codes.Aborted || code == codes.Unavailable {
+			return err
 		}
-		created := describeClaim(have)
-		created.ContentSource = req.GetVolumeContentSource()
-		return &csi.CreateVolumeResponse{Volume: created}, err
+		_, unfinished := call(ctx, c, func(ctx context.Context, v volume) (any, error) { return nil, v.abandon(ctx, want) })
+		return cmp.Or(unfinished, err)
 	})
+	created := describeClaim(have)
+	created.ContentSource = req.GetVolumeContentSource()
+	return &csi.CreateVolumeResponse{Volume: created}, err
 }
 
 // DeleteVolume implements csi.ControllerServer.

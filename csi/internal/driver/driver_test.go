@@ -138,6 +138,12 @@ func testAdministrators(f *fixture) {
 	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
 	must(admin.Apply(f.ctx, client.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
 	f.wantContent(id, "data")
+
+	snapshot = f.snapshot(id, "rescue")
+	f.remove(id)
+	must(admin.Apply(f.ctx, client.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
+	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
+	f.wantContent(id, "data")
 	f.remove(id)
 }
 

@@ -88,8 +88,8 @@ func (v volume) deleteSnapshot(ctx context.Context, id snapshotID) error {
 	if marks, err := v.snapshots(ctx, snapshotID{id.path, tombstone}); err != nil || len(marks) == 0 {
 		return err
 	}
-	if c, err := v.lookup(ctx, id.path); err != nil || c.config != nil && !c.config.Export.IsClaim() {
-		return err // an administrator has rescued the files
+	if c, err := v.lookup(ctx, id.path); err != nil || c.config != nil {
+		return err // delete is still at work, or an administrator has rescued the files
 	}
 	return v.delete(ctx, id.path)
 }

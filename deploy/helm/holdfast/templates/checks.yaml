@@ -17,7 +17,7 @@
 {{- if not $ready }}
 {{- $unready = $name }}
 {{- else if $unready }}
-{{- fail (printf "pod %s is not ready, so an upgrade that restarts %s could stop all claims: wait for it, or set server.upgradeWhileDegraded=true" $unready $name) }}
+{{- fail (printf "pod %s is not ready, so an upgrade that restarts %s could stop all claims: wait for it, or set server.upgradeWhileDegraded=true, and set it back afterward" $unready $name) }}
 {{- end }}
 {{- end }}
 {{- end }}
