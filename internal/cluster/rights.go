@@ -18,7 +18,7 @@ const (
 	PartyReader   Party = "a reader"
 	PartyWebAdmin Party = "a user with the role administrator"
 	PartyViewer   Party = "a viewer"
-	// A PartyProvisioner has no rights. It may use the routes that are marked for it, on one volume.
+	// A PartyProvisioner has no rights. It may use the routes marked for it, on one volume.
 	PartyProvisioner Party = "a provisioner"
 	PartyMirror      Party = "another cluster's mirror"
 	PartyData        Party = "a data node"

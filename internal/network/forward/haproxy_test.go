@@ -69,7 +69,7 @@ func TestHaproxy(t *testing.T) {
 				run(t, func(ctx context.Context) error {
 					return health.Serve(ctx, ln, func() []health.Volume {
 						return []health.Volume{{ID: testVolume, Name: "home", Serving: c.leader.seenBy(self)().Local, Why: "another node serves it"}}
-					}, quiet())
+					}, nil, quiet())
 				})
 				addrs = append(addrs, proxies[i].addr, port)
 			}
