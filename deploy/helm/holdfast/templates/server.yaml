@@ -118,8 +118,8 @@ metadata:
   annotations: {helm.sh/resource-policy: keep}
 spec:
   accessModes: [ReadWriteOnce]
-  resources: {requests: {storage: {{ dig "spec" "resources" "requests" "storage" $server.storage.witnessSize $found }}}}
-  {{- with dig "spec" "storageClassName" $server.storage.className $found }}
+  resources: {requests: {storage: {{ $server.storage.witnessSize }}}}
+  {{- with $server.storage.className }}
   storageClassName: {{ . }}
   {{- end }}
 {{- end }}
