@@ -217,8 +217,8 @@ func TestDemoFindsLoss(t *testing.T) {
 	r.nodesGone()
 }
 
-// wiper deletes all data and creates an empty cluster in the same place as soon as the workload is
-// running.
+// wiper deletes all data and creates an empty cluster in the same place as soon as a write has been
+// acknowledged.
 type wiper struct {
 	t     *testing.T
 	c     *Cluster
@@ -228,7 +228,7 @@ type wiper struct {
 func (w *wiper) Note(format string, args ...any) { w.t.Logf(format, args...) }
 
 func (w *wiper) Live(_ string, l loadgen.Live) {
-	if w.wiped || l.Ops < 200 {
+	if w.wiped || l.AckedBytes == 0 {
 		return
 	}
 	w.wiped = true
