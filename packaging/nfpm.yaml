@@ -38,7 +38,7 @@ overrides:
 rpm:
   buildhost: holdfast.invalid # keeps the build reproducible
 deb:
-  compression: xz
+  compression: gzip # as in the RPM; nfpm's xz doubles the build time to save a tenth
 contents:
   - {src: holdfast, dst: /usr/bin/holdfast, file_info: {mode: 0755}}
   - {src: packaging/holdfast.service, dst: /usr/lib/systemd/system/holdfast.service, file_info: {mode: 0644}}

@@ -24,7 +24,7 @@ overrides:
 rpm:
   buildhost: holdfast.invalid # keeps the build reproducible
 deb:
-  compression: xz
+  compression: gzip
 contents:
   - {src: holdfast-aws, dst: /usr/bin/holdfast-aws, file_info: {mode: 0755}}
   - {src: ../bin/holdfast-aws, dst: /usr/sbin/fence_holdfast_aws, type: symlink}
