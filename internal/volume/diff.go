@@ -182,7 +182,7 @@ func (p *pathsIn) of(at placed) (path string) {
 		switch {
 		case at.dir == p.root:
 			return path
-		case !known || depth > maxWalkDepth: // the current files have changed meanwhile
+		case !known || depth > walkLevels: // changed meanwhile, or too long to be of use
 			return "/?" + path
 		}
 		at = next

@@ -32,11 +32,13 @@ type differ struct {
 // cursor is the position of a differ.
 type cursor struct {
 	pass uint64
-	ino  Ino
+	// ino is the current file. In a walk, it is 0 or a finished directory whose entry is sought.
+	ino Ino
 	// part is what remains to be done for the current file. pos is the block or the cookie within
 	// it.
 	part, pos uint64
-	// stack holds the directories of a walk, with the cookie of the current entry.
+	// stack holds the innermost directories of a walk, with the cookie of the current entry. The
+	// position in the others is found again, so that a tree can have any depth.
 	stack []direntID
 }
 
@@ -50,8 +52,8 @@ const (
 
 	// differPage is the number of records that a differ reads at once.
 	differPage = 32
-	// maxWalkDepth keeps a cursor within MaxCursorBytes.
-	maxWalkDepth = MaxCursorBytes/16 - 4
+	// walkLevels limits cursor.stack, which keeps a cursor within MaxCursorBytes.
+	walkLevels = MaxCursorBytes/16 - 4
 )
 
 func (c *cursor) encode() []byte {
@@ -164,11 +166,18 @@ func (d *differ) nextEntries() bool {
 	}
 	top := &at.stack[len(at.stack)-1]
 	dir := d.version(top.dir, d.target)
-	if dir == nil || dir.Type != TypeDir || len(at.stack) > maxWalkDepth {
-		d.refused = refuse(ErrConflict, "the directories in %s are nested more than %d levels deep, or the cursor is invalid", d.ds.Path, maxWalkDepth)
+	if dir == nil || dir.Type != TypeDir || at.ino != 0 && top.cookie >= endCookie {
+		d.refused = refuse(ErrConflict, "the position in the snapshot of %s is invalid", d.ds.Path)
 		return false
 	}
 	entries, next := d.tx.entryPage(dir, top.cookie, endCookie, differPage)
+	if at.ino != 0 {
+		top.cookie = next
+		if i := slices.IndexFunc(entries, func(e DirEntry) bool { return e.Ino.real() == at.ino }); i >= 0 {
+			top.cookie, at.ino = entries[i].Cookie+1, 0
+		}
+		return d.spend(len(entries))
+	}
 	for _, e := range entries {
 		top.cookie = e.Cookie
 		n := d.version(e.Ino.real(), d.target)
@@ -183,13 +192,19 @@ func (d *differ) nextEntries() bool {
 		}
 		if top.cookie, at.part, at.pos = e.Cookie+1, partInode, 0; n.Entries > 0 {
 			at.stack = append(at.stack, direntID{dir: n.Ino.real()})
+			at.stack = at.stack[max(0, len(at.stack)-d.tx.v.walkLevels):]
 			return true
 		}
 		if !d.spend(2) {
 			return false
 		}
 	}
-	if top.cookie = next; next == endCookie {
+	switch {
+	case next != endCookie:
+		top.cookie = next
+	case len(at.stack) == 1 && top.dir != d.ds.Root:
+		at.ino, *top = top.dir, direntID{dir: dir.Parent.real()}
+	default:
 		at.stack = at.stack[:len(at.stack)-1]
 	}
 	return true

@@ -273,9 +273,9 @@ func (m *snapshotModel) name(prefix string) string {
 	return fmt.Sprint(prefix, m.serial)
 }
 
-// tune makes jobs stop at odd places, and names collide.
+// tune makes jobs stop at odd places, walks lose their outer levels, and names collide.
 func (m *snapshotModel) tune(s *site, records int) {
-	s.v.stepRecords = records
+	s.v.stepRecords, s.v.walkLevels = records, 1+records/10
 	s.v.hash = func(name string) uint64 { return hashName(name) % 5 << 20 }
 }
 

@@ -58,6 +58,7 @@ type Volume struct {
 	guard       Guard                    // the program that is a Guard, or nil
 	hash        func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 	stepRecords int                      // the constant of that name; tests lower it to interrupt jobs everywhere
+	walkLevels  int                      // likewise
 	onDamage    func(err error, stops bool)
 	onIO        func(read, written int)
 	places      *Places // may be nil
@@ -145,7 +146,7 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // open implements Open. If restoring is set, the state is treated as valid even if it is marked
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, stepRecords: stepRecords, onDamage: cfg.OnDamage, onIO: cfg.OnIO, places: cfg.Places}
+	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, stepRecords: stepRecords, walkLevels: walkLevels, onDamage: cfg.OnDamage, onIO: cfg.OnIO, places: cfg.Places}
 	if v.packs = cfg.Packs; v.packs == nil {
 		v.packs = content.NoPacks{}
 	}
