@@ -430,6 +430,9 @@ Exit code: 0 if the files are restored, 2 if the command line is wrong, 1 otherw
 			}
 			return o.print(res, func() error {
 				o.sayf("restored %s from backup %s", sanitize(api.List(res.Paths)), sanitize(res.Name))
+				for _, path := range res.Missing {
+					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it", sanitize(path))
+				}
 				for _, path := range res.Unexported {
 					o.sayf("to let clients see %[1]s: holdfast export add %[2]s %[1]s --client CLIENT:OPTIONS", sanitize(path), args[0])
 				}

@@ -97,6 +97,8 @@ type RestoredBackup struct {
 	// Paths lists what was restored, and Unexported those of them that lie in no export.
 	Paths      []string `json:"paths"`
 	Unexported []string `json:"unexported,omitempty"`
+	// Missing lists the exports in the destination that the backup lacks.
+	Missing []string `json:"missing,omitempty"`
 }
 
 // MirrorAction is an operation on a mirror.

@@ -118,7 +118,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	if pending, paths := s.Pending(); !full && pending.ID != "" {
 		// Exports that were removed meanwhile are left out, but not those whose snapshot was
 		// deleted.
-		paths = slices.DeleteFunc(paths, func(p string) bool { _, ok := own[p]; return !ok })
+		paths = among(own, paths)
 		if len(paths) > 0 && !slices.ContainsFunc(paths, func(p string) bool { return findSnapshot(own[p], pending.ID) == nil }) {
 			switch made, err := b.save(ctx, s, pending, paths, newest.ID); {
 			case err == nil:
@@ -191,7 +191,9 @@ func (b *backupJob) snapshots() (map[string][]volume.Snapshot, error) {
 			covered = slices.ContainsFunc(slices.Collect(maps.Keys(own)), func(outer string) bool { return volume.IsBelow(d.Path, outer) })
 		}
 		if covered {
-			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); err != nil {
+			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); errors.Is(err, volume.ErrNotFound) {
+				delete(own, d.Path)
+			} else if err != nil {
 				return nil, err
 			}
 			b.triedSince(own[d.Path])
@@ -227,7 +229,9 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []
 	next.Name = timeText(next.Time)
 	b.say("taking snapshots")
 	spec := volume.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
-	if err := b.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: paths, SnapshotSpec: spec}}); err != nil {
+	if err := b.withRemaining(paths, func(paths []string) error {
+		return b.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
+	}); err != nil {
 		return next, fmt.Errorf("take a snapshot: %w", err)
 	}
 	if full {
@@ -236,8 +240,30 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []
 	return b.save(ctx, s, next, paths, base)
 }
 
+// among returns the paths that are keys of own.
+func among(own map[string][]volume.Snapshot, paths []string) []string {
+	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { _, ok := own[p]; return !ok })
+}
+
+// withRemaining calls f, and calls it again with fewer paths whenever it fails because exports have
+// been deleted. With a provisioner, that is routine.
+func (b *backupJob) withRemaining(paths []string, f func(paths []string) error) error {
+	for {
+		err := f(paths)
+		if !errors.Is(err, volume.ErrNotFound) {
+			return err
+		}
+		own, listErr := b.snapshots()
+		remaining := among(own, paths)
+		if len(remaining) == 0 || len(remaining) == len(paths) {
+			return errors.Join(err, listErr)
+		}
+		paths = remaining
+	}
+}
+
 // save saves existing snapshots.
-func (b *backupJob) save(ctx context.Context, s *repository.Session, next repository.Backup, paths []string, base string) (repository.Backup, error) {
+func (b *backupJob) save(ctx context.Context, s *repository.Session, next repository.Backup, paths []string, base string) (made repository.Backup, err error) {
 	b.say("waiting for the backups of other volumes")
 	select {
 	case b.Host.slots <- struct{}{}:
@@ -245,37 +271,47 @@ func (b *backupJob) save(ctx context.Context, s *repository.Session, next reposi
 	case <-ctx.Done():
 		return next, context.Cause(ctx)
 	}
-	var exports []repository.Export
 	var sent tally
-	for _, path := range paths {
-		own, err := b.owned(path, backupOwner+b.spec.Name)
-		if err != nil {
-			return next, err
-		}
-		target := findSnapshot(own, next.ID)
-		if target == nil {
-			return next, conflict("the backup's snapshot of %s was deleted", path)
-		}
-		exports = append(exports, repository.Export{
-			Path: path, Usage: target.Usage, HasBase: findSnapshot(own, base) != nil,
-			Send: func(base string, cursor []byte, yield func([]volume.Change, []byte) error) error {
-				return b.Volume.Send(ctx, volume.SendOptions{Path: path, Base: base, Target: next.ID, Cursor: cursor}, func(changes []volume.Change, cursor []byte) error {
-					b.count("saving "+path, &sent, changes)
-					return yield(changes, cursor)
-				})
-			},
-		})
-	}
 	begin := time.Now()
-	next, err := s.Save(ctx, next, exports)
+	err = b.withRemaining(paths, func(paths []string) error {
+		exports, err := b.sources(ctx, paths, base, next.ID, &sent)
+		if err == nil {
+			made, err = s.Save(ctx, next, exports)
+		}
+		return err
+	})
 	if all := s.Backups(); errors.Is(err, repository.ErrDamaged) && len(all) > 0 {
 		b.found.Store(&finding{all[len(all)-1], err}) // so that the next attempt is a full backup
 	}
 	if err != nil {
 		return next, adviseFull(err)
 	}
-	b.log.Info("backup complete", "name", next.Name, "changes", sent.String(), "added", humanize.IBytes(next.AddedBytes), "took", time.Since(begin))
+	b.log.Info("backup complete", "name", next.Name, "changes", sent.String(), "added", humanize.IBytes(made.AddedBytes), "took", time.Since(begin))
 	return b.noteNewest(s), nil
+}
+
+// sources returns the exports from which the snapshots with the given ID are sent.
+func (b *backupJob) sources(ctx context.Context, paths []string, base, id string, sent *tally) (exports []repository.Export, _ error) {
+	for _, path := range paths {
+		own, err := b.owned(path, backupOwner+b.spec.Name)
+		if err != nil {
+			return nil, err
+		}
+		target := findSnapshot(own, id)
+		if target == nil {
+			return nil, conflict("the backup's snapshot of %s was deleted", path)
+		}
+		exports = append(exports, repository.Export{
+			Path: path, Usage: target.Usage, HasBase: findSnapshot(own, base) != nil,
+			Send: func(base string, cursor []byte, yield func([]volume.Change, []byte) error) error {
+				return b.Volume.Send(ctx, volume.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor}, func(changes []volume.Change, cursor []byte) error {
+					b.count("saving "+path, sent, changes)
+					return yield(changes, cursor)
+				})
+			},
+		})
+	}
+	return exports, nil
 }
 
 // retained returns the filter for Session.Prune.

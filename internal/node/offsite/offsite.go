@@ -489,9 +489,12 @@ func (js *Jobs) owned(path, owner string) ([]volume.Snapshot, error) {
 }
 
 // dropSnapshots deletes the snapshots of a dataset that drop selects, unless they are locked or in
-// use.
+// use. The dataset need not exist.
 func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *volume.Snapshot) bool) error {
 	all, err := js.Volume.Snapshots(path)
+	if errors.Is(err, volume.ErrNotFound) {
+		return nil
+	}
 	for i := 0; i < len(all) && err == nil; i++ {
 		if drop(&all[i]) {
 			c := volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: path, Name: all[i].Name}}
@@ -506,11 +509,7 @@ func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *vol
 // dropEmptySnapshots deletes what schedules and jobs have taken of an export that has never had
 // files, because a first transfer requires a dataset without snapshots.
 func (js *Jobs) dropEmptySnapshots(ctx context.Context, path string) error {
-	err := js.dropSnapshots(ctx, path, func(s *volume.Snapshot) bool { return s.Owner != "" && s.Usage.Files <= 1 })
-	if errors.Is(err, volume.ErrNotFound) {
-		return nil
-	}
-	return err
+	return js.dropSnapshots(ctx, path, func(s *volume.Snapshot) bool { return s.Owner != "" && s.Usage.Files <= 1 })
 }
 
 func findSnapshot(all []volume.Snapshot, id string) *volume.Snapshot {

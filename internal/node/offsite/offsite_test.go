@@ -281,6 +281,85 @@ func TestInterruptions(t *testing.T) {
 	})
 }
 
+// TestDeletedExports deletes exports before their snapshot, while they are saved, and in between.
+func TestDeletedExports(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		all := []string{"/a", "/b", "/c", "/d", "/e"}
+		v := newTestVolume(t, all...)
+		for _, path := range all {
+			v.fill(path, 3, 1<<20)
+		}
+		job := v.addJob()
+		v.pace, v.commit = time.Second, time.Millisecond
+		js, _ := v.lead()
+		remaining := []volume.ExportSpec{{Path: "/a"}, {Path: "/e"}, {Path: "/d"}, {Path: "/b"}, {Path: "/c"}}
+		for _, progress := range []string{"taking snapshots", "saving /b", "saving /b"} {
+			for s := backupState(js); !strings.HasPrefix(s.Progress, progress); s = backupState(js) {
+				if time.Sleep(v.pace / 7); s.Error != "" || !s.Newest.IsZero() {
+					t.Fatalf("before %s: %+v", progress, s)
+				}
+			}
+			last := remaining[len(remaining)-1]
+			remaining = remaining[:len(remaining)-1]
+			v.apply(volume.EntryExports, volume.EncodeExports(remaining))
+			v.do(volume.Command{Destroy: &volume.Destroy{Path: last.Path}})
+		}
+		for s := backupState(js); s.Newest.IsZero(); s = backupState(js) {
+			if time.Sleep(v.pace / 7); s.Error != "" {
+				t.Fatal(s.Error)
+			}
+		}
+
+		w := newTestVolume(t, all...)
+		js, _ = w.lead()
+		res, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
+		if check(t, err); !slices.Equal(res.Missing, []string{"/b", "/c", "/d"}) || res.Files != 8 {
+			t.Errorf("the restore: %+v", res)
+		}
+		for _, e := range remaining {
+			if got, want := w.contents(e.Path), v.contents(e.Path); !maps.Equal(got, want) {
+				t.Errorf("%s has %v, want %v", e.Path, got, want)
+			}
+		}
+	})
+}
+
+// TestDeepTree backs up, restores and clones a tree with more levels than a cursor can hold. Any
+// user can create one, and must not stop the backups of all others with it.
+func TestDeepTree(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const levels = volume.MaxCursorBytes/16 + 100
+		v := newTestVolume(t, "/a")
+		v.do(volume.Command{BeginTransfer: &volume.BeginTransfer{Path: "/a", ID: "fill"}})
+		last := volume.RootID
+		mkdir := func(dir volume.FileID, name string) {
+			last++
+			b := volume.Batch{Path: "/a", Transfer: "fill", Changes: []volume.Change{
+				{Kind: volume.ChangeInode, ID: last, Attr: volume.FileAttr{Type: volume.TypeDir}},
+				{Kind: volume.ChangeLink, ID: dir, Name: name, Child: last},
+			}}
+			check(t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
+		}
+		for range levels {
+			mkdir(last, "d")
+		}
+		for i := range 400 { // several pages in each of the outer directories
+			mkdir(volume.RootID+volume.FileID(i%2), fmt.Sprint(i))
+		}
+		v.do(volume.Command{FinishTransfer: &volume.FinishTransfer{Path: "/a", ID: "fill", Snapshot: &volume.SnapshotSpec{Name: "s", ID: "s"}}})
+		v.do(volume.Command{Clone: &volume.Clone{Path: "/a", Name: "s", To: "/clone", ID: "clone"}})
+		v.addJob()
+		js, _ := v.lead()
+		_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a", To: "/restored"}, quiet)
+		check(t, err)
+		for _, path := range []string{"/clone", "/restored"} {
+			if d, err := v.Dataset(path); err != nil || d.Transfer != nil || d.Usage.Files != uint64(last) {
+				t.Errorf("%s has %d of %d directories: %v", path, d.Usage.Files, last, err)
+			}
+		}
+	})
+}
+
 // TestDeletedSnapshot deletes the job's snapshot, as an administrator may on a full disk.
 func TestDeletedSnapshot(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

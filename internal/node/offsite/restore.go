@@ -84,10 +84,16 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		}
 		return err
 	})
-	if err == nil {
-		js.Note(fmt.Sprintf("%s restored from backup %s", cmp.Or(q.To, q.Path, "all exports"), res.Name))
+	if err != nil {
+		return res, err
 	}
-	return res, err
+	for _, e := range js.Spec().Exports {
+		if contains(cmp.Or(q.To, q.Path, "/"), e.Path) && !slices.Contains(res.Paths, e.Path) {
+			res.Missing = append(res.Missing, e.Path)
+		}
+	}
+	js.Note(fmt.Sprintf("%s restored from backup %s", cmp.Or(q.To, q.Path, "all exports"), res.Name))
+	return res, nil
 }
 
 func digest(texts ...string) string {
