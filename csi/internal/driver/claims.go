@@ -163,6 +163,9 @@ func (v volume) clone(ctx context.Context, e client.Export) error {
 	if source.Used.Bytes > uint64(e.Quota.Size) {
 		return status.Errorf(codes.OutOfRange, "the source holds %d bytes: request at least that much", source.Used.Bytes)
 	}
+	if e.Quota.Files != 0 && source.Used.Files > e.Quota.Files {
+		return status.Errorf(codes.OutOfRange, "the source holds %d files: use a StorageClass whose parameter files allows that many", source.Used.Files)
+	}
 	_, err = v.api.Clone(ctx, v.name, client.CloneRequest{Path: id.path, Name: id.name, To: e.Path, Clients: e.Clients, Quota: e.Quota, Claim: e.Claim})
 	return err
 }

@@ -74,6 +74,10 @@ func testFullClaim(f *fixture) {
 	}
 	_, err := f.CreateVolume(f.ctx, request("small", 1, id))
 	wantCode(f.t, err, codes.OutOfRange, "request at least")
+	few := request("few", 2, id)
+	few.Parameters = map[string]string{"files": "1"}
+	_, err = f.CreateVolume(f.ctx, few)
+	wantCode(f.t, err, codes.OutOfRange, "holds 2 files")
 	clone := f.create("clone", 2, id)
 	f.wantContent(clone, "data")
 	if f.write(f.open(clone), block, size) == nil {
@@ -311,13 +315,22 @@ func TestRestore(t *testing.T) {
 	lost, next, repository := newFixture(t, 1), newFixture(t, 1), t.TempDir()
 	id := lost.create("saved", 1, "")
 	check(lost.write(lost.open(id), "data", 0))
+	unsaved := lost.create("unsaved", 1, "")
 	config := strings.ReplaceAll(lost.holdfast("export-config"), lost.net, next.net)
+	lost.remove(unsaved)
+	unlisted := lost.create("unlisted", 1, id)
 	lost.holdfast("backup", "set", "main", "nightly", "--repository", repository)
 	lost.holdfast("backup", "run", "main")
 	next.holdfast("apply", "-f", next.file("saved.yaml", config))
-	next.holdfast("backup", "restore", "main", "--repository", repository)
+	out := next.holdfast("backup", "restore", "main", "--repository", repository)
+	if !strings.Contains(out, unsaved+" is not in this backup") || !strings.Contains(out, "export add main "+unlisted) {
+		t.Errorf("the restore says:\n%s", out)
+	}
 	next.wantContent(id, "data")
-	next.remove(id)
+	next.holdfast("export", "add", "main", unlisted, "--quota", "1MiB", "--client", "*:"+strings.Join(exportOptions, ","))
+	next.wantContent(unlisted, "data")
+	must(next.admin().DestroyExport(next.ctx, "main", unlisted))
+	next.remove(id, unsaved)
 	next.wantEmpty()
 }
 
