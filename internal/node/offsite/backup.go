@@ -118,7 +118,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	if pending, paths := s.Pending(); !full && pending.ID != "" {
 		// Exports that were removed meanwhile are left out, but not those whose snapshot was
 		// deleted.
-		paths = among(own, paths)
+		paths = b.remaining(own, paths)
 		if len(paths) > 0 && !slices.ContainsFunc(paths, func(p string) bool { return findSnapshot(own[p], pending.ID) == nil }) {
 			switch made, err := b.save(ctx, s, pending, paths, newest.ID); {
 			case err == nil:
@@ -240,9 +240,26 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []
 	return b.save(ctx, s, next, paths, base)
 }
 
-// among returns the paths that are keys of own.
-func among(own map[string][]volume.Snapshot, paths []string) []string {
-	return slices.DeleteFunc(slices.Clone(paths), func(p string) bool { _, ok := own[p]; return !ok })
+// remaining returns the paths of a backup that are still keys of own. It returns none if another
+// one has become part of such an export, whose snapshot lacks its files.
+func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string) (kept []string) {
+	var removed []string
+	for _, p := range paths {
+		if _, ok := own[p]; ok {
+			kept = append(kept, p)
+		} else {
+			removed = append(removed, p)
+		}
+	}
+	for _, p := range removed {
+		b.log.Info("an export was removed during the backup", "export", p)
+		if slices.ContainsFunc(kept, func(outer string) bool { return volume.IsBelow(p, outer) }) {
+			if err := b.Volume.CheckVacant(p); err != nil && !errors.Is(err, volume.ErrNotFound) {
+				return nil
+			}
+		}
+	}
+	return kept
 }
 
 // withRemaining calls f, and calls it again with fewer paths whenever it fails because exports have
@@ -254,7 +271,7 @@ func (b *backupJob) withRemaining(paths []string, f func(paths []string) error) 
 			return err
 		}
 		own, listErr := b.snapshots()
-		remaining := among(own, paths)
+		remaining := b.remaining(own, paths)
 		if len(remaining) == 0 || len(remaining) == len(paths) {
 			return errors.Join(err, listErr)
 		}

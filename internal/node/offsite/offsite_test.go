@@ -324,6 +324,36 @@ func TestDeletedExports(t *testing.T) {
 	})
 }
 
+// TestRemovedNestedExport removes a nested export while the enclosing one is being saved. If its
+// files are kept, none of the backup's snapshots has them, so the backup must start again.
+func TestRemovedNestedExport(t *testing.T) {
+	for name, kept := range map[string]bool{"merged": true, "deleted": false} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				v := newTestVolume(t, "/a", "/a/b")
+				v.fill("/a/b", 3, 10)
+				v.addJob()
+				v.pace = time.Minute // long enough for a checkpoint, from which the job could resume
+				began := time.Now()
+				js, _ := v.lead()
+				all, err := v.Snapshots("/a/b")
+				check(t, err)
+				v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
+				if kept {
+					v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: "/a/b", Name: all[0].Name}})
+				} else {
+					v.do(volume.Command{Destroy: &volume.Destroy{Path: "/a/b"}})
+				}
+				time.Sleep(time.Hour)
+				got, err := js.Verify(t.Context(), api.BackupSource{}, quiet)
+				if err != nil || len(got.Exports) != 1 || (got.ReadBytes == 30) != kept || got.Time.After(began) != kept {
+					t.Errorf("the backup: %+v, %v", got, err)
+				}
+			})
+		})
+	}
+}
+
 // TestDeepTree backs up, restores and clones a tree with more levels than a cursor can hold. Any
 // user can create one, and must not stop the backups of all others with it.
 func TestDeepTree(t *testing.T) {
