@@ -248,7 +248,7 @@ func (in *receiver) link(c *Change) *refusal {
 	case n.Type != TypeDir && n.Nlink >= MaxLinks, n.Type == TypeDir && dir.Nlink >= MaxLinks:
 		return in.outcome(c, ErrMLink)
 	case n.Type == TypeDir && (n.Parent != 0 || n.Ino == dir.Ino || n.Entries > 0 && in.t.Kind == TransferReceive && in.checkNotBelow(n.Ino, dir) != OK):
-		return in.misfit(c, "would give a directory two names, or put it below itself")
+		return in.misfit(c, fmt.Sprintf("would give a directory two names, put it below itself, or move it more than %d levels deep", maxRenameDepth))
 	}
 	if errno = in.BreakDelegations(n); errno == OK {
 		errno = in.addEntry(dir.Ino, c.Name, n.Ino, n.Type)
