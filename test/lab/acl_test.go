@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -15,15 +17,15 @@ import (
 
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
+	"holdfast/test/seed"
 )
 
 // aclServers starts a cluster and the kernel's server, which both export /acl, and returns count
 // more machines. The kernel's machine has the files in /mnt/acl.
 func aclServers(t *testing.T, count int) (l *Lab, c *Cluster, knfsd *Machine, others []*Machine) {
 	t.Helper()
-	long(t)
 	needPrograms(t, "rpc.nfsd", "mkfs.ext4")
-	l = newLab(t)
+	l = ForTest(t)
 	machines, err := l.BootMachines(t.Context(), 1+count, "nfsd")
 	if err != nil {
 		t.Fatal(err)
@@ -43,7 +45,7 @@ func aclServers(t *testing.T, count int) (l *Lab, c *Cluster, knfsd *Machine, ot
 
 // TestACLs uses ACLs with the tools of a Linux client, before and after a failover.
 func TestACLs(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "setfacl", "setfattr", "nfs4_setfacl", "setpriv", "rsync")
 	_, c, knfsd, clients := aclServers(t, 1)
 	run := func(script, want string) {
@@ -99,6 +101,7 @@ func TestACLs(t *testing.T) {
 // TestACLsMatchKnfsd gives random files the same random ACLs and modes on both servers, and
 // compares what random users may do with them, and how they look in both protocols.
 func TestACLsMatchKnfsd(t *testing.T) {
+	t.Parallel()
 	const files, workers = 3000, 4
 	l, c, knfsd, _ := aclServers(t, 0)
 	var next, decisions, differences atomic.Int64
@@ -137,7 +140,7 @@ var superuser = &rpc.Auth{Flavor: rpc.AuthSys}
 
 func dialACLClient(t *testing.T, l *Lab, e Export) *aclClient {
 	t.Helper()
-	c := &aclClient{xid: rand.Uint32()}
+	c := &aclClient{xid: seed.Rand(t).Uint32()}
 	dial := func(port int) {
 		if c.conn, c.err = l.Net.Dial(t.Context(), fmt.Sprintf("%s:%d", e.Addr, port)); c.err != nil {
 			t.Fatal(c.err)

@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -17,13 +19,14 @@ import (
 // leader and of the leader's link to one of the networks. If no other node can do better, an alert
 // names the address.
 func TestAddresses(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	addrs := []string{clusterAddr, "10.95.0.100", "fd94::100"}
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3), Volume: []string{"--address", addrs[1] + "/24"}})
 	if err != nil {
 		t.Fatal(err)
 	}
-	showLogs(t, c)
+	checkLogs(t, c)
 	second := make(map[*Node]string) // ports
 	for _, n := range c.Nodes {
 		_, port, err := l.Net.addPeerLink(n.Name, n.netns, n.Addr)
@@ -62,20 +65,10 @@ func TestAddresses(t *testing.T) {
 		}
 		writers = append(writers, w)
 	}
-	// waits fails the test if any of the writers has waited too long since the given time.
 	waits := func(begun time.Time, writers ...*Writer) {
 		t.Helper()
 		for _, w := range writers {
-			ctx, cancel := context.WithTimeout(t.Context(), recoveryLimit)
-			defer cancel()
-			if err := w.Await(ctx, begun.Add(waitLimit)); err != nil {
-				t.Error(err)
-			}
-			if waited := w.LongestWait(begun, time.Now()); waited > waitLimit {
-				t.Errorf("a client waited for %v", round(waited))
-			} else {
-				t.Logf("a client waited for %v", round(waited))
-			}
+			awaitWrites(t, w, begun)
 		}
 	}
 
@@ -104,7 +97,7 @@ func TestAddresses(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			ctx, cancel := context.WithTimeout(t.Context(), recoveryLimit)
+			ctx, cancel := context.WithTimeout(t.Context(), longWait)
 			defer cancel()
 			if _, err := c.AwaitStatus(ctx, "the address to be lost", func(v *api.VolumeStatus) bool {
 				lost := v.Lost()
@@ -118,7 +111,7 @@ func TestAddresses(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			ctx, cancel = context.WithTimeout(t.Context(), recoveryLimit)
+			ctx, cancel = context.WithTimeout(t.Context(), longWait)
 			defer cancel()
 			if err := writers[1].Await(ctx, time.Now()); err != nil {
 				t.Error(err)
@@ -130,12 +123,13 @@ func TestAddresses(t *testing.T) {
 // TestConnectDuringMove makes clients connect continuously while leadership moves. A connection
 // opened during a transfer is not in the log, so the new leader cannot tickle it.
 func TestConnectDuringMove(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	showLogs(t, c)
+	checkLogs(t, c)
 	if err := c.CreateVolume(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -162,7 +156,7 @@ func TestConnectDuringMove(t *testing.T) {
 			t.Fatal(err)
 		}
 		moved := time.Now()
-		ctx, cancel := context.WithTimeout(t.Context(), waitLimit)
+		ctx, cancel := context.WithTimeout(t.Context(), stallTime)
 		for _, w := range writers {
 			if err := w.Await(ctx, moved); err != nil {
 				t.Fatalf("after move %d: %v", i+1, err)

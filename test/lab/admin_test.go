@@ -1,17 +1,24 @@
 package lab
 
 import (
+	"bytes"
 	"context"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
 	"holdfast/test/lab/work"
 )
-
-// This file has helpers for tests that administer a cluster.
 
 // command runs a holdfast command on a node and returns its output. The command must succeed.
 func command(t *testing.T, n *Node, args ...string) string {
@@ -33,10 +40,10 @@ func refused(t *testing.T, n *Node, args ...string) string {
 	return err.Error()
 }
 
-// mount mounts an export. The mount must succeed within a time that is acceptable to a user.
+// mount mounts an export. The mount must succeed.
 func mount(t *testing.T, g *Guest, e Export, version, dir string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	if err := g.Mount(ctx, e, version, dir); err != nil {
 		t.Fatal(err)
@@ -54,7 +61,7 @@ func unmount(t *testing.T, g *Guest, dir string) {
 // success).
 func fileStep(t *testing.T, g *Guest, step work.FileStep, errno string) work.FileOutcome {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	var o work.FileOutcome
 	if err := g.Run(ctx, "file", step, &o); err != nil {
@@ -119,7 +126,7 @@ func isBusy(err error) bool {
 // awaitHealthy waits until the cluster is healthy and returns the leader.
 func awaitHealthy(t *testing.T, c *Cluster) *Node {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	leader, err := c.AwaitHealthy(ctx)
 	if err != nil {
@@ -139,3 +146,214 @@ func other(t *testing.T, c *Cluster, not ...*Node) *Node {
 	t.Fatal("there is no other data node")
 	return nil
 }
+
+// awaitWrites waits until a writer is served, and logs its longest wait since the given time.
+func awaitWrites(t *testing.T, w *Writer, since time.Time) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), stallTime)
+	defer cancel()
+	for range 2 { // the first reply may have been on its way already
+		mustAll(t, w.Await(ctx, time.Now()))
+	}
+	t.Logf("a client waited for %v", round(w.LongestWait(since, time.Now())))
+}
+
+// mustAll stops the test at the first non-nil error.
+func mustAll(t testing.TB, errs ...error) {
+	t.Helper()
+	for _, err := range errs {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
+// sh runs a script in a guest, using the host's programs.
+func sh(t *testing.T, g *Guest, script string) string {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+	var out string
+	if err := g.Run(ctx, "shell", work.ShellArgs{Script: script}, &out); err != nil {
+		t.Errorf("%s: %v", script, err)
+	}
+	return out
+}
+
+// needPrograms fails a test if programs that the guests need are missing.
+func needPrograms(t *testing.T, names ...string) {
+	t.Helper()
+	for _, name := range names {
+		if _, err := exec.LookPath(name); err != nil {
+			t.Fatalf("%s is not installed; `./dev setup PART` installs what a part of the tests needs", name)
+		}
+	}
+}
+
+func round(d time.Duration) time.Duration { return d.Round(time.Millisecond) }
+
+// lockStep performs a whole-file lock operation, which must succeed.
+func lockStep(t *testing.T, g *Guest, file, do string) {
+	t.Helper()
+	var o work.LockOutcome
+	if err := g.Run(t.Context(), "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &o); err != nil || o.Errno != "" {
+		t.Errorf("%s: %s: %v %s", file, do, err, o.Errno)
+	}
+}
+
+// holdLock makes the first guest lock one file and write continuously to another. The returned
+// function checks that the second guest cannot get the lock and that no write has failed.
+func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check func()) {
+	t.Helper()
+	for _, g := range guests {
+		mount(t, g, e, "4.2", "/v4")
+	}
+	lockStep(t, guests[0], "/v4/locked", "fcntl")
+	load, err := guests[0].StartLoad(t.Context(), work.LoadArgs{Dir: "/v4", ProbeOnly: true})
+	mustAll(t, err)
+	return []*Load{load}, func() {
+		t.Helper()
+		var got work.LockOutcome
+		mustAll(t, guests[1].Run(t.Context(), "lock", work.LockStep{File: "/v4/locked", Do: "fcntl", Kind: "w"}, &got))
+		if got.Errno != "EAGAIN" || len(load.Errors()) > 0 {
+			t.Fatalf("another client asked for the lock and got %+v; its holder saw %q", got, load.Errors())
+		}
+	}
+}
+
+func pidsOf(c *Cluster) (pids loadgen.Processes) {
+	for _, n := range c.Nodes {
+		pids = append(pids, n.Process.Pid())
+	}
+	return pids
+}
+
+// committed returns the index of the last committed entry in the volume's log.
+func committed(t *testing.T, c *Cluster) (index uint64) {
+	t.Helper()
+	_, err := c.AwaitStatus(t.Context(), "a leader", func(s *api.VolumeStatus) bool {
+		index = s.Commit
+		return true
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return index
+}
+
+// awaitLog waits until a message appears in a node's log after the given byte offset.
+func awaitLog(ctx context.Context, t *testing.T, n *Node, after int, says string) {
+	t.Helper()
+	for !strings.Contains(n.Log(1 << 20)[after:], says) {
+		if err := n.Process.pause(ctx, pollEvery); err != nil {
+			t.Fatalf("node %s does not say %q: %v", n.Name, says, err)
+		}
+	}
+}
+
+// awaitWarning waits until a node's status contains one of the given warnings.
+func awaitWarning(ctx context.Context, t *testing.T, n *Node, of ...string) {
+	t.Helper()
+	for {
+		s, err := n.api.Status(ctx, false)
+		text := strings.Join(s.Warnings, "\n")
+		if err == nil && slices.ContainsFunc(of, func(part string) bool { return strings.Contains(text, part) }) {
+			return
+		}
+		if stopped := n.Process.pause(ctx, pollEvery); stopped != nil {
+			t.Fatalf("node %s does not warn of %q, but of %q, %v: %v", n.Name, of, s.Warnings, err, stopped)
+		}
+	}
+}
+
+// enableDelegations opts the volume in to read and write delegations.
+func enableDelegations(t *testing.T, c *Cluster) {
+	t.Helper()
+	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--delegations", "all")
+}
+
+// awaitDelegations waits until clients hold the given number of delegations. While they hold fewer,
+// it calls reopen, because no particular OPEN is entitled to one: after an election, for example,
+// existing files get none for a lease period.
+func awaitDelegations(t *testing.T, c *Cluster, want int, reopen ...func()) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+	_, err := c.AwaitStatus(ctx, fmt.Sprint(want, " delegations"), func(s *api.VolumeStatus) bool {
+		n := 0
+		for i := range s.Clients {
+			n += s.Clients[i].Delegations
+		}
+		for i := 0; n < want && i < len(reopen); i++ {
+			reopen[i]()
+		}
+		return n == want
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// nullCall returns an NFS NULL call (RFC 1813 section 3.3.0) as one RPC record for TCP.
+func nullCall() []byte {
+	const lastFragment, rpcVersion, nfsProgram, nfsVersion = 1 << 31, 2, 100003, 3
+	var call []byte
+	// XID, message type CALL, the procedure, and an empty credential and verifier.
+	for _, word := range []uint32{1, 0, rpcVersion, nfsProgram, nfsVersion, 0, 0, 0, 0, 0} {
+		call = binary.BigEndian.AppendUint32(call, word)
+	}
+	return append(binary.BigEndian.AppendUint32(nil, lastFragment|uint32(len(call))), call...)
+}
+
+// answer connects to an address from the client network and waits for a reply.
+func answer(ctx context.Context, l *Lab, addr string) error {
+	const timeout = 200 * time.Millisecond
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	c, err := l.Net.Dial(ctx, addr)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	if err := c.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return err
+	}
+	if _, err := c.Write(nullCall()); err != nil {
+		return err
+	}
+	_, err = io.ReadFull(c, make([]byte, 28))
+	return err
+}
+
+// nextRelease builds this tree as a release that supports one more cluster version. The current
+// release rejects files of that version.
+func nextRelease(t *testing.T, dir string) string {
+	t.Helper()
+	source, err := filepath.Abs("../../internal/base/clusterversion/clusterversion.go")
+	mustAll(t, err)
+	text, err := os.ReadFile(source)
+	changed, overlay, binary := filepath.Join(dir, "next.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "holdfast-next")
+	mustAll(t, err, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
+		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
+		run("go", "build", "-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
+	return binary
+}
+
+// releases returns each node's release, keyed by name, and the cluster version, as reported by n.
+func releases(t *testing.T, n *Node) (all map[string]string, version uint32) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+	s, err := n.api.Status(ctx, false)
+	if err != nil {
+		t.Fatal(err)
+	}
+	all = make(map[string]string)
+	for _, m := range s.Nodes {
+		all[m.Name] = m.Release
+	}
+	return all, s.ClusterVersion
+}
+
+// versions lists the NFS versions that the tests mount. Linux clients use 4.2 by default.
+var versions = []string{"4.2", "4.1", "3"}

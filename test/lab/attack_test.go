@@ -1,3 +1,5 @@
+//go:build scale
+
 package lab
 
 import (
@@ -9,13 +11,12 @@ import (
 // docs/explanation/fault-tests.md, including the impact on a legitimate client, which depends on
 // the machine's other load. LAB_ATTACK selects attacks by a substring of their names.
 func TestAttacks(t *testing.T) {
-	long(t)
-	l := newLab(t)
+	l := ForTest(t)
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	showLogs(t, c)
+	checkLogs(t, c)
 	// The addresses of the bystander, the neighbor and the unauthenticated peer; see the attack
 	// command.
 	from := []string{"10.94.0.60", "10.94.0.61", "10.94.0.66"}

@@ -30,9 +30,9 @@ var awakeFrame = append([]byte{
 
 // keepAwake sends dummy frames to a guest, bypassing the bridge, until the guest exits. It also
 // sends SIGALRM once the guest is ready.
-func (g *Guest) keepAwake() error {
+func (l *Lab) keepAwake(g *Process, ready func() bool) error {
 	var fd int
-	err := inNamespace(g.lab.Net.hub, func() (err error) {
+	err := inNamespace(l.Net.hub, func() (err error) {
 		tap, err := net.InterfaceByName(g.Name)
 		if err != nil {
 			return fmt.Errorf("find the tap: %w", err)
@@ -61,7 +61,7 @@ func (g *Guest) keepAwake() error {
 			case <-tick.C:
 				_, _ = unix.Write(fd, awakeFrame) // the next frame will do
 			}
-			if frames%alarmEvery == 0 && g.isReady() {
+			if frames%alarmEvery == 0 && ready() {
 				_ = g.cmd.Process.Signal(unix.SIGALRM) // it may have just exited
 			}
 		}

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -12,8 +14,8 @@ import (
 
 // TestBackup backs up a volume while clients write, and verifies a volume restored from the backup.
 func TestBackup(t *testing.T) {
-	long(t)
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 2)
 	g := guests[1]
 	mount(t, g, c.Export(), "4.2", "/main")
@@ -77,7 +79,8 @@ func TestBackup(t *testing.T) {
 // TestTakeOver restores a volume in place. Its clients have open files to which they appended after
 // the backup, and a working directory in the volume. They do not remount.
 func TestTakeOver(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1}, 1)
 	g, e := guests[0], c.Export()
 	logs := writeLogs(t, g, e)
@@ -94,7 +97,8 @@ func TestTakeOver(t *testing.T) {
 // TestRecover continues a volume from a replica that is missing data that clients appended to open
 // files, because only the lost nodes had that data. The clients do not remount.
 func TestRecover(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	logs := writeLogs(t, guests[0], c.Export())
 	if _, err := c.AwaitHealthy(t.Context()); err != nil {

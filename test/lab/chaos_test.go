@@ -1,63 +1,34 @@
+//go:build faults
+
 package lab
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"math/rand/v2"
-	"os"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
 
 	"holdfast/test/lab/work"
+	"holdfast/test/seed"
 )
 
+var chaosLength = flag.Duration("chaos", 5*time.Minute, "how long TestChaos runs")
+
 const (
-	chaosUsual = time.Minute
 	// chaosDisk is the size of a node's file system. It is larger than a run needs, so the disk is
 	// full only when the test fills it.
 	chaosDisk = 2 << 30
-	// chaosRecoveryLimit is how soon service must resume while one node is impaired, and how soon
-	// all nodes must be in sync once none is. It allows for slow machines; other tests measure the
-	// impact on clients.
-	chaosRecoveryLimit = time.Minute
 	// chaosFullGrace is how long after space is freed an out-of-space error may still reach the
 	// harness, given the client's in-flight requests.
-	chaosFullGrace = 15 * time.Second
+	chaosFullGrace = stallTime
 )
 
 // guestClocks lists the possible offsets of a client's clock. An offset lasts until the clock is
 // set again.
 var guestClocks = []time.Duration{0, time.Hour, -time.Hour, 20 * 365 * 24 * time.Hour, -20 * 365 * 24 * time.Hour}
-
-// chaosLength returns LAB_CHAOS, a duration such as 5m, or the default.
-func chaosLength(t *testing.T) time.Duration {
-	t.Helper()
-	text := os.Getenv("LAB_CHAOS")
-	if text == "" {
-		return chaosUsual
-	}
-	d, err := time.ParseDuration(text)
-	if err != nil {
-		t.Fatalf("LAB_CHAOS: %v", err)
-	}
-	return d
-}
-
-// chaosSeed returns LAB_SEED, or a new seed.
-func chaosSeed(t *testing.T) uint64 {
-	t.Helper()
-	text := os.Getenv("LAB_SEED")
-	if text == "" {
-		return rand.Uint64()
-	}
-	seed, err := strconv.ParseUint(text, 10, 64)
-	if err != nil {
-		t.Fatalf("LAB_SEED: %v", err)
-	}
-	return seed
-}
 
 // chaos is a run of random faults. The seed determines the faults, but not the state in which they
 // hit the cluster.
@@ -77,10 +48,10 @@ type chaos struct {
 // TestChaos impairs nodes at random, one at a time or all together, under load from two clients
 // with three mounts.
 func TestChaos(t *testing.T) {
-	length, seed := chaosLength(t), chaosSeed(t)
-	l := newLab(t)
-	t.Logf("LAB_SEED=%d LAB_CHAOS=%v", seed, length)
-	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), DiskBytes: chaosDisk}, 2)
+	t.Parallel()
+	length, seed := *chaosLength, seed.Value(t)
+	l := ForTest(t)
+	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), DiskBytes: chaosDisk, Tick: DefaultTick}, 2)
 	x := &chaos{t: t, rnd: rand.New(rand.NewPCG(seed, 0)), c: c, guests: guests, done: make(map[string]int)}
 	x.loads = startChaosLoads(t, c, guests, seed)
 	x.start = time.Now()
@@ -95,7 +66,7 @@ func TestChaos(t *testing.T) {
 // startChaosLoads starts a load on each guest, and a second load over NFSv3 on the last guest.
 func startChaosLoads(t *testing.T, s Server, guests []*Guest, seed uint64) (loads []*Load) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	begin := func(g *Guest, version, dir string, args work.LoadArgs) {
 		t.Helper()
@@ -125,7 +96,7 @@ func (x *chaos) logf(format string, args ...any) {
 // round impairs one node, or kills all nodes, and waits until the cluster is healthy again.
 func (x *chaos) round() {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), 4*chaosRecoveryLimit)
+	ctx, cancel := context.WithTimeout(x.t.Context(), 4*longWait)
 	defer cancel()
 	leader, err := x.c.AwaitHealthy(ctx)
 	if err != nil {
@@ -242,7 +213,7 @@ func (x *chaos) impair(ctx context.Context, n *Node, leads bool, faults []chaosF
 // awaitBack waits until all loads make progress again.
 func (x *chaos) awaitBack(ctx context.Context, after string, since time.Time) {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(ctx, chaosRecoveryLimit)
+	ctx, cancel := context.WithTimeout(ctx, longWait)
 	defer cancel()
 	for i, l := range x.loads {
 		if err := l.AwaitBeats(ctx, since, 1); err != nil {
@@ -298,7 +269,7 @@ func (x *chaos) checkRefusals() {
 // finish stops the loads, verifies their results, and compares the replicas.
 func (x *chaos) finish() {
 	x.t.Helper()
-	ctx, cancel := context.WithTimeout(x.t.Context(), chaosRecoveryLimit)
+	ctx, cancel := context.WithTimeout(x.t.Context(), longWait)
 	defer cancel()
 	if _, err := x.c.AwaitHealthy(ctx); err != nil {
 		x.t.Fatal(err)

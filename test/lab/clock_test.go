@@ -1,8 +1,9 @@
+//go:build faults
+
 package lab
 
 import (
 	"context"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -15,8 +16,8 @@ import (
 // clock, but certificates expire, so a clock that is far enough ahead isolates its node until it is
 // corrected.
 func TestWallClock(t *testing.T) {
-	long(t)
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	guest := guests[0]
 	loads := []*Load{startProbe(t, guest, c.Export())}
@@ -38,7 +39,7 @@ func TestWallClock(t *testing.T) {
 		{"ahead, so that the authority has ended", identity.CAValidity + 10*day, true, "and cannot sign certificates"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+			ctx, cancel := context.WithTimeout(t.Context(), longWait)
 			defer cancel()
 			leader := runFreely(t, c, loads)
 			start, logged := time.Now(), len(leader.Log(1<<20))
@@ -46,7 +47,7 @@ func TestWallClock(t *testing.T) {
 				t.Fatal(err)
 			}
 			wrong := clockOf(t, leader)
-			if off := time.Until(wrong) - test.ahead; off.Abs() > 10*time.Second {
+			if off := time.Until(wrong) - test.ahead; off.Abs() > longWait {
 				t.Fatalf("the clock of node %s is %v, which is off by %v", leader.Name, wrong, off)
 			}
 			file := "/mnt/" + strings.ReplaceAll(test.name, " ", "-")
@@ -92,31 +93,6 @@ func TestWallClock(t *testing.T) {
 	}
 	stopProbe(t, loads[0])
 	checkEqual(t, c)
-}
-
-// awaitLog waits until a message appears in a node's log after the given byte offset.
-func awaitLog(ctx context.Context, t *testing.T, n *Node, after int, says string) {
-	t.Helper()
-	for !strings.Contains(n.Log(1 << 20)[after:], says) {
-		if err := n.Process.pause(ctx, pollEvery); err != nil {
-			t.Fatalf("node %s does not say %q: %v", n.Name, says, err)
-		}
-	}
-}
-
-// awaitWarning waits until a node's status contains one of the given warnings.
-func awaitWarning(ctx context.Context, t *testing.T, n *Node, of ...string) {
-	t.Helper()
-	for {
-		s, err := n.api.Status(ctx, false)
-		text := strings.Join(s.Warnings, "\n")
-		if err == nil && slices.ContainsFunc(of, func(part string) bool { return strings.Contains(text, part) }) {
-			return
-		}
-		if stopped := n.Process.pause(ctx, pollEvery); stopped != nil {
-			t.Fatalf("node %s does not warn of %q, but of %q, %v: %v", n.Name, of, s.Warnings, err, stopped)
-		}
-	}
 }
 
 // clockOf asks a node for the time.

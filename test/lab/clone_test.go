@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -10,7 +12,8 @@ import (
 // TestClonedMachine starts a copy of a node's data directory on another machine, while the original
 // is stopped and while it is running.
 func TestClonedMachine(t *testing.T) {
-	c := formCluster(t, newLab(t), ClusterOptions{Roles: DataNodes(3)})
+	t.Parallel()
+	c := formCluster(t, ForTest(t), ClusterOptions{Roles: DataNodes(3)})
 	awaitHealthy(t, c)
 	original := c.Nodes[1]
 	if err := original.Process.Stop(t.Context()); err != nil {
@@ -31,7 +34,7 @@ func TestClonedMachine(t *testing.T) {
 		defer clone.Process.Kill()
 		select {
 		case <-clone.Process.Done():
-		case <-time.After(time.Minute):
+		case <-time.After(longWait):
 			t.Fatalf("the clone is running:\n%s", clone.Log(20))
 		}
 		if log := clone.Log(1); !strings.Contains(log, want) || !strings.Contains(log, "If this machine is a clone") {

@@ -24,13 +24,17 @@ const (
 	nodePort      = 7420
 	healthPort    = 7421
 	// statusTimeout bounds a status request to a node that may be paused.
-	statusTimeout = 500 * time.Millisecond
+	statusTimeout = time.Second
 	// pollEvery is the polling interval for states that have no notification.
-	pollEvery = 10 * time.Millisecond
+	pollEvery = 50 * time.Millisecond
 	// clockTimeout bounds the wait for a starting process to adopt its machine's clock.
-	clockTimeout = 10 * time.Second
+	clockTimeout = time.Minute
 	// formTimeout bounds cluster formation.
-	formTimeout = 2 * time.Minute
+	formTimeout = 5 * time.Minute
+	// calmTick keeps a busy machine from causing elections.
+	calmTick = 100 * time.Millisecond
+	// DefaultTick is Holdfast's own default, for measurements.
+	DefaultTick = 20 * time.Millisecond
 )
 
 // ClusterOptions describes the cluster to form.
@@ -39,6 +43,8 @@ type ClusterOptions struct {
 	Binary string
 	// Roles lists the nodes' roles. The first must be a data node; see DataNodes.
 	Roles []cluster.Role
+	// Tick is the heartbeat interval. The default is calmTick.
+	Tick time.Duration
 	// Copies is the volume's number of replicas. The default is 3.
 	Copies int
 	// DiskBytes gives each node a file system of that size. If it is 0, nodes use the lab's
@@ -77,7 +83,7 @@ type Cluster struct {
 // StartCluster forms a cluster with the given number of data nodes and one volume, and waits until
 // all nodes are in sync. It builds Holdfast unless a binary is given.
 func (l *Lab) StartCluster(ctx context.Context, nodes int, binary string) (*Cluster, error) {
-	return l.FormCluster(ctx, ClusterOptions{Binary: binary, Roles: DataNodes(nodes)})
+	return l.FormCluster(ctx, ClusterOptions{Binary: binary, Roles: DataNodes(nodes), Tick: DefaultTick})
 }
 
 // FormCluster forms a cluster with one volume, as an administrator does, and waits until all nodes
@@ -157,6 +163,8 @@ func (c *Cluster) Node(name string) *Node {
 
 // volumes queries all nodes concurrently and returns an error for each node that does not respond.
 func (c *Cluster) volumes(ctx context.Context) ([]api.VolumeStatus, []error) {
+	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+	defer cancel()
 	all := make([]api.VolumeStatus, len(c.Nodes))
 	errs := make([]error, len(c.Nodes))
 	var wg sync.WaitGroup

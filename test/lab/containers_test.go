@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -41,6 +43,7 @@ func composeVolume(t *testing.T) work.SyscallMountArgs {
 
 // TestContainerMounts loses the leader under mounts with the options of the files in deploy.
 func TestContainerMounts(t *testing.T) {
+	t.Parallel()
 	needPrograms(t, "mount.nfs")
 	var static struct {
 		Spec struct {
@@ -54,7 +57,7 @@ func TestContainerMounts(t *testing.T) {
 	}
 	deployFile(t, "kubernetes/persistent-volume.yaml", &static)
 	deployFile(t, "kubernetes/csi-driver-nfs.yaml", &class)
-	c, guests := startCluster(t, newLab(t), 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	g := guests[0]
 	helper := func(server, export string, options []string) {
 		sh(t, g, fmt.Sprintf("mount -t nfs -o %s %s:%s /mnt", strings.Join(options, ","), server, export))
@@ -104,9 +107,9 @@ tar -c -T /dev/null | docker import - empty`
 
 // TestDockerEngine loses the leader while a container writes to the volume of the Compose file.
 func TestDockerEngine(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "dockerd", "docker")
-	l := newLab(t)
+	l := ForTest(t)
 	g, err := l.startGuest(t.Context(), "mem=1G")
 	if err != nil {
 		t.Fatal(err)

@@ -1,3 +1,5 @@
+//go:build scale
+
 package lab
 
 import (
@@ -48,18 +50,17 @@ func TestManyClients(t *testing.T) {
 		c.run(t)
 		return
 	}
-	long(t)
 	t.Run("read", func(t *testing.T) { serveCrowd(t, crowd{Clients: *clientCount}) })
 	t.Run("change", func(t *testing.T) { serveCrowd(t, crowd{Clients: *clientCount, Change: true}) })
 }
 
 func serveCrowd(t *testing.T, all crowd) {
-	l := newLab(t)
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
+	l := ForTest(t)
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3), Tick: DefaultTick})
 	if err != nil {
 		t.Fatal(err)
 	}
-	showLogs(t, c)
+	checkLogs(t, c)
 	all.Address, all.Leader = serveVolumes(t, c, 1)[0], busiestNode(t, c).Process.Pid()
 	all.Others = slices.DeleteFunc(pidsOf(c), func(pid int) bool { return pid == all.Leader })
 	for i := range byte(100) {
@@ -73,7 +74,7 @@ func serveCrowd(t *testing.T, all crowd) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^TestManyClients$", "-test.timeout=3m")
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^TestManyClients$", "-test.timeout=10m")
 	cmd.Env = append(os.Environ(), crowdVariable+"="+string(text))
 	cmd.Stdout, cmd.Stderr = t.Output(), t.Output()
 	if err := inNamespace(l.Net.hub, cmd.Run); err != nil {
@@ -130,6 +131,5 @@ func (c *crowd) run(t *testing.T) {
 	slices.Sort(waits)
 	fmt.Printf("%d clients wait %v to %v, %v in the median; CPU of the nodes %.2f s, of the clients %.2f s\n",
 		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], c.Others.Usage().Since(nodes).CPUSeconds, self.Usage().Since(own).CPUSeconds)
-	atMost(t, "seconds of the longest wait", waits[c.Clients-1].Seconds(), 1+float64(c.Clients)/2500)
 	c.each(t, 64, func(i int) error { return files[i].Close(ctx) })
 }

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -14,13 +16,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/base/wait"
+	"holdfast/test/seed"
 )
 
 // TestAllocate reserves space with fallocate. What was promised can be written when the disks are
 // full, what is not there is not promised, and du is exact.
 func TestAllocate(t *testing.T) {
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "fallocate")
-	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(3), DiskBytes: 640 << 20}, 1)
+	c, guests := startClusterOf(t, ForTest(t), ClusterOptions{Roles: DataNodes(3), DiskBytes: 640 << 20}, 1)
 	g := guests[0]
 	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt")
 	const holes = `cd /mnt; truncate -s 1T thin
@@ -40,9 +44,10 @@ dd if=/dev/zero of=thin bs=4k count=1 seek=1000 conv=notrunc,fsync status=none; 
 
 // TestWrittenOnce counts the bytes that each disk receives while a client writes a large file.
 func TestWrittenOnce(t *testing.T) {
+	t.Parallel()
 	needPrograms(t, "mount.nfs")
 	const size = 256 << 20
-	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(3), DiskBytes: 2 << 30}, 1)
+	c, guests := startClusterOf(t, ForTest(t), ClusterOptions{Roles: DataNodes(3), DiskBytes: 2 << 30}, 1)
 	written := func() (all []int64) {
 		for _, n := range c.Nodes {
 			bytes, err := n.Disk.Written()
@@ -65,14 +70,14 @@ func TestWrittenOnce(t *testing.T) {
 
 // rotContinuously flips bits in a node's file data until stop is called, which returns their
 // number. It spares the packs that the log still holds, whose damage the simulator covers.
-func rotContinuously(n *Node) (stop func() int) {
+func rotContinuously(n *Node, random *rand.Rand) (stop func() int) {
 	ctx, cancel := context.WithCancel(context.Background())
 	flips := make(chan int, 1)
 	go func() {
 		count := 0
 		for ; ctx.Err() == nil; wait.Pause(ctx, 10*time.Millisecond) {
 			objects, _ := filepath.Glob(filepath.Join(n.Data, "volumes", "*", "store", "objects", "*", "*"))
-			if len(objects) > 0 && flipBit(objects[rand.IntN(len(objects))]) {
+			if len(objects) > 0 && flipBit(objects[random.IntN(len(objects))], random) {
 				count++
 			}
 		}
@@ -81,7 +86,7 @@ func rotContinuously(n *Node) (stop func() int) {
 	return sync.OnceValue(func() int { cancel(); return <-flips })
 }
 
-func flipBit(path string) bool {
+func flipBit(path string, random *rand.Rand) bool {
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	if err != nil {
 		return false
@@ -91,7 +96,7 @@ func flipBit(path string) bool {
 	if unix.Fstat(int(f.Fd()), &st) != nil || st.Size == 0 || st.Nlink > 1 {
 		return false
 	}
-	at, err := f.Seek(rand.Int64N(st.Size), unix.SEEK_DATA)
+	at, err := f.Seek(random.Int64N(st.Size), unix.SEEK_DATA)
 	var b [1]byte
 	if err == nil {
 		_, err = f.ReadAt(b[:], at)
@@ -105,16 +110,16 @@ func flipBit(path string) bool {
 // TestApplicationsOnRottingDisk runs programs that have checksums of their own while the leader's
 // disk is being corrupted.
 func TestApplicationsOnRottingDisk(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "qemu-img", "qemu-io", "setpriv")
 	postgres, _ := filepath.Glob("/usr/lib/postgresql/*/bin/initdb")
 	if len(postgres) == 0 {
-		t.Skip("needs PostgreSQL")
+		t.Fatal("needs the package postgresql")
 	}
-	c, guests := startCluster(t, newLab(t), 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	g, leader := guests[0], awaitHealthy(t, c)
 	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt")
-	stop := rotContinuously(leader)
+	stop := rotContinuously(leader, seed.Rand(t))
 	defer stop()
 
 	sh(t, g, "qemu-img create -q -f qcow2 /mnt/vm.qcow2 100G")

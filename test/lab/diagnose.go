@@ -2,80 +2,131 @@ package lab
 
 import (
 	"context"
+	"encoding/binary"
+	"errors"
 	"fmt"
+	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"runtime/pprof"
 	"strings"
-	"syscall"
+	"sync"
+	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
-// answerTimeout bounds the response time of an idle guest.
-const answerTimeout = 5 * time.Second
+const (
+	// failuresDir has a directory for each test that has failed or hung. The workflow uploads it.
+	failuresDir = labsDir + "/holdfast-failures"
+	// answerTimeout bounds each question to a guest or node that may hang.
+	answerTimeout = 5 * time.Second
+	// saveTime is how long before the test binary's timeout a lab saves its state.
+	saveTime = time.Minute
+)
 
-// describe returns the state of the guests and the ends of all logs, for a test that hangs.
-func (l *Lab) describe() string {
-	var b strings.Builder
-	l.mu.Lock()
-	guests := l.started
-	l.mu.Unlock()
-	for _, g := range guests {
-		fmt.Fprintf(&b, "%s:\n%s\n%s\n", g.Name, g.network(), g.Console(5))
+// ForTest returns a lab that is closed when the test ends. If the test fails or is about to time
+// out, the lab first saves its state in a directory, and prints the directory's name.
+func ForTest(t testing.TB) *Lab {
+	t.Helper()
+	if reason := Missing(); reason != "" {
+		t.Fatal(reason)
 	}
-	logs, _ := filepath.Glob(filepath.Join(l.Dir, "*.log")) // the pattern is valid
-	for _, log := range logs {
-		fmt.Fprintf(&b, "%s:\n%s\n", filepath.Base(log), tailFile(log, 8))
-	}
-	return b.String()
-}
-
-// diagnose returns a human-readable report on why a guest has, or seems to have, stopped. A
-// user-mode kernel depends on signals from its host, SIGIO for devices and SIGALRM for the clock. A
-// missed signal can be sent again, and the reaction of a hung guest shows which signal it missed.
-func (g *Guest) diagnose() string {
-	var b strings.Builder
-	first := g.network()
-	fmt.Fprintf(&b, "%s\na second later:\n", first)
-	time.Sleep(time.Second) // between two samples of a clock that may have stopped
-	fmt.Fprintf(&b, "%s\n%s", g.network(), g.host())
-	for _, sig := range []syscall.Signal{syscall.SIGIO, syscall.SIGALRM} {
-		if err := g.cmd.Process.Signal(sig); err != nil {
-			fmt.Fprintf(&b, "%v: %v\n", sig, err)
-			continue
-		}
-		fmt.Fprintf(&b, "after the signal %q:\n%s\n", sig, g.network())
-	}
-	return b.String()
-}
-
-// network returns the guest kernel's network state, or the reason why it is unavailable.
-func (g *Guest) network() (state string) {
-	ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
-	defer cancel()
-	if err := g.Run(ctx, "network", nil, &state); err != nil {
-		return "the guest does not answer: " + err.Error()
-	}
-	return state
-}
-
-// host returns the host's view of the guest's process and tap device.
-func (g *Guest) host() string {
-	var b strings.Builder
-	for _, file := range []string{"wchan", "syscall", "status"} {
-		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/%s", g.cmd.Process.Pid, file))
-		if err != nil {
-			text = []byte(err.Error())
-		}
-		for line := range strings.Lines(string(text)) {
-			if file != "status" || strings.HasPrefix(line, "State") || strings.HasPrefix(line, "Sig") || strings.HasPrefix(line, "ShdPnd") || strings.Contains(line, "ctxt_switches") {
-				fmt.Fprintf(&b, "%s: %s\n", file, strings.TrimSpace(line))
-			}
-		}
-	}
-	out, err := g.lab.Net.Command(context.Background(), "ip", "-s", "link", "show", "dev", g.Name).CombinedOutput()
+	l, err := New()
 	if err != nil {
-		fmt.Fprintln(&b, err)
+		t.Fatal(err)
 	}
-	b.Write(out)
-	return b.String()
+	save := sync.OnceValue(func() string {
+		dir := filepath.Join(failuresDir, strings.ReplaceAll(t.Name(), "/", "-")+time.Now().Format("-0102-150405"))
+		return fmt.Sprint(errors.Join(errors.New("goroutines, logs and the guests' state are in "+dir), l.save(dir)))
+	})
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(save())
+		}
+		if err := l.Close(); err != nil {
+			t.Errorf("close the lab: %v", err)
+		}
+	})
+	if t, ok := t.(*testing.T); ok {
+		if deadline, ok := t.Deadline(); ok {
+			// At the deadline, the process exits without running cleanups or printing logs.
+			hang := time.AfterFunc(time.Until(deadline)-saveTime, func() { fmt.Printf("%s is about to time out: %s\n", t.Name(), save()) })
+			l.onClose(func() error { hang.Stop(); return nil })
+		}
+	}
+	return l
+}
+
+// hostState describes the processes and the network of the namespaces whose names start with $0,
+// and asks Holdfast's processes in the lab $1 to log their goroutines.
+const hostState = `cat /proc/loadavg /proc/pressure/*
+for ns in $(ls ` + netnsDir + ` | grep "^$0"); do
+	echo "== $ns"; ip -n $ns -s address; ip -n $ns neighbor; ss -N $ns -tanoip
+	ip netns pids $ns | xargs -r ps -o pid,stat,time,wchan:24,pending,blocked,args
+done
+for signal in QUIT CONT; do pkill -$signal -f "^[^ ]*/(holdfast[a-z-]*|groupd) .*$1"; done`
+
+// save writes what could explain a hang to dir. It ends the nodes, because only SIGQUIT gets the
+// goroutines of a process that no longer responds.
+func (l *Lab) save(dir string) error {
+	var stacks strings.Builder
+	errs := []error{os.MkdirAll(dir, 0o755), pprof.Lookup("goroutine").WriteTo(&stacks, 2)}
+	write := func(name, text string) {
+		errs = append(errs, os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644))
+	}
+	write("test.goroutines", stacks.String())
+
+	// The management console also works when a guest's network or its processes do not.
+	consoles, _ := filepath.Glob(filepath.Join(l.Dir, "*", "mconsole")) // the pattern is valid
+	for _, socket := range consoles {
+		write(filepath.Base(filepath.Dir(socket))+".kernel", askKernel(socket, "sysrq w", "sysrq m", "proc loadavg",
+			"proc net/tcp", "proc net/tcp6", "proc net/arp", "proc net/dev", "proc net/snmp", "proc 1/mountstats", "proc timer_list", "sysrq t"))
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 3*answerTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "sh", "-c", hostState, l.Net.prefix, l.Dir)
+	cmd.WaitDelay = time.Second
+	out, _ := cmd.CombinedOutput() // there may be no process to signal
+	write("host.txt", string(out))
+	// Guests that run nodes watch for this file in their shared directory, if there is one.
+	_ = os.WriteFile(filepath.Join(l.Dir, "shared", "dump"), nil, 0o644)
+	time.Sleep(3 * answerTimeout) // for the dumps; a process on a hung disk would never exit
+	for _, pattern := range []string{"*.log", "*.console", "shared/*.log", "ganesha/log"} {
+		files, _ := filepath.Glob(filepath.Join(l.Dir, pattern))
+		for _, file := range files {
+			errs = append(errs, run("cp", file, dir))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// askKernel sends commands to the management console of a user-mode kernel, and returns the replies
+// up to the first error. The protocol is in the kernel's arch/um/drivers/mconsole.h.
+func askKernel(socket string, commands ...string) string {
+	const magic, version = 0xcafebabe, 2
+	c, err := net.DialUnix("unixgram", &net.UnixAddr{Name: socket + ".reply"}, &net.UnixAddr{Name: socket})
+	if err != nil {
+		return err.Error()
+	}
+	defer c.Close()
+	var out strings.Builder
+	for _, command := range commands {
+		fmt.Fprintf(&out, "\n== %s\n", command)
+		request, _ := binary.Append(nil, binary.NativeEndian, []uint32{magic, version, uint32(len(command))})
+		_ = c.SetDeadline(time.Now().Add(answerTimeout)) // the socket is open
+		_, err := c.Write(append(request, command...))
+		for more := true; more && err == nil; {
+			reply := make([]byte, 1024) // an error flag, a flag for more replies, a length and the text
+			_, err = c.Read(reply)
+			more = binary.NativeEndian.Uint32(reply[4:]) != 0
+			out.WriteString(unix.ByteSliceToString(reply[12:]))
+		}
+		if err != nil {
+			return out.String() + err.Error()
+		}
+	}
+	return out.String()
 }

@@ -64,12 +64,10 @@ type Lab struct {
 	Net *Network
 
 	spawn *spawner
-	image imageCache
 
 	mu      sync.Mutex
 	closers []func() error
 	guests  int
-	started []*Guest
 	disks   []*Disk
 }
 

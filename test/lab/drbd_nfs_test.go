@@ -1,3 +1,5 @@
+//go:build drbd
+
 package lab
 
 import (
@@ -19,32 +21,9 @@ func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
 	})
 }
 
-// holdLock makes the first guest lock one file and write continuously to another. The returned
-// function checks that the second guest cannot get the lock and that no write has failed.
-func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check func()) {
-	t.Helper()
-	for _, g := range guests {
-		mount(t, g, e, "4.2", "/v4")
-	}
-	lockStep(t, guests[0], "/v4/locked", "fcntl")
-	load, err := guests[0].StartLoad(t.Context(), work.LoadArgs{Dir: "/v4", ProbeOnly: true})
-	mustAll(t, err)
-	return []*Load{load}, func() {
-		t.Helper()
-		var got work.LockOutcome
-		mustAll(t, guests[1].Run(t.Context(), "lock", work.LockStep{File: "/v4/locked", Do: "fcntl", Kind: "w"}, &got))
-		if got.Errno != "EAGAIN" || len(load.Errors()) > 0 {
-			t.Fatalf("another client asked for the lock and got %+v; its holder saw %q", got, load.Errors())
-		}
-	}
-}
-
 // TestDRBDFailover kills the machine that serves a volume from DRBD while a client holds a lock and
 // writes.
 func TestDRBDFailover(t *testing.T) {
-	if !allTests() {
-		t.Skip("needs the machine to itself for a minute: LAB_LONG=1")
-	}
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
 	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
@@ -59,7 +38,6 @@ func TestDRBDFailover(t *testing.T) {
 // machine is killed twice: once while a client holds a lock, and once while two clients verify all
 // acknowledged operations.
 func TestDRBDVolume(t *testing.T) {
-	long(t)
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
 	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
@@ -131,9 +109,8 @@ groups:
 // docs/how-to/run-the-kernel-nfs-server.md. Clients reclaim their locks; NFSv3 clients do so when
 // their rpc.statd is notified.
 func TestDRBDKernelServer(t *testing.T) {
-	long(t)
 	if _, err := os.Stat("/usr/sbin/rpc.nfsd"); err != nil {
-		t.Skip("the package nfs-kernel-server is not installed")
+		t.Fatal("the package nfs-kernel-server is not installed")
 	}
 	p := newDRBDPair(t, softWatchdog, kernelServer)
 	p.share("nfsd", kernelService)

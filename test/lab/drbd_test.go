@@ -1,3 +1,5 @@
+//go:build drbd
+
 package lab
 
 import (
@@ -73,11 +75,11 @@ func newDRBDPair(t *testing.T, watchdog, prepare string) *drbdPair {
 	k := newKernels(t)
 	for _, file := range []string{"/usr/sbin/drbdadm", "/usr/lib/ocf/resource.d/linbit/drbd"} {
 		if _, err := os.Stat(file); err != nil {
-			t.Skip("the packages drbd-utils and resource-agents are not installed")
+			t.Fatal("the packages drbd-utils and resource-agents are not installed")
 		}
 	}
 	l := k.l
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1)})
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(1), Tick: groupTick})
 	mustAll(t, err)
 	p := &drbdPair{kernels: k, c: c, third: c.Nodes[0]}
 	p.share("drbd.conf", fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]))
@@ -148,7 +150,6 @@ func (p *drbdPair) killAndConfirm(name string) {
 // TestDRBDGroup loses the machine that runs a group on DRBD. The other machine continues with all
 // written data, and the lost machine's copy is not used until it has caught up.
 func TestDRBDGroup(t *testing.T) {
-	long(t)
 	p := newDRBDPair(t, noWatchdog, "")
 	p.share("diary-app", diary)
 	p.createGroup("--exec", "/mnt/diary-app")
@@ -164,4 +165,26 @@ func TestDRBDGroup(t *testing.T) {
 	if err != nil || !strings.HasSuffix(string(text), "d1 start\nd2 start\nd1 start\n") {
 		t.Errorf("the diary is %q: %v", text, err)
 	}
+}
+
+// TestDRBDPair loses each of two machines that use DRBD, whose own fencing must wait for the pair's
+// fencing.
+func TestDRBDPair(t *testing.T) {
+	p := newKernelPair(t, "drbdadm", "fence_virsh", "sshd", "ssh")
+	p.options = map[string]string{"d1": "ubd1=" + p.image("d1.drbd", "512M"), "d2": "ubd1=" + p.image("d2.drbd", "512M")}
+	p.share("drbd.conf", strings.Replace(fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]), "ubda", "ubdb", 1))
+	p.form(drbdMachine+p.startHypervisor(), softWatchdog)
+	p.shell("d1", `for name in d1 d2; do holdfast node fence $name `+virshDevice+`$name; done
+		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 --mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
+		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
+	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
+	p.awaitStatus("d1", "the pair is whole", isRedundant)
+	p.shell("d1", "holdfast move files --to d1")
+	p.awaitStatus("d1", "the pair is whole", isRedundant)
+	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast move files --to d2") })
+	p.survives("d1", "d1", "the secondary is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
+	check()
+	p.awaitFenced("d2")
+	p.survives("d1", "d2", "the primary is killed", loads, func() { mustAll(t, p.machines["d1"].Kill()) })
+	check()
 }

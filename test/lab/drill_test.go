@@ -1,11 +1,16 @@
+//go:build faults
+
 package lab
 
-import "testing"
+import (
+	"testing"
+)
 
 // TestDrillOnNodes runs a failover drill from every node when clients and nodes are on separate
 // networks and the export allows only the client network.
 func TestDrillOnNodes(t *testing.T) {
-	c := formCluster(t, newLab(t), ClusterOptions{Roles: DataNodes(3), TwoNetworks: true})
+	t.Parallel()
+	c := formCluster(t, ForTest(t), ClusterOptions{Roles: DataNodes(3), TwoNetworks: true})
 	awaitHealthy(t, c)
 	for _, n := range c.Nodes {
 		if out, err := n.Holdfast(t.Context(), "drill", clusterVolume, "--calm", "300ms"); err != nil {

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -13,7 +15,8 @@ import (
 // TestDuplicateOwners makes two machines with the same host name use a volume. The second waits for
 // as long as the first is present, and the status names both.
 func TestDuplicateOwners(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1}, 2)
 	var addresses []string
 	for _, g := range guests {

@@ -3,6 +3,7 @@ package lab
 import (
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 )
@@ -15,7 +16,7 @@ type Drop struct {
 	// Above restricts the drop to packets larger than this many bytes, like a switch without jumbo
 	// frames. Zero matches all packets.
 	Above int
-	// Percent is the probability that a packet is dropped. Zero means always.
+	// Percent is the share of packets to drop, in a fixed but irregular pattern. Zero means all.
 	Percent int
 }
 
@@ -32,7 +33,11 @@ func (d Drop) rule() string {
 		match = append(match, fmt.Sprintf("meta length > %d", d.Above))
 	}
 	if d.Percent > 0 {
-		match = append(match, fmt.Sprintf("numgen random mod 100 < %d", d.Percent))
+		var lost []string
+		for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(1000)[:10*d.Percent] {
+			lost = append(lost, fmt.Sprint(i))
+		}
+		match = append(match, fmt.Sprintf("numgen inc mod 1000 { %s }", strings.Join(lost, ", ")))
 	}
 	return strings.Join(append(match, "drop"), " ")
 }

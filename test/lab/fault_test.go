@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -53,7 +55,8 @@ func arrived(t *testing.T, from, to net.PacketConn, size, count int) (got int) {
 
 // TestLose drops packets in every way that a bridge supports.
 func TestLose(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	sockets := datagrams(t, l, "a", "b", "c")
 	a, b, c := sockets["a"], sockets["b"], sockets["c"]
 	const small, large, count = 100, 1450, 60 // as many as a socket holds
@@ -94,7 +97,8 @@ func TestLose(t *testing.T) {
 // TestDiskHangs checks that writers block until any process thaws the disk, and that a harness that
 // dies leaves no frozen disk.
 func TestDiskHangs(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	d, err := l.AddDisk("disk", 64<<20)
 	if err != nil {
 		t.Fatal(err)
@@ -120,7 +124,7 @@ func TestDiskHangs(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(longWait):
 			t.Error("a write waits after the disk was thawed")
 		}
 	}

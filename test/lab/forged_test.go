@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -15,7 +17,8 @@ import (
 // It goes only to the single node that probes the volume as a client would. Real clients are still
 // served, so the status must not report that they get no response.
 func TestForgedARP(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c := formCluster(t, l, ClusterOptions{Roles: TwoPlusWitness(), TwoNetworks: true})
 	s := setScene(t, c)
 	var link *net.Interface

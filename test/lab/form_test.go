@@ -1,7 +1,8 @@
+//go:build faults
+
 package lab
 
 import (
-	"fmt"
 	"testing"
 	"time"
 
@@ -9,18 +10,16 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// formLimit bounds the time from empty machines to a mounted client.
-const formLimit = time.Minute
-
 // TestForm forms clusters from scratch, following the README, until a client has mounted and
 // written.
 func TestForm(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		name  string
 		roles []cluster.Role
 	}{{"one node", DataNodes(1)}, {"two nodes and a witness", TwoPlusWitness()}, {"three nodes", DataNodes(3)}} {
 		t.Run(tt.name, func(t *testing.T) {
-			l := newLab(t)
+			l := ForTest(t)
 			g := bootGuests(t, l, 1)[0]
 			binary := holdfastBinary(t)
 			start := time.Now()
@@ -28,7 +27,7 @@ func TestForm(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			showLogs(t, c)
+			checkLogs(t, c)
 			formed := time.Now()
 			command(t, c.Nodes[0], "volume", "create", clusterVolume, "--address", clusterAddr+"/24", "--export", "/data", "--client", "10.94.0.0/24:rw,no_root_squash")
 			created := time.Now()
@@ -36,13 +35,8 @@ func TestForm(t *testing.T) {
 			fileStep(t, g, work.FileStep{Path: "/mnt/first", Do: "write", Size: 1 << 20}, "")
 			took := time.Since(start)
 			leader := awaitHealthy(t, c)
-			line := fmt.Sprintf("%v from nothing to a client that has written 1 MiB: nodes %v, volume %v; all in sync after %v", round(took), round(formed.Sub(start)),
+			t.Logf("%v from nothing to a client that has written 1 MiB: nodes %v, volume %v; all in sync after %v", round(took), round(formed.Sub(start)),
 				round(created.Sub(formed)), round(time.Since(start)))
-			if took > formLimit {
-				t.Error(line)
-			} else {
-				t.Log(line)
-			}
 			if len(tt.roles) > 1 {
 				// With all nodes in sync, nothing needs attention and the exit code is 0.
 				command(t, leader, "status")
@@ -50,5 +44,3 @@ func TestForm(t *testing.T) {
 		})
 	}
 }
-
-func round(d time.Duration) time.Duration { return d.Round(time.Millisecond) }

@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -7,17 +9,19 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
+	"holdfast/test/seed"
 )
 
 // TestRefusedWrites makes a client modify many files at random while the disk fills up repeatedly,
 // so that only some of the writes to a file fail. No synced data may be lost, and a reopened file
 // must have the size that the server has, even if the client held a write delegation.
 func TestRefusedWrites(t *testing.T) {
-	c, guests := startClusterOf(t, newLab(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
+	t.Parallel()
+	c, guests := startClusterOf(t, ForTest(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
 	enableDelegations(t, c)
 	g, disk := guests[0], c.Nodes[0].Disk
 	var loads []*Load
-	seed := chaosSeed(t)
+	seed := seed.Value(t)
 	for _, version := range []string{"4.2", "3"} {
 		dir := "/v" + version
 		mount(t, g, c.Export(), version, dir)
@@ -30,7 +34,7 @@ func TestRefusedWrites(t *testing.T) {
 		loads = append(loads, l)
 	}
 	awaitBeats := func(after time.Time, count int) {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), longWait)
 		defer cancel()
 		if err := loads[0].AwaitBeats(ctx, after, count); err != nil {
 			t.Fatal(err)
@@ -43,13 +47,13 @@ func TestRefusedWrites(t *testing.T) {
 	}
 	// The probe's first 64 writes extend its file, so a full disk would stop it.
 	awaitBeats(time.Time{}, 64)
-	for range rounds(t, 1) {
+	for range rounds(1) {
 		filled := time.Now()
 		if err := disk.Fill(chaosReserve / 2); err != nil {
 			t.Fatal(err)
 		}
 		// The node checks its disk only every few seconds.
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), longWait)
 		defer cancel()
 		for _, l := range loads {
 			if err := l.AwaitRefusal(ctx, filled); err != nil {
@@ -67,7 +71,7 @@ func TestRefusedWrites(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		t.Logf("version %s, LAB_SEED=%d: %d operations, %d refusals", r.Name, seed, r.FsxOps(), r.Full)
+		t.Logf("version %s: %d operations, %d refusals", r.Name, r.FsxOps(), r.Full)
 		for _, text := range r.Errors {
 			t.Error(text)
 		}

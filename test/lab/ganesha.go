@@ -75,7 +75,7 @@ func (l *Lab) StartGanesha(ctx context.Context) (*Ganesha, error) {
 		return nil, err
 	}
 	l.onClose(g.Process.Kill)
-	ctx, cancel := context.WithTimeout(ctx, 20*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, formTimeout)
 	defer cancel()
 	if err := l.awaitPort(ctx, g.Process, fmt.Sprintf("%s:%d", g.addr, g.Export().Port)); err != nil {
 		return nil, err

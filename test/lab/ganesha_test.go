@@ -1,27 +1,29 @@
+//go:build clients
+
 package lab
 
-import "testing"
+import (
+	"context"
+	"testing"
+	"time"
+)
 
-// startGanesha starts the baseline server, or skips the test if it is not installed.
+// startGanesha starts the baseline server.
 func startGanesha(t *testing.T, l *Lab) *Ganesha {
 	t.Helper()
 	if reason := GaneshaMissing(); reason != "" {
-		t.Skip(reason)
+		t.Fatal(reason)
 	}
 	g, err := l.StartGanesha(t.Context())
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			t.Logf("log of ganesha:\n%s", g.Process.tail(20))
-		}
-	})
 	return g
 }
 
 func TestGaneshaMounts(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	s := startGanesha(t, l)
 	g := bootGuests(t, l, 1)[0]
 	for _, version := range []string{"4.2", "4.1", "3"} {
@@ -38,4 +40,47 @@ func TestGaneshaMounts(t *testing.T) {
 var ganeshaFails = map[string]string{
 	"setid-cleared-by-truncate": "it sets the size without privileges to clear",
 	"xattrs":                    "it has none",
+}
+
+// TestLoad validates the failover load by running it against Ganesha without failures. It uses one
+// guest, because Ganesha occasionally lets two guests win an exclusive create.
+func TestLoad(t *testing.T) {
+	t.Parallel()
+	l := ForTest(t)
+	s := startGanesha(t, l)
+	guests := bootGuests(t, l, 1)
+	loads := startLoads(t, s, guests, "4.2")
+	for i, load := range loads {
+		ctx, cancel := context.WithTimeout(t.Context(), longWait)
+		defer cancel()
+		if err := load.AwaitBeats(ctx, time.Now(), 20); err != nil {
+			t.Errorf("load %d: %v", i, err)
+		}
+	}
+	stopLoads(t, s, guests, loads, "4.2")
+}
+
+// TestWorkloads runs a small version of the client exercise against Ganesha, to distinguish bugs in
+// the workloads from bugs in Holdfast.
+func TestWorkloads(t *testing.T) {
+	t.Parallel()
+	l := ForTest(t)
+	s := startGanesha(t, l)
+	g := bootGuests(t, l, 1)[0]
+	for _, version := range versions {
+		t.Run("v"+version, func(t *testing.T) {
+			exerciseClient(t, g, s, version, exercise{entries: 500, files: 200, known: ganeshaFails})
+		})
+	}
+}
+
+// TestLockPlays validates the scenario by running it against Ganesha.
+func TestLockPlays(t *testing.T) {
+	t.Parallel()
+	l := ForTest(t)
+	s := startGanesha(t, l)
+	guests := bootGuests(t, l, 2)
+	for _, version := range []string{"4.2", "4.1"} {
+		t.Run("v"+version, func(t *testing.T) { playLocks(t, guests, s, version) })
+	}
 }

@@ -1,3 +1,5 @@
+//go:build groups
+
 package lab
 
 import (
@@ -10,12 +12,10 @@ import (
 // TestVolumeOnGroupAddress moves a volume that listens on an address of its group. `holdfast
 // import` generates this if other resources of the group may need the address.
 func TestVolumeOnGroupAddress(t *testing.T) {
-	if !allTests() {
-		t.Skip("waits for a client to reconnect: LAB_LONG=1")
-	}
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	booted := startGuests(t, l, 1)
-	p := newDiskPair(t, l)
+	p := newDiskPair(t, l, groupTick)
 	command(t, p.a, "group", "set", "disk", "--exec", l.Dir+"/disk.sh", "--address", clusterAddr+"/24", "--volumes", p.at+"/holdfast")
 	p.awaitGroup(api.GroupRunning, p.a)
 	command(t, p.a, "volume", "create", clusterVolume, "--group", "disk", "--listen", clusterAddr+":2049", "--reserve", "64MiB",

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -16,16 +18,14 @@ const busyUser, busyFirst, busyGroups = 4711, 50000, 200
 // TestManyGroups makes a user on a Linux client write to a directory that only the last of the
 // user's 200 groups may write to, before and after a failover.
 func TestManyGroups(t *testing.T) {
+	t.Parallel()
 	t.Run("files", func(t *testing.T) {
-		l := newLab(t)
+		l := ForTest(t)
 		writeInGroups(t, l, groupsInFiles(t, l))
 	})
 	t.Run("LDAP by SSSD", func(t *testing.T) {
-		if !allTests() {
-			t.Skip("needs the packages slapd, sssd-ldap and libnss-sss; set LAB_LONG")
-		}
 		needPrograms(t, "slapd", "sssd")
-		l := newLab(t)
+		l := ForTest(t)
 		writeInGroups(t, l, groupsInLDAP(t, l))
 	})
 }

@@ -1,8 +1,9 @@
+//go:build groups
+
 package lab
 
 import (
-	"bytes"
-	"fmt"
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -18,17 +19,17 @@ import (
 // file "old".
 func adoptedPair(t *testing.T, guests int) (*diskPair, []*Guest) {
 	t.Helper()
-	long(t)
-	l := newLab(t)
+	l := ForTest(t)
 	booted := startGuests(t, l, guests)
-	p := newDiskPair(t, l)
-	p.shell(p.a, "chmod 777 $D; head -c 20M /dev/urandom >$D/old; holdfast adopt $D"+adoptFlags)
+	p := newDiskPair(t, l, groupTick)
+	p.shell(p.a, "chmod 777 $D; cat "+randomFile(t, l, 20<<20)+" >$D/old; holdfast adopt $D"+adoptFlags)
 	return p, booted()
 }
 
 // TestGroupVolumeReplicated migrates a volume off the group's disk while two clients hold a lock
 // and verify all acknowledged operations. It then removes the disk and the node that had it.
 func TestGroupVolumeReplicated(t *testing.T) {
+	t.Parallel()
 	p, guests := adoptedPair(t, 2)
 	loads := startLoads(t, p.c, guests, "4.2")
 	digest := work.FileStep{Path: "/mnt/old", Do: "digest"}
@@ -54,6 +55,7 @@ func TestGroupVolumeReplicated(t *testing.T) {
 // TestGroupVolumeSetBack replaces the disk with an older image. A program with an open file must
 // notice the rollback, and the mount must keep working.
 func TestGroupVolumeSetBack(t *testing.T) {
+	t.Parallel()
 	p, guests := adoptedPair(t, 1)
 	g, image := guests[0], filepath.Join(p.c.lab.Dir, "disk.img")
 	load := startProbe(t, g, p.c.Export())
@@ -74,23 +76,10 @@ func TestGroupVolumeSetBack(t *testing.T) {
 	fileStep(t, g, work.FileStep{Path: "/mnt/old", Do: "append", Size: 1}, "")
 }
 
-// nextRelease builds this tree as a release that supports one more cluster version. The current
-// release rejects files of that version.
-func nextRelease(t *testing.T, dir string) string {
-	t.Helper()
-	source, err := filepath.Abs("../../internal/base/clusterversion/clusterversion.go")
-	mustAll(t, err)
-	text, err := os.ReadFile(source)
-	changed, overlay, binary := filepath.Join(dir, "next.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "holdfast-next")
-	mustAll(t, err, os.WriteFile(changed, bytes.Replace(text, []byte("Newest = "), []byte("Newest = 1 + "), 1), 0o600),
-		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
-		run("go", "build", "-overlay", overlay, "-ldflags", "-w -X main.version=next", "-o", binary, "holdfast/cmd/holdfast"))
-	return binary
-}
-
 // TestGroupVolumeHalfUpgraded moves the volume back and forth, manually and through failures,
 // between a node on this release and a node on the next.
 func TestGroupVolumeHalfUpgraded(t *testing.T) {
+	t.Parallel()
 	p, guests := adoptedPair(t, 1)
 	p.c.options.Binary = nextRelease(t, p.c.lab.Dir)
 	loads := startLoads(t, p.c, guests, "4.2")
@@ -129,13 +118,14 @@ func TestGroupVolumeHalfUpgraded(t *testing.T) {
 // TestAdoptedGetsCopies adds a replica to a volume that was adopted from a node's local disk, and
 // then loses that node.
 func TestAdoptedGetsCopies(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	booted := startGuests(t, l, 1)
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: TwoPlusWitness()})
 	mustAll(t, err)
-	showLogs(t, c)
+	checkLogs(t, c)
 	a, files := c.Nodes[0], filepath.Join(c.Nodes[0].Data, "files")
-	mustAll(t, run("sh", "-ec", `mkdir "$0"; cd "$0"; echo small >small; head -c 1M /dev/urandom >old; truncate -s 3M old; echo end >>old; ln old link`, files))
+	mustAll(t, run("sh", "-ec", `mkdir "$0"; cd "$0"; echo small >small; cat "$1" >old; truncate -s 3M old; echo end >>old; ln old link`, files, randomFile(t, l, 1<<20)))
 	command(t, a, append([]string{"adopt", files}, strings.Fields(strings.TrimPrefix(adoptFlags, " --group disk"))...)...)
 	g := booted()[0]
 	mount(t, g, c.Export(), "4.2", "/mnt")
@@ -146,4 +136,59 @@ func TestAdoptedGetsCopies(t *testing.T) {
 	if after := fileStep(t, g, work.FileStep{Path: "/mnt/link", Do: "digest"}, ""); after != before || after.Size != 3<<20+4 {
 		t.Errorf("a file was %+v and is %+v", before, after)
 	}
+}
+
+// TestGroupVolumeFaults makes the disk of a group volume hang and fail, and kills its node, while
+// two clients verify all acknowledged operations. Another volume on that node is not delayed.
+func TestGroupVolumeFaults(t *testing.T) {
+	t.Parallel()
+	l := ForTest(t)
+	booted := startGuests(t, l, 2)
+	p := newDiskPair(t, l, groupTick)
+	const client = "10.94.0.0/24:rw,no_root_squash"
+	command(t, p.a, "volume", "create", clusterVolume, "--group", "disk", "--address", clusterAddr+"/24", "--reserve", "64MiB", "--export", "/data", "--client", client)
+	command(t, p.a, "volume", "create", "own", "--nodes", "a", "--address", groupAddr+"/24", "--export", "/data", "--mode", "777", "--client", client+",insecure")
+	beside, err := l.StartWriter(t.Context(), Export{Addr: groupAddr, Path: "/data", Port: clusterNFSPort})
+	mustAll(t, err)
+	guests := booted()
+	loads := startLoads(t, p.c, guests, "4.2")
+	step := func(what string, do func()) {
+		t.Helper()
+		began := time.Now()
+		do()
+		t.Logf("%s: clients waited %v, those of the other volume %v", what, awaitProgress(t, loads, began, what), round(beside.LongestWait(began, time.Now())))
+	}
+	unharmed := func() {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), longWait)
+		defer cancel()
+		mustAll(t, beside.Await(ctx, time.Now()))
+	}
+	step("nothing happens", unharmed)
+	step("the disk hangs, and the node is put into standby", func() {
+		thaw := p.freeze(p.a)
+		p.awaitStatus(p.a, func(s *api.Status) bool { return s.Volumes[0].Down })
+		command(t, p.a, "standby", "a", "--force", "--no-wait")
+		p.await(p.a.Process, func() bool { return !strings.Contains(p.shell(p.a, "ip -o address"), clusterAddr+"/") })
+		var before api.VolumeStatus
+		p.awaitStatus(p.a, func(s *api.Status) bool { before = s.Volumes[1]; return before.Serving })
+		command(t, p.a, "export", "add", "own", "/more", "--client", client)
+		p.awaitStatus(p.a, func(s *api.Status) bool { return s.Volumes[1].Serving && s.Volumes[1].Published != before.Published })
+		unharmed()
+		p.awaitGroup(api.GroupStopping, p.a)
+		thaw()
+		p.awaitGroup(api.GroupRunning, p.b)
+		command(t, p.a, "unstandby", "a")
+	})
+	step("the node is killed and starts again", func() { mustAll(t, p.b.Process.Kill(), p.b.Start()) })
+	for range rounds(2) {
+		command(t, p.a, "group", "retry", "disk")
+		step("a move", func() { command(t, p.a, "move", clusterVolume, "--to", "a") })
+		step("the disk fails", func() {
+			p.breakDisk(p.a)
+			p.awaitGroup(api.GroupRunning, p.b)
+			unharmed()
+		})
+	}
+	stopLoads(t, p.c, guests, loads, "4.2")
 }

@@ -4,10 +4,10 @@ import (
 	"bufio"
 	"context"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -16,7 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/admin/api"
-	"holdfast/test/lab/work"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
 )
 
 // diskScript mounts the image %[1]s at %[2]s. Unlike an agent, it tries to unmount only once and
@@ -39,16 +40,16 @@ type diskPair struct {
 	runners map[*Node]*Process // the process that holds each machine's mounts
 }
 
-func newDiskPair(t *testing.T, l *Lab) *diskPair {
+func newDiskPair(t *testing.T, l *Lab, tick time.Duration) *diskPair {
 	t.Helper()
 	p := &diskPair{t: t, at: filepath.Join(l.Dir, "private", "disk"), runners: map[*Node]*Process{}}
 	binary, image, script := filepath.Join(l.Dir, "holdfast"), filepath.Join(l.Dir, "disk.img"), filepath.Join(l.Dir, "disk.sh")
 	mustAll(t, os.Chmod(l.Dir, 0o755), run("install", holdfastBinary(t), binary), os.MkdirAll(p.at, 0o700),
 		run("mkfs.ext4", "-q", image, "4G"), os.WriteFile(script, fmt.Appendf(nil, diskScript, image, p.at), 0o755))
 	var err error
-	p.c, err = l.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: TwoPlusWitness()})
+	p.c, err = l.FormNodes(t.Context(), ClusterOptions{Binary: binary, Roles: TwoPlusWitness(), Tick: tick})
 	mustAll(t, err)
-	showLogs(t, p.c)
+	checkLogs(t, p.c)
 	p.a, p.b = p.c.Nodes[0], p.c.Nodes[1]
 	p.confine(p.a, "901")
 	p.confine(p.b, "902")
@@ -56,24 +57,9 @@ func newDiskPair(t *testing.T, l *Lab) *diskPair {
 		if _, err := os.Stat(image + ".busy"); err == nil {
 			t.Error("the file system was in use when it was to be unmounted")
 		}
-		for _, r := range p.runners {
-			if t.Failed() {
-				t.Logf("%s:\n%s", r.Name, r.tail(20))
-			}
-		}
 	})
 	command(t, p.a, "group", "create", "disk", "--exec", script, "--volumes", p.at+"/holdfast", "--prefer", "a")
 	return p
-}
-
-// mustAll stops the test at the first non-nil error.
-func mustAll(t *testing.T, errs ...error) {
-	t.Helper()
-	for _, err := range errs {
-		if err != nil {
-			t.Fatal(err)
-		}
-	}
 }
 
 // confine starts the failover group service on a node's machine and restarts the node as the given
@@ -113,7 +99,7 @@ func (p *diskPair) shell(n *Node, line string) string {
 
 func (p *diskPair) await(alive *Process, met func() bool) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(p.t.Context(), longWait)
 	defer cancel()
 	for !met() {
 		mustAll(p.t, alive.pause(ctx, 5*pollEvery))
@@ -159,113 +145,30 @@ func (p *diskPair) breakDisk(n *Node) {
 // adoptFlags are the flags that adopt a directory as the lab's usual volume.
 const adoptFlags = " --group disk --name " + clusterVolume + " --export /data --address " + clusterAddr + "/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash"
 
-// TestGroupVolume adopts files on a disk as a volume, moves the volume while a client holds a lock,
-// and releases the files again.
-func TestGroupVolume(t *testing.T) {
-	l := newLab(t)
-	booted := startGuests(t, l, 1)
-	p := newDiskPair(t, l)
-	const describe = "stat -c '%i %u %a' old; cksum old"
-	before := p.shell(p.a, "cd $D; chmod 777 .; head -c 20M /dev/urandom >old; chown 1234 old;"+describe)
-	p.shell(p.a, "holdfast adopt $D"+adoptFlags)
-
-	g := booted()[0]
-	mount(t, g, p.c.Export(), "4.2", "/mnt")
-	lockStep(t, g, "/mnt/old", "fcntl")
-	load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
-	mustAll(t, err)
-	unread, err := p.a.api.SaveVolume(t.Context(), clusterVolume, api.SaveOptions{})
-	mustAll(t, err)
-	defer unread.Close()
-	began := time.Now()
-	command(t, p.a, "move", clusterVolume)
-	took := time.Since(began)
-	gap := awaitProgress(t, []*Load{load}, began, "a move")
-	t.Logf("a planned move kept the client waiting for %v", gap)
-	checkReport(t, p.a, clusterVolume, began, gap)
-	if gap > took+4*time.Second {
-		t.Errorf("the client was not woken: the move took %v", took)
-	}
-	if locks := command(t, p.a, "locks"); !strings.Contains(locks, "/data/old") {
-		t.Errorf("the lock is gone:\n%s", locks)
-	}
-	if r, err := load.Stop(); err != nil || r.ErrorCount > 0 {
-		t.Errorf("the client saw %q, %v", r.Errors, err)
-	}
-	if n, _ := io.Copy(io.Discard, unread); n > 20<<20 {
-		t.Error("the backup was not under way during the move")
-	}
-	lockStep(t, g, "/mnt/old", "close")
-	unmount(t, g, "/mnt")
-
-	repository := filepath.Join(l.Dir, "repository")
-	mustAll(t, os.Mkdir(repository, 0o700), os.Chown(repository, 902, 902))
-	command(t, p.a, "backup", "set", clusterVolume, "job", "--repository", repository)
-	command(t, p.a, "backup", "run", clusterVolume)
-	command(t, p.b, "backup", "verify", clusterVolume)
-	backups := t.TempDir()
-	command(t, p.a, "volume", "save", clusterVolume, backups)
-	command(t, p.b, "restore", "again", backups, "--from", clusterVolume, "--group", "disk", "--address", groupAddr+"/24")
-	refused(t, p.a, "group", "delete", "disk")
-	p.shell(p.b, "holdfast volume release again $D/again --yes=again; holdfast volume release "+clusterVolume+" $D/plain --yes="+clusterVolume)
-	if after := p.shell(p.b, "cd $D/plain/data; cmp old $D/again/data/old;"+describe); after != before {
-		t.Errorf("a file was %q and is %q", before, after)
-	}
-}
-
-// TestGroupVolumeFaults makes the disk of a group volume hang and fail, and kills its node, while
-// two clients verify all acknowledged operations. Another volume on that node is not delayed.
-func TestGroupVolumeFaults(t *testing.T) {
-	if !allTests() {
-		t.Skip("takes a minute: LAB_LONG=1")
-	}
-	l := newLab(t)
-	booted := startGuests(t, l, 2)
-	p := newDiskPair(t, l)
-	const client = "10.94.0.0/24:rw,no_root_squash"
-	command(t, p.a, "volume", "create", clusterVolume, "--group", "disk", "--address", clusterAddr+"/24", "--reserve", "64MiB", "--export", "/data", "--client", client)
-	command(t, p.a, "volume", "create", "own", "--nodes", "a", "--address", groupAddr+"/24", "--export", "/data", "--mode", "777", "--client", client+",insecure")
-	beside, err := l.StartWriter(t.Context(), Export{Addr: groupAddr, Path: "/data", Port: clusterNFSPort})
-	mustAll(t, err)
-	guests := booted()
-	loads := startLoads(t, p.c, guests, "4.2")
-	step := func(what string, do func()) {
-		t.Helper()
-		began := time.Now()
-		do()
-		t.Logf("%s: clients waited %v, those of the other volume %v", what, awaitProgress(t, loads, began, what), round(beside.LongestWait(began, time.Now())))
-	}
-	unharmed := func() {
-		t.Helper()
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-		defer cancel()
-		mustAll(t, beside.Await(ctx, time.Now()))
-	}
-	step("nothing happens", unharmed)
-	step("the disk hangs, and the node is put into standby", func() {
-		thaw := p.freeze(p.a)
-		p.awaitStatus(p.a, func(s *api.Status) bool { return s.Volumes[0].Down })
-		command(t, p.a, "standby", "a", "--force", "--no-wait")
-		p.await(p.a.Process, func() bool { return !strings.Contains(p.shell(p.a, "ip -o address"), clusterAddr+"/") })
-		var before api.VolumeStatus
-		p.awaitStatus(p.a, func(s *api.Status) bool { before = s.Volumes[1]; return before.Serving })
-		command(t, p.a, "export", "add", "own", "/more", "--client", client)
-		p.awaitStatus(p.a, func(s *api.Status) bool { return s.Volumes[1].Serving && s.Volumes[1].Published != before.Published })
-		unharmed()
-		p.awaitGroup(api.GroupStopping, p.a)
-		thaw()
-		p.awaitGroup(api.GroupRunning, p.b)
-		command(t, p.a, "unstandby", "a")
-	})
-	step("the node is killed and starts again", func() { mustAll(t, p.b.Process.Kill(), p.b.Start()) })
-	for range rounds(t, 2) {
-		command(t, p.a, "group", "retry", "disk")
-		step("a move", func() { command(t, p.a, "move", clusterVolume, "--to", "a") })
-		step("the disk fails", func() {
-			p.breakDisk(p.a)
-			p.awaitGroup(api.GroupRunning, p.b)
-			unharmed()
+// isRedundant reports whether everything is served and would survive the loss of any node.
+func isRedundant(s *api.Status) bool {
+	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Quorum.Voters) == len(s.Nodes) &&
+		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool {
+			return g.State != api.GroupRunning || len(g.EligibleNodes) < len(s.Nodes)
 		})
-	}
-	stopLoads(t, p.c, guests, loads, "4.2")
 }
+
+// isAlone reports whether one node is the only voter and runs all groups.
+func isAlone(s *api.Status) bool {
+	return s.Quorum.Serving && len(s.Quorum.Voters) == 1 &&
+		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || g.Node != s.Node })
+}
+
+// outlastLease waits for longer than a lease with the default hold time.
+func outlastLease(t *testing.T) { wait.Pause(t.Context(), config.DefaultHoldTime+5*time.Second) }
+
+func hasAlert(s *api.Status, code string) bool {
+	return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Code == code })
+}
+
+const (
+	groupAddr = "10.94.0.60"
+	// groupReset is the watchdog timeout in this test.
+	groupReset = 5 * time.Second
+)

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -12,6 +13,7 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"holdfast/test/lab/control"
@@ -19,7 +21,7 @@ import (
 )
 
 // bootTimeout is generous: a guest needs about two seconds on an idle machine.
-const bootTimeout = 60 * time.Second
+const bootTimeout = 3 * time.Minute
 
 // Guest is a booted user-mode Linux kernel that runs the agent.
 type Guest struct {
@@ -74,13 +76,19 @@ func AwaitGuests(ctx context.Context, guests []*Guest) error {
 	return nil
 }
 
+var kernelsStarted atomic.Int32
+
+// nextCore returns the core for another user-mode kernel. Such a kernel constantly switches between
+// its own processes, which is far cheaper on a single core.
+func nextCore() string { return strconv.Itoa(int(kernelsStarted.Add(1)) % runtime.NumCPU()) }
+
 func guestAddr(index int) string { return fmt.Sprintf("10.94.0.%d", 50+index) }
 
 // startGuest starts one guest with extra kernel command-line arguments.
 func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
-	l.image.once.Do(func() { l.image.path, l.image.err = writeImage(ctx, l.Dir) })
-	if l.image.err != nil {
-		return nil, l.image.err
+	image, err := guestImage()
+	if err != nil {
+		return nil, err
 	}
 	l.mu.Lock()
 	l.guests++
@@ -91,7 +99,8 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 		lab: l, ready: make(chan struct{}), done: make(chan struct{}),
 	}
 	g.console = filepath.Join(l.Dir, g.Name+".console")
-	if err := l.Net.addTap(g.Name); err != nil {
+	initrd := filepath.Join(l.Dir, g.Name+".cpio")
+	if err := errors.Join(os.WriteFile(initrd, image, 0o644), l.Net.addTap(g.Name)); err != nil {
 		return nil, err
 	}
 	out, in, err := os.Pipe()
@@ -99,12 +108,9 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 		return nil, err
 	}
 	defer in.Close()
-	// A user-mode kernel constantly switches between its own processes, which is far cheaper on a
-	// single core.
-	core := runtime.NumCPU() - 1 - (index-1)%runtime.NumCPU()
-	g.cmd = l.Net.Command(context.Background(), "taskset", "-c", strconv.Itoa(core))
+	g.cmd = l.Net.Command(context.Background(), "taskset", "-c", nextCore())
 	g.cmd.Args = append(append(g.cmd.Args, kernelCommand()...),
-		"initrd="+l.image.path, "rdinit=/init", "mem=256M",
+		"initrd="+initrd, "rdinit=/init", "mem=256M",
 		"vec0:transport=tap,ifname="+g.Name+",depth=128,gro=1",
 		"con=null", "con0=null,fd:1", "loglevel=6", "panic=-1",
 		"uml_dir="+l.Dir, "umid="+g.Name,
@@ -116,11 +122,8 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 		return nil, fmt.Errorf("start guest: %w", err)
 	}
 	go g.watch(out)
-	l.mu.Lock()
-	l.started = append(l.started, g)
-	l.mu.Unlock()
 	l.onClose(func() error { return g.PowerOff() })
-	return g, g.keepAwake()
+	return g, l.keepAwake(g.process(), g.isReady)
 }
 
 // watch copies the console to its file, detects readiness, and reaps the kernel's process when the

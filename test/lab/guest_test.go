@@ -1,13 +1,43 @@
 package lab
 
 import (
+	"cmp"
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"sync"
 	"testing"
 	"time"
+
+	"holdfast/test/seed"
 )
+
+// This file and the others without a build tag hold the helpers that several parts share.
+
+const (
+	// longWait bounds a wait for something that takes seconds.
+	longWait = 3 * time.Minute
+	// stallTime tells a client that a new leader has woken, which takes a second or two, from one
+	// that has waited for its own timeout or for a grace period, which take a minute or more.
+	stallTime = 40 * time.Second
+	// groupTick is the longest tick that leaves the leases of groups at their defaults.
+	groupTick = 50 * time.Millisecond
+)
+
+var roundsFlag = flag.Int("rounds", 0, "how often to repeat a test's faults, in place of its default")
+
+// rounds returns the number of repetitions.
+func rounds(usual int) int { return cmp.Or(*roundsFlag, usual) }
+
+// randomFile returns the path of a file with random bytes, which guests can read too.
+func randomFile(t *testing.T, l *Lab, size int) string {
+	f, err := os.CreateTemp(l.Dir, "random")
+	mustAll(t, err)
+	_, err = f.Write(seed.Bytes(t, size))
+	mustAll(t, err, f.Close())
+	return f.Name()
+}
 
 // TestMain removes the binary that tests share.
 func TestMain(m *testing.M) {
@@ -28,7 +58,7 @@ var built struct {
 }
 
 // holdfastBinary returns the binary named by LAB_HOLDFAST, or builds a binary on first use.
-func holdfastBinary(t *testing.T) string {
+func holdfastBinary(t testing.TB) string {
 	t.Helper()
 	if path := os.Getenv("LAB_HOLDFAST"); path != "" {
 		return path
@@ -46,95 +76,24 @@ func holdfastBinary(t *testing.T) string {
 	return built.path
 }
 
-// allTests reports whether the tests that take minutes are enabled.
-func allTests() bool { return os.Getenv("LAB_LONG") != "" }
-
-// long skips a test that takes more than half a minute, unless all tests are enabled.
-func long(t *testing.T) {
-	t.Helper()
-	if !allTests() {
-		t.Skip("takes more than half a minute; `./dev test-long` runs it, or LAB_LONG=1")
-	}
-}
-
-// newLab creates a lab for a test, or skips the test if labs cannot run here.
-func newLab(t *testing.T) *Lab {
-	t.Helper()
-	if testing.Short() {
-		t.Skip("boots kernels; not in short mode")
-	}
-	if reason := Missing(); reason != "" {
-		t.Skip(reason)
-	}
-	l, err := New()
-	if err != nil {
-		t.Fatal(err)
-	}
-	if deadline, ok := t.Deadline(); ok {
-		// At the deadline, the process exits without running the cleanups that would show the logs.
-		report := time.AfterFunc(time.Until(deadline)-4*answerTimeout, func() { fmt.Printf("%s is about to time out\n%s", t.Name(), l.describe()) })
-		t.Cleanup(func() { report.Stop() })
-	}
-	t.Cleanup(func() {
-		if err := l.Close(); err != nil {
-			t.Errorf("close the lab: %v", err)
-		}
-	})
-	return l
-}
-
-// bootGuests boots guests whose consoles are shown when the test fails.
+// bootGuests boots guests and waits until they are ready.
 func bootGuests(t *testing.T, l *Lab, count int) []*Guest {
 	t.Helper()
 	return startGuests(t, l, count)()
 }
 
-// startGuests starts guests, whose consoles are shown when the test fails, and returns a function
-// that waits until they are ready.
+// startGuests starts guests, and returns a function that waits until they are ready.
 func startGuests(t *testing.T, l *Lab, count int) (await func() []*Guest) {
 	t.Helper()
 	guests, err := l.StartGuests(t.Context(), count)
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(func() {
-		if t.Failed() {
-			for _, g := range guests {
-				t.Logf("console of %s:\n%s", g.Name, g.Console(40))
-			}
-		}
-	})
 	return func() []*Guest {
 		t.Helper()
 		if err := AwaitGuests(t.Context(), guests); err != nil {
 			t.Fatal(err)
 		}
 		return guests
-	}
-}
-
-func TestBoot(t *testing.T) {
-	l := newLab(t)
-	start := time.Now()
-	guests := bootGuests(t, l, 2)
-	t.Logf("two guests ready after %v", time.Since(start).Round(time.Millisecond))
-	for _, g := range guests {
-		if err := g.Run(t.Context(), "ping", nil, nil); err != nil {
-			t.Error(err)
-		}
-	}
-	if err := l.Net.Cut(guests[0].Name); err != nil {
-		t.Fatal(err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if err := guests[0].Run(ctx, "ping", nil, nil); err == nil {
-		t.Error("a guest that is cut off answers")
-	}
-	if err := l.Net.Reconnect(guests[0].Name); err != nil {
-		t.Fatal(err)
-	}
-	if err := guests[0].Run(t.Context(), "ping", nil, nil); err != nil {
-		t.Errorf("after the repair: %v", err)
 	}
 }

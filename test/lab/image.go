@@ -1,49 +1,35 @@
 package lab
 
 import (
-	"bufio"
-	"compress/gzip"
+	"bytes"
 	"context"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 )
 
-// imageCache is the initramfs of a lab's guests, built when the first is booted.
-type imageCache struct {
-	once sync.Once
-	path string
-	err  error
-}
-
-// writeImage builds the initramfs of the guests: the agent as /init, and the modules it loads.
-func writeImage(ctx context.Context, dir string) (path string, err error) {
-	agent, err := build(ctx, dir, "holdfast/test/lab/guest", "guest-init")
+// guestImage returns the initramfs of the guests: the agent as /init, and the modules it loads.
+var guestImage = sync.OnceValues(func() ([]byte, error) {
+	dir, err := os.MkdirTemp("", "guest")
 	if err != nil {
-		return "", err
+		return nil, err
+	}
+	defer os.RemoveAll(dir)
+	agent, err := build(context.Background(), dir, "holdfast/test/lab/guest", "guest-init")
+	if err != nil {
+		return nil, err
 	}
 	program, err := os.ReadFile(agent)
 	if err != nil {
-		return "", err
+		return nil, err
 	}
 	names, data, err := readModules()
 	if err != nil {
-		return "", fmt.Errorf("modules of the guest kernel: %w", err)
+		return nil, fmt.Errorf("modules of the guest kernel: %w", err)
 	}
-	path = filepath.Join(dir, "initramfs.gz")
-	f, err := os.Create(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	buf := bufio.NewWriterSize(f, 1<<20)
-	zip, err := gzip.NewWriterLevel(buf, gzip.BestSpeed)
-	if err != nil {
-		return "", err
-	}
-	a := &archive{w: zip}
+	var image bytes.Buffer
+	a := &archive{w: &image}
 	for _, d := range []string{"dev", "proc", "sys", "tmp", "mnt", "modules"} {
 		a.dir(d)
 	}
@@ -54,14 +40,6 @@ func writeImage(ctx context.Context, dir string) (path string, err error) {
 	}
 	a.file("modules/order", modeFile, []byte(strings.Join(names, "\n")+"\n"))
 	a.file("init", modeProgram, program)
-	if err := a.close(); err != nil {
-		return "", fmt.Errorf("write initramfs: %w", err)
-	}
-	if err := zip.Close(); err != nil {
-		return "", err
-	}
-	if err := buf.Flush(); err != nil {
-		return "", err
-	}
-	return path, f.Close()
-}
+	err = a.close()
+	return image.Bytes(), err
+})

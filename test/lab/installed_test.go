@@ -1,41 +1,17 @@
+//go:build clients
+
 package lab
 
 import (
-	"context"
-	"os/exec"
 	"testing"
-	"time"
-
-	"holdfast/test/lab/work"
 )
-
-// sh runs a script in a guest, using the host's programs.
-func sh(t *testing.T, g *Guest, script string) string {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	var out string
-	if err := g.Run(ctx, "shell", work.ShellArgs{Script: script}, &out); err != nil {
-		t.Errorf("%s: %v", script, err)
-	}
-	return out
-}
-
-// needPrograms skips a test if programs that the guests need are missing.
-func needPrograms(t *testing.T, names ...string) {
-	t.Helper()
-	for _, name := range names {
-		if _, err := exec.LookPath(name); err != nil {
-			t.Skipf("guests need %s of this machine", name)
-		}
-	}
-}
 
 // TestInstalled performs typical tasks on an installed Linux system with its packaged programs. The
 // first leader runs alongside rpcbind and rpc.statd, and the next leader does not.
 func TestInstalled(t *testing.T) {
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "rpcbind", "rpcinfo", "rpc.statd", "flock", "setfattr", "getfattr", "rsync", "rpc.idmapd")
-	l := newLab(t)
+	l := ForTest(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: DataNodes(3), RPCServices: true}, 2)
 	if leader := awaitHealthy(t, c); leader != c.Nodes[0] {
 		if err := c.Transfer(t.Context(), leader, c.Nodes[0]); err != nil {

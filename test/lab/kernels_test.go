@@ -1,3 +1,5 @@
+//go:build drbd || fencing || setups
+
 package lab
 
 import (
@@ -6,9 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"runtime"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -28,6 +28,9 @@ for file in passwd group hosts nsswitch.conf ld.so.cache ld.so.conf alternatives
 mount --bind /run/etc /etc
 mount -t hostfs none /mnt -o $lab/shared
 exec >>/mnt/$name.log 2>&1 </dev/null
+: >/mnt/up-$name
+# See Lab.save.
+(until [ -e /mnt/dump ]; do sleep 3; done; ss -tanoip; ps -eo pid,stat,cls,time,wchan:24,args; pkill -QUIT -x holdfast) &
 set -x
 hostname $name
 mkdir -p /run/kernel/lib; ln -s /usr/lib/uml/modules /run/kernel/lib/modules
@@ -60,19 +63,9 @@ type kernels struct {
 
 func newKernels(t *testing.T) *kernels {
 	t.Helper()
-	l := newLab(t)
+	l := ForTest(t)
 	p := &kernels{t: t, l: l, shared: filepath.Join(l.Dir, "shared"), machines: map[string]*Process{}}
 	mustAll(t, run("install", "-D", holdfastBinary(t), filepath.Join(p.shared, "holdfast")))
-	t.Cleanup(func() {
-		for name, m := range p.machines {
-			if err := m.Kill(); err != nil {
-				t.Error(err)
-			}
-			if t.Failed() {
-				t.Logf("%s:\n%s\n%s", name, m.tail(15), tailFile(filepath.Join(p.shared, name+".log"), 60))
-			}
-		}
-	})
 	return p
 }
 
@@ -86,14 +79,18 @@ func (p *kernels) add(name, script string) {
 
 func (p *kernels) boot(name string) {
 	p.t.Helper()
-	l, core := p.l, strconv.Itoa(int(name[1]-'0')%runtime.NumCPU())
-	argv := []string{"taskset", "-c", core, "linux.uml",
+	l := p.l
+	up := filepath.Join(p.shared, "up-"+name)
+	mustAll(p.t, os.RemoveAll(up))
+	argv := []string{"taskset", "-c", nextCore(), "linux.uml",
 		"rootfstype=hostfs", "rootflags=/", "ro", "init=" + filepath.Join(l.Dir, "init-"+name), "mem=512M",
 		"ubd0=" + filepath.Join(l.Dir, name+".disk"), "vec0:transport=tap,ifname=" + name + ",depth=128,gro=1",
 		"con=null", "con0=null,fd:1", "panic=-1", "uml_dir=" + l.Dir, "umid=" + name}
 	m, err := startProcess(l.spawn, l.Net.hub, name, filepath.Join(l.Dir, name+".console"), append(argv, strings.Fields(p.options[name])...)...)
 	mustAll(p.t, err)
 	p.machines[name] = m
+	l.onClose(m.Kill)
+	mustAll(p.t, l.keepAwake(m, func() bool { _, err := os.Stat(up); return err == nil }))
 }
 
 // share gives both machines a file.
@@ -106,7 +103,7 @@ func (p *kernels) share(name, text string) {
 // until waits until the function is reports true. The function also describes the current state.
 func (p *kernels) until(what string, is func() (bool, string)) {
 	p.t.Helper()
-	ctx, cancel := context.WithTimeout(p.t.Context(), 4*time.Minute)
+	ctx, cancel := context.WithTimeout(p.t.Context(), 2*longWait)
 	defer cancel()
 	for ; ; wait.Pause(ctx, 500*time.Millisecond) {
 		if met, how := is(); met {

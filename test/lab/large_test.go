@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -10,13 +12,13 @@ import (
 // TestLargeWritesSurvive kills leaders in the middle of large writes and reads the data back from
 // the next leader. It overwrites the same file each time, to expose stale cached pages.
 func TestLargeWritesSurvive(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "dd", "cmp")
-	c, guests := startCluster(t, newLab(t), 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	g := guests[0]
 	sh(t, g, "mount -t nfs -o vers=4.2 "+clusterAddr+":/data /mnt")
 	for range 3 {
-		sh(t, g, "head -c 48000000 /dev/urandom >/tmp/data")
+		sh(t, g, "cat "+randomFile(t, c.lab, 48e6)+" >/tmp/data")
 		begun := committed(t, c)
 		var writer sync.WaitGroup
 		defer writer.Wait()

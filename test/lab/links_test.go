@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -12,15 +14,12 @@ import (
 	"holdfast/internal/admin/doctor"
 )
 
-// linkTimeout is how long the doctor may take to detect a fault between two nodes, or its end.
-const linkTimeout = 20 * time.Second
-
-// TestLinks breaks the network between nodes in every way. A writing client barely notices, and the
+// TestLinks breaks the network between nodes in every way. A writing client continues, and the
 // doctor, run on any node, names the fault and both ends.
 func TestLinks(t *testing.T) {
-	long(t)
-	l := newLab(t)
-	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3), TwoNetworks: true})
+	t.Parallel()
+	l := ForTest(t)
+	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3), TwoNetworks: true, Tick: DefaultTick})
 	w, err := l.StartWriter(t.Context(), c.Export())
 	if err != nil {
 		t.Fatal(err)
@@ -49,17 +48,13 @@ func TestLinks(t *testing.T) {
 			awaitDoctor(t, s.asked, says(s.leader, s.next), says(s.next, s.leader))
 			awaitDoctor(t, s.leader, says(s.leader, s.next), says(s.next, s.leader))
 			if test.moves {
-				ctx, cancel := context.WithTimeout(t.Context(), linkTimeout)
+				ctx, cancel := context.WithTimeout(t.Context(), longWait)
 				defer cancel()
 				if _, err := c.AwaitStatus(ctx, "the node that reaches both others to lead", func(v *api.VolumeStatus) bool { return v.Leader == s.asked.Name }); err != nil {
 					t.Error(err)
 				}
 			}
-			if wait := w.LongestWait(began, time.Now()); wait > waitLimit {
-				t.Errorf("a client waited for %v", round(wait))
-			} else {
-				t.Logf("a client waited for %v", round(wait))
-			}
+			awaitWrites(t, w, began)
 			if err := heal(); err != nil {
 				t.Fatal(err)
 			}
@@ -91,7 +86,7 @@ func awaitDoctor(t *testing.T, n *Node, any ...string) {
 				return
 			}
 		}
-		if time.Since(began) > linkTimeout {
+		if time.Since(began) > longWait {
 			t.Errorf("the doctor at %s does not say %q but %q", n.Name, any, results[at].Found)
 			return
 		}

@@ -1,3 +1,5 @@
+//go:build clients || kernels
+
 package lab
 
 import (
@@ -11,9 +13,6 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
 )
-
-// versions lists the NFS versions that the tests mount. Linux clients use 4.2 by default.
-var versions = []string{"4.2", "4.1", "3"}
 
 // exercise sets the amount of work on one mount.
 type exercise struct {
@@ -82,36 +81,17 @@ func runTree(t *testing.T, g *Guest, files int) {
 		times.UnpackMillis, times.CompareMillis, times.RemoveMillis)
 }
 
-// TestWorkloads runs a small version of the client exercise against Ganesha, to distinguish bugs in
-// the workloads from bugs in Holdfast.
-func TestWorkloads(t *testing.T) {
-	long(t)
-	l := newLab(t)
-	s := startGanesha(t, l)
-	g := bootGuests(t, l, 1)[0]
-	for _, version := range versions {
-		t.Run("v"+version, func(t *testing.T) {
-			exerciseClient(t, g, s, version, exercise{entries: 500, files: 200, known: ganeshaFails})
-		})
-	}
-}
-
 // TestLinuxClient exercises three nodes with real clients of every version.
 func TestLinuxClient(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 2)
 	for _, version := range versions {
 		t.Run("v"+version, func(t *testing.T) {
-			if version == "4.1" { // it is a subset of 4.2
-				long(t)
-			}
 			// The underlying code is the same for all versions, so the slow cases need to run with
 			// only one.
 			e := exercise{entries: 1000, files: 250}
-			switch {
-			case !allTests():
-				e = exercise{entries: 500, files: 100}
-			case version == versions[0]:
+			if version == versions[0] {
 				e = exercise{entries: 3000, files: 1000}
 			}
 			exerciseClient(t, guests[0], c, version, e)
@@ -132,7 +112,7 @@ func checkTop(t *testing.T, g *Guest, n *Node, e Export, version string) {
 	name, user := "/top-"+version, 4000+slices.Index(versions, version)
 	var out string
 	// Rates cover only a few seconds, which a busy machine may need for one attempt.
-	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); {
+	for deadline := time.Now().Add(longWait); time.Now().Before(deadline); {
 		for _, do := range []string{"write", "digest"} {
 			fileStep(t, g, work.FileStep{Path: "/mnt" + name, Do: do, Size: 1 << 20, User: user, Groups: []int{user}}, "")
 		}

@@ -1,3 +1,5 @@
+//go:build clients || kernels
+
 package lab
 
 import (
@@ -105,7 +107,7 @@ func waitForLock(t *testing.T, guests []*Guest, file string) {
 		t.Fatal(err)
 	}
 	// A client that gets no callback polls at intervals that grow to half a minute.
-	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	freed := time.Now()
 	select {
@@ -123,15 +125,5 @@ func waitForLock(t *testing.T, guests []*Guest, file string) {
 	}
 	if err := guests[0].Run(t.Context(), "lock", work.LockStep{File: file, Do: "close"}, nil); err != nil {
 		t.Error(err)
-	}
-}
-
-// TestLockPlays validates the scenario by running it against Ganesha.
-func TestLockPlays(t *testing.T) {
-	l := newLab(t)
-	s := startGanesha(t, l)
-	guests := bootGuests(t, l, 2)
-	for _, version := range []string{"4.2", "4.1"} {
-		t.Run("v"+version, func(t *testing.T) { playLocks(t, guests, s, version) })
 	}
 }

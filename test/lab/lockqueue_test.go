@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -37,7 +39,7 @@ func awaitLock(t *testing.T, task *control.Task) string {
 // awaitWaiters waits until count clients are waiting for locks.
 func awaitWaiters(t *testing.T, n *Node, count int) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for {
 		locks, err := n.api.Locks(ctx, clusterVolume)

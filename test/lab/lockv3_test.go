@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -27,7 +29,7 @@ func mountLocking(t *testing.T, g *Guest, version string) {
 		}
 		args.Options = "lock"
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	if err := g.Run(ctx, "mount", args, nil); err != nil {
 		t.Fatal(err)
@@ -37,7 +39,8 @@ func mountLocking(t *testing.T, g *Guest, version string) {
 // TestLocksOfV3 makes NFSv3 and NFSv4 clients lock the same files. They exclude each other, waiting
 // clients get callbacks, and locks survive the loss of the leader.
 func TestLocksOfV3(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 3)
 	for i, version := range []string{"3", "3", "4.2"} {
 		mountLocking(t, guests[i], version)
@@ -104,7 +107,7 @@ func forgetRestarted(t *testing.T, guests []*Guest) {
 	}
 	step(guests[0], "fcntl", "")
 	step(guests[2], "fcntl", "EAGAIN")
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for _, forged := range []bool{true, false} {
 		if err := guests[0].Run(ctx, "restarted", work.RestartedArgs{Server: clusterAddr, Name: guests[0].Name, State: 3, Forged: forged}, nil); err != nil {

@@ -15,7 +15,7 @@ import (
 const modulesRoot = "/usr/lib/uml/modules"
 
 // kernelRoot returns a directory with another release's user-mode kernel and C library for guests
-// to boot, or "" to use this machine's. `./dev lab-kernels` sets it.
+// to boot, or "" to use this machine's. `./dev test-long kernels` sets it.
 func kernelRoot() string { return os.Getenv("LAB_KERNEL") }
 
 // enterKernelRoot runs a command in the directory $1, with the host resources that a user-mode

@@ -1,3 +1,5 @@
+//go:build faults || groups
+
 package lab
 
 import (
@@ -79,19 +81,10 @@ func (all mountedAll) checkLocks(t *testing.T) {
 	}
 }
 
-// lockStep performs a whole-file lock operation, which must succeed.
-func lockStep(t *testing.T, g *Guest, file, do string) {
-	t.Helper()
-	var o work.LockOutcome
-	if err := g.Run(t.Context(), "lock", work.LockStep{File: file, Do: do, Kind: "w"}, &o); err != nil || o.Errno != "" {
-		t.Errorf("%s: %s: %v %s", file, do, err, o.Errno)
-	}
-}
-
 // awaitStale waits until all loads have hit the file handle change and continued.
 func (all mountedAll) awaitStale(t *testing.T) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for _, m := range all {
 		if err := m.load.await(ctx, func() bool { return len(m.load.errors) > 0 }); err != nil {

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -14,8 +16,8 @@ import (
 // TestUnknownHostName makes Linux mount an export that allows it only by a host name that the nodes
 // cannot resolve at first. The client waits and then succeeds.
 func TestUnknownHostName(t *testing.T) {
-	long(t)
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	g := guests[0]
 	hosts := make([]string, len(c.Nodes))
@@ -40,7 +42,7 @@ func TestUnknownHostName(t *testing.T) {
 	e.Path = "/named"
 	command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path, "--client", "client.example.org:rw,no_root_squash")
 	leader := awaitHealthy(t, c)
-	ctx, cancel := context.WithTimeout(t.Context(), 90*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	start := time.Now()
 	mounted := make(chan error, 2)

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -9,7 +11,8 @@ import (
 // TestExportWithinAnother makes a Linux client enter two subdirectories of its mount that are
 // separate exports. One is read-only for this client, and the other allows only other clients.
 func TestExportWithinAnother(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	g, e := guests[0], c.Export()
 	command(t, c.Nodes[0], "export", "add", clusterVolume, e.Path+"/ro", "--client", "10.94.0.0/24:ro")
@@ -32,7 +35,8 @@ func TestExportWithinAnother(t *testing.T) {
 // TestNFS4Root mounts one export as / with NFSv4 and by its path with NFSv3, as clients of the
 // kernel's server do if the export has fsid=0.
 func TestNFS4Root(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	g, full := guests[0], c.Export()
 	top := full

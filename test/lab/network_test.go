@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -15,7 +17,8 @@ import (
 // TestPartitions connects two nodes and breaks the connection in every way that the network
 // supports.
 func TestPartitions(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	a, err := l.Net.AddNode("a", "10.94.0.11")
 	if err != nil {
 		t.Fatal(err)
@@ -62,7 +65,7 @@ func TestPartitions(t *testing.T) {
 		t.Helper()
 		wait := func(want bool) time.Duration {
 			if want {
-				return 5 * time.Second
+				return longWait
 			}
 			return 200 * time.Millisecond
 		}
@@ -89,7 +92,7 @@ func TestPartitions(t *testing.T) {
 	must(l.Net.Reconnect("a"))
 	expect("repaired", true, true)
 	if err := l.Net.DropFrom("a"); err != nil {
-		t.Skipf("no one-way loss on this kernel: %v", err)
+		t.Fatalf("no one-way loss on this kernel: %v", err)
 	}
 	expect("one way", false, true)
 	must(l.Net.Pass("a"))
@@ -103,7 +106,6 @@ func TestPartitions(t *testing.T) {
 // TestStaleNetworks checks that a new harness removes the namespaces and processes left by a killed
 // harness.
 func TestStaleNetworks(t *testing.T) {
-	newLab(t) // only to skip the test where labs cannot run
 	// Get an unused PID from a process that has just exited.
 	gone := exec.Command("true")
 	if err := gone.Run(); err != nil {
@@ -125,7 +127,7 @@ func TestStaleNetworks(t *testing.T) {
 	go func() { ended <- left.Wait() }()
 	defer left.Process.Kill()
 	// The process has to be in the namespace before it can be found there.
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for out := []byte(nil); len(out) == 0; {
 		var err error
@@ -143,5 +145,32 @@ func TestStaleNetworks(t *testing.T) {
 		if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("%s is still there: %v", path, err)
 		}
+	}
+}
+
+func TestBoot(t *testing.T) {
+	t.Parallel()
+	l := ForTest(t)
+	start := time.Now()
+	guests := bootGuests(t, l, 2)
+	t.Logf("two guests ready after %v", time.Since(start).Round(time.Millisecond))
+	for _, g := range guests {
+		if err := g.Run(t.Context(), "ping", nil, nil); err != nil {
+			t.Error(err)
+		}
+	}
+	if err := l.Net.Cut(guests[0].Name); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	if err := guests[0].Run(ctx, "ping", nil, nil); err == nil {
+		t.Error("a guest that is cut off answers")
+	}
+	if err := l.Net.Reconnect(guests[0].Name); err != nil {
+		t.Fatal(err)
+	}
+	if err := guests[0].Run(t.Context(), "ping", nil, nil); err != nil {
+		t.Errorf("after the repair: %v", err)
 	}
 }

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -79,7 +80,7 @@ func (n *Node) peer() string { return fmt.Sprintf("%s:%d", n.PeerAddr, nodePort)
 // init creates the cluster and starts its first node.
 func (c *Cluster) init(ctx context.Context, n *Node) error {
 	n.Role = cluster.RoleData
-	if _, err := n.Holdfast(ctx, "init", "--cluster", "lab", "--name", n.Name, "--peer", n.peer(), "--no-start"); err != nil {
+	if _, err := n.Holdfast(ctx, "init", "--cluster", "lab", "--tick", cmp.Or(c.options.Tick, calmTick).String(), "--name", n.Name, "--peer", n.peer(), "--no-start"); err != nil {
 		return err
 	}
 	return c.firstStart(ctx, n)
@@ -196,8 +197,6 @@ func (n *Node) Log(lines int) string { return n.Process.tail(lines) }
 
 // volume asks the node for its view of a volume.
 func (n *Node) volume(ctx context.Context, name string) (api.VolumeStatus, error) {
-	ctx, cancel := context.WithTimeout(ctx, statusTimeout)
-	defer cancel()
 	s, err := n.api.Status(ctx, true)
 	if err != nil {
 		return api.VolumeStatus{}, err
@@ -236,12 +235,8 @@ func (c *Cluster) Lose(ctx context.Context, n *Node, how Loss) (heal func() erro
 		}
 		return func() error { return errors.Join(net.LinkUp(n.Name), net.LinkUp(n.PeerPort)) }, errors.Join(net.LinkDown(n.Name), net.LinkDown(n.PeerPort))
 	case LossTransfer:
-		for i, o := range c.Nodes {
-			if o == n {
-				to := c.Nodes[(i+1)%len(c.Nodes)]
-				return func() error { return nil }, c.Transfer(ctx, n, to)
-			}
-		}
+		data := slices.DeleteFunc(slices.Clone(c.Nodes), func(o *Node) bool { return o.Role != cluster.RoleData })
+		return func() error { return nil }, c.Transfer(ctx, n, data[(slices.Index(data, n)+1)%len(data)])
 	}
 	return nil, errors.New("no such loss: " + string(how))
 }

@@ -1,3 +1,5 @@
+//go:build browser
+
 package lab
 
 import (
@@ -11,11 +13,7 @@ import (
 // TestPageWithLinuxClient moves a volume by mouse while a Linux client writes. The browser uses the
 // volume's address, so the page must follow the volume, also when the node that serves it dies.
 func TestPageWithLinuxClient(t *testing.T) {
-	if !allTests() {
-		t.Skip("runs a browser beside a kernel: LAB_LONG=1")
-	}
-	browser.Require(t)
-	l := newLab(t)
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	b := browser.Start(t, l.Net)
 	load := startProbe(t, guests[0], c.Export())

@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -9,7 +11,8 @@ import (
 // TestPortmap mounts over NFSv3 without specifying ports, as is common. The client queries port 111
 // on the volume's address.
 func TestPortmap(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	g := guests[0]
 	e := Export{Addr: clusterAddr, Path: "/data"}

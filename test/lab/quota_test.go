@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -10,9 +12,9 @@ import (
 // TestQuota checks what a user of a Linux client sees of quotas, before and after a failover: the
 // output of df and quota, and the errors at the limits.
 func TestQuota(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "quota", "setpriv")
-	l := newLab(t)
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 1)
 	command(t, c.Nodes[0], "export", "add", clusterVolume, "/home", "--client", "10.94.0.0/24:rw", "--mode", "0777", "--quota", "16MiB")
 	command(t, c.Nodes[0], "quota", "set", clusterVolume, "/home", "--user", "default", "--size", "4MiB", "--files", "100")

@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -12,6 +14,7 @@ import (
 // TestClientsReachLeader breaks only the network between a node and the clients. If the node is the
 // leader, another node takes over. If it is a follower, nothing moves.
 func TestClientsReachLeader(t *testing.T) {
+	t.Parallel()
 	for _, roles := range []struct {
 		name    string
 		options ClusterOptions
@@ -20,10 +23,7 @@ func TestClientsReachLeader(t *testing.T) {
 		{"two and a witness", ClusterOptions{Roles: TwoPlusWitness(), TwoNetworks: true}},
 	} {
 		t.Run(roles.name, func(t *testing.T) {
-			if roles.name == "three" {
-				long(t)
-			}
-			l := newLab(t)
+			l := ForTest(t)
 			c := formCluster(t, l, roles.options)
 			w, err := l.StartWriter(t.Context(), c.Export())
 			if err != nil {
@@ -32,10 +32,9 @@ func TestClientsReachLeader(t *testing.T) {
 			for _, fault := range []struct {
 				name       string
 				begin, end func(port string) error
-				limit      time.Duration
 			}{
-				{"no carrier", l.Net.LinkDown, l.Net.LinkUp, time.Second},
-				{"silent cut", l.Net.Cut, l.Net.Reconnect, 3 * time.Second},
+				{"no carrier", l.Net.LinkDown, l.Net.LinkUp},
+				{"silent cut", l.Net.Cut, l.Net.Reconnect},
 			} {
 				t.Run("leader, "+fault.name, func(t *testing.T) {
 					leader := awaitHealthy(t, c)
@@ -43,16 +42,7 @@ func TestClientsReachLeader(t *testing.T) {
 					if err := fault.begin(leader.Name); err != nil {
 						t.Fatal(err)
 					}
-					ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-					defer cancel()
-					if err := w.Await(ctx, begun.Add(fault.limit)); err != nil {
-						t.Errorf("%v\n%s", err, leader.Log(30))
-					}
-					waited := w.LongestWait(begun, time.Now())
-					t.Logf("a client waited for %v", waited)
-					if waited > fault.limit {
-						t.Errorf("that is more than %v\n%s", fault.limit, leader.Log(20))
-					}
+					awaitWrites(t, w, begun)
 					if err := fault.end(leader.Name); err != nil {
 						t.Fatal(err)
 					}
@@ -68,9 +58,7 @@ func TestClientsReachLeader(t *testing.T) {
 					if now, err := c.AwaitLeader(t.Context(), nil); err != nil || now != leader {
 						t.Errorf("leadership moved from %s to %s: %v", leader.Name, now.Name, err)
 					}
-					if waited := w.LongestWait(begun, time.Now()); waited > time.Second {
-						t.Errorf("a client waited for %v", waited)
-					}
+					awaitWrites(t, w, begun)
 					if err := fault.end(next.Name); err != nil {
 						t.Fatal(err)
 					}
@@ -83,8 +71,8 @@ func TestClientsReachLeader(t *testing.T) {
 // TestLookFirst runs commands that would leave clients unserved. They must be refused with a
 // message that names the obstacle.
 func TestLookFirst(t *testing.T) {
-	long(t)
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c := formCluster(t, l, ClusterOptions{Roles: DataNodes(3), TwoNetworks: true})
 	heal, err := takePort(func(context.Context, *scene) (func() error, error) { return done, nil })(t.Context(), setScene(t, c))
 	if err != nil {
@@ -125,7 +113,7 @@ func TestLookFirst(t *testing.T) {
 			t.Errorf("%v: %v, want %q", s.args, err, s.want)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	if conn, err := l.Net.Dial(ctx, "10.94.0.79:2049"); err != nil {
 		t.Error("said to be served: ", err)

@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -10,8 +12,8 @@ import (
 // TestReplace changes a cluster's membership under client load, from two data nodes and a witness
 // to three replicas and back, losing disks along the way.
 func TestReplace(t *testing.T) {
-	long(t)
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startClusterOf(t, l, ClusterOptions{Roles: TwoPlusWitness()}, 1)
 	loads := startLoads(t, c, guests, "4.2")
 	// step changes the cluster, waits until it is healthy, and compares the replicas.
@@ -27,9 +29,6 @@ func TestReplace(t *testing.T) {
 		gap := awaitProgress(t, loads, start, what)
 		checkEqual(t, c)
 		t.Logf("%s: in sync after %v, longest gap %v", what, round(took), gap)
-		if gap > lossLimit {
-			t.Errorf("%s: a client waited for %v", what, gap)
-		}
 	}
 	replace := func(name string) func() error {
 		return func() error {

@@ -67,7 +67,7 @@ func (l *Lab) StartKDC(ctx context.Context) (*KDC, error) {
 	if err := os.WriteFile(k.config(), fmt.Appendf(nil, krb5Config, k.machine.Addr), 0o644); err != nil {
 		return nil, err
 	}
-	return k, k.shell(ctx, "kdb5_util create -s -P $(od -An -N9 -tx8 /dev/urandom | tr -d ' '); krb5kdc >/run/log 2>&1")
+	return k, k.shell(ctx, "kdb5_util create -s -P only-for-tests; krb5kdc >/run/log 2>&1")
 }
 
 func (k *KDC) config() string { return filepath.Join(k.dir, "krb5.conf") }
@@ -105,7 +105,7 @@ timeout 30 sh -c "until ls -l /proc/$!/fd | grep -q gssd/clntXX; do sleep .1; do
 // TLSMissing returns the reason why guests cannot use TLS, or "" if they can.
 func TLSMissing() string {
 	if kernelRoot() == "" || os.Getenv("LAB_TLSHD") == "" {
-		return "TLS needs Linux 6.5 and tlshd, which `./dev lab-kernels` and `./dev bench` fetch"
+		return "TLS needs Linux 6.5 and tlshd, which `./dev test-long kernels` and `./dev bench` fetch"
 	}
 	return ""
 }

@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -11,17 +13,13 @@ import (
 
 type begin = func(ctx context.Context, s *scene) (heal func() error, err error)
 
-// connectPause is how long a client's kernel waits before retrying a connection after eight seconds
-// without a response. The retry interval starts at 1 s and doubles each time.
-const connectPause = 9 * time.Second
-
 // threeNodesTroubles lists the faults for three nodes that each hold a replica.
 var threeNodesTroubles = []trouble{
-	{fault: "the process dies", place: "leader", short: true, begin: lose(LossKill)},
+	{fault: "the process dies", place: "leader", begin: lose(LossKill)},
 	{fault: "the process hangs", place: "leader", begin: lose(LossStop)},
 	{fault: "the process hangs for a second", place: "leader", begin: pause},
 
-	{fault: "the disk hangs", place: "leader", short: true, begin: freeze(leader)},
+	{fault: "the disk hangs", place: "leader", begin: freeze(leader)},
 	{fault: "the disk hangs, the process is told to stop", place: "leader", begin: endHung(syscall.SIGTERM)},
 	{fault: "the disk hangs, the process is killed", place: "leader", begin: endHung(syscall.SIGKILL)},
 	{fault: "the disk hangs", place: "follower", begin: freeze(next)},
@@ -29,11 +27,11 @@ var threeNodesTroubles = []trouble{
 	{fault: "each write to the disk takes 0.5 s", place: "leader", begin: crawl(leader)},
 	{fault: "each write to the disk takes 0.5 s", place: "follower", begin: crawl(next)},
 
-	{fault: "no carrier towards clients", place: "leader", short: true, begin: down(clientPorts(leader))},
+	{fault: "no carrier towards clients", place: "leader", begin: down(clientPorts(leader))},
 	{fault: "no carrier towards clients", place: "leader and a follower", begin: down(clientPorts(leader, next))},
 	{fault: "no carrier towards clients", place: "all nodes", begin: down(clientPorts(leader, next, asked)), hopeless: true},
 	{fault: "no carrier towards clients and nodes", place: "leader", begin: lose(LossLink)},
-	{fault: "cut off from clients, silently", place: "leader", short: true, begin: cut(clientPorts(leader))},
+	{fault: "cut off from clients, silently", place: "leader", begin: cut(clientPorts(leader))},
 	{fault: "cut off from clients and nodes, silently", place: "leader", begin: cut(allPorts(leader))},
 	{fault: "nothing gets to clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.Name}} })},
 	{fault: "nothing arrives from clients", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.Name}} })},
@@ -43,24 +41,23 @@ var threeNodesTroubles = []trouble{
 	{fault: "a firewall lets nodes in, but not clients", place: "leader", begin: firewallFor("ip saddr "+writerAddr, leader)},
 	{fault: "a firewall closes port 2049, and a follower is dead", place: "leader", begin: withoutNext(firewall(leader))},
 
-	{fault: "the cables towards clients are plugged in again", place: "followers", short: true, begin: replug(clientPorts(next, asked))},
+	{fault: "the cables towards clients are plugged in again", place: "followers", begin: replug(clientPorts(next, asked))},
 	{fault: "a firewall closes port 2049", place: "leader", begin: firewall(leader)},
-	{fault: "a firewall closes port 2049", place: "all nodes", lasts: 8 * time.Second, limit: connectPause, begin: firewall(leader, next, asked), hopeless: true},
-	{fault: "another machine gets the volume's address", place: "clients' network", short: true, begin: rival},
+	{fault: "a firewall closes port 2049", place: "all nodes", lasts: 8 * time.Second, begin: firewall(leader, next, asked), hopeless: true},
+	{fault: "another machine gets the volume's address", place: "clients' network", begin: rival},
 
 	{fault: "no carrier between the nodes", place: "leader", begin: down(peerPorts(leader))},
 	{fault: "no link between two of three", place: "leader and a follower", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, s.next.PeerPort, Drop{}) })},
 	{fault: "no link between two of three", place: "followers", begin: drop(func(s *scene) []Drop { return both(s.next.PeerPort, s.asked.PeerPort, Drop{}) })},
 	{fault: "nothing gets to other nodes", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{From: s.leader.PeerPort}} })},
 	{fault: "nothing arrives from other nodes", place: "leader", begin: drop(func(s *scene) []Drop { return []Drop{{To: s.leader.PeerPort}} })},
-	{fault: "large packets are lost between nodes", place: "leader", short: true, begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}) })},
+	{fault: "large packets are lost between nodes", place: "leader", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}) })},
 	{fault: "large packets are lost between nodes", place: "all nodes", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) })},
 	{fault: "20 % loss between nodes", place: "leader", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}) })},
-	// TCP connections stall for seconds if a packet and its retransmissions are lost.
-	{fault: "20 % loss between nodes", place: "all nodes", limit: 10 * time.Second, begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}, s.next.PeerPort) })},
+	{fault: "20 % loss between nodes", place: "all nodes", begin: drop(func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Percent: 20}, s.next.PeerPort) })},
 
 	{fault: "port 2049 is taken, the leader dies", place: "follower", begin: takePort(lose(LossKill))},
-	{fault: "port 2049 is taken, the volume is moved there", place: "follower", short: true, begin: takePort(moveToNext)},
+	{fault: "port 2049 is taken, the volume is moved there", place: "follower", begin: takePort(moveToNext)},
 	{fault: "all addresses are flushed", place: "leader", begin: flush},
 	{fault: "the network service restarts", place: "leader", begin: restartNetwork},
 }
@@ -71,12 +68,12 @@ var twoNodesTroubles = []trouble{
 	{fault: "large packets are lost towards clients", place: "follower of two", begin: drop(func(s *scene) []Drop { return both(s.next.Name, "", Drop{Above: 1400}) })},
 	{fault: "large packets are lost towards clients", place: "leader of two", begin: afterPings(drop(func(s *scene) []Drop { return both(s.leader.Name, "", Drop{Above: 1400}) }))},
 	{fault: "the cable towards clients is plugged in again", place: "follower", begin: replug(clientPorts(next))},
-	{fault: "a firewall closes port 2049", place: "both nodes", short: true, lasts: 8 * time.Second, limit: connectPause, begin: firewall(leader, next), hopeless: true},
+	{fault: "a firewall closes port 2049", place: "both nodes", lasts: 8 * time.Second, begin: firewall(leader, next), hopeless: true},
 }
 
 // oneNodeTroubles lists the faults for a single node.
 var oneNodeTroubles = []trouble{
-	{fault: "the process hangs for a second", place: "the only node", short: true, begin: pause},
+	{fault: "the process hangs for a second", place: "the only node", begin: pause},
 	{fault: "all addresses are flushed", place: "the only node", begin: flush},
 	{fault: "the network service restarts", place: "the only node", begin: restartNetwork},
 	{fault: "the disk hangs", place: "the only node", begin: freeze(leader), hopeless: true},
@@ -144,7 +141,7 @@ func endHung(sig syscall.Signal) begin {
 			select {
 			case <-n.Process.Done():
 				return n.Start()
-			case <-time.After(recoveryLimit):
+			case <-time.After(longWait):
 				return errors.New("the process does not end although its disk is back")
 			}
 		}

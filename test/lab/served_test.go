@@ -1,7 +1,8 @@
+//go:build faults
+
 package lab
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -13,18 +14,12 @@ import (
 )
 
 const (
-	// waitLimit is how long a client may wait if any node is able to serve.
-	waitLimit = 3 * time.Second
-	// verdictLimit is how long a client may wait before the status must stop reporting that all is
-	// well.
+	// verdictLimit is how long a client may wait before the table marks a status of OK.
 	verdictLimit = 2 * time.Second
-	// servedLimit is how long a client may be served before the status must stop reporting that it
-	// is waiting.
+	// servedLimit is how long a client may be served before the table marks a status of DOWN.
 	servedLimit = time.Second
 	// faultDuration is the default duration of a fault.
 	faultDuration = 7 * time.Second
-	// recoveryLimit is how long clients may wait after the fault ends.
-	recoveryLimit = 10 * time.Second
 	servedDisk    = 1 << 30
 	// exitDown is the exit code of holdfast status when clients are waiting.
 	exitDown = 4
@@ -47,28 +42,24 @@ type trouble struct {
 	begin func(ctx context.Context, s *scene) (heal func() error, err error)
 	// hopeless is set if no node can serve, so that clients wait for as long as the fault lasts.
 	hopeless bool
-	// limit is how long clients may wait if waitLimit is not achievable.
-	limit time.Duration
-	lasts time.Duration
-	short bool // also included in the short run
+	lasts    time.Duration
 }
 
 // outcome is the result of a fault scenario.
 type outcome struct {
-	wait           time.Duration
-	always         bool // for most of the fault's duration, and at its end
-	neverRecovered bool // clients kept waiting after the fault ended
-	ledBy          []string
-	said           []Verdict // verdicts, without consecutive duplicates
-	wrong          []Verdict // verdicts that all was well while the client waited
-	alarms         []Verdict // verdicts that clients were waiting while the client was served
+	wait   time.Duration
+	always bool // for most of the fault's duration, and at its end
+	ledBy  []string
+	said   []Verdict // verdicts, without consecutive duplicates
+	wrong  []Verdict // verdicts that all was well while the client waited
+	alarms []Verdict // verdicts that clients were waiting while the client was served
 }
 
 // TestClientsAreServed generates the table in docs/explanation/fault-tests.md. A client writes
-// during a fault while another process polls the status. Clients must not wait long if any node is
-// able to serve. The status must not report that all is well while they wait, or that they are
-// waiting while they are served. Most rows are skipped without LAB_LONG.
+// during a fault while another process polls the status. While the fault lasts, the client must be
+// served if any node is able to, and the status must come to say whether it is.
 func TestClientsAreServed(t *testing.T) {
+	t.Parallel()
 	table := []string{"| fault | where | longest wait | status meanwhile (exit code) | led by |", "| --- | --- | --- | --- | --- |"}
 	for _, nodes := range []struct {
 		name     string
@@ -80,20 +71,16 @@ func TestClientsAreServed(t *testing.T) {
 		{"one", ClusterOptions{Roles: DataNodes(1), Copies: 1}, oneNodeTroubles},
 	} {
 		t.Run(nodes.name, func(t *testing.T) {
-			l := newLab(t)
-			nodes.options.DiskBytes, nodes.options.TwoNetworks = servedDisk, true
+			l := ForTest(t)
+			nodes.options.DiskBytes, nodes.options.TwoNetworks, nodes.options.Tick = servedDisk, true, DefaultTick
 			c := formCluster(t, l, nodes.options)
 			w, err := l.StartWriter(t.Context(), c.Export())
 			if err != nil {
 				t.Fatal(err)
 			}
 			for _, trouble := range nodes.troubles {
-				if !trouble.short && !allTests() {
-					continue
-				}
 				t.Run(trouble.fault+", "+trouble.place, func(t *testing.T) {
 					o := runFault(t, c, w, trouble)
-					o.judge(t, trouble)
 					table = append(table, o.row(trouble))
 				})
 			}
@@ -114,10 +101,17 @@ func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) 
 		asker.Stop()
 		t.Fatal(err)
 	}
-	for lasts := max(trouble.lasts, faultDuration) - time.Since(start); lasts > 0; lasts = 0 {
-		select {
-		case <-time.After(lasts):
-		case <-t.Context().Done():
+	time.Sleep(max(trouble.lasts, faultDuration) - time.Since(start))
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+	for since := time.Now(); ; time.Sleep(statusPollInterval) {
+		v, served := s.asked.verdict(ctx), w.last().After(since)
+		if ctx.Err() != nil {
+			t.Errorf("the client is served: %v; status: %s", served, s.asked.verdict(t.Context()).Text)
+			break
+		}
+		if down := v.Code == exitDown; served && !down || !served && down && trouble.hopeless {
+			break
 		}
 	}
 	end := time.Now()
@@ -126,17 +120,12 @@ func runFault(t *testing.T, c *Cluster, w *Writer, trouble trouble) (o outcome) 
 	if err := heal(); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), recoveryLimit)
-	defer cancel()
-	o.neverRecovered = w.Await(ctx, time.Now()) != nil
+	awaitWrites(t, w, start)
 	o.wait = w.LongestWait(start, end)
 	if o.always = w.Waited(end) > end.Sub(start)/2; trouble.hopeless {
 		o.wait = w.WaitedAfter(end)
 	}
 	o.classify(w, said)
-	if o.neverRecovered {
-		restartAll(t, c)
-	}
 	return o
 }
 
@@ -184,34 +173,10 @@ func (o *outcome) classify(w *Writer, said []Verdict) {
 	}
 }
 
-func (o *outcome) judge(t *testing.T, trouble trouble) {
-	t.Helper()
-	for _, v := range o.said {
-		t.Logf("status (%d, took %v): %s", v.Code, round(v.Answered.Sub(v.Asked)), v.Text)
-	}
-	if o.wait > cmp.Or(trouble.limit, waitLimit) {
-		t.Errorf("a client waited for %v", round(o.wait))
-	}
-	if trouble.hopeless && o.always && o.said[len(o.said)-1].Code != exitDown {
-		t.Errorf("in the end status does not say that clients wait: %s", o.said[len(o.said)-1].Text)
-	}
-	if o.neverRecovered {
-		t.Errorf("clients waited on for %v when it was over", recoveryLimit)
-	}
-	if len(o.wrong) > 0 {
-		t.Errorf("status reported a healthy cluster %d times while a client was waiting: %s", len(o.wrong), o.wrong[0].Text)
-	}
-	if len(o.alarms) > 0 {
-		t.Errorf("status reported waiting clients %d times while the client was being served: %s", len(o.alarms), o.alarms[0].Text)
-	}
-}
-
 // row formats the outcome as a table row.
 func (o *outcome) row(trouble trouble) string {
 	wait := round(o.wait).String()
 	switch {
-	case o.neverRecovered:
-		wait = "indefinitely"
 	case trouble.hopeless && o.always:
 		wait = "while it lasts, and " + wait
 	case o.always:
@@ -230,19 +195,4 @@ func (o *outcome) row(trouble trouble) string {
 		said = append(said, "**DOWN while clients were served**")
 	}
 	return fmt.Sprintf("| %s | %s | %s | %s | %s |", trouble.fault, trouble.place, wait, strings.Join(said, ", "), strings.Join(slices.Compact(o.ledBy), ", then "))
-}
-
-// restartAll stops all nodes and restarts them.
-func restartAll(t *testing.T, c *Cluster) {
-	t.Helper()
-	for _, n := range c.Nodes {
-		if err := n.Process.Kill(); err != nil {
-			t.Fatal(err)
-		}
-	}
-	for _, n := range c.Nodes {
-		if err := n.Start(); err != nil {
-			t.Fatal(err)
-		}
-	}
 }

@@ -1,3 +1,5 @@
+//go:build setups
+
 package lab
 
 import (
@@ -107,13 +109,6 @@ func newSetup(t *testing.T, page, a, b string, programs ...string) *setup {
 	s.etc("hosts", fmt.Sprintf("127.0.0.1 localhost\n%s %s\n%s %s\n", kernelAddrs["d1"], a, kernelAddrs["d2"], b))
 	s.etc("nsswitch.conf", "hosts: files\n")
 	s.etc("exports", "")
-	t.Cleanup(func() {
-		for _, host := range s.hosts {
-			if t.Failed() {
-				t.Logf("the services of %s:\n%s", host, tailFile(filepath.Join(s.shared, "services-"+host+".log"), 40))
-			}
-		}
-	})
 	return s
 }
 

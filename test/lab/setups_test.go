@@ -1,3 +1,5 @@
+//go:build setups
+
 package lab
 
 import (

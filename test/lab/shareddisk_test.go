@@ -1,3 +1,5 @@
+//go:build drbd || fencing || setups
+
 package lab
 
 import (
@@ -6,7 +8,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -40,23 +41,6 @@ const (
 	bookDisk     = "/dev/disk/by-id/wwn-0x6001"
 )
 
-const iscsiMachine = `
-modprobe -d /run/kernel -a iscsi_tcp sd_mod
-iscsistart -i iqn.2026-01.lab:$name -t iqn.2026-01.lab:disk -g 1 -a ` + servicesAddr + ` \
-	-P 'node.conn[0].timeo.noop_out_interval=0' -P 'node.conn[0].timeo.noop_out_timeout=0'
-until [ -e /dev/sda ]; do sleep 0.2; done
-mkdir -p /dev/disk/by-id; ln -s /dev/sda ` + bookDisk
-
-// iscsiTarget serves the image $0.
-const iscsiTarget = `
-mount -t tmpfs none /run
-(
-	until tgtadm --lld iscsi --op new --mode target --tid 1 -T iqn.2026-01.lab:disk; do sleep 0.2; done
-	tgtadm --lld iscsi --op new --mode logicalunit --tid 1 --lun 1 -b $0
-	tgtadm --lld iscsi --op bind --mode target --tid 1 -I ALL && echo listening
-) &
-exec tgtd -f`
-
 // hypervisor allows root to log in over ssh with a key that it creates in the directory $0, which
 // also contains virsh.
 const hypervisor = `
@@ -81,11 +65,10 @@ type kernelPair struct{ *kernels }
 
 func newKernelPair(t *testing.T, programs ...string) kernelPair {
 	t.Helper()
-	long(t)
 	k := newKernels(t)
 	for _, program := range append(programs, "/usr/lib/ocf/resource.d/heartbeat/Filesystem") {
 		if _, err := exec.LookPath(program); err != nil {
-			t.Skip(err)
+			t.Fatal(err)
 		}
 	}
 	return kernelPair{k}
@@ -156,80 +139,9 @@ func (p kernelPair) survives(holder, left, what string, loads []*Load, do func()
 	})
 }
 
-// serveFiles makes files on LVM and XFS on a disk, and serves them from a group. first holds the
-// flags of the resources before LVM.
-func (p kernelPair) serveFiles(disk, first string) {
-	p.shell("d1", "vgcreate shared "+disk+`; lvcreate -l 100%FREE -n nfs shared; mkfs.xfs -q -K /dev/shared/nfs
-		mount /dev/shared/nfs /srv/data; cp /bin/sh /srv/data/old; umount /srv/data`)
-	for _, name := range []string{"d2", "d1"} {
-		p.shell(name, `echo 'global { system_id_source = "uname" }' >>/etc/lvm/lvmlocal.conf; vgchange --activate n shared`)
-	}
-	p.shell("d1", `vgchange --setautoactivation n shared; vgchange --yes --systemid d1 shared
-		holdfast group create disk --prefer d1 `+first+` --lvm shared --mount '/dev/shared/nfs /srv/data xfs' --volumes /srv/data/holdfast
-		holdfast adopt /srv/data --group disk --name files --address `+clusterAddr+`/24 --client 10.94.0.0/24:rw,no_root_squash`)
-}
-
 // Export implements Server.
 func (kernelPair) Export() Export {
 	return Export{Addr: clusterAddr, Path: "/srv/data", Port: clusterNFSPort}
-}
-
-// newSharedDisk creates a pair of two kernels that fence each other through an iSCSI disk.
-func newSharedDisk(t *testing.T) kernelPair {
-	p := newKernelPair(t, "lvm", "mkfs.xfs", "sg_persist", "tgtd", "iscsistart")
-	p.service(iscsiTarget, p.image("shared.disk", "4G"))
-	p.form(lvmMachine+iscsiMachine, softWatchdog)
-	p.shell("d1", "for name in d1 d2; do holdfast node fence $name reservation device="+bookDisk+"; done")
-	p.serveFiles(bookDisk, "--reservation "+bookDisk)
-	return p
-}
-
-// awaitReset waits until a machine is reset by its watchdog.
-func (p *kernels) awaitReset(name string) {
-	p.t.Helper()
-	// User-mode Linux logs the reset, and then hangs or reboots without its network.
-	p.until("the watchdog resets "+name, func() (bool, string) {
-		return strings.Contains(p.machines[name].tail(1000), "softdog: Initiating system reboot"), ""
-	})
-	mustAll(p.t, p.machines[name].Kill())
-}
-
-// TestSharedDisk moves the volume and loses each machine while a client holds a lock.
-func TestSharedDisk(t *testing.T) {
-	p := newSharedDisk(t)
-	guests := bootGuests(t, p.l, 2)
-	loads, check := holdLock(t, p.Export(), guests)
-	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast standby d1; holdfast unstandby d1") })
-	check()
-	const refusesWrites = "dd if=/dev/sda of=/tmp/first count=1 iflag=direct; ! dd if=/tmp/first of=/dev/sda oflag=direct"
-	p.shell("d1", refusesWrites)
-
-	p.survives("d2", "d2", "the network between the two is cut", loads, func() { mustAll(t, p.l.Net.Separate(true, "d1", "d2")) })
-	p.awaitStatus("d1", "the loser waits", func(s *api.Status) bool { return strings.Contains(fmt.Sprint(s.Warnings), "may have newer data") })
-	p.shell("d1", "! holdfast node confirm-off d2")
-	mustAll(t, p.l.Net.Separate(false, "d1", "d2"))
-	check()
-
-	p.survives("d2", "d1", "the holder is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
-	check()
-	p.boot("d2")
-
-	p.survives("d1", "d2", "the holder's run-groups stands still", loads, func() {
-		p.shell("d1", "kill -STOP $(cat /run/groups.pid)")
-		p.awaitReset("d1")
-	})
-	check()
-	p.boot("d1")
-
-	p.awaitStatus("d2", "the pair is whole", isRedundant)
-	full := startLoads(t, p, guests, "4.2")
-	p.survives("d2", "d1", "the holder is killed under load", full, func() { mustAll(t, p.machines["d2"].Kill()) })
-	check()
-	_, err := loads[0].Stop()
-	mustAll(t, err)
-	stopLoads(t, p, guests, full, "4.2")
-	p.shell("d1", "holdfast volume release files /srv/data --yes=files; cmp /bin/sh /srv/data/old")
 }
 
 // startHypervisor starts the server that fence_virsh connects to. It returns the script that makes
@@ -256,51 +168,4 @@ func (p kernelPair) awaitFenced(name string) {
 		p.t.Fatalf("%s was never off", name)
 	}
 	p.boot(name)
-}
-
-// newVirshDisk creates a pair on a disk without reservations, and without watchdogs.
-func newVirshDisk(t *testing.T) kernelPair {
-	p := newKernelPair(t, "lvm", "mkfs.xfs", "fence_virsh", "sshd", "ssh")
-	disk := "ubd1c=" + p.image("shared.disk", "4G")
-	p.options = map[string]string{"d1": disk, "d2": disk}
-	p.form(lvmMachine+p.startHypervisor(), noWatchdog)
-	p.shell("d1", "for name in d1 d2; do holdfast node fence $name "+virshDevice+"$name; done")
-	p.serveFiles("/dev/ubdb", "")
-	return p
-}
-
-// TestFenceVirsh makes the real fence_virsh kill a suspended guest and a partitioned guest.
-func TestFenceVirsh(t *testing.T) {
-	p := newVirshDisk(t)
-	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.survives("d1", "d2", "the holder is suspended", loads, func() { mustAll(t, run("kill", "-STOP", strconv.Itoa(p.machines["d1"].Pid()))) })
-	check()
-	p.awaitFenced("d1")
-	p.survives("d2", "d2", "the other one is cut off", loads, func() { mustAll(t, p.l.Net.Cut("d1")) })
-	check()
-	p.awaitFenced("d1")
-	mustAll(t, p.l.Net.Reconnect("d1"))
-	p.awaitStatus("d2", "the pair is whole", isRedundant)
-}
-
-// TestDRBDPair loses each of two machines that use DRBD, whose own fencing must wait for the pair's
-// fencing.
-func TestDRBDPair(t *testing.T) {
-	p := newKernelPair(t, "drbdadm", "fence_virsh", "sshd", "ssh")
-	p.options = map[string]string{"d1": "ubd1=" + p.image("d1.drbd", "512M"), "d2": "ubd1=" + p.image("d2.drbd", "512M")}
-	p.share("drbd.conf", strings.Replace(fmt.Sprintf(drbdConfig, kernelAddrs["d1"], kernelAddrs["d2"]), "ubda", "ubdb", 1))
-	p.form(drbdMachine+p.startHypervisor(), softWatchdog)
-	p.shell("d1", `for name in d1 d2; do holdfast node fence $name `+virshDevice+`$name; done
-		holdfast group create disk --nodes d1,d2 --prefer d1 --drbd r0 --mount '/dev/drbd0 /srv/data ext4' --volumes /srv/data/holdfast
-		holdfast volume create files --group disk --export /srv/data --address `+clusterAddr+`/24 --reserve 64MiB --client 10.94.0.0/24:rw,no_root_squash`)
-	loads, check := holdLock(t, p.Export(), bootGuests(t, p.l, 2))
-	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.shell("d1", "holdfast move files --to d1")
-	p.awaitStatus("d1", "the pair is whole", isRedundant)
-	p.timed("a planned move", loads, func() { p.shell("d1", "holdfast move files --to d2") })
-	p.survives("d1", "d1", "the secondary is killed", loads, func() { mustAll(t, p.machines["d2"].Kill()) })
-	check()
-	p.awaitFenced("d2")
-	p.survives("d1", "d2", "the primary is killed", loads, func() { mustAll(t, p.machines["d1"].Kill()) })
-	check()
 }

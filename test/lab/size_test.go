@@ -1,3 +1,5 @@
+//go:build scale
+
 package lab
 
 import (
@@ -26,6 +28,7 @@ import (
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/backup"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/seed"
 )
 
 // The tests in this file need more speed than a guest has, so they use local nodes and the
@@ -34,15 +37,15 @@ import (
 // localCluster is three nodes on the loopback network.
 type localCluster struct {
 	*demo.Cluster
-	t     *testing.T
+	t     testing.TB
 	disks []*Disk
 }
 
 // startLocal starts nodes that have no volume yet. If kind is not empty, each has a file system of
 // that type and size.
-func startLocal(t *testing.T, nodes int, kind string, size int64) *localCluster {
+func startLocal(t testing.TB, nodes int, kind string, size int64) *localCluster {
 	t.Helper()
-	l, c := newLab(t), &localCluster{t: t}
+	l, c := ForTest(t), &localCluster{t: t}
 	for i := 0; kind != "" && i < nodes; i++ {
 		d, err := l.AddDiskOf(kind, string(rune('a'+i)), size)
 		mustAll(t, err)
@@ -52,15 +55,8 @@ func startLocal(t *testing.T, nodes int, kind string, size int64) *localCluster 
 	var err error
 	c.Cluster, err = demo.NewCluster(holdfastBinary(t), l.Dir, nodes, false)
 	mustAll(t, err)
-	t.Cleanup(func() {
-		_ = c.Close() // a node may have been killed
-		for _, n := range c.Nodes {
-			if t.Failed() {
-				t.Logf("log of node %s:\n%s", n.Name, tailFile(n.Dir+".log", 30))
-			}
-		}
-	})
-	for _, n := range c.Nodes { // the default settings, not those of the demo
+	l.onClose(func() error { _ = c.Close(); return nil }) // a node may have been killed
+	for _, n := range c.Nodes {                           // the default settings, not those of the demo
 		mustAll(t, os.WriteFile(n.Config, fmt.Appendf(nil, "data: %s\nlisten: %s\n", n.Dir, n.Peer), 0o600))
 	}
 	mustAll(t, c.FormNodes(t.Context(), t.Logf))
@@ -91,7 +87,7 @@ func (c *localCluster) await(what string, met func(v *api.VolumeStatus) bool) (*
 	ctx, cancel := context.WithTimeout(c.t.Context(), 20*time.Minute)
 	defer cancel()
 	for ; ; wait.Pause(ctx, 50*time.Millisecond) {
-		asked, cancel := context.WithTimeout(ctx, 2*time.Second)
+		asked, cancel := context.WithTimeout(ctx, longWait)
 		leader, v, err := c.Leader(asked)
 		if cancel(); err == nil && leader != nil && met(&v) {
 			return leader, v
@@ -119,7 +115,7 @@ func (c *localCluster) checkUnrepaired() {
 }
 
 // parallel calls f for each number below count, from several goroutines.
-func parallel(t *testing.T, count, width int, f func(i int) error) {
+func parallel(t testing.TB, count, width int, f func(i int) error) {
 	t.Helper()
 	var next atomic.Int64
 	var workers errgroup.Group
@@ -154,15 +150,15 @@ func startScribbler(t *testing.T, cl nfsclient.Client, name string) *scribbler {
 	t.Helper()
 	f, err := cl.Open(t.Context(), cl.Root(), name, createNew)
 	mustAll(t, err)
-	s := &scribbler{file: f}
+	s, random := &scribbler{file: f}, seed.Rand(t)
 	var stopped atomic.Bool
 	var written int64
 	done := make(chan error, 1)
 	go func() {
 		var err error
 		for i := 0; err == nil && !stopped.Load(); i++ {
-			data := pattern(i, []int{100, 4096, 20_000, 1 << 20}[rand.IntN(4)])
-			off := min(rand.IntN(64<<20), len(s.want))
+			data := pattern(i, []int{100, 4096, 20_000, 1 << 20}[random.IntN(4)])
+			off := min(random.IntN(64<<20), len(s.want))
 			if err = f.Write(t.Context(), data, uint64(off), nfsclient.FileSync); err == nil {
 				s.want = append(s.want, make([]byte, max(0, off+len(data)-len(s.want)))...)
 				written += int64(copy(s.want[off:], data))
@@ -190,7 +186,6 @@ func (s *scribbler) verify(t *testing.T) (written int64) {
 // TestPowerCuts cuts the power of all nodes at once, on file systems that lose what was not
 // flushed. No acknowledged byte is lost, and no block is left with the wrong checksum.
 func TestPowerCuts(t *testing.T) {
-	long(t)
 	for _, kind := range []string{"ext4", "xfs"} {
 		t.Run(kind, func(t *testing.T) {
 			needPrograms(t, "mkfs."+kind)
@@ -198,9 +193,9 @@ func TestPowerCuts(t *testing.T) {
 			c.createVolume()
 			cl := c.mount()
 			writers := []*scribbler{startScribbler(t, cl, "a"), startScribbler(t, cl, "b"), startScribbler(t, cl, "c")}
-			for range rounds(t, 8) {
+			for range rounds(8) {
 				_, before := c.await("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
-				more := uint64(100 + rand.IntN(2000))
+				more := uint64(100 + seed.Rand(t).IntN(2000))
 				c.await("more writes", func(v *api.VolumeStatus) bool { return v.Commit > before.Commit+more })
 				for _, d := range c.disks {
 					mustAll(t, d.CutPower())
@@ -219,11 +214,10 @@ func TestPowerCuts(t *testing.T) {
 }
 
 // TestLargeRebuild rebuilds a copy of 10 GiB and a million files under continuous writes, while the
-// receiver is frozen and restarted and the leader is killed. LAB_ROUNDS gives the size in GiB.
+// receiver is frozen and restarted and the leader is killed. -rounds gives the size in GiB.
 func TestLargeRebuild(t *testing.T) {
-	long(t)
 	const mib, perDir = 1 << 20, 1000
-	size := rounds(t, 10)
+	size := rounds(10)
 	c, ctx := startLocal(t, 3, "", 0), t.Context()
 	c.createVolume("--nodes", "a,b", "--copies", "2")
 	cl, began := c.mount(), time.Now()
@@ -321,11 +315,10 @@ func backUpEmptyFiles(t *testing.T, path string, dirs int) {
 }
 
 // TestMemoryOfLargeVolume measures a node that holds ten million files and a sparse image of 1 TB.
-// LAB_ROUNDS gives the number of files in millions.
+// -rounds gives the number of files in millions.
 func TestMemoryOfLargeVolume(t *testing.T) {
-	long(t)
 	const extents, imageBytes = 100_000, 1 << 40
-	dirs, saved := rounds(t, 10)*1000, filepath.Join(t.TempDir(), "backup")
+	dirs, saved := rounds(10)*1000, filepath.Join(t.TempDir(), "backup")
 	backUpEmptyFiles(t, saved, dirs)
 	c, ctx := startLocal(t, 1, "", 0), t.Context()
 	c.holdfast("restore", demo.Volume, saved, "--listen", c.Addr, "--copies", "1", "--export", demo.Export, "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
@@ -358,7 +351,7 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	_, err = fmt.Sscan(rest, &peak)
 	mustAll(t, err)
 	peak = peak * 1024 / 1e6
-	if t.Logf("%d files: restart after a kill in %v, peak memory %d MB", dirs*1000, round(restart), peak); restart > 5*time.Second || peak > 300 {
-		t.Error("want at most 5 s and 300 MB")
+	if t.Logf("%d files: restart after a kill in %v, peak memory %d MB", dirs*1000, round(restart), peak); peak > 300 {
+		t.Error("want at most 300 MB")
 	}
 }

@@ -1,3 +1,5 @@
+//go:build soak
+
 package lab
 
 import (
@@ -15,7 +17,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-var soakFor = flag.Duration("soak", 0, "how long TestSoak runs: 30m or more, as caches and logs grow to their sizes at first")
+var soakFor = flag.Duration("soak", 30*time.Minute, "how long TestSoak runs: 30m or more, as caches and logs grow to their sizes at first")
 
 // resourceUsage is a node's use of machine resources.
 type resourceUsage struct{ memoryMB, descriptors, diskMB int64 }
@@ -45,9 +47,6 @@ func (h *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 // and remove files. The nodes must use no more resources in the last third of the run than in the
 // middle third.
 func TestSoak(t *testing.T) {
-	if *soakFor == 0 {
-		t.Skip("takes as long as it is told: go test -v -timeout 0 -run TestSoak ./test/lab -soak 1h")
-	}
 	c, err := demo.NewCluster(holdfastBinary(t), t.TempDir(), 2, true)
 	if err != nil {
 		t.Fatal(err)

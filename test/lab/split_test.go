@@ -1,9 +1,10 @@
+//go:build groups
+
 package lab
 
 import (
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +15,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/wait"
+	"holdfast/test/seed"
 )
 
 // bindScript provides the application's files without an agent.
@@ -25,16 +27,10 @@ status) [ -e /srv/shared ] ;;
 esac
 `
 
-// createApplication creates the group and arranges for the machines to be powered off when the test
-// ends.
+// createApplication creates the group.
 func (m *groupMachines) createApplication(flags ...string) {
 	m.t.Helper()
-	showLogs(m.t, m.c)
-	m.t.Cleanup(func() {
-		for _, n := range m.c.Nodes {
-			m.powerOff(n)
-		}
-	})
+	checkLogs(m.t, m.c)
 	bind := filepath.Join(m.shared, "bind")
 	mustAll(m.t, os.WriteFile(bind, fmt.Appendf(nil, bindScript, m.shared), 0o755))
 	command(m.t, m.c.Nodes[0], append([]string{"group", "create", "app", "--exec", bind, "--exec", "/opt/app", "--address", groupAddr + "/24"}, flags...)...)
@@ -55,26 +51,11 @@ func (m *groupMachines) switchedOff(n *Node) bool {
 	return err == nil
 }
 
-// isRedundant reports whether everything is served and would survive the loss of any node.
-func isRedundant(s *api.Status) bool {
-	return (s.Verdict.Severity == api.SeverityOK || s.Verdict.Severity == api.SeverityAttention) && len(s.Quorum.Voters) == len(s.Nodes) &&
-		!slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent }) &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool {
-			return g.State != api.GroupRunning || len(g.EligibleNodes) < len(s.Nodes)
-		})
-}
-
-// isAlone reports whether one node is the only voter and runs all groups.
-func isAlone(s *api.Status) bool {
-	return s.Quorum.Serving && len(s.Quorum.Voters) == 1 &&
-		!slices.ContainsFunc(s.Groups, func(g api.GroupStatus) bool { return g.State != api.GroupRunning || g.Node != s.Node })
-}
-
 // until waits until any node's status satisfies the condition. Meanwhile it boots machines whose
 // power has been restored.
 func (m *groupMachines) until(is func(s *api.Status) bool) (s api.Status) {
 	m.t.Helper()
-	ctx, cancel := context.WithTimeout(m.t.Context(), 2*time.Minute)
+	ctx, cancel := context.WithTimeout(m.t.Context(), longWait)
 	defer cancel()
 	for ; ctx.Err() == nil; wait.Pause(ctx, 200*time.Millisecond) {
 		for _, n := range m.c.Nodes {
@@ -103,9 +84,10 @@ func (m *groupMachines) neverTwice() {
 	m.t.Logf("the application was started %d times", strings.Count(string(log), "start"))
 }
 
-// TestSplitPair cuts the network between two machines, LAB_ROUNDS times, while clients and the
+// TestSplitPair cuts the network between two machines, -rounds times, while clients and the
 // power switch can reach both. The fenced machine boots while the network is still cut.
 func TestSplitPair(t *testing.T) {
+	t.Parallel()
 	m := newGroupMachines(t, 2, powerSwitch)
 	c, l := m.c, m.c.lab
 	booted := startGuests(t, l, 2)
@@ -113,7 +95,7 @@ func TestSplitPair(t *testing.T) {
 	m.createApplication()
 	defer m.neverTwice()
 	loads, check := holdLock(t, c.Export(), booted())
-	for round := range rounds(t, 3) {
+	for round := range rounds(3) {
 		before := m.until(isRedundant).Groups[0]
 		began, jam := time.Now(), filepath.Join(l.Dir, "jammed-"+other(t, c, c.Node(before.Node)).Name)
 		mustAll(t, l.Net.Separate(true, c.Nodes[0].Name, c.Nodes[1].Name))
@@ -130,7 +112,7 @@ func TestSplitPair(t *testing.T) {
 			}
 			mustAll(t, os.Remove(jam))
 		case 2:
-			wait.Pause(t.Context(), 2500*time.Millisecond+rand.N(time.Second))
+			wait.Pause(t.Context(), 2500*time.Millisecond+time.Duration(seed.Rand(t).Int64N(1e9)))
 		}
 		mustAll(t, l.Net.Separate(false, c.Nodes[0].Name, c.Nodes[1].Name))
 		m.until(isRedundant)
@@ -142,9 +124,7 @@ func TestSplitPair(t *testing.T) {
 // TestPairSlowDevice repairs the network while a fencing operation is in progress. The machine is
 // powered off anyway and is slow to boot, and it must not be powered off a second time.
 func TestPairSlowDevice(t *testing.T) {
-	if !allTests() {
-		t.Skip("waits for silences: LAB_LONG=1")
-	}
+	t.Parallel()
 	m := newGroupMachines(t, 2, powerSwitch)
 	l := m.c.lab
 	m.makePair()
@@ -163,7 +143,7 @@ func TestPairSlowDevice(t *testing.T) {
 		return s.Quorum.Serving && !slices.ContainsFunc(s.Nodes, func(n api.NodeStatus) bool { return n.State == api.NodeSilent })
 	})
 	mustAll(t, os.Remove(slow))
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for s := (api.Status{}); !isAlone(&s); s, _ = left.api.Status(ctx, false) {
 		mustAll(t, left.Process.pause(ctx, 200*time.Millisecond))
@@ -175,11 +155,9 @@ func TestPairSlowDevice(t *testing.T) {
 
 // TestPairDiskHangs freezes the disk of each node of a pair while a client holds a lock.
 func TestPairDiskHangs(t *testing.T) {
-	if !allTests() {
-		t.Skip("takes a minute: LAB_LONG=1")
-	}
-	m := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(2), DiskBytes: 4 << 30}, powerSwitch)
-	showLogs(t, m.c)
+	t.Parallel()
+	m := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(2), DiskBytes: 4 << 30}, powerSwitch, groupReset)
+	checkLogs(t, m.c)
 	m.makePair()
 	loads, check := holdLock(t, m.c.Export(), bootGuests(t, m.c.lab, 2))
 	for _, whose := range []string{"leader", "follower"} {
@@ -196,24 +174,19 @@ func TestPairDiskHangs(t *testing.T) {
 		mustAll(t, n.Start())
 	}
 	m.until(isRedundant)
-	for _, n := range m.c.Nodes {
-		m.powerOff(n)
-	}
 }
 
-// TestSplitOfThree cuts off the group's holder from the other two nodes, LAB_ROUNDS times. The
+// TestSplitOfThree cuts off the group's holder from the other two nodes, -rounds times. The
 // machines have watchdogs, and in every second round the application cannot be stopped.
 func TestSplitOfThree(t *testing.T) {
-	if !allTests() {
-		t.Skip("waits for watchdogs: LAB_LONG=1")
-	}
+	t.Parallel()
 	m := newGroupMachines(t, 3, "")
 	m.createApplication()
 	defer m.neverTwice()
 	var watching sync.WaitGroup
 	watching.Go(func() { m.watch(t.Context()) })
 	t.Cleanup(watching.Wait)
-	for round := range rounds(t, 4) {
+	for round := range rounds(4) {
 		holder := m.c.Node(m.until(isRedundant).Groups[0].Node)
 		if round%2 == 1 {
 			mustAll(t, os.WriteFile(filepath.Join(m.own(holder), "stuck"), nil, 0o600))

@@ -1,3 +1,5 @@
+//go:build fencing
+
 package lab
 
 import (

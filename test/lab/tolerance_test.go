@@ -1,9 +1,10 @@
+//go:build groups
+
 package lab
 
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -16,19 +17,13 @@ import (
 	"holdfast/test/lab/work"
 )
 
-// outlastLease waits for longer than a lease with the default hold time.
-func outlastLease(t *testing.T) { wait.Pause(t.Context(), config.DefaultHoldTime+5*time.Second) }
-
-func hasAlert(s *api.Status, code string) bool {
-	return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Code == code })
-}
-
 // TestGroupTolerates stalls a group's holder and cuts it off from the cluster's leader while a
 // client writes to a volume on the group. The group must keep running where it is.
 func TestGroupTolerates(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	booted := startGuests(t, l, 1)
-	p := newDiskPair(t, l)
+	p := newDiskPair(t, l, groupTick)
 	p.shell(p.a, "chmod 777 $D; holdfast adopt $D"+adoptFlags)
 	g := booted()[0]
 	mount(t, g, p.c.Export(), "4.2", "/mnt")
@@ -72,10 +67,8 @@ func TestGroupTolerates(t *testing.T) {
 // TestUnmanagedGroup stops an unmanaged group's application by hand, restarts its runner, and
 // starts the application on the wrong machine.
 func TestUnmanagedGroup(t *testing.T) {
-	if !allTests() {
-		t.Skip("waits for leases to expire: LAB_LONG=1")
-	}
-	m := newGroupMachinesOf(t, ClusterOptions{Roles: TwoPlusWitness()}, "")
+	t.Parallel()
+	m := newGroupMachinesOf(t, ClusterOptions{Roles: TwoPlusWitness()}, "", groupReset)
 	a, b := m.c.Nodes[0], m.c.Nodes[1]
 	const outside = "172.16.0.1" // in no network of the machines
 	m.createApplication("--prefer", "a", "--address", outside+"/32 eth0")
@@ -126,10 +119,8 @@ func TestUnmanagedGroup(t *testing.T) {
 
 // TestSecondLink cuts each of the two links of a pair in turn. Neither node may fence the other.
 func TestSecondLink(t *testing.T) {
-	if !allTests() {
-		t.Skip("waits for leases to expire: LAB_LONG=1")
-	}
-	m := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(2), TwoNetworks: true}, powerSwitch)
+	t.Parallel()
+	m := newGroupMachinesOf(t, ClusterOptions{Roles: DataNodes(2), TwoNetworks: true}, powerSwitch, groupReset)
 	a := m.c.Nodes[0]
 	for _, n := range m.c.Nodes {
 		command(t, a, "node", "set", n.Name, "--second-peer", n.Addr)

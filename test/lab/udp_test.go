@@ -1,3 +1,5 @@
+//go:build clients
+
 package lab
 
 import (
@@ -19,9 +21,9 @@ import (
 
 // TestMountOverUDP mounts with mountproto=udp before and after the loss of the leader.
 func TestMountOverUDP(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "mount.nfs", "rpcinfo", "showmount")
-	c, guests := startCluster(t, newLab(t), 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	script := fmt.Sprintf(`set -e
 for program in "100005 3" "100021 4" "100024 1"; do rpcinfo -T udp %[1]s $program; done
 if rpcinfo -T udp %[1]s 100003 3; then exit 1; fi
@@ -37,9 +39,9 @@ umount /mnt`, clusterAddr)
 
 // TestNetgroup admits Linux through a nested netgroup, and refuses it through another netgroup.
 func TestNetgroup(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "mount.nfs")
-	c, guests := startCluster(t, newLab(t), 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	// "ip netns exec" can only replace files that exist.
 	if f, err := os.OpenFile("/etc/netgroup", os.O_CREATE|os.O_EXCL, 0o644); err == nil {
 		t.Cleanup(func() { _ = errors.Join(f.Close(), os.Remove(f.Name())) })
@@ -70,7 +72,7 @@ done`, clusterAddr)
 	loseLeader(t, c, nil, LossKill)
 	sh(t, guests[0], script)
 	command(t, c.Nodes[0], "export", "add", clusterVolume, "/typo", "--client", "@dekss")
-	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Second) {
+	for deadline := time.Now().Add(longWait); ; time.Sleep(time.Second) {
 		out, _ := c.Nodes[0].Holdfast(t.Context(), "status") // the exit code reports the alert
 		if strings.Contains(out, "@dekss") {
 			break
@@ -207,7 +209,8 @@ func (l *udpLockd) message(xid, proc uint32, fh []byte, svid uint32, block bool,
 
 // TestLocksOverUDP locks like macOS, through the loss of the leader.
 func TestLocksOverUDP(t *testing.T) {
-	lab := newLab(t)
+	t.Parallel()
+	lab := ForTest(t)
 	c := formCluster(t, lab, ClusterOptions{Roles: DataNodes(3)})
 	netns, err := lab.Net.AddNode("mac", "10.94.0.67")
 	if err != nil {
@@ -264,7 +267,7 @@ func TestLocksOverUDP(t *testing.T) {
 		t.Fatal("the lock was granted twice")
 	}
 	granted := l.message(15, nlmUnlockMsg, fh, 1, false, nlmOK)
-	for timeout := time.After(30 * time.Second); !granted; {
+	for timeout := time.After(longWait); !granted; {
 		select {
 		case call := <-l.calls:
 			granted = call.Proc == nlmGranted
@@ -274,9 +277,6 @@ func TestLocksOverUDP(t *testing.T) {
 	}
 	l.message(16, nlmLockMsg, fh, 3, false, nlmDenied)
 	l.message(17, nlmUnlockMsg, fh, 2, false, nlmOK)
-	if os.Getenv("LAB_LONG") != "1" {
-		return
-	}
 	const pairs = 1000
 	start := time.Now()
 	for i := range uint32(pairs) {

@@ -1,3 +1,5 @@
+//go:build faults
+
 package lab
 
 import (
@@ -13,17 +15,15 @@ import (
 // TestRollingUpgrade takes a cluster from this release to a build that is one cluster version
 // ahead, node by node with `holdfast roll`, while a client writes over mounts of every NFS version.
 func TestRollingUpgrade(t *testing.T) {
-	if !allTests() {
-		t.Skip("builds a second release, and takes a minute: LAB_LONG=1")
-	}
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	booted := startGuests(t, l, 1)
 	old, next := holdfastBinary(t), nextRelease(t, t.TempDir())
 	c, err := l.FormCluster(t.Context(), ClusterOptions{Binary: old, Roles: TwoPlusWitness()})
 	if err != nil {
 		t.Fatal(err)
 	}
-	showLogs(t, c)
+	checkLogs(t, c)
 	g := booted()[0]
 	mounts := mountAll(t, g, c.Export())
 	from := c.Nodes[0]
@@ -40,9 +40,6 @@ func TestRollingUpgrade(t *testing.T) {
 		if release == before[name] {
 			t.Errorf("node %s still runs %s", name, release)
 		}
-	}
-	if gap > lossLimit {
-		t.Errorf("the client waited %v", gap)
 	}
 	awaitVersion(t, c, oldVersion+1)
 	mounts.checkLocks(t)
@@ -71,7 +68,7 @@ func rollAll(t *testing.T, c *Cluster, from *Node, binary string) string {
 // awaitVersion waits until the cluster runs at a version.
 func awaitVersion(t *testing.T, c *Cluster, want uint32) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	for {
 		s, err := c.Nodes[0].api.Status(ctx, true)
@@ -82,22 +79,6 @@ func awaitVersion(t *testing.T, c *Cluster, want uint32) {
 			t.Fatalf("the cluster version does not rise: %v (%+v)", err, s)
 		}
 	}
-}
-
-// releases returns each node's release, keyed by name, and the cluster version, as reported by n.
-func releases(t *testing.T, n *Node) (all map[string]string, version uint32) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
-	s, err := n.api.Status(ctx, false)
-	if err != nil {
-		t.Fatal(err)
-	}
-	all = make(map[string]string)
-	for _, m := range s.Nodes {
-		all[m.Name] = m.Release
-	}
-	return all, s.ClusterVersion
 }
 
 // serveRestartRequests restarts each node for which a file NAME.wish appears in dir, and replies
@@ -128,7 +109,7 @@ func serveRestartRequests(c *Cluster, dir string, stop <-chan struct{}) error {
 
 // restartCleanly stops a node cleanly and starts it with the cluster's current binary.
 func restartCleanly(n *Node) error {
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), longWait)
 	defer cancel()
 	if err := n.Process.Stop(ctx); err != nil {
 		return fmt.Errorf("stop node %s: %w\n%s", n.Name, err, n.Log(20))

@@ -1,8 +1,9 @@
+//go:build clients
+
 package lab
 
 import (
 	"bytes"
-	"crypto/rand"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -15,12 +16,14 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/test/lab/work"
+	"holdfast/test/seed"
 )
 
 // TestV40BareMount mounts as Docker and busybox do for nfsvers=4, and keeps a lock through the loss
 // of the leader.
 func TestV40BareMount(t *testing.T) {
-	c, guests := startCluster(t, newLab(t), 1)
+	t.Parallel()
+	c, guests := startCluster(t, ForTest(t), 1)
 	g := guests[0]
 	sh(t, g, "true") // sets up the scripts' /mnt
 	dir := path.Join(work.HostDir, "mnt")
@@ -42,8 +45,8 @@ func TestV40BareMount(t *testing.T) {
 
 // TestV40 exercises NFSv4.0 with the Linux client, alone and together with the other versions.
 func TestV40(t *testing.T) {
-	long(t)
-	c, guests := startCluster(t, newLab(t), 3)
+	t.Parallel()
+	c, guests := startCluster(t, ForTest(t), 3)
 	t.Run("exercise", func(t *testing.T) {
 		exerciseClient(t, guests[0], c, "4.0", exercise{entries: 1000, files: 250})
 		checkTop(t, guests[0], c.Nodes[0], c.Export(), "4.0")
@@ -80,8 +83,8 @@ func lockStepper(t *testing.T, file string) func(g *Guest, do, want string) {
 // TestV40IdleHolder has a client hold a lock and do nothing else for longer than its lease, with
 // the loss of the leader at the start.
 func TestV40IdleHolder(t *testing.T) {
-	long(t)
-	c, guests := startCluster(t, newLab(t), 2)
+	t.Parallel()
+	c, guests := startCluster(t, ForTest(t), 2)
 	holder, other := guests[0], guests[1]
 	mountLocking(t, holder, "4.0")
 	mountLocking(t, other, "4.2")
@@ -122,11 +125,11 @@ func releaseByName(t *testing.T, n *Node, holder, other *Guest) {
 // TestV40Failover loses leaders under load from two NFSv4.0 clients, one of which holds a lock
 // throughout.
 func TestV40Failover(t *testing.T) {
-	long(t)
-	c, guests := startCluster(t, newLab(t), 2)
+	t.Parallel()
+	c, guests := startCluster(t, ForTest(t), 2)
 	loads := startLoads(t, c, guests, "4.0")
 	hows := []Loss{LossKill, LossStop, LossLink}
-	for i := range rounds(t, 10) {
+	for i := range rounds(10) {
 		how := hows[i%len(hows)]
 		t.Logf("loss %d, %s: longest gap %v", i+1, how, loseLeader(t, c, loads, how))
 	}
@@ -136,9 +139,9 @@ func TestV40Failover(t *testing.T) {
 
 // TestLibnfs copies a file in and out with libnfs, whose version 4 is 4.0.
 func TestLibnfs(t *testing.T) {
-	long(t)
+	t.Parallel()
 	needPrograms(t, "nfs-cp", "nfs-ls")
-	l := newLab(t)
+	l := ForTest(t)
 	formCluster(t, l, ClusterOptions{Roles: DataNodes(1), Copies: 1})
 	run := func(name string, args ...string) string {
 		t.Helper()
@@ -153,8 +156,7 @@ func TestLibnfs(t *testing.T) {
 	}
 	// libnfs 4.0 fails to encode an NFSv4 WRITE of more than 4 KiB, for any server.
 	for version, size := range map[string]int{"4": 3000, "3": 5<<20 + 1} {
-		content, name := make([]byte, size), "/by-"+version
-		rand.Read(content)
+		content, name := seed.Bytes(t, size), "/by-"+version
 		in, out := filepath.Join(t.TempDir(), "in"), filepath.Join(t.TempDir(), "out")
 		if err := os.WriteFile(in, content, 0o644); err != nil {
 			t.Fatal(err)

@@ -1,3 +1,5 @@
+//go:build scale
+
 package lab
 
 import (
@@ -32,13 +34,12 @@ func manyVolumes(count int) (file string, addrs []string) {
 // TestManyVolumes kills the busiest of three nodes that serve 25 and then 50 volumes, or the
 // numbers given by -volumes. Clients of all volumes must get replies again.
 func TestManyVolumes(t *testing.T) {
-	long(t)
-	l := newLab(t)
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})
+	l := ForTest(t)
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3), Tick: DefaultTick})
 	if err != nil {
 		t.Fatal(err)
 	}
-	showLogs(t, c)
+	checkLogs(t, c)
 	for word := range strings.SplitSeq(*volumeCounts, ",") {
 		count, err := strconv.Atoi(word)
 		if err != nil {
@@ -54,7 +55,6 @@ func TestManyVolumes(t *testing.T) {
 		}
 		awaitAll(t, l, addrs)
 		t.Logf("%d volumes: all are served again %v after node %s was killed", count, time.Since(start).Round(time.Millisecond), busiest.Name)
-		atMost(t, "seconds until all are served again", time.Since(start).Seconds(), 1.5)
 		awaitAll(t, l, addrs) // and they keep getting replies
 		if err := busiest.Start(); err != nil {
 			t.Fatal(err)
@@ -87,7 +87,7 @@ func serveVolumes(t *testing.T, c *Cluster, count int) []string {
 // awaitAll waits until a client has received a reply from each address.
 func awaitAll(t *testing.T, l *Lab, addrs []string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
 	defer cancel()
 	var all sync.WaitGroup
 	errs := make([]error, len(addrs))

@@ -13,8 +13,7 @@ import (
 
 // Load is a workload running on a guest; see work.LoadArgs.
 type Load struct {
-	guest *Guest
-	task  *control.Task
+	task *control.Task
 
 	mu      sync.Mutex
 	changed chan struct{} // closed and replaced at each event
@@ -35,7 +34,7 @@ func (g *Guest) StartLoad(ctx context.Context, args work.LoadArgs) (*Load, error
 	if args.Name == "" {
 		args.Name = g.Name
 	}
-	l := &Load{guest: g, changed: make(chan struct{})}
+	l := &Load{changed: make(chan struct{})}
 	task, err := g.Start(ctx, "load", args, l.event)
 	if err != nil {
 		return nil, err
@@ -80,7 +79,7 @@ func (l *Load) await(ctx context.Context, met func() bool) error {
 		case <-l.task.Done():
 			return fmt.Errorf("the load ended: %w", l.task.Wait(nil))
 		case <-ctx.Done():
-			return fmt.Errorf("wait for the load: %w; its errors: %q; its guest:\n%s", ctx.Err(), errs, l.guest.diagnose())
+			return fmt.Errorf("wait for the load: %w; its errors: %q", ctx.Err(), errs)
 		}
 	}
 }

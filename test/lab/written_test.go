@@ -1,3 +1,5 @@
+//go:build clients || kernels
+
 package lab
 
 import (
@@ -12,7 +14,8 @@ import (
 // delegations. Another client, using NFSv4 and NFSv3, checks their sizes while the writer has them
 // open with unsent data, and their contents once they are closed, including after the leader dies.
 func TestWriteDelegation(t *testing.T) {
-	l := newLab(t)
+	t.Parallel()
+	l := ForTest(t)
 	c, guests := startCluster(t, l, 3)
 	enableDelegations(t, c)
 	writer, others := guests[0], guests[1:]
@@ -62,9 +65,6 @@ func TestWriteDelegation(t *testing.T) {
 		t.Fatal(err)
 	}
 	look(others[0], file, "size") // does not wait for an idle client
-	if !allTests() {
-		fileStep(t, writer, work.FileStep{Path: "/mnt", Do: "space"}, "") // makes the client reconnect
-	}
 	look(others[1], file, "read")
 	if err := heal(); err != nil {
 		t.Fatal(err)

@@ -2,10 +2,11 @@ package main
 
 import (
 	"context"
-	"crypto/rand"
 	"encoding/binary"
 	"net"
 	"net/netip"
+	"os"
+	"sync/atomic"
 
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -75,9 +76,7 @@ func (a *adversary) compound(op uint32, args func(*xdr.Encoder)) (uint32, *xdr.D
 // request.
 func (a *adversary) exchangeID(owner string, more int) (st uint32, client uint64, seq uint32) {
 	st, d := a.compound(opExchangeID, func(e *xdr.Encoder) {
-		var verifier [8]byte
-		_, _ = rand.Read(verifier[:]) // never fails
-		e.Fixed(verifier[:])
+		e.Uint64(uint64(os.Getpid())<<32 | uint64(boots.Add(1))) // a new verifier
 		e.String(owner)
 		e.Uint32(excludesPNFS)
 		e.Uint32(0) // no state protection
@@ -155,3 +154,6 @@ func hold(ctx context.Context, from netip.Addr, server string, count int, announ
 	}
 	<-ctx.Done()
 }
+
+// boots counts the client restarts that this process has claimed.
+var boots atomic.Uint32

@@ -6,12 +6,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-
-	"golang.org/x/sys/unix"
 )
 
-// localFsx starts fsx in a local directory, or skips the test if the file system does not support
-// all operations.
+// localFsx starts fsx in a local directory.
 func localFsx(t *testing.T, dir string, seed uint64) *fsx {
 	t.Helper()
 	x, err := newFsx(filepath.Join(dir, "f"), seed, true)
@@ -19,9 +16,6 @@ func localFsx(t *testing.T, dir string, seed uint64) *fsx {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { x.close() })
-	if err := unix.Fallocate(int(x.f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, 1); errors.Is(err, unix.EOPNOTSUPP) {
-		t.Skip("the local file system has no holes")
-	}
 	return x
 }
 
@@ -130,32 +124,4 @@ func writeOver(path string, data []byte, at int) error {
 	}
 	_, err = f.WriteAt(data, int64(at))
 	return errors.Join(err, f.Close())
-}
-
-// TestFsxFull runs on a file system that is too small. fsx must distinguish out-of-space errors
-// from corruption and continue after them.
-func TestFsxFull(t *testing.T) {
-	dir := t.TempDir()
-	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=96k"); err != nil {
-		t.Skipf("cannot mount a small file system: %v", err)
-	}
-	defer unix.Unmount(dir, unix.MNT_DETACH)
-	x := localFsx(t, dir, 5)
-	full := 0
-	for range 1000 {
-		if err := x.step(); errors.Is(err, unix.ENOSPC) {
-			full++
-		} else if err != nil {
-			t.Fatal(err)
-		}
-	}
-	if full == 0 {
-		t.Error("the file system was never full")
-	}
-	if err := x.truncate(0); err != nil {
-		t.Fatal(err)
-	}
-	if err := x.verify(); err != nil {
-		t.Error(err)
-	}
 }

@@ -108,7 +108,12 @@ type load struct {
 }
 
 func runLoad(ctx context.Context, args LoadArgs, emit func(any)) (*LoadResult, error) {
-	l := &load{args: args, emit: emit, res: LoadResult{Name: args.Name, Written: make([]int, writers), Fsx: make([]FsxResult, args.Fsx)}}
+	return (&load{args: args, emit: emit}).run(ctx), nil
+}
+
+func (l *load) run(ctx context.Context) *LoadResult {
+	args := l.args
+	l.res = LoadResult{Name: args.Name, Written: make([]int, writers), Fsx: make([]FsxResult, args.Fsx)}
 	activities := map[string]func(context.Context) error{"probe": l.probe}
 	if !args.ProbeOnly {
 		for i := range writers {
@@ -142,7 +147,7 @@ func runLoad(ctx context.Context, args LoadArgs, emit func(any)) (*LoadResult, e
 		})
 	}
 	wg.Wait()
-	return &l.res, nil
+	return &l.res
 }
 
 // fail records an unexpected error.

@@ -8,26 +8,27 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 )
 
 // runLocal runs the load in a local directory until it has written some records, and returns the
 // result.
 func runLocal(t *testing.T, dir string) LoadResult {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 700*time.Millisecond)
+	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	// The lock for LoadArgs.Holds is uncontended here, because locks within one process do not
 	// conflict.
-	r, err := runLoad(ctx, LoadArgs{Dir: dir, Name: "g", Holds: true, Fsx: 2}, func(any) {})
-	if err != nil {
-		t.Fatal(err)
+	l := &load{args: LoadArgs{Dir: dir, Name: "g", Holds: true, Fsx: 2}}
+	l.emit = func(any) {
+		l.count(func(r *LoadResult) {
+			if r.ErrorCount > 0 || min(r.Written[0], r.Written[1], r.Appended, r.Increments, r.Named, r.Tried, r.Probes) >= 10 {
+				cancel()
+			}
+		})
 	}
+	r := l.run(ctx)
 	if r.ErrorCount > 0 {
-		t.Skipf("the local file system does not do: %q", r.Errors)
-	}
-	if r.Written[0] < 2 || r.Appended < 2 || r.Increments < 2 || r.Named < 2 || r.Tried < 2 || r.Probes < 2 {
-		t.Fatalf("too little happened to be a test: %+v", r)
+		t.Fatal(r.Errors)
 	}
 	return *r
 }

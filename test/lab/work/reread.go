@@ -62,7 +62,8 @@ func reread(ctx context.Context, a RereadArgs, emit func(any)) (r RereadResult, 
 	}
 	for reader := range rereadReaders {
 		wg.Go(func() {
-			run(func() time.Duration { return rand.N(time.Millisecond << (3 * (reader / 2))) }, readSlowly)
+			random := rand.New(rand.NewPCG(1, uint64(reader)))
+			run(func() time.Duration { return time.Duration(random.Int64N(1e6 << (3 * (reader / 2)))) }, readSlowly)
 		})
 	}
 	wg.Wait()

@@ -1,0 +1,64 @@
+//go:build clients || kernels
+
+package lab
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+// forwardPort is the volume's port on the nodes' own addresses.
+const forwardPort = 12049
+
+// balancerAddr is haproxy's address.
+const balancerAddr = "10.94.0.40"
+
+// startHaproxy runs haproxy on its own machine. It prefers the node that is known to be serving.
+// While there is none, the other nodes forward, because a client whose connections are repeatedly
+// refused waits 3 s.
+func startHaproxy(t *testing.T, l *Lab, c *Cluster) {
+	t.Helper()
+	var config strings.Builder
+	fmt.Fprintf(&config, `global
+	maxconn 100
+defaults
+	mode tcp
+	timeout connect 500ms
+	timeout client 1h
+	timeout server 1h
+frontend nfs
+	bind %s:%d
+	default_backend nodes
+backend nodes
+	option redispatch 1
+	retries 5
+	option allbackups
+	option httpchk GET /health/%s
+	default-server port %d inter 100ms fall 1 rise 1 on-marked-down shutdown-sessions
+`, balancerAddr, forwardPort, clusterVolume, healthPort)
+	for _, n := range c.Nodes {
+		fmt.Fprintf(&config, "\tserver %[1]s %[2]s:%[3]d check\n\tserver %[1]s-any %[2]s:%[3]d backup\n", n.Name, n.Addr, forwardPort)
+	}
+	file := filepath.Join(l.Dir, "haproxy.cfg")
+	if err := os.WriteFile(file, []byte(config.String()), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	netns, err := l.Net.AddNode("balancer", balancerAddr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	p, err := startProcess(l.spawn, netns, "haproxy", filepath.Join(l.Dir, "haproxy.log"), "haproxy", "-db", "-f", file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.onClose(p.Kill)
+	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	defer cancel()
+	if err := l.awaitPort(ctx, p, fmt.Sprintf("%s:%d", balancerAddr, forwardPort)); err != nil {
+		t.Fatal(err)
+	}
+}

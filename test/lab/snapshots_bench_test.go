@@ -1,0 +1,148 @@
+//go:build scale
+
+package lab
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"holdfast/client"
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cli/demo"
+	"holdfast/internal/wire/nfsclient"
+)
+
+// BenchmarkSnapshotSpeed compares an export that has 1,000 snapshots with one that has none, in
+// turns. One file in each was written before the snapshots, and 8 blocks of another were
+// overwritten before each.
+func BenchmarkSnapshotSpeed(b *testing.B) {
+	const size, block = 256 << 20, 4096
+	ctx, c := b.Context(), startLocal(b, 3, "", 0)
+	c.createVolume()
+	c.holdfast("export", "add", demo.Volume, "/plain", "--client", "127.0.0.0/8:rw,no_root_squash,insecure")
+	type side struct {
+		nfsclient.Client
+		still, changing nfsclient.File
+	}
+	var sides [2]side
+	for i, export := range []string{"/plain", demo.Export} {
+		cl, err := nfsclient.Mount(ctx, nfsclient.Config{Address: c.Addr, Export: export, Version: "3", Slots: 128})
+		mustAll(b, err)
+		defer cl.Close(context.Background())
+		sides[i].Client = cl
+		for name, f := range map[string]*nfsclient.File{"still": &sides[i].still, "changing": &sides[i].changing} {
+			*f, err = cl.Open(ctx, cl.Root(), name, createNew)
+			mustAll(b, err)
+			parallel(b, size>>20, 1, func(n int) error { return (*f).Write(ctx, pattern(n, 1<<20), uint64(n)<<20, nfsclient.FileSync) })
+		}
+	}
+	data := pattern(0, 1<<20)
+	var draws atomic.Uint64
+	offset := func(bytes int) uint64 { return uint64(rand.New(rand.NewPCG(1, draws.Add(1))).IntN(size/bytes) * bytes) }
+	write := func(f nfsclient.File, bytes int) error {
+		return f.Write(ctx, data[:bytes], offset(bytes), nfsclient.FileSync)
+	}
+	read := func(f nfsclient.File, bytes int) error {
+		_, _, err := f.Read(ctx, make([]byte, bytes), offset(bytes))
+		return err
+	}
+	admin, began := client.Local(c.Nodes[0].Dir), time.Now()
+	for i := range 1000 {
+		parallel(b, 16, 16, func(n int) error { return write(sides[n%2].changing, block) })
+		_, err := admin.CreateSnapshot(ctx, demo.Volume, api.SnapshotRequest{Path: demo.Export, Name: fmt.Sprint("s", i)})
+		mustAll(b, err)
+	}
+	b.Logf("1,000 snapshots and their writes took %v", round(time.Since(began)))
+	var names atomic.Int64
+	for _, op := range []struct {
+		name  string
+		count int
+		run   func(s *side) error
+	}{
+		{"4 KiB reads, unchanged file", 10000, func(s *side) error { return read(s.still, block) }},
+		{"1 MiB reads, unchanged file", 400, func(s *side) error { return read(s.still, 1<<20) }},
+		{"4 KiB reads, overwritten file", 10000, func(s *side) error { return read(s.changing, block) }},
+		{"1 MiB reads, overwritten file", 400, func(s *side) error { return read(s.changing, 1<<20) }},
+		{"4 KiB overwrites", 2000, func(s *side) error { return write(s.changing, block) }},
+		{"1 MiB overwrites", 40, func(s *side) error { return write(s.still, 1<<20) }},
+		{"new files of 16 KiB", 500, func(s *side) error {
+			f, err := s.Open(ctx, s.Root(), fmt.Sprint(names.Add(1)), createNew)
+			if err != nil {
+				return err
+			}
+			return f.Write(ctx, data[:16<<10], 0, nfsclient.FileSync)
+		}},
+	} {
+		var ratios []float64
+		for turn := range 7 {
+			var took [2]time.Duration
+			for _, i := range []int{turn % 2, 1 - turn%2} {
+				began := time.Now()
+				parallel(b, op.count, 8, func(int) error { return op.run(&sides[i]) })
+				took[i] = time.Since(began)
+			}
+			ratios = append(ratios, took[0].Seconds()/took[1].Seconds())
+		}
+		slices.Sort(ratios)
+		b.Logf("%-30s %.2f of the rate without snapshots (%.2f to %.2f)", op.name, ratios[3], ratios[0], ratios[6])
+	}
+}
+
+// BenchmarkSnapshotWaits measures the longest wait of a writer while a snapshot of a million files
+// is taken, and while it is deleted after those files.
+func BenchmarkSnapshotWaits(b *testing.B) {
+	const dirs, files = 1000, 1000
+	ctx, c := b.Context(), startLocal(b, 3, "", 0)
+	c.createVolume()
+	cl, admin := c.mount(), client.Local(c.Nodes[0].Dir)
+	handles := make([]nfsclient.Handle, dirs)
+	parallel(b, dirs, 16, func(i int) (err error) {
+		handles[i], err = cl.Mkdir(ctx, cl.Root(), fmt.Sprint(i), 0o755)
+		return err
+	})
+	parallel(b, dirs*files, 64, func(i int) error {
+		_, err := cl.Open(ctx, handles[i/files], fmt.Sprint(i), createNew)
+		return err
+	})
+	probe, err := cl.Open(ctx, cl.Root(), "probe", createNew)
+	mustAll(b, err)
+	measure := func(what string, during func()) {
+		var waits []time.Duration
+		var stop atomic.Bool
+		var writer errgroup.Group
+		writer.Go(func() (err error) {
+			for ; err == nil && (!stop.Load() || len(waits) == 0); wait.Pause(ctx, time.Millisecond) {
+				began := time.Now()
+				err = probe.Write(ctx, make([]byte, 100), 0, nfsclient.FileSync)
+				waits = append(waits, time.Since(began))
+			}
+			return err
+		})
+		began := time.Now()
+		during()
+		took := time.Since(began)
+		stop.Store(true)
+		mustAll(b, writer.Wait())
+		slices.Sort(waits)
+		b.Logf("%s took %v; of %d writes, p99 %v and the longest %v", what, round(took), len(waits), round(waits[len(waits)*99/100]), round(waits[len(waits)-1]))
+	}
+	measure("nothing", func() { wait.Pause(ctx, 20*time.Second) })
+	measure("taking the snapshot", func() {
+		_, err := admin.CreateSnapshot(ctx, demo.Volume, api.SnapshotRequest{Path: demo.Export, Name: "all"})
+		mustAll(b, err)
+	})
+	parallel(b, dirs*files, 64, func(i int) error { return cl.Remove(ctx, handles[i/files], fmt.Sprint(i)) })
+	measure("nothing", func() { wait.Pause(ctx, 20*time.Second) })
+	measure("deleting it", func() {
+		c.holdfast("snapshot", "delete", demo.Volume, demo.Export, "all", "--yes=all")
+		c.await("the space", func(v *api.VolumeStatus) bool { return v.UsedBytes < 2*dirs*512 })
+	})
+}
