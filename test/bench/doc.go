@@ -6,7 +6,8 @@
 // host; Holdfast runs in both places, so that each comparison is between equals. Package
 // test/lab/slow applies the delays and counts the flushes, without the servers' knowledge.
 //
-// Storage is a separate benchmark of Holdfast's large files, scrubs and rebuilds.
+// Storage is a separate benchmark of Holdfast's large files, scrubs and rebuilds, and Failover of
+// how long a client waits when a node is lost.
 package bench
 
 import (

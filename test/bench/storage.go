@@ -123,7 +123,8 @@ func (r *storageRun) run() {
 	sequential := func(write bool) float64 {
 		return megabytes / r.transfer(int(r.Bytes/mib), mib, write, func(i int) int64 { return int64(i) * mib })
 	}
-	random := func(int) int64 { return rand.Int64N(r.Bytes/block) * block }
+	var draws atomic.Uint64
+	random := func(int) int64 { return rand.New(rand.NewPCG(1, draws.Add(1))).Int64N(r.Bytes/block) * block }
 
 	r.throttle(diskRate)
 	before := r.written()
@@ -214,7 +215,7 @@ func (r *storageRun) transfer(count, size int, write bool, offset func(i int) in
 		workers, ctx := errgroup.WithContext(r.ctx)
 		for range 16 {
 			workers.Go(func() (err error) {
-				buf := bytes.Repeat([]byte{1, 2, 3, byte(rand.Int())}, size/4)
+				buf := bytes.Repeat([]byte{1, 2, 3, 4}, size/4)
 				for i := int(next.Add(1)) - 1; i < count && err == nil; i = int(next.Add(1)) - 1 {
 					if write {
 						err = r.file.Write(ctx, buf, uint64(offset(i)), nfsclient.FileSync)

@@ -48,12 +48,16 @@ func run(ctx context.Context) error {
 	flag.StringVar(&storage.FileSystem, "storage", "", "instead, measure large files, scrubs and rebuilds on this `file system`: ext4 or xfs")
 	flag.Int64Var(&storage.Bytes, "storage-bytes", 1<<30, "size of the file for -storage")
 	flag.IntVar(&storage.Overwrites, "overwrites", 1_000_000, "number of random writes for -storage")
+	failover := flag.Bool("failover", false, "print only the table of failover times, which otherwise ends a run of all servers and workloads")
 	flag.Parse()
 	if flag.NArg() > 0 {
 		return fmt.Errorf("unexpected argument %q; -help lists the flags", flag.Arg(0))
 	}
 	if storage.Holdfast, storage.Against = o.Holdfast, o.Against; storage.FileSystem != "" {
 		return bench.Storage(ctx, storage, os.Stdout)
+	}
+	if *failover {
+		return bench.Failover(ctx, o, os.Stdout)
 	}
 	if *output != "text" && *output != "json" {
 		return fmt.Errorf("unknown output format %q: use -o text or -o json", *output)
@@ -67,6 +71,10 @@ func run(ctx context.Context) error {
 	}
 	for _, r := range reports {
 		err = errors.Join(err, r.Print(os.Stdout))
+	}
+	if err == nil && o.Servers == nil && len(o.Workloads) == len(allWorkloads) {
+		fmt.Println()
+		return bench.Failover(ctx, o, os.Stdout)
 	}
 	return err
 }
