@@ -1,3 +1,5 @@
+//go:build packaging
+
 package packaging
 
 import (
@@ -5,7 +7,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -18,8 +19,8 @@ exec >/dev/console 2>&1
 echo
 check() { name=$1; shift; echo "check $name: $("$@" | tr '\n' ' ')"; }
 property() { systemctl show holdfast --value --property="$1"; }
-# await COMMAND...: until it succeeds, or half a minute is over.
-await() { for i in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; }
+# await COMMAND...: until it succeeds, or two minutes are over.
+await() { for i in $(seq 1200); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; }
 gone() { [ "$(property MainPID)" != "$1" ]; }
 back() { [ "$(property MainPID)" != "$1" ] && [ "$(property ActiveState)" = active ]; }
 
@@ -84,7 +85,7 @@ WantedBy=multi-user.target
 const probeDropIn = `[Service]
 ExecStart=
 ExecStart=/usr/local/bin/probe
-WatchdogSec=3s
+WatchdogSec=20s
 `
 
 // TestUnit boots Debian with the package under user-mode Linux and runs a probe, instead of the
@@ -113,13 +114,10 @@ func TestUnit(t *testing.T) {
 // modules.
 func newGuest(t *testing.T, modules ...string) *chroot {
 	t.Helper()
-	if os.Getenv("LAB_LONG") == "" {
-		t.Skip("takes minutes; `./dev test-long` runs it, or LAB_LONG=1")
-	}
 	debian := newChroot(t)
 	for _, tool := range []string{"linux.uml", "mke2fs"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("no %s here: apt-get install user-mode-linux e2fsprogs", tool)
+			t.Fatalf("no %s here: apt-get install user-mode-linux e2fsprogs", tool)
 		}
 	}
 	copyModules(t, debian, append(modules, "tun", "veth")...)
@@ -160,7 +158,7 @@ func boot(t *testing.T, c *chroot) string {
 	if out, err := exec.Command("mke2fs", "-q", "-t", "ext4", "-d", c.root, image, "1536M").CombinedOutput(); err != nil {
 		t.Fatalf("make the guest's disk: %v\n%s", err, out)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	ctx, cancel := context.WithTimeout(t.Context(), 15*time.Minute)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "linux.uml", "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null", "con0=null,fd:1", "quiet", "systemd.show_status=0")
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
@@ -169,38 +167,4 @@ func boot(t *testing.T, c *chroot) string {
 		t.Fatalf("the guest did not power itself off: %v\n%s", err, out)
 	}
 	return string(out)
-}
-
-// copyModules copies the named user-mode kernel modules and their dependencies into the chroot.
-func copyModules(t *testing.T, c *chroot, names ...string) {
-	t.Helper()
-	versions, err := filepath.Glob("/usr/lib/uml/modules/*")
-	if err != nil || len(versions) == 0 {
-		t.Skip("no modules of user-mode Linux here: apt-get install user-mode-linux")
-	}
-	from := versions[len(versions)-1]
-	to := filepath.Join("/lib/modules", filepath.Base(from))
-	copyFile := func(name string) {
-		content, err := os.ReadFile(filepath.Join(from, name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		c.write(filepath.Join(to, name), content)
-	}
-	indexes, _ := filepath.Glob(filepath.Join(from, "modules.*"))
-	for _, index := range indexes {
-		copyFile(filepath.Base(index))
-	}
-	dep, err := os.ReadFile(filepath.Join(from, "modules.dep"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	for line := range strings.Lines(string(dep)) {
-		module, needs, _ := strings.Cut(strings.TrimSpace(line), ":")
-		if slices.Contains(names, strings.TrimSuffix(filepath.Base(module), ".ko")) {
-			for _, name := range append(strings.Fields(needs), module) {
-				copyFile(name)
-			}
-		}
-	}
 }

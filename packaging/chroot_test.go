@@ -1,3 +1,5 @@
+//go:build packaging || deploy
+
 package packaging
 
 import (
@@ -5,6 +7,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -24,19 +27,16 @@ type chroot struct {
 	root string
 }
 
-// newChroot unpacks a minimal Debian system with additional packages, or skips the test if none is
-// available. The system is created once with debootstrap and kept in the user's cache directory.
+// newChroot unpacks a minimal Debian system with additional packages. The system is created once
+// with debootstrap and kept in the user's cache directory.
 func newChroot(t *testing.T, packages ...string) *chroot {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("builds packages and installs them; not in short mode")
-	}
 	if os.Geteuid() != 0 {
-		t.Skip("needs root for chroot")
+		t.Fatal("needs root for chroot")
 	}
 	for _, tool := range []string{"unshare", "tar", "debootstrap"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("no %s here: apt-get install debootstrap util-linux tar", tool)
+			t.Fatalf("no %s here: apt-get install debootstrap util-linux tar", tool)
 		}
 	}
 	base := debianBase(t, strings.Join(append([]string{include}, packages...), ","))
@@ -67,7 +67,7 @@ func debianBase(t *testing.T, packages string) string {
 	}
 	root := filepath.Join(t.TempDir(), "base")
 	if out, err := exec.Command("debootstrap", "--variant=minbase", "--include="+packages, "--arch="+runtime.GOARCH, suite, root, mirror).CombinedOutput(); err != nil {
-		t.Skipf("debootstrap cannot make a Debian here, is %s out of reach? %v\n%s", mirror, err, out[max(0, len(out)-2000):])
+		t.Fatalf("debootstrap cannot make a Debian here, is %s out of reach? %v\n%s", mirror, err, out[max(0, len(out)-2000):])
 	}
 	unfinished := archive + ".tmp"
 	cmd := exec.Command("tar", "--create", "--numeric-owner", "--exclude=./var/cache/apt/archives/*.deb", "--exclude=./var/lib/apt/lists/*", "--file", unfinished, "--directory", root, ".")
@@ -132,4 +132,59 @@ func devPackage(version, dist string) (string, error) {
 	cmd.Env = append(os.Environ(), "DIST="+dist, "WITHOUT_AWS=1") // TestAWSPackage builds that one
 	out, err := cmd.CombinedOutput()
 	return string(out), err
+}
+
+// packages holds the packages of one version.
+type packages struct{ deb, rpm []byte }
+
+// buildPackage builds the packages for this machine's architecture.
+func buildPackage(t *testing.T, version string) packages {
+	t.Helper()
+	dist := t.TempDir()
+	if out, err := devPackage(version, dist); err != nil {
+		t.Fatalf("./dev package %s: %v\n%s", version, err, out)
+	}
+	read := func(name string) []byte {
+		b, err := os.ReadFile(filepath.Join(dist, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		return b
+	}
+	machine := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]
+	return packages{read("holdfast_" + version + "_" + runtime.GOARCH + ".deb"), read("holdfast-" + version + "-1." + machine + ".rpm")}
+}
+
+// copyModules copies the named user-mode kernel modules and their dependencies into the chroot.
+func copyModules(t *testing.T, c *chroot, names ...string) {
+	t.Helper()
+	versions, err := filepath.Glob("/usr/lib/uml/modules/*")
+	if err != nil || len(versions) == 0 {
+		t.Fatal("no modules of user-mode Linux here: apt-get install user-mode-linux")
+	}
+	from := versions[len(versions)-1]
+	to := filepath.Join("/lib/modules", filepath.Base(from))
+	copyFile := func(name string) {
+		content, err := os.ReadFile(filepath.Join(from, name))
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.write(filepath.Join(to, name), content)
+	}
+	indexes, _ := filepath.Glob(filepath.Join(from, "modules.*"))
+	for _, index := range indexes {
+		copyFile(filepath.Base(index))
+	}
+	dep, err := os.ReadFile(filepath.Join(from, "modules.dep"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for line := range strings.Lines(string(dep)) {
+		module, needs, _ := strings.Cut(strings.TrimSpace(line), ":")
+		if slices.Contains(names, strings.TrimSuffix(filepath.Base(module), ".ko")) {
+			for _, name := range append(strings.Fields(needs), module) {
+				copyFile(name)
+			}
+		}
+	}
 }

@@ -1,9 +1,11 @@
+//go:build deploy
+
 package packaging
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
+	"encoding/hex"
 	"encoding/json"
 	"fmt"
 	"os"
@@ -19,6 +21,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/test/seed"
 )
 
 // site is a network of Debian guests that accept SSH connections from its namespace.
@@ -48,12 +51,9 @@ WantedBy=multi-user.target
 
 // newSite prepares a system without Holdfast. Change it before the first call of boot.
 func newSite(t *testing.T, tools ...string) *site {
-	if os.Getenv("LAB_LONG") == "" {
-		t.Skip("takes minutes; `./dev test-long` runs it, or LAB_LONG=1")
-	}
 	for _, tool := range append(tools, "linux.uml", "mke2fs", "ip", "ssh", "ssh-keygen") {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("no %s here: `./dev test-long` installs it", tool)
+			t.Fatalf("no %s here: `./dev setup deploy` installs it", tool)
 		}
 	}
 	s := &site{
@@ -197,7 +197,7 @@ func TestCloudInit(t *testing.T) {
 	s.debian.write("/root/holdfast.deb", deb)
 	s.debian.write("/var/lib/cloud/seed/nocloud/user-data", []byte(strings.NewReplacer(
 		"https://example.com/holdfast_1.0.0_amd64.deb#SHA256", fmt.Sprintf("file:///root/holdfast.deb#%x", sha256.Sum256(deb)),
-		"FORM='", "FORM='"+slowTiming+" ", "DISK=''", "DISK=/dev/ubdb", "  SECRET\n", "  "+rand.Text()+rand.Text()+"\n",
+		"FORM='", "FORM='"+slowTiming+" ", "DISK=''", "DISK=/dev/ubdb", "  SECRET\n", "  "+hex.EncodeToString(seed.Bytes(t, 32))+"\n",
 	).Replace(s.read("../deploy/cloud-init/node.yaml"))))
 	s.debian.write("/var/lib/cloud/seed/nocloud/meta-data", []byte("instance-id: test\n"))
 	s.debian.write("/etc/cloud/cloud.cfg.d/99-test.cfg", []byte(

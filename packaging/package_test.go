@@ -1,3 +1,5 @@
+//go:build packaging
+
 // Package packaging holds the sources of the Debian package and the RPM. Its test installs,
 // upgrades and removes both on a minimal Debian system.
 package packaging
@@ -184,27 +186,6 @@ func TestVersionIsChecked(t *testing.T) {
 	}
 }
 
-// packages holds the packages of one version.
-type packages struct{ deb, rpm []byte }
-
-// buildPackage builds the packages for this machine's architecture.
-func buildPackage(t *testing.T, version string) packages {
-	t.Helper()
-	dist := t.TempDir()
-	if out, err := devPackage(version, dist); err != nil {
-		t.Fatalf("./dev package %s: %v\n%s", version, err, out)
-	}
-	read := func(name string) []byte {
-		b, err := os.ReadFile(filepath.Join(dist, name))
-		if err != nil {
-			t.Fatal(err)
-		}
-		return b
-	}
-	machine := map[string]string{"amd64": "x86_64", "arm64": "aarch64"}[runtime.GOARCH]
-	return packages{read("holdfast_" + version + "_" + runtime.GOARCH + ".deb"), read("holdfast-" + version + "-1." + machine + ".rpm")}
-}
-
 // paths returns all files and directories except those that dpkg always leaves behind.
 func (c *chroot) paths() map[string]bool {
 	c.t.Helper()
@@ -244,9 +225,6 @@ func (c *chroot) since(before map[string]bool) []string {
 
 // TestAWSPackage installs holdfast-aws and runs its agents under the names that Holdfast uses.
 func TestAWSPackage(t *testing.T) {
-	if os.Getenv("LAB_LONG") == "" {
-		t.Skip("compiles the AWS SDK; `./dev test-long` runs it, or LAB_LONG=1")
-	}
 	debian, dist := newChroot(t), t.TempDir()
 	build := exec.Command("../dev", "package", "1.0.0", runtime.GOARCH)
 	build.Env = append(os.Environ(), "DIST="+dist, "WITHOUT_AWS=")

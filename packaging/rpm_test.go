@@ -1,3 +1,5 @@
+//go:build packaging
+
 package packaging
 
 import (
@@ -27,7 +29,7 @@ func (c *chroot) rpm(args ...string) string {
 // testRPM installs one version, upgrades to another, and removes the package.
 func testRPM(t *testing.T, before, after []byte) {
 	if _, err := exec.LookPath("rpm"); err != nil {
-		t.Skip("no rpm here: apt-get install rpm")
+		t.Fatal("no rpm here: apt-get install rpm")
 	}
 	c := newChroot(t)
 	c.write("/root/before.rpm", before)

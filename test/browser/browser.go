@@ -24,7 +24,7 @@ import (
 )
 
 // timeout limits each wait for the page. It is long because the machine may be very busy.
-const timeout = 40 * time.Second
+const timeout = 2 * time.Minute
 
 // Network starts the browser's processes and connects to them, for example in a namespace.
 type Network interface {
@@ -52,19 +52,13 @@ type Browser struct {
 	url  string // of the WebDriver session
 }
 
-// Require skips the test unless Chromium is installed.
-func Require(t *testing.T) {
-	t.Helper()
-	if _, err := exec.LookPath("chromedriver"); err != nil {
-		t.Skip("needs the package chromium-driver, which `./dev setup` installs")
-	}
-}
-
 // Start starts a browser that accepts any certificate and resolves no names. When the test ends, it
 // fails the test if a script has crashed or violated the page's security policy.
 func Start(t *testing.T, network Network) *Browser {
 	t.Helper()
-	Require(t)
+	if _, err := exec.LookPath("chromedriver"); err != nil {
+		t.Fatal("chromium-driver is not installed; run `./dev setup browser`")
+	}
 	dir, err := os.MkdirTemp("", "browser") // t.TempDir is too long for the browser's sockets
 	if err != nil {
 		t.Fatal(err)
@@ -278,7 +272,7 @@ func (b *Browser) Screenshot(file string, maxHeight int) {
 	}
 }
 
-// axe is the source of axe-core, which `./dev setup` downloads.
+// axe is the source of axe-core, which `./dev setup browser` downloads.
 var axe = sync.OnceValues(func() ([]byte, error) {
 	cache, err := os.UserCacheDir()
 	if err != nil {
@@ -294,10 +288,10 @@ func (b *Browser) Audit(name string) {
 	b.t.Helper()
 	source, missing := axe()
 	if missing != nil {
-		b.t.Run("axe on "+name, func(t *testing.T) { t.Skipf("needs axe-core, which `./dev setup` downloads: %v", missing) })
+		b.t.Fatalf("%v; run `./dev setup browser`", missing)
 	}
 	var loaded bool
-	if b.Eval(`return "axe" in window`, &loaded); !loaded && missing == nil {
+	if b.Eval(`return "axe" in window`, &loaded); !loaded {
 		b.devTools("Runtime.evaluate", object{"expression": string(source)}, nil)
 	}
 	for _, view := range []struct {
@@ -313,7 +307,7 @@ func (b *Browser) Audit(name string) {
 		b.Eval(`
 			const e = document.documentElement;
 			const wide = e.scrollWidth > e.clientWidth ? ["the page is " + e.scrollWidth + " pixels wide"] : [];
-			const found = window.axe ? await axe.run({preload: false, resultTypes: ["violations"], rules: {"target-size": {enabled: true}}}) : {violations: []};
+			const found = await axe.run({preload: false, resultTypes: ["violations"], rules: {"target-size": {enabled: true}}});
 			return [...wide, ...found.violations.flatMap(v => v.nodes.slice(0, 3).map(n => v.id + ": " + n.html + "\n" + n.failureSummary))]`, &problems)
 		if len(problems) > 0 {
 			b.t.Errorf("%s:\n%s", label, strings.Join(problems, "\n"))

@@ -1,3 +1,5 @@
+//go:build browser
+
 package browser
 
 import (
@@ -17,7 +19,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-var readme = flag.String("readme", "", "run TestReadme, and write the README's screenshot to this `file`")
+var readme = flag.String("readme", "", "write the README's screenshot to this `file`")
 
 // site is a cluster of three processes in three zones, under load.
 type site struct {
@@ -28,7 +30,6 @@ type site struct {
 }
 
 func startSite(t *testing.T) *site {
-	Require(t)
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "holdfast")
 	if out, err := exec.Command("go", "build", "-o", binary, "holdfast/cmd/holdfast").CombinedOutput(); err != nil {
@@ -292,7 +293,7 @@ func hostileNames(t *testing.T, s *site, b *Browser) {
 // TestReadme takes the README's screenshot, after a failover.
 func TestReadme(t *testing.T) {
 	if *readme == "" {
-		t.Skip("is not a test: `./dev screenshot` runs it")
+		*readme = filepath.Join(t.TempDir(), "overview.png")
 	}
 	s := startSite(t)
 	for i, name := range []string{"home", "projects"} {

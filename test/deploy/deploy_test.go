@@ -17,23 +17,6 @@ import (
 
 const root = "../../deploy"
 
-// tool returns the path of a program, or skips the test. `./dev test-long` installs some programs
-// in environments of their own.
-func tool(t *testing.T, environment, name string) string {
-	t.Helper()
-	if os.Getenv("LAB_LONG") == "" {
-		t.Skipf("needs %s: `./dev test-long` runs it, or LAB_LONG=1", name)
-	}
-	cache, _ := os.UserCacheDir() // without one, only PATH counts
-	for _, candidate := range []string{filepath.Join(cache, "holdfast-test", environment, "bin", name), name} {
-		if path, err := exec.LookPath(candidate); err == nil {
-			return path
-		}
-	}
-	t.Skipf("no %s here: `./dev test-long` installs it", name)
-	return ""
-}
-
 func read(t *testing.T, name string) string {
 	t.Helper()
 	text, err := os.ReadFile(filepath.Join(root, name))
@@ -89,18 +72,6 @@ func checkNode(t *testing.T, userData string) []forming.Machine {
 	return plan.Machines
 }
 
-// checkSchema checks user data with cloud-init.
-func checkSchema(t *testing.T, userData string) {
-	t.Helper()
-	file := filepath.Join(t.TempDir(), "user-data")
-	if err := os.WriteFile(file, []byte(userData), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if out, err := exec.Command(tool(t, "", "cloud-init"), "schema", "--config-file", file).CombinedOutput(); err != nil {
-		t.Errorf("%v\n%s", err, out)
-	}
-}
-
 // TestExamples checks the examples with Holdfast's own parsers and with the shell.
 func TestExamples(t *testing.T) {
 	node, single := read(t, "cloud-init/node.yaml"), read(t, "cloud-init/single-instance.yaml")
@@ -122,12 +93,6 @@ func TestExamples(t *testing.T) {
 				t.Errorf("%s: %v: %s", path, err, out)
 			}
 		}
-	}
-}
-
-func TestSchema(t *testing.T) {
-	for _, name := range []string{"node.yaml", "single-instance.yaml"} {
-		checkSchema(t, read(t, "cloud-init/"+name))
 	}
 }
 

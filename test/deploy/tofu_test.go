@@ -1,3 +1,5 @@
+//go:build deploy
+
 package deploy
 
 import (
@@ -120,7 +122,7 @@ func TestTofu(t *testing.T) {
 	tool(t, "", "cloud-init")
 	providers := filepath.Join(filepath.Dir(binary), "../plugins/registry.terraform.io")
 	if _, err := os.Stat(providers); err != nil {
-		t.Skipf("no AWS provider here: `./dev test-long` installs it (%v)", err)
+		t.Fatalf("no AWS provider here: `./dev setup deploy` installs it (%v)", err)
 	}
 	dir, plugins := t.TempDir(), t.TempDir()
 	const setup = `cp -r "$1/." "$2" && cp -r testdata "$2/tofu/test" && mkdir -p "$3/registry.opentofu.org" && cp -rs "$4/." "$3/registry.opentofu.org"`
@@ -238,5 +240,37 @@ func checkResource(t *testing.T, r resource) {
 	checkSchema(t, v.UserData)
 	if len(v.UserData) > maxUserDataBytes || len(v.Metadata) != 1 || v.Metadata[0].Tokens != "required" {
 		t.Errorf("%d bytes of user data, and the metadata options %+v", len(v.UserData), v.Metadata)
+	}
+}
+
+// tool returns the path of a program. `./dev setup deploy` installs some programs
+// in environments of their own.
+func tool(t *testing.T, environment, name string) string {
+	t.Helper()
+	cache, _ := os.UserCacheDir() // without one, only PATH counts
+	for _, candidate := range []string{filepath.Join(cache, "holdfast-test", environment, "bin", name), name} {
+		if path, err := exec.LookPath(candidate); err == nil {
+			return path
+		}
+	}
+	t.Fatalf("no %s here: `./dev setup deploy` installs it", name)
+	return ""
+}
+
+// checkSchema checks user data with cloud-init.
+func checkSchema(t *testing.T, userData string) {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "user-data")
+	if err := os.WriteFile(file, []byte(userData), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if out, err := exec.Command(tool(t, "", "cloud-init"), "schema", "--config-file", file).CombinedOutput(); err != nil {
+		t.Errorf("%v\n%s", err, out)
+	}
+}
+
+func TestSchema(t *testing.T) {
+	for _, name := range []string{"node.yaml", "single-instance.yaml"} {
+		checkSchema(t, read(t, "cloud-init/"+name))
 	}
 }

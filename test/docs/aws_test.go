@@ -1,3 +1,5 @@
+//go:build integration || docs
+
 package docs
 
 import (
@@ -10,13 +12,11 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
-	"testing"
 	"time"
 
 	"holdfast/test/awstest"
@@ -153,21 +153,11 @@ const router = `set -e; ip link set lo up; ip link set br0 address 02:00:00:00:0
 cd /proc/sys/net/ipv4; echo 1 >ip_forward; echo 0 | tee conf/all/send_redirects conf/br0/send_redirects conf/all/rp_filter conf/br0/rp_filter`
 
 func (b *book) startAWS() error {
-	if os.Getenv("LAB_LONG") == "" {
-		b.t.Skip("the rest needs the AWS SDK and takes long: set LAB_LONG=1")
-	}
-	if os.Getppid() != 1 {
-		b.t.Skip("the rest is typed only by root, whose machines see no process of the host")
-	}
-	err := errors.Join(
-		host("go", "-C", root+"/cloud/aws", "build", "-o", b.bin, "./cmd/holdfast-aws"),
-		host("go", "build", "-o", b.bin, "holdfast/test/lab/writer"),
-		host("sh", "-c", router))
-	if err != nil {
+	if err := host("sh", "-c", router); err != nil {
 		return err
 	}
 	v := &vpc{b: b, instances: map[string]*awstest.Instance{}, machines: map[*awstest.Instance]*machine{}, loops: map[string]string{}, holders: map[string]*machine{}}
-	b.vpc, b.slowMoves = v, true
+	b.vpc = v
 	o := awstest.Options{Range: "10.0.0.0/16", Delay: awsDelay, Effect: v.apply}
 	if path, err := findMoto(); err != nil {
 		b.t.Log("| moto is not installed, so the model answers by itself")
@@ -423,31 +413,4 @@ func (p *probe) longestPause() (longest time.Duration, err error) {
 		longest = max(longest, seen[i].Sub(seen[i-1]))
 	}
 	return longest, nil
-}
-
-// TestCloudAgents checks the parameters that the manual passes to other clouds' agents against the
-// metadata in the installed agents.
-func TestCloudAgents(t *testing.T) {
-	uses := regexp.MustCompile(`--agent 'heartbeat:(\S+) ([^']*)'`).FindAllStringSubmatch(documents(t)["docs/how-to/move-addresses-in-a-cloud.md"], -1)
-	if len(uses) == 0 {
-		t.Fatal("the page uses no agent")
-	}
-	for _, use := range uses {
-		t.Run(use[1], func(t *testing.T) {
-			agent, err := os.ReadFile("/usr/lib/ocf/resource.d/heartbeat/" + use[1])
-			if err != nil {
-				t.Skipf("the agent is not installed: %v", err)
-			}
-			for p := range strings.FieldsSeq(use[2]) {
-				if name, _, _ := strings.Cut(p, "="); !strings.Contains(string(agent), `<parameter name="`+name+`"`) {
-					t.Errorf("there is no parameter %s", name)
-				}
-			}
-			for _, required := range regexp.MustCompile(`<parameter name="(\w+)"[^>]* required="1"`).FindAllSubmatch(agent, -1) {
-				if !strings.Contains(use[2], string(required[1])+"=") {
-					t.Errorf("the parameter %s is missing", required[1])
-				}
-			}
-		})
-	}
 }

@@ -1,3 +1,5 @@
+//go:build integration || docs
+
 package docs
 
 import (
@@ -18,10 +20,7 @@ mkdir -p /etc/alternatives; ln -sf /usr/bin/gawk /etc/alternatives/awk; ln -sf /
 // disk attaches one shared, empty ext4 disk to the machines under the given name in /dev.
 func (b *book) disk(device string, machines []string) error {
 	if _, err := os.Stat("/usr/lib/ocf/resource.d/heartbeat/Filesystem"); err != nil {
-		b.t.Skip("the rest is not typed: the package resource-agents is not installed")
-	}
-	if os.Getppid() != 1 {
-		b.t.Skip("the rest is typed only by root, whose machines see no process of the host")
+		b.t.Fatal("the package resource-agents is not installed")
 	}
 	image := filepath.Join(b.site.dir, "disk.img")
 	if out, err := exec.Command("mkfs.ext4", "-q", "-L", "files", image, "4G").CombinedOutput(); err != nil {
@@ -29,7 +28,7 @@ func (b *book) disk(device string, machines []string) error {
 	}
 	loop, err := b.loopDevice(image)
 	if err != nil {
-		b.t.Skipf("the rest is not typed: %v", err)
+		return err
 	}
 	for _, m := range machines {
 		if err := b.run(&step{machine: m, command: fmt.Sprintf(plugDisk, loop, device)}); err != nil {

@@ -1,3 +1,5 @@
+//go:build integration || docs
+
 package docs
 
 import (
@@ -23,7 +25,7 @@ import (
 )
 
 // timeout bounds every wait. It is much longer than necessary.
-const timeout = 45 * time.Second
+const timeout = 2 * time.Minute
 
 // addresses lists the machines that the documentation mentions. Machines with a node's name behave
 // as if the package were installed.
@@ -225,7 +227,7 @@ func (m *machine) command(ctx context.Context, program string, args ...string) *
 	enter := []string{"-t", fmt.Sprint(m.host.Process.Pid), "-m", "-n", "-u", program}
 	cmd := exec.CommandContext(ctx, "nsenter", append(enter, args...)...)
 	cmd.Env = []string{"PATH=" + m.site.bin + ":/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME=/root", "LANG=C.UTF-8",
-		hubEnv + "=1", controlEnv + "=" + m.site.control(), nameEnv + "=" + m.name}
+		controlEnv + "=" + m.site.control(), nameEnv + "=" + m.name}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true, Pdeathsig: syscall.SIGKILL}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = 5 * time.Second

@@ -1,6 +1,8 @@
+//go:build integration || docs
+
 // Package docs runs the commands in the documentation on machines built from network, mount and UTS
-// namespaces. It needs root, or permission for users to create namespaces. The commands run exactly
-// as printed, including addresses, directories and host names, in the order that scenarios gives.
+// namespaces. That needs root. The commands run as printed, including addresses, directories and
+// host names, in the order that scenarios gives. Only the heartbeat is slower.
 //
 // A fenced block with the info string console contains commands. A line that starts with MACHINE#
 // is a command that root runs on that machine. A command that is expected to fail ends with the
@@ -18,15 +20,12 @@ import (
 	"testing"
 )
 
-// hubEnv is set in the process that runs in its own namespaces. machineEnv is set to the machine's
-// name in a machine's process.
+// hubEnv is set to the directory of the programs in the process that runs in its own namespaces.
+// machineEnv is set to the machine's name in a machine's process.
 const (
 	hubEnv     = "HOLDFAST_DOCS_HUB"
 	machineEnv = "HOLDFAST_DOCS_MACHINE"
 )
-
-// noNamespaces is the reason why the commands cannot run here, or nil if they can.
-var noNamespaces error
 
 func TestMain(m *testing.M) {
 	if shim := shims[filepath.Base(os.Args[0])]; shim != nil {
@@ -36,11 +35,7 @@ func TestMain(m *testing.M) {
 		exitWith(machineMain())
 	}
 	if os.Getenv(hubEnv) == "" {
-		code, err := runInNamespaces()
-		if err == nil {
-			os.Exit(code)
-		}
-		noNamespaces = err
+		exitWith(runInNamespaces())
 	}
 	os.Exit(m.Run())
 }
@@ -53,39 +48,35 @@ func exitWith(err error) {
 	os.Exit(0)
 }
 
-// runInNamespaces re-executes this program as root in new namespaces. It returns an error if that
-// is not possible.
-func runInNamespaces() (int, error) {
-	for _, tool := range []string{"nsenter", "unshare", "sh"} {
-		if _, err := exec.LookPath(tool); err != nil {
-			return 0, err
-		}
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return 0, err
-	}
-	cmd := exec.Command(self, os.Args[1:]...)
-	if os.Geteuid() == 0 {
-		// Agents kill the processes that use a file system, so they must not see the host's
-		// processes. The shell is PID 1 and reaps orphans.
-		cmd = exec.Command("unshare", append([]string{"--pid", "--kill-child", "--mount-proc", "sh", "-c", `"$@"; exit $?`, "sh"}, cmd.Args...)...)
-	}
-	cmd.Env = append(os.Environ(), hubEnv+"=1")
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET | syscall.CLONE_NEWNS | syscall.CLONE_NEWUTS, Pdeathsig: syscall.SIGKILL}
+// programs lists the source directories of the machines' programs.
+var programs = []string{"cmd/holdfast"}
+
+// runInNamespaces builds the programs while modules can still be downloaded, and then re-executes
+// this program in new namespaces.
+func runInNamespaces() error {
 	if os.Geteuid() != 0 {
-		cmd.SysProcAttr.Cloneflags |= syscall.CLONE_NEWUSER
-		cmd.SysProcAttr.UidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Geteuid(), Size: 1}}
-		cmd.SysProcAttr.GidMappings = []syscall.SysProcIDMap{{ContainerID: 0, HostID: os.Getegid(), Size: 1}}
+		return errors.New("the documentation's commands need root")
 	}
-	if err := cmd.Start(); err != nil {
-		return 0, fmt.Errorf("this machine gives us no namespaces of our own (%w): run the tests as root", err)
+	bin, err := os.MkdirTemp("", "docs")
+	if err != nil {
+		return err
 	}
-	err = cmd.Wait()
-	var exit *exec.ExitError
-	if err != nil && !errors.As(err, &exit) {
-		return 0, err
+	defer os.RemoveAll(bin)
+	self, err := os.Executable()
+	for name := range shims {
+		err = errors.Join(err, os.Symlink(self, filepath.Join(bin, name)))
 	}
-	return cmd.ProcessState.ExitCode(), nil
+	for _, dir := range programs {
+		err = errors.Join(err, host("go", "-C", filepath.Join(root, dir), "build", "-o", bin))
+	}
+	if err != nil {
+		return err
+	}
+	// Agents kill the processes that use a file system, so they must not see the host's processes.
+	// The shell is PID 1 and reaps orphans.
+	cmd := exec.Command("unshare", append([]string{"--net", "--uts", "--pid", "--kill-child", "--mount-proc", "sh", "-c", `"$@"; exit $?`, "sh", self}, os.Args[1:]...)...)
+	cmd.Env = append(os.Environ(), hubEnv+"="+bin)
+	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	return cmd.Run()
 }

@@ -1,3 +1,5 @@
+//go:build integration || docs
+
 package docs
 
 import (
@@ -11,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"syscall"
-	"time"
 
 	"holdfast/internal/wire/nfsclient"
 )
@@ -124,7 +125,7 @@ func mount(args []string) error {
 		name, value, _ := strings.Cut(o, "=")
 		set[name] = value
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
 	defer cancel()
 	cfg := nfsclient.Config{Address: net.JoinHostPort(host, "2049"), Export: export}
 	if set["port"] != "" {

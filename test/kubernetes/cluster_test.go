@@ -1,5 +1,7 @@
+//go:build kubernetes
+
 // Package kubernetes tests the Helm chart, the images and the CSI driver in a real Kubernetes.
-// `./dev test-kubernetes` installs the parts and runs it. The scripts in testdata describe the
+// `./dev test-long kubernetes` installs the parts and runs it. The scripts in testdata describe the
 // nodes.
 package kubernetes
 
@@ -56,21 +58,17 @@ func (c cluster) step(name string, test func(cluster)) {
 }
 
 func startCluster(t *testing.T) cluster {
-	c := cluster{T: t, cache: os.Getenv("LAB_KUBERNETES")}
-	if c.cache == "" {
-		t.Skip("needs the parts of Kubernetes: `./dev test-kubernetes` runs it")
-	}
-	if reason := lab.Missing(); reason != "" {
-		t.Fatal(reason)
+	cache, err := os.UserCacheDir()
+	c := cluster{T: t, cache: filepath.Join(cache, "holdfast-test")}
+	c.check(err)
+	if _, err := os.Stat(c.cache + "/kubernetes-images"); err != nil {
+		t.Fatalf("%v; run `./dev setup kubernetes`", err)
 	}
 	cgroups := map[string][]string{}
 	for _, name := range servers {
 		cgroups[name] = c.makeCgroups(name)
 	}
-	var err error
-	c.lab, err = lab.New()
-	c.check(err)
-	t.Cleanup(func() { c.check(c.lab.Close()) })
+	c.lab = lab.ForTest(t)
 	t.Cleanup(c.inspect)
 	work := c.lab.Dir
 	c.check(os.CopyFS(filepath.Join(work, "bin"), os.DirFS("testdata")))

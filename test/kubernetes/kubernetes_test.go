@@ -1,3 +1,5 @@
+//go:build kubernetes
+
 package kubernetes
 
 import (
@@ -204,8 +206,8 @@ func testWitness(c cluster) {
 	const flags = "--set server.copies=2,csi.controller.replicas=1"
 	c.helm("install", "small", flags)
 	w := c.startWriters("small")
-	w.during("with a witness: the leader is killed", unplanned, func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
-	w.during("with a witness: helm upgrade", planned, func(_, _ string) {
+	w.during("with a witness: the leader is killed", func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
+	w.during("with a witness: helm upgrade", func(_, _ string) {
 		c.sh("helm upgrade small deploy/helm/holdfast -n small --reuse-values --set server.storage.size=200Gi 2>&1 | grep cascade=orphan")
 		c.sh("kubectl -n small create secret generic backup --from-literal key=$(openssl rand -hex 32)")
 		c.helm("upgrade", "small", flags+` --set-json 'server.extraVolumes=[{"name": "key", "secret": {"secretName": "backup"}}, {"name": "nas", "emptyDir": {}}]' \
@@ -214,7 +216,7 @@ func testWitness(c cluster) {
 	for _, command := range []string{"set main nightly --repository /nas --key-file key", "run main", "remove main nightly"} {
 		c.sh("kubectl -n small exec small-0 -- holdfast backup %s", command)
 	}
-	w.during("with a witness: helm rollback", planned, func(_, _ string) { c.sh("helm rollback small 1 -n small --wait") })
+	w.during("with a witness: helm rollback", func(_, _ string) { c.sh("helm rollback small 1 -n small --wait") })
 	c.clear()
 	c.sh("helm uninstall small -n small; kubectl -n small get pvc data-small-{0,1,2}; kubectl delete namespace small")
 	c.addDisks(servers...)
@@ -241,13 +243,13 @@ func testExternal(c cluster) {
 		w.longest()
 		heal, err := outside.Lose(ctx, leader, how)
 		c.check(err)
-		w.record(fmt.Sprint("outside Kubernetes: ", how), unplanned)
+		w.record(fmt.Sprint("outside Kubernetes: ", how))
 		c.check(heal())
 	}
 	c.sh("helm upgrade outside deploy/helm/holdfast -n outside --reuse-values --set 'external.nodes={10.94.0.11:1}'")
 	c.until("kubectl -n outside get pods -l app.kubernetes.io/component=relay -o yaml | grep 'not replacing the running relay'")
 	c.sh("helm rollback outside -n outside --wait")
-	w.record("an upgrade with a wrong list of nodes, and its rollback", planned)
+	w.record("an upgrade with a wrong list of nodes, and its rollback")
 	c.clear()
 	c.sh("helm uninstall outside -n outside; kubectl delete namespace outside")
 	for _, n := range outside.Nodes {

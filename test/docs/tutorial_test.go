@@ -1,0 +1,7 @@
+//go:build integration
+
+package docs
+
+import "testing"
+
+func TestTutorial(t *testing.T) { follow(t, "docs/tutorial.md") }
