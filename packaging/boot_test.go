@@ -162,9 +162,14 @@ func boot(t *testing.T, c *chroot) string {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, "linux.uml", "ubd0="+image, "root=/dev/ubda", "rw", "mem=512M", "con=null", "con0=null,fd:1", "quiet", "systemd.show_status=0")
 	cmd.Env = append(os.Environ(), "TMPDIR="+t.TempDir())
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("the guest did not power itself off: %v\n%s", err, out)
+	var out strings.Builder
+	cmd.Stdout, cmd.Stderr = &out, &out
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
 	}
-	return string(out)
+	go keepTicking(cmd.Process)
+	if err := cmd.Wait(); err != nil {
+		t.Fatalf("the guest did not power itself off: %v\n%s", err, &out)
+	}
+	return out.String()
 }

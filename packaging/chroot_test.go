@@ -9,7 +9,9 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
+	"time"
 )
 
 // These constants describe the system on which the package is tested.
@@ -186,5 +188,14 @@ func copyModules(t *testing.T, c *chroot, names ...string) {
 				copyFile(name)
 			}
 		}
+	}
+}
+
+// keepTicking revives the clock of a user-mode kernel that has lost a timer signal, until the
+// kernel exits; see test/lab/awake.go.
+func keepTicking(kernel *os.Process) {
+	time.Sleep(time.Minute) // the signal would kill a kernel that has no handler yet
+	for kernel.Signal(syscall.SIGALRM) == nil {
+		time.Sleep(time.Second)
 	}
 }

@@ -135,6 +135,7 @@ func (s *site) boot(names ...string) {
 			s.t.Fatal(err)
 		}
 		s.guests[name] = cmd
+		go keepTicking(cmd.Process)
 	}
 	for _, name := range names {
 		s.await(name, "true")

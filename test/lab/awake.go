@@ -18,7 +18,8 @@ const wakeInterval = 5 * time.Millisecond
 // alarmEvery is the number of dummy frames between SIGALRMs sent to a guest. SIGALRM is the guest
 // kernel's timer interrupt. About once in several hundred runs, a SIGALRM was lost and the guest
 // hung as if its clock, which each interrupt rearms, had stopped. An external SIGALRM revived it.
-// An extra signal is no different from an early interrupt.
+// An extra signal is no different from an early interrupt. Such a guest still handles packets, but
+// its rate limit lets it answer only one keepalive, so idle connections time out after 5 seconds.
 const alarmEvery = 20
 
 // awakeFrame is addressed to no machine and has an experimental EtherType (IEEE 802).

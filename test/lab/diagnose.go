@@ -24,7 +24,7 @@ const (
 	// answerTimeout bounds each question to a guest or node that may hang.
 	answerTimeout = 5 * time.Second
 	// saveTime is how long before the test binary's timeout a lab saves its state.
-	saveTime = time.Minute
+	saveTime = 90 * time.Second
 )
 
 // ForTest returns a lab that is closed when the test ends. If the test fails or is about to time
@@ -79,11 +79,17 @@ func (l *Lab) save(dir string) error {
 	}
 	write("test.goroutines", stacks.String())
 
-	// The management console also works when a guest's network or its processes do not.
-	consoles, _ := filepath.Glob(filepath.Join(l.Dir, "*", "mconsole")) // the pattern is valid
-	for _, socket := range consoles {
-		write(filepath.Base(filepath.Dir(socket))+".kernel", askKernel(socket, "sysrq w", "sysrq m", "proc loadavg",
-			"proc net/tcp", "proc net/tcp6", "proc net/arp", "proc net/dev", "proc net/snmp", "proc 1/mountstats", "proc timer_list", "sysrq t"))
+	l.mu.Lock()
+	guests := l.started
+	l.mu.Unlock()
+	for _, g := range guests {
+		var state string
+		ctx, cancel := context.WithTimeout(context.Background(), answerTimeout)
+		if err := g.Run(ctx, "network", nil, &state); err != nil {
+			state = err.Error()
+		}
+		cancel()
+		write(g.Name+".sockets", state)
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 3*answerTimeout)
 	defer cancel()
@@ -94,6 +100,13 @@ func (l *Lab) save(dir string) error {
 	// Guests that run nodes watch for this file in their shared directory, if there is one.
 	_ = os.WriteFile(filepath.Join(l.Dir, "shared", "dump"), nil, 0o644)
 	time.Sleep(3 * answerTimeout) // for the dumps; a process on a hung disk would never exit
+
+	// The management console also works when a guest's network or its processes do not. The stacks
+	// of blocked tasks come last, because printing them can crash the kernel.
+	consoles, _ := filepath.Glob(filepath.Join(l.Dir, "*", "mconsole")) // the pattern is valid
+	for _, socket := range consoles {
+		write(filepath.Base(filepath.Dir(socket))+".kernel", askKernel(socket, "proc loadavg", "proc meminfo", "proc timer_list", "sysrq w"))
+	}
 	for _, pattern := range []string{"*.log", "*.console", "shared/*.log", "ganesha/log"} {
 		files, _ := filepath.Glob(filepath.Join(l.Dir, pattern))
 		for _, file := range files {

@@ -68,6 +68,7 @@ type Lab struct {
 	mu      sync.Mutex
 	closers []func() error
 	guests  int
+	started []*Guest
 	disks   []*Disk
 }
 

@@ -104,13 +104,13 @@ ldap_uri = ldap://` + ldapAddr + `
 ldap_search_base = o=lab
 ldap_id_use_start_tls = false
 `
-	// sssdScript gives each node its own SSSD with an empty cache. A PID namespace ensures that its
-	// processes exit with the node.
+	// sssdScript gives each node its own SSSD, and fills its cache because a node gives a lookup
+	// only three seconds. A PID namespace ensures that its processes exit with the node.
 	sssdScript = `for d in /run /var/lib/sss /var/log/sssd; do mount -t tmpfs none $d; done
 for d in db mc pubconf pipes/private; do mkdir -p /var/lib/sss/$d; done
 mount --bind %[1]s/nsswitch.conf /etc/nsswitch.conf
 unshare --pid --kill-child sssd -i -c %[1]s/sssd.conf &
-for i in $(seq 300); do getent group g0 && break; sleep .1; done`
+for i in $(seq 300); do id busy >/dev/null && break; sleep .1; done`
 )
 
 func groupsInLDAP(t *testing.T, l *Lab) (script string) {

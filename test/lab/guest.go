@@ -122,6 +122,9 @@ func (l *Lab) startGuest(ctx context.Context, more ...string) (*Guest, error) {
 		return nil, fmt.Errorf("start guest: %w", err)
 	}
 	go g.watch(out)
+	l.mu.Lock()
+	l.started = append(l.started, g)
+	l.mu.Unlock()
 	l.onClose(func() error { return g.PowerOff() })
 	return g, l.keepAwake(g.process(), g.isReady)
 }
