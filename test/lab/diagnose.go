@@ -105,7 +105,7 @@ func (l *Lab) save(dir string) error {
 	// of blocked tasks come last, because printing them can crash the kernel.
 	consoles, _ := filepath.Glob(filepath.Join(l.Dir, "*", "mconsole")) // the pattern is valid
 	for _, socket := range consoles {
-		write(filepath.Base(filepath.Dir(socket))+".kernel", askKernel(socket, "proc loadavg", "proc meminfo", "proc timer_list", "sysrq w"))
+		write(filepath.Base(filepath.Dir(socket))+".kernel", askKernel(socket, "proc loadavg", "proc meminfo", "proc timer_list", "sysrq 8", "sysrq w"))
 	}
 	for _, pattern := range []string{"*.log", "*.console", "shared/*.log", "ganesha/log"} {
 		files, _ := filepath.Glob(filepath.Join(l.Dir, pattern))
