@@ -13,6 +13,7 @@ import (
 	"net"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
@@ -58,8 +59,8 @@ func Remote(address string, bundle []byte) (*Client, error) {
 // host and port, and token is the output of `holdfast user add --token`. roots holds the trusted
 // authorities, such as the cluster's; nil means those of this machine.
 func Web(address, token string, roots *x509.CertPool) *Client {
-	dialer := &tls.Dialer{Config: &tls.Config{RootCAs: roots}}
-	return WebVia(address, token, func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp", address) })
+	trust := &tls.Config{RootCAs: roots}
+	return WebVia(address, token, func(ctx context.Context) (net.Conn, error) { return platform.DialTLS(ctx, address, trust) })
 }
 
 // WebVia is like Web for a caller that makes the TLS connections itself. dial must verify the

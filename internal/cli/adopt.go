@@ -16,7 +16,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -402,7 +402,7 @@ func (a *adoption) run(spec *config.VolumeSpec, lossy, force bool) (*adoptResult
 		return nil, fmt.Errorf("nothing was changed:\n  %s", strings.Join(s.Obstacles, "\n  "))
 	}
 	a.files.Volume, a.files.Handle = spec.Name, state.FreeHandle(state.NextVolume)
-	a.files.Epoch = volume.Epoch{Now: begin.UnixNano(), Random: clock.System{}.Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
+	a.files.Epoch = volume.Epoch{Now: begin.UnixNano(), Random: platform.From(ctx).Random(), Version: state.Version, Secret: volumeserver.NewSecret()}
 	p := a.progress()
 	a.files.Say = p.say
 	t, err := a.site.Begin(ctx, &a.files)

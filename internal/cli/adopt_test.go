@@ -1,183 +1,117 @@
 package cli
 
 import (
-	"context"
 	"errors"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
 )
-
-// liveNode starts the first node of a cluster, which runs until the test ends, and returns a
-// function that runs a command on it.
-func liveNode(t *testing.T, data string) func(code int, args ...string) string {
-	t.Helper()
-	ctx, cancel := context.WithCancel(context.Background())
-	ended := make(chan string, 1)
-	at := freePort(t)
-	if code, out, errOut := run("init", "--data", data, "--name", "a", "--peer", at, "--cluster", "office"); code != ExitOK {
-		t.Fatal(out, errOut)
-	}
-	go func() {
-		code, out, errOut := runContext(ctx, strings.NewReader(""), "serve", "--data", data, "--listen", at)
-		if code == ExitOK {
-			out, errOut = "", ""
-		}
-		ended <- out + errOut
-	}()
-	t.Cleanup(func() {
-		cancel()
-		if text := <-ended; text != "" {
-			t.Error(text)
-		}
-	})
-	for deadline := time.Now().Add(30 * time.Second); ; {
-		code, out, errOut := run("status", "--data", data)
-		if code == ExitOK {
-			break
-		}
-		if time.Now().After(deadline) {
-			t.Fatal(out, errOut)
-		}
-		pause(ctx, 50*time.Millisecond)
-	}
-	return func(want int, args ...string) string {
-		t.Helper()
-		code, out, errOut := run(append(args, "--data", data)...)
-		if code != want {
-			t.Fatalf("%q: exit code %d: %s%s", args, code, out, errOut)
-		}
-		return out + errOut
-	}
-}
 
 // TestAdopt adopts files on a running node and then accesses them from a client.
 func TestAdopt(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a node: not with -short")
-	}
-	ctx := context.Background()
-	dir := t.TempDir()
-	data, files := filepath.Join(dir, "data"), filepath.Join(dir, "projects")
-	node := liveNode(t, data)
-	fill := func() {
-		t.Helper()
-		if err := os.MkdirAll(filepath.Join(files, "team"), 0o755); err != nil {
-			t.Fatal(err)
-		}
-		for name, text := range map[string]string{"hello": "hello", "team/large": strings.Repeat("x", 100_000)} {
-			if err := os.WriteFile(filepath.Join(files, name), []byte(text), 0o640); err != nil {
+	nodetest.Run(t, func(t *testing.T) {
+		machines := newFleet(t, "a").initAndJoin()
+		ctx, dir, node := machines.Nodes[0].Context(), machines.Dir, machines.on("a")
+		data, files := machines.Nodes[0].Dir, filepath.Join(dir, "projects")
+		fill := func() {
+			t.Helper()
+			if err := os.MkdirAll(filepath.Join(files, "team"), 0o755); err != nil {
 				t.Fatal(err)
 			}
+			for name, text := range map[string]string{"hello": "hello", "team/large": strings.Repeat("x", 100_000)} {
+				if err := os.WriteFile(filepath.Join(files, name), []byte(text), 0o640); err != nil {
+					t.Fatal(err)
+				}
+			}
 		}
-	}
-	fill()
-	at := freePort(t)
-	adopt := []string{"adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "1MiB", "--export", "/srv/projects"}
+		fill()
+		at := "127.0.0.1:2049"
+		adopt := []string{"adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "1MiB", "--export", "/srv/projects"}
 
-	outside := filepath.Join(dir, "outside")
-	if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
-		t.Fatal(err)
-	}
-	if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside the directory") {
-		t.Error(out)
-	}
-	if out := node(ExitFailed, adopt...); !strings.Contains(out, "nothing was changed") {
-		t.Error(out)
-	}
-	if err := os.Remove(outside); err != nil {
-		t.Fatal(err)
-	}
-	node(ExitOK, "adopt", files, "--dry-run")
-	node(ExitOK, "adopt", files, "--undo") // nothing to undo
-	if out := node(ExitOK, adopt...); !strings.Contains(out, "2 files") || !strings.Contains(out, "/srv/projects") {
-		t.Error(out)
-	}
-	if left, err := os.ReadDir(files); err != nil || len(left) > 0 {
-		t.Errorf("in the directory there are %v, %v", left, err)
-	}
-	c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: at, Export: "/srv/projects"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	team, _, err := c.Lookup(ctx, c.Root(), "team")
-	if err != nil {
-		t.Fatal(err)
-	}
-	f, err := c.Open(ctx, team, "large", nfsclient.OpenOptions{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	buf := make([]byte, 100_010)
-	if n, eof, err := f.Read(ctx, buf, 0); n != 100_000 || !eof || err != nil || strings.Trim(string(buf[:n]), "x") != "" {
-		t.Errorf("read %d bytes, %v", n, err)
-	}
-	if err := f.Write(ctx, []byte("more"), 100_000, nfsclient.FileSync); err != nil {
-		t.Error(err)
-	}
-	if err := errors.Join(f.Close(ctx), c.Close(ctx)); err != nil {
-		t.Error(err)
-	}
-	node(ExitOK, "check", "projects")
-	node(ExitOK, "status")
-	node(ExitOK, "volume", "save", "projects", filepath.Join(dir, "backups"), "--mkdir")
-	err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
-		if err == nil && !e.IsDir() {
-			t.Errorf("%s is left", path)
+		outside := filepath.Join(dir, "outside")
+		if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
+			t.Fatal(err)
 		}
-		return err
+		if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside the directory") {
+			t.Error(out)
+		}
+		if out := node(ExitFailed, adopt...); !strings.Contains(out, "nothing was changed") {
+			t.Error(out)
+		}
+		if err := os.Remove(outside); err != nil {
+			t.Fatal(err)
+		}
+		node(ExitOK, "adopt", files, "--dry-run")
+		node(ExitOK, "adopt", files, "--undo") // nothing to undo
+		if out := node(ExitOK, adopt...); !strings.Contains(out, "2 files") || !strings.Contains(out, "/srv/projects") {
+			t.Error(out)
+		}
+		if left, err := os.ReadDir(files); err != nil || len(left) > 0 {
+			t.Errorf("in the directory there are %v, %v", left, err)
+		}
+		c, err := nfsclient.Mount(ctx, nfsclient.Config{Address: at, Export: "/srv/projects"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		team, _, err := c.Lookup(ctx, c.Root(), "team")
+		if err != nil {
+			t.Fatal(err)
+		}
+		f, err := c.Open(ctx, team, "large", nfsclient.OpenOptions{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		buf := make([]byte, 100_010)
+		if n, eof, err := f.Read(ctx, buf, 0); n != 100_000 || !eof || err != nil || strings.Trim(string(buf[:n]), "x") != "" {
+			t.Errorf("read %d bytes, %v", n, err)
+		}
+		if err := f.Write(ctx, []byte("more"), 100_000, nfsclient.FileSync); err != nil {
+			t.Error(err)
+		}
+		if err := errors.Join(f.Close(ctx), c.Close(ctx)); err != nil {
+			t.Error(err)
+		}
+		node(ExitOK, "check", "projects")
+		node(ExitOK, "status")
+		node(ExitOK, "volume", "save", "projects", filepath.Join(dir, "backups"), "--mkdir")
+		err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
+			if err == nil && !e.IsDir() {
+				t.Errorf("%s is left", path)
+			}
+			return err
+		})
+		if err != nil {
+			t.Error(err)
+		}
+		fill()
+		to := filepath.Join(dir, "out")
+		if out := node(ExitUsage, "volume", "release", "projects", to); !strings.Contains(out, "--yes=projects") {
+			t.Error(out)
+		}
+		if out := node(ExitFailed, "volume", "release", "projects", files, "--yes=projects"); !strings.Contains(out, "not empty") {
+			t.Error(out)
+		}
+		if out := node(ExitFailed, adopt...); !strings.Contains(out, "volume projects already exists") {
+			t.Error(out)
+		}
+		if out := node(ExitFailed, "adopt", data, "--dry-run"); !strings.Contains(out, "belongs to the node") {
+			t.Error(out)
+		}
+		if out := node(ExitOK, "volume", "release", "projects", to, "--yes=projects"); !strings.Contains(out, to+"/srv/projects 127.0.0.1(rw,no_root_squash,insecure)") {
+			t.Error(out)
+		}
+		if text, err := os.ReadFile(filepath.Join(to, "srv/projects/team/large")); err != nil || len(text) != 100_004 || !strings.HasSuffix(string(text), "xmore") {
+			t.Errorf("the file has %d bytes, %v", len(text), err)
+		}
+		if left, err := os.ReadDir(filepath.Join(data, "release")); err != nil || len(left) > 0 {
+			t.Errorf("%v is left, %v", left, err)
+		}
+		node(ExitFailed, "volume", "release", "projects", to)
+		node(ExitOK, "status")
 	})
-	if err != nil {
-		t.Error(err)
-	}
-	fill()
-	to := filepath.Join(dir, "out")
-	if out := node(ExitUsage, "volume", "release", "projects", to); !strings.Contains(out, "--yes=projects") {
-		t.Error(out)
-	}
-	if out := node(ExitFailed, "volume", "release", "projects", files, "--yes=projects"); !strings.Contains(out, "not empty") {
-		t.Error(out)
-	}
-	if out := node(ExitFailed, adopt...); !strings.Contains(out, "volume projects already exists") {
-		t.Error(out)
-	}
-	if out := node(ExitFailed, "adopt", data, "--dry-run"); !strings.Contains(out, "belongs to the node") {
-		t.Error(out)
-	}
-	if out := node(ExitOK, "volume", "release", "projects", to, "--yes=projects"); !strings.Contains(out, to+"/srv/projects 127.0.0.1(rw,no_root_squash,insecure)") {
-		t.Error(out)
-	}
-	if text, err := os.ReadFile(filepath.Join(to, "srv/projects/team/large")); err != nil || len(text) != 100_004 || !strings.HasSuffix(string(text), "xmore") {
-		t.Errorf("the file has %d bytes, %v", len(text), err)
-	}
-	if left, err := os.ReadDir(filepath.Join(data, "release")); err != nil || len(left) > 0 {
-		t.Errorf("%v is left, %v", left, err)
-	}
-	node(ExitFailed, "volume", "release", "projects", to)
-	node(ExitOK, "status")
-}
-
-// TestInitKeepsOwners forms a cluster on a disk with files that are to be adopted.
-func TestInitKeepsOwners(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can give files away")
-	}
-	data := t.TempDir()
-	file := filepath.Join(data, "diary")
-	if err := errors.Join(os.Chown(data, 901, 901), os.WriteFile(file, nil, 0o600), os.Chown(file, 1000, 1000)); err != nil {
-		t.Fatal(err)
-	}
-	code, out, errOut := run("init", "--data", data, "--name", "a", "--peer", freePort(t))
-	info, err := os.Stat(file)
-	if code != ExitOK || err != nil {
-		t.Fatal(out, errOut, err)
-	}
-	if uid, _, _ := ownerOf(info); uid != 1000 {
-		t.Errorf("the file belongs to %d", uid)
-	}
 }

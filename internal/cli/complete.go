@@ -22,8 +22,8 @@ type completion func(cmd *cobra.Command, args []string, toComplete string) ([]st
 
 // completeFrom returns the names that list fetches from the node. It returns none on any error,
 // because shell completion cannot show errors.
-func completeFrom[T any](o *options, list func(*client.Client, context.Context) (T, error), names func(T) []string) ([]string, cobra.ShellCompDirective) {
-	ctx, cancel := context.WithTimeout(context.Background(), completeTimeout)
+func completeFrom[T any](cmd *cobra.Command, o *options, list func(*client.Client, context.Context) (T, error), names func(T) []string) ([]string, cobra.ShellCompDirective) {
+	ctx, cancel := context.WithTimeout(cmd.Context(), completeTimeout)
 	defer cancel()
 	c, err := o.client()
 	if err != nil {
@@ -37,26 +37,26 @@ func completeFrom[T any](o *options, list func(*client.Client, context.Context) 
 	return names(v), cobra.ShellCompDirectiveNoFileComp
 }
 
-func (o *options) names(of func(*api.Config) []string) ([]string, cobra.ShellCompDirective) {
-	return completeFrom(o, (*client.Client).Config, func(c api.Config) []string { return of(&c) })
+func (o *options) names(cmd *cobra.Command, of func(*api.Config) []string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(cmd, o, (*client.Client).Config, func(c api.Config) []string { return of(&c) })
 }
 
 // complete returns a completion function that completes the nth positional argument using
 // positions[n]. A nil entry offers no completions.
 func (o *options) complete(positions ...func(*api.Config) []string) completion {
-	return func(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
 		if len(args) >= len(positions) || positions[len(args)] == nil {
 			return nil, cobra.ShellCompDirectiveNoFileComp
 		}
-		return o.names(positions[len(args)])
+		return o.names(cmd, positions[len(args)])
 	}
 }
 
 // completeFlag completes the value of a flag.
 func (o *options) completeFlag(cmd *cobra.Command, flag string, of func(*api.Config) []string) {
 	// This fails only for a nonexistent flag, which the tests would catch.
-	_ = cmd.RegisterFlagCompletionFunc(flag, func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-		return o.names(of)
+	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+		return o.names(cmd, of)
 	})
 }
 
@@ -104,14 +104,14 @@ func exportPaths(c *api.Config) []string {
 	return all
 }
 
-func (o *options) completeTokens(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-	return completeFrom(o, (*client.Client).Tokens, func(all []api.Token) []string {
+func (o *options) completeTokens(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(cmd, o, (*client.Client).Tokens, func(all []api.Token) []string {
 		return namesOf(all, func(t api.Token) string { return t.ID })
 	})
 }
 
-func (o *options) completeSerials(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-	return completeFrom(o, (*client.Client).Certificates, func(all []api.Certificate) []string {
+func (o *options) completeSerials(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(cmd, o, (*client.Client).Certificates, func(all []api.Certificate) []string {
 		all = slices.DeleteFunc(all, func(c api.Certificate) bool { return c.State == "revoked" })
 		return namesOf(all, func(c api.Certificate) string { return c.Serial })
 	})

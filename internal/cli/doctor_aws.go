@@ -13,6 +13,7 @@ import (
 
 	"holdfast/client"
 	"holdfast/internal/admin/doctor"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 )
 
@@ -42,7 +43,7 @@ func (o *options) examineAWS(ctx context.Context, c *client.Client) ([]doctor.Re
 	if o.node != "" {
 		return only(doctor.Skipped, "they can be checked only on the node itself", "run `holdfast doctor` there")
 	}
-	cmd := exec.CommandContext(ctx, awsProgram, "check", "--data", o.dataDir(), "--output", "json")
+	cmd := platform.Command(ctx, awsProgram, "check", "--data", o.dataDir(), "--output", "json")
 	var complaint bytes.Buffer
 	cmd.Stderr = &complaint
 	out, err := cmd.Output()

@@ -99,7 +99,7 @@ func (o *options) aimDrill(cmd *cobra.Command, volume string, cfg *drill.Config)
 			peer = n.Peer
 		}
 	}
-	return cfg.Aim(&all.Spec, v, peer)
+	return cfg.Aim(cmd.Context(), &all.Spec, v, peer)
 }
 
 func printDrill(o *options, res api.DrillResult) {

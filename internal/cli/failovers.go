@@ -64,11 +64,11 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 	countVar(cmd.Flags(), &id, "id", "", 0, 1, math.MaxInt, "show the timeline and the clients of this report")
 	countVar(cmd.Flags(), &most, "lines", "n", 20, 0, math.MaxInt, "how many reports to list; 0 for all")
 	// This fails only for a nonexistent flag.
-	_ = cmd.RegisterFlagCompletionFunc("id", func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
+	_ = cmd.RegisterFlagCompletionFunc("id", func(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
 		list := func(c *client.Client, ctx context.Context) ([]api.Failover, error) {
 			return c.Failovers(ctx, api.FailoverOptions{Limit: uint64(most)})
 		}
-		return completeFrom(o, list, func(all []api.Failover) []string {
+		return completeFrom(cmd, o, list, func(all []api.Failover) []string {
 			return namesOf(all, func(f api.Failover) string { return strconv.FormatUint(f.ID, 10) })
 		})
 	})

@@ -25,6 +25,8 @@ import (
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
@@ -38,6 +40,7 @@ var began = time.Date(2026, 1, 2, 3, 4, 5, 0, time.UTC)
 // fakeNode is a node backed by the real cluster state machine. Its volumes are healthy unless the
 // test changes them.
 type fakeNode struct {
+	on *platformtest.Machine
 	t  *testing.T
 	ca *identity.CA
 
@@ -423,11 +426,24 @@ func (f *fakeNode) routes() []apiserver.Route {
 	})...)
 }
 
+// context returns the context of a program on the node's machine, which is simulated in virtual
+// time.
+func (f *fakeNode) context() context.Context {
+	if !wait.Virtual() {
+		return f.t.Context()
+	}
+	if f.on == nil {
+		f.on = platformtest.NewNetwork(f.t).NewMachine()
+		f.on.Install("sh")
+	}
+	return f.on.Context(f.t.Context())
+}
+
 // serve serves f on the socket in a new data directory, and returns the directory.
 func (f *fakeNode) serve() string {
 	f.t.Helper()
 	dir := f.t.TempDir()
-	ln, err := apiserver.Listen(dir)
+	ln, err := apiserver.Listen(f.context(), dir)
 	if err != nil {
 		f.t.Fatal(err)
 	}
@@ -446,18 +462,19 @@ func (f *fakeNode) serve() string {
 
 // session is a transcript of commands run against one node, with their output.
 type session struct {
+	ctx  context.Context
 	t    *testing.T
 	dir  string
 	in   string
 	text strings.Builder
 }
 
-func newSession(f *fakeNode) *session { return &session{t: f.t, dir: f.serve()} }
+func newSession(f *fakeNode) *session { return &session{ctx: f.context(), t: f.t, dir: f.serve()} }
 
 // run runs a command line, checks its exit code, and records it with its output.
 func (s *session) run(code int, args ...string) (out string) {
 	s.t.Helper()
-	got, out, errOut := runWith(strings.NewReader(s.in), append([]string{"--data", s.dir}, args...)...)
+	got, out, errOut := runContext(s.ctx, strings.NewReader(s.in), append([]string{"--data", s.dir}, args...)...)
 	if got != code {
 		s.t.Errorf("%q: exit code %d, want %d\n%s%s", args, got, code, out, errOut)
 	}

@@ -67,7 +67,7 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
   holdfast form --serve --initial cluster.yaml a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace a,b,c`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			run, opts, err := o.prepareForm(&f, args)
+			run, opts, err := o.prepareForm(cmd.Context(), &f, args)
 			if err != nil {
 				return withCode(ExitUsage, err)
 			}
@@ -93,7 +93,7 @@ the secret is malformed; 1 otherwise, as when the machines have different secret
 }
 
 // prepareForm validates the command line and the secret.
-func (o *options) prepareForm(f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
+func (o *options) prepareForm(ctx context.Context, f *formOptions, machines []string) (run *forming.Run, opts join.Options, err error) {
 	if o.node != "" || o.cert != "" {
 		return nil, opts, errors.New("--node and --cert are for talking to a remote node; run this command on each machine")
 	}
@@ -112,7 +112,7 @@ func (o *options) prepareForm(f *formOptions, machines []string) (run *forming.R
 	if f.name != "" {
 		run.Self, err = run.Plan.Named(f.name)
 	} else {
-		run.Self, err = run.Plan.Local()
+		run.Self, err = run.Plan.Local(ctx)
 	}
 	if err != nil {
 		return nil, opts, err

@@ -75,7 +75,7 @@ wrong; 1 otherwise.`,
 			if err := o.checkPeer(cmd.Context(), &flags); err != nil {
 				return err
 			}
-			id, err := join.Init(opts)
+			id, err := join.Init(cmd.Context(), opts)
 			if err != nil {
 				return err
 			}

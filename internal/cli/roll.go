@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"os/exec"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 )
 
@@ -261,7 +261,7 @@ func (r *roller) run(ctx context.Context, n api.NodeStatus) error {
 	host, _, _ := net.SplitHostPort(n.Peer)
 	text := strings.NewReplacer("{node}", n.Name, "{host}", host, "{peer}", n.Peer).Replace(r.command)
 	r.o.sayf("node %s: %s", n.Name, text)
-	c := exec.CommandContext(ctx, "sh", "-c", text)
+	c := platform.Command(ctx, "sh", "-c", text)
 	c.Stdout, c.Stderr = r.o.errOut, r.o.errOut
 	// With a terminal, the shell and its children must stay in the foreground process group to
 	// prompt for passwords, and they receive Ctrl-C directly. Without a terminal, they get their

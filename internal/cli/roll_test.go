@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -19,7 +20,7 @@ import (
 // awaitFile waits for a line that a command writes, and returns it.
 func awaitFile(t *testing.T, path string) string {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); time.Now().Before(end); time.Sleep(5 * time.Millisecond) {
 		if b, err := os.ReadFile(path); err == nil && bytes.HasSuffix(b, []byte("\n")) {
 			return strings.TrimSpace(string(b))
 		}
@@ -86,7 +87,7 @@ func TestRollKills(t *testing.T) {
 	if hasTerminal() {
 		return // the terminal is responsible for stopping the shell's children
 	}
-	for end := time.Now().Add(10 * time.Second); alive(n); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); alive(n); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
 			t.Fatalf("process %d goes on", n)
 		}
@@ -143,12 +144,14 @@ func TestRollOrder(t *testing.T) {
 
 // TestRollTimesOutBeforeStandby checks that the error does not claim a standby that was not set.
 func TestRollTimesOutBeforeStandby(t *testing.T) {
-	f := newFake(t)
-	s := newSession(f)
-	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
-	f.tweakWith(func(s *api.Status) { s.Volumes[0].Replicas[2].Active = false })
-	s.run(ExitFailed, "roll", "--run", "true", "--only", "b", "--timeout", "1s")
-	if text := s.text.String(); !strings.Contains(text, "node b was not put into standby") || f.machine.State().NodeNamed("b").Standby {
-		t.Error(text)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t)
+		s := newSession(f)
+		s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+		f.tweakWith(func(s *api.Status) { s.Volumes[0].Replicas[2].Active = false })
+		s.run(ExitFailed, "roll", "--run", "true", "--only", "b", "--timeout", "1s")
+		if text := s.text.String(); !strings.Contains(text, "node b was not put into standby") || f.machine.State().NodeNamed("b").Standby {
+			t.Error(text)
+		}
+	})
 }

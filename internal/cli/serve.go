@@ -88,7 +88,7 @@ func (o *options) serve(ctx context.Context, local *config.Local, log *slog.Logg
 	if !isFlusher() {
 		log.Info("heavy writes from this machine to its own volumes may hang it when memory is short; preventing that requires Linux 5.6 and CAP_SYS_RESOURCE")
 	}
-	return node.Run(ctx, local, o.release, log)
+	return node.Run(ctx, local, o.release, log, node.Tuning{})
 }
 
 // addDisks adds the disks from --disk flags to the settings.

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -427,61 +428,63 @@ func TestApply(t *testing.T) {
 }
 
 func TestOperate(t *testing.T) {
-	f := newFake(t)
-	s := newSession(f)
-	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
-	s.run(ExitOK, "move", "main", "--to", "b")
-	s.run(ExitOK, "move", "main", "--to", "b")
-	s.run(ExitUsage, "volume", "resize", "main")
-	s.run(ExitOK, "move", "--to", "c") // the only volume need not be named
-	s.run(ExitUsage, "move", "--to", "z")
-	s.run(ExitFailed, "move", "none")
-	s.run(ExitOK, "standby", "c")
-	s.run(ExitOK, "unstandby", "c")
-	s.run(ExitFailed, "standby", "z")
-	s.run(ExitOK, "standby", "a")
-	s.run(ExitOK, "unstandby", "a", "-o", "json")
-	// Only a can lead, so putting it into standby requires --force.
-	f.tweakWith(func(s *api.Status) {
-		for i := range s.Volumes[0].Replicas {
-			r := &s.Volumes[0].Replicas[i]
-			if s.Volumes[0].Leader = "a"; r.Node != "a" {
-				r.InSync = false
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t)
+		s := newSession(f)
+		s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+		s.run(ExitOK, "move", "main", "--to", "b")
+		s.run(ExitOK, "move", "main", "--to", "b")
+		s.run(ExitUsage, "volume", "resize", "main")
+		s.run(ExitOK, "move", "--to", "c") // the only volume need not be named
+		s.run(ExitUsage, "move", "--to", "z")
+		s.run(ExitFailed, "move", "none")
+		s.run(ExitOK, "standby", "c")
+		s.run(ExitOK, "unstandby", "c")
+		s.run(ExitFailed, "standby", "z")
+		s.run(ExitOK, "standby", "a")
+		s.run(ExitOK, "unstandby", "a", "-o", "json")
+		// Only a can lead, so putting it into standby requires --force.
+		f.tweakWith(func(s *api.Status) {
+			for i := range s.Volumes[0].Replicas {
+				r := &s.Volumes[0].Replicas[i]
+				if s.Volumes[0].Leader = "a"; r.Node != "a" {
+					r.InSync = false
+				}
 			}
-		}
+		})
+		s.run(ExitFailed, "standby", "a")
+		s.run(ExitOK, "standby", "a", "--force")
+		s.run(ExitFailed, "standby", "b")
+		s.run(ExitOK, "standby", "b", "--force") // does not make anything safer
+		f.tweakWith(nil)
+		s.run(ExitOK, "unstandby", "a")
+		f.tweakWith(func(s *api.Status) { s.Volumes[0].Serving = false })
+		s.run(ExitFailed, "standby", "b", "--timeout", "1s")
+		f.tweakWith(nil)
+		s.run(ExitOK, "explain")
+		s.run(ExitFailed, "explain", "none")
+		s.run(ExitUsage, "maintenance")
+		s.run(ExitOK, "maintenance", "on")
+		s.run(ExitOK, "maintenance", "off")
+		s.run(ExitFailed, "standby", "c") // because b may be stopped as well
+		s.run(ExitOK, "unstandby", "b")
+		s.run(ExitOK, "standby", "c", "-o", "json")
+		s.run(ExitOK, "events", "-n", "4")
+		s.run(ExitOK, "events", "--volume", "main")
+		s.run(ExitOK, "events", "--about-node", "c", "-n", "1", "-o", "json")
+		s.run(ExitFailed, "events", "--volume", "nope")
+		s.run(ExitFailed, "events", "--about-node", "zz", "--volume", "main", "-o", "json")
+		s.run(ExitFailed, "events", "--about-node", "zz", "--follow")
+		f.must(cluster.Command{Note: &cluster.Event{Kind: cluster.EventNode, Node: "gone", Volume: "old", Text: "was there"}})
+		s.run(ExitOK, "events", "--about-node", "gone")
+		s.run(ExitOK, "events", "--volume", "old")
+		s.run(ExitOK, "events", "--volume", "old", "--about-node", "a") // both names are known
+		s.run(ExitFailed, "drill", "none")
+		s.run(ExitFailed, "drill")
+		s.run(ExitOK, "export", "add", "main", "/data", "--client", "*")
+		s.run(ExitFailed, "drill", "main", "--export", "/nothing")
+		golden(t, "operate.txt", s.text.String())
 	})
-	s.run(ExitFailed, "standby", "a")
-	s.run(ExitOK, "standby", "a", "--force")
-	s.run(ExitFailed, "standby", "b")
-	s.run(ExitOK, "standby", "b", "--force") // does not make anything safer
-	f.tweakWith(nil)
-	s.run(ExitOK, "unstandby", "a")
-	f.tweakWith(func(s *api.Status) { s.Volumes[0].Serving = false })
-	s.run(ExitFailed, "standby", "b", "--timeout", "1s")
-	f.tweakWith(nil)
-	s.run(ExitOK, "explain")
-	s.run(ExitFailed, "explain", "none")
-	s.run(ExitUsage, "maintenance")
-	s.run(ExitOK, "maintenance", "on")
-	s.run(ExitOK, "maintenance", "off")
-	s.run(ExitFailed, "standby", "c") // because b may be stopped as well
-	s.run(ExitOK, "unstandby", "b")
-	s.run(ExitOK, "standby", "c", "-o", "json")
-	s.run(ExitOK, "events", "-n", "4")
-	s.run(ExitOK, "events", "--volume", "main")
-	s.run(ExitOK, "events", "--about-node", "c", "-n", "1", "-o", "json")
-	s.run(ExitFailed, "events", "--volume", "nope")
-	s.run(ExitFailed, "events", "--about-node", "zz", "--volume", "main", "-o", "json")
-	s.run(ExitFailed, "events", "--about-node", "zz", "--follow")
-	f.must(cluster.Command{Note: &cluster.Event{Kind: cluster.EventNode, Node: "gone", Volume: "old", Text: "was there"}})
-	s.run(ExitOK, "events", "--about-node", "gone")
-	s.run(ExitOK, "events", "--volume", "old")
-	s.run(ExitOK, "events", "--volume", "old", "--about-node", "a") // both names are known
-	s.run(ExitFailed, "drill", "none")
-	s.run(ExitFailed, "drill")
-	s.run(ExitOK, "export", "add", "main", "/data", "--client", "*")
-	s.run(ExitFailed, "drill", "main", "--export", "/nothing")
-	golden(t, "operate.txt", s.text.String())
 }
 
 func TestCheck(t *testing.T) {
@@ -593,30 +596,32 @@ func TestParseClient(t *testing.T) {
 }
 
 func TestComplete(t *testing.T) {
-	f := newFake(t, "a", "b", "w")
-	s := newSession(f)
-	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
-	for _, tt := range []struct {
-		args []string
-		want string
-	}{
-		{[]string{"move", ""}, "main\n:4\n"},
-		{[]string{"move", "main", "--to", ""}, "a\nb\n:4\n"},
-		{[]string{"failovers", ""}, "main\n:4\n"},
-		{[]string{"standby", ""}, "a\nb\nw\n:4\n"},
-		{[]string{"export", "set", "main", ""}, "/data\n:4\n"},
-		{[]string{"node", "add", "--role", ""}, "data\nwitness\n:4\n"},
-		{[]string{"status", ""}, ":4\n"},
-	} {
-		code, out, _ := run(append([]string{"__complete", "--data", s.dir}, tt.args...)...)
-		if code != ExitOK || out != tt.want {
-			t.Errorf("%q: %d, %q, want %q", tt.args, code, out, tt.want)
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t, "a", "b", "w")
+		s := newSession(f)
+		s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24", "--export", "/data", "--client", "*")
+		for _, tt := range []struct {
+			args []string
+			want string
+		}{
+			{[]string{"move", ""}, "main\n:4\n"},
+			{[]string{"move", "main", "--to", ""}, "a\nb\n:4\n"},
+			{[]string{"failovers", ""}, "main\n:4\n"},
+			{[]string{"standby", ""}, "a\nb\nw\n:4\n"},
+			{[]string{"export", "set", "main", ""}, "/data\n:4\n"},
+			{[]string{"node", "add", "--role", ""}, "data\nwitness\n:4\n"},
+			{[]string{"status", ""}, ":4\n"},
+		} {
+			code, out, _ := runContext(s.ctx, nil, append([]string{"__complete", "--data", s.dir}, tt.args...)...)
+			if code != ExitOK || out != tt.want {
+				t.Errorf("%q: %d, %q, want %q", tt.args, code, out, tt.want)
+			}
 		}
-	}
-	// Without a node there are no names, and no error.
-	if code, out, _ := run("__complete", "--data", t.TempDir(), "move", ""); code != ExitOK || out != ":4\n" {
-		t.Errorf("%d, %q", code, out)
-	}
+		// Without a node there are no names, and no error.
+		if code, out, _ := runContext(s.ctx, nil, "__complete", "--data", t.TempDir(), "move", ""); code != ExitOK || out != ":4\n" {
+			t.Errorf("%d, %q", code, out)
+		}
+	})
 }
 
 // TestProgress checks what a command prints while it waits.
@@ -680,35 +685,37 @@ func TestWatch(t *testing.T) {
 // TestDamagedSuccessor checks that standby follows the leader's reasons. The other
 // replicas are in sync, but the leader would not transfer leadership to them.
 func TestDamagedSuccessor(t *testing.T) {
-	f := newFake(t)
-	s := newSession(f)
-	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
-	var healthy atomic.Int32 // remaining polls for which the other replicas are undamaged
-	f.tweakWith(func(s *api.Status) {
-		v, damaged := &s.Volumes[0], healthy.Add(-1) < 0
-		v.Leader = "a"
-		for i := range v.Replicas {
-			if r := &v.Replicas[i]; r.Node != "a" && damaged {
-				r.Reasons, v.Placement = placement.Damaged.Explain(r.Node, config.Mount{}), "the copy on node b is damaged"
+	synctest.Test(t, func(t *testing.T) {
+		f := newFake(t)
+		s := newSession(f)
+		s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
+		var healthy atomic.Int32 // remaining polls for which the other replicas are undamaged
+		f.tweakWith(func(s *api.Status) {
+			v, damaged := &s.Volumes[0], healthy.Add(-1) < 0
+			v.Leader = "a"
+			for i := range v.Replicas {
+				if r := &v.Replicas[i]; r.Node != "a" && damaged {
+					r.Reasons, v.Placement = placement.Damaged.Explain(r.Node, config.Mount{}), "the copy on node b is damaged"
+				}
+			}
+		})
+		for _, tt := range []struct {
+			healthy int32
+			args    []string
+			standby bool
+		}{
+			{0, []string{"standby", "a"}, false},
+			{1, []string{"standby", "a", "--timeout", "1s"}, true},
+		} {
+			healthy.Store(tt.healthy)
+			var errOut strings.Builder
+			o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, progressDelay: time.Minute}
+			code := execute(s.ctx, o, append(tt.args, "--data", s.dir))
+			if standby := f.machine.State().NodeNamed("a").Standby; code != ExitFailed || standby != tt.standby || !strings.Contains(errOut.String(), "the copy on node b is damaged") {
+				t.Errorf("%v: exit code %d, standby is %v: %s", tt.args, code, standby, errOut.String())
 			}
 		}
 	})
-	for _, tt := range []struct {
-		healthy int32
-		args    []string
-		standby bool
-	}{
-		{0, []string{"standby", "a"}, false},
-		{1, []string{"standby", "a", "--timeout", "1s"}, true},
-	} {
-		healthy.Store(tt.healthy)
-		var errOut strings.Builder
-		o := &options{in: strings.NewReader(""), out: io.Discard, errOut: &errOut, poll: time.Millisecond, progressDelay: time.Minute}
-		code := execute(t.Context(), o, append(tt.args, "--data", s.dir))
-		if standby := f.machine.State().NodeNamed("a").Standby; code != ExitFailed || standby != tt.standby || !strings.Contains(errOut.String(), "the copy on node b is damaged") {
-			t.Errorf("%v: exit code %d, standby is %v: %s", tt.args, code, standby, errOut.String())
-		}
-	}
 }
 
 // TestDrainWaitsForCopies drains a node while the other replicas are slightly behind.

@@ -99,7 +99,7 @@ func (o *options) completeSnapshot(names int) completion {
 		list := func(c *client.Client, ctx context.Context) ([]api.Snapshot, error) {
 			return c.Snapshots(ctx, args[0], q)
 		}
-		return completeFrom(o, list, func(all []api.Snapshot) []string {
+		return completeFrom(cmd, o, list, func(all []api.Snapshot) []string {
 			return slices.Compact(slices.Sorted(slices.Values(namesOf(all, func(s api.Snapshot) string { return s.Name }))))
 		})
 	}

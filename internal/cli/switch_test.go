@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
 )
 
 func writeFiles(t *testing.T, dir string, files map[string]string) {
@@ -35,12 +36,11 @@ func mentions(t *testing.T, out string, texts ...string) {
 
 // TestSwitch checks a server's files without a cluster, switches, and goes back.
 func TestSwitch(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts a node: not with -short")
-	}
-	dir, at := t.TempDir(), freePort(t)
-	data, files, file := filepath.Join(dir, "data"), filepath.Join(dir, "files"), filepath.Join(dir, "cluster.yaml")
-	writeFiles(t, dir, map[string]string{"files/team/report": "hello", "cluster.yaml": fmt.Sprintf(`
+	nodetest.Run(t, func(t *testing.T) {
+		f := newFleet(t, "a")
+		dir, at, node := f.Dir, "127.0.0.1:2049", f.on("a")
+		data, files, file := f.Nodes[0].Dir, filepath.Join(dir, "files"), filepath.Join(dir, "cluster.yaml")
+		writeFiles(t, dir, map[string]string{"files/team/report": "hello", "cluster.yaml": fmt.Sprintf(`
 volumes:
   - name: main
     adopt: %[1]s
@@ -50,47 +50,47 @@ volumes:
     exports:
       - {path: %[1]s/team, clients: [{match: 127.0.0.1, options: [rw, insecure, no_root_squash]}]}
 `, files, at)})
-	outside := filepath.Join(dir, "outside")
-	if err := os.Link(filepath.Join(files, "team/report"), outside); err != nil {
-		t.Fatal(err)
-	}
-	code, out, errOut := run("switch", "-f", file, "--dry-run", "--data", data)
-	if _, err := os.Stat(data); code != ExitAttention || err == nil {
-		t.Errorf("exit code %d, and the data directory was created: %t", code, err == nil)
-	}
-	mentions(t, out+errOut, "No node is running", "hard links outside", "1 file", "Expect an outage")
+		outside := filepath.Join(dir, "outside")
+		if err := os.Link(filepath.Join(files, "team/report"), outside); err != nil {
+			t.Fatal(err)
+		}
+		mentions(t, node(ExitAttention, "switch", "-f", file, "--dry-run"), "No node is running", "hard links outside", "1 file", "Expect an outage")
+		if _, err := os.Stat(data); err == nil {
+			t.Error("the data directory was created")
+		}
 
-	node := liveNode(t, data)
-	mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "hard links outside", "nothing was changed")
-	mentions(t, node(ExitUsage, "apply", "-f", file), "holdfast switch")
-	if err := os.Remove(outside); err != nil {
-		t.Fatal(err)
-	}
-	// Whatever else runs on this machine must not fail the test.
-	mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
-	node(ExitOK, "switch", "-f", file, "--force")
-	node(ExitOK, "diff", "-f", file)
-	// Another run neither ignores files nor undoes later changes.
-	writeFiles(t, files, map[string]string{"stray": ""})
-	mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "has files that are not in it")
-	if err := os.Remove(filepath.Join(files, "stray")); err != nil {
-		t.Fatal(err)
-	}
-	node(ExitOK, "volume", "set", "main", "--size", "1GiB")
-	mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "changes what the cluster already has")
-	c, err := nfsclient.Mount(t.Context(), nfsclient.Config{Address: at, Export: files + "/team"})
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, _, err = c.Lookup(t.Context(), c.Root(), "report")
-	if err := errors.Join(err, c.Close(t.Context())); err != nil {
-		t.Fatal(err)
-	}
+		f.initAndJoin()
+		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "hard links outside", "nothing was changed")
+		mentions(t, node(ExitUsage, "apply", "-f", file), "holdfast switch")
+		if err := os.Remove(outside); err != nil {
+			t.Fatal(err)
+		}
+		// Whatever else runs on this machine must not fail the test.
+		mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
+		node(ExitOK, "switch", "-f", file, "--force")
+		node(ExitOK, "diff", "-f", file)
+		// Another run neither ignores files nor undoes later changes.
+		writeFiles(t, files, map[string]string{"stray": ""})
+		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "has files that are not in it")
+		if err := os.Remove(filepath.Join(files, "stray")); err != nil {
+			t.Fatal(err)
+		}
+		node(ExitOK, "volume", "set", "main", "--size", "1GiB")
+		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "changes what the cluster already has")
+		c, err := nfsclient.Mount(f.Nodes[0].Context(), nfsclient.Config{Address: at, Export: files + "/team"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		_, _, err = c.Lookup(t.Context(), c.Root(), "report")
+		if err := errors.Join(err, c.Close(t.Context())); err != nil {
+			t.Fatal(err)
+		}
 
-	mentions(t, node(ExitOK, "volume", "release", "main", files, "--yes=main"), "\n  "+files+"/team 127.0.0.1(")
-	if text, err := os.ReadFile(filepath.Join(files, "team/report")); string(text) != "hello" {
-		t.Errorf("afterward the file has %q, %v", text, err)
-	}
+		mentions(t, node(ExitOK, "volume", "release", "main", files, "--yes=main"), "\n  "+files+"/team 127.0.0.1(")
+		if text, err := os.ReadFile(filepath.Join(files, "team/report")); string(text) != "hello" {
+			t.Errorf("afterward the file has %q, %v", text, err)
+		}
+	})
 }
 
 // TestSwitchChecksExports checks the directory against the exports, without a cluster.

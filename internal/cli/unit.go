@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client"
+	"holdfast/internal/base/platform"
 )
 
 // unit is the service that the packages install.
@@ -28,7 +29,7 @@ func findSystemctl() func(ctx context.Context, args ...string) (string, error) {
 		return nil
 	}
 	return func(ctx context.Context, args ...string) (string, error) {
-		out, err := exec.CommandContext(ctx, "systemctl", args...).Output()
+		out, err := platform.Command(ctx, "systemctl", args...).Output()
 		var exit *exec.ExitError
 		if errors.As(err, &exit) && len(exit.Stderr) > 0 {
 			err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(exit.Stderr)))

@@ -267,8 +267,8 @@ Exit code: 0 if the user was removed, 1 otherwise.`,
 	}
 }
 
-func (o *options) completeUsers(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
-	return completeFrom(o, (*client.Client).Users, func(all []api.User) []string {
+func (o *options) completeUsers(cmd *cobra.Command, _ []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return completeFrom(cmd, o, (*client.Client).Users, func(all []api.User) []string {
 		return namesOf(all, func(u api.User) string { return u.Name })
 	})
 }

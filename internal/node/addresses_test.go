@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"errors"
@@ -9,77 +9,77 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
 )
 
 // TestAddresses mounts a volume at two IPv4 addresses and one IPv6 address, kills its leader, and
 // adds and removes addresses. Clients at the other addresses must not notice.
 func TestAddresses(t *testing.T) {
-	c := newCluster(t, clusterOptions{processes: true, exports: defaultExports + "\n          - {match: \"::1\", options: [rw, no_root_squash, insecure]}"})
-	free, err := net.Listen("tcp", "[::1]:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	_, port, _ := net.SplitHostPort(free.Addr().String())
-	free.Close()
-	addrs := []string{c.network + ".100:" + port, c.network + ".101:" + port, "[::1]:" + port}
-	c.addr = addrs[0]
-	c.startAll()
-	spec := c.spec()
-	set := func(also ...string) {
-		t.Helper()
-		spec.Address.Also = nil
-		for _, a := range also {
-			ip := netip.MustParseAddrPort(a).Addr()
-			spec.Address.Also = append(spec.Address.Also, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{OneMachine: true, Exports: nodetest.DefaultExports + "\n          - {match: \"::1\", options: [rw, no_root_squash, insecure]}"})
+		addrs := []string{c.Network + ".100:2049", c.Network + ".101:2049", "[::1]:2049"}
+		c.startAll()
+		spec := c.Spec()
+		set := func(also ...string) {
+			t.Helper()
+			spec.Address.Also = nil
+			for _, a := range also {
+				ip := netip.MustParseAddrPort(a).Addr()
+				spec.Address.Also = append(spec.Address.Also, config.ExtraAddress{IP: config.Prefix(netip.PrefixFrom(ip, ip.BitLen()))})
+			}
+			c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 		}
-		c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-	}
-	first := dial(t, addrs[0])
-	set(addrs[1:]...)
-	first.stays(t)
+		first := c.dial(addrs[0])
+		set(addrs[1:]...)
+		first.stays(t)
 
-	clients := make([]nfsclient.Client, len(addrs))
-	for i, addr := range addrs {
-		c.addr = addr
-		clients[i] = c.mount("4.1", "/data")
-		c.mustWrite(clients[i], fmt.Sprint(i), []byte("first"))
-	}
-	c.inSync(3)
-	killed := time.Now()
-	c.kill(c.leader())
-	for i, cl := range clients {
-		c.mustWrite(cl, fmt.Sprint(i), []byte("after"))
-		c.mustRead(clients[(i+1)%len(clients)], fmt.Sprint(i), []byte("after"))
-		t.Logf("the client at %s goes on %v after the leader's death", addrs[i], time.Since(killed))
-	}
+		clients := make([]nfsclient.Client, len(addrs))
+		for i, addr := range addrs {
+			c.Addr = addr
+			clients[i] = c.Mount("4.1", "/data")
+			c.MustWrite(clients[i], fmt.Sprint(i), []byte("first"))
+		}
+		c.InSync(3)
+		killed := time.Now()
+		c.Kill(c.Leader())
+		for i, cl := range clients {
+			c.MustWrite(cl, fmt.Sprint(i), []byte("after"))
+			c.MustRead(clients[(i+1)%len(clients)], fmt.Sprint(i), []byte("after"))
+			if waited := time.Since(killed); waited > time.Second {
+				t.Errorf("the client at %s has waited %v", addrs[i], waited)
+			}
+		}
 
-	var conns []held
-	for _, addr := range addrs {
-		conns = append(conns, dial(t, addr))
-	}
-	set(addrs[2])
-	conns[1].ends(t)
-	conns[0].stays(t)
-	conns[2].stays(t)
-	if conn, err := net.Dial("tcp", addrs[1]); err == nil {
-		conn.Close()
-		t.Errorf("there is still a listener at %s, which the volume no longer uses", addrs[1])
-	}
+		var conns []held
+		for _, addr := range addrs {
+			conns = append(conns, c.dial(addr))
+		}
+		set(addrs[2])
+		conns[1].ends(t)
+		conns[0].stays(t)
+		conns[2].stays(t)
+		if conn, err := platform.Dial(c.Context(), "tcp", addrs[1]); err == nil {
+			conn.Close()
+			t.Errorf("there is still a listener at %s, which the volume no longer uses", addrs[1])
+		}
+	})
 }
 
 // held is an idle connection.
 type held struct{ net.Conn }
 
 // dial connects as soon as the address has a listener.
-func dial(t *testing.T, addr string) held {
+func (c *testCluster) dial(addr string) held {
+	t := c.T
 	t.Helper()
 	var conn net.Conn
-	await(t, testTimeout, func() bool {
+	nodetest.Await(t, func() bool {
 		var err error
-		conn, err = net.Dial("tcp", addr)
+		conn, err = platform.Dial(c.Context(), "tcp", addr)
 		return err == nil
 	}, func() string { return "no listener at " + addr })
 	t.Cleanup(func() { conn.Close() })
@@ -95,7 +95,7 @@ func (h held) stays(t *testing.T) {
 
 func (h held) ends(t *testing.T) {
 	t.Helper()
-	if err := h.read(testTimeout); errors.Is(err, os.ErrDeadlineExceeded) {
+	if err := h.read(nodetest.Timeout); errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("the connection to %s stays", h.RemoteAddr())
 	}
 }

@@ -133,6 +133,6 @@ func (n *Node) groupFiles(v *cluster.Volume) durable.Files {
 // seen.
 func (n *Node) newEpoch(takeOver bool) volume.Epoch {
 	return volume.Epoch{
-		Now: n.now().UnixNano(), Random: n.clock.Random(), Version: n.state().Version, Secret: volumeserver.NewSecret(), TakeOver: takeOver,
+		Now: n.platform.Now().UnixNano(), Random: n.platform.Random(), Version: n.state().Version, Secret: volumeserver.NewSecret(), TakeOver: takeOver,
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
 )
 
 // faultyStore calls fault before some of its operations.
@@ -53,12 +54,11 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 		{"panic in a read", "read", true},
 		{"panic while opening", "open", true},
 	} {
-		t.Run(tt.name, func(t *testing.T) {
-			checkGoroutines(t)
+		nodetest.Subtest(t, tt.name, func(t *testing.T) {
 			var opened atomic.Int32
 			var sick atomic.Bool
-			tune := testTuning
-			tune.store = func(_ string, st store.Store) store.Store {
+			tune := nodetest.SmallLogs
+			tune.Store = func(_ string, st store.Store) store.Store {
 				if opened.Add(1)%2 == 0 { // each start opens the volumes in order
 					return st
 				}
@@ -72,32 +72,32 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 					return errors.New("injected fault")
 				}}
 			}
-			c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}, tuning: tune, panics: tt.panics}).startAll()
-			n, content := c.nodes[0], make([]byte, 64<<10)
-			bad := c.mount("3", "/data")
-			c.mustWrite(bad, "f", content)
-			file, err := bad.Open(c.context(), bad.Root(), "f", nfsclient.OpenOptions{Read: true})
+			c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Tuning: tune, Panics: tt.panics}).startAll()
+			n, content := c.Nodes[0], make([]byte, 64<<10)
+			bad := c.Mount("3", "/data")
+			c.MustWrite(bad, "f", content)
+			file, err := bad.Open(c.Context(), bad.Root(), "f", nfsclient.OpenOptions{Read: true})
 			if err != nil {
 				t.Fatal(err)
 			}
-			c.addr = c.network + ".101:2049"
-			spec := c.spec()
+			c.Addr = c.Network + ".101:2049"
+			spec := c.Spec()
 			spec.Name = "w"
-			c.mustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
-			good := c.mount("3", "/data")
+			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
+			good := c.Mount("3", "/data")
 			stopped := func() {
 				t.Helper()
-				await(t, testTimeout, func() bool {
-					found := c.alerts(n, "replica-damaged")
+				nodetest.Await(t, func() bool {
+					found := c.Alerts(n, "replica-damaged")
 					return len(found) == 1 && strings.Contains(found[0].Detail, "injected fault")
 				}, func() string { return "no alert names the fault" })
-				c.mustWrite(good, "f", content)
-				c.mustRead(good, "f", content)
+				c.MustWrite(good, "f", content)
+				c.MustRead(good, "f", content)
 			}
 
 			sick.Store(true)
 			if tt.op != "open" {
-				ctx, cancel := context.WithCancel(c.context())
+				ctx, cancel := context.WithCancel(c.Context())
 				unanswered := make(chan struct{})
 				go func() {
 					defer close(unanswered)
@@ -112,14 +112,14 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 				<-unanswered
 			}
 			if tt.op != "read" { // the fault recurs without a client request
-				c.mustStop(n)
-				c.start(n)
+				c.MustStop(n)
+				c.Start(n)
 				stopped()
 			}
-			c.mustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
-			await(t, testTimeout, func() bool { return len(c.alerts(n, "replica-damaged")) == 0 }, func() string { return "the alert stays" })
-			c.mustRead(good, "f", content)
-			c.mustStop(n)
+			c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
+			nodetest.Await(t, func() bool { return len(c.Alerts(n, "replica-damaged")) == 0 }, func() string { return "the alert stays" })
+			c.MustRead(good, "f", content)
+			c.MustStop(n)
 		})
 	}
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -11,33 +11,35 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
+	"holdfast/test/nodetest"
 )
 
 // testBalancer is a TCP load balancer in front of one address. It starts each connection with a
 // header, like HAProxy's send-proxy-v2.
 type testBalancer struct {
-	t      *testing.T
 	target string
 	header []byte
-	dialer net.Dialer
 	work   sync.WaitGroup
 }
 
 // balance runs a load balancer at its own address until the test ends. The balancer reports client
 // as the source of every connection. If client is unset, it sends no header.
-func balance(t *testing.T, own, target string, client netip.AddrPort) (addr string) {
+func (c *testCluster) balance(own *platformtest.Machine, target string, client netip.AddrPort) (addr string) {
+	t := c.T
 	t.Helper()
-	ln, err := net.Listen("tcp", net.JoinHostPort(own, "2049"))
+	ctx, cancel := context.WithCancel(own.Context(c.Context()))
+	ln, err := platform.Listen(ctx, "tcp", own.Addr().String()+":0")
 	if err != nil {
 		t.Fatal(err)
 	}
-	b := &testBalancer{t: t, target: target, dialer: net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(own)}}}
+	b := &testBalancer{target: target}
 	if client.IsValid() {
 		b.header = proxyHeader(client, netip.MustParseAddrPort("192.0.2.100:2049"))
 	}
-	ctx, cancel := context.WithCancel(context.Background())
 	b.work.Go(func() { b.serve(ctx, ln) })
 	t.Cleanup(func() {
 		cancel()
@@ -63,7 +65,7 @@ func (b *testBalancer) serve(ctx context.Context, ln net.Listener) {
 		}
 		b.work.Go(func() {
 			defer client.Close()
-			server, err := b.dialer.DialContext(ctx, "tcp", b.target)
+			server, err := platform.Dial(ctx, "tcp", b.target)
 			if err != nil {
 				return
 			}
@@ -86,58 +88,59 @@ func (b *testBalancer) serve(ctx context.Context, ln net.Listener) {
 // If the nodes' configuration lists the balancer, access is decided by the client address in the
 // header. An unlisted peer that sends a header is refused, and so is a listed peer that sends none.
 func TestBalancer(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{
-		extra: "    node_port: 2050\n",
-		local: "balancers: [NETWORK.90, NETWORK.96/28]\n",
-		exports: `
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{
+			Extra: "    node_port: 2050\n",
+			Local: "balancers: [10.0.0.90, 10.0.0.96/30]\n",
+			Exports: `
       - path: /data
         mode: "1777"
         clients:
-          - {match: 127.0.0.0/8, options: [rw, no_root_squash, insecure]}
+          - {match: 10.0.0.0/8, options: [rw, no_root_squash, insecure]}
       - path: /far
         mode: "1777"
         clients:
           - {match: 192.0.2.0/24, options: [rw, no_root_squash, insecure]}`,
-	}).startAll()
-	client := netip.MustParseAddrPort("192.0.2.7:812")
-	mount := func(t *testing.T, own, export string, via *testNode, says netip.AddrPort, timeout time.Duration) error {
-		t.Helper()
-		addr := balance(t, c.network+own, strings.Replace(via.peer, ":7420", ":2050", 1), says)
-		ctx, cancel := context.WithTimeout(context.Background(), timeout)
-		defer cancel()
-		cl, err := nfsclient.Mount(ctx, nfsclient.Config{Address: addr, Export: export})
-		if err != nil {
-			return err
+		}).startAll()
+		client := netip.MustParseAddrPort("192.0.2.7:812")
+		machines := map[string]*platformtest.Machine{".90": c.NewMachine(90), ".91": c.NewMachine(91), ".98": c.NewMachine(98)}
+		mount := func(t *testing.T, own, export string, via *nodetest.Node, says netip.AddrPort, timeout time.Duration) error {
+			t.Helper()
+			addr := c.balance(machines[own], strings.Replace(via.Peer, ":7420", ":2050", 1), says)
+			ctx, cancel := context.WithTimeout(c.Context(), timeout)
+			defer cancel()
+			cl, err := c.TryMount(ctx, nfsclient.Config{Address: addr, Export: export})
+			if err != nil {
+				return err
+			}
+			defer cl.Close(ctx)
+			return c.Write(cl, "by"+own, []byte("x"))
 		}
-		defer cl.Close(ctx)
-		return c.write(cl, "by"+own, []byte("x"))
-	}
-	leader := c.leader()
-	for name, via := range map[string]*testNode{"leader": leader, "follower": c.other(leader)} {
-		for _, tt := range []struct {
-			name, own, export string
-			says              netip.AddrPort
-			refused           error
-		}{
-			{"listed", ".90", "/far", client, nil},
-			{"in a listed network", ".98", "/far", client, nil},
-			{"listed, for a client that may not", ".90", "/data", client, nfsclient.ErrNoEnt},
-			{"listed, for another client", ".90", "/far", netip.MustParseAddrPort("198.51.100.7:812"), &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}},
-			{"listed, without a header", ".90", "/data", netip.AddrPort{}, context.DeadlineExceeded},
-			{"not listed", ".91", "/far", client, context.DeadlineExceeded},
-			{"not listed, for a client that may", ".91", "/data", netip.MustParseAddrPort("127.0.0.1:812"), context.DeadlineExceeded},
-			{"not listed, without a header", ".91", "/data", netip.AddrPort{}, nil},
-		} {
-			t.Run(name+"/"+tt.name, func(t *testing.T) {
-				timeout := testTimeout
+		leader := c.Leader()
+		for name, via := range map[string]*nodetest.Node{"leader": leader, "follower": c.Other(leader)} {
+			for _, tt := range []struct {
+				name, own, export string
+				says              netip.AddrPort
+				refused           error
+			}{
+				{"listed", ".90", "/far", client, nil},
+				{"in a listed network", ".98", "/far", client, nil},
+				{"listed, for a client that may not", ".90", "/data", client, nfsclient.ErrNoEnt},
+				{"listed, for another client", ".90", "/far", netip.MustParseAddrPort("198.51.100.7:812"), &rpc.ReplyError{Denied: true, AuthStat: rpc.AuthTooWeak}},
+				{"listed, without a header", ".90", "/data", netip.AddrPort{}, context.DeadlineExceeded},
+				{"not listed", ".91", "/far", client, context.DeadlineExceeded},
+				{"not listed, for a client that may", ".91", "/data", netip.MustParseAddrPort("10.0.0.200:812"), context.DeadlineExceeded},
+				{"not listed, without a header", ".91", "/data", netip.AddrPort{}, nil},
+			} {
+				t.Log(name + "/" + tt.name)
+				timeout := nodetest.Timeout
 				if errors.Is(tt.refused, context.DeadlineExceeded) {
 					timeout = 300 * time.Millisecond // the client keeps retrying because its connection is reset each time
 				}
 				if err := mount(t, tt.own, tt.export, via, tt.says, timeout); !errors.Is(err, tt.refused) {
 					t.Errorf("error %v, want %v", err, tt.refused)
 				}
-			})
+			}
 		}
-	}
+	})
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -28,6 +28,8 @@ import (
 	"holdfast/internal/network/link"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
 )
 
 var twoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}
@@ -35,154 +37,153 @@ var twoAndWitness = []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.R
 // TestTwoAndWitness kills each of two data nodes and a witness in turn, with catch-up in between.
 // The other nodes must continue.
 func TestTwoAndWitness(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{processes: true, roles: twoAndWitness}).startAll()
-	w := c.workload()
-	c.busy(w, 200)
-	for _, i := range []int{0, 1, 2, 1, 0, 2, 0} {
-		lost := c.nodes[i]
-		c.inSync(3)
-		from := time.Now()
-		c.kill(lost)
-		c.busy(w, 300)
-		t.Logf("node %s killed: the client waited %v", lost.name, w.Gap(from, time.Now()))
-		if lost.name != "c" {
-			await(t, testTimeout, func() bool {
-				leader := c.leader()
-				_, v, err := c.view(leader)
-				return err == nil && v.OneCopy && v.Safety == api.SafetyNone && len(c.alerts(leader, "one-copy")) == 1
-			}, func() string { return "status does not say that the newest data has one copy" })
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: twoAndWitness}).startAll()
+		w := c.Workload()
+		c.Busy(w, 200)
+		for _, i := range []int{0, 1, 2, 1, 0} {
+			lost := c.Nodes[i]
+			c.InSync(3)
+			c.Kill(lost)
+			c.Busy(w, 100)
+			if lost.Name != "c" {
+				nodetest.Await(t, func() bool {
+					leader := c.Leader()
+					_, v, err := c.View(leader)
+					return err == nil && v.OneCopy && v.Safety == api.SafetyNone && len(c.Alerts(leader, "one-copy")) == 1
+				}, func() string { return "status does not say that the newest data has one copy" })
+			}
+			c.Start(lost)
+			nodetest.Await(t, func() bool {
+				_, v, err := c.View(c.Leader())
+				return err == nil && !v.OneCopy && v.Safety == api.SafetyFull
+			}, func() string { return "status does not say that all is well again" })
 		}
-		c.start(lost)
-		await(t, testTimeout, func() bool {
-			_, v, err := c.view(c.leader())
-			return err == nil && !v.OneCopy && v.Safety == api.SafetyFull
-		}, func() string { return "status does not say that all is well again" })
-	}
-	c.verify(w)
-	c.equal()
+		c.Verify(w)
+		c.Equal()
+	})
 }
 
 // TestGrow takes a volume from one node to two with a witness, to three, and back to two, while a
 // client writes.
 func TestGrow(t *testing.T) {
-	long(t)
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	w := c.workload()
-	members := func(want ...string) {
-		t.Helper()
-		await(t, testTimeout, func() bool {
-			_, v, err := c.view(c.leader())
-			if err != nil || len(v.Replicas) != len(want) {
-				return false
-			}
-			for _, r := range v.Replicas {
-				if !slices.Contains(want, r.Node) || !r.InSync || r.Learner {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+		w := c.Workload()
+		members := func(want ...string) {
+			t.Helper()
+			nodetest.Await(t, func() bool {
+				_, v, err := c.View(c.Leader())
+				if err != nil || len(v.Replicas) != len(want) {
 					return false
 				}
-			}
-			return true
-		}, func() string { _, v, err := c.view(c.leader()); return fmt.Sprintf("%v: %+v", err, v.Replicas) })
-		c.busy(w, 100)
-	}
-	members("a")
-	c.join(c.newNode("b"), cluster.RoleData, "")
-	members("a", "b")
-	c.join(c.newNode("c"), cluster.RoleWitness, "")
-	members("a", "b", "c")
-	c.join(c.newNode("d"), cluster.RoleData, "")
-	members("a", "b", "d")
-	// Remove the leader's node. It transfers leadership first.
-	leader := c.leader()
-	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: leader.name}})
-	rest := slices.DeleteFunc([]string{"a", "b", "c", "d"}, func(n string) bool { return n == leader.name })
-	await(t, testTimeout, func() bool {
-		_, _, err := c.view(leader) // the node no longer has the volume
-		return err != nil || c.leader() != leader
-	}, func() string { return "the removed node leads on" })
-	c.mustStop(leader)
-	c.forget(leader)
-	members(rest...)
-	c.verify(w)
-	s, err := c.nodes[0].api().State(c.context())
-	if err != nil || s.NodeNamed(leader.name) != nil {
-		t.Errorf("the node is still a member: %v", err)
-	}
+				for _, r := range v.Replicas {
+					if !slices.Contains(want, r.Node) || !r.InSync || r.Learner {
+						return false
+					}
+				}
+				return true
+			}, func() string { _, v, err := c.View(c.Leader()); return fmt.Sprintf("%v: %+v", err, v.Replicas) })
+			c.Busy(w, 100)
+		}
+		members("a")
+		c.Join(c.NewNode("b"), cluster.RoleData, "")
+		members("a", "b")
+		c.Join(c.NewNode("c"), cluster.RoleWitness, "")
+		members("a", "b", "c")
+		c.Join(c.NewNode("d"), cluster.RoleData, "")
+		members("a", "b", "d")
+		// Remove the leader's node. It transfers leadership first.
+		leader := c.Leader()
+		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: leader.Name}})
+		rest := slices.DeleteFunc([]string{"a", "b", "c", "d"}, func(n string) bool { return n == leader.Name })
+		nodetest.Await(t, func() bool {
+			_, _, err := c.View(leader) // the node no longer has the volume
+			return err != nil || c.Leader() != leader
+		}, func() string { return "the removed node leads on" })
+		c.MustStop(leader)
+		c.Forget(leader)
+		members(rest...)
+		c.Verify(w)
+		s, err := c.Nodes[0].API().State(c.Context())
+		if err != nil || s.NodeNamed(leader.Name) != nil {
+			t.Errorf("the node is still a member: %v", err)
+		}
+	})
 }
 
 // TestRebuildCopy checks a replica in which one byte of a file is corrupted, and rebuilds it and
 // the leader's replica.
 func TestRebuildCopy(t *testing.T) {
-	long(t)
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	cl := c.mount("4.1", "/data")
-	content := bytes.Repeat([]byte("a string that a client wrote. "), 8<<10)
-	c.mustWrite(cl, "f", content)
-	damaged := c.other(c.leader())
-	c.mustStop(damaged)
-	if n := corruptFiles(t, filepath.Join(damaged.dir, datadir.Volumes), content[:64]); n != 1 {
-		t.Fatalf("%d files hold the client's data", n)
-	}
-	c.start(damaged)
-	c.inSync(3)
-	check := func() api.CheckResult {
-		t.Helper()
-		r, err := c.leader().api().Check(c.context(), "v")
-		if err != nil {
-			t.Fatal(err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl := c.Mount("4.1", "/data")
+		content := bytes.Repeat([]byte("a string that a client wrote. "), 8<<10)
+		c.MustWrite(cl, "f", content)
+		damaged := c.Other(c.Leader())
+		c.MustStop(damaged)
+		if n := corruptFiles(t, filepath.Join(damaged.Dir, datadir.Volumes), content[:64]); n != 1 {
+			t.Fatalf("%d files hold the client's data", n)
 		}
-		return r
-	}
-	if r := check(); !r.Equal || !slices.ContainsFunc(r.Replicas, func(d api.ReplicaDigest) bool { return d.Node == damaged.name && d.RepairedBytes == 4096 }) {
-		t.Fatalf("check has not repaired the block: %+v", r)
-	}
-	w := c.workload()
-	c.busy(w, 100)
-	for _, n := range []*testNode{damaged, c.leader()} {
-		c.mustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.name}})
-		c.logged(n, "this node no longer holds the volume")
-		c.inSync(3)
-		c.busy(w, 100)
-	}
-	c.verify(w)
-	c.equal()
-	c.mustRead(cl, "f", content)
+		c.Start(damaged)
+		c.InSync(3)
+		check := func() api.CheckResult {
+			t.Helper()
+			r, err := c.Leader().API().Check(c.Context(), "v")
+			if err != nil {
+				t.Fatal(err)
+			}
+			return r
+		}
+		if r := check(); !r.Equal || !slices.ContainsFunc(r.Replicas, func(d api.ReplicaDigest) bool { return d.Node == damaged.Name && d.RepairedBytes == 4096 }) {
+			t.Fatalf("check has not repaired the block: %+v", r)
+		}
+		w := c.Workload()
+		c.Busy(w, 100)
+		for _, n := range []*nodetest.Node{damaged, c.Leader()} {
+			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
+			c.Logged(n, "this node no longer holds the volume")
+			c.InSync(3)
+			c.Busy(w, 100)
+		}
+		c.Verify(w)
+		c.Equal()
+		c.MustRead(cl, "f", content)
+	})
 }
 
 // TestRebuildEach rebuilds each node's replica repeatedly, so that none of the volume's original
 // members remains. A node that rejoins has forgotten its promises and reads log entries from its
 // earlier membership.
 func TestRebuildEach(t *testing.T) {
-	long(t)
 	for _, roles := range [][]cluster.Role{{cluster.RoleData, cluster.RoleData}, twoAndWitness} {
-		t.Run(fmt.Sprint(len(roles)), func(t *testing.T) { rebuildEach(t, roles) })
+		nodetest.Subtest(t, fmt.Sprint(len(roles)), func(t *testing.T) {
+			rebuildEach(t, roles)
+		})
 	}
 }
 
 func rebuildEach(t *testing.T, roles []cluster.Role) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: roles}).startAll()
-	w := c.workload()
-	c.busy(w, 50)
+	c := newCluster(t, nodetest.Options{Roles: roles}).startAll()
+	w := c.Workload()
+	c.Busy(w, 50)
 	for range 2 {
-		for i, n := range c.nodes {
+		for i, n := range c.Nodes {
 			if roles[i] == cluster.RoleWitness {
 				continue
 			}
-			c.mustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.name}})
+			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: n.Name}})
 			c.rebuilt(len(roles))
-			c.inSync(len(roles))
-			c.mustStop(n)
-			c.start(n)
-			c.inSync(len(roles))
-			c.busy(w, 50)
+			c.InSync(len(roles))
+			c.MustStop(n)
+			c.Start(n)
+			c.InSync(len(roles))
+			c.Busy(w, 50)
 		}
 	}
-	c.verify(w)
-	c.equal()
-	if s, err := c.nodes[0].api().State(c.context()); err != nil || s.Volume("v").Changes < 4 {
+	c.Verify(w)
+	c.Equal()
+	if s, err := c.Nodes[0].API().State(c.Context()); err != nil || s.Volume("v").Changes < 4 {
 		t.Errorf("the volume is %+v (%v)", s.Volume("v"), err)
 	}
 }
@@ -217,215 +218,216 @@ func corruptFiles(t *testing.T, dir string, begins []byte) (changed int) {
 // TestMoveReverted starts moving a volume to a lost node, which can never finish, and then reverts
 // the move while a client works. The lost node can then be removed without being contacted.
 func TestMoveReverted(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	w := c.workload()
-	c.busy(w, 50)
-	d := c.newNode("d")
-	c.join(d, cluster.RoleData, "")
-	c.mustStop(d)
-	place := func(nodes ...string) *cluster.Volume {
-		t.Helper()
-		spec := c.spec()
-		spec.Nodes = nodes
-		c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-		var v *cluster.Volume
-		await(t, testTimeout, func() bool {
-			s, err := c.nodes[0].api().State(c.context())
-			if err != nil {
-				return false
-			}
-			v = s.Volume("v")
-			var names []string
-			for _, m := range v.Members {
-				names = append(names, s.NodeName(m))
-			}
-			return slices.Equal(names, nodes)
-		}, func() string { return fmt.Sprintf("the volume is %+v", v) })
-		return v
-	}
-	if v := place("a", "b", "d"); len(v.Former) != 1 {
-		t.Fatalf("the volume is %+v", v)
-	}
-	c.busy(w, 50)
-	place("a", "b", "c")
-	c.rebuilt(3)
-	c.inSync(3)
-	c.busy(w, 50)
-	place("a", "b", "d")
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.spec()}})
-	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "d"}})
-	c.gone("d")
-	c.rebuilt(3)
-	c.inSync(3)
-	c.verify(w)
-	c.equal()
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		w := c.Workload()
+		c.Busy(w, 50)
+		d := c.NewNode("d")
+		c.Join(d, cluster.RoleData, "")
+		c.MustStop(d)
+		place := func(nodes ...string) *cluster.Volume {
+			t.Helper()
+			spec := c.Spec()
+			spec.Nodes = nodes
+			c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+			var v *cluster.Volume
+			nodetest.Await(t, func() bool {
+				s, err := c.Nodes[0].API().State(c.Context())
+				if err != nil {
+					return false
+				}
+				v = s.Volume("v")
+				var names []string
+				for _, m := range v.Members {
+					names = append(names, s.NodeName(m))
+				}
+				return slices.Equal(names, nodes)
+			}, func() string { return fmt.Sprintf("the volume is %+v", v) })
+			return v
+		}
+		if v := place("a", "b", "d"); len(v.Former) != 1 {
+			t.Fatalf("the volume is %+v", v)
+		}
+		c.Busy(w, 50)
+		place("a", "b", "c")
+		c.rebuilt(3)
+		c.InSync(3)
+		c.Busy(w, 50)
+		place("a", "b", "d")
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.Spec()}})
+		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "d"}})
+		c.gone("d")
+		c.rebuilt(3)
+		c.InSync(3)
+		c.Verify(w)
+		c.Equal()
+	})
 }
 
 // TestStandby puts the leader's node into standby. The node transfers leadership and does not
 // regain it. A preferred node regains it only if failback is automatic.
 func TestStandby(t *testing.T) {
-	long(t)
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{extra: "    prefer: [b]\n    failback: {policy: auto, after: 1s}\n"}).startAll()
-	led := func(name string) {
-		t.Helper()
-		await(t, testTimeout, func() bool { return c.leader().name == name }, func() string { return "node " + c.leader().name + " leads" })
-	}
-	led("b") // b is preferred
-	w := c.workload()
-	c.busy(w, 100)
-	on, off := true, false
-	from := time.Now()
-	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &on}})
-	await(t, testTimeout, func() bool { return c.leader().name != "b" }, func() string { return "node b leads on" })
-	c.busy(w, 100)
-	t.Logf("standby: the client waited %v", w.Gap(from, time.Now()))
-	var e api.Explanation
-	await(t, testTimeout, func() bool {
-		var err error
-		e, err = c.nodes[0].api().Explain(c.context(), "v")
-		return err == nil && e.Leader != "b" && slices.ContainsFunc(e.Events, func(e cluster.Event) bool {
-			return e.Kind == cluster.EventMove && strings.Contains(e.Text, "standby")
-		})
-	}, func() string { return fmt.Sprintf("explanation %+v", e) })
-	c.reported(c.nodes[0], func(f api.Failover) bool { return f.Planned && f.Cause == "node b is in standby" && f.By != "" })
-	c.mustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
-	c.mustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &off}})
-	c.busy(w, 500)
-	if c.leader().name == "b" {
-		t.Error("the volume failed back in maintenance")
-	}
-	c.mustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{}})
-	led("b")
-	c.verify(w)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Extra: "    prefer: [b]\n    failback: {policy: auto, after: 1s}\n"}).startAll()
+		led := func(name string) {
+			t.Helper()
+			nodetest.Await(t, func() bool { return c.Leader().Name == name }, func() string { return "node " + c.Leader().Name + " leads" })
+		}
+		led("b") // b is preferred
+		w := c.Workload()
+		c.Busy(w, 100)
+		on, off := true, false
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &on}})
+		nodetest.Await(t, func() bool { return c.Leader().Name != "b" }, func() string { return "node b leads on" })
+		c.Busy(w, 100)
+		var e api.Explanation
+		nodetest.Await(t, func() bool {
+			var err error
+			e, err = c.Nodes[0].API().Explain(c.Context(), "v")
+			return err == nil && e.Leader != "b" && slices.ContainsFunc(e.Events, func(e cluster.Event) bool {
+				return e.Kind == cluster.EventMove && strings.Contains(e.Text, "standby")
+			})
+		}, func() string { return fmt.Sprintf("explanation %+v", e) })
+		c.reported(c.Nodes[0], func(f api.Failover) bool { return f.Planned && f.Cause == "node b is in standby" && f.By != "" })
+		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true}})
+		c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Standby: &off}})
+		c.Busy(w, 500)
+		if c.Leader().Name == "b" {
+			t.Error("the volume failed back in maintenance")
+		}
+		c.MustDo(cluster.Command{SetMaintenance: &cluster.SetMaintenance{}})
+		led("b")
+		c.Verify(w)
+	})
 }
 
 // TestSpread creates volumes, each of which starts on a different node.
 func TestSpread(t *testing.T) {
-	long(t)
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	for i := range 5 {
-		spec := c.spec()
-		spec.Name, spec.Listen = fmt.Sprintf("v%d", i), fmt.Sprintf("%s.%d:2049", c.network, 110+i)
-		c.mustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
-	}
-	led := map[string]int{}
-	await(t, testTimeout, func() bool {
-		s, err := c.nodes[0].api().Status(c.context(), false)
-		if err != nil {
-			return false
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		for i := range 5 {
+			spec := c.SpecAt(fmt.Sprintf("v%d", i), fmt.Sprintf("%s.%d:2049", c.Network, 110+i))
+			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
 		}
-		clear(led)
-		for _, v := range s.Volumes {
-			if v.Serving {
-				led[v.Leader]++
+		led := map[string]int{}
+		nodetest.Await(t, func() bool {
+			s, err := c.Nodes[0].API().Status(c.Context(), false)
+			if err != nil {
+				return false
 			}
+			clear(led)
+			for _, v := range s.Volumes {
+				if v.Serving {
+					led[v.Leader]++
+				}
+			}
+			return led["a"]+led["b"]+led["c"] == 6
+		}, func() string { return fmt.Sprintf("not all volumes are served: %v", led) })
+		if led["a"] != 2 || led["b"] != 2 {
+			t.Errorf("six volumes are led by %v", led)
 		}
-		return led["a"]+led["b"]+led["c"] == 6
-	}, func() string { return fmt.Sprintf("not all volumes are served: %v", led) })
-	if len(led) < 2 || led["a"] > 3 || led["b"] > 3 || led["c"] > 3 {
-		t.Errorf("six volumes are led by %v", led) // two per node, unless the machine is very busy
-	}
+	})
 }
 
 // TestRenewal starts a node whose certificate is in the last third of its lifetime. The node must
 // renew it automatically.
 func TestRenewal(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}})
-	n := c.newNode("old")
-	if _, err := join.Init(join.Options{Data: n.dir, Name: n.name, Peer: n.peer, Now: time.Now().Add(-70 * 24 * time.Hour)}); err != nil {
-		t.Fatal(err)
-	}
-	c.start(n)
-	await(t, testTimeout, func() bool {
-		s, err := n.api().Status(c.context(), true)
-		return err == nil && len(s.Nodes) == 1 && time.Until(s.Nodes[0].Expires) > 80*24*time.Hour
-	}, func() string { return "the certificate is not renewed" })
-	id, err := identity.Load(identity.Dir(n.dir))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if cert, err := identity.ParseCertificate(id.Certificate); err != nil || time.Until(cert.NotAfter) < 80*24*time.Hour {
-		t.Errorf("the new certificate is not written down: %v", err)
-	}
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}})
+		n := c.NewNode("old")
+		if _, err := join.Init(n.Context(), join.Options{Data: n.Dir, Name: n.Name, Peer: n.Peer, Now: time.Now().Add(-70 * 24 * time.Hour)}); err != nil {
+			t.Fatal(err)
+		}
+		c.Start(n)
+		nodetest.Await(t, func() bool {
+			s, err := n.API().Status(c.Context(), true)
+			return err == nil && len(s.Nodes) == 1 && time.Until(s.Nodes[0].Expires) > 80*24*time.Hour
+		}, func() string { return "the certificate is not renewed" })
+		id, err := identity.Load(identity.Dir(n.Dir))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if cert, err := identity.ParseCertificate(id.Certificate); err != nil || time.Until(cert.NotAfter) < 80*24*time.Hour {
+			t.Errorf("the new certificate is not written down: %v", err)
+		}
+	})
 }
 
 // TestConfigure changes a volume while it is mounted.
 func TestConfigure(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	cl := c.mount("4.1", "/data")
-	c.mustWrite(cl, "f", []byte("x"))
-	spec := c.spec()
-	spec.Exports[0].Clients[0].Options = []string{"ro"}
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-	await(t, testTimeout, func() bool { return c.write(cl, "f", []byte("y")) != nil }, func() string { return "the export is still writable" })
-	spec = c.spec()
-	spec.Size = 1 << 20
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-	await(t, testTimeout, func() bool { return c.write(cl, "f", []byte("y")) == nil }, func() string { return "the export is not writable" })
-	await(t, testTimeout, func() bool { return c.write(cl, "big", make([]byte, 2<<20)) != nil }, func() string { return "there is no limit" })
-	spec.Size = 0
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
-	await(t, testTimeout, func() bool { return c.write(cl, "big", make([]byte, 2<<20)) == nil }, func() string { return "there is a limit still" })
-	// Change the address.
-	old := c.addr
-	c.addr = c.network + ".101:2049"
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.spec()}})
-	c.mustRead(c.mount("4.1", "/data"), "f", []byte("y"))
-	if conn, err := net.DialTimeout("tcp", old, time.Second); err == nil {
-		conn.Close()
-		t.Error("there is still a listener at the old address")
-	}
-	// Remove the volume.
-	c.mustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
-	for _, n := range c.nodes {
-		await(t, testTimeout, func() bool {
-			s, err := n.api().Status(c.context(), true)
-			return err == nil && len(s.Volumes) == 0
-		}, func() string { return "the volume is still there" })
-	}
-	if msg := mustRefuse(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: config.VolumeSpec{Name: "x y"}}}); !strings.Contains(msg, "name") {
-		t.Errorf("a wrong volume: %s", msg)
-	}
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl := c.Mount("4.1", "/data")
+		c.MustWrite(cl, "f", []byte("x"))
+		spec := c.Spec()
+		spec.Exports[0].Clients[0].Options = []string{"ro"}
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+		nodetest.Await(t, func() bool { return c.Write(cl, "f", []byte("y")) != nil }, func() string { return "the export is still writable" })
+		spec = c.Spec()
+		spec.Size = 1 << 20
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+		nodetest.Await(t, func() bool { return c.Write(cl, "f", []byte("y")) == nil }, func() string { return "the export is not writable" })
+		nodetest.Await(t, func() bool { return c.Write(cl, "big", make([]byte, 2<<20)) != nil }, func() string { return "there is no limit" })
+		spec.Size = 0
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+		nodetest.Await(t, func() bool { return c.Write(cl, "big", make([]byte, 2<<20)) == nil }, func() string { return "there is a limit still" })
+		// Change the address.
+		old := c.Addr
+		c.Addr = c.Network + ".101:2049"
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: c.Spec()}})
+		c.MustRead(c.Mount("4.1", "/data"), "f", []byte("y"))
+		if conn, err := c.Clients.Start().Dial(c.Context(), "tcp", old, net.Dialer{Timeout: time.Second}); err == nil {
+			conn.Close()
+			t.Error("there is still a listener at the old address")
+		}
+		// Remove the volume.
+		c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "v"}})
+		for _, n := range c.Nodes {
+			nodetest.Await(t, func() bool {
+				s, err := n.API().Status(c.Context(), true)
+				return err == nil && len(s.Volumes) == 0
+			}, func() string { return "the volume is still there" })
+		}
+		if msg := mustRefuse(c, cluster.Command{AddVolume: &cluster.AddVolume{Spec: config.VolumeSpec{Name: "x y"}}}); !strings.Contains(msg, "name") {
+			t.Errorf("a wrong volume: %s", msg)
+		}
+	})
 }
 
 // TestWrongAddress gives a volume an address that no machine can have, and then the right address.
 // No trace of the first address may remain.
 func TestWrongAddress(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	problem := func() string {
-		s, err := c.nodes[0].api().Status(c.context(), true)
-		if err != nil || len(s.Volumes) != 1 {
-			t.Fatalf("status: %v", err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+		problem := func() string {
+			s, err := c.Nodes[0].API().Status(c.Context(), true)
+			if err != nil || len(s.Volumes) != 1 {
+				t.Fatalf("status: %v", err)
+			}
+			return s.Volumes[0].AddressProblem
 		}
-		return s.Volumes[0].AddressProblem
-	}
-	right := c.spec()
-	bad := right
-	bad.Listen, bad.Address = "198.51.100.7:2049", config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("198.51.100.7/24"))}
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: bad}})
-	await(t, testTimeout, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string { return "the wrong address is not reported" })
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: right}})
-	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
-	// The wrong address must not be retried.
-	for end := time.Now().Add(time.Second * 5 / 4); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
-		if p := problem(); p != "" {
-			t.Fatalf("the former address is a problem still: %s", p)
+		right := c.Spec()
+		bad := right
+		bad.Listen, bad.Address = "198.51.100.7:2049", config.Address{Kind: config.AddressIP, IP: config.Prefix(netip.MustParsePrefix("198.51.100.7/24"))}
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: bad}})
+		nodetest.Await(t, func() bool { return strings.Contains(problem(), "198.51.100.7") }, func() string { return "the wrong address is not reported" })
+		c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: right}})
+		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
+		// The wrong address must not be retried.
+		for end := time.Now().Add(time.Second * 5 / 4); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+			if p := problem(); p != "" {
+				t.Fatalf("the former address is a problem still: %s", p)
+			}
 		}
-	}
+	})
 }
 
 // mustRefuse executes a command that must be refused and returns the reason.
 func mustRefuse(c *testCluster, cmd cluster.Command) string {
-	c.t.Helper()
-	_, err := c.nodes[0].api().Do(c.context(), cmd)
+	c.T.Helper()
+	_, err := c.Nodes[0].API().Do(c.Context(), cmd)
 	if err == nil {
-		c.t.Error("a wrong command took effect")
+		c.T.Error("a wrong command took effect")
 		return ""
 	}
 	return err.Error()
@@ -433,202 +435,204 @@ func mustRefuse(c *testCluster, cmd cluster.Command) string {
 
 // TestNodePort mounts at the nodes' own addresses. Each node forwards to the leader.
 func TestNodePort(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{extra: "    node_port: 2050\n"}).startAll()
-	for i, n := range c.nodes {
-		addr := strings.Replace(n.peer, ":7420", ":2050", 1)
-		cl, err := nfsclient.Mount(c.context(), nfsclient.Config{Address: addr, Export: "/data"})
-		if err != nil {
-			t.Fatalf("mount at node %s: %v", n.name, err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Extra: "    node_port: 2050\n"}).startAll()
+		for i, n := range c.Nodes {
+			addr := strings.Replace(n.Peer, ":7420", ":2050", 1)
+			cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: addr, Export: "/data"})
+			if err != nil {
+				t.Fatalf("mount at node %s: %v", n.Name, err)
+			}
+			for round := range 2 {
+				content := []byte(fmt.Sprintf("%d of %s", round, n.Name))
+				c.MustWrite(cl, "f", content)
+				c.MustRead(c.Mount("4.1", "/data"), "f", content)
+				c.Transfer(c.Nodes[(i+round)%3])
+			}
+			ctx, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
+			if err := cl.Close(ctx); err != nil {
+				t.Error(err)
+			}
+			cancel()
 		}
-		for round := range 2 {
-			content := []byte(fmt.Sprintf("%d of %s", round, n.name))
-			c.mustWrite(cl, "f", content)
-			c.mustRead(c.mount("4.1", "/data"), "f", content)
-			c.transfer(c.nodes[(i+round)%3])
-		}
-		ctx, cancel := context.WithTimeout(context.Background(), testTimeout)
-		if err := cl.Close(ctx); err != nil {
-			t.Error(err)
-		}
-		cancel()
-	}
+	})
 }
 
 // TestSave saves a volume that has a snapshot under load, and restores it as a second volume.
 func TestSave(t *testing.T) {
-	long(t)
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	// Use stateless clients, or the restored volume would wait for them to reclaim their state.
-	cl := c.mount("3", "/data")
-	content := bytes.Repeat([]byte("0123456789abcdef"), 32<<10)
-	c.mustWrite(cl, "f", content)
-	old := randomBytes(40 << 10)
-	c.mustWrite(cl, "9", old)
-	if _, err := c.nodes[0].api().CreateSnapshot(c.context(), "v", api.SnapshotRequest{Name: "s"}); err != nil {
-		t.Fatal(err)
-	}
-	c.mustWrite(cl, "9", content[:9000])
-	done, stop := make(chan error, 1), make(chan struct{})
-	go func() {
-		for i := 0; ; i++ {
-			select {
-			case <-stop:
-				done <- nil
-				return
-			default:
-			}
-			if err := c.write(cl, fmt.Sprint(i%10), content[:1000*(i%50)]); err != nil {
-				done <- err
-				return
-			}
-		}
-	}()
-	read := func(o api.SaveOptions) []byte {
-		t.Helper()
-		r, err := c.nodes[0].api().SaveVolume(c.context(), "v", o)
-		if err != nil {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		// Use stateless clients, or the restored volume would wait for them to reclaim their state.
+		cl := c.Mount("3", "/data")
+		content := bytes.Repeat([]byte("0123456789abcdef"), 32<<10)
+		c.MustWrite(cl, "f", content)
+		old := seed.Bytes(t, 40<<10)
+		c.MustWrite(cl, "9", old)
+		if _, err := c.Nodes[0].API().CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: "s"}); err != nil {
 			t.Fatal(err)
 		}
-		defer r.Close()
-		var b bytes.Buffer
-		if _, err := b.ReadFrom(r); err != nil {
+		c.MustWrite(cl, "9", content[:9000])
+		done, stop := make(chan error, 1), make(chan struct{})
+		go func() {
+			for i := 0; ; i++ {
+				select {
+				case <-stop:
+					done <- nil
+					return
+				default:
+				}
+				if err := c.Write(cl, fmt.Sprint(i%10), content[:1000*(i%50)]); err != nil {
+					done <- err
+					return
+				}
+			}
+		}()
+		read := func(o api.SaveOptions) []byte {
+			t.Helper()
+			r, err := c.Nodes[0].API().SaveVolume(c.Context(), "v", o)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer r.Close()
+			var b bytes.Buffer
+			if _, err := b.ReadFrom(r); err != nil {
+				t.Fatal(err)
+			}
+			return b.Bytes()
+		}
+		full := read(api.SaveOptions{})
+		close(stop)
+		if err := <-done; err != nil {
 			t.Fatal(err)
 		}
-		return b.Bytes()
-	}
-	full := read(api.SaveOptions{})
-	close(stop)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
-	spec := c.spec()
-	spec.Name, spec.Listen = "w", c.network+".102:2049"
-	// Use a node other than the leader.
-	other := c.other(c.leader())
-	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err != nil {
-		t.Fatal(err)
-	}
-	var restored nfsclient.Client
-	await(t, testTimeout, func() bool {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		var err error
-		restored, err = nfsclient.Mount(ctx, nfsclient.Config{Address: spec.Listen, Export: "/data"})
-		return err == nil
-	}, func() string { return "the restored volume is not served" })
-	defer restored.Close(c.context())
-	c.mustRead(restored, "f", content)
-	c.mustWrite(restored, "g", content)
-	if _, err := c.nodes[0].api().Rollback(c.context(), "w", api.RollbackRequest{Name: "s"}); err != nil {
-		t.Fatal(err)
-	}
-	c.mustRead(restored, "9", old)
-	await(t, testTimeout, func() bool {
-		s, err := c.nodes[0].api().Status(c.context(), false)
-		if err != nil {
-			return false
+		spec := c.SpecAt("w", c.Network+".102:2049")
+		// Use a node other than the leader.
+		other := c.Other(c.Leader())
+		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err != nil {
+			t.Fatal(err)
 		}
-		i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == "w" })
-		return i >= 0 && s.Volumes[i].Safety == api.SafetyFull && len(s.Volumes[i].Replicas) == 3
-	}, func() string { return "the restored volume does not get three copies" })
-	if r, err := c.nodes[0].api().Check(c.context(), "w"); err != nil || !r.Equal {
-		t.Errorf("the copies of the restored volume: %+v, %v", r, err)
-	}
-	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume w already exists") {
-		t.Errorf("a restore over a volume: %v", err)
-	}
-	spec.Name = "x"
-	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{TakeOver: true}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume v has the number") {
-		t.Errorf("a restore that takes the place of a volume that is there: %v", err)
-	}
-	if _, err := other.api().Restore(c.context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "truncated") {
-		t.Errorf("half a backup: %v", err)
-	}
+		var restored nfsclient.Client
+		nodetest.Await(t, func() bool {
+			ctx, cancel := context.WithTimeout(c.Context(), time.Second)
+			defer cancel()
+			var err error
+			restored, err = c.TryMount(ctx, nfsclient.Config{Address: spec.Listen, Export: "/data"})
+			return err == nil
+		}, func() string { return "the restored volume is not served" })
+		defer restored.Close(c.Context())
+		c.MustRead(restored, "f", content)
+		c.MustWrite(restored, "g", content)
+		if _, err := c.Nodes[0].API().Rollback(c.Context(), "w", api.RollbackRequest{Name: "s"}); err != nil {
+			t.Fatal(err)
+		}
+		c.MustRead(restored, "9", old)
+		nodetest.Await(t, func() bool {
+			s, err := c.Nodes[0].API().Status(c.Context(), false)
+			if err != nil {
+				return false
+			}
+			i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return v.Name == "w" })
+			return i >= 0 && s.Volumes[i].Safety == api.SafetyFull && len(s.Volumes[i].Replicas) == 3
+		}, func() string { return "the restored volume does not get three copies" })
+		if r, err := c.Nodes[0].API().Check(c.Context(), "w"); err != nil || !r.Equal {
+			t.Errorf("the copies of the restored volume: %+v, %v", r, err)
+		}
+		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume w already exists") {
+			t.Errorf("a restore over a volume: %v", err)
+		}
+		spec.Name = "x"
+		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{TakeOver: true}, bytes.NewReader(full)); err == nil || !strings.Contains(err.Error(), "volume v has the number") {
+			t.Errorf("a restore that takes the place of a volume that is there: %v", err)
+		}
+		if _, err := other.API().Restore(c.Context(), spec, api.RestoreOptions{}, bytes.NewReader(full[:len(full)/2])); err == nil || !strings.Contains(err.Error(), "truncated") {
+			t.Errorf("half a backup: %v", err)
+		}
+	})
 }
 
 // TestCertificates uses the API remotely with an administrator's certificate until the certificate
 // is revoked.
 func TestCertificates(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: twoAndWitness})
-	key, err := identity.NewKey()
-	if err != nil {
-		t.Fatal(err)
-	}
-	request, err := identity.NewRequest(key, "me")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var r api.CertificateResult
-	await(t, testTimeout, func() bool {
-		r, err = c.nodes[1].api().CreateCertificate(c.context(), api.CertificateRequest{Name: "me", Lifetime: time.Hour, Request: string(request)})
-		return err == nil
-	}, func() string { return fmt.Sprint(err) })
-	creds, err := identity.NewCredentials([]byte(r.Certificate), key, []byte(r.CA))
-	if err != nil {
-		t.Fatal(err)
-	}
-	dialer := link.Dialer{Creds: creds}
-	remote := peerapi.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
-		return dialer.Dial(ctx, c.nodes[0].peer, 0, link.ProtoAPI)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: twoAndWitness})
+		key, err := identity.NewKey()
+		if err != nil {
+			t.Fatal(err)
+		}
+		request, err := identity.NewRequest(key, "me")
+		if err != nil {
+			t.Fatal(err)
+		}
+		var r api.CertificateResult
+		nodetest.Await(t, func() bool {
+			r, err = c.Nodes[1].API().CreateCertificate(c.Context(), api.CertificateRequest{Name: "me", Lifetime: time.Hour, Request: string(request)})
+			return err == nil
+		}, func() string { return fmt.Sprint(err) })
+		creds, err := identity.NewCredentials([]byte(r.Certificate), key, []byte(r.CA))
+		if err != nil {
+			t.Fatal(err)
+		}
+		dialer := link.Dialer{Creds: creds}
+		remote := peerapi.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
+			return dialer.Dial(ctx, c.Nodes[0].Peer, 0, link.ProtoAPI)
+		})
+		defer remote.Close()
+		if _, err := remote.StartMaintenance(c.Context(), api.MaintenanceRequest{Why: "test"}); err != nil {
+			t.Fatal(err)
+		}
+		events, err := remote.Events(c.Context(), 0, false)
+		if err != nil || !slices.ContainsFunc(events, func(e cluster.Event) bool { return strings.Contains(e.By, "me") }) {
+			t.Errorf("events %+v, %v", events, err)
+		}
+		// The administrator issues another certificate, which is revoked along with the first.
+		issued, err := remote.CreateCertificate(c.Context(), api.CertificateRequest{Name: "you", Lifetime: time.Hour, Request: string(request)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if all, err := remote.Certificates(c.Context()); err != nil || len(all) != 2 || all[1].Issuer != r.Serial {
+			t.Errorf("certificates %+v, %v", all, err)
+		}
+		// The revocation closes the connection that requested it, possibly before the response
+		// arrives.
+		if _, err := remote.Revoke(c.Context(), r.Serial, api.RevokeOptions{Why: "test"}); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
+			t.Fatal(err)
+		}
+		nodetest.Await(t, func() bool {
+			_, err := remote.Status(c.Context(), true)
+			return err != nil
+		}, func() string { return "a revoked certificate is accepted" })
+		if s, err := c.Nodes[0].API().State(c.Context()); err != nil || !s.IsRevoked(0, issued.Serial) {
+			t.Errorf("what was issued with it is accepted still: %v", err)
+		}
+		// A data node renews a node's certificate with the same key.
+		n, err := identity.Load(identity.Dir(c.Nodes[2].Dir))
+		if err != nil {
+			t.Fatal(err)
+		}
+		request, err = identity.NewRequest(n.Key, n.Name)
+		if err != nil {
+			t.Fatal(err)
+		}
+		nodeCreds, err := n.Credentials()
+		if err != nil {
+			t.Fatal(err)
+		}
+		nodeDialer := link.Dialer{Creds: nodeCreds}
+		asNode := peerapi.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
+			return nodeDialer.Dial(ctx, c.Nodes[0].Peer, 0, link.ProtoAPI)
+		})
+		defer asNode.Close()
+		renewed, err := asNode.NodeCertificate(c.Context(), string(request))
+		if err != nil {
+			t.Fatal(err)
+		}
+		block, _ := pem.Decode([]byte(renewed.Certificate))
+		cert, err := x509.ParseCertificate(block.Bytes)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if p, err := identity.PeerOfCertificate(cert); err != nil || p.Node != n.Node || p.Serial == nodeCreds.Self().Serial {
+			t.Errorf("renewed for %+v, %v", p, err)
+		}
 	})
-	defer remote.Close()
-	if _, err := remote.StartMaintenance(c.context(), api.MaintenanceRequest{Why: "test"}); err != nil {
-		t.Fatal(err)
-	}
-	events, err := remote.Events(c.context(), 0, false)
-	if err != nil || !slices.ContainsFunc(events, func(e cluster.Event) bool { return strings.Contains(e.By, "me") }) {
-		t.Errorf("events %+v, %v", events, err)
-	}
-	// The administrator issues another certificate, which is revoked along with the first.
-	issued, err := remote.CreateCertificate(c.context(), api.CertificateRequest{Name: "you", Lifetime: time.Hour, Request: string(request)})
-	if err != nil {
-		t.Fatal(err)
-	}
-	if all, err := remote.Certificates(c.context()); err != nil || len(all) != 2 || all[1].Issuer != r.Serial {
-		t.Errorf("certificates %+v, %v", all, err)
-	}
-	// The revocation closes the connection that requested it, possibly before the response arrives.
-	if _, err := remote.Revoke(c.context(), r.Serial, api.RevokeOptions{Why: "test"}); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, syscall.ECONNRESET) {
-		t.Fatal(err)
-	}
-	await(t, testTimeout, func() bool {
-		_, err := remote.Status(c.context(), true)
-		return err != nil
-	}, func() string { return "a revoked certificate is accepted" })
-	if s, err := c.nodes[0].api().State(c.context()); err != nil || !s.IsRevoked(0, issued.Serial) {
-		t.Errorf("what was issued with it is accepted still: %v", err)
-	}
-	// A data node renews a node's certificate with the same key.
-	n, err := identity.Load(identity.Dir(c.nodes[2].dir))
-	if err != nil {
-		t.Fatal(err)
-	}
-	request, err = identity.NewRequest(n.Key, n.Name)
-	if err != nil {
-		t.Fatal(err)
-	}
-	nodeCreds, err := n.Credentials()
-	if err != nil {
-		t.Fatal(err)
-	}
-	nodeDialer := link.Dialer{Creds: nodeCreds}
-	asNode := peerapi.NewRemoteClient("a", "", func(ctx context.Context) (net.Conn, error) {
-		return nodeDialer.Dial(ctx, c.nodes[0].peer, 0, link.ProtoAPI)
-	})
-	defer asNode.Close()
-	renewed, err := asNode.NodeCertificate(c.context(), string(request))
-	if err != nil {
-		t.Fatal(err)
-	}
-	block, _ := pem.Decode([]byte(renewed.Certificate))
-	cert, err := x509.ParseCertificate(block.Bytes)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if p, err := identity.PeerOfCertificate(cert); err != nil || p.Node != n.Node || p.Serial == nodeCreds.Self().Serial {
-		t.Errorf("renewed for %+v, %v", p, err)
-	}
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"bytes"
@@ -6,7 +6,6 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -14,150 +13,146 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node"
+	"holdfast/test/nodetest"
 )
 
-// adminOf returns a client that stays usable while the test polls the same node.
-func adminOf(t testing.TB, n *testNode) *peerapi.Client {
-	c := peerapi.NewClient(n.dir)
-	t.Cleanup(c.Close)
-	return c
-}
-
-// TestDatasetsAcrossFailovers runs each operation through a follower while the leader stops
-// responding, as after a loss of power.
+// TestDatasetsAcrossFailovers runs each operation through a follower while the leader loses
+// power.
 func TestDatasetsAcrossFailovers(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{processes: true}).startAll()
-	ctx, cl := c.context(), c.mount("3", "/data")
-	for i := range 100 {
-		c.mustWrite(cl, fmt.Sprint(i), []byte("old"))
-	}
-	// during freezes the leader before op or in the middle of it. op must succeed wherever that is.
-	during := func(delay time.Duration, op func(admin *peerapi.Client) error) {
-		t.Helper()
-		leader := c.leader()
-		admin, done := adminOf(t, c.other(leader)), make(chan error)
-		if delay == 0 {
-			c.signal(leader, syscall.SIGSTOP)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		ctx, cl := c.Context(), c.Mount("3", "/data")
+		for i := range 100 {
+			c.MustWrite(cl, fmt.Sprint(i), []byte("old"))
 		}
-		go func() { done <- op(admin) }()
-		if delay > 0 {
-			time.Sleep(delay)
-			c.signal(leader, syscall.SIGSTOP)
+		// during powers the leader off before op or in the middle of it. op must succeed wherever
+		// that is.
+		during := func(delay time.Duration, op func(admin *peerapi.Client) error) {
+			t.Helper()
+			leader := c.Leader()
+			admin, done := c.Other(leader).API(), make(chan error)
+			if delay == 0 {
+				c.PowerOff(leader)
+			}
+			go func() { done <- op(admin) }()
+			if delay > 0 {
+				time.Sleep(delay)
+				c.PowerOff(leader)
+			}
+			if err := <-done; err != nil {
+				t.Fatal(err)
+			}
+			c.Start(leader)
+			c.InSync(3)
 		}
-		if err := <-done; err != nil {
-			t.Fatal(err)
+		during(0, func(admin *peerapi.Client) error {
+			_, err := admin.CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "first"})
+			return err
+		})
+		for i := range 100 {
+			c.MustWrite(cl, fmt.Sprint(i), []byte("new"))
 		}
-		c.kill(leader)
-		c.start(leader)
-		c.inSync(3)
-	}
-	during(0, func(admin *peerapi.Client) error {
-		_, err := admin.CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "first"})
-		return err
-	})
-	for i := range 100 {
-		c.mustWrite(cl, fmt.Sprint(i), []byte("new"))
-	}
-	var rollback api.Rollback
-	during(4*time.Millisecond, func(admin *peerapi.Client) (err error) {
-		rollback, err = admin.Rollback(ctx, "v", api.RollbackRequest{Path: "/data", Name: "first"})
-		return err
-	})
-	c.mustRead(c.mount("3", "/data"), "99", []byte("old"))
-	during(5*time.Millisecond, func(admin *peerapi.Client) error {
-		_, err := admin.Clone(ctx, "v", api.CloneRequest{Path: "/data", Name: rollback.Undo, To: "/clone"})
-		return err
-	})
-	c.mustRead(c.mount("4.1", "/clone"), "99", []byte("new"))
-	during(3*time.Millisecond, func(admin *peerapi.Client) error {
-		_, err := admin.DestroyExport(ctx, "v", "/clone")
-		if err == nil {
-			_, err = admin.DeleteSnapshots(ctx, "v", api.DeleteSnapshotOptions{Name: "first"})
+		var rollback api.Rollback
+		during(4*time.Millisecond, func(admin *peerapi.Client) (err error) {
+			rollback, err = admin.Rollback(ctx, "v", api.RollbackRequest{Path: "/data", Name: "first"})
+			return err
+		})
+		c.MustRead(c.Mount("3", "/data"), "99", []byte("old"))
+		during(5*time.Millisecond, func(admin *peerapi.Client) error {
+			_, err := admin.Clone(ctx, "v", api.CloneRequest{Path: "/data", Name: rollback.Undo, To: "/clone"})
+			return err
+		})
+		c.MustRead(c.Mount("4.1", "/clone"), "99", []byte("new"))
+		during(3*time.Millisecond, func(admin *peerapi.Client) error {
+			_, err := admin.DestroyExport(ctx, "v", "/clone")
+			if err == nil {
+				_, err = admin.DeleteSnapshots(ctx, "v", api.DeleteSnapshotOptions{Name: "first"})
+			}
+			return err
+		})
+		admin := c.Nodes[0].API()
+		if left, err := admin.Snapshots(ctx, "v", api.SnapshotOptions{}); err != nil || len(left) != 1 || left[0].Name != rollback.Undo {
+			t.Errorf("the snapshots are %+v, %v", left, err)
 		}
-		return err
+		if left, err := admin.Datasets(ctx, "v", api.DatasetOptions{}); err != nil || len(left) != 1 {
+			t.Errorf("the datasets are %+v, %v", left, err)
+		}
+		c.Equal()
 	})
-	admin := adminOf(t, c.nodes[0])
-	if left, err := admin.Snapshots(ctx, "v", api.SnapshotOptions{}); err != nil || len(left) != 1 || left[0].Name != rollback.Undo {
-		t.Errorf("the snapshots are %+v, %v", left, err)
-	}
-	if left, err := admin.Datasets(ctx, "v", api.DatasetOptions{}); err != nil || len(left) != 1 {
-		t.Errorf("the datasets are %+v, %v", left, err)
-	}
-	c.equal()
 }
 
 // TestQuotasAndSchedules checks that the configuration reaches the volume, and the volume's state
 // the alerts.
 func TestQuotasAndSchedules(t *testing.T) {
-	long(t)
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}, extra: "    size: 4MiB\n"}).startAll()
-	ctx, admin, cl := c.context(), adminOf(t, c.nodes[0]), c.mount("3", "/data")
-	c.mustWrite(cl, "large", bytes.Repeat([]byte{1}, 3800<<10))
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}, Extra: "    size: 4MiB\n"}).startAll()
+		ctx, admin, cl := c.Context(), c.Nodes[0].API(), c.Mount("3", "/data")
+		c.MustWrite(cl, "large", bytes.Repeat([]byte{1}, 3800<<10))
 
-	e := c.spec().Exports[0]
-	e.Quota, e.Snapshots = config.Quota{Files: 2, Users: []config.OwnerLimit{{ID: 0, Size: 4 << 20}}}, config.SnapshotSchedule{Weekly: 1}
-	if change, err := admin.UpdateExport(ctx, "v", api.ExportRequest{Export: e}); err != nil || len(change.Changes) != 3 {
-		t.Fatalf("%+v, %v", change, err)
-	}
-	hasAlert := func(code, text string) {
-		t.Helper()
-		await(t, testTimeout, func() bool {
-			return slices.ContainsFunc(c.alerts(c.nodes[0], code), func(a api.Alert) bool { return strings.Contains(a.String(), text) })
-		}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, c.alerts(c.nodes[0], code)) })
-	}
-	hasAlert("export-quota", "quota of 2 files")
-	hasAlert("owner-quota", "user 0 in /data")
-	if err := c.write(cl, "another", nil); err == nil {
-		t.Error("a file was created beyond the quota")
-	}
-	var weekly []api.Snapshot
-	await(t, testTimeout, func() bool {
-		weekly, _ = admin.Snapshots(ctx, "v", api.SnapshotOptions{})
-		return len(weekly) == 1
-	}, func() string { return fmt.Sprint("the scheduled snapshots are ", weekly) })
-	if err := cl.Remove(ctx, cl.Root(), "large"); err != nil {
-		t.Fatal(err)
-	}
-	hasAlert("size-limit", "holdfast snapshot delete v /data weekly.")
-	if held := metricValue(t, c.nodes[0], `holdfast_volume_snapshot_bytes{volume="v"}`); held < 3800<<10 {
-		t.Errorf("the metrics say that snapshots hold %v bytes", held)
-	}
-	c.changeVolume(func(v *config.VolumeSpec) { v.Reserve = 1 << 60 }) // no disk has that much
-	hasAlert("volume-full", "holdfast snapshot delete v /data weekly.")
-	if _, err := admin.DeleteSnapshots(ctx, "v", api.DeleteSnapshotOptions{Name: weekly[0].Name}); err != nil {
-		t.Fatal(err)
-	}
-	await(t, testTimeout, func() bool { return len(c.alerts(c.nodes[0], "size-limit")) == 0 }, func() string { return "the space is not reclaimed" })
-
-	if _, err := admin.CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "kept", LockedUntil: time.Now().Add(time.Hour)}); err != nil {
-		t.Fatal(err)
-	}
-	cfg, err := admin.Config(ctx)
-	if err != nil {
-		t.Fatal(err)
-	}
-	for name, destroy := range map[string]func() (api.Change, error){
-		"export": func() (api.Change, error) { return admin.DestroyExport(ctx, "v", "/data") },
-		"volume": func() (api.Change, error) { return admin.DeleteVolume(ctx, "v") },
-		"file": func() (api.Change, error) {
-			return admin.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Delete: true, Confirm: true})
-		},
-	} {
-		if _, err := destroy(); !hasStatus(err, http.StatusConflict) || !strings.Contains(err.Error(), "locked") {
-			t.Errorf("deleting a locked snapshot through the %s: %v", name, err)
+		e := c.Spec().Exports[0]
+		e.Quota, e.Snapshots = config.Quota{Files: 2, Users: []config.OwnerLimit{{ID: 0, Size: 4 << 20}}}, config.SnapshotSchedule{Weekly: 1}
+		if change, err := admin.UpdateExport(ctx, "v", api.ExportRequest{Export: e}); err != nil || len(change.Changes) != 3 {
+			t.Fatalf("%+v, %v", change, err)
 		}
-	}
-	c.mount("3", "/data")
+		hasAlert := func(code, text string) {
+			t.Helper()
+			nodetest.Await(t, func() bool {
+				return slices.ContainsFunc(c.Alerts(c.Nodes[0], code), func(a api.Alert) bool { return strings.Contains(a.String(), text) })
+			}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, c.Alerts(c.Nodes[0], code)) })
+		}
+		hasAlert("export-quota", "quota of 2 files")
+		hasAlert("owner-quota", "user 0 in /data")
+		if err := c.Write(cl, "another", nil); err == nil {
+			t.Error("a file was created beyond the quota")
+		}
+		var weekly []api.Snapshot
+		nodetest.Await(t, func() bool {
+			weekly, _ = admin.Snapshots(ctx, "v", api.SnapshotOptions{})
+			return len(weekly) == 1
+		}, func() string { return fmt.Sprint("the scheduled snapshots are ", weekly) })
+		if err := cl.Remove(ctx, cl.Root(), "large"); err != nil {
+			t.Fatal(err)
+		}
+		hasAlert("size-limit", "holdfast snapshot delete v /data weekly.")
+		if held := c.metricValue(c.Nodes[0], `holdfast_volume_snapshot_bytes{volume="v"}`); held < 3800<<10 {
+			t.Errorf("the metrics say that snapshots hold %v bytes", held)
+		}
+		c.changeVolume(func(v *config.VolumeSpec) { v.Reserve = 1 << 60 }) // no disk has that much
+		hasAlert("volume-full", "holdfast snapshot delete v /data weekly.")
+		if _, err := admin.DeleteSnapshots(ctx, "v", api.DeleteSnapshotOptions{Name: weekly[0].Name}); err != nil {
+			t.Fatal(err)
+		}
+		nodetest.Await(t, func() bool { return len(c.Alerts(c.Nodes[0], "size-limit")) == 0 }, func() string { return "the space is not reclaimed" })
+
+		if _, err := admin.CreateSnapshot(ctx, "v", api.SnapshotRequest{Name: "kept", LockedUntil: time.Now().Add(time.Hour)}); err != nil {
+			t.Fatal(err)
+		}
+		cfg, err := admin.Config(ctx)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for name, destroy := range map[string]func() (api.Change, error){
+			"export": func() (api.Change, error) { return admin.DestroyExport(ctx, "v", "/data") },
+			"volume": func() (api.Change, error) { return admin.DeleteVolume(ctx, "v") },
+			"file": func() (api.Change, error) {
+				return admin.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Delete: true, Confirm: true})
+			},
+		} {
+			if _, err := destroy(); !node.HasStatus(err, http.StatusConflict) || !strings.Contains(err.Error(), "locked") {
+				t.Errorf("deleting a locked snapshot through the %s: %v", name, err)
+			}
+		}
+		c.Mount("3", "/data")
+	})
 }
 
 // BenchmarkExportOf5000 creates and deletes an export with a quota in a volume that has 5,000,
 // through the API of a follower. Each request returns when clients see its effect.
 func BenchmarkExportOf5000(b *testing.B) {
-	c := newCluster(b, clusterOptions{}).startAll()
+	c := newCluster(b, nodetest.Options{}).startAll()
 	export := func(path string) config.Export {
-		e := c.spec().Exports[0]
+		e := c.Spec().Exports[0]
 		e.Path, e.Quota.Size = path, 1<<30
 		return e
 	}
@@ -166,8 +161,8 @@ func BenchmarkExportOf5000(b *testing.B) {
 			e.Path = fmt.Sprint("/claims/", len(v.Exports))
 		}
 	})
-	admin, e := adminOf(b, c.other(c.leader())), export("/claims/new")
-	await(b, testTimeout, func() bool {
+	admin, e := c.Other(c.Leader()).API(), export("/claims/new")
+	nodetest.Await(b, func() bool {
 		all, _ := admin.Datasets(b.Context(), "v", api.DatasetOptions{})
 		return len(all) == 5000 && !slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Counting })
 	}, func() string { return "the exports are not published" })

@@ -58,9 +58,9 @@ func (n *Node) newDisk(name, path string) *dataDisk {
 	if name != "" {
 		log = log.With("disk", name)
 	}
-	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Clock: n.clock, Log: log}}
-	d.space.Data, d.space.Log = path, log
-	d.space.MeasureSpace, d.space.MeasureInodes = n.tuning.space, n.tuning.files
+	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}}
+	d.space.Data, d.space.Log, d.space.FS = path, log, n.tuning.Ballast
+	d.space.MeasureSpace, d.space.MeasureInodes = n.tuning.Space, n.tuning.Files
 	d.space.CompactLogs = func() {
 		for _, s := range n.serversOn(d) {
 			s.CompactLog()

@@ -54,7 +54,7 @@ func (n *Node) checkSpaceToOpen(v *cluster.Volume, d *dataDisk) error {
 	if _, begun := n.ledger.Get(uint64(v.ID)); begun || replica.IsWitness(n.id.Node) || slices.Contains(v.First, v.MemberID(n.id.Node)) {
 		return nil
 	}
-	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment))))
+	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment))))
 	if need := log + capacity.KeptFree; free < need {
 		return fmt.Errorf("%w: %s is free, and its log alone needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}

@@ -1,16 +1,14 @@
-package node
+package node_test
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -20,52 +18,53 @@ import (
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+	"holdfast/test/tier"
 )
 
 // TestRebuild replaces a node's disk with an empty disk while clients write.
 func TestRebuild(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{processes: true}).startAll()
-	w := c.workload()
-	c.busy(w, 200)
-	for _, lost := range []*testNode{c.other(c.leader()), c.leader()} {
-		c.inSync(3)
-		c.kill(lost)
-		if err := os.RemoveAll(lost.dir); err != nil {
-			t.Fatal(err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		w := c.Workload()
+		c.Busy(w, 200)
+		for _, lost := range []*nodetest.Node{c.Other(c.Leader()), c.Leader()} {
+			c.InSync(3)
+			c.Kill(lost)
+			if err := os.RemoveAll(lost.Dir); err != nil {
+				t.Fatal(err)
+			}
+			c.Busy(w, 500)
+			c.Join(lost, cluster.RoleData, lost.Name)
+			c.InSync(3)
+			c.Busy(w, 100)
+			c.Transfer(lost) // it is a full member again
 		}
-		c.busy(w, 500)
-		c.join(lost, cluster.RoleData, lost.name)
-		c.inSync(3)
-		c.busy(w, 100)
-		c.transfer(lost) // it is a full member again
-	}
-	c.verify(w)
-	c.equal()
+		c.Verify(w)
+		c.Equal()
+	})
 }
 
 // TestMinority stops two of three nodes. Nothing is served, the status explains why, and requests
 // wait until one of the two nodes is back.
 func TestMinority(t *testing.T) {
-	long(t)
 	for _, version := range []string{"4.1", "3"} {
-		t.Run(version, func(t *testing.T) {
-			c := newCluster(t, clusterOptions{processes: true}).startAll()
-			cl := c.mount(version, "/data")
-			c.mustWrite(cl, "f", []byte("before"))
-			c.inSync(3)
-			leader := c.leader()
-			away := slices.DeleteFunc(slices.Clone(c.nodes), func(n *testNode) bool { return n == leader })
-			for _, n := range away {
-				c.kill(n)
-			}
+		nodetest.Subtest(t, version, func(t *testing.T) {
+			c := newCluster(t, nodetest.Options{}).startAll()
+			cl := c.Mount(version, "/data")
+			c.MustWrite(cl, "f", []byte("before"))
+			c.InSync(3)
+			leader := c.Leader()
+			away := slices.DeleteFunc(slices.Clone(c.Nodes), func(n *nodetest.Node) bool { return n == leader })
+			c.Kill(away...)
 			written := make(chan error, 1)
-			go func() { written <- c.write(cl, "f", []byte("within")) }()
-			await(t, testTimeout, func() bool {
-				_, v, err := c.view(leader)
-				return err == nil && !v.Serving && v.Leader == "" && len(c.alerts(leader, "node-alone")) == 1
+			go func() { written <- c.Write(cl, "f", []byte("within")) }()
+			nodetest.Await(t, func() bool {
+				_, v, err := c.View(leader)
+				return err == nil && !v.Serving && v.Leader == "" && len(c.Alerts(leader, "node-alone")) == 1
 			}, func() string { return "status does not say that there is no leader" })
-			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
+			ctx, cancel := context.WithTimeout(c.Context(), time.Second)
 			defer cancel()
 			if a, err := cl.GetAttr(ctx, cl.Root()); err == nil {
 				t.Errorf("a minority answers: %+v", a)
@@ -75,139 +74,120 @@ func TestMinority(t *testing.T) {
 				t.Fatalf("a minority answered a write: %v", err)
 			default:
 			}
-			c.start(away[0])
+			c.Start(away[0])
 			if err := <-written; err != nil {
 				t.Errorf("the write that waited: %v", err)
 			}
-			c.mustRead(cl, "f", []byte("within"))
-			c.start(away[1])
-			c.equal()
+			c.MustRead(cl, "f", []byte("within"))
+			c.Start(away[1])
+			c.Equal()
 		})
 	}
 }
 
-// killTime is how long TestKillLoop keeps killing nodes.
-const killTime = 12 * time.Second
-
-// TestKillLoop kills or pauses one node at a time at random moments under load, and finally kills
+// TestKillLoop kills or cuts off one node at a time at random moments under load, and finally kills
 // all nodes simultaneously. No acknowledged write may be lost.
 func TestKillLoop(t *testing.T) {
-	limit := killTime
-	if testing.Short() {
-		limit = 4 * time.Second
-	}
-	seed := rand.Uint64()
-	t.Logf("seed %d", seed)
-	rng := rand.New(rand.NewPCG(seed, 1))
-	c := newCluster(t, clusterOptions{processes: true}).startAll()
-	w := c.workload()
-	c.busy(w, 100)
-	kills := 0
-	for end := time.Now().Add(limit); time.Now().Before(end); kills++ {
-		victim := c.nodes[rng.IntN(3)]
-		if rng.IntN(2) == 0 {
-			victim = c.leader()
-		}
-		if rng.IntN(4) == 0 {
-			// A paused leader keeps the listener's address, and therefore the clients, until it
-			// notices that it has lost leadership.
-			c.signal(victim, syscall.SIGSTOP)
-			time.Sleep(time.Duration(rng.IntN(700)) * time.Millisecond)
-			c.signal(victim, syscall.SIGCONT)
-		} else {
-			c.kill(victim)
-			if rng.IntN(3) > 0 {
-				c.busy(w, uint64(rng.IntN(300)))
+	nodetest.Run(t, func(t *testing.T) {
+		rng := seed.Rand(t)
+		c := newCluster(t, nodetest.Options{}).startAll()
+		w := c.Workload()
+		c.Busy(w, 100)
+		for range tier.Size(10, 60) {
+			victim := c.Nodes[rng.IntN(3)]
+			if rng.IntN(2) == 0 {
+				victim = c.Leader()
 			}
-			c.start(victim)
+			if rng.IntN(4) == 0 {
+				c.isolateFor(victim, time.Duration(rng.IntN(700))*time.Millisecond)
+			} else {
+				c.Kill(victim)
+				if rng.IntN(3) > 0 {
+					c.Busy(w, uint64(rng.IntN(300)))
+				}
+				c.Start(victim)
+			}
+			// Wait until this node is in sync before killing the next, because two of three nodes
+			// must have all data.
+			c.InSync(3)
+			c.Busy(w, uint64(1+rng.IntN(100)))
 		}
-		// Wait until this node is in sync before killing the next, because two of three nodes must
-		// have all data.
-		c.inSync(3)
-		c.busy(w, uint64(1+rng.IntN(100)))
-	}
-	for _, n := range c.nodes {
-		c.signal(n, syscall.SIGKILL) // kill all nodes before waiting for any
-	}
-	for _, n := range c.nodes {
-		c.kill(n)
-	}
-	for _, n := range c.nodes {
-		c.start(n)
-	}
-	c.leader()
-	c.busy(w, 100)
-	t.Logf("%d kills and stops, and all at once", kills)
-	c.verify(w)
-	c.equal()
+		c.Kill(c.Nodes...)
+		c.Start(c.Nodes...)
+		c.Leader()
+		c.Busy(w, 100)
+		c.Verify(w)
+		c.Equal()
+	})
 }
 
 // TestUnauthenticatedPeers tries to join with invalid tokens and connects with another cluster's
 // certificate. Each attempt is rejected with a reason.
 func TestUnauthenticatedPeers(t *testing.T) {
-	checkGoroutines(t)
-	c, other := newCluster(t, clusterOptions{}), newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}})
-	ctx := c.context()
-	token := func(c *testCluster, lifetime time.Duration) string {
-		var r api.TokenResult
-		var err error
-		await(t, testTimeout, func() bool {
-			r, err = c.nodes[0].api().CreateToken(ctx, api.TokenRequest{Role: "data", Lifetime: lifetime})
-			return err == nil
-		}, func() string { return fmt.Sprint(err) })
-		return r.Token
-	}
-	good := token(c, time.Hour)
-	used := token(c, time.Hour)
-	short := token(c, 2*time.Second)
-	expiry := time.Now().Add(3 * time.Second)
-	try := func(token string) error {
-		_, err := join.Join(ctx, c.nodes[1].peer, token, join.Options{Data: t.TempDir(), Name: "z", Peer: c.network + ".9:7420"})
-		return err
-	}
-	if err := try(used); err != nil {
-		t.Fatal(err)
-	}
-	for _, tt := range []struct{ name, token, want string }{
-		{"used", used, "it was already used"},
-		{"of another cluster", token(other, time.Hour), "not in the cluster that issued the token"},
-		{"cut off", good[:len(good)-2], "token"},
-		{"nonsense", "hello", "token"},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{})
+		other := newCluster(t, nodetest.Options{Beside: c.Cluster, Roles: []cluster.Role{cluster.RoleData}})
+		ctx := c.Context()
+		token := func(c *testCluster, lifetime time.Duration) string {
+			var r api.TokenResult
+			var err error
+			nodetest.Await(t, func() bool {
+				r, err = c.Nodes[0].API().CreateToken(ctx, api.TokenRequest{Role: "data", Lifetime: lifetime})
+				return err == nil
+			}, func() string { return fmt.Sprint(err) })
+			return r.Token
+		}
+		good := token(c, time.Hour)
+		used := token(c, time.Hour)
+		short := token(c, 2*time.Second)
+		expiry := time.Now().Add(3 * time.Second)
+		try := func(token string) error {
+			_, err := join.Join(ctx, c.Nodes[1].Peer, token, join.Options{Data: t.TempDir(), Name: "z", Peer: c.Network + ".200:7420"})
+			return err
+		}
+		if err := try(used); err != nil {
+			t.Fatal(err)
+		}
+		for _, tt := range []struct{ name, token, want string }{
+			{"used", used, "it was already used"},
+			{"of another cluster", token(other, time.Hour), "not in the cluster that issued the token"},
+			{"cut off", good[:len(good)-2], "token"},
+			{"nonsense", "hello", "token"},
+		} {
+			t.Log(tt.name)
 			if err := try(tt.token); err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("error %v, want one with %q", err, tt.want)
 			}
-		})
-	}
-	await(t, testTimeout, func() bool { return time.Now().After(expiry) }, func() string { return "the clock stands still" })
-	if err := try(short); err == nil || !strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "unknown token") {
-		t.Errorf("an expired token: %v", err)
-	}
-	id, err := identity.Load(identity.Dir(other.nodes[0].dir))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := statusAs(ctx, id, c.nodes[0].peer); err == nil {
-		t.Error("a node of another cluster was let in")
-	}
-	// A removed node is no longer admitted.
-	id, err = identity.Load(identity.Dir(c.nodes[2].dir))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := statusAs(ctx, id, c.nodes[0].peer); err != nil {
-		t.Errorf("a node was not let in: %v", err)
-	}
-	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "z", Force: true}})
-	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "c", Force: true}})
-	await(t, testTimeout, func() bool {
-		s, err := c.nodes[0].api().State(ctx)
-		return err == nil && s.NodeNamed("c") == nil
-	}, func() string { return "the node is not removed" })
-	if err := statusAs(ctx, id, c.nodes[0].peer); err == nil || !errors.Is(err, link.ErrRefused) {
-		t.Errorf("a removed node was let in, or hears something else: %v", err)
-	}
+		}
+		time.Sleep(time.Until(expiry))
+		if err := try(short); err == nil || !strings.Contains(err.Error(), "expired") && !strings.Contains(err.Error(), "unknown token") {
+			t.Errorf("an expired token: %v", err)
+		}
+		id, err := identity.Load(identity.Dir(other.Nodes[0].Dir))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := statusAs(ctx, id, c.Nodes[0].Peer); err == nil {
+			t.Error("a node of another cluster was let in")
+		}
+		// A removed node is no longer admitted.
+		id, err = identity.Load(identity.Dir(c.Nodes[2].Dir))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := statusAs(ctx, id, c.Nodes[0].Peer); err != nil {
+			t.Errorf("a node was not let in: %v", err)
+		}
+		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "z", Force: true}})
+		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: "c", Force: true}})
+		nodetest.Await(t, func() bool {
+			s, err := c.Nodes[0].API().State(ctx)
+			return err == nil && s.NodeNamed("c") == nil
+		}, func() string { return "the node is not removed" })
+		if err := statusAs(ctx, id, c.Nodes[0].Peer); err == nil || !errors.Is(err, link.ErrRefused) {
+			t.Errorf("a removed node was let in, or hears something else: %v", err)
+		}
+	})
 }
 
 // statusAs requests a node's status using the given identity.
@@ -225,52 +205,52 @@ func statusAs(ctx context.Context, id *identity.Identity, addr string) error {
 
 // TestStartErrors starts nodes that cannot work, and checks that each error explains what to do.
 func TestStartErrors(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	first := c.nodes[0]
-	copied, whole := filepath.Join(t.TempDir(), "copy"), filepath.Join(t.TempDir(), "whole")
-	for _, dir := range []string{filepath.Join(copied, "identity"), filepath.Join(whole, "identity"), filepath.Join(whole, "cluster")} {
-		if err := os.CopyFS(dir, os.DirFS(filepath.Join(first.dir, filepath.Base(dir)))); err != nil {
-			t.Fatal(err)
-		}
-	}
-	groups, err := os.ReadFile(filepath.Join(first.dir, "groups.json"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(filepath.Join(whole, "groups.json"), groups, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	for i, tt := range []struct {
-		name, data, listen, want string
-	}{
-		{"directory in use", first.dir, c.network + ".8:7420", "is in use by another holdfast process"},
-		{"no identity", t.TempDir(), c.network + ".8:7420", "run holdfast init or holdfast join"},
-		{"port in use", whole, first.peer, "`listen` in the node's configuration file"},
-		{"half a directory", copied, c.network + ".8:7420", "the data directory is incomplete"},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			n := &testNode{name: "x", dir: tt.data, file: fmt.Sprintf("%s/%d.yaml", t.TempDir(), i), log: c.dir + "/x.log"}
-			if err := os.WriteFile(n.file, []byte(fmt.Sprintf("data: %s\nlisten: %s\nmetrics: none\n", tt.data, tt.listen)), 0o600); err != nil {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+		first := c.Nodes[0]
+		copied, whole := filepath.Join(t.TempDir(), "copy"), filepath.Join(t.TempDir(), "whole")
+		for _, dir := range []string{filepath.Join(copied, "identity"), filepath.Join(whole, "identity"), filepath.Join(whole, "cluster")} {
+			if err := os.CopyFS(dir, os.DirFS(filepath.Join(first.Dir, filepath.Base(dir)))); err != nil {
 				t.Fatal(err)
 			}
-			c.start(n)
-			err := c.ended(n)
+		}
+		groups, err := os.ReadFile(filepath.Join(first.Dir, "groups.json"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(whole, "groups.json"), groups, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for i, tt := range []struct {
+			name, data, listen, want string
+		}{
+			{"directory in use", first.Dir, c.Network + ".8:7420", "is in use by another holdfast process"},
+			{"no identity", t.TempDir(), c.Network + ".8:7420", "run holdfast init or holdfast join"},
+			{"port in use", whole, first.Peer, "`listen` in the node's configuration file"},
+			{"half a directory", copied, c.Network + ".8:7420", "the data directory is incomplete"},
+		} {
+			t.Log(tt.name)
+			n := c.NewNode(fmt.Sprint("x", i))
+			n.Dir, n.Peer, n.Machine = tt.data, tt.listen, first.Machine
+			n.Configure()
+			c.Start(n)
+			err := c.Ended(n)
 			if err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("error %v, want one with %q", err, tt.want)
 			}
-		})
-	}
+		}
+	})
 }
 
 // TestListenAddressInUse lets another program hold the volume's address. The leader reports this
 // and serves once the address is free.
 func TestListenAddressInUse(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{})
-	free := occupy(t, c.addr)
-	c.startAll()
-	c.logged(c.leader(), "cannot listen yet")
-	free()
-	c.mustWrite(c.mount("4.1", "/data"), "f", []byte("x"))
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{OneMachine: true})
+		free := c.occupy(c.Nodes[0], c.Addr)
+		c.startAll()
+		c.Logged(c.Leader(), "cannot listen yet")
+		free()
+		c.MustWrite(c.Mount("4.1", "/data"), "f", []byte("x"))
+	})
 }

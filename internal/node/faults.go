@@ -116,7 +116,7 @@ func (n *Node) volumesHere(state *cluster.State) int {
 
 // addressFaults reports a fault if this node's peer address does not belong to its machine.
 func (n *Node) addressFaults() []api.Fault {
-	if join.CheckLocal(n.id.PeerAddress) == nil {
+	if join.CheckLocal(n.ctx, n.id.PeerAddress) == nil {
 		return nil
 	}
 	return []api.Fault{n.fault(api.FaultForeign, n.id.PeerAddress)}

@@ -1,33 +1,26 @@
-package node
+package node_test
 
 import (
 	"bytes"
-	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume/backup"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
 )
-
-// randomBytes returns n bytes that appear nowhere else.
-func randomBytes(n int) []byte {
-	b := make([]byte, n)
-	_, _ = rand.Read(b) // never fails
-	return b
-}
 
 // flip changes one byte of a file.
 func flip(t *testing.T, path string, off int64) {
@@ -48,10 +41,10 @@ func flip(t *testing.T, path string, off int64) {
 
 // locate returns the host file in a node's store that holds the block of data at off, and the
 // block's offset in it.
-func (n *testNode) locate(t *testing.T, data []byte, off int) (path string, at int64) {
+func locate(t *testing.T, n *nodetest.Node, data []byte, off int) (path string, at int64) {
 	t.Helper()
-	await(t, testTimeout, func() bool {
-		objects, _ := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*", storeDir, "objects", "*", "*"))
+	nodetest.Await(t, func() bool {
+		objects, _ := filepath.Glob(filepath.Join(n.Dir, datadir.Volumes, "v-*", storeDir, "objects", "*", "*"))
 		for _, path = range objects {
 			b, _ := os.ReadFile(path)
 			if at = int64(bytes.Index(b, data[off:off+64])); at >= 0 {
@@ -59,37 +52,32 @@ func (n *testNode) locate(t *testing.T, data []byte, off int) (path string, at i
 			}
 		}
 		return false
-	}, func() string { return fmt.Sprintf("node %s does not store the block at %d", n.name, off) })
+	}, func() string { return fmt.Sprintf("node %s does not store the block at %d", n.Name, off) })
 	return path, at
 }
 
 // rot damages the block of data at off on a node.
-func (n *testNode) rot(t *testing.T, data []byte, off int) {
+func rot(t *testing.T, n *nodetest.Node, data []byte, off int) {
 	t.Helper()
-	path, at := n.locate(t, data, off)
+	path, at := locate(t, n, data, off)
 	flip(t, path, at+100)
 }
 
 // mountLarge mounts with requests of 512 KiB, whose data goes into packs.
 func (c *testCluster) mountLarge(version string) nfsclient.Client {
-	c.t.Helper()
-	cl, err := nfsclient.Mount(c.context(), nfsclient.Config{Address: c.addr, Export: "/data", Version: version, IOBytes: 512 << 10})
+	c.T.Helper()
+	cl, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/data", Version: version, IOBytes: 512 << 10})
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	c.t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Second)
-		defer cancel()
-		_ = cl.Close(ctx) // the cluster may be down
-	})
 	return cl
 }
 
 // awaitVolume waits until the volume's status in the whole cluster satisfies ok.
 func (c *testCluster) awaitVolume(what string, ok func(v *api.VolumeStatus) bool) (v api.VolumeStatus) {
-	c.t.Helper()
-	await(c.t, testTimeout, func() bool {
-		s, err := c.leader().api().Status(c.context(), false)
+	c.T.Helper()
+	nodetest.Await(c.T, func() bool {
+		s, err := c.Leader().API().Status(c.Context(), false)
 		if err != nil || len(s.Volumes) == 0 {
 			return false
 		}
@@ -103,176 +91,177 @@ func (c *testCluster) awaitVolume(what string, ok func(v *api.VolumeStatus) bool
 
 // restartAll stops all nodes, calls between, and starts them again.
 func (c *testCluster) restartAll(between func()) {
-	c.t.Helper()
-	for _, n := range c.nodes {
-		c.mustStop(n)
-	}
+	c.T.Helper()
+	c.MustStop(c.Nodes...)
 	between()
-	for _, n := range c.nodes {
-		c.start(n)
-	}
-	c.inSync(len(c.nodes))
+	c.Start(c.Nodes...)
+	c.InSync(len(c.Nodes))
 }
 
 // TestDamageOnEveryCopy damages each copy in another way. Clients notice nothing, whichever node
 // leads, and the copies are whole afterward.
 func TestDamageOnEveryCopy(t *testing.T) {
-	c := newCluster(t, clusterOptions{}).startAll()
-	cl := c.mountLarge("4.1")
-	packed, plain := randomBytes(1<<20), randomBytes(100<<10)
-	c.mustWrite(cl, "packed", packed)
-	c.mustWrite(cl, "plain", plain)
-	c.inSync(3)
-	if path, _ := c.nodes[0].locate(t, packed, 0); filepath.Base(path) < "8" {
-		t.Fatalf("a large write is in %s rather than in a pack", path)
-	}
-	c.restartAll(func() {
-		for i, n := range c.nodes {
-			n.rot(t, packed, i*8192)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl := c.mountLarge("4.1")
+		packed, plain := seed.Bytes(t, 1<<20), seed.Bytes(t, 100<<10)
+		c.MustWrite(cl, "packed", packed)
+		c.MustWrite(cl, "plain", plain)
+		c.InSync(3)
+		if path, _ := locate(t, c.Nodes[0], packed, 0); filepath.Base(path) < "8" {
+			t.Fatalf("a large write is in %s rather than in a pack", path)
 		}
-		c.nodes[0].rot(t, plain, 0)
-		cut, _ := c.nodes[1].locate(t, plain, 0)
-		gone, _ := c.nodes[2].locate(t, plain, 0)
-		if err := errors.Join(os.Truncate(cut, 50<<10), os.Remove(gone)); err != nil {
-			t.Fatal(err)
+		c.restartAll(func() {
+			for i, n := range c.Nodes {
+				rot(t, n, packed, i*8192)
+			}
+			rot(t, c.Nodes[0], plain, 0)
+			cut, _ := locate(t, c.Nodes[1], plain, 0)
+			gone, _ := locate(t, c.Nodes[2], plain, 0)
+			if err := errors.Join(os.Truncate(cut, 50<<10), os.Remove(gone)); err != nil {
+				t.Fatal(err)
+			}
+		})
+		for _, n := range c.Nodes {
+			c.Transfer(n)
+			c.MustRead(cl, "packed", packed)
+			c.MustRead(cl, "plain", plain)
+		}
+		v := c.awaitVolume("three scrubs", func(v *api.VolumeStatus) bool { return len(v.Scrubs) == 3 })
+		for i, blocks := range []uint64{1 + 1, 1 + 13, 1 + 25} {
+			if got := v.Scrubs[i].RepairedBytes; got != blocks*4096 {
+				t.Errorf("node %s has repaired %d bytes, want %d blocks", v.Scrubs[i].Node, got, blocks)
+			}
+		}
+		res, err := c.Leader().API().Check(c.Context(), "v")
+		if err != nil || !res.Equal || slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.RepairedBytes > 0 }) {
+			t.Errorf("the repairs did not reach the disks: %+v, %v", res, err)
 		}
 	})
-	for _, n := range c.nodes {
-		c.transfer(n)
-		c.mustRead(cl, "packed", packed)
-		c.mustRead(cl, "plain", plain)
-	}
-	v := c.awaitVolume("three scrubs", func(v *api.VolumeStatus) bool { return len(v.Scrubs) == 3 })
-	for i, blocks := range []uint64{1 + 1, 1 + 13, 1 + 25} {
-		if got := v.Scrubs[i].RepairedBytes; got != blocks*4096 {
-			t.Errorf("node %s has repaired %d bytes, want %d blocks", v.Scrubs[i].Node, got, blocks)
-		}
-	}
-	res, err := c.leader().api().Check(c.context(), "v")
-	if err != nil || !res.Equal || slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.RepairedBytes > 0 }) {
-		t.Errorf("the repairs did not reach the disks: %+v, %v", res, err)
-	}
 }
 
 // TestLostBlock damages one block on all copies. Only that block fails, an alert names the file,
 // and nothing copies the block.
 func TestLostBlock(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	cl, ctx := c.mount("3", "/data"), c.context()
-	data := randomBytes(40 << 10)
-	c.mustWrite(cl, "f", data)
-	c.inSync(3)
-	for _, n := range c.nodes {
-		n.rot(t, data, 8192)
-	}
-	f, err := cl.Open(ctx, cl.Root(), "f", nfsclient.OpenOptions{Read: true, Write: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	for off := 0; off < len(data); off += 4096 {
-		got := make([]byte, 4096)
-		_, _, err := f.Read(ctx, got, uint64(off))
-		if status, _ := errors.AsType[nfsclient.Status](err); off == 8192 && status != 5 || off != 8192 && (err != nil || !bytes.Equal(got, data[off:off+4096])) {
-			t.Errorf("read at %d: %v", off, err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl, ctx := c.Mount("3", "/data"), c.Context()
+		data := seed.Bytes(t, 40<<10)
+		c.MustWrite(cl, "f", data)
+		c.InSync(3)
+		for _, n := range c.Nodes {
+			rot(t, n, data, 8192)
 		}
-	}
-	await(t, testTimeout, func() bool {
-		found := c.alerts(c.leader(), "data-lost")
-		return len(found) == 1 && strings.Contains(found[0].Text, "/data/f")
-	}, func() string { return "no alert names the file" })
-	res, err := c.leader().api().Check(ctx, "v")
-	if want := (api.LostFile{Path: "/data/f", Offset: 8192, Bytes: 4096}); err != nil || res.Equal || len(res.LostFiles) != 1 || res.LostFiles[0].Path != want.Path || res.LostFiles[0].Offset != want.Offset || res.LostFiles[0].Bytes != want.Bytes {
-		t.Errorf("check: %+v, %v", res, err)
-	}
-	stream, err := c.leader().api().SaveVolume(ctx, "v", api.SaveOptions{})
-	if err == nil {
-		defer stream.Close()
-		_, err = backup.Verify(stream)
-	}
-	if err == nil {
-		t.Error("a saved volume has a damaged block")
-	}
-	c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
-	_, err = c.leader().api().RunBackup(ctx, "v", api.BackupRequest{})
-	wantRefusal(t, "a backup", err, "a file has no intact copy")
-	c.setOffsite(nil, nil)
+		f, err := cl.Open(ctx, cl.Root(), "f", nfsclient.OpenOptions{Read: true, Write: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		for off := 0; off < len(data); off += 4096 {
+			got := make([]byte, 4096)
+			_, _, err := f.Read(ctx, got, uint64(off))
+			if status, _ := errors.AsType[nfsclient.Status](err); off == 8192 && status != 5 || off != 8192 && (err != nil || !bytes.Equal(got, data[off:off+4096])) {
+				t.Errorf("read at %d: %v", off, err)
+			}
+		}
+		nodetest.Await(t, func() bool {
+			found := c.Alerts(c.Leader(), "data-lost")
+			return len(found) == 1 && strings.Contains(found[0].Text, "/data/f")
+		}, func() string { return "no alert names the file" })
+		res, err := c.Leader().API().Check(ctx, "v")
+		if want := (api.LostFile{Path: "/data/f", Offset: 8192, Bytes: 4096}); err != nil || res.Equal || len(res.LostFiles) != 1 || res.LostFiles[0].Path != want.Path || res.LostFiles[0].Offset != want.Offset || res.LostFiles[0].Bytes != want.Bytes {
+			t.Errorf("check: %+v, %v", res, err)
+		}
+		stream, err := c.Leader().API().SaveVolume(ctx, "v", api.SaveOptions{})
+		if err == nil {
+			defer stream.Close()
+			_, err = backup.Verify(stream)
+		}
+		if err == nil {
+			t.Error("a saved volume has a damaged block")
+		}
+		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}}}, nil)
+		_, err = c.Leader().API().RunBackup(ctx, "v", api.BackupRequest{})
+		wantRefusal(t, "a backup", err, "a file has no intact copy")
+		c.setOffsite(nil, nil)
 
-	// A lost block does not keep a new copy from being completed.
-	c.outrunLog(cl)
-	c.remake(c.other(c.leader()))
-	c.inSync(3)
+		// A lost block does not keep a new copy from being completed.
+		c.outrunLog(cl)
+		c.remake(c.Other(c.Leader()))
+		c.InSync(3)
 
-	if err := f.Write(ctx, data[8192:12288], 8192, nfsclient.FileSync); err != nil {
-		t.Fatal(err)
-	}
-	c.mustRead(cl, "f", data)
-	c.awaitVolume("the file is whole again", func(v *api.VolumeStatus) bool { return len(v.LostFiles) == 0 })
-	c.equal()
+		if err := f.Write(ctx, data[8192:12288], 8192, nfsclient.FileSync); err != nil {
+			t.Fatal(err)
+		}
+		c.MustRead(cl, "f", data)
+		c.awaitVolume("the file is whole again", func(v *api.VolumeStatus) bool { return len(v.LostFiles) == 0 })
+		c.Equal()
+	})
 }
 
 // outrunLog overwrites a file until no running node's log has the entries up to now.
 func (c *testCluster) outrunLog(cl nfsclient.Client) {
-	c.t.Helper()
-	_, before, err := c.view(c.leader())
+	c.T.Helper()
+	_, before, err := c.View(c.Leader())
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	await(c.t, testTimeout, func() bool {
-		c.mustWrite(cl, "filler", make([]byte, 256<<10))
-		return !slices.ContainsFunc(c.nodes, func(n *testNode) bool {
-			_, v, err := c.view(n)
-			return n.running() && (err != nil || v.First <= before.Last+1)
+	nodetest.Await(c.T, func() bool {
+		c.MustWrite(cl, "filler", make([]byte, 256<<10))
+		return !slices.ContainsFunc(c.Nodes, func(n *nodetest.Node) bool {
+			_, v, err := c.View(n)
+			return n.Running() && (err != nil || v.First <= before.Last+1)
 		})
 	}, func() string { return "the logs are not truncated" })
 }
 
 // TestScrub lets the scrub find damage on a follower that no client reads.
 func TestScrub(t *testing.T) {
-	c := newCluster(t, clusterOptions{}).startAll()
-	data := randomBytes(300 << 10)
-	c.mustWrite(c.mount("3", "/data"), "f", data)
-	c.inSync(3)
-	bad := c.other(c.leader())
-	bad.rot(t, data, 200<<10)
-	c.mustStop(bad)
-	files, _ := filepath.Glob(filepath.Join(bad.dir, datadir.Volumes, "v-*", "scrub.json"))
-	for _, name := range files { // makes the next pass due
-		if err := os.Remove(name); err != nil {
-			t.Fatal(err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		data := seed.Bytes(t, 300<<10)
+		c.MustWrite(c.Mount("3", "/data"), "f", data)
+		c.InSync(3)
+		bad := c.Other(c.Leader())
+		rot(t, bad, data, 200<<10)
+		c.MustStop(bad)
+		files, _ := filepath.Glob(filepath.Join(bad.Dir, datadir.Volumes, "v-*", "scrub.json"))
+		for _, name := range files { // makes the next pass due
+			if err := os.Remove(name); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	began := time.Now()
-	c.start(bad)
-	c.awaitVolume("a pass that repairs the block", func(v *api.VolumeStatus) bool {
-		return slices.ContainsFunc(v.Scrubs, func(s api.ScrubStatus) bool {
-			return s.Node == bad.name && s.RepairedBytes == 4096 && s.Finished.After(began)
+		began := time.Now()
+		c.Start(bad)
+		c.awaitVolume("a pass that repairs the block", func(v *api.VolumeStatus) bool {
+			return slices.ContainsFunc(v.Scrubs, func(s api.ScrubStatus) bool {
+				return s.Node == bad.Name && s.RepairedBytes == 4096 && s.Finished.After(began)
+			})
 		})
+		path, at := locate(t, bad, data, 200<<10)
+		if b, err := os.ReadFile(path); err != nil || !bytes.Equal(b[at:at+4096], data[200<<10:][:4096]) {
+			t.Errorf("the block is still damaged (%v)", err)
+		}
 	})
-	path, at := bad.locate(t, data, 200<<10)
-	if b, err := os.ReadFile(path); err != nil || !bytes.Equal(b[at:at+4096], data[200<<10:][:4096]) {
-		t.Errorf("the block is still damaged (%v)", err)
-	}
 }
 
-// TestReadRepairWithFrozenNode repairs a block although the first node that is asked never answers.
-func TestReadRepairWithFrozenNode(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{processes: true}).startAll()
-	cl, data := c.mount("4.1", "/data"), randomBytes(64<<10)
-	c.mustWrite(cl, "f", data)
-	c.inSync(3)
-	leader := c.leader()
-	frozen := c.other(leader)
-	leader.rot(t, data, 4096)
-	c.signal(frozen, syscall.SIGSTOP)
-	defer c.signal(frozen, syscall.SIGCONT)
-	c.mustRead(cl, "f", data)
+// TestReadRepairWithSilentNode repairs a block although the first node that is asked never answers.
+func TestReadRepairWithSilentNode(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl, data := c.Mount("4.1", "/data"), seed.Bytes(t, 64<<10)
+		c.MustWrite(cl, "f", data)
+		c.InSync(3)
+		leader := c.Leader()
+		silent := c.Other(leader)
+		rot(t, leader, data, 4096)
+		c.Isolate(silent)
+		c.MustRead(cl, "f", data)
+	})
 }
 
 // replicaOf returns the leader's view of a node's replica.
-func replicaOf(v *api.VolumeStatus, n *testNode) (r api.ReplicaStatus) {
-	if i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node == n.name }); i >= 0 {
+func replicaOf(v *api.VolumeStatus, n *nodetest.Node) (r api.ReplicaStatus) {
+	if i := slices.IndexFunc(v.Replicas, func(r api.ReplicaStatus) bool { return r.Node == n.Name }); i >= 0 {
 		r = v.Replicas[i]
 	}
 	return r
@@ -281,130 +270,132 @@ func replicaOf(v *api.VolumeStatus, n *testNode) (r api.ReplicaStatus) {
 // TestResumedRebuild interrupts a slow rebuild by killing the receiver and the leader. The receiver
 // keeps what it has, fetches only what has changed, and does not count as a copy before it has all.
 func TestResumedRebuild(t *testing.T) {
-	long(t)
-	const files, size = 24, 512 << 10
-	c := newCluster(t, clusterOptions{processes: true, extra: "    rebuild_rate: 2MiB\n"}).startAll()
-	cl := c.mountLarge("4.1")
-	data := map[string][]byte{}
-	write := func(prefix string) {
-		for i := range files {
-			name := fmt.Sprint(prefix, i)
-			data[name] = randomBytes(size)
-			c.mustWrite(cl, name, data[name])
+	nodetest.Run(t, func(t *testing.T) {
+		const files, size = 24, 512 << 10
+		c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 2MiB\n"}).startAll()
+		cl := c.mountLarge("4.1")
+		data := map[string][]byte{}
+		write := func(prefix string) {
+			for i := range files {
+				name := fmt.Sprint(prefix, i)
+				data[name] = seed.Bytes(t, size)
+				c.MustWrite(cl, name, data[name])
+			}
 		}
-	}
-	write("old")
-	c.inSync(3)
-	away := c.other(c.leader())
-	c.mustEnd(away)
-	write("new")
-	c.outrunLog(cl)
-	c.start(away)
+		write("old")
+		c.InSync(3)
+		away := c.Other(c.Leader())
+		c.MustStop(away)
+		write("new")
+		c.outrunLog(cl)
+		c.Start(away)
 
-	var first, later api.ReplicaStatus
-	v := c.awaitVolume("a rebuild with an estimate", func(v *api.VolumeStatus) bool {
-		first = replicaOf(v, away)
-		return first.MissingBytes > 0 && first.MissingBytes < files*size && first.Remaining > 0
-	})
-	if first.InSync || v.Safety == api.SafetyFull {
-		t.Errorf("an incomplete replica counts as a copy: %+v, safety %s", first, v.Safety)
-	}
-	if total := uint64(first.SentBytes) + first.MissingBytes; total > files*size*3/2+4<<20 {
-		t.Errorf("%d bytes are fetched, although %d have changed", total, files*size)
-	}
-	leader := c.leader()
-	c.kill(away)
-	c.kill(leader)
-	c.start(away)
-	c.awaitVolume("the rebuild to go on", func(v *api.VolumeStatus) bool {
-		later = replicaOf(v, away)
-		return later.Active && (later.MissingBytes > 0 || later.InSync)
-	})
-	if later.MissingBytes >= files*size {
-		t.Errorf("the rebuild has started again: %d bytes were missing, and now %d", first.MissingBytes, later.MissingBytes)
-	}
-	c.start(leader)
-	c.awaitVolume("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
-	c.transfer(away)
-	for name, want := range data {
-		c.mustRead(cl, name, want)
-	}
-	c.awaitVolume("no repairs", func(v *api.VolumeStatus) bool {
-		return !slices.ContainsFunc(v.Scrubs, func(s api.ScrubStatus) bool { return s.RepairedBytes > 0 })
+		var first, later api.ReplicaStatus
+		v := c.awaitVolume("a rebuild with an estimate", func(v *api.VolumeStatus) bool {
+			first = replicaOf(v, away)
+			return first.MissingBytes > 0 && first.MissingBytes < files*size && first.Remaining > 0
+		})
+		if first.InSync || v.Safety == api.SafetyFull {
+			t.Errorf("an incomplete replica counts as a copy: %+v, safety %s", first, v.Safety)
+		}
+		if total := uint64(first.SentBytes) + first.MissingBytes; total > files*size*3/2+4<<20 {
+			t.Errorf("%d bytes are fetched, although %d have changed", total, files*size)
+		}
+		leader := c.Leader()
+		c.Kill(away)
+		c.Kill(leader)
+		c.Start(away)
+		c.awaitVolume("the rebuild to go on", func(v *api.VolumeStatus) bool {
+			later = replicaOf(v, away)
+			return later.Active && (later.MissingBytes > 0 || later.InSync)
+		})
+		if later.MissingBytes >= files*size {
+			t.Errorf("the rebuild has started again: %d bytes were missing, and now %d", first.MissingBytes, later.MissingBytes)
+		}
+		c.Start(leader)
+		c.awaitVolume("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
+		c.Transfer(away)
+		for name, want := range data {
+			c.MustRead(cl, name, want)
+		}
+		c.awaitVolume("no repairs", func(v *api.VolumeStatus) bool {
+			return !slices.ContainsFunc(v.Scrubs, func(s api.ScrubStatus) bool { return s.RepairedBytes > 0 })
+		})
 	})
 }
 
 // TestIncompleteLeader loses the only complete copy while a replica is being rebuilt. A read of
 // data that the replica lacks waits for the other node, rather than fail.
 func TestIncompleteLeader(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}, extra: "    rebuild_rate: 1MiB\n"}).startAll()
-	cl := c.mountLarge("3")
-	whole := c.leader()
-	away := c.nodes[1-slices.Index(c.nodes, whole)]
-	c.mustStop(away)
-	data := randomBytes(24 << 20)
-	c.mustWrite(cl, "f", data)
-	await(t, testTimeout, func() bool {
-		c.mustWrite(cl, "filler", make([]byte, 256<<10))
-		_, v, err := c.view(whole)
-		return err == nil && v.First > replicaOf(&v, away).Match+10
-	}, func() string { return "the log is not truncated" })
-	c.start(away)
-	c.awaitVolume("an incomplete voter", func(v *api.VolumeStatus) bool { return replicaOf(v, away).MissingBytes > 0 && !v.OneCopy })
-	c.mustStop(whole)
-	if l := c.leader(); l != away {
-		t.Fatalf("node %s leads", l.name)
-	}
-	f, err := cl.Open(c.context(), cl.Root(), "f", nfsclient.OpenOptions{Read: true})
-	if err != nil {
-		t.Fatal(err)
-	}
-	read, got := make(chan error, 1), make([]byte, 8192)
-	go func() { _, _, err := f.Read(c.context(), got, uint64(len(data)-len(got))); read <- err }()
-	c.logged(away, "waiting for a node that has the data")
-	c.start(whole)
-	if err := <-read; err != nil || !bytes.Equal(got, data[len(data)-len(got):]) {
-		t.Errorf("the read has failed or is wrong: %v", err)
-	}
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, cluster.RoleWitness}, Extra: "    rebuild_rate: 1MiB\n"}).startAll()
+		cl := c.mountLarge("3")
+		whole := c.Leader()
+		away := c.Nodes[1-slices.Index(c.Nodes, whole)]
+		c.MustStop(away)
+		data := seed.Bytes(t, 24<<20)
+		c.MustWrite(cl, "f", data)
+		nodetest.Await(t, func() bool {
+			c.MustWrite(cl, "filler", make([]byte, 256<<10))
+			_, v, err := c.View(whole)
+			return err == nil && v.First > replicaOf(&v, away).Match+10
+		}, func() string { return "the log is not truncated" })
+		c.Start(away)
+		c.awaitVolume("an incomplete voter", func(v *api.VolumeStatus) bool { return replicaOf(v, away).MissingBytes > 0 && !v.OneCopy })
+		c.MustStop(whole)
+		if l := c.Leader(); l != away {
+			t.Fatalf("node %s leads", l.Name)
+		}
+		f, err := cl.Open(c.Context(), cl.Root(), "f", nfsclient.OpenOptions{Read: true})
+		if err != nil {
+			t.Fatal(err)
+		}
+		read, got := make(chan error, 1), make([]byte, 8192)
+		go func() { _, _, err := f.Read(c.Context(), got, uint64(len(data)-len(got))); read <- err }()
+		c.Logged(away, "waiting for a node that has the data")
+		c.Start(whole)
+		if err := <-read; err != nil || !bytes.Equal(got, data[len(data)-len(got):]) {
+			t.Errorf("the read has failed or is wrong: %v", err)
+		}
+	})
 }
 
 // TestDamagedPackInLog damages a payload that a lagging member still needs from the leader's log.
 func TestDamagedPackInLog(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{tuning: tuning{segmentBytes: 8 << 20, checkpointBytes: 64 << 20, retainBytes: 64 << 20, retainMaxBytes: 64 << 20}}).startAll()
-	cl, data := c.mountLarge("4.1"), randomBytes(1<<20)
-	away := c.nodes[2]
-	c.transfer(c.nodes[0])
-	c.mustStop(away)
-	c.mustWrite(cl, "f", data)
-	for i, n := range c.nodes[:2] {
-		n.locate(t, data, len(data)-4096)
-		c.mustStop(n) // which empties the cache of its log
-		n.rot(t, data, i*8192)
-	}
-	for _, n := range c.nodes {
-		c.start(n)
-	}
-	c.inSync(3)
-	c.transfer(away)
-	c.mustRead(cl, "f", data)
-	c.equal()
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Tuning: node.Tuning{SegmentBytes: 8 << 20, CheckpointBytes: 64 << 20, RetainBytes: 64 << 20, RetainMaxBytes: 64 << 20}}).startAll()
+		cl, data := c.mountLarge("4.1"), seed.Bytes(t, 1<<20)
+		away := c.Nodes[2]
+		c.Transfer(c.Nodes[0])
+		c.MustStop(away)
+		c.MustWrite(cl, "f", data)
+		for i, n := range c.Nodes[:2] {
+			locate(t, n, data, len(data)-4096)
+			c.MustStop(n) // which empties the cache of its log
+			rot(t, n, data, i*8192)
+		}
+		c.Start(c.Nodes...)
+		c.InSync(3)
+		c.Transfer(away)
+		c.MustRead(cl, "f", data)
+		c.Equal()
+	})
 }
 
 // TestPacksAreFreed deletes a file that lies in packs, and expects the host's space back.
 func TestPacksAreFreed(t *testing.T) {
-	long(t)
-	c := newCluster(t, clusterOptions{}).startAll()
-	cl := c.mountLarge("3")
-	c.mustWrite(cl, "f", randomBytes(16<<20))
-	if err := cl.Remove(c.context(), cl.Root(), "f"); err != nil {
-		t.Fatal(err)
-	}
-	for _, n := range c.nodes {
-		dirs, _ := filepath.Glob(filepath.Join(n.dir, datadir.Volumes, "v-*", storeDir, "objects"))
-		await(t, testTimeout, func() bool { return usage(dirs[0]) < 5<<20 }, func() string {
-			return fmt.Sprintf("the objects of node %s still take %d bytes", n.name, usage(dirs[0]))
-		})
-	}
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl := c.mountLarge("3")
+		c.MustWrite(cl, "f", seed.Bytes(t, 16<<20))
+		if err := cl.Remove(c.Context(), cl.Root(), "f"); err != nil {
+			t.Fatal(err)
+		}
+		for _, n := range c.Nodes {
+			dirs, _ := filepath.Glob(filepath.Join(n.Dir, datadir.Volumes, "v-*", storeDir, "objects"))
+			nodetest.Await(t, func() bool { return nodetest.Usage(dirs[0]) < 5<<20 }, func() string {
+				return fmt.Sprintf("the objects of node %s still take %d bytes", n.Name, nodetest.Usage(dirs[0]))
+			})
+		}
+	})
 }

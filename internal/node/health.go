@@ -4,10 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"slices"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/health"
 	"holdfast/internal/node/backing"
 )
@@ -18,7 +18,7 @@ func (n *Node) serveHealth() error {
 	if n.local.Health == "" {
 		return nil
 	}
-	ln, err := net.Listen("tcp", n.local.Health)
+	ln, err := platform.Listen(n.ctx, "tcp", n.local.Health)
 	if err != nil {
 		return fmt.Errorf("listen for health checks (`health` in the node's configuration file): %w", err)
 	}

@@ -55,7 +55,7 @@ func (n *Node) housekeepingOnce(ctx context.Context) error {
 	if err := n.reportDropped(ctx); err != nil {
 		return err
 	}
-	if n.now().After(identity.RenewAt(n.creds.Certificate())) {
+	if n.platform.Now().After(identity.RenewAt(n.creds.Certificate())) {
 		if err := n.renew(ctx); err != nil {
 			return err
 		}

@@ -20,7 +20,7 @@ import (
 // setAside preserves the files of a replica that this node no longer holds, and reports their
 // location.
 func (n *Node) setAside(d *dataDisk, dir, volume, why string) error {
-	to, err := d.dir.Keep(dir, n.now())
+	to, err := d.dir.Keep(dir, n.platform.Now())
 	if err != nil {
 		return err
 	}

@@ -1,61 +1,66 @@
-package node
+package node_test
 
 import (
 	"testing"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/test/nodetest"
 )
 
 // A node comes back to a cluster whose leader joined while it was down.
 func TestLeaderJoinedMeanwhile(t *testing.T) {
-	c := newCluster(t, clusterOptions{}).startAll()
-	away := c.nodes[2]
-	c.inSync(3)
-	c.mustStop(away)
-	d := c.newNode("d")
-	c.join(d, cluster.RoleData, "")
-	c.awaitReport(d, func(s *api.Status) bool { return len(s.Quorum.Voters) == 4 })
-	c.restartUntilLeads(d)
-	c.start(away)
-	c.awaitReport(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		away := c.Nodes[2]
+		c.InSync(3)
+		c.MustStop(away)
+		d := c.NewNode("d")
+		c.Join(d, cluster.RoleData, "")
+		c.awaitReport(d, func(s *api.Status) bool { return len(s.Quorum.Voters) == 4 })
+		c.restartUntilLeads(d)
+		c.Start(away)
+		c.awaitReport(away, func(s *api.Status) bool { return len(s.Nodes) == 4 })
+	})
 }
 
 // A third node joins a pair while one node is down. That node comes back while its partner is off.
 func TestPairGrewMeanwhile(t *testing.T) {
-	c, _ := newPair(t, false)
-	a, b := c.nodes[0], c.nodes[1]
-	c.awaitReport(a, noRisk)
-	c.kill(b)
-	c.awaitReport(a, warning("is running without"))
-	c.leader()
-	c.mustWrite(c.mount("4.1", "/data"), "alone", []byte("kept"))
-	third := c.newNode("c")
-	c.join(third, cluster.RoleData, "")
-	c.awaitReport(third, func(s *api.Status) bool { return len(s.Quorum.Voters) == 2 })
-	c.kill(a)
-	c.start(b)
-	c.awaitReport(b, warning("may have newer data"))
-	c.kill(b) // otherwise it would learn of the third node from a, if a won the election
-	c.start(a)
-	c.restartUntilLeads(third)
-	c.start(b)
-	c.awaitReport(b, func(s *api.Status) bool {
-		return len(s.Nodes) == 3 && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing && noRisk(s)
+	nodetest.Run(t, func(t *testing.T) {
+		c, _ := newPair(t, false)
+		a, b := c.Nodes[0], c.Nodes[1]
+		c.awaitReport(a, noRisk)
+		c.Kill(b)
+		c.awaitReport(a, warning("is running without"))
+		c.Leader()
+		c.MustWrite(c.Mount("4.1", "/data"), "alone", []byte("kept"))
+		third := c.NewNode("c")
+		c.Join(third, cluster.RoleData, "")
+		c.awaitReport(third, func(s *api.Status) bool { return len(s.Quorum.Voters) == 2 })
+		c.Kill(a)
+		c.Start(b)
+		c.awaitReport(b, warning("may have newer data"))
+		c.Kill(b) // otherwise it would learn of the third node from a, if a won the election
+		c.Start(a)
+		c.restartUntilLeads(third)
+		c.Start(b)
+		c.awaitReport(b, func(s *api.Status) bool {
+			return len(s.Nodes) == 3 && len(s.Quorum.Voters) == 3 && !s.Quorum.Changing && noRisk(s)
+		})
+		c.InSync(3)
+		c.Kill(a)
+		c.Leader()
+		c.MustRead(c.Mount("4.1", "/data"), "alone", []byte("kept"))
 	})
-	c.inSync(3)
-	c.kill(a)
-	c.leader()
-	c.mustRead(c.mount("4.1", "/data"), "alone", []byte("kept"))
 }
 
 // restartUntilLeads restarts the cluster leader repeatedly until want is the leader.
-func (c *testCluster) restartUntilLeads(want *testNode) {
-	for leader := ""; leader != want.name; {
-		for _, n := range c.nodes {
-			if n.name == leader {
-				c.mustStop(n)
-				c.start(n)
+func (c *testCluster) restartUntilLeads(want *nodetest.Node) {
+	for leader := ""; leader != want.Name; {
+		for _, n := range c.Nodes {
+			if n.Name == leader {
+				c.MustStop(n)
+				c.Start(n)
 			}
 		}
 		c.awaitReport(want, func(s *api.Status) bool {

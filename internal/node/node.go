@@ -21,7 +21,7 @@ import (
 	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
-	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/systemd"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -63,7 +63,7 @@ type Node struct {
 	log     *slog.Logger
 	tail    *diagnostics.Tail // the end of the log
 	started time.Time
-	tuning  tuning
+	tuning  Tuning
 
 	creds           *identity.Credentials
 	mux             *link.Mux
@@ -89,13 +89,11 @@ type Node struct {
 	backups       *backupserver.Server
 	offsite       *offsite.Host
 	recoverer     *recovery.Recoverer
-	clock         clock.System
+	platform      platform.Platform
 	ticks         replica.Ticks // shared by all groups
 	// groupVolumes manages the volumes on the storage of failover groups. They are not in the
 	// groups map.
 	groupVolumes *groupvolumes.Manager
-	// now reads the wall clock, which is used for certificate expiry and reported in the status.
-	now func() time.Time
 
 	ctx  context.Context // canceled when the node stops
 	work sync.WaitGroup  // the node's own goroutines
@@ -149,31 +147,30 @@ type group interface {
 	LowPriority() bool
 }
 
-// tuning holds settings that only tests need to change. Zero values select the defaults.
-type tuning struct {
-	segmentBytes    int64 // log segment size; defaults to the configured value
-	checkpointBytes int64 // this field and the next two are passed to replica.Config
-	retainBytes     int64
-	retainMaxBytes  int64
-	// store wraps the store of each volume replica.
-	store func(data string, st store.Store) store.Store
-	// space overrides the free and total bytes of a disk.
-	space func(data string) (free, total uint64, err error)
-	// files overrides the disk's inode counts.
-	files func(data string) (free, total uint64)
-	// now overrides the node's wall clock, which is used for certificate expiry and reported in the
-	// status.
-	now func(data string) time.Time
+// Tuning holds settings that only tests need to change. Zero values select the defaults.
+type Tuning struct {
+	SegmentBytes    int64 // log segment size; defaults to the configured value
+	CheckpointBytes int64 // this field and the next two are passed to replica.Config
+	RetainBytes     int64
+	RetainMaxBytes  int64
+	// Store wraps the store of each volume replica on the disk at data.
+	Store func(data string, st store.Store) store.Store
+	// Space overrides the free and total bytes of a disk, and Files its inode counts.
+	Space func(data string) (free, total uint64, err error)
+	Files func(data string) (free, total uint64)
+	// Ballast is the file system through which the ballast is created.
+	Ballast vfs.FS
+	// Kill makes the node fail with the error that it receives.
+	Kill <-chan error
+	// Exit stands in for the end of a failed node's process. It must disconnect the node and set
+	// its files aside, because the node is then closed to end its goroutines.
+	Exit func()
 }
 
-// Run runs the node until ctx is done, then transfers its leaderships and stops. It returns an
-// error if the node cannot continue. The process must then exit, because the state of data written
-// to a failed disk is unknown.
-func Run(ctx context.Context, local *config.Local, release string, log *slog.Logger) error {
-	return run(ctx, local, release, log, tuning{})
-}
-
-func run(ctx context.Context, local *config.Local, release string, log *slog.Logger, t tuning) error {
+// Run runs the node on the context's platform until ctx is done, then transfers its leaderships and
+// stops. It returns an error if the node cannot continue. The process must then exit, because the
+// state of data written to a failed disk is unknown.
+func Run(ctx context.Context, local *config.Local, release string, log *slog.Logger, t Tuning) error {
 	tail := new(diagnostics.Tail)
 	log = tail.Attach(log)
 	for {
@@ -184,15 +181,15 @@ func run(ctx context.Context, local *config.Local, release string, log *slog.Log
 }
 
 // runOnce is like Run, but returns errRestart when the node must restart.
-func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, t tuning) error {
+func runOnce(ctx context.Context, local *config.Local, release string, log *slog.Logger, tail *diagnostics.Tail, t Tuning) error {
 	n := &Node{
 		local: local, release: release, log: log, tail: tail, started: time.Now(), tuning: t,
 		groups: make(map[uint32]group), openErrors: make(map[uint32]error), spaceProblems: make(map[uint32]string), fatal: make(chan error, 1),
-		now: time.Now, network: address.NewHost(log), clients: metrics.NewClients(volumeserver.OperationName),
+		platform: platform.From(ctx), network: address.NewHost(platform.From(ctx), log), clients: metrics.NewClients(volumeserver.OperationName),
 	}
 	n.offsite = offsite.NewHost(local.SecretsDir())
 	n.meters = activity.NewRecorder(log)
-	n.neighbors = monitor.NewNeighbors(volumeHost{n}.Run, log)
+	n.neighbors = monitor.NewNeighbors(n.platform, volumeHost{n}.Run, log)
 	n.data = n.newDisk("", local.Data)
 	n.disks = []*dataDisk{n.data}
 	n.caches = volumeserver.NewCaches(int64(local.Cache))
@@ -202,9 +199,6 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 			log.Warn("failed to unsubscribe from network events", "err", err)
 		}
 	}()
-	if t.now != nil {
-		n.now = func() time.Time { return t.now(local.Data) }
-	}
 	var err error
 	switch n.id, err = identity.Load(identity.Dir(local.Data)); {
 	case errors.Is(err, identity.ErrNone):
@@ -240,7 +234,7 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		stop()
 		return errors.Join(err, n.close())
 	}
-	if err := join.CheckLocal(n.id.PeerAddress); err != nil {
+	if err := join.CheckLocal(ctx, n.id.PeerAddress); err != nil {
 		log.Warn("other nodes may be unable to reach this node", "err", err)
 	}
 	log.Info("node started", "node", n.id.Name, "number", n.id.Node, "cluster", n.id.ClusterName, "data", local.Data, "release", release)
@@ -253,17 +247,23 @@ func runOnce(ctx context.Context, local *config.Local, release string, log *slog
 		n.pair.Leave()
 		stop()
 		return n.close()
-	case err := <-n.fatal:
+	case err = <-t.Kill:
+	case err = <-n.fatal:
 		if errors.Is(err, errRestart) {
 			n.handOver()
 			stop()
 			return errors.Join(err, n.close())
 		}
-		// Close nothing, because the state must stay as the failure left it and the process is
-		// about to exit.
-		n.hung = errors.Is(err, paircontrol.ErrDiskHangs)
-		return err
 	}
+	// Close nothing, because the state must stay as the failure left it and the process is about to
+	// exit.
+	n.hung = errors.Is(err, paircontrol.ErrDiskHangs)
+	if t.Exit != nil {
+		t.Exit()
+		stop()
+		_ = n.close() // it has no effect that anything could see
+	}
+	return err
 }
 
 // errRestart stops the node and makes it restart immediately.
@@ -272,7 +272,7 @@ var errRestart = errors.New("the node is restarting")
 // continueAlone records the decision that this node will continue without any other node, and
 // restarts the node when ctx is done.
 func (n *Node) continueAlone(ctx context.Context, by string, volumes, whole []uint32) error {
-	if err := n.cluster.ContinueAlone(by, n.now(), volumes, whole); err != nil {
+	if err := n.cluster.ContinueAlone(by, n.platform.Now(), volumes, whole); err != nil {
 		return err
 	}
 	n.log.Warn("this node is restarting to continue without all other nodes, as requested", "by", by)
@@ -287,7 +287,7 @@ func (n *Node) open() error {
 	if n.creds, err = n.id.Credentials(); err != nil {
 		return err
 	}
-	n.creds.Now = n.now
+	n.creds.Now = n.platform.Now
 	paths := link.NewPaths(n.log)
 	n.dialer = &link.Dialer{Creds: n.creds, Paths: paths}
 	n.peers = peers.New(peers.Config{Self: n.id.Node, State: n.state, Dialer: n.dialer, Log: n.log})
@@ -300,7 +300,7 @@ func (n *Node) open() error {
 		return err
 	}
 	if n.cluster, err = clustergroup.Open(n.ctx, clustergroup.Config{
-		Identity: n.id, Data: n.local.Data, Disk: &n.data.space, Ledger: n.ledger, Clock: n.clock, Ticks: &n.ticks, Log: n.log,
+		Identity: n.id, Data: n.local.Data, Disk: &n.data.space, Ledger: n.ledger, Clock: n.platform, Ticks: &n.ticks, Log: n.log,
 		Peers: n.peers, Fail: n.fail, Note: n.recordEvent, MayConfirm: func(e *cluster.GroupEnded) error { return n.groupController.MayConfirm(e) },
 	}); err != nil {
 		return fmt.Errorf("failed to open this node's member of the cluster's Raft group: %w. If its disk cannot be repaired, replace the node by running `holdfast node replace %s` on another node", err, n.id.Name)
@@ -320,10 +320,11 @@ func (n *Node) open() error {
 		return err
 	}
 	n.mux = link.Listen(ln, n.creds, link.Options{Logger: n.log, Paths: paths, Authorize: n.authorize})
-	n.transport, err = transport.New(transport.Config{
-		ID: n.id.Node, Peers: n.withoutSelf(hints.Peers), Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log,
-	}, n.mux.Listener(link.ProtoRaft))
-	if err != nil {
+	cfg := transport.Config{ID: n.id.Node, Peers: n.withoutSelf(hints.Peers), Dial: n.dialRaft, DialFullSize: n.dialRaftUsual, Paths: paths, Logger: n.log}
+	if _, virtual := n.platform.(address.Virtual); !virtual {
+		cfg.HalfOpenSources = link.HalfOpenSources
+	}
+	if n.transport, err = transport.New(cfg, n.mux.Listener(link.ProtoRaft)); err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
 	n.ticks.Together = n.transport.Together
@@ -336,34 +337,34 @@ func (n *Node) open() error {
 
 // assemble creates the components that depend on the cluster state and on other nodes.
 func (n *Node) assemble() {
-	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.now)
+	n.joinService = admission.New(clusterView{volumeHost{n}}, n.id, n.platform.Now)
 	n.problems = report.NewProblems(n.log)
 	n.notifier = n.newNotifier()
-	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.now)
+	n.keyring = keyring.New(n.id.ClusterKey, n.id.CA, n.state, n.platform.Now)
 	n.login = login.New(n.id.ClusterKey, n.state)
 	n.preparePage()
 	n.nodePorts = nodeport.New(nodeport.Config{
 		Self: n.id.Node, Address: n.id.PeerAddress, State: n.state, Dial: n.dialNFS, Balancers: n.balancers(), MaxConns: n.maxConns(), Peers: n.peers,
 		Problems: n.problems, Log: n.log,
 	})
-	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, Now: n.now}
+	n.asker = &report.Asker{Self: n.id.Node, Client: n.peers.StatusClient, Now: n.platform.Now}
 	n.checker = servecheck.New(servecheck.Config{
 		Self: n.id.Node, Name: n.id.Name, State: n.state, Network: n.network, Peers: n.peers, ListensAt: n.listensAt, NodePortAddrs: n.nodePorts.Addrs, Log: n.log,
 	})
-	n.activity = activity.New(activity.Config{Self: n.id.Node, Recorder: n.meters, State: n.state, Now: n.now, Peer: func(node uint64) (activity.Peer, error) {
+	n.activity = activity.New(activity.Config{Self: n.id.Node, Recorder: n.meters, State: n.state, Now: n.platform.Now, Peer: func(node uint64) (activity.Peer, error) {
 		c, err := n.peers.Client(node, "")
 		return activity.Client{Client: c}, err
 	}})
 	n.portmap = portmap.New(portmap.Config{Log: n.log})
 	n.outages = n.newRecorder()
-	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: timeline{n.cluster, n.outages}, Dependents: n.dependents, Clock: n.clock, Log: n.log})
+	n.groupController = groupcontrol.New(groupcontrol.Config{Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Timeline: timeline{n.cluster, n.outages}, Dependents: n.dependents, Clock: n.platform, Log: n.log})
 	n.groupVolumes = groupvolumes.New(n.ctx, groupvolumes.Config{
 		Self: n.id.Node, Host: diskHost{volumeHost{n}, n.data}, Changes: n.cluster.Changes, Server: func(v *cluster.Volume) *volumeserver.Config { return n.volumeConfig(v, n.data) }, Data: n.data.dir, NewEpoch: n.newEpoch,
 		CacheBytes: int64(n.local.Cache), Log: n.log,
 	})
 	n.pair = paircontrol.New(paircontrol.Config{
 		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Members: n.members, Off: n.groupController.TurnedOff, Note: n.recordEvent,
-		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.clock, Log: n.log,
+		Mute: sync.OnceFunc(n.mute), Fail: n.fail, Clock: n.platform, Log: n.log,
 	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
@@ -377,7 +378,7 @@ func (n *Node) assemble() {
 
 // serve starts all components.
 func (n *Node) serve() error {
-	socket, err := apiserver.Listen(n.local.Data)
+	socket, err := apiserver.Listen(n.ctx, n.local.Data)
 	if err != nil {
 		return err
 	}
@@ -460,13 +461,13 @@ func (n *Node) caller(conn net.Conn) apiserver.Caller {
 
 // dialRaft connects to another node for Raft traffic.
 func (n *Node) dialRaft(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
-	return n.dialer.Dial(ctx, addr, node, link.ProtoRaft)
+	return n.dialer.Dial(platform.With(ctx, n.platform), addr, node, link.ProtoRaft)
 }
 
 // dialRaftUsual is like dialRaft but uses packets of the normal size, whether or not they get
 // through.
 func (n *Node) dialRaftUsual(ctx context.Context, node uint64, addr string) (*link.Conn, error) {
-	return n.dialer.DialFullSize(ctx, addr, node, link.ProtoRaft)
+	return n.dialer.DialFullSize(platform.With(ctx, n.platform), addr, node, link.ProtoRaft)
 }
 
 // withoutSelf removes this node's address from peers and returns the map.
@@ -478,7 +479,7 @@ func (n *Node) withoutSelf(peers map[uint64]string) map[uint64]string {
 // listenPeers opens the port that the other nodes connect to.
 func listenPeers(ctx context.Context, addr string) (net.Listener, error) {
 	lc := net.ListenConfig{Control: address.ReuseAddr}
-	ln, err := lc.Listen(ctx, "tcp", addr)
+	ln, err := platform.From(ctx).Listen(ctx, "tcp", addr, lc)
 	if err != nil {
 		return nil, fmt.Errorf("listen for the other nodes on %s (`listen` in the node's configuration file): %w", addr, err)
 	}
@@ -554,7 +555,7 @@ func (n *Node) ownServers() []*volumeserver.Server {
 
 // handOver transfers the leadership of every group that this node leads.
 func (n *Node) handOver() {
-	ctx, cancel := context.WithTimeout(context.Background(), handOverTimeout)
+	ctx, cancel := context.WithTimeout(n.ctx, handOverTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
 	for _, g := range n.allGroups() {

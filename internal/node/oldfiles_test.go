@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"errors"
@@ -8,33 +8,34 @@ import (
 	"testing"
 
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
 )
 
 // withoutFiles returns three nodes, the last of which has continued without its replica files. The
 // returned function restores the files while that node is stopped.
-func withoutFiles(t *testing.T) (c *testCluster, cl nfsclient.Client, n *testNode, back func()) {
+func withoutFiles(t *testing.T) (c *testCluster, cl nfsclient.Client, n *nodetest.Node, back func()) {
 	t.Helper()
-	c = newCluster(t, clusterOptions{}).startAll()
-	cl = c.mount("3", "/data")
-	c.mustWrite(cl, "f", []byte("old"))
-	c.inSync(3)
-	n = c.nodes[2]
-	c.mustStop(n)
+	c = newCluster(t, nodetest.Options{}).startAll()
+	cl = c.Mount("3", "/data")
+	c.MustWrite(cl, "f", []byte("old"))
+	c.InSync(3)
+	n = c.Nodes[2]
+	c.MustStop(n)
 	back = takeFiles(t, n)
-	c.start(n)
-	c.inSync(3)
+	c.Start(n)
+	c.InSync(3)
 	return c, cl, n, back
 }
 
 // refusesFiles waits until a node's status explains why it rejects its replica files, and how to
 // proceed.
-func (c *testCluster) refusesFiles(n *testNode, why string) {
-	c.t.Helper()
+func (c *testCluster) refusesFiles(n *nodetest.Node, why string) {
+	c.T.Helper()
 	var text string
-	await(c.t, testTimeout, func() bool {
-		s, err := n.api().Status(c.context(), false)
+	nodetest.Await(c.T, func() bool {
+		s, err := n.API().Status(c.Context(), false)
 		text = strings.Join(s.Warnings, "\n")
-		return err == nil && strings.Contains(text, why) && strings.Contains(text, "`holdfast check v --repair --wrong "+n.name+"`")
+		return err == nil && strings.Contains(text, why) && strings.Contains(text, "`holdfast check v --repair --wrong "+n.Name+"`")
 	}, func() string { return "status does not say it: " + text })
 }
 
@@ -42,48 +43,50 @@ func (c *testCluster) refusesFiles(n *testNode, why string) {
 // would. Using them would make the node forget its promises since then. With the newer files it
 // continues, and with no files it is rebuilt.
 func TestOldFiles(t *testing.T) {
-	long(t)
-	c, cl, n, back := withoutFiles(t)
-	c.mustWrite(cl, "f", []byte("new"))
-	c.inSync(3)
-	c.mustStop(n)
-	newer, kept := volumeDir(t, n), filepath.Join(n.dir, "newer")
-	if err := errors.Join(os.Rename(newer, kept), os.Mkdir(newer, 0o700)); err != nil {
-		t.Fatal(err)
-	}
-	back()
-	c.start(n)
-	c.refusesFiles(n, "its files are older than the promises it has made since")
-	c.mustRead(cl, "f", []byte("new"))
+	nodetest.Run(t, func(t *testing.T) {
+		c, cl, n, back := withoutFiles(t)
+		c.MustWrite(cl, "f", []byte("new"))
+		c.InSync(3)
+		c.MustStop(n)
+		newer, kept := volumeDir(t, n), filepath.Join(n.Dir, "newer")
+		if err := errors.Join(os.Rename(newer, kept), os.Mkdir(newer, 0o700)); err != nil {
+			t.Fatal(err)
+		}
+		back()
+		c.Start(n)
+		c.refusesFiles(n, "its files are older than the promises it has made since")
+		c.MustRead(cl, "f", []byte("new"))
 
-	c.mustStop(n)
-	if err := errors.Join(os.RemoveAll(newer), os.Rename(kept, newer)); err != nil {
-		t.Fatal(err)
-	}
-	c.start(n)
-	c.inSync(3)
-	c.mustStop(n)
-	takeFiles(t, n)
-	c.start(n)
-	c.inSync(3)
-	c.equal()
-	c.mustRead(cl, "f", []byte("new"))
+		c.MustStop(n)
+		if err := errors.Join(os.RemoveAll(newer), os.Rename(kept, newer)); err != nil {
+			t.Fatal(err)
+		}
+		c.Start(n)
+		c.InSync(3)
+		c.MustStop(n)
+		takeFiles(t, n)
+		c.Start(n)
+		c.InSync(3)
+		c.Equal()
+		c.MustRead(cl, "f", []byte("new"))
+	})
 }
 
 // TestOldFilesAgain restores the files of an earlier generation of the same node after the replica
 // was rebuilt.
 func TestOldFilesAgain(t *testing.T) {
-	long(t)
-	c, cl, n, back := withoutFiles(t)
-	c.remake(n)
-	c.mustWrite(cl, "f", []byte("new"))
-	c.inSync(3)
-	c.mustStop(n)
-	back()
-	c.start(n)
-	c.refusesFiles(n, "its files belong to another member")
-	c.remake(n)
-	c.inSync(3)
-	c.equal()
-	c.mustRead(cl, "f", []byte("new"))
+	nodetest.Run(t, func(t *testing.T) {
+		c, cl, n, back := withoutFiles(t)
+		c.remake(n)
+		c.MustWrite(cl, "f", []byte("new"))
+		c.InSync(3)
+		c.MustStop(n)
+		back()
+		c.Start(n)
+		c.refusesFiles(n, "its files belong to another member")
+		c.remake(n)
+		c.InSync(3)
+		c.Equal()
+		c.MustRead(cl, "f", []byte("new"))
+	})
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
 
@@ -28,7 +29,7 @@ func (p *optionalPort) problem() string {
 // because it is expected when several nodes share a machine.
 func (n *Node) serveOptional(p *optionalPort, key, address string, isDefault bool, serve func(net.Listener) error) {
 	setting := "`" + key + "` in the node's configuration file"
-	ln, err := net.Listen("tcp", address)
+	ln, err := platform.Listen(n.ctx, "tcp", address)
 	if err != nil {
 		p.why.Store(new(err.Error()))
 		if !isDefault {
@@ -41,7 +42,7 @@ func (n *Node) serveOptional(p *optionalPort, key, address string, isDefault boo
 			if wait.Pause(n.ctx, wait.UntilBeat(listenRetry)); n.ctx.Err() != nil {
 				return
 			}
-			ln, err = net.Listen("tcp", address)
+			ln, err = platform.Listen(n.ctx, "tcp", address)
 		}
 		p.why.Store(nil)
 		n.problems.Forget(setting)

@@ -1,4 +1,6 @@
-package node
+//go:build long
+
+package node_test
 
 import (
 	"encoding/json"
@@ -14,14 +16,13 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"holdfast/test/nodetest"
 )
 
 // TestPrometheus has a real Prometheus scrape a cluster under load. Every query of the dashboard
 // must return data, and the rules must fire as nodes are killed.
 func TestPrometheus(t *testing.T) {
-	if os.Getenv("LAB_LONG") == "" {
-		t.Skip("needs the package prometheus: set LAB_LONG=1")
-	}
 	if out, err := exec.Command("promtool", "test", "rules", "../../deploy/prometheus/rules_test.yaml").CombinedOutput(); err != nil {
 		t.Errorf("promtool: %v\n%s", err, out)
 	}
@@ -29,20 +30,20 @@ func TestPrometheus(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c := newCluster(t, clusterOptions{processes: true}).startAll()
-	c.workload()
-	at := c.network + ".200:9090"
+	c := newCluster(t, nodetest.Options{}).startAll()
+	c.Workload()
+	at := c.Network + ".200:9090"
 	for name, text := range map[string]string{
 		"rules.yaml": regexp.MustCompile(`for: \w+`).ReplaceAllString(string(rules), "for: 2s"),
 		"prometheus.yaml": fmt.Sprintf("global: {scrape_interval: 2s, evaluation_interval: 1s}\nrule_files: [rules.yaml]\n"+
-			"scrape_configs: [{job_name: holdfast, static_configs: [{targets: [%q, %q, %q]}]}]\n", c.nodes[0].metrics(), c.nodes[1].metrics(), c.nodes[2].metrics()),
+			"scrape_configs: [{job_name: holdfast, static_configs: [{targets: [%q, %q, %q]}]}]\n", c.Nodes[0].Metrics(), c.Nodes[1].Metrics(), c.Nodes[2].Metrics()),
 	} {
-		if err := os.WriteFile(filepath.Join(c.dir, name), []byte(text), 0o600); err != nil {
+		if err := os.WriteFile(filepath.Join(c.Dir, name), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	server := exec.CommandContext(t.Context(), "prometheus", "--config.file=prometheus.yaml", "--storage.tsdb.path=tsdb", "--web.listen-address="+at, "--log.level=error")
-	server.Dir, server.Stderr, server.SysProcAttr = c.dir, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	server.Dir, server.Stderr, server.SysProcAttr = c.Dir, os.Stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := server.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -54,7 +55,7 @@ func TestPrometheus(t *testing.T) {
 			Error string
 			Data  struct{ Result []struct{ Value [2]any } }
 		}
-		await(t, testTimeout, func() bool {
+		nodetest.Await(t, func() bool {
 			time.Sleep(50 * time.Millisecond)
 			resp, err := http.PostForm("http://"+at+"/api/v1/query", url.Values{"query": {variables.Replace(expr)}})
 			if err != nil {
@@ -70,11 +71,11 @@ func TestPrometheus(t *testing.T) {
 	// The other rules depend on this machine's disk.
 	returnsData(`absent(ALERTS{alertname=~"Holdfast(ClientsWait|CopyBehind|NoMetrics|DiskCorrupts)"})`)
 
-	first := c.leader()
-	c.kill(first)
-	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNoMetrics", instance="` + first.metrics() + `"}`)
-	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNeedsYou", code="node-silent", node="` + first.name + `"}`)
-	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastCopyBehind", volume="v", replica="` + first.name + `"}`)
+	first := c.Leader()
+	c.Kill(first)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNoMetrics", instance="` + first.Metrics() + `"}`)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastNeedsYou", code="node-silent", node="` + first.Name + `"}`)
+	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastCopyBehind", volume="v", replica="` + first.Name + `"}`)
 	returnsData(`absent(ALERTS{alertname="HoldfastClientsWait"})`)
 	for _, name := range regexp.MustCompile(`holdfast_\w+`).FindAllString(string(rules), -1) {
 		returnsData(name)
@@ -97,6 +98,6 @@ func TestPrometheus(t *testing.T) {
 			returnsData(target.Expr)
 		}
 	}
-	c.kill(c.leader())
+	c.Kill(c.Leader())
 	returnsData(`ALERTS{alertstate="firing", alertname="HoldfastClientsWait"}`)
 }

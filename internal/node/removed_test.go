@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"os"
@@ -8,79 +8,84 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/test/nodetest"
 )
 
 // TestRemoved requests the status of a node that is still running after it was removed.
 func TestRemoved(t *testing.T) {
-	c := newCluster(t, clusterOptions{})
-	gone := c.nodes[2]
-	await(t, testTimeout, func() bool {
-		s, err := gone.api().Status(c.context(), true)
-		return err == nil && len(s.Nodes) == 3
-	}, func() string { return "the node does not know the others" })
-	c.mustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: gone.name}})
-	await(t, testTimeout, func() bool {
-		s, err := c.nodes[0].api().State(c.context())
-		return err == nil && s.NodeNamed(gone.name) == nil
-	}, func() string { return "the node is not removed" })
-	var s api.Status
-	await(t, testTimeout, func() bool {
-		var err error
-		s, err = gone.api().Status(c.context(), false)
-		return err == nil && s.RemovalNotice != ""
-	}, func() string { return strings.Join(s.Warnings, "\n") })
-	if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings[0], "delete its data directory "+gone.dir) {
-		t.Errorf("warnings: %q", s.Warnings)
-	}
-	for _, n := range s.Nodes {
-		if n.Name != gone.name && n.State != api.NodeRefuses {
-			t.Errorf("node %s: %s", n.Name, n.State)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{})
+		gone := c.Nodes[2]
+		nodetest.Await(t, func() bool {
+			s, err := gone.API().Status(c.Context(), true)
+			return err == nil && len(s.Nodes) == 3
+		}, func() string { return "the node does not know the others" })
+		c.MustDo(cluster.Command{RemoveNode: &cluster.RemoveNode{Name: gone.Name}})
+		nodetest.Await(t, func() bool {
+			s, err := c.Nodes[0].API().State(c.Context())
+			return err == nil && s.NodeNamed(gone.Name) == nil
+		}, func() string { return "the node is not removed" })
+		var s api.Status
+		nodetest.Await(t, func() bool {
+			var err error
+			s, err = gone.API().Status(c.Context(), false)
+			return err == nil && s.RemovalNotice != ""
+		}, func() string { return strings.Join(s.Warnings, "\n") })
+		if len(s.Warnings) != 1 || !strings.Contains(s.Warnings[0], "node c was removed from the cluster") || !strings.Contains(s.Warnings[0], "delete its data directory "+gone.Dir) {
+			t.Errorf("warnings: %q", s.Warnings)
 		}
-	}
-	if s, err := c.nodes[0].api().Status(c.context(), false); err != nil || s.RemovalNotice != "" {
-		t.Errorf("node a says %q, %v", s.RemovalNotice, err)
-	}
+		for _, n := range s.Nodes {
+			if n.Name != gone.Name && n.State != api.NodeRefuses {
+				t.Errorf("node %s: %s", n.Name, n.State)
+			}
+		}
+		if s, err := c.Nodes[0].API().Status(c.Context(), false); err != nil || s.RemovalNotice != "" {
+			t.Errorf("node a says %q, %v", s.RemovalNotice, err)
+		}
+	})
 }
 
 // TestNoGroups starts a node without the file that lists its group memberships. That is valid only
 // before the node's first run.
 func TestNoGroups(t *testing.T) {
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	n := c.nodes[0]
-	c.mustStop(n)
-	b, err := os.ReadFile(n.log)
-	if err != nil || !strings.Contains(string(b), "no other node holds a copy") || strings.Contains(string(b), "another node takes over") {
-		t.Errorf("the only node stops otherwise: %v", err)
-	}
-	file := filepath.Join(n.dir, "groups.json")
-	whole, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if err := os.Remove(file); err != nil {
-		t.Fatal(err)
-	}
-	state := filepath.Join(n.dir, "cluster", "state.json")
-	for _, move := range []bool{false, true} { // with the state, and with the log alone
-		if move {
-			if err := os.Rename(state, state+".away"); err != nil {
-				t.Fatal(err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+		n := c.Nodes[0]
+		c.MustStop(n)
+		b, err := os.ReadFile(n.Log)
+		if err != nil || !strings.Contains(string(b), "no other node holds a copy") || strings.Contains(string(b), "another node takes over") {
+			t.Errorf("the only node stops otherwise: %v", err)
+		}
+		file := filepath.Join(n.Dir, "groups.json")
+		whole, err := os.ReadFile(file)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.Remove(file); err != nil {
+			t.Fatal(err)
+		}
+		state := filepath.Join(n.Dir, "cluster", "state.json")
+		for _, move := range []bool{false, true} { // with the state, and with the log alone
+			if move {
+				if err := os.Rename(state, state+".away"); err != nil {
+					t.Fatal(err)
+				}
+			}
+			c.Start(n)
+			if err := c.Ended(n); err == nil || !strings.Contains(err.Error(), file) || !strings.Contains(err.Error(), "restore the file") {
+				t.Errorf("it starts, with %v", err)
+			}
+			if _, err := os.Lstat(file); err == nil {
+				t.Fatal("the file was made")
 			}
 		}
-		c.start(n)
-		if err := c.ended(n); err == nil || !strings.Contains(err.Error(), file) || !strings.Contains(err.Error(), "restore the file") {
-			t.Errorf("it starts, with %v", err)
+		if err := os.Rename(state+".away", state); err != nil {
+			t.Fatal(err)
 		}
-		if _, err := os.Lstat(file); err == nil {
-			t.Fatal("the file was made")
+		if err := os.WriteFile(file, whole, 0o600); err != nil {
+			t.Fatal(err)
 		}
-	}
-	if err := os.Rename(state+".away", state); err != nil {
-		t.Fatal(err)
-	}
-	if err := os.WriteFile(file, whole, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	c.start(n)
-	c.leader()
+		c.Start(n)
+		c.Leader()
+	})
 }

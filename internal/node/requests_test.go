@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -11,17 +11,18 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
-
-	"golang.org/x/sync/errgroup"
+	"holdfast/test/nodetest"
 )
 
 // BenchmarkRequests sends requests to a single node, one at a time. The allocations include both
 // client and server.
 func BenchmarkRequests(b *testing.B) {
-	c := newCluster(b, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	ctx, cl := b.Context(), c.mount("3", "/data")
+	c := newCluster(b, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+	ctx, cl := b.Context(), c.Mount("3", "/data")
 	f, err := cl.Open(ctx, cl.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Unchecked})
 	if err != nil {
 		b.Fatal(err)
@@ -53,9 +54,9 @@ func BenchmarkRequests(b *testing.B) {
 // directory on 16 connections.
 func BenchmarkBusyNeighbor(b *testing.B) {
 	const files, connections = 20000, 16
-	c := newCluster(b, clusterOptions{processes: true}).startAll()
-	c.leader()
-	ctx, cl := b.Context(), c.mount("3", "/data")
+	c := newCluster(b, nodetest.Options{}).startAll()
+	c.Leader()
+	ctx, cl := b.Context(), c.Mount("3", "/data")
 	var group errgroup.Group
 	group.SetLimit(32)
 	for i := range files {
@@ -75,7 +76,7 @@ func BenchmarkBusyNeighbor(b *testing.B) {
 			defer stop()
 			var listed atomic.Int64
 			for range listers {
-				busy, err := nfsclient.Mount(ctx, nfsclient.Config{Address: c.addr, Export: "/data", From: netip.MustParseAddr("127.0.0.2")})
+				busy, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", From: netip.MustParseAddr("127.0.0.2")})
 				if err != nil {
 					b.Fatal(err)
 				}
@@ -88,8 +89,8 @@ func BenchmarkBusyNeighbor(b *testing.B) {
 			var waits []time.Duration
 			for b.Loop() {
 				began := time.Now()
-				c.mustWrite(cl, "file", []byte("data"))
-				c.mustRead(cl, "file", []byte("data"))
+				c.MustWrite(cl, "file", []byte("data"))
+				c.MustRead(cl, "file", []byte("data"))
 				waits = append(waits, time.Since(began))
 			}
 			slices.Sort(waits)

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -15,7 +15,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"holdfast/client"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/wire/krb5"
@@ -23,6 +22,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
+	"holdfast/test/nodetest"
 )
 
 func exportWith(options string) string {
@@ -31,65 +31,66 @@ func exportWith(options string) string {
 
 // clientTLS returns the configuration of a client with a new certificate, and its serial number.
 func (c *testCluster) clientTLS(lifetime time.Duration) (*tls.Config, string) {
-	c.t.Helper()
+	c.T.Helper()
 	key, keyErr := identity.NewKey()
 	request, requestErr := identity.NewRequest(key, "client")
-	res, err := client.Local(c.leader().dir).CreateCertificate(c.context(), api.CertificateRequest{Name: "client", NFS: true, Lifetime: lifetime, Request: string(request)})
+	res, err := c.Leader().API().CreateCertificate(c.Context(), api.CertificateRequest{Name: "client", NFS: true, Lifetime: lifetime, Request: string(request)})
 	cert, certErr := identity.ParseCertificate([]byte(res.Certificate))
 	if err := errors.Join(keyErr, requestErr, err, certErr); err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
-	host, _, _ := net.SplitHostPort(c.addr)
+	host, _, _ := net.SplitHostPort(c.Addr)
 	config := &tls.Config{ServerName: host, RootCAs: x509.NewCertPool(), Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}}}
 	config.RootCAs.AppendCertsFromPEM([]byte(res.CA))
 	return config, res.Serial
 }
 
 func TestClientCertificates(t *testing.T) {
-	c := newCluster(t, clusterOptions{exports: exportWith("xprtsec=mtls")}).startAll()
-	config, serial := c.clientTLS(15 * time.Minute)
-	anonymous := &tls.Config{ServerName: config.ServerName, RootCAs: config.RootCAs}
-	mount := func(config *tls.Config, version string) (nfsclient.Client, error) {
-		cl, err := nfsclient.Mount(c.context(), nfsclient.Config{Address: c.addr, Export: "/data", Version: version, TLS: config})
-		if err != nil {
-			return nil, err
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Exports: exportWith("xprtsec=mtls")}).startAll()
+		config, serial := c.clientTLS(15 * time.Minute)
+		anonymous := &tls.Config{ServerName: config.ServerName, RootCAs: config.RootCAs}
+		mount := func(config *tls.Config, version string) (nfsclient.Client, error) {
+			cl, err := c.TryMount(c.Context(), nfsclient.Config{Export: "/data", Version: version, TLS: config})
+			if err != nil {
+				return nil, err
+			}
+			return cl, c.Write(cl, "file", []byte("data"))
 		}
-		t.Cleanup(func() { _ = cl.Close(t.Context()) }) // that context is over, so it only disconnects
-		return cl, c.write(cl, "file", []byte("data"))
-	}
-	for _, weak := range []*tls.Config{nil, anonymous} {
-		for _, version := range []string{"3", "4.1"} {
-			if _, err := mount(weak, version); err == nil {
-				t.Errorf("version %s writes without a certificate", version)
+		for _, weak := range []*tls.Config{nil, anonymous} {
+			for _, version := range []string{"3", "4.1"} {
+				if _, err := mount(weak, version); err == nil {
+					t.Errorf("version %s writes without a certificate", version)
+				}
 			}
 		}
-	}
-	c.logged(c.leader(), "xprtsec=mtls")
-	cl, err := mount(config, "4.1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.transfer(c.other(c.leader()))
-	c.mustRead(cl, "file", []byte("data"))
-	leader := c.leader()
-	c.awaitVolume("a warning of the expiry", func(v *api.VolumeStatus) bool {
-		return slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultTLSExpiry })
-	})
+		c.Logged(c.Leader(), "xprtsec=mtls")
+		cl, err := mount(config, "4.1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Transfer(c.Other(c.Leader()))
+		c.MustRead(cl, "file", []byte("data"))
+		leader := c.Leader()
+		c.awaitVolume("a warning of the expiry", func(v *api.VolumeStatus) bool {
+			return slices.ContainsFunc(v.Faults, func(f api.Fault) bool { return f.Kind == api.FaultTLSExpiry })
+		})
 
-	if _, err := client.Local(leader.dir).Revoke(c.context(), serial, api.RevokeOptions{}); err != nil {
-		t.Fatal(err)
-	}
-	c.logged(leader, "is no longer accepted")
-	ctx, cancel := context.WithCancel(c.context())
-	var reading errgroup.Group
-	reading.Go(func() error {
-		_, err := cl.GetAttr(ctx, cl.Root())
-		return err
+		if _, err := leader.API().Revoke(c.Context(), serial, api.RevokeOptions{}); err != nil {
+			t.Fatal(err)
+		}
+		c.Logged(leader, "is no longer accepted")
+		ctx, cancel := context.WithCancel(c.Context())
+		var reading errgroup.Group
+		reading.Go(func() error {
+			_, err := cl.GetAttr(ctx, cl.Root())
+			return err
+		})
+		c.Logged(leader, "a TLS handshake failed")
+		if cancel(); reading.Wait() == nil {
+			t.Error("a revoked certificate has access")
+		}
 	})
-	c.logged(leader, "a TLS handshake failed")
-	if cancel(); reading.Wait() == nil {
-		t.Error("a revoked certificate has access")
-	}
 }
 
 // kerberosCaller calls NFSv3 with sec=krb5p, as Linux does.
@@ -102,13 +103,13 @@ type kerberosCaller struct {
 }
 
 func (k *kerberosCaller) connect() {
-	conn, err := rpc.Dial(k.testCluster.context(), k.addr, rpc.ConnConfig{})
+	conn, err := rpc.Dial(k.Context(), k.Addr, rpc.ConnConfig{})
 	if err != nil {
-		k.t.Fatal(err)
+		k.T.Fatal(err)
 	}
 	var reader errgroup.Group
 	reader.Go(conn.Run)
-	k.t.Cleanup(func() { conn.Close(); _ = reader.Wait() })
+	k.T.Cleanup(func() { conn.Close(); _ = reader.Wait() })
 	k.conn = conn
 }
 
@@ -134,7 +135,7 @@ func (k *kerberosCaller) call(xid, proc uint32, args []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	results, err := pending.Wait(k.testCluster.context())
+	results, err := pending.Wait(k.Context())
 	if err != nil || proc == 0 {
 		return results, err
 	}
@@ -149,55 +150,57 @@ func (k *kerberosCaller) call(xid, proc uint32, args []byte) ([]byte, error) {
 // TestKerberosRetry checks that a call takes effect once, although its context ends with the
 // leader.
 func TestKerberosRetry(t *testing.T) {
-	c := newCluster(t, clusterOptions{exports: exportWith("sec=krb5p, sec=sys, ro"), extra: "    principals: ['alice@EXAMPLE.COM=7:8']\n"}).startAll()
-	kdc, k := krb5test.New(t), &kerberosCaller{testCluster: c}
-	if _, err := client.Local(c.other(c.leader()).dir).SetKeys(c.context(), "v", api.KeysRequest{Keytab: kdc.Keytab()}); err != nil {
-		t.Fatal(err)
-	}
-	logIn := func() {
-		var token []byte
-		token, k.context = kdc.Token(krb5test.Request{Client: "alice"})
-		k.handle = nil
-		results, err := k.call(1, 0, token)
-		if k.handle = xdr.NewDecoder(results).Opaque(400); err != nil || len(k.handle) == 0 {
-			t.Fatalf("no context: %x, %v", results, err)
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Exports: exportWith("sec=krb5p, sec=sys, ro"), Extra: "    principals: ['alice@EXAMPLE.COM=7:8']\n"}).startAll()
+		kdc, k := krb5test.New(t), &kerberosCaller{testCluster: c}
+		if _, err := c.Other(c.Leader()).API().SetKeys(c.Context(), "v", api.KeysRequest{Keytab: kdc.Keytab()}); err != nil {
+			t.Fatal(err)
 		}
-	}
-	cl := c.mount("3", "/data")
-	var args xdr.Encoder
-	args.String(string(cl.Root()))
-	args.String("dir")
-	args.Raw(make([]byte, 6*4))
-	mkdir := func(xid uint32, want string) {
-		t.Helper()
-		results, err := k.call(xid, 9, args.Bytes())
-		if got := fmt.Sprintf("status %d, %v", xdr.NewDecoder(results).Uint32(), err); !strings.Contains(got, want) {
-			t.Errorf("XID %d: %s; want %s", xid, got, want)
+		logIn := func() {
+			var token []byte
+			token, k.context = kdc.Token(krb5test.Request{Client: "alice"})
+			k.handle = nil
+			results, err := k.call(1, 0, token)
+			if k.handle = xdr.NewDecoder(results).Opaque(400); err != nil || len(k.handle) == 0 {
+				t.Fatalf("no context: %x, %v", results, err)
+			}
 		}
-	}
-	k.connect()
-	logIn()
-	mkdir(10, "status 0, <nil>")
-	c.transfer(c.other(c.leader()))
-	k.connect()
-	mkdir(10, "13") // RPCSEC_GSS_CREDPROBLEM
-	logIn()
-	mkdir(11, "status 0, <nil>")
-	mkdir(12, "status 17, <nil>")
-	if _, attr, err := cl.Lookup(c.context(), cl.Root(), "dir"); err != nil || attr.UID != 7 || attr.GID != 8 {
-		t.Errorf("the directory has %+v: %v", attr, err)
-	}
-	c.equal()
+		cl := c.Mount("3", "/data")
+		var args xdr.Encoder
+		args.String(string(cl.Root()))
+		args.String("dir")
+		args.Raw(make([]byte, 6*4))
+		mkdir := func(xid uint32, want string) {
+			t.Helper()
+			results, err := k.call(xid, 9, args.Bytes())
+			if got := fmt.Sprintf("status %d, %v", xdr.NewDecoder(results).Uint32(), err); !strings.Contains(got, want) {
+				t.Errorf("XID %d: %s; want %s", xid, got, want)
+			}
+		}
+		k.connect()
+		logIn()
+		mkdir(10, "status 0, <nil>")
+		c.Transfer(c.Other(c.Leader()))
+		k.connect()
+		mkdir(10, "13") // RPCSEC_GSS_CREDPROBLEM
+		logIn()
+		mkdir(11, "status 0, <nil>")
+		mkdir(12, "status 17, <nil>")
+		if _, attr, err := cl.Lookup(c.Context(), cl.Root(), "dir"); err != nil || attr.UID != 7 || attr.GID != 8 {
+			t.Errorf("the directory has %+v: %v", attr, err)
+		}
+		c.Equal()
+	})
 }
 
 // BenchmarkTLS moves a large file with a client that has the processor's AES instructions, which a
 // user-mode kernel lacks.
 func BenchmarkTLS(b *testing.B) {
 	const chunk, chunks = 1 << 20, 128
-	c := newCluster(b, clusterOptions{processes: true}).startAll()
+	c := newCluster(b, nodetest.Options{}).startAll()
 	secure, _ := c.clientTLS(time.Hour)
 	for i, config := range []*tls.Config{nil, secure} {
-		cl, err := nfsclient.Mount(b.Context(), nfsclient.Config{Address: c.addr, Export: "/data", TLS: config})
+		cl, err := c.TryMount(b.Context(), nfsclient.Config{Export: "/data", TLS: config})
 		if err != nil {
 			b.Fatal(err)
 		}

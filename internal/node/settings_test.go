@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"fmt"
@@ -7,29 +7,31 @@ import (
 	"testing"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/test/nodetest"
 )
 
 // changeVolume changes the configuration of the volume v.
 func (c *testCluster) changeVolume(change func(*config.VolumeSpec)) {
-	c.t.Helper()
-	state, err := c.leader().api().State(c.context())
+	c.T.Helper()
+	state, err := c.Leader().API().State(c.Context())
 	if err != nil {
-		c.t.Fatal(err)
+		c.T.Fatal(err)
 	}
 	spec := state.Volume("v").Spec.Clone()
 	change(&spec)
-	c.mustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
 }
 
 // awaitAlert waits for an alert with the given code and text, and checks that the verdict reflects
 // it.
 func (c *testCluster) awaitAlert(code, text string) {
-	c.t.Helper()
+	c.T.Helper()
 	var s api.Status
-	await(c.t, testTimeout, func() bool {
-		s, _ = c.nodes[0].api().Status(c.context(), false)
+	nodetest.Await(c.T, func() bool {
+		s, _ = c.Nodes[0].API().Status(c.Context(), false)
 		for _, a := range s.Alerts {
 			if a.Code == code && strings.Contains(a.Text+": "+a.Detail, text) {
 				return true
@@ -38,45 +40,46 @@ func (c *testCluster) awaitAlert(code, text string) {
 		return false
 	}, func() string { return fmt.Sprintf("no alert %s says %q: %+v", code, text, s.Alerts) })
 	if code != "not-in-effect" && strings.Contains(s.Verdict.Text, "served") {
-		c.t.Errorf("the verdict is %q", s.Verdict.Text)
+		c.T.Errorf("the verdict is %q", s.Verdict.Text)
 	}
 }
 
 // TestSettingsNotInEffect configures one node with settings that are accepted but cannot work.
 func TestSettingsNotInEffect(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, clusterOptions{roles: []cluster.Role{cluster.RoleData}}).startAll()
-	cl, ctx := c.mount("3", "/data"), c.context()
-	c.mustWrite(cl, "file", nil)
-	add := func(path string) {
-		c.changeVolume(func(v *config.VolumeSpec) {
-			e := v.Exports[0]
-			e.Path = path
-			v.Exports = append(v.Exports, e)
-		})
-	}
-	add("/data/file/below")
-	c.awaitAlert("not-in-effect", "/data/file is not a directory")
-	add("/other")
-	c.mount("3", "/other") // the bad export does not block other changes
-	_, before, _ := c.view(c.nodes[0])
-	if err := cl.Remove(ctx, cl.Root(), "file"); err != nil {
-		t.Fatal(err)
-	}
-	await(t, testTimeout, func() bool {
-		_, v, _ := c.view(c.nodes[0])
-		return len(v.Faults) == 0 && v.Published != before.Published
-	}, func() string { return "the export does not come into effect by itself" })
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{OneMachine: true, Roles: []cluster.Role{cluster.RoleData}}).startAll()
+		cl, ctx := c.Mount("3", "/data"), c.Context()
+		c.MustWrite(cl, "file", nil)
+		add := func(path string) {
+			c.changeVolume(func(v *config.VolumeSpec) {
+				e := v.Exports[0]
+				e.Path = path
+				v.Exports = append(v.Exports, e)
+			})
+		}
+		add("/data/file/below")
+		c.awaitAlert("not-in-effect", "/data/file is not a directory")
+		add("/other")
+		c.Mount("3", "/other") // the bad export does not block other changes
+		_, before, _ := c.View(c.Nodes[0])
+		if err := cl.Remove(ctx, cl.Root(), "file"); err != nil {
+			t.Fatal(err)
+		}
+		nodetest.Await(t, func() bool {
+			_, v, _ := c.View(c.Nodes[0])
+			return len(v.Faults) == 0 && v.Published != before.Published
+		}, func() string { return "the export does not come into effect by itself" })
 
-	host, _, _ := net.SplitHostPort(c.nodes[0].peer)
-	taken, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer taken.Close()
-	c.changeVolume(func(v *config.VolumeSpec) { v.NodePort = uint16(taken.Addr().(*net.TCPAddr).Port) })
-	c.awaitAlert("shut-out", "node port "+taken.Addr().String())
+		host, _, _ := net.SplitHostPort(c.Nodes[0].Peer)
+		taken, err := platform.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer taken.Close()
+		c.changeVolume(func(v *config.VolumeSpec) { v.NodePort = uint16(taken.Addr().(*net.TCPAddr).Port) })
+		c.awaitAlert("shut-out", "node port "+taken.Addr().String())
 
-	c.changeVolume(func(v *config.VolumeSpec) { v.NodePort, v.Listen = 0, "192.0.2.77:2049" })
-	c.awaitAlert("cannot-serve", "does not have the address 192.0.2.77")
+		c.changeVolume(func(v *config.VolumeSpec) { v.NodePort, v.Listen = 0, "192.0.2.77:2049" })
+		c.awaitAlert("cannot-serve", "does not have the address 192.0.2.77")
+	})
 }

@@ -1,4 +1,4 @@
-package node
+package node_test
 
 import (
 	"context"
@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/storage/store"
+	"holdfast/test/nodetest"
 )
 
 // disks simulates the disks of a cluster's nodes, which the test can make hang.
@@ -23,15 +24,15 @@ type hang struct {
 	release       chan struct{}
 }
 
-func (d *disks) hang(n *testNode, reads, writes bool) (release func()) {
+func (d *disks) hang(n *nodetest.Node, reads, writes bool) (release func()) {
 	h := hang{reads, writes, make(chan struct{})}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	d.hung[n.dir] = h
+	d.hung[n.Dir] = h
 	return sync.OnceFunc(func() {
 		d.mu.Lock()
 		defer d.mu.Unlock()
-		delete(d.hung, n.dir)
+		delete(d.hung, n.Dir)
 		close(h.release)
 	})
 }
@@ -65,7 +66,6 @@ func (s diskStore) ReadObject(id uint64, off int64, buf []byte) error {
 // TestLeaderStalls hangs the leader's disk on one read, and on all writes of an entry. Another node
 // takes over and reports why. The hung node still reports its status, releases its role and stops.
 func TestLeaderStalls(t *testing.T) {
-	long(t)
 	for _, tc := range []struct {
 		name          string
 		reads, writes bool
@@ -74,67 +74,66 @@ func TestLeaderStalls(t *testing.T) {
 		{"one read, while others are answered", true, false, "a request has waited for"},
 		{"all that changes", false, true, ""},
 	} {
-		t.Run(tc.name, func(t *testing.T) {
-			checkGoroutines(t)
+		nodetest.Subtest(t, tc.name, func(t *testing.T) {
 			d := &disks{hung: map[string]hang{}}
-			tuned := testTuning
-			tuned.store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
-			c := newCluster(t, clusterOptions{tuning: tuned}).startAll()
-			content := []byte(text(300 << 10))
-			cl := c.mount("4", "/data")
-			c.mustWrite(cl, "big", content)
-			w := c.workload()
-			c.busy(w, 100)
+			tuned := nodetest.SmallLogs
+			tuned.Store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
+			c := newCluster(t, nodetest.Options{Tuning: tuned}).startAll()
+			content := []byte(text(t, 300<<10))
+			cl := c.Mount("4", "/data")
+			c.MustWrite(cl, "big", content)
+			w := c.Workload()
+			c.Busy(w, 100)
 
-			bad := c.leader()
+			bad := c.Leader()
 			release := d.hang(bad, tc.reads, tc.writes)
 			defer release()
 			from := time.Now()
-			c.mustRead(cl, "big", content)
-			c.mustWrite(cl, "new", content)
+			c.MustRead(cl, "big", content)
+			c.MustWrite(cl, "new", content)
 			waited := time.Since(from)
 			t.Logf("a client waited %v", waited)
-			if waited > 10*time.Second { // 3 s on an idle machine
+			if waited > 4*time.Second {
 				t.Errorf("a client waited %v", waited)
 			}
-			if now := c.leader(); now == bad {
-				t.Errorf("node %s leads on", bad.name)
+			if now := c.Leader(); now == bad {
+				t.Errorf("node %s leads on", bad.Name)
 			}
-			if _, _, err := c.view(bad); err != nil {
+			if _, _, err := c.View(bad); err != nil {
 				t.Errorf("the node that hangs does not say how it is: %v", err)
 			}
 			// The stall is part of the outage, although the node kept sending heartbeats.
-			c.reported(c.leader(), func(f api.Failover) bool {
-				return f.From == bad.name && !f.Planned && (tc.reads || f.Outage > 150*time.Millisecond)
+			c.reported(c.Leader(), func(f api.Failover) bool {
+				return f.From == bad.Name && !f.Planned && (tc.reads || f.Outage > 150*time.Millisecond)
 			})
 			if tc.why != "" {
 				c.event(tc.why)
 			}
-			c.busy(w, 100)
+			c.Busy(w, 100)
 
 			// Resources held open by a hung disk must not keep a node from releasing the address.
 			stopped := make(chan error, 1)
-			bad.cancel()
-			go func() { stopped <- c.ended(bad) }()
-			c.busy(w, 100)
+			bad.Terminate()
+			go func() { stopped <- c.Ended(bad) }()
+			c.Busy(w, 100)
 			release()
 			if err := <-stopped; err != nil {
-				t.Errorf("node %s: %v", bad.name, err)
+				t.Errorf("node %s: %v", bad.Name, err)
 			}
-			c.start(bad)
-			c.verify(w)
-			c.equal()
+			c.Start(bad)
+			c.Verify(w)
+			c.Equal()
 		})
 	}
 }
 
 // event waits until the cluster has an event with the given text.
 func (c *testCluster) event(text string) {
-	c.t.Helper()
-	await(c.t, testTimeout, func() bool {
-		limited, cancel := context.WithTimeout(c.context(), testTimeout)
+	c.T.Helper()
+	nodetest.Await(c.T, func() bool {
+		limited, cancel := context.WithTimeout(c.Context(), nodetest.Timeout)
 		defer cancel()
-		s, err := c.leader().api().State(limited)
+		s, err := c.Leader().API().State(limited)
 		if err != nil {
 			return false
 		}

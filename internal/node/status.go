@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/admin/alert"
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/backing"
@@ -24,6 +25,7 @@ import (
 
 // Status implements workflow.Cluster.
 func (n *Node) Status(ctx context.Context, local bool) api.Status {
+	ctx = platform.With(ctx, n.platform) // a Prometheus collector has no context to pass on
 	state := n.state()
 	var others *report.Answers
 	if !local {
@@ -36,7 +38,7 @@ func (n *Node) Status(ctx context.Context, local bool) api.Status {
 		others.Merge(&s)
 	}
 	report.MarkAhead(&s)
-	s.Time = n.now()
+	s.Time = n.platform.Now()
 	if !local {
 		alert.Fill(&s)
 		s.Tolerance = report.Tolerance(&s)
@@ -169,7 +171,7 @@ func (n *Node) volumeStatus(state *cluster.State, v *cluster.Volume, q report.In
 // markCorrupt flags the damage to this node's replica as a case for an automatic rebuild.
 func (n *Node) markCorrupt(vs *api.VolumeStatus, v *cluster.Volume) {
 	if f := report.FaultAt(vs, api.FaultDamaged, n.id.Name); f != nil {
-		f.Corrupt, f.Rebuilt = true, v.RecentRebuild(n.id.Node, n.now())
+		f.Corrupt, f.Rebuilt = true, v.RecentRebuild(n.id.Node, n.platform.Now())
 	}
 }
 

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/forward"
 	"holdfast/internal/node/clustergroup"
@@ -74,7 +73,7 @@ func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.
 	cfg.ID, cfg.Peers, cfg.Fresh = v.MemberID(n.id.Node), v.First, !known
 	cfg.Timing = clustergroup.Timing(n.state().Timing)
 	cfg.Group, cfg.Incarnations = n.state().RaftName(v), n.ledger.Incarnations(uint64(v.ID))
-	cfg.Clock, cfg.Ticks = n.clock, &n.ticks
+	cfg.Ticks = &n.ticks
 	cfg.Name = func(member replica.MemberID) string { return n.nodeName(member.Node()) }
 	r, err := replica.New(cfg)
 	if err != nil {
@@ -98,15 +97,15 @@ func (n *Node) volumeConfig(v *cluster.Volume, d *dataDisk) *volumeserver.Config
 		Host: diskHost{volumeHost{n}, d}, Node: volumeserver.Node{Number: n.id.Node, Name: n.id.Name}, Dir: d.dir.Volume(v.Spec.Name, v.ID), Log: n.log,
 		Disk: &d.space, Transport: n.transport, Fail: func(err error) { n.replicaFailed(d, err) }, Network: n.network, Neighbors: n.neighbors, Offsite: n.offsite,
 		MaxConns: n.maxConns(), InflightBytes: int(n.local.Limits.InflightBytes),
-		Caches: n.caches, Keyring: n.keyring, Boot: clock.Boot(),
-		SegmentBytes:    cmp.Or(n.tuning.segmentBytes, int64(n.local.LogSegment)),
-		CheckpointBytes: n.tuning.checkpointBytes, RetainBytes: n.tuning.retainBytes, RetainMaxBytes: n.tuning.retainMaxBytes,
+		Caches: n.caches, Keyring: n.keyring, Platform: n.platform,
+		SegmentBytes:    cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment)),
+		CheckpointBytes: n.tuning.CheckpointBytes, RetainBytes: n.tuning.RetainBytes, RetainMaxBytes: n.tuning.RetainMaxBytes,
 		PreviousErr: failed, Metrics: n.clients, Meters: n.meters,
 		Begin: func(f *volumeserver.CopyFiles) error {
 			return errors.Join(n.initRestored(v, f), n.initFromFormer(v, f))
 		},
 	}
-	if wrap := n.tuning.store; wrap != nil {
+	if wrap := n.tuning.Store; wrap != nil {
 		c.Wrap = func(st store.Store) store.Store { return wrap(d.dir.Path, st) }
 	}
 	return c

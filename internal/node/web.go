@@ -38,7 +38,7 @@ func (n *Node) preparePage() {
 			if err != nil {
 				return nil, api.Errorf(http.StatusServiceUnavailable, "open the cluster's certificate authority: %v", err)
 			}
-			return ca.WebCertificate(n.id.ClusterKey, names, n.now())
+			return ca.WebCertificate(n.id.ClusterKey, names, n.platform.Now())
 		},
 	}
 	n.page.server = web.New(web.Config{ClusterID: n.id.ClusterID, Login: n.login, State: n.state, Do: n.cluster.Do, Certificates: n.page.certificates, Port: port, Log: n.log})

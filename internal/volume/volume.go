@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc"
@@ -66,7 +67,7 @@ type Volume struct {
 
 	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
 	// and metadata at the same index. It is acquired before mu.
-	applyMu sync.Mutex
+	applyMu wait.Mutex
 	copy    *Copy                               // the copy in progress, or nil; guarded by applyMu
 	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by applyMu
 	// received lists the missing blocks that Take has written since the last Settle, and installs
@@ -87,9 +88,9 @@ type Volume struct {
 	capacity atomic.Pointer[Capacity]
 
 	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
-	settleMu sync.Mutex
+	settleMu wait.Mutex
 	// checkpointMu serializes Checkpoint and Install.
-	checkpointMu sync.Mutex
+	checkpointMu wait.Mutex
 
 	cachedStatus  cachedStatus
 	pendingAtimes atimeUpdates

@@ -2,15 +2,15 @@ package volume
 
 import (
 	"errors"
-	"sync"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 )
 
 // stateLock is a reader/writer lock that lets a reader tell whether a writer has held it.
 type stateLock struct {
-	sync.RWMutex
+	wait.RWMutex
 	writers uint64 // calls of Lock so far
 }
 

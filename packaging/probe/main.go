@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/systemd"
 	"holdfast/internal/network/address"
 )
@@ -35,7 +36,7 @@ func main() {
 }
 
 func run(ctx context.Context) error {
-	host := address.NewHost(slog.Default())
+	host := address.NewHost(platform.OS, slog.Default())
 	defer host.Close()
 	holder, err := address.New(address.Config{Host: host,
 		Prefix: netip.MustParsePrefix("10.94.0.100/24"), Device: "v0", MayHold: func() bool { return true },

@@ -2,7 +2,7 @@ package driver
 
 import (
 	"context"
-	"crypto/rand"
+	"encoding/base32"
 	"fmt"
 	"log/slog"
 	"net"
@@ -25,6 +25,7 @@ import (
 	"holdfast/csi/internal/backend"
 	"holdfast/csi/internal/relay"
 	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/seed"
 )
 
 // binary is the path of holdfast.
@@ -73,8 +74,8 @@ func newFixture(t testing.TB, nodes int) *fixture {
 	ln := must(net.Listen("tcp", "127.0.0.1:0"))
 	f := &fixture{t: t, ctx: ctx, dir: t.TempDir(), nodes: make([]*exec.Cmd, nodes), relay: netip.MustParseAddrPort(ln.Addr().String()), log: slog.New(slog.DiscardHandler)}
 	f.net = fmt.Sprintf("127.%d.%d.", f.relay.Port()>>8, f.relay.Port()&0xff) // as unique as the port
-	f.config = backend.Config{Volume: "main", TokenFile: f.file("token", "holdfast_csi_"+rand.Text()), CAFile: filepath.Join(f.data(0), "identity", "ca.crt")}
-	f.file("secret", rand.Text()+rand.Text())
+	f.config = backend.Config{Volume: "main", TokenFile: f.file("token", "holdfast_csi_"+f.text()), CAFile: filepath.Join(f.data(0), "identity", "ca.crt")}
+	f.file("secret", f.text())
 	f.file("cluster.yaml", fmt.Sprintf("volumes: [{name: main, copies: %d, size: 1GiB, reserve: 64MiB, address: {kind: listen}, listen: '%s200:12049', exports: []}]", nodes, f.net))
 	for i := range nodes {
 		f.config.Nodes = append(f.config.Nodes, fmt.Sprint(f.net, 201+i))
@@ -109,6 +110,9 @@ func (f *fixture) file(name, text string) string {
 	check(os.WriteFile(path, []byte(text), 0o600))
 	return path
 }
+
+// text returns a new secret or name.
+func (f *fixture) text() string { return base32.StdEncoding.EncodeToString(seed.Bytes(f.t, 30)) }
 
 func (f *fixture) data(node int) string { return filepath.Join(f.dir, fmt.Sprint("n", node)) }
 
@@ -176,7 +180,7 @@ func (f *fixture) awaitHealthy() (leader int) {
 }
 
 func (f *fixture) mountAt(address, id string) (nfsclient.Client, error) {
-	c, err := nfsclient.Mount(f.ctx, nfsclient.Config{Address: address, Export: id, Version: "4.1", Name: rand.Text(), ReplyTimeout: time.Hour, Log: f.log})
+	c, err := nfsclient.Mount(f.ctx, nfsclient.Config{Address: address, Export: id, Version: "4.1", Name: f.text(), ReplyTimeout: time.Hour, Log: f.log})
 	if err == nil {
 		f.t.Cleanup(func() { _ = c.Close(f.ctx) })
 	}

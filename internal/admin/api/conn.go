@@ -18,6 +18,7 @@ import (
 	"syscall"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/identity"
 )
 
@@ -55,8 +56,7 @@ type Conn struct {
 // LocalConn returns a Conn for the socket of the node with the given data directory.
 func LocalConn(dataDir string) *Conn {
 	path := filepath.Join(dataDir, SocketName)
-	var d net.Dialer
-	c := NewConn(path, "", func(ctx context.Context) (net.Conn, error) { return d.DialContext(ctx, "unix", path) })
+	c := NewConn(path, "", func(ctx context.Context) (net.Conn, error) { return platform.Dial(ctx, "unix", path) })
 	c.dir = dataDir
 	return c
 }

@@ -19,6 +19,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 )
 
@@ -61,7 +62,7 @@ type Caller struct {
 }
 
 // Listen opens the admin socket in the data directory.
-func Listen(dataDir string) (net.Listener, error) {
+func Listen(ctx context.Context, dataDir string) (net.Listener, error) {
 	path := filepath.Join(dataDir, api.SocketName)
 	if len(path) > maxSocketPath {
 		return nil, fmt.Errorf("open admin socket: the path %s is %d bytes long, but the limit for a Unix socket is %d: use a data directory with a shorter path", path, len(path), maxSocketPath)
@@ -71,7 +72,7 @@ func Listen(dataDir string) (net.Listener, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return nil, fmt.Errorf("remove stale admin socket: %w", err)
 	}
-	ln, err := net.Listen("unix", path)
+	ln, err := platform.Listen(ctx, "unix", path)
 	if err != nil {
 		return nil, fmt.Errorf("open admin socket: %w", err)
 	}

@@ -12,7 +12,7 @@ func TestServeErrors(t *testing.T) {
 		long:                                  "shorter path",
 		filepath.Join(t.TempDir(), "missing"): "open admin socket",
 	} {
-		_, err := Listen(dir)
+		_, err := Listen(t.Context(), dir)
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("error %v, want %q", err, want)
 		}

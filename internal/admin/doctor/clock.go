@@ -111,7 +111,7 @@ func checkPauses(ctx context.Context, h *host, _ *Config) []finding {
 	defer runtime.UnlockOSThread()
 	var longest time.Duration
 	const step = time.Millisecond
-	for time.Since(start) < pauseWindow && ctx.Err() == nil {
+	for slept := time.Duration(0); max(slept, time.Since(start)) < pauseWindow && ctx.Err() == nil; slept += step {
 		at := time.Now()
 		ts := unix.NsecToTimespec(int64(step))
 		_ = unix.Nanosleep(&ts, nil) // an interrupted sleep is just shorter

@@ -10,7 +10,6 @@ import (
 	"context"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -22,6 +21,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 )
 
 // Limit is the time limit for a check. A check that takes longer, for example on a hung file
@@ -124,7 +124,7 @@ type Config struct {
 	Prober    Prober
 	// Kerberos lists the volumes that use Kerberos.
 	Kerberos []KerberosVolume
-	// Resolver is net.DefaultResolver if nil.
+	// Resolver is the context's platform if nil.
 	Resolver Resolver
 }
 
@@ -143,7 +143,7 @@ func realHost() *host {
 		if err != nil {
 			return "", err
 		}
-		out, err := exec.CommandContext(ctx, path, arg...).Output()
+		out, err := platform.Command(ctx, path, arg...).Output()
 		return string(out), err
 	}}
 }
@@ -224,7 +224,7 @@ var checks = []check{
 // check has finished or timed out.
 func Run(ctx context.Context, cfg Config) []Result {
 	if cfg.Resolver == nil {
-		cfg.Resolver = net.DefaultResolver
+		cfg.Resolver = platform.From(ctx)
 	}
 	return run(ctx, realHost(), &cfg, slices.Concat(checks, diskChecks(cfg.Disks)))
 }

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"holdfast/internal/base/platform"
 )
 
 func checkNames(ctx context.Context, _ *host, cfg *Config) []finding {
@@ -69,13 +71,13 @@ func checkAddresses(ctx context.Context, _ *host, cfg *Config) []finding {
 	if len(cfg.Addresses) == 0 {
 		return []finding{skip("There are no floating addresses.")}
 	}
-	devices, err := net.Interfaces()
+	devices, err := platform.From(ctx).Interfaces()
 	if err != nil {
 		return []finding{skip("The network devices cannot be listed: %v.", err)}
 	}
 	var networks []network
 	for _, d := range devices {
-		networks = append(networks, network{name: d.Name, up: d.Flags&net.FlagUp != 0, prefixes: prefixes(d)})
+		networks = append(networks, network{name: d.Name, up: d.Flags&net.FlagUp != 0, prefixes: prefixes(ctx, d)})
 	}
 	found := make([][]finding, len(cfg.Addresses))
 	var wg sync.WaitGroup

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/address"
 )
 
@@ -71,7 +72,7 @@ func evaluateNFS(p Peer, address string, err error) finding {
 func roundTrip(ctx context.Context, address string) (best time.Duration, err error) {
 	for i := range 2 {
 		start := time.Now()
-		nc, err := (&net.Dialer{}).DialContext(ctx, "tcp", address)
+		nc, err := platform.Dial(ctx, "tcp", address)
 		took := time.Since(start)
 		if err != nil {
 			return 0, err
@@ -90,7 +91,7 @@ func checkSelf(ctx context.Context, _ *host, cfg *Config) []finding {
 	}
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
 	defer cancel()
-	own, err := address.Own()
+	own, err := platform.Addrs(ctx)
 	if err != nil {
 		return []finding{skip("%v.", err)}
 	}
@@ -201,14 +202,17 @@ func evaluateDevices(used []path) []finding {
 // probePath sends unfragmentable packets of two sizes to an unused port of the peer, which replies
 // with an ICMP error if they arrive.
 func probePath(ctx context.Context, address string) (w path, err error) {
-	nc, err := (&net.Dialer{}).DialContext(ctx, "udp", address)
+	nc, err := platform.Dial(ctx, "udp", address)
 	if err != nil {
 		return w, err
 	}
 	defer nc.Close()
-	u := nc.(*net.UDPConn)
+	u, ok := nc.(*net.UDPConn)
+	if !ok {
+		return w, errors.ErrUnsupported
+	}
 	local := u.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
-	if w.device, w.deviceMTU, err = deviceOf(local); err != nil {
+	if w.device, w.deviceMTU, err = deviceOf(ctx, local); err != nil {
 		return w, err
 	}
 	headers, err := forbidFragments(u, local.Is4())
@@ -263,7 +267,7 @@ func forbidFragments(u *net.UDPConn, is4 bool) (headers int, err error) {
 // pathMTU returns the kernel's path MTU for an address. It opens a new socket, because a used
 // socket may have dropped its route.
 func pathMTU(ctx context.Context, address string, is4 bool) (mtu int, err error) {
-	nc, err := (&net.Dialer{}).DialContext(ctx, "udp", address)
+	nc, err := platform.Dial(ctx, "udp", address)
 	if err != nil {
 		return 0, err
 	}
@@ -284,13 +288,13 @@ func pathMTU(ctx context.Context, address string, is4 bool) (mtu int, err error)
 }
 
 // deviceOf returns the name and MTU of the device to which addr is assigned.
-func deviceOf(addr netip.Addr) (name string, mtu int, err error) {
-	devices, err := net.Interfaces()
+func deviceOf(ctx context.Context, addr netip.Addr) (name string, mtu int, err error) {
+	devices, err := platform.From(ctx).Interfaces()
 	if err != nil {
 		return "", 0, err
 	}
 	for _, d := range devices {
-		for _, p := range prefixes(d) {
+		for _, p := range prefixes(ctx, d) {
 			if p.Addr() == addr.WithZone("") {
 				return d.Name, d.MTU, nil
 			}
@@ -300,18 +304,7 @@ func deviceOf(addr netip.Addr) (name string, mtu int, err error) {
 }
 
 // prefixes returns a device's addresses and networks.
-func prefixes(d net.Interface) []netip.Prefix {
-	addrs, err := d.Addrs()
-	if err != nil {
-		return nil // the device is gone
-	}
-	var all []netip.Prefix
-	for _, a := range addrs {
-		if n, ok := a.(*net.IPNet); ok {
-			ip, _ := netip.AddrFromSlice(n.IP)
-			bits, _ := n.Mask.Size()
-			all = append(all, netip.PrefixFrom(ip.Unmap(), bits))
-		}
-	}
+func prefixes(ctx context.Context, d net.Interface) []netip.Prefix {
+	all, _ := platform.From(ctx).Addrs(&d) // fails if the device is gone
 	return all
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
 )
@@ -174,12 +175,12 @@ func mountV4(ctx context.Context, cfg nfsclient.Config) (Client, error) {
 }
 
 // sourceAddr returns the client address that the server sees.
-func sourceAddr(cfg *Config) string {
+func sourceAddr(ctx context.Context, cfg *Config) string {
 	if cfg.From.IsValid() {
 		return cfg.From.String()
 	}
 	// Dialing UDP sends nothing, but makes the kernel pick the source address.
-	c, err := net.Dial("udp", cfg.Address)
+	c, err := platform.Dial(ctx, "udp", cfg.Address)
 	if err != nil {
 		return "this machine"
 	}
@@ -189,18 +190,18 @@ func sourceAddr(cfg *Config) string {
 }
 
 // explainMount adds advice for the administrator to a mount error.
-func explainMount(cfg *Config, err error) error {
+func explainMount(ctx context.Context, cfg *Config, err error) error {
 	var status nfsclient.Status
 	var reply *rpc.ReplyError
 	switch {
 	case errors.As(err, &status) && status == nfsclient.ErrWrongSec:
-		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)", cfg.Export, sourceAddr(cfg), plainOnly, err)
+		return fmt.Errorf("export %s demands Kerberos or TLS of %s, but %s (%w)", cfg.Export, sourceAddr(ctx, cfg), plainOnly, err)
 	case errors.As(err, &reply) && reply.Denied, errors.As(err, &status) && (status == nfsclient.ErrNoEnt || status == nfsclient.ErrAccess || status == nfsclient.ErrPerm):
 		root := ""
 		if os.Geteuid() != 0 {
 			root = " An export without the option insecure admits only root."
 		}
-		from := sourceAddr(cfg)
+		from := sourceAddr(ctx, cfg)
 		return fmt.Errorf("the drill connects from %s, which may not mount %s: allow it (`holdfast export set VOLUME %s --add-client '%s:rw'`), choose another export with --export, or run the drill on a client.%s (%w)",
 			from, cfg.Export, cfg.Export, from, root, err)
 	case errors.Is(err, context.DeadlineExceeded):

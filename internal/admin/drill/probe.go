@@ -67,7 +67,7 @@ func newProbe(ctx context.Context, cfg *Config) (_ *probe, err error) {
 	}{{&p.client, &p.file, nfsclient.Guarded}, {&p.other, &p.otherFile, nfsclient.NoCreate}} {
 		m, err := cfg.Mount(ctx, nfsclient.Config{Address: cfg.Address, From: cfg.From, Export: cfg.Export, Auth: auth})
 		if err != nil {
-			return nil, explainMount(cfg, err)
+			return nil, explainMount(ctx, cfg, err)
 		}
 		*c.client = m
 		if *c.file, err = m.OpenFile(ctx, m.Root(), p.name, nfsclient.OpenOptions{Create: c.create, Mode: 0o600}); err != nil {
@@ -86,7 +86,7 @@ func (p *probe) credentials(ctx context.Context, cfg *Config) (*rpc.Auth, error)
 	auth := &rpc.Auth{Flavor: rpc.AuthSys, Machine: "holdfast-drill"}
 	m, err := cfg.Mount(ctx, nfsclient.Config{Address: cfg.Address, From: cfg.From, Export: cfg.Export, Auth: auth})
 	if err != nil {
-		return nil, explainMount(cfg, err)
+		return nil, explainMount(ctx, cfg, err)
 	}
 	attr, err := m.GetAttr(ctx, m.Root())
 	if err := errors.Join(err, m.Close(ctx)); err != nil {

@@ -9,8 +9,8 @@ import (
 	"slices"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/network/address"
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -19,7 +19,7 @@ import (
 // Aim sets Address and Export for a volume of the given configuration. If Export is set already, it
 // names the export to use. If the drill runs on a node, peer is that node's peer address, and Aim
 // also sets From.
-func (cfg *Config) Aim(all *config.Spec, v *config.VolumeSpec, peer string) error {
+func (cfg *Config) Aim(ctx context.Context, all *config.Spec, v *config.VolumeSpec, peer string) error {
 	if host, _, _ := net.SplitHostPort(peer); v.MountAddr().Addr().IsLoopback() && host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
 		return api.Errorf(http.StatusConflict, "the drill cannot follow volume %s, which listens on a loopback address: run `holdfast move %[1]s` while clients work, and see their wait in `holdfast failovers`", v.Name)
 	}
@@ -53,7 +53,7 @@ func (cfg *Config) Aim(all *config.Spec, v *config.VolumeSpec, peer string) erro
 	if peer == "" || v.Address.Kind != config.AddressIP {
 		return nil
 	}
-	own, err := address.Own()
+	own, err := platform.Addrs(ctx)
 	cfg.From = cmp.Or(clientNetworkAddr(all, own, v.FloatingMounts()[0].Prefix), peerAddr(peer, to.Addr()))
 	return err
 }

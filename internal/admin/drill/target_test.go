@@ -37,11 +37,11 @@ func TestAimAvoidsProtectedExports(t *testing.T) {
 		v.Exports = append(v.Exports, config.Export{Path: "/" + option, Clients: []config.Client{{Match: "*", Options: []string{option}}}})
 	}
 	var cfg Config
-	if err := cfg.Aim(&config.Spec{}, v, ""); err != nil || cfg.Export != "/sec=krb5:sys" {
+	if err := cfg.Aim(t.Context(), &config.Spec{}, v, ""); err != nil || cfg.Export != "/sec=krb5:sys" {
 		t.Errorf("the default is %q: %v", cfg.Export, err)
 	}
 	cfg.Export = "/xprtsec=tls"
-	if err := cfg.Aim(&config.Spec{}, v, ""); err == nil || !strings.Contains(err.Error(), plainOnly) {
+	if err := cfg.Aim(t.Context(), &config.Spec{}, v, ""); err == nil || !strings.Contains(err.Error(), plainOnly) {
 		t.Errorf("an export with TLS: %v", err)
 	}
 }
@@ -49,7 +49,7 @@ func TestAimAvoidsProtectedExports(t *testing.T) {
 func TestAimNeedsOneMachineForLoopback(t *testing.T) {
 	v := &config.VolumeSpec{Name: "v", Listen: "127.0.0.1:2049", Exports: []config.Export{{Path: "/data"}}}
 	for peer, works := range map[string]bool{"127.0.0.2:7420": true, "localhost:7420": true, "10.0.0.11:7420": false, "pod.svc:7420": false} {
-		if err := new(Config).Aim(&config.Spec{}, v, peer); (err == nil) != works {
+		if err := new(Config).Aim(t.Context(), &config.Spec{}, v, peer); (err == nil) != works {
 			t.Errorf("on the node at %s: %v", peer, err)
 		}
 	}

@@ -17,11 +17,12 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 )
 
 func (s Sender) mail(ctx context.Context, cfg *config.Mail, password string, m *api.Notification) error {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", cfg.Server)
+	conn, err := platform.Dial(ctx, "tcp", cfg.Server)
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 )
 
@@ -130,7 +131,7 @@ func (s Sender) post(ctx context.Context, target string, m *api.Notification) er
 	}
 	req.Header.Set("Content-Type", "application/json")
 	client := http.Client{
-		Transport: &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: s.roots}, DisableKeepAlives: true},
+		Transport: &http.Transport{DialContext: platform.Dial, Proxy: http.ProxyFromEnvironment, TLSClientConfig: &tls.Config{RootCAs: s.roots}, DisableKeepAlives: true},
 		// Following a redirect would turn the request into a GET, whose success means nothing.
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}
@@ -157,7 +158,7 @@ func runCommand(ctx context.Context, program string, m *api.Notification) (strin
 		return "", fmt.Errorf("encode the message: %w", err)
 	}
 	const maxVariable = 100_000 // Linux allows 128 KiB
-	cmd := exec.CommandContext(ctx, program)
+	cmd := platform.Command(ctx, program)
 	cmd.Dir = "/"
 	cmd.Env = []string{
 		"PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG=C.UTF-8",

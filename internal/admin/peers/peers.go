@@ -16,6 +16,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/link"
 	"holdfast/internal/raft/replica"
@@ -218,7 +219,7 @@ func (p *Peers) Resolve(ctx context.Context) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, AnswerTimeout)
-		addrs, err := net.DefaultResolver.LookupNetIP(limited, "ip", host)
+		addrs, err := platform.Lookup(limited, host)
 		cancel()
 		if err != nil {
 			if _, known := resolved[host]; !known {

@@ -98,7 +98,7 @@ func serve(t *testing.T, f fakeNode) (dir string, stop func() error) {
 	}
 	stale.SetUnlinkOnClose(false)
 	stale.Close()
-	ln, err := apiserver.Listen(dir)
+	ln, err := apiserver.Listen(t.Context(), dir)
 	if err != nil {
 		t.Fatal(err)
 	}

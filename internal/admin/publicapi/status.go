@@ -3,13 +3,13 @@ package publicapi
 import (
 	"context"
 	"slices"
-	"sync"
 	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/workflow"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
 
@@ -21,7 +21,7 @@ const sharedAge = 500 * time.Millisecond
 type sharedStatus struct {
 	workflow.Cluster
 
-	mu   sync.Mutex // held while the status is collected
+	mu   wait.Mutex // held while the status is collected
 	last api.Status
 	at   time.Time
 }

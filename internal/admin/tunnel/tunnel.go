@@ -19,6 +19,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
 
@@ -42,7 +43,7 @@ type Conn struct{ *tls.Conn }
 
 // Close resets the connection. An orderly close would block on a client that does not read.
 func (c *Conn) Close() error {
-	if tcp, ok := c.NetConn().(*net.TCPConn); ok {
+	if tcp, ok := c.NetConn().(platform.TCPConn); ok {
 		_ = tcp.SetLinger(0) // an error means that the socket is gone
 	}
 	return c.NetConn().Close()

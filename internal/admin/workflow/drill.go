@@ -23,7 +23,7 @@ func (r Replicas) Drill(ctx context.Context, volume string, q api.DrillRequest) 
 		return r.Move(ctx, volume, api.MoveRequest{To: to})
 	}
 	cfg := drill.Config{Export: q.Export, Moves: drill.Moves(move, q.To, q.Back), Note: func(text string) { apiserver.Progress(ctx, text) }}
-	if err := cfg.Aim(state.Spec(), &v.Spec, self.Peer); err != nil {
+	if err := cfg.Aim(ctx, state.Spec(), &v.Spec, self.Peer); err != nil {
 		return api.DrillResult{}, err
 	}
 	return drill.Run(ctx, cfg)

@@ -10,8 +10,20 @@ import (
 	"time"
 )
 
-// System is the machine's clock.
+// Clock is a machine's clocks and its source of random numbers. System documents the methods.
+type Clock interface {
+	Now() time.Time
+	WallNS() int64
+	MonotonicNS() int64
+	Random() uint64
+	Boot() string
+}
+
+// System is this machine's Clock. A node gets it through package platform.
 type System struct{}
+
+// Now reads the wall clock.
+func (System) Now() time.Time { return time.Now() }
 
 // WallNS returns the time since the epoch in nanoseconds.
 func (System) WallNS() int64 { return time.Now().UnixNano() }
@@ -24,10 +36,12 @@ func (System) MonotonicNS() int64 { return system.now() }
 func (System) Random() uint64 { return rand.Uint64() }
 
 // ID returns a random unique identifier.
-func (s System) ID() string { return strconv.FormatUint(s.Random(), 36) }
+func ID() string { return strconv.FormatUint(rand.Uint64(), 36) }
 
 // Boot returns the kernel's identifier of the machine's current boot, or "" if it cannot be read.
-var Boot = sync.OnceValue(func() string {
+func (System) Boot() string { return boot() }
+
+var boot = sync.OnceValue(func() string {
 	id, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	return strings.TrimSpace(string(id))
 })

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
 
@@ -33,14 +34,14 @@ type Datagram struct {
 // than maxBytes or that exceed a rate limit, either for the sender's network or for the whole
 // socket. When ctx is done, it closes conn and returns nil. It returns an error only if conn was
 // closed by other code.
-func ServeDatagrams(ctx context.Context, conn *net.UDPConn, maxBytes int, handle func(Datagram)) error {
+func ServeDatagrams(ctx context.Context, conn platform.UDPConn, maxBytes int, handle func(Datagram)) error {
 	return ServeDatagramsFavoring(ctx, conn, maxBytes, func([]byte) bool { return false }, handle)
 }
 
 // ServeDatagramsFavoring is like ServeDatagrams, but has separate and higher limits for datagrams
 // that favored accepts, so that a flood of others cannot displace them. favored must require
 // a secret, because the source address proves nothing.
-func ServeDatagramsFavoring(ctx context.Context, conn *net.UDPConn, maxBytes int, favored func(data []byte) bool, handle func(Datagram)) error {
+func ServeDatagramsFavoring(ctx context.Context, conn platform.UDPConn, maxBytes int, favored func(data []byte) bool, handle func(Datagram)) error {
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	defer conn.Close()
 	ordinary, known := newLimiter(), newFavoredLimiter()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/limit"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
 
@@ -203,7 +204,7 @@ func sourceOf(nc net.Conn) string {
 
 // reset closes a refused connection without leaving its socket in TIME_WAIT.
 func reset(nc net.Conn) {
-	if tcp, ok := nc.(*net.TCPConn); ok {
+	if tcp, ok := nc.(platform.TCPConn); ok {
 		_ = tcp.SetLinger(0) // fails only if the peer is gone
 	}
 	_ = nc.Close()

@@ -44,6 +44,18 @@ func Pause(ctx context.Context, d time.Duration) {
 // origin is the time from which this process counts beats.
 var origin = time.Now()
 
+// Virtual reports whether the caller runs under testing/synctest, whose clock starts before the
+// process did. In real time the comparison uses the monotonic clock, so the result is always false.
+func Virtual() bool { return time.Since(origin) < 0 }
+
+// elapsed returns the time since origin. Virtual time counts from the Unix epoch instead.
+func elapsed() time.Duration {
+	if d := time.Since(origin); d >= 0 {
+		return d
+	}
+	return time.Duration(time.Now().UnixNano())
+}
+
 // grain is the interval at which an idle node wakes for heartbeats with the default timing.
 const grain = 40 * time.Millisecond
 
@@ -52,12 +64,9 @@ const grain = 40 * time.Millisecond
 // each other fire together. Beats of long periods are also rounded up to a multiple of grain. The
 // alignment lets one wakeup serve all timers, which matters because waking an idle process costs
 // more than most periodic work.
-func UntilBeat(period time.Duration) time.Duration { return untilBeat(time.Since(origin), period) }
+func UntilBeat(period time.Duration) time.Duration { return untilBeat(elapsed(), period) }
 
 func untilBeat(now, period time.Duration) time.Duration {
-	if now < 0 { // possible with a test's fake clock
-		return period - (now%period+period)%period
-	}
 	step := min(grain, period)
 	next := now.Truncate(step).Truncate(period) + period
 	return (next + step - 1).Truncate(step) - now
@@ -67,11 +76,11 @@ func untilBeat(now, period time.Duration) time.Duration {
 func Beat(period time.Duration) <-chan time.Time { return time.After(UntilBeat(period)) }
 
 // Beats returns the number of whole periods since the process started.
-func Beats(period time.Duration) uint64 { return uint64(max(time.Since(origin), 0) / period) }
+func Beats(period time.Duration) uint64 { return uint64(elapsed() / period) }
 
 // UntilBeatNumber returns the time until Beats(period) reaches number.
 func UntilBeatNumber(period time.Duration, number uint64) time.Duration {
-	return time.Duration(number)*period - time.Since(origin)
+	return time.Duration(number)*period - elapsed()
 }
 
 // While returns a context that is canceled once holds returns false, which is asked at the given

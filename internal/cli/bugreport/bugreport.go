@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -223,7 +224,7 @@ func (r *Report) collectMachine(ctx context.Context, o Options, state *cluster.S
 	redactor := diagnostics.RedactorOn(state)
 	r.add("local/machine.txt", []byte(redactor.Text(string(diagnostics.Machine(o.Release)))), nil)
 	out, err := within(ctx, o.Timeout, func(ctx context.Context) ([]byte, error) {
-		return exec.CommandContext(ctx, "journalctl", "--no-pager", "--output=short-iso-precise", "--lines=20000", "--unit=holdfast", "--unit=holdfast-groups").Output()
+		return platform.Command(ctx, "journalctl", "--no-pager", "--output=short-iso-precise", "--lines=20000", "--unit=holdfast", "--unit=holdfast-groups").Output()
 	})
 	if !errors.Is(err, exec.ErrNotFound) { // otherwise the machine has no journal
 		r.add("local/journal.txt", []byte(redactor.Text(string(out))), err)

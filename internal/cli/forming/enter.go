@@ -66,7 +66,7 @@ func (r *Run) Enter(ctx context.Context, o join.Options) (*identity.Identity, Ac
 	self := greeting{Machine: r.Self, Plan: r.Plan.digest(), Run: rand.Text()}
 	for pause := r.Poll; ; pause = min(2*pause, maxJoinPause) {
 		// This also refuses a directory that has data but no identity, which is not blank.
-		if err := o.Check(); err != nil {
+		if err := o.Check(ctx); err != nil {
 			return nil, "", err
 		}
 		in, err := r.awaitTurn(ctx, self)
@@ -74,7 +74,7 @@ func (r *Run) Enter(ctx context.Context, o join.Options) (*identity.Identity, Ac
 			return nil, "", err
 		}
 		if in == nil {
-			id, err := join.Init(o)
+			id, err := join.Init(ctx, o)
 			return id, ActionCreated, err
 		}
 		id, err := join.Join(ctx, in.Address, in.Token, o)

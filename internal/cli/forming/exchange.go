@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 )
 
@@ -73,7 +74,7 @@ func newBlank(self greeting, machines []Machine) *blank {
 
 // listen answers other machines until stop is called.
 func (k *Key) listen(ctx context.Context, b *blank) (stop func(), err error) {
-	ln, err := net.Listen("tcp", b.self.ListenAddress())
+	ln, err := platform.Listen(ctx, "tcp", b.self.ListenAddress())
 	if err != nil {
 		return nil, fmt.Errorf("listen for the other machines: %w", err)
 	}
@@ -153,11 +154,10 @@ func (k *Key) call(ctx context.Context, m Machine, method string, body []byte) (
 	if err != nil {
 		return nil, err
 	}
-	dialer := tls.Dialer{Config: k.client(), NetDialer: &net.Dialer{Timeout: exchangeTimeout}}
 	transport := &http.Transport{
 		DisableKeepAlives: true,
-		DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return dialer.DialContext(ctx, "tcp", m.Peer)
+		DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
+			return platform.DialTLS(ctx, m.Peer, k.client()) // the argument would lack the timeout
 		},
 	}
 	resp, err := (&http.Client{Transport: transport}).Do(req)

@@ -2,7 +2,6 @@ package forming
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/sha256"
 	"crypto/tls"
 	"encoding/base64"
@@ -12,17 +11,19 @@ import (
 	"fmt"
 	"io"
 	"log"
-	"net"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
-	"holdfast/internal/network/link/linktest"
+	"holdfast/test/seed"
 )
 
 func TestParsePlan(t *testing.T) {
@@ -58,11 +59,11 @@ func TestLocal(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if m, err := p.Local(); err != nil || m.Name != "x2" {
+	if m, err := p.Local(t.Context()); err != nil || m.Name != "x2" {
 		t.Errorf("%v, %v", m, err)
 	}
 	p.Machines[0].Peer = "127.0.0.1:1"
-	if m, err := p.Local(); err == nil {
+	if m, err := p.Local(t.Context()); err == nil {
 		t.Errorf("%v was chosen among two", m)
 	}
 }
@@ -99,22 +100,20 @@ func newKey(t *testing.T, cluster, secret string) *Key {
 	return k
 }
 
-func newSecret() string { return rand.Text() + rand.Text() }
+func newSecret(t *testing.T) string { return hex.EncodeToString(seed.Bytes(t, 32)) }
 
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	ln, err := net.Listen("tcp", linktest.Loopback())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer ln.Close()
-	return ln.Addr().String()
+// onMachine returns the context of a simulated machine.
+func onMachine(t *testing.T) context.Context {
+	return platformtest.NewNetwork(t).NewMachine().Context(t.Context())
 }
 
 // pose serves h under the name b.
-func pose(t *testing.T, config *tls.Config, h http.HandlerFunc) Machine {
-	srv := httptest.NewUnstartedServer(h)
-	srv.Listener, srv.Config.ErrorLog = tls.NewListener(srv.Listener, config), log.New(io.Discard, "", 0)
+func pose(ctx context.Context, t *testing.T, config *tls.Config, h http.HandlerFunc) Machine {
+	ln, err := platform.Listen(ctx, "tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	srv := &httptest.Server{Listener: tls.NewListener(ln, config), Config: &http.Server{Handler: h, ErrorLog: log.New(io.Discard, "", 0)}}
 	srv.Start()
 	t.Cleanup(srv.Close)
 	return Machine{Name: "b", Peer: srv.Listener.Addr().String(), Role: cluster.RoleData}
@@ -123,59 +122,62 @@ func pose(t *testing.T, config *tls.Config, h http.HandlerFunc) Machine {
 // TestImpostors checks that a peer without the secret neither receives nor delivers an invitation,
 // even if it accepts any peer and has copied the genuine certificate.
 func TestImpostors(t *testing.T) {
-	secret := newSecret()
-	genuine := newKey(t, "office", secret)
-	copied := newKey(t, "office", newSecret())
-	copied.cert.Certificate = genuine.cert.Certificate
-	self := Machine{Name: "a", Peer: freeAddress(t), Role: cluster.RoleData}
-	b := newBlank(greeting{Machine: self}, []Machine{self, {Name: "c", Peer: "address", Role: cluster.RoleData}, {Name: "w", Peer: "witness", Role: cluster.RoleWitness}})
-	stop, err := genuine.listen(t.Context(), b)
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer stop()
-	for name, k := range map[string]*Key{"another secret": newKey(t, "office", newSecret()), "another cluster": newKey(t, "lab", secret), "a copied certificate": copied} {
-		k.public = genuine.public
-		m := pose(t, k.server(), func(http.ResponseWriter, *http.Request) { t.Errorf("%s: received a request", name) })
-		if err := genuine.invite(t.Context(), m, "address", "token"); err == nil {
-			t.Errorf("%s: was invited", name)
+	synctest.Test(t, func(t *testing.T) {
+		ctx := onMachine(t)
+		secret := newSecret(t)
+		genuine := newKey(t, "office", secret)
+		copied := newKey(t, "office", newSecret(t))
+		copied.cert.Certificate = genuine.cert.Certificate
+		self := Machine{Name: "a", Peer: "127.0.0.1:7420", Role: cluster.RoleData}
+		b := newBlank(greeting{Machine: self}, []Machine{self, {Name: "c", Peer: "address", Role: cluster.RoleData}, {Name: "w", Peer: "witness", Role: cluster.RoleWitness}})
+		stop, err := genuine.listen(ctx, b)
+		if err != nil {
+			t.Fatal(err)
 		}
-		if err := k.invite(t.Context(), self, "address", "false"); err == nil {
-			t.Errorf("%s: could invite", name)
+		defer stop()
+		for name, k := range map[string]*Key{"another secret": newKey(t, "office", newSecret(t)), "another cluster": newKey(t, "lab", secret), "a copied certificate": copied} {
+			k.public = genuine.public
+			m := pose(ctx, t, k.server(), func(http.ResponseWriter, *http.Request) { t.Errorf("%s: received a request", name) })
+			if err := genuine.invite(ctx, m, "address", "token"); err == nil {
+				t.Errorf("%s: was invited", name)
+			}
+			if err := k.invite(ctx, self, "address", "false"); err == nil {
+				t.Errorf("%s: could invite", name)
+			}
 		}
-	}
-	// An attacker on the network can redirect a connection to another holder of the secret.
-	redirected := Machine{Name: "b", Peer: self.Peer, Role: cluster.RoleData}
-	if _, err := genuine.greet(t.Context(), redirected); err == nil {
-		t.Error("a answered for b")
-	}
-	if err := genuine.invite(t.Context(), redirected, "address", "b's"); err == nil {
-		t.Error("a accepted the invitation of b")
-	}
-	// The witness has the secret, but is trusted with less than a data node.
-	for _, from := range []string{"witness", "unlisted"} {
-		if err := genuine.invite(t.Context(), self, from, "rogue"); err == nil || b.refused.Load() == nil {
-			t.Errorf("accepted an invitation to a cluster at %q", from)
+		// An attacker on the network can redirect a connection to another holder of the secret.
+		redirected := Machine{Name: "b", Peer: self.Peer, Role: cluster.RoleData}
+		if _, err := genuine.greet(ctx, redirected); err == nil {
+			t.Error("a answered for b")
 		}
-	}
+		if err := genuine.invite(ctx, redirected, "address", "b's"); err == nil {
+			t.Error("a accepted the invitation of b")
+		}
+		// The witness has the secret, but is trusted with less than a data node.
+		for _, from := range []string{"witness", "unlisted"} {
+			if err := genuine.invite(ctx, self, from, "rogue"); err == nil || b.refused.Load() == nil {
+				t.Errorf("accepted an invitation to a cluster at %q", from)
+			}
+		}
 
-	if err := genuine.invite(t.Context(), self, "address", "token"); err != nil {
-		t.Fatal(err)
-	}
-	if in := <-b.accepted; in.Token != "token" {
-		t.Errorf("received %+v", in)
-	}
-	if _, err := genuine.greet(t.Context(), self); err == nil {
-		t.Error("a machine that is joining claims to be blank")
-	}
-	if err := genuine.invite(t.Context(), self, "address", "second"); err == nil {
-		t.Error("a second invitation was accepted")
-	}
+		if err := genuine.invite(ctx, self, "address", "token"); err != nil {
+			t.Fatal(err)
+		}
+		if in := <-b.accepted; in.Token != "token" {
+			t.Errorf("received %+v", in)
+		}
+		if _, err := genuine.greet(ctx, self); err == nil {
+			t.Error("a machine that is joining claims to be blank")
+		}
+		if err := genuine.invite(ctx, self, "address", "second"); err == nil {
+			t.Error("a second invitation was accepted")
+		}
+	})
 }
 
 // TestFounder checks which answers of the other machine let the founder create a cluster.
 func TestFounder(t *testing.T) {
-	key := newKey(t, "office", newSecret())
+	key := newKey(t, "office", newSecret(t))
 	for _, tt := range []struct {
 		name   string
 		change func(g *greeting, asked int64)
@@ -185,7 +187,7 @@ func TestFounder(t *testing.T) {
 		{"another list", func(g *greeting, _ int64) { g.Plan = "other" }, ""},
 		{"another role", func(g *greeting, _ int64) { g.Role = cluster.RoleWitness }, ""},
 		// It may have been a node between two of its runs.
-		{"a new run each time", func(g *greeting, _ int64) { g.Run = rand.Text() }, ""},
+		{"a new run each time", func(g *greeting, asked int64) { g.Run = fmt.Sprint(asked) }, ""},
 		{"blank only once", func(g *greeting, asked int64) {
 			if asked > 1 {
 				g.Name = ""
@@ -193,27 +195,29 @@ func TestFounder(t *testing.T) {
 		}, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			enough := errors.New("asked often enough")
-			ctx, cancel := context.WithCancelCause(t.Context())
-			defer cancel(nil)
-			var plan atomic.Pointer[Plan]
-			var asked atomic.Int64
-			b := pose(t, key.server(), func(w http.ResponseWriter, _ *http.Request) {
-				p := plan.Load()
-				g := greeting{Machine: p.Machines[1], Plan: p.digest(), Run: "first"}
-				tt.change(&g, asked.Add(1))
-				if asked.Load() > 8 {
-					cancel(enough)
+			synctest.Test(t, func(t *testing.T) {
+				enough := errors.New("asked often enough")
+				ctx, cancel := context.WithCancelCause(onMachine(t))
+				defer cancel(nil)
+				var plan atomic.Pointer[Plan]
+				var asked atomic.Int64
+				b := pose(ctx, t, key.server(), func(w http.ResponseWriter, _ *http.Request) {
+					p := plan.Load()
+					g := greeting{Machine: p.Machines[1], Plan: p.digest(), Run: "first"}
+					tt.change(&g, asked.Add(1))
+					if asked.Load() > 8 {
+						cancel(enough)
+					}
+					_ = json.NewEncoder(w).Encode(g)
+				})
+				a := Machine{Name: "a", Peer: "127.0.0.1:7420", Role: cluster.RoleData}
+				plan.Store(&Plan{Cluster: "office", Machines: []Machine{a, b}})
+				r := Run{Plan: plan.Load(), Self: a, Key: key, Poll: time.Millisecond, Progress: func(string) {}}
+				_, got, err := r.Enter(ctx, join.Options{Data: t.TempDir()})
+				if got != tt.want || err != nil && !errors.Is(err, enough) {
+					t.Errorf("%q, %v; want %q", got, err, tt.want)
 				}
-				_ = json.NewEncoder(w).Encode(g)
 			})
-			a := Machine{Name: "a", Peer: freeAddress(t), Role: cluster.RoleData}
-			plan.Store(&Plan{Cluster: "office", Machines: []Machine{a, b}})
-			r := Run{Plan: plan.Load(), Self: a, Key: key, Poll: time.Millisecond, Progress: func(string) {}}
-			_, got, err := r.Enter(ctx, join.Options{Data: t.TempDir()})
-			if got != tt.want || err != nil && !errors.Is(err, enough) {
-				t.Errorf("%q, %v; want %q", got, err, tt.want)
-			}
 		})
 	}
 }

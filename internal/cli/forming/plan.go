@@ -2,6 +2,7 @@ package forming
 
 import (
 	"cmp"
+	"context"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -115,10 +116,10 @@ func (p *Plan) Named(name string) (Machine, error) {
 
 // Local returns the entry for this machine. Addresses come before the host name, because a cloned
 // machine may still have the host name of its original.
-func (p *Plan) Local() (Machine, error) {
+func (p *Plan) Local(ctx context.Context) (Machine, error) {
 	var own []Machine
 	for _, m := range p.Machines {
-		if _, err := netip.ParseAddrPort(m.Peer); err == nil && join.CheckLocal(m.Peer) == nil {
+		if _, err := netip.ParseAddrPort(m.Peer); err == nil && join.CheckLocal(ctx, m.Peer) == nil {
 			own = append(own, m)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
@@ -52,7 +53,7 @@ func CloneRemedy(data string) string {
 func CheckOriginal(ctx context.Context, data string, id *identity.Identity, creds *identity.Credentials, alone bool) error {
 	return checkOriginal(data, id, alone, host{
 		holder:      func(peer string) (string, bool) { return holder(ctx, peer) },
-		hasHardware: hasHardware,
+		hasHardware: func(hardware string) bool { return hasHardware(ctx, hardware) },
 		runsAt: func(peer string) bool {
 			ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 			defer cancel()
@@ -104,22 +105,19 @@ func holder(ctx context.Context, peer string) (hardware string, ok bool) {
 	ctx, cancel := context.WithTimeout(ctx, cloneTimeout)
 	defer cancel()
 	// An address that cannot be resolved or listed is not known to be this machine's.
-	ips, _ := net.DefaultResolver.LookupNetIP(ctx, "ip", name)
-	interfaces, _ := net.Interfaces()
+	ips, _ := platform.Lookup(ctx, name)
+	interfaces, _ := platform.From(ctx).Interfaces()
 	for _, ifi := range interfaces {
-		addrs, _ := ifi.Addrs()
-		for _, addr := range addrs {
-			own, err := netip.ParsePrefix(addr.String())
-			if err == nil && slices.ContainsFunc(ips, func(ip netip.Addr) bool { return address.Has([]netip.Prefix{own}, ip) }) {
-				return ifi.HardwareAddr.String(), true
-			}
+		own, _ := platform.From(ctx).Addrs(&ifi)
+		if slices.ContainsFunc(ips, func(ip netip.Addr) bool { return address.Has(own, ip) }) {
+			return ifi.HardwareAddr.String(), true
 		}
 	}
 	return "", false
 }
 
 // hasHardware implements host.hasHardware. If the interfaces cannot be listed, it assumes so.
-func hasHardware(hardware string) bool {
-	interfaces, err := net.Interfaces()
+func hasHardware(ctx context.Context, hardware string) bool {
+	interfaces, err := platform.From(ctx).Interfaces()
 	return err != nil || slices.ContainsFunc(interfaces, func(ifi net.Interface) bool { return ifi.HardwareAddr.String() == hardware })
 }

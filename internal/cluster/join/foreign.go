@@ -1,22 +1,24 @@
 package join
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"strings"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/address"
 )
 
 // CheckLocal rejects a peer address (host:port) whose IP address this machine does not have. Host
 // names are accepted, because only the other nodes know how they resolve; a node behind NAT uses a
 // name.
-func CheckLocal(peer string) error {
+func CheckLocal(ctx context.Context, peer string) error {
 	at, err := netip.ParseAddrPort(peer)
 	if err != nil {
 		return nil
 	}
-	own, err := address.Own()
+	own, err := platform.Addrs(ctx)
 	if err != nil {
 		return nil // the address cannot be checked, so accept it
 	}

@@ -58,8 +58,8 @@ func Dir(data string) string { return filepath.Join(data, clusterDir) }
 
 // Init creates a cluster: its certificate authority, and this machine as its first node. The node
 // proposes the cluster's first command when it starts (see Pending).
-func Init(o Options) (*identity.Identity, error) {
-	if err := o.complete(""); err != nil {
+func Init(ctx context.Context, o Options) (*identity.Identity, error) {
+	if err := o.complete(ctx, ""); err != nil {
 		return nil, err
 	}
 	if o.Cluster == "" {
@@ -112,7 +112,7 @@ func Init(o Options) (*identity.Identity, error) {
 	if err := saveJSON(filepath.Join(Dir(o.Data), hintsFile), Hints{Timing: o.Timing}); err != nil {
 		return nil, err
 	}
-	if err := saveHome(context.Background(), &o); err != nil {
+	if err := saveHome(ctx, &o); err != nil {
 		return nil, err
 	}
 	return id, id.Save(identity.Dir(o.Data))
@@ -149,17 +149,17 @@ func LoadHints(data string) (Hints, error) {
 }
 
 // Check returns an error if Init and Join would refuse this machine.
-func (o Options) Check() error { return o.complete("") }
+func (o Options) Check(ctx context.Context) error { return o.complete(ctx, "") }
 
 // complete fills in missing options. It also rejects options that would fail later: a data
 // directory that is not writable or already belongs to a cluster, an address that other nodes
 // cannot reach, or a port that is in use. The argument, if set, is the address of the node to join.
-func (o *Options) complete(target string) error {
+func (o *Options) complete(ctx context.Context, target string) error {
 	if o.Data == "" {
 		return errors.New("a node needs a data directory")
 	}
 	switch old, err := identity.Load(identity.Dir(o.Data)); {
-	case err == nil && CheckLocal(old.PeerAddress) != nil:
+	case err == nil && CheckLocal(ctx, old.PeerAddress) != nil:
 		return fmt.Errorf("%s belongs to node %s of cluster %s, whose address (%s) this machine does not have. %s", o.Data, old.Name, old.ClusterName, old.PeerAddress, CloneRemedy(o.Data))
 	case err == nil:
 		return fmt.Errorf("this machine is already node %s of cluster %s (its data is in %s); start it with `systemctl start holdfast`. If it was removed from that cluster, stop it and empty that directory first",
@@ -183,12 +183,12 @@ func (o *Options) complete(target string) error {
 	if err := cluster.CheckName("node", o.Name); err != nil {
 		return fmt.Errorf("%w; specify another name with --name", err)
 	}
-	peer, err := peerAddress(o.Peer, target)
+	peer, err := peerAddress(ctx, o.Peer, target)
 	if err != nil {
 		return err
 	}
 	o.Peer = peer
-	return checkPeer(peer, target)
+	return checkPeer(ctx, peer, target)
 }
 
 // leftover returns the name of a file that a previous node left in the data directory, or "". A new

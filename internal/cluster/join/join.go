@@ -84,7 +84,7 @@ func Join(ctx context.Context, address, token string, o Options) (*identity.Iden
 	if host, _, err := net.SplitHostPort(address); err != nil || host == "" {
 		return nil, fmt.Errorf("%q is not the address of a node, such as 10.0.0.11:%s", address, DefaultPort)
 	}
-	if err := o.complete(address); err != nil {
+	if err := o.complete(ctx, address); err != nil {
 		return nil, err
 	}
 	key, err := identity.NewKey()

@@ -53,7 +53,7 @@ func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Re
 func initial(t *testing.T) (dir string, ca *identity.CA, token string) {
 	t.Helper()
 	dir = t.TempDir()
-	id, err := Init(Options{Data: dir, Name: "a", Peer: "127.0.0.1:1", Cluster: "test"})
+	id, err := Init(t.Context(), Options{Data: dir, Name: "a", Peer: "127.0.0.1:1", Cluster: "test"})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -157,7 +157,7 @@ func TestOptions(t *testing.T) {
 			if tt.name == "itself" {
 				target = "10.0.0.1:7420"
 			}
-			err := tt.o.complete(target)
+			err := tt.o.complete(t.Context(), target)
 			if tt.err != "" {
 				if err == nil || !strings.Contains(err.Error(), tt.err) {
 					t.Errorf("error %v, want one with %q", err, tt.err)
@@ -175,11 +175,11 @@ func TestOptions(t *testing.T) {
 // clock is corrected.
 func TestDeadClock(t *testing.T) {
 	o := Options{Data: t.TempDir(), Name: "x", Peer: "127.0.0.11", Now: time.Unix(0, 0).AddDate(0, 6, 0)}
-	if _, err := Init(o); err == nil || !strings.Contains(err.Error(), "1970") || !strings.Contains(err.Error(), "timedatectl") {
+	if _, err := Init(t.Context(), o); err == nil || !strings.Contains(err.Error(), "1970") || !strings.Contains(err.Error(), "timedatectl") {
 		t.Errorf("got %v", err)
 	}
 	o.Now = time.Time{}
-	if _, err := Init(o); err != nil {
+	if _, err := Init(t.Context(), o); err != nil {
 		t.Errorf("in the same directory, with the clock of this machine: %v", err)
 	}
 }
@@ -192,7 +192,7 @@ func TestLeftover(t *testing.T) {
 		if err := os.MkdirAll(filepath.Join(data, name), 0o700); err != nil {
 			t.Fatal(err)
 		}
-		if _, err := Init(Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "but not its identity") {
+		if _, err := Init(t.Context(), Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err == nil || !strings.Contains(err.Error(), "but not its identity") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -204,7 +204,7 @@ func TestLeftover(t *testing.T) {
 	if err := saveJSON(filepath.Join(data, clusterDir, hintsFile), Hints{}); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Init(Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err != nil {
+	if _, err := Init(t.Context(), Options{Data: data, Name: "a", Peer: "127.0.0.1:1"}); err != nil {
 		t.Error(err)
 	}
 }

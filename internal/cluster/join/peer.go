@@ -1,6 +1,7 @@
 package join
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -8,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 )
 
@@ -20,13 +22,13 @@ func shortName(host string) string {
 // peerAddress completes the address at which other nodes reach this node. If the host is missing,
 // it uses the source address from which this machine would reach the destination given in the
 // second argument.
-func peerAddress(given, target string) (string, error) {
+func peerAddress(ctx context.Context, given, target string) (string, error) {
 	host, port := given, DefaultPort
 	if h, p, err := net.SplitHostPort(given); err == nil {
 		host, port = h, p
 	}
 	if host == "" {
-		found, err := ownAddress(target)
+		found, err := ownAddress(ctx, target)
 		if err != nil {
 			return "", ownAddressError(target, err)
 		}
@@ -44,7 +46,7 @@ func peerAddress(given, target string) (string, error) {
 }
 
 // checkPeer rejects an address at which the other nodes could not reach this node.
-func checkPeer(peer, target string) error {
+func checkPeer(ctx context.Context, peer, target string) error {
 	own, err := netip.ParseAddrPort(peer)
 	if err != nil {
 		return nil // a host name, which only the other nodes can check
@@ -53,10 +55,10 @@ func checkPeer(peer, target string) error {
 	if other, err := netip.ParseAddr(host); err == nil && own.Addr().IsLoopback() && !other.IsLoopback() {
 		return fmt.Errorf("%s is a loopback address, so the node at %s cannot use it to reach this node; specify a network address with --peer", own.Addr(), target)
 	}
-	if err := CheckLocal(peer); err != nil {
+	if err := CheckLocal(ctx, peer); err != nil {
 		return fmt.Errorf("%w. Specify one of this machine's addresses with --peer, or a host name if the machine is behind NAT", err)
 	}
-	ln, err := net.Listen("tcp", peer)
+	ln, err := platform.Listen(ctx, "tcp", peer)
 	if errors.Is(err, syscall.EADDRINUSE) {
 		return fmt.Errorf("another process on this machine is already listening on %s; stop that process, or give this node another port with --peer and with `listen` in its configuration file", peer)
 	}
@@ -81,12 +83,12 @@ const defaultRouteProbe = "192.0.2.1:9"
 
 // ownAddress returns the source address that this machine uses to reach the given destination, or
 // that of the default route if the destination is empty.
-func ownAddress(target string) (string, error) {
+func ownAddress(ctx context.Context, target string) (string, error) {
 	if target == "" {
 		target = defaultRouteProbe
 	}
 	// Connecting a UDP socket sends nothing; it picks the route.
-	conn, err := net.Dial("udp", target)
+	conn, err := platform.Dial(ctx, "udp", target)
 	if err != nil {
 		return "", err
 	}

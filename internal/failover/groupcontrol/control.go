@@ -54,7 +54,7 @@ type Config struct {
 	Timeline Timeline
 	// Dependents returns the volumes and groups that could not continue without a node.
 	Dependents func(ctx context.Context, node string) []string
-	Clock      clock.System
+	Clock      clock.Clock
 	Log        *slog.Logger
 }
 

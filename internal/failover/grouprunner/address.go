@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
@@ -75,7 +76,7 @@ func (a *floatingAddress) check(ctx context.Context) (condition, error) {
 		}
 		why = cmp.Or(d.Err, why)
 	}
-	own, err := address.Own()
+	own, err := platform.OS.Addrs(nil)
 	if err != nil {
 		return failing, err
 	}

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -64,7 +65,7 @@ func (in *inspection) output(name string, args ...string) (string, error) {
 
 // Inspect returns everything that is not in order. The specification must be valid.
 func (i Inspector) Inspect(ctx context.Context, job *failover.Inspection) []api.Finding {
-	in := &inspection{ctx: ctx, host: address.NewHost(slog.New(slog.DiscardHandler))}
+	in := &inspection{ctx: ctx, host: address.NewHost(platform.OS, slog.New(slog.DiscardHandler))}
 	defer in.host.Close()
 	spec, needsWatchdog := &job.Spec, false
 	for j := range spec.Groups {
@@ -310,7 +311,7 @@ func (in *inspection) address(prefix netip.Prefix, device string, present api.Fi
 	case err == nil && !link.Up:
 		in.add(api.FindingProblem, "Check its cable and switch.", "Interface %s is down or has no carrier.", link.Name)
 	}
-	if own, _ := address.Own(); present != api.FindingOK && address.Has(own, prefix.Addr()) {
+	if own, _ := platform.OS.Addrs(nil); present != api.FindingOK && address.Has(own, prefix.Addr()) {
 		in.add(present, fmt.Sprintf("If it is still there afterward, run `ip address del %s dev %s`.", prefix, link.Name), "This machine has the address %s.", prefix.Addr())
 	}
 }

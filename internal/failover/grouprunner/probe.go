@@ -4,12 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 	"path"
 	"slices"
 	"strconv"
 	"sync"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"
@@ -61,7 +61,7 @@ func probe(ctx context.Context, m *config.Monitor, children programTracker) erro
 		return probeProcess(func(p process) bool { return p.name == m.Process[:min(len(m.Process), maxProcessName)] })
 	case m.Port != "":
 		address, _ := m.Server()
-		c, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+		c, err := platform.Dial(ctx, "tcp", address)
 		if err != nil {
 			return err
 		}

@@ -20,6 +20,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/pair"
@@ -136,7 +137,7 @@ func New(cfg Config) (*Runner, error) {
 	if err := r.load(); err != nil {
 		return nil, err
 	}
-	r.host, r.disks = address.NewHost(cfg.Log), newDisks(r.savedState.Boot)
+	r.host, r.disks = address.NewHost(platform.OS, cfg.Log), newDisks(r.savedState.Boot)
 	return r, nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -42,12 +43,12 @@ type Config struct {
 	Log   *slog.Logger
 }
 
-// Clock is the part of clock.System that a controller uses.
+// Clock is the part of clock.Clock that a controller uses.
 type Clock interface {
 	// MonotonicNS returns the monotonic time in nanoseconds.
 	MonotonicNS() int64
-	// ID returns a unique name.
-	ID() string
+	// Random returns a random number.
+	Random() uint64
 }
 
 // Cluster is this node's member of the cluster's Raft group.
@@ -89,7 +90,7 @@ const (
 // New returns the controller of a node that has just started.
 func New(cfg Config) *Controller {
 	c := &Controller{cfg: cfg, leaveNotices: make(chan struct{}, 2)}
-	c.node = pair.New(cfg.Clock.ID(), c.now())
+	c.node = pair.New(strconv.FormatUint(cfg.Clock.Random(), 36), c.now())
 	c.status.Store(&pair.Status{Behind: []uint32{cluster.OwnGroup}})
 	return c
 }

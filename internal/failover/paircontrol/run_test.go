@@ -27,7 +27,7 @@ type bubbleClock struct{ boot time.Time }
 
 func newClock() bubbleClock              { return bubbleClock{time.Now().Add(-time.Hour)} }
 func (c bubbleClock) MonotonicNS() int64 { return int64(time.Since(c.boot)) }
-func (bubbleClock) ID() string           { return "life-of-a" }
+func (bubbleClock) Random() uint64       { return 1 }
 
 // The fencing devices of nodes a and b.
 var (

@@ -7,6 +7,8 @@ import (
 	"log/slog"
 	"net/netip"
 	"sync"
+
+	"holdfast/internal/base/platform"
 )
 
 // Host holds the state that the addresses of all volumes on this machine share: one interface
@@ -29,7 +31,12 @@ type Host struct {
 
 // NewHost creates a Host, which stays idle until it is first used. Background errors are written to
 // log.
-func NewHost(log *slog.Logger) *Host { return newHost(&kernel{}, log) }
+func NewHost(p platform.Platform, log *slog.Logger) *Host {
+	if v, ok := p.(Virtual); ok {
+		return newHost(virtual{on: v}, log)
+	}
+	return newHost(&kernel{}, log)
+}
 
 func newHost(n network, log *slog.Logger) *Host {
 	return &Host{
@@ -50,6 +57,11 @@ func (h *Host) Close() error {
 		s.close()
 	}
 	return errors.Join(errs...)
+}
+
+// Tickle is the function Tickle on the Host's platform.
+func (h *Host) Tickle(server netip.AddrPort, clients []netip.AddrPort) error {
+	return h.net.tickle(server, clients)
 }
 
 // Interface is the network interface through which clients reach an address.

@@ -19,6 +19,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/platform"
 )
 
 // The tests below use real interfaces, in network namespaces that disappear with their processes.
@@ -71,7 +73,7 @@ func holderMain(prefix netip.Prefix) error {
 	if err := (&kernel{}).add(device{index: link.Attrs().Index, name: "eth0"}, own, time.Hour); err != nil {
 		return err
 	}
-	cfg := Config{Host: NewHost(slog.Default()), Prefix: prefix, Device: "eth0", Lifetime: holderLifetime, MayHold: func() bool { return true }}
+	cfg := Config{Host: NewHost(platform.OS, slog.Default()), Prefix: prefix, Device: "eth0", Lifetime: holderLifetime, MayHold: func() bool { return true }}
 	if name, set := os.LookupEnv(deviceVar); set {
 		cfg.Device = name
 	}

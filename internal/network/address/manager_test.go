@@ -13,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/internal/base/platform"
 )
 
 // fakeNetwork is a network with one interface that expires addresses as the kernel does.
@@ -362,7 +364,7 @@ func TestManagerAcquireFails(t *testing.T) {
 }
 
 func TestNewRejects(t *testing.T) {
-	ok := Config{Host: NewHost(slog.New(slog.DiscardHandler)), Prefix: netip.MustParsePrefix("10.94.0.100/24"), MayHold: func() bool { return true }}
+	ok := Config{Host: NewHost(platform.OS, slog.New(slog.DiscardHandler)), Prefix: netip.MustParsePrefix("10.94.0.100/24"), MayHold: func() bool { return true }}
 	for name, change := range map[string]func(*Config){
 		"no host":              func(c *Config) { c.Host = nil },
 		"no address":           func(c *Config) { c.Prefix = netip.Prefix{} },

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/internal/base/platform"
 )
 
 // ip runs ip(8) in the namespace of the test.
@@ -21,7 +23,7 @@ func ip(t *testing.T, args string) {
 }
 
 func newTestHost(t *testing.T) *Host {
-	h := NewHost(slog.New(slog.DiscardHandler))
+	h := NewHost(platform.OS, slog.New(slog.DiscardHandler))
 	t.Cleanup(func() {
 		if err := h.Close(); err != nil {
 			t.Error(err)

@@ -176,31 +176,6 @@ func Gateways(name string, network netip.Prefix) ([]netip.Addr, error) {
 	return all, nil
 }
 
-// CheckPort checks whether a listener could bind to addr, without opening one. It uses the same
-// socket options as ReuseAddr, so the address need not be present on this machine.
-func CheckPort(addr netip.AddrPort) error {
-	family, to := unix.AF_INET, unix.Sockaddr(nil)
-	if ip := addr.Addr(); ip.Is4() {
-		to = &unix.SockaddrInet4{Addr: ip.As4(), Port: int(addr.Port())}
-	} else {
-		family, to = unix.AF_INET6, &unix.SockaddrInet6{Addr: ip.As16(), Port: int(addr.Port())}
-	}
-	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
-	if err != nil {
-		return fmt.Errorf("open a socket: %w", err)
-	}
-	defer unix.Close(fd)
-	for _, o := range []struct{ level, name int }{{unix.SOL_SOCKET, unix.SO_REUSEADDR}, {unix.SOL_IP, unix.IP_FREEBIND}} {
-		if err := unix.SetsockoptInt(fd, o.level, o.name, 1); err != nil {
-			return fmt.Errorf("set socket option: %w", err)
-		}
-	}
-	if err := unix.Bind(fd, to); err != nil {
-		return fmt.Errorf("listen on %s: %w", addr, err)
-	}
-	return nil
-}
-
 // Gone reports whether the interface has been removed or replaced.
 func (n *Neighbors) Gone() bool {
 	link, err := net.InterfaceByName(n.dev.name)

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/platform"
 )
 
 // TestStranded checks that when an address leaves a machine, a local program learns immediately
@@ -31,7 +33,7 @@ func TestStranded(t *testing.T) {
 	must(err)
 	defer ln.Close()
 	for _, text := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
-		host, prefix := NewHost(slog.Default()), netip.MustParsePrefix(text)
+		host, prefix := NewHost(platform.OS, slog.Default()), netip.MustParsePrefix(text)
 		m, err := New(Config{Host: host, Prefix: prefix, Device: "lo", MayHold: func() bool { return true }})
 		must(err)
 		must(m.Acquire(t.Context()))

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netlink"
+
+	"holdfast/internal/base/platform"
 )
 
 // network4 and network6 hold a test's addresses: the floating address, the addresses of two nodes,
@@ -337,7 +339,7 @@ func TestDevices(t *testing.T) {
 
 // locate finds the interface of an address as a manager does.
 func locate(name string, prefix netip.Prefix) (device, error) {
-	host := NewHost(slog.New(slog.DiscardHandler))
+	host := NewHost(platform.OS, slog.New(slog.DiscardHandler))
 	defer host.Close()
 	return (&Manager{cfg: Config{Device: name, Prefix: prefix}, host: host}).find()
 }

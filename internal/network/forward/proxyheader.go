@@ -12,6 +12,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"holdfast/internal/base/platform"
 )
 
 // The PROXY protocol is defined by haproxy (doc/proxy-protocol.txt, versions 1 and 2). Most load
@@ -31,7 +33,7 @@ var errProxyHeader = errors.New("no PROXY header")
 // balancedConn is a connection that a balancer made on behalf of a client. It behaves like the
 // balancer's socket, except for its addresses.
 type balancedConn struct {
-	*net.TCPConn
+	platform.TCPConn
 	client, local *net.TCPAddr
 }
 
@@ -41,10 +43,20 @@ func (c *balancedConn) LocalAddr() net.Addr  { return c.local }
 // NetConn returns the socket.
 func (c *balancedConn) NetConn() net.Conn { return c.TCPConn }
 
+// balancedSocket is a balancedConn that keeps a kernel socket's vectored and nonblocking writes.
+type balancedSocket struct {
+	*net.TCPConn
+	c *balancedConn
+}
+
+func (s balancedSocket) RemoteAddr() net.Addr { return s.c.client }
+func (s balancedSocket) LocalAddr() net.Addr  { return s.c.local }
+func (s balancedSocket) NetConn() net.Conn    { return s.TCPConn }
+
 // identify reads the PROXY header of a connection from a balancer. It returns other connections
 // unchanged.
 func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
-	t, ok := nc.(*net.TCPConn)
+	t, ok := nc.(platform.TCPConn)
 	if !ok || !p.isBalancer(addrPort(nc.RemoteAddr()).Addr()) {
 		return nc, nil
 	}
@@ -63,7 +75,11 @@ func (p *Proxy) identify(ctx context.Context, nc net.Conn) (net.Conn, error) {
 	if !client.IsValid() {
 		return nc, nil // the balancer's own connection
 	}
-	return &balancedConn{TCPConn: t, client: net.TCPAddrFromAddrPort(client), local: net.TCPAddrFromAddrPort(local)}, nil
+	c := &balancedConn{TCPConn: t, client: net.TCPAddrFromAddrPort(client), local: net.TCPAddrFromAddrPort(local)}
+	if socket, ok := nc.(*net.TCPConn); ok {
+		return balancedSocket{socket, c}, nil
+	}
+	return c, nil
 }
 
 func (p *Proxy) isBalancer(a netip.Addr) bool {

@@ -18,10 +18,10 @@ import (
 	"net/http"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/wait"
 )
 
 const (
@@ -55,7 +55,7 @@ const cacheTime = 500 * time.Millisecond
 
 // Cached limits how often unauthenticated callers can run a costly check.
 func Cached(check func(context.Context) error) func(context.Context) error {
-	var mu sync.Mutex
+	var mu wait.Mutex
 	var last error
 	var at time.Time
 	return func(ctx context.Context) error {

@@ -2,10 +2,10 @@ package link
 
 import (
 	"crypto/tls"
-	"net"
 	"sync"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/identity"
 )
 
@@ -75,7 +75,7 @@ func (c *Conn) Close() error {
 
 // Abort closes a stuck connection and discards unsent data, so that the peer finds out immediately.
 func (c *Conn) Abort() {
-	if tcp, ok := c.wire.Conn.(*net.TCPConn); ok {
+	if tcp, ok := c.wire.Conn.(platform.TCPConn); ok {
 		_ = tcp.SetLinger(0)
 	}
 	_ = c.Close()

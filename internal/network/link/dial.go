@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/identity"
 )
 
@@ -119,7 +120,7 @@ func dial(ctx context.Context, addr string, cfg *tls.Config, s socket) (*Conn, e
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	dialer := net.Dialer{Control: s.control}
-	conn, err := dialer.DialContext(ctx, "tcp", addr)
+	conn, err := platform.From(ctx).Dial(ctx, "tcp", addr, dialer)
 	if err != nil {
 		return nil, err
 	}

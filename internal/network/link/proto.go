@@ -3,10 +3,12 @@ package link
 import (
 	"crypto/tls"
 	"net"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/identity"
 )
 
@@ -60,7 +62,7 @@ const (
 
 // tune configures TCP for small, latency-sensitive messages. Go sets TCP_NODELAY automatically.
 func tune(conn net.Conn, userTimeout time.Duration) {
-	tcp, ok := conn.(*net.TCPConn)
+	tcp, ok := conn.(platform.TCPConn)
 	if !ok {
 		return
 	}
@@ -69,7 +71,11 @@ func tune(conn net.Conn, userTimeout time.Duration) {
 	}
 	// Ignore errors: if an option cannot be set, the kernel's longer default timeouts apply.
 	_ = tcp.SetKeepAliveConfig(keepAlive)
-	raw, err := tcp.SyscallConn()
+	socket, ok := conn.(syscall.Conn)
+	if !ok {
+		return
+	}
+	raw, err := socket.SyscallConn()
 	if err != nil {
 		return
 	}

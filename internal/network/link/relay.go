@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 )
 
 // A ProtoRelay connection starts with the number of the target node, as 8 bytes in big-endian
@@ -72,7 +73,7 @@ func relay(ctx context.Context, from net.Conn, addressOf func(node uint64) strin
 	if addr == "" {
 		return errors.New("the target is not a node of this cluster")
 	}
-	to, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", addr)
+	to, err := platform.From(ctx).Dial(ctx, "tcp", addr, net.Dialer{Timeout: dialTimeout})
 	if err != nil {
 		return err
 	}

@@ -23,14 +23,24 @@ type sample struct {
 	rtt              time.Duration
 }
 
+// tcpInfo returns nil if the connection is closed or is not TCP.
+func (w *wire) tcpInfo() (info *unix.TCPInfo) {
+	if w.raw != nil {
+		_ = w.raw.Control(func(fd uintptr) {
+			if got, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+				info = got
+			}
+		})
+	} else if virtual, ok := w.Conn.(interface{ TCPInfo() *unix.TCPInfo }); ok {
+		info = virtual.TCPInfo()
+	}
+	return info
+}
+
 // tcpStats queries the kernel. It returns false if the connection is closed.
 func (c *Conn) tcpStats() (l sample, ok bool) {
-	if c.wire.raw == nil {
-		return l, false
-	}
-	var info *unix.TCPInfo
-	var err error
-	if ctl := c.wire.raw.Control(func(fd uintptr) { info, err = unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO) }); ctl != nil || err != nil {
+	info := c.wire.tcpInfo()
+	if info == nil {
 		return l, false
 	}
 	return sample{

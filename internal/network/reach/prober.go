@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -71,7 +72,7 @@ func (a *Prober) dial(ctx context.Context) error {
 		}
 		return err
 	}}
-	nc, err := d.DialContext(ctx, "tcp", a.Address.String())
+	nc, err := platform.From(ctx).Dial(ctx, "tcp", a.Address.String(), d)
 	if err != nil {
 		return fmt.Errorf("connect to %s as a client: %w", a.Address, err)
 	}

@@ -12,6 +12,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"holdfast/internal/base/platform"
 )
 
 // vanishedFor is how long a netgroup keeps its members after the name service has stopped knowing
@@ -82,7 +84,7 @@ func (s *names) membersOf(ctx context.Context, name string, g *netgroup) ([]stri
 // getentNetgroup returns the sorted hosts of a netgroup and of those that it includes. It runs
 // getent(1), because programs built without cgo cannot use the host's name service.
 func getentNetgroup(ctx context.Context, name string) ([]string, error) {
-	cmd := exec.CommandContext(ctx, "getent", "--", "netgroup", name)
+	cmd := platform.Command(ctx, "getent", "--", "netgroup", name)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()

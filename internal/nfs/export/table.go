@@ -50,7 +50,7 @@ type answer struct {
 // firstUnprivilegedPort is the first unprivileged port, IPPORT_RESERVED.
 const firstUnprivilegedPort = 1024
 
-// NewTable returns a table without exports. r resolves host names; net.DefaultResolver is suitable.
+// NewTable returns a table without exports. r resolves host names.
 func NewTable(r Resolver) *Table {
 	t := new(Table)
 	t.clearCache()

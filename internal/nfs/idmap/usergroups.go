@@ -20,6 +20,7 @@ import (
 	"sync"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 )
 
@@ -260,7 +261,7 @@ func lookup(ctx context.Context, q query) ([]uint32, error) {
 // run runs a program and returns its output. unknown is the exit code with which the program
 // reports that a key was not found; it is not treated as an error.
 func run(ctx context.Context, unknown int, name string, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, name, args...)
+	cmd := platform.Command(ctx, name, args...)
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "LC_ALL=C"}
 	cmd.WaitDelay = time.Second
 	out, err := cmd.Output()

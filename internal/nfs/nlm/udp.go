@@ -76,7 +76,7 @@ func (c *Caller) udpCall(ctx context.Context, r route, proc uint32, args []byte)
 func (c *Caller) sendUDP(ctx context.Context, r route, m *message) {
 	call, err := c.udpCall(ctx, r, m.proc, m.args)
 	if err == nil {
-		err = call.Send()
+		err = call.Send(ctx)
 	}
 	if err != nil {
 		c.cfg.Log.Debug("failed to send lock reply to client over UDP", "client", m.to, "err", err)

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/network/address"
 	"holdfast/internal/wire/rpc"
 )
@@ -327,7 +328,7 @@ func (s *Server) logTransition(subject string, err error) {
 func (s *Server) open(ctx context.Context, ip netip.Addr) error {
 	addr := netip.AddrPortFrom(ip, s.cfg.Port)
 	lc := net.ListenConfig{Control: address.ReuseAddr}
-	ln, err := lc.Listen(ctx, family("tcp", ip), addr.String())
+	ln, err := platform.From(ctx).Listen(ctx, family("tcp", ip), addr.String(), lc)
 	if err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 	"syscall"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -132,8 +133,7 @@ type bindConn struct {
 // dial connects to rpcbind through its socket or, if there is no socket, over TCP from a privileged
 // port.
 func (r *registrar) dial(ctx context.Context) (*bindConn, error) {
-	var d net.Dialer
-	nc, err := d.DialContext(ctx, "unix", r.socket)
+	nc, err := platform.Dial(ctx, "unix", r.socket)
 	old := err != nil
 	if old {
 		var tcpErr error
@@ -162,7 +162,7 @@ func dialReserved(ctx context.Context, port uint16) (net.Conn, error) {
 	for from := last; from >= first; from-- {
 		d := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.AddrPortFrom(loopback, uint16(from)))}
 		var nc net.Conn
-		if nc, err = d.DialContext(ctx, "tcp", netip.AddrPortFrom(loopback, port).String()); err == nil || !errors.Is(err, syscall.EADDRINUSE) {
+		if nc, err = platform.From(ctx).Dial(ctx, "tcp", netip.AddrPortFrom(loopback, port).String(), d); err == nil || !errors.Is(err, syscall.EADDRINUSE) {
 			return nc, err
 		}
 	}

@@ -8,9 +8,10 @@ import (
 	"net/netip"
 	"syscall"
 
-	"holdfast/internal/base/inbound"
-
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 )
 
 // maxDatagram is the maximum request size: headers with the largest credentials that RFC 5531
@@ -23,7 +24,7 @@ const maxAmplification = 2
 // ListenUDP opens a socket on an address that need not be assigned to an interface yet. On an
 // unspecified address, the socket reports each request's destination address. SO_REUSEADDR is not
 // set, because the socket would then steal requests from another program's socket.
-func ListenUDP(ctx context.Context, addr netip.AddrPort) (*net.UDPConn, error) {
+func ListenUDP(ctx context.Context, addr netip.AddrPort) (platform.UDPConn, error) {
 	lc := net.ListenConfig{Control: func(network, _ string, c syscall.RawConn) error {
 		var err error
 		ctlErr := c.Control(func(fd uintptr) {
@@ -40,11 +41,7 @@ func ListenUDP(ctx context.Context, addr netip.AddrPort) (*net.UDPConn, error) {
 		})
 		return errors.Join(ctlErr, err)
 	}}
-	pc, err := lc.ListenPacket(ctx, family("udp", addr.Addr()), addr.String())
-	if err != nil {
-		return nil, err
-	}
-	return pc.(*net.UDPConn), nil
+	return platform.From(ctx).ListenUDP(ctx, family("udp", addr.Addr()), addr.String(), lc)
 }
 
 // family restricts a network name to one address family, so that the unspecified IPv6 address does
@@ -57,7 +54,7 @@ func family(network string, ip netip.Addr) string {
 }
 
 // answerUDP answers a request that arrived on conn, which is bound to the given address.
-func (s *Server) answerUDP(conn *net.UDPConn, bound netip.Addr, d inbound.Datagram) {
+func (s *Server) answerUDP(conn platform.UDPConn, bound netip.Addr, d inbound.Datagram) {
 	local, control := bound, []byte(nil)
 	if bound.IsUnspecified() {
 		if local, control = destinationAddress(d.Control); !local.IsValid() {

@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -148,7 +149,7 @@ func (o *Service) checkReach(ctx context.Context, r *join.Request) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	if _, err := net.DefaultResolver.LookupNetIP(limited, "ip", host); err != nil {
+	if _, err := platform.Lookup(limited, host); err != nil {
 		return fmt.Errorf("node %s cannot resolve %s, the address of node %s: %w: make the name resolvable on all nodes, or specify an address with --peer", o.id.Name, host, r.Name, err)
 	}
 	return nil

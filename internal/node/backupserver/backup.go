@@ -242,7 +242,7 @@ func (b *Server) Restore(ctx context.Context, by string, spec config.VolumeSpec,
 		}
 	}
 	handle := state.FreeHandle(header.VolumeID)
-	add := cluster.AddVolume{Spec: spec, Restored: clock.System{}.ID(), On: b.cfg.Identity.Node, Handle: handle}
+	add := cluster.AddVolume{Spec: spec, Restored: clock.ID(), On: b.cfg.Identity.Node, Handle: handle}
 	epoch, all := b.cfg.NewEpoch(o.TakeOver), io.MultiReader(&read, r)
 	return b.cfg.Receive(ctx, &spec, all, func(ctx context.Context, dir *datadir.Dir, from io.Reader) error {
 		return b.restoreIn(ctx, by, dir, &add, epoch, from)

@@ -17,7 +17,6 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/base/clock"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 )
@@ -53,10 +52,9 @@ type Disk struct {
 	MeasureSpace  func(data string) (free, total uint64, err error)
 	MeasureInodes func(data string) (free, total uint64)
 
-	clock       clock.System
-	Shortages   Shortages    // copies that did not fit
-	ballastUsed atomic.Bool  // the ballast was released and has not been recreated
-	refusedAt   atomic.Int64 // monotonic time at which the host last refused a required write; 0 if never
+	Shortages   Shortages                 // copies that did not fit
+	ballastUsed atomic.Bool               // the ballast was released and has not been recreated
+	refusedAt   atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
 }
 
 func (d *Disk) files() vfs.FS {

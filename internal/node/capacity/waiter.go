@@ -79,8 +79,7 @@ func (p *Waiter) HandleRefusal(err error) error {
 	if !p.working.Load() {
 		return ErrNoSpace
 	}
-	now := d.clock.MonotonicNS()
-	if last := d.refusedAt.Swap(now); last == 0 || now-last > int64(refusalReportTime) {
+	if last := d.refusedAt.Swap(new(time.Now())); last == nil || time.Since(*last) > refusalReportTime {
 		d.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk", "data", d.Data, "err", err)
 	}
 	d.CompactLogs()
@@ -102,7 +101,7 @@ func (p *Waiter) Fail(err error) {
 // Refuses reports whether a write is waiting for space, or was recently.
 func (d *Disk) Refuses() bool {
 	at := d.refusedAt.Load()
-	return at != 0 && d.clock.MonotonicNS()-at < int64(refusalReportTime)
+	return at != nil && time.Since(*at) < refusalReportTime
 }
 
 // Log is a log whose writes wait for space.

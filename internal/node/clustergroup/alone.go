@@ -10,6 +10,7 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"
@@ -41,7 +42,7 @@ type aloneDecision struct {
 // replicas of the given volumes. whole lists the replicas that are complete. The decision is
 // carried out when the node restarts.
 func (g *Member) ContinueAlone(by string, now time.Time, volumes, whole []uint32) error {
-	b, err := json.Marshal(aloneDecision{ID: "alone-" + g.cfg.Clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
+	b, err := json.Marshal(aloneDecision{ID: "alone-" + clock.ID(), By: by, Time: now.UTC(), Volumes: volumes, Whole: whole})
 	if err == nil {
 		err = vfs.WriteFile(vfs.OS(), g.aloneName(), append(b, '\n'))
 	}

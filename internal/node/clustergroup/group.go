@@ -40,7 +40,7 @@ type Config struct {
 	Data     string             // this node's data directory
 	Disk     *capacity.Disk
 	Ledger   *ledger.Ledger
-	Clock    clock.System
+	Clock    clock.Clock
 	Ticks    *replica.Ticks
 	Log      *slog.Logger
 	Peers    Peers
@@ -141,7 +141,7 @@ func (g *Member) Join(t *transport.Transport, hints join.Hints) error {
 		ID: member, Peers: []replica.MemberID{1}, Fresh: !known, WitnessState: true, Timing: Timing(agreed),
 		Log: g.waiter.Log(g.wal), Meta: meta,
 		Incarnations: g.cfg.Ledger.Incarnations(cluster.OwnGroup),
-		StateMachine: sm, Transport: &link, Clock: g.cfg.Clock, Ticks: g.cfg.Ticks,
+		StateMachine: sm, Transport: &link, Clock: g.cfg.Clock, Seed: g.cfg.Clock.Random(), Ticks: g.cfg.Ticks,
 		Applied: g.applied, Event: g.event, Fatal: g.waiter.Fail, Logger: g.cfg.Log.With("raft", "cluster"), Name: func(member replica.MemberID) string { return g.State().NodeName(member.Node()) },
 		RetainBytes: segmentBytes, CheckpointBytes: segmentBytes,
 	})
@@ -279,7 +279,7 @@ var ErrUnknownOutcome = errors.New("the cluster's leader was lost during the req
 func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
 	cmd.Time = time.Now().UTC().Round(time.Millisecond)
 	if cmd.ID == "" {
-		cmd.ID = g.cfg.Clock.ID()
+		cmd.ID = clock.ID()
 	}
 	c, first := g.commands.begin(cmd.ID)
 	if first {
@@ -314,7 +314,7 @@ func (g *Member) Do(ctx context.Context, by string, cmd cluster.Command) (cluste
 	defer cancel()
 	cmd.By = by
 	if cmd.ID == "" {
-		cmd.ID = g.cfg.Clock.ID() // reused for each attempt, so that the command takes effect once
+		cmd.ID = clock.ID() // reused for each attempt, so that the command takes effect once
 	}
 	for {
 		changed := g.Changes.Next()

@@ -3,15 +3,15 @@ package clustergroup
 import (
 	"context"
 	"fmt"
-	"sync"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )
 
 // seal tracks the commands that this node has sealed as the cluster leader.
 type seal struct {
-	mu    sync.Mutex // serializes proposals, so that counts increase in log order
+	mu    wait.Mutex // serializes proposals, so that counts increase in log order
 	count uint64     // sequence number of the last sealed command
 }
 

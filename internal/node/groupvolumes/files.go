@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clock"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/volumeserver"
@@ -277,7 +276,7 @@ func (h host) Logs() []wal.Stats {
 func (h host) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	files := h.s.files(v)
 	cfg.ID, cfg.Peers, cfg.Group, cfg.Fresh = files.Member, []replica.MemberID{files.Member}, files.Group, !v.Begun
-	cfg.Timing, cfg.Clock, cfg.Ticks = clustergroup.Timing(h.State().Timing), clock.System{}, &h.s.ticks
+	cfg.Timing, cfg.Ticks = clustergroup.Timing(h.State().Timing), &h.s.ticks
 	cfg.Solitary = true
 	cfg.Name = func(m replica.MemberID) string { return h.State().NodeName(m.Node()) }
 	return replica.New(cfg)

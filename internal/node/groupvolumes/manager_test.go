@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -94,13 +95,13 @@ func newSite(t *testing.T, version uint32) *site {
 	}}
 	s.data.Path = t.TempDir()
 	log := slog.New(slog.DiscardHandler)
-	network := address.NewHost(log)
+	network := address.NewHost(platform.OS, log)
 	t.Cleanup(func() { s.work.Wait(); network.Close() })
 	for _, node := range []uint64{1, 2} {
 		s.nodes[node] = New(t.Context(), Config{Self: node, Host: s, Changes: s.changes, Data: &s.data, NewEpoch: s.newEpoch, CacheBytes: 16 << 20, Log: log, Server: func(*cluster.Volume) *volumeserver.Config {
 			return &volumeserver.Config{
 				Meters: activity.NewRecorder(slog.New(slog.DiscardHandler)),
-				Node:   volumeserver.Node{Number: node}, Log: log, Network: network, Neighbors: monitor.NewNeighbors(s.Run, log),
+				Node:   volumeserver.Node{Number: node}, Platform: platform.OS, Log: log, Network: network, Neighbors: monitor.NewNeighbors(platform.OS, s.Run, log),
 				Metrics: metrics.NewClients(volumeserver.OperationName), SegmentBytes: 4 << 20,
 			}
 		}})

@@ -195,7 +195,7 @@ func (n *clientNetwork) probe(ctx context.Context, asker *reach.Prober) bool {
 	reached := n.reaches.Load()
 	asker.Device = *n.link.Load()
 	err := asker.Probe(ctx)
-	if err != nil && ctx.Err() == nil {
+	if err != nil && ctx.Err() == nil && n.m.Neighbors.hasKernel() {
 		// Drop this machine's neighbor entry for the address, because it may be older than the
 		// clients' entries.
 		if err := address.ForgetNeighbor(asker.Device, asker.Address.Addr()); err != nil {

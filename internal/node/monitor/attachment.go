@@ -3,6 +3,7 @@ package monitor
 import (
 	"net"
 	"net/netip"
+	"slices"
 
 	"holdfast/internal/base/clock"
 	"holdfast/internal/network/address"
@@ -38,18 +39,20 @@ func (c *Neighbors) attachment(device string, network netip.Prefix, changed bool
 }
 
 func (c *Neighbors) findAttachment(device string, network netip.Prefix) attachment {
-	link, err := net.InterfaceByName(device)
-	if err != nil {
+	links, err := c.platform.Interfaces()
+	i := slices.IndexFunc(links, func(l net.Interface) bool { return l.Name == device })
+	if err != nil || i < 0 {
 		return attachment{mtu: usualMTU}
 	}
-	a := attachment{mtu: min(link.MTU, maxMTU)}
-	addrs, _ := link.Addrs()
-	for _, x := range addrs {
-		if n, ok := x.(*net.IPNet); ok {
-			if ip, ok := netip.AddrFromSlice(n.IP); ok && network.Contains(ip.Unmap()) {
-				a.own = append(a.own, ip.Unmap())
-			}
+	a := attachment{mtu: min(links[i].MTU, maxMTU)}
+	addrs, _ := c.platform.Addrs(&links[i])
+	for _, p := range addrs {
+		if network.Contains(p.Addr()) {
+			a.own = append(a.own, p.Addr())
 		}
+	}
+	if !c.hasKernel() {
+		return a
 	}
 	if a.gateways, err = address.Gateways(device, network); err != nil {
 		c.log.Debug("failed to find the gateway", "err", err)

@@ -156,7 +156,9 @@ func (n *clientNetwork) refresh(a attachment) {
 	}
 	all := slices.Concat(n.mustAnswer(), m.PeerAddresses(), a.gateways)
 	known, clients := m.server.Clients(), 0
-	n.choosePingTargets(a.mtu, known, own)
+	if m.Neighbors.hasKernel() {
+		n.choosePingTargets(a.mtu, known, own)
+	}
 	for _, c := range known {
 		if ip := c.Addr().Unmap(); clients < targetClients && prefix.Contains(ip) && !slices.Contains(all, ip) {
 			all = append(all, ip)

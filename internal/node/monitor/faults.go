@@ -1,6 +1,7 @@
 package monitor
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -9,6 +10,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/doctor"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
 	"holdfast/internal/node/peerreport"
@@ -43,7 +45,7 @@ func (m *Monitor) Faults() []api.Fault {
 		return nil
 	}
 	name := m.Name
-	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.clock.MonotonicNS() - m.since.Load())}
+	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.Clock.MonotonicNS() - m.since.Load())}
 	if o&peerreport.ObstaclePort != 0 {
 		f.Detail = PortTaken(name, m.server.Configured().MountAddr())
 	}
@@ -74,11 +76,11 @@ func PortTaken(node string, at netip.AddrPort) string {
 
 // ForeignAddrs returns the volume's fixed mount addresses that do not belong to this machine. It
 // returns none for a volume with a node port, because its clients mount through that port.
-func ForeignAddrs(spec *config.VolumeSpec) []netip.AddrPort {
+func ForeignAddrs(ctx context.Context, spec *config.VolumeSpec) []netip.AddrPort {
 	if spec.Address.Properties().Floats() || spec.NodePort != 0 {
 		return nil
 	}
-	own, err := address.Own()
+	own, err := platform.Addrs(ctx)
 	if err != nil {
 		return nil // the machine's addresses are unknown
 	}

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -76,6 +77,7 @@ type Config struct {
 	Node      uint64
 	Name      string
 	Log       *slog.Logger
+	Clock     replica.Clock
 	Disk      *capacity.Disk
 	Host      *address.Host
 	Neighbors *Neighbors
@@ -88,7 +90,6 @@ type Config struct {
 type Monitor struct {
 	Config
 	server Server
-	clock  replica.Clock
 	woken  chan struct{}
 	work   sync.WaitGroup // the goroutines that probe the addresses
 
@@ -123,7 +124,7 @@ type Monitor struct {
 
 // New returns a Monitor for a server. It is inactive until Run is called.
 func New(server Server, c Config) *Monitor {
-	m := &Monitor{Config: c, server: server, clock: clock.System{}, woken: make(chan struct{}, 1)}
+	m := &Monitor{Config: c, server: server, woken: make(chan struct{}, 1)}
 	m.view.Store(&reach.View{Up: true})
 	m.networks.Store(&[]*clientNetwork{})
 	return m
@@ -159,7 +160,7 @@ func (m *Monitor) Bound(err error) {
 	if err == nil {
 		m.unboundSince.Store(0)
 	} else {
-		m.unboundSince.CompareAndSwap(0, m.clock.MonotonicNS())
+		m.unboundSince.CompareAndSwap(0, m.Clock.MonotonicNS())
 	}
 }
 
@@ -206,11 +207,11 @@ func (m *Monitor) assess(ctx context.Context) <-chan struct{} {
 		}
 		l.Partial = l.Partial || lacks != 0
 	}
-	if m.missingListenAddress(spec) {
+	if m.missingListenAddress(ctx, spec) {
 		o |= peerreport.ObstacleNetwork
 		l.Up = false
 	}
-	if m.portTaken(spec) {
+	if m.portTaken(ctx, spec) {
 		o |= peerreport.ObstaclePort
 		l.CannotServe = true
 	}
@@ -283,21 +284,21 @@ func (m *Monitor) Unreachable(at config.Mount) string {
 
 // missingListenAddress reports whether the machine has none of a volume's fixed addresses. A
 // failover group may supply the address itself.
-func (m *Monitor) missingListenAddress(spec *config.VolumeSpec) bool {
+func (m *Monitor) missingListenAddress(ctx context.Context, spec *config.VolumeSpec) bool {
 	if c, beat := &m.listenCheck, wait.Beats(refreshInterval); c.spec != spec || c.beat != beat {
 		c.spec, c.beat = spec, beat
-		c.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(spec)) == len(spec.MountAddrs())
+		c.lacks = !backing.Of(spec).SuppliesAddress() && len(ForeignAddrs(ctx, spec)) == len(spec.MountAddrs())
 	}
 	return m.listenCheck.lacks
 }
 
 // portTaken reports whether another program is using the volume's port.
-func (m *Monitor) portTaken(spec *config.VolumeSpec) bool {
+func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 	since := m.unboundSince.Load()
-	if since == 0 || m.clock.MonotonicNS()-since < int64(portTimeout) {
+	if since == 0 || m.Clock.MonotonicNS()-since < int64(portTimeout) {
 		return false
 	}
-	taken := func(at netip.AddrPort) bool { return address.CheckPort(at) != nil }
+	taken := func(at netip.AddrPort) bool { return platform.From(ctx).CheckPort(at) != nil }
 	if !spec.Address.Properties().Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
 		m.unboundSince.Store(0) // only the leader listens on a fixed address, so this node would never retry
 		return false
@@ -314,7 +315,7 @@ func (m *Monitor) publish(o peerreport.Obstacles, v *reach.View) {
 	m.view.Store(v)
 	m.obstacles.Store(uint64(o))
 	if was == 0 {
-		m.since.Store(m.clock.MonotonicNS())
+		m.since.Store(m.Clock.MonotonicNS())
 	}
 	if o != was {
 		switch why := m.describe(o); {

@@ -48,7 +48,7 @@ func runMonitor(t *testing.T, listen string) *fakeServer {
 	}
 	disk := &capacity.Disk{MeasureSpace: func(string) (free, total uint64, err error) { return s.get().free, 100 * reserve, nil }}
 	s.Monitor = New(s, Config{Node: 1, Name: "a", Log: slog.New(slog.DiscardHandler), Disk: disk})
-	s.clock = s
+	s.Clock = s
 	var running sync.WaitGroup
 	running.Go(func() { s.Run(t.Context()) })
 	t.Cleanup(running.Wait)

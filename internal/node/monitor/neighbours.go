@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/reach"
@@ -19,6 +20,7 @@ const neighborsRetry = 3 * time.Second
 // Neighbors holds the client networks of this node's volumes, by interface name. Volumes share
 // them, so that each neighbor is probed only once.
 type Neighbors struct {
+	platform    platform.Platform
 	run         func(func(ctx context.Context))
 	log         *slog.Logger
 	mu          sync.Mutex
@@ -30,11 +32,17 @@ type Neighbors struct {
 
 // NewNeighbors returns the Neighbors of a node. run must call its argument in a new goroutine, with
 // a context that is done when the node stops.
-func NewNeighbors(run func(func(ctx context.Context)), log *slog.Logger) *Neighbors {
+func NewNeighbors(p platform.Platform, run func(func(ctx context.Context)), log *slog.Logger) *Neighbors {
 	return &Neighbors{
-		run: run, log: log, all: make(map[string]*reach.Network), attachments: make(map[attachmentKey]*clock.Recent[attachment]),
+		platform: p, run: run, log: log, all: make(map[string]*reach.Network), attachments: make(map[attachmentKey]*clock.Recent[attachment]),
 		pings: pings{log: log, all: make(map[pingTarget]*pingState)},
 	}
+}
+
+// hasKernel reports whether the platform has raw sockets, routes and a neighbor cache.
+func (c *Neighbors) hasKernel() bool {
+	_, virtual := c.platform.(address.Virtual)
+	return !virtual
 }
 
 // network returns the network behind an interface.
@@ -45,7 +53,9 @@ func (c *Neighbors) network(device string) *reach.Network {
 		return n
 	}
 	n := reach.NewNetwork()
-	c.all[device] = n
+	if c.all[device] = n; !c.hasKernel() {
+		return n
+	}
 	c.run(func(ctx context.Context) {
 		defer c.pings.forget(0)
 		for ctx.Err() == nil {

@@ -18,6 +18,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -82,7 +83,7 @@ func (p *Ports) Serve(ctx context.Context, port uint16, c forward.ProxyConfig) {
 		}
 		addrs := p.Addrs(ctx, &v.Spec)
 		for ip, stop := range listeners {
-			if !slices.Contains(addrs, ip) && !isOwn(ip) {
+			if !slices.Contains(addrs, ip) && !isOwn(ctx, ip) {
 				stop()
 				delete(listeners, ip)
 			}
@@ -108,11 +109,11 @@ const addressesCheck = 10 * time.Second
 // Addrs returns the addresses at which this node opens a volume's node port. The node cannot use a
 // wildcard listener, which would conflict with the listeners on floating addresses.
 func (p *Ports) Addrs(ctx context.Context, spec *config.VolumeSpec) []netip.Addr {
-	own, _ := address.Own() // the caller retries
+	own, _ := platform.Addrs(ctx) // the caller retries
 	host, _, _ := net.SplitHostPort(p.cfg.Address)
 	limited, cancel := context.WithTimeout(ctx, lookupTimeout)
 	defer cancel()
-	peer, err := net.DefaultResolver.LookupNetIP(limited, "ip", host)
+	peer, err := platform.Lookup(limited, host)
 	if err != nil {
 		return nil // an unresponsive name server must not cause the port to open at additional addresses
 	}
@@ -154,8 +155,8 @@ func choose(own []netip.Prefix, peer []netip.Addr, spec *config.VolumeSpec, move
 }
 
 // isOwn reports whether the machine has an address. It returns true if that cannot be determined.
-func isOwn(ip netip.Addr) bool {
-	own, err := address.Own()
+func isOwn(ctx context.Context, ip netip.Addr) bool {
+	own, err := platform.Addrs(ctx)
 	return err != nil || address.Has(own, ip)
 }
 
@@ -164,8 +165,7 @@ func (p *Ports) listen(ctx context.Context, volume uint64, at netip.AddrPort, pr
 	setting := "node port " + at.String()
 	defer p.cfg.Problems.Forget(setting)
 	for ; ctx.Err() == nil; wait.Pause(ctx, listenRetry) {
-		var lc net.ListenConfig
-		ln, err := lc.Listen(ctx, "tcp", at.String())
+		ln, err := platform.Listen(ctx, "tcp", at.String())
 		if err == nil {
 			p.cfg.Problems.Forget(setting)
 			p.count(volume, 1)

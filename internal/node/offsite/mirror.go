@@ -11,11 +11,11 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 )
@@ -27,7 +27,7 @@ type mirrorJob struct {
 	*job
 	spec config.Mirror
 	// role orders the changes of Dataset.Mirror with the commands of the other side.
-	role     sync.Mutex
+	role     wait.Mutex
 	readOnly atomic.Bool
 	next     time.Time // when the next transfer is due
 }

@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/network/link"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/test/seed"
 )
 
 // testVolume applies entries at once, including their background work.
@@ -39,6 +40,7 @@ type testVolume struct {
 	batches int
 	// commit is the time after which a command takes effect, even if its caller has gone.
 	commit time.Duration
+	rand   *rand.Rand
 	// unreadable is the ID of a snapshot that has a lost block.
 	unreadable string
 }
@@ -53,7 +55,7 @@ func check(t testing.TB, err error) {
 func newTestVolume(t *testing.T, exports ...string) *testVolume {
 	v, err := volume.Open(volume.Config{ID: 1, Name: "v", Store: store.NewMem()})
 	check(t, err)
-	tv := &testVolume{Volume: v, t: t, spec: config.NewVolume("v")}
+	tv := &testVolume{Volume: v, t: t, rand: seed.Rand(t), spec: config.NewVolume("v")}
 	var specs []volume.ExportSpec
 	for _, path := range exports {
 		specs, tv.spec.Exports = append(specs, volume.ExportSpec{Path: path}), append(tv.spec.Exports, config.NewExport(path))
@@ -66,7 +68,7 @@ func (v *testVolume) apply(kind volume.EntryKind, payload []byte) []byte {
 	v.mu.Lock()
 	defer v.mu.Unlock()
 	one := func(kind volume.EntryKind, payload []byte) []byte {
-		e := volume.Entry{Kind: kind, Time: time.Now().UnixNano(), Random: rand.Uint64(), Payload: payload}
+		e := volume.Entry{Kind: kind, Time: time.Now().UnixNano(), Random: v.rand.Uint64(), Payload: payload}
 		reply, err := v.Apply(v.Applied()+1, e.Encode())
 		if err != nil {
 			v.t.Error(err)

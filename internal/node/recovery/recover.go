@@ -11,7 +11,6 @@ package recovery
 import (
 	"context"
 	"errors"
-	"net"
 	"net/http"
 	"sync"
 	"time"
@@ -20,6 +19,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
@@ -179,8 +179,7 @@ func (r *Recoverer) checkAddresses(ctx context.Context, state *cluster.State, p 
 			continue
 		}
 		for _, m := range v.Spec.FloatingMounts() {
-			var d net.Dialer
-			conn, err := d.DialContext(limited, "tcp", m.Addr.String())
+			conn, err := platform.Dial(limited, "tcp", m.Addr.String())
 			if err != nil {
 				continue
 			}

@@ -17,6 +17,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -61,13 +62,15 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 		found.Problems = append(found.Problems, api.ServeProblem{Kind: kind, Detail: fmt.Sprintf(format, arg...)})
 	}
 	for _, at := range spec.MountAddrs() {
-		if persists(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
+		if persists(ctx, func() bool {
+			return !c.cfg.ListensAt(at) && errors.Is(platform.From(ctx).CheckPort(at), syscall.EADDRINUSE)
+		}) {
 			add(api.ServePortTaken, "%s", monitor.PortTaken(c.cfg.Name, at))
 			break // the port is probably taken at all addresses
 		}
 	}
 	if !backing.Of(spec).SuppliesAddress() {
-		for _, at := range monitor.ForeignAddrs(spec) {
+		for _, at := range monitor.ForeignAddrs(ctx, spec) {
 			add(api.ServeNoNetwork, "node %s does not have the address %s: use --address for a moving address, or --node-port", c.cfg.Name, at.Addr())
 		}
 	}
@@ -99,7 +102,9 @@ func (c *Checker) nodePortTaken(ctx context.Context, spec *config.VolumeSpec) (a
 	}
 	for _, ip := range c.cfg.NodePortAddrs(ctx, spec) {
 		at = netip.AddrPortFrom(ip, spec.NodePort)
-		if persists(ctx, func() bool { return !c.cfg.ListensAt(at) && errors.Is(address.CheckPort(at), syscall.EADDRINUSE) }) {
+		if persists(ctx, func() bool {
+			return !c.cfg.ListensAt(at) && errors.Is(platform.From(ctx).CheckPort(at), syscall.EADDRINUSE)
+		}) {
 			return at, true
 		}
 	}
@@ -163,7 +168,7 @@ func persists(ctx context.Context, inTheWay func() bool) bool {
 // isOwnAddress reports whether this machine has the address, other than as a volume's address.
 func (c *Checker) isOwnAddress(ctx context.Context, m config.Mount) bool {
 	return persists(ctx, func() bool {
-		own, err := address.Own()
+		own, err := platform.Addrs(ctx)
 		return err == nil && address.Has(own, m.Prefix.Addr()) && !c.cfg.State().HasFloatingAddress(m.Prefix.Addr())
 	})
 }

@@ -2,7 +2,6 @@ package volumeserver
 
 import (
 	"context"
-	"net"
 	"net/netip"
 	"path/filepath"
 	"time"
@@ -23,7 +22,7 @@ type access struct {
 
 // newAccess loads the host names that were last resolved for the volume in dir.
 func newAccess(in *instance, dir string) *access {
-	a := &access{instance: in, exports: export.NewTable(net.DefaultResolver), groups: idmap.New(in.log)}
+	a := &access{instance: in, exports: export.NewTable(in.platform), groups: idmap.New(in.log)}
 	if err := a.exports.Remember(filepath.Join(dir, namesFile), a.log); err != nil {
 		a.log.Warn("clients that are allowed only by host name must wait for the name server", "err", err)
 	}

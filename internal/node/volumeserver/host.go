@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/network/address"
 	"holdfast/internal/network/forward"
@@ -79,6 +80,7 @@ type Node struct {
 
 // Config configures a node's member of a volume.
 type Config struct {
+	Platform  platform.Platform
 	Host      Host
 	Node      Node
 	Dir       string // the volume's directory
@@ -91,8 +93,6 @@ type Config struct {
 
 	// The remaining fields do not apply to witnesses.
 
-	// Boot is replica.Config.Boot.
-	Boot      string
 	Network   *address.Host
 	Neighbors *monitor.Neighbors
 	Offsite   *offsite.Host

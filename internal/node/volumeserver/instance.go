@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -29,11 +30,12 @@ import (
 // instance is the open replica of a volume, on which all parts of a Server work. Its fields do not
 // change after Open, except for spec.
 type instance struct {
-	host   Host
-	node   Node
-	number uint32
-	name   string
-	log    *slog.Logger
+	platform platform.Platform
+	host     Host
+	node     Node
+	number   uint32
+	name     string
+	log      *slog.Logger
 	// spec is the volume's configuration. It is replaced as a whole.
 	spec atomic.Pointer[config.VolumeSpec]
 

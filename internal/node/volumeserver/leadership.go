@@ -2,7 +2,6 @@ package volumeserver
 
 import (
 	"context"
-	"sync"
 	"time"
 
 	"holdfast/internal/admin/report"
@@ -27,11 +26,11 @@ type leadership struct {
 	published  func() bool // Server.published
 	reopened   bool        // the replica existed before this server opened it
 	writers    outage.Writers
-	frontMu    sync.Mutex // serializes newFront, which may wait for the disk and so cannot hold mu
+	frontMu    wait.Mutex // serializes newFront, which may wait for the disk and so cannot hold mu
 
 	// mu serializes the handling of Raft events and configuration changes. The methods of
 	// serving.Host are called with it held. It guards the fields below, and the listeners.
-	mu         *sync.Mutex
+	mu         *wait.Mutex
 	succession *replica.Succession // from the last LeaderReady
 	leading    *tenure             // nil while this node does not lead
 	leadCtx    context.Context     // canceled with leading; nil until clients are admitted

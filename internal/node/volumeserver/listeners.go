@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/address"
@@ -33,7 +34,7 @@ type listeners struct {
 	server  *rpc.Server
 	network *address.Host
 	monitor *monitor.Monitor
-	stateMu *sync.Mutex // leadership.mu
+	stateMu *wait.Mutex // leadership.mu
 
 	// floating lists the floating addresses, starting with the volume's first address. It is empty
 	// if the address kind is config.AddressListen. The list is replaced as a whole under mu, so
@@ -254,7 +255,7 @@ func (l *listeners) listen(ctx context.Context, addr string, bound func()) {
 	lc := net.ListenConfig{Control: address.ReuseAddr, KeepAlive: -1} // rpc.Tune sets the keepalive
 	complained := false
 	for ctx.Err() == nil {
-		ln, err := lc.Listen(ctx, "tcp", addr)
+		ln, err := platform.From(ctx).Listen(ctx, "tcp", addr, lc)
 		if ctx.Err() == nil {
 			l.monitor.Bound(err)
 		}
@@ -281,7 +282,7 @@ func (s *Server) ListensAt(at netip.AddrPort) bool {
 // foreign reports the addresses at which this leader listens although its machine does not
 // have them. The listener cannot detect this, because it is allowed to bind to any address.
 func (l *listeners) foreign(spec *config.VolumeSpec) []api.Fault {
-	foreign := monitor.ForeignAddrs(spec)
+	foreign := monitor.ForeignAddrs(l.ctx, spec)
 	if len(foreign) == len(spec.MountAddrs()) {
 		if !backing.Of(spec).SuppliesAddress() {
 			return nil // the monitor reports that

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -12,6 +11,7 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
@@ -126,7 +126,7 @@ func (l *lockers) listenUDPAt(ctx context.Context, at netip.AddrPort, verifier *
 }
 
 // serveUDP serves UDP calls until ctx is done, and then closes conn.
-func (l *lockers) serveUDP(ctx context.Context, conn *net.UDPConn, verifier *nlm.NotifyVerifier) error {
+func (l *lockers) serveUDP(ctx context.Context, conn platform.UDPConn, verifier *nlm.NotifyVerifier) error {
 	s := &udpServer{lockers: l, verifier: verifier, waiting: make(chan struct{}, maxWaitingDatagrams)}
 	defer s.work.Wait()
 	_ = conn.SetReadBuffer(udpBufferBytes) // the default only drops calls sooner
@@ -219,7 +219,7 @@ func (s *udpServer) after(ctx context.Context, d *datagram, req *gateway.Request
 
 // datagram is the gateway's view of a UDP call.
 type datagram struct {
-	conn        *net.UDPConn
+	conn        platform.UDPConn
 	from        netip.AddrPort
 	record      []byte
 	validHandle bool // see nlm.HasValidHandle
@@ -228,7 +228,7 @@ type datagram struct {
 // Reply implements gateway.Conn. A reply that would amplify a forged call becomes an error.
 func (d *datagram) Reply(record []byte) {
 	if len(record) <= min(maxAmplification*len(d.record), maxReply) {
-		_, _ = d.conn.WriteToUDPAddrPort(record, d.from) // the client retransmits
+		_, _, _ = d.conn.WriteMsgUDPAddrPort(record, nil, d.from) // the client retransmits
 	} else {
 		d.refuse(binary.BigEndian.Uint32(record), rpc.SystemErr)
 	}

@@ -22,7 +22,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	}
 	r, err := newMember(v, c, s.intake.waiter, replica.Config{
 		Log: drainingLog{learnerLog{s.intake.waiter.Log(s.wal), s.intake}, s.files.ahead}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
-		Reuse: buffers.Put, Incomplete: s.healer.Incomplete, MayBuffer: volume.MayBuffer, LossEntry: lossEntry, Boot: c.Boot,
+		Reuse: buffers.Put, Incomplete: s.healer.Incomplete, MayBuffer: volume.MayBuffer, LossEntry: lossEntry, Boot: c.Platform.Boot(),
 		// The real limit on in-flight requests is enforced by the RPC server, which gives each
 		// address a share.
 		QueueBytes:      2 * int64(c.InflightBytes),
@@ -43,6 +43,7 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 // newMember creates this node's member of a volume's group, whose files are written through p.
 func newMember(v *cluster.Volume, c *Config, p *capacity.Waiter, cfg replica.Config) (Member, error) {
 	cfg.Meta, cfg.Fatal = p.Meta(durable.MetaFile{FS: vfs.OS(), Name: filepath.Join(c.Dir, MetaFile)}), p.Fail
+	cfg.Clock, cfg.Seed = c.Platform, c.Platform.Random()
 	r, err := c.Host.NewReplica(v, cfg)
 	if err != nil {
 		return Member{}, err

@@ -91,7 +91,7 @@ const headroomRules = 2
 // Open opens a volume's state on this node. Nothing is served until Start is called.
 func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err error) {
 	in := &instance{
-		host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name),
+		platform: c.Platform, host: c.Host, node: c.Node, disk: c.Disk, number: v.ID, name: v.Spec.Name, log: c.Log.With("volume", v.Spec.Name),
 		users: wait.NewUsers(), offsiteHost: c.Offsite, volumeMetrics: c.Metrics.Volume(v.Spec.Name),
 	}
 	s := &Server{instance: in}
@@ -125,7 +125,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	}
 	s.listeners.prepare(&v.Spec)
 	s.gate = gateway.New(gateway.Config{
-		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: clock.System{}, Node: c.Node.Number,
+		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: c.Platform, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
 		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
@@ -136,8 +136,9 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 
 // connect creates the parts of a server, and gives each part the others that it uses.
 func (s *Server) connect(c *Config) {
-	in, stateMu := s.instance, new(sync.Mutex)
+	in, stateMu := s.instance, new(wait.Mutex)
 	s.monitor = monitor.New(monitorAdapter{s}, monitor.Config{
+		Clock:  c.Platform,
 		Volume: s.number, Node: c.Node.Number, Name: c.Node.Name, Log: s.log, Disk: c.Disk, Host: c.Network, Neighbors: c.Neighbors, PeerAddresses: c.Host.PeerAddresses,
 	})
 	s.damage = newDamage(in, c.Dir)

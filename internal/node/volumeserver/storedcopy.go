@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/base/clock"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
@@ -64,7 +64,7 @@ func (c *StoredCopy) Read(ctx context.Context, use func(ctx context.Context, v *
 	defer cancel(nil)
 	k := &openCopy{ready: make(chan struct{})}
 	defer func() { err = errors.Join(err, k.close()) }()
-	if err := k.open(c, cancel); err != nil {
+	if err := k.open(ctx, c, cancel); err != nil {
 		return fmt.Errorf("open the copy in %s: %w", c.Dir, err)
 	}
 	select {
@@ -113,7 +113,7 @@ func (k *openCopy) fold(ctx context.Context) error {
 }
 
 // open opens a copy. fail is called if it cannot be read to the end.
-func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error) {
+func (k *openCopy) open(ctx context.Context, c *StoredCopy, fail context.CancelCauseFunc) (err error) {
 	if err := k.files.open(c.Dir, fileOptions{log: wal.Options{SegmentBytes: c.SegmentBytes}, volume: offlineVolume(c.Handle, c.Volume, nil)}); err != nil {
 		return err
 	}
@@ -124,7 +124,7 @@ func (k *openCopy) open(c *StoredCopy, fail context.CancelCauseFunc) (err error)
 	}
 	ready := sync.OnceFunc(func() { close(k.ready) })
 	k.replica, err = replica.New(replica.Config{
-		ID: member, Peers: []replica.MemberID{member}, Group: group, Log: k.files.Log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: clock.System{}, Fatal: fail,
+		ID: member, Peers: []replica.MemberID{member}, Group: group, Log: k.files.Log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: platform.From(ctx), Fatal: fail,
 		Logger: c.Log,
 		Event: func(e replica.Event) {
 			if e.Kind == replica.LeaderReady {

@@ -5,7 +5,6 @@ import (
 	"net/netip"
 	"time"
 
-	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
@@ -39,7 +38,7 @@ func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
 		return nil
 	}
 	r := cluster.Report{VolumeID: ld.number}
-	r.Failover = outage.Describe(s, clock.System{}.MonotonicNS(), state.NodeName(s.From.Node()), ld.node.Name)
+	r.Failover = outage.Describe(s, ld.platform.MonotonicNS(), state.NodeName(s.From.Node()), ld.node.Name)
 	if s.From != 0 || ld.reopened {
 		ld.volumeMetrics.Takeovers.Observe(r.Outage)
 	}

@@ -14,13 +14,14 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/wal"
 )
 
 // metaManager guards the Meta. Only workers update it; the run loop may only read it.
 type metaManager struct {
-	writeMu sync.Mutex // held while the Meta is written; taken before mu
+	writeMu wait.Mutex // held while the Meta is written; taken before mu
 	store   durable.MetaStore
 
 	mu      sync.Mutex // never held across I/O

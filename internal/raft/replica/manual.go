@@ -22,8 +22,8 @@ type Manual struct {
 	r *Replica
 }
 
-// NewManual is like New, but ignores cfg.Transport, cfg.Clock and cfg.Event. seed replaces the
-// randomness that New takes from the runtime.
+// NewManual is like New, but ignores cfg.Transport, cfg.Clock and cfg.Event. seed replaces
+// cfg.Seed.
 func NewManual(now int64, cfg Config, seed uint64) (*Manual, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {

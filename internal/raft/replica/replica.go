@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -15,6 +14,7 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/raft/core"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/transport"
@@ -79,6 +79,8 @@ type Config struct {
 	StateMachine durable.StateMachine
 	Transport    Transport
 	Clock        Clock
+	// Seed randomizes the election timeouts.
+	Seed uint64
 	// Incomplete is core.Config.Incomplete.
 	Incomplete func() bool
 	// MayBuffer and LossEntry are as in core.Config. Boot identifies the machine's current boot. If
@@ -215,7 +217,7 @@ type Replica struct {
 	unwritten raftpb.HardState
 	// exclusive makes Checkpoint and Install mutually exclusive. Workers hold it across I/O; the
 	// run loop never takes it.
-	exclusive sync.Mutex
+	exclusive wait.Mutex
 	sizes     logSizes
 	logLimit  atomic.Int64 // see LimitLog; 0: none
 
@@ -282,7 +284,7 @@ func New(cfg Config) (*Replica, error) {
 	if err != nil {
 		return nil, err
 	}
-	start.Seed = rand.Uint64()
+	start.Seed = cfg.Seed
 	c, err := core.New(cfg.Clock.MonotonicNS(), start)
 	if err != nil {
 		return nil, err

@@ -149,10 +149,10 @@ func (t *Transport) Reached(node uint64) bool {
 // receive its replies.
 func (t *Transport) halfOpenSources() []netip.Addr {
 	at, ok := t.ln.Addr().(*net.TCPAddr)
-	if !ok {
+	if !ok || t.cfg.HalfOpenSources == nil {
 		return nil
 	}
-	all, err := link.HalfOpenSources(uint16(at.Port))
+	all, err := t.cfg.HalfOpenSources(uint16(at.Port))
 	if err != nil {
 		t.cfg.Logger.Debug("cannot get half-open connections from the kernel", "err", err)
 	}

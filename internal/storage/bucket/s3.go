@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -17,6 +18,8 @@ import (
 
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"holdfast/internal/base/platform"
 )
 
 // S3Config locates a prefix in an S3 bucket.
@@ -31,6 +34,7 @@ type S3Config struct {
 }
 
 const (
+	dialTimeout = 30 * time.Second
 	// requestTimeout ends a transfer that has stalled. It lets a 16 MiB object pass at 30 KiB/s.
 	requestTimeout = 10 * time.Minute
 	// attempts is low so that an outage is reported soon. Callers resume their work later.
@@ -38,7 +42,15 @@ const (
 )
 
 // transport is shared, so that buckets need not be closed.
-var transport = sync.OnceValues(func() (*http.Transport, error) { return minio.DefaultTransport(true) })
+var transport = sync.OnceValues(func() (*http.Transport, error) {
+	t, err := minio.DefaultTransport(true)
+	if err == nil {
+		t.DialContext = func(ctx context.Context, network, address string) (net.Conn, error) {
+			return platform.From(ctx).Dial(ctx, network, address, net.Dialer{Timeout: dialTimeout})
+		}
+	}
+	return t, err
+})
 
 type s3 struct {
 	client              minio.Core

@@ -83,9 +83,8 @@ func (d *Dir) VolumeDirs() (names []string, err error) {
 
 // Dir is a node's data directory, a named disk, or the directory of a failover group's volumes.
 type Dir struct {
-	Path  string
-	Clock clock.System
-	Log   *slog.Logger
+	Path string
+	Log  *slog.Logger
 
 	emptying atomic.Bool // the trash is being emptied
 }
@@ -153,7 +152,7 @@ func (d *Dir) ToTrash(dir, name string) error {
 	if err := os.MkdirAll(d.Join(Trash), 0o700); err != nil {
 		return err
 	}
-	return move(dir, d.Join(Trash, name+"."+d.Clock.ID()))
+	return move(dir, d.Join(Trash, name+"."+clock.ID()))
 }
 
 // EmptyTrash deletes the contents of the trash in the background, because a volume may hold many
@@ -218,7 +217,7 @@ func (d *Dir) Keep(dir string, now time.Time) (string, error) {
 	}
 	to := d.Join(Kept, filepath.Base(dir)+"."+now.UTC().Format("20060102-150405"))
 	if _, err := os.Lstat(to); err == nil {
-		to += "." + d.Clock.ID()
+		to += "." + clock.ID()
 	}
 	if err := move(dir, to); err != nil {
 		return "", fmt.Errorf("move a copy aside: %w", err)

@@ -6,6 +6,7 @@ import (
 	"os"
 	"strings"
 
+	"holdfast/internal/base/clock"
 	"holdfast/internal/storage/vfs"
 )
 
@@ -40,7 +41,7 @@ func (d *Dir) Claim(data *Dir, owner, name string) (mark string, err error) {
 		return mark, d.removeNewDisk()
 	case want == "" && strings.HasPrefix(mark, prefix): // a crash interrupted the first use
 	case replaced, want == "" && mark == "":
-		mark = prefix + d.Clock.ID()
+		mark = prefix + clock.ID()
 		if err := d.writeMark(mark); err != nil {
 			return "", err
 		}

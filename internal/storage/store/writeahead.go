@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"holdfast/internal/base/wait"
 )
 
 // Log is the log whose entries are applied to a store. It is implemented by *wal.Log.
@@ -30,7 +32,7 @@ type WriteAhead struct {
 	Store
 	log Log
 
-	drainMu sync.Mutex // held while changes are made; taken before mu
+	drainMu wait.Mutex // held while changes are made; taken before mu
 	// busy is set while changes are waiting, and after one has failed.
 	busy atomic.Bool
 

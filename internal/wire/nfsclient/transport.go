@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -55,8 +56,9 @@ func init() {
 type transport struct {
 	cfg Config
 	counters
-	address string
-	readers sync.WaitGroup // readers of connections
+	platform platform.Platform // the machine that has mounted
+	address  string
+	readers  sync.WaitGroup // readers of connections
 
 	mu        sync.Mutex // guards the fields below
 	conn      *rpc.Conn  // nil before the first connection; may be closed
@@ -67,8 +69,8 @@ type transport struct {
 	connCount int   // number of connections established
 }
 
-func newTransport(cfg Config, address string) *transport {
-	return &transport{cfg: cfg, address: address}
+func newTransport(ctx context.Context, cfg Config, address string) *transport {
+	return &transport{cfg: cfg, platform: platform.From(ctx), address: address}
 }
 
 // close closes the connection permanently.
@@ -138,7 +140,7 @@ func (t *transport) dial(ctx context.Context, wait time.Duration) error {
 	if err := pause(ctx, wait); err != nil {
 		return err
 	}
-	attempt, cancel := context.WithTimeout(ctx, t.cfg.DialTimeout)
+	attempt, cancel := context.WithTimeout(platform.With(ctx, t.platform), t.cfg.DialTimeout)
 	defer cancel()
 	conn, err := rpc.DialReserved(attempt, t.cfg.From, t.address, rpc.ConnConfig{Alloc: buffers.get, Free: buffers.put, Log: t.cfg.Log, MaxRecord: t.cfg.IOBytes + 256<<10})
 	if err == nil && t.cfg.TLS != nil {

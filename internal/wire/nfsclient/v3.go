@@ -23,7 +23,7 @@ var _ Client = (*V3)(nil)
 // MountV3 asks the MOUNT program for the export's handle and connects to the server.
 func MountV3(ctx context.Context, cfg Config) (*V3, error) {
 	cfg.setDefaults()
-	v := &V3{transport: newTransport(cfg, cfg.Address), slots: make(chan struct{}, cfg.Slots)}
+	v := &V3{transport: newTransport(ctx, cfg, cfg.Address), slots: make(chan struct{}, cfg.Slots)}
 	if err := v.mount(ctx); err != nil {
 		v.close()
 		return nil, fmt.Errorf("mounting %s:%s: %w", cfg.Address, cfg.Export, err)
@@ -34,7 +34,7 @@ func MountV3(ctx context.Context, cfg Config) (*V3, error) {
 func (v *V3) mount(ctx context.Context) error {
 	m := v.transport
 	if v.cfg.MountAddress != v.cfg.Address {
-		m = newTransport(v.cfg, v.cfg.MountAddress)
+		m = newTransport(ctx, v.cfg, v.cfg.MountAddress)
 		defer m.close()
 	}
 	xid := xids.Add(1)

@@ -32,7 +32,7 @@ var _ Client = (*V4)(nil)
 // MountV4 connects to a version 4.1 server and looks the export up.
 func MountV4(ctx context.Context, cfg Config) (*V4, error) {
 	cfg.setDefaults()
-	t := newTransport(cfg, cfg.Address)
+	t := newTransport(ctx, cfg, cfg.Address)
 	v, err := mountV4(ctx, t)
 	if err != nil {
 		t.close()
@@ -60,7 +60,7 @@ func mountV4(ctx context.Context, t *transport) (*V4, error) {
 	}
 	v.readSize = ioSize(t.cfg.IOBytes, ch.maxReplyBytes, limits.maxRead)
 	v.writeSize = ioSize(t.cfg.IOBytes, ch.maxRequestBytes, limits.maxWrite)
-	renewing, stop := context.WithCancel(context.Background())
+	renewing, stop := context.WithCancel(context.WithoutCancel(ctx))
 	v.stop = stop
 	v.renewing.Go(func() { s.renew(renewing, time.Duration(max(limits.leaseSeconds, 1))*time.Second) })
 	return v, nil

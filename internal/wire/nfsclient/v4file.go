@@ -5,7 +5,8 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math"
-	"sync"
+
+	"holdfast/internal/base/wait"
 )
 
 // Values of OPEN's arguments and results (RFC 8881 section 18.16).
@@ -25,7 +26,7 @@ type V4File struct {
 	open   stateID
 	writes writeState
 
-	mu    sync.Mutex // guards the map and serializes the first lock of each owner
+	mu    wait.Mutex // guards the map and serializes the first lock of each owner
 	locks map[string]stateID
 }
 

@@ -4,12 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/rand/v2"
 	"net"
 	"net/netip"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/base/platform"
 )
 
 // Keepalive settings for all our TCP connections. A peer that silently disappears is detected after
@@ -29,7 +31,7 @@ func Tune(nc net.Conn) error {
 	if below, ok := nc.(interface{ NetConn() net.Conn }); ok {
 		return Tune(below.NetConn())
 	}
-	t, ok := nc.(*net.TCPConn)
+	t, ok := nc.(platform.TCPConn)
 	if !ok {
 		return nil
 	}
@@ -37,7 +39,11 @@ func Tune(nc net.Conn) error {
 	if err != nil {
 		return fmt.Errorf("rpc: setting keep-alive: %w", err)
 	}
-	raw, err := t.SyscallConn()
+	socket, ok := nc.(syscall.Conn)
+	if !ok {
+		return nil
+	}
+	raw, err := socket.SyscallConn()
 	if err != nil {
 		return fmt.Errorf("rpc: setting the user timeout: %w", err)
 	}
@@ -70,7 +76,7 @@ func DialFrom(ctx context.Context, from netip.Addr, address string, cfg ConnConf
 
 func connect(ctx context.Context, from net.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	d := net.Dialer{LocalAddr: from}
-	nc, err := d.DialContext(ctx, "tcp", address)
+	nc, err := platform.From(ctx).Dial(ctx, "tcp", address, d)
 	if err != nil {
 		return nil, fmt.Errorf("rpc: connecting: %w", err)
 	}
@@ -93,7 +99,7 @@ const (
 // DialReserved is like DialFrom, but uses a reserved port if this process is allowed to.
 func DialReserved(ctx context.Context, from netip.Addr, address string, cfg ConnConfig) (*Conn, error) {
 	for range reservedTries {
-		local := &net.TCPAddr{IP: from.AsSlice(), Port: firstReserved + rand.IntN(reservedPorts)}
+		local := &net.TCPAddr{IP: from.AsSlice(), Port: firstReserved + int(platform.From(ctx).Random()%reservedPorts)}
 		c, err := connect(ctx, local, address, cfg)
 		switch {
 		case errors.Is(err, unix.EADDRINUSE) || errors.Is(err, unix.EADDRNOTAVAIL):

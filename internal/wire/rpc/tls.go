@@ -8,10 +8,10 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"sync"
 	"time"
 
 	"holdfast/internal/base/buffers"
+	"holdfast/internal/base/wait"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -110,7 +110,7 @@ const batchBytes = buffers.MinBytes
 type batchingConn struct {
 	net.Conn
 	// mu guards pending. The reader writes too, when it sends an alert or answers a key update.
-	mu      sync.Mutex
+	mu      wait.Mutex
 	pending []byte // nil outside a batch
 }
 

@@ -2,8 +2,9 @@ package rpc
 
 import (
 	"runtime"
-	"sync"
 	"time"
+
+	"holdfast/internal/base/wait"
 )
 
 // connTurnstile throttles a server's connections when they are accepted, at their first call, and
@@ -21,7 +22,7 @@ func (c *Conn) passTurnstile() {
 
 // turnstile lets goroutines through in batches, so that other goroutines can run in between.
 type turnstile struct {
-	mu     sync.Mutex
+	mu     wait.Mutex
 	passed int
 }
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/netip"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -25,8 +26,8 @@ type UDPCall struct {
 }
 
 // Send sends a call that has no reply.
-func (c UDPCall) Send() error {
-	conn, _, err := c.start()
+func (c UDPCall) Send(ctx context.Context) error {
+	conn, _, err := c.start(ctx)
 	if err != nil {
 		return err
 	}
@@ -36,7 +37,7 @@ func (c UDPCall) Send() error {
 // Do sends the call and waits for its results until ctx is done. A *ReplyError means that the call
 // was not executed.
 func (c UDPCall) Do(ctx context.Context) ([]byte, error) {
-	conn, xid, err := c.start()
+	conn, xid, err := c.start(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -54,8 +55,8 @@ func (c UDPCall) Do(ctx context.Context) ([]byte, error) {
 	}
 }
 
-func (c UDPCall) start() (conn *net.UDPConn, xid uint32, err error) {
-	conn, err = net.DialUDP("udp", &net.UDPAddr{IP: c.From.AsSlice()}, net.UDPAddrFromAddrPort(c.To))
+func (c UDPCall) start(ctx context.Context) (conn net.Conn, xid uint32, err error) {
+	conn, err = platform.From(ctx).Dial(ctx, "udp", c.To.String(), net.Dialer{LocalAddr: &net.UDPAddr{IP: c.From.AsSlice()}})
 	if err != nil {
 		return nil, 0, fmt.Errorf("rpc: opening a socket: %w", err)
 	}

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 )
 
@@ -17,7 +18,7 @@ import (
 type commitBuffer struct {
 	// writeMu is the lock that must be held to change ops. It remains held during a Pebble write
 	// stall, so readers do not take it.
-	writeMu sync.Mutex
+	writeMu wait.Mutex
 	bytes   int // bytes added since ops was last empty
 
 	mu  sync.RWMutex

@@ -1,0 +1,225 @@
+package platformtest
+
+import (
+	"context"
+	"maps"
+	"net"
+	"net/netip"
+	"os/exec"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"holdfast/internal/base/platform"
+)
+
+var loopback = []netip.Prefix{netip.MustParsePrefix("127.0.0.1/8"), netip.MustParsePrefix("::1/128")}
+
+// Machine is a machine with one network interface.
+type Machine struct {
+	net   *Network
+	addrs []netip.Prefix
+	skew  atomic.Int64
+
+	delay     time.Duration
+	off       bool
+	booted    time.Time
+	processes []*Process
+	programs  []string
+	floating  map[netip.Addr]claim
+	listeners map[netip.AddrPort]*listener
+	udp       map[netip.AddrPort]*udpConn
+	conns     map[[2]netip.AddrPort]*conn // by local and remote address
+	lastPort  uint16
+}
+
+// claim is a machine's hold on a floating address.
+type claim struct {
+	by           *Process
+	since, until time.Time
+}
+
+// NewMachine adds a machine with the given addresses, such as 10.0.0.1/24.
+func (n *Network) NewMachine(addrs ...string) *Machine {
+	defer n.lock()()
+	m := &Machine{
+		net: n, floating: map[netip.Addr]claim{},
+		listeners: map[netip.AddrPort]*listener{}, udp: map[netip.AddrPort]*udpConn{}, conns: map[[2]netip.AddrPort]*conn{},
+	}
+	for _, a := range addrs {
+		m.addrs = append(m.addrs, netip.MustParsePrefix(a))
+	}
+	m.boot()
+	n.machines = append(n.machines, m)
+	return m
+}
+
+// boot gives the machine an uptime of its own, so that monotonic times of two machines differ.
+func (m *Machine) boot() {
+	m.off, m.booted = false, time.Now().Add(-time.Minute-time.Duration(m.net.rand.Int64N(int64(time.Hour))))
+}
+
+// Addr returns the machine's first address.
+func (m *Machine) Addr() netip.Addr { return m.addrs[0].Addr() }
+
+func (m *Machine) has(ip netip.Addr) bool {
+	return !m.off && (ip.IsLoopback() || time.Now().Before(m.floating[ip].until) ||
+		slices.ContainsFunc(m.addrs, func(p netip.Prefix) bool { return p.Addr() == ip }))
+}
+
+// PowerOff ends all processes without telling their peers. The machine is silent until Start.
+func (m *Machine) PowerOff() {
+	defer m.net.lock()()
+	m.off = true
+	for _, p := range m.processes {
+		p.kill()
+	}
+	for _, c := range m.conns {
+		c.end(net.ErrClosed)
+	}
+}
+
+// SetSkew sets how far the machine's wall clock is ahead.
+func (m *Machine) SetSkew(ahead time.Duration) { m.skew.Store(int64(ahead)) }
+
+// Now implements clock.Clock.
+func (m *Machine) Now() time.Time { return time.Now().Add(time.Duration(m.skew.Load())) }
+
+// WallNS implements clock.Clock.
+func (m *Machine) WallNS() int64 { return m.Now().UnixNano() }
+
+// Random implements clock.Clock.
+func (m *Machine) Random() uint64 {
+	defer m.net.lock()()
+	return m.net.rand.Uint64()
+}
+
+// Interfaces implements platform.Platform.
+func (m *Machine) Interfaces() ([]net.Interface, error) {
+	return []net.Interface{
+		{Index: 1, Name: "lo", MTU: 65536, Flags: net.FlagUp | net.FlagLoopback},
+		{Index: 2, Name: "eth0", MTU: 1500, Flags: net.FlagUp},
+	}, nil
+}
+
+// Addrs implements platform.Platform. Floating addresses belong to neither interface.
+func (m *Machine) Addrs(of *net.Interface) ([]netip.Prefix, error) {
+	if of != nil {
+		return slices.Clone([][]netip.Prefix{1: loopback, 2: m.addrs}[of.Index]), nil
+	}
+	defer m.net.lock()()
+	all := slices.Concat(loopback, m.addrs)
+	for ip := range m.floating {
+		if m.has(ip) {
+			all = append(all, netip.PrefixFrom(ip, ip.BitLen()))
+		}
+	}
+	return all, nil
+}
+
+// Install lets the machine's processes run the named programs of the real machine. Virtual time
+// stands still while one runs.
+func (m *Machine) Install(programs ...string) {
+	defer m.net.lock()()
+	m.programs = append(m.programs, programs...)
+}
+
+// Process is a process on a Machine. It implements platform.Platform and address.Virtual.
+type Process struct {
+	*Machine
+	booted time.Time
+	dead   bool
+}
+
+// Start starts a process, and first the machine if it is off.
+func (m *Machine) Start() *Process {
+	defer m.net.lock()()
+	if m.off {
+		m.boot()
+	}
+	p := &Process{Machine: m, booted: m.booted}
+	m.processes = append(m.processes, p)
+	return p
+}
+
+// Context returns a context whose work runs in a new process.
+func (m *Machine) Context(ctx context.Context) context.Context { return platform.With(ctx, m.Start()) }
+
+// Kill removes the process's floating addresses and then closes its sockets, as Linux does. Its
+// goroutines continue, but can no longer reach anything.
+func (p *Process) Kill() {
+	defer p.net.lock()()
+	p.kill()
+}
+
+func (p *Process) kill() {
+	p.dead = true
+	maps.DeleteFunc(p.floating, func(_ netip.Addr, c claim) bool { return c.by == p })
+	for _, l := range p.listeners {
+		if l.owner == p {
+			_ = l.close()
+		}
+	}
+	for _, u := range p.udp {
+		if u.owner == p {
+			_ = u.close()
+		}
+	}
+	for _, c := range p.conns {
+		if c.owner == p {
+			_ = c.close()
+		}
+	}
+}
+
+// MonotonicNS implements clock.Clock.
+func (p *Process) MonotonicNS() int64 { return int64(time.Since(p.booted)) }
+
+// Boot implements clock.Clock.
+func (p *Process) Boot() string { return p.booted.Format(time.RFC3339Nano) }
+
+// Command implements platform.Platform. It finds only the programs that were given to Install.
+func (p *Process) Command(ctx context.Context, name string, args ...string) *exec.Cmd {
+	defer p.net.lock()()
+	cmd := exec.CommandContext(ctx, name, args...)
+	if p.dead || !slices.Contains(p.programs, name) {
+		cmd.Err = &exec.Error{Name: name, Err: exec.ErrNotFound}
+	}
+	return cmd
+}
+
+// AddAddress implements address.Virtual.
+func (p *Process) AddAddress(ip netip.Addr, lifetime time.Duration) {
+	defer p.net.lock()()
+	c := claim{by: p, since: time.Now(), until: time.Now().Add(lifetime)}
+	if p.has(ip) {
+		c.since = p.floating[ip].since
+	}
+	if !p.dead {
+		p.floating[ip] = c
+	}
+}
+
+// tickleInterval is how often a connection answers a tickle (tcp_invalid_ratelimit).
+const tickleInterval = 500 * time.Millisecond
+
+// Tickle implements address.Virtual.
+func (p *Process) Tickle(server netip.AddrPort, clients []netip.AddrPort) {
+	defer p.net.lock()()
+	for _, client := range clients {
+		to, delay := p.route(client.Addr())
+		if to == nil || p.dead {
+			continue
+		}
+		p.net.after(delay, func() {
+			c := to.conns[[2]netip.AddrPort{client, server}]
+			if c == nil || time.Since(c.tickled) < tickleInterval {
+				return
+			}
+			c.tickled = time.Now()
+			if holder, delay := c.route(); holder != nil {
+				p.net.after(delay, func() { c.arrive(segment{to: holder}) })
+			}
+		})
+	}
+}

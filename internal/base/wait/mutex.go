@@ -1,0 +1,45 @@
+package wait
+
+import (
+	"sync"
+	"time"
+)
+
+// Mutex is a sync.Mutex whose holder may wait for a timer, the network or free disk space. Virtual
+// time stands still while a goroutine waits for a sync.Mutex, so such a holder would never wake.
+type Mutex struct{ sync.Mutex }
+
+// Lock locks m.
+func (m *Mutex) Lock() {
+	if !m.TryLock() && !pollVirtual(m.TryLock) {
+		m.Mutex.Lock()
+	}
+}
+
+// RWMutex is to sync.RWMutex what Mutex is to sync.Mutex.
+type RWMutex struct{ sync.RWMutex }
+
+// Lock locks m for writing.
+func (m *RWMutex) Lock() {
+	if !m.TryLock() && !pollVirtual(m.TryLock) {
+		m.RWMutex.Lock()
+	}
+}
+
+// RLock locks m for reading.
+func (m *RWMutex) RLock() {
+	if !m.TryRLock() && !pollVirtual(m.TryRLock) {
+		m.RWMutex.RLock()
+	}
+}
+
+// pollVirtual sleeps until try succeeds. In real time, it returns false at once.
+func pollVirtual(try func() bool) bool {
+	if !Virtual() {
+		return false
+	}
+	for pause := time.Microsecond; !try(); pause = min(2*pause, 10*time.Millisecond) {
+		time.Sleep(pause)
+	}
+	return true
+}

@@ -1,0 +1,32 @@
+package wait
+
+import (
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// TestMutexesLetTimePass would hang with the mutexes of package sync.
+func TestMutexesLetTimePass(t *testing.T) {
+	if Virtual() {
+		t.Error("real time is taken for virtual")
+	}
+	var m Mutex
+	var rw RWMutex
+	for _, tt := range []struct{ hold, release, lock, unlock func() }{
+		{m.Lock, m.Unlock, m.Lock, m.Unlock},
+		{rw.Lock, rw.Unlock, rw.RLock, rw.RUnlock},
+		{rw.RLock, rw.RUnlock, rw.Lock, rw.Unlock},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			began := time.Now()
+			tt.hold()
+			time.AfterFunc(time.Second, tt.release)
+			tt.lock()
+			tt.unlock()
+			if waited := time.Since(began); waited < time.Second || waited > 1010*time.Millisecond {
+				t.Errorf("waited %v for a lock that was held for a second", waited)
+			}
+		})
+	}
+}

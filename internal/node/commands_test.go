@@ -1,0 +1,88 @@
+package node_test
+
+import (
+	"fmt"
+	"net/http"
+	"slices"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/cluster"
+	"holdfast/internal/node"
+	"holdfast/test/nodetest"
+)
+
+// addToken returns a command that is refused if it is executed twice.
+func addToken(id string) cluster.Command {
+	return cluster.Command{AddToken: &cluster.Token{ID: id, Hash: []byte(id), Role: cluster.RoleData, Expires: time.Now().Add(time.Hour)}}
+}
+
+// clusterLeader waits until so many nodes vote, and returns the leader of the cluster's Raft group.
+func (c *testCluster) clusterLeader(voters int) *nodetest.Node {
+	c.T.Helper()
+	s := c.awaitStatus(c.Nodes[0], func(s *api.Status) bool {
+		return s.ClusterLeader != "" && len(s.Quorum.Voters) == voters && !s.Quorum.Changing
+	})
+	return c.Nodes[slices.IndexFunc(c.Nodes, func(n *nodetest.Node) bool { return n.Name == s.ClusterLeader })]
+}
+
+// TestCommandSurvivesItsLeader kills the leader at each step of a forwarded command, including the
+// one between replicating it and answering.
+func TestCommandSurvivesItsLeader(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{})
+		for step := range 6 {
+			leader := c.clusterLeader(3)
+			do := func(id string) error {
+				_, err := c.Nodes[(slices.Index(c.Nodes, leader)+1)%3].API().Do(c.Context(), addToken(fmt.Sprint(id, step)))
+				return err
+			}
+			c.Must(do("connect"))
+			var sending errgroup.Group
+			sending.Go(func() error { return do("once") })
+			time.Sleep(time.Duration(step)*platformtest.Normal.Delay + time.Microsecond)
+			c.Kill(leader)
+			c.Must(sending.Wait())
+			c.Start(leader)
+			time.Sleep(time.Second)
+		}
+	})
+}
+
+func TestIsolatedLeaderDecidesNothing(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{})
+		old := c.clusterLeader(3)
+		time.Sleep(time.Second) // until the followers know that they vote
+		reconnect := c.Isolate(old)
+		for _, id := range []string{"lost", "refused"} {
+			if _, err := old.API().Do(c.Context(), addToken(id)); !node.HasStatus(err, http.StatusServiceUnavailable) {
+				t.Errorf("without a majority, the command %s got %v", id, err)
+			}
+		}
+		_, keptErr := c.Other(old).API().Do(c.Context(), addToken("kept"))
+		reconnect()
+		_, laterErr := old.API().Do(c.Context(), addToken("later"))
+		s, err := old.API().State(c.Context())
+		if c.Must(keptErr, laterErr, err); len(s.Tokens) != 2 || s.Token("kept") == nil || s.Token("later") == nil {
+			t.Errorf("the tokens are %+v", s.Tokens)
+		}
+	})
+}
+
+func TestAbsentNodeBlocksNoOther(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode})
+		absent := c.NewNode("b")
+		c.Admit(absent, cluster.RoleData, "")
+		c.Join(c.NewNode("c"), cluster.RoleData, "")
+		c.clusterLeader(2)
+		c.MustDo(addToken("both")) // so the absent node is not the second voter
+		c.Start(absent)
+		c.clusterLeader(3)
+	})
+}

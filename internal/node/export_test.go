@@ -1,0 +1,11 @@
+package node
+
+const (
+	ReconcileRetry  = reconcileRetry
+	StatusNotLeader = statusNotLeader
+)
+
+var (
+	ProtocolRights = protocolRights
+	HasStatus      = hasStatus
+)

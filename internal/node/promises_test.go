@@ -1,0 +1,123 @@
+package node_test
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/cluster"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+	"holdfast/test/tier"
+)
+
+// These are the waits that the README promises, with default settings.
+const (
+	failoverLimit = time.Second
+	transferLimit = 200 * time.Millisecond
+)
+
+// longestWait has a client of each protocol write every 10 ms while event runs, and for two seconds
+// afterward. It returns the longest time that a write took. The NFSv4 client must keep its lock.
+func (c *testCluster) longestWait(event func()) time.Duration {
+	c.T.Helper()
+	ctx := c.Context()
+	var stop atomic.Bool
+	var clients errgroup.Group
+	waits := make([]time.Duration, 2)
+	for i, version := range []string{"3", "4.1"} {
+		// Like Linux, the client leaves it to TCP to repeat a lost connection request.
+		cl, err := c.TryMount(ctx, nfsclient.Config{Export: "/data", Version: version, DialTimeout: time.Minute})
+		c.Must(err)
+		f, err := cl.Open(ctx, cl.Root(), version, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+		c.Must(err)
+		locked, _ := f.(*nfsclient.V4File)
+		if locked != nil {
+			c.Must(locked.Lock(ctx, "p", nfsclient.WriteLock, 0, 1))
+		}
+		clients.Go(func() (err error) {
+			for ; err == nil && !stop.Load(); time.Sleep(10 * time.Millisecond) {
+				began := time.Now()
+				err = f.Write(ctx, []byte("x"), 0, nfsclient.FileSync)
+				waits[i] = max(waits[i], time.Since(began))
+			}
+			if locked != nil {
+				err = errors.Join(err, locked.Unlock(ctx, "p", 0, 1))
+			}
+			return errors.Join(err, f.Close(ctx), cl.Close(ctx))
+		})
+	}
+	time.Sleep(time.Duration(seed.Rand(c.T).Int64N(int64(500 * time.Millisecond))))
+	event()
+	time.Sleep(2 * time.Second)
+	stop.Store(true)
+	c.Must(clients.Wait())
+	return slices.Max(waits)
+}
+
+// TestPromisedWaits measures how long clients wait at a floating address, in virtual time.
+func TestPromisedWaits(t *testing.T) {
+	for _, tt := range []struct {
+		name  string
+		limit time.Duration
+		moves bool
+		event func(c *testCluster, leader *nodetest.Node)
+	}{
+		{"leader killed", failoverLimit, true, func(c *testCluster, n *nodetest.Node) { c.Kill(n) }},
+		{"leader powered off", failoverLimit, true, func(c *testCluster, n *nodetest.Node) { c.PowerOff(n) }},
+		{"leader cut off", failoverLimit, true, func(c *testCluster, n *nodetest.Node) { c.Isolate(n) }},
+		{"leader cut off from the nodes", failoverLimit, true, func(c *testCluster, n *nodetest.Node) {
+			n.Machine.SetLink(platformtest.Cut, c.Nodes[0].Machine, c.Nodes[1].Machine, c.Nodes[2].Machine)
+		}},
+		{"follower powered off", failoverLimit, false, func(c *testCluster, n *nodetest.Node) { c.PowerOff(c.Other(n)) }},
+		{"move", transferLimit, true, func(c *testCluster, n *nodetest.Node) { c.Transfer(c.Other(n)) }},
+		{"leader stopped", transferLimit, true, func(c *testCluster, n *nodetest.Node) { c.MustStop(n) }},
+		{"standby", transferLimit, true, func(c *testCluster, n *nodetest.Node) {
+			c.MustDo(cluster.Command{SetNode: &cluster.SetNode{Name: n.Name, Standby: new(true)}})
+		}},
+	} {
+		for _, third := range []cluster.Role{cluster.RoleData, cluster.RoleWitness} {
+			for round := range tier.Size(1, 10) {
+				nodetest.Subtest(t, fmt.Sprintf("%s/%s/%d", tt.name, third, round), func(t *testing.T) {
+					c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData, cluster.RoleData, third}}).startAll()
+					leader := c.Leader()
+					waited := c.longestWait(func() { tt.event(c, leader) })
+					if t.Logf("a client waited %v", waited); waited > tt.limit {
+						t.Errorf("the limit is %v", tt.limit)
+					}
+					if now := c.Leader(); (now != leader) != tt.moves {
+						t.Errorf("node %s leads after node %s", now.Name, leader.Name)
+					}
+				})
+			}
+		}
+	}
+}
+
+// TestBadLinks runs a workload while the links between the nodes are slow and lose packets.
+func TestBadLinks(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		w := c.Workload()
+		for _, l := range []platformtest.Link{{Delay: 20 * time.Millisecond}, {Delay: time.Millisecond, Loss: 0.2}, platformtest.Normal} {
+			for i, n := range c.Nodes {
+				n.Machine.SetLink(l, c.Nodes[(i+1)%3].Machine)
+			}
+			if c.Busy(w, 300); l.Loss > 0 {
+				c.awaitReport(c.Nodes[0], func(s *api.Status) bool {
+					return slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Code == "packets-lost" })
+				})
+			}
+		}
+		c.Verify(w)
+		c.Equal()
+	})
+}

@@ -1,0 +1,246 @@
+package nodetest
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node"
+	"holdfast/internal/storage/vfs"
+)
+
+// Node is one member of a cluster.
+type Node struct {
+	Name string
+	Role cluster.Role
+	Dir  string // data directory
+	Peer string // peer address
+	File string // configuration file
+	Log  string // path of its log
+	// Machine has the node's links and clock. It is nil in real time.
+	Machine *platformtest.Machine
+	Disk    Disk
+
+	cluster *Cluster
+	client  *peerapi.Client
+	run     *run        // nil unless the node is running
+	discard atomic.Bool // the test is over, so a crash need not preserve the files
+}
+
+// run is one life of a node's process.
+type run struct {
+	process *platformtest.Process
+	cancel  context.CancelFunc
+	kill    chan error
+	done    chan struct{}
+	err     error // valid once done is closed
+}
+
+// NewNode creates a node that belongs to no cluster.
+func (c *Cluster) NewNode(name string) *Node {
+	c.T.Helper()
+	dir, number := filepath.Join(c.Dir, name), len(c.all)+1
+	n := &Node{
+		Name: name, Role: cluster.RoleData, Dir: dir, File: dir + ".yaml", Log: dir + ".log", Peer: fmt.Sprintf("%s.%d:7420", c.Network, number),
+		Machine: c.Clients, cluster: c, client: peerapi.NewClient(dir),
+	}
+	if !c.Options.OneMachine {
+		n.Machine = c.NewMachine(number)
+	}
+	c.T.Cleanup(n.client.Close)
+	n.Configure()
+	if c.Options.Tmpfs != "" {
+		c.Must(os.Mkdir(dir, 0o700), unix.Mount("tmpfs", dir, "tmpfs", 0, c.Options.Tmpfs))
+	}
+	if c.Options.Prepare != nil {
+		c.Options.Prepare(n)
+	}
+	c.Nodes, c.all = append(c.Nodes, n), append(c.all, n)
+	return n
+}
+
+// Configure writes the node's configuration file, with any additional lines.
+func (n *Node) Configure(lines ...string) {
+	text := fmt.Appendf(nil, "data: %s\nlisten: %s\nmetrics: %s\n%s\n%s\n", n.Dir, n.Peer, n.Metrics(), n.cluster.Options.Local, strings.Join(lines, "\n"))
+	n.cluster.Must(os.WriteFile(n.File, text, 0o600))
+}
+
+// Metrics returns the address of the node's metrics endpoint.
+func (n *Node) Metrics() string {
+	host, _, _ := net.SplitHostPort(n.Peer)
+	return host + ":7422"
+}
+
+// Running reports whether the node was started, and the test has not yet waited for its end.
+func (n *Node) Running() bool { return n.run != nil }
+
+// API returns a client of the node's admin socket, which works even if the node is cut off.
+func (n *Node) API() *peerapi.Client { return n.client }
+
+// Context returns the context of another program on the node's machine.
+func (n *Node) Context() context.Context {
+	if n.Machine == nil {
+		return n.cluster.Context()
+	}
+	return n.Machine.Context(n.cluster.Context())
+}
+
+// Start starts nodes, and does not wait for them.
+func (c *Cluster) Start(nodes ...*Node) {
+	c.T.Helper()
+	for _, n := range nodes {
+		ctx, cancel := context.WithCancel(c.ctx)
+		r := &run{cancel: cancel, kill: make(chan error, 1), done: make(chan struct{})}
+		if n.run = r; n.Machine != nil {
+			r.process = n.Machine.Start()
+			ctx = platform.With(ctx, r.process)
+		}
+		go func() {
+			defer close(r.done)
+			defer cancel()
+			if r.err = n.serve(ctx, r); r.process != nil {
+				r.process.Kill()
+			}
+		}()
+	}
+}
+
+func (n *Node) serve(ctx context.Context, r *run) error {
+	o := &n.cluster.Options
+	local, err := config.LoadLocal(n.File)
+	if err != nil {
+		return err
+	}
+	log, err := os.OpenFile(n.Log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	t := o.Tuning
+	if o.Tmpfs == "" {
+		t.Ballast, t.Files = lightBallast{vfs.OS()}, func(string) (free, total uint64) { return 0, 0 }
+		if t.Space == nil {
+			t.Space = n.Disk.Space
+		}
+	}
+	// Goroutines cannot be killed. A crashed node is therefore closed, and its files are then put
+	// back as they were at the crash.
+	var saved []string
+	t.Kill, t.Exit = r.kill, func() {
+		if log.Close(); r.process == nil {
+			return
+		}
+		if r.process.Kill(); !n.discard.Load() {
+			saved = slices.AppendSeq([]string{n.Dir}, maps.Values(local.Disks))
+			n.cluster.save(saved)
+		}
+	}
+	defer func() { n.cluster.restore(saved) }()
+	return node.Run(ctx, local, "test", slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug})), t)
+}
+
+// Terminate asks a node to stop, as SIGTERM does.
+func (n *Node) Terminate() { n.run.cancel() }
+
+// Ended waits for a node to end, and returns its error.
+func (c *Cluster) Ended(n *Node) error {
+	c.T.Helper()
+	r := n.run
+	select {
+	case <-r.done:
+	case <-time.After(Timeout):
+		c.T.Fatalf("node %s does not end", n.Name)
+	}
+	n.run = nil
+	n.client.Close()
+	return r.err
+}
+
+// Stop shuts a node down gracefully, and returns its error.
+func (c *Cluster) Stop(n *Node) error {
+	c.T.Helper()
+	n.Terminate()
+	return c.Ended(n)
+}
+
+// MustStop stops nodes one after another, and expects no error.
+func (c *Cluster) MustStop(nodes ...*Node) {
+	c.T.Helper()
+	for _, n := range nodes {
+		if err := c.Stop(n); err != nil {
+			c.T.Fatalf("node %s: %v", n.Name, err)
+		}
+	}
+}
+
+var errKilled = errors.New("killed")
+
+// Kill ends the processes of nodes at the same moment, as SIGKILL does. It fails the test if one
+// has already failed, and ignores those that are not running.
+func (c *Cluster) Kill(nodes ...*Node) {
+	c.T.Helper()
+	c.crash(nodes, func(*Node) {})
+}
+
+// PowerOff is like Kill, but the machines fall silent, and have rebooted at the next Start. Writes
+// that were not synced survive; losing them is the job of test/sim.
+func (c *Cluster) PowerOff(nodes ...*Node) {
+	c.T.Helper()
+	c.crash(nodes, func(n *Node) { n.Machine.PowerOff() })
+}
+
+func (c *Cluster) crash(nodes []*Node, also func(*Node)) {
+	c.T.Helper()
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n *Node) bool { return !n.Running() })
+	for _, n := range nodes {
+		if err := n.failure(); err != nil {
+			c.T.Errorf("node %s has failed: %v", n.Name, err)
+		}
+		also(n)
+		n.run.kill <- errKilled
+	}
+	for _, n := range nodes {
+		_ = c.Ended(n)
+	}
+}
+
+// failure returns the error with which a running node has ended by itself, or nil.
+func (n *Node) failure() error {
+	select {
+	case <-n.run.done:
+		return n.run.err
+	default:
+		return nil
+	}
+}
+
+// Isolate cuts all links of a node, until the returned function is called.
+func (c *Cluster) Isolate(n *Node) (reconnect func()) {
+	n.Machine.SetLink(platformtest.Cut)
+	return func() { n.Machine.SetLink(platformtest.Normal) }
+}
+
+// Logged waits until a node's log contains text.
+func (c *Cluster) Logged(n *Node, text string) {
+	c.T.Helper()
+	Await(c.T, func() bool {
+		b, err := os.ReadFile(n.Log)
+		return err == nil && strings.Contains(string(b), text)
+	}, func() string { return fmt.Sprintf("node %s does not log %q", n.Name, text) })
+}

@@ -1,0 +1,65 @@
+// Package nodetest runs clusters of real nodes in the test's process.
+//
+// Within Run, time is virtual, and each node has a machine of its own on a simulated network
+// (package platformtest). A wait then costs only the work that the nodes do meanwhile, and its
+// length does not depend on the load of the real machine. Files are real, and take no time.
+//
+// The seed decides the faults, the data and the nodes' random numbers, but Go still schedules the
+// goroutines, so a failure may need -count to recur. test/sim repeats a run exactly.
+//
+// Outside Run, a cluster uses real time and loopback sockets. That is for benchmarks, and for tests
+// in which another program connects.
+package nodetest
+
+import (
+	"cmp"
+	"os"
+	"runtime"
+	"runtime/debug"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+// Timeout limits each wait in a test.
+const Timeout = 2 * time.Minute
+
+// Run runs a test in virtual time, and fails if it leaves a goroutine behind. The test cannot have
+// subtests, or run in parallel with others.
+//
+// If the test hangs without using the CPU, a goroutine waits for a sync.Mutex whose holder waits
+// for time to pass. The dump of `go test -timeout` shows which; make it a wait.Mutex.
+func Run(t *testing.T, test func(t *testing.T)) {
+	t.Helper()
+	t.Setenv("GOGC", cmp.Or(os.Getenv("GOGC"), "100")) // or a witness would tune the whole process
+	defer debug.SetGCPercent(debug.SetGCPercent(400))
+	emptyPools()
+	defer emptyPools()
+	synctest.Test(t, func(t *testing.T) {
+		t.Cleanup(func() { time.Sleep(Timeout) }) // some goroutines end only at their next timer
+		test(t)
+	})
+}
+
+// Subtest is t.Run around Run.
+func Subtest(t *testing.T, name string, test func(t *testing.T)) {
+	t.Helper()
+	t.Run(name, func(t *testing.T) { Run(t, test) })
+}
+
+// emptyPools empties every sync.Pool. Pebble pools channels, which must not leave their bubble.
+func emptyPools() {
+	runtime.GC()
+	runtime.GC()
+}
+
+// Await polls until ok returns true, and fails the test with the result of why after Timeout. The
+// conditions are visible only from outside, so there is no event to wait on.
+func Await(t testing.TB, ok func() bool, why func() string) {
+	t.Helper()
+	for began := time.Now(); !ok(); time.Sleep(min(5*time.Millisecond+time.Since(began)/4, time.Second)) {
+		if time.Since(began) > Timeout {
+			t.Fatalf("waited %v: %s", Timeout, why())
+		}
+	}
+}
