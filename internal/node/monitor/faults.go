@@ -1,11 +1,13 @@
 package monitor
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -47,9 +49,36 @@ func (m *Monitor) Faults() []api.Fault {
 	name := m.Name
 	f := api.Fault{Kind: api.FaultCannotServe, Node: name, Detail: m.describe(o), For: time.Duration(m.Clock.MonotonicNS() - m.since.Load())}
 	if o&peerreport.ObstaclePort != 0 {
-		f.Detail = PortTaken(name, m.server.Configured().MountAddr())
+		f.Detail = m.portOwner.get(f.Detail, func() string { return PortTaken(name, m.server.Configured().MountAddr()) })
 	}
 	return []api.Fault{f}
+}
+
+// ownerMaxAge is how long the status reuses the name of the program that has the volume's port.
+const ownerMaxAge = 10 * time.Second
+
+// ownerCache limits the searches for a port's owner. Each reads the descriptors of all processes
+// and cannot be canceled, so on a busy machine they would pile up until the node stops responding.
+type ownerCache struct {
+	mu        sync.Mutex
+	text      string
+	expires   time.Time
+	searching bool
+}
+
+// get returns a recent result of search. While another call searches, it returns the previous
+// result, or else fallback.
+func (c *ownerCache) get(fallback string, search func() string) string {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if !c.searching && !time.Now().Before(c.expires) {
+		c.searching = true
+		c.mu.Unlock()
+		text := search()
+		c.mu.Lock()
+		c.text, c.expires, c.searching = text, time.Now().Add(ownerMaxAge), false
+	}
+	return cmp.Or(c.text, fallback)
 }
 
 func (m *Monitor) notePath(fault string) {

@@ -120,6 +120,8 @@ type Monitor struct {
 	keepalive    keepalive
 	diskHealth   diskHealth
 	servingSince time.Time // when this node started serving; zero if it is not serving
+
+	portOwner ownerCache
 }
 
 // New returns a Monitor for a server. It is inactive until Run is called.
