@@ -29,7 +29,7 @@ const (
 	pollEvery = 50 * time.Millisecond
 	// clockTimeout bounds the wait for a starting process to adopt its machine's clock.
 	clockTimeout = time.Minute
-	// formTimeout bounds cluster formation.
+	// formTimeout bounds cluster formation, and every wait for a state of the cluster.
 	formTimeout = 5 * time.Minute
 	// calmTick keeps a busy machine from causing elections.
 	calmTick = 100 * time.Millisecond
@@ -177,6 +177,8 @@ func (c *Cluster) volumes(ctx context.Context) ([]api.VolumeStatus, []error) {
 
 // await polls all nodes until a condition is met.
 func (c *Cluster) await(ctx context.Context, what string, met func([]api.VolumeStatus, []error) *Node) (*Node, error) {
+	ctx, cancel := context.WithTimeout(ctx, formTimeout)
+	defer cancel()
 	tick := time.NewTicker(pollEvery)
 	defer tick.Stop()
 	for {
