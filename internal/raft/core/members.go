@@ -34,8 +34,8 @@ type MemberChange struct {
 
 // ChangeState is the progress of a MemberChange.
 type ChangeState struct {
-	// Done means that the voters are the desired set, there are no other members, and all active
-	// members know this.
+	// Done means that the voters are the desired set, there are no other members, all active
+	// members know this, and the leader needs no data from the former members.
 	Done bool
 	// HandTo, if not 0, is the member to which leadership must be transferred before the change can
 	// continue, because this member is being removed.
@@ -110,7 +110,9 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	if changes := m.swap(goal); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
-	return ChangeState{Done: m.confKnown()}, nil
+	// A snapshot may have made the remaining members incomplete since needsLeavers let the change
+	// begin. The former members may then have the only copies of some data.
+	return ChangeState{Done: m.confKnown() && !c.incomplete()}, nil
 }
 
 func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {

@@ -275,6 +275,20 @@ func TestMoveSingleMember(t *testing.T) {
 	s.mustPropose()
 }
 
+// A snapshot can make a member incomplete after the removal of a voter has been proposed.
+func TestChangeLastsWhileLeaderFetchesData(t *testing.T) {
+	s := calm(t, 24, 3)
+	l := s.leader()
+	s.want = []uint64{min(l.id, l.id%3+1), max(l.id, l.id%3+1)}
+	s.until(time.Second, func() bool { return l.change != nil && l.change.wait > 0 })
+	l.fetching = true
+	if s.run(5 * time.Second); s.want == nil || len(l.core.conf.Voters) != 2 {
+		t.Fatalf("done: %t, with the voters %v", s.want == nil, l.core.conf.Voters)
+	}
+	l.fetching = false
+	s.changeTo(s.want...)
+}
+
 // A voter that leaves may hold the only copy of data that another is fetching, even while it is
 // down.
 func TestLeaverStaysWhileDataIsFetched(t *testing.T) {
