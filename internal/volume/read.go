@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"sync"
@@ -8,6 +9,9 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 )
+
+// ErrBlockLost is the result of a repair if no replica that answers has an intact copy of a block.
+var ErrBlockLost = errors.New("no other copy has it intact")
 
 // BlockError reports blocks of a file that this replica could not deliver. Another replica may be
 // able to (Volume.Supply), after which the read can be repeated.

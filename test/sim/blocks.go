@@ -74,7 +74,7 @@ func (w *World) othersHaveData(n *node) bool {
 
 // keepsData reports whether the node's intact blocks can be relied on.
 func (n *node) keepsData() bool {
-	return !n.witness() && !n.bad() && n.up != nil && n.up.failed == nil && n.up.healer.replayed() && !n.up.installing()
+	return !n.witness() && !n.bad() && n.up != nil && n.up.failed == nil && n.up.healer.Replayed() && !n.up.installing()
 }
 
 // damageData injects a fault into the file data of n, and often of all other replicas too.

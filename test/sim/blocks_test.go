@@ -2,10 +2,10 @@ package sim
 
 import (
 	"fmt"
-	"os"
-	"strconv"
 	"testing"
 	"time"
+
+	"holdfast/test/tier"
 )
 
 // blockFaults is a mix in which file data is damaged all the time, while replicas fall behind, are
@@ -21,15 +21,16 @@ func blockFaults() *Faults {
 	return f
 }
 
-// TestDamagedBlocks damages file data on all replicas at once. HOLDFAST_SIM_BLOCKS is the number of
-// seeds for each kind of cluster.
-func TestDamagedBlocks(t *testing.T) {
-	seeds, err := strconv.ParseUint(os.Getenv("HOLDFAST_SIM_BLOCKS"), 10, 64)
-	if err != nil {
-		if seeds = 8; testing.Short() {
-			seeds = 2
-		}
+func TestDeterminismOfRepairs(t *testing.T) {
+	cfg := Config{Kind: Elastic, Nodes: 3, Faults: blockFaults()}
+	if run(t, cfg).Digest() != run(t, cfg).Digest() {
+		t.Error("two runs differ")
 	}
+}
+
+// TestDamagedBlocks damages file data on all replicas at once.
+func TestDamagedBlocks(t *testing.T) {
+	seeds := tier.Size[uint64](2, 30)
 	var sum Stats
 	damaged := 0
 	for seed := range seeds {

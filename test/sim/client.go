@@ -194,10 +194,15 @@ func (c *client) received(from *conn, record []byte) {
 	}
 	k := c.calls[i]
 	c.vague = c.w.vague[xid]
-	if from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
-		// Retry a request for unreadable data. It goes to another node once this node's corruption
-		// is detected.
-		c.w.stats.Unreadable++
+	unrepaired := slices.Contains(from.unrepaired, xid)
+	if (from.serverProcess.rot || unrepaired) && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
+		// Retry a request for unreadable data. It succeeds once this node's corruption is detected,
+		// or the replica with the intact block answers.
+		if unrepaired {
+			c.w.stats.Unrepaired++
+		} else {
+			c.w.stats.Unreadable++
+		}
 		c.drop()
 		return
 	}

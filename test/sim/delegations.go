@@ -4,7 +4,9 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/locks"
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -271,6 +273,11 @@ func (l *serverProcess) callBack(r *locks.Recall) {
 		})
 	}
 }
+
+// noConflicts is a gateway that recalls no delegations (IgnoreDelegations, ForgetDelegations).
+type noConflicts struct{ serving.Gateway }
+
+func (noConflicts) Conflict(*gateway.Request) *nfs4.Conflict { return nil }
 
 // delegationMutant is a program that ignores delegations (IgnoreDelegations), ignores them for some
 // entries after a takeover (ForgetDelegations), or reports a file's size without asking the client

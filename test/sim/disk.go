@@ -48,6 +48,7 @@ type simStore struct {
 	repairs             map[objectOffset]bool // see repairNoter
 	// scars counts the faults that have damaged file data. A scrub has repaired the first healed.
 	scars, healed int
+	healFiles     *simdisk.Disk // holds the healer's state
 	// kept holds the blocks that the store had before an unfinished snapshot.
 	kept map[blockID]blockState
 	// account is the store's usage of a shared disk.

@@ -2,10 +2,11 @@
 // simulated clock, network and disk, from one seed. It checks that the guarantees to clients hold.
 //
 // The product code runs unchanged: core.Core with the workers' own code (replica.Manual), the
-// log on a simdisk.Disk, the volume with all its protocols, and the gateway. Only the clock,
-// network, disk and randomness are injected. store.Mem replaces Pebble and the host's files, with
-// the same crash semantics. Events take the place of the goroutines in packages replica and node
-// (see replica.Replica and volumeserver.Server).
+// log on a simdisk.Disk, the volume with all its protocols, the gateway, the steps of each request
+// (serving.Server) and the healer. Only the clock, network, disk and randomness are injected.
+// store.Mem replaces Pebble and the host's files, with the same crash semantics. Events take the
+// place of the goroutines in packages replica and volumeserver, and coroutines that of the
+// goroutines in package heal. There is no Kerberos and no name service.
 //
 // There are three kinds of cluster (Kind): fixed membership, changing membership, and two data
 // nodes with a witness.

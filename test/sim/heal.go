@@ -1,168 +1,150 @@
 package sim
 
 import (
+	"bytes"
 	"context"
-	"errors"
+	"io"
 	"net/netip"
 	"slices"
+	"time"
 
-	"holdfast/internal/nfs/serving"
+	"holdfast/internal/node/heal"
+	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 )
 
-// This file mirrors package heal. Each step of a repair, a rebuild, a fold or a scrub is an event
-// of its own, so that entries, snapshots and faults fall between them.
+// This file gives package heal a simulated network and disk. Both take time, so that entries,
+// snapshots and faults fall between the steps of a repair, a rebuild, a fold or a scrub.
 
-// The timings are shorter than those of package heal, because a run lasts only seconds.
 const (
-	healInterval     = 200 * msec
-	scrubInterval    = 3 * sec
-	fetchTimeout     = 300 * msec
-	repairTimeout    = sec
-	firstRepairPause = 10 * msec
-	unavailablePause = 100 * msec
-	// maxRepairs is the number of repairs that one request may cause, as in package volumeserver.
-	maxRepairs = 8
+	healInterval = 200 * msec
+	// A store is scrubbed every scrubInterval, or every scarredInterval after a fault.
+	scrubInterval   = 3 * sec
+	scarredInterval = 500 * msec
+	// linkTimeout is how long a connection between nodes outlasts a cut.
+	linkTimeout = 400 * msec
 	// rebuildBlocks is the most that a rebuild asks for at a time, so that it takes several steps.
 	rebuildBlocks = 16
+	// foldBytes is the size of one fold in an entry: the file, the block, the version and the data.
+	foldBytes = 24 + content.BlockBytes
 )
 
-// healer looks after the file data of a process's replica.
+// healer is the heal.Healer of a process, and its heal.Owner.
 type healer struct {
-	l   *serverProcess
-	rng stream
+	*heal.Healer
+	l     *serverProcess
+	rng   stream
+	tasks tasks
 	// openedLast is the last index that the log had when it was opened.
-	openedLast                     uint64
-	rebuilding, folding, scrubbing bool
-	scrubAt                        int64 // when the next pass is due
+	openedLast uint64
+	scrubAt    int64 // when the next pass is due
+	// cleared is the number of scars before the current pass, or 0 if the pass has found damage.
+	cleared  int
+	unsynced bool // received blocks may not be durable
 }
 
-// remainder describes the blocks that no replica has supplied.
-type remainder struct {
-	ranges []content.Range
-	// behind is set if a replica has another version of a block, and silent if one has not
-	// answered.
-	behind, silent bool
+// fetchState describes a task's latest round of requests to the other replicas.
+type fetchState struct {
+	began int64
+	// inconclusive is set if a replica has not answered, or has another version of a block.
+	inconclusive bool
 }
-
-func (r remainder) hopeful() bool { return r.behind || r.silent }
 
 func newHealer(l *serverProcess) *healer {
-	h := &healer{l: l, rng: l.w.stream("healer", l.n.id, uint64(l.n.starts)), openedLast: l.log.LastIndex()}
+	h := &healer{l: l, rng: l.w.stream("healer", l.n.id, uint64(l.n.starts)), tasks: tasks{l: l}, openedLast: l.log.LastIndex()}
 	h.scrubAt = l.w.now + h.rng.Int64N(scrubInterval)
+	if l.n.store.healFiles == nil {
+		l.n.store.healFiles = simdisk.New(0)
+	}
+	h.Healer = heal.New(heal.Config{
+		Volume: healedVolume{l.volume, h}, Owner: h, FS: l.n.store.healFiles, File: "scrub.json", Log: quiet,
+		Scheduler: &h.tasks, ScrubInterval: time.Duration(scarredInterval * taskSpeed), OnLost: h.lost,
+	})
 	return h
 }
 
-// replayed reports whether the replica has applied all that it may have applied before a crash.
-func (h *healer) replayed() bool {
+func (h *healer) start() {
+	h.l.stops = append(h.l.stops, h.tasks.stop)
+	for _, work := range h.Workers(context.Background()) {
+		h.tasks.start(work)
+	}
+	h.tick()
+}
+
+func (h *healer) tick() {
+	h.l.after(h.rng.between(healInterval/2, healInterval*3/2), h.tick)
+	if h.l.failed == nil && !h.l.n.retired {
+		h.Tick()
+		h.tasks.poll()
+	}
+}
+
+// incomplete reports whether the replica lacks blocks, even if the healer has given them up.
+func (l *serverProcess) incomplete() bool { return l.volume != nil && l.volume.Missing() > 0 }
+
+// rebuilding implements replica.Config.Incomplete.
+func (l *serverProcess) rebuilding() bool { return l.healer != nil && l.healer.Incomplete() }
+
+func (h *healer) IsServing() bool { return h.l.isServing() }
+func (h *healer) Changed()        {}
+func (h *healer) Event(string)    {}
+func (h *healer) Fail(err error)  { h.l.fatal(err) }
+
+func (h *healer) Replayed() bool {
 	return h.l.volume.Valid() && h.l.volume.Applied() >= min(h.openedLast, h.l.log.LastIndex())
 }
 
-// incomplete implements replica.Config.Incomplete.
-func (l *serverProcess) incomplete() bool { return l.volume != nil && l.volume.Missing() > 0 }
+func (h *healer) Rates() (scrub, rebuild uint64) {
+	if h.l.w.now >= h.scrubAt || h.l.n.store.scarred() {
+		scrub = 1 << 30
+	}
+	return scrub, 0
+}
 
-// later runs fn after the disk has done some work, unless the process has failed by then.
-func (h *healer) later(most int64, fn func()) {
-	h.l.onDisk(h.rng.Int64N(most), func() {
-		if h.l.failed == nil {
-			defer h.l.catch()
-			fn()
+func (h *healer) HasSpace() bool {
+	d, size := h.l.n.shared, min(h.l.volume.Missing(), 3*rebuildBlocks*content.BlockBytes) // with those in flight
+	return d == nil || d.room(size, size/content.BlockBytes)
+}
+
+// Propose divides an entry of folds, each of which stands alone, because the simulated log takes
+// only small entries. No other kind occurs without adopted files.
+func (h *healer) Propose(kind volume.EntryKind, payload []byte) error {
+	for part := range slices.Chunk(payload, 4*foldBytes) {
+		if err := h.l.gate.Command(kind, netip.AddrPort{}, part); err != nil {
+			return err
 		}
-	})
+		h.l.w.stats.Folds += len(part) / foldBytes
+	}
+	return nil
 }
 
-// failed stops the process if err means that its disk has refused a write.
-func (h *healer) failed(err error) bool {
-	if err != nil && !errors.Is(err, volume.ErrInvalid) {
-		h.l.fatal(err)
-	}
-	return err != nil
-}
-
-// tick starts the work that is due.
-func (h *healer) tick() {
-	l := h.l
-	l.after(h.rng.between(healInterval/2, healInterval*3/2), h.tick)
-	if l.failed != nil || l.n.retired || !h.replayed() {
-		return
-	}
-	if l.incomplete() && !h.rebuilding {
-		h.rebuilding = true
-		h.later(msec, func() { h.rebuild(content.Range{}) })
-	}
-	if l.volume.Patched() && l.phase() == serving.Serving && !h.folding {
-		h.folding = true
-		h.later(msec, func() { h.fold(content.Patch{}) })
-	}
-	if l.w.now >= h.scrubAt && !l.incomplete() && !h.scrubbing {
-		h.scrubbing = true
-		scars := l.n.store.scars
-		h.later(msec, func() { h.scrub(nil, scars) })
-	}
-}
-
-// fetch asks the other replicas for ranges, one after the other, and writes the blocks that are
-// right.
-func (h *healer) fetch(ranges []content.Range, done func(written bool, rest remainder)) {
-	l, w := h.l, h.l.w
-	sources := slices.DeleteFunc(w.dataNodes(), func(n *node) bool { return n == l.n || w.cfg.Mutation == SkipRepair })
-	h.rng.Shuffle(len(sources), func(i, j int) { sources[i], sources[j] = sources[j], sources[i] })
-	written, rest := false, remainder{ranges: ranges}
-	var next func(answers []content.Blocks)
-	ask := func() {
-		if len(sources) == 0 || len(rest.ranges) == 0 {
-			done(written, rest)
-			return
-		}
-		source := sources[0]
-		sources = sources[1:]
-		h.ask(source, rest.ranges, next)
-	}
-	next = func(answers []content.Blocks) {
-		unanswered := rest.ranges[len(answers):]
-		rest.ranges, rest.silent = nil, rest.silent || len(unanswered) > 0
-		for i := range answers {
-			out, err := h.accept(&answers[i])
-			if h.failed(err) {
-				done(written, remainder{ranges: ranges, silent: true})
-				return
-			}
-			written, rest.behind = written || len(out.Written) > 0, rest.behind || len(out.Other) > 0
-			rest.ranges = slices.Concat(rest.ranges, out.Lacking, out.Other)
-		}
-		rest.ranges = append(rest.ranges, unanswered...)
-		ask()
-	}
-	ask()
-}
-
-func (h *healer) accept(b *content.Blocks) (content.Outcome, error) {
-	l := h.l
-	l.n.store.repairing = true
-	defer func() { l.n.store.repairing = false }()
-	out, err := l.volume.Take(b)
-	l.w.stats.Fetched += int(content.Bytes(out.Written) / content.BlockBytes)
-	l.w.note("accept", l.n.id, b.File, b.First, b.End, content.Bytes(out.Written))
-	return out, err
-}
-
-// ask sends one request for blocks. done receives the answers to the first ranges, or to none if
-// the request fails.
-func (h *healer) ask(source *node, ranges []content.Range, done func([]content.Blocks)) {
-	l, w := h.l, h.l.w
-	answered := false
-	finish := func(answers []content.Blocks) {
-		if !answered {
-			answered = true
-			h.later(msec, func() { done(answers) })
+func (h *healer) Sources() (all []heal.Source) {
+	w, state := h.l.w, &h.tasks.current.fetch
+	*state = fetchState{began: w.now}
+	for _, n := range w.dataNodes() {
+		if n != h.l.n && w.cfg.Mutation != SkipRepair {
+			all = append(all, heal.Source{Node: n.id, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+				answer, whole := h.ask(ctx, n, request)
+				state.inconclusive = state.inconclusive || !whole
+				return io.NopCloser(bytes.NewReader(answer)), nil
+			})})
 		}
 	}
-	l.after(fetchTimeout, func() { finish(nil) })
+	h.rng.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
+	return all
+}
+
+// ask sends a request for blocks, and waits for as much of the answer as arrives.
+func (h *healer) ask(ctx context.Context, source *node, request []byte) (answer []byte, whole bool) {
+	l, w, over := h.l, h.l.w, false
+	finish := func() { over = true; h.tasks.poll() }
 	a, b := station(l.n.id), station(source.id)
 	hop := func(fn func()) {
 		w.after(w.net.delay(a, b), func() {
-			if !w.net.blocked(a, b) && !w.net.blocked(b, a) {
+			if w.net.blocked(a, b) || w.net.blocked(b, a) {
+				l.after(linkTimeout, finish)
+			} else {
 				fn()
 			}
 		})
@@ -170,141 +152,60 @@ func (h *healer) ask(source *node, ranges []content.Range, done func([]content.B
 	hop(func() {
 		from := source.up
 		if from == nil {
-			hop(func() { finish(nil) })
+			hop(finish)
 			return
 		}
-		from.healer.later(2*msec, func() {
-			answers := from.healer.supply(ranges)
-			hop(func() { finish(answers) })
+		from.onDisk(h.rng.Int64N(2*msec), func() {
+			defer from.catch()
+			var out bytes.Buffer
+			ok := from.failed == nil && from.healer.Supply(request, &out) == nil
+			hop(func() { answer, whole = out.Bytes(), ok; finish() })
 		})
 	})
-}
-
-// supply answers another replica's request, as far as this replica can.
-func (h *healer) supply(ranges []content.Range) (answers []content.Blocks) {
-	replayed := h.replayed()
-	damaged, _ := h.l.volume.Supply(ranges, func(b *content.Blocks) error { // an error cuts the answer short
-		for i := range b.Versions {
-			if !replayed && !b.Intact[i] {
-				b.Versions[i] = 0 // it may be right in a moment
-			}
-		}
-		decoded, _, err := content.DecodeBlocks(append(b.AppendHead(nil), b.Data...))
-		if err != nil {
-			h.l.w.fail("node %d sends blocks that cannot be decoded: %v", h.l.n.id, err)
-			return err
-		}
-		answers = append(answers, decoded)
-		return nil
-	})
-	h.found(damaged)
-	return answers
+	h.tasks.until(func() bool { return over || ctx.Err() != nil })
+	return answer, whole
 }
 
 // found checks that a fault explains the damaged blocks that the replica has met.
 func (h *healer) found(damaged []content.Range) {
-	if l := h.l; len(damaged) > 0 && h.replayed() && !l.n.store.scarred() {
+	if l := h.l; len(damaged) > 0 && h.Replayed() && !l.n.store.scarred() {
 		l.w.fail("node %d has damaged blocks although its disk is whole: %v", l.n.id, damaged)
 	}
 }
 
-// settle makes the received blocks durable, and then calls done.
-func (h *healer) settle(done func(ok bool)) {
-	h.later(5*msec, func() {
-		st := h.l.n.store
-		st.settling = true
-		err := h.l.volume.Settle(context.Background())
-		st.settling = false
-		h.l.w.note("settle blocks", h.l.n.id, h.l.volume.Missing())
-		done(!h.failed(err))
-	})
-}
-
-// repair obtains blocks, and tries again for a while if that may help. done receives those that are
-// still faulty.
-func (h *healer) repair(ranges []content.Range, done func(rest remainder)) {
-	w := h.l.w
-	deadline := w.now + repairTimeout
-	var try func(ranges []content.Range, pause int64)
-	try = func(ranges []content.Range, pause int64) {
-		began := w.now
-		h.fetch(ranges, func(written bool, rest remainder) {
-			judge := func(ok bool) {
-				faulty, err := h.stillFaulty(rest.ranges)
-				if !ok || err != nil {
-					done(remainder{ranges: ranges, silent: true})
-					return
-				}
-				switch rest.ranges = faulty; {
-				case len(faulty) > 0 && !rest.hopeful():
-					w.lose(h.l.n, faulty, began)
-				case len(faulty) > 0 && w.now+pause < deadline:
-					h.l.after(pause, func() { try(faulty, 2*pause) })
-					return
-				}
-				done(rest)
-			}
-			if written && h.l.incomplete() {
-				h.settle(judge)
-			} else {
-				judge(true)
-			}
-		})
-	}
-	try(ranges, firstRepairPause)
-}
-
-// stillFaulty returns the blocks of ranges that this replica cannot deliver now.
-func (h *healer) stillFaulty(ranges []content.Range) (faulty []content.Range, err error) {
-	for _, r := range ranges {
-		faults, err := h.l.volume.Verify(r, content.Disk)
-		if err != nil {
-			return nil, err
-		}
-		faulty = slices.Concat(faulty, faults.Damaged, faults.Missing)
-	}
-	return faulty, nil
-}
-
-// repairRead obtains the blocks that a read could not deliver. It calls again when the read should
-// be repeated, or giveUp if the client would get an I/O error.
-func (h *healer) repairRead(e *volume.BlockError, again func(repaired bool), giveUp func()) {
-	h.found(e.Damaged)
-	h.l.w.stats.ReadRepairs++
-	h.repair(e.Ranges(), func(rest remainder) {
-		first := func(r content.Range) bool { return r.First <= e.First() && e.First() < r.End }
-		switch {
-		case !slices.ContainsFunc(rest.ranges, first):
-			again(true)
-		case slices.ContainsFunc(e.Missing, first) && rest.hopeful():
-			h.l.after(unavailablePause, func() { again(false) })
-		default:
-			giveUp()
-		}
-	})
-}
-
-// rebuild continues a pass over the missing blocks.
-func (h *healer) rebuild(after content.Range) {
-	l := h.l
-	ranges, _ := l.volume.NextMissing(after) // the next pass tries again
-	ranges = firstBlocks(ranges, rebuildBlocks)
-	if d := l.n.shared; len(ranges) == 0 || d != nil && !d.room(content.Bytes(ranges), uint64(len(ranges))) {
-		h.settle(func(bool) { h.rebuilding = false })
+// lost judges the blocks that the healer gives up after all replicas have answered.
+func (h *healer) lost(ranges []content.Range) {
+	state := h.tasks.current.fetch
+	h.l.w.logf("node %d gives up %v: %+v", h.l.n.id, ranges, state)
+	if state.inconclusive {
 		return
 	}
-	began := l.w.now
-	h.fetch(ranges, func(written bool, rest remainder) {
-		if faulty, _ := h.stillFaulty(rest.ranges); !rest.hopeful() {
-			l.w.lose(l.n, faulty, began)
+	for _, r := range ranges {
+		if faults, err := h.l.volume.Verify(r, content.Disk); err == nil {
+			h.l.w.lose(h.l.n, slices.Concat(faults.Damaged, faults.Missing), state.began)
 		}
-		next := func(bool) { h.later(msec+int64(l.w.faults.RebuildPause), func() { h.rebuild(ranges[len(ranges)-1]) }) }
-		if written && h.rng.chance(0.5) {
-			h.settle(next)
-		} else {
-			next(true)
-		}
-	})
+	}
+}
+
+// useDisk suspends the current task while the disk does work that takes at most the given time.
+func (h *healer) useDisk(most int64) {
+	h.tasks.sleep(context.Background(), h.l.onDisk, h.rng.Int64N(most))
+}
+
+// healedVolume delays and observes a healer's calls of its volume.
+type healedVolume struct {
+	*volume.Volume
+	h *healer
+}
+
+func (v healedVolume) NextMissing(after content.Range) ([]content.Range, error) {
+	most := msec
+	if after != (content.Range{}) {
+		most += int64(v.h.l.w.faults.RebuildPause)
+	}
+	v.h.useDisk(most)
+	ranges, err := v.Volume.NextMissing(after)
+	return firstBlocks(ranges, rebuildBlocks), err
 }
 
 // firstBlocks shortens ranges to at most n blocks.
@@ -319,57 +220,59 @@ func firstBlocks(ranges []content.Range, n uint64) []content.Range {
 	return ranges
 }
 
-// fold proposes the folds of the patches after the given one.
-func (h *healer) fold(after content.Patch) {
-	l := h.l
-	f, err := l.volume.Folds(after)
-	if err != nil {
-		h.folding = false
-		return
-	}
-	h.later(30*msec, func() {
-		// The simulated log takes only small entries, and each fold stands alone.
-		for part := range slices.Chunk(f.Payload, 4*foldBytes) {
-			if l.gate.Command(volume.EntryFold, netip.AddrPort{}, part) != nil {
-				h.folding = false
-				return
-			}
-			l.w.stats.Folds += len(part) / foldBytes
-		}
-		h.repair(f.Damaged, func(remainder) {
-			if h.folding = f.Next != (content.Patch{}); h.folding {
-				h.fold(f.Next)
-			}
-		})
-	})
+func (v healedVolume) Supply(ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error) {
+	damaged, err := v.Volume.Supply(ranges, yield)
+	v.h.found(damaged)
+	return damaged, err
 }
 
-// foldBytes is the size of one fold in an entry: the file, the block, the version and the data.
-const foldBytes = 24 + content.BlockBytes
+func (v healedVolume) Take(b *content.Blocks) (content.Outcome, error) {
+	h, l, state := v.h, v.h.l, &v.h.tasks.current.fetch
+	h.useDisk(msec / 4)
+	l.n.store.repairing = true
+	defer func() { l.n.store.repairing = false }()
+	out, err := v.Volume.Take(b)
+	h.unsynced, state.inconclusive = h.unsynced || len(out.Written) > 0, state.inconclusive || len(out.Other) > 0
+	l.w.stats.Fetched += int(content.Bytes(out.Written) / content.BlockBytes)
+	l.w.note("accept", l.n.id, b.File, b.First, b.End, content.Bytes(out.Written))
+	return out, err
+}
 
-// scrub continues a pass, which began after the given number of faults had damaged the store.
-func (h *healer) scrub(at []byte, scars int) {
-	l := h.l
-	step, err := l.volume.Scrub(at)
-	if err != nil {
-		h.scrubbing = false
-		return
+func (v healedVolume) Settle(ctx context.Context) error { return v.sync(ctx, v.Volume.Settle) }
+func (v healedVolume) SaveProgress(ctx context.Context) error {
+	return v.sync(ctx, v.Volume.SaveProgress)
+}
+
+func (v healedVolume) sync(ctx context.Context, settle func(context.Context) error) error {
+	l := v.h.l
+	v.h.useDisk(5 * msec)
+	l.n.store.settling = true
+	err := settle(ctx)
+	l.n.store.settling, v.h.unsynced = false, err != nil
+	l.w.note("settle blocks", l.n.id, v.Missing())
+	return err
+}
+
+func (v healedVolume) Folds(after content.Patch) (volume.Folding, error) {
+	f, err := v.Volume.Folds(after)
+	v.h.useDisk(30 * msec) // the patches may change before the folds are proposed
+	return f, err
+}
+
+// Scrub counts the store as healed when a whole pass has found no damage, and the repairs are
+// durable.
+func (v healedVolume) Scrub(from []byte) (volume.ScrubStep, error) {
+	h, st := v.h, v.h.l.n.store
+	if h.useDisk(20 * msec); from == nil {
+		h.cleared = st.scars
 	}
+	step, err := v.Volume.Scrub(from)
 	h.found(step.Damaged)
-	h.repair(step.Damaged, func(rest remainder) {
-		switch {
-		case len(rest.ranges) > 0:
-			h.scrubbing = false // the next pass asks again
-		case step.Next != nil:
-			h.later(20*msec, func() { h.scrub(step.Next, scars) })
-		case !l.n.store.scarred():
-			h.scrubbing, h.scrubAt = false, l.w.now+scrubInterval
-		default:
-			h.settle(func(ok bool) {
-				if h.scrubbing, h.scrubAt = false, l.w.now+scrubInterval/4; ok {
-					l.n.store.healed = scars
-				}
-			})
-		}
-	})
+	switch {
+	case err != nil || len(step.Damaged) > 0 || h.unsynced && st.scarred():
+		h.cleared = 0
+	case step.Next == nil:
+		st.healed, h.scrubAt = max(st.healed, h.cleared), h.l.w.now+scrubInterval
+	}
+	return step, err
 }

@@ -4,14 +4,13 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"holdfast/test/tier"
 )
 
 // TestKinds runs each kind of cluster, with membership changes.
 func TestKinds(t *testing.T) {
-	last := uint64(16)
-	if testing.Short() {
-		last = 3
-	}
+	last := tier.Size[uint64](3, 16)
 	for _, kind := range []Kind{Elastic, Witnessed} {
 		changes, replaced := 0, 0
 		for seed := range last {

@@ -221,7 +221,7 @@ func (n *node) start() {
 	l.after(int64(probeInterval), l.probeClientNetwork)
 	l.after(int64(serving.WatchInterval), l.watchRequests)
 	if l.healer != nil {
-		l.after(0, l.healer.tick)
+		l.after(0, l.healer.start)
 		if l.w.admin != nil {
 			l.after(0, l.work)
 		}
@@ -301,7 +301,11 @@ func (l *serverProcess) begin() (err error) {
 		Rules: n.w.rulesOf(rules), MinPackBytes: n.w.minPackBytes(),
 		Full: func() bool { return l.diskShare.full },
 	})
-	l.serve.Server = serving.New(l.gate, host{l})
+	var gate serving.Gateway = l.gate
+	if m := n.w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations {
+		gate = noConflicts{gate}
+	}
+	l.serve.Server = serving.New(gate, host{l}, 1)
 	return nil
 }
 
@@ -359,7 +363,7 @@ func (l *serverProcess) join(fsys simFS, sm durable.StateMachine) (err error) {
 	log, meta := l.waiting(durable.MetaFile{FS: fsys, Name: n.dir() + "/replica.json"})
 	l.manual, err = replica.NewManual(n.clock(), replica.Config{
 		ID: replica.MemberID(n.id), Peers: durable.MemberIDs(n.w.first), Fresh: n.fresh, Incarnations: incarnations{n}, Log: log, Meta: meta, StateMachine: sm,
-		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet, Incomplete: l.incomplete,
+		Transport: noTransport{}, Clock: processClock{l}, Applied: l.applied, Fatal: l.fatal, Logger: quiet, Incomplete: l.rebuilding,
 		MayBuffer: volume.MayBuffer, LossEntry: l.lossEntry, Boot: n.boot(),
 		CheckpointBytes: 64 << 10, RetainBytes: retain, RetainMaxBytes: 2 * retain, MaxEntryBytes: 30 << 10,
 		MessageBytes: 16 << 10, InflightBytes: 128 << 10, ApplyBytes: 64 << 10, DiskTimeout: n.w.cfg.Mutation.diskTimeout(),
@@ -664,9 +668,14 @@ func (m machine) Install(r io.Reader) error {
 	if m.Valid() {
 		m.n.store.kept = census(m.n.store.Mem)
 	}
+	h := m.n.up.healer
+	h.Installing()
 	err := m.Volume.Install(r)
 	if err == nil {
 		m.n.checkKept()
+		h.unsynced = false
+		h.Tick()
+		h.tasks.poll()
 	}
 	return err
 }

@@ -3,6 +3,8 @@ package sim
 import (
 	"testing"
 	"time"
+
+	"holdfast/test/tier"
 )
 
 // TestOldDisks makes nodes lose their disks and get them back. A node that has continued without
@@ -10,14 +12,11 @@ import (
 func TestOldDisks(t *testing.T) {
 	f := Faults{Interval: 250 * time.Millisecond, RetainBytes: 16 << 10, Noticed: 0.01}
 	f.Weights[faultReplace], f.Weights[faultKill], f.Weights[faultHeal] = 4, 1, 1
-	found, refused, last := 0, 0, uint64(20)
-	if testing.Short() {
-		last = 5
-	}
+	found, refused, last := 0, 0, tier.Size[uint64](2, 20)
 	for _, kind := range []Kind{Fixed, Elastic, Witnessed} {
 		t.Run(kind.String(), func(t *testing.T) {
 			before := refused
-			for seed := range last {
+			for seed := uint64(0); seed < last || refused == before && seed < 20; seed++ {
 				st := run(t, Config{Seed: seed, Kind: kind, Faults: &f}).Stats()
 				found += st.Faults[faultOldDisk]
 				refused += st.Outdated
@@ -27,7 +26,7 @@ func TestOldDisks(t *testing.T) {
 			}
 		})
 	}
-	if testing.Short() {
+	if last < 20 {
 		return
 	}
 	// Few disks return before their node has continued without them.

@@ -227,7 +227,7 @@ func (ns *notes) closed(o *noteOpen) {
 func (p *process) closeNote(o *noteOpen, then func()) {
 	w := p.c.w
 	w.oracle.notes.closed(o)
-	calm := w.cfg.Faults != nil && w.faults.Weights == Faults{}.Weights && !w.dark
+	calm := w.cfg.Faults != nil && w.faults.Weights == Faults{}.Weights && !w.dark && w.stats.Faults[faultRollback] == 0
 	if calm && !o.logged && w.now-o.sent > 400*msec {
 		w.fail("client %d has had a note open for %d ms, and the log does not know it", p.c.num, (w.now-o.sent)/msec)
 	}

@@ -17,7 +17,7 @@ func (l *serverProcess) monotonic() time.Time { return time.Unix(0, l.n.clock())
 // fitness returns the part of the process's report that says whether it could lead.
 func (l *serverProcess) fitness() peerreport.Report {
 	r := peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.clientPathState.obstacles)}
-	if l.incomplete() {
+	if l.rebuilding() {
 		r.Missing = l.volume.Missing()
 	}
 	return r

@@ -1,20 +1,16 @@
 package sim
 
 import (
-	"flag"
 	"testing"
 	"time"
-)
 
-var memorySeeds = flag.Uint64("memory.seeds", 9, "runs of TestMemory")
+	"holdfast/test/tier"
+)
 
 // TestMemory runs a volume that acknowledges from memory through kills and power failures, and ends
 // every other run with a blackout.
 func TestMemory(t *testing.T) {
-	last := *memorySeeds
-	if testing.Short() {
-		last = 4
-	}
+	last := tier.Size[uint64](4, 30)
 	flushes, lost := 0, 0
 	for seed := range last {
 		f := memoryFaults()

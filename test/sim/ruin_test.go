@@ -3,14 +3,13 @@ package sim
 import (
 	"fmt"
 	"testing"
+
+	"holdfast/test/tier"
 )
 
 // TestRuin removes the disks of most members in each kind of cluster.
 func TestRuin(t *testing.T) {
-	last := uint64(8)
-	if testing.Short() {
-		last = 2
-	}
+	last := tier.Size[uint64](2, 8)
 	damaged := 0
 	for _, kind := range []Kind{Fixed, Elastic, Witnessed} {
 		ruined, operations := 0, 0

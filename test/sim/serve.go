@@ -10,7 +10,6 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
-	"holdfast/internal/wire/xdr"
 )
 
 // service holds the client connections, the address and the waiting requests, as in package node.
@@ -157,7 +156,7 @@ func (sv *service) resetConns() {
 	conns := sv.conns
 	sv.conns = nil
 	for _, c := range conns {
-		c.reset()
+		c.Reset()
 	}
 }
 
@@ -181,6 +180,10 @@ type conn struct {
 	down          pipe
 	gone          bool // closed at the server
 	hungUp        bool // closed at the client
+	// unread holds the records that wait while a request is blocking the reader.
+	unread     [][]byte
+	blocked    bool
+	unrepaired []uint32 // the XIDs of the reads for which a repair has given up
 }
 
 // Ended implements serving.Conn.
@@ -208,8 +211,8 @@ func (c *conn) send(record []byte) {
 	}
 }
 
-// reset closes the server's end of the connection. The client is notified if the network allows.
-func (c *conn) reset() {
+// Reset closes the server's end of the connection. The client is notified if the network allows.
+func (c *conn) Reset() {
 	if c.gone {
 		return
 	}
@@ -232,11 +235,16 @@ func (c *conn) reset() {
 func (l *serverProcess) accept(c *conn) {
 	c.serverProcess = l
 	c.up = pipe{w: l.w, from: c.client.station(), to: station(l.n.id)}
-	c.up.deliver = func(record []byte) { l.run(func() { l.handle(c, record) }) }
+	c.up.deliver = func(record []byte) {
+		l.run(func() {
+			c.unread = append(c.unread, record)
+			c.read()
+		})
+	}
 	c.down = pipe{w: l.w, from: station(l.n.id), to: c.client.station()}
 	c.down.deliver = func(record []byte) { c.client.received(c, record) }
 	if l.phase() == serving.Following {
-		c.reset()
+		c.Reset()
 		return
 	}
 	l.serve.conns = append(l.serve.conns, c)
@@ -254,110 +262,6 @@ func (l *serverProcess) closed(c *conn) {
 	}
 }
 
-// handle handles a request, as package node's service.Handle does.
-func (l *serverProcess) handle(c *conn, record []byte) {
-	if c.gone || l.failed != nil {
-		return
-	}
-	defer l.catch()
-	l.overhear(c, record)
-	var req serving.Request
-	// Reserve headroom for the entry's header, as package node does.
-	off := volume.HeadroomBytes(1)
-	buf := append(make([]byte, off), record...)
-	reply, err := l.gate.Decode(c, buf[off:], &req.Request)
-	switch {
-	case err != nil:
-		l.w.fail("the gateway refuses a call: %v", err)
-	case reply != nil:
-		c.Reply(reply)
-	default:
-		began := l.serve.watch.Begin()
-		done := func([]byte) { l.serve.watch.End(began) }
-		log := func() {
-			if m := l.w.cfg.Mutation; m != IgnoreDelegations && m != ForgetDelegations {
-				l.gate.Conflict(&req.Request) // does not wait; the client is told to retry
-			}
-			l.propose(c, &req, buf, off, done)
-		}
-		if req.Mutates && !req.Bypass {
-			log()
-		} else {
-			l.read(c, &req, 0, log, done)
-		}
-	}
-}
-
-// read answers a request that has caused the given number of repairs so far. It calls log if the
-// request has to be proposed after all.
-func (l *serverProcess) read(c *conn, req *serving.Request, repairs int, log func(), done func([]byte)) {
-	var e xdr.Encoder
-	next, err := l.serve.Read(c, req, &e)
-	if blocks, ok := errors.AsType[*volume.BlockError](err); ok {
-		again := func(repaired bool) { l.read(c, req, repairs+int(boolean(repaired)), log, done) }
-		// World.lose has judged the case that all replicas have answered. Otherwise the client
-		// would get an I/O error, and tries again instead.
-		giveUp := func() {
-			l.w.stats.Unrepaired++
-			l.await(c, serving.Reset, nil, done)
-		}
-		if repairs == maxRepairs {
-			l.w.fail("node %d repairs blocks for one read again and again: %v", l.n.id, blocks)
-			return
-		}
-		l.healer.repairRead(blocks, again, giveUp)
-		return
-	}
-	if next == serving.HandOver {
-		next = serving.Answered
-		if l.successor() != 0 {
-			next = serving.Pause
-		}
-	}
-	if next == serving.RunCallbacks {
-		l.hear(req, func() {
-			defer l.catch()
-			l.read(c, req, repairs, log, done)
-		})
-		return
-	}
-	if next == serving.Log {
-		log()
-		return
-	}
-	if next == serving.Answered {
-		c.send(e.Bytes())
-		done(nil)
-		return
-	}
-	l.await(c, next, func() { l.read(c, req, repairs, log, done) }, done)
-}
-
-func (l *serverProcess) propose(c *conn, req *serving.Request, buf []byte, off int, done func([]byte)) {
-	if next := l.serve.Propose(c, req, buf, done); next != serving.Answered {
-		l.await(c, next, func() { l.propose(c, req, buf, off, done) }, done)
-	}
-}
-
-// await schedules a retry of a request, or drops it.
-func (l *serverProcess) await(c *conn, next serving.Next, try func(), done func([]byte)) {
-	again := func() {
-		defer l.catch()
-		try()
-	}
-	switch next {
-	case serving.Pause, serving.AwaitOpens:
-		l.after(int64(serving.RetryPause), again)
-	case serving.Wait:
-		l.serve.waiting = append(l.serve.waiting, again)
-	case serving.Reset:
-		c.reset()
-		done(nil)
-	default:
-		done(nil)
-	}
-}
-
 // watchRequests steps down if clients are stalled on this process, as package node does.
 func (l *serverProcess) watchRequests() {
 	l.after(int64(serving.WatchInterval), l.watchRequests)
@@ -365,10 +269,15 @@ func (l *serverProcess) watchRequests() {
 		return
 	}
 	sv, now := &l.serve, l.n.clock()
-	sv.stall = sv.watch.Sample(now, l.phase() == serving.Serving && l.manual.Core.Serving(now), l.turns.Len() > 0)
+	sv.stall = sv.watch.Sample(now, l.isServing(), l.turns.Len() > 0)
 	if sv.stall.StalledFor() > 0 {
 		l.place()
 	}
+}
+
+// isServing reports whether the process can answer clients at this instant.
+func (l *serverProcess) isServing() bool {
+	return l.phase() == serving.Serving && l.manual.Core.Serving(l.n.clock())
 }
 
 // phase returns the serving phase that clients see on this node.

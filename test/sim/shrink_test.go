@@ -11,18 +11,15 @@ import (
 
 // TestShrink minimizes failures and replays the result from the printed flags.
 func TestShrink(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs hundreds of seeds; not in short mode")
-	}
 	m := AckBeforeMajority
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
 	seed, first := uint64(0), New(Config{Mutation: m})
-	for first.Run() == nil || len(first.Strikes()) < 4 {
+	// Each step of shrinking repeats the run, so look for a short one.
+	const events = 8000
+	for first.limit = events; first.Run() == nil || first.stats.Events > events || len(first.Strikes()) < 4; first.limit = events {
 		seed++
 		first = New(Config{Seed: seed, Mutation: m})
 	}
-	s := Shrink(ctx, Config{Seed: seed, Mutation: m})
+	s := Shrink(t.Context(), Config{Seed: seed, Mutation: m})
 	if s == nil {
 		t.Fatal("the run does not fail again")
 	}

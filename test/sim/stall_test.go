@@ -4,15 +4,14 @@ import (
 	"fmt"
 	"testing"
 	"time"
+
+	"holdfast/test/tier"
 )
 
 // TestBetweenWorkingAndDead makes disks hang or slow down and processes pause repeatedly, mostly on
 // the leader, along with a few other faults.
 func TestBetweenWorkingAndDead(t *testing.T) {
-	seeds := uint64(24)
-	if testing.Short() {
-		seeds = 6
-	}
+	seeds := tier.Size[uint64](3, 24)
 	for seed := range seeds {
 		t.Run(fmt.Sprintf("seed=%d", seed), func(t *testing.T) {
 			t.Parallel()

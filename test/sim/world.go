@@ -82,6 +82,7 @@ type Stats struct {
 	Endured       int // times that a node was stopped in a healthy cluster
 	Expired       int // sessions that clients lost by being silent
 	Cached        int // reads served from a client's cache under a delegation
+	RecallWaits   int // requests that waited for the return of delegations
 	Unlogged      int // opens of notes that a leader granted without the log
 	Repeated      int // requests that NFSv4.0 clients sent again under a new XID
 	Unsaid        int // changes that clients made locally under write delegations
@@ -368,10 +369,26 @@ func (w *World) courtesy() time.Duration {
 
 // Run runs to completion and returns Err. A panic is treated as a violation and is reproducible.
 func (w *World) Run() error {
+	defer w.release()
 	if w.rack != nil {
 		return w.rack.run()
 	}
 	return w.runAlone()
+}
+
+// release ends the healers' coroutines, which would keep a finished run in memory.
+func (w *World) release() {
+	worlds := []*World{w}
+	if w.rack != nil {
+		worlds = w.rack.worlds
+	}
+	for _, w := range worlds {
+		for _, n := range w.all {
+			if n.up != nil && n.up.healer != nil {
+				n.up.healer.tasks.stop()
+			}
+		}
+	}
 }
 
 func (w *World) runAlone() (err error) {

@@ -10,8 +10,8 @@ import (
 	"holdfast/internal/volume"
 )
 
-// maxConflictWait is how long a request waits for delegations before its client is told to retry.
-const maxConflictWait = 500 * time.Millisecond
+// MaxConflictWait is how long a request waits for delegations before its client is told to retry.
+const MaxConflictWait = 500 * time.Millisecond
 
 // Conflict describes other clients' delegations of the files that a request changes. Apply would
 // tell the client to retry, but clients retry slowly: Linux waits 100 ms with NFSv4 and 5 s with
@@ -58,13 +58,13 @@ func (f *Leader) Conflict(req *volume.Request, sum *Summary, p volume.Changer) *
 	return &c
 }
 
-// Wait returns when the conflict is resolved, or after maxConflictWait.
+// Wait returns when the conflict is resolved, or after MaxConflictWait.
 func (c *Conflict) Wait(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, maxConflictWait)
+	ctx, cancel := context.WithTimeout(ctx, MaxConflictWait)
 	defer cancel()
 	for {
 		next := c.f.returns.Next()
-		if !c.remains() {
+		if !c.Remains() {
 			return
 		}
 		select {
@@ -75,7 +75,8 @@ func (c *Conflict) Wait(ctx context.Context) {
 	}
 }
 
-func (c *Conflict) remains() (remains bool) {
+// Remains reports whether some of the delegations have not been returned yet.
+func (c *Conflict) Remains() (remains bool) {
 	c.f.v.View(func(*volume.Tx) {
 		remains = slices.ContainsFunc(c.files, func(ino volume.Ino) bool {
 			others, _ := c.f.p.table.Delegations.DelegatedToOthers(c.client, ino)

@@ -151,7 +151,7 @@ func (q *Inquiry) Command() []byte {
 // it recalls are returned. If the command is not applied in time it may be lost, so Wait discards
 // the holders' answers, which must then not be reported to any client.
 func (q *Inquiry) Wait(ctx context.Context, applied <-chan struct{}) {
-	ctx, cancel := context.WithTimeout(ctx, maxConflictWait)
+	ctx, cancel := context.WithTimeout(ctx, MaxConflictWait)
 	defer cancel()
 	select {
 	case <-applied:

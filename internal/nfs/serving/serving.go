@@ -1,15 +1,14 @@
-// Package serving decides whether a node serves a volume's clients, and how to handle requests that
-// cannot be answered immediately. Its inputs are Raft events, requests and closed connections. Its
-// outputs are actions on the volume's address, the connections and the requests. It has no
-// goroutines, clock, network or disk of its own. Package node supplies real implementations, and
-// the simulator supplies simulated ones.
+// Package serving decides whether a node serves a volume's clients, and takes each decoded request
+// to the log or answers it from the local state. Its inputs are Raft events, requests and closed
+// connections. Its outputs are actions on the volume's address and the connections, replies, and
+// the reasons for which requests must wait. It has no goroutines, clock, network or disk of its
+// own. Package volumeserver supplies real ones, and the simulator supplies simulated ones.
 package serving
 
 import (
-	"errors"
 	"sync/atomic"
-	"time"
 
+	"holdfast/internal/base/limit"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/replica"
@@ -58,6 +57,8 @@ type Host interface {
 type Gateway interface {
 	Lead(term uint64, leader *nfs4.Leader)
 	Follow()
+	ResolveIDs(req *gateway.Request)
+	Conflict(req *gateway.Request) *nfs4.Conflict
 	Read(conn gateway.Conn, req *gateway.Request, reply *xdr.Encoder) error
 	Propose(conn gateway.Conn, req *gateway.Request, buf []byte, done func(reply []byte)) error
 	ConnClosed(conn gateway.Conn)
@@ -69,6 +70,7 @@ type Server struct {
 	gate  Gateway
 	host  Host
 	phase atomic.Uint32
+	slots *limit.Semaphores // see newReadSlots
 
 	term    uint64 // the term in which this node is the leader; 0 if it is not
 	leads   bool   // preparation is complete and the gateway is leading
@@ -76,8 +78,10 @@ type Server struct {
 	stopped bool
 }
 
-// New returns a Server in the Following phase.
-func New(gate Gateway, host Host) *Server { return &Server{gate: gate, host: host} }
+// New returns a Server in the Following phase, for a node with that many processors.
+func New(gate Gateway, host Host, processors int) *Server {
+	return &Server{gate: gate, host: host, slots: newReadSlots(processors)}
+}
 
 // Phase returns the current phase.
 func (s *Server) Phase() Phase { return Phase(s.phase.Load()) }
@@ -174,118 +178,6 @@ type Conn interface {
 	gateway.Conn
 	// Ended reports whether either side has closed the connection.
 	Ended() bool
-}
-
-// Request is a client's request in progress.
-type Request struct {
-	gateway.Request
-	deferred bool // an earlier attempt to serve it failed
-}
-
-// Next is the action to take for a request.
-type Next uint8
-
-const (
-	// Answered means that the request is handled. After Read, send the contents of the encoder.
-	Answered Next = iota
-	// Pause means retry the request after RetryPause.
-	Pause
-	// Wait means retry the request when the phase has changed (Host.PhaseChanged).
-	Wait
-	// Drop means discard the request. Its connection is reset with all others when the address is
-	// released.
-	//
-	// If the connection were reset earlier, the client would immediately reconnect to this node.
-	// The next leader would not know about the new connection, and so could not send it a tickle
-	// ACK. If the address then moved before that connection's reset was sent, the client would
-	// consider the connection healthy and wait 20 s for its keepalive.
-	Drop
-	// Reset means reset the request's connection, because the log will never accept the request.
-	Reset
-	// HandOver means that this node's replica cannot read the data that the request needs. If
-	// another node can take over, transfer leadership to it and retry the request after RetryPause.
-	// Otherwise send the reply, which reports the error.
-	HandOver
-	// RunCallbacks means run the pending callbacks (gateway.Gateway.RunCallbacks) and then retry
-	// the request.
-	RunCallbacks
-	// AwaitOpens means retry the request when its OpensLogged is closed.
-	AwaitOpens
-	// Log means propose the request, because Read cannot answer it.
-	Log
-)
-
-// RetryPause is the delay before retrying a request that was rejected while the phase is still
-// Serving. This can happen because Raft detects an expired lease or a transfer slightly before
-// Event is called.
-const RetryPause = time.Millisecond
-
-// Read tries to answer a read-only request and appends the reply record to reply. If the result is
-// HandOver, the error describes the damage.
-func (s *Server) Read(conn Conn, req *Request, reply *xdr.Encoder) (Next, error) {
-	if req.deferred {
-		if next, ok := s.retry(conn); !ok {
-			return next, nil
-		}
-	}
-	err := s.gate.Read(conn, &req.Request, reply)
-	switch {
-	case err == nil:
-		return Answered, nil
-	case errors.Is(err, gateway.ErrDamaged):
-		req.deferred = true
-		return HandOver, err
-	case errors.Is(err, gateway.ErrCallbacksPending):
-		return RunCallbacks, nil
-	case errors.Is(err, gateway.ErrNeedsLog):
-		return Log, nil
-	}
-	return s.deferRequest(req, err), nil
-}
-
-// Propose tries to submit a mutating request to the log; see gateway.Propose. done is called if and
-// only if the result is Answered.
-func (s *Server) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) Next {
-	if req.deferred {
-		if next, ok := s.retry(conn); !ok {
-			return next
-		}
-	}
-	err := s.gate.Propose(conn, &req.Request, buf, done)
-	switch {
-	case err == nil:
-		return Answered
-	case errors.Is(err, replica.ErrTooLarge):
-		return Reset
-	}
-	return s.deferRequest(req, err)
-}
-
-// deferRequest decides when to retry a request that the gateway has just rejected.
-func (s *Server) deferRequest(req *Request, err error) Next {
-	req.deferred = true
-	if errors.Is(err, gateway.ErrOpensPending) {
-		return AwaitOpens
-	}
-	switch s.Phase() {
-	case Following:
-		return Drop
-	case Pausing:
-		return Wait
-	}
-	return Pause
-}
-
-// retry reports whether a deferred request may be retried now, and otherwise returns the action to
-// take. A request whose connection has closed is dropped. Losing leadership resets all connections,
-// so the request may date from an earlier term, and its client may have received the answer from
-// another leader and moved on.
-func (s *Server) retry(conn Conn) (next Next, ok bool) {
-	switch phase := s.Phase(); {
-	case phase == Following || conn.Ended():
-		return Drop, false
-	case phase == Pausing:
-		return Wait, false
-	}
-	return Answered, true
+	// Reset aborts the connection.
+	Reset()
 }

@@ -1,9 +1,7 @@
 package serving
 
 import (
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 
@@ -19,11 +17,12 @@ type fake struct {
 	calls    []string
 	prepares bool  // Prepare completes immediately
 	err      error // returned by Read and Propose
+	conflict *nfs4.Conflict
 }
 
 func newFake() *fake {
 	f := &fake{prepares: true}
-	f.server = New(gate{f}, f)
+	f.server = New(gate{f}, f, 1)
 	return f
 }
 
@@ -47,11 +46,17 @@ func (f *fake) PhaseChanged(to Phase) { f.note("%v", to) }
 // gate is a gateway that records its calls in the same way.
 type gate struct{ *fake }
 
-func (g gate) Lead(term uint64, _ *nfs4.Leader) { g.note("gateway leads in %d", term) }
-func (g gate) Follow()                          { g.note("gateway follows") }
-func (g gate) ConnClosed(gateway.Conn)          { g.note("closed") }
-func (g gate) Read(gateway.Conn, *gateway.Request, *xdr.Encoder) error {
+func (g gate) Lead(term uint64, _ *nfs4.Leader)         { g.note("gateway leads in %d", term) }
+func (g gate) Follow()                                  { g.note("gateway follows") }
+func (g gate) ConnClosed(gateway.Conn)                  { g.note("closed") }
+func (g gate) ResolveIDs(*gateway.Request)              { g.note("resolve") }
+func (g gate) Conflict(*gateway.Request) *nfs4.Conflict { return g.conflict }
+func (g gate) Read(_ gateway.Conn, req *gateway.Request, _ *xdr.Encoder) error {
 	g.note("read")
+	if req.Bypass {
+		req.Bypass = false
+		return gateway.ErrNeedsLog
+	}
 	return g.err
 }
 func (g gate) Propose(gateway.Conn, *gateway.Request, []byte, func([]byte)) error {
@@ -65,13 +70,6 @@ func (f *fake) took() string {
 	f.calls = nil
 	return s
 }
-
-type conn struct {
-	gateway.Conn
-	ended bool
-}
-
-func (c *conn) Ended() bool { return c.ended }
 
 func event(kind replica.EventKind, term uint64) func(*fake) {
 	return func(f *fake) { f.server.Event(replica.Event{Kind: kind, Term: term}) }
@@ -124,79 +122,5 @@ func TestLeadership(t *testing.T) {
 				t.Errorf("connections are admitted: %v, while %v", f.server.Admits(), tc.phase)
 			}
 		})
-	}
-}
-
-func TestRequests(t *testing.T) {
-	damaged := fmt.Errorf("%w: inode 7", gateway.ErrDamaged)
-	refused := gateway.ErrNotServing
-	ready, lost := event(replica.LeaderReady, 5), event(replica.LeaderLost, 5)
-	lapsed, regained := event(replica.LeaseLapsed, 5), event(replica.LeaseRegained, 5)
-	for _, tc := range []struct {
-		name string
-		// err is the gateway's error. between, if set, happens before the request is retried.
-		err     error
-		before  []func(*fake)
-		between []func(*fake)
-		ended   bool // the connection closes before the retry
-		want    []Next
-		tries   int
-	}{
-		{"served", nil, nil, nil, false, []Next{Answered}, 1},
-		{"refused a little before the event", refused, nil, []func(*fake){}, false, []Next{Pause, Answered}, 2},
-		{"the lease lapses", refused, []func(*fake){lapsed}, []func(*fake){}, false, []Next{Wait, Wait}, 1},
-		{"the lease is back", refused, []func(*fake){lapsed}, []func(*fake){regained}, false, []Next{Wait, Answered}, 2},
-		{"another node leads", refused, []func(*fake){lost}, nil, false, []Next{Drop}, 1},
-		{"another node leads in the end", refused, []func(*fake){lapsed}, []func(*fake){lost}, false, []Next{Wait, Drop}, 1},
-		{"of an earlier leadership", refused, []func(*fake){lapsed}, []func(*fake){lost, ready}, true, []Next{Wait, Drop}, 1},
-		{"the client is gone", refused, nil, []func(*fake){}, true, []Next{Pause, Drop}, 1},
-	} {
-		for _, kind := range []string{"read", "propose"} {
-			t.Run(tc.name+"/"+kind, func(t *testing.T) {
-				f := newFake()
-				ready(f)
-				for _, step := range tc.before {
-					step(f)
-				}
-				c, req := &conn{}, &Request{}
-				try := func() Next {
-					if kind == "propose" {
-						return f.server.Propose(c, req, nil, nil)
-					}
-					next, err := f.server.Read(c, req, nil)
-					if err != nil {
-						t.Errorf("an error without damage: %v", err)
-					}
-					return next
-				}
-				f.took()
-				f.err = tc.err
-				got := []Next{try()}
-				if tc.between != nil {
-					for _, step := range tc.between {
-						step(f)
-					}
-					c.ended, f.err = tc.ended, nil
-					got = append(got, try())
-				}
-				if !slices.Equal(got, tc.want) {
-					t.Errorf("what becomes of it is %v, want %v", got, tc.want)
-				}
-				if tries := strings.Count(f.took(), kind); tries != tc.tries {
-					t.Errorf("it was tried %d times, want %d", tries, tc.tries)
-				}
-			})
-		}
-	}
-	f := newFake()
-	ready(f)
-	f.err = damaged
-	if next, err := f.server.Read(&conn{}, &Request{}, nil); next != HandOver || !errors.Is(err, damaged) {
-		t.Errorf("a damaged copy gives %v and %v", next, err)
-	}
-	// Retrying forever would block all other requests on the connection.
-	f.err = errors.Join(gateway.ErrNotServing, replica.ErrTooLarge)
-	if next := f.server.Propose(&conn{}, &Request{}, nil, nil); next != Reset {
-		t.Errorf("what the log never takes gives %v", next)
 	}
 }

@@ -11,7 +11,6 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/base/wait"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 )
@@ -32,7 +31,7 @@ type avoidance struct {
 	span  time.Duration
 }
 
-func (a avoidance) active() bool { return time.Since(a.since) < a.span }
+func (a avoidance) active(now time.Time) bool { return now.Sub(a.since) < a.span }
 
 // noteAnswer records whether a source has answered a request.
 func (h *Healer) noteAnswer(node uint64, answered bool) {
@@ -41,8 +40,8 @@ func (h *Healer) noteAnswer(node uint64, answered bool) {
 	switch a := h.avoided[node]; {
 	case answered:
 		delete(h.avoided, node)
-	case !a.active():
-		h.avoided[node] = avoidance{time.Now(), min(max(2*a.span, minAvoid), maxAvoid)}
+	case !a.active(h.now()):
+		h.avoided[node] = avoidance{h.now(), min(max(2*a.span, minAvoid), maxAvoid)}
 	}
 }
 
@@ -61,7 +60,7 @@ func (h *Healer) sources() []Source {
 	defer h.mu.Unlock()
 	var good, failed []Source
 	for _, s := range all {
-		if h.avoided[s.Node].active() {
+		if h.avoided[s.Node].active(h.now()) {
 			failed = append(failed, s)
 		} else {
 			good = append(good, s)
@@ -81,7 +80,7 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 		var left []content.Range
 		var local error
 		asked := rest.ranges
-		limited, cancel := context.WithTimeout(ctx, timeout)
+		limited, cancel := h.Scheduler.WithTimeout(ctx, timeout)
 		err := source.Fetch(limited, rest.ranges, func(b *content.Blocks) error {
 			if len(asked) == 0 || b.Range != asked[0] {
 				return content.ErrBadMessage
@@ -116,14 +115,9 @@ func (h *Healer) failed(err error) error {
 	return err
 }
 
-// Errors of Repair.
-var (
-	// ErrLost means that no replica that answers has an intact copy.
-	ErrLost = errors.New("no other copy has it intact")
-	// ErrUnavailable means that this replica has not received the block, and a replica that may
-	// have it is not answering.
-	ErrUnavailable = errors.New("the node that may have it is not responding")
-)
+// ErrUnavailable means that this replica has not received a block, and a replica that may have it
+// is not answering.
+var ErrUnavailable = errors.New("the node that may have it is not responding")
 
 const (
 	// repairTimeout is how long a repair waits for replicas that are behind or silent.
@@ -134,6 +128,7 @@ const (
 
 // Repair obtains the blocks that a read could not deliver. If it returns nil, the read can be
 // repeated. It does so as soon as the first of the blocks is right, because a read may be short.
+// If no replica supplies that block, the error wraps volume.ErrBlockLost or ErrUnavailable.
 func (h *Healer) Repair(ctx context.Context, e *volume.BlockError) error {
 	if len(e.Damaged) > 0 {
 		h.Log.Warn("a block on this node's disk is damaged", "err", e)
@@ -155,7 +150,7 @@ func (h *Healer) Repair(ctx context.Context, e *volume.BlockError) error {
 				failure = fmt.Errorf("%w: %w", e, ErrUnavailable)
 				h.Log.Warn("a read is waiting for a node that has the data", "err", e)
 			default:
-				failure = fmt.Errorf("%w: %w", e, ErrLost)
+				failure = fmt.Errorf("%w: %w", e, volume.ErrBlockLost)
 			}
 		}
 	}
@@ -177,9 +172,9 @@ func (h *Healer) repairAll(ctx context.Context, damaged []content.Range) (repair
 // repair obtains one batch of blocks that are all damaged or all missing, and records those that
 // are lost.
 func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing bool) (written uint64, rest remainder, err error) {
-	deadline := time.Now().Add(repairTimeout)
+	deadline := h.now().Add(repairTimeout)
 	if len(h.unknown(ranges)) == 0 {
-		deadline = time.Now() // the other replicas have had their time
+		deadline = h.now() // the other replicas have had their time
 	}
 	rest.ranges = ranges
 	for pause := firstRepairPause; ; pause *= 2 {
@@ -200,10 +195,10 @@ func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing boo
 		if err != nil || len(rest.ranges) == 0 {
 			return written, rest, err
 		}
-		if !rest.behind && !rest.silent || time.Until(deadline) < pause {
+		if !rest.behind && !rest.silent || deadline.Sub(h.now()) < pause {
 			break
 		}
-		wait.Pause(ctx, pause)
+		h.Scheduler.Pause(ctx, pause)
 	}
 	if !missing || !rest.behind && !rest.silent {
 		h.noteLost(rest.ranges)

@@ -49,14 +49,39 @@ type Owner interface {
 	Fail(err error)
 }
 
+// Volume is the part of volume.Volume that a Healer uses.
+type Volume interface {
+	Valid() bool
+	Applied() uint64
+	Missing() uint64
+	Patched() bool
+	Unsealed() bool
+	NextMissing(after content.Range) ([]content.Range, error)
+	Supply(ranges []content.Range, yield func(b *content.Blocks) error) (damaged []content.Range, err error)
+	Take(b *content.Blocks) (content.Outcome, error)
+	Settle(ctx context.Context) error
+	SaveProgress(ctx context.Context) error
+	Verify(r content.Range, from content.Source) (content.Faults, error)
+	Scrub(from []byte) (volume.ScrubStep, error)
+	ScrubUnsealed(from []byte) (volume.ScrubStep, error)
+	Folds(after content.Patch) (volume.Folding, error)
+	Holders(ctx context.Context, blocks []content.Range) (map[volume.Ino]string, error)
+}
+
 // Config holds the dependencies of a Healer.
 type Config struct {
-	Volume *volume.Volume
+	Volume Volume
 	Owner  Owner
 	// File is the path in FS at which the progress of the scrub and the known damage are kept.
 	FS   vfs.FS
 	File string
 	Log  *slog.Logger
+
+	// The remaining fields are optional. Scheduler replaces the Go runtime, and ScrubInterval the
+	// constant. OnLost is called whenever blocks are given up.
+	Scheduler     Scheduler
+	ScrubInterval time.Duration
+	OnLost        func(ranges []content.Range)
 }
 
 // Healer looks after one replica. It is safe for concurrent use.
@@ -100,7 +125,10 @@ func (s signal) send() {
 
 // New returns the healer of a replica. Nothing happens in the background until Run is called.
 func New(c Config) *Healer {
-	h := &Healer{Config: c, started: time.Now(), avoided: map[uint64]avoidance{}}
+	if c.Scheduler == nil {
+		c.Scheduler = goRuntime{}
+	}
+	h := &Healer{Config: c, started: c.Scheduler.Now(), avoided: map[uint64]avoidance{}}
 	h.rebuilds, h.scrubs, h.folds, h.chores = make(signal, 1), make(signal, 1), make(signal, 1), make(signal, 1)
 	h.load()
 	return h
@@ -109,12 +137,22 @@ func New(c Config) *Healer {
 // Run does the background work until ctx is done.
 func (h *Healer) Run(ctx context.Context) {
 	var workers sync.WaitGroup
-	for wake, work := range map[signal]func(context.Context) error{h.rebuilds: h.rebuild, h.scrubs: h.scrub, h.folds: h.fold, h.chores: h.tidy} {
-		wait.Go(ctx, &workers, func() { h.serve(ctx, wake, work) })
+	for _, work := range h.Workers(ctx) {
+		wait.Go(ctx, &workers, work)
 	}
 	h.Tick()
 	workers.Wait()
 	h.save()
+}
+
+// Workers returns the loops that Run runs concurrently, for a caller with a Scheduler of its own.
+func (h *Healer) Workers(ctx context.Context) []func() {
+	return []func(){
+		func() { h.serve(ctx, h.rebuilds, h.rebuild) },
+		func() { h.serve(ctx, h.scrubs, h.scrub) },
+		func() { h.serve(ctx, h.folds, h.fold) },
+		func() { h.serve(ctx, h.chores, h.tidy) },
+	}
 }
 
 // errorPause is the delay before work that failed is tried again.
@@ -131,21 +169,16 @@ const (
 )
 
 func (h *Healer) serve(ctx context.Context, wake signal, work func(context.Context) error) {
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-wake:
-		}
-		began := time.Now()
+	for h.Scheduler.Receive(ctx, wake) {
+		began := h.now()
 		switch err := work(ctx); {
 		case err == nil, ctx.Err() != nil:
 		case errors.Is(err, volume.ErrInvalid): // another Tick follows the snapshot that replaces the state
 		case errors.Is(err, errFruitless):
-			wait.Pause(ctx, min(restFactor*time.Since(began), maxRest))
+			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))
 		default:
 			h.Log.Warn("failed to verify or repair file data; retrying", "err", err)
-			wait.Pause(ctx, errorPause)
+			h.Scheduler.Pause(ctx, errorPause)
 		}
 	}
 }
@@ -155,7 +188,7 @@ func (h *Healer) Tick() {
 	if !h.Volume.Valid() || !h.Owner.Replayed() {
 		return
 	}
-	now := time.Now()
+	now := h.now()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.meter.sample(now)
@@ -166,7 +199,7 @@ func (h *Healer) Tick() {
 	if h.Volume.Patched() && h.Owner.IsServing() {
 		h.folds.send()
 	}
-	if rate, _ := h.Owner.Rates(); rate > 0 && (h.state.scrubDue(now) || h.sealDueLocked(now)) {
+	if rate, _ := h.Owner.Rates(); rate > 0 && (h.scrubDueLocked(now) || h.sealDueLocked(now)) {
 		h.scrubs.send()
 	}
 	if retry || h.dirty || h.unreported > 0 || len(h.suspect) > 0 || h.unsynced.Load() {

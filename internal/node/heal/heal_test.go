@@ -26,6 +26,7 @@ const fileIno = 2
 // testReplica is a volume with one adopted file, and the Owner of its healer.
 type testReplica struct {
 	*Healer
+	Volume *volume.Volume
 	store  *store.Mem
 	disk   *simdisk.Disk
 	others []*testReplica
@@ -82,6 +83,7 @@ func (r *testReplica) Event(string)                   {}
 func (r *testReplica) Fail(err error)                 { panic(err) }
 
 func (r *testReplica) open(v *volume.Volume) {
+	r.Volume = v
 	r.Healer = New(Config{Volume: v, Owner: r, FS: r.disk, File: "scrub.json", Log: slog.New(slog.DiscardHandler)})
 }
 
@@ -204,9 +206,9 @@ func TestRepair(t *testing.T) {
 	}{
 		{name: "damaged"},
 		{name: "missing", missing: true},
-		{name: "damaged on both", damaged: true, want: ErrLost},
-		{name: "damaged, and the other is silent", silent: true, want: ErrLost},
-		{name: "missing, and damaged on the other", missing: true, damaged: true, want: ErrLost},
+		{name: "damaged on both", damaged: true, want: volume.ErrBlockLost},
+		{name: "damaged, and the other is silent", silent: true, want: volume.ErrBlockLost},
+		{name: "missing, and damaged on the other", missing: true, damaged: true, want: volume.ErrBlockLost},
 		{name: "missing, and the other is silent", missing: true, silent: true, want: ErrUnavailable},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -225,7 +227,7 @@ func TestRepair(t *testing.T) {
 					t.Fatalf("got %v, want %v; the block now gives %v", err, tt.want, r.firstBlock(t))
 				}
 				r.runFor(t, 3*time.Second)
-				if lost := r.Status().Lost; tt.want == ErrLost != slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) {
+				if lost := r.Status().Lost; tt.want == volume.ErrBlockLost != slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) {
 					t.Errorf("lost: %+v", lost)
 				}
 				if r.Incomplete() != (tt.want == ErrUnavailable) {

@@ -7,9 +7,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"holdfast/internal/base/wait"
 	"holdfast/internal/volume/content"
 )
 
@@ -23,14 +20,13 @@ const (
 
 // rebuild makes one pass over the missing blocks.
 func (h *Healer) rebuild(ctx context.Context) error {
-	began, before := time.Now(), h.Volume.Missing()
+	began, before := h.now(), h.Volume.Missing()
 	var (
 		unobtainable atomic.Uint64
 		silent       atomic.Bool
-		pace         pacer
+		pace         = pacer{clock: h.Scheduler}
 	)
-	requests, running := errgroup.WithContext(ctx)
-	requests.SetLimit(rebuildRequests)
+	requests, running := h.Scheduler.Group(ctx, rebuildRequests)
 	var err error
 	for at, settled := (content.Range{}), began; running.Err() == nil && !silent.Load() && h.Owner.HasSpace(); {
 		var ranges []content.Range
@@ -63,11 +59,11 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		})
 		_, rate := h.Owner.Rates()
 		pace.wait(running, content.Bytes(ranges), rate)
-		if time.Since(settled) >= progressInterval {
+		if h.since(settled) >= progressInterval {
 			if err = h.failed(h.Volume.SaveProgress(ctx)); err != nil {
 				break
 			}
-			settled = time.Now()
+			settled = h.now()
 		}
 	}
 	if err := cmp.Or(requests.Wait(), err, ctx.Err()); err != nil {
@@ -94,11 +90,14 @@ func (h *Healer) allSilent() bool {
 	sources := h.Owner.Sources()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return !slices.ContainsFunc(sources, func(s Source) bool { return !h.avoided[s.Node].active() })
+	return !slices.ContainsFunc(sources, func(s Source) bool { return !h.avoided[s.Node].active(h.now()) })
 }
 
 // pacer limits a rate.
-type pacer struct{ next time.Time }
+type pacer struct {
+	clock Scheduler
+	next  time.Time
+}
 
 // wait waits until bytes more may be transferred. A rate of 0 means no limit. Time that was not
 // used is not saved up for a burst.
@@ -107,11 +106,12 @@ func (p *pacer) wait(ctx context.Context, bytes, rate uint64) {
 		return
 	}
 	cost := time.Duration(float64(bytes) / float64(rate) * float64(time.Second))
-	if earliest := time.Now().Add(-cost); p.next.Before(earliest) {
+	now := p.clock.Now()
+	if earliest := now.Add(-cost); p.next.Before(earliest) {
 		p.next = earliest
 	}
 	p.next = p.next.Add(cost)
-	wait.Pause(ctx, time.Until(p.next))
+	p.clock.Pause(ctx, p.next.Sub(now))
 }
 
 // meterWindow is the time over which the rate of a rebuild is averaged.

@@ -5,7 +5,6 @@ import (
 	"context"
 	"time"
 
-	"holdfast/internal/base/wait"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
 )
@@ -33,11 +32,11 @@ type Findings struct {
 // current limit. progress is called after each step with the next position, and ends the pass by
 // returning false.
 func (h *Healer) pass(ctx context.Context, step func([]byte) (volume.ScrubStep, error), at []byte, rate func() uint64, progress func(next []byte, f *Findings, bytes uint64) bool) (f Findings, err error) {
-	var pace pacer
+	pace := pacer{clock: h.Scheduler}
 	for {
-		began := time.Now()
+		began := h.now()
 		s, err := step(at)
-		took := time.Since(began)
+		took := h.since(began)
 		if err != nil {
 			return f, err
 		}
@@ -57,7 +56,7 @@ func (h *Healer) pass(ctx context.Context, step func([]byte) (volume.ScrubStep, 
 			return f, nil
 		}
 		if limit := rate(); limit > 0 {
-			wait.Pause(ctx, took) // a busy disk is left to the clients at least half of the time
+			h.Scheduler.Pause(ctx, took) // a busy disk is left to the clients at least half of the time
 			pace.wait(ctx, max(s.Bytes, s.Reads*seekBytes), limit)
 		}
 	}
@@ -74,9 +73,9 @@ func (h *Healer) sealDueLocked(now time.Time) bool {
 
 // scrub continues or starts the periodic pass if it is due, and otherwise seals adopted blocks.
 func (h *Healer) scrub(ctx context.Context) error {
-	now := time.Now()
+	now := h.now()
 	h.mu.Lock()
-	due, seal, at := h.state.scrubDue(now), h.sealDueLocked(now), h.state.Position
+	due, seal, at := h.scrubDueLocked(now), h.sealDueLocked(now), h.state.Position
 	h.mu.Unlock()
 	switch {
 	case !due && seal:
@@ -95,10 +94,10 @@ func (h *Healer) scrub(ctx context.Context) error {
 		}
 		h.state.Position, h.state.ScrubBytes = next, h.state.ScrubBytes+bytes
 		if next == nil {
-			h.state.Scrubbed = time.Now()
+			h.state.Scrubbed = h.now()
 		}
-		if next == nil || time.Since(saved) > saveInterval {
-			h.dirty, saved = true, time.Now()
+		if next == nil || h.since(saved) > saveInterval {
+			h.dirty, saved = true, h.now()
 		}
 		return h.scrubRate() > 0
 	})
@@ -122,7 +121,7 @@ func (h *Healer) seal(ctx context.Context) error {
 		_ = h.Owner.Propose(volume.EntrySeal, nil) // if it fails, the next leader repeats the search
 	case !f.sealed:
 		h.mu.Lock()
-		h.state.sealAt = time.Now().Add(sealRetry)
+		h.state.sealAt = h.now().Add(sealRetry)
 		h.mu.Unlock()
 	}
 	return nil
@@ -131,7 +130,7 @@ func (h *Healer) seal(ctx context.Context) error {
 // Check verifies and repairs the whole replica now, as fast as a rebuild may. progress is called
 // with the findings so far. The check counts as a pass of the scrub.
 func (h *Healer) Check(ctx context.Context, progress func(f Findings)) (Findings, error) {
-	began := time.Now()
+	began := h.now()
 	rate := func() uint64 { _, rebuild := h.Owner.Rates(); return rebuild }
 	f, err := h.pass(ctx, h.Volume.Scrub, nil, rate, func(_ []byte, f *Findings, _ uint64) bool { progress(*f); return true })
 	if err == nil {
@@ -147,7 +146,7 @@ func (h *Healer) Check(ctx context.Context, progress func(f Findings)) (Findings
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	f.Lost = max(f.Lost, content.Bytes(h.state.Lost)/content.BlockBytes) // including missing blocks
-	if h.state.Scrubbed, h.dirty = time.Now(), true; h.state.Position == nil {
+	if h.state.Scrubbed, h.dirty = h.now(), true; h.state.Position == nil {
 		h.state.Began = began
 	}
 	return f, nil

@@ -47,8 +47,8 @@ const (
 	eventInterval = time.Minute
 )
 
-func (s *state) scrubDue(now time.Time) bool {
-	return s.Position != nil || now.Sub(s.Began).Abs() >= ScrubInterval
+func (h *Healer) scrubDueLocked(now time.Time) bool {
+	return h.state.Position != nil || now.Sub(h.state.Began).Abs() >= cmp.Or(h.ScrubInterval, ScrubInterval)
 }
 
 // LostFile is a file with blocks that no replica could supply.
@@ -138,7 +138,7 @@ func (h *Healer) noteRepaired(ranges []content.Range) {
 	h.unsynced.Store(true)
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.recent = slices.DeleteFunc(h.recent, func(r recentRepair) bool { return time.Since(r.at) > repairTimeout })
+	h.recent = slices.DeleteFunc(h.recent, func(r recentRepair) bool { return h.since(r.at) > repairTimeout })
 	var blocks uint64
 	for _, r := range ranges {
 		for n := r.First; n < r.End; n++ {
@@ -146,13 +146,16 @@ func (h *Healer) noteRepaired(ranges []content.Range) {
 				blocks++
 			}
 		}
-		h.recent = append(h.recent[max(len(h.recent)+1-maxRecent, 0):], recentRepair{r, time.Now()})
+		h.recent = append(h.recent[max(len(h.recent)+1-maxRecent, 0):], recentRepair{r, h.now()})
 	}
-	h.state.Repaired, h.state.RepairedAt = h.state.Repaired+blocks, time.Now()
+	h.state.Repaired, h.state.RepairedAt = h.state.Repaired+blocks, h.now()
 	h.unreported, h.dirty = h.unreported+blocks, true
 }
 
 func (h *Healer) noteLost(ranges []content.Range) {
+	if h.OnLost != nil {
+		h.OnLost(ranges)
+	}
 	if ranges = h.unknown(ranges); len(ranges) == 0 {
 		return
 	}
@@ -160,7 +163,7 @@ func (h *Healer) noteLost(ranges []content.Range) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if len(h.state.Lost) == 0 {
-		h.retryAt = time.Now().Add(lostRetry)
+		h.retryAt = h.now().Add(lostRetry)
 	}
 	h.state.Lost, h.dirty = merged(slices.Concat(h.state.Lost, ranges)), true
 	h.chores.send()
@@ -180,9 +183,9 @@ func (h *Healer) tidy(ctx context.Context) error {
 	defer h.save()
 	h.nameLost(ctx)
 	h.mu.Lock()
-	suspect, retry, repaired := h.suspect, len(h.state.Lost) > 0 && !time.Now().Before(h.retryAt), uint64(0)
-	if h.suspect = nil; h.unreported > 0 && time.Since(h.reportedAt) >= eventInterval {
-		repaired, h.unreported, h.reportedAt = h.unreported, 0, time.Now()
+	suspect, retry, repaired := h.suspect, len(h.state.Lost) > 0 && !h.now().Before(h.retryAt), uint64(0)
+	if h.suspect = nil; h.unreported > 0 && h.since(h.reportedAt) >= eventInterval {
+		repaired, h.unreported, h.reportedAt = h.unreported, 0, h.now()
 	}
 	h.mu.Unlock()
 	if repaired > 0 {
@@ -206,7 +209,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 	h.mu.Lock()
 	lost := slices.Clone(h.state.Lost)
 	h.mu.Unlock()
-	began := time.Now()
+	began := h.now()
 	var still []content.Range
 	for _, batch := range batches(lost) {
 		faulty, err := h.stillFaulty(batch)
@@ -228,7 +231,7 @@ func (h *Healer) retryLost(ctx context.Context) error {
 		h.state.Lost, h.dirty = now, true
 		h.unobtainable.Store(0) // the next pass of the rebuild counts again
 	}
-	h.retryAt = time.Now().Add(max(lostRetry, restFactor*time.Since(began)))
+	h.retryAt = h.now().Add(max(lostRetry, restFactor*h.since(began)))
 	return nil
 }
 

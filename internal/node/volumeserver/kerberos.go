@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/keyring"
 	"holdfast/internal/wire/gss"
 	"holdfast/internal/wire/krb5"
@@ -47,7 +48,7 @@ func (k *kerberos) configure(v *cluster.Volume) {
 func (s *Server) KerberosClockAhead() time.Duration { return s.kerberos.server.ClientAhead() }
 
 // verify is the first step of a request with RPCSEC_GSS.
-func (k *kerberos) verify(r *request) outcome {
+func (k *kerberos) verify(r *request) serving.Next {
 	o := k.server.Open(r.rec.Bytes(), time.Now())
 	if o.Err != nil {
 		k.logRefusal(r.conn.RemoteAddr(), o.Err)
@@ -58,18 +59,18 @@ func (k *kerberos) verify(r *request) outcome {
 	switch {
 	case o.Request != nil:
 		r.verified, r.stage = o.Request, identifying
-		return proceed
+		return serving.Proceed
 	case o.Reply != nil:
 		r.conn.Reply(o.Reply)
 	default:
 		r.conn.Close()
 	}
 	r.rec.Done()
-	return finished
+	return serving.Finished
 }
 
 // identify maps the principal of a request to a user, and waits once for the name service.
-func (k *kerberos) identify(r *request) outcome {
+func (k *kerberos) identify(r *request) serving.Next {
 	auth, client := &r.verified.Call.Auth, r.conn.RemoteAddr()
 	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), r.verified.Realm, auth)
 	if pending != nil && r.PendingLookup == nil {
@@ -80,7 +81,7 @@ func (k *kerberos) identify(r *request) outcome {
 		k.log.Info("a Kerberos principal is anonymous, because this node knows no such user (`getent passwd`)", "client", client, "principal", auth.Principal)
 	}
 	r.identified, r.stage = known, decoding
-	return proceed
+	return serving.Proceed
 }
 
 func (k *kerberos) logRefusal(client netip.AddrPort, err error) {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"reflect"
+	"runtime"
 	"sync"
 	"time"
 
@@ -130,7 +131,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
 	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Now: time.Now, Log: s.log})
-	s.serving = serving.New(s.gate, s.leadership)
+	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 	return s, nil
 }
 
@@ -159,7 +160,7 @@ func (s *Server) connect(c *Config) {
 	s.conns = &connections{instance: in, network: c.Network, tls: s.tls}
 	s.requests = &requests{
 		instance: in, access: s.access, kerberos: s.kerberos, conns: s.conns, metrics: c.Metrics, namer: newNamer(in, &c.Caches.searches),
-		phases: wait.NewChanges(), slots: newReadSlots(), aside: tasks{ctx: s.ctx},
+		phases: wait.NewChanges(), aside: tasks{ctx: s.ctx},
 	}
 	s.conns.server = rpc.NewServer(rpc.ServerConfig{
 		Conn:     rpc.ConnConfig{Headroom: volume.HeadroomBytes(headroomRules), Alloc: buffers.Get, Handler: s.requests, TLS: s.tls.config, Log: s.log},

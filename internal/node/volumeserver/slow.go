@@ -9,19 +9,22 @@ import (
 	"time"
 
 	"holdfast/internal/admin/activity"
+	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/replica"
 )
 
 // waitNames names each wait in the log. docs/how-to/find-the-load.md explains the names.
-var waitNames = [outcomes]string{
-	awaitOwnName: "DNS", awaitHostNames: "DNS", awaitIdentities: "user lookup", awaitPrincipal: "user lookup",
-	awaitDelegations: "delegations", awaitCallbacks: "delegations", awaitOpens: "commit", awaitSlot: "earlier reads",
-	awaitRepair: "repair", awaitSuccessor: "leadership", awaitRetry: "leadership", awaitLease: "leadership",
+var waitNames = [waitKinds]string{
+	awaitOwnName: "DNS", awaitHostNames: "DNS", serving.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
+	serving.AwaitDelegations: "delegations", serving.AwaitCallbacks: "delegations",
+	serving.AwaitOpens: "commit", serving.AwaitSlots: "earlier reads",
+	serving.AwaitRepair: "repair", serving.AwaitSource: "repair",
+	serving.AwaitSuccessor: "leadership", serving.AwaitRetry: "leadership", serving.AwaitLease: "leadership",
 }
 
-func (r *request) recordWait(reason outcome, since time.Time) {
+func (r *request) recordWait(reason serving.Next, since time.Time) {
 	if r.waited == nil {
-		r.waited = new([outcomes]time.Duration)
+		r.waited = new([waitKinds]time.Duration)
 	}
 	r.waited[reason] += time.Since(since)
 }
@@ -48,11 +51,11 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 		for reason, took := range r.waited {
 			add(waitNames[reason], took)
 		}
-		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[awaitIdentities] + r.waited[awaitPrincipal]
+		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[serving.AwaitIdentities] + r.waited[awaitPrincipal]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:
-		add(waitNames[awaitSlot], admission)
+		add(waitNames[serving.AwaitSlots], admission)
 		add("disk read", latency)
 	case stages == nil:
 		add("commit", latency)

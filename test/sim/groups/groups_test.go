@@ -4,13 +4,13 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"holdfast/test/sim/pinned"
+	"holdfast/test/tier"
 )
 
 func TestGroups(t *testing.T) {
-	starts, seeds := 0, 100
-	if testing.Short() {
-		seeds = 20
-	}
+	starts, seeds := 0, tier.Size(20, 300)
 	for seed := range uint64(seeds) {
 		f := New(seed, NoMutation)
 		if err := f.Run(); err != nil {
@@ -23,22 +23,18 @@ func TestGroups(t *testing.T) {
 	}
 }
 
-// TestMutationsAreFound checks that every mutation is detected.
 func TestMutationsAreFound(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes more than a few seconds: left out by -short")
-	}
+	var all []Mutation
 	for m := NoMutation + 1; m < mutations; m++ {
-		t.Run(m.String(), func(t *testing.T) {
-			for seed := range uint64(1000) {
-				if err := New(seed, m).Run(); err != nil && strings.Contains(err.Error(), "at a time") {
-					t.Logf("found by seed %d", seed)
-					return
-				}
-			}
-			t.Error("1000 seeds did not find it")
-		})
+		all = append(all, m)
 	}
+	pinned.Check(t, all, 1000, func(m Mutation, seed, _ uint64) (uint64, error) {
+		f := New(seed, m)
+		if err := f.Run(); err != nil && strings.Contains(err.Error(), "at a time") {
+			return uint64(f.now), err
+		}
+		return 0, nil
+	})
 }
 
 // TestStallWithinHoldTime stalls a holder, and cuts it off, for its whole hold time.

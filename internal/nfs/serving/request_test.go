@@ -1,0 +1,156 @@
+package serving
+
+import (
+	"errors"
+	"slices"
+	"testing"
+
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/volume"
+)
+
+type conn struct {
+	gateway.Conn
+	ended bool
+}
+
+func (c *conn) Ended() bool { return c.ended }
+func (c *conn) Reset()      { c.ended = true }
+
+// driver drives one request on a leader, and records the calls that it receives.
+type driver struct {
+	*fake
+	Request
+	t    *testing.T
+	conn conn
+}
+
+func newDriver(t *testing.T, err error) *driver {
+	d := &driver{fake: newFake(), t: t}
+	d.happen(replica.LeaderReady)
+	d.err = err
+	return d
+}
+
+func (d *driver) Conn() Conn                  { return &d.conn }
+func (d *driver) Buffer() []byte              { return nil }
+func (d *driver) IsServing() bool             { return d.server.Phase() == Serving }
+func (d *driver) Begin()                      { d.note("begin") }
+func (d *driver) Done([]byte)                 { d.note("done") }
+func (d *driver) Answer([]byte, func([]byte)) { d.note("answer") }
+
+func (d *driver) happen(kinds ...replica.EventKind) {
+	for _, kind := range kinds {
+		event(kind, 5)(d.fake)
+	}
+	d.took()
+}
+
+// expect steps the request up to its next wait, and checks the calls on the way.
+func (d *driver) expect(calls string, want Next) {
+	d.t.Helper()
+	next := Proceed
+	for next == Proceed || next == AwaitSlots {
+		if next = d.server.Step(&d.Request, d); next == AwaitSlots {
+			d.server.AcquireSlots(d.t.Context(), &d.Request)
+		}
+	}
+	if got := d.took(); got != calls || next != want {
+		d.t.Fatalf("got %q and wait %d, want %q and wait %d", got, next, calls, want)
+	}
+	if d.slots > 0 && slices.Contains([]Next{Finished, AwaitRepair, AwaitCallbacks, AwaitDelegations}, next) {
+		d.t.Errorf("it keeps its slots during wait %d", next)
+	}
+}
+
+func TestRefusedRequests(t *testing.T) {
+	type events = []replica.EventKind
+	lapsed := events{replica.LeaseLapsed}
+	for kind, served := range map[string]string{"read": "read, done, answer", "propose": "propose"} {
+		for _, tt := range []struct {
+			name    string
+			before  events
+			first   Next
+			between events
+			ended   bool // the connection closes before the retry
+			calls   string
+			second  Next
+		}{
+			{"a little before the event", nil, AwaitRetry, nil, false, served, Finished},
+			{"the lease lapses", lapsed, AwaitLease, nil, false, "", AwaitLease},
+			{"the lease is back", lapsed, AwaitLease, events{replica.LeaseRegained}, false, served, Finished},
+			{"another node leads in the end", lapsed, AwaitLease, events{replica.LeaderLost}, false, "done", Finished},
+			{"of an earlier leadership", lapsed, AwaitLease, events{replica.LeaderLost, replica.LeaderReady}, true, "done", Finished},
+			{"the client is gone", nil, AwaitRetry, nil, true, "done", Finished},
+		} {
+			t.Run(tt.name+"/"+kind, func(t *testing.T) {
+				d := newDriver(t, gateway.ErrNotServing)
+				d.Mutates = kind == "propose"
+				d.happen(tt.before...)
+				d.expect("begin, "+kind, tt.first)
+				d.happen(tt.between...)
+				d.conn.ended, d.err = tt.ended, nil
+				d.expect(tt.calls, tt.second)
+			})
+		}
+		d := newDriver(t, gateway.ErrNotServing)
+		d.Mutates = kind == "propose"
+		d.happen(replica.LeaderLost)
+		if d.expect("begin, "+kind+", done", Finished); d.conn.ended {
+			t.Error("the connection was reset before the address was released")
+		}
+	}
+}
+
+// Retrying forever would block all other requests on the connection.
+func TestRequestTooLargeForTheLog(t *testing.T) {
+	d := newDriver(t, errors.Join(gateway.ErrNotServing, replica.ErrTooLarge))
+	d.Mutates = true
+	if d.expect("begin, propose, done", Finished); !d.conn.ended {
+		t.Error("the connection was not reset")
+	}
+}
+
+func TestWaitsOfAnOpen(t *testing.T) {
+	d := newDriver(t, gateway.ErrOpensPending)
+	d.Mutates, d.Bypass, d.PendingLookup, d.conflict = true, true, make(chan struct{}), &nfs4.Conflict{}
+	d.expect("", AwaitIdentities)
+	for range maxLookups - 1 {
+		d.expect("resolve", AwaitIdentities)
+	}
+	d.expect("resolve, begin, read", AwaitDelegations)
+	d.expect("propose", AwaitOpens)
+	d.err = nil
+	d.expect("propose", Finished)
+}
+
+func TestDamagedReads(t *testing.T) {
+	damaged := errors.Join(gateway.ErrDamaged, &volume.BlockError{})
+	t.Run("only a leader with its lease reports a lost block", func(t *testing.T) {
+		d := newDriver(t, damaged)
+		d.expect("begin, read", AwaitRepair)
+		d.RepairErr = errors.New("the source is silent")
+		d.expect("", AwaitSource)
+		d.expect("read", AwaitRepair)
+		d.RepairErr = volume.ErrBlockLost
+		d.happen(replica.LeaseLapsed)
+		d.expect("", AwaitSource)
+		d.happen(replica.LeaseRegained)
+		d.expect("read", AwaitRepair)
+		d.expect("done, answer", Finished)
+	})
+	t.Run("repairs do not last", func(t *testing.T) {
+		d := newDriver(t, damaged)
+		d.expect("begin, read", AwaitRepair)
+		for range maxRepairs - 1 {
+			d.expect("read", AwaitRepair)
+		}
+		d.expect("read", AwaitSuccessor)
+		d.expect("", AwaitRetry)
+		d.expect("read", AwaitSuccessor)
+		d.Stranded = true
+		d.expect("done, answer", Finished)
+	})
+}

@@ -1,0 +1,52 @@
+package serving
+
+import (
+	"context"
+
+	"holdfast/internal/base/limit"
+)
+
+// A request takes read slots according to the processor time that it needs.
+const (
+	bytesPerSlot = 128 << 10 // of file data; every request takes at least one slot
+	// shortListing is for the first part of a listing, which is all of most directories.
+	shortListing = 8
+	// longListing is for any further part, and stands for a whole processor.
+	longListing = 32
+)
+
+// newReadSlots limits the concurrent read requests of each address. An address gets many small
+// reads, because those mostly wait for the disk, which serves them in parallel. Its listings leave
+// one processor free: while all are busy, the runtime polls the network only every 10 ms, which
+// other clients and the leader's heartbeats would wait at each step.
+func newReadSlots(processors int) *limit.Semaphores {
+	return limit.NewSemaphores(longListing*max(2, processors) - 1)
+}
+
+// weight returns the number of read slots that a request needs.
+func (r *Request) weight() int {
+	switch cookie, lists := r.Listing(); {
+	case !lists:
+		return min(1+int(r.Target.Reads/bytesPerSlot), longListing)
+	case cookie == 0:
+		return shortListing
+	}
+	return longListing
+}
+
+// SlotsFree reports whether AcquireSlots would return at once.
+func (s *Server) SlotsFree(r *Request) bool { return s.slots.Available(r.Client.Addr(), r.weight()) }
+
+// AcquireSlots waits until the request has its read slots, or ctx is done.
+func (s *Server) AcquireSlots(ctx context.Context, r *Request) {
+	if n := r.weight(); s.slots.Acquire(ctx, r.Client.Addr(), n) {
+		r.slots = n
+	}
+}
+
+func (s *Server) releaseSlots(r *Request) {
+	if r.slots > 0 {
+		s.slots.Release(r.Client.Addr(), r.slots)
+		r.slots = 0
+	}
+}
