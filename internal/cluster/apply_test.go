@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/test/tier"
 )
 
 func TestTokens(t *testing.T) {
@@ -328,7 +329,7 @@ func randomCommand(r *rand.Rand, s *State) Command {
 // TestDeterminism applies random commands to two machines and checks that their states are
 // byte-identical. One machine is constantly restarted and restored from snapshots.
 func TestDeterminism(t *testing.T) {
-	for seed := range uint64(20) {
+	for seed := range tier.Size[uint64](10, 60) {
 		r := rand.New(rand.NewPCG(seed, 7))
 		b := newBench(t)
 		fsys := simdisk.New(seed)

@@ -13,9 +13,10 @@ import (
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 	"holdfast/internal/wire/rpc/rpctest"
+	"holdfast/test/tier"
 )
 
-var seeds = flag.Uint64("seeds", 8, "number of seeds for the randomized tests of file data")
+var seeds = flag.Uint64("seeds", tier.Size[uint64](8, 32), "number of seeds for the randomized tests of file data")
 
 // testPacks is a log with one pack for every packEntries entries.
 type testPacks struct{ released atomic.Uint64 } // the log is gone up to this index
@@ -447,47 +448,6 @@ func (m *fileModel) compareAll(s *site) (stored uint64) {
 	check(m.t, err)
 	wantIntact(m.t, s.v)
 	return stored
-}
-
-func TestFilesMatchModel(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	for seed := range *seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m, crashes := newFileModel(t, seed), seed%2 == 1
-			for range 250 {
-				m.compare(m.site, m.step())
-				switch k := m.rnd.IntN(40); {
-				case k < 3:
-					m.checkpoint()
-				case k < 5 && crashes:
-					want := m.digest()
-					for range 1 + m.rnd.IntN(2) { // the second crash interrupts the recovery
-						m.follow(m.log, min(m.v.Applied()+3, uint64(len(m.log))))
-						m.crash(m.rnd)
-					}
-					m.follow(m.log, uint64(len(m.log)))
-					if m.compareAll(m.site); m.digest() != want {
-						t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
-					}
-				}
-			}
-			m.sweep()
-			if stored, host := m.compareAll(m.site), m.hostBytes(); !crashes && host != stored {
-				t.Errorf("the host stores %d bytes for %d bytes of data", host, stored)
-			}
-			if seed%4 < 2 {
-				m.unpack()
-			}
-			for i := range m.files {
-				m.remove(fmt.Sprint(i))
-			}
-			m.sweep()
-			check(t, m.mem.ListObjects(func(id uint64) bool { t.Errorf("object %x is left", id); return true }))
-			check(t, m.mem.Scan([]byte{'q'}, []byte{'u'}, func(key, _ []byte) bool { t.Errorf("record %x is left", key); return true }))
-		})
-	}
 }
 
 // unpack checks that Unpack leaves plain files and nothing else.

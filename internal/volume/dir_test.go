@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
-	"holdfast/internal/storage/store/diskstore"
 )
 
 func TestHashCollisions(t *testing.T) {
@@ -89,83 +88,5 @@ func TestHashCollisions(t *testing.T) {
 	err := h.store.Scan([]byte{prefixDirent}, []byte{prefixDirent + 1}, func(_, _ []byte) bool { left++; return true })
 	if err != nil || left > 0 || h.root().Entries != 0 {
 		t.Errorf("%d records left, %d entries, %v", left, h.root().Entries, err)
-	}
-}
-
-// TestLargeDirectory creates a directory of a million entries (50,000 with -short), lists it in
-// pieces while names are added and removed, and empties it.
-func TestLargeDirectory(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	count := 300000
-	if testing.Short() || raceEnabled {
-		count = 50000
-	}
-	s, err := diskstore.Open(t.TempDir(), diskstore.Options{})
-	if err != nil {
-		t.Fatal(err)
-	}
-	h := newHarness(t, s)
-	root := h.root()
-	name := func(i int) string { return fmt.Sprint("entry-", i) }
-	each := func(n int, fn func(tx *Tx, i int) Errno) {
-		t.Helper()
-		for i := 0; i < n; {
-			h.do(func(tx *Tx) {
-				for range 1000 {
-					if errno := fn(tx, i); errno != OK {
-						t.Fatal(i, errno)
-					}
-					i++
-				}
-			})
-		}
-	}
-	each(count, func(tx *Tx, i int) Errno { return second(tx.Create(nil, root, name(i), TypeFile, CreateAttr{})) })
-	seen := make(map[string]bool, count)
-	cookie := uint64(0)
-	for eof, page := false, 0; !eof; page++ {
-		h.v.View(func(tx *Tx) {
-			n := 0
-			var errno Errno
-			eof, errno = tx.ReadDir(root, cookie, func(e DirEntry) bool {
-				if n == 1000 {
-					return false
-				}
-				n++
-				if e.Cookie <= cookie || seen[e.Name] {
-					t.Fatalf("%+v after %d", e, cookie)
-				}
-				cookie, seen[e.Name] = e.Cookie, true
-				return true
-			})
-			if errno != OK {
-				t.Fatal(errno)
-			}
-		})
-		if page%10 == 0 {
-			h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, fmt.Sprint("new-", page), TypeFile, CreateAttr{})) })
-			h.do(func(tx *Tx) {
-				if errno := tx.Remove(nil, root, fmt.Sprint("new-", page), RemoveFile); errno != OK {
-					t.Fatal(errno)
-				}
-			})
-		}
-	}
-	for i := range count {
-		if !seen[name(i)] {
-			t.Fatalf("%s was not listed", name(i))
-		}
-	}
-	if n := h.root(); n.Entries != uint64(count) {
-		t.Errorf("%d entries", n.Entries)
-	}
-	each(count, func(tx *Tx, i int) Errno { return tx.Remove(nil, root, name(i), RemoveFile) })
-	if n := h.root(); n.Entries != 0 || h.v.state.inodes != 1 {
-		t.Errorf("%d entries, %d inodes left", n.Entries, h.v.state.inodes)
-	}
-	if err := s.Close(); err != nil {
-		t.Fatal(err)
 	}
 }

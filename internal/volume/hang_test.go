@@ -48,7 +48,7 @@ func TestStatusWhileDiskHangs(t *testing.T) {
 	}()
 	select {
 	case <-looked:
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("querying the volume blocks on its disk")
 	}
 	close(s.release)

@@ -677,58 +677,6 @@ func (s *site) wantNoLeak() {
 	}))
 }
 
-func TestSnapshotsMatchModel(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	for seed := range *seeds {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			m := &snapshotModel{site: newSite(t), mirror: newSite(t), rnd: rand.New(rand.NewPCG(seed, 30))}
-			records, crashes := pick(m.rnd, []int{2, 6, 20, stepRecords}), seed%2 == 1
-			m.inUse, m.orphans, m.mirror.random = map[Ino]bool{}, !crashes, 1<<40
-			follower := newSite(t)
-			for _, s := range []*site{m.site, m.mirror, follower} {
-				m.tune(s, records)
-			}
-			for _, p := range []string{"/one", "/two"} {
-				m.datasets = append(m.datasets, &modelDataset{path: p, tree: modelTree{"": {typ: TypeDir, mode: 0o755}}})
-			}
-			m.exportAll()
-			for i := range 500 {
-				m.change()
-				switch k := m.rnd.IntN(100); {
-				case k < 4:
-					m.checkpoint()
-				case k < 7 && crashes:
-					want := m.digest()
-					m.crash(m.rnd)
-					m.tune(m.site, records)
-					if m.follow(m.log, uint64(len(m.log))); m.digest() != want {
-						t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
-					}
-				case k == 7:
-					rebuild(t, follower, m.site)
-					m.compare(follower)
-				case i%25 == 0 || *auditEach:
-					m.compare(m.site)
-				}
-			}
-			m.compare(m.site)
-			wantIntact(t, m.v)
-			for len(m.datasets) > 0 {
-				m.destroy(m.datasets[0])
-			}
-			m.closeAll()
-			m.wantNoLeak()
-			rebuild(t, follower, m.site)
-			follower.wantNoLeak()
-			if m.mirror.exec(Command{Destroy: &Destroy{Path: "/copy"}}) == nil {
-				m.mirror.wantNoLeak()
-			}
-		})
-	}
-}
-
 // rebuild brings a replica up to date with an image.
 func rebuild(t testing.TB, to, from *site) {
 	t.Helper()

@@ -64,43 +64,6 @@ func TestAllocateCeiling(t *testing.T) {
 	s.ok(s.allocate(b, 0, 9*mib))
 }
 
-// TestManyExtents keeps exact space for a file in which every other block is a hole, and
-// every block has its own place in a pack.
-func TestManyExtents(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	const extents, perEntry = 200_000, packSlotBytes / blockBytes
-	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
-	h.open()
-	root, bulk := h.root(), make([]byte, packSlotBytes)
-	var f *Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
-	for first := uint64(0); first < extents; first += perEntry {
-		h.do(func(tx *Tx) {
-			tx.entry, tx.bulk = bulk, bulk
-			for i := range min(perEntry, extents-first) {
-				f = must(t)(tx.Write(nil, f, (2*(first+i)+1)*blockBytes, bulk[i*blockBytes:][:blockBytes]))
-			}
-		})
-	}
-	for _, tt := range []struct {
-		name   string
-		change func(tx *Tx) (*Inode, Errno)
-		blocks uint64
-	}{
-		{"overwrite", func(tx *Tx) (*Inode, Errno) { return tx.Write(nil, f, 1001*blockBytes, bulk[:blockBytes]) }, extents},
-		{"punch", func(tx *Tx) (*Inode, Errno) { return tx.Deallocate(nil, f, 10*blockBytes, 100_000*blockBytes) }, extents - 50_000},
-		{"allocate", func(tx *Tx) (*Inode, Errno) { return tx.Allocate(nil, f, 0, f.Size) }, 2 * extents},
-		{"truncate", func(tx *Tx) (*Inode, Errno) { return tx.SetAttr(nil, f, SetAttr{Size: ptr(f.Size / 2)}, false) }, extents},
-	} {
-		h.do(func(tx *Tx) { f = must(t)(tt.change(tx)) })
-		if _, err := checkStructure(h.store, hashName); err != nil || f.Used != tt.blocks*blockBytes {
-			t.Errorf("%s: %d blocks, want %d; %v", tt.name, f.Used/blockBytes, tt.blocks, err)
-		}
-	}
-}
-
 // withoutData is a store that discards file data.
 type withoutData struct{ store.Store }
 

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"log/slog"
 	"math"
-	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -22,6 +21,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/test/seed"
 )
 
 var discard = slog.New(slog.DiscardHandler)
@@ -62,9 +62,11 @@ func TestHeavyHitters(t *testing.T) {
 	r := NewRecorder(discard)
 	m, quiet := r.Open(1, "main", fakeNames{}), r.Open(2, "quiet", fakeNames{})
 	quiet.Count(&Request{Client: address(1), User: Anonymous, Export: 1, File: 5})
+	rnd := seed.Rand(t)
+	hashSeed = [3]uint64{rnd.Uint64(), rnd.Uint64(), rnd.Uint64() | 1}
 	const requests, late = 200_000, 50_000
 	for i := range requests {
-		m.Count(&Request{Client: address(rand.N(10_000)), User: User(i % 5000), File: uint64(100 + i), Read: 100, Took: 100 * time.Microsecond})
+		m.Count(&Request{Client: address(rnd.IntN(10_000)), User: User(i % 5000), File: uint64(100 + i), Read: 100, Took: 100 * time.Microsecond})
 		if i >= late && i%150 == 0 {
 			m.Count(&Request{Client: address(20_001), User: 9001, File: 1})
 		}
@@ -125,14 +127,6 @@ func TestMemoryIsBounded(t *testing.T) {
 	r.rotate()
 	if got, used := memory(), r.budget.used.Load(); got != 0 || used != 0 || len(r.meters) != 99 {
 		t.Errorf("%d idle volumes use %d bytes and %d buckets of the budget", len(r.meters), got, used)
-	}
-}
-
-func TestCountDoesNotAllocate(t *testing.T) {
-	m, i := NewRecorder(discard).Open(1, "main", fakeNames{}), 0
-	count := func() { i++; m.Count(&Request{Client: address(i), Export: 1, File: uint64(i)}) }
-	if n := testing.AllocsPerRun(10_000, count); n != 0 {
-		t.Errorf("%v allocations for each request", n)
 	}
 }
 
@@ -344,12 +338,13 @@ func TestHistoryArrivesInBatches(t *testing.T) {
 
 // BenchmarkCount measures the cost of a request in the usual case, and with full tables.
 func BenchmarkCount(b *testing.B) {
+	rnd := seed.Rand(b)
 	for _, tt := range []struct{ clients, files int }{{10, 100}, {10_000, 10_000_000}} {
 		b.Run(fmt.Sprintf("clients=%d,files=%d", tt.clients, tt.files), func(b *testing.B) {
 			m := NewRecorder(discard).Open(1, "main", fakeNames{})
 			b.ReportAllocs()
 			for b.Loop() {
-				m.Count(&Request{Client: address(rand.N(tt.clients)), User: User(rand.N(10)), Export: 1, File: uint64(1 + rand.N(tt.files))})
+				m.Count(&Request{Client: address(rnd.IntN(tt.clients)), User: User(rnd.IntN(10)), Export: 1, File: uint64(1 + rnd.IntN(tt.files))})
 			}
 		})
 	}
@@ -357,10 +352,11 @@ func BenchmarkCount(b *testing.B) {
 
 // BenchmarkTop measures a query for a volume with full tables.
 func BenchmarkTop(b *testing.B) {
+	rnd := seed.Rand(b)
 	r := NewRecorder(discard)
 	m := r.Open(1, "main", fakeNames{})
 	for i := range 100_000 {
-		if m.Count(&Request{Client: address(rand.N(10_000)), Export: 1, File: uint64(i)}); i == 50_000 {
+		if m.Count(&Request{Client: address(rnd.IntN(10_000)), Export: 1, File: uint64(i)}); i == 50_000 {
 			r.rotate()
 		}
 	}

@@ -47,12 +47,12 @@ func (c *Counts) weight() uint64 {
 // key is an IPv6 address, or a number in its second word.
 type key [2]uint64
 
-// seed keeps clients from choosing keys that share a bucket.
-var seed = [3]uint64{rand.Uint64(), rand.Uint64(), rand.Uint64() | 1}
+// hashSeed keeps clients from choosing keys that share a bucket.
+var hashSeed = [3]uint64{rand.Uint64(), rand.Uint64(), rand.Uint64() | 1}
 
 func (k key) hash() uint64 {
-	hi, lo := bits.Mul64(k[0]^seed[0], k[1]^seed[1])
-	hi, lo = bits.Mul64(hi^lo, seed[2])
+	hi, lo := bits.Mul64(k[0]^hashSeed[0], k[1]^hashSeed[1])
+	hi, lo = bits.Mul64(hi^lo, hashSeed[2])
 	return hi ^ lo
 }
 

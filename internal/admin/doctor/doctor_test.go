@@ -82,7 +82,9 @@ func TestRun(t *testing.T) {
 
 // TestNothingKnown checks that the checks can run with an empty configuration.
 func TestNothingKnown(t *testing.T) {
-	for _, r := range Run(t.Context(), Config{}) {
+	h := realHost()
+	h.limit = time.Minute
+	for _, r := range run(t.Context(), h, &Config{}, checks) {
 		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "mtu", "addresses"}, r.ID) && r.Status != Skipped {
 			t.Errorf("%s is %s: %s", r.ID, r.Status, r.Found)
 		}

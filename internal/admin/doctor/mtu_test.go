@@ -1,3 +1,5 @@
+//go:build integration
+
 package doctor
 
 import (
@@ -17,7 +19,7 @@ import (
 // device's MTU is detected whether or not routers report it.
 func TestPath(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("network namespaces need root")
+		t.Fatal("network namespaces need root")
 	}
 	for _, tt := range []struct {
 		name      string
@@ -121,7 +123,7 @@ func awaitCarrier(ns netns.NsHandle) error {
 		return err
 	}
 	defer h.Close()
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); time.Sleep(time.Millisecond) {
 		links, err := h.LinkList()
 		if err != nil {
 			return err

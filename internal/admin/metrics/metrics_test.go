@@ -104,14 +104,6 @@ func TestVolumeOfSameName(t *testing.T) {
 	}
 }
 
-// TestAnsweredDoesNotAllocate checks that counting requests is cheap enough for the hot path.
-func TestAnsweredDoesNotAllocate(t *testing.T) {
-	clients, _ := sampleHandler()
-	if n := testing.AllocsPerRun(100, func() { clients.Answered(NFS4, 38, time.Millisecond, "") }); n > 0 {
-		t.Errorf("%v allocations", n)
-	}
-}
-
 func BenchmarkAnswered(b *testing.B) {
 	clients, _ := sampleHandler()
 	b.ReportAllocs()

@@ -60,9 +60,10 @@ func crashAt(last string) func(string) error {
 }
 
 // newFixture creates a directory with all kinds of files, and returns the options to adopt it.
-func newFixture(t *testing.T) *fixture {
+func newFixture(t *testing.T) *fixture { return newFixtureIn(t, t.TempDir()) }
+
+func newFixtureIn(t *testing.T, dir string) *fixture {
 	t.Helper()
-	dir := t.TempDir()
 	o := &Options{
 		Data: filepath.Join(dir, "data"), Dir: filepath.Join(dir, "files"), At: "/srv/files", Volume: "files", Handle: 5,
 		Epoch: volume.Epoch{Now: time.Now().UnixNano(), Random: 7, Version: clusterversion.Newest},
@@ -82,7 +83,7 @@ func newFixture(t *testing.T) *fixture {
 	must(t, unix.Mkfifo(at("fifo"), 0o620))
 	f, err := os.Create(at("sparse"))
 	must(t, err)
-	_, err = f.WriteAt([]byte("end"), 1<<26)
+	_, err = f.WriteAt([]byte("end"), 1<<23)
 	must(t, err, f.Close())
 	if os.Getuid() == 0 {
 		must(t, os.Lchown(at("hello"), 1000, 1001), os.Lchown(at("team/program"), 5, 6), os.Chmod(at("team/program"), 0o755|os.ModeSetuid))
@@ -190,5 +191,12 @@ func TestCrashes(t *testing.T) {
 				t.Errorf("in the directory there are %v, %v", left, err)
 			}
 		})
+	}
+}
+
+func refused(t *testing.T, err error, why string) {
+	t.Helper()
+	if err == nil || !strings.Contains(err.Error(), why) || strings.Contains(err.Error(), "/proc/") {
+		t.Errorf("got %v, want %q", err, why)
 	}
 }

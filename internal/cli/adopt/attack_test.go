@@ -1,3 +1,5 @@
+//go:build integration
+
 package adopt
 
 import (
@@ -17,6 +19,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume"
 )
 
 // attacked returns a fixture with a compromised service. The test fails if the directory victim is
@@ -24,7 +27,7 @@ import (
 func attacked(t *testing.T) (o *fixture, victim string) {
 	t.Helper()
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, and another user")
+		t.Fatal("needs root, and another user")
 	}
 	o, victim = newFixture(t), t.TempDir()
 	must(t, os.Mkdir(victim+"/deep", 0o700), os.WriteFile(victim+"/large", []byte("secret"), 0o640))
@@ -38,13 +41,6 @@ func swap(t *testing.T, path, target string) {
 	t.Helper()
 	_ = os.Rename(path, path+".away")
 	must(t, os.Symlink(target, path))
-}
-
-func refused(t *testing.T, err error, why string) {
-	t.Helper()
-	if err == nil || !strings.Contains(err.Error(), why) || strings.Contains(err.Error(), "/proc/") {
-		t.Errorf("got %v, want %q", err, why)
-	}
 }
 
 // at returns a hook that calls do after the given step.
@@ -243,5 +239,24 @@ func TestPrivileged(t *testing.T) {
 		if info, err := os.Stat(filepath.Join(o.out(), o.At, name)); err != nil || info.Mode() != want {
 			t.Errorf("%s: %v, %v", name, info.Mode(), err)
 		}
+	}
+}
+
+// TestLossyRelease checks that one oversized attribute does not make all files inaccessible.
+func TestLossyRelease(t *testing.T) {
+	o, _ := attacked(t)
+	if err := unix.Setxattr(o.Dir+"/hello", "user.large", []byte("small at first"), 0); err != nil {
+		t.Fatal("needs TMPDIR on a file system with extended attributes:", err)
+	}
+	forgeName(t, o.startRelease(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
+	refused(t, o.finish(KeepPrivileged, nil), "add --lossy")
+	r, err := o.site.FindRelease("files")
+	must(t, err)
+	var lost error
+	r.Lose = func(what error) { lost = errors.Join(lost, what) }
+	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
+	refused(t, lost, `"user.large" of "/srv/files/hello"`)
+	if a, err := readAttributes(filepath.Join(o.out(), o.At, "hello")); len(a.user) != 1 || string(a.user["color"]) != "red" {
+		t.Errorf("it has %q, %v", a.user, err)
 	}
 }

@@ -13,8 +13,6 @@ import (
 	"testing"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
@@ -184,25 +182,6 @@ func TestLongPaths(t *testing.T) {
 		if text, err := out.ReadFile(deep + name); string(text) != "deep" {
 			t.Errorf("%s: %q, %v", name, text, err)
 		}
-	}
-}
-
-// TestLossyRelease checks that one oversized attribute does not make all files inaccessible.
-func TestLossyRelease(t *testing.T) {
-	o, _ := attacked(t)
-	if err := unix.Setxattr(o.Dir+"/hello", "user.large", []byte("small at first"), 0); err != nil {
-		t.Skip("no extended attributes here:", err)
-	}
-	forgeName(t, o.startRelease(t), "small at first", strings.Repeat("x", volume.MaxXattrBytes+1))
-	refused(t, o.finish(KeepPrivileged, nil), "add --lossy")
-	r, err := o.site.FindRelease("files")
-	must(t, err)
-	var lost error
-	r.Lose = func(what error) { lost = errors.Join(lost, what) }
-	must(t, r.Finish(t.Context(), func(dir string) Copy { return plainCopy{dir} }, KeepPrivileged, func(string) {}))
-	refused(t, lost, `"user.large" of "/srv/files/hello"`)
-	if a, err := readAttributes(filepath.Join(o.out(), o.At, "hello")); len(a.user) != 1 || string(a.user["color"]) != "red" {
-		t.Errorf("it has %q, %v", a.user, err)
 	}
 }
 

@@ -34,7 +34,7 @@ func runWorkload(t *testing.T, s *fakeServer) Report {
 // until polls until the workload has done enough. The fake has no event for that.
 func until(t *testing.T, w *Workload, enough func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(20 * time.Second); !enough(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !enough(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			t.Fatalf("the workload stands still: %+v", w.Live())
 		}

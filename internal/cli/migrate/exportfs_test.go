@@ -1,3 +1,5 @@
+//go:build long
+
 package migrate_test
 
 import (
@@ -119,8 +121,8 @@ cat /var/lib/nfs/etab`
 // TestExportfs imports generated exports files. If the importer asks for no decision, each client
 // must get the same rights as from the kernel server's exportfs.
 func TestExportfs(t *testing.T) {
-	if _, err := exec.LookPath("exportfs"); err != nil || os.Getenv("LAB_LONG") == "" || os.Geteuid() != 0 {
-		t.Skip("takes long: needs LAB_LONG=1, root, and exportfs: apt-get install nfs-kernel-server")
+	if _, err := exec.LookPath("exportfs"); err != nil || os.Geteuid() != 0 {
+		t.Fatal("needs root, and exportfs: apt-get install nfs-kernel-server")
 	}
 	dir := t.TempDir()
 	for _, name := range []string{"etc", "a", "b", "c d"} {

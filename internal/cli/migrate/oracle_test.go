@@ -1,3 +1,5 @@
+//go:build long
+
 package migrate_test
 
 import (
@@ -242,8 +244,8 @@ func imported(t *testing.T, cib string) *cluster.State {
 // Pacemaker's scheduler chooses, after each node fails, enters standby and returns. It also
 // compares the start order.
 func TestOracle(t *testing.T) {
-	if _, err := exec.LookPath("crm_simulate"); err != nil || os.Getenv("LAB_LONG") == "" {
-		t.Skip("takes long: needs LAB_LONG=1, and crm_simulate: apt-get install --no-install-recommends pacemaker-cli-utils")
+	if _, err := exec.LookPath("crm_simulate"); err != nil {
+		t.Fatal("needs crm_simulate: apt-get install --no-install-recommends pacemaker-cli-utils")
 	}
 	for seed := range *oracleSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -8,6 +8,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"holdfast/test/seed"
+	"holdfast/test/tier"
 )
 
 // unknown is a word that means nothing in any format.
@@ -114,16 +117,18 @@ func mutations(name, text string) []mutation {
 }
 
 // TestEveryToken checks that no part of any input is lost silently. After each mutation, the result
-// must contain the unknown word or ask for another decision.
+// must contain the unknown word or ask for another decision. Only the long tier tries them all.
 func TestEveryToken(t *testing.T) {
 	for golden, in := range inputs(t) {
 		t.Run(filepath.Base(golden), func(t *testing.T) {
 			base, _ := in.run(t).File()
 			before := string(base)
+			stride := tier.Size[uint64](11, 1)
+			first := seed.Value(t) % stride
 			for name, text := range in.files {
 				skip, count := inertBytes(name, text), 0
-				for _, m := range mutations(name, text) {
-					if skip[m.start] || questioned(before, name, text, m.start) {
+				for i, m := range mutations(name, text) {
+					if uint64(i)%stride != first || skip[m.start] || questioned(before, name, text, m.start) {
 						continue
 					}
 					count++

@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"holdfast/examples"
+	"holdfast/test/tier"
 )
 
 const header = "# Cluster configuration. Edit it, review the changes with `holdfast diff -f FILE`, then run `holdfast apply -f FILE`.\n"
@@ -141,7 +142,7 @@ func randomSpec(r *rand.Rand) *Spec {
 // TestYAMLProperty checks that every valid specification survives a round trip through JSON and
 // YAML, with both our parser and another one, and has no diff against itself.
 func TestYAMLProperty(t *testing.T) {
-	for seed := range uint64(1000) {
+	for seed := range tier.Size[uint64](200, 2000) {
 		s := randomSpec(rand.New(rand.NewPCG(seed, 1)))
 		if err := s.Validate(); err != nil {
 			t.Fatalf("seed %d: %v\n%s", seed, err, s.YAML())

@@ -35,7 +35,7 @@ func member(t *testing.T, dir string, admit func(context.Context, *Request) (*Re
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	mux := link.Listen(ln, creds, link.Options{})
-	srv := &http.Server{Handler: Handler(admit), ReadHeaderTimeout: time.Second}
+	srv := &http.Server{Handler: Handler(admit), ReadHeaderTimeout: time.Minute}
 	joins := mux.Listener(link.ProtoJoin)
 	done := make(chan error, 2)
 	go func() { done <- mux.Serve(ctx) }()

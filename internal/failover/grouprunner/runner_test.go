@@ -81,26 +81,23 @@ type dog struct {
 	timer  *time.Timer
 	bitten chan struct{}
 	bite   func() // closes bitten
-	stall  func() // called before each feed; may be nil
+	after  time.Duration
 }
 
-func newDog() *dog {
-	d := &dog{bitten: make(chan struct{})}
+func newDog(after time.Duration) *dog {
+	d := &dog{after: after, bitten: make(chan struct{})}
 	d.bite = sync.OnceFunc(func() { close(d.bitten) })
 	d.timer = time.AfterFunc(d.After(), d.bite)
 	return d
 }
 
 func (d *dog) Feed(time.Duration) error {
-	if d.stall != nil {
-		d.stall()
-	}
 	d.timer.Reset(d.After())
 	return nil
 }
 
 func (d *dog) ResetNow() error      { d.bite(); return nil }
-func (d *dog) After() time.Duration { return 3 * time.Second }
+func (d *dog) After() time.Duration { return d.after }
 func (d *dog) Disarm() error        { d.timer.Stop(); return nil }
 
 // machine runs a Runner until the test stops it.
@@ -202,7 +199,7 @@ func TestSilence(t *testing.T) {
 			if stuck {
 				res.Exec.Stop = "exit 1"
 			}
-			o, w := newOffice(order(res)), newDog()
+			o, w := newOffice(order(res)), newDog(3*time.Second)
 			o.answer.Watchdog, o.answer.For = true, 4*time.Second
 			m := start(t, dir, o, w)
 			o.await(t, "a start", inState(failover.Running))
@@ -210,7 +207,7 @@ func TestSilence(t *testing.T) {
 			if stuck {
 				select {
 				case <-w.bitten:
-				case <-time.After(20 * time.Second):
+				case <-time.After(time.Minute):
 					t.Error("the watchdog is fed although the group is not stopped")
 				}
 				o.set(func() { o.silent = false })
@@ -259,61 +256,14 @@ func TestNextProcess(t *testing.T) {
 	m.end(t)
 }
 
-// TestAgents runs Debian's agents.
-func TestAgents(t *testing.T) {
-	t.Parallel()
-	if os.Geteuid() != 0 {
-		t.Skip("agents mount file systems: this needs root")
-	}
-	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Filesystem"); err != nil {
-		t.Skip("the package resource-agents is not installed")
-	}
-	dir := t.TempDir()
-	from, at := filepath.Join(dir, "from"), filepath.Join(dir, "at")
-	for _, d := range []string{from, at} {
-		if err := os.Mkdir(d, 0o700); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := os.WriteFile(filepath.Join(from, "file"), nil, 0o600); err != nil {
-		t.Fatal(err)
-	}
-	o := newOffice(order(
-		config.GroupResource{Mount: config.MountResource{Device: from, At: at, Type: "none", Options: "bind"}},
-		config.GroupResource{OCF: "heartbeat:Dummy", With: []string{"state=" + filepath.Join(at, "dummy"), "fake=a b"}},
-	))
-	m := start(t, dir, o, nil)
-	o.await(t, "a start", inState(failover.Running))
-	for _, f := range []string{"file", "dummy"} {
-		if _, err := os.Stat(filepath.Join(at, f)); err != nil {
-			t.Error(err)
-		}
-	}
-	m.end(t)
-	if _, err := os.Stat(filepath.Join(at, "file")); !errors.Is(err, os.ErrNotExist) {
-		t.Errorf("it is still mounted: %v", err)
-	}
-	a := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
-	if l := a.limit("start"); l != time.Minute {
-		t.Errorf("the agent wants %v for its start", l)
-	}
-	if err := a.start(t.Context()); err == nil || strings.Contains(err.Error(), "\n") {
-		t.Errorf("a start without parameters: %v", err)
-	}
-	if is, err := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil).check(t.Context()); is != unclear || !strings.Contains(fmt.Sprint(err), "install") {
-		t.Errorf("an agent that is not there: %v, %v", is, err)
-	}
-}
-
 // TestLeftBehind runs a program that leaves behind a daemon holding its output, and a program that
 // never exits.
 func TestLeftBehind(t *testing.T) {
 	t.Parallel()
-	began := time.Now()
 	file := filepath.Join(t.TempDir(), "pid")
-	p := program{config.ExecResource{Start: "sleep 60 & echo $! >" + file, Stop: "sleep 30; true"}, programTracker{state: t.TempDir()}}
-	if err := p.start(t.Context()); err != nil || time.Since(began) > 30*time.Second {
-		t.Fatalf("%v after %v", err, time.Since(began))
+	p := program{config.ExecResource{Start: "sleep 3600 & echo $! >" + file, Stop: "sleep 3600; true"}, programTracker{state: t.TempDir()}}
+	if err := p.start(t.Context()); err != nil {
+		t.Fatal(err)
 	}
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -403,22 +353,16 @@ func TestOrphanedStart(t *testing.T) {
 // after stalling until the group's lease expired.
 func TestFedTooLate(t *testing.T) {
 	t.Parallel()
-	w := newDog()
-	r := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, watchdog: w}
-	at := now()
-	r.leaseHolder.HandleAnswer(at, failover.Answer{For: time.Second, Groups: []failover.Order{order()}})
-	r.feed(at)
-	select {
-	case <-w.bitten:
-		t.Fatal("it was fed in time")
-	default:
-	}
-	w.stall = func() { time.Sleep(time.Second + feedSlack) } // as if it were stopped
-	r.feed(at)
-	select {
-	case <-w.bitten:
-	default:
-		t.Error("the machine goes on")
+	for lease, want := range map[time.Duration]bool{time.Hour: false, time.Second: true} {
+		w := newDog(time.Hour)
+		r := &Runner{cfg: Config{Log: slog.New(slog.NewTextHandler(t.Output(), nil))}, watchdog: w}
+		at := now() - time.Second - feedSlack // as if it had been stopped since
+		r.leaseHolder.HandleAnswer(at, failover.Answer{For: lease, Groups: []failover.Order{order()}})
+		reset := false
+		w.bite = func() { reset = true }
+		if r.feed(at); reset != want {
+			t.Errorf("with a lease of %v, the machine is reset: %t", lease, reset)
+		}
 	}
 }
 
@@ -450,55 +394,6 @@ func TestUnits(t *testing.T) {
 			t.Errorf("%q: %v, want %v", output, is, want)
 		}
 	}
-}
-
-// TestMain lets agents call this binary under the names of Pacemaker's programs.
-func TestMain(m *testing.M) {
-	if code, is := StandIn(os.Args); is {
-		os.Exit(code)
-	}
-	os.Exit(m.Run())
-}
-
-// TestPromotable runs Debian's promotable agent on two machines. It must run on both and be
-// promoted on the group's holder.
-func TestPromotable(t *testing.T) {
-	t.Parallel()
-	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Stateful"); err != nil {
-		t.Skip("the package resource-agents is not installed")
-	}
-	files := t.TempDir()
-	of := func(name string) failover.Order {
-		return order(config.GroupResource{OCF: "heartbeat:Stateful", With: []string{"state=" + filepath.Join(files, name)}, Promotable: true, Every: config.Duration(time.Second)})
-	}
-	role := func(name, want string) {
-		t.Helper()
-		if b, err := os.ReadFile(filepath.Join(files, name)); !strings.HasPrefix(string(b), want) {
-			t.Errorf("machine %s is %s, want %s: %v", name, b, want, err)
-		}
-	}
-	a, b := newOffice(of("a")), newOffice()
-	b.answer.Others = []failover.Other{{Spec: of("b").Spec, Held: true}}
-	one, two := start(t, t.TempDir(), a, nil), start(t, t.TempDir(), b, nil)
-	a.await(t, "a start", inState(failover.Running))
-	role("a", "master")
-	b.await(t, "the other half", func(r *failover.Report) bool {
-		return len(r.Probes) == 1 && r.Probes[0].Runs == "" && r.Probes[0].UnfitReason == "" && exists(filepath.Join(files, "b"))
-	})
-	role("b", "slave")
-	a.set(func() { a.answer.Groups[0].Stop = true })
-	a.await(t, "the end", inState(failover.Ended))
-	role("a", "slave")
-	b.set(func() { b.answer.Groups, b.answer.Others = []failover.Order{of("b")}, nil })
-	b.await(t, "a promotion", inState(failover.Running))
-	role("b", "master")
-	one.end(t)
-	two.end(t)
-}
-
-func exists(file string) bool {
-	_, err := os.Stat(file)
-	return err == nil
 }
 
 // TestUnlock checks that the lock is free for the next process even if a child that is being

@@ -1,3 +1,5 @@
+//go:build integration
+
 package grouprunner
 
 import (
@@ -13,7 +15,7 @@ import (
 
 func TestVolumesDir(t *testing.T) {
 	if os.Geteuid() != 0 {
-		t.Skip("only root can give files away")
+		t.Fatal("only root can give files away")
 	}
 	disk, log := t.TempDir(), slog.New(slog.DiscardHandler)
 	at := func(name string) string { return filepath.Join(disk, name) }

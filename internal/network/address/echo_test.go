@@ -1,3 +1,5 @@
+//go:build integration
+
 package address
 
 import (
@@ -9,17 +11,20 @@ import (
 
 // TestPinger checks that two Pingers that ping this machine each receive only their own replies.
 func TestPinger(t *testing.T) {
+	if !inNamespace(t) {
+		return
+	}
 	for _, ip := range []string{"127.0.0.1", "::1"} {
 		t.Run(ip, func(t *testing.T) {
 			pingers := map[bool]*Pinger{}
 			for _, large := range []bool{true, false} {
 				p, err := NewPinger(netip.MustParseAddr(ip), 1500)
 				if err != nil {
-					t.Skipf("needs root: %v", err)
+					t.Fatalf("needs root: %v", err)
 				}
 				defer p.Close()
 				if err := unix.Connect(p.fd, p.to); err != nil {
-					t.Skipf("this machine has no %s: %v", ip, err)
+					t.Fatalf("this machine has no %s: %v", ip, err)
 				}
 				pingers[large] = p
 			}
@@ -28,7 +33,7 @@ func TestPinger(t *testing.T) {
 			}
 			for want, p := range pingers {
 				for err := error(unix.EINTR); err == unix.EINTR; {
-					_, err = unix.Poll([]unix.PollFd{{Fd: int32(p.fd), Events: unix.POLLIN}}, 5000)
+					_, err = unix.Poll([]unix.PollFd{{Fd: int32(p.fd), Events: unix.POLLIN}}, 60_000)
 				}
 				if large, small := p.Replies(); large != want || small == want {
 					t.Errorf("sent a large one: %v; got a large one: %v, a small one: %v", want, large, small)

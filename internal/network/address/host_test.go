@@ -2,6 +2,7 @@ package address
 
 import (
 	"log/slog"
+	"net"
 	"net/netip"
 	"testing"
 	"testing/synctest"
@@ -78,5 +79,18 @@ func TestFrameFilterFits(t *testing.T) {
 				}
 			}
 		}
+	}
+}
+
+// TestListenBeforeAddress checks that a listener can start before its address exists.
+func TestListenBeforeAddress(t *testing.T) {
+	lc := net.ListenConfig{Control: ReuseAddr}
+	for _, addr := range []string{"192.0.2.77:0", "[2001:db8::77]:0"} {
+		l, err := lc.Listen(t.Context(), "tcp", addr)
+		if err != nil {
+			t.Errorf("listen on an address that is not here: %v", err)
+			continue
+		}
+		l.Close()
 	}
 }

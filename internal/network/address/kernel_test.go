@@ -1,3 +1,5 @@
+//go:build integration
+
 package address
 
 import (
@@ -27,12 +29,13 @@ import (
 // Each test re-executes itself in its own namespace. Each holder of the address is also a separate
 // process, so that it can be killed.
 const (
-	insideVar = "HOLDFAST_TEST_INSIDE" // set in the process that runs a test inside its namespace
-	holderVar = "HOLDFAST_TEST_HOLDER" // set in a holder: the address
-	ownVar    = "HOLDFAST_TEST_OWN"    // the holder's own address; the next one if empty
-	peersVar  = "HOLDFAST_TEST_PEERS"  // comma-separated result of Config.Peers; a lone comma is an empty list
-	deviceVar = "HOLDFAST_TEST_DEVICE" // Config.Device; selected by network if empty, eth0 if unset
-	waitVar   = "HOLDFAST_TEST_WAIT"   // how long to wait for probe replies; probeWait if empty
+	insideVar  = "HOLDFAST_TEST_INSIDE"  // set in the process that runs a test inside its namespace
+	holderVar  = "HOLDFAST_TEST_HOLDER"  // set in a holder: the address
+	ownVar     = "HOLDFAST_TEST_OWN"     // the holder's own address; the next one if empty
+	peersVar   = "HOLDFAST_TEST_PEERS"   // comma-separated result of Config.Peers; a lone comma is an empty list
+	deviceVar  = "HOLDFAST_TEST_DEVICE"  // Config.Device; selected by network if empty, eth0 if unset
+	waitVar    = "HOLDFAST_TEST_WAIT"    // how long to wait for probe replies; probeWait if empty
+	expiresVar = "HOLDFAST_TEST_EXPIRES" // if set, the lifetime is holderLifetime instead of an hour
 
 	holderLifetime = 2 * time.Second
 	holderPort     = 2049
@@ -73,7 +76,10 @@ func holderMain(prefix netip.Prefix) error {
 	if err := (&kernel{}).add(device{index: link.Attrs().Index, name: "eth0"}, own, time.Hour); err != nil {
 		return err
 	}
-	cfg := Config{Host: NewHost(platform.OS, slog.Default()), Prefix: prefix, Device: "eth0", Lifetime: holderLifetime, MayHold: func() bool { return true }}
+	cfg := Config{Host: NewHost(platform.OS, slog.Default()), Prefix: prefix, Device: "eth0", Lifetime: time.Hour, MayHold: func() bool { return true }}
+	if os.Getenv(expiresVar) != "" {
+		cfg.Lifetime = holderLifetime
+	}
 	if name, set := os.LookupEnv(deviceVar); set {
 		cfg.Device = name
 	}
@@ -144,7 +150,7 @@ func inNamespace(t *testing.T) bool {
 		return true
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("makes network namespaces; run as root")
+		t.Fatal("makes network namespaces; run as root")
 	}
 	t.Parallel()
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
@@ -240,33 +246,22 @@ func (h *holder) say(t *testing.T, word string) string {
 }
 
 // TestAddressVanishes checks that the kernel drops a holder's address after the holder is killed or
-// stopped, and not before.
+// stopped. A killed holder has a long lifetime, so its address must disappear with its device.
 func TestAddressVanishes(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
-	// The address is on a device that disappears with the process.
-	const atOnce = 200 * time.Millisecond
-	// The kernel rounds lifetimes up and expires addresses lazily.
-	const later = 2 * holderLifetime
-	for _, c := range []struct {
-		prefix string
-		sig    os.Signal
-		within time.Duration
-	}{
-		{"10.9.0.100/24", syscall.SIGKILL, atOnce},
-		{"10.9.0.100/24", syscall.SIGSTOP, later},
-		{"fd00:9::64/64", syscall.SIGKILL, atOnce},
-		{"fd00:9::64/64", syscall.SIGSTOP, later},
-	} {
-		t.Run(fmt.Sprint(c.prefix, " ", c.sig), func(t *testing.T) {
-			addressVanishes(t, netip.MustParsePrefix(c.prefix), c.sig, c.within)
-		})
+	for _, prefix := range []string{"10.9.0.100/24", "fd00:9::64/64"} {
+		for sig, expires := range map[os.Signal]string{syscall.SIGKILL: "", syscall.SIGSTOP: "1"} {
+			t.Run(fmt.Sprint(prefix, " ", sig), func(t *testing.T) {
+				addressVanishes(t, netip.MustParsePrefix(prefix), sig, expiresVar+"="+expires)
+			})
+		}
 	}
 }
 
-func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, within time.Duration) {
-	h := startHolder(t, prefix.String())
+func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, env string) {
+	h := startHolderAs(t, "peer", prefix.String(), env)
 	// A second process keeps the holder's namespace alive and shows its contents.
 	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/net", h.cmd.Process.Pid))
 	if err != nil {
@@ -291,28 +286,37 @@ func addressVanishes(t *testing.T, prefix netip.Prefix, sig os.Signal, within ti
 		return false
 	}
 	h.acquire(t)
-	for end := time.Now().Add(holderLifetime + holderLifetime/2); time.Now().Before(end); time.Sleep(50 * time.Millisecond) {
-		if !present() {
-			t.Fatal("the address vanished while it was held")
-		}
+	if sig == syscall.SIGSTOP {
+		time.Sleep(holderLifetime + holderLifetime/2) // only a renewal keeps the address
 	}
-	if err := h.cmd.Process.Signal(sig); err != nil {
-		t.Fatal(err)
-	}
-	// A process needs CPU time to exit or stop, which may be delayed on a busy machine.
-	if sig == syscall.SIGKILL {
+	eventually(t, "the address is present", present)
+	h.signal(t, sig)
+	eventually(t, "the address is gone", func() bool { return !present() })
+}
+
+// signal sends a signal to the holder, and waits until it has exited or stopped if it is to.
+func (h *holder) signal(t *testing.T, sig os.Signal) {
+	t.Helper()
+	err := h.cmd.Process.Signal(sig)
+	switch {
+	case err != nil:
+	case sig == syscall.SIGKILL:
 		h.cmd.Wait()
-	} else if _, err := syscall.Wait4(h.cmd.Process.Pid, nil, syscall.WUNTRACED, nil); err != nil {
+	case sig == syscall.SIGSTOP:
+		_, err = syscall.Wait4(h.cmd.Process.Pid, nil, syscall.WUNTRACED, nil)
+	}
+	if err != nil {
 		t.Fatal(err)
 	}
-	killed := time.Now()
-	for waited := time.Duration(0); present(); waited = time.Since(killed) {
-		if waited > within {
-			t.Fatalf("the address is still there %v after the signal", waited)
+}
+
+func eventually(t *testing.T, what string, holds func() bool) {
+	t.Helper()
+	for end := time.Now().Add(time.Minute); !holds(); time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(end) {
+			t.Fatalf("not so after a minute: %s", what)
 		}
-		time.Sleep(5 * time.Millisecond)
 	}
-	t.Logf("gone after %v", time.Since(killed).Round(time.Millisecond))
 }
 
 // connectionsIn lists the TCP connections in a network namespace that use one of our ports, in the
@@ -379,12 +383,12 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 	server := netip.AddrPortFrom(prefix.Addr(), holderPort).String()
 	var clients []net.Conn
 	for range 20 {
-		c, err := net.DialTimeout("tcp", server, 5*time.Second)
+		c, err := net.DialTimeout("tcp", server, time.Minute)
 		if err != nil {
 			t.Fatal(err)
 		}
 		defer c.Close()
-		c.SetReadDeadline(time.Now().Add(5 * time.Second))
+		c.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := c.Read(make([]byte, 1)); err != nil {
 			t.Fatal(err)
 		}
@@ -467,7 +471,7 @@ func announceUpdates(t *testing.T, prefix, own netip.Prefix) {
 	h.acquire(t)
 	held := time.Now()
 	for known().String() == old.String() {
-		if time.Since(held) > 3*time.Second {
+		if time.Since(held) > time.Minute {
 			t.Fatalf("the neighbor still believes in %v", old)
 		}
 		time.Sleep(time.Millisecond)
@@ -493,7 +497,7 @@ func tickleResets(t *testing.T, addr string) {
 		t.Fatal(err)
 	}
 	defer l.Close()
-	client, err := net.Dial("tcp", l.Addr().String())
+	client, err := (&net.Dialer{KeepAlive: -1}).Dial("tcp", l.Addr().String()) // a keepalive would cause a reset too
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -533,7 +537,7 @@ func tickleResets(t *testing.T, addr string) {
 			t.Errorf("the client got %v", err)
 		}
 		t.Logf("reset after %v", time.Since(start).Round(10*time.Microsecond))
-	case <-time.After(10 * time.Second): // a keepalive would cause a reset after 15 s
+	case <-time.After(time.Minute):
 		t.Fatal("the client was not reset")
 	}
 	// A live connection is unaffected.
@@ -554,22 +558,9 @@ func forget(t *testing.T, c *net.TCPConn) {
 	}
 	err2 := raw.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_REPAIR, 1) })
 	if err := errors.Join(err, err2); err != nil {
-		t.Skipf("no TCP_REPAIR here: %v", err)
+		t.Fatalf("no TCP_REPAIR here: %v", err)
 	}
 	if err := c.Close(); err != nil {
 		t.Fatal(err)
-	}
-}
-
-// TestListenBeforeAddress checks that a listener can start before its address exists.
-func TestListenBeforeAddress(t *testing.T) {
-	lc := net.ListenConfig{Control: ReuseAddr}
-	for _, addr := range []string{"192.0.2.77:0", "[2001:db8::77]:0"} {
-		l, err := lc.Listen(t.Context(), "tcp", addr)
-		if err != nil {
-			t.Errorf("listen on an address that is not here: %v", err)
-			continue
-		}
-		l.Close()
 	}
 }

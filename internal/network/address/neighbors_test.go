@@ -1,3 +1,5 @@
+//go:build integration
+
 package address
 
 import (
@@ -36,7 +38,7 @@ func TestNeighbors(t *testing.T) {
 				}
 			}
 			for range 3 { // the first probe goes to all machines, the rest only to that machine
-				if !ask(5 * time.Second) {
+				if !ask(time.Minute) {
 					t.Fatal("no answer")
 				}
 			}

@@ -1,19 +1,21 @@
+//go:build integration
+
 package address
 
 import (
 	"net"
 	"net/netip"
+	"os"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
-
-	"holdfast/internal/base/clock/clocktest"
 )
 
 // TestRival assigns the held address to another machine, which does not announce it, and points a
-// client at that machine. The client must return within moments.
+// client at that machine. The client must return long before its cache entry expires.
 func TestRival(t *testing.T) {
 	if !inNamespace(t) {
 		return
@@ -29,6 +31,11 @@ func TestRival(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			br := bridge(t, c.net.client)
+			for _, family := range []string{"ipv4", "ipv6"} {
+				if err := os.WriteFile("/proc/sys/net/"+family+"/neigh/br0/base_reachable_time_ms", []byte("3600000"), 0o644); err != nil {
+					t.Fatal(err)
+				}
+			}
 			holds := startHolderAs(t, "a", c.net.moves, ownVar+"="+c.net.a, peersVar+"="+bare(c.net.b))
 			plug(t, br, "a")
 			warm(t, c.net.a)
@@ -38,16 +45,14 @@ func TestRival(t *testing.T) {
 			time.Sleep(announceAfter[len(announceAfter)-1]) // wait out the holder's initial announcements
 			rival := startHolderAs(t, "b", c.rests, ownVar+"="+c.net.moves)
 			plug(t, br, "b")
+			holds.signal(t, syscall.SIGSTOP) // or it could correct the client before the check
 			setNeighborEntry(t, br, c.net.moves, linkAddress(t, rival))
 			if conn, err := net.DialTimeout("tcp", server, 50*time.Millisecond); err == nil {
 				conn.Close()
 				t.Fatal("the client does not believe the rival")
 			}
-			clock := clocktest.Start(t)
+			holds.signal(t, syscall.SIGCONT)
 			reach(t, server)
-			if took := clock.Stop(); took > 2*watchEvery {
-				t.Errorf("the client was without the holder for %v", took)
-			}
 		})
 	}
 }

@@ -1,3 +1,5 @@
+//go:build integration
+
 package address
 
 import (
@@ -20,8 +22,10 @@ func TestStranded(t *testing.T) {
 	if !inNamespace(t) {
 		return
 	}
+	var aborted error = unix.ECONNABORTED
 	if err := CheckAbort(); err != nil {
-		t.Skip(err)
+		t.Logf("this kernel cannot abort connections, which must not prevent the release: %v", err)
+		aborted = os.ErrDeadlineExceeded
 	}
 	must := func(err error) {
 		t.Helper()
@@ -38,7 +42,7 @@ func TestStranded(t *testing.T) {
 		must(err)
 		must(m.Acquire(t.Context()))
 		wanted := map[net.Conn]error{}
-		for ip, want := range map[string]error{prefix.Addr().String(): unix.ECONNABORTED, "127.0.0.1": os.ErrDeadlineExceeded} {
+		for ip, want := range map[string]error{prefix.Addr().String(): aborted, "127.0.0.1": os.ErrDeadlineExceeded} {
 			c, err := net.Dial("tcp", net.JoinHostPort(ip, "2049"))
 			must(err)
 			defer c.Close()
@@ -46,7 +50,11 @@ func TestStranded(t *testing.T) {
 		}
 		must(errors.Join(m.Close(), host.Close()))
 		for c, want := range wanted {
-			must(c.SetDeadline(time.Now().Add(time.Second)))
+			wait := time.Minute
+			if want == os.ErrDeadlineExceeded {
+				wait = 200 * time.Millisecond
+			}
+			must(c.SetDeadline(time.Now().Add(wait)))
 			if _, err := c.Read(make([]byte, 1)); !errors.Is(err, want) {
 				t.Errorf("%v, want %v", err, want)
 			}

@@ -1,3 +1,5 @@
+//go:build long
+
 package forward
 
 import (
@@ -43,7 +45,7 @@ backend nodes
 func TestHaproxy(t *testing.T) {
 	binary, err := exec.LookPath("haproxy")
 	if err != nil {
-		t.Skip("haproxy is not installed (apt-get install haproxy)")
+		t.Fatal("haproxy is not installed (apt-get install haproxy)")
 	}
 	for name, tt := range map[string]struct {
 		check, server string
@@ -88,7 +90,7 @@ func TestHaproxy(t *testing.T) {
 					_ = awaitEnd(t, last) // closed by haproxy; the fake server would keep it open
 				}
 				here, elsewhere := proxies[leader-1], proxies[2-leader]
-				for deadline := time.Now().Add(30 * time.Second); ; {
+				for deadline := time.Now().Add(time.Minute); ; {
 					nc, err := net.Dial("tcp", addr)
 					if err != nil {
 						t.Fatal(err)

@@ -230,7 +230,7 @@ func awaitEnd(t testing.TB, c *rpc.Conn) error {
 	select {
 	case <-c.Done():
 		return c.Err()
-	case <-time.After(10 * time.Second):
+	case <-time.After(time.Minute):
 		t.Fatal("the connection does not end")
 		return nil
 	}
@@ -239,7 +239,7 @@ func awaitEnd(t testing.TB, c *rpc.Conn) error {
 // until polls for a condition that has no event. The string describes the condition.
 func until(t testing.TB, what string, holds func() bool) {
 	t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); !holds(); time.Sleep(time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); !holds(); time.Sleep(time.Millisecond) {
 		if time.Now().After(deadline) {
 			buf := make([]byte, 1<<20)
 			t.Fatalf("%s: not so after 10 s; the goroutines:\n%s", what, buf[:runtime.Stack(buf, true)])

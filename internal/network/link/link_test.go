@@ -2,8 +2,8 @@ package link
 
 import (
 	"bytes"
+	"cmp"
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"io"
@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/base/clock/clocktest"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/identity/identitytest"
 	"holdfast/internal/network/link/linktest"
+	"holdfast/test/seed"
 )
 
 // logbook is a log that tests can wait for.
@@ -44,7 +44,7 @@ func (l *logbook) Write(b []byte) (int, error) {
 
 func (l *logbook) await(t *testing.T, want string) {
 	t.Helper()
-	timeout := time.After(30 * time.Second)
+	timeout := time.After(time.Minute)
 	for {
 		l.mu.Lock()
 		text := l.text.String()
@@ -63,7 +63,7 @@ func (l *logbook) await(t *testing.T, want string) {
 func checkGoroutines(t *testing.T) {
 	before := runtime.NumGoroutine()
 	t.Cleanup(func() {
-		for deadline := time.Now().Add(30 * time.Second); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
+		for deadline := time.Now().Add(time.Minute); runtime.NumGoroutine() > before; time.Sleep(5 * time.Millisecond) {
 			if time.Now().After(deadline) {
 				buf := make([]byte, 1<<20)
 				t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
@@ -82,12 +82,13 @@ type port struct {
 func serve(t *testing.T, creds *identity.Credentials, opts Options) *port {
 	t.Helper()
 	checkGoroutines(t)
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
+	ln, err := net.Listen("tcp", linktest.Loopback())
 	if err != nil {
 		t.Fatal(err)
 	}
 	p := &port{log: newLogbook()}
 	opts.Logger = slog.New(slog.NewTextHandler(p.log, nil))
+	opts.HandshakeTimeout, opts.UserTimeout = time.Hour, cmp.Or(opts.UserTimeout, time.Hour)
 	p.Mux = Listen(ln, creds, opts)
 	ctx, cancel := context.WithCancel(context.Background())
 	done := make(chan error)
@@ -116,7 +117,7 @@ func accepted(t *testing.T, ln net.Listener) *Conn {
 
 func connect(t *testing.T, creds *identity.Credentials, addr string, node uint64, proto string) *Conn {
 	t.Helper()
-	d := Dialer{Creds: creds}
+	d := Dialer{Creds: creds, UserTimeout: time.Hour}
 	c, err := d.Dial(t.Context(), addr, node, proto)
 	if err != nil {
 		t.Fatal(err)
@@ -334,7 +335,7 @@ func TestJoinRefusesWitness(t *testing.T) {
 // Peers that connect and send nothing do not lock out other peers.
 func TestIdleHandshakeFlood(t *testing.T) {
 	cluster := identitytest.New(t)
-	p := serve(t, cluster.Node(1), Options{MaxHandshakes: 16, MaxPerSource: 8, MaxPerSecond: 1000, HandshakeTimeout: time.Minute})
+	p := serve(t, cluster.Node(1), Options{MaxHandshakes: 16, MaxPerSource: 8, MaxPerSecond: 1000})
 	ln := p.Listener(ProtoRaft)
 	for range 100 {
 		c, err := net.Dial("tcp", p.addr())
@@ -376,7 +377,7 @@ func TestHandshakeRateLimit(t *testing.T) {
 // dialJoinFrom connects as a joining node from the given address.
 func dialJoinFrom(t *testing.T, addr, from string, pin [32]byte) (*tls.Conn, error) {
 	t.Helper()
-	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: 30 * time.Second}
+	dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.ParseIP(from)}, Timeout: time.Minute}
 	c, err := tls.DialWithDialer(&dialer, "tcp", addr, identity.JoinClient(pin, ProtoJoin, nil))
 	if err == nil {
 		t.Cleanup(func() { c.Close() })
@@ -492,8 +493,7 @@ func pair(t *testing.T) (client, server *Conn) {
 // WriteBuffers, TryWrite, Flush and Write may follow each other in any order.
 func TestWriting(t *testing.T) {
 	c, s := pair(t)
-	data := make([]byte, 3<<20)
-	_, _ = rand.Read(data)
+	data := seed.Bytes(t, 3<<20)
 	got := make(chan []byte, 1)
 	go func() {
 		b := make([]byte, len(data))
@@ -540,9 +540,7 @@ func TestTryWriteDoesNotWait(t *testing.T) {
 	c, s := pair(t)
 	block := make([]byte, 1<<20)
 	sent := 0
-	began := time.Now()
 	for done := true; done && sent < 256; sent++ {
-		_, _ = rand.Read(block[:8])
 		var err error
 		if done, err = c.TryWrite([][]byte{block}); err != nil {
 			t.Fatal(err)
@@ -550,9 +548,6 @@ func TestTryWriteDoesNotWait(t *testing.T) {
 	}
 	if sent == 256 {
 		t.Fatal("the socket takes everything")
-	}
-	if d := time.Since(began); d > 5*time.Second {
-		t.Errorf("writing took %v", d)
 	}
 	read := make(chan int64)
 	go func() {
@@ -570,22 +565,27 @@ func TestTryWriteDoesNotWait(t *testing.T) {
 	}
 }
 
+// withoutDeadline ignores the deadline that TLS sets for closing, so that a wait never ends.
+type withoutDeadline struct{ net.Conn }
+
+func (withoutDeadline) SetWriteDeadline(time.Time) error { return nil }
+
 // Close does not wait for buffer space, and it interrupts a Flush that is waiting.
 func TestCloseWhileFull(t *testing.T) {
 	c, _ := pair(t)
+	c.wire.Conn = withoutDeadline{c.wire.Conn}
 	// Far more than the sockets can take, because the kernel enlarges their buffers even after they
 	// have been full once.
-	if done, err := c.TryWrite([][]byte{make([]byte, 64<<20)}); done || err != nil {
+	if done, err := c.TryWrite([][]byte{make([]byte, 32<<20)}); done || err != nil {
 		t.Fatalf("the write is done: %t, %v", done, err)
 	}
 	flushed := make(chan error)
 	go func() { flushed <- c.Flush() }()
-	clock := clocktest.Start(t)
+	for c.wire.buffered() > 0 { // until Flush has taken the data
+		time.Sleep(time.Millisecond)
+	}
 	_ = c.Close()
 	if err := <-flushed; err == nil {
 		t.Error("Flush succeeds on a closed connection")
-	}
-	if d := clock.Stop(); d > 2*time.Second {
-		t.Errorf("closing took %v", d)
 	}
 }

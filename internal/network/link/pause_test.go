@@ -37,10 +37,10 @@ func TestPausedReader(t *testing.T) {
 		select {
 		case err := <-done:
 			if err == nil {
-				t.Skip("the socket's buffers hold the whole write")
+				t.Log("the socket's buffers hold the whole write")
 			}
 		case <-time.After(20 * time.Second):
-			t.Skip("this kernel does not count a full window toward the user timeout")
+			t.Log("this kernel does not count a full window toward the user timeout")
 		}
 	}
 	for _, c := range []*Conn{api, stream} {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"holdfast/internal/volume"
+	"holdfast/test/tier"
 )
 
 // randomOps drives tables with seeded random operations, most of them valid. It keeps the IDs that
@@ -235,7 +236,7 @@ func newRandomOps(t *testing.T, seed uint64) *randomOps { // every second seed i
 // continues from there, or runs the same operations from the start, stays byte-for-byte identical.
 func TestReplicasAgree(t *testing.T) {
 	done := map[string]int{}
-	for seed := range uint64(60) {
+	for seed := range tier.Size[uint64](30, 200) {
 		one, two := newRandomOps(t, seed), newRandomOps(t, seed)
 		for step := range 400 {
 			one.step()

@@ -120,7 +120,7 @@ func TestOwnerInUse(t *testing.T) {
 // await waits for the Leader's goroutines to make a condition true.
 func (s *leaderServer) await(is func() bool) {
 	s.t.Helper()
-	for deadline := time.Now().Add(10 * time.Second); time.Now().Before(deadline); runtime.Gosched() {
+	for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline); runtime.Gosched() {
 		s.f.mu.Lock()
 		ok := is()
 		s.f.mu.Unlock()

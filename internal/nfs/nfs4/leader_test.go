@@ -275,7 +275,7 @@ func TestNotifyMany(t *testing.T) {
 			if got := call.Argarray[1].(*nfsv4.NfsCbArgop4_OP_CB_NOTIFY_LOCK).OpcbnotifyLock.CnlaLockOwner.Owner; string(got) != fmt.Sprint(i) {
 				t.Errorf("told is %q after %d others", got, i)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(time.Minute):
 			t.Fatalf("%d of %d are told", i, readers)
 		}
 	}

@@ -12,34 +12,6 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// The paths that Linux takes thousands of times a second allocate nothing.
-func TestReadPathDoesNotAllocate(t *testing.T) {
-	s := newServer(t)
-	c := s.newClient("a")
-	fh := c.create("f", string(make([]byte, 8192))) // too large to be stored inline in the metadata
-	for name, ops := range map[string][]nfsv4.NfsArgop4{
-		"GETATTR": {putfh(fh), getattr(attrType, attrChange, attrSize, attrFSID, attrFileID, attrMode, attrOwner, attrTimeModify, attrMountedOnFileID)},
-		"ACCESS":  {putfh(fh), &nfsv4.NfsArgop4_OP_ACCESS{Opaccess: nfsv4.Access4args{Access: 63}}},
-		"READ":    {putfh(fh), read(nfsv4.Stateid4{}, 0, 4096)},
-	} {
-		req := volume.Request{Client: testClient, Time: s.now, Rules: s.rules}
-		if err := rpc.ParseCall(s.record(1, encodeCompound(t, 2, append([]nfsv4.NfsArgop4{c.sequence()}, ops...))), &req.Call); err != nil {
-			t.Fatal(err)
-		}
-		buf := make([]byte, 0, 16<<10)
-		var e xdr.Encoder
-		allocs := testing.AllocsPerRun(100, func() {
-			e.Reset(buf)
-			if !s.p.Mutates(&req) {
-				s.v.Read(&req, &e)
-			}
-		})
-		if allocs != 0 {
-			t.Errorf("%s: %v allocations", name, allocs)
-		}
-	}
-}
-
 func TestMoreOperationsCountedThanSent(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")

@@ -1,10 +1,11 @@
+//go:build integration
+
 package portmap
 
 import (
 	"context"
 	"fmt"
 	"log/slog"
-	"math/rand/v2"
 	"net"
 	"net/netip"
 	"os"
@@ -43,9 +44,9 @@ func start(t *testing.T, cfg Config) *Server {
 // until polls for a condition that has no event. The first function describes the current state.
 func until(t *testing.T, subject func() string, holds func() bool) {
 	t.Helper()
-	for end := time.Now().Add(10 * time.Second); !holds(); time.Sleep(5 * time.Millisecond) {
+	for end := time.Now().Add(time.Minute); !holds(); time.Sleep(5 * time.Millisecond) {
 		if time.Now().After(end) {
-			t.Fatalf("not so after 10 s: %s", subject())
+			t.Fatalf("not so after a minute: %s", subject())
 		}
 	}
 }
@@ -65,20 +66,6 @@ func await(t *testing.T, s *Server, ip string, want By) (found Status) {
 	return found
 }
 
-// freePort returns a port that is free on all addresses. It is below the ephemeral range, from
-// which the sockets of other tests get their ports.
-func freePort(t *testing.T) uint16 {
-	t.Helper()
-	for port := 20000 + rand.IntN(10000); port < 32768; port++ {
-		if l, err := net.Listen("tcp", fmt.Sprint(":", port)); err == nil {
-			l.Close()
-			return uint16(port)
-		}
-	}
-	t.Fatal("no port is free")
-	return 0
-}
-
 // askUDP sends a request over UDP. It returns 0 if there is no reply.
 func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 	t.Helper()
@@ -90,7 +77,7 @@ func askUDP(t *testing.T, server netip.AddrPort, record []byte) uint32 {
 	if _, err := c.Write(record); err != nil {
 		t.Fatal(err)
 	}
-	if err := c.SetReadDeadline(time.Now().Add(30 * time.Second)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(time.Minute)); err != nil {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 1000)
@@ -125,7 +112,10 @@ func askTCP(t *testing.T, server netip.AddrPort) (uint32, error) {
 
 // TestServer checks two volumes on two addresses of a node, and changes to the mappings.
 func TestServer(t *testing.T) {
-	port := freePort(t)
+	if !isolated(t) {
+		return
+	}
+	const port = DefaultPort
 	s := start(t, Config{Port: port, Socket: t.TempDir() + "/none"})
 	at := func(ip string) netip.AddrPort { return netip.AddrPortFrom(netip.MustParseAddr(ip), port) }
 	request := getPort(rpc.ProgNFS, 3, protoTCP)
@@ -170,6 +160,9 @@ func TestServer(t *testing.T) {
 
 // TestPortTaken checks that the status reports when a program other than rpcbind holds the port.
 func TestPortTaken(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
 	l, err := net.Listen("tcp", "127.0.5.4:0")
 	if err != nil {
 		t.Fatal(err)
@@ -208,11 +201,11 @@ func isolated(t *testing.T, programs ...string) bool {
 		return true
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("makes namespaces; run as root")
+		t.Fatal("makes namespaces; run as root")
 	}
 	for _, p := range programs {
 		if _, err := exec.LookPath(p); err != nil {
-			t.Skipf("%v: install the packages rpcbind and nfs-common", err)
+			t.Fatalf("%v: install the packages rpcbind and nfs-common", err)
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
@@ -310,7 +303,7 @@ func TestMountNFS(t *testing.T) {
 		s := start(t, Config{})
 		s.Set([]Mapping{{Addr: netip.MustParseAddr(ip), Services: NFS(2049, 2049)}})
 		await(t, s, ip, ByHoldfast)
-		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 		// The mount fails because there is no export. A successful mount would be harmless in this
 		// private mount namespace.
 		out, _ := exec.CommandContext(ctx, "mount.nfs", "-v", "-o", "vers=3,nolock,retry=0", host+":/none", "/mnt").CombinedOutput()

@@ -463,9 +463,6 @@ func TestPairSimulation(t *testing.T) {
 
 // TestPairMutationsAreFound requires each mutation to cause a failure that the checks detect.
 func TestPairMutationsAreFound(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes more than a few seconds: left out by -short")
-	}
 	harm := regexp.MustCompile("both serve|both lead|was acknowledged|another entry|runs twice")
 	for _, m := range []mutation{unconfirmed, justBooted, forgetsLoss, keepsKeyless} {
 		t.Run(string(m), func(t *testing.T) {

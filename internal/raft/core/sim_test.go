@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
 	"holdfast/internal/storage/wal"
+	"holdfast/test/tier"
 )
 
 // sim simulates a whole group in one goroutine, deterministically from one seed. It has Cores with
@@ -839,13 +840,8 @@ func runChaos(t *testing.T, seed uint64, n int, d time.Duration) *sim {
 // firstSeed lets a long run try other seeds.
 var firstSeed = flag.Uint64("sim.first", 0, "the first seed of simulations")
 
-// seeds returns the number of histories that a test tries: all, or a tenth of all in short mode.
-func seeds(all uint64) uint64 {
-	if testing.Short() {
-		return all / 10
-	}
-	return all
-}
+// seeds returns the number of histories that a test tries, given that of the long tier.
+func seeds(long uint64) uint64 { return tier.Size(long/4, long) }
 
 func TestSimulation(t *testing.T) {
 	total := 0

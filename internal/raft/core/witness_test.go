@@ -132,9 +132,6 @@ func TestWitnessGroupSurvivesAnyLoss(t *testing.T) {
 }
 
 func TestWitnessThatRunsAheadIsFound(t *testing.T) {
-	if testing.Short() {
-		t.Skip("looks for a history in which it shows")
-	}
 	for seed := range uint64(40) {
 		s := newWitnessSim(t, seed)
 		s.ahead = true

@@ -1,3 +1,5 @@
+//go:build integration
+
 package vfs
 
 import (
@@ -6,17 +8,19 @@ import (
 	"math/rand/v2"
 	"path/filepath"
 	"testing"
+
+	"holdfast/internal/storage/vfs/vfstest"
 )
 
 func directFile(t *testing.T) (File, *Direct) {
-	f, err := OS().Create(filepath.Join(t.TempDir(), "f"))
+	f, err := OS().Create(filepath.Join(vfstest.Ext4(t), "f"))
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = f.Close() })
 	d := OpenDirect(f)
 	if d == nil {
-		t.Skip("the temporary directory is neither on ext4 nor on XFS")
+		t.Fatal("there is no direct I/O on ext4")
 	}
 	t.Cleanup(d.Close)
 	return f, d

@@ -11,9 +11,10 @@ import (
 	"go.etcd.io/raft/v3/raftpb"
 
 	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/test/tier"
 )
 
-var crashRuns = flag.Int("crash.runs", 200, "runs of TestCrashes, each with many crashes")
+var crashRuns = flag.Int("crash.runs", tier.Size(100, 1000), "runs of TestCrashes, each with many crashes")
 
 // model is the expected content of the log.
 type model struct {
@@ -291,30 +292,4 @@ func (r *crashRun) run(crashes int) error {
 		}
 	}
 	return nil
-}
-
-// TestCrashes appends, commits, truncates, resets and cuts the power at random, and checks that the
-// log keeps its guarantees.
-func TestCrashes(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	for seed := range uint64(*crashRuns) {
-		fsys := simdisk.New(seed)
-		fsys.SetTornSectors(seed%3 == 0)
-		rnd := newRand(seed)
-		opts := testOptions(rnd)
-		opts.Spares = int(seed%4) - 1
-		if seed%5 == 0 { // segments grow
-			opts.SegmentBytes, opts.FirstBytes = 4*MinSegmentBytes, MinSegmentBytes
-		}
-		if seed%7 < 3 {
-			opts.Bulk = testBulk
-		}
-		r := &crashRun{t: t, rand: rnd, fs: fsys, opts: opts, now: newModel(), term: 1}
-		r.packs = map[uint64]bool{}
-		if err := r.run(20); err != nil {
-			t.Fatalf("seed %d, crash %d: %v\n%s", seed, r.crashes, err, fsys)
-		}
-	}
 }

@@ -2,7 +2,6 @@ package wal
 
 import (
 	"errors"
-	"fmt"
 	"path"
 	"strings"
 	"testing"
@@ -73,57 +72,6 @@ func segmentFiles(t *testing.T, fsys vfs.FS) []string {
 		}
 	}
 	return out
-}
-
-// TestFlippedBits flips a bit in nearly every synced byte. The log must either report damage or
-// have unchanged contents. Only data from the last sync may be treated as torn, and only if the log
-// was not closed.
-func TestFlippedBits(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	for _, closed := range []bool{true, false} {
-		t.Run(fmt.Sprintf("closed=%v", closed), func(t *testing.T) {
-			fsys, opts, want := damageLog(t, closed)
-			rnd := newRand(2)
-			files := segmentFiles(t, fsys)
-			if len(files) < 3 {
-				t.Fatalf("only %d segments", len(files))
-			}
-			found, harmless := 0, 0
-			for k, name := range files {
-				end, last := usedBytes(t, fsys, name)
-				if !closed && k == len(files)-1 {
-					end = last.synced
-				}
-				for off := int64(0); off < end; off += 1 + rnd.Int64N(12) {
-					if off >= segmentFieldBytes && off < segmentHeaderBytes {
-						off = segmentHeaderBytes // the rest of the page is not used
-					}
-					bit := uint(rnd.IntN(8))
-					must(t, fsys.FlipBit(name, off, bit))
-					l, err := Open(fsys, testDir, opts)
-					if err == nil {
-						if err = want.matches(l); err == nil {
-							harmless++
-							must(t, l.Close())
-							fsys, opts, want = damageLog(t, closed)
-							continue
-						}
-					}
-					if ve := (*VersionError)(nil); !errors.Is(err, ErrCorrupt) && !errors.As(err, &ve) {
-						t.Fatalf("%s, offset %d, bit %d: %v", name, off, bit, err)
-					}
-					found++
-					must(t, fsys.FlipBit(name, off, bit))
-				}
-			}
-			// Flips are harmless in padding and, if closed, in the frame that Close wrote.
-			if found < 50*harmless {
-				t.Errorf("found %d, harmless %d", found, harmless)
-			}
-		})
-	}
 }
 
 func TestFlippedBitIsFoundOnRead(t *testing.T) {

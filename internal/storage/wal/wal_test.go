@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"testing"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -357,74 +356,6 @@ func TestFailedWriteEndsLog(t *testing.T) {
 	}
 	if err := l.Append(Batch{Entries: span(1, 1, 1, 10)}); !errors.Is(err, ErrFailed) {
 		t.Fatalf("Append after a failed write: %v", err)
-	}
-}
-
-// TestRefusedWrites fails writes to allocated space with a full disk, as copy-on-write file systems
-// do. A failed write may still be partly applied. The test also cuts the power between writes.
-func TestRefusedWrites(t *testing.T) {
-	if testing.Short() {
-		t.Skip("slow under the race detector: not with -short")
-	}
-	for seed := range uint64(100) {
-		r := newRand(seed)
-		fsys := simdisk.New(seed)
-		opts := testOptions(r)
-		l := mustOpen(t, fsys, opts)
-		refusal := []error{syscall.ENOSPC, syscall.EDQUOT}[r.IntN(2)]
-		fault := simdisk.Fault{Ops: simdisk.OpWrite, Rate: 0.3, Err: refusal}
-		remove := fsys.AddFault(fault)
-		var want []raftpb.Entry // starting at the first entry
-		check := func() {
-			t.Helper()
-			remove()
-			first := l.FirstIndex()
-			wantLog(t, l, first, want[first-1:])
-			remove = fsys.AddFault(fault)
-		}
-		refused := 0
-		for range 40 {
-			last := uint64(len(want))
-			n, size := 1+r.Uint64N(4), r.IntN(3000)
-			if r.IntN(10) == 0 {
-				n, size = 12, 3000 // more than a segment
-			}
-			batch := span(last+1, last+n, 1, size)
-			for err := l.Append(Batch{Entries: batch}); err != nil; err = l.Append(Batch{Entries: batch}) {
-				if !errors.Is(err, refusal) || errors.Is(err, ErrFailed) {
-					t.Fatalf("seed %d: append: %v", seed, err)
-				}
-				if refused++; refused%7 == 0 { // another frame replaces the failed frame
-					_ = l.TruncatePrefix(last / 2)
-				}
-			}
-			want = append(want, batch...)
-			last += n
-			// This batch is not retried if it fails. Any part that was appended, or is recovered
-			// after a crash, stays.
-			size = r.IntN(9000)
-			_ = l.Append(Batch{Entries: span(last+1, last+2, 1, size)})
-			crash := r.IntN(5) == 0
-			if crash {
-				remove()
-				fsys.Crash()
-				l = mustOpen(t, fsys, opts)
-			}
-			if l.LastIndex() < last {
-				t.Fatalf("seed %d: the last entry is %d, want %d", seed, l.LastIndex(), last)
-			}
-			want = append(want, span(last+1, l.LastIndex(), 1, size)...)
-			check()
-		}
-		remove()
-		must(t, l.Close())
-		l = mustOpen(t, fsys, opts)
-		check()
-		remove()
-		must(t, l.Close())
-		if refused == 0 {
-			t.Fatalf("seed %d: nothing was refused", seed)
-		}
 	}
 }
 

@@ -3,6 +3,7 @@ package backup
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"os/exec"
@@ -18,16 +19,17 @@ import (
 // standard input.
 const writerEnv = "HOLDFAST_TEST_BACKUP_DIR"
 
-// TestWriter is the other process of TestKilled.
-func TestWriter(t *testing.T) {
+// TestMain also plays the other process of TestKilled.
+func TestMain(m *testing.M) {
 	dir := os.Getenv(writerEnv)
 	if dir == "" {
-		t.Skip("run by TestKilled")
+		os.Exit(m.Run())
 	}
 	// The line signals to the parent that the file exists and holds the start of the backup.
 	in := io.TeeReader(os.Stdin, writerFunc(func(b []byte) (int, error) { return os.Stdout.WriteString("read\n") }))
 	_, err := Dir(dir).Save(in)
-	t.Errorf("the stream ended: %v", err)
+	fmt.Println("the stream ended:", err)
+	os.Exit(1)
 }
 
 type writerFunc func(b []byte) (int, error)
@@ -49,7 +51,7 @@ func TestKilled(t *testing.T) {
 		}
 	}
 	stay := []string{".incoming-", ".incoming-1", ".incoming-x", "incoming-5"}
-	other := exec.Command(os.Args[0], "-test.run=^TestWriter$")
+	other := exec.Command(os.Args[0])
 	other.Env = append(os.Environ(), writerEnv+"="+dir)
 	in, inErr := other.StdinPipe()
 	out, outErr := other.StdoutPipe()

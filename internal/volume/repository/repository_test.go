@@ -296,12 +296,6 @@ func check(t testing.TB, err error) {
 	ok(0, err)(t)
 }
 
-func slow(t *testing.T) {
-	if testing.Short() {
-		t.Skip("takes seconds with the race detector: left out by -short")
-	}
-}
-
 func restore(ctx context.Context, r *Repository, name string, sel Selection, m model) error {
 	rd, err := r.Read(ctx, name)
 	if err != nil {
@@ -333,7 +327,6 @@ func (h *history) checkAll(t *testing.T, b bucket.Bucket, key []byte) int {
 
 // TestRandomHistories makes backups while the bucket fails at random.
 func TestRandomHistories(t *testing.T) {
-	slow(t)
 	for seed := range uint64(2) {
 		h, b, key := newHistory(seed), newMemory(), [][]byte{nil, testKey}[seed%2]
 		for range 20 {
@@ -390,7 +383,6 @@ func TestResumesWhereItStopped(t *testing.T) {
 
 // TestFormerWriter pauses a writer at each of its requests, while its successor makes two backups.
 func TestFormerWriter(t *testing.T) {
-	slow(t)
 	h, start := newHistory(2), newMemory()
 	var ids []string
 	for range 3 {

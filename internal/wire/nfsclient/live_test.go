@@ -1,3 +1,5 @@
+//go:build external
+
 package nfsclient
 
 import (
@@ -20,20 +22,20 @@ func liveClient(t *testing.T, version string) Client {
 	t.Helper()
 	target := os.Getenv("HOLDFAST_NFS_TARGET")
 	if target == "" {
-		t.Skip("HOLDFAST_NFS_TARGET is not set")
+		t.Fatal("HOLDFAST_NFS_TARGET is not set")
 	}
 	address, export, err := ParseTarget(target)
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	c, err := Mount(ctx, Config{Address: address, MountAddress: os.Getenv("HOLDFAST_MOUNT_ADDRESS"), Export: export, Version: version})
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 		defer cancel()
 		if err := c.Close(ctx); err != nil {
 			t.Errorf("Close: %v", err)

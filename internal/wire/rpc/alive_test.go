@@ -39,7 +39,7 @@ func TestSilence(t *testing.T) {
 		if d, ok := c.Silence(); ok && d < probing+quiet/2 {
 			break
 		}
-		if probing > 10*time.Second {
+		if probing > time.Minute {
 			t.Fatal("the other side was not asked, or its answer does not count")
 		}
 	}

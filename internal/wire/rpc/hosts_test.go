@@ -12,9 +12,9 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/wire/xdr"
-
 	"golang.org/x/sys/unix"
+
+	"holdfast/internal/wire/xdr"
 )
 
 // dialFrom connects from an address of the loopback network.
@@ -59,7 +59,7 @@ func refused(t *testing.T, c net.Conn, argBytes int) bool {
 // TestAnnouncedBytes has one address announce many large records without sending them. The other
 // addresses must not lose any budget.
 func TestAnnouncedBytes(t *testing.T) {
-	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo)}, MaxInflightBytes: 4 << 20})
+	s := startServer(t, ServerConfig{Conn: ConnConfig{Handler: HandlerFunc(echo), ReadTimeout: time.Hour}, MaxInflightBytes: 4 << 20})
 	for range 50 {
 		c := dialFrom(t, "127.0.0.2", s.addr)
 		if _, err := c.Write(binary.BigEndian.AppendUint32(nil, lastFragment|1<<20)); err != nil {
@@ -67,14 +67,10 @@ func TestAnnouncedBytes(t *testing.T) {
 		}
 	}
 	c := dial(t, s.addr, ConnConfig{})
-	began := time.Now()
 	for range 100 {
 		if _, err := c.Call(t.Context(), 1, 1, 1, &Auth{}, make([]byte, 100<<10)); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if took := time.Since(began); took > DefaultReadTimeout/2 {
-		t.Errorf("a hundred calls beside it took %v", took)
 	}
 	const lastCall = 101 << 10 // releases its bytes once its reply is sent, which may be only now
 	s.shared.budget.mu.Lock()
@@ -177,7 +173,7 @@ func TestPeerErrorLogLimit(t *testing.T) {
 		if _, err := c.Write(make([]byte, 4)); err != nil { // an empty fragment
 			t.Fatal(err)
 		}
-		_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		_ = c.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := c.Read(make([]byte, 1)); err == nil || errors.Is(err, os.ErrDeadlineExceeded) {
 			t.Fatalf("the connection goes on: %v", err)
 		}

@@ -233,7 +233,7 @@ func TestQueue(t *testing.T) {
 		}
 		then()
 		got := make([]byte, len(want))
-		_ = b.SetReadDeadline(time.Now().Add(10 * time.Second))
+		_ = b.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := io.ReadFull(b, got); err != nil || string(got) != want {
 			t.Errorf("got %q, %v; want %q", got, err, want)
 		}

@@ -3,17 +3,21 @@ package linktest
 
 import (
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
+	"sync/atomic"
 	"syscall"
 	"testing"
 )
 
-// Loopback returns a random loopback address with port 0, to listen on. Concurrent tests use other
-// addresses, so a port on this address stays free after its listener is closed.
+var loopbacks atomic.Uint32
+
+// Loopback returns a loopback address with port 0, to listen on. Other calls and other processes
+// get other addresses, so a port on this address stays free after its listener is closed.
 func Loopback() string {
-	return fmt.Sprintf("127.%d.%d.%d:0", 1+rand.IntN(254), rand.IntN(256), 1+rand.IntN(254))
+	const usable = 254 * 256 * 254
+	n := (uint64(os.Getpid())*1021 + uint64(loopbacks.Add(1))) % usable
+	return fmt.Sprintf("127.%d.%d.%d:0", 1+n/254/256, n/254%256, 1+n%254)
 }
 
 // InNetwork reruns the test in a child process with its own network namespace, whose loopback
@@ -31,13 +35,13 @@ func InNetwork(t *testing.T) bool {
 	}
 	for _, tool := range []string{"ip", "nft"} {
 		if _, err := exec.LookPath(tool); err != nil {
-			t.Skipf("needs %s", tool)
+			t.Fatalf("needs %s: install the packages iproute2 and nftables", tool)
 		}
 	}
 	if os.Geteuid() != 0 {
-		t.Skip("needs root, for a network namespace")
+		t.Fatal("needs root, for a network namespace")
 	}
-	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=90s")
+	cmd := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=5m")
 	cmd.Env = append(os.Environ(), inside+"=1")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
 	out, err := cmd.CombinedOutput()

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"testing"
+
+	"holdfast/test/tier"
 )
 
 // This test models nodes that lead one after another and share the replicated state (the mirrored
@@ -182,10 +184,7 @@ func (e *exactlyOnce) reply(c copyOfRequest, id int) {
 // executed exactly once if it is answered and at most once otherwise, and must get its own reply.
 // The client must never be told that its slot is misordered.
 func TestExactlyOnceAcrossFailovers(t *testing.T) {
-	seeds := uint64(150)
-	if testing.Short() {
-		seeds = 20
-	}
+	seeds := tier.Size[uint64](40, 300)
 	var done, retries, replays, late, leaders int
 	for seed := range seeds {
 		e := newExactlyOnce(t, seed, 3)

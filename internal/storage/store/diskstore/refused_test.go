@@ -1,3 +1,5 @@
+//go:build integration
+
 package diskstore
 
 import (
@@ -20,7 +22,7 @@ import (
 func smallDisk(t *testing.T, options string) string {
 	t.Helper()
 	if os.Getuid() != 0 {
-		t.Skip("needs root, to mount a small file system")
+		t.Fatal("needs root, to mount a small file system")
 	}
 	dir := t.TempDir()
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, options); err != nil {
@@ -112,4 +114,22 @@ func TestLastByte(t *testing.T) {
 			})
 		}
 	}
+}
+
+// TestAllocateLeavesSpace allocates more than the available space. The call must say so, and the
+// disk, which also holds the log, must not fill up.
+func TestAllocateLeavesSpace(t *testing.T) {
+	d := openDisk(t, smallDisk(t, "size=64m"))
+	for range 2 { // a range that is reserved already needs no more space
+		check(t, d.AllocateObject(1, 0, 24<<20))
+	}
+	for _, length := range []int64{1<<63 - 1, 1 << 50, 64 << 20} {
+		if err := d.AllocateObject(2, 0, length); !errors.Is(err, store.ErrNotReserved) {
+			t.Errorf("reserving %d bytes: %v", length, err)
+		}
+	}
+	if free, _, err := d.Space(); err != nil || free < allocateLeaves-1<<20 {
+		t.Errorf("%d bytes are free (%v)", free, err)
+	}
+	check(t, d.Close())
 }

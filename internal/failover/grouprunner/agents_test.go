@@ -1,0 +1,111 @@
+//go:build integration
+
+package grouprunner
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover"
+)
+
+// TestMain lets agents call this binary under the names of Pacemaker's programs.
+func TestMain(m *testing.M) {
+	if code, is := StandIn(os.Args); is {
+		os.Exit(code)
+	}
+	os.Exit(m.Run())
+}
+
+// TestAgents runs Debian's agents.
+func TestAgents(t *testing.T) {
+	t.Parallel()
+	if os.Geteuid() != 0 {
+		t.Fatal("agents mount file systems: this needs root")
+	}
+	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Filesystem"); err != nil {
+		t.Fatal("the package resource-agents is not installed")
+	}
+	dir := t.TempDir()
+	from, at := filepath.Join(dir, "from"), filepath.Join(dir, "at")
+	for _, d := range []string{from, at} {
+		if err := os.Mkdir(d, 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.WriteFile(filepath.Join(from, "file"), nil, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	o := newOffice(order(
+		config.GroupResource{Mount: config.MountResource{Device: from, At: at, Type: "none", Options: "bind"}},
+		config.GroupResource{OCF: "heartbeat:Dummy", With: []string{"state=" + filepath.Join(at, "dummy"), "fake=a b"}},
+	))
+	m := start(t, dir, o, nil)
+	o.await(t, "a start", inState(failover.Running))
+	for _, f := range []string{"file", "dummy"} {
+		if _, err := os.Stat(filepath.Join(at, f)); err != nil {
+			t.Error(err)
+		}
+	}
+	m.end(t)
+	if _, err := os.Stat(filepath.Join(at, "file")); !errors.Is(err, os.ErrNotExist) {
+		t.Errorf("it is still mounted: %v", err)
+	}
+	a := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "Filesystem", "x", nil)
+	if l := a.limit("start"); l != time.Minute {
+		t.Errorf("the agent wants %v for its start", l)
+	}
+	if err := a.start(t.Context()); err == nil || strings.Contains(err.Error(), "\n") {
+		t.Errorf("a start without parameters: %v", err)
+	}
+	if is, err := newAgent(programTracker{state: t.TempDir()}, "heartbeat", "nosuch", "x", nil).check(t.Context()); is != unclear || !strings.Contains(fmt.Sprint(err), "install") {
+		t.Errorf("an agent that is not there: %v, %v", is, err)
+	}
+}
+
+// TestPromotable runs Debian's promotable agent on two machines. It must run on both and be
+// promoted on the group's holder.
+func TestPromotable(t *testing.T) {
+	t.Parallel()
+	if _, err := os.Stat(ocfRoot + "/resource.d/heartbeat/Stateful"); err != nil {
+		t.Fatal("the package resource-agents is not installed")
+	}
+	files := t.TempDir()
+	of := func(name string) failover.Order {
+		return order(config.GroupResource{OCF: "heartbeat:Stateful", With: []string{"state=" + filepath.Join(files, name)}, Promotable: true, Every: config.Duration(time.Second)})
+	}
+	role := func(name, want string) {
+		t.Helper()
+		if b, err := os.ReadFile(filepath.Join(files, name)); !strings.HasPrefix(string(b), want) {
+			t.Errorf("machine %s is %s, want %s: %v", name, b, want, err)
+		}
+	}
+	a, b := newOffice(of("a")), newOffice()
+	b.answer.Others = []failover.Other{{Spec: of("b").Spec, Held: true}}
+	one, two := start(t, t.TempDir(), a, nil), start(t, t.TempDir(), b, nil)
+	a.await(t, "a start", inState(failover.Running))
+	role("a", "master")
+	b.await(t, "the other half", func(r *failover.Report) bool {
+		return len(r.Probes) == 1 && r.Probes[0].Runs == "" && r.Probes[0].UnfitReason == "" && exists(filepath.Join(files, "b"))
+	})
+	role("b", "slave")
+	a.set(func() { a.answer.Groups[0].Stop = true })
+	a.await(t, "the end", inState(failover.Ended))
+	role("a", "slave")
+	b.set(func() { b.answer.Groups, b.answer.Others = []failover.Order{of("b")}, nil })
+	b.await(t, "a promotion", inState(failover.Running))
+	role("b", "master")
+	one.end(t)
+	two.end(t)
+}
+
+func exists(file string) bool {
+	_, err := os.Stat(file)
+	return err == nil
+}

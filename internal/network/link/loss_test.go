@@ -1,0 +1,160 @@
+//go:build integration
+
+package link
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"testing"
+	"time"
+
+	"holdfast/internal/network/identity/identitytest"
+	"holdfast/internal/network/link/linktest"
+)
+
+// watch polls paths until the test ends.
+func watch(t *testing.T, paths *Paths) {
+	done, ended := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(ended)
+		for {
+			select {
+			case <-time.After(paths.Poll()):
+			case <-done:
+				return
+			}
+		}
+	}()
+	t.Cleanup(func() { close(done); <-ended })
+}
+
+// ask writes size bytes and waits until all have been echoed.
+func ask(c *Conn, size int) error {
+	if err := c.WriteBuffers([][]byte{make([]byte, size)}); err != nil {
+		return err
+	}
+	_, err := io.ReadFull(c, make([]byte, size))
+	return err
+}
+
+// nodePair is two nodes with one connection that constantly carries small messages and another for
+// large messages.
+type nodePair struct {
+	t             *testing.T
+	addr          string
+	dialer        *Dialer
+	here, there   *Paths
+	control, bulk *Conn
+}
+
+func newCompany(t *testing.T) *nodePair {
+	cluster := identitytest.New(t)
+	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	here, there := NewPaths(log), NewPaths(log)
+	port := serve(t, cluster.Node(1), Options{Paths: there})
+	raft := port.Listener(ProtoRaft)
+	go func() {
+		for {
+			c, err := raft.Accept()
+			if err != nil {
+				return
+			}
+			go func() {
+				defer c.Close()
+				_, _ = io.Copy(c, c)
+			}()
+		}
+	}()
+	watch(t, here)
+	watch(t, there)
+	p := &nodePair{t: t, addr: port.addr(), here: here, there: there, dialer: &Dialer{Creds: cluster.Node(2), Paths: here, UserTimeout: time.Hour}}
+	p.control, p.bulk = p.connect(), p.connect()
+	stop := make(chan struct{})
+	t.Cleanup(func() {
+		close(stop)
+		p.control.Close()
+		p.bulk.Close()
+	})
+	go func() {
+		for ask(p.control, 100) == nil {
+			select {
+			case <-time.After(20 * time.Millisecond):
+			case <-stop:
+				return
+			}
+		}
+	}()
+	return p
+}
+
+func (p *nodePair) connect() *Conn {
+	p.t.Helper()
+	c, err := p.dialer.Dial(p.t.Context(), p.addr, 1, ProtoRaft)
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return c
+}
+
+// exchange sends a large request until it is answered, reconnecting whenever the connection breaks.
+func (p *nodePair) exchange() {
+	for ask(p.bulk, 20<<10) != nil {
+		p.bulk.Close()
+		p.bulk = p.connect()
+	}
+}
+
+// TestLargePacketsAreLost checks that a sender of large packets recovers, on both existing and new
+// connections, without the help of the kernel's timeout.
+func TestLargePacketsAreLost(t *testing.T) {
+	if !linktest.InNetwork(t) {
+		return
+	}
+	for _, direction := range []string{"", "tcp dport %s ", "tcp sport %s "} {
+		p := newCompany(t)
+		if direction != "" {
+			_, port, _ := net.SplitHostPort(p.addr)
+			direction = fmt.Sprintf(direction, port)
+		}
+		linktest.Lose(t, direction+"meta length > 1400")
+		for range 10 {
+			p.exchange()
+		}
+		// After a stall of this process, there is no recent arrival until the next small message.
+		for end := time.Now().Add(time.Minute); !p.here.Path(1).Arrives || !p.there.Path(2).Arrives; time.Sleep(5 * time.Millisecond) {
+			if time.Now().After(end) {
+				t.Fatalf("%q: the nodes do not reach each other: %+v, %+v", direction, p.here.Path(1), p.there.Path(2))
+			}
+		}
+		// A dialer that has not detected the loss yet.
+		p.dialer.Paths = NewPaths(slog.Default())
+		c := p.connect()
+		if err := ask(c, 20<<10); err != nil {
+			t.Errorf("%q: a new connection: %v", direction, err)
+		}
+		c.Close()
+		p.dialer.Paths = p.here
+		linktest.Lose(t)
+	}
+}
+
+// TestLossIsMeasured drops every fifth packet that carries data to a node.
+func TestLossIsMeasured(t *testing.T) {
+	if !linktest.InNetwork(t) {
+		return
+	}
+	p := newCompany(t)
+	_, port, _ := net.SplitHostPort(p.addr)
+	linktest.Lose(t, "tcp dport "+port+" meta length > 100 numgen inc mod 5 == 0")
+	for end := time.Now().Add(time.Minute); ; p.exchange() {
+		if loss := p.here.Path(1).Loss; loss > 0.08 && loss < 0.4 {
+			break
+		} else if time.Now().After(end) {
+			t.Fatalf("of 20 %% lost packets %.0f %% are seen", loss*100)
+		}
+	}
+	linktest.Lose(t)
+}

@@ -1,0 +1,151 @@
+//go:build !race
+
+package wal
+
+import (
+	"errors"
+	"fmt"
+	"syscall"
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/vfs/simdisk"
+	"holdfast/test/tier"
+)
+
+// TestCrashes appends, commits, truncates, resets and cuts the power at random, and checks that the
+// log keeps its guarantees.
+func TestCrashes(t *testing.T) {
+	for seed := range uint64(*crashRuns) {
+		fsys := simdisk.New(seed)
+		fsys.SetTornSectors(seed%3 == 0)
+		rnd := newRand(seed)
+		opts := testOptions(rnd)
+		opts.Spares = int(seed%4) - 1
+		if seed%5 == 0 { // segments grow
+			opts.SegmentBytes, opts.FirstBytes = 4*MinSegmentBytes, MinSegmentBytes
+		}
+		if seed%7 < 3 {
+			opts.Bulk = testBulk
+		}
+		r := &crashRun{t: t, rand: rnd, fs: fsys, opts: opts, now: newModel(), term: 1}
+		r.packs = map[uint64]bool{}
+		if err := r.run(20); err != nil {
+			t.Fatalf("seed %d, crash %d: %v\n%s", seed, r.crashes, err, fsys)
+		}
+	}
+}
+
+// TestFlippedBits flips a bit in nearly every synced byte. The log must either report damage or
+// have unchanged contents. Only data from the last sync may be treated as torn, and only if the log
+// was not closed.
+func TestFlippedBits(t *testing.T) {
+	for _, closed := range []bool{true, false} {
+		t.Run(fmt.Sprintf("closed=%v", closed), func(t *testing.T) {
+			fsys, opts, want := damageLog(t, closed)
+			rnd := newRand(2)
+			files := segmentFiles(t, fsys)
+			if len(files) < 3 {
+				t.Fatalf("only %d segments", len(files))
+			}
+			found, harmless := 0, 0
+			for k, name := range files {
+				end, last := usedBytes(t, fsys, name)
+				if !closed && k == len(files)-1 {
+					end = last.synced
+				}
+				for off := int64(0); off < end; off += 1 + rnd.Int64N(12) {
+					if off >= segmentFieldBytes && off < segmentHeaderBytes {
+						off = segmentHeaderBytes // the rest of the page is not used
+					}
+					bit := uint(rnd.IntN(8))
+					must(t, fsys.FlipBit(name, off, bit))
+					l, err := Open(fsys, testDir, opts)
+					if err == nil {
+						if err = want.matches(l); err == nil {
+							harmless++
+							must(t, l.Close())
+							fsys, opts, want = damageLog(t, closed)
+							continue
+						}
+					}
+					if ve := (*VersionError)(nil); !errors.Is(err, ErrCorrupt) && !errors.As(err, &ve) {
+						t.Fatalf("%s, offset %d, bit %d: %v", name, off, bit, err)
+					}
+					found++
+					must(t, fsys.FlipBit(name, off, bit))
+				}
+			}
+			// Flips are harmless in padding and, if closed, in the frame that Close wrote.
+			if found < 50*harmless {
+				t.Errorf("found %d, harmless %d", found, harmless)
+			}
+		})
+	}
+}
+
+// TestRefusedWrites fails writes to allocated space with a full disk, as copy-on-write file systems
+// do. A failed write may still be partly applied. The test also cuts the power between writes.
+func TestRefusedWrites(t *testing.T) {
+	for seed := range tier.Size[uint64](30, 300) {
+		r := newRand(seed)
+		fsys := simdisk.New(seed)
+		opts := testOptions(r)
+		l := mustOpen(t, fsys, opts)
+		refusal := []error{syscall.ENOSPC, syscall.EDQUOT}[r.IntN(2)]
+		fault := simdisk.Fault{Ops: simdisk.OpWrite, Rate: 0.3, Err: refusal}
+		remove := fsys.AddFault(fault)
+		var want []raftpb.Entry // starting at the first entry
+		check := func() {
+			t.Helper()
+			remove()
+			first := l.FirstIndex()
+			wantLog(t, l, first, want[first-1:])
+			remove = fsys.AddFault(fault)
+		}
+		refused := 0
+		for range 40 {
+			last := uint64(len(want))
+			n, size := 1+r.Uint64N(4), r.IntN(3000)
+			if r.IntN(10) == 0 {
+				n, size = 12, 3000 // more than a segment
+			}
+			batch := span(last+1, last+n, 1, size)
+			for err := l.Append(Batch{Entries: batch}); err != nil; err = l.Append(Batch{Entries: batch}) {
+				if !errors.Is(err, refusal) || errors.Is(err, ErrFailed) {
+					t.Fatalf("seed %d: append: %v", seed, err)
+				}
+				if refused++; refused%7 == 0 { // another frame replaces the failed frame
+					_ = l.TruncatePrefix(last / 2)
+				}
+			}
+			want = append(want, batch...)
+			last += n
+			// This batch is not retried if it fails. Any part that was appended, or is recovered
+			// after a crash, stays.
+			size = r.IntN(9000)
+			_ = l.Append(Batch{Entries: span(last+1, last+2, 1, size)})
+			crash := r.IntN(5) == 0
+			if crash {
+				remove()
+				fsys.Crash()
+				l = mustOpen(t, fsys, opts)
+			}
+			if l.LastIndex() < last {
+				t.Fatalf("seed %d: the last entry is %d, want %d", seed, l.LastIndex(), last)
+			}
+			want = append(want, span(last+1, l.LastIndex(), 1, size)...)
+			check()
+		}
+		remove()
+		must(t, l.Close())
+		l = mustOpen(t, fsys, opts)
+		check()
+		remove()
+		must(t, l.Close())
+		if refused == 0 {
+			t.Fatalf("seed %d: nothing was refused", seed)
+		}
+	}
+}

@@ -1,0 +1,41 @@
+//go:build integration
+
+package wal
+
+import (
+	"testing"
+
+	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/storage/vfs"
+	"holdfast/internal/storage/vfs/vfstest"
+)
+
+// TestPageCacheIsForReaders checks that a log switches between direct and buffered writes without
+// losing data.
+func TestPageCacheIsForReaders(t *testing.T) {
+	dir := vfstest.Ext4(t)
+	l := openReal(t, dir)
+	d := vfs.OpenDirect(l.active.file)
+	if d.Close(); d == nil {
+		t.Fatal("there is no direct I/O on ext4")
+	}
+	want := span(1, 150, 1, 1000)
+	for i, e := range want {
+		must(t, l.Append(Batch{Entries: want[i : i+1], Cached: i == 8}))
+		if direct, ok := map[int]bool{8: false, 9: true, 15: true, 21: false, 70: false, 90: true}[i]; ok && direct != (l.direct != nil) {
+			t.Errorf("entry %d is written past the page cache: %v", e.Index, !direct)
+		}
+		switch i {
+		case 11:
+			must(t, l.Append(Batch{HardState: raftpb.HardState{Commit: 3}, NoSync: true}))
+		case 20:
+			outline, err := l.Outline(1, 2, 0)
+			must(t, err)
+			_, err = l.Complete(outline)
+			must(t, err)
+		}
+	}
+	must(t, l.Close())
+	wantLog(t, openReal(t, dir), 1, want)
+}

@@ -1,0 +1,206 @@
+//go:build !race
+
+package volume
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"testing"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/storage/store/diskstore"
+	"holdfast/test/tier"
+)
+
+// TestLargeDirectory creates a large directory, lists it in pieces while names are added and
+// removed, and empties it.
+func TestLargeDirectory(t *testing.T) {
+	count := tier.Size(30_000, 300_000)
+	s, err := diskstore.Open(t.TempDir(), diskstore.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	h := newHarness(t, s)
+	root := h.root()
+	name := func(i int) string { return fmt.Sprint("entry-", i) }
+	each := func(n int, fn func(tx *Tx, i int) Errno) {
+		t.Helper()
+		for i := 0; i < n; {
+			h.do(func(tx *Tx) {
+				for range 1000 {
+					if errno := fn(tx, i); errno != OK {
+						t.Fatal(i, errno)
+					}
+					i++
+				}
+			})
+		}
+	}
+	each(count, func(tx *Tx, i int) Errno { return second(tx.Create(nil, root, name(i), TypeFile, CreateAttr{})) })
+	seen := make(map[string]bool, count)
+	cookie := uint64(0)
+	for eof, page := false, 0; !eof; page++ {
+		h.v.View(func(tx *Tx) {
+			n := 0
+			var errno Errno
+			eof, errno = tx.ReadDir(root, cookie, func(e DirEntry) bool {
+				if n == 1000 {
+					return false
+				}
+				n++
+				if e.Cookie <= cookie || seen[e.Name] {
+					t.Fatalf("%+v after %d", e, cookie)
+				}
+				cookie, seen[e.Name] = e.Cookie, true
+				return true
+			})
+			if errno != OK {
+				t.Fatal(errno)
+			}
+		})
+		if page%10 == 0 {
+			h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, fmt.Sprint("new-", page), TypeFile, CreateAttr{})) })
+			h.do(func(tx *Tx) {
+				if errno := tx.Remove(nil, root, fmt.Sprint("new-", page), RemoveFile); errno != OK {
+					t.Fatal(errno)
+				}
+			})
+		}
+	}
+	for i := range count {
+		if !seen[name(i)] {
+			t.Fatalf("%s was not listed", name(i))
+		}
+	}
+	if n := h.root(); n.Entries != uint64(count) {
+		t.Errorf("%d entries", n.Entries)
+	}
+	each(count, func(tx *Tx, i int) Errno { return tx.Remove(nil, root, name(i), RemoveFile) })
+	if n := h.root(); n.Entries != 0 || h.v.state.inodes != 1 {
+		t.Errorf("%d entries, %d inodes left", n.Entries, h.v.state.inodes)
+	}
+	if err := s.Close(); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// TestManyExtents keeps exact space for a file in which every other block is a hole, and
+// every block has its own place in a pack.
+func TestManyExtents(t *testing.T) {
+	const extents, perEntry = 200_000, packSlotBytes / blockBytes
+	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
+	h.open()
+	root, bulk := h.root(), make([]byte, packSlotBytes)
+	var f *Inode
+	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	for first := uint64(0); first < extents; first += perEntry {
+		h.do(func(tx *Tx) {
+			tx.entry, tx.bulk = bulk, bulk
+			for i := range min(perEntry, extents-first) {
+				f = must(t)(tx.Write(nil, f, (2*(first+i)+1)*blockBytes, bulk[i*blockBytes:][:blockBytes]))
+			}
+		})
+	}
+	for _, tt := range []struct {
+		name   string
+		change func(tx *Tx) (*Inode, Errno)
+		blocks uint64
+	}{
+		{"overwrite", func(tx *Tx) (*Inode, Errno) { return tx.Write(nil, f, 1001*blockBytes, bulk[:blockBytes]) }, extents},
+		{"punch", func(tx *Tx) (*Inode, Errno) { return tx.Deallocate(nil, f, 10*blockBytes, 100_000*blockBytes) }, extents - 50_000},
+		{"allocate", func(tx *Tx) (*Inode, Errno) { return tx.Allocate(nil, f, 0, f.Size) }, 2 * extents},
+		{"truncate", func(tx *Tx) (*Inode, Errno) { return tx.SetAttr(nil, f, SetAttr{Size: ptr(f.Size / 2)}, false) }, extents},
+	} {
+		h.do(func(tx *Tx) { f = must(t)(tt.change(tx)) })
+		if _, err := checkStructure(h.store, hashName); err != nil || f.Used != tt.blocks*blockBytes {
+			t.Errorf("%s: %d blocks, want %d; %v", tt.name, f.Used/blockBytes, tt.blocks, err)
+		}
+	}
+}
+
+func TestFilesMatchModel(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			m, crashes := newFileModel(t, seed), seed%2 == 1
+			for range 250 {
+				m.compare(m.site, m.step())
+				switch k := m.rnd.IntN(40); {
+				case k < 3:
+					m.checkpoint()
+				case k < 5 && crashes:
+					want := m.digest()
+					for range 1 + m.rnd.IntN(2) { // the second crash interrupts the recovery
+						m.follow(m.log, min(m.v.Applied()+3, uint64(len(m.log))))
+						m.crash(m.rnd)
+					}
+					m.follow(m.log, uint64(len(m.log)))
+					if m.compareAll(m.site); m.digest() != want {
+						t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
+					}
+				}
+			}
+			m.sweep()
+			if stored, host := m.compareAll(m.site), m.hostBytes(); !crashes && host != stored {
+				t.Errorf("the host stores %d bytes for %d bytes of data", host, stored)
+			}
+			if seed%4 < 2 {
+				m.unpack()
+			}
+			for i := range m.files {
+				m.remove(fmt.Sprint(i))
+			}
+			m.sweep()
+			check(t, m.mem.ListObjects(func(id uint64) bool { t.Errorf("object %x is left", id); return true }))
+			check(t, m.mem.Scan([]byte{'q'}, []byte{'u'}, func(key, _ []byte) bool { t.Errorf("record %x is left", key); return true }))
+		})
+	}
+}
+
+func TestSnapshotsMatchModel(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			m := &snapshotModel{site: newSite(t), mirror: newSite(t), rnd: rand.New(rand.NewPCG(seed, 30))}
+			records, crashes := pick(m.rnd, []int{2, 6, 20, stepRecords}), seed%2 == 1
+			m.inUse, m.orphans, m.mirror.random = map[Ino]bool{}, !crashes, 1<<40
+			follower := newSite(t)
+			for _, s := range []*site{m.site, m.mirror, follower} {
+				m.tune(s, records)
+			}
+			for _, p := range []string{"/one", "/two"} {
+				m.datasets = append(m.datasets, &modelDataset{path: p, tree: modelTree{"": {typ: TypeDir, mode: 0o755}}})
+			}
+			m.exportAll()
+			for i := range 500 {
+				m.change()
+				switch k := m.rnd.IntN(100); {
+				case k < 4:
+					m.checkpoint()
+				case k < 7 && crashes:
+					want := m.digest()
+					m.crash(m.rnd)
+					m.tune(m.site, records)
+					if m.follow(m.log, uint64(len(m.log))); m.digest() != want {
+						t.Fatalf("at %d: the digest has changed in a crash", m.v.Applied())
+					}
+				case k == 7:
+					rebuild(t, follower, m.site)
+					m.compare(follower)
+				case i%25 == 0 || *auditEach:
+					m.compare(m.site)
+				}
+			}
+			m.compare(m.site)
+			wantIntact(t, m.v)
+			for len(m.datasets) > 0 {
+				m.destroy(m.datasets[0])
+			}
+			m.closeAll()
+			m.wantNoLeak()
+			rebuild(t, follower, m.site)
+			follower.wantNoLeak()
+			if m.mirror.exec(Command{Destroy: &Destroy{Path: "/copy"}}) == nil {
+				m.mirror.wantNoLeak()
+			}
+		})
+	}
+}
