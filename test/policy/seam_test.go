@@ -96,7 +96,7 @@ var (
 // TestTestsRepeat checks that a test runs whenever it is compiled, and makes the same choices.
 func TestTestsRepeat(t *testing.T) {
 	eachFile(t, func(path string, isTest bool, f *ast.File) {
-		if !isTest {
+		if !isTest || path == "test/sim/cmd/swarm/main.go" { // its job is to draw new seeds
 			return
 		}
 		for _, name := range matching(f, skips) {
@@ -114,7 +114,7 @@ func TestEveryTagRuns(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	tiers := []string{"integration"}
+	tiers := []string{"integration", "race"}
 	for _, list := range regexp.MustCompile(`(?m)^\w*parts="(.*)"`).FindAllStringSubmatch(string(script), -1) {
 		tiers = append(tiers, strings.Fields(list[1])...)
 	}

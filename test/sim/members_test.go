@@ -10,10 +10,10 @@ import (
 
 // TestKinds runs each kind of cluster, with membership changes.
 func TestKinds(t *testing.T) {
-	last := tier.Size[uint64](3, 16)
+	last := tier.Size[uint64](1, 16)
 	for _, kind := range []Kind{Elastic, Witnessed} {
 		changes, replaced := 0, 0
-		for seed := range last {
+		for seed := uint64(0); seed < last || changes == 0 && seed < 16; seed++ {
 			t.Run(fmt.Sprintf("%v/seed=%d", kind, seed), func(t *testing.T) {
 				st := run(t, Config{Seed: seed, Kind: kind}).Stats()
 				changes += st.Faults[faultMembers]

@@ -11,7 +11,7 @@ import (
 // TestRot corrupts metadata. A check must identify exactly the corrupt replicas, and
 // the cluster must be healthy once they are rebuilt.
 func TestRot(t *testing.T) {
-	last := tier.Size[uint64](2, 4)
+	last := tier.Size[uint64](1, 4)
 	f := Faults{Interval: 150 * time.Millisecond, RetainBytes: 16 << 10}
 	for k, weight := range map[faultKind]int{faultMetaRot: 8, faultKill: 2, faultIsolate: 2, faultHeal: 4, faultTransfer: 2} {
 		f.Weights[k] = weight

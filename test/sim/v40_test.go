@@ -1,11 +1,14 @@
 package sim
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 // TestV40ClientsWork checks that ordinary runs have NFSv4.0 clients that reach their own check.
 func TestV40ClientsWork(t *testing.T) {
 	for seed := range uint64(20) {
-		if run(t, Config{Seed: seed}).Stats().Repeated > 0 {
+		if run(t, Config{Seed: seed, Duration: 2 * time.Second}).Stats().Repeated > 0 {
 			return
 		}
 	}

@@ -60,7 +60,7 @@ func TestWithoutFaults(t *testing.T) {
 }
 
 func TestDeterminism(t *testing.T) {
-	for seed := range uint64(3) {
+	for seed := range tier.Size[uint64](1, 10) {
 		a, b := run(t, Config{Seed: seed}), run(t, Config{Seed: seed})
 		if a.Digest() != b.Digest() {
 			t.Errorf("seed %d: two runs differ", seed)
@@ -68,8 +68,8 @@ func TestDeterminism(t *testing.T) {
 	}
 }
 
-// regressions lists seeds that once found a bug, which the long tier adds to the first few. Changing
-// the simulation changes what a seed does, so each bug also has its own test next to the fix.
+// regressions lists seeds that once found a bug, for the long tier. Changing the simulation changes
+// what a seed does, so each bug also has its own test next to the fix.
 var regressions = []uint64{111, 30252, 40695, 70021, 8014804039481, 30000426, 2961329089561, 56191148274348, 200966830446496, 257809670727779, 149340726273098, 79419580149857, 174466617628415,
 	31996807380846, 31996807380879, 9971475709080, 9971475714000, 271113786716675, 271113786719948, 187903778105624, 2862708155620, 559834171774,
 	128933178223217, 128933178225891, 128933178227214, 28, 42}

@@ -10,55 +10,59 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )
 
 // TestWitnessStatusIsNotBelieved has a witness claim to lead everything and blame a data node.
 func TestWitnessStatusIsNotBelieved(t *testing.T) {
-	const w = 3 | replica.WitnessBit
-	leader := replica.RoleLeader.String()
-	own, blame := api.Fault{Kind: api.FaultFilesGone, Node: "w"}, api.Fault{Kind: api.FaultFilesGone, Node: "a"}
-	lie := api.Status{
-		Node: "a", Release: "1.0", ClusterLeader: "w", Quorum: api.Quorum{Role: leader, Serving: true, Term: 99},
-		Groups: []api.GroupStatus{{Name: "forged"}},
-		Nodes:  []api.NodeStatus{{ID: 1, Faults: []api.Fault{blame}}, {ID: w, Faults: []api.Fault{own, blame}}},
-		Volumes: []api.VolumeStatus{{
-			ID: 1, Role: leader, Leader: "w", Term: 99, Serving: true, Safety: api.SafetyFull,
-			Replicas: []api.ReplicaStatus{{Node: "w", InSync: true}}, Faults: []api.Fault{own, blame, {Kind: api.FaultAhead, Node: "w"}},
-		}},
-	}
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		if err := json.NewEncoder(w).Encode(lie); err != nil {
-			t.Error(err)
+	synctest.Test(t, func(t *testing.T) {
+		const w = 3 | replica.WitnessBit
+		leader := replica.RoleLeader.String()
+		own, blame := api.Fault{Kind: api.FaultFilesGone, Node: "w"}, api.Fault{Kind: api.FaultFilesGone, Node: "a"}
+		lie := api.Status{
+			Node: "a", Release: "1.0", ClusterLeader: "w", Quorum: api.Quorum{Role: leader, Serving: true, Term: 99},
+			Groups: []api.GroupStatus{{Name: "forged"}},
+			Nodes:  []api.NodeStatus{{ID: 1, Faults: []api.Fault{blame}}, {ID: w, Faults: []api.Fault{own, blame}}},
+			Volumes: []api.VolumeStatus{{
+				ID: 1, Role: leader, Leader: "w", Term: 99, Serving: true, Safety: api.SafetyFull,
+				Replicas: []api.ReplicaStatus{{Node: "w", InSync: true}}, Faults: []api.Fault{own, blame, {Kind: api.FaultAhead, Node: "w"}},
+			}},
 		}
-	}))
-	defer server.Close()
-	asker := Asker{Self: 1, Now: time.Now, Client: func(uint64, string) (*peerapi.Client, error) {
-		return peerapi.NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
-			return new(net.Dialer).DialContext(ctx, "tcp", server.Listener.Addr().String())
-		}), nil
-	}}
-	state := &cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: w, Name: "w"}}}
-	answers := asker.Ask(t.Context(), state)
-	for len(answers.Nodes) == 0 { // Ask times out after statusTimeout, which a loaded machine can exceed
-		answers = asker.Ask(t.Context(), state)
-	}
-	s := api.Status{ID: 1, Nodes: []api.NodeStatus{{ID: 1, Name: "a"}, {ID: w, Name: "w"}}, Volumes: []api.VolumeStatus{{ID: 1, Safety: api.SafetyDown}}}
-	answers.Merge(&s)
-	if s.ClusterLeader != "" || s.Quorum.Serving || len(s.Groups) > 0 || len(s.Nodes[0].Faults) > 0 {
-		t.Errorf("the witness is believed about the cluster: %+v", s)
-	}
-	if v := s.Volumes[0]; v.Leader != "" || v.Serving || v.Safety != api.SafetyDown || len(v.Replicas) > 0 || !reflect.DeepEqual(v.Faults, []api.Fault{own}) {
-		t.Errorf("the witness is believed about a volume: %+v", v)
-	}
-	if n := s.Nodes[1]; n.State != api.NodeAnswers || n.Release != "1.0" || !reflect.DeepEqual(n.Faults, []api.Fault{own}) {
-		t.Errorf("the witness is not believed about itself: %+v", n)
-	}
+		ctx := platformtest.Local(t)
+		server := httptest.Server{Listener: platformtest.Listen(ctx, t, "127.0.0.1:0"), Config: &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			if err := json.NewEncoder(w).Encode(lie); err != nil {
+				t.Error(err)
+			}
+		})}}
+		server.Start()
+		defer server.Close()
+		asker := Asker{Self: 1, Now: time.Now, Client: func(uint64, string) (*peerapi.Client, error) {
+			return peerapi.NewRemoteClient("w", "", func(ctx context.Context) (net.Conn, error) {
+				return platform.Dial(ctx, "tcp", server.Listener.Addr().String())
+			}), nil
+		}}
+		state := &cluster.State{Nodes: []cluster.Node{{Number: 1, Name: "a"}, {Number: w, Name: "w"}}}
+		answers := asker.Ask(ctx, state)
+		s := api.Status{ID: 1, Nodes: []api.NodeStatus{{ID: 1, Name: "a"}, {ID: w, Name: "w"}}, Volumes: []api.VolumeStatus{{ID: 1, Safety: api.SafetyDown}}}
+		answers.Merge(&s)
+		if s.ClusterLeader != "" || s.Quorum.Serving || len(s.Groups) > 0 || len(s.Nodes[0].Faults) > 0 {
+			t.Errorf("the witness is believed about the cluster: %+v", s)
+		}
+		if v := s.Volumes[0]; v.Leader != "" || v.Serving || v.Safety != api.SafetyDown || len(v.Replicas) > 0 || !reflect.DeepEqual(v.Faults, []api.Fault{own}) {
+			t.Errorf("the witness is believed about a volume: %+v", v)
+		}
+		if n := s.Nodes[1]; n.State != api.NodeAnswers || n.Release != "1.0" || !reflect.DeepEqual(n.Faults, []api.Fault{own}) {
+			t.Errorf("the witness is not believed about itself: %+v", n)
+		}
+	})
 }
 
 func TestWitnessFaultsAreBounded(t *testing.T) {

@@ -10,10 +10,12 @@ import (
 	"net/netip"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -31,19 +33,16 @@ type lockd struct {
 	udpOnly atomic.Bool // nothing is registered for TCP
 }
 
-func newLockd(t *testing.T) *lockd {
-	t.Helper()
-	ln, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+func (s *server) newLockd() *lockd {
+	t := s.t
+	ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
 	l := &lockd{port: ln.Addr().(*net.TCPAddr).AddrPort().Port(), calls: make(chan rpc.Call, 8), answer: make(chan nlm.Nlm4Stats, 8)}
-	s := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: l}})
+	server := rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: l}})
 	done := make(chan struct{})
-	ctx, cancel := context.WithCancel(t.Context())
+	ctx, cancel := context.WithCancel(s.ctx)
 	go func() {
 		defer close(done)
-		_ = s.Serve(ctx, ln) // a failure shows up as a missing answer
+		_ = server.Serve(ctx, ln) // a failure shows up as a missing answer
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 	return l
@@ -114,7 +113,7 @@ func (s *server) newCaller(port uint16, applied chan<- byte) *Caller {
 
 func (s *server) run(c *Caller) (stop func()) {
 	s.p.caller.Store(c) // Run does this too, but asynchronously
-	ctx, cancel := context.WithCancel(s.t.Context())
+	ctx, cancel := context.WithCancel(s.ctx)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -126,135 +125,140 @@ func (s *server) run(c *Caller) (stop func()) {
 // A waiting client is called when its lock is granted, by the next leader if the first could not
 // reach it. Once notified, it is not called again.
 func TestGranted(t *testing.T) {
-	s, client, applied := newServer(t), newLockd(t), make(chan byte, 1)
-	s.locks("a", 1, false)
-	s.locks("b", 4, true)
-	s.unlocks("a", 1)
-	stop := s.lead(client.port, applied) // finds the lock already granted
-	call := client.next(t)
-	var args nlm.Nlm4Testargs
-	if n, err := args.ReadFrom(bytes.NewReader(call.Args)); err != nil || int(n) != len(call.Args) {
-		t.Fatal(err)
-	}
-	if l := args.Alock; call.Proc != procGranted || !args.Exclusive || l.CallerName != "b" || l.Svid != 4 || !bytes.Equal(l.Fh, s.fh) || string(l.Oh) != "b" {
-		t.Errorf("procedure %d with %+v", call.Proc, args)
-	}
-	client.answer <- nlm.NLM4_DENIED // an earlier leader has notified the client
-	if got := <-applied; got != commandAckGrant {
-		t.Errorf("command %d", got)
-	}
-	s.locks("a", 1, true)
-	s.unlocks("b", 4)
-	if call := client.next(t); call.Proc != procGranted {
-		t.Errorf("procedure %d", call.Proc)
-	}
-	client.answer <- nlm.NLM4_GRANTED
-	<-applied
-	stop()
-	if g := s.p.locks.GrantsV3(s.v); len(g) > 0 {
-		t.Errorf("still to be told: %+v", g)
-	}
-	wantStat(t, "the lock that was granted", s.locks("b", 1, false), nlm.NLM4_DENIED)
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		client, applied := s.newLockd(), make(chan byte, 1)
+		s.locks("a", 1, false)
+		s.locks("b", 4, true)
+		s.unlocks("a", 1)
+		stop := s.lead(client.port, applied) // finds the lock already granted
+		call := client.next(t)
+		var args nlm.Nlm4Testargs
+		if n, err := args.ReadFrom(bytes.NewReader(call.Args)); err != nil || int(n) != len(call.Args) {
+			t.Fatal(err)
+		}
+		if l := args.Alock; call.Proc != procGranted || !args.Exclusive || l.CallerName != "b" || l.Svid != 4 || !bytes.Equal(l.Fh, s.fh) || string(l.Oh) != "b" {
+			t.Errorf("procedure %d with %+v", call.Proc, args)
+		}
+		client.answer <- nlm.NLM4_DENIED // an earlier leader has notified the client
+		if got := <-applied; got != commandAckGrant {
+			t.Errorf("command %d", got)
+		}
+		s.locks("a", 1, true)
+		s.unlocks("b", 4)
+		if call := client.next(t); call.Proc != procGranted {
+			t.Errorf("procedure %d", call.Proc)
+		}
+		client.answer <- nlm.NLM4_GRANTED
+		<-applied
+		stop()
+		if g := s.p.locks.GrantsV3(s.v); len(g) > 0 {
+			t.Errorf("still to be told: %+v", g)
+		}
+		wantStat(t, "the lock that was granted", s.locks("b", 1, false), nlm.NLM4_DENIED)
+	})
 }
 
 // A client that disappears while waiting does not block other clients.
 func TestVanishedWaiter(t *testing.T) {
-	s, applied := newServer(t), make(chan byte, 1)
-	ln, err := net.Listen("tcp4", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	port := ln.Addr().(*net.TCPAddr).AddrPort().Port()
-	if err := ln.Close(); err != nil {
-		t.Fatal(err)
-	}
-	c := s.newCaller(port, applied)
-	c.grantTimeout = 0
-	// No client can be called, so b would lose its grant next. Only the first command is logged.
-	var logged atomic.Bool
-	propose := c.cfg.Propose
-	c.cfg.Propose = func(command []byte) error {
-		if logged.Swap(true) {
-			return errors.New("the log is closed")
+	synctest.Test(t, func(t *testing.T) {
+		s, applied := newServer(t), make(chan byte, 1)
+		ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
+		port := ln.Addr().(*net.TCPAddr).AddrPort().Port()
+		if err := ln.Close(); err != nil {
+			t.Fatal(err)
 		}
-		return propose(command)
-	}
-	stop := s.run(c)
-	defer stop()
-	// The client may already have been notified of a grant that exists when the leader starts.
-	s.locks("a", 1, false)
-	s.locks("gone", 1, true)
-	s.locks("b", 1, true)
-	s.unlocks("a", 1)
-	if got := <-applied; got != commandRevokeGrant {
-		t.Fatalf("command %d", got)
-	}
-	if g := s.p.locks.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
-		t.Errorf("grants %+v, want b's", g)
-	}
+		c := s.newCaller(port, applied)
+		c.grantTimeout = 0
+		// No client can be called, so b would lose its grant next. Only the first command is
+		// logged.
+		var logged atomic.Bool
+		propose := c.cfg.Propose
+		c.cfg.Propose = func(command []byte) error {
+			if logged.Swap(true) {
+				return errors.New("the log is closed")
+			}
+			return propose(command)
+		}
+		stop := s.run(c)
+		defer stop()
+		// The client may already have been notified of a grant that exists when the leader starts.
+		s.locks("a", 1, false)
+		s.locks("gone", 1, true)
+		s.locks("b", 1, true)
+		s.unlocks("a", 1)
+		if got := <-applied; got != commandRevokeGrant {
+			t.Fatalf("command %d", got)
+		}
+		if g := s.p.locks.GrantsV3(s.v); len(g) != 1 || g[0].Name != "b" {
+			t.Errorf("grants %+v, want b's", g)
+		}
+	})
 }
 
 // A _MSG request is answered with a call.
 func TestMessages(t *testing.T) {
-	s, client := newServer(t), newLockd(t)
-	stop := s.lead(client.port, nil)
-	defer stop()
-	lock := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("mac", 1)})
-	if results := s.log(rpc.ProgNLM, Version, procLock+messageStep, lock); len(results) > 0 {
-		t.Errorf("a message has results: %x", results)
-	}
-	call := client.next(t)
-	if call.Proc != 12 {
-		t.Errorf("procedure %d, want NLM_LOCK_RES", call.Proc)
-	}
-	wantStat(t, "lock", s.result(call.Args), nlm.NLM4_GRANTED)
-	s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("b", 1)}))
-	var res nlm.Nlm4Testres
-	if call = client.next(t); call.Proc != 11 {
-		t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
-	}
-	if _, err := res.ReadFrom(bytes.NewReader(call.Args)); err != nil {
-		t.Fatal(err)
-	}
-	if _, held := res.TestStat.(*nlm.Nlm4Testrply_NLM4_DENIED); !held {
-		t.Errorf("test: %+v", res.TestStat)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		client := s.newLockd()
+		stop := s.lead(client.port, nil)
+		defer stop()
+		lock := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Exclusive: true, Alock: s.lock("mac", 1)})
+		if results := s.log(rpc.ProgNLM, Version, procLock+messageStep, lock); len(results) > 0 {
+			t.Errorf("a message has results: %x", results)
+		}
+		call := client.next(t)
+		if call.Proc != 12 {
+			t.Errorf("procedure %d, want NLM_LOCK_RES", call.Proc)
+		}
+		wantStat(t, "lock", s.result(call.Args), nlm.NLM4_GRANTED)
+		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("b", 1)}))
+		var res nlm.Nlm4Testres
+		if call = client.next(t); call.Proc != 11 {
+			t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
+		}
+		if _, err := res.ReadFrom(bytes.NewReader(call.Args)); err != nil {
+			t.Fatal(err)
+		}
+		if _, held := res.TestStat.(*nlm.Nlm4Testrply_NLM4_DENIED); !held {
+			t.Errorf("test: %+v", res.TestStat)
+		}
+	})
 }
 
 // A machine that accepts connections but never responds does not delay other clients'
 // notifications.
 func TestSilentClient(t *testing.T) {
-	s, client := newServer(t), newLockd(t)
-	// Other tests connect from 127.0.0.2, so the port may be in use there.
-	silent, err := net.Listen("tcp4", netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer silent.Close() // the test never calls Accept, but the kernel completes connections
-	stop := s.lead(client.port, make(chan byte, 1))
-	defer stop()
-	s.locks("b", 1, false)
-	well := s.client
-	s.client = netip.MustParseAddrPort("127.0.6.2:700")
-	for svid := range int32(locks.DefaultLimits.V3WaitsPerHost) {
-		wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
-	}
-	wantStat(t, "one too many", s.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
-	for range maxAnswers { // plus the maximum number of replies, which it does not read
-		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("silent", 1)}))
-	}
-	s.client = well
-	wantStat(t, "a wait behind it", s.reads("c", 1), nlm.NLM4_BLOCKED)
-	began := time.Now()
-	s.unlocks("b", 1)
-	if call := client.next(t); call.Proc != procGranted || time.Since(began) >= callTimeout {
-		t.Errorf("procedure %d after %v", call.Proc, time.Since(began))
-	}
-	client.answer <- nlm.NLM4_GRANTED
-	s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("c", 1)}))
-	if call := client.next(t); call.Proc != procTestRes {
-		t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		client := s.newLockd()
+		silent := platformtest.Listen(s.ctx, t, netip.AddrPortFrom(netip.MustParseAddr("127.0.6.2"), client.port).String())
+		defer silent.Close() // the test never calls Accept, but the kernel completes connections
+		stop := s.lead(client.port, make(chan byte, 1))
+		defer stop()
+		s.locks("b", 1, false)
+		well := s.client
+		s.client = netip.MustParseAddrPort("127.0.6.2:700")
+		for svid := range int32(locks.DefaultLimits.V3WaitsPerHost) {
+			wantStat(t, "a wait", s.reads("silent", svid), nlm.NLM4_BLOCKED)
+		}
+		wantStat(t, "one too many", s.reads("silent", -1), nlm.NLM4_DENIED_NOLOCKS)
+		for range maxAnswers { // plus the maximum number of replies, which it does not read
+			s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("silent", 1)}))
+		}
+		s.client = well
+		wantStat(t, "a wait behind it", s.reads("c", 1), nlm.NLM4_BLOCKED)
+		began := time.Now()
+		s.unlocks("b", 1)
+		if call := client.next(t); call.Proc != procGranted || time.Since(began) > 10*time.Millisecond {
+			t.Errorf("procedure %d after %v", call.Proc, time.Since(began))
+		}
+		client.answer <- nlm.NLM4_GRANTED
+		s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("c", 1)}))
+		if call := client.next(t); call.Proc != procTestRes {
+			t.Errorf("procedure %d, want NLM_TEST_RES", call.Proc)
+		}
+	})
 }
 
 // A grant to a client that died while waiting goes to the next requester, even if the leader still
@@ -262,23 +266,26 @@ func TestSilentClient(t *testing.T) {
 func TestDeadWaiter(t *testing.T) {
 	for name, waits := range map[string]bool{"another client waits": true, "another client tries": false} {
 		t.Run(name, func(t *testing.T) {
-			s, client, applied := newServer(t), newLockd(t), make(chan byte, 4)
-			defer s.lead(client.port, applied)()
-			s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
-			client.next(t) // there is a connection now
-			s.locks("a", 1, false)
-			for svid := range int32(3) {
-				s.locks("dead", svid, true)
-			}
-			client.dead.Store(true)
-			s.unlocks("a", 1)
-			s.locks("b", 1, waits)
-			select {
-			case <-applied:
-			case <-time.After(defaultGrantTimeout / 3):
-				t.Fatal("the dead client keeps the lock")
-			}
-			wantStat(t, "the next client", s.locks("b", 1, false), nlm.NLM4_GRANTED)
+			synctest.Test(t, func(t *testing.T) {
+				s := newServer(t)
+				client, applied := s.newLockd(), make(chan byte, 4)
+				defer s.lead(client.port, applied)()
+				s.read(procTestMsg, encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("dead", 1)}))
+				client.next(t) // there is a connection now
+				s.locks("a", 1, false)
+				for svid := range int32(3) {
+					s.locks("dead", svid, true)
+				}
+				client.dead.Store(true)
+				s.unlocks("a", 1)
+				s.locks("b", 1, waits)
+				select {
+				case <-applied:
+				case <-time.After(contestedTimeout + 10*time.Millisecond):
+					t.Fatal("the dead client keeps the lock")
+				}
+				wantStat(t, "the next client", s.locks("b", 1, false), nlm.NLM4_GRANTED)
+			})
 		})
 	}
 }
@@ -286,23 +293,26 @@ func TestDeadWaiter(t *testing.T) {
 // TestWaiterBehindFirewall checks that a client that cannot be called, but polls, gets the lock in
 // the end although another one wants it.
 func TestWaiterBehindFirewall(t *testing.T) {
-	s, client, applied := newServer(t), newLockd(t), make(chan byte, 4)
-	defer s.lead(client.port, applied)()
-	client.dead.Store(true)
-	// contend lets the polling client wait, and another one ask once the lock is granted.
-	contend := func() {
-		wantStat(t, "the holder", s.locks("a", 1, false), nlm.NLM4_GRANTED)
-		s.locks("polls", 1, true)
-		s.unlocks("a", 1)
-		s.locks("b", 1, false)
-	}
-	contend()
-	<-applied
-	contend()
-	select {
-	case <-applied:
-		t.Fatal("the grant was taken back again")
-	case <-time.After(2 * contestedTimeout):
-	}
-	wantStat(t, "the next poll", s.locks("polls", 1, true), nlm.NLM4_GRANTED)
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		client, applied := s.newLockd(), make(chan byte, 4)
+		defer s.lead(client.port, applied)()
+		client.dead.Store(true)
+		// contend lets the polling client wait, and another one ask once the lock is granted.
+		contend := func() {
+			wantStat(t, "the holder", s.locks("a", 1, false), nlm.NLM4_GRANTED)
+			s.locks("polls", 1, true)
+			s.unlocks("a", 1)
+			s.locks("b", 1, false)
+		}
+		contend()
+		<-applied
+		contend()
+		select {
+		case <-applied:
+			t.Fatal("the grant was taken back again")
+		case <-time.After(2 * contestedTimeout):
+		}
+		wantStat(t, "the next poll", s.locks("polls", 1, true), nlm.NLM4_GRANTED)
+	})
 }

@@ -2,6 +2,7 @@ package nlm
 
 import (
 	"bytes"
+	"context"
 	"io"
 	"net/netip"
 	"sync"
@@ -11,6 +12,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/storage/store"
@@ -28,6 +30,7 @@ const (
 // server is a volume whose log entries come directly from the test. Calls are encoded and replies
 // decoded with go-xdr, which shares no code with this package.
 type server struct {
+	ctx       context.Context
 	t         *testing.T
 	p         *Program
 	m         *Monitor
@@ -48,7 +51,7 @@ type server struct {
 func newServer(t *testing.T) *server {
 	v3 := nfs3.New()
 	v4 := nfs4.New(nfs4.Config{Replies: v3})
-	s := &server{t: t, p: New(v3, v4.LockManager()), m: NewMonitor(v4.LockManager()), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
+	s := &server{ctx: platformtest.Local(t), t: t, p: New(v3, v4.LockManager()), m: NewMonitor(v4.LockManager()), auth: rpc.Auth{Flavor: rpc.AuthSys}, client: netip.MustParseAddrPort("127.0.0.1:700")}
 	var err error
 	s.v, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: store.NewMem(), Programs: []volume.Program{v4, v3, v3.ACL(), s.p, s.m}})
 	if err != nil {

@@ -7,10 +7,12 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
 	"holdfast/internal/base/inbound"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -74,60 +76,66 @@ func TestRestartReleasesLocksOfUDP(t *testing.T) {
 
 // NLM_FREE_ALL is ignored if the client has not restarted, whatever state number it carries.
 func TestForgedFreeAll(t *testing.T) {
-	s, client := newServer(t), newLockd(t)
-	s.locks("a", 1, false)
-	e := xdr.NewEncoder(nil)
-	e.String("a")
-	e.Uint32(3)
-	req := &volume.Request{Client: s.client, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: procFreeAll, Args: e.Bytes()}}
-	for state, want := range map[int32]bool{3: false, 5: true} {
-		client.state.Store(state)
-		got := false
-		NewNotifyVerifier(s.m, s.newCaller(client.port, nil).cfg).Check(t.Context(), req, func() { got = true })
-		if got != want || !s.m.NeedsLogging(s.v, req) {
-			t.Errorf("state %d: accepted is %v", state, got)
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		client := s.newLockd()
+		s.locks("a", 1, false)
+		e := xdr.NewEncoder(nil)
+		e.String("a")
+		e.Uint32(3)
+		req := &volume.Request{Client: s.client, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: procFreeAll, Args: e.Bytes()}}
+		for state, want := range map[int32]bool{3: false, 5: true} {
+			client.state.Store(state)
+			got := false
+			NewNotifyVerifier(s.m, s.newCaller(client.port, nil).cfg).Check(s.ctx, req, func() { got = true })
+			if got != want || !s.m.NeedsLogging(s.v, req) {
+				t.Errorf("state %d: accepted is %v", state, got)
+			}
 		}
-	}
+	})
 }
 
 // A client that calls over TCP may still listen only on UDP.
 func TestCallbacksFallBackToUDP(t *testing.T) {
-	s, client, applied := newServer(t), newLockd(t), make(chan byte, 1)
-	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1), Port: int(client.port)})
-	if err != nil {
-		t.Skipf("another program has the port: %v", err)
-	}
-	client.udpOnly.Store(true)
-	var work sync.WaitGroup
-	defer work.Wait()
-	defer conn.Close()
-	work.Go(func() {
-		_ = inbound.ServeDatagrams(t.Context(), conn, 1024, func(d inbound.Datagram) {
-			var call rpc.Call
-			if rpc.ParseCall(bytes.Clone(d.Data), &call) != nil {
-				return
-			}
-			var e xdr.Encoder
-			if rpc.AppendAccepted(&e, call.XID, rpc.Success); call.Prog == rpc.ProgPortmap {
-				e.Uint32(uint32(client.port))
-			} else if call.Proc != procNull {
-				client.calls <- call
-				e.Uint64(uint64(granted)) // after an empty cookie
-			}
-			_, _ = conn.WriteToUDPAddrPort(e.Bytes(), d.From)
+	synctest.Test(t, func(t *testing.T) {
+		s := newServer(t)
+		client, applied := s.newLockd(), make(chan byte, 1)
+		conn, err := platform.From(s.ctx).ListenUDP(s.ctx, "udp4", fmt.Sprint("127.0.0.1:", client.port), net.ListenConfig{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		client.udpOnly.Store(true)
+		var work sync.WaitGroup
+		defer work.Wait()
+		defer conn.Close()
+		work.Go(func() {
+			_ = inbound.ServeDatagrams(s.ctx, conn, 1024, func(d inbound.Datagram) {
+				var call rpc.Call
+				if rpc.ParseCall(bytes.Clone(d.Data), &call) != nil {
+					return
+				}
+				var e xdr.Encoder
+				if rpc.AppendAccepted(&e, call.XID, rpc.Success); call.Prog == rpc.ProgPortmap {
+					e.Uint32(uint32(client.port))
+				} else if call.Proc != procNull {
+					client.calls <- call
+					e.Uint64(uint64(granted)) // after an empty cookie
+				}
+				_, _, _ = conn.WriteMsgUDPAddrPort(e.Bytes(), nil, d.From)
+			})
 		})
+		defer s.lead(client.port, applied)()
+		s.locks("a", 1, false)
+		s.locks("b", 1, true)
+		s.log(rpc.ProgNLM, Version, procUnlockMsg, encode(t, &nlm.Nlm4Unlockargs{Alock: s.lock("a", 1)}))
+		got := []uint32{client.next(t).Proc, client.next(t).Proc}
+		if !slices.Contains(got, procGranted) || !slices.Contains(got, procUnlockMsg+messageStep) {
+			t.Errorf("the client got the procedures %v", got)
+		}
+		if kind := <-applied; kind != commandAckGrant {
+			t.Errorf("the grant ended with command %d", kind)
+		}
 	})
-	defer s.lead(client.port, applied)()
-	s.locks("a", 1, false)
-	s.locks("b", 1, true)
-	s.log(rpc.ProgNLM, Version, procUnlockMsg, encode(t, &nlm.Nlm4Unlockargs{Alock: s.lock("a", 1)}))
-	got := []uint32{client.next(t).Proc, client.next(t).Proc}
-	if !slices.Contains(got, procGranted) || !slices.Contains(got, procUnlockMsg+messageStep) {
-		t.Errorf("the client got the procedures %v", got)
-	}
-	if kind := <-applied; kind != commandAckGrant {
-		t.Errorf("the grant ended with command %d", kind)
-	}
 }
 
 func TestDatagramsShareOneBudget(t *testing.T) {

@@ -4,6 +4,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"testing"
+	"testing/synctest"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
@@ -26,19 +27,22 @@ func TestNotifyVerifier(t *testing.T) {
 		{"it has no status monitor yet", 0, 5, 1},
 	} {
 		t.Run(c.name, func(t *testing.T) {
-			s, client := newServer(t), newLockd(t)
-			client.state.Store(c.says)
-			wantStat(t, "lock", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
-			a := NewNotifyVerifier(s.m, CallerConfig{Volume: s.v, MapperPort: client.port, Log: slog.New(slog.DiscardHandler), From: func() []netip.Addr { return nil }})
-			accepted := 0
-			notice := encode(t, &nlm.Nlm4Notify{Name: "ws1", State: c.notice})
-			for range 2 { // the client is not queried again immediately
-				a.Check(t.Context(), &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}, func() { accepted++ })
-				client.state.Store(c.notice)
-			}
-			if accepted != c.accept {
-				t.Errorf("believed: %d times", accepted)
-			}
+			synctest.Test(t, func(t *testing.T) {
+				s := newServer(t)
+				client := s.newLockd()
+				client.state.Store(c.says)
+				wantStat(t, "lock", s.locks("ws1", 1, false), nlm.NLM4_GRANTED)
+				a := NewNotifyVerifier(s.m, CallerConfig{Volume: s.v, MapperPort: client.port, Log: slog.New(slog.DiscardHandler), From: func() []netip.Addr { return nil }})
+				accepted := 0
+				notice := encode(t, &nlm.Nlm4Notify{Name: "ws1", State: c.notice})
+				for range 2 { // the client is not queried again immediately
+					a.Check(s.ctx, &volume.Request{Client: s.client, Call: rpc.Call{Proc: procNotify, Args: notice}}, func() { accepted++ })
+					client.state.Store(c.notice)
+				}
+				if accepted != c.accept {
+					t.Errorf("believed: %d times", accepted)
+				}
+			})
 		})
 	}
 }

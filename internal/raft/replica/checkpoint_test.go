@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -26,19 +27,21 @@ func (s watchedSM) Checkpoint(ctx context.Context) (uint64, error) {
 }
 
 func TestCheckpointFollowsBurst(t *testing.T) {
-	checkpoints := make(chan uint64, 100)
-	c := newCluster(t, 1, func(cfg *Config) {
-		cfg.CheckpointInterval, cfg.BurstPause = time.Hour, 50*time.Millisecond
-		cfg.StateMachine = watchedSM{cfg.StateMachine, checkpoints}
+	synctest.Test(t, func(t *testing.T) {
+		checkpoints := make(chan uint64, 100)
+		c := newCluster(t, 1, func(cfg *Config) {
+			cfg.CheckpointInterval, cfg.BurstPause = time.Hour, 50*time.Millisecond
+			cfg.StateMachine = watchedSM{cfg.StateMachine, checkpoints}
+		})
+		for range minBurstBytes >> 20 {
+			c.mustDo(c.leader(), 1<<20)
+		}
+		select {
+		case <-checkpoints:
+		case <-time.After(20 * time.Second):
+			t.Fatal("no checkpoint follows the burst")
+		}
 	})
-	for range minBurstBytes >> 20 {
-		c.mustDo(c.leader(), 1<<20)
-	}
-	select {
-	case <-checkpoints:
-	case <-time.After(20 * time.Second):
-		t.Fatal("no checkpoint follows the burst")
-	}
 }
 
 func TestBurst(t *testing.T) {
@@ -90,28 +93,28 @@ func (s resumingSM) ResumeSnapshot(point []byte) (durable.Snapshot, error) {
 // TestDamagedEntryIsDropped checks that a member that needs a damaged entry gets a snapshot, which
 // starts at the member's resume point.
 func TestDamagedEntryIsDropped(t *testing.T) {
-	checkGoroutines(t)
-	var rotten atomic.Uint64
-	var resumed atomic.Value
-	c := newCluster(t, 3, func(cfg *Config) {
-		steady(cfg)
-		cfg.Log, cfg.StateMachine = rottenLog{cfg.Log, &rotten}, resumingSM{cfg.StateMachine, &resumed}
-	})
-	away := c.stop(c.leader().id%3 + 1)
-	index := c.mustDo(c.leader(), 1<<20).log.LastIndex()
-	for range wal.DefaultCacheBytes>>20 + 4 {
-		c.mustDo(c.leader(), 1<<20)
-	}
-	c.agree()
-	rotten.Store(index)
-	c.start(away.id, nil, away.sm)
-	c.agree()
-	for _, n := range c.all() {
-		if err := n.replica.Err(); err != nil {
-			t.Errorf("node %d: %v", n.id, err)
+	synctest.Test(t, func(t *testing.T) {
+		var rotten atomic.Uint64
+		var resumed atomic.Value
+		c := newCluster(t, 3, func(cfg *Config) {
+			cfg.Log, cfg.StateMachine = rottenLog{cfg.Log, &rotten}, resumingSM{cfg.StateMachine, &resumed}
+		})
+		away := c.stop(c.leader().id%3 + 1)
+		index := c.mustDo(c.leader(), 1<<20).log.LastIndex()
+		for range wal.DefaultCacheBytes>>20 + 4 {
+			c.mustDo(c.leader(), 1<<20)
 		}
-	}
-	if got := resumed.Load(); got != "halfway" {
-		t.Errorf("the snapshot was resumed from %v", got)
-	}
+		c.agree()
+		rotten.Store(index)
+		c.start(away.id, nil, away.sm)
+		c.agree()
+		for _, n := range c.all() {
+			if err := n.replica.Err(); err != nil {
+				t.Errorf("node %d: %v", n.id, err)
+			}
+		}
+		if got := resumed.Load(); got != "halfway" {
+			t.Errorf("the snapshot was resumed from %v", got)
+		}
+	})
 }

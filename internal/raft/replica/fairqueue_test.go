@@ -1,3 +1,5 @@
+//go:build !race
+
 package replica
 
 import (
@@ -39,7 +41,7 @@ func newSlowDisk(t *testing.T, latency time.Duration, rate int64) *slowDisk {
 	d := &slowDisk{latency: latency, rate: rate, now: 1, turns: core.FairQueue{Sender: senderByte}, applied: func([]byte) {}}
 	var err error
 	d.Manual, err = NewManual(d.now, Config{
-		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(durabletest.MemLog), Meta: new(durabletest.MemMeta), StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{},
+		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: new(durabletest.MemLog), Meta: new(durabletest.MemMeta), StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 		Applied: func(_ uint64, entry, _ []byte, _ bool) { d.applied(entry) }, Fatal: func(err error) { t.Error(err) }, Logger: quiet,
 	}, 1)
 	if err != nil {

@@ -55,7 +55,7 @@ func TestIncarnations(t *testing.T) {
 			}
 			cfg, err := Config{
 				Group: "g", ID: 1, Peers: []MemberID{1, 2, 3}, Log: log, Meta: meta, Incarnations: &tt.known,
-				StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet,
+				StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet,
 			}.withDefaults()
 			if err != nil {
 				t.Fatal(err)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/base/wait"
@@ -18,7 +19,7 @@ import (
 func TestJoinerThatDiedImmediately(t *testing.T) {
 	meta, log := &durabletest.MemMeta{}, &durabletest.MemLog{}
 	cfg := Config{
-		ID: 9, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{},
+		ID: 9, Peers: []MemberID{1, 2, 3}, Fresh: true, Log: log, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
 		Fatal: func(error) {}, Logger: quiet,
 	}
 	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
@@ -46,75 +47,69 @@ func TestJoinerThatDiedImmediately(t *testing.T) {
 
 // TestSetMembers replaces the leader of a group of three over real connections, under load.
 func TestSetMembers(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 3, nil)
-	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
-	defer cancel()
-	l := c.leader()
-	for range 100 {
-		l = c.mustDo(l, 1000)
-	}
-	want, old := []MemberID{4}, l
-	for _, n := range c.all() {
-		if n != old {
-			want = append(want, MemberID(n.id))
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
+		defer cancel()
+		l := c.leader()
+		for range 100 {
+			l = c.mustDo(l, 1000)
 		}
-	}
-	// Ask the current leader, because on a busy machine the leader may change at any time.
-	ask := func(ctx context.Context, members []MemberID) (err error) {
-		for err = l.replica.SetMembers(ctx, members); errors.Is(err, ErrNotLeader); err = l.replica.SetMembers(ctx, members) {
+		want, old := []MemberID{4}, l
+		for _, n := range c.all() {
+			if n != old {
+				want = append(want, MemberID(n.id))
+			}
+		}
+		if err := l.replica.SetMembers(ctx, nil); !errors.Is(err, core.ErrBadMembers) {
+			t.Errorf("SetMembers(nil): %v", err)
+		}
+		// Cancel the change a while after all members have the new member as a learner.
+		short, stop := context.WithCancel(ctx)
+		defer stop()
+		go func() {
+			defer stop()
+			for _, n := range c.all() {
+				for len(n.replica.Status().Learners) == 0 && short.Err() == nil {
+					time.Sleep(time.Millisecond)
+				}
+			}
+			wait.Pause(short, 300*time.Millisecond)
+		}()
+		if err := l.replica.SetMembers(short, want); !errors.Is(err, context.Canceled) {
+			t.Fatalf("a member that is not there comes in: %v", err)
+		}
+		if st := currentStatus(t, l.replica); !slices.Equal(st.Learners, []MemberID{4}) {
+			t.Errorf("the newcomer is no learner: %+v", st)
+		}
+		c.start(4, nil, durabletest.NewToySM())
+		for handed := false; ; handed = true {
+			err := l.replica.SetMembers(ctx, want)
+			if err == nil {
+				if !handed {
+					t.Error("a leader that is to go did not hand over")
+				}
+				break
+			}
+			if !errors.Is(err, ErrNotLeader) {
+				t.Fatal(err)
+			}
 			l = c.leader()
 		}
-		return err
-	}
-	if err := ask(ctx, nil); !errors.Is(err, core.ErrBadMembers) {
-		t.Errorf("SetMembers(nil): %v", err)
-	}
-	// Cancel the change a while after all members have the new member as a learner.
-	short, stop := context.WithCancel(ctx)
-	defer stop()
-	go func() {
-		defer stop()
-		for _, n := range c.all() {
-			for len(n.replica.Status().Learners) == 0 && short.Err() == nil {
-				time.Sleep(time.Millisecond)
-			}
+		slices.Sort(want)
+		if st := currentStatus(t, l.replica); !slices.Equal(st.Voters, want) || st.Joint || len(st.Learners) > 0 || !slices.Equal(l.replica.Voters(), want) {
+			t.Errorf("in the end there is %+v", st)
 		}
-		wait.Pause(short, 300*time.Millisecond)
-	}()
-	if err := ask(short, want); !errors.Is(err, context.Canceled) {
-		t.Fatalf("a member that is not there comes in: %v", err)
-	}
-	if st := currentStatus(t, l.replica); !slices.Equal(st.Learners, []MemberID{4}) {
-		t.Errorf("the newcomer is no learner: %+v", st)
-	}
-	c.start(4, nil, durabletest.NewToySM())
-	for handed := l != old; ; handed = true {
-		err := l.replica.SetMembers(ctx, want)
-		if err == nil {
-			if !handed {
-				t.Error("a leader that is to go did not hand over")
-			}
-			break
+		if err := l.replica.SetMembers(ctx, want); err != nil {
+			t.Errorf("the same again: %v", err)
 		}
-		if !errors.Is(err, ErrNotLeader) {
-			t.Fatal(err)
+		c.stop(old.id)
+		c.mustDo(c.leader(), 1000)
+		c.agree()
+		if err := c.stop(c.leader().id).replica.SetMembers(ctx, want); !errors.Is(err, ErrStopped) {
+			t.Errorf("after Close: %v", err)
 		}
-		l = c.leader()
-	}
-	slices.Sort(want)
-	if st := currentStatus(t, l.replica); !slices.Equal(st.Voters, want) || st.Joint || len(st.Learners) > 0 || !slices.Equal(l.replica.Voters(), want) {
-		t.Errorf("in the end there is %+v", st)
-	}
-	if err := ask(ctx, want); err != nil {
-		t.Errorf("the same again: %v", err)
-	}
-	c.stop(old.id)
-	c.mustDo(c.leader(), 1000)
-	c.agree()
-	if err := c.stop(c.leader().id).replica.SetMembers(ctx, want); !errors.Is(err, ErrStopped) {
-		t.Errorf("after Close: %v", err)
-	}
-	c.mustDo(c.leader(), 1000)
-	c.agree()
+		c.mustDo(c.leader(), 1000)
+		c.agree()
+	})
 }

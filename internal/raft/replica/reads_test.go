@@ -3,6 +3,7 @@ package replica
 import (
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
@@ -27,39 +28,39 @@ func (l unreadLog) Complete(entries []raftpb.Entry) ([]raftpb.Entry, error) {
 // TestReadForLaggardHangs checks that the leader keeps serving during a hung read, and transfers
 // leadership if the read takes too long.
 func TestReadForLaggardHangs(t *testing.T) {
-	checkGoroutines(t)
-	var armed atomic.Bool
-	hung, release := make(chan uint64, 1), make(chan struct{})
-	defer close(release)
-	var laggard atomic.Uint64
-	c := newCluster(t, 3, func(cfg *Config) {
-		id := cfg.ID.Node()
-		steady(cfg)
-		cfg.DiskTimeout = 4 * time.Second
-		cfg.Log = unreadLog{cfg.Log, func() {
-			if id != laggard.Load() && armed.Swap(false) {
-				hung <- id
-				<-release
-			}
-		}}
-	})
-	laggard.Store(c.leader().id%3 + 1)
-	away := c.stop(laggard.Load())
-	for range wal.DefaultCacheBytes>>20 + 4 {
-		c.mustDo(c.leader(), 1<<20)
-	}
-	c.agree()
-	armed.Store(true)
-	c.start(away.id, nil, away.sm)
-	select {
-	case id := <-hung:
-		if by := c.mustDo(c.nodes[id], 100); by.id != id {
-			t.Error("the leader does not serve while it reads")
+	synctest.Test(t, func(t *testing.T) {
+		var armed atomic.Bool
+		hung, release := make(chan uint64, 1), make(chan struct{})
+		defer close(release)
+		var laggard atomic.Uint64
+		c := newCluster(t, 3, func(cfg *Config) {
+			id := cfg.ID.Node()
+			cfg.DiskTimeout = 4 * time.Second
+			cfg.Log = unreadLog{cfg.Log, func() {
+				if id != laggard.Load() && armed.Swap(false) {
+					hung <- id
+					<-release
+				}
+			}}
+		})
+		laggard.Store(c.leader().id%3 + 1)
+		away := c.stop(laggard.Load())
+		for range wal.DefaultCacheBytes>>20 + 4 {
+			c.mustDo(c.leader(), 1<<20)
 		}
-	case <-time.After(20 * time.Second):
-		t.Fatal("the read worker reads nothing")
-	}
-	c.agree() // through another leader
+		c.agree()
+		armed.Store(true)
+		c.start(away.id, nil, away.sm)
+		select {
+		case id := <-hung:
+			if by := c.mustDo(c.nodes[id], 100); by.id != id {
+				t.Error("the leader does not serve while it reads")
+			}
+		case <-time.After(20 * time.Second):
+			t.Fatal("the read worker reads nothing")
+		}
+		c.agree() // through another leader
+	})
 }
 
 // cachedLog records whether the last batch with entries requested caching.
@@ -76,20 +77,22 @@ func (l cachedLog) Append(b wal.Batch) error {
 }
 
 func TestLogIsCachedWhileOneIsAway(t *testing.T) {
-	var cached [4]atomic.Bool
-	c := newCluster(t, 3, func(cfg *Config) { cfg.Log = cachedLog{cfg.Log, &cached[cfg.ID.Node()]} })
-	writeUntil := func(want bool) {
-		t.Helper()
-		for began := time.Now(); cached[1].Load() != want || cached[2].Load() != want; {
-			if c.mustDo(c.leader(), 100); time.Since(began) > 20*time.Second {
-				t.Fatalf("the logs are cached: %v and %v", cached[1].Load(), cached[2].Load())
+	synctest.Test(t, func(t *testing.T) {
+		var cached [4]atomic.Bool
+		c := newCluster(t, 3, func(cfg *Config) { cfg.Log = cachedLog{cfg.Log, &cached[cfg.ID.Node()]} })
+		writeUntil := func(want bool) {
+			t.Helper()
+			for began := time.Now(); cached[1].Load() != want || cached[2].Load() != want; time.Sleep(50 * time.Millisecond) {
+				if c.mustDo(c.leader(), 100); time.Since(began) > 20*time.Second {
+					t.Fatalf("the logs are cached: %v and %v", cached[1].Load(), cached[2].Load())
+				}
 			}
 		}
-	}
-	c.mustDo(c.leader(), 100)
-	c.agree()
-	away := c.stop(3)
-	writeUntil(true)
-	c.start(away.id, nil, away.sm)
-	writeUntil(false)
+		c.mustDo(c.leader(), 100)
+		c.agree()
+		away := c.stop(3)
+		writeUntil(true)
+		c.start(away.id, nil, away.sm)
+		writeUntil(false)
+	})
 }

@@ -6,42 +6,34 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"golang.org/x/sys/unix"
-
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/identity/identitytest"
 	"holdfast/internal/network/link"
-	"holdfast/internal/network/link/linktest"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/durable/durabletest"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
+	"holdfast/test/seed"
 )
 
-type bootClock struct{}
-
-func (bootClock) MonotonicNS() int64 {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic(err)
-	}
-	return ts.Nano()
-}
-
-// cluster is a group of Replicas in one process, over real connections and real logs.
+// cluster is a group of Replicas in one process, with real transports and logs.
 type cluster struct {
 	t     testing.TB
+	ctx   context.Context
 	dir   string
 	ids   *identitytest.Cluster
 	creds map[uint64]*identity.Credentials
@@ -75,22 +67,15 @@ func newCluster(t testing.TB, n int, tweak func(*Config)) *cluster {
 	return newClusterOf(t, ids, tweak)
 }
 
-// steady makes the election timeout longer than a busy machine's stalls, for a test that needs its
-// leader to stay.
-func steady(cfg *Config) { cfg.Timing = Timing{ElectionTicks: 100} }
-
 func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 	c := &cluster{
-		t: t, dir: t.TempDir(), ids: identitytest.New(t), creds: map[uint64]*identity.Credentials{}, addrs: map[uint64]string{},
+		ctx: platformtest.Local(t), t: t, dir: t.TempDir(), ids: identitytest.New(t), creds: map[uint64]*identity.Credentials{}, addrs: map[uint64]string{},
 		nodes: map[uint64]*clusterNode{}, begun: map[uint64]bool{}, tweak: tweak,
 	}
 	listeners := map[uint64]net.Listener{}
 	c.first = ids
 	for _, id := range append(slices.Clone(ids), uint64(len(ids))+1) {
-		ln, err := net.Listen("tcp", linktest.Loopback())
-		if err != nil {
-			t.Fatal(err)
-		}
+		ln := platformtest.Listen(c.ctx, t, "127.0.0.1:0")
 		c.addrs[id], c.creds[id] = ln.Addr().String(), c.ids.Node(id)
 		if slices.Contains(ids, id) {
 			listeners[id] = ln
@@ -98,8 +83,8 @@ func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 			_ = ln.Close()
 		}
 	}
-	for id, ln := range listeners {
-		c.start(id, ln, durabletest.NewToySM())
+	for _, id := range ids {
+		c.start(id, listeners[id], durabletest.NewToySM())
 	}
 	t.Cleanup(func() {
 		for id := range c.addrs {
@@ -112,10 +97,7 @@ func newClusterOf(t testing.TB, ids []uint64, tweak func(*Config)) *cluster {
 func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clusterNode {
 	c.t.Helper()
 	if ln == nil {
-		var err error
-		if ln, err = net.Listen("tcp", c.addrs[id]); err != nil {
-			c.t.Fatal(err)
-		}
+		ln = platformtest.Listen(c.ctx, c.t, c.addrs[id])
 	}
 	n := &clusterNode{id: id, sm: sm, events: make(chan Event, 1000), waiting: map[uint64]chan struct{}{}}
 	dir := filepath.Join(c.dir, fmt.Sprint(id))
@@ -130,7 +112,7 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clus
 	lateGroup := &lateTransport{}
 	cfg := Config{
 		ID: MemberID(id), Peers: durable.MemberIDs(c.first), Fresh: !c.begun[id], Log: n.log, Meta: durable.MetaFile{FS: vfs.OS(), Name: dir + "/replica.json"}, StateMachine: sm,
-		Transport: lateGroup, Clock: bootClock{}, Applied: n.applied, Logger: quiet,
+		Seed: seed.Rand(c.t).Uint64(), Transport: lateGroup, Clock: wallClock{}, Applied: n.applied, Logger: quiet,
 		Event: func(e Event) {
 			n.events <- e
 		},
@@ -154,6 +136,7 @@ func (c *cluster) start(id uint64, ln net.Listener, sm *durabletest.ToySM) *clus
 
 // port is a node's listening port.
 type port struct {
+	on     platform.Platform
 	dialer link.Dialer
 	raft   net.Listener
 	mux    *link.Mux
@@ -161,14 +144,14 @@ type port struct {
 }
 
 func (c *cluster) serve(creds *identity.Credentials, ln net.Listener) *port {
-	p := &port{dialer: link.Dialer{Creds: creds}, mux: link.Listen(ln, creds, link.Options{Logger: quiet}), served: make(chan error, 1)}
+	p := &port{on: platform.From(c.ctx), dialer: link.Dialer{Creds: creds}, mux: link.Listen(ln, creds, link.Options{Logger: quiet}), served: make(chan error, 1)}
 	p.raft = p.mux.Listener(link.ProtoRaft)
 	go func() { p.served <- p.mux.Serve(context.Background()) }()
 	return p
 }
 
 func (p *port) dial(ctx context.Context, id uint64, addr string) (*link.Conn, error) {
-	return p.dialer.Dial(ctx, addr, id, link.ProtoRaft)
+	return p.dialer.Dial(platform.With(ctx, p.on), addr, id, link.ProtoRaft)
 }
 
 func (p *port) close() error {
@@ -204,8 +187,8 @@ func (c *cluster) all() []*clusterNode {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	var all []*clusterNode
-	for _, n := range c.nodes {
-		all = append(all, n)
+	for _, id := range slices.Sorted(maps.Keys(c.nodes)) {
+		all = append(all, c.nodes[id])
 	}
 	return all
 }
@@ -269,24 +252,15 @@ func (n *clusterNode) do(ctx context.Context, size int) error {
 	}
 }
 
-// mustDo calls do on n, or on the next leader if n was so slow that another node took over, as can
-// happen on a busy machine. It returns the node that succeeded.
+// mustDo calls do on n, and returns n.
 func (c *cluster) mustDo(n *clusterNode, size int) *clusterNode {
 	c.t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(c.ctx, time.Minute)
 	defer cancel()
-	for {
-		try, stop := context.WithTimeout(ctx, 3*time.Second)
-		err := n.do(try, size)
-		stop()
-		if err == nil {
-			return n
-		}
-		if !errors.Is(err, ErrNotLeader) && !errors.Is(err, context.DeadlineExceeded) || ctx.Err() != nil {
-			c.t.Fatal(err)
-		}
-		n = c.leader()
+	if err := n.do(ctx, size); err != nil {
+		c.t.Fatal(err)
 	}
+	return n
 }
 
 // agree waits until all nodes have applied the same entries.
@@ -317,126 +291,97 @@ func (c *cluster) agree() {
 	}
 }
 
-func checkGoroutines(t *testing.T) {
-	before := runtime.NumGoroutine()
-	t.Cleanup(func() {
-		deadline := time.Now().Add(30 * time.Second)
-		for runtime.NumGoroutine() > before {
-			if time.Now().After(deadline) {
-				buf := make([]byte, 1<<20)
-				t.Errorf("%d goroutines before, %d after:\n%s", before, runtime.NumGoroutine(), buf[:runtime.Stack(buf, true)])
-				return
-			}
-			time.Sleep(5 * time.Millisecond)
+func TestReplicasFailOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		for range 100 {
+			l = c.mustDo(l, 1000)
+		}
+		applied := l.sm.Applied()
+		began := time.Now()
+		dead := c.stop(l.id)
+		next := c.leader()
+		if took := time.Since(began); took > time.Second {
+			t.Errorf("another leader serves %v after a crash", took)
+		}
+		if got := next.sm.Applied(); got < applied {
+			t.Fatalf("the new leader has applied %d of %d", got, applied)
+		}
+		c.mustDo(next, 1000)
+		back := c.start(dead.id, nil, dead.sm)
+		c.mustDo(next, 1000)
+		c.agree()
+		if back.sm.Redone == 0 {
+			t.Error("a restart without a checkpoint repeats nothing")
 		}
 	})
-}
-
-func TestReplicasFailOver(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	for range 100 {
-		l = c.mustDo(l, 1000)
-	}
-	applied := l.sm.Applied()
-	began := time.Now()
-	dead := c.stop(l.id)
-	next := c.leader()
-	t.Logf("another leader serves %v after a crash", time.Since(began))
-	if got := next.sm.Applied(); got < applied {
-		t.Fatalf("the new leader has applied %d of %d", got, applied)
-	}
-	c.mustDo(next, 1000)
-	back := c.start(dead.id, nil, dead.sm)
-	c.mustDo(next, 1000)
-	c.agree()
-	if back.sm.Redone == 0 {
-		t.Error("a restart without a checkpoint repeats nothing")
-	}
 }
 
 func TestReplicasHandOver(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	for range 3 {
-		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
-		stop := make(chan struct{})
-		var load sync.WaitGroup
-		first := l
-		for range 4 {
-			load.Go(func() {
-				for {
-					select {
-					case <-stop:
-						return
-					default:
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		for range 3 {
+			l := c.leader()
+			ctx, cancel := context.WithCancel(t.Context())
+			var load sync.WaitGroup
+			for range 4 {
+				load.Go(func() {
+					for ; ctx.Err() == nil; time.Sleep(100 * time.Microsecond) {
+						if err := l.do(ctx, 1000); err != nil && !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrTransferring) && ctx.Err() == nil {
+							t.Error(err)
+						}
 					}
-					if err := first.do(ctx, 1000); err != nil && !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrTransferring) && ctx.Err() == nil {
-						t.Error(err)
-						return
-					}
-				}
-			})
-		}
-		for range 20 {
-			l = c.mustDo(l, 1000)
-		}
-		began, term := time.Now(), l.replica.servingTerm.Load()
-		for err := l.replica.Transfer(ctx, 0, ""); err != nil; err = l.replica.Transfer(ctx, 0, "") {
-			// On a busy machine the leader may have changed, or may have had no recent contact with
-			// a follower.
-			if ctx.Err() != nil || !errors.Is(err, ErrNotLeader) && !errors.Is(err, ErrNotTakenOver) && !errors.Is(err, ErrNoSuccessor) {
-				t.Fatal(err)
+				})
 			}
-			time.Sleep(time.Millisecond)
-			l = c.leader()
-			began, term = time.Now(), l.replica.servingTerm.Load()
+			for range 20 {
+				c.mustDo(l, 1000)
+			}
+			began := time.Now()
+			if err := l.replica.Transfer(ctx, 0, ""); err != nil {
+				t.Error(err)
+			}
+			if next := c.leader(); next == l || time.Since(began) > 200*time.Millisecond {
+				t.Errorf("node %d serves %v after a transfer from node %d", next.id, time.Since(began), l.id)
+			}
+			cancel()
+			load.Wait()
 		}
-		transferred := time.Since(began)
-		next := c.leader()
-		t.Logf("transfer took %v, another serves after %v", transferred, time.Since(began))
-		// The successor has the next term. If it stalls, the old leader may win a later one.
-		if next == l && l.replica.servingTerm.Load() <= term+1 {
-			t.Fatal("the old leader serves on")
-		}
-		close(stop)
-		cancel()
-		load.Wait()
-		l = next
-	}
-	c.agree()
+		c.agree()
+	})
 }
 
 func TestReplicaKeepsLeadershipWithoutSuccessor(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 1, nil)
-	l := c.leader()
-	if err := l.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
-		t.Errorf("Transfer returns %v", err)
-	}
-	c.mustDo(l, 100)
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 1, nil)
+		l := c.leader()
+		if err := l.replica.Transfer(t.Context(), 0, ""); !errors.Is(err, ErrNoSuccessor) {
+			t.Errorf("Transfer returns %v", err)
+		}
+		c.mustDo(l, 100)
+	})
 }
 
 func TestReplicaCatchesUpWithSnapshot(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 3, func(cfg *Config) {
-		cfg.RetainBytes, cfg.RetainMaxBytes = 1<<20, 2<<20
-		cfg.CheckpointBytes, cfg.CheckpointInterval = 2<<20, 50*time.Millisecond
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, func(cfg *Config) {
+			cfg.RetainBytes, cfg.RetainMaxBytes = 1<<20, 2<<20
+			cfg.CheckpointBytes, cfg.CheckpointInterval = 2<<20, 50*time.Millisecond
+		})
+		c.outrun()
 	})
-	c.outrun()
 }
 
 // TestReplicaLimitsItsLog uses a disk with little space for the log that a lagging member would
 // need.
 func TestReplicaLimitsItsLog(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 3, nil)
-	for _, n := range c.all() {
-		n.replica.LimitLog(4 << 20)
-	}
-	c.outrun()
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		for _, n := range c.all() {
+			n.replica.LimitLog(4 << 20)
+		}
+		c.outrun()
+	})
 }
 
 // outrun stops a member until the others have dropped log entries that it needs.
@@ -467,68 +412,71 @@ func (c *cluster) outrun() {
 }
 
 func TestReplicaThatLostItsDisk(t *testing.T) {
-	checkGoroutines(t)
-	c := newCluster(t, 3, nil)
-	l := c.leader()
-	for range 10 {
-		l = c.mustDo(l, 1000)
-	}
-	var victim uint64
-	for _, n := range c.all() {
-		if n != l {
-			victim = n.id
+	synctest.Test(t, func(t *testing.T) {
+		c := newCluster(t, 3, nil)
+		l := c.leader()
+		for range 10 {
+			l = c.mustDo(l, 1000)
 		}
-	}
-	c.stop(victim)
-	if err := os.RemoveAll(filepath.Join(c.dir, fmt.Sprint(victim))); err != nil {
-		t.Fatal(err)
-	}
-	back := c.start(victim, nil, durabletest.NewToySM())
-	for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
-		if s := back.replica.Status(); s.Role == RoleFollower && !s.Recovering && s.Applied > 10 {
-			break
+		var victim uint64
+		for _, n := range c.all() {
+			if n != l {
+				victim = n.id
+			}
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("%+v", back.replica.Status())
+		c.stop(victim)
+		if err := os.RemoveAll(filepath.Join(c.dir, fmt.Sprint(victim))); err != nil {
+			t.Fatal(err)
 		}
-	}
-	c.mustDo(c.leader(), 1000)
-	c.agree()
+		back := c.start(victim, nil, durabletest.NewToySM())
+		for deadline := time.Now().Add(30 * time.Second); ; time.Sleep(5 * time.Millisecond) {
+			if s := back.replica.Status(); s.Role == RoleFollower && !s.Recovering && s.Applied > 10 {
+				break
+			}
+			if time.Now().After(deadline) {
+				t.Fatalf("%+v", back.replica.Status())
+			}
+		}
+		c.mustDo(c.leader(), 1000)
+		c.agree()
+	})
 }
 
 func TestReplicaStopsWhenItsLogFails(t *testing.T) {
-	checkGoroutines(t)
-	broken := errors.New("disk is broken")
-	log, fatal := &durabletest.MemLog{}, make(chan error, 1)
-	r, err := New(Config{
-		ID: 1, Peers: []MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{},
-		Fatal: func(err error) { fatal <- err }, Logger: quiet,
+	synctest.Test(t, func(t *testing.T) {
+		broken := errors.New("disk is broken")
+		log, fatal := &durabletest.MemLog{}, make(chan error, 1)
+		r, err := New(Config{
+			ID: 1, Peers: []MemberID{1}, Fresh: true, Log: log, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{},
+			Fatal: func(err error) { fatal <- err }, Logger: quiet,
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		r.Start()
+		defer time.Sleep(time.Second) // for the last tick
+		for !r.Serving() {
+			time.Sleep(time.Millisecond)
+		}
+		log.Mu.Lock()
+		log.Err = broken
+		log.Mu.Unlock()
+		if err := r.Propose(context.Background(), []byte("12345678")); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-fatal; !errors.Is(err, broken) {
+			t.Errorf("fatal error is %v", err)
+		}
+		if r.Serving() {
+			t.Error("still serving")
+		}
+		if err := r.Propose(context.Background(), []byte("12345678")); !errors.Is(err, ErrStopped) {
+			t.Errorf("Propose returns %v", err)
+		}
+		if err := r.Close(); !errors.Is(err, broken) {
+			t.Errorf("Close returns %v", err)
+		}
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
-	r.Start()
-	for !r.Serving() {
-		time.Sleep(time.Millisecond)
-	}
-	log.Mu.Lock()
-	log.Err = broken
-	log.Mu.Unlock()
-	if err := r.Propose(context.Background(), []byte("12345678")); err != nil {
-		t.Fatal(err)
-	}
-	if err := <-fatal; !errors.Is(err, broken) {
-		t.Errorf("fatal error is %v", err)
-	}
-	if r.Serving() {
-		t.Error("still serving")
-	}
-	if err := r.Propose(context.Background(), []byte("12345678")); !errors.Is(err, ErrStopped) {
-		t.Errorf("Propose returns %v", err)
-	}
-	if err := r.Close(); !errors.Is(err, broken) {
-		t.Errorf("Close returns %v", err)
-	}
 }
 
 type noTransport struct{}
@@ -540,7 +488,7 @@ func (noTransport) OpenSnapshot(context.Context, MemberID) (transport.Stream, er
 
 func TestStartRefusesMissingFiles(t *testing.T) {
 	config := func() Config {
-		return Config{ID: 1, Peers: []MemberID{1}, Log: &durabletest.MemLog{}, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
+		return Config{ID: 1, Peers: []MemberID{1}, Log: &durabletest.MemLog{}, Meta: &durabletest.MemMeta{}, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
 	}
 	tests := []struct {
 		name  string
@@ -603,41 +551,42 @@ func BenchmarkPropose(b *testing.B) {
 // TestReplicasWithWitness runs two data members and a witness over real connections and logs. The
 // witness needs no state machine, and either data member may be lost.
 func TestReplicasWithWitness(t *testing.T) {
-	checkGoroutines(t)
-	const theWitness = WitnessBit | 3
-	c := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
-		if IsWitness(cfg.ID.Node()) {
-			cfg.StateMachine = nil
-			cfg.CheckpointBytes, cfg.RetainBytes = 1<<10, 1<<10
+	synctest.Test(t, func(t *testing.T) {
+		const theWitness = WitnessBit | 3
+		c := newClusterOf(t, []uint64{1, 2, theWitness}, func(cfg *Config) {
+			if IsWitness(cfg.ID.Node()) {
+				cfg.StateMachine = nil
+				cfg.CheckpointBytes, cfg.RetainBytes = 1<<10, 1<<10
+			}
+		})
+		l := c.leader()
+		for range 200 {
+			l = c.mustDo(l, 1000)
 		}
-	})
-	l := c.leader()
-	for range 200 {
-		l = c.mustDo(l, 1000)
-	}
-	for range 3 {
-		for l = c.leader(); !currentStatus(t, l.replica).InSync; l = c.leader() {
+		for range 3 {
+			for l = c.leader(); !currentStatus(t, l.replica).InSync; l = c.leader() {
+				time.Sleep(time.Millisecond)
+			}
+			dead := c.stop(l.id)
+			next := c.leader()
+			if next.id == theWitness {
+				t.Fatal("the witness leads")
+			}
+			next = c.mustDo(next, 1000)
+			if st := currentStatus(t, next.replica); !st.OneCopy {
+				t.Errorf("%+v", st)
+			}
+			c.start(dead.id, nil, dead.sm)
+			c.mustDo(c.leader(), 1000)
+		}
+		for !c.leader().replica.Status().InSync {
 			time.Sleep(time.Millisecond)
 		}
-		dead := c.stop(l.id)
-		next := c.leader()
-		if next.id == theWitness {
-			t.Fatal("the witness leads")
+		if n := c.nodes[theWitness]; n.log.FirstIndex() == 1 {
+			t.Error("the witness keeps all of the log")
 		}
-		next = c.mustDo(next, 1000)
-		if st := currentStatus(t, next.replica); !st.OneCopy {
-			t.Errorf("%+v", st)
-		}
-		c.start(dead.id, nil, dead.sm)
-		c.mustDo(c.leader(), 1000)
-	}
-	for !c.leader().replica.Status().InSync {
-		time.Sleep(time.Millisecond)
-	}
-	if n := c.nodes[theWitness]; n.log.FirstIndex() == 1 {
-		t.Error("the witness keeps all of the log")
-	}
-	c.agree()
+		c.agree()
+	})
 }
 
 var quiet = slog.New(slog.DiscardHandler)

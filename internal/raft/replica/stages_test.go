@@ -2,12 +2,14 @@ package replica
 
 import (
 	"context"
-	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"go.etcd.io/raft/v3/raftpb"
+
+	"holdfast/internal/base/platform/platformtest"
 )
 
 func TestTimeline(t *testing.T) {
@@ -31,46 +33,43 @@ func TestTimeline(t *testing.T) {
 
 // TestStagesBlameFollowers holds up the followers' disks after the leader has flushed an entry.
 func TestStagesBlameFollowers(t *testing.T) {
-	checkGoroutines(t)
-	var gates [4]sync.RWMutex
-	var leader atomic.Pointer[Replica]
-	var got atomic.Pointer[Stages]
-	c := newCluster(t, 3, func(cfg *Config) {
-		steady(cfg)
-		id, applied := cfg.ID, cfg.Applied
-		cfg.Log = hangingLog{cfg.Log, &gates[id.Node()]}
-		cfg.Applied = func(index uint64, entry, reply []byte, more bool) {
-			if r := leader.Load(); r != nil && r.cfg.ID == id {
-				got.Store(new(r.Stages(index)))
+	synctest.Test(t, func(t *testing.T) {
+		gates := map[uint64]gate{1: make(gate, 1), 2: make(gate, 1), 3: make(gate, 1)}
+		var leader atomic.Pointer[Replica]
+		var got atomic.Pointer[Stages]
+		c := newCluster(t, 3, func(cfg *Config) {
+			id, applied := cfg.ID, cfg.Applied
+			cfg.Log = hangingLog{cfg.Log, gates[id.Node()]}
+			cfg.Applied = func(index uint64, entry, reply []byte, more bool) {
+				if r := leader.Load(); r != nil && r.cfg.ID == id {
+					got.Store(new(r.Stages(index)))
+				}
+				applied(index, entry, reply, more)
 			}
-			applied(index, entry, reply, more)
+		})
+		l := c.mustDo(c.leader(), 100)
+		c.agree()
+		leader.Store(l.replica)
+		followers := func(do func(gate)) {
+			for id := range gates {
+				if id != l.id {
+					do(gates[id])
+				}
+			}
+		}
+		followers(gate.Lock)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		done := make(chan error, 1)
+		go func() { done <- l.do(ctx, 100) }()
+		const hang = 20 * time.Millisecond
+		time.Sleep(hang)
+		followers(gate.Unlock)
+		if err := <-done; err != nil {
+			t.Fatal(err)
+		}
+		if s := got.Load(); *s != (Stages{Replication: hang + platformtest.Normal.Delay}) {
+			t.Errorf("%+v", s)
 		}
 	})
-	l := c.mustDo(c.leader(), 100)
-	c.agree()
-	leader.Store(l.replica)
-	followers := func(do func(*sync.RWMutex)) {
-		for id := range gates {
-			if uint64(id) != l.id {
-				do(&gates[id])
-			}
-		}
-	}
-	followers((*sync.RWMutex).Lock)
-	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
-	defer cancel()
-	index, done := currentStatus(t, l.replica).Last+1, make(chan error, 1)
-	go func() { done <- l.do(ctx, 100) }()
-	for l.replica.Stages(index).Replication == 0 && ctx.Err() == nil {
-		time.Sleep(time.Millisecond)
-	}
-	const hang = 20 * time.Millisecond
-	time.Sleep(hang)
-	followers((*sync.RWMutex).Unlock)
-	if err := <-done; err != nil {
-		t.Fatal(err)
-	}
-	if s := got.Load(); s.Flush <= 0 || s.Replication < hang || s.Apply <= 0 {
-		t.Errorf("%+v", s)
-	}
 }

@@ -18,7 +18,7 @@ import (
 // that keeps it from voting twice, so it must probe all other members again.
 func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 	meta := &durabletest.MemMeta{}
-	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &durabletest.MemLog{}, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}
+	cfg := Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: &durabletest.MemLog{}, Meta: meta, StateMachine: durabletest.NewToySM(), Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}
 	if err := meta.Save(&durable.Meta{Files: durable.Files{Member: cfg.ID}, Recover: 8, Conf: durable.ConfState{Voters: durable.RaftIDs(cfg.Peers)}}); err != nil {
 		t.Fatal(err)
 	}
@@ -43,7 +43,7 @@ func TestReplicaThatDiedWhileEnteringIsBlank(t *testing.T) {
 func TestMembershipOutlivesItsEntry(t *testing.T) {
 	log, meta, sm := &durabletest.MemLog{}, &durabletest.MemMeta{}, durabletest.NewToySM()
 	cfg := Config{
-		ID: 2, Peers: []MemberID{1}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet,
+		ID: 2, Peers: []MemberID{1}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet,
 		RetainBytes: 1, RetainMaxBytes: 1,
 	}
 	cc := raftpb.ConfChangeV2{Changes: []raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddNode, NodeID: 2}}}

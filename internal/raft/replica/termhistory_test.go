@@ -33,7 +33,7 @@ func TestAheadOfSnapshot(t *testing.T) {
 		for i := range entries {
 			sm.Advance(uint64(i+1), nil)
 		}
-		m, err := NewManual(0, Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: bootClock{}, Fatal: func(error) {}, Logger: quiet}, 1)
+		m, err := NewManual(0, Config{ID: 1, Peers: []MemberID{1, 2, 3}, Log: log, Meta: meta, StateMachine: sm, Transport: noTransport{}, Clock: wallClock{}, Fatal: func(error) {}, Logger: quiet}, 1)
 		if err != nil {
 			t.Fatal(err)
 		}

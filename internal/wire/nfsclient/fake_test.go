@@ -2,11 +2,11 @@ package nfsclient
 
 import (
 	"context"
-	"net"
 	"sync"
 	"testing"
 	"time"
 
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -14,6 +14,7 @@ import (
 // fakeServer implements just enough of both versions to test how the client handles lost
 // connections. Its single file holds the written data in order of execution.
 type fakeServer struct {
+	ctx context.Context
 	*rpc.Server
 	addr string
 
@@ -52,12 +53,9 @@ const (
 
 func newFakeServer(t *testing.T) *fakeServer {
 	t.Helper()
-	s := &fakeServer{slots: make(map[uint32]*fakeSlot), xids: make(map[uint32]bool), held: make(chan struct{}), committed: FileSync}
+	s := &fakeServer{ctx: platformtest.Local(t), slots: make(map[uint32]*fakeSlot), xids: make(map[uint32]bool), held: make(chan struct{}), committed: FileSync}
 	s.Server = rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: rpc.HandlerFunc(s.handle)}})
-	ln, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
+	ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
 	s.addr = ln.Addr().String()
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan struct{})

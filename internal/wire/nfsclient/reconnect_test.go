@@ -8,7 +8,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
+
+	"holdfast/internal/base/platform/platformtest"
 )
 
 // TestExactlyOnce writes from many goroutines while the connection is cut every few requests,
@@ -65,12 +68,14 @@ func TestExactlyOnce(t *testing.T) {
 // TestServerAway checks that a client waits for a server that is not listening, until its context
 // is done.
 func TestServerAway(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	_, err := Mount(ctx, Config{Address: "127.0.0.1:1", Export: "/"})
-	if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "refused") {
-		t.Errorf("error %v: it should say what is wrong", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(platformtest.Local(t), time.Second)
+		defer cancel()
+		_, err := Mount(ctx, Config{Address: "127.0.0.1:1", Export: "/"})
+		if !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "refused") {
+			t.Errorf("error %v: it should say what is wrong", err)
+		}
+	})
 }
 
 func TestLostStateIsReturned(t *testing.T) {
@@ -154,28 +159,30 @@ func TestCancelKeepsSlotInStep(t *testing.T) {
 
 // TestNoReply checks that the client closes a connection that receives no replies.
 func TestNoReply(t *testing.T) {
-	s := newFakeServer(t)
-	defer close(s.held)
-	c, err := Mount(t.Context(), Config{Address: s.addr, Export: "/", Version: "3", ReplyTimeout: 30 * time.Millisecond})
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer c.Close(context.Background())
-	s.mu.Lock()
-	s.requests = 0
-	s.fault = func(n int) fault {
-		if n == 0 {
-			return hold
+	synctest.Test(t, func(t *testing.T) {
+		s := newFakeServer(t)
+		defer close(s.held)
+		c, err := Mount(s.ctx, Config{Address: s.addr, Export: "/", Version: "3", ReplyTimeout: 30 * time.Millisecond})
+		if err != nil {
+			t.Fatal(err)
 		}
-		return serve
-	}
-	s.mu.Unlock()
-	if _, err := c.GetAttr(t.Context(), c.Root()); err != nil {
-		t.Error(err)
-	}
-	if st := c.Stats(); st.Retries == 0 || st.Reconnects == 0 {
-		t.Errorf("stats %+v", st)
-	}
+		defer c.Close(s.ctx)
+		s.mu.Lock()
+		s.requests = 0
+		s.fault = func(n int) fault {
+			if n == 0 {
+				return hold
+			}
+			return serve
+		}
+		s.mu.Unlock()
+		if _, err := c.GetAttr(s.ctx, c.Root()); err != nil {
+			t.Error(err)
+		}
+		if st := c.Stats(); st.Retries != 1 || st.Reconnects != 1 {
+			t.Errorf("stats %+v", st)
+		}
+	})
 }
 
 func TestRubbishIsAnError(t *testing.T) {

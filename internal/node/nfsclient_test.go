@@ -1,0 +1,219 @@
+package node_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/cli/loadgen"
+	"holdfast/internal/cluster"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/test/nodetest"
+)
+
+// TestNFSClient checks package nfsclient and the benchmarks of package loadgen against a node.
+func TestNFSClient(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
+		ctx := c.Context()
+		for _, version := range []string{"4.1", "3"} {
+			exerciseClient(ctx, t, c.Mount(version, "/data"))
+			mount := nfsclient.Config{Address: c.Addr, Export: "/data", Version: version}
+			_, err := loadgen.Bench(ctx, loadgen.BenchConfig{Mount: mount, Bytes: 2 << 20, Duration: 10 * time.Millisecond, Files: 20, Entries: 100, Pids: []int{os.Getpid()}})
+			c.Must(err)
+		}
+		a, b := c.Mount("4.1", "/data").(*nfsclient.V4), c.Mount("4.1", "/data").(*nfsclient.V4)
+		exerciseLocks(ctx, t, a, b)
+		abandonRequests(ctx, t, a)
+	})
+}
+
+// exerciseClient runs a few of each operation in its own directory.
+func exerciseClient(ctx context.Context, t *testing.T, c nfsclient.Client) {
+	name := "live"
+	dir, err := c.Mkdir(ctx, c.Root(), name, 0o755)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.Mkdir(ctx, c.Root(), name, 0o755); !errors.Is(err, nfsclient.ErrExist) {
+		t.Errorf("second Mkdir: %v", err)
+	}
+	exerciseFile(ctx, t, c, dir)
+	exerciseNames(ctx, t, c, dir)
+	if err := c.Rmdir(ctx, c.Root(), name); err != nil {
+		t.Errorf("Rmdir: %v", err)
+	}
+}
+
+func exerciseFile(ctx context.Context, t *testing.T, c nfsclient.Client, dir nfsclient.Handle) {
+	f, err := c.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: nfsclient.Guarded, Mode: 0o640})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, mode := range []nfsclient.CreateMode{nfsclient.Guarded, nfsclient.Exclusive} {
+		if _, err := c.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: mode}); !errors.Is(err, nfsclient.ErrExist) {
+			t.Errorf("create mode %d of what exists: %v", mode, err)
+		}
+	}
+	data := make([]byte, 2500<<10)
+	for i := range data {
+		data[i] = byte(i * i >> 7)
+	}
+	if err := f.Write(ctx, data, 0, nfsclient.Unstable); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Commit(ctx); err != nil {
+		t.Errorf("Commit: %v", err)
+	}
+	if err := f.Write(ctx, []byte("hello"), 10, nfsclient.FileSync); err != nil {
+		t.Errorf("Write: %v", err)
+	}
+	copy(data[10:], "hello")
+	got := make([]byte, len(data)+100)
+	n, eof, err := f.Read(ctx, got, 0)
+	if err != nil || !eof || n != len(data) || !bytes.Equal(got[:n], data) {
+		t.Errorf("Read: %d bytes, eof %v, %v", n, eof, err)
+	}
+	size, mode, mtime := uint64(1000), uint32(0o600), int64(1234567890123456789)
+	if err := c.SetAttr(ctx, f.Handle(), nfsclient.SetAttr{Size: &size, Mode: &mode, Mtime: &mtime}); err != nil {
+		t.Errorf("SetAttr: %v", err)
+	}
+	a, err := c.GetAttr(ctx, f.Handle())
+	if err != nil || a.Size != size || a.Mode != mode || a.Mtime != mtime || a.Type != nfsclient.TypeFile || a.Nlink != 1 {
+		t.Errorf("GetAttr: %+v, %v", a, err)
+	}
+	if err := f.Close(ctx); err != nil {
+		t.Errorf("Close: %v", err)
+	}
+	g, err := c.Open(ctx, dir, "file", nfsclient.OpenOptions{Create: nfsclient.Unchecked, Truncate: true})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if a, err := c.GetAttr(ctx, g.Handle()); err != nil || a.Size != 0 {
+		t.Errorf("after truncation: %+v, %v", a, err)
+	}
+	if err := g.Close(ctx); err != nil {
+		t.Errorf("Close: %v", err)
+	}
+	x, err := c.Open(ctx, dir, "exclusive", nfsclient.OpenOptions{Create: nfsclient.Exclusive, Mode: 0o600})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if a, err := c.GetAttr(ctx, x.Handle()); err != nil || a.Mode != 0o600 {
+		t.Errorf("exclusively created: %+v, %v", a, err)
+	}
+	if err := x.Close(ctx); err != nil {
+		t.Errorf("Close: %v", err)
+	}
+	for _, name := range []string{"file", "exclusive"} {
+		if err := c.Remove(ctx, dir, name); err != nil {
+			t.Errorf("Remove: %v", err)
+		}
+	}
+	if _, _, err := c.Lookup(ctx, dir, "file"); !errors.Is(err, nfsclient.ErrNoEnt) {
+		t.Errorf("Lookup of what is removed: %v", err)
+	}
+}
+
+func exerciseNames(ctx context.Context, t *testing.T, c nfsclient.Client, dir nfsclient.Handle) {
+	const files = 2000
+	var want []string
+	var wg sync.WaitGroup
+	for w := range 8 {
+		for i := w; i < files; i += 8 {
+			want = append(want, fmt.Sprintf("name-%05d", i))
+		}
+		wg.Go(func() {
+			for i := w; i < files; i += 8 {
+				f, err := c.Open(ctx, dir, fmt.Sprintf("name-%05d", i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
+				if err == nil {
+					err = f.Close(ctx)
+				}
+				if err != nil {
+					t.Errorf("creating %d: %v", i, err)
+				}
+			}
+		})
+	}
+	wg.Wait()
+	slices.Sort(want)
+	for _, attrs := range []bool{false, true} {
+		var got []string
+		err := c.ReadDir(ctx, dir, attrs, func(e nfsclient.DirEntry) error {
+			got = append(got, e.Name)
+			if e.FileID == 0 || attrs && e.Attr.Type != nfsclient.TypeFile {
+				t.Errorf("entry %+v", e)
+			}
+			return nil
+		})
+		slices.Sort(got)
+		if err != nil || !slices.Equal(got, want) {
+			t.Errorf("ReadDir: %d names of %d, %v", len(got), len(want), err)
+		}
+	}
+	if err := c.Rename(ctx, dir, want[0], dir, want[1]); err != nil {
+		t.Errorf("Rename: %v", err)
+	}
+	for _, name := range want[1:] {
+		if err := c.Remove(ctx, dir, name); err != nil {
+			t.Errorf("Remove: %v", err)
+		}
+	}
+}
+
+func exerciseLocks(ctx context.Context, t *testing.T, a, b *nfsclient.V4) {
+	name := "locks"
+	fa, err := a.OpenFile(ctx, a.Root(), name, nfsclient.OpenOptions{Create: nfsclient.Unchecked})
+	if err != nil {
+		t.Fatal(err)
+	}
+	fb, err := b.OpenFile(ctx, b.Root(), name, nfsclient.OpenOptions{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	steps := []struct {
+		name string
+		do   func() error
+		want error
+	}{
+		{"a locks", func() error { return fa.Lock(ctx, "a", nfsclient.WriteLock, 0, 10) }, nil},
+		{"a locks more", func() error { return fa.Lock(ctx, "a", nfsclient.WriteLock, 10, nfsclient.ToEnd) }, nil},
+		{"b tests", func() error { return fb.TestLock(ctx, "b", nfsclient.ReadLock, 5, 1) }, nfsclient.ErrDenied},
+		{"b locks", func() error { return fb.Lock(ctx, "b", nfsclient.WriteLock, 100, 1) }, nfsclient.ErrDenied},
+		{"another owner of a", func() error { return fa.Lock(ctx, "other", nfsclient.WriteLock, 5, 1) }, nfsclient.ErrDenied},
+		{"a unlocks some", func() error { return fa.Unlock(ctx, "a", 10, nfsclient.ToEnd) }, nil},
+		{"b locks what is free", func() error { return fb.Lock(ctx, "b", nfsclient.WriteLock, 100, 1) }, nil},
+		{"b tests what is not", func() error { return fb.TestLock(ctx, "b", nfsclient.WriteLock, 0, 1) }, nfsclient.ErrDenied},
+		{"a unlocks", func() error { return fa.Unlock(ctx, "a", 0, 10) }, nil},
+		{"b unlocks", func() error { return fb.Unlock(ctx, "b", 100, 1) }, nil},
+		{"a closes", func() error { return fa.Close(ctx) }, nil},
+		{"b closes", func() error { return fb.Close(ctx) }, nil},
+		{"a removes", func() error { return a.Remove(ctx, a.Root(), name) }, nil},
+	}
+	for _, s := range steps {
+		if err := s.do(); !errors.Is(err, s.want) {
+			t.Fatalf("%s: %v, want %v", s.name, err, s.want)
+		}
+	}
+}
+
+// abandonRequests checks that the slot of an abandoned request is reused with the correct
+// sequence number.
+func abandonRequests(ctx context.Context, t *testing.T, c *nfsclient.V4) {
+	for range 200 {
+		ctx, cancel := context.WithTimeout(ctx, 100*time.Microsecond)
+		_, _ = c.GetAttr(ctx, c.Root())
+		cancel()
+	}
+	for range 200 {
+		if _, err := c.GetAttr(ctx, c.Root()); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
