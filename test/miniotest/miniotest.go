@@ -31,11 +31,8 @@ type Server struct {
 	cmd                   *exec.Cmd
 }
 
-// Start starts a server that ends with the test. It skips the test unless LAB_LONG is set.
+// Start starts a server that ends with the test.
 func Start(t testing.TB) *Server {
-	if os.Getenv("LAB_LONG") == "" {
-		t.Skip("needs MinIO; set LAB_LONG=1")
-	}
 	s := &Server{t: t, program: find(t), dir: t.TempDir()}
 	ln, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -56,7 +53,7 @@ func find(t testing.TB) string {
 			return program
 		}
 	}
-	t.Skip("needs minio in PATH; `./dev test-long` installs it with micromamba")
+	t.Fatal("needs minio in PATH; `./dev test-long` installs it with micromamba")
 	return ""
 }
 

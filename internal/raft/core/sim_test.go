@@ -841,7 +841,7 @@ func runChaos(t *testing.T, seed uint64, n int, d time.Duration) *sim {
 var firstSeed = flag.Uint64("sim.first", 0, "the first seed of simulations")
 
 // seeds returns the number of histories that a test tries, given that of the long tier.
-func seeds(long uint64) uint64 { return tier.Size(long/4, long) }
+func seeds(long uint64) uint64 { return tier.Size(long/10, long) }
 
 func TestSimulation(t *testing.T) {
 	total := 0

@@ -1,0 +1,32 @@
+//go:build long
+
+package bucket
+
+import (
+	"errors"
+	"io/fs"
+	"strings"
+	"testing"
+
+	"holdfast/test/miniotest"
+)
+
+func TestS3(t *testing.T) {
+	server := miniotest.Start(t)
+	open := func(url, credentials string) Bucket {
+		b, err := S3(S3Config{URL: url, Endpoint: server.Endpoint, Credentials: []byte(credentials)})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return b
+	}
+	testBucket(t, open("s3://"+miniotest.Bucket+"/some/prefix", miniotest.Credentials))
+	for what, b := range map[string]Bucket{
+		"a missing bucket": open("s3://missing", miniotest.Credentials),
+		"a wrong secret":   open("s3://"+miniotest.Bucket, strings.Replace(miniotest.Credentials, "secret_access_key=", "secret_access_key=x", 1)),
+	} {
+		if _, err := b.List(t.Context(), ""); err == nil || errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("%s: %v", what, err)
+		}
+	}
+}
