@@ -84,7 +84,7 @@ func TestRun(t *testing.T) {
 func TestNothingKnown(t *testing.T) {
 	h := realHost()
 	h.limit = time.Minute
-	for _, r := range run(t.Context(), h, &Config{}, checks) {
+	for _, r := range run(t.Context(), h, &Config{Resolver: noNames{}}, checks) {
 		if slices.Contains([]string{"filesystem", "space", "inodes", "fsync", "ports", "firewall", "peers", "mtu", "addresses"}, r.ID) && r.Status != Skipped {
 			t.Errorf("%s is %s: %s", r.ID, r.Status, r.Found)
 		}

@@ -111,6 +111,10 @@ func serve(t *testing.T, f fakeNode) (dir string, stop func() error) {
 }
 
 func TestClientAndServer(t *testing.T) {
+	caller := "root"
+	if uid := os.Geteuid(); uid != 0 {
+		caller = fmt.Sprint("uid ", uid)
+	}
 	dir, stop := serve(t, fakeNode{})
 	info, err := os.Stat(filepath.Join(dir, api.SocketName))
 	if err != nil {
@@ -129,7 +133,7 @@ func TestClientAndServer(t *testing.T) {
 			t.Errorf("check %q: %v\n%s", name, err, diff)
 		}
 		tr, err := c.MoveVolume(ctx, name, name)
-		if diff := cmp.Diff(api.TransferResult{Volume: name, From: "root", To: name, Seconds: 0.5}, tr); err != nil || diff != "" {
+		if diff := cmp.Diff(api.TransferResult{Volume: name, From: caller, To: name, Seconds: 0.5}, tr); err != nil || diff != "" {
 			t.Errorf("transfer %q: %v\n%s", name, err, diff)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 	"testing/synctest"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -38,7 +40,7 @@ func (*leader) State() *cluster.State {
 func TestAnswerNeedsLease(t *testing.T) {
 	for name, terms := range map[string][]uint64{"held": {5}, "none": {0}, "lost meanwhile": {5, 0}, "new term meanwhile": {5, 7}} {
 		synctest.Test(t, func(t *testing.T) {
-			c := New(Config{Self: 1, Cluster: &leader{terms: terms}})
+			c := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: &leader{terms: terms}})
 			if _, err := c.RunGroups(t.Context(), 2, failover.Report{Boot: "1"}); (err == nil) != (name == "held") {
 				t.Errorf("%s: %v", name, err)
 			}
@@ -51,7 +53,7 @@ func TestAnswerNeedsLease(t *testing.T) {
 func TestNewTermResetsArbiter(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &leader{terms: []uint64{5}}
-		c := New(Config{Self: 1, Cluster: l})
+		c := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: l})
 		report := failover.Report{Boot: "1", Groups: []failover.GroupReport{{Name: "x", Epoch: 3, State: failover.Running, Problem: "old"}}}
 		if _, err := c.RunGroups(t.Context(), 2, report); err != nil {
 			t.Fatal(err)
@@ -73,7 +75,7 @@ func TestNewTermResetsArbiter(t *testing.T) {
 func TestDeviceOfStandbyNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &leader{terms: []uint64{5}}
-		c := New(Config{Self: 1, Cluster: l})
+		c := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: l})
 		for node, report := range map[uint64]failover.Report{
 			1: {Boot: "1"},
 			2: {Boot: "2", Fences: []failover.FenceReport{{Node: 1, Problem: "no route to host"}}},

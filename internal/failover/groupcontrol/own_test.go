@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/base/platform"
+	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
@@ -77,7 +79,7 @@ func TestAnswerOnlyNames(t *testing.T) {
 			defer server.Close()
 			f := follower{state: state, leader: server.Listener.Addr().String()}
 			report := failover.Report{Groups: []failover.GroupReport{{Name: tt.runs, Epoch: 3, State: failover.Running}}}
-			got, err := New(Config{Self: 1, Cluster: f, Peers: f}).RunGroups(t.Context(), 0, report)
+			got, err := New(Config{Self: 1, Clock: platform.From(platformtest.Local(t)), Cluster: f, Peers: f}).RunGroups(t.Context(), 0, report)
 			if (err != nil) != tt.refused || err == nil && !reflect.DeepEqual(got, tt.want) {
 				t.Errorf("got %+v, %v; want %+v", got, err, tt.want)
 			}
