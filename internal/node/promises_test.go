@@ -1,6 +1,7 @@
 package node_test
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
@@ -26,7 +27,7 @@ const (
 )
 
 // longestWait has a client of each protocol write every 10 ms while event runs, and for two seconds
-// afterward. It returns the longest time that a write took. The NFSv4 client must keep its lock.
+// afterward. It returns the longest time that a write took. No write or lock may be lost.
 func (c *testCluster) longestWait(event func()) time.Duration {
 	c.T.Helper()
 	ctx := c.Context()
@@ -44,10 +45,16 @@ func (c *testCluster) longestWait(event func()) time.Duration {
 			c.Must(locked.Lock(ctx, "p", nfsclient.WriteLock, 0, 1))
 		}
 		clients.Go(func() (err error) {
+			var want []byte
 			for ; err == nil && !stop.Load(); time.Sleep(10 * time.Millisecond) {
 				began := time.Now()
-				err = f.Write(ctx, []byte("x"), 0, nfsclient.FileSync)
+				err = f.Write(ctx, []byte("x"), uint64(len(want)), nfsclient.FileSync)
+				want = append(want, 'x')
 				waits[i] = max(waits[i], time.Since(began))
+			}
+			got := make([]byte, len(want))
+			if _, _, readErr := f.Read(ctx, got, 0); readErr != nil || !bytes.Equal(got, want) {
+				c.T.Errorf("the writes of version %s have left %q: %v", version, got, readErr)
 			}
 			if locked != nil {
 				err = errors.Join(err, locked.Unlock(ctx, "p", 0, 1))

@@ -261,7 +261,7 @@ func (c *testCluster) changeOfRoot() uint64 {
 	return a.Change
 }
 
-// TestRecoverThroughCrashes repeatedly kills a node while it is starting to continue alone.
+// TestRecoverThroughCrashes repeatedly kills a node during its first moments alone.
 func TestRecoverThroughCrashes(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{}).startAll()

@@ -136,7 +136,7 @@ func (c *Cluster) reserveLoopback() string {
 
 // close ends the nodes, and checks their logs.
 func (c *Cluster) close() {
-	c.checkLogs()
+	defer c.checkLogs()
 	for _, n := range c.all {
 		n.discard.Store(true)
 	}

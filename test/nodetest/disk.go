@@ -17,7 +17,7 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// Disk is the space that a node sees for its volumes, whatever the real disk has. It fills up with
+// Disk is the space by which a node admits writes, whatever the real disk has. It fills up with
 // their files, but refuses no write; see Options.Tmpfs. It is huge until it is resized.
 type Disk struct {
 	mu            sync.Mutex

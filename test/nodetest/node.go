@@ -192,7 +192,8 @@ func (c *Cluster) MustStop(nodes ...*Node) {
 var errKilled = errors.New("killed")
 
 // Kill ends the processes of nodes at the same moment, as SIGKILL does. It fails the test if one
-// has already failed, and ignores those that are not running.
+// has already failed, and ignores those that are not running. The crash comes when the nodes have
+// started and are waiting, so never between two file operations; test/sim and test/lab cover those.
 func (c *Cluster) Kill(nodes ...*Node) {
 	c.T.Helper()
 	c.crash(nodes, func(*Node) {})
@@ -209,14 +210,13 @@ func (c *Cluster) crash(nodes []*Node, also func(*Node)) {
 	c.T.Helper()
 	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n *Node) bool { return !n.Running() })
 	for _, n := range nodes {
-		if err := n.failure(); err != nil {
-			c.T.Errorf("node %s has failed: %v", n.Name, err)
-		}
 		also(n)
 		n.run.kill <- errKilled
 	}
 	for _, n := range nodes {
-		_ = c.Ended(n)
+		if err := c.Ended(n); err != nil && !errors.Is(err, errKilled) && !errors.Is(err, net.ErrClosed) { // PowerOff closes its ports
+			c.T.Errorf("node %s has failed: %v", n.Name, err)
+		}
 	}
 }
 

@@ -4,7 +4,9 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
@@ -30,5 +32,14 @@ func TestLogIsBoundedAndRedacted(t *testing.T) {
 	got := r.Text(all[strings.LastIndex(all, "filler"):])
 	if len(all) > 2*tailBytes || strings.Contains(got, "SECRET") || !strings.Contains(got, "ip=10.0.9.1") {
 		t.Errorf("%d bytes, ending with\n%s", len(all), got)
+	}
+}
+
+func TestCPUProfile(t *testing.T) {
+	for length, valid := range map[time.Duration]bool{0: false, time.Millisecond: true, MaxProfile + 1: false} {
+		file, err := new(Source).File(t.Context(), api.DiagnosticRequest{File: CPUFile, Profile: length})
+		if (err == nil) != valid || (len(file.Content) > 0) != valid {
+			t.Errorf("a profile of %v has %d bytes: %v", length, len(file.Content), err)
+		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 
 // Mutex is a sync.Mutex whose holder may wait for a timer, the network or free disk space. Virtual
 // time stands still while a goroutine waits for a sync.Mutex, so such a holder would never wake.
+// For the same reason, a mutex that is held while locking a Mutex must be a Mutex too.
 type Mutex struct{ sync.Mutex }
 
 // Lock locks m.

@@ -19,6 +19,9 @@ func TestMutexesLetTimePass(t *testing.T) {
 		{rw.RLock, rw.RUnlock, rw.Lock, rw.Unlock},
 	} {
 		synctest.Test(t, func(t *testing.T) {
+			if !Virtual() {
+				t.Fatal("virtual time is taken for real")
+			}
 			began := time.Now()
 			tt.hold()
 			time.AfterFunc(time.Second, tt.release)

@@ -44,16 +44,19 @@ func Pause(ctx context.Context, d time.Duration) {
 // origin is the time from which this process counts beats.
 var origin = time.Now()
 
-// Virtual reports whether the caller runs under testing/synctest, whose clock starts before the
-// process did. In real time the comparison uses the monotonic clock, so the result is always false.
-func Virtual() bool { return time.Since(origin) < 0 }
+// Virtual reports whether the caller runs under testing/synctest, where times have no monotonic
+// reading. Real times lack one only from the year 2157.
+func Virtual() bool {
+	now := time.Now()
+	return now == now.Round(0) && now.Year() < 2157
+}
 
 // elapsed returns the time since origin. Virtual time counts from the Unix epoch instead.
 func elapsed() time.Duration {
-	if d := time.Since(origin); d >= 0 {
-		return d
+	if Virtual() {
+		return time.Duration(time.Now().UnixNano())
 	}
-	return time.Duration(time.Now().UnixNano())
+	return time.Since(origin)
 }
 
 // grain is the interval at which an idle node wakes for heartbeats with the default timing.

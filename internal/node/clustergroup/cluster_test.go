@@ -119,12 +119,15 @@ func TestHugeCommandIsRefused(t *testing.T) {
 }
 
 // TestLeaderChecksConfirmation checks that the leader can reject an administrator's confirmation
-// that a group has stopped.
+// that a group has stopped. Other nodes cannot judge, because they receive no reports.
 func TestLeaderChecksConfirmation(t *testing.T) {
 	withFounder(t, func(t *testing.T, n *founder) {
-		_, err := n.Do(t.Context(), "root", cluster.Command{GroupEnded: &cluster.GroupEnded{Name: "web", How: cluster.EndingConfirmed}})
-		if !errors.Is(err, errStillRuns) {
-			t.Errorf("got %v", err)
+		for _, leads := range []bool{true, false} {
+			n.leading.Store(leads)
+			_, err := n.Do(t.Context(), "root", cluster.Command{GroupEnded: &cluster.GroupEnded{Name: "web", How: cluster.EndingConfirmed}})
+			if errors.Is(err, errStillRuns) != leads {
+				t.Errorf("as leader %v: got %v", leads, err)
+			}
 		}
 	})
 }
@@ -168,6 +171,21 @@ func TestContinueAlone(t *testing.T) {
 		n.mustDo(token("alone"))
 		if _, err := os.Stat(n.aloneName()); len(n.State().Nodes) != 1 || !errors.Is(err, os.ErrNotExist) {
 			t.Errorf("the nodes are %+v; the decision's file: %v", n.State().Nodes, err)
+		}
+	})
+}
+
+// TestOutcomeIsUnknown loses leadership while a command is in flight.
+func TestOutcomeIsUnknown(t *testing.T) {
+	withFounder(t, func(t *testing.T, n *founder) {
+		cmd := token("lost")
+		cmd.ID = "in flight"
+		n.commands.begin(cmd.ID)
+		time.AfterFunc(time.Second, func() { n.event(replica.Event{Kind: replica.LeaderLost}) })
+		ctx, cancel := context.WithTimeout(t.Context(), LeaderTimeout)
+		defer cancel()
+		if _, err := n.Propose(ctx, cmd); !errors.Is(err, ErrUnknownOutcome) || ctx.Err() != nil || n.Leads() {
+			t.Errorf("got %v; the node leads: %v", err, n.Leads())
 		}
 	})
 }

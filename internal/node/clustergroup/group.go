@@ -277,7 +277,7 @@ var ErrUnknownOutcome = errors.New("the cluster's leader was lost during the req
 // Propose executes a command. It must be called on the leader. A command that is retried with the
 // same ID takes effect only once, even across leader changes.
 func (g *Member) Propose(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
-	cmd.Time = time.Now().UTC().Round(time.Millisecond)
+	cmd.Time = g.cfg.Clock.Now().UTC().Round(time.Millisecond)
 	if cmd.ID == "" {
 		cmd.ID = clock.ID()
 	}

@@ -96,7 +96,7 @@ type Healer struct {
 	// unsynced is set if repaired blocks may not be durable yet.
 	unsynced atomic.Bool
 
-	retryMu sync.Mutex // held by retryLost
+	retryMu wait.Mutex // held by retryLost
 
 	mu      sync.Mutex
 	state   state

@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"reflect"
 	"runtime"
-	"sync"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -79,9 +78,9 @@ type Server struct {
 	recency  recency
 	progress progress
 
-	stop      context.CancelFunc
-	leaveOnce sync.Once
-	leaveErr  error // the error from Leave
+	stop     context.CancelFunc
+	left     bool  // guarded by leadership.mu
+	leaveErr error // the error from Leave
 }
 
 // headroomRules is how many export rules fit in the headroom of a request's buffer, where the
@@ -130,7 +129,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
 		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
-	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Now: time.Now, Log: s.log})
+	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Now: c.Platform.Now, Log: s.log})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 	return s, nil
 }
@@ -323,14 +322,16 @@ func (s *Server) kick() {
 // cannot take over until this node has released these resources. Close also calls Leave.
 func (s *Server) Leave() {
 	s.stop()
-	s.leaveOnce.Do(func() {
-		s.leadership.mu.Lock()
-		defer s.leadership.mu.Unlock()
-		if s.serving != nil {
-			s.serving.Stop()
-		}
-		s.leaveErr = s.listeners.close()
-	})
+	s.leadership.mu.Lock()
+	defer s.leadership.mu.Unlock()
+	if s.left {
+		return
+	}
+	s.left = true
+	if s.serving != nil {
+		s.serving.Stop()
+	}
+	s.leaveErr = s.listeners.close()
 }
 
 // Close stops the server. It is also called for a partially opened server.

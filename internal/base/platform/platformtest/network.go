@@ -56,7 +56,9 @@ type Network struct {
 // NewNetwork returns an empty network, whose random choices come from the test's seed. In virtual
 // time, it first advances the clock to a plausible date.
 func NewNetwork(t testing.TB) *Network {
-	time.Sleep(time.Until(epoch))
+	if wait.Virtual() {
+		time.Sleep(time.Until(epoch))
+	}
 	return &Network{
 		rand: seed.Rand(t), links: map[[2]*Machine]Link{}, unix: map[string]*listener{},
 		names: map[string][]netip.Addr{"localhost": {loopback[0].Addr()}},
