@@ -194,8 +194,9 @@ func (c *client) received(from *conn, record []byte) {
 	}
 	k := c.calls[i]
 	c.vague = c.w.vague[xid]
+	// Such a read fails, or ends before the block, which these clients would take for the end.
 	unrepaired := slices.Contains(from.unrepaired, xid)
-	if (from.serverProcess.rot || unrepaired) && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
+	if unrepaired || from.serverProcess.rot && len(results) >= 4 && status(binary.BigEndian.Uint32(results)) == stIO {
 		// Retry a request for unreadable data. It succeeds once this node's corruption is detected,
 		// or the replica with the intact block answers.
 		if unrepaired {
