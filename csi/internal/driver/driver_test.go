@@ -2,7 +2,6 @@ package driver
 
 import (
 	"context"
-	"crypto/rand"
 	"flag"
 	"fmt"
 	"net/http"
@@ -215,7 +214,7 @@ func TestFailures(t *testing.T) {
 			return nil
 		})
 		if how == "wiped" {
-			f.file("token", "holdfast_csi_"+rand.Text()) // the others must accept it without this node
+			f.file("token", "holdfast_csi_"+f.text()) // the others must accept it without this node
 			insist(f, (*Controller).GetCapacity, nil)
 			check(os.RemoveAll(f.data(leader)))
 		}
