@@ -2,24 +2,41 @@ package locks
 
 import (
 	"fmt"
+	"runtime"
 	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
+// TestLargeState checks that the work grows about linearly with a client's state, because a slow
+// entry stalls all replicas. It compares the CPU time of one large run with that of many small
+// ones, which depends on neither the machine's speed nor its load. Quadratic work would take 50
+// times as long.
 func TestLargeState(t *testing.T) {
-	largeState(t, 2000)
-	waitForManyLocks(t, 2000)
+	const many, parts, limit = 50_000, 50, 10
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	for name, run := range map[string]func(testing.TB, int){"locking and expiry": largeState, "waiting": waitForManyLocks} {
+		began := cpuTime(t)
+		for range parts {
+			run(t, many/parts)
+		}
+		small := cpuTime(t) - began
+		run(t, many)
+		large := cpuTime(t) - began - small
+		if t.Logf("%s: %v in parts, %v at once", name, small, large); large > limit*small {
+			t.Errorf("%s takes more than linear time", name)
+		}
+	}
 }
 
-// BenchmarkLargeState shows whether the time grows faster than the state.
-func BenchmarkLargeState(b *testing.B) {
-	for _, many := range []int{5000, 50_000} {
-		b.Run(fmt.Sprint(many), func(b *testing.B) {
-			for b.Loop() {
-				largeState(b, many)
-				waitForManyLocks(b, many)
-			}
-		})
+func cpuTime(t *testing.T) time.Duration {
+	var now unix.Timespec
+	if err := unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &now); err != nil {
+		t.Fatal(err)
 	}
+	return time.Duration(now.Nano())
 }
 
 // largeState has one client create much state, in patterns that once took
@@ -73,7 +90,7 @@ func waitForManyLocks(t testing.TB, many int) {
 		ask("greedy", 10+i, OK)
 	}
 	ask("other", 5, OK)
-	for range 1000 {
+	for range many / 10 {
 		ask("other", 10, ErrDenied)
 	}
 }

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/reach"
@@ -50,7 +51,7 @@ func runMonitor(t *testing.T, listen string) *fakeServer {
 	s.Monitor = New(s, Config{Node: 1, Name: "a", Log: slog.New(slog.DiscardHandler), Disk: disk})
 	s.Clock = s
 	var running sync.WaitGroup
-	running.Go(func() { s.Run(t.Context()) })
+	running.Go(func() { s.Run(platform.With(t.Context(), platform.OS)) })
 	t.Cleanup(running.Wait)
 	synctest.Wait()
 	return s

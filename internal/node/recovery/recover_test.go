@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peerapi/apitest"
+	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
@@ -175,7 +176,7 @@ func TestRecover(t *testing.T) {
 				for _, f := range tt.setup {
 					f(w)
 				}
-				plan, err := w.recover(t.Context(), tt.request)
+				plan, err := w.recover(platform.With(t.Context(), platform.OS), tt.request)
 				if (err == nil) != (tt.refusal == "") || err != nil && !strings.Contains(err.Error(), tt.refusal) {
 					t.Errorf("the error is %v, want %q", err, tt.refusal)
 				}
