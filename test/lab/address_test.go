@@ -45,7 +45,7 @@ func TestAddressAfterPause(t *testing.T) {
 		}
 		// If the address is released, that happens at its next renewal, so an immediate reply
 		// proves nothing.
-		for end := time.Now().Add(longWait); time.Now().Before(end); time.Sleep(pollEvery) {
+		for end := time.Now().Add(2 * time.Second); time.Now().Before(end); time.Sleep(pollEvery) {
 			if took := awaitAnswer(t, l, server); took > 100*time.Millisecond {
 				t.Logf("after a pause of %v a client waited for %v", pause, took)
 			}
