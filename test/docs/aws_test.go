@@ -58,6 +58,7 @@ type vpc struct {
 //	terminate a           terminate an instance
 //	hang a                fail an instance's status checks, and cut it off until "reconnect a"
 //	state a STATE         wait for an instance's state, or for "unhealthy"
+//	reported              wait for a healthy metric; until then, the service may start the node
 //	snapshot              take a scheduled snapshot of the newest volume
 //	outage ZONE           make a zone fail
 //	probe COMMAND         run a client that prints the time of each success, in nanoseconds
@@ -102,6 +103,9 @@ func (b *book) aws(verb string, args []string) error {
 			v.Change(func() { is = i.State == args[1] || i.Unhealthy && args[1] == "unhealthy" })
 			return is
 		})
+	case "reported":
+		before := len(v.Healthy())
+		return eventually(func() bool { return slices.Contains(v.Healthy()[before:], true) })
 	case "snapshot":
 		all := v.Volumes()
 		v.AddSnapshot(all[len(all)-1], 0)
