@@ -14,6 +14,9 @@
 //	├─ Guest (a kernel; runs test/lab/work, driven by test/lab/control)
 //	├─ Machine (a guest or namespaces, with a disk and links from test/lab/slow; for benchmarks)
 //	└─ Server: Ganesha (the baseline) or Cluster (Holdfast nodes)
+//
+// Each file of tests has the build tag "integration", or that of a part of `./dev test-long`. A
+// test that fails or hangs leaves its state in /var/tmp/holdfast-failures; see ForTest.
 package lab
 
 import (

@@ -45,7 +45,7 @@ func TestLeaderDiskHangs(t *testing.T) {
 				for _, on := range []*Node{leader, next} {
 					args := strings.Fields(strings.NewReplacer("LEADER", leader.Name, "OTHER", next.Name).Replace(strings.Join(tt.command, " ")))
 					began := time.Now()
-					ctx, cancel := context.WithTimeout(t.Context(), 15*time.Second)
+					ctx, cancel := context.WithTimeout(t.Context(), stallTime)
 					out, err := on.Holdfast(ctx, args...)
 					cancel()
 					t.Logf("%v on %s, after %v: %v\n%s", args, on.Name, time.Since(began).Round(time.Millisecond), err, out)

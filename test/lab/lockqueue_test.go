@@ -111,7 +111,7 @@ func waitForEachOther(t *testing.T, a, b *Guest) {
 	case <-waits[0].Done():
 	case <-waits[1].Done():
 		told, other = 1, 0
-	case <-time.After(25 * time.Second):
+	case <-time.After(longWait):
 		t.Fatal("both wait for ever")
 	}
 	if got := awaitLock(t, waits[told]); got != "EDEADLK" {

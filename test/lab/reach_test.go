@@ -4,6 +4,7 @@ package lab
 
 import (
 	"context"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -80,9 +81,9 @@ func TestLookFirst(t *testing.T) {
 	}
 	defer heal()
 	leader := awaitHealthy(t, c)
-	next, err := c.await(t.Context(), "a node that says that its port is taken", func(all []api.VolumeStatus, _ []error) *Node {
+	next, err := c.await(t.Context(), "a node that says which program has its port", func(all []api.VolumeStatus, _ []error) *Node {
 		for i := range all {
-			if len(all[i].Faults) > 0 {
+			if strings.Contains(fmt.Sprint(all[i].Faults), "lab.test on node") {
 				return c.Nodes[i]
 			}
 		}
@@ -99,7 +100,7 @@ func TestLookFirst(t *testing.T) {
 		want string // "" if the command succeeds
 		args []string
 	}{
-		{"lab.test on node " + next.Name + " is using port 2049", []string{"move", clusterVolume, "--to", next.Name}},
+		{"on node " + next.Name + " is using port 2049", []string{"move", clusterVolume, "--to", next.Name}},
 		{"no interface has an address in 10.77.0.0/24", []string{"volume", "set", clusterVolume, "--address", "10.77.0.5/24", "--device", ""}},
 		{"in use by another machine", []string{"volume", "set", clusterVolume, "--address", "10.94.0.77/24"}},
 		{"in use by another machine", []string{"volume", "create", "more", "--address", "10.94.0.77/24", "--device", "eth0"}},

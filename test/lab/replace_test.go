@@ -6,7 +6,9 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/test/lab/work"
 )
 
 // TestReplace changes a cluster's membership under client load, from two data nodes and a witness
@@ -65,4 +67,33 @@ func TestReplace(t *testing.T) {
 	step("the leader is removed", func() error { return c.Remove(t.Context(), awaitHealthy(t, c)) })
 	stopLoads(t, c, guests, loads, "4.2")
 	checkEqual(t, c)
+}
+
+// TestRecoverThroughCrashes repeatedly kills a node while it is starting to continue alone.
+func TestRecoverThroughCrashes(t *testing.T) {
+	t.Parallel()
+	c, guests := startCluster(t, ForTest(t), 1)
+	g, last, digest := guests[0], c.Nodes[0], work.FileStep{Path: "/mnt/f", Do: "digest"}
+	mount(t, g, c.Export(), "3", "/mnt")
+	fileStep(t, g, work.FileStep{Path: digest.Path, Do: "write", Size: 10_000}, "")
+	want := fileStep(t, g, digest, "")
+	unmount(t, g, "/mnt")
+	checkEqual(t, c)
+	mustAll(t, c.Nodes[1].Process.Kill(), c.Nodes[2].Process.Kill())
+	c.Nodes = c.Nodes[:1]
+	_, err := last.api.Recover(t.Context(), api.RecoverRequest{Do: true})
+	mustAll(t, err)
+	for lives := range 12 {
+		time.Sleep(time.Duration(lives) * 40 * time.Millisecond)
+		mustAll(t, last.Process.Kill(), last.Start())
+	}
+	awaitHealthy(t, c)
+	mount(t, g, c.Export(), "3", "/mnt")
+	if got := fileStep(t, g, digest, ""); got != want {
+		t.Errorf("a file was %+v and is %+v", want, got)
+	}
+	s, err := last.api.State(t.Context())
+	if err != nil || len(s.Nodes) != 1 || len(s.Volumes) != 1 || len(s.Volumes[0].FormerGroups) != 1 {
+		t.Errorf("the state is %+v, %v", s, err)
+	}
 }
