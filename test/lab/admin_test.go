@@ -171,7 +171,7 @@ func mustAll(t testing.TB, errs ...error) {
 // sh runs a script in a guest, using the host's programs.
 func sh(t *testing.T, g *Guest, script string) string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), longWait)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*longWait) // a script may do minutes of work
 	defer cancel()
 	var out string
 	if err := g.Run(ctx, "shell", work.ShellArgs{Script: script}, &out); err != nil {

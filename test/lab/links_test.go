@@ -35,7 +35,7 @@ func TestLinks(t *testing.T) {
 		{"large packets of all", func(s *scene) []Drop { return both(s.leader.PeerPort, "", Drop{Above: 1400}, s.next.PeerPort) }, "arge packets are lost between L and F: MTU", false},
 		{"chance", func(s *scene) []Drop { return between(s, Drop{Percent: 20}) }, "% of packets are lost between L and F", false},
 		{"one way", func(s *scene) []Drop { return between(s, Drop{})[:1] }, "ackets from L do not reach F", true},
-		{"two of three", func(s *scene) []Drop { return between(s, Drop{}) }, "othing passes between L and F", true},
+		{"two of three", func(s *scene) []Drop { return between(s, Drop{}) }, "o traffic passes between L and F", true},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			s := setScene(t, c)

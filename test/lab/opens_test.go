@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"testing"
+	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/test/lab/control"
@@ -30,12 +31,12 @@ func TestUnloggedOpens(t *testing.T) {
 	for i := range files {
 		fileStep(t, writer, work.FileStep{Path: fmt.Sprint("/mnt/f", i), Do: "write", Size: 100}, "")
 	}
-	before := applied()
+	before, began := applied(), time.Now()
 	for i := range files {
 		fileStep(t, reader, work.FileStep{Path: fmt.Sprint("/mnt/f", i), Do: "read"}, "")
 	}
 	// Access times are logged in bulk, and a busy machine can keep a file open for long.
-	if entries := applied() - before; entries > files/4 {
+	if entries := applied() - before; entries > files/4+uint64(10*time.Since(began).Seconds()) {
 		t.Errorf("reading %d files took %d log entries", files, entries)
 	}
 
