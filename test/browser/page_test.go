@@ -29,13 +29,18 @@ type site struct {
 	binary string
 }
 
-func startSite(t *testing.T) *site {
+// startSite starts nodes with the given heartbeat interval.
+func startSite(t *testing.T, tick string) *site {
 	dir := t.TempDir()
 	binary := filepath.Join(dir, "holdfast")
 	if out, err := exec.Command("go", "build", "-o", binary, "holdfast/cmd/holdfast").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	c, err := demo.NewCluster(binary, dir, 3, false)
+	script := fmt.Appendf(nil, "#!/bin/sh\n[ $1 != init ] || set -- \"$@\" --tick %s\nexec %s \"$@\"\n", tick, binary)
+	if err := os.WriteFile(binary+".sh", script, 0o755); err != nil {
+		t.Fatal(err)
+	}
+	c, err := demo.NewCluster(binary+".sh", dir, 3, false)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -79,7 +84,7 @@ func (s *site) address(n int) string { return fmt.Sprintf("127.0.1.%d:%s", n, s.
 
 // TestPage uses the page of a real cluster as an administrator does, and then pulls its plugs.
 func TestPage(t *testing.T) {
-	s := startSite(t)
+	s := startSite(t, "100ms") // a busy machine must not cause elections
 	const password = "correct horse battery"
 	for name, role := range map[string]string{"alice": "administrator", "bob": "viewer"} {
 		_, err := s.api.AddUser(t.Context(), client.UserRequest{Name: name, Role: role, Password: password})
@@ -292,12 +297,17 @@ func hostileNames(t *testing.T, s *site, b *Browser) {
 
 // TestReadme takes the README's screenshot, after a failover.
 func TestReadme(t *testing.T) {
+	tick := "20ms"
 	if *readme == "" {
-		*readme = filepath.Join(t.TempDir(), "overview.png")
+		*readme, tick = filepath.Join(t.TempDir(), "overview.png"), "100ms"
 	}
-	s := startSite(t)
+	s := startSite(t, tick)
 	for i, name := range []string{"home", "projects"} {
 		s.check(s.Holdfast(t.Context(), s.Nodes[0], "volume", "create", name, "--listen", s.address(i+1), "--export", "/"+name, "--client", "127.0.0.0/8:rw"))
+	}
+	// The page has details only for the latest failover, which must be that of the busy volume.
+	for volume, node := range map[string]string{demo.Volume: "a", "home": "b", "projects": "c"} {
+		s.check(s.Holdfast(t.Context(), s.Nodes[0], "move", volume, "--to", node))
 	}
 	b := Start(t, Host{})
 	b.Open(s.link(s.PageNode()))
