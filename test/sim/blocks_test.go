@@ -23,7 +23,7 @@ func blockFaults() *Faults {
 
 func TestDeterminismOfRepairs(t *testing.T) {
 	cfg := Config{Kind: Elastic, Nodes: 3, Faults: blockFaults()}
-	if run(t, cfg).Digest() != run(t, cfg).Digest() {
+	if first := run(t, cfg).Digest(); run(t, cfg).Digest() != first {
 		t.Error("two runs differ")
 	}
 }
