@@ -51,10 +51,11 @@ func Virtual() bool {
 	return now == now.Round(0) && now.Year() < 2157
 }
 
-// elapsed returns the time since origin. Virtual time counts from the Unix epoch instead.
+// elapsed returns the time since origin. Virtual time has a fixed origin instead, at an odd
+// moment, so that no beat races with a test that has slept for a round duration.
 func elapsed() time.Duration {
 	if Virtual() {
-		return time.Duration(time.Now().UnixNano())
+		return time.Since(time.Unix(0, 7_654_321))
 	}
 	return time.Since(origin)
 }
