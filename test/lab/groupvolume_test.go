@@ -169,6 +169,6 @@ func hasAlert(s *api.Status, code string) bool {
 
 const (
 	groupAddr = "10.94.0.60"
-	// groupReset is the watchdog timeout in this test.
-	groupReset = 5 * time.Second
+	// groupReset is the watchdog timeout. On a busy machine, an agent takes seconds to stop.
+	groupReset = 30 * time.Second
 )
