@@ -25,7 +25,7 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-var kernel = flag.Bool("kernel", false, "let csi-sanity mount with this machine's NFS client, as `./dev test-kubernetes` does in a guest")
+var kernel = flag.Bool("kernel", false, "let csi-sanity mount with this machine's NFS client, as `./dev test-long kubernetes` does in a guest")
 
 // TestSanity runs the conformance suite of the Kubernetes project.
 func TestSanity(t *testing.T) {
