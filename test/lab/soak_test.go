@@ -55,11 +55,13 @@ func TestSoak(t *testing.T) {
 	if _, err := c.Form(t.Context(), t.Logf); err != nil {
 		t.Fatal(err)
 	}
-	pace := time.NewTicker(5 * time.Second) // the log size depends on the write rate
+	const every = 5 * time.Second
+	pace := time.NewTicker(every) // the log size depends on the write rate
 	defer pace.Stop()
 	most, clients := make([][3]resourceUsage, len(c.Nodes)), 0
 	for third := range 3 {
-		for end := time.Now().Add(*soakFor / 3); time.Now().Before(end); <-pace.C {
+		for range *soakFor / 3 / every { // the same work in each third, however busy the machine is
+			<-pace.C
 			clients++
 			if _, err := loadgen.Bench(t.Context(), loadgen.BenchConfig{
 				Mount: nfsclient.Config{Address: c.Addr, Export: demo.Export, Version: []string{"3", "4.1"}[clients%2]},
