@@ -221,7 +221,7 @@ func (c *Cluster) MustDo(cmd cluster.Command) cluster.Result {
 	c.T.Helper()
 	ctx := c.Context()
 	for _, n := range c.Nodes {
-		if !n.Running() {
+		if !n.Running() || n.Role == cluster.RoleWitness {
 			continue
 		}
 		var r cluster.Result
@@ -238,7 +238,7 @@ func (c *Cluster) MustDo(cmd cluster.Command) cluster.Result {
 		}
 		return r
 	}
-	c.T.Fatal("no node runs")
+	c.T.Fatal("no data node runs")
 	return cluster.Result{}
 }
 

@@ -1,3 +1,5 @@
+//go:build !race
+
 package nfs3
 
 import (
