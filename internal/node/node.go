@@ -160,8 +160,6 @@ type Tuning struct {
 	Files func(data string) (free, total uint64)
 	// Ballast is the file system through which the ballast is created.
 	Ballast vfs.FS
-	// TickPhase keeps the nodes of one process from all ticking at the same instant.
-	TickPhase time.Duration
 	// Kill makes the node fail with the error that it receives.
 	Kill <-chan error
 	// Exit stands in for the end of a failed node's process. It must disconnect the node and set
@@ -329,7 +327,7 @@ func (n *Node) open() error {
 	if n.transport, err = transport.New(cfg, n.mux.Listener(link.ProtoRaft)); err != nil {
 		return fmt.Errorf("open the node's port: %w", err)
 	}
-	n.ticks.Together, n.ticks.Phase = n.transport.Together, n.tuning.TickPhase
+	n.ticks.Together = n.transport.Together
 	n.reportedPeers = hints.Peers
 	if err := n.cluster.Join(n.transport, hints); err != nil {
 		return fmt.Errorf("the cluster's Raft group: %w", err)

@@ -37,7 +37,6 @@ type Node struct {
 	Machine *platformtest.Machine
 	Disk    Disk
 
-	number  int
 	cluster *Cluster
 	client  *peerapi.Client
 	run     *run        // nil unless the node is running
@@ -59,7 +58,7 @@ func (c *Cluster) NewNode(name string) *Node {
 	dir, number := filepath.Join(c.Dir, name), len(c.all)+1
 	n := &Node{
 		Name: name, Role: cluster.RoleData, Dir: dir, File: dir + ".yaml", Log: dir + ".log", Peer: fmt.Sprintf("%s.%d:7420", c.Network, number),
-		Machine: c.Clients, number: number, cluster: c, client: peerapi.NewClient(dir),
+		Machine: c.Clients, cluster: c, client: peerapi.NewClient(dir),
 	}
 	if !c.Options.OneMachine {
 		n.Machine = c.NewMachine(number)
@@ -134,7 +133,6 @@ func (n *Node) serve(ctx context.Context, r *run) error {
 	}
 	defer log.Close()
 	t := o.Tuning
-	t.TickPhase = time.Duration(n.number%6) * 3 * time.Millisecond
 	if o.Tmpfs == "" {
 		t.Ballast, t.Files = lightBallast{vfs.OS()}, func(string) (free, total uint64) { return 0, 0 }
 		if t.Space == nil {

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"slices"
 
 	"go.etcd.io/raft/v3"
@@ -272,7 +273,19 @@ func (el *election) step(m Message) {
 		if st.Vote == m.From && vote != m.From {
 			el.reset() // give the candidate time
 		}
+		if st.RaftState == raft.StateCandidate && st.Term == m.Term && el.outranks(&m) {
+			// The vote may be split. Random timeouts could split it again, so one of the rivals
+			// campaigns again before any of them expires.
+			el.campaignAt = min(el.campaignAt, el.now+el.electionTimeout()/2)
+		}
 	}
+}
+
+// outranks reports whether this replica is a better candidate than the sender of a vote request: its
+// log is more up to date (Raft paper, section 5.4.1), or the logs are equal and its ID is lower.
+func (el *election) outranks(m *Message) bool {
+	term, err := el.log.Term(el.last)
+	return err == nil && cmp.Or(cmp.Compare(term, m.LogTerm), cmp.Compare(el.last, m.Index), cmp.Compare(m.From, el.cfg.ID)) > 0
 }
 
 // onLeaderMessage records a message from the leader that this replica follows.

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -38,5 +39,29 @@ func TestLostRequestsForVotes(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// TestSplitVote checks that a split vote costs less than another election timeout, after which the
+// vote could be split again.
+func TestSplitVote(t *testing.T) {
+	for seed := range uint64(50) {
+		s := calm(t, seed, 3)
+		s.steady = true
+		s.leader().crash()
+		rivals := slices.DeleteFunc(slices.Clone(s.nodes), func(n *simNode) bool { return n.core == nil })
+		s.run(50 * time.Millisecond)
+		for _, n := range rivals {
+			n.core.election.campaignAt += int64(time.Hour)
+		}
+		s.run(time.Second)
+		for _, n := range rivals {
+			n.core.election.campaign()
+			n.core.afterStep()
+			n.flush()
+		}
+		if !s.until(200*time.Millisecond, func() bool { return s.leader() != nil }) {
+			t.Fatalf("seed %d: no member leads", seed)
+		}
 	}
 }

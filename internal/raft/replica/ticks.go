@@ -18,8 +18,6 @@ type Ticks struct {
 	// call into one packet per peer; see transport.Transport.Together. It must be set before the
 	// first replica starts.
 	Together func(func())
-	// Phase delays each tick. It must be less than the tick interval.
-	Phase time.Duration
 
 	mu sync.Mutex
 	// replicas holds the replicas by tick interval. The slices are never changed in place. Each key
@@ -56,11 +54,11 @@ func (t *Ticks) leave(r *Replica) {
 // number (see wait.Beats).
 func (t *Ticks) run(interval time.Duration) {
 	done := wait.Beats(interval)
-	timer := time.NewTimer(wait.UntilBeatNumber(interval, done+1) + t.Phase)
+	timer := time.NewTimer(wait.UntilBeatNumber(interval, done+1))
 	defer timer.Stop()
 	for range timer.C {
 		round := max(done+1, wait.Beats(interval))
-		timer.Reset(wait.UntilBeatNumber(interval, round+1) + t.Phase)
+		timer.Reset(wait.UntilBeatNumber(interval, round+1))
 		if !t.tick(interval, done, round) {
 			return
 		}
