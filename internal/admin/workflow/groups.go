@@ -167,6 +167,12 @@ func (w Groups) awaitRunning(ctx context.Context, name, on string) (api.GroupSta
 				return "", conflict("group %s has failed on node %s: %s; `holdfast explain %[1]s` shows where it is now", name, on, f.Why)
 			}
 		}
+		if g.State == api.GroupRunning {
+			// The cluster ends a move by assigning the group, if need be to another node.
+			if state, now, err := w.group(ctx, name); err == nil && now.Next == 0 && state.NodeName(now.Holder) == g.Node {
+				return "", conflict("group %s is running on node %s, not on node %s: `holdfast explain %[1]s` shows why", name, g.Node, on)
+			}
+		}
 		if g.Stuck && time.Since(began) > stuckAfter {
 			return "", conflict("group %s is not running: %s", name, cmp.Or(g.Problem, g.Plan))
 		}

@@ -3,6 +3,7 @@ package workflow
 import (
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"holdfast/internal/admin/api"
@@ -63,4 +64,18 @@ func TestAwaitPublished(t *testing.T) {
 	if _, err := awaitPublished("moved", time.Now().Add(-2*publishTimeout), failing); err == nil || !strings.Contains(err.Error(), "throttled") {
 		t.Errorf("after the timeout: %v", err)
 	}
+}
+
+func TestMoveThatEndsElsewhere(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := &fakeCluster{status: api.Status{Groups: []api.GroupStatus{{Name: "nfs", State: api.GroupRunning, Node: "a"}}}}
+		f.state.Nodes = []cluster.Node{{Number: 1, Name: "a"}, {Number: 2, Name: "b"}}
+		for next, want := range map[uint64]string{2: "not running after 10m", 0: "on node a, not on node b"} {
+			f.state.Failover = []cluster.FailoverGroup{{Holder: 1, Next: next}}
+			f.state.Failover[0].Spec.Name = "nfs"
+			if _, err := (Groups{Env{f, DefaultPoll}}).awaitRunning(t.Context(), "nfs", "b"); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("with next node %d: got %v, want %q", next, err, want)
+			}
+		}
+	})
 }

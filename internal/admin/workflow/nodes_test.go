@@ -16,11 +16,12 @@ import (
 
 // fakeCluster records the commands that it receives.
 type fakeCluster struct {
-	state cluster.State
-	done  []cluster.Command
+	status api.Status
+	state  cluster.State
+	done   []cluster.Command
 }
 
-func (*fakeCluster) Status(context.Context, bool) api.Status { return api.Status{} }
+func (f *fakeCluster) Status(context.Context, bool) api.Status { return f.status }
 
 func (f *fakeCluster) State(context.Context) (*cluster.State, error) { return &f.state, nil }
 
