@@ -99,9 +99,12 @@ func TestContainerMounts(t *testing.T) {
 }
 
 // startDocker starts an engine without networking, and gives it an empty image. Containers get
-// their programs from the host.
+// their programs from the host. The engine would give a containerd of its own only 15 s to start.
 const startDocker = `mount -t cgroup2 none /sys/fs/cgroup; mount -t tmpfs none /etc/docker
-DOCKER_RAMDISK=1 dockerd --storage-driver vfs --iptables=false --ip6tables=false --ip-forward=false --bridge=none --data-root /tmp/docker >/tmp/dockerd.log 2>&1 &
+echo 'disabled_plugins = ["cri", "opt"]' >/tmp/containerd.toml
+containerd --config /tmp/containerd.toml --root /tmp/containerd --address /run/containerd.sock >/tmp/containerd.log 2>&1 &
+until grep -qs 'successfully booted' /tmp/containerd.log; do kill -0 $! || { cat /tmp/containerd.log; exit 1; }; sleep 1; done
+DOCKER_RAMDISK=1 dockerd --containerd /run/containerd.sock --storage-driver vfs --iptables=false --ip6tables=false --ip-forward=false --bridge=none --data-root /tmp/docker >/tmp/dockerd.log 2>&1 &
 until docker info >/dev/null 2>&1; do kill -0 $! || { cat /tmp/dockerd.log; exit 1; }; sleep 1; done
 tar -c -T /dev/null | docker import - empty`
 
