@@ -239,6 +239,9 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 	ctx, fail := context.WithCancelCause(ctx)
 	var monitors sync.WaitGroup
 	monitors.Go(func() { fail(g.monitors.watch(ctx, well)) })
+	if len(g.order.Spec.DRBDResources()) > 0 {
+		monitors.Go(func() { g.watchCopies(ctx) })
+	}
 	defer monitors.Wait()
 	defer fail(nil)
 	next := make([]time.Time, len(g.resources))
@@ -257,7 +260,6 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 			return 0, context.Cause(ctx)
 		}
 		is, err := g.check(ctx, at)
-		g.checkCaughtUp(ctx, at)
 		next[at] = time.Now().Add(every(g.spec(at)))
 		if ctx.Err() != nil || is == up && err == nil {
 			continue
@@ -266,14 +268,18 @@ func (g *group) watch(ctx context.Context, well func()) (int, error) {
 	}
 }
 
-// checkCaughtUp checks whether the outdated copies on other nodes have caught up. It reads the mark
+// copiesEvery is how often outdated copies are checked. The group cannot fail over to such a copy,
+// so the check does not wait for the resource's monitor interval, which may be minutes.
+const copiesEvery = 3 * time.Second
+
+// watchCopies reports when the outdated copies on other nodes have caught up. It reads the mark
 // (failover.Order.Behind) first, because only a check made after receiving the mark counts.
-func (g *group) checkCaughtUp(ctx context.Context, i int) {
-	behind := g.behind.Load()
-	if _, ok := g.resources[i].(drbd); behind == 0 || !ok || !g.inSync(ctx) {
-		return
+func (g *group) watchCopies(ctx context.Context) {
+	for ; ctx.Err() == nil; wait.Pause(ctx, copiesEvery) {
+		if behind := g.behind.Load(); behind != 0 && g.inSync(ctx) {
+			g.r.callAndReport(ctx, func() { g.r.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind) })
+		}
 	}
-	g.r.callAndReport(ctx, func() { g.r.leaseHolder.CaughtUp(g.order.Spec.Name, g.order.Epoch, behind) })
 }
 
 // inSync reports whether all of the group's DRBD resources are in sync. One is not enough, because
