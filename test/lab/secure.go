@@ -118,6 +118,7 @@ func (m *Machine) StartTLS(ctx context.Context, file string, anonymous bool) err
 		settings += "x509.certificate=/run/tls.pem\nx509.private_key=/run/tls.pem\n"
 	}
 	_, err := m.Shell(ctx, fmt.Sprintf(`root=%s; install -m 600 %s /run/tls.pem
+modprobe -q -d /run/kernel ghash || true # newer kernels do without it
 printf '[authenticate.client]\n%s[authenticate.server]\n%[3]s' >/run/tlshd.conf
 [ ! -e /run/tlshd.pid ] || { kill $(cat /run/tlshd.pid); while [ -s /proc/$(cat /run/tlshd.pid)/exe ]; do sleep .1; done; }
 $root/usr/lib64/ld-linux-*.so.* --library-path $root/usr/lib/*-linux-gnu $root/usr/sbin/tlshd -s -c /run/tlshd.conf >>/run/tlshd.log 2>&1 &
