@@ -22,7 +22,11 @@ import (
 	"holdfast/internal/wire/nfsclient"
 )
 
-var clientCount = flag.Int("clients", 10000, "how many clients TestManyClients has")
+var (
+	clientCount = flag.Int("clients", 10000, "how many clients TestManyClients has")
+	// With the default tick and too little CPU, the clients' reconnections depose each new leader.
+	crowdTick = flag.Duration("tick", 5*calmTick, "the heartbeat interval in TestManyClients")
+)
 
 // crowd is a large set of clients of one volume. They run as a separate process in the hub's
 // namespace, because entering the namespace for each connection would cost more than the connection
@@ -56,7 +60,7 @@ func TestManyClients(t *testing.T) {
 
 func serveCrowd(t *testing.T, all crowd) {
 	l := ForTest(t)
-	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3), Tick: DefaultTick})
+	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3), Tick: *crowdTick})
 	if err != nil {
 		t.Fatal(err)
 	}
