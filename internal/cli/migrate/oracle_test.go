@@ -221,8 +221,11 @@ func imported(t *testing.T, cib string) *cluster.State {
 		t.Fatalf("want %d groups:\n%s", chains, text)
 	}
 	setup := single("a.cib", cib).run(t)
-	// The promotion scores stand in for those that an agent would set at run time.
-	if slices.ContainsFunc(setup.Remarks, func(r migrate.Remark) bool { return r.NeedsDecision && !strings.HasPrefix(r.Text, "master-") }) {
+	// The promotion scores stand in for those that an agent would set at run time. Where a copy of
+	// the data is kept does not affect where resources run.
+	if slices.ContainsFunc(setup.Remarks, func(r migrate.Remark) bool {
+		return r.NeedsDecision && !strings.HasPrefix(r.Text, "master-") && !strings.Contains(r.Text, "kept replicating")
+	}) {
 		t.Fatal(text)
 	}
 	s := new(cluster.State)

@@ -245,7 +245,7 @@ func TestReplicasAgree(t *testing.T) {
 				two.Delegations.recalling = one.Delegations.recalling
 			}
 			two.step()
-			if got, want := two.log[len(two.log)-1:], one.log[len(one.log)-1:]; fmt.Sprint(got) != fmt.Sprint(want) {
+			if got, want := two.log[max(len(two.log)-1, 0):], one.log[max(len(one.log)-1, 0):]; fmt.Sprint(got) != fmt.Sprint(want) {
 				t.Fatalf("seed %d step %d: %v, on the other replica %v", seed, step, want, got)
 			}
 			if step%20 == 0 {
