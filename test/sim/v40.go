@@ -109,8 +109,8 @@ func (p *process) call40(changes bool, build func(c *compound), done func(r *res
 			done(r)
 			return
 		}
-		// An owner is recorded from its first successful OPEN on.
-		if recorded := r.all == stOK || p.owners.confirmed != ""; recorded && p.rng.chance(0.1) {
+		// An owner is recorded from its first successful OPEN on. A delayed request is executed anew.
+		if recorded := r.all == stOK || p.owners.confirmed != ""; recorded && p.rng.chance(0.1) && r.all != stDelay {
 			p.repeat40(q, reply, func() { p.confirm40(q, r, done) }, done)
 		} else {
 			p.confirm40(q, r, done)
@@ -192,7 +192,7 @@ func (p *process) repeat40(q *request40, first []byte, then func(), lost func(r 
 			case bytes.Equal(first, second), r.all == stStale: // a CLOSE may free its file
 				then()
 			default:
-				w.fail("client %d: operation %d gets another reply when it is repeated: status %d", p.c.num, q.stateOp, r.all)
+				w.fail("client %d: operation %d gets another reply when it is repeated:\n%x\n%x", p.c.num, q.stateOp, first, second)
 			}
 		})
 	})
