@@ -97,5 +97,9 @@ func (d *Disk) Remount() error {
 	if err := run("umount", d.Dir); err != nil {
 		return err
 	}
+	// Mounting would return the old file system if another mount namespace had a copy of the mount.
+	if err := run("timeout", "120", "sh", "-c", `while [ -n "$(losetup -j "$0")" ]; do sleep .1; done`, d.image); err != nil {
+		return fmt.Errorf("%s is still mounted in another namespace: %w", d.image, err)
+	}
 	return run("mount", "-o", "loop", d.image, d.Dir)
 }
