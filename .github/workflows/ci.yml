@@ -35,7 +35,7 @@ jobs:
         if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: failures-${{ matrix.part || 'test' }}
+          name: failures-${{ github.job }}-${{ strategy.job-index }}
           path: /var/tmp/holdfast-failures
           if-no-files-found: ignore
 
