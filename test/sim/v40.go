@@ -109,7 +109,7 @@ func (p *process) call40(changes bool, build func(c *compound), done func(r *res
 			done(r)
 			return
 		}
-		// An owner is recorded from its first successful OPEN on. A delayed request is executed anew.
+		// An owner is recorded from its first successful OPEN on. A delayed request runs again.
 		if recorded := r.all == stOK || p.owners.confirmed != ""; recorded && p.rng.chance(0.1) && r.all != stDelay {
 			p.repeat40(q, reply, func() { p.confirm40(q, r, done) }, done)
 		} else {
