@@ -56,10 +56,13 @@ func TestPairGrewMeanwhile(t *testing.T) {
 
 // restartUntilLeads restarts the cluster leader repeatedly until want is the leader.
 func (c *testCluster) restartUntilLeads(want *nodetest.Node) {
-	for leader := ""; leader != want.Name; {
+	for leader, restarts := "", 0; leader != want.Name; restarts++ {
+		if restarts == 200 {
+			c.T.Fatalf("node %s wins no election", want.Name)
+		}
 		for _, n := range c.Nodes {
 			if n.Name == leader {
-				c.MustStop(n)
+				c.PowerOff(n) // a node that stops may choose the same successor every time
 				c.Start(n)
 			}
 		}
