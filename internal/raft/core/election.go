@@ -282,7 +282,7 @@ func (el *election) step(m Message) {
 }
 
 // outranks reports whether this replica is a better candidate than the sender of a vote request:
-// its log is more up to date (Raft paper, section 5.4.1), or the logs are equal and its ID is lower.
+// its log is more up to date (Raft paper, section 5.4.1), or equal and its ID is lower.
 func (el *election) outranks(m *Message) bool {
 	term, err := el.log.Term(el.last)
 	return err == nil && cmp.Or(cmp.Compare(term, m.LogTerm), cmp.Compare(el.last, m.Index), cmp.Compare(m.From, el.cfg.ID)) > 0
