@@ -351,7 +351,10 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	_, err = fmt.Sscan(rest, &peak)
 	mustAll(t, err)
 	peak = peak * 1024 / 1e6
-	if t.Logf("%d files: restart after a kill in %v, peak memory %d MB", dirs*1000, round(restart), peak); peak > 300 {
-		t.Error("want at most 300 MB")
+	t.Logf("%d files: restart after a kill in %v, peak memory %d MB", dirs*1000, round(restart), peak)
+	// A full cache, its garbage and the program take about 310 MB, whatever the volume's size. The
+	// margin is for the collector's timing. Keeping two bytes for each file would exceed it.
+	if peak > 340 {
+		t.Error("want at most 340 MB")
 	}
 }
