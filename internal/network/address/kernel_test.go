@@ -114,6 +114,7 @@ func holderMain(prefix netip.Prefix) error {
 			if err != nil {
 				return
 			}
+			defer c.Close() // also keeps the garbage collector from closing it
 			c.(*net.TCPConn).SetLinger(0)
 			c.Write([]byte("x"))
 		}
@@ -398,11 +399,11 @@ func killIsSilent(t *testing.T, prefix, own netip.Prefix) {
 		t.Fatal(err)
 	}
 	h.cmd.Wait()
-	for _, c := range clients {
+	for i, c := range clients {
 		// An expired deadline hides pending data, so each connection gets its own deadline.
 		c.SetReadDeadline(time.Now().Add(20 * time.Millisecond))
 		if _, err := c.Read(make([]byte, 1)); !errors.Is(err, os.ErrDeadlineExceeded) {
-			t.Errorf("a client was told: %v", err)
+			t.Errorf("client %d was told: %v", i, err)
 		}
 	}
 	if left := connectionsIn(t, ns); len(left) > 0 {

@@ -237,9 +237,11 @@ func TestRetry(t *testing.T) {
 	c.nodes[9] = &node{id: 9, stream: silent.Addr().String()}
 	c.leader.set(9)
 	conn := connect(t, p.addr)
-	if _, err := silent.Accept(); err != nil {
+	ignored, err := silent.Accept()
+	if err != nil {
 		t.Fatal(err)
 	}
+	defer ignored.Close()
 	c.leader.set(2)
 	if got, err := call(t, conn, nil); err != nil || got.node != 2 {
 		t.Errorf("node %d served: %v", got.node, err)
