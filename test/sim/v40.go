@@ -149,7 +149,7 @@ func (p *process) number(q *request40) {
 func (p *process) exchange40(q *request40, done func(reply []byte, r *results)) {
 	w, ss := p.c.w, p.c.session
 	began := w.now
-	ss.c.send(rpc.ProgNFS, 4, 1, q.Bytes(), func(b []byte) {
+	ss.send40(q, func(b []byte) {
 		r := parseResults(b)
 		answered := r.left
 		switch {
@@ -175,6 +175,28 @@ func (p *process) exchange40(q *request40, done func(reply []byte, r *results)) 
 			*seqid++ // the errors that would not advance it fail the run
 		}
 		done(b, r)
+	})
+}
+
+// send40 sends a request. The end of a lease frees the removed files that the client had open, and
+// PUTFH then fails before any operation can report the expiry. So a client whose lease may have
+// ended follows NFS4ERR_STALE with RENEW, and takes that reply instead if it reports the expiry.
+func (ss *session) send40(q *request40, done func(reply []byte)) {
+	w := ss.c.w
+	ss.c.send(rpc.ProgNFS, 4, 1, q.Bytes(), func(reply []byte) {
+		if parseResults(reply).all != stStale || w.now-ss.renewed < int64(w.cfg.Lease) {
+			done(reply)
+			return
+		}
+		c := newCompound().op(opRenew)
+		c.minorVersion(0)
+		c.Uint64(ss.clientID)
+		ss.c.send(rpc.ProgNFS, 4, 1, c.Bytes(), func(renewal []byte) {
+			if parseResults(renewal).all == stExpired {
+				reply = renewal
+			}
+			done(reply)
+		})
 	})
 }
 
