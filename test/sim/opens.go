@@ -2,6 +2,7 @@ package sim
 
 import (
 	"bytes"
+	"encoding/binary"
 	"fmt"
 	"maps"
 	"slices"
@@ -71,7 +72,9 @@ func (ns *notes) applied(entry []byte) {
 		return
 	}
 	for _, o := range ns.open {
-		if !o.atRisk() && bytes.Contains(entry, []byte(o.id[8:])) {
+		// The ID alone also occurs in a slot's reply, which may be logged with another open.
+		record := binary.BigEndian.AppendUint64([]byte(o.id[8:]), o.p.c.session.clientID)
+		if !o.atRisk() && bytes.Contains(entry, record) {
 			o.logged = true
 		}
 	}
