@@ -9,6 +9,7 @@ import (
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"syscall"
 	"testing"
 
 	"holdfast/internal/storage/store"
@@ -234,5 +235,30 @@ func check(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
 		t.Fatal(err)
+	}
+}
+
+// backloggedLog is a store.Log that has a backlog until it is synced.
+type backloggedLog struct{ synced int64 }
+
+func (l *backloggedLog) Backlog() (written, synced int64) { return 1, l.synced }
+func (l *backloggedLog) Sync() error                      { l.synced = 1; return nil }
+
+// unwritableStore has no space for file data.
+type unwritableStore struct{ store.Store }
+
+func (unwritableStore) WriteObject(uint64, int64, []byte) error { return syscall.ENOSPC }
+
+// TestReadMeetsFailedWrite has a read cause a deferred write, which fails. That is a failure of the
+// write's entry, which the log can replay, and not damage that calls for a rebuild.
+func TestReadMeetsFailedWrite(t *testing.T) {
+	s, _, f, data := twoSites(t)
+	s.v.store = store.NewWriteAhead(unwritableStore{s.mem}, &backloggedLog{})
+	check(t, s.v.store.WriteObject(uint64(f), 0, data))
+	s.fn = func(tx *Tx) { tx.Read(s.inodeIn(tx, f), 0, make([]byte, len(data))) }
+	var req Request
+	check(t, rpc.ParseCall(record(harnessProg, 1, 0, nil), &req.Call))
+	if err := s.v.Read(&req, &xdr.Encoder{}); !errors.Is(err, syscall.ENOSPC) || !s.v.Failed() {
+		t.Errorf("read: %v; failed %t", err, s.v.Failed())
 	}
 }

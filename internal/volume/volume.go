@@ -373,6 +373,9 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 		v.execute(tx, req, reply)
 		req.BytesRead = tx.bytesRead
 	})
+	if errors.Is(err, store.ErrNotWritten) {
+		v.failed.Store(true) // the pending flush of the log meets the error too, and stops the replica
+	}
 	return v.reportDamage(err, false)
 }
 

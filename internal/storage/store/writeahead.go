@@ -2,6 +2,8 @@ package store
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"slices"
 	"sync"
@@ -9,6 +11,10 @@ import (
 
 	"holdfast/internal/base/wait"
 )
+
+// ErrNotWritten is wrapped by the error of a read from a WriteAhead that cannot make an earlier
+// change. Nothing is damaged: replaying the log repeats the change.
+var ErrNotWritten = errors.New("store: a deferred write has failed")
 
 // Log is the log whose entries are applied to a store. It is implemented by *wal.Log.
 type Log interface {
@@ -112,7 +118,10 @@ func (w *WriteAhead) await(id uint64, off, end int64) error {
 	if !waits {
 		return nil
 	}
-	return w.settle()
+	if err := w.settle(); err != nil {
+		return fmt.Errorf("%w: %w", ErrNotWritten, err)
+	}
+	return nil
 }
 
 // WriteObject implements Store.
