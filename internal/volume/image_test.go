@@ -226,3 +226,24 @@ func FuzzResumePoint(f *testing.F) {
 		}
 	})
 }
+
+// TestCompleteCopySurvivesCrash has an entry overwrite the last missing block. The other copies may
+// be deleted as soon as nothing is missing, so the blocks that were fetched before must be kept.
+func TestCompleteCopySurvivesCrash(t *testing.T) {
+	for seed := range uint64(8) {
+		s, r := newSite(t), newSite(t)
+		f := s.create("f")
+		s.ok(s.write(f, 0, noise(1, 8*blockBytes), false))
+		installFrom(t, s.v, r.v)
+		repair(t, r.v, s.v, blocksOf(f, 1, 8))
+		s.ok(s.write(f, 0, noise(2, blockBytes), false))
+		if r.follow(s.log, s.v.Applied()); r.v.Missing() > 0 {
+			check(t, r.v.Settle(t.Context()))
+		}
+		before := r.v.Missing()
+		r.crash(rand.New(rand.NewPCG(seed, 1)))
+		if r.follow(s.log, s.v.Applied()); before > 0 || r.v.Missing() > 0 {
+			t.Errorf("seed %d: %d bytes are missing before the crash, and %d after it", seed, before, r.v.Missing())
+		}
+	}
+}

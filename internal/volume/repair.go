@@ -16,7 +16,16 @@ const MaxSupplyBlocks = 4 * content.MaxRangeBlocks
 
 // Missing returns the number of bytes of file data that this replica has not received since it
 // installed an Image. It never waits for the disk.
-func (v *Volume) Missing() uint64 { return v.missing.Load() * blockBytes }
+//
+// A replica that misses nothing counts as a copy, and must still be one after a crash. So the
+// result is at least one block until Settle has made the record of all received blocks durable.
+func (v *Volume) Missing() uint64 {
+	blocks := v.missing.Load()
+	if v.unsaved.Load() {
+		blocks = max(blocks, 1)
+	}
+	return blocks * blockBytes
+}
 
 // NextMissing returns the missing ranges that follow the given one, as many as Supply accepts. The
 // zero Range starts at the beginning.
@@ -88,7 +97,13 @@ func (v *Volume) Take(b *content.Blocks) (out content.Outcome, err error) {
 
 // Settle makes the blocks that Take has written durable, and then records that they are no longer
 // missing. An error means that the disk has failed.
-func (v *Volume) Settle(ctx context.Context) error {
+func (v *Volume) Settle(ctx context.Context) error { return v.settleReceived(ctx, false) }
+
+// SaveProgress is like Settle, but makes the record of the received blocks durable even if others
+// are still missing, so that they are not fetched again after a crash.
+func (v *Volume) SaveProgress(ctx context.Context) error { return v.settleReceived(ctx, true) }
+
+func (v *Volume) settleReceived(ctx context.Context, save bool) error {
 	v.settleMu.Lock()
 	defer v.settleMu.Unlock()
 	v.applyMu.Lock()
@@ -102,6 +117,7 @@ func (v *Volume) Settle(ctx context.Context) error {
 		}
 		v.applyMu.Lock()
 		if v.installs == installs {
+			v.unsaved.Store(true)
 			err = v.changeLocal(func(t *content.Txn) {
 				for _, r := range ranges {
 					t.Received(r)
@@ -110,23 +126,12 @@ func (v *Volume) Settle(ctx context.Context) error {
 		}
 		v.applyMu.Unlock()
 	}
-	if err == nil && len(received) > 0 && v.missing.Load() == 0 {
-		err = v.store.FlushMeta(ctx) // the replica now counts as a copy, and must still be one after a crash
+	if err == nil && v.unsaved.Load() && (save || v.missing.Load() == 0) {
+		err = v.store.FlushMeta(ctx)
+		v.unsaved.Store(err != nil)
 	}
 	if err != nil {
 		return v.reportDamage(fmt.Errorf("volume %s: sync received blocks: %w", v.name, err), true)
-	}
-	return nil
-}
-
-// SaveProgress is like Settle, but also makes the record of the received blocks durable, so that
-// they are not fetched again after a crash.
-func (v *Volume) SaveProgress(ctx context.Context) error {
-	if err := v.Settle(ctx); err != nil {
-		return err
-	}
-	if err := v.store.FlushMeta(ctx); err != nil {
-		return v.reportDamage(fmt.Errorf("volume %s: record received blocks: %w", v.name, err), true)
 	}
 	return nil
 }

@@ -89,6 +89,8 @@ type Volume struct {
 
 	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
 	settleMu wait.Mutex
+	// unsaved is set, under settleMu, while a crash could make received blocks missing again.
+	unsaved atomic.Bool
 	// checkpointMu serializes Checkpoint and Install.
 	checkpointMu wait.Mutex
 

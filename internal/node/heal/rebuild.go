@@ -69,7 +69,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 	if err := cmp.Or(requests.Wait(), err, ctx.Err()); err != nil {
 		return err
 	}
-	if err := h.failed(h.Volume.Settle(ctx)); err != nil {
+	if err := h.failed(h.Volume.SaveProgress(ctx)); err != nil {
 		return err
 	}
 	was := h.unobtainable.Swap(unobtainable.Load())
