@@ -79,8 +79,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	have := slices.Sorted(slices.Values(st.Voters))
 	want := v.MemberIDs()
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
-		// Former members keep their copies while this replica may still need blocks from them.
-		if len(v.Former) == 0 || rc.healer.Incomplete() {
+		if len(v.Former) == 0 || !st.SelfSufficient {
 			return nil
 		}
 		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})

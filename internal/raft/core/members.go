@@ -35,7 +35,7 @@ type MemberChange struct {
 // ChangeState is the progress of a MemberChange.
 type ChangeState struct {
 	// Done means that the voters are the desired set, there are no other members, all active
-	// members know this, and the leader needs no data from the former members.
+	// members know this, and the former members are no longer needed.
 	Done bool
 	// HandTo, if not 0, is the member to which leadership must be transferred before the change can
 	// continue, because this member is being removed.
@@ -110,9 +110,21 @@ func (m *MemberChange) Advance(now int64) (ChangeState, error) {
 	if changes := m.swap(goal); len(changes) > 0 {
 		return ChangeState{}, m.propose(raftpb.ConfChangeV2{Changes: changes})
 	}
-	// A snapshot may have made the remaining members incomplete since needsLeavers let the change
-	// begin. The former members may then have the only copies of some data.
-	return ChangeState{Done: m.confKnown() && !c.incomplete()}, nil
+	return ChangeState{Done: m.confKnown() && c.selfSufficient()}, nil
+}
+
+// selfSufficient reports whether this leader's group can do without its former members. An election
+// may need them until a majority of the voters has stored the configuration. They may also have the
+// only copies of some data, because a snapshot can make the remaining members incomplete after
+// needsLeavers has let the change begin.
+func (c *Core) selfSufficient() bool {
+	stored := 0
+	for _, id := range c.conf.Voters {
+		if p := c.peers[id]; id == c.cfg.ID && c.confStable >= c.confIndex || p != nil && p.report.conf >= c.confIndex {
+			stored++
+		}
+	}
+	return 2*stored > len(c.conf.Voters) && !c.incomplete()
 }
 
 func (m *MemberChange) propose(cc raftpb.ConfChangeV2) error {

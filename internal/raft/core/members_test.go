@@ -289,6 +289,22 @@ func TestChangeLastsWhileLeaderFetchesData(t *testing.T) {
 	s.changeTo(s.want...)
 }
 
+// A member that has not learned of a removal can still elect the former voter, and take entries
+// from it that keep the other member from being elected.
+func TestChangeLastsUntilMajorityKnows(t *testing.T) {
+	s := calm(t, 24, 3)
+	l := s.leader()
+	other := s.nodes[l.id%3]
+	other.crash()
+	s.run(time.Second)
+	s.want = []uint64{min(l.id, other.id), max(l.id, other.id)}
+	if s.run(5 * time.Second); s.want == nil || len(l.core.conf.Voters) != 2 {
+		t.Fatalf("done: %t, with the voters %v", s.want == nil, l.core.conf.Voters)
+	}
+	other.start()
+	s.changeTo(s.want...)
+}
+
 // A voter that leaves may hold the only copy of data that another is fetching, even while it is
 // down.
 func TestLeaverStaysWhileDataIsFetched(t *testing.T) {

@@ -58,6 +58,8 @@ type Status struct {
 	Voters, Outgoing, Learners []MemberID
 	Joint                      bool
 	ConfIndex                  uint64
+	// SelfSufficient means that this replica is the leader, and that former members may be deleted.
+	SelfSufficient bool
 	// LowPriority is set by SetLowPriority.
 	LowPriority bool
 	// Out lists the data members that may be missing committed entries, in a group with a witness.
@@ -134,7 +136,7 @@ func (c *Core) Status(now int64) Status {
 	if c.rn == nil {
 		return s
 	}
-	s.Commit = c.rn.BasicStatus().Commit
+	s.Commit, s.SelfSufficient = c.rn.BasicStatus().Commit, c.Leads() && c.selfSufficient()
 	s.OneCopy, s.PowerLost, s.Buffering = c.conf.Alone, c.memory.powerLost, c.buffer.atRisk()
 	if len(c.witnesses) > 0 {
 		s.Out = durable.MemberIDs(c.insync.outNow())
