@@ -87,10 +87,8 @@ func (p *process) readShared(f *file, then func()) {
 		if r.delegation != "" {
 			p.c.delegations[f.fh] = &delegation{id: r.delegation, generation: p.generation}
 		}
-		p.readOpened(f, id, func() {
-			p.opens[f.fh] = id
-			p.close(f, then)
-		})
+		p.opens[f.fh] = id
+		p.readOpened(f, id, func() { p.close(f, then) })
 	})
 }
 
