@@ -45,7 +45,7 @@ func use(t testing.TB) int {
 			defer mu.Unlock()
 			delete(uses, t)
 			if t.Failed() {
-				t.Logf("to make the same random choices again, add: -run '^%s$' -seed %d", t.Name(), value)
+				t.Logf("to make the same random choices again, add after the package: -run '^%s$' -seed %d", t.Name(), value)
 			}
 		})
 	}
