@@ -415,6 +415,18 @@ func TestV40Leases(t *testing.T) {
 	}
 }
 
+func TestV40StartsOverAfterLosingLock(t *testing.T) {
+	s := newLeaderServer(t)
+	silent, other := s.newClient40("silent", 1), s.newClient40("other", 1)
+	fh, sid := silent.confirmed("o", "f", 3)
+	s.want40(statusOK, putfh(fh), silent.lockOp(2, sid, "l", 0))
+	_, sid = other.confirmed("o", "f", 3)
+	s.pass40(2*DefaultLease, func() { s.want40(statusOK, renew(other.id)) })
+	s.want40(statusOK, putfh(fh), other.lockOp(2, sid, "l", 0))
+	s.want40(statusOK, renew(s.newClient40("silent", 1).id))
+	s.want40(errExpired, renew(silent.id))
+}
+
 // TestV40ExpiryInFlight sends requests while the expiry of their client is on its way to the log.
 func TestV40ExpiryInFlight(t *testing.T) {
 	c := newLeaderServer(t).newClient40("a", 1)

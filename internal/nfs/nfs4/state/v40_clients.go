@@ -52,7 +52,8 @@ func (t *Tables) SetClientID(kv locks.KV, a *SetClientIDArgs) (locks.ClientID, S
 	if recs.unconfirmed != nil {
 		t.drop(kv, recs.unconfirmed)
 	}
-	if conf != nil && conf.v40 != nil && conf.verifier == a.Verifier && conf.principal == a.Principal {
+	// The ID of a client that has lost state ends with its next use, so it needs a new one.
+	if conf != nil && conf.v40 != nil && conf.verifier == a.Verifier && conf.principal == a.Principal && !conf.LostState() {
 		conf.v40.update = a.Confirm
 		conf.v40.put(kv)
 		return conf.ID(), OK
