@@ -1,7 +1,10 @@
 package nfs4
 
 import (
+	"cmp"
+	"hash/fnv"
 	"math"
+	"slices"
 
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
@@ -59,8 +62,15 @@ func opSetXattr(c *compound) status {
 	return statusOK
 }
 
-// opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3). The cookie is the number of names already
-// returned.
+// xattrCookie returns the position of a name in a listing. It is a hash, so that it holds while
+// other names come and go.
+func xattrCookie(name string) uint64 {
+	h := fnv.New64a()
+	h.Write([]byte(name))
+	return max(h.Sum64(), 1)
+}
+
+// opListXattrs is LISTXATTRS (RFC 8276 section 8.4.3).
 func opListXattrs(c *compound) status {
 	n, st := c.xattrInode(false)
 	if st != statusOK {
@@ -70,10 +80,9 @@ func opListXattrs(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if c.a.length > uint64(len(names)) {
-		return volume.ErrBadCookie
-	}
-	left := names[c.a.length:]
+	cookie := c.a.length
+	left := slices.DeleteFunc(names, func(name string) bool { return xattrCookie(name) <= cookie })
+	slices.SortStableFunc(left, func(a, b string) int { return cmp.Compare(xattrCookie(a), xattrCookie(b)) })
 	// Apply the count only to the names. The RFC applies it to the whole result, but Linux sets it
 	// to the size of the application's buffer, and would then get an error even for a single short
 	// name.
@@ -82,12 +91,13 @@ func opListXattrs(c *compound) status {
 	fit := 0
 	for fit < len(left) && room >= 4+(len(left[fit])+3)&^3 {
 		room -= 4 + (len(left[fit])+3)&^3
+		cookie = xattrCookie(left[fit])
 		fit++
 	}
 	if room < 0 || fit == 0 && len(left) > 0 {
 		return errTooSmall
 	}
-	c.e.Uint64(c.a.length + uint64(fit))
+	c.e.Uint64(cookie)
 	c.e.Uint32(uint32(fit))
 	for _, name := range left[:fit] {
 		c.e.String(name)

@@ -120,15 +120,12 @@ func TestXattrs(t *testing.T) {
 		if eof = d.Bool(); st != statusOK || d.Err() != nil || len(names) > 2 {
 			t.Fatalf("LISTXATTRS: %v, %v, %q", st, d.Err(), names)
 		}
+		if st, _ := (xattrCall{op: 75, name: names[len(names)-1]}).do(c, fh); st != statusOK { // it must not shift the others
+			t.Errorf("REMOVEXATTR: %v", st)
+		}
 	}
-	if !slices.Equal(names, []string{"a", "empty"}) {
+	if slices.Sort(names); !slices.Equal(names, []string{"a", "empty"}) {
 		t.Errorf("listed are %q", names)
-	}
-	if st, _ := (xattrCall{op: 74, cookie: 3, count: 100}).do(c, fh); st != volume.ErrBadCookie {
-		t.Errorf("a list from beyond its end: %v", st)
-	}
-	if st, _ := (xattrCall{op: 75, name: "a"}).do(c, fh); st != statusOK {
-		t.Errorf("REMOVEXATTR: %v", st)
 	}
 	c.rules[0].ReadOnly = true
 	if st, _ := (xattrCall{op: 73, name: "a"}).do(c, fh); st != volume.ErrROFS {
