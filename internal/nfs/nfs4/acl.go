@@ -78,7 +78,9 @@ func (s *setAttrs) decodeACL(d *xdr.Decoder, typ volume.FileType) status {
 	case errors.Is(err, acl.ErrTooLong):
 		return volume.ErrFBig
 	case err != nil:
-		return errAttrNotSupp
+		// RFC 8881 section 6.2.1 asks for NFS4ERR_ATTRNOTSUPP, but that also says that the server
+		// has no ACLs, and Linux reports it as an I/O error.
+		return volume.ErrInval
 	}
 	return statusOK
 }

@@ -46,7 +46,7 @@ func TestACL(t *testing.T) {
 		t.Errorf("READDIR: %+v", entries)
 	}
 	for ace, want := range map[testACE]status{
-		{0, 0, 1, "staff@example.org"}: errBadOwner, {0, 0, 1, "NETWORK@"}: errBadOwner, {2, 0, 1, "OWNER@"}: errAttrNotSupp, {0, 3, 1, "OWNER@"}: errAttrNotSupp,
+		{0, 0, 1, "staff@example.org"}: errBadOwner, {0, 0, 1, "NETWORK@"}: errBadOwner, {2, 0, 1, "OWNER@"}: errInval, {0, 3, 1, "OWNER@"}: errInval,
 	} {
 		c.want(want, putfh(fh), setattr(nfsv4.Stateid4{}, aclAttr(ace)))
 	}

@@ -80,7 +80,7 @@ func opSetattr(c *compound) status {
 		return st
 	}
 	if n.Type == volume.TypeSymlink && c.set.mask.has(attrACL) {
-		return errAttrNotSupp
+		return volume.ErrInval
 	}
 	canWrite := false
 	if c.set.mask.has(attrSize) {
