@@ -109,14 +109,13 @@ func (r *Request) Rule(export uint32) (Rule, bool) {
 }
 
 // Apply returns a result of Listed as it applies to the request, and false if the request lacks the
-// protection that it demands. Clients send MOUNT, NLM and quota calls with AUTH_SYS and without TLS
-// whatever the mount uses (RFC 2623 sections 2.5 and 2.7), so these need none.
+// protection that it demands.
 func (r *Request) Apply(listed Rule) (Rule, bool) {
-	switch r.Call.Prog {
-	case rpc.ProgMount, rpc.ProgNLM, rpc.ProgRquota:
-		return listed, true
+	transport := r.Transport
+	if transport == TransportUDP {
+		transport = TransportPlain
 	}
-	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
+	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(transport) {
 		return rule, true
 	}
 	return Rule{}, false

@@ -37,6 +37,9 @@ func (g *Gateway) dependsOnUnresolved(req *Request, scope volume.Scope) bool {
 	exports := g.cfg.Volume.Exports()
 	for i := range unresolved {
 		d := &unresolved[i]
+		if listed, ok := req.Listed(d.Export); ok && listed == d.Rule && !d.Denied {
+			continue
+		}
 		now, has := req.Rule(d.Export)
 		if has && !d.Affects(&req.Request, now, p.Writes(&req.Request)) {
 			continue

@@ -192,3 +192,13 @@ func (t *Opens) dropOpen(kv KV, o *open) {
 	}
 	t.index.releaseFile(f)
 }
+
+// PermittedDeny returns the deny mode that takes effect, or false if the request must be refused. A
+// client with read-only access must not keep others out. Windows denies writing whenever it reads a
+// file, so that mode is dropped rather than refused.
+func PermittedDeny(deny uint32, readOnly bool) (uint32, bool) {
+	if !readOnly {
+		return deny, true
+	}
+	return deny &^ DenyWrite, deny&DenyRead == 0
+}

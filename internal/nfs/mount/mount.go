@@ -151,10 +151,14 @@ func (p *Program) resolve(tx *volume.Tx, req *volume.Request, dir string) (volum
 		if !ok {
 			return volume.Handle{}, stNoEnt
 		}
-		if _, ok := req.Rule(export.ID); !ok {
+		// Clients send MNT with AUTH_SYS and without TLS whatever the mount uses (RFC 2623 section
+		// 2.7). Such a call learns nothing of the names within the export.
+		listed, ok := req.Listed(export.ID)
+		rule, protected := req.Apply(listed)
+		if !ok || !protected && below != "" {
 			return volume.Handle{}, stAccess
 		}
-		n, instead, st := walk(tx, export, below)
+		n, instead, st := walk(tx, req, rule, export, below)
 		if st != stOK {
 			return volume.Handle{}, st
 		}
@@ -182,16 +186,14 @@ func Find(exports []volume.Export, dir string) (best volume.Export, below string
 }
 
 // walk follows a path of directories from the root of an export. If it reaches a symbolic link, it
-// returns a nil inode and the path to try instead, which may be in another export. It runs as root
-// regardless of the caller, like the mount daemons of kernel servers; the directory's contents are
-// protected by their own permissions.
-func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
+// returns a nil inode and the path to try instead, which may be in another export.
+func walk(tx *volume.Tx, req *volume.Request, rule volume.Rule, export volume.Export, below string) (n *volume.Inode, instead string, st status) {
 	n, errno := tx.Inode(export.Root, 0)
 	for rest := below; errno == volume.OK && rest != ""; {
 		passed := below[:len(below)-len(rest)]
 		var name string
 		name, rest, _ = strings.Cut(rest, "/")
-		switch n, errno = tx.Lookup(&volume.Cred{}, n, name); {
+		switch n, errno = lookup(tx, req, rule, n, name); {
 		case errno != volume.OK, n.Type == volume.TypeDir:
 		case n.Type != volume.TypeSymlink:
 			errno = volume.ErrNotDir
@@ -202,6 +204,17 @@ func walk(tx *volume.Tx, export volume.Export, below string) (n *volume.Inode, i
 		}
 	}
 	return n, "", statusOf(errno)
+}
+
+// lookup finds a name with no more rights than NFS would give the caller. Root on a client mounts
+// the private directories of its users, and without Kerberos it could claim to be their owner.
+func lookup(tx *volume.Tx, req *volume.Request, rule volume.Rule, dir *volume.Inode, name string) (*volume.Inode, volume.Errno) {
+	n, errno := tx.Lookup(new(req.Cred(rule)), dir, name)
+	if a := &req.Call.Auth; errno != volume.ErrAccess || a.Principal != "" || a.HasUser() && a.UID != 0 {
+		return n, errno
+	}
+	owner := volume.Request{Call: rpc.Call{Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: dir.UID, GID: dir.GID}}}
+	return tx.Lookup(new(owner.Cred(rule)), dir, name)
 }
 
 // statusOf converts a volume error to a mountstat3.
@@ -253,13 +266,13 @@ func (p *Program) exports(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 // it. Such an export is not listed, because autofs would put a trigger on its directory, fail to
 // look it up, and then abandon the outer export too. exports is sorted by path.
 func isHiddenNested(exports []volume.Export, inner volume.Export, req *volume.Request) bool {
-	if _, open := req.Rule(inner.ID); open {
+	if _, open := req.Listed(inner.ID); open {
 		return false
 	}
 	for dir := inner.Path; dir != "/"; {
 		dir = path.Dir(dir)
 		if i, ok := slices.BinarySearchFunc(exports, dir, func(e volume.Export, dir string) int { return strings.Compare(e.Path, dir) }); ok {
-			if _, open := req.Rule(exports[i].ID); open {
+			if _, open := req.Listed(exports[i].ID); open {
 				return true
 			}
 		}

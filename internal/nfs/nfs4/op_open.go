@@ -253,7 +253,8 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 		return locks.StateID{}, volume.ErrSymlink
 	}
 	writes := o.access&locks.AccessWrite != 0 || g.truncate
-	if writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n)) {
+	var permitted bool
+	if o.deny, permitted = locks.PermittedDeny(o.deny, g.fh.rule.ReadOnly); !permitted || writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n)) {
 		return locks.StateID{}, volume.ErrROFS
 	}
 	if st := c.mayOpen(g, writes); st != statusOK {
@@ -352,6 +353,7 @@ func opOpenDowngrade(c *compound) status {
 	if o.access&^uint32(shareKnownBits) != 0 || o.deny&^locks.DenyBoth != 0 {
 		return volume.ErrInval
 	}
+	o.deny, _ = locks.PermittedDeny(o.deny, c.cur.rule.ReadOnly)
 	sid, st = c.p.table.Opens.Downgrade(&c.kv, c.client, n.Ino, sid, o.access&locks.AccessBoth, o.deny)
 	if st != statusOK {
 		return st

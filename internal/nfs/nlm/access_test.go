@@ -22,7 +22,7 @@ func (s *server) chmod(mode uint32) {
 	}
 }
 
-// ask sends a call about the whole file and returns its status. A share reservation denies all.
+// ask sends a call about the whole file and returns its status. A share reservation denies writing.
 func (s *server) ask(proc, access uint32) status {
 	s.t.Helper()
 	plain, message := syncProc(proc)
@@ -38,7 +38,7 @@ func (s *server) ask(proc, access uint32) status {
 	e.Opaque(s.fh)
 	e.String("owner")
 	if plain == procShare {
-		e.Uint32(locks.DenyBoth)
+		e.Uint32(locks.DenyWrite)
 		e.Uint32(access)
 	}
 	e.Fixed(make([]byte, 28))

@@ -127,9 +127,19 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	}
 	export, ok := volume.HandleExport(a.handle)
 	if ok {
-		_, ok = req.Rule(export)
+		_, ok = ruleFor(req, proc, export)
 	}
 	return ok
+}
+
+// ruleFor returns the rule for a procedure. Clients lock with AUTH_SYS and without TLS whatever the
+// mount uses (RFC 2623 section 2.5), so locks, which are advisory, get the widest rights of any
+// flavor. A share reservation keeps others out, and needs the protection that the export demands.
+func ruleFor(req *volume.Request, proc, export uint32) (volume.Rule, bool) {
+	if proc == procShare {
+		return req.Rule(export)
+	}
+	return req.Listed(export)
 }
 
 // fromPrivilegedPort reports whether a call comes from a port that only root may use.
@@ -277,7 +287,7 @@ func (c *call) file() (*volume.Inode, status) {
 	if errno != volume.OK {
 		return nil, staleHandle
 	}
-	rule, ok := c.req.Rule(h.Export)
+	rule, ok := ruleFor(c.req, c.proc, h.Export)
 	if !ok {
 		return nil, failed
 	}
@@ -287,6 +297,9 @@ func (c *call) file() (*volume.Inode, status) {
 		read, write = !c.a.exclusive, c.a.exclusive
 	case procShare:
 		read, write = c.a.access&locks.AccessRead != 0, c.a.access&locks.AccessWrite != 0
+		if c.a.mode, ok = locks.PermittedDeny(c.a.mode, rule.ReadOnly); !ok {
+			return nil, readOnlyFS
+		}
 	}
 	cred := c.req.Cred(rule)
 	n, errno := c.tx.Inode(h.Ino, h.Gen)
@@ -327,7 +340,7 @@ func (c *call) fileToRelease() (volume.Ino, status) {
 		if errno != volume.OK {
 			return 0, staleHandle
 		}
-		if _, ok := c.req.Rule(h.Export); !ok {
+		if _, ok := c.req.Listed(h.Export); !ok {
 			return 0, failed
 		}
 	}

@@ -100,9 +100,13 @@ func (p Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder)
 // get returns a user's or group's figures if the caller may see them.
 func get(tx *volume.Tx, req *volume.Request, dir string, kind, id uint32) (u volume.OwnerUsage, status uint32) {
 	x, ok := exportOf(tx.Exports(), dir)
-	rule, admitted := req.Rule(x.ID)
+	listed, admitted := req.Listed(x.ID)
 	if !ok || !admitted || kind != typeUser && kind != typeGroup {
 		return u, statusNoQuota // as for a path that does not exist
+	}
+	rule, protected := req.Apply(listed)
+	if !protected {
+		return u, statusDenied
 	}
 	// Callers that ask about themselves get the figures of the identity that their files have.
 	cred, claimed := req.Cred(rule), &req.Call.Auth
