@@ -322,7 +322,7 @@ func exportLines(r *adopt.Release) (lines []string) {
 		}
 		for _, c := range e.Clients {
 			// The kernel's server has this setting in mountd, and rejects it in an export.
-			options := slices.DeleteFunc(slices.Clone(c.Options), func(o string) bool { return strings.HasSuffix(o, "manage_gids") })
+			options := slices.DeleteFunc(slices.Clone(c.Options), func(o string) bool { return strings.HasSuffix(o, "manage_gids") || strings.HasSuffix(o, "snapdir") })
 			if e.Path == spec.NFS4Root {
 				options = append(options, "fsid=0")
 			}

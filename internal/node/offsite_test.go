@@ -327,7 +327,7 @@ func TestMirror(t *testing.T) {
 		if _, _, err := onA.Lookup(a.Context(), onA.Root(), "unsent"); !errors.Is(err, nfsclient.ErrNoEnt) {
 			t.Errorf("a file that only the former source had: %v", err)
 		}
-		if snapshots := a.snapshotDirs(onA); !slices.ContainsFunc(snapshots, func(name string) bool { return strings.HasPrefix(name, "unsent-") }) || len(snapshots) > 3 {
+		if snapshots := a.snapshotDirs(onA); !slices.ContainsFunc(snapshots, func(name string) bool { return strings.HasPrefix(name, "unsent-") }) || len(snapshots) > 1 {
 			t.Errorf("the former source has the snapshots %q", snapshots)
 		}
 
@@ -341,7 +341,7 @@ func TestMirror(t *testing.T) {
 		a.MustWrite(onA, "f", []byte("5"))
 		a.mustMirror(api.MirrorSync)
 		b.MustRead(onB, "f", []byte("5"))
-		if snapshots := b.snapshotDirs(onB); len(snapshots) != 2 {
+		if snapshots := b.snapshotNames(); len(snapshots) != 2 {
 			t.Errorf("the mirror has the snapshots %q", snapshots)
 		}
 		a.Equal()
@@ -372,7 +372,7 @@ func TestMirrorStartsOver(t *testing.T) {
 				_, err := b.mirror(api.MirrorPromote)
 				wantRefusal(t, "promoting half a copy", err, "not received a complete copy")
 			}
-			q := api.DeleteSnapshotOptions{Path: "/data", Name: slices.Max(a.snapshotDirs(onA))}
+			q := api.DeleteSnapshotOptions{Path: "/data", Name: slices.Max(a.snapshotNames())}
 			if _, err := a.Nodes[0].API().DeleteSnapshots(a.Context(), "v", q); err != nil {
 				t.Fatal(err)
 			}
@@ -410,6 +410,18 @@ func TestMirrorStartsOver(t *testing.T) {
 		_, err = b.mirror(api.MirrorPromote)
 		wantRefusal(t, "promoting with another cluster's certificate", err, "--force")
 	})
+}
+
+func (c *testCluster) snapshotNames() (names []string) {
+	c.T.Helper()
+	all, err := c.Leader().API().Snapshots(c.Context(), "v", api.SnapshotOptions{Path: "/data"})
+	if err != nil {
+		c.T.Fatal(err)
+	}
+	for _, s := range all {
+		names = append(names, s.Name)
+	}
+	return names
 }
 
 func (c *testCluster) snapshotDirs(cl nfsclient.Client) (names []string) {

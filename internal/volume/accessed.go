@@ -31,6 +31,13 @@ type atimeUpdates struct {
 	at map[Ino]int64
 }
 
+// forget drops the pending update of an inode whose access time is being set.
+func (a *atimeUpdates) forget(ino Ino) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	delete(a.at, ino)
+}
+
 // needsAtimeUpdate reports whether reading n at now changes its access time.
 func needsAtimeUpdate(n *Inode, now int64) bool {
 	return n.Atime <= n.Mtime || n.Atime <= n.Ctime || now-n.Atime >= accessDay
@@ -53,8 +60,9 @@ func (tx *Tx) recordRead(n *Inode) {
 }
 
 // Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
-// access time needs updating.
+// access time needs updating. It starts with the applied index.
 func (v *Volume) Accessed() []byte {
+	applied := v.Applied()
 	v.pendingAtimes.mu.Lock()
 	at := v.pendingAtimes.at
 	v.pendingAtimes.at = nil
@@ -67,7 +75,7 @@ func (v *Volume) Accessed() []byte {
 		inodes = append(inodes, ino)
 	}
 	slices.Sort(inodes) // the store reads neighbors together
-	b := make([]byte, 0, len(inodes)*atimeUpdateBytes)
+	b := appendNumbers(make([]byte, 0, 8+len(inodes)*atimeUpdateBytes), applied)
 	for _, ino := range inodes {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
 		b = binary.BigEndian.AppendUint64(b, uint64(at[ino]))
@@ -78,14 +86,18 @@ func (v *Volume) Accessed() []byte {
 // setAtimes applies an EntryAccess. As on a local file system, ctime and the change attribute are
 // unaffected, so clients keep their caches.
 func (tx *Tx) setAtimes(b []byte) error {
-	if len(b)%atimeUpdateBytes != 0 {
+	if len(b)%atimeUpdateBytes != 8 {
 		return fmt.Errorf("%w: access times of %d bytes", ErrBadEntry, len(b))
 	}
-	for ; len(b) > 0; b = b[atimeUpdateBytes:] {
+	collected := binary.BigEndian.Uint64(b)
+	for b = b[8:]; len(b) > 0; b = b[atimeUpdateBytes:] {
 		ino, at := Ino(binary.BigEndian.Uint64(b)), int64(binary.BigEndian.Uint64(b[8:]))
 		n, errno := tx.inode(ino)
 		if errno != OK || !needsAtimeUpdate(n, at) {
 			continue // the inode is gone, or the next leader has already updated it; disk errors are in tx.err
+		}
+		if n.Change > collected && n.Ctime >= at {
+			continue // a SETATTR may have overtaken this entry, and must win
 		}
 		m := *n
 		m.Atime, m.quietIndex = at, tx.index

@@ -64,10 +64,29 @@ func TestAccessTimes(t *testing.T) {
 			t.Errorf("%s: %d is stored, want %d", step.name, got, now.Atime)
 		}
 	}
+	// tar --atime-preserve sets the time back after reading, before or after the leader collects
+	// it.
+	setBack := func() { h.do(func(tx *Tx) { must(t)(tx.SetAttr(nil, f, SetAttr{Atime: new(int64(5))}, false)) }) }
+	for _, overtakes := range []bool{false, true} {
+		setBack()
+		if read(h.current(f).Ctime); !overtakes {
+			setBack()
+		}
+		payload := h.v.Accessed()
+		if overtakes {
+			setBack()
+		}
+		if payload != nil {
+			h.mustApply(Entry{Kind: EntryAccess, Payload: payload})
+		}
+		if got := h.current(f).Atime; got != 5 {
+			t.Errorf("an earlier read has replaced the time that was set by %d (overtaken: %t)", got, overtakes)
+		}
+	}
 	h.do(func(tx *Tx) {
 		if errno := tx.Remove(nil, root, "f", RemoveAny); errno != OK {
 			t.Fatal(errno)
 		}
 	})
-	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, atimeUpdateBytes)}) // for a deleted file
+	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, 8+atimeUpdateBytes)}) // for a deleted file
 }

@@ -199,7 +199,8 @@ const (
 	inodeMapped   = 8 // the fields of the storage
 	inodeRemnant  = 16
 	inodeTrimming = 32
-	inodeACLs     = 64 // the lengths of the access ACL and the default ACL
+	inodeACLs     = 64  // the lengths of the access ACL and the default ACL
+	inodeSerial   = 128 // the serial
 )
 
 func encodeInode(n *Inode) []byte {
@@ -223,7 +224,8 @@ func encodeInode(n *Inode) []byte {
 		flags |= inodeQuiet
 	}
 	second := bit(n.dataset > RootIno)*inodeDataset | bit(n.born|n.written != 0)*inodeBorn | bit(n.origin != 0)*inodeOrigin |
-		bit(n.mapped)*inodeMapped | bit(n.remnant)*inodeRemnant | bit(n.trimming)*inodeTrimming | bit(n.aclBytes() > 0)*inodeACLs
+		bit(n.mapped)*inodeMapped | bit(n.remnant)*inodeRemnant | bit(n.trimming)*inodeTrimming | bit(n.aclBytes() > 0)*inodeACLs |
+		bit(n.serial != 0)*inodeSerial
 	b := make([]byte, 0, inodeFixedBytes+40+int(n.aclBytes())+len(n.Target))
 	b = append(b, inodeVersion, flags, byte(n.Type), second)
 	for _, v := range [...]uint32{n.Gen, n.Mode, n.Nlink, n.UID, n.GID} {
@@ -254,6 +256,9 @@ func encodeInode(n *Inode) []byte {
 	}
 	if second&inodeOrigin != 0 {
 		b = appendUvarints(b, uint64(n.origin))
+	}
+	if second&inodeSerial != 0 {
+		b = appendUvarints(b, uint64(n.serial))
 	}
 	if s := &n.storage; n.mapped {
 		b = appendUvarints(b, s.size, s.blocks, s.refs, s.extra)
@@ -288,6 +293,9 @@ func (n *Inode) decodeSharing(second byte, b []byte) (rest []byte, ok bool) {
 	}
 	if ok && second&inodeOrigin != 0 {
 		b, ok = cutUvarints(b, (*uint64)(&n.origin))
+	}
+	if ok && second&inodeSerial != 0 {
+		b, ok = cutUvarints(b, (*uint64)(&n.serial))
 	}
 	if s := &n.storage; ok && n.mapped {
 		b, ok = cutUvarints(b, &s.size, &s.blocks, &s.refs, &s.extra)

@@ -30,7 +30,8 @@ type SnapshotSpec struct {
 	// ID identifies the snapshot in all clusters and backups. It must be random, and at most 64
 	// bytes.
 	ID string `json:"id"`
-	// Owner names the schedule, backup or mirror that manages the snapshot, or is empty.
+	// Owner names the schedule, backup or mirror that manages the snapshot, or is empty. Clients
+	// see only the snapshots of schedules and those without an owner.
 	Owner string `json:"owner,omitempty"`
 	// Time is the instant that the snapshot shows. Zero means the time of the entry.
 	Time int64 `json:"time,omitempty"`

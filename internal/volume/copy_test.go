@@ -32,7 +32,7 @@ func copyLog(t *testing.T, seed uint64, length int) (log [][]byte) {
 		}
 		call := entry != nil
 		if i%40 == 23 { // a file or directory is only read
-			payload := binary.BigEndian.AppendUint64(nil, uint64(1+g.rnd.IntN(20)))
+			payload := appendNumbers(nil, uint64(i), uint64(1+g.rnd.IntN(20)))
 			read := Entry{Kind: EntryAccess, Time: int64(i), Payload: binary.BigEndian.AppendUint64(payload, uint64(int64(i)*accessDay))}
 			entry, call = read.Encode(), false
 		}

@@ -97,7 +97,7 @@ func (tx *Tx) Write(c *Cred, n *Inode, off uint64, data []byte) (*Inode, Errno) 
 		return nil, errno
 	}
 	if c != nil && c.UID != 0 {
-		m.Mode = withoutPrivileges(m.Mode)
+		m.Mode = withoutPrivileges(c, m.Mode, m.GID)
 	}
 	tx.markWritten(&m)
 	tx.v.onIO(0, len(data))
@@ -248,7 +248,7 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 // continues the work.
 func (tx *Tx) markAllocated(c *Cred, n *Inode, done bool) (*Inode, Errno) {
 	if c != nil && c.UID != 0 {
-		n.Mode = withoutPrivileges(n.Mode)
+		n.Mode = withoutPrivileges(c, n.Mode, n.GID)
 	}
 	if tx.markWritten(n); !done {
 		return nil, ErrDelay

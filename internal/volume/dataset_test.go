@@ -331,6 +331,109 @@ func TestSnapshotDirectory(t *testing.T) {
 	}
 }
 
+// TestSnapshotInodeNumbers checks that two files have one number exactly if they are the same
+// version, whichever snapshots come and go.
+func TestSnapshotInodeNumbers(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/d/same", 7, []byte("same")))
+	s.ok(s.put("/x/d/changed", 7, []byte("-")))
+	numbers, versions := map[string]uint64{}, map[uint64]string{}
+	note := func(p, version string) {
+		s.ok(s.at(p, func(tx *Tx, n *Inode) Errno {
+			number := n.Number()
+			if was, ok := numbers[version]; ok && was != number || !ok && versions[number] != "" || number >= 1<<53 {
+				t.Errorf("%s has the number %x, that of %q; before, it had %x", p, number, versions[number], was)
+			}
+			if got := tx.EntryNumber(DirEntry{Ino: n.Ino, Type: n.Type}); got != number {
+				t.Errorf("%s has the number %x, but is listed with %x", p, number, got)
+			}
+			numbers[version], versions[number] = number, version
+			return OK
+		}))
+	}
+	for i := range 6 {
+		if i%2 == 0 {
+			s.ok(s.at("/x/d/changed", func(tx *Tx, n *Inode) Errno { return second(tx.Write(nil, n, 0, []byte{byte(i)})) }))
+		}
+		if s.snapshot("/x", fmt.Sprint(i)); i > 1 {
+			s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", fmt.Sprint(i - 2)}})
+		}
+		s.open()
+		for j := max(i-1, 0); j <= i; j++ {
+			top := fmt.Sprint("/x/.snapshot/", j)
+			note(top+"/d/same", "same")
+			note(top+"/d/changed", fmt.Sprint("changed ", j/2))
+			for _, p := range []string{top, top + "/d", "/x", "/x/d", "/x/d/same", "/x/d/changed", "/x/.snapshot", "/x/d/.snapshot"} {
+				note(p, p)
+			}
+		}
+	}
+}
+
+func TestJobSnapshotsAreInvisible(t *testing.T) {
+	s := newSite(t)
+	s.export("/x")
+	s.ok(s.put("/x/f", 7, []byte("secret")))
+	attributes := func(p string) (got Inode) {
+		s.ok(s.at(p, func(_ *Tx, n *Inode) Errno { got = *n; return OK }))
+		got.view = nil
+		return got
+	}
+	take := func(name, owner string) {
+		s.run(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: name, ID: name, Owner: owner}}})
+	}
+	root := attributes("/x")
+	take("backup", "backup:job")
+	if errno := s.at("/x/.snapshot", nil); errno != ErrNoEnt || attributes("/x") != root {
+		t.Errorf("a backup has changed the export's directory, or made .snapshot: %v", errno)
+	}
+	take("hourly", ScheduleOwner+"hourly")
+	if attributes("/x").Change == root.Change {
+		t.Error("clients go on believing that there is no .snapshot")
+	}
+	listing := attributes("/x/.snapshot")
+	take("mirror", MirrorOwner)
+	s.wantPaths("/x/.snapshot", "/hourly", "/hourly/f")
+	if errno := s.at("/x/.snapshot/backup", nil); errno != ErrNoEnt || attributes("/x/.snapshot") != listing {
+		t.Errorf("a job has changed .snapshot, or is found in it: %v", errno)
+	}
+	for number, want := range []Errno{ErrStale, OK, ErrStale} {
+		if _, errno := s.stat(virtualIno(uint32(number+1), attributes("/x/f").Ino)); errno != want {
+			t.Errorf("a handle for snapshot %d: %v, want %v", number+1, errno, want)
+		}
+	}
+}
+
+func TestSnapshotLinkCounts(t *testing.T) {
+	s := newSite(t)
+	s.export("/x", "/x/d/nested")
+	s.snapshot("/x", "without")
+	s.ok(s.put("/x/d/back/f", 7, nil))
+	s.snapshot("/x", "with")
+	s.run(Command{Rollback: &Rollback{"/x", "without", SnapshotSpec{ID: "undo"}}})
+s.settle()
+	s.snapshot("/x", "between")
+	s.run(Command{Rollback: &Rollback{"/x", "with", SnapshotSpec{ID: "redo"}}})
+s.settle()
+	s.ok(s.put("/x/late/f", 7, nil))
+	s.snapshot("/x", "last")
+	s.ok(s.put("/x/new/f", 7, nil))
+	s.open()
+	for p, want := range map[string]uint32{
+		"/x/.snapshot": 4, "/x/d/back/.snapshot": 2, "/x/late/.snapshot": 1, "/x/new/.snapshot": 0, "/x/.snapshot/without/d": 0, "/x/d/.snapshot/with": 1,
+	} {
+		s.ok(s.at(p, func(tx *Tx, n *Inode) Errno {
+			var entries uint32
+			_, errno := tx.ReadDir(n, 0, func(DirEntry) bool { entries++; return true })
+			if entries != want || n.Nlink != 2+want {
+				t.Errorf("%s has %d subdirectories and %d links, want %d and 2 more", p, entries, n.Nlink, want)
+			}
+			return errno
+		}))
+	}
+}
+
 func TestSnapshotLock(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")

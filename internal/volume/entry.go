@@ -154,20 +154,20 @@ func appendText(b []byte, tag uint32, text string) []byte {
 }
 
 // appendRule appends export u32, read-only u8, squash u8, named groups u8, refused transports u8,
-// UID, GID, a byte for each grant (flavor<<3 | squash<<1 | read-only), and padding.
+// UID, GID, a byte for each grant (flavor<<3 | squash<<1 | read-only), no .snapshot u8, padding.
 func appendRule(b []byte, r *Rule) []byte {
 	b = append(appendWords(b, r.Export), bit(r.ReadOnly), byte(r.Squash), bit(r.NamedGroups), byte(r.Security.Refused))
 	b = appendWords(b, r.AnonUID, r.AnonGID)
 	for _, g := range r.Security.Grants {
 		b = append(b, byte(g.Flavor)<<3|byte(g.Squash)<<1|bit(g.ReadOnly))
 	}
-	return append(b, 0, 0, 0)
+	return append(b, bit(r.NoSnapshotDir), 0, 0)
 }
 
 func decodeRule(v []byte, r *Rule) (ok bool) {
 	word := binary.BigEndian.Uint32
 	*r = Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
-	r.Security.Refused = TransportSet(v[7])
+	r.Security.Refused, r.NoSnapshotDir = TransportSet(v[7]), v[16+Flavors] != 0
 	for i, g := range v[16:][:Flavors] {
 		if int(g>>3) > Flavors {
 			return false

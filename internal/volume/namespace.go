@@ -68,14 +68,14 @@ func (tx *Tx) Lookup(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 		return tx.Inode(dir.Parent, dir.anchorFor(dir.Parent, TypeDir))
 	}
 	if dir.view != nil {
-		return tx.lookupInView(dir, name)
+		return tx.lookupInView(c, dir, name)
 	}
 	cookie, d, found, errno := tx.find(dir.Ino, name)
 	if errno != OK {
 		return nil, errno
 	}
 	if !found {
-		return tx.lookupListing(dir, name)
+		return tx.lookupListing(c, dir, name)
 	}
 	tx.v.notePlace(d.ino, dir.Ino, cookie)
 	return tx.Inode(d.ino, 0)
@@ -247,6 +247,9 @@ func (tx *Tx) initAttributes(c *Cred, dir, n *Inode, attr *SetAttr, mode uint32)
 	}
 	if attr.Mtime != nil {
 		n.Mtime = *attr.Mtime
+	}
+	if attr.Btime != nil {
+		n.Btime = *attr.Btime
 	}
 }
 

@@ -143,10 +143,11 @@ func mayRemove(c *Cred, dir, n *Inode) Errno {
 }
 
 // withoutPrivileges returns the mode after a user other than the superuser has changed the content.
-// It clears setuid, and clears setgid if the file is group-executable.
-func withoutPrivileges(mode uint32) uint32 {
+// Like Linux, it clears setuid, and clears setgid if the file is group-executable or the user is
+// not in its group.
+func withoutPrivileges(c *Cred, mode, gid uint32) uint32 {
 	mode &^= modeSetUID
-	if mode&modeGroupX != 0 {
+	if mode&modeGroupX != 0 || c != nil && c.UID != 0 && !c.InGroup(gid) {
 		mode &^= modeSetGID
 	}
 	return mode

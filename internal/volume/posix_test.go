@@ -229,6 +229,7 @@ func TestSetAttrRules(t *testing.T) {
 		{"truncate by another with an open", bobCred, 0o644, 100, SetAttr{Size: &size}, true, OK, 0o644},
 		{"truncate by root", rootCred, 0o6777, 100, SetAttr{Size: &size}, false, OK, 0o6777},
 		{"explicit time by another", bobCred, 0o666, 100, SetAttr{Mtime: &when}, false, ErrPerm, 0o666},
+		{"creation time by another", bobCred, 0o666, 100, SetAttr{Btime: &when}, false, ErrPerm, 0o666},
 		{"explicit time by the owner", aliceCred, 0o444, 100, SetAttr{Mtime: &when}, false, OK, 0o444},
 		{"current time by a writer", bobCred, 0o666, 100, SetAttr{MtimeNow: true, AtimeNow: true}, false, OK, 0o666},
 		{"current time by a reader", bobCred, 0o644, 100, SetAttr{MtimeNow: true}, false, ErrAccess, 0o644},
@@ -288,7 +289,7 @@ func TestWriteClearsPrivileges(t *testing.T) {
 		for _, test := range []struct {
 			c          *Cred
 			mode, want uint32
-		}{{aliceCred, 0o6755, 0o755}, {aliceCred, 0o6745, 0o2745}, {rootCred, 0o6755, 0o6755}} {
+		}{{aliceCred, 0o6755, 0o755}, {aliceCred, 0o6745, 0o2745}, {bobCred, 0o2666, 0o666}, {rootCred, 0o6755, 0o6755}} {
 			f := must(t)(tx.SetAttr(rootCred, w.at("open/file"), SetAttr{Mode: &test.mode}, false))
 			if f = must(t)(tx.Write(test.c, f, 0, []byte("x"))); f.Mode != test.want {
 				t.Errorf("mode %o after a write to %o by %d, want %o", f.Mode, test.mode, test.c.UID, test.want)

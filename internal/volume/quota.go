@@ -250,6 +250,32 @@ func (tx *Tx) ExportStat(export uint32) FSStat {
 	return s
 }
 
+// SpaceFor is like ExportStat, but counts as available only what the caller's quotas allow for new
+// files in the directory h. Root and machines get the figures of the export even if they are
+// squashed, because monitoring runs as them.
+func (tx *Tx) SpaceFor(req *Request, h Handle) FSStat {
+	s := tx.ExportStat(h.Export)
+	x, exists := tx.Handles().Export(h.Export)
+	rule, admitted := req.Rule(h.Export)
+	if a := &req.Call.Auth; !exists || !admitted || !a.HasUser() || a.UID == 0 {
+		return s
+	}
+	c := req.Cred(rule)
+	if dir, errno := tx.Inode(h.Ino, h.Gen); errno == OK && dir.Mode&modeSetGID != 0 {
+		c.GID = dir.GID
+	}
+	for _, u := range [...]OwnerUsage{tx.OwnerUsage(x, User, c.UID), tx.OwnerUsage(x, Group, c.GID)} {
+		if limit := u.Limit.Bytes; limit > 0 {
+			s.AvailBytes = min(s.AvailBytes, limit-min(limit, u.Usage.Bytes))
+		}
+		if limit := u.Limit.Files; limit > 0 { // df takes all files that are not free for used
+			free := min(s.FreeFiles, limit-min(limit, u.Usage.Files))
+			s.TotalFiles, s.FreeFiles = s.TotalFiles-s.FreeFiles+free, free
+		}
+	}
+	return s
+}
+
 // listPage is the number of items that a listing reads while it holds off Apply.
 const listPage = 128
 

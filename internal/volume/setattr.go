@@ -9,11 +9,11 @@ import (
 
 // SetAttr specifies the attributes to change. A nil pointer or false leaves an attribute unchanged.
 type SetAttr struct {
-	Mode, UID, GID *uint32
-	Size           *uint64
-	Atime, Mtime   *int64 // explicit times
-	AtimeNow       bool   // server time
-	MtimeNow       bool
+	Mode, UID, GID      *uint32
+	Size                *uint64
+	Atime, Mtime, Btime *int64 // explicit times
+	AtimeNow            bool   // server time
+	MtimeNow            bool
 	// ACL is applied after Mode, and replaces its permission bits. The empty ACL removes one.
 	ACL, DefaultACL *acl.ACL
 	// Umask is removed from the mode of a new file, unless the file inherits an ACL.
@@ -82,6 +82,12 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	case attr.MtimeNow:
 		m.Mtime = tx.now
 	}
+	if attr.Btime != nil {
+		m.Btime = *attr.Btime
+	}
+	if attr.Atime != nil || attr.AtimeNow {
+		tx.v.pendingAtimes.forget(n.Ino)
+	}
 	tx.touch(&m)
 	return &m, OK
 }
@@ -126,7 +132,7 @@ func (tx *Tx) maySetAttr(c *Cred, n *Inode, a *SetAttr, canWrite bool) Errno {
 	case (a.Mode != nil || a.ACL != nil || a.DefaultACL != nil) && !owner,
 		a.UID != nil && !root && !(owner && *a.UID == n.UID),
 		a.GID != nil && !root && !(owner && (*a.GID == n.GID || c.InGroup(*a.GID))),
-		(a.Atime != nil || a.Mtime != nil) && !owner:
+		(a.Atime != nil || a.Mtime != nil || a.Btime != nil) && !owner:
 		return ErrPerm
 	}
 	if (a.AtimeNow || a.MtimeNow) && !owner && !canWrite {
@@ -151,7 +157,7 @@ func modeAfter(c *Cred, n *Inode, a *SetAttr) uint32 {
 		return mode
 	}
 	if a.UID != nil || a.GID != nil || a.Size != nil && !root {
-		mode = withoutPrivileges(mode)
+		mode = withoutPrivileges(c, mode, n.GID)
 	}
 	return mode
 }

@@ -3,6 +3,7 @@ package volume
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -18,6 +19,8 @@ const (
 
 	// MirrorOwner is the SnapshotSpec.Owner of the snapshots from which a mirror's transfers start.
 	MirrorOwner = "mirror"
+	// ScheduleOwner starts the SnapshotSpec.Owner of the snapshots that a schedule takes.
+	ScheduleOwner = "schedule:"
 
 	maxIDBytes           = 64
 	maxSnapshotNameBytes = 128
@@ -40,7 +43,19 @@ type snapshot struct {
 	index  uint64
 	number uint32 // part of the inode numbers in .snapshot
 	usage  Usage
+	// nested counts, for each directory, the subdirectories that the snapshot lacks because they
+	// were other exports.
+	nested map[Ino]uint32
 }
+
+// public reports whether clients see the snapshot. One that a job takes for itself would give them
+// access that has been revoked since, although no administrator asked for a snapshot.
+func (s *snapshot) public() bool {
+	return !s.hidden() && (s.Owner == "" || strings.HasPrefix(s.Owner, ScheduleOwner))
+}
+
+// hasPublic reports whether clients see any snapshot. ds may be nil.
+func (ds *dataset) hasPublic() bool { return ds.find((*snapshot).public) != nil }
 
 // hidden reports whether the snapshot exists only for a transfer.
 func (s *snapshot) hidden() bool { return s.Name == "" }
@@ -52,6 +67,10 @@ func (s *snapshot) encode() []byte {
 	e.String(s.Name)
 	e.String(s.ID)
 	e.String(s.Owner)
+	for _, dir := range slices.Sorted(maps.Keys(s.nested)) {
+		e.Uint64(uint64(dir))
+		e.Uint32(s.nested[dir])
+	}
 	return e.Bytes()
 }
 
@@ -60,6 +79,10 @@ func decodeSnapshot(key, value []byte) (root Ino, s *snapshot, ok bool) {
 	s = &snapshot{number: d.Uint32()}
 	s.Time, s.LockedUntil, s.usage = d.Int64(), d.Int64(), Usage{d.Uint64(), d.Uint64()}
 	s.Name, s.ID, s.Owner = d.String(maxSnapshotNameBytes), d.String(maxIDBytes), d.String(MaxSymlinkBytes)
+	for s.nested = map[Ino]uint32{}; d.Err() == nil && d.Remaining() > 0; {
+		dir := Ino(d.Uint64())
+		s.nested[dir] = d.Uint32()
+	}
 	ok = readNumbers(key[1:], (*uint64)(&root), &s.index)
 	return root, s, ok && d.Err() == nil
 }
@@ -213,7 +236,9 @@ func (tx *Tx) createSnapshots(c *CreateSnapshot) *refusal {
 // addSnapshot takes a snapshot that includes the current entry, which must not change the dataset's
 // files afterwards.
 func (tx *Tx) addSnapshot(ds *dataset, spec SnapshotSpec) *snapshot {
-	if ds = tx.edit(ds); len(ds.snapshots) == 0 {
+	spec.Time = cmp.Or(spec.Time, tx.now)
+	s := &snapshot{SnapshotSpec: spec, index: tx.index, usage: tx.counter(counterKey{dataset: ds.Root}), nested: tx.countNested(ds)}
+	if ds = tx.edit(ds); s.public() && !ds.hasPublic() {
 		// Clients may have cached that there is no .snapshot.
 		if root, errno := tx.inode(ds.Root); errno == OK {
 			m := *root
@@ -224,11 +249,23 @@ func (tx *Tx) addSnapshot(ds *dataset, spec SnapshotSpec) *snapshot {
 		ds.Number = ds.Number%maxSnapshotNumber + 1
 		taken = ds.find(func(s *snapshot) bool { return s.number == ds.Number }) != nil
 	}
-	spec.Time = cmp.Or(spec.Time, tx.now)
-	s := &snapshot{spec, tx.index, ds.Number, tx.counter(counterKey{dataset: ds.Root})}
-	ds.snapshots, ds.Listed, ds.ListChange = append(slices.Clip(ds.snapshots), s), tx.now, tx.index
+	if s.number, ds.snapshots = ds.Number, append(slices.Clip(ds.snapshots), s); s.public() {
+		ds.Listed, ds.ListChange = tx.now, tx.index
+	}
 	tx.batch.Set(keyOf(prefixSnapshot, uint64(ds.Root), s.index), s.encode())
 	return s
+}
+
+// countNested returns snapshot.nested for the current state.
+func (tx *Tx) countNested(ds *dataset) map[Ino]uint32 {
+	nested, prefix := map[Ino]uint32{}, strings.TrimSuffix(ds.Path, "/")+"/"
+	i, _ := slices.BinarySearchFunc(tx.exports, prefix, func(x Export, p string) int { return strings.Compare(x.Path, p) })
+	for ; i < len(tx.exports) && strings.HasPrefix(tx.exports[i].Path, prefix); i++ {
+		if root, errno := tx.inode(tx.exports[i].Root); errno == OK && root.dataset != ds.Root {
+			nested[root.Parent]++
+		}
+	}
+	return nested
 }
 
 func (tx *Tx) lockSnapshot(c *LockSnapshot) *refusal {
@@ -287,7 +324,9 @@ func (tx *Tx) deleteSnapshot(c *DeleteSnapshot) *refusal {
 func (tx *Tx) dropSnapshot(ds *dataset, s *snapshot) {
 	ds = tx.edit(ds)
 	i := ds.position(s.index)
-	ds.snapshots, ds.Listed, ds.ListChange = slices.Concat(ds.snapshots[:i], ds.snapshots[i+1:]), tx.now, tx.index
+	if ds.snapshots = slices.Concat(ds.snapshots[:i], ds.snapshots[i+1:]); s.public() {
+		ds.Listed, ds.ListChange = tx.now, tx.index
+	}
 	tx.retire(ds, s, ds.before(s.index))
 }
 

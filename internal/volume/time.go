@@ -22,3 +22,11 @@ func (s *state) timeOf(e *Entry) int64 {
 	}
 	return e.Time
 }
+
+// Tick gives the following changes of an entry a later time than those so far.
+func (tx *Tx) Tick() {
+	if len(tx.inodes) > 0 {
+		tx.state.lastTime++
+		tx.now = tx.state.lastTime
+	}
+}

@@ -95,6 +95,10 @@ type Inode struct {
 	// anyway.
 	born, written uint64
 	origin        FileID // set if a transfer has created the inode
+	// serial tells this version of a file from its earlier ones in Number. It is an otherwise
+	// unused inode number, or 0 for the first version. A directory has one only if a transfer has
+	// brought it back after its removal.
+	serial Ino
 	// mapped means that extents say where the file's blocks are. Otherwise each is at its own
 	// offset in the file's storage.
 	mapped bool
@@ -110,6 +114,8 @@ type Inode struct {
 type Cred struct {
 	UID, GID uint32
 	Groups   []uint32
+
+	noSnapshotDir bool // that of the caller's Rule
 }
 
 // InGroup reports whether the caller belongs to gid.
@@ -152,6 +158,8 @@ type Rule struct {
 	// NamedGroups means that only the groups listed in a call apply, not the groups that the leader
 	// has looked up.
 	NamedGroups bool
+	// NoSnapshotDir means that the client can reach no snapshot, by name or by handle.
+	NoSnapshotDir bool
 	// Security can give each flavor its own ReadOnly and Squash. The fields above are then the most
 	// permissive of them, until Request.Rule selects those of the caller's flavor.
 	Security Security
@@ -217,9 +225,9 @@ type Request struct {
 func (r *Request) Cred(rule Rule) Cred {
 	a := &r.Call.Auth
 	if !a.HasUser() || rule.Squash == SquashAll {
-		return Cred{UID: rule.AnonUID, GID: rule.AnonGID}
+		return Cred{UID: rule.AnonUID, GID: rule.AnonGID, noSnapshotDir: rule.NoSnapshotDir}
 	}
-	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups}
+	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, noSnapshotDir: rule.NoSnapshotDir}
 	if r.Groups != nil && !rule.NamedGroups {
 		c.Groups = r.Groups
 	}

@@ -109,15 +109,28 @@ func (tx *Tx) keep(ds *dataset, k versionKey, born uint64, body []byte, holds ui
 // supersede is like put, and keeps the previous version if a snapshot sees it.
 func (tx *Tx) supersede(n *Inode) {
 	if ds := tx.dataset(n.dataset); ds.latest() != 0 {
-		switch old, _ := tx.record(n.Ino); {
+		old, _ := tx.record(n.Ino)
+		switch {
 		case old == nil || old.dataset != n.dataset || old.remnant:
 			tx.records.Set(changedKey(ds.Root, ds.latest(), n.Ino), present)
 		case ds.sees(old.born):
 			tx.preserveInode(ds, old)
 		}
-		n.born = tx.index
+		n.born, n.serial = tx.index, tx.serialAfter(ds, old)
 	}
 	tx.put(n)
+}
+
+// serialAfter returns Inode.serial for the successor of old, which may be nil.
+func (tx *Tx) serialAfter(ds *dataset, old *Inode) Ino {
+	switch {
+	case old == nil:
+		return 0
+	case old.remnant || old.Type != TypeDir && ds.sees(old.born):
+		tx.state.nextIno++
+		return tx.state.nextIno - 1
+	}
+	return old.serial
 }
 
 // preserveInode keeps a published version of an inode. It reads the store, because the Tx may have

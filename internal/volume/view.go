@@ -2,7 +2,9 @@ package volume
 
 import (
 	"cmp"
+	"math/bits"
 	"slices"
+	"sort"
 )
 
 // SnapshotDir is the name under which every directory of a dataset with snapshots offers its
@@ -10,9 +12,9 @@ import (
 const SnapshotDir = ".snapshot"
 
 // The number of an inode in SnapshotDir consists of virtualBit, the number of the snapshot, and the
-// number of the real inode. Protocols therefore keep its handles, file IDs and locks apart from
-// those of the current file without knowing of snapshots. The snapshot 0 stands for SnapshotDir
-// itself.
+// number of the real inode. Protocols therefore keep its handles and locks apart from those of the
+// current file without knowing of snapshots. The snapshot 0 stands for SnapshotDir itself. Programs
+// on clients see another number, Inode.Number.
 const (
 	virtualBit        = 1 << 63
 	realBits          = 43
@@ -31,6 +33,55 @@ func (ino Ino) real() Ino {
 		return ino & (1<<realBits - 1)
 	}
 	return ino
+}
+
+// The marks of Inode.Number for the files and the directories in SnapshotDir.
+const (
+	oldFileMark      = 1 << 52
+	oldDirectoryMark = 3 << 51
+)
+
+// Number returns the inode number that programs on clients see, the fileid of NFS. It is below
+// 2^53, because JavaScript rounds larger numbers, and then takes different files for hard links.
+//
+// In snapshots, each version of a file has its own number. Backup programs thus recognize a file
+// that has not changed between two snapshots, and cp and diff never take different contents for one
+// file. A file system ID for each snapshot would not do: clients refuse CLONE between file systems,
+// and restic reports the files of another device as changed.
+func (n *Inode) Number() uint64 {
+	if n.Type == TypeDir || !n.Ino.isVirtual() {
+		return n.Ino.directoryNumber()
+	}
+	return oldFileMark | uint64(cmp.Or(n.serial, n.Ino.real()))
+}
+
+// directoryNumber is Inode.Number for a directory. It differs in each snapshot, because the files
+// below an unchanged directory may differ. The snapshot's number fills the bits from the top down.
+// Even if it reaches those of the inode's, neither two directories of one snapshot nor two versions
+// of one directory have the same result.
+func (ino Ino) directoryNumber() uint64 {
+	if !ino.isVirtual() {
+		return uint64(ino)
+	}
+	return oldDirectoryMark | (bits.Reverse64(uint64(ino.snapshotNumber()))>>(64-51) ^ uint64(ino.real()))
+}
+
+// EntryNumber returns Inode.Number for a directory entry.
+func (tx *Tx) EntryNumber(e DirEntry) uint64 {
+	if e.Ino.isVirtual() && e.Type != TypeDir {
+		if n, errno := tx.Inode(e.Ino, e.Gen); errno == OK {
+			return n.Number()
+		}
+	}
+	return e.Ino.directoryNumber()
+}
+
+// Resolve returns the inode of a handle that a client with a rule presents, or ErrStale.
+func (tx *Tx) Resolve(h Handle, rule Rule) (*Inode, Errno) {
+	if rule.NoSnapshotDir && h.Ino.isVirtual() {
+		return nil, ErrStale
+	}
+	return tx.Inode(h.Ino, h.Gen)
 }
 
 // view marks an Inode as the version that a snapshot sees.
@@ -130,6 +181,12 @@ func (dir *Inode) anchorFor(ino Ino, typ FileType) uint32 {
 	return 0
 }
 
+// Dots returns the entries "." and ".." of a directory, without cookies.
+func (dir *Inode) Dots() (self, parent DirEntry) {
+	return DirEntry{Name: ".", Ino: dir.Ino, Gen: dir.anchorFor(dir.Ino, TypeDir), Type: TypeDir},
+		DirEntry{Name: "..", Ino: dir.Parent, Gen: dir.anchorFor(dir.Parent, TypeDir), Type: TypeDir}
+}
+
 // virtualInode implements Inode for SnapshotDir and the inodes in it.
 func (tx *Tx) virtualInode(ino Ino, gen uint32) (*Inode, Errno) {
 	if ino.snapshotNumber() == 0 {
@@ -145,7 +202,7 @@ func (tx *Tx) virtualInode(ino Ino, gen uint32) (*Inode, Errno) {
 	}
 	var n *Inode
 	s := tx.dataset(record.dataset).find(func(s *snapshot) bool { return s.number == ino.snapshotNumber() })
-	if s != nil {
+	if s != nil && (s.public() || tx.internal) {
 		n = tx.version(record, s)
 	}
 	if n == nil {
@@ -161,36 +218,51 @@ func (tx *Tx) virtualInode(ino Ino, gen uint32) (*Inode, Errno) {
 	} else if n.Gen = cmp.Or(gen, anchorOf(ino)); n.Gen == anchorOf(ino) {
 		n.Parent = virtualIno(0, record.Ino)
 	}
+	n.Nlink -= s.nested[record.Ino]
 	return n, OK
 }
 
 // listing returns the SnapshotDir of a directory.
 func (tx *Tx) listing(dir *Inode) (*Inode, Errno) {
 	ds := tx.dataset(dir.dataset)
-	if ds == nil || dir.Type != TypeDir {
+	if !ds.hasPublic() || dir.Type != TypeDir {
 		return nil, ErrStale
 	}
+	entries := len(tx.snapshotsOf(ds, dir.Ino))
 	return &Inode{
 		Ino: virtualIno(0, dir.Ino), Gen: anchorOf(dir.Ino), Type: TypeDir, Mode: 0o555, Parent: dir.Ino,
-		Nlink: 2 + uint32(len(ds.snapshots)), Entries: uint64(len(ds.snapshots)),
-		Atime: ds.Listed, Mtime: ds.Listed, Ctime: ds.Listed, Btime: dir.Btime, Change: ds.ListChange,
+		Nlink: 2 + uint32(entries), Entries: uint64(entries),
+		Atime: ds.Listed, Mtime: ds.Listed, Ctime: ds.Listed, Btime: min(dir.Btime, ds.Listed), Change: ds.ListChange,
 		dataset: dir.dataset, view: new(view),
 	}, OK
 }
 
+// snapshotsOf returns the entries of a directory's SnapshotDir.
+func (tx *Tx) snapshotsOf(ds *dataset, dir Ino) []*snapshot {
+	all := slices.DeleteFunc(slices.Clone(ds.snapshots), func(s *snapshot) bool { return !s.public() })
+	record, errno := tx.record(dir)
+	switch {
+	case errno != OK:
+		return nil
+	case record.serial != 0 || record.remnant: // it has not existed without a break
+		return slices.DeleteFunc(all, func(s *snapshot) bool { return tx.version(record, s) == nil })
+	}
+	return all[sort.Search(len(all), func(i int) bool { return tx.version(record, all[i]) != nil }):]
+}
+
 // lookupListing is the outcome of looking up a name that dir has no entry for.
-func (tx *Tx) lookupListing(dir *Inode, name string) (*Inode, Errno) {
-	if name != SnapshotDir || dir.Ino.isVirtual() || tx.internal || tx.dataset(dir.dataset).latest() == 0 {
+func (tx *Tx) lookupListing(c *Cred, dir *Inode, name string) (*Inode, Errno) {
+	if name != SnapshotDir || dir.Ino.isVirtual() || tx.internal || c != nil && c.noSnapshotDir || !tx.dataset(dir.dataset).hasPublic() {
 		return nil, ErrNoEnt
 	}
 	return tx.listing(dir)
 }
 
 // lookupInView implements Lookup for a directory that has a view.
-func (tx *Tx) lookupInView(dir *Inode, name string) (*Inode, Errno) {
+func (tx *Tx) lookupInView(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 	if dir.view.snapshot == nil {
 		s := tx.dataset(dir.dataset).named(name)
-		if s == nil || tx.versionOf(dir.dataset, dir.Parent, s) == nil {
+		if s == nil || !s.public() || tx.versionOf(dir.dataset, dir.Parent, s) == nil {
 			return nil, cmp.Or(tx.recordsErrno(), ErrNoEnt)
 		}
 		return tx.Inode(s.ino(dir.Parent), 0)
@@ -203,15 +275,14 @@ func (tx *Tx) lookupInView(dir *Inode, name string) (*Inode, Errno) {
 	if i := slices.IndexFunc(entries, func(e DirEntry) bool { return e.Name == name }); i >= 0 {
 		return tx.Inode(entries[i].Ino, entries[i].Gen)
 	}
-	return tx.lookupListing(dir, name)
+	return tx.lookupListing(c, dir, name)
 }
 
 // readView implements ReadDir for a directory that has a view.
 func (tx *Tx) readView(dir *Inode, cookie uint64, fn func(e DirEntry) bool) (eof bool, errno Errno) {
 	if dir.view.snapshot == nil {
-		ds := tx.dataset(dir.dataset)
-		for _, s := range ds.snapshots[ds.position(max(cookie+1, FirstCookie)-FirstCookie):] {
-			if !s.hidden() && tx.versionOf(ds.Root, dir.Parent, s) != nil && !fn(DirEntry{Name: s.Name, Ino: s.ino(dir.Parent), Type: TypeDir, Cookie: FirstCookie + s.index}) {
+		for _, s := range tx.snapshotsOf(tx.dataset(dir.dataset), dir.Parent) {
+			if FirstCookie+s.index > cookie && !fn(DirEntry{Name: s.Name, Ino: s.ino(dir.Parent), Type: TypeDir, Cookie: FirstCookie + s.index}) {
 				return false, tx.recordsErrno()
 			}
 		}

@@ -144,7 +144,7 @@ func cloneSnapshot(e client.Export) (id snapshotID, temporary bool) {
 	if id, ok := parseSnapshotID(e.Claim.Source); ok {
 		return id, false
 	}
-	return snapshotID{e.Claim.Source, "csi-clone." + path.Base(e.Path)}, true
+	return snapshotID{e.Claim.Source, clonePrefix + path.Base(e.Path)}, true
 }
 
 func (v volume) clone(ctx context.Context, e client.Export) error {

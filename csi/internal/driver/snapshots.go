@@ -21,6 +21,9 @@ const snapshotPrefix = "csi."
 // because an administrator may have removed it from a claim that is still needed.
 const tombstone = "csi-claim-deleted"
 
+// clonePrefix starts the name of the temporary snapshot from which a claim is cloned.
+const clonePrefix = "csi-clone."
+
 // snapshotID names a snapshot. As a filter, an empty field matches all.
 type snapshotID struct{ path, name string }
 
@@ -69,7 +72,7 @@ func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none client.Sn
 	if _, err := v.get(ctx, id.path); err != nil {
 		return none, err
 	}
-	if _, err := v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id.path, Name: id.name}); err != nil {
+	if _, err := v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id.path, Name: id.name, ForClone: strings.HasPrefix(id.name, clonePrefix)}); err != nil {
 		return none, err
 	}
 	return v.snapshot(ctx, id)

@@ -132,6 +132,8 @@ type SnapshotRequest struct {
 	Path        string    `json:"path,omitempty"` // omitted means all exports, at one instant
 	Name        string    `json:"name,omitempty"` // the default is the time in UTC
 	LockedUntil time.Time `json:"locked_until,omitzero"`
+	// ForClone marks a snapshot that a program takes only to clone it. Clients cannot see it.
+	ForClone bool `json:"for_clone,omitempty"`
 }
 
 // DeleteSnapshotOptions select the snapshots to delete.

@@ -26,6 +26,9 @@ const (
 // CreateSnapshot takes a snapshot of one export, or of all at one instant.
 func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.SnapshotRequest) ([]api.Snapshot, error) {
 	create := &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: q.Name, ID: rand.Text()}}
+	if q.ForClone {
+		create.Owner = "clone"
+	}
 	if q.Name == "" {
 		create.Name = "manual." + time.Now().UTC().Format(nameLayout)
 	}

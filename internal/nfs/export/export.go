@@ -47,6 +47,8 @@ type Options struct {
 	// NamedGroups is no_manage_gids. Users belong only to the groups listed in their calls, at most
 	// 16. Otherwise the serving node looks up their other groups.
 	NamedGroups bool
+	// NoSnapshotDir is no_snapdir, which takes .snapshot away from the clients.
+	NoSnapshotDir bool
 }
 
 // DefaultOptions returns the defaults of exports(5): read-only, with root squashed to the user
@@ -73,6 +75,7 @@ var OptionNames = func() []string {
 var switches = []optionSwitch{
 	{off: "secure", on: "insecure", field: func(o *Options) *bool { return &o.Insecure }, grants: more},
 	{off: "manage_gids", on: "no_manage_gids", field: func(o *Options) *bool { return &o.NamedGroups }, grants: less},
+	{off: "snapdir", on: "no_snapdir", field: func(o *Options) *bool { return &o.NoSnapshotDir }, grants: less},
 }
 
 type optionSwitch struct {
@@ -206,7 +209,7 @@ func (o Options) Strings() []string {
 
 // rule converts o to a rule for an export.
 func (o Options) rule(export uint32) volume.Rule {
-	r := volume.Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups, Security: o.Security}
+	r := volume.Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups, NoSnapshotDir: o.NoSnapshotDir, Security: o.Security}
 	if slices.Equal(o.Security.Flavors(), []volume.Flavor{volume.FlavorNone}) {
 		r.Squash = volume.SquashAll
 	}

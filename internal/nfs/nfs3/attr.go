@@ -37,7 +37,7 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 	binary.BigEndian.PutUint64(b[36:], n.Rdev)
 	binary.BigEndian.PutUint32(b[44:], c.tx.Volume().ID())
 	binary.BigEndian.PutUint32(b[48:], o.h.Export)
-	binary.BigEndian.PutUint64(b[52:], uint64(n.Ino))
+	binary.BigEndian.PutUint64(b[52:], n.Number())
 	putTime(b[60:], n.Atime)
 	putTime(b[68:], n.Mtime)
 	putTime(b[76:], n.Ctime)

@@ -57,7 +57,7 @@ func (c *call) resolve(handle []byte, o *object) status {
 			return c.refuse(h.Export)
 		}
 	}
-	n, errno := c.tx.Inode(h.Ino, h.Gen)
+	n, errno := c.tx.Resolve(h, rule)
 	if errno != volume.OK {
 		return statusOf(errno)
 	}

@@ -23,7 +23,7 @@ func (c *call) fsStat() bool {
 	if ok, done := c.beginInfo(&o); done {
 		return ok
 	}
-	s := c.tx.ExportStat(o.h.Export)
+	s := c.tx.SpaceFor(c.req, o.h)
 	c.e.Uint64(s.TotalBytes)
 	c.e.Uint64(s.FreeBytes)
 	c.e.Uint64(s.AvailBytes)

@@ -34,13 +34,14 @@ const (
 
 // listing is a READDIR or READDIRPLUS reply under construction.
 type listing struct {
-	c     *call
-	dir   *object
-	plus  bool
-	limit int // offset in the reply that the listing may not exceed
-	names int // READDIRPLUS: bytes of names, ids and cookies that may still be added
-	count int
-	full  bool
+	c         *call
+	dir       *object
+	plus      bool
+	mayLookUp bool // the caller may search the directory, and so have handles and attributes
+	limit     int  // offset in the reply that the listing may not exceed
+	names     int  // READDIRPLUS: bytes of names, ids and cookies that may still be added
+	count     int
+	full      bool
 }
 
 // readdir is NFSPROC3_READDIR (RFC 1813 section 3.3.16).
@@ -77,7 +78,7 @@ func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plu
 	base := c.e.Len()
 	c.e.Uint32(uint32(stOK))
 	l := listing{
-		c: c, dir: &dir, plus: plus,
+		c: c, dir: &dir, plus: plus, mayLookUp: c.tx.Access(&dir.cred, dir.n, volume.AccessLookup) != 0,
 		limit: c.e.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
 		names: int(min(dirCount, maxReaddirBytes)),
 	}
@@ -110,17 +111,13 @@ func (c *call) mayList(dir *object, cookie uint64) status {
 
 // fill adds the entries after cookie until the listing is full.
 func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
-	if cookie < cookieDot && !l.add(volume.DirEntry{Name: ".", Ino: l.dir.n.Ino, Cookie: cookieDot}) {
-		return false, volume.OK
+	self, parent := l.dir.n.Dots()
+	if l.c.isExportRoot(l.dir) {
+		parent.Ino = self.Ino
 	}
-	if cookie < cookieDotDot {
-		parent := l.dir.n.Parent
-		if l.c.isExportRoot(l.dir) {
-			parent = l.dir.n.Ino
-		}
-		if !l.add(volume.DirEntry{Name: "..", Ino: parent, Cookie: cookieDotDot}) {
-			return false, volume.OK
-		}
+	self.Cookie, parent.Cookie = cookieDot, cookieDotDot
+	if cookie < cookieDot && !l.add(self) || cookie < cookieDotDot && !l.add(parent) {
+		return false, volume.OK
 	}
 	if cookie <= cookieDotDot {
 		cookie = 0
@@ -141,7 +138,7 @@ func (l *listing) add(e volume.DirEntry) bool {
 		var errno volume.Errno
 		// Omit the attributes and handle of a directory that is a separate export. The client must
 		// use LOOKUP to get them.
-		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export {
+		if x, inner := l.c.tx.Handles().Inner(e.Ino); inner && x.ID != l.dir.h.Export || !l.mayLookUp {
 			n = nil
 		} else if n, errno = l.c.tx.Inode(e.Ino, e.Gen); errno == volume.OK {
 			size = plusFixedBytes + name
@@ -156,7 +153,7 @@ func (l *listing) add(e volume.DirEntry) bool {
 	l.names -= info
 	l.count++
 	l.c.e.Bool(true)
-	l.c.e.Uint64(uint64(e.Ino))
+	l.c.e.Uint64(l.c.tx.EntryNumber(e))
 	l.c.e.String(e.Name)
 	l.c.e.Uint64(e.Cookie)
 	if l.plus {

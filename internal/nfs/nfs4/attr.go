@@ -87,7 +87,7 @@ var (
 
 	// attrsSettable are the attributes that SETATTR accepts. mode_umask is valid only at creation
 	// (RFC 8275 section 4.1).
-	attrsSettable  = bitmapOf(attrSize, attrACL, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeModifySet, attrModeSetMasked)
+	attrsSettable  = bitmapOf(attrSize, attrACL, attrMode, attrOwner, attrOwnerGroup, attrTimeAccessSet, attrTimeCreate, attrTimeModifySet, attrModeSetMasked)
 	attrsCreatable = attrsSettable.without(bitmapOf(attrModeSetMasked)).or(bitmapOf(attrModeUmask))
 
 	// attrsSpace are the attributes that need the volume's space statistics.

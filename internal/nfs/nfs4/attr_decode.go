@@ -14,16 +14,16 @@ import (
 // setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
 // volume.SetAttr, the result points to these fields.
 type setAttrs struct {
-	mask            bitmap
-	mode            uint32
-	modeMask        uint32 // from mode_set_masked; otherwise all bits
-	umask           uint32
-	acl, defaultACL acl.ACL
-	uid, gid        uint32
-	size            uint64
-	atime, mtime    int64
-	atimeNow        bool
-	mtimeNow        bool
+	mask                bitmap
+	mode                uint32
+	modeMask            uint32 // from mode_set_masked; otherwise all bits
+	umask               uint32
+	acl, defaultACL     acl.ACL
+	uid, gid            uint32
+	size                uint64
+	atime, mtime, btime int64
+	atimeNow            bool
+	mtimeNow            bool
 }
 
 // decode reads the attributes f for a file of the given type. They may be only those in allowed. It
@@ -83,9 +83,11 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ volume.FileType) (st
 	case attrOwnerGroup:
 		s.gid, st = decodeID(d)
 	case attrTimeAccessSet:
-		s.atime, s.atimeNow, st = s.decodeTime(d)
+		s.atime, s.atimeNow, st = decodeSetTime(d)
+	case attrTimeCreate:
+		s.btime, st = decodeTime(d)
 	case attrTimeModifySet:
-		s.mtime, s.mtimeNow, st = s.decodeTime(d)
+		s.mtime, s.mtimeNow, st = decodeSetTime(d)
 	}
 	return st
 }
@@ -126,6 +128,9 @@ func (s *setAttrs) toSetAttr(mode uint32) volume.SetAttr {
 			out.Mtime = &s.mtime
 		}
 	}
+	if s.mask.has(attrTimeCreate) {
+		out.Btime = &s.btime
+	}
 	return out
 }
 
@@ -160,22 +165,26 @@ func parseID(b []byte) (uint32, status) {
 	return uint32(id), statusOK
 }
 
-// decodeTime reads a settime4 (RFC 8881 section 5.8.2.37). An out-of-range time is clamped, as in
-// all Linux file systems: copy tools set the mode after the times, and an error would make them
-// skip that step.
-func (s *setAttrs) decodeTime(d *xdr.Decoder) (ns int64, now bool, st status) {
+// decodeSetTime reads a settime4 (RFC 8881 section 3.3.2).
+func decodeSetTime(d *xdr.Decoder) (ns int64, now bool, st status) {
 	switch d.Uint32() {
 	case 0: // SET_TO_SERVER_TIME4
 		return 0, true, statusOK
 	case 1: // SET_TO_CLIENT_TIME4
-	default:
-		return 0, false, errBadXDR
+		ns, st = decodeTime(d)
+		return ns, false, st
 	}
+	return 0, false, errBadXDR
+}
+
+// decodeTime reads an nfstime4. An out-of-range time is clamped, as in all Linux file systems: copy
+// tools set the mode after the times, and an error would make them skip that step.
+func decodeTime(d *xdr.Decoder) (ns int64, st status) {
 	sec, nsec := d.Int64(), d.Uint32()
 	const limit = math.MaxInt64/int64(time.Second) - 1
 	if nsec >= uint32(time.Second) {
-		return 0, false, volume.ErrInval
+		return 0, volume.ErrInval
 	}
 	sec = min(max(sec, -limit), limit)
-	return sec*int64(time.Second) + int64(nsec), false, statusOK
+	return sec*int64(time.Second) + int64(nsec), statusOK
 }

@@ -24,7 +24,7 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 	}
 	o := object{fh: fh}
 	if !want.and(attrsSpace).empty() {
-		o.space = c.tx.ExportStat(fh.h.Export)
+		o.space = c.tx.SpaceFor(c.req, fh.h)
 	}
 	if fh.pseudo() {
 		return o, statusOK
@@ -164,9 +164,9 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 	case attrSize:
 		e.Uint64(n.Size)
 	case attrFileID:
-		e.Uint64(uint64(n.Ino))
+		e.Uint64(n.Number())
 	case attrMountedOnFileID:
-		e.Uint64(uint64(c.mountedOn(n.Ino, o.fh)))
+		e.Uint64(c.mountedOn(n, o.fh))
 	case attrACL:
 		encodeACL(e, n)
 	case attrMode:
@@ -229,15 +229,15 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 // mountedOn returns mounted_on_fileid (RFC 8881 section 5.8.2.23). For an export's root, this is
 // the fileid of the mount point. The mount point is a pseudo node or, if the client reaches it
 // through an enclosing export, the same directory in that export.
-func (c *compound) mountedOn(ino volume.Ino, fh *filehandle) volume.Ino {
+func (c *compound) mountedOn(n *volume.Inode, fh *filehandle) uint64 {
 	x, ok := c.tx.Handles().Export(fh.h.Export)
-	if !ok || x.Root != ino || x.Path == pseudoRoot || x.NFS4Root {
-		return ino
+	if !ok || x.Root != n.Ino || x.Path == pseudoRoot || x.NFS4Root {
+		return n.Number()
 	}
 	if _, nested := c.enclosing(x.Path); nested {
-		return ino
+		return n.Number()
 	}
-	return c.pseudoFileID(x.Path)
+	return uint64(c.pseudoFileID(x.Path))
 }
 
 // encodeID appends a numeric user or group (RFC 8881 section 5.9).

@@ -231,6 +231,7 @@ func (c *compound) execute(op uint32, info *opInfo) status {
 		if info.flags&opStatusOnly == 0 && !c.fits(mutatingResultBytes) {
 			return c.tooBig()
 		}
+		c.tx.Tick()
 	}
 	st := info.run(c)
 	if st == statusOK && c.cur.unprotected && info.flags&opNavigates != 0 {

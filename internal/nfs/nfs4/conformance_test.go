@@ -1,6 +1,7 @@
 package nfs4
 
 import (
+	"bytes"
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
@@ -55,4 +56,27 @@ func TestLockTestNeedsAccess(t *testing.T) {
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	c.auth.UID = 7
 	c.want(volume.ErrAccess, putfh(fh), lockt())
+}
+
+func TestEachWriteHasItsOwnTime(t *testing.T) {
+	c := newServer(t).newClient("a")
+	w, ctime := write(nfsv4.Stateid4{}, 0, "x"), getattr(attrTimeMetadata)
+	if res := c.ok(putfh(c.create("f", "")), w, ctime, w, ctime); bytes.Compare(attrsOf(res[2]).AttrVals, attrsOf(res[4]).AttrVals) >= 0 {
+		t.Error("the second WRITE has no later ctime")
+	}
+}
+
+func TestAvailableSpaceIsTheCallers(t *testing.T) {
+	s := newServer(t)
+	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777, Quota: volume.Quota{Total: volume.Usage{Bytes: 50 << 20, Files: 50}, EachUser: volume.Usage{Bytes: 10 << 20, Files: 10}}})
+	c := s.newClient("a")
+	c.auth.UID, c.rules[0].Squash = 7, volume.SquashRoot
+	c.create("f", "content")
+	for uid, want := range map[uint32][2]uint64{0: {49, 48}, 7: {9, 9}, 8: {10, 10}} {
+		c.auth.UID = uid
+		res := c.ok(putfh(c.data()), getattr(attrSpaceAvail), getattr(attrFilesAvail))
+		if got := [2]uint64{uintAttr(t, attrsOf(res[1])) >> 20, uintAttr(t, attrsOf(res[2]))}; got != want {
+			t.Errorf("user %d has %d MiB and files available, want %d", uid, got, want)
+		}
+	}
 }

@@ -47,7 +47,7 @@ func (c *compound) resolve(b []byte) (filehandle, status) {
 	if _, exists := c.tx.Handles().Export(h.Export); !exists {
 		return filehandle{}, volume.ErrStale
 	}
-	if _, errno := c.tx.Inode(h.Ino, h.Gen); errno != volume.OK {
+	if _, errno := c.tx.Resolve(h, listed); errno != volume.OK {
 		return filehandle{}, errno
 	}
 	return c.inExport(h, listed), statusOK

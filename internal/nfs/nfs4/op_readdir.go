@@ -45,7 +45,7 @@ func opReaddir(c *compound) status {
 	r := readdir{c: c, start: c.e.Len(), limit: int(min(a.count, MaxIOBytes)), dirLimit: int(min(a.dirCount, MaxIOBytes))}
 	r.limit = min(r.limit, c.spaceLeft())
 	if !a.bits.and(attrsSpace).empty() {
-		r.space = c.tx.ExportStat(c.cur.h.Export)
+		r.space = c.tx.SpaceFor(c.req, c.cur.h)
 	}
 	c.e.Fixed(cookieVerifier[:])
 	eof, st := r.list()
@@ -78,7 +78,11 @@ func (r *readdir) list() (eof bool, st status) {
 	if c.tx.Access(c.cred(c.cur.rule), dir, accessRead) == 0 {
 		return false, volume.ErrAccess
 	}
-	if !c.a.bits.without(attrsFromEntry).and(c.supported()).empty() || c.tx.Handles().Nested() {
+	needsInodes := !c.a.bits.without(attrsFromEntry).and(c.supported()).empty()
+	if needsInodes && c.tx.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 { // handles would bypass LOOKUP
+		return c.tx.ReadDir(dir, c.a.length, r.addBare)
+	}
+	if needsInodes || c.tx.Handles().Nested() {
 		return c.tx.ReadDirPlus(dir, c.a.length, r.addInode)
 	}
 	return c.tx.ReadDir(dir, c.a.length, r.addEntry)
@@ -86,7 +90,7 @@ func (r *readdir) list() (eof bool, st status) {
 
 // addEntry appends an entry whose requested attributes are all stored in the directory.
 func (r *readdir) addEntry(ent volume.DirEntry) bool {
-	n := volume.Inode{Ino: ent.Ino, Type: ent.Type}
+	n := volume.Inode{Ino: volume.Ino(r.c.tx.EntryNumber(ent)), Type: ent.Type}
 	fh := r.c.atInode(&n, r.c.cur.rule)
 	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: &n})
 }
@@ -94,7 +98,10 @@ func (r *readdir) addEntry(ent volume.DirEntry) bool {
 // addInode appends an entry with attributes of its inode.
 func (r *readdir) addInode(ent volume.DirEntry) bool {
 	n, st := r.c.tx.Inode(ent.Ino, ent.Gen)
-	if st == statusOK {
+	switch st {
+	case volume.ErrAccess: // a directory of a snapshot that has been exported since
+		return r.addInaccessible(ent, st)
+	case statusOK:
 		n, st = r.c.visibleInode(n, r.c.a.bits)
 	}
 	if st != statusOK {
@@ -119,6 +126,11 @@ func (r *readdir) addInaccessible(ent volume.DirEntry, st status) bool {
 	if r.c.a.bits.has(attrRdattrError) {
 		return r.addAttrError(ent.Cookie, ent.Name, st)
 	}
+	return r.addBare(ent)
+}
+
+// addBare appends an entry without the attributes of its inode.
+func (r *readdir) addBare(ent volume.DirEntry) bool {
 	want := r.c.a.bits
 	defer func() { r.c.a.bits = want }()
 	r.c.a.bits = want.and(attrsFromEntry)

@@ -302,7 +302,7 @@ func (c *call) file() (*volume.Inode, status) {
 		}
 	}
 	cred := c.req.Cred(rule)
-	n, errno := c.tx.Inode(h.Ino, h.Gen)
+	n, errno := c.tx.Resolve(h, rule)
 	switch {
 	case errno == volume.ErrStale:
 		return nil, staleHandle

@@ -26,7 +26,7 @@ func plan(s config.SnapshotSchedule, existing []volume.Snapshot, now time.Time) 
 			continue
 		}
 		period := config.SnapshotPeriods[i]
-		next := volume.SnapshotSpec{Owner: "schedule:" + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
+		next := volume.SnapshotSpec{Owner: volume.ScheduleOwner + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
 		own := slices.DeleteFunc(slices.Clone(existing), func(s volume.Snapshot) bool { return s.Owner != next.Owner })
 		if !slices.ContainsFunc(own, func(s volume.Snapshot) bool {
 			ahead := time.Unix(0, s.Time).Sub(now)
