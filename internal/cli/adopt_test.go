@@ -31,7 +31,7 @@ func TestAdopt(t *testing.T) {
 		}
 		fill()
 		at := "127.0.0.1:2049"
-		adopt := []string{"adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "1MiB", "--export", "/srv/projects"}
+		adopt := []string{"adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "64MiB", "--export", "/srv/projects"}
 
 		outside := filepath.Join(dir, "outside")
 		if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {

@@ -16,7 +16,7 @@ func TestSnapshotsAndQuotas(t *testing.T) {
 			code       int
 			line, want string
 		}{
-			{ExitOK, "volume create main --listen 127.0.0.1:2049 --copies 1 --reserve 1MiB --export /home --client 127.0.0.1:rw", ""},
+			{ExitOK, "volume create main --listen 127.0.0.1:2049 --copies 1 --reserve 64MiB --export /home --client 127.0.0.1:rw", ""},
 			{ExitOK, "export add main /db --client * --uid 7 --quota 1GiB", "exports /db"},
 			{ExitOK, "quota set main /db --user default --size 1MiB", `each_user: 1MiB`},
 			{ExitOK, "quota set main /db --user 7 --files 9", `users\[7\]: 1MiB, 9 files`},

@@ -46,7 +46,7 @@ volumes:
     adopt: %[1]s
     address: {kind: listen}
     listen: %[2]s
-    reserve: 1MiB
+    reserve: 64MiB
     exports:
       - {path: %[1]s/team, clients: [{match: 127.0.0.1, options: [rw, insecure, no_root_squash]}]}
 `, files, at)})

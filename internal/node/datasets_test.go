@@ -119,7 +119,7 @@ func TestQuotasAndSchedules(t *testing.T) {
 			t.Errorf("the metrics say that snapshots hold %v bytes", held)
 		}
 		c.changeVolume(func(v *config.VolumeSpec) { v.Reserve = 1 << 60 }) // no disk has that much
-		hasAlert("volume-full", "holdfast snapshot delete v /data weekly.")
+		hasAlert("volume-full", "holdfast volume set v --reserve")
 		if _, err := admin.DeleteSnapshots(ctx, "v", api.DeleteSnapshotOptions{Name: weekly[0].Name}); err != nil {
 			t.Fatal(err)
 		}

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
-	"holdfast/internal/base/clock"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/capacity"
@@ -19,7 +18,6 @@ import (
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/vfs"
-	"holdfast/internal/storage/wal"
 )
 
 // A node stores replicas in its data directory and on any number of named disks. The node cannot
@@ -35,13 +33,10 @@ const diskInterval = 2 * time.Second
 
 // dataDisk is the data directory or a named disk.
 type dataDisk struct {
-	name  string // empty for the data directory
-	dir   *datadir.Dir
-	space capacity.Disk
-	mark  string // see datadir.Dir.Claim
-	// logs caches the log statistics of the disk's volumes, because every volume requests them once
-	// a second.
-	logs    clock.Recent[[]wal.Stats]
+	name    string // empty for the data directory
+	dir     *datadir.Dir
+	space   capacity.Disk
+	mark    string // see datadir.Dir.Claim
 	failure atomic.Pointer[error]
 }
 
@@ -61,11 +56,6 @@ func (n *Node) newDisk(name, path string) *dataDisk {
 	d := &dataDisk{name: name, dir: &datadir.Dir{Path: path, Log: log}}
 	d.space.Data, d.space.Log, d.space.FS = path, log, n.tuning.Ballast
 	d.space.MeasureSpace, d.space.MeasureInodes = n.tuning.Space, n.tuning.Files
-	d.space.CompactLogs = func() {
-		for _, s := range n.serversOn(d) {
-			s.CompactLog()
-		}
-	}
 	return d
 }
 

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 
 	"github.com/dustin/go-humanize"
 
@@ -44,18 +43,17 @@ func (d *dataDisk) freeSpace() error {
 }
 
 // checkSpaceToOpen refuses to open a replica on a full disk, where doing so would bring the node
-// down. It also refuses to create a new replica, which will receive a full copy, if there is not
-// even space for its log.
+// down. It also refuses to create a new replica if there is not even space for its log.
 func (n *Node) checkSpaceToOpen(v *cluster.Volume, d *dataDisk) error {
 	free, err := d.space.SpaceToOpen()
 	if err != nil {
 		return err
 	}
-	if _, begun := n.ledger.Get(uint64(v.ID)); begun || replica.IsWitness(n.id.Node) || slices.Contains(v.First, v.MemberID(n.id.Node)) {
+	if _, begun := n.ledger.Get(uint64(v.ID)); begun || replica.IsWitness(n.id.Node) {
 		return nil
 	}
 	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment))))
-	if need := log + capacity.KeptFree; free < need {
+	if need := log + d.space.Kept(); free < need {
 		return fmt.Errorf("%w: %s is free, and its log alone needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}
 	return nil

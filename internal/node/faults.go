@@ -60,10 +60,15 @@ func (n *Node) linkFaults(state *cluster.State) []api.Fault {
 	return all
 }
 
-// diskFaults reports a fault if this node's disk is slow or hung. The disk counts as hung if a
+// diskFaults reports a fault if this node's disk is full, slow or hung. It counts as hung if a
 // replica has made no progress for replica.DefaultDiskTimeout, the time after which a leader
 // transfers leadership.
 func (n *Node) diskFaults() []api.Fault {
+	for _, d := range n.disks {
+		if d.space.Refuses() {
+			return []api.Fault{n.fault(api.FaultDiskFull, d.dir.Path)}
+		}
+	}
 	of := n.cluster.Status()
 	hangs, takes := of.DiskHangsNS, of.DiskLatencyNS
 	for _, g := range n.allGroups() {

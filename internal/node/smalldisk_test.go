@@ -220,7 +220,7 @@ func TestWaitsForSpace(t *testing.T) {
 		if c.Leader() == bad {
 			t.Error("the node leads whose disk refuses everything")
 		}
-		nodetest.Await(t, func() bool { return len(c.Alerts(bad, "no-space")) == 1 }, func() string { return "no alert says so" })
+		nodetest.Await(t, func() bool { return len(c.Alerts(bad, "disk-full")) == 1 }, func() string { return "no alert says so" })
 		if err := c.Stop(bad); err == nil { // it does not wait, and reports the failed write
 			t.Error("a node whose disk is full stops as if it was not")
 		}
@@ -259,7 +259,7 @@ func TestLogsShareDisk(t *testing.T) {
 			if n == away {
 				continue
 			}
-			if b, err := os.ReadFile(n.Log); err != nil || bytes.Contains(b, []byte("THE DISK IS FULL")) {
+			if b, err := os.ReadFile(n.Log); err != nil || bytes.Contains(b, []byte("the disk is full")) {
 				t.Errorf("the disk of node %s was full: %v", n.Name, err)
 			}
 		}
@@ -340,7 +340,7 @@ func TestDeleteOnFullDisk(t *testing.T) {
 		}
 		for i := range 10 {
 			c.MustWrite(cl, fmt.Sprint("old", i), make([]byte, 1<<20))
-			c.MustWrite(other, fmt.Sprint("old", i), make([]byte, 3<<20))
+			c.MustWrite(other, fmt.Sprint("old", i), make([]byte, 10<<20))
 		}
 		c.awaitBallast()
 		c.takeAll("stolen-1")

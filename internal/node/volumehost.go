@@ -16,7 +16,6 @@ import (
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/ledger"
 	"holdfast/internal/storage/store"
-	"holdfast/internal/storage/wal"
 )
 
 // volumeHost is the view of the node that its volume servers use.
@@ -57,15 +56,6 @@ type diskHost struct {
 }
 
 func (h diskHost) Trash(dir, name string) error { return h.disk.dir.ToTrash(dir, name) }
-
-func (h diskHost) Logs() []wal.Stats {
-	return h.disk.logs.Get(func() (all []wal.Stats) {
-		for _, s := range h.n.serversOn(h.disk) {
-			all = append(all, s.LogStats())
-		}
-		return all
-	})
-}
 
 func (h volumeHost) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	n := h.n

@@ -73,7 +73,7 @@ func (tx *Tx) checkACLSpace(n *Inode, attr *SetAttr, grows uint64) Errno {
 	if m.setACLs(attr); m.aclBytes() <= n.aclBytes() {
 		return OK
 	}
-	if grows += m.aclBytes() - n.aclBytes(); tx.full || !tx.hasSpace(grows) {
+	if grows += m.aclBytes() - n.aclBytes(); tx.admit(grows, n) != OK {
 		return ErrNoSpace
 	}
 	return tx.checkQuota(charge{n, Usage{Bytes: grows}})

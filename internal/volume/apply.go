@@ -196,19 +196,17 @@ func (tx *Tx) setSpace(payload []byte) error {
 	return nil
 }
 
-func decodeSpace(b []byte) (s space, ok bool) {
+func decodeSpace(b []byte) (s FSStat, ok bool) {
 	if len(b) != 24 {
 		return s, false
 	}
-	s.TotalBytes, s.FreeBytes, s.ceiling = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
+	s.TotalBytes, s.FreeBytes, s.AvailBytes = binary.BigEndian.Uint64(b), binary.BigEndian.Uint64(b[8:]), binary.BigEndian.Uint64(b[16:])
 	return s, true
 }
 
-// SpacePayload returns the payload of an EntrySpace. total and free describe the fullest disk.
-// ceiling is the largest usage (Volume.Usage) that all replicas have space for. Unlike the free
-// space, it does not change when files are allocated, so it is right however old it is.
-func SpacePayload(total, free, ceiling uint64) []byte {
-	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, total), free), ceiling)
+// SpacePayload returns the payload of an EntrySpace, which describes the fullest disk in bytes.
+func SpacePayload(total, free, available uint64) []byte {
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, total), free), available)
 }
 
 // publish commits the entry's changes in one batch and makes them visible to readers. The order

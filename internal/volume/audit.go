@@ -85,7 +85,7 @@ func (a *auditor) inode(ino Ino) (err error) {
 		}
 		if seer := ds.before(k.epoch + 1); seer != 0 && born <= seer {
 			key := counterKey{n.dataset, countHeld, seer, ds.snapshots[ds.position(born)].index}
-			a.counters[key] = a.counters[key].plus(Usage{Bytes: holds})
+			a.counters[key] = a.counters[key].plus(Usage{holds, versionCost(body)})
 		}
 		if ds.withIndex(k.epoch) == nil && tx.records.Get(jobKey{kind: jobReclaim, dataset: n.dataset, n: k.epoch}.encode()) == nil ||
 			tx.records.Get(changedKey(n.dataset, k.epoch, ino)) == nil || !n.versioned() {

@@ -130,7 +130,7 @@ func (s *site) follow(log []logged, index uint64) (reply []byte) {
 
 func (s *site) propose(e Entry, fn func(tx *Tx)) (reply []byte) {
 	s.t.Helper()
-	e.Time, e.Full = int64(len(s.log)), s.full
+	e.Time, e.Room = int64(len(s.log)), s.room
 	return s.follow(append(s.log, logged{e.Encode(), fn}), uint64(len(s.log)+1))
 }
 

@@ -19,9 +19,10 @@ import (
 func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	v.checkpointMu.Lock()
 	defer v.checkpointMu.Unlock()
-	var last uint64
+	var last, logged uint64
 	var sweeps []content.Sweep
 	err = v.viewBlocks(func(t *content.Txn) {
+		logged = v.state.logged
 		last, index = v.checkpoint, v.state.applied // all object writes up to this index have completed
 		for _, pack := range t.Unswept(maxSweeps) {
 			sweeps = append(sweeps, t.Sweep(pack))
@@ -47,6 +48,7 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	}
 	v.mu.Lock()
 	v.checkpoint = index
+	v.checkpointed.Store(logged)
 	v.mu.Unlock()
 	return index, v.sweep(ctx, sweeps)
 }

@@ -53,7 +53,7 @@ func (tx *Tx) CloneRange(c *Cred, dst *Inode, dstOff uint64, src *Inode, srcOff,
 	if count = min(length, blocks*blockBytes); count == 0 || count < length && !partial {
 		return nil, 0, ErrNotSupp
 	}
-	if tx.full || !tx.hasSpace(extentCost*uint64(tx.effort)) {
+	if tx.admit(extentCost*uint64(1+tx.effort), dst) != OK {
 		return nil, 0, ErrNoSpace
 	}
 	if tx.quota(dst) != nil {

@@ -57,14 +57,15 @@ type state struct {
 	version    uint32 // cluster version
 	used       uint64 // space charged for the inodes and their versions
 	limit      uint64 // limit on used; 0 means none
+	logged     uint64 // see Footprint.Logged
 	losses     uint32 // number of applied EntryLoss
 }
 
-// stateBytes is the size of a state record without losses, which is stored only if it is not 0.
+// stateBytes is the size of the part of a state record that all backups have.
 const stateBytes = 60
 
 func (s *state) encode() []byte {
-	b := make([]byte, 0, stateBytes+4)
+	b := make([]byte, 0, stateBytes+12)
 	b = binary.BigEndian.AppendUint64(b, s.applied)
 	b = binary.BigEndian.AppendUint64(b, uint64(s.lastTime))
 	b = binary.BigEndian.AppendUint64(b, uint64(s.nextIno))
@@ -73,10 +74,7 @@ func (s *state) encode() []byte {
 	b = binary.BigEndian.AppendUint32(b, s.version)
 	b = binary.BigEndian.AppendUint64(b, s.used)
 	b = binary.BigEndian.AppendUint64(b, s.limit)
-	if s.losses > 0 {
-		b = binary.BigEndian.AppendUint32(b, s.losses)
-	}
-	return b
+	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.losses), s.logged)
 }
 
 func errTooOld(version uint32) error {
@@ -84,7 +82,7 @@ func errTooOld(version uint32) error {
 }
 
 func decodeState(b []byte) (state, error) {
-	if len(b) != stateBytes && len(b) != stateBytes+4 {
+	if len(b) != stateBytes && len(b) != stateBytes+4 && len(b) != stateBytes+12 {
 		return state{}, fmt.Errorf("%w: state record of %d bytes", errCorrupt, len(b))
 	}
 	s := state{
@@ -99,6 +97,9 @@ func decodeState(b []byte) (state, error) {
 	}
 	if len(b) > stateBytes {
 		s.losses = binary.BigEndian.Uint32(b[stateBytes:])
+	}
+	if len(b) > stateBytes+4 {
+		s.logged = binary.BigEndian.Uint64(b[stateBytes+4:])
 	}
 	if s.version > clusterversion.Newest {
 		return state{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.version, clusterversion.Newest)

@@ -118,11 +118,14 @@ func (tx *Tx) writeData(n *Inode, off uint64, data []byte) Errno {
 // mayGrow checks that there is space to write [off, end). Blocks that hold data or are allocated
 // can always be written, unless they are shared.
 func (tx *Tx) mayGrow(n *Inode, off, end uint64) Errno {
-	if !tx.full && tx.state.limit == 0 && tx.quota(n) == nil {
+	if tx.omitted {
+		return ErrNoSpace
+	}
+	if tx.quota(n) == nil && tx.admit(end-off+3*blockBytes, n) == OK { // the most that it can take
 		return OK
 	}
 	used, space := tx.needs(n, off, end)
-	if !tx.hasSpace(space) || tx.full && (space > 0 || n.Inline && end > n.Size) {
+	if tx.admit(space, n) != OK || tx.room.Full && n.Inline && end > n.Size {
 		return ErrNoSpace
 	}
 	return tx.checkQuota(charge{n, Usage{Bytes: used}})
@@ -219,8 +222,8 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 		}
 	}
 	bytes, _ := tx.needs(n, off, end)
-	if bytes > 0 && (tx.full || !tx.hasSpace(bytes) || bytes > tx.allocatable()) {
-		return nil, ErrNoSpace
+	if errno := tx.admit(bytes, n); errno != OK {
+		return nil, errno
 	}
 	if errno := tx.checkQuota(charge{n, Usage{Bytes: bytes}}); errno != OK {
 		return nil, errno
@@ -256,16 +259,6 @@ func (tx *Tx) markAllocated(c *Cred, n *Inode, done bool) (*Inode, Errno) {
 	return n, OK
 }
 
-// allocatable returns the number of bytes that every replica can still reserve. There is no limit
-// until statistics are available.
-func (tx *Tx) allocatable() uint64 {
-	s := &tx.v.space
-	if s.TotalBytes == 0 {
-		return MaxFileBytes
-	}
-	return s.ceiling - min(s.ceiling, tx.state.used)
-}
-
 // Deallocate implements DEALLOCATE (RFC 7862 section 15.4). It punches a hole without changing the
 // size.
 func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
@@ -278,10 +271,14 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 	case off > MaxFileBytes || length > MaxFileBytes-off:
 		return nil, ErrFBig
 	}
+	// A hole in shared blocks frees nothing, and takes extents.
+	if tx.admitRemoval(n) != OK || tx.room.Exhausted && !tx.inPlace(n) {
+		return nil, ErrNoSpace
+	}
 	// Zeroing a part of a shared block takes a new block.
 	for _, at := range [...]uint64{off, off + length} {
 		if at%blockBytes != 0 && at < n.Size && !tx.inPlace(n) {
-			if used, space := tx.needs(n, at, at+1); used == 0 && space > 0 && (tx.full || !tx.hasSpace(space)) {
+			if used, space := tx.needs(n, at, at+1); used == 0 && space > 0 && tx.admit(space) != OK {
 				return nil, ErrNoSpace
 			}
 		}

@@ -464,7 +464,7 @@ func TestSnapshotSpace(t *testing.T) {
 		s.snapshot("/x", name)
 		s.unlink("/x/" + name)
 	}
-	s.full = true
+	s.room.Full = true
 	if errno := s.put("/x/long", 0, []byte("x")); errno != ErrNoSpace {
 		t.Errorf("overwriting a snapshot's block on a full disk gives %v", errno)
 	}
@@ -632,11 +632,11 @@ func TestCloneWaitsForSpace(t *testing.T) {
 	if err := s.exec(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}}); !errors.Is(err, ErrBusy) {
 		t.Errorf("deleting the source gives %v", err)
 	}
-	s.full = true
+	s.room.Full = true
 	if err := s.execEntry(EntryWork, nil); !errors.Is(err, ErrFull) || s.dataset("/clone").Transfer.Stalled == "" || s.at("/clone/f", nil) != ErrDelay {
 		t.Errorf("on a full disk: %v", err)
 	}
-	s.full = false
+	s.room.Full = false
 	s.settle()
 	s.run(Command{Graft: &Graft{"/clone", "f", "/x/restored"}})
 	s.run(Command{Destroy: &Destroy{Path: "/clone"}})

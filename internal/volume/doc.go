@@ -35,7 +35,7 @@
 //
 // Apply must depend only on the entry and the state. It must not depend on time, randomness, map
 // order, or the contents of an object, which may be damaged, missing or ahead of the log. Growth is
-// rejected based on the entry's Full flag and the replicated space statistics, never on the local
+// rejected based on the entry's Room and the volume's replicated limit, never on the local
 // disk. A disk that fails or fills up stops the replica.
 //
 // # Timestamps

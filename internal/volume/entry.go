@@ -52,7 +52,7 @@ type Entry struct {
 	Time      int64
 	Client    netip.AddrPort
 	Transport Transport
-	Full      bool
+	Room      Room
 	Delegate  bool // Request.Delegate
 	Unlogged  bool // Request.Unlogged
 	SeqFlags  uint32
@@ -67,20 +67,25 @@ type Entry struct {
 	Groups []uint32
 	// Bulk is the part of Call.Args that logs store in a pack (see BulkIn).
 	Bulk Span
+	// Omitted is a part of Call.Args that the log leaves out, and that is decoded as zeros. It is
+	// the data of a WRITE for which there is no space. All WRITEs of such an entry fail.
+	Omitted Span
 	// Payload aliases the encoded entry after DecodeEntry.
 	Payload []byte
 }
 
 // The header starts with a fixed part, big-endian: kind u8, flags u8, port u16, header length u32,
-// proposal u64, time i64, SEQUENCE flags u32, transport u32, random u64, address 16 bytes.
+// proposal u64, time i64, SEQUENCE flags u32, transport u32, random u64, address 16 bytes,
+// ceiling u64, brim u64.
 //
 // Optional fields follow, each with a tag (u8), the length of its value in bytes (u24), and the
 // value, padded to a multiple of 4 bytes.
 const (
-	entryFixedBytes = 56
+	entryFixedBytes = 72
 	flagFull        = 1
 	flagDelegate    = 2
 	flagUnlogged    = 4
+	flagExhausted   = 8
 
 	fieldRules     = 1 // see appendRule
 	fieldCall      = 2 // XID, program, version, procedure
@@ -91,11 +96,14 @@ const (
 	fieldSettled   = 7 // inodes u64
 	fieldPrincipal = 8 // the caller's Kerberos principal
 	fieldFormerXID = 9
-	lastField      = fieldFormerXID
+	fieldOmitted   = 10 // offset in the arguments, length
+	lastField      = fieldOmitted
 
 	fieldTagBytes = 4
 	ruleBytes     = 24
 	bulkBytes     = 8
+	// maxOmitted exceeds the size of any call.
+	maxOmitted = 4 << 20
 )
 
 // HeadroomBytes returns the space to leave in front of an RPC record so that an entry header with
@@ -107,6 +115,9 @@ func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes + f
 func (e *Entry) HeaderBytes() int {
 	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups)) + fieldBytes(8*len(e.Settled))
 	if e.Bulk.Len > 0 {
+		n += fieldBytes(bulkBytes)
+	}
+	if e.Omitted.Len > 0 {
 		n += fieldBytes(bulkBytes)
 	}
 	if e.FormerXID != nil {
@@ -179,7 +190,7 @@ func decodeRule(v []byte, r *Rule) (ok bool) {
 
 // AppendHeader appends the encoding of everything but the payload to b.
 func (e *Entry) AppendHeader(b []byte) []byte {
-	b = append(b, byte(e.Kind), bit(e.Full)*flagFull|bit(e.Delegate)*flagDelegate|bit(e.Unlogged)*flagUnlogged)
+	b = append(b, byte(e.Kind), bit(e.Room.Full)*flagFull|bit(e.Room.Exhausted)*flagExhausted|bit(e.Delegate)*flagDelegate|bit(e.Unlogged)*flagUnlogged)
 	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
 	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
 	b = binary.BigEndian.AppendUint64(b, e.Proposal)
@@ -190,10 +201,13 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 	if e.Client.Addr().IsValid() {
 		addr = e.Client.Addr().As16()
 	}
-	b = append(b, addr[:]...)
+	b = appendNumbers(append(b, addr[:]...), e.Room.Ceiling, e.Room.Brim)
 
 	if e.Bulk.Len > 0 { // first, where BulkIn finds it
 		b = appendWords(appendTag(b, fieldBulk, bulkBytes), e.Bulk.Off, e.Bulk.Len)
+	}
+	if e.Omitted.Len > 0 {
+		b = appendWords(appendTag(b, fieldOmitted, bulkBytes), e.Omitted.Off, e.Omitted.Len)
 	}
 	b = appendTag(b, fieldRules, len(e.Rules)*ruleBytes)
 	for i := range e.Rules {
@@ -222,7 +236,8 @@ func (e *Entry) Encode() []byte {
 	if e.Kind == EntryCall {
 		payload = e.Call.Args
 	}
-	return append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(payload))), payload...)
+	before, after := payload[:e.Omitted.Off], payload[e.Omitted.Off+e.Omitted.Len:]
+	return append(append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(before)+len(after))), before...), after...)
 }
 
 // ErrBadEntry is returned for a malformed log entry, which no release of Holdfast could have
@@ -241,7 +256,7 @@ func DecodeEntry(b []byte, e *Entry) error {
 	}
 	*e = Entry{
 		Kind:      EntryKind(b[0]),
-		Full:      b[1]&flagFull != 0,
+		Room:      Room{b[1]&flagFull != 0, b[1]&flagExhausted != 0, binary.BigEndian.Uint64(b[56:]), binary.BigEndian.Uint64(b[64:])},
 		Delegate:  b[1]&flagDelegate != 0,
 		Unlogged:  b[1]&flagUnlogged != 0,
 		Client:    netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
@@ -292,8 +307,13 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		e.FormerXID = new(word(0))
 	case tag == fieldGroups && len(v)%4 == 0:
 		e.Groups = decodeWords(v)
-	case tag == fieldBulk && isCall && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
+	case tag == fieldBulk && isCall && e.Omitted.Len == 0 && len(v) == bulkBytes && uint64(word(0))+uint64(word(1)) <= uint64(len(c.Args)):
 		e.Bulk = Span{word(0), word(1)}
+	case tag == fieldOmitted && isCall && len(v) == bulkBytes && e.Omitted.Len == 0 && int(word(0)) <= len(c.Args) && word(1) > 0 && word(1) <= maxOmitted:
+		e.Omitted = Span{word(0), word(1)}
+		args := make([]byte, len(c.Args)+int(word(1)))
+		copy(args[copy(args, c.Args[:word(0)])+int(word(1)):], c.Args[word(0):])
+		c.Args = args
 	case tag == fieldSettled && len(v)%8 == 0:
 		for ; len(v) > 0; v = v[8:] {
 			e.Settled = append(e.Settled, Ino(binary.BigEndian.Uint64(v)))
@@ -330,7 +350,7 @@ func Sender(entry []byte) netip.Addr {
 func (e *Entry) Request(index uint64) Request {
 	return Request{
 		Call: e.Call, Client: e.Client, Transport: e.Transport, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
-		Full: e.Full, Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
+		Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
 		Unlogged: e.Unlogged, Settled: e.Settled, FormerXID: e.FormerXID,
 	}
 }

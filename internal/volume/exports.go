@@ -272,9 +272,9 @@ func (v *Volume) CheckExportPath(p string) (err error) {
 // owned by root.
 func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
 	// An administrator may create an export's directory no matter how full the volume is.
-	limit, full := tx.state.limit, tx.full
-	tx.state.limit, tx.full = 0, false
-	defer func() { tx.state.limit, tx.full = limit, full }()
+	limit, room := tx.state.limit, tx.room
+	tx.state.limit, tx.room = 0, Room{}
+	defer func() { tx.state.limit, tx.room = limit, room }()
 	dir, errno := tx.inode(RootIno)
 	// The root directory always exists. In a new volume, give it the export's owner and mode as if
 	// it had just been created for the export.

@@ -53,6 +53,9 @@ func (v *Volume) Folds(after content.Patch) (f Folding, err error) {
 	for _, p := range patches {
 		read := v.readPatched
 		if p.File&extentFold != 0 {
+			if room := v.capacity.Load(); room != nil && room.Available == 0 {
+				return Folding{Payload: f.Payload, Damaged: f.Damaged}, nil // the rest take new blocks
+			}
 			read = v.readPatchedExtent
 		}
 		version, damaged, err := read(p, block[:])
@@ -130,7 +133,7 @@ func (tx *Tx) applyFolds(b []byte) error {
 	for fold := range slices.Chunk(b, foldBytes) {
 		p := content.Patch{File: binary.BigEndian.Uint64(fold), Block: binary.BigEndian.Uint64(fold[8:]), Version: binary.BigEndian.Uint64(fold[16:])}
 		if p.File&extentFold != 0 {
-			if n, e, ok := tx.patchedExtent(p); ok && e.born == p.Version {
+			if n, e, ok := tx.patchedExtent(p); ok && e.born == p.Version && tx.disksHold(blockBytes) {
 				m := *n
 				tx.remap(&m, func(to *mapper) { to.writeBlocks(p.Block, fold[24:]) })
 				tx.changeQuietly(&m)

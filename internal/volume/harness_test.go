@@ -20,7 +20,7 @@ type harness struct {
 	fn     func(tx *Tx)
 	inUse  map[Ino]bool
 	now    int64
-	full   bool
+	room   Room
 	random uint64
 }
 
@@ -81,7 +81,7 @@ func (h *harness) do(fn func(tx *Tx)) {
 	h.t.Helper()
 	h.now += 1e9
 	h.fn = fn
-	e := Entry{Kind: EntryCall, Time: h.now, Full: h.full, Random: h.random, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}
+	e := Entry{Kind: EntryCall, Time: h.now, Room: h.room, Random: h.random, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}
 	if _, err := h.v.Apply(h.v.Applied()+1, e.Encode()); err != nil {
 		h.t.Fatal(err)
 	}

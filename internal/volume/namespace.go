@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 	"strings"
@@ -106,7 +107,7 @@ func (tx *Tx) checkVacant(c *Cred, dir *Inode, name string) (*Inode, Errno) {
 		return nil, errno
 	case found:
 		return nil, ErrExist
-	case tx.full || !tx.hasSpace(inodeCost+nameCost):
+	case tx.admit(inodeCost+nameCost, dir) != OK:
 		return nil, ErrNoSpace
 	}
 	return dir, checkPerm(c, dir, permWrite|permExec)
@@ -180,8 +181,8 @@ func (tx *Tx) linkNew(dir *Inode, name string, n *Inode, attr *SetAttr) (*Inode,
 	if n.Type == TypeFile && attr.Size != nil {
 		grows.Bytes += usedAfterResize(n, *attr.Size)
 	}
-	if !tx.hasSpace(grows.Bytes + nameCost) {
-		return nil, ErrNoSpace
+	if errno := tx.admit(grows.Bytes+nameCost, dir); errno != OK {
+		return nil, errno
 	}
 	if errno := tx.checkQuota(charge{n, grows}, charge{dir, Usage{Bytes: nameCost}}); errno != OK {
 		return nil, errno
@@ -272,7 +273,7 @@ func (tx *Tx) Link(c *Cred, n, dir *Inode, name string) Errno {
 	case n.view != nil || !tx.mayJoin(n, dir):
 		return ErrXDev
 	}
-	if errno := tx.checkQuota(charge{dir, Usage{Bytes: nameCost}}); errno != OK {
+	if errno := cmp.Or(tx.admit(nameCost, n, dir), tx.checkQuota(charge{dir, Usage{Bytes: nameCost}})); errno != OK {
 		return errno
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
@@ -330,6 +331,8 @@ func (tx *Tx) Remove(c *Cred, dir *Inode, name string, kind RemoveKind) Errno {
 		return ErrNotEmpty
 	case tx.pinnedByExport(n):
 		return ErrAccess
+	case tx.admitRemoval(dir) != OK, n.Type != TypeDir && n.Nlink > 1 && tx.admitRemoval(n) != OK:
+		return ErrNoSpace
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return errno

@@ -433,7 +433,7 @@ func TestExclusiveVerifier(t *testing.T) {
 func TestFullRefusesGrowth(t *testing.T) {
 	w := newWorld(t)
 	w.run(func(tx *Tx) { must(t)(tx.Write(nil, w.at("open/file"), 0, make([]byte, 9000))) })
-	w.full = true
+	w.room.Full = true
 	w.run(func(tx *Tx) {
 		f, dir := w.at("open/file"), w.at("open")
 		if _, errno := tx.Write(nil, f, 0, make([]byte, 9000)); errno != OK {

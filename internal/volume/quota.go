@@ -105,7 +105,8 @@ const (
 	countUser  counterKind = 1 // id is the UID
 	countGroup counterKind = 2 // id is the GID
 	// countHeld counts the versions that the snapshots from oldest to id see, and no other state.
-	// If oldest is 0, they are left from the deleted snapshot id.
+	// If oldest is 0, they are left from the deleted snapshot id. Its Files are the bytes of
+	// the records alone, without file data.
 	countHeld    counterKind = 3
 	countAllHeld counterKind = 4 // the sum of countHeld
 )
@@ -195,9 +196,8 @@ func (tx *Tx) exceeds(q *Quota, key counterKey, more Usage) bool {
 	if limit == (Usage{}) {
 		return false
 	}
-	over := func(used, more, limit uint64) bool { return limit > 0 && more > limit-min(used, limit) }
 	used := tx.counter(key)
-	return over(used.Bytes, more.Bytes, limit.Bytes) || over(used.Files, more.Files, limit.Files)
+	return !within(limit.Bytes, used.Bytes, more.Bytes) || !within(limit.Files, used.Files, more.Files)
 }
 
 // charge is the growth of an inode.

@@ -58,17 +58,6 @@ func (in *receiver) existing(id FileID, typ FileType) *Inode {
 	return nil
 }
 
-// checkRoom checks that the volume may grow by the given number of bytes.
-func (tx *Tx) checkRoom(bytes uint64) *refusal {
-	switch {
-	case tx.full:
-		return refuse(ErrFull, "a disk of volume %s is full", tx.v.name)
-	case !tx.hasSpace(bytes):
-		return refuse(ErrFull, "volume %s has reached its size limit", tx.v.name)
-	}
-	return nil
-}
-
 // misfit is the refusal of a change that does not fit the state.
 func (in *receiver) misfit(c *Change, why string) *refusal {
 	return refuse(ErrConflict, "the changes do not fit the files in %s: file %x %s", in.ds.Path, c.ID, why)
@@ -87,7 +76,7 @@ func (in *receiver) outcome(c *Change, errno Errno) *refusal {
 
 // apply applies a change. It may shorten a ChangeData that has a source.
 func (in *receiver) apply(c *Change) *refusal {
-	// A rollback takes little space, and clients wait for it.
+	// A rollback was admitted as a whole.
 	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink; grows && in.t.Kind != TransferRollback {
 		if r := in.checkRoom(inodeCost + uint64(len(c.Data))); r != nil {
 			return r

@@ -96,7 +96,7 @@ func (w *worker) reclaimVersions(m *mapper, epoch, previous uint64, at *position
 		case previous != 0 && v.born <= previous:
 			v.epoch = previous
 			w.records.Set(v.encode(), append(appendUvarints(nil, v.born), v.body...))
-			m.budget--
+			m.budget -= 1 + len(v.body)/(2*blockBytes) // it takes its space twice until a compaction
 		case v.kind != versionExtent:
 			w.state.used -= versionCost(v.body)
 			m.budget--

@@ -1,5 +1,7 @@
 package volume
 
+import "cmp"
+
 // renameOp holds the lookup results of a Rename.
 type renameOp struct {
 	from, to   *Inode // the directories
@@ -41,7 +43,7 @@ func (tx *Tx) Rename(c *Cred, from *Inode, oldName string, to *Inode, newName st
 	if r.replaced != nil && r.replaced.Ino == r.n.Ino {
 		return OK
 	}
-	if errno := tx.checkRename(c, &r); errno != OK {
+	if errno := cmp.Or(tx.checkRename(c, &r), tx.admitRename(&r, oldName)); errno != OK {
 		return errno
 	}
 	moved, replaced := tx.BreakDelegations(r.n), tx.BreakDelegations(r.replaced) // start both recalls before checking either result

@@ -42,11 +42,17 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	}
 	var grows uint64
 	if attr.Size != nil {
-		if grows = more(n, usedAfterResize(n, *attr.Size)); tx.full && tx.spills(n, *attr.Size) || !tx.hasSpace(grows) {
-			return nil, ErrNoSpace
-		}
+		grows = more(n, usedAfterResize(n, *attr.Size))
 	}
-	if errno := cmp.Or(tx.checkACLSpace(n, &attr, grows), tx.checkSetAttrQuota(c, n, &attr)); errno != OK {
+	switch {
+	case attr.Size != nil && *attr.Size < n.Size:
+		errno = tx.admitRemoval(n)
+	case attr.Size != nil && tx.room.Full && tx.spills(n, *attr.Size):
+		errno = ErrNoSpace
+	default:
+		errno = tx.admit(grows, n)
+	}
+	if errno := cmp.Or(errno, tx.checkACLSpace(n, &attr, grows), tx.checkSetAttrQuota(c, n, &attr)); errno != OK {
 		return nil, errno
 	}
 	if attr.Size != nil && *attr.Size > n.Size && n.trimming {

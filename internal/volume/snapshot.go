@@ -216,7 +216,7 @@ func (tx *Tx) createSnapshots(c *CreateSnapshot) *refusal {
 		return nil // the command is a repetition
 	}
 	counting := tx.counting()
-	var first *refusal
+	first := tx.checkRoom(0)
 	for _, ds := range all { // all of them, so that their checks for hard links run together
 		first = cmp.Or(first, ds.hasRoom(&c.SnapshotSpec), cmp.Or(ds.idle(), tx.settled(ds, counting)))
 	}
@@ -296,6 +296,9 @@ func (tx *Tx) mayDelete(ds *dataset, s *snapshot) (r *refusal) {
 	tx.scanJobs(jobKey{kind: jobTransfer}, jobKey{kind: jobTransfer + 1}, func(k jobKey, _ []byte) bool {
 		if to := tx.dataset(k.dataset); to != nil && to.Root != ds.Root && to.Transfer.Source == ds.Root && to.Transfer.Target == s.index {
 			r = refuse(ErrBusy, "snapshot %s of %s is being cloned to %s", s.Name, ds.Path, to.Path)
+			if tx.checkRoom(inodeCost) != nil { // waiting for the clone would never end
+				r = refuse(ErrConflict, "%s, which is waiting for space: discard the clone first, with `holdfast export remove %s %s --delete-data`", r.text, tx.v.name, to.Path)
+			}
 		}
 		return r == nil
 	})

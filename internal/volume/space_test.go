@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"testing"
 
 	"holdfast/internal/storage/store"
@@ -18,8 +19,8 @@ func TestRewritesOfThinImage(t *testing.T) {
 	used, _ := s.v.Usage()
 	s.propose(Entry{Kind: EntryLimit, Payload: LimitPayload(used)}, nil)
 	for i := range 20 {
-		s.full = i >= 10
-		s.ok(s.write(f, 1<<20, data, !s.full))
+		s.room.Full = i >= 10
+		s.ok(s.write(f, 1<<20, data, !s.room.Full))
 	}
 	if s.sweep(); s.inode(f).Used != 316*blockBytes || s.hostBytes() != 316*blockBytes {
 		t.Errorf("used %d, stored %d", s.inode(f).Used, s.hostBytes())
@@ -39,7 +40,7 @@ func TestAllocateCeiling(t *testing.T) {
 	s := newSite(t)
 	a, b := s.create("a"), s.create("b")
 	used, _ := s.v.Usage()
-	s.propose(Entry{Kind: EntrySpace, Payload: SpacePayload(100*mib, 10*mib, used+10*mib)}, nil)
+	s.room.Ceiling = used + 10*mib
 	for i, tt := range []struct {
 		file        Ino
 		off, length uint64
@@ -53,14 +54,14 @@ func TestAllocateCeiling(t *testing.T) {
 		{a, mib, 9 * mib, false, OK},
 		{a, 0, 10 * mib, true, OK},
 	} {
-		s.full = tt.full
+		s.room.Full = tt.full
 		if errno := s.allocate(tt.file, tt.off, tt.length); errno != tt.want {
 			t.Errorf("allocation %d: %v, want %v", i, errno, tt.want)
 		}
 	}
 	s.ok(s.write(a, 5*mib+1, noise(1, 3*blockBytes), false))
 	s.remove("a")
-	s.full = false
+	s.room.Full = false
 	s.ok(s.allocate(b, 0, 9*mib))
 }
 
@@ -69,3 +70,121 @@ type withoutData struct{ store.Store }
 
 func (withoutData) WriteObject(uint64, int64, []byte) error         { return nil }
 func (withoutData) ShareObject(uint64, int64, []byte, string) error { return nil }
+
+// TestRoom crosses every change with every state of the disks. The files have large attributes,
+// which a snapshot copies at the first change.
+func TestRoom(t *testing.T) {
+	const growth, overwrite, trim, removal = 0, 1, 2, 3 // a trim leaves its inode
+	type change = func(tx *Tx, n *Inode) Errno
+	block, value := noise(1, blockBytes), noise(2, 20000)
+	write := func(off uint64, size int) change {
+		return func(tx *Tx, n *Inode) Errno { return second(tx.Write(nil, n, off, block[:size])) }
+	}
+	set := func(a SetAttr) change {
+		return func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, a, true)) }
+	}
+	setXattr := func(name string) change {
+		return func(tx *Tx, n *Inode) Errno { return second(tx.SetXattr(nil, n, name, value, XattrEither)) }
+	}
+	rename := func(to string) change {
+		return func(tx *Tx, n *Inode) Errno { return tx.Rename(nil, n, "small", n, to) }
+	}
+	for _, op := range []struct {
+		name, path string
+		kind       int
+		do         change
+	}{
+		{"create", "", growth, func(tx *Tx, n *Inode) Errno { return second(tx.Create(nil, n, "n", TypeFile, CreateAttr{})) }},
+		{"mkdir", "", growth, func(tx *Tx, n *Inode) Errno { return second(tx.Mkdir(nil, n, "n", SetAttr{})) }},
+		{"link", "/small", growth, func(tx *Tx, n *Inode) Errno { return tx.Link(nil, n, must(t)(lookupPath(tx, "/x")), "n") }},
+		{"append", "/large", growth, write(2*blockBytes, blockBytes)},
+		{"extend inline", "/small", growth, set(SetAttr{Size: new(uint64(InlineBytes))})},
+		{"allocate", "/large", growth, func(tx *Tx, n *Inode) Errno { return second(tx.Allocate(nil, n, 0, 1<<20)) }},
+		{"clone", "/large", growth, func(tx *Tx, n *Inode) Errno {
+			_, _, errno := tx.CloneRange(nil, n, blockBytes, n, 0, blockBytes, false)
+			return errno
+		}},
+		{"new xattr", "/small", growth, setXattr("b")},
+		{"overwrite", "/large", overwrite, write(0, blockBytes)},
+		{"patch", "/large", overwrite, write(7, 100)},
+		{"overwrite inline", "/small", overwrite, write(0, 3000)},
+		{"allocate again", "/large", overwrite, func(tx *Tx, n *Inode) Errno { return second(tx.Allocate(nil, n, 0, 1)) }},
+		{"replace xattr", "/small", overwrite, setXattr("a")},
+		{"chmod", "/small", overwrite, set(SetAttr{Mode: new(uint32(0o400))})},
+		{"rename", "", overwrite, rename("n")},
+		{"remove while open", "", trim, rename(".nfs0001")},
+		{"truncate", "/large", trim, set(SetAttr{Size: new(uint64(0))})},
+		{"punch", "/large", trim, func(tx *Tx, n *Inode) Errno { return second(tx.Deallocate(nil, n, 0, blockBytes)) }},
+		{"remove xattr", "/small", trim, func(tx *Tx, n *Inode) Errno { return second(tx.RemoveXattr(nil, n, "a")) }},
+		{"remove", "", removal, func(tx *Tx, n *Inode) Errno { return tx.Remove(nil, n, "small", RemoveAny) }},
+	} {
+		for _, tt := range []struct {
+			room     Room
+			snapshot bool
+			admits   int // this kind and the later ones
+		}{
+			{Room{Ceiling: 1 << 30}, true, growth},
+			{Room{Ceiling: 1}, false, overwrite},
+			{Room{Ceiling: 1}, true, trim},
+			{Room{Full: true}, false, overwrite},
+			{Room{Full: true}, true, trim},
+			{Room{true, true, 1, 1}, false, trim},
+			{Room{true, true, 1, 1}, true, removal},
+		} {
+			s := newSite(t)
+			s.export("/x")
+			for name, size := range map[string]int{"/x/small": 3000, "/x/large": 2 * blockBytes} {
+				s.ok(cmp.Or(s.put(name, 0, value[:size]), s.at(name, setXattr("a"))))
+			}
+			if tt.snapshot {
+				s.snapshot("/x", "s")
+			}
+			s.room = tt.room
+			before, want := s.v.Footprint().Used, OK
+			if op.kind < tt.admits {
+				want = ErrNoSpace
+			}
+			got := s.at("/x"+op.path, op.do)
+			if after := s.v.Footprint().Used; got != want || got != OK && after != before || op.kind == removal && after > before+2*inodeCost {
+				t.Errorf("%s with %+v: %v, want %v; the usage went from %d to %d", op.name, tt, got, want, before, after)
+			}
+		}
+	}
+}
+
+// TestFrees compares the prediction with what deleting snapshots frees, and refuses a rollback
+// whose records do not fit.
+func TestFrees(t *testing.T) {
+	for _, names := range [][]string{{"a"}, {"b"}, {"a", "b"}} {
+		s := newSite(t)
+		s.export("/x")
+		for _, name := range []string{"/x/early", "/x/late", "/x/cloned"} {
+			s.ok(s.put(name, 0, noise(1, 400*blockBytes)))
+		}
+		s.ok(s.put("/x/copy", 0, nil))
+		s.ok(s.at("/x/copy", func(tx *Tx, n *Inode) Errno {
+			_, _, errno := tx.CloneRange(nil, n, 0, must(t)(lookupPath(tx, "/x/cloned")), 0, 0, false)
+			return errno
+		}))
+		s.snapshot("/x", "a")
+		for i := range uint64(200) {
+			s.ok(s.at("/x/early", func(tx *Tx, n *Inode) Errno { return second(tx.Deallocate(nil, n, 2*i*blockBytes, blockBytes)) }))
+		}
+		s.unlink("/x/cloned")
+		s.snapshot("/x", "b")
+		s.unlink("/x/late")
+		s.settle()
+		before := s.v.Footprint().Used
+		s.room = Room{Full: true, Brim: before + 1000}
+		s.refuses(Command{Rollback: &Rollback{Path: "/x", Name: "a", Undo: SnapshotSpec{ID: "u"}}}, ErrFull, "too full")
+		predicted, err := s.v.Frees(t.Context(), "/x", names, 1<<30)
+		check(t, err)
+		for _, name := range names {
+			s.run(Command{DeleteSnapshot: &DeleteSnapshot{Path: "/x", Name: name}})
+		}
+		s.settle()
+		if freed := before - s.v.Footprint().Used; predicted > freed || freed > predicted+blockBytes {
+			t.Errorf("deleting %v has freed %d bytes, and %d were predicted", names, freed, predicted)
+		}
+	}
+}

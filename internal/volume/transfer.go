@@ -77,7 +77,7 @@ func (tx *Tx) rollback(c *Rollback) *refusal {
 	case c.Undo.Name != "":
 		c.Undo = SnapshotSpec{ID: c.Undo.ID} // half a transfer is not a state to return to
 	}
-	if r = cmp.Or(r, ds.hasRoom(&c.Undo), tx.settled(ds, tx.counting())); r != nil {
+	if r = cmp.Or(r, ds.hasRoom(&c.Undo), tx.admitRollback(ds, s), tx.settled(ds, tx.counting())); r != nil {
 		return r
 	}
 	if ds.MergedFrom <= s.index && s.index < ds.Merged && !ds.Mirror { // a mirror keeps what it had in Undo
@@ -184,7 +184,7 @@ func (tx *Tx) clone(c *Clone) *refusal {
 	if r = cmp.Or(r, checkID(c.ID)); r != nil || tx.dataset(tx.v.datasets.byPath[c.To]).repeats(c.ID) {
 		return r
 	}
-	if r := tx.checkRoom(inodeCost); r != nil {
+	if r := tx.checkRoom(s.usage.Files * (inodeCost + nameCost)); r != nil {
 		return r
 	}
 	ds, r := tx.emptyDataset(c.To, false)

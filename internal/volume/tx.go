@@ -30,13 +30,15 @@ type Tx struct {
 	bytesRead    uint32 // see Request.BytesRead
 	// internal is set for the volume's own work, to which quotas and mirrors do not apply.
 	internal bool
-	yielder  yielder // the store of a Tx that serves a client's read
+	yielder  yielder                         // the store of a Tx that serves a client's read
+	onWrite  func(n *Inode, off, end uint64) // see WriteGrows
 	// records holds those under prefixVersion, prefixChanged, prefixJob and prefixOrigin.
 	records store.Overlay
 
 	// The following fields are used only in Apply. They hold the changes so far, which shadow the
 	// published state.
-	full         bool
+	room         Room
+	omitted      bool // the entry lacks the data of its WRITE
 	entry        []byte
 	state        state
 	inodes       map[Ino]*Inode // nil: gone
@@ -54,7 +56,7 @@ type Tx struct {
 	handles      *Handles
 	random       uint64 // the entry's random number
 	settledFiles []Ino  // Entry.Settled
-	space        *space
+	space        *FSStat
 	bulk         []byte      // Entry.Bulk
 	blocks       content.Txn // also used by readers
 	opsDone      int         // blocks.Ops[:opsDone] have run
@@ -125,7 +127,8 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	tx.blocks.OnWrite = v.onWrite
 	tx.batch.Reset()
 	tx.v, tx.store, tx.writable, tx.index = v, v.store, true, index
-	tx.state, tx.full, tx.entry = v.state, e.Full, entry
+	tx.state, tx.room, tx.omitted, tx.entry = v.state, e.Room, e.Omitted.Len > 0, entry
+	tx.state.logged += uint64(len(entry))
 	tx.state.applied = index
 	tx.state.lastTime = tx.state.timeOf(e)
 	tx.now = tx.state.lastTime
@@ -228,18 +231,8 @@ func (s *state) files() (total, free uint64) {
 	return maxFiles, maxFiles - min(s.inodes, maxFiles)
 }
 
-// space holds the values of the last EntrySpace.
-type space struct {
-	FSStat // total and free bytes only
-	// ceiling is the usage up to which ALLOCATE may take the volume.
-	ceiling uint64
-}
-
-// ReplicatedSpace returns the arguments of SpacePayload in the last EntrySpace.
-func (tx *Tx) ReplicatedSpace() (total, free, ceiling uint64) {
-	s := &tx.v.space
-	return s.TotalBytes, s.FreeBytes, s.ceiling
-}
+// ReplicatedSpace returns the bytes of the last EntrySpace.
+func (tx *Tx) ReplicatedSpace() FSStat { return tx.v.space }
 
 // FSStat returns space statistics. They are based on the volume's limit if it has one, and
 // otherwise on the host. Host statistics are live in a read Tx, and come from the last EntrySpace
@@ -253,8 +246,7 @@ func (tx *Tx) FSStat() FSStat {
 
 func (tx *Tx) hostSpace() FSStat {
 	if tx.writable {
-		s := tx.v.space.FSStat
-		s.AvailBytes = s.FreeBytes
+		s := tx.v.space
 		s.TotalFiles, s.FreeFiles = tx.state.files()
 		return s
 	}
@@ -266,7 +258,7 @@ func (tx *Tx) hostSpace() FSStat {
 	}
 	if room := tx.v.capacity.Load(); room != nil {
 		free, total = min(free, room.Free), min(total, room.Total)
-		s.AvailBytes = free - min(free, room.Reserve)
+		s.AvailBytes = min(free, room.Available)
 		if room.FewInodes && room.Inodes < s.FreeFiles {
 			s.TotalFiles, s.FreeFiles = s.TotalFiles-s.FreeFiles+room.Inodes, room.Inodes
 		}
@@ -280,8 +272,8 @@ func (tx *Tx) hostSpace() FSStat {
 // Capacity describes the space available on the other replicas. The fullest replica limits growth.
 type Capacity struct {
 	Free, Total uint64 // bytes on the replica with the least free space
-	// Reserve is the number of bytes that must stay free. Below it, growth is rejected.
-	Reserve uint64
+	// Available is the number of bytes by which the volume can grow.
+	Available uint64
 	// Inodes is the number of additional non-inline files that the hosts can store. It is valid
 	// only if FewInodes is set, which means that the hosts have an inode limit.
 	Inodes    uint64

@@ -192,7 +192,7 @@ type Request struct {
 	// Groups lists all of the caller's groups if the leader has looked them up. If it is nil, the
 	// groups in the call apply.
 	Groups []uint32
-	Full   bool // a replica's free space is below its reserve, so requests that need space fail with ErrNoSpace
+
 	// Delegate means that the leader recommends delegating the file that the call opens.
 	Delegate bool
 	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the

@@ -9,8 +9,8 @@ import (
 // A volume may have a limit in bytes. Usage is computed in apply from the inodes alone, so that all
 // replicas refuse the same requests. It consists of the storage of each file (Inode.Used) and the
 // metadata cost of each inode and name. Changes that need no more space always succeed, even if the
-// limit was lowered below the current usage: removal, truncation, renaming, and overwriting
-// existing data that no snapshot or clone shares.
+// limit was lowered below the current usage: removal, truncation, and renaming or overwriting
+// what no snapshot or clone shares.
 const (
 	// inodeCost and nameCost are the bytes charged for an inode and a directory entry, roughly
 	// their size in one replica's metadata.
@@ -58,12 +58,6 @@ func (tx *Tx) account(old, n *Inode) {
 			tx.counters[key] = tx.counter(key).plus(n.usage())
 		}
 	}
-}
-
-// hasSpace reports whether the volume may grow by the given number of bytes.
-func (tx *Tx) hasSpace(bytes uint64) bool {
-	s := &tx.state
-	return s.limit == 0 || bytes == 0 || s.used <= s.limit && bytes <= s.limit-s.used
 }
 
 // more returns the number of bytes by which n.Used would grow if it were set to used, or 0 if it

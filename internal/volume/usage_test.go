@@ -190,9 +190,9 @@ func TestCapacity(t *testing.T) {
 		room               Capacity
 		total, free, avail uint64
 	}{
-		{Capacity{Free: 1000, Total: 5000, Reserve: 300}, 5000, 1000, 700},
-		{Capacity{Free: 200, Total: 5000, Reserve: 300}, 5000, 200, 0},
-		{Capacity{Free: 2 * total, Total: 4 * total, Reserve: 300}, total, free, free - 300},
+		{Capacity{Free: 1000, Total: 5000, Available: 700}, 5000, 1000, 700},
+		{Capacity{Free: 200, Total: 5000, Available: 0}, 5000, 200, 0},
+		{Capacity{Free: 2 * total, Total: 4 * total, Available: free - 300}, total, free, free - 300},
 	} {
 		h.v.SetCapacity(tt.room)
 		h.v.View(func(tx *Tx) {
@@ -263,11 +263,11 @@ func TestFullRefusesToSpill(t *testing.T) {
 		small = must(t)(tx.Write(nil, small, 0, make([]byte, 500)))
 		empty = must(t)(tx.Create(nil, root, "empty", TypeFile, CreateAttr{}))
 	})
-	h.full = true
+	h.room.Full = true
 	resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
 		return func(tx *Tx) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: &size}, true)) }
 	}
-	h.expect("a small file that stays small", OK, resize(small, 600))
+	h.expect("a small file that stays small", OK, resize(small, 510))
 	h.expect("an empty file", OK, resize(empty, 1<<20))
 	h.expect("a small file that becomes a large one", ErrNoSpace, resize(small, 1<<20))
 }
@@ -286,7 +286,7 @@ func TestFullOverwrites(t *testing.T) {
 	for _, at := range []uint64{1, 0, 3} {
 		h.expect("a write with room", OK, write(at))
 	}
-	h.full = true
+	h.room.Full = true
 	h.expect("a write where there is data", OK, write(0))
 	h.expect("a write into a hole", ErrNoSpace, write(2))
 	h.expect("a write behind the end", ErrNoSpace, write(4))

@@ -85,7 +85,8 @@ type Volume struct {
 	working atomic.Bool
 
 	// capacity is the value set by SetCapacity.
-	capacity atomic.Pointer[Capacity]
+	capacity     atomic.Pointer[Capacity]
+	checkpointed atomic.Uint64 // see Footprint
 
 	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
 	settleMu wait.Mutex
@@ -109,7 +110,7 @@ type Volume struct {
 	handles  *Handles // handle codec for the current exports
 	datasets datasets
 	counters map[counterKey]Usage // a cache that only Apply fills
-	space    space
+	space    FSStat
 	clients  clientSet
 	cache    inodeCache
 	tx       Tx // transaction for the entry being applied
@@ -187,7 +188,7 @@ func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
 	v.cache.clear()
 	v.state, v.checkpoint, v.valid = state{}, 0, false
-	v.exports, v.handles, v.space = nil, newHandles(nil, nil), space{}
+	v.exports, v.handles, v.space = nil, newHandles(nil, nil), FSStat{}
 	v.datasets, v.counters = newDatasets(), map[counterKey]Usage{}
 	v.working.Store(false)
 	v.clients.clear()
@@ -238,6 +239,7 @@ func (v *Volume) loadRecords() error {
 	if len(b) == 8 {
 		v.checkpoint = binary.BigEndian.Uint64(b)
 	}
+	v.checkpointed.Store(v.state.logged)
 	missing, err := content.LoadMissing(v.store)
 	if err != nil {
 		return err

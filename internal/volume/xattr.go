@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 	"strings"
@@ -194,16 +195,12 @@ func (tx *Tx) SetXattr(c *Cred, n *Inode, name string, value []byte, mode XattrM
 		m.xattrs.remove(name, old)
 	}
 	m.xattrs.add(name, value)
-	if more := uint64(max(m.xattrs.bytes, n.xattrs.bytes) - n.xattrs.bytes); more > 0 {
-		switch {
-		case m.xattrs.bytes > maxXattrsBytes, m.xattrs.list > maxXattrList:
-			return nil, ErrXattrTooBig
-		case tx.full, !tx.hasSpace(more):
-			return nil, ErrNoSpace
-		}
-		if errno := tx.checkQuota(charge{n, Usage{Bytes: more}}); errno != OK {
-			return nil, errno
-		}
+	more := uint64(max(m.xattrs.bytes, n.xattrs.bytes) - n.xattrs.bytes)
+	if more > 0 && (m.xattrs.bytes > maxXattrsBytes || m.xattrs.list > maxXattrList) {
+		return nil, ErrXattrTooBig
+	}
+	if errno := cmp.Or(tx.admit(more, n), tx.checkQuota(charge{n, Usage{Bytes: more}})); errno != OK {
+		return nil, errno
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
@@ -228,6 +225,8 @@ func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
 		return nil, errno
 	case !found:
 		return nil, ErrNoXattr
+	case tx.admitRemoval(n) != OK:
+		return nil, ErrNoSpace
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno

@@ -86,7 +86,7 @@ func TestXattrsCount(t *testing.T) {
 		_, errno := tx.SetXattr(nil, root, "a", make([]byte, 1000), XattrEither)
 		return errno
 	})
-	h.full = true
+	h.room.Full = true
 	h.expect("on a full disk", ErrNoSpace, func(tx *Tx) Errno {
 		_, errno := tx.SetXattr(nil, root, "a", nil, XattrEither)
 		return errno

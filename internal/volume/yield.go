@@ -229,6 +229,9 @@ func (tx *Tx) warmInodes(entries []DirEntry) {
 
 // PreviewWrite reads the records that a write of count bytes at off will need.
 func (tx *Tx) PreviewWrite(n *Inode, off uint64, count int) {
+	if tx.onWrite != nil {
+		tx.onWrite(n, off, off+uint64(count))
+	}
 	if n.Type != TypeFile || n.Inline || off >= n.Size {
 		return // an append changes records that were written last
 	}

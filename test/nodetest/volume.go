@@ -21,7 +21,7 @@ func (c *Cluster) SpecAt(name, addr string) config.VolumeSpec {
 	if host, _, _ := net.SplitHostPort(addr); !c.Options.OneMachine {
 		address = "{kind: ip, ip: " + host + "/24}"
 	}
-	s, err := config.ParseSpec("test", fmt.Appendf(nil, "volumes:\n  - name: %s\n    address: %s\n    listen: %s\n    reserve: 16MiB\n%s    exports:%s\n",
+	s, err := config.ParseSpec("test", fmt.Appendf(nil, "volumes:\n  - name: %s\n    address: %s\n    listen: %s\n    reserve: 64MiB\n%s    exports:%s\n",
 		name, address, addr, c.Options.Extra, c.Options.Exports))
 	c.Must(err)
 	return s.Volumes[0]
@@ -34,13 +34,13 @@ func (c *Cluster) AddVolume() {
 	c.InSync(len(c.Nodes))
 }
 
-// View returns a running node's view of the volume.
+// View returns a running node's view of the first volume.
 func (c *Cluster) View(n *Node) (api.Status, api.VolumeStatus, error) {
 	s, err := n.API().Status(c.Context(), true)
 	if err != nil {
 		return s, api.VolumeStatus{}, err
 	}
-	if len(s.Volumes) != 1 {
+	if len(s.Volumes) == 0 {
 		return s, api.VolumeStatus{}, errors.New("no volume")
 	}
 	return s, s.Volumes[0], nil

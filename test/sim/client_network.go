@@ -140,12 +140,7 @@ func (l *serverProcess) probeClientNetwork() {
 // sendReport sends the leader the process's view of the client network and of its disk.
 func (l *serverProcess) sendReport() {
 	r := l.fitness()
-	if d := l.n.shared; d != nil {
-		if have, err := d.capacity.Usage(); err == nil {
-			r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(sharedReserve*diskScale)
-			r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
-		}
-	}
+	r.Space = l.diskShare.space
 	l.manual.Core.SetReport(r.Encode())
 }
 

@@ -299,7 +299,7 @@ func (l *serverProcess) begin() (err error) {
 	l.gate = gateway.New(gateway.Config{
 		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
 		Rules: n.w.rulesOf(rules), MinPackBytes: n.w.minPackBytes(),
-		Full: func() bool { return l.diskShare.full },
+		Budget: func() gateway.Budget { return l.diskShare.budget },
 	})
 	var gate serving.Gateway = l.gate
 	if m := n.w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations {

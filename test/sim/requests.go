@@ -138,6 +138,11 @@ func (r *serverRequest) await(next serving.Next) {
 		l.after(0, r.resume)
 	case serving.AwaitRetry:
 		l.after(int64(serving.RetryPause), r.resume)
+	case serving.AwaitLog:
+		l.after(int64(serving.LogPause), func() {
+			l.decideSpace()
+			r.resume()
+		})
 	case serving.AwaitLease:
 		l.serve.waiting = append(l.serve.waiting, r.resume)
 	default:

@@ -12,7 +12,9 @@ import (
 
 	"go.etcd.io/raft/v3/raftpb"
 
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/node/capacity"
+	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/vfs/simdisk"
@@ -76,7 +78,7 @@ func newSharedDisk(r *rack, node uint64, inodes uint64) *sharedDisk {
 	d.SetTornSectors(false)
 	d.SetCapacity(sharedBytes)
 	d.capacity = capacity.Disk{
-		Data: "/node", Log: quiet, CompactLogs: d.tidyLogs, FS: scaledFS{d.Disk}, Pause: d.wait,
+		Data: "/node", Log: quiet, FS: scaledFS{d.Disk}, Pause: d.wait,
 		MeasureSpace: func(string) (free, total uint64, err error) {
 			free, total, err = d.Space("/")
 			return free * diskScale, total * diskScale, err
@@ -150,12 +152,6 @@ func (d *sharedDisk) describe() string {
 		fmt.Fprintf(&b, ", volume %d: %d segments and %d spares of %d KiB, entries %d to %d, files of %d KiB", l.w.number, st.Segments, st.Spares, st.SegmentBytes/int64(st.Segments)>>10, st.FirstIndex, st.LastIndex, objects>>10)
 	}
 	return b.String()
-}
-
-func (d *sharedDisk) tidyLogs() {
-	for _, l := range d.processes() {
-		capacity.CompactLog(sharedLog{l})
-	}
 }
 
 // wait implements capacity.Disk.Pause.
@@ -262,10 +258,11 @@ func (d *sharedDisk) steal(all bool) {
 
 // diskShare is a process's state for sharing the disk.
 type diskShare struct {
-	ctx    context.Context
-	waiter *capacity.Waiter
-	margin *capacity.Margin
-	full   bool // growth is refused
+	ctx     context.Context
+	waiter  *capacity.Waiter
+	account *capacity.Account
+	space   peerreport.Space
+	budget  gateway.Budget
 	// worker identifies the worker that is currently using the disk. saving identifies the worker
 	// that is writing the replica's Meta, which excludes other writers.
 	workers, worker, saving int
@@ -280,7 +277,8 @@ func (l *serverProcess) share() {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	l.stops = append(l.stops, cancel)
-	l.diskShare = diskShare{ctx: ctx, waiter: capacity.NewWaiter(ctx, &d.capacity, l.fatal), margin: capacity.NewMargin()}
+	l.diskShare = diskShare{ctx: ctx, waiter: capacity.NewWaiter(ctx, &d.capacity, l.fatal), account: d.capacity.NewAccount(sharedReplica{l})}
+	l.stops = append(l.stops, l.diskShare.account.Close)
 	l.after(0, l.spaceTick)
 }
 
@@ -383,31 +381,42 @@ func (l *serverProcess) waitIn(yield func(struct{}) bool) (end func()) {
 	}
 }
 
-// sharedLog is the process's log, as package capacity sees it.
-type sharedLog struct{ l *serverProcess }
+// sharedReplica is the process's replica, as package capacity sees it.
+type sharedReplica struct{ l *serverProcess }
 
-// Stats implements capacity.CopyLog.
-func (s sharedLog) Stats() wal.Stats {
-	st := s.l.log.Stats()
-	st.SegmentBytes *= diskScale
-	st.PackBytes *= diskScale
-	st.SpareBytes *= diskScale
-	return st
+// Load implements capacity.Replica.
+func (s sharedReplica) Load() capacity.Load {
+	l := capacity.Load{Log: s.l.log.Stats()}
+	if s.l.volume != nil {
+		l.Footprint = s.l.volume.Footprint()
+	}
+	for _, n := range [...]*int64{&l.Log.SegmentBytes, &l.Log.PackBytes, &l.Log.SpareBytes, &l.Log.FirstBytes} {
+		*n *= diskScale
+	}
+	for _, n := range [...]*uint64{&l.Used, &l.Logged, &l.Checkpointed} {
+		*n *= diskScale
+	}
+	return l
 }
 
-// Limit implements capacity.CopyLog.
-func (s sharedLog) Limit(bytes int64) {
+// LimitLog implements capacity.Replica.
+func (s sharedReplica) LimitLog(entries, files int64) {
 	if s.l.w.cfg.Mutation == EndlessLogs {
 		return
 	}
-	s.l.manual.LimitLog(bytes / diskScale)
-	if err := s.l.log.LimitBytes(bytes / diskScale); err != nil {
+	s.l.manual.LimitLog(entries / diskScale)
+	if err := s.l.log.LimitBytes(files / diskScale); err != nil {
 		s.l.w.logf("node %d: segments cannot be removed: %v", s.l.n.id, err)
 	}
 }
 
-// Tidy implements capacity.CopyLog.
-func (s sharedLog) Tidy() { s.l.after(0, s.l.checkpointNow) }
+// Checkpoint implements capacity.Replica.
+func (s sharedReplica) Checkpoint(trim bool) {
+	if trim {
+		s.l.manual.TrimLog()
+	}
+	s.l.after(0, s.l.checkpointNow)
+}
 
 // spaceTick checks the disk periodically, as volumeserver.Server.tick does.
 func (l *serverProcess) spaceTick() {
@@ -415,29 +424,32 @@ func (l *serverProcess) spaceTick() {
 	l.watchSpace()
 }
 
-// watchSpace mirrors space.watch in package volumeserver.
+// watchSpace mirrors space.check in package volumeserver.
 func (l *serverProcess) watchSpace() {
-	d := l.n.shared
-	if l.failed != nil {
+	if l.n.shared == nil || l.failed != nil {
 		return
 	}
-	have, err := d.capacity.Usage()
+	err := l.diskShare.account.Check(time.Unix(0, l.w.now), sharedReserve*diskScale, func(s peerreport.Space) {
+		l.diskShare.space = s
+		l.sendReport()
+		l.decideSpace()
+	})
 	if err != nil {
 		l.w.fail("the space of node %d: %v", l.n.id, err)
-		return
 	}
-	l.diskShare.margin.Note(have, sharedReserve*diskScale)
-	l.sendReport()
-	var logs []wal.Stats
-	for _, o := range d.processes() {
-		logs = append(logs, sharedLog{o}.Stats())
-	}
-	d.capacity.LimitLog(sharedLog{l}, logs, sharedReserve*diskScale)
+}
+
+// decideSpace mirrors space.decide in package volumeserver.
+func (l *serverProcess) decideSpace() {
 	st := l.manual.Core.Status(l.n.clock())
-	if !st.Serving {
+	if !st.Serving || l.w.cfg.Mutation == GrowOnFullDisk {
 		return
 	}
-	l.diskShare.full = len(capacity.ShortOfSpace(l.n.id, have, sharedReserve*diskScale, st.Peers)) > 0 && l.w.cfg.Mutation != GrowOnFullDisk
+	b := &l.diskShare.budget
+	*b = capacity.Decide(capacity.NodeSpace{Node: l.n.id, Space: l.diskShare.space}, sharedReplica{l}.Load().Footprint, st.Peers).Budget
+	for _, n := range [...]*uint64{&b.Ceiling, &b.Brim, &b.LogEnd} {
+		*n = (*n + diskScale - 1) / diskScale
+	}
 }
 
 // awaitSpace waits until the disk can hold the worst-case growth from the entries. On a real disk,
@@ -453,10 +465,10 @@ func (l *serverProcess) awaitSpace(entries []raftpb.Entry) error {
 			bytes += uint64(len(e.Data) + 2*simPage)
 			files++
 		}
-		l.diskShare.margin.Applied(len(e.Data) * diskScale)
+		l.diskShare.account.Applied(len(e.Data)*diskScale, 0)
 	}
 	select {
-	case <-l.diskShare.margin.CheckDue:
+	case <-l.diskShare.account.Due:
 		l.after(0, l.watchSpace)
 	default:
 	}

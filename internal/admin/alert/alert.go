@@ -52,11 +52,18 @@ type view struct {
 	isolated bool
 	// alerts holds the alerts raised by earlier rules.
 	alerts []api.Alert
+	// symptoms holds the alerts that foldSymptoms has removed.
+	symptoms []api.Alert
 }
 
 // Evaluate returns the alerts, worst first, and the verdict. It depends only on the status and
 // ignores the status's Alerts and Verdict fields.
 func Evaluate(s *api.Status) ([]api.Alert, api.Verdict) {
+	v := evaluate(s)
+	return v.alerts, v.verdict()
+}
+
+func evaluate(s *api.Status) *view {
 	v := &view{Status: s, isolated: isIsolated(s)}
 	for i := range rules {
 		r := &rules[i]
@@ -74,21 +81,23 @@ func Evaluate(s *api.Status) ([]api.Alert, api.Verdict) {
 			v.alerts = append(v.alerts, a)
 		})
 	}
+	v.foldSymptoms()
 	if i := slices.IndexFunc(v.alerts, func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }); i >= 0 {
 		// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
 		// just the removal.
 		v.alerts = v.alerts[i : i+1]
 	}
 	slices.SortStableFunc(v.alerts, func(a, b api.Alert) int { return rank(b.Severity) - rank(a.Severity) })
-	return v.alerts, v.verdict()
+	return v
 }
 
 // Fill stores the result of Evaluate in the status.
 func Fill(s *api.Status) {
-	s.Alerts, s.Verdict = Evaluate(s)
+	v := evaluate(s)
+	s.Alerts, s.Verdict = v.alerts, v.verdict()
+	down := v.volumesWith(api.SeverityDown)
 	for i := range s.Volumes {
-		v := &s.Volumes[i]
-		v.Down = slices.ContainsFunc(s.Alerts, func(a api.Alert) bool { return a.Volume == v.Name && a.Severity == api.SeverityDown })
+		s.Volumes[i].Down = slices.Contains(down, s.Volumes[i].Name)
 	}
 	s.Warnings, s.RemovalNotice = nil, ""
 	for i := range s.Alerts {

@@ -278,7 +278,14 @@ var examples = []struct {
 		s.Volumes[0].Space = api.SpaceStatus{Full: true, LowNodes: []string{"b", "c"}, FewInodes: []string{"c"}}
 	}, nil, "node c is low on inodes"},
 	{"size-limit", usedOf(90, nil), usedOf(89, nil), "`holdfast volume resize main SIZE`"},
-	{"size-limit", usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 1 << 30}), nil, "Free 1.0 GiB with `holdfast snapshot delete main '/my home' old --older`"},
+	{"size-limit", usedOf(100, &api.Reclaim{Path: "/my home", Name: "old", Older: 2, Bytes: 11 << 30}), nil, "Free 11 GiB or more with `holdfast snapshot delete main '/my home' old --older`"},
+	{"size-limit", usedOf(100, &api.Reclaim{Path: "/home", Name: "old", Bytes: 9 << 30}), nil, "GiB. Remove files"},
+	{"volume-full", func(s *api.Status) {
+		s.Volumes[0].Space = api.SpaceStatus{Full: true, Node: "b", FreeBytes: 900 << 20, TotalBytes: 1 << 30, ReserveBytes: 1 << 30}
+	}, nil, "`holdfast volume set main --reserve 300MiB`"},
+	{"disk-full", func(s *api.Status) {
+		s.Nodes[1].Faults = []api.Fault{{Kind: api.FaultDiskFull, Node: "b", Detail: "/srv"}}
+	}, nil, "holds /srv"},
 	{"export-quota",
 		summary(api.DatasetSummary{ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 9}, Limit: api.Usage{Bytes: 9, Files: 10}}}}),
 		summary(api.DatasetSummary{ExportQuotas: []api.QuotaUse{{Path: "/home", Used: api.Usage{Files: 8}, Limit: api.Usage{Files: 10}}}}), "holdfast quota set main /home --files"},
@@ -291,7 +298,7 @@ var examples = []struct {
 	{"nearly-full",
 		func(s *api.Status) {
 			s.Volumes[0].Space = api.SpaceStatus{Node: "b", FreeBytes: 3 << 29, ReserveBytes: 1 << 30}
-			s.Volumes[0].Datasets = &api.DatasetSummary{Reclaim: &api.Reclaim{Path: "/home", Name: "old", Bytes: 1}}
+			s.Volumes[0].Datasets = &api.DatasetSummary{Reclaim: &api.Reclaim{Path: "/home", Name: "old", Bytes: 1 << 30}}
 		}, nil, "`holdfast snapshot delete main /home old`"},
 	{"nearly-full",
 		func(s *api.Status) {
@@ -451,7 +458,6 @@ var examples = []struct {
 		func(s *api.Status) {
 			s.Groups = []api.GroupStatus{{Name: "web", State: api.GroupRunning, Node: "a", Nodes: []string{"a", "b"}, EligibleNodes: []string{"a", "b"}}}
 		}, "holdfast explain web"},
-	{"near-limit", func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 96 }, func(s *api.Status) { s.Volumes[0].SizeBytes, s.Volumes[0].UsedBytes = 100, 95 }, "resize main"},
 	{"standby", func(s *api.Status) { s.Nodes[1].Standby = true }, nil, "unstandby b"},
 	{"shut-out", settingFault(api.FaultShutOut, time.Minute), settingFault(api.FaultShutOut, time.Second), "node port 10.0.0.1:2049 on node a"},
 	{"not-in-effect", settingFault(api.FaultNotInEffect, time.Minute), settingFault(api.FaultNotInEffect, time.Second), "address already in use"},

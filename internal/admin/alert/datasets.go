@@ -26,30 +26,6 @@ func shellWord(word string) string {
 	return word
 }
 
-// withReclaim makes the deletion of a snapshot the remedy for a lack of space, if that would help.
-func withReclaim(a api.Alert, v *api.VolumeStatus) api.Alert {
-	if v.Datasets == nil || v.Datasets.Reclaim == nil {
-		return a
-	}
-	r, older := v.Datasets.Reclaim, ""
-	if r.Older > 0 {
-		older = " --older"
-	}
-	a.Detail = strings.TrimSuffix(fmt.Sprintf("Snapshots hold %s, and keep the space of removed files in use. %s. %s", humanize.IBytes(v.Datasets.SnapshotBytes), a.Remedy, a.Detail), ". ")
-	a.Remedy = fmt.Sprintf("Free %s with `holdfast snapshot delete %s %s %s%s`", humanize.IBytes(r.Bytes), v.Name, shellWord(r.Path), r.Name, older)
-	return a
-}
-
-var sizeLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	used := api.Usage{Bytes: v.UsedBytes}.Fraction(api.Usage{Bytes: v.SizeBytes})
-	if v.Serving && used >= api.QuotaWarning {
-		found(withReclaim(api.Alert{
-			Text:   fmt.Sprintf("it has used %d %% of its size of %s", int(100*used), humanize.IBytes(v.SizeBytes)),
-			Remedy: "Remove files, or raise the limit with `holdfast volume resize " + v.Name + " SIZE`",
-		}, v))
-	}
-})
-
 // quotaAlert describes a quota that is nearly used up. owner is the flag that selects it, if any.
 func quotaAlert(v *api.VolumeStatus, q *api.QuotaUse, subject, owner string) api.Alert {
 	limit, flag := humanize.IBytes(q.Limit.Bytes), " --size SIZE"

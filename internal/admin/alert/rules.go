@@ -180,7 +180,7 @@ var rules = []Rule{
 	{
 		Code: codeFull, Severity: api.SeverityAttention, find: volumeFull,
 		Message: "volume V: clients cannot write because the disk of node X is full",
-		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, so the volume cannot grow. Other programs may have used the space",
+		Meaning: "a copy has less free space than the volume's reserve. Every copy must store what clients write, so the volume cannot grow. Other programs may have used the space. Reading and removing go on. Volumes on the same disks share one alert",
 		Action:  "delete the snapshot that the alert names, free space on that disk (`du -x` shows what is using it), or enlarge it. If `holdfast explain` suggests it, run `systemctl stop holdfast` there so that clients can write again immediately",
 	},
 	{
@@ -268,6 +268,12 @@ var rules = []Rule{
 		Message: "node X is out of file descriptors or kernel memory",
 		Meaning: "its copies stall as they would on a slow disk, and other nodes take over its volumes. No data is damaged",
 		Action:  "raise LimitNOFILE in the systemd unit or the sysctl fs.file-max, or free memory",
+	},
+	{
+		Code: codeDiskFull, Severity: api.SeverityAttention, find: diskFull,
+		Message: "the disk of node X is full, and its writes are waiting",
+		Meaning: "another program has taken the last byte or inode, or a quota of the host refuses Holdfast's writes. The node's copies fall behind while the others continue",
+		Action:  "free space on that disk (`du -x` shows what is using it). The node then catches up by itself",
 	},
 	{
 		Code: "disk-hangs", Severity: api.SeverityAttention, After: stallGrace, find: diskHangs,
@@ -409,7 +415,7 @@ var rules = []Rule{
 		Action:  "follow the reported advice: revert the change, or delete those snapshots",
 	},
 	{
-		Code: "no-space", Severity: api.SeverityAttention, find: noSpace, Benign: true,
+		Code: codeNoSpace, Severity: api.SeverityAttention, find: noSpace, Benign: true,
 		Message: "volume V: node X has too little disk space for a copy",
 		Meaning: "the node's disk is too small or too full for the copy assigned to it",
 		Action:  "free space on that node, enlarge its disk, or place the copy on another node",
@@ -587,12 +593,6 @@ var rules = []Rule{
 		Message: "node X has unused old copies",
 		Meaning: "a copy was rebuilt, or a volume was recovered without it. The old files are kept in case that was a mistake",
 		Action:  "delete the contents of the reported directory when you no longer need them",
-	},
-	{
-		Code: "near-limit", Severity: api.SeverityAttention, find: nearLimit, Benign: true,
-		Message: "volume V: it has nearly reached its size limit",
-		Meaning: "95% of the volume's size is used",
-		Action:  "run `holdfast volume resize main +100GiB`, or remove files",
 	},
 	{
 		Code: "standby", Severity: api.SeverityAttention, find: standby, Benign: true,

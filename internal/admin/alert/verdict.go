@@ -40,6 +40,9 @@ func (s *view) summary(worst api.Severity) string {
 		}
 		return "node " + s.Node + " cannot reach any other node. The other nodes may still be serving, so query one of them. Only this node's local view is shown below."
 	case api.SeverityDown:
+		if code := s.alerts[0].Code; code == codeFull || code == codeDiskFull {
+			return "requests to " + volumes + " are waiting because a disk is full." + s.unresponsiveText()
+		}
 		return "clients of " + volumes + " are getting no response." + s.unresponsiveText()
 	case api.SeverityRisk:
 		if i := slices.IndexFunc(s.Volumes, func(v api.VolumeStatus) bool { return len(v.LostFiles) > 0 }); i >= 0 {
@@ -115,9 +118,9 @@ func (s *view) attentionSummary() string {
 // fullVolumesText returns a phrase that names the volumes that are full.
 func (s *view) fullVolumesText() string {
 	var names []string
-	for i := range s.alerts {
-		if s.alerts[i].Code == codeFull {
-			names = append(names, s.alerts[i].Volume)
+	for i := range s.Volumes {
+		if s.Volumes[i].Space.Full {
+			names = append(names, s.Volumes[i].Name)
 		}
 	}
 	return volumesText(names)
@@ -135,9 +138,10 @@ func (s *view) unresponsiveText() string {
 // volumesWith lists the volumes that have an alert of the given severity.
 func (s *view) volumesWith(severity api.Severity) []string {
 	var names []string
+	all := slices.Concat(s.alerts, s.symptoms)
 	for i := range s.Volumes {
 		name := s.Volumes[i].Name
-		if slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Severity == severity && a.Volume == name }) {
+		if slices.ContainsFunc(all, func(a api.Alert) bool { return a.Severity == severity && a.Volume == name }) {
 			names = append(names, name)
 		}
 	}

@@ -7,8 +7,6 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/dustin/go-humanize"
-
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
@@ -501,39 +499,6 @@ var namesUnanswered = eachFault(api.FaultNames, func(_ *api.VolumeStatus, f *api
 	}
 })
 
-var noSpace = eachFault(api.FaultNoSpace, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
-	return api.Alert{
-		Text:   "node " + f.Node + " has too little disk space for a copy",
-		Detail: f.Detail,
-		Remedy: "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set " + v.Name + " --nodes`)",
-	}
-})
-
-var volumeFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if !v.Space.Full {
-		return
-	}
-	low := v.Space.LowNodes
-	if len(low) == 0 && v.Space.Node != "" {
-		low = []string{v.Space.Node}
-	}
-	where := plural(low, "the disk of node ", "the disks of nodes ") + api.List(low)
-	full := "clients cannot write because " + where + plural(low, " is", " are") + " full"
-	a := api.Alert{
-		Text:   full,
-		Remedy: "Free space or enlarge the file system of " + dirOf(v),
-		Detail: "Free space is below the volume's reserve. The volume uses " + humanize.IBytes(v.UsedBytes) + ", and `du -x` shows the rest",
-	}
-	if few := v.Space.FewInodes; len(few) > 0 {
-		a.Text, a.Detail = "clients cannot write because node "+few[0]+" is low on inodes", "Each file over 4 KiB needs an inode"
-		a.Remedy = "Remove files, or move " + dirOf(v) + " to a file system with more inodes (`mkfs.ext4 -i 4096`, or xfs)"
-	}
-	if survivesWithout(v, low) {
-		a.Detail += ". Until there is space, `systemctl stop holdfast` there lets clients write again immediately"
-	}
-	found(withReclaim(a, v))
-})
-
 // dirOf describes where a volume's files are stored.
 func dirOf(v *api.VolumeStatus) string {
 	if v.Group != "" {
@@ -568,18 +533,6 @@ func survivesWithout(v *api.VolumeStatus, nodes []string) bool {
 	}
 	return 2*left > voters && copies > 1
 }
-
-// nearlyFull uses the same threshold as the doctor's warning: the space left above the reserve is
-// less than the reserve itself.
-var nearlyFull = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if s := &v.Space; !s.Full && s.FreeBytes < 2*s.ReserveBytes {
-		left := s.FreeBytes - min(s.FreeBytes, s.ReserveBytes)
-		found(withReclaim(api.Alert{
-			Text:   fmt.Sprintf("the disk of node %s is nearly full, so the volume can grow by only %s", s.Node, humanize.IBytes(left)),
-			Remedy: "Remove files, or enlarge the file system of " + dirOf(v) + " on that node",
-		}, v))
-	}
-})
 
 var tlsExpiry = leaderFault(api.FaultTLSExpiry, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
@@ -709,11 +662,5 @@ var duplicateClientOwners = eachVolume(func(s *view, v *api.VolumeStatus, found 
 			Remedy: "Give each machine a unique host name, and remount",
 			Detail: "They block each other or destroy each other's sessions, opens and locks. A unique `/sys/module/nfs/parameters/nfs4_unique_id` also works",
 		})
-	}
-})
-
-var nearLimit = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
-	if v.SizeBytes > 0 && v.UsedBytes*100 > v.SizeBytes*95 {
-		found(api.Alert{Text: "it has nearly reached its size limit", Remedy: "Run `holdfast volume resize " + v.Name + " SIZE`, or remove files"})
 	}
 })

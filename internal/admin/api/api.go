@@ -424,13 +424,28 @@ type SpaceStatus struct {
 	FreeBytes  uint64 `json:"free_bytes"`
 	TotalBytes uint64 `json:"total_bytes"`
 	// ReserveBytes is the space that must stay free. The volume cannot grow while less than this is
-	// free.
+	// free. It exceeds the volume's setting if the volumes on that disk need more.
 	ReserveBytes uint64 `json:"reserve_bytes,omitempty"`
 	Full         bool   `json:"full"` // growth is refused: a replica is below its reserve
+	// Exhausted means that overwriting is refused too, because the reserve is used up.
+	Exhausted bool `json:"exhausted,omitempty"`
 	// LowNodes lists the nodes that are below their reserve, as far as the leader knows.
 	LowNodes []string `json:"low,omitempty"`
 	// FewInodes lists the nodes in Low whose file systems have too few free inodes.
 	FewInodes []string `json:"few_inodes,omitempty"`
+}
+
+// Lacks returns the bytes that must be freed to end the alert about a full or nearly full disk,
+// with a margin, or 0. A disk is nearly full if less than the reserve is left above the reserve.
+func (s *SpaceStatus) Lacks() uint64 {
+	const margin = 4 << 20
+	switch {
+	case s.Full:
+		return s.ReserveBytes - min(s.ReserveBytes, s.FreeBytes) + margin
+	case s.FreeBytes/2 < s.ReserveBytes:
+		return 2*s.ReserveBytes - s.FreeBytes + margin
+	}
+	return 0
 }
 
 // LogStatus describes the size of the local Raft log.

@@ -217,7 +217,7 @@ type DatasetSummary struct {
 	Problems    []ExportTrouble `json:"problems,omitempty"`
 	Stalled     []ExportTrouble `json:"stalled,omitempty"`
 	Unscheduled []ExportTrouble `json:"unscheduled,omitempty"`
-	// Reclaim is the best way to free space by deleting snapshots.
+	// Reclaim names snapshots whose deletion ends the alert about space, if there are both.
 	Reclaim *Reclaim `json:"reclaim,omitempty"`
 }
 
@@ -229,6 +229,14 @@ const (
 	// QuotaWarning is the fraction of a limit from which an alert is raised.
 	QuotaWarning = 0.9
 )
+
+// OverWarning returns the bytes by which used must fall to be below QuotaWarning of a limit, or 0.
+func OverWarning(used, limit uint64) uint64 {
+	if threshold := uint64(QuotaWarning * float64(limit)); limit > 0 && used >= threshold {
+		return used - threshold + 1
+	}
+	return 0
+}
 
 // QuotaUse is the usage and the limit of an export, or of a user or group in it.
 type QuotaUse struct {

@@ -62,6 +62,8 @@ const (
 	FaultLeftover FaultKind = "leftover-files"
 	// FaultNoSpace means that there is too little space for a replica.
 	FaultNoSpace FaultKind = "no-space"
+	// FaultDiskFull means that writes to the directory in Detail are waiting for space.
+	FaultDiskFull FaultKind = "disk-full"
 	// FaultDiskHangs means that a disk write has been outstanding for the duration in For.
 	FaultDiskHangs FaultKind = "disk-hangs"
 	// FaultDiskFailed means that the named disk in Setting has failed or is missing. Detail is the

@@ -16,7 +16,7 @@ import (
 var (
 	witnessNodeFaults = []api.FaultKind{
 		api.FaultLossy, api.FaultLargeLost, api.FaultOneWay, api.FaultNoLink, api.FaultForeign,
-		api.FaultDiskHangs, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded,
+		api.FaultDiskHangs, api.FaultDiskFull, api.FaultDiskSlow, api.FaultExhausted, api.FaultCrowded,
 		api.FaultNotInEffect, api.FaultShutOut, api.FaultRolledBack, api.FaultAhead, api.FaultFilesGone,
 	}
 	witnessVolumeFaults = []api.FaultKind{api.FaultFilesGone, api.FaultDamaged, api.FaultRolledBack, api.FaultNoSpace}

@@ -44,7 +44,7 @@ func AutomaticRebuilds(state *cluster.State, s *api.Status, keptFree uint64) (al
 
 // doubts are the faults that leave it open whether a replica has all of its volume's data and can
 // keep it.
-var doubts = []api.FaultKind{api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultPowerLost, api.FaultAhead, api.FaultNoSpace, api.FaultDiskHangs}
+var doubts = []api.FaultKind{api.FaultDamaged, api.FaultFilesGone, api.FaultRolledBack, api.FaultPowerLost, api.FaultAhead, api.FaultNoSpace, api.FaultDiskHangs, api.FaultDiskFull}
 
 // othersHealthy reports whether the volume is served by another node than bad, and is known to lose
 // nothing with the replica on bad.

@@ -14,7 +14,7 @@ package clusterversion
 
 const (
 	// Oldest is the oldest version that this program supports, and that of a new volume.
-	Oldest = 12
+	Oldest = 13
 	// BlockChecksums is the version since which files have the records of package content.
 	BlockChecksums = 6
 	// Newest is the newest version that this program supports.

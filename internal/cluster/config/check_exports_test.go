@@ -29,7 +29,7 @@ func TestIneffectiveSettings(t *testing.T) {
 		{"the same client twice", clients("* rw", "* ro"), "would never apply"},
 		{"must_answer without a moving address", func(v *VolumeSpec) { v.MustAnswer = []string{"10.0.0.1"} }, "requires a floating address"},
 	} {
-		v := VolumeSpec{Name: "main", Address: Address{Kind: AddressListen}, Listen: "10.0.0.11:2049", Exports: []Export{NewExport("/data")}}
+		v := VolumeSpec{Name: "main", Reserve: MinReserve, Address: Address{Kind: AddressListen}, Listen: "10.0.0.11:2049", Exports: []Export{NewExport("/data")}}
 		clients("* rw")(&v)
 		tt.change(&v)
 		v.Complete()

@@ -58,9 +58,9 @@ func TestDiff(t *testing.T) {
 				"~ volumes[main].reserve: 1GiB -> 2GiB\n  ! writes will fail while a node has less free space than this\n",
 		},
 		"no limits": {
-			replace: []string{"500GiB", "0", "reserve: 1GiB", "reserve: 0", "node_port: 12049", "node_port: 0"},
+			replace: []string{"500GiB", "0", "reserve: 1GiB", "reserve: 64MiB", "node_port: 12049", "node_port: 0"},
 			want: "- volumes[main].node_port: 12049\n  ! clients that mounted a node's own address will lose access\n" +
-				"- volumes[main].size: 500GiB\n~ volumes[main].reserve: 1GiB -> 0\n",
+				"- volumes[main].size: 500GiB\n~ volumes[main].reserve: 1GiB -> 64MiB\n",
 		},
 		"clients": {
 			replace: []string{"[rw, no_root_squash]", "[rw]"},

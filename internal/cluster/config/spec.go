@@ -514,3 +514,6 @@ func (v *VolumeSpec) NFS4Path(dir string) string {
 	}
 	return ""
 }
+
+// MinReserve is the smallest VolumeSpec.Reserve.
+const MinReserve Size = 64 << 20

@@ -99,6 +99,9 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		d.failAt(key+".durability", "a volume with one copy would lose acknowledged writes whenever its node loses power; use disk, or keep more copies")
 	}
 	d.oneOf(key+".delegations", v.DelegationMode(), DelegationsAll, DelegationsRead, DelegationsNone)
+	if d.usable(key+".reserve") && v.Reserve < MinReserve {
+		d.failAt(key+".reserve", "%v is too small for the log, which must keep working on a full disk; the minimum is %v, and the default is %v", v.Reserve, MinReserve, Size(defaultReserve))
+	}
 	if d.usable(key+".client_state") && v.ClientState != 0 && v.ClientState < minClientState {
 		d.failAt(key+".client_state", "%v is too small; the minimum is %v, and %v is enough for thousands of clients", v.ClientState, minClientState, DefaultClientState)
 	}

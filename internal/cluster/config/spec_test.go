@@ -131,7 +131,7 @@ volumes:
     address: {kind: ip, ip: "fd00::1/64"}
     node_port: 2049
     exports: []
-    reserve: 0
+    reserve: 64MiB
 `
 
 func TestSpecDefaults(t *testing.T) {
@@ -140,7 +140,7 @@ func TestSpecDefaults(t *testing.T) {
 	v.Address.Kind, v.Listen = AddressListen, "127.0.0.1:2050"
 	v.Exports = []Export{NewExport("/")}
 	v.Exports[0].Clients = []Client{{Match: "*"}}
-	w.Nodes, w.Copies, w.Reserve, w.NodePort = []string{"a"}, 1, 0, 2049
+	w.Nodes, w.Copies, w.Reserve, w.NodePort = []string{"a"}, 1, MinReserve, 2049
 	v.Complete()
 	w.Address.Kind, w.Address.IP, w.Listen = AddressIP, Prefix(netip.MustParsePrefix("fd00::1/64")), "[fd00::1]:2049"
 	if diff := cmp.Diff(&Spec{Volumes: []VolumeSpec{v, w}}, s, samePrefix); diff != "" {
@@ -172,7 +172,7 @@ func TestJSON(t *testing.T) {
 	}
 	encoded, err := json.Marshal(mustParseSpec(t, minimalSpec).Volumes[1])
 	want := `{"name":"w","copies":1,"nodes":["a"],"address":{"kind":"ip","ip":"fd00::1/64","lifetime":"3s"},"listen":"[fd00::1]:2049",` +
-		`"node_port":2049,"size":"0","reserve":"0","scrub_rate":"20MiB","failback":{"policy":"manual","after":"5m"},"exports":[]}`
+		`"node_port":2049,"size":"0","reserve":"64MiB","scrub_rate":"20MiB","failback":{"policy":"manual","after":"5m"},"exports":[]}`
 	if string(encoded) != want || err != nil {
 		t.Errorf("%s, %v", encoded, err)
 	}

@@ -102,7 +102,7 @@ func randomSpec(r *rand.Rand) *Spec {
 		}
 		v.NodePort = pick(r, 0, uint16(5000+i))
 		v.Size = pick[Size](r, 0, 1<<20, 1<<20+1, 3<<40)
-		v.Reserve = pick(r, v.Reserve, 0, 12345)
+		v.Reserve = pick(r, v.Reserve, MinReserve, MinReserve+12345)
 		for j := range r.IntN(3) {
 			e := NewExport(fmt.Sprintf("/%s%d", pick(r, "data", "sp ace", `quo"te`, "back\\slash", "#hash", "ünï", "a: b", "日本/x", "'", "{", "-"), j))
 			e.Owner, e.Group, e.Mode = pick[uint32](r, 0, 1<<32-1), pick[uint32](r, 0, 7), pick[Mode](r, e.Mode, 0, 0o7777)

@@ -135,7 +135,7 @@ func (c *Controller) decide(f func(v *pair.View) pair.Reason) {
 }
 
 // ErrDiskHangs is the error that stops a node of a pair when its disk hangs.
-var ErrDiskHangs = errors.New("this node's disk is hung, so the node is stopping and the other node will continue alone. Check the disk and the kernel log (`dmesg`)")
+var ErrDiskHangs = errors.New("this node's disk is hung or full, so the node is stopping and the other node will continue alone. Check the disk and the kernel log (`dmesg`)")
 
 func (c *Controller) failOnHungDisk() {
 	c.cfg.Fail(ErrDiskHangs)
@@ -145,7 +145,7 @@ func (c *Controller) failOnHungDisk() {
 var reasons = map[pair.Reason]string{
 	pair.TurnedOff: "stopped responding and was powered off by its fencing device",
 	pair.LockedOut: "stopped responding and was locked out of the shared disk",
-	pair.Left:      "was shut down, or stopped itself because its disk is hung",
+	pair.Left:      "was shut down, or stopped itself because its disk is hung or full",
 	pair.Confirmed: "was confirmed to be off by an administrator",
 }
 

@@ -2,6 +2,7 @@ package gateway
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"testing"
@@ -48,7 +49,11 @@ func TestBulk(t *testing.T) {
 				buf := append(make([]byte, room), record...)
 				h.must(h.g.Propose(h.conn, h.decode(buf[room:], true), buf, nil))
 				entry := h.raft.entries[0]
-				if &entry[len(entry)-1] != &buf[len(buf)-1] {
+				if tt.full { // it will be refused, so its data must take no space
+					if len(entry) > 500 {
+						t.Errorf("the entry has %d bytes", len(entry))
+					}
+				} else if &entry[len(entry)-1] != &buf[len(buf)-1] {
 					t.Error("the request was copied")
 				}
 				var e volume.Entry
@@ -59,5 +64,31 @@ func TestBulk(t *testing.T) {
 				}
 			})
 		}
+	}
+}
+
+// TestLogBudget proposes more than the log has room for. Small entries must still pass.
+func TestLogBudget(t *testing.T) {
+	h := newHarness(t)
+	write := func(size int) error {
+		record := h.call(7, func(e *xdr.Encoder) {
+			e.Opaque(h.fh)
+			e.Uint64(0)
+			e.Uint32(uint32(size))
+			e.Uint32(0)
+			e.Opaque(make([]byte, size))
+		})
+		return h.g.Propose(h.conn, h.decode(record, true), record, nil)
+	}
+	end := h.g.cfg.Volume.Footprint().Logged + 15000
+	h.g.cfg.Budget = func() Budget { return Budget{LogEnd: end} }
+	h.must(errors.Join(write(10000), write(10000), write(100)))
+	if err := write(10000); !errors.Is(err, ErrLogFull) {
+		t.Errorf("beyond the end of the log: %v", err)
+	}
+	end += 10000
+	h.must(write(10000))
+	if h.g.Follow(); h.g.admitted.Load() != 0 {
+		t.Errorf("%d bytes remain reserved", h.g.admitted.Load())
 	}
 }

@@ -15,14 +15,24 @@ import (
 var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not have taken effect", ErrNotServing)
 
 // Exec proposes an entry whose reply is for volume.Outcome, waits until it has been applied, and
-// returns the outcome. If ctx ends first, the entry may still be applied.
+// returns the outcome. If ctx ends first, the entry may still be applied. It can return ErrLogFull.
 func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	budget, reserved := g.cfg.Budget(), 0
+	if kind == volume.EntryReceive { // the others are small, and may be what frees space
+		if budget.Exhausted {
+			return fmt.Errorf("a disk of volume %s is full: %w", g.cfg.Volume.Name(), volume.ErrFull)
+		}
+		reserved = len(payload)
+		if err := g.reserve(&budget, reserved); err != nil {
+			return err
+		}
+	}
 	e := volume.Entry{
-		Kind: kind, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Payload: payload,
+		Kind: kind, Proposal: g.nextProposal(), Time: g.cfg.Clock.WallNS(), Random: g.cfg.Clock.Random(), Room: budget.Room, Payload: payload,
 	}
 	replied := make(chan []byte, 1)
 	g.mu.Lock()
-	g.waiters[e.Proposal] = waiter{done: func(reply []byte) { replied <- bytes.Clone(reply) }}
+	g.waiters[e.Proposal] = waiter{bytes: reserved, done: func(reply []byte) { replied <- bytes.Clone(reply) }}
 	g.mu.Unlock()
 	defer g.take(e.Proposal)
 	// The waiter is registered first, so that no Follow after this check can miss it.

@@ -126,9 +126,8 @@ type Config struct {
 	// LookupID, if set, returns the numeric ID for a user or group name sent by a client. resolved
 	// has the same meaning as for Groups.
 	LookupID func(client netip.Addr, name string, group bool) (id uint32, known bool, resolved <-chan struct{})
-	// Full reports whether requests that need more space must be refused, because a replica's free
-	// space is below its reserve.
-	Full func() bool
+	// Budget returns what the replicas' disks have room for.
+	Budget func() Budget
 	// MinPackBytes is the size from which the data of a WRITE goes into a pack, so that it is
 	// written only once. The default is DefaultMinPackBytes.
 	MinPackBytes uint32
@@ -188,9 +187,10 @@ type Gateway struct {
 	current atomic.Pointer[leadership] // nil while not leading
 	nfs3    *nfs3.Program              // nil if Config.Programs has none
 
-	counter atomic.Uint64
-	mu      sync.Mutex
-	waiters map[uint64]waiter // by proposal number
+	counter  atomic.Uint64
+	mu       sync.Mutex
+	waiters  map[uint64]waiter // by proposal number
+	admitted atomic.Int64      // the bytes of entries that are not applied yet; see reserve
 
 	queued []queuer // connections with unflushed replies; owned by Applied
 }
@@ -208,6 +208,7 @@ type waiter struct {
 	done      func(reply []byte) // releases the request's resources; may be nil
 	protector Protector          // may be nil
 	release   func()             // that of nfs4.Leader.Prepare; may be nil
+	bytes     int                // taken by reserve
 }
 
 // New returns a gateway in the follower state.
@@ -530,7 +531,16 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 // if there are enough of them (see volume.HeadroomBytes). If Propose returns an error, done is not
 // called.
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
+	budget := g.cfg.Budget()
+	packed, omitted := g.divide(req, budget.Room)
+	bytes := len(req.Call.Args) - int(omitted.Len)
+	if err := g.reserve(&budget, bytes); err != nil {
+		return err
+	}
 	ready, release, err := g.admit(conn, req, true)
+	if err != nil || ready != nil {
+		g.admitted.Add(-int64(bytes))
+	}
 	if err != nil {
 		return err
 	}
@@ -546,16 +556,10 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	}
 	e := volume.Entry{
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
-		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Full: g.cfg.Full(), Delegate: req.Delegate,
-		Unlogged: req.Unlogged, Settled: req.Settled, FormerXID: req.FormerXID,
+		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Delegate: req.Delegate,
+		Unlogged: req.Unlogged, Settled: req.Settled, FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
 	}
-	// On a full disk data is overwritten in place, because a pack frees the old space only later.
-	if least := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes); len(e.Call.Args) >= int(least) && !e.Full {
-		if bulk := cmp.Or(req.compound.Bulk, nfs3.Bulk(&e.Call)); bulk.Len >= least {
-			e.Bulk = bulk
-		}
-	}
-	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector})
+	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes})
 }
 
 // propose submits an entry for which w waits. If it returns an error, w.done is not called.
@@ -672,7 +676,7 @@ func (g *Gateway) nextProposal() uint64 {
 // header fits in front of them.
 func frame(e *volume.Entry, buf []byte) []byte {
 	start := len(buf) - len(e.Call.Args) - e.HeaderBytes()
-	if start < 0 {
+	if start < 0 || e.Omitted.Len > 0 {
 		return e.Encode()
 	}
 	e.AppendHeader(buf[start:start])
@@ -685,7 +689,16 @@ func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload 
 		return ErrNotServing
 	}
 	e := volume.Entry{Kind: kind, Time: g.cfg.Clock.WallNS(), Client: client, Random: g.cfg.Clock.Random(), Payload: payload}
-	return g.cfg.Raft.Propose(e.Encode())
+	if kind != volume.EntryFold && kind != volume.EntrySeal && kind != volume.EntryAccess {
+		return g.cfg.Raft.Propose(e.Encode())
+	}
+	// There is no end to these, and they can be done later.
+	budget := g.cfg.Budget()
+	if budget.Exhausted || g.reserve(&budget, len(payload)) != nil {
+		return ErrLogFull
+	}
+	e.Room, e.Proposal = budget.Room, g.nextProposal()
+	return g.propose(e.Proposal, e.Encode(), waiter{bytes: len(payload)})
 }
 
 // CommandNFS4 proposes a command of nfs4.Program.
@@ -709,6 +722,7 @@ func (g *Gateway) take(proposal uint64) (waiter, bool) {
 	w, ok := g.waiters[proposal]
 	delete(g.waiters, proposal)
 	g.mu.Unlock()
+	g.admitted.Add(-int64(w.bytes))
 	if w.release != nil {
 		w.release()
 	}
@@ -778,6 +792,7 @@ func (g *Gateway) Follow() {
 	g.waiters = make(map[uint64]waiter)
 	g.mu.Unlock()
 	for _, w := range dropped {
+		g.admitted.Add(-int64(w.bytes))
 		if w.done != nil {
 			w.done(nil)
 		}

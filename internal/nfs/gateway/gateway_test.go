@@ -477,7 +477,7 @@ func TestHeader(t *testing.T) {
 			}
 			var e volume.Entry
 			h.must(volume.DecodeEntry(entry, &e))
-			if e.Kind != volume.EntryCall || e.Client != h.conn.addr || !e.Full || e.Time == 0 || e.Random != h.clock.Random() || e.Proposal>>counterBits != testNode {
+			if e.Kind != volume.EntryCall || e.Client != h.conn.addr || !e.Room.Full || e.Time == 0 || e.Random != h.clock.Random() || e.Proposal>>counterBits != testNode {
 				t.Errorf("header %+v", e)
 			}
 			if len(e.Rules) != 1 || e.Rules[0] != h.rules[0] {

@@ -137,7 +137,7 @@ func newHarness(t testing.TB) *harness {
 	h.rules = []volume.Rule{{Export: volume.ExportID(testExport), Squash: volume.SquashNone}}
 	h.g = New(Config{
 		Volume: h.volume, Raft: h.raft, NFS4: p4, Programs: programs, Clock: h.clock, Node: testNode,
-		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Full: func() bool { return h.full },
+		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: volume.Room{Full: h.full}} },
 	})
 	h.g.Lead(1, h.g.NewLeader())
 	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, volume.Secret{1})))

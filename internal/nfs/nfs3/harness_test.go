@@ -116,7 +116,7 @@ func (s *server) record(xid, proc uint32, args []byte) []byte {
 // returns the reply record.
 func (s *server) send(record []byte) []byte {
 	s.t.Helper()
-	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Full: s.full, Call: rpctest.MustParse(record)}
+	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Room: volume.Room{Full: s.full}, Call: rpctest.MustParse(record)}
 	req := entry.Request(0)
 	if req.Call.Prog == rpc.ProgNFS && s.p.Mutates(&req) || req.Call.Prog == rpc.ProgNFSACL && s.p.ACL().Mutates(&req) {
 		return s.apply(&entry)

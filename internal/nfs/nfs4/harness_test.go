@@ -130,7 +130,7 @@ func (s *server) raw(args []byte) []byte {
 		summarize(&req).MapOwnerNames(s.numbers)
 	}
 	if s.logged || mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Full: s.full, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: logged})
+		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Room: volume.Room{Full: s.full}, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: logged})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)

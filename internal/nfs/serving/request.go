@@ -65,6 +65,7 @@ const (
 	AwaitSource                  // wait for SourcePause
 	AwaitSuccessor               // start a transfer of leadership, or set Stranded if there is no successor
 	AwaitRetry                   // wait for RetryPause
+	AwaitLog                     // wait for LogPause, and bring the gateway's budget up to date
 	AwaitLease                   // wait until the phase is not Pausing (Host.PhaseChanged)
 	DriverWaits                  // the first value that a driver may use for waits of its own
 )
@@ -74,6 +75,8 @@ const (
 	// Serving. This can happen because Raft detects an expired lease or a transfer slightly before
 	// Event is called.
 	RetryPause = time.Millisecond
+	// LogPause is the delay before retrying after gateway.ErrLogFull.
+	LogPause = 10 * time.Millisecond
 	// SourcePause is the delay before a request asks again for blocks that only a silent node has.
 	SourcePause = 500 * time.Millisecond
 	// maxRepairs is the number of repairs after which a request's failure is blamed on the whole
@@ -129,7 +132,7 @@ func (s *Server) LeavesReader(r *Request, next Next) bool {
 	switch next {
 	case AwaitIdentities:
 		return true // one user's lookup must not block the client's other users
-	case AwaitRepair, AwaitOpens:
+	case AwaitRepair, AwaitOpens, AwaitLog:
 		return true // the client's other requests need not wait for another node
 	case AwaitDelegations, AwaitCallbacks:
 		return true // the awaited messages may arrive on the same connection
@@ -277,6 +280,9 @@ func (s *Server) postpone(r *Request, err error) Next {
 	r.deferred = true
 	if errors.Is(err, gateway.ErrOpensPending) {
 		return AwaitOpens
+	}
+	if errors.Is(err, gateway.ErrLogFull) {
+		return AwaitLog
 	}
 	switch s.Phase() {
 	case Following:

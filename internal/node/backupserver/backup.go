@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
+	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/clustergroup"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/raft/replica"
@@ -255,7 +256,9 @@ func (b *Server) restoreIn(ctx context.Context, by string, directory *datadir.Di
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return fmt.Errorf("create the restore directory: %w", err)
 	}
-	summary, err := volumeserver.Restore(ctx, dir, add.Handle, add.Spec.Name, epoch, r)
+	// As for any new copy, half of the reserve is enough: the backup may be of a full volume.
+	guard := &capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(add.Spec.Reserve) / 2}
+	summary, err := volumeserver.Restore(ctx, dir, add.Handle, add.Spec.Name, epoch, io.TeeReader(r, guard))
 	if err != nil {
 		return errors.Join(err, discard(ctx, directory, dir))
 	}

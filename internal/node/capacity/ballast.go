@@ -28,11 +28,7 @@ const (
 	startDir  = "ballast.start.files"
 	// probeFile is written to test whether there is enough space to start.
 	probeFile = "ballast.tried"
-	// ballastBytes is the size of the ballast, enough for the cluster's state and a few segments of
-	// its log.
-	ballastBytes = 16 << 20
-	// ballastShare limits the ballast to 1/ballastShare of the free space. If there is too little
-	// free space for that, no ballast is created.
+	// ballastShare says how much must be free for a first ballast, in multiples of the smallest.
 	ballastShare = 8
 	// startSpace is the free space in bytes that a node needs to start without releasing the
 	// ballast.
@@ -43,6 +39,10 @@ const (
 	// ballastFiles and startFiles.
 	fullBallastInodes = 4096
 )
+
+// ballastSize returns the bytes of the ballast on a disk of the given size. It is for the writes
+// that are in flight when another program fills the disk, and for the checkpoints afterward.
+func ballastSize(total uint64) uint64 { return min(max(total/64, 16<<20), 128<<20) }
 
 // scaled reduces a number of ballast files in proportion on a file system with few inodes, which
 // would otherwise never have room for a ballast.
@@ -99,6 +99,7 @@ func (d *Disk) DropBallast() (had bool, err error) {
 	}
 	if had {
 		d.ballastUsed.Store(true)
+		d.ballast.Store(0)
 	}
 	return had, nil
 }
@@ -109,12 +110,16 @@ func (d *Disk) KeepBallast() error {
 	if d.ballastUsed.Load() {
 		share = 2 // recreate it sooner, because volumes cannot grow without it
 	}
-	free, _, err := d.Space()
+	if info, err := d.files().Stat(path.Join(d.Data, ballastFile)); err == nil {
+		d.ballast.Store(uint64(info.Size))
+	}
+	free, total, err := d.Space()
 	if err != nil {
 		return err
 	}
 	files, err := d.Inodes()
-	if err != nil || free < share*ballastBytes || !files.Enough(share*files.scaled(ballastFiles)) {
+	size := ballastSize(total)
+	if err != nil || free < size+(share-1)*ballastSize(0) || !files.Enough(share*files.scaled(ballastFiles)) {
 		return err
 	}
 	for _, b := range []struct {
@@ -123,7 +128,7 @@ func (d *Disk) KeepBallast() error {
 	}{
 		{startFile, func(name string) error { return d.reserve(name, startSpace) }},
 		{startDir, func(name string) error { return d.reserveFiles(name, files.scaled(startFiles)) }},
-		{ballastFile, func(name string) error { return d.reserve(name, ballastBytes) }},
+		{ballastFile, func(name string) error { return d.reserve(name, int64(size)) }},
 		{ballastDir, func(name string) error { return d.reserveFiles(name, files.scaled(ballastFiles)) }},
 	} {
 		if _, err := d.files().Stat(path.Join(d.Data, b.name)); err == nil {
@@ -137,6 +142,7 @@ func (d *Disk) KeepBallast() error {
 			return fmt.Errorf("reserve space for a full disk: %w", errors.Join(err, d.remove(b.name)))
 		}
 	}
+	d.ballast.CompareAndSwap(0, size)
 	d.ballastUsed.Store(false)
 	return nil
 }

@@ -26,7 +26,7 @@ func TestBallastOutlivesPowerLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 		disk.Crash()
-		for name, bytes := range map[string]int64{ballastFile: ballastBytes, startFile: startSpace} {
+		for name, bytes := range map[string]int64{ballastFile: int64(ballastSize(0)), startFile: startSpace} {
 			if info, err := disk.Stat(d.Data + "/" + name); err != nil || info.Allocated < bytes {
 				t.Errorf("seed %d: %s has %d bytes, %v", seed, name, info.Allocated, err)
 			}

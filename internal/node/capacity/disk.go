@@ -1,5 +1,18 @@
-// Package capacity manages the disk that holds a node's data directory. It tracks free space,
-// reserves ballast for when the disk fills up, and makes volumes wait while the disk is full.
+// Package capacity divides a disk among the replicas on it, so that clients cannot use it up.
+//
+// Replicas fill up together, and cannot refuse a committed entry. Each therefore says in advance
+// what it has room for (Account.Check), and the leader admits only what fits all of them (Decide):
+//
+//	above the reserve   everything. Growth is counted exactly, by the volume's usage
+//	below the reserve   overwriting and removing, at the pace of checkpoints and compactions
+//	below the floor     removing
+//
+// The floor is what checkpoints and compactions need to free space. The reserve is a setting, but
+// never less than the floor plus what the logs and removals can add. Logs, garbage and other
+// volumes all count in the same way, by the free space that they leave.
+//
+// Another program can still take the last byte. A write that the host refuses then gets the ballast
+// and the logs' spare files, and otherwise waits (Waiter) while reads go on.
 //
 // A replica that does not fit must not harm the node. The node never starts to receive a copy that
 // cannot fit. If space runs low during a copy, the node stops before the disk is full, discards the
@@ -11,6 +24,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -22,8 +36,7 @@ import (
 )
 
 const (
-	// KeptFree is the number of bytes that a node leaves free while receiving a copy, so that its
-	// volumes' logs and the cluster state can still be written.
+	// KeptFree is the least value of Disk.Kept.
 	KeptFree = 32 << 20
 	// minToOpen is the free space in bytes needed to open a replica.
 	minToOpen = 2 << 20
@@ -42,8 +55,6 @@ func IsFull(err error) bool {
 type Disk struct {
 	Data string // the data directory
 	Log  *slog.Logger
-	// CompactLogs drops the entries that the volumes' logs no longer need.
-	CompactLogs func()
 	// FS is the file system that holds the directory. If nil, the operating system's is used.
 	FS vfs.FS
 	// Pause lets the simulator override the wait for space. If nil, wait.Pause is used.
@@ -54,7 +65,13 @@ type Disk struct {
 
 	Shortages   Shortages                 // copies that did not fit
 	ballastUsed atomic.Bool               // the ballast was released and has not been recreated
+	ballast     atomic.Uint64             // the bytes that DropBallast would free
+	waiting     atomic.Int32              // writes that are waiting for space
 	refusedAt   atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
+	metadata    atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
+
+	mu       sync.Mutex
+	accounts []*Account
 }
 
 func (d *Disk) files() vfs.FS {
@@ -134,4 +151,40 @@ func (d *Disk) Inodes() (Inodes, error) {
 		return Inodes{}, fmt.Errorf("get the free inodes of %s: %w", d.Data, err)
 	}
 	return Inodes{Free: s.Ffree, Total: s.Files}, nil
+}
+
+// guardBytes is how many bytes pass between the checks of a Guard.
+const guardBytes = 1 << 20
+
+// Guard admits data that reaches a disk without a volume's log, such as a restored volume.
+type Guard struct {
+	Disk    *Disk
+	Reserve uint64 // the bytes to leave free, if that is more than Disk.Kept
+	credit  int
+}
+
+// Admit returns an error that wraps ErrNoSpace unless the disk has room for more bytes.
+func (g *Guard) Admit(bytes int) error {
+	if g.credit -= bytes; g.credit > 0 {
+		return nil
+	}
+	have, err := g.Disk.Usage()
+	switch keep := max(g.Reserve, g.Disk.Kept()); {
+	case err != nil:
+		return err
+	case have.Free < keep:
+		return fmt.Errorf("%w: only %s is free, and %s must stay free", ErrNoSpace, humanize.IBytes(have.Free), humanize.IBytes(keep))
+	case !have.Inodes.Enough(have.Inodes.Reserved() / 2):
+		return fmt.Errorf("%w: only %d inodes are free", ErrNoSpace, have.Inodes.Free)
+	}
+	g.credit = guardBytes
+	return nil
+}
+
+// Write implements io.Writer by calling Admit, for io.TeeReader and io.MultiWriter.
+func (g *Guard) Write(b []byte) (int, error) {
+	if err := g.Admit(len(b)); err != nil {
+		return 0, err
+	}
+	return len(b), nil
 }

@@ -18,7 +18,7 @@ import (
 // continue and take over leadership.
 
 // refusalReportTime is how long a refused write is reported.
-const refusalReportTime = 10 * time.Second
+const refusalReportTime = 3 * time.Second
 
 // refusedPause is the delay before a refused write is retried.
 const refusedPause = 500 * time.Millisecond
@@ -72,7 +72,7 @@ func (p *Waiter) HandleRefusal(err error) error {
 	case had:
 		d.Log.Warn("the disk is full: this node is now using the space it reserved for this case, and growth is refused", "data", d.Data, "err", err)
 		if p.working.Load() {
-			d.CompactLogs() // compaction also needs some space
+			d.compactLogs() // compaction also needs some space
 		}
 		return nil
 	}
@@ -82,7 +82,9 @@ func (p *Waiter) HandleRefusal(err error) error {
 	if last := d.refusedAt.Swap(new(time.Now())); last == nil || time.Since(*last) > refusalReportTime {
 		d.Log.Error("the disk is full: writes are waiting for space. Free space or enlarge the disk", "data", d.Data, "err", err)
 	}
-	d.CompactLogs()
+	d.waiting.Add(1)
+	defer d.waiting.Add(-1)
+	d.compactLogs()
 	if d.Pause != nil {
 		d.Pause(p.ctx, refusedPause)
 	} else {

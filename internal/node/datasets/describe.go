@@ -21,6 +21,7 @@ type Volume interface {
 	Dataset(path string) (volume.Dataset, error)
 	DatasetsIn(dir string) ([]volume.Dataset, error)
 	Snapshots(path string) ([]volume.Snapshot, error)
+	Frees(ctx context.Context, path string, names []string, enough uint64) (uint64, error)
 	Owners(path string, fn func(u volume.OwnerUsage) bool) error
 	Diff(ctx context.Context, path, from, to string, limit int) ([]volume.Difference, bool, error)
 }

@@ -19,9 +19,10 @@ import (
 
 const (
 	// The summary is renewed at most every surveyInterval, and in at most 1/surveyShare of the
-	// time.
+	// time, or 1/urgentShare while it has to say what to delete.
 	surveyInterval = 2 * time.Second
 	surveyShare    = 100
+	urgentShare    = 10
 	// A schedule that failed is tried again within scheduleRetry, and reported after scheduleGrace.
 	scheduleRetry = 20 * time.Second
 	scheduleGrace = time.Minute
@@ -40,6 +41,8 @@ type Config struct {
 	Spec func() *config.VolumeSpec
 	// Exec executes a command through the volume's log.
 	Exec func(ctx context.Context, cmd volume.Command) error
+	// Lacks returns the bytes that must be freed to end an alert about space, or 0.
+	Lacks func() uint64
 	// Now reads the wall clock.
 	Now func() time.Time
 	Log *slog.Logger
@@ -70,7 +73,7 @@ func (k *Keeper) Tick() {
 func (k *Keeper) Run(ctx context.Context) {
 	defer k.summary.Store(nil)
 	s := scheduler{Config: k.cfg}
-	var surveyed uint64 // the applied index
+	var surveyed, lacked uint64 // the applied index, and the result of Lacks
 	var next time.Time
 	var base api.DatasetSummary
 	for {
@@ -80,13 +83,18 @@ func (k *Keeper) Run(ctx context.Context) {
 			return
 		}
 		s.step(ctx)
-		if applied, began := k.cfg.Volume.Applied(), time.Now(); (applied != surveyed || k.Summary() == nil) && !began.Before(next) {
-			if summary, err := survey(ctx, k.cfg.Volume, k.cfg.Spec(), k.cfg.Now()); err == nil {
-				base, surveyed = summary, applied
+		lacks := k.cfg.Lacks()
+		if applied, began := k.cfg.Volume.Applied(), time.Now(); (applied != surveyed || lacks != lacked || k.Summary() == nil) && !began.Before(next) {
+			if summary, err := survey(ctx, k.cfg.Volume, k.cfg.Spec(), k.cfg.Now(), lacks); err == nil {
+				base, surveyed, lacked = summary, applied, lacks
 			} else if ctx.Err() == nil {
 				k.cfg.Log.Warn("failed to summarize the usage of the exports", "err", err)
 			}
-			next = began.Add(max(surveyInterval, surveyShare*time.Since(began)))
+			share := time.Duration(surveyShare)
+			if lacks > 0 {
+				share = urgentShare
+			}
+			next = began.Add(max(surveyInterval, share*time.Since(began)))
 		}
 		summary := base
 		summary.Unscheduled = s.troubles()

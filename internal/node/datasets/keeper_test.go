@@ -160,7 +160,8 @@ func (f *fakeVolume) exec(_ context.Context, cmd volume.Command) error {
 
 // lead starts a leader, which ends with ctx. run lets time pass, and returns its summary.
 func (f *fakeVolume) lead(ctx context.Context) (run func(d time.Duration) *api.DatasetSummary) {
-	k := NewKeeper(Config{Volume: f, Spec: func() *config.VolumeSpec { return &f.spec }, Exec: f.exec, Now: f.now, Log: slog.New(slog.DiscardHandler)})
+	k := NewKeeper(Config{
+		Lacks: func() uint64 { return 0 }, Volume: f, Spec: func() *config.VolumeSpec { return &f.spec }, Exec: f.exec, Now: f.now, Log: slog.New(slog.DiscardHandler)})
 	go k.Run(ctx)
 	return func(d time.Duration) *api.DatasetSummary {
 		for end := time.Now().Add(d); time.Now().Before(end); time.Sleep(10 * time.Second) {
@@ -242,12 +243,12 @@ func TestReclaim(t *testing.T) {
 		name               string
 		unique, cumulative []uint64
 		locked             int // a position, counted from 1
-		want               api.Reclaim
+		want               string
 	}{
-		{name: "nothing", unique: []uint64{0, 0}, cumulative: []uint64{0, 0}},
-		{name: "one holds most", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 55}, want: api.Reclaim{Name: "1", Bytes: 50}},
-		{name: "shared", unique: []uint64{1, 0, 2, 3}, cumulative: []uint64{1, 1, 90, 95}, want: api.Reclaim{Name: "2", Older: 2, Bytes: 90}},
-		{name: "locked", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 95}, locked: 2, want: api.Reclaim{Name: "2", Bytes: 2}},
+		{name: "nothing", unique: []uint64{0, 0}, cumulative: []uint64{0, 0}, want: "[]"},
+		{name: "one holds most", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 55}, want: "[[1] [0 1] [0 1 2]]"},
+		{name: "shared", unique: []uint64{1, 0, 2, 3}, cumulative: []uint64{1, 1, 90, 95}, want: "[[0 1 2] [0 1 2 3]]"},
+		{name: "locked", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 95}, locked: 2, want: "[]"},
 	} {
 		all := make([]volume.Snapshot, len(tc.unique))
 		for i := range all {
@@ -259,11 +260,11 @@ func TestReclaim(t *testing.T) {
 		if tc.locked > 0 {
 			mirrored := slices.Clone(all)
 			mirrored[tc.locked-1].SnapshotSpec = volume.SnapshotSpec{Owner: volume.MirrorOwner}
-			if got := reclaim(mirrored, "", time.Unix(0, 1)); got != tc.want {
+			if got := fmt.Sprint(candidates(mirrored, "", time.Unix(0, 1), 10)); got != tc.want {
 				t.Errorf("with a mirror's snapshot: got %+v, want %+v", got, tc.want)
 			}
 		}
-		if got := reclaim(all, "", time.Unix(0, 1)); got != tc.want {
+		if got := fmt.Sprint(candidates(all, "", time.Unix(0, 1), 10)); got != tc.want {
 			t.Errorf("%s: got %+v, want %+v", tc.name, got, tc.want)
 		}
 	}

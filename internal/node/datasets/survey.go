@@ -13,7 +13,7 @@ import (
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
 // where they have quotas.
-func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Time) (s api.DatasetSummary, err error) {
+func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Time, lacks uint64) (s api.DatasetSummary, err error) {
 	all, err := v.DatasetsIn("/")
 	if err != nil {
 		return s, err
@@ -40,7 +40,7 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 		} else if t != nil && t.Kind == volume.TransferReceive && d.Exported && !d.Mirror {
 			s.Stalled = addTrouble(s.Stalled, d.Path, "its restore has not finished. Unless `holdfast backup restore` is still running, repeat it, or discard the export with `holdfast export remove --delete-data`")
 		}
-		if d.Snapshots > 0 && d.SnapshotBytes > 0 {
+		if lacks > 0 && d.SnapshotBytes >= lacks {
 			holders = append(holders, d)
 		}
 	}
@@ -63,46 +63,48 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 		}
 	}
 	slices.SortStableFunc(holders, func(a, b *volume.Dataset) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) })
-	for i, d := range holders {
-		if s.Reclaim != nil && (i >= api.MaxSummarized || d.SnapshotBytes <= s.Reclaim.Bytes) {
-			break
-		}
+	for _, d := range holders[:min(len(holders), api.MaxSummarized)] {
 		snapshots, err := v.Snapshots(d.Path)
 		if err = unlessGone(err); err != nil {
 			return s, err
 		}
-		if r := reclaim(snapshots, d.Matches, now); r.Bytes > 0 && (s.Reclaim == nil || r.Bytes > s.Reclaim.Bytes) {
-			r.Path, s.Reclaim = d.Path, &r
+		for _, names := range candidates(snapshots, d.Matches, now, lacks) {
+			bytes, err := v.Frees(ctx, d.Path, names, 2*lacks)
+			if err != nil || bytes >= lacks {
+				s.Reclaim = &api.Reclaim{Path: d.Path, Name: names[len(names)-1], Older: len(names) - 1, Bytes: bytes}
+				return s, err
+			}
 		}
 	}
 	return s, nil
 }
 
-// reclaim returns the unlocked snapshot whose deletion frees the most. Data that several snapshots
-// share is freed only with the last of them, so if that is most of the space, it returns the fewest
-// of the oldest snapshots that free half of it. needed is the ID of a snapshot that must stay, as
-// must a mirror's, any of which may be the only one that its other side has.
-func reclaim(snapshots []volume.Snapshot, needed string, now time.Time) (best api.Reclaim) {
+// candidates returns the sets of snapshots whose deletion may free the bytes that are lacking, best
+// first. That is the one that holds the most. Data that several share is freed only with the last
+// of them, so then come the fewest of the oldest that may be enough, and all that can be deleted.
+// needed is the ID of a snapshot that must stay, as must a mirror's, any of which may be the only
+// one that its other side has.
+func candidates(snapshots []volume.Snapshot, needed string, now time.Time, lacks uint64) (sets [][]string) {
 	locked := func(s volume.Snapshot) bool {
 		return s.LockedUntil > now.UnixNano() || needed != "" && s.ID == needed || s.Owner == volume.MirrorOwner
 	}
+	most := lacks - 1
 	for _, s := range snapshots {
-		if !locked(s) && s.UniqueBytes > best.Bytes {
-			best = api.Reclaim{Name: s.Name, Bytes: s.UniqueBytes}
+		if !locked(s) && s.UniqueBytes > most {
+			most, sets = s.UniqueBytes, [][]string{{s.Name}}
 		}
 	}
 	if i := slices.IndexFunc(snapshots, locked); i >= 0 {
 		snapshots = snapshots[:i]
 	}
+	var names []string
 	for i, s := range snapshots {
-		if s.CumulativeBytes >= snapshots[len(snapshots)-1].CumulativeBytes/2 {
-			if s.CumulativeBytes > 2*best.Bytes {
-				best = api.Reclaim{Name: s.Name, Older: i, Bytes: s.CumulativeBytes}
-			}
-			break
+		names = append(names, s.Name)
+		if s.CumulativeBytes >= lacks && (i == 0 || snapshots[i-1].CumulativeBytes < lacks || i == len(snapshots)-1) {
+			sets = append(sets, names)
 		}
 	}
-	return best
+	return slices.CompactFunc(sets, slices.Equal)
 }
 
 // addTop adds q to a list of the api.MaxSummarized entries with the highest rank, highest first.

@@ -18,7 +18,6 @@ import (
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/vfs"
-	"holdfast/internal/storage/wal"
 )
 
 // clusterFile identifies the cluster that owns the volumes in the directory. Without it, another
@@ -264,14 +263,6 @@ type host struct {
 }
 
 func (h host) Trash(dir, name string) error { return h.s.dir.ToTrash(dir, name) }
-
-func (h host) Logs() []wal.Stats {
-	var all []wal.Stats
-	for _, server := range h.s.allServers() {
-		all = append(all, server.LogStats())
-	}
-	return all
-}
 
 func (h host) NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error) {
 	files := h.s.files(v)

@@ -61,7 +61,7 @@ func newStorage(ctx context.Context, cfg *Config, group string, o api.StorageOrd
 		servers: map[uint32]*volumeserver.Server{}, broken: map[uint32]error{}, jobs: make(chan func()),
 	}
 	s.dir.Path, s.dir.Log = o.Dir, s.log
-	s.disk.Data, s.disk.Log, s.disk.CompactLogs = o.Dir, s.log, s.compactLogs
+	s.disk.Data, s.disk.Log = o.Dir, s.log
 	s.ctx, s.stop = context.WithCancel(ctx)
 	return s
 }
@@ -126,12 +126,6 @@ func (s *storage) server(id uint32) (*volumeserver.Server, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.servers[id], s.broken[id]
-}
-
-func (s *storage) compactLogs() {
-	for _, server := range s.allServers() {
-		server.CompactLog()
-	}
 }
 
 // run serves the volumes until the storage must close.

@@ -8,12 +8,23 @@ import (
 	"holdfast/internal/volume"
 )
 
+// Space says what a replica's disk has room for (see package capacity). Sizes are in bytes.
+type Space struct {
+	Free, Total uint64
+	// Reserve is what must stay free: the volume's setting, or more if the disk's replicas need it.
+	Reserve uint64
+	// Files and AllFiles are the free and total inodes. Both are 0 if inodes are allocated on
+	// demand.
+	Files, AllFiles uint64
+	// Below is set if the replica cannot take growth, and Exhausted if not even overwriting.
+	Below, Exhausted bool
+	// Ceiling, Brim and LogEnd are the replica's limits for a gateway.Budget.
+	Ceiling, Brim, LogEnd uint64
+}
+
 // Report is the information that a replica sends to the leader with its heartbeats.
 type Report struct {
-	Free  uint64 // bytes
-	Total uint64
-	// Below is set if the replica's free space is below its reserve.
-	Below bool
+	Space
 	// Digest is the digest of the whole state at DigestIndex, the index of the last check.
 	DigestIndex uint64
 	Digest      volume.Digest
@@ -37,12 +48,6 @@ type Report struct {
 	// Reaches is one plus the number of other members with which this node has two-way
 	// connectivity, or 0 if unknown.
 	Reaches uint64
-	// Files and AllFiles are the free and total inodes of the replica's disk. Both are 0 if inodes
-	// are allocated on demand.
-	Files, AllFiles uint64
-	// Held is the part of the volume's usage for which the replica's disk has been charged, as of
-	// the time at which Free was measured.
-	Held uint64
 	// Missing is the number of bytes that the replica has yet to fetch. It has fetched Fetched
 	// bytes, recently at Rate bytes per second.
 	Missing, Fetched, Rate uint64
@@ -51,6 +56,7 @@ type Report struct {
 const (
 	fixedBytes            = 8 + 8 + 1 + 8 + 32
 	reportBelow      byte = 1
+	reportExhausted  byte = 2
 	reportDigesting  byte = 4
 	reportUnreadable byte = 8
 	reportDamaged    byte = 16
@@ -63,10 +69,11 @@ const (
 const fieldView byte = 2
 
 // numbers returns the fields that hold a number, by field number.
-func (r *Report) numbers() [13]*uint64 {
+func (r *Report) numbers() [17]*uint64 {
 	return [...]*uint64{
-		1: &r.Obstacles, 3: &r.Reaches, 4: &r.Files, 5: &r.AllFiles, 6: &r.Held,
+		1: &r.Obstacles, 3: &r.Reaches, 4: &r.Files, 5: &r.AllFiles,
 		7: &r.Missing, 8: &r.Fetched, 9: &r.Rate, 10: &r.Checked, 11: &r.Repaired, 12: &r.Lost,
+		13: &r.Reserve, 14: &r.Ceiling, 15: &r.Brim, 16: &r.LogEnd,
 	}
 }
 
@@ -78,6 +85,9 @@ func (r *Report) Encode() []byte {
 	var flags byte
 	if r.Below {
 		flags |= reportBelow
+	}
+	if r.Exhausted {
+		flags |= reportExhausted
 	}
 	if r.Digesting {
 		flags |= reportDigesting
@@ -147,6 +157,7 @@ func Decode(b []byte) (r Report, ok bool) {
 	r.Free = binary.BigEndian.Uint64(b)
 	r.Total = binary.BigEndian.Uint64(b[8:])
 	r.Below = b[16]&reportBelow != 0
+	r.Exhausted = b[16]&reportExhausted != 0
 	r.Digesting = b[16]&reportDigesting != 0
 	r.Unreadable = b[16]&reportUnreadable != 0
 	r.Damaged = b[16]&reportDamaged != 0

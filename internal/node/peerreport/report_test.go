@@ -9,8 +9,8 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	want := Report{Free: 1 << 40, Total: 1 << 41, Below: true, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Held: 1, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
-	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true}, {Free: 1, Obstacles: 1 << 40}} {
+	want := Report{Space: Space{1 << 40, 1 << 41, 3, 4, 5, true, true, 6, 7, 8}, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
+	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true}, {Obstacles: 1 << 40}} {
 		if got, ok := Decode(want.Encode()); !ok || got != want {
 			t.Errorf("%+v, %t", got, ok)
 		}
@@ -27,7 +27,7 @@ func TestReport(t *testing.T) {
 }
 
 func FuzzDecodeReport(f *testing.F) {
-	f.Add((&Report{Free: 5, Obstacles: 3}).Encode())
+	f.Add((&Report{Obstacles: 3}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		r, ok := Decode(b)
 		if !ok {

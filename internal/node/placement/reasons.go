@@ -129,6 +129,9 @@ func (r Reasons) Explain(node string, at config.Mount) []api.Reason {
 		if d.text != "" {
 			text = fmt.Sprintf(d.text, node)
 		}
+		if d.reason == DiskHangs && r&FullDisk != 0 {
+			text = "the writes of node " + node + " are waiting"
+		}
 		all = append(all, api.Reason{Code: d.code, Effect: d.reason.effect(), Text: text})
 	}
 	return all

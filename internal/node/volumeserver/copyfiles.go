@@ -24,6 +24,7 @@ import (
 // CopyFiles holds the open files of a volume's replica.
 type CopyFiles struct {
 	dir   string
+	disk  *diskstore.Disk
 	store store.Store
 	// ahead is store as the volume uses it.
 	ahead  *store.WriteAhead
@@ -61,7 +62,7 @@ func (f *CopyFiles) open(dir string, o fileOptions) error {
 	if err != nil {
 		return err
 	}
-	f.dir, f.store = dir, st
+	f.dir, f.disk, f.store = dir, st, st
 	if o.wrap != nil {
 		f.store = o.wrap(st)
 	}

@@ -100,15 +100,14 @@ type peerSpace struct {
 }
 
 // shortfall explains why free bytes are not enough for a replica, or returns "" if they are.
-// Unless the node has started its own log, it also needs space for a log of the local size.
+// Unless the node has started its own log, it also needs space for that.
 func (ps *peerSpace) shortfall(free uint64, begun bool) string {
 	used, _ := ps.volume.Usage()
-	rest := max(uint64(ps.spec.Load().Reserve), capacity.KeptFree)
+	// A full volume must fit on a disk of the same size, so a copy may take a part of the reserve.
+	rest := max(uint64(ps.spec.Load().Reserve)/2, capacity.KeptFree)
 	with := ""
 	if !begun {
-		// The node may receive the log rather than a snapshot.
-		l := ps.wal.Stats()
-		log := uint64(l.DiskBytes())
+		log := uint64(2 * ps.wal.Stats().FirstBytes)
 		rest, with = rest+log, fmt.Sprintf("its log (%s), ", humanize.IBytes(log))
 	}
 	if free >= used+rest {

@@ -37,7 +37,6 @@ import (
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/raft/transport"
 	"holdfast/internal/storage/store"
-	"holdfast/internal/storage/wal"
 )
 
 // Host is the interface that a volume's server needs from its process.
@@ -66,8 +65,6 @@ type Host interface {
 	NewReplica(v *cluster.Volume, cfg replica.Config) (*replica.Replica, error)
 	// ServeNodePort accepts clients at a port on the node's own address until ctx is done.
 	ServeNodePort(ctx context.Context, port uint16, p forward.ProxyConfig)
-	// Logs returns the log statistics of all volumes that share the disk.
-	Logs() []wal.Stats
 	// Trash moves a directory aside for deletion.
 	Trash(dir, name string) error
 }

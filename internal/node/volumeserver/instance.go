@@ -40,6 +40,7 @@ type instance struct {
 	spec atomic.Pointer[config.VolumeSpec]
 
 	disk    *capacity.Disk
+	space   *space
 	wal     *wal.Log
 	volume  *volume.Volume
 	healer  *heal.Healer

@@ -20,7 +20,6 @@ type leadership struct {
 	conns      *connections
 	lockers    *lockers
 	reconciler *reconciler
-	space      *space
 	phases     *wait.Changes
 	monitor    *monitor.Monitor
 	published  func() bool // Server.published
@@ -76,7 +75,6 @@ func (ld *leadership) handleEvent(e replica.Event) {
 // Prepare implements serving.Host. It publishes the exports before clients are admitted, so that a
 // client that mounts a new export is not told that the export does not exist.
 func (ld *leadership) Prepare(term uint64) {
-	ld.space.full.Store(false) // clear any value from a previous leadership; it is recomputed soon
 	l := &tenure{term: term, succession: ld.succession}
 	l.ctx, l.stop = context.WithCancel(ld.ctx)
 	ld.leading = l
@@ -98,6 +96,7 @@ func (ld *leadership) Prepare(term uint64) {
 			}
 			wait.Pause(l.ctx, 100*time.Millisecond)
 		}
+		ld.space.decide(ld.replica.Status().Peers)
 		if front := ld.newFront(l); front != nil {
 			ld.prepared(l, front)
 		}

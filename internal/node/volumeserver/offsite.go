@@ -76,5 +76,5 @@ func (o openVolume) Send(ctx context.Context, options volume.SendOptions, yield 
 }
 
 func (o openVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
-	return o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.gate.Exec(ctx, kind, payload) })
+	return o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.space.exec(ctx, kind, payload) })
 }

@@ -36,7 +36,6 @@ type intake struct {
 	dir       string
 	reporter  *reporter
 	waiter    *capacity.Waiter
-	margin    *capacity.Margin
 	spaceWait *spaceWait
 
 	installing atomic.Bool // a copy is being received
@@ -58,7 +57,7 @@ func (r receiver) ReceiveSnapshot(ctx context.Context, from replica.MemberID, st
 		return err
 	}
 	why := disk.Shortages.WaitReason(r.in.number, total)
-	if why == "" && free < capacity.KeptFree {
+	if why == "" && free < disk.Kept() {
 		why = fmt.Sprintf("only %s is free", humanize.IBytes(free))
 		disk.Shortages.Note(r.in.number, why, total, false)
 	}
@@ -67,14 +66,14 @@ func (r receiver) ReceiveSnapshot(ctx context.Context, from replica.MemberID, st
 		wait.Pause(ctx, spacePoll) // gives the report time to reach the leader, which would otherwise retry immediately
 		return fmt.Errorf("%w: %s", capacity.ErrNoSpace, why)
 	}
-	return r.Replica.ReceiveSnapshot(ctx, from, &limitedStream{Stream: st, in: r.in})
+	return r.Replica.ReceiveSnapshot(ctx, from, &limitedStream{Stream: st, in: r.in, guard: capacity.Guard{Disk: disk}})
 }
 
 // limitedStream is a snapshot stream that fails before the disk is full.
 type limitedStream struct {
 	transport.Stream
-	in     *intake
-	unseen int // bytes since the last check
+	in    *intake
+	guard capacity.Guard
 }
 
 // Receive implements transport.Stream.
@@ -82,18 +81,10 @@ func (m *limitedStream) Receive() ([]byte, error) {
 	if m.in.outgrown.Load() {
 		return nil, capacity.ErrNoSpace
 	}
-	if m.unseen >= spaceCheckBytes {
-		m.unseen = 0
-		free, _, err := m.in.disk.Space()
-		if err == nil && free < capacity.KeptFree {
-			err = fmt.Errorf("%w: only %s is free", capacity.ErrNoSpace, humanize.IBytes(free))
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
 	b, err := m.Stream.Receive()
-	m.unseen += len(b)
+	if err == nil {
+		err = m.guard.Admit(len(b))
+	}
 	return b, err
 }
 
@@ -145,7 +136,7 @@ func (in *intake) awaitSpace(bytes int64) {
 	in.spaceWait.unseen.Store(0)
 	for in.ctx.Err() == nil && !in.votes() {
 		free, _, err := in.disk.Space()
-		if err != nil || free >= capacity.KeptFree {
+		if err != nil || free >= in.disk.Kept() {
 			break
 		}
 		if in.spaceWait.waiting.CompareAndSwap(false, true) {
@@ -157,12 +148,12 @@ func (in *intake) awaitSpace(bytes int64) {
 }
 
 // mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
-// A new replica waits until all of them fit, so that it never takes the reserve. A voter may be
-// overwriting older data, and goes on as long as it can.
+// A new replica waits until all of them fit, with half of the reserve to spare: a full volume must
+// fit on a disk of the same size. A voter may be overwriting older data, and goes on while it can.
 func (in *intake) mayFetch() bool {
-	need := uint64(capacity.KeptFree + 2*volume.MaxSupplyBlocks*content.BlockBytes)
+	need := in.disk.Kept() + 2*volume.MaxSupplyBlocks*content.BlockBytes
 	if missing := in.volume.Missing(); missing > 0 && !in.votes() {
-		need = missing + max(uint64(in.spec.Load().Reserve), capacity.KeptFree)
+		need = missing + in.space.own.Load().Reserve/2 + in.disk.Kept()/2
 	}
 	have, err := in.disk.Usage()
 	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), volume.MaxSupplyBlocks))
@@ -208,14 +199,25 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 		defer func(began time.Time) { m.in.worker.took.Store(int64(time.Since(began))) }(time.Now())
 	}
 	m.in.awaitSpace(int64(len(entry)))
-	m.in.margin.Applied(len(entry))
+	m.in.space.files.disk.AwaitFlush(m.in.ctx)
 	began := time.Now()
 	reply, err := m.Volume.Apply(index, entry)
 	m.in.volumeMetrics.Applies.Observe(time.Since(began))
+	m.in.space.account.Applied(len(entry), m.Footprint().Used)
 	return reply, err
 }
 
-// hostRefused implements diskstore.Options.Refused. If an incoming snapshot does not fit, it is
+// Checkpoint implements durable.StateMachine.
+func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
+	was := m.Footprint().Checkpointed
+	index, err := m.Volume.Checkpoint(ctx)
+	if m.Footprint().Checkpointed != was {
+		m.in.space.account.Wake() // the log has room again
+	}
+	return index, err
+}
+
+// hostRefused implements diskstore.Options.OnFull. If an incoming snapshot does not fit, it is
 // discarded instead of waiting for space.
 func (in *intake) hostRefused(err error) error {
 	if in.installing.Load() {

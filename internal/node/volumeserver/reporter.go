@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/transport"
@@ -14,7 +13,6 @@ type reporter struct {
 	monitor   *monitor.Monitor
 	damage    *damage
 	transport *transport.Transport // nil for a volume that never has another member
-	margin    *capacity.Margin
 	digests   *digests
 	spaceWait *spaceWait
 }
@@ -27,29 +25,13 @@ func (rp *reporter) fitnessChanged() {
 
 // send reports this replica's free space and newest digest to the leader.
 func (rp *reporter) send() {
-	held := rp.held() // before the free space, which then errs on the low side
-	have, err := rp.disk.Usage()
-	if err != nil {
-		rp.log.Error("failed to get the free space", "err", err)
-		return
-	}
-	reserve := uint64(rp.spec.Load().Reserve)
-	rp.margin.Note(have, reserve)
 	rp.digests.mu.Lock()
 	r := rp.digests.last
 	rp.digests.mu.Unlock()
 	rp.fitness(&r)
-	r.Free, r.Total, r.Below = have.Free, have.Total, have.Below(reserve)
-	r.Held = held
-	r.Files, r.AllFiles = have.Inodes.Free, have.Inodes.Total
-	r.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, have.Total) != ""
+	r.Space = *rp.space.own.Load()
+	r.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, r.Total) != ""
 	rp.replica.SetReport(r.Encode())
-}
-
-// held returns the part of the volume's usage that is on this replica's disk.
-func (in *instance) held() uint64 {
-	used, _ := in.volume.Usage()
-	return used - min(used, in.volume.Missing())
 }
 
 // fitness fills in the report fields that show whether this node could lead.

@@ -152,6 +152,8 @@ func (q *requests) await(r *request, next serving.Next) {
 		r.Stranded = !q.escape(r.Damage)
 	case serving.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
+	case serving.AwaitLog:
+		q.space.awaitLog(q.ctx)
 	case serving.AwaitLease:
 		if changed := q.phases.Next(); q.serving.Phase() == serving.Pausing {
 			select {

@@ -63,7 +63,6 @@ type Server struct {
 
 	damage    *damage
 	checker   *checker
-	space     *space
 	peerSpace *peerSpace
 	intake    *intake
 
@@ -127,9 +126,9 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: c.Platform, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
-		Groups: groups.Groups, LookupID: groups.Number, Full: s.space.full.Load, OnRefusal: s.access.refusals.log(s.log, exports),
+		Groups: groups.Groups, LookupID: groups.Number, Budget: s.space.budget, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
-	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Now: c.Platform.Now, Log: s.log})
+	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))
 	return s, nil
 }
@@ -144,12 +143,12 @@ func (s *Server) connect(c *Config) {
 	s.damage = newDamage(in, c.Dir)
 	s.reporter = &reporter{
 		instance: in, monitor: s.monitor, damage: s.damage, transport: c.Transport,
-		margin: capacity.NewMargin(), digests: new(digests), spaceWait: new(spaceWait),
+		digests: new(digests), spaceWait: new(spaceWait),
 	}
-	s.space = &space{instance: in, reporter: s.reporter}
+	s.space = newSpace(in, &s.files, s.reporter)
 	s.peerSpace = &peerSpace{instance: in, kick: s.kick}
 	s.intake = &intake{
-		instance: in, dir: c.Dir, reporter: s.reporter, margin: s.reporter.margin, spaceWait: s.reporter.spaceWait,
+		instance: in, dir: c.Dir, reporter: s.reporter, spaceWait: s.reporter.spaceWait,
 		waiter: capacity.NewWaiter(s.ctx, c.Disk, s.failureHandler(c.Fail)),
 	}
 
@@ -181,7 +180,7 @@ func (s *Server) connect(c *Config) {
 	}
 	s.reconciler = &reconciler{instance: in, exports: s.access.exports, peerSpace: s.peerSpace, kick: s.kick, changed: make(chan struct{}, 1)}
 	s.leadership = &leadership{
-		instance: in, listeners: s.listeners, conns: s.conns, reconciler: s.reconciler, space: s.space, phases: s.requests.phases, mu: stateMu,
+		instance: in, listeners: s.listeners, conns: s.conns, reconciler: s.reconciler, phases: s.requests.phases, mu: stateMu,
 		monitor: s.monitor, published: s.published,
 	}
 }
@@ -200,7 +199,7 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 	err := s.files.open(c.Dir, fileOptions{
 		store: diskstore.Options{
 			Cache: c.Caches.blocks, MemTableBytes: c.Caches.recent, OnDamage: func(err error) { s.damage.record(err, false) },
-			OnFull: s.intake.hostRefused, Caches: s.caches,
+			OnFull: s.intake.hostRefused, KeptFree: s.disk.Kept, Caches: s.caches,
 		},
 		wrap:   c.Wrap,
 		log:    wal.Options{SegmentBytes: c.SegmentBytes, Memory: c.Caches.log, Bulk: volume.BulkIn, CacheBulk: s.caches},
@@ -266,7 +265,9 @@ func (s *Server) Start() {
 	s.listeners.start()
 	s.intake.waiter.Begin()
 	s.replica.Start()
-	s.reporter.send()
+	s.space.check()
+	s.work.Go(s.space.watch)
+	s.work.Go(s.space.collect)
 	s.work.Go(func() { s.healer.Run(s.ctx) })
 	s.work.Go(func() { s.monitor.Run(s.ctx) })
 	s.work.Go(func() { s.mover.placer.run(s.ctx) })
@@ -288,6 +289,7 @@ func (s *Server) Configure(v *cluster.Volume) {
 	spec := v.Spec
 	s.spec.Store(&spec)
 	s.setDurability(&spec)
+	s.space.account.Wake()
 	if jobs := s.Offsite(); jobs != nil {
 		jobs.Configure()
 	}
@@ -371,15 +373,13 @@ func (s *Server) tick() {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-s.reporter.margin.CheckDue:
-			s.space.watch()
 		case <-t.C:
 			t.Reset(wait.UntilBeat(tickInterval))
 			s.gate.Tick()
 			s.healer.Tick()
 			s.intake.recheck()
 			s.clients.reportLosses()
-			s.space.watch()
+			s.space.freePacks()
 			duplicateOwners = s.clients.logDuplicateOwners(duplicateOwners)
 			if s.replica.Serving() {
 				s.space.publish()

@@ -20,6 +20,7 @@ var waitNames = [waitKinds]string{
 	serving.AwaitOpens: "commit", serving.AwaitSlots: "earlier reads",
 	serving.AwaitRepair: "repair", serving.AwaitSource: "repair",
 	serving.AwaitSuccessor: "leadership", serving.AwaitRetry: "leadership", serving.AwaitLease: "leadership",
+	serving.AwaitLog: "disk space",
 }
 
 func (r *request) recordWait(reason serving.Next, since time.Time) {

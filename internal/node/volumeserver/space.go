@@ -1,31 +1,176 @@
 package volumeserver
 
 import (
+	"context"
+	"errors"
 	"math"
 	"net/netip"
 	"sync/atomic"
+	"time"
 
+	"holdfast/internal/admin/api"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/capacity"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 )
 
-// spaceStep sets the threshold for replicating a new free-space value: it must have changed by more
-// than 1/spaceStep of the total. The value is used only for display and for limits that need no
-// more precision.
-const spaceStep = 100
+// firstSegmentBytes is the size of a log's first two segments, unless the regular segment size is
+// smaller. It determines how much space an empty volume uses. A segment must hold the largest
+// entry, which is slightly more than 1 MiB.
+const firstSegmentBytes = 8 << 20
 
-// space keeps the volume from growing beyond the space of its fullest replica.
+// EmptyLogBytes returns the disk space that the log of a new replica uses.
+func EmptyLogBytes(segmentBytes int64) int64 { return 2 * min(firstSegmentBytes, segmentBytes) }
+
+const (
+	// spaceStep sets the threshold for replicating a new free-space value: it must have changed by
+	// more than 1/spaceStep of the total. The value is used only for display.
+	spaceStep = 100
+	// idleGarbage and fullGarbage are the fractions of the metadata that may be garbage while the
+	// volume is idle, and while the disk is full.
+	idleGarbage, fullGarbage = 1.0 / 8, 1.0 / 64
+)
+
+// space connects the replica to its disk's account (capacity.Replica), and keeps the budget by
+// which the leader admits entries.
 type space struct {
 	*instance
+	files    *CopyFiles
 	reporter *reporter
-	full     atomic.Bool // a replica is below its reserve
+	account  *capacity.Account
 
-	// applied is the applied index at the last watch. swept holds the log's first index and the
+	own       atomic.Pointer[peerreport.Space]
+	verdict   atomic.Pointer[capacity.Verdict]
+	decidedAt atomic.Int64
+
+	// applied is the applied index at the last freePacks. swept holds the log's first index and the
 	// applied index when it last looked for packs to sweep.
 	applied uint64
 	swept   struct{ first, applied uint64 }
+}
+
+func newSpace(in *instance, files *CopyFiles, reporter *reporter) *space {
+	sp := &space{instance: in, files: files, reporter: reporter}
+	sp.account = in.disk.NewAccount(sp)
+	sp.own.Store(new(peerreport.Space))
+	sp.verdict.Store(new(capacity.Verdict))
+	return sp
+}
+
+// Load implements capacity.Replica.
+func (sp *space) Load() capacity.Load {
+	l := capacity.Load{Footprint: sp.volume.Footprint(), Log: sp.wal.Stats()}
+	l.Flush, l.Compaction = sp.files.disk.Needs()
+	return l
+}
+
+// LimitLog implements capacity.Replica.
+func (sp *space) LimitLog(entries, files int64) {
+	sp.replica.LimitLog(entries)
+	if err := sp.wal.LimitBytes(files); err != nil && sp.ctx.Err() == nil {
+		sp.log.Warn("failed to remove unneeded log segments", "err", err)
+	}
+}
+
+// Checkpoint implements capacity.Replica.
+func (sp *space) Checkpoint(trim bool) {
+	if trim {
+		sp.replica.TrimLog()
+	} else {
+		sp.replica.RequestCheckpoint()
+	}
+}
+
+// watch measures the disk until the server stops. It never waits for the volume, which may be
+// waiting for space.
+func (sp *space) watch() {
+	defer sp.account.Close()
+	t := time.NewTimer(wait.UntilBeat(tickInterval))
+	defer t.Stop()
+	for {
+		select {
+		case <-sp.ctx.Done():
+			return
+		case <-sp.account.Due:
+		case <-t.C:
+			t.Reset(wait.UntilBeat(tickInterval))
+		}
+		sp.check()
+	}
+}
+
+func (sp *space) check() {
+	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(s peerreport.Space) {
+		sp.own.Store(&s)
+		if sp.reporter.send(); sp.replica.Serving() {
+			sp.decide(sp.replica.Status().Peers)
+		}
+	})
+	if err != nil {
+		sp.log.Error("failed to get the free space", "err", err)
+	}
+}
+
+// decide brings the budget, and the free space that clients see, up to date with the reports.
+func (sp *space) decide(peers []replica.PeerStatus) *capacity.Verdict {
+	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), peers)
+	if was := sp.verdict.Swap(&v); (was.Full != v.Full || was.Exhausted != v.Exhausted) && sp.replica.Serving() {
+		sp.log.Warn("free space crossed the reserve", "growth_refused", v.Full, "overwriting_refused", v.Exhausted, "fullest", sp.nodeName(v.Least.Node))
+	}
+	if v.Least.Total > 0 {
+		sp.volume.SetCapacity(volume.Capacity{
+			Free: v.Least.Free, Total: v.Least.Total, Available: v.Available(),
+			Inodes: v.Inodes.Free - min(v.Inodes.Free, v.Inodes.Reserved()), FewInodes: v.Inodes.Total > 0,
+		})
+	}
+	return &v
+}
+
+// budget implements gateway.Config.Budget.
+func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
+
+// awaitLog waits after gateway.ErrLogFull. One of the waiting requests looks for newer reports.
+func (sp *space) awaitLog(ctx context.Context) {
+	wait.Pause(ctx, serving.LogPause)
+	if round := time.Now().UnixNano() / int64(serving.LogPause); sp.decidedAt.Swap(round) != round {
+		sp.decide(sp.replica.Status().Peers)
+	}
+}
+
+// exec is like gateway.Gateway.Exec, but waits for room in the log.
+func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
+	for ; ctx.Err() == nil; sp.awaitLog(ctx) {
+		if err := sp.gate.Exec(ctx, kind, payload); !errors.Is(err, gateway.ErrLogFull) {
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
+// collect frees the garbage in the metadata while the volume is idle or the disk is full.
+func (sp *space) collect() {
+	for sp.ctx.Err() == nil {
+		fraction := math.MaxFloat32
+		if sp.own.Load().Below {
+			fraction = fullGarbage
+		} else if sp.account.Idle() {
+			fraction = idleGarbage
+		}
+		more, err := sp.files.disk.Collect(sp.ctx, fraction)
+		if capacity.IsFull(err) {
+			_, err = sp.disk.DropBallast()
+		}
+		if err != nil {
+			sp.log.Warn("failed to compact the metadata", "err", err)
+		}
+		if !more {
+			wait.Pause(sp.ctx, wait.UntilBeat(tickInterval))
+		}
+	}
 }
 
 // freePacks requests a checkpoint if that would free dead parts of packs. A busy volume with enough
@@ -34,116 +179,55 @@ func (sp *space) freePacks() {
 	first, applied := sp.wal.Stats().FirstIndex, sp.volume.Applied()
 	busy := applied != sp.applied
 	sp.applied = applied
-	if first == sp.swept.first {
-		if applied == sp.swept.applied {
-			return
-		}
-		if low, _ := sp.belowReserve(nil); busy && len(low) == 0 {
-			return
-		}
+	if own := sp.own.Load(); first == sp.swept.first && (applied == sp.swept.applied || busy && own.Free/2 > own.Reserve && !own.Below) {
+		return
 	}
 	if sp.swept.first, sp.swept.applied = first, applied; sp.volume.Unswept() {
 		sp.replica.RequestCheckpoint()
 	}
 }
 
-// watch reports this replica's space and, on the leader, records whether growth must be
-// refused.
-func (sp *space) watch() {
-	sp.reporter.send()
-	sp.disk.LimitLog(copyLog{sp.instance}, sp.host.Logs(), int64(sp.spec.Load().Reserve))
-	sp.freePacks()
-	if !sp.replica.Serving() {
-		return
-	}
-	low, _ := sp.belowReserve(sp.replica.Status().Peers)
-	if full := len(low) > 0; sp.full.Swap(full) != full {
-		sp.log.Warn("free space crossed the reserve", "growth_refused", full, "nodes", low)
-	}
-}
-
-// belowReserve lists the nodes that keep the volume from growing, and the subset that is short of
-// inodes.
-func (sp *space) belowReserve(peers []replica.PeerStatus) (low, few []string) {
-	have, err := sp.disk.Usage()
-	if err != nil {
-		have.Free = math.MaxUint64 // unknown; reporter.send logs the error
-	}
-	for _, short := range capacity.ShortOfSpace(sp.node.Number, have, uint64(sp.spec.Load().Reserve), peers) {
-		name := sp.nodeName(short.Node)
-		low = append(low, name)
-		if short.Inodes {
-			few = append(few, name)
-		}
-	}
-	return low, few
-}
-
-// least returns the disk usage and node name of the replica with the least free space, considering
-// this replica and the responding peers. The inode counts may come from a different replica.
-func (sp *space) least(peers []replica.PeerStatus) (least capacity.Usage, node string, err error) {
-	if least, err = sp.disk.Usage(); err != nil {
-		return least, "", err
-	}
-	node = sp.node.Name
-	for _, p := range peers {
-		r, ok := peerreport.Decode(p.Report)
-		if !ok || !p.Active {
-			continue
-		}
-		if r.Free < least.Free {
-			least.Free, node = r.Free, sp.nodeName(p.ID.Node())
-		}
-		least.Total = min(least.Total, r.Total)
-		if r.AllFiles > 0 && (least.Inodes.Total == 0 || r.Files < least.Inodes.Free) {
-			least.Inodes = capacity.Inodes{Free: r.Files, Total: r.AllFiles}
-		}
-	}
-	return least, node, nil
-}
-
-// publish reports the fullest replica's free space to clients, because growth stops there. It
-// also replicates those values, so that apply gives the same answer on every replica.
+// publish replicates the free space, so that apply reports the same on every replica.
 func (sp *space) publish() {
-	have, _, err := sp.least(sp.replica.Status().Peers)
-	if err != nil {
-		return // reporter.send has logged the error
-	}
-	sp.volume.SetCapacity(volume.Capacity{
-		Free: have.Free, Total: have.Total, Reserve: uint64(sp.spec.Load().Reserve),
-		Inodes: have.Inodes.Free - min(have.Inodes.Free, have.Inodes.Reserved()), FewInodes: have.Inodes.Total > 0,
-	})
-	ceiling, err := sp.ceiling()
-	if err != nil {
-		return
-	}
-	var total, free, was uint64
-	sp.volume.View(func(tx *volume.Tx) { total, free, was = tx.ReplicatedSpace() })
-	step := have.Total / spaceStep
-	// ALLOCATE may use the whole ceiling, so it must not be too high by more than part of the
-	// reserve.
-	if total == have.Total && difference(free, have.Free) <= step && ceiling <= was+step && was <= ceiling+min(step, sp.margin()/2) {
+	v := sp.verdict.Load()
+	var was volume.FSStat
+	sp.volume.View(func(tx *volume.Tx) { was = tx.ReplicatedSpace() })
+	have, step := &v.Least, v.Least.Total/spaceStep
+	if was.TotalBytes == have.Total && max(difference(was.FreeBytes, have.Free), difference(was.AvailBytes, v.Available())) <= step {
 		return
 	}
 	// If this fails, the node no longer leads, and the next leader publishes its own values.
-	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, ceiling))
+	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, v.Available()))
 }
 
-// margin returns the free space that ALLOCATE must leave on every disk.
-func (sp *space) margin() uint64 { return max(uint64(sp.spec.Load().Reserve), 2*capacity.KeptFree) }
+// lacks implements datasets.Config.Lacks.
+func (sp *space) lacks() uint64 {
+	v := sp.verdict.Load()
+	s := api.SpaceStatus{FreeBytes: v.Least.Free, ReserveBytes: v.Least.Reserve, Full: v.Full}
+	if excess := api.OverWarning(sp.volume.Usage()); excess > 0 && !v.Full {
+		return excess
+	}
+	return s.Lacks()
+}
 
-// ceiling returns the largest usage of the volume for which all replicas have space. A replica that
-// has stopped responding counts with its last report.
-func (sp *space) ceiling() (uint64, error) {
-	held := sp.held()
-	free, _, err := sp.disk.Space()
-	least := held + free
-	for _, p := range sp.replica.Status().Peers {
-		if r, ok := peerreport.Decode(p.Report); ok && !p.Witness && !p.NeedsSnapshot && !r.NoSpace && r.Held > 0 {
-			least = min(least, r.Held+r.Free)
+// status describes the space. Only a leader has the reports of the other replicas.
+func (sp *space) status(st *replica.Status) api.SpaceStatus {
+	peers := st.Peers
+	if st.Role != replica.RoleLeader {
+		peers = nil
+	}
+	v := sp.decide(peers)
+	s := api.SpaceStatus{
+		Node: sp.nodeName(v.Least.Node), FreeBytes: v.Least.Free, TotalBytes: v.Least.Total, ReserveBytes: v.Least.Reserve,
+		Full: v.Full, Exhausted: v.Exhausted && st.Role == replica.RoleLeader,
+	}
+	for _, short := range v.Short {
+		s.LowNodes = append(s.LowNodes, sp.nodeName(short.Node))
+		if files := short.Inodes(); !files.Enough(files.Reserved()) {
+			s.FewInodes = append(s.FewInodes, sp.nodeName(short.Node))
 		}
 	}
-	return least - min(least, sp.margin()), err
+	return s
 }
 
 func difference(a, b uint64) uint64 { return max(a, b) - min(a, b) }

@@ -41,15 +41,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	for i := range exports {
 		vs.Published.Add(exports[i].Path, &exports[i].Quota)
 	}
-	if have, node, err := s.space.least(st.Peers); err == nil { // only a leader receives reports from the other replicas
-		vs.Space = api.SpaceStatus{Node: node, FreeBytes: have.Free, TotalBytes: have.Total, ReserveBytes: uint64(s.spec.Load().Reserve)}
-		vs.Space.LowNodes, vs.Space.FewInodes = s.space.belowReserve(st.Peers)
-		// Only a leader refuses growth, and a former leader may still have the flag set.
-		vs.Space.Full = len(vs.Space.LowNodes) > 0
-		if st.Role == replica.RoleLeader {
-			vs.Space.Full = s.space.full.Load()
-		}
-	}
+	vs.Space = s.space.status(st)
 	l := s.wal.Stats()
 	vs.Log = api.LogStatus{Segments: l.Segments, Bytes: uint64(l.DiskBytes() + l.NextBytes), LastSyncUS: l.LastSync.Microseconds()}
 	if st.Role != replica.RoleLeader {

@@ -3,12 +3,15 @@ package volumeserver
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/event"
 	"holdfast/internal/node/outage"
+	"holdfast/internal/node/peerreport"
+	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 )
 
@@ -39,6 +42,12 @@ func (ld *leadership) newTracker(l *tenure) *outage.Tracker {
 	}
 	r := cluster.Report{VolumeID: ld.number}
 	r.Failover = outage.Describe(s, ld.platform.MonotonicNS(), state.NodeName(s.From.Node()), ld.node.Name)
+	if s.DiskHungNS > 0 && slices.ContainsFunc(ld.replica.Status().Peers, func(p replica.PeerStatus) bool {
+		report, _ := peerreport.Decode(p.Report)
+		return p.ID == s.From && report.Exhausted
+	}) {
+		r.Cause = "the disk of node " + r.From + " was full"
+	}
 	if s.From != 0 || ld.reopened {
 		ld.volumeMetrics.Takeovers.Observe(r.Outage)
 	}

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/node/placement"
 	"holdfast/internal/node/servecheck"
 	"holdfast/internal/raft/replica"
+	"holdfast/internal/storage/store"
 )
 
 // mover moves the volume's leadership to other nodes: on request, and as its placer decides.
@@ -210,6 +211,10 @@ func (mv *mover) portOwner(ctx context.Context, node uint64) string {
 // should be retried. A false result means that there is no undamaged replica, and the client gets
 // the error.
 func (mv *mover) escape(err error) bool {
+	if errors.Is(err, store.ErrNotWritten) { // nothing is damaged, and a restart repeats the write
+		mv.replica.Fail(err)
+		return true
+	}
 	mv.damage.record(err, false)
 	return !mv.placer.stranded(mv.ctx)
 }

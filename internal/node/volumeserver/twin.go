@@ -21,9 +21,9 @@ import (
 // volume's data, including client state. A volume can start from it in the same way as from a
 // restored backup.
 type Twin struct {
-	store   *diskstore.Disk
-	volume  *volume.Volume
-	reserve uint64
+	store  *diskstore.Disk
+	volume *volume.Volume
+	guard  capacity.Guard
 }
 
 // NewTwin creates an empty twin in a directory.
@@ -32,7 +32,7 @@ func NewTwin(dir string, v *cluster.Volume) (*Twin, error) {
 	if err != nil {
 		return nil, err
 	}
-	t := &Twin{store: st, reserve: max(uint64(v.Spec.Reserve), capacity.KeptFree)}
+	t := &Twin{store: st, guard: capacity.Guard{Disk: &capacity.Disk{Data: dir}, Reserve: uint64(v.Spec.Reserve)}}
 	if t.volume, err = volume.Open(offlineVolume(v.Handle, v.Spec.Name, st)); err != nil {
 		return nil, errors.Join(err, st.Close())
 	}
@@ -71,7 +71,7 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 	}
 	err = t.volume.Fill(ctx, from, func(n uint64) error {
 		bytes += int64(n)
-		return t.checkSpace()
+		return t.guard.Admit(int(n))
 	})
 	return bytes, err
 }
@@ -87,31 +87,10 @@ func (t *Twin) copyMetadata(ctx context.Context, from *volume.Volume) (bytes int
 	wait.Go(ctx, &sending, func() {
 		err := errInterrupted
 		defer func() { w.CloseWithError(err) }()
-		bytes, err = snapshot.WriteTo(spaceLimitedWriter{w, t})
+		bytes, err = snapshot.WriteTo(io.MultiWriter(&t.guard, w))
 	})
 	err = t.volume.Install(r)
 	r.Close()
 	sending.Wait()
 	return bytes, errors.Join(err, snapshot.Close())
-}
-
-// spaceLimitedWriter is a writer that fails before the twin's disk is full.
-type spaceLimitedWriter struct {
-	w io.Writer
-	t *Twin
-}
-
-func (w spaceLimitedWriter) Write(b []byte) (int, error) {
-	if err := w.t.checkSpace(); err != nil {
-		return 0, err
-	}
-	return w.w.Write(b)
-}
-
-func (t *Twin) checkSpace() error {
-	free, _, err := t.store.Space()
-	if err == nil && free < t.reserve {
-		err = fmt.Errorf("%w: only %s is left, and %s must stay free", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(t.reserve))
-	}
-	return err
 }

@@ -254,6 +254,13 @@ func (r *Replica) RequestCheckpoint() {
 	}
 }
 
+// TrimLog is like RequestCheckpoint, and also drops the entries that are kept only in case another
+// member needs them after a failover. It is for a quiet group, whose members have them all.
+func (r *Replica) TrimLog() {
+	r.trim.Store(true)
+	r.RequestCheckpoint()
+}
+
 // capToLogLimit returns configured, capped at 1/part of the limit set by LimitLog.
 func (r *Replica) capToLogLimit(configured, part int64) int64 {
 	if limit := r.logLimit.Load(); limit > 0 {
@@ -278,7 +285,7 @@ func (r *Replica) catchUpBytes() int64 {
 // checkpoint checkpoints the state machine and drops the part of the log that is no longer needed.
 // do runs a function with exclusive access to the Core.
 func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error) error {
-	logged, large := r.uncheckpointed.Load(), r.burst.total.Load()
+	logged, large, trim := r.uncheckpointed.Load(), r.burst.total.Load(), r.trim.Swap(false)
 	index, err := r.checkpointState(ctx)
 	if err != nil || index == 0 {
 		return err
@@ -302,7 +309,10 @@ func (r *Replica) checkpoint(ctx context.Context, do func(func(now int64)) error
 	if err := r.meta.saveAcked(acked); err != nil {
 		return err
 	}
-	upTo := min(index, keep-1, r.sizes.before(r.capToLogLimit(r.cfg.RetainBytes, 4)))
+	upTo := min(index, keep-1)
+	if !trim {
+		upTo = min(upTo, r.sizes.before(r.capToLogLimit(r.cfg.RetainBytes, 4)))
+	}
 	// A member that needs a damaged entry gets a snapshot only once that entry is gone.
 	upTo = max(upTo, min(r.damaged.Load(), own-1))
 	if upTo < r.cfg.Log.FirstIndex() {

@@ -63,6 +63,9 @@ func (m *Manual) Checkpoint(ctx context.Context, now int64) error {
 // LimitLog sets a target for the log's disk usage; see Replica.LimitLog.
 func (m *Manual) LimitLog(bytes int64) { m.r.LimitLog(bytes) }
 
+// TrimLog affects the next Checkpoint; see Replica.TrimLog.
+func (m *Manual) TrimLog() { m.r.TrimLog() }
+
 // Install replaces the state machine's state with the contents of stream. since is the applied
 // index that was reported to the sender. If the installation fails, whole is called to learn
 // whether the stream arrived intact. The caller must call EndInstall afterward.

@@ -219,6 +219,7 @@ type Replica struct {
 	// run loop never takes it.
 	exclusive wait.Mutex
 	sizes     logSizes
+	trim      atomic.Bool  // see TrimLog
 	logLimit  atomic.Int64 // see LimitLog; 0: none
 
 	// servingUntil is Core.ServingUntil as of the last loop iteration. It is stored before that

@@ -107,7 +107,9 @@ type crashRun struct {
 func (r *crashRun) durable() { r.possible = []*model{r.now.clone()} }
 
 func (r *crashRun) step() error {
-	switch k := r.rand.IntN(20); {
+	switch k := r.rand.IntN(22); {
+	case k >= 20:
+		return r.log.LimitBytes(r.rand.Int64N(16 * MinSegmentBytes))
 	case k < 11:
 		return r.append()
 	case k < 15:

@@ -116,9 +116,9 @@ type Log struct {
 	dirMu          sync.Mutex
 	spares         []spare
 	nextSpare      uint64 // number for the next spare's name; never in use
-	limit          int64  // see LimitBytes; 0: none
 	reservedSpares int    // number of spares reserved for the append in progress
 
+	limit atomic.Int64 // see LimitBytes; 0: none
 	grown atomic.Int64 // see newSegmentBytes; changed with writeMu and dirMu held
 
 	spareCount atomic.Int32 // len(spares), for Stats, which must not wait for a disk
@@ -159,6 +159,7 @@ type Stats struct {
 	Spares                int   // former segments kept for reuse
 	SpareBytes            int64 // size of each spare, and of new segments
 	NextBytes             int64 // disk space of the segment prepared in advance
+	FirstBytes            int64 // size of the smallest segments
 	CacheBytes            int64 // data of entries held in memory
 	Appends               uint64
 	AppendedBytes         uint64 // written, frame headers included
@@ -296,6 +297,6 @@ func (l *Log) Stats() Stats {
 	if !l.opts.SyncPrepare {
 		s.NextBytes = s.SpareBytes
 	}
-	s.CacheBytes = l.cache.bytes
+	s.FirstBytes, s.CacheBytes = l.opts.FirstBytes, l.cache.bytes
 	return s
 }

@@ -82,9 +82,17 @@ func (l *Log) dropPending() {
 	}
 }
 
+// packBytes returns the size at which a pack is full. Its space comes back only as a whole.
+func (l *Log) packBytes() int64 {
+	if limit := l.limit.Load(); limit > 0 {
+		return min(max(roundUp(limit/MinSegments, pageBytes), l.opts.FirstBytes), l.opts.SegmentBytes)
+	}
+	return l.opts.SegmentBytes
+}
+
 // makePackRoom ensures that there is an active pack with room for n bytes.
 func (l *Log) makePackRoom(n int64) error {
-	if l.packer != nil && l.packer.end+n <= l.opts.SegmentBytes {
+	if l.packer != nil && l.packer.end+n <= l.packBytes() {
 		return nil
 	}
 	if _, err := l.beginPackWrite(l.synced == l.end)(); err != nil {
@@ -122,7 +130,7 @@ func (l *Log) beginPackWrite(durable bool) (finish func() (int64, error)) {
 	cached := l.cached || l.bufferedBytesLeft.Load() > 0 ||
 		l.opts.CacheBulk != nil && l.opts.CacheBulk()
 	write := func() error {
-		if err := p.allocate(l.opts.SegmentBytes); err != nil {
+		if err := p.allocate(max(l.packBytes(), p.end)); err != nil {
 			return err
 		}
 		return p.write(cached, durable)

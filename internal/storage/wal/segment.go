@@ -208,7 +208,7 @@ func (l *Log) random() uint64 {
 // that is prepared in advance, and a spare.
 const MinSegments = 4
 
-// newSegmentBytes returns the size of new segments. It never decreases.
+// newSegmentBytes returns the size of new segments.
 func (l *Log) newSegmentBytes() int64 { return max(l.grown.Load(), l.opts.FirstBytes) }
 
 // grow doubles the size of new segments, unless the limit has no room for such segments. A log that
@@ -221,7 +221,8 @@ func (l *Log) grow() {
 	}
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
-	if size = min(2*size, l.opts.SegmentBytes); l.reservedSpares > 0 || l.limit > 0 && l.limit < MinSegments*size {
+	limit := l.limit.Load()
+	if size = min(2*size, l.opts.SegmentBytes); l.reservedSpares > 0 || limit > 0 && limit < MinSegments*size {
 		return
 	}
 	if slices.ContainsFunc(l.spares, func(s spare) bool { return s.size < size }) && l.dropSpares(0) != nil {
@@ -301,7 +302,7 @@ func (l *Log) fill(f vfs.File, size int64) error {
 func (l *Log) retire(segs []*segment) error {
 	most := l.maxSpares()
 	for _, s := range segs {
-		if len(l.spares) >= most || s.size != l.newSegmentBytes() {
+		if len(l.spares) >= most || s.size < l.newSegmentBytes() {
 			if err := errors.Join(l.fs.Remove(s.name), s.file.Close()); err != nil {
 				return err
 			}
@@ -315,6 +316,18 @@ func (l *Log) retire(segs []*segment) error {
 			return err
 		}
 	}
-	// A spare may get a new header only after its rename is durable.
-	return l.fs.SyncDir(l.dir)
+	// A spare may get a new size or header only after its rename is durable.
+	if err := l.fs.SyncDir(l.dir); err != nil {
+		return err
+	}
+	for i := range l.spares {
+		if s, size := &l.spares[i], l.newSegmentBytes(); s.size > size {
+			if err := s.file.Truncate(size); err == nil {
+				s.size = size
+			} else if !isFull(err) {
+				return err
+			}
+		}
+	}
+	return nil
 }

@@ -11,16 +11,61 @@ import (
 	"holdfast/internal/storage/vfs"
 )
 
-// LimitBytes limits the disk space of the log and its spares by reducing the number of spares. One
-// spare is always kept, because a full disk has no space for the next segment.
+// LimitBytes limits the disk space of the log by keeping fewer spares, and by making segments and
+// packs smaller. One spare is always kept, because a full disk has no space for the next segment.
+// Segments that hold entries are released only by TruncatePrefix.
 func (l *Log) LimitBytes(bytes int64) error {
+	l.limit.Store(bytes)
+	size := l.newSegmentBytes()
+	// grow asks for one segment more, so that a limit that wavers changes nothing.
+	for bytes > 0 && size > l.opts.FirstBytes && bytes < (MinSegments-1)*size {
+		size = max(roundUp(size/2, pageBytes), l.opts.FirstBytes)
+	}
+	if size < l.newSegmentBytes() {
+		if err := l.shrink(size); err != nil {
+			return err
+		}
+	}
 	l.dirMu.Lock()
 	defer l.dirMu.Unlock()
 	if err := l.Err(); err != nil {
 		return err
 	}
-	l.limit = bytes
 	return l.dropSpares(l.maxSpares())
+}
+
+// shrink continues the log in a smaller segment, so that the active one can be released. It needs
+// no free space, because that segment is cut from the one that was prepared.
+func (l *Log) shrink(size int64) error {
+	l.writeMu.Lock()
+	defer l.writeMu.Unlock()
+	if err := l.Err(); err != nil || size >= l.newSegmentBytes() {
+		return err
+	}
+	var unused []*segment
+	if l.requested {
+		if seg, err := l.takePrepared(); err == nil {
+			unused = append(unused, seg)
+		}
+	}
+	l.dirMu.Lock()
+	l.grown.Store(size)
+	err := l.retire(unused)
+	l.dirMu.Unlock()
+	if err != nil {
+		return l.fail(fmt.Errorf("shrink segments: %w", err))
+	}
+	if l.requestNext(); l.active.size <= size || l.end == segmentHeaderBytes {
+		return nil
+	}
+	if err := l.nextSegment(); err != nil {
+		return err
+	}
+	l.mu.RLock()
+	f := frame{hard: l.hard, trunc: l.trunc}
+	l.mu.RUnlock()
+	_, err = l.write(f, true) // recovery allows no empty segment before another
+	return err
 }
 
 // keepSpare renames a file to a spare and keeps it for reuse. dirMu must be held.
@@ -78,12 +123,13 @@ func (l *Log) dropSpares(keep int) error {
 func (l *Log) maxSpares() int { return max(l.normalSpares(), l.reservedSpares) }
 
 func (l *Log) normalSpares() int {
-	if l.limit == 0 || l.opts.Spares <= 1 {
+	limit := l.limit.Load()
+	if limit == 0 || l.opts.Spares <= 1 {
 		return max(l.opts.Spares, 0)
 	}
 	l.mu.RLock()
 	defer l.mu.RUnlock()
-	left := (l.limit-l.packBytesLocked())/l.newSegmentBytes() - int64(len(l.segs))
+	left := (limit-l.packBytesLocked())/l.newSegmentBytes() - int64(len(l.segs))
 	return int(min(max(left, 1), int64(l.opts.Spares)))
 }
 

@@ -172,3 +172,31 @@ func TestSmallLogOnFullDisk(t *testing.T) {
 		t.Errorf("with space again, segments have %d bytes", got)
 	}
 }
+
+// TestShrink lowers the limit of a log that has large segments, on a disk without a free byte.
+func TestShrink(t *testing.T) {
+	const first = MinSegmentBytes
+	fsys, o := simdisk.New(1), testOptions(newRand(1))
+	o.FirstBytes, o.SegmentBytes, o.SyncPrepare = first, 16*first, false
+	l := mustOpen(t, fsys, o)
+	for i := range uint64(1000) {
+		must(t, l.Append(Batch{Entries: span(i+1, i+1, 1, 1000)}))
+	}
+	must(t, l.TruncatePrefix(990))
+	fsys.SetFree(0)
+	must(t, l.LimitBytes(MinSegments*first))
+	wantLog(t, l, 991, span(991, 1000, 1, 1000))
+	must(t, l.Append(Batch{Entries: span(1001, 1001, 1, 1000)}))
+	must(t, l.TruncatePrefix(1000))
+	must(t, l.Close())
+	names, err := fsys.List(l.dir)
+	must(t, err)
+	for _, name := range names {
+		if info, err := fsys.Stat(l.dir + "/" + name); err != nil || info.Size != first || len(names) > MinSegments+1 {
+			t.Errorf("%s of %v has %d bytes: %v", name, names, info.Size, err)
+		}
+	}
+	l = mustOpen(t, fsys, o)
+	wantLog(t, l, 1001, span(1001, 1001, 1, 1000))
+	must(t, l.Close())
+}

@@ -154,6 +154,19 @@ func (v *V4) SetAttr(ctx context.Context, h Handle, set SetAttr) error {
 	}, parse: func(r *results) error { return r.skip(opPutFH, opSetAttr) }})
 }
 
+// Do sends a mutating operation of NFSv4.2 for which there is no method, with the given saved and
+// current file handles. args encodes its arguments. Only the status of the result is decoded.
+func (v *V4) Do(ctx context.Context, saved, current Handle, op uint32, args func(e *xdr.Encoder)) error {
+	return v.session.do(ctx, request{mutates: true, build: func(c *compound) {
+		c.PutUint32(c.opsAt-4, 2) // the minor version
+		c.putFH(saved)
+		c.op(opSaveFH)
+		c.putFH(current)
+		c.mainOp(op)
+		args(c.Encoder)
+	}, parse: func(r *results) error { return r.skip(opPutFH, opSaveFH, opPutFH, op) }})
+}
+
 // Lookup finds a name in a directory.
 func (v *V4) Lookup(ctx context.Context, dir Handle, name string) (h Handle, a Attr, err error) {
 	err = v.session.do(ctx, request{build: func(c *compound) {

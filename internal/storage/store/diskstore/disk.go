@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/store"
@@ -26,16 +27,19 @@ type Options struct {
 	OnDamage func(error)
 	// OnFull is called, possibly concurrently, when the host has no space for data that must be
 	// stored. It should free space or wait for space and then return nil, which makes the store
-	// retry. If it returns an error, the store call fails with that error. If Refused is nil, the
+	// retry. If it returns an error, the store call fails with that error. If OnFull is nil, the
 	// store call fails with the host's error.
 	OnFull func(error) error
+	// KeptFree returns the free bytes that AllocateObject must leave; default 32 MiB. With less,
+	// compactions take precedence over flushes.
+	KeptFree func() uint64
 	// Caches is called before each large write, and reports whether clients may read the data soon.
 	// If it is nil, they may.
 	Caches func() bool
 	// BeforeFlush, if not nil, is called before metadata is written to disk, after the batches
 	// concerned were committed. An error stops the store.
 	BeforeFlush func() error
-	// abandoned is true while metadata writes have stopped waiting for space because Refused
+	// abandoned is true while metadata writes have stopped waiting for space because OnFull
 	// returned an error.
 	abandoned *atomic.Bool
 }
@@ -52,6 +56,9 @@ func (o Options) withDefaults() Options {
 	}
 	if o.Caches == nil {
 		o.Caches = func() bool { return true }
+	}
+	if o.KeptFree == nil {
+		o.KeptFree = func() uint64 { return 32 << 20 }
 	}
 	o.abandoned = new(atomic.Bool)
 	return o
@@ -91,7 +98,7 @@ func Open(dir string, opt Options) (*Disk, error) {
 			return nil, fmt.Errorf("store: %w", err)
 		}
 	}
-	m, err := openMetadata(opt.metadataFS(dir), filepath.Join(dir, "meta"), opt)
+	m, err := openMetadata(awaitFS{vfs.Default}, filepath.Join(dir, "meta"), opt)
 	if err != nil {
 		return nil, err
 	}

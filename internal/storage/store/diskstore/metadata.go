@@ -6,11 +6,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"runtime"
 	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/bloom"
@@ -43,6 +45,7 @@ type database struct {
 	refs atomic.Int64
 
 	commitBuffer commitBuffer
+	space        footprint
 
 	failOnce sync.Once
 	failure  error
@@ -62,6 +65,10 @@ type database struct {
 // forever. That is correct only if the host is out of space, in which case Options.OnFull has been
 // called and writers wait.
 func (d *database) backgroundError(err error) {
+	if errors.Is(err, errStarved) {
+		d.space.starvedAt.Store(new(time.Now()))
+		return
+	}
 	if IsFull(err) && d.mayWait() {
 		return
 	}
@@ -76,7 +83,7 @@ func (d *database) backgroundError(err error) {
 }
 
 // maxSublevels is the number of level 0 sublevels that may accumulate after compactions have
-// stopped. At 12, Pebble would block writers forever.
+// stopped. Each of them slows down every read.
 const maxSublevels = 8
 
 // checkBacklog fails the store if the backlog has grown too large since compactions stopped.
@@ -87,8 +94,8 @@ func (d *database) checkBacklog() {
 }
 
 // scheduler allows one compaction at a time, like Pebble's default, and none after a compaction has
-// found damage. The limit does not depend on the amount of pending work, so no periodic check is
-// needed.
+// found damage or no space. The limit does not depend on the amount of pending work, so no periodic
+// check is needed.
 //
 // It also allows none until the database is open. Pebble would start one partway through Open, and
 // if Open then failed, for example on a full disk, the compaction would kill the process.
@@ -106,7 +113,7 @@ func (s scheduler) Register(goroutines int, db pebble.DBForCompaction) {
 	s.ConcurrencyLimitScheduler.Register(goroutines, limitedDB{db, s.d})
 }
 
-// start schedules the compactions that have been waiting since the database was opened.
+// start schedules the compactions that have been waiting.
 func (s scheduler) start() {
 	s.d.opened.Store(true)
 	if waits, _ := s.d.GetWaitingCompaction(); !waits {
@@ -125,7 +132,7 @@ type limitedDB struct {
 
 // GetAllowedWithoutPermission implements pebble.DBForCompaction.
 func (l limitedDB) GetAllowedWithoutPermission() int {
-	if !l.d.opened.Load() || l.d.damage.Load() != nil {
+	if !l.d.opened.Load() || l.d.damage.Load() != nil || l.d.space.starvedAt.Load() != nil {
 		return 0
 	}
 	return l.DBForCompaction.GetAllowedWithoutPermission()
@@ -203,8 +210,9 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		cache = NewCache(m.opt.CacheBytes + int64(m.opt.MemTableBytes))
 	}
 	defer runtime.KeepAlive(cache) // until Pebble has its own reference
+	fs := &manifestFS{FS: m.fs, d: d, beforeFlush: m.opt.BeforeFlush}
 	o := &pebble.Options{
-		FS:                    &manifestFS{FS: m.fs, d: d, beforeFlush: m.opt.BeforeFlush},
+		FS:                    fs,
 		Cache:                 cache.blocks,
 		DisableWAL:            true, // the Raft log is the WAL
 		FormatMajorVersion:    formatVersion,
@@ -215,6 +223,10 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		// Without a DataCorruption listener, Pebble would kill the process on finding damage. With
 		// one, only the read that hit the damage fails.
 		EventListener: &pebble.EventListener{BackgroundError: d.backgroundError, DataCorruption: func(pebble.DataCorruptionInfo) {}},
+	}
+	if d.space.listen(o.EventListener); m.opt.OnFull != nil {
+		fs.FS = spaceFS{m.fs, m, d}
+		o.MemTableStopWritesThreshold, o.L0StopWritesThreshold = stallMemTables, math.MaxInt32
 	}
 	d.scheduler = newScheduler(d)
 	o.Experimental.CompactionScheduler = d.scheduler
@@ -375,6 +387,7 @@ func commit(db *database, ops []store.Op) error {
 			return err
 		}
 	}
+	db.space.committed.Add(uint64(pb.Len() + len(ops)*opOverhead))
 	return db.Apply(pb, pebble.NoSync)
 }
 

@@ -41,8 +41,6 @@ const (
 	chunkSuffix = ".d"
 	shards      = 256
 	syncWorkers = 4
-	// allocateLeaves is the free space that AllocateObject leaves for the logs.
-	allocateLeaves = 32 << 20
 )
 
 func isNotExist(err error) bool { return errors.Is(err, os.ErrNotExist) }
@@ -352,19 +350,19 @@ func zero(f *file, at, n int64) error {
 	return nil
 }
 
-// AllocateObject implements Store. It reserves nothing if the host file system does not support
+// allocate implements AllocateObject. It reserves nothing if the host file system does not support
 // reservations. Part of the range may be reserved already, so it goes in steps that are sure to
 // fit.
-func (o *objects) AllocateObject(id uint64, off, length int64) error {
+func (o *objects) allocate(id uint64, off, length int64, leave uint64) error {
 	for length > 0 {
 		free, _, err := space(o.root)
 		if err != nil {
 			return err
 		}
-		if free < allocateLeaves+1<<20 {
+		if free < leave+1<<20 {
 			return store.ErrNotReserved
 		}
-		step := min(length, int64(free-allocateLeaves))
+		step := min(length, int64(free-leave))
 		err = o.change(id, off, step, true, func(f *file, at, n int64) error {
 			return ignoringEINTR(func() error { return unix.Fallocate(f.fd, unix.FALLOC_FL_KEEP_SIZE, at, n) })
 		})

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"os"
 
-	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
 
 	hostfs "holdfast/internal/storage/vfs"
@@ -13,7 +12,7 @@ import (
 // IsFull reports whether err means that the host is out of space, inodes or quota.
 func IsFull(err error) bool { return errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) }
 
-// retryIfFull calls fn, and retries as long as the host is out of space and Refused returns nil.
+// retryIfFull calls fn, and retries as long as the host is out of space and OnFull returns nil.
 // Failing is a last resort, because a committed log entry cannot be revoked and its changes must be
 // applied.
 func (o *Options) retryIfFull(fn func() error) error {
@@ -26,21 +25,6 @@ func (o *Options) retryIfFull(fn func() error) error {
 			return errors.Join(end, err)
 		}
 	}
-}
-
-// metadataFS returns the file system for the metadata. If Refused is set, its operations wait for
-// space when the disk is full.
-func (o *Options) metadataFS(dir string) vfs.FS {
-	if o.OnFull == nil {
-		return awaitFS{vfs.Default}
-	}
-	return vfs.OnDiskFull(quotaFS{awaitFS{vfs.Default}}, func() {
-		err := o.OnFull(unix.ENOSPC)
-		for err == nil && IsFull(probeSpace(dir)) { // Pebble retries only once
-			err = o.OnFull(unix.ENOSPC)
-		}
-		o.abandoned.Store(err != nil)
-	})
 }
 
 // probeBytes is enough space for Pebble's manifest files and a few of its other files.
@@ -76,10 +60,10 @@ func (d *Disk) PunchObject(id uint64, off, length int64) error {
 
 // AllocateObject implements Store.
 func (d *Disk) AllocateObject(id uint64, off, length int64) error {
-	return d.opt.retryIfFull(func() error { return d.objects.AllocateObject(id, off, length) })
+	return d.opt.retryIfFull(func() error { return d.allocate(id, off, length, d.opt.KeptFree()) })
 }
 
-// RemoveObject implements Store. Even a rename may need space for a directory block.
+// RemoveObject implements Store. A copy-on-write file system may need space even for that.
 func (d *Disk) RemoveObject(id uint64) error {
 	return d.opt.retryIfFull(func() error { return d.objects.RemoveObject(id) })
 }

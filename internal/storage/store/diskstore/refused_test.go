@@ -11,10 +11,13 @@ import (
 	"path/filepath"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"holdfast/internal/storage/store"
+	"holdfast/test/seed"
 )
 
 // smallDisk mounts an in-memory file system and fills its remaining space, except for one removable
@@ -128,8 +131,46 @@ func TestAllocateLeavesSpace(t *testing.T) {
 			t.Errorf("reserving %d bytes: %v", length, err)
 		}
 	}
-	if free, _, err := d.Space(); err != nil || free < allocateLeaves-1<<20 {
+	if free, _, err := d.Space(); err != nil || free < d.opt.KeptFree()-1<<20 {
 		t.Errorf("%d bytes are free (%v)", free, err)
 	}
 	check(t, d.Close())
+}
+
+// TestStarvedCompaction leaves room for flushes, but not for a compaction. Commits must go on, and
+// the garbage must be freed once there is room.
+func TestStarvedCompaction(t *testing.T) {
+	dir := smallDisk(t, "size=40m")
+	synctest.Test(t, func(t *testing.T) {
+		d, err := Open(filepath.Join(dir, "store"), Options{OnFull: func(err error) error { return err }})
+		check(t, err)
+		defer d.Close()
+		other, noise := filepath.Join(dir, "other"), seed.Bytes(t, 16<<20)
+		check(t, os.WriteFile(other, make([]byte, 18<<20), 0o600))
+		var b store.Batch
+		for i := range 256 {
+			b.Set([]byte{byte(i)}, noise[i<<16:][:1<<16])
+		}
+		collect := func() {
+			for range 20 {
+				if _, err := d.Collect(t.Context(), 0); !IsFull(err) {
+					check(t, err)
+				}
+				time.Sleep(time.Second)
+			}
+		}
+		for i := range 3 * stallSublevels {
+			check(t, errors.Join(d.Commit(&b), d.FlushMeta(t.Context())))
+			b.Reset()
+			for k := i; k < 256; k += 64 {
+				b.Delete([]byte{byte(k)})
+			}
+		}
+		collect()
+		check(t, os.Remove(other))
+		collect()
+		if free, total, err := d.Space(); err != nil || total-free > 8<<20 {
+			t.Errorf("7 MiB of records take %d MiB: %v", (total-free)>>20, err)
+		}
+	})
 }

@@ -47,7 +47,9 @@ func (t *trash) take(path string) error {
 	t.next++
 	name := filepath.Join(t.dir, strconv.FormatInt(t.next, 36))
 	t.mu.Unlock()
-	if err := os.Rename(path, name); err != nil {
+	if err := os.Rename(path, name); IsFull(err) { // the directory would need another block
+		return os.Remove(path)
+	} else if err != nil {
 		return err
 	}
 	select {

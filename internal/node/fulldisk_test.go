@@ -1,0 +1,385 @@
+//go:build integration
+
+package node_test
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/wal"
+	"holdfast/internal/wire/nfsclient"
+	"holdfast/internal/wire/xdr"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+	"holdfast/test/tier"
+)
+
+// glutton is a client that goes on changing its files whatever the server answers.
+type glutton struct {
+	c     *testCluster
+	cl    *nfsclient.V4
+	rand  *rand.Rand
+	noise []byte
+	dir   nfsclient.Handle
+	names []string
+	made  int
+	// refused counts the operations that ended in NOSPC, and done those that succeeded.
+	refused, done map[string]int
+}
+
+// Operations of RFC 8881, RFC 7862 and RFC 8276 for which the client has no method.
+const (
+	opCreate, opLink                          = 6, 11
+	opAllocate, opCopy, opDeallocate, opClone = 59, 60, 62, 71
+	opSetXattr, opRemoveXattr                 = 73, 75
+)
+
+func (g *glutton) bytes(n int) []byte { return g.noise[g.rand.IntN(len(g.noise)-n):][:n] }
+
+func (g *glutton) newName() string { g.made++; return fmt.Sprint("f", g.made) }
+
+// create writes a new file.
+func (g *glutton) create(size int) error {
+	ctx, name := g.c.Context(), g.newName()
+	f, err := g.cl.Open(ctx, g.dir, name, nfsclient.OpenOptions{Create: nfsclient.Guarded})
+	if err != nil {
+		return err
+	}
+	g.names = append(g.names, name)
+	return errors.Join(f.Write(ctx, g.bytes(size), 0, nfsclient.FileSync), f.Close(ctx))
+}
+
+// step opens a file, and does one random operation with it.
+func (g *glutton) step() error {
+	ctx, r, at := g.c.Context(), g.rand, g.rand.IntN(len(g.names))
+	f, err := g.cl.OpenFile(ctx, g.dir, g.names[at], nfsclient.OpenOptions{})
+	if err != nil {
+		return err
+	}
+	h := f.Handle()
+	attr, err := g.cl.GetAttr(ctx, h)
+	if err != nil {
+		return err
+	}
+	write := func(n int, off uint64) error { return f.Write(ctx, g.bytes(n), off, nfsclient.FileSync) }
+	// ranged sends anonymous stateids, and then numbers.
+	ranged := func(op uint32, to nfsclient.Handle, stateids int, numbers ...uint64) error {
+		return g.cl.Do(ctx, h, to, op, func(e *xdr.Encoder) {
+			e.Raw(make([]byte, 16*stateids))
+			for _, n := range numbers {
+				e.Uint64(n)
+			}
+			if op == opCopy {
+				e.Bool(true)
+				e.Bool(true)
+				e.Uint32(0)
+			}
+		})
+	}
+	share := func(op uint32, off uint64) error {
+		to, _, err := g.cl.Lookup(ctx, g.dir, g.names[r.IntN(len(g.names))])
+		if err != nil || to == h || attr.Size < 8192 {
+			return err
+		}
+		return ranged(op, to, 2, 0, off, attr.Size&^4095)
+	}
+	xattr := fmt.Sprint("x", r.IntN(4))
+	type operation struct {
+		name   string
+		always bool // it must succeed on a full disk
+		do     func() error
+	}
+	ops := []operation{
+		{"create small", false, func() error { return g.create(3000) }},
+		{"create large", false, func() error { return g.create(1 << 20) }},
+		{"append", false, func() error { return write(1<<20, attr.Size) }},
+		{"overwrite", false, func() error { return write(int(min(attr.Size, 1<<20)), 0) }},
+		{"patch", false, func() error { return write(100, r.Uint64N(attr.Size+1)) }},
+		{"chmod", false, func() error { return g.cl.SetAttr(ctx, h, nfsclient.SetAttr{Mode: new(0o600 | r.Uint32N(0o77))}) }},
+		{"resize", false, func() error { return g.cl.SetAttr(ctx, h, nfsclient.SetAttr{Size: new(r.Uint64N(2*attr.Size + 1))}) }},
+		{"mkdir", false, func() error { _, err := g.cl.Mkdir(ctx, g.dir, g.newName(), 0o755); return err }},
+		{"symlink", false, func() error {
+			return g.cl.Do(ctx, h, g.dir, opCreate, func(e *xdr.Encoder) {
+				e.Uint32(5) // NF4LNK
+				e.String(strings.Repeat("t", 1000))
+				e.String(g.newName())
+				e.Uint64(0) // no attributes
+			})
+		}},
+		{"link", false, func() error { return g.cl.Do(ctx, h, g.dir, opLink, func(e *xdr.Encoder) { e.String(g.newName()) }) }},
+		{"rename", false, func() error {
+			name := g.newName()
+			err := g.cl.Rename(ctx, g.dir, g.names[at], g.dir, name)
+			if err == nil {
+				g.names[at] = name
+			}
+			return err
+		}},
+		{"setxattr", false, func() error {
+			return g.cl.Do(ctx, h, h, opSetXattr, func(e *xdr.Encoder) {
+				e.Uint32(0)
+				e.String(xattr)
+				e.Opaque(g.bytes(65000))
+			})
+		}},
+		{"removexattr", false, func() error {
+			const noXattr = nfsclient.Status(10095)
+			if err := g.cl.Do(ctx, h, h, opRemoveXattr, func(e *xdr.Encoder) { e.String(xattr) }); !errors.Is(err, noXattr) {
+				return err
+			}
+			return nil
+		}},
+		{"allocate", false, func() error { return ranged(opAllocate, h, 1, attr.Size, 1<<20) }},
+		{"deallocate", false, func() error { return ranged(opDeallocate, h, 1, r.Uint64N(attr.Size+1), 20000) }},
+		{"clone", false, func() error { return share(opClone, 4096) }},
+		{"copy", false, func() error { return share(opCopy, 0) }},
+		{"read", true, func() error { _, _, err := f.Read(ctx, make([]byte, 64<<10), r.Uint64N(attr.Size+1)); return err }},
+		{"lock", true, func() error {
+			return errors.Join(f.Lock(ctx, "o", nfsclient.WriteLock, 0, 1), f.Unlock(ctx, "o", 0, 1))
+		}},
+		{"remove", true, func() error {
+			if len(g.names) < 10 {
+				return nil
+			}
+			name := g.names[at]
+			g.names = slices.Delete(g.names, at, at+1)
+			return g.cl.Remove(ctx, g.dir, name)
+		}},
+	}
+	op := ops[r.IntN(len(ops))]
+	switch err := op.do(); {
+	case err == nil:
+		g.done[op.name]++
+	case errors.Is(err, nfsclient.ErrNoSpc) && !op.always:
+		g.refused[op.name]++
+	default:
+		return fmt.Errorf("%s: %w", op.name, err)
+	}
+	return f.Close(ctx)
+}
+
+// clean removes everything.
+func (g *glutton) clean() error {
+	ctx := g.c.Context()
+	return g.cl.ReadDir(ctx, g.dir, false, func(e nfsclient.DirEntry) error { return g.cl.Remove(ctx, g.dir, e.Name) })
+}
+
+// fullOptions has the default sizes of the log, and the smallest reserve.
+func fullOptions() nodetest.Options {
+	return nodetest.Options{Tmpfs: "size=300m", Tuning: node.Tuning{SegmentBytes: wal.DefaultSegmentBytes}}
+}
+
+// awaitOnly waits until the status has exactly the alerts with the given codes.
+func (c *testCluster) awaitOnly(codes ...string) (s api.Status) {
+	c.T.Helper()
+	nodetest.Await(c.T, func() bool {
+		time.Sleep(200 * time.Millisecond)
+		s, _ = c.Nodes[0].API().Status(c.Context(), false)
+		return s.Node != "" && slices.EqualFunc(s.Alerts, codes, func(a api.Alert, code string) bool { return a.Code == code })
+	}, func() string {
+		return fmt.Sprintf("want the alerts %v, got:\n%s", codes, strings.Join(s.Warnings, "\n"))
+	})
+	return s
+}
+
+// testLifeOnFullDisks has the clients of two volumes do every mutating operation, and an
+// administrator run every job, long after the disks are full. The host must never refuse a write.
+func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
+	c, r := newCluster(t, o).startAll(), seed.Rand(t)
+	admin, noise := c.Nodes[0].API(), seed.Bytes(t, 4<<20)
+	second := c.SpecAt("w", c.Network+".101:12049")
+	second.Exports = append(second.Exports, second.Exports[0])
+	second.Exports[1].Path, second.Mirrors = "/mirror", []config.Mirror{{Export: "/mirror", Accept: "v"}}
+	c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: second}})
+	var gluttons []*glutton
+	for i, addr := range []string{c.Addr, c.Addr, c.Addr, second.Listen} {
+		cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: addr, Export: "/data", Version: "4.1"})
+		c.Must(err)
+		g := &glutton{c: c, cl: cl.(*nfsclient.V4), rand: rand.New(rand.NewPCG(r.Uint64(), 0)), noise: noise, refused: map[string]int{}, done: map[string]int{}}
+		g.dir, err = cl.Mkdir(c.Context(), cl.Root(), fmt.Sprint(i), 0o755)
+		c.Must(err, g.create(1<<20))
+		for range 30 {
+			c.Must(g.create(3000))
+		}
+		gluttons = append(gluttons, g)
+	}
+	c.MustWrite(gluttons[0].cl, "keep", noise[:1<<20])
+	errOf := func(_ any, err error) error { return err }
+	c.putSecret("w.pem", c.mirrorCertificate("v"))
+	c.Must(errOf(admin.Mirror(c.Context(), "w", api.MirrorRequest{Export: "/mirror", Action: api.MirrorDemote})))
+	c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: t.TempDir()}, Keep: config.Retention{Last: 2}}},
+		[]config.Mirror{{Export: "/data", To: []string{c.Nodes[0].Peer, c.Nodes[1].Peer, c.Nodes[2].Peer}, ToVolume: "w", ToExport: "/mirror", CertificateFile: "w.pem", Every: config.Duration(time.Hour)}})
+	c.runBackup(c.Leader())
+	c.Must(errOf(admin.CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: "first"})))
+	c.Must(errOf(admin.Clone(c.Context(), "v", api.CloneRequest{Path: "/data", Name: "first", To: "/side"})))
+	c.Must(errOf(admin.CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Path: "/side", Name: "first"})))
+
+	mayLackSpace := func(_ any, err error) {
+		t.Helper()
+		if err != nil && !strings.Contains(err.Error(), " full") {
+			t.Error(err)
+		}
+	}
+	discard := func(path string) {
+		if _, err := admin.DestroyExport(c.Context(), "v", path); err != nil && !node.HasStatus(err, 404) {
+			t.Error(err)
+		}
+	}
+	var snapshots []string
+	jobs := []func(){
+		func() {
+			c.Must(errOf(admin.DeleteSnapshots(c.Context(), "v", api.DeleteSnapshotOptions{Path: "/data", Name: snapshots[0]})))
+			snapshots = snapshots[1:]
+		},
+		func() {
+			mayLackSpace(admin.Clone(c.Context(), "v", api.CloneRequest{Path: "/data", Name: snapshots[0], To: "/clone"}))
+			discard("/clone")
+		},
+		func() {
+			c.Must(errOf(admin.Rollback(c.Context(), "v", api.RollbackRequest{Path: "/side", Name: "first"})))
+		},
+		func() { c.runBackup(c.Leader()) },
+		func() {
+			mayLackSpace(admin.RestoreBackup(c.Context(), "v", api.BackupRestoreRequest{Path: "/data", To: "/restored"}))
+			discard("/restored")
+		},
+		func() { mayLackSpace(c.mirror(api.MirrorSync)) },
+		func() { c.Transfer(c.Other(c.Leader())) },
+		func() {
+			n := c.Leader()
+			c.MustStop(n)
+			c.MustRead(c.Mount("3", "/data"), "keep", noise[:1<<20])
+			c.Start(n)
+			c.InSync(3)
+		},
+		func() {
+			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: c.Other(c.Leader()).Name, Discard: true}})
+			var s api.Status
+			nodetest.Await(t, func() bool {
+				time.Sleep(200 * time.Millisecond)
+				state, err := c.Leader().API().State(c.Context())
+				s, _ = admin.Status(c.Context(), false)
+				return err == nil && len(state.Volume("v").Rebuild)+len(state.Volume("v").Former) == 0 && s.Volumes[0].Safety == api.SafetyFull
+			}, func() string { return fmt.Sprint("the rebuild does not end: ", s.Warnings) })
+		},
+	}
+	round := func(job func()) {
+		name := fmt.Sprint("s", r.Uint32())
+		c.Must(errOf(admin.CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Path: "/data", Name: name})))
+		snapshots = append(snapshots, name)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for _, g := range gluttons {
+			wg.Go(func() {
+				for range 60 {
+					if err := g.step(); err != nil {
+						t.Error(err)
+						return
+					}
+				}
+			})
+		}
+		job()
+	}
+	for gluttons[0].refused["append"] == 0 && !t.Failed() {
+		round(func() {})
+	}
+	for range rounds {
+		for _, i := range r.Perm(len(jobs)) {
+			if round(jobs[i]); t.Failed() {
+				t.Fatalf("during job %d", i)
+			}
+			c.MustRead(c.Mount("4.1", "/data"), "keep", noise[:1<<20])
+		}
+	}
+	t.Logf("one client's operations: done %v, refused %v", gluttons[0].done, gluttons[0].refused)
+	c.Equal()
+	for _, n := range c.Nodes {
+		if b, err := os.ReadFile(n.Log); err != nil || bytes.Contains(b, []byte("the disk is full")) || bytes.Contains(b, []byte("overwriting_refused=true")) {
+			t.Errorf("clients have used up the reserve of node %s: %v", n.Name, err)
+		}
+	}
+
+	c.changeVolume(func(v *config.VolumeSpec) { v.Backups, v.Mirrors = nil, nil })
+	c.MustDo(cluster.Command{RemoveVolume: &cluster.RemoveVolume{Name: "w"}})
+	for _, g := range gluttons[:3] {
+		c.Must(g.clean())
+	}
+	discard("/side")
+	c.Must(errOf(admin.CreateSnapshot(c.Context(), "v", api.SnapshotRequest{Name: "last"})))
+	var used uint64
+	nodetest.Await(t, func() bool {
+		_, _ = admin.DeleteSnapshots(c.Context(), "v", api.DeleteSnapshotOptions{Name: "last", Older: true}) // once the jobs have let go
+		time.Sleep(time.Second)
+		used = 0
+		for _, n := range c.Nodes {
+			used = max(used, nodetest.Usage(filepath.Join(n.Dir, datadir.Volumes)))
+		}
+		return used < 36<<20
+	}, func() string { return fmt.Sprintf("an idle volume of 1 MiB keeps %d MiB", used>>20) })
+	c.MustWrite(gluttons[0].cl, "again", noise)
+}
+
+func TestLifeOnFullDisks(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) { testLifeOnFullDisks(t, fullOptions(), tier.Size(1, 10)) })
+}
+
+// testLastByte has another program take every byte that becomes free, while clients write.
+func testLastByte(t *testing.T, o nodetest.Options) {
+	c, noise := newCluster(t, o).startAll(), seed.Bytes(t, 1<<20)
+	cl := c.Mount("4.1", "/data")
+	c.MustWrite(cl, "keep", noise)
+	c.MustWrite(cl, "gone", noise)
+	c.awaitBallast()
+	var writers sync.WaitGroup
+	for i := range 4 {
+		cl := c.Mount("3", "/data")
+		writers.Go(func() {
+			for k := range 100 {
+				if err := c.Write(cl, fmt.Sprint(i, "-", k), noise[:5000+k%2*300_000]); err != nil && !errors.Is(err, nfsclient.ErrNoSpc) {
+					t.Error(err)
+					return
+				}
+				time.Sleep(100 * time.Millisecond)
+			}
+		})
+	}
+	reader := c.Mount("3", "/data")
+	for i := range 60 {
+		time.Sleep(250 * time.Millisecond)
+		c.takeAll(fmt.Sprint("stolen-", i))
+		c.MustRead(reader, "keep", noise)
+	}
+	c.awaitOnly("volume-full")
+	c.MustRead(c.Mount("3", "/data"), "keep", noise)
+	for _, n := range c.Nodes {
+		give(t, n.Dir)
+	}
+	writers.Wait()
+	c.Must(cl.Remove(c.Context(), cl.Root(), "gone"))
+	c.awaitOnly()
+	c.MustWrite(cl, "again", noise)
+	c.Equal()
+}
+
+func TestLastByte(t *testing.T) {
+	for _, durability := range []string{config.DurabilityDisk, config.DurabilityMemory} {
+		o := fullOptions()
+		o.Extra = "    durability: " + durability + "\n"
+		nodetest.Subtest(t, durability, func(t *testing.T) { testLastByte(t, o) })
+	}
+}
