@@ -286,7 +286,7 @@ func (o *options) onlyCopy(ctx context.Context, c *client.Client, name string) (
 			return "", false, api.NotFound("volume", name, volumeNames(&api.Config{Spec: *state.Spec()}))
 		}
 		if !slices.Equal(state.Servers(v), []uint64{status.ID}) {
-			return "", false, fmt.Errorf("this node does not have the only copy of volume %s: run `holdfast check %[1]s` and then `holdfast volume set %[1]s --nodes %s` first", name, status.Node)
+			return "", false, fmt.Errorf("this node does not have the only copy of volume %s: run `holdfast volume set %[1]s --nodes %s` first", name, status.Node)
 		}
 		return "waiting until the other copies are gone", len(v.Former) == 0, nil
 	})

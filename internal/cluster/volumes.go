@@ -323,11 +323,11 @@ func (c *change) rebuildCopy(r *RebuildCopy) error {
 		return refuse(CodeNotFound, "node %q not found; the nodes are %s", r.Node, c.nodeList())
 	case v.OnGroup():
 		return refuse(CodeConflict, "the storage of group %s holds the only copy of volume %s", v.Spec.Group, v.Spec.Name)
-	case !slices.Contains(v.DataMembers(), n.Number):
+	case n.Role != RoleData || !slices.Contains(v.ReplicaNodes(), n.Number):
 		return refuse(CodeConflict, "node %s has no copy of volume %s, which is on %s", n.Name, v.Spec.Name, c.names(v.DataMembers()))
-	case len(v.DataMembers()) == 1:
+	case slices.Equal(v.DataMembers(), []uint64{n.Number}):
 		return refuse(CodeConflict, "node %s holds the only copy of volume %s", n.Name, v.Spec.Name)
-	case len(v.Former) > 0 || len(v.Rebuild) > 0:
+	case r.Automatic && len(v.Former) > 0 || len(v.Rebuild) > 0: // a wrong copy holds up a move
 		return refuse(CodeConflict, "the copies of volume %s are moving; wait until `holdfast status` shows that they are in sync", v.Spec.Name)
 	case r.Automatic && !v.RecentRebuild(n.Number, c.cmd.Time).IsZero():
 		return refuse(CodeConflict, "the copy of volume %s on node %s was already rebuilt automatically within the last week; check its disk", v.Spec.Name, n.Name)

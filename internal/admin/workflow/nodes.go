@@ -64,7 +64,7 @@ func (n Nodes) ConfirmOff(ctx context.Context, name string, _ api.None) (api.Off
 
 // Remove removes a node, and waits until its replicas have moved to other nodes.
 func (n Nodes) Remove(ctx context.Context, name string, o api.RemoveNodeOptions) (api.Removal, error) {
-	res, s := api.Removal{Node: name}, n.Cluster.Status(ctx, true)
+	res, s := api.Removal{Node: name}, n.Cluster.Status(ctx, !o.Force) // a local status does not say which nodes respond
 	node, err := nodeOf(&s, name)
 	if err != nil {
 		return res, err
@@ -100,6 +100,9 @@ func removalText(state *cluster.State, status *api.Status, number uint64, name s
 			text += " (no other node may hold it: add a node, allow other nodes with `holdfast volume set " + v.Spec.Name + " --nodes`, or delete it)"
 		}
 		if s := status.Volume(v.Spec.Name); s != nil {
+			if s.Check != "" {
+				text += ": " + s.Check
+			}
 			for _, r := range s.Replicas {
 				if r.Learner || r.FullCopy || (!r.InSync && !r.Witness) {
 					text += ": " + copyProgress(&r)

@@ -158,7 +158,7 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 	}
 	discarded := false
 	return r.await(ctx, func(s *api.Status) (string, error) {
-		_, v, err := r.volume(ctx, volume)
+		state, v, err := r.volume(ctx, volume)
 		if err != nil {
 			return "", err
 		}
@@ -167,6 +167,11 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 		was := discarded
 		if discarded = len(v.Rebuild) == 0 && len(v.Former) == 0; !was || !discarded {
 			return "waiting for node " + node + " to discard its copy", nil
+		}
+		if len(v.DataMembers()) >= v.Spec.Copies && !slices.ContainsFunc(v.Members, func(m uint64) bool { return state.NodeName(m) == node }) {
+			return "", nil // the volume has all its copies elsewhere
+		} else if n := state.NodeNamed(node); n == nil || n.Leaving {
+			return "", nil
 		}
 		if now := s.Volume(volume); now != nil {
 			for _, replica := range now.Replicas {

@@ -91,7 +91,7 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 			}
 			asked, left = asked[1:], slices.Concat(left, out.Lacking, out.Other)
 			written = append(written, out.Written...)
-			rest.behind = rest.behind || len(out.Other) > 0
+			rest.behind = rest.behind || len(out.Other) > 0 && !source.Former
 			return nil
 		})
 		cancel()

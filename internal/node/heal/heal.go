@@ -24,6 +24,8 @@ type Source struct {
 	// Lost is set if the administrator has given the replica up, so that nothing should wait for
 	// it.
 	Lost bool
+	// Former is set if the replica has left the Raft group, so that it will never catch up.
+	Former bool
 	// Fetch calls yield with the replica's answer for each range, in order.
 	Fetch func(ctx context.Context, ranges []content.Range, yield func(b *content.Blocks) error) error
 }

@@ -34,6 +34,7 @@ type testReplica struct {
 	mu      sync.Mutex
 	silent  bool
 	lost    bool
+	former  bool
 	leads   bool
 	rebuild uint64
 	asked   uint64 // bytes that other replicas have asked for
@@ -41,7 +42,7 @@ type testReplica struct {
 
 func (r *testReplica) Sources() (all []Source) {
 	for i, other := range r.others {
-		all = append(all, Source{Node: uint64(i + 1), Lost: other.lost, Fetch: Remote(other.answer)})
+		all = append(all, Source{Node: uint64(i + 1), Lost: other.lost, Former: other.former, Fetch: Remote(other.answer)})
 	}
 	return all
 }
@@ -193,6 +194,19 @@ func TestRebuildRateAndEstimate(t *testing.T) {
 		f.open(f.Volume)
 		if f.runFor(t, 35*time.Second); f.Incomplete() || leader.asked > size+size/5 {
 			t.Errorf("%+v after %d bytes were sent", f.Status(), leader.asked)
+		}
+	})
+}
+
+// TestFormerMemberIsBehind does not wait for a block that a former member will never get.
+func TestFormerMemberIsBehind(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, old := sealed(t, 64<<10).follower(t), sealed(t, 32<<10)
+		f.others = []*testReplica{old}
+		for _, old.former = range []bool{false, true} {
+			if f.runFor(t, time.Minute); f.Incomplete() == old.former {
+				t.Errorf("the source has left: %t; %+v", old.former, f.Status())
+			}
 		}
 	})
 }

@@ -32,9 +32,9 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 	state, st := o.host.State(), o.replica.Status()
 	const follower, leader, incomplete, silent = 0, 1, 2, 3
 	rank := map[uint64]int{}
-	var replaced []uint64
+	var replaced, former []uint64
 	if v := state.VolumeByID(o.number); v != nil {
-		replaced = v.Rebuild
+		replaced, former = v.Rebuild, v.Former
 		for _, node := range v.ReplicaNodes() { // this replica may not know the group's members yet
 			rank[node] = silent
 		}
@@ -57,7 +57,8 @@ func (o *healOwner) Sources() (sources []heal.Source) {
 			continue
 		}
 		lost := (member.Lost || slices.Contains(replaced, node)) && node != st.Leader.Node()
-		sources = append(sources, heal.Source{Node: node, Lost: lost, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
+		left := slices.Contains(former, node) && len(st.Voters) > 0 && !slices.ContainsFunc(st.Peers, func(p replica.PeerStatus) bool { return p.ID.Node() == node })
+		sources = append(sources, heal.Source{Node: node, Lost: lost, Former: left, Fetch: heal.Remote(func(ctx context.Context, request []byte) (io.ReadCloser, error) {
 			c, err := o.host.Peer(node)
 			if err != nil {
 				return nil, err

@@ -28,6 +28,7 @@ type reconciler struct {
 	*instance
 	exports   *export.Table
 	peerSpace *peerSpace
+	checker   *checker
 	// kick wakes the leader's loops, and signals changed.
 	kick func()
 	// changed is signaled when the configuration that the leader must publish may have changed.
@@ -35,6 +36,7 @@ type reconciler struct {
 
 	unexported atomic.Pointer[[]api.Fault]  // the exports that the leader has left out
 	matched    atomic.Pointer[exportTables] // the tables that were last found to agree
+	retirement atomic.Pointer[retirement]
 	// changing is the most recently started membership change. Only run uses it.
 	changing *memberChange
 }
@@ -43,6 +45,7 @@ type reconciler struct {
 // adjusts the group's membership.
 func (rc *reconciler) run(ctx context.Context, term uint64) {
 	defer rc.problems.Forget(publishSetting)
+	defer rc.endRetirement()
 	for ctx.Err() == nil {
 		if rc.replica.Serving() {
 			if err := rc.once(ctx, term); err != nil && ctx.Err() == nil {
@@ -78,8 +81,11 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	st := rc.replica.Status()
 	have := slices.Sorted(slices.Values(st.Voters))
 	want := v.MemberIDs()
+	if r := rc.retirement.Load(); r != nil && (r.changes != v.Changes || r.rebuilds != len(v.Rebuild) || len(retiring(state, v)) == 0) {
+		rc.endRetirement()
+	}
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
-		if len(v.Former) == 0 || !st.SelfSufficient {
+		if len(v.Former) == 0 || !st.SelfSufficient || !rc.mayRetire(ctx, state, v) {
 			return nil
 		}
 		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
@@ -93,6 +99,10 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 	}
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
 		return nil // the new members have no space yet
+	}
+	// A verification that has begun is not called off because a node falls silent for a moment.
+	if (rc.shrinks(state, v, &st) || rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint) && !rc.mayRetire(ctx, state, v) {
+		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	done := make(chan struct{})

@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"cmp"
 	"context"
 	"strings"
 	"sync"
@@ -71,6 +72,9 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 		vs.Publication = s.publication.status(time.Now(), agent, s.Claim())
 	}
 	vs.Faults = report.MergeFaults(vs.Faults, s.peerSpace.fullNodes.list(state))
+	if r := s.reconciler.retirement.Load(); r != nil {
+		vs.Check = *cmp.Or(r.waitsFor.Load(), new(string))
+	}
 	if text := s.checker.checking.Load(); text != nil {
 		vs.Check = *text
 	}

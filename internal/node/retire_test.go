@@ -1,0 +1,98 @@
+package node_test
+
+import (
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/test/nodetest"
+	"holdfast/test/seed"
+)
+
+func (c *testCluster) keepOn(nodes ...string) {
+	spec := c.Spec()
+	spec.Nodes, spec.Copies = nodes, len(nodes)
+	c.MustDo(cluster.Command{SetVolume: &cluster.SetVolume{Spec: spec}})
+}
+
+func (c *testCluster) replicaNodes() int {
+	s, err := c.Leader().API().State(c.Context())
+	c.Must(err)
+	return len(s.Volume("v").ReplicaNodes())
+}
+
+func (c *testCluster) awaitReplicaNodes(count int) {
+	c.T.Helper()
+	c.awaitVolume("the removal of copies", func(*api.VolumeStatus) bool { return c.replicaNodes() == count })
+	time.Sleep(5 * time.Second) // the nodes delete their files
+}
+
+// TestLastGoodCopyLeaves removes the only copy that has a block intact, which no node knows.
+func TestLastGoodCopyLeaves(t *testing.T) {
+	for _, how := range []string{"a", "a b", "remove", "down"} {
+		nodetest.Subtest(t, how, func(t *testing.T) {
+			c := newCluster(t, nodetest.Options{}).startAll()
+			cl, data := c.Mount("3", "/data"), seed.Bytes(t, 64<<10)
+			c.MustWrite(cl, "f", data)
+			c.InSync(3)
+			rot(t, c.Nodes[0], data, 8192)
+			rot(t, c.Nodes[1], data, 8192)
+			switch how {
+			case "remove":
+				_, err := c.Nodes[0].API().RemoveNode(c.Context(), "c", api.RemoveNodeOptions{Force: true})
+				c.Must(err)
+				_ = c.Stop(c.Nodes[2]) // it may have noticed its removal
+			case "down":
+				c.MustStop(c.Nodes[2])
+				c.keepOn("a", "b")
+				c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "node c may have data") })
+				c.Start(c.Nodes[2])
+				c.awaitReplicaNodes(2)
+			default:
+				c.keepOn(strings.Fields(how)...)
+				c.awaitReplicaNodes(len(strings.Fields(how)))
+			}
+			c.MustRead(cl, "f", data)
+			res, err := c.Leader().API().Check(c.Context(), "v")
+			if err != nil || !res.Equal || slices.ContainsFunc(res.Replicas, func(r api.ReplicaDigest) bool { return r.RepairedBytes > 0 }) {
+				t.Errorf("the remaining copies: %+v, %v", res, err)
+			}
+		})
+	}
+}
+
+// TestIncompleteCopyRemains keeps a complete copy until the remaining follower has all file data.
+func TestIncompleteCopyRemains(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Extra: "    rebuild_rate: 1MiB\n"}).startAll()
+		cl, b := c.mountLarge("3"), c.Nodes[1]
+		c.MustStop(b)
+		c.MustWrite(cl, "f", seed.Bytes(t, 16<<20))
+		c.outrunLog(cl)
+		c.Start(b)
+		c.awaitVolume("an incomplete voter", func(v *api.VolumeStatus) bool { return replicaOf(v, b).MissingBytes > 0 })
+		c.keepOn("a", "b")
+		if v := c.awaitVolume("two copies", func(*api.VolumeStatus) bool { return c.replicaNodes() == 2 }); replicaOf(&v, b).MissingBytes > 0 {
+			t.Errorf("a complete copy was given up for %+v", replicaOf(&v, b))
+		}
+	})
+}
+
+// TestDamagedCopyRemains asks for a single copy on a node whose metadata has unnoticed damage.
+func TestDamagedCopyRemains(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{})
+		r := newDamagedCluster(c, "3", func(r *damagedCluster) string { return r.content[r.victim] }, func(*damagedCluster) {})
+		c.keepOn(r.bad.Name)
+		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "which would remain, is damaged") })
+		if c.MustRead(r.cl, r.victim, []byte(r.content[r.victim])); c.replicaNodes() != 3 {
+			t.Error("an intact copy was removed")
+		}
+		c.keepOn(c.Other(r.bad).Name)
+		c.awaitReplicaNodes(1)
+		c.MustRead(r.cl, r.victim, []byte(r.content[r.victim]))
+	})
+}
