@@ -18,12 +18,14 @@ func (c *Client) RunBackup(ctx context.Context, volume string, q BackupRequest) 
 	return api.Call[Backup](ctx, c.conn(), http.MethodPost, "/v1/volumes/"+url.PathEscape(volume)+"/backups", q)
 }
 
-// VerifyBackup reads and checks everything that a restore of a backup would read.
-func (c *Client) VerifyBackup(ctx context.Context, volume string, q BackupSource) (VerifiedBackup, error) {
-	return api.Call[VerifiedBackup](ctx, c.conn(), http.MethodPost, "/v1/volumes/"+url.PathEscape(volume)+"/backups/verify", q)
+// VerifyBackup reads and checks a repository, or one backup in it. Damage is not an error: see
+// Verification.Intact.
+func (c *Client) VerifyBackup(ctx context.Context, volume string, q BackupSource) (Verification, error) {
+	return api.Call[Verification](ctx, c.conn(), http.MethodPost, "/v1/volumes/"+url.PathEscape(volume)+"/backups/verify", q)
 }
 
 // RestoreBackup restores exports, a directory or a file from a backup, without replacing any file.
+// It continues past damage: see RestoredBackup.Complete.
 func (c *Client) RestoreBackup(ctx context.Context, volume string, q BackupRestoreRequest) (RestoredBackup, error) {
 	return api.Call[RestoredBackup](ctx, c.conn(), http.MethodPost, "/v1/volumes/"+url.PathEscape(volume)+"/backups/restore", q)
 }

@@ -253,5 +253,8 @@ type (
 	Repository           = config.Repository
 	RestoredBackup       = api.RestoredBackup
 	Retention            = config.Retention
+	BackupLoss           = api.BackupLoss
+	BackupLosses         = api.BackupLosses
+	Verification         = api.Verification
 	VerifiedBackup       = api.VerifiedBackup
 )

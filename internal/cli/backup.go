@@ -3,6 +3,7 @@ package cli
 import (
 	"cmp"
 	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -86,6 +87,7 @@ func parseRetention(text string) (r config.Retention, err error) {
 func newBackupSet(o *options) *cobra.Command {
 	var given config.Backup
 	var keep string
+	var force, takeOver bool
 	var every, maxAge time.Duration
 	cmd := &cobra.Command{
 		Use:   "set VOLUME JOB --repository LOCATION",
@@ -94,6 +96,11 @@ func newBackupSet(o *options) *cobra.Command {
 
 A directory must exist on all data nodes, be the same storage on each, and be writable by the node.
 Keep a copy of the key outside the cluster: without it, the backups cannot be read.
+
+Every node of the volume first tries out a new location, key or access key.
+
+--take-over continues the repository of a volume or cluster that is gone for good. Restore the files
+first. The existing backups then expire under this job's --keep, and the former job can add no more.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
 		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
@@ -114,10 +121,10 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 					return err
 				}
 			}
-			c, err := o.changeVolume(cmd, args[0], false, func(spec *config.VolumeSpec) error {
+			c, err := o.updateVolume(cmd, args[0], func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
 				if spec.Backup(args[1]) == nil {
 					if given.Repository.Location == "" {
-						return usagef("a new job needs --repository")
+						return api.Change{}, usagef("a new job needs --repository")
 					}
 					spec.Backups = append(spec.Backups, config.Backup{Name: args[1]})
 				}
@@ -133,10 +140,23 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 				setIfGiven(cmd, "at", &b.At, given.At)
 				setIfGiven(cmd, "max-age", &b.MaxAge, config.Duration(maxAge))
 				setIfGiven(cmd, "keep", &b.Keep, given.Keep)
-				return nil
+				if err := checkVolume(spec); err != nil {
+					return api.Change{}, err
+				}
+				q := api.VolumeRequest{Spec: *spec, Base: base, Force: force}
+				if takeOver {
+					q.TakeOver = args[1]
+				}
+				return c.UpdateVolume(ctx, args[0], q)
 			})
 			if err != nil {
 				return err
+			}
+			if takeOver {
+				o.sayf("job %[2]s continues the repository; `holdfast backup run %[1]s %[2]s` makes its first backup now", args[0], args[1])
+				if len(c.Changes) == 0 && !o.json() {
+					return nil
+				}
 			}
 			return printChanges(o, args[0], c)
 		},
@@ -148,6 +168,8 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 	f.StringVar(&given.At, "at", "", "`time` of day from which the intervals count, as HH:MM in UTC (default 00:00)")
 	durationVar(f, &maxAge, "max-age", 0, 0, 2*maxDuration, "age of the newest backup that raises an alert; 0 means twice the interval")
 	f.StringVar(&keep, "keep", "", "`rules` for the backups to keep (default last=3,daily=7,weekly=4)")
+	f.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
+	f.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
 	f.BoolP("yes", "y", false, "confirm that a lower --keep deletes backups")
 	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
@@ -200,6 +222,7 @@ Exit code: 0 if the backup is complete, 1 otherwise.`,
 			}
 			return o.print(b, func() error {
 				o.sayf("backup %s is complete: %s, %s; it added %s to the repository", b.Name, count(int(b.Files), "file", "files"), humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes))
+				o.sayOmitted(&b)
 				return nil
 			})
 		},
@@ -350,51 +373,95 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 	return cmd
 }
 
-func sourceFlags(f *pflag.FlagSet, from *api.BackupSource) {
+func sourceFlags(f *pflag.FlagSet, from *api.BackupSource, otherwise string) {
 	repositoryFlags(f, &from.Repository)
-	f.StringVar(&from.Backup, "backup", "", "`name` of the backup (default: the newest)")
+	f.StringVar(&from.Backup, "backup", "", "`name` of the backup (default: "+otherwise+")")
+}
+
+func (o *options) sayOmitted(b *api.Backup) {
+	if len(b.Omitted) > 0 {
+		o.sayf("note: the backup does not include the export %s", sanitize(strings.Join(b.Omitted, ", nor ")))
+	}
+}
+
+func (o *options) sayLosses(all *api.BackupLosses) {
+	for _, l := range all.Lost {
+		switch repository.LossKind(l.Kind) {
+		case repository.LostData:
+			o.sayf("  lost: %d bytes at offset %d of %s", l.Bytes, l.Offset, sanitize(l.Path))
+		case repository.LostEntries:
+			o.sayf("  lost: some of the names in %s", sanitize(l.Path))
+		default:
+			o.sayf("  lost: all of %s", sanitize(l.Path))
+		}
+	}
+	if all.Unlisted > 0 {
+		o.sayf("  and %d more", all.Unlisted)
+	}
+}
+
+func (o *options) printVerification(v *api.Verification) error {
+	err := o.print(v, func() error {
+		for _, b := range v.Backups {
+			if b.Complete {
+				o.sayf("backup %s can be restored: %s and %s of data in %s", sanitize(b.Name), count(int(b.ReadNames), "name", "names"), humanize.IBytes(b.ReadBytes), sanitize(api.List(b.Exports)))
+			} else {
+				o.sayf("backup %s is damaged:", sanitize(b.Name))
+				o.sayLosses(&b.BackupLosses)
+			}
+		}
+		for _, text := range v.Damage {
+			o.sayf("damaged: %s", sanitize(text))
+		}
+		if v.Intact {
+			o.sayf("all %d objects (%s) are intact", v.Objects, humanize.IBytes(v.Bytes))
+		}
+		return nil
+	})
+	if err == nil && !v.Intact {
+		return errors.New("the repository is damaged: check its storage, and make an independent backup with `holdfast backup run VOLUME --full`")
+	}
+	return err
 }
 
 func newBackupVerify(o *options) *cobra.Command {
 	var from api.BackupSource
 	cmd := &cobra.Command{
 		Use:   "verify (VOLUME [JOB] | --repository LOCATION)",
-		Short: "Check a backup without restoring it",
-		Long: `Read everything that a restore of the backup would read, and check its checksums and its structure.
+		Short: "Check the backups without restoring them",
+		Long: `Read the whole repository, or what one backup needs, and check the checksums and the structure. List
+the damaged objects, and what a restore of each backup would lose.
 
 ` + withoutClusterHelp + `
 
-Exit code: 0 if the backup is intact, 2 if the command line is wrong, 1 otherwise.`,
+Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast backup verify main
   holdfast backup verify --repository /mnt/backups/main --backup 2026-03-01T02:30:00Z`,
 		Args:              cobra.MaximumNArgs(2),
 		ValidArgsFunction: o.complete(volumeNames, backupJobNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			var v api.VerifiedBackup
+			var v api.Verification
 			err := checkSource(args, &from.Repository)
 			switch from.Job = optionalArg(args, 1); {
 			case err != nil:
 			case from.Repository.Location != "":
-				v, err = readRepository(cmd, o, from.Repository, func(ctx context.Context, r *repository.Repository, say func(string)) (api.VerifiedBackup, error) {
+				v, err = readRepository(cmd, o, from.Repository, func(ctx context.Context, r *repository.Repository, say func(string)) (api.Verification, error) {
 					return offsite.Verify(ctx, r, from.Backup, say)
 				})
 			case len(args) == 0:
 				err = usagef("specify a volume or --repository")
 			default:
-				v, err = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.VerifiedBackup, error) {
+				v, err = ask(cmd, o, func(ctx context.Context, c *client.Client) (api.Verification, error) {
 					return c.VerifyBackup(ctx, args[0], from)
 				})
 			}
 			if err != nil {
 				return err
 			}
-			return o.print(v, func() error {
-				o.sayf("backup %s is intact: %s and %s of data in %s", sanitize(v.Name), count(int(v.ReadNames), "name", "names"), humanize.IBytes(v.ReadBytes), sanitize(api.List(v.Exports)))
-				return nil
-			})
+			return o.printVerification(&v)
 		},
 	}
-	sourceFlags(cmd.Flags(), &from)
+	sourceFlags(cmd.Flags(), &from, "all")
 	return cmd
 }
 
@@ -409,7 +476,10 @@ export. Repeat the command to continue an interrupted restore from the same back
 
 --repository selects the backups of another volume or cluster. The volume's leader reads them.
 
-Exit code: 0 if the files are restored, 2 if the command line is wrong, 1 otherwise.`,
+If the backup is damaged, everything intact is restored, and the rest is listed. The lost parts of a
+file read as zeros.
+
+Exit code: 0 if the files are restored completely, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast backup restore main --path /data/report.txt
   holdfast backup restore main --backup 2026-03-01T02:30:00Z --path /data/project --to /data/project.march
   holdfast backup restore main --repository s3://backups/main --key-file main.key   # in a new cluster`,
@@ -428,8 +498,10 @@ Exit code: 0 if the files are restored, 2 if the command line is wrong, 1 otherw
 			if err != nil {
 				return err
 			}
-			return o.print(res, func() error {
-				o.sayf("restored %s from backup %s", sanitize(api.List(res.Paths)), sanitize(res.Name))
+			err = o.print(res, func() error {
+				o.sayf("restored %s from backup %s", cmp.Or(sanitize(api.List(res.Paths)), "nothing"), sanitize(res.Name))
+				o.sayLosses(&res.BackupLosses)
+				o.sayOmitted(&res.Backup)
 				for _, path := range res.Missing {
 					o.sayf("warning: the export %s is not in this backup, so nothing was restored to it", sanitize(path))
 				}
@@ -438,9 +510,13 @@ Exit code: 0 if the files are restored, 2 if the command line is wrong, 1 otherw
 				}
 				return nil
 			})
+			if err == nil && !res.Complete {
+				return errors.New("the backup is damaged, so the restore is incomplete, and lost data reads as zeros: `holdfast backup verify` shows whether another backup has it")
+			}
+			return err
 		},
 	}
-	sourceFlags(cmd.Flags(), &q.BackupSource)
+	sourceFlags(cmd.Flags(), &q.BackupSource, "the newest")
 	cmd.Flags().StringVar(&q.Path, "path", "", "`path` in the volume of what to restore (default: all exports)")
 	cmd.Flags().StringVar(&q.To, "to", "", "`path` to restore it to (default: the same)")
 	return cmd

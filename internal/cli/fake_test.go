@@ -422,7 +422,7 @@ func (f *fakeNode) Doctor(context.Context) ([]doctor.Result, error) { return f.r
 func (f *fakeNode) routes() []apiserver.Route {
 	return append(peerapi.Routes(f, nil, nil, nil), publicapi.Routes(publicapi.Backend{
 		Datasets: f.datasets(),
-		Env:      workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Activity: f, Groups: f, Backups: f, Recoverer: f,
+		Env:      workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Activity: f, Groups: f, Backups: f, Offsite: fakeOffsite{}, Recoverer: f,
 	})...)
 }
 
@@ -535,4 +535,11 @@ func (f *fakeNode) datasets() workflow.Datasets {
 			return s.Volume(volume).ExportProblem(q.Path), nil
 		},
 	}
+}
+
+// fakeOffsite accepts every repository.
+type fakeOffsite struct{ publicapi.Offsite }
+
+func (fakeOffsite) CheckRepository(context.Context, *config.VolumeSpec, *config.Backup, bool, bool) ([]string, error) {
+	return nil, nil
 }

@@ -34,7 +34,7 @@ func (n *Node) internalRoutes() []apiserver.Route {
 		steps,
 		activity.Routes(n.activity),
 		peerapi.Routes(n, n, n.checker, n.joinService),
-		[]apiserver.Route{peerapi.NotifyRoute(n.deliver)},
+		[]apiserver.Route{peerapi.NotifyRoute(n.deliver), peerapi.RepositoryRoute(n.checkRepository)},
 		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair, n),
 	)
 }

@@ -1,8 +1,11 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
+	"fmt"
 	"net/http"
 	"time"
 
@@ -10,8 +13,11 @@ import (
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/node/backing"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/volume"
@@ -29,7 +35,7 @@ func (o offsiteJobs) RunBackup(ctx context.Context, name string, q api.BackupReq
 	return onJobs(ctx, o.n, name, q, (*offsite.Jobs).Backup, (*client.Client).RunBackup)
 }
 
-func (o offsiteJobs) VerifyBackup(ctx context.Context, name string, q api.BackupSource) (api.VerifiedBackup, error) {
+func (o offsiteJobs) VerifyBackup(ctx context.Context, name string, q api.BackupSource) (api.Verification, error) {
 	return onJobs(ctx, o.n, name, q, (*offsite.Jobs).Verify, (*client.Client).VerifyBackup)
 }
 
@@ -39,6 +45,52 @@ func (o offsiteJobs) RestoreBackup(ctx context.Context, name string, q api.Backu
 
 func (o offsiteJobs) Mirror(ctx context.Context, name string, q api.MirrorRequest) (api.MirrorResult, error) {
 	return onJobs(ctx, o.n, name, q, (*offsite.Jobs).Mirror, (*client.Client).Mirror)
+}
+
+// repositoryTimeout limits one node's check of a repository.
+const repositoryTimeout = 10 * time.Second
+
+// CheckRepository implements workflow.Repositories. The first node leaves a probe for the others.
+func (o offsiteJobs) CheckRepository(ctx context.Context, spec *config.VolumeSpec, job *config.Backup, takeOver, dryRun bool) (silent []string, err error) {
+	state, status := o.n.state(), o.n.Status(ctx, false)
+	q := api.RepositoryCheck{Volume: spec.Name, Job: *job, Probe: rand.Text(), First: true, TakeOver: takeOver}
+	ask := func(ctx context.Context, node uint64) error {
+		ctx, cancel := context.WithTimeout(ctx, repositoryTimeout+peers.AnswerTimeout)
+		defer cancel()
+		check := o.n.checkRepository
+		if node != o.n.id.Node {
+			c, err := o.n.peers.Client(node, "")
+			if err != nil {
+				return err
+			}
+			check = c.CheckRepository
+		}
+		if _, err := check(ctx, q); err != nil {
+			return fmt.Errorf("on node %s, %w", state.NodeName(node), err)
+		}
+		return nil
+	}
+	var first uint64
+	for _, node := range backing.Of(spec).Candidates(state) {
+		if n := status.NodeNamed(state.NodeName(node)); n == nil || n.State != api.NodeSelf && n.State != api.NodeAnswers {
+			silent = append(silent, state.NodeName(node))
+		} else if err = ask(ctx, node); err != nil {
+			break
+		} else if q.First {
+			first, q.First = node, false
+		}
+	}
+	if first == 0 {
+		return silent, cmp.Or(err, errors.New("no node of the volume is responding"))
+	}
+	q.Remove, q.TakeOver = true, takeOver && !dryRun && err == nil
+	return silent, cmp.Or(err, ask(context.WithoutCancel(ctx), first))
+}
+
+func (n *Node) checkRepository(ctx context.Context, q api.RepositoryCheck) (api.None, error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, repositoryTimeout, fmt.Errorf("%s has not responded for %v", q.Job.Repository.Location, repositoryTimeout))
+	defer cancel()
+	return api.None{}, explainOffsite(n.offsite.Check(ctx, n.state(), &q))
 }
 
 // maxInterruptions limits how often an operation is repeated after its leader has failed.

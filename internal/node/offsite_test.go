@@ -118,7 +118,7 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 		_, err := admin.RestoreBackup(c.Context(), "v", bad)
 		wantRefusal(t, "the key file "+file, err, refusal)
 	}
-	if v, err := admin.VerifyBackup(c.Context(), "v", q.BackupSource); err != nil || v.ReadNames != 2 {
+	if v, err := admin.VerifyBackup(c.Context(), "v", q.BackupSource); err != nil || !v.Intact || v.Backups[len(v.Backups)-1].ReadNames != 2 {
 		t.Errorf("verified %+v: %v", v, err)
 	}
 	if _, err := admin.RestoreBackup(c.Context(), "v", q); err != nil {
@@ -131,6 +131,17 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 	fresh.setOffsite([]config.Backup{{Name: "job", Repository: where}}, nil)
 	_, err := fresh.Nodes[0].API().RunBackup(c.Context(), "v", api.BackupRequest{})
 	wantRefusal(t, "another cluster's repository", err, "belongs to another job")
+
+	set := api.VolumeRequest{Spec: fresh.Spec(), TakeOver: "job"}
+	set.Spec.Backups = []config.Backup{{Name: "job", Repository: where, Keep: config.Retention{Last: 10}}}
+	_, err = admin.UpdateVolume(c.Context(), "v", set)
+	c.Must(err)
+	last := fresh.runBackup(fresh.Nodes[0])
+	if v, err := admin.VerifyBackup(c.Context(), "v", api.BackupSource{}); err != nil || !v.Intact || v.Backups[0].Time.After(first.Time) || v.Backups[len(v.Backups)-1].Name != last.Name {
+		t.Errorf("the continued repository: %+v, %v", v, err)
+	}
+	_, err = c.Leader().API().RunBackup(c.Context(), "v", api.BackupRequest{})
+	wantRefusal(t, "the predecessor", err, "belongs to another job")
 }
 
 func TestBackupJob(t *testing.T) {

@@ -311,6 +311,12 @@ func (tx *Tx) graft(c *Graft) *refusal {
 	if _, errno := tx.Lookup(nil, to, path.Base(c.To)); errno == OK {
 		return refuse(ErrConflict, "%s exists: choose another path, or move that away", c.To)
 	}
+	if used := tx.counter(counterKey{dataset: to.dataset}); from.dataset == from.Ino && from.Entries == 1 && from.dataset != to.dataset {
+		moved := tx.counter(counterKey{dataset: from.dataset}).minus(Usage{inodeCost, 1})
+		if r := tx.checkTotal(tx.dataset(to.dataset), used, used.plus(moved)); r != nil {
+			return r
+		}
+	}
 	if errno := tx.Rename(nil, from, c.Name, to, path.Base(c.To)); errno != OK {
 		return refuse(ErrConflict, "%s cannot be created: %v", c.To, errno)
 	}

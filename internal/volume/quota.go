@@ -200,6 +200,19 @@ func (tx *Tx) exceeds(q *Quota, key counterKey, more Usage) bool {
 	return !within(limit.Bytes, used.Bytes, more.Bytes) || !within(limit.Files, used.Files, more.Files)
 }
 
+// Allows reports whether the limit u allows a change of usage. What does not grow is never refused.
+func (u Usage) Allows(from, to Usage) bool {
+	return (u.Bytes == 0 || to.Bytes <= max(u.Bytes, from.Bytes)) && (u.Files == 0 || to.Files <= max(u.Files, from.Files))
+}
+
+// checkTotal checks a mirror's or a restore's change of usage against the export's own limit.
+func (tx *Tx) checkTotal(ds *dataset, from, to Usage) *refusal {
+	if ds == nil || tx.Handles().quotas[ds.Root].limit(counterKey{dataset: ds.Root}).Allows(from, to) {
+		return nil
+	}
+	return refuse(ErrFull, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path)
+}
+
 // charge is the growth of an inode.
 type charge struct {
 	n *Inode

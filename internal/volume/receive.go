@@ -58,6 +58,24 @@ func (in *receiver) existing(id FileID, typ FileType) *Inode {
 	return nil
 }
 
+// checkReceived stops a stream that has added more than the whole quota. The files that a mirror's
+// transfer removes are freed only at its end, so the exact check is in endTransfer.
+func (in *receiver) checkReceived() *refusal {
+	if in.t.Kind != TransferReceive {
+		return nil
+	}
+	used, base := in.counter(counterKey{dataset: in.ds.Root}), in.ds.baseUsage()
+	return in.checkTotal(in.ds, Usage{}, used.minus(Usage{min(used.Bytes, base.Bytes), min(used.Files, base.Files)}))
+}
+
+// baseUsage returns the usage of a mirror before its current transfer.
+func (ds *dataset) baseUsage() Usage {
+	if s := ds.withIndex(ds.Matches); s != nil {
+		return s.usage
+	}
+	return Usage{}
+}
+
 // misfit is the refusal of a change that does not fit the state.
 func (in *receiver) misfit(c *Change, why string) *refusal {
 	return refuse(ErrConflict, "the changes do not fit the files in %s: file %x %s", in.ds.Path, c.ID, why)
@@ -79,6 +97,11 @@ func (in *receiver) apply(c *Change) *refusal {
 	// A rollback was admitted as a whole.
 	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink; grows && in.t.Kind != TransferRollback {
 		if r := in.checkRoom(inodeCost + uint64(len(c.Data))); r != nil {
+			return r
+		}
+	}
+	if c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink {
+		if r := in.checkReceived(); r != nil {
 			return r
 		}
 	}

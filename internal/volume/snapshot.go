@@ -35,6 +35,8 @@ type Snapshot struct {
 	// the space that deleting it and all older ones would free. Both include data that clones
 	// share.
 	UniqueBytes, CumulativeBytes uint64
+	// LacksMerged means that it may lack the files of a nested dataset that was merged later.
+	LacksMerged bool
 }
 
 // snapshot is the state of a dataset after the entry at index. It is immutable.
@@ -386,7 +388,7 @@ func (v *Volume) Snapshots(path string) (all []Snapshot, err error) {
 			return nil, err
 		}
 		if previous = s.index; !s.hidden() {
-			all = append(all, Snapshot{s.SnapshotSpec, s.usage, unique, cumulative})
+			all = append(all, Snapshot{s.SnapshotSpec, s.usage, unique, cumulative, ds.MergedFrom <= s.index && s.index < ds.Merged})
 		}
 	}
 	return all, nil

@@ -299,6 +299,9 @@ func (tx *Tx) finishTransfer(c *FinishTransfer) *refusal {
 	case ds.Mirror:
 		r = refuse(ErrBadCommand, "a transfer to a mirror must end with a snapshot")
 	}
+	if r == nil && !ds.Mirror {
+		r = tx.checkTotal(ds, Usage{}, tx.counter(counterKey{dataset: ds.Root}))
+	}
 	if r != nil {
 		return r
 	}
@@ -345,6 +348,12 @@ func (w *worker) endTransfer(root Ino) {
 	}
 	ds = w.edit(ds)
 	t := ds.Transfer
+	if ds.Mirror && t.Kind == TransferReceive && w.checkTotal(ds, ds.baseUsage(), w.counter(counterKey{dataset: root})) != nil {
+		ds.Transfer = &transfer{Transfer: Transfer{Kind: TransferReceive, ID: t.ID}}
+		w.abandon(ds)
+		w.budget = 0 // see addSnapshot
+		return
+	}
 	result := t.Target
 	if t.Snapshot != nil {
 		result = w.addSnapshot(ds, *t.Snapshot).index

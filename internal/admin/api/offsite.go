@@ -28,6 +28,8 @@ type JobState struct {
 type BackupStatus struct {
 	Name     string `json:"name"`
 	Location string `json:"location"`
+	// Damaged means that Error is damage in the repository.
+	Damaged bool `json:"damaged,omitempty"`
 	JobState
 }
 
@@ -47,6 +49,9 @@ type Backup struct {
 	Files      uint64 `json:"files"`
 	Bytes      uint64 `json:"bytes"`
 	AddedBytes uint64 `json:"added_bytes"`
+	// Omitted lists the exports that it lacks, although they lie in one of its exports or the job
+	// names none: mirrors, exports that were being restored or cloned, and those that the job omits.
+	Omitted []string `json:"omitted,omitempty"`
 }
 
 // BackupListOptions select a backup job.
@@ -69,13 +74,45 @@ type BackupSource struct {
 	// another volume or cluster.
 	Job        string            `json:"job,omitempty"`
 	Repository config.Repository `json:"repository,omitzero"`
-	// Backup is the backup's name. The default is the newest.
+	// Backup is the backup's name. A restore defaults to the newest, and a verification to all.
 	Backup string `json:"backup,omitempty"`
+}
+
+// Verification is the result of reading a repository.
+type Verification struct {
+	// Intact means that Damage is empty.
+	Intact bool `json:"intact"`
+	// Objects and Bytes count the catalogs, manifests and packs that were read.
+	Objects uint64 `json:"objects"`
+	Bytes   uint64 `json:"bytes"`
+	// Damage describes the damaged objects. One that has an intact spare copy causes no loss.
+	Damage  []string         `json:"damage"`
+	Backups []VerifiedBackup `json:"backups"`
+}
+
+// BackupLoss is a part of a backup that cannot be read.
+type BackupLoss struct {
+	Path string `json:"path"`
+	// Kind is "file" for a file or a whole directory, "entries" for some names in a directory, or
+	// "data" for the Bytes at Offset, which are zeros after a restore.
+	Kind   string `json:"kind"`
+	Offset uint64 `json:"offset,omitempty"`
+	Bytes  uint64 `json:"bytes,omitempty"`
+}
+
+// BackupLosses lists what damage has cost.
+type BackupLosses struct {
+	// Complete means that nothing is lost.
+	Complete bool `json:"complete"`
+	// Lost has up to 100,000 entries in a response, and Unlisted counts the others.
+	Lost     []BackupLoss `json:"lost,omitempty"`
+	Unlisted uint64       `json:"unlisted,omitempty"`
 }
 
 // VerifiedBackup is a backup that was read completely.
 type VerifiedBackup struct {
 	Backup
+	BackupLosses
 	Exports []string `json:"exports"`
 	// ReadNames and ReadBytes count the names and the file data that a restore would create.
 	ReadNames uint64 `json:"read_names"`
@@ -94,11 +131,25 @@ type BackupRestoreRequest struct {
 // RestoredBackup is the result of a restore.
 type RestoredBackup struct {
 	Backup
+	BackupLosses
 	// Paths lists what was restored, and Unexported those of them that lie in no export.
 	Paths      []string `json:"paths"`
 	Unexported []string `json:"unexported,omitempty"`
 	// Missing lists the exports in the destination that the backup lacks.
 	Missing []string `json:"missing,omitempty"`
+}
+
+// RepositoryCheck asks a node whether it could run a backup job.
+type RepositoryCheck struct {
+	Volume string        `json:"volume"`
+	Job    config.Backup `json:"job"`
+	// Probe identifies an object that the node writes if First is set, and must find otherwise.
+	// Remove deletes it again.
+	Probe  string `json:"probe"`
+	First  bool   `json:"first,omitempty"`
+	Remove bool   `json:"remove,omitempty"`
+	// TakeOver accepts another job's repository, and with Remove gives it to this job.
+	TakeOver bool `json:"take_over,omitempty"`
 }
 
 // MirrorAction is an operation on a mirror.

@@ -182,9 +182,13 @@ type VolumeRequest struct {
 	Spec config.VolumeSpec `json:"spec"`
 	// Base is the revision that a replacement is based on. 0 means any.
 	Base uint64 `json:"base,omitempty"`
-	// Force skips the check that some node could serve a new address.
+	// Force skips the checks that some node could serve a new address, and that all can use the
+	// repository of a new or changed backup job.
 	Force bool `json:"force,omitempty"`
-	// DryRun runs that check but changes nothing.
+	// TakeOver names a backup job that continues the repository of another job, volume or cluster.
+	// It applies only to a replacement.
+	TakeOver string `json:"take_over,omitempty"`
+	// DryRun runs the checks but changes nothing.
 	DryRun bool `json:"dry_run,omitempty"`
 }
 

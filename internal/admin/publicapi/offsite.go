@@ -5,14 +5,16 @@ import (
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
 )
 
 // Offsite runs the operations of a volume's backup jobs and mirrors on its leader.
 type Offsite interface {
+	workflow.Repositories
 	Backups(ctx context.Context, volume string, o api.BackupListOptions) ([]api.Backup, error)
 	RunBackup(ctx context.Context, volume string, q api.BackupRequest) (api.Backup, error)
-	VerifyBackup(ctx context.Context, volume string, q api.BackupSource) (api.VerifiedBackup, error)
+	VerifyBackup(ctx context.Context, volume string, q api.BackupSource) (api.Verification, error)
 	RestoreBackup(ctx context.Context, volume string, q api.BackupRestoreRequest) (api.RestoredBackup, error)
 	Mirror(ctx context.Context, volume string, q api.MirrorRequest) (api.MirrorResult, error)
 }
@@ -29,9 +31,9 @@ func offsiteRoutes(o Offsite) []apiserver.Route {
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/backups", cluster.RightChange, bind(o, Offsite.RunBackup)).
 			Doc("RunBackup", "Makes a backup now, and waits until it is complete."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/backups/verify", cluster.RightData, bind(o, Offsite.VerifyBackup)).
-			Doc("VerifyBackup", "Reads and checks everything that a restore of a backup would read."),
+			Doc("VerifyBackup", "Reads and checks a repository, or one backup in it. The result lists any damage."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/backups/restore", cluster.RightData, bind(o, Offsite.RestoreBackup)).
-			Doc("RestoreBackup", "Restores exports, a directory or a file from a backup, without replacing any file."),
+			Doc("RestoreBackup", "Restores exports, a directory or a file from a backup, without replacing any file. The result lists what damage has cost."),
 		apiserver.HandleNamed("POST /v1/volumes/{volume}/mirror", cluster.RightChange, bind(o, Offsite.Mirror)).
 			Doc("Mirror", "Sends a mirror's changes now, or makes this side writable or read-only."),
 	}

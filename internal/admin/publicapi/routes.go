@@ -97,7 +97,7 @@ func Routes(b Backend) []apiserver.Route {
 	shared := &sharedStatus{Cluster: b.Env.Cluster}
 	b.Env.Cluster = shared
 	nodes := workflow.Nodes{Env: b.Env, Pair: b.Pair}
-	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, Datasets: b.Datasets, NotifyDir: b.NotifyDir}
+	volumes := workflow.Volumes{Env: b.Env, Checker: b.Checker, Inspector: b.Inspector, Datasets: b.Datasets, Repositories: b.Offsite, NotifyDir: b.NotifyDir}
 	replicas := workflow.Replicas{Env: b.Env, Leaders: b.Leaders}
 	groups := workflow.Groups{Env: b.Env}
 	access := workflow.Access{Env: b.Env, Issuer: b.Issuer}

@@ -22,10 +22,11 @@ type Checker interface {
 // Volumes implements the operations on the configuration of volumes and their exports.
 type Volumes struct {
 	Env
-	Checker   Checker
-	Inspector Inspector
-	Datasets  Datasets
-	NotifyDir string // see config.Local.NotifyDir
+	Checker      Checker
+	Inspector    Inspector
+	Datasets     Datasets
+	Repositories Repositories
+	NotifyDir    string // see config.Local.NotifyDir
 }
 
 // Inspector asks the data nodes whether their machines have what a configuration names.
@@ -73,6 +74,13 @@ func (w Volumes) Create(ctx context.Context, q api.VolumeRequest) (api.Change, e
 	}
 	warnings, err := w.checkServe(ctx, q.Force, &q.Spec)
 	var c api.Change
+	if q.TakeOver = ""; err == nil && len(q.Spec.Backups) > 0 {
+		var state *cluster.State
+		if state, err = w.Cluster.State(ctx); err == nil {
+			err = w.checkBackups(ctx, state, &q, &c)
+		}
+		warnings = append(warnings, c.Warnings...)
+	}
 	if err == nil && !q.DryRun {
 		c, err = w.do(ctx, cluster.Command{AddVolume: &cluster.AddVolume{Spec: q.Spec}})
 	}
@@ -99,6 +107,9 @@ func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (
 	next := &config.Spec{Volumes: []config.VolumeSpec{q.Spec}}
 	c, err := w.plan(ctx, &config.Spec{Volumes: []config.VolumeSpec{v.Spec}}, next, q.Force)
 	c.Revision = state.Revision
+	if err == nil {
+		err = w.checkBackups(ctx, state, &q, &c)
+	}
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err
 	}
@@ -156,6 +167,9 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 		if c.Findings = w.inspect(ctx, old, next); !q.Force {
 			err = refuseProblems(c.Findings)
 		}
+	}
+	for i := 0; i < len(next.Volumes) && err == nil; i++ {
+		err = w.checkBackups(ctx, state, &api.VolumeRequest{Spec: next.Volumes[i], Force: q.Force}, &c)
 	}
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err

@@ -9,6 +9,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"sync/atomic"
 	"time"
 
@@ -88,10 +89,9 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 		return newest, err
 	}
 	b.say("opening " + place.String())
-	name := fmt.Sprintf("%s of volume %s in cluster %s", b.spec.Name, b.Spec().Name, b.Cluster)
-	repo, err := repository.OpenAs(ctx, place, key, repository.Owner{ID: b.ownerID(), Name: name})
+	repo, err := repository.OpenAs(ctx, place, key, b.owner())
 	if err != nil {
-		return newest, err
+		return newest, adviseTakeOver(err, b.Spec().Name, b.spec.Name, b.spec.Repository.Location)
 	}
 	s, err := repo.Claim(ctx)
 	if err != nil {
@@ -118,7 +118,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	if pending, paths := s.Pending(); !full && pending.ID != "" {
 		// Exports that were removed meanwhile are left out, but not those whose snapshot was
 		// deleted.
-		paths = b.remaining(own, paths)
+		paths = b.remaining(own, paths, pending.ID)
 		if len(paths) > 0 && !slices.ContainsFunc(paths, func(p string) bool { return findSnapshot(own[p], pending.ID) == nil }) {
 			switch made, err := b.save(ctx, s, pending, paths, newest.ID); {
 			case err == nil:
@@ -129,7 +129,7 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 		}
 	}
 	if q != nil || untilDue(&b.spec, newest.Time, time.Now()) == 0 {
-		if newest, err = b.saveNew(ctx, s, slices.Sorted(maps.Keys(own)), newest.ID, full); err != nil {
+		if newest, err = b.saveNew(ctx, s, newest.ID, full); err != nil {
 			return newest, err
 		}
 	} else if _, unfinished := s.Pending(); unfinished == nil && !s.NeedsPruning() {
@@ -150,7 +150,9 @@ func (b *backupJob) settle(s *repository.Session, err error) error {
 	return cmp.Or(err, b.damage)
 }
 
-func (b *backupJob) ownerID() string { return b.ID + "/" + b.spec.Name }
+func (b *backupJob) owner() repository.Owner {
+	return ownerOf(b.ID, b.Cluster, b.Spec().Name, b.spec.Name)
+}
 
 // isUnreadable reports whether a snapshot has a block of which no copy is intact. Resuming its
 // transfer may never succeed, but a new snapshot does once the file has been restored or deleted.
@@ -217,7 +219,7 @@ func (b *backupJob) keepOnly(ctx context.Context, id string) error {
 }
 
 // saveNew takes snapshots and saves them. base is the ID of the newest backup.
-func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []string, base string, full bool) (next repository.Backup, err error) {
+func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base string, full bool) (next repository.Backup, err error) {
 	if err := b.keepOnly(ctx, base); err != nil {
 		return next, err
 	}
@@ -227,12 +229,20 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []
 		next.Time = time.Now().UTC()
 	}
 	next.Name = timeText(next.Time)
+	own, err := b.snapshots()
+	if err != nil {
+		return next, err
+	}
+	paths := slices.Sorted(maps.Keys(own))
 	b.say("taking snapshots")
 	spec := volume.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
-	if err := b.withRemaining(paths, func(paths []string) error {
+	if err := b.withRemaining(paths, next.ID, func(paths []string) error {
 		return b.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
 	}); err != nil {
 		return next, fmt.Errorf("take a snapshot: %w", err)
+	}
+	if next.Omitted, err = b.omitted(paths); err != nil {
+		return next, err
 	}
 	if full {
 		base = ""
@@ -240,9 +250,28 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, paths []
 	return b.save(ctx, s, next, paths, base)
 }
 
+// omitted returns Backup.Omitted for the snapshots that were just taken of paths, which is sorted.
+// It fails if a new export has taken files from one of them before its snapshot.
+func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
+	own, err := b.snapshots()
+	all, listErr := b.Volume.Datasets()
+	for _, d := range all {
+		if _, saved := slices.BinarySearch(paths, d.Path); saved || strings.HasPrefix(d.Path, scratchPrefix) {
+			continue
+		}
+		nested := slices.ContainsFunc(paths, func(outer string) bool { return volume.IsBelow(d.Path, outer) })
+		if _, covered := own[d.Path]; covered && nested && (d.Counting || d.Usage.Files > 1) {
+			return nil, conflict("export %s was added while the snapshots were taken: the job will try again", d.Path)
+		} else if nested || d.Exported && len(b.spec.Exports) == 0 {
+			omitted = append(omitted, d.Path)
+		}
+	}
+	return omitted, cmp.Or(err, listErr)
+}
+
 // remaining returns the paths of a backup that are still keys of own. It returns none if another
 // one has become part of such an export, whose snapshot lacks its files.
-func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string) (kept []string) {
+func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string, id string) (kept []string) {
 	var removed []string
 	for _, p := range paths {
 		if _, ok := own[p]; ok {
@@ -253,7 +282,14 @@ func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string) 
 	}
 	for _, p := range removed {
 		b.log.Info("an export was removed during the backup", "export", p)
-		if slices.ContainsFunc(kept, func(outer string) bool { return volume.IsBelow(p, outer) }) {
+		for _, outer := range kept {
+			if !volume.IsBelow(p, outer) {
+				continue
+			}
+			// Once it is merged, clients can rename it, so a vacant path proves nothing.
+			if s := findSnapshot(own[outer], id); s != nil && s.LacksMerged {
+				return nil
+			}
 			if err := b.Volume.CheckVacant(p); err != nil && !errors.Is(err, volume.ErrNotFound) {
 				return nil
 			}
@@ -264,14 +300,14 @@ func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string) 
 
 // withRemaining calls f, and calls it again with fewer paths whenever it fails because exports have
 // been deleted. With a provisioner, that is routine.
-func (b *backupJob) withRemaining(paths []string, f func(paths []string) error) error {
+func (b *backupJob) withRemaining(paths []string, id string, f func(paths []string) error) error {
 	for {
 		err := f(paths)
 		if !errors.Is(err, volume.ErrNotFound) {
 			return err
 		}
 		own, listErr := b.snapshots()
-		remaining := b.remaining(own, paths)
+		remaining := b.remaining(own, paths, id)
 		if len(remaining) == 0 || len(remaining) == len(paths) {
 			return errors.Join(err, listErr)
 		}
@@ -290,7 +326,7 @@ func (b *backupJob) save(ctx context.Context, s *repository.Session, next reposi
 	}
 	var sent tally
 	begin := time.Now()
-	err = b.withRemaining(paths, func(paths []string) error {
+	err = b.withRemaining(paths, next.ID, func(paths []string) error {
 		exports, err := b.sources(ctx, paths, base, next.ID, &sent)
 		if err == nil {
 			made, err = s.Save(ctx, next, exports)
@@ -398,12 +434,12 @@ func (js *Jobs) Backup(ctx context.Context, q api.BackupRequest, say func(string
 }
 
 func describe(b repository.Backup) api.Backup {
-	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes}
+	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted}
 }
 
-// read calls f with an open repository, whose backups this node does not delete meanwhile. If f
-// finds damage in a job's newest backup, the job learns of it.
-func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository) error) (err error) {
+// read calls f with an open repository, whose backups this node does not delete meanwhile. f passes
+// damage to found, with the backup that it affects if there is one, so that the job learns of it.
+func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository, found func(repository.Backup, error)) error) (err error) {
 	where := from.Repository
 	var job *backupJob
 	if where == (config.Repository{}) {
@@ -428,21 +464,19 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx con
 		switch {
 		case err != nil:
 			return err
-		case job == nil:
-			return f(ctx, r)
-		case r.Owner().ID != job.ownerID():
-			return conflict("%s belongs to another job (%.200s): check the location, or specify it with --repository to read that job's backups", where.Location, r.Owner().Name)
+		case job != nil && r.CheckOwner(job.owner()) != nil:
+			return conflict("%v: check the location, or specify it with --repository to read that job's backups", r.CheckOwner(job.owner()))
 		}
-		all, err := r.Backups(ctx)
-		if err != nil {
-			return err
-		}
-		err = f(ctx, r)
-		if n := len(all) - 1; errors.Is(err, repository.ErrDamaged) && n >= 0 && (from.Backup == "" || from.Backup == all[n].Name) {
-			job.found.Store(&finding{all[n], err})
-			job.wakeUp()
-		}
-		return err
+		return f(ctx, r, func(b repository.Backup, err error) {
+			js.mu.Lock()
+			defer js.mu.Unlock()
+			for _, job := range js.backups {
+				if job.spec.Repository.Location == where.Location && r.CheckOwner(job.owner()) == nil {
+					job.found.Store(&finding{b, err})
+					job.wakeUp()
+				}
+			}
+		})
 	})
 }
 
@@ -465,23 +499,59 @@ func List(ctx context.Context, r *repository.Repository) ([]api.Backup, error) {
 	return list, err
 }
 
-// Verify reads a backup completely. The empty name stands for the newest.
-func Verify(ctx context.Context, r *repository.Repository, name string, say func(string)) (v api.VerifiedBackup, err error) {
-	rd, err := r.Read(ctx, name)
-	if err != nil {
-		return v, err
+// maxLosses limits the losses that one response lists.
+const maxLosses = 100_000
+
+// addLoss adds a loss to a list, or only counts it if there is no room.
+func addLoss(to *api.BackupLosses, l repository.Loss, room *int) {
+	if n := len(to.Lost) - 1; n >= 0 && l.Kind == repository.LostData && to.Lost[n].Path == l.Path && to.Lost[n].Offset+to.Lost[n].Bytes == l.Off {
+		to.Lost[n].Bytes += l.Len
+	} else if *room--; *room >= 0 {
+		to.Lost = append(to.Lost, api.BackupLoss{Path: l.Path, Kind: string(l.Kind), Offset: l.Off, Bytes: l.Len})
+	} else {
+		to.Unlisted++
 	}
-	v.Backup, v.Exports = describe(rd.Backup), rd.Exports()
-	err = rd.Verify(ctx, func(names, bytes uint64) {
-		v.ReadNames, v.ReadBytes = names, bytes
-		say(fmt.Sprintf("verifying backup %s: %s of %s", rd.Name, humanize.IBytes(bytes), humanize.IBytes(rd.Bytes)))
+}
+
+// Verify reads a whole repository, or only the named backup.
+func Verify(ctx context.Context, r *repository.Repository, name string, say func(string)) (api.Verification, error) {
+	return verify(ctx, r, name, say, func(repository.Backup, error) {})
+}
+
+func verify(ctx context.Context, r *repository.Repository, name string, say func(string), found func(repository.Backup, error)) (api.Verification, error) {
+	losses, room := map[string]api.BackupLosses{}, maxLosses
+	all, err := r.Verify(ctx, name, func(b *repository.Backup, bytes uint64) {
+		say(fmt.Sprintf("verifying backup %s: %s read so far", b.Name, humanize.IBytes(bytes)))
+	}, func(b *repository.Backup, l repository.Loss) {
+		list := losses[b.ID]
+		addLoss(&list, l, &room)
+		losses[b.ID] = list
 	})
-	return v, err
+	if err != nil {
+		return api.Verification{}, err
+	}
+	v := api.Verification{Intact: len(all.Damage) == 0, Objects: all.Objects, Bytes: all.Bytes, Damage: []string{}, Backups: []api.VerifiedBackup{}}
+	var last finding // without a backup, the job only writes the format and the catalog again
+	for _, last.err = range all.Damage {
+		v.Damage = append(v.Damage, strings.TrimPrefix(last.err.Error(), repository.ErrDamaged.Error()+": "))
+	}
+	for i, b := range all.Backups {
+		list, lost := losses[b.ID]
+		list.Complete = !lost
+		v.Backups = append(v.Backups, api.VerifiedBackup{Backup: describe(b.Backup), BackupLosses: list, Exports: b.Exports, ReadNames: b.Names, ReadBytes: b.DataBytes})
+		if b.Err != nil && i == len(all.Backups)-1 {
+			last = finding{b.Backup, b.Err}
+		}
+	}
+	if last.err != nil {
+		found(last.backup, last.err)
+	}
+	return v, nil
 }
 
 // List returns the backups of a job, oldest first.
 func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string)) (list []api.Backup, err error) {
-	err = js.read(ctx, &api.BackupSource{Job: o.Job}, func(ctx context.Context, r *repository.Repository) (err error) {
+	err = js.read(ctx, &api.BackupSource{Job: o.Job}, func(ctx context.Context, r *repository.Repository, _ func(repository.Backup, error)) (err error) {
 		list, err = List(ctx, r)
 		return err
 	})
@@ -491,10 +561,10 @@ func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string
 	return list, err
 }
 
-// Verify reads a backup completely.
-func (js *Jobs) Verify(ctx context.Context, q api.BackupSource, say func(string)) (v api.VerifiedBackup, err error) {
-	err = js.read(ctx, &q, func(ctx context.Context, r *repository.Repository) (err error) {
-		v, err = Verify(ctx, r, q.Backup, say)
+// Verify reads a whole repository, or only one backup.
+func (js *Jobs) Verify(ctx context.Context, q api.BackupSource, say func(string)) (v api.Verification, err error) {
+	err = js.read(ctx, &q, func(ctx context.Context, r *repository.Repository, found func(repository.Backup, error)) (err error) {
+		v, err = verify(ctx, r, q.Backup, say, found)
 		return err
 	})
 	return v, err

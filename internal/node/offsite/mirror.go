@@ -29,7 +29,9 @@ type mirrorJob struct {
 	// role orders the changes of Dataset.Mirror with the commands of the other side.
 	role     wait.Mutex
 	readOnly atomic.Bool
-	next     time.Time // when the next transfer is due
+	// refused says why the read-only side had no room for the last transfer. mu guards it.
+	refused error
+	next    time.Time // when the next transfer is due
 }
 
 func (m *mirrorJob) status() api.MirrorStatus {
@@ -55,10 +57,13 @@ func (m *mirrorJob) look() (d volume.Dataset, own []volume.Snapshot, err error) 
 func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 	d, _, err := m.look()
 	switch {
-	case err != nil || d.Mirror:
+	case err != nil:
+		return maxRetry, err
+	case d.Mirror:
+		m.update(func() { err = m.refused })
 		return maxRetry, err
 	case len(m.spec.To) == 0:
-		return 0, conflict("the export is writable, but the mirror names no cluster to send to: to receive changes, run `holdfast mirror demote`; to send them, run `holdfast mirror set --to`")
+		return 0, conflict("the export is writable, but the mirror names no cluster to send to: to receive changes, run `holdfast mirror demote %s %s`; to send them, run `holdfast mirror set %[1]s %[2]s --to NODES --certificate-file FILE`", m.Spec().Name, m.spec.Export)
 	case time.Until(m.next) > 0:
 		return time.Until(m.next), nil
 	}
@@ -94,7 +99,7 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 	}
 	if s := findSnapshot(own, p.state.Transfer); s != nil && s.ID != base && p.state.Matches == base {
 		err := m.transfer(ctx, p, base, s.SnapshotSpec)
-		if !current || err != nil && !isUnreadable(err) {
+		if (!current || err != nil && !isUnreadable(err)) && !errors.Is(err, errOverQuota) {
 			return err
 		} else if err == nil {
 			base = s.ID
@@ -128,7 +133,11 @@ func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
 
 func (m *mirrorJob) transfer(ctx context.Context, p *peer, base string, target volume.SnapshotSpec) error {
 	m.say("waiting for cluster " + p.state.Cluster)
-	begun, err := p.begin(ctx, base, target.ID)
+	own, err := m.owned(m.spec.Export, mirrorOwner)
+	if err != nil || findSnapshot(own, target.ID) == nil {
+		return cmp.Or(err, conflict("the mirror's snapshot of %s was deleted", m.spec.Export))
+	}
+	begun, err := p.begin(ctx, base, findSnapshot(own, target.ID))
 	if err == nil && !begun.Complete {
 		var sent tally
 		err = p.stream(ctx, target, func(ctx context.Context, write func(*volume.Batch) error) error {
@@ -194,6 +203,7 @@ func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
 	err := m.command(ctx, volume.Command{SetMirror: &volume.SetMirror{Path: m.spec.Export, Mirror: readOnly}})
 	m.role.Unlock()
 	if err == nil {
+		m.update(func() { m.refused = nil })
 		m.Note(fmt.Sprintf("export %s is now the %s side of its mirror", m.spec.Export, map[bool]string{true: "read-only", false: "writable"}[readOnly]))
 		_, err = m.settled(ctx, m.spec.Export)
 	}

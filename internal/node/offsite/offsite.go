@@ -32,6 +32,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/repository"
 )
 
 // Volume is a volume on its leader. The methods are those of volume.Volume and volumeserver.Server.
@@ -203,7 +204,9 @@ func (js *Jobs) Status() (backups []api.BackupStatus, mirrors []api.MirrorStatus
 	defer js.mu.Unlock()
 	for _, name := range slices.Sorted(maps.Keys(js.backups)) {
 		b := js.backups[name]
-		backups = append(backups, api.BackupStatus{Name: name, Location: b.spec.Repository.Location, JobState: b.state(b.spec.AgeLimit())})
+		s := api.BackupStatus{Name: name, Location: b.spec.Repository.Location, JobState: b.state(b.spec.AgeLimit())}
+		b.update(func() { s.Damaged = errors.Is(b.err, repository.ErrDamaged) })
+		backups = append(backups, s)
 	}
 	for _, export := range slices.Sorted(maps.Keys(js.mirrors)) {
 		mirrors = append(mirrors, js.mirrors[export].status())

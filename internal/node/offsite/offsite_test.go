@@ -22,6 +22,7 @@ import (
 	"time"
 
 	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/link"
 	"holdfast/internal/storage/store"
@@ -201,6 +202,17 @@ func names(t *testing.T, js *Jobs) (names []string) {
 	return names
 }
 
+// verifyNewest returns the newest backup, and an error if it has lost anything.
+func verifyNewest(t *testing.T, js *Jobs) (b api.VerifiedBackup, err error) {
+	v, err := js.Verify(t.Context(), api.BackupSource{}, quiet)
+	if err == nil {
+		if b = v.Backups[len(v.Backups)-1]; !b.Complete {
+			err = fmt.Errorf("lost: %v", b.Lost)
+		}
+	}
+	return b, err
+}
+
 // TestSchedule starts at midnight on 2000-01-01.
 func TestSchedule(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
@@ -329,7 +341,7 @@ func TestDeletedExports(t *testing.T) {
 // TestRemovedNestedExport removes a nested export while the enclosing one is being saved. If its
 // files are kept, none of the backup's snapshots has them, so the backup must start again.
 func TestRemovedNestedExport(t *testing.T) {
-	for name, kept := range map[string]bool{"merged": true, "deleted": false} {
+	for name, kept := range map[string]bool{"merged": true, "renamed": true, "deleted": false} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				v := newTestVolume(t, "/a", "/a/b")
@@ -346,8 +358,13 @@ func TestRemovedNestedExport(t *testing.T) {
 				} else {
 					v.do(volume.Command{Destroy: &volume.Destroy{Path: "/a/b"}})
 				}
+				if name == "renamed" { // a graft renames, but not within an export
+					v.apply(volume.EntryExports, volume.EncodeExports(nil))
+					v.do(volume.Command{Graft: &volume.Graft{Path: "/a", Name: "b", To: "/a/c"}})
+					v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
+				}
 				time.Sleep(time.Hour)
-				got, err := js.Verify(t.Context(), api.BackupSource{}, quiet)
+				got, err := verifyNewest(t, js)
 				if err != nil || len(got.Exports) != 1 || (got.ReadBytes == 30) != kept || got.Time.After(began) != kept {
 					t.Errorf("the backup: %+v, %v", got, err)
 				}
@@ -404,7 +421,7 @@ func TestDeletedSnapshot(t *testing.T) {
 		v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: "/a", Name: all[0].Name}})
 		_, err = js.Backup(t.Context(), api.BackupRequest{}, quiet)
 		check(t, err)
-		if got, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err != nil || got.ReadBytes != 15000 || len(names(t, js)) != 2 {
+		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 15000 || len(names(t, js)) != 2 {
 			t.Errorf("the next backup: %+v, %v", got, err)
 		}
 	})
@@ -462,15 +479,16 @@ func TestRestore(t *testing.T) {
 
 		packs, err := filepath.Glob(filepath.Join(job.Repository.Location, "packs", "*"))
 		check(t, errors.Join(err, os.Truncate(packs[0], 10)))
-		if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet); err == nil || !strings.Contains(err.Error(), "/a/f1: the backup is damaged") {
-			t.Errorf("a damaged backup: %v", err)
+		res, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a/f1", To: "/a/bad"}, quiet)
+		if want["/bad"] = 0; err != nil || res.Complete || !slices.Equal(res.Lost, []api.BackupLoss{{Path: "/a/bad", Kind: "data", Bytes: 5000}}) {
+			t.Errorf("a damaged backup: %+v, %v", res, err)
 		}
 		if all, _ := v.Datasets(); len(all) != 4 || !maps.Equal(v.contents("/a"), want) {
 			t.Errorf("the restores have left %+v", all)
 		}
 		_, err = js.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
 		check(t, err)
-		_, err = js.Verify(t.Context(), api.BackupSource{}, quiet)
+		_, err = verifyNewest(t, js)
 		check(t, err)
 	})
 }
@@ -523,7 +541,7 @@ func TestDamageIsRemembered(t *testing.T) {
 		job := v.addJob()
 		js, stop := v.lead()
 		check(t, os.Truncate(packs(t, job)[0], 10))
-		if _, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err == nil {
+		if _, err := verifyNewest(t, js); err == nil {
 			t.Fatal("the damage was not found")
 		}
 		synctest.Wait()
@@ -533,14 +551,14 @@ func TestDamageIsRemembered(t *testing.T) {
 			t.Errorf("the next leader: %+v", backupState(js))
 		}
 		time.Sleep(24 * time.Hour)
-		if _, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err != nil || backupState(js).Error != "" {
+		if _, err := verifyNewest(t, js); err != nil || backupState(js).Error != "" {
 			t.Errorf("the next backup: %v, %+v", err, backupState(js))
 		}
 
 		stop()
 		job.Name = "another"
 		js, _ = v.lead()
-		if _, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err == nil || !strings.Contains(err.Error(), "belongs to another job") {
+		if _, err := verifyNewest(t, js); err == nil || !strings.Contains(err.Error(), "belongs to another job") {
 			t.Errorf("another job's repository: %v", err)
 		}
 	})
@@ -580,6 +598,89 @@ func TestBackupOfEmptyMirror(t *testing.T) {
 		_, err = m.begin(t.Context(), &beginRequest{Export: "/m", Target: "first"})
 		check(t, err)
 	})
+}
+
+func TestOmittedExport(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a", "/a/inner", "/b")
+		v.addJob().Exports = []string{"/a"}
+		js, _ := v.lead()
+		if b, err := verifyNewest(t, js); err != nil || !slices.Equal(b.Omitted, []string{"/a/inner"}) {
+			t.Errorf("%+v, %v", b, err)
+		}
+	})
+}
+
+// TestMirrorQuota receives from a side that announces no usage.
+func TestMirrorQuota(t *testing.T) {
+	for _, limit := range []volume.Usage{{Bytes: 5 << 16}, {Files: 5}} {
+		synctest.Test(t, func(t *testing.T) {
+			v := newTestVolume(t, "/m")
+			v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/m", Quota: volume.Quota{Total: limit}}}))
+			v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
+			v.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
+			js, _ := v.lead()
+			m, err := js.findMirror(t.Context(), "/m")
+			check(t, err)
+			base, first, next := "", volume.FileID(2), volume.FileID(2)
+			for i, c := range []struct {
+				add, remove volume.FileID
+				fits        bool
+			}{{12, 0, false}, {5, 0, false}, {4, 0, true}, {4, 4, true}, {1, 0, false}, {12, 4, false}, {0, 1, true}} {
+				var b volume.Batch
+				for id := first; id < first+c.remove; id++ {
+					b.Changes = append(b.Changes, volume.Change{Kind: volume.ChangeUnlink, ID: volume.RootID, Name: fmt.Sprint(id)})
+				}
+				for id := next; id < next+c.add; id++ {
+					b.Changes = append(b.Changes,
+						volume.Change{Kind: volume.ChangeInode, ID: id, Attr: volume.FileAttr{Type: volume.TypeFile, Size: 1 << 16}},
+						volume.Change{Kind: volume.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
+						volume.Change{Kind: volume.ChangeData, ID: id, Data: bytes.Repeat([]byte{1}, 1<<16)})
+				}
+				var stream bytes.Buffer
+				check(t, writeBatches(&stream, func(write func(*volume.Batch) error) error { return write(&b) }))
+				id := fmt.Sprint("s", i)
+				_, err := m.begin(t.Context(), &beginRequest{Export: "/m", Base: base, Target: id})
+				check(t, err)
+				if err = m.receive(t.Context(), &streamOptions{Export: "/m", Target: id, Name: id}, &stream); err == nil {
+					base, first, next = id, first+c.remove, next+c.add
+				}
+				d, _ := v.Dataset("/m")
+				if (err == nil) != c.fits || err != nil && !strings.Contains(err.Error(), "quota") || d.Matches != base || d.Usage.Files > 11 || d.Transfer == nil && d.Usage.Files != uint64(1+next-first) {
+					t.Fatalf("limit %v, step %d: %v, %+v", limit, i, err, d)
+				}
+			}
+		})
+	}
+}
+
+func TestRestoreQuota(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		v.fill("/a", 4, 10)
+		from := api.BackupSource{Repository: v.addJob().Repository}
+		v.lead()
+		for _, to := range []string{"/a", "/a/dir"} {
+			w := newTestVolume(t, "/a")
+			js, _ := w.lead()
+			for _, files := range []uint64{4, 6} {
+				w.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a", Quota: volume.Quota{Total: volume.Usage{Files: files}}}}))
+				if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: to}, quiet); (err == nil) != (files == 6) {
+					t.Errorf("to %s with room for %d files: %v", to, files, err)
+				}
+			}
+		}
+	})
+}
+
+func TestUnsharedDirectory(t *testing.T) {
+	q := api.RepositoryCheck{Probe: "1"}
+	for _, q.First = range []bool{true, false} {
+		q.Job.Repository.Location = t.TempDir()
+		if err := NewHost("").Check(t.Context(), new(cluster.State), &q); (err == nil) != q.First {
+			t.Errorf("on the first node: %t; %v", q.First, err)
+		}
+	}
 }
 
 func TestOnlySilenceIsUnreachable(t *testing.T) {
@@ -634,7 +735,7 @@ func TestUnusualExports(t *testing.T) {
 		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/"}, {Path: "/m"}}))
 		v.addJob().Exports = []string{"/", "/m"}
 		js, _ := v.lead()
-		if got, err := js.Verify(t.Context(), api.BackupSource{}, quiet); err != nil || got.ReadBytes != 30 {
+		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 30 {
 			t.Errorf("the backup: %+v, %v", got, err)
 		}
 		if d, err := v.Dataset("/m"); err != nil || d.Matches != "s" {

@@ -60,7 +60,13 @@ type beginRequest struct {
 	Export string `json:"export"`
 	Base   string `json:"base"`
 	Target string `json:"target"`
+	// Bytes and Files are the usage of Target, so that a transfer that cannot fit does not begin.
+	Bytes uint64 `json:"bytes"`
+	Files uint64 `json:"files"`
 }
+
+// errOverQuota means that the other side has no room for a snapshot. A later one may fit.
+var errOverQuota = errors.New("the other cluster refuses the changes")
 
 type beginResult struct {
 	Cursor   []byte `json:"cursor"`
@@ -186,10 +192,13 @@ func remote(err error) error {
 	return api.Errorf(http.StatusBadGateway, "the other cluster: %v", err)
 }
 
-func (p *peer) begin(ctx context.Context, base, target string) (beginResult, error) {
+func (p *peer) begin(ctx context.Context, base string, target *volume.Snapshot) (beginResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
-	res, err := api.Call[beginResult](ctx, p.conn, http.MethodPost, p.url, beginRequest{p.export, base, target})
+	res, err := api.Call[beginResult](ctx, p.conn, http.MethodPost, p.url, beginRequest{p.export, base, target.ID, target.Usage.Bytes, target.Usage.Files})
+	if statusOf(err) == http.StatusInsufficientStorage {
+		return res, fmt.Errorf("%w: %v", errOverQuota, err)
+	}
 	return res, remote(err)
 }
 

@@ -1,12 +1,16 @@
 package offsite
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"time"
+
+	"github.com/dustin/go-humanize"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
@@ -52,7 +56,7 @@ func Routes(find func(volume string) (*Jobs, error), explain func(error) error) 
 			var o streamOptions
 			err := api.DecodeQuery(r.URL.Query(), &o)
 			if err == nil {
-				err = serve(r.Context(), r.PathValue("volume"), o.Export, func(ctx context.Context, m *mirrorJob) error { return m.receive(ctx, &o, r.Body) })
+				err = serve(r.Context(), r.PathValue("volume"), o.Export, func(ctx context.Context, m *mirrorJob) error { return m.noteRoom(m.receive(ctx, &o, r.Body)) })
 			}
 			apiserver.Answer(w, api.None{}, err)
 		}},
@@ -95,6 +99,9 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 	if err != nil || d.Mirror && d.Matches == q.Target && q.Target != "" {
 		return beginResult{Complete: true}, err
 	}
+	if err := m.checkQuota(&d, volume.Usage{Bytes: q.Bytes, Files: q.Files}); err != nil {
+		return res, err
+	}
 	resumed := d.Transfer != nil && d.Transfer.ID == q.Target && d.Matches == q.Base
 	switch {
 	case resumed:
@@ -115,6 +122,30 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 		res.Cursor = d.Transfer.Cursor
 	}
 	return res, err
+}
+
+// checkQuota refuses a snapshot that will not fit. The state machine enforces the quota whatever
+// the other side has announced.
+func (m *mirrorJob) checkQuota(d *volume.Dataset, next volume.Usage) error {
+	own, err := m.owned(d.Path, mirrorOwner)
+	if err != nil || !d.Mirror || d.Limit.Allows(cmp.Or(findSnapshot(own, d.Matches), &volume.Snapshot{}).Usage, next) {
+		return err
+	}
+	flag := "--size SIZE"
+	if d.Limit.Files > 0 && next.Files > d.Limit.Files {
+		flag = "--files COUNT"
+	}
+	return m.noteRoom(api.Errorf(http.StatusInsufficientStorage, "%s and %d files exceed the quota of %s in cluster %s: raise it there with `holdfast quota set %s %[3]s %[6]s`, or delete files on the writable side",
+		humanize.IBytes(next.Bytes), next.Files, d.Path, m.Cluster, m.Spec().Name, flag))
+}
+
+// noteRoom shows a lack of room in this side's status, until a transfer succeeds. It returns err.
+func (m *mirrorJob) noteRoom(err error) error {
+	if err == nil || errors.Is(err, volume.ErrFull) || statusOf(err) == http.StatusInsufficientStorage {
+		m.update(func() { m.refused = err })
+		return m.report(err)
+	}
+	return err
 }
 
 // rollBack returns the export to the snapshot with the given ID, and keeps what that would lose.
@@ -181,7 +212,7 @@ func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) 
 		return err
 	}
 	if findSnapshot(own, o.Target) == nil {
-		return conflict("the transfer to %s was abandoned", o.Export)
+		return conflict("the transfer to %s was abandoned, because the export was promoted or the files exceed its quota", o.Export)
 	}
 	old := own[:max(0, len(own)-keptSnapshots)]
 	return m.dropSnapshots(ctx, o.Export, func(s *volume.Snapshot) bool { return s.ID != o.Target && findSnapshot(old, s.ID) != nil })

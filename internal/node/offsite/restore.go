@@ -33,7 +33,8 @@ type part struct {
 	to   string
 	// id is the same when the request is repeated. dataset is to, or else a scratch dataset.
 	id, dataset string
-	nested      bool // it lies in an earlier part
+	nested      bool  // it lies in an earlier part
+	damage      error // has cost all of it
 }
 
 func contains(dir, p string) bool { return dir == p || volume.IsBelow(p, dir) }
@@ -42,21 +43,24 @@ func (js *Jobs) inExport(p string) bool {
 	return slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return contains(e.Path, p) })
 }
 
-// Restore restores files from a backup. It never replaces any.
+// Restore restores files from a backup. It never replaces any, and continues past damage.
 func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say func(string)) (res api.RestoredBackup, err error) {
 	for _, p := range []string{q.Path, q.To} {
 		if p != "" && (!path.IsAbs(p) || path.Clean(p) != p) || q.Path == "" && q.To != "" {
 			return res, api.Errorf(http.StatusBadRequest, "specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
 		}
 	}
-	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository) error {
+	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository, found func(repository.Backup, error)) error {
 		if q.Backup == "" {
 			if q.Backup, err = js.unfinished(ctx, r, &q); err != nil {
 				return err
 			}
 		}
 		rd, err := r.Read(ctx, q.Backup)
-		if err != nil {
+		if rd != nil && errors.Is(err, repository.ErrDamaged) {
+			found(rd.Backup, err)
+			return fmt.Errorf("%w: choose another with --backup", err)
+		} else if err != nil {
 			return err
 		}
 		res.Backup = describe(rd.Backup)
@@ -68,9 +72,24 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			}
 			defer release()
 		}
+		room := maxLosses
 		for i := 0; i < len(parts) && err == nil; i++ {
-			err = js.restore(ctx, rd, &parts[i], say)
+			p := &parts[i]
+			top := path.Join(p.from.Export, p.from.Path)
+			p.from.Lost = func(l repository.Loss) {
+				if room == maxLosses {
+					found(rd.Backup, l.Err)
+				}
+				l.Path = path.Join(p.to, strings.TrimPrefix(l.Path, top))
+				addLoss(&res.BackupLosses, l, &room)
+			}
+			if p.damage != nil {
+				p.from.Lost(repository.Loss{Kind: repository.LostFile, Path: top, Err: p.damage})
+			} else {
+				err = js.restore(ctx, rd, p, say)
+			}
 		}
+		parts = slices.DeleteFunc(parts, func(p part) bool { return p.damage != nil })
 		for i := 0; i < len(parts) && err == nil; i++ {
 			p := &parts[i]
 			if res.Paths = append(res.Paths, p.to); p.dataset == p.to && js.Spec().Export(p.to) == nil {
@@ -88,11 +107,15 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		return res, err
 	}
 	for _, e := range js.Spec().Exports {
-		if contains(cmp.Or(q.To, q.Path, "/"), e.Path) && !slices.Contains(res.Paths, e.Path) {
+		if contains(cmp.Or(q.To, q.Path, "/"), e.Path) && !slices.Contains(res.Paths, e.Path) && !slices.ContainsFunc(res.Lost, func(l api.BackupLoss) bool { return l.Path == e.Path }) {
 			res.Missing = append(res.Missing, e.Path)
 		}
 	}
-	js.Note(fmt.Sprintf("%s restored from backup %s", cmp.Or(q.To, q.Path, "all exports"), res.Name))
+	if res.Complete = len(res.Lost) == 0; res.Complete {
+		js.Note(fmt.Sprintf("%s restored from backup %s", cmp.Or(q.To, q.Path, "the exports were"), res.Name))
+	} else {
+		js.Note(fmt.Sprintf("the restore of %s is incomplete, because backup %s is damaged", cmp.Or(q.To, q.Path, "the exports"), res.Name))
+	}
 	return res, nil
 }
 
@@ -169,7 +192,10 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		if p.from.Path != "" && !js.inExport(p.to) {
 			return nil, conflict("no client could reach %s: restore it to a path in an export with --to", p.to)
 		}
-		if err := rd.Check(ctx, p.from); err != nil {
+		if err := rd.Check(ctx, p.from); errors.Is(err, repository.ErrDamaged) {
+			p.damage = err
+			continue
+		} else if err != nil {
 			return nil, err
 		}
 		switch {
@@ -246,7 +272,7 @@ func (js *Jobs) claim(dataset string) (release func()) {
 func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
 	if p.dataset != p.to {
 		if js.grafted(p) {
-			return nil
+			return reread(ctx, rd, p, say)
 		} else if err := js.Volume.CheckVacant(p.to); errors.Is(err, volume.ErrConflict) {
 			return conflict("%v, so export %s of the backup was not restored: move that away, and repeat the command", err, p.from.Export)
 		}
@@ -255,6 +281,8 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 	complete := d.Transfer == nil && (js.finished(p) || p.dataset != p.to && errors.Is(js.Volume.CheckVacant(path.Join(p.dataset, scratchName)), volume.ErrConflict))
 	if errors.Is(err, volume.ErrNotFound) || err == nil && !complete {
 		err = js.receiveBackup(ctx, rd, p, say)
+	} else if err == nil {
+		err = reread(ctx, rd, p, say)
 	}
 	if p.dataset == p.to {
 		return err
@@ -262,10 +290,18 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 	if err == nil {
 		err = js.command(ctx, volume.Command{Graft: &volume.Graft{Path: p.dataset, Name: scratchName, To: p.to}})
 	}
-	if errors.Is(err, repository.ErrDamaged) || errors.Is(err, volume.ErrFull) || errors.Is(err, volume.ErrConflict) {
+	if errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, volume.ErrFull) || errors.Is(err, volume.ErrConflict) {
 		js.discard(ctx, p)
 	}
 	return err
+}
+
+// reread finds the losses of a part that was restored before an interruption.
+func reread(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
+	return rd.Changes(ctx, p.from, func([]volume.Change, repository.Position) error {
+		say("checking the backup of " + p.to + ", which is restored already")
+		return context.Cause(ctx)
+	})
 }
 
 // receiveBackup fills a part's dataset, or continues to.
@@ -278,18 +314,20 @@ func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *par
 		return cmp.Or(err, conflict("the restore of %s was canceled", p.to))
 	}
 	cursor, from, sent := d.Transfer.Cursor, p.from, tally{d.Transfer.Files, d.Transfer.Bytes}
-	if len(cursor) == 8 {
-		from.Skip = binary.BigEndian.Uint64(cursor)
+	if len(cursor) == 16 {
+		from.After = repository.Position{Changes: binary.BigEndian.Uint64(cursor), Losses: binary.BigEndian.Uint64(cursor[8:])}
 	}
-	err = rd.Changes(ctx, from, func(changes []volume.Change, done uint64) error {
-		b := volume.Batch{Path: p.dataset, Transfer: p.id, After: cursor, Cursor: binary.BigEndian.AppendUint64(nil, done), Changes: changes}
+	err = rd.Changes(ctx, from, func(changes []volume.Change, done repository.Position) error {
+		b := volume.Batch{Path: p.dataset, Transfer: p.id, After: cursor, Cursor: binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, done.Changes), done.Losses), Changes: changes}
 		cursor = b.Cursor
 		sent.add(changes)
 		say("restoring " + p.to + ": " + sent.String())
 		return js.exec(ctx, volume.EntryReceive, b.Encode())
 	})
 	if err != nil {
-		if p.dataset == p.to && ctx.Err() == nil {
+		if p.dataset == p.to && errors.Is(err, repository.ErrDamageChanged) {
+			err = fmt.Errorf("%w: discard %s with `holdfast export remove --delete-data`, and restore it again", err, p.to)
+		} else if p.dataset == p.to && ctx.Err() == nil {
 			err = fmt.Errorf("%w. %s is incomplete and unavailable: repeat the command to continue, or discard it with `holdfast export remove --delete-data`", err, p.to)
 		}
 		return err

@@ -3,15 +3,19 @@
 //
 // # Objects
 //
-//	format                the format's version, the owner, and a check of the key; plain JSON
+//	format, -b            the format's version, the owner, and a check of the key; plain JSON
 //	sessions/S            an empty object by which the writer S claims the repository
 //	catalogs/S-N-a, -b    two copies of the list of backups, and an unfinished one's progress
-//	manifests/S-N         one backup: the tables of each export
+//	manifests/S-N, -b     one backup: the tables of each export
 //	packs/S-N             about 16 MiB of frames, which hold either file data or a table
 //
-// No object is ever modified. Everything but the first two kinds consists of frames: a length
-// (u32, big-endian) and a Zstandard frame that is either sealed with XChaCha20-Poly1305 or followed
-// by a SHA-256. Both cover the object's name and the frame's offset, so frames cannot be swapped.
+// Everything but file data has a spare copy, whose name ends in -b, so that one damaged object
+// costs at most the data in it. If both catalogs are lost, readers list the manifests instead.
+//
+// Only the format is ever replaced, to repair it or to change the owner. Everything but the first
+// two kinds consists of frames: a length (u32, big-endian) and a Zstandard frame that is either
+// sealed with XChaCha20-Poly1305 or followed by a SHA-256. Both cover the object's name and the
+// frame's offset, so frames cannot be swapped.
 //
 // # Tables
 //

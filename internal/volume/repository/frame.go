@@ -6,8 +6,10 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
+	"strings"
 )
 
 const (
@@ -16,7 +18,12 @@ const (
 	maxFrameBytes = 1 << 30
 )
 
-func associatedData(name string, off int) []byte { return fmt.Appendf(nil, "%s@%d\n", name, off) }
+func associatedData(name string, off int) []byte {
+	if strings.HasPrefix(name, packsDir) { // the copies of a pack are equal
+		name = strings.TrimSuffix(name, spareSuffix)
+	}
+	return fmt.Appendf(nil, "%s@%d\n", name, off)
+}
 
 func checksum(associated, packed []byte) []byte {
 	h := sha256.New()
@@ -100,6 +107,7 @@ type place struct {
 type packer struct {
 	s      *Session
 	id     objectID
+	spare  bool // each pack is stored twice
 	object []byte
 	upload chan error // nil if none is running
 }
@@ -126,8 +134,16 @@ func (p *packer) send(ctx context.Context) error {
 	}
 	name, object, done := p.id.in(packsDir), p.object, make(chan error, 1)
 	p.id, p.object, p.upload = objectID{}, nil, done
-	p.s.added += uint64(len(object))
-	go func() { done <- p.s.r.bucket.Put(ctx, name, object) }()
+	if p.s.added += uint64(len(object)); p.spare {
+		p.s.added += uint64(len(object))
+	}
+	go func() {
+		err := p.s.r.bucket.Put(ctx, name, object)
+		if err == nil && p.spare {
+			err = p.s.r.bucket.Put(ctx, name+spareSuffix, object)
+		}
+		done <- err
+	}()
 	return nil
 }
 
@@ -179,7 +195,8 @@ func (c *cache[K, V]) put(key K, value V, bytes int) {
 // frameReader reads frames, and reads ahead in the packs that are read in order.
 type frameReader struct {
 	r       *Repository
-	windows cache[objectID, window]
+	windows cache[string, window]
+	bad     cache[place, error] // thousands of files may need one damaged frame
 	frames  cache[place, []byte]
 	blocks  cache[place, []record]
 }
@@ -197,24 +214,41 @@ const (
 
 func (r *Repository) newFrameReader() *frameReader {
 	f := &frameReader{r: r}
-	f.windows.limit, f.frames.limit, f.blocks.limit = cacheBytes, cacheBytes, 2*cacheBytes
+	f.bad.limit, f.windows.limit, f.frames.limit, f.blocks.limit = cacheBytes, cacheBytes, cacheBytes, 2*cacheBytes
 	return f
 }
 
 // read returns the content of a frame. guess is its likely greatest length.
 func (f *frameReader) read(ctx context.Context, at place, guess int) ([]byte, error) {
-	name, off := at.Pack.in(packsDir), int(at.Off)
+	if err, ok := f.bad.get(at); ok {
+		return nil, err
+	}
+	b, err := f.readFrom(ctx, at.Pack.in(packsDir), int(at.Off), guess)
+	if errors.Is(err, ErrDamaged) {
+		if b, again := f.readFrom(ctx, at.Pack.in(packsDir)+spareSuffix, int(at.Off), guess); !errors.Is(again, ErrDamaged) {
+			return b, again
+		}
+		f.bad.put(at, err, len(err.Error()))
+	}
+	return b, err
+}
+
+func (f *frameReader) readFrom(ctx context.Context, name string, off, guess int) ([]byte, error) {
 	var b []byte
-	if w, ok := f.windows.get(at.Pack); ok && off >= w.off && off <= w.off+len(w.data) {
+	if w, ok := f.windows.get(name); ok && off >= w.off && off <= w.off+len(w.data) {
 		b, guess = w.data[off-w.off:], max(guess, min(2*len(w.data), readAheadBytes))
 	}
 	// The first request finds the length, if the frame is longer than guessed.
 	for try := 0; try < 2 && frameBytes(b) > len(b); try++ {
 		var err error
-		if b, err = f.r.get(ctx, name, int64(off), int64(max(guess+256, frameBytes(b)))); err != nil {
+		need := frameBytes(b)
+		if b, err = f.r.get(ctx, name, int64(off), int64(max(guess+256, need))); errors.Is(err, ErrDamaged) {
+			b, err = f.r.get(ctx, name, int64(off), int64(need)) // a bad sector may lie ahead
+		}
+		if err != nil {
 			return nil, err
 		}
-		f.windows.put(at.Pack, window{off, b}, len(b))
+		f.windows.put(name, window{off, b}, len(b))
 	}
 	return f.r.openFrame(b, name, off)
 }

@@ -17,6 +17,9 @@ type Reader struct {
 	Backup
 	trees []tree
 	f     *frameReader
+	// intact holds the sizes of the packs that Verify has checked. Their data is not read again,
+	// and is missing from the changes.
+	intact map[string]int
 }
 
 // Read opens the backup with the given name, or the newest if the name is empty.
@@ -30,11 +33,15 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 	}
 	for _, b := range slices.Backward(all) {
 		if name == "" || b.Name == name {
-			rd := &Reader{Backup: b, f: r.newFrameReader()}
-			return rd, r.getJSON(ctx, b.Manifest, &rd.trees)
+			m, err := r.readManifest(ctx, b.Manifest)
+			return &Reader{Backup: b, trees: m.Exports, f: r.newFrameReader()}, err
 		}
 	}
-	return nil, fmt.Errorf("backup %q %w in %s: `holdfast backup list` shows the backups", name, ErrNotFound, r.bucket)
+	return nil, r.errNoBackup(name)
+}
+
+func (r *Repository) errNoBackup(name string) error {
+	return fmt.Errorf("backup %q %w in %s: `holdfast backup list` shows the backups", name, ErrNotFound, r.bucket)
 }
 
 // Exports returns the paths of the backup's exports.
@@ -54,13 +61,40 @@ type Selection struct {
 	// As, if set, makes the selection the only entry of a top directory, under this name. Otherwise
 	// the selection is the top directory itself.
 	As string
-	// Skip is the number of changes that have been applied already. Their data is not read.
-	Skip uint64
+	// After is the position of the last batch that has been applied already.
+	After Position
+	// Lost, if set, is told of everything that damage has cost, also before After, and the rest is
+	// still yielded. Otherwise damage is an error.
+	Lost func(Loss)
+}
+
+// Position counts the changes and the losses up to the end of a batch.
+type Position struct{ Changes, Losses uint64 }
+
+// ErrDamageChanged means that the changes up to Selection.After are no longer the same.
+var ErrDamageChanged = errors.New("the repository was damaged or repaired while the restore was interrupted")
+
+// LossKind says what is lost of a path.
+type LossKind string
+
+// The values of LossKind.
+const (
+	LostFile    LossKind = "file"    // the file, or the directory with everything in it
+	LostEntries LossKind = "entries" // some of the names in the directory
+	LostData    LossKind = "data"    // a range of the file, which becomes a hole
+)
+
+// Loss is a part of a backup that cannot be read.
+type Loss struct {
+	Kind     LossKind
+	Path     string // in the volume that was backed up
+	Off, Len uint64
+	Err      error
 }
 
 // Changes yields the changes that create a selection from nothing, in batches. done is the value of
-// Selection.Skip that continues after a batch. A batch is valid only during the call.
-func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes []volume.Change, done uint64) error) error {
+// Selection.After that continues after a batch. A batch is valid only during the call.
+func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes []volume.Change, done Position) error) error {
 	w, top, err := rd.find(ctx, sel)
 	if err != nil {
 		return err
@@ -82,13 +116,18 @@ func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes
 		return fmt.Errorf("%s: %w", path.Join(w.path...), err)
 	} else if err != nil {
 		return err
+	} else if w.done.Changes < w.after.Changes {
+		return ErrDamageChanged
 	}
 	return w.flush()
 }
 
-// Check returns an error if the backup does not have a selection.
+// Check returns an error if the backup does not have a selection, or if damage has cost all of it.
 func (rd *Reader) Check(ctx context.Context, sel Selection) error {
-	_, _, err := rd.find(ctx, sel)
+	w, top, err := rd.find(ctx, sel)
+	if err == nil {
+		_, _, err = w.inode(ctx, top)
+	}
 	return err
 }
 
@@ -98,7 +137,7 @@ func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id volume
 	if t == nil {
 		return nil, 0, fmt.Errorf("export %s %w in backup %s", sel.Export, ErrNotFound, rd.Name)
 	}
-	w = &walker{f: rd.f, skip: sel.Skip, seen: map[volume.FileID]uint64{}, above: map[volume.FileID]bool{}}
+	w = &walker{f: rd.f, intact: rd.intact, after: sel.After, lost: sel.Lost, holes: map[volume.FileID][]Loss{}, seen: map[volume.FileID]uint64{}, above: map[volume.FileID]bool{}}
 	if w.stack, err = rd.f.indexes(ctx, t.Tables); err != nil {
 		return nil, 0, err
 	}
@@ -118,30 +157,6 @@ func (rd *Reader) find(ctx context.Context, sel Selection) (w *walker, id volume
 		id = r.child
 	}
 	return w, id, nil
-}
-
-// Verify reads everything that a restore would, and checks it. It calls progress with the number of
-// names and bytes of data so far.
-func (rd *Reader) Verify(ctx context.Context, progress func(names, bytes uint64)) error {
-	var names, bytes uint64
-	for _, export := range rd.Exports() {
-		err := rd.Changes(ctx, Selection{Export: export}, func(changes []volume.Change, _ uint64) error {
-			for i := range changes {
-				if bytes += uint64(len(changes[i].Data)); changes[i].Kind == volume.ChangeLink {
-					names++
-				}
-			}
-			if _, err := volume.DecodeBatch((&volume.Batch{Changes: changes}).Encode()); err != nil {
-				return damaged("%v", err)
-			}
-			progress(names, bytes)
-			return context.Cause(ctx)
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 const (
@@ -166,10 +181,15 @@ type walker struct {
 	above map[volume.FileID]bool   // their IDs
 	path  []string
 
-	skip, done uint64
-	batch      []volume.Change
-	batchBytes int
-	yield      func([]volume.Change, uint64) error
+	intact map[string]int
+	lost   func(Loss)
+	losses uint64
+	holes  map[volume.FileID][]Loss // for the other names of the files that have lost data
+
+	after, done Position
+	batch       []volume.Change
+	batchBytes  int
+	yield       func([]volume.Change, Position) error
 }
 
 // directory is what remains to be visited of a directory.
@@ -189,17 +209,16 @@ type entry struct {
 // entries to step.
 func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string) error {
 	link := volume.Change{Kind: volume.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
-	records := w.f.scan(ctx, w.stack, id, id)
-	n, err := records()
+	n, records, err := w.inode(ctx, id)
 	if err != nil {
-		return err
-	}
-	if n == nil || n.attr == nil {
-		return damaged("the file has no inode")
+		return w.lose(Loss{Kind: LostFile, Err: err})
 	}
 	if seen := w.visit(id); w.above[id] || seen && n.attr.Type == volume.TypeDir {
-		return damaged("the directory has two names")
+		return w.lose(Loss{Kind: LostFile, Err: damaged("the directory has two names")})
 	} else if seen {
+		for _, l := range w.holes[id] {
+			w.report(l)
+		}
 		return w.emit(ctx, link, nil)
 	}
 	err = w.emit(ctx, volume.Change{Kind: volume.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == volume.TypeFile}, nil)
@@ -213,14 +232,50 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 		w.dirs, w.above[id] = append(w.dirs, directory{id: id, depth: len(w.path), records: records}), true
 		return nil
 	}
-	return records.each(func(r *record) error {
+	loseData := func(from, to uint64, err error) error {
+		l := Loss{Kind: LostData, Off: from, Len: to - from, Err: err}
+		if errors.Is(err, ErrDamaged) && from < to {
+			w.holes[id] = append(w.holes[id], l)
+		}
+		return w.lose(l)
+	}
+	var end uint64
+	err = records.each(func(r *record) error {
 		if r.isTombstone() {
 			return nil
 		} else if r.kind != kindExtent || r.end() > n.attr.Size {
 			return damaged("the file has a stray record")
 		}
-		return w.emit(ctx, volume.Change{Kind: volume.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r)
+		end = r.end()
+		return loseData(r.off, end, w.emit(ctx, volume.Change{Kind: volume.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r))
 	})
+	return loseData(end, n.attr.Size, err)
+}
+
+// inode returns the first record of a file, and the others.
+func (w *walker) inode(ctx context.Context, id volume.FileID) (*record, source, error) {
+	records := w.f.scan(ctx, w.stack, id, id)
+	n, err := records()
+	if err == nil && (n == nil || n.attr == nil) {
+		err = damaged("the file has no inode")
+	}
+	return n, records, err
+}
+
+// lose records a loss at the current path if l.Err is damage that the caller accepts. Otherwise it
+// returns l.Err.
+func (w *walker) lose(l Loss) error {
+	if w.lost == nil || !errors.Is(l.Err, ErrDamaged) {
+		return l.Err
+	}
+	w.report(l)
+	return nil
+}
+
+func (w *walker) report(l Loss) {
+	l.Path = path.Join(w.path...)
+	w.losses++
+	w.lost(l)
 }
 
 // visit marks a file as seen, and reports whether it already was.
@@ -248,9 +303,10 @@ func (w *walker) step(ctx context.Context) error {
 	}
 	for d.records != nil && len(d.entries) < entriesAtOnce {
 		switch r, err := d.records(); {
-		case err != nil:
-			return err
-		case r == nil:
+		case r == nil || err != nil:
+			if err := w.lose(Loss{Kind: LostEntries, Err: err}); err != nil {
+				return err
+			}
 			d.records = nil
 		case r.child != 0:
 			d.entries = append(d.entries, entry{r.name, r.child})
@@ -262,14 +318,18 @@ func (w *walker) step(ctx context.Context) error {
 
 // emit adds a change to the batch, with the data of an extent if there is one.
 func (w *walker) emit(ctx context.Context, c volume.Change, extent *record) (err error) {
-	if w.done < w.skip {
-		w.done++
-		return nil
-	}
-	if extent != nil {
+	applied := w.done.Changes < w.after.Changes
+	// Data that has been applied is read only to find the losses in it again.
+	if extent != nil && (!applied || w.losses < w.after.Losses) && (w.intact == nil || int(extent.at.Off) >= w.intact[extent.at.Pack.in(packsDir)]) {
 		if c.Data, err = w.f.data(ctx, extent); err != nil {
 			return err
 		}
+	}
+	if applied {
+		if w.done = (Position{w.done.Changes + 1, w.losses}); w.done.Changes == w.after.Changes && w.done != w.after {
+			return ErrDamageChanged
+		}
+		return nil
 	}
 	size := len(c.Data) + c.Attr.Bytes()
 	if len(w.batch) == volume.MaxBatchChanges || w.batchBytes+size > volume.MaxBatchData {
@@ -277,7 +337,7 @@ func (w *walker) emit(ctx context.Context, c volume.Change, extent *record) (err
 			return err
 		}
 	}
-	w.batch, w.batchBytes, w.done = append(w.batch, c), w.batchBytes+size, w.done+1
+	w.batch, w.batchBytes, w.done = append(w.batch, c), w.batchBytes+size, Position{w.done.Changes + 1, w.losses}
 	return nil
 }
 

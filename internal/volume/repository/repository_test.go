@@ -275,7 +275,7 @@ func (h *history) save(ctx context.Context, b bucket.Bucket, key []byte, id stri
 		}
 	}
 	all := s.Backups()
-	if err := s.Prune(ctx, func(b Backup) bool { return slices.Contains(all[max(0, len(all)-keep):], b) }); err != nil {
+	if err := s.Prune(ctx, func(b Backup) bool { return h.ends[b.ID] >= h.ends[all[max(0, len(all)-keep)].ID] }); err != nil {
 		return err
 	}
 	return s.Damage()
@@ -301,7 +301,7 @@ func restore(ctx context.Context, r *Repository, name string, sel Selection, m m
 	if err != nil {
 		return err
 	}
-	return rd.Changes(ctx, sel, func(changes []volume.Change, _ uint64) error {
+	return rd.Changes(ctx, sel, func(changes []volume.Change, _ Position) error {
 		for _, c := range changes {
 			m.apply(c)
 		}
@@ -449,17 +449,14 @@ func TestDamageIsFound(t *testing.T) {
 			volume.Change{Kind: volume.ChangeData, ID: 2, Data: h.bytes(9000)})
 		check(t, h.save(t.Context(), b, key, h.snapshot(), 1))
 		verify := func() error {
-			rd, err := ok(openSmall(t.Context(), b, key))(t).Read(t.Context(), "")
-			if err != nil {
-				return err
-			}
-			return rd.Verify(t.Context(), func(_, _ uint64) {})
+			v, _ := verifyAll(t, b, key)
+			return errors.Join(v.Damage...)
 		}
 		check(t, verify())
 		plain := false
 		for name, intact := range maps.Clone(b.objects) {
 			plain = plain || bytes.Contains(intact, h.model[2].data[:32])
-			if name == formatObject || len(intact) == 0 {
+			if len(intact) == 0 {
 				continue
 			}
 			flipped := bytes.Clone(intact)
@@ -468,7 +465,7 @@ func TestDamageIsFound(t *testing.T) {
 				if b.objects[name] = bad; bad == nil {
 					delete(b.objects, name)
 				}
-				if err, spare := verify(), strings.HasPrefix(name, catalogsDir); spare && err != nil || !spare && !errors.Is(err, ErrDamaged) {
+				if err := verify(); !errors.Is(err, ErrDamaged) {
 					t.Errorf("%s %s: %v", how, name, err)
 				}
 			}
@@ -589,13 +586,13 @@ func TestSelection(t *testing.T) {
 		t.Errorf("a missing file: %v", err)
 	}
 	half := model{}
-	check(t, ok(r.Read(t.Context(), ""))(t).Changes(t.Context(), Selection{Export: "/x"}, func(changes []volume.Change, _ uint64) error {
+	check(t, ok(r.Read(t.Context(), ""))(t).Changes(t.Context(), Selection{Export: "/x"}, func(changes []volume.Change, _ Position) error {
 		for _, c := range changes[:40] {
 			half.apply(c)
 		}
 		return nil
 	}))
-	check(t, restore(t.Context(), r, "", Selection{Export: "/x", Skip: 40}, half))
+	check(t, restore(t.Context(), r, "", Selection{Export: "/x", After: Position{Changes: 40}}, half))
 	if diff := cmp.Diff(h.states["b0"], half.tree()); diff != "" {
 		t.Errorf("a resumed restore (-want +got):\n%s", diff)
 	}
@@ -621,6 +618,9 @@ func TestFormat1(t *testing.T) {
 	if n := h.checkAll(t, dir, testKey); n != 2 {
 		t.Errorf("%d backups, want 2", n)
 	}
+	if v, _ := verifyAll(t, dir, testKey); len(v.Damage) > 0 {
+		t.Error(v.Damage)
+	}
 }
 
 func FuzzDecode(f *testing.F) {
@@ -628,7 +628,7 @@ func FuzzDecode(f *testing.F) {
 	(&record{key: key{id: 1, kind: kindInode}, attr: &volume.FileAttr{Xattrs: []volume.Xattr{{Name: "a"}}}}).encode(e)
 	(&record{key: key{id: 1, kind: kindEntry, name: "a"}, child: 2}).encode(e)
 	(&record{key: key{id: 2, kind: kindExtent}, len: 5}).encode(e)
-	r := ok(newRepository(newMemory(), testOwner, nil))(f)
+	r := ok(newRepository(newMemory(), format{}, nil))(f)
 	f.Add(e.Bytes())
 	f.Add((&index{blocks: []block{{}}, packs: map[objectID]packUse{{}: {}}}).encode())
 	f.Add(r.appendFrame(nil, "n", []byte("text")))

@@ -108,7 +108,7 @@ func (s *Session) Pending() (b Backup, exports []string) {
 		for i := range p.Exports {
 			exports = append(exports, p.Exports[i].Path)
 		}
-		b = Backup{Name: p.Backup.Name, ID: p.Backup.ID, Time: p.Backup.Time}
+		b = Backup{Name: p.Backup.Name, ID: p.Backup.ID, Time: p.Backup.Time, Omitted: p.Backup.Omitted}
 	}
 	return b, exports
 }
@@ -161,7 +161,8 @@ func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup,
 	if n := len(c.Backups); n > 0 && c.Damage == "" && slices.ContainsFunc(exports, func(x Export) bool { return x.HasBase }) {
 		base = c.Backups[n-1].ID
 		// If the manifest is damaged, all exports start from nothing.
-		if err := s.r.getJSON(ctx, c.Backups[n-1].Manifest, &before); err != nil && !errors.Is(err, ErrDamaged) {
+		m, err := s.r.readManifest(ctx, c.Backups[n-1].Manifest)
+		if before = m.Exports; err != nil && !errors.Is(err, ErrDamaged) {
 			return b, err
 		}
 	}
@@ -188,8 +189,10 @@ func (s *Session) Save(ctx context.Context, b Backup, exports []Export) (Backup,
 		b.Files, b.Bytes = b.Files+x.Usage.Files, b.Bytes+x.Usage.Bytes
 	}
 	b.Manifest, b.AddedBytes, s.added = s.newID().in(manifestsDir), c.Pending.Backup.AddedBytes+s.added, 0
-	if err := s.r.putJSON(ctx, b.Manifest, trees); err != nil {
-		return b, err
+	for _, name := range []string{b.Manifest, b.Manifest + spareSuffix} {
+		if err := s.r.putJSON(ctx, name, &manifest{b, trees}); err != nil {
+			return b, err
+		}
 	}
 	c.Backups, c.Pending, c.Unpruned, c.Damage = append(c.Backups, b), nil, true, ""
 	return b, s.commit(ctx)
@@ -276,7 +279,7 @@ func (w *treeWriter) flush(ctx context.Context) error {
 
 // Prune deletes the backups for which keep reports false, except for the newest, and frees the
 // space that no backup needs, including an unfinished one's. It first checks that the newest backup
-// has all its objects: see Damage.
+// has all its objects, and before it deletes a backup, it reads the new ones back: see Damage.
 func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
 	s.catalog.Pending = nil
 	return s.MakeRoom(ctx, keep)
@@ -285,12 +288,15 @@ func (s *Session) Prune(ctx context.Context, keep func(b Backup) bool) error {
 // MakeRoom is like Prune, but keeps what the unfinished backup needs to continue.
 func (s *Session) MakeRoom(ctx context.Context, keep func(b Backup) bool) error {
 	c := &s.catalog
-	m := marker{f: s.r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{}}
+	m := s.r.newMarker()
 	if len(c.Backups) > 0 {
 		newest := c.Backups[len(c.Backups)-1]
 		err := m.markBackup(ctx, newest)
 		if err == nil {
 			err = s.checkPacks(ctx, m.objects)
+		}
+		if err == nil && c.Damage == "" && slices.ContainsFunc(c.Backups[:len(c.Backups)-1], func(b Backup) bool { return !keep(b) }) {
+			err = s.readBack(ctx, m.objects)
 		}
 		if errors.Is(err, ErrDamaged) {
 			s.markDamaged(newest, err)
@@ -319,7 +325,7 @@ func (s *Session) MakeRoom(ctx context.Context, keep func(b Backup) bool) error 
 		} else if err != nil {
 			return fmt.Errorf("backup %s: %w", b.Name, err)
 		}
-		m.objects[b.Manifest] = true
+		m.add(b.Manifest, true)
 	}
 	m.objects[s.claim()] = true
 	for _, dir := range []string{manifestsDir, packsDir, sessionsDir} {
@@ -338,12 +344,22 @@ type marker struct {
 	objects map[string]bool
 }
 
+func (r *Repository) newMarker() *marker {
+	return &marker{f: r.newFrameReader(), tables: map[place]bool{}, objects: map[string]bool{}}
+}
+
+func (m *marker) add(name string, spare bool) {
+	if m.objects[name] = true; spare {
+		m.objects[name+spareSuffix] = true
+	}
+}
+
 func (m *marker) markBackup(ctx context.Context, b Backup) error {
-	var trees []tree
-	if err := m.f.r.getJSON(ctx, b.Manifest, &trees); err != nil {
+	list, err := m.f.r.readManifest(ctx, b.Manifest)
+	if err != nil {
 		return err
 	}
-	return m.mark(ctx, trees)
+	return m.mark(ctx, list.Exports)
 }
 
 func (m *marker) mark(ctx context.Context, trees []tree) error {
@@ -356,13 +372,27 @@ func (m *marker) mark(ctx context.Context, trees []tree) error {
 			if err != nil {
 				return err
 			}
-			m.tables[t.Index], m.objects[t.Index.Pack.in(packsDir)] = true, true
+			m.tables[t.Index] = true
+			m.add(t.Index.Pack.in(packsDir), t.Spare)
 			for _, b := range x.blocks {
-				m.objects[b.at.Pack.in(packsDir)] = true
+				m.add(b.at.Pack.in(packsDir), t.Spare)
 			}
 			for id := range x.packs {
 				m.objects[id.in(packsDir)] = true
 			}
+		}
+	}
+	return nil
+}
+
+// readBack checks those of the packs that have not been read since they were written.
+func (s *Session) readBack(ctx context.Context, packs map[string]bool) error {
+	for _, name := range slices.Sorted(maps.Keys(packs)) {
+		if name > s.catalog.ReadBack {
+			if _, err := s.r.checkObject(ctx, name); err != nil {
+				return err
+			}
+			s.catalog.ReadBack = name
 		}
 	}
 	return nil

@@ -18,6 +18,8 @@ type table struct {
 	Records uint64 `json:"records"`
 	// Bytes is the length of its extents, without holes.
 	Bytes uint64 `json:"bytes"`
+	// Spare means that the packs with its records have spare copies, unlike those of early builds.
+	Spare bool `json:"spare,omitempty"`
 }
 
 // index lists the blocks of a table, and the packs that its extents point into.
@@ -126,7 +128,7 @@ func (f *frameReader) scan(ctx context.Context, stack []*index, first, last volu
 // writeTable writes the records that fill adds. total returns the bytes of file data in a pack, and
 // is called after fill has returned.
 func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, fill func(add func(*record) error) error) (t table, _ *index, err error) {
-	p, x, e := packer{s: s}, &index{packs: map[objectID]packUse{}}, xdr.NewEncoder(nil)
+	p, x, e := packer{s: s, spare: true}, &index{packs: map[objectID]packUse{}}, xdr.NewEncoder(nil)
 	defer p.wait() // flush reports it, unless there is another error
 	endBlock := func() error {
 		b := e.Bytes()
@@ -157,7 +159,7 @@ func (s *Session) writeTable(ctx context.Context, total func(objectID) uint64, f
 	for id, use := range x.packs {
 		x.packs[id] = packUse{use.live, total(id)}
 	}
-	t.Index = p.next()
+	t.Index, t.Spare = p.next(), true
 	if err := p.add(ctx, x.encode()); err != nil {
 		return t, nil, err
 	}

@@ -1,0 +1,65 @@
+package workflow
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"holdfast/internal/admin/api"
+	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+)
+
+// Repositories tries out the repositories of backup jobs.
+type Repositories interface {
+	// CheckRepository returns an error if a node of the volume could not run the job, and the nodes
+	// that did not respond. With takeOver, it accepts another job's repository, and unless dryRun is
+	// set, gives it to this job.
+	CheckRepository(ctx context.Context, spec *config.VolumeSpec, job *config.Backup, takeOver, dryRun bool) (silent []string, err error)
+}
+
+// checkBackups checks the repositories that a request adds or changes. For a new volume it only
+// warns, because after a disaster the volume must exist before it can continue its repository.
+func (w Volumes) checkBackups(ctx context.Context, state *cluster.State, q *api.VolumeRequest, c *api.Change) error {
+	was := state.Volume(q.Spec.Name)
+	if q.TakeOver != "" {
+		if err := w.checkTakeOver(ctx, q); err != nil {
+			return err
+		}
+	}
+	for i := range q.Spec.Backups {
+		job := &q.Spec.Backups[i]
+		unchanged := was != nil && was.Spec.Backup(job.Name) != nil && was.Spec.Backup(job.Name).Repository == job.Repository
+		takeOver := job.Name == q.TakeOver
+		if !takeOver && (unchanged || q.Force) {
+			continue
+		}
+		silent, err := w.Repositories.CheckRepository(ctx, &q.Spec, job, takeOver, q.DryRun)
+		switch subject := fmt.Sprintf("backup job %s of volume %s", job.Name, q.Spec.Name); {
+		case err != nil && takeOver:
+			return conflict("%s cannot continue the repository: %v", subject, err)
+		case err != nil && was != nil:
+			return conflict("nothing was changed, because %s could not run: %v. If that is about to change, add --force", subject, err)
+		case err != nil:
+			c.Warnings = append(c.Warnings, fmt.Sprintf("%s cannot run yet: %v", subject, err))
+		case len(silent) > 0:
+			c.Warnings = append(c.Warnings, fmt.Sprintf("%s was not checked on %s, which did not respond", subject, api.List(silent)))
+		}
+	}
+	return nil
+}
+
+// checkTakeOver keeps the backups of a volume that has not been restored from displacing good ones.
+func (w Volumes) checkTakeOver(ctx context.Context, q *api.VolumeRequest) error {
+	if q.Spec.Backup(q.TakeOver) == nil {
+		return api.NotFound("backup job", q.TakeOver, namesOf(q.Spec.Backups, func(b config.Backup) string { return b.Name }))
+	} else if q.Force {
+		return nil
+	}
+	all, err := w.Datasets.List(ctx, q.Spec.Name, api.DatasetOptions{})
+	filled := slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Used.Files > 1 })
+	if err == nil && (!filled || slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Operation != nil && !d.Mirror })) {
+		return conflict("nothing was changed, because volume %s is empty or still being restored, and its backups would make the existing ones expire: finish `holdfast backup restore` first, or add --force", q.Spec.Name)
+	}
+	return err
+}
