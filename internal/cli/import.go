@@ -87,7 +87,8 @@ func newImport(o *options) *cobra.Command {
 moves no data, and needs no node. The top of the file lists the next steps.
 
 It can read:
-  - the kernel's NFS server: /etc/exports and /etc/exports.d, or the files that you specify
+  - the kernel's NFS server: /etc/exports and /etc/exports.d, or the files that you specify,
+    with the nfs.conf next to them
   - NFS-Ganesha: ganesha.conf
   - Heartbeat: haresources, with the ha.cf next to it
   - Pacemaker: the output of cibadmin --query, pcs cluster cib, pcs config or crm configure show,
@@ -129,6 +130,9 @@ or the command line is wrong.`,
 				return err
 			}
 			setup.OwnServer = ownServer
+			if slices.ContainsFunc(files, func(f string) bool { return strings.HasPrefix(f, "/etc/") }) { // so this is the old server
+				setup.ReadKernelSettings("/etc", os.ReadFile)
+			}
 			if err := setup.Check(v); err != nil {
 				return volumeUsageError(volume, err)
 			}

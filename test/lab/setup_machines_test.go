@@ -25,6 +25,7 @@ ip link set vec0 down; ip link set vec0 name eth0; ip link set eth0 up; ip route
 mount /dev/ubda /var/lib
 if [ ! -e /var/lib/etc ]; then
 	cp -a /run/etc /var/lib/etc; cp -a /mnt/etc/. /var/lib/etc
+	touch /var/lib/etc/nfs.conf; sed -i /^manage-gids/d /var/lib/etc/nfs.conf # or import asks about it
 	cd /var/lib; mkdir -p drbd nfs/sm nfs/sm.bak nfs/statd nfs/v4recovery heartbeat/cores/root corosync pacemaker/cib pacemaker/cores pacemaker/pengine root; touch nfs/etab
 	chown -R hacluster:haclient pacemaker heartbeat
 fi

@@ -47,6 +47,8 @@ type Setup struct {
 	Omitted []Omission
 	// Membership is the part of a cluster manager's configuration that applies to all groups.
 	Membership *Membership
+	// kernel holds the settings of the kernel's server, if they were found.
+	kernel *kernelSettings
 	// Manager is the cluster manager that the groups come from.
 	Manager Manager
 	// OwnServer makes Holdfast's server take over the old server's files in place. In groups, it
@@ -74,6 +76,9 @@ type Export struct {
 	Path     string
 	// Dir is the local directory that holds the files. It is empty if they are stored elsewhere.
 	Dir string
+	// Origin is a path that names the old storage and the directory in it, if that may differ from
+	// Path.
+	Origin string
 	// NFS4Root means that NFSv4 clients mount the export as /.
 	NFS4Root bool
 	// Async means that some clients have the option async.
@@ -90,10 +95,16 @@ type Export struct {
 	// AdmitsOuterClients means that the old server also admitted the clients of any enclosing
 	// export, regardless of this export's own client list.
 	AdmitsOuterClients bool
+	// NeedsOuterAccess means that it admitted only NFSv4 clients that enclosing exports admit too.
+	NeedsOuterAccess bool
 }
 
 // Client is an entry in an export's client list.
 type Client struct {
+	// kernel means that the entry is from the kernel's server, where it had this fsid=.
+	kernel bool
+	fsid   string
+
 	Position Position
 	// Match is valid input for export.ParseMatch, unless Held is set.
 	Match   string
@@ -169,7 +180,7 @@ func (s *Setup) Add(file string, other *Setup) {
 	s.files, s.tokens = append(s.files, file), append(s.tokens, other.tokens...)
 	s.Remarks = append(s.Remarks, other.Remarks...)
 	s.Omitted = append(s.Omitted, other.Omitted...)
-	s.Manager = cmp.Or(s.Manager, other.Manager)
+	s.Manager, s.kernel = cmp.Or(s.Manager, other.Manager), cmp.Or(s.kernel, other.kernel)
 	s.Exports, s.Groups = append(s.Exports, other.Exports...), append(s.Groups, other.Groups...)
 	for _, n := range other.Nodes {
 		s.addNode(n)

@@ -206,21 +206,21 @@ func TestFiles(t *testing.T) {
 // cannot hide a change.
 func TestSetups(t *testing.T) {
 	all := inputs(t)
-	const sharedDisk = "[mount /nfsdata, volumes /nfsdata/holdfast] /nfsdata at 192.168.16.100:2049, root /nfsdata: /nfsdata 192.168.16.0/24(rw,no_root_squash)"
+	const sharedDisk = "[mount /nfsdata, volumes /nfsdata/holdfast] /nfsdata at 192.168.16.100:2049, root /nfsdata: /nfsdata 192.168.16.0/24(rw,no_root_squash,no_manage_gids)"
 	for name, want := range map[string]struct {
 		asks    int
 		summary string
 	}{
-		"heartbeat":             {0, "[drbd r0, mount /data-nfs, volumes /data-nfs/holdfast] /data-nfs at 192.168.0.50:2049, root /data-nfs: /data-nfs 0.0.0.0/0(rw,no_root_squash)"},
+		"heartbeat":             {0, "[drbd r0, mount /data-nfs, volumes /data-nfs/holdfast] /data-nfs at 192.168.0.50:2049, root /data-nfs: /data-nfs 0.0.0.0/0(rw,no_root_squash,no_manage_gids)"},
 		"heartbeat-placeholder": {1, ""},
-		"drbd-typed":            {0, "[drbd r0, mount /srv, volumes /srv/holdfast] /srv at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure)"},
-		"drbd-shown":            {1, "[drbd r0, mount /srv/drbd, volumes /srv/drbd/holdfast] /srv/drbd at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure)"},
+		"drbd-typed":            {0, "[drbd r0, mount /srv, volumes /srv/holdfast] /srv at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)"},
+		"drbd-shown":            {1, "[drbd r0, mount /srv/drbd, volumes /srv/drbd/holdfast] /srv/drbd at 127.0.0.1:12049, root : /srv 192.168.7.0/24(rw,root_squash,insecure,no_manage_gids)"},
 		"shared-disk":           {0, sharedDisk},
 		"shared-disk-cib":       {0, sharedDisk},
 		"shared-disk-config":    {0, sharedDisk},
-		"state-disk":            {0, "[drbd nfs, mount /var/lib/nfs, mount /srv/nfs/share, volumes /srv/nfs/share/holdfast] /srv/nfs/share at 192.168.1.10:2049, root : /srv/nfs/share 192.168.1.0/24(rw,root_squash)"},
+		"state-disk":            {0, "[drbd nfs, mount /var/lib/nfs, mount /srv/nfs/share, volumes /srv/nfs/share/holdfast] /srv/nfs/share at 192.168.1.10:2049, root : /srv/nfs/share 192.168.1.0/24(rw,root_squash,no_manage_gids)"},
 		"gateway": {1, "[drbd shares, heartbeat:Filesystem, heartbeat:Filesystem, volumes /srv/gateway-exports/shares/holdfast] /srv/gateway-exports/shares at 10.20.117.254:2049, root : " +
-			"/srv/gateway-exports/shares 10.20.117.0/24(rw,all_squash,anonuid=0,anongid=0)"},
+			"/srv/gateway-exports/shares 10.20.117.0/24(rw,all_squash,anonuid=0,anongid=0,no_manage_gids)"},
 	} {
 		spec, text, asks := all["testdata/setups/"+name+".yaml"].parse(t)
 		var got string

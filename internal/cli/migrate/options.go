@@ -17,10 +17,14 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 	if c.flavor != "" {
 		lists = append(slices.Clip(lists), []string{"sec=" + c.flavor})
 	}
+	c.kernel = true
 	common, grants := readFlavors(c, lists)
 	var known []string
 	for _, w := range common {
-		name, _, hasValue := strings.Cut(w, "=")
+		name, value, hasValue := strings.Cut(w, "=")
+		if name == "fsid" {
+			c.fsid = strings.Replace(value, "root", "0", 1)
+		}
 		why, idle := export.IsIgnored(w)
 		_, err := export.ParseOptions([]string{toUnsignedID(w)})
 		switch {

@@ -207,6 +207,8 @@ func (s *Setup) checkVolumes() error {
 	for i := range s.volumes {
 		v := &s.volumes[i]
 		v.held = v.spec.Group != "" && groups.Group(v.spec.Group) == nil
+		v.checkKernel(s.kernel)
+		askShared(v.exports)
 		askNested(v.exports)
 		root := v.nfs4Root()
 		for k := range v.exports {

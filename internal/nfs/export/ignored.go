@@ -17,6 +17,7 @@ var ignoredOptions = map[string]string{
 	"no_wdelay":        "concurrent writes are stored together, and no write waits for others",
 	"hide":             nestedExportsVisible,
 	"nohide":           nestedExportsVisible,
+	"nocrossmnt":       nestedExportsVisible,
 	"crossmnt":         nestedExportsVisible,
 	"fsid":             "each volume has its own ID, which is the same on all nodes",
 	"mountpoint":       volumeAlwaysPresent,

@@ -17,9 +17,10 @@ func (Source) Recognizes(name string) bool {
 	return filepath.Base(name) == "exports" || filepath.Ext(name) == ".exports"
 }
 
-// Read implements migrate.Source. The format has no includes.
-func (Source) Read(name string, text []byte, _ migrate.Open) *migrate.Setup {
+// Read implements migrate.Source. It also reads the nfs.conf next to the file.
+func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 	s := new(migrate.Setup)
+	s.ReadKernelSettings(strings.TrimSuffix(filepath.Dir(name), "exports.d"), open)
 	for _, words := range entries(string(text)) {
 		at := migrate.Position{File: name, Line: words[0].line}
 		dir := words[0].text

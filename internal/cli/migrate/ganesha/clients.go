@@ -102,8 +102,8 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 			c.Hold("Squash = %s was not recognized", squash)
 		}
 	}
-	if gids := first("manage_gids", blocks...); gids != nil {
-		c.Options.NamedGroups = !isTrue(gids)
+	if c.Options.NamedGroups = !isTrue(first("manage_gids", blocks...)); !c.Options.NamedGroups {
+		e.Ask("Manage_Gids: %s", migrate.ManagedGroups)
 	}
 	names := list(first("sectype", blocks...))
 	flavors := c.ParseFlavors("SecType = "+strings.Join(names, ", "), names)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"holdfast/internal/cli/migrate"
+	"holdfast/internal/volume"
 )
 
 // Source reads ganesha.conf and the files that it includes.
@@ -22,7 +23,7 @@ func (Source) Recognizes(name string) bool {
 func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 	p := parser{setup: new(migrate.Setup), open: open, seen: map[string]bool{}}
 	p.read(name, string(text))
-	r := reader{setup: p.setup, defaults: new(block), core: new(block)}
+	r := reader{setup: p.setup, defaults: new(block), core: new(block), ids: map[string]bool{}}
 	for _, b := range p.root.blocks {
 		switch b.name {
 		case "export_defaults":
@@ -47,6 +48,7 @@ func (Source) Read(name string, text []byte, open migrate.Open) *migrate.Setup {
 			r.export(b)
 		}
 	}
+	r.checkNested()
 	if port := r.core.get("nfs_port"); port != nil && port.Value != "2049" {
 		port.Ask("clients mount with this port; remove their mount option, or add listen: IP:%s to the volume", port.Value)
 	}
@@ -59,6 +61,9 @@ type reader struct {
 	deniesRest     bool
 	setup          *migrate.Setup
 	defaults, core *block
+	ids            map[string]bool
+	// withV3 and withV4 list the paths of the exports that serve these versions.
+	withV3, withV4 []string
 }
 
 // ignoredSettings lists the export settings that have no effect in Holdfast, each with an
@@ -148,22 +153,33 @@ func (r *reader) export(b *block) {
 	}
 	b.omit(ignoredSettings)
 	r.checkValues(b)
+	r.checkServed(&e, b)
 	r.deniesRest = false
 	clients := b.inner("client")
 	if len(clients) == 0 {
-		clients = r.defaults.inner("client")
+		if clients = r.defaults.inner("client"); len(clients) > 0 {
+			e.Ask("the clients come from EXPORT_DEFAULTS, where Ganesha 4 ignores them; check that they had this access")
+		}
 	}
 	for _, client := range clients {
 		client.Use()
 		client.omit(ignoredSettings)
 		r.checkValues(client)
 		r.clients(&e, b, client)
+		for _, version := range []string{"3", "4"} {
+			if r.serves(version, b) && !r.serves(version, client, b) {
+				e.Ask("the entry in line %d denied NFSv%s to its clients, but Holdfast gives them the same access with every version", client.place.Line, version)
+			}
+		}
 	}
+	e.Origin = path.Join("/local", e.Dir)
 	for _, fsal := range b.inner("fsal") {
 		fsal.Use()
 		if name := fsal.get("name"); name != nil && !slices.Contains([]string{"vfs", "xfs"}, strings.ToLower(name.Value)) {
 			e.Note("the files are stored in %s, so copy them from a mount of the old server", name.Value)
 			fsal.Omit("the files are stored in the volume")
+			// The same path in another of its file systems is another directory.
+			e.Origin = path.Join("/", strings.ToLower(name.Value)+":"+text(fsal.get("volume"))+text(fsal.get("filesystem")), e.Dir)
 			e.Dir = ""
 		}
 	}
@@ -176,6 +192,52 @@ func (r *reader) export(b *block) {
 	r.setup.Exports = append(r.setup.Exports, e)
 }
 
+// serves reports whether a version of NFS is enabled in the given blocks, most specific first.
+func (r *reader) serves(version string, blocks ...*block) bool {
+	has := func(s *setting) bool {
+		return len(list(s)) == 0 || slices.ContainsFunc(list(s), func(p string) bool { return strings.HasSuffix(p, version) })
+	}
+	return has(first("protocols", append(blocks, r.defaults)...)) && has(r.core.get("protocols"))
+}
+
+// checkServed asks about an export that Ganesha logs as invalid, and runs without.
+func (r *reader) checkServed(e *migrate.Export, b *block) {
+	id, why := text(b.get("export_id")), ""
+	switch v3, v4 := r.serves("3", b), r.serves("4", b); {
+	case id == "" || r.ids[id]:
+		why = "it has no Export_Id of its own"
+	case len(b.inner("fsal")) == 0:
+		why = "it has no FSAL"
+	case b.get("path") == nil:
+		why = "it has no Path"
+	case v4 && !path.IsAbs(text(b.get("pseudo"))):
+		why = "NFSv4 needs an absolute Pseudo"
+	case !v3 && !v4:
+		why = "none of its versions of NFS is enabled"
+	case slices.Contains(r.withV3, e.Path) || slices.Contains(r.withV4, e.Path):
+		e.Ask("an earlier export has the same path, so Ganesha did not give these clients the access of both; check the combined list")
+	}
+	if r.ids[id] = true; why != "" {
+		e.Ask("Ganesha did not serve this export, because %s; remove it unless these clients should get access", why)
+	}
+	if r.serves("3", b) {
+		r.withV3 = append(r.withV3, e.Path)
+	}
+	if r.serves("4", b) {
+		r.withV4 = append(r.withV4, e.Path)
+	}
+}
+
+// checkNested notes how clients reached the exports that lie in others. With NFSv3, they stay in
+// the export that they have mounted. With NFSv4, every export on the way must admit them.
+func (r *reader) checkNested() {
+	for i := range r.setup.Exports {
+		e := &r.setup.Exports[i]
+		e.AdmitsOuterClients = slices.ContainsFunc(r.withV3, func(outer string) bool { return volume.IsBelow(e.Path, outer) })
+		e.NeedsOuterAccess = slices.Contains(r.withV4, e.Path)
+	}
+}
+
 // inner returns the blocks with the given name that b contains directly.
 func (b *block) inner(name string) []*block {
 	return slices.DeleteFunc(slices.Clone(b.blocks), func(in *block) bool { return in.name != name })
@@ -186,10 +248,7 @@ func (b *block) inner(name string) []*block {
 // Mount_Path_Pseudo is set.
 func (r *reader) paths(e *migrate.Export, b *block) bool {
 	dir, pseudo := text(b.get("path")), text(b.get("pseudo"))
-	protocols := list(first("protocols", b, r.defaults, r.core))
-	serves := func(version string) bool {
-		return len(protocols) == 0 || slices.ContainsFunc(protocols, func(p string) bool { return strings.HasSuffix(p, version) })
-	}
+	serves := func(version string) bool { return r.serves(version, b) }
 	same := isTrue(r.core.get("mount_path_pseudo"))
 	e.Path = pseudo
 	if !path.IsAbs(pseudo) || !serves("4") && !same {

@@ -48,6 +48,7 @@ func (t *translation) scores(g *migrate.Group, members []int) (scores map[string
 	for _, n := range t.nodes {
 		nodes = append(nodes, n.name)
 	}
+	ping := slices.IndexFunc(t.primitives, func(p primitive) bool { return p.isPing() })
 	for _, l := range t.locations {
 		if !slices.ContainsFunc(t.unitsOf[l.resource], func(u int) bool { return slices.Contains(members, u) }) {
 			continue
@@ -58,6 +59,8 @@ func (t *translation) scores(g *migrate.Group, members []int) (scores map[string
 			g.Note(l.Position, "%v was left behind by a manual move. It is still in effect, so it was imported; check that you want this placement", l.Token)
 		}
 		switch score, ok := parseScore(l.score); {
+		case l.rule && ping >= 0:
+			l.Ask("rules are not supported. If this one tests the result of %s, %s. Otherwise list the preferred nodes (prefer) or the allowed nodes (nodes)", t.primitives[ping].id, t.primitives[ping].pingAdvice())
 		case l.rule:
 			l.Ask("rules are not supported; list the preferred nodes (prefer) or the allowed nodes (nodes)")
 		case !ok:

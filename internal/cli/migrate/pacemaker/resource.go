@@ -2,6 +2,7 @@ package pacemaker
 
 import (
 	"cmp"
+	"fmt"
 	"strconv"
 	"strings"
 	"time"
@@ -71,12 +72,23 @@ func (t *translation) resource(u *unit) migrate.Resource {
 	if u.promotable && !r.Spec.Promotable && r.Spec.DRBD == "" {
 		r.Ask("%s is in a promotable clone, but this kind of resource runs only on the group's node", u.id)
 	}
-	if u.cloned {
+	if u.isPing() {
+		r.Held, r.Optional = true, true
+		r.Ask("%s let rules move resources off a node that lost the network, and that check is lost. To keep it, %s", u.id, u.pingAdvice())
+	} else if u.cloned {
 		r.Held, r.Optional = true, true
 		r.Ask("%s is a clone that runs on all nodes; start it on each node outside of the groups, for example with `systemctl enable`", u.id)
 	}
 	t.operations(&r, u.ops, u.agentOps)
 	return r
+}
+
+func (p *primitive) isPing() bool { return p.class == "ocf" && oneOf(p.kind, "ping", "pingd") }
+
+// pingAdvice says how to replace a ping resource.
+func (p *primitive) pingAdvice() string {
+	host := append(strings.Fields(p.params.Find("host_list").Use()), "GATEWAY")[0]
+	return fmt.Sprintf("give each group a monitor (--monitor 'always command /bin/ping -c1 -W2 %s'), and each replicated volume --must-answer %[1]s", host)
 }
 
 // defaultTimeout is Pacemaker's timeout for operations that have none.

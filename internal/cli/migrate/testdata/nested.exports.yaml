@@ -13,23 +13,26 @@
 # 4. Mount the new address on the clients.
 
 volumes:
+  # testdata/nested.exports:2: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/nested.exports:2
     address: {kind: ip, ip: 10.0.0.50/24}
     nfs4_root: /srv/nfs # testdata/nested.exports:2
     exports:
       - path: /srv/nfs # testdata/nested.exports:2
         clients:
-          - {match: 10.50.0.0/16, options: [ro, root_squash]} # testdata/nested.exports:2, without crossmnt, no_subtree_check
+          - {match: 10.50.0.0/16, options: [ro, root_squash, no_manage_gids]} # testdata/nested.exports:2, without crossmnt, no_subtree_check
+      # ! testdata/nested.exports:3: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: 10.50.0.0/16. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
       - path: /srv/nfs/team # testdata/nested.exports:3
         clients:
-          - {match: 10.50.0.0/16, options: [rw, root_squash]} # testdata/nested.exports:3, without nohide, no_subtree_check, mountpoint
-      # ! testdata/nested.exports:4: these clients of the exports that enclose this directory lose access to it, unless another entry here matches them: 10.50.0.0/16. Within one file system, the kernel NFS server admitted them through the enclosing export; Holdfast uses only this export's list. Add them if they need access
+          - {match: 10.50.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/nested.exports:3, without nohide, no_subtree_check, mountpoint
+      # ! testdata/nested.exports:4: these clients of the exports that enclose this directory lose access to it, unless another entry here matches them: 10.50.0.0/16. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! testdata/nested.exports:4: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: 10.50.1.0/24. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
       - path: /srv/nfs/team/mail # testdata/nested.exports:4
         clients:
-          - {match: 10.50.1.0/24, options: [rw, root_squash]} # testdata/nested.exports:4, without nohide, no_subtree_check
+          - {match: 10.50.1.0/24, options: [rw, root_squash, no_manage_gids]} # testdata/nested.exports:4, without nohide, no_subtree_check
       - path: /srv/nfs2 # testdata/nested.exports:5
         clients:
-          - {match: 10.50.0.0/16, options: [rw, root_squash]} # testdata/nested.exports:5
+          - {match: 10.50.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/nested.exports:5
 
 # Omitted because they have no effect in Holdfast:
 #   crossmnt: a volume is one file system; `holdfast switch --dry-run` reports any that are mounted below its directory

@@ -16,17 +16,17 @@ volumes:
       # testdata/office.conf:15: Ganesha stores this export's files in /srv/home
       - path: /home # testdata/office.conf:15
         clients:
-          - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/office.conf:15
+          - {match: "*", options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/office.conf:15
       # testdata/office.conf:24: Ganesha stores this export's files in /srv/render out
       - path: "/render out" # testdata/office.conf:24
         clients:
-          - {match: 10.40.0.0/16, options: [rw, no_root_squash]} # testdata/office.conf:29
-          - {match: "farm?.example.com", options: [rw, no_root_squash]} # testdata/office.conf:29
-          - {match: "*", options: [ro, all_squash, anonuid=900, anongid=4294967294]} # testdata/office.conf:30
+          - {match: 10.40.0.0/16, options: [rw, no_root_squash, no_manage_gids]} # testdata/office.conf:29
+          - {match: "farm?.example.com", options: [rw, no_root_squash, no_manage_gids]} # testdata/office.conf:29
+          - {match: "*", options: [ro, all_squash, anonuid=900, anongid=4294967294, no_manage_gids]} # testdata/office.conf:30
       # testdata/included/one.conf:1: Ganesha stores this export's files in /srv/scratch
       - path: /scratch # testdata/included/one.conf:1
         clients:
-          - {match: 10.40.1.0/24, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure]} # testdata/included/one.conf:6
+          - {match: 10.40.1.0/24, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/included/one.conf:6
 
 # Omitted because they have no effect in Holdfast:
 #   Protocols=3,4: Holdfast serves NFS 3, 4.0, 4.1 and 4.2

@@ -13,27 +13,28 @@
 # 4. Mount the new address on the clients.
 
 volumes:
+  # testdata/office.exports:5: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/office.exports:5
     # durability: memory # like async, but also for this volume's sync exports; the last moments of acknowledged writes can be lost if most copies lose power at once
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
       - path: /srv/home # testdata/office.exports:5
         clients:
-          - {match: 10.20.0.0/16, options: [rw, root_squash]} # testdata/office.exports:5, without sync, no_subtree_check
-          - {match: backup.example.com, options: [ro, no_root_squash]} # testdata/office.exports:5, without sync, no_subtree_check
+          - {match: 10.20.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/office.exports:5, without sync, no_subtree_check
+          - {match: backup.example.com, options: [ro, no_root_squash, no_manage_gids]} # testdata/office.exports:5, without sync, no_subtree_check
       - path: /srv/projects # testdata/office.exports:6
         clients:
-          - {match: 10.20.4.0/22, options: [rw, root_squash]} # testdata/office.exports:6, without async, no_subtree_check, fsid=31
-          - {match: build1, options: [rw, no_root_squash]} # testdata/office.exports:7, without async, no_subtree_check
-          - {match: build2, options: [rw, no_root_squash]} # testdata/office.exports:8, without async, no_subtree_check
+          - {match: 10.20.4.0/22, options: [rw, root_squash, no_manage_gids]} # testdata/office.exports:6, without async, no_subtree_check, fsid=31
+          - {match: build1, options: [rw, no_root_squash, no_manage_gids]} # testdata/office.exports:7, without async, no_subtree_check
+          - {match: build2, options: [rw, no_root_squash, no_manage_gids]} # testdata/office.exports:8, without async, no_subtree_check
       - path: /srv/media # testdata/office.exports:11
         clients:
-          - {match: "10.20.7.15", options: [rw, all_squash, anonuid=501, anongid=20, insecure]} # testdata/office.exports:11
-          - {match: "*.media.example.com", options: [ro, root_squash]} # testdata/office.exports:12
+          - {match: "10.20.7.15", options: [rw, all_squash, anonuid=501, anongid=20, insecure, no_manage_gids]} # testdata/office.exports:11
+          - {match: "*.media.example.com", options: [ro, root_squash, no_manage_gids]} # testdata/office.exports:12
       - path: /srv/boot # testdata/office.exports:14
         clients:
           # ! testdata/office.exports:14: insecure_locks: Holdfast checks every lock against the file's permissions, so clients that send no credentials with their locks are refused
-          - {match: "*", options: [ro, no_root_squash]} # testdata/office.exports:14, without no_wdelay, crossmnt, nohide
+          - {match: "*", options: [ro, no_root_squash, no_manage_gids]} # testdata/office.exports:14, without no_wdelay, crossmnt, nohide
 
 # Omitted because they have no effect in Holdfast:
 #   sync: this is the default, `durability: disk`, which applies to the whole volume

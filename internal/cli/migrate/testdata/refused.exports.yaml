@@ -14,100 +14,101 @@
 
 # ! testdata/refused.exports:16: "alpha(rw,sync)" is not a path; if this line continues the previous one, end the previous line with a backslash
 volumes:
+  # testdata/refused.exports:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # testdata/refused.exports:1
     address: {kind: ip, ip: 10.0.0.50/24}
     exports:
       # ! testdata/refused.exports:1: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/safe # testdata/refused.exports:1
         clients:
-          - {match: "*", options: [sec=krb5i, rw, root_squash]} # testdata/refused.exports:1, without sync
-          - {match: 10.1.0.0/16, options: [ro, root_squash]} # testdata/refused.exports:1
+          - {match: "*", options: [sec=krb5i, rw, root_squash, no_manage_gids]} # testdata/refused.exports:1, without sync
+          - {match: 10.1.0.0/16, options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:1
       # ! testdata/refused.exports:2: Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`
       - path: /srv/private # testdata/refused.exports:2
         clients:
-          - {match: "*", options: [sec=krb5p, rw, root_squash]} # testdata/refused.exports:2
+          - {match: "*", options: [sec=krb5p, rw, root_squash, no_manage_gids]} # testdata/refused.exports:2
       - path: /srv/groups # testdata/refused.exports:3
         clients:
-          - {match: "@desks", options: [rw, root_squash]} # testdata/refused.exports:3
-          - {match: "@servers", options: [rw, no_root_squash]} # testdata/refused.exports:3
+          - {match: "@desks", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:3
+          - {match: "@servers", options: [rw, no_root_squash, no_manage_gids]} # testdata/refused.exports:3
       - path: /srv/blank # testdata/refused.exports:4
         clients:
-          - {match: "10.1.2.3", options: [ro, root_squash]} # testdata/refused.exports:4
+          - {match: "10.1.2.3", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:4
           # ! testdata/refused.exports:4: the space before "(" allows all clients and gives 10.1.2.3 the default options; did you mean 10.1.2.3(rw,sync)?
-          # - {match: "*", options: [rw, root_squash]} # testdata/refused.exports:4, without sync
+          # - {match: "*", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:4, without sync
       # ! testdata/refused.exports:5: the options contain spaces, so exportfs rejects this line
       # - path: /srv/blanks # testdata/refused.exports:5
       #   clients:
-      #     - {match: "*", options: [rw, root_squash]} # testdata/refused.exports:5, without sync
+      #     - {match: "*", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:5, without sync
       - path: /srv/comma # testdata/refused.exports:6
         clients:
           # ! testdata/refused.exports:6: "alpha(rw)," is not of the form CLIENT(OPTIONS), so exportfs rejects this line
-          # - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:6
-          - {match: beta, options: [rw, root_squash]} # testdata/refused.exports:6
+          # - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:6
+          - {match: beta, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:6
       # ! testdata/refused.exports:7: "alpha(rw" is not of the form CLIENT(OPTIONS), so exportfs rejects this line
       # - path: /srv/open # testdata/refused.exports:7
       #   clients:
-      #     - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:7
+      #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:7
       # ! testdata/refused.exports:8: node[1-4].example.com: character classes are not supported; add an entry for each name, or use ? to match any character
       # - path: /srv/lists # testdata/refused.exports:8
       #   clients:
-      #     - {match: "node[1-4].example.com", options: [rw, root_squash]} # testdata/refused.exports:8
+      #     - {match: "node[1-4].example.com", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:8
       # ! testdata/refused.exports:9: refer=/srv/moved@10.1.0.9: referrals to other servers are not supported: have clients mount the other server directly
       # - path: /srv/moved # testdata/refused.exports:9
       #   clients:
-      #     - {match: "*", options: [ro, root_squash]} # testdata/refused.exports:9
+      #     - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:9
       - path: /srv/disk # testdata/refused.exports:10
         clients:
-          - {match: 10.1.0.0/16, options: [rw, root_squash]} # testdata/refused.exports:10, without mountpoint
-          - {match: 10.2.0.0/16, options: [rw, root_squash]} # testdata/refused.exports:10, without mountpoint
+          - {match: 10.1.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:10, without mountpoint
+          - {match: 10.2.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:10, without mountpoint
       # ! testdata/refused.exports:11: security_label: SELinux labels are not stored: omit the option and mount with context=
       # - path: /srv/labels # testdata/refused.exports:11
       #   clients:
-      #     - {match: 10.1.0.0/16, options: [rw, root_squash]} # testdata/refused.exports:11
+      #     - {match: 10.1.0.0/16, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:11
       # ! testdata/refused.exports:12: clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast keys set`
       - path: /srv/some # testdata/refused.exports:12
         clients:
           # ! testdata/refused.exports:12: squash_uids=0-99 was not recognized
-          # - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:12
-          - {match: beta, options: [rw, root_squash, xprtsec=mtls]} # testdata/refused.exports:12
-          - {match: gamma, options: [rw, root_squash, xprtsec=none]} # testdata/refused.exports:12
+          # - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:12
+          - {match: beta, options: [rw, root_squash, xprtsec=mtls, no_manage_gids]} # testdata/refused.exports:12
+          - {match: gamma, options: [rw, root_squash, xprtsec=none, no_manage_gids]} # testdata/refused.exports:12
           # ! testdata/refused.exports:12: sec=lipkey was not recognized
-          # - {match: delta, options: [rw, root_squash]} # testdata/refused.exports:12
+          # - {match: delta, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:12
       # ! testdata/refused.exports:13: no_rot_squash was not recognized
       # ! testdata/refused.exports:13: anonuid=nobody: expected a number from 0 to 4294967295 after the equals sign
       # ! testdata/refused.exports:13: ro=1 was not recognized
       # - path: /srv/typo # testdata/refused.exports:13
       #   clients:
-      #     - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:13
-      #     - {match: beta, options: [rw, root_squash]} # testdata/refused.exports:13
-      #     - {match: gamma, options: [rw, root_squash]} # testdata/refused.exports:13
+      #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:13
+      #     - {match: beta, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:13
+      #     - {match: gamma, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:13
       # ! testdata/refused.exports:14: "10.1.0.0/255.0.255.0": 255.0.255.0 is not a valid netmask
       # ! testdata/refused.exports:14: "10.1.0.0/40" is not a network such as 10.0.0.0/24
       # ! testdata/refused.exports:14: "10.1.0.300" is neither an address nor a host name
       # ! testdata/refused.exports:14: "fd00::/ffff::" is not a network such as 10.0.0.0/24
       # - path: /srv/mask # testdata/refused.exports:14
       #   clients:
-      #     - {match: "10.1.0.0/255.0.255.0", options: [rw, root_squash]} # testdata/refused.exports:14
-      #     - {match: "10.1.0.0/40", options: [rw, root_squash]} # testdata/refused.exports:14
-      #     - {match: "10.1.0.300", options: [rw, root_squash]} # testdata/refused.exports:14
-      #     - {match: "fd00::/ffff::", options: [rw, root_squash]} # testdata/refused.exports:14
+      #     - {match: "10.1.0.0/255.0.255.0", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:14
+      #     - {match: "10.1.0.0/40", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:14
+      #     - {match: "10.1.0.300", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:14
+      #     - {match: "fd00::/ffff::", options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:14
       # ! testdata/refused.exports:15: no client is specified, which allows all clients
       # - path: /srv/nobody # testdata/refused.exports:15
       #   clients:
-      #     - {match: "*", options: [ro, root_squash]} # testdata/refused.exports:15
+      #     - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:15
       # ! testdata/refused.exports:17: export path "/srv/a\npath" must be valid UTF-8 without control characters
       # - path: "/srv/a\x0apath" # testdata/refused.exports:17
       #   clients:
-      #     - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:17
+      #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:17
       # ! testdata/refused.exports:18: export path "/srv/�" must be valid UTF-8 without control characters
       # - path: "/srv/�" # testdata/refused.exports:18
       #   clients:
-      #     - {match: alpha, options: [rw, root_squash]} # testdata/refused.exports:18
+      #     - {match: alpha, options: [rw, root_squash, no_manage_gids]} # testdata/refused.exports:18
       # ! testdata/refused.exports:19: "al\x1bpha" is neither an address nor a host name: invalid character '\x1b'
       # ! testdata/refused.exports:19: rw? was not recognized
       # - path: /srv/hidden # testdata/refused.exports:19
       #   clients:
-      #     - {match: "al\x1bpha", options: [ro, root_squash]} # testdata/refused.exports:19
+      #     - {match: "al\x1bpha", options: [ro, root_squash, no_manage_gids]} # testdata/refused.exports:19
 
 # Omitted because they have no effect in Holdfast:
 #   sync: this is the default, `durability: disk`, which applies to the whole volume

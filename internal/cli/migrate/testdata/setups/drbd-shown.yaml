@@ -19,6 +19,7 @@
 # old.crm:24: no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine
 volumes:
   # old.crm:8: the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). No client uses the listen address
+  # old.crm:8: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:8
     group: HA
     adopt: /srv/drbd
@@ -30,7 +31,7 @@ volumes:
       # ! exports:1: this export is above the mount point /srv/drbd, and only files below that become part of the volume. Clients of this export can reach them, which the kernel NFS server allowed only with crossmnt or another export. If /srv has other files, copy them after the switch
       - path: /srv # exports:1
         clients:
-          - {match: 192.168.7.0/24, options: [rw, root_squash, insecure]} # exports:1, without nohide, no_subtree_check, async
+          - {match: 192.168.7.0/24, options: [rw, root_squash, insecure, no_manage_gids]} # exports:1, without nohide, no_subtree_check, async
 
 groups:
   # old.crm:5: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too

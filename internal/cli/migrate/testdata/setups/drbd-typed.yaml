@@ -16,6 +16,7 @@
 # old.crm:3: no-quorum-policy=ignore: two nodes alone cannot determine which of them is isolated. Holdfast uses a third vote instead, from a witness on any small machine
 volumes:
   # old.crm:7: the group has no address, so clients or their load balancer connect to port 2049 of any node (node_port). No client uses the listen address
+  # old.crm:7: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:7
     group: HA
     adopt: /srv
@@ -26,7 +27,7 @@ volumes:
     exports:
       - path: /srv # exports:1
         clients:
-          - {match: 192.168.7.0/24, options: [rw, root_squash, insecure]} # exports:1, without nohide, no_subtree_check, async
+          - {match: 192.168.7.0/24, options: [rw, root_squash, insecure, no_manage_gids]} # exports:1, without nohide, no_subtree_check, async
 
 groups:
   - name: HA # old.crm:4

@@ -18,6 +18,7 @@
 #    again.
 
 volumes:
+  # nfs.toml:9: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # nfs.toml:9
     group: shares
     adopt: /srv/gateway-exports/shares
@@ -25,7 +26,7 @@ volumes:
     exports:
       - path: /srv/gateway-exports/shares # nfs.toml:12
         clients:
-          - {match: 10.20.117.0/24, options: [rw, all_squash, anonuid=0, anongid=0]} # nfs.toml:12, without fsid=8c2a1f0e-5f6b-5a3c-9d11-0e7b6f2a4c55
+          - {match: 10.20.117.0/24, options: [rw, all_squash, anonuid=0, anongid=0, no_manage_gids]} # nfs.toml:12, without fsid=8c2a1f0e-5f6b-5a3c-9d11-0e7b6f2a4c55
 
 groups:
   # ! nfs.toml:4: the file does not specify which nodes have shares; list the nodes that have its disks (nodes)

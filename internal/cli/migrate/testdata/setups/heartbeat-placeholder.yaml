@@ -16,6 +16,7 @@
 #    again.
 
 volumes: [] # remove the [] when you uncomment a volume below
+  # haresources:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   # - name: main # haresources:1
   #   group: nfs
   #   adopt: /data-nfs
@@ -25,7 +26,7 @@ volumes: [] # remove the [] when you uncomment a volume below
   #   exports:
   #     - path: /data-nfs # exports:1
   #       clients:
-  #         - {match: 0.0.0.0/0, options: [rw, no_root_squash]} # exports:1, without sync, no_subtree_check
+  #         - {match: 0.0.0.0/0, options: [rw, no_root_squash, no_manage_gids]} # exports:1, without sync, no_subtree_check
 
 groups:
   [] # remove this line when you uncomment a group below

@@ -13,6 +13,7 @@
 #    again.
 
 volumes:
+  # haresources:1: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # haresources:1
     group: nfs
     adopt: /data-nfs
@@ -21,7 +22,7 @@ volumes:
     exports:
       - path: /data-nfs # exports:1
         clients:
-          - {match: 0.0.0.0/0, options: [rw, no_root_squash]} # exports:1, without sync, no_subtree_check
+          - {match: 0.0.0.0/0, options: [rw, no_root_squash, no_manage_gids]} # exports:1, without sync, no_subtree_check
 
 groups:
   - name: nfs # haresources:1

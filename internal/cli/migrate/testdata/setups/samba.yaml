@@ -25,6 +25,7 @@ volumes:
   # old.crm:2: everything in /srv/share becomes part of the volume, including files that no export contains
   # ! old.crm:2: smbd.service stays in group nfs, but /srv/share will be empty after the switch. If it uses these files, give it an NFS mount of the volume, or import without --own-server
   # old.crm:2: the address stays in the group, because other resources may need it
+  # old.crm:2: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:2
     group: nfs
     adopt: /srv/share
@@ -33,12 +34,12 @@ volumes:
     exports:
       - path: /srv/share/home # old.crm:6
         clients:
-          - {match: 10.0.0.0/24, options: [rw, root_squash]} # old.crm:6, without sync, fsid=1
-          - {match: "fd00::/64", options: [rw, root_squash]} # old.crm:6, without sync, fsid=1
+          - {match: 10.0.0.0/24, options: [rw, root_squash, no_manage_gids]} # old.crm:6, without sync, fsid=1
+          - {match: "fd00::/64", options: [rw, root_squash, no_manage_gids]} # old.crm:6, without sync, fsid=1
       - path: /srv/share/iso # old.crm:6
         clients:
-          - {match: 10.0.0.0/24, options: [rw, root_squash]} # old.crm:6, without sync, fsid=2
-          - {match: "fd00::/64", options: [rw, root_squash]} # old.crm:6, without sync, fsid=2
+          - {match: 10.0.0.0/24, options: [rw, root_squash, no_manage_gids]} # old.crm:6, without sync, fsid=2
+          - {match: "fd00::/64", options: [rw, root_squash, no_manage_gids]} # old.crm:6, without sync, fsid=2
 
 groups:
   # ! old.crm:1: only smb was unmanaged, but in Holdfast that applies to the whole group

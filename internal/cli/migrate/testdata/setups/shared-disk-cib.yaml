@@ -14,6 +14,7 @@
 
 # old.cib:5: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
 volumes:
+  # old.cib:14: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.cib:14
     group: nfsresourcegroup
     adopt: /nfsdata
@@ -22,7 +23,7 @@ volumes:
     exports:
       - path: /nfsdata # old.cib:36
         clients:
-          - {match: 192.168.16.0/24, options: [rw, no_root_squash]} # old.cib:36, without sync
+          - {match: 192.168.16.0/24, options: [rw, no_root_squash, no_manage_gids]} # old.cib:36, without sync
 
 groups:
   # old.cib:14: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too

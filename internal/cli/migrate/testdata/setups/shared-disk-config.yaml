@@ -14,6 +14,7 @@
 
 # old.pcs:103: stonith-enabled=false: nothing prevented two nodes from using the same storage. Holdfast prevents this with a watchdog, so failover takes a few seconds longer. To keep the old behavior, set `may_run_twice: true` on the group
 volumes:
+  # old.pcs:9: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.pcs:9
     group: nfsresourcegroup
     adopt: /nfsdata
@@ -22,7 +23,7 @@ volumes:
     exports:
       - path: /nfsdata # old.pcs:37
         clients:
-          - {match: 192.168.16.0/24, options: [rw, no_root_squash]} # old.pcs:37, without sync
+          - {match: 192.168.16.0/24, options: [rw, no_root_squash, no_manage_gids]} # old.pcs:37, without sync
 
 groups:
   # old.pcs:9: groups survive a stall of 5s (hold_time). To keep the old timeout, import /etc/corosync/corosync.conf too

@@ -19,6 +19,7 @@ nodes:
     second_peer: "192.168.2.2"
 
 volumes:
+  # old.crm:11: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:11
     group: g-nfs
     adopt: /srv/nfs/share
@@ -26,7 +27,7 @@ volumes:
     exports:
       - path: /srv/nfs/share # old.crm:19
         clients:
-          - {match: 192.168.1.0/24, options: [rw, root_squash]} # old.crm:19, without mountpoint, fsid=101
+          - {match: 192.168.1.0/24, options: [rw, root_squash, no_manage_gids]} # old.crm:19, without mountpoint, fsid=101
 
 groups:
   # old.crm:9: /var/lib/nfs is not exported. If it only holds the state of the old NFS server, you can remove it from the group after the switch

@@ -19,6 +19,7 @@
 # ! old.crm:7: primitive sbd: Holdfast does not use SBD, but needs the same watchdog; run `systemctl disable sbd` on all machines so that the watchdog becomes free
 volumes:
   # old.crm:8: the address stays in the group, because other resources may need it
+  # old.crm:8: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main # old.crm:8
     group: NW1
     adopt: /srv/nfs/NW1
@@ -29,11 +30,13 @@ volumes:
       # old.crm:4: only the files below /srv/nfs/NW1 become part of the volume; `holdfast switch --dry-run` reports any others in /srv/nfs
       - path: /srv/nfs # old.crm:4
         clients:
-          - {match: "*", options: [rw, root_squash]} # old.crm:4, without crossmnt
+          - {match: "*", options: [rw, root_squash, no_manage_gids]} # old.crm:4, without crossmnt
+      # ! old.crm:9: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: *. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
       - path: /srv/nfs/NW1 # old.crm:9
         clients:
-          - {match: "*", options: [rw, no_root_squash]} # old.crm:9, without fsid=1
+          - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # old.crm:9, without fsid=1
   # old.crm:15: the address stays in the group, because other resources may need it
+  # old.crm:15: nfs.conf was not found next to the exports, so manage-gids is taken to be off. Debian and Ubuntu turn it on: import on the old server, or copy that file too
   - name: main-2 # old.crm:15
     group: NW2
     adopt: /srv/nfs/NW2
@@ -44,10 +47,11 @@ volumes:
       # old.crm:4: only the files below /srv/nfs/NW2 become part of the volume; `holdfast switch --dry-run` reports any others in /srv/nfs
       - path: /srv/nfs # old.crm:4
         clients:
-          - {match: "*", options: [rw, root_squash]} # old.crm:4, without crossmnt
+          - {match: "*", options: [rw, root_squash, no_manage_gids]} # old.crm:4, without crossmnt
+      # ! old.crm:16: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: *. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
       - path: /srv/nfs/NW2 # old.crm:16
         clients:
-          - {match: "*", options: [rw, no_root_squash]} # old.crm:16, without fsid=2
+          - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # old.crm:16, without fsid=2
 
 groups:
   - name: NW1 # old.crm:8
