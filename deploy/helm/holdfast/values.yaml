@@ -89,6 +89,24 @@ storageClass:
   parameters: {}           # uid, gid, mode, files, clients
   mountOptions: []
 
+# Limits the connections to the chart's pods, if the cluster's network plugin enforces policies. Each
+# list holds peers of a NetworkPolicy, in addition to the chart's own namespace.
+networkPolicy:
+  enabled: true
+  # Port 7420: remote administrators, and clusters that mirror to this one.
+  peers: []
+  # Port 7422, which needs no login.
+  metrics: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
+  # Port 7423: browsers, and the relays, which connect from the nodes' addresses. The chart does not
+  # know those, so an empty list admits everyone. The port needs a login or a token.
+  web: []                  # such as [{ipBlock: {cidr: 10.0.0.0/24}}]
+
+# Refuses new pods with host networking or an inline NFS volume, which could reach all claims.
+admissionPolicy:
+  enabled: true
+  # Also exempt are the chart's namespace, and those labeled pod-security.kubernetes.io/enforce=privileged.
+  exemptNamespaces: [kube-system]
+
 # A PodMonitor and a PrometheusRule are installed if the cluster has the Prometheus Operator.
 monitoring:
   labels: {}               # those by which your Prometheus selects them

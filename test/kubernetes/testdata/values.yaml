@@ -3,3 +3,4 @@ image: {registry: docker.io/library}
 csi:
   controller: {nodeSelector: {kind: server}}
   node: {nodeSelector: {kind: guest}}
+admissionPolicy: {exemptNamespaces: [kube-system, holdfast, small, outside]}

@@ -29,6 +29,8 @@ holdfast_run_groups: false
 # The firewalld zones of the other nodes and of the clients. Empty leaves the firewall alone.
 holdfast_firewalld_node_zone: ""
 holdfast_firewalld_client_zone: ""
+# The zone of the web page's users, and of the Kubernetes nodes that run the CSI driver.
+holdfast_firewalld_web_zone: ""
 
 # Restart nodes even if volumes cannot continue without them, as in a cluster of one node.
 holdfast_allow_outage: false

@@ -46,6 +46,13 @@
   register: _holdfast_state
   changed_when: false
 
+# A node refuses to start with such a release, so it would be down before the play stops.
+- name: Refuse a release that is too old for the cluster
+  ansible.builtin.script: check-release {{ _holdfast_files | map('quote') | join(' ') }}
+  when: "'node' in _holdfast_state.stdout_lines and 'outdated' in _holdfast_state.stdout_lines"
+  any_errors_fatal: true
+  changed_when: false
+
 - name: Install Holdfast on a new machine
   ansible.builtin.include_tasks: install.yaml
   when: "'node' not in _holdfast_state.stdout_lines"
@@ -76,6 +83,7 @@
   loop:
     - {service: holdfast, zone: "{{ holdfast_firewalld_node_zone }}"}
     - {service: holdfast-nfs, zone: "{{ holdfast_firewalld_client_zone }}"}
+    - {service: holdfast-web, zone: "{{ holdfast_firewalld_web_zone }}"}
   when: item.zone | length > 0
   register: _holdfast_firewall
   changed_when: "'opened' in _holdfast_firewall.stdout_lines"
