@@ -87,7 +87,7 @@ Exit code: 0 if the certificate was created, 1 otherwise.`,
 		},
 	}
 	durationVar(cmd.Flags(), &lifetime, "lifetime", defaultCertLifetime, time.Minute, 5*maxDuration, "how long the certificate is valid")
-	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything but changing nothing")
+	cmd.Flags().BoolVar(&readOnly, "read-only", false, "allow viewing everything except secrets, but changing nothing")
 	cmd.Flags().BoolVar(&mirror, "mirror", false, "allow only sending changes to mirrors")
 	cmd.Flags().BoolVar(&nfs, "nfs", false, "allow only mounting exports that demand xprtsec=mtls")
 	cmd.Flags().StringVar(&file, "out", "", "`file` to write the certificate to; only you can read it (default: standard output)")

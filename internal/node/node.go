@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/admin/report"
+	"holdfast/internal/admin/web"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/systemd"
 	"holdfast/internal/cluster"
@@ -386,7 +387,7 @@ func (n *Node) serve() error {
 	routes := slices.Concat(public, n.internalRoutes(), n.mirrorRoutes())
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 	remote := n.mux.Listener(link.ProtoAPI)
-	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, routes, n.caller, n.log)) })
+	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, web.HideFromReaders(routes, n.state), n.caller, n.log)) })
 	n.serveJoins()
 	if err := n.serveHealth(); err != nil {
 		return err

@@ -2,8 +2,11 @@ package web
 
 import (
 	"net/http"
+	"slices"
 	"sync"
 
+	"holdfast/internal/admin/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/cluster"
 )
@@ -24,13 +27,36 @@ func (r *redactors) of(state *cluster.State) *diagnostics.Redactor {
 	return r.last
 }
 
+// hide returns the writer for the response to a caller that may only read.
+func (r *redactors) hide(w http.ResponseWriter, req *http.Request, state func() *cluster.State) http.ResponseWriter {
+	req.Header.Del(api.HeaderProgress) // progress is sent in headers, which are not redacted
+	current := func() *diagnostics.Redactor { return r.of(state()) }
+	return &viewerWriter{ResponseWriter: w, first: current(), current: current}
+}
+
+// HideFromReaders returns routes that show a read-only certificate no more than a viewer.
+func HideFromReaders(routes []apiserver.Route, state func() *cluster.State) []apiserver.Route {
+	hiding, all := slices.Clone(routes), new(redactors)
+	for i, rt := range routes {
+		hiding[i].Serve = func(w http.ResponseWriter, r *http.Request) {
+			if apiserver.CallerOf(r.Context()).Party == cluster.PartyReader {
+				w = all.hide(w, r, state)
+			}
+			rt.Serve(w, r)
+		}
+	}
+	return hiding
+}
+
 // viewerWriter hides the parameters of agents and commands from a viewer, because the password of
 // a fencing device is worth more than an administrator's. They occur in the configuration, events
 // and messages alike. It relies on apiserver.Answer, which writes a whole response at once.
 type viewerWriter struct {
 	http.ResponseWriter
-	redactor *diagnostics.Redactor
-	refused  bool
+	// A request may wait, so secrets may have been added or removed since it began.
+	first   *diagnostics.Redactor
+	current func() *diagnostics.Redactor
+	refused bool
 }
 
 // WriteHeader notes the refusals that only quote the request. Hiding a secret in them would confirm
@@ -44,6 +70,11 @@ func (w *viewerWriter) Write(p []byte) (int, error) {
 	if w.refused {
 		return w.ResponseWriter.Write(p)
 	}
-	_, err := w.ResponseWriter.Write(w.redactor.HideKnown(p))
+	now := w.current()
+	text := now.HideKnown(p)
+	if now != w.first {
+		text = w.first.HideKnown(text)
+	}
+	_, err := w.ResponseWriter.Write(text)
 	return len(p), err
 }

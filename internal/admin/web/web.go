@@ -145,8 +145,7 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 func (s *Server) authenticated(next http.Handler) http.HandlerFunc {
 	serve := func(w http.ResponseWriter, r *http.Request, c apiserver.Caller) {
 		if c.Party == cluster.PartyViewer {
-			r.Header.Del(api.HeaderProgress) // progress is sent in headers, which are not redacted
-			w = &viewerWriter{ResponseWriter: w, redactor: s.redactors.of(s.cfg.State())}
+			w = s.redactors.hide(w, r, s.cfg.State)
 		}
 		next.ServeHTTP(w, r.WithContext(apiserver.WithCaller(r.Context(), c)))
 	}

@@ -1,8 +1,10 @@
 package workflow
 
 import (
+	"bytes"
 	"cmp"
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -150,6 +152,9 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	cmd := cluster.Command{ApplySpec: &cluster.ApplySpec{Base: q.Base, Spec: *q.Spec.WithClaimsOf(state.Spec()), Delete: q.Delete}}
 	if err := cmp.Or(cmd.Check(), q.Spec.CheckCluster(state.Name), w.checkChannels(state, &q.Spec)); err != nil {
 		return api.Change{}, invalid("%v", err)
+	}
+	if text, _ := json.Marshal(&q.Spec); bytes.Contains(text, []byte("=[hidden]")) || bytes.Contains(text, []byte(`[hidden]"`)) {
+		return api.Change{}, invalid("the configuration has [hidden] in place of a secret, because a read-only credential exported it: export it as an administrator")
 	}
 	old, next := state.Spec(), &cmd.ApplySpec.Spec
 	gone := slices.DeleteFunc(namesOf(old.Volumes, func(v config.VolumeSpec) string { return v.Name }), func(name string) bool { return next.Volume(name) != nil })
