@@ -99,7 +99,7 @@ Keep a copy of the key outside the cluster: without it, the backups cannot be re
 
 Every node of the volume first tries out a new location, key or access key.
 
---take-over continues the repository of a volume or cluster that is gone for good. Restore the files
+--take-over continues the repository of a volume or cluster that is permanently gone. Restore the files
 first. The existing backups then expire under this job's --keep, and the former job can add no more.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,

@@ -50,7 +50,7 @@ type Backup struct {
 	Bytes      uint64 `json:"bytes"`
 	AddedBytes uint64 `json:"added_bytes"`
 	// Omitted lists the exports that it lacks, although they lie in one of its exports or the job
-	// names none: mirrors, exports that were being restored or cloned, and those that the job omits.
+	// names none: mirrors, exports that were being restored or cloned, and unlisted ones.
 	Omitted []string `json:"omitted,omitempty"`
 }
 

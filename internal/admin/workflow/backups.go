@@ -13,8 +13,8 @@ import (
 // Repositories tries out the repositories of backup jobs.
 type Repositories interface {
 	// CheckRepository returns an error if a node of the volume could not run the job, and the nodes
-	// that did not respond. With takeOver, it accepts another job's repository, and unless dryRun is
-	// set, gives it to this job.
+	// that did not respond. With takeOver, it accepts another job's repository, and unless dryRun
+	// is set, gives it to this job.
 	CheckRepository(ctx context.Context, spec *config.VolumeSpec, job *config.Backup, takeOver, dryRun bool) (silent []string, err error)
 }
 

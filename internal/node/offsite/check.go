@@ -23,7 +23,7 @@ func ownerOf(volumeID, cluster, volume, job string) repository.Owner {
 
 func adviseTakeOver(err error, volume, job, location string) error {
 	if errors.Is(err, repository.ErrForeign) {
-		return fmt.Errorf("%w: use a new location, or if that job is gone for good, continue its backups with `holdfast backup set %s %s --repository %s --take-over`", err, volume, job, location)
+		return fmt.Errorf("%w: use a new location, or if that job is permanently gone, continue its backups with `holdfast backup set %s %s --repository %s --take-over`", err, volume, job, location)
 	}
 	return err
 }

@@ -10,7 +10,7 @@
 //	packs/S-N             about 16 MiB of frames, which hold either file data or a table
 //
 // Everything but file data has a spare copy, whose name ends in -b, so that one damaged object
-// costs at most the data in it. If both catalogs are lost, readers list the manifests instead.
+// costs at most the data in it. If both catalogs are lost, the manifests replace them.
 //
 // Only the format is ever replaced, to repair it or to change the owner. Everything but the first
 // two kinds consists of frames: a length (u32, big-endian) and a Zstandard frame that is either

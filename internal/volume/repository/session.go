@@ -60,7 +60,15 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 	if err := r.bucket.Put(ctx, s.claim(), nil); err != nil {
 		return nil, err
 	}
-	if s.catalog, err = r.readCatalog(ctx); err != nil || wrote != 0 {
+	if s.catalog, err = r.readCatalog(ctx); errors.Is(err, ErrDamaged) || err == nil && wrote == 0 {
+		if all := r.recoverList(ctx); all != nil {
+			s.catalog = catalog{Backups: all, Damage: damaged("the catalog of %s was lost, and has been rebuilt", r.bucket).Error()}
+			return s, s.commit(ctx)
+		}
+	}
+	if errors.Is(err, ErrDamaged) {
+		return nil, fmt.Errorf("%w, and the catalog cannot be rebuilt: use a new location", err)
+	} else if err != nil || wrote != 0 {
 		return s, err
 	}
 	// Without this check, the packs of backups whose catalog was lost would be deleted.
@@ -70,6 +78,19 @@ func (r *Repository) Claim(ctx context.Context) (*Session, error) {
 		return nil, damaged("%s has data but no catalog: restore its directory %q, or use a new location", r.bucket, catalogsDir)
 	}
 	return s, s.commit(ctx)
+}
+
+// recoverList returns the backups of a repository that has lost its catalog, or nil unless every
+// manifest is accounted for. The objects of an unlisted backup would be deleted.
+func (r *Repository) recoverList(ctx context.Context) []Backup {
+	all, err := r.Backups(ctx)
+	names, listErr := r.bucket.List(ctx, manifestsDir)
+	if err != nil || listErr != nil || slices.ContainsFunc(names, func(name string) bool {
+		return !slices.ContainsFunc(all, func(b Backup) bool { return strings.HasPrefix(manifestsDir+"/"+name, b.Manifest) })
+	}) {
+		return nil
+	}
+	return all
 }
 
 func (s *Session) claim() string { return fmt.Sprintf("%s/%016x", sessionsDir, s.last.Session) }

@@ -138,6 +138,21 @@ func TestNoExpiryForUnreadBackup(t *testing.T) {
 	check(t, restore(t.Context(), ok(Open(t.Context(), b, nil))(t), "b2", Selection{Export: "/x"}, model{}))
 }
 
+func TestCatalogIsRebuilt(t *testing.T) {
+	h, b := threeBackups(t, testKey)
+	maps.DeleteFunc(b.objects, func(name string, _ []byte) bool { return strings.HasPrefix(name, catalogsDir) })
+	first := manifestsDir + "/" + ok(b.List(t.Context(), manifestsDir))(t)[0]
+	h.churn(5)
+	id := h.snapshot()
+	if err := h.save(t.Context(), b.flipped(9, first, first+spareSuffix), testKey, id, 4); !errors.Is(err, ErrDamaged) {
+		t.Errorf("without a manifest either: %v", err)
+	}
+	check(t, h.save(t.Context(), b, testKey, id, 4))
+	if n := h.checkAll(t, b, testKey); n != 4 {
+		t.Errorf("%d backups", n)
+	}
+}
+
 func TestTakeOver(t *testing.T) {
 	h, b := threeBackups(t, testKey)
 	running := ok(ok(openSmall(t.Context(), b, testKey))(t).Claim(t.Context()))(t)
