@@ -217,6 +217,9 @@ func printVolume(o *options, v *api.Volume) error {
 	if s := v.Status; s != nil {
 		line("state", safetyCell(*s))
 		line("led by", fmt.Sprintf("%s, term %d", leaderText(*s), s.Term))
+		if s.Check != "" {
+			line("check", s.Check)
+		}
 		if s.Placement != "" {
 			line("because", s.Placement)
 		}

@@ -32,7 +32,7 @@ func (c *testCluster) awaitReplicaNodes(count int) {
 
 // TestLastGoodCopyLeaves removes the only copy that has a block intact, which no node knows.
 func TestLastGoodCopyLeaves(t *testing.T) {
-	for _, how := range []string{"a", "a b", "remove", "down"} {
+	for _, how := range []string{"a", "a b", "remove", "replace", "move", "down"} {
 		nodetest.Subtest(t, how, func(t *testing.T) {
 			c := newCluster(t, nodetest.Options{}).startAll()
 			cl, data := c.Mount("3", "/data"), seed.Bytes(t, 64<<10)
@@ -44,6 +44,18 @@ func TestLastGoodCopyLeaves(t *testing.T) {
 			case "remove":
 				_, err := c.Nodes[0].API().RemoveNode(c.Context(), "c", api.RemoveNodeOptions{Force: true})
 				c.Must(err)
+				_ = c.Stop(c.Nodes[2]) // it may have noticed its removal
+			case "replace", "move":
+				// The new copy comes from a snapshot, not from the log, which has the block intact.
+				c.outrunLog(cl)
+				if how == "replace" {
+					c.Join(c.NewNode("d"), cluster.RoleData, "c")
+				} else {
+					c.Join(c.NewNode("d"), cluster.RoleData, "")
+					c.keepOn("a", "b", "d")
+				}
+				c.awaitVolume("a copy on d", func(v *api.VolumeStatus) bool { return replicaOf(v, c.Nodes[3]).InSync })
+				c.awaitReplicaNodes(3)
 				_ = c.Stop(c.Nodes[2]) // it may have noticed its removal
 			case "down":
 				c.MustStop(c.Nodes[2])

@@ -153,6 +153,11 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 			return err
 		}
 	}
+	before, err := r.Cluster.State(ctx)
+	if err != nil {
+		return err
+	}
+	wasLeaving := before.NodeNamed(node) != nil && before.NodeNamed(node).Leaving
 	if _, err := r.do(ctx, cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: volume, Node: node, Why: why, Discard: discard}}); err != nil {
 		return err
 	}
@@ -168,10 +173,8 @@ func (r Replicas) rebuild(ctx context.Context, check *api.CheckResult, node stri
 		if discarded = len(v.Rebuild) == 0 && len(v.Former) == 0; !was || !discarded {
 			return "waiting for node " + node + " to discard its copy", nil
 		}
-		if len(v.DataMembers()) >= v.Spec.Copies && !slices.ContainsFunc(v.Members, func(m uint64) bool { return state.NodeName(m) == node }) {
-			return "", nil // the volume has all its copies elsewhere
-		} else if n := state.NodeNamed(node); n == nil || n.Leaving {
-			return "", nil
+		if n := state.NodeNamed(node); wasLeaving || n != nil && !slices.Contains(v.Members, n.Number) && len(v.DataMembers()) >= v.Spec.Copies {
+			return "", nil // the node will get no new copy
 		}
 		if now := s.Volume(volume); now != nil {
 			for _, replica := range now.Replicas {
