@@ -118,7 +118,7 @@ func (o *options) explainWithoutLeader(s *api.Status, name string, err error) er
 func alertsAbout(s *api.Status, name string) []api.Alert {
 	about := []api.Alert{}
 	for _, a := range s.Alerts {
-		subjects := []string{a.Volume, a.Group, a.Node}
+		subjects := append([]string{a.Volume, a.Group, a.Node}, a.Affects...)
 		if v := s.Volume(a.Volume); v != nil {
 			subjects = append(subjects, v.Group)
 		}

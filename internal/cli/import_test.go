@@ -25,7 +25,7 @@ func TestImport(t *testing.T) {
 	s.run(ExitAttention, "import", "-")
 	s.in = "/srv/home 10.0.0.0/24(rw)\n/srv/home/admin 10.0.0.5(rw)\n"
 	s.run(ExitAttention, "import", "-")
-	s.in = "EXPORT { Export_Id = 1; FSAL { Name = VFS; } Path = /srv/home; Access_Type = RO; }"
+	s.in = "EXPORT { Export_Id = 1; Pseudo = /srv/home; FSAL { Name = VFS; } Path = /srv/home; Access_Type = RO; }"
 	s.run(ExitOK, "import", "-", "--from", "ganesha")
 	s.in = "# from the old cluster\nprimitive ip IPaddr2 params ip=10.0.0.60 cidr_netmask=24\n"
 	s.run(ExitOK, "import", "-")

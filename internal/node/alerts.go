@@ -42,7 +42,7 @@ func (n *Node) watchAlerts() {
 		if leads {
 			n.rebuildDamaged(ctx, state, &s)
 			now = report.EventAlerts(&s)
-			if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, s.Alerts)); err != nil && n.ctx.Err() == nil {
+			if err := n.recordAlerts(ctx, report.Events(n.state(), last, now, &s)); err != nil && n.ctx.Err() == nil {
 				n.log.Info("failed to record an alert; retrying", "err", err)
 			}
 		}

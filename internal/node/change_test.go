@@ -50,7 +50,7 @@ func TestTwoAndWitness(t *testing.T) {
 				nodetest.Await(t, func() bool {
 					leader := c.Leader()
 					_, v, err := c.View(leader)
-					return err == nil && v.OneCopy && v.Safety == api.SafetyNone && len(c.Alerts(leader, "one-copy")) == 1
+					return err == nil && v.OneCopy && v.Safety == api.SafetyNone && slices.ContainsFunc(c.Alerts(leader, "node-silent"), func(a api.Alert) bool { return strings.Contains(a.Text, "on only one disk") })
 				}, func() string { return "status does not say that the newest data has one copy" })
 			}
 			c.Start(lost)

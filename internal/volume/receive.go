@@ -96,12 +96,10 @@ func (in *receiver) outcome(c *Change, errno Errno) *refusal {
 func (in *receiver) apply(c *Change) *refusal {
 	// A rollback was admitted as a whole.
 	if grows := c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink; grows && in.t.Kind != TransferRollback {
-		if r := in.checkRoom(inodeCost + uint64(len(c.Data))); r != nil {
+		if r := in.checkReceived(); r != nil {
 			return r
 		}
-	}
-	if c.Kind == ChangeInode || c.Kind == ChangeData || c.Kind == ChangeLink {
-		if r := in.checkReceived(); r != nil {
+		if r := in.checkRoom(inodeCost + uint64(len(c.Data))); r != nil {
 			return r
 		}
 	}

@@ -52,7 +52,7 @@ type view struct {
 	isolated bool
 	// alerts holds the alerts raised by earlier rules.
 	alerts []api.Alert
-	// symptoms holds the alerts that foldSymptoms has removed.
+	// symptoms holds the alerts that foldSymptoms and foldOutages have removed.
 	symptoms []api.Alert
 }
 
@@ -82,6 +82,7 @@ func evaluate(s *api.Status) *view {
 		})
 	}
 	v.foldSymptoms()
+	v.foldOutages()
 	if i := slices.IndexFunc(v.alerts, func(a api.Alert) bool { return a.Severity == api.SeverityRemoved }); i >= 0 {
 		// To a removed node the other nodes appear unresponsive. That is only a symptom, so report
 		// just the removal.

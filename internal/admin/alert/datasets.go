@@ -54,7 +54,7 @@ var ownerQuota = eachSummary(func(v *api.VolumeStatus, d *api.DatasetSummary, fo
 		if q := &d.OwnerQuotas[i]; q.Used.Fraction(q.Limit) >= api.QuotaWarning {
 			a := quotaAlert(v, q, fmt.Sprintf("%s %d in %s", q.Kind, q.ID, q.Path), fmt.Sprintf(" --%s %d", q.Kind, q.ID))
 			if i == api.MaxSummarized-1 {
-				a.Detail = fmt.Sprintf("%d quotas are nearly used up, and `holdfast quota list` shows all", d.NearLimit)
+				a.Detail = fmt.Sprintf("%d quotas are nearly used up, and `holdfast quota list %s PATH` shows those of an export", d.NearLimit, v.Name)
 			}
 			found(a)
 		}

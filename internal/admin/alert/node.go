@@ -123,9 +123,13 @@ var hangingDisks = eachNodeFault(api.FaultDiskHangs, func(f *api.Fault) api.Aler
 	}
 })
 
+func diskFailedText(disk, node string) string {
+	return "disk " + disk + " of node " + node + " has failed or is missing, so its copies are stopped"
+}
+
 var diskFailed = eachNodeFault(api.FaultDiskFailed, func(f *api.Fault) api.Alert {
 	return api.Alert{
-		Text:   "disk " + f.Setting + " of node " + f.Node + " has failed or is missing, so its copies are stopped",
+		Text:   diskFailedText(f.Setting, f.Node),
 		Remedy: "Mount, repair or replace the disk, and restart holdfast there",
 		Detail: f.Detail + ". If you replace the disk with an empty one, create the file `new-disk` in its directory before the restart",
 	}
@@ -171,7 +175,7 @@ var removedNodeReturned = eachNodeFault(api.FaultReturned, func(f *api.Fault) ap
 var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " has unused old copies in " + f.Detail,
-		Remedy: "Delete the contents of that directory when you no longer need them",
+		Remedy: "Delete the contents of that directory once `holdfast check VOLUME` has passed and no file is missing",
 	}
 })
 
@@ -186,7 +190,7 @@ var notifyFailed = eachNodeFault(api.FaultNotify, func(f *api.Fault) api.Alert {
 var strayVolumes = eachNodeFault(api.FaultStray, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "unknown volumes were found on a failover group's storage on node " + f.Node,
-		Remedy: "Retrieve their files with `holdfast volume release --from`, or delete them",
+		Remedy: "Retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete them",
 		Detail: f.Detail + ". To retrieve their files, stop the group, mount its disk, and run `holdfast volume release NAME TO --from DIR` for each, where DIR is the group's volume directory",
 	}
 })
@@ -195,7 +199,7 @@ var leftoverFiles = eachNodeFault(api.FaultLeftover, func(f *api.Fault) api.Aler
 	return api.Alert{
 		Text:   "node " + f.Node + " cannot clean up the files of a deleted or released volume",
 		Detail: f.Detail,
-		Remedy: explain(f.Node) + ", then repeat any pending `holdfast volume release`",
+		Remedy: explain(f.Node) + ", then repeat any pending `holdfast volume release VOLUME DIR`",
 	}
 })
 
@@ -366,7 +370,7 @@ func nodeRemoved(s *view, found func(api.Alert)) {
 		Text: "node " + s.Node + " was removed from the cluster or its certificate was revoked",
 		Remedy: "Stop it and delete its data directory " + s.Data +
 			" if you no longer need the data",
-		Detail: "Rejoining (`holdfast join`) requires an empty data directory",
+		Detail: "Rejoining (`holdfast join ADDRESS --token TOKEN`) requires an empty data directory",
 	})
 }
 

@@ -9,33 +9,55 @@ import (
 // mirrorGrace is how long a mirror's transfers may fail, as they do during a failover.
 const mirrorGrace = time.Minute
 
+// failedJob completes the alert for a job's error. If the job is also late, that has the same
+// cause, and gets no alert of its own.
+func failedJob(s *api.JobState, text, late, remedy string) api.Alert {
+	a := api.Alert{For: s.FailingFor, Text: text, Detail: s.Error, Remedy: remedy}
+	if s.Age > s.MaxAge {
+		a.Text, a.Detail = text+", and "+late, s.Error+". "+newestText(s)
+	}
+	return a
+}
+
 func backupFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, b := range v.Backups {
+		text, remedy := " has failed", "Fix the cause, then run `holdfast backup run "+v.Name+" "+b.Name+"`"
+		if b.Damaged {
+			text, remedy = " has a damaged repository", "Check its storage, then run `holdfast backup run "+v.Name+" "+b.Name+" --full`"
+		}
 		if b.Error != "" {
-			found(api.Alert{For: b.FailingFor, Text: "backup job " + b.Name + " has failed", Detail: b.Error, Remedy: "Fix the cause, then run `holdfast backup run " + v.Name + " " + b.Name + "`"})
+			found(failedJob(&b.JobState, "backup job "+b.Name+text, "has no recent backup", remedy))
 		}
 	}
 }
 
 func backupOld(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, b := range v.Backups {
-		if b.Age > b.MaxAge {
-			found(api.Alert{For: b.Age - b.MaxAge, Text: "backup job " + b.Name + " has no recent backup", Detail: newestText(&b.JobState), Remedy: "See `holdfast backup list`"})
+		remedy := "Run `holdfast backup run " + v.Name + " " + b.Name + "`"
+		if b.Progress != "" {
+			remedy = "Wait for the running backup, whose progress `holdfast backup list` shows"
+		}
+		if b.Age > b.MaxAge && b.Error == "" {
+			found(api.Alert{For: b.Age - b.MaxAge, Text: "backup job " + b.Name + " has no recent backup", Detail: newestText(&b.JobState), Remedy: remedy})
 		}
 	}
 }
 
 func mirrorFailed(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, m := range v.Mirrors {
-		if m.Error != "" {
-			found(api.Alert{For: m.FailingFor, Text: "the mirror of " + m.Export + " cannot send its changes", Detail: m.Error, Remedy: "See `holdfast mirror list` in both clusters"})
+		text, remedy := " cannot send its changes", "Fix the cause, then run `holdfast mirror sync "+v.Name+" "+shellWord(m.Export)+"`"
+		if m.ReadOnly {
+			text, remedy = " cannot receive changes", "Fix the cause, and the other cluster sends them within five minutes"
+		}
+		if m.Error != "" && (m.FailingFor >= mirrorGrace || m.Age > m.MaxAge) {
+			found(failedJob(&m.JobState, "the mirror of "+m.Export+text, "is lagging", remedy))
 		}
 	}
 }
 
 func mirrorLag(_ *view, v *api.VolumeStatus, found func(api.Alert)) {
 	for _, m := range v.Mirrors {
-		if m.Age > m.MaxAge {
+		if m.Age > m.MaxAge && m.Error == "" {
 			found(api.Alert{For: m.Age - m.MaxAge, Text: "the mirror of " + m.Export + " is lagging", Detail: newestText(&m.JobState), Remedy: "See `holdfast mirror list` in both clusters"})
 		}
 	}

@@ -346,7 +346,7 @@ var rules = []Rule{
 		Code: "tls-expiry", Severity: api.SeverityAttention, find: tlsExpiry,
 		Message: "volume V: its TLS certificate expires on DATE",
 		Meaning: "the certificate that you gave the volume, or that of a connected client, has expired or expires within 30 days or a quarter of its lifetime. Open connections continue, but clients cannot reconnect after a failover",
-		Action:  "renew the volume's certificate (`holdfast keys set`) or the client's (`holdfast cert create --nfs`). The alert for a client ends when the client reconnects, as after `holdfast move`",
+		Action:  "renew the volume's certificate (`holdfast keys set VOLUME`) or the client's (`holdfast cert create NAME --nfs`). The alert for a client ends when the client reconnects, as after `holdfast move`",
 	},
 	{
 		Code: "names-unknown", Severity: api.SeverityAttention, After: dnsGrace, find: unknownNames,
@@ -382,7 +382,7 @@ var rules = []Rule{
 		Code: "size-limit", Severity: api.SeverityAttention, find: sizeLimit, Benign: true,
 		Message: "volume V: it has used N % of its size",
 		Meaning: "files and snapshots take 90 % or more of the volume's `size`. At 100 %, clients cannot write",
-		Action:  "delete the snapshot that the alert names, remove files, or run `holdfast volume resize`",
+		Action:  "delete the snapshot that the alert names, remove files, or run `holdfast volume resize VOLUME SIZE`",
 	},
 	{
 		Code: "export-stalled", Severity: api.SeverityAttention, find: exportStalled,
@@ -400,7 +400,7 @@ var rules = []Rule{
 		Code: "owner-quota", Severity: api.SeverityAttention, find: ownerQuota, Benign: true,
 		Message: "in X has used N % of its quota",
 		Meaning: "a user or Unix group has used 90 % or more of its bytes or files. At 100 %, it gets EDQUOT. The ten fullest in a volume are reported",
-		Action:  "ask the user to remove files, or raise the quota with `holdfast quota set`",
+		Action:  "ask the user to remove files, or raise the quota with `holdfast quota set VOLUME PATH --user ID --size SIZE`",
 	},
 	{
 		Code: "snapshots-failing", Severity: api.SeverityAttention, find: scheduleFailed, Benign: true,
@@ -423,7 +423,7 @@ var rules = []Rule{
 	{
 		Code: "replica-silent", Severity: api.SeverityReduced, find: replicaSilent,
 		Message: "volume V: node X is not responding to the leader",
-		Meaning: "the node is off or unreachable, or its service is down, so its copy is falling behind",
+		Meaning: "the leader cannot reach that copy, and no other alert explains why",
 		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
 	},
 	{
@@ -513,7 +513,7 @@ var rules = []Rule{
 	{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
 		Message: "node X is not responding",
-		Meaning: "the node is off or unreachable, or its service is down",
+		Meaning: "the node is off or unreachable, or its service is down. The alert is as severe as the effect on the volumes that it names",
 		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
 	},
 	{
@@ -531,13 +531,13 @@ var rules = []Rule{
 	{
 		Code: "backup-old", Severity: api.SeverityAttention, find: eachVolume(backupOld), Benign: true,
 		Message: "volume V: backup job X has no recent backup",
-		Meaning: "the job's newest complete backup is older than its `max_age`",
-		Action:  "see its error or progress in `holdfast backup list`",
+		Meaning: "the job's newest complete backup is older than its `max_age`, although no attempt has failed",
+		Action:  "see its progress in `holdfast backup list`",
 	},
 	{
 		Code: "backup-failed", Severity: api.SeverityAttention, find: eachVolume(backupFailed), Benign: true,
 		Message: "volume V: backup job X has failed",
-		Meaning: "its last attempt ended with the reported error. It is retried at least every five minutes, and continues where it stopped",
+		Meaning: "its last attempt ended with the reported error, or its newest backup is damaged. It is retried at least every five minutes, and continues where it stopped",
 		Action:  "fix the reported cause",
 	},
 	{
@@ -547,9 +547,9 @@ var rules = []Rule{
 		Action:  "see `holdfast mirror list` in the writable cluster. If that is lost, [promote this side](../how-to/mirror-an-export.md#after-the-loss-of-a-site)",
 	},
 	{
-		Code: "mirror-failed", Severity: api.SeverityAttention, find: eachVolume(mirrorFailed), After: mirrorGrace, Benign: true,
+		Code: "mirror-failed", Severity: api.SeverityAttention, find: eachVolume(mirrorFailed), Benign: true,
 		Message: "volume V: the mirror of X cannot send its changes",
-		Meaning: "the other cluster is unreachable or refuses them, for example because its side was promoted",
+		Meaning: "the other cluster is unreachable or refuses them, for example because its side was promoted or has reached its quota. A side that has no room reports that too",
 		Action:  "fix the reported cause. If both sides are writable, [reverse the mirror](../how-to/mirror-an-export.md#when-the-lost-site-returns)",
 	},
 	{
@@ -568,7 +568,7 @@ var rules = []Rule{
 		Code: "clients-refused", Severity: api.SeverityAttention, find: clientsRefused,
 		Message: "volume V: clients at X were refused N times",
 		Meaning: "they have reached the per-volume or per-address limit on the named resource (connections, sessions, opens or locks)",
-		Action:  "check what is running on those clients. `holdfast volume set main --client-state` allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
+		Action:  "check what is running on those clients. `holdfast volume set main --client-state SIZE` allows more state, and [`limits.connections`](limits.md#clients) allows more connections",
 	},
 	{
 		Code: "duplicate-client-name", Severity: api.SeverityAttention, find: duplicateClientOwners,
@@ -580,19 +580,19 @@ var rules = []Rule{
 		Code: "stray-volumes", Severity: api.SeverityAttention, find: strayVolumes, Benign: true,
 		Message: "unknown volumes were found on a failover group's storage on node X",
 		Meaning: "the cluster was recovered from a state that does not include them. They are neither served nor deleted",
-		Action:  "retrieve their files with `holdfast volume release --from`, or delete their directories if you do not need them",
+		Action:  "retrieve their files with `holdfast volume release NAME TO --from DIR`, or delete their directories if you do not need them",
 	},
 	{
 		Code: "leftover-files", Severity: api.SeverityAttention, find: leftoverFiles, Benign: true,
 		Message: "node X cannot clean up the files of a deleted or released volume",
 		Meaning: "their directory on a group's storage cannot be moved. The node keeps retrying",
-		Action:  "fix the reported cause, then repeat any pending `holdfast volume release`",
+		Action:  "fix the reported cause, then repeat any pending `holdfast volume release VOLUME DIR`",
 	},
 	{
 		Code: "copies-kept", Severity: api.SeverityAttention, find: copyKept, Benign: true,
 		Message: "node X has unused old copies",
 		Meaning: "a copy was rebuilt, or a volume was recovered without it. The old files are kept in case that was a mistake",
-		Action:  "delete the contents of the reported directory when you no longer need them",
+		Action:  "delete the contents of the reported directory once `holdfast check VOLUME` has passed and no file is missing",
 	},
 	{
 		Code: "standby", Severity: api.SeverityAttention, find: standby, Benign: true,

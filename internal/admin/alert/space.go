@@ -21,7 +21,7 @@ var noSpace = eachFault(api.FaultNoSpace, func(v *api.VolumeStatus, f *api.Fault
 	return api.Alert{
 		Text:   "node " + f.Node + " has too little disk space for a copy",
 		Detail: f.Detail,
-		Remedy: "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set " + v.Name + " --nodes`)",
+		Remedy: "Free space there, enlarge its disk, or place the copy on another node (`holdfast volume set " + v.Name + " --nodes NAMES`)",
 	}
 })
 

@@ -68,7 +68,7 @@ func (s *view) summary(worst api.Severity) string {
 		return "all failover groups are running as configured. Nothing to do."
 	}
 	if len(s.Volumes) == 0 {
-		return "there are no volumes yet. Create one with `holdfast volume create`."
+		return "there are no volumes yet. Create one with `holdfast volume create NAME --address IP/LENGTH`."
 	}
 	if single := s.singleCopyVolumes(); len(single) > 0 {
 		subject := volumesText(single)

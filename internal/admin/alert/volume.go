@@ -79,7 +79,7 @@ func repair(v *api.VolumeStatus, node string) string {
 // recovery returns the advice for the permanent loss of most replicas.
 func recovery(s *view, v *api.VolumeStatus) string {
 	if len(s.unreachableCopies(v)) > 0 {
-		return "If the loss is permanent, restore from a backup (`holdfast backup restore`)"
+		return "If the loss is permanent, restore from a backup (`holdfast backup restore NEW-VOLUME --repository LOCATION`)"
 	}
 	return "If the loss is permanent, run `holdfast recover " + v.Name + "` to continue with the best remaining copy"
 }
@@ -538,7 +538,7 @@ var tlsExpiry = leaderFault(api.FaultTLSExpiry, func(v *api.VolumeStatus, f *api
 	return api.Alert{
 		Text:   f.Detail,
 		Detail: "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
-		Remedy: "Renew it with `holdfast keys set " + v.Name + "` or, for a client, `holdfast cert create --nfs`",
+		Remedy: "Renew it with `holdfast keys set " + v.Name + "` or, for a client, `holdfast cert create NAME --nfs`",
 	}
 })
 
@@ -552,7 +552,7 @@ var unknownNames = leaderFault(api.FaultUnknownHosts, func(v *api.VolumeStatus, 
 var mustAnswer = leaderFault(api.FaultMustAnswer, func(v *api.VolumeStatus, f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "its leader, node " + f.Node + ", cannot reach " + f.Detail + " (`--must-answer`), and neither can any other node",
-		Remedy: "Check that the host is up, or choose another with `holdfast volume set " + v.Name + " --must-answer`",
+		Remedy: "Check that the host is up, or choose another with `holdfast volume set " + v.Name + " --must-answer IP`",
 	}
 })
 

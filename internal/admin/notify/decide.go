@@ -139,10 +139,14 @@ func decide(ch *cluster.Channel, last, now check, past attempts) (*api.Notificat
 	msg := &api.Notification{Cluster: now.Cluster, Node: now.Node, Time: now.Time, Verdict: now.Verdict}
 	due := past.failures > 0
 
+	mayLast := alert.MayLast(now.Status)
+	listed := func(key cluster.AlertKey) bool { // below the channel's severity
+		return slices.ContainsFunc(now.Alerts, func(a api.Alert) bool { return keyOf(&a) == key })
+	}
 	known, worstBefore, worstAfter := make(map[cluster.AlertKey]int), 0, 0
 	for _, a := range ch.Open {
 		known[a.AlertKey], worstBefore = rank(a.Severity), max(worstBefore, rank(a.Severity))
-		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) {
+		if is[a.AlertKey] > 0 || was[a.AlertKey] > 0 || !now.wouldShow(a.AlertKey) || mayLast(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group}) && !listed(a.AlertKey) {
 			worstAfter = max(worstAfter, rank(a.Severity))
 			continue
 		}

@@ -68,11 +68,12 @@ func compose(m *api.Notification) {
 // merge combines the alerts that differ only in their volume, and names the volumes in the texts.
 func merge(alerts []api.Alert) []api.Alert {
 	var merged []api.Alert
-	volumes := make(map[api.Alert][]string)
+	wording := func(a api.Alert) [4]string { return [...]string{string(a.Severity), a.Text, a.Remedy, a.Detail} }
+	volumes := make(map[[4]string][]string)
 	for _, a := range alerts {
-		same := api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail}
+		same := wording(a)
 		if _, seen := volumes[same]; !seen {
-			merged, volumes[same] = append(merged, same), nil
+			merged, volumes[same] = append(merged, api.Alert{Severity: a.Severity, Text: a.Text, Remedy: a.Remedy, Detail: a.Detail}), nil
 		}
 		if a.Volume != "" && !slices.Contains(volumes[same], a.Volume) {
 			volumes[same] = append(volumes[same], a.Volume)
@@ -80,7 +81,7 @@ func merge(alerts []api.Alert) []api.Alert {
 	}
 	for i, a := range merged {
 		// The names come last if there are many, because a long line is cut.
-		if names := volumes[a]; len(names) == 1 {
+		if names := volumes[wording(a)]; len(names) == 1 {
 			merged[i].Text = "volume " + names[0] + ": " + a.Text
 		} else if len(names) > 1 {
 			merged[i].Text = fmt.Sprintf("%d volumes: %s (%s)", len(names), a.Text, strings.Join(names, ", "))

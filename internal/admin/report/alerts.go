@@ -22,8 +22,8 @@ func EventAlerts(s *api.Status) []cluster.OpenAlert {
 
 // Events returns the events that bring the recorded alerts up to date. An alert is raised or
 // cleared when two consecutive checks agree on it. last is nil on the first check.
-func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Alert) []cluster.Event {
-	written := state.Alerts
+func Events(state *cluster.State, last, now []cluster.OpenAlert, s *api.Status) []cluster.Event {
+	written, alerts, mayLast := state.Alerts, s.Alerts, alert.MayLast(s)
 	var events []cluster.Event
 	for _, o := range now {
 		if slices.ContainsFunc(written, o.Same) || !slices.ContainsFunc(last, o.Same) {
@@ -39,7 +39,7 @@ func Events(state *cluster.State, last, now []cluster.OpenAlert, alerts []api.Al
 		events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Text: text})
 	}
 	for _, o := range written {
-		if last != nil && !slices.ContainsFunc(now, o.Same) && !slices.ContainsFunc(last, o.Same) {
+		if last != nil && !slices.ContainsFunc(now, o.Same) && !slices.ContainsFunc(last, o.Same) && !mayLast(o) {
 			events = append(events, cluster.Event{Kind: cluster.EventAlert, Node: o.Node, Volume: o.Volume, Group: o.Group, Alert: o.Code, Over: true, Text: "over: " + raisedText(state, o)})
 		}
 	}

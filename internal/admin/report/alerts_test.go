@@ -30,7 +30,7 @@ func TestAlertEvents(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var begins, over string
-			for _, e := range Events(&cluster.State{Alerts: tt.written, Events: said}, tt.last, tt.now, alerts) {
+			for _, e := range Events(&cluster.State{Alerts: tt.written, Events: said}, tt.last, tt.now, &api.Status{Alerts: alerts}) {
 				if e.Over {
 					over += e.Alert
 					if e.Text != "over: "+said[0].Text {
@@ -47,5 +47,24 @@ func TestAlertEvents(t *testing.T) {
 				t.Errorf("begins %q, over %q, want %q, %q", begins, over, tt.begins, tt.over)
 			}
 		})
+	}
+}
+
+// TestHiddenAlertIsNotOver records no end for a condition that the status merely does not list.
+func TestHiddenAlertIsNotOver(t *testing.T) {
+	failing := api.JobState{Error: "away", Age: 2, MaxAge: 1}
+	for code, v := range map[string]api.VolumeStatus{
+		"backup-failed": {}, // without a leader
+		"backup-old":    {Leader: "a", Backups: []api.BackupStatus{{JobState: failing}}},
+		"mirror-lag":    {Leader: "a", Mirrors: []api.MirrorStatus{{JobState: failing}}},
+		"mirror-failed": {Leader: "a", Mirrors: []api.MirrorStatus{{JobState: api.JobState{Error: "away", FailingFor: 1}}}},
+	} {
+		state := &cluster.State{Alerts: []cluster.OpenAlert{{Code: code, Volume: "main"}}}
+		for want, v := range []api.VolumeStatus{v, {Leader: "a"}} {
+			v.Name = "main"
+			if got := Events(state, []cluster.OpenAlert{}, nil, &api.Status{Volumes: []api.VolumeStatus{v}}); len(got) != want {
+				t.Errorf("%s: %+v, want %d events", code, got, want)
+			}
+		}
 	}
 }

@@ -17,7 +17,7 @@ func TestGroupAlerts(t *testing.T) {
 	}}
 	alert.Fill(s)
 	open, got := EventAlerts(s), ""
-	for _, e := range Events(&cluster.State{}, open, open, s.Alerts) {
+	for _, e := range Events(&cluster.State{}, open, open, s) {
 		if e.Alert == "group-stopped" {
 			got += e.Group + " "
 		}

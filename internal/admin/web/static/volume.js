@@ -205,7 +205,7 @@ export function VolumeView({ name }) {
         <${Act} label="Run a drill" dialog=${html`<${Drill} volume=${v} />`} />
       </div>
     </div>
-    <${Alerts} alerts=${status.alerts?.filter((a) => a.volume === name || (v.group && a.group === v.group))} />
+    <${Alerts} alerts=${status.alerts?.filter((a) => a.volume === name || a.affects?.includes(name) || (v.group && a.group === v.group))} />
     <${Charts} name=${name} failovers=${failovers.data ?? []} />
     <div class="columns"><${Copies} volume=${v} /><${Space} volume=${v} /></div>
     <${Exports} volume=${v} poll=${volume} />
