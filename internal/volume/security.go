@@ -41,8 +41,13 @@ const (
 // TransportSet has the bit 1<<t for each Transport t in the set.
 type TransportSet uint8
 
-// Has reports whether t is in s.
-func (s TransportSet) Has(t Transport) bool { return s&(1<<t) != 0 }
+// Has reports whether t is in s. UDP counts as TransportPlain.
+func (s TransportSet) Has(t Transport) bool {
+	if t == TransportUDP {
+		t = TransportPlain
+	}
+	return s&(1<<t) != 0
+}
 
 // Grant is the access that callers with one flavor have.
 type Grant struct {
@@ -111,11 +116,7 @@ func (r *Request) Rule(export uint32) (Rule, bool) {
 // Apply returns a result of Listed as it applies to the request, and false if the request lacks the
 // protection that it demands.
 func (r *Request) Apply(listed Rule) (Rule, bool) {
-	transport := r.Transport
-	if transport == TransportUDP {
-		transport = TransportPlain
-	}
-	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(transport) {
+	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
 		return rule, true
 	}
 	return Rule{}, false

@@ -55,6 +55,9 @@ func opGetattr(c *compound) status {
 	if !want.and(attrsWriteOnly).empty() {
 		return volume.ErrInval
 	}
+	if c.hidesAttributes() { // an error would keep the CLOSE that follows from running
+		want = bitmap{}
+	}
 	o, st := c.object(&c.cur, want)
 	if st != statusOK {
 		return st

@@ -30,8 +30,21 @@ func (c *compound) mayRunUnprotected(op uint32) bool {
 	if replacesFH(op) || op == opnumLookup || op == opnumSecinfo || op == opnumSecinfoNoName {
 		return true
 	}
+	if op == opnumGetAttr && c.hidesAttributes() && !c.p.Mutates(c.req) {
+		return false
+	}
 	// A client's machine credential releases the state of users whose tickets have expired.
 	return c.fromMachine && opOf(op, c.minor).flags&opReleases != 0 && !c.cur.rule.Security.Refused.Has(c.req.Transport)
+}
+
+// hidesAttributes reports whether the request may not learn the attributes of the current file.
+// Those of an export's directory are needed for mounting, as in NFSv3.
+func (c *compound) hidesAttributes() bool {
+	if !c.cur.unprotected {
+		return false
+	}
+	x, _ := c.tx.Handles().Export(c.cur.h.Export)
+	return x.Root != c.cur.h.Ino
 }
 
 // checkSecurity returns the status of an operation that has made an unprotected filehandle the

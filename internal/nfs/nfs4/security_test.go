@@ -132,7 +132,10 @@ func TestStateProtection(t *testing.T) {
 	c.want(errWrongSec, putfh(file), getattr(attrSize), closeOp)
 	s.auth = machine
 	c.want(errWrongSec, putfh(file), getattr(attrSize), read(nfsv4.Stateid4{}, 0, 1))
-	c.ok(putfh(file), getattr(attrSize), closeOp)
+	c.want(errWrongSec, putfh(file), getattr(attrSize))
+	if got := attrsOf(c.ok(putfh(file), getattr(attrSize), closeOp)[1]); len(got.AttrVals) > 0 {
+		t.Errorf("the machine has learned the attributes %+v", got)
+	}
 
 	// A new leader answers only retries on a connection that the machine has not bound.
 	leader := NewLeader(s.p, s.v, 0)
