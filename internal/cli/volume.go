@@ -251,6 +251,9 @@ func printVolume(o *options, v *api.Volume) error {
 	if len(spec.Hostnames) > 0 {
 		line("host names", strings.Join(spec.Hostnames, ", "))
 	}
+	if spec.OwnerDomain != "" {
+		line("owner domain", spec.OwnerDomain)
+	}
 	if len(spec.Principals) > 0 {
 		line("principals", strings.Join(spec.Principals, ", "))
 	}

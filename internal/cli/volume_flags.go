@@ -31,6 +31,7 @@ type volumeFlags struct {
 	clientState            string
 	durability             string
 	delegations, nfs4Root  string
+	ownerDomain            string
 	failback               string
 	failbackAfter          time.Duration
 
@@ -60,6 +61,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringVar(&f.scrubRate, "scrub-rate", "20MiB", "`size` that each copy verifies per second in the background, or 0 for no scrub")
 	flags.StringVar(&f.rebuildRate, "rebuild-rate", "", "`size` that a copy may receive per second while it is rebuilt, such as 320MiB, or none")
 	flags.StringSliceVar(&f.hostnames, "hostnames", nil, "DNS `names` by which clients mount the volume, for its TLS certificate; '' for none")
+	flags.StringVar(&f.ownerDomain, "owner-domain", "", "`domain` of the owners' names for NFSv4 clients with Kerberos; '' for the realm in lower case, none for numbers")
 	flags.StringSliceVar(&f.principals, "principals", nil, "`rules` that map Kerberos principals to users, such as host/*@EXAMPLE.COM=backup; '' for none")
 	flags.StringSliceVar(&f.mustAnswer, "must-answer", nil, "`addresses` that the serving node must reach, such as the gateway of the clients' network. If only another node reaches them, the volume moves there")
 	flags.StringSliceVar(&f.prefer, "prefer", nil, "`nodes` that should serve the volume, best first")
@@ -122,6 +124,9 @@ func (f *volumeFlags) apply(cmd *cobra.Command, spec *config.VolumeSpec) error {
 	}
 	if given("hostnames") {
 		spec.Hostnames = words(f.hostnames)
+	}
+	if given("owner-domain") {
+		spec.OwnerDomain = f.ownerDomain
 	}
 	if given("principals") {
 		spec.Principals = words(f.principals)

@@ -57,8 +57,10 @@ type Entry struct {
 	Unlogged  bool // Request.Unlogged
 	SeqFlags  uint32
 	Random    uint64
-	Settled   []Ino   // Request.Settled
-	FormerXID *uint32 // Request.FormerXID
+	Settled   []Ino      // Request.Settled
+	FormerXID *uint32    // Request.FormerXID
+	Owners    OwnerMap   // Request.Owners
+	Source    CopySource // Request.Source
 	Rules     []Rule
 	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
 	// then used instead of Payload.
@@ -97,7 +99,9 @@ const (
 	fieldPrincipal = 8 // the caller's Kerberos principal
 	fieldFormerXID = 9
 	fieldOmitted   = 10 // offset in the arguments, length
-	lastField      = fieldOmitted
+	fieldOwners    = 11 // see OwnerMap.encode
+	fieldSource    = 12 // inode u64, data
+	lastField      = fieldSource
 
 	fieldTagBytes = 4
 	ruleBytes     = 24
@@ -119,6 +123,10 @@ func (e *Entry) HeaderBytes() int {
 	}
 	if e.Omitted.Len > 0 {
 		n += fieldBytes(bulkBytes)
+	}
+	n += fieldBytes(len(e.Owners.encode()))
+	if len(e.Source.Data) > 0 {
+		n += fieldBytes(8 + len(e.Source.Data))
 	}
 	if e.FormerXID != nil {
 		n += fieldBytes(4)
@@ -223,6 +231,11 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 	if e.FormerXID != nil {
 		b = appendWords(appendTag(b, fieldFormerXID, 4), *e.FormerXID)
 	}
+	b = appendText(b, fieldOwners, string(e.Owners.encode()))
+	if data := e.Source.Data; len(data) > 0 {
+		b = appendNumbers(appendTag(b, fieldSource, 8+len(data)), uint64(e.Source.Ino))
+		b = append(append(b, data...), make([]byte, -len(data)&3)...)
+	}
 	b = appendTag(b, fieldSettled, 8*len(e.Settled))
 	for _, ino := range e.Settled {
 		b = binary.BigEndian.AppendUint64(b, uint64(ino))
@@ -318,6 +331,13 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		for ; len(v) > 0; v = v[8:] {
 			e.Settled = append(e.Settled, Ino(binary.BigEndian.Uint64(v)))
 		}
+	case tag == fieldOwners:
+		var ok bool
+		if e.Owners, ok = decodeOwners(v); !ok {
+			return fmt.Errorf("%w: names of owners", ErrBadEntry)
+		}
+	case tag == fieldSource && len(v) > 8:
+		e.Source = CopySource{Ino(binary.BigEndian.Uint64(v)), v[8:]}
 	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	default:
@@ -351,7 +371,7 @@ func (e *Entry) Request(index uint64) Request {
 	return Request{
 		Call: e.Call, Client: e.Client, Transport: e.Transport, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
 		Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
-		Unlogged: e.Unlogged, Settled: e.Settled, FormerXID: e.FormerXID,
+		Unlogged: e.Unlogged, Settled: e.Settled, FormerXID: e.FormerXID, Owners: e.Owners, Source: e.Source,
 	}
 }
 

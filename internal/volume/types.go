@@ -200,6 +200,12 @@ type Request struct {
 	Unlogged bool
 	// Settled lists files that have no unlogged opens, and get none before the call is applied.
 	Settled []Ino
+	// Owners holds the results of MapOwner so far. LookUpOwner provides further ones without
+	// blocking, and is nil in Apply.
+	Owners      OwnerMap
+	LookUpOwner func(Owner) string
+	// Source is the data of a COPY that cannot share blocks.
+	Source CopySource
 	// FormerXID, if set, is the XID with which the client has sent the same call before.
 	FormerXID *uint32
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read

@@ -67,5 +67,17 @@ func TestKerberos(t *testing.T) {
 		t.Error("a user without a ticket has access")
 	}
 	s.shell(a, "umount /mnt/a")
+
+	// Owners are names, so a client may have other IDs than the nodes.
+	s.shell(a, "sed -i 's/^daemon:x:1:/daemon:x:6001:/' /etc/passwd /etc/group")
+	for _, version := range []string{"4.0", "4.2"} {
+		s.mount(a, ServerName, "vers="+version+",sec=krb5p")
+		if got := s.shell(a, "cd /mnt/a; rm -f named; touch named; chown 6001:6001 named; stat -c %u:%g named; cd /; umount /mnt/a"); got != "6001:6001" {
+			t.Errorf("version %s shows the owner %s", version, got)
+		}
+	}
+	s.holdfast("volume", "set", clusterVolume, "--owner-domain", "none")
+	s.mount(a, ServerName, "vers=4.2,sec=krb5p")
+	s.shell(a, "until test $(stat --cached=never -c %u:%g /mnt/a/named) = 1:1; do sleep .1; done; umount /mnt/a")
 	checkEqual(t, s.Cluster)
 }

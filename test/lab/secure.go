@@ -88,8 +88,8 @@ func (k *KDC) Keytab(ctx context.Context, principal string) (string, error) {
 	return file, k.shell(ctx, fmt.Sprintf("kadmin.local -q 'addprinc -randkey %s'; kadmin.local ktadd -k %s %[1]s", principal, file))
 }
 
-// Enroll gives a guest the principal host/NAME.lab.test, and starts its rpc.gssd. The guest needs
-// SecurityModules and NameServer.
+// Enroll gives a guest the principal host/NAME.lab.test, and starts its rpc.gssd and rpc.idmapd.
+// The guest needs SecurityModules and NameServer.
 func (k *KDC) Enroll(ctx context.Context, m *Machine) error {
 	keytab, err := k.Keytab(ctx, "host/"+m.Name+".lab.test")
 	if err != nil {
@@ -97,6 +97,7 @@ func (k *KDC) Enroll(ctx context.Context, m *Machine) error {
 	}
 	_, err = m.Shell(ctx, fmt.Sprintf(`cp %s /etc/krb5.conf; cp %s /etc/krb5.keytab; chmod 1777 /tmp
 mkdir -p /run/pipes; mountpoint -q /run/pipes || mount -t rpc_pipefs none /run/pipes
+sed -i '/^Domain/d; /^.General/a Domain = lab.test' /etc/idmapd.conf; rpc.idmapd -fC -p /run/pipes >/run/idmapd.log 2>&1 &
 rpc.gssd -fvvr -p /run/pipes -d /tmp >/run/gssd.log 2>&1 &
 timeout 30 sh -c "until ls -l /proc/$!/fd | grep -q gssd/clntXX; do sleep .1; done"`, k.config(), keytab))
 	return err

@@ -260,6 +260,7 @@ func (d *differ) volume(old, next *VolumeSpec) {
 	}
 	d.value(key+".hostnames", join(old.Hostnames), join(next.Hostnames), danger)
 	d.value(key+".principals", join(old.Principals), join(next.Principals), "")
+	d.value(key+".owner_domain", old.OwnerDomain, next.OwnerDomain, "")
 	d.value(key+".must_answer", join(old.MustAnswer), join(next.MustAnswer), "")
 	d.value(key+".prefer", join(old.Prefer), join(next.Prefer), "")
 	d.value(key+".failback.policy", old.Failback.Policy, next.Failback.Policy, "")

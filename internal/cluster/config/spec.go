@@ -97,6 +97,9 @@ type VolumeSpec struct {
 	Hostnames []string `yaml:"hostnames" json:"hostnames,omitempty"`
 	// Principals maps Kerberos principals to users, each as PATTERN=USER; see idmap.ParseRule.
 	Principals []string `yaml:"principals" json:"principals,omitempty"`
+	// OwnerDomain is the domain of the owners' names that NFSv4 clients with Kerberos get. The
+	// default is the realm in lower case, and "none" gives them numbers.
+	OwnerDomain string `yaml:"owner_domain" json:"owner_domain,omitempty"`
 	// MustAnswer lists addresses in the clients' network, such as a gateway, that the leader must
 	// be able to reach. If the leader cannot reach them but another node can, that node takes over.
 	MustAnswer []string `yaml:"must_answer" json:"must_answer,omitempty"`

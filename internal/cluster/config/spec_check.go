@@ -317,15 +317,26 @@ func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *usedValues) {
 // latter.
 const maxHostnames, maxPrincipals = 64, 256
 
+// NoOwnerDomain is the VolumeSpec.OwnerDomain with which owners are numbers.
+const NoOwnerDomain = "none"
+
+func isDNSName(name string) bool {
+	m, err := export.ParseMatch(name)
+	return err == nil && m.Kind == export.MatchHost && m.Name != "" && !strings.HasSuffix(name, ".")
+}
+
 // security validates the settings for TLS and Kerberos.
 func (d *decoder) security(v *VolumeSpec, key string) {
 	if len(v.Hostnames) > maxHostnames {
 		d.failAt(key+".hostnames", "at most %d names are allowed", maxHostnames)
 	}
 	for i, name := range v.Hostnames {
-		if m, err := export.ParseMatch(name); err != nil || m.Kind != export.MatchHost || m.Name == "" || strings.HasSuffix(name, ".") {
+		if !isDNSName(name) {
 			d.failAt(fmt.Sprintf("%s.hostnames[%d]", key, i), "%q is not a host name such as files.example.com; the volume's addresses need not be listed", name)
 		}
+	}
+	if v.OwnerDomain != "" && !isDNSName(v.OwnerDomain) {
+		d.failAt(key+".owner_domain", "%q is not a domain such as example.com; use what `nfsidmap -d` prints on the clients, or %s", v.OwnerDomain, NoOwnerDomain)
 	}
 	if len(v.Principals) > maxPrincipals {
 		d.failAt(key+".principals", "at most %d rules are allowed; use patterns, or the name service", maxPrincipals)

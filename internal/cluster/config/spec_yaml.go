@@ -108,6 +108,9 @@ func (w *yamlWriter) volume(v *VolumeSpec) {
 	}
 	w.list(2, "hostnames", v.Hostnames)
 	w.list(2, "principals", v.Principals)
+	if v.OwnerDomain != "" {
+		w.line(2, "owner_domain: %s", Quote(v.OwnerDomain))
+	}
 	w.list(2, "must_answer", v.MustAnswer)
 	w.list(2, "prefer", v.Prefer)
 	w.failback(v.Failback)

@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -42,6 +43,10 @@ var ErrCallbacksPending = errors.New("gateway: callbacks to clients are pending"
 // ErrOpensPending is returned by Read and Propose when the request depends on opens that are on
 // their way into the log. The caller should retry when Request.OpensLogged is closed.
 var ErrOpensPending = errors.New("gateway: opens are being logged")
+
+// ErrNamesPending is returned by Read and Propose when the reply needs the names of owners that are
+// being looked up. The caller should wait for Request.PendingLookup, call ResolveIDs, and retry.
+var ErrNamesPending = errors.New("gateway: the names of owners are being looked up")
 
 // ErrNeedsLog is returned by Read when a request with Bypass set must be proposed after all.
 var ErrNeedsLog = errors.New("gateway: the request changes replicated state")
@@ -123,9 +128,9 @@ type Config struct {
 	// node does not know the user. If a lookup is needed first, resolved is closed when it
 	// completes.
 	Groups func(client netip.Addr, uid uint32) (groups []uint32, resolved <-chan struct{})
-	// LookupID, if set, returns the numeric ID for a user or group name sent by a client. resolved
-	// has the same meaning as for Groups.
-	LookupID func(client netip.Addr, name string, group bool) (id uint32, known bool, resolved <-chan struct{})
+	// LookUpOwner, if set, returns the number for an owner's name, the name for a number, or "" if
+	// there is none. resolved has the same meaning as for Groups.
+	LookUpOwner func(client netip.Addr, owner string, group bool) (other string, resolved <-chan struct{})
 	// Budget returns what the replicas' disks have room for.
 	Budget func() Budget
 	// MinPackBytes is the size from which the data of a WRITE goes into a pack, so that it is
@@ -236,6 +241,11 @@ type Request struct {
 	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
 	// must then call ResolveIDs.
 	PendingLookup <-chan struct{}
+	// Impatient is set by a caller that will wait for no further lookup.
+	Impatient bool
+	// Domain, if the caller sets it after DecodeVerified, is that of the owners' names in the
+	// reply. Without one, owners are numbers.
+	Domain string
 	// Postponed is true if Decode could not determine the client's access and asked the client to
 	// retry.
 	Postponed bool
@@ -367,18 +377,33 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 // groups.
 func (g *Gateway) ResolveIDs(req *Request) {
 	req.PendingLookup = nil
-	if g.cfg.LookupID != nil && req.compound.HasOwnerNames() {
-		req.compound.MapOwnerNames(func(name string, group bool) (uint32, bool) {
-			id, known, resolved := g.cfg.LookupID(req.Client.Addr(), name, group)
-			if resolved != nil {
-				req.PendingLookup = resolved
-			}
-			return id, known
-		})
+	if g.cfg.LookUpOwner != nil && req.compound.UsesOwners() {
+		req.LookUpOwner = func(o volume.Owner) string { return g.lookUpOwner(req, o) }
+		req.compound.MapOwners(&req.Request)
 	}
 	if req.PendingLookup == nil {
 		g.resolveGroups(req)
 	}
+}
+
+// lookUpOwner implements volume.Request.LookUpOwner.
+func (g *Gateway) lookUpOwner(req *Request, o volume.Owner) string {
+	wantsName := !strings.Contains(o.Text, "@")
+	if wantsName && req.Domain == "" {
+		return ""
+	}
+	other, resolved := g.cfg.LookUpOwner(req.Client.Addr(), o.Text, o.Group)
+	if resolved != nil {
+		req.PendingLookup = resolved
+	}
+	if wantsName && other != "" && !strings.Contains(other, "@") { // a service with several domains adds its own
+		other += "@" + req.Domain
+	}
+	return other
+}
+
+func (r *Request) awaitsNames() bool {
+	return r.LookUpOwner != nil && r.PendingLookup != nil && !r.Impatient
 }
 
 // resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
@@ -448,6 +473,11 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	if l == nil {
 		return nil, nil, ErrNotServing
 	}
+	if req.Mutates && req.Domain != "" {
+		if l.leader.NameOwners(&req.Request, &req.compound); req.awaitsNames() {
+			return nil, nil, ErrNamesPending
+		}
+	}
 	req.Time = g.cfg.Clock.WallNS()
 	now := g.cfg.Clock.MonotonicNS()
 	if reply, done := l.leader.Admit(conn, &req.Request, &req.compound, logged, now); done {
@@ -481,7 +511,7 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 //   - ErrDamaged: the reply is the protocol's I/O error. Send it only if no other replica can take
 //     over and answer correctly.
 //   - ErrCallbacksPending: the caller must call RunCallbacks first.
-//   - ErrOpensPending and ErrNeedsLog.
+//   - ErrOpensPending, ErrNamesPending and ErrNeedsLog.
 func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
 	ready, _, err := g.admit(conn, req, false)
@@ -512,6 +542,10 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		reply.Truncate(start)
 		return ErrCallbacksPending
 	}
+	if !req.Mutates && req.awaitsNames() {
+		reply.Truncate(start)
+		return ErrNamesPending
+	}
 	if req.Unprotected != 0 {
 		rule, _ := req.Listed(req.Unprotected)
 		g.reportRefusal(Refusal{Client: req.Client, Unprotected: rule, Flavor: req.Call.Auth.Flavor, Transport: req.Transport})
@@ -533,7 +567,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply []byte)) error {
 	budget := g.cfg.Budget()
 	packed, omitted := g.divide(req, budget.Room)
-	bytes := len(req.Call.Args) - int(omitted.Len)
+	bytes := len(req.Call.Args) - int(omitted.Len) + req.compound.LimitCopy(len(req.Call.Args), budget.Room.Full)
 	if err := g.reserve(&budget, bytes); err != nil {
 		return err
 	}
@@ -558,6 +592,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
 		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Delegate: req.Delegate,
 		Unlogged: req.Unlogged, Settled: req.Settled, FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
+		Owners: req.Owners, Source: req.Source,
 	}
 	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes})
 }

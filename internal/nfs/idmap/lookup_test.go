@@ -3,7 +3,6 @@
 package idmap
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -21,7 +20,7 @@ func TestLookup(t *testing.T) {
 	if os.Getenv(inside) == "" {
 		dir := t.TempDir()
 		passwd, group := filepath.Join(dir, "passwd"), filepath.Join(dir, "group")
-		lines := "root:x:0:\nprimary:x:70000:\n"
+		lines := "root:x:0:\nprimary:x:70000:\n2024:x:600:\n3dprint:x:601:\n"
 		for i := range 200 {
 			lines += fmt.Sprintf("g%d:x:%d:other,busy\n", i, 50000+i)
 		}
@@ -48,15 +47,21 @@ func TestLookup(t *testing.T) {
 	for _, named := range []struct {
 		name  string
 		group bool
-		want  uint32
-	}{{"busy@example.org", false, 4711}, {"busy@example.net", false, 4714}, {"primary@example.org", true, 70000}, {"primary@example.org", false, 0}, {"-s@example.org", false, 0}} {
-		id, known, settled := table.Number(netip.Addr{}, named.name, named.group)
+		want  string
+	}{
+		{"busy@example.org", false, "4711"}, {"busy@example.net", false, "4714"}, {"primary@example.org", true, "70000"},
+		{"primary@example.org", false, ""}, {"-s@example.org", false, ""}, {"+0@example.org", false, ""},
+		{"4712@example.org", false, "4713"}, {"2024@example.org", true, "600"}, {"3dprint@example.org", true, "601"},
+		{"8@example.org", false, "8"}, {"8@example.org", true, "8"},
+		{"4711", false, "busy"}, {"4713", false, "4712"}, {"4712", false, ""}, {"601", true, "3dprint"},
+	} {
+		got, settled := table.Owner(netip.Addr{}, named.name, named.group)
 		if settled != nil {
-			Wait(context.Background(), settled)
-			id, known, _ = table.Number(netip.Addr{}, named.name, named.group)
+			<-settled
+			got, _ = table.Owner(netip.Addr{}, named.name, named.group)
 		}
-		if id != named.want || known != (named.want != 0) {
-			t.Errorf("%+v: %d, %v", named, id, known)
+		if got != named.want {
+			t.Errorf("%+v: %q", named, got)
 		}
 	}
 	if groups := settle(table, 4712); groups != nil {

@@ -1,6 +1,6 @@
 // Package idmap queries the machine's name service for a user's groups, because an NFS call with
-// AUTH_SYS lists at most 16 (RFC 5531 appendix A), for the numeric IDs of the user and group
-// names that clients send, and for the users of Kerberos principals.
+// AUTH_SYS lists at most 16 (RFC 5531 appendix A), for the IDs and the names of the owners
+// in NFSv4, and for the users of Kerberos principals.
 //
 // It runs id(1) and getent(1), because programs built without cgo read only /etc/group. These tools
 // follow nsswitch.conf, and therefore use SSSD, LDAP or any other configured source.
@@ -58,7 +58,7 @@ type Table struct {
 	failedAt  time.Time
 }
 
-// query asks for a user's groups, for the ID of a name in a getent(1) database, or for an account.
+// query asks for a user's groups, for an owner in a getent(1) database, or for an account.
 type query struct {
 	uid            uint32
 	name, database string
@@ -72,6 +72,7 @@ type query struct {
 // directory server.
 type user struct {
 	groups     []uint32 // nil if unknown
+	owner      string   // the answer to a query with a database, whose groups are empty
 	due        time.Time
 	inProgress bool
 	absent     bool          // the last lookup succeeded, and found nothing
@@ -105,23 +106,6 @@ func (t *Table) Run(ctx context.Context) {
 // channel that is closed when the answer arrives. The caller must not modify the groups.
 func (t *Table) Groups(client netip.Addr, uid uint32) (groups []uint32, settled <-chan struct{}) {
 	return t.answer(client, query{uid: uid})
-}
-
-// Number returns the numeric ID of a user or group name in NFSv4 form, with a domain suffix. known
-// is false if the name service does not know the name. Like Groups, it never blocks.
-func (t *Table) Number(client netip.Addr, name string, group bool) (id uint32, known bool, settled <-chan struct{}) {
-	if len(name) > maxName || strings.ContainsAny(name, "\x00\n") {
-		return 0, false, nil
-	}
-	q := query{name: name, database: "passwd"}
-	if group {
-		q.database = "group"
-	}
-	ids, settled := t.answer(client, q)
-	if len(ids) == 0 {
-		return 0, false, settled
-	}
-	return ids[0], true, nil
 }
 
 func (t *Table) answer(client netip.Addr, q query) (numbers []uint32, settled <-chan struct{}) {
@@ -192,13 +176,20 @@ func (t *Table) evict() {
 func (t *Table) resolve(ctx context.Context, q query) {
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	groups, err := t.lookup(limited, q)
+	var groups []uint32
+	var owner string
+	var err error
+	if q.database == "" {
+		groups, err = t.lookup(limited, q)
+	} else if owner, err = lookupOwner(limited, q); owner != "" {
+		groups = []uint32{}
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	u := t.users[q]
 	u.inProgress, u.due, u.absent = false, time.Now().Add(refresh), groups == nil && err == nil
 	if groups != nil {
-		u.groups = groups
+		u.groups, u.owner = groups, owner
 	} else {
 		u.due = time.Now().Add(retry)
 	}
@@ -240,16 +231,6 @@ func lookup(ctx context.Context, q query) ([]uint32, error) {
 	if q.account {
 		return lookupAccount(ctx, q)
 	}
-	if q.database != "" {
-		// Most services know only the bare name. Try the full name first, because a multi-domain
-		// service resolves the bare name in one of its domains, possibly to a different user.
-		bare, _, _ := strings.Cut(q.name, "@")
-		out, err := run(ctx, 2, "getent", "--", q.database, q.name, bare)
-		if err != nil {
-			return nil, err
-		}
-		return parseEntry(out)
-	}
 	// The plus sign marks the argument as a number, even if a user has that number as a name.
 	out, err := run(ctx, 1, "id", "-G", "+"+strconv.FormatUint(uint64(q.uid), 10))
 	if err != nil || out == "" {
@@ -274,20 +255,6 @@ func run(ctx context.Context, unknown int, name string, args ...string) (string,
 		return "", fmt.Errorf("%s: %w", name, err)
 	}
 	return string(out), nil
-}
-
-// parseEntry parses the number in the first line of getent's output: "name:password:number:...".
-func parseEntry(out string) ([]uint32, error) {
-	line, _, _ := strings.Cut(out, "\n")
-	if line == "" {
-		return nil, nil
-	}
-	if fields := strings.Split(line, ":"); len(fields) > 2 {
-		if id, err := strconv.ParseUint(fields[2], 10, 32); err == nil {
-			return []uint32{uint32(id)}, nil
-		}
-	}
-	return nil, fmt.Errorf("getent printed %q", line)
 }
 
 // parse parses the output of id -G: the primary group, then the other groups.

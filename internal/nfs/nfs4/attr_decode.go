@@ -1,9 +1,7 @@
 package nfs4
 
 import (
-	"bytes"
 	"math"
-	"strconv"
 	"time"
 
 	"holdfast/internal/volume"
@@ -14,6 +12,7 @@ import (
 // setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
 // volume.SetAttr, the result points to these fields.
 type setAttrs struct {
+	req                 *volume.Request // has the IDs of names
 	mask                bitmap
 	mode                uint32
 	modeMask            uint32 // from mode_set_masked; otherwise all bits
@@ -29,8 +28,8 @@ type setAttrs struct {
 // decode reads the attributes f for a file of the given type. They may be only those in allowed. It
 // returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support, and
 // NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
-func (s *setAttrs) decode(f fattr, minor uint32, allowed bitmap, typ volume.FileType) status {
-	*s = setAttrs{mask: f.mask, modeMask: 0o7777}
+func (s *setAttrs) decode(req *volume.Request, f fattr, minor uint32, allowed bitmap, typ volume.FileType) status {
+	*s = setAttrs{req: req, mask: f.mask, modeMask: 0o7777}
 	if !f.mask.without(supported(minor)).empty() {
 		return errAttrNotSupp
 	}
@@ -79,9 +78,9 @@ func (s *setAttrs) decodeOne(d *xdr.Decoder, attr uint, typ volume.FileType) (st
 		s.mode, s.umask = d.Uint32(), d.Uint32()
 		return checkMode(s.mode | s.umask)
 	case attrOwner:
-		s.uid, st = decodeID(d)
+		s.uid, st = s.decodeOwner(d, false)
 	case attrOwnerGroup:
-		s.gid, st = decodeID(d)
+		s.gid, st = s.decodeOwner(d, true)
 	case attrTimeAccessSet:
 		s.atime, s.atimeNow, st = decodeSetTime(d)
 	case attrTimeCreate:
@@ -134,35 +133,13 @@ func (s *setAttrs) toSetAttr(mode uint32) volume.SetAttr {
 	return out
 }
 
-// maxOwnerBytes limits "number@domain". A longer owner is a name that cannot be mapped anyway.
-const maxOwnerBytes = 1024
-
-// decodeID reads an owner, which is a decimal number, alone or followed by '@' (RFC 8881 section
-// 5.9). It does not map names: AUTH_SYS carries numbers, and clients send owners as numbers.
-func decodeID(d *xdr.Decoder) (uint32, status) {
+// decodeOwner reads a user or a group.
+func (s *setAttrs) decodeOwner(d *xdr.Decoder, group bool) (uint32, status) {
 	b := d.Opaque(maxOwnerBytes)
 	if d.Err() != nil {
 		return 0, errBadXDR
 	}
-	return parseID(b)
-}
-
-func parseID(b []byte) (uint32, status) {
-	if len(b) == 0 {
-		return 0, volume.ErrInval
-	}
-	if i := bytes.IndexByte(b, '@'); i >= 0 {
-		b = b[:i]
-	}
-	// With base 10, ParseUint rejects signs and underscores. No client generates leading zeros.
-	if len(b) == 0 || len(b) > 10 || len(b) > 1 && b[0] == '0' {
-		return 0, errBadOwner
-	}
-	id, err := strconv.ParseUint(string(b), 10, 32)
-	if err != nil || id == math.MaxUint32 { // (uid_t)-1 means "unchanged" to every Unix
-		return 0, errBadOwner
-	}
-	return uint32(id), statusOK
+	return parseOwner(s.req, b, group)
 }
 
 // decodeSetTime reads a settime4 (RFC 8881 section 3.3.2).

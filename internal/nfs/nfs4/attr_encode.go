@@ -1,7 +1,6 @@
 package nfs4
 
 import (
-	"strconv"
 	"time"
 
 	"holdfast/internal/nfs/locks"
@@ -168,15 +167,15 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 	case attrMountedOnFileID:
 		e.Uint64(c.mountedOn(n, o.fh))
 	case attrACL:
-		encodeACL(e, n)
+		encodeACL(e, c.req, n)
 	case attrMode:
 		e.Uint32(n.Mode & 0o7777)
 	case attrNumLinks:
 		e.Uint32(n.Nlink)
 	case attrOwner:
-		encodeID(e, n.UID)
+		encodeOwner(e, c.req, n.UID, false)
 	case attrOwnerGroup:
-		encodeID(e, n.GID)
+		encodeOwner(e, c.req, n.GID, true)
 	case attrRawDev:
 		e.Uint64(n.Rdev) // specdata4: major, minor
 	case attrSpaceUsed:
@@ -210,13 +209,13 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	case attrFileID, attrMountedOnFileID:
 		e.Uint64(uint64(c.pseudoFileID(path)))
 	case attrACL:
-		encodeACL(e, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
+		encodeACL(e, c.req, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
 	case attrMode:
 		e.Uint32(pseudoMode)
 	case attrNumLinks:
 		e.Uint32(uint32(2 + len(c.pseudoEntries(path))))
 	case attrOwner, attrOwnerGroup:
-		encodeID(e, 0)
+		encodeOwner(e, c.req, 0, attr == attrOwnerGroup)
 	case attrRawDev:
 		e.Uint64(0)
 	case attrTimeAccess, attrTimeCreate, attrTimeMetadata, attrTimeModify:
@@ -238,12 +237,6 @@ func (c *compound) mountedOn(n *volume.Inode, fh *filehandle) uint64 {
 		return n.Number()
 	}
 	return uint64(c.pseudoFileID(x.Path))
-}
-
-// encodeID appends a numeric user or group (RFC 8881 section 5.9).
-func encodeID(e *xdr.Encoder, id uint32) {
-	var buf [10]byte
-	e.Opaque(strconv.AppendUint(buf[:0], uint64(id), 10))
 }
 
 // encodeTime appends an nfstime4 (RFC 8881 section 3.3.1). The nanoseconds are never negative, even

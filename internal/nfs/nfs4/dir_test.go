@@ -138,7 +138,7 @@ func TestSetattrAndVerify(t *testing.T) {
 		return nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attrOwner - 32)}, AttrVals: str(v)}
 	}
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("123")))
-	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("124@example.org")))
+	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owner("124")))
 	for _, bad := range []string{"root", "-1", "4294967295", "99999999999", "007", "@x"} {
 		c.want(errBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owner(bad)))
 	}

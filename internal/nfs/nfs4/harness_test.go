@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"fmt"
 	"net/netip"
 	"testing"
 
@@ -127,10 +128,19 @@ func (s *server) raw(args []byte) []byte {
 	var reply []byte
 	mutates := s.p.Mutates(&req)
 	if s.numbers != nil {
-		summarize(&req).MapOwnerNames(s.numbers)
+		req.LookUpOwner = func(o volume.Owner) string {
+			if id, known := s.numbers(o.Text, o.Group); known {
+				return fmt.Sprint(id)
+			}
+			return ""
+		}
+		summarize(&req).MapOwners(&req)
+	}
+	if summarize(&req).Operation == opnumCopy {
+		s.v.Peek(func(tx *volume.Tx) { s.p.readCopySource(tx, &req, MaxIOBytes) })
 	}
 	if s.logged || mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Room: volume.Room{Full: s.full}, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: logged})
+		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Room: volume.Room{Full: s.full}, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: logged, Owners: req.Owners, Source: req.Source})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)

@@ -109,6 +109,11 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 // and calls fn for each that mutates or takes a stateid, with the arguments in c.a. For an OPEN,
 // the current filehandle is then that of the file, or unset if the file does not exist.
 func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32)) {
+	p.peekFiles(tx, req, fn, func(*compound) {})
+}
+
+// peekFiles is like peek, and also calls visit whenever the current filehandle has been set.
+func (p *Program) peekFiles(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32), visit func(c *compound)) {
 	w := walkerPool.Get().(*walker)
 	defer w.release()
 	c := newCompound(p, tx, req, &w.discarded)
@@ -124,10 +129,13 @@ func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, 
 		c.a = *a
 		c.a.stateids = own
 		if info.flags&opNavigates != 0 {
-			return info.run(c) == statusOK
+			st := info.run(c)
+			visit(c)
+			return st == statusOK
 		}
 		if op == opnumOpen && (a.open.claim == claimNull || a.open.claim == claimDelegateCur) {
 			c.cur, _ = c.lookup(a.open.name)
+			visit(c)
 		}
 		if fn(c, op); op == opnumCreate {
 			c.cur = filehandle{}

@@ -1,6 +1,8 @@
 package nfs4
 
 import (
+	"cmp"
+
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
@@ -40,18 +42,15 @@ func decodeCopy(a *args, d *xdr.Decoder) {
 
 // opClone is CLONE (RFC 7862 section 15.13).
 func opClone(c *compound) status {
-	if _, st := c.cloneRange(false); st != volume.ErrNotSupp {
-		return st
-	}
-	return volume.ErrInval // after NFS4ERR_NOTSUPP, Linux would never try CLONE again on that mount
+	_, st := c.cloneRange(false)
+	return st
 }
 
-// opCopy is COPY (RFC 7862 section 15.2). It shares blocks as CLONE does, and may copy less than
-// was asked. Apply never reads file data, so a range that cannot be shared gets NFS4ERR_NOTSUPP,
-// and the client then copies it itself.
+// opCopy is COPY (RFC 7862 section 15.2). It shares blocks as CLONE does where it can, and may copy
+// less than was asked.
 func opCopy(c *compound) status {
 	if c.a.source.remote {
-		return volume.ErrNotSupp
+		return errOffloadDenied
 	}
 	count, st := c.cloneRange(true)
 	if st != statusOK {
@@ -66,7 +65,8 @@ func opCopy(c *compound) status {
 	return statusOK
 }
 
-// cloneRange clones from the saved file to the current one.
+// cloneRange clones from the saved file to the current one. It never returns NFS4ERR_NOTSUPP, after
+// which Linux would not try the operation again on that mount.
 func (c *compound) cloneRange(partial bool) (count uint64, st status) {
 	src, st := c.copySource()
 	if st != statusOK {
@@ -83,7 +83,62 @@ func (c *compound) cloneRange(partial bool) (count uint64, st status) {
 	if st == statusOK {
 		_, count, st = c.tx.CloneRange(c.cred(c.cur.rule), dst, c.a.offset, src, c.a.source.offset, c.a.length, partial)
 	}
-	return count, st
+	source := c.req.Source
+	c.req.Source = volume.CopySource{} // it is for the first COPY only
+	switch {
+	case st != volume.ErrNotSupp:
+		return count, st
+	case !partial:
+		return 0, volume.ErrInval
+	case source.Ino != src.Ino:
+		return 0, volume.ErrXDev // the client then copies this one range itself
+	}
+	_, st = c.tx.Write(c.cred(c.cur.rule), dst, c.a.offset, source.Data)
+	return uint64(len(source.Data)), st
+}
+
+// LimitCopy sets and returns the amount of data that Leader.Prepare may add to the log entry of a
+// call with argBytes of arguments. The entry is no larger than that of the longest WRITE, and small
+// if the disks are full, because it will probably be refused.
+func (s *Summary) LimitCopy(argBytes int, full bool) int {
+	switch {
+	case s.Operation != opnumCopy:
+	case full:
+		s.copyBytes = volume.CloneBlockBytes
+	default:
+		s.copyBytes = max(MaxIOBytes-argBytes, 0)
+	}
+	return s.copyBytes
+}
+
+// readCopySource sets req.Source for a compound whose first mutating operation is a COPY. A copy is
+// not atomic, so the source may change before the entry is applied. If the read fails, the client's
+// own READ gets the block repaired.
+func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) {
+	const block = volume.CloneBlockBytes
+	req.Source = volume.CopySource{}
+	first := true
+	p.peek(tx, req, func(c *compound, op uint32) {
+		if op != opnumCopy || !first {
+			return
+		}
+		first = false
+		src, dst, from := c.peekFile(&c.saved), c.peekFile(&c.cur), c.a.source.offset
+		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly || p.locks.WriteDelegated(src.Ino) ||
+			tx.MayOpen(c.cred(c.saved.rule), src, true, false) != statusOK || tx.MayOpen(c.cred(c.cur.rule), dst, false, true) != statusOK {
+			return
+		}
+		length := min(cmp.Or(c.a.length, src.Size), src.Size-from)
+		if from%block == c.a.offset%block { // the next COPY can share the rest
+			if length = min(length, block-from%block); length == block {
+				return
+			}
+		}
+		data := make([]byte, min(length, uint64(limit)))
+		if count, _, st := tx.Read(src, from, data); st == statusOK && count > 0 {
+			req.Source = volume.CopySource{Ino: src.Ino, Data: data[:count]}
+		}
+	})
 }
 
 // copySource returns the saved file, after the checks of a READ under the rules of its own export.

@@ -58,8 +58,11 @@ func TestCloneAndCopy(t *testing.T) {
 		{name: "too far", op: cloneOp(0, 1<<62, 0), st: volume.ErrFBig},
 		{name: "a copy", op: copyOp(0, 0, 0), want: source, copied: 8196},
 		{name: "a short copy", op: copyOp(0, 0, 0), old: old, want: source[:8192] + old[:4096], copied: 8192},
-		{name: "an unaligned copy", op: copyOp(1, 0, 5000), st: volume.ErrNotSupp},
-		{name: "a copy from another server", op: copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}), st: volume.ErrNotSupp},
+		{name: "an unaligned copy", op: copyOp(1, 0, 5000), want: source[1:5001], copied: 5000},
+		{name: "an appended copy", op: copyOp(0, 3, 0), old: "old", want: "old" + source, copied: 8196},
+		{name: "a copy up to the first whole block", op: copyOp(3, 3, 0), old: "old", want: "old" + source[3:4096], copied: 4093},
+		{name: "a copy of a tail into the middle", op: copyOp(8192, 0, 0), old: old, want: "tail" + old[4:], copied: 4},
+		{name: "a copy from another server", op: copyOp(0, 0, 0, &nfsv4.Netloc4_NL4_NAME{NlName: "other"}), st: errOffloadDenied},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			c := newServer(t).newClient("a")

@@ -160,7 +160,7 @@ func (c *compound) decodeCreateAttrs() status {
 	if o.mode == createExclusive41 {
 		allowed = exclcreat(c.minor)
 	}
-	return c.set.decode(o.attrs, c.minor, allowed, volume.TypeFile)
+	return c.set.decode(c.req, o.attrs, c.minor, allowed, volume.TypeFile)
 }
 
 // openExisting applies the create mode to an existing file.

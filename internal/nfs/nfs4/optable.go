@@ -19,6 +19,7 @@ const (
 	opnumLockU           = 14
 	opnumLookup          = 15
 	opnumLookupP         = 16
+	opnumNverify         = 17
 	opnumOpen            = 18
 	opnumOpenConfirm     = 20
 	opnumOpenDowngrade   = 21
@@ -36,6 +37,7 @@ const (
 	opnumSetattr         = 34
 	opnumSetClientID     = 35
 	opnumConfirmClientID = 36
+	opnumVerify          = 37
 	opnumWrite           = 38
 	opnumReleaseOwner    = 39
 	opnumBindConn        = 41

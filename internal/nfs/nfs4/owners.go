@@ -2,38 +2,105 @@ package nfs4
 
 import (
 	"bytes"
+	"math"
 	"strconv"
 
+	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
 
-// MapOwnerNames replaces owner names in the request's attributes ("alice@example.org", RFC 8881
-// section 5.9) with numeric IDs, in place. It runs before the request is logged, because nodes may
-// not know the same users. The callback returns the ID of a user or group. Unknown names stay
-// unchanged and are later rejected, as are the very rare names that are too short to be overwritten
-// with their ID. Replies always give owners as numbers, which all clients accept, even if they send
-// names.
-//
-// If a retry reaches a leader that knows different users, it looks like a different request
-// (NFS4ERR_SEQ_FALSE_RETRY), and the client resends it as a new request. A change of owner can
-// therefore be applied twice.
-func (s *Summary) MapOwnerNames(number func(name string, group bool) (uint32, bool)) {
+// attrsOwners are the attributes that have users or groups.
+var attrsOwners = bitmapOf(attrACL, attrOwner, attrOwnerGroup)
+
+// maxOwnerBytes limits an owner. A longer one is a name that cannot be mapped anyway.
+const maxOwnerBytes = 1024
+
+// parseOwner returns the ID of an owner, which is a number or a name that the leader knows (RFC
+// 8881 section 5.9).
+func parseOwner(req *volume.Request, b []byte, group bool) (uint32, status) {
+	if len(b) == 0 {
+		return 0, volume.ErrInval
+	}
+	text := string(b)
+	if at := bytes.LastIndexByte(b, '@'); at > 0 && at < len(b)-1 { // not a special name such as SERVICE@
+		text = req.MapOwner(volume.Owner{Group: group, Text: text})
+	}
+	// With base 10, ParseUint rejects signs and underscores. No client generates leading zeros, and
+	// (uid_t)-1 means "unchanged" to every Unix.
+	id, err := strconv.ParseUint(text, 10, 32)
+	if err != nil || id == math.MaxUint32 || len(text) > 1 && text[0] == '0' {
+		return 0, errBadOwner
+	}
+	return uint32(id), statusOK
+}
+
+// ownerName returns the name for an ID in a reply, or "" to send the number. Only with Kerberos may
+// a client's IDs differ from the server's.
+func ownerName(req *volume.Request, id uint32, group bool) string {
+	if req.Call.Auth.Principal == "" {
+		return ""
+	}
+	return req.MapOwner(volume.Owner{Group: group, Text: strconv.FormatUint(uint64(id), 10)})
+}
+
+// encodeOwner appends a user or a group.
+func encodeOwner(e *xdr.Encoder, req *volume.Request, id uint32, group bool) {
+	if name := ownerName(req, id, group); name != "" {
+		e.String(name)
+		return
+	}
+	var buf [10]byte
+	e.Opaque(strconv.AppendUint(buf[:0], uint64(id), 10))
+}
+
+// UsesOwners reports whether the compound needs volume.Request.LookUpOwner.
+func (s *Summary) UsesOwners() bool { return len(s.ownerAttrs) > 0 || s.repliesNames }
+
+// MapOwners calls req.MapOwner for the names that the compound sets, so that its log entry has
+// them.
+func (s *Summary) MapOwners(req *volume.Request) {
 	for _, attrs := range s.ownerAttrs {
-		mapOwnerNames(attrs, number)
+		eachOwner(attrs, func(owner []byte, group bool) { parseOwner(req, owner, group) })
 	}
 }
 
-// HasOwnerNames reports whether MapOwnerNames has any names to look up.
-func (s *Summary) HasOwnerNames() bool { return len(s.ownerAttrs) > 0 }
+// NameOwners calls req.MapOwner for the IDs that the reply of a mutating compound may have: those
+// of its files, those that it sets, and those that new files get. If another request changes an
+// owner in between, that reply has its number.
+func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
+	if !sum.repliesNames {
+		return
+	}
+	for _, attrs := range sum.ownerAttrs {
+		eachOwner(attrs, func(owner []byte, group bool) {
+			if id, st := parseOwner(req, owner, group); st == statusOK {
+				ownerName(req, id, group)
+			}
+		})
+	}
+	f.v.Peek(func(tx *volume.Tx) {
+		f.p.peekFiles(tx, req, func(*compound, uint32) {}, func(c *compound) {
+			n := c.peekFile(&c.cur)
+			if n == nil {
+				return
+			}
+			cred := c.cred(c.cur.rule)
+			ownerName(req, cred.UID, false)
+			ownerName(req, cred.GID, true)
+			c.encodeAttrs(new(xdr.Encoder), sum.asked.and(attrsOwners), &object{fh: &c.cur, n: n})
+		})
+	})
+}
 
 func (s *Summary) recordOwners(attrs fattr) {
-	if (attrs.mask.has(attrACL) || attrs.mask.has(attrOwner) || attrs.mask.has(attrOwnerGroup)) && bytes.IndexByte(attrs.vals, '@') >= 0 {
+	if !attrs.mask.and(attrsOwners).empty() {
 		s.ownerAttrs = append(s.ownerAttrs, attrs)
 	}
 }
 
-func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bool)) {
+// eachOwner calls fn for the users and groups in the attributes to set.
+func eachOwner(attrs fattr, fn func(owner []byte, group bool)) {
 	d := xdr.NewDecoder(attrs.vals)
 	for attr := range uint(attrOwnerGroup + 1) {
 		if !attrs.mask.has(attr) {
@@ -45,11 +112,11 @@ func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bo
 		case attrMode:
 			d.Uint32()
 		case attrOwner, attrOwnerGroup:
-			mapOwnerName(d.Opaque(maxOwnerBytes), attr == attrOwnerGroup, number)
+			fn(d.Opaque(maxOwnerBytes), attr == attrOwnerGroup)
 		case attrACL:
 			st := readACEs(d, func(ace acl.ACE, name []byte) status {
 				if ace.Tag.Named() {
-					mapOwnerName(name, ace.Tag == acl.Group, number)
+					fn(name, ace.Tag == acl.Group)
 				}
 				return statusOK
 			})
@@ -58,19 +125,6 @@ func mapOwnerNames(attrs fattr, number func(name string, group bool) (uint32, bo
 			}
 		default: // nothing else can be set
 			return
-		}
-	}
-}
-
-func mapOwnerName(owner []byte, group bool, number func(name string, group bool) (uint32, bool)) {
-	if at := bytes.LastIndexByte(owner, '@'); at <= 0 || at == len(owner)-1 || owner[0] >= '0' && owner[0] <= '9' {
-		return // a number, or a special name such as SERVICE@
-	}
-	id, known := number(string(owner), group)
-	if digits := strconv.AppendUint(nil, uint64(id), 10); known && len(digits) <= len(owner) {
-		// Anything after the '@' is ignored.
-		if copy(owner, digits); len(digits) < len(owner) {
-			owner[len(digits)] = '@'
 		}
 	}
 }

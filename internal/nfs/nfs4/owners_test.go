@@ -12,7 +12,7 @@ func TestNumberOwners(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	s.numbers = func(name string, group bool) (uint32, bool) {
-		id, known := map[string]uint32{"alice@example.org": 1000, "bob@x": 4000000000, "-@x.org": 0}[name]
+		id, known := map[string]uint32{"alice@example.org": 1000, "bob@x": 4000000000, "-@x.org": 0, "8@example.org": 50}[name]
 		if group {
 			id += 5
 		}
@@ -47,10 +47,10 @@ func TestNumberOwners(t *testing.T) {
 	check("1000 1005 ", fh)
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, owned("-@x.org", "7")))
 	check("0 7 ", fh)
-	for _, bad := range []string{"bob@x", "carol@example.org", "alice", "@example.org"} {
+	for _, bad := range []string{"9@example.org", "carol@example.org", "alice", "@example.org"} {
 		c.want(errBadOwner, putfh(fh), setattr(nfsv4.Stateid4{}, owned(bad, "1")))
 	}
 	check("0 7 ", fh)
-	c.ok(putfh(c.data()), open("o", "g", 3, 0, unchecked(owned("alice@example.org", "8@example.org"))))
-	check("1000 8 ", fhOf(c.ok(putfh(c.data()), lookup("g"), &nfsv4.NfsArgop4_OP_GETFH{})[2]))
+	c.ok(putfh(c.data()), open("o", "g", 3, 0, unchecked(owned("bob@x", "8@example.org"))))
+	check("4000000000 55 ", fhOf(c.ok(putfh(c.data()), lookup("g"), &nfsv4.NfsArgop4_OP_GETFH{})[2]))
 }

@@ -67,8 +67,8 @@ type stateUse struct {
 }
 
 // Prepare readies an admitted request, of any program, for a state that lacks the leader's unlogged
-// opens. It sets req.Unlogged and req.Settled. p is the request's program if the request is about
-// to be proposed, and otherwise nil.
+// opens. It sets req.Unlogged, req.Settled and req.Source. p is the request's program if the
+// request is about to be proposed, and otherwise nil.
 //
 // If the request needs opens in the table that are not there yet, or must wait for the expiry of an
 // NFSv4.0 lease to be applied, Prepare returns retry. The caller must then call Settle, and Prepare
@@ -80,6 +80,9 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		if retry = f.prepare40(sum.v40, nowNS); retry != nil {
 			return nil, retry
 		}
+	}
+	if p != nil && sum.copyBytes > 0 {
+		f.v.Peek(func(tx *volume.Tx) { f.p.readCopySource(tx, req, sum.copyBytes) })
 	}
 	var keys []fenceKey
 	denies := false

@@ -48,6 +48,7 @@ const (
 	errNotOnlyOp         = nfsstatus.ErrNotOnlyOp
 	errWrongType         = nfsstatus.ErrWrongType
 	errUnionNotSupp      = nfsstatus.ErrUnionNotSupp
+	errOffloadDenied     = nfsstatus.ErrOffloadDenied
 	errSeqMisordered     = nfsstatus.ErrSeqMisordered
 	errResource          = nfsstatus.ErrResource
 	errExpired           = nfsstatus.ErrExpired

@@ -31,8 +31,12 @@ type Summary struct {
 	first firstOp
 	// v40 is nil unless the compound names an NFSv4.0 client or stateid, or sets a client ID.
 	v40 *summary40
-	// ownerAttrs holds the attribute lists in the request that give an owner or group by name.
+	// ownerAttrs holds the attribute lists in the request that set users or groups.
 	ownerAttrs []fattr
+	// asked holds the attributes that the compound reads or compares, and repliesNames is set if
+	// they have users or groups by name.
+	asked        bitmap
+	repliesNames bool
 	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
 	// OPEN asks for a delegation.
 	open            openHistoryKey
@@ -41,6 +45,8 @@ type Summary struct {
 	uses []stateUse
 	// destroys is the client of a DESTROY_CLIENTID.
 	destroys locks.ClientID
+	// copyBytes is the result of LimitCopy.
+	copyBytes int
 	// lists and cookie are for Listing.
 	lists  bool
 	cookie uint64
@@ -87,6 +93,11 @@ func (s *Summary) Decode(req *volume.Request) {
 			s.recordUse(a.source.stateid, true)
 		case opnumReaddir:
 			s.lists, s.cookie = true, max(s.cookie, a.length)
+			fallthrough
+		case opnumGetAttr:
+			s.asked = s.asked.or(a.bits)
+		case opnumVerify, opnumNverify:
+			s.asked = s.asked.or(a.attrs.mask)
 		case opnumDestroyClientID:
 			s.destroys = locks.ClientID(a.clientID)
 		case opnumPutRootFH, opnumPutPubFH:
@@ -120,6 +131,7 @@ func (s *Summary) Decode(req *volume.Request) {
 		}
 		return true
 	})
+	s.repliesNames = req.Call.Auth.Principal != "" && !s.asked.and(attrsOwners).empty()
 }
 
 // mayBypassLog reports whether an operation is an OPEN or a CLOSE that may change nothing but the

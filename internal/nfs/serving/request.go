@@ -89,8 +89,9 @@ const (
 const replyBufferBytes = 4 << 10
 
 // maxLookups is the maximum number of name service lookups that a request waits for: one each for
-// the owner, the group, and the caller's groups. The names in an ACL are looked up together.
-const maxLookups = 3
+// the owner, the group, the caller's groups, and the owner and the group in the reply. The names in
+// an ACL or a listing are looked up together.
+const maxLookups = 5
 
 var replyPool = sync.Pool{New: func() any { b := make([]byte, 0, replyBufferBytes); return &b }}
 
@@ -173,7 +174,7 @@ func (s *Server) Step(r *Request, d Driver) Next {
 
 // admit resolves a request's users and groups, and directs it to the log or to the local state.
 func (s *Server) admit(r *Request, d Driver) Next {
-	if r.PendingLookup != nil && r.lookups < maxLookups {
+	if r.Impatient = r.lookups == maxLookups; r.PendingLookup != nil && !r.Impatient {
 		r.lookups++
 		r.stage = resolving
 		return AwaitIdentities
@@ -283,6 +284,11 @@ func (s *Server) postpone(r *Request, err error) Next {
 	}
 	if errors.Is(err, gateway.ErrLogFull) {
 		return AwaitLog
+	}
+	if errors.Is(err, gateway.ErrNamesPending) {
+		s.releaseSlots(r)
+		r.stage = admitting
+		return Proceed
 	}
 	switch s.Phase() {
 	case Following:

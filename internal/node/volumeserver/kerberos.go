@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"errors"
 	"net/netip"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/keyring"
@@ -24,7 +26,8 @@ type kerberos struct {
 	keyring *keyring.Ring
 	server  gss.Server
 	rules   atomic.Pointer[[]idmap.Rule]
-	sealed  []byte // the keytab in effect; owned by configure
+	domain  atomic.Pointer[string] // config.VolumeSpec.OwnerDomain
+	sealed  []byte                 // the keytab in effect; owned by configure
 }
 
 // configure applies a volume's keytab and rules.
@@ -36,11 +39,24 @@ func (k *kerberos) configure(v *cluster.Volume) {
 		}
 	}
 	k.rules.Store(&rules)
+	k.domain.Store(new(v.Spec.OwnerDomain))
 	if !bytes.Equal(k.sealed, v.Keys.Keytab.Sealed) {
 		keytab, err := k.keyring.Keytab(v)
 		k.problems.Note(api.FaultNotInEffect, "the keytab", err)
 		k.server.SetKeytab(keytab)
 		k.sealed = v.Keys.Keytab.Sealed
+	}
+}
+
+// domainFor returns gateway.Request.Domain for a call to a service in realm.
+func (k *kerberos) domainFor(realm string) string {
+	switch domain := *k.domain.Load(); domain {
+	case "":
+		return strings.ToLower(realm)
+	case config.NoOwnerDomain:
+		return ""
+	default:
+		return domain
 	}
 }
 

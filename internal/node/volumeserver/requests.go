@@ -132,7 +132,7 @@ func (q *requests) await(r *request, next serving.Next) {
 		case <-q.ctx.Done():
 		}
 	case awaitPrincipal, serving.AwaitIdentities:
-		idmap.Wait(q.ctx, r.PendingLookup)
+		q.awaitLookup(r)
 	case serving.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
 	case serving.AwaitOpens:
@@ -193,13 +193,23 @@ func (r *request) send(reply []byte, release func([]byte)) {
 	_ = r.conn.SendRelease(reply, release) // a failure means that the connection is gone
 }
 
+// awaitLookup waits for the name service. A slow one is no reason for a failover, so the request
+// does not count as waiting for this node meanwhile.
+func (q *requests) awaitLookup(r *request) {
+	if !r.began.at.IsZero() {
+		q.stalls.watch.End(r.began.slot)
+		defer func() { r.began.slot = q.stalls.watch.Begin() }()
+	}
+	idmap.Wait(q.ctx, r.PendingLookup)
+}
+
 // decodeCall passes a request to the gateway's Decode, or to DecodeVerified.
 func (q *requests) decodeCall(r *request) (reply []byte, err error) {
 	if r.verified == nil {
 		return q.gate.Decode(r.conn, r.rec.Bytes(), &r.Request.Request)
 	}
 	reply, err = q.gate.DecodeVerified(r.conn, &r.verified.Call, r.identified, &r.Request.Request)
-	r.Protector = r.verified
+	r.Protector, r.Domain = r.verified, q.kerberos.domainFor(r.verified.Realm)
 	return reply, err
 }
 

@@ -126,7 +126,7 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.gate = gateway.New(gateway.Config{
 		Volume: s.volume, Raft: raft{in}, NFS4: s.nfs4, Programs: programs, Clock: c.Platform, Node: c.Node.Number,
 		Rules: exports.RulesFrom, UnresolvedRules: exports.UnresolvedRules, Unresolvable: exports.Unresolvable,
-		Groups: groups.Groups, LookupID: groups.Number, Budget: s.space.budget, OnRefusal: s.access.refusals.log(s.log, exports),
+		Groups: groups.Groups, LookUpOwner: groups.Owner, Budget: s.space.budget, OnRefusal: s.access.refusals.log(s.log, exports),
 	})
 	s.keeper = datasets.NewKeeper(datasets.Config{Volume: s.volume, Spec: s.spec.Load, Exec: s.execCommand, Lacks: s.space.lacks, Now: c.Platform.Now, Log: s.log})
 	s.serving = serving.New(s.gate, s.leadership, runtime.GOMAXPROCS(0))

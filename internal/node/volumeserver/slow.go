@@ -56,7 +56,7 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 	}
 	switch {
 	case !r.Mutates || r.Bypass:
-		add(waitNames[serving.AwaitSlots], admission)
+		add(waitNames[serving.AwaitSlots], max(admission, 0)) // names may be looked up after admission
 		add("disk read", latency)
 	case stages == nil:
 		add("commit", latency)

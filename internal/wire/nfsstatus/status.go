@@ -94,6 +94,7 @@ const (
 	ErrWrongType         Status = 10083
 	ErrDelegRevoked      Status = 10087
 	ErrUnionNotSupp      Status = 10090
+	ErrOffloadDenied     Status = 10091
 	ErrNoXattr           Status = 10095
 	ErrXattrTooBig       Status = 10096
 )
@@ -184,6 +185,7 @@ var names = map[Status]string{
 	ErrWrongType:         "WRONG_TYPE",
 	ErrDelegRevoked:      "DELEG_REVOKED",
 	ErrUnionNotSupp:      "UNION_NOTSUPP",
+	ErrOffloadDenied:     "OFFLOAD_DENIED",
 	ErrNoXattr:           "NOXATTR",
 	ErrXattrTooBig:       "XATTR2BIG",
 }

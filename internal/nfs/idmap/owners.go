@@ -1,0 +1,82 @@
+package idmap
+
+import (
+	"context"
+	"fmt"
+	"net/netip"
+	"strings"
+)
+
+// Owner returns the ID of a user or group name in NFSv4 form, with a domain, or the name of an ID.
+// IDs are decimal. The result is "" if the name service knows neither. Like Groups, it never
+// blocks.
+func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string, settled <-chan struct{}) {
+	if len(owner) > maxName || strings.ContainsAny(owner, "\x00\n") {
+		return "", nil
+	}
+	q := query{name: owner, database: "passwd"}
+	if group {
+		q.database = "group"
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	known, settled := t.answerLocked(client, q)
+	if known == nil {
+		return "", settled
+	}
+	return t.users[q].owner, nil
+}
+
+// lookupOwner asks the name service for the result of Owner.
+func lookupOwner(ctx context.Context, q query) (string, error) {
+	bare, _, named := strings.Cut(q.name, "@")
+	// Most services know only the bare name. Try the full name first, because a multi-domain
+	// service resolves the bare name in one of its domains, possibly to a different user.
+	args := []string{"--", q.database, q.name}
+	if isName(bare) {
+		args = append(args, bare)
+	}
+	out, err := run(ctx, 2, "getent", args...)
+	name, id := parseEntry(out)
+	switch {
+	case err != nil:
+		return "", err
+	case out != "" && id == "":
+		return "", fmt.Errorf("getent printed no ID for %s", q.name)
+	case !named:
+		return name, nil
+	case id != "" || bare == "" || strings.Trim(bare, "0123456789") != "":
+		return id, nil
+	}
+	return lookupDigits(ctx, q.database, bare)
+}
+
+// lookupDigits returns the ID for a name that consists of digits, which getent(1) would take for an
+// ID. Some clients add their domain to IDs, so that is what it means if there is no such name.
+func lookupDigits(ctx context.Context, database, digits string) (string, error) {
+	if database == "passwd" {
+		out, err := run(ctx, 1, "id", "-u", digits) // it tries the name first
+		if err != nil || out != "" {
+			return strings.TrimSpace(out), err
+		}
+		return digits, nil
+	}
+	all, err := run(ctx, 3, "getent", database)
+	if err != nil {
+		return "", err
+	}
+	for line := range strings.Lines(all) {
+		if name, id := parseEntry(line); name == digits {
+			return id, nil
+		}
+	}
+	return digits, nil
+}
+
+// parseEntry parses the start of getent's output: "name:password:ID:...".
+func parseEntry(out string) (name, id string) {
+	if fields := strings.SplitN(out, ":", 4); len(fields) == 4 {
+		return fields[0], fields[2]
+	}
+	return "", ""
+}
