@@ -12,8 +12,11 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/nfs/mount"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
+	"holdfast/internal/nfs/nlm"
+	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -72,9 +75,10 @@ func (c *fakeClock) Random() uint64     { return 1<<63 | 1<<47 | 41 }
 
 // fakeConn records replies.
 type fakeConn struct {
-	addr    netip.AddrPort
-	replies [][]byte
-	queued  [][]byte
+	addr      netip.AddrPort
+	transport volume.Transport
+	replies   [][]byte
+	queued    [][]byte
 }
 
 func (c *fakeConn) Queue(record []byte) error {
@@ -87,8 +91,9 @@ func (c *fakeConn) Flush() { c.replies, c.queued = append(c.replies, c.queued...
 func (c *fakeConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
 	return nil, errors.New("no back channel")
 }
-func (c *fakeConn) Reply(record []byte)        { c.replies = append(c.replies, record) }
-func (c *fakeConn) RemoteAddr() netip.AddrPort { return c.addr }
+func (c *fakeConn) Transport() volume.Transport { return c.transport }
+func (c *fakeConn) Reply(record []byte)         { c.replies = append(c.replies, record) }
+func (c *fakeConn) RemoteAddr() netip.AddrPort  { return c.addr }
 
 // corruptStore fails all reads once it is marked corrupt.
 type corruptStore struct {
@@ -127,7 +132,7 @@ func newHarness(t testing.TB) *harness {
 	h := &harness{t: t, auth: rpc.Auth{Flavor: rpc.AuthSys, Machine: "test"}, clock: &fakeClock{}, raft: &fakeRaft{serving: func() bool { return true }, term: 1}, conn: &fakeConn{addr: netip.MustParseAddrPort("192.0.2.1:700")}}
 	p3 := nfs3.New()
 	p4 := nfs4.New(nfs4.Config{Replies: p3})
-	programs := []volume.Program{p4, p3}
+	programs := []volume.Program{p4, p3, p3.ACL(), mount.New(nil), nlm.New(p3, p4.LockManager()), rquota.Program{Version: rquota.ExtendedVersion}}
 	var err error
 	h.store = &corruptStore{Store: store.NewMem()}
 	h.volume, err = volume.Open(volume.Config{ID: testVolume, Name: "test", Store: h.store, Programs: programs})
