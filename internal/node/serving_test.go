@@ -224,3 +224,18 @@ func TestMountImmediately(t *testing.T) {
 		mount("/more")()
 	})
 }
+
+func TestSnapshotForCloneIsInvisible(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl := c.Mount("4.1", "/data")
+		for _, q := range []api.SnapshotRequest{{Name: "shown"}, {Name: "source", ForClone: true}} {
+			if _, err := c.Leader().API().CreateSnapshot(c.Context(), "v", q); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if got := c.snapshotDirs(cl); len(got) != 1 || got[0] != "shown" {
+			t.Errorf("clients see %q", got)
+		}
+	})
+}

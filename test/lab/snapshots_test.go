@@ -87,3 +87,53 @@ until test -e f10; do sleep 0.05; done`)
 	}
 	checkEqual(t, c)
 }
+
+// TestProgramsReadSnapshots runs programs that identify files by their inode numbers.
+func TestProgramsReadSnapshots(t *testing.T) {
+	t.Parallel()
+	needPrograms(t, "mount.nfs", "restic", "borg", "rsync", "setpriv")
+	c, guests := startBusyCluster(t, 1)
+	g, n := guests[0], c.Nodes[0]
+	sh(t, g, `mount -t nfs `+clusterAddr+`:/data /mnt; cd /mnt; mkdir -p d/e keep /tmp/source /tmp/tree/d/.snapshot; touch /tmp/tree/d/.snapshot/x
+for i in $(seq 20); do echo $i >d/$i; done; ln d/1 d/2 keep; echo one >d/e/f`)
+	command(t, n, "backup", "set", clusterVolume, "job", "--repository", t.TempDir())
+	command(t, n, "backup", "run", clusterVolume, "job")
+	sh(t, g, "test ! -e /mnt/.snapshot")
+	for _, name := range []string{"s1", "s2"} {
+		command(t, n, "snapshot", "create", clusterVolume, "/data", name)
+		sh(t, g, "echo "+name+". >/mnt/d/e/f")
+	}
+	for _, version := range []string{"3,nolock", "4.0", "4.2"} {
+		mount := "mount -t nfs -o vers=" + version + " " + clusterAddr + ":/data"
+		sh(t, g, `umount /mnt; `+mount+` /mnt; cd /mnt; set -x
+test "$(echo $(ls .snapshot) $(stat -c %h .snapshot))" = "s1 s2 4"
+test $(find .snapshot -printf '%i\n' | sort -n | tail -n 1) -lt $((1 << 53))
+for pair in '.snapshot/s1 .' '.snapshot/s2/d d' '.snapshot/s1 .snapshot/s2' 'd/e/.snapshot/s1/f d/e/f'; do diff -r $pair | grep -q '^<'; done
+setpriv --reuid 7 --regid 7 --clear-groups grep -q one .snapshot/s1/d/e/f
+cp .snapshot/s1/d/e/f d/e/f; grep -q one d/e/f; rsync -acH .snapshot/s2/ .; grep -q s1 d/e/f; echo new >d/e/f`)
+		const env = "export HOME=/tmp/home RESTIC_PASSWORD=x RESTIC_REPOSITORY=/tmp/home/restic BORG_REPO=/tmp/home/borg GOGC=20; "
+		sh(t, g, env+"rm -rf $HOME; mkdir $HOME; restic init; borg init -e none")
+		var out string
+		for _, name := range []string{"s1", "s2"} {
+			out = sh(t, g, env+mount+"/.snapshot/"+name+" /tmp/source; restic backup /tmp/source/d; borg create --list ::"+name+" /tmp/source/d 2>&1; umount /tmp/source")
+		}
+		if out = strings.Join(strings.Fields(out), " "); !strings.Contains(out, "1 changed, 20 unmodified") || strings.Count(out, "U /tmp") != 20 {
+			t.Errorf("version %s: 1 of 21 files has changed: %s", version, out)
+		}
+	}
+	command(t, n, "export", "set", clusterVolume, "/data", "--client", "10.94.0.0/24:rw,no_root_squash,no_snapdir", "--yes")
+	sh(t, g, `until ! stat --cached=never /mnt/.snapshot; do sleep .1; done; rsync -a /tmp/tree /mnt; test -f /mnt/tree/d/.snapshot/x; umount /mnt`)
+	checkEqual(t, c)
+}
+
+// TestUnalignedCopy checks that the server copies any range, and that the client goes on asking.
+func TestUnalignedCopy(t *testing.T) {
+	t.Parallel()
+	needPrograms(t, "mount.nfs")
+	c, guests := startBusyCluster(t, 1)
+	sh(t, guests[0], `mount -t nfs -o vers=4.2 `+clusterAddr+`:/data /mnt; cd /mnt; cat `+randomFile(t, c.lab, 5e6)+` >big; head -c 5000 big >a
+writes() { grep WRITE: /proc/self/mountstats; }; before=$(writes)
+cat a big a >joined; cat big >copy; test "$(writes)" = "$before"
+cat a big a | cmp - joined; cmp big copy; cd /; umount /mnt`)
+	checkEqual(t, c)
+}

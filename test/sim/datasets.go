@@ -73,8 +73,9 @@ func (w *World) drawAdministrator() {
 	}
 }
 
-// list reads a tree. It returns false if some of it cannot be read now.
-func list(v *volume.Volume, top string) (all listing, ok bool) {
+// list reads a tree. It returns false if some of it cannot be read now. numbered holds the
+// files by inode number, which different files or versions must not share.
+func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]listedFile) (all listing, ok bool) {
 	all = listing{}
 	var walk func(tx *volume.Tx, p string, n *volume.Inode) bool
 	walk = func(tx *volume.Tx, p string, n *volume.Inode) bool {
@@ -96,7 +97,12 @@ func list(v *volume.Volume, top string) (all listing, ok bool) {
 			}
 			f.data = string(buf)
 		}
-		all[p] = f
+		if all[p] = f; errno == volume.OK && failed == volume.OK {
+			if other, ok := numbered[n.Number()]; ok && other != f {
+				a.w.fail("%s%s has the inode number of a different file", top, p)
+			}
+			numbered[n.Number()] = f
+		}
 		return errno == volume.OK && failed == volume.OK && !slices.ContainsFunc(entries, func(e volume.DirEntry) bool {
 			child, errno := tx.Inode(e.Ino, e.Gen)
 			return errno != volume.OK || !walk(tx, p+"/"+e.Name, child)
@@ -131,7 +137,7 @@ func (a *administrator) applied(entry, reply []byte) {
 	switch {
 	case c.CreateSnapshot != nil:
 		p := c.CreateSnapshot.Paths[0]
-		l, ok := list(a.w.oracle.reference, p)
+		l, ok := a.list(a.w.oracle.reference, p, map[uint64]listedFile{})
 		if !ok {
 			a.w.fail("%s cannot be read after a snapshot", p)
 		}
@@ -162,8 +168,9 @@ func (a *administrator) applied(entry, reply []byte) {
 // check compares the snapshots and clones of a replica with the model. Unless the replica is known
 // to be intact and up to date, it skips what cannot be read, and the clones.
 func (a *administrator) check(replica string, v *volume.Volume, intact bool) {
+	numbered := map[uint64]listedFile{}
 	compare := func(p string, want listing) {
-		got, ok := list(v, p)
+		got, ok := a.list(v, p, numbered)
 		if ok {
 			a.w.stats.Compared++
 		}
