@@ -271,11 +271,11 @@ func printVolume(o *options, v *api.Volume) error {
 			line("lost", "parts of "+lostNames(s.LostFiles))
 		}
 		full := ""
+		if s.Space.ReserveBytes > uint64(spec.Reserve) {
+			full = ", whose volumes need a reserve of " + humanize.IBytes(s.Space.ReserveBytes)
+		}
 		if s.Space.Full {
-			full = "; FULL: growth is refused until every copy has more space"
-			if len(s.Space.LowNodes) > 0 {
-				full = "; FULL: growth is refused until there is more space on " + api.List(s.Space.LowNodes)
-			}
+			full += "; FULL: growth is refused until there is more space on " + api.List(s.Space.LowNodes)
 			if len(s.Space.FewInodes) > 0 {
 				full += ", with too few free inodes on " + api.List(s.Space.FewInodes)
 			}

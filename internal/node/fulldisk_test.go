@@ -146,7 +146,7 @@ func (g *glutton) step() error {
 		{"allocate", false, func() error { return ranged(opAllocate, h, 1, attr.Size, 1<<20) }},
 		{"deallocate", false, func() error { return ranged(opDeallocate, h, 1, r.Uint64N(attr.Size+1), 20000) }},
 		{"clone", false, func() error { return share(opClone, 4096) }},
-		{"copy", false, func() error { return share(opCopy, 0) }},
+		{"copy", false, func() error { return share(opCopy, 100) }},
 		{"read", true, func() error { _, _, err := f.Read(ctx, make([]byte, 64<<10), r.Uint64N(attr.Size+1)); return err }},
 		{"lock", true, func() error {
 			return errors.Join(f.Lock(ctx, "o", nfsclient.WriteLock, 0, 1), f.Unlock(ctx, "o", 0, 1))

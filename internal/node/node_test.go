@@ -34,7 +34,7 @@ func TestFreeSpace(t *testing.T) {
 	if err := d.space.KeepBallast(); err != nil {
 		t.Fatal(err)
 	}
-	if got, _ := vfs.OS().Stat(filepath.Join(dir, "ballast")); got.Allocated < 16<<20 {
+	if got, _ := vfs.OS().Stat(filepath.Join(dir, "ballast/0/space")); got.Allocated < 2<<20 {
 		t.Fatalf("the ballast takes %d bytes", got.Allocated)
 	}
 	// Create one partially received replica and one complete replica.
@@ -54,7 +54,7 @@ func TestFreeSpace(t *testing.T) {
 		}
 	}
 	left := func() (names []string) {
-		for _, name := range []string{"ballast", "volumes/part-1/store", "volumes/part-1/receiving", "volumes/whole-2/store", "volumes/whole-2/receiving"} {
+		for _, name := range []string{"ballast/0", "volumes/part-1/store", "volumes/part-1/receiving", "volumes/whole-2/store", "volumes/whole-2/receiving"} {
 			if _, err := os.Lstat(filepath.Join(dir, name)); err == nil {
 				names = append(names, name)
 			}

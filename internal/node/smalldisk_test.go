@@ -168,7 +168,7 @@ func give(t *testing.T, dir string) {
 func (c *testCluster) awaitBallast() {
 	c.T.Helper()
 	for _, n := range c.Nodes {
-		nodetest.Await(c.T, func() bool { _, err := os.Stat(filepath.Join(n.Dir, "ballast.files")); return err == nil }, func() string {
+		nodetest.Await(c.T, func() bool { _, err := os.Stat(filepath.Join(n.Dir, "ballast", "7")); return err == nil }, func() string {
 			return "node " + n.Name + " keeps no inodes"
 		})
 	}

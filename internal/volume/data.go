@@ -272,7 +272,7 @@ func (tx *Tx) Deallocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) 
 		return nil, ErrFBig
 	}
 	// A hole in shared blocks frees nothing, and takes extents.
-	if tx.admitRemoval(n) != OK || tx.room.Exhausted && !tx.inPlace(n) {
+	if tx.admitTrim(0, n) != OK || !tx.inPlace(n) && tx.admitTrim(2*extentCost) != OK {
 		return nil, ErrNoSpace
 	}
 	// Zeroing a part of a shared block takes a new block.

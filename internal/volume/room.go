@@ -39,15 +39,22 @@ func (tx *Tx) disksHold(bytes uint64) bool {
 	return !tx.room.Exhausted && (bytes == 0 || !tx.room.Full) && within(tx.room.Ceiling, tx.state.used, bytes)
 }
 
-// admitRemoval is like admit for a change that gives something up. What goes away only moves to the
-// snapshots. The inodes that stay are copied with their extended attributes and inline content, and
-// only that can be refused.
-func (tx *Tx) admitRemoval(staying ...*Inode) Errno {
-	bytes := tx.versionBytes(staying...)
-	if bytes > 2*inodeCost*uint64(len(staying)) && !within(tx.room.Brim, tx.state.used, bytes) {
+// admitTrim is like admit for a change that gives up a part of an inode.
+func (tx *Tx) admitTrim(bytes uint64, changing ...*Inode) Errno {
+	if !within(tx.room.Brim, tx.state.used, bytes+tx.versionBytes(changing...)) {
 		return ErrNoSpace
 	}
 	return OK
+}
+
+// admitRemoval admits the removal of a name. What goes away only moves to the snapshots, and the
+// reserve allows for the records. The inodes that stay are copied with their extended attributes
+// and inline content, and only that can be refused.
+func (tx *Tx) admitRemoval(staying ...*Inode) Errno {
+	if tx.versionBytes(staying...) <= 2*inodeCost*uint64(len(staying)) {
+		return OK
+	}
+	return tx.admitTrim(0, staying...)
 }
 
 // admitRename admits a rename. That by which a client removes a file that is still open is a

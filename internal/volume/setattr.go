@@ -46,7 +46,7 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 	}
 	switch {
 	case attr.Size != nil && *attr.Size < n.Size:
-		errno = tx.admitRemoval(n)
+		errno = tx.admitTrim(0, n)
 	case attr.Size != nil && tx.room.Full && tx.spills(n, *attr.Size):
 		errno = ErrNoSpace
 	default:

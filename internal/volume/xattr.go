@@ -225,7 +225,7 @@ func (tx *Tx) RemoveXattr(c *Cred, n *Inode, name string) (*Inode, Errno) {
 		return nil, errno
 	case !found:
 		return nil, ErrNoXattr
-	case tx.admitRemoval(n) != OK:
+	case tx.admitTrim(0, n) != OK:
 		return nil, ErrNoSpace
 	}
 	if errno := tx.BreakDelegations(n); errno != OK {

@@ -152,7 +152,7 @@ func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
 	return heal
 }
 
-func (d *Disk) ballast() string { return filepath.Join(d.Dir, "ballast") }
+func (d *Disk) filler() string { return filepath.Join(d.Dir, "ballast") }
 
 // Fill consumes all but leave bytes of the free space. Other processes may consume more in the
 // meantime.
@@ -165,7 +165,7 @@ func (d *Disk) Fill(leave int64) error {
 	if size <= 0 {
 		return nil
 	}
-	f, err := os.Create(d.ballast())
+	f, err := os.Create(d.filler())
 	if err != nil {
 		return err
 	}
@@ -190,7 +190,7 @@ func (d *Disk) Fill(leave int64) error {
 
 // Free undoes Fill.
 func (d *Disk) Free() error {
-	if err := os.Remove(d.ballast()); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(d.filler()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
 	return nil

@@ -73,7 +73,7 @@ func Usage(dir string) (n uint64) {
 type lightBallast struct{ vfs.FS }
 
 func (b lightBallast) Create(name string) (vfs.File, error) {
-	if dir := filepath.Dir(name); filepath.Ext(dir) == ".files" {
+	if dir := filepath.Dir(name); filepath.Base(filepath.Dir(dir)) == "ballast" {
 		name = filepath.Join(dir, "all")
 	}
 	f, err := b.FS.Create(name)

@@ -540,3 +540,5 @@ func (st *simStore) share(d *sharedDisk) {
 		st.account = account{disk: d, objects: map[uint64]int64{}}
 	}
 }
+
+func (l *serverProcess) checkpointed() uint64 { return sharedReplica{l}.Load().Checkpointed }

@@ -119,7 +119,7 @@ func (l *serverProcess) checkpointNow() {
 	}
 	l.w.note("checkpoint", l.n.id)
 	l.diskShare.checkpointing = true
-	was := l.volume.Footprint().Checkpointed
+	was := l.checkpointed()
 	l.runDiskWork(func() (err error) {
 		defer l.catch()
 		return l.manual.Checkpoint(context.Background(), l.n.clock())
@@ -127,7 +127,7 @@ func (l *serverProcess) checkpointNow() {
 		l.diskShare.checkpointing = false
 		if err != nil {
 			l.fatal(err)
-		} else if l.n.shared != nil && l.volume.Footprint().Checkpointed != was {
+		} else if l.n.shared != nil && l.checkpointed() != was {
 			l.after(msec, l.watchSpace)
 		}
 	})

@@ -53,6 +53,11 @@ func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeSt
 			for _, v := range volumes {
 				names, nodes = append(names, v.Name), append(nodes, short(v)...)
 			}
+			diskFull(s, func(a api.Alert) { // the leader does not count a copy that has fallen behind
+				if slices.Contains(volumes[0].Members, a.Node) {
+					nodes = append(nodes, a.Node)
+				}
+			})
 			slices.Sort(nodes)
 			worst := slices.MaxFunc(volumes, func(a, b *api.VolumeStatus) int { return cmp.Compare(a.Space.Lacks(), b.Space.Lacks()) })
 			a := one(worst, slices.Compact(nodes))
@@ -195,7 +200,7 @@ func (s *view) causeOf(a *api.Alert) int {
 			return find(func(c *api.Alert) bool { return c.Code == codeNoSpace && c.Node == node && c.Volume == a.Volume })
 		}
 		for i := range s.Volumes {
-			if v := &s.Volumes[i]; slices.Contains(fullNodes(v), node) {
+			if v := &s.Volumes[i]; v.Space.Full && slices.Contains(v.Members, node) {
 				return fullAlert(v)
 			}
 		}

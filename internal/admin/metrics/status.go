@@ -88,7 +88,9 @@ func (s *Status) Collect(to chan<- prometheus.Metric) {
 	emit(diskTotal, float64(own.DiskTotalBytes))
 	reserve := uint64(0)
 	for i := range own.Volumes {
-		reserve = max(reserve, own.Volumes[i].Space.ReserveBytes)
+		if v := &own.Volumes[i]; v.Disk == "" && v.Group == "" {
+			reserve = max(reserve, v.Space.ReserveBytes)
+		}
 	}
 	emit(usable, float64(own.DiskFreeBytes-min(own.DiskFreeBytes, reserve)))
 	var fs unix.Statfs_t

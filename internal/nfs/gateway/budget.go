@@ -20,7 +20,8 @@ type Budget struct {
 }
 
 // Entries of up to smallBytes, such as removals, opens and locks, may go smallAllowance beyond the
-// end, so that they do not wait for writers.
+// end, so that they do not wait for writers. On exhausted disks they never wait, because the next
+// checkpoint may depend on what they free.
 const (
 	smallBytes     = 1 << 10
 	smallAllowance = 4 << 20
@@ -33,7 +34,7 @@ func (g *Gateway) reserve(b *Budget, bytes int) error {
 	if bytes <= smallBytes {
 		end += smallAllowance
 	}
-	if b.LogEnd == 0 || g.cfg.Volume.Footprint().Logged+ahead < end {
+	if b.LogEnd == 0 || b.Exhausted && bytes <= smallBytes || g.cfg.Volume.Footprint().Logged+ahead < end {
 		return nil
 	}
 	if g.admitted.Add(-int64(bytes)); g.serving() == nil {

@@ -24,10 +24,11 @@ const (
 	// that a compaction frees comes back with a delay.
 	floorGrace = 3 * time.Second
 
-	// A replica is idle if it logs less than idleBytes in idleTime, or in fullIdleTime on a full
-	// disk. It then gives back the space that only makes it faster.
+	// A replica is idle if it logs less than idleBytes in idleTime, or sooner on a nearly full or
+	// a full disk. It then gives back the space that only makes it faster.
 	idleBytes    = 256 << 10
 	idleTime     = time.Minute
+	lowIdleTime  = 10 * time.Second
 	fullIdleTime = 1500 * time.Millisecond
 
 	// entryBytes is the least that an entry counts toward the next check, and entryInodes is the
@@ -110,8 +111,8 @@ func (a *Account) Idle() bool { return a.idle.Load() }
 
 // needs holds the sums over all replicas on a disk, in bytes.
 type needs struct {
-	replicas int64
-	logs     int64  // what the logs have now
+	replicas int64  // those whose logs are growing
+	logs     int64  // what those logs have now
 	floor    uint64 // for the next checkpoint of each replica, and for one compaction
 	reserve  uint64 // the least that works: also for the logs' growth, and to remove all files
 }
@@ -126,7 +127,9 @@ func (d *Disk) record(a *Account, l Load, free, reserve uint64) (n needs) {
 	var compaction uint64
 	for _, b := range d.accounts {
 		l := &b.load
-		n.replicas, n.logs = n.replicas+1, n.logs+l.Log.DiskBytes()
+		if b == a || !b.Idle() {
+			n.replicas, n.logs = n.replicas+1, n.logs+l.Log.DiskBytes()
+		}
 		n.floor, compaction = n.floor+l.Flush, max(compaction, l.Compaction)
 		n.reserve += uint64(l.minLog()/2) + l.Files*removalBytes
 		if b != a && free < b.wakeBelow {
@@ -155,10 +158,10 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 		return err
 	}
 	n := d.record(a, l, have.Free, reserve)
-	ballast := d.ballast.Load()
+	ballast := d.ballastParts.Load() * (ballastSize(have.Total) / ballastParts)
 	s := peerreport.Space{Free: have.Free, Total: have.Total, Files: have.Inodes.Free, AllFiles: have.Inodes.Total, Reserve: n.reserve}
 	if have.BallastUsed {
-		s.Reserve += ballastSize(have.Total)
+		s.Reserve += ballastSize(have.Total) - ballast
 	}
 	if have.Free+ballast >= n.floor || a.aboveFloor.IsZero() {
 		a.aboveFloor = now
@@ -186,6 +189,8 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	period := idleTime
 	if s.Below || l.Log.DiskBytes() > share {
 		period = fullIdleTime
+	} else if s.Free/2 < s.Reserve {
+		period = lowIdleTime
 	}
 	busy := l.Logged-a.quietLogged >= idleBytes || a.quietSince.IsZero()
 	rested := !busy && now.Sub(a.quietSince) >= period

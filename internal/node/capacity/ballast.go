@@ -14,18 +14,19 @@ import (
 
 // A node cannot start on a full disk, because it must record everything it receives from the
 // cluster, including the instruction to delete a replica. It therefore reserves some space and
-// inodes as ballast. It releases the ballast when it starts on a full disk, and when the host
-// refuses a required write at run time.
+// inodes as ballast. It releases all of it when it starts on a full disk. When the host refuses a
+// required write it releases one part, because the program that has filled the disk may take
+// whatever is left over.
 
 const (
-	ballastFile = "ballast"
-	// ballastDir holds ballastFiles empty files, because host file systems can run out of inodes.
-	ballastDir   = "ballast.files"
+	// ballastDir has a directory for each part, which holds files because host file systems can run
+	// out of inodes too. The parts have ballastFiles in all.
+	ballastDir   = "ballast"
+	ballastParts = 8
 	ballastFiles = 256
-	// startFile and startDir are a smaller ballast that is reserved for the next start. Without it,
-	// nothing could be deleted when all disks are full.
-	startFile = "ballast.start"
-	startDir  = "ballast.start.files"
+	// startPart is another part, which is reserved for the next start. Without it, nothing could be
+	// deleted when all disks are full.
+	startPart = ballastDir + "/start"
 	// probeFile is written to test whether there is enough space to start.
 	probeFile = "ballast.tried"
 	// ballastShare says how much must be free for a first ballast, in multiples of the smallest.
@@ -72,95 +73,101 @@ func (d *Disk) PrepareStart() (full bool, err error) {
 	}
 	d.Log.Warn("the disk is full: free space or enlarge it. The node is starting with the space it reserved for this case",
 		"data", d.Data, "free", humanize.IBytes(free), "disk", humanize.IBytes(total), "free_inodes", files.Free)
-	_, err = d.DropBallast()
+	for had := true; had && err == nil; {
+		had, err = d.DropBallast()
+	}
 	return true, errors.Join(err, d.DropStart())
 }
 
 // DropStart releases the space reserved for the next start. Use it only before an operation that
 // frees more space than that.
 func (d *Disk) DropStart() error {
-	if err := errors.Join(d.remove(startFile), d.remove(startDir)); err != nil {
+	if err := d.remove(startPart); err != nil {
 		return fmt.Errorf("free space: %w", err)
 	}
 	return nil
 }
 
-// DropBallast releases the ballast and reports whether there was any. Volumes then cannot grow
-// until there is enough space to recreate the ballast.
+func partName(i int) string { return path.Join(ballastDir, strconv.Itoa(i)) }
+
+func (d *Disk) has(name string) bool {
+	_, err := d.files().Stat(path.Join(d.Data, name))
+	return err == nil
+}
+
+// DropBallast releases a part of the ballast, and reports whether there was any. Volumes then
+// cannot grow until there is enough space to recreate it.
 func (d *Disk) DropBallast() (had bool, err error) {
-	for _, name := range []string{ballastFile, ballastDir} {
-		if _, err := d.files().Stat(path.Join(d.Data, name)); errors.Is(err, fs.ErrNotExist) {
+	d.ballastMu.Lock()
+	defer d.ballastMu.Unlock()
+	for i := ballastParts - 1; i >= 0; i-- {
+		if !d.has(partName(i)) {
 			continue
 		}
-		had = true
-		if err := d.remove(name); err != nil {
-			return had, fmt.Errorf("free space: %w", err)
-		}
-	}
-	if had {
 		d.ballastUsed.Store(true)
-		d.ballast.Store(0)
+		d.ballastParts.Store(uint64(i))
+		// A journaling file system reuses the space only once the removal is durable.
+		if err := errors.Join(d.remove(partName(i)), d.files().SyncDir(path.Join(d.Data, ballastDir))); err != nil {
+			return true, fmt.Errorf("free space: %w", err)
+		}
+		return true, nil
 	}
-	return had, nil
+	return false, nil
 }
 
 // KeepBallast creates any missing ballast, if there is enough space.
 func (d *Disk) KeepBallast() error {
+	d.ballastMu.Lock()
+	defer d.ballastMu.Unlock()
+	parts := 0
+	for parts < ballastParts && d.has(partName(parts)) {
+		parts++
+	}
+	d.ballastParts.Store(uint64(parts))
 	share := uint64(ballastShare)
-	if d.ballastUsed.Load() {
+	if d.ballastUsed.Load() || parts > 0 {
 		share = 2 // recreate it sooner, because volumes cannot grow without it
 	}
-	if info, err := d.files().Stat(path.Join(d.Data, ballastFile)); err == nil {
-		d.ballast.Store(uint64(info.Size))
+	have, err := d.Usage()
+	files, partBytes := have.Inodes, ballastSize(have.Total)/ballastParts
+	if err != nil || have.Free < uint64(ballastParts-parts)*partBytes+(share-1)*ballastSize(0) || !files.Enough(share*files.scaled(ballastFiles)) {
+		return err
 	}
-	free, total, err := d.Space()
+	err = d.keepPart(startPart, startSpace, files.scaled(startFiles))
+	for ; parts < ballastParts && err == nil; parts++ {
+		err = d.keepPart(partName(parts), partBytes, files.scaled(ballastFiles)/ballastParts)
+	}
 	if err != nil {
-		return err
+		return fmt.Errorf("reserve space for a full disk: %w", err)
 	}
-	files, err := d.Inodes()
-	size := ballastSize(total)
-	if err != nil || free < size+(share-1)*ballastSize(0) || !files.Enough(share*files.scaled(ballastFiles)) {
-		return err
-	}
-	for _, b := range []struct {
-		name string
-		make func(name string) error
-	}{
-		{startFile, func(name string) error { return d.reserve(name, startSpace) }},
-		{startDir, func(name string) error { return d.reserveFiles(name, files.scaled(startFiles)) }},
-		{ballastFile, func(name string) error { return d.reserve(name, int64(size)) }},
-		{ballastDir, func(name string) error { return d.reserveFiles(name, files.scaled(ballastFiles)) }},
-	} {
-		if _, err := d.files().Stat(path.Join(d.Data, b.name)); err == nil {
-			continue
-		}
-		err := b.make(b.name)
-		if err == nil {
-			err = d.files().SyncDir(d.Data) // a start after a power loss needs the ballast too
-		}
-		if err != nil {
-			return fmt.Errorf("reserve space for a full disk: %w", errors.Join(err, d.remove(b.name)))
-		}
-	}
-	d.ballast.CompareAndSwap(0, size)
+	d.ballastParts.Store(ballastParts)
 	d.ballastUsed.Store(false)
 	return nil
 }
 
-// reserveFiles creates a directory with count empty files.
-func (d *Disk) reserveFiles(name string, count uint64) error {
+// keepPart creates a part that takes the given bytes and about that many inodes, unless it exists.
+func (d *Disk) keepPart(name string, bytes, inodes uint64) error {
+	if d.has(name) {
+		return nil
+	}
 	dir := path.Join(d.Data, name)
 	err := d.files().MkdirAll(dir)
-	for i := uint64(0); i < count && err == nil; i++ {
+	if err == nil {
+		err = d.reserve(path.Join(name, "space"), int64(bytes))
+	}
+	for i := uint64(2); i < inodes && err == nil; i++ {
 		var f vfs.File
 		if f, err = d.files().Create(path.Join(dir, strconv.FormatUint(i, 10))); err == nil {
 			err = f.Close()
 		}
 	}
-	if err == nil {
-		err = d.files().SyncDir(dir)
+	if err == nil { // a start after a power loss needs the ballast too
+		err = errors.Join(d.files().SyncDir(dir), d.files().SyncDir(path.Dir(dir)), d.files().SyncDir(d.Data))
 	}
-	return err
+	if err != nil {
+		return errors.Join(err, d.remove(name))
+	}
+	return nil
 }
 
 // reserve creates a file of the given size.

@@ -26,13 +26,13 @@ func TestBallastOutlivesPowerLoss(t *testing.T) {
 			t.Fatal(err)
 		}
 		disk.Crash()
-		for name, bytes := range map[string]int64{ballastFile: int64(ballastSize(0)), startFile: startSpace} {
-			if info, err := disk.Stat(d.Data + "/" + name); err != nil || info.Allocated < bytes {
+		for name, bytes := range map[string]int64{partName(7): int64(ballastSize(0) / ballastParts), startPart: startSpace} {
+			if info, err := disk.Stat(d.Data + "/" + name + "/space"); err != nil || info.Allocated < bytes {
 				t.Errorf("seed %d: %s has %d bytes, %v", seed, name, info.Allocated, err)
 			}
 		}
-		for name, files := range map[string]int{ballastDir: ballastFiles, startDir: startFiles} {
-			if all, err := disk.List(d.Data + "/" + name); err != nil || len(all) != files {
+		for name, files := range map[string]int{partName(7): ballastFiles / ballastParts, startPart: startFiles} {
+			if all, err := disk.List(d.Data + "/" + name); err != nil || len(all)+1 != files {
 				t.Errorf("seed %d: %s has %d files, %v", seed, name, len(all), err)
 			}
 		}
@@ -56,8 +56,8 @@ func TestStartUnderQuota(t *testing.T) {
 		if err != nil || full != used {
 			t.Errorf("quota used up %v: full %v, %v", used, full, err)
 		}
-		names, err := disk.List(d.Data)
-		if want := map[bool]int{false: 4, true: 0}[used]; err != nil || len(names) != want {
+		names, err := disk.List(d.Data + "/" + ballastDir)
+		if want := map[bool]int{false: ballastParts + 1, true: 0}[used]; err != nil || len(names) != want {
 			t.Errorf("quota used up %v: %q are left, %v", used, names, err)
 		}
 	}

@@ -77,7 +77,7 @@ func Decide(own NodeSpace, now volume.Footprint, peers []replica.PeerStatus) Ver
 		for _, s := range fallen {
 			v.add(s, now, false)
 		}
-		v.Full, v.Exhausted = true, true
+		v.Full, v.Exhausted, v.LogEnd = true, true, cmp.Or(v.LogEnd, own.LogEnd)
 	}
 	return v
 }

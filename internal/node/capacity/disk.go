@@ -31,6 +31,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sys/unix"
 
+	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 )
@@ -63,12 +64,13 @@ type Disk struct {
 	MeasureSpace  func(data string) (free, total uint64, err error)
 	MeasureInodes func(data string) (free, total uint64)
 
-	Shortages   Shortages                 // copies that did not fit
-	ballastUsed atomic.Bool               // the ballast was released and has not been recreated
-	ballast     atomic.Uint64             // the bytes that DropBallast would free
-	waiting     atomic.Int32              // writes that are waiting for space
-	refusedAt   atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
-	metadata    atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
+	Shortages    Shortages                 // copies that did not fit
+	ballastUsed  atomic.Bool               // the ballast was released and has not been recreated
+	ballastParts atomic.Uint64             // those that DropBallast can still release
+	ballastMu    wait.Mutex                // held while the ballast changes
+	waiting      atomic.Int32              // writes that are waiting for space
+	refusedAt    atomic.Pointer[time.Time] // when the host last refused a required write; nil if never
+	metadata     atomic.Uint64             // the bytes that the replicas need for flushes and a compaction
 
 	mu       sync.Mutex
 	accounts []*Account

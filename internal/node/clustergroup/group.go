@@ -455,16 +455,14 @@ type machine struct {
 // Checkpoint implements durable.StateMachine. It returns 0 if the disk is still full after the
 // ballast is released.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
-	index, err := m.Machine.Checkpoint(ctx)
-	if !capacity.IsFull(err) {
-		return index, err
+	for {
+		index, err := m.Machine.Checkpoint(ctx)
+		if !capacity.IsFull(err) {
+			return index, err
+		}
+		if had, dropErr := m.g.cfg.Disk.DropBallast(); !had || dropErr != nil {
+			return 0, dropErr
+		}
+		m.g.cfg.Log.Error("the disk is full: free space or enlarge it. This node is now using the space it reserved for this case", "data", m.g.cfg.Data, "err", err)
 	}
-	m.g.cfg.Log.Error("the disk is full: free space or enlarge it. This node is now using the space it reserved for this case", "data", m.g.cfg.Data, "err", err)
-	if _, err := m.g.cfg.Disk.DropBallast(); err != nil {
-		return 0, err
-	}
-	if index, err = m.Machine.Checkpoint(ctx); capacity.IsFull(err) {
-		return 0, nil
-	}
-	return index, err
 }

@@ -20,7 +20,7 @@ var errInterrupted = errors.New("this node's copy has stopped")
 
 // Backup writes a backup of this replica.
 func (s *Server) Backup(ctx context.Context, w io.Writer, o backup.Options) error {
-	o.Repair = s.healer.Repair
+	o.Repair, o.AdmitSpool = s.healer.Repair, s.space.guard().Admit
 	return s.whileOpen(ctx, w, func(ctx context.Context, w io.Writer) error {
 		_, err := backup.Write(ctx, s.volume, w, o)
 		return err

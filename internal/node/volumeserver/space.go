@@ -200,6 +200,12 @@ func (sp *space) publish() {
 	_ = sp.gate.Command(volume.EntrySpace, netip.AddrPort{}, volume.SpacePayload(have.Total, have.Free, v.Available()))
 }
 
+// guard admits the files that the volume's backups put on its disk. They may take a part of the
+// reserve, because a full volume needs backups too.
+func (sp *space) guard() *capacity.Guard {
+	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
+}
+
 // lacks implements datasets.Config.Lacks.
 func (sp *space) lacks() uint64 {
 	v := sp.verdict.Load()

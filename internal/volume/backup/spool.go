@@ -21,6 +21,7 @@ var ErrTooSlow = errors.New("backup: clients are writing faster than the backup 
 type spool struct {
 	dir   string
 	limit int64
+	admit func(bytes int) error // may be nil
 
 	mu         sync.Mutex
 	mem, spare []byte
@@ -63,6 +64,11 @@ func (s *spool) spillLocked() error {
 		s.file = f
 		if err := os.Remove(f.Name()); err != nil {
 			return fmt.Errorf("backup: create the spool: %w", err)
+		}
+	}
+	if s.admit != nil {
+		if err := s.admit(len(s.mem)); err != nil {
+			return fmt.Errorf("%w: %w", ErrTooSlow, err)
 		}
 	}
 	if _, err := s.file.WriteAt(s.mem, s.tail); err != nil {

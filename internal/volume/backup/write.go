@@ -47,6 +47,8 @@ type Options struct {
 	SpoolDir string
 	// SpoolBytes bounds the spool; 0: DefaultSpoolBytes.
 	SpoolBytes int64
+	// AdmitSpool, if not nil, is called before the spool grows. An error ends the backup.
+	AdmitSpool func(bytes int) error
 }
 
 // ErrNothing is returned by Write if no entry has been applied after Options.Since. That cannot
@@ -62,7 +64,7 @@ func Write(ctx context.Context, v *volume.Volume, w io.Writer, o Options) (s Sum
 	if err := v.WaitApplied(ctx, o.After); err != nil {
 		return s, fmt.Errorf("backup: %w", err)
 	}
-	sp := &spool{dir: o.SpoolDir, limit: o.SpoolBytes}
+	sp := &spool{dir: o.SpoolDir, limit: o.SpoolBytes, admit: o.AdmitSpool}
 	defer func() { err = errors.Join(err, sp.close()) }()
 	c, err := v.BeginCopy(o.Since, sp.put)
 	if err != nil {

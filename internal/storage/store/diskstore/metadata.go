@@ -218,6 +218,7 @@ func (m *metadata) openDatabase(name string) (*database, error) {
 		FormatMajorVersion:    formatVersion,
 		MemTableSize:          m.opt.MemTableBytes,
 		L0CompactionThreshold: 4,
+		MaxManifestFileSize:   1 << 20, // the default would let it grow by 256 MiB on a full disk
 		MaxOpenFiles:          500,
 		Logger:                silentLogger{},
 		// Without a DataCorruption listener, Pebble would kill the process on finding damage. With
