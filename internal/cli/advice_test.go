@@ -206,3 +206,50 @@ func TestBackupAdvice(t *testing.T) {
 		}
 	})
 }
+
+// TestSpaceAdvice fills the disks of two volumes. A snapshot is advised only if it frees enough.
+func TestSpaceAdvice(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		f := newFleet(t, "abc").initAndJoin()
+		a := f.on("a")
+		a(ExitUsage, "volume", "create", "v", "--address", f.Network+".100/24", "--reserve", "16MiB")
+		f.createVolume("--reserve", "100MiB")
+		a(ExitOK, "volume", "create", "w", "--address", f.Network+".101/24", "--reserve", "100MiB")
+		cl := f.Mount("3", "/data")
+		hold := func(name string) {
+			f.MustWrite(cl, name, seed.Bytes(t, 10<<20))
+			a(ExitOK, "snapshot", "create", "v", "/data", name)
+			f.Must(cl.Remove(f.Context(), cl.Root(), name))
+		}
+		leave := func(free uint64) {
+			for range 2 { // the logs shrink in between
+				for _, n := range f.machines {
+					n.Disk.Resize(nodetest.Usage(n.Dir+"/volumes") + free)
+				}
+				time.Sleep(15 * time.Second)
+			}
+		}
+		deleteAdvised := func(code, name string, after ...string) {
+			t.Helper()
+			f.follow(f.awaitAlerts(code)[0].Remedy, " "+name, " "+name+" --yes="+name)
+			f.awaitAlerts(after...)
+		}
+		hold("s1")
+		hold("s2")
+		leave(60 << 20)
+		mentions(t, f.awaitAlerts("volume-full")[0].String(), "volumes v and w: ", "Free 44 MiB on the file system")
+		leave(88 << 20)
+		deleteAdvised("volume-full", "s2", "nearly-full")
+		leave(300 << 20)
+		hold("s3")
+		leave(197 << 20)
+		deleteAdvised("nearly-full", "s3")
+		leave(900 << 20)
+		hold("s4")
+		a(ExitOK, "volume", "resize", "v", "11MiB")
+		time.Sleep(5 * time.Second)
+		deleteAdvised("size-limit", "s4")
+		a(ExitOK, "volume", "set", "v", "--reserve", "1GiB")
+		f.remedy("volume-full")
+	})
+}

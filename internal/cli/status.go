@@ -142,7 +142,7 @@ func printStatus(o *options, s api.Status) error {
 	}
 	if i := slices.IndexFunc(s.Alerts, func(a api.Alert) bool { return a.Detail != "" }); i >= 0 {
 		a := &s.Alerts[i]
-		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", cmp.Or(a.Volume, a.Group, a.Node, s.Node))
+		fmt.Fprintf(o.out, "  For details, run `holdfast explain %s`.\n", cmp.Or(a.Volume, a.Group, a.Node, cmp.Or(a.Affects...), s.Node))
 	}
 	if len(s.Volumes) > 0 {
 		fmt.Fprintln(o.out)

@@ -383,3 +383,23 @@ func TestLastByte(t *testing.T) {
 		nodetest.Subtest(t, durability, func(t *testing.T) { testLastByte(t, o) })
 	}
 }
+
+// TestCopiesLeaveRoom backs a volume up to its own disk, and restores it there. Neither fits.
+func TestCopiesLeaveRoom(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		o := fullOptions()
+		o.Roles, o.Tmpfs = oneDataNode, "size=210m"
+		c := newCluster(t, o).startAll()
+		n, cl := c.Nodes[0], c.Mount("3", "/data")
+		c.MustWrite(cl, "f", seed.Bytes(t, 80<<20))
+		saved, err := n.API().SaveVolume(c.Context(), "v", api.SaveOptions{})
+		c.Must(err)
+		_, err = n.API().Restore(c.Context(), c.SpecAt("w", c.Network+".101:2049"), api.RestoreOptions{}, saved)
+		wantRefusal(t, "the restore", err, "must stay free")
+		c.Must(saved.Close(), os.Mkdir(n.Dir+"/backups", 0o700))
+		c.setOffsite([]config.Backup{{Name: "job", Repository: config.Repository{Location: n.Dir + "/backups"}}}, nil)
+		_, err = n.API().RunBackup(c.Context(), "v", api.BackupRequest{})
+		wantRefusal(t, "the backup", err, "must stay free")
+		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
+	})
+}

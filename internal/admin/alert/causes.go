@@ -69,6 +69,10 @@ func MayLast(s *api.Status) func(cluster.OpenAlert) bool {
 	})
 	return func(o cluster.OpenAlert) bool {
 		if slices.ContainsFunc(all(), func(a api.Alert) bool {
+			if (o.Code == codeFull || o.Code == "nearly-full") && (a.Code == o.Code || a.Code == codeFull) {
+				// The disk has only become fuller, or full for other volumes too.
+				return o.Volume == "" || o.Volume == a.Volume || slices.Contains(a.Affects, o.Volume)
+			}
 			return o.Same(cluster.OpenAlert{Code: a.Code, Node: a.Node, Volume: a.Volume, Group: a.Group})
 		}) {
 			return true

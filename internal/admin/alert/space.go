@@ -67,7 +67,7 @@ func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeSt
 			if len(names) == 1 {
 				a.Volume = names[0]
 			} else {
-				a.Text = volumesText(names) + ": " + a.Text
+				a.Affects, a.Text = names, volumesText(names)+": "+a.Text
 			}
 			found(a)
 		}
@@ -177,6 +177,9 @@ func (s *view) foldSymptoms() {
 		if cause := &s.alerts[at]; rank(a.Severity) > rank(cause.Severity) {
 			cause.Severity, cause.Detail = a.Severity, strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
 		}
+		if cause := &s.alerts[at]; cause.Volume == "" && a.Volume != "" && !slices.Contains(cause.Affects, a.Volume) {
+			cause.Affects = append(cause.Affects, a.Volume)
+		}
 		s.symptoms = append(s.symptoms, *a)
 	}
 	i := -1
@@ -190,7 +193,7 @@ func (s *view) causeOf(a *api.Alert) int {
 	}
 	fullAlert := func(v *api.VolumeStatus) int {
 		return find(func(c *api.Alert) bool {
-			return v.Space.Full && c.Code == codeFull && (c.Volume == v.Name || c.Volume == "")
+			return v.Space.Full && c.Code == codeFull && (c.Volume == v.Name || slices.Contains(c.Affects, v.Name))
 		})
 	}
 	// stuck returns the alert about a node that cannot write for lack of space.
@@ -213,7 +216,10 @@ func (s *view) causeOf(a *api.Alert) int {
 	switch a.Code {
 	case codeDiskFull, codeNoSpace, "replica-behind", "replica-silent", "replica-coming":
 		return stuck(a.Node)
-	case "requests-wait", "volume-down", "volume-weak", codeTakeover:
+	case "requests-wait", "volume-down", "volume-weak", codeTakeover, "no-witness", "single-copy":
+		if a.Code == "no-witness" && len(v.Members) < 3 || a.Code == "single-copy" && len(v.Members) < 2 {
+			return -1
+		}
 		at := -1
 		for _, node := range v.Members {
 			if slices.Contains(s.nodesIn(api.NodeSilent), node) {

@@ -269,7 +269,7 @@ type Alert struct {
 	Node   string `json:"node,omitempty"`
 	Volume string `json:"volume,omitempty"`
 	Group  string `json:"group,omitempty"`
-	// Affects lists the volumes that miss a copy or a vote because of a node or a disk.
+	// Affects lists the volumes that suffer from the fault of a node or a disk.
 	Affects []string `json:"affects,omitempty"`
 	// Text states the problem and Remedy says what to do, each in one short sentence.
 	Text   string `json:"text"`

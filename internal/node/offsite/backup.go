@@ -55,6 +55,22 @@ func Locate(r *config.Repository, secret func(name string) ([]byte, error)) (b b
 	return b, key, err
 }
 
+// admittedDir is a directory that may be on the volume's own disk.
+type admittedDir struct {
+	bucket.Dir
+	admit func(dir string, bytes int) error
+}
+
+// Put implements bucket.Bucket. Small objects always pass, because pruning writes them.
+func (d admittedDir) Put(ctx context.Context, name string, data []byte) error {
+	if len(data) > 64<<10 {
+		if err := d.admit(string(d.Dir), len(data)); err != nil {
+			return err
+		}
+	}
+	return d.Dir.Put(ctx, name, data)
+}
+
 // untilDue returns the time until the next backup is due, given the time of the newest one.
 func untilDue(spec *config.Backup, newest, now time.Time) time.Duration {
 	every := spec.Interval()
@@ -85,6 +101,9 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 		return newest, err
 	}
 	place, key, err := Locate(&b.spec.Repository, b.Host.secret)
+	if dir, ok := place.(bucket.Dir); ok && b.Admit != nil {
+		place = admittedDir{dir, b.Admit}
+	}
 	if err != nil {
 		return newest, err
 	}

@@ -78,6 +78,8 @@ type Config struct {
 	Spec func() *config.VolumeSpec
 	// ID identifies the volume among all that have ever existed. Cluster is its cluster's name.
 	ID, Cluster string
+	// Admit, if not nil, is called before a backup puts that many bytes into a directory.
+	Admit func(dir string, bytes int) error
 	// Note records an event.
 	Note func(text string)
 	Log  *slog.Logger

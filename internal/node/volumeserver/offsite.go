@@ -22,7 +22,7 @@ func (in *instance) runOffsite(ctx context.Context) {
 	}
 	jobs := offsite.New(ctx, offsite.Config{
 		Host: in.offsiteHost, Volume: openVolume{in}, Spec: in.spec.Load, Log: in.log,
-		ID: offsite.VolumeID(state, v), Cluster: state.Name,
+		ID: offsite.VolumeID(state, v), Cluster: state.Name, Admit: in.space.admitIn,
 		Note: func(text string) { in.host.Note(cluster.Event{Kind: cluster.EventConfig, Volume: in.name, Text: text}) },
 	})
 	in.offsite.Store(jobs)

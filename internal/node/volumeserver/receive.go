@@ -148,13 +148,10 @@ func (in *intake) awaitSpace(bytes int64) {
 }
 
 // mayFetch reports whether the disk has space for more of the blocks that this replica is missing.
-// A new replica waits until all of them fit, with half of the reserve to spare: a full volume must
-// fit on a disk of the same size. A voter may be overwriting older data, and goes on while it can.
+// They may take most of the reserve, because a full volume must fit on a disk of the same size. How
+// much they will take is unknown, since they may lie in older data or in allocated ranges.
 func (in *intake) mayFetch() bool {
-	need := in.disk.Kept() + 2*volume.MaxSupplyBlocks*content.BlockBytes
-	if missing := in.volume.Missing(); missing > 0 && !in.votes() {
-		need = missing + in.space.own.Load().Reserve/2 + in.disk.Kept()/2
-	}
+	need := max(in.disk.Kept()+2*volume.MaxSupplyBlocks*content.BlockBytes, in.space.own.Load().Reserve/4)
 	have, err := in.disk.Usage()
 	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), volume.MaxSupplyBlocks))
 	if in.spaceWait.stalled.Swap(!fits) == fits {

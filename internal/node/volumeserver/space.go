@@ -3,10 +3,13 @@ package volumeserver
 import (
 	"context"
 	"errors"
+	"fmt"
 	"math"
 	"net/netip"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/base/wait"
@@ -204,6 +207,15 @@ func (sp *space) publish() {
 // reserve, because a full volume needs backups too.
 func (sp *space) guard() *capacity.Guard {
 	return &capacity.Guard{Disk: sp.disk, Reserve: sp.own.Load().Reserve / 2}
+}
+
+// admitIn implements offsite.Config.Admit.
+func (sp *space) admitIn(dir string, bytes int) error {
+	var own, other unix.Stat_t
+	if err := sp.guard().Admit(bytes); err != nil && unix.Stat(sp.disk.Data, &own) == nil && unix.Stat(dir, &other) == nil && own.Dev == other.Dev {
+		return fmt.Errorf("%s is on the volume's own disk, so back up to another: %w", dir, err)
+	}
+	return nil
 }
 
 // lacks implements datasets.Config.Lacks.
