@@ -130,7 +130,7 @@ func TestLargeCluster(t *testing.T) {
 	}
 
 	b.Open(link.URL)
-	b.Await("main", `AT RISK\s+51 volumes are.*10,000 clients.*Likewise for.*Showing 12 of 101.*change number 999`)
+	b.Await("main", `AT RISK\s+51 volumes are.*10,000 clients.*affects 50 volumes.*Showing 12 of 101.*change number 999`)
 	var first struct{ Bytes, MS float64 }
 	b.Eval(`
 		const all = [...performance.getEntriesByType("navigation"), ...performance.getEntriesByType("resource")];

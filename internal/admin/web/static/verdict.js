@@ -101,7 +101,7 @@ function Alert({ alert: a }) {
   `;
 }
 
-/** Alerts shows alerts, worst first. A node's failure affects all its volumes, so those are folded. */
+/** Alerts shows alerts, worst first. Those that differ only in their volume are folded. */
 export function Alerts({ alerts = [] }) {
   const kinds = new Map();
   for (const a of alerts) {
