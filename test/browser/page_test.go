@@ -201,6 +201,7 @@ func act(t *testing.T, s *site, b *Browser) {
 	b.Click("End standby of node " + to)
 	confirm("unstandby "+to, "End standby", "no longer")
 
+	b.Await("main", "Nothing to do") // the button moves when the alert ends
 	b.Click("Create a volume")
 	b.Fill("Name", "projects")
 	b.Fill("Address", "nonsense")
