@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -401,5 +403,28 @@ func TestCopiesLeaveRoom(t *testing.T) {
 		_, err = n.API().RunBackup(c.Context(), "v", api.BackupRequest{})
 		wantRefusal(t, "the backup", err, "must stay free")
 		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
+	})
+}
+
+// TestOutgrownWhileDown lets a volume outgrow the disk of a node that is down. That node must not
+// fill its disk when it returns, and must catch up once the files are removed.
+func TestOutgrownWhileDown(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		o := fullOptions()
+		o.Tmpfs = "size=4g"
+		o.Prepare = func(n *nodetest.Node) {
+			if n.Name == "c" && unix.Mount("", n.Dir, "", unix.MS_REMOUNT, "size=140m") != nil {
+				t.Fatal("cannot shrink the disk")
+			}
+		}
+		c := newCluster(t, o).startAll()
+		c.MustStop(c.Nodes[2])
+		cl := c.Mount("3", "/data")
+		c.MustWrite(cl, "f", make([]byte, 130<<20))
+		time.Sleep(5 * time.Second)
+		c.Start(c.Nodes[2])
+		c.awaitOnly("no-space")
+		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
+		c.Equal()
 	})
 }

@@ -136,6 +136,10 @@ func (h *hoarder) mustSucceed(what string, proc uint32, args func(e *xdr.Encoder
 	w := h.p.c.w
 	began := w.now
 	h.p.call3(proc, args, func(st status, d *xdr.Decoder) {
+		if st == stNoSpace && proc == proc3Write && slices.ContainsFunc(w.first, func(id uint64) bool { return w.rack.disks[id].outgrown }) {
+			w.after(100*msec, func() { h.mustSucceed(what, proc, args, done) }) // the majority may need that disk
+			return
+		}
 		if st != stOK {
 			h.p.unexpected(what, st)
 			return

@@ -71,6 +71,8 @@ type sharedDisk struct {
 	pause func(time.Duration) bool
 	// stolen is the space that another program has taken.
 	stolen int64
+	// outgrown is set once what was written while the machine was down has exhausted the disk.
+	outgrown bool
 }
 
 func newSharedDisk(r *rack, node uint64, inodes uint64) *sharedDisk {
@@ -133,7 +135,12 @@ func (d *sharedDisk) tooSmall() bool {
 		st := l.log.Stats()
 		room += max(st.DiskBytes()-leastLog, 0)
 	}
-	return room < sharedReserve && slices.ContainsFunc(d.rack.worlds[0].first, func(id uint64) bool {
+	return room < sharedReserve && d.smaller()
+}
+
+// smaller reports whether another machine has more space for the volumes.
+func (d *sharedDisk) smaller() bool {
+	return slices.ContainsFunc(d.rack.worlds[0].first, func(id uint64) bool {
 		return d.rack.disks[id].crowd.bytes < d.crowd.bytes
 	})
 }
@@ -430,6 +437,11 @@ func (l *serverProcess) watchSpace() {
 		return
 	}
 	err := l.diskShare.account.Check(time.Unix(0, l.w.now), sharedReserve*diskScale, func(s peerreport.Space) {
+		if s.Exhausted != l.diskShare.space.Exhausted {
+			d := l.n.shared
+			d.outgrown = d.outgrown || s.Exhausted && d.awayUntil > 0 && d.stolen == 0 && d.smaller()
+			l.w.logf("node %d: exhausted %v:%s", l.n.id, s.Exhausted, d.describe())
+		}
 		l.diskShare.space = s
 		l.sendReport()
 		l.decideSpace()
@@ -446,7 +458,7 @@ func (l *serverProcess) decideSpace() {
 		return
 	}
 	b := &l.diskShare.budget
-	*b = capacity.Decide(capacity.NodeSpace{Node: l.n.id, Space: l.diskShare.space}, sharedReplica{l}.Load().Footprint, st.Peers).Budget
+	*b = capacity.Decide(capacity.NodeSpace{Node: l.n.id, Space: l.diskShare.space}, sharedReplica{l}.Load().Footprint, &st).Budget
 	for _, n := range [...]*uint64{&b.Ceiling, &b.Brim, &b.LogEnd} {
 		*n = (*n + diskScale - 1) / diskScale
 	}

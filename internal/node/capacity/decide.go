@@ -46,7 +46,7 @@ const pacedLag = 16 << 20
 //
 // Any of them can stop growth. Overwriting goes on if a majority can take it. An exhausted replica
 // may then fall behind, from when it holds up nothing, and it catches up once it has space.
-func Decide(own NodeSpace, now volume.Footprint, peers []replica.PeerStatus) Verdict {
+func Decide(own NodeSpace, now volume.Footprint, st *replica.Status) Verdict {
 	v := Verdict{Least: own}
 	v.add(own, now, true)
 	voters, responding, exhausted := 1, 1, 0
@@ -54,7 +54,7 @@ func Decide(own NodeSpace, now volume.Footprint, peers []replica.PeerStatus) Ver
 		exhausted++
 	}
 	var fallen []NodeSpace
-	for _, p := range peers {
+	for _, p := range st.Peers {
 		if p.Learner {
 			continue
 		}
@@ -69,7 +69,8 @@ func Decide(own NodeSpace, now volume.Footprint, peers []replica.PeerStatus) Ver
 		case r.Total == 0: // a witness, or no report yet
 		case r.Exhausted && (!p.InSync || p.DiskHangs):
 			fallen = append(fallen, s)
-		case !p.NeedsSnapshot:
+		case p.NeedsSnapshot, max(p.Match, p.Applied)+1 < st.First: // it gets a snapshot only if that fits
+default:
 			v.add(s, now, !p.DiskHangs && s.LogEnd+pacedLag > now.Logged)
 		}
 	}

@@ -34,7 +34,7 @@ func TestDecide(t *testing.T) {
 		{"one is exhausted and has fallen behind", peer(roomy, true), peer(exhausted, false), false, false, at + 9},
 		{"the majority needs the exhausted one", down, peer(exhausted, false), true, true, at + 9},
 	} {
-		v := Decide(NodeSpace{Space: roomy}, volume.Footprint{Used: 50, Logged: at}, []replica.PeerStatus{tt.b, tt.c})
+		v := Decide(NodeSpace{Space: roomy}, volume.Footprint{Used: 50, Logged: at}, &replica.Status{Peers: []replica.PeerStatus{tt.b, tt.c}})
 		if v.Full != tt.full || v.Exhausted != tt.exhausted || v.LogEnd != tt.end || (len(v.Short) > 0) != tt.full || (v.Available() == 800) == tt.full {
 			t.Errorf("%s: %+v", tt.name, v)
 		}

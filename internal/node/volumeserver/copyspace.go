@@ -113,7 +113,7 @@ func (ps *peerSpace) shortfall(free uint64, begun bool) string {
 	if free >= used+rest {
 		return ""
 	}
-	return fmt.Sprintf("%s is free, and a copy needs %s: the volume's data (%s), %sand the space kept free",
+	return fmt.Sprintf("at most %s is free, and a copy needs %s: the volume's data (%s), %sand the space kept free",
 		humanize.IBytes(free), humanize.IBytes(used+rest), humanize.IBytes(used), with)
 }
 

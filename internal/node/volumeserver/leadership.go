@@ -96,7 +96,7 @@ func (ld *leadership) Prepare(term uint64) {
 			}
 			wait.Pause(l.ctx, 100*time.Millisecond)
 		}
-		ld.space.decide(ld.replica.Status().Peers)
+		ld.space.decide(ld.replica.Status())
 		if front := ld.newFront(l); front != nil {
 			ld.prepared(l, front)
 		}

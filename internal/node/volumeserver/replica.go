@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"cmp"
 	"path/filepath"
 
 	"holdfast/internal/base/buffers"
@@ -20,13 +21,16 @@ func (s *Server) openReplica(v *cluster.Volume, c *Config) error {
 	if c.Transport == nil {
 		others = noTransport{}
 	}
+	// A member that returns must apply the log whether it fits or not, and may have only its
+	// reserve free. After a snapshot, it fetches only what fits.
+	retain := min(int64(v.Spec.Reserve/2), replica.DefaultRetainMaxBytes)
 	r, err := newMember(v, c, s.intake.waiter, replica.Config{
 		Log: drainingLog{learnerLog{s.intake.waiter.Log(s.wal), s.intake}, s.files.ahead}, StateMachine: machine{stateMachine{s.volume}, s.intake}, Transport: others, Applied: s.applied, Sender: volume.Sender, Event: s.event, Logger: s.log,
 		Reuse: buffers.Put, Incomplete: s.healer.Incomplete, MayBuffer: volume.MayBuffer, LossEntry: lossEntry, Boot: c.Platform.Boot(),
 		// The real limit on in-flight requests is enforced by the RPC server, which gives each
 		// address a share.
 		QueueBytes:      2 * int64(c.InflightBytes),
-		CheckpointBytes: c.CheckpointBytes, RetainBytes: c.RetainBytes, RetainMaxBytes: c.RetainMaxBytes,
+		CheckpointBytes: c.CheckpointBytes, RetainBytes: cmp.Or(c.RetainBytes, min(retain, replica.DefaultRetainBytes)), RetainMaxBytes: cmp.Or(c.RetainMaxBytes, retain),
 	})
 	if err != nil {
 		return err

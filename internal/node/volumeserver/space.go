@@ -110,7 +110,7 @@ func (sp *space) check() {
 	err := sp.account.Check(time.Now(), uint64(sp.spec.Load().Reserve), func(s peerreport.Space) {
 		sp.own.Store(&s)
 		if sp.reporter.send(); sp.replica.Serving() {
-			sp.decide(sp.replica.Status().Peers)
+			sp.decide(sp.replica.Status())
 		}
 	})
 	if err != nil {
@@ -119,8 +119,11 @@ func (sp *space) check() {
 }
 
 // decide brings the budget, and the free space that clients see, up to date with the reports.
-func (sp *space) decide(peers []replica.PeerStatus) *capacity.Verdict {
-	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), peers)
+func (sp *space) decide(st replica.Status) *capacity.Verdict {
+if st.Role != replica.RoleLeader {
+st.Peers = nil
+}
+	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), &st)
 	if was := sp.verdict.Swap(&v); (was.Full != v.Full || was.Exhausted != v.Exhausted) && sp.replica.Serving() {
 		sp.log.Warn("free space crossed the reserve", "growth_refused", v.Full, "overwriting_refused", v.Exhausted, "fullest", sp.nodeName(v.Least.Node))
 	}
@@ -140,7 +143,7 @@ func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
 func (sp *space) awaitLog(ctx context.Context) {
 	wait.Pause(ctx, serving.LogPause)
 	if round := time.Now().UnixNano() / int64(serving.LogPause); sp.decidedAt.Swap(round) != round {
-		sp.decide(sp.replica.Status().Peers)
+		sp.decide(sp.replica.Status())
 	}
 }
 
@@ -230,11 +233,7 @@ func (sp *space) lacks() uint64 {
 
 // status describes the space. Only a leader has the reports of the other replicas.
 func (sp *space) status(st *replica.Status) api.SpaceStatus {
-	peers := st.Peers
-	if st.Role != replica.RoleLeader {
-		peers = nil
-	}
-	v := sp.decide(peers)
+	v := sp.decide(*st)
 	s := api.SpaceStatus{
 		Node: sp.nodeName(v.Least.Node), FreeBytes: v.Least.Free, TotalBytes: v.Least.Total, ReserveBytes: v.Least.Reserve,
 		Full: v.Full, Exhausted: v.Exhausted && st.Role == replica.RoleLeader,
