@@ -106,7 +106,7 @@ func TestOwnerNames(t *testing.T) {
 				t.Errorf("minor version %d: %q lacks %q", minor, got, want)
 			}
 		}
-		alice := list{"alice@example.com", "staff@other.org"}
+		alice := list{"alice@example.com", "staff@other.org@example.com"}
 		check(alice, s.root, list{15, "f"}, owners)
 		check(alice, s.root, list{26, zero, zero, 4096, 4096, owners}, 0)
 		check(alice, s.root, list{6, 2, "new", 0, 0}, owners)

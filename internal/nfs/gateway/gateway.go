@@ -396,7 +396,7 @@ func (g *Gateway) lookUpOwner(req *Request, o volume.Owner) string {
 	if resolved != nil {
 		req.PendingLookup = resolved
 	}
-	if wantsName && other != "" && !strings.Contains(other, "@") { // a service with several domains adds its own
+	if wantsName && other != "" { // also if the name has a domain of its own, because clients remove one
 		other += "@" + req.Domain
 	}
 	return other

@@ -53,6 +53,7 @@ func TestLookup(t *testing.T) {
 		{"primary@example.org", false, ""}, {"-s@example.org", false, ""}, {"+0@example.org", false, ""},
 		{"4712@example.org", false, "4713"}, {"2024@example.org", true, "600"}, {"3dprint@example.org", true, "601"},
 		{"8@example.org", false, "8"}, {"8@example.org", true, "8"},
+		{"busy@example.net@example.org", false, "4714"}, {"busy@example.com@example.org", false, ""},
 		{"4711", false, "busy"}, {"4713", false, "4712"}, {"4712", false, ""}, {"601", true, "3dprint"},
 	} {
 		got, settled := table.Owner(netip.Addr{}, named.name, named.group)

@@ -29,7 +29,10 @@ func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string
 
 // lookupOwner asks the name service for the result of Owner.
 func lookupOwner(ctx context.Context, q query) (string, error) {
-	bare, _, named := strings.Cut(q.name, "@")
+	bare, named := q.name, false
+	if at := strings.LastIndexByte(q.name, '@'); at >= 0 { // with SSSD, the rest may have a domain too
+		bare, named = q.name[:at], true
+	}
 	// Most services know only the bare name. Try the full name first, because a multi-domain
 	// service resolves the bare name in one of its domains, possibly to a different user.
 	args := []string{"--", q.database, q.name}
