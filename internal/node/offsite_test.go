@@ -142,6 +142,12 @@ func testBackupJob(t *testing.T, where config.Repository, outage func() (end fun
 	}
 	_, err = c.Leader().API().RunBackup(c.Context(), "v", api.BackupRequest{})
 	wantRefusal(t, "the predecessor", err, "belongs to another job")
+
+	other := fresh.SpecAt("w", fresh.Network+".101:12049")
+	fresh.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: other}})
+	other.Backups = set.Spec.Backups
+	_, err = admin.UpdateVolume(c.Context(), "w", api.VolumeRequest{Spec: other, TakeOver: "job", Force: true})
+	wantRefusal(t, "the repository of another volume's job", err, "still uses")
 }
 
 func TestBackupJob(t *testing.T) {

@@ -23,7 +23,7 @@ type Repositories interface {
 func (w Volumes) checkBackups(ctx context.Context, state *cluster.State, q *api.VolumeRequest, c *api.Change) error {
 	was := state.Volume(q.Spec.Name)
 	if q.TakeOver != "" {
-		if err := w.checkTakeOver(ctx, q); err != nil {
+		if err := w.checkTakeOver(ctx, state, q); err != nil {
 			return err
 		}
 	}
@@ -49,11 +49,20 @@ func (w Volumes) checkBackups(ctx context.Context, state *cluster.State, q *api.
 	return nil
 }
 
-// checkTakeOver keeps the backups of a volume that has not been restored from displacing good ones.
-func (w Volumes) checkTakeOver(ctx context.Context, q *api.VolumeRequest) error {
+// checkTakeOver keeps the backups of an unrelated or unrestored volume from displacing good ones.
+func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, q *api.VolumeRequest) error {
 	if q.Spec.Backup(q.TakeOver) == nil {
 		return api.NotFound("backup job", q.TakeOver, namesOf(q.Spec.Backups, func(b config.Backup) string { return b.Name }))
-	} else if q.Force {
+	}
+	for i := range state.Volumes {
+		other := &state.Volumes[i].Spec
+		for _, b := range other.Backups {
+			if other.Name != q.Spec.Name && b.Repository.Location == q.Spec.Backup(q.TakeOver).Repository.Location {
+				return conflict("nothing was changed, because volume %s still uses this repository, and its backups would expire: use a new location, or run `holdfast backup remove %[1]s %s` first", other.Name, b.Name)
+			}
+		}
+	}
+	if q.Force {
 		return nil
 	}
 	all, err := w.Datasets.List(ctx, q.Spec.Name, api.DatasetOptions{})
