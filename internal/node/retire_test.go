@@ -1,13 +1,20 @@
 package node_test
 
 import (
+	"bytes"
+	"errors"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/cockroachdb/pebble/v2"
+
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/store"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )
@@ -106,5 +113,80 @@ func TestDamagedCopyRemains(t *testing.T) {
 		c.keepOn(c.Other(r.bad).Name)
 		c.awaitReplicaNodes(1)
 		c.MustRead(r.cl, r.victim, []byte(r.content[r.victim]))
+	})
+}
+
+// alterMetadata changes a text in a node's records, so that its copy differs without being damaged.
+func (c *testCluster) alterMetadata(n *nodetest.Node, from, to string) {
+	c.MustStop(n)
+	dirs, err := filepath.Glob(filepath.Join(n.Dir, datadir.Volumes, "v-*", storeDir, "meta", "db-*"))
+	c.Must(err)
+	db, err := pebble.Open(dirs[0], &pebble.Options{DisableWAL: true, Logger: quietLogger{}})
+	c.Must(err)
+	records, err := db.NewIter(nil)
+	c.Must(err)
+	for records.First(); records.Valid(); records.Next() {
+		c.Must(db.Set(records.Key(), bytes.ReplaceAll(records.Value(), []byte(from), []byte(to)), pebble.NoSync))
+	}
+	c.Must(errors.Join(records.Close(), db.Flush(), db.Close()))
+	c.Start(n)
+	c.InSync(3)
+}
+
+// TestWrongMajority discards two wrong copies, which can only be named one at a time.
+func TestWrongMajority(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		c.MustWrite(c.Mount("3", "/data"), "f", []byte("right content"))
+		c.InSync(3)
+		for _, n := range c.Nodes[1:] {
+			c.alterMetadata(n, "right content", "wrong content")
+		}
+		c.Transfer(c.Nodes[0])
+		for _, wrong := range []string{"b", "c"} {
+			res, err := c.Nodes[0].API().Repair(c.Context(), "v", api.RepairRequest{Wrong: wrong, Discard: true})
+			if err != nil || res.Check.Equal != (wrong == "c") {
+				t.Fatalf("discarding the copy on %s: %+v, %v", wrong, res, err)
+			}
+		}
+		c.MustRead(c.Mount("3", "/data"), "f", []byte("right content"))
+	})
+}
+
+// TestWrongSourceOfMove moves a volume so that all remaining copies would come from a wrong one.
+func TestWrongSourceOfMove(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{}).startAll()
+		cl, a := c.Mount("3", "/data"), c.Nodes[0]
+		c.MustWrite(cl, "f", []byte("right content"))
+		c.outrunLog(cl)
+		c.alterMetadata(a, "right content", "wrong content")
+		c.Transfer(a)
+		c.Join(c.NewNode("d"), cluster.RoleData, "")
+		c.keepOn("a", "d")
+		c.awaitVolume("a reason", func(v *api.VolumeStatus) bool { return strings.Contains(v.Check, "differ: undo the change") })
+		c.keepOn("a", "b", "c")
+		c.InSync(3)
+		_, err := a.API().Repair(c.Context(), "v", api.RepairRequest{Wrong: "a"})
+		c.Must(err)
+		c.keepOn("a", "d")
+		c.awaitReplicaNodes(2)
+		c.MustRead(cl, "f", []byte("right content"))
+	})
+}
+
+// TestHungCopyLeaves removes a copy whose node responds, but whose disk does not.
+func TestHungCopyLeaves(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		d, tuned := &disks{hung: map[string]hang{}}, nodetest.SmallLogs
+		tuned.Store = func(dir string, st store.Store) store.Store { return diskStore{st, d, dir} }
+		c := newCluster(t, nodetest.Options{Tuning: tuned}).startAll()
+		c.Transfer(c.Nodes[0])
+		cl := c.Mount("3", "/data")
+		defer d.hang(c.Nodes[2], false, true)()
+		c.MustWrite(cl, "f", seed.Bytes(t, 64<<10))
+		c.keepOn("a", "b")
+		time.Sleep(time.Minute)
+		c.awaitReplicaNodes(2)
 	})
 }

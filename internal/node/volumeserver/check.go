@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -36,6 +37,9 @@ const (
 	checkPause = 300 * time.Millisecond
 	// checkSilence is how long a member may be silent before a check continues without it.
 	checkSilence = 3 * time.Second
+	// leaverStall is how long a check waits for a leaving member that makes no progress. A disk
+	// that hangs or is full may be the very reason for its removal.
+	leaverStall = time.Minute
 )
 
 // The payloads of the marks that start a check and that cancel it. Other marks have none.
@@ -190,6 +194,7 @@ func (in *instance) isLeader() bool { return in.replica.Status().Role == replica
 // await waits for the results of a mark after floor, and compares them.
 func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult, err error) {
 	var skipped silentMembers
+	progress := checkProgress{}
 	for began, term := time.Now(), ch.replica.Status().Term; ; {
 		own, ok, err := ch.digests.after(floor)
 		if err != nil {
@@ -200,7 +205,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 		}
 		st := ch.replica.Status()
 		if own.Missing = ch.healer.Status().Missing; ok {
-			if res, done := ch.compare(own, st.Peers, &skipped); done {
+			if res, done := ch.compare(own, st.Peers, &skipped, progress); done {
 				res.LostFiles = lostFiles(ch.healer.Status().Lost)
 				return res, nil
 			}
@@ -251,12 +256,27 @@ func (p *silentMembers) timedOut(id replica.MemberID, passed bool) bool {
 	return false
 }
 
+// checkProgress holds the bytes that each member has checked, and when that figure was first seen.
+type checkProgress map[replica.MemberID]struct {
+	bytes uint64
+	since time.Time
+}
+
+// stalled records a member's figure, and reports whether it has been the same for leaverStall.
+func (c checkProgress) stalled(id replica.MemberID, bytes uint64) bool {
+	if p, ok := c[id]; !ok || p.bytes != bytes {
+		p.bytes, p.since = bytes, time.Now()
+		c[id] = p
+	}
+	return time.Since(c[id].since) > leaverStall
+}
+
 // errDigestDamaged represents the error that the digest goroutine encountered.
 var errDigestDamaged = errors.New("it could not be digested")
 
 // compare compares the peers' digests with this replica's digest. done is false while digests are
 // outstanding.
-func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers) (res api.CheckResult, done bool) {
+func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, skipped *silentMembers, progress checkProgress) (res api.CheckResult, done bool) {
 	res.Volume, res.Equal = ch.name, true
 	var first *volume.Digest // first digest of a readable replica
 	add := func(id uint64, r peerreport.Report) {
@@ -299,7 +319,9 @@ func (ch *checker) compare(own peerreport.Report, peers []replica.PeerStatus, sk
 			continue
 		}
 		why := "is not responding"
-		if p.SeenNS >= 0 && p.SeenNS < int64(checkSilence) {
+		if v := ch.host.State().VolumeByID(ch.number); v != nil && slices.Contains(v.Former, p.ID.Node()) && progress.stalled(p.ID, r.Checked) {
+			why = "is making no progress"
+		} else if p.SeenNS >= 0 && p.SeenNS < int64(checkSilence) {
 			if !skipped.timedOut(p.ID, p.Applied >= own.DigestIndex && r.DigestIndex < own.DigestIndex) {
 				return res, false
 			}

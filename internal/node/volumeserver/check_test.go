@@ -51,12 +51,12 @@ func TestCompare(t *testing.T) {
 				s := &checker{instance: &instance{host: nodesOnly(cluster.Node{Number: 1, Name: "a"}, cluster.Node{Number: 2, Name: "b"}), node: Node{1, "a"}, name: "v"}}
 				tt.peer.ID, tt.peer.Report = 2, tt.report.Encode()
 				var skipped silentMembers
-				res, done := s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
+				res, done := s.compare(own, []replica.PeerStatus{tt.peer}, &skipped, checkProgress{})
 				if done != tt.done || done && (res.Equal != tt.equal || (len(res.Missing) == 1) != tt.missing || len(res.Replicas) != 2) {
 					t.Errorf("%+v, done %t", res, done)
 				}
 				time.Sleep(checkSilence + time.Millisecond)
-				res, done = s.compare(own, []replica.PeerStatus{tt.peer}, &skipped)
+				res, done = s.compare(own, []replica.PeerStatus{tt.peer}, &skipped, checkProgress{})
 				if done != tt.doneLater || done && !tt.done && (res.Equal || len(res.Missing) != 1) {
 					t.Errorf("later: %+v, done %t", res, done)
 				}
@@ -104,7 +104,7 @@ func TestCompareDamagedHere(t *testing.T) {
 	for _, third := range []peerreport.Report{good, bad} {
 		var skipped silentMembers
 		res, done := s.compare(peerreport.Report{DigestIndex: 50, Unreadable: true},
-			[]replica.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped)
+			[]replica.PeerStatus{{ID: 2, Report: good.Encode()}, {ID: 3, Report: third.Encode()}}, &skipped, checkProgress{})
 		if !done || res.Equal || len(res.Missing) != 0 || len(res.Replicas) != 3 || !res.Replicas[0].Damaged || res.Replicas[0].Digest != "" {
 			t.Errorf("%+v, done %t", res, done)
 		}

@@ -80,12 +80,12 @@ func (rc *reconciler) once(ctx context.Context, term uint64) error {
 func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v *cluster.Volume) error {
 	st := rc.replica.Status()
 	have := slices.Sorted(slices.Values(st.Voters))
-	want := v.MemberIDs()
-	if r := rc.retirement.Load(); r != nil && (r.changes != v.Changes || r.rebuilds != len(v.Rebuild) || len(retiring(state, v)) == 0) {
+	want, preliminary := v.MemberIDs(), newcomers(v, &st) > 0
+	if r := rc.retirement.Load(); r != nil && (r.changes != v.Changes || r.rebuilds != len(v.Rebuild) || r.preliminary != preliminary || len(retiring(state, v)) == 0) {
 		rc.endRetirement()
 	}
 	if slices.Equal(have, want) && !st.Joint && len(st.Learners) == 0 {
-		if len(v.Former) == 0 || !st.SelfSufficient || !rc.mayRetire(ctx, state, v) {
+		if len(v.Former) == 0 || !st.SelfSufficient || !rc.mayRetire(ctx, state, v, preliminary) {
 			return nil
 		}
 		_, err := rc.host.Do(ctx, "volume "+rc.name, cluster.Command{MembersDone: &cluster.MembersDone{Volume: v.ID, Members: v.Members, Changes: v.Changes}})
@@ -101,7 +101,7 @@ func (rc *reconciler) adjustMembers(ctx context.Context, state *cluster.State, v
 		return nil // the new members have no space yet
 	}
 	// A verification that has begun is not called off because a node falls silent for a moment.
-	if (rc.shrinks(state, v, &st) || rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint) && !rc.mayRetire(ctx, state, v) {
+	if (rc.checksFirst(state, v, &st) || rc.retirement.Load() != nil && len(st.Learners) == 0 && !st.Joint) && !rc.mayRetire(ctx, state, v, preliminary) {
 		return nil
 	}
 	ctx, cancel := context.WithCancel(ctx)

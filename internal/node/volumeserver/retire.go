@@ -19,6 +19,8 @@ import (
 // is deleted, the leader therefore checks those that remain, which repairs their blocks from it.
 // If the volume only shrinks, that precedes the change of the Raft group, so that a replica with
 // damaged metadata cannot become the only voter. Otherwise it follows, and covers the new members.
+// Those come from the leader's replica, so unless two old ones remain, a preliminary check compares
+// it with the others while they are still members.
 
 const (
 	// retireSetting is the name under which a failed verification is reported.
@@ -30,11 +32,12 @@ const (
 
 // retirement is the verification for one change of the members, in one term.
 type retirement struct {
-	changes  uint32
-	rebuilds int
-	cancel   context.CancelFunc
-	verified atomic.Bool
-	waitsFor atomic.Pointer[string]
+	changes     uint32
+	rebuilds    int
+	preliminary bool // the new members have yet to join
+	cancel      context.CancelFunc
+	verified    atomic.Bool
+	waitsFor    atomic.Pointer[string]
 }
 
 // retiring returns the former members whose replicas will be deleted rather than set aside.
@@ -55,10 +58,21 @@ func (rc *reconciler) worthWaiting(ctx context.Context, v *cluster.Volume) bool 
 	return slices.ContainsFunc(retiring(state, v), func(node uint64) bool { return !isGivenUp(state, v, node) || rc.suppliesBlocks(ctx, node) })
 }
 
-// shrinks reports whether a change of the members removes a working voter, and adds no replica.
-func (rc *reconciler) shrinks(state *cluster.State, v *cluster.Volume, st *replica.Status) bool {
+// newcomers counts the replicas that have no vote yet.
+func newcomers(v *cluster.Volume, st *replica.Status) (count int) {
+	for _, node := range v.DataMembers() {
+		if !slices.Contains(st.Voters, v.MemberID(node)) {
+			count++
+		}
+	}
+	return count
+}
+
+// checksFirst reports whether a check must precede the change of the Raft group.
+func (rc *reconciler) checksFirst(state *cluster.State, v *cluster.Volume, st *replica.Status) bool {
 	votes := func(node uint64) bool { return slices.Contains(st.Voters, v.MemberID(node)) }
-	if st.Joint || len(v.Rebuild) > 0 || slices.ContainsFunc(v.DataMembers(), func(node uint64) bool { return !votes(node) }) {
+	added := newcomers(v, st)
+	if st.Joint || len(v.Rebuild) > 0 || added > 0 && (len(v.DataMembers())-added > 1 || len(st.Voters) == 1 || len(st.Learners) > 0) {
 		return false
 	}
 	return slices.ContainsFunc(retiring(state, v), func(node uint64) bool { return votes(node) && rc.isWorking(st, node) })
@@ -73,22 +87,22 @@ func (rc *reconciler) isWorking(st *replica.Status, node uint64) bool {
 }
 
 // mayRetire reports whether the former members can be given up. If not, it starts to find out.
-func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, v *cluster.Volume) bool {
+func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, v *cluster.Volume, preliminary bool) bool {
 	if len(retiring(state, v)) == 0 {
 		return true
 	} else if r := rc.retirement.Load(); r != nil {
 		return r.verified.Load()
 	}
 	ctx, cancel := context.WithCancel(ctx)
-	r := &retirement{changes: v.Changes, rebuilds: len(v.Rebuild), cancel: cancel}
+	r := &retirement{changes: v.Changes, rebuilds: len(v.Rebuild), preliminary: preliminary, cancel: cancel}
 	rc.retirement.Store(r)
 	rc.work.Go(func() {
 		defer rc.problems.Forget(retireSetting)
 		for ctx.Err() == nil && rc.worthWaiting(ctx, v) {
-			pause, text := reconcileInterval, rc.obstacle(ctx, v)
+			pause, text := reconcileInterval, rc.obstacle(ctx, v, preliminary)
 			if text == "" {
 				began := time.Now()
-				if text = rc.verify(ctx, v); text == "" {
+				if text = rc.verify(ctx, v, preliminary); text == "" {
 					break
 				}
 				pause = retirePause + retireRest*time.Since(began)
@@ -104,13 +118,20 @@ func (rc *reconciler) mayRetire(ctx context.Context, state *cluster.State, v *cl
 }
 
 // verify checks the remaining replicas. It says why they cannot be relied on, or returns "".
-func (rc *reconciler) verify(ctx context.Context, v *cluster.Volume) string {
+func (rc *reconciler) verify(ctx context.Context, v *cluster.Volume, preliminary bool) string {
 	res, err := rc.checker.check(ctx)
 	if err != nil {
 		return err.Error()
 	}
-	remaining := []string{rc.node.Name} // wrong replicas are rebuilt one by one, from this one
-	if len(v.Rebuild) == 0 {
+	remaining := []string{rc.node.Name} // the source of new replicas
+	if len(v.Rebuild) > 0 {
+		// A replica that differs stays, and cannot be named as wrong until this rebuild has ended.
+		for i := range res.Replicas {
+			if r := &res.Replicas[i]; r.Digest != res.Replicas[0].Digest {
+				r.Digest = ""
+			}
+		}
+	} else if !preliminary {
 		remaining = nil
 		for _, node := range v.DataMembers() {
 			remaining = append(remaining, rc.nodeName(node))
@@ -120,7 +141,7 @@ func (rc *reconciler) verify(ctx context.Context, v *cluster.Volume) string {
 	if rc.problems.Note(api.FaultNotInEffect, retireSetting, err); err != nil {
 		return err.Error()
 	}
-	return cmp.Or(again, rc.obstacle(ctx, v))
+	return cmp.Or(again, rc.obstacle(ctx, v, preliminary))
 }
 
 // endRetirement cancels the verification, if there is one.
@@ -131,7 +152,10 @@ func (rc *reconciler) endRetirement() {
 }
 
 // obstacle says why a check would prove nothing now, or returns "".
-func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume) string {
+func (rc *reconciler) obstacle(ctx context.Context, v *cluster.Volume, preliminary bool) string {
+	if preliminary {
+		return ""
+	}
 	st := rc.replica.Status()
 	for _, node := range v.DataMembers() {
 		if !rc.isWorking(&st, node) {
@@ -183,6 +207,8 @@ func judgeRemaining(res *api.CheckResult, remaining []string) (again string, _ e
 		for _, o := range res.Replicas {
 			switch {
 			case o.Digest == "":
+			case o.Digest != r.Digest && len(remaining) == 1: // a leaving replica cannot take over
+				return "", fmt.Errorf("the copies on nodes %s and %s differ: undo the change with `holdfast volume set %s --nodes NAMES`, and name the wrong one with `holdfast check %[3]s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
 			case o.Digest != r.Digest:
 				return "", fmt.Errorf("the copies on nodes %s and %s differ: name the wrong one with `holdfast check %s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
 			case r.LostBytes > 0 && o.LostBytes == 0:
