@@ -126,7 +126,7 @@ func TestGroupVolume(t *testing.T) {
 
 	repository := filepath.Join(l.Dir, "repository")
 	mustAll(t, os.Mkdir(repository, 0o700), os.Chown(repository, 902, 902))
-	command(t, p.a, "backup", "set", clusterVolume, "job", "--repository", repository)
+	command(t, p.a, "backup", "set", clusterVolume, "job", "--repository", repository, "--force") // only the user of node b may use it
 	command(t, p.a, "backup", "run", clusterVolume)
 	command(t, p.b, "backup", "verify", clusterVolume)
 	backups := t.TempDir()

@@ -70,7 +70,7 @@ func Decide(own NodeSpace, now volume.Footprint, st *replica.Status) Verdict {
 		case r.Exhausted && (!p.InSync || p.DiskHangs):
 			fallen = append(fallen, s)
 		case p.NeedsSnapshot, max(p.Match, p.Applied)+1 < st.First: // it gets a snapshot only if that fits
-default:
+		default:
 			v.add(s, now, !p.DiskHangs && s.LogEnd+pacedLag > now.Logged)
 		}
 	}

@@ -120,9 +120,9 @@ func (sp *space) check() {
 
 // decide brings the budget, and the free space that clients see, up to date with the reports.
 func (sp *space) decide(st replica.Status) *capacity.Verdict {
-if st.Role != replica.RoleLeader {
-st.Peers = nil
-}
+	if st.Role != replica.RoleLeader {
+		st.Peers = nil
+	}
 	v := capacity.Decide(capacity.NodeSpace{Node: sp.node.Number, Space: *sp.own.Load()}, sp.volume.Footprint(), &st)
 	if was := sp.verdict.Swap(&v); (was.Full != v.Full || was.Exhausted != v.Exhausted) && sp.replica.Serving() {
 		sp.log.Warn("free space crossed the reserve", "growth_refused", v.Full, "overwriting_refused", v.Exhausted, "fullest", sp.nodeName(v.Least.Node))
