@@ -152,7 +152,7 @@ func (d *Disk) Crawl(hang time.Duration) (heal func() error) {
 	return heal
 }
 
-func (d *Disk) filler() string { return filepath.Join(d.Dir, "ballast") }
+func (d *Disk) filler() string { return filepath.Join(d.Dir, "filler") }
 
 // Fill consumes all but leave bytes of the free space. Other processes may consume more in the
 // meantime.
