@@ -747,3 +747,20 @@ func TestAlertsAreShort(t *testing.T) {
 		}
 	}
 }
+
+// TestOneAlertForFullDisk has two volumes on a full disk, and a clone that takes whatever is freed.
+func TestOneAlertForFullDisk(t *testing.T) {
+	s := healthy()
+	s.Volumes = nil
+	for _, name := range []string{"main", "two"} {
+		v := volume(name, 3, "a", "b", "c")
+		v.Space = api.SpaceStatus{Full: true, LowNodes: []string{"a"}}
+		s.Volumes = append(s.Volumes, v)
+	}
+	s.Volumes[1].Datasets = &api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/copy", Detail: "the clone cannot continue: a disk of volume two is full"}}}
+	alerts, _ := Evaluate(s)
+	if len(alerts) != 1 || strings.Count(alerts[0].Text, "main") != 1 || !strings.Contains(alerts[0].Remedy, "`holdfast export remove two /copy --delete-data`") ||
+		!strings.Contains(alerts[0].Detail, "/copy is unfinished") {
+		t.Errorf("%+v", alerts)
+	}
+}

@@ -50,7 +50,7 @@ func (s *view) foldOutages() {
 	for i, a := range all {
 		if len(alone[i]) > 0 {
 			a.Text += ", and the latest data of " + volumesText(alone[i]) + " is on only one disk"
-		} else if len(a.Affects) > 0 {
+		} else if len(a.Affects) > 0 && a.Node != "" { // an alert about volumes names them already
 			a.Text += ", which affects " + volumesText(a.Affects)
 		}
 		if a.Code != "" {

@@ -64,6 +64,7 @@ func eachDisk(short func(v *api.VolumeStatus) []string, one func(v *api.VolumeSt
 			if len(worst.Space.FewInodes) == 0 {
 				a = withReclaim(a, worst.Space.Lacks(), volumes...)
 			}
+			a = withStalledClone(a, volumes)
 			if len(names) == 1 {
 				a.Volume = names[0]
 			} else {
@@ -163,6 +164,24 @@ func withReclaim(a api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.
 	return a
 }
 
+// withStalledClone changes the remedy if a clone is waiting to take whatever is freed.
+func withStalledClone(a api.Alert, volumes []*api.VolumeStatus) api.Alert {
+	for _, v := range volumes {
+		for _, t := range cmp.Or(v.Datasets, &api.DatasetSummary{}).Stalled {
+			if strings.HasPrefix(t.Detail, "the clone ") && blamesDisk(t.Detail, v) {
+				a.Remedy = fmt.Sprintf("Make room for the unfinished clone, or discard it with `holdfast export remove %s %s --delete-data`", v.Name, shellWord(t.Path))
+			}
+		}
+	}
+	return a
+}
+
+// blamesDisk reports whether a job's error is about the volume's own disks. The other side of a
+// mirror usually has a volume of the same name.
+func blamesDisk(detail string, v *api.VolumeStatus) bool {
+	return strings.Contains(detail, "a disk of volume "+v.Name+" is full") && !strings.Contains(detail, "the other cluster")
+}
+
 // foldSymptoms leaves one alert for a full disk. That takes the severity of the alerts that it
 // explains, whose remedies would send the reader elsewhere.
 func (s *view) foldSymptoms() {
@@ -176,6 +195,8 @@ func (s *view) foldSymptoms() {
 		folded[i] = true
 		if cause := &s.alerts[at]; rank(a.Severity) > rank(cause.Severity) {
 			cause.Severity, cause.Detail = a.Severity, strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
+		} else if blamesDisk(a.Detail, &api.VolumeStatus{Name: a.Volume}) { // nobody would guess it
+			cause.Detail = strings.TrimPrefix(cause.Detail+". As a result, "+a.Text, ". ")
 		}
 		if cause := &s.alerts[at]; cause.Volume == "" && a.Volume != "" && !slices.Contains(cause.Affects, a.Volume) {
 			cause.Affects = append(cause.Affects, a.Volume)
@@ -229,7 +250,7 @@ func (s *view) causeOf(a *api.Alert) int {
 		}
 		return at
 	case "snapshots-failing", "export-stalled", "backup-failed", "mirror-failed":
-		if strings.Contains(a.Detail, "a disk of volume "+v.Name+" is full") {
+		if blamesDisk(a.Detail, &v) {
 			return fullAlert(&v)
 		}
 	}
