@@ -176,6 +176,8 @@ func explainOffsite(err error) error {
 		status = http.StatusNotFound
 	case errors.Is(err, volume.ErrBadCommand):
 		status = http.StatusBadRequest
+	case errors.Is(err, volume.ErrFull):
+		status = http.StatusInsufficientStorage
 	}
 	return api.Errorf(status, "%v", err)
 }

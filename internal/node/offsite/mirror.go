@@ -85,7 +85,7 @@ func newestCommon(own []volume.Snapshot, theirs []string) *volume.Snapshot {
 
 // send continues an interrupted transfer, or else sends a new snapshot. With current, it does both.
 func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
-	_, own, err := m.look()
+	d, own, err := m.look()
 	if err != nil {
 		return err
 	}
@@ -93,13 +93,17 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 		return conflict("the export is writable in cluster %s too, so nothing is sent. Run `holdfast mirror demote` in the cluster that should receive; its own changes are kept in a snapshot", p.state.Cluster)
 	}
 	var base string
+	var baseBytes uint64
 	if s := newestCommon(own, p.state.Snapshots); s != nil {
-		base = s.ID
+		base, baseBytes = s.ID, s.Usage.Bytes
 		m.update(func() { m.newest = timeOf(s) })
 	}
 	if s := findSnapshot(own, p.state.Transfer); s != nil && s.ID != base && p.state.Matches == base {
 		err := m.transfer(ctx, p, base, s.SnapshotSpec)
-		if (!current || err != nil && !isUnreadable(err)) && !errors.Is(err, errOverQuota) {
+		// Starting over discards what was sent, so the export must have lost a good part of it.
+		shrunk := d.Usage.Bytes+(max(s.Usage.Bytes, baseBytes)-baseBytes)/16 < s.Usage.Bytes
+		newerMayFit := errors.Is(err, errOverQuota) || errors.Is(err, errFull) && shrunk
+		if (!current || err != nil && !isUnreadable(err)) && !newerMayFit {
 			return err
 		} else if err == nil {
 			base = s.ID

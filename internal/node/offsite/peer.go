@@ -68,6 +68,9 @@ type beginRequest struct {
 // errOverQuota means that the other side has no room for a snapshot. A later one may fit.
 var errOverQuota = errors.New("the other cluster refuses the changes")
 
+// errFull means that the other side has run out of space during a transfer.
+var errFull = errors.New("the other cluster has no room")
+
 type beginResult struct {
 	Cursor   []byte `json:"cursor"`
 	Complete bool   `json:"complete"`
@@ -228,6 +231,9 @@ func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce f
 	})
 	to.CloseWithError(err)
 	if refused := <-answer; err == nil || errors.Is(err, io.ErrClosedPipe) {
+		if statusOf(refused) == http.StatusInsufficientStorage {
+			return fmt.Errorf("%w: %v", errFull, refused)
+		}
 		return cmp.Or(remote(refused), err)
 	}
 	return err
