@@ -54,7 +54,7 @@ func (n *Node) checkSpaceToOpen(v *cluster.Volume, d *dataDisk) error {
 	}
 	log := uint64(volumeserver.EmptyLogBytes(cmp.Or(n.tuning.SegmentBytes, int64(n.local.LogSegment))))
 	if need := log + d.space.Kept(); free < need {
-		return fmt.Errorf("%w: %s is free, and its log alone needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
+		return fmt.Errorf("%w: %s is free, and even an empty copy needs %s", capacity.ErrNoSpace, humanize.IBytes(free), humanize.IBytes(need))
 	}
 	return nil
 }

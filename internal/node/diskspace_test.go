@@ -8,12 +8,16 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
 	"holdfast/internal/storage/datadir"
+	"holdfast/internal/storage/store"
 	"holdfast/test/nodetest"
 )
 
@@ -80,7 +84,7 @@ func TestNoLogSpace(t *testing.T) {
 		var err error
 		nodetest.Await(t, func() bool { // the leader knows before node b has learned of the volume
 			_, v, err = c.View(c.Nodes[1])
-			return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], "its log alone needs 34 MiB")
+			return err == nil && v.Role == "none" && len(v.Problems) == 0 && len(v.NoSpace) == 1 && strings.Contains(v.NoSpace[0], "even an empty copy needs 34 MiB")
 		}, func() string { return fmt.Sprintf("node b says %+v, %v", v, err) })
 		d.Resize(1 << 30)
 		c.Equal()
@@ -216,5 +220,109 @@ func TestNoStore(t *testing.T) {
 			t.Fatal(err)
 		}
 		c.Equal()
+	})
+}
+
+// TestWaitForLog writes to nearly full disks, so that requests wait for checkpoints. That is no
+// reason for a failover, unless the leader's checkpoint hangs.
+func TestWaitForLog(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		var slow, hung atomic.Value
+		defer hung.Store("")
+		tune := nodetest.SmallLogs
+		tune.Store = func(dir string, st store.Store) store.Store {
+			return unsyncedStore{st, func() bool {
+				for waits := slow.Load() == dir; waits || hung.Load() == dir; waits = false {
+					time.Sleep(3 * time.Second)
+				}
+				return false
+			}}
+		}
+		c := newCluster(t, nodetest.Options{Tuning: tune}).startAll()
+		c.InSync(3)
+		leader, cl := c.Leader(), c.Mount("3", "/data")
+		for _, n := range c.Nodes {
+			n.Disk.Resize(100 << 20)
+		}
+		time.Sleep(2 * time.Second)
+		write := func() {
+			for range 12 {
+				c.MustWrite(cl, "f", bytes.Repeat([]byte("x"), 1<<20))
+			}
+		}
+		for _, n := range []*nodetest.Node{leader, c.Other(leader)} {
+			slow.Store(n.Dir)
+			if write(); c.Leader() != leader {
+				t.Fatalf("slow checkpoints on node %s have moved the volume away from %s", n.Name, leader.Name)
+			}
+		}
+		c.Logged(leader, "disk space")
+		hung.Store(leader.Dir)
+		write()
+	})
+}
+
+// TestCopyToNamedDisk adds a copy that fits on the volume's disk, but not in the data directory.
+func TestCopyToNamedDisk(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		tune := nodetest.SmallLogs
+		tune.Space = func(dir string) (free, total uint64, err error) {
+			if strings.HasSuffix(dir, "-fast") {
+				return 1 << 40, 1 << 40, nil
+			}
+			return 30 << 20, 1 << 30, nil
+		}
+		c := newFastCluster(t, nodetest.Options{Tuning: tune}, "a", "b")
+		c.InSync(2)
+		late := c.Nodes[2]
+		c.MustStop(late)
+		addFastDisk(t, late)
+		c.Start(late)
+		c.InSync(3)
+	})
+}
+
+// TestCreateOnFullDisk checks that the wait for a volume that cannot start ends with the reason.
+func TestCreateOnFullDisk(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Roles: oneDataNode})
+		c.Nodes[0].Disk.Resize(20 << 20)
+		c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: c.Spec()}})
+		_, err := c.Nodes[0].API().Volume(c.Context(), "v", api.VolumeOptions{Wait: true})
+		wantRefusal(t, "waiting for the volume", err, "20 MiB is free")
+	})
+}
+
+// TestMirrorOutgrowsDisk removes the file that the other side of a mirror has no room for.
+func TestMirrorOutgrowsDisk(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		a := newSite(t, oneDataNode, nil)
+		b := newSite(t, oneDataNode, a.Cluster)
+		b.Nodes[0].Disk.Resize(80 << 20)
+		onA := a.Mount("3", "/data")
+		a.putSecret("b.pem", b.mirrorCertificate("a"))
+		b.setOffsite(nil, []config.Mirror{{Export: "/data", Accept: "a"}})
+		b.mustMirror(api.MirrorDemote)
+		a.setOffsite(nil, []config.Mirror{{Export: "/data", To: []string{b.Nodes[0].Peer}, CertificateFile: "b.pem", Every: config.Duration(time.Hour)}})
+		a.mustMirror(api.MirrorSync)
+		a.MustWrite(onA, "large", bytes.Repeat([]byte("x"), 24<<20))
+		refused := func() []string {
+			time.Sleep(2 * time.Second)
+			_, err := a.mirror(api.MirrorSync)
+			wantRefusal(t, "sending too much", err, "is full")
+			return a.snapshotNames()
+		}
+		if first, second := refused(), refused(); !slices.Equal(first, second) {
+			t.Errorf("the transfer has started over in vain: %v, then %v", first, second)
+		}
+		a.Must(onA.Remove(a.Context(), onA.Root(), "large"))
+		a.MustWrite(onA, "small", []byte("small"))
+		var err error
+		nodetest.Await(t, func() bool { // the other side frees the space in the background
+			time.Sleep(5 * time.Second)
+			_, err = a.mirror(api.MirrorSync)
+			return err == nil
+		}, func() string { return err.Error() })
+		b.MustRead(b.Mount("3", "/data"), "small", []byte("small"))
 	})
 }

@@ -129,6 +129,9 @@ func (w Volumes) awaitServed(ctx context.Context, name string) error {
 			return "waiting until volume " + name + " is served", nil
 		}
 		if what := v.Pending(&want.Spec); what != "" {
+			if len(v.NoSpace) > 0 {
+				what += " (" + v.NoSpace[0] + ")"
+			}
 			return "waiting until volume " + name + " is served: " + what, nil
 		}
 		if err := unexported(v, nil); err != nil {

@@ -52,6 +52,10 @@ func (w *Watch) Begin() uint32 {
 // End records that a request was answered or dropped.
 func (w *Watch) End(slot uint32) { w.slots[slot].counts.Add(1) }
 
+// Suspend takes back a Begin while the request waits for something other than this node. Unlike
+// End, it does not count as progress.
+func (w *Watch) Suspend(slot uint32) { w.slots[slot].counts.Add(^uint64(oneStarted - 1)) }
+
 // Stall describes the requests that are waiting on a node.
 type Stall struct {
 	// Waiting is the number of requests in flight.

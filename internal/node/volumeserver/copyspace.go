@@ -1,6 +1,7 @@
 package volumeserver
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -159,8 +160,13 @@ func (ps *peerSpace) ask(ctx context.Context, node uint64) string {
 	if at >= 0 && st.Volumes[at].Applied > 0 {
 		return "" // it has been a member
 	}
-	if st.DiskTotalBytes > 0 {
-		if why := ps.shortfall(st.DiskFreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
+	// A node that has just joined does not list itself yet.
+	disk := &api.DiskStatus{FreeBytes: st.DiskFreeBytes, TotalBytes: st.DiskTotalBytes}
+	if name := ps.spec.Load().Disk; name != "" {
+		disk = cmp.Or(st.NodeNamed(st.Node), &api.NodeStatus{}).Disk(name)
+	}
+	if disk != nil && disk.TotalBytes > 0 {
+		if why := ps.shortfall(disk.FreeBytes, at >= 0 && st.Volumes[at].Role != "none"); why != "" {
 			return why
 		}
 	}

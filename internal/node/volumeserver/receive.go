@@ -206,6 +206,8 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 
 // Checkpoint implements durable.StateMachine.
 func (m machine) Checkpoint(ctx context.Context) (uint64, error) {
+	m.in.space.checkpointAt.Store(new(time.Now()))
+	defer m.in.space.checkpointAt.Store(nil)
 	was := m.Footprint().Checkpointed
 	index, err := m.Volume.Checkpoint(ctx)
 	if m.Footprint().Checkpointed != was {

@@ -1,6 +1,8 @@
 package volumeserver
 
 import (
+	"math"
+
 	"holdfast/internal/node/monitor"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/transport"
@@ -29,7 +31,9 @@ func (rp *reporter) send() {
 	r := rp.digests.last
 	rp.digests.mu.Unlock()
 	rp.fitness(&r)
-	r.Space = *rp.space.own.Load()
+	if r.Space = *rp.space.own.Load(); rp.space.checkpointHangs() {
+		r.LogEnd = math.MaxInt64 // one follower must not stop the volume
+	}
 	r.NoSpace = rp.spaceWait.any() || rp.disk.Shortages.WaitReason(rp.number, r.Total) != ""
 	rp.replica.SetReport(r.Encode())
 }

@@ -132,7 +132,8 @@ func (q *requests) await(r *request, next serving.Next) {
 		case <-q.ctx.Done():
 		}
 	case awaitPrincipal, serving.AwaitIdentities:
-		q.awaitLookup(r)
+		defer q.excuse(r)()
+		idmap.Wait(q.ctx, r.PendingLookup)
 	case serving.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
 	case serving.AwaitOpens:
@@ -153,6 +154,10 @@ func (q *requests) await(r *request, next serving.Next) {
 	case serving.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
 	case serving.AwaitLog:
+		// All replicas share the limit, so another leader would make the request wait too.
+		if !q.space.checkpointHangs() {
+			defer q.excuse(r)()
+		}
 		q.space.awaitLog(q.ctx)
 	case serving.AwaitLease:
 		if changed := q.phases.Next(); q.serving.Phase() == serving.Pausing {
@@ -193,14 +198,14 @@ func (r *request) send(reply []byte, release func([]byte)) {
 	_ = r.conn.SendRelease(reply, release) // a failure means that the connection is gone
 }
 
-// awaitLookup waits for the name service. A slow one is no reason for a failover, so the request
-// does not count as waiting for this node meanwhile.
-func (q *requests) awaitLookup(r *request) {
-	if !r.began.at.IsZero() {
-		q.stalls.watch.End(r.began.slot)
-		defer func() { r.began.slot = q.stalls.watch.Begin() }()
+// excuse is for a wait that is no reason for a failover. The request does not count as waiting for
+// this node until resume is called.
+func (q *requests) excuse(r *request) (resume func()) {
+	if r.began.at.IsZero() {
+		return func() {}
 	}
-	idmap.Wait(q.ctx, r.PendingLookup)
+	q.stalls.watch.Suspend(r.began.slot)
+	return func() { r.began.slot = q.stalls.watch.Begin() }
 }
 
 // decodeCall passes a request to the gateway's Decode, or to DecodeVerified.

@@ -36,6 +36,9 @@ const (
 	// idleGarbage and fullGarbage are the fractions of the metadata that may be garbage while the
 	// volume is idle, and while the disk is full.
 	idleGarbage, fullGarbage = 1.0 / 8, 1.0 / 64
+	// hungCheckpoint is how long a checkpoint may take before the requests that wait for it count
+	// against a leader, and no longer wait for a follower.
+	hungCheckpoint = 10 * time.Second
 )
 
 // space connects the replica to its disk's account (capacity.Replica), and keeps the budget by
@@ -49,6 +52,8 @@ type space struct {
 	own       atomic.Pointer[peerreport.Space]
 	verdict   atomic.Pointer[capacity.Verdict]
 	decidedAt atomic.Int64
+	// checkpointAt is when the running checkpoint began, or nil.
+	checkpointAt atomic.Pointer[time.Time]
 
 	// applied is the applied index at the last freePacks. swept holds the log's first index and the
 	// applied index when it last looked for packs to sweep.
@@ -145,6 +150,11 @@ func (sp *space) awaitLog(ctx context.Context) {
 	if round := time.Now().UnixNano() / int64(serving.LogPause); sp.decidedAt.Swap(round) != round {
 		sp.decide(sp.replica.Status())
 	}
+}
+
+func (sp *space) checkpointHangs() bool {
+	at := sp.checkpointAt.Load()
+	return at != nil && time.Since(*at) > hungCheckpoint
 }
 
 // exec is like gateway.Gateway.Exec, but waits for room in the log.
