@@ -757,6 +757,7 @@ func TestOneAlertForFullDisk(t *testing.T) {
 		v.Space = api.SpaceStatus{Full: true, LowNodes: []string{"a"}}
 		s.Volumes = append(s.Volumes, v)
 	}
+	s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultNoSpace, Node: "a"}}
 	s.Volumes[1].Datasets = &api.DatasetSummary{Stalled: []api.ExportTrouble{{Path: "/copy", Detail: "the clone cannot continue: a disk of volume two is full"}}}
 	alerts, _ := Evaluate(s)
 	if len(alerts) != 1 || strings.Count(alerts[0].Text, "main") != 1 || !strings.Contains(alerts[0].Remedy, "`holdfast export remove two /copy --delete-data`") ||

@@ -221,7 +221,11 @@ func (s *view) causeOf(a *api.Alert) int {
 	stuck := func(node string) int {
 		at := find(func(c *api.Alert) bool { return c.Code == codeDiskFull && c.Node == node })
 		if at < 0 {
-			return find(func(c *api.Alert) bool { return c.Code == codeNoSpace && c.Node == node && c.Volume == a.Volume })
+			at = find(func(c *api.Alert) bool { return c.Code == codeNoSpace && c.Node == node && c.Volume == a.Volume })
+			if v := s.Volume(a.Volume); at >= 0 && v != nil && slices.Contains(fullNodes(v), node) {
+				return fullAlert(v)
+			}
+			return at
 		}
 		for i := range s.Volumes {
 			if v := &s.Volumes[i]; v.Space.Full && slices.Contains(v.Members, node) {
