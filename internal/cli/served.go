@@ -52,7 +52,7 @@ func belowReserve(v *api.VolumeStatus) string {
 	if v.Space.FreeBytes >= v.Space.ReserveBytes {
 		return ""
 	}
-	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, but the reserve is %s. Free up space, or lower the reserve: `holdfast volume set %s --reserve SIZE`",
+	return fmt.Sprintf("clients cannot write to volume %s: its disk has %s free, but the reserve is %s. Free up space or, if the reserve is large, lower it: `holdfast volume set %s --reserve SIZE`",
 		v.Name, humanize.IBytes(v.Space.FreeBytes), humanize.IBytes(v.Space.ReserveBytes), v.Name)
 }
 

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -426,5 +427,47 @@ func TestOutgrownWhileDown(t *testing.T) {
 		c.awaitOnly("no-space")
 		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
 		c.Equal()
+	})
+}
+
+// TestAllocateOnSharedDisk has three volumes allocate most of the free space at the same moment.
+func TestAllocateOnSharedDisk(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		c := newCluster(t, nodetest.Options{Tmpfs: "size=200m"}).startAll()
+		var allocations []func() error
+		for i := range 3 {
+			spec := c.SpecAt(fmt.Sprint("w", i), fmt.Sprintf("%s.%d:2049", c.Network, 101+i))
+			c.MustDo(cluster.Command{AddVolume: &cluster.AddVolume{Spec: spec}})
+			cl, err := c.TryMount(c.Context(), nfsclient.Config{Address: spec.Listen, Export: "/data", Version: "4.1"})
+			c.Must(err)
+			f, err := cl.(*nfsclient.V4).OpenFile(c.Context(), cl.Root(), "f", nfsclient.OpenOptions{Create: nfsclient.Guarded})
+			c.Must(err)
+			allocations = append(allocations, func() error {
+				return cl.(*nfsclient.V4).Do(c.Context(), f.Handle(), f.Handle(), opAllocate, func(e *xdr.Encoder) {
+					e.Raw(make([]byte, 16+8)) // the anonymous stateid, and the offset
+					e.Uint64(70 << 20)
+				})
+			})
+		}
+		time.Sleep(5 * time.Second)
+		var granted atomic.Int32
+		try := func(allocate func() error) {
+			if err := allocate(); err == nil {
+				granted.Add(1)
+			} else if !errors.Is(err, nfsclient.ErrNoSpc) {
+				t.Error(err)
+			}
+		}
+		var wg sync.WaitGroup
+		for _, allocate := range allocations {
+			wg.Go(func() { try(allocate) })
+		}
+		if wg.Wait(); granted.Load() == 0 { // the disks have favored different volumes
+			time.Sleep(time.Minute)
+			try(allocations[0])
+		}
+		if granted.Load() != 1 {
+			t.Errorf("space for one file was granted %d times", granted.Load())
+		}
 	})
 }

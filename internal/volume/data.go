@@ -228,6 +228,10 @@ func (tx *Tx) Allocate(c *Cred, n *Inode, off, length uint64) (*Inode, Errno) {
 	if errno := tx.checkQuota(charge{n, Usage{Bytes: bytes}}); errno != OK {
 		return nil, errno
 	}
+	if !within(tx.room.Share, tx.state.used, bytes) {
+		tx.v.claim.Store(bytes)
+		return nil, ErrDelay
+	}
 	if errno := tx.BreakDelegations(n); errno != OK {
 		return nil, errno
 	}

@@ -78,12 +78,12 @@ type Entry struct {
 
 // The header starts with a fixed part, big-endian: kind u8, flags u8, port u16, header length u32,
 // proposal u64, time i64, SEQUENCE flags u32, transport u32, random u64, address 16 bytes,
-// ceiling u64, brim u64.
+// ceiling u64, brim u64, share u64.
 //
 // Optional fields follow, each with a tag (u8), the length of its value in bytes (u24), and the
 // value, padded to a multiple of 4 bytes.
 const (
-	entryFixedBytes = 72
+	entryFixedBytes = 80
 	flagFull        = 1
 	flagDelegate    = 2
 	flagUnlogged    = 4
@@ -209,7 +209,7 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 	if e.Client.Addr().IsValid() {
 		addr = e.Client.Addr().As16()
 	}
-	b = appendNumbers(append(b, addr[:]...), e.Room.Ceiling, e.Room.Brim)
+	b = appendNumbers(append(b, addr[:]...), e.Room.Ceiling, e.Room.Brim, e.Room.Share)
 
 	if e.Bulk.Len > 0 { // first, where BulkIn finds it
 		b = appendWords(appendTag(b, fieldBulk, bulkBytes), e.Bulk.Off, e.Bulk.Len)
@@ -269,7 +269,7 @@ func DecodeEntry(b []byte, e *Entry) error {
 	}
 	*e = Entry{
 		Kind:      EntryKind(b[0]),
-		Room:      Room{b[1]&flagFull != 0, b[1]&flagExhausted != 0, binary.BigEndian.Uint64(b[56:]), binary.BigEndian.Uint64(b[64:])},
+		Room:      Room{b[1]&flagFull != 0, b[1]&flagExhausted != 0, binary.BigEndian.Uint64(b[56:]), binary.BigEndian.Uint64(b[64:]), binary.BigEndian.Uint64(b[72:])},
 		Delegate:  b[1]&flagDelegate != 0,
 		Unlogged:  b[1]&flagUnlogged != 0,
 		Client:    netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),

@@ -21,6 +21,10 @@ type Room struct {
 	// Brim is the same for removals and rollbacks, which may use a part of the reserve for what
 	// they must copy. 0 means no limit.
 	Ceiling, Brim uint64
+	// Share is the usage up to which the space is safe from the other volumes on the same disks. A
+	// write takes too little at once to need it. An ALLOCATE beyond it claims the space
+	// (TakeClaim), and its client retries. 0 means no limit.
+	Share uint64
 }
 
 // within reports whether used may grow by bytes under a limit in which 0 means none.
@@ -126,6 +130,10 @@ func (v *Volume) WriteGrows(p Previewer, req *Request) (grows bool) {
 	})
 	return grows
 }
+
+// TakeClaim returns the bytes that an ALLOCATE has been refused for Room.Share since the last call,
+// or 0.
+func (v *Volume) TakeClaim() uint64 { return v.claim.Swap(0) }
 
 // Footprint holds the figures from which a replica's need for disk space follows.
 type Footprint struct {

@@ -45,7 +45,7 @@ func (tx *Tx) SetAttr(c *Cred, n *Inode, attr SetAttr, canWrite bool) (*Inode, E
 		grows = more(n, usedAfterResize(n, *attr.Size))
 	}
 	switch {
-	case attr.Size != nil && *attr.Size < n.Size:
+	case attr.Size != nil && *attr.Size <= n.Size:
 		errno = tx.admitTrim(0, n)
 	case attr.Size != nil && tx.room.Full && tx.spills(n, *attr.Size):
 		errno = ErrNoSpace

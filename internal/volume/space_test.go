@@ -128,8 +128,8 @@ func TestRoom(t *testing.T) {
 			{Room{Ceiling: 1}, true, trim},
 			{Room{Full: true}, false, overwrite},
 			{Room{Full: true}, true, trim},
-			{Room{true, true, 1, 1}, false, trim},
-			{Room{true, true, 1, 1}, true, removal},
+			{Room{true, true, 1, 1, 1}, false, trim},
+			{Room{true, true, 1, 1, 1}, true, removal},
 		} {
 			s := newSite(t)
 			s.export("/x")

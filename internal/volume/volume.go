@@ -86,6 +86,7 @@ type Volume struct {
 
 	// capacity is the value set by SetCapacity.
 	capacity     atomic.Pointer[Capacity]
+	claim        atomic.Uint64 // see TakeClaim
 	checkpointed atomic.Uint64 // see Footprint
 
 	// settleMu serializes Settle, so that no call returns before its blocks are recorded.

@@ -92,7 +92,7 @@ until test -e f10; do sleep 0.05; done`)
 func TestProgramsReadSnapshots(t *testing.T) {
 	t.Parallel()
 	needPrograms(t, "mount.nfs", "restic", "borg", "rsync", "setpriv")
-	c, guests := startBusyCluster(t, 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	g, n := guests[0], c.Nodes[0]
 	sh(t, g, `mount -t nfs `+clusterAddr+`:/data /mnt; cd /mnt; mkdir -p d/e keep /tmp/source /tmp/tree/d/.snapshot; touch /tmp/tree/d/.snapshot/x
 for i in $(seq 20); do echo $i >d/$i; done; ln d/1 d/2 keep; echo one >d/e/f`)
@@ -130,7 +130,7 @@ cp .snapshot/s1/d/e/f d/e/f; grep -q one d/e/f; rsync -acH .snapshot/s2/ .; grep
 func TestUnalignedCopy(t *testing.T) {
 	t.Parallel()
 	needPrograms(t, "mount.nfs")
-	c, guests := startBusyCluster(t, 1)
+	c, guests := startCluster(t, ForTest(t), 1)
 	sh(t, guests[0], `mount -t nfs -o vers=4.2 `+clusterAddr+`:/data /mnt; cd /mnt; cat `+randomFile(t, c.lab, 5e6)+` >big; head -c 5000 big >a
 writes() { grep WRITE: /proc/self/mountstats; }; before=$(writes)
 cat a big a >joined; cat big >copy; test "$(writes)" = "$before"

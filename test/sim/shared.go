@@ -459,7 +459,7 @@ func (l *serverProcess) decideSpace() {
 	}
 	b := &l.diskShare.budget
 	*b = capacity.Decide(capacity.NodeSpace{Node: l.n.id, Space: l.diskShare.space}, sharedReplica{l}.Load().Footprint, &st).Budget
-	for _, n := range [...]*uint64{&b.Ceiling, &b.Brim, &b.LogEnd} {
+	for _, n := range [...]*uint64{&b.Ceiling, &b.Brim, &b.Share, &b.LogEnd} {
 		*n = (*n + diskScale - 1) / diskScale
 	}
 }

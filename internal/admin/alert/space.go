@@ -92,7 +92,7 @@ func freeUp(v *api.VolumeStatus) string {
 	if s := &v.Space; s.ReserveBytes > s.TotalBytes/2 && s.FreeBytes >= 8*uint64(config.MinReserve) {
 		return fmt.Sprintf("Lower the reserve, which takes most of the disk, with `holdfast volume set %s --reserve %dMiB`", v.Name, min(s.FreeBytes/3/mib, 1024))
 	}
-	return "Free " + humanize.IBytes(v.Space.Lacks()) + " on the file system of " + dirOf(v) + ", or enlarge it"
+	return "Free " + humanize.IBytes(v.Space.Lacks()) + " on the file system of " + dirOf(v) + " (in a volume or beside it), or enlarge it"
 }
 
 var volumeFull = eachDisk(fullNodes, func(v *api.VolumeStatus, low []string) api.Alert {

@@ -24,6 +24,10 @@ const (
 	// that a compaction frees comes back with a delay.
 	floorGrace = 3 * time.Second
 
+	// A claim may be used after claimDelay, in which the other volumes' leaders learn of it. It
+	// lapses if its client does not ask again within claimTime.
+	claimDelay, claimTime = 250 * time.Millisecond, 20 * time.Second
+
 	// A replica is idle if it logs less than idleBytes in idleTime, or sooner on a nearly full or
 	// a full disk. It then gives back the space that only makes it faster.
 	idleBytes    = 256 << 10
@@ -67,11 +71,13 @@ type Account struct {
 	replica Replica
 	credit  atomic.Int64 // the bytes that may be applied until the next check
 	used    atomic.Uint64
+	wanted  atomic.Uint64 // see Claim
 	idle    atomic.Bool
 
 	// These fields are guarded by Disk.mu. The account is woken if less than wakeBelow is free.
 	load      Load
 	wakeBelow uint64
+	claim     claim
 
 	aboveFloor  time.Time // when the disk was last seen above its floor
 	quietSince  time.Time
@@ -104,6 +110,47 @@ func (a *Account) Applied(bytes int, used uint64) {
 	if a.credit.Add(-max(int64(bytes), int64(used-a.used.Swap(used)), entryBytes)) <= 0 {
 		a.Wake()
 	}
+}
+
+// claim is space that is set aside for one volume.
+type claim struct {
+	bytes       uint64
+	used        uint64 // the volume's usage when it was made
+	from, until time.Time
+}
+
+// Claim asks to set bytes aside for an ALLOCATE. If they fit, they become part of the replica's
+// volume.Room.Share, and the other replicas no longer count on them.
+func (a *Account) Claim(bytes uint64) {
+	a.wanted.Store(bytes)
+	a.Wake()
+}
+
+// settleClaims updates the claim of a, given the spare bytes above the reserve. It returns those
+// that the others have not claimed, and those that are safe from the others.
+func (d *Disk) settleClaims(a *Account, now time.Time, spare uint64) (unclaimed, safe uint64) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, b := range d.accounts {
+		if c := &b.claim; now.After(c.until) || b.load.Used >= c.used+c.bytes/2 { // files may have gone meanwhile
+			*c = claim{}
+		} else if b != a {
+			spare -= min(spare, c.bytes)
+		}
+	}
+	c := &a.claim
+	if wanted := a.wanted.Swap(0); wanted > c.bytes && wanted <= spare {
+		*c = claim{wanted, a.load.Used, now.Add(claimDelay), now.Add(claimTime)}
+		for _, b := range d.accounts {
+			b.Wake()
+		}
+	} else if wanted > 0 {
+		c.until = now.Add(claimTime)
+	}
+	if !now.Before(c.from) {
+		safe = min(c.bytes, spare)
+	}
+	return spare, safe + (spare-safe)/uint64(len(d.accounts))
 }
 
 // Idle reports whether the replica has been idle for a while.
@@ -170,6 +217,10 @@ func (a *Account) Check(now time.Time, reserve uint64, report func(peerreport.Sp
 	s.Below = s.Exhausted || have.Below(s.Reserve)
 	usageLeaving := func(bytes uint64) uint64 { return max(l.Used+have.Free, bytes+1) - bytes }
 	s.Ceiling, s.Brim = usageLeaving(s.Reserve-ceilingSlack), usageLeaving(n.floor+min((n.reserve-n.floor)/2, 8*KeptFree))
+	if s.Share = s.Ceiling; s.Ceiling > l.Used {
+		unclaimed, safe := d.settleClaims(a, now, s.Ceiling-l.Used)
+		s.Ceiling, s.Share = l.Used+unclaimed, l.Used+safe
+	}
 
 	// The logs get half of what is not needed, so they shrink as the disk fills. Even on a full
 	// disk they get a part of the reserve, or overwriting would be slow.

@@ -83,7 +83,8 @@ func Decide(own NodeSpace, now volume.Footprint, st *replica.Status) Verdict {
 	return v
 }
 
-// add lowers the verdict to what a replica has room for. paced includes the limit of its log.
+// add lowers the verdict to what a replica has room for. paced includes the limits for which
+// clients have to wait.
 func (v *Verdict) add(s NodeSpace, now volume.Footprint, paced bool) {
 	if s.Below || s.Ceiling != 0 && s.Ceiling <= now.Used {
 		v.Full, v.Short = true, append(v.Short, s)
@@ -96,6 +97,6 @@ func (v *Verdict) add(s NodeSpace, now volume.Footprint, paced bool) {
 	}
 	lower := func(limit, to uint64) uint64 { return min(cmp.Or(limit, to), to) }
 	if v.Ceiling, v.Brim = lower(v.Ceiling, s.Ceiling), lower(v.Brim, s.Brim); paced && !s.Exhausted {
-		v.LogEnd = lower(v.LogEnd, s.LogEnd)
+		v.LogEnd, v.Share = lower(v.LogEnd, s.LogEnd), lower(v.Share, s.Share)
 	}
 }

@@ -70,7 +70,7 @@ func (o Obstacles) Describe(node string, at config.Mount) string {
 		{ObstacleShunned, fmt.Sprintf("clients recently could not reach node %s", node)},
 		{ObstacleStalled, fmt.Sprintf("node %s recently kept clients waiting: check its disks", node)},
 		{ObstacleSlow, fmt.Sprintf("the disk of node %s is slow", node)},
-		{ObstacleFull, fmt.Sprintf("the disk of node %s is nearly full", node)},
+		{ObstacleFull, fmt.Sprintf("the disk of node %s is full or nearly full", node)},
 		{ObstaclePart, fmt.Sprintf("node %s cannot reach all networks in which the volume has addresses", node)},
 		{ObstacleAgent, fmt.Sprintf("node %s cannot publish the address: check holdfast-groups.service and `holdfast doctor` there", node)},
 	} {

@@ -18,8 +18,8 @@ type Space struct {
 	Files, AllFiles uint64
 	// Below is set if the replica cannot take growth, and Exhausted if not even overwriting.
 	Below, Exhausted bool
-	// Ceiling, Brim and LogEnd are the replica's limits for a gateway.Budget.
-	Ceiling, Brim, LogEnd uint64
+	// Ceiling, Brim, Share and LogEnd are the replica's limits for a gateway.Budget.
+	Ceiling, Brim, Share, LogEnd uint64
 }
 
 // Report is the information that a replica sends to the leader with its heartbeats.
@@ -69,11 +69,11 @@ const (
 const fieldView byte = 2
 
 // numbers returns the fields that hold a number, by field number.
-func (r *Report) numbers() [17]*uint64 {
+func (r *Report) numbers() [18]*uint64 {
 	return [...]*uint64{
 		1: &r.Obstacles, 3: &r.Reaches, 4: &r.Files, 5: &r.AllFiles,
 		7: &r.Missing, 8: &r.Fetched, 9: &r.Rate, 10: &r.Checked, 11: &r.Repaired, 12: &r.Lost,
-		13: &r.Reserve, 14: &r.Ceiling, 15: &r.Brim, 16: &r.LogEnd,
+		13: &r.Reserve, 14: &r.Ceiling, 15: &r.Brim, 16: &r.LogEnd, 17: &r.Share,
 	}
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 func TestReport(t *testing.T) {
-	want := Report{Space: Space{1 << 40, 1 << 41, 3, 4, 5, true, true, 6, 7, 8}, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
+	want := Report{Space: Space{1 << 40, 1 << 41, 3, 4, 5, true, true, 6, 7, 8, 9}, DigestIndex: 77, Digest: volume.Digest{1, 2, 3}, Missing: 2, Fetched: 3, Rate: 4, Checked: 5, Repaired: 6, Lost: 7, Digesting: true}
 	for _, want := range []Report{want, {DigestIndex: 5, Unreadable: true}, {Damaged: true}, {Obstacles: 1 << 40}} {
 		if got, ok := Decode(want.Encode()); !ok || got != want {
 			t.Errorf("%+v, %t", got, ok)

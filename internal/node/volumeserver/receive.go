@@ -200,6 +200,9 @@ func (m machine) Apply(index uint64, entry []byte) ([]byte, error) {
 	began := time.Now()
 	reply, err := m.Volume.Apply(index, entry)
 	m.in.volumeMetrics.Applies.Observe(time.Since(began))
+	if bytes := m.TakeClaim(); bytes > 0 {
+		m.in.space.account.Claim(bytes)
+	}
 	m.in.space.account.Applied(len(entry), m.Footprint().Used)
 	return reply, err
 }
