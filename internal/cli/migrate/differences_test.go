@@ -30,6 +30,8 @@ order o inf: m:promote fs:start
 		{name: "a ban of the copy", files: map[string]string{"p.crm": drbd + "location l m -inf: b"}},
 		{name: "pcs adds the agent's timeouts", lacks: "timeout:", files: map[string]string{
 			"p.pcs": "pcs cluster setup c a b\npcs resource create fs Filesystem device=/dev/sdb directory=/d fstype=xfs op monitor interval=20s timeout=10s"}},
+		{name: "a hidden entry", asks: true, has: "\n      - path: /d", files: map[string]string{
+			"exports": "/d 10.0.0.0/16(rw) 10.0.2.0/24(ro)"}},
 		{name: "a narrower inner entry", asks: true, has: "less access", files: map[string]string{
 			"exports": "/srv 10.0.0.0/24(rw)\n/srv/a 10.0.0.5(ro) 10.0.0.0/24(rw)"}},
 		{name: "locks without credentials", asks: true, files: map[string]string{"exports": "/srv 10.0.0.0/24(rw,insecure_locks)"}},

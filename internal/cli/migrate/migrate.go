@@ -113,6 +113,8 @@ type Client struct {
 	Omitted []Omission
 	// Held means that the entry is commented out until an administrator decides.
 	Held bool
+	// Denies means that the held entry grants nothing, which no options can express.
+	Denies bool
 
 	flavor string // from a match such as gss/krb5
 }

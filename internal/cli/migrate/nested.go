@@ -32,7 +32,9 @@ func askNested(exports []Export) {
 		}
 		e.askRestricted("lose access to it", out)
 		e.askRestricted("have less access to it", less)
-		e.askRestricted("have more access to it", more)
+		if slices.Sort(more); len(more) > 0 {
+			e.Ask("this export grants more access than an enclosing one to %s. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing", strings.Join(slices.Compact(more), ", "))
+		}
 	}
 }
 

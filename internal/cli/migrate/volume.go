@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"path"
 	"slices"
+	"strings"
 
 	"holdfast/internal/cluster/config"
 )
@@ -42,6 +43,23 @@ func (v *importedVolume) setAddresses(all []config.Prefix) {
 // needsDecision reports whether the whole export is waiting for a decision.
 func (e *Export) needsDecision() bool {
 	return e.Held || !slices.ContainsFunc(e.Clients, func(c Client) bool { return !c.Held })
+}
+
+// omitHidden drops the entries that never applied, because the first match of a kind wins.
+func (e *Export) omitHidden() {
+	var earlier []config.Client
+	e.Clients = slices.DeleteFunc(e.Clients, func(c Client) bool {
+		entry := config.Client{Match: c.Match, Options: c.Options.Strings()}
+		if c.Held {
+			return false
+		} else if i := config.HiddenBy(earlier, entry); i >= 0 {
+			e.Remarks = append(e.Remarks, Remark{c.Position, fmt.Sprintf("the entry for %s (%s) is omitted, because the earlier entry for %s matches all of its clients. If it should apply, put it first",
+				c.Match, strings.Join(entry.Options, ", "), earlier[i].Match), true})
+			return true
+		}
+		earlier = append(earlier, entry)
+		return false
+	})
 }
 
 // nfs4Root returns the export that NFSv4 clients mounted as /, or nil.
@@ -208,6 +226,9 @@ func (s *Setup) checkVolumes() error {
 		v := &s.volumes[i]
 		v.held = v.spec.Group != "" && groups.Group(v.spec.Group) == nil
 		v.checkKernel(s.kernel)
+		for k := range v.exports {
+			v.exports[k].omitHidden()
+		}
 		askShared(v.exports)
 		askNested(v.exports)
 		root := v.nfs4Root()

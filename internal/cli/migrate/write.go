@@ -249,6 +249,9 @@ func (w *writer) export(e *Export) {
 				at += "# "
 			}
 		}
+		if c.Denies {
+			continue // uncommenting it would admit the clients
+		}
 		w.entry(at, fmt.Sprintf("- {match: %s, options: [%s]}", config.Quote(c.Match), strings.Join(c.Options.Strings(), ", ")), c.Position, c.Omitted)
 	}
 }

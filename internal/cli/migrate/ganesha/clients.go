@@ -48,23 +48,17 @@ func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 			e.Omit("Clients "+c.Match, "an earlier entry already matches these clients")
 			return
 		case disjoint(theirs, mine):
-		case denies(&o) && !none:
+		case o.Denies && !none:
 			c.Hold("this entry admits %s, which %v denies. Holdfast has no deny entries; list the allowed clients instead", o.Match, o.Position)
 		case mine.Kind < theirs.Kind && o.Options != c.Options:
 			c.Ask("for a client that also matches %s, Ganesha uses that entry, but Holdfast uses this one because it is more specific", o.Match)
 		}
 	}
 	if none {
-		c.Hold("%s", noAccess)
+		c.Denies = true
+		c.Hold("Access_Type = None denies %s, but Holdfast has no deny entries; make sure that no other entry admits these clients", c.Match)
 	}
 	e.Clients = append(e.Clients, c)
-}
-
-// noAccess is the remark for an entry that denies access. It also serves to recognize such entries.
-const noAccess = "Access_Type = None denies these clients, but Holdfast has no deny entries; omit this entry if no other entry admits them"
-
-func denies(c *migrate.Client) bool {
-	return slices.ContainsFunc(c.Remarks, func(r migrate.Remark) bool { return r.Text == noAccess })
 }
 
 // disjoint reports whether it is certain that no client matches both a and b.

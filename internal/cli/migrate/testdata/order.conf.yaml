@@ -32,8 +32,7 @@ volumes:
       # ! testdata/order.conf:9: Ganesha did not serve this export, because it has no FSAL; remove it unless these clients should get access
       - path: /b # testdata/order.conf:9
         clients:
-          # ! testdata/order.conf:12: Access_Type = None denies these clients, but Holdfast has no deny entries; omit this entry if no other entry admits them
-          # - {match: "10.1.9.9", options: [ro, root_squash, insecure]} # testdata/order.conf:12
+          # ! testdata/order.conf:12: Access_Type = None denies 10.1.9.9, but Holdfast has no deny entries; make sure that no other entry admits these clients
           # ! testdata/order.conf:13: this entry admits 10.1.9.9, which testdata/order.conf:12 denies. Holdfast has no deny entries; list the allowed clients instead
           # - {match: 10.1.0.0/16, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:13
           - {match: 10.2.0.0/16, options: [rw, root_squash, anonuid=4294967294, anongid=4294967294, insecure, no_manage_gids]} # testdata/order.conf:13

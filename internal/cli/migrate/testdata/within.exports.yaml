@@ -29,7 +29,7 @@ volumes:
       - path: /srv/home/iso # testdata/within.exports:4
         clients:
           - {match: "*", options: [ro, root_squash, no_manage_gids]} # testdata/within.exports:4
-      # ! testdata/within.exports:5: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: desk.example.com. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! testdata/within.exports:5: this export grants more access than an enclosing one to desk.example.com. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
       - path: /srv/home/all # testdata/within.exports:5
         clients:
           - {match: "*", options: [rw, root_squash, no_manage_gids]} # testdata/within.exports:5

@@ -22,7 +22,7 @@ volumes:
       - path: /srv/nfs # exports:1
         clients:
           - {match: 10.0.0.0/24, options: [ro, root_squash, no_manage_gids]} # exports:1, without crossmnt
-      # ! exports:2: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! exports:2: this export grants more access than an enclosing one to 10.0.0.0/24. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
       - path: /srv/nfs/home # exports:2
         clients:
           - {match: 10.0.0.0/24, options: [rw, no_root_squash, no_manage_gids]} # exports:2

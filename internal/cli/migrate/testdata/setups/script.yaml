@@ -34,7 +34,7 @@ volumes:
       - path: /srv/exports # build.pcs:13
         clients:
           - {match: 10.0.0.0/24, options: [ro, root_squash, no_manage_gids]} # build.pcs:13
-      # ! build.pcs:14: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: 10.0.0.0/24. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! build.pcs:14: this export grants more access than an enclosing one to 10.0.0.0/24. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
       - path: /srv/exports/home # build.pcs:14
         clients:
           - {match: 10.0.0.0/24, options: [rw, root_squash, no_manage_gids]} # build.pcs:14, without fsid=1

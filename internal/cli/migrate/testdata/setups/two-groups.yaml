@@ -31,7 +31,7 @@ volumes:
       - path: /srv/nfs # old.crm:4
         clients:
           - {match: "*", options: [rw, root_squash, no_manage_gids]} # old.crm:4, without crossmnt
-      # ! old.crm:9: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: *. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! old.crm:9: this export grants more access than an enclosing one to *. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
       - path: /srv/nfs/NW1 # old.crm:9
         clients:
           - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # old.crm:9, without fsid=1
@@ -48,7 +48,7 @@ volumes:
       - path: /srv/nfs # old.crm:4
         clients:
           - {match: "*", options: [rw, root_squash, no_manage_gids]} # old.crm:4, without crossmnt
-      # ! old.crm:16: these clients of the exports that enclose this directory have more access to it, unless another entry here matches them: *. Within one file system, the old server admitted them through the enclosing export; Holdfast uses only this export's list. Give them the access that they need here
+      # ! old.crm:16: this export grants more access than an enclosing one to *. The old server could apply either, but Holdfast always applies this one. If that is intended, change nothing
       - path: /srv/nfs/NW2 # old.crm:16
         clients:
           - {match: "*", options: [rw, no_root_squash, no_manage_gids]} # old.crm:16, without fsid=2
