@@ -192,13 +192,19 @@ func TestBackupAdvice(t *testing.T) {
 		mentions(t, a(ExitFailed, "backup", "restore", "v", "--path", "/data/f", "--to", "/data/g"), "lost: 90112 bytes at offset 262144 of /data/g")
 		f.MustRead(f.Mount("3", "/data"), "g", slices.Concat(data[:256<<10], make([]byte, 88<<10)))
 		f.remedy("backup-failed")
+		mentions(t, a(ExitFailed, "backup", "verify", "v"), "the newest backup can be restored")
+		f.awaitAlerts()
+		mentions(t, a(ExitOK, "backup", "list", "v"), "(damaged)")
+		a(ExitOK, "backup", "remove", "v", "job")
+		mentions(t, a(ExitFailed, append(set, dir)...), "would delete")
 
 		a(ExitOK, "volume", "delete", "v", "--yes=v")
 		f.createVolume()
 		refusal := a(ExitFailed, append(set, dir)...)
 		mentions(t, a(ExitFailed, append(set, dir, "--take-over")...), "is empty")
 		a(ExitOK, "backup", "restore", "v", "--repository", dir)
-		f.follow(refusal)
+		mentions(t, a(ExitFailed, append(set, dir, "--take-over")...), "would delete", "--yes")
+		f.follow(refusal, "--take-over", "--take-over --yes")
 		a(ExitOK, "backup", "run", "v")
 		f.awaitAlerts()
 		if left, _ := filepath.Glob(dir + "/format.*"); len(left) > 0 {
@@ -251,5 +257,36 @@ func TestSpaceAdvice(t *testing.T) {
 		deleteAdvised("size-limit", "s4")
 		a(ExitOK, "volume", "set", "v", "--reserve", "1GiB")
 		f.remedy("volume-full")
+	})
+}
+
+// TestFewerCopies keeps the leader's copy, unless its disk is full, and never that of a dead node.
+func TestFewerCopies(t *testing.T) {
+	nodetest.Run(t, func(t *testing.T) {
+		f := newFleet(t, "abc").initAndJoin()
+		a := f.on("a")
+		f.createVolume("--reserve", "100MiB")
+		keeps := func(node, out string) {
+			t.Helper()
+			mentions(t, out, "will be kept on "+node+",")
+			time.Sleep(20 * time.Second)
+			s, err := f.machines["a"].API().Status(f.Context(), false)
+			f.Must(err)
+			if v := s.Volume("v"); v.Leader != node || len(v.Replicas) != 1 {
+				t.Fatalf("want one copy on %s, got %+v", node, v)
+			}
+		}
+		a(ExitOK, "move", "v", "--to", "b")
+		file := filepath.Join(t.TempDir(), "cluster.yaml")
+		f.Must(os.WriteFile(file, []byte(strings.Replace(a(ExitOK, "export-config"), "- name: v\n", "- name: v\n    copies: 1\n", 1)), 0o600))
+		keeps("b", a(ExitOK, "apply", "-f", file, "--yes"))
+
+		a(ExitOK, "volume", "set", "v", "--copies", "3", "--prefer", "b,a")
+		time.Sleep(20 * time.Second)
+		full := f.machines["a"]
+		full.Disk.Resize(nodetest.Usage(full.Dir+"/volumes") + 60<<20)
+		f.Kill(f.machines["b"])
+		time.Sleep(15 * time.Second)
+		keeps("c", a(ExitOK, "volume", "set", "v", "--copies", "1"))
 	})
 }

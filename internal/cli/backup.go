@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -87,7 +88,7 @@ func parseRetention(text string) (r config.Retention, err error) {
 func newBackupSet(o *options) *cobra.Command {
 	var given config.Backup
 	var keep string
-	var force, takeOver bool
+	var force, takeOver, yes bool
 	var every, maxAge time.Duration
 	cmd := &cobra.Command{
 		Use:   "set VOLUME JOB --repository LOCATION",
@@ -101,6 +102,7 @@ Every node of the volume first tries out a new location, key or access key.
 
 --take-over continues the repository of a volume or cluster that is permanently gone. Restore the files
 first. The existing backups then expire under this job's --keep, and the former job can add no more.
+If the first backup would delete any, the command says how many and needs --yes.
 
 Exit code: 0 if the job is configured, 2 if the command line is wrong or not confirmed, 1 otherwise.`,
 		Example: `  holdfast backup set main nightly --repository /mnt/backups/main --at 02:30
@@ -121,8 +123,9 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 					return err
 				}
 			}
+			var added bool
 			c, err := o.updateVolume(cmd, args[0], func(ctx context.Context, c *client.Client, spec *config.VolumeSpec, base uint64) (api.Change, error) {
-				if spec.Backup(args[1]) == nil {
+				if added = spec.Backup(args[1]) == nil; added {
 					if given.Repository.Location == "" {
 						return api.Change{}, usagef("a new job needs --repository")
 					}
@@ -143,7 +146,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 				if err := checkVolume(spec); err != nil {
 					return api.Change{}, err
 				}
-				q := api.VolumeRequest{Spec: *spec, Base: base, Force: force}
+				q := api.VolumeRequest{Spec: *spec, Base: base, Force: force, Confirm: yes}
 				if takeOver {
 					q.TakeOver = args[1]
 				}
@@ -158,7 +161,10 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 					return nil
 				}
 			}
-			return printChanges(o, args[0], c)
+			if err = printChanges(o, args[0], c); err == nil && added && !takeOver && !o.json() {
+				o.sayf("the job starts now; `holdfast backup list` shows its progress")
+			}
+			return err
 		},
 	}
 	f := cmd.Flags()
@@ -170,7 +176,7 @@ Exit code: 0 if the job is configured, 2 if the command line is wrong or not con
 	f.StringVar(&keep, "keep", "", "`rules` for the backups to keep (default last=3,daily=7,weekly=4)")
 	f.BoolVar(&takeOver, "take-over", false, "continue the repository of another job, volume or cluster")
 	f.BoolVar(&force, "force", false, "do not try out the repository; with --take-over, accept an empty volume")
-	f.BoolP("yes", "y", false, "confirm that a lower --keep deletes backups")
+	f.BoolVarP(&yes, "yes", "y", false, "confirm that a lower --keep or a take-over deletes backups")
 	o.completeFlag(cmd, "export", exportPaths)
 	return cmd
 }
@@ -365,6 +371,9 @@ Exit code: 0 if the list was read, 2 if the command line is wrong, 1 otherwise.`
 				return err
 			}
 			return printList(o, all, "no backup is complete yet", []string{"BACKUP", "FILES", "SIZE", "ADDED"}, func(b api.Backup) []any {
+				if b.Damaged {
+					b.Name += " (damaged)"
+				}
 				return []any{sanitize(b.Name), b.Files, humanize.IBytes(b.Bytes), humanize.IBytes(b.AddedBytes)}
 			})
 		},
@@ -388,7 +397,7 @@ func (o *options) sayLosses(all *api.BackupLosses) {
 	for _, l := range all.Lost {
 		switch repository.LossKind(l.Kind) {
 		case repository.LostData:
-			o.sayf("  lost: %d bytes at offset %d of %s", l.Bytes, l.Offset, sanitize(l.Path))
+			o.sayf("  lost: %s at offset %d of %s", count(int(l.Bytes), "byte", "bytes"), l.Offset, sanitize(l.Path))
 		case repository.LostEntries:
 			o.sayf("  lost: some of the names in %s", sanitize(l.Path))
 		default:
@@ -400,7 +409,7 @@ func (o *options) sayLosses(all *api.BackupLosses) {
 	}
 }
 
-func (o *options) printVerification(v *api.Verification) error {
+func (o *options) printVerification(v *api.Verification, args []string, all bool) error {
 	err := o.print(v, func() error {
 		for _, b := range v.Backups {
 			if b.Complete {
@@ -418,10 +427,15 @@ func (o *options) printVerification(v *api.Verification) error {
 		}
 		return nil
 	})
-	if err == nil && !v.Intact {
-		return errors.New("the repository is damaged: check its storage, and make an independent backup with `holdfast backup run VOLUME --full`")
+	switch n := len(v.Backups); {
+	case err != nil || v.Intact:
+		return err
+	case !all:
+		return errors.New("the repository is damaged: check its storage, and verify it without --backup to see which backups are affected")
+	case n > 0 && v.Backups[n-1].Complete:
+		return errors.New("the repository is damaged, but the newest backup can be restored: check its storage. Damaged older backups stay until they expire")
 	}
-	return err
+	return fmt.Errorf("the repository is damaged: check its storage, and make an independent backup with `holdfast backup run %s --full`", cmp.Or(strings.Join(args, " "), "VOLUME"))
 }
 
 func newBackupVerify(o *options) *cobra.Command {
@@ -458,7 +472,7 @@ Exit code: 0 if everything is intact, 2 if the command line is wrong, 1 otherwis
 			if err != nil {
 				return err
 			}
-			return o.printVerification(&v)
+			return o.printVerification(&v, args, from.Backup == "")
 		},
 	}
 	sourceFlags(cmd.Flags(), &from, "all")
@@ -474,7 +488,8 @@ func newBackupRestore(o *options) *cobra.Command {
 with the exports below it. Nothing is replaced: the destination must not exist, or must be an empty
 export. Repeat the command to continue an interrupted restore from the same backup.
 
---repository selects the backups of another volume or cluster. The volume's leader reads them.
+--repository selects the backups of another volume or cluster. The volume's leader reads them, so a
+key or credentials file must be in /etc/holdfast/secrets on the data nodes.
 
 If the backup is damaged, everything intact is restored, and the rest is listed. The lost parts of a
 file read as zeros.

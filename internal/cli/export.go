@@ -40,7 +40,7 @@ var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a 
 The options are as in exports(5): ` + strings.Join(export.OptionNames, ", ") + `.
 
 By default, access is read-only (ro), root is mapped to nobody (root_squash), requests must come from a port below 1024 (secure), and the
-node looks up the Unix groups of users in more than 16 (manage_gids).`
+node looks up the Unix groups of users in more than 16 (manage_gids). no_snapdir takes .snapshot away from the clients of that entry.`
 
 // dirFlags are the initial attributes of an export's directory.
 type dirFlags struct {
@@ -205,7 +205,10 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 					return err
 				}
 			}
+			var hidden bool
+			hides := func(c config.Client) bool { return slices.Contains(c.Options, "no_snapdir") }
 			c, err := o.changeExport(cmd, args[0], args[1], func(e *config.Export) error {
+				hidden = slices.ContainsFunc(e.Clients, hides)
 				if cmd.Flags().Changed("client") {
 					e.Clients = replace
 				}
@@ -216,6 +219,11 @@ Exit code: 0 if the export was changed, 2 if the command line is wrong or not co
 			})
 			if err != nil {
 				return err
+			}
+			for _, entry := range slices.Concat(replace, add) {
+				if hidden && !hides(entry) {
+					o.warn([]string{entry.Match + " can reach .snapshot, because its own entry lacks no_snapdir"})
+				}
 			}
 			return printChanges(o, args[0], c)
 		},

@@ -540,6 +540,6 @@ func (f *fakeNode) datasets() workflow.Datasets {
 // fakeOffsite accepts every repository.
 type fakeOffsite struct{ publicapi.Offsite }
 
-func (fakeOffsite) CheckRepository(context.Context, *config.VolumeSpec, *config.Backup, bool, bool) ([]string, error) {
+func (fakeOffsite) CheckRepository(context.Context, *api.VolumeRequest, *config.Backup) ([]string, error) {
 	return nil, nil
 }

@@ -156,7 +156,7 @@ Exit code: 0 if the snapshot exists, 2 if the command line is wrong, 1 otherwise
 			}
 			return o.print(taken, func() error {
 				if len(taken) > 0 {
-					o.sayf("took snapshot %s of %s; clients find it as .snapshot/%[1]s", taken[0].Name, exportsOf(taken))
+					o.sayf("took snapshot %s of %s; clients find it as .snapshot/%[1]s unless they have no_snapdir", taken[0].Name, exportsOf(taken))
 				}
 				if !q.LockedUntil.IsZero() {
 					o.sayf("it cannot be deleted before %s", timeText(q.LockedUntil))
@@ -208,6 +208,18 @@ Exit code: 0 if the volume's leader responded, 1 otherwise.`,
 	}
 }
 
+// withOlder returns the names of the snapshots that --older selects. all is oldest first.
+func withOlder(all []api.Snapshot, name string) (names []string) {
+	reached := map[string]bool{}
+	for _, s := range slices.Backward(all) {
+		if reached[s.Path] || s.Name == name {
+			reached[s.Path], names = true, append(names, s.Name)
+		}
+	}
+	slices.Reverse(names)
+	return names
+}
+
 func newSnapshotDelete(o *options) *cobra.Command {
 	var yes string
 	var older bool
@@ -230,8 +242,24 @@ Exit code: 0 if the snapshot was deleted, 2 if it was not confirmed, 1 otherwise
 				return err
 			}
 			what := r.name + " of " + r.exports()
+			doomed := []string{r.name}
 			if older {
-				what += ", and all older ones,"
+				all, err := ask(cmd, o, func(ctx context.Context, c *client.Client) ([]api.Snapshot, error) {
+					return c.Snapshots(ctx, r.volume, api.SnapshotOptions{Path: r.path})
+				})
+				if err != nil {
+					return err
+				}
+				if doomed = withOlder(all, r.name); len(doomed) > 1 {
+					shown := doomed
+					if len(shown) > 10 {
+						shown = slices.Concat(doomed[:8], []string{"...", r.name})
+					}
+					what += fmt.Sprintf(", and all older ones (%d snapshots in all: %s),", len(doomed), sanitize(strings.Join(shown, ", ")))
+				}
+			}
+			if slices.ContainsFunc(doomed, func(name string) bool { return strings.HasPrefix(name, "backup-") }) {
+				o.warn([]string{"if a backup job loses its snapshot, its next backup copies the whole export"})
 			}
 			if strings.HasPrefix(r.name, volume.MirrorOwner+"-") {
 				o.warn([]string{"if this is the only snapshot that both sides of a mirror have, the mirror must start again with an empty export and copy everything; `holdfast mirror sync` replaces it safely"})

@@ -52,6 +52,9 @@ func TestSnapshotsAndQuotas(t *testing.T) {
 			{ExitOK, "snapshot create main last", "/db, /home and /test"},
 			{ExitUsage, "snapshot delete main last", "--yes=last"},
 			{ExitFailed, "snapshot delete main last --older --yes=last", "nothing was deleted, because snapshot kept of /db is locked"},
+			{ExitUsage, "snapshot delete main /home last --older", `3 snapshots in all: both, before-rollback\S*, last`},
+			{ExitOK, "export set main /test --client *:no_snapdir", ""},
+			{ExitOK, "export set main /test --add-client 10.0.0.7:rw", "10.0.0.7 can reach .snapshot"},
 			{ExitOK, "snapshot delete main /home last --older --yes=last", "deleted 3 snapshots of /home"},
 			{ExitFailed, "snapshot delete main /home last --yes=last", "not found"},
 

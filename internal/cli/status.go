@@ -315,6 +315,9 @@ func copiesText(v api.VolumeStatus, pair bool) string {
 			notes = append(notes, r.Node+" "+replicaState(r))
 		}
 	}
+	if v.Copies > 0 && insync > v.Copies {
+		notes = append(notes, "extra copies are yet to be removed")
+	}
 	if pair {
 		v.Copies = min(v.Copies, 2) // a pair is complete without a third replica
 	}

@@ -151,7 +151,12 @@ type AddVolume struct {
 type SetVolume struct {
 	Base uint64            `json:"base,omitempty"` // the Revision that the change is based on; 0 means any
 	Spec config.VolumeSpec `json:"spec"`
+	Best Rankings          `json:"best,omitempty"`
 }
+
+// Rankings maps each volume that gets fewer copies to its data members, best first. The proposer
+// ranks them, because their health is not part of the state.
+type Rankings map[string][]uint64
 
 // RemoveVolume deletes a volume and its data.
 type RemoveVolume struct {
@@ -163,7 +168,8 @@ type ApplySpec struct {
 	Base uint64      `json:"base"` // the Revision that the change was planned for
 	Spec config.Spec `json:"spec"`
 	// Delete allows the deletion of volumes that are not in Spec.
-	Delete bool `json:"delete,omitempty"`
+	Delete bool     `json:"delete,omitempty"`
+	Best   Rankings `json:"best,omitempty"`
 }
 
 // SetMembers sets the nodes that should hold a volume's replicas.

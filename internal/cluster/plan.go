@@ -129,6 +129,13 @@ func (s *State) wantMembers(r *Resource) []uint64 {
 	return want
 }
 
+// MembersKeeping returns the desired members of a volume whose copies are ranked as in best.
+func (s *State) MembersKeeping(v *Volume, best []uint64) []uint64 {
+	r := v.Resource()
+	r.best = best
+	return s.wantMembers(r)
+}
+
 // mayHoldReplica reports whether a node may hold a replica of a resource.
 func (s *State) mayHoldReplica(r *Resource, n *Node) bool {
 	return n.Role == RoleData && !n.Leaving && !slices.Contains(r.Rebuild, n.Number) && !slices.Contains(r.Barred, n.Number) && (len(r.Nodes) == 0 || slices.Contains(r.Nodes, n.Name))
@@ -186,9 +193,12 @@ func (s *State) load(number uint64) int {
 }
 
 // leastPreferred returns the index of the member to remove first: the least preferred node or,
-// among nodes without a preference, the newest.
+// among nodes without a preference, the newest. A ranking in r.best takes precedence.
 func (s *State) leastPreferred(r *Resource, have []uint64) int {
 	rank := func(m uint64) int {
+		if at := slices.Index(r.best, m); at >= 0 {
+			return at - len(r.best)
+		}
 		if at := slices.Index(r.Prefer, s.NodeName(m)); at >= 0 {
 			return at
 		}

@@ -18,6 +18,8 @@ type Resource struct {
 	// Prefer names the preferred leaders, best first.
 	Prefer   []string
 	Failback config.Failback
+	// best ranks the members for MembersKeeping.
+	best []uint64
 }
 
 // Resource returns the volume as a Resource.

@@ -155,7 +155,7 @@ func (c *change) setVolume(set *SetVolume) error {
 	if err := c.checkVolume(&set.Spec); err != nil {
 		return err
 	}
-	return c.changeVolume(v, &set.Spec)
+	return c.changeVolume(v, &set.Spec, set.Best)
 }
 
 // volumeList names the volumes, for messages.
@@ -172,7 +172,7 @@ func (s *State) volumeList() string {
 
 // changeVolume replaces v's configuration if it differs. The event text comes from
 // Command.Description, because nodes on different releases would word it differently.
-func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec) error {
+func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec, best Rankings) error {
 	next := *spec
 	next.Adopt = "" // it has no effect on an existing volume
 	same, err := equalSpecs(&v.Spec, &next)
@@ -186,6 +186,11 @@ func (c *change) changeVolume(v *Volume, spec *config.VolumeSpec) error {
 		text = "was reconfigured"
 	}
 	c.event(EventConfig, "", spec.Name, "%s", text)
+	if ranked := best[spec.Name]; len(ranked) > 0 {
+		if want := c.MembersKeeping(v, ranked); len(want) > 0 && !slices.Equal(want, v.Members) {
+			return c.setMembers(&SetMembers{Volume: v.ID, Was: v.Members, Members: want, Why: c.membershipReason(v.Resource(), want)})
+		}
+	}
 	return nil
 }
 
@@ -241,7 +246,7 @@ func (c *change) applySpec(a *ApplySpec) error {
 		}
 	}
 	for i := range a.Spec.Volumes {
-		if err := c.applyVolume(&a.Spec.Volumes[i]); err != nil {
+		if err := c.applyVolume(&a.Spec.Volumes[i], a.Best); err != nil {
 			return err
 		}
 	}
@@ -256,9 +261,9 @@ func (c *change) applySpec(a *ApplySpec) error {
 }
 
 // applyVolume creates or updates a volume for applySpec, which checks for collisions afterward.
-func (c *change) applyVolume(spec *config.VolumeSpec) error {
+func (c *change) applyVolume(spec *config.VolumeSpec, best Rankings) error {
 	if v := c.Volume(spec.Name); v != nil {
-		return c.changeVolume(v, spec)
+		return c.changeVolume(v, spec, best)
 	}
 	if err := c.checkNames(spec); err != nil {
 		return err

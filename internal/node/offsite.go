@@ -51,9 +51,10 @@ func (o offsiteJobs) Mirror(ctx context.Context, name string, q api.MirrorReques
 const repositoryTimeout = 10 * time.Second
 
 // CheckRepository implements workflow.Repositories. The first node leaves a probe for the others.
-func (o offsiteJobs) CheckRepository(ctx context.Context, spec *config.VolumeSpec, job *config.Backup, takeOver, dryRun bool) (silent []string, err error) {
+func (o offsiteJobs) CheckRepository(ctx context.Context, change *api.VolumeRequest, job *config.Backup) (silent []string, err error) {
 	state, status := o.n.state(), o.n.Status(ctx, false)
-	q := api.RepositoryCheck{Volume: spec.Name, Job: *job, Probe: rand.Text(), First: true, TakeOver: takeOver}
+	spec, takeOver := &change.Spec, change.TakeOver == job.Name
+	q := api.RepositoryCheck{Volume: spec.Name, Job: *job, Probe: rand.Text(), First: true, TakeOver: takeOver, Confirm: change.Confirm}
 	ask := func(ctx context.Context, node uint64) error {
 		ctx, cancel := context.WithTimeout(ctx, repositoryTimeout+peers.AnswerTimeout)
 		defer cancel()
@@ -83,7 +84,7 @@ func (o offsiteJobs) CheckRepository(ctx context.Context, spec *config.VolumeSpe
 	if first == 0 {
 		return silent, cmp.Or(err, errors.New("no node of the volume is responding"))
 	}
-	q.Remove, q.TakeOver = true, takeOver && !dryRun && err == nil
+	q.Remove, q.TakeOver = true, takeOver && !change.DryRun && err == nil
 	return silent, cmp.Or(err, ask(context.WithoutCancel(ctx), first))
 }
 

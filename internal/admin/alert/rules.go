@@ -537,8 +537,8 @@ var rules = []Rule{
 	{
 		Code: "backup-failed", Severity: api.SeverityAttention, find: eachVolume(backupFailed), Benign: true,
 		Message: "volume V: backup job X has failed",
-		Meaning: "its last attempt ended with the reported error, or its newest backup is damaged. It is retried at least every five minutes, and continues where it stopped",
-		Action:  "fix the reported cause",
+		Meaning: "its last attempt ended with the reported error, and is retried at least every five minutes. If the job \"has a damaged repository\", either its newest backup is damaged and the next scheduled one is a full one, or backups are missing and the job has stopped",
+		Action:  "fix the reported cause. After damage or a loss, run `holdfast backup run VOLUME --full`",
 	},
 	{
 		Code: "mirror-lag", Severity: api.SeverityAttention, find: eachVolume(mirrorLag), Benign: true,

@@ -147,15 +147,15 @@ func withReclaim(a api.Alert, lacking uint64, volumes ...*api.VolumeStatus) api.
 			continue
 		}
 		snapshots += v.Datasets.Snapshots
-		r, older := v.Datasets.Reclaim, ""
+		r, older, what, extent := v.Datasets.Reclaim, "", "snapshot", ""
 		if r == nil || r.Bytes < lacking {
 			continue
 		}
 		if r.Older > 0 {
-			older = " --older"
+			older, what, extent = " --older", "snapshots", fmt.Sprintf(", which deletes %d snapshots", r.Older+1)
 		}
-		a.Detail = strings.TrimSuffix("To keep the snapshot: "+strings.ToLower(a.Remedy[:1])+a.Remedy[1:]+". "+a.Detail, ". ")
-		a.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`", humanize.IBytes(r.Bytes), v.Name, shellWord(r.Path), r.Name, older)
+		a.Detail = strings.TrimSuffix("To keep the "+what+": "+strings.ToLower(a.Remedy[:1])+a.Remedy[1:]+". "+a.Detail, ". ")
+		a.Remedy = fmt.Sprintf("Free %s or more with `holdfast snapshot delete %s %s %s%s`", humanize.IBytes(r.Bytes), v.Name, shellWord(r.Path), r.Name, older) + extent
 		return a
 	}
 	if snapshots > 0 {

@@ -73,7 +73,7 @@ func (s *view) summary(worst api.Severity) string {
 	if single := s.singleCopyVolumes(); len(single) > 0 {
 		subject := volumesText(single)
 		return "all volumes are served. " + strings.ToUpper(subject[:1]) + subject[1:] + plural(single, " has", " have") +
-			" one copy, as configured. If that disk fails, the data is lost."
+			" one copy, as configured. If " + plural(single, "that disk fails, the", "a disk fails, its") + " data is lost."
 	}
 	return "all volumes are safe and served. Nothing to do."
 }
@@ -102,7 +102,7 @@ func (s *view) attentionSummary() string {
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeShared }):
 		return "all volumes are served, but another machine is using a volume's address, so clients may stall." + s.unresponsiveText()
 	case slices.ContainsFunc(s.alerts, func(a api.Alert) bool { return a.Code == codeFull }):
-		return "all volumes are safe, but clients cannot write to " + s.fullVolumesText() + " because a disk is full." + s.unresponsiveText()
+		return "all volumes are served, but clients cannot write to " + s.fullVolumesText() + " because a disk is full." + s.unresponsiveText()
 	case s.firstNonBenign() != nil:
 		a := *s.firstNonBenign()
 		a.Remedy = ""

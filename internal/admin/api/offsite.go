@@ -52,6 +52,8 @@ type Backup struct {
 	// Omitted lists the exports that it lacks, although they lie in one of its exports or the job
 	// names none: mirrors, exports that were being restored or cloned, and unlisted ones.
 	Omitted []string `json:"omitted,omitempty"`
+	// Damaged means that its job has found it damaged, and has not verified it as intact since.
+	Damaged bool `json:"damaged,omitempty"`
 }
 
 // BackupListOptions select a backup job.
@@ -150,6 +152,8 @@ type RepositoryCheck struct {
 	Remove bool   `json:"remove,omitempty"`
 	// TakeOver accepts another job's repository, and with Remove gives it to this job.
 	TakeOver bool `json:"take_over,omitempty"`
+	// Confirm accepts that existing backups expire.
+	Confirm bool `json:"confirm,omitempty"`
 }
 
 // MirrorAction is an operation on a mirror.

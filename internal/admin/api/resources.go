@@ -188,6 +188,8 @@ type VolumeRequest struct {
 	// TakeOver names a backup job that continues the repository of another job, volume or cluster.
 	// It applies only to a replacement.
 	TakeOver string `json:"take_over,omitempty"`
+	// Confirm lets a job continue a repository that has backups which the job will not keep.
+	Confirm bool `json:"confirm,omitempty"`
 	// DryRun runs the checks but changes nothing.
 	DryRun bool `json:"dry_run,omitempty"`
 }

@@ -13,9 +13,9 @@ import (
 // Repositories tries out the repositories of backup jobs.
 type Repositories interface {
 	// CheckRepository returns an error if a node of the volume could not run the job, and the nodes
-	// that did not respond. With takeOver, it accepts another job's repository, and unless dryRun
-	// is set, gives it to this job.
-	CheckRepository(ctx context.Context, spec *config.VolumeSpec, job *config.Backup, takeOver, dryRun bool) (silent []string, err error)
+	// that did not respond. For a take-over, it accepts another job's repository, and except in a
+	// dry run, gives it to this job.
+	CheckRepository(ctx context.Context, change *api.VolumeRequest, job *config.Backup) (silent []string, err error)
 }
 
 // checkBackups checks the repositories that a request adds or changes. For a new volume it only
@@ -34,12 +34,12 @@ func (w Volumes) checkBackups(ctx context.Context, state *cluster.State, q *api.
 		if !takeOver && (unchanged || q.Force) {
 			continue
 		}
-		silent, err := w.Repositories.CheckRepository(ctx, &q.Spec, job, takeOver, q.DryRun)
+		silent, err := w.Repositories.CheckRepository(ctx, q, job)
 		switch subject := fmt.Sprintf("backup job %s of volume %s", job.Name, q.Spec.Name); {
 		case err != nil && takeOver:
 			return conflict("%s cannot continue the repository: %v", subject, err)
 		case err != nil && was != nil:
-			return conflict("nothing was changed, because %s could not run: %v. If that is about to change, add --force", subject, err)
+			return conflict("nothing was changed, because %s could not run: %v. To skip this check, add --force", subject, err)
 		case err != nil:
 			c.Warnings = append(c.Warnings, fmt.Sprintf("%s cannot run yet: %v", subject, err))
 		case len(silent) > 0:

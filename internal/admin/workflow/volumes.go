@@ -112,10 +112,11 @@ func (w Volumes) Update(ctx context.Context, name string, q api.VolumeRequest) (
 	if err == nil {
 		err = w.checkBackups(ctx, state, &q, &c)
 	}
+	best := w.rankCopies(ctx, state, next, &c)
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err
 	}
-	return w.commit(ctx, state, c, q.Base, cluster.Command{SetVolume: &cluster.SetVolume{Base: q.Base, Spec: q.Spec}}, name)
+	return w.commit(ctx, state, c, q.Base, cluster.Command{SetVolume: &cluster.SetVolume{Base: q.Base, Spec: q.Spec, Best: best}}, name)
 }
 
 // Delete deletes a volume and its data.
@@ -174,8 +175,9 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 		}
 	}
 	for i := 0; i < len(next.Volumes) && err == nil; i++ {
-		err = w.checkBackups(ctx, state, &api.VolumeRequest{Spec: next.Volumes[i], Force: q.Force}, &c)
+		err = w.checkBackups(ctx, state, &api.VolumeRequest{Spec: next.Volumes[i], Force: q.Force, Confirm: q.Confirm}, &c)
 	}
+	cmd.ApplySpec.Best = w.rankCopies(ctx, state, next, &c)
 	if err != nil || len(c.Changes) == 0 || q.DryRun {
 		return c, err
 	}

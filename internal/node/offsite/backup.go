@@ -40,6 +40,8 @@ type backupJob struct {
 type finding struct {
 	backup repository.Backup
 	err    error
+	// verified holds the changes to Backup.Damaged, by ID.
+	verified map[string]bool
 }
 
 // Locate returns a repository's bucket and key. secret returns the content of a file, or nil for an
@@ -108,6 +110,13 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 		return newest, err
 	}
 	b.say("opening " + place.String())
+	full := q != nil && q.Full
+	// An empty location may be a bare mount point, so it stays empty.
+	if lost := b.checkHistory(own, new(repository.Session)); lost != nil && !full {
+		if _, err := repository.Open(ctx, place, key); errors.Is(err, repository.ErrNone) {
+			return newest, lost
+		}
+	}
 	repo, err := repository.OpenAs(ctx, place, key, b.owner())
 	if err != nil {
 		return newest, adviseTakeOver(err, b.Spec().Name, b.spec.Name, b.spec.Repository.Location)
@@ -116,7 +125,13 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 	if err != nil {
 		return newest, err
 	}
+	if lost := b.checkHistory(own, s); lost != nil && !full {
+		return newest, lost
+	} else if lost != nil {
+		b.Note(fmt.Sprintf("backup job %s starts again with a full backup, because %s has lost backups", b.spec.Name, place))
+	}
 	if f := b.found.Load(); f != nil {
+		s.NoteVerified(f.verified)
 		if err := s.MarkDamaged(ctx, f.backup, f.err); err != nil {
 			return newest, errors.Join(f.err, err)
 		}
@@ -133,7 +148,6 @@ func (b *backupJob) run(ctx context.Context, q *api.BackupRequest) (newest repos
 			}
 		}
 	}
-	full := q != nil && q.Full
 	if pending, paths := s.Pending(); !full && pending.ID != "" {
 		// Exports that were removed meanwhile are left out, but not those whose snapshot was
 		// deleted.
@@ -242,7 +256,7 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base str
 	if err := b.keepOnly(ctx, base); err != nil {
 		return next, err
 	}
-	next.ID, next.Time = rand.Text(), time.Now().UTC()
+	next.ID, next.Time = rand.Text()+b.idSuffix(), time.Now().UTC()
 	for slices.ContainsFunc(s.Backups(), func(b repository.Backup) bool { return b.Name == timeText(next.Time) }) && ctx.Err() == nil {
 		wait.Pause(ctx, time.Until(next.Time.Truncate(time.Second).Add(time.Second)))
 		next.Time = time.Now().UTC()
@@ -253,6 +267,9 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base str
 		return next, err
 	}
 	paths := slices.Sorted(maps.Keys(own))
+	if err := s.Begin(ctx, next.ID); err != nil {
+		return next, err
+	}
 	b.say("taking snapshots")
 	spec := volume.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
 	if err := b.withRemaining(paths, next.ID, func(paths []string) error {
@@ -353,7 +370,7 @@ func (b *backupJob) save(ctx context.Context, s *repository.Session, next reposi
 		return err
 	})
 	if all := s.Backups(); errors.Is(err, repository.ErrDamaged) && len(all) > 0 {
-		b.found.Store(&finding{all[len(all)-1], err}) // so that the next attempt is a full backup
+		b.found.Store(&finding{backup: all[len(all)-1], err: err}) // so that the next attempt is a full backup
 	}
 	if err != nil {
 		return next, adviseFull(err)
@@ -426,7 +443,7 @@ func (js *Jobs) findBackup(ctx context.Context, name string) (*backupJob, error)
 		case name == "" && len(names) == 1:
 			return js.backups[names[0]], nil
 		case name == "" && len(names) == 0:
-			return nil, api.Errorf(http.StatusNotFound, "volume %s has no backup job: add one with `holdfast backup set`, or specify a repository", js.Spec().Name)
+			return nil, api.Errorf(http.StatusNotFound, "volume %s has no backup job: add one with `holdfast backup set`", js.Spec().Name)
 		case name == "":
 			return nil, api.Errorf(http.StatusBadRequest, "specify one of the backup jobs %s", api.List(names))
 		case js.backups[name] == nil:
@@ -453,19 +470,20 @@ func (js *Jobs) Backup(ctx context.Context, q api.BackupRequest, say func(string
 }
 
 func describe(b repository.Backup) api.Backup {
-	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted}
+	return api.Backup{Name: b.Name, Time: b.Time, Files: b.Files, Bytes: b.Bytes, AddedBytes: b.AddedBytes, Omitted: b.Omitted, Damaged: b.Damaged}
 }
 
 // read calls f with an open repository, whose backups this node does not delete meanwhile. f passes
 // damage to found, with the backup that it affects if there is one, so that the job learns of it.
-func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository, found func(repository.Backup, error)) error) (err error) {
+func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx context.Context, r *repository.Repository, found func(finding)) error) (err error) {
 	where := from.Repository
 	var job *backupJob
+	var expected time.Time
 	if where == (config.Repository{}) {
 		if job, err = js.findBackup(ctx, from.Job); err != nil {
 			return err
 		}
-		where = job.spec.Repository
+		where, expected = job.spec.Repository, job.state(0).Newest
 	} else if err := where.Validate(); err != nil {
 		return api.Errorf(http.StatusBadRequest, "%v", err)
 	}
@@ -480,18 +498,21 @@ func (js *Jobs) read(ctx context.Context, from *api.BackupSource, f func(ctx con
 	defer count(-1)
 	return within(ctx, js.ctx, func(ctx context.Context) error {
 		r, err := Open(ctx, &where, js.Host.secret)
+		if job != nil {
+			err = job.checkOpened(ctx, r, err, expected)
+		}
 		switch {
 		case err != nil:
 			return err
 		case job != nil && r.CheckOwner(job.owner()) != nil:
 			return conflict("%v: check the location, or specify it with --repository to read that job's backups", r.CheckOwner(job.owner()))
 		}
-		return f(ctx, r, func(b repository.Backup, err error) {
+		return f(ctx, r, func(what finding) {
 			js.mu.Lock()
 			defer js.mu.Unlock()
 			for _, job := range js.backups {
 				if job.spec.Repository.Location == where.Location && r.CheckOwner(job.owner()) == nil {
-					job.found.Store(&finding{b, err})
+					job.found.Store(&what)
 					job.wakeUp()
 				}
 			}
@@ -534,10 +555,10 @@ func addLoss(to *api.BackupLosses, l repository.Loss, room *int) {
 
 // Verify reads a whole repository, or only the named backup.
 func Verify(ctx context.Context, r *repository.Repository, name string, say func(string)) (api.Verification, error) {
-	return verify(ctx, r, name, say, func(repository.Backup, error) {})
+	return verify(ctx, r, name, say, func(finding) {})
 }
 
-func verify(ctx context.Context, r *repository.Repository, name string, say func(string), found func(repository.Backup, error)) (api.Verification, error) {
+func verify(ctx context.Context, r *repository.Repository, name string, say func(string), found func(finding)) (api.Verification, error) {
 	losses, room := map[string]api.BackupLosses{}, maxLosses
 	all, err := r.Verify(ctx, name, func(b *repository.Backup, bytes uint64) {
 		say(fmt.Sprintf("verifying backup %s: %s read so far", b.Name, humanize.IBytes(bytes)))
@@ -550,27 +571,30 @@ func verify(ctx context.Context, r *repository.Repository, name string, say func
 		return api.Verification{}, err
 	}
 	v := api.Verification{Intact: len(all.Damage) == 0, Objects: all.Objects, Bytes: all.Bytes, Damage: []string{}, Backups: []api.VerifiedBackup{}}
-	var last finding // without a backup, the job only writes the format and the catalog again
+	last := finding{verified: map[string]bool{}} // without a backup, the job only writes the format and the catalog again
 	for _, last.err = range all.Damage {
 		v.Damage = append(v.Damage, strings.TrimPrefix(last.err.Error(), repository.ErrDamaged.Error()+": "))
 	}
 	for i, b := range all.Backups {
 		list, lost := losses[b.ID]
 		list.Complete = !lost
+		if b.Damaged != lost {
+			b.Damaged, last.verified[b.ID] = lost, lost
+		}
 		v.Backups = append(v.Backups, api.VerifiedBackup{Backup: describe(b.Backup), BackupLosses: list, Exports: b.Exports, ReadNames: b.Names, ReadBytes: b.DataBytes})
 		if b.Err != nil && i == len(all.Backups)-1 {
-			last = finding{b.Backup, b.Err}
+			last.backup, last.err = b.Backup, b.Err
 		}
 	}
-	if last.err != nil {
-		found(last.backup, last.err)
+	if last.err != nil || len(last.verified) > 0 {
+		found(last)
 	}
 	return v, nil
 }
 
 // List returns the backups of a job, oldest first.
 func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string)) (list []api.Backup, err error) {
-	err = js.read(ctx, &api.BackupSource{Job: o.Job}, func(ctx context.Context, r *repository.Repository, _ func(repository.Backup, error)) (err error) {
+	err = js.read(ctx, &api.BackupSource{Job: o.Job}, func(ctx context.Context, r *repository.Repository, _ func(finding)) (err error) {
 		list, err = List(ctx, r)
 		return err
 	})
@@ -582,7 +606,7 @@ func (js *Jobs) List(ctx context.Context, o api.BackupListOptions, _ func(string
 
 // Verify reads a whole repository, or only one backup.
 func (js *Jobs) Verify(ctx context.Context, q api.BackupSource, say func(string)) (v api.Verification, err error) {
-	err = js.read(ctx, &q, func(ctx context.Context, r *repository.Repository, found func(repository.Backup, error)) (err error) {
+	err = js.read(ctx, &q, func(ctx context.Context, r *repository.Repository, found func(finding)) (err error) {
 		v, err = verify(ctx, r, q.Backup, say, found)
 		return err
 	})

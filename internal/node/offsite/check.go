@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"time"
 
 	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
@@ -23,7 +24,7 @@ func ownerOf(volumeID, cluster, volume, job string) repository.Owner {
 
 func adviseTakeOver(err error, volume, job, location string) error {
 	if errors.Is(err, repository.ErrForeign) {
-		return fmt.Errorf("%w: use a new location, or if that job is permanently gone, continue its backups with `holdfast backup set %s %s --repository %s --take-over`", err, volume, job, location)
+		return fmt.Errorf("%w: use a new location, or if that job is permanently gone, restore its files and then continue its backups with `holdfast backup set %s %s --repository %s --take-over`", err, volume, job, location)
 	}
 	return err
 }
@@ -60,6 +61,9 @@ func (h *Host) Check(ctx context.Context, s *cluster.State, q *api.RepositoryChe
 	case q.Remove && r.CheckOwner(owner) != nil:
 		err = r.TakeOver(ctx, owner)
 	}
+	if err == nil && r != nil && q.First && !q.Confirm {
+		err = checkExpiry(ctx, r, q)
+	}
 	if err != nil || q.Remove {
 		return err
 	}
@@ -78,4 +82,18 @@ func (h *Host) Check(ctx context.Context, s *cluster.State, q *api.RepositoryChe
 		return cmp.Or(err, b.Delete(ctx, probe))
 	}
 	return nil
+}
+
+// checkExpiry returns an error if a job would not keep all backups that its repository already has.
+func checkExpiry(ctx context.Context, r *repository.Repository, q *api.RepositoryCheck) error {
+	all, err := r.Backups(ctx)
+	existing, keep := len(all), q.Job.Retention()
+	if q.TakeOver {
+		all = append(all, repository.Backup{Time: time.Now()})
+	}
+	if n := len(all) - len(retain(all, keep)); n > 0 {
+		return fmt.Errorf("the next backup would delete %d of the %d in %s, because the job keeps last=%d,daily=%d,weekly=%d,monthly=%d: raise --keep, or confirm with --yes",
+			n, existing, q.Job.Repository.Location, keep.Last, keep.Daily, keep.Weekly, keep.Monthly)
+	}
+	return err
 }

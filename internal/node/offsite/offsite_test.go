@@ -816,3 +816,39 @@ func FuzzReadBatches(f *testing.F) {
 		}
 	})
 }
+
+// TestLostBackups empties a repository, and replaces it with an older copy.
+func TestLostBackups(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		v := newTestVolume(t, "/a")
+		dir, older := v.addJob().Repository.Location, t.TempDir()
+		js, stop := v.lead()
+		check(t, os.CopyFS(older, os.DirFS(dir)))
+		time.Sleep(25 * time.Hour)
+		expect := func(lost bool) {
+			t.Helper()
+			time.Sleep(time.Minute)
+			if s := backupState(js); strings.Contains(s.Error, "has lost backups") != lost || !lost && s.Error != "" {
+				t.Fatalf("want a loss: %t, got %+v", lost, s)
+			}
+		}
+		for _, from := range []string{older, t.TempDir()} {
+			check(t, os.RemoveAll(dir))
+			check(t, os.CopyFS(dir, os.DirFS(from)))
+			if _, err := js.List(t.Context(), api.BackupListOptions{}, quiet); (err == nil) != (from == older) {
+				t.Errorf("list: %v", err)
+			}
+			expect(true)
+			stop()
+			js, stop = v.lead()
+			expect(true)
+			_, err := js.Backup(t.Context(), api.BackupRequest{Full: true}, quiet)
+			check(t, err)
+			expect(false)
+		}
+		stop()
+		v.addJob() // a new location has lost nothing
+		js, _ = v.lead()
+		expect(false)
+	})
+}

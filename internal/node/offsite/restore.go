@@ -50,7 +50,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			return res, api.Errorf(http.StatusBadRequest, "specify what to restore and where as absolute paths in the volume, such as /data/report.txt")
 		}
 	}
-	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository, found func(repository.Backup, error)) error {
+	err = js.read(ctx, &q.BackupSource, func(ctx context.Context, r *repository.Repository, found func(finding)) error {
 		if q.Backup == "" {
 			if q.Backup, err = js.unfinished(ctx, r, &q); err != nil {
 				return err
@@ -58,7 +58,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 		}
 		rd, err := r.Read(ctx, q.Backup)
 		if rd != nil && errors.Is(err, repository.ErrDamaged) {
-			found(rd.Backup, err)
+			found(finding{backup: rd.Backup, err: err})
 			return fmt.Errorf("%w: choose another with --backup", err)
 		} else if err != nil {
 			return err
@@ -78,7 +78,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 			top := path.Join(p.from.Export, p.from.Path)
 			p.from.Lost = func(l repository.Loss) {
 				if room == maxLosses {
-					found(rd.Backup, l.Err)
+					found(finding{backup: rd.Backup, err: l.Err})
 				}
 				l.Path = path.Join(p.to, strings.TrimPrefix(l.Path, top))
 				addLoss(&res.BackupLosses, l, &room)

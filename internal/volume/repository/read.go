@@ -41,7 +41,7 @@ func (r *Repository) Read(ctx context.Context, name string) (*Reader, error) {
 }
 
 func (r *Repository) errNoBackup(name string) error {
-	return fmt.Errorf("backup %q %w in %s: `holdfast backup list` shows the backups", name, ErrNotFound, r.bucket)
+	return fmt.Errorf("backup %q %w in %s: `holdfast backup list VOLUME` shows the backups", name, ErrNotFound, r.bucket)
 }
 
 // Exports returns the paths of the backup's exports.

@@ -157,6 +157,9 @@ func Open(ctx context.Context, b bucket.Bucket, key []byte) (*Repository, error)
 		return nil, err
 	}
 	if !hasFormat(names) {
+		if catalogs, err := b.List(ctx, catalogsDir); err == nil && len(catalogs) > 0 {
+			return nil, fmt.Errorf("the repository %s has lost its objects %q: restore them, or use a new location", b, formatObjects)
+		}
 		if slices.ContainsFunc(names, func(n string) bool { return n != "lost+found" && !strings.HasPrefix(n, formatObject+".") }) {
 			return nil, fmt.Errorf("%s is neither empty nor a repository of backups: check the location", b)
 		}
@@ -278,12 +281,16 @@ type Backup struct {
 	Full bool `json:"full,omitempty"`
 	// Omitted lists the exports that one would expect in it, but that it lacks.
 	Omitted []string `json:"omitted,omitempty"`
+	// Damaged means that it was found damaged, and has not been verified as intact since.
+	Damaged bool `json:"damaged,omitempty"`
 }
 
 // catalog is the root of a repository.
 type catalog struct {
 	Backups []Backup  `json:"backups"` // oldest first
 	Pending *progress `json:"pending,omitempty"`
+	// Begun is the ID that was last passed to Session.Begin.
+	Begun string `json:"begun,omitempty"`
 	// Unpruned means that Session.Prune has not succeeded since the last backup.
 	Unpruned bool `json:"unpruned,omitempty"`
 	// Damage says why the newest backup cannot be relied on.

@@ -134,6 +134,28 @@ func (s *Session) Pending() (b Backup, exports []string) {
 	return b, exports
 }
 
+// Begin records the ID of a backup before its snapshots are taken, so that a snapshot that the
+// repository does not know proves a loss.
+func (s *Session) Begin(ctx context.Context, id string) error {
+	s.catalog.Begun = id
+	return s.commit(ctx)
+}
+
+// Knows reports whether a backup is complete, unfinished, or the last to have begun.
+func (s *Session) Knows(id string) bool {
+	pending, _ := s.Pending()
+	return id == s.catalog.Begun || id == pending.ID || slices.ContainsFunc(s.catalog.Backups, func(b Backup) bool { return b.ID == id })
+}
+
+// NoteVerified sets Backup.Damaged by ID. It is saved with the next change to the catalog.
+func (s *Session) NoteVerified(damaged map[string]bool) {
+	for i, b := range s.catalog.Backups {
+		if is, ok := damaged[b.ID]; ok {
+			s.catalog.Backups[i].Damaged = is
+		}
+	}
+}
+
 // NeedsPruning reports whether Prune has yet to succeed after the last backup.
 func (s *Session) NeedsPruning() bool { return s.catalog.Unpruned }
 
@@ -153,6 +175,7 @@ func (s *Session) MarkDamaged(ctx context.Context, b Backup, why error) error {
 }
 
 func (s *Session) markDamaged(b Backup, why error) {
+	s.NoteVerified(map[string]bool{b.ID: true})
 	c := &s.catalog
 	i := slices.IndexFunc(c.Backups, func(o Backup) bool { return o.ID == b.ID })
 	if i < 0 || slices.ContainsFunc(c.Backups[i+1:], func(o Backup) bool { return o.Full }) {

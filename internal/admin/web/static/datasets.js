@@ -96,7 +96,7 @@ function TakeSnapshot({ volume, path }) {
   const name = f.name.trim();
   async function run() {
     const [first] = await call("POST", url`/v1/volumes/${volume}/snapshots`, { path, name });
-    return [`the snapshot was taken, and clients find it as \`.snapshot/${first.name}\``];
+    return [`the snapshot was taken, and clients find it as \`.snapshot/${first.name}\` unless they have \`no_snapdir\``];
   }
   return html`
     <${Dialog} title="Take a snapshot of ${path ?? "all exports"}" confirm="Take it" line=${command("snapshot", "create", volume, path, name)} run=${run}>
