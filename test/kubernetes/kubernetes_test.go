@@ -213,7 +213,8 @@ func testWitness(c cluster) {
 		c.helm("upgrade", "small", flags+` --set-json 'server.extraVolumes=[{"name": "key", "secret": {"secretName": "backup"}}, {"name": "nas", "emptyDir": {}}]' \
 			--set-json 'server.extraVolumeMounts=[{"name": "key", "mountPath": "/etc/holdfast/secrets"}, {"name": "nas", "mountPath": "/nas"}]'`)
 	})
-	for _, command := range []string{"set main nightly --repository /nas --key-file key", "run main", "remove main nightly"} {
+	// Each pod has a directory of its own, which is refused without --force.
+	for _, command := range []string{"set main nightly --repository /nas --key-file key --force", "run main", "remove main nightly"} {
 		c.sh("kubectl -n small exec small-0 -- holdfast backup %s", command)
 	}
 	w.during("with a witness: helm rollback", func(_, _ string) { c.sh("helm rollback small 1 -n small --wait") })
