@@ -66,6 +66,14 @@ func (g *glutton) create(size int) error {
 	return errors.Join(f.Write(ctx, g.bytes(size), 0, nfsclient.FileSync), f.Close(ctx))
 }
 
+func (g *glutton) setXattr(h nfsclient.Handle, name string) error {
+	return g.cl.Do(g.c.Context(), h, h, opSetXattr, func(e *xdr.Encoder) {
+		e.Uint32(0)
+		e.String(name)
+		e.Opaque(g.bytes(65000))
+	})
+}
+
 // step opens a file, and does one random operation with it.
 func (g *glutton) step() error {
 	ctx, r, at := g.c.Context(), g.rand, g.rand.IntN(len(g.names))
@@ -132,13 +140,7 @@ func (g *glutton) step() error {
 			}
 			return err
 		}},
-		{"setxattr", false, func() error {
-			return g.cl.Do(ctx, h, h, opSetXattr, func(e *xdr.Encoder) {
-				e.Uint32(0)
-				e.String(xattr)
-				e.Opaque(g.bytes(65000))
-			})
-		}},
+		{"setxattr", false, func() error { return g.setXattr(h, xattr) }},
 		{"removexattr", false, func() error {
 			const noXattr = nfsclient.Status(10095)
 			if err := g.cl.Do(ctx, h, h, opRemoveXattr, func(e *xdr.Encoder) { e.String(xattr) }); !errors.Is(err, noXattr) {
@@ -221,6 +223,16 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 		gluttons = append(gluttons, g)
 	}
 	c.MustWrite(gluttons[0].cl, "keep", noise[:1<<20])
+	// Each snapshot would keep another copy of the attributes of these directories.
+	var heavy []nfsclient.Handle
+	for g := gluttons[3]; len(heavy) < 12; {
+		h, err := g.cl.Mkdir(c.Context(), g.dir, g.newName(), 0o755)
+		for i := 0; i < 15 && err == nil; i++ {
+			err = g.setXattr(h, fmt.Sprint(i))
+		}
+		c.Must(err)
+		heavy = append(heavy, h)
+	}
 	errOf := func(_ any, err error) error { return err }
 	c.putSecret("w.pem", c.mirrorCertificate("v"))
 	c.Must(errOf(admin.Mirror(c.Context(), "w", api.MirrorRequest{Export: "/mirror", Action: api.MirrorDemote})))
@@ -305,6 +317,12 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 		for _, i := range r.Perm(len(jobs)) {
 			if round(jobs[i]); t.Failed() {
 				t.Fatalf("during job %d", i)
+			}
+			c.Must(errOf(admin.CreateSnapshot(c.Context(), "w", api.SnapshotRequest{Path: "/data", Name: fmt.Sprint("s", r.Uint32())})))
+			for _, h := range heavy {
+				if err := gluttons[3].setXattr(h, "0"); !errors.Is(err, nfsclient.ErrNoSpc) {
+					c.Must(err)
+				}
 			}
 			c.MustRead(c.Mount("4.1", "/data"), "keep", noise[:1<<20])
 		}

@@ -51,11 +51,16 @@ func (tx *Tx) admitTrim(bytes uint64, changing ...*Inode) Errno {
 	return OK
 }
 
+// removalSlack is the space beyond Room.Brim that only removals may use, so that truncations and
+// rebuilds cannot take it from them.
+const removalSlack = 16 << 20
+
 // admitRemoval admits the removal of a name. What goes away only moves to the snapshots, and the
 // reserve allows for the records. The inodes that stay are copied with their extended attributes
 // and inline content, and only that can be refused.
 func (tx *Tx) admitRemoval(staying ...*Inode) Errno {
-	if tx.versionBytes(staying...) <= 2*inodeCost*uint64(len(staying)) {
+	bytes, used := tx.versionBytes(staying...), tx.state.used
+	if bytes <= 2*inodeCost*uint64(len(staying)) || !tx.room.Exhausted && used+bytes <= tx.room.Brim+removalSlack {
 		return OK
 	}
 	return tx.admitTrim(0, staying...)

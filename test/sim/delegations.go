@@ -197,6 +197,7 @@ func (c *client) giveBack() {
 		one.before(next)
 		return
 	}
+	c.returner.renew() // or its first call in a new session would be dropped as lost
 	c.returner.stateful(true, func(b *compound) {
 		if one.op == opDelegReturn {
 			b.putFH(one.fh)
