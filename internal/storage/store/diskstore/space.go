@@ -96,6 +96,10 @@ func (d *Disk) AwaitFlush(ctx context.Context) {
 // reports whether it did a step. With Options.OnFull, one goroutine must call it about every
 // second, because it also resumes the compactions that had no space.
 func (d *Disk) Collect(ctx context.Context, fraction float64) (more bool, err error) {
+	if fraction < 1 {
+		// XFS allocates beyond the end of a growing file, and keeps that space while it is open.
+		d.files.closeIdle()
+	}
 	db, f := d.db, &d.db.space
 	if at := f.starvedAt.Load(); at != nil {
 		if time.Since(*at) < starvedPause {
