@@ -84,7 +84,7 @@ func (f *fleet) awaitAlerts(codes ...string) []api.Alert {
 	return s.Alerts
 }
 
-// follow runs the first command in a text on the machine a, with values for its placeholders.
+// follow runs the first command in a text on the machine a, after replacing pairs of words.
 func (f *fleet) follow(text string, values ...string) string {
 	f.T.Helper()
 	m := advisedCommand.FindStringSubmatch(text)

@@ -192,7 +192,6 @@ func fullOptions() nodetest.Options {
 func (c *testCluster) awaitOnly(codes ...string) (s api.Status) {
 	c.T.Helper()
 	nodetest.Await(c.T, func() bool {
-		time.Sleep(200 * time.Millisecond)
 		s, _ = c.Nodes[0].API().Status(c.Context(), false)
 		return s.Node != "" && slices.EqualFunc(s.Alerts, codes, func(a api.Alert, code string) bool { return a.Code == code })
 	}, func() string {
@@ -285,7 +284,6 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 			c.MustDo(cluster.Command{RebuildCopy: &cluster.RebuildCopy{Volume: "v", Node: c.Other(c.Leader()).Name, Discard: true}})
 			var s api.Status
 			nodetest.Await(t, func() bool {
-				time.Sleep(200 * time.Millisecond)
 				state, err := c.Leader().API().State(c.Context())
 				s, _ = admin.Status(c.Context(), false)
 				return err == nil && len(state.Volume("v").Rebuild)+len(state.Volume("v").Former) == 0 && s.Volumes[0].Safety == api.SafetyFull
@@ -345,7 +343,6 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 	var used uint64
 	nodetest.Await(t, func() bool {
 		_, _ = admin.DeleteSnapshots(c.Context(), "v", api.DeleteSnapshotOptions{Name: "last", Older: true}) // once the jobs have let go
-		time.Sleep(time.Second)
 		used = 0
 		for _, n := range c.Nodes {
 			used = max(used, nodetest.Usage(filepath.Join(n.Dir, datadir.Volumes)))
@@ -440,7 +437,7 @@ func TestOutgrownWhileDown(t *testing.T) {
 		c.MustStop(c.Nodes[2])
 		cl := c.Mount("3", "/data")
 		c.MustWrite(cl, "f", make([]byte, 130<<20))
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // a checkpoint follows the burst, and truncates the log
 		c.Start(c.Nodes[2])
 		c.awaitOnly("no-space")
 		c.Must(cl.Remove(c.Context(), cl.Root(), "f"))
@@ -467,7 +464,7 @@ func TestAllocateOnSharedDisk(t *testing.T) {
 				})
 			})
 		}
-		time.Sleep(5 * time.Second)
+		time.Sleep(5 * time.Second) // each replica measures its disk once a second
 		var granted atomic.Int32
 		try := func(allocate func() error) {
 			if err := allocate(); err == nil {
@@ -480,9 +477,13 @@ func TestAllocateOnSharedDisk(t *testing.T) {
 		for _, allocate := range allocations {
 			wg.Go(func() { try(allocate) })
 		}
-		if wg.Wait(); granted.Load() == 0 { // the disks have favored different volumes
-			time.Sleep(time.Minute)
-			try(allocations[0])
+		// None succeeds if the disks favor different volumes.
+		if wg.Wait(); granted.Swap(0) > 1 {
+			t.Error("the same space was granted to several volumes at once")
+		}
+		time.Sleep(time.Minute) // the claims lapse
+		for _, allocate := range allocations {
+			try(allocate)
 		}
 		if granted.Load() != 1 {
 			t.Errorf("space for one file was granted %d times", granted.Load())
