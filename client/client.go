@@ -12,7 +12,7 @@ import (
 	"fmt"
 	"net"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // DestroyExport removes an export if it still exists, and deletes its files and snapshots.

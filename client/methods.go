@@ -8,7 +8,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // Status returns the cluster's status, or only the responding node's view if local is set.

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // Backups lists the backups of a job, oldest first.

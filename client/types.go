@@ -1,7 +1,7 @@
 package client
 
 import (
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/event"
 )

@@ -2,7 +2,7 @@ package client
 
 import (
 	"context"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"net/http"
 	"net/url"
 )

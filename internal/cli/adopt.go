@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cli/adopt"

@@ -15,7 +15,7 @@ import (
 
 	"github.com/spf13/pflag"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/test/nodetest"
 	"holdfast/test/seed"
 )

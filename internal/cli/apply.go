@@ -14,8 +14,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/examples"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 )
 

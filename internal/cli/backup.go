@@ -17,7 +17,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/volume/repository"

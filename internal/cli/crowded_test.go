@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestCrowded creates volumes on nodes that already have too many.

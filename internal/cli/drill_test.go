@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/drill"
 )
 

@@ -16,8 +16,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/admin/peerapi"

@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cli/forming"
 	"holdfast/internal/cluster/join"
 	"holdfast/internal/network/identity"

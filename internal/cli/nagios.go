@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // nagiosTimeout is shorter than the ten-second check timeout of Nagios and compatible systems.

@@ -14,7 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"

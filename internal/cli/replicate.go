@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 func newVolumeReplicate(o *options) *cobra.Command {

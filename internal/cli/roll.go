@@ -16,7 +16,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 )

@@ -19,7 +19,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/cluster"
 	"holdfast/test/nodetest"

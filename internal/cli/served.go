@@ -8,8 +8,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 )
 

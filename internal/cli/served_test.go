@@ -3,7 +3,7 @@ package cli
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 func TestBelowReserve(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster/config"

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/term"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 const topInterval = 2 * time.Second

@@ -7,7 +7,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 func (f *fakeNode) Top(_ context.Context, o api.TopOptions) (api.Top, error) {

@@ -12,7 +12,7 @@ import (
 	"golang.org/x/term"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 )
 

@@ -4,7 +4,7 @@ import (
 	"net/netip"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 )
 

@@ -3,7 +3,7 @@ package failover
 import (
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // PublishOrder tells a machine what to do with the resource agent of a volume's address. It comes

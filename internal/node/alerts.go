@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/base/wait"

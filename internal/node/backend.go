@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"slices"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/publicapi"

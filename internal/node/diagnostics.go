@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"os"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/peers"

@@ -15,7 +15,7 @@ import (
 	"testing"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store"

@@ -6,7 +6,7 @@ import (
 	"net/netip"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/cluster"
 )

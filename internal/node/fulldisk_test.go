@@ -18,7 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/login"

@@ -5,7 +5,7 @@ import (
 	"path/filepath"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/notify"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/cluster"

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"

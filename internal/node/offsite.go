@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"

@@ -3,7 +3,7 @@ package node_test
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/test/nodetest"
 )
 

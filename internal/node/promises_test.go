@@ -11,7 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume/backup"

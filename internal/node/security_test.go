@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/wire/krb5"
 	"holdfast/internal/wire/krb5/krb5test"

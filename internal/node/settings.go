@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"

@@ -10,8 +10,8 @@ import (
 	"strconv"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"

@@ -7,7 +7,7 @@ import (
 	"path"
 	"sync"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node/backing"

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/test/lab"
 )
 

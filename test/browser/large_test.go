@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/report"

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestAddresses uses IPv4 and IPv6 clients on two networks. The clients survive the loss of the

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
 	"holdfast/test/lab/work"

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // drbdMachine is the boot script of a machine whose disk DRBD replicates to the other machine.

@@ -5,7 +5,7 @@ package lab
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/test/lab/work"
 )
 

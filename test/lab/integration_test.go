@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/test/lab/work"
 )
 

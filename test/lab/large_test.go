@@ -6,7 +6,7 @@ import (
 	"sync"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestLargeWritesSurvive kills leaders in the middle of large writes and reads the data back from

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 )

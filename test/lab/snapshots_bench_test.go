@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cli/demo"
 	"holdfast/internal/wire/nfsclient"

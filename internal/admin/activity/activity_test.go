@@ -18,7 +18,7 @@ import (
 	"time"
 	"unsafe"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/test/seed"

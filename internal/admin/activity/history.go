@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 const (

@@ -19,7 +19,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // Rule is one kind of alert.

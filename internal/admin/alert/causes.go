@@ -4,7 +4,7 @@ import (
 	"slices"
 	"sync"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 )
 

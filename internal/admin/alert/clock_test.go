@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // clockStatus returns the status reported by node a when the clocks of nodes b, c and so on are

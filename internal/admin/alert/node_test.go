@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestVoters checks which combinations of voters and responding nodes raise an alert.

@@ -3,7 +3,7 @@ package alert
 import (
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // mirrorGrace is how long a mirror's transfers may fail, as they do during a failover.

@@ -1,6 +1,6 @@
 package alert
 
-import "holdfast/internal/admin/api"
+import "holdfast/client/api"
 
 var pairSplit = eachNodeFault(api.FaultPairSplit, func(f *api.Fault) api.Alert {
 	return api.Alert{

@@ -1,6 +1,6 @@
 package alert
 
-import "holdfast/internal/admin/api"
+import "holdfast/client/api"
 
 // groupUnpublished reports running failover groups whose address does not lead to their node.
 func groupUnpublished(s *view, found func(api.Alert)) {

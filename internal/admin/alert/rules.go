@@ -3,7 +3,7 @@ package alert
 import (
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // These constants set how long a condition may last before it raises an alert.

@@ -1,6 +1,6 @@
 package alert
 
-import "holdfast/internal/admin/api"
+import "holdfast/client/api"
 
 // eachSetting builds a rule for a kind of fault that both volumes and nodes can have.
 func eachSetting(kind api.FaultKind, text func(f *api.Fault) string) func(s *view, found func(api.Alert)) {

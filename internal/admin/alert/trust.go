@@ -3,7 +3,7 @@ package alert
 import (
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // The alerts in this file concern nodes that reject each other's certificates. The most likely

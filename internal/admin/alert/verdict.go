@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // verdict summarizes the alerts in one line.

@@ -3,7 +3,7 @@ package alert
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestNextLoss checks that the verdict does not warn of data loss if all acknowledged data is on

@@ -10,8 +10,8 @@ import (
 	"strings"
 	"testing"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/publicapi"

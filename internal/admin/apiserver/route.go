@@ -9,7 +9,7 @@ import (
 	"reflect"
 	"strings"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 )
 

@@ -17,7 +17,7 @@ import (
 	"syscall"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"

@@ -3,7 +3,7 @@ package apiserver
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 func TestUnmarshalStrict(t *testing.T) {

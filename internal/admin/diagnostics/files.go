@@ -18,7 +18,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/notify"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // linkTimeout is how long a node must have received nothing from a peer before the link between

@@ -9,7 +9,7 @@ import (
 	"os"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/rpc"

@@ -8,7 +8,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/export"

@@ -27,7 +27,7 @@ import (
 
 	"golang.org/x/crypto/argon2"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 )

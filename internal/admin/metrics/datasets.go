@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strconv"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // A volume may have thousands of exports and users, so only those in its summary have series.

@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/testutil/promlint"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 func sample(_ context.Context, local bool) api.Status {

@@ -1,6 +1,6 @@
 package metrics
 
-import "holdfast/internal/admin/api"
+import "holdfast/client/api"
 
 // jobGauges describes a backup job or a mirror. The volume's leader reports them.
 type jobGauges struct{ age, limit, failing, sent gauge }

@@ -7,7 +7,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"golang.org/x/sys/unix"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // statusTimeout limits the wait for other nodes, so that a failed node does not make the scrape

@@ -18,8 +18,8 @@ import (
 	"slices"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 

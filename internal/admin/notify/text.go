@@ -8,7 +8,7 @@ import (
 	"time"
 	"unicode"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"context"
 	"net/http"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 )

@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 )
 

@@ -14,7 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"

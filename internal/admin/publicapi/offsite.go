@@ -3,7 +3,7 @@ package publicapi
 import (
 	"context"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"

@@ -17,7 +17,7 @@ import (
 	"github.com/invopop/jsonschema"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster/config"
 )
@@ -105,7 +105,7 @@ func reflector(t *testing.T) *jsonschema.Reflector {
 		}
 		return nil
 	}
-	for _, dir := range []string{"../api", "../../cluster/config", "../../cluster/event"} {
+	for _, dir := range []string{"../../../client/api", "../../cluster/config", "../../cluster/event"} {
 		if err := r.AddGoComments("holdfast/internal/admin/publicapi", dir); err != nil {
 			t.Fatal(err)
 		}

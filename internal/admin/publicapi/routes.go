@@ -11,7 +11,7 @@ import (
 	"net/http"
 	"reflect"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/admin/workflow"

@@ -3,8 +3,8 @@ package report
 import (
 	"slices"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 

@@ -3,7 +3,7 @@ package report
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 )
 

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // MergeFaults adds faults to a list. If two nodes report the same fault, it keeps the report of the

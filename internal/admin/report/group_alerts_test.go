@@ -4,8 +4,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster"
 )
 

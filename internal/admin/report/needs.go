@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // HurtByStandby lists the volumes and failover groups that no other node could take over if the

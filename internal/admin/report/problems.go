@@ -5,7 +5,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // Problems records the settings that a node has accepted but cannot apply. Code that retries a

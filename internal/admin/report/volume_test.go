@@ -5,8 +5,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/alert"
-	"holdfast/internal/admin/api"
 )
 
 // TestFollowersApart cuts the link between b and c, which both follow a.

@@ -3,7 +3,7 @@ package report
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestMergeVotes checks which node's view of the cluster's Raft group takes precedence.

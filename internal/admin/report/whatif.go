@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // WhatIf predicts what happens if the given nodes fail at once. Like Safety, it does not count on a

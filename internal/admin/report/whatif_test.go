@@ -6,7 +6,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // healthy returns a cluster whose first node serves a volume on all nodes. Node w is a witness.

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )

@@ -17,7 +17,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"

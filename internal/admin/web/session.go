@@ -10,7 +10,7 @@ import (
 	"net/netip"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/base/limit"

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/cluster"

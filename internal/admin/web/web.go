@@ -21,7 +21,7 @@ import (
 
 	"github.com/klauspost/compress/gzhttp"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
 	"holdfast/internal/admin/tunnel"

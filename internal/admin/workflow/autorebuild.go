@@ -3,7 +3,7 @@ package workflow
 import (
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/raft/replica"
 )

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )

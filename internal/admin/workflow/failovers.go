@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // Failovers returns failover reports, newest first. It needs no majority.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 )
 

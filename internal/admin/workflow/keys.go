@@ -4,7 +4,7 @@ import (
 	"context"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"

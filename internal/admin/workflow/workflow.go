@@ -14,7 +14,7 @@ import (
 	"net/http"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"

@@ -21,7 +21,7 @@ import (
 	"time"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/diagnostics"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/platform"

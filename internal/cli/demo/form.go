@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"holdfast/client"
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )

@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"net/url"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"

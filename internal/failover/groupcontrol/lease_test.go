@@ -5,7 +5,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"

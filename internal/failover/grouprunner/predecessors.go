@@ -8,7 +8,7 @@ import (
 
 	"github.com/prometheus/procfs"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 )
 

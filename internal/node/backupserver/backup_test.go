@@ -7,7 +7,7 @@ import (
 	"os"
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/clustergroup"
 )

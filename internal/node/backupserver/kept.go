@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"

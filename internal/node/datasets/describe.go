@@ -11,7 +11,7 @@ import (
 	"errors"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/volume"
 )
 

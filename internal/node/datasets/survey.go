@@ -6,7 +6,7 @@ import (
 	"slices"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 )

@@ -10,7 +10,7 @@ import (
 	"path/filepath"
 	"sync"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"

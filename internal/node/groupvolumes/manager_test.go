@@ -15,8 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/platform"

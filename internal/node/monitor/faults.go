@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/doctor"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"sync/atomic"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/clock"
 	"holdfast/internal/network/reach"
 )

@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"

@@ -3,7 +3,7 @@ package nodeport
 import (
 	"testing"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // TestReported checks conflicting reports about the leader.

@@ -8,7 +8,7 @@ import (
 	"io/fs"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/volume/repository"
 )

@@ -12,7 +12,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/repository"

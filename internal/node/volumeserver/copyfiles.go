@@ -9,7 +9,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/durable"
 	"holdfast/internal/raft/replica"

@@ -3,7 +3,7 @@ package volumeserver
 import (
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // duplicateOwners lists the machines that use the same client owner.

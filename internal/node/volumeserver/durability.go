@@ -3,7 +3,7 @@ package volumeserver
 import (
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/storage/store"

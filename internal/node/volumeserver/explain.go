@@ -3,7 +3,7 @@ package volumeserver
 import (
 	"net/http"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/backing"
 	"holdfast/internal/node/placement"

@@ -7,7 +7,7 @@ import (
 	"net/netip"
 	"slices"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/node/heal"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"sync/atomic"
 
+	"holdfast/client/api"
 	"holdfast/internal/admin/activity"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/admin/metrics"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/platform"

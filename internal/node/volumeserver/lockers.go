@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/base/wait"

@@ -3,7 +3,7 @@ package volumeserver
 import (
 	"context"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 )
 
 // Transfer moves leadership to the named node, or to the best node if the name is empty. by

@@ -11,7 +11,7 @@ import (
 	"sort"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/export"

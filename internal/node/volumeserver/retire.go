@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"

@@ -12,7 +12,7 @@ import (
 	"runtime"
 	"time"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/base/buffers"
 	"holdfast/internal/base/clock"

@@ -14,11 +14,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/cloud/aws/internal/amazon"
 	"holdfast/cloud/aws/internal/boot"
 	"holdfast/cloud/aws/internal/fence"
 	"holdfast/cloud/aws/internal/publish"
-	"holdfast/internal/admin/api"
 	"holdfast/internal/cluster/config"
 )
 

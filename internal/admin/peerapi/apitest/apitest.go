@@ -12,7 +12,7 @@ import (
 	"net"
 	"net/http"
 
-	"holdfast/internal/admin/api"
+	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 )
 
