@@ -4,9 +4,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
-	"unsafe"
-
-	"golang.org/x/sys/unix"
 )
 
 // bootTime provides the value of CLOCK_BOOTTIME while avoiding almost all of the system calls that
@@ -73,15 +70,7 @@ func (b *bootTime) check(old *check) *check {
 var started = time.Now()
 
 var system = bootTime{
-	boot: func() int64 {
-		var ts unix.Timespec
-		// The call never blocks, so it can bypass the scheduler.
-		if _, _, errno := unix.RawSyscall(unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, uintptr(unsafe.Pointer(&ts)), 0); errno != 0 {
-			// The call cannot fail with these arguments (Linux 2.6.39 and newer).
-			panic("clock: CLOCK_BOOTTIME: " + errno.Error())
-		}
-		return ts.Nano()
-	},
+	boot: sinceBoot,
 	clocks: func() (mono, wall int64) {
 		now := time.Now()
 		return int64(now.Sub(started)), now.UnixNano()
