@@ -1,5 +1,5 @@
-# A cluster file for "holdfast apply -f FILE". With --delete, apply deletes any volume not listed.
-# "holdfast diff -f FILE" previews the changes. "holdfast export-config" prints the current file.
+# A cluster file for "holdfast config apply -f FILE". With --delete, apply deletes any volume not listed.
+# "holdfast config diff -f FILE" previews the changes. "holdfast config show" prints the current file.
 cluster: holdfast                  # optional; prevents applying the file to another cluster
 
 nodes:                             # nodes that have joined; unlisted nodes do not change

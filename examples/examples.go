@@ -4,7 +4,7 @@ package examples
 
 import _ "embed"
 
-// Cluster is a file for `holdfast apply` with every key, and comments.
+// Cluster is a file for `holdfast config apply` with every key, and comments.
 //
 //go:embed cluster.yaml
 var Cluster string

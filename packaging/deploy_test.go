@@ -226,7 +226,7 @@ func TestCloudInit(t *testing.T) {
 	if got := s.healthy("a", "b", "c").NodeNamed("a").ID; got == first {
 		t.Error("without its disk, the node kept its number")
 	}
-	if config := s.await("a", "holdfast export-config"); !strings.Contains(config, "size: 1GiB") {
+	if config := s.await("a", "holdfast config show"); !strings.Contains(config, "size: 1GiB") {
 		t.Errorf("a new machine undid a change:\n%s", config)
 	}
 }

@@ -6,7 +6,7 @@ write_files:
     content: |
       # The packages to install (.deb or .rpm), each as URL#SHA256. s3:// URLs need the AWS CLI.
       PACKAGES='https://example.com/holdfast_1.0.0_amd64.deb#SHA256'
-      # The arguments of `holdfast form`, with every machine of the cluster.
+      # The arguments of `holdfast node form`, with every machine of the cluster.
       FORM='--cluster office a=10.0.0.11,zone=one b=10.0.0.12,zone=two c=10.0.0.13,zone=three'
       # A command that prints the secret. Prefer your cloud's secret store: any program on the
       # machine can read the user data.
@@ -67,7 +67,7 @@ write_files:
     permissions: "0755"
     content: |
       #!/bin/sh
-      # Makes this machine a node. It can be repeated. Arguments go to `holdfast form`.
+      # Makes this machine a node. It can be repeated. Arguments go to `holdfast node form`.
       set -euf
       . /etc/holdfast/setup.env
       /usr/local/sbin/holdfast-install
@@ -85,12 +85,12 @@ write_files:
       fi
       install -d -o holdfast -g holdfast -m 750 $data
       secret=$(sh -c "$SECRET_COMMAND")
-      printf %s "$secret" | holdfast form --secret-file - $FORM "$@"
+      printf %s "$secret" | holdfast node form --secret-file - $FORM "$@"
       if grep -q '"role": "data"' $data/identity/node.json; then
         [ "$RUN_GROUPS" != yes ] || systemctl enable --now holdfast-groups
-        current=$(holdfast export-config)
+        current=$(holdfast config show)
         if [ -s /etc/holdfast/first-cluster.yaml ] && ! echo "$current" | grep -Eq '^(volumes|groups):$'; then
-          holdfast apply -f /etc/holdfast/first-cluster.yaml
+          holdfast config apply -f /etc/holdfast/first-cluster.yaml
         fi
       fi
       touch /etc/holdfast/setup.done

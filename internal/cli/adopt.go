@@ -25,7 +25,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// adoptResult is the machine-readable output of `adopt`.
+// adoptResult is the machine-readable output of `volume adopt`.
 type adoptResult struct {
 	Volume *config.VolumeSpec `json:"volume,omitempty"`
 	adopt.Survey
@@ -65,10 +65,10 @@ Without --group, the volume starts with one copy. For more, run ` + "`holdfast v
 
 Exit code: 0 if the volume is being served, 2 if the command line is invalid, 3 if --dry-run found
 something that would be refused, 1 otherwise.`,
-		Example: `  holdfast adopt /srv/projects --dry-run
-  holdfast adopt /srv/projects --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
-  holdfast adopt /srv/data/files --group disk --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
-  holdfast adopt /srv/projects --name main --export /data --address 10.0.0.50/24 --client '10.0.0.0/24:rw'`,
+		Example: `  holdfast volume adopt /srv/projects --dry-run
+  holdfast volume adopt /srv/projects --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
+  holdfast volume adopt /srv/data/files --group disk --address 10.0.0.50/24 --client '10.0.0.0/24:rw'
+  holdfast volume adopt /srv/projects --name main --export /data --address 10.0.0.50/24 --client '10.0.0.0/24:rw'`,
 		Args: cobra.ExactArgs(1),
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveFilterDirs
@@ -124,7 +124,7 @@ something that would be refused, 1 otherwise.`,
 	return cmd
 }
 
-// adoption is one run of `adopt`.
+// adoption is one run of `volume adopt`.
 type adoption struct {
 	*options
 	cmd   *cobra.Command
@@ -251,7 +251,7 @@ func (a *adoption) scan() (*adopt.Survey, error) {
 		return nil, fmt.Errorf("%s is not on the file system where group %s stores its volumes (%s)", a.files.Dir, a.group, a.files.Data)
 	}
 	if errors.Is(err, adopt.ErrOtherMount) {
-		return nil, fmt.Errorf("%w, so the files cannot be hard-linked: mount the file system of %s as the node's data directory, or move the data directory to it (`data:` in %s, currently %s). If it is a named disk of the node, or a failover group mounts it, set `disk` or `group` for the volume in the cluster file, or use --disk or --group with `holdfast adopt`",
+		return nil, fmt.Errorf("%w, so the files cannot be hard-linked: mount the file system of %s as the node's data directory, or move the data directory to it (`data:` in %s, currently %s). If it is a named disk of the node, or a failover group mounts it, set `disk` or `group` for the volume in the cluster file, or use --disk or --group with `holdfast volume adopt`",
 			err, a.files.Dir, config.DefaultLocalPath, a.files.Data)
 	}
 	if err != nil {
@@ -441,5 +441,5 @@ func (a *adoption) propose(t *adopt.Attempt, add cluster.AddVolume) error {
 	case errors.As(err, &refused), errors.As(err, &answer) && answer.Status < http.StatusInternalServerError:
 		return errors.Join(err, t.Undo())
 	}
-	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over otherwise. `holdfast adopt %s --undo`, with any --group or --disk, puts the files back", err, a.files.Dir)
+	return fmt.Errorf("%w. Run this command again: it continues if the volume was created, and starts over otherwise. `holdfast volume adopt %s --undo`, with any --group or --disk, puts the files back", err, a.files.Dir)
 }

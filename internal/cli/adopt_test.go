@@ -31,13 +31,13 @@ func TestAdopt(t *testing.T) {
 		}
 		fill()
 		at := "127.0.0.1:2049"
-		adopt := []string{"adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "64MiB", "--export", "/srv/projects"}
+		adopt := []string{"volume", "adopt", files, "--listen", at, "--client", "127.0.0.1:rw,no_root_squash,insecure", "--reserve", "64MiB", "--export", "/srv/projects"}
 
 		outside := filepath.Join(dir, "outside")
 		if err := os.Link(filepath.Join(files, "hello"), outside); err != nil {
 			t.Fatal(err)
 		}
-		if out := node(ExitAttention, "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside the directory") {
+		if out := node(ExitAttention, "volume", "adopt", files, "--dry-run"); !strings.Contains(out, "2 files") || !strings.Contains(out, "outside the directory") {
 			t.Error(out)
 		}
 		if out := node(ExitFailed, adopt...); !strings.Contains(out, "nothing was changed") {
@@ -46,8 +46,8 @@ func TestAdopt(t *testing.T) {
 		if err := os.Remove(outside); err != nil {
 			t.Fatal(err)
 		}
-		node(ExitOK, "adopt", files, "--dry-run")
-		node(ExitOK, "adopt", files, "--undo") // nothing to undo
+		node(ExitOK, "volume", "adopt", files, "--dry-run")
+		node(ExitOK, "volume", "adopt", files, "--undo") // nothing to undo
 		if out := node(ExitOK, adopt...); !strings.Contains(out, "2 files") || !strings.Contains(out, "/srv/projects") {
 			t.Error(out)
 		}
@@ -76,7 +76,7 @@ func TestAdopt(t *testing.T) {
 		if err := errors.Join(f.Close(ctx), c.Close(ctx)); err != nil {
 			t.Error(err)
 		}
-		node(ExitOK, "check", "projects")
+		node(ExitOK, "volume", "check", "projects")
 		node(ExitOK, "status")
 		node(ExitOK, "volume", "save", "projects", filepath.Join(dir, "backups"), "--mkdir")
 		err = filepath.WalkDir(filepath.Join(data, "adopt"), func(path string, e fs.DirEntry, err error) error {
@@ -99,7 +99,7 @@ func TestAdopt(t *testing.T) {
 		if out := node(ExitFailed, adopt...); !strings.Contains(out, "volume projects already exists") {
 			t.Error(out)
 		}
-		if out := node(ExitFailed, "adopt", data, "--dry-run"); !strings.Contains(out, "belongs to the node") {
+		if out := node(ExitFailed, "volume", "adopt", data, "--dry-run"); !strings.Contains(out, "belongs to the node") {
 			t.Error(out)
 		}
 		if out := node(ExitOK, "volume", "release", "projects", to, "--yes=projects"); !strings.Contains(out, to+"/srv/projects 127.0.0.1(rw,no_root_squash,insecure)") {

@@ -115,7 +115,7 @@ func TestAdviceEndsAlerts(t *testing.T) {
 		f.MustWrite(f.Mount("3", "/data"), "f", make([]byte, 1<<20))
 		a(ExitOK, "standby", "b")
 		f.remedy("standby")
-		a(ExitOK, "maintenance", "on")
+		a(ExitOK, "node", "maintenance", "on")
 		f.remedy("maintenance")
 		a(ExitOK, "quota", "set", "v", "/data", "--size", "1100KiB")
 		f.remedy("export-quota", "SIZE", "1GiB")
@@ -278,8 +278,8 @@ func TestFewerCopies(t *testing.T) {
 		}
 		a(ExitOK, "move", "v", "--to", "b")
 		file := filepath.Join(t.TempDir(), "cluster.yaml")
-		f.Must(os.WriteFile(file, []byte(strings.Replace(a(ExitOK, "export-config"), "- name: v\n", "- name: v\n    copies: 1\n", 1)), 0o600))
-		keeps("b", a(ExitOK, "apply", "-f", file, "--yes"))
+		f.Must(os.WriteFile(file, []byte(strings.Replace(a(ExitOK, "config", "show"), "- name: v\n", "- name: v\n    copies: 1\n", 1)), 0o600))
+		keeps("b", a(ExitOK, "config", "apply", "-f", file, "--yes"))
 
 		a(ExitOK, "volume", "set", "v", "--copies", "3", "--prefer", "b,a")
 		time.Sleep(20 * time.Second)

@@ -129,6 +129,22 @@ func (o *options) readFile(name string) ([]byte, error) {
 	return b, nil
 }
 
+func newConfig(o *options) *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "config",
+		Short: "Show, compare, apply and import configuration files",
+		Long: `One YAML file can describe the cluster's volumes, exports, failover groups, node settings and channels
+for alerts. It has every setting, including those that have no flag.
+
+Exit code: 2 without a subcommand.`,
+		Example: `  holdfast config show > cluster.yaml
+  holdfast config diff -f cluster.yaml
+  holdfast config apply -f cluster.yaml`,
+	}
+	cmd.AddCommand(newConfigShow(o), newDiff(o), newApply(o), newImport(o))
+	return cmd
+}
+
 func newApply(o *options) *cobra.Command {
 	var file string
 	var remove, dry, yes, force, noWait bool
@@ -147,13 +163,13 @@ data. The nodes are asked whether they have the agents, units, devices and netwo
 names. If one is missing, or no node could serve a new address, the file is refused unless you add
 --force. The command returns when new addresses respond.
 
-Nothing is applied if the configuration changes in the meantime. ` + "`holdfast export-config`" + ` prints the current configuration as a file.
+Nothing is applied if the configuration changes in the meantime. ` + "`holdfast config show`" + ` prints the current configuration as a file.
 
 Exit code: 0 if the configuration now matches the file (with --dry-run: if it could be applied), 2
 if the file is invalid or the changes were not confirmed, 1 otherwise.`,
-		Example: `  holdfast export-config > cluster.yaml
-  holdfast apply -f cluster.yaml --dry-run
-  holdfast apply -f cluster.yaml --yes`,
+		Example: `  holdfast config show > cluster.yaml
+  holdfast config apply -f cluster.yaml --dry-run
+  holdfast config apply -f cluster.yaml --yes`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := o.client()
@@ -257,13 +273,13 @@ func newDiff(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "diff -f FILE",
 		Short: "Show what a file would change",
-		Long: `Show what ` + "`holdfast apply`" + ` would change. + marks an addition, - a removal and ~ a change. A line
+		Long: `Show what ` + "`holdfast config apply`" + ` would change. + marks an addition, - a removal and ~ a change. A line
 with ! warns that the change above it can do harm. The nodes are asked whether they have the agents,
 units, devices and networks that the changes name, unless your certificate is read-only.
 
 Exit code: as for diff(1), 0 if there are no changes, 1 if there are, 2 if the comparison failed or a
 node lacks something.`,
-		Example: "  holdfast diff -f cluster.yaml\n  git show HEAD~1:cluster.yaml | holdfast diff -f -",
+		Example: "  holdfast config diff -f cluster.yaml\n  git show HEAD~1:cluster.yaml | holdfast config diff -f -",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := o.client()
@@ -295,18 +311,18 @@ node lacks something.`,
 	return cmd
 }
 
-func newExportConfig(o *options) *cobra.Command {
+func newConfigShow(o *options) *cobra.Command {
 	var example bool
 	cmd := &cobra.Command{
-		Use:   "export-config",
+		Use:   "show",
 		Short: "Print the configuration as a file",
-		Long: `Print the configuration as a file for ` + "`holdfast apply`" + `, omitting default values.
+		Long: `Print the configuration as a file for ` + "`holdfast config apply`" + `, omitting default values.
 
 With --example, print a commented file with all keys instead. This works without a node.
 
 Exit code: 0 if the file was printed, 1 if the node did not respond.`,
-		Example: `  holdfast export-config > cluster.yaml
-  holdfast export-config --example | less`,
+		Example: `  holdfast config show > cluster.yaml
+  holdfast config show --example | less`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if example {

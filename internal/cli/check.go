@@ -37,10 +37,10 @@ when you no longer need it. If there is no space for both, --discard deletes it 
 
 Exit code: 0 if all copies are equal and intact afterward, 3 if they differ or data is lost, 1 if
 not all of them could be compared.`,
-		Example: `  holdfast check
-  holdfast check main -o json
-  holdfast check main --repair
-  holdfast check main --repair --wrong b`,
+		Example: `  holdfast volume check
+  holdfast volume check main -o json
+  holdfast volume check main --repair
+  holdfast volume check main --repair --wrong b`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {
@@ -152,13 +152,13 @@ func checkOutcome(res api.CheckResult) error {
 		return withCode(ExitFailed, fmt.Errorf("volume %s: no digest from %s: check again when all nodes are up and in sync", res.Volume, strings.Join(res.Missing, ", ")))
 	}
 	if damaged := res.Damaged(); len(damaged) > 0 {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: damaged on %s: check the disk there; `holdfast check %s --repair` rebuilds the copy", res.Volume, strings.Join(damaged, ", "), res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: damaged on %s: check the disk there; `holdfast volume check %s --repair` rebuilds the copy", res.Volume, strings.Join(damaged, ", "), res.Volume))
 	}
 	if res.Lost() {
 		return withCode(ExitAttention, fmt.Errorf("volume %s: some file data is damaged on every copy: restore the listed files from a backup, or delete them", res.Volume))
 	}
 	if !res.Equal {
-		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Check the disks and the kernel logs to find the wrong copy; `holdfast check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
+		return withCode(ExitAttention, fmt.Errorf("volume %s: the copies differ. Check the disks and the kernel logs to find the wrong copy; `holdfast volume check %s --repair --wrong NODE` rebuilds it", res.Volume, res.Volume))
 	}
 	return nil
 }

@@ -85,16 +85,16 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"version"}, ExitOK, "holdfast v1.2.3, cluster version ", ""},
 		{[]string{"frobnicate"}, ExitUsage, "", `unknown command "frobnicate"`},
 		{[]string{"volume"}, ExitUsage, "", "volume needs a subcommand: see `holdfast volume --help`"},
-		{[]string{"volume", "shwo"}, ExitUsage, "", `did you mean "show"?`},
+		{[]string{"volume", "shwo"}, ExitUsage, "", "did you mean `holdfast volume show`?"},
 		{[]string{"status", "--frob"}, ExitUsage, "", "unknown flag: --frob"},
 		{[]string{"status", "extra"}, ExitUsage, "", "extra"},
 		{[]string{"status", "-o", "xml"}, ExitUsage, "", `unknown output format "xml"`},
 		{[]string{"status", "--data", dir}, ExitFailed, "", none},
 		{[]string{"status", "--nagios", "--data", dir}, nagiosUnknown, "HOLDFAST UNKNOWN - " + none, ""},
-		{[]string{"check", "--data", dir}, ExitFailed, "", none},
+		{[]string{"volume", "check", "--data", dir}, ExitFailed, "", none},
 		{[]string{"move", "--data", dir}, ExitFailed, "", none},
-		{[]string{"diff", "-f", file("spec.yaml", examples.Cluster), "--data", dir}, ExitUsage, "", none},
-		{[]string{"apply", "--data", dir}, ExitUsage, "", "use -f FILE"},
+		{[]string{"config", "diff", "-f", file("spec.yaml", examples.Cluster), "--data", dir}, ExitUsage, "", none},
+		{[]string{"config", "apply", "--data", dir}, ExitUsage, "", "use -f FILE"},
 		{[]string{"status", "--node", "h"}, ExitUsage, "", "holdfast cert create"},
 		{[]string{"status", "--cert", good}, ExitUsage, "", "specify the node with --node"},
 		{[]string{"status", "--node", "h", "--cert", good}, ExitUsage, "", "the file must contain"},
@@ -119,9 +119,9 @@ func TestExitCodes(t *testing.T) {
 		{[]string{"node", "add", "--lifetime", "0s"}, ExitUsage, "", "must be at least 1s"},
 		{[]string{"node", "add", "--lifetime", "99999h"}, ExitUsage, "", "must be at most 8760h"},
 		{[]string{"cert", "create", "ann", "--lifetime", "-1h"}, ExitUsage, "", "must be at least 1m"},
-		{[]string{"roll", "--run", "true", "--timeout", "0"}, ExitUsage, "", "must be at least 1s"},
+		{[]string{"node", "roll", "--run", "true", "--timeout", "0"}, ExitUsage, "", "must be at least 1s"},
 		{[]string{"standby", "a", "--timeout", "-1s"}, ExitUsage, "", "must be at least 0s"},
-		{[]string{"maintenance", "on", "--for", "-1s"}, ExitUsage, "", "must be at least 0s"},
+		{[]string{"node", "maintenance", "on", "--for", "-1s"}, ExitUsage, "", "must be at least 0s"},
 		{[]string{"volume", "set", "v", "--failback-after", "0s"}, ExitUsage, "", "must be at least 1s"},
 		{[]string{"volume", "set", "v", "--address-lifetime", "2h"}, ExitUsage, "", "must be at most 1h"},
 		{[]string{"init", "--tick", "-20ms", "--data", dir}, ExitUsage, "", "must be at least 0s"},
@@ -146,9 +146,6 @@ func TestExitCodes(t *testing.T) {
 func TestHelp(t *testing.T) {
 	var check func(c *cobra.Command)
 	check = func(c *cobra.Command) {
-		if successors[strings.TrimPrefix(c.CommandPath(), "holdfast ")] != "" {
-			return
-		}
 		t.Run(c.CommandPath(), func(t *testing.T) {
 			if c.Short == "" || c.Long == "" || !strings.Contains(c.Example, "holdfast ") {
 				t.Errorf("short %q, long %q, example %q", c.Short, c.Long, c.Example)

@@ -120,7 +120,7 @@ that blocks them. A file with several names is listed under one of them.
 VOLUME is optional if there is only one.
 
 Exit code: 0 if the locks were listed, 1 otherwise.`,
-		Example:           "  holdfast locks\n  holdfast locks main -o json | jq -r '.[].path'",
+		Example:           "  holdfast volume locks\n  holdfast volume locks main -o json | jq -r '.[].path'",
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: o.withVolume(func(cmd *cobra.Command, volume string) error {

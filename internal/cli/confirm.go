@@ -63,7 +63,7 @@ func (o *options) confirmByName(cmd *cobra.Command, name, yes, question, would s
 }
 
 // confirmLoss asks before an edit of a volume's configuration deletes snapshots or backups, as
-// `holdfast apply` does.
+// `holdfast config apply` does.
 func (o *options) confirmLoss(cmd *cobra.Command, name string, edit func(spec *config.VolumeSpec)) error {
 	if yes, err := cmd.Flags().GetBool("yes"); yes || err != nil {
 		return err

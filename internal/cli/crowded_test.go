@@ -21,7 +21,7 @@ func TestCrowded(t *testing.T) {
 	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	for _, args := range [][]string{{"volume", "create", "a", "--address", "10.0.0.51/24"}, {"apply", "--yes", "-f", file}} {
+	for _, args := range [][]string{{"volume", "create", "a", "--address", "10.0.0.51/24"}, {"config", "apply", "--yes", "-f", file}} {
 		s.text.Reset()
 		s.run(ExitOK, args...)
 		if said := strings.Count(s.text.String(), "! warning: node b has 200 volumes"); said != 1 {

@@ -83,6 +83,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name is unknown.`,
 	o.completeFlag(cmd, "volume", volumeNames)
 	o.completeFlag(cmd, "group", groupNames)
 	o.completeFlag(cmd, "about-node", nodeNames)
+	cmd.AddCommand(newFailovers(o))
 	return cmd
 }
 

@@ -28,10 +28,10 @@ A report appears within seconds, and clients are added to it for half a minute. 
 reports, and always the newest of each volume and group. Reading them needs no majority.
 
 Exit code: 0 if the node responded, 1 if it did not or if the name or the report is unknown.`,
-		Example: `  holdfast failovers
-  holdfast failovers main -n 5
-  holdfast failovers --id 7
-  holdfast failovers -o json | jq -r '.[] | select(.planned | not) | .cause'`,
+		Example: `  holdfast events failovers
+  holdfast events failovers main -n 5
+  holdfast events failovers --id 7
+  holdfast events failovers -o json | jq -r '.[] | select(.planned | not) | .cause'`,
 		Args:              cobra.MaximumNArgs(1),
 		ValidArgsFunction: o.complete(volumeAndGroupNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -56,7 +56,7 @@ Exit code: 0 if the node responded, 1 if it did not or if the name or the report
 			}
 			i := slices.IndexFunc(all, func(f api.Failover) bool { return f.ID == uint64(id) })
 			if i < 0 {
-				return fmt.Errorf("report %d not found; `holdfast failovers -n 0` lists the reports that the cluster still has", id)
+				return fmt.Errorf("report %d not found; `holdfast events failovers -n 0` lists the reports that the cluster still has", id)
 			}
 			return o.print(all[i], func() error { return o.printFailover(&all[i]) })
 		},

@@ -13,7 +13,7 @@ func TestFailovers(t *testing.T) {
 	f := newFake(t)
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
-	s.run(ExitOK, "failovers", "main")
+	s.run(ExitOK, "events", "failovers", "main")
 	lost := event.Failover{
 		From: "a", Cause: "node a stopped responding", ClientCount: 3, MedianWait: 262 * ms,
 		Clients: []event.ClientWait{{Address: "10.0.0.21", Waited: 1270 * ms}, {Address: "10.0.0.22", Waited: 262 * ms, AtMost: true}},
@@ -28,11 +28,11 @@ func TestFailovers(t *testing.T) {
 		r.Time = f.now
 		f.must(cluster.Command{Takeovers: &cluster.Takeovers{Node: 2, Reports: []cluster.Report{{Failover: r, VolumeID: 1, Term: uint64(term + 1)}}}})
 	}
-	s.run(ExitOK, "failovers")
-	s.run(ExitOK, "failovers", "main", "-n", "1", "-o", "json")
-	s.run(ExitOK, "failovers", "--id", "1", "-n", "1")
-	s.run(ExitOK, "failovers", "--id", "2")
-	s.run(ExitFailed, "failovers", "--id", "9")
-	s.run(ExitFailed, "failovers", "mian")
+	s.run(ExitOK, "events", "failovers")
+	s.run(ExitOK, "events", "failovers", "main", "-n", "1", "-o", "json")
+	s.run(ExitOK, "events", "failovers", "--id", "1", "-n", "1")
+	s.run(ExitOK, "events", "failovers", "--id", "2")
+	s.run(ExitFailed, "events", "failovers", "--id", "9")
+	s.run(ExitFailed, "events", "failovers", "mian")
 	golden(t, "failovers.txt", s.text.String())
 }

@@ -25,7 +25,7 @@ type fleet struct {
 	*nodetest.Cluster
 	machines map[string]*nodetest.Node
 	booting  sync.Mutex
-	// secret and list are the arguments of `holdfast form`.
+	// secret and list are the arguments of `holdfast node form`.
 	secret string
 	list   []string
 }

@@ -61,10 +61,10 @@ holdfast_USER_SECRET, where SECRET is at least 26 random letters and digits.
 Exit code: 0 if all listed machines are nodes and the cluster has a leader; 2 if the command line or
 the secret is malformed; 1 otherwise, as when the machines have different secrets.`,
 		Example: `  (umask 077; head -c 32 /dev/urandom | base64 > secret)   # once; copy it to all machines
-  holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13
-  holdfast form --secret-file secret a=10.0.0.11,zone=east b=10.0.0.12,zone=west w=10.0.0.19,witness
-  holdfast form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace c
-  holdfast form --serve --initial cluster.yaml a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace a,b,c`,
+  holdfast node form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13
+  holdfast node form --secret-file secret a=10.0.0.11,zone=east b=10.0.0.12,zone=west w=10.0.0.19,witness
+  holdfast node form --secret-file secret a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace c
+  holdfast node form --serve --initial cluster.yaml a=10.0.0.11 b=10.0.0.12 c=10.0.0.13 --replace a,b,c`,
 		Args: cobra.MinimumNArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			run, opts, err := o.prepareForm(cmd.Context(), &f, args)
@@ -98,7 +98,7 @@ func (o *options) prepareForm(ctx context.Context, f *formOptions, machines []st
 		return nil, opts, errors.New("--node and --cert are for talking to a remote node; run this command on each machine")
 	}
 	if f.initial != "" && !f.serve || f.tokenFile != "" && f.initial == "" {
-		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; otherwise use `holdfast apply` and `holdfast user add`")
+		return nil, opts, errors.New("--provisioner-token requires --initial, which requires --serve; otherwise use `holdfast config apply` and `holdfast user add`")
 	}
 	run = &forming.Run{Poll: max(formPolls*o.poll, minFormPoll)}
 	if run.Plan, err = forming.ParsePlan(f.cluster, machines); err != nil {

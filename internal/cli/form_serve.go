@@ -60,7 +60,7 @@ func (o *options) readInitial(f *formOptions) (forming.Setup, error) {
 		return setup, err
 	}
 	if setup.Initial = file.spec; len(file.spec.Volumes) == 0 {
-		return setup, fmt.Errorf("%s has no volume: see `holdfast export-config --example`", f.initial)
+		return setup, fmt.Errorf("%s has no volume: see `holdfast config show --example`", f.initial)
 	}
 	if f.tokenFile != "" {
 		_, err = setup.Provisioner()

@@ -20,7 +20,7 @@ import (
 // start runs the command in the background, and returns once the machine listens or the command
 // has ended. The result waits for the command's outcome.
 func (f *fleet) start(name string, flags ...string) func() outcome {
-	args := slices.Concat([]string{"form", "--secret-file", "-", "--cluster", "office", "--name", name, "--timeout", "2m", "-o", "json"}, flags, f.list)
+	args := slices.Concat([]string{"node", "form", "--secret-file", "-", "--cluster", "office", "--name", name, "--timeout", "2m", "-o", "json"}, flags, f.list)
 	secret, done := f.secret, make(chan struct{})
 	var r outcome
 	go func() {
@@ -107,7 +107,7 @@ func TestFormInAnyOrder(t *testing.T) {
 				}
 			}
 			var tokens []api.Token
-			if f.must("a", &tokens, "token", "list"); len(tokens) > 0 {
+			if f.must("a", &tokens, "node", "token", "list"); len(tokens) > 0 {
 				t.Errorf("tokens are left: %+v", tokens)
 			}
 		})
@@ -211,7 +211,7 @@ func TestFormUsage(t *testing.T) {
 	} {
 		t.Setenv(secretVariable, tt.variable)
 		data := filepath.Join(dir, "data")
-		code, _, errOut := run(append([]string{"form", "--data", data, "a=127.0.0.1:1"}, strings.Fields(tt.args)...)...)
+		code, _, errOut := run(append([]string{"node", "form", "--data", data, "a=127.0.0.1:1"}, strings.Fields(tt.args)...)...)
 		if code != ExitUsage || !strings.Contains(errOut, tt.want) || fileExists(data) {
 			t.Errorf("%s: exit code %d, %s", tt.args, code, errOut)
 		}

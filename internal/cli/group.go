@@ -42,7 +42,7 @@ func newGroupCreate(o *options) *cobra.Command {
 		Long: `Create a failover group from the resource flags, in the order given, and wait until it is running. If
 some of the resources are already running on a node, the group starts there and nothing is stopped.
 
-A file for ` + "`holdfast apply`" + ` supports more settings than the flags do; see ` + "`holdfast export-config --example`" + `.
+A file for ` + "`holdfast config apply`" + ` supports more settings than the flags do; see ` + "`holdfast config show --example`" + `.
 
 Exit code: 0 if the group is running, 2 if the command line is wrong, 1 otherwise.`,
 		Example: `  holdfast group create web --mount '/dev/sdb1 /srv/web ext4' --systemd nginx.service --address 10.0.0.60/24

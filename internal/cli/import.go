@@ -103,12 +103,12 @@ in each group. Pass /etc/exports as well, and put the result into effect with ` 
 
 Exit code: 0 if everything was converted, 3 if there are lines with "!", 2 if a file cannot be read
 or the command line is wrong.`,
-		Example: `  holdfast import --address 10.0.0.50/24 > cluster.yaml
-  holdfast import /etc/ganesha/ganesha.conf --volume home
-  ssh oldserver cat /etc/exports | holdfast import -
-  holdfast import /etc/ha.d/haresources
-  holdfast import /etc/ha.d/haresources /etc/exports --own-server
-  crm configure show | holdfast import - /etc/corosync/corosync.conf`,
+		Example: `  holdfast config import --address 10.0.0.50/24 > cluster.yaml
+  holdfast config import /etc/ganesha/ganesha.conf --volume home
+  ssh oldserver cat /etc/exports | holdfast config import -
+  holdfast config import /etc/ha.d/haresources
+  holdfast config import /etc/ha.d/haresources /etc/exports --own-server
+  crm configure show | holdfast config import - /etc/corosync/corosync.conf`,
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return nil, cobra.ShellCompDirectiveDefault
 		},

@@ -11,28 +11,28 @@ import (
 func TestImport(t *testing.T) {
 	s := newSession(newFake(t))
 	const dir = "migrate/testdata/"
-	s.run(ExitAttention, "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
-	s.run(ExitAttention, "import", dir+"nothing.exports", "-o", "json")
-	s.run(ExitAttention, "import", dir+"order.conf", "-o", "json")
-	s.run(ExitUsage, "import", dir+"none.exports")
-	s.run(ExitUsage, "import", dir+"office.exports", "--from", "samba")
-	s.run(ExitUsage, "import", dir+"office.exports", "--address", "10.0.0.50")
-	s.run(ExitUsage, "import", dir+"office.exports", "--address", "10.0.0.255/24")
-	s.run(ExitUsage, "import", dir+"office.exports", "--volume", "a b")
+	s.run(ExitAttention, "config", "import", dir+"office.exports", dir+"office.conf", "--volume", "office", "--address", "10.0.0.50/24,fd00::50/64")
+	s.run(ExitAttention, "config", "import", dir+"nothing.exports", "-o", "json")
+	s.run(ExitAttention, "config", "import", dir+"order.conf", "-o", "json")
+	s.run(ExitUsage, "config", "import", dir+"none.exports")
+	s.run(ExitUsage, "config", "import", dir+"office.exports", "--from", "samba")
+	s.run(ExitUsage, "config", "import", dir+"office.exports", "--address", "10.0.0.50")
+	s.run(ExitUsage, "config", "import", dir+"office.exports", "--address", "10.0.0.255/24")
+	s.run(ExitUsage, "config", "import", dir+"office.exports", "--volume", "a b")
 	s.in = "/srv/home 10.0.0.0/24(rw)\n"
-	s.run(ExitOK, "import", "-")
+	s.run(ExitOK, "config", "import", "-")
 	s.in = "/srv/home 10.0.0.0/24 (rw)\n"
-	s.run(ExitAttention, "import", "-")
+	s.run(ExitAttention, "config", "import", "-")
 	s.in = "/srv/home 10.0.0.0/24(rw)\n/srv/home/admin 10.0.0.5(rw)\n"
-	s.run(ExitAttention, "import", "-")
+	s.run(ExitAttention, "config", "import", "-")
 	s.in = "EXPORT { Export_Id = 1; Pseudo = /srv/home; FSAL { Name = VFS; } Path = /srv/home; Access_Type = RO; }"
-	s.run(ExitOK, "import", "-", "--from", "ganesha")
+	s.run(ExitOK, "config", "import", "-", "--from", "ganesha")
 	s.in = "# from the old cluster\nprimitive ip IPaddr2 params ip=10.0.0.60 cidr_netmask=24\n"
-	s.run(ExitOK, "import", "-")
+	s.run(ExitOK, "config", "import", "-")
 	s.in = "<cib><configuration><resources><primitive id=\"web\" class=\"systemd\" type=\"nginx\"/></resources></configuration></cib>"
-	s.run(ExitOK, "import", "-")
+	s.run(ExitOK, "config", "import", "-")
 	const setup = dir + "setups/heartbeat/"
-	s.run(ExitOK, "import", setup+"ha.cf", setup+"haresources", setup+"exports", "--own-server", "-o", "json")
+	s.run(ExitOK, "config", "import", setup+"ha.cf", setup+"haresources", setup+"exports", "--own-server", "-o", "json")
 	golden(t, "import.txt", s.text.String())
 }
 
@@ -48,7 +48,7 @@ func TestImportApply(t *testing.T) {
 	}
 	for _, file := range files {
 		t.Run(filepath.Base(file), func(t *testing.T) {
-			code, text, errOut := run("import", file, "--address", "10.0.0.50/24")
+			code, text, errOut := run("config", "import", file, "--address", "10.0.0.50/24")
 			if code != ExitOK && code != ExitAttention {
 				t.Fatalf("exit code %d: %s", code, errOut)
 			}
@@ -57,8 +57,8 @@ func TestImportApply(t *testing.T) {
 			}
 			s := newSession(newFake(t))
 			s.in = text
-			s.run(ExitOK, "apply", "-f", "-", "--yes")
-			s.run(ExitOK, "diff", "-f", "-")
+			s.run(ExitOK, "config", "apply", "-f", "-", "--yes")
+			s.run(ExitOK, "config", "diff", "-f", "-")
 		})
 	}
 }

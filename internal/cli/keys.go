@@ -23,7 +23,7 @@ keys, with certificates from the cluster's own authority, but you can give a vol
 given once, on any data node, and are stored encrypted.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast keys set main --keytab nfs.keytab\n  holdfast keys show main",
+		Example: "  holdfast volume keys set main --keytab nfs.keytab\n  holdfast volume keys show main",
 	}
 	cmd.AddCommand(newKeysShow(o), newKeysSet(o))
 	return cmd
@@ -37,7 +37,7 @@ func newKeysShow(o *options) *cobra.Command {
 		Long: `Show the principals and versions in a volume's keytab, and its TLS certificates. No secret is shown.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example:           "  holdfast keys show main\n  holdfast keys show main --authority > holdfast-ca.pem",
+		Example:           "  holdfast volume keys show main\n  holdfast volume keys show main --authority > holdfast-ca.pem",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -69,9 +69,9 @@ Only the AES keys of nfs/HOST principals are taken from a keytab. The previous v
 kept, because clients still have tickets for it; add --remove keytab to drop it.
 
 Exit code: 0 if the keys were changed, 1 otherwise.`,
-		Example: `  holdfast keys set main --keytab nfs.keytab
-  holdfast keys set main --certificate fullchain.pem --key privkey.pem --client-ca clients.pem
-  holdfast keys set main --remove certificate`,
+		Example: `  holdfast volume keys set main --keytab nfs.keytab
+  holdfast volume keys set main --certificate fullchain.pem --key privkey.pem --client-ca clients.pem
+  holdfast volume keys set main --remove certificate`,
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -23,12 +23,12 @@ func TestLive(t *testing.T) {
 		}
 
 		f.machines["b"].Machine.Install("sh")
-		if out := b(ExitOK, "roll", "--run", "test {node} != x"); strings.Count(out, "it was not restarted") != 3 {
+		if out := b(ExitOK, "node", "roll", "--run", "test {node} != x"); strings.Count(out, "it was not restarted") != 3 {
 			t.Error(out)
 		}
-		mentions(t, b(ExitFailed, "roll", "--run", "exit 7", "--only", "b"), "exit status 7; the node is in standby")
+		mentions(t, b(ExitFailed, "node", "roll", "--run", "exit 7", "--only", "b"), "exit status 7; the node is in standby")
 		b(ExitOK, "unstandby", "b")
-		mentions(t, b(ExitFailed, "roll", "--run", "true", "--only", "z"), `node "z" not found`)
+		mentions(t, b(ExitFailed, "node", "roll", "--run", "true", "--only", "z"), `node "z" not found`)
 
 		// A drained witness counts as stopped for the next drain.
 		b(ExitOK, "standby", "w")
@@ -40,7 +40,7 @@ func TestLive(t *testing.T) {
 		}
 		mentions(t, a(ExitFailed, "node", "remove", "b"), "--force")
 		b(ExitOK, "unstandby", "a")
-		a(ExitOK, "check", "main")
+		a(ExitOK, "volume", "check", "main")
 		a(ExitOK, "node", "remove", "w", "--force")
 		if out := a(ExitOK, "node", "list"); strings.Contains(out, "witness") {
 			t.Error(out)

@@ -19,7 +19,7 @@ They still move if their node fails or if you move them. Damaged copies are not 
 and no notifications are sent.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast maintenance on --for 2h --why 'new switches'\n  holdfast maintenance off",
+		Example: "  holdfast node maintenance on --for 2h --why 'new switches'\n  holdfast node maintenance off",
 	}
 	cmd.AddCommand(newMaintenanceOn(o), newMaintenanceOff(o))
 	return cmd
@@ -31,10 +31,10 @@ func newMaintenanceOn(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "on",
 		Short: "Start maintenance",
-		Long: `Start maintenance, or change when it ends. It ends after the --for duration, or with ` + "`holdfast maintenance off`" + `.
+		Long: `Start maintenance, or change when it ends. It ends after the --for duration, or with ` + "`holdfast node maintenance off`" + `.
 
 Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
-		Example: "  holdfast maintenance on --for 2h --why 'new switches'",
+		Example: "  holdfast node maintenance on --for 2h --why 'new switches'",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			set := api.MaintenanceRequest{Why: why}
@@ -48,7 +48,7 @@ Exit code: 0 if the cluster is in maintenance, 1 otherwise.`,
 				return err
 			}
 			return o.print(res, func() error {
-				until := "you turn it off: holdfast maintenance off"
+				until := "you turn it off: holdfast node maintenance off"
 				if long > 0 {
 					until = timeText(set.Until)
 				}
@@ -69,7 +69,7 @@ func newMaintenanceOff(o *options) *cobra.Command {
 		Long: `End maintenance. Volumes with automatic failback return to their preferred nodes.
 
 Exit code: 0 if maintenance is over, 1 otherwise.`,
-		Example: "  holdfast maintenance off",
+		Example: "  holdfast node maintenance off",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := o.change(cmd, func(ctx context.Context, c *client.Client) (api.Change, error) {

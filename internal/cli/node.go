@@ -16,7 +16,7 @@ func newNode(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "node",
 		Aliases: []string{"nodes"},
-		Short:   "Add, remove and replace nodes",
+		Short:   "Add, replace, upgrade and remove nodes",
 		Long: `Nodes are the machines of the cluster. Data nodes hold copies of volumes. A witness holds no data but
 has a vote: if two data nodes lose contact with each other, it decides which one continues.
 
@@ -27,6 +27,7 @@ Exit code: 2 without a subcommand.`,
   holdfast node replace c            # after losing its disk
   holdfast node remove c`,
 	}
+	cmd.AddCommand(newToken(o), newRoll(o), newMaintenance(o), newForm(o), newRunGroups(o))
 	cmd.AddCommand(newNodeList(o), newNodeAdd(o), newNodeRemove(o), newNodeReplace(o), newNodeSet(o), newNodeFence(o), newNodeConfirmOff(o))
 	return cmd
 }

@@ -201,7 +201,7 @@ func recoveryText(r *api.Recovery) string {
 func copyText(c *api.LastCopy) string {
 	var lacks string
 	if c.MissingBytes > 0 {
-		lacks = "It was still being copied: " + humanize.IBytes(c.MissingBytes) + " of file data is missing, and `holdfast check` will list the files. "
+		lacks = "It was still being copied: " + humanize.IBytes(c.MissingBytes) + " of file data is missing, and `holdfast volume check` will list the files. "
 	}
 	switch {
 	case !c.Complete:

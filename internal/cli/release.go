@@ -29,7 +29,7 @@ func newVolumeRelease(o *options) *cobra.Command {
 		Use:   "release NAME DIR",
 		Short: "Turn a volume into a plain directory, without copying its files",
 		Long: `Delete a volume but keep its files in DIR on this node, where any program or NFS server can
-use them. This is the reverse of ` + "`holdfast adopt`" + `. Run it as root. The data is not moved on disk, and owners,
+use them. This is the reverse of ` + "`holdfast volume adopt`" + `. Run it as root. The data is not moved on disk, and owners,
 modes, times, links and extended attributes are preserved.
 
 If DIR is the directory that was adopted, every file returns to its original path, and the old exports
@@ -51,7 +51,7 @@ An interruption loses no files: run the command again to finish.
 To confirm, retype the name on a terminal, or add --yes=NAME.
 
 Exit code: 0 if the directory is complete, 2 if the command was not confirmed, 1 otherwise.`,
-		Example:           "  holdfast check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/projects --yes=projects",
+		Example:           "  holdfast volume check projects\n  holdfast volume set projects --nodes a\n  holdfast volume release projects /srv/projects --yes=projects",
 		Args:              cobra.ExactArgs(2),
 		ValidArgsFunction: o.complete(volumeNames),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -246,7 +246,7 @@ func (o *options) refuseLostFiles(ctx context.Context, name string) error {
 		return done, err
 	})
 	if lost := done.Check.LostFiles; len(lost) > 0 {
-		return fmt.Errorf("nothing was changed, because parts of %s are damaged: restore or delete the files that `holdfast check %s` lists, or add --lossy to replace those parts with zeros", lostNames(lost), name)
+		return fmt.Errorf("nothing was changed, because parts of %s are damaged: restore or delete the files that `holdfast volume check %s` lists, or add --lossy to replace those parts with zeros", lostNames(lost), name)
 	}
 	return ctx.Err()
 }

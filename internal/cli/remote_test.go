@@ -137,7 +137,7 @@ func TestRemoteNode(t *testing.T) {
 		}
 	}
 	t.Setenv("HOLDFAST_CERT", file)
-	if code, _, errOut := run("--node", address, "maintenance", "on"); code != ExitOK {
+	if code, _, errOut := run("--node", address, "node", "maintenance", "on"); code != ExitOK {
 		t.Errorf("exit code %d, %s", code, errOut)
 	}
 	if events := f.machine.State().Events; events[len(events)-1].By != "alice" {

@@ -47,7 +47,7 @@ groups:
       - exec: {start: /bin/db -pPLANTED4, stop: /bin/true, check: /bin/true}
     monitors: [{command: /bin/ping-db PLANTED5}]
 `, "PLANTED", round+"PLANTED")), 0o600))
-			on(ExitOK, "apply", "-f", in("spec"), "--yes", "--force")
+			on(ExitOK, "config", "apply", "-f", in("spec"), "--yes", "--force")
 		}
 		check(os.WriteFile(in("notify/url"), []byte("http://127.0.0.1:1/PLANTED6\n"), 0o600))
 		check(os.WriteFile(in("notify/password"), []byte("PLANTED7\n"), 0o600))
@@ -62,7 +62,7 @@ groups:
 		}
 		var user api.UserResult
 		machines.must("a", &user, "user", "add", "robot", "--token")
-		on(ExitOK, "maintenance", "on", "--why", "currentPLANTED2 PLANTED7 http://127.0.0.1:1/PLANTED6 "+token.Token+" "+user.Token)
+		on(ExitOK, "node", "maintenance", "on", "--why", "currentPLANTED2 PLANTED7 http://127.0.0.1:1/PLANTED6 "+token.Token+" "+user.Token)
 
 		contents := make(map[string][]byte)
 		collect := func(name string, want []string, flags ...string) {

@@ -43,8 +43,8 @@ During an upgrade, nodes of both releases work together. The cluster version ris
 once all nodes run the new release.
 
 Exit code: 0 if it succeeded for all nodes, 2 if the command line is wrong, 1 otherwise.`,
-		Example: `  holdfast roll --run 'ssh {host} apt-get install -y ./holdfast_1.2.0_amd64.deb'
-  holdfast roll --run 'ssh {host} systemctl restart holdfast' --only b,c`,
+		Example: `  holdfast node roll --run 'ssh {host} apt-get install -y ./holdfast_1.2.0_amd64.deb'
+  holdfast node roll --run 'ssh {host} systemctl restart holdfast' --only b,c`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if run == "" {

@@ -43,7 +43,7 @@ func TestRollInterrupted(t *testing.T) {
 	}
 	done := make(chan outcome, 1)
 	go func() {
-		code, out, errOut := runContext(ctx, strings.NewReader(""), "roll", "--run", command, "--data", s.dir)
+		code, out, errOut := runContext(ctx, strings.NewReader(""), "node", "roll", "--run", command, "--data", s.dir)
 		done <- outcome{code, out, errOut}
 	}()
 	awaitFile(t, filepath.Join(dir, "begun"))
@@ -57,7 +57,7 @@ func TestRollInterrupted(t *testing.T) {
 		t.Errorf("exit code %d, %q, want %q\n%s", got.code, got.errOut, want, got.out)
 	}
 	var all []rollResult
-	if err := json.Unmarshal([]byte(s.run(ExitOK, "roll", "--run", "true", "-o", "json")), &all); err != nil || len(all) != 3 || all[0].Release != "v1.2.3" {
+	if err := json.Unmarshal([]byte(s.run(ExitOK, "node", "roll", "--run", "true", "-o", "json")), &all); err != nil || len(all) != 3 || all[0].Release != "v1.2.3" {
 		t.Errorf("%+v, %v", all, err)
 	}
 }
@@ -116,7 +116,7 @@ func TestPlaceholders(t *testing.T) {
 		"up {nam}": ExitUsage, "{hots}": ExitUsage, "up {node} {name}": ExitUsage,
 		"true {node}{host} ${HOME} { print}": ExitOK,
 	} {
-		if text := s.run(code, "roll", "--run", command); code != ExitOK && strings.Contains(text, "done") {
+		if text := s.run(code, "node", "roll", "--run", command); code != ExitOK && strings.Contains(text, "done") {
 			t.Errorf("%s: %s", command, text)
 		}
 	}
@@ -129,7 +129,7 @@ func TestRollRefusesShellInAddress(t *testing.T) {
 	s := newSession(f)
 	n := f.machine.State().Nodes[2]
 	f.must(cluster.Command{ReportNode: &cluster.ReportNode{Number: n.Number, Peer: "x;touch " + file + ";#:7420"}})
-	s.run(ExitFailed, "roll", "--run", "true {host}", "--only", n.Name)
+	s.run(ExitFailed, "node", "roll", "--run", "true {host}", "--only", n.Name)
 	if _, err := os.Stat(file); err == nil {
 		t.Error("the address was run")
 	}
@@ -149,7 +149,7 @@ func TestRollTimesOutBeforeStandby(t *testing.T) {
 		s := newSession(f)
 		s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 		f.tweakWith(func(s *api.Status) { s.Volumes[0].Replicas[2].Active = false })
-		s.run(ExitFailed, "roll", "--run", "true", "--only", "b", "--timeout", "1s")
+		s.run(ExitFailed, "node", "roll", "--run", "true", "--only", "b", "--timeout", "1s")
 		if text := s.text.String(); !strings.Contains(text, "node b was not put into standby") || f.machine.State().NodeNamed("b").Standby {
 			t.Error(text)
 		}

@@ -29,7 +29,7 @@ const (
 	ExitOK        = 0
 	ExitFailed    = 1 // the operation was attempted and failed
 	ExitUsage     = 2 // the command line or the configuration is wrong; nothing was attempted
-	ExitAttention = 3 // `status`, `doctor`, `import`, `switch`, `report`: something needs attention; `check`: replicas differ
+	ExitAttention = 3 // `status`, `doctor`, `config import`, `switch`, `report`: something needs attention; `check`: replicas differ
 	ExitDown      = 4 // `status`: clients of a volume get no response
 	ExitUnknown   = 5 // `status`: the state is unknown because the queried node cannot reach any other node
 )
@@ -167,7 +167,9 @@ func newRoot(o *options) *cobra.Command {
 majority of nodes. If the node that serves a volume fails, another takes over within a second, and
 clients keep their open files and locks.
 
-Commands talk to the node on this machine. To use another node, add --node and --cert.`,
+Commands talk to the node on this machine. To use another node, add --node and --cert.
+
+Exit code: see the help of each command.`,
 		Example: `  holdfast demo                             # run a test cluster on this machine
   holdfast init --cluster office            # create a cluster
   holdfast node add                         # print the command for the next machine
@@ -201,41 +203,13 @@ Commands talk to the node on this machine. To use another node, add --node and -
 			root.AddCommand(c)
 		}
 	}
-	add("begin", newInit(o), newJoin(o), newForm(o), newServe(o), newRunGroups(o), newDemo(o), newDoctor(o))
-	add("look", newStatus(o), newWeb(o), newEvents(o), newFailovers(o), newExplain(o), newClients(o), newLocks(o), newTop(o), newVersion(o))
-	add("configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newToken(o), newApply(o), newDiff(o), newAlert(o), newExportConfig(o), newImport(o), newSwitch(o), newCert(o), newKeys(o), newUser(o))
-	add("operate", newMove(o), newStandby(o), newUnstandby(o), newRoll(o), newMaintenance(o), newDrill(o), newCheck(o), newSnapshot(o), newBackup(o), newMirror(o), newRestore(o), newAdopt(o), newRecover(o), newReport(o))
+	add("begin", newInit(o), newJoin(o), newServe(o), newDemo(o), newDoctor(o))
+	add("look", newStatus(o), newWeb(o), newEvents(o), newVersion(o), newExplain(o), newClients(o), newTop(o))
+	add("configure", newVolume(o), newExport(o), newQuota(o), newGroup(o), newNode(o), newConfig(o), newAlert(o), newSwitch(o), newCert(o), newUser(o))
+	add("operate", newMove(o), newStandby(o), newUnstandby(o), newDrill(o), newSnapshot(o), newBackup(o), newMirror(o), newRestore(o), newRecover(o), newReport(o))
 	walk(root, finish)
-	addRemoved(root)
 	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", helpWidth)))
 	return root
-}
-
-// successors maps removed commands to the commands that replace them.
-var successors = map[string]string{
-	"drain":                 "standby NODE",
-	"transfer":              "move VOLUME",
-	"group move":            "move GROUP",
-	"group show":            "explain GROUP",
-	"group explain":         "explain GROUP",
-	"group plan":            "explain GROUP --without NODE",
-	"group confirm-stopped": "node confirm-off NODE",
-	"group accept-loss":     "recover GROUP",
-	"token create":          "node add",
-}
-
-// addRemoved adds a hidden command for each removed command, which names its successor.
-func addRemoved(root *cobra.Command) {
-	for old, successor := range successors {
-		words := strings.Fields(old)
-		parent, _, _ := root.Find(words[:len(words)-1]) // the tests run each of them
-		parent.AddCommand(&cobra.Command{
-			Use: words[len(words)-1], Hidden: true, DisableFlagParsing: true,
-			RunE: func(*cobra.Command, []string) error {
-				return usagef("`holdfast %s` was removed: use `holdfast %s`", old, successor)
-			},
-		})
-	}
 }
 
 func walk(c *cobra.Command, f func(*cobra.Command)) {
@@ -265,21 +239,44 @@ func finish(c *cobra.Command) {
 	if c.ValidArgsFunction == nil && c.ValidArgs == nil && c.HasParent() {
 		c.ValidArgsFunction = cobra.NoFileCompletions
 	}
-	if c.HasSubCommands() && c.HasParent() && c.RunE == nil {
+	if c.HasSubCommands() && c.RunE == nil {
 		// Without this, a mistyped subcommand prints the help and exits with 0.
 		c.Args = cobra.ArbitraryArgs
 		c.RunE = func(cmd *cobra.Command, args []string) error {
-			if len(args) == 0 {
-				return withCode(ExitUsage, fmt.Errorf("%s needs a subcommand: see `%s --help`", cmd.Name(), cmd.CommandPath()))
+			switch {
+			case len(args) > 0:
+				return unknownCommand(cmd, args[0])
+			case cmd.HasParent():
+				return usagef("%s needs a subcommand: see `%s --help`", cmd.Name(), cmd.CommandPath())
 			}
-			text := fmt.Sprintf("unknown command %q for %q", args[0], cmd.CommandPath())
-			cmd.SuggestionsMinimumDistance = 2 // cobra's own default
-			if near := cmd.SuggestionsFor(args[0]); len(near) > 0 {
-				text += fmt.Sprintf("; did you mean %q?", near[0])
-			}
-			return withCode(ExitUsage, errors.New(text))
+			return cmd.Help()
 		}
+		c.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+			if cmd == c && cmd.Flags().NArg() > 0 {
+				return unknownCommand(cmd, cmd.Flags().Arg(0))
+			}
+			return err
+		})
 	}
+}
+
+// unknownCommand returns the error for a subcommand that parent lacks. It suggests a similar name,
+// or the commands of that name elsewhere.
+func unknownCommand(parent *cobra.Command, name string) error {
+	var meant []string
+	walk(parent.Root(), func(c *cobra.Command) {
+		if root := c.Root(); c.Name() == name && (parent == root || c.Parent() == root) {
+			meant = append(meant, c.CommandPath())
+		}
+	})
+	parent.SuggestionsMinimumDistance = 2 // cobra's own default
+	if near := parent.SuggestionsFor(name); len(meant) == 0 && len(near) > 0 {
+		meant = []string{parent.CommandPath() + " " + near[0]}
+	}
+	if len(meant) == 0 {
+		return usagef("unknown command %q: see `%s --help`", name, parent.CommandPath())
+	}
+	return usagef("unknown command %q: did you mean `%s`?", name, strings.Join(meant, "` or `"))
 }
 
 // dataDir returns the local node's data directory from the command line, the environment or the

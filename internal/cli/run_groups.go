@@ -36,7 +36,7 @@ SIGTERM or SIGINT stops the managed groups, so that they start on another node. 
 immediately and leaves them running; restart the command within the hold time, and it takes them over.
 
 Exit code: 0 after a signal, 1 on failure (see the log).`,
-		Example: "  holdfast run-groups\n  holdfast run-groups --watchdog /dev/watchdog1",
+		Example: "  holdfast node run-groups\n  holdfast node run-groups --watchdog /dev/watchdog1",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if o.node != "" || o.cert != "" {

@@ -332,7 +332,7 @@ func (o *options) restore(cmd *cobra.Command, spec config.VolumeSpec, how api.Re
 func (o *options) abortedBackup(ctx context.Context, c *client.Client, volume string, err error) error {
 	s, _ := o.status(ctx, c) // without it, the message is only less specific
 	if v := s.Volume(volume); v != nil && len(v.LostFiles) > 0 {
-		return fmt.Errorf("the backup is incomplete, because no copy is intact for parts of %s: run `holdfast check %s`, and restore or delete the files that it lists", lostNames(v.LostFiles), volume)
+		return fmt.Errorf("the backup is incomplete, because no copy is intact for parts of %s: run `holdfast volume check %s`, and restore or delete the files that it lists", lostNames(v.LostFiles), volume)
 	}
 	return fmt.Errorf("the node aborted the backup before it was complete; see the log of the volume's leader for the reason: %w", err)
 }

@@ -37,11 +37,11 @@ func TestReadersSeeNoSecret(t *testing.T) {
 			text, _ := io.ReadAll(body) // what has arrived counts
 			return string(text)
 		}
-		base := a(ExitOK, "export-config")
+		base := a(ExitOK, "config", "show")
 		configure := func(secret string) {
 			group := "groups: [{name: g, resources: [{systemd: app.service}], monitors: [{command: /bin/check -p" + secret + "}]}]\n"
 			f.Must(os.WriteFile(f.Dir+"/cluster.yaml", []byte(base+group), 0o600))
-			a(ExitOK, "apply", "-f", f.Dir+"/cluster.yaml", "--force", "--yes")
+			a(ExitOK, "config", "apply", "-f", f.Dir+"/cluster.yaml", "--force", "--yes")
 		}
 		configure("FIRSTSECRET")
 		time.Sleep(time.Minute)
@@ -62,8 +62,8 @@ func TestReadersSeeNoSecret(t *testing.T) {
 				t.Errorf("%s: %s", rt.Pattern, text)
 			}
 		}
-		mentions(t, a(ExitOK, "export-config"), "NEXTSECRET")
-		f.Must(os.WriteFile(f.Dir+"/hidden.yaml", []byte(a(ExitOK, "export-config", "--node", f.machines["a"].Peer, "--cert", f.Dir+"/reader.pem")), 0o600))
-		mentions(t, a(ExitUsage, "apply", "-f", f.Dir+"/hidden.yaml", "--force"), "in place of a secret")
+		mentions(t, a(ExitOK, "config", "show"), "NEXTSECRET")
+		f.Must(os.WriteFile(f.Dir+"/hidden.yaml", []byte(a(ExitOK, "config", "show", "--node", f.machines["a"].Peer, "--cert", f.Dir+"/reader.pem")), 0o600))
+		mentions(t, a(ExitUsage, "config", "apply", "-f", f.Dir+"/hidden.yaml", "--force"), "in place of a secret")
 	})
 }

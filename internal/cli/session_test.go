@@ -27,7 +27,7 @@ func TestClients(t *testing.T) {
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24")
 	s.run(ExitOK, "clients")
-	s.run(ExitOK, "locks")
+	s.run(ExitOK, "volume", "locks")
 	silent := time.Date(2026, 1, 2, 3, 4, 5, 0, time.Local)
 	f.tweakWith(func(s *api.Status) {
 		s.Volumes[0].Clients = []api.ClientStatus{
@@ -50,7 +50,7 @@ func TestClients(t *testing.T) {
 	}
 	s.run(ExitOK, "clients")
 	s.run(ExitFailed, "clients", "none")
-	s.run(ExitOK, "locks", "main")
+	s.run(ExitOK, "volume", "locks", "main")
 	s.run(ExitUsage, "clients", "release", "main")
 	s.run(ExitFailed, "clients", "release", "main", "10.94.0.99")
 	s.run(ExitOK, "clients", "release", "main", "10.94.0.50")
@@ -285,15 +285,15 @@ func TestTokens(t *testing.T) {
 	f := newFake(t)
 	f.now = time.Now().Truncate(time.Second)
 	s := newSession(f)
-	s.run(ExitOK, "token", "list")
+	s.run(ExitOK, "node", "token", "list")
 	s.run(ExitOK, "node", "add", "-o", "json")
 	id := f.machine.State().Tokens[0].ID
-	s.run(ExitOK, "token", "list")
-	if out := s.run(ExitOK, "token", "list", "-o", "json"); !strings.Contains(out, `"id"`) || strings.Contains(out, "hash") {
+	s.run(ExitOK, "node", "token", "list")
+	if out := s.run(ExitOK, "node", "token", "list", "-o", "json"); !strings.Contains(out, `"id"`) || strings.Contains(out, "hash") {
 		t.Errorf("a token is shown as %s", out)
 	}
-	s.run(ExitOK, "token", "remove", id)
-	s.run(ExitFailed, "token", "remove", id)
+	s.run(ExitOK, "node", "token", "remove", id)
+	s.run(ExitFailed, "node", "token", "remove", id)
 	text := strings.ReplaceAll(s.text.String(), id, "TOKENID")
 	// These times come from the machine's clock.
 	for _, layout := range []string{"2006-01-02 15:04:05", time.RFC3339} {
@@ -311,10 +311,10 @@ func TestStatus(t *testing.T) {
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24", "--size", "1TiB")
 	s.run(ExitOK, "volume", "create", "db", "--address", "10.0.0.51/24", "--nodes", "a,b")
 	s.run(ExitOK, "status")
-	s.run(ExitOK, "maintenance", "on", "--for", "1h", "--why", "new switches")
+	s.run(ExitOK, "node", "maintenance", "on", "--for", "1h", "--why", "new switches")
 	f.must(cluster.Command{SetMaintenance: &cluster.SetMaintenance{On: true, Until: began.Add(time.Hour), Why: "new switches"}})
 	s.run(ExitAttention, "status")
-	s.run(ExitOK, "maintenance", "off")
+	s.run(ExitOK, "node", "maintenance", "off")
 	f.tweakWith(func(s *api.Status) { s.Volumes[0].UsedBytes = 1023 << 30 })
 	s.run(ExitAttention, "status")
 	f.tweakWith(func(s *api.Status) { s.Nodes[2].State = api.NodeSilent })
@@ -389,31 +389,31 @@ func TestApply(t *testing.T) {
 	s := newSession(f)
 	s.run(ExitOK, "volume", "create", "main", "--address", "10.0.0.50/24", "--export", "/data", "--client", "*:rw")
 	s.run(ExitOK, "volume", "create", "old", "--address", "10.0.0.51/24")
-	now := s.run(ExitOK, "export-config")
+	now := s.run(ExitOK, "config", "show")
 	s.in = now
-	s.run(ExitOK, "diff", "-f", "-")
-	s.run(ExitOK, "apply", "-f", "-")
+	s.run(ExitOK, "config", "diff", "-f", "-")
+	s.run(ExitOK, "config", "apply", "-f", "-")
 	s.in = strings.Replace(now, "volumes:", "nodes:\n  - name: a\n    zone: rack1\nvolumes:", 1)
-	s.run(ExitFailed, "diff", "-f", "-")
-	s.run(ExitOK, "apply", "-f", "-")
+	s.run(ExitFailed, "config", "diff", "-f", "-")
+	s.run(ExitOK, "config", "apply", "-f", "-")
 	s.in = strings.Replace(s.in, "- name: old", "- name: new", 1)
-	s.run(ExitUsage, "apply", "-f", "-")
-	s.run(ExitOK, "apply", "-f", "-", "--delete", "--dry-run")
-	s.run(ExitUsage, "apply", "-f", "-", "--delete")
-	s.run(ExitOK, "apply", "-f", "-", "--delete", "--yes")
-	s.run(ExitOK, "diff", "-f", "-", "-o", "json")
+	s.run(ExitUsage, "config", "apply", "-f", "-")
+	s.run(ExitOK, "config", "apply", "-f", "-", "--delete", "--dry-run")
+	s.run(ExitUsage, "config", "apply", "-f", "-", "--delete")
+	s.run(ExitOK, "config", "apply", "-f", "-", "--delete", "--yes")
+	s.run(ExitOK, "config", "diff", "-f", "-", "-o", "json")
 	good := s.in
 	s.in = strings.Replace(good, "name: a\n", "name: aa\n", 1)
-	s.run(ExitUsage, "apply", "-f", "-")
+	s.run(ExitUsage, "config", "apply", "-f", "-")
 	s.in = strings.Replace(good, "office", "home", 1)
-	s.run(ExitUsage, "apply", "-f", "-")
+	s.run(ExitUsage, "config", "apply", "-f", "-")
 	s.in = "volumes: [{name: x}]"
-	s.run(ExitUsage, "diff", "-f", "-")
+	s.run(ExitUsage, "config", "diff", "-f", "-")
 	s.in = strings.NewReplacer("10.0.0.50/24", "10.0.0.255/24", "10.0.0.50:2049", "10.0.0.255:2049").Replace(now)
-	s.run(ExitUsage, "diff", "-f", "-")
+	s.run(ExitUsage, "config", "diff", "-f", "-")
 	s.in = strings.Replace(now, "  - name: main\n", "  - name: main\n    node_port: 7420\n    prefer: [x]\n", 1)
-	s.run(ExitUsage, "diff", "-f", "-")
-	s.run(ExitUsage, "apply", "-f", "-", "--dry-run")
+	s.run(ExitUsage, "config", "diff", "-f", "-")
+	s.run(ExitUsage, "config", "apply", "-f", "-", "--dry-run")
 	file := filepath.Join(t.TempDir(), "spec.yaml")
 	if err := os.WriteFile(file, []byte(strings.Replace(good, `"*"`, "10.0.0.0/8", 1)), 0o600); err != nil {
 		t.Fatal(err)
@@ -421,9 +421,9 @@ func TestApply(t *testing.T) {
 	// After a concurrent change, the plan that was shown is out of date.
 	zone := "rack9"
 	f.runBefore(func(cluster.Command) { f.must(cluster.Command{SetNode: &cluster.SetNode{Name: "b", Zone: &zone}}) })
-	s.run(ExitFailed, "apply", "-f", file, "--yes")
+	s.run(ExitFailed, "config", "apply", "-f", file, "--yes")
 	f.runBefore(nil)
-	s.run(ExitOK, "apply", "-f", file, "--yes", "-o", "json")
+	s.run(ExitOK, "config", "apply", "-f", file, "--yes", "-o", "json")
 	golden(t, "apply.txt", s.text.String())
 }
 
@@ -463,9 +463,9 @@ func TestOperate(t *testing.T) {
 		f.tweakWith(nil)
 		s.run(ExitOK, "explain")
 		s.run(ExitFailed, "explain", "none")
-		s.run(ExitUsage, "maintenance")
-		s.run(ExitOK, "maintenance", "on")
-		s.run(ExitOK, "maintenance", "off")
+		s.run(ExitUsage, "node", "maintenance")
+		s.run(ExitOK, "node", "maintenance", "on")
+		s.run(ExitOK, "node", "maintenance", "off")
 		s.run(ExitFailed, "standby", "c") // because b may be stopped as well
 		s.run(ExitOK, "unstandby", "b")
 		s.run(ExitOK, "standby", "c", "-o", "json")
@@ -504,8 +504,8 @@ func TestCheck(t *testing.T) {
 		{api.CheckResult{}, api.Errorf(http.StatusConflict, "volume main has no leader: look at `holdfast status`"), ExitFailed},
 	} {
 		f.check, f.err = tt.res, tt.err
-		s.run(tt.code, "check", "main")
-		s.run(tt.code, "check", "main", "-o", "json")
+		s.run(tt.code, "volume", "check", "main")
+		s.run(tt.code, "volume", "check", "main", "-o", "json")
 	}
 	golden(t, "check.txt", s.text.String())
 }
@@ -606,7 +606,7 @@ func TestComplete(t *testing.T) {
 		}{
 			{[]string{"move", ""}, "main\n:4\n"},
 			{[]string{"move", "main", "--to", ""}, "a\nb\n:4\n"},
-			{[]string{"failovers", ""}, "main\n:4\n"},
+			{[]string{"events", "failovers", ""}, "main\n:4\n"},
 			{[]string{"standby", ""}, "a\nb\nw\n:4\n"},
 			{[]string{"export", "set", "main", ""}, "/data\n:4\n"},
 			{[]string{"node", "add", "--role", ""}, "data\nwitness\n:4\n"},
@@ -737,14 +737,14 @@ func TestDrainWaitsForCopies(t *testing.T) {
 	}
 }
 
-// TestRemovedCommands checks that each removed command names a successor that exists.
-func TestRemovedCommands(t *testing.T) {
-	for old, successor := range successors {
-		if code, _, errOut := run(append(strings.Fields(old), "web", "--to", "b")...); code != ExitUsage || !strings.Contains(errOut, successor) {
-			t.Errorf("%s: exit code %d, %s", old, code, errOut)
-		}
-		if c, _, err := newRoot(&options{}).Find(strings.Fields(successor)); err != nil || c.Hidden || c.HasSubCommands() {
-			t.Errorf("%s is not a command: %v", successor, err)
+// TestMisplacedCommands checks that a subcommand given without its parent is pointed out.
+func TestMisplacedCommands(t *testing.T) {
+	for line, want := range map[string]string{
+		"apply -f x.yaml": "holdfast config apply", "stauts": "holdfast status",
+		"node lst": "holdfast node list", "volume move main --to b": "holdfast move",
+	} {
+		if code, _, errOut := run(strings.Fields(line)...); code != ExitUsage || !strings.Contains(errOut, "`"+want+"`") {
+			t.Errorf("%s: exit code %d, %s", line, code, errOut)
 		}
 	}
 }

@@ -25,7 +25,7 @@ func newSwitch(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "switch -f FILE",
 		Short: "Take over from another NFS server or cluster manager",
-		Long: `Take over the groups, files and addresses that a file from ` + "`holdfast import`" + ` describes. Run this as
+		Long: `Take over the groups, files and addresses that a file from ` + "`holdfast config import`" + ` describes. Run this as
 root on the machine that has the files.
 
 Start with --dry-run, on each machine. It changes nothing, needs no cluster, and works while the old
@@ -34,7 +34,7 @@ be stopped first, and how long the outage will be.
 
 Then unmount the export on the clients, stop the old server and cluster manager on all machines, and
 run the command without --dry-run. It repeats the checks, starts the failover groups, and turns each
-directory that the file names with ` + "`adopt`" + ` into its volume. Nothing is copied. If the command is
+directory that the file names with ` + "`volume adopt`" + ` into its volume. Nothing is copied. If the command is
 interrupted, run it again.
 
 The way back is ` + "`holdfast volume release`" + `.
@@ -42,7 +42,7 @@ The way back is ` + "`holdfast volume release`" + `.
 Exit code: 0 if everything is running, 2 if the file is invalid, 3 if the checks found something in the
 way, 1 otherwise. With --dry-run: 0 if the report lists only steps to do, and 3 if it has a problem, a
 warning, or something that was not checked.`,
-		Example: `  holdfast import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
+		Example: `  holdfast config import /etc/ha.d/haresources /etc/exports --own-server >cluster.yaml
   holdfast switch -f cluster.yaml --dry-run
   holdfast switch -f cluster.yaml`,
 		Args: cobra.NoArgs,
@@ -148,7 +148,7 @@ func (s *switchover) wayBack() (commands []string) {
 		if v.Adopt == "" {
 			continue
 		}
-		undo := "holdfast adopt " + v.Adopt + " --undo"
+		undo := "holdfast volume adopt " + v.Adopt + " --undo"
 		if v.Group != "" {
 			undo += " --group " + v.Group
 		} else if v.Disk != "" {

@@ -110,7 +110,7 @@ func keyFindings(v *config.VolumeSpec) (found []api.Finding) {
 	warn := func(text, flags string) {
 		found = append(found, api.Finding{
 			ID: findingKeys, Name: "keys of volume " + v.Name, Status: api.FindingWarning, Found: text,
-			Advice: "Right after the switch, run `holdfast keys set " + v.Name + " " + flags + "`.",
+			Advice: "Right after the switch, run `holdfast volume keys set " + v.Name + " " + flags + "`.",
 		})
 	}
 	if path := v.KerberosExport(); path != "" {
@@ -166,7 +166,7 @@ func (s *switchover) checkCluster() *api.Config {
 	for _, change := range p.Changes {
 		if touchesService(&cfg.Spec, &status, change) {
 			s.found(findingCluster, "cluster", api.FindingProblem, "The file changes what the cluster already has: "+change.String()+".",
-				"To add a volume, import it under a new name with --volume, and merge the file with the output of `holdfast export-config`.")
+				"To add a volume, import it under a new name with --volume, and merge the file with the output of `holdfast config show`.")
 		}
 	}
 	for _, f := range p.Findings {

@@ -61,14 +61,14 @@ volumes:
 
 		f.initAndJoin()
 		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "hard links outside", "nothing was changed")
-		mentions(t, node(ExitUsage, "apply", "-f", file), "holdfast switch")
+		mentions(t, node(ExitUsage, "config", "apply", "-f", file), "holdfast switch")
 		if err := os.Remove(outside); err != nil {
 			t.Fatal(err)
 		}
 		// Whatever else runs on this machine must not fail the test.
 		mentions(t, node(ExitOK, "switch", "-f", file, "--force"), "1 file", "the switch is complete")
 		node(ExitOK, "switch", "-f", file, "--force")
-		node(ExitOK, "diff", "-f", file)
+		node(ExitOK, "config", "diff", "-f", file)
 		// Another run neither ignores files nor undoes later changes.
 		writeFiles(t, files, map[string]string{"stray": ""})
 		mentions(t, node(ExitAttention, "switch", "-f", file, "--force"), "has files that are not in it")

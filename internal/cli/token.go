@@ -43,7 +43,7 @@ cluster, so that the machine cannot join the wrong one. A token is all it takes 
 treat it like a password. ` + "`holdfast node add`" + ` creates one.
 
 Exit code: 2 without a subcommand.`,
-		Example: "  holdfast token list\n  holdfast token remove abcdefgh",
+		Example: "  holdfast node token list\n  holdfast node token remove abcdefgh",
 	}
 	cmd.AddCommand(newTokenList(o), newTokenRemove(o))
 	return cmd
@@ -79,7 +79,7 @@ func newTokenList(o *options) *cobra.Command {
 		Long: `List the unused tokens. Their secret values are not shown, because the cluster stores only hashes.
 
 Exit code: 0 if the node responded, 1 otherwise.`,
-		Example: "  holdfast token list",
+		Example: "  holdfast node token list",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			tokens, err := query(cmd, o, (*client.Client).Tokens)
@@ -100,7 +100,7 @@ func newTokenRemove(o *options) *cobra.Command {
 		Long: `Withdraw an unused token.
 
 Exit code: 0 if the token can no longer be used, 1 otherwise.`,
-		Example:           "  holdfast token remove abcdefgh",
+		Example:           "  holdfast node token remove abcdefgh",
 		Args:              cobra.ExactArgs(1),
 		ValidArgsFunction: o.completeTokens,
 		RunE: func(cmd *cobra.Command, args []string) error {

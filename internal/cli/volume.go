@@ -19,7 +19,7 @@ func newVolume(o *options) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "volume",
 		Aliases: []string{"volumes", "vol"},
-		Short:   "Create, change and delete volumes",
+		Short:   "Create, adopt, change, check and delete volumes",
 		Long: `A volume is a file system with its own address, which clients mount. Several nodes hold a copy of it.
 One of them serves it and has the address.
 
@@ -29,6 +29,7 @@ Exit code: 2 without a subcommand.`,
   holdfast volume show main`,
 	}
 	cmd.AddCommand(newVolumeCreate(o), newVolumeList(o), newVolumeShow(o), newVolumeSet(o), newVolumeSave(o), newVolumeResize(o), newVolumeReplicate(o), newVolumeRelease(o), newVolumeDelete(o))
+	cmd.AddCommand(newAdopt(o), newCheck(o), newKeys(o), newLocks(o))
 	return cmd
 }
 

@@ -184,7 +184,7 @@ func (c *change) addToken(t *Token) error {
 	case c.Token(t.ID) != nil:
 		return refuse(CodeConflict, "token %s already exists", t.ID)
 	case len(c.Tokens) >= maxTokens:
-		return refuse(CodeConflict, "there are already %d unexpired tokens; remove some with `holdfast token remove`", len(c.Tokens))
+		return refuse(CodeConflict, "there are already %d unexpired tokens; remove some with `holdfast node token remove`", len(c.Tokens))
 	}
 	if t.Replaces != "" {
 		n := c.NodeNamed(t.Replaces)

@@ -78,8 +78,8 @@ func (r *ReportNode) check() error {
 var peerHost = regexp.MustCompile(`^[\w:][\w.:-]*(%[\w.-]+)?$`)
 
 // CheckPeer checks that a node's address is HOST:PORT, with no character that a shell or a
-// command's flag parser would interpret. Nodes choose their own addresses, and `holdfast roll` puts
-// them into commands that root runs.
+// command's flag parser would interpret. Nodes choose their own addresses, and `holdfast node roll`
+// puts them into commands that root runs.
 func CheckPeer(peer string) error {
 	host, port, err := net.SplitHostPort(peer)
 	if err == nil {

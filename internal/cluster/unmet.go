@@ -18,7 +18,7 @@ type UnmetSetting struct {
 func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
 	all := append(s.unmetPlacement(v), s.unmetDisk(v)...)
 	if path := v.Spec.KerberosExport(); path != "" && v.Keys.Keytab.Public == "" {
-		all = append(all, UnmetSetting{"Kerberos for export " + path, "the volume has no keytab; give it one with `holdfast keys set " + v.Spec.Name + " --keytab FILE`"})
+		all = append(all, UnmetSetting{"Kerberos for export " + path, "the volume has no keytab; give it one with `holdfast volume keys set " + v.Spec.Name + " --keytab FILE`"})
 	}
 	valid := ""
 	for i := range v.Spec.Exports {

@@ -32,7 +32,7 @@ func (c *change) createVolume(a *AddVolume) error {
 		return refuse(CodeConflict, "a failover group named %s already exists; choose a different name for the volume", a.Spec.Name)
 	}
 	if a.Spec.Adopt != "" {
-		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
+		return refuse(CodeConflict, "volume %s is to be made of the files in %s; run `holdfast switch -f FILE` on the machine that has them, or remove `volume adopt` to create an empty volume", a.Spec.Name, a.Spec.Adopt)
 	}
 	if len(c.Volumes) >= maxVolumes {
 		return refuse(CodeConflict, "the cluster already has the maximum of %d volumes", len(c.Volumes))
@@ -220,7 +220,7 @@ func (c *change) removeVolume(name string) error {
 
 func (c *change) applySpec(a *ApplySpec) error {
 	if a.Base != c.Revision {
-		return refuse(CodeConflict, "the configuration was changed concurrently; review `holdfast diff` and apply again")
+		return refuse(CodeConflict, "the configuration was changed concurrently; review `holdfast config diff` and apply again")
 	}
 	if a.Spec.Cluster != "" && a.Spec.Cluster != c.Name {
 		return refuse(CodeConflict, "the file is for cluster %q, but this cluster is %q", a.Spec.Cluster, c.Name)

@@ -176,7 +176,7 @@ func (r *damagedCluster) warned(what string) {
 		s, err := r.Other(r.bad).API().Status(r.Context(), false)
 		got = s.Warnings
 		text := strings.Join(got, "\n")
-		return err == nil && strings.Contains(text, what) && strings.Contains(text, "the copy on node "+r.bad.Name+" is damaged or cannot be opened") && strings.Contains(text, "holdfast check v --repair")
+		return err == nil && strings.Contains(text, what) && strings.Contains(text, "the copy on node "+r.bad.Name+" is damaged or cannot be opened") && strings.Contains(text, "holdfast volume check v --repair")
 	}, func() string { return fmt.Sprintf("status does not warn: %q", got) })
 }
 

@@ -27,7 +27,7 @@ func (n *Node) setAside(d *dataDisk, dir, volume, why string) error {
 	n.log.Warn("kept a copy that is no longer in use; delete it when it is no longer needed", "volume", volume, "directory", to, "why", why)
 	n.recordEvent(cluster.Event{
 		Kind: cluster.EventMember, Volume: volume, Node: n.id.Name,
-		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. Run `holdfast volume save %s FILE --kept %s` on that node to save it; delete the directory once `holdfast check %[4]s` has passed and no file is missing",
+		Text: fmt.Sprintf("the former copy on node %s is kept in %s because %s. Run `holdfast volume save %s FILE --kept %s` on that node to save it; delete the directory once `holdfast volume check %[4]s` has passed and no file is missing",
 			n.id.Name, to, why, volume, filepath.Base(to)),
 	})
 	return nil

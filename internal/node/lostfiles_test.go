@@ -129,7 +129,7 @@ func TestFilesOfFirstGone(t *testing.T) {
 		nodetest.Await(t, func() bool {
 			s, err := first.API().Status(c.Context(), false)
 			text = strings.Join(s.Warnings, "\n")
-			return err == nil && strings.Contains(text, warned) && strings.Contains(text, "`holdfast check v --repair --wrong a`")
+			return err == nil && strings.Contains(text, warned) && strings.Contains(text, "`holdfast volume check v --repair --wrong a`")
 		}, func() string { return "status does not say it: " + text })
 		for _, n := range c.Nodes {
 			_, v, err := c.View(n)

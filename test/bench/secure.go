@@ -28,7 +28,7 @@ func withTLS(start starter) starter {
 		if err != nil {
 			return "", err
 		}
-		authority, err := t.holdfast(ctx, t.machines[0], "holdfast keys show main --authority")
+		authority, err := t.holdfast(ctx, t.machines[0], "holdfast volume keys show main --authority")
 		if err != nil {
 			return "", err
 		}
@@ -63,7 +63,7 @@ func withKerberos(start func(ctx context.Context, t *turn, kdc *lab.KDC, keytab 
 func holdfastWithKeytab(ctx context.Context, t *turn, _ *lab.KDC, keytab string) (string, error) {
 	export, err := startHoldfast("disk")(ctx, t)
 	if err == nil {
-		_, err = t.holdfast(ctx, t.machines[0], "holdfast keys set main --keytab "+keytab+"; holdfast volume set main --principals 'host/*@"+lab.Realm+"=0:0'")
+		_, err = t.holdfast(ctx, t.machines[0], "holdfast volume keys set main --keytab "+keytab+"; holdfast volume set main --principals 'host/*@"+lab.Realm+"=0:0'")
 	}
 	if err != nil {
 		return "", err

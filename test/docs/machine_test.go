@@ -67,7 +67,7 @@ type machine struct {
 
 	mu     sync.Mutex
 	node   *exec.Cmd // holdfast serve, while it runs
-	second *exec.Cmd // holdfast run-groups, if it was started
+	second *exec.Cmd // holdfast node run-groups, if it was started
 	watch  *exec.Cmd // holdfast-aws watch, while it runs
 	done   chan error
 }
@@ -268,7 +268,7 @@ func (m *machine) startGroups() error {
 		return err
 	}
 	defer log.Close()
-	m.second = m.command(context.Background(), "holdfast", "run-groups", "--watchdog", "/run/none")
+	m.second = m.command(context.Background(), "holdfast", "node", "run-groups", "--watchdog", "/run/none")
 	m.second.Stdout, m.second.Stderr = log, log
 	return m.second.Start()
 }

@@ -102,7 +102,7 @@ func testFailures(c cluster) {
 	w.during("helm upgrade replaces every pod", func(_, _ string) {
 		c.helm("upgrade", "holdfast", "--set image.pullPolicy=Never")
 	})
-	c.Log(c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast failovers"))
+	c.Log(c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast events failovers"))
 	w.during("the leader is killed", func(_, node string) { c.on(node, "pkill -9 -x holdfast") })
 
 	_, node := c.awaitHealthy("holdfast")
@@ -119,7 +119,7 @@ func testFailures(c cluster) {
 		c.addDisks(node)
 		c.sh("kubectl -n holdfast delete pvc/data-%s pod/%[1]s", pod)
 	})
-	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast check main")
+	c.sh("kubectl -n holdfast exec holdfast-0 -- holdfast volume check main")
 	w.during("the node's driver is killed", func(_, _ string) { c.on("guest1", "pkill -9 -f '^/usr/bin/holdfast-csi node'") })
 	w.during("the node's relay is killed", func(_, _ string) { c.on("guest1", "pkill -9 -f '^/usr/bin/holdfast-csi relay'") })
 	c.clear()

@@ -47,12 +47,12 @@ func TestAddresses(t *testing.T) {
 	}
 	command(t, c.Nodes[0], "export", "set", clusterVolume, "/data", "--client", "10.94.0.0/15:rw,no_root_squash", "--client", "fd94::/64:rw,no_root_squash")
 	also := regexp.MustCompile(`( *- ).*` + addrs[1] + `.*\n`)
-	spec := also.ReplaceAllString(command(t, c.Nodes[0], "export-config"), `$0$1"`+addrs[2]+"/64\"\n")
+	spec := also.ReplaceAllString(command(t, c.Nodes[0], "config", "show"), `$0$1"`+addrs[2]+"/64\"\n")
 	file := filepath.Join(l.Dir, "spec.yaml")
 	if err := os.WriteFile(file, []byte(spec), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	command(t, c.Nodes[0], "apply", "--yes", "-f", file)
+	command(t, c.Nodes[0], "config", "apply", "--yes", "-f", file)
 	var writers []*Writer
 	for i, addr := range addrs {
 		e := c.Export()

@@ -69,7 +69,7 @@ func TestBackup(t *testing.T) {
 		t.Errorf("of what was there when the backup began: restored %+v, backed up %+v, want %d bytes", got, want, size)
 	}
 	fileStep(t, g, work.FileStep{Path: "/copy/new", Do: "write", Size: 1 << 20}, "")
-	command(t, c.Nodes[0], "check", "copy")
+	command(t, c.Nodes[0], "volume", "check", "copy")
 	unmount(t, g, "/copy")
 	unmount(t, g, "/main")
 	stopLoads(t, c, guests[:1], loads, "4.2")

@@ -281,9 +281,9 @@ func (c *Cluster) Transfer(ctx context.Context, from, to *Node) error {
 	return err
 }
 
-// Check runs `holdfast check` on a node. It fails unless all replicas are identical.
+// Check runs `holdfast volume check` on a node. It fails unless all replicas are identical.
 func (c *Cluster) Check(ctx context.Context, n *Node) error {
-	_, err := n.Holdfast(ctx, "check", clusterVolume)
+	_, err := n.Holdfast(ctx, "volume", "check", clusterVolume)
 	return err
 }
 

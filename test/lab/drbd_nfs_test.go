@@ -26,7 +26,7 @@ func (p *drbdPair) measure(what, to string, loads []*Load, do func()) {
 func TestDRBDFailover(t *testing.T) {
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
-	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
+	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast volume adopt /srv/data"+adoptFlags)
 	loads, check := holdLock(t, p.c.Export(), bootGuests(t, p.l, 2))
 	p.measure("the primary is killed", "d2", loads, func() { mustAll(t, p.machines["d1"].Kill()) })
 	check()
@@ -40,7 +40,7 @@ func TestDRBDFailover(t *testing.T) {
 func TestDRBDVolume(t *testing.T) {
 	p := newDRBDPair(t, softWatchdog, "")
 	p.createGroup("--volumes", "/srv/data/holdfast")
-	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast adopt /srv/data"+adoptFlags)
+	p.shell("d1", "chmod 777 /srv/data; cp /bin/sh /srv/data/old; /mnt/holdfast volume adopt /srv/data"+adoptFlags)
 	guests := bootGuests(t, p.l, 2)
 	loads, check := holdLock(t, p.c.Export(), guests)
 	p.measure("a planned move", "d2", loads, func() { command(t, p.third, "move", clusterVolume, "--to", "d2") })
@@ -115,7 +115,7 @@ func TestDRBDKernelServer(t *testing.T) {
 	p := newDRBDPair(t, softWatchdog, kernelServer)
 	p.share("nfsd", kernelService)
 	p.share("cluster.yaml", kernelGroup)
-	command(t, p.third, "apply", "-f", filepath.Join(p.shared, "cluster.yaml"))
+	command(t, p.third, "config", "apply", "-f", filepath.Join(p.shared, "cluster.yaml"))
 	p.awaitRuns("d1") // where the file system was mounted
 	p.awaitAble("d2")
 	guests := bootGuests(t, p.l, 2)

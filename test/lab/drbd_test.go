@@ -35,7 +35,7 @@ mkdir -p /var/lib/holdfast
 modprobe -d /run/kernel loop; mount -o loop /mnt/$name.data /var/lib/holdfast
 %s
 /mnt/holdfast serve &
-/mnt/holdfast run-groups --watchdog %s &
+/mnt/holdfast node run-groups --watchdog %s &
 `
 
 const drbdConfig = `

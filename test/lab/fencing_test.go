@@ -38,7 +38,7 @@ func (p kernelPair) serveFiles(disk, first string) {
 	}
 	p.shell("d1", `vgchange --setautoactivation n shared; vgchange --yes --systemid d1 shared
 		holdfast group create disk --prefer d1 `+first+` --lvm shared --mount '/dev/shared/nfs /srv/data xfs' --volumes /srv/data/holdfast
-		holdfast adopt /srv/data --group disk --name files --address `+clusterAddr+`/24 --client 10.94.0.0/24:rw,no_root_squash`)
+		holdfast volume adopt /srv/data --group disk --name files --address `+clusterAddr+`/24 --client 10.94.0.0/24:rw,no_root_squash`)
 }
 
 // newSharedDisk creates a pair of two kernels that fence each other through an iSCSI disk.

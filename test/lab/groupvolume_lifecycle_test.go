@@ -22,7 +22,7 @@ func adoptedPair(t *testing.T, guests int) (*diskPair, []*Guest) {
 	l := ForTest(t)
 	booted := startGuests(t, l, guests)
 	p := newDiskPair(t, l, groupTick)
-	p.shell(p.a, "chmod 777 $D; cat "+randomFile(t, l, 20<<20)+" >$D/old; holdfast adopt $D"+adoptFlags)
+	p.shell(p.a, "chmod 777 $D; cat "+randomFile(t, l, 20<<20)+" >$D/old; holdfast volume adopt $D"+adoptFlags)
 	return p, booted()
 }
 
@@ -126,7 +126,7 @@ func TestAdoptedGetsCopies(t *testing.T) {
 	checkLogs(t, c)
 	a, files := c.Nodes[0], filepath.Join(c.Nodes[0].Data, "files")
 	mustAll(t, run("sh", "-ec", `mkdir "$0"; cd "$0"; echo small >small; cat "$1" >old; truncate -s 3M old; echo end >>old; ln old link`, files, randomFile(t, l, 1<<20)))
-	command(t, a, append([]string{"adopt", files}, strings.Fields(strings.TrimPrefix(adoptFlags, " --group disk"))...)...)
+	command(t, a, append([]string{"volume", "adopt", files}, strings.Fields(strings.TrimPrefix(adoptFlags, " --group disk"))...)...)
 	g := booted()[0]
 	mount(t, g, c.Export(), "4.2", "/mnt")
 	before := fileStep(t, g, work.FileStep{Path: "/mnt/old", Do: "digest"}, "")

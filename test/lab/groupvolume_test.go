@@ -67,7 +67,7 @@ func newDiskPair(t *testing.T, l *Lab, tick time.Duration) *diskPair {
 func (p *diskPair) confine(n *Node, user string) {
 	p.t.Helper()
 	l := p.c.lab
-	const script = `mount -t tmpfs -o mode=755 none /run && mkdir /run/holdfast-volumes && exec "$0" run-groups --data "$1" --watchdog /run/none`
+	const script = `mount -t tmpfs -o mode=755 none /run && mkdir /run/holdfast-volumes && exec "$0" node run-groups --data "$1" --watchdog /run/none`
 	r, err := startProcess(l.spawn, n.netns, "groups of "+n.Name, filepath.Join(l.Dir, "groups-"+n.Name+".log"), "sh", "-c", script, p.c.options.Binary, n.Data)
 	mustAll(p.t, err)
 	l.onClose(r.Kill)

@@ -123,7 +123,7 @@ func testImports(t *testing.T, l *Lab, source migrate.Source, top string, cases 
 			old, open := serve(t, text)
 			setup := new(migrate.Setup)
 			setup.Add("/etc/exports", source.Read("/etc/exports", []byte(text), open))
-			spec, err := config.ParseSpec("cluster.yaml", []byte(command(t, n, "export-config")))
+			spec, err := config.ParseSpec("cluster.yaml", []byte(command(t, n, "config", "show")))
 			mustAll(t, err)
 			v := spec.Volume(clusterVolume)
 			mustAll(t, setup.Check(v.Clone()))
@@ -135,7 +135,7 @@ func testImports(t *testing.T, l *Lab, source migrate.Source, top string, cases 
 			}
 			file := filepath.Join(l.Dir, "imported.yaml")
 			mustAll(t, os.WriteFile(file, spec.YAML(), 0o644))
-			command(t, n, "apply", "-f", file, "--yes")
+			command(t, n, "config", "apply", "-f", file, "--yes")
 
 			paths := regexp.MustCompile(regexp.QuoteMeta(dir)+`[/\w]+`).FindAllString(text, -1)
 			if v.NFS4Root != "" {

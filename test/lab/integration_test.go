@@ -93,7 +93,7 @@ func TestGroupVolume(t *testing.T) {
 	p := newDiskPair(t, l, busyTick)
 	const describe = "stat -c '%i %u %a' old; cksum old"
 	before := p.shell(p.a, "cd $D; chmod 777 .; cat "+randomFile(t, l, 20<<20)+" >old; chown 1234 old;"+describe)
-	p.shell(p.a, "holdfast adopt $D"+adoptFlags)
+	p.shell(p.a, "holdfast volume adopt $D"+adoptFlags)
 
 	g := booted()[0]
 	mount(t, g, p.c.Export(), "4.2", "/mnt")
@@ -112,7 +112,7 @@ func TestGroupVolume(t *testing.T) {
 	if gap > took+stallTime {
 		t.Errorf("the client was not woken: the move took %v", took)
 	}
-	if locks := command(t, p.a, "locks"); !strings.Contains(locks, "/data/old") {
+	if locks := command(t, p.a, "volume", "locks"); !strings.Contains(locks, "/data/old") {
 		t.Errorf("the lock is gone:\n%s", locks)
 	}
 	if r, err := load.Stop(); err != nil || r.ErrorCount > 0 {

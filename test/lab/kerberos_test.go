@@ -25,11 +25,13 @@ func TestKerberos(t *testing.T) {
 	a, serverKeys := s.clients[0], keytab("nfs/"+ServerName)
 	s.mount(a, ServerName, "vers=4.2,sec=sys") // the client tries its machine credential first
 	s.shell(a, "umount /mnt/a")
-	s.holdfast("keys", "set", clusterVolume, "--keytab", serverKeys)
+	s.holdfast("volume", "keys", "set", clusterVolume, "--keytab", serverKeys)
 	s.underLoad(ServerName, "vers=4.2,sec=sys", s.lose(LossKill), s.lose(LossLink)) // with state protection
 
 	s.demand("sec=krb5p:krb5i:krb5")
-	rotate := func([]*Load) { s.holdfast("keys", "set", clusterVolume, "--keytab", keytab("nfs/"+ServerName)) }
+	rotate := func([]*Load) {
+		s.holdfast("volume", "keys", "set", clusterVolume, "--keytab", keytab("nfs/"+ServerName))
+	}
 	s.underLoad(ServerName, "vers=4.2,sec=krb5p", s.lose(LossKill), rotate, s.lose(LossLink), s.lose(LossTransfer))
 	s.underLoad(ServerName, "vers=4.0,sec=krb5i", s.lose(LossKill))
 	s.underLoad(ServerName, "vers=3,sec=krb5", s.lose(LossKill))

@@ -47,7 +47,7 @@ end() { pkill -x $1 || return 0; while pgrep -x $1 >/dev/null; do sleep 1; done;
 start() {
 	case $1 in
 	holdfast) setsid holdfast serve & ;;
-	holdfast-groups) setsid holdfast run-groups --watchdog ` + softWatchdog + ` & ;;
+	holdfast-groups) setsid holdfast node run-groups --watchdog ` + softWatchdog + ` & ;;
 	corosync) PATH=/usr/sbin:/usr/bin corosync ;;
 	pacemaker) PATH=/usr/sbin:/usr/bin PCMK_logfile=/var/log/pacemaker/log setsid pacemakerd & tail -F /var/log/pacemaker/log | grep --line-buffered -E 'ERROR|error:|Result of' & ;;
 	heartbeat) PATH=/usr/sbin:/usr/bin /usr/libexec/heartbeat/heartbeat ;;

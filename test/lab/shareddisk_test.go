@@ -22,7 +22,7 @@ ln -s /mnt/holdfast /run/bin; PATH=$PATH:/run/bin
 mount /dev/ubda /var/lib/holdfast
 %s
 [ ! -e /var/lib/holdfast/identity ] || holdfast serve &
-holdfast run-groups --watchdog %s &
+holdfast node run-groups --watchdog %s &
 echo $! >/run/groups.pid
 `
 

@@ -103,7 +103,7 @@ func (c *localCluster) checkUnrepaired() {
 	c.t.Helper()
 	c.await("three copies", func(v *api.VolumeStatus) bool { return v.Safety == api.SafetyFull })
 	began := time.Now()
-	c.holdfast("check")
+	c.holdfast("volume", "check")
 	c.t.Logf("the check took %v", round(time.Since(began)))
 	s, err := client.Local(c.Nodes[0].Dir).Status(c.t.Context(), false)
 	mustAll(c.t, err)
@@ -343,7 +343,7 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	if attr, err := cl.GetAttr(ctx, image.Handle()); err != nil || attr.Used != extents*4096 {
 		t.Errorf("the image uses %d bytes in %d blocks (%v)", attr.Used, extents, err)
 	}
-	c.holdfast("check")
+	c.holdfast("volume", "check")
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", c.PIDs()[0]))
 	mustAll(t, err)
 	var peak int64

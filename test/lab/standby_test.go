@@ -72,11 +72,11 @@ func TestStandby(t *testing.T) {
 	t.Run("maintenance", func(t *testing.T) {
 		leader := runFreely(t, c, loads)
 		prefer := other(t, c, leader)
-		command(t, leader, "maintenance", "on", "--for", "1h", "--why", "new switches")
+		command(t, leader, "node", "maintenance", "on", "--for", "1h", "--why", "new switches")
 		command(t, leader, "volume", "set", clusterVolume, "--prefer", prefer.Name, "--failback", "auto", "--failback-after", "1s")
 		stays(t, c, load, leader, "in maintenance")
 		start := time.Now()
-		command(t, leader, "maintenance", "off")
+		command(t, leader, "node", "maintenance", "off")
 		ctx, cancel := context.WithTimeout(t.Context(), longWait)
 		defer cancel()
 		now, err := c.AwaitLeader(ctx, leader)

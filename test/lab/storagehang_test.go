@@ -60,7 +60,7 @@ func TestUnmountHangs(t *testing.T) {
 	p.options = map[string]string{"d1": "ubd1c=" + image, "d2": "ubd1c=" + image}
 	p.form(lvmMachine+"dmsetup create shared-nfs --noudevsync --table '0 131072 linear /dev/ubdb 0'; dmsetup mknodes", noWatchdog)
 	p.share("cluster.yaml", unmountGroup)
-	p.shell("d1", "mount /dev/mapper/shared-nfs /srv/data; holdfast apply -f /mnt/cluster.yaml")
+	p.shell("d1", "mount /dev/mapper/shared-nfs /srv/data; holdfast config apply -f /mnt/cluster.yaml")
 	runsOn := func(name string) func(*api.Status) bool {
 		return func(s *api.Status) bool { return s.Groups[0].State == api.GroupRunning && s.Groups[0].Node == name }
 	}

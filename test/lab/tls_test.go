@@ -20,7 +20,7 @@ func TestTLS(t *testing.T) {
 			mustAll(t, m.StartTLS(t.Context(), file(name), anonymous))
 		}
 	}
-	mustAll(t, os.WriteFile(file("ca"), []byte(s.holdfast("keys", "show", clusterVolume, "--authority")), 0o644))
+	mustAll(t, os.WriteFile(file("ca"), []byte(s.holdfast("volume", "keys", "show", clusterVolume, "--authority")), 0o644))
 	start("ca", true)
 	a := s.clients[0]
 	if !s.readable("vers=4.2") {
@@ -67,10 +67,10 @@ func TestTLS(t *testing.T) {
 	mustAll(t, run("sh", "-ec", fmt.Sprintf("cd %s; openssl x509 -in own.pem | cat - ca.pem >>machine.pem", s.lab.Dir)))
 	start("machine", false)
 	s.refused(a, "vers=4.2,xprtsec=mtls", "unknown authority")
-	s.holdfast("keys", "set", clusterVolume, "--client-ca", file("own"))
+	s.holdfast("volume", "keys", "set", clusterVolume, "--client-ca", file("own"))
 	renew := func([]*Load) {
 		openssl("server", leaf+" -addext subjectAltName=DNS:"+ServerName)
-		s.holdfast("keys", "set", clusterVolume, "--certificate", file("server"))
+		s.holdfast("volume", "keys", "set", clusterVolume, "--certificate", file("server"))
 	}
 	s.underLoad(ServerName, "vers=4.1,xprtsec=mtls", renew, s.lose(LossKill), renew, s.lose(LossTransfer))
 	checkEqual(t, s.Cluster)

@@ -24,7 +24,7 @@ func TestGroupTolerates(t *testing.T) {
 	l := ForTest(t)
 	booted := startGuests(t, l, 1)
 	p := newDiskPair(t, l, groupTick)
-	p.shell(p.a, "chmod 777 $D; holdfast adopt $D"+adoptFlags)
+	p.shell(p.a, "chmod 777 $D; holdfast volume adopt $D"+adoptFlags)
 	g := booted()[0]
 	mount(t, g, p.c.Export(), "4.2", "/mnt")
 	load, err := g.StartLoad(t.Context(), work.LoadArgs{Dir: "/mnt", ProbeOnly: true})
@@ -49,8 +49,8 @@ func TestGroupTolerates(t *testing.T) {
 	mustAll(t, heal())
 
 	file := filepath.Join(l.Dir, "wrong.yaml")
-	mustAll(t, os.WriteFile(file, []byte(command(t, p.b, "export-config")+"  - {name: more, resources: [{mount: {device: /dev/nosuch, at: /srv/more}}]}\n"), 0o600))
-	for _, args := range [][]string{{"diff"}, {"apply", "--dry-run"}, {"apply"}} {
+	mustAll(t, os.WriteFile(file, []byte(command(t, p.b, "config", "show")+"  - {name: more, resources: [{mount: {device: /dev/nosuch, at: /srv/more}}]}\n"), 0o600))
+	for _, args := range [][]string{{"config", "diff"}, {"config", "apply", "--dry-run"}, {"config", "apply"}} {
 		if out := refused(t, p.b, append(args, "-f", file)...); strings.Count(out, "/dev/nosuch does not exist") != 2 {
 			t.Errorf("%s does not say that both nodes lack the disk:\n%s", args, out)
 		}

@@ -13,7 +13,8 @@ import (
 )
 
 // TestRollingUpgrade takes a cluster from this release to a build that is one cluster version
-// ahead, node by node with `holdfast roll`, while a client writes over mounts of every NFS version.
+// ahead, node by node with `holdfast node roll`, while a client writes over mounts of every NFS
+// version.
 func TestRollingUpgrade(t *testing.T) {
 	t.Parallel()
 	l := ForTest(t)
@@ -49,14 +50,14 @@ func TestRollingUpgrade(t *testing.T) {
 	checkEqual(t, c)
 }
 
-// rollAll upgrades the cluster by running the given binary's `roll` on one node. The command for
-// each node asks this test to restart that node, as ssh would, and waits.
+// rollAll upgrades the cluster by running the given binary's `node roll` on one node. The command
+// for each node asks this test to restart that node, as ssh would, and waits.
 func rollAll(t *testing.T, c *Cluster, from *Node, binary string) string {
 	t.Helper()
 	wishes := t.TempDir()
 	served, stop := make(chan error, 1), make(chan struct{})
 	go func() { served <- serveRestartRequests(c, wishes, stop) }()
-	out, err := holdfast(t.Context(), binary, from.netns, "--data", from.Data, "roll", "--timeout", "1m", "--run",
+	out, err := holdfast(t.Context(), binary, from.netns, "--data", from.Data, "node", "roll", "--timeout", "1m", "--run",
 		fmt.Sprintf(`touch %[1]s/{node}.wish; while [ -e %[1]s/{node}.wish ]; do sleep 0.02; done; cat %[1]s/{node}.done`, wishes))
 	close(stop)
 	if err := errors.Join(err, <-served); err != nil {

@@ -108,7 +108,7 @@ func releaseByName(t *testing.T, n *Node, holder, other *Guest) {
 		t.Errorf("clients does not list %q: %v\n%s", owner, err, out)
 	}
 	var held []api.LockStatus
-	out, err := n.Holdfast(t.Context(), "locks", "main", "-o", "json")
+	out, err := n.Holdfast(t.Context(), "volume", "locks", "main", "-o", "json")
 	if err != nil || json.Unmarshal([]byte(out), &held) != nil ||
 		!slices.ContainsFunc(held, func(l api.LockStatus) bool { return l.Path == "/data/released" && strings.HasPrefix(l.Owner, owner) }) {
 		t.Errorf("locks does not list the lock of %q: %v\n%s", owner, err, out)

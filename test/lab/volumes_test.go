@@ -19,7 +19,7 @@ import (
 // volumeCounts configures TestManyVolumes. Its network has enough addresses for 150 volumes.
 var volumeCounts = flag.String("volumes", "25,50", "how many volumes to serve, one `number` after the other")
 
-// manyVolumes returns a file for `holdfast apply` with count volumes, and their addresses.
+// manyVolumes returns a file for `holdfast config apply` with count volumes, and their addresses.
 func manyVolumes(count int) (file string, addrs []string) {
 	var text strings.Builder
 	text.WriteString("volumes:\n")
@@ -77,7 +77,7 @@ func serveVolumes(t *testing.T, c *Cluster, count int) []string {
 	if err := os.WriteFile(file, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.Nodes[0].Holdfast(t.Context(), "apply", "--yes", "-f", file); err != nil {
+	if _, err := c.Nodes[0].Holdfast(t.Context(), "config", "apply", "--yes", "-f", file); err != nil {
 		t.Fatal(err)
 	}
 	awaitAll(t, c.lab, addrs)

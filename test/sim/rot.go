@@ -136,7 +136,7 @@ func (l *serverProcess) stepAside() {
 // successor returns the node that should lead instead of this process, or 0 if there is none.
 func (l *serverProcess) successor() uint64 { return l.decide().To }
 
-// checks is the state of `holdfast check --repair`.
+// checks is the state of `holdfast volume check --repair`.
 type checks struct {
 	running bool
 	floor   uint64 // the mark is after this index
@@ -259,8 +259,8 @@ func (w *World) void() {
 	w.err = errVoid
 }
 
-// compare handles the digests as `holdfast check --repair` does, by rebuilding any replica that
-// differs from the majority. Those replicas must be the corrupt ones.
+// compare handles the digests as `holdfast volume check --repair` does, by rebuilding any replica
+// that differs from the majority. Those replicas must be the corrupt ones.
 func (w *World) compare(nodes []*node, all []*digested) {
 	w.stats.Checks++
 	right := w.oracle.marks[all[0].index]

@@ -117,7 +117,7 @@ func (f *fixture) text() string { return base32.StdEncoding.EncodeToString(seed.
 func (f *fixture) data(node int) string { return filepath.Join(f.dir, fmt.Sprint("n", node)) }
 
 func (f *fixture) start(node int) {
-	cmd := exec.Command(binary, "form", "--serve", "--data", f.data(node), "--name", fmt.Sprint("n", node), "--tick", "50ms",
+	cmd := exec.Command(binary, "node", "form", "--serve", "--data", f.data(node), "--name", fmt.Sprint("n", node), "--tick", "50ms",
 		"--secret-file", "secret", "--initial", "cluster.yaml", "--provisioner-token", "token")
 	for i, host := range f.config.Nodes {
 		cmd.Args = append(cmd.Args, fmt.Sprintf("n%d=%s:7430", i, host), fmt.Sprint("--replace=n", i))

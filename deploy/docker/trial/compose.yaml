@@ -4,7 +4,7 @@ name: holdfast
 x-node: &node
   image: holdfast:dev
   pull_policy: never
-  command: form --serve --initial /cluster.yaml --replace a,b,c a=172.29.20.11 b=172.29.20.12 c=172.29.20.13
+  command: node form --serve --initial /cluster.yaml --replace a,b,c a=172.29.20.11 b=172.29.20.12 c=172.29.20.13
   environment:
     HOLDFAST_DATA: /data/node
     HOLDFAST_SECRET: nQ7vXk2LmZp9RtB4wYc8HdJ3sFg6UaE1oKi5TbWx # public, so only for a trial

@@ -217,7 +217,7 @@ var examples = []struct {
 	{"replica-damaged",
 		func(s *api.Status) {
 			s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c-2.x", Detail: "open its store: no such file"}}
-		}, nil, "`holdfast check main --repair --wrong c-2.x`"},
+		}, nil, "`holdfast volume check main --repair --wrong c-2.x`"},
 	{"replica-damaged", func(s *api.Status) {
 		s.Volumes[0].Faults = []api.Fault{{Kind: api.FaultDamaged, Node: "c", Detail: "bad checksum", Corrupt: true}}
 	}, nil, "is rebuilt automatically"},

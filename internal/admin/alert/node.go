@@ -175,7 +175,7 @@ var removedNodeReturned = eachNodeFault(api.FaultReturned, func(f *api.Fault) ap
 var copyKept = eachNodeFault(api.FaultKept, func(f *api.Fault) api.Alert {
 	return api.Alert{
 		Text:   "node " + f.Node + " has unused old copies in " + f.Detail,
-		Remedy: "Delete the contents of that directory once `holdfast check VOLUME` has passed and no file is missing",
+		Remedy: "Delete the contents of that directory once `holdfast volume check VOLUME` has passed and no file is missing",
 	}
 })
 
@@ -294,7 +294,7 @@ func maintenance(s *view, found func(api.Alert)) {
 	if s.Maintenance != "" {
 		found(api.Alert{
 			Text:   "the cluster is in maintenance mode (" + s.Maintenance + ")",
-			Remedy: "Run `holdfast maintenance off` when you have finished",
+			Remedy: "Run `holdfast node maintenance off` when you have finished",
 		})
 	}
 }

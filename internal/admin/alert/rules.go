@@ -223,7 +223,7 @@ var rules = []Rule{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
 		Message: "volume V: the copy on node X has acknowledged data that the other copies are missing",
 		Meaning: "so many other nodes were rolled back, from machine images or copies of their directories, that they continued without noticing the missing data. This copy is left untouched and does not participate",
-		Action:  "back it up on that node (`holdfast volume save main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast check main --repair --wrong NODE`",
+		Action:  "back it up on that node (`holdfast volume save main FILE --as-is`), restore the backup as another volume, and copy over the missing data. Then rebuild the copy with `holdfast volume check main --repair --wrong NODE`",
 	},
 	{
 		Code: "replica-rolled-back", Severity: api.SeverityReduced, find: rolledBack,
@@ -346,7 +346,7 @@ var rules = []Rule{
 		Code: "tls-expiry", Severity: api.SeverityAttention, find: tlsExpiry,
 		Message: "volume V: its TLS certificate expires on DATE",
 		Meaning: "the certificate that you gave the volume, or that of a connected client, has expired or expires within 30 days or a quarter of its lifetime. Open connections continue, but clients cannot reconnect after a failover",
-		Action:  "renew the volume's certificate (`holdfast keys set VOLUME`) or the client's (`holdfast cert create NAME --nfs`). The alert for a client ends when the client reconnects, as after `holdfast move`",
+		Action:  "renew the volume's certificate (`holdfast volume keys set VOLUME`) or the client's (`holdfast cert create NAME --nfs`). The alert for a client ends when the client reconnects, as after `holdfast move`",
 	},
 	{
 		Code: "names-unknown", Severity: api.SeverityAttention, After: dnsGrace, find: unknownNames,
@@ -592,7 +592,7 @@ var rules = []Rule{
 		Code: "copies-kept", Severity: api.SeverityAttention, find: copyKept, Benign: true,
 		Message: "node X has unused old copies",
 		Meaning: "a copy was rebuilt, or a volume was recovered without it. The old files are kept in case that was a mistake",
-		Action:  "delete the contents of the reported directory once `holdfast check VOLUME` has passed and no file is missing",
+		Action:  "delete the contents of the reported directory once `holdfast volume check VOLUME` has passed and no file is missing",
 	},
 	{
 		Code: "standby", Severity: api.SeverityAttention, find: standby, Benign: true,
@@ -604,6 +604,6 @@ var rules = []Rule{
 		Code: "maintenance", Severity: api.SeverityAttention, find: maintenance, Benign: true,
 		Message: "the cluster is in maintenance mode",
 		Meaning: "as above",
-		Action:  "run `holdfast maintenance off` when you have finished",
+		Action:  "run `holdfast node maintenance off` when you have finished",
 	},
 }

@@ -73,7 +73,7 @@ func severity(v *api.VolumeStatus) api.Severity {
 
 // repair returns the command that rebuilds a replica.
 func repair(v *api.VolumeStatus, node string) string {
-	return "`holdfast check " + v.Name + " --repair --wrong " + node + "`"
+	return "`holdfast volume check " + v.Name + " --repair --wrong " + node + "`"
 }
 
 // recovery returns the advice for the permanent loss of most replicas.
@@ -386,7 +386,7 @@ var dataLost = eachVolume(func(_ *view, v *api.VolumeStatus, found func(api.Aler
 	if slices.ContainsFunc(v.Replicas, func(r api.ReplicaStatus) bool { return !r.Active && !r.Witness }) {
 		remedy = "Start the nodes that are not responding, whose copies may be intact"
 	}
-	found(api.Alert{Text: "no copy that responds is intact for parts of " + api.List(names), Detail: "Clients get I/O errors for those parts. `holdfast check " + v.Name + "` lists the files", Remedy: remedy})
+	found(api.Alert{Text: "no copy that responds is intact for parts of " + api.List(names), Detail: "Clients get I/O errors for those parts. `holdfast volume check " + v.Name + "` lists the files", Remedy: remedy})
 })
 
 func replicaDamaged(s *view, found func(api.Alert)) {
@@ -538,7 +538,7 @@ var tlsExpiry = leaderFault(api.FaultTLSExpiry, func(v *api.VolumeStatus, f *api
 	return api.Alert{
 		Text:   f.Detail,
 		Detail: "Clients cannot reconnect with an expired certificate, so they would hang at the next failover",
-		Remedy: "Renew it with `holdfast keys set " + v.Name + "` or, for a client, `holdfast cert create NAME --nfs`",
+		Remedy: "Renew it with `holdfast volume keys set " + v.Name + "` or, for a client, `holdfast cert create NAME --nfs`",
 	}
 })
 

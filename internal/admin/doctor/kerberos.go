@@ -46,7 +46,7 @@ func checkKerberos(ctx context.Context, _ *host, cfg *Config) []finding {
 const synchronize = "Synchronize the clocks of the nodes, the clients and the KDC with NTP."
 
 func checkKerberosVolume(ctx context.Context, r Resolver, v *KerberosVolume) (all []finding) {
-	give := "Run `holdfast keys set " + v.Name + " --keytab FILE`."
+	give := "Run `holdfast volume keys set " + v.Name + " --keytab FILE`."
 	switch {
 	case v.Err != nil:
 		return []finding{{Problem, fmt.Sprintf("The keytab of volume %s is unreadable: %v.", v.Name, v.Err), give}}

@@ -21,7 +21,7 @@ import (
 // also sets From.
 func (cfg *Config) Aim(ctx context.Context, all *config.Spec, v *config.VolumeSpec, peer string) error {
 	if host, _, _ := net.SplitHostPort(peer); v.MountAddr().Addr().IsLoopback() && host != "" && host != "localhost" && !net.ParseIP(host).IsLoopback() {
-		return api.Errorf(http.StatusConflict, "the drill cannot follow volume %s, which listens on a loopback address: run `holdfast move %[1]s` while clients work, and see their wait in `holdfast failovers`", v.Name)
+		return api.Errorf(http.StatusConflict, "the drill cannot follow volume %s, which listens on a loopback address: run `holdfast move %[1]s` while clients work, and see their wait in `holdfast events failovers`", v.Name)
 	}
 	var paths, plain []string
 	for i := range v.Exports {

@@ -160,7 +160,7 @@ func (w Volumes) Apply(ctx context.Context, q api.ApplyRequest) (api.Change, err
 	old, next := state.Spec(), &cmd.ApplySpec.Spec
 	gone := slices.DeleteFunc(namesOf(old.Volumes, func(v config.VolumeSpec) string { return v.Name }), func(name string) bool { return next.Volume(name) != nil })
 	if len(gone) > 0 && !q.Delete {
-		return api.Change{}, invalid("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast export-config` to keep them", api.List(gone))
+		return api.Change{}, invalid("the file is missing %s: add --delete to delete missing volumes with all their data, or see `holdfast config show` to keep them", api.List(gone))
 	}
 	for _, name := range gone {
 		if err := w.checkUnlocked(ctx, name); err != nil {

@@ -145,7 +145,7 @@ func isPack(name string) bool {
 }
 
 func errOtherLinks(object string) error {
-	return fmt.Errorf("%q has another hard link, whose owner would change too. If `holdfast adopt` was interrupted, run it again. Otherwise remove the link (`find -samefile` finds it)", object)
+	return fmt.Errorf("%q has another hard link, whose owner would change too. If `holdfast volume adopt` was interrupted, run it again. Otherwise remove the link (`find -samefile` finds it)", object)
 }
 
 // BeginRelease records a release and marks its replica. The node keeps a marked replica when the

@@ -1,5 +1,5 @@
-// Package forming implements `holdfast form`, which every machine of a new or growing cluster runs
-// with the same list of machines and the same secret.
+// Package forming implements `holdfast node form`, which every machine of a new or growing cluster
+// runs with the same list of machines and the same secret.
 //
 // A machine that is not a node is blank. While it runs the command, it listens on its peer address
 // and answers other runs of the command. Both sides prove over TLS that they know the secret.

@@ -42,7 +42,7 @@ func NewKey(cluster, secret string) (*Key, error) {
 	if why := weakness(secret); why != "" {
 		return nil, fmt.Errorf("the secret is too weak, because %s: generate one with `head -c 32 /dev/urandom | base64`", why)
 	}
-	seed, err := pbkdf2.Key(sha256.New, secret, []byte("holdfast form "+cluster), iterations, ed25519.SeedSize)
+	seed, err := pbkdf2.Key(sha256.New, secret, []byte("holdfast node form "+cluster), iterations, ed25519.SeedSize)
 	if err != nil {
 		return nil, fmt.Errorf("derive a key from the secret: %w", err)
 	}

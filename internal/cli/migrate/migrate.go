@@ -1,5 +1,5 @@
 // Package migrate converts the configuration of another NFS server or cluster manager into a file
-// for "holdfast apply" or "holdfast switch".
+// for "holdfast config apply" or "holdfast switch".
 //
 // A Source reads one file format and translates it into a Setup. Settings that have no effect in
 // Holdfast are omitted, each with a reason. Anything that would behave differently or is not

@@ -59,10 +59,10 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 // AskForKeys adds remarks about the keys that the options of c, an entry of e, need.
 func (c *Client) AskForKeys(e *Export) {
 	if c.Options.NeedsKerberos() {
-		e.Ask("Kerberos needs the old server's keytab: once the volume exists, run `holdfast keys set VOLUME --keytab /etc/krb5.keytab`")
+		e.Ask("Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`")
 	}
 	if c.Options.Security.Refused.Has(volume.TransportPlain) {
-		e.Ask("clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast keys set`")
+		e.Ask("clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast volume keys set`")
 	}
 }
 

@@ -212,7 +212,7 @@ func (s *Setup) takeOver(template config.VolumeSpec, spare []config.Prefix) []co
 		if home < 0 {
 			if servers[g] != (Position{}) && len(g.Resources) > 0 {
 				g.Held = true
-				g.Ask(servers[g], "this group ran an NFS server, but no known export is on a file system that it mounts; also pass /etc/exports or ganesha.conf to `holdfast import`, or import without --own-server")
+				g.Ask(servers[g], "this group ran an NFS server, but no known export is on a file system that it mounts; also pass /etc/exports or ganesha.conf to `holdfast config import`, or import without --own-server")
 			}
 			continue
 		}

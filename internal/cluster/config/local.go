@@ -118,7 +118,7 @@ func (l *Limits) setDefaults() {
 func (*Local) hint(key string) string {
 	switch key {
 	case "volumes", "nodes", "cluster":
-		return "it belongs in the cluster configuration, which you load with `holdfast apply`"
+		return "it belongs in the cluster configuration, which you load with `holdfast config apply`"
 	case "timing":
 		return "timing is a cluster setting that is chosen with `holdfast init`"
 	case "balancer", "proxy", "send_proxy", "proxy_protocol", "trusted_proxies":

@@ -16,7 +16,7 @@ import (
 	"holdfast/internal/volume"
 )
 
-// Spec is the declarative part of the cluster state. "holdfast apply" reads it and "holdfast
+// Spec is the declarative part of the cluster state. "holdfast config apply" reads it and "holdfast
 // export-config" prints it as YAML; the cluster stores it and the API returns it as JSON.
 type Spec struct {
 	// Cluster is the cluster's name, which guards against applying a file to the wrong cluster. It

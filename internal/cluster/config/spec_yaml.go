@@ -14,7 +14,7 @@ type yamlWriter struct{ strings.Builder }
 // It omits defaults and preserves the order of s.
 func (s *Spec) YAML() []byte {
 	var w yamlWriter
-	w.line(0, "# Cluster configuration. Edit it, review the changes with `holdfast diff -f FILE`, then run `holdfast apply -f FILE`.")
+	w.line(0, "# Cluster configuration. Edit it, review the changes with `holdfast config diff -f FILE`, then run `holdfast config apply -f FILE`.")
 	if s.Cluster != "" {
 		w.line(0, "cluster: %s", Quote(s.Cluster))
 		w.WriteByte('\n')

@@ -20,7 +20,7 @@ import (
 	"holdfast/test/tier"
 )
 
-const header = "# Cluster configuration. Edit it, review the changes with `holdfast diff -f FILE`, then run `holdfast apply -f FILE`.\n"
+const header = "# Cluster configuration. Edit it, review the changes with `holdfast config diff -f FILE`, then run `holdfast config apply -f FILE`.\n"
 
 func TestYAML(t *testing.T) {
 	want := header + `cluster: holdfast

@@ -1,5 +1,5 @@
-// Package failoverapi holds the internal routes (see package peerapi) that `holdfast run-groups`
-// and the nodes of a pair use.
+// Package failoverapi holds the internal routes (see package peerapi) that `holdfast node
+// run-groups` and the nodes of a pair use.
 package failoverapi
 
 import (
@@ -23,8 +23,8 @@ type Leases interface {
 	RunGroups(ctx context.Context, node uint64, r failover.Report) (failover.Answer, error)
 }
 
-// Inspections passes questions about a machine to its `holdfast run-groups`, which sees the machine
-// as the resources will: as root, and outside the node's sandbox.
+// Inspections passes questions about a machine to its `holdfast node run-groups`, which sees the
+// machine as the resources will: as root, and outside the node's sandbox.
 type Inspections interface {
 	// InspectHere returns what this node's machine lacks for a configuration.
 	InspectHere(ctx context.Context, spec *config.Spec) []api.Finding

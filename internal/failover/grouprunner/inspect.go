@@ -327,10 +327,10 @@ func (in *inspection) watchdog(path string) {
 	options, err := strconv.ParseUint(watchdogAttribute(path, "options"), 0, 32)
 	switch {
 	case watchdogAttribute(path, "dev") == "":
-		in.add(api.FindingWarning, "If status says so after the switch, run `modprobe softdog` and give that device to `holdfast run-groups --watchdog`.",
+		in.add(api.FindingWarning, "If status says so after the switch, run `modprobe softdog` and give that device to `holdfast node run-groups --watchdog`.",
 			"The kernel does not describe %s, so it may be unusable. %s", path, then)
 	case err == nil && options&unix.WDIOF_MAGICCLOSE == 0 && !noWayOut(path):
-		in.add(api.FindingWarning, "Run `modprobe softdog`, and give that device to `holdfast run-groups --watchdog`.",
+		in.add(api.FindingWarning, "Run `modprobe softdog`, and give that device to `holdfast node run-groups --watchdog`.",
 			"%s stops when the process that feeds it dies, so it is unusable. %s", path, then)
 	case watchdogAttribute(path, "state") == "active":
 		in.add(api.FindingWarning, "SBD releases it when it stops. systemd uses it if RuntimeWatchdogSec= is set.", "Another program is using %s. %s", path, then)

@@ -114,7 +114,7 @@ func checkVolumesDir(path string) (marked bool, err error) {
 	}
 	entries, err := os.ReadDir(path)
 	if len(entries) > 0 {
-		err = fmt.Errorf("%s contains other files; specify a new directory next to them. To turn existing files into a volume, use `holdfast adopt`", path)
+		err = fmt.Errorf("%s contains other files; specify a new directory next to them. To turn existing files into a volume, use `holdfast volume adopt`", path)
 	}
 	return false, err
 }

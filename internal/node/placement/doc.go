@@ -7,7 +7,7 @@
 //
 // Every deliberate leadership transfer is decided here: by the leader's own loop, by `holdfast
 // move`, and by a node that is stopping. The status carries each member's Reasons, from which
-// `holdfast standby` and `roll` know whether the leader will find a successor.
+// `holdfast standby` and `node roll` know whether the leader will find a successor.
 //
 // Package replica handles only the transfers that cannot wait for this package: from a leader whose
 // disk hangs, that has no valid state, or that was removed from the group. If one of these

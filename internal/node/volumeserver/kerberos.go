@@ -106,9 +106,9 @@ func (k *kerberos) logRefusal(client netip.AddrPort, err error) {
 	case skewed:
 		remedy = "set the clocks (`holdfast doctor`)"
 	case errors.Is(err, gss.ErrNoKeytab):
-		remedy = "if it is to use Kerberos, run `holdfast keys set`"
+		remedy = "if it is to use Kerberos, run `holdfast volume keys set`"
 	case errors.Is(err, krb5.ErrNoKey):
-		remedy = "compare `holdfast keys show` with `kvno` on the client"
+		remedy = "compare `holdfast volume keys show` with `kvno` on the client"
 	case errors.Is(err, krb5.ErrExpired):
 		remedy = "the user needs a new ticket (`kinit`)"
 	case errors.Is(err, gss.ErrReplay):

@@ -70,7 +70,7 @@ func (o openVolume) Send(ctx context.Context, options volume.SendOptions, yield 
 	err := o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.volume.Send(ctx, options, yield) })
 	if _, ok := errors.AsType[*volume.BlockError](err); ok {
 		// The status is visible to the witness, so this error names no file.
-		return fmt.Errorf("a file has no intact copy: restore or delete the files that `holdfast check %s` lists, then run `holdfast backup run` or `holdfast mirror sync`: %w", o.in.name, err)
+		return fmt.Errorf("a file has no intact copy: restore or delete the files that `holdfast volume check %s` lists, then run `holdfast backup run` or `holdfast mirror sync`: %w", o.in.name, err)
 	}
 	return err
 }

@@ -191,7 +191,7 @@ func (rc *reconciler) suppliesBlocks(ctx context.Context, node uint64) bool {
 // judgeRemaining returns an error if a check has found that a remaining replica may be worse than
 // another, and else a reason to check again, if there is one.
 func judgeRemaining(res *api.CheckResult, remaining []string) (again string, _ error) {
-	remedy := "run `holdfast check " + res.Volume + " --repair`"
+	remedy := "run `holdfast volume check " + res.Volume + " --repair`"
 	if len(remaining) == 1 {
 		remedy = "keep another copy with `holdfast volume set " + res.Volume + " --nodes NAMES`"
 	}
@@ -208,9 +208,9 @@ func judgeRemaining(res *api.CheckResult, remaining []string) (again string, _ e
 			switch {
 			case o.Digest == "":
 			case o.Digest != r.Digest && len(remaining) == 1: // a leaving replica cannot take over
-				return "", fmt.Errorf("the copies on nodes %s and %s differ: undo the change with `holdfast volume set %s --nodes NAMES`, and name the wrong one with `holdfast check %[3]s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
+				return "", fmt.Errorf("the copies on nodes %s and %s differ: undo the change with `holdfast volume set %s --nodes NAMES`, and name the wrong one with `holdfast volume check %[3]s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
 			case o.Digest != r.Digest:
-				return "", fmt.Errorf("the copies on nodes %s and %s differ: name the wrong one with `holdfast check %s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
+				return "", fmt.Errorf("the copies on nodes %s and %s differ: name the wrong one with `holdfast volume check %s --repair --wrong NODE`", r.Node, o.Node, res.Volume)
 			case r.LostBytes > 0 && o.LostBytes == 0:
 				again = fmt.Sprintf("node %s has yet to repair its copy from node %s", r.Node, o.Node)
 			}

@@ -170,7 +170,7 @@ func (t *transportSecurity) verify(chain []*x509.Certificate, at time.Time) (err
 // closed logs why a handshake has failed.
 func (t *transportSecurity) closed(c *rpc.Conn, err error) {
 	if errors.Is(err, rpc.ErrHandshake) && t.ctx.Err() == nil && t.access.refusals.fresh(refusal{c.RemoteAddr().Addr(), "TLS"}, time.Now()) {
-		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the name that it mounts (`holdfast keys show`)",
+		t.log.Info("a TLS handshake failed: check the client's certificate, and that it trusts the volume's for the name that it mounts (`holdfast volume keys show`)",
 			"client", c.RemoteAddr(), "err", err)
 	}
 }

@@ -54,7 +54,7 @@ func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		_, err := t.copy(ctx, v)
 		if lost := t.volume.Missing(); err == nil && lost > 0 {
-			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast check %s` lists the files; restore or delete them first", humanize.IBytes(lost), c.Volume)
+			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast volume check %s` lists the files; restore or delete them first", humanize.IBytes(lost), c.Volume)
 		}
 		return err
 	})

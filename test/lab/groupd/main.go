@@ -1,5 +1,5 @@
-// Command groupd runs a machine's failover groups like `holdfast run-groups`, but with a file as
-// the watchdog, or with no watchdog. The lab resets a machine whose file is too old.
+// Command groupd runs a machine's failover groups like `holdfast node run-groups`, but with a file
+// as the watchdog, or with no watchdog. The lab resets a machine whose file is too old.
 package main
 
 import (

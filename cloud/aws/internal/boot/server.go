@@ -230,7 +230,7 @@ func (s *Server) adopt(ctx context.Context, created bool, own netip.Addr) error 
 	case len(s.Clients) == 0:
 		return amazon.Refuse("the disk has no volume named %s; to create it, add --adopt or --format, and --client", volumeName)
 	}
-	args := []string{"adopt", s.Mount, "--data", dir, "--name", volumeName, "--listen", netip.AddrPortFrom(own, config.DefaultNFSPort).String()}
+	args := []string{"volume", "adopt", s.Mount, "--data", dir, "--name", volumeName, "--listen", netip.AddrPortFrom(own, config.DefaultNFSPort).String()}
 	for _, c := range s.Clients {
 		args = append(args, "--client", c)
 	}

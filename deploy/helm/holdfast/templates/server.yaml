@@ -57,6 +57,7 @@ spec:
           {{- include "holdfast.image" (list . "holdfast") | nindent 10 }}
           {{- include "holdfast.unprivileged" . | nindent 10 }}
           args:
+            - node
             - form
             - --serve
             - --cluster={{ .Release.Name }}

@@ -178,7 +178,7 @@ output "mount" {
 }
 
 output "machines" {
-  description = "The machines, as `holdfast form` lists them."
+  description = "The machines, as `holdfast node form` lists them."
   value       = local.list
 }
 

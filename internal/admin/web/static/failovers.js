@@ -1,4 +1,4 @@
-// The reports of failovers and moves, as in `holdfast failovers`.
+// The reports of failovers and moves, as in `holdfast events failovers`.
 
 import { html, useState } from "./lib.js";
 import { url, usePoll } from "./api.js";

@@ -13,7 +13,7 @@
     - holds: "{{ 'data' not in holdfast_settings }}"
       remedy: The service needs its data in /var/lib/holdfast. Mount the disk there.
     - holds: "{{ not ansible_check_mode }}"
-      remedy: This role has no check mode. Preview a cluster file with `holdfast diff`.
+      remedy: This role has no check mode. Preview a cluster file with `holdfast config diff`.
   loop_control:
     label: "{{ item.remedy }}"
 
@@ -98,7 +98,7 @@
 - name: Form the cluster
   ansible.builtin.command:
     argv: >-
-      {{ ['holdfast', 'form', '--output=json', '--secret-file=-', '--cluster', holdfast_cluster, '--name', inventory_hostname]
+      {{ ['holdfast', 'node', 'form', '--output=json', '--secret-file=-', '--cluster', holdfast_cluster, '--name', inventory_hostname]
          + holdfast_replace | map('regex_replace', '^', '--replace=') | list + holdfast_form_flags + _holdfast_machines.split() }}
     stdin: "{{ _holdfast_secret }}"
   register: _holdfast_form
@@ -132,7 +132,7 @@
 
 - name: Apply the cluster file
   ansible.builtin.command:
-    argv: "{{ ['holdfast', 'apply', '--output=json', '--file=-'] + holdfast_apply_flags }}"
+    argv: "{{ ['holdfast', 'config', 'apply', '--output=json', '--file=-'] + holdfast_apply_flags }}"
     stdin: "{{ lookup('template', holdfast_cluster_file, convert_data=false) }}"
   when: holdfast_cluster_file | length > 0 and inventory_hostname == _holdfast_data_nodes[0]
   register: _holdfast_apply

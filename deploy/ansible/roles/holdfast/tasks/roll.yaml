@@ -40,7 +40,7 @@
 
     # For a node in standby, roll only waits until its copies are in sync.
     - name: Wait for node {{ _holdfast_node }} to catch up
-      ansible.builtin.command: holdfast roll --only {{ _holdfast_node }} --run true
+      ansible.builtin.command: holdfast node roll --only {{ _holdfast_node }} --run true
       delegate_to: "{{ _holdfast_admin }}"
       when: not holdfast_allow_outage | bool
       changed_when: false
