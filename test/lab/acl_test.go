@@ -238,7 +238,7 @@ func (c *aclClient) posixACL(flag int) []any {
 	return []any{len(entries), len(entries), entries}
 }
 
-// nfs4ACL returns random ACEs, except for those that docs/reference/acls.md lists as differences.
+// nfs4ACL returns random ACEs, except for those that docs/how-to/use-acls.md lists as differences.
 func (c *aclClient) nfs4ACL(dir bool) (aces []any) {
 	flags := []int{0}
 	if dir && c.rnd.IntN(2) == 0 {

@@ -7,9 +7,9 @@ import (
 	"testing"
 )
 
-// TestAttacks runs attacks against three nodes, none of which may succeed. It prints the table in
-// docs/explanation/fault-tests.md, including the impact on a legitimate client, which depends on
-// the machine's other load. LAB_ATTACK selects attacks by a substring of their names.
+// TestAttacks runs attacks against three nodes, none of which may succeed. It prints their impact
+// on a legitimate client, which depends on the machine's other load. LAB_ATTACK selects attacks by
+// a substring of their names.
 func TestAttacks(t *testing.T) {
 	l := ForTest(t)
 	c, err := l.FormNodes(t.Context(), ClusterOptions{Binary: holdfastBinary(t), Roles: DataNodes(3)})

@@ -55,7 +55,7 @@ type outcome struct {
 	alarms []Verdict // verdicts that clients were waiting while the client was served
 }
 
-// TestClientsAreServed generates the table in docs/explanation/fault-tests.md. A client writes
+// TestClientsAreServed prints how long clients wait during partial failures. A client writes
 // during a fault while another process polls the status. While the fault lasts, the client must be
 // served if any node is able to, and the status must come to say whether it is.
 func TestClientsAreServed(t *testing.T) {

@@ -79,24 +79,24 @@ var rules = []Rule{
 		Code: "certificate-refused", Severity: api.SeverityAttention, find: certificateRefused, Local: true,
 		Message: "node X rejects this node's certificate",
 		Meaning: "this node was removed, possibly by `holdfast recover`, or a clock is off by months. The queried node cannot determine which. Nodes that were removed together by a recovery may serve stale data at the volumes' addresses",
-		Action:  "run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [recovery](../how-to/recover.md)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
+		Action:  "run `holdfast status` on X. If it does not list this node, stop holdfast here immediately (see [recovery](../how-to/recover.md#the-majority-is-lost)). Otherwise compare `date` on both nodes and correct the wrong clock. Do not delete any data directory before doing so",
 	},
 	{
 		Code: "node-alone", Severity: api.SeverityCutOff, find: nodeIsolated, Local: true,
 		Message: "node X cannot reach any other node (since DATE)",
 		Meaning: "its network is down, or all other nodes are down. It cannot determine which, so it does not know whether volumes are being served. The status shown dates from that time",
-		Action:  "query another node. If none responds, start them, because a volume needs a majority of its nodes. If they are permanently lost, [recover](../how-to/recover.md)",
+		Action:  "query another node. If none responds, start them, because a volume needs a majority of its nodes. If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
 		Code: "pair-split", Severity: api.SeverityDown, find: pairSplit,
 		Message: "nodes X and Y have both continued alone",
 		Meaning: "a fencing device or an administrator wrongly confirmed that a machine was off. Each node may now have data that the other is missing",
-		Action:  "choose one node and save the other node's volumes (see [two machines](../how-to/recover-a-pair.md#if-both-nodes-continued-alone))",
+		Action:  "choose one node and save the other node's volumes (see [two machines](../how-to/recover.md#if-both-nodes-continued-alone))",
 	},
 	{
 		Code: "pair-waits", Severity: api.SeverityDown, find: pairWaits,
 		Message: "node X was alone before it restarted and is waiting for node Y",
-		Meaning: "in a [two-node cluster](../how-to/set-up-a-pair.md), a node that has just started does not know what happened while it was down",
+		Meaning: "in a [two-node cluster](../how-to/set-up-fencing.md#two-machines-without-a-witness), a node that has just started does not know what happened while it was down",
 		Action:  "start Y or, if you are sure that it is powered off, run `holdfast node confirm-off b`",
 	},
 	{
@@ -121,7 +121,7 @@ var rules = []Rule{
 		Code: "files-gone", Severity: api.SeverityDown, After: takeoverGrace, find: filesGone,
 		Message: "volume V: the files of most copies are missing",
 		Meaning: "the volume's files were missing when the listed nodes started. Acknowledged data may be missing with them, so no node starts with an empty volume",
-		Action:  "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. The volume resumes once a majority of its nodes have their files. If no copy remains, only the latest backup is left. See [recovery](../how-to/recover.md)",
+		Action:  "stop holdfast on those nodes, mount the disks or move the directories back, and start it again. The volume resumes once a majority of its nodes have their files. If no copy remains, only the latest backup is left. See [recovery](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
 		Code: "newest-data-away", Severity: api.SeverityDown, After: takeoverGrace, find: latestDataUnreachable,
@@ -133,7 +133,7 @@ var rules = []Rule{
 		Code: "volume-down", Severity: api.SeverityDown, After: takeoverGrace, find: volumeDown,
 		Message: "volume V: it is not being served and its clients are waiting",
 		Meaning: "too few of the volume's nodes are up, or they cannot reach each other",
-		Action:  "start the listed nodes and check the network between them. No data is lost. If they are permanently lost, [recover](../how-to/recover.md)",
+		Action:  "start the listed nodes and check the network between them. No data is lost. If they are permanently lost, [recover](../how-to/recover.md#the-majority-is-lost)",
 	},
 	{
 		Code: "requests-wait", Severity: api.SeverityDown, After: stallGrace, find: requestsWait,
@@ -211,13 +211,13 @@ var rules = []Rule{
 		Code: "no-witness", Severity: api.SeverityRisk, find: noWitness,
 		Message: "volume V: it has two copies and no witness",
 		Meaning: "the volume stops if either copy is lost",
-		Action:  "add a witness, a third node or [fencing devices](../how-to/set-up-a-pair.md)",
+		Action:  "add a witness, a third node or [fencing devices](../how-to/set-up-fencing.md#two-machines-without-a-witness)",
 	},
 	{
 		Code: "node-returned", Severity: api.SeverityRisk, find: removedNodeReturned,
 		Message: "node X, which was removed by `holdfast recover`, is running again",
 		Meaning: "it still has the old cluster configuration. If most of the removed nodes are up, they serve clients at the same addresses",
-		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [recovery](../how-to/recover.md))",
+		Action:  "stop holdfast there immediately. Save any data that only it has, and rejoin it as a new node (see [recovery](../how-to/recover.md#the-majority-is-lost))",
 	},
 	{
 		Code: "replica-ahead", Severity: api.SeverityRisk, find: replicaAhead,
@@ -241,14 +241,14 @@ var rules = []Rule{
 		Code: "disk-failed", Severity: api.SeverityAttention, find: diskFailed,
 		Message: "disk Y of node X has failed or is missing",
 		Meaning: "a named disk refused a write, is not mounted, or is not the disk that the node used before. The node's other disks are not affected",
-		Action:  "check the mount and the kernel log (`dmesg`), then restart the node. To replace the disk, see [Use several disks](../how-to/use-several-disks.md#a-disk-has-failed)",
+		Action:  "check the mount and the kernel log (`dmesg`), then restart the node. To replace the disk, see [recovery](../how-to/recover.md#a-named-disk-has-failed)",
 	},
 	{
 		Code: "replica-damaged", Severity: api.SeverityReduced, find: replicaDamaged,
 		Message: "volume V: the copy on node X is damaged or cannot be opened",
 		Meaning: "its disk did not return the data that was written, unless the message gives another reason. If the files are older than the node's later promises, they went missing, the node continued without them, and they have now reappeared. " +
 			"If the files belong to another member, they come from another node or cluster, or from before the copy was rebuilt",
-		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/replace-a-node.md#a-copy-is-damaged), at most once a week. " +
+		Action: "check the disk. A copy with damaged metadata or a damaged log is [rebuilt automatically](../how-to/verify-data.md#a-copy-is-damaged), at most once a week. " +
 			"In other cases, if the newer files still exist, for example hidden under a mount point, stop holdfast and put them back. Otherwise rebuild the copy with the command in the alert",
 	},
 	{
@@ -261,7 +261,7 @@ var rules = []Rule{
 		Code: "foreign-address", Severity: api.SeverityAttention, find: foreignAddress, Benign: true,
 		Message: "other nodes expect node X at Y, but its machine does not have that address",
 		Meaning: "the machine's address has changed, or the node was set up with the wrong address. The other nodes can reach it only while it can connect to them",
-		Action:  "assign that address to the machine, or [configure the node](../how-to/add-and-remove-nodes.md#change-a-nodes-address) with its actual address",
+		Action:  "assign that address to the machine, or [configure the node](../how-to/maintain-a-cluster.md#change-a-nodes-address) with its actual address",
 	},
 	{
 		Code: "exhausted", Severity: api.SeverityAttention, find: resourcesExhausted,
@@ -424,7 +424,7 @@ var rules = []Rule{
 		Code: "replica-silent", Severity: api.SeverityReduced, find: replicaSilent,
 		Message: "volume V: node X is not responding to the leader",
 		Meaning: "the leader cannot reach that copy, and no other alert explains why",
-		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
+		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "replica-behind", Severity: api.SeverityReduced, After: MaxLag, find: replicaBehind,
@@ -514,13 +514,13 @@ var rules = []Rule{
 		Code: "node-silent", Severity: api.SeverityAttention, find: nodeSilent, Benign: true,
 		Message: "node X is not responding",
 		Meaning: "the node is off or unreachable, or its service is down. The alert is as severe as the effect on the volumes that it names",
-		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/replace-a-node.md#a-disk-or-machine-is-lost)",
+		Action:  "run `systemctl status holdfast` and `journalctl -u holdfast` on that node. If its disk is lost, [replace it](../how-to/recover.md#a-disk-or-machine-is-lost)",
 	},
 	{
 		Code: "notify-failed", Severity: api.SeverityAttention, find: notifyFailed, Benign: true,
 		Message: "notifications cannot be delivered to channel X",
 		Meaning: "three attempts in a row have failed. They continue, at least every five minutes",
-		Action:  "run `holdfast alert test`, which shows the reason for each node, and [correct the channel](../how-to/get-notified.md)",
+		Action:  "run `holdfast alert test`, which shows the reason for each node, and [correct the channel](../how-to/monitor.md#get-notified-of-alerts)",
 	},
 	{
 		Code: "clocks-differ", Severity: api.SeverityAttention, find: clocksDiffer, Benign: true,

@@ -43,7 +43,7 @@ type FailoverPhase struct {
 	Took time.Duration `json:"took_ns"`
 }
 
-// The names of the phases. docs/how-to/review-a-failover.md defines them.
+// The names of the phases. docs/how-to/run-a-drill.md defines them.
 const (
 	PhaseDetection    = "detection"
 	PhaseElection     = "election"

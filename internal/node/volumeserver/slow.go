@@ -13,7 +13,7 @@ import (
 	"holdfast/internal/raft/replica"
 )
 
-// waitNames names each wait in the log. docs/how-to/find-the-load.md explains the names.
+// waitNames names each wait in the log. docs/how-to/troubleshoot.md explains the names.
 var waitNames = [waitKinds]string{
 	awaitOwnName: "DNS", awaitHostNames: "DNS", serving.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
 	serving.AwaitDelegations: "delegations", serving.AwaitCallbacks: "delegations",

@@ -1,7 +1,7 @@
 // Package acl implements POSIX access control lists (acl(5)), which are the only kind that a volume
 // stores, and their translation to and from NFSv4 ACLs (RFC 8881 section 6).
 //
-// docs/reference/acls.md describes the translation for users.
+// docs/how-to/use-acls.md describes the translation for users.
 package acl
 
 import (
