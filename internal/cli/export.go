@@ -12,7 +12,7 @@ import (
 	"holdfast/client"
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 func newExport(o *options) *cobra.Command {
@@ -37,7 +37,7 @@ Exit code: 2 without a subcommand.`,
 
 var clientHelp = `CLIENT is an address, a network (10.0.0.0/24), a host name, a name pattern (*.example.com), a netgroup (@name), or * for all clients.
 
-The options are as in exports(5): ` + strings.Join(export.OptionNames, ", ") + `.
+The options are as in exports(5): ` + strings.Join(exportfs.OptionNames, ", ") + `.
 
 By default, access is read-only (ro), root is mapped to nobody (root_squash), requests must come from a port below 1024 (secure), and the
 node looks up the Unix groups of users in more than 16 (manage_gids). no_snapdir takes .snapshot away from the clients of that entry.`

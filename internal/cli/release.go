@@ -19,7 +19,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 func newVolumeRelease(o *options) *cobra.Command {
@@ -312,7 +312,7 @@ func exportLines(r *adopt.Release) (lines []string) {
 		for j := range spec.Exports {
 			// The kernel's server applies an inner client list only to clients that mount it.
 			outer := spec.Exports[j].Path
-			if _, ok := r.Path(outer); ok && volume.IsBelow(e.Path, outer) {
+			if _, ok := r.Path(outer); ok && exportfs.IsBelow(e.Path, outer) {
 				lines = append(lines, fmt.Sprintf("# the next line does not restrict the clients of the export %q, which contains it", outer))
 			}
 		}

@@ -24,7 +24,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/failover"
 	"holdfast/internal/failover/grouprunner"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // switchReport is the result of the checks of `switch`.
@@ -314,7 +314,7 @@ func (s *switchover) contentProblem(v *config.VolumeSpec, files *adopt.Options) 
 	for i := range v.Exports {
 		path := v.Exports[i].Path
 		below, inside := strings.CutPrefix(path, v.Adopt+"/")
-		if !inside && path != v.Adopt && !volume.IsBelow(v.Adopt, path) {
+		if !inside && path != v.Adopt && !exportfs.IsBelow(v.Adopt, path) {
 			return fmt.Sprintf("the export %s is outside %s, so clients would find it empty. Adopt a directory that contains both, or make it a volume of its own", path, v.Adopt)
 		}
 		dir := filepath.Join(files.Dir, below)
@@ -327,7 +327,7 @@ func (s *switchover) contentProblem(v *config.VolumeSpec, files *adopt.Options) 
 
 // checkAncestors warns about files that clients see through an export above the adopted directory.
 func (s *switchover) checkAncestors(v *config.VolumeSpec) {
-	for dir := v.Adopt; slices.ContainsFunc(v.Exports, func(e config.Export) bool { return volume.IsBelow(dir, e.Path) }); dir = filepath.Dir(dir) {
+	for dir := v.Adopt; slices.ContainsFunc(v.Exports, func(e config.Export) bool { return exportfs.IsBelow(dir, e.Path) }); dir = filepath.Dir(dir) {
 		if entries, _ := os.ReadDir(filepath.Dir(dir)); len(entries) > 1 {
 			s.found("ancestors", "files in "+filepath.Dir(dir), api.FindingWarning, "Clients will see nothing there but "+filepath.Base(dir)+".", "Copy anything else that they need into the volume afterward.")
 		}
@@ -340,7 +340,7 @@ func sentence(text string) string { return strings.TrimSuffix(text, ".") + "." }
 // isMounted reports whether the group's file system that contains dir is mounted on this machine.
 func isMounted(g *config.GroupSpec, dir string) bool {
 	for _, r := range slices.Backward(g.Resources) {
-		if at := r.Mount.At; at != "" && (dir == at || volume.IsBelow(dir, at)) {
+		if at := r.Mount.At; at != "" && (dir == at || exportfs.IsBelow(dir, at)) {
 			mounts, _ := procfs.GetMounts()
 			at, _ = adopt.Resolve(at)
 			return slices.ContainsFunc(mounts, func(m *procfs.MountInfo) bool { return m.MountPoint == at })

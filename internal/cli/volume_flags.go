@@ -13,7 +13,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // volumeFlags are the flags that configure a volume.
@@ -325,7 +325,7 @@ func parseClients(cmd *cobra.Command, flag string, texts []string) ([]config.Cli
 			return nil, usagef("--%s %s: %v", flag, text, err)
 		}
 		var notes []string
-		c.Options, notes = export.DropIgnored(c.Options)
+		c.Options, notes = exportfs.DropIgnored(c.Options)
 		for _, note := range notes {
 			fmt.Fprintln(cmd.ErrOrStderr(), note)
 		}

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // UnmetSetting is a setting that the cluster cannot currently honor.
@@ -27,7 +27,7 @@ func (s *State) UnmetSettings(v *Volume) []UnmetSetting {
 			if c.Match == valid && valid != "" {
 				continue // thousands of exports often have the same clients
 			}
-			if _, err := export.ParseMatch(c.Match); err != nil { // an earlier release accepted it
+			if _, err := exportfs.ParseMatch(c.Match); err != nil { // an earlier release accepted it
 				all = append(all, UnmetSetting{"the client entry " + c.Match + " of export " + e.Path, err.Error()})
 			} else {
 				valid = c.Match

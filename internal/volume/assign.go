@@ -312,8 +312,8 @@ func (tx *Tx) graft(c *Graft) *refusal {
 		return refuse(ErrConflict, "%s exists: choose another path, or move that away", c.To)
 	}
 	if used := tx.counter(counterKey{dataset: to.dataset}); from.dataset == from.Ino && from.Entries == 1 && from.dataset != to.dataset {
-		moved := tx.counter(counterKey{dataset: from.dataset}).minus(Usage{inodeCost, 1})
-		if r := tx.checkTotal(tx.dataset(to.dataset), used, used.plus(moved)); r != nil {
+		moved := tx.counter(counterKey{dataset: from.dataset}).Minus(Usage{Bytes: inodeCost, Files: 1})
+		if r := tx.checkTotal(tx.dataset(to.dataset), used, used.Plus(moved)); r != nil {
 			return r
 		}
 	}

@@ -85,7 +85,7 @@ func (a *auditor) inode(ino Ino) (err error) {
 		}
 		if seer := ds.before(k.epoch + 1); seer != 0 && born <= seer {
 			key := counterKey{n.dataset, countHeld, seer, ds.snapshots[ds.position(born)].index}
-			a.counters[key] = a.counters[key].plus(Usage{holds, versionCost(body)})
+			a.counters[key] = a.counters[key].Plus(Usage{Bytes: holds, Files: versionCost(body)})
 		}
 		if ds.withIndex(k.epoch) == nil && tx.records.Get(jobKey{kind: jobReclaim, dataset: n.dataset, n: k.epoch}.encode()) == nil ||
 			tx.records.Get(changedKey(n.dataset, k.epoch, ino)) == nil || !n.versioned() {
@@ -188,7 +188,7 @@ func (a *auditor) checkCounters() error {
 				key.oldest = ds.snapshots[ds.position(key.oldest)].index
 			}
 		}
-		stored[key] = stored[key].plus(u)
+		stored[key] = stored[key].Plus(u)
 		return true
 	})
 	if maps.DeleteFunc(held, func(_ Ino, bytes uint64) bool { return bytes == 0 }); len(held) > 0 || !maps.Equal(stored, a.counters) {

@@ -9,6 +9,7 @@ import (
 	"slices"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Dataset is a directory tree with its own usage, quotas and snapshots. Every export is one,
@@ -154,7 +155,7 @@ func (tx *Tx) datasetAt(path string) (*dataset, *refusal) {
 	if ds := tx.dataset(tx.v.datasets.byPath[path]); ds != nil {
 		return ds, nil
 	}
-	if x, ok := tx.Handles().Export(ExportID(path)); ok && x.Path == path {
+	if x, ok := tx.Handles().Export(exportfs.ID(path)); ok && x.Path == path {
 		return nil, refuse(ErrNotFound, "%s is still part of the export that contains it: `holdfast status` says why", path)
 	}
 	return nil, refuse(ErrNotFound, "volume %s has no export %s", tx.v.name, path)
@@ -181,7 +182,7 @@ func (tx *Tx) allDatasets() []*dataset { return tx.datasetsWhere(func(*dataset) 
 
 // exported reports whether an export has the given path.
 func (tx *Tx) exported(path string) bool {
-	x, ok := tx.Handles().Export(ExportID(path))
+	x, ok := tx.Handles().Export(exportfs.ID(path))
 	return ok && x.Path == path
 }
 
@@ -189,7 +190,7 @@ func (tx *Tx) exported(path string) bool {
 func (tx *Tx) describe(ds *dataset, counting map[string]bool) Dataset {
 	total := counterKey{dataset: ds.Root}
 	d := Dataset{
-		Path: ds.Path, Exported: tx.exported(ds.Path), Usage: tx.counter(total), Limit: tx.Handles().quotas[ds.Root].limit(total),
+		Path: ds.Path, Exported: tx.exported(ds.Path), Usage: tx.counter(total), Limit: limitOf(tx.Handles().quotas[ds.Root], total),
 		Counting: counting[ds.Path], Problem: ds.Problem, Mirror: ds.Mirror,
 		SnapshotBytes: tx.counter(counterKey{dataset: ds.Root, kind: countAllHeld}).Bytes,
 	}
@@ -219,7 +220,7 @@ func (v *Volume) DatasetsIn(dir string) (out []Dataset, err error) {
 		all, counting = slices.Collect(maps.Values(v.datasets.byRoot)), tx.counting()
 		return nil
 	})
-	all = slices.DeleteFunc(all, func(ds *dataset) bool { return ds.Path != dir && !IsBelow(ds.Path, dir) })
+	all = slices.DeleteFunc(all, func(ds *dataset) bool { return ds.Path != dir && !exportfs.IsBelow(ds.Path, dir) })
 	slices.SortFunc(all, func(a, b *dataset) int { return cmp.Compare(a.Path, b.Path) })
 	for page := range slices.Chunk(all, listPage) {
 		err = cmp.Or(err, v.inspect(func(tx *Tx) error {

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/exportfs"
 )
 
 // put creates a file and its directories, and writes data to it.
@@ -122,7 +123,7 @@ func TestQuotas(t *testing.T) {
 				}
 				return true
 			}))
-			if want := (Usage{2 * file, 2}); tc.uid == 7 && !slices.Equal(owners, []Usage{want, want}) {
+			if want := (Usage{Bytes: 2 * file, Files: 2}); tc.uid == 7 && !slices.Equal(owners, []Usage{want, want}) {
 				t.Errorf("the user and the group have %v, want %v", owners, want)
 			}
 			check(t, s.v.Audit())
@@ -163,7 +164,7 @@ func TestQuotaCoversEveryGrowth(t *testing.T) {
 		}
 	}
 	s.v.View(func(tx *Tx) {
-		if got := tx.ExportStat(ExportID("/x")); got.TotalBytes != used.Bytes || got.AvailBytes != 0 {
+		if got := tx.ExportStat(exportfs.ID("/x")); got.TotalBytes != used.Bytes || got.AvailBytes != 0 {
 			t.Errorf("the statistics are %+v", got)
 		}
 	})

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 
 	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -51,7 +52,7 @@ type Entry struct {
 	Proposal  uint64
 	Time      int64
 	Client    netip.AddrPort
-	Transport Transport
+	Transport exportfs.Transport
 	Room      Room
 	Delegate  bool // Request.Delegate
 	Unlogged  bool // Request.Unlogged
@@ -185,13 +186,13 @@ func appendRule(b []byte, r *Rule) []byte {
 
 func decodeRule(v []byte, r *Rule) (ok bool) {
 	word := binary.BigEndian.Uint32
-	*r = Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
-	r.Security.Refused, r.NoSnapshotDir = TransportSet(v[7]), v[16+Flavors] != 0
-	for i, g := range v[16:][:Flavors] {
-		if int(g>>3) > Flavors {
+	*r = Rule{Export: word(v), ReadOnly: v[4] != 0, Squash: exportfs.SquashMode(v[5]), NamedGroups: v[6] != 0, AnonUID: word(v[8:]), AnonGID: word(v[12:])}
+	r.Security.Refused, r.NoSnapshotDir = exportfs.TransportSet(v[7]), v[16+exportfs.Flavors] != 0
+	for i, g := range v[16:][:exportfs.Flavors] {
+		if int(g>>3) > exportfs.Flavors {
 			return false
 		}
-		r.Security.Grants[i] = Grant{Flavor: Flavor(g >> 3), Squash: SquashMode(g >> 1 & 3), ReadOnly: g&1 != 0}
+		r.Security.Grants[i] = exportfs.Grant{Flavor: exportfs.Flavor(g >> 3), Squash: exportfs.SquashMode(g >> 1 & 3), ReadOnly: g&1 != 0}
 	}
 	return true
 }
@@ -276,7 +277,7 @@ func DecodeEntry(b []byte, e *Entry) error {
 		Proposal:  binary.BigEndian.Uint64(b[8:]),
 		Time:      int64(binary.BigEndian.Uint64(b[16:])),
 		SeqFlags:  binary.BigEndian.Uint32(b[24:]),
-		Transport: Transport(b[31]),
+		Transport: exportfs.Transport(b[31]),
 		Random:    binary.BigEndian.Uint64(b[32:]),
 	}
 	if e.Kind == EntryCall {

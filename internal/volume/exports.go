@@ -5,11 +5,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/fnv"
 	"iter"
 	"path"
 	"sort"
 	"strings"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 // ExportSpec is an export as configured. If its directory does not exist, it is created with this
@@ -57,40 +58,21 @@ func NFS4Root(table []Export) string {
 	return "/"
 }
 
-// maxExports bounds the export table.
-const maxExports = 16384
-
-// ExportID returns the ID of the export at path, which is part of its file handles. It depends only
-// on the path and is never 0.
-func ExportID(path string) uint32 {
-	h := fnv.New32a()
-	h.Write([]byte(path))
-	return max(h.Sum32(), 1)
-}
-
-// CheckExports validates an export table. It rejects a path that is not absolute and clean or is
-// too long, a duplicate directory, and two paths with the same ExportID (about one chance in 2^32
-// per pair; rename one of them). At most one export may be the NFSv4 root.
+// CheckExports validates an export table; see exportfs.CheckPaths. At most one export may be the
+// NFSv4 root.
 func CheckExports(specs []ExportSpec) error {
-	if len(specs) > maxExports {
-		return fmt.Errorf("%w: %d exports, limit %d", ErrBadExport, len(specs), maxExports)
-	}
-	seen, root := map[uint32]string{}, ""
-	for _, s := range specs {
+	paths, root := make([]string, len(specs)), ""
+	for i, s := range specs {
 		if s.NFS4Root {
 			if root != "" {
 				return fmt.Errorf("%w: both %q and %q are the NFSv4 root", ErrBadExport, root, s.Path)
 			}
 			root = s.Path
 		}
-		if err := checkPath(s.Path); err != nil {
-			return fmt.Errorf("%w: %w", ErrBadExport, err)
-		}
-		id := ExportID(s.Path)
-		if other, ok := seen[id]; ok {
-			return fmt.Errorf("%w: %q and %q have the same ID", ErrBadExport, other, s.Path)
-		}
-		seen[id] = s.Path
+		paths[i] = s.Path
+	}
+	if err := exportfs.CheckPaths(paths); err != nil {
+		return fmt.Errorf("%w: %w", ErrBadExport, err)
 	}
 	return nil
 }
@@ -116,7 +98,7 @@ func EncodeExports(specs []ExportSpec) []byte {
 		b = binary.BigEndian.AppendUint32(b, s.UID)
 		b = binary.BigEndian.AppendUint32(b, s.GID)
 		b = binary.BigEndian.AppendUint32(b, s.Mode)
-		b = s.Quota.append(appendExportPath(b, s.Path, s.NFS4Root))
+		b = appendQuota(appendExportPath(b, s.Path, s.NFS4Root), &s.Quota)
 	}
 	return b
 }
@@ -140,7 +122,7 @@ func DecodeExports(b []byte) ([]ExportSpec, error) {
 		s, ok := &specs[i], false
 		s.UID, s.GID, s.Mode = binary.BigEndian.Uint32(b), binary.BigEndian.Uint32(b[4:]), binary.BigEndian.Uint32(b[8:])
 		if s.Path, s.NFS4Root, b, ok = cutExportPath(b[12:]); ok {
-			b, ok = s.Quota.cut(b)
+			b, ok = cutQuota(b, &s.Quota)
 		}
 		if !ok {
 			return bad()
@@ -180,7 +162,7 @@ func (tx *Tx) setExports(payload []byte) error {
 			if errno != OK {
 				continue
 			}
-			x = Export{ID: ExportID(s.Path), Path: s.Path, Root: root.Ino, Since: tx.index}
+			x = Export{ID: exportfs.ID(s.Path), Path: s.Path, Root: root.Ino, Since: tx.index}
 			// Split now, so that the exports in a new directory start out in its dataset.
 			if ds := tx.split(x.Root, x.Path); ds != nil && ds.Root == x.Root && ds.Detached {
 				tx.edit(ds).Detached = false
@@ -232,14 +214,6 @@ func ancestors(p string) iter.Seq[string] {
 			}
 		}
 	}
-}
-
-// IsBelow reports whether path is strictly below dir. Both must be clean.
-func IsBelow(path, dir string) bool {
-	if dir == "/" {
-		return path != "/"
-	}
-	return len(path) > len(dir) && path[len(dir)] == '/' && strings.HasPrefix(path, dir)
 }
 
 // CheckExportPath returns an error if an export with that path would be left out of the table,
@@ -326,7 +300,7 @@ func encodeExportTable(table []Export) []byte {
 		limited := !e.Quota.Equal(&Quota{})
 		b = binary.BigEndian.AppendUint64(b, e.Since|uint64(bit(limited))*quotaBit)
 		if b = appendExportPath(b, e.Path, e.NFS4Root); limited {
-			b = e.Quota.append(b)
+			b = appendQuota(b, &e.Quota)
 		}
 	}
 	return b
@@ -343,7 +317,7 @@ func decodeExportTable(b []byte) ([]Export, error) {
 		}
 		if ok && x.Since&quotaBit != 0 {
 			x.Since &^= quotaBit
-			b, ok = x.Quota.cut(b)
+			b, ok = cutQuota(b, &x.Quota)
 		}
 		if !ok {
 			return nil, fmt.Errorf("%w: export table", errCorrupt)

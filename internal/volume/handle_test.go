@@ -5,18 +5,19 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/wire/exportfs"
 )
 
-var testExports = []Export{{ID: ExportID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: ExportID("/b"), Path: "/b", Root: 3, Since: 11}}
+var testExports = []Export{{ID: exportfs.ID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: exportfs.ID("/b"), Path: "/b", Root: 3, Since: 11}}
 
 func testHandles(secret Secret) *Handles { return newHandles(&secret, testExports) }
 
 func TestHandleRoundTrip(t *testing.T) {
 	s := testHandles(Secret{1})
 	for _, h := range []Handle{
-		{Export: ExportID("/a"), Ino: 3, Gen: 4},
-		{Export: ExportID("/b"), Ino: 3, Gen: 1},
-		{Export: ExportID("/a"), Ino: 1<<64 - 1, Gen: 1<<32 - 1},
+		{Export: exportfs.ID("/a"), Ino: 3, Gen: 4},
+		{Export: exportfs.ID("/b"), Ino: 3, Gen: 1},
+		{Export: exportfs.ID("/a"), Ino: 1<<64 - 1, Gen: 1<<32 - 1},
 		{Ino: 99}, // pseudo node
 	} {
 		b := s.Append([]byte("x"), h)[1:]
@@ -35,7 +36,7 @@ func TestHandleBytesAreFixed(t *testing.T) {
 	for i := range secret {
 		secret[i] = byte(i)
 	}
-	got := testHandles(secret).Append(nil, Handle{Export: ExportID("/a"), Ino: 0x1122334455667788, Gen: 9})
+	got := testHandles(secret).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 0x1122334455667788, Gen: 9})
 	want := []byte{
 		2, 0, 0, 0, 0x70, 0xd2, 0x18, 0x2d, 0x11, 0x22, 0x33, 0x44, 0x55, 0x66, 0x77, 0x88, 0, 0, 0, 9, 0, 0, 0, 0,
 		0x4d, 0x11, 0x63, 0xab, 0x5e, 0x2b, 0x2e, 0x72,
@@ -49,7 +50,7 @@ func TestHandleBytesAreFixed(t *testing.T) {
 // without a generation, although the volume's own code treats 0 as a wildcard.
 func TestHandlesCannotBeForged(t *testing.T) {
 	s := testHandles(Secret{1})
-	good := s.Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4})
+	good := s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4})
 	stale := func(name string, b []byte) {
 		t.Helper()
 		if h, errno := s.Decode(b); errno != ErrStale {
@@ -64,8 +65,8 @@ func TestHandlesCannotBeForged(t *testing.T) {
 	for n := range len(good) {
 		stale("cut off", good[:n])
 	}
-	stale("of another volume", testHandles(Secret{2}).Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4}))
-	stale("without a generation", s.Append(nil, Handle{Export: ExportID("/a"), Ino: 5}))
+	stale("of another volume", testHandles(Secret{2}).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
+	stale("without a generation", s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5}))
 	stale("of no export", s.Append(nil, Handle{Export: 12345, Ino: 5, Gen: 4}))
 }
 
@@ -102,7 +103,7 @@ func TestHandlesWhenExportsChange(t *testing.T) {
 		for _, paths := range c.first {
 			h.setExports(paths...)
 		}
-		id, at := ExportID("/data"), 0
+		id, at := exportfs.ID("/data"), 0
 		for i, x := range h.v.Exports() {
 			if x.Path == "/data" {
 				at = i
@@ -173,8 +174,8 @@ func TestGenerationsAreRandom(t *testing.T) {
 
 func FuzzDecodeHandle(f *testing.F) {
 	s := testHandles(Secret{1})
-	f.Add(s.Append(nil, Handle{Export: ExportID("/a"), Ino: 5, Gen: 4}))
-	f.Add(newHandles(nil, nil).Append(nil, Handle{Export: ExportID("/a"), Ino: 2, Gen: 4}))
+	f.Add(s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
+	f.Add(newHandles(nil, nil).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 2, Gen: 4}))
 	f.Fuzz(func(t *testing.T, in []byte) {
 		for _, s := range []*Handles{s, newHandles(nil, nil)} {
 			h, errno := s.Decode(in)
@@ -189,7 +190,7 @@ func FuzzDecodeHandle(f *testing.F) {
 }
 
 func BenchmarkHandle(b *testing.B) {
-	s, h := testHandles(Secret{1}), Handle{Export: ExportID("/a"), Ino: 5, Gen: 4}
+	s, h := testHandles(Secret{1}), Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}
 	b.ReportAllocs()
 	for b.Loop() {
 		var buf [HandleBytes]byte

@@ -9,28 +9,9 @@ import (
 	"holdfast/internal/storage/store"
 )
 
-// Usage is an amount of space, or a limit on it in which 0 means none. Bytes are counted as for the
-// volume's limit, but without snapshots, and shared data counts for each file.
-type Usage struct{ Bytes, Files uint64 }
-
-func (u Usage) plus(o Usage) Usage  { return Usage{u.Bytes + o.Bytes, u.Files + o.Files} }
-func (u Usage) minus(o Usage) Usage { return Usage{u.Bytes - o.Bytes, u.Files - o.Files} }
-
-// Quota holds the limits of an export. EachUser and EachGroup apply to the IDs other than 0 that
-// have no limit of their own.
-type Quota struct {
-	Total, EachUser, EachGroup Usage
-	Users, Groups              map[uint32]Usage
-}
-
-// Equal reports whether two quotas have the same limits.
-func (q *Quota) Equal(o *Quota) bool {
-	return q.Total == o.Total && q.EachUser == o.EachUser && q.EachGroup == o.EachGroup && maps.Equal(q.Users, o.Users) && maps.Equal(q.Groups, o.Groups)
-}
-
-// append appends the quota as uvarints: the three general limits, and for users and for groups a
+// appendQuota appends q as uvarints: the three general limits, and for users and for groups a
 // count followed by each ID and its limit.
-func (q *Quota) append(b []byte) []byte {
+func appendQuota(b []byte, q *Quota) []byte {
 	b = appendUvarints(b, q.Total.Bytes, q.Total.Files, q.EachUser.Bytes, q.EachUser.Files, q.EachGroup.Bytes, q.EachGroup.Files)
 	for _, limits := range [...]map[uint32]Usage{q.Users, q.Groups} {
 		if b = appendUvarints(b, uint64(len(limits))); len(limits) == 0 {
@@ -44,7 +25,7 @@ func (q *Quota) append(b []byte) []byte {
 }
 
 // cut is the inverse of append, and returns the rest of b.
-func (q *Quota) cut(b []byte) (rest []byte, ok bool) {
+func cutQuota(b []byte, q *Quota) (rest []byte, ok bool) {
 	b, ok = cutUvarints(b, &q.Total.Bytes, &q.Total.Files, &q.EachUser.Bytes, &q.EachUser.Files, &q.EachGroup.Bytes, &q.EachGroup.Files)
 	for _, limits := range [...]*map[uint32]Usage{&q.Users, &q.Groups} {
 		var count uint64
@@ -62,24 +43,6 @@ func (q *Quota) cut(b []byte) (rest []byte, ok bool) {
 		}
 	}
 	return b, ok
-}
-
-// limit returns the limit on a counter of usage. q may be nil.
-func (q *Quota) limit(key counterKey) Usage {
-	if q == nil {
-		return Usage{}
-	}
-	own, each := q.Users, q.EachUser
-	switch key.kind {
-	case countTotal:
-		return q.Total
-	case countGroup:
-		own, each = q.Groups, q.EachGroup
-	}
-	if limit, ok := own[uint32(key.id)]; ok || key.id == 0 {
-		return limit
-	}
-	return each
 }
 
 // OwnerKind says whether an ID is a user's or a group's.
@@ -192,7 +155,7 @@ func (tx *Tx) quota(n *Inode) *Quota {
 // exceeds reports whether a counter may not grow by more. What does not grow is never refused, even
 // if the limit has been lowered below it.
 func (tx *Tx) exceeds(q *Quota, key counterKey, more Usage) bool {
-	limit := q.limit(key)
+	limit := limitOf(q, key)
 	if limit == (Usage{}) {
 		return false
 	}
@@ -200,14 +163,9 @@ func (tx *Tx) exceeds(q *Quota, key counterKey, more Usage) bool {
 	return !within(limit.Bytes, used.Bytes, more.Bytes) || !within(limit.Files, used.Files, more.Files)
 }
 
-// Allows reports whether the limit u allows a change of usage. What does not grow is never refused.
-func (u Usage) Allows(from, to Usage) bool {
-	return (u.Bytes == 0 || to.Bytes <= max(u.Bytes, from.Bytes)) && (u.Files == 0 || to.Files <= max(u.Files, from.Files))
-}
-
 // checkTotal checks a mirror's or a restore's change of usage against the export's own limit.
 func (tx *Tx) checkTotal(ds *dataset, from, to Usage) *refusal {
-	if ds == nil || tx.Handles().quotas[ds.Root].limit(counterKey{dataset: ds.Root}).Allows(from, to) {
+	if ds == nil || limitOf(tx.Handles().quotas[ds.Root], counterKey{dataset: ds.Root}).Allows(from, to) {
 		return nil
 	}
 	return refuse(ErrFull, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path)
@@ -231,7 +189,7 @@ func (tx *Tx) checkQuota(charges ...charge) Errno {
 			key, sum := countersOf(c.n)[i], Usage{}
 			for _, other := range charges {
 				if countersOf(other.n)[i] == key {
-					sum = sum.plus(other.Usage)
+					sum = sum.Plus(other.Usage)
 				}
 			}
 			if tx.exceeds(q, key, sum) {
@@ -245,7 +203,7 @@ func (tx *Tx) checkQuota(charges ...charge) Errno {
 // OwnerUsage returns the usage and the limit of one user or group in an export.
 func (tx *Tx) OwnerUsage(x Export, kind OwnerKind, id uint32) OwnerUsage {
 	key := ownerKey(x.Root, kind, id)
-	return OwnerUsage{kind, id, tx.counter(key), x.Quota.limit(key)}
+	return OwnerUsage{kind, id, tx.counter(key), limitOf(&x.Quota, key)}
 }
 
 // ExportStat is like FSStat, but takes the quota of an export into account.
@@ -305,7 +263,7 @@ func (v *Volume) Owners(path string, fn func(u OwnerUsage) bool) error {
 			from.dataset = ds.Root
 			q := tx.Handles().quotas[ds.Root]
 			tx.scanCounters(from, counterKey{ds.Root, countGroup, math.MaxUint64, 0}, func(key counterKey, u Usage) bool {
-				page = append(page, OwnerUsage{OwnerKind(key.kind), uint32(key.id), u, q.limit(key)})
+				page = append(page, OwnerUsage{OwnerKind(key.kind), uint32(key.id), u, limitOf(q, key)})
 				from.kind, from.id = key.kind, key.id+1
 				return len(page) < listPage
 			})
@@ -315,4 +273,22 @@ func (v *Volume) Owners(path string, fn func(u OwnerUsage) bool) error {
 			return err
 		}
 	}
+}
+
+// limitOf returns the limit on a counter of usage. q may be nil.
+func limitOf(q *Quota, key counterKey) Usage {
+	if q == nil {
+		return Usage{}
+	}
+	own, each := q.Users, q.EachUser
+	switch key.kind {
+	case countTotal:
+		return q.Total
+	case countGroup:
+		own, each = q.Groups, q.EachGroup
+	}
+	if limit, ok := own[uint32(key.id)]; ok || key.id == 0 {
+		return limit
+	}
+	return each
 }

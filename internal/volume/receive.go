@@ -65,7 +65,7 @@ func (in *receiver) checkReceived() *refusal {
 		return nil
 	}
 	used, base := in.counter(counterKey{dataset: in.ds.Root}), in.ds.baseUsage()
-	return in.checkTotal(in.ds, Usage{}, used.minus(Usage{min(used.Bytes, base.Bytes), min(used.Files, base.Files)}))
+	return in.checkTotal(in.ds, Usage{}, used.Minus(Usage{Bytes: min(used.Bytes, base.Bytes), Files: min(used.Files, base.Files)}))
 }
 
 // baseUsage returns the usage of a mirror before its current transfer.

@@ -5,6 +5,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 // reclaim continues the deletion of the snapshot epoch. The previous snapshot takes over the
@@ -29,7 +31,7 @@ func (w *worker) reclaim(root Ino, epoch uint64, at *position) (done bool) {
 		}
 	}
 	left, all := counterKey{root, countHeld, epoch, 0}, counterKey{dataset: root, kind: countAllHeld}
-	w.counters[all], w.counters[left] = w.counter(all).minus(w.counter(left)), Usage{}
+	w.counters[all], w.counters[left] = w.counter(all).Minus(w.counter(left)), Usage{}
 	w.records.Delete(jobKey{kind: jobReclaim, dataset: root, n: epoch}.encode())
 	if ds := w.dataset(root); ds != nil && ds.Problem != "" {
 		w.reshape()
@@ -226,7 +228,7 @@ func (tx *Tx) destroy(c *Destroy) *refusal {
 	case n.Type != TypeDir || n.Ino == RootIno:
 		return refuse(ErrBadCommand, "only a directory below / can be deleted, and %s is none", p)
 	}
-	inside := func(other string) bool { return other == p || IsBelow(other, p) }
+	inside := func(other string) bool { return other == p || exportfs.IsBelow(other, p) }
 	if i := slices.IndexFunc(tx.exports, func(x Export) bool { return inside(x.Path) }); i >= 0 {
 		return refuse(ErrConflict, "%s is exported: remove that export first", tx.exports[i].Path)
 	}

@@ -79,7 +79,7 @@ func (s *snapshot) encode() []byte {
 func decodeSnapshot(key, value []byte) (root Ino, s *snapshot, ok bool) {
 	d := xdr.NewDecoder(value)
 	s = &snapshot{number: d.Uint32()}
-	s.Time, s.LockedUntil, s.usage = d.Int64(), d.Int64(), Usage{d.Uint64(), d.Uint64()}
+	s.Time, s.LockedUntil, s.usage = d.Int64(), d.Int64(), Usage{Bytes: d.Uint64(), Files: d.Uint64()}
 	s.Name, s.ID, s.Owner = d.String(maxSnapshotNameBytes), d.String(maxIDBytes), d.String(MaxSymlinkBytes)
 	for s.nested = map[Ino]uint32{}; d.Err() == nil && d.Remaining() > 0; {
 		dir := Ino(d.Uint64())
@@ -355,7 +355,7 @@ func (tx *Tx) retire(ds *dataset, s *snapshot, previous uint64) {
 		if key.oldest <= previous {
 			to.id, to.oldest = previous, key.oldest
 		}
-		tx.counters[to], tx.counters[key] = tx.counter(to).plus(tx.counter(key)), Usage{}
+		tx.counters[to], tx.counters[key] = tx.counter(to).Plus(tx.counter(key)), Usage{}
 	}
 }
 

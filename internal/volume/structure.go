@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/exportfs"
 )
 
 // ErrBadStructure is returned by a Restorer whose records do not form a consistent file system.
@@ -137,7 +138,7 @@ func (c *structureChecker) checkInodes() error {
 			return nil
 		}
 		for _, key := range countersOf(n) {
-			c.counters[key] = c.counters[key].plus(n.usage())
+			c.counters[key] = c.counters[key].Plus(n.usage())
 		}
 		sum := inodeSummary{ino: n.Ino, typ: n.Type, names: max(n.Nlink, 1), orphan: n.Nlink == 0}
 		if n.Inline {
@@ -348,7 +349,7 @@ func (c *structureChecker) checkExports() error {
 	}
 	var specs []ExportSpec
 	for _, x := range table {
-		if n := c.inode(x.Root); x.ID != ExportID(x.Path) || n != nil && n.typ != TypeDir {
+		if n := c.inode(x.Root); x.ID != exportfs.ID(x.Path) || n != nil && n.typ != TypeDir {
 			return badStructure("export %.300q has a wrong ID or is not a directory", x.Path)
 		}
 		specs = append(specs, ExportSpec{Path: x.Path, NFS4Root: x.NFS4Root})

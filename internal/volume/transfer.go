@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 // TransferKind says where the changes of a Transfer come from.
@@ -84,7 +86,7 @@ func (tx *Tx) rollback(c *Rollback) *refusal {
 		return refuse(ErrConflict, "snapshot %s lacks the files of an export that was nested in %s at the time, and a rollback would remove them: copy the files that you need from %s instead", s.Name, ds.Path, SnapshotDir)
 	}
 	for _, inner := range tx.allDatasets() {
-		if IsBelow(inner.Path, ds.Path) && inner.Created > s.index && !tx.sameParents(inner, ds, s) {
+		if exportfs.IsBelow(inner.Path, ds.Path) && inner.Created > s.index && !tx.sameParents(inner, ds, s) {
 			return refuse(ErrConflict, "the directories that lead to the export %s are newer than snapshot %s, and cannot be removed: copy the files that you need from %s instead", inner.Path, s.Name, SnapshotDir)
 		}
 	}
@@ -127,7 +129,7 @@ func (tx *Tx) startRollback(ds *dataset, s *snapshot, undo SnapshotSpec) {
 	}
 	table := slices.Clone(tx.exports)
 	for i, x := range table {
-		if x.Path != ds.Path && !IsBelow(x.Path, ds.Path) {
+		if x.Path != ds.Path && !exportfs.IsBelow(x.Path, ds.Path) {
 			continue
 		}
 		if root, errno := tx.inode(x.Root); errno == OK && root.dataset == ds.Root {

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -138,37 +139,20 @@ type Handle struct {
 	Gen    uint32
 }
 
-// SquashMode selects which callers an export maps to its anonymous user.
-type SquashMode uint8
-
-// The values of SquashMode.
-const (
-	SquashRoot SquashMode = iota // uid 0 and gid 0 only: the default
-	SquashNone
-	SquashAll
+// The configuration and the volume have these types in common.
+type (
+	// Rule is one client's access to one export.
+	Rule = exportfs.Rule
+	// Usage is an amount of space, or a limit on it.
+	Usage = exportfs.Usage
+	// Quota holds the limits of an export.
+	Quota = exportfs.Quota
 )
-
-// Rule describes one client's access to one export, as the leader determined it from the export's
-// client list. It is carried in the log entry.
-type Rule struct {
-	Export           uint32
-	ReadOnly         bool
-	Squash           SquashMode
-	AnonUID, AnonGID uint32
-	// NamedGroups means that only the groups listed in a call apply, not the groups that the leader
-	// has looked up.
-	NamedGroups bool
-	// NoSnapshotDir means that the client can reach no snapshot, by name or by handle.
-	NoSnapshotDir bool
-	// Security can give each flavor its own ReadOnly and Squash. The fields above are then the most
-	// permissive of them, until Request.Rule selects those of the caller's flavor.
-	Security Security
-}
 
 // Export is a directory of the volume that clients can mount. The table is replicated; client lists
 // stay with the leader.
 type Export struct {
-	ID   uint32 // ExportID(Path); never 0
+	ID   uint32 // exportfs.ID(Path); never 0
 	Path string // absolute and clean; both the mount path and the path in the volume
 	Root Ino
 	// Since is the log index at which the export's scope last changed, that is, at which the export
@@ -185,7 +169,7 @@ type Request struct {
 	Call   rpc.Call
 	Client netip.AddrPort
 	// Transport is the protection of the client's connection.
-	Transport Transport
+	Transport exportfs.Transport
 	Time      int64  // nanoseconds since the epoch, stamped by the leader
 	Index     uint64 // log index; 0 for a read-only request
 	Rules     []Rule // for the exports that the client may use
@@ -230,14 +214,14 @@ type Request struct {
 // squashed according to the rule.
 func (r *Request) Cred(rule Rule) Cred {
 	a := &r.Call.Auth
-	if !a.HasUser() || rule.Squash == SquashAll {
+	if !a.HasUser() || rule.Squash == exportfs.SquashAll {
 		return Cred{UID: rule.AnonUID, GID: rule.AnonGID, noSnapshotDir: rule.NoSnapshotDir}
 	}
 	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, noSnapshotDir: rule.NoSnapshotDir}
 	if r.Groups != nil && !rule.NamedGroups {
 		c.Groups = r.Groups
 	}
-	if rule.Squash == SquashNone {
+	if rule.Squash == exportfs.SquashNone {
 		return c
 	}
 	if c.UID == 0 {

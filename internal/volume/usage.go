@@ -49,13 +49,13 @@ func (tx *Tx) account(old, n *Inode) {
 	if existed {
 		tx.state.inodes--
 		for _, key := range countersOf(old) {
-			tx.counters[key] = tx.counter(key).minus(old.usage())
+			tx.counters[key] = tx.counter(key).Minus(old.usage())
 		}
 	}
 	if exists {
 		tx.state.inodes++
 		for _, key := range countersOf(n) {
-			tx.counters[key] = tx.counter(key).plus(n.usage())
+			tx.counters[key] = tx.counter(key).Plus(n.usage())
 		}
 	}
 }

@@ -102,7 +102,7 @@ func (tx *Tx) keep(ds *dataset, k versionKey, born uint64, body []byte, holds ui
 	tx.records.Set(k.encode(), append(appendUvarints(make([]byte, 0, 10+len(body)), born), body...))
 	tx.records.Set(changedKey(ds.Root, k.epoch, k.ino), present)
 	for _, key := range [...]counterKey{{ds.Root, countHeld, k.epoch, ds.snapshots[ds.position(born)].index}, {dataset: ds.Root, kind: countAllHeld}} {
-		tx.counters[key] = tx.counter(key).plus(Usage{holds, versionCost(body)})
+		tx.counters[key] = tx.counter(key).Plus(Usage{Bytes: holds, Files: versionCost(body)})
 	}
 }
 

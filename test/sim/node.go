@@ -28,6 +28,7 @@ import (
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/wire/exportfs"
 )
 
 const (
@@ -295,7 +296,7 @@ func (l *serverProcess) begin() (err error) {
 	if n.marked {
 		l.after(0, l.stepAside)
 	}
-	rules := []volume.Rule{{Export: volume.ExportID(exportPath), Squash: volume.SquashNone, AnonUID: 65534, AnonGID: 65534}}
+	rules := []volume.Rule{{Export: exportfs.ID(exportPath), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534}}
 	l.gate = gateway.New(gateway.Config{
 		Volume: l.volume, Raft: raft{l}, NFS4: p4, Programs: programs, Clock: processClock{l}, Node: n.id,
 		Rules: n.w.rulesOf(rules), MinPackBytes: n.w.minPackBytes(),

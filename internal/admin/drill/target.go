@@ -11,8 +11,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -64,8 +64,8 @@ const plainOnly = "the drill uses sec=sys without TLS: choose or add an export t
 // demandsProtection reports whether all of an export's clients need Kerberos or TLS.
 func demandsProtection(e *config.Export) bool {
 	for _, c := range e.Clients {
-		o, _ := export.ParseOptions(c.Options) // the cluster has validated them
-		if _, ok := (volume.Rule{Security: o.Security}).For(rpc.AuthSys); ok && !o.Security.Refused.Has(volume.TransportPlain) {
+		o, _ := exportfs.ParseOptions(c.Options) // the cluster has validated them
+		if _, ok := (volume.Rule{Security: o.Security}).For(rpc.AuthSys); ok && !o.Security.Refused.Has(exportfs.TransportPlain) {
 			return false
 		}
 	}

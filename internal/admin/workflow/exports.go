@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Exports returns a volume's exports.
@@ -173,7 +174,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	}
 	ctx = context.WithoutCancel(ctx)
 	c := api.Change{Revision: state.Revision}
-	if exported && slices.ContainsFunc(v.Spec.ExportPaths(), func(outer string) bool { return volume.IsBelow(path, outer) }) {
+	if exported && slices.ContainsFunc(v.Spec.ExportPaths(), func(outer string) bool { return exportfs.IsBelow(path, outer) }) {
 		if err := w.exec(ctx, name, volume.Command{Destroy: &volume.Destroy{Path: path, Prepare: true}}); err != nil {
 			return c, fmt.Errorf("nothing was deleted: %w", err)
 		}
@@ -201,7 +202,7 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		return invalid("/ is the whole volume: delete it with `holdfast volume delete %s`", spec.Name)
 	}
 	for i := range spec.Exports {
-		if inner := spec.Exports[i].Path; path != "" && volume.IsBelow(inner, path) {
+		if inner := spec.Exports[i].Path; path != "" && exportfs.IsBelow(inner, path) {
 			return conflict("nothing was deleted, because the export %s lies in %s: remove it first", inner, path)
 		}
 	}

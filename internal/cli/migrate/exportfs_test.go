@@ -16,6 +16,7 @@ import (
 
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -51,7 +52,7 @@ func randomExports(seed uint64, dir string) string {
 // rights is what a client may do with an export. The zero value means no access.
 type rights struct {
 	admitted, writes, insecure bool
-	squash                     volume.SquashMode
+	squash                     exportfs.SquashMode
 	uid, gid                   uint32
 }
 
@@ -76,11 +77,11 @@ func kernelRights(t *testing.T, etab, path string, client netip.Addr) rights {
 			}
 			own = append(words[1:], "all_squash") // AUTH_NONE has no users
 		}
-		got := rights{admitted: true, writes: slices.Contains(own, "rw"), insecure: slices.Contains(own, "insecure"), squash: volume.SquashNone}
+		got := rights{admitted: true, writes: slices.Contains(own, "rw"), insecure: slices.Contains(own, "insecure"), squash: exportfs.SquashNone}
 		if slices.Contains(own, "all_squash") {
-			got.squash = volume.SquashAll
+			got.squash = exportfs.SquashAll
 		} else if slices.Contains(own, "root_squash") {
-			got.squash = volume.SquashRoot
+			got.squash = exportfs.SquashRoot
 		}
 		for option := range strings.SplitSeq(general, ",") {
 			name, value, _ := strings.Cut(option, "=")
@@ -98,7 +99,7 @@ func kernelRights(t *testing.T, etab, path string, client netip.Addr) rights {
 }
 
 func holdfastRights(table *export.Table, path string, client netip.Addr) rights {
-	isPath := func(r volume.Rule) bool { return r.Export == volume.ExportID(path) }
+	isPath := func(r volume.Rule) bool { return r.Export == exportfs.ID(path) }
 	rules := table.Rules(client)
 	i := slices.IndexFunc(rules, isPath)
 	if i < 0 {

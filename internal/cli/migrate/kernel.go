@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // ManagedGroups is the remark for a server that replaces the groups of each request.
@@ -73,7 +73,7 @@ func (v *importedVolume) checkKernel(k *kernelSettings) {
 				e.Ask("%s also has fsid=%s, so a client of both got the files of one for the other; check which files it expects", other, c.fsid)
 			}
 			owners[c.fsid] = e.Path
-			if m, err := export.ParseMatch(c.Match); err == nil && root != nil && c.fsid != "0" {
+			if m, err := exportfs.ParseMatch(c.Match); err == nil && root != nil && c.fsid != "0" {
 				if own := root.entryFor(m); own == nil || own.fsid != "0" {
 					rootless = append(rootless, c.Match)
 				}

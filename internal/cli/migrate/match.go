@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"strings"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // SetMatch sets c.Match from a client specification in another server's syntax. If Holdfast has no
@@ -19,7 +19,7 @@ func (c *Client) SetMatch(clients string) {
 		c.Hold("%s: character classes are not supported; add an entry for each name, or use ? to match any character", clients)
 	default:
 		c.Match = network(clients)
-		if _, err := export.ParseMatch(c.Match); err != nil {
+		if _, err := exportfs.ParseMatch(c.Match); err != nil {
 			c.Hold("%v", err)
 		}
 	}
@@ -48,9 +48,9 @@ func network(clients string) string {
 	}
 	length, err := strconv.Atoi(bits)
 	if err != nil {
-		// Let export.ParseMatch convert the netmask to a prefix length, which is the same for any
+		// Let exportfs.ParseMatch convert the netmask to a prefix length, which is the same for any
 		// address.
-		m, err := export.ParseMatch("0.0.0.0/" + bits)
+		m, err := exportfs.ParseMatch("0.0.0.0/" + bits)
 		if err != nil || !ip.Is4() {
 			return clients
 		}

@@ -14,7 +14,7 @@ import (
 	"fmt"
 	"slices"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Source reads one file format.
@@ -106,9 +106,9 @@ type Client struct {
 	fsid   string
 
 	Position Position
-	// Match is valid input for export.ParseMatch, unless Held is set.
+	// Match is valid input for exportfs.ParseMatch, unless Held is set.
 	Match   string
-	Options export.Options
+	Options exportfs.Options
 	Remarks []Remark
 	Omitted []Omission
 	// Held means that the entry is commented out until an administrator decides.

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // askNested adds remarks about clients that reached an export through an enclosing export and would
@@ -77,7 +77,7 @@ func (e *Export) contains(path string) bool {
 // that e may not admit at all, and those to which e grants less or more access.
 func (e *Export) restrictedClients(outer *Export) (out, less, more []string) {
 	for _, c := range outer.Clients {
-		clients, err := export.ParseMatch(c.Match)
+		clients, err := exportfs.ParseMatch(c.Match)
 		if err != nil || c.Held {
 			continue
 		}
@@ -90,7 +90,7 @@ func (e *Export) restrictedClients(outer *Export) (out, less, more []string) {
 			more = append(more, c.Match)
 		}
 		for _, inner := range e.Clients { // an entry for some of these clients
-			some, err := export.ParseMatch(inner.Match)
+			some, err := exportfs.ParseMatch(inner.Match)
 			switch {
 			case err != nil || !clients.Covers(some) || outer.entryFor(some).Match != c.Match:
 			case !inner.Options.Covers(c.Options):
@@ -104,11 +104,11 @@ func (e *Export) restrictedClients(outer *Export) (out, less, more []string) {
 }
 
 // entryFor returns the most specific entry that covers all of the given clients, or nil.
-func (e *Export) entryFor(clients export.Match) *Client {
+func (e *Export) entryFor(clients exportfs.Match) *Client {
 	var best *Client
-	var kind export.MatchKind
+	var kind exportfs.MatchKind
 	for i := range e.Clients {
-		m, err := export.ParseMatch(e.Clients[i].Match)
+		m, err := exportfs.ParseMatch(e.Clients[i].Match)
 		if err == nil && m.Covers(clients) && (best == nil || m.Kind < kind) {
 			best, kind = &e.Clients[i], m.Kind
 		}

@@ -7,8 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"holdfast/internal/nfs/export"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // SetOptions sets the options of c, an entry of e, from lists in the syntax of exports(5): any
@@ -25,8 +24,8 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 		if name == "fsid" {
 			c.fsid = strings.Replace(value, "root", "0", 1)
 		}
-		why, idle := export.IsIgnored(w)
-		_, err := export.ParseOptions([]string{toUnsignedID(w)})
+		why, idle := exportfs.IsIgnored(w)
+		_, err := exportfs.ParseOptions([]string{toUnsignedID(w)})
 		switch {
 		case w == "":
 		case w == "insecure_locks" || w == "no_auth_nlm":
@@ -41,7 +40,7 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 			c.Omit(w, "this is the default, `durability: disk`, which applies to the whole volume")
 		case w == "fsid=0" || w == "fsid=root":
 			e.NFS4Root = true
-		case errors.Is(err, export.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):
+		case errors.Is(err, exportfs.ErrUnknownOption), idle && hasValue && !slices.Contains(ignoredWithValue, name):
 			c.Hold("%s was not recognized", w)
 		case idle:
 			c.Omit(w, cmp.Or(why, "this is always the case in Holdfast"))
@@ -51,7 +50,7 @@ func (c *Client) SetOptions(e *Export, lists ...[]string) {
 			known = append(known, toUnsignedID(w))
 		}
 	}
-	c.Options, _ = export.ParseOptions(known) // each option was validated above
+	c.Options, _ = exportfs.ParseOptions(known) // each option was validated above
 	c.Options.SetGrants(grants)
 	c.AskForKeys(e)
 }
@@ -61,7 +60,7 @@ func (c *Client) AskForKeys(e *Export) {
 	if c.Options.NeedsKerberos() {
 		e.Ask("Kerberos needs the old server's keytab: once the volume exists, run `holdfast volume keys set VOLUME --keytab /etc/krb5.keytab`")
 	}
-	if c.Options.Security.Refused.Has(volume.TransportPlain) {
+	if c.Options.Security.Refused.Has(exportfs.TransportPlain) {
 		e.Ask("clients trust only the old server's certificate: once the volume exists, give it the files in /etc/tlshd.conf with `holdfast volume keys set`")
 	}
 }
@@ -87,12 +86,12 @@ var perFlavor = []string{"ro", "rw", "secure", "insecure", "root_squash", "no_ro
 // readFlavors returns the options that apply to all flavors, and the rights of each flavor. As in
 // exportfs, a flavor starts with all options that precede its first mention, and then gets those
 // that follow a mention within a list.
-func readFlavors(c *Client, lists [][]string) (common []string, grants []volume.Grant) {
-	var flavors []volume.Flavor
+func readFlavors(c *Client, lists [][]string) (common []string, grants []exportfs.Grant) {
+	var flavors []exportfs.Flavor
 	var seen []string // the per-flavor options so far
-	own := map[volume.Flavor][]string{}
+	own := map[exportfs.Flavor][]string{}
 	for _, list := range lists {
-		var active []volume.Flavor
+		var active []exportfs.Flavor
 		for _, w := range list {
 			names, isFlavor := strings.CutPrefix(w, "sec=")
 			switch {
@@ -114,12 +113,12 @@ func readFlavors(c *Client, lists [][]string) (common []string, grants []volume.
 		}
 	}
 	if flavors == nil {
-		flavors, own[volume.FlavorSys] = []volume.Flavor{volume.FlavorSys}, seen
+		flavors, own[exportfs.FlavorSys] = []exportfs.Flavor{exportfs.FlavorSys}, seen
 	}
 	var anyPort []bool // of the flavors for which the port matters
 	for _, f := range flavors {
 		o := rightsOf(own[f])
-		if grants = append(grants, volume.Grant{Flavor: f, ReadOnly: o.ReadOnly, Squash: o.Squash}); !f.Kerberos() {
+		if grants = append(grants, exportfs.Grant{Flavor: f, ReadOnly: o.ReadOnly, Squash: o.Squash}); !f.Kerberos() {
 			anyPort = append(anyPort, o.Insecure)
 		}
 	}
@@ -136,7 +135,7 @@ func readFlavors(c *Client, lists [][]string) (common []string, grants []volume.
 }
 
 // rightsOf parses options in perFlavor. In exportfs, all_squash is independent of root_squash.
-func rightsOf(options []string) export.Options {
+func rightsOf(options []string) exportfs.Options {
 	var rest, all []string
 	for _, w := range options {
 		if strings.HasSuffix(w, "all_squash") {
@@ -145,15 +144,15 @@ func rightsOf(options []string) export.Options {
 			rest = append(rest, w)
 		}
 	}
-	o, _ := export.ParseOptions(append(rest, all...)) // all of them are valid
+	o, _ := exportfs.ParseOptions(append(rest, all...)) // all of them are valid
 	return o
 }
 
 // ParseFlavors returns the distinct flavors with the given names. If one is unknown, it holds the
 // entry because of the named setting.
-func (c *Client) ParseFlavors(setting string, names []string) (flavors []volume.Flavor) {
+func (c *Client) ParseFlavors(setting string, names []string) (flavors []exportfs.Flavor) {
 	for _, name := range names {
-		if f, ok := export.ParseFlavor(name); !ok {
+		if f, ok := exportfs.ParseFlavor(name); !ok {
 			c.Hold("%s was not recognized", setting)
 		} else if !slices.Contains(flavors, f) {
 			flavors = append(flavors, f)

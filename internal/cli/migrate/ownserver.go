@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // isAgent reports whether the resource uses one of the given agents from the resource-agents
@@ -63,7 +63,7 @@ func (r *Resource) mountPoint() string {
 	return r.Spec.Mount.At
 }
 
-func within(name, dir string) bool { return name == dir || volume.IsBelow(name, dir) }
+func within(name, dir string) bool { return name == dir || exportfs.IsBelow(name, dir) }
 
 // keepOldServer prepares the groups for running their NFS server as before. It reports whether any
 // group has one.

@@ -9,7 +9,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 const (
@@ -100,7 +100,7 @@ func validHost(host string) bool {
 	if addr, err := netip.ParseAddr(host); err == nil {
 		return addr.IsValid()
 	}
-	_, err := export.ParseMatch(host)
+	_, err := exportfs.ParseMatch(host)
 	return err == nil && !strings.ContainsAny(host, "*?/")
 }
 

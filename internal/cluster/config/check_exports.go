@@ -8,8 +8,7 @@ import (
 	"unicode"
 	"unicode/utf8"
 
-	"holdfast/internal/nfs/export"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 func (d *decoder) exports(exports []Export, key string) {
@@ -49,14 +48,14 @@ func (d *decoder) exports(exports []Export, key string) {
 // matches all clients of c and has different options. Only entries of the same kind, such as two
 // networks, can hide each other, because among those the first match wins.
 func HiddenBy(earlier []Client, c Client) int {
-	match, err := export.ParseMatch(c.Match)
-	options, optionsErr := export.ParseOptions(c.Options)
+	match, err := exportfs.ParseMatch(c.Match)
+	options, optionsErr := exportfs.ParseOptions(c.Options)
 	if err != nil || optionsErr != nil {
 		return -1
 	}
 	for i, e := range earlier {
-		if m, err := export.ParseMatch(e.Match); err == nil && m.Kind == match.Kind && m.Covers(match) {
-			if o, err := export.ParseOptions(e.Options); err == nil && o != options {
+		if m, err := exportfs.ParseMatch(e.Match); err == nil && m.Kind == match.Kind && m.Covers(match) {
+			if o, err := exportfs.ParseOptions(e.Options); err == nil && o != options {
 				return i
 			}
 			break
@@ -67,20 +66,19 @@ func HiddenBy(earlier []Client, c Client) int {
 
 // CheckExportTable checks the constraints that apply to a volume's exports as a whole.
 func CheckExportTable(exports []Export) error {
-	specs, limits := make([]volume.ExportSpec, len(exports)), 0
+	limits := 0
 	for i := range exports {
-		specs[i].Path = exports[i].Path
 		limits += len(exports[i].Quota.Users) + len(exports[i].Quota.Groups)
 	}
 	if limits > maxOwnerLimits {
 		return fmt.Errorf("%d users and groups have quotas of their own, but a volume allows %d; use each_user or each_group for the usual limit", limits, maxOwnerLimits)
 	}
-	return volume.CheckExports(specs)
+	return exportfs.CheckPaths(pathsOf(exports))
 }
 
 // exportPath validates a path, and adds it to seen with its key if it is valid.
 func (d *decoder) exportPath(path, key string, seen map[string]string) {
-	switch err := export.CheckPath(path); {
+	switch err := exportfs.CheckPath(path); {
 	case d.bad[key]:
 	case err != nil:
 		d.failAt(key, "%s", err)
@@ -95,7 +93,7 @@ func (d *decoder) exportPath(path, key string, seen map[string]string) {
 
 func (d *decoder) client(c *Client, key string) {
 	if d.required(key+".match") && !d.bad[key+".match"] {
-		if _, err := export.ParseMatch(c.Match); err != nil {
+		if _, err := exportfs.ParseMatch(c.Match); err != nil {
 			d.failAt(key+".match", "%s", err)
 		}
 	}
@@ -104,8 +102,8 @@ func (d *decoder) client(c *Client, key string) {
 		if d.bad[at] {
 			continue
 		}
-		if _, err := export.ParseOptions([]string{opt}); err != nil {
-			if meant := nearest(opt, export.OptionNames); meant != "" && errors.Is(err, export.ErrUnknownOption) {
+		if _, err := exportfs.ParseOptions([]string{opt}); err != nil {
+			if meant := nearest(opt, exportfs.OptionNames); meant != "" && errors.Is(err, exportfs.ErrUnknownOption) {
 				d.failAt(at, "unknown export option %q; did you mean %q?", opt, meant)
 			} else {
 				d.failAt(at, "%s", err)

@@ -3,7 +3,7 @@ package config
 import (
 	"strings"
 
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 // ParseClient parses CLIENT:OPTIONS, or CLIENT(OPTIONS) as in exports(5). CLIENT alone grants
@@ -13,7 +13,7 @@ func ParseClient(text string) (Client, error) {
 	match, options := strings.TrimSpace(text), ""
 	if caller, rest, ok := strings.Cut(match, "("); ok && strings.HasSuffix(rest, ")") {
 		match, options = caller, strings.TrimSuffix(rest, ")")
-	} else if _, err := export.ParseMatch(strings.Trim(match, "[]")); err != nil {
+	} else if _, err := exportfs.ParseMatch(strings.Trim(match, "[]")); err != nil {
 		// Options may also contain colons, as in sec=sys:krb5.
 		first, _, _ := strings.Cut(match, ",")
 		first, _, _ = strings.Cut(first, "=")
@@ -29,10 +29,10 @@ func ParseClient(text string) (Client, error) {
 			}
 		}
 	}
-	if _, err := export.ParseMatch(c.Match); err != nil {
+	if _, err := exportfs.ParseMatch(c.Match); err != nil {
 		return c, err
 	}
-	if _, err := export.ParseOptions(c.Options); err != nil {
+	if _, err := exportfs.ParseOptions(c.Options); err != nil {
 		return c, err
 	}
 	return c, nil

@@ -7,8 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/nfs/export"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Op is the operation that a change performs on its key.
@@ -320,7 +319,7 @@ func (d *differ) exports(volume string, old, next []Export) {
 func (v *VolumeSpec) DiffExport(path string, next *Export) []Change {
 	outer := ""
 	for i := range v.Exports {
-		if p := v.Exports[i].Path; len(p) > len(outer) && volume.IsBelow(path, p) {
+		if p := v.Exports[i].Path; len(p) > len(outer) && exportfs.IsBelow(path, p) {
 			outer = p
 		}
 	}
@@ -388,7 +387,7 @@ func existingDirWarning(label, command string, value any) string {
 // isProtected reports whether e has clients, and demands Kerberos or TLS of them all.
 func (e *Export) isProtected() bool {
 	return len(e.Clients) > 0 && !slices.ContainsFunc(e.Clients, func(c Client) bool {
-		o, _ := export.ParseOptions(c.Options) // an invalid option protects nothing
+		o, _ := exportfs.ParseOptions(c.Options) // an invalid option protects nothing
 		return o.AdmitsUnprotected()
 	})
 }
@@ -401,8 +400,8 @@ func (e *Export) covers(old *Client) bool {
 	if at < 0 {
 		return false
 	}
-	is, err := export.ParseOptions(e.Clients[at].Options)
-	was, wasErr := export.ParseOptions(old.Options)
+	is, err := exportfs.ParseOptions(e.Clients[at].Options)
+	was, wasErr := exportfs.ParseOptions(old.Options)
 	return err == nil && wasErr == nil && is.Covers(was)
 }
 

@@ -2,9 +2,10 @@ package config
 
 import (
 	"fmt"
-	"holdfast/internal/nfs/export"
 	"slices"
 	"strings"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 // MountCommand returns the command that mounts an export on a client.
@@ -14,7 +15,7 @@ func (v *VolumeSpec) MountCommand(path string) string {
 		options = slices.Insert(options, 0, "vers=4.2")
 	}
 	if e := v.Export(path); e != nil && len(e.Clients) > 0 {
-		first, _ := export.ParseOptions(e.Clients[0].Options) // the cluster has validated them
+		first, _ := exportfs.ParseOptions(e.Clients[0].Options) // the cluster has validated them
 		if options = append(options, first.MountOptions()...); !first.AdmitsUnprotected() && len(v.Hostnames) > 0 {
 			source = v.Hostnames[0] + source[strings.Index(source, ":/"):]
 		}

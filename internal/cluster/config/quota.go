@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Quota limits what an export, and each user and group in it, may store. Zero means no limit.
@@ -58,20 +58,20 @@ func (q *Quota) Equal(o *Quota) bool {
 }
 
 // Limits returns the quota in the form that a volume enforces.
-func (q *Quota) Limits() volume.Quota {
-	byID := func(list []OwnerLimit) (m map[uint32]volume.Usage) {
+func (q *Quota) Limits() exportfs.Quota {
+	byID := func(list []OwnerLimit) (m map[uint32]exportfs.Usage) {
 		if len(list) > 0 {
-			m = make(map[uint32]volume.Usage, len(list))
+			m = make(map[uint32]exportfs.Usage, len(list))
 		}
 		for _, o := range list {
 			m[o.ID] = o.Limit().usage()
 		}
 		return m
 	}
-	return volume.Quota{Total: q.Total().usage(), EachUser: q.EachUser.usage(), EachGroup: q.EachGroup.usage(), Users: byID(q.Users), Groups: byID(q.Groups)}
+	return exportfs.Quota{Total: q.Total().usage(), EachUser: q.EachUser.usage(), EachGroup: q.EachGroup.usage(), Users: byID(q.Users), Groups: byID(q.Groups)}
 }
 
-func (l Limit) usage() volume.Usage { return volume.Usage{Bytes: uint64(l.Size), Files: l.Files} }
+func (l Limit) usage() exportfs.Usage { return exportfs.Usage{Bytes: uint64(l.Size), Files: l.Files} }
 
 // String describes the limit, or returns "" if there is none.
 func (l Limit) String() string {
@@ -188,7 +188,7 @@ func (d *differ) quota(key string, old, next *Quota) {
 type ExportsDigest uint64
 
 // Add adds an export to the set.
-func (d *ExportsDigest) Add(path string, q *volume.Quota) {
+func (d *ExportsDigest) Add(path string, q *exportfs.Quota) {
 	// The sum of the parts' hashes does not depend on their order. FNV-1a is unrolled because it
 	// runs for every export in every status.
 	const offset, prime = 14695981039346656037, 1099511628211
@@ -196,7 +196,7 @@ func (d *ExportsDigest) Add(path string, q *volume.Quota) {
 	for i := range len(path) {
 		base = (base ^ uint64(path[i])) * prime
 	}
-	part := func(kind uint64, id uint32, limit volume.Usage) {
+	part := func(kind uint64, id uint32, limit exportfs.Usage) {
 		h := base
 		for _, word := range [...]uint64{kind, uint64(id), limit.Bytes, limit.Files} {
 			h = bits.RotateLeft64((h^word)*prime, 29)

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 func specWithExport(keys string) (*Spec, error) {
@@ -20,9 +20,9 @@ func TestQuotaAndSchedule(t *testing.T) {
 	if err := s.Validate(); err != nil {
 		t.Errorf("the round trip through YAML: %v", err)
 	}
-	want := volume.Quota{
-		Total: volume.Usage{Bytes: 1 << 40, Files: 9}, EachUser: volume.Usage{Bytes: 1 << 30}, EachGroup: volume.Usage{Files: 5},
-		Users: map[uint32]volume.Usage{7: {}}, Groups: map[uint32]volume.Usage{8: {Bytes: 2 << 30}},
+	want := exportfs.Quota{
+		Total: exportfs.Usage{Bytes: 1 << 40, Files: 9}, EachUser: exportfs.Usage{Bytes: 1 << 30}, EachGroup: exportfs.Usage{Files: 5},
+		Users: map[uint32]exportfs.Usage{7: {}}, Groups: map[uint32]exportfs.Usage{8: {Bytes: 2 << 30}},
 	}
 	if table, err := s.Volumes[0].Table(); err != nil || !table[0].Quota.Equal(&want) {
 		t.Errorf("the table is %+v, %v", table, err)

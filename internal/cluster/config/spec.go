@@ -12,8 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/nfs/export"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Spec is the declarative part of the cluster state. "holdfast config apply" reads it and "holdfast
@@ -95,7 +94,8 @@ type VolumeSpec struct {
 	NFS4Root string `yaml:"nfs4_root" json:"nfs4_root,omitempty"`
 	// Hostnames lists the DNS names by which clients mount the volume, for its TLS certificate.
 	Hostnames []string `yaml:"hostnames" json:"hostnames,omitempty"`
-	// Principals maps Kerberos principals to users, each as PATTERN=USER; see idmap.ParseRule.
+	// Principals maps Kerberos principals to users, each as PATTERN=USER; see
+	// exportfs.ParsePrincipal.
 	Principals []string `yaml:"principals" json:"principals,omitempty"`
 	// OwnerDomain is the domain of the owners' names that NFSv4 clients with Kerberos get. The
 	// default is the realm in lower case, and "none" gives them numbers.
@@ -425,7 +425,7 @@ func (s *Spec) DropIgnoredOptions() []string {
 		for _, e := range s.Volumes[i].Exports {
 			for j := range e.Clients {
 				c, notes := &e.Clients[j], []string(nil)
-				c.Options, notes = export.DropIgnored(c.Options)
+				c.Options, notes = exportfs.DropIgnored(c.Options)
 				for _, note := range notes {
 					all = append(all, fmt.Sprintf("%s, %s: %s", e.Path, c.Match, note))
 				}
@@ -436,7 +436,7 @@ func (s *Spec) DropIgnoredOptions() []string {
 }
 
 // Table returns the volume's exports in the form that package export uses.
-func (v *VolumeSpec) Table() ([]export.Export, error) {
+func (v *VolumeSpec) Table() ([]exportfs.Export, error) {
 	table, err := exportTable(v.Exports)
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: %w", v.Name, err)
@@ -447,31 +447,31 @@ func (v *VolumeSpec) Table() ([]export.Export, error) {
 	return table, nil
 }
 
-func exportTable(exports []Export) ([]export.Export, error) {
-	out := make([]export.Export, len(exports))
+func exportTable(exports []Export) ([]exportfs.Export, error) {
+	out := make([]exportfs.Export, len(exports))
 	for i := range exports {
 		e := &exports[i]
-		out[i] = export.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode), Quota: e.Quota.Limits()}
+		out[i] = exportfs.Export{Path: e.Path, UID: e.Owner, GID: e.Group, Mode: uint32(e.Mode), Quota: e.Quota.Limits()}
 		if i > 0 && slices.EqualFunc(e.Clients, exports[i-1].Clients, Client.equal) {
 			out[i].Clients = out[i-1].Clients
 			continue
 		}
 		for _, c := range e.Clients {
-			match, err := export.ParseMatch(c.Match)
-			if errors.As(err, &export.NoClientError{}) {
+			match, err := exportfs.ParseMatch(c.Match)
+			if errors.As(err, &exportfs.NoClientError{}) {
 				continue // an earlier release accepted this entry; skip it here and let the status report it
 			}
 			if err != nil {
 				return nil, fmt.Errorf("export %s: %w", strconv.Quote(e.Path), err)
 			}
-			options, err := export.ParseOptions(c.Options)
+			options, err := exportfs.ParseOptions(c.Options)
 			if err != nil {
 				return nil, fmt.Errorf("export %s: clients %s: %w", strconv.Quote(e.Path), c.Match, err)
 			}
-			out[i].Clients = append(out[i].Clients, export.Client{Match: match, Options: options})
+			out[i].Clients = append(out[i].Clients, exportfs.Client{Match: match, Options: options})
 		}
 	}
-	return out, export.Check(out)
+	return out, exportfs.Check(out)
 }
 
 func (c Client) equal(o Client) bool { return c.Match == o.Match && slices.Equal(c.Options, o.Options) }
@@ -512,7 +512,7 @@ func (v *VolumeSpec) NFS4Path(dir string) string {
 		return dir
 	case dir == v.NFS4Root:
 		return "/"
-	case volume.IsBelow(dir, v.NFS4Root):
+	case exportfs.IsBelow(dir, v.NFS4Root):
 		return dir[len(v.NFS4Root):]
 	}
 	return ""

@@ -11,8 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/network/address"
-	"holdfast/internal/nfs/export"
-	"holdfast/internal/nfs/idmap"
+	"holdfast/internal/wire/exportfs"
 )
 
 // minVolumeBytes is the minimum volume size. It catches sizes that were mistakenly written without
@@ -321,8 +320,8 @@ const maxHostnames, maxPrincipals = 64, 256
 const NoOwnerDomain = "none"
 
 func isDNSName(name string) bool {
-	m, err := export.ParseMatch(name)
-	return err == nil && m.Kind == export.MatchHost && m.Name != "" && !strings.HasSuffix(name, ".")
+	m, err := exportfs.ParseMatch(name)
+	return err == nil && m.Kind == exportfs.MatchHost && m.Name != "" && !strings.HasSuffix(name, ".")
 }
 
 // security validates the settings for TLS and Kerberos.
@@ -342,7 +341,7 @@ func (d *decoder) security(v *VolumeSpec, key string) {
 		d.failAt(key+".principals", "at most %d rules are allowed; use patterns, or the name service", maxPrincipals)
 	}
 	for i, rule := range v.Principals {
-		if _, err := idmap.ParseRule(rule); err != nil {
+		if _, err := exportfs.ParsePrincipal(rule); err != nil {
 			d.failAt(fmt.Sprintf("%s.principals[%d]", key, i), "%s", err)
 		}
 	}

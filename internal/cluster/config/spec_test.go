@@ -17,7 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"holdfast/examples"
-	"holdfast/internal/nfs/export"
+	"holdfast/internal/wire/exportfs"
 )
 
 var update = flag.Bool("update", false, "rewrite the golden files of testdata")
@@ -288,7 +288,7 @@ func TestTableOfInvalidExports(t *testing.T) {
 	if _, err := (&VolumeSpec{Exports: []Export{{Path: "/a"}, {Path: "/a"}}}).Table(); err == nil {
 		t.Error("an export was taken twice")
 	}
-	var none []export.Export
+	var none []exportfs.Export
 	if table, err := (&VolumeSpec{}).Table(); err != nil || !cmp.Equal(none, table, cmpopts.EquateEmpty()) {
 		t.Errorf("%v, %v", table, err)
 	}

@@ -9,201 +9,12 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
-func TestParseMatch(t *testing.T) {
-	for text, want := range map[string]struct {
-		kind      MatchKind
-		canonical string
-	}{
-		"*":                         {MatchAnyone, "*"},
-		"10.0.0.1":                  {MatchHost, "10.0.0.1"},
-		"::ffff:10.0.0.1":           {MatchHost, "10.0.0.1"},
-		"fd00::1":                   {MatchHost, "fd00::1"},
-		"10.0.0.0/24":               {MatchNetwork, "10.0.0.0/24"},
-		"10.0.0.0/255.255.254.0":    {MatchNetwork, "10.0.0.0/23"},
-		"0.0.0.0/0":                 {MatchNetwork, "0.0.0.0/0"},
-		"fd00::/64":                 {MatchNetwork, "fd00::/64"},
-		"Client.Example.Com.":       {MatchHost, "client.example.com"},
-		"client":                    {MatchHost, "client"},
-		"*.example.com":             {MatchPattern, "*.example.com"},
-		"web?":                      {MatchPattern, "web?"},
-		strings.Repeat("a", 63):     {MatchHost, strings.Repeat("a", 63)},
-		"under_score.example.com":   {MatchHost, "under_score.example.com"},
-		"fd00::/ffff:ffff::":        {},
-		"":                          {},
-		"@-group":                   {},
-		"10.0.0.1/24":               {},
-		"10.0.0.0/33":               {},
-		"10.0.0.0/255.0.255.0":      {},
-		"10.0.0":                    {},
-		"10.0.0.256":                {},
-		"a..b":                      {},
-		"a b":                       {},
-		"clïent":                    {},
-		"::ffff:10.0.0.0/104":       {},
-		strings.Repeat("a", 64):     {},
-		strings.Repeat("a.", 127):   {MatchHost, strings.Repeat("a.", 126) + "a"},
-		strings.Repeat("a.", 128):   {},
-		"10.0.0.0/24/":              {},
-		"host/24":                   {},
-		"999999999999999999999.1.1": {},
-	} {
-		m, err := ParseMatch(text)
-		if want.kind == 0 {
-			if err == nil {
-				t.Errorf("%q: no error, but %+v", text, m)
-			}
-			continue
-		}
-		if err != nil || m.Kind != want.kind || m.String() != want.canonical {
-			t.Errorf("%q: %+v (%q), %v", text, m, m, err)
-		}
-		if again, err := ParseMatch(m.String()); err != nil || again != m {
-			t.Errorf("%q: %+v after a round trip, %v", text, again, err)
-		}
-	}
-}
-
-func TestMatchPattern(t *testing.T) {
-	for _, c := range []struct {
-		pattern, name string
-		want          bool
-	}{
-		{"*.example.com", "a.example.com", true},
-		{"*.example.com", "a.b.example.com", true},
-		{"*.example.com", "example.com", false},
-		{"*.example.com", "a.example.com.evil.org", false},
-		{"web?", "web1", true},
-		{"web?", "web", false},
-		{"web?", "web12", false},
-		{"a*b*c", "aXbXbXc", true},
-		{"a*b*c", "aXbXbX", false},
-		{"*", "", true},
-		{"?", "", false},
-	} {
-		if got := matchPattern(c.pattern, c.name); got != c.want {
-			t.Errorf("%s matches %s: %v", c.pattern, c.name, got)
-		}
-	}
-}
-
-func TestParseOptions(t *testing.T) {
-	nobody := DefaultOptions()
-	for text, want := range map[string]Options{
-		"":                                    nobody,
-		"rw":                                  {ReadOnly: false, AnonUID: 65534, AnonGID: 65534},
-		"rw,ro":                               nobody,
-		"no_root_squash":                      {ReadOnly: true, Squash: volume.SquashNone, AnonUID: 65534, AnonGID: 65534},
-		"all_squash,anonuid=1,anongid=2":      {ReadOnly: true, Squash: volume.SquashAll, AnonUID: 1, AnonGID: 2},
-		"sec=none,rw":                         {Security: volume.Security{Grants: [volume.Flavors]volume.Grant{{Flavor: volume.FlavorNone}}}, AnonUID: 65534, AnonGID: 65534},
-		"sync,no_subtree_check,secure":        nobody,
-		"insecure":                            {ReadOnly: true, AnonUID: 65534, AnonGID: 65534, Insecure: true},
-		"insecure,secure":                     nobody,
-		"no_manage_gids":                      {ReadOnly: true, AnonUID: 65534, AnonGID: 65534, NamedGroups: true},
-		"no_manage_gids,manage_gids":          nobody,
-		"no_root_squash,root_squash,sec=sys":  nobody,
-		"all_squash,no_root_squash":           {ReadOnly: true, Squash: volume.SquashAll, AnonUID: 65534, AnonGID: 65534},
-		"all_squash,no_all_squash":            nobody,
-		"async,fsid=7,crossmnt,nohide,no_acl": nobody,
-		"anonuid=4294967295":                  {ReadOnly: true, AnonUID: 4294967295, AnonGID: 65534},
-		"sec=sys,sec=sys,all_squash,ro,ro,ro": {ReadOnly: true, Squash: volume.SquashAll, AnonUID: 65534, AnonGID: 65534},
-	} {
-		var list []string
-		if text != "" {
-			list = strings.Split(text, ",")
-		}
-		got, err := ParseOptions(list)
-		if err != nil || got != want {
-			t.Errorf("%s: %+v, %v", text, got, err)
-		}
-		if again, err := ParseOptions(got.Strings()); err != nil || again != got {
-			t.Errorf("%s: %+v after a round trip, %v", text, again, err)
-		}
-	}
-	for _, text := range []string{"fsid=0", "fsid=root", "refer=/a@b", "xprtsec=ssl", "xprtsec=", "sec=krb4", "sec=sys:", "no_rot_squash", "anonuid=-1", "anongid=4294967296", "anonuid", "", "RW"} {
-		if o, err := ParseOptions([]string{"rw", text}); err == nil {
-			t.Errorf("%q: no error, but %+v", text, o)
-		}
-	}
-	if _, err := ParseOptions([]string{"x", "y"}); err == nil || !strings.Contains(err.Error(), `"x"`) || !strings.Contains(err.Error(), `"y"`) {
-		t.Errorf("both errors are wanted: %v", err)
-	}
-}
-
-// parseClient parses an entry as exports(5) writes it on one line:
-// "10.0.0.0/24(rw,no_root_squash)".
-func parseClient(s string) (Client, error) {
-	match, list, found := strings.Cut(s, "(")
-	var options []string
-	if found {
-		inner, closed := strings.CutSuffix(list, ")")
-		if !closed {
-			return Client{}, fmt.Errorf("%q: the list of options has no closing parenthesis", s)
-		}
-		if inner != "" {
-			options = strings.Split(inner, ",")
-		}
-	}
-	m, err := ParseMatch(match)
-	if err != nil {
-		return Client{}, err
-	}
-	o, err := ParseOptions(options)
-	if err != nil {
-		return Client{}, fmt.Errorf("%q: %w", match, err)
-	}
-	return Client{Match: m, Options: o}, nil
-}
-
-func TestParseClient(t *testing.T) {
-	for text, want := range map[string]string{
-		"10.0.0.0/24(rw,no_root_squash)": "10.0.0.0/24(rw,no_root_squash)",
-		"*":                              "*(ro,root_squash)",
-		"*()":                            "*(ro,root_squash)",
-	} {
-		c, err := parseClient(text)
-		if err != nil || c.String() != want {
-			t.Errorf("%s: %s, %v", text, c, err)
-		}
-	}
-	for _, text := range []string{"", "*(rw", "10.0.0.0/24 (rw)", "*(what)", "(rw)"} {
-		if c, err := parseClient(text); err == nil {
-			t.Errorf("%q: no error, but %s", text, c)
-		}
-	}
-}
-
-func TestCheck(t *testing.T) {
-	for _, c := range []struct {
-		paths []string
-		want  string // substring of the error; empty for no error
-	}{
-		{[]string{"/a", "/b", "/ab", "/c/d", "/c/e"}, ""},
-		{[]string{"/"}, ""},
-		{[]string{"/", "/a", "/a/b"}, ""},
-		{[]string{"/a", "/b", "/a"}, "export /a is listed twice"},
-		{[]string{"a"}, "slash"},
-		{[]string{"/a/"}, `written as "/a"`},
-		{[]string{"/a/../b"}, `written as "/b"`},
-		{[]string{"/a\x00"}, "NUL"},
-		{[]string{"/" + strings.Repeat("x", 256)}, "component"},
-		{[]string{strings.Repeat("/x", 513)}, "at most 1024"},
-	} {
-		var exports []Export
-		for _, p := range c.paths {
-			exports = append(exports, Export{Path: p})
-		}
-		err := Check(exports)
-		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
-			t.Errorf("%.40q: %v, want %q", c.paths, err, c.want)
-		}
-	}
-}
-
-func parse(t testing.TB, path string, clients ...string) Export {
+func parse(t testing.TB, path string, clients ...string) exportfs.Export {
 	t.Helper()
-	e := Export{Path: path}
+	e := exportfs.Export{Path: path}
 	for _, s := range clients {
 		c, err := parseClient(s)
 		if err != nil {
@@ -217,19 +28,19 @@ func parse(t testing.TB, path string, clients ...string) Export {
 // TestRules checks the precedence of entries: first by kind, then by order.
 func TestRules(t *testing.T) {
 	table := NewTable(nil)
-	err := table.Set([]Export{
+	err := table.Set([]exportfs.Export{
 		parse(t, "/data", "*(ro)", "10.0.0.0/8(ro,all_squash)", "10.1.0.0/16(rw)", "10.1.2.3(rw,no_root_squash)", "10.1.2.3(ro)"),
 		parse(t, "/lan", "10.0.0.0/8(rw)", "fd00::/64(rw)"),
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	data, lan := volume.ExportID("/data"), volume.ExportID("/lan")
+	data, lan := exportfs.ID("/data"), exportfs.ID("/lan")
 	const nobody = 65534
 	anyone := volume.Rule{Export: data, ReadOnly: true, AnonUID: nobody, AnonGID: nobody}
 	onLAN := volume.Rule{Export: lan, AnonUID: nobody, AnonGID: nobody}
-	network := volume.Rule{Export: data, ReadOnly: true, Squash: volume.SquashAll, AnonUID: nobody, AnonGID: nobody}
-	host := volume.Rule{Export: data, Squash: volume.SquashNone, AnonUID: nobody, AnonGID: nobody}
+	network := volume.Rule{Export: data, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: nobody, AnonGID: nobody}
+	host := volume.Rule{Export: data, Squash: exportfs.SquashNone, AnonUID: nobody, AnonGID: nobody}
 	for addr, want := range map[string][]volume.Rule{
 		"192.0.2.1":       {anyone},
 		"10.9.9.9":        {network, onLAN},
@@ -244,13 +55,13 @@ func TestRules(t *testing.T) {
 			}
 		}
 	}
-	if err := table.Set([]Export{parse(t, "/lan", "fd00::/64(ro)")}); err != nil {
+	if err := table.Set([]exportfs.Export{parse(t, "/lan", "fd00::/64(ro)")}); err != nil {
 		t.Fatal(err)
 	}
 	if got := table.Rules(netip.MustParseAddr("10.1.2.3")); got != nil {
 		t.Errorf("rules of the table before: %+v", got)
 	}
-	if err := table.Set([]Export{parse(t, "/x"), parse(t, "/x")}); err == nil {
+	if err := table.Set([]exportfs.Export{parse(t, "/x"), parse(t, "/x")}); err == nil {
 		t.Error("a table with an export twice was taken")
 	}
 	if got := table.Exports(); len(got) != 1 || got[0].Path != "/lan" {
@@ -261,7 +72,7 @@ func TestRules(t *testing.T) {
 // TestPorts checks unprivileged ports, from which any user on a client can claim to be root.
 func TestPorts(t *testing.T) {
 	table := NewTable(nil)
-	if err := table.Set([]Export{parse(t, "/data", "10.0.0.0/8(rw)"), parse(t, "/open", "10.0.0.1(rw,insecure)", "*(ro)")}); err != nil {
+	if err := table.Set([]exportfs.Export{parse(t, "/data", "10.0.0.0/8(rw)"), parse(t, "/open", "10.0.0.1(rw,insecure)", "*(ro)")}); err != nil {
 		t.Fatal(err)
 	}
 	for client, want := range map[string]int{"10.0.0.1:1": 2, "10.0.0.1:1023": 2, "10.0.0.1:1024": 1, "10.0.0.1:0": 1, "10.0.0.2:700": 2, "10.0.0.2:40000": 0} {
@@ -273,7 +84,7 @@ func TestPorts(t *testing.T) {
 
 func TestAnswersAreBounded(t *testing.T) {
 	table := NewTable(nil)
-	if err := table.Set([]Export{parse(t, "/data", "*(ro)")}); err != nil {
+	if err := table.Set([]exportfs.Export{parse(t, "/data", "*(ro)")}); err != nil {
 		t.Fatal(err)
 	}
 	addr := netip.MustParseAddr("10.0.0.0")
@@ -286,25 +97,9 @@ func TestAnswersAreBounded(t *testing.T) {
 	}
 }
 
-func FuzzParseClient(f *testing.F) {
-	for _, s := range []string{"10.0.0.0/24(rw,no_root_squash)", "*", "*.example.com(all_squash,anonuid=7)", "fd00::1(sec=none)", "10.0.0.0/255.0.0.0"} {
-		f.Add(s)
-	}
-	f.Fuzz(func(t *testing.T, s string) {
-		c, err := parseClient(s)
-		if err != nil {
-			return
-		}
-		again, err := parseClient(c.String())
-		if err != nil || again != c {
-			t.Errorf("%q: %+v after a round trip as %q: %+v, %v", s, c, c.String(), again, err)
-		}
-	})
-}
-
 func BenchmarkRules(b *testing.B) {
 	table := NewTable(nil)
-	if err := table.Set([]Export{parse(b, "/data", "10.0.0.0/8(rw)")}); err != nil {
+	if err := table.Set([]exportfs.Export{parse(b, "/data", "10.0.0.0/8(rw)")}); err != nil {
 		b.Fatal(err)
 	}
 	addr := netip.MustParseAddr("10.0.0.1")
@@ -314,30 +109,27 @@ func BenchmarkRules(b *testing.B) {
 	}
 }
 
-func TestDropIgnored(t *testing.T) {
-	rest, notes := DropIgnored([]string{"rw", "sync", "no_wdelay", "fsid=3", "no_root_squash"})
-	if want := []string{"rw", "no_root_squash"}; !cmp.Equal(rest, want) {
-		t.Errorf("%q are left, want %q", rest, want)
-	}
-	if len(notes) != 2 || !strings.HasPrefix(notes[0], "no_wdelay has no effect here: ") || !strings.HasPrefix(notes[1], "fsid=3 ") {
-		t.Errorf("notes %q", notes)
-	}
-}
-
-func TestEntriesThatMatchNoClient(t *testing.T) {
-	for s, remedy := range map[string]string{
-		"10.0.1.*": "write 10.0.1.0/24", "10.0.*.*": "write 10.0.0.0/16", "10.*": "write 10.0.0.0/8", "10.0.1.*.": "write 10.0.1.0/24",
-		"10.0.1.1?": "a network", "10.0.1*": "a network", "10.*.1.5": "a network", "fd00::*": "a network", "ws*.10.0.0.1": "a network",
-		"0.0.0.0": "* for all clients", "::": "* for all clients", "0.0.0.0/32": "* for all clients", "255.255.255.255": "a network",
-		"224.0.0.1": "a network", "239.0.0.0/8": "a network", "ff02::/16": "a network",
-	} {
-		if _, err := ParseMatch(s); err == nil || !strings.Contains(err.Error(), remedy) {
-			t.Errorf("%s: %v, want an error that says %q", s, err, remedy)
+// parseClient parses an entry as exports(5) writes it on one line:
+// "10.0.0.0/24(rw,no_root_squash)".
+func parseClient(s string) (exportfs.Client, error) {
+	match, list, found := strings.Cut(s, "(")
+	var options []string
+	if found {
+		inner, closed := strings.CutSuffix(list, ")")
+		if !closed {
+			return exportfs.Client{}, fmt.Errorf("%q: the list of options has no closing parenthesis", s)
+		}
+		if inner != "" {
+			options = strings.Split(inner, ",")
 		}
 	}
-	for _, s := range []string{"*.*", "ws1*", "*1", "10-0-1-*.example.com", "*.10.example.com", "0.0.0.0/0", "::/0", "224.0.0.0/3"} {
-		if _, err := ParseMatch(s); err != nil {
-			t.Errorf("%s: %v", s, err)
-		}
+	m, err := exportfs.ParseMatch(match)
+	if err != nil {
+		return exportfs.Client{}, err
 	}
+	o, err := exportfs.ParseOptions(options)
+	if err != nil {
+		return exportfs.Client{}, fmt.Errorf("%q: %w", match, err)
+	}
+	return exportfs.Client{Match: m, Options: o}, nil
 }

@@ -7,15 +7,16 @@ import (
 	"testing"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // TestManyExports checks that clients with the same rights share their rules, and only those.
 func TestManyExports(t *testing.T) {
-	anyone := Client{Match: Match{Kind: MatchAnyone}, Options: DefaultOptions()}
-	owner := Client{Match: Match{Kind: MatchHost, Addr: netip.MustParseAddr("10.0.0.1")}}
-	exports := make([]Export, 5000)
+	anyone := exportfs.Client{Match: exportfs.Match{Kind: exportfs.MatchAnyone}, Options: exportfs.DefaultOptions()}
+	owner := exportfs.Client{Match: exportfs.Match{Kind: exportfs.MatchHost, Addr: netip.MustParseAddr("10.0.0.1")}}
+	exports := make([]exportfs.Export, 5000)
 	for i := range exports {
-		exports[i] = Export{Path: fmt.Sprint("/", i), Clients: []Client{anyone, owner}[:1+i%2]}
+		exports[i] = exportfs.Export{Path: fmt.Sprint("/", i), Clients: []exportfs.Client{anyone, owner}[:1+i%2]}
 	}
 	table := NewTable(net.DefaultResolver)
 	if err := table.Set(exports); err != nil {
@@ -27,7 +28,7 @@ func TestManyExports(t *testing.T) {
 	}
 	req := volume.Request{Rules: table.Rules(owner.Match.Addr)}
 	for i, e := range exports {
-		if rule, ok := req.Rule(volume.ExportID(e.Path)); !ok || rule.ReadOnly != (i%2 == 0) {
+		if rule, ok := req.Rule(exportfs.ID(e.Path)); !ok || rule.ReadOnly != (i%2 == 0) {
 			t.Fatalf("%s: %+v, %v", e.Path, rule, ok)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/base/wait"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Resolver looks up host names and addresses. *net.Resolver implements it.
@@ -98,7 +99,7 @@ func newNames(r Resolver, changed func()) *names {
 
 // setNames sets the names to resolve to those in the exports' client lists. Answers for names that
 // were already in use are kept.
-func (s *names) setNames(exports []Export) {
+func (s *names) setNames(exports []exportfs.Export) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	hosts := make(map[string]*lookup[netip.Addr])
@@ -112,16 +113,16 @@ func (s *names) setNames(exports []Export) {
 	for _, e := range exports {
 		for _, c := range e.Clients {
 			switch m := c.Match; {
-			case m.Kind == MatchPattern:
+			case m.Kind == exportfs.MatchPattern:
 				s.patterns = append(s.patterns, m.Name)
 				if domain := domainOf(m.Name); domain != "" {
 					keep(domain)
 				}
-			case m.Kind == MatchNetgroup:
+			case m.Kind == exportfs.MatchNetgroup:
 				if groups[m.Name] = s.groups[m.Name]; groups[m.Name] == nil {
 					groups[m.Name] = new(netgroup)
 				}
-			case m.Kind == MatchHost && m.Name != "":
+			case m.Kind == exportfs.MatchHost && m.Name != "":
 				keep(m.Name)
 			}
 		}
@@ -198,14 +199,14 @@ func (s *names) client(addr netip.Addr) client {
 }
 
 // knows reports whether enough has been resolved to decide if the name-based entry m matches addr.
-func (s *names) knows(m *Match, addr netip.Addr) bool {
+func (s *names) knows(m *exportfs.Match, addr netip.Addr) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if g := s.groups[m.Name]; g != nil {
 		l := s.clientLookup(addr)
 		return g.known && (l == nil || l.known || !g.hasNames())
 	}
-	if m.Kind == MatchPattern {
+	if m.Kind == exportfs.MatchPattern {
 		l := s.clientLookup(addr)
 		return l == nil || l.known
 	}
@@ -246,7 +247,7 @@ var ErrSilent = errors.New("export: the name server is not responding")
 // options. In that case, Prepare waits only until firstLookupWait after the start of the name's
 // first lookup, so that later clients are not delayed too.
 func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
-	addr = canonical(addr)
+	addr = exportfs.Canonical(addr)
 	for {
 		ended := t.names.nextLookupDone()
 		hosts, name, entitled := t.nameDependencies(addr)
@@ -279,7 +280,7 @@ func (t *Table) Prepare(ctx context.Context, addr netip.Addr) error {
 // Unresolvable reports whether all unresolved names that affect the rules for addr have gone
 // unanswered for at least giveUpAfter.
 func (t *Table) Unresolvable(addr netip.Addr) bool {
-	addr = canonical(addr)
+	addr = exportfs.Canonical(addr)
 	hosts, name, _ := t.nameDependencies(addr)
 	s := t.names
 	s.mu.Lock()
@@ -311,7 +312,7 @@ func (t *Table) UnknownHosts() []string {
 	for i := range t.lists {
 		for j := range t.lists[i].Clients {
 			m := &t.lists[i].Clients[j].Match
-			if l := t.names.hosts[m.Name]; m.Kind == MatchHost && l != nil && l.missing {
+			if l := t.names.hosts[m.Name]; m.Kind == exportfs.MatchHost && l != nil && l.missing {
 				unknown = append(unknown, m.Name)
 			}
 		}
@@ -344,15 +345,15 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitle
 	c := t.names.client(addr)
 	for i := range t.lists {
 		e := &t.lists[i]
-		known := e.match(&c)
+		known := match(e, &c)
 		entitled = entitled || known >= 0
-		candidates := e.candidates(known)
-		if known >= 0 && !slices.ContainsFunc(candidates, func(r *Client) bool { return r.Options != e.Clients[known].Options }) {
+		candidates := candidates(e, known)
+		if known >= 0 && !slices.ContainsFunc(candidates, func(r *exportfs.Client) bool { return r.Options != e.Clients[known].Options }) {
 			continue
 		}
 		for _, r := range candidates {
-			name = name || r.Match.Kind != MatchHost
-			if r.Match.Kind != MatchPattern {
+			name = name || r.Match.Kind != exportfs.MatchHost
+			if r.Match.Kind != exportfs.MatchPattern {
 				hosts = append(hosts, r.Match.Name)
 			}
 		}
@@ -362,8 +363,8 @@ func (t *Table) nameDependencies(addr netip.Addr) (hosts []string, name, entitle
 
 // candidates returns the name-based entries that would override the entry at index known if they
 // matched. If known is -1, it returns all name-based entries.
-func (e *Export) candidates(known int) []*Client {
-	var candidates []*Client
+func candidates(e *exportfs.Export, known int) []*exportfs.Client {
+	var candidates []*exportfs.Client
 	for i := range e.Clients {
 		m := &e.Clients[i].Match
 		if m.Name == "" || known >= 0 && (e.Clients[known].Match.Kind < m.Kind || e.Clients[known].Match.Kind == m.Kind && known <= i) {
@@ -542,7 +543,7 @@ func (s *names) addressesOf(ctx context.Context, name string) ([]netip.Addr, err
 		return nil, err
 	}
 	for i, a := range addrs {
-		addrs[i] = canonical(a)
+		addrs[i] = exportfs.Canonical(a)
 	}
 	slices.SortFunc(addrs, netip.Addr.Compare)
 	return slices.Compact(addrs), nil
@@ -564,7 +565,7 @@ func (s *names) namesOf(ctx context.Context, addr netip.Addr) ([]string, error) 
 		if err != nil && !isNotFound(err) {
 			unconfirmed = err
 		}
-		if err == nil && slices.ContainsFunc(addrs, func(a netip.Addr) bool { return canonical(a) == addr }) {
+		if err == nil && slices.ContainsFunc(addrs, func(a netip.Addr) bool { return exportfs.Canonical(a) == addr }) {
 			confirmed = append(confirmed, strings.ToLower(strings.TrimSuffix(name, ".")))
 		}
 	}

@@ -13,6 +13,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 // fakeResolver answers from maps. It is slow: every lookup takes a second of the test's time.
@@ -106,7 +108,7 @@ func TestUnresolvedRules(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			r := &fakeResolver{err: context.DeadlineExceeded, hosts: map[string][]string{"web1": {"10.0.0.9"}}}
-			running(t, r, []Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
+			running(t, r, []exportfs.Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
 				for _, err := range []error{context.DeadlineExceeded, &net.DNSError{Err: "server misbehaving", IsTemporary: true}} {
 					r.set(func() { r.err = err })
 					if got := table.countUnresolved(addr); got != tt.want {
@@ -127,7 +129,7 @@ func TestUnresolvedRules(t *testing.T) {
 // TestUnresolvedRulesByPort checks that a "secure" entry excludes unprivileged ports once it
 // applies.
 func TestUnresolvedRulesByPort(t *testing.T) {
-	running(t, &fakeResolver{mute: true}, []Export{parse(t, "/data", "10.0.0.0/24(rw,insecure)", "web1(rw)")}, func(t *testing.T, table *Table) {
+	running(t, &fakeResolver{mute: true}, []exportfs.Export{parse(t, "/data", "10.0.0.0/24(rw,insecure)", "web1(rw)")}, func(t *testing.T, table *Table) {
 		for port, shut := range map[uint16]bool{700: false, 40000: true} {
 			got := table.UnresolvedRules(netip.AddrPortFrom(netip.MustParseAddr("10.0.0.7"), port))
 			if len(got) != 1 || got[0].Denied != shut {
@@ -144,7 +146,7 @@ func TestRemember(t *testing.T) {
 		hosts: map[string][]string{"web1": {"10.0.0.1"}, "a.example.com": {"10.0.0.2"}, "b.other.org": {"10.0.0.3"}},
 		names: map[string][]string{"10.0.0.2": {"a.example.com"}, "10.0.0.3": {"b.other.org"}},
 	}
-	exports := []Export{parse(t, "/data", "web1(rw)", "gone(rw)", "*.example.com(rw)")}
+	exports := []exportfs.Export{parse(t, "/data", "web1(rw)", "gone(rw)", "*.example.com(rw)")}
 	for life := range 3 {
 		synctest.Test(t, func(t *testing.T) {
 			table := NewTable(r)
@@ -181,7 +183,7 @@ func TestRemember(t *testing.T) {
 }
 
 // running runs fn under a fake clock while the export table resolves names.
-func running(t *testing.T, r *fakeResolver, exports []Export, fn func(t *testing.T, table *Table)) {
+func running(t *testing.T, r *fakeResolver, exports []exportfs.Export, fn func(t *testing.T, table *Table)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		table := NewTable(r)
@@ -202,7 +204,7 @@ func (t *Table) allows(addr string) bool { return len(t.Rules(netip.MustParseAdd
 // TestUnknown checks names that do not exist, such as mistyped names.
 func TestUnknown(t *testing.T) {
 	r := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1"}}}
-	running(t, r, []Export{parse(t, "/data", "client.example.com(rw)", "cleint.example.com(rw)", "*.ci.example.com(ro)")}, func(t *testing.T, table *Table) {
+	running(t, r, []exportfs.Export{parse(t, "/data", "client.example.com(rw)", "cleint.example.com(rw)", "*.ci.example.com(ro)")}, func(t *testing.T, table *Table) {
 		if got := table.UnknownHosts(); len(got) > 0 {
 			t.Errorf("before anything was asked: %q", got)
 		}
@@ -226,7 +228,7 @@ func TestUnknown(t *testing.T) {
 
 func TestHostName(t *testing.T) {
 	r := &fakeResolver{hosts: map[string][]string{"client.example.com": {"10.0.0.1", "::ffff:10.0.0.2"}}}
-	running(t, r, []Export{parse(t, "/data", "client.example.com(rw)")}, func(t *testing.T, table *Table) {
+	running(t, r, []exportfs.Export{parse(t, "/data", "client.example.com(rw)")}, func(t *testing.T, table *Table) {
 		if table.allows("10.0.0.1") {
 			t.Error("allowed before the name was resolved")
 		}
@@ -266,7 +268,7 @@ func TestHostPattern(t *testing.T) {
 		hosts: map[string][]string{"a.example.com.": {"10.0.0.1"}, "liar.example.com": {"192.0.2.1"}},
 		names: map[string][]string{"10.0.0.1": {"A.Example.com.", "a.example.com."}, "10.0.0.2": {"liar.example.com"}},
 	}
-	running(t, r, []Export{parse(t, "/data", "*.example.com(rw)")}, func(t *testing.T, table *Table) {
+	running(t, r, []exportfs.Export{parse(t, "/data", "*.example.com(rw)")}, func(t *testing.T, table *Table) {
 		for addr, want := range map[string]bool{"10.0.0.1": true, "10.0.0.2": false, "10.0.0.3": false} {
 			if err := table.Prepare(t.Context(), netip.MustParseAddr(addr)); err != nil {
 				t.Fatal(err)
@@ -292,7 +294,7 @@ func TestHostPattern(t *testing.T) {
 // TestLookupsAreLimited checks the limit on lookups when many clients arrive simultaneously.
 func TestLookupsAreLimited(t *testing.T) {
 	r := &fakeResolver{}
-	running(t, r, []Export{parse(t, "/data", "*.example.com(rw)")}, func(t *testing.T, table *Table) {
+	running(t, r, []exportfs.Export{parse(t, "/data", "*.example.com(rw)")}, func(t *testing.T, table *Table) {
 		for i := range 100 {
 			table.allows(fmt.Sprintf("10.0.0.%d", i))
 		}
@@ -309,7 +311,7 @@ func TestLookupsAreLimited(t *testing.T) {
 // no client waits once the name server is known to be unresponsive.
 func TestSilentNameServer(t *testing.T) {
 	r := &fakeResolver{err: context.DeadlineExceeded, hosts: map[string][]string{"example.com": nil}}
-	exports := []Export{parse(t, "/data", "10.0.0.0/24(rw)", "*.example.com(ro)"), parse(t, "/more", "10.0.0.1(rw)", "10.0.0.2(rw)", "backup(rw)")}
+	exports := []exportfs.Export{parse(t, "/data", "10.0.0.0/24(rw)", "*.example.com(ro)"), parse(t, "/more", "10.0.0.1(rw)", "10.0.0.2(rw)", "backup(rw)")}
 	running(t, r, exports, func(t *testing.T, table *Table) {
 		prepare := func(addr string) (time.Duration, error) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
@@ -346,7 +348,7 @@ func TestSilentNameServer(t *testing.T) {
 
 func TestPrepareGivesUp(t *testing.T) {
 	r := &fakeResolver{}
-	running(t, r, []Export{parse(t, "/data", "client(rw)")}, func(t *testing.T, table *Table) {
+	running(t, r, []exportfs.Export{parse(t, "/data", "client(rw)")}, func(t *testing.T, table *Table) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
 		defer cancel()
 		if err := table.Prepare(ctx, netip.MustParseAddr("10.0.0.1")); !errors.Is(err, context.DeadlineExceeded) {
@@ -358,11 +360,11 @@ func TestPrepareGivesUp(t *testing.T) {
 // TestKnownNamesSurviveSet checks that a new table does not lock out the clients of the old one.
 func TestKnownNamesSurviveSet(t *testing.T) {
 	r := &fakeResolver{hosts: map[string][]string{"client": {"10.0.0.1"}}}
-	running(t, r, []Export{parse(t, "/data", "client(rw)")}, func(t *testing.T, table *Table) {
+	running(t, r, []exportfs.Export{parse(t, "/data", "client(rw)")}, func(t *testing.T, table *Table) {
 		if err := table.Prepare(t.Context(), netip.MustParseAddr("10.0.0.1")); err != nil {
 			t.Fatal(err)
 		}
-		if err := table.Set([]Export{parse(t, "/data", "client(ro)"), parse(t, "/more", "10.0.0.0/8(ro)")}); err != nil {
+		if err := table.Set([]exportfs.Export{parse(t, "/data", "client(ro)"), parse(t, "/more", "10.0.0.0/8(ro)")}); err != nil {
 			t.Fatal(err)
 		}
 		if rules := table.Rules(netip.MustParseAddr("10.0.0.1")); len(rules) != 2 || !rules[0].ReadOnly {
@@ -373,7 +375,7 @@ func TestKnownNamesSurviveSet(t *testing.T) {
 
 func TestAddressesAreBounded(t *testing.T) {
 	s := newNames(nil, func() {})
-	s.setNames([]Export{parse(t, "/data", "*.example.com(rw)")})
+	s.setNames([]exportfs.Export{parse(t, "/data", "*.example.com(rw)")})
 	addr := netip.MustParseAddr("fd00::")
 	for range maxAddresses + 10 {
 		s.client(addr)
@@ -400,7 +402,7 @@ func TestOthersDoNotWait(t *testing.T) {
 		{"the name alone", []string{"web1.example.org(ro)"}, time.Second, 2 * time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			running(t, &fakeResolver{mute: true}, []Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
+			running(t, &fakeResolver{mute: true}, []exportfs.Export{parse(t, "/data", tt.clients...)}, func(t *testing.T, table *Table) {
 				time.Sleep(tt.after)
 				ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 				defer cancel()
@@ -419,11 +421,11 @@ func TestOthersDoNotWait(t *testing.T) {
 
 func TestUnresolvable(t *testing.T) {
 	for _, name := range []string{"ws1.example.com", "*.example.com"} {
-		m, err := ParseMatch(name)
+		m, err := exportfs.ParseMatch(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		exports := []Export{{Path: "/data", Clients: []Client{{Match: m, Options: DefaultOptions()}}}}
+		exports := []exportfs.Export{{Path: "/data", Clients: []exportfs.Client{{Match: m, Options: exportfs.DefaultOptions()}}}}
 		running(t, &fakeResolver{mute: true}, exports, func(t *testing.T, table *Table) {
 			for _, want := range []bool{false, false, true} {
 				if got := table.Unresolvable(netip.MustParseAddr("10.0.0.1")); got != want {

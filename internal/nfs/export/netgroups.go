@@ -25,19 +25,11 @@ const vanishedFor = 30 * time.Minute
 const anyHost = ""
 
 var (
-	netgroupName = regexp.MustCompile(`^@\w[\w.+-]{0,253}$`)
-	triple       = regexp.MustCompile(`\(([^(),]*),[^(),]*,[^(),]*\)`)
+	triple = regexp.MustCompile(`\(([^(),]*),[^(),]*,[^(),]*\)`)
 
 	errNoNetgroup = &net.DNSError{Err: "no such netgroup", IsNotFound: true}
 	errVanished   = errors.New("the name service no longer knows the netgroup")
 )
-
-func parseNetgroup(s string) (Match, error) {
-	if !netgroupName.MatchString(s) {
-		return Match{}, fmt.Errorf("%q is not a netgroup such as @servers: use letters, digits and _.+- after the @", s)
-	}
-	return Match{Kind: MatchNetgroup, Name: s}, nil
-}
 
 // netgroup is the lookup of a netgroup's hosts, which are sorted.
 type netgroup struct {

@@ -10,6 +10,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 func TestNetgroupMembers(t *testing.T) {
@@ -37,13 +39,13 @@ func FuzzParseTriples(f *testing.F) {
 func TestNetgroups(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "names")
 	synctest.Test(t, func(t *testing.T) {
-		var clients []Client
+		var clients []exportfs.Client
 		for i, text := range []string{"*", "@Desks", "*.lab.org"} {
-			m, err := ParseMatch(text)
+			m, err := exportfs.ParseMatch(text)
 			if err != nil || m.String() != text {
 				t.Fatal(m, err)
 			}
-			clients = append(clients, Client{Match: m, Options: Options{AnonUID: uint32(i)}})
+			clients = append(clients, exportfs.Client{Match: m, Options: exportfs.Options{AnonUID: uint32(i)}})
 		}
 		var gone atomic.Bool
 		start := func(mute bool) (table *Table, stop func()) {
@@ -65,7 +67,7 @@ func TestNetgroups(t *testing.T) {
 			if err := table.Remember(file, slog.Default()); err != nil {
 				t.Fatal(err)
 			}
-			if err := table.Set([]Export{{Path: "/x", Clients: clients}}); err != nil {
+			if err := table.Set([]exportfs.Export{{Path: "/x", Clients: clients}}); err != nil {
 				t.Fatal(err)
 			}
 			ctx, cancel := context.WithCancel(t.Context())

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"holdfast/internal/storage/vfs"
+	"holdfast/internal/wire/exportfs"
 )
 
 // saveEvery is the minimum interval between writes of the file.
@@ -115,7 +116,7 @@ func (s *names) admitsByName(addr netip.Addr, l *lookup[string]) bool {
 
 // matchesPattern reports whether a pattern in a client list matches a name. s.mu must be held.
 func (s *names) matchesPattern(name string) bool {
-	return slices.ContainsFunc(s.patterns, func(p string) bool { return matchPattern(p, name) })
+	return slices.ContainsFunc(s.patterns, func(p string) bool { return exportfs.MatchesPattern(p, name) })
 }
 
 // inNetgroup reports whether a netgroup in a client list contains a client. s.mu must be held.

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -24,18 +25,18 @@ func TestSecurity(t *testing.T) {
 			"sec=sys,ro,all_squash,sec=krb5p,no_all_squash,rw,no_root_squash,xprtsec=mtls", "r9 r9 - - w0", "2",
 		},
 	} {
-		o, err := ParseOptions(strings.Split(options, ","))
-		again, _ := ParseOptions(o.Strings())
+		o, err := exportfs.ParseOptions(strings.Split(options, ","))
+		again, _ := exportfs.ParseOptions(o.Strings())
 		if text := strings.Join(o.Strings(), ","); err != nil || text != want.text || again != o || !o.Covers(again) {
 			t.Errorf("%s: %s, %v; want %s", options, text, err, want.text)
 		}
 		o.AnonUID = 9
 		var rights []string
-		transports := map[volume.Transport]string{}
-		for f := volume.FlavorNone; f <= volume.FlavorKrb5p; f++ {
+		transports := map[exportfs.Transport]string{}
+		for f := exportfs.FlavorNone; f <= exportfs.FlavorKrb5p; f++ {
 			right := "-"
-			for transport := range volume.TransportMutualTLS + 1 {
-				req := volume.Request{Rules: []volume.Rule{o.rule(1)}, Transport: transport, Call: rpc.Call{Prog: rpc.ProgNFS, Auth: rpc.Auth{Flavor: f.Number()}}}
+			for transport := range exportfs.TransportMutualTLS + 1 {
+				req := volume.Request{Rules: []volume.Rule{o.Rule(1)}, Transport: transport, Call: rpc.Call{Prog: rpc.ProgNFS, Auth: rpc.Auth{Flavor: f.Number()}}}
 				if f.Kerberos() {
 					req.Call.Auth.Principal = "root@EXAMPLE.COM"
 				}
@@ -53,8 +54,8 @@ func TestSecurity(t *testing.T) {
 
 func TestSecurityTakesAccess(t *testing.T) {
 	for _, change := range [][2]string{{"sec=sys", "sec=krb5"}, {"sec=krb5:krb5p", "sec=krb5p"}, {"rw", "rw,xprtsec=tls"}, {"sec=krb5:sys,rw", "sec=krb5,rw,sec=sys,ro"}} {
-		old, _ := ParseOptions(strings.Split(change[0], ","))
-		next, _ := ParseOptions(strings.Split(change[1], ","))
+		old, _ := exportfs.ParseOptions(strings.Split(change[0], ","))
+		next, _ := exportfs.ParseOptions(strings.Split(change[1], ","))
 		if next.Covers(old) {
 			t.Errorf("%s covers %s", change[1], change[0])
 		}

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // maxCached limits the number of addresses that a Table caches. When the limit is reached, the
@@ -21,10 +22,10 @@ type Table struct {
 	names *names
 
 	mu      sync.RWMutex // guards all following fields
-	exports []Export
-	byPath  map[string]*Export
+	exports []exportfs.Export
+	byPath  map[string]*exportfs.Export
 	// lists holds one export for each distinct client list, and members all exports, sorted by ID.
-	lists   []Export
+	lists   []exportfs.Export
 	members []member
 	// answers caches the rules of the clients seen so far. It is replaced whenever any of its
 	// inputs changes. The slices are never modified.
@@ -60,13 +61,13 @@ func NewTable(r Resolver) *Table {
 
 // Set replaces the exports. It fails, and changes nothing, if they cannot be served together (see
 // Check).
-func (t *Table) Set(exports []Export) error {
-	if err := Check(exports); err != nil {
+func (t *Table) Set(exports []exportfs.Export) error {
+	if err := exportfs.Check(exports); err != nil {
 		return err
 	}
 	exports = slices.Clone(exports)
-	var lists []Export
-	members, byPath, byText := make([]member, len(exports)), make(map[string]*Export, len(exports)), map[string]int{}
+	var lists []exportfs.Export
+	members, byPath, byText := make([]member, len(exports)), make(map[string]*exportfs.Export, len(exports)), map[string]int{}
 	list := 0
 	for i := range exports {
 		e := &exports[i]
@@ -77,7 +78,7 @@ func (t *Table) Set(exports []Export) error {
 				lists = append(lists, *e)
 			}
 		}
-		members[i], byPath[e.Path] = member{volume.ExportID(e.Path), list}, e
+		members[i], byPath[e.Path] = member{exportfs.ID(e.Path), list}, e
 	}
 	slices.SortFunc(members, func(a, b member) int { return cmp.Compare(a.id, b.id) })
 	t.names.setNames(lists)
@@ -89,7 +90,7 @@ func (t *Table) Set(exports []Export) error {
 }
 
 // listKey returns a text that only equal client lists have in common.
-func listKey(clients []Client) string {
+func listKey(clients []exportfs.Client) string {
 	var b strings.Builder
 	for _, c := range clients {
 		b.WriteString(c.String())
@@ -98,7 +99,7 @@ func listKey(clients []Client) string {
 }
 
 // Exports returns the current exports. The caller must not modify them.
-func (t *Table) Exports() []Export {
+func (t *Table) Exports() []exportfs.Export {
 	t.mu.RLock()
 	defer t.mu.RUnlock()
 	return t.exports
@@ -165,15 +166,15 @@ func (t *Table) compute(addr netip.Addr) answer {
 	defer t.mu.Unlock()
 	// We read names under t.mu, and forget takes t.mu after names has changed, so a result based on
 	// old names is always discarded.
-	client := t.names.client(canonical(addr))
+	client := t.names.client(exportfs.Canonical(addr))
 	// The key lists the entries that apply or may apply: in each list, the index of the matching
 	// entry plus one, and then for each candidate whether its name is unresolved.
 	var key []byte
 	for i := range t.lists {
 		e := &t.lists[i]
-		known := e.match(&client)
+		known := match(e, &client)
 		key = binary.AppendUvarint(key, uint64(known+1))
-		for _, r := range e.candidates(known) {
+		for _, r := range candidates(e, known) {
 			if known >= 0 && r.Options == e.Clients[known].Options || t.names.knows(&r.Match, client.addr) {
 				key = append(key, 0)
 			} else {
@@ -198,14 +199,14 @@ func (t *Table) compute(addr netip.Addr) answer {
 func (t *Table) expand(key []byte) (a answer) {
 	type outcome struct {
 		known      int
-		unresolved []*Client
+		unresolved []*exportfs.Client
 	}
 	outcomes := make([]outcome, len(t.lists))
 	for i := range t.lists {
 		number, size := binary.Uvarint(key)
 		o := &outcomes[i]
 		o.known, key = int(number)-1, key[size:]
-		for _, r := range t.lists[i].candidates(o.known) {
+		for _, r := range candidates(&t.lists[i], o.known) {
 			if key[0] == 1 {
 				o.unresolved = append(o.unresolved, r)
 			}
@@ -216,13 +217,13 @@ func (t *Table) expand(key []byte) (a answer) {
 		o, insecure := &outcomes[m.list], false
 		if o.known >= 0 {
 			options := t.lists[m.list].Clients[o.known].Options
-			a.reserved = append(a.reserved, options.rule(m.id))
+			a.reserved = append(a.reserved, options.Rule(m.id))
 			if insecure = options.Insecure; insecure {
-				a.open = append(a.open, options.rule(m.id))
+				a.open = append(a.open, options.Rule(m.id))
 			}
 		}
 		for _, r := range o.unresolved {
-			d := volume.UnresolvedRule{Rule: r.Options.rule(m.id)}
+			d := volume.UnresolvedRule{Rule: r.Options.Rule(m.id)}
 			a.reservedUnresolved = append(a.reservedUnresolved, d)
 			if d.Denied = !r.Options.Insecure; !d.Denied || insecure {
 				a.openUnresolved = append(a.openUnresolved, d)
@@ -248,28 +249,28 @@ type client struct {
 }
 
 // match returns the index of the entry that applies to a client, or -1.
-func (e *Export) match(c *client) int {
+func match(e *exportfs.Export, c *client) int {
 	best := -1
 	for i := range e.Clients {
 		m := &e.Clients[i].Match
-		if (best < 0 || m.Kind < e.Clients[best].Match.Kind) && m.matches(c) {
+		if (best < 0 || m.Kind < e.Clients[best].Match.Kind) && matches(m, c) {
 			best = i
 		}
 	}
 	return best
 }
 
-func (m *Match) matches(c *client) bool {
+func matches(m *exportfs.Match, c *client) bool {
 	switch m.Kind {
-	case MatchAnyone:
+	case exportfs.MatchAnyone:
 		return true
-	case MatchNetwork:
+	case exportfs.MatchNetwork:
 		return m.Network.Contains(c.addr)
-	case MatchPattern:
-		return slices.ContainsFunc(c.names, func(name string) bool { return matchPattern(m.Name, name) })
-	case MatchNetgroup:
+	case exportfs.MatchPattern:
+		return slices.ContainsFunc(c.names, func(name string) bool { return exportfs.MatchesPattern(m.Name, name) })
+	case exportfs.MatchNetgroup:
 		return slices.Contains(c.groups, m.Name)
-	case MatchHost:
+	case exportfs.MatchHost:
 		if m.Addr.IsValid() {
 			return m.Addr == c.addr
 		}

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -73,7 +74,7 @@ type Conn interface {
 
 // secureConn is a Conn that may have TLS.
 type secureConn interface {
-	Transport() volume.Transport
+	Transport() exportfs.Transport
 }
 
 // Protector signs or encrypts the reply to one call, as gss.Request does.
@@ -157,7 +158,7 @@ type Refusal struct {
 	// demands another flavor or transport than those of the call, Flavor and Transport.
 	Unprotected volume.Rule
 	Flavor      uint32
-	Transport   volume.Transport
+	Transport   exportfs.Transport
 }
 
 // Unsupported names a protocol that clients may request but this server does not implement.
@@ -585,7 +586,7 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 		conn.Reply(protect(req.Protector, ready))
 		return nil
 	}
-	if l := g.current.Load(); l != nil && req.FormerXID == nil && req.Transport != volume.TransportUDP && !req.compound.InSession() {
+	if l := g.current.Load(); l != nil && req.FormerXID == nil && req.Transport != exportfs.TransportUDP && !req.compound.InSession() {
 		l.rejections.findRetry(g.nfs3, g.cfg.Volume, &req.Request)
 	}
 	e := volume.Entry{

@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -650,7 +651,7 @@ func BenchmarkRead(b *testing.B) {
 // withExports gives the client rules for n more exports.
 func (h *harness) withExports(n int) {
 	for i := range n {
-		h.rules = append(h.rules, volume.Rule{Export: volume.ExportID(fmt.Sprint("/more/", i)), ReadOnly: true})
+		h.rules = append(h.rules, volume.Rule{Export: exportfs.ID(fmt.Sprint("/more/", i)), ReadOnly: true})
 	}
 	slices.SortFunc(h.rules, func(a, b volume.Rule) int { return cmp.Compare(a.Export, b.Export) })
 }
@@ -662,7 +663,7 @@ func TestScope(t *testing.T) {
 	h := newHarness(t)
 	s := h.newSession()
 	h.withExports(2000)
-	own, other := volume.ExportID(testExport), volume.ExportID("/more/7")
+	own, other := exportfs.ID(testExport), exportfs.ID("/more/7")
 	otherFH := slices.Clone(h.fh)
 	binary.BigEndian.PutUint32(otherFH[4:], other)
 	putOther := &nfsv4.NfsArgop4_OP_PUTFH{Opputfh: nfsv4.Putfh4args{Object: otherFH}}
@@ -769,7 +770,7 @@ func TestManyGroups(t *testing.T) {
 		want  volume.Errno
 	}{
 		{"looked up", rpc.MaxGroups, volume.Rule{}, all, volume.OK},
-		{"root squashed", rpc.MaxGroups, volume.Rule{Squash: volume.SquashRoot}, all, volume.OK},
+		{"root squashed", rpc.MaxGroups, volume.Rule{Squash: exportfs.SquashRoot}, all, volume.OK},
 		{"unknown here", rpc.MaxGroups, volume.Rule{}, nil, volume.ErrAccess},
 		{"all are in the call", rpc.MaxGroups - 1, volume.Rule{}, all, volume.ErrAccess},
 		{"no_manage_gids", rpc.MaxGroups, volume.Rule{NamedGroups: true}, all, volume.ErrAccess},

@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -76,7 +77,7 @@ func (c *fakeClock) Random() uint64     { return 1<<63 | 1<<47 | 41 }
 // fakeConn records replies.
 type fakeConn struct {
 	addr      netip.AddrPort
-	transport volume.Transport
+	transport exportfs.Transport
 	replies   [][]byte
 	queued    [][]byte
 }
@@ -91,9 +92,9 @@ func (c *fakeConn) Flush() { c.replies, c.queued = append(c.replies, c.queued...
 func (c *fakeConn) Call(context.Context, uint32, uint32, uint32, *rpc.Auth, []byte) ([]byte, error) {
 	return nil, errors.New("no back channel")
 }
-func (c *fakeConn) Transport() volume.Transport { return c.transport }
-func (c *fakeConn) Reply(record []byte)         { c.replies = append(c.replies, record) }
-func (c *fakeConn) RemoteAddr() netip.AddrPort  { return c.addr }
+func (c *fakeConn) Transport() exportfs.Transport { return c.transport }
+func (c *fakeConn) Reply(record []byte)           { c.replies = append(c.replies, record) }
+func (c *fakeConn) RemoteAddr() netip.AddrPort    { return c.addr }
 
 // corruptStore fails all reads once it is marked corrupt.
 type corruptStore struct {
@@ -139,7 +140,7 @@ func newHarness(t testing.TB) *harness {
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.rules = []volume.Rule{{Export: volume.ExportID(testExport), Squash: volume.SquashNone}}
+	h.rules = []volume.Rule{{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}}
 	h.g = New(Config{
 		Volume: h.volume, Raft: h.raft, NFS4: p4, Programs: programs, Clock: h.clock, Node: testNode,
 		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: volume.Room{Full: h.full}} },
@@ -154,7 +155,7 @@ func newHarness(t testing.TB) *harness {
 		if errno != volume.OK {
 			t.Fatal(errno)
 		}
-		h.fh = tx.Handles().Append(nil, volume.Handle{Export: volume.ExportID(testExport), Ino: root, Gen: n.Gen})
+		h.fh = tx.Handles().Append(nil, volume.Handle{Export: exportfs.ID(testExport), Ino: root, Gen: n.Gen})
 	})
 	return h
 }

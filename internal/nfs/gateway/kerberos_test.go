@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -14,7 +15,7 @@ import (
 // verified sends a call as if package gss had verified it, and returns the status of its reply.
 func (h *harness) verified(call rpc.Call, identified bool) volume.Errno {
 	h.t.Helper()
-	h.rules[0].Security.Grants[0] = volume.Grant{Flavor: volume.FlavorKrb5p, Squash: volume.SquashNone}
+	h.rules[0].Security.Grants[0] = exportfs.Grant{Flavor: exportfs.FlavorKrb5p, Squash: exportfs.SquashNone}
 	call.Auth.Flavor, call.Auth.Principal = rpc.AuthKrb5p, "alice@EXAMPLE.COM"
 	var req Request
 	reply, err := h.g.DecodeVerified(h.conn, &call, identified, &req)

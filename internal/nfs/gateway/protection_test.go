@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -263,7 +264,7 @@ func TestProtection(t *testing.T) {
 	for _, tc := range []struct {
 		name, path, options string
 		auth                rpc.Auth
-		transport           volume.Transport
+		transport           exportfs.Transport
 		port                uint16
 		has                 rights
 	}{
@@ -281,10 +282,10 @@ func TestProtection(t *testing.T) {
 		{"weaker Kerberos", testExport, "sec=krb5p,rw", caller(rpc.AuthKrb5i, 7), 0, 0, unprotected | examines},
 		{"no Kerberos", testExport, "sec=krb5p,rw,no_root_squash", caller(rpc.AuthSys, 0), 0, 0, unprotected | examines},
 		{"the lesser flavor", testExport, "sec=krb5p,rw,no_root_squash,sec=sys,ro,all_squash", caller(rpc.AuthSys, 0), 0, 0, reader | excludes},
-		{"a certificate", testExport, "rw,xprtsec=mtls", user, volume.TransportMutualTLS, 0, writer},
-		{"no certificate", testExport, "rw,xprtsec=mtls", user, volume.TransportTLS, 0, unprotected},
+		{"a certificate", testExport, "rw,xprtsec=mtls", user, exportfs.TransportMutualTLS, 0, writer},
+		{"no certificate", testExport, "rw,xprtsec=mtls", user, exportfs.TransportTLS, 0, unprotected},
 		{"no TLS", testExport, "rw,xprtsec=tls", user, 0, 0, unprotected},
-		{"a datagram", testExport, "rw,xprtsec=tls", user, volume.TransportUDP, 0, unprotected},
+		{"a datagram", testExport, "rw,xprtsec=tls", user, exportfs.TransportUDP, 0, unprotected},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			t.Parallel()

@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -116,11 +117,11 @@ func newScene(t *testing.T, minor int, auth rpc.Auth) *scene {
 
 // export gives all clients one export with options, or none if path is empty.
 func (s *scene) export(path, options string) {
-	parsed, err := export.ParseOptions(strings.Split(options, ","))
+	parsed, err := exportfs.ParseOptions(strings.Split(options, ","))
 	s.must(err)
 	table := export.NewTable(nil)
 	if path != "" {
-		s.must(table.Set([]export.Export{{Path: path, Clients: []export.Client{{Match: export.Match{Kind: export.MatchAnyone}, Options: parsed}}}}))
+		s.must(table.Set([]exportfs.Export{{Path: path, Clients: []exportfs.Client{{Match: exportfs.Match{Kind: exportfs.MatchAnyone}, Options: parsed}}}}))
 	}
 	s.g.cfg.Rules = table.RulesFrom
 }

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -64,7 +65,7 @@ func (g *Gateway) postpone(req *Request) ([]byte, error) {
 	if !p.Postpone(&req.Request, &e) {
 		return nil, ErrRetryLater
 	}
-	if (req.Mutates || p.Writes(&req.Request)) && req.Transport != volume.TransportUDP && !req.compound.InSession() {
+	if (req.Mutates || p.Writes(&req.Request)) && req.Transport != exportfs.TransportUDP && !req.compound.InSession() {
 		g.Rejected(req.Client, req.Call.XID)
 	}
 	return e.Bytes(), nil

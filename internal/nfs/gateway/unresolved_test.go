@@ -10,6 +10,7 @@ import (
 
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -34,10 +35,10 @@ func TestUnresolvedRules(t *testing.T) {
 	null := h.record(3, 0, 9, func(*xdr.Encoder) {})
 	h.auth.UID, h.auth.GID = 1000, 1000
 
-	export := volume.ExportID(testExport)
-	rule := volume.Rule{Export: export, Squash: volume.SquashRoot, AnonUID: 65534, AnonGID: 65534}
+	export := exportfs.ID(testExport)
+	rule := volume.Rule{Export: export, Squash: exportfs.SquashRoot, AnonUID: 65534, AnonGID: 65534}
 	readOnly, rooted, elsewhere := rule, rule, rule
-	readOnly.ReadOnly, rooted.Squash, elsewhere.Export = true, volume.SquashNone, volume.ExportID("/other")
+	readOnly.ReadOnly, rooted.Squash, elsewhere.Export = true, exportfs.SquashNone, exportfs.ID("/other")
 	only, none := []volume.Rule{rule}, []volume.Rule(nil)
 	for _, tt := range []struct {
 		name   string
@@ -122,7 +123,7 @@ func TestUnresolvableClient(t *testing.T) {
 	})
 	h.rules = nil
 	h.g.cfg.UnresolvedRules = func(netip.AddrPort) []volume.UnresolvedRule {
-		return []volume.UnresolvedRule{{Rule: volume.Rule{Export: volume.ExportID(testExport)}}}
+		return []volume.UnresolvedRule{{Rule: volume.Rule{Export: exportfs.ID(testExport)}}}
 	}
 	for _, unresolvable := range []bool{false, true} {
 		h.g.cfg.Unresolvable = func(netip.Addr) bool { return unresolvable }

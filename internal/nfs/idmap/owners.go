@@ -5,13 +5,15 @@ import (
 	"fmt"
 	"net/netip"
 	"strings"
+
+	"holdfast/internal/wire/exportfs"
 )
 
 // Owner returns the ID of a user or group name in NFSv4 form, with a domain, or the name of an ID.
 // IDs are decimal. The result is "" if the name service knows neither. Like Groups, it never
 // blocks.
 func (t *Table) Owner(client netip.Addr, owner string, group bool) (other string, settled <-chan struct{}) {
-	if len(owner) > maxName || strings.ContainsAny(owner, "\x00\n") {
+	if len(owner) > exportfs.MaxUserName || strings.ContainsAny(owner, "\x00\n") {
 		return "", nil
 	}
 	q := query{name: owner, database: "passwd"}
@@ -36,7 +38,7 @@ func lookupOwner(ctx context.Context, q query) (string, error) {
 	// Most services know only the bare name. Try the full name first, because a multi-domain
 	// service resolves the bare name in one of its domains, possibly to a different user.
 	args := []string{"--", q.database, q.name}
-	if isName(bare) {
+	if exportfs.IsUserName(bare) {
 		args = append(args, bare)
 	}
 	out, err := run(ctx, 2, "getent", args...)

@@ -8,39 +8,9 @@ import (
 	"strconv"
 	"strings"
 
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
-
-// Rule maps Kerberos principals to a user.
-type Rule struct {
-	pattern  string
-	user     string // a name, or "*"; "" if the IDs are given
-	uid, gid uint32
-}
-
-// ParseRule parses PATTERN=USER. PATTERN is a principal with its realm, in which * stands for any
-// characters except a slash. USER is a name, UID:GID, or * for the principal's first component.
-func ParseRule(text string) (Rule, error) {
-	pattern, user, _ := strings.Cut(text, "=")
-	if _, err := path.Match(pattern, ""); err != nil || !strings.Contains(pattern, "@") || user == "" || strings.ContainsAny(text, " \t\\") {
-		return Rule{}, fmt.Errorf("%q is not PRINCIPAL@REALM=USER, such as host/*@EXAMPLE.COM=backup", text)
-	}
-	uid, gid, numeric := strings.Cut(user, ":")
-	if !numeric && isName(user) {
-		return Rule{pattern: pattern, user: user}, nil
-	}
-	u, uidErr := strconv.ParseUint(uid, 10, 32)
-	g, gidErr := strconv.ParseUint(gid, 10, 32)
-	if uidErr != nil || gidErr != nil || u == rpc.NoID || g == rpc.NoID {
-		return Rule{}, fmt.Errorf("%q: the user must be a name, *, or numbers as in 1000:100", text)
-	}
-	return Rule{pattern: pattern, uid: uint32(u), gid: uint32(g)}, nil
-}
-
-// isName reports whether getent(1) would look up s as a name. It takes 0 and +0 for root.
-func isName(s string) bool {
-	return len(s) <= maxName && strings.Trim(s, "0123456789+- ") != "" && !strings.ContainsFunc(s, func(r rune) bool { return r < ' ' })
-}
 
 // Identify sets the IDs of a caller that Kerberos has authenticated to a service in realm. It never
 // blocks. The first rule that matches decides. Without one, NAME@REALM is the user of that name or,
@@ -49,7 +19,7 @@ func isName(s string) bool {
 //
 // known is false if the name service has not answered. If pending is not nil, it is closed when
 // the lookup has finished. The caller must not modify the groups.
-func (t *Table) Identify(client netip.Addr, rules []Rule, realm string, a *rpc.Auth) (known bool, pending <-chan struct{}) {
+func (t *Table) Identify(client netip.Addr, rules []exportfs.Principal, realm string, a *rpc.Auth) (known bool, pending <-chan struct{}) {
 	if strings.Contains(a.Principal, `\`) { // it could pass for another principal
 		return true, nil
 	}
@@ -59,18 +29,18 @@ func (t *Table) Identify(client netip.Addr, rules []Rule, realm string, a *rpc.A
 	switch r := match(rules, a.Principal); {
 	case r == nil && isService:
 		return true, nil
-	case r == nil && ownRealm == realm && isName(name):
+	case r == nil && ownRealm == realm && exportfs.IsUserName(name):
 		q.alias = name
 	case r == nil:
-	case r.user == "":
-		a.UID, a.GID = r.uid, r.gid
+	case r.User == "":
+		a.UID, a.GID = r.UID, r.GID
 		return true, nil
-	case r.user == "*":
+	case r.User == "*":
 		q.name = first
 	default:
-		q.name = r.user
+		q.name = r.User
 	}
-	if !isName(q.name) {
+	if !exportfs.IsUserName(q.name) {
 		return true, nil
 	}
 	t.mu.Lock()
@@ -84,9 +54,9 @@ func (t *Table) Identify(client netip.Addr, rules []Rule, realm string, a *rpc.A
 	return u != nil && u.absent, pending
 }
 
-func match(rules []Rule, principal string) *Rule {
+func match(rules []exportfs.Principal, principal string) *exportfs.Principal {
 	for i := range rules {
-		if ok, _ := path.Match(rules[i].pattern, principal); ok { // ParseRule has checked the pattern
+		if ok, _ := path.Match(rules[i].Pattern, principal); ok { // exportfs.ParsePrincipal has checked the pattern
 			return &rules[i]
 		}
 	}

@@ -10,13 +10,14 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
 func TestIdentify(t *testing.T) {
-	var rules []Rule
+	var rules []exportfs.Principal
 	for _, text := range []string{"host/*.example.com@EXAMPLE.COM=backup", "*/admin@EXAMPLE.COM=*", "*@PARTNER.COM=*", "kiosk@*=7:8"} {
-		rule, err := ParseRule(text)
+		rule, err := exportfs.ParsePrincipal(text)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -80,16 +81,16 @@ func TestLookupAccount(t *testing.T) {
 	}
 }
 
-func FuzzParseRule(f *testing.F) {
+func FuzzParsePrincipal(f *testing.F) {
 	for _, bad := range []string{"", "alice=bob", "a@B=", "a@B=0", "a@B=1:x", "[@B=c", "a@B=4294967295:1", "a@B = c"} {
-		if _, err := ParseRule(bad); err == nil {
+		if _, err := exportfs.ParsePrincipal(bad); err == nil {
 			f.Errorf("%q was accepted", bad)
 		}
 		f.Add(bad)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		if r, err := ParseRule(text); err == nil && r.user != "" && !isName(r.user) {
-			t.Errorf("%q names the user %q", text, r.user)
+		if r, err := exportfs.ParsePrincipal(text); err == nil && r.User != "" && !exportfs.IsUserName(r.User) {
+			t.Errorf("%q names the user %q", text, r.User)
 		}
 	})
 }

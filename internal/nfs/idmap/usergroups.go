@@ -42,8 +42,6 @@ const (
 	// MaxGroups is the maximum number of groups used for a user. It is limited because every log
 	// entry for the user's changes lists all of the groups.
 	MaxGroups = 4096
-	// maxName is the maximum length of a name, including its domain.
-	maxName = 320
 )
 
 // Table caches the results of user and group lookups. It is safe for concurrent use.

@@ -13,6 +13,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -68,7 +69,7 @@ func newServer(t testing.TB) *server {
 			t.Fatal(err)
 		}
 	}
-	return &server{t: t, v: v, rules: []volume.Rule{{Export: volume.ExportID("/data")}, {Export: volume.ExportID("/deep/er")}}}
+	return &server{t: t, v: v, rules: []volume.Rule{{Export: exportfs.ID("/data")}, {Export: exportfs.ID("/deep/er")}}}
 }
 
 // call makes a call and returns accept_stat and results.
@@ -116,7 +117,7 @@ func (s *server) handle(names ...string) []byte {
 		for _, name := range names {
 			n, _ = tx.Lookup(nil, n, name)
 		}
-		h = tx.Handles().Append(nil, volume.Handle{Export: volume.ExportID("/data"), Ino: n.Ino, Gen: n.Gen})
+		h = tx.Handles().Append(nil, volume.Handle{Export: exportfs.ID("/data"), Ino: n.Ino, Gen: n.Gen})
 	})
 	return h
 }
@@ -238,7 +239,7 @@ func FuzzCall(f *testing.F) {
 		}
 		if ok, is := decode(t, results, mount.ReadMountres3).(*mount.Mountres3_MNT3_OK); is {
 			h, errno := s.v.Handles().Decode(ok.Mountinfo.Fhandle)
-			if errno != volume.OK || h.Export == volume.ExportID("/hidden") {
+			if errno != volume.OK || h.Export == exportfs.ID("/hidden") {
 				t.Errorf("handle %+v (%v)", h, errno)
 			}
 		}
@@ -253,7 +254,7 @@ func TestClosedInnerExportIsNotListed(t *testing.T) {
 		t.Fatal(err)
 	}
 	for open, want := range map[string]int{"/data": 2, "/data/sub": 3, "/database": 3} {
-		s.rules = []volume.Rule{{Export: volume.ExportID(open)}}
+		s.rules = []volume.Rule{{Export: exportfs.ID(open)}}
 		_, results := s.call(procExport, nil)
 		var paths []string
 		for e := decode(t, results, mount.ReadExports); e != nil; e = e.ExNext {

@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -30,7 +31,7 @@ func TestGetAttr(t *testing.T) {
 	}
 	want := nfsv3.Fattr3{
 		Type: nfsv3.NF3REG, Mode: 0o640, Nlink: 1, Uid: 12, Gid: 34, Size: 5, Used: n.Used,
-		Fsid: testVolume<<32 | uint64(volume.ExportID("/data")), Fileid: uint64(h.Ino),
+		Fsid: testVolume<<32 | uint64(exportfs.ID("/data")), Fileid: uint64(h.Ino),
 		Atime: at(n.Atime), Mtime: at(s.now), Ctime: at(s.now),
 	}
 	if diff := cmp.Diff(want, s.getattr(file)); diff != "" {
@@ -49,7 +50,7 @@ func TestTimesBeforeTheEpoch(t *testing.T) {
 // TestHandles uses GETATTR to check how all procedures treat invalid handles.
 func TestHandles(t *testing.T) {
 	s := newServer(t)
-	data := volume.ExportID("/data")
+	data := exportfs.ID("/data")
 	for _, c := range []struct {
 		name   string
 		handle nfsv3.NfsFh3
@@ -153,7 +154,7 @@ func TestSquash(t *testing.T) {
 		t.Errorf("owner is %d:%d, want 99:99", a.Uid, a.Gid)
 	}
 	s.auth = rpc.Auth{Flavor: rpc.AuthNone}
-	s.rules[0] = volume.Rule{Export: s.rules[0].Export, Squash: volume.SquashRoot, AnonUID: 5, AnonGID: 6}
+	s.rules[0] = volume.Rule{Export: s.rules[0].Export, Squash: exportfs.SquashRoot, AnonUID: 5, AnonGID: 6}
 	if a := s.getattr(s.create(s.root("/data"), "f", attrs{})); a.Uid != 5 || a.Gid != 6 {
 		t.Errorf("owner is %d:%d, want 5:6 for a caller without credentials", a.Uid, a.Gid)
 	}

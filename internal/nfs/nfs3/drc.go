@@ -6,6 +6,7 @@ import (
 	"hash/crc32"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // The duplicate-request cache makes mutating calls execute exactly once. A client that lost its
@@ -94,7 +95,7 @@ func keyOf(req *volume.Request) drcKey {
 	if addr := req.Client.Addr(); addr.IsValid() {
 		k.client = addr.As16()
 	}
-	if req.Transport == volume.TransportUDP {
+	if req.Transport == exportfs.TransportUDP {
 		source := k.client
 		k.client, k.sum = datagramClient, crc32.Update(k.sum, castagnoli, source[:])
 	}

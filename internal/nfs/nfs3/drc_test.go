@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 )
@@ -417,7 +418,7 @@ func TestDatagramsEvictOnlyEachOther(t *testing.T) {
 	first := s.p.drc.oldest
 	call := rpctest.MustParse(s.record(s.xid, procRemove, encode(t, &nfsv3.Remove3args{Object: in(s.root("/data"), "nothing")})))
 	for range drcClientEntries + 1 {
-		s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: volume.TransportUDP, Rules: s.rules, Call: call})
+		s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Transport: exportfs.TransportUDP, Rules: s.rules, Call: call})
 		call.XID++
 	}
 	if checkCache(t, &s.p.drc); s.p.drc.oldest != first || len(s.p.drc.entries) != 1+drcClientEntries {

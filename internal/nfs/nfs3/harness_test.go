@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -54,10 +55,10 @@ func newServer(t testing.TB) *server {
 	}
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)})
 	s.rules = []volume.Rule{
-		{Export: volume.ExportID("/data"), Squash: volume.SquashNone},
-		{Export: volume.ExportID("/other"), Squash: volume.SquashNone},
-		{Export: volume.ExportID("/ro"), Squash: volume.SquashNone, ReadOnly: true},
-		{Export: volume.ExportID("/squashed"), Squash: volume.SquashAll, AnonUID: 99, AnonGID: 99},
+		{Export: exportfs.ID("/data"), Squash: exportfs.SquashNone},
+		{Export: exportfs.ID("/other"), Squash: exportfs.SquashNone},
+		{Export: exportfs.ID("/ro"), Squash: exportfs.SquashNone, ReadOnly: true},
+		{Export: exportfs.ID("/squashed"), Squash: exportfs.SquashAll, AnonUID: 99, AnonGID: 99},
 	}
 	return s
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // list reads a whole directory with READDIR, count bytes at a time, and returns names and cookies.
@@ -183,7 +184,7 @@ func TestNestedExport(t *testing.T) {
 		specs = append(specs, volume.ExportSpec{Path: path, Mode: 0o777})
 	}
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)})
-	s.rules = append(s.rules, volume.Rule{Export: volume.ExportID("/data/ro"), ReadOnly: true})
+	s.rules = append(s.rules, volume.Rule{Export: exportfs.ID("/data/ro"), ReadOnly: true})
 	data := s.root("/data")
 	wantStatus(t, "LOOKUP of one that is for others", s.lookup(data, "closed"), stAccess)
 	found := s.lookup(data, "ro").(*nfsv3.Lookup3res_NFS3_OK).Resok

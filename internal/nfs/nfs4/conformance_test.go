@@ -7,6 +7,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -70,7 +71,7 @@ func TestAvailableSpaceIsTheCallers(t *testing.T) {
 	s := newServer(t)
 	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o777, Quota: volume.Quota{Total: volume.Usage{Bytes: 50 << 20, Files: 50}, EachUser: volume.Usage{Bytes: 10 << 20, Files: 10}}})
 	c := s.newClient("a")
-	c.auth.UID, c.rules[0].Squash = 7, volume.SquashRoot
+	c.auth.UID, c.rules[0].Squash = 7, exportfs.SquashRoot
 	c.create("f", "content")
 	for uid, want := range map[uint32][2]uint64{0: {49, 48}, 7: {9, 9}, 8: {10, 10}} {
 		c.auth.UID = uid

@@ -14,6 +14,7 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -81,7 +82,7 @@ func (s *server) setExports(specs ...volume.ExportSpec) {
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)})
 	s.rules = nil
 	for _, spec := range specs {
-		s.rules = append(s.rules, volume.Rule{Export: volume.ExportID(spec.Path), Squash: volume.SquashNone, AnonUID: 65534, AnonGID: 65534})
+		s.rules = append(s.rules, volume.Rule{Export: exportfs.ID(spec.Path), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534})
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 func cloneOp(from, to, count uint64) nfsv4.NfsArgop4 {
@@ -90,9 +91,9 @@ func TestCloneNeedsRights(t *testing.T) {
 	c.ok(putfh(src), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	dst := fhOf(c.ok(putrootfh(), lookup("other"), open("o", "dst", 2, 0, unchecked(modeAttr(0o666))), getfh())[3])
 	clone := func(want status) { t.Helper(); c.want(want, putfh(src), savefh(), putfh(dst), cloneOp(0, 0, 0)) }
-	s.rules[0].Squash = volume.SquashRoot
+	s.rules[0].Squash = exportfs.SquashRoot
 	clone(volume.ErrAccess)
-	s.rules[0].Squash, s.rules[1].ReadOnly = volume.SquashNone, true
+	s.rules[0].Squash, s.rules[1].ReadOnly = exportfs.SquashNone, true
 	clone(volume.ErrROFS)
 	s.rules[0].ReadOnly, s.rules[1].ReadOnly = true, false
 	clone(statusOK)

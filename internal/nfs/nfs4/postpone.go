@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -48,7 +49,7 @@ func decidingComponent(req *volume.Request, exports []volume.Export, target volu
 		return path.Base(target.Path)
 	}
 	names, shared := strings.Split(target.Path[1:], "/"), 0
-	if root := volume.NFS4Root(exports); root != pseudoRoot && volume.IsBelow(target.Path, root) {
+	if root := volume.NFS4Root(exports); root != pseudoRoot && exportfs.IsBelow(target.Path, root) {
 		shared = strings.Count(root, "/") // clients do not look up the components of the root
 	}
 	for _, x := range exports {

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // The pseudo file system (RFC 8881 section 7.3) is computed, not stored. Its nodes are the proper
@@ -96,7 +97,7 @@ func (c *compound) isPseudo(path string) bool {
 		return true
 	}
 	for _, x := range c.usable() {
-		if volume.IsBelow(x.Path, path) {
+		if exportfs.IsBelow(x.Path, path) {
 			return true
 		}
 	}
@@ -149,7 +150,7 @@ func (c *compound) pseudoEntries(path string) []pseudoEntry {
 	var out []pseudoEntry
 	seen := make(map[string]bool)
 	for _, x := range c.usable() {
-		if !volume.IsBelow(x.Path, path) {
+		if !exportfs.IsBelow(x.Path, path) {
 			continue
 		}
 		name := childOf(x.Path, path)

@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -44,7 +45,7 @@ func (c *client) fsid(ops ...nfsv4.NfsArgop4) uint32 {
 func TestPseudoTree(t *testing.T) {
 	s := newServer(t)
 	s.setExports(exportAt("/a/b"), exportAt("/a-c"), exportAt("/a/b/in/ner"), exportAt("/x/y/z"), exportAt("/hidden/h"))
-	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == volume.ExportID("/hidden/h") })
+	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == exportfs.ID("/hidden/h") })
 	c := s.newClient("a")
 	root := putrootfh()
 	if got := c.list(root); !slices.Equal(got, []string{"a", "a-c", "x"}) {
@@ -60,7 +61,7 @@ func TestPseudoTree(t *testing.T) {
 		"/a/b/in/ner": {root, lookup("a"), lookup("b"), lookup("in"), lookup("ner")},
 		"/x/y/z":      {root, lookup("x"), lookup("y"), lookup("z")},
 	} {
-		want := volume.ExportID(path)
+		want := exportfs.ID(path)
 		if path == "" {
 			want = 0
 		}
@@ -71,7 +72,7 @@ func TestPseudoTree(t *testing.T) {
 	// Walk up from the nested export to the enclosing one, then through the pseudo file system to
 	// the root, and no further.
 	up := []nfsv4.NfsArgop4{root, lookup("a"), lookup("b"), lookup("in"), lookup("ner"), lookupp()}
-	if got := c.fsid(up...); got != volume.ExportID("/a/b") {
+	if got := c.fsid(up...); got != exportfs.ID("/a/b") {
 		t.Errorf("above /a/b/in/ner: fsid %d", got)
 	}
 	up = append(up, lookupp(), lookupp())
@@ -124,7 +125,7 @@ func TestExportOfTheWholeVolume(t *testing.T) {
 	s := newServer(t)
 	s.setExports(volume.ExportSpec{Path: "/"})
 	c := s.newClient("a")
-	if got := c.fsid(putrootfh()); got != volume.ExportID("/") {
+	if got := c.fsid(putrootfh()); got != exportfs.ID("/") {
 		t.Errorf("root has fsid %d", got)
 	}
 	if got := c.list(putrootfh()); !slices.Equal(got, []string{"data"}) {
@@ -183,15 +184,15 @@ func TestSquash(t *testing.T) {
 	}
 	for _, tc := range []struct {
 		name   string
-		squash volume.SquashMode
+		squash exportfs.SquashMode
 		auth   rpc.Auth
 		want   string
 	}{
-		{"root", volume.SquashRoot, rpc.Auth{Flavor: rpc.AuthSys}, "65534"},
-		{"user", volume.SquashRoot, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "1000"},
-		{"trusted root", volume.SquashNone, rpc.Auth{Flavor: rpc.AuthSys}, "0"},
-		{"all users", volume.SquashAll, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "65534"},
-		{"nobody", volume.SquashNone, rpc.Auth{Flavor: rpc.AuthNone}, "65534"},
+		{"root", exportfs.SquashRoot, rpc.Auth{Flavor: rpc.AuthSys}, "65534"},
+		{"user", exportfs.SquashRoot, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "1000"},
+		{"trusted root", exportfs.SquashNone, rpc.Auth{Flavor: rpc.AuthSys}, "0"},
+		{"all users", exportfs.SquashAll, rpc.Auth{Flavor: rpc.AuthSys, UID: 1000}, "65534"},
+		{"nobody", exportfs.SquashNone, rpc.Auth{Flavor: rpc.AuthNone}, "65534"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newServer(t)
@@ -255,7 +256,7 @@ func TestNFS4Root(t *testing.T) {
 		if got := c.list(root); !slices.Equal(got, []string{"home"}) {
 			t.Errorf("the root lists %q", got)
 		}
-		if got := c.fsid(root, lookup("home")); got != volume.ExportID("/srv/nfs/home") {
+		if got := c.fsid(root, lookup("home")); got != exportfs.ID("/srv/nfs/home") {
 			t.Errorf("/home has the fsid %d", got)
 		}
 		if a, b := c.fsid(root), c.fsid(root, lookup("home"), up); a != rootID || b != rootID {
@@ -264,8 +265,8 @@ func TestNFS4Root(t *testing.T) {
 		c.want(volume.ErrNoEnt, root, up)
 		c.want(volume.ErrNoEnt, root, lookup("other"))
 	}
-	check(volume.ExportID(top.Path))
+	check(exportfs.ID(top.Path))
 	// A client that may use only the inner export passes through a pseudo node.
-	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == volume.ExportID(top.Path) })
+	s.rules = slices.DeleteFunc(s.rules, func(r volume.Rule) bool { return r.Export == exportfs.ID(top.Path) })
 	check(0)
 }

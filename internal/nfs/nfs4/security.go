@@ -6,6 +6,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -14,7 +15,7 @@ import (
 func (c *compound) inExport(h volume.Handle, listed volume.Rule) filehandle {
 	rule, ok := c.req.Apply(listed)
 	if !ok {
-		rule = volume.Rule{Export: listed.Export, ReadOnly: true, Squash: volume.SquashAll, AnonUID: rpc.NoID, AnonGID: rpc.NoID, Security: listed.Security}
+		rule = volume.Rule{Export: listed.Export, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: rpc.NoID, AnonGID: rpc.NoID, Security: listed.Security}
 	}
 	return filehandle{set: true, h: h, rule: rule, unprotected: !ok}
 }
@@ -132,8 +133,8 @@ func (c *compound) secinfo(fh *filehandle) status {
 		}
 		c.e.Uint32(rpc.AuthGSS)
 		c.e.String(kerberosOID)
-		c.e.Uint32(0)                               // the default quality of protection
-		c.e.Uint32(uint32(f-volume.FlavorKrb5) + 1) // rpc_gss_svc_t
+		c.e.Uint32(0)                                 // the default quality of protection
+		c.e.Uint32(uint32(f-exportfs.FlavorKrb5) + 1) // rpc_gss_svc_t
 	}
 	c.setCurrent(filehandle{})
 	return statusOK
@@ -142,7 +143,7 @@ func (c *compound) secinfo(fh *filehandle) status {
 // pseudoFlavors returns the flavors to offer for the pseudo file system, which accepts all. A
 // client keeps its first choice until an export refuses it, so AUTH_SYS is first only if no export
 // that accepts it prefers another flavor.
-func (c *compound) pseudoFlavors() (all []volume.Flavor) {
+func (c *compound) pseudoFlavors() (all []exportfs.Flavor) {
 	for i := range c.req.Rules {
 		for _, f := range c.req.Rules[i].Security.Flavors() {
 			if !slices.Contains(all, f) {
@@ -150,8 +151,8 @@ func (c *compound) pseudoFlavors() (all []volume.Flavor) {
 			}
 		}
 	}
-	if !slices.Contains(all, volume.FlavorSys) {
-		all = append(all, volume.FlavorSys)
+	if !slices.Contains(all, exportfs.FlavorSys) {
+		all = append(all, exportfs.FlavorSys)
 	}
 	return all
 }

@@ -9,6 +9,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -17,9 +18,9 @@ func kerberos(flavor uint32, principal string) rpc.Auth {
 }
 
 // demand makes the first export accept only the flavors.
-func (s *server) demand(flavors ...volume.Flavor) {
+func (s *server) demand(flavors ...exportfs.Flavor) {
 	for i, f := range flavors {
-		s.rules[0].Security.Grants[i] = volume.Grant{Flavor: f, Squash: volume.SquashNone}
+		s.rules[0].Security.Grants[i] = exportfs.Grant{Flavor: f, Squash: exportfs.SquashNone}
 	}
 }
 
@@ -28,7 +29,7 @@ func TestWrongSecurity(t *testing.T) {
 	c := s.newClient("a")
 	file := c.create("f", "secret")
 	dir := c.ok(putrootfh(), lookup("data"), getfh())[2].(*nfsv4.NfsResop4_OP_GETFH).Opgetfh.(*nfsv4.Getfh4res_NFS4_OK).Resok4.Object
-	s.demand(volume.FlavorKrb5p, volume.FlavorKrb5)
+	s.demand(exportfs.FlavorKrb5p, exportfs.FlavorKrb5)
 	secinfo := func(name string) nfsv4.NfsArgop4 {
 		return &nfsv4.NfsArgop4_OP_SECINFO{Opsecinfo: nfsv4.Secinfo4args{Name: name}}
 	}
@@ -64,7 +65,7 @@ func TestWrongSecurity(t *testing.T) {
 	s.auth = kerberos(rpc.AuthKrb5p, "root")
 	c.ok(putfh(file), read(nfsv4.Stateid4{}, 0, 10))
 	c.ok(putfh(dir), mkdir("d", 0o700))
-	s.rules[0].Security.Refused = 1 << volume.TransportPlain
+	s.rules[0].Security.Refused = 1 << exportfs.TransportPlain
 	c.want(errWrongSec, putfh(file), read(nfsv4.Stateid4{}, 0, 10))
 	c.want(errWrongSec, putfh(dir), mkdir("e", 0o700))
 }
@@ -72,7 +73,7 @@ func TestWrongSecurity(t *testing.T) {
 func TestSecinfoOfNestedExport(t *testing.T) {
 	s := newServer(t)
 	s.setExports(volume.ExportSpec{Path: testDir, Mode: 0o700}, volume.ExportSpec{Path: testDir + "/secret", Mode: 0o700})
-	s.rules[1].Security.Grants[0].Flavor = volume.FlavorKrb5p
+	s.rules[1].Security.Grants[0].Flavor = exportfs.FlavorKrb5p
 	c := s.newClient("a")
 	dir := c.data()
 	s.auth = kerberos(rpc.AuthKrb5i, "host/a") // which neither export accepts

@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -60,18 +60,18 @@ func TestAccess(t *testing.T) {
 		mode   uint32
 		uid    uint32
 		ro     bool
-		squash volume.SquashMode
+		squash exportfs.SquashMode
 		// The answers to a request for reading, for writing, and for neither.
 		read, write, neither status
 	}{
-		{"no permission", 0o600, uid, false, volume.SquashNone, failed, failed, failed},
-		{"no permission, ro", 0o600, uid, true, volume.SquashNone, failed, readOnlyFS, failed},
-		{"may read", 0o604, uid, false, volume.SquashNone, granted, failed, granted},
-		{"may write", 0o602, uid, false, volume.SquashNone, failed, granted, granted},
-		{"may write, ro", 0o602, uid, true, volume.SquashNone, failed, readOnlyFS, failed},
-		{"may do both, ro", 0o606, uid, true, volume.SquashNone, granted, readOnlyFS, granted},
-		{"the owner", 0, 0, false, volume.SquashNone, granted, granted, granted},
-		{"squashed root", 0o600, 0, false, volume.SquashRoot, failed, failed, failed},
+		{"no permission", 0o600, uid, false, exportfs.SquashNone, failed, failed, failed},
+		{"no permission, ro", 0o600, uid, true, exportfs.SquashNone, failed, readOnlyFS, failed},
+		{"may read", 0o604, uid, false, exportfs.SquashNone, granted, failed, granted},
+		{"may write", 0o602, uid, false, exportfs.SquashNone, failed, granted, granted},
+		{"may write, ro", 0o602, uid, true, exportfs.SquashNone, failed, readOnlyFS, failed},
+		{"may do both, ro", 0o606, uid, true, exportfs.SquashNone, granted, readOnlyFS, granted},
+		{"the owner", 0, 0, false, exportfs.SquashNone, granted, granted, granted},
+		{"squashed root", 0o600, 0, false, exportfs.SquashRoot, failed, failed, failed},
 	} {
 		type request struct{ proc, access uint32 }
 		wants := map[request]status{{procShare, 0}: tc.neither}

@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -38,7 +39,7 @@ type server struct {
 	rule      volume.Rule
 	client    netip.AddrPort
 	auth      rpc.Auth
-	transport volume.Transport
+	transport exportfs.Transport
 	root      []byte // of the export
 	fh        []byte // of a file
 
@@ -57,7 +58,7 @@ func newServer(t *testing.T) *server {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.rule = volume.Rule{Export: volume.ExportID(testExport), Squash: volume.SquashNone}
+	s.rule = volume.Rule{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}
 	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})})
 	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})})
 	s.v.View(func(tx *volume.Tx) {

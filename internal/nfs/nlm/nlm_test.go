@@ -9,6 +9,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -112,7 +113,7 @@ func TestNotify(t *testing.T) {
 func TestReleasePermissions(t *testing.T) {
 	s := newServer(t)
 	root, user, rule := s.client, netip.MustParseAddrPort("127.0.0.1:40000"), s.rule
-	none := volume.Rule{Export: volume.ExportID("/other")}
+	none := volume.Rule{Export: exportfs.ID("/other")}
 	wantStat(t, "root's lock", s.locks("a", 1, false), nlm.NLM4_GRANTED)
 	s.client, s.rule = user, none
 	wantStat(t, "unlock by a user", s.unlocks("a", 1), nlm.NLM4_FAILED)

@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -28,7 +29,7 @@ const (
 	probeTimeout = time.Second
 )
 
-func overUDP(req *volume.Request) bool { return req.Transport == volume.TransportUDP }
+func overUDP(req *volume.Request) bool { return req.Transport == exportfs.TransportUDP }
 
 // HasValidHandle reports whether a call is an NLM call with a handle that v has issued. The file
 // need not exist.

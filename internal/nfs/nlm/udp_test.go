@@ -15,6 +15,7 @@ import (
 	"holdfast/internal/base/platform"
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -23,7 +24,7 @@ import (
 func TestDatagramsSpareLocksOfTCP(t *testing.T) {
 	s := newServer(t)
 	s.locks("a", 1, false)
-	s.transport = volume.TransportUDP
+	s.transport = exportfs.TransportUDP
 	s.unlocks("a", 1)
 	// Over TCP, another state number would release the owner's locks.
 	restarted := encode(t, &nlm.Nlm4Lockargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1), State: 5})
@@ -39,7 +40,7 @@ func TestDatagramsNeedValidHandles(t *testing.T) {
 	s := newServer(t)
 	c := s.newCaller(1, nil)
 	s.p.caller.Store(c)
-	s.transport = volume.TransportUDP
+	s.transport = exportfs.TransportUDP
 	s.locks("a", 1, false)
 	valid := s.fh
 	s.fh = bytes.Clone(valid)
@@ -63,7 +64,7 @@ func TestDatagramsNeedValidHandles(t *testing.T) {
 
 func TestRestartReleasesLocksOfUDP(t *testing.T) {
 	s := newServer(t)
-	s.transport = volume.TransportUDP
+	s.transport = exportfs.TransportUDP
 	s.locks("a.local", 1, false)
 	e := xdr.NewEncoder(nil)
 	e.String("a")
@@ -140,13 +141,13 @@ func TestCallbacksFallBackToUDP(t *testing.T) {
 
 func TestDatagramsShareOneBudget(t *testing.T) {
 	s := newServer(t)
-	s.transport = volume.TransportUDP
+	s.transport = exportfs.TransportUDP
 	for i := 0; status(s.reads(fmt.Sprint("forged", i), 1)) == granted; i++ {
 		if i > locks.DefaultLimits.Clients {
 			t.Fatal("there is no limit")
 		}
 	}
-	s.transport = volume.TransportPlain
+	s.transport = exportfs.TransportPlain
 	if st := s.reads("a", 1); status(st) != granted {
 		t.Errorf("a lock over TCP from the same address: %v", st)
 	}

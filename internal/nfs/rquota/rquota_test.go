@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -42,11 +43,11 @@ func newVolume(t testing.TB) *volume.Volume {
 }
 
 // call returns the words of the reply after its header.
-func call(v *volume.Volume, c rpc.Call, squash volume.SquashMode) (words []uint32) {
+func call(v *volume.Volume, c rpc.Call, squash exportfs.SquashMode) (words []uint32) {
 	c.Prog = rpc.ProgRquota
 	req := volume.Request{Call: c}
 	for _, path := range []string{"/srv", "/srv/home"} {
-		req.Rules = append(req.Rules, volume.Rule{Export: volume.ExportID(path), Squash: squash, AnonUID: nobody, AnonGID: nobody})
+		req.Rules = append(req.Rules, volume.Rule{Export: exportfs.ID(path), Squash: squash, AnonUID: nobody, AnonGID: nobody})
 	}
 	var reply xdr.Encoder
 	v.Read(&req, &reply)
@@ -70,7 +71,7 @@ func TestAccess(t *testing.T) {
 	for _, tc := range []struct {
 		name, path    string
 		uid, kind, id uint32
-		squash        volume.SquashMode
+		squash        exportfs.SquashMode
 		status, files uint32
 	}{
 		{name: "own", path: "/srv/home", uid: 1000, id: 1000, status: statusOK, files: 11},
@@ -81,13 +82,13 @@ func TestAccess(t *testing.T) {
 		{name: "not admitted", path: "/hidden", uid: 1000, id: 1000, status: statusNoQuota},
 		{name: "another user", path: "/srv/home", uid: 5, id: 1000, status: statusDenied},
 		{name: "squashed root", path: "/srv/home", id: 1000, status: statusDenied},
-		{name: "root", path: "/srv/home", id: 1000, squash: volume.SquashNone, status: statusOK, files: 11},
-		{name: "all squashed", path: "/srv/home", uid: 1000, id: 1000, squash: volume.SquashAll, status: statusOK, files: 13},
+		{name: "root", path: "/srv/home", id: 1000, squash: exportfs.SquashNone, status: statusOK, files: 11},
+		{name: "all squashed", path: "/srv/home", uid: 1000, id: 1000, squash: exportfs.SquashAll, status: statusOK, files: 13},
 		{name: "own group", path: "/srv/home", uid: 5, kind: typeGroup, id: 100, status: statusOK, files: 20},
 		{name: "further group", path: "/srv/home", uid: 5, kind: typeGroup, id: 101, status: statusOK, files: 21},
 		{name: "another group", path: "/srv/home", uid: 5, kind: typeGroup, id: 102, status: statusDenied},
-		{name: "squashed group", path: "/srv/home", uid: 5, kind: typeGroup, id: 101, squash: volume.SquashAll, status: statusNoQuota},
-		{name: "project", path: "/srv/home", kind: 2, squash: volume.SquashNone, status: statusNoQuota},
+		{name: "squashed group", path: "/srv/home", uid: 5, kind: typeGroup, id: 101, squash: exportfs.SquashAll, status: statusNoQuota},
+		{name: "project", path: "/srv/home", kind: 2, squash: exportfs.SquashNone, status: statusNoQuota},
 	} {
 		auth := rpc.Auth{Flavor: rpc.AuthSys, UID: tc.uid, GID: 100, Groups: []uint32{101}}
 		got := call(v, rpc.Call{Vers: ExtendedVersion, Proc: procGetQuota, Auth: auth, Args: arguments(tc.path, tc.kind, tc.id)}, tc.squash)
@@ -108,7 +109,7 @@ func TestReplies(t *testing.T) {
 		{"beyond 32 bits", procGetActiveQuota, 1001, []uint32{statusOK, 4096, 1, 1 << 31, 0, 0, 1<<32 - 1, 0, 0, 0, 0}},
 		{"set", procSetQuota, 1000, []uint32{statusDenied}},
 	} {
-		if got := call(v, rpc.Call{Vers: Version, Proc: tc.proc, Auth: root, Args: arguments("/srv/home", tc.id)}, volume.SquashNone); !slices.Equal(got, tc.want) {
+		if got := call(v, rpc.Call{Vers: Version, Proc: tc.proc, Auth: root, Args: arguments("/srv/home", tc.id)}, exportfs.SquashNone); !slices.Equal(got, tc.want) {
 			t.Errorf("%s: got %v, want %v", tc.name, got, tc.want)
 		}
 	}
@@ -125,7 +126,7 @@ func FuzzExecute(f *testing.F) {
 		if extended {
 			c.Vers = ExtendedVersion
 		}
-		if sent, received := callHeader+len(args), replyHeader+4*len(call(v, c, volume.SquashRoot)); received >= 2*sent {
+		if sent, received := callHeader+len(args), replyHeader+4*len(call(v, c, exportfs.SquashRoot)); received >= 2*sent {
 			t.Errorf("a call of %d bytes gets a reply of %d", sent, received)
 		}
 	})

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/repository"
+	"holdfast/internal/wire/exportfs"
 )
 
 // backupOwner, followed by a job's name, owns the job's snapshots.
@@ -223,7 +224,7 @@ func (b *backupJob) snapshots() (map[string][]volume.Snapshot, error) {
 		// Clients see the files of a former export as part of the enclosing one, but its snapshots
 		// do not.
 		if !d.Exported && d.Problem != "" && !incoming {
-			covered = slices.ContainsFunc(slices.Collect(maps.Keys(own)), func(outer string) bool { return volume.IsBelow(d.Path, outer) })
+			covered = slices.ContainsFunc(slices.Collect(maps.Keys(own)), func(outer string) bool { return exportfs.IsBelow(d.Path, outer) })
 		}
 		if covered {
 			if own[d.Path], err = b.owned(d.Path, backupOwner+b.spec.Name); errors.Is(err, volume.ErrNotFound) {
@@ -295,7 +296,7 @@ func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
 		if _, saved := slices.BinarySearch(paths, d.Path); saved || strings.HasPrefix(d.Path, scratchPrefix) {
 			continue
 		}
-		nested := slices.ContainsFunc(paths, func(outer string) bool { return volume.IsBelow(d.Path, outer) })
+		nested := slices.ContainsFunc(paths, func(outer string) bool { return exportfs.IsBelow(d.Path, outer) })
 		if _, covered := own[d.Path]; covered && nested && (d.Counting || d.Usage.Files > 1) {
 			return nil, conflict("export %s was added while the snapshots were taken: the job will try again", d.Path)
 		} else if nested || d.Exported && len(b.spec.Exports) == 0 {
@@ -319,7 +320,7 @@ func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string, 
 	for _, p := range removed {
 		b.log.Info("an export was removed during the backup", "export", p)
 		for _, outer := range kept {
-			if !volume.IsBelow(p, outer) {
+			if !exportfs.IsBelow(p, outer) {
 				continue
 			}
 			// Once it is merged, clients can rename it, so a vacant path proves nothing.

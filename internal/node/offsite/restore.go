@@ -16,6 +16,7 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/repository"
+	"holdfast/internal/wire/exportfs"
 )
 
 const (
@@ -37,7 +38,7 @@ type part struct {
 	damage      error // has cost all of it
 }
 
-func contains(dir, p string) bool { return dir == p || volume.IsBelow(p, dir) }
+func contains(dir, p string) bool { return dir == p || exportfs.IsBelow(p, dir) }
 
 func (js *Jobs) inExport(p string) bool {
 	return slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return contains(e.Path, p) })
@@ -208,7 +209,7 @@ func (js *Jobs) plan(ctx context.Context, rd *repository.Reader, q *api.BackupRe
 		case d.Transfer != nil && d.Transfer.ID != p.id:
 			return nil, conflict("%s is the destination of another transfer: finish that, or discard it with `holdfast export remove --delete-data`", p.to)
 		case d.Transfer == nil && d.Usage.Files > 1:
-			if err = fmt.Errorf("%s is not empty", p.to); slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return volume.IsBelow(e.Path, p.to) }) {
+			if err = fmt.Errorf("%s is not empty", p.to); slices.ContainsFunc(js.Spec().Exports, func(e config.Export) bool { return exportfs.IsBelow(e.Path, p.to) }) {
 				err = fmt.Errorf("%w (the directories that lead to a nested export count too, so add such an export after the restore)", err)
 			}
 		default:

@@ -11,9 +11,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/nfs/idmap"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/node/keyring"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/gss"
 	"holdfast/internal/wire/krb5"
 	"holdfast/internal/wire/rpc"
@@ -25,16 +25,16 @@ type kerberos struct {
 	access  *access
 	keyring *keyring.Ring
 	server  gss.Server
-	rules   atomic.Pointer[[]idmap.Rule]
+	rules   atomic.Pointer[[]exportfs.Principal]
 	domain  atomic.Pointer[string] // config.VolumeSpec.OwnerDomain
 	sealed  []byte                 // the keytab in effect; owned by configure
 }
 
 // configure applies a volume's keytab and rules.
 func (k *kerberos) configure(v *cluster.Volume) {
-	var rules []idmap.Rule
+	var rules []exportfs.Principal
 	for _, text := range v.Spec.Principals {
-		if rule, err := idmap.ParseRule(text); err == nil { // the cluster has validated them
+		if rule, err := exportfs.ParsePrincipal(text); err == nil { // the cluster has validated them
 			rules = append(rules, rule)
 		}
 	}

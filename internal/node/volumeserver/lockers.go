@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/nfs/nlm"
 	"holdfast/internal/nfs/portmap"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -243,7 +244,7 @@ func (d *datagram) refuse(xid uint32, why rpc.AcceptStat) {
 }
 
 // Transport tells the gateway that the source may be forged.
-func (d *datagram) Transport() volume.Transport { return volume.TransportUDP }
+func (d *datagram) Transport() exportfs.Transport { return exportfs.TransportUDP }
 
 // RemoteAddr implements gateway.Conn.
 func (d *datagram) RemoteAddr() netip.AddrPort { return d.from }

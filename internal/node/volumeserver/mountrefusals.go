@@ -8,7 +8,7 @@ import (
 
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/gateway"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 const (
@@ -100,16 +100,16 @@ func (r *mountRefusals) logUnlisted(log *slog.Logger, client netip.AddrPort) {
 
 // logUnprotected logs a request that lacks the protection that an export demands.
 func (r *mountRefusals) logUnprotected(log *slog.Logger, exports *export.Table, f *gateway.Refusal) {
-	demands := export.Demands(f.Unprotected)
+	demands := exportfs.Demands(f.Unprotected)
 	if !r.fresh(refusal{f.Client.Addr(), demands}, time.Now()) {
 		return
 	}
 	var path string
 	for _, e := range exports.Exports() {
-		if volume.ExportID(e.Path) == f.Unprotected.Export {
+		if exportfs.ID(e.Path) == f.Unprotected.Export {
 			path = e.Path
 		}
 	}
 	log.Info("a request lacks the protection that its export demands: unless the client negotiates it, mount with these options",
-		"client", f.Client, "path", path, "demands", demands, "has", export.Describe(f.Flavor, f.Transport))
+		"client", f.Client, "path", path, "demands", demands, "has", exportfs.Describe(f.Flavor, f.Transport))
 }

@@ -14,10 +14,10 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
-	"holdfast/internal/nfs/export"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 const (
@@ -59,7 +59,7 @@ func exportIn(table []volume.Export, path string) *volume.Export {
 
 // exportTables holds the configured and the replicated table. Neither is ever modified.
 type exportTables struct {
-	configured []export.Export
+	configured []exportfs.Export
 	replicated []volume.Export
 }
 

@@ -15,7 +15,7 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/keyring"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
 
@@ -209,14 +209,14 @@ func (t *transportSecurity) faults() (all []api.Fault) {
 }
 
 // Transport tells the gateway how the connection is protected.
-func (c *clientConn) Transport() volume.Transport {
+func (c *clientConn) Transport() exportfs.Transport {
 	switch s := c.TLS(); {
 	case c.tunneled:
-		return volume.TransportMutualTLS // a token stands in for the certificate
+		return exportfs.TransportMutualTLS // a token stands in for the certificate
 	case s == nil:
-		return volume.TransportPlain
+		return exportfs.TransportPlain
 	case len(s.PeerCertificates) == 0:
-		return volume.TransportTLS
+		return exportfs.TransportTLS
 	}
-	return volume.TransportMutualTLS
+	return exportfs.TransportMutualTLS
 }

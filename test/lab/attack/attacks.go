@@ -9,7 +9,7 @@ import (
 	"net/netip"
 	"sync"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/internal/wire/xdr"
 )
@@ -155,7 +155,7 @@ func handles(ctx context.Context, f *field) error {
 // forgeHandles returns forged handles for an inode: the neighbor's own handle with the numbers
 // changed, and handles in the old checksum-only format.
 func forgeHandles(own []byte, ino uint64) (all [][]byte) {
-	for _, export := range []uint32{volume.ExportID("/pub"), volume.ExportID(secretExport), 0} {
+	for _, export := range []uint32{exportfs.ID("/pub"), exportfs.ID(secretExport), 0} {
 		h := append([]byte(nil), own...)
 		binary.BigEndian.PutUint32(h[4:], export)
 		binary.BigEndian.PutUint64(h[8:], ino)

@@ -6,8 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/cli/migrate"
-	"holdfast/internal/nfs/export"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // clients adds the entries of a CLIENT block.
@@ -39,9 +38,9 @@ func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 		r.deniesRest = true
 		return // clients that match no entry are denied anyway
 	}
-	mine, err := export.ParseMatch(c.Match)
+	mine, err := exportfs.ParseMatch(c.Match)
 	for _, o := range e.Clients {
-		theirs, wrong := export.ParseMatch(o.Match)
+		theirs, wrong := exportfs.ParseMatch(o.Match)
 		switch {
 		case err != nil || wrong != nil:
 		case theirs.Covers(mine):
@@ -62,21 +61,21 @@ func (r *reader) add(e *migrate.Export, c migrate.Client, blocks ...*block) {
 }
 
 // disjoint reports whether it is certain that no client matches both a and b.
-func disjoint(a, b export.Match) bool {
-	numeric := func(m export.Match) bool { return m.Kind == export.MatchNetwork || m.Addr.IsValid() }
+func disjoint(a, b exportfs.Match) bool {
+	numeric := func(m exportfs.Match) bool { return m.Kind == exportfs.MatchNetwork || m.Addr.IsValid() }
 	return numeric(a) && numeric(b) && !a.Covers(b) && !b.Covers(a)
 }
 
 // squashes maps the values of Ganesha's Squash setting to squash modes.
-var squashes = map[string]volume.SquashMode{
-	"none": volume.SquashNone, "noidsquash": volume.SquashNone, "norootsquash": volume.SquashNone,
-	"root": volume.SquashRoot, "rootsquash": volume.SquashRoot, "rootid": volume.SquashRoot, "rootidsquash": volume.SquashRoot,
-	"all": volume.SquashAll, "allsquash": volume.SquashAll, "allanonymous": volume.SquashAll,
+var squashes = map[string]exportfs.SquashMode{
+	"none": exportfs.SquashNone, "noidsquash": exportfs.SquashNone, "norootsquash": exportfs.SquashNone,
+	"root": exportfs.SquashRoot, "rootsquash": exportfs.SquashRoot, "rootid": exportfs.SquashRoot, "rootidsquash": exportfs.SquashRoot,
+	"all": exportfs.SquashAll, "allsquash": exportfs.SquashAll, "allanonymous": exportfs.SquashAll,
 }
 
 // readRights reads the permissions of an entry and reports whether they grant any access.
 func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
-	c.Options = export.DefaultOptions()
+	c.Options = exportfs.DefaultOptions()
 	c.Options.Insecure = !isTrue(first("privilegedport", blocks...))
 	access := text(first("access_type", blocks...))
 	switch strings.ToLower(access) {
@@ -102,13 +101,13 @@ func readRights(e *migrate.Export, c *migrate.Client, blocks []*block) bool {
 	names := list(first("sectype", blocks...))
 	flavors := c.ParseFlavors("SecType = "+strings.Join(names, ", "), names)
 	slices.Sort(flavors) // Ganesha offers the strongest first, whatever the order of the list
-	var grants []volume.Grant
+	var grants []exportfs.Grant
 	for _, f := range slices.Backward(flavors) {
-		grants = append(grants, volume.Grant{Flavor: f, ReadOnly: c.Options.ReadOnly, Squash: c.Options.Squash})
+		grants = append(grants, exportfs.Grant{Flavor: f, ReadOnly: c.Options.ReadOnly, Squash: c.Options.Squash})
 	}
 	c.Options.SetGrants(grants)
 	c.AskForKeys(e)
-	if c.Options.Squash != volume.SquashNone || slices.Equal(flavors, []volume.Flavor{volume.FlavorNone}) {
+	if c.Options.Squash != exportfs.SquashNone || slices.Equal(flavors, []exportfs.Flavor{exportfs.FlavorNone}) {
 		c.Options.AnonUID, c.Options.AnonGID = anonymousID, anonymousID
 	}
 	readID(c, &c.Options.AnonUID, first("anonymous_uid", blocks...))

@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"holdfast/internal/cli/migrate"
-	"holdfast/internal/volume"
+	"holdfast/internal/wire/exportfs"
 )
 
 // Source reads ganesha.conf and the files that it includes.
@@ -233,7 +233,7 @@ func (r *reader) checkServed(e *migrate.Export, b *block) {
 func (r *reader) checkNested() {
 	for i := range r.setup.Exports {
 		e := &r.setup.Exports[i]
-		e.AdmitsOuterClients = slices.ContainsFunc(r.withV3, func(outer string) bool { return volume.IsBelow(e.Path, outer) })
+		e.AdmitsOuterClients = slices.ContainsFunc(r.withV3, func(outer string) bool { return exportfs.IsBelow(e.Path, outer) })
 		e.NeedsOuterAccess = slices.Contains(r.withV4, e.Path)
 	}
 }

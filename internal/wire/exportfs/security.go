@@ -1,32 +1,31 @@
-package export
+package exportfs
 
 import (
 	"fmt"
 	"slices"
 	"strings"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 )
 
 var (
 	flavorNames = [...]string{
-		volume.FlavorNone: "none", volume.FlavorSys: "sys", volume.FlavorKrb5: "krb5", volume.FlavorKrb5i: "krb5i", volume.FlavorKrb5p: "krb5p",
+		FlavorNone: "none", FlavorSys: "sys", FlavorKrb5: "krb5", FlavorKrb5i: "krb5i", FlavorKrb5p: "krb5p",
 	}
-	transportNames = [...]string{volume.TransportPlain: "none", volume.TransportTLS: "tls", volume.TransportMutualTLS: "mtls"}
-	squashNames    = [...]string{volume.SquashRoot: "root_squash", volume.SquashNone: "no_root_squash", volume.SquashAll: "all_squash"}
+	transportNames = [...]string{TransportPlain: "none", TransportTLS: "tls", TransportMutualTLS: "mtls"}
+	squashNames    = [...]string{SquashRoot: "root_squash", SquashNone: "no_root_squash", SquashAll: "all_squash"}
 )
 
 // ParseFlavor returns the flavor with a name that exports(5) allows.
-func ParseFlavor(name string) (volume.Flavor, bool) {
+func ParseFlavor(name string) (Flavor, bool) {
 	switch name {
 	case "unix":
-		return volume.FlavorSys, true
+		return FlavorSys, true
 	case "null":
-		return volume.FlavorNone, true
+		return FlavorNone, true
 	}
 	i := slices.Index(flavorNames[1:], name)
-	return volume.Flavor(i + 1), i >= 0
+	return Flavor(i + 1), i >= 0
 }
 
 func (p *parser) setFlavors(list string) error {
@@ -37,15 +36,15 @@ func (p *parser) setFlavors(list string) error {
 			return fmt.Errorf("sec=%s: unknown flavor %q; the flavors are %s", list, name, strings.Join(flavorNames[1:], ", "))
 		}
 		p.current = append(p.current, f)
-		if !slices.ContainsFunc(p.grants, func(g volume.Grant) bool { return g.Flavor == f }) {
-			p.grants = append(p.grants, volume.Grant{Flavor: f, ReadOnly: p.ReadOnly, Squash: p.Squash})
+		if !slices.ContainsFunc(p.grants, func(g Grant) bool { return g.Flavor == f }) {
+			p.grants = append(p.grants, Grant{Flavor: f, ReadOnly: p.ReadOnly, Squash: p.Squash})
 		}
 	}
 	return nil
 }
 
 func (p *parser) setTransports(list string) error {
-	refused := volume.TransportSet(1<<len(transportNames) - 1)
+	refused := TransportSet(1<<len(transportNames) - 1)
 	for name := range strings.SplitSeq(list, ":") {
 		t := slices.Index(transportNames[:], name)
 		if t < 0 {
@@ -53,8 +52,8 @@ func (p *parser) setTransports(list string) error {
 		}
 		refused &^= 1 << t
 	}
-	if !refused.Has(volume.TransportTLS) { // a certificate does no harm where none is needed
-		refused &^= 1 << volume.TransportMutualTLS
+	if !refused.Has(TransportTLS) { // a certificate does no harm where none is needed
+		refused &^= 1 << TransportMutualTLS
 	}
 	p.Security.Refused = refused
 	return nil
@@ -62,27 +61,27 @@ func (p *parser) setTransports(list string) error {
 
 // SetGrants sets the flavors and their rights. No flavor may appear twice. An empty list changes
 // nothing.
-func (o *Options) SetGrants(grants []volume.Grant) {
+func (o *Options) SetGrants(grants []Grant) {
 	if len(grants) == 0 {
 		return
 	}
-	o.ReadOnly, o.Squash, o.Security.Grants = true, volume.SquashAll, [volume.Flavors]volume.Grant{}
+	o.ReadOnly, o.Squash, o.Security.Grants = true, SquashAll, [Flavors]Grant{}
 	for _, g := range grants {
 		if o.ReadOnly = o.ReadOnly && g.ReadOnly; squashRank(g.Squash) < squashRank(o.Squash) {
 			o.Squash = g.Squash
 		}
 	}
-	if len(grants) > 1 || grants[0].Flavor != volume.FlavorSys { // the default has one form, so that options compare
+	if len(grants) > 1 || grants[0].Flavor != FlavorSys { // the default has one form, so that options compare
 		copy(o.Security.Grants[:], grants)
 	}
 }
 
 // securityStrings returns the options for flavors, their rights and transports.
 func (o Options) securityStrings() (s []string) {
-	rights := func(readOnly bool, squash volume.SquashMode) []string {
+	rights := func(readOnly bool, squash SquashMode) []string {
 		return []string{map[bool]string{true: "ro", false: "rw"}[readOnly], squashNames[squash]}
 	}
-	var last volume.Grant
+	var last Grant
 	list := 0 // the index of the last sec=
 	for _, g := range o.Security.Grants {
 		switch {
@@ -91,7 +90,7 @@ func (o Options) securityStrings() (s []string) {
 		case last.Flavor != 0 && g.ReadOnly == last.ReadOnly && g.Squash == last.Squash:
 			s[list] += ":" + flavorNames[g.Flavor]
 		default:
-			if list, s = len(s), append(s, "sec="+flavorNames[g.Flavor]); last.Squash == volume.SquashAll && g.Squash != volume.SquashAll {
+			if list, s = len(s), append(s, "sec="+flavorNames[g.Flavor]); last.Squash == SquashAll && g.Squash != SquashAll {
 				s = append(s, "no_all_squash")
 			}
 			s = append(s, rights(g.ReadOnly, g.Squash)...)
@@ -104,7 +103,7 @@ func (o Options) securityStrings() (s []string) {
 	if refused := o.Security.Refused; refused != 0 {
 		var names []string
 		for t, name := range transportNames {
-			if implied := name == "mtls" && !refused.Has(volume.TransportTLS); !refused.Has(volume.Transport(t)) && !implied {
+			if implied := name == "mtls" && !refused.Has(TransportTLS); !refused.Has(Transport(t)) && !implied {
 				names = append(names, name)
 			}
 		}
@@ -114,19 +113,19 @@ func (o Options) securityStrings() (s []string) {
 }
 
 // Demands describes in the syntax of exports(5) what a rule demands of requests.
-func Demands(r volume.Rule) string {
+func Demands(r Rule) string {
 	var flavors []string
 	for _, f := range r.Security.Flavors() {
 		flavors = append(flavors, flavorNames[f])
 	}
-	transports := Options{Security: volume.Security{Refused: r.Security.Refused}}.securityStrings()[2:]
+	transports := Options{Security: Security{Refused: r.Security.Refused}}.securityStrings()[2:]
 	return strings.Join(append([]string{"sec=" + strings.Join(flavors, ":")}, transports...), ",")
 }
 
 // Describe returns the mount options that result in an RPC flavor or pseudo flavor and a transport.
-func Describe(flavor uint32, t volume.Transport) string {
-	name := flavorNames[volume.FlavorNone]
-	for f := volume.FlavorNone; int(f) <= volume.Flavors; f++ {
+func Describe(flavor uint32, t Transport) string {
+	name := flavorNames[FlavorNone]
+	for f := FlavorNone; int(f) <= Flavors; f++ {
 		if f.Number() == flavor {
 			name = flavorNames[f]
 		}
@@ -139,12 +138,12 @@ func (o Options) AdmitsUnprotected() bool { return o.MountOptions() == nil }
 
 // MountOptions returns the options without which a client cannot mount.
 func (o Options) MountOptions() (options []string) {
-	if _, ok := o.rule(0).For(rpc.AuthSys); !ok {
+	if _, ok := o.Rule(0).For(rpc.AuthSys); !ok {
 		options = append(options, "sec="+flavorNames[o.Security.Grants[0].Flavor])
 	}
 	switch refused := o.Security.Refused; {
-	case !refused.Has(volume.TransportPlain):
-	case !refused.Has(volume.TransportTLS):
+	case !refused.Has(TransportPlain):
+	case !refused.Has(TransportTLS):
 		options = append(options, "xprtsec=tls")
 	default:
 		options = append(options, "xprtsec=mtls")
@@ -154,5 +153,5 @@ func (o Options) MountOptions() (options []string) {
 
 // NeedsKerberos reports whether o accepts any Kerberos flavor.
 func (o Options) NeedsKerberos() bool {
-	return slices.ContainsFunc(o.Security.Flavors(), volume.Flavor.Kerberos)
+	return slices.ContainsFunc(o.Security.Flavors(), Flavor.Kerberos)
 }

@@ -1,10 +1,11 @@
-package export
+package exportfs
 
 import (
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"regexp"
 	"strings"
 )
 
@@ -48,10 +49,10 @@ func ParseMatch(s string) (Match, error) {
 		return parseNetwork(s)
 	}
 	if addr, err := netip.ParseAddr(s); err == nil {
-		if a := canonical(addr); a.IsUnspecified() || a.IsMulticast() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
+		if a := Canonical(addr); a.IsUnspecified() || a.IsMulticast() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
 			return Match{}, errNoClient(s)
 		}
-		return Match{Kind: MatchHost, Addr: canonical(addr)}, nil
+		return Match{Kind: MatchHost, Addr: Canonical(addr)}, nil
 	}
 	name := strings.ToLower(strings.TrimSuffix(s, "."))
 	if name == "*" {
@@ -163,12 +164,12 @@ func (m Match) String() string {
 	return m.Name
 }
 
-// canonical normalizes an address for comparison by unmapping IPv4 and removing the zone.
-func canonical(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
+// Canonical normalizes an address for comparison by unmapping IPv4 and removing the zone.
+func Canonical(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 
-// matchPattern reports whether name matches a pattern in which * stands for any characters and ?
+// MatchesPattern reports whether name matches a pattern in which * stands for any characters and ?
 // for one.
-func matchPattern(pattern, name string) bool {
+func MatchesPattern(pattern, name string) bool {
 	star, retry := -1, 0
 	p, n := 0, 0
 	for n < len(name) {
@@ -190,4 +191,13 @@ func matchPattern(pattern, name string) bool {
 		p++
 	}
 	return p == len(pattern)
+}
+
+var netgroupName = regexp.MustCompile(`^@\w[\w.+-]{0,253}$`)
+
+func parseNetgroup(s string) (Match, error) {
+	if !netgroupName.MatchString(s) {
+		return Match{}, fmt.Errorf("%q is not a netgroup such as @servers: use letters, digits and _.+- after the @", s)
+	}
+	return Match{Kind: MatchNetgroup, Name: s}, nil
 }

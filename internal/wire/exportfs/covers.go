@@ -1,6 +1,4 @@
-package export
-
-import "holdfast/internal/volume"
+package exportfs
 
 // Covers reports whether o allows clients everything that other allows, and maps their users to the
 // same identities.
@@ -9,14 +7,14 @@ func (o Options) Covers(other Options) bool {
 		return false
 	}
 	for _, f := range other.Security.Flavors() {
-		mine, ok := o.rule(0).For(f.Number())
-		theirs, _ := other.rule(0).For(f.Number())
+		mine, ok := o.Rule(0).For(f.Number())
+		theirs, _ := other.Rule(0).For(f.Number())
 		if !ok || mine.ReadOnly && !theirs.ReadOnly || squashRank(mine.Squash) > squashRank(theirs.Squash) {
 			return false
 		}
 		// A user that both option sets squash must map to the same anonymous identity. This applies
 		// even if only root is squashed.
-		if mine.Squash != volume.SquashNone && (mine.AnonUID != theirs.AnonUID || mine.AnonGID != theirs.AnonGID) {
+		if mine.Squash != SquashNone && (mine.AnonUID != theirs.AnonUID || mine.AnonGID != theirs.AnonGID) {
 			return false
 		}
 	}
@@ -24,8 +22,8 @@ func (o Options) Covers(other Options) bool {
 }
 
 // squashRank returns a rank for m that is higher the more users m makes anonymous.
-func squashRank(m volume.SquashMode) int {
-	return [...]int{volume.SquashNone: 0, volume.SquashRoot: 1, volume.SquashAll: 2}[m]
+func squashRank(m SquashMode) int {
+	return [...]int{SquashNone: 0, SquashRoot: 1, SquashAll: 2}[m]
 }
 
 // Covers reports whether m is certain to match every client that other matches.
@@ -34,7 +32,7 @@ func (m Match) Covers(other Match) bool {
 	case m.Kind == MatchAnyone, m == other:
 		return true
 	case m.Kind == MatchPattern:
-		return other.Kind == MatchHost && other.Name != "" && matchPattern(m.Name, other.Name)
+		return other.Kind == MatchHost && other.Name != "" && MatchesPattern(m.Name, other.Name)
 	case m.Kind != MatchNetwork:
 		return false
 	case other.Kind == MatchNetwork:

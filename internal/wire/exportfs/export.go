@@ -1,14 +1,16 @@
-package export
+// Package exportfs is the language of exports: client lists and options in the syntax of
+// exports(5), quotas, and rules for Kerberos principals. It imports nothing of Holdfast, so that
+// the configuration, the leader and the state machine can share it.
+package exportfs
 
 import (
 	"errors"
 	"fmt"
+	"hash/fnv"
 	"path"
 	"slices"
 	"strconv"
 	"strings"
-
-	"holdfast/internal/volume"
 )
 
 // anonymousID is the default UID and GID of squashed callers: the user nobody, as in exports(5).
@@ -23,7 +25,7 @@ type Export struct {
 	UID, GID, Mode uint32
 	// NFS4Root means that NFSv4 clients see this export as /.
 	NFS4Root bool
-	Quota    volume.Quota
+	Quota    Quota
 }
 
 // Client is one entry of an export's client list.
@@ -37,10 +39,10 @@ type Client struct {
 type Options struct {
 	// ReadOnly and Squash are the most permissive values of any flavor in Security.
 	ReadOnly         bool
-	Squash           volume.SquashMode
+	Squash           SquashMode
 	AnonUID, AnonGID uint32
 	// Security holds sec= and xprtsec=.
-	Security volume.Security
+	Security Security
 	// Insecure admits requests from unprivileged ports, which lets any user on a client impersonate
 	// another user. The default, "secure", requires a port below 1024, which only root can use.
 	Insecure bool
@@ -54,7 +56,7 @@ type Options struct {
 // DefaultOptions returns the defaults of exports(5): read-only, with root squashed to the user
 // nobody.
 func DefaultOptions() Options {
-	return Options{ReadOnly: true, Squash: volume.SquashRoot, AnonUID: anonymousID, AnonGID: anonymousID}
+	return Options{ReadOnly: true, Squash: SquashRoot, AnonUID: anonymousID, AnonGID: anonymousID}
 }
 
 // ErrUnknownOption is returned by ParseOptions for a word that is not an export option.
@@ -130,8 +132,8 @@ func ParseOptions(options []string) (Options, error) {
 // parser holds the options so far.
 type parser struct {
 	Options
-	grants  []volume.Grant
-	current []volume.Flavor // those of the last sec=
+	grants  []Grant
+	current []Flavor // those of the last sec=
 }
 
 func (p *parser) set(opt string) error {
@@ -164,17 +166,17 @@ func (p *parser) set(opt string) error {
 
 // setRights applies opt if it is one of the options that can differ between flavors, and reports
 // whether it is.
-func setRights(opt string, readOnly *bool, squash *volume.SquashMode) bool {
-	all := *squash == volume.SquashAll
+func setRights(opt string, readOnly *bool, squash *SquashMode) bool {
+	all := *squash == SquashAll
 	switch {
 	case opt == "ro", opt == "rw":
 		*readOnly = opt == "ro"
 	case opt == "all_squash":
-		*squash = volume.SquashAll
+		*squash = SquashAll
 	case opt == "root_squash" && !all, opt == "no_all_squash" && all:
-		*squash = volume.SquashRoot
+		*squash = SquashRoot
 	case opt == "no_root_squash" && !all:
-		*squash = volume.SquashNone
+		*squash = SquashNone
 	default:
 		return opt == "root_squash" || opt == "no_root_squash" || opt == "no_all_squash"
 	}
@@ -207,11 +209,11 @@ func (o Options) Strings() []string {
 	return s
 }
 
-// rule converts o to a rule for an export.
-func (o Options) rule(export uint32) volume.Rule {
-	r := volume.Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups, NoSnapshotDir: o.NoSnapshotDir, Security: o.Security}
-	if slices.Equal(o.Security.Flavors(), []volume.Flavor{volume.FlavorNone}) {
-		r.Squash = volume.SquashAll
+// Rule converts o to a rule for an export.
+func (o Options) Rule(export uint32) Rule {
+	r := Rule{Export: export, ReadOnly: o.ReadOnly, Squash: o.Squash, AnonUID: o.AnonUID, AnonGID: o.AnonGID, NamedGroups: o.NamedGroups, NoSnapshotDir: o.NoSnapshotDir, Security: o.Security}
+	if slices.Equal(o.Security.Flavors(), []Flavor{FlavorNone}) {
+		r.Squash = SquashAll
 	}
 	return r
 }
@@ -224,6 +226,11 @@ func (c Client) String() string {
 // maxPathBytes is the longest path that an NFSv3 client can mount (MNTPATHLEN, RFC 1813 section
 // 5.1.4).
 const maxPathBytes = 1024
+
+const (
+	maxNameBytes = 255   // of one component of a path
+	maxExports   = 16384 // of a volume
+)
 
 // CheckPath returns an error if p is not a valid export path.
 func CheckPath(p string) error {
@@ -238,8 +245,8 @@ func CheckPath(p string) error {
 		return fmt.Errorf("export path %q contains a NUL", p)
 	}
 	for name := range strings.SplitSeq(p, "/") {
-		if len(name) > volume.MaxNameBytes {
-			return fmt.Errorf("export path has a component of %d bytes; at most %d are allowed", len(name), volume.MaxNameBytes)
+		if len(name) > maxNameBytes {
+			return fmt.Errorf("export path has a component of %d bytes; at most %d are allowed", len(name), maxNameBytes)
 		}
 	}
 	return nil
@@ -247,18 +254,47 @@ func CheckPath(p string) error {
 
 // Check returns an error if the exports cannot be served together.
 func Check(exports []Export) error {
-	var errs []error
-	seen := make(map[string]bool, len(exports))
+	paths := make([]string, len(exports))
 	for i := range exports {
-		e := &exports[i]
-		if err := CheckPath(e.Path); err != nil {
+		paths[i] = exports[i].Path
+	}
+	return CheckPaths(paths)
+}
+
+// CheckPaths validates the paths of a volume's exports. It rejects too many, an invalid path, a
+// duplicate, and two paths with the same ID (about one chance in 2^32 per pair).
+func CheckPaths(paths []string) error {
+	if len(paths) > maxExports {
+		return fmt.Errorf("%d exports, limit %d", len(paths), maxExports)
+	}
+	var errs []error
+	seen := make(map[uint32]string, len(paths))
+	for _, p := range paths {
+		switch other, err := seen[ID(p)], CheckPath(p); {
+		case err != nil:
 			errs = append(errs, err)
-			continue
+		case other == p:
+			errs = append(errs, fmt.Errorf("export %s is listed twice", p))
+		case other != "":
+			errs = append(errs, fmt.Errorf("%q and %q have the same ID; rename one of them", other, p))
 		}
-		if seen[e.Path] {
-			errs = append(errs, fmt.Errorf("export %s is listed twice", e.Path))
-		}
-		seen[e.Path] = true
+		seen[ID(p)] = p
 	}
 	return errors.Join(errs...)
+}
+
+// IsBelow reports whether path is strictly below dir. Both must be clean.
+func IsBelow(path, dir string) bool {
+	if dir == "/" {
+		return path != "/"
+	}
+	return len(path) > len(dir) && path[len(dir)] == '/' && strings.HasPrefix(path, dir)
+}
+
+// ID returns the ID of the export at path, which is part of its file handles. It depends only
+// on the path and is never 0.
+func ID(path string) uint32 {
+	h := fnv.New32a()
+	h.Write([]byte(path))
+	return max(h.Sum32(), 1)
 }
