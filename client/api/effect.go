@@ -74,7 +74,7 @@ func (v *VolumeStatus) Unreachable(spec *config.VolumeSpec) (why string, known b
 	if lost := v.Lost(); len(lost) > 0 {
 		return fmt.Sprintf("the address %s is not on node %s: %s", lost[0].Address, v.Leader, lost[0].Problem), true
 	}
-	asks := spec.Address.Properties().OnLink && slices.ContainsFunc(v.Replicas, func(r ReplicaStatus) bool { return r.Active && !r.Witness && r.Node != v.Leader })
+	asks := spec.Address.OnLink() && slices.ContainsFunc(v.Replicas, func(r ReplicaStatus) bool { return r.Active && !r.Witness && r.Node != v.Leader })
 	if !asks {
 		return "", true
 	}

@@ -221,13 +221,13 @@ func (f *volumeFlags) applyAddress(cmd *cobra.Command, spec *config.VolumeSpec) 
 			spec.Address.Agent, spec.Address.With = fields[0], fields[1:]
 		}
 	}
-	if a := &spec.Address; a.Properties().Floats() {
+	if a := &spec.Address; a.Floats() {
 		if a.Kind = config.AddressIP; a.Agent != "" {
 			a.Kind = config.AddressAgent
 		}
 	}
 	if given("address-lifetime") {
-		if !spec.Address.Properties().Floats() {
+		if !spec.Address.Floats() {
 			return usagef("--address-lifetime applies only to a floating address, set with --address")
 		}
 		spec.Address.Lifetime = config.Duration(f.lifetime)

@@ -358,7 +358,7 @@ func (s *State) checkGroupAddresses(spec *config.GroupSpec) error {
 // addressLender returns the name of the group on whose addresses a volume may listen, or "". The
 // volume must always run on that group's node, and leave it to the group to move the addresses.
 func addressLender(v *config.VolumeSpec) string {
-	if v.Address.Properties().Floats() {
+	if v.Address.Floats() {
 		return ""
 	}
 	return v.Group

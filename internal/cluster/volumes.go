@@ -137,7 +137,7 @@ func (s *State) checkCollisions(spec *config.VolumeSpec) error {
 	for i := range s.Nodes {
 		peer, err := netip.ParseAddrPort(s.Nodes[i].Peer)
 		own := func(addr netip.AddrPort) bool { return peer.Addr() == addr.Addr() }
-		if err == nil && spec.Address.Properties().Floats() && slices.ContainsFunc(addrs, own) {
+		if err == nil && spec.Address.Floats() && slices.ContainsFunc(addrs, own) {
 			return refuse(CodeConflict, "volume %s: %s is the address of node %s; a volume needs a floating address", spec.Name, peer.Addr(), s.Nodes[i].Name)
 		}
 	}

@@ -87,7 +87,7 @@ func (p prober) Probe(ctx context.Context, addr netip.Addr, device string) (hard
 	for i := range s.Volumes {
 		for _, m := range s.Volumes[i].Spec.FloatingMounts() {
 			if m.Prefix.Addr() == addr {
-				return p.n.checker.FindConflict(ctx, s.Volumes[i].Spec.Address.Properties(), m.Prefix, device)
+				return p.n.checker.FindConflict(ctx, m.Prefix, device)
 			}
 		}
 	}

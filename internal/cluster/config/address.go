@@ -3,8 +3,6 @@ package config
 import (
 	"net/netip"
 	"slices"
-
-	"holdfast/internal/network/address"
 )
 
 // Mount is an address that clients mount.
@@ -31,12 +29,12 @@ func (v *VolumeSpec) Mounts() []Mount {
 	for i, a := range v.Address.All() {
 		m := Mount{Addr: netip.AddrPortFrom(netip.Prefix(a.IP).Addr(), listen.Port()), Listen: listen}
 		switch {
-		case !v.Address.Properties().Floats() && i == 0:
+		case !v.Address.Floats() && i == 0:
 			m.Addr = listen
 		case i > 0 && !listen.Addr().IsUnspecified():
 			m.Listen = m.Addr
 		}
-		if v.Address.Properties().Floats() {
+		if v.Address.Floats() {
 			m.Prefix, m.Device = netip.Prefix(a.IP), a.Device
 		}
 		all = append(all, m)
@@ -47,7 +45,7 @@ func (v *VolumeSpec) Mounts() []Mount {
 // FloatingMounts returns the Mounts that move with the leader. These are all mounts for AddressIP,
 // and none for AddressListen.
 func (v *VolumeSpec) FloatingMounts() []Mount {
-	if !v.Address.Properties().Floats() {
+	if !v.Address.Floats() {
 		return nil
 	}
 	return v.Mounts()
@@ -66,11 +64,14 @@ func (v *VolumeSpec) MountAddrs() []netip.AddrPort {
 	return all
 }
 
-// Properties returns the registered kind that a.Kind names, or the zero Kind if it is invalid.
-func (a *Address) Properties() address.Kind { return address.KindNamed(a.Kind) }
+// Floats reports whether the address moves with the leader.
+func (a *Address) Floats() bool { return a.Kind == AddressIP || a.Kind == AddressAgent }
 
-// fixed reports whether the kind is valid and does not float.
-func (a *Address) fixed() bool { return a.Properties().Name != "" && !a.Properties().Floats() }
+// OnLink reports whether neighbors find the address through ARP or neighbor discovery. A node then
+// needs an interface in the address's network, and can probe the other hosts there.
+func (a *Address) OnLink() bool { return a.Kind == AddressIP }
+
+func (a *Address) fixed() bool { return a.Kind == AddressListen }
 
 // All returns the primary address followed by the additional addresses.
 func (a *Address) All() []ExtraAddress {

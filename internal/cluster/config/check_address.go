@@ -97,7 +97,7 @@ func (s *Spec) CheckPorts(peers map[string]string) error {
 		}
 		// Unless its configuration says otherwise, a node binds its port on all addresses,
 		// including those of the volumes that it leads.
-		if name := own[listen.Port()]; name != "" && (v.Address.Properties().Floats() || slices.Contains(taken, v.Listen)) {
+		if name := own[listen.Port()]; name != "" && (v.Address.Floats() || slices.Contains(taken, v.Listen)) {
 			d.failAt(key+".listen", "port %d is used by node %s for cluster and administration traffic; use another port", listen.Port(), name)
 		}
 	}
@@ -141,11 +141,11 @@ func (v *VolumeSpec) sharesAddress(o *VolumeSpec) bool {
 func (v *VolumeSpec) listeners(key string) []listener {
 	var all []listener
 	if at, err := netip.ParseAddrPort(v.Listen); err == nil {
-		all = append(all, listener{addr: at, key: key + ".listen", floating: v.Address.Properties().Floats()})
+		all = append(all, listener{addr: at, key: key + ".listen", floating: v.Address.Floats()})
 	}
 	for i, m := range v.Mounts()[1:] {
 		if m.Listen == m.Addr {
-			all = append(all, listener{addr: m.Listen, key: fmt.Sprintf("%s.address.also[%d]", key, i), floating: v.Address.Properties().Floats()})
+			all = append(all, listener{addr: m.Listen, key: fmt.Sprintf("%s.address.also[%d]", key, i), floating: v.Address.Floats()})
 		}
 	}
 	if v.NodePort != 0 {

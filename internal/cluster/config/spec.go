@@ -143,7 +143,7 @@ type Failback struct {
 	After Duration `yaml:"after" json:"after"`
 }
 
-// The names of the built-in kinds of address. To test for a property, use Address.Properties.
+// The kinds of address.
 const (
 	// AddressIP is an IP address that the leader holds.
 	AddressIP = "ip"
@@ -274,7 +274,7 @@ func (v *VolumeSpec) impliedCopies() int {
 // defaultListen returns the volume's address with the NFS port, or the wildcard address if the
 // volume has no address.
 func (v *VolumeSpec) defaultListen() string {
-	if ip := netip.Prefix(v.Address.IP); v.Address.Properties().Floats() && ip.IsValid() {
+	if ip := netip.Prefix(v.Address.IP); v.Address.Floats() && ip.IsValid() {
 		return netip.AddrPortFrom(ip.Addr(), DefaultNFSPort).String()
 	}
 	return defaultListen

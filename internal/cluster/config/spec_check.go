@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/network/address"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -80,7 +79,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 		d.address(v, key, listen, seen)
 	}
 	if listen.IsValid() && !d.bad[key+".address.ip"] {
-		moving := v.Address.Properties().Floats()
+		moving := v.Address.Floats()
 		d.checkListenable(key+".listen", listen)
 		seen.listeners = d.checkCollision(seen.listeners, listener{addr: listen, key: key + ".listen", floating: moving})
 		d.extraListeners(v, key, seen)
@@ -180,8 +179,8 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 	if len(v.MustAnswer) > maxMustAnswer {
 		d.failAt(key+".must_answer", "at most %d addresses are allowed", maxMustAnswer)
 	}
-	if kind := v.Address.Properties(); len(v.MustAnswer) > 0 && kind.Name != "" && !kind.OnLink {
-		d.failAt(key+".must_answer", "this setting requires a floating address of kind ip, not an address of kind %s", kind.Name)
+	if kind := v.Address.Kind; len(v.MustAnswer) > 0 && (kind == AddressAgent || kind == AddressListen) {
+		d.failAt(key+".must_answer", "this setting requires a floating address of kind ip, not an address of kind %s", kind)
 	}
 	network := netip.Prefix(v.Address.IP)
 	for i, text := range v.MustAnswer {
@@ -190,7 +189,7 @@ func (d *decoder) mustAnswer(v *VolumeSpec, key string) {
 		switch {
 		case err != nil:
 			d.failAt(at, "%q is not an IP address", text)
-		case v.Address.Properties().OnLink && network.IsValid() && (!network.Contains(ip) || ip == network.Addr()):
+		case v.Address.OnLink() && network.IsValid() && (!network.Contains(ip) || ip == network.Addr()):
 			d.failAt(at, "%s must be another host's address in the volume's network %s", text, network.Masked())
 		}
 	}
@@ -238,12 +237,12 @@ func (d *decoder) address(v *VolumeSpec, key string, listen netip.AddrPort, seen
 	if !d.required(at + ".kind") {
 		return
 	}
-	d.oneOf(at+".kind", a.Kind, address.KindNames()...)
+	d.oneOf(at+".kind", a.Kind, AddressAgent, AddressIP, AddressListen)
 	if d.bad[at+".kind"] {
 		return
 	}
 	d.addressAgent(a, at)
-	if a.Properties().Floats() {
+	if a.Floats() {
 		d.ipAddress(v, key, listen, seen)
 		return
 	}
@@ -278,7 +277,7 @@ func (d *decoder) ipAddress(v *VolumeSpec, key string, listen netip.AddrPort, se
 
 // extraAddresses validates a volume's additional addresses.
 func (d *decoder) extraAddresses(v *VolumeSpec, key string, listen netip.AddrPort, seen *usedValues) {
-	moves := v.Address.Properties().Floats()
+	moves := v.Address.Floats()
 	for i, a := range v.Address.Also {
 		at := fmt.Sprintf("%s.address.also[%d]", key, i)
 		ip := netip.Prefix(a.IP).Addr()
@@ -307,7 +306,7 @@ func (d *decoder) extraListeners(v *VolumeSpec, key string, seen *usedValues) {
 		at := fmt.Sprintf("%s.address.also[%d].ip", key, i)
 		if m.Listen == m.Addr && d.usable(at) {
 			d.checkListenable(at, m.Listen)
-			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Properties().Floats()})
+			seen.listeners = d.checkCollision(seen.listeners, listener{addr: m.Listen, key: at, floating: v.Address.Floats()})
 		}
 	}
 }

@@ -1,9 +1,5 @@
 // Package address moves an IP address to the leader node.
 //
-// Each Kind of address states its properties and provides a Holder. Other packages use only those,
-// so a new way of moving an address is one more Kind for Register. The rest of this comment
-// describes Manager, the Holder of the kinds IP and Agent.
-//
 // A Manager adds the address with a valid lifetime of a few seconds and renews it for as long as
 // its owner may hold it, so the kernel itself removes the address if the daemon hangs or dies. If
 // anything else removes the address, such as a pause of the process or an administrator

@@ -51,9 +51,10 @@ type Config struct {
 	// Logger receives background errors. If nil, the default logger is used.
 	Logger *slog.Logger
 
-	// routed means that the address needs no route of its own, because a router delivers its
+	// Routed means that the address needs no route of its own, because a router delivers its
 	// traffic.
-	routed bool
+	// Neighbors are then not probed, because a cloud answers for the address until an agent has run.
+	Routed bool
 }
 
 // Manager adds, maintains and removes one address. It is safe for concurrent use.
@@ -86,6 +87,9 @@ func New(cfg Config) (*Manager, error) {
 	}
 	if cfg.MayHold == nil {
 		return nil, errors.New("an address manager needs a MayHold function")
+	}
+	if cfg.Routed {
+		cfg.Peers = nil
 	}
 	if cfg.Lifetime == 0 {
 		cfg.Lifetime = DefaultLifetime

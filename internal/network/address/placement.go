@@ -74,7 +74,7 @@ func (m *Manager) plannedPlacement() (placement, error) {
 
 // carriable reports whether clients on d can reach the address if it is on a carrier.
 func (m *Manager) carriable(d device) bool {
-	return d.member || m.cfg.routed && m.cfg.Prefix.IsSingleIP()
+	return d.member || m.cfg.Routed && m.cfg.Prefix.IsSingleIP()
 }
 
 // placeOn returns the placement of the address when its neighbors are on d.

@@ -106,7 +106,7 @@ func PortTaken(node string, at netip.AddrPort) string {
 // ForeignAddrs returns the volume's fixed mount addresses that do not belong to this machine. It
 // returns none for a volume with a node port, because its clients mount through that port.
 func ForeignAddrs(ctx context.Context, spec *config.VolumeSpec) []netip.AddrPort {
-	if spec.Address.Properties().Floats() || spec.NodePort != 0 {
+	if spec.Address.Floats() || spec.NodePort != 0 {
 		return nil
 	}
 	own, err := platform.Addrs(ctx)

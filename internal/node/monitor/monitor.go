@@ -239,7 +239,7 @@ func (m *Monitor) follow(ctx context.Context, spec *config.VolumeSpec) []*client
 	m.networksSpec = spec
 	var next []*clientNetwork
 	for _, at := range spec.FloatingMounts() {
-		if !spec.Address.Properties().OnLink {
+		if !spec.Address.OnLink() {
 			break // there are no neighbors to probe
 		}
 		if i := slices.IndexFunc(old, func(n *clientNetwork) bool { return n.at == at }); i >= 0 {
@@ -301,7 +301,7 @@ func (m *Monitor) portTaken(ctx context.Context, spec *config.VolumeSpec) bool {
 		return false
 	}
 	taken := func(at netip.AddrPort) bool { return platform.From(ctx).CheckPort(at) != nil }
-	if !spec.Address.Properties().Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
+	if !spec.Address.Floats() && !m.server.IsServing() && !slices.ContainsFunc(spec.MountAddrs(), taken) {
 		m.unboundSince.Store(0) // only the leader listens on a fixed address, so this node would never retry
 		return false
 	}

@@ -81,7 +81,7 @@ func (c *Checker) canServe(ctx context.Context, spec *config.VolumeSpec) api.Ser
 	devices, problems := make([]string, len(moving)), make([]*api.ServeProblem, len(moving))
 	var all sync.WaitGroup
 	for i, m := range moving {
-		all.Go(func() { devices[i], problems[i] = c.canHave(ctx, spec.Address.Properties(), m) })
+		all.Go(func() { devices[i], problems[i] = c.canHave(ctx, spec.Address.OnLink(), m) })
 	}
 	all.Wait()
 	for i, p := range problems {
@@ -113,15 +113,15 @@ func (c *Checker) nodePortTaken(ctx context.Context, spec *config.VolumeSpec) (a
 
 // canHave returns the interface on which this node would hold an address, and any problem with
 // holding it.
-func (c *Checker) canHave(ctx context.Context, kind address.Kind, m config.Mount) (device string, problem *api.ServeProblem) {
+func (c *Checker) canHave(ctx context.Context, onLink bool, m config.Mount) (device string, problem *api.ServeProblem) {
 	because := func(k api.ServeProblemKind, format string, arg ...any) *api.ServeProblem {
 		return &api.ServeProblem{Kind: k, Detail: fmt.Sprintf(format, arg...)}
 	}
 	if c.isOwnAddress(ctx, m) {
 		return "", because(api.ServeAddressOwn, "%s is an address of node %s itself: a volume needs an address that no machine has and that can move", m.Prefix.Addr(), c.cfg.Name)
 	}
-	if !kind.OnLink {
-		if d, err := c.check(ctx, kind, m.Prefix, m.Device); err == nil && d.Err != nil {
+	if !onLink {
+		if d, err := c.check(ctx, false, m.Prefix, m.Device); err == nil && d.Err != nil {
 			return "", because(api.ServeNoNetwork, "node %s: %v", c.cfg.Name, d.Err)
 		}
 		return "", nil
@@ -136,7 +136,7 @@ func (c *Checker) canHave(ctx context.Context, kind address.Kind, m config.Mount
 	case !link.Up:
 		return "", because(api.ServeNoCarrier, "interface %s of node %s is down or has no carrier: check its cable and switch", link.Name, c.cfg.Name)
 	}
-	mac, err := c.FindConflict(ctx, kind, m.Prefix, m.Device)
+	mac, err := c.FindConflict(ctx, m.Prefix, m.Device)
 	switch {
 	case err != nil:
 		c.cfg.Log.Info("failed to check whether another machine has the address", "address", m.Prefix, "err", err)
@@ -175,17 +175,17 @@ func (c *Checker) isOwnAddress(ctx context.Context, m config.Mount) bool {
 
 // FindConflict returns the link-layer address of a machine outside the cluster that uses an
 // address, or "" if there is none.
-func (c *Checker) FindConflict(ctx context.Context, kind address.Kind, prefix netip.Prefix, device string) (string, error) {
-	d, err := c.check(ctx, kind, prefix, device)
+func (c *Checker) FindConflict(ctx context.Context, prefix netip.Prefix, device string) (string, error) {
+	d, err := c.check(ctx, true, prefix, device)
 	if err != nil || d.Conflict == nil {
 		return "", err
 	}
 	return d.Conflict.MAC.String(), nil
 }
 
-// check asks an address's kind about the address, without acquiring it.
-func (c *Checker) check(ctx context.Context, kind address.Kind, prefix netip.Prefix, device string) (address.Description, error) {
-	m, err := kind.New(address.Config{Host: c.cfg.Network, Prefix: prefix, Device: device, MayHold: func() bool { return false }, Peers: c.cfg.Peers.Addresses, Logger: c.cfg.Log})
+// check examines an address without acquiring it.
+func (c *Checker) check(ctx context.Context, onLink bool, prefix netip.Prefix, device string) (address.Description, error) {
+	m, err := address.New(address.Config{Routed: !onLink, Host: c.cfg.Network, Prefix: prefix, Device: device, MayHold: func() bool { return false }, Peers: c.cfg.Peers.Addresses, Logger: c.cfg.Log})
 	if err != nil {
 		return address.Description{}, fmt.Errorf("check whether another machine has %s: %w", prefix.Addr(), err)
 	}

@@ -20,19 +20,28 @@ type leaderAddress struct {
 	lifetime config.Duration
 	// holder holds the address. It is nil if it could not be created, and problem then explains
 	// why.
-	holder  address.Holder
+	holder  addressHolder
 	problem string
 	lost    clock.Condition // tracks how long the address has been missing from this node
 	// stopWaiting cancels the wait for the listener.
 	stopWaiting context.CancelFunc
 }
 
+// addressHolder is the part of address.Manager that a leader uses.
+type addressHolder interface {
+	Acquire(ctx context.Context) error
+	Release() error
+	Describe() address.Description
+	Probe()
+	Close() error
+}
+
 // newLeaderAddress prepares the holder for an address, and removes any leftover of the address
 // from an earlier process.
 func newLeaderAddress(l *listeners, at config.Mount, spec *config.VolumeSpec) *leaderAddress {
 	e := &leaderAddress{l: l, at: at, kind: spec.Address.Kind, lifetime: spec.Address.Lifetime}
-	m, err := spec.Address.Properties().New(address.Config{
-		Host: l.network, Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
+	m, err := address.New(address.Config{
+		Host: l.network, Routed: !spec.Address.OnLink(), Prefix: at.Prefix, Device: at.Device, Lifetime: time.Duration(e.lifetime),
 		MayHold: func() bool { return l.replica.Serving() }, Peers: l.host.PeerAddresses, Logger: l.log,
 		// It is not known which of the volume's addresses each client is connected to, so all
 		// clients are tickled. A client that is tickled from the wrong address replies that there

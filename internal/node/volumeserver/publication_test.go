@@ -43,7 +43,7 @@ func TestPublication(t *testing.T) {
 }
 
 // unplaceable is an address whose interface does not exist.
-type unplaceable struct{ address.Holder }
+type unplaceable struct{ addressHolder }
 
 func (unplaceable) Close() error {
 	return fmt.Errorf("release: %w", &address.DeviceError{Device: "eth9"})
