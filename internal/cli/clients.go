@@ -170,9 +170,6 @@ func lockKind(l *api.LockStatus) string {
 		return fmt.Sprintf("share: access %s, deny %s", l.Access, l.Deny)
 	case l.Kind == api.KindDelegation:
 		kind := "read delegation"
-		if l.Write {
-			kind = "write delegation"
-		}
 		if l.Recalled {
 			kind += ", recalled"
 		}

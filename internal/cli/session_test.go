@@ -46,7 +46,7 @@ func TestClients(t *testing.T) {
 			Waits: true, WaitsFor: "Linux NFSv4.2 ws2", WaitsForAddress: "10.94.0.51:700",
 		},
 		{Kind: api.KindShare, Path: "/data/doc", Inode: 80, Client: "4", Owner: "ws4", Address: "10.94.0.53", V3: true, Access: "read", Deny: "write"},
-		{Kind: api.KindDelegation, Path: "/data/log", Inode: 81, Client: "2", Owner: "Linux NFSv4.2 ws2", Address: "10.94.0.51:700", Write: true, Recalled: true},
+		{Kind: api.KindDelegation, Path: "/data/log", Inode: 81, Client: "2", Owner: "Linux NFSv4.2 ws2", Address: "10.94.0.51:700", Recalled: true},
 	}
 	s.run(ExitOK, "clients")
 	s.run(ExitFailed, "clients", "none")

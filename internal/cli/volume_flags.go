@@ -55,7 +55,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	flags.StringVar(&f.size, "size", "", "`size` limit of the volume, such as 500GiB, or none")
 	flags.StringVar(&f.clientState, "client-state", "512MiB", "memory on each node, as a `size`, for sessions, open files and locks of NFSv4 clients; a single address can use a quarter of it")
 	flags.StringVar(&f.durability, "durability", config.DurabilityDisk, "`where` most copies must have a change before it is acknowledged: disk or memory. Memory is faster, but "+config.MemoryRisk)
-	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none, read or all; they save requests, but other clients may wait for an idle or dead holder")
+	flags.StringVar(&f.delegations, "delegations", config.DelegationsNone, "`which` delegations NFSv4 clients get: none or read; they save requests, but other clients may wait for an idle or dead holder")
 	flags.StringVar(&f.nfs4Root, "nfs4-root", "", "`path` of the export that NFSv4 clients see as /, like fsid=0; '' for none. NFSv3 clients always mount full paths")
 	flags.StringVar(&f.reserve, "reserve", "1GiB", "disk space to keep free on each node, as a `size`: below it, writes are refused")
 	flags.StringVar(&f.scrubRate, "scrub-rate", "20MiB", "`size` that each copy verifies per second in the background, or 0 for no scrub")
@@ -69,7 +69,7 @@ func (f *volumeFlags) register(o *options, cmd *cobra.Command) {
 	durationVar(flags, &f.failbackAfter, "failback-after", 5*time.Minute, time.Second, 30*24*time.Hour, "how long the preferred node must be ready before the volume returns")
 	o.completeFlag(cmd, "nodes", dataNodeNames)
 	o.completeFlag(cmd, "prefer", dataNodeNames)
-	_ = cmd.RegisterFlagCompletionFunc("delegations", cobra.FixedCompletions([]string{config.DelegationsNone, config.DelegationsRead, config.DelegationsAll}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("delegations", cobra.FixedCompletions([]string{config.DelegationsNone, config.DelegationsRead}, cobra.ShellCompDirectiveNoFileComp))
 	_ = cmd.RegisterFlagCompletionFunc("durability", cobra.FixedCompletions([]string{config.DurabilityDisk, config.DurabilityMemory}, cobra.ShellCompDirectiveNoFileComp))
 }
 

@@ -41,13 +41,6 @@ type Guard interface {
 	// requesting client. Any result other than OK is sent as the reply; the request has then
 	// changed nothing and must be retried.
 	BreakDelegations(tx *Tx, ino Ino) Errno
-	// Observe is called before a file's content or locks are reported to a client, because a
-	// delegation holder may have changed them without telling the server yet. Any result other than
-	// OK is sent as the reply, and the request must be retried.
-	Observe(tx *Tx, ino Ino) Errno
-	// ClientView is called before the size, times or change attribute of n are reported to a
-	// client. It returns the inode to report.
-	ClientView(tx *Tx, n *Inode) (*Inode, Errno)
 }
 
 // BreakDelegations must be called before changing a regular file or allowing a client to change it,
@@ -59,55 +52,11 @@ func (tx *Tx) BreakDelegations(n *Inode) Errno {
 	return tx.v.guard.BreakDelegations(tx, n.Ino)
 }
 
-// Observe must be called before reporting a file's content or locks to a client.
-func (tx *Tx) Observe(n *Inode) Errno {
-	if tx.v.guard == nil || n.Type != TypeFile {
-		return OK
-	}
-	return tx.v.guard.Observe(tx, n.Ino)
-}
 
-// ClientView returns n as it should be reported to clients.
-func (tx *Tx) ClientView(n *Inode) (*Inode, Errno) {
-	if tx.v.guard == nil || n.Type != TypeFile {
-		return n, OK
-	}
-	return tx.v.guard.ClientView(tx, n)
-}
 
-// PendingCallbacks lists the callbacks that a read-only request needs because other clients may
-// have unreported changes to files (see Guard). The volume only records them. The leader makes the
-// callbacks and then executes the request again.
-type PendingCallbacks struct {
-	// Ask lists the files whose current size must be requested from a delegation holder. Recall
-	// lists the files whose delegation must be recalled first. The request's reply is valid only if
-	// both are empty.
-	Ask, Recall []Ino
-	// Sizes holds the answers of clients that have changed a file, keyed by delegation number. A
-	// nil size means that the volume's size is correct.
-	Sizes map[uint64]*uint64
-	// Done is set once the callbacks have been made. If information is still missing, the client
-	// must retry.
-	Done bool
-}
 
-// Pending reports whether any callbacks are needed.
-func (h *PendingCallbacks) Pending() bool { return len(h.Ask)+len(h.Recall) > 0 }
 
-// PendingCallbacks returns the pending callbacks of a read-only request, or nil in Apply.
-func (tx *Tx) PendingCallbacks() *PendingCallbacks { return tx.callbacks }
 
-// MarkModified records that a client has changed a file in its cache but has not written the change
-// back yet. It leaves the modification time alone, because the write will set it on arrival, and
-// because the client may have set a different time since the callback.
-func (tx *Tx) MarkModified(ino Ino) {
-	n, errno := tx.inode(ino)
-	if errno != OK || tx.Immutable(n) {
-		return
-	}
-	m := *n
-	tx.touch(&m)
-}
 
 // Changer is a Program that can predict which files a call will change or allow its client to
 // change.

@@ -26,7 +26,6 @@ type Tx struct {
 	index        uint64
 	updatesAtime bool   // the Tx serves a client's read, which updates access times
 	clientID     uint64 // see SetClient
-	callbacks    *PendingCallbacks
 	bytesRead    uint32 // see Request.BytesRead
 	// internal is set for the volume's own work, to which quotas and mirrors do not apply.
 	internal bool

@@ -201,8 +201,6 @@ type Request struct {
 	SeqFlags uint32
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64
-	// PendingCallbacks is used only by read-only requests.
-	PendingCallbacks PendingCallbacks
 	// Unprotected is set by a Program to an export that has refused the request for its flavor or
 	// transport.
 	Unprotected uint32

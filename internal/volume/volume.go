@@ -373,7 +373,6 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 			return
 		}
 		tx.updatesAtime = true
-		tx.callbacks, req.PendingCallbacks.Ask, req.PendingCallbacks.Recall = &req.PendingCallbacks, nil, nil
 		req.NeedsLog = false
 		v.execute(tx, req, reply)
 		req.BytesRead = tx.bytesRead

@@ -266,10 +266,10 @@ func awaitWarning(ctx context.Context, t *testing.T, n *Node, of ...string) {
 	}
 }
 
-// enableDelegations opts the volume in to read and write delegations.
+// enableDelegations opts the volume in to delegations.
 func enableDelegations(t *testing.T, c *Cluster) {
 	t.Helper()
-	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--delegations", "all")
+	command(t, c.Nodes[0], "volume", "set", clusterVolume, "--delegations", "read")
 }
 
 // awaitDelegations waits until clients hold the given number of delegations. While they hold fewer,

@@ -7,18 +7,16 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/client/api"
 	"holdfast/test/lab/work"
 	"holdfast/test/seed"
 )
 
 // TestRefusedWrites makes a client modify many files at random while the disk fills up repeatedly,
 // so that only some of the writes to a file fail. No synced data may be lost, and a reopened file
-// must have the size that the server has, even if the client held a write delegation.
+// must have the size that the server has.
 func TestRefusedWrites(t *testing.T) {
 	t.Parallel()
 	c, guests := startClusterOf(t, ForTest(t), ClusterOptions{Roles: DataNodes(1), DiskBytes: chaosDisk}, 1)
-	enableDelegations(t, c)
 	g, disk := guests[0], c.Nodes[0].Disk
 	var loads []*Load
 	seed := seed.Value(t)
@@ -39,11 +37,6 @@ func TestRefusedWrites(t *testing.T) {
 		if err := loads[0].AwaitBeats(ctx, after, count); err != nil {
 			t.Fatal(err)
 		}
-	}
-	if _, err := c.AwaitStatus(t.Context(), "delegations", func(s *api.VolumeStatus) bool {
-		return len(s.Clients) > 0 && s.Clients[0].Delegations >= 8
-	}); err != nil {
-		t.Fatal(err)
 	}
 	// The probe's first 64 writes extend its file, so a full disk would stop it.
 	awaitBeats(time.Time{}, 64)

@@ -58,16 +58,12 @@ func (x *idleLab) use(dir string) {
 	}
 }
 
-// earnDelegations has the holder open the files of use, and some more, until all are delegated.
-func (x *idleLab) earnDelegations(dir string, more ...string) {
+// earnDelegations has the holder read the files of use until they are delegated.
+func (x *idleLab) earnDelegations(dir string) {
 	x.t.Helper()
-	awaitDelegations(x.t, x.c, 2*idleFiles+len(more), func() {
+	awaitDelegations(x.t, x.c, idleFiles, func() {
 		for i := range idleFiles {
 			fileStep(x.t, x.holder, work.FileStep{Path: fmt.Sprint(dir, "/conf", i), Do: "read"}, "")
-			fileStep(x.t, x.holder, work.FileStep{Path: fmt.Sprint(dir, "/log", i), Do: "append"}, "")
-		}
-		for _, file := range more {
-			fileStep(x.t, x.holder, work.FileStep{Path: file, Do: "append", Size: 1}, "")
 		}
 	})
 }
@@ -185,7 +181,7 @@ func TestIdleClientDelaysNoOther(t *testing.T) {
 }
 
 // TestIdleDelegationHolder checks the guarantees that still apply with delegations: a planned move
-// and a listing do not make any client wait for the holder, and a lock under a delegation survives
+// and a listing do not make any client wait for the holder, and its delegations and locks survive
 // an outage.
 func TestIdleDelegationHolder(t *testing.T) {
 	t.Parallel()
@@ -197,11 +193,11 @@ func TestIdleDelegationHolder(t *testing.T) {
 	x.visit("/mnt/a", "idle, leader moved", true)
 
 	x.use("/mnt/b")
-	x.earnDelegations("/mnt/b", keptLock)
+	x.earnDelegations("/mnt/b")
 	x.lockAndCut(keptLock)
-	awaitDelegations(t, x.c, 2*idleFiles+1)
+	awaitDelegations(t, x.c, idleFiles)
 	x.visit("/mnt/b", "cut off", false)
-	awaitDelegations(t, x.c, 2*idleFiles+1) // the listing has not waited for them to be revoked
+	awaitDelegations(t, x.c, idleFiles) // the listing has not waited for them to be revoked
 	time.Sleep(beyondLease)
 	fileStep(t, x.other, work.FileStep{Path: keptLock, Do: "size"}, "")
 	x.reconnect()

@@ -104,3 +104,5 @@ func misreadACL(entry []byte) []byte {
 	const length = "\x00\x00\x00\x0a"
 	return bytes.ReplaceAll(entry, []byte(length+"1234"), []byte(length+"1235"))
 }
+
+const opGetAttr = 9

@@ -36,8 +36,6 @@ type client struct {
 	// See delegations.go.
 	delegations map[string]*delegation // by file handle
 	writes      map[string]ownWrites   // by file handle
-	written     *written               // see written.go
-	sizing      bool                   // a process is setting the file's size on the server
 	returns     []returned
 	returner    *process
 	returning   bool

@@ -161,13 +161,10 @@ func (p *process) writeShared(f *file, then func()) {
 // recalled handles a delegation recall. If the client does not know the delegation yet, the server
 // will recall it again.
 func (c *client) recalled(id string) {
-	if d := c.written; d != nil && d.id == id {
-		c.returnWritten()
-	}
 	for _, f := range c.w.oracle.tree.shared {
 		if d := c.delegations[f.fh]; d != nil && d.id == id {
 			delete(c.delegations, f.fh)
-			c.returns = append(c.returns, returned{f.fh, id, opDelegReturn, nil})
+			c.returns = append(c.returns, returned{f.fh, id, opDelegReturn})
 			c.giveBack()
 		}
 	}
@@ -177,8 +174,6 @@ func (c *client) recalled(id string) {
 type returned struct {
 	fh, id string
 	op     uint32
-	// before is an optional action that must run first, or at the end.
-	before func(next func())
 }
 
 // giveBack returns delegations one at a time, using a dedicated slot.
@@ -189,14 +184,6 @@ func (c *client) giveBack() {
 	c.returning = true
 	one := c.returns[0]
 	c.returns = c.returns[1:]
-	next := func() {
-		c.returning = false
-		c.giveBack()
-	}
-	if one.before != nil {
-		one.before(next)
-		return
-	}
 	c.returner.renew() // or its first call in a new session would be dropped as lost
 	c.returner.stateful(true, func(b *compound) {
 		if one.op == opDelegReturn {
@@ -213,20 +200,18 @@ func (c *client) giveBack() {
 		default:
 			c.returner.unexpected("DELEGRETURN", st)
 		}
-		next()
-	})
+		c.returning = false
+c.giveBack()
+})
 }
 
 // flagged handles the status flags of a SEQUENCE reply.
 func (c *client) flagged(flags uint32) {
 	if flags&delegsRevoked != 0 {
-		if c.written != nil {
-			c.returnWritten()
-		}
 		for _, f := range c.w.oracle.tree.shared {
 			if d := c.delegations[f.fh]; d != nil {
 				delete(c.delegations, f.fh) // it does not matter which delegation was revoked
-				c.returns = append(c.returns, returned{f.fh, d.id, opDelegReturn, nil}, returned{f.fh, d.id, opFreeStateID, nil})
+				c.returns = append(c.returns, returned{f.fh, d.id, opDelegReturn}, returned{f.fh, d.id, opFreeStateID})
 			}
 		}
 		c.giveBack()
@@ -278,21 +263,14 @@ type noConflicts struct{ serving.Gateway }
 
 func (noConflicts) Conflict(*gateway.Request) *nfs4.Conflict { return nil }
 
-// delegationMutant is a program that ignores delegations (IgnoreDelegations), ignores them for some
-// entries after a takeover (ForgetDelegations), or reports a file's size without asking the client
-// that may have changed it (SkipInquiries).
+// delegationMutant is a program that ignores delegations (IgnoreDelegations), or ignores them for some
+// entries after a takeover (ForgetDelegations).
 type delegationMutant struct {
 	volume.Program
 	w *World
 	volume.Guard
 }
 
-func (h delegationMutant) ClientView(tx *volume.Tx, n *volume.Inode) (*volume.Inode, volume.Errno) {
-	if h.w.cfg.Mutation == SkipInquiries {
-		return n, volume.OK
-	}
-	return h.Guard.ClientView(tx, n)
-}
 
 // forgetfulEntries is the number of entries for which a new leader ignores delegations.
 const forgetfulEntries = 200

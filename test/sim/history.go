@@ -170,11 +170,6 @@ const judgeTimeout = 20 * time.Second
 
 // judge checks the histories.
 func (o *oracle) judge() {
-	for _, c := range o.w.clients {
-		if d := c.written; d != nil && len(d.localChange) > 0 {
-			c.loseWritten(d) // the client may have restarted, or be about to
-		}
-	}
 	for _, key := range o.keys {
 		model := registerModel
 		switch {

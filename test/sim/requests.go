@@ -116,8 +116,6 @@ func (r *serverRequest) await(next serving.Next) {
 		}
 		l.serve.AcquireSlots(context.Background(), &r.Request)
 		l.after(l.rng.Int64N(2*msec), r.resume)
-	case serving.AwaitCallbacks:
-		l.hear(&r.Request, r.resume)
 	case serving.AwaitRepair:
 		w.stats.ReadRepairs++
 		l.healer.found(r.FaultyBlocks().Damaged)

@@ -48,7 +48,6 @@ type tree struct {
 	heap     file // see pile
 	journal  journal
 	shared   []file
-	sized    file
 	dirs     [spaces * spaceDirs]string
 }
 
@@ -90,7 +89,7 @@ func newSetup(w *World) *setup {
 		c.session = &session{c: c, verifier: c.rng.Uint64()}
 	}
 	st := &setup{w: w}
-	w.oracle.tree = &tree{files: slices.Clone(layout), cuts: slices.Clone(cuts), heap: file{name: "heap"}, shared: slices.Clone(shared), sized: sized}
+	w.oracle.tree = &tree{files: slices.Clone(layout), cuts: slices.Clone(cuts), heap: file{name: "heap"}, shared: slices.Clone(shared)}
 	w.oracle.tree.journal.name = "journal"
 	for i := range counters {
 		w.oracle.tree.counters = append(w.oracle.tree.counters, file{name: fmt.Sprintf("counter%d", i)})
@@ -129,7 +128,7 @@ func (st *setup) root() {
 // make creates item i of the tree.
 func (st *setup) make(i int) {
 	t := st.w.oracle.tree
-	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), pointers(t.shared)), &t.heap, &t.sized, &t.journal.file)
+	all := append(slices.Concat(pointers(t.files), pointers(t.cuts), pointers(t.counters), pointers(t.shared)), &t.heap,  &t.journal.file)
 	if i < len(all) {
 		st.p.create(t.root, all[i].name, func(s status, fh string) {
 			if s != stOK {
@@ -258,11 +257,7 @@ func (p *process) act() {
 		p.useNote(p.think)
 	case reads && k < 6:
 		p.lookup(p.rng.IntN(spaces), p.rng.IntN(spaceDirs*names), p.think)
-	case reads && k >= 17, !reads && k == 7 && (p.c.v3 || p.c.v40):
-		p.measure(p.think)
-	case !reads && k == 7:
-		p.resize(p.think)
-	case reads && k >= 12 && !p.c.v3, !reads && k == 6:
+	case reads && k >= 12 && !p.c.v3, !reads && (k == 6 || k == 7):
 		f := &t.shared[p.rng.IntN(len(t.shared))]
 		if p.c.v3 || p.c.v40 && !reads || p.rng.chance(0.1) {
 			p.writeShared(f, p.think)
@@ -343,7 +338,6 @@ func (w *World) readBack() {
 		for i := range t.shared {
 			steps = append(steps, func(then func()) { p.readShared(&t.shared[i], then) })
 		}
-		steps = append(steps, p.measure)
 		for i := range t.counters {
 			steps = append(steps, func(then func()) { p.increment(&t.counters[i], then) })
 		}
@@ -633,10 +627,6 @@ func (r *results) openResult() (id string) {
 	case 1: // a read delegation, with its ACE
 		r.delegation = string(r.Fixed(stateIDBytes))
 		r.Fixed(4 * 4)
-		r.String(100)
-	case 2: // a write delegation, which also has a space limit
-		r.delegation = string(r.Fixed(stateIDBytes))
-		r.Fixed(4 + 4 + 8 + 3*4)
 		r.String(100)
 	case 3:
 		if why := r.Uint32(); why == 1 || why == 2 {

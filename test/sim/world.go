@@ -85,9 +85,6 @@ type Stats struct {
 	RecallWaits   int // requests that waited for the return of delegations
 	Unlogged      int // opens of notes that a leader granted without the log
 	Repeated      int // requests that NFSv4.0 clients sent again under a new XID
-	Unsaid        int // changes that clients made locally under write delegations
-	Forgotten     int // times that such changes were lost with the delegation
-	Heard         int // replies from clients that held write delegations
 	Commands      int // of the administrator that succeeded
 	Rollbacks     int
 	Transfers     int // to a mirror, that were finished

@@ -30,7 +30,7 @@ func run(t *testing.T, cfg Config) *World {
 
 func TestWithoutFaults(t *testing.T) {
 	f := Faults{Interval: time.Second, RetainBytes: 64 << 10}
-	cached, localChange, heard, recalls := 0, 0, 0, 0
+	cached, recalls := 0, 0
 	for _, n := range []int{1, 2, 3} {
 		t.Run(fmt.Sprintf("nodes=%d", n), func(t *testing.T) {
 			w := run(t, Config{Seed: uint64(n), Nodes: n, Faults: &f, Duration: 2 * time.Second})
@@ -38,7 +38,7 @@ func TestWithoutFaults(t *testing.T) {
 			if st.Operations < 300 || st.Histories < 12 {
 				t.Errorf("the clients did next to nothing: %+v", st)
 			}
-			cached, localChange, heard = cached+st.Cached, localChange+st.Unsaid, heard+st.Heard
+			cached += st.Cached
 			recalls += st.RecallWaits
 			if st.Unlogged == 0 {
 				t.Error("every open went through the log")
@@ -53,9 +53,6 @@ func TestWithoutFaults(t *testing.T) {
 	}
 	if recalls == 0 {
 		t.Error("no request has waited for a recall")
-	}
-	if localChange == 0 || heard == 0 {
-		t.Errorf("%d changes under write delegations, %d answers about them", localChange, heard)
 	}
 }
 

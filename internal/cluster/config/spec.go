@@ -86,7 +86,7 @@ type VolumeSpec struct {
 	// Durability says where a majority of the copies must have a change before it is acknowledged:
 	// disk or memory. Empty means disk.
 	Durability string `yaml:"durability" json:"durability,omitempty"`
-	// Delegations selects the delegations that NFSv4 clients get: all, read or none. Empty means
+	// Delegations selects the delegations that NFSv4 clients get: read or none. Empty means
 	// none.
 	Delegations string `yaml:"delegations" json:"delegations,omitempty"`
 	// NFS4Root, if set, is the path of the export that NFSv4 clients see as /, like fsid=0 in
@@ -122,7 +122,6 @@ const MemoryRisk = "the last moments of acknowledged writes can be lost if most 
 
 // Values of VolumeSpec.Delegations.
 const (
-	DelegationsAll  = "all"
 	DelegationsRead = "read"
 	DelegationsNone = "none"
 )
@@ -495,11 +494,8 @@ func (v *VolumeSpec) DurabilityMode() string { return cmp.Or(v.Durability, Durab
 // DelegationMode returns Delegations, or its default.
 func (v *VolumeSpec) DelegationMode() string { return cmp.Or(v.Delegations, DelegationsNone) }
 
-// Delegates reports whether clients get delegations of the given kind: write delegations if writes
-// is true, and read delegations otherwise.
-func (v *VolumeSpec) Delegates(writes bool) bool {
-	return v.DelegationMode() == DelegationsAll || v.DelegationMode() == DelegationsRead && !writes
-}
+// Delegates reports whether clients get delegations.
+func (v *VolumeSpec) Delegates() bool { return v.Delegations == DelegationsRead }
 
 // ClientMemory returns ClientState, or its default.
 func (v *VolumeSpec) ClientMemory() Size { return cmp.Or(v.ClientState, DefaultClientState) }

@@ -96,7 +96,7 @@ func (d *decoder) volumeSpec(v *VolumeSpec, key string, seen *usedValues) {
 	if v.Durability == DurabilityMemory && (v.Copies == 1 || len(v.Nodes) == 1 || v.Group != "") {
 		d.failAt(key+".durability", "a volume with one copy would lose acknowledged writes whenever its node loses power; use disk, or keep more copies")
 	}
-	d.oneOf(key+".delegations", v.DelegationMode(), DelegationsAll, DelegationsRead, DelegationsNone)
+	d.oneOf(key+".delegations", v.DelegationMode(), DelegationsRead, DelegationsNone)
 	if d.usable(key+".reserve") && v.Reserve < MinReserve {
 		d.failAt(key+".reserve", "%v is too small for the log, which must keep working on a full disk; the minimum is %v, and the default is %v", v.Reserve, MinReserve, Size(defaultReserve))
 	}

@@ -36,10 +36,6 @@ var ErrHangUp = errors.New("gateway: not an RPC call")
 // ErrDamaged is returned by Read when this node's own copy could not be read.
 var ErrDamaged = errors.New("gateway: this node's copy of the volume is damaged")
 
-// ErrCallbacksPending is returned by Read when the holder of a write delegation may have unreported
-// changes to a file that the request reads. The caller should call RunCallbacks and then retry the
-// read.
-var ErrCallbacksPending = errors.New("gateway: callbacks to clients are pending")
 
 // ErrOpensPending is returned by Read and Propose when the request depends on opens that are on
 // their way into the log. The caller should retry when Request.OpensLogged is closed.
@@ -511,7 +507,6 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 //     serving again.
 //   - ErrDamaged: the reply is the protocol's I/O error. Send it only if no other replica can take
 //     over and answer correctly.
-//   - ErrCallbacksPending: the caller must call RunCallbacks first.
 //   - ErrOpensPending, ErrNamesPending and ErrNeedsLog.
 func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
@@ -538,10 +533,6 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	}
 	if damage != nil {
 		return fmt.Errorf("%w: %w", ErrDamaged, damage)
-	}
-	if req.PendingCallbacks.Pending() {
-		reply.Truncate(start)
-		return ErrCallbacksPending
 	}
 	if !req.Mutates && req.awaitsNames() {
 		reply.Truncate(start)
@@ -673,35 +664,8 @@ func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	return c
 }
 
-// RunCallbacks queries the delegation holders that a request depends on, after Read has returned
-// ErrCallbacksPending. It returns when they have answered or timed out.
-func (g *Gateway) RunCallbacks(ctx context.Context, req *Request) {
-	q := g.StartInquiry(req)
-	if q == nil {
-		return
-	}
-	q.QueryAll(ctx)
-	applied := make(chan struct{})
-	g.FinishInquiry(q, func() { close(applied) })
-	q.Wait(ctx, applied)
-}
 
-// StartInquiry performs the first step of RunCallbacks. It returns nil if this node is not serving.
-func (g *Gateway) StartInquiry(req *Request) *nfs4.Inquiry {
-	l := g.serving()
-	if l == nil {
-		return nil
-	}
-	return l.leader.Inquire(&req.Request, &req.compound)
-}
 
-// FinishInquiry completes an inquiry after all holders have been queried. It invokes the callback
-// once, when their answers have been applied or it is certain that they never will be.
-func (g *Gateway) FinishInquiry(q *nfs4.Inquiry, then func()) {
-	if payload := q.Command(); payload == nil || g.proposeNFS4(payload, then) != nil {
-		then()
-	}
-}
 
 // nextProposal returns a new proposal number.
 func (g *Gateway) nextProposal() uint64 {

@@ -16,8 +16,7 @@ import (
 // close the file locally. A request to change the file, in any protocol, is told to retry while the
 // delegation is recalled. Delegations and recalls are replicated, so that a new leader honors its
 // predecessor's guarantees and repeats outstanding recalls.
-//
-// The holder of a write delegation may also change the file locally; see write_delegation.go.
+// Write delegations are not granted, because they save too few requests.
 //
 // The holder may have locked the file locally, so only a conflicting request revokes a delegation,
 // and only when it could also revoke an ordinary lock: the holder is a courtesy client, or has left
@@ -70,13 +69,6 @@ type delegation struct {
 	// overdue is true if the recall was not answered in time, so that a conflicting request revokes
 	// the delegation.
 	overdue bool
-	// write is true if the client may change the file. change is the file's change attribute as the
-	// client knows it.
-	write  bool
-	change uint64
-	// refusedAt is the time at which a write by the client was first refused, or 0 if none has
-	// been.
-	refusedAt int64
 }
 
 func (d *delegation) stateID() StateID { return stateID(d.client, d.id, 1) }
@@ -102,10 +94,7 @@ type Recall struct {
 // delegation is likely to last. handle is the file handle that the client used, and now is the
 // entry's time.
 func (t *Delegations) Delegate(kv KV, id ClientID, ino volume.Ino, handle []byte, now int64) (StateID, bool) {
-	return t.delegate(kv, id, ino, &delegation{handle: string(handle)}, now)
-}
-
-func (t *Delegations) delegate(kv KV, id ClientID, ino volume.Ino, d *delegation, now int64) (StateID, bool) {
+	d := &delegation{handle: string(handle)}
 	c, f := t.index.clients[id], t.index.files[ino]
 	if c == nil || f == nil || !t.mayDelegate(c, f, d) || t.recentlyRecalled(kv, ino, now) || t.isOverdue(kv, c.host, now) {
 		return StateID{}, false
@@ -124,11 +113,9 @@ func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
 	switch {
 	case c.late || c.revokedCount+c.expiredCount > 0 || len(d.handle) > maxHandleBytes:
 		return false
-	case d.write && !t.isSoleOpener(c, f) || !d.write && f.access[1] > 0:
+	case f.access[1] > 0 || f.deny != [2]int{} || f.v3Refs > 0 || f.locks.Len() > 0:
 		return false
-	case f.deny != [2]int{} || f.v3Refs > 0 || f.locks.Len() > 0:
-		return false
-	case f.delegations[c] != nil || f.recallCount > 0 || f.writer != nil:
+	case f.delegations[c] != nil || f.recallCount > 0 :
 		return false
 	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations:
 		return false
@@ -306,11 +293,6 @@ func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
 // HasDelegations reports whether any client has a delegation.
 func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 
-// HoldsDelegations reports whether the given client has a delegation.
-func (t *Delegations) HoldsDelegations(id ClientID) bool {
-	c := t.index.clients[id]
-	return c != nil && c.delegationCount() > 0
-}
 
 // DelegatedToOthers reports whether any client except the requesting client (by) has a delegation
 // of the file, and whether all such delegations are being recalled. It ignores delegations that
@@ -366,7 +348,7 @@ func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
 		return st
 	case d.file.ino != ino:
 		return ErrBadStateID
-	case access != AccessRead && !d.write:
+	case access != AccessRead :
 		return ErrOpenMode
 	}
 	return OK
@@ -379,7 +361,6 @@ func (t *Delegations) addDelegation(d *delegation) {
 			f.delegations = make(map[*Client]*delegation)
 		}
 		f.delegations[d.client] = d
-		t.setWriter(f, d)
 	}
 	if d.client.delegations == nil {
 		d.client.delegations = make(map[uint64]*delegation)
@@ -417,20 +398,12 @@ func (t *Delegations) revoke(kv KV, d *delegation) DropResult {
 	f := d.file
 	t.index.recordRevocation(d.client, f.ino, RevokedDelegation)
 	t.setPhase(d, revoked)
-	t.unindexDelegation(f, d)
+	delete(f.delegations, d.client)
 	d.file, t.returned = nil, true
 	t.mirror.putDelegation(kv, d)
 	return DropResult{Closed: t.index.releaseFile(f)}
 }
 
-// unindexDelegation removes a delegation from its file's index.
-func (t *Delegations) unindexDelegation(f *file, d *delegation) {
-	delete(f.delegations, d.client)
-	if f.writer == d {
-		f.writer = nil
-		t.writers--
-	}
-}
 
 func (t *Delegations) dropDelegation(kv KV, d *delegation) (out DropResult) {
 	switch d.phase {
@@ -441,7 +414,7 @@ func (t *Delegations) dropDelegation(kv KV, d *delegation) (out DropResult) {
 	}
 	if f := d.file; f != nil {
 		t.setPhase(d, held)
-		t.unindexDelegation(f, d)
+		delete(f.delegations, d.client)
 		t.returned = true
 		out.Closed = t.index.releaseFile(f)
 	}
@@ -535,10 +508,6 @@ func (t *mirror) putDelegation(kv KV, d *delegation) {
 	}
 	e.Uint64(uint64(ino))
 	e.String(d.handle)
-	if d.write {
-		e.Uint64(d.change)
-		e.Int64(d.refusedAt)
-	}
 	kv.Put(t.numberKey(keyDelegation, d.id), e.Bytes())
 }
 
@@ -549,9 +518,6 @@ func (l *loader) delegation(key []byte, d *xdr.Decoder) error {
 	del := &delegation{id: binary.BigEndian.Uint64(key[1:]), client: c, phase: phase(word &^ overdueBit), overdue: word&overdueBit != 0}
 	ino := volume.Ino(d.Uint64())
 	del.handle = d.String(MaxStoredBytes)
-	if d.Err() == nil && d.Remaining() > 0 {
-		del.write, del.change, del.refusedAt = true, d.Uint64(), d.Int64()
-	}
 	if c == nil || d.Err() != nil || del.phase > expired {
 		return Corrupt(key, "client not found, or invalid value")
 	}

@@ -95,7 +95,7 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 	t.Helper()
 	on, of, revokedBy, out := 0, 0, map[*Client]int{}, 0
 	for _, d := range slices.SortedFunc(maps.Values(ts.Delegations.byID), compareDelegations) {
-		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q write %v %d overdue %v", d.id, d.client.id, d.phase, d.handle, d.write, d.change, d.overdue)
+		fmt.Fprintf(b, "delegation %d of %x phase %d handle %q overdue %v", d.id, d.client.id, d.phase, d.handle,  d.overdue)
 		if d.file != nil {
 			fmt.Fprintf(b, " file %d", d.file.ino)
 			if d.file.delegations[d.client] != d || ts.index.files[d.file.ino] != d.file {
@@ -124,15 +124,8 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 			t.Errorf("client %x: %d revoked delegations counted, %d held", c.id, c.revokedCount+c.expiredCount, revokedBy[c])
 		}
 	}
-	writers := ts.Delegations.writers
 	for _, f := range ts.index.files {
 		on -= len(f.delegations)
-		if w := f.writer; w != nil {
-			writers--
-			if !w.write || f.delegations[w.client] != w || len(f.delegations) != 1 {
-				t.Errorf("file %d: a write delegation beside %d", f.ino, len(f.delegations)-1)
-			}
-		}
 		recalls := 0
 		for _, d := range f.delegations {
 			if d.phase == recalled {
@@ -142,9 +135,6 @@ func dumpDelegations(t testing.TB, ts *Table, b *strings.Builder) {
 		if recalls != f.recallCount {
 			t.Errorf("file %d: %d recalls counted, %d under way", f.ino, f.recallCount, recalls)
 		}
-	}
-	if writers != 0 {
-		t.Errorf("%d write delegations counted too many", writers)
 	}
 	if on != 0 || of != len(ts.Delegations.byID) || out != len(ts.Delegations.recalls) {
 		t.Errorf("%d delegations, clients hold %d, files have %d fewer; %d recalls, %d in the index", len(ts.Delegations.byID), of, on, out, len(ts.Delegations.recalls))

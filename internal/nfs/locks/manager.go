@@ -65,33 +65,13 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	return errno
 }
 
-// WriteDelegated reports whether an NFSv4 client has a write delegation of a file.
-func (m *Manager) WriteDelegated(ino volume.Ino) bool {
-	_, ok := m.Table.Delegations.OtherWriter(0, ino)
-	return ok
-}
 
-// Observe implements volume.Guard.Observe.
-func (m *Manager) Observe(tx *volume.Tx, ino volume.Ino) volume.Errno {
-	if _, ok := m.Table.Delegations.OtherWriter(ClientID(tx.Client()), ino); !ok {
-		return volume.OK
-	}
-	h := tx.PendingCallbacks()
-	switch {
-	case h == nil:
-		return m.BreakDelegations(tx, ino)
-	case h.Done:
-		return volume.ErrDelay
-	}
-	h.Recall = append(h.Recall, ino)
-	return volume.OK
-}
 
 // LockV3 acquires a lock or queues for it. The holder of a delegation may have locked the file
 // locally, so the delegation must be returned first. Until then LockV3 returns the grace period
 // status, which makes clients retry.
 func (m *Manager) LockV3(tx *volume.Tx, a *V3Request) Status {
-	if (a.Write || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
+	if a.Write && m.BreakDelegations(tx, a.Ino) != OK {
 		return ErrGrace
 	}
 	return m.serveV3(tx, a.Addr, func(kv KV) (DropResult, Status) {
@@ -126,7 +106,7 @@ func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
 	if a.Deny != 0 && !m.Table.Opens.Settled(tx, a.Ino) {
 		return ErrGrace
 	}
-	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0 || m.WriteDelegated(a.Ino)) && m.BreakDelegations(tx, a.Ino) != OK {
+	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0 ) && m.BreakDelegations(tx, a.Ino) != OK {
 		return ErrGrace
 	}
 	return m.serveV3(tx, a.Addr, func(kv KV) (all DropResult, st Status) {
@@ -213,12 +193,8 @@ func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResu
 }
 
 // TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
-// if it belongs to an NFSv3 client. The holder of a write delegation may have locked the file
-// locally.
-func (m *Manager) TestV3(tx *volume.Tx, l *V3Lock) (d LockConflict, svid int32, st Status) {
-	if m.Observe(tx, l.Ino) != OK {
-		return d, 0, ErrGrace
-	}
+// if it belongs to an NFSv3 client. 
+func (m *Manager) TestV3( l *V3Lock) (d LockConflict, svid int32, st Status) {
 	return m.Table.V3.TestV3(l)
 }
 

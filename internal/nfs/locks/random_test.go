@@ -112,13 +112,7 @@ func (r *randomOps) delegation() {
 	id, ino := pick(r, r.clients), volume.Ino(r.rng.IntN(5))
 	switch n := r.rng.IntN(100); {
 	case n < 55:
-		give := r.Delegations.Delegate
-		if n < 25 {
-			give = func(kv KV, id ClientID, ino volume.Ino, fh []byte, now int64) (StateID, bool) {
-				return r.Delegations.DelegateWrite(kv, id, ino, fh, uint64(now), now)
-			}
-		}
-		sid, ok := give(r.kv, id, ino, []byte("fh"), r.now)
+		sid, ok := r.Delegations.Delegate(r.kv, id, ino, []byte("fh"), r.now)
 		r.note("delegate", sid, ok)
 		if ok {
 			r.keep(sid, OK)

@@ -64,7 +64,6 @@ type Delegations struct {
 	recalls       map[uint64]*delegation // recalled or revoked
 	recentRecalls map[volume.Ino]int64   // the time of each file's last recall
 	overdue       map[string]int64       // when each address failed to return a delegation in time
-	writers       int                    // number of write delegations in effect
 	recalling     bool                   // there are new recalls
 	returned      bool                   // delegations have ended
 }
@@ -215,7 +214,6 @@ type file struct {
 	// delegations is nil until there are any. recalled counts the delegations being recalled.
 	delegations map[*Client]*delegation
 	recallCount int
-	writer      *delegation // the write delegation, which excludes all other delegations
 }
 
 // open is the state behind an open stateid. It merges all opens of one file by one open-owner (RFC

@@ -162,7 +162,7 @@ func (t *Opens) Admits(client ClientID, ino volume.Ino, access uint32, ownerByte
 	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
 	}
-	if f := t.index.files[ino]; f != nil && (f.denies(access) || f.writer != nil || access&AccessWrite != 0 && len(f.delegations) > 0) {
+	if f := t.index.files[ino]; f != nil && (f.denies(access)  || access&AccessWrite != 0 && len(f.delegations) > 0) {
 		return false
 	}
 	return len(c.opens)+others < t.limits.OpensPerClient && len(t.byID)+others < t.limits.Opens &&

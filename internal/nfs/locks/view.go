@@ -44,7 +44,7 @@ const (
 	KindLock Kind = iota
 	// KindShare is an NLM share reservation, or an NFSv4 open with a deny mode.
 	KindShare
-	// KindDelegation is a delegation. Type is LockWrite for a write delegation.
+	// KindDelegation is a read delegation.
 	KindDelegation
 )
 
@@ -110,11 +110,7 @@ func (t *Table) Reservations() []LockView {
 		if d.file == nil {
 			continue
 		}
-		v := LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled}
-		if d.write {
-			v.Type = LockWrite
-		}
-		byID[d.id] = v
+		byID[d.id] = LockView{Kind: KindDelegation, Client: d.client.id, Ino: d.file.ino, Type: LockRead, Recalled: d.phase == recalled}
 	}
 	var out []LockView
 	for _, id := range slices.Sorted(maps.Keys(byID)) {

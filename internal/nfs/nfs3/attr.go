@@ -43,12 +43,8 @@ func (c *call) fattr(o *object, n *volume.Inode) {
 	putTime(b[76:], n.Ctime)
 }
 
-// postOp appends post_op_attr with the attributes of n. It omits them if n is nil, or if another
-// client holds a write delegation and only that client knows them.
+// postOp appends post_op_attr with the attributes of n. It omits them if n is nil.
 func (c *call) postOp(o *object, n *volume.Inode) {
-	if n != nil {
-		n, _ = c.tx.ClientView(n)
-	}
 	c.e.Bool(n != nil)
 	if n != nil {
 		c.fattr(o, n)
@@ -155,11 +151,6 @@ func (c *call) getAttr() bool {
 	}
 	var o object
 	st := c.resolve(handle, &o)
-	if st == stOK {
-		var errno volume.Errno
-		o.n, errno = c.tx.ClientView(o.n)
-		st = statusOf(errno)
-	}
 	c.e.Uint32(uint32(st))
 	if st == stOK {
 		c.fattr(&o, o.n)

@@ -32,9 +32,6 @@ func (c *call) read() bool {
 	if st == stOK {
 		st = c.mayRead(&o)
 	}
-	if st == stOK {
-		st = statusOf(c.tx.Observe(o.n))
-	}
 	if st != stOK {
 		return c.fail(st, &o)
 	}

@@ -28,26 +28,11 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 	if fh.pseudo() {
 		return o, statusOK
 	}
-	n, st := c.node(fh)
-	if st != statusOK {
-		return o, st
-	}
-	o.n, st = c.visibleInode(n, want)
+	var st status
+o.n, st = c.node(fh)
 	return o, st
 }
 
-// visibleInode returns n as it should be reported to a client that asks for the attributes in want.
-func (c *compound) visibleInode(n *volume.Inode, want bitmap) (*volume.Inode, status) {
-	if want.and(attrsDelegated).empty() {
-		return n, statusOK
-	}
-	if _, written := c.p.table.Delegations.OtherWriter(c.client, n.Ino); written && !c.tx.ReadOnly() && !c.p.Mutates(c.req) {
-		// A courtesy client's read goes through the log, but must not revoke anything. Make the
-		// client retry; the retry bypasses the log.
-		return nil, errDelay
-	}
-	return c.tx.ClientView(n)
-}
 
 // encodeFattr appends the fattr4 of o, with the attributes in want that this minor version
 // supports.

@@ -144,11 +144,7 @@ func (f *Leader) call(ctx context.Context, client locks.ClientID, op []byte) ([]
 	}
 	ctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()
-	result, err := s.back.call(ctx, conn, id, &info, op)
-	if err == nil {
-		f.setUnreachable(client, false)
-	}
-	return result, err
+	return s.back.call(ctx, conn, id, &info, op)
 }
 
 // null calls a client's CB_NULL procedure.

@@ -56,7 +56,7 @@ func TestLockTestNeedsAccess(t *testing.T) {
 	fh := c.create("f", "content")
 	c.ok(putfh(fh), setattr(nfsv4.Stateid4{}, modeAttr(0o600)))
 	c.auth.UID = 7
-	c.want(volume.ErrAccess, putfh(fh), lockt())
+	c.want(volume.ErrAccess, putfh(fh), &nfsv4.NfsArgop4_OP_LOCKT{Oplockt: nfsv4.Lockt4args{Locktype: 1, Length: 1}})
 }
 
 func TestEachWriteHasItsOwnTime(t *testing.T) {

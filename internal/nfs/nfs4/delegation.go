@@ -10,49 +10,26 @@ import (
 
 // delegate grants the client a delegation of the file that it has just opened, and appends an
 // open_delegation4 (RFC 8881 section 18.16.2). A delegation is granted only if the client asks for
-// one or the leader has seen it open the file repeatedly. A new file does not count as reopened
-// even if a file of the same name was opened recently, because applications often write a new file
-// to replace an old one.
+// one or the leader has seen it open the file repeatedly. 
 func (c *compound) delegate(g *openState) {
 	o := &c.a.open
-	writes := o.access&locks.AccessWrite != 0
-	if f := c.p.leader.Load(); f != nil {
-		f.openHistory.record(c.client, g, writes)
+	if f := c.p.leader.Load(); f != nil && o.readOnly() {
+f.openHistory.record(c.client, g)
 	}
-	if !c.mayDelegate(g) || !c.p.table.Opens.Settled(c.tx, g.n.Ino) || writes && g.created && !o.wantsDelegation() {
+	if !c.mayDelegate(g) || !c.p.table.Opens.Settled(c.tx, g.n.Ino)  {
 		c.encodeNoDelegation(o.access)
 		return
 	}
 	var buf [volume.HandleBytes]byte
-	var sid locks.StateID
-	given := false
 	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
-	if !writes {
-		sid, given = c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
-	} else if n, st := c.tx.Inode(g.n.Ino, 0); st == statusOK { // the inode after this OPEN's changes
-		sid, given = c.p.table.Delegations.DelegateWrite(&c.kv, c.client, n.Ino, handle, c.tx.ChangeAttr(n), c.tx.Now())
-	}
-	if !given {
+	sid, given := c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
+if !given {
 		c.encodeNoDelegation(o.access)
 		return
 	}
-	if f := c.p.leader.Load(); f != nil {
-		f.setUnreachable(c.client, false)
-	}
-	if writes {
-		c.e.Uint32(delegateWrite)
-	} else {
-		c.e.Uint32(delegateRead)
-	}
+	c.e.Uint32(delegateRead)
 	c.encodeStateid(sid)
 	c.e.Bool(false) // no immediate recall
-	if writes {
-		// A space limit of 0 makes the client flush all data when it closes the file. Otherwise
-		// another client could open the file and miss the data, because Linux returns a delegation
-		// before writing its cached data.
-		c.e.Uint32(limitSize)
-		c.e.Uint64(0)
-	}
 	// An empty ACE: the client must ask the server before it lets any other user open the file.
 	c.e.Uint32(0) // ACE4_ACCESS_ALLOWED_ACE_TYPE
 	c.e.Uint32(0) // flags
@@ -60,27 +37,24 @@ func (c *compound) delegate(g *openState) {
 	c.e.String("")
 }
 
+func (o *openArgs) readOnly() bool { return o.access&locks.AccessWrite == 0 }
+
 // wantsDelegation reports whether the client asks for a delegation (RFC 8881 section 18.16.3).
 func (o *openArgs) wantsDelegation() bool {
 	want := o.access & wantMask
-	return want == wantRead || want == wantWrite || want == wantAny
+	return want == wantRead  || want == wantAny
 }
 
-// limitSize is NFS_LIMIT_SIZE of nfs_space_limit4.
-const limitSize = 1
 
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
 func (c *compound) mayDelegate(g *openState) bool {
-	o, kind := &c.a.open, uint32(wantRead)
-	if o.access&locks.AccessWrite != 0 {
-		kind = wantWrite
-	}
+	o := &c.a.open
 	// Nothing recalls a delegation when a snapshot is deleted.
 	if !c.req.Delegate || !c.callable || c.tx.Immutable(g.n) {
 		return false
 	}
 	want := o.access & wantMask
-	return o.deny == 0 && (want == 0 || want == kind || want == wantAny) && (o.claim == claimNull || o.claim == claimFH)
+	return o.readOnly() && o.deny == 0 && (want == 0 || want == wantRead || want == wantAny) && (o.claim == claimNull || o.claim == claimFH)
 }
 
 // leaseOf returns the lease time to advertise to a client. A client's locks can be revoked after
@@ -110,28 +84,20 @@ func opDelegReturn(c *compound) status {
 	return st
 }
 
-// openHistoryKey identifies an OPEN by client, file and access mode, for Leader.ShouldDelegate.
+// openHistoryKey identifies an OPEN by client and file, for Leader.ShouldDelegate.
 type openHistoryKey struct {
 	client locks.ClientID
 	ino    volume.Ino
 	name   []byte
-	writes bool
-	twice  bool // the client has opened the file this way twice
 }
 
 // digest returns the FNV-1a hash of the key. The file is identified by its inode, or by a directory
 // and a name.
-func (w *openHistoryKey) digest() uint64 {
+func (w openHistoryKey) digest() uint64 {
 	const offset, prime = 14695981039346656037, 1099511628211
-	var head [17]byte
+	var head [16]byte
 	binary.BigEndian.PutUint64(head[:], uint64(w.client))
 	binary.BigEndian.PutUint64(head[8:], uint64(w.ino))
-	if w.writes {
-		head[16] = 1
-	}
-	if w.twice {
-		head[16] |= 2
-	}
 	h := uint64(offset)
 	for _, part := range [2][]byte{head[:], w.name} {
 		for _, b := range part {

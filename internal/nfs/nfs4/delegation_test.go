@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"context"
+	"encoding/hex"
 	"testing"
 
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
@@ -28,11 +29,6 @@ func delegationOf(t *testing.T, r nfsv4.NfsResop4) (nfsv4.Stateid4, bool) {
 			t.Error("the delegation is given to be returned at once")
 		}
 		return d.Read.Stateid, true
-	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_WRITE:
-		if limit, ok := d.Write.SpaceLimit.(*nfsv4.NfsSpaceLimit4_NFS_LIMIT_SIZE); !ok || limit.Filesize != 0 || d.Write.Recall {
-			t.Errorf("write delegation %+v", d.Write)
-		}
-		return d.Write.Stateid, true
 	case *nfsv4.OpenDelegation4_OPEN_DELEGATE_NONE, *nfsv4.OpenDelegation4_OPEN_DELEGATE_NONE_EXT:
 		return nfsv4.Stateid4{}, false
 	default:
@@ -67,8 +63,8 @@ func TestDelegationsAreGivenWhereTheyHelp(t *testing.T) {
 		{"asked for", true, 0, 1 | wantRead, true},
 		{"opened once", false, 0, 1, false},
 		{"not wanted", true, 0, 1 | wantNoDeleg, false},
-		{"for writing", true, 0, 3, true},
-		{"for writing, asked for", true, 0, 2 | wantWrite, true},
+		{"for writing", true, 0, 3, false},
+		{"for writing, asked for", true, 0, 2 | wantWrite, false},
 		{"for writing, and asked for the other kind", true, 0, 3 | wantRead, false},
 		{"no way to call back", true, state.StatusCBPathDown, 1, false},
 	} {
@@ -401,16 +397,14 @@ func TestShouldDelegate(t *testing.T) {
 		t.Error("the second open is not worth a delegation")
 	}
 	writes := []nfsv4.NfsArgop4{putfh(dir), open("o", "f", 3, 0, noCreate())}
-	if worth(writes...) { // its creation counts as the first open
-		t.Error("the second open for writing is worth a delegation")
+	if c.ok(writes...); worth(writes...) {
+		t.Error("an open for writing is worth a delegation")
 	}
-	if c.ok(writes...); !worth(writes...) {
-		t.Error("the third open for writing is not worth a delegation")
+	s.p.cfg.Delegates = func() bool { return false }
+	if worth(name...) {
+		t.Error("a volume without delegations grants one")
 	}
-	s.p.cfg.Delegates = func(writes bool) bool { return !writes }
-	if worth(writes...) || !worth(name...) {
-		t.Error("a volume that gives only read delegations does not keep to that")
-	}
+	s.p.cfg.Delegates = nil
 	if worth(putfh(dir), open("o", "new", 3, 0, noCreate())) || worth(putfh(dir), remove("f")) {
 		t.Error("the first open for writing, or what opens nothing, is worth a delegation")
 	}
@@ -424,23 +418,20 @@ func TestShouldDelegate(t *testing.T) {
 
 var _ volume.Guard = (*Program)(nil)
 
-// A new file is delegated only to a client that asks for it.
-func TestDelegationOfANewFile(t *testing.T) {
-	for want, gets := range map[uint32]bool{0: false, wantWrite: true, wantAny: true} {
-		c := newServer(t).newClient("a")
-		c.delegate = true
-		res := c.ok(putfh(c.data()), open("o", "f", 3|want, 0, guarded(modeAttr(0o600))))
-		if _, given := delegationOf(t, res[1]); given != gets {
-			t.Errorf("wanted %#x, given: %v", want, given)
-		}
-	}
-}
-
 func TestLeaseTime(t *testing.T) {
 	for owner, want := range map[string]uint64{"Linux NFSv4.2 web1": 20, "another": 85} {
 		res := newServer(t).newClient(owner).ok(putrootfh(), getattr(attrLeaseTime))
 		if got := uintAttr(t, attrsOf(res[1])); got != want {
 			t.Errorf("%s is told of %d s, want %d", owner, got, want)
 		}
+	}
+}
+
+// The open_arguments attribute, five one-word bitmaps, matches the arguments that OPEN accepts.
+func TestOpenArguments(t *testing.T) {
+	const want = "000000010000000e000000010000000f00000001000000380000000100000037000000010000000f"
+	f := attrsOf(newServer(t).newClient("a").ok(putrootfh(), getattr(attrOpenArguments))[1])
+	if got := hex.EncodeToString(f.AttrVals); got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

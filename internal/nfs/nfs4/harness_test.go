@@ -37,8 +37,6 @@ type server struct {
 	random uint64 // the entries' random number; 0 means arbitrary
 	// delegate is the leader's decision on whether to delegate.
 	delegate bool
-	// runCallbacks performs a request's pending callbacks.
-	runCallbacks func(*volume.Request)
 	// logged sends read-only requests through the log too.
 	logged bool
 	// numbers, if set, maps the user and group names that the leader knows to IDs.
@@ -145,11 +143,6 @@ func (s *server) raw(args []byte) []byte {
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)
-		if req.PendingCallbacks.Pending() {
-			s.runCallbacks(&req)
-			e.Reset(nil)
-			s.v.Read(&req, &e)
-		}
 		reply = e.Bytes()
 	}
 	xid, results, err := rpc.ParseReply(reply)

@@ -2,8 +2,6 @@ package nfs4
 
 import (
 	"context"
-	"encoding/binary"
-	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -11,7 +9,6 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/nfs/locks"
-	"holdfast/internal/volume"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 )
@@ -78,12 +75,11 @@ func TestDelegationSurvivesWithoutConflict(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				s := newLeaderServer(t)
-				s.runCallbacks = callbackRunner(s)
 				holder, other := s.session(new(deadConn), "Linux NFSv4.2 a"), s.session(newFakeConn(t), "b")
 				fh := holder.create("f", "content")
-				sid := holder.writer(t, "f")
+				sid := holder.reader(t, "f")
 				during(s, holder, other, fh)
-				holder.ok(putfh(fh), write(sid, 0, "still mine"))
+				holder.ok(putfh(fh), read(sid, 0, 1))
 			})
 		})
 	}
@@ -101,69 +97,6 @@ func TestUnresponsiveHolderDelaysOnce(t *testing.T) {
 	s.elapse(100*time.Second, holder, other)
 	other.ok(putfh(other.data()), remove("f"))
 	other.ok(putfh(other.data()), remove("g"))
-}
-
-func TestListingDoesNotWaitForDeadHolders(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s := newLeaderServer(t)
-		s.runCallbacks = callbackRunner(s)
-		var files [][]byte
-		for i := range 8 {
-			holder := s.session(new(deadConn), fmt.Sprint("holder ", i))
-			for j := range 5 {
-				name := fmt.Sprint(i, "-", j)
-				files = append(files, holder.create(name, "content"))
-				holder.writer(t, name)
-			}
-		}
-		lister := s.session(newFakeConn(t), "lister")
-		began := time.Now()
-		for _, fh := range files {
-			if size := uintAttr(t, attrsOf(lister.ok(putfh(fh), getattr(attrSize))[1])); size != 7 {
-				t.Fatalf("size %d, want 7", size)
-			}
-		}
-		lister.ok(putfh(lister.data()), readdirOp(0, 8000, 8000, attrSize))
-		if took := time.Since(began); took > 500*time.Millisecond {
-			t.Errorf("the listing took %v", took)
-		}
-	})
-}
-
-func TestListingKeepsModificationTime(t *testing.T) {
-	for _, when := range []string{"before the question", "after the answer"} {
-		t.Run(when, func(t *testing.T) {
-			synctest.Test(t, func(t *testing.T) {
-				s := newLeaderServer(t)
-				conn := newFakeConn(t)
-				holder, lister := s.session(conn, "a"), s.session(newFakeConn(t), "b")
-				fh := holder.create("f", "content")
-				sid := holder.writer(t, "f")
-				const past = 1_000_000_000
-				set := func() {
-					vals := append(binary.BigEndian.AppendUint64([]byte{0, 0, 0, 1}, past), 0, 0, 0, 0)
-					holder.ok(putfh(fh), setattr(sid, nfsv4.Fattr4{Attrmask: []uint32{0, 1 << (attrTimeModifySet - 32)}, AttrVals: vals}))
-				}
-				if when == "before the question" {
-					set()
-				}
-				conn.attrs = [2]uint64{1 << 40, 99} // modified
-				s.runCallbacks = func(req *volume.Request) {
-					q := s.f.Inquire(req, summarize(req))
-					q.QueryAll(t.Context())
-					if when == "after the answer" {
-						set()
-					}
-					s.apply(commandEntry(q.Command()))
-				}
-				lister.ok(putfh(fh), getattr(attrSize))
-				holder.ok(putfh(fh), delegReturn(sid))
-				if got := binary.BigEndian.Uint64(attrsOf(lister.ok(putfh(fh), getattr(attrTimeModify))[1]).AttrVals); got != past {
-					t.Errorf("modification time %d, want %d", got, past)
-				}
-			})
-		})
-	}
 }
 
 func TestOnlyTheConflictingLockIsRevoked(t *testing.T) {

@@ -60,11 +60,6 @@ type Leader struct {
 	owners           []owner // owners whose records were replaced, most recent last
 	probes           map[locks.ClientID]*probeState
 	offers           map[uint64]lockOffer
-	unreachable      map[locks.ClientID]bool // holders that did not answer in time; see Inquiry.QueryAll
-	lastWrites       map[uint64]lastWrite    // by delegation
-	// shortTicksLeft is the number of remaining calls to Expired during which shortTimeout applies.
-	// It is reset whenever a holder fails to answer CB_GETATTR in time.
-	shortTicksLeft int
 }
 
 // leaderSession is the Leader's state for a session that it has seen.
@@ -130,7 +125,6 @@ func NewLeader(p *Program, v *volume.Volume, nowNS int64) *Leader {
 		sessions:         make(map[state.SessionID]*leaderSession),
 		pendingSessions:  make(map[locks.ClientID]pendingSession),
 		offers:           make(map[uint64]lockOffer),
-		unreachable:      make(map[locks.ClientID]bool),
 	}
 	f.holdUntil.Store(nowNS)
 	v.View(func(tx *volume.Tx) {
@@ -195,7 +189,6 @@ func (f *Leader) Admit(conn BackChannel, req *volume.Request, sum *Summary, logg
 		}
 		if known.users.add(req.Client); op.channels != bindFore {
 			f.leases.Bind(op.session, conn, nowNS)
-			f.setUnreachable(op.session.Client(), false)
 			f.resendOffers(op.session.Client())
 		}
 	case opnumDestroySession:
@@ -344,8 +337,8 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 	f.bindCreated(nowNS)
 	defer f.leasesEnded.Signal()
 	var out [][]byte
-	f.v.View(func(tx *volume.Tx) {
-		for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
+	f.v.View(func(*volume.Tx) {
+for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
 			kind := byte(commandExpire)
 			if end.Lapse {
 				kind = commandLapse
@@ -353,7 +346,6 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 			out = append(out, clientCommand(kind, end.Client))
 		}
 		f.opens.pruneSlots(f.p.sessions, nowNS)
-		out = append(out, returnCommands(f.idleWriteDelegations(tx, nowNS))...)
 		f.mu.Lock()
 		defer f.mu.Unlock()
 		out = append(out, f.checkOffers(nowNS)...)
@@ -364,12 +356,6 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 		for id := range f.sessions {
 			if _, st := f.p.sessions.Session(id); st != statusOK {
 				delete(f.sessions, id)
-			}
-		}
-		f.shortTicksLeft = max(f.shortTicksLeft-1, 0)
-		for id := range f.unreachable {
-			if !f.p.table.Delegations.HoldsDelegations(id) {
-				delete(f.unreachable, id)
 			}
 		}
 		for id, a := range f.probes {

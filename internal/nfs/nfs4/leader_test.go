@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"testing"
@@ -29,9 +28,6 @@ type fakeConn struct {
 	// received.
 	caches    bool
 	compounds int
-	// attrs is the answer to CB_GETATTR, and asked counts those calls.
-	attrs      [2]uint64 // change, size
-	probeState int
 	// nulls, if not nil, supplies the results of CB_NULL calls.
 	nulls chan error
 }
@@ -75,13 +71,6 @@ func (f *fakeConn) Call(_ context.Context, prog, vers, proc uint32, auth *rpc.Au
 		seqRes = &nfsv4.CbSequence4res_NFS4_OK{}
 	}
 	results := []nfsv4.NfsCbResop4{&nfsv4.NfsCbResop4_OP_CB_SEQUENCE{Opcbsequence: seqRes}}
-	if _, ok := a.Argarray[len(a.Argarray)-1].(*nfsv4.NfsCbArgop4_OP_CB_GETATTR); ok && st == nfsv4.NFS4_OK {
-		f.probeState++
-		vals := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, f.attrs[0]), f.attrs[1])
-		results = append(results, &nfsv4.NfsCbResop4_OP_CB_GETATTR{Opcbgetattr: &nfsv4.CbGetattr4res_NFS4_OK{Resok4: nfsv4.CbGetattr4resok{
-			ObjAttributes: nfsv4.Fattr4{Attrmask: []uint32{1<<attrChange | 1<<attrSize}, AttrVals: vals},
-		}}})
-	}
 	var b bytes.Buffer
 	_, err := (&nfsv4.CbCompound4res{Status: st, Resarray: results}).WriteTo(&b)
 	return b.Bytes(), err

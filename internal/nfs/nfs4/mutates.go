@@ -3,7 +3,6 @@ package nfs4
 import (
 	"sync"
 
-	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/xdr"
 )
@@ -78,8 +77,7 @@ func OperationName(op uint32) string {
 }
 
 // Changes implements volume.Changer. WRITE is not listed because it follows an OPEN, which cannot
-// succeed while another client has a delegation. A write delegation conflicts with any OPEN,
-// regardless of the access mode.
+// succeed while another client has a delegation.
 func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.Inode)) {
 	changes := func(n *volume.Inode) {
 		if n != nil && n.Type == volume.TypeFile {
@@ -89,8 +87,8 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	p.peek(tx, req, func(c *compound, op uint32) {
 		switch a := &c.a; op {
 		case opnumOpen:
-			if n := c.peekFile(&c.cur); a.open.access&locks.AccessWrite != 0 || n != nil && p.locks.WriteDelegated(n.Ino) {
-				changes(n)
+			if !a.open.readOnly() {
+				changes(c.peekFile(&c.cur))
 			}
 		case opnumSetattr, opnumSetXattr, opnumRemoveXattr:
 			changes(c.peekFile(&c.cur))

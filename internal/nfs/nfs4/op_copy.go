@@ -124,7 +124,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 		}
 		first = false
 		src, dst, from := c.peekFile(&c.saved), c.peekFile(&c.cur), c.a.source.offset
-		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly || p.locks.WriteDelegated(src.Ino) ||
+		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly || 
 			tx.MayOpen(c.cred(c.saved.rule), src, true, false) != statusOK || tx.MayOpen(c.cred(c.cur.rule), dst, false, true) != statusOK {
 			return
 		}
@@ -158,9 +158,6 @@ func (c *compound) copySource() (*volume.Inode, status) {
 	n, st := c.regularFile()
 	if st == statusOK {
 		st = c.checkIO(n, sid, locks.AccessRead)
-	}
-	if st == statusOK {
-		st = c.tx.Observe(n)
 	}
 	return n, st
 }

@@ -76,9 +76,6 @@ func (c *compound) beginRead(overhead int) (n *volume.Inode, count uint64, st st
 	if st == statusOK {
 		st = c.checkIO(n, sid, locks.AccessRead)
 	}
-	if st == statusOK {
-		st = c.tx.Observe(n)
-	}
 	if st != statusOK {
 		return nil, 0, st
 	}
@@ -120,17 +117,6 @@ func (c *compound) readInApply() status {
 // opWrite is WRITE (RFC 8881 section 18.32). It always returns FILE_SYNC4, because the reply is
 // sent only after the log entry is on a majority of disks.
 func opWrite(c *compound) status {
-	st := c.write()
-	switch st {
-	case volume.ErrNoSpace, volume.ErrDQuot, volume.ErrFBig, volume.ErrROFS, volume.ErrAccess:
-		if c.p.table.Delegations.RefuseWrite(&c.kv, c.client, c.cur.h.Ino, c.tx.Now()) {
-			return errDelay
-		}
-	}
-	return st
-}
-
-func (c *compound) write() status {
 	n, st := c.writableFile()
 	if st != statusOK {
 		return st
@@ -181,9 +167,6 @@ func opSeek(c *compound) status {
 		return st
 	}
 	if st := c.checkIO(n, sid, locks.AccessRead); st != statusOK {
-		return st
-	}
-	if st := c.tx.Observe(n); st != statusOK {
 		return st
 	}
 	at, eof, st := c.tx.Seek(n, c.a.offset, c.a.typ == contentHole)

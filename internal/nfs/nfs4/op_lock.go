@@ -65,9 +65,6 @@ func opLockT(c *compound) status {
 	if !c.tx.MayOpenAtAll(c.cred(c.cur.rule), n, c.cur.rule) {
 		return volume.ErrAccess
 	}
-	if st := c.tx.Observe(n); st != statusOK {
-		return st
-	}
 	d, st := c.p.table.Opens.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)
 	if st == errDenied {
 		return c.encodeDenied(&d)

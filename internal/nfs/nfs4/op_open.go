@@ -25,7 +25,6 @@ const openResultFlags = 0x04 | 0x08 | 0x20
 const (
 	delegateNone    = 0
 	delegateRead    = 1
-	delegateWrite   = 2
 	delegateNoneExt = 3
 
 	whyNotWanted = 0
@@ -261,7 +260,7 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 		return locks.StateID{}, st
 	}
 	args := c.stateArgs(g.n.Ino)
-	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino) || c.p.locks.WriteDelegated(g.n.Ino)
+	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino) 
 	if c.tx.ReadOnly() {
 		if g.truncate || breaksDelegation || c.mayDelegate(g) {
 			return locks.StateID{}, c.needsLog()

@@ -98,11 +98,8 @@ func (r *readdir) addEntry(ent volume.DirEntry) bool {
 // addInode appends an entry with attributes of its inode.
 func (r *readdir) addInode(ent volume.DirEntry) bool {
 	n, st := r.c.tx.Inode(ent.Ino, ent.Gen)
-	switch st {
-	case volume.ErrAccess: // a directory of a snapshot that has been exported since
+	if st == volume.ErrAccess { // a directory of a snapshot that has been exported since
 		return r.addInaccessible(ent, st)
-	case statusOK:
-		n, st = r.c.visibleInode(n, r.c.a.bits)
 	}
 	if st != statusOK {
 		return r.addAttrError(ent.Cookie, ent.Name, st)

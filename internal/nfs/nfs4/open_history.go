@@ -13,11 +13,8 @@ const (
 	openHistoryTTL = 60e9
 )
 
-// openHistory is the leader's record of which clients recently opened which files, and with what
-// access. A delegation costs one log entry when it is returned and saves two entries for each
-// further open, so delegations are granted for files that are reopened. Write delegations are
-// granted only on the third open, because they also slow down readers and many files are written
-// exactly twice.
+// openHistory is the leader's record of which clients recently opened which files for reading. A delegation costs one log entry when it is returned and saves two entries for each
+// further open, so delegations are granted for files that are reopened. 
 type openHistory struct {
 	mu            sync.Mutex
 	rotatedAt     int64 // when recent was last emptied
@@ -26,26 +23,18 @@ type openHistory struct {
 
 // record adds an applied OPEN to the history, both by handle and by name, because the client may
 // use either next time.
-func (o *openHistory) record(client locks.ClientID, g *openState, writes bool) {
+func (o *openHistory) record(client locks.ClientID, g *openState) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.recent == nil || len(o.recent) >= maxOpenHistory {
 		o.rotate()
 	}
-	o.add(openHistoryKey{client: client, ino: g.n.Ino, writes: writes})
+	o.recent[openHistoryKey{client: client, ino: g.n.Ino}.digest()] = struct{}{}
 	if g.dir != nil {
-		o.add(openHistoryKey{client: client, ino: g.dir.Ino, name: g.name, writes: writes})
+		o.recent[openHistoryKey{client: client, ino: g.dir.Ino, name: g.name}.digest()] = struct{}{}
 	}
 }
 
-func (o *openHistory) add(w openHistoryKey) {
-	h := w.digest()
-	if w.writes && o.has(h) {
-		w.twice = true
-		o.recent[w.digest()] = struct{}{}
-	}
-	o.recent[h] = struct{}{}
-}
 
 func (o *openHistory) has(h uint64) bool {
 	_, recent := o.recent[h]
@@ -67,12 +56,11 @@ func (o *openHistory) seenRecently(w *openHistoryKey, nowNS int64) bool {
 }
 
 // ShouldDelegate reports whether a request is an OPEN that should get a delegation. That is the
-// case if the client asks for one, or has recently opened the file with the same access often
-// enough to benefit. The caller stores the result in Request.Delegate.
+// case if the client asks for one, or has recently opened the file for reading. The caller stores the result in Request.Delegate.
 func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
-	if sum.Operation != opnumOpen || nowNS < f.holdUntil.Load() {
+	if !sum.opensToRead || nowNS < f.holdUntil.Load() {
 		return false
 	}
-	allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates(sum.open.writes)
+	allowed := f.p.cfg.Delegates == nil || f.p.cfg.Delegates()
 	return allowed && (sum.wantsDelegation || f.openHistory.seenRecently(&sum.open, nowNS))
 }

@@ -39,11 +39,8 @@ type Config struct {
 	Limits state.Limits
 	// Replies is the cache that makes NFSv4.0 requests execute once. It is required.
 	Replies ReplyCache
-	// Delegates, if set, reports whether write delegations (if writes is true) or read delegations
-	// are enabled. Only the leader calls it, so it may differ between replicas.
-	Delegates func(writes bool) bool
-	// Rules, if set, returns a client's current access rules. Only the leader calls it.
-	Rules func(client netip.AddrPort) []volume.Rule
+	// Delegates, if set, reports whether delegations are enabled. Only the leader calls it, so it may differ between replicas.
+	Delegates func() bool
 }
 
 // Program implements NFS version 4 as a volume.Program.
@@ -134,7 +131,6 @@ const (
 	commandOverdue       = 7  // u64 delegation: it was not returned in time
 	commandForget        = 8  // u64 delegation: its client has had time to learn of the revocation
 	commandRecall        = 9  // u64 client ID, u64 inodes: the client is about to change these files; see Conflict
-	commandInquiryResult = 10 // u64 client ID, u64 n, n u64 delegations, u64 m, m u64 delegations, u64 inodes; see Inquiry
 	commandCallbackSeq   = 11 // pairs of session ID and u32 callback sequence number
 	commandReturn        = 12 // u64 delegations: recall them, although no request conflicts with them
 	commandSettle        = 13 // see settlement
@@ -212,8 +208,6 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		}
 	case commandSettle:
 		p.applySettlement(tx, d)
-	case commandInquiryResult:
-		p.applyInquiry(tx, d)
 	case commandCallbackSeq:
 		for d.Err() == nil && d.Remaining() > 0 {
 			if id, seq := d.Fixed(len(state.SessionID{})), d.Uint32(); d.Err() == nil {

@@ -26,7 +26,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 				conn := newFakeConn(t)
 				c := s.session(conn, "a")
 				fh, dir := c.create("f", "content"), c.data()
-				sid := c.writer(t, "f")
+				sid := c.reader(t, "f")
 				worthwhile := func(now int64) bool {
 					req := s.request(c.sequence(), putfh(dir), open("o", "f", 1|wantRead, 0, noCreate()))
 					c.seq--

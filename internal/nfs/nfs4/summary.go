@@ -37,10 +37,11 @@ type Summary struct {
 	// they have users or groups by name.
 	asked        bitmap
 	repliesNames bool
-	// open describes the file if the main operation is an OPEN, and wantsDelegation is set if that
-	// OPEN asks for a delegation.
-	open            openHistoryKey
-	wantsDelegation bool
+	// opensToRead is set if the main operation is an OPEN without write access. open then
+// describes its file, and wantsDelegation is set if it asks for a delegation.
+opensToRead bool
+open openHistoryKey
+wantsDelegation bool
 	// uses lists the stateids that may be those of unlogged opens.
 	uses []stateUse
 	// destroys is the client of a DESTROY_CLIENTID.
@@ -168,8 +169,7 @@ func (s *Summary) recordOperation(op uint32, info *opInfo, a *args, current volu
 	case opnumPutFH:
 		s.open.ino, _ = volume.HandleInode(a.fh)
 	case opnumOpen:
-		writes := a.open.access&locks.AccessWrite != 0
-		s.open.client, s.open.writes, s.open.twice = s.client(), writes, writes
+		s.open.client, s.opensToRead = s.client(), a.open.readOnly()
 		if a.open.claim == claimNull {
 			s.open.name = a.open.name
 		}

@@ -268,7 +268,7 @@ func (c *compound) beginBypass() {
 // compound may change them. It may not if it is a duplicate, or is about to be executed again.
 func (c *compound) claimSlot() bool {
 	b := &c.bypass
-	if c.req.PendingCallbacks.Pending() || !c.tx.Hold() {
+	if  !c.tx.Hold() {
 		return false
 	}
 	b.opens.mu.Lock()

@@ -182,7 +182,7 @@ func (p *Program) Changes(tx *volume.Tx, req *volume.Request, fn func(*volume.In
 	}
 	c := call{p: p, tx: tx, req: req, proc: proc, a: a}
 	writes := a.exclusive || a.access&locks.AccessWrite != 0 || a.mode&locks.DenyRead != 0
-	if n, st := c.file(); st == granted && (writes || p.locks.WriteDelegated(n.Ino)) {
+	if n, st := c.file(); st == granted && writes {
 		fn(n)
 	}
 }
@@ -227,7 +227,7 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	} else {
 		c.run()
 	}
-	if h := tx.PendingCallbacks(); message && (h == nil || !h.Pending()) && tx.Hold() { // if callbacks are pending, the request is executed again later
+	if message && tx.Hold() {
 		p.answerMessage(req, proc, c.e.Bytes())
 	}
 	return rpc.Success
@@ -370,7 +370,7 @@ func (c *call) test() {
 		return
 	}
 	l := c.a.lock(address(c.req), n.Ino)
-	held, svid, got := c.p.locks.TestV3(c.tx, &l)
+	held, svid, got := c.p.locks.TestV3(&l)
 	c.e.Uint32(uint32(statusOf(got)))
 	if got != locks.ErrDenied {
 		return

@@ -60,7 +60,6 @@ const (
 	AwaitDelegations             // wait for Conflict
 	AwaitOpens                   // wait for OpensLogged
 	AwaitSlots                   // call Server.AcquireSlots
-	AwaitCallbacks               // call gateway.Gateway.RunCallbacks
 	AwaitRepair                  // fetch FaultyBlocks from another replica, and set RepairErr
 	AwaitSource                  // wait for SourcePause
 	AwaitSuccessor               // start a transfer of leadership, or set Stranded if there is no successor
@@ -135,7 +134,7 @@ func (s *Server) LeavesReader(r *Request, next Next) bool {
 		return true // one user's lookup must not block the client's other users
 	case AwaitRepair, AwaitOpens, AwaitLog:
 		return true // the client's other requests need not wait for another node
-	case AwaitDelegations, AwaitCallbacks:
+	case AwaitDelegations:
 		return true // the awaited messages may arrive on the same connection
 	case AwaitSlots:
 		return !s.SlotsFree(r)
@@ -249,9 +248,6 @@ func (s *Server) read(r *Request, d Driver) Next {
 		}
 		r.stage = escaping
 		return AwaitSuccessor
-	case errors.Is(err, gateway.ErrCallbacksPending):
-		s.releaseSlots(r)
-		return AwaitCallbacks
 	case errors.Is(err, gateway.ErrNeedsLog):
 		s.releaseSlots(r)
 		putReply(r.reply.Bytes())

@@ -60,7 +60,7 @@ func (d *driver) expect(calls string, want Next) {
 	if got := d.took(); got != calls || next != want {
 		d.t.Fatalf("got %q and wait %d, want %q and wait %d", got, next, calls, want)
 	}
-	if d.slots > 0 && slices.Contains([]Next{Finished, AwaitRepair, AwaitCallbacks, AwaitDelegations}, next) {
+	if d.slots > 0 && slices.Contains([]Next{Finished, AwaitRepair,  AwaitDelegations}, next) {
 		d.t.Errorf("it keeps its slots during wait %d", next)
 	}
 }

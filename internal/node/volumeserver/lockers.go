@@ -190,8 +190,6 @@ func (s *udpServer) execute(ctx context.Context, d *datagram, req *gateway.Reque
 		}
 	}
 	switch {
-	case errors.Is(err, gateway.ErrCallbacksPending):
-		s.after(ctx, d, req, func() { s.gate.RunCallbacks(ctx, req) })
 	case errors.Is(err, gateway.ErrOpensPending):
 		s.after(ctx, d, req, func() {
 			select {

@@ -143,8 +143,6 @@ func (q *requests) await(r *request, next serving.Next) {
 		}
 	case serving.AwaitSlots:
 		q.serving.AcquireSlots(q.ctx, &r.Request)
-	case serving.AwaitCallbacks:
-		q.gate.RunCallbacks(q.ctx, &r.Request.Request)
 	case serving.AwaitRepair:
 		r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks())
 	case serving.AwaitSource:

@@ -113,8 +113,8 @@ func Open(ctx context.Context, v *cluster.Volume, c *Config) (_ *Server, err err
 	s.kerberos.configure(v)
 	s.tls.configure(v)
 	exports, groups := s.access.exports, s.access.groups
-	delegates := func(writes bool) bool { return s.spec.Load().Delegates(writes) }
-	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates, Rules: exports.RulesFrom}, exports.ClientList)
+	delegates := func() bool { return s.spec.Load().Delegates() }
+	nfs, programs := newPrograms(nfs4.Config{Delegates: delegates}, exports.ClientList)
 	s.nfs4, s.leadership.lockers = nfs, newLockers(in, programs)
 	if err := s.openFiles(v, c, programs); err != nil {
 		return nil, err

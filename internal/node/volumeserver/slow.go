@@ -16,7 +16,6 @@ import (
 // waitNames names each wait in the log. docs/how-to/troubleshoot.md explains the names.
 var waitNames = [waitKinds]string{
 	awaitOwnName: "DNS", awaitHostNames: "DNS", serving.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
-	serving.AwaitDelegations: "delegations", serving.AwaitCallbacks: "delegations",
 	serving.AwaitOpens: "commit", serving.AwaitSlots: "earlier reads",
 	serving.AwaitRepair: "repair", serving.AwaitSource: "repair",
 	serving.AwaitSuccessor: "leadership", serving.AwaitRetry: "leadership", serving.AwaitLease: "leadership",

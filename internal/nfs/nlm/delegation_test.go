@@ -13,9 +13,9 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
-// writer creates an NFSv4 client with a write delegation of the file, and returns a function that
+// reader creates an NFSv4 client with a read delegation of the file, and returns a function that
 // returns the delegation.
-func (s *server) writer() (giveBack func()) {
+func (s *server) reader() (giveBack func()) {
 	var session [16]byte
 	seq := uint32(0)
 	do := func(ops ...nfsv4.NfsArgop4) []nfsv4.NfsResop4 {
@@ -38,7 +38,7 @@ func (s *server) writer() (giveBack func()) {
 		return res.Resarray
 	}
 	id := do(&nfsv4.NfsArgop4_OP_EXCHANGE_ID{OpexchangeId: nfsv4.ExchangeId4args{
-		EiaClientowner: nfsv4.ClientOwner4{CoOwnerid: []byte("writer")}, EiaStateProtect: &nfsv4.StateProtect4A_SP4_NONE{},
+		EiaClientowner: nfsv4.ClientOwner4{CoOwnerid: []byte("reader")}, EiaStateProtect: &nfsv4.StateProtect4A_SP4_NONE{},
 	}})[0].(*nfsv4.NfsResop4_OP_EXCHANGE_ID).OpexchangeId.(*nfsv4.ExchangeId4res_NFS4_OK).EirResok4
 	channel := nfsv4.ChannelAttrs4{CaMaxrequestsize: 8192, CaMaxresponsesize: 8192, CaMaxresponsesizeCached: 4096, CaMaxoperations: 8, CaMaxrequests: 1}
 	session = do(&nfsv4.NfsArgop4_OP_CREATE_SESSION{OpcreateSession: nfsv4.CreateSession4args{
@@ -48,24 +48,24 @@ func (s *server) writer() (giveBack func()) {
 	do(&nfsv4.NfsArgop4_OP_RECLAIM_COMPLETE{})
 	file := &nfsv4.NfsArgop4_OP_PUTFH{Opputfh: nfsv4.Putfh4args{Object: s.fh}}
 	opened := do(file, &nfsv4.NfsArgop4_OP_OPEN{Opopen: nfsv4.Open4args{
-		ShareAccess: 3, Owner: nfsv4.OpenOwner4{Owner: []byte("o")}, Openhow: &nfsv4.Openflag4_default{}, Claim: &nfsv4.OpenClaim4_CLAIM_FH{},
+		ShareAccess: 1, Owner: nfsv4.OpenOwner4{Owner: []byte("o")}, Openhow: &nfsv4.Openflag4_default{}, Claim: &nfsv4.OpenClaim4_CLAIM_FH{},
 	}})[2].(*nfsv4.NfsResop4_OP_OPEN).Opopen.(*nfsv4.Open4res_NFS4_OK).Resok4
 	do(file, &nfsv4.NfsArgop4_OP_CLOSE{Opclose: nfsv4.Close4args{OpenStateid: opened.Stateid}})
-	given, ok := opened.Delegation.(*nfsv4.OpenDelegation4_OPEN_DELEGATE_WRITE)
+	given, ok := opened.Delegation.(*nfsv4.OpenDelegation4_OPEN_DELEGATE_READ)
 	if !ok {
 		s.t.Fatalf("delegation %T", opened.Delegation)
 	}
 	return func() {
-		do(file, &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: given.Write.Stateid}})
+		do(file, &nfsv4.NfsArgop4_OP_DELEGRETURN{Opdelegreturn: nfsv4.Delegreturn4args{DelegStateid: given.Read.Stateid}})
 	}
 }
 
-// A client with a write delegation may have locked the file locally. Until the delegation is
-// returned, no other client gets a lock, even a shared one, or a successful lock test.
-func TestLocksWithWriteDelegation(t *testing.T) {
+// A client with a read delegation may have locked the file locally. Until the delegation is
+// returned, no other client gets an exclusive lock or write access.
+func TestLocksWithDelegation(t *testing.T) {
 	s := newServer(t)
-	giveBack := s.writer()
-	share := encode(t, &nlm.Nlm4Shareargs{Cookie: []byte("cookie"), Share: nlm.Nlm4Share{CallerName: "a", Fh: s.fh, Access: nlm.FSA_R}})
+	giveBack := s.reader()
+	share := encode(t, &nlm.Nlm4Shareargs{Cookie: []byte("cookie"), Share: nlm.Nlm4Share{CallerName: "a", Fh: s.fh, Access: nlm.FSA_RW}})
 	shares := func() nlm.Nlm4Stats {
 		var res nlm.Nlm4Shareres
 		if _, err := res.ReadFrom(bytes.NewReader(s.log(rpc.ProgNLM, Version, procShare, share))); err != nil {
@@ -73,22 +73,17 @@ func TestLocksWithWriteDelegation(t *testing.T) {
 		}
 		return res.Stat
 	}
-	test := encode(t, &nlm.Nlm4Testargs{Cookie: []byte("cookie"), Alock: s.lock("a", 1)})
-	req := volume.Request{Client: s.client, Rules: []volume.Rule{s.rule}, Call: rpc.Call{Prog: rpc.ProgNLM, Vers: Version, Proc: procTest, Args: test}}
-	if err := s.v.Read(&req, xdr.NewEncoder(nil)); err != nil || !req.PendingCallbacks.Pending() {
-		t.Errorf("a test of the lock waits for nobody: %v", err)
-	}
 	wantStat(t, "share", shares(), nlm.NLM4_DENIED_GRACE_PERIOD)
-	wantStat(t, "shared lock", s.reads("a", 1), nlm.NLM4_DENIED_GRACE_PERIOD)
+	wantStat(t, "lock", s.locks("a", 1, false), nlm.NLM4_DENIED_GRACE_PERIOD)
 	giveBack()
 	wantStat(t, "share after the return", shares(), nlm.NLM4_GRANTED)
-	wantStat(t, "shared lock after the return", s.reads("a", 1), nlm.NLM4_GRANTED)
+	wantStat(t, "lock after the return", s.locks("a", 1, false), nlm.NLM4_GRANTED)
 }
 
 // The holder of a delegation decides on access from its cache, so an ACL must not change under it.
 func TestSetACLWithDelegation(t *testing.T) {
 	s := newServer(t)
-	giveBack := s.writer()
+	giveBack := s.reader()
 	e := xdr.NewEncoder(nil)
 	e.Opaque(s.fh)
 	for _, v := range []uint32{1, 3, 3, 1, 0, 6, 4, 0, 0, 32, 0, 0, 0, 0} { // u::rw-,g::---,o::---
