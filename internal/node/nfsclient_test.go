@@ -5,28 +5,23 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"testing"
 	"time"
 
-	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/nodetest"
 )
 
-// TestNFSClient checks package nfsclient and the benchmarks of package loadgen against a node.
+// TestNFSClient checks package nfsclient against a node.
 func TestNFSClient(t *testing.T) {
 	nodetest.Run(t, func(t *testing.T) {
 		c := newCluster(t, nodetest.Options{Roles: []cluster.Role{cluster.RoleData}}).startAll()
 		ctx := c.Context()
 		for _, version := range []string{"4.1", "3"} {
 			exerciseClient(ctx, t, c.Mount(version, "/data"))
-			mount := nfsclient.Config{Address: c.Addr, Export: "/data", Version: version}
-			_, err := loadgen.Bench(ctx, loadgen.BenchConfig{Mount: mount, Bytes: 2 << 20, Duration: 10 * time.Millisecond, Files: 20, Entries: 100, Pids: []int{os.Getpid()}})
-			c.Must(err)
 		}
 		a, b := c.Mount("4.1", "/data").(*nfsclient.V4), c.Mount("4.1", "/data").(*nfsclient.V4)
 		exerciseLocks(ctx, t, a, b)

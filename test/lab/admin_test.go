@@ -15,7 +15,6 @@ import (
 	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/cluster"
 	"holdfast/test/lab/work"
 )
@@ -221,7 +220,7 @@ func holdLock(t *testing.T, e Export, guests []*Guest) (loads []*Load, check fun
 	}
 }
 
-func pidsOf(c *Cluster) (pids loadgen.Processes) {
+func pidsOf(c *Cluster) (pids Processes) {
 	for _, n := range c.Nodes {
 		pids = append(pids, n.Process.Pid())
 	}

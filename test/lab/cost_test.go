@@ -92,11 +92,11 @@ func TestCostOfWork(t *testing.T) {
 	t.Run("scrape", func(t *testing.T) {
 		const scrapes = 20
 		leader, text := awaitHealthy(t, c), ""
-		before := pidsOf(c).Usage()
+		before := pidsOf(c).CPU()
 		for range scrapes {
 			text = scrape(t, leader)
 		}
-		seconds := pidsOf(c).Usage().Since(before).CPUSeconds / scrapes
+		seconds := (pidsOf(c).CPU() - before).Seconds() / scrapes
 		t.Logf("a scrape takes %.0f ms of CPU", seconds*1e3)
 		// These are the rules of `promtool check metrics`.
 		if problems, err := promlint.New(strings.NewReader(text)).Lint(); err != nil || len(problems) > 0 {

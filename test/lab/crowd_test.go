@@ -18,7 +18,6 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -37,7 +36,7 @@ type crowd struct {
 	Clients int
 	Change  bool // whether the clients modify or only read
 	Leader  int  // the process to kill
-	Others  loadgen.Processes
+	Others  Processes
 }
 
 // crowdVariable names the environment variable that describes the crowd for TestManyClients to run.
@@ -118,8 +117,8 @@ func (c *crowd) run(t *testing.T) {
 	})
 	runtime.GC()
 	debug.SetGCPercent(-1) // the nodes share these CPUs
-	self, waits := loadgen.Processes{os.Getpid()}, make([]time.Duration, c.Clients)
-	start, nodes, own := time.Now(), c.Others.Usage(), self.Usage()
+	self, waits := Processes{os.Getpid()}, make([]time.Duration, c.Clients)
+	start, nodes, own := time.Now(), c.Others.CPU(), self.CPU()
 	if err := syscall.Kill(c.Leader, syscall.SIGKILL); err != nil {
 		t.Fatal(err)
 	}
@@ -134,6 +133,6 @@ func (c *crowd) run(t *testing.T) {
 	})
 	slices.Sort(waits)
 	fmt.Printf("%d clients wait %v to %v, %v in the median; CPU of the nodes %.2f s, of the clients %.2f s\n",
-		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], c.Others.Usage().Since(nodes).CPUSeconds, self.Usage().Since(own).CPUSeconds)
+		c.Clients, waits[0], waits[c.Clients-1], waits[c.Clients/2], (c.Others.CPU() - nodes).Seconds(), (self.CPU() - own).Seconds())
 	c.each(t, 64, func(i int) error { return files[i].Close(ctx) })
 }

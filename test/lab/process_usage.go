@@ -13,8 +13,22 @@ import (
 const clockTick = 10 * time.Millisecond
 
 // CPU returns the CPU time that the process has used so far.
-func (p *Process) CPU() (time.Duration, error) {
-	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", p.Pid()))
+func (p *Process) CPU() (time.Duration, error) { return cpuOf(p.Pid()) }
+
+// Processes lists the IDs of processes.
+type Processes []int
+
+// CPU returns the CPU time that the processes have used so far. One that has exited counts as zero.
+func (p Processes) CPU() (sum time.Duration) {
+	for _, pid := range p {
+		used, _ := cpuOf(pid)
+		sum += used
+	}
+	return sum
+}
+
+func cpuOf(pid int) (time.Duration, error) {
+	data, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if err != nil {
 		return 0, err
 	}

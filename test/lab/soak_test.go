@@ -3,6 +3,7 @@
 package lab
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"io/fs"
@@ -13,7 +14,6 @@ import (
 	"time"
 
 	"holdfast/internal/cli/demo"
-	"holdfast/internal/cli/loadgen"
 	"holdfast/internal/wire/nfsclient"
 )
 
@@ -25,7 +25,11 @@ type resourceUsage struct{ memoryMB, descriptors, diskMB int64 }
 // recordPeak raises h to a node's current usage.
 func (h *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 	t.Helper()
-	memory, _, err := loadgen.Processes{pid}.Memory()
+	var size, resident int64
+	pages, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", pid))
+	if err == nil {
+		_, err = fmt.Sscan(string(pages), &size, &resident)
+	}
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -40,7 +44,7 @@ func (h *resourceUsage) recordPeak(t *testing.T, pid int, dir string) {
 		}
 		return nil
 	})
-	*h = resourceUsage{max(h.memoryMB, memory/1e6), max(h.descriptors, int64(len(open))), max(h.diskMB, disk/1e6)}
+	*h = resourceUsage{max(h.memoryMB, resident*int64(os.Getpagesize())/1e6), max(h.descriptors, int64(len(open))), max(h.diskMB, disk/1e6)}
 }
 
 // TestSoak makes a series of clients mount from two data nodes and a witness, and write, read, list
@@ -63,12 +67,7 @@ func TestSoak(t *testing.T) {
 		for range *soakFor / 3 / every { // the same work in each third, however busy the machine is
 			<-pace.C
 			clients++
-			if _, err := loadgen.Bench(t.Context(), loadgen.BenchConfig{
-				Mount: nfsclient.Config{Address: c.Addr, Export: demo.Export, Version: []string{"3", "4.1"}[clients%2]},
-				Bytes: 4 << 20, Duration: 10 * time.Millisecond, Files: 32, Entries: 100,
-			}); err != nil {
-				t.Fatalf("client %d: %v", clients, err)
-			}
+			useOnce(t, nfsclient.Config{Address: c.Addr, Export: demo.Export, Version: []string{"3", "4.1"}[clients%2]})
 			for i, pid := range c.PIDs() {
 				most[i][third].recordPeak(t, pid, c.Nodes[i].Dir)
 			}
@@ -87,4 +86,30 @@ func TestSoak(t *testing.T) {
 			t.Errorf("the witness holds %d MB", last.memoryMB)
 		}
 	}
+}
+
+// useOnce mounts an export, writes, reads, lists and removes files of many sizes, and unmounts.
+func useOnce(t *testing.T, cfg nfsclient.Config) {
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	const files = 100
+	ctx, data := t.Context(), make([]byte, 1<<20)
+	c, err := nfsclient.Mount(ctx, cfg)
+	must(err)
+	for i := range files {
+		f, err := c.Open(ctx, c.Root(), fmt.Sprint(i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
+		must(err)
+		must(f.Write(ctx, data[:len(data)>>(i%20)], 0, nfsclient.FileSync))
+		_, _, err = f.Read(ctx, data, 0)
+		must(errors.Join(err, f.Close(ctx)))
+	}
+	must(c.ReadDir(ctx, c.Root(), true, func(nfsclient.DirEntry) error { return nil }))
+	for i := range files {
+		must(c.Remove(ctx, c.Root(), fmt.Sprint(i)))
+	}
+	must(c.Close(ctx))
 }

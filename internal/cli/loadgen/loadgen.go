@@ -1,5 +1,4 @@
-// Package loadgen generates load on an NFS server through package nfsclient. Bench measures the
-// throughput, latency and CPU time of common operations. Workload checks correctness: it writes,
+// Package loadgen checks an NFS server under load, for the demo. A Workload writes,
 // locks, creates and renames until it is stopped, records every acknowledgment, and finally reports
 // whether the server kept everything that it acknowledged.
 package loadgen

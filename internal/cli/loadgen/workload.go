@@ -27,8 +27,6 @@ type WorkloadConfig struct {
 	// Names is the number of files that the create-and-rename worker keeps. Older files are
 	// removed. Default 200.
 	Names int
-	// ProbeInterval is how often the probe writes. Default 10 ms.
-	ProbeInterval time.Duration
 	// LockInterval is how often another client tests a held lock. Default 20 ms.
 	LockInterval time.Duration
 }
@@ -41,11 +39,10 @@ func (cfg *WorkloadConfig) setDefaults() {
 	setDefault(&cfg.FileBytes, 8<<20)
 	setDefault(&cfg.Files, 8)
 	setDefault(&cfg.Names, 200)
-	setDefault(&cfg.ProbeInterval, 10*time.Millisecond)
 	setDefault(&cfg.LockInterval, 20*time.Millisecond)
 }
 
-func setDefault[T int | int64 | time.Duration](v *T, def T) {
+func setDefault[T int | time.Duration](v *T, def T) {
 	if *v == 0 {
 		*v = def
 	}
@@ -68,7 +65,7 @@ type worker interface {
 type Workload struct {
 	cfg        WorkloadConfig
 	dir        nfsclient.Handle
-	probe      *probe
+	acks       ackLog // of the first writer
 	lockWorker *lockWorker
 	workers    []worker
 
@@ -118,7 +115,7 @@ func (w *Workload) prepare(ctx context.Context) error {
 	if w.dir, err = first.Mkdir(ctx, first.Root(), w.cfg.Dir, 0o755); err != nil {
 		return err
 	}
-	makers := []func(context.Context) (worker, error){w.newProbe, w.newLockWorker, w.newCounter, w.newNames}
+	makers := []func(context.Context) (worker, error){w.newLockWorker, w.newCounter, w.newNames}
 	for i := range w.cfg.Writers {
 		makers = append(makers, func(ctx context.Context) (worker, error) { return w.newWriter(ctx, i) })
 	}
@@ -211,10 +208,10 @@ func (w *Workload) Live() Live {
 	return l
 }
 
-// Gap returns the longest time that the probe went without an acknowledged write in the window
+// Gap returns the longest time that a writer went without an acknowledged write in the window
 // [from, to]. A gap that extends beyond the window counts in full. A gap that is still open counts
 // until the end of the window.
-func (w *Workload) Gap(from, to time.Time) time.Duration { return w.probe.acks.gap(from, to) }
+func (w *Workload) Gap(from, to time.Time) time.Duration { return w.acks.gap(from, to) }
 
 // Stop waits for every worker to finish its current step and exit. The locks stay held. Stop may be
 // called more than once.
@@ -253,50 +250,10 @@ func (w *Workload) report() Report {
 }
 
 // Close stops the workload if it is running and closes its clients, which releases its locks. The
-// directory remains; see Remove.
+// directory remains.
 func (w *Workload) Close(ctx context.Context) {
 	w.Stop()
 	w.closeClients(ctx)
-}
-
-// Remove removes the workload's directory from the server. Call it after Verify and before Close.
-func (w *Workload) Remove(ctx context.Context) error {
-	w.Stop()
-	c, err := w.mount(ctx)
-	if err != nil {
-		return fmt.Errorf("loadgen: removing: %w", err)
-	}
-	if err := removeTree(ctx, c, w.dir); err != nil {
-		return fmt.Errorf("loadgen: removing: %w", err)
-	}
-	return c.Rmdir(ctx, c.Root(), w.cfg.Dir)
-}
-
-// removeTree recursively removes the contents of a directory.
-func removeTree(ctx context.Context, c nfsclient.Client, dir nfsclient.Handle) error {
-	var names []string
-	err := c.ReadDir(ctx, dir, false, func(e nfsclient.DirEntry) error {
-		names = append(names, e.Name)
-		return nil
-	})
-	for _, name := range names {
-		if err != nil {
-			return err
-		}
-		var h nfsclient.Handle
-		var a nfsclient.Attr
-		if h, a, err = c.Lookup(ctx, dir, name); err != nil {
-			return err
-		}
-		if a.Type != nfsclient.TypeDir {
-			err = c.Remove(ctx, dir, name)
-			continue
-		}
-		if err = removeTree(ctx, c, h); err == nil {
-			err = c.Rmdir(ctx, dir, name)
-		}
-	}
-	return err
 }
 
 // isStatus reports whether err is one of the statuses.

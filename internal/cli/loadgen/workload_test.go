@@ -11,7 +11,7 @@ import (
 func runWorkload(t *testing.T, s *fakeServer) Report {
 	t.Helper()
 	w, err := StartWorkload(t.Context(), WorkloadConfig{
-		Mount: s.mount, FileBytes: 64 << 10, Files: 3, Names: 20, ProbeInterval: time.Microsecond, LockInterval: time.Microsecond,
+		Mount: s.mount, FileBytes: 64 << 10, Files: 3, Names: 20, LockInterval: time.Microsecond,
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -20,7 +20,7 @@ func runWorkload(t *testing.T, s *fakeServer) Report {
 	enough := func() bool {
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		return s.calls["WRITE probe"] > 110 && s.calls["LOCKT held"] > 3*heldLocks && s.calls["WRITE counter"] > 40 && s.calls["WRITE writer-0-4"] > 0 &&
+		return s.calls["LOCKT held"] > 3*heldLocks && s.calls["WRITE counter"] > 40 && s.calls["WRITE writer-0-4"] > 0 &&
 			s.calls["WRITE writer-1-4"] > 1 && s.calls["RENAME name-00000030"] > 0
 	}
 	until(t, w, enough)
@@ -77,8 +77,8 @@ func TestWorkloadDetectsFaults(t *testing.T) {
 		{"rename executed twice", on("RENAME", "name-00000024", 1, twice), doubled},
 		{"removal executed twice", on("REMOVE", "name-00000005", 1, twice), doubled},
 		{"rename dropped", on("RENAME", "name-00000024", 1, drop), func(r Report) bool { return r.Lost+r.Doubled > 0 }},
-		{"locks forgotten", on("WRITE", "probe", 100, forget), unlocked},
-		{"an error", on("WRITE", "probe", 100, fail), failed},
+		{"locks forgotten", on("WRITE", "writer-0-3", 2, forget), unlocked},
+		{"an error", on("WRITE", "writer-0-3", 2, fail), failed},
 		{"an error of a lock", on("LOCK", "counter", 20, fail), failed},
 	}
 	for _, tt := range tests {
@@ -90,43 +90,6 @@ func TestWorkloadDetectsFaults(t *testing.T) {
 				t.Errorf("not found, or something else: %+v", r)
 			}
 		})
-	}
-}
-
-// TestWorkloadFindsLostProbe checks the probe's own writes, of which only the last round remains at
-// the end.
-func TestWorkloadFindsLostProbe(t *testing.T) {
-	s := newFakeServer()
-	w, err := StartWorkload(t.Context(), WorkloadConfig{Mount: s.mount, ProbeInterval: time.Microsecond})
-	if err != nil {
-		t.Fatal(err)
-	}
-	until(t, w, func() bool { return w.probe.acks.count() >= 10 })
-	w.Stop()
-	h, _, err := w.clients[0].Lookup(t.Context(), w.dir, probeName)
-	if err != nil {
-		t.Fatal(err)
-	}
-	n := w.probe.next - 1
-	clear(s.nodes[h].data[n%probeSlots*probeBytes:][:probeBytes])
-	r, err := w.Verify(t.Context())
-	if err != nil || r.Lost == 0 {
-		t.Errorf("not found: %+v, %v", r, err)
-	}
-}
-
-func TestWorkloadRemove(t *testing.T) {
-	s := newFakeServer()
-	w, err := StartWorkload(t.Context(), WorkloadConfig{Mount: s.mount})
-	if err != nil {
-		t.Fatal(err)
-	}
-	w.Stop()
-	if err := w.Remove(t.Context()); err != nil {
-		t.Fatal(err)
-	}
-	if left := len(s.nodes["root"].entries); left != 0 {
-		t.Errorf("%d entries are left", left)
 	}
 }
 

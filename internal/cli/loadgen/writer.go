@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"hash/crc32"
+	"time"
 
 	"holdfast/internal/wire/nfsclient"
 )
@@ -92,6 +93,9 @@ func (wr *writer) step(ctx context.Context) error {
 	}
 	f.acked += len(wr.buf)
 	wr.next++
+	if wr.id == 0 {
+		wr.w.acks.add(time.Now())
+	}
 	wr.w.recordOps(1, len(wr.buf))
 	return nil
 }
