@@ -70,7 +70,7 @@ func TestAdopt(t *testing.T) {
 		if n, eof, err := f.Read(ctx, buf, 0); n != 100_000 || !eof || err != nil || strings.Trim(string(buf[:n]), "x") != "" {
 			t.Errorf("read %d bytes, %v", n, err)
 		}
-		if err := f.Write(ctx, []byte("more"), 100_000, nfsclient.FileSync); err != nil {
+		if err := f.Write(ctx, []byte("more"), 100_000); err != nil {
 			t.Error(err)
 		}
 		if err := errors.Join(f.Close(ctx), c.Close(ctx)); err != nil {

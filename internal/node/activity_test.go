@@ -89,7 +89,7 @@ func TestSlowRequests(t *testing.T) {
 			send             func() error
 		}{
 			{"READ", "disk read", func() error { _, _, err := f.Read(ctx, content, 0); return err }},
-			{"WRITE", "apply", func() error { return f.Write(ctx, content, 0, nfsclient.FileSync) }},
+			{"WRITE", "apply", func() error { return f.Write(ctx, content, 0) }},
 		} {
 			line := regexp.MustCompile(`a request was slow.* waited="` + tt.cause + ` [^"]*" client=10[.0-9]+ user="uid 0" operation=` + tt.operation + ` file="/data/a\\nb"`)
 			time.AfterFunc(1100*time.Millisecond, d.hang(n, tt.operation == "READ", tt.operation == "WRITE"))

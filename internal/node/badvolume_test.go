@@ -104,7 +104,7 @@ func TestBadVolumeStopsAlone(t *testing.T) {
 					if tt.op == "read" {
 						_, _, _ = file.Read(ctx, make([]byte, len(content)), 0)
 					} else {
-						_ = file.Write(ctx, content, 0, nfsclient.FileSync)
+						_ = file.Write(ctx, content, 0)
 					}
 				}()
 				stopped()

@@ -59,7 +59,7 @@ func TestCheckContinues(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range 24 {
-			if err := large.Write(c.Context(), make([]byte, 1<<20), uint64(i)<<20, nfsclient.FileSync); err != nil {
+			if err := large.Write(c.Context(), make([]byte, 1<<20), uint64(i)<<20); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -116,7 +116,7 @@ func TestCheckUnderLoad(t *testing.T) {
 			t.Fatal(err)
 		}
 		for i := range 48 {
-			if err := large.Write(c.Context(), make([]byte, 1<<20), uint64(i)<<20, nfsclient.FileSync); err != nil {
+			if err := large.Write(c.Context(), make([]byte, 1<<20), uint64(i)<<20); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -139,7 +139,7 @@ func TestCheckUnderLoad(t *testing.T) {
 				content := make([]byte, 128<<10)
 				for n := 0; ctx.Err() == nil; n++ {
 					content[n%len(content)]++
-					if err := f.Write(ctx, content, 0, nfsclient.FileSync); err != nil && ctx.Err() == nil {
+					if err := f.Write(ctx, content, 0); err != nil && ctx.Err() == nil {
 						t.Errorf("write: %v", err)
 						return
 					}

@@ -67,7 +67,7 @@ func TestDurabilityMemory(t *testing.T) {
 			t.Error("the status reports no loss")
 		}
 		for _, f := range files {
-			if err := f.Write(c.Context(), content, 0, nfsclient.FileSync); err == nil {
+			if err := f.Write(c.Context(), content, 0); err == nil {
 				t.Error("a client continues to write although its earlier writes may be lost")
 			}
 		}

@@ -63,7 +63,7 @@ func (g *glutton) create(size int) error {
 		return err
 	}
 	g.names = append(g.names, name)
-	return errors.Join(f.Write(ctx, g.bytes(size), 0, nfsclient.FileSync), f.Close(ctx))
+	return errors.Join(f.Write(ctx, g.bytes(size), 0), f.Close(ctx))
 }
 
 func (g *glutton) setXattr(h nfsclient.Handle, name string) error {
@@ -86,7 +86,7 @@ func (g *glutton) step() error {
 	if err != nil {
 		return err
 	}
-	write := func(n int, off uint64) error { return f.Write(ctx, g.bytes(n), off, nfsclient.FileSync) }
+	write := func(n int, off uint64) error { return f.Write(ctx, g.bytes(n), off) }
 	// ranged sends anonymous stateids, and then numbers.
 	ranged := func(op uint32, to nfsclient.Handle, stateids int, numbers ...uint64) error {
 		return g.cl.Do(ctx, h, to, op, func(e *xdr.Encoder) {

@@ -189,7 +189,7 @@ func TestLostBlock(t *testing.T) {
 		c.remake(c.Other(c.Leader()))
 		c.InSync(3)
 
-		if err := f.Write(ctx, data[8192:12288], 8192, nfsclient.FileSync); err != nil {
+		if err := f.Write(ctx, data[8192:12288], 8192); err != nil {
 			t.Fatal(err)
 		}
 		c.MustRead(cl, "f", data)

@@ -60,13 +60,10 @@ func exerciseFile(ctx context.Context, t *testing.T, c nfsclient.Client, dir nfs
 	for i := range data {
 		data[i] = byte(i * i >> 7)
 	}
-	if err := f.Write(ctx, data, 0, nfsclient.Unstable); err != nil {
+	if err := f.Write(ctx, data, 0); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.Commit(ctx); err != nil {
-		t.Errorf("Commit: %v", err)
-	}
-	if err := f.Write(ctx, []byte("hello"), 10, nfsclient.FileSync); err != nil {
+	if err := f.Write(ctx, []byte("hello"), 10); err != nil {
 		t.Errorf("Write: %v", err)
 	}
 	copy(data[10:], "hello")

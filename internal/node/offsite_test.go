@@ -512,7 +512,7 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 			must(err)
 			f, err := cl.Open(ctx, dir, fmt.Sprint(i), nfsclient.OpenOptions{Write: true})
 			must(err)
-			must(f.Write(ctx, binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64()), 0, nfsclient.FileSync))
+			must(f.Write(ctx, binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64()), 0))
 		}
 		time.Sleep(time.Second) // backups are named after their second
 		b.StartTimer()

@@ -48,7 +48,7 @@ func (c *testCluster) longestWait(event func()) time.Duration {
 			var want []byte
 			for ; err == nil && !stop.Load(); time.Sleep(10 * time.Millisecond) {
 				began := time.Now()
-				err = f.Write(ctx, []byte("x"), uint64(len(want)), nfsclient.FileSync)
+				err = f.Write(ctx, []byte("x"), uint64(len(want)))
 				want = append(want, 'x')
 				waits[i] = max(waits[i], time.Since(began))
 			}

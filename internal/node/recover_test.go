@@ -225,7 +225,7 @@ func TestRecoverWithoutNewest(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := log.Write(c.Context(), []byte(", then elsewhere"), 10, nfsclient.FileSync); err != nil {
+		if err := log.Write(c.Context(), []byte(", then elsewhere"), 10); err != nil {
 			t.Fatal(err)
 		}
 		for i := range 20 {
@@ -241,7 +241,7 @@ func TestRecoverWithoutNewest(t *testing.T) {
 		if now := c.changeOfRoot(); now <= seen {
 			t.Errorf("the change attribute of the root is %d, and was %d before the loss", now, seen)
 		}
-		if err := log.Write(c.Context(), []byte("."), 26, nfsclient.FileSync); !errors.Is(err, nfsclient.ErrStale) {
+		if err := log.Write(c.Context(), []byte("."), 26); !errors.Is(err, nfsclient.ErrStale) {
 			t.Errorf("a program that appends goes on behind a hole: %v", err)
 		}
 		if _, err := cl.Mkdir(c.Context(), dir, "new", 0o755); err != nil {

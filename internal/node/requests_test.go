@@ -28,7 +28,7 @@ func BenchmarkRequests(b *testing.B) {
 		b.Fatal(err)
 	}
 	content := make([]byte, 4<<10)
-	if err := f.Write(ctx, content, 0, nfsclient.FileSync); err != nil {
+	if err := f.Write(ctx, content, 0); err != nil {
 		b.Fatal(err)
 	}
 	for _, r := range []struct {
@@ -37,7 +37,7 @@ func BenchmarkRequests(b *testing.B) {
 	}{
 		{"GETATTR", func() error { _, err := cl.GetAttr(ctx, cl.Root()); return err }},
 		{"READ", func() error { _, _, err := f.Read(ctx, content, 0); return err }},
-		{"WRITE", func() error { return f.Write(ctx, content, 0, nfsclient.FileSync) }},
+		{"WRITE", func() error { return f.Write(ctx, content, 0) }},
 	} {
 		b.Run(r.name, func(b *testing.B) {
 			b.ReportAllocs()

@@ -219,7 +219,7 @@ func BenchmarkTLS(b *testing.B) {
 							buf := make([]byte, chunk)
 							for n := first; n < chunks && err == nil; n += 8 {
 								if op == "write" {
-									err = f.Write(b.Context(), buf, n*chunk, nfsclient.FileSync)
+									err = f.Write(b.Context(), buf, n*chunk)
 								} else {
 									_, _, err = f.Read(b.Context(), buf, n*chunk)
 								}

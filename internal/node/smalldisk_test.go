@@ -117,7 +117,7 @@ func TestTinyInodeTable(t *testing.T) {
 			// Overwriting needs no space in the volume, but new files for the log.
 			file, err := cl.Open(c.Context(), cl.Root(), names[0], nfsclient.OpenOptions{Write: true})
 			for i := 0; i < 600 && err == nil; i++ {
-				err = file.Write(c.Context(), make([]byte, 4096), 0, nfsclient.FileSync)
+				err = file.Write(c.Context(), make([]byte, 4096), 0)
 			}
 			if err == nil {
 				err = file.Close(c.Context())

@@ -218,7 +218,7 @@ func (r *storageRun) transfer(count, size int, write bool, offset func(i int) in
 				buf := bytes.Repeat([]byte{1, 2, 3, 4}, size/4)
 				for i := int(next.Add(1)) - 1; i < count && err == nil; i = int(next.Add(1)) - 1 {
 					if write {
-						err = r.file.Write(ctx, buf, uint64(offset(i)), nfsclient.FileSync)
+						err = r.file.Write(ctx, buf, uint64(offset(i)))
 					} else {
 						_, _, err = r.file.Read(ctx, buf, uint64(offset(i)))
 					}
@@ -243,7 +243,7 @@ func (r *storageRun) p99(offset func(int) int64, done func() bool) float64 {
 		if i%2 == 0 {
 			_, _, r.err = r.file.Read(r.ctx, buf, uint64(offset(i)))
 		} else {
-			r.err = r.file.Write(r.ctx, buf, uint64(offset(i)), nfsclient.FileSync)
+			r.err = r.file.Write(r.ctx, buf, uint64(offset(i)))
 		}
 		all = append(all, time.Since(began))
 	}

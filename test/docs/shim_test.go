@@ -164,7 +164,7 @@ func try(ctx context.Context, cl nfsclient.Client) error {
 		return fmt.Errorf("open: %w", err)
 	}
 	want := []byte("hello")
-	if err := f.Write(ctx, want, 0, nfsclient.FileSync); err != nil {
+	if err := f.Write(ctx, want, 0); err != nil {
 		return fmt.Errorf("write: %w", err)
 	}
 	got := make([]byte, len(want))

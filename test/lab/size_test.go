@@ -159,7 +159,7 @@ func startScribbler(t *testing.T, cl nfsclient.Client, name string) *scribbler {
 		for i := 0; err == nil && !stopped.Load(); i++ {
 			data := pattern(i, []int{100, 4096, 20_000, 1 << 20}[random.IntN(4)])
 			off := min(random.IntN(64<<20), len(s.want))
-			if err = f.Write(t.Context(), data, uint64(off), nfsclient.FileSync); err == nil {
+			if err = f.Write(t.Context(), data, uint64(off)); err == nil {
 				s.want = append(s.want, make([]byte, max(0, off+len(data)-len(s.want)))...)
 				written += int64(copy(s.want[off:], data))
 			}
@@ -223,13 +223,13 @@ func TestLargeRebuild(t *testing.T) {
 	cl, began := c.mount(), time.Now()
 	large, err := cl.Open(ctx, cl.Root(), "large", createNew)
 	mustAll(t, err)
-	parallel(t, size<<10, 8, func(i int) error { return large.Write(ctx, pattern(i, mib), uint64(i)*mib, nfsclient.FileSync) })
+	parallel(t, size<<10, 8, func(i int) error { return large.Write(ctx, pattern(i, mib), uint64(i)*mib) })
 	parallel(t, size*100, 64, func(d int) error {
 		dir, err := cl.Mkdir(ctx, cl.Root(), fmt.Sprint(d), 0o755)
 		for i := 0; i < perDir && err == nil; i++ {
 			var f nfsclient.File
 			if f, err = cl.Open(ctx, dir, fmt.Sprint(i), createNew); err == nil && i%10 == 0 {
-				err = f.Write(ctx, pattern(d*perDir+i, 8192), 0, nfsclient.FileSync)
+				err = f.Write(ctx, pattern(d*perDir+i, 8192), 0)
 			}
 		}
 		return err
@@ -326,7 +326,7 @@ func TestMemoryOfLargeVolume(t *testing.T) {
 	image, err := cl.Open(ctx, cl.Root(), "image", createNew)
 	mustAll(t, err)
 	offset := func(i int) uint64 { return uint64(i) * (imageBytes / extents) &^ 4095 }
-	parallel(t, extents, 32, func(i int) error { return image.Write(ctx, pattern(i, 4096), offset(i), nfsclient.FileSync) })
+	parallel(t, extents, 32, func(i int) error { return image.Write(ctx, pattern(i, 4096), offset(i)) })
 
 	mustAll(t, c.Kill(c.Nodes[0]))
 	began := time.Now()

@@ -41,14 +41,14 @@ func BenchmarkSnapshotSpeed(b *testing.B) {
 		for name, f := range map[string]*nfsclient.File{"still": &sides[i].still, "changing": &sides[i].changing} {
 			*f, err = cl.Open(ctx, cl.Root(), name, createNew)
 			mustAll(b, err)
-			parallel(b, size>>20, 1, func(n int) error { return (*f).Write(ctx, pattern(n, 1<<20), uint64(n)<<20, nfsclient.FileSync) })
+			parallel(b, size>>20, 1, func(n int) error { return (*f).Write(ctx, pattern(n, 1<<20), uint64(n)<<20) })
 		}
 	}
 	data := pattern(0, 1<<20)
 	var draws atomic.Uint64
 	offset := func(bytes int) uint64 { return uint64(rand.New(rand.NewPCG(1, draws.Add(1))).IntN(size/bytes) * bytes) }
 	write := func(f nfsclient.File, bytes int) error {
-		return f.Write(ctx, data[:bytes], offset(bytes), nfsclient.FileSync)
+		return f.Write(ctx, data[:bytes], offset(bytes))
 	}
 	read := func(f nfsclient.File, bytes int) error {
 		_, _, err := f.Read(ctx, make([]byte, bytes), offset(bytes))
@@ -78,7 +78,7 @@ func BenchmarkSnapshotSpeed(b *testing.B) {
 			if err != nil {
 				return err
 			}
-			return f.Write(ctx, data[:16<<10], 0, nfsclient.FileSync)
+			return f.Write(ctx, data[:16<<10], 0)
 		}},
 	} {
 		var ratios []float64
@@ -121,7 +121,7 @@ func BenchmarkSnapshotWaits(b *testing.B) {
 		writer.Go(func() (err error) {
 			for ; err == nil && (!stop.Load() || len(waits) == 0); wait.Pause(ctx, time.Millisecond) {
 				began := time.Now()
-				err = probe.Write(ctx, make([]byte, 100), 0, nfsclient.FileSync)
+				err = probe.Write(ctx, make([]byte, 100), 0)
 				waits = append(waits, time.Since(began))
 			}
 			return err

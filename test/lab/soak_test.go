@@ -103,7 +103,7 @@ func useOnce(t *testing.T, cfg nfsclient.Config) {
 	for i := range files {
 		f, err := c.Open(ctx, c.Root(), fmt.Sprint(i), nfsclient.OpenOptions{Create: nfsclient.Guarded})
 		must(err)
-		must(f.Write(ctx, data[:len(data)>>(i%20)], 0, nfsclient.FileSync))
+		must(f.Write(ctx, data[:len(data)>>(i%20)], 0))
 		_, _, err = f.Read(ctx, data, 0)
 		must(errors.Join(err, f.Close(ctx)))
 	}

@@ -38,7 +38,7 @@ func (c *Cluster) Write(cl nfsclient.Client, name string, content []byte) error 
 	if err != nil {
 		return err
 	}
-	if err := f.Write(ctx, content, 0, nfsclient.FileSync); err != nil {
+	if err := f.Write(ctx, content, 0); err != nil {
 		return err
 	}
 	return f.Close(ctx)

@@ -345,7 +345,7 @@ func BenchmarkRelay(b *testing.B) {
 		for _, buf := range [][]byte{make([]byte, 4<<10), make([]byte, 1<<20)} {
 			b.Run(fmt.Sprintf("%s/write-%d", way, len(buf)), func(b *testing.B) {
 				for b.SetBytes(int64(len(buf))); b.Loop(); {
-					check(file.Write(f.ctx, buf, 0, nfsclient.FileSync))
+					check(file.Write(f.ctx, buf, 0))
 				}
 			})
 			b.Run(fmt.Sprintf("%s/read-%d", way, len(buf)), func(b *testing.B) {

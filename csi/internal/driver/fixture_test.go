@@ -194,7 +194,7 @@ func (f *fixture) open(id string) nfsclient.File {
 }
 
 func (f *fixture) write(file nfsclient.File, text string, at uint64) error {
-	return file.Write(f.ctx, []byte(text), at, nfsclient.FileSync)
+	return file.Write(f.ctx, []byte(text), at)
 }
 
 func (f *fixture) wantContent(id, want string) {

@@ -135,10 +135,7 @@ type file struct {
 	name           string
 }
 
-func (f *file) Write(ctx context.Context, p []byte, off uint64, how nfsclient.Stability) error {
-	if how != nfsclient.FileSync {
-		return errors.New("not stable")
-	}
+func (f *file) Write(ctx context.Context, p []byte, off uint64) error {
 	if err := f.c.s.call(ctx); err != nil {
 		return err
 	}

@@ -150,7 +150,7 @@ func (p *probe) write(ctx context.Context, timeout time.Duration) error {
 	n := p.written()
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if err := p.file.Write(ctx, record(n), slotOffset(n), nfsclient.FileSync); err != nil {
+	if err := p.file.Write(ctx, record(n), slotOffset(n)); err != nil {
 		if errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return fmt.Errorf("a write was not acknowledged within %v: %w", timeout, err)
 		}

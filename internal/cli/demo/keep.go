@@ -68,7 +68,7 @@ func (p program) run(ctx context.Context, cfg nfsclient.Config) error {
 	buf := make([]byte, p.requestBytes)
 	for n, began := 0, time.Now(); err == nil; n++ {
 		if offset := uint64(n % programBlocks * p.requestBytes); n < programBlocks || rand.Float64() < p.writes {
-			err = f.Write(ctx, buf, offset, nfsclient.FileSync)
+			err = f.Write(ctx, buf, offset)
 		} else {
 			_, _, err = f.Read(ctx, buf, offset)
 		}

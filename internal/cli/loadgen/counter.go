@@ -45,7 +45,7 @@ func (w *Workload) newCounter(ctx context.Context) (worker, error) {
 			return nil, fmt.Errorf("opening %s: %w", counterName, err)
 		}
 		if i == 0 {
-			if err := f.Write(ctx, make([]byte, 8), 0, nfsclient.FileSync); err != nil {
+			if err := f.Write(ctx, make([]byte, 8), 0); err != nil {
 				return nil, fmt.Errorf("writing %s: %w", counterName, err)
 			}
 		}
@@ -96,7 +96,7 @@ func (c *counter) increment(ctx context.Context, s *counterSide) error {
 		c.w.findings.addLost(s.last-value, "%s decreased from %d to %d", counterName, s.last, value)
 	}
 	binary.BigEndian.PutUint64(b, value+1)
-	if err := s.file.Write(ctx, b, 0, nfsclient.FileSync); err != nil {
+	if err := s.file.Write(ctx, b, 0); err != nil {
 		s.unknown++
 		return err
 	}

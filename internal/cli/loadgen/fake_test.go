@@ -198,9 +198,8 @@ type fakeFile struct {
 	h nfsclient.Handle
 }
 
-func (f *fakeFile) Handle() nfsclient.Handle         { return f.h }
-func (f *fakeFile) Close(context.Context) error      { return nil }
-func (f *fakeFile) Commit(ctx context.Context) error { return ctx.Err() }
+func (f *fakeFile) Handle() nfsclient.Handle    { return f.h }
+func (f *fakeFile) Close(context.Context) error { return nil }
 
 // node returns the file. The caller must hold the server's lock, unless it uses only the name.
 func (f *fakeFile) node() *fakeNode { return f.c.s.nodes[f.h] }
@@ -223,7 +222,7 @@ func (f *fakeFile) Read(ctx context.Context, p []byte, off uint64) (n int, eof b
 	return n, eof, err
 }
 
-func (f *fakeFile) Write(ctx context.Context, p []byte, off uint64, _ nfsclient.Stability) error {
+func (f *fakeFile) Write(ctx context.Context, p []byte, off uint64) error {
 	name := f.name()
 	return f.c.s.call(ctx, "WRITE", name, func() error {
 		n := f.node()

@@ -81,7 +81,7 @@ func (h *lockWorker) verify(ctx context.Context, _ Client) error {
 			return err
 		}
 	}
-	if err := h.mine.Write(ctx, []byte(holder), 0, nfsclient.FileSync); err != nil {
+	if err := h.mine.Write(ctx, []byte(holder), 0); err != nil {
 		h.w.findings.addError(fmt.Errorf("writing to %s through the first open: %w", heldName, err))
 	}
 	if err := h.mine.Unlock(ctx, holder, 0, heldBytes); err != nil {

@@ -88,7 +88,7 @@ func (wr *writer) step(ctx context.Context) error {
 		return wr.rotate(ctx, f)
 	}
 	wr.buf = appendRecord(wr.buf[:0], wr.id, wr.next)
-	if err := f.file.Write(ctx, wr.buf, uint64(f.acked), nfsclient.FileSync); err != nil {
+	if err := f.file.Write(ctx, wr.buf, uint64(f.acked)); err != nil {
 		return fmt.Errorf("appending to %s at %d: %w", f.name, f.acked, err)
 	}
 	f.acked += len(wr.buf)

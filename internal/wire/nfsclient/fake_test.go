@@ -24,8 +24,7 @@ type fakeServer struct {
 	executed  []string // payloads of WRITE
 	resent    int      // requests answered from the slot or XID cache
 	misorders int
-	verifier  byte
-	committed Stability
+	committed uint32
 	// fault is called for each request, numbered from 0.
 	fault    func(n int) fault
 	requests int
@@ -53,7 +52,7 @@ const (
 
 func newFakeServer(t *testing.T) *fakeServer {
 	t.Helper()
-	s := &fakeServer{ctx: platformtest.Local(t), slots: make(map[uint32]*fakeSlot), xids: make(map[uint32]bool), held: make(chan struct{}), committed: FileSync}
+	s := &fakeServer{ctx: platformtest.Local(t), slots: make(map[uint32]*fakeSlot), xids: make(map[uint32]bool), held: make(chan struct{}), committed: fileSync}
 	s.Server = rpc.NewServer(rpc.ServerConfig{Conn: rpc.ConnConfig{Handler: rpc.HandlerFunc(s.handle)}})
 	ln := platformtest.Listen(s.ctx, t, "127.0.0.1:0")
 	s.addr = ln.Addr().String()
@@ -219,18 +218,14 @@ func (s *fakeServer) op(op uint32, d *xdr.Decoder, e *xdr.Encoder) {
 		d.Uint64()
 		d.Uint32()
 		s.write(d.Opaque(1<<20), e)
-	case opCommit:
-		d.Uint64()
-		d.Uint32()
-		e.Fixed([]byte{s.verifier, 0, 0, 0, 0, 0, 0, 0})
 	}
 }
 
 func (s *fakeServer) write(data []byte, e *xdr.Encoder) {
 	s.executed = append(s.executed, string(data))
 	e.Uint32(uint32(len(data)))
-	e.Uint32(uint32(s.committed))
-	e.Fixed([]byte{s.verifier, 0, 0, 0, 0, 0, 0, 0})
+	e.Uint32(s.committed)
+	e.Fixed([]byte{0, 0, 0, 0, 0, 0, 0, 0})
 }
 
 func (s *fakeServer) version3(call *rpc.Call, d *xdr.Decoder, e *xdr.Encoder, f fault) {
@@ -265,7 +260,7 @@ func (s *fakeServer) version3(call *rpc.Call, d *xdr.Decoder, e *xdr.Encoder, f 
 		if s.xids[call.XID] {
 			s.resent++
 			e.Uint32(uint32(len(d.Opaque(1 << 20))))
-			e.Uint32(uint32(FileSync))
+			e.Uint32(fileSync)
 			e.Fixed(make([]byte, verifierBytes))
 			return
 		}

@@ -3,7 +3,6 @@ package nfsclient
 import (
 	"errors"
 	"fmt"
-	"sync"
 
 	"holdfast/internal/wire/xdr"
 )
@@ -23,84 +22,35 @@ func readAll(p []byte, off uint64, size int, read func(part []byte, off uint64) 
 	return n, eof, nil
 }
 
+// fileSync is FILE_SYNC of stable_how (RFC 1813 section 3.3.7).
+const fileSync = 2
+
 // writeResult is the result of a WRITE.
 type writeResult struct {
 	count     int
-	committed Stability
-	verifier  [verifierBytes]byte
+	committed uint32
 }
 
 func (w *writeResult) decode(d *xdr.Decoder) {
 	w.count = int(d.Uint32())
-	w.committed = Stability(d.Uint32())
-	copy(w.verifier[:], d.Fixed(verifierBytes))
-}
-
-// writeState tracks a file's unstable writes, to determine whether COMMIT preserved them.
-type writeState struct {
-	mu       sync.Mutex // guards the fields below
-	unstable bool
-	mixed    bool // writes were answered with different verifiers
-	verifier [verifierBytes]byte
+	w.committed = d.Uint32()
+	d.Fixed(verifierBytes)
 }
 
 // writeAll writes all of p with WRITEs of up to size bytes, and handles short writes.
-func (s *writeState) writeAll(p []byte, off uint64, size int, how Stability, write func(part []byte, off uint64) (writeResult, error)) error {
+func writeAll(p []byte, off uint64, size int, write func(part []byte, off uint64) (writeResult, error)) error {
 	for len(p) > 0 {
 		part := p[:min(len(p), size)]
 		w, err := write(part, off)
-		if err == nil {
-			err = s.recordWrite(w, len(part), how)
-		}
-		if err != nil {
+		switch {
+		case err != nil:
 			return err
+		case w.count < 1 || w.count > len(part):
+			return fmt.Errorf("nfsclient: WRITE: %d of %d bytes written", w.count, len(part))
+		case w.committed != fileSync:
+			return errors.New("nfsclient: WRITE: the server has not made the data stable")
 		}
 		p, off = p[w.count:], off+uint64(w.count)
-	}
-	return nil
-}
-
-// recordWrite records a completed WRITE of n bytes and checks the reply against the request.
-func (s *writeState) recordWrite(w writeResult, n int, how Stability) error {
-	if w.count < 1 || w.count > n {
-		return fmt.Errorf("nfsclient: WRITE: %d of %d bytes written", w.count, n)
-	}
-	if w.committed < how {
-		return fmt.Errorf("nfsclient: WRITE: asked for stability %d, got %d", how, w.committed)
-	}
-	if w.committed != Unstable {
-		return nil
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.unstable && s.verifier != w.verifier {
-		s.mixed = true
-	}
-	s.unstable, s.verifier = true, w.verifier
-	return nil
-}
-
-// commit calls send if there are unstable writes, and compares the verifiers. Writes that complete
-// in the meantime need another commit.
-func (s *writeState) commit(send func() ([verifierBytes]byte, error)) error {
-	s.mu.Lock()
-	if !s.unstable {
-		s.mu.Unlock()
-		return nil
-	}
-	want, mixed := s.verifier, s.mixed
-	s.unstable, s.mixed = false, false
-	s.mu.Unlock()
-	got, err := send()
-	if err != nil {
-		s.mu.Lock()
-		s.mixed = s.mixed || mixed || (s.unstable && s.verifier != want)
-		s.unstable, s.verifier = true, want
-		s.mu.Unlock()
-		return err
-	}
-	if mixed || got != want {
-		return ErrVerifierChanged
 	}
 	return nil
 }

@@ -87,16 +87,6 @@ type OpenOptions struct {
 	Write    bool
 }
 
-// Stability is stable_how (RFC 1813 section 3.3.7).
-type Stability uint32
-
-// The values of Stability.
-const (
-	Unstable Stability = 0
-	DataSync Stability = 1
-	FileSync Stability = 2
-)
-
 // Client is a mounted export. All methods are safe for concurrent use, and wait for an unreachable
 // server until ctx is done. If ctx is done while a call is in flight, it is unknown whether the
 // call was executed.
@@ -139,18 +129,10 @@ type File interface {
 	// the end of the file.
 	Read(ctx context.Context, p []byte, off uint64) (n int, eof bool, err error)
 	// Write writes all of p at off.
-	Write(ctx context.Context, p []byte, off uint64, how Stability) error
-	// Commit makes earlier unstable writes stable. It returns ErrVerifierChanged if the server may
-	// have lost some.
-	Commit(ctx context.Context) error
+	Write(ctx context.Context, p []byte, off uint64) error
 	// Close closes the file on the server. In version 3, which has no open state, it does nothing.
 	Close(ctx context.Context) error
 }
-
-// ErrVerifierChanged is returned by Commit when the write verifier differs from that of the writes.
-// The server has lost its volatile state in between (RFC 8881 section 18.3.3), and the writes must
-// be repeated.
-var ErrVerifierChanged = errors.New("nfsclient: write verifier changed: unstable writes may be lost")
 
 // ErrClosed is returned for calls on a client that was closed.
 var ErrClosed = errors.New("nfsclient: client is closed")

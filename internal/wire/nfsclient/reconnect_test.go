@@ -40,7 +40,7 @@ func TestExactlyOnce(t *testing.T) {
 				}
 				wg.Go(func() {
 					for i := range 50 {
-						if err := f.Write(t.Context(), fmt.Appendf(nil, "write-%d-%03d", w, i), 0, FileSync); err != nil {
+						if err := f.Write(t.Context(), fmt.Appendf(nil, "write-%d-%03d", w, i), 0); err != nil {
 							t.Errorf("write %d of worker %d: %v", i, w, err)
 						}
 					}
@@ -113,7 +113,7 @@ func TestDelayIsWaitedOut(t *testing.T) {
 			}
 			return serve
 		})
-		if err := openFake(c).Write(t.Context(), []byte("x"), 0, FileSync); err != nil {
+		if err := openFake(c).Write(t.Context(), []byte("x"), 0); err != nil {
 			t.Errorf("%+v: %v", tt, err)
 		}
 		s.mu.Lock()
@@ -141,12 +141,12 @@ func TestCancelKeepsSlotInStep(t *testing.T) {
 		return serve
 	})
 	f := openFake(c)
-	if err := f.Write(ctx, []byte("given up"), 0, FileSync); !errors.Is(err, context.Canceled) {
+	if err := f.Write(ctx, []byte("given up"), 0); !errors.Is(err, context.Canceled) {
 		t.Errorf("error %v", err)
 	}
 	close(s.held)
 	for range 20 { // in the same slot, the lowest
-		if err := f.Write(t.Context(), []byte("later"), 0, FileSync); err != nil {
+		if err := f.Write(t.Context(), []byte("later"), 0); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -195,36 +195,11 @@ func TestRubbishIsAnError(t *testing.T) {
 	}
 }
 
-func TestCommitComparesVerifiers(t *testing.T) {
-	for _, version := range []string{"4.1"} {
-		s := newFakeServer(t)
-		s.committed = Unstable
-		c := mountFake(t, s, version, nil)
-		f := openFake(c)
-		write := func() {
-			t.Helper()
-			if err := f.Write(t.Context(), []byte("x"), 0, Unstable); err != nil {
-				t.Fatal(err)
-			}
-		}
-		write()
-		if err := f.Commit(t.Context()); err != nil {
-			t.Errorf("Commit: %v", err)
-		}
-		write()
-		s.mu.Lock()
-		s.verifier++ // the server has lost its volatile state
-		s.mu.Unlock()
-		if err := f.Commit(t.Context()); !errors.Is(err, ErrVerifierChanged) {
-			t.Errorf("Commit after a restart: %v", err)
-		}
-		write()
-		if err := f.Commit(t.Context()); err != nil {
-			t.Errorf("Commit of the repeated write: %v", err)
-		}
-		if err := f.Write(t.Context(), []byte("x"), 0, FileSync); err == nil {
-			t.Error("a server that does not write stably when asked to was believed")
-		}
+func TestUnstableWriteIsAnError(t *testing.T) {
+	s := newFakeServer(t)
+	s.committed = 0
+	if err := openFake(mountFake(t, s, "4.1", nil)).Write(t.Context(), []byte("x"), 0); err == nil {
+		t.Error("a server that does not write stably when asked to was believed")
 	}
 }
 

@@ -325,7 +325,6 @@ func (v *V3) readDirOnce(ctx context.Context, dir Handle, attrs bool, cookie uin
 type v3File struct {
 	v      *V3
 	handle Handle
-	writes writeState
 }
 
 func (f *v3File) Handle() Handle { return f.handle }
@@ -348,32 +347,18 @@ func (f *v3File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 	})
 }
 
-func (f *v3File) Write(ctx context.Context, p []byte, off uint64, how Stability) error {
-	return f.writes.writeAll(p, off, f.v.writeSize, how, func(part []byte, off uint64) (w writeResult, err error) {
+func (f *v3File) Write(ctx context.Context, p []byte, off uint64) error {
+	return writeAll(p, off, f.v.writeSize, func(part []byte, off uint64) (w writeResult, err error) {
 		err = f.v.call(ctx, proc3Write, len(part), func(e *xdr.Encoder) {
 			e.String(string(f.handle))
 			e.Uint64(off)
 			e.Uint32(uint32(len(part)))
-			e.Uint32(uint32(how))
+			e.Uint32(fileSync)
 			e.Opaque(part)
 		}, func(d *xdr.Decoder) {
 			skipWCC(d)
 			w.decode(d)
 		})
 		return w, err
-	})
-}
-
-func (f *v3File) Commit(ctx context.Context) error {
-	return f.writes.commit(func() (verifier [verifierBytes]byte, err error) {
-		err = f.v.call(ctx, proc3Commit, 0, func(e *xdr.Encoder) {
-			e.String(string(f.handle))
-			e.Uint64(0)
-			e.Uint32(0) // to the end
-		}, func(d *xdr.Decoder) {
-			skipWCC(d)
-			copy(verifier[:], d.Fixed(verifierBytes))
-		})
-		return verifier, err
 	})
 }

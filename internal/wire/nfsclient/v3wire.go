@@ -19,7 +19,6 @@ const (
 	proc3ReadDir     = 16
 	proc3ReadDirPlus = 17
 	proc3FSInfo      = 19
-	proc3Commit      = 21
 
 	mountVersion = 3
 	procMnt      = 1
@@ -28,7 +27,7 @@ const (
 var procNames = map[uint32]string{
 	proc3GetAttr: "GETATTR", proc3SetAttr: "SETATTR", proc3Lookup: "LOOKUP", proc3Read: "READ", proc3Write: "WRITE", proc3Create: "CREATE",
 	proc3Mkdir: "MKDIR", proc3Remove: "REMOVE", proc3Rmdir: "RMDIR", proc3Rename: "RENAME", proc3ReadDir: "READDIR",
-	proc3ReadDirPlus: "READDIRPLUS", proc3FSInfo: "FSINFO", proc3Commit: "COMMIT",
+	proc3ReadDirPlus: "READDIRPLUS", proc3FSInfo: "FSINFO",
 }
 
 const maxHandle3 = 64

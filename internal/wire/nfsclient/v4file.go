@@ -24,7 +24,6 @@ type V4File struct {
 	v      *V4
 	handle Handle
 	open   stateID
-	writes writeState
 
 	mu    wait.Mutex // guards the map and serializes the first lock of each owner
 	locks map[string]stateID
@@ -163,14 +162,14 @@ func (f *V4File) Read(ctx context.Context, p []byte, off uint64) (n int, eof boo
 }
 
 // Write writes to the file.
-func (f *V4File) Write(ctx context.Context, p []byte, off uint64, how Stability) error {
-	return f.writes.writeAll(p, off, f.v.writeSize, how, func(part []byte, off uint64) (w writeResult, err error) {
+func (f *V4File) Write(ctx context.Context, p []byte, off uint64) error {
+	return writeAll(p, off, f.v.writeSize, func(part []byte, off uint64) (w writeResult, err error) {
 		err = f.v.session.do(ctx, request{mutates: true, bytes: len(part), build: func(c *compound) {
 			c.putFH(f.handle)
 			c.mainOp(opWrite)
 			f.open.encode(c.Encoder)
 			c.Uint64(off)
-			c.Uint32(uint32(how))
+			c.Uint32(fileSync)
 			c.Opaque(part)
 		}, parse: func(r *results) error {
 			if err := r.skip(opPutFH, opWrite); err != nil {
@@ -180,25 +179,6 @@ func (f *V4File) Write(ctx context.Context, p []byte, off uint64, how Stability)
 			return r.check()
 		}})
 		return w, err
-	})
-}
-
-// Commit makes unstable writes stable.
-func (f *V4File) Commit(ctx context.Context) error {
-	return f.writes.commit(func() (verifier [verifierBytes]byte, err error) {
-		err = f.v.session.do(ctx, request{mutates: true, build: func(c *compound) {
-			c.putFH(f.handle)
-			c.mainOp(opCommit)
-			c.Uint64(0)
-			c.Uint32(0) // to the end
-		}, parse: func(r *results) error {
-			if err := r.skip(opPutFH, opCommit); err != nil {
-				return err
-			}
-			copy(verifier[:], r.Fixed(verifierBytes))
-			return r.check()
-		}})
-		return verifier, err
 	})
 }
 

@@ -11,7 +11,6 @@ import (
 // Operations of version 4 (RFC 8881 section 16.2.1).
 const (
 	opClose           = 4
-	opCommit          = 5
 	opCreate          = 6
 	opGetAttr         = 9
 	opGetFH           = 10
@@ -38,7 +37,7 @@ const (
 )
 
 var opNames = map[uint32]string{
-	opClose: "CLOSE", opCommit: "COMMIT", opCreate: "CREATE", opGetAttr: "GETATTR", opGetFH: "GETFH", opLock: "LOCK", opLockT: "LOCKT",
+	opClose: "CLOSE", opCreate: "CREATE", opGetAttr: "GETATTR", opGetFH: "GETFH", opLock: "LOCK", opLockT: "LOCKT",
 	opLockU: "LOCKU", opLookup: "LOOKUP", opOpen: "OPEN", opPutFH: "PUTFH", opPutRootFH: "PUTROOTFH", opRead: "READ", opReadDir: "READDIR",
 	opRemove: "REMOVE", opRename: "RENAME", opSaveFH: "SAVEFH", opSetAttr: "SETATTR", opWrite: "WRITE", opExchangeID: "EXCHANGE_ID",
 	opCreateSession: "CREATE_SESSION", opDestroySession: "DESTROY_SESSION", opSequence: "SEQUENCE", opDestroyClientID: "DESTROY_CLIENTID",

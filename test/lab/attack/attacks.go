@@ -201,12 +201,12 @@ func saturate(ctx context.Context, f *field, hand int, reads bool) error {
 	for i := range count {
 		all.Go(func() {
 			data := make([]byte, size)
-			errs[i] = file.Write(ctx, data, uint64(i)*size, nfsclient.FileSync)
+			errs[i] = file.Write(ctx, data, uint64(i)*size)
 			for ctx.Err() == nil && errs[i] == nil {
 				if reads {
 					_, _, errs[i] = file.Read(ctx, data, uint64(i)*size)
 				} else {
-					errs[i] = file.Write(ctx, data, uint64(i)*size, nfsclient.FileSync)
+					errs[i] = file.Write(ctx, data, uint64(i)*size)
 				}
 			}
 		})

@@ -58,7 +58,7 @@ func (b *bystander) work(ctx context.Context, d time.Duration, felt *latencies) 
 	record := make([]byte, 4096)
 	for begun, n := time.Now(), uint64(0); time.Since(begun) < d; n++ {
 		start := time.Now()
-		if err := b.file.Write(ctx, record, n%64*4096, nfsclient.FileSync); err != nil {
+		if err := b.file.Write(ctx, record, n%64*4096); err != nil {
 			return fmt.Errorf("the bystander's write: %w", err)
 		}
 		*felt = append(*felt, time.Since(start))

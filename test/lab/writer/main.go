@@ -58,7 +58,7 @@ func write(ctx context.Context, target, name string, writes uint64) error {
 	}
 	record := make([]byte, recordBytes)
 	for i := range writes {
-		if err := f.Write(ctx, record, i%slots*recordBytes, nfsclient.FileSync); err != nil {
+		if err := f.Write(ctx, record, i%slots*recordBytes); err != nil {
 			return err
 		}
 		fmt.Println(time.Now().UnixNano())
