@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
@@ -60,16 +61,16 @@ func (r *serverRequest) run() {
 	sv := &r.l.serve
 	for {
 		next := sv.Step(&r.Request, r)
-		slow := next == serving.AwaitSlots && r.l.rng.chance(slowReads)
+		slow := next == gateway.AwaitSlots && r.l.rng.chance(slowReads)
 		if r.inReader {
-			r.inReader = next != serving.Finished && !slow && !sv.LeavesReader(&r.Request, next)
+			r.inReader = next != gateway.Finished && !slow && !sv.LeavesReader(&r.Request, next)
 			r.conn.blocked = r.inReader
 		}
 		switch {
-		case next == serving.Finished:
+		case next == gateway.Finished:
 			return
-		case next == serving.Proceed:
-		case next == serving.AwaitSlots && r.inReader:
+		case next == gateway.Proceed:
+		case next == gateway.AwaitSlots && r.inReader:
 			sv.AcquireSlots(context.Background(), &r.Request)
 		default:
 			r.await(next)
@@ -99,24 +100,24 @@ func (r *serverRequest) resumeWhen(ready func() bool) {
 }
 
 // await arranges for the request to be resumed when its wait is over.
-func (r *serverRequest) await(next serving.Next) {
+func (r *serverRequest) await(next gateway.Wait) {
 	l, w := r.l, r.l.w
 	w.logf("node %d: call %d has wait %d", l.n.id, r.Call.XID, next)
 	switch next {
-	case serving.AwaitDelegations:
+	case gateway.AwaitDelegations:
 		w.stats.RecallWaits++
 		deadline := w.now + int64(nfs4.MaxConflictWait)
 		r.resumeWhen(func() bool { return w.now >= deadline || !l.installing() && !r.Conflict.Remains() })
-	case serving.AwaitOpens:
+	case gateway.AwaitOpens:
 		r.resumeWhen(func() bool { return tryReceive(r.OpensLogged) })
-	case serving.AwaitSlots:
+	case gateway.AwaitSlots:
 		if !l.serve.SlotsFree(&r.Request) {
 			l.after(msec, func() { r.await(next) })
 			return
 		}
 		l.serve.AcquireSlots(context.Background(), &r.Request)
 		l.after(l.rng.Int64N(2*msec), r.resume)
-	case serving.AwaitRepair:
+	case gateway.AwaitRepair:
 		w.stats.ReadRepairs++
 		l.healer.found(r.FaultyBlocks().Damaged)
 		l.healer.tasks.start(func() {
@@ -126,22 +127,22 @@ func (r *serverRequest) await(next serving.Next) {
 			}
 			l.after(0, r.resume)
 		})
-	case serving.AwaitSource:
+	case gateway.AwaitSource:
 		l.after(int64(serving.SourcePause)/taskSpeed, r.resume)
-	case serving.AwaitSuccessor:
+	case gateway.AwaitSuccessor:
 		if r.FaultyBlocks() != nil {
 			w.fail("node %d repairs blocks for one read again and again: %v", l.n.id, r.Damage)
 		}
 		r.Stranded = l.successor() == 0
 		l.after(0, r.resume)
-	case serving.AwaitRetry:
+	case gateway.AwaitRetry:
 		l.after(int64(serving.RetryPause), r.resume)
-	case serving.AwaitLog:
+	case gateway.AwaitLog:
 		l.after(int64(serving.LogPause), func() {
 			l.decideSpace()
 			r.resume()
 		})
-	case serving.AwaitLease:
+	case gateway.AwaitLease:
 		l.serve.waiting = append(l.serve.waiting, r.resume)
 	default:
 		w.fail("wait %d is not simulated", next)

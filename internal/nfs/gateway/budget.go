@@ -2,15 +2,10 @@ package gateway
 
 import (
 	"cmp"
-	"errors"
 
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
 )
-
-// ErrLogFull is returned for an entry that must wait for a checkpoint, because the disks have no
-// room for a longer log. Nothing was proposed.
-var ErrLogFull = errors.New("gateway: the log has used its share of the disk")
 
 // Budget is what the replicas' disks have room for. The zero value admits everything.
 type Budget struct {
@@ -40,7 +35,7 @@ func (g *Gateway) reserve(b *Budget, bytes int) error {
 	if g.admitted.Add(-int64(bytes)); g.serving() == nil {
 		return ErrNotServing
 	}
-	return ErrLogFull
+	return AwaitLog
 }
 
 // divide decides where the data of a WRITE goes: into a pack, nowhere because the WRITE will be

@@ -83,7 +83,7 @@ func TestLogBudget(t *testing.T) {
 	end := h.g.cfg.Volume.Footprint().Logged + 15000
 	h.g.cfg.Budget = func() Budget { return Budget{LogEnd: end} }
 	h.must(errors.Join(write(10000), write(10000), write(100)))
-	if err := write(10000); !errors.Is(err, ErrLogFull) {
+	if err := write(10000); !errors.Is(err, AwaitLog) {
 		t.Errorf("beyond the end of the log: %v", err)
 	}
 	end += 10000

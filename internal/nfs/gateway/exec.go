@@ -15,7 +15,7 @@ import (
 var ErrInterrupted = fmt.Errorf("%w any longer, and the request may or may not have taken effect", ErrNotServing)
 
 // Exec proposes an entry whose reply is for volume.Outcome, waits until it has been applied, and
-// returns the outcome. If ctx ends first, the entry may still be applied. It can return ErrLogFull.
+// returns the outcome. If ctx ends first, the entry may still be applied. It can return AwaitLog.
 func (g *Gateway) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	budget, reserved := g.cfg.Budget(), 0
 	if kind == volume.EntryReceive { // the others are small, and may be what frees space

@@ -36,15 +36,6 @@ var ErrHangUp = errors.New("gateway: not an RPC call")
 // ErrDamaged is returned by Read when this node's own copy could not be read.
 var ErrDamaged = errors.New("gateway: this node's copy of the volume is damaged")
 
-
-// ErrOpensPending is returned by Read and Propose when the request depends on opens that are on
-// their way into the log. The caller should retry when Request.OpensLogged is closed.
-var ErrOpensPending = errors.New("gateway: opens are being logged")
-
-// ErrNamesPending is returned by Read and Propose when the reply needs the names of owners that are
-// being looked up. The caller should wait for Request.PendingLookup, call ResolveIDs, and retry.
-var ErrNamesPending = errors.New("gateway: the names of owners are being looked up")
-
 // ErrNeedsLog is returned by Read when a request with Bypass set must be proposed after all.
 var ErrNeedsLog = errors.New("gateway: the request changes replicated state")
 
@@ -233,7 +224,7 @@ type Request struct {
 	// Mutates is true if the call must go through the log. If Bypass is set too, the caller tries
 	// Read first.
 	Mutates bool
-	// OpensLogged is set with ErrOpensPending.
+	// OpensLogged is set with AwaitOpens.
 	OpensLogged <-chan struct{}
 	// PendingLookup, if set, is closed when the pending user or group lookup completes. The caller
 	// must then call ResolveIDs.
@@ -472,7 +463,7 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	}
 	if req.Mutates && req.Domain != "" {
 		if l.leader.NameOwners(&req.Request, &req.compound); req.awaitsNames() {
-			return nil, nil, ErrNamesPending
+			return nil, nil, AwaitIdentities
 		}
 	}
 	req.Time = g.cfg.Clock.WallNS()
@@ -489,7 +480,7 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 		return nil, nil, nil
 	}
 	if release, req.OpensLogged = l.leader.Prepare(&req.Request, &req.compound, previewer, now); req.OpensLogged != nil {
-		return nil, nil, cmp.Or(g.settle(l), ErrOpensPending)
+		return nil, nil, cmp.Or[error](g.settle(l), AwaitOpens)
 	}
 	// Prepare may have waited for the disk, and what it has decided holds only for its own term.
 	if logged && g.serving() != l {
@@ -507,7 +498,7 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 //     serving again.
 //   - ErrDamaged: the reply is the protocol's I/O error. Send it only if no other replica can take
 //     over and answer correctly.
-//   - ErrOpensPending, ErrNamesPending and ErrNeedsLog.
+//   - a Wait, or ErrNeedsLog.
 func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
 	ready, _, err := g.admit(conn, req, false)
@@ -536,7 +527,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 	}
 	if !req.Mutates && req.awaitsNames() {
 		reply.Truncate(start)
-		return ErrNamesPending
+		return AwaitIdentities
 	}
 	if req.Unprotected != 0 {
 		rule, _ := req.Listed(req.Unprotected)
@@ -664,9 +655,6 @@ func (g *Gateway) Conflict(req *Request) *nfs4.Conflict {
 	return c
 }
 
-
-
-
 // nextProposal returns a new proposal number.
 func (g *Gateway) nextProposal() uint64 {
 	return g.cfg.Node<<counterBits | g.counter.Add(1)&(1<<counterBits-1)
@@ -695,7 +683,7 @@ func (g *Gateway) Command(kind volume.EntryKind, client netip.AddrPort, payload 
 	// There is no end to these, and they can be done later.
 	budget := g.cfg.Budget()
 	if budget.Exhausted || g.reserve(&budget, len(payload)) != nil {
-		return ErrLogFull
+		return AwaitLog
 	}
 	e.Room, e.Proposal = budget.Room, g.nextProposal()
 	return g.propose(e.Proposal, e.Encode(), waiter{bytes: len(payload)})

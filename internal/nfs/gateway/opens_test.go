@@ -52,7 +52,7 @@ func (h *harness) submit(record []byte) []byte {
 		} else {
 			err = h.g.Read(h.conn, req, &e)
 		}
-		if errors.Is(err, ErrOpensPending) {
+		if errors.Is(err, AwaitOpens) {
 			h.applyAll()
 		} else if !errors.Is(err, ErrNeedsLog) {
 			h.must(err)

@@ -153,7 +153,7 @@ func (s *scene) send(prog, vers uint32, proc int, args ...any) (volume.Errno, *x
 				reply = e.Bytes()
 			}
 		}
-		if !errors.Is(err, ErrNeedsLog) && !errors.Is(err, ErrOpensPending) && !errors.Is(err, ErrNamesPending) {
+		if !errors.Is(err, ErrNeedsLog) && !errors.Is(err, AwaitOpens) && !errors.Is(err, AwaitIdentities) {
 			s.must(err)
 		}
 	}

@@ -49,32 +49,12 @@ type Driver interface {
 	Answer(reply []byte, release func([]byte))
 }
 
-// Next says what the driver must do before it calls Step again.
-type Next uint8
-
-// The values of Next.
-const (
-	Finished         Next = iota // leave the request alone
-	Proceed                      // nothing
-	AwaitIdentities              // wait for PendingLookup
-	AwaitDelegations             // wait for Conflict
-	AwaitOpens                   // wait for OpensLogged
-	AwaitSlots                   // call Server.AcquireSlots
-	AwaitRepair                  // fetch FaultyBlocks from another replica, and set RepairErr
-	AwaitSource                  // wait for SourcePause
-	AwaitSuccessor               // start a transfer of leadership, or set Stranded if there is no successor
-	AwaitRetry                   // wait for RetryPause
-	AwaitLog                     // wait for LogPause, and bring the gateway's budget up to date
-	AwaitLease                   // wait until the phase is not Pausing (Host.PhaseChanged)
-	DriverWaits                  // the first value that a driver may use for waits of its own
-)
-
 const (
 	// RetryPause is the delay before retrying a request that was rejected while the phase is still
 	// Serving. This can happen because Raft detects an expired lease or a transfer slightly before
 	// Event is called.
 	RetryPause = time.Millisecond
-	// LogPause is the delay before retrying after gateway.ErrLogFull.
+	// LogPause is the delay before retrying after gateway.AwaitLog.
 	LogPause = 10 * time.Millisecond
 	// SourcePause is the delay before a request asks again for blocks that only a silent node has.
 	SourcePause = 500 * time.Millisecond
@@ -128,15 +108,15 @@ func (r *Request) Drop() { r.stage = dropping }
 
 // LeavesReader reports whether the connection's next requests must be read while r waits. Otherwise
 // they wait too, which keeps mutating requests in order.
-func (s *Server) LeavesReader(r *Request, next Next) bool {
+func (s *Server) LeavesReader(r *Request, next gateway.Wait) bool {
 	switch next {
-	case AwaitIdentities:
+	case gateway.AwaitIdentities:
 		return true // one user's lookup must not block the client's other users
-	case AwaitRepair, AwaitOpens, AwaitLog:
+	case gateway.AwaitRepair, gateway.AwaitOpens, gateway.AwaitLog:
 		return true // the client's other requests need not wait for another node
-	case AwaitDelegations:
+	case gateway.AwaitDelegations:
 		return true // the awaited messages may arrive on the same connection
-	case AwaitSlots:
+	case gateway.AwaitSlots:
 		return !s.SlotsFree(r)
 	}
 	return false
@@ -144,7 +124,7 @@ func (s *Server) LeavesReader(r *Request, next Next) bool {
 
 // Step performs the next step of a request. It blocks only on the disk and on the back pressure of
 // the log.
-func (s *Server) Step(r *Request, d Driver) Next {
+func (s *Server) Step(r *Request, d Driver) gateway.Wait {
 	switch r.stage {
 	case resolving:
 		s.gate.ResolveIDs(&r.Request)
@@ -158,7 +138,7 @@ func (s *Server) Step(r *Request, d Driver) Next {
 	case escaping:
 		if !r.Stranded {
 			r.stage = reading
-			return AwaitRetry
+			return gateway.AwaitRetry
 		}
 		fallthrough // the reply reports the error
 	case replying:
@@ -168,41 +148,45 @@ func (s *Server) Step(r *Request, d Driver) Next {
 		d.Done(nil)
 	}
 	s.releaseSlots(r)
-	return Finished
+	return gateway.Finished
 }
 
 // admit resolves a request's users and groups, and directs it to the log or to the local state.
-func (s *Server) admit(r *Request, d Driver) Next {
+func (s *Server) admit(r *Request, d Driver) gateway.Wait {
 	if r.Impatient = r.lookups == maxLookups; r.PendingLookup != nil && !r.Impatient {
-		r.lookups++
-		r.stage = resolving
-		return AwaitIdentities
+		return r.awaitIdentities()
 	}
 	if !r.Mutates || r.Bypass {
 		r.stage = reading
-		return AwaitSlots
+		return gateway.AwaitSlots
 	}
 	if r.stage = proposing; !r.begun {
 		r.begun = true
 		d.Begin()
 	}
 	if r.Conflict = s.gate.Conflict(&r.Request); r.Conflict != nil {
-		return AwaitDelegations
+		return gateway.AwaitDelegations
 	}
-	return Proceed
+	return gateway.Proceed
+}
+
+func (r *Request) awaitIdentities() gateway.Wait {
+	r.lookups++
+	r.stage = resolving
+	return gateway.AwaitIdentities
 }
 
 // attempt proposes or reads a request. A deferred request whose connection has closed is dropped.
 // Losing leadership resets all connections, so the request may date from an earlier term, and its
 // client may have received the answer from another leader and moved on.
-func (s *Server) attempt(r *Request, d Driver) Next {
+func (s *Server) attempt(r *Request, d Driver) gateway.Wait {
 	if r.deferred {
 		switch phase := s.Phase(); {
 		case phase == Following || d.Conn().Ended():
 			r.Drop()
-			return Proceed
+			return gateway.Proceed
 		case phase == Pausing:
-			return AwaitLease
+			return gateway.AwaitLease
 		}
 	}
 	if r.stage == proposing {
@@ -212,21 +196,21 @@ func (s *Server) attempt(r *Request, d Driver) Next {
 }
 
 // propose tries to send a mutating request to the log, which then owns the record's buffer.
-func (s *Server) propose(r *Request, d Driver) Next {
+func (s *Server) propose(r *Request, d Driver) gateway.Wait {
 	switch err := s.gate.Propose(d.Conn(), &r.Request, d.Buffer(), d.Done); {
 	case err == nil:
-		return Finished
+		return gateway.Finished
 	case errors.Is(err, replica.ErrTooLarge): // the log will never accept it
 		d.Conn().Reset()
 		r.Drop()
-		return Proceed
+		return gateway.Proceed
 	default:
 		return s.postpone(r, err)
 	}
 }
 
 // read tries to answer a request from the local state.
-func (s *Server) read(r *Request, d Driver) Next {
+func (s *Server) read(r *Request, d Driver) gateway.Wait {
 	if !r.begun {
 		// Time spent behind other requests from the same address does not count as waiting for this
 		// node.
@@ -238,60 +222,55 @@ func (s *Server) read(r *Request, d Driver) Next {
 	switch err := s.gate.Read(d.Conn(), &r.Request, &r.reply); {
 	case err == nil:
 		r.stage = replying
-		return Proceed
+		return gateway.Proceed
 	case errors.Is(err, gateway.ErrDamaged):
 		r.deferred, r.Damage = true, err
 		if r.FaultyBlocks() != nil && r.repairs < maxRepairs {
 			s.releaseSlots(r)
 			r.stage = repairing
-			return AwaitRepair
+			return gateway.AwaitRepair
 		}
 		r.stage = escaping
-		return AwaitSuccessor
+		return gateway.AwaitSuccessor
 	case errors.Is(err, gateway.ErrNeedsLog):
 		s.releaseSlots(r)
 		putReply(r.reply.Bytes())
 		r.reply.Reset(nil)
 		r.stage = admitting
-		return Proceed
+		return gateway.Proceed
 	default:
 		return s.postpone(r, err)
 	}
 }
 
 // afterRepair decides whether to repeat a read or to send its error.
-func (r *Request) afterRepair(d Driver) Next {
+func (r *Request) afterRepair(d Driver) gateway.Wait {
 	switch r.stage = reading; {
 	case r.RepairErr == nil:
 		r.repairs++
 	case errors.Is(r.RepairErr, volume.ErrBlockLost) && d.IsServing():
 		r.stage = replying
 	default:
-		return AwaitSource
+		return gateway.AwaitSource
 	}
-	return Proceed
+	return gateway.Proceed
 }
 
 // postpone decides when to retry a request that the gateway has just rejected.
-func (s *Server) postpone(r *Request, err error) Next {
+func (s *Server) postpone(r *Request, err error) gateway.Wait {
 	r.deferred = true
-	if errors.Is(err, gateway.ErrOpensPending) {
-		return AwaitOpens
-	}
-	if errors.Is(err, gateway.ErrLogFull) {
-		return AwaitLog
-	}
-	if errors.Is(err, gateway.ErrNamesPending) {
+	if reason, ok := errors.AsType[gateway.Wait](err); reason == gateway.AwaitIdentities {
 		s.releaseSlots(r)
-		r.stage = admitting
-		return Proceed
+		return r.awaitIdentities()
+	} else if ok {
+		return reason
 	}
 	switch s.Phase() {
 	case Following:
 		r.Drop()
-		return Proceed
+		return gateway.Proceed
 	case Pausing:
-		return AwaitLease
+		return gateway.AwaitLease
 	}
-	return AwaitRetry
+	return gateway.AwaitRetry
 }

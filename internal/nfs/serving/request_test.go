@@ -49,18 +49,18 @@ func (d *driver) happen(kinds ...replica.EventKind) {
 }
 
 // expect steps the request up to its next wait, and checks the calls on the way.
-func (d *driver) expect(calls string, want Next) {
+func (d *driver) expect(calls string, want gateway.Wait) {
 	d.t.Helper()
-	next := Proceed
-	for next == Proceed || next == AwaitSlots {
-		if next = d.server.Step(&d.Request, d); next == AwaitSlots {
+	next := gateway.Proceed
+	for next == gateway.Proceed || next == gateway.AwaitSlots {
+		if next = d.server.Step(&d.Request, d); next == gateway.AwaitSlots {
 			d.server.AcquireSlots(d.t.Context(), &d.Request)
 		}
 	}
 	if got := d.took(); got != calls || next != want {
 		d.t.Fatalf("got %q and wait %d, want %q and wait %d", got, next, calls, want)
 	}
-	if d.slots > 0 && slices.Contains([]Next{Finished, AwaitRepair,  AwaitDelegations}, next) {
+	if d.slots > 0 && slices.Contains([]gateway.Wait{gateway.Finished, gateway.AwaitRepair, gateway.AwaitDelegations}, next) {
 		d.t.Errorf("it keeps its slots during wait %d", next)
 	}
 }
@@ -72,18 +72,18 @@ func TestRefusedRequests(t *testing.T) {
 		for _, tt := range []struct {
 			name    string
 			before  events
-			first   Next
+			first   gateway.Wait
 			between events
 			ended   bool // the connection closes before the retry
 			calls   string
-			second  Next
+			second  gateway.Wait
 		}{
-			{"a little before the event", nil, AwaitRetry, nil, false, served, Finished},
-			{"the lease lapses", lapsed, AwaitLease, nil, false, "", AwaitLease},
-			{"the lease is back", lapsed, AwaitLease, events{replica.LeaseRegained}, false, served, Finished},
-			{"another node leads in the end", lapsed, AwaitLease, events{replica.LeaderLost}, false, "done", Finished},
-			{"of an earlier leadership", lapsed, AwaitLease, events{replica.LeaderLost, replica.LeaderReady}, true, "done", Finished},
-			{"the client is gone", nil, AwaitRetry, nil, true, "done", Finished},
+			{"a little before the event", nil, gateway.AwaitRetry, nil, false, served, gateway.Finished},
+			{"the lease lapses", lapsed, gateway.AwaitLease, nil, false, "", gateway.AwaitLease},
+			{"the lease is back", lapsed, gateway.AwaitLease, events{replica.LeaseRegained}, false, served, gateway.Finished},
+			{"another node leads in the end", lapsed, gateway.AwaitLease, events{replica.LeaderLost}, false, "done", gateway.Finished},
+			{"of an earlier leadership", lapsed, gateway.AwaitLease, events{replica.LeaderLost, replica.LeaderReady}, true, "done", gateway.Finished},
+			{"the client is gone", nil, gateway.AwaitRetry, nil, true, "done", gateway.Finished},
 		} {
 			t.Run(tt.name+"/"+kind, func(t *testing.T) {
 				d := newDriver(t, gateway.ErrNotServing)
@@ -98,7 +98,7 @@ func TestRefusedRequests(t *testing.T) {
 		d := newDriver(t, gateway.ErrNotServing)
 		d.Mutates = kind == "propose"
 		d.happen(replica.LeaderLost)
-		if d.expect("begin, "+kind+", done", Finished); d.conn.ended {
+		if d.expect("begin, "+kind+", done", gateway.Finished); d.conn.ended {
 			t.Error("the connection was reset before the address was released")
 		}
 	}
@@ -108,49 +108,49 @@ func TestRefusedRequests(t *testing.T) {
 func TestRequestTooLargeForTheLog(t *testing.T) {
 	d := newDriver(t, errors.Join(gateway.ErrNotServing, replica.ErrTooLarge))
 	d.Mutates = true
-	if d.expect("begin, propose, done", Finished); !d.conn.ended {
+	if d.expect("begin, propose, done", gateway.Finished); !d.conn.ended {
 		t.Error("the connection was not reset")
 	}
 }
 
 func TestWaitsOfAnOpen(t *testing.T) {
-	d := newDriver(t, gateway.ErrOpensPending)
+	d := newDriver(t, gateway.AwaitOpens)
 	d.Mutates, d.Bypass, d.PendingLookup, d.conflict = true, true, make(chan struct{}), &nfs4.Conflict{}
-	d.expect("", AwaitIdentities)
+	d.expect("", gateway.AwaitIdentities)
 	for range maxLookups - 1 {
-		d.expect("resolve", AwaitIdentities)
+		d.expect("resolve", gateway.AwaitIdentities)
 	}
-	d.expect("resolve, begin, read", AwaitDelegations)
-	d.expect("propose", AwaitOpens)
+	d.expect("resolve, begin, read", gateway.AwaitDelegations)
+	d.expect("propose", gateway.AwaitOpens)
 	d.err = nil
-	d.expect("propose", Finished)
+	d.expect("propose", gateway.Finished)
 }
 
 func TestDamagedReads(t *testing.T) {
 	damaged := errors.Join(gateway.ErrDamaged, &volume.BlockError{})
 	t.Run("only a leader with its lease reports a lost block", func(t *testing.T) {
 		d := newDriver(t, damaged)
-		d.expect("begin, read", AwaitRepair)
+		d.expect("begin, read", gateway.AwaitRepair)
 		d.RepairErr = errors.New("the source is silent")
-		d.expect("", AwaitSource)
-		d.expect("read", AwaitRepair)
+		d.expect("", gateway.AwaitSource)
+		d.expect("read", gateway.AwaitRepair)
 		d.RepairErr = volume.ErrBlockLost
 		d.happen(replica.LeaseLapsed)
-		d.expect("", AwaitSource)
+		d.expect("", gateway.AwaitSource)
 		d.happen(replica.LeaseRegained)
-		d.expect("read", AwaitRepair)
-		d.expect("done, answer", Finished)
+		d.expect("read", gateway.AwaitRepair)
+		d.expect("done, answer", gateway.Finished)
 	})
 	t.Run("repairs do not last", func(t *testing.T) {
 		d := newDriver(t, damaged)
-		d.expect("begin, read", AwaitRepair)
+		d.expect("begin, read", gateway.AwaitRepair)
 		for range maxRepairs - 1 {
-			d.expect("read", AwaitRepair)
+			d.expect("read", gateway.AwaitRepair)
 		}
-		d.expect("read", AwaitSuccessor)
-		d.expect("", AwaitRetry)
-		d.expect("read", AwaitSuccessor)
+		d.expect("read", gateway.AwaitSuccessor)
+		d.expect("", gateway.AwaitRetry)
+		d.expect("read", gateway.AwaitSuccessor)
 		d.Stranded = true
-		d.expect("done, answer", Finished)
+		d.expect("done, answer", gateway.Finished)
 	})
 }

@@ -11,7 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/nfs/serving"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/node/keyring"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/gss"
@@ -64,7 +64,7 @@ func (k *kerberos) domainFor(realm string) string {
 func (s *Server) KerberosClockAhead() time.Duration { return s.kerberos.server.ClientAhead() }
 
 // verify is the first step of a request with RPCSEC_GSS.
-func (k *kerberos) verify(r *request) serving.Next {
+func (k *kerberos) verify(r *request) gateway.Wait {
 	o := k.server.Open(r.rec.Bytes(), time.Now())
 	if o.Err != nil {
 		k.logRefusal(r.conn.RemoteAddr(), o.Err)
@@ -75,18 +75,18 @@ func (k *kerberos) verify(r *request) serving.Next {
 	switch {
 	case o.Request != nil:
 		r.verified, r.stage = o.Request, identifying
-		return serving.Proceed
+		return gateway.Proceed
 	case o.Reply != nil:
 		r.conn.Reply(o.Reply)
 	default:
 		r.conn.Close()
 	}
 	r.rec.Done()
-	return serving.Finished
+	return gateway.Finished
 }
 
 // identify maps the principal of a request to a user, and waits once for the name service.
-func (k *kerberos) identify(r *request) serving.Next {
+func (k *kerberos) identify(r *request) gateway.Wait {
 	auth, client := &r.verified.Call.Auth, r.conn.RemoteAddr()
 	known, pending := k.access.groups.Identify(client.Addr(), *k.rules.Load(), r.verified.Realm, auth)
 	if pending != nil && r.PendingLookup == nil {
@@ -97,7 +97,7 @@ func (k *kerberos) identify(r *request) serving.Next {
 		k.log.Info("a Kerberos principal is anonymous, because this node knows no such user (`getent passwd`)", "client", client, "principal", auth.Principal)
 	}
 	r.identified, r.stage = known, decoding
-	return serving.Proceed
+	return gateway.Proceed
 }
 
 func (k *kerberos) logRefusal(client netip.AddrPort, err error) {

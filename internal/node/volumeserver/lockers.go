@@ -189,8 +189,7 @@ func (s *udpServer) execute(ctx context.Context, d *datagram, req *gateway.Reque
 			d.Reply(e.Bytes())
 		}
 	}
-	switch {
-	case errors.Is(err, gateway.ErrOpensPending):
+	if errors.Is(err, gateway.AwaitOpens) {
 		s.after(ctx, d, req, func() {
 			select {
 			case <-req.OpensLogged:

@@ -66,7 +66,7 @@ const (
 
 // These waits precede those of package serving.
 const (
-	awaitOwnName   = serving.DriverWaits + iota // the lookup of the client's host name
+	awaitOwnName   = gateway.DriverWaits + iota // the lookup of the client's host name
 	awaitHostNames                              // the next answer of the name server
 	awaitPrincipal                              // the lookup of the user of a Kerberos principal
 	waitKinds
@@ -87,9 +87,9 @@ func (q *requests) Handle(c *rpc.Conn, rec rpc.Record) {
 func (q *requests) run(r *request, inReader bool) {
 	for {
 		switch next := q.step(r); {
-		case next == serving.Finished:
+		case next == gateway.Finished:
 			return
-		case next == serving.Proceed:
+		case next == gateway.Proceed:
 		case inReader && q.leavesReader(r, next):
 			q.aside.Go(func() {
 				q.await(r, next)
@@ -103,11 +103,11 @@ func (q *requests) run(r *request, inReader bool) {
 }
 
 // leavesReader reports whether the connection's reader must continue while a request waits.
-func (q *requests) leavesReader(r *request, next serving.Next) bool {
+func (q *requests) leavesReader(r *request, next gateway.Wait) bool {
 	switch {
 	case next == awaitPrincipal:
 		return true // one user's lookup must not block the client's other users
-	case next == serving.AwaitSlots && (r.conn.Buffered() > 0 || r.conn.readsSlowly()):
+	case next == gateway.AwaitSlots && (r.conn.Buffered() > 0 || r.conn.readsSlowly()):
 		// A client with many reads in flight is not served one read at a time, and a read from the
 		// disk does not hold up those that arrive meanwhile.
 		return true
@@ -117,8 +117,8 @@ func (q *requests) leavesReader(r *request, next serving.Next) bool {
 
 // await waits for the reason that a step returned. Apart from the back pressure of the log,
 // this is the only place where a request waits.
-func (q *requests) await(r *request, next serving.Next) {
-	if next != serving.AwaitSlots { // every read passes here, and should not pay for the clock
+func (q *requests) await(r *request, next gateway.Wait) {
+	if next != gateway.AwaitSlots { // every read passes here, and should not pay for the clock
 		defer r.recordWait(next, time.Now())
 	}
 	switch next {
@@ -131,33 +131,33 @@ func (q *requests) await(r *request, next serving.Next) {
 		case <-time.After(time.Until(r.namesUntil)):
 		case <-q.ctx.Done():
 		}
-	case awaitPrincipal, serving.AwaitIdentities:
+	case awaitPrincipal, gateway.AwaitIdentities:
 		defer q.excuse(r)()
 		idmap.Wait(q.ctx, r.PendingLookup)
-	case serving.AwaitDelegations:
+	case gateway.AwaitDelegations:
 		r.Conflict.Wait(q.ctx)
-	case serving.AwaitOpens:
+	case gateway.AwaitOpens:
 		select {
 		case <-r.OpensLogged:
 		case <-q.ctx.Done():
 		}
-	case serving.AwaitSlots:
+	case gateway.AwaitSlots:
 		q.serving.AcquireSlots(q.ctx, &r.Request)
-	case serving.AwaitRepair:
+	case gateway.AwaitRepair:
 		r.RepairErr = q.healer.Repair(q.ctx, r.FaultyBlocks())
-	case serving.AwaitSource:
+	case gateway.AwaitSource:
 		wait.Pause(q.ctx, serving.SourcePause)
-	case serving.AwaitSuccessor:
+	case gateway.AwaitSuccessor:
 		r.Stranded = !q.escape(r.Damage)
-	case serving.AwaitRetry:
+	case gateway.AwaitRetry:
 		wait.Pause(q.ctx, serving.RetryPause)
-	case serving.AwaitLog:
+	case gateway.AwaitLog:
 		// All replicas share the limit, so another leader would make the request wait too.
 		if !q.space.checkpointHangs() {
 			defer q.excuse(r)()
 		}
 		q.space.awaitLog(q.ctx)
-	case serving.AwaitLease:
+	case gateway.AwaitLease:
 		if changed := q.phases.Next(); q.serving.Phase() == serving.Pausing {
 			select {
 			case <-changed:
@@ -172,7 +172,7 @@ func (q *requests) await(r *request, next serving.Next) {
 }
 
 // step performs the next step of a request.
-func (q *requests) step(r *request) serving.Next {
+func (q *requests) step(r *request) gateway.Wait {
 	switch r.stage {
 	case verifying:
 		return q.kerberos.verify(r)
@@ -218,7 +218,7 @@ func (q *requests) decodeCall(r *request) (reply []byte, err error) {
 
 // decode decodes a request, and answers it if that needs no state. A request that depends on host
 // names is decoded again once they are resolved or the lookup has failed.
-func (q *requests) decode(r *request) serving.Next {
+func (q *requests) decode(r *request) gateway.Wait {
 	if r.stage == redecoding {
 		r.answered = q.access.exports.NextLookupDone()
 	}
@@ -243,10 +243,10 @@ func (q *requests) decode(r *request) serving.Next {
 	default:
 		q.conns.received(r.conn, r.Call.Proc, r.arrived)
 		r.stage = decoded
-		return serving.Proceed
+		return gateway.Proceed
 	}
 	r.rec.Done()
-	return serving.Finished
+	return gateway.Finished
 }
 
 // Conn implements serving.Driver.

@@ -9,20 +9,20 @@ import (
 	"time"
 
 	"holdfast/internal/admin/activity"
-	"holdfast/internal/nfs/serving"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/replica"
 )
 
 // waitNames names each wait in the log. docs/how-to/troubleshoot.md explains the names.
 var waitNames = [waitKinds]string{
-	awaitOwnName: "DNS", awaitHostNames: "DNS", serving.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
-	serving.AwaitOpens: "commit", serving.AwaitSlots: "earlier reads",
-	serving.AwaitRepair: "repair", serving.AwaitSource: "repair",
-	serving.AwaitSuccessor: "leadership", serving.AwaitRetry: "leadership", serving.AwaitLease: "leadership",
-	serving.AwaitLog: "disk space",
+	awaitOwnName: "DNS", awaitHostNames: "DNS", gateway.AwaitIdentities: "user lookup", awaitPrincipal: "user lookup",
+	gateway.AwaitOpens: "commit", gateway.AwaitSlots: "earlier reads",
+	gateway.AwaitRepair: "repair", gateway.AwaitSource: "repair",
+	gateway.AwaitSuccessor: "leadership", gateway.AwaitRetry: "leadership", gateway.AwaitLease: "leadership",
+	gateway.AwaitLog: "disk space",
 }
 
-func (r *request) recordWait(reason serving.Next, since time.Time) {
+func (r *request) recordWait(reason gateway.Wait, since time.Time) {
 	if r.waited == nil {
 		r.waited = new([waitKinds]time.Duration)
 	}
@@ -51,11 +51,11 @@ func (r *request) delays(latency time.Duration, stages *replica.Stages) (all []d
 		for reason, took := range r.waited {
 			add(waitNames[reason], took)
 		}
-		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[serving.AwaitIdentities] + r.waited[awaitPrincipal]
+		admission -= r.waited[awaitOwnName] + r.waited[awaitHostNames] + r.waited[gateway.AwaitIdentities] + r.waited[awaitPrincipal]
 	}
 	switch {
 	case !r.Mutates || r.Bypass:
-		add(waitNames[serving.AwaitSlots], max(admission, 0)) // names may be looked up after admission
+		add(waitNames[gateway.AwaitSlots], max(admission, 0)) // names may be looked up after admission
 		add("disk read", latency)
 	case stages == nil:
 		add("commit", latency)

@@ -5,7 +5,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"holdfast/internal/nfs/serving"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/raft/replica"
 )
 
@@ -20,10 +20,10 @@ func TestDelays(t *testing.T) {
 	}{
 		{want: "disk read 2s"},
 		{admission: 1500 * ms, waited: &[waitKinds]time.Duration{awaitOwnName: 100 * ms, awaitHostNames: 200 * ms}, want: "earlier reads 1.2s, disk read 500ms, DNS 300ms"},
-		{waited: &[waitKinds]time.Duration{serving.AwaitRepair: 1999 * ms}, want: "repair 1.999s"},
-		{mutates: true, waited: &[waitKinds]time.Duration{serving.AwaitLease: 300 * ms}, want: "commit 1.7s, leadership 300ms"},
+		{waited: &[waitKinds]time.Duration{gateway.AwaitRepair: 1999 * ms}, want: "repair 1.999s"},
+		{mutates: true, waited: &[waitKinds]time.Duration{gateway.AwaitLease: 300 * ms}, want: "commit 1.7s, leadership 300ms"},
 		{mutates: true, stages: &replica.Stages{Flush: 100 * ms, Replication: 300 * ms, Apply: 200 * ms}, want: "queue 1.4s, replication 300ms, apply 200ms, disk flush 100ms"},
-		{mutates: true, waited: &[waitKinds]time.Duration{serving.AwaitDelegations: 2000 * ms}, stages: &replica.Stages{Flush: time.Second}, want: "delegations 2s"},
+		{mutates: true, waited: &[waitKinds]time.Duration{gateway.AwaitDelegations: 2000 * ms}, stages: &replica.Stages{Flush: time.Second}, want: "delegations 2s"},
 	} {
 		r := request{arrived: time.Now(), waited: tt.waited}
 		r.Mutates, r.began.at = tt.mutates, r.arrived.Add(tt.admission)
@@ -31,7 +31,7 @@ func TestDelays(t *testing.T) {
 			t.Errorf("got %q, want %q", got, tt.want)
 		}
 	}
-	for reason := serving.Proceed + 1; reason < waitKinds; reason++ {
+	for reason := gateway.Proceed + 1; reason < waitKinds; reason++ {
 		if waitNames[reason] == "" {
 			t.Errorf("wait %d has no name", reason)
 		}

@@ -144,7 +144,7 @@ func (sp *space) decide(st replica.Status) *capacity.Verdict {
 // budget implements gateway.Config.Budget.
 func (sp *space) budget() gateway.Budget { return sp.verdict.Load().Budget }
 
-// awaitLog waits after gateway.ErrLogFull. One of the waiting requests looks for newer reports.
+// awaitLog waits after gateway.AwaitLog. One of the waiting requests looks for newer reports.
 func (sp *space) awaitLog(ctx context.Context) {
 	wait.Pause(ctx, serving.LogPause)
 	if round := time.Now().UnixNano() / int64(serving.LogPause); sp.decidedAt.Swap(round) != round {
@@ -160,7 +160,7 @@ func (sp *space) checkpointHangs() bool {
 // exec is like gateway.Gateway.Exec, but waits for room in the log.
 func (sp *space) exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
 	for ; ctx.Err() == nil; sp.awaitLog(ctx) {
-		if err := sp.gate.Exec(ctx, kind, payload); !errors.Is(err, gateway.ErrLogFull) {
+		if err := sp.gate.Exec(ctx, kind, payload); !errors.Is(err, gateway.AwaitLog) {
 			return err
 		}
 	}
