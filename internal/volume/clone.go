@@ -8,12 +8,6 @@ import (
 // CloneBlockBytes is the alignment that CloneRange requires.
 const CloneBlockBytes = blockBytes
 
-// CopySource is the start of a range that the leader has read for a copy, because Apply cannot.
-type CopySource struct {
-	Ino  Ino
-	Data []byte
-}
-
 // CloneRange makes the length bytes of dst at dstOff share the data of src at srcOff, which may be
 // in a snapshot (RFC 7862 section 15.13). A length of 0 extends to the end of src. The caller must
 // check permissions; c is used as in Write.

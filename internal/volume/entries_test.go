@@ -280,7 +280,7 @@ func TestCheckExports(t *testing.T) {
 
 func TestEntryRoundTrip(t *testing.T) {
 	e := Entry{
-		Kind: EntryCall, Proposal: 7<<48 | 9, Time: 1e18, Client: netip.MustParseAddrPort("10.1.2.3:700"), Room: Room{Full: true}, SeqFlags: 3, Random: 1 << 63,
+		Kind: EntryCall, Proposal: 7<<48 | 9, Time: 1e18, Client: netip.MustParseAddrPort("10.1.2.3:700"), Room: Room{Full: true}, Notes: []byte("notes"), Random: 1 << 63,
 		Rules: []Rule{{Export: 5, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: 1, AnonGID: 2}, {Export: 6, NamedGroups: true, NoSnapshotDir: true}}, Groups: []uint32{7, 8, 9},
 		Call: rpc.Call{XID: 1, Prog: 2, Vers: 3, Proc: 4, Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: 5, GID: 6, Groups: []uint32{7}, Machine: "host1"}, Args: []byte("args")},
 	}

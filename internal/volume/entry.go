@@ -54,15 +54,11 @@ type Entry struct {
 	Client    netip.AddrPort
 	Transport exportfs.Transport
 	Room      Room
-	Delegate  bool // Request.Delegate
-	Unlogged  bool // Request.Unlogged
-	SeqFlags  uint32
 	Random    uint64
-	Settled   []Ino      // Request.Settled
-	FormerXID *uint32    // Request.FormerXID
-	Owners    OwnerMap   // Request.Owners
-	Source    CopySource // Request.Source
-	Rules     []Rule
+	FormerXID *uint32 // Request.FormerXID
+	// Notes holds what the leader has decided or looked up for the programs, in their own encoding.
+	Notes []byte
+	Rules []Rule
 	// Call is the RPC call, including the caller's identity, if Kind is EntryCall. Call.Args is
 	// then used instead of Payload.
 	Call rpc.Call
@@ -78,7 +74,7 @@ type Entry struct {
 }
 
 // The header starts with a fixed part, big-endian: kind u8, flags u8, port u16, header length u32,
-// proposal u64, time i64, SEQUENCE flags u32, transport u32, random u64, address 16 bytes,
+// proposal u64, time i64, transport u64, random u64, address 16 bytes,
 // ceiling u64, brim u64, share u64.
 //
 // Optional fields follow, each with a tag (u8), the length of its value in bytes (u24), and the
@@ -86,9 +82,7 @@ type Entry struct {
 const (
 	entryFixedBytes = 80
 	flagFull        = 1
-	flagDelegate    = 2
-	flagUnlogged    = 4
-	flagExhausted   = 8
+	flagExhausted   = 2
 
 	fieldRules     = 1 // see appendRule
 	fieldCall      = 2 // XID, program, version, procedure
@@ -96,13 +90,11 @@ const (
 	fieldMachine   = 4 // the caller's machine name
 	fieldGroups    = 5 // GIDs that the leader looked up
 	fieldBulk      = 6 // offset in the arguments, length
-	fieldSettled   = 7 // inodes u64
+	fieldNotes     = 7
 	fieldPrincipal = 8 // the caller's Kerberos principal
 	fieldFormerXID = 9
 	fieldOmitted   = 10 // offset in the arguments, length
-	fieldOwners    = 11 // see OwnerMap.encode
-	fieldSource    = 12 // inode u64, data
-	lastField      = fieldSource
+	lastField      = fieldOmitted
 
 	fieldTagBytes = 4
 	ruleBytes     = 24
@@ -114,20 +106,19 @@ const (
 // HeadroomBytes returns the space to leave in front of an RPC record so that an entry header with
 // the given number of rules can overwrite the RPC header in place. The header fields that describe
 // the call need no extra space, because they are never longer than the RPC header.
-func HeadroomBytes(rules int) int { return entryFixedBytes + rules*ruleBytes + fieldBytes(bulkBytes) }
+func HeadroomBytes(rules int) int {
+	const usualNotes = 32
+	return entryFixedBytes + rules*ruleBytes + fieldBytes(bulkBytes) + fieldBytes(usualNotes)
+}
 
 // HeaderBytes returns the length of the header that AppendHeader writes.
 func (e *Entry) HeaderBytes() int {
-	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups)) + fieldBytes(8*len(e.Settled))
+	n := entryFixedBytes + fieldBytes(len(e.Rules)*ruleBytes) + fieldBytes(4*len(e.Groups)) + fieldBytes(len(e.Notes))
 	if e.Bulk.Len > 0 {
 		n += fieldBytes(bulkBytes)
 	}
 	if e.Omitted.Len > 0 {
 		n += fieldBytes(bulkBytes)
-	}
-	n += fieldBytes(len(e.Owners.encode()))
-	if len(e.Source.Data) > 0 {
-		n += fieldBytes(8 + len(e.Source.Data))
 	}
 	if e.FormerXID != nil {
 		n += fieldBytes(4)
@@ -169,7 +160,7 @@ func bit(set bool) byte {
 	return 0
 }
 
-func appendText(b []byte, tag uint32, text string) []byte {
+func appendText[T string | []byte](b []byte, tag uint32, text T) []byte {
 	return append(append(appendTag(b, tag, len(text)), text...), "\x00\x00\x00"[:-len(text)&3]...)
 }
 
@@ -199,12 +190,12 @@ func decodeRule(v []byte, r *Rule) (ok bool) {
 
 // AppendHeader appends the encoding of everything but the payload to b.
 func (e *Entry) AppendHeader(b []byte) []byte {
-	b = append(b, byte(e.Kind), bit(e.Room.Full)*flagFull|bit(e.Room.Exhausted)*flagExhausted|bit(e.Delegate)*flagDelegate|bit(e.Unlogged)*flagUnlogged)
+	b = append(b, byte(e.Kind), bit(e.Room.Full)*flagFull|bit(e.Room.Exhausted)*flagExhausted)
 	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
 	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
 	b = binary.BigEndian.AppendUint64(b, e.Proposal)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.Time))
-	b = appendWords(b, e.SeqFlags, uint32(e.Transport))
+	b = appendNumbers(b, uint64(e.Transport))
 	b = binary.BigEndian.AppendUint64(b, e.Random)
 	var addr [16]byte
 	if e.Client.Addr().IsValid() {
@@ -232,15 +223,7 @@ func (e *Entry) AppendHeader(b []byte) []byte {
 	if e.FormerXID != nil {
 		b = appendWords(appendTag(b, fieldFormerXID, 4), *e.FormerXID)
 	}
-	b = appendText(b, fieldOwners, string(e.Owners.encode()))
-	if data := e.Source.Data; len(data) > 0 {
-		b = appendNumbers(appendTag(b, fieldSource, 8+len(data)), uint64(e.Source.Ino))
-		b = append(append(b, data...), make([]byte, -len(data)&3)...)
-	}
-	b = appendTag(b, fieldSettled, 8*len(e.Settled))
-	for _, ino := range e.Settled {
-		b = binary.BigEndian.AppendUint64(b, uint64(ino))
-	}
+	b = appendText(b, fieldNotes, e.Notes)
 	return appendWords(appendTag(b, fieldGroups, 4*len(e.Groups)), e.Groups...)
 }
 
@@ -271,12 +254,9 @@ func DecodeEntry(b []byte, e *Entry) error {
 	*e = Entry{
 		Kind:      EntryKind(b[0]),
 		Room:      Room{b[1]&flagFull != 0, b[1]&flagExhausted != 0, binary.BigEndian.Uint64(b[56:]), binary.BigEndian.Uint64(b[64:]), binary.BigEndian.Uint64(b[72:])},
-		Delegate:  b[1]&flagDelegate != 0,
-		Unlogged:  b[1]&flagUnlogged != 0,
 		Client:    netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
 		Proposal:  binary.BigEndian.Uint64(b[8:]),
 		Time:      int64(binary.BigEndian.Uint64(b[16:])),
-		SeqFlags:  binary.BigEndian.Uint32(b[24:]),
 		Transport: exportfs.Transport(b[31]),
 		Random:    binary.BigEndian.Uint64(b[32:]),
 	}
@@ -328,17 +308,8 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		args := make([]byte, len(c.Args)+int(word(1)))
 		copy(args[copy(args, c.Args[:word(0)])+int(word(1)):], c.Args[word(0):])
 		c.Args = args
-	case tag == fieldSettled && len(v)%8 == 0:
-		for ; len(v) > 0; v = v[8:] {
-			e.Settled = append(e.Settled, Ino(binary.BigEndian.Uint64(v)))
-		}
-	case tag == fieldOwners:
-		var ok bool
-		if e.Owners, ok = decodeOwners(v); !ok {
-			return fmt.Errorf("%w: names of owners", ErrBadEntry)
-		}
-	case tag == fieldSource && len(v) > 8:
-		e.Source = CopySource{Ino(binary.BigEndian.Uint64(v)), v[8:]}
+	case tag == fieldNotes:
+		e.Notes = v
 	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	default:
@@ -371,8 +342,7 @@ func Sender(entry []byte) netip.Addr {
 func (e *Entry) Request(index uint64) Request {
 	return Request{
 		Call: e.Call, Client: e.Client, Transport: e.Transport, Time: e.Time, Index: index, Rules: e.Rules, Groups: e.Groups,
-		Delegate: e.Delegate, SeqFlags: e.SeqFlags, Random: e.Random,
-		Unlogged: e.Unlogged, Settled: e.Settled, FormerXID: e.FormerXID, Owners: e.Owners, Source: e.Source,
+		Random: e.Random, FormerXID: e.FormerXID,
 	}
 }
 

@@ -3,7 +3,6 @@ package volume
 import (
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
-	"slices"
 )
 
 // Program is one RPC program and version whose calls the volume executes. A Program keeps its state
@@ -52,12 +51,6 @@ func (tx *Tx) BreakDelegations(n *Inode) Errno {
 	return tx.v.guard.BreakDelegations(tx, n.Ino)
 }
 
-
-
-
-
-
-
 // Changer is a Program that can predict which files a call will change or allow its client to
 // change.
 type Changer interface {
@@ -73,14 +66,11 @@ type Previewer interface {
 	Preview(tx *Tx, req *Request, fn func(n *Inode, denies bool))
 }
 
-// Settled reports whether the entry that is being applied proves that a file has no unlogged opens:
-// it creates the file, or lists it in Entry.Settled.
-func (tx *Tx) Settled(ino Ino) bool {
-	return ino.CreatedSince(tx.v.state.nextIno) || slices.Contains(tx.settledFiles, ino)
-}
+// Notes returns Entry.Notes of the entry that is being applied.
+func (tx *Tx) Notes() []byte { return tx.notes }
 
-// Settle replaces Entry.Settled for the rest of the entry.
-func (tx *Tx) Settle(inos ...Ino) { tx.settledFiles = inos }
+// SetNotes replaces Entry.Notes for the rest of the entry.
+func (tx *Tx) SetNotes(notes []byte) { tx.notes = notes }
 
 // NextIno returns the number that the next new file will get.
 func (tx *Tx) NextIno() Ino { return tx.v.state.nextIno }

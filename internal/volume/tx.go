@@ -36,29 +36,29 @@ type Tx struct {
 
 	// The following fields are used only in Apply. They hold the changes so far, which shadow the
 	// published state.
-	room         Room
-	omitted      bool // the entry lacks the data of its WRITE
-	entry        []byte
-	state        state
-	inodes       map[Ino]*Inode // nil: gone
-	dirents      map[direntID]direntChange
-	direntCache  map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
-	inline       map[Ino][]byte            // nil: gone
-	orphans      map[Ino]bool              // false: no longer an orphan
-	xattrs       map[xattrID][]byte        // nil: gone
-	datasets     map[Ino]*dataset          // nil: gone
-	counters     map[counterKey]Usage
-	effort       int         // the records that mappers have changed or looked at
-	working      *bool       // the new value of Volume.HasWork, if it is known
-	batch        store.Batch // everything else
-	exports      []Export
-	handles      *Handles
-	random       uint64 // the entry's random number
-	settledFiles []Ino  // Entry.Settled
-	space        *FSStat
-	bulk         []byte      // Entry.Bulk
-	blocks       content.Txn // also used by readers
-	opsDone      int         // blocks.Ops[:opsDone] have run
+	room        Room
+	omitted     bool // the entry lacks the data of its WRITE
+	entry       []byte
+	state       state
+	inodes      map[Ino]*Inode // nil: gone
+	dirents     map[direntID]direntChange
+	direntCache map[direntID]direntChange // cache of records read from the store, because a name is looked up before it is changed
+	inline      map[Ino][]byte            // nil: gone
+	orphans     map[Ino]bool              // false: no longer an orphan
+	xattrs      map[xattrID][]byte        // nil: gone
+	datasets    map[Ino]*dataset          // nil: gone
+	counters    map[counterKey]Usage
+	effort      int         // the records that mappers have changed or looked at
+	working     *bool       // the new value of Volume.HasWork, if it is known
+	batch       store.Batch // everything else
+	exports     []Export
+	handles     *Handles
+	random      uint64 // the entry's random number
+	notes       []byte // Entry.Notes
+	space       *FSStat
+	bulk        []byte      // Entry.Bulk
+	blocks      content.Txn // also used by readers
+	opsDone     int         // blocks.Ops[:opsDone] have run
 	// damage is the first read that met damaged or missing blocks.
 	damage *BlockError
 	err    error
@@ -121,7 +121,7 @@ func (tx *Tx) begin(v *Volume, index uint64, e *Entry, entry []byte) {
 	clear(tx.counters)
 	tx.records.Reset(v.store)
 	tx.internal, tx.working = e.Kind != EntryCall && e.Kind != EntryCommand, nil
-	tx.effort, tx.settledFiles = 0, e.Settled
+	tx.effort, tx.notes = 0, e.Notes
 	tx.blocks.Begin(v.store, v.packs, index, v.missing.Load())
 	tx.blocks.OnWrite = v.onWrite
 	tx.batch.Reset()

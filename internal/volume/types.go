@@ -177,28 +177,14 @@ type Request struct {
 	// groups in the call apply.
 	Groups []uint32
 
-	// Delegate means that the leader recommends delegating the file that the call opens.
-	Delegate bool
-	// Unlogged means that the leader vouches for the call's stateids of unlogged opens, which the
-	// replicated state does not have.
-	Unlogged bool
-	// Settled lists files that have no unlogged opens, and get none before the call is applied.
-	Settled []Ino
-	// Owners holds the results of MapOwner so far. LookUpOwner provides further ones without
-	// blocking, and is nil in Apply.
-	Owners      OwnerMap
-	LookUpOwner func(Owner) string
-	// Source is the data of a COPY that cannot share blocks.
-	Source CopySource
+	// Decoded is what the Program has already made of the call on the leader. It is nil in Apply.
+	Decoded any
 	// FormerXID, if set, is the XID with which the client has sent the same call before.
 	FormerXID *uint32
 	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
 	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its
 	// reply must be discarded.
 	Bypass, NeedsLog bool
-	// SeqFlags are the sr_status_flags of SEQUENCE (RFC 8881 section 18.46.3) that only the leader
-	// knows.
-	SeqFlags uint32
 	// Random is entropy drawn by the leader, for confirm verifiers and the like.
 	Random uint64
 	// Unprotected is set by a Program to an export that has refused the request for its flavor or

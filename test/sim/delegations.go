@@ -201,8 +201,8 @@ func (c *client) giveBack() {
 			c.returner.unexpected("DELEGRETURN", st)
 		}
 		c.returning = false
-c.giveBack()
-})
+		c.giveBack()
+	})
 }
 
 // flagged handles the status flags of a SEQUENCE reply.
@@ -263,14 +263,13 @@ type noConflicts struct{ serving.Gateway }
 
 func (noConflicts) Conflict(*gateway.Request) *nfs4.Conflict { return nil }
 
-// delegationMutant is a program that ignores delegations (IgnoreDelegations), or ignores them for some
-// entries after a takeover (ForgetDelegations).
+// delegationMutant is a program that ignores delegations (IgnoreDelegations), or ignores them for
+// some entries after a takeover (ForgetDelegations).
 type delegationMutant struct {
 	volume.Program
 	w *World
 	volume.Guard
 }
-
 
 // forgetfulEntries is the number of entries for which a new leader ignores delegations.
 const forgetfulEntries = 200

@@ -7,6 +7,7 @@ import (
 	"maps"
 	"slices"
 
+	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
@@ -326,12 +327,14 @@ func (m opensMutant) Command(tx *volume.Tx, payload []byte) error {
 // Execute implements volume.Program.
 func (m opensMutant) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder) rpc.AcceptStat {
 	var sum nfs4.Summary
-	if sum.Decode(req); m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
+	if sum.Decode(new(*req)); m.w.cfg.Mutation == DenyUnsettled && sum.Operation == opOpen && !tx.ReadOnly() {
 		var all []volume.Ino
 		for ino := range tx.NextIno() {
 			all = append(all, ino)
 		}
-		tx.Settle(all...)
+		d := xdr.NewDecoder(tx.Notes())
+		locks.CutSettled(d)
+		tx.SetNotes(append(locks.AppendSettled(nil, all), d.Rest()...))
 	}
 	return m.Program.Execute(tx, req, reply)
 }

@@ -6,6 +6,7 @@ import (
 	"net/netip"
 	"testing"
 
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -88,9 +89,9 @@ func TestOwnerNames(t *testing.T) {
 	for minor := range lastOperation {
 		s := newScene(t, minor, caller(rpc.AuthKrb5, 7))
 		s.domain = "example.com"
-		asked := map[volume.Owner]int{}
+		asked := map[nfs4.Owner]int{}
 		s.g.cfg.LookUpOwner = func(_ netip.Addr, text string, group bool) (string, <-chan struct{}) {
-			o := volume.Owner{Group: group, Text: text}
+			o := nfs4.Owner{Group: group, Text: text}
 			if asked[o]++; asked[o] == 1 {
 				return "", make(chan struct{})
 			}

@@ -244,7 +244,7 @@ type Request struct {
 	Operation uint32
 	// Target is the call's file, for statistics.
 	Target volume.Target
-	// compound is the zero value unless the call is an NFSv4 compound.
+	// compound has only Notes unless the call is an NFSv4 compound.
 	compound nfs4.Summary
 }
 
@@ -366,16 +366,16 @@ func (g *Gateway) summarize(req *Request) (scope volume.Scope, scoped bool) {
 func (g *Gateway) ResolveIDs(req *Request) {
 	req.PendingLookup = nil
 	if g.cfg.LookUpOwner != nil && req.compound.UsesOwners() {
-		req.LookUpOwner = func(o volume.Owner) string { return g.lookUpOwner(req, o) }
-		req.compound.MapOwners(&req.Request)
+		req.compound.Notes.Owners.LookUp = func(o nfs4.Owner) string { return g.lookUpOwner(req, o) }
+		req.compound.MapOwners()
 	}
 	if req.PendingLookup == nil {
 		g.resolveGroups(req)
 	}
 }
 
-// lookUpOwner implements volume.Request.LookUpOwner.
-func (g *Gateway) lookUpOwner(req *Request, o volume.Owner) string {
+// lookUpOwner implements nfs4.Owners.LookUp.
+func (g *Gateway) lookUpOwner(req *Request, o nfs4.Owner) string {
 	wantsName := !strings.Contains(o.Text, "@")
 	if wantsName && req.Domain == "" {
 		return ""
@@ -391,7 +391,7 @@ func (g *Gateway) lookUpOwner(req *Request, o volume.Owner) string {
 }
 
 func (r *Request) awaitsNames() bool {
-	return r.LookUpOwner != nil && r.PendingLookup != nil && !r.Impatient
+	return r.compound.Notes.Owners.LookUp != nil && r.PendingLookup != nil && !r.Impatient
 }
 
 // resolveGroups looks up the caller's Unix groups if the call's group list is full and so may be
@@ -471,8 +471,8 @@ func (g *Gateway) admit(conn Conn, req *Request, logged bool) (reply []byte, rel
 	if reply, done := l.leader.Admit(conn, &req.Request, &req.compound, logged, now); done {
 		return reply, nil, nil
 	}
-	req.SeqFlags = l.leader.SeqFlags(&req.compound)
-	req.Delegate = l.leader.ShouldDelegate(&req.compound, now)
+	req.compound.Notes.SeqFlags = l.leader.SeqFlags(&req.compound)
+	req.compound.Notes.Delegate = l.leader.ShouldDelegate(&req.compound, now)
 	var previewer volume.Previewer
 	if logged {
 		previewer, _ = req.program.(volume.Previewer)
@@ -529,6 +529,7 @@ func (g *Gateway) Read(conn Conn, req *Request, reply *xdr.Encoder) error {
 		reply.Truncate(start)
 		return AwaitIdentities
 	}
+	req.compound.Release()
 	if req.Unprotected != 0 {
 		rule, _ := req.Listed(req.Unprotected)
 		g.reportRefusal(Refusal{Client: req.Client, Unprotected: rule, Flavor: req.Call.Auth.Flavor, Transport: req.Transport})
@@ -573,10 +574,10 @@ func (g *Gateway) Propose(conn Conn, req *Request, buf []byte, done func(reply [
 	}
 	e := volume.Entry{
 		Kind: volume.EntryCall, Proposal: g.nextProposal(), Call: req.Call,
-		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, SeqFlags: req.SeqFlags, Random: g.cfg.Clock.Random(), Delegate: req.Delegate,
-		Unlogged: req.Unlogged, Settled: req.Settled, FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
-		Owners: req.Owners, Source: req.Source,
+		Time: req.Time, Client: req.Client, Transport: req.Transport, Rules: req.Rules, Groups: req.Groups, Random: g.cfg.Clock.Random(),
+		Notes: req.compound.Notes.Encode(), FormerXID: req.FormerXID, Room: budget.Room, Bulk: packed, Omitted: omitted,
 	}
+	req.compound.Release()
 	return g.propose(e.Proposal, frame(&e, buf), waiter{conn: conn, done: done, release: release, protector: req.Protector, bytes: bytes})
 }
 

@@ -3,8 +3,10 @@ package locks
 import (
 	"encoding/binary"
 	"hash/fnv"
+	"math"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/wire/xdr"
 )
 
 // An unlogged open is one that the leader has granted from its own memory; see DESIGN.md in package
@@ -143,7 +145,37 @@ func (t *Opens) EndUnlogged(kv KV, finished bool) {
 func (t *Opens) Unfinished(id OpenID) bool { return t.unfinished[id>>generationShift&generationMask] }
 
 // Settled reports whether the table has all opens of a file while the entry of tx is applied.
-func (t *Opens) Settled(tx *volume.Tx, ino volume.Ino) bool { return !t.unlogged || tx.Settled(ino) }
+func (t *Opens) Settled(tx *volume.Tx, ino volume.Ino) bool {
+	if !t.unlogged || ino.CreatedSince(tx.NextIno()) {
+		return true
+	}
+	var d xdr.Decoder
+	d.Reset(tx.Notes())
+	for list := CutSettled(&d); len(list) > 0; list = list[8:] {
+		if volume.Ino(binary.BigEndian.Uint64(list)) == ino {
+			return true
+		}
+	}
+	return false
+}
+
+// AppendSettled appends the list with which the notes of any entry begin, unless they are empty:
+// the files that have no unlogged opens, and get none before the entry is applied.
+func AppendSettled(b []byte, files []volume.Ino) []byte {
+	b = binary.BigEndian.AppendUint32(b, uint32(len(files)))
+	for _, ino := range files {
+		b = binary.BigEndian.AppendUint64(b, uint64(ino))
+	}
+	return b
+}
+
+// CutSettled reads the list of AppendSettled, and returns its elements without decoding them.
+func CutSettled(d *xdr.Decoder) []byte {
+	if d.Remaining() == 0 {
+		return nil
+	}
+	return d.Fixed(8 * int(d.Count(math.MaxInt32, 8)))
+}
 
 // Knows reports whether an ID belongs to an open in the table, or to one that was revoked.
 func (t *Opens) Knows(id OpenID) bool {
@@ -162,7 +194,7 @@ func (t *Opens) Admits(client ClientID, ino volume.Ino, access uint32, ownerByte
 	if c == nil || !c.ready || ownerBytes > t.limits.OwnerBytes {
 		return false
 	}
-	if f := t.index.files[ino]; f != nil && (f.denies(access)  || access&AccessWrite != 0 && len(f.delegations) > 0) {
+	if f := t.index.files[ino]; f != nil && (f.denies(access) || access&AccessWrite != 0 && len(f.delegations) > 0) {
 		return false
 	}
 	return len(c.opens)+others < t.limits.OpensPerClient && len(t.byID)+others < t.limits.Opens &&

@@ -21,7 +21,7 @@ var (
 )
 
 // encodeACL appends the acl attribute of n.
-func encodeACL(e *xdr.Encoder, req *volume.Request, n *volume.Inode) {
+func encodeACL(e *xdr.Encoder, owners *Owners, n *volume.Inode) {
 	aces := acl.ToNFS4(n.AccessACL(), n.DefaultACL, n.Type == volume.TypeDir)
 	e.Uint32(uint32(len(aces)))
 	for _, ace := range aces {
@@ -29,7 +29,7 @@ func encodeACL(e *xdr.Encoder, req *volume.Request, n *volume.Inode) {
 		e.Uint32(ace.Flags)
 		e.Uint32(ace.Access)
 		if ace.Tag.Named() {
-			encodeOwner(e, req, ace.ID, ace.Tag == acl.Group)
+			encodeOwner(e, owners, ace.ID, ace.Tag == acl.Group)
 		} else {
 			e.String(specialNames[ace.Tag])
 		}
@@ -65,7 +65,7 @@ func (s *setAttrs) decodeACL(d *xdr.Decoder, typ volume.FileType) status {
 	var aces []acl.ACE
 	st := readACEs(d, func(ace acl.ACE, name []byte) (st status) {
 		if ace.Tag.Named() {
-			ace.ID, st = parseOwner(s.req, name, ace.Tag == acl.Group)
+			ace.ID, st = parseOwner(s.owners, name, ace.Tag == acl.Group)
 		}
 		aces = append(aces, ace)
 		return st

@@ -57,17 +57,17 @@ func FuzzDecodeACL(f *testing.F) {
 	f.Add(aclAttr(testACE{1, 0x4b, 1, "staff@example.org"}, testACE{0, 3, 0x67, "EVERYONE@"}).AttrVals)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		attrs := fattr{mask: bitmapOf(attrACL), vals: bytes.Clone(b)}
-		req := &volume.Request{LookUpOwner: func(volume.Owner) string { return "7" }}
+		owners := &Owners{LookUp: func(Owner) string { return "7" }}
 		eachOwner(attrs, func([]byte, bool) {})
 		var s setAttrs
-		if s.decode(req, attrs, 2, attrsSettable, volume.TypeDir) != statusOK {
+		if s.decode(owners, attrs, 2, attrsSettable, volume.TypeDir) != statusOK {
 			return
 		}
 		var e xdr.Encoder
-		encodeACL(&e, req, &volume.Inode{Type: volume.TypeDir, ACL: s.acl, DefaultACL: s.defaultACL})
+		encodeACL(&e, owners, &volume.Inode{Type: volume.TypeDir, ACL: s.acl, DefaultACL: s.defaultACL})
 		attrs.vals = e.Bytes()
 		before := s
-		if st := s.decode(req, attrs, 2, attrsSettable, volume.TypeDir); st != statusOK || s.acl != before.acl || s.defaultACL != before.defaultACL {
+		if st := s.decode(owners, attrs, 2, attrsSettable, volume.TypeDir); st != statusOK || s.acl != before.acl || s.defaultACL != before.defaultACL {
 			t.Errorf("%v and %v became %v and %v: %v", before.acl, before.defaultACL, s.acl, s.defaultACL, st)
 		}
 	})

@@ -12,7 +12,7 @@ import (
 // setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
 // volume.SetAttr, the result points to these fields.
 type setAttrs struct {
-	req                 *volume.Request // has the IDs of names
+	owners              *Owners // has the IDs of names
 	mask                bitmap
 	mode                uint32
 	modeMask            uint32 // from mode_set_masked; otherwise all bits
@@ -28,8 +28,8 @@ type setAttrs struct {
 // decode reads the attributes f for a file of the given type. They may be only those in allowed. It
 // returns NFS4ERR_ATTRNOTSUPP for attributes that this minor version does not support, and
 // NFS4ERR_INVAL for attributes that cannot be set (RFC 8881 section 18.30.3).
-func (s *setAttrs) decode(req *volume.Request, f fattr, minor uint32, allowed bitmap, typ volume.FileType) status {
-	*s = setAttrs{req: req, mask: f.mask, modeMask: 0o7777}
+func (s *setAttrs) decode(owners *Owners, f fattr, minor uint32, allowed bitmap, typ volume.FileType) status {
+	*s = setAttrs{owners: owners, mask: f.mask, modeMask: 0o7777}
 	if !f.mask.without(supported(minor)).empty() {
 		return errAttrNotSupp
 	}
@@ -139,7 +139,7 @@ func (s *setAttrs) decodeOwner(d *xdr.Decoder, group bool) (uint32, status) {
 	if d.Err() != nil {
 		return 0, errBadXDR
 	}
-	return parseOwner(s.req, b, group)
+	return parseOwner(s.owners, b, group)
 }
 
 // decodeSetTime reads a settime4 (RFC 8881 section 3.3.2).

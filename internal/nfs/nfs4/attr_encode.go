@@ -29,10 +29,9 @@ func (c *compound) object(fh *filehandle, want bitmap) (object, status) {
 		return o, statusOK
 	}
 	var st status
-o.n, st = c.node(fh)
+	o.n, st = c.node(fh)
 	return o, st
 }
-
 
 // encodeFattr appends the fattr4 of o, with the attributes in want that this minor version
 // supports.
@@ -152,15 +151,15 @@ func (c *compound) encodeInodeAttr(e *xdr.Encoder, attr uint, o *object) {
 	case attrMountedOnFileID:
 		e.Uint64(c.mountedOn(n, o.fh))
 	case attrACL:
-		encodeACL(e, c.req, n)
+		encodeACL(e, &c.notes.Owners, n)
 	case attrMode:
 		e.Uint32(n.Mode & 0o7777)
 	case attrNumLinks:
 		e.Uint32(n.Nlink)
 	case attrOwner:
-		encodeOwner(e, c.req, n.UID, false)
+		encodeOwner(e, &c.notes.Owners, n.UID, false)
 	case attrOwnerGroup:
-		encodeOwner(e, c.req, n.GID, true)
+		encodeOwner(e, &c.notes.Owners, n.GID, true)
 	case attrRawDev:
 		e.Uint64(n.Rdev) // specdata4: major, minor
 	case attrSpaceUsed:
@@ -194,13 +193,13 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	case attrFileID, attrMountedOnFileID:
 		e.Uint64(uint64(c.pseudoFileID(path)))
 	case attrACL:
-		encodeACL(e, c.req, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
+		encodeACL(e, &c.notes.Owners, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
 	case attrMode:
 		e.Uint32(pseudoMode)
 	case attrNumLinks:
 		e.Uint32(uint32(2 + len(c.pseudoEntries(path))))
 	case attrOwner, attrOwnerGroup:
-		encodeOwner(e, c.req, 0, attr == attrOwnerGroup)
+		encodeOwner(e, &c.notes.Owners, 0, attr == attrOwnerGroup)
 	case attrRawDev:
 		e.Uint64(0)
 	case attrTimeAccess, attrTimeCreate, attrTimeMetadata, attrTimeModify:

@@ -31,6 +31,11 @@ type compound struct {
 	d   xdr.Decoder
 	e   *xdr.Encoder
 
+	// notes and steps are those of the request's Summary. Without one, notes points to ownNotes.
+	notes    *Notes
+	ownNotes Notes
+	steps    []step // the remaining operations, if they are decoded already
+
 	minor uint32
 	ops   uint32 // number of operations in the request
 	start int    // offset of COMPOUND4res in e
@@ -73,21 +78,26 @@ var compoundPool = sync.Pool{New: func() any { return new(compound) }}
 func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder) *compound {
 	c := compoundPool.Get().(*compound)
 	c.p, c.tx, c.req, c.e = p, tx, req, e
-	c.kv.Tx = tx
+	c.kv.Tx, c.notes = tx, &c.ownNotes
+	if s, ok := req.Decoded.(*Summary); ok {
+		c.notes, c.steps = &s.Notes, s.decoded.all()
+	} else {
+		c.notes.Owners.named = req.Call.Auth.Principal != ""
+	}
 	c.d.Reset(req.Call.Args)
 	c.start = e.Len()
 	c.limit = unboundReplyBytes
 	return c
 }
 
-// release returns c to the pool, keeping only the slices it grew.
+// release returns c to the pool, keeping only the slice it grew.
 func (c *compound) release() {
 	if c.bypass.locked {
 		c.bypass.opens.mu.Unlock()
 	}
-	usable, ids := c.usableExports[:0], c.a.stateids[:0]
+	usable := c.usableExports[:0]
 	*c = compound{}
-	c.usableExports, c.a.stateids = usable, ids
+	c.usableExports = usable
 	compoundPool.Put(c)
 }
 
@@ -214,8 +224,10 @@ func (c *compound) runOp(i uint32) status {
 }
 
 func (c *compound) execute(op uint32, info *opInfo) status {
-	info.decode(&c.a, &c.d)
-	if c.d.Err() != nil {
+	if len(c.steps) > 0 {
+		c.d.Reset(c.steps[0].rest)
+		c.a, c.steps = c.steps[0].args, c.steps[1:]
+	} else if info.decode(&c.a, &c.d); c.d.Err() != nil {
 		return errBadXDR
 	}
 	if c.cur.unprotected && !c.mayRunUnprotected(op) {
@@ -298,7 +310,7 @@ func (c *compound) encodeStateid(sid locks.StateID) {
 // has that permission. One user's open does not grant access to other users of the same client (RFC
 // 8881 section 18.32.3).
 func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) status {
-	if id, ok := sid.OpenIDOf(c.client, n.Ino); ok && c.req.Unlogged && !c.p.table.Opens.Knows(id) {
+	if id, ok := sid.OpenIDOf(c.client, n.Ino); ok && c.notes.Unlogged && !c.p.table.Opens.Knows(id) {
 		if access&^id.Access() != 0 {
 			return locks.ErrOpenMode
 		}

@@ -10,20 +10,20 @@ import (
 
 // delegate grants the client a delegation of the file that it has just opened, and appends an
 // open_delegation4 (RFC 8881 section 18.16.2). A delegation is granted only if the client asks for
-// one or the leader has seen it open the file repeatedly. 
+// one or the leader has seen it open the file repeatedly.
 func (c *compound) delegate(g *openState) {
 	o := &c.a.open
 	if f := c.p.leader.Load(); f != nil && o.readOnly() {
-f.openHistory.record(c.client, g)
+		f.openHistory.record(c.client, g)
 	}
-	if !c.mayDelegate(g) || !c.p.table.Opens.Settled(c.tx, g.n.Ino)  {
+	if !c.mayDelegate(g) || !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
 		c.encodeNoDelegation(o.access)
 		return
 	}
 	var buf [volume.HandleBytes]byte
 	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
 	sid, given := c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
-if !given {
+	if !given {
 		c.encodeNoDelegation(o.access)
 		return
 	}
@@ -42,15 +42,14 @@ func (o *openArgs) readOnly() bool { return o.access&locks.AccessWrite == 0 }
 // wantsDelegation reports whether the client asks for a delegation (RFC 8881 section 18.16.3).
 func (o *openArgs) wantsDelegation() bool {
 	want := o.access & wantMask
-	return want == wantRead  || want == wantAny
+	return want == wantRead || want == wantAny
 }
-
 
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
 func (c *compound) mayDelegate(g *openState) bool {
 	o := &c.a.open
 	// Nothing recalls a delegation when a snapshot is deleted.
-	if !c.req.Delegate || !c.callable || c.tx.Immutable(g.n) {
+	if !c.notes.Delegate || !c.callable || c.tx.Immutable(g.n) {
 		return false
 	}
 	want := o.access & wantMask

@@ -116,7 +116,7 @@ func (s *server) record(proc uint32, args []byte) []byte {
 func (s *server) raw(args []byte) []byte {
 	s.t.Helper()
 	record := s.record(1, args)
-	req := volume.Request{Client: testClient, Time: s.now, Rules: s.rules, SeqFlags: s.flags}
+	req := volume.Request{Client: testClient, Time: s.now, Rules: s.rules}
 	if err := rpc.ParseCall(record, &req.Call); err != nil {
 		s.t.Fatal(err)
 	}
@@ -125,21 +125,22 @@ func (s *server) raw(args []byte) []byte {
 		req.Call.Auth, logged.Auth = s.auth, s.auth
 	}
 	var reply []byte
-	mutates := s.p.Mutates(&req)
+	sum := summarize(&req)
+	sum.Notes.SeqFlags, sum.Notes.Delegate = s.flags, s.delegate
 	if s.numbers != nil {
-		req.LookUpOwner = func(o volume.Owner) string {
+		sum.Notes.Owners.LookUp = func(o Owner) string {
 			if id, known := s.numbers(o.Text, o.Group); known {
 				return fmt.Sprint(id)
 			}
 			return ""
 		}
-		summarize(&req).MapOwners(&req)
+		sum.MapOwners()
 	}
-	if summarize(&req).Operation == opnumCopy {
-		s.v.Peek(func(tx *volume.Tx) { s.p.readCopySource(tx, &req, MaxIOBytes) })
+	if sum.Operation == opnumCopy {
+		s.v.Peek(func(tx *volume.Tx) { sum.Notes.source = s.p.readCopySource(tx, &req, MaxIOBytes) })
 	}
-	if s.logged || mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, SeqFlags: s.flags, Room: volume.Room{Full: s.full}, Delegate: s.delegate, Random: cmp.Or(s.random, 42), Call: logged, Owners: req.Owners, Source: req.Source})
+	if s.logged || sum.Mutates {
+		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, Room: volume.Room{Full: s.full}, Random: cmp.Or(s.random, 42), Call: logged, Notes: sum.Notes.Encode()})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)

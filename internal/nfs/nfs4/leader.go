@@ -25,7 +25,7 @@ type BackChannel interface {
 
 // Leader is the leader-side half of the program. It tracks the order of requests on slots, leases,
 // and the connections that carry back channels. It is created anew for each term. Its state is not
-// replicated, and its decisions reach the replicas only in log entries (Request.SeqFlags and
+// replicated, and its decisions reach the replicas only in log entries (Notes.SeqFlags and
 // commands). It is safe for concurrent use.
 //
 // The node calls Admit for every NFSv4 request before reading or proposing it, SeqFlags and Prepare
@@ -312,7 +312,7 @@ func failOp(e *xdr.Encoder, op uint32, st status) {
 }
 
 // SeqFlags returns sr_status_flags for the reply to an admitted request (RFC 8881 section 18.46.3).
-// The caller stores it in Request.SeqFlags. A back channel lost in a failover is reported as down,
+// The caller stores it in Notes.SeqFlags. A back channel lost in a failover is reported as down,
 // never as faulty: a client binds a new connection in the first case but discards its session in
 // the second.
 func (f *Leader) SeqFlags(sum *Summary) uint32 {
@@ -338,7 +338,7 @@ func (f *Leader) Expired(nowNS int64) [][]byte {
 	defer f.leasesEnded.Signal()
 	var out [][]byte
 	f.v.View(func(*volume.Tx) {
-for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
+		for _, end := range f.leases.Expired(f.p.sessions, nowNS) {
 			kind := byte(commandExpire)
 			if end.Lapse {
 				kind = commandLapse

@@ -7,22 +7,55 @@ import (
 	"holdfast/internal/wire/xdr"
 )
 
+// step is a decoded operation.
+type step struct {
+	op   uint32
+	info *opInfo
+	args args
+	rest []byte // the encoded operations that follow
+}
+
+// maxSteps is the number of operations that a walker remembers. Clients' compounds with an OPEN
+// have up to 9. Longer ones are decoded for each use, so that a request's memory is bounded.
+const maxSteps = 10
+
 // walker decodes compounds without executing them.
 type walker struct {
 	d      xdr.Decoder
 	header header
-	a      args
-	// discarded stays empty; see peek.
-	discarded xdr.Encoder
+	count  uint32 // of the operations decoded so far
+	steps  [maxSteps]step
 }
 
 var walkerPool = sync.Pool{New: func() any { return new(walker) }}
 
 func (w *walker) release() {
-	ids := w.a.stateids[:0]
-	*w = walker{}
-	w.a.stateids = ids
+	clear(w.steps[:min(w.count+1, maxSteps)])
+	w.d, w.header, w.count = xdr.Decoder{}, header{}, 0
 	walkerPool.Put(w)
+}
+
+// all returns the operations of the compound, or nil unless w has them all. w may be nil.
+func (w *walker) all() []step {
+	if w == nil || w.count != w.header.ops || w.count > maxSteps {
+		return nil
+	}
+	return w.steps[:w.count]
+}
+
+// walk is like walker.walk, but uses the operations that the request's Summary has kept, if any.
+func walk(req *volume.Request, fn func(op uint32, info *opInfo, a *args) bool) {
+	if s, ok := req.Decoded.(*Summary); ok && s.decoded != nil {
+		for i := range s.decoded.all() {
+			if next := &s.decoded.steps[i]; !fn(next.op, next.info, &next.args) {
+				break
+			}
+		}
+		return
+	}
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	w.walk(req, fn)
 }
 
 // walk decodes each operation that Execute might reach, whatever the volume's state, and calls fn
@@ -44,8 +77,12 @@ func (w *walker) walk(req *volume.Request, fn func(op uint32, info *opInfo, a *a
 		if w.d.Err() != nil || info.flags&opRefused != 0 || checkPosition(info, op, i, h.ops) != statusOK {
 			return
 		}
-		info.decode(&w.a, &w.d)
-		if w.d.Err() != nil || !fn(op, info, &w.a) {
+		s := &w.steps[min(i, maxSteps-1)]
+		if info.decode(&s.args, &w.d); w.d.Err() != nil {
+			return
+		}
+		s.op, s.info, s.rest, w.count = op, info, w.d.Rest(), i+1
+		if !fn(op, info, &s.args) {
 			return
 		}
 	}
@@ -110,22 +147,21 @@ func (p *Program) peek(tx *volume.Tx, req *volume.Request, fn func(c *compound, 
 	p.peekFiles(tx, req, fn, func(*compound) {})
 }
 
+// noReply stays empty, because the operations that set filehandles have no results.
+var noReply xdr.Encoder
+
 // peekFiles is like peek, and also calls visit whenever the current filehandle has been set.
 func (p *Program) peekFiles(tx *volume.Tx, req *volume.Request, fn func(c *compound, op uint32), visit func(c *compound)) {
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	c := newCompound(p, tx, req, &w.discarded)
+	c := newCompound(p, tx, req, &noReply)
 	defer c.release()
-	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
-		if w.header.ops > p.cfg.Limits.MaxOps {
-			return false // SEQUENCE will refuse it
-		}
+	if h, _ := decodeHeader(&c.d); h.ops > p.cfg.Limits.MaxOps {
+		return // SEQUENCE will refuse it
+	}
+	walk(req, func(op uint32, info *opInfo, a *args) bool {
 		if info.flags&(opNavigates|opMutates|opChecksState) == 0 {
 			return true
 		}
-		own := c.a.stateids
 		c.a = *a
-		c.a.stateids = own
 		if info.flags&opNavigates != 0 {
 			st := info.run(c)
 			visit(c)

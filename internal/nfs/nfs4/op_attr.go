@@ -79,7 +79,7 @@ func opSetattr(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if st := c.set.decode(c.req, c.a.attrs, c.minor, attrsSettable, n.Type); st != statusOK {
+	if st := c.set.decode(&c.notes.Owners, c.a.attrs, c.minor, attrsSettable, n.Type); st != statusOK {
 		return st
 	}
 	if n.Type == volume.TypeSymlink && c.set.mask.has(attrACL) {

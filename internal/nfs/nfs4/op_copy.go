@@ -83,18 +83,18 @@ func (c *compound) cloneRange(partial bool) (count uint64, st status) {
 	if st == statusOK {
 		_, count, st = c.tx.CloneRange(c.cred(c.cur.rule), dst, c.a.offset, src, c.a.source.offset, c.a.length, partial)
 	}
-	source := c.req.Source
-	c.req.Source = volume.CopySource{} // it is for the first COPY only
+	source := c.notes.source
+	c.notes.source = sourceData{} // it is for the first COPY only
 	switch {
 	case st != volume.ErrNotSupp:
 		return count, st
 	case !partial:
 		return 0, volume.ErrInval
-	case source.Ino != src.Ino:
+	case source.ino != src.Ino:
 		return 0, volume.ErrXDev // the client then copies this one range itself
 	}
-	_, st = c.tx.Write(c.cred(c.cur.rule), dst, c.a.offset, source.Data)
-	return uint64(len(source.Data)), st
+	_, st = c.tx.Write(c.cred(c.cur.rule), dst, c.a.offset, source.data)
+	return uint64(len(source.data)), st
 }
 
 // LimitCopy sets and returns the amount of data that Leader.Prepare may add to the log entry of a
@@ -111,12 +111,11 @@ func (s *Summary) LimitCopy(argBytes int, full bool) int {
 	return s.copyBytes
 }
 
-// readCopySource sets req.Source for a compound whose first mutating operation is a COPY. A copy is
+// readCopySource reads the data for a compound whose first mutating operation is a COPY. A copy is
 // not atomic, so the source may change before the entry is applied. If the read fails, the client's
 // own READ gets the block repaired.
-func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) {
+func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) (source sourceData) {
 	const block = volume.CloneBlockBytes
-	req.Source = volume.CopySource{}
 	first := true
 	p.peek(tx, req, func(c *compound, op uint32) {
 		if op != opnumCopy || !first {
@@ -124,7 +123,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 		}
 		first = false
 		src, dst, from := c.peekFile(&c.saved), c.peekFile(&c.cur), c.a.source.offset
-		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly || 
+		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly ||
 			tx.MayOpen(c.cred(c.saved.rule), src, true, false) != statusOK || tx.MayOpen(c.cred(c.cur.rule), dst, false, true) != statusOK {
 			return
 		}
@@ -136,9 +135,10 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 		}
 		data := make([]byte, min(length, uint64(limit)))
 		if count, _, st := tx.Read(src, from, data); st == statusOK && count > 0 {
-			req.Source = volume.CopySource{Ino: src.Ino, Data: data[:count]}
+			source = sourceData{src.Ino, data[:count]}
 		}
 	})
+	return source
 }
 
 // copySource returns the saved file, after the checks of a READ under the rules of its own export.

@@ -34,7 +34,7 @@ func opCreate(c *compound) status {
 			return st
 		}
 	}
-	if st := c.set.decode(c.req, c.a.attrs, c.minor, attrsCreatable, typ); st != statusOK {
+	if st := c.set.decode(&c.notes.Owners, c.a.attrs, c.minor, attrsCreatable, typ); st != statusOK {
 		return st
 	}
 	if c.set.mask.has(attrSize) {

@@ -159,7 +159,7 @@ func (c *compound) decodeCreateAttrs() status {
 	if o.mode == createExclusive41 {
 		allowed = exclcreat(c.minor)
 	}
-	return c.set.decode(c.req, o.attrs, c.minor, allowed, volume.TypeFile)
+	return c.set.decode(&c.notes.Owners, o.attrs, c.minor, allowed, volume.TypeFile)
 }
 
 // openExisting applies the create mode to an existing file.
@@ -260,7 +260,7 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 		return locks.StateID{}, st
 	}
 	args := c.stateArgs(g.n.Ino)
-	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino) 
+	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino)
 	if c.tx.ReadOnly() {
 		if g.truncate || breaksDelegation || c.mayDelegate(g) {
 			return locks.StateID{}, c.needsLog()

@@ -50,7 +50,7 @@ func opSequence(c *compound) status {
 	}
 	c.inSession, c.client = true, info.Client
 	c.fromMachine = info.Protected && info.Principal == c.principal()
-	c.callable = info.Flags&state.SessionBackChan != 0 && c.req.SeqFlags&state.StatusCBPathDown == 0
+	c.callable = info.Flags&state.SessionBackChan != 0 && c.notes.SeqFlags&state.StatusCBPathDown == 0
 	c.tx.SetClient(uint64(info.Client))
 	c.limit, c.cache = s.replyLimit(&info.Fore)
 	last := info.Fore.MaxRequests - 1
@@ -59,7 +59,7 @@ func opSequence(c *compound) status {
 	c.e.Uint32(s.slot)
 	c.e.Uint32(last) // sr_highest_slotid
 	c.e.Uint32(last) // sr_target_highest_slotid
-	c.e.Uint32(c.req.SeqFlags | c.p.table.Delegations.StatusFlags(info.Client))
+	c.e.Uint32(c.notes.SeqFlags | c.p.table.Delegations.StatusFlags(info.Client))
 	return statusOK
 }
 

@@ -13,8 +13,9 @@ const (
 	openHistoryTTL = 60e9
 )
 
-// openHistory is the leader's record of which clients recently opened which files for reading. A delegation costs one log entry when it is returned and saves two entries for each
-// further open, so delegations are granted for files that are reopened. 
+// openHistory is the leader's record of which clients recently opened which files for reading. A
+// delegation costs one log entry when it is returned and saves two entries for each further open,
+// so delegations are granted for files that are reopened.
 type openHistory struct {
 	mu            sync.Mutex
 	rotatedAt     int64 // when recent was last emptied
@@ -34,7 +35,6 @@ func (o *openHistory) record(client locks.ClientID, g *openState) {
 		o.recent[openHistoryKey{client: client, ino: g.dir.Ino, name: g.name}.digest()] = struct{}{}
 	}
 }
-
 
 func (o *openHistory) has(h uint64) bool {
 	_, recent := o.recent[h]
@@ -56,7 +56,8 @@ func (o *openHistory) seenRecently(w *openHistoryKey, nowNS int64) bool {
 }
 
 // ShouldDelegate reports whether a request is an OPEN that should get a delegation. That is the
-// case if the client asks for one, or has recently opened the file for reading. The caller stores the result in Request.Delegate.
+// case if the client asks for one, or has recently opened the file for reading. The caller stores
+// the result in Notes.Delegate.
 func (f *Leader) ShouldDelegate(sum *Summary, nowNS int64) bool {
 	if !sum.opensToRead || nowNS < f.holdUntil.Load() {
 		return false

@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
+	"holdfast/internal/wire/xdr"
 )
 
 func TestOpenCreateModes(t *testing.T) {
@@ -204,4 +205,27 @@ func TestModeUmask(t *testing.T) {
 	c.want(errInval, putfh(c.data()), lookup("f"), setattr(nfsv4.Stateid4{}, attr))
 	old := s.newClientMinor("old", 1)
 	old.want(errAttrNotSupp, putfh(old.data()), open("o", "g", 2, 0, unchecked(attr)))
+}
+
+func TestLeaderDecodesAnOpenOnce(t *testing.T) {
+	s := newLeaderServer(t)
+	c := s.session(newFakeConn(t), "a")
+	dir := c.data()
+	c.create("f", "content")
+	c.reader(t, "f") // without any delegation, Conflict would not look at the request
+	decoded := 0
+	opTable[opnumOpen].decode = func(a *args, d *xdr.Decoder) { decoded++; decodeOpen(a, d) }
+	defer func() { opTable[opnumOpen].decode = decodeOpen }()
+
+	req := s.request(c.sequence(), putfh(dir), open("o", "new", 3, 0, unchecked(modeAttr(0o600))), getfh(), getattr(attrSize))
+	sum := summarize(req)
+	req.Rules, req.Bypass = s.rules, sum.Unlogged
+	if err := s.v.Read(req, new(xdr.Encoder)); err != nil || !req.NeedsLog {
+		t.Fatalf("the OPEN was not left to the log: %v", err)
+	}
+	s.f.Conflict(req, sum, s.p)
+	s.f.Prepare(req, sum, s.p, s.mono)
+	if decoded != 1 {
+		t.Errorf("decoded %d times before it is proposed", decoded)
+	}
 }

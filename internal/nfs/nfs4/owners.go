@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"bytes"
+	"cmp"
 	"math"
 	"strconv"
 
@@ -9,6 +10,50 @@ import (
 	"holdfast/internal/volume/acl"
 	"holdfast/internal/wire/xdr"
 )
+
+// Owner is a user or a group as NFSv4 writes it (RFC 8881 section 5.9): a decimal number, or a name
+// such as alice@example.org.
+type Owner struct {
+	Group bool
+	Text  string
+}
+
+func (o Owner) compare(other Owner) int {
+	switch {
+	case o.Group == other.Group:
+		return cmp.Compare(o.Text, other.Text)
+	case o.Group:
+		return 1
+	}
+	return -1
+}
+
+// Owners holds the number of each name, and the name of each number, that a request needs. It
+// travels in the log entry, because nodes may not know the same users.
+type Owners struct {
+	// LookUp provides further ones without blocking, and is nil in apply.
+	LookUp func(Owner) string
+	known  map[Owner]string
+	named  bool // the reply has names; see ownerName
+}
+
+// translate returns the number of a name or the name of a number, or "" if there is none.
+func (m *Owners) translate(o Owner) string {
+	other, known := m.known[o]
+	if !known && m.LookUp != nil {
+		if other = m.LookUp(o); other != "" {
+			m.add(o, other)
+		}
+	}
+	return other
+}
+
+func (m *Owners) add(o Owner, other string) {
+	if m.known == nil {
+		m.known = map[Owner]string{}
+	}
+	m.known[o] = other
+}
 
 // attrsOwners are the attributes that have users or groups.
 var attrsOwners = bitmapOf(attrACL, attrOwner, attrOwnerGroup)
@@ -18,13 +63,13 @@ const maxOwnerBytes = 1024
 
 // parseOwner returns the ID of an owner, which is a number or a name that the leader knows (RFC
 // 8881 section 5.9).
-func parseOwner(req *volume.Request, b []byte, group bool) (uint32, status) {
+func parseOwner(owners *Owners, b []byte, group bool) (uint32, status) {
 	if len(b) == 0 {
 		return 0, volume.ErrInval
 	}
 	text := string(b)
 	if at := bytes.LastIndexByte(b, '@'); at > 0 && at < len(b)-1 { // not a special name such as SERVICE@
-		text = req.MapOwner(volume.Owner{Group: group, Text: text})
+		text = owners.translate(Owner{Group: group, Text: text})
 	}
 	// With base 10, ParseUint rejects signs and underscores. No client generates leading zeros, and
 	// (uid_t)-1 means "unchanged" to every Unix.
@@ -37,16 +82,16 @@ func parseOwner(req *volume.Request, b []byte, group bool) (uint32, status) {
 
 // ownerName returns the name for an ID in a reply, or "" to send the number. Only with Kerberos may
 // a client's IDs differ from the server's.
-func ownerName(req *volume.Request, id uint32, group bool) string {
-	if req.Call.Auth.Principal == "" {
+func ownerName(owners *Owners, id uint32, group bool) string {
+	if !owners.named {
 		return ""
 	}
-	return req.MapOwner(volume.Owner{Group: group, Text: strconv.FormatUint(uint64(id), 10)})
+	return owners.translate(Owner{Group: group, Text: strconv.FormatUint(uint64(id), 10)})
 }
 
 // encodeOwner appends a user or a group.
-func encodeOwner(e *xdr.Encoder, req *volume.Request, id uint32, group bool) {
-	if name := ownerName(req, id, group); name != "" {
+func encodeOwner(e *xdr.Encoder, owners *Owners, id uint32, group bool) {
+	if name := ownerName(owners, id, group); name != "" {
 		e.String(name)
 		return
 	}
@@ -54,28 +99,30 @@ func encodeOwner(e *xdr.Encoder, req *volume.Request, id uint32, group bool) {
 	e.Opaque(strconv.AppendUint(buf[:0], uint64(id), 10))
 }
 
-// UsesOwners reports whether the compound needs volume.Request.LookUpOwner.
+// UsesOwners reports whether the compound needs Owners.LookUp.
 func (s *Summary) UsesOwners() bool { return len(s.ownerAttrs) > 0 || s.repliesNames }
 
-// MapOwners calls req.MapOwner for the names that the compound sets, so that its log entry has
+// MapOwners translates the names that the compound sets, so that its log entry has
 // them.
-func (s *Summary) MapOwners(req *volume.Request) {
+func (s *Summary) MapOwners() {
+	owners := &s.Notes.Owners
 	for _, attrs := range s.ownerAttrs {
-		eachOwner(attrs, func(owner []byte, group bool) { parseOwner(req, owner, group) })
+		eachOwner(attrs, func(owner []byte, group bool) { parseOwner(owners, owner, group) })
 	}
 }
 
-// NameOwners calls req.MapOwner for the IDs that the reply of a mutating compound may have: those
+// NameOwners translates the IDs that the reply of a mutating compound may have: those
 // of its files, those that it sets, and those that new files get. If another request changes an
 // owner in between, that reply has its number.
 func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
 	if !sum.repliesNames {
 		return
 	}
+	owners := &sum.Notes.Owners
 	for _, attrs := range sum.ownerAttrs {
 		eachOwner(attrs, func(owner []byte, group bool) {
-			if id, st := parseOwner(req, owner, group); st == statusOK {
-				ownerName(req, id, group)
+			if id, st := parseOwner(owners, owner, group); st == statusOK {
+				ownerName(owners, id, group)
 			}
 		})
 	}
@@ -86,8 +133,8 @@ func (f *Leader) NameOwners(req *volume.Request, sum *Summary) {
 				return
 			}
 			cred := c.cred(c.cur.rule)
-			ownerName(req, cred.UID, false)
-			ownerName(req, cred.GID, true)
+			ownerName(owners, cred.UID, false)
+			ownerName(owners, cred.GID, true)
 			c.encodeAttrs(new(xdr.Encoder), sum.asked.and(attrsOwners), &object{fh: &c.cur, n: n})
 		})
 	})

@@ -15,11 +15,9 @@ var _ volume.Postponer = (*Program)(nil)
 // Enters implements volume.Postponer. A compound may also enter the export through the pseudo file
 // system or from an enclosing export.
 func (p *Program) Enters(req *volume.Request, exports []volume.Export, target volume.Export) bool {
-	w := walkerPool.Get().(*walker)
-	defer w.release()
 	enters := false
 	var from, saved uint32 // the compound's current export; 0 is the pseudo file system
-	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
+	walk(req, func(op uint32, _ *opInfo, a *args) bool {
 		switch op {
 		case opnumPutFH:
 			from, _ = volume.HandleExport(a.fh)
@@ -67,10 +65,8 @@ func decidingComponent(req *volume.Request, exports []volume.Export, target volu
 
 // Writes implements volume.Postponer.
 func (p *Program) Writes(req *volume.Request) bool {
-	w := walkerPool.Get().(*walker)
-	defer w.release()
 	writes := false
-	w.walk(req, func(op uint32, _ *opInfo, a *args) bool {
+	walk(req, func(op uint32, _ *opInfo, a *args) bool {
 		switch op {
 		case opnumCreate, opnumLink, opnumRemove, opnumRename, opnumSetattr, opnumWrite, opnumAllocate, opnumDeallocate, opnumCopy, opnumClone, opnumSetXattr, opnumRemoveXattr:
 			writes = true

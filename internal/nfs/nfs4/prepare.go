@@ -67,7 +67,7 @@ type stateUse struct {
 }
 
 // Prepare readies an admitted request, of any program, for a state that lacks the leader's unlogged
-// opens. It sets req.Unlogged, req.Settled and req.Source. p is the request's program if the
+// opens. It sets sum.Notes. p is the request's program if the
 // request is about to be proposed, and otherwise nil.
 //
 // If the request needs opens in the table that are not there yet, or must wait for the expiry of an
@@ -75,14 +75,14 @@ type stateUse struct {
 // again when retry is closed. Otherwise the caller must call release, if that is not nil, when the
 // request has been applied or dropped.
 func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, nowNS int64) (release func(), retry <-chan struct{}) {
-	req.Unlogged, req.Settled = false, nil
+	sum.Notes.Unlogged, sum.Notes.Settled = false, nil
 	if sum.v40 != nil && p != nil {
 		if retry = f.prepare40(sum.v40, nowNS); retry != nil {
 			return nil, retry
 		}
 	}
 	if p != nil && sum.copyBytes > 0 {
-		f.v.Peek(func(tx *volume.Tx) { f.p.readCopySource(tx, req, sum.copyBytes) })
+		f.v.Peek(func(tx *volume.Tx) { sum.Notes.source = f.p.readCopySource(tx, req, sum.copyBytes) })
 	}
 	var keys []fenceKey
 	denies := false
@@ -116,9 +116,9 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		u.mu.Lock()
 		defer u.mu.Unlock()
 		needs := func(o *unloggedOpen) { o.urgent, ready = true, false }
-		req.Unlogged = len(uses) > 0
+		sum.Notes.Unlogged = len(uses) > 0
 		for i := range uses {
-			req.Unlogged = f.prepareUse(sum.client(), &uses[i], adoptions, needs) && req.Unlogged
+			sum.Notes.Unlogged = f.prepareUse(sum.client(), &uses[i], adoptions, needs) && sum.Notes.Unlogged
 		}
 		if u.perClient[sum.destroys] > 0 {
 			for _, o := range u.byID {
@@ -147,7 +147,7 @@ func (f *Leader) Prepare(req *volume.Request, sum *Summary, p volume.Previewer, 
 		u.hold(keys)
 		for _, k := range keys {
 			if k.client == 0 && u.knowsAll(k.ino) {
-				req.Settled = append(req.Settled, k.ino)
+				sum.Notes.Settled = append(sum.Notes.Settled, k.ino)
 			}
 		}
 	})
@@ -267,7 +267,7 @@ func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 		var removed *volume.Inode
 		switch a, cur := &c.a, c.peekFile(&c.cur); {
 		case cur == nil:
-		case op == opnumOpen && (a.open.deny != 0 || req.Delegate) && c.mightOpen(cur):
+		case op == opnumOpen && (a.open.deny != 0 || c.notes.Delegate) && c.mightOpen(cur):
 			fn(cur, a.open.deny != 0)
 		case op == opnumOpen:
 			opens(cur.Ino, a.open.owner)

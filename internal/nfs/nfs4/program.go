@@ -39,7 +39,8 @@ type Config struct {
 	Limits state.Limits
 	// Replies is the cache that makes NFSv4.0 requests execute once. It is required.
 	Replies ReplyCache
-	// Delegates, if set, reports whether delegations are enabled. Only the leader calls it, so it may differ between replicas.
+	// Delegates, if set, reports whether delegations are enabled. Only the leader calls it, so it
+	// may differ between replicas.
 	Delegates func() bool
 }
 
@@ -99,6 +100,9 @@ func (p *Program) Execute(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder
 	if tx.ReadOnly() {
 		return c.run()
 	}
+	if !c.notes.decode(tx.Notes()) {
+		return rpc.SystemErr
+	}
 	p.table.SetTime(tx.Now())
 	defer p.recordLimitHit(req.Client.Addr(), tx.Now())
 	defer p.locks.Signal()
@@ -124,16 +128,16 @@ func (p *Program) InUse(ino volume.Ino) bool { return p.table.InUse(ino) }
 
 // Command kinds. The values are part of the log format.
 const (
-	commandExpire        = 1  // u64 client ID: its lease expired
-	commandLapse         = 4  // u64 client ID: its lease expired, and it becomes a courtesy client
-	commandBudget        = 5  // u64: the memory budget for client state, in bytes
-	commandSkipWaiter    = 6  // u64 waiter, bool notified: the waiter has not claimed an offered lock
-	commandOverdue       = 7  // u64 delegation: it was not returned in time
-	commandForget        = 8  // u64 delegation: its client has had time to learn of the revocation
-	commandRecall        = 9  // u64 client ID, u64 inodes: the client is about to change these files; see Conflict
-	commandCallbackSeq   = 11 // pairs of session ID and u32 callback sequence number
-	commandReturn        = 12 // u64 delegations: recall them, although no request conflicts with them
-	commandSettle        = 13 // see settlement
+	commandExpire      = 1  // u64 client ID: its lease expired
+	commandLapse       = 4  // u64 client ID: its lease expired, and it becomes a courtesy client
+	commandBudget      = 5  // u64: the memory budget for client state, in bytes
+	commandSkipWaiter  = 6  // u64 waiter, bool notified: the waiter has not claimed an offered lock
+	commandOverdue     = 7  // u64 delegation: it was not returned in time
+	commandForget      = 8  // u64 delegation: its client has had time to learn of the revocation
+	commandRecall      = 9  // u64 client ID, u64 inodes: the client is about to change these files; see Conflict
+	commandCallbackSeq = 11 // pairs of session ID and u32 callback sequence number
+	commandReturn      = 12 // u64 delegations: recall them, although no request conflicts with them
+	commandSettle      = 13 // see settlement
 )
 
 func clientCommand(kind byte, id locks.ClientID) []byte {

@@ -108,7 +108,7 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 			p.sessions.Record(kv, r.session, r.slot, r.seq, r.fingerprint, r.reply)
 		}
 	}
-	tx.Settle(s.released...)
+	tx.SetNotes(locks.AppendSettled(nil, s.released))
 	for _, ino := range s.released {
 		tx.ReleaseOrphan(ino)
 	}

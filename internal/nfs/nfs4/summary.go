@@ -28,7 +28,12 @@ type Summary struct {
 	// Bulk is volume.BulkOf the main operation, if that is a WRITE.
 	Bulk volume.Span
 
-	first firstOp
+	// Notes is filled in as the leader prepares the request.
+	Notes Notes
+
+	// decoded holds the operations of a mutating compound, for the leader's several looks at it.
+	decoded *walker
+	first   firstOp
 	// v40 is nil unless the compound names an NFSv4.0 client or stateid, or sets a client ID.
 	v40 *summary40
 	// ownerAttrs holds the attribute lists in the request that set users or groups.
@@ -38,10 +43,10 @@ type Summary struct {
 	asked        bitmap
 	repliesNames bool
 	// opensToRead is set if the main operation is an OPEN without write access. open then
-// describes its file, and wantsDelegation is set if it asks for a delegation.
-opensToRead bool
-open openHistoryKey
-wantsDelegation bool
+	// describes its file, and wantsDelegation is set if it asks for a delegation.
+	opensToRead     bool
+	open            openHistoryKey
+	wantsDelegation bool
 	// uses lists the stateids that may be those of unlogged opens.
 	uses []stateUse
 	// destroys is the client of a DESTROY_CLIENTID.
@@ -69,10 +74,29 @@ type firstOp struct {
 // Decode fills s from a call to this program. It uses the same decoders as Execute, so a compound
 // that it reports as read-only cannot reach a mutating operation. Malformed compounds are left for
 // Execute to reject.
+//
+// Decode attaches s to req, so that nothing before apply decodes a mutating compound again.
 func (s *Summary) Decode(req *volume.Request) {
-	*s = Summary{Scoped: true}
 	w := walkerPool.Get().(*walker)
-	defer w.release()
+	s.fill(w, req)
+	if req.Decoded = s; s.Mutates && w.all() != nil {
+		s.decoded = w
+	} else {
+		w.release()
+	}
+}
+
+// Release recycles the memory of the decoded operations. Calling it is optional, and s stays valid.
+func (s *Summary) Release() {
+	if s.decoded != nil {
+		s.decoded.release()
+		s.decoded = nil
+	}
+}
+
+func (s *Summary) fill(w *walker, req *volume.Request) {
+	*s = Summary{Scoped: true}
+	s.Notes.Owners.named = req.Call.Auth.Principal != ""
 	var current volume.Target
 	brief := true // so far
 	w.walk(req, func(op uint32, info *opInfo, a *args) bool {
@@ -132,7 +156,7 @@ func (s *Summary) Decode(req *volume.Request) {
 		}
 		return true
 	})
-	s.repliesNames = req.Call.Auth.Principal != "" && !s.asked.and(attrsOwners).empty()
+	s.repliesNames = s.Notes.Owners.named && !s.asked.and(attrsOwners).empty()
 }
 
 // mayBypassLog reports whether an operation is an OPEN or a CLOSE that may change nothing but the
@@ -202,6 +226,8 @@ func (s *Summary) Mounts() bool {
 // Mutates implements volume.Program. The gateway uses a Summary instead.
 func (p *Program) Mutates(req *volume.Request) bool {
 	var s Summary
-	s.Decode(req)
+	w := walkerPool.Get().(*walker)
+	defer w.release()
+	s.fill(w, req)
 	return s.Mutates
 }

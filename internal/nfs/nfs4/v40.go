@@ -140,9 +140,7 @@ func (c *compound) putFH40(run func(*compound) status) status {
 	if st == statusOK || c.tx.ReadOnly() {
 		return st
 	}
-	w := walkerPool.Get().(*walker)
-	defer w.release()
-	w.walk(c.req, func(_ uint32, info *opInfo, a *args) bool {
+	walk(c.req, func(_ uint32, info *opInfo, a *args) bool {
 		if info.flags&opNamesState == 0 {
 			return true
 		}

@@ -7,6 +7,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 	"github.com/buildbarn/go-xdr/pkg/protocols/nlm"
 
+	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -27,7 +28,7 @@ func (s *server) reader() (giveBack func()) {
 		e := xdr.NewEncoder(nil)
 		rpc.AppendCall(e, 1, rpc.ProgNFS, 4, 1, &rpc.Auth{})
 		e.Raw(encode(s.t, &nfsv4.Compound4args{Minorversion: 1, Argarray: ops}))
-		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Delegate: true, Random: 5, Call: rpctest.MustParse(e.Bytes())}))
+		_, results, err := rpc.ParseReply(s.apply(&volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: []volume.Rule{s.rule}, Notes: (&nfs4.Notes{Delegate: true}).Encode(), Random: 5, Call: rpctest.MustParse(e.Bytes())}))
 		var res nfsv4.Compound4res
 		if err == nil {
 			_, err = res.ReadFrom(bytes.NewReader(results))

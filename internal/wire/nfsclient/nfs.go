@@ -128,7 +128,7 @@ type File interface {
 	// Read fills p from off and returns the number of bytes read, which is less than len(p) only at
 	// the end of the file.
 	Read(ctx context.Context, p []byte, off uint64) (n int, eof bool, err error)
-	// Write writes all of p at off.
+	// Write writes all of p at off, to stable storage.
 	Write(ctx context.Context, p []byte, off uint64) error
 	// Close closes the file on the server. In version 3, which has no open state, it does nothing.
 	Close(ctx context.Context) error
