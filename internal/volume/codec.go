@@ -61,11 +61,11 @@ type state struct {
 	losses     uint32 // number of applied EntryLoss
 }
 
-// stateBytes is the size of the part of a state record that all backups have.
-const stateBytes = 60
+// stateBytes is the size of a state record.
+const stateBytes = 72
 
 func (s *state) encode() []byte {
-	b := make([]byte, 0, stateBytes+12)
+	b := make([]byte, 0, stateBytes)
 	b = binary.BigEndian.AppendUint64(b, s.applied)
 	b = binary.BigEndian.AppendUint64(b, uint64(s.lastTime))
 	b = binary.BigEndian.AppendUint64(b, uint64(s.nextIno))
@@ -77,12 +77,8 @@ func (s *state) encode() []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(b, s.losses), s.logged)
 }
 
-func errTooOld(version uint32) error {
-	return fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: open it with the build that wrote it", version)
-}
-
 func decodeState(b []byte) (state, error) {
-	if len(b) != stateBytes && len(b) != stateBytes+4 && len(b) != stateBytes+12 {
+	if len(b) != stateBytes {
 		return state{}, fmt.Errorf("%w: state record of %d bytes", errCorrupt, len(b))
 	}
 	s := state{
@@ -94,18 +90,14 @@ func decodeState(b []byte) (state, error) {
 		version:    binary.BigEndian.Uint32(b[40:]),
 		used:       binary.BigEndian.Uint64(b[44:]),
 		limit:      binary.BigEndian.Uint64(b[52:]),
-	}
-	if len(b) > stateBytes {
-		s.losses = binary.BigEndian.Uint32(b[stateBytes:])
-	}
-	if len(b) > stateBytes+4 {
-		s.logged = binary.BigEndian.Uint64(b[stateBytes+4:])
+		losses:     binary.BigEndian.Uint32(b[60:]),
+		logged:     binary.BigEndian.Uint64(b[64:]),
 	}
 	if s.version > clusterversion.Newest {
 		return state{}, fmt.Errorf("volume: the state has cluster version %d, but this program supports only up to %d: install a newer release", s.version, clusterversion.Newest)
 	}
-	if s.version < clusterversion.OldestBackup {
-		return state{}, errTooOld(s.version)
+	if s.version < clusterversion.Oldest {
+		return state{}, fmt.Errorf("volume: the state has cluster version %d, which is no longer supported: open it with the build that wrote it", s.version)
 	}
 	return s, nil
 }
@@ -189,9 +181,6 @@ const (
 	inodeQuiet     = 32
 	inodeUnwritten = 64
 	inodePacked    = 128
-	// inodeExtents is set in backups from before clusterversion.BlockChecksums if the record ends
-	// with a summary of the file's holes, which is ignored.
-	inodeExtents = 8
 
 	// The second flags.
 	inodeDataset  = 1 // the dataset
@@ -353,9 +342,7 @@ func decodeInode(ino Ino, b []byte) (*Inode, error) {
 			return nil, fmt.Errorf("%w: inode %d: invalid ACL", errCorrupt, ino)
 		}
 	}
-	if b[1]&inodeExtents == 0 {
-		n.Target = string(rest)
-	}
+	n.Target = string(rest)
 	return n, nil
 }
 

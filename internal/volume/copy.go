@@ -16,13 +16,10 @@ type PieceKind uint8
 
 // The kinds of Piece. These values are part of the backup format.
 const (
-	PieceClear    PieceKind = 1 // object Ino is empty; only in older backups
-	PieceData     PieceKind = 2 // object Ino holds Data at Off
-	PieceTruncate PieceKind = 3 // object Ino ends at Off; only in older backups
-	PiecePunch    PieceKind = 4 // object Ino has a hole of Length at Off; only in older backups
-	PieceSet      PieceKind = 5 // metadata Key is Data
-	PieceDelete   PieceKind = 6 // there are no metadata keys in [Key, Data)
-	PieceGone     PieceKind = 7 // the Length inodes starting at Ino do not exist
+	PieceData   PieceKind = 2 // object Ino holds Data at Off
+	PieceSet    PieceKind = 5 // metadata Key is Data
+	PieceDelete PieceKind = 6 // there are no metadata keys in [Key, Data)
+	PieceGone   PieceKind = 7 // the Length inodes starting at Ino do not exist
 )
 
 // Piece is one unit of a Copy. Passing the pieces to a Restorer in order rebuilds the volume's

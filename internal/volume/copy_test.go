@@ -60,11 +60,6 @@ func (s *steppingStore) do() {
 	s.stepped = false
 }
 
-func (s *steppingStore) SeekObject(id uint64, off int64, hole bool) (int64, error) {
-	s.do()
-	return s.Store.SeekObject(id, off, hole)
-}
-
 func (s *steppingStore) ReadObject(id uint64, off int64, buf []byte) error {
 	s.do()
 	if err := s.Store.ReadObject(id, off, buf[:len(buf)/2]); err != nil {
@@ -308,8 +303,6 @@ func TestRestorerRefusesPieces(t *testing.T) {
 		{Kind: PieceDelete, Key: inodeKey(1), Data: []byte{0xff}},
 		{Kind: PieceGone, Ino: 5, Length: ^uint64(0)},
 		{Kind: PieceData, Off: 1 << 63, Data: []byte{1}},
-		{Kind: PieceTruncate, Off: 1 << 63},
-		{Kind: PiecePunch, Off: 5, Length: 1<<63 - 3},
 	} {
 		if err := r.Put(&p); !errors.Is(err, ErrBadPiece) {
 			t.Errorf("%+v: %v", p, err)

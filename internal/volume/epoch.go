@@ -53,7 +53,6 @@ func (tx *Tx) applyRestored(e *Entry) error {
 	for _, ino := range tx.Orphans() { // no client has anything open in the new epoch
 		tx.ReleaseOrphan(ino)
 	}
-	tx.reshape() // the exports of an older backup have no datasets yet
 	old, err := get(tx.store, keyHistory)
 	if err != nil {
 		return err

@@ -286,22 +286,16 @@ func (tx *Tx) exportDir(s *ExportSpec) (*Inode, Errno) {
 }
 
 // exportBytes is the size of an export in the table, without its path: ID (u32), root (u64), since
-// (u64) and path length (u32). The quota follows the path if quotaBit is set in since.
-const (
-	exportBytes = 24
-	quotaBit    = 1 << 63
-)
+// (u64) and path length (u32). The quota follows the path.
+const exportBytes = 24
 
 func encodeExportTable(table []Export) []byte {
 	var b []byte
 	for _, e := range table {
 		b = binary.BigEndian.AppendUint32(b, e.ID)
 		b = binary.BigEndian.AppendUint64(b, uint64(e.Root))
-		limited := !e.Quota.Equal(&Quota{})
-		b = binary.BigEndian.AppendUint64(b, e.Since|uint64(bit(limited))*quotaBit)
-		if b = appendExportPath(b, e.Path, e.NFS4Root); limited {
-			b = appendQuota(b, &e.Quota)
-		}
+		b = binary.BigEndian.AppendUint64(b, e.Since)
+		b = appendQuota(appendExportPath(b, e.Path, e.NFS4Root), &e.Quota)
 	}
 	return b
 }
@@ -315,8 +309,7 @@ func decodeExportTable(b []byte) ([]Export, error) {
 			x.ID, x.Root, x.Since = binary.BigEndian.Uint32(b), Ino(binary.BigEndian.Uint64(b[4:])), binary.BigEndian.Uint64(b[12:])
 			x.Path, x.NFS4Root, b, ok = cutExportPath(b[exportBytes-4:])
 		}
-		if ok && x.Since&quotaBit != 0 {
-			x.Since &^= quotaBit
+		if ok {
 			b, ok = cutQuota(b, &x.Quota)
 		}
 		if !ok {

@@ -44,15 +44,14 @@ const (
 	// maxKnownPlaces limits the memory of a PathFinder.
 	maxKnownPlaces = 2048
 	// maxFoundDepth is the depth from which a PathFinder gives up on a file.
-	maxFoundDepth = 64
+	maxFoundDepth = 256
 	// searchBatch is the number of entries that a search reads before it asks whether to continue.
 	searchBatch = 64
 	// maxSiblings is the number of entries among which a directory is sought in its parent.
 	maxSiblings = 4096
 )
 
-// PathFinder finds the paths of files repeatedly and at limited cost, whereas Volume.Paths may read
-// all directories each time. It serves one volume and one caller at a time. The zero value is ready
+// PathFinder finds the paths of files repeatedly and at limited cost. It serves one volume and one caller at a time. The zero value is ready
 // for use.
 type PathFinder struct {
 	known map[Ino]direntID

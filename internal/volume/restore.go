@@ -102,18 +102,12 @@ func (w *metaWriter) commit() error {
 func (r *Restorer) Put(p *Piece) error {
 	var err error
 	id := uint64(p.Ino)
-	if _, pack := content.IsPack(id); pack && p.Kind != PieceGone || p.Off > MaxFileBytes || p.Kind == PiecePunch && p.Length > MaxFileBytes-p.Off || uint64(len(p.Data)) > MaxFileBytes-p.Off {
+	if _, pack := content.IsPack(id); pack && p.Kind != PieceGone || p.Off > MaxFileBytes || uint64(len(p.Data)) > MaxFileBytes-p.Off {
 		return fmt.Errorf("%w: beyond the maximum file size", ErrBadPiece)
 	}
 	switch p.Kind {
-	case PieceClear:
-		err = r.store.RemoveObject(id)
 	case PieceData:
 		err = r.store.WriteObject(id, int64(p.Off), p.Data)
-	case PieceTruncate:
-		err = r.store.TruncateObject(id, int64(p.Off))
-	case PiecePunch:
-		err = r.store.PunchObject(id, int64(p.Off), int64(p.Length))
 	case PieceSet, PieceDelete:
 		return r.putMeta(p)
 	case PieceGone:
@@ -280,10 +274,7 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 	if r.index == 0 {
 		return nil, fmt.Errorf("%w: no part is complete", ErrBadPiece)
 	}
-	var checked *structureChecker
-	if err = r.convert(); err == nil {
-		checked, err = checkStructure(r.store, r.hash)
-	}
+	checked, err := checkStructure(r.store, r.hash)
 	if err == nil && each != nil {
 		err = r.eachFile(each)
 	}
@@ -294,7 +285,6 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 		for key, u := range checked.counters {
 			key.set(&r.batch, u)
 		}
-		checked.state.version = max(checked.state.version, clusterversion.Oldest)
 		err = errors.Join(r.set(keyState, checked.state.encode()), r.commit())
 	}
 	if err != nil {

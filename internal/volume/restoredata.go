@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 
-	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
 )
 
@@ -48,53 +46,6 @@ func (r *Restorer) verifyFile(ctx context.Context, n *Inode) error {
 		}
 	}
 	return t.Err()
-}
-
-// convert gives the files of a backup from before clusterversion.BlockChecksums their records. As
-// for adopted files, the checksums come from the first scrub.
-func (r *Restorer) convert() error {
-	b, err := get(r.store, keyState)
-	if err != nil {
-		return err
-	}
-	s, err := decodeState(b)
-	if err != nil || s.version >= clusterversion.BlockChecksums {
-		return err
-	}
-	err = r.eachFile(func(n *Inode) error {
-		if n.Size > MaxFileBytes {
-			return nil // checkStructure rejects it
-		}
-		data, err := r.dataRanges(n)
-		if err == nil {
-			err = r.adopt(n, data)
-		}
-		return cmp.Or(err, r.set(inodeKey(n.Ino), encodeInode(n)))
-	})
-	return cmp.Or(err, r.commit())
-}
-
-// dataRanges returns the ranges in which the object of n holds data.
-func (r *Restorer) dataRanges(n *Inode) (all []DataRange, err error) {
-	id := uint64(n.Ino)
-	for off := int64(0); uint64(off) < n.Size; {
-		from, err := r.store.SeekObject(id, off, false)
-		if err == nil {
-			off, err = r.store.SeekObject(id, from, true)
-		}
-		if errors.Is(err, store.ErrNoData) {
-			break
-		}
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, DataRange{uint64(from), uint64(off)})
-	}
-	if len(all) == 0 {
-		return nil, nil
-	}
-	// The object must have the length that the records of its last block expect.
-	return all, r.store.TruncateObject(id, int64(min(roundUp(all[len(all)-1].To, blockBytes), n.Size)))
 }
 
 // adoptStep is the amount of data whose records are committed together.

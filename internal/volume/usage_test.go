@@ -238,7 +238,7 @@ func TestStateRecords(t *testing.T) {
 		ok   bool
 	}{
 		{"the oldest version", good.encode(), true},
-		{"too old", (&state{version: clusterversion.OldestBackup - 1}).encode(), false},
+		{"too old", (&state{version: clusterversion.Oldest - 1}).encode(), false},
 		{"cut off", good.encode()[:stateBytes-1], false},
 		{"too long", append(good.encode(), 0), false},
 		{"of the future", (&state{version: clusterversion.Newest + 1}).encode(), false},

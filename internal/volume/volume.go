@@ -208,9 +208,6 @@ func (v *Volume) load(restoring bool) error {
 	} else {
 		v.state, err = decodeState(b)
 	}
-	if err == nil && v.state.version < clusterversion.Oldest {
-		err = errTooOld(v.state.version)
-	}
 	if err != nil {
 		return err
 	}

@@ -15,10 +15,6 @@ package clusterversion
 const (
 	// Oldest is the oldest version that this program supports, and that of a new volume.
 	Oldest = 13
-	// BlockChecksums is the version since which files have the records of package content.
-	BlockChecksums = 6
 	// Newest is the newest version that this program supports.
 	Newest = Oldest
-	// OldestBackup is the oldest version whose backups can be restored. It must never be raised.
-	OldestBackup = 4
 )

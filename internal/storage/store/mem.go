@@ -169,7 +169,9 @@ func (m *Mem) ReadObject(id uint64, off int64, buf []byte) error {
 	return nil
 }
 
-// SeekObject implements Store.
+// SeekObject returns the first offset at or after off that lies in a hole if hole is true, or
+// that holds data if hole is false. The end of the object counts as a hole. It returns
+// ErrNoData if off is at or past the end, or if no data follows.
 func (m *Mem) SeekObject(id uint64, off int64, hole bool) (int64, error) {
 	m.mu.RLock()
 	defer m.mu.RUnlock()

@@ -75,10 +75,6 @@ type Store interface {
 	// length that readers see, even if the range extends past the end. It returns
 	// ErrNotReserved, and may keep part of the space, if the disk would be left nearly full.
 	AllocateObject(id uint64, off, length int64) error
-	// SeekObject returns the first offset at or after off that lies in a hole if hole is true, or
-	// that holds data if hole is false. The end of the object counts as a hole. It returns
-	// ErrNoData if off is at or past the end, or if no data follows.
-	SeekObject(id uint64, off int64, hole bool) (int64, error)
 	// RemoveObject deletes the object. It costs one rename; the space is reclaimed in the
 	// background. Removing a nonexistent object is not an error.
 	RemoveObject(id uint64) error

@@ -189,14 +189,6 @@ func (w *WriteAhead) ObjectLength(id uint64) (int64, error) {
 	return w.Store.ObjectLength(id)
 }
 
-// SeekObject implements Store.
-func (w *WriteAhead) SeekObject(id uint64, off int64, hole bool) (int64, error) {
-	if err := w.await(id, 0, math.MaxInt64); err != nil {
-		return 0, err
-	}
-	return w.Store.SeekObject(id, off, hole)
-}
-
 // ListObjects implements Store.
 func (w *WriteAhead) ListObjects(fn func(id uint64) bool) error {
 	if err := w.settle(); err != nil {

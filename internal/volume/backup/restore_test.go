@@ -272,8 +272,7 @@ func FuzzReader(f *testing.F) {
 	h := Header{Format: formatVersion, Cluster: "c", Volume: "home", VolumeID: testVolume}
 	err := w.begin(&h)
 	for _, p := range []volume.Piece{
-		{Kind: volume.PieceClear, Ino: 5}, {Kind: volume.PieceData, Ino: 5, Off: 4096, Data: []byte("data")},
-		{Kind: volume.PiecePunch, Ino: 5, Off: 1, Length: 2}, {Kind: volume.PieceTruncate, Ino: 5, Off: 4097},
+		{Kind: volume.PieceData, Ino: 5, Off: 4096, Data: []byte("data")},
 		{Kind: volume.PieceSet, Key: []byte("mexports"), Data: []byte{1}}, {Kind: volume.PieceDelete, Key: []byte("c"), Data: []byte("d")},
 		{Kind: volume.PieceGone, Ino: 6, Length: 10},
 	} {

@@ -379,47 +379,6 @@ func (o *objects) allocate(id uint64, off, length int64, leave uint64) error {
 	return nil
 }
 
-// SeekObject implements Store.
-func (o *objects) SeekObject(id uint64, off int64, hole bool) (int64, error) {
-	first := uint32(off >> o.bits)
-	chunks, err := o.extraChunks(id)
-	if err != nil {
-		return 0, err
-	}
-	chunks = append([]uint32{0}, chunks...)
-	whence := unix.SEEK_DATA
-	if hole {
-		whence = unix.SEEK_HOLE
-	}
-	for i, c := range chunks {
-		if c < first {
-			continue
-		}
-		base := int64(c) << o.bits
-		if off < base { // the chunks in between are holes
-			if hole {
-				return off, nil
-			}
-			off = base
-		}
-		at, err := o.seekChunk(fileKey{id, c}, off-base, whence)
-		if err != nil {
-			return 0, err
-		}
-		last := i == len(chunks)-1
-		switch {
-		case at >= 0 && at < o.chunk():
-			return base + at, nil
-		case hole && at < 0 && !last:
-			return off, nil // beyond the end of this chunk's file, but not of the object
-		case hole && at == o.chunk() && (last || chunks[i+1] != c+1):
-			return base + o.chunk(), nil
-		}
-		off = base + o.chunk()
-	}
-	return 0, store.ErrNoData
-}
-
 // seekChunk seeks within one chunk. It returns -1 if nothing is found.
 func (o *objects) seekChunk(k fileKey, at int64, whence int) (int64, error) {
 	f, err := o.open(k, false)

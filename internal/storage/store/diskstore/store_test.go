@@ -254,40 +254,6 @@ func syncRoot(t *testing.T, fs vfs.FS) {
 	check(t, root.Close())
 }
 
-func TestSeekObject(t *testing.T) {
-	d := openDisk(t, t.TempDir())
-	defer d.Close()
-	for _, s := range []store.Store{store.NewMem(), d} {
-		check(t, s.WriteObject(1, 1<<20, make([]byte, 8192)))
-		check(t, s.WriteObject(1, 2*chunkBytes+1<<20, []byte("x")))
-		tests := []struct {
-			off  int64
-			hole bool
-			want int64
-		}{
-			{0, false, 1 << 20},
-			{0, true, 0},
-			{1 << 20, true, 1<<20 + 8192},
-			{1<<20 + 5000, false, 1<<20 + 5000},
-			{1<<20 + 8192, false, 2*chunkBytes + 1<<20},
-			{chunkBytes + 5, true, chunkBytes + 5},
-			{2*chunkBytes + 1<<20, true, 2*chunkBytes + 1<<20 + 1},
-			{2*chunkBytes + 1<<20 + 1, true, -1},
-			{2*chunkBytes + 1<<20 + 1, false, -1},
-		}
-		for _, test := range tests {
-			got, err := s.SeekObject(1, test.off, test.hole)
-			if errors.Is(err, store.ErrNoData) {
-				got, err = -1, nil
-			}
-			check(t, err)
-			if got != test.want {
-				t.Errorf("%T: seek from %d, hole %v: %d, want %d", s, test.off, test.hole, got, test.want)
-			}
-		}
-	}
-}
-
 // TestTrashIsEmptied waits for the condition that it checks. Closing a store stops its trash
 // goroutine.
 func TestTrashIsEmptied(t *testing.T) {
