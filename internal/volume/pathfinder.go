@@ -51,8 +51,8 @@ const (
 	maxSiblings = 4096
 )
 
-// PathFinder finds the paths of files repeatedly and at limited cost. It serves one volume and one caller at a time. The zero value is ready
-// for use.
+// PathFinder finds the paths of files repeatedly and at limited cost. It serves one volume and one
+// caller at a time. The zero value is ready for use.
 type PathFinder struct {
 	known map[Ino]direntID
 	next  []byte // the key at which the search continues; nil for the first

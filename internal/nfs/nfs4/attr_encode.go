@@ -187,17 +187,17 @@ func (c *compound) encodePseudoAttr(e *xdr.Encoder, attr uint, path string) {
 	case attrType:
 		e.Uint32(uint32(volume.TypeDir))
 	case attrChange:
-		e.Uint64(c.pseudoChange(path))
+		e.Uint64(c.pseudo.change(path))
 	case attrSize, attrSpaceUsed:
 		e.Uint64(pseudoDirBytes)
 	case attrFileID, attrMountedOnFileID:
-		e.Uint64(uint64(c.pseudoFileID(path)))
+		e.Uint64(uint64(pseudoFileID(path)))
 	case attrACL:
 		encodeACL(e, &c.notes.Owners, &volume.Inode{Type: volume.TypeDir, Mode: pseudoMode})
 	case attrMode:
 		e.Uint32(pseudoMode)
 	case attrNumLinks:
-		e.Uint32(uint32(2 + len(c.pseudoEntries(path))))
+		e.Uint32(uint32(2 + len(c.pseudo.entries(path))))
 	case attrOwner, attrOwnerGroup:
 		encodeOwner(e, &c.notes.Owners, 0, attr == attrOwnerGroup)
 	case attrRawDev:
@@ -217,10 +217,10 @@ func (c *compound) mountedOn(n *volume.Inode, fh *filehandle) uint64 {
 	if !ok || x.Root != n.Ino || x.Path == pseudoRoot || x.NFS4Root {
 		return n.Number()
 	}
-	if _, nested := c.enclosing(x.Path); nested {
+	if _, nested := c.pseudo.enclosing(x.Path); nested {
 		return n.Number()
 	}
-	return uint64(c.pseudoFileID(x.Path))
+	return uint64(pseudoFileID(x.Path))
 }
 
 // encodeTime appends an nfstime4 (RFC 8881 section 3.3.1). The nanoseconds are never negative, even

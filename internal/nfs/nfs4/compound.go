@@ -50,8 +50,7 @@ type compound struct {
 	savedState         locks.StateID
 	curStateSet        bool
 	savedStateSet      bool
-	usableExports      []volume.Export
-	usableSet          bool
+	pseudo             pseudoFS
 	credBuf            volume.Cred
 	credRule           volume.Rule
 	credSet            bool
@@ -68,6 +67,7 @@ type compound struct {
 	unrepeatable       bool   // the reply may differ between replicas; see readInApply
 
 	bypass      bypass
+	v40         compound40
 	kv          locks.TxKV
 	notify      []locks.Waiter
 	closedFiles []volume.Ino
@@ -78,6 +78,7 @@ var compoundPool = sync.Pool{New: func() any { return new(compound) }}
 func newCompound(p *Program, tx *volume.Tx, req *volume.Request, e *xdr.Encoder) *compound {
 	c := compoundPool.Get().(*compound)
 	c.p, c.tx, c.req, c.e = p, tx, req, e
+	c.pseudo.tx, c.pseudo.req, c.v40.c = tx, req, c
 	c.kv.Tx, c.notes = tx, &c.ownNotes
 	if s, ok := req.Decoded.(*Summary); ok {
 		c.notes, c.steps = &s.Notes, s.decoded.all()
@@ -95,9 +96,9 @@ func (c *compound) release() {
 	if c.bypass.locked {
 		c.bypass.opens.mu.Unlock()
 	}
-	usable := c.usableExports[:0]
+	usable := c.pseudo.usableExports[:0]
 	*c = compound{}
-	c.usableExports = usable
+	c.pseudo.usableExports = usable
 	compoundPool.Put(c)
 }
 
@@ -132,7 +133,7 @@ func (c *compound) run() rpc.AcceptStat {
 		return rpc.GarbageArgs
 	}
 	if c.minor, c.ops = h.minor, h.ops; h.minor == 0 {
-		c.run40(h.tag)
+		c.v40.run(h.tag)
 		return rpc.Success
 	}
 	c.e.Uint32(uint32(statusOK))
@@ -146,7 +147,7 @@ func (c *compound) run() rpc.AcceptStat {
 	c.e.PutUint32(c.start, uint32(st))
 	c.e.PutUint32(countAt, done)
 	if c.bypass.opens != nil {
-		c.endBypass(st)
+		c.bypass.end(st)
 	}
 	if c.replay {
 		c.e.Truncate(c.start)

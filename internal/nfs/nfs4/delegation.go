@@ -11,20 +11,21 @@ import (
 // delegate grants the client a delegation of the file that it has just opened, and appends an
 // open_delegation4 (RFC 8881 section 18.16.2). A delegation is granted only if the client asks for
 // one or the leader has seen it open the file repeatedly.
-func (c *compound) delegate(g *openState) {
-	o := &c.a.open
+func (g *opener) delegate() {
+	c := g.c
+	o := g.args
 	if f := c.p.leader.Load(); f != nil && o.readOnly() {
 		f.openHistory.record(c.client, g)
 	}
-	if !c.mayDelegate(g) || !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
-		c.encodeNoDelegation(o.access)
+	if !g.mayDelegate() || !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
+		g.encodeNoDelegation(o.access)
 		return
 	}
 	var buf [volume.HandleBytes]byte
 	handle := c.tx.Handles().Append(buf[:0], g.fh.h)
 	sid, given := c.p.table.Delegations.Delegate(&c.kv, c.client, g.n.Ino, handle, c.tx.Now())
 	if !given {
-		c.encodeNoDelegation(o.access)
+		g.encodeNoDelegation(o.access)
 		return
 	}
 	c.e.Uint32(delegateRead)
@@ -46,10 +47,10 @@ func (o *openArgs) wantsDelegation() bool {
 }
 
 // mayDelegate reports whether the client accepts a delegation and can receive callbacks.
-func (c *compound) mayDelegate(g *openState) bool {
-	o := &c.a.open
+func (g *opener) mayDelegate() bool {
+	o := g.args
 	// Nothing recalls a delegation when a snapshot is deleted.
-	if !c.notes.Delegate || !c.callable || c.tx.Immutable(g.n) {
+	if !g.c.notes.Delegate || !g.c.callable || g.c.tx.Immutable(g.n) {
 		return false
 	}
 	want := o.access & wantMask

@@ -31,7 +31,7 @@ func (c *compound) resolve(b []byte) (filehandle, status) {
 		return filehandle{}, errno
 	}
 	if h.Export == 0 {
-		path, ok := c.pseudoPath(h.Ino)
+		path, ok := c.pseudo.path(h.Ino)
 		if !ok {
 			return filehandle{}, volume.ErrStale
 		}
@@ -62,7 +62,7 @@ func (c *compound) putHandle(e *xdr.Encoder, fh *filehandle) {
 // atPath returns the filehandle for a path in the pseudo file system: the root of a usable export
 // if there is one, and a pseudo node otherwise.
 func (c *compound) atPath(path string) (filehandle, status) {
-	x, ok := c.exportAt(path)
+	x, ok := c.pseudo.exportAt(path)
 	if !ok {
 		return c.atPseudo(path), statusOK
 	}
@@ -92,7 +92,7 @@ func (c *compound) childHandle(n *volume.Inode, rule volume.Rule) (filehandle, s
 		switch {
 		case usable:
 			return c.inExport(c.atInode(n, listed).h, listed), statusOK
-		case c.isPseudo(x.Path):
+		case c.pseudo.has(x.Path):
 			return c.atPseudo(x.Path), statusOK
 		default:
 			return filehandle{}, volume.ErrAccess

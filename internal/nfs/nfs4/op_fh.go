@@ -30,7 +30,7 @@ func opPutFH(c *compound) status {
 // opPutRootFH is PUTROOTFH and PUTPUBFH (RFC 8881 sections 18.21 and 18.20): the public filehandle
 // is the root.
 func opPutRootFH(c *compound) status {
-	fh, st := c.atPath(c.root())
+	fh, st := c.atPath(c.pseudo.root())
 	if st == statusOK {
 		c.setCurrent(fh)
 	}
@@ -83,7 +83,7 @@ func (c *compound) lookup(name []byte) (filehandle, status) {
 			return filehandle{}, st
 		}
 		path := joinPseudo(c.cur.path, string(name))
-		if _, ok := c.exportAt(path); !ok && !c.isPseudo(path) {
+		if _, ok := c.pseudo.exportAt(path); !ok && !c.pseudo.has(path) {
 			return filehandle{}, volume.ErrNoEnt
 		}
 		return c.atPath(path)
@@ -132,7 +132,7 @@ func (c *compound) parent() (filehandle, status) {
 		return filehandle{}, errNoFileHandle
 	}
 	if c.cur.pseudo() {
-		if c.cur.path == pseudoRoot || c.cur.path == c.root() {
+		if c.cur.path == pseudoRoot || c.cur.path == c.pseudo.root() {
 			return filehandle{}, volume.ErrNoEnt
 		}
 		return c.atPath(parentPseudo(c.cur.path))
@@ -149,7 +149,7 @@ func (c *compound) parent() (filehandle, status) {
 		if x.Path == pseudoRoot || x.NFS4Root {
 			return filehandle{}, volume.ErrNoEnt
 		}
-		listed, nested := c.enclosing(x.Path)
+		listed, nested := c.pseudo.enclosing(x.Path)
 		if !nested {
 			return c.atPath(parentPseudo(x.Path))
 		}

@@ -32,8 +32,11 @@ const (
 	whyCancelled = 7
 )
 
-// openState is the state of an OPEN in progress.
-type openState struct {
+// opener executes one OPEN.
+type opener struct {
+	c    *compound
+	args *openArgs
+
 	n       *volume.Inode
 	dir     *volume.Inode // before the OPEN; nil for claims by filehandle
 	name    []byte        // in dir
@@ -55,22 +58,22 @@ func opOpen(c *compound) status {
 	if !c.cur.set {
 		return errNoFileHandle
 	}
-	var g openState
+	g := opener{c: c, args: o}
 	var st status
 	switch o.claim {
 	case claimNull:
-		st = c.openByName(&g)
+		st = g.openByName()
 	case claimFH, claimPrevious:
-		st = c.openByHandle(&g)
+		st = g.openByHandle()
 	case claimDelegateCur, claimDelegCurFH:
-		st = c.openDelegated(&g)
+		st = g.openDelegated()
 	default: // CLAIM_DELEGATE_PREV, CLAIM_DELEG_PREV_FH: section 18.16.3 requires this status if they are not supported
 		return volume.ErrNotSupp
 	}
 	if st != statusOK {
 		return st
 	}
-	sid, st := c.openFile(&g)
+	sid, st := g.openFile()
 	if st != statusOK {
 		return st
 	}
@@ -85,7 +88,7 @@ func opOpen(c *compound) status {
 	}
 	c.e.Uint32(openResultFlags)
 	g.attrset.encode(c.e)
-	c.delegate(&g)
+	g.delegate()
 	return statusOK
 }
 
@@ -95,10 +98,10 @@ func (o *openArgs) valid() bool {
 }
 
 // stateArgs returns the arguments that the tables need for an OPEN of ino.
-func (c *compound) stateArgs(ino volume.Ino) *locks.OpenArgs {
-	o := &c.a.open
+func (g *opener) stateArgs(ino volume.Ino) *locks.OpenArgs {
+	o := g.args
 	return &locks.OpenArgs{
-		Client:  c.client,
+		Client:  g.c.client,
 		Owner:   o.owner,
 		Ino:     ino,
 		Access:  o.access & locks.AccessBoth,
@@ -108,13 +111,14 @@ func (c *compound) stateArgs(ino volume.Ino) *locks.OpenArgs {
 }
 
 // openByName finds or creates the file of a CLAIM_NULL.
-func (c *compound) openByName(g *openState) status {
-	o := &c.a.open
+func (g *opener) openByName() status {
+	c := g.c
+	o := g.args
 	if st := checkName(o.name); st != statusOK {
 		return st
 	}
 	if c.cur.pseudo() {
-		return c.openPseudo()
+		return g.openPseudo()
 	}
 	n, st := c.entry(o.name)
 	if st != statusOK && (st != volume.ErrNoEnt || !o.create) {
@@ -126,35 +130,36 @@ func (c *compound) openByName(g *openState) status {
 	}
 	g.dir, g.name = dir, o.name
 	if o.create {
-		if st := c.decodeCreateAttrs(); st != statusOK {
+		if st := g.decodeCreateAttrs(); st != statusOK {
 			return st
 		}
 	}
 	if st == volume.ErrNoEnt {
-		return c.createFile(g)
+		return g.createFile()
 	}
 	g.n, g.fh = n, c.atInode(n, c.cur.rule)
 	if o.create {
-		return c.openExisting(g)
+		return g.openExisting()
 	}
 	return statusOK
 }
 
 // openPseudo is like openByName, for a pseudo node, which contains only directories.
-func (c *compound) openPseudo() status {
-	_, st := c.lookup(c.a.open.name)
+func (g *opener) openPseudo() status {
+	_, st := g.c.lookup(g.args.name)
 	switch {
 	case st == statusOK:
 		return volume.ErrIsDir
-	case st == volume.ErrNoEnt && c.a.open.create:
+	case st == volume.ErrNoEnt && g.args.create:
 		return volume.ErrROFS
 	}
 	return st
 }
 
 // decodeCreateAttrs reads the attributes of createhow4 into c.set. EXCLUSIVE4 has none.
-func (c *compound) decodeCreateAttrs() status {
-	o := &c.a.open
+func (g *opener) decodeCreateAttrs() status {
+	c := g.c
+	o := g.args
 	allowed := attrsCreatable
 	if o.mode == createExclusive41 {
 		allowed = exclcreat(c.minor)
@@ -163,11 +168,11 @@ func (c *compound) decodeCreateAttrs() status {
 }
 
 // openExisting applies the create mode to an existing file.
-func (c *compound) openExisting(g *openState) status {
-	o := &c.a.open
+func (g *opener) openExisting() status {
+	o := g.args
 	switch o.mode {
 	case createUnchecked: // all attributes are ignored except a size of zero
-		g.truncate = c.set.mask.has(attrSize) && c.set.size == 0 && g.n.Type == volume.TypeFile
+		g.truncate = g.c.set.mask.has(attrSize) && g.c.set.size == 0 && g.n.Type == volume.TypeFile
 		if g.truncate {
 			g.attrset = bitmapOf(attrSize)
 		}
@@ -175,7 +180,7 @@ func (c *compound) openExisting(g *openState) status {
 	case createExclusive, createExclusive41:
 		if g.n.Type == volume.TypeFile && g.n.HasVerifier && g.n.Verifier == [8]byte(o.verifier) {
 			g.created = true
-			g.attrset = c.set.mask
+			g.attrset = g.c.set.mask
 			return statusOK
 		}
 	}
@@ -184,15 +189,16 @@ func (c *compound) openExisting(g *openState) status {
 
 // createFile creates the file. It checks the open first, so that a failed OPEN leaves no file
 // behind.
-func (c *compound) createFile(g *openState) status {
-	o := &c.a.open
+func (g *opener) createFile() status {
+	c := g.c
+	o := g.args
 	if c.cur.rule.ReadOnly {
 		return volume.ErrROFS
 	}
 	if c.tx.ReadOnly() {
 		return c.needsLog()
 	}
-	if st := c.checkOpen(c.stateArgs(0)); st != statusOK {
+	if st := c.checkOpen(g.stateArgs(0)); st != statusOK {
 		return st
 	}
 	attr := volume.CreateAttr{SetAttr: c.set.toSetAttr(0)}
@@ -209,8 +215,9 @@ func (c *compound) createFile(g *openState) status {
 }
 
 // openByHandle uses the current filehandle as the file (CLAIM_FH, CLAIM_PREVIOUS).
-func (c *compound) openByHandle(g *openState) status {
-	if c.a.open.create {
+func (g *opener) openByHandle() status {
+	c := g.c
+	if g.args.create {
 		return volume.ErrInval
 	}
 	if c.cur.pseudo() {
@@ -223,25 +230,26 @@ func (c *compound) openByHandle(g *openState) status {
 
 // openDelegated handles CLAIM_DELEGATE_CUR and CLAIM_DELEG_CUR_FH, with which a client reports a
 // local open after its delegation was recalled. It finds the file and checks the delegation.
-func (c *compound) openDelegated(g *openState) (st status) {
+func (g *opener) openDelegated() (st status) {
 	switch {
-	case c.a.open.create:
+	case g.args.create:
 		return volume.ErrInval
-	case c.a.open.claim == claimDelegateCur:
-		st = c.openByName(g)
+	case g.args.claim == claimDelegateCur:
+		st = g.openByName()
 	default:
-		st = c.openByHandle(g)
+		st = g.openByHandle()
 	}
 	if st != statusOK {
 		return st
 	}
-	return c.p.table.Delegations.CheckDelegation(c.client, g.n.Ino, c.a.open.delegation)
+	return g.c.p.table.Delegations.CheckDelegation(g.c.client, g.n.Ino, g.args.delegation)
 }
 
 // openFile checks that the file may be opened as requested, truncates it if requested, and records
 // the open.
-func (c *compound) openFile(g *openState) (locks.StateID, status) {
-	o := &c.a.open
+func (g *opener) openFile() (locks.StateID, status) {
+	c := g.c
+	o := g.args
 	switch g.n.Type {
 	case volume.TypeFile:
 	case volume.TypeDir:
@@ -256,16 +264,16 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 	if o.deny, permitted = locks.PermittedDeny(o.deny, g.fh.rule.ReadOnly); !permitted || writes && (g.fh.rule.ReadOnly || c.tx.Immutable(g.n)) {
 		return locks.StateID{}, volume.ErrROFS
 	}
-	if st := c.mayOpen(g, writes); st != statusOK {
+	if st := g.mayOpen(writes); st != statusOK {
 		return locks.StateID{}, st
 	}
-	args := c.stateArgs(g.n.Ino)
+	args := g.stateArgs(g.n.Ino)
 	breaksDelegation := (writes || o.deny&locks.DenyRead != 0) && c.p.table.Delegations.AnyDelegated(g.n.Ino)
 	if c.tx.ReadOnly() {
-		if g.truncate || breaksDelegation || c.mayDelegate(g) {
+		if g.truncate || breaksDelegation || g.mayDelegate() {
 			return locks.StateID{}, c.needsLog()
 		}
-		return c.openUnlogged(g.n, args)
+		return c.bypass.open(g.n, args)
 	}
 	if o.deny != 0 && !c.p.table.Opens.Settled(c.tx, g.n.Ino) {
 		return locks.StateID{}, errDelay
@@ -301,23 +309,24 @@ func (c *compound) openFile(g *openState) (locks.StateID, status) {
 // read-only file for writing must get EACCES. Execute permission allows opening for reading,
 // because a client cannot execute a file without reading it. Clients use ACCESS to tell the two
 // permissions apart.
-func (c *compound) mayOpen(g *openState, writes bool) status {
+func (g *opener) mayOpen(writes bool) status {
+	c := g.c
 	cred := c.cred(g.fh.rule)
-	switch c.a.open.claim {
+	switch g.args.claim {
 	case claimPrevious, claimDelegateCur, claimDelegCurFH: // checked at the original open; the mode may have changed since
-		return c.tx.MayOpen(cred, g.n, c.a.open.access&locks.AccessRead != 0, writes)
+		return c.tx.MayOpen(cred, g.n, g.args.access&locks.AccessRead != 0, writes)
 	default:
 		if g.created {
 			return statusOK
 		}
 	}
-	if c.a.open.access&locks.AccessRead != 0 && c.tx.Access(cred, g.n, accessRead|accessExecute) == 0 {
+	if g.args.access&locks.AccessRead != 0 && c.tx.Access(cred, g.n, accessRead|accessExecute) == 0 {
 		return volume.ErrAccess
 	}
 	if writes && c.tx.Access(cred, g.n, accessModify) == 0 {
 		return volume.ErrAccess
 	}
-	if writes && c.a.open.access&locks.AccessRead != 0 && !c.tx.MayReadAndWrite(cred, g.n) {
+	if writes && g.args.access&locks.AccessRead != 0 && !c.tx.MayReadAndWrite(cred, g.n) {
 		return volume.ErrAccess
 	}
 	return statusOK
@@ -325,7 +334,8 @@ func (c *compound) mayOpen(g *openState, writes bool) status {
 
 // encodeNoDelegation appends an open_delegation4 that grants no delegation. It includes the reason
 // if the client expressed any preference about delegations (RFC 8881 section 18.16.3).
-func (c *compound) encodeNoDelegation(access uint32) {
+func (g *opener) encodeNoDelegation(access uint32) {
+	c := g.c
 	switch access & wantMask {
 	case 0:
 		c.e.Uint32(delegateNone)
@@ -368,7 +378,7 @@ func opClose(c *compound) status {
 		return st
 	}
 	if c.tx.ReadOnly() {
-		st = c.closeUnlogged(n.Ino, sid)
+		st = c.bypass.close(n.Ino, sid)
 	} else {
 		st = c.closeLogged(n.Ino, sid)
 	}

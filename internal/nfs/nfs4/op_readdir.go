@@ -136,7 +136,7 @@ func (r *readdir) addBare(ent volume.DirEntry) bool {
 
 // listPseudo appends the children of a pseudo node.
 func (r *readdir) listPseudo() {
-	for _, ent := range r.c.pseudoEntries(r.c.cur.path) {
+	for _, ent := range r.c.pseudo.entries(r.c.cur.path) {
 		if ent.cookie <= r.c.a.length {
 			continue
 		}

@@ -109,7 +109,7 @@ func (c *compound) fingerprint() uint32 {
 	user, _ := c.req.Call.Auth.Caller()
 	binary.BigEndian.PutUint32(fixed[8:], user)
 	n := min(len(rest), fingerprintBytes)
-	if at := c.writeOffset(rest); n >= at+writeArgsBytes && binary.BigEndian.Uint32(rest[at:]) == opnumWrite {
+	if at := writeOffset(rest); n >= at+writeArgsBytes && binary.BigEndian.Uint32(rest[at:]) == opnumWrite {
 		n = at + writeArgsBytes
 	}
 	sum := crc32.Update(crc32.Checksum(fixed[:], fingerprintTable), fingerprintTable, rest[:n])
@@ -118,7 +118,7 @@ func (c *compound) fingerprint() uint32 {
 
 // writeOffset returns the offset in rest at which a typical WRITE starts, after PUTFH and its
 // handle. rest holds the operations that follow SEQUENCE.
-func (c *compound) writeOffset(rest []byte) int {
+func writeOffset(rest []byte) int {
 	const head = 4 + 4
 	if len(rest) < head {
 		return head

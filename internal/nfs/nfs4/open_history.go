@@ -24,7 +24,7 @@ type openHistory struct {
 
 // record adds an applied OPEN to the history, both by handle and by name, because the client may
 // use either next time.
-func (o *openHistory) record(client locks.ClientID, g *openState) {
+func (o *openHistory) record(client locks.ClientID, g *opener) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if o.recent == nil || len(o.recent) >= maxOpenHistory {

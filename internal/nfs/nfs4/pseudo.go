@@ -16,8 +16,17 @@ import (
 
 const pseudoRoot = "/"
 
+// pseudoFS is the pseudo file system as one request sees it.
+type pseudoFS struct {
+	tx  *volume.Tx
+	req *volume.Request
+	// usableExports caches the result of usable if usableSet is true.
+	usableExports []volume.Export
+	usableSet     bool
+}
+
 // root returns the path of the root filehandle. No lookup from there leads outside it.
-func (c *compound) root() string { return volume.NFS4Root(c.tx.Exports()) }
+func (fs *pseudoFS) root() string { return volume.NFS4Root(fs.tx.Exports()) }
 
 // pseudoIno returns the inode number of the pseudo node at path. It has 63 bits, because some
 // clients treat fileids as signed.
@@ -29,7 +38,7 @@ func pseudoIno(path string) volume.Ino {
 
 // pseudoFileID returns the fileid of the pseudo node at path. It uses 31 bits of the node's number,
 // because 32-bit programs cannot read longer IDs.
-func (c *compound) pseudoFileID(path string) volume.Ino {
+func pseudoFileID(path string) volume.Ino {
 	return pseudoIno(path)>>32 | 1
 }
 
@@ -57,24 +66,24 @@ func parentPseudo(path string) string {
 }
 
 // usable returns the exports that the client has a rule for, in the table's order (by path).
-func (c *compound) usable() []volume.Export {
-	if c.usableSet {
-		return c.usableExports
+func (fs *pseudoFS) usable() []volume.Export {
+	if fs.usableSet {
+		return fs.usableExports
 	}
-	c.usableExports = c.usableExports[:0]
-	for _, x := range c.tx.Exports() {
-		if _, ok := c.req.Listed(x.ID); ok {
-			c.usableExports = append(c.usableExports, x)
+	fs.usableExports = fs.usableExports[:0]
+	for _, x := range fs.tx.Exports() {
+		if _, ok := fs.req.Listed(x.ID); ok {
+			fs.usableExports = append(fs.usableExports, x)
 		}
 	}
-	c.usableSet = true
-	return c.usableExports
+	fs.usableSet = true
+	return fs.usableExports
 }
 
 // exportAt returns the usable export whose path is path.
-func (c *compound) exportAt(path string) (volume.Export, bool) {
-	if x, ok := exportIn(c.tx.Exports(), path); ok {
-		if _, ok := c.req.Listed(x.ID); ok {
+func (fs *pseudoFS) exportAt(path string) (volume.Export, bool) {
+	if x, ok := exportIn(fs.tx.Exports(), path); ok {
+		if _, ok := fs.req.Listed(x.ID); ok {
 			return x, true
 		}
 	}
@@ -90,13 +99,13 @@ func exportIn(table []volume.Export, path string) (volume.Export, bool) {
 	return table[i], true
 }
 
-// isPseudo reports whether path is a pseudo node: the root, which always exists, or an ancestor of
+// has reports whether path is a pseudo node: the root, which always exists, or an ancestor of
 // a usable export.
-func (c *compound) isPseudo(path string) bool {
+func (fs *pseudoFS) has(path string) bool {
 	if path == pseudoRoot {
 		return true
 	}
-	for _, x := range c.usable() {
+	for _, x := range fs.usable() {
 		if exportfs.IsBelow(x.Path, path) {
 			return true
 		}
@@ -104,15 +113,15 @@ func (c *compound) isPseudo(path string) bool {
 	return false
 }
 
-// pseudoPath returns the path of the node with number ino.
-func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
-	if root := c.root(); ino == pseudoIno(root) {
+// path returns the path of the node with number ino.
+func (fs *pseudoFS) path(ino volume.Ino) (string, bool) {
+	if root := fs.root(); ino == pseudoIno(root) {
 		return root, true
 	}
 	if ino == pseudoIno(pseudoRoot) { // the root before the volume got another one
 		return pseudoRoot, true
 	}
-	for _, x := range c.usable() {
+	for _, x := range fs.usable() {
 		for p := parentPseudo(x.Path); p != pseudoRoot; p = parentPseudo(p) {
 			if pseudoIno(p) == ino {
 				return p, true
@@ -124,13 +133,13 @@ func (c *compound) pseudoPath(ino volume.Ino) (string, bool) {
 
 // enclosing returns the listed rule of the innermost export that strictly contains path, if that
 // export admits the client. The client then reaches path through it.
-func (c *compound) enclosing(path string) (volume.Rule, bool) {
+func (fs *pseudoFS) enclosing(path string) (volume.Rule, bool) {
 	var around volume.Export
 	for dir := path; dir != pseudoRoot && around.ID == 0; {
 		dir = parentPseudo(dir)
-		around, _ = exportIn(c.tx.Exports(), dir)
+		around, _ = exportIn(fs.tx.Exports(), dir)
 	}
-	return c.req.Listed(around.ID)
+	return fs.req.Listed(around.ID)
 }
 
 // pseudoEntry is a child of a pseudo node.
@@ -143,13 +152,13 @@ type pseudoEntry struct {
 // pseudoCookieBase keeps cookies from being 0, 1 or 2, which RFC 8881 section 18.23.3 reserves.
 const pseudoCookieBase = 512
 
-// pseudoEntries lists the children of the pseudo node at path, in cookie order. Duplicates are
+// entries lists the children of the pseudo node at path, in cookie order. Duplicates are
 // removed with a set, because exports under the same child need not be adjacent in path order:
 // "a-b" sorts between "a" and "a/b".
-func (c *compound) pseudoEntries(path string) []pseudoEntry {
+func (fs *pseudoFS) entries(path string) []pseudoEntry {
 	var out []pseudoEntry
 	seen := make(map[string]bool)
-	for _, x := range c.usable() {
+	for _, x := range fs.usable() {
 		if !exportfs.IsBelow(x.Path, path) {
 			continue
 		}
@@ -169,14 +178,14 @@ func (c *compound) pseudoEntries(path string) []pseudoEntry {
 	return out
 }
 
-// pseudoChange returns the change attribute of a node, which is a digest of its entries. It is not
+// change returns the change attribute of a node, which is a digest of its entries. It is not
 // monotonic, as the pseudo file system's change_attr_type indicates.
-func (c *compound) pseudoChange(path string) uint64 {
+func (fs *pseudoFS) change(path string) uint64 {
 	h := fnv.New64a()
-	for _, e := range c.pseudoEntries(path) {
+	for _, e := range fs.entries(path) {
 		h.Write([]byte(e.name))
 		h.Write([]byte{0})
-		if _, ok := c.exportAt(e.path); ok {
+		if _, ok := fs.exportAt(e.path); ok {
 			h.Write([]byte{1})
 		}
 	}

@@ -237,6 +237,7 @@ func (c *compound) noteClosed(sid locks.StateID) {
 
 // bypass is the state of a compound that has an OPEN or a CLOSE, but runs on a read-only Tx.
 type bypass struct {
+	c     *compound
 	opens *unloggedOpens // nil for any other compound
 	// locked is set once the compound holds opens.mu. It keeps the lock until its reply is
 	// recorded, so that neither a retry nor Leader.Settle sees its effect without the reply.
@@ -261,14 +262,14 @@ func (c *compound) beginBypass() {
 		return
 	}
 	c.requestFingerprint = c.fingerprint()
-	c.bypass = bypass{opens: f.opens}
+	c.bypass = bypass{c: c, opens: f.opens}
 }
 
 // claimSlot locks the leader's opens until the compound is released, and reports whether the
 // compound may change them. It may not if it is a duplicate, or is about to be executed again.
-func (c *compound) claimSlot() bool {
-	b := &c.bypass
-	if  !c.tx.Hold() {
+func (b *bypass) claimSlot() bool {
+	c := b.c
+	if !c.tx.Hold() {
 		return false
 	}
 	b.opens.mu.Lock()
@@ -285,14 +286,14 @@ func (c *compound) claimSlot() bool {
 	return b.claimed
 }
 
-// endBypass records the compound's reply, or that it is left to the log. st is its status.
-func (c *compound) endBypass(st status) {
-	b := &c.bypass
+// end records the compound's reply, or that it is left to the log. st is its status.
+func (b *bypass) end(st status) {
+	c := b.c
 	// After a failed read, the compound is executed again.
 	if !b.locked && st != volume.ErrIO {
 		// In the log, a CLOSE works even if its file handle no longer does; see resolveHeld.
 		c.req.NeedsLog = c.req.NeedsLog || !b.opening
-		c.claimSlot()
+		b.claimSlot()
 	}
 	if c.replay {
 		c.req.NeedsLog = false
@@ -324,12 +325,13 @@ func (c *compound) needsLog() status {
 	return errDelay
 }
 
-// openUnlogged grants an open that has passed all checks of the file system.
-func (c *compound) openUnlogged(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status) {
-	if !c.claimSlot() {
+// open grants an open that has passed all checks of the file system.
+func (b *bypass) open(n *volume.Inode, a *locks.OpenArgs) (locks.StateID, status) {
+	c := b.c
+	if !b.claimSlot() {
 		return locks.StateID{}, errDelay
 	}
-	u, t, owner := c.bypass.opens, c.p.table.Opens, locks.TagOf(a.Owner)
+	u, t, owner := b.opens, c.p.table.Opens, locks.TagOf(a.Owner)
 	_, generation := t.Unlogged()
 	if !u.granting || n.Nlink == 0 || u.fenced(a.Client, a.Ino, owner) || t.HasOwner(a.Client, a.Ino, owner) ||
 		!t.Admits(a.Client, a.Ino, a.Access, len(a.Owner), u.perClient[a.Client]) {
@@ -355,12 +357,13 @@ func (c *compound) openUnlogged(n *volume.Inode, a *locks.OpenArgs) (locks.State
 	return o.StateID(), statusOK
 }
 
-// closeUnlogged closes an open that is not in the table.
-func (c *compound) closeUnlogged(ino volume.Ino, sid locks.StateID) status {
-	if !c.claimSlot() {
+// close closes an open that is not in the table.
+func (b *bypass) close(ino volume.Ino, sid locks.StateID) status {
+	c := b.c
+	if !b.claimSlot() {
 		return errDelay
 	}
-	u, t := c.bypass.opens, c.p.table.Opens
+	u, t := b.opens, c.p.table.Opens
 	id, ok := sid.OpenIDOf(c.client, ino)
 	key := clientOpen{c.client, id}
 	o := u.byID[key]

@@ -31,15 +31,18 @@ type ReplyCache interface {
 	Record(tx *volume.Tx, req *volume.Request, reply *xdr.Encoder, run func() (results []byte))
 }
 
+// compound40 adapts a compound to NFSv4.0, which identifies clients and retries without a session.
+type compound40 struct{ c *compound }
+
 var opTable40 [lastOpnum40 + 1]opInfo
 
 func initOpTable40() {
 	t := &opTable40
 	copy(t[:], opTable[:])
-	wrap := func(op uint32, flags opFlags, wrapper func(c *compound, run func(*compound) status) status) {
+	wrap := func(op uint32, flags opFlags, wrapper func(v *compound40, run func(*compound) status) status) {
 		run := t[op].run
 		t[op].flags |= flags
-		t[op].run = func(c *compound) status { return wrapper(c, run) }
+		t[op].run = func(c *compound) status { return wrapper(&c.v40, run) }
 	}
 	own := func(op uint32, flags opFlags, decode func(*args, *xdr.Decoder), run func(*compound) status) {
 		t[op] = opInfo{name: t[op].name, flags: flags, decode: decode, run: run}
@@ -50,37 +53,39 @@ func initOpTable40() {
 	own(opnumReleaseOwner, opMutates|opNamesClient, decodeReleaseOwner, opReleaseOwner)
 	own(opnumOpenConfirm, opMutates|opNamesState, decodeOpenConfirm, opOpenConfirm)
 	t[opnumOpen].decode = decodeOpen40
-	wrap(opnumOpen, opNamesClient, (*compound).open40)
-	wrap(opnumOpenDowngrade, opNamesState, (*compound).downgrade40)
-	wrap(opnumClose, opNamesState, (*compound).close40)
-	wrap(opnumLock, opNamesState, (*compound).lock40)
-	wrap(opnumLockU, opNamesState, (*compound).unlock40)
-	wrap(opnumLockT, opNamesClient, (*compound).testLock40)
-	wrap(opnumRead, opNamesState, (*compound).read40)
-	wrap(opnumWrite, opNamesState, (*compound).io40)
-	wrap(opnumSetattr, opNamesState, (*compound).setattr40)
-	wrap(opnumDelegReturn, opNamesState, (*compound).io40)
-	wrap(opnumPutFH, 0, (*compound).putFH40)
-	wrap(opnumSecinfo, 0, (*compound).secinfo40)
+	wrap(opnumOpen, opNamesClient, (*compound40).open)
+	wrap(opnumOpenDowngrade, opNamesState, (*compound40).downgrade)
+	wrap(opnumClose, opNamesState, (*compound40).close)
+	wrap(opnumLock, opNamesState, (*compound40).lock)
+	wrap(opnumLockU, opNamesState, (*compound40).unlock)
+	wrap(opnumLockT, opNamesClient, (*compound40).testLock)
+	wrap(opnumRead, opNamesState, (*compound40).read)
+	wrap(opnumWrite, opNamesState, (*compound40).io)
+	wrap(opnumSetattr, opNamesState, (*compound40).setattr)
+	wrap(opnumDelegReturn, opNamesState, (*compound40).io)
+	wrap(opnumPutFH, 0, (*compound40).putFH)
+	wrap(opnumSecinfo, 0, (*compound40).secinfo)
 	for op := range t {
 		// The flags that are cleared serve unlogged opens, which only sessions have.
 		t[op].minor, t[op].flags = 0, t[op].flags&^(opChecksState|opUsesState)|opV40
 	}
 }
 
-// run40 executes a compound of minor version 0 and appends COMPOUND4res.
-func (c *compound) run40(tag []byte) {
+// run executes a compound of minor version 0 and appends COMPOUND4res.
+func (v *compound40) run(tag []byte) {
+	c := v.c
 	if c.tx.ReadOnly() {
-		c.runOps40(tag)
+		v.runOps(tag)
 		return
 	}
-	c.p.cfg.Replies.Record(c.tx, c.req, c.e, func() []byte { return c.runOps40(tag) })
+	c.p.cfg.Replies.Record(c.tx, c.req, c.e, func() []byte { return v.runOps(tag) })
 	c.finish()
 }
 
-// runOps40 is run40 for a request that is not a retransmission. It returns the reply for a
+// runOps is run for a request that is not a retransmission. It returns the reply for a
 // retransmission, or nil if the compound can be executed again.
-func (c *compound) runOps40(tag []byte) (recorded []byte) {
+func (v *compound40) runOps(tag []byte) (recorded []byte) {
+	c := v.c
 	c.limit = maxReplyBytes40
 	c.e.Uint32(uint32(statusOK))
 	c.e.Opaque(tag)
@@ -126,16 +131,17 @@ func status40(st status) status {
 	return st
 }
 
-// secinfo40 keeps the current filehandle, which later versions consume (RFC 7530 section 16.31.4).
-func (c *compound) secinfo40(run func(*compound) status) status {
-	cur := c.cur
-	st := run(c)
-	c.cur = cur
+// secinfo keeps the current filehandle, which later versions consume (RFC 7530 section 16.31.4).
+func (v *compound40) secinfo(run func(*compound) status) status {
+	cur := v.c.cur
+	st := run(v.c)
+	v.c.cur = cur
 	return st
 }
 
-// putFH40 lets resolveHeld know the client, which only a later operation names.
-func (c *compound) putFH40(run func(*compound) status) status {
+// putFH lets resolveHeld know the client, which only a later operation names.
+func (v *compound40) putFH(run func(*compound) status) status {
+	c := v.c
 	st := run(c)
 	if st == statusOK || c.tx.ReadOnly() {
 		return st
@@ -144,7 +150,7 @@ func (c *compound) putFH40(run func(*compound) status) status {
 		if info.flags&opNamesState == 0 {
 			return true
 		}
-		if id, _, ok := c.ids40().unseal(a.stateid); ok && info.flags&opReleases != 0 {
+		if id, _, ok := v.ids().unseal(a.stateid); ok && info.flags&opReleases != 0 {
 			c.client = id
 			st = run(c)
 		}

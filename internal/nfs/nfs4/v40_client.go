@@ -24,7 +24,7 @@ func decodeConfirmClientID(a *args, d *xdr.Decoder) { a.clientID, a.verifier = d
 
 // opSetClientID is SETCLIENTID (RFC 7530 section 16.33).
 func opSetClientID(c *compound) status {
-	ids := c.ids40()
+	ids := c.v40.ids()
 	random := c.req.Random + c.tx.Index()
 	low := uint32(random)
 	args := state.SetClientIDArgs{
@@ -55,7 +55,7 @@ func opSetClientID(c *compound) status {
 func opConfirmClientID(c *compound) status {
 	id, confirm := locks.ClientID(c.a.clientID), binary.BigEndian.Uint64(c.a.verifier)
 	if c.p.sessions.Client40(id) != nil {
-		c.useClient40(id) // a courtesy client is reinstated or dropped
+		c.v40.useClient(id) // a courtesy client is reinstated or dropped
 	}
 	dropped, replaced, st := c.p.sessions.ConfirmClientID(&c.kv, id, confirm, c.principal(), c.req.Client.String())
 	c.addDropResult(&dropped)
@@ -67,15 +67,16 @@ func opConfirmClientID(c *compound) status {
 
 // opRenew is RENEW (RFC 7530 section 16.28). The Leader has renewed the lease.
 func opRenew(c *compound) status {
-	_, st := c.useClient40(locks.ClientID(c.a.clientID))
+	_, st := c.v40.useClient(locks.ClientID(c.a.clientID))
 	return st
 }
 
-// useClient40 makes the operation act for a client.
-func (c *compound) useClient40(id locks.ClientID) (*state.Client40, status) {
+// useClient makes the operation act for a client.
+func (v *compound40) useClient(id locks.ClientID) (*state.Client40, status) {
+	c := v.c
 	client := c.p.sessions.Client40(id)
 	switch {
-	case client == nil && c.ids40().issued(id):
+	case client == nil && v.ids().issued(id):
 		return nil, errExpired
 	case client == nil:
 		return nil, errStaleClientID

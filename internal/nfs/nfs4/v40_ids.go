@@ -12,7 +12,7 @@ import (
 // also tells an ID whose client has expired from one that this volume never gave out.
 type ids40 struct{ keys *volume.Handles }
 
-func (c *compound) ids40() ids40 { return ids40{c.tx.Handles()} }
+func (v *compound40) ids() ids40 { return ids40{v.c.tx.Handles()} }
 
 // Purposes for volume.Handles.Digest.
 const (

@@ -28,21 +28,22 @@ func decodeOpenConfirm(a *args, d *xdr.Decoder) { a.stateid, a.seqid = decodeSta
 
 func decodeReleaseOwner(a *args, d *xdr.Decoder) { a.lock.owner = a.decodeOwner(d) }
 
-// useStateid40 replaces the operation's stateid with the table's form of it, and makes the
+// useStateid replaces the operation's stateid with the table's form of it, and makes the
 // operation act for its client. It returns the stateid's owner, which for a stateid that was just
 // closed is the one that closed it.
-func (c *compound) useStateid40() (*state.Client40, *state.Owner, status) {
+func (v *compound40) useStateid() (*state.Client40, *state.Owner, status) {
+	c := v.c
 	if !c.cur.set {
 		return nil, nil, errNoFileHandle
 	}
 	if other := c.a.stateid.Other; other == locks.AnonymousStateID.Other || other == locks.BypassStateID.Other {
 		return nil, nil, errBadStateid
 	}
-	id, sid, ok := c.ids40().unseal(c.a.stateid)
+	id, sid, ok := v.ids().unseal(c.a.stateid)
 	if !ok {
 		return nil, nil, errStaleStateid
 	}
-	client, st := c.useClient40(id)
+	client, st := v.useClient(id)
 	if st != statusOK {
 		return nil, nil, st
 	}
@@ -60,10 +61,10 @@ func (c *compound) useStateid40() (*state.Client40, *state.Owner, status) {
 	return client, owner, statusOK
 }
 
-// io40 runs an operation that only checks what its stateid permits.
-func (c *compound) io40(run func(*compound) status) status {
-	if !c.a.stateid.Special() {
-		_, owner, st := c.useStateid40()
+// io runs an operation that only checks what its stateid permits.
+func (v *compound40) io(run func(*compound) status) status {
+	if !v.c.a.stateid.Special() {
+		_, owner, st := v.useStateid()
 		if st != statusOK {
 			return st
 		}
@@ -71,36 +72,36 @@ func (c *compound) io40(run func(*compound) status) status {
 			return errBadStateid
 		}
 	}
-	return run(c)
+	return run(v.c)
 }
 
-// read40 also accepts an open for writing only, with which clients read to fill their caches (RFC
+// read also accepts an open for writing only, with which clients read to fill their caches (RFC
 // 7530 section 9.1.6).
-func (c *compound) read40(run func(*compound) status) status {
-	st := c.io40(run)
+func (v *compound40) read(run func(*compound) status) status {
+	st := v.io(run)
 	if st == errOpenMode {
-		c.a.stateid = locks.AnonymousStateID
-		st = run(c)
+		v.c.a.stateid = locks.AnonymousStateID
+		st = run(v.c)
 	}
 	return st
 }
 
-// setattr40 ignores the stateid unless the size is set.
-func (c *compound) setattr40(run func(*compound) status) status {
-	if !c.a.attrs.mask.has(attrSize) {
-		if id, _, ok := c.ids40().unseal(c.a.stateid); ok {
-			c.useClient40(id) // a courtesy client is reinstated or dropped
+// setattr ignores the stateid unless the size is set.
+func (v *compound40) setattr(run func(*compound) status) status {
+	if !v.c.a.attrs.mask.has(attrSize) {
+		if id, _, ok := v.ids().unseal(v.c.a.stateid); ok {
+			v.useClient(id) // a courtesy client is reinstated or dropped
 		}
-		return run(c)
+		return run(v.c)
 	}
-	return c.io40(run)
+	return v.io(run)
 }
 
-func (c *compound) testLock40(run func(*compound) status) status {
-	if _, st := c.useClient40(locks.ClientID(c.a.clientID)); st != statusOK {
+func (v *compound40) testLock(run func(*compound) status) status {
+	if _, st := v.useClient(locks.ClientID(v.c.a.clientID)); st != statusOK {
 		return st
 	}
-	return run(c)
+	return run(v.c)
 }
 
 // advances reports whether a request with the given outcome uses up its sequence number (RFC 7530
@@ -115,12 +116,12 @@ func advances(st status) bool {
 
 // requestDigest returns a digest of the operation's file and of the arguments of any operation that
 // has a sequence number. It tells a retransmission from another request with the same number.
-func (c *compound) requestDigest(op uint32) uint32 {
+func (v *compound40) requestDigest(op uint32) uint32 {
 	var buf [256]byte
-	e, a := xdr.NewEncoder(buf[:0]), &c.a
+	e, a := xdr.NewEncoder(buf[:0]), &v.c.a
 	e.Uint32(op)
-	e.Uint64(uint64(c.cur.h.Ino))
-	user, _ := c.req.Call.Auth.Caller()
+	e.Uint64(uint64(v.c.cur.h.Ino))
+	user, _ := v.c.req.Call.Auth.Caller()
 	e.Uint32(user)
 	switch op {
 	case opnumOpen:
@@ -147,14 +148,15 @@ func (c *compound) requestDigest(op uint32) uint32 {
 // sequenced executes an operation of a state-owner exactly once. last is the owner's record, which
 // is new if it has no Index. run gets the next record, with the sequence number filled in. If run
 // succeeds, its result must begin with one of the table's stateids or with locks.InvalidStateID.
-func (c *compound) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) status) status {
-	digest, known := c.requestDigest(op), last.Index != 0
+func (v *compound40) sequenced(op uint32, client *state.Client40, last *state.Owner, run func(next *state.Owner) status) status {
+	c := v.c
+	digest, known := v.requestDigest(op), last.Index != 0
 	switch repeated := known && c.a.seqid == last.Seqid && digest == last.Fingerprint; {
 	case !c.fits(sequencedResultBytes):
 		return errResource
 	case repeated && last.Status == errDelay: // macOS retries with the same number, Linux with the next
 	case repeated:
-		return c.replay40(last)
+		return v.replay(last)
 	case known && c.a.seqid != last.Seqid+1:
 		return errBadSeqid
 	}
@@ -168,7 +170,7 @@ func (c *compound) sequenced(op uint32, client *state.Client40, last *state.Owne
 	}
 	result := c.e.Bytes()[at:]
 	if next.Status == statusOK && op != opnumClose {
-		c.ids40().seal(result[4:16])
+		v.ids().seal(result[4:16])
 	}
 	if next.Status == statusOK || c.keepResult {
 		next.Result = string(result)
@@ -178,8 +180,9 @@ func (c *compound) sequenced(op uint32, client *state.Client40, last *state.Owne
 	return next.Status
 }
 
-// replay40 repeats the result of an owner's last operation.
-func (c *compound) replay40(last *state.Owner) status {
+// replay repeats the result of an owner's last operation.
+func (v *compound40) replay(last *state.Owner) status {
+	c := v.c
 	if last.Handle != "" {
 		fh, st := c.resolve([]byte(last.Handle))
 		if st != statusOK {
@@ -192,25 +195,26 @@ func (c *compound) replay40(last *state.Owner) status {
 	return last.Status
 }
 
-// open40 is OPEN (RFC 7530 section 16.16).
-func (c *compound) open40(run func(*compound) status) status {
+// open is OPEN (RFC 7530 section 16.16).
+func (v *compound40) open(run func(*compound) status) status {
+	c := v.c
 	if !c.cur.set {
 		return errNoFileHandle
 	}
-	client, st := c.useClient40(locks.ClientID(c.a.clientID))
+	client, st := v.useClient(locks.ClientID(c.a.clientID))
 	if st != statusOK {
 		return st
 	}
 	name := locks.Owner{Name: string(c.a.open.owner)}
 	last := client.StateOwner(name)
-	if last != nil && !last.Confirmed && (last.Seqid != c.a.seqid || last.Fingerprint != c.requestDigest(opnumOpen)) {
-		c.abandon40(client, last)
+	if last != nil && !last.Confirmed && (last.Seqid != c.a.seqid || last.Fingerprint != v.requestDigest(opnumOpen)) {
+		v.abandon(client, last)
 		last = nil
 	}
 	if last == nil {
 		last = &state.Owner{Owner: name}
 	}
-	return c.sequenced(opnumOpen, client, last, func(next *state.Owner) status {
+	return v.sequenced(opnumOpen, client, last, func(next *state.Owner) status {
 		if c.a.open.access&^locks.AccessBoth != 0 {
 			return errInval
 		}
@@ -228,23 +232,23 @@ func (c *compound) open40(run func(*compound) status) status {
 	})
 }
 
-// abandon40 drops an open-owner whose client went on without confirming it, and the one open that
+// abandon drops an open-owner whose client went on without confirming it, and the one open that
 // it has (RFC 7530 section 16.18.5).
-func (c *compound) abandon40(client *state.Client40, owner *state.Owner) {
-	c.closeLogged(owner.First, client.OpenOf(owner.Name, owner.First))
-	client.DropOwner(&c.kv, owner)
+func (v *compound40) abandon(client *state.Client40, owner *state.Owner) {
+	v.c.closeLogged(owner.First, client.OpenOf(owner.Name, owner.First))
+	client.DropOwner(&v.c.kv, owner)
 }
 
-// byStateid40 executes an operation of the owner of its stateid. lock selects a lock-owner.
-func (c *compound) byStateid40(op uint32, lock bool, run func(*state.Client40, *state.Owner) status) status {
-	client, owner, st := c.useStateid40()
+// byStateid executes an operation of the owner of its stateid. lock selects a lock-owner.
+func (v *compound40) byStateid(op uint32, lock bool, run func(*state.Client40, *state.Owner) status) status {
+	client, owner, st := v.useStateid()
 	if st != statusOK {
 		return st
 	}
 	if owner.Lock != lock {
 		return errBadStateid
 	}
-	return c.sequenced(op, client, owner, func(next *state.Owner) status {
+	return v.sequenced(op, client, owner, func(next *state.Owner) status {
 		if owner.Confirmed == (op == opnumOpenConfirm) {
 			return errBadStateid
 		}
@@ -254,7 +258,7 @@ func (c *compound) byStateid40(op uint32, lock bool, run func(*state.Client40, *
 
 // opOpenConfirm is OPEN_CONFIRM (RFC 7530 section 16.18).
 func opOpenConfirm(c *compound) status {
-	return c.byStateid40(opnumOpenConfirm, false, func(_ *state.Client40, next *state.Owner) status {
+	return c.v40.byStateid(opnumOpenConfirm, false, func(_ *state.Client40, next *state.Owner) status {
 		sid, st := c.p.table.Opens.Confirm(&c.kv, c.client, c.cur.h.Ino, c.a.stateid)
 		if st == statusOK {
 			next.Confirmed = true
@@ -264,19 +268,20 @@ func opOpenConfirm(c *compound) status {
 	})
 }
 
-// downgrade40 is OPEN_DOWNGRADE (RFC 7530 section 16.19).
-func (c *compound) downgrade40(run func(*compound) status) status {
-	return c.byStateid40(opnumOpenDowngrade, false, func(*state.Client40, *state.Owner) status {
-		if c.a.open.access&^locks.AccessBoth != 0 {
+// downgrade is OPEN_DOWNGRADE (RFC 7530 section 16.19).
+func (v *compound40) downgrade(run func(*compound) status) status {
+	return v.byStateid(opnumOpenDowngrade, false, func(*state.Client40, *state.Owner) status {
+		if v.c.a.open.access&^locks.AccessBoth != 0 {
 			return errInval
 		}
-		return run(c)
+		return run(v.c)
 	})
 }
 
-// close40 is CLOSE (RFC 7530 section 16.2).
-func (c *compound) close40(run func(*compound) status) status {
-	return c.byStateid40(opnumClose, false, func(client *state.Client40, next *state.Owner) status {
+// close is CLOSE (RFC 7530 section 16.2).
+func (v *compound40) close(run func(*compound) status) status {
+	c := v.c
+	return v.byStateid(opnumClose, false, func(client *state.Client40, next *state.Owner) status {
 		lockOwners := c.p.table.Opens.LockOwnersOf(c.a.stateid)
 		st := run(c)
 		if st == statusOK {
@@ -289,10 +294,11 @@ func (c *compound) close40(run func(*compound) status) status {
 	})
 }
 
-// lock40 is LOCK (RFC 7530 section 16.10).
-func (c *compound) lock40(run func(*compound) status) status {
+// lock is LOCK (RFC 7530 section 16.10).
+func (v *compound40) lock(run func(*compound) status) status {
+	c := v.c
 	l := &c.a.lock
-	return c.byStateid40(opnumLock, !l.newOwner, func(client *state.Client40, next *state.Owner) status {
+	return v.byStateid(opnumLock, !l.newOwner, func(client *state.Client40, next *state.Owner) status {
 		// The client cannot be told that a lock is free, so it gets no place in the queue, where it
 		// would hold up the others until it happens to ask again.
 		switch l.typ {
@@ -304,7 +310,7 @@ func (c *compound) lock40(run func(*compound) status) status {
 		if !l.newOwner {
 			return run(c)
 		}
-		if id := locks.ClientID(c.a.clientID); !c.ids40().issued(id) {
+		if id := locks.ClientID(c.a.clientID); !v.ids().issued(id) {
 			return errStaleClientID
 		} else if id != c.client {
 			return errBadStateid
@@ -320,14 +326,14 @@ func (c *compound) lock40(run func(*compound) status) status {
 	})
 }
 
-// unlock40 is LOCKU (RFC 7530 section 16.12).
-func (c *compound) unlock40(run func(*compound) status) status {
-	return c.byStateid40(opnumLockU, true, func(*state.Client40, *state.Owner) status { return run(c) })
+// unlock is LOCKU (RFC 7530 section 16.12).
+func (v *compound40) unlock(run func(*compound) status) status {
+	return v.byStateid(opnumLockU, true, func(*state.Client40, *state.Owner) status { return run(v.c) })
 }
 
 // opReleaseOwner is RELEASE_LOCKOWNER (RFC 7530 section 16.37).
 func opReleaseOwner(c *compound) status {
-	client, st := c.useClient40(locks.ClientID(c.a.clientID))
+	client, st := c.v40.useClient(locks.ClientID(c.a.clientID))
 	if st != statusOK {
 		return st
 	}
