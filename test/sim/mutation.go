@@ -124,7 +124,7 @@ const (
 )
 
 func (m Mutation) String() string {
-	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations",  "endless-logs", "grow-on-full-disk", "no-ballast",
+	names := [...]string{"none", "ack-before-majority", "skip-log-sync", "skip-object-sync", "serve-after-lease", "forget-reply", "apply-twice", "cut-snapshot", "ignore-damage", "witness-ahead", "begin-anew", "forget-incarnation", "lead-without-disk", "keep-front", "forget-acks", "locks-apart", "lose-file", "admit-unlisted-clients", "ignore-delegations", "forget-delegations", "endless-logs", "grow-on-full-disk", "no-ballast",
 		"skip-verification", "skip-repair", "settle-without-sync", "overwrite-held-pack", "forget-missing", "fold-stale-patch", "skip-sweep", "restart-snapshot",
 		"forget-versions", "skip-reclaim", "miscount-usage",
 		"free-unsettled", "deny-unsettled", "trust-predecessor", "lose-opens", "forget-open-replies", "keep-orphans", "never-log-opens",

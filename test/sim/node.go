@@ -327,7 +327,7 @@ func (w *World) programs() (*nfs4.Program, []volume.Program) {
 		locks = w.nfs4Server(p3)
 	}
 	all := []volume.Program{p4, p3, p3.ACL(), mount.New(nil), nlm.New(p3, locks.LockManager())}
-	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations  {
+	if m := w.cfg.Mutation; m == IgnoreDelegations || m == ForgetDelegations {
 		all = append(all, delegationMutant{nfs3.New(), w, p4}) // the last program that guards files takes effect
 	}
 	return p4, all

@@ -53,7 +53,8 @@ type Config struct {
 
 	// Routed means that the address needs no route of its own, because a router delivers its
 	// traffic.
-	// Neighbors are then not probed, because a cloud answers for the address until an agent has run.
+	// Neighbors are then not probed, because a cloud answers for the address until an agent has
+	// run.
 	Routed bool
 }
 

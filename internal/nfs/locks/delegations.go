@@ -115,7 +115,7 @@ func (t *Delegations) mayDelegate(c *Client, f *file, d *delegation) bool {
 		return false
 	case f.access[1] > 0 || f.deny != [2]int{} || f.v3Refs > 0 || f.locks.Len() > 0:
 		return false
-	case f.delegations[c] != nil || f.recallCount > 0 :
+	case f.delegations[c] != nil || f.recallCount > 0:
 		return false
 	case len(c.delegations) >= t.limits.DelegationsPerClient || len(t.byID) >= t.limits.Delegations:
 		return false
@@ -293,7 +293,6 @@ func (t *Delegations) StatusFlags(id ClientID) (flags uint32) {
 // HasDelegations reports whether any client has a delegation.
 func (t *Delegations) HasDelegations() bool { return len(t.byID) > 0 }
 
-
 // DelegatedToOthers reports whether any client except the requesting client (by) has a delegation
 // of the file, and whether all such delegations are being recalled. It ignores delegations that
 // BreakDelegations would revoke. Revocation is left to the request itself, which may still fail its
@@ -348,7 +347,7 @@ func (d *delegation) checkIO(ino volume.Ino, access uint32, st Status) Status {
 		return st
 	case d.file.ino != ino:
 		return ErrBadStateID
-	case access != AccessRead :
+	case access != AccessRead:
 		return ErrOpenMode
 	}
 	return OK
@@ -403,7 +402,6 @@ func (t *Delegations) revoke(kv KV, d *delegation) DropResult {
 	t.mirror.putDelegation(kv, d)
 	return DropResult{Closed: t.index.releaseFile(f)}
 }
-
 
 func (t *Delegations) dropDelegation(kv KV, d *delegation) (out DropResult) {
 	switch d.phase {

@@ -65,8 +65,6 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	return errno
 }
 
-
-
 // LockV3 acquires a lock or queues for it. The holder of a delegation may have locked the file
 // locally, so the delegation must be returned first. Until then LockV3 returns the grace period
 // status, which makes clients retry.
@@ -106,7 +104,7 @@ func (m *Manager) ShareV3(tx *volume.Tx, a *V3Share) Status {
 	if a.Deny != 0 && !m.Table.Opens.Settled(tx, a.Ino) {
 		return ErrGrace
 	}
-	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0 ) && m.BreakDelegations(tx, a.Ino) != OK {
+	if (a.Access&AccessWrite != 0 || a.Deny&DenyRead != 0) && m.BreakDelegations(tx, a.Ino) != OK {
 		return ErrGrace
 	}
 	return m.serveV3(tx, a.Addr, func(kv KV) (all DropResult, st Status) {
@@ -193,8 +191,8 @@ func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResu
 }
 
 // TestV3 checks whether a lock is available. svid is the process that holds the conflicting lock,
-// if it belongs to an NFSv3 client. 
-func (m *Manager) TestV3( l *V3Lock) (d LockConflict, svid int32, st Status) {
+// if it belongs to an NFSv3 client.
+func (m *Manager) TestV3(l *V3Lock) (d LockConflict, svid int32, st Status) {
 	return m.Table.V3.TestV3(l)
 }
 

@@ -36,7 +36,7 @@ func benchRequest(b *testing.B, ops func(c *client, fh []byte) []nfsv4.NfsArgop4
 	c := s.newClient("bench")
 	fh := c.create("f", string(make([]byte, 1<<20)))
 	seq := c.sequence()
-	seq.(*nfsv4.NfsArgop4_OP_SEQUENCE).Opsequence.SaCachethis = false // a READ is too large for that
+	seq.Opsequence.SaCachethis = false // a READ is too large for that
 	args := encodeCompound(b, 2, append([]nfsv4.NfsArgop4{seq}, ops(c, fh)...))
 	req := &volume.Request{Client: testClient, Time: s.now, Rules: s.rules}
 	if err := rpc.ParseCall(s.record(1, args), &req.Call); err != nil {

@@ -53,7 +53,7 @@ func TestRecallBeforeAMove(t *testing.T) {
 				}
 				if want != nil {
 					s.elapse(10 * time.Minute)
-					c.ok(putfh(fh), write(sid, 0, "still mine"))
+					c.ok(putfh(fh), read(sid, 0, 1))
 				}
 				if !worthwhile(moveHold) {
 					t.Error("no delegations are granted after a move that failed")
