@@ -1,22 +1,24 @@
 // Package client calls the public API of a Holdfast cluster. Any data node can handle any request,
-// and applies the same safety checks as for the holdfast command, which uses this package.
+// and applies the same safety checks as for the holdfast command, which uses this package. The
+// messages are in package [api].
 //
-// If the node refuses a request, the error is an [*Error]. Requests that wait, such as
+// If the node refuses a request, the error is an [*api.Error]. Requests that wait, such as
 // [Client.Standby], stop waiting when their context ends, but committed changes remain.
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
 	"net"
+	"time"
 
 	"holdfast/client/api"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/network/link"
 )
 
 // Client calls one node. It connects on demand and is safe for concurrent use.
@@ -28,8 +30,14 @@ func (c *Client) conn() *api.Conn { return (*api.Conn)(c) }
 // /var/lib/holdfast. The process must run as root or in the node's Unix group.
 func Local(dataDir string) *Client { return (*Client)(api.LocalConn(dataDir)) }
 
-// witnessBit is set in the node ID of a witness.
-const witnessBit = 1 << 32
+const (
+	// protocol is the ALPN name of the API at a node's port.
+	protocol    = "holdfast/api"
+	dialTimeout = 5 * time.Second
+)
+
+// keepAlive detects a node that has died during a request.
+var keepAlive = net.KeepAliveConfig{Enable: true, Idle: 2 * time.Second, Interval: time.Second, Count: 3}
 
 // Remote returns a client for the data node at address, which is a host with an optional port.
 // bundle is the output of `holdfast cert create`.
@@ -39,20 +47,38 @@ func Remote(address string, bundle []byte) (*Client, error) {
 		return nil, err
 	}
 	address = config.WithPort(address)
-	dialer := &link.Dialer{Creds: creds}
 	return (*Client)(api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) {
-		conn, err := dialer.Dial(ctx, address, 0, link.ProtoAPI)
-		if err != nil {
-			return nil, err // return a nil net.Conn, not an interface holding a nil *link.Conn
-		}
-		// Without this check, a witness that intercepts the connection could pose as the requested
-		// data node.
-		if conn.Peer().Node&witnessBit != 0 {
-			conn.Close()
-			return nil, fmt.Errorf("node %s at that address is a witness: specify a data node", conn.Peer().Name)
-		}
-		return conn, nil
+		return dialNode(ctx, address, creds)
 	})), nil
+}
+
+// dialNode connects to the port of a data node.
+func dialNode(ctx context.Context, address string, creds *identity.Credentials) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	nc, err := platform.From(ctx).Dial(ctx, "tcp", address, net.Dialer{KeepAliveConfig: keepAlive})
+	if err != nil {
+		return nil, fmt.Errorf("connect to a node at %s: %w", address, err)
+	}
+	conn := tls.Client(nc, creds.Client(0, protocol))
+	if err := conn.HandshakeContext(ctx); err != nil {
+		nc.Close()
+		return nil, fmt.Errorf("connect to a node at %s: %w", address, identity.Explain(err, protocol))
+	}
+	peer, err := identity.PeerOf(conn.ConnectionState())
+	if err = cmp.Or(err, peer.RefuseWitness()); err != nil {
+		nc.Close()
+		return nil, err
+	}
+	return nodeConn{conn}, nil
+}
+
+// nodeConn explains a refused certificate, which TLS 1.3 reports only at the first read.
+type nodeConn struct{ net.Conn }
+
+func (c nodeConn) Read(b []byte) (int, error) {
+	n, err := c.Conn.Read(b)
+	return n, identity.Explain(err, protocol)
 }
 
 // Web returns a client that uses an API token at the port of a data node's web page. address is a

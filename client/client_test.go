@@ -4,12 +4,11 @@ import (
 	"errors"
 	"os"
 	"os/exec"
-	"path"
 	"path/filepath"
-	"reflect"
 	"strings"
 	"testing"
 
+	"holdfast/internal/network/identity"
 	"holdfast/internal/raft/replica"
 )
 
@@ -49,47 +48,8 @@ func TestOtherModule(t *testing.T) {
 	}
 }
 
-// TestTypesCanBeNamed checks that types.go has an alias for each internal type that the client's
-// methods use, directly or in a field.
-func TestTypesCanBeNamed(t *testing.T) {
-	aliases, err := os.ReadFile("types.go")
-	if err != nil {
-		t.Fatal(err)
-	}
-	seen := map[reflect.Type]bool{}
-	var visit func(typ reflect.Type)
-	visit = func(typ reflect.Type) {
-		if seen[typ] {
-			return
-		}
-		seen[typ] = true
-		internal := strings.HasPrefix(typ.PkgPath(), "holdfast/internal/")
-		if name := path.Base(typ.PkgPath()) + "." + typ.Name(); internal && !strings.Contains(string(aliases), "= "+name+"\n") {
-			t.Errorf("%s has no alias", name)
-		}
-		switch typ.Kind() {
-		case reflect.Pointer, reflect.Slice, reflect.Map:
-			visit(typ.Elem())
-		case reflect.Struct:
-			for f := range typ.Fields() {
-				if internal && f.IsExported() {
-					visit(f.Type)
-				}
-			}
-		}
-	}
-	for m := range reflect.TypeFor[*Client]().Methods() {
-		for typ := range m.Type.Ins() {
-			visit(typ)
-		}
-		for typ := range m.Type.Outs() {
-			visit(typ)
-		}
-	}
-}
-
 func TestWitnessBit(t *testing.T) {
-	if !replica.IsWitness(witnessBit | 3) {
+	if (identity.Peer{Node: replica.WitnessBit | 3}).RefuseWitness() == nil {
 		t.Error("Remote would not recognize a witness")
 	}
 }

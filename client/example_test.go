@@ -7,6 +7,7 @@ import (
 	"log"
 
 	"holdfast/client"
+	"holdfast/client/api"
 )
 
 // This example creates a volume, and then prepares a node for a reboot.
@@ -21,16 +22,16 @@ func Example() {
 	if err := spec.Address.IP.UnmarshalText([]byte("10.0.0.50/24")); err != nil {
 		log.Fatal(err)
 	}
-	if _, err := c.CreateVolume(ctx, client.VolumeRequest{Spec: spec}); err != nil {
+	if _, err := c.CreateVolume(ctx, api.VolumeRequest{Spec: spec}); err != nil {
 		log.Fatal(err)
 	}
-	v, err := c.Volume(ctx, "main", client.VolumeOptions{Wait: true})
+	v, err := c.Volume(ctx, "main", api.VolumeOptions{Wait: true})
 	if err != nil {
 		log.Fatal(err)
 	}
 
-	_, err = c.Standby(ctx, v.Status.Leader, client.StandbyRequest{})
-	if refusal, ok := errors.AsType[*client.Error](err); ok {
+	_, err = c.Standby(ctx, v.Status.Leader, api.StandbyRequest{})
+	if refusal, ok := errors.AsType[*api.Error](err); ok {
 		fmt.Println("the node is still needed:", refusal.Message)
 	} else if err != nil {
 		log.Fatal(err)

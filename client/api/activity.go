@@ -1,6 +1,17 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpHistory returns a volume's load during the last hour.
+	OpHistory = public[None, History]("GET /v1/volumes/{volume}/history", right.Read)
+	// OpTop lists the busiest volumes, clients, users, exports and files.
+	OpTop = public[TopOptions, Top]("GET /v1/top", right.Read)
+)
 
 // Load is the rate of requests during a period.
 type Load struct {

@@ -1,9 +1,8 @@
-// Package api defines the messages of a node's HTTP API, and Conn, which sends them. The messages
-// are also what `-o json` prints. Package publicapi serves the public routes, package peerapi the
-// routes between nodes, and holdfast/client calls the public routes.
+// Package api declares the operations of a node's HTTP API and their messages, which are also what
+// `-o json` prints. Programs call the operations through package client.
 //
-// Other modules compile this package through holdfast/client, so it must not import Raft or a
-// storage engine.
+// An operation is declared once, as an [Op] beside its messages. Its route, its right, its client
+// method, its OpenAPI entry and its line in the reference follow from that declaration.
 package api
 
 import (
@@ -517,13 +516,6 @@ type TransferResult struct {
 	From    string  `json:"from"`
 	To      string  `json:"to"`
 	Seconds float64 `json:"seconds"`
-}
-
-// LeaderResult identifies a volume's leader, as reported by a node that holds a replica.
-type LeaderResult struct {
-	ID   uint32 `json:"id"`   // volume ID
-	Node uint64 `json:"node"` // the leader's node ID, or 0 if there is none
-	Term uint64 `json:"term"` // the term that the answer applies to
 }
 
 // Error is the API's response to a failed request. Message gives the reason and the remedy.

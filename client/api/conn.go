@@ -91,32 +91,23 @@ func WithProgress(ctx context.Context, f func(text string)) context.Context {
 	return context.WithValue(ctx, progressKey{}, f)
 }
 
-// InQuery reports whether the options of a request with this method are in the URL's query rather
-// than in a JSON body.
-func InQuery(method string) bool { return method == http.MethodGet || method == http.MethodDelete }
-
-// Call sends a request and decodes the response. options may be nil. A refusal yields an *Error.
-func Call[T any](ctx context.Context, c *Conn, method, path string, options any) (T, error) {
-	var v T
+// Call is Op.CallNamed without static types. It decodes the response into result.
+func (c *Conn) Call(ctx context.Context, op *Operation, name string, options, result any) error {
 	var body io.Reader
-	switch {
-	case options == nil:
-	case InQuery(method):
-		path += EncodeQuery(options)
-	default:
+	if !op.InQuery() {
 		b, err := json.Marshal(options)
 		if err != nil {
-			return v, fmt.Errorf("encode the request: %w", err)
+			return fmt.Errorf("encode the request: %w", err)
 		}
 		body = bytes.NewReader(b)
 	}
+	method, path := op.target(name, options)
 	r, err := c.Send(ctx, method, path, body, nil)
 	if err != nil {
-		return v, err
+		return err
 	}
 	defer r.Close()
-	err = c.Decode(r, &v)
-	return v, err
+	return c.Decode(r, result)
 }
 
 // Decode reads a response that Send returned into v.

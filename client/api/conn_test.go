@@ -18,7 +18,7 @@ import (
 
 func TestNoNode(t *testing.T) {
 	dir := t.TempDir()
-	if _, err := Call[Status](t.Context(), LocalConn(dir), http.MethodGet, "/v1/status", nil); err == nil || !strings.Contains(err.Error(), "no node is running on "+dir) {
+	if _, err := OpStatus.Call(t.Context(), LocalConn(dir), StatusOptions{}); err == nil || !strings.Contains(err.Error(), "no node is running on "+dir) {
 		t.Errorf("no socket: %v", err)
 	}
 	c := LocalConn(dir)
@@ -65,7 +65,7 @@ func TestNotTheNode(t *testing.T) {
 			srv := httptest.Server{Listener: ln, Config: &http.Server{Handler: tt.handler}}
 			srv.Start()
 			defer srv.Close()
-			if _, err := Call[Status](t.Context(), LocalConn(dir), http.MethodGet, "/v1/status", nil); err == nil || !strings.Contains(err.Error(), tt.want) {
+			if _, err := OpStatus.Call(t.Context(), LocalConn(dir), StatusOptions{}); err == nil || !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("error %v, want %q", err, tt.want)
 			}
 		})

@@ -4,6 +4,43 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpHealth returns a volume's free space and redundancy, as its leader sees them.
+	OpHealth = public[None, Health]("GET /v1/volumes/{volume}/health", right.Read, Costly, Provisioning)
+	// OpExports lists a volume's exports.
+	OpExports = public[None, []config.Export]("GET /v1/volumes/{volume}/exports", right.Read, Provisioning)
+	// OpExport returns one export, as a request that would leave it unchanged.
+	OpExport = public[PathOptions, ExportRequest]("GET /v1/volumes/{volume}/export", right.Read, Provisioning)
+	// OpAddExport exports a directory.
+	OpAddExport = public[config.Export, Change]("POST /v1/volumes/{volume}/exports", right.Change, Provisioning)
+	// OpDeleteExport removes an export. Its files stay in the volume, unless they are to be
+	// deleted.
+	OpDeleteExport = public[ExportOptions, Change]("DELETE /v1/volumes/{volume}/exports", right.Change, Provisioning)
+	// OpUpdateExport replaces an export's configuration: its clients, quotas and snapshot
+	// schedule.
+	OpUpdateExport = public[ExportRequest, Change]("PUT /v1/volumes/{volume}/exports", right.Change, Provisioning)
+	// OpDatasets returns the usage and the quota of each export.
+	OpDatasets = public[DatasetOptions, []Dataset]("GET /v1/volumes/{volume}/datasets", right.Read, Costly, Provisioning)
+	// OpUsage returns the usage and the quota of each user and group in an export.
+	OpUsage = public[UsageOptions, []OwnerUsage]("GET /v1/volumes/{volume}/usage", right.Read, Costly)
+	// OpSnapshots lists snapshots and the space that they hold, by export and oldest first.
+	OpSnapshots = public[SnapshotOptions, []Snapshot]("GET /v1/volumes/{volume}/snapshots", right.Read, Costly, Provisioning)
+	// OpCreateSnapshot takes a snapshot of an export, or of all exports at one instant.
+	OpCreateSnapshot = public[SnapshotRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots", right.Change, Provisioning)
+	// OpDeleteSnapshots deletes snapshots. Their space is reclaimed in the background.
+	OpDeleteSnapshots = public[DeleteSnapshotOptions, []Snapshot]("DELETE /v1/volumes/{volume}/snapshots", right.Change, Provisioning)
+	// OpLockSnapshot protects a snapshot from deletion until a time.
+	OpLockSnapshot = public[LockRequest, []Snapshot]("POST /v1/volumes/{volume}/snapshots/lock", right.Change)
+	// OpRollback returns exports to the state of a snapshot, and keeps their previous state as
+	// another.
+	OpRollback = public[RollbackRequest, Rollback]("POST /v1/volumes/{volume}/snapshots/rollback", right.Change)
+	// OpClone creates a writable export that shares the data of a snapshot.
+	OpClone = public[CloneRequest, Change]("POST /v1/volumes/{volume}/snapshots/clone", right.Change, Provisioning)
+	// OpDiff lists the paths that differ between a snapshot and another, or the current files.
+	OpDiff = public[DiffOptions, Diff]("GET /v1/volumes/{volume}/snapshots/diff", right.Data)
 )
 
 // Usage is an amount of space. As a limit, zero means none.

@@ -3,7 +3,12 @@ package api
 import (
 	"strings"
 	"time"
+
+	"holdfast/internal/cluster/right"
 )
+
+// OpDoctor checks the node's machine for problems.
+var OpDoctor = public[None, []Finding]("GET /v1/doctor", right.Read, Costly)
 
 // Finding is the outcome of one check of a machine.
 type Finding struct {

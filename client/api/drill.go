@@ -1,5 +1,10 @@
 package api
 
+import "holdfast/internal/cluster/right"
+
+// OpDrill moves a volume while the node writes to it as a client, and measures the outage.
+var OpDrill = public[DrillRequest, DrillResult]("POST /v1/volumes/{volume}/drill", right.Change)
+
 // DrillRequest tests a failover, with the responding node as the client.
 type DrillRequest struct {
 	To     string `json:"to,omitempty"`     // the node; omitted means the best one

@@ -1,6 +1,12 @@
 package api
 
-import "holdfast/internal/cluster/event"
+import (
+	"holdfast/internal/cluster/event"
+	"holdfast/internal/cluster/right"
+)
+
+// OpFailovers returns the reports of failovers and moves, newest first.
+var OpFailovers = public[FailoverOptions, []Failover]("GET /v1/failovers", right.Read)
 
 // FailoverOptions select failover reports.
 type FailoverOptions struct {

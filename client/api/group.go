@@ -5,6 +5,29 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/event"
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpGroups lists the failover groups.
+	OpGroups = public[None, []GroupStatus]("GET /v1/groups", right.Read)
+	// OpCreateGroup creates a failover group.
+	OpCreateGroup = public[GroupRequest, Change]("POST /v1/groups", right.Change)
+	// OpGroup returns a failover group's status.
+	OpGroup = public[GroupOptions, GroupStatus]("GET /v1/groups/{group}", right.Read)
+	// OpUpdateGroup replaces a failover group's configuration, which also starts or stops it.
+	OpUpdateGroup = public[GroupRequest, Change]("PUT /v1/groups/{group}", right.Change)
+	// OpDeleteGroup stops a failover group, and deletes it once it has stopped.
+	OpDeleteGroup = public[None, Change]("DELETE /v1/groups/{group}", right.Change)
+	// OpMoveGroup moves a failover group to another node, and waits until it is running.
+	OpMoveGroup = public[MoveRequest, GroupStatus]("POST /v1/groups/{group}/move", right.Change)
+	// OpRetryGroup makes the nodes on which a failover group has failed eligible again.
+	OpRetryGroup = public[None, Change]("POST /v1/groups/{group}/retry", right.Change)
+	// OpRecoverGroup lets a failover group start with incomplete data.
+	OpRecoverGroup = public[GroupRecoverRequest, Change]("POST /v1/groups/{group}/recover", right.Change)
+	// OpExplainGroup explains why a failover group is on its node, and simulates the loss of
+	// nodes.
+	OpExplainGroup = public[ExplainOptions, GroupExplanation]("GET /v1/groups/{group}/explain", right.Read)
 )
 
 // GroupState is the state of a failover group.

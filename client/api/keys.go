@@ -1,6 +1,17 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpKeys describes a volume's keytab and TLS certificates.
+	OpKeys = public[None, Keys]("GET /v1/volumes/{volume}/keys", right.Read)
+	// OpSetKeys replaces or removes a volume's keytab and TLS certificates.
+	OpSetKeys = public[KeysRequest, Keys]("PATCH /v1/volumes/{volume}/keys", right.Certify)
+)
 
 // Keys describes what a volume has for Kerberos and TLS. It holds no secret.
 type Keys struct {

@@ -1,6 +1,18 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpTestAlerts sends a test message to the channels from every data node, and returns each
+	// outcome.
+	OpTestAlerts = public[AlertTestRequest, []Delivery]("POST /v1/alerts/test", right.Change)
+	// OpDiagnostic collects one file of a bug report from a node, without secrets.
+	OpDiagnostic = public[DiagnosticRequest, Diagnostic]("POST /v1/diagnostics", right.Change)
+)
 
 // Notification is one message to a channel. Webhooks and commands receive it as JSON.
 type Notification struct {

@@ -4,6 +4,22 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpBackups lists the backups of a job, oldest first.
+	OpBackups = public[BackupListOptions, []Backup]("GET /v1/volumes/{volume}/backups", right.Read, Costly)
+	// OpRunBackup makes a backup now, and waits until it is complete.
+	OpRunBackup = public[BackupRequest, Backup]("POST /v1/volumes/{volume}/backups", right.Change)
+	// OpVerifyBackup reads and checks a repository, or one backup in it. The result lists any
+	// damage.
+	OpVerifyBackup = public[BackupSource, Verification]("POST /v1/volumes/{volume}/backups/verify", right.Data)
+	// OpRestoreBackup restores exports, a directory or a file from a backup, without replacing any
+	// file. The result lists what damage has cost.
+	OpRestoreBackup = public[BackupRestoreRequest, RestoredBackup]("POST /v1/volumes/{volume}/backups/restore", right.Data)
+	// OpMirror sends a mirror's changes now, or makes this side writable or read-only.
+	OpMirror = public[MirrorRequest, MirrorResult]("POST /v1/volumes/{volume}/mirror", right.Change)
 )
 
 // JobState is what a backup job and a mirror have in common.

@@ -15,9 +15,9 @@ func QueryName(f reflect.StructField) string {
 	return name
 }
 
-// EncodeQuery returns the nonzero fields of a struct as a URL's query, starting with "?". The
+// encodeQuery returns the nonzero fields of a struct as a URL's query, starting with "?". The
 // fields must have the kinds that DecodeQuery supports.
-func EncodeQuery(options any) string {
+func encodeQuery(options any) string {
 	q := url.Values{}
 	for f, v := range reflect.ValueOf(options).Fields() {
 		switch list, ok := v.Interface().([]string); {

@@ -2,7 +2,13 @@ package api
 
 import (
 	"time"
+
+	"holdfast/internal/cluster/right"
 )
+
+// OpRecover recovers volumes that have permanently lost their majority, or reports how it
+// would.
+var OpRecover = public[RecoverRequest, Recovery]("POST /v1/recover", right.Change)
 
 // LastCopy describes a node's replica as a candidate for recovering the volume if the other
 // replicas are lost.

@@ -8,7 +8,12 @@ import (
 	"net"
 	"net/http"
 	"time"
+
+	"holdfast/internal/cluster/right"
 )
+
+// OpTunnel turns an HTTPS connection into an NFS connection, once the node serves the volume.
+var OpTunnel = public[None, Stream]("GET /v1/volumes/{volume}/tunnel", right.Data, Provisioning)
 
 // A request for a tunnel upgrades the connection to TunnelProtocol (RFC 9110 section 7.8). The node
 // then sends TunnelWaits every TunnelHeartbeat until it serves the volume, and then TunnelOpen. The
@@ -34,8 +39,9 @@ type Tunnel struct {
 
 // Tunnel requests a tunnel, and waits until the node opens it. ctx limits only that wait. A refusal
 // yields an *Error.
-func (c *Conn) Tunnel(ctx context.Context, path string) (*Tunnel, error) {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://holdfast"+path, nil)
+func (c *Conn) Tunnel(ctx context.Context, volume string) (*Tunnel, error) {
+	method, path := OpTunnel.target(volume, None{})
+	req, err := http.NewRequestWithContext(ctx, method, "http://holdfast"+path, nil)
 	if err != nil {
 		return nil, fmt.Errorf("build request: %w", err)
 	}

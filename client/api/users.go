@@ -1,6 +1,25 @@
 package api
 
-import "time"
+import (
+	"time"
+
+	"holdfast/internal/cluster/right"
+)
+
+var (
+	// OpUsers lists the users of the web page and its API.
+	OpUsers = public[None, []User]("GET /v1/users", right.Read)
+	// OpAddUser adds a user with a password or an API token.
+	OpAddUser = public[UserRequest, UserResult]("POST /v1/users", right.Certify)
+	// OpSetUser changes a user's role, password or token.
+	OpSetUser = public[UserRequest, UserResult]("PATCH /v1/users/{user}", right.Certify)
+	// OpRemoveUser removes a user.
+	OpRemoveUser = public[None, Change]("DELETE /v1/users/{user}", right.Certify)
+	// OpCreateLink creates a link that logs one browser in to the node's web page.
+	OpCreateLink = public[LinkRequest, Link]("POST /v1/links", right.Certify)
+	// OpEndSessions ends all sessions of the web page.
+	OpEndSessions = public[None, Change]("DELETE /v1/sessions", right.Change)
+)
 
 // User is a person or a program that may use the web page and the API at its port.
 type User struct {

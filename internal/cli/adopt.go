@@ -20,6 +20,7 @@ import (
 	"holdfast/internal/cli/adopt"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/node/volumeserver"
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/volume"
@@ -135,7 +136,7 @@ type adoption struct {
 }
 
 func (o *options) newAdoption(cmd *cobra.Command, dir, group, disk string) (*adoption, error) {
-	a := &adoption{options: o, cmd: cmd, c: o.machineClient().Client, group: group}
+	a := &adoption{options: o, cmd: cmd, c: o.machineClient(), group: group}
 	var err error
 	if a.files.Data, err = o.volumesDir(cmd, group, disk); err != nil {
 		return nil, err
@@ -205,7 +206,7 @@ func (o *options) volumesDir(cmd *cobra.Command, group, disk string) (string, er
 	}
 	c := o.machineClient()
 	defer c.Close()
-	switch storage, err := c.GroupStorage(cmd.Context(), group, api.StorageOrder{}); {
+	switch storage, err := failoverapi.OpStorage.CallNamed(cmd.Context(), c.Conn, group, api.StorageOrder{}); {
 	case err != nil:
 		return "", err
 	case g.Spec.VolumesDir() == "":

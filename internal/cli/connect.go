@@ -14,7 +14,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
-	"holdfast/internal/failover/failoverapi"
 )
 
 // client returns a client for the node that the flags select.
@@ -48,8 +47,8 @@ func (o *options) client() (*client.Client, error) {
 
 // machineClient returns a client for the internal API of the local node. It is for commands that
 // work on this machine's files or devices.
-func (o *options) machineClient() failoverapi.Client {
-	return failoverapi.Client{Client: peerapi.NewClient(o.dataDir())}
+func (o *options) machineClient() *peerapi.Client {
+	return peerapi.NewClient(o.dataDir())
 }
 
 // askTimeout limits requests that a node can answer on its own.

@@ -278,15 +278,15 @@ func (f *fakeNode) State(context.Context) (*cluster.State, error) {
 	return f.machine.State().Public(), nil
 }
 
-func (f *fakeNode) Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error) {
+func (f *fakeNode) Events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {
 	for {
-		var list []cluster.Event
+		list := []cluster.Event{}
 		for _, e := range f.machine.State().Events {
-			if e.Seq > after {
+			if e.Seq > o.After {
 				list = append(list, e)
 			}
 		}
-		if len(list) > 0 || !wait || !pause(ctx, time.Millisecond) {
+		if len(list) > 0 || !o.Wait || !pause(ctx, time.Millisecond) {
 			return list, nil
 		}
 	}
@@ -321,15 +321,15 @@ func (f *fakeNode) AdminCertificate(_ context.Context, _ string, r api.Certifica
 	return api.CertificateResult{Certificate: string(cert), CA: string(f.ca.CertificatePEM()), Serial: "1f2e3d", Expires: began.Add(r.Lifetime)}, nil
 }
 
-func (f *fakeNode) Replicate(_ context.Context, _, volume string, _ api.ReplicateRequest) (api.ReplicateResult, error) {
+func (f *fakeNode) Replicate(_ context.Context, volume string, _ api.ReplicateRequest) (api.ReplicateResult, error) {
 	return api.ReplicateResult{Volume: volume}, nil
 }
 
-func (f *fakeNode) Check(context.Context, string, string) (api.CheckResult, error) {
+func (f *fakeNode) Check(context.Context, string, api.None) (api.CheckResult, error) {
 	return f.check, f.err
 }
 
-func (f *fakeNode) Transfer(_ context.Context, _, volume, to string) (api.TransferResult, error) {
+func (f *fakeNode) Transfer(volume, to string) (api.TransferResult, error) {
 	s := f.machine.State()
 	v := s.Volume(volume)
 	switch {
@@ -353,13 +353,13 @@ func (f *fakeNode) Transfer(_ context.Context, _, volume, to string) (api.Transf
 	return api.TransferResult{Volume: volume, From: from, To: to, Seconds: 0.0312}, nil
 }
 
-func (f *fakeNode) Locks(context.Context, string, string) ([]api.LockStatus, error) {
+func (f *fakeNode) Locks(context.Context, string, api.None) ([]api.LockStatus, error) {
 	return f.locks, nil
 }
 
-func (f *fakeNode) Release(_ context.Context, _, _, client string) ([]api.ClientStatus, error) {
-	if client != "10.94.0.50" {
-		return nil, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", client)
+func (f *fakeNode) Release(_ context.Context, _ string, q api.ReleaseRequest) ([]api.ClientStatus, error) {
+	if q.Client != "10.94.0.50" {
+		return nil, api.Errorf(http.StatusNotFound, "there is no client %q: `holdfast clients` lists them", q.Client)
 	}
 	return []api.ClientStatus{
 		{ID: "1", Owner: "Linux NFSv4.2 ws1", Address: "10.94.0.50:872", Opens: 3, Locks: 2},
@@ -367,7 +367,7 @@ func (f *fakeNode) Release(_ context.Context, _, _, client string) ([]api.Client
 	}, nil
 }
 
-func (f *fakeNode) Explain(_ context.Context, _, volume string) (api.Explanation, error) {
+func (f *fakeNode) Explain(_ context.Context, volume string, _ api.None) (api.Explanation, error) {
 	s := f.machine.State()
 	v := s.Volume(volume)
 	if v == nil {
@@ -403,7 +403,7 @@ func (f *fakeNode) Restore(_ context.Context, by string, spec config.VolumeSpec,
 	return res.Err()
 }
 
-func (f *fakeNode) CanServe(context.Context, config.VolumeSpec, bool) ([]api.ServeCheck, error) {
+func (f *fakeNode) CanServe(context.Context, config.VolumeSpec) ([]api.ServeCheck, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.checks, nil
@@ -416,14 +416,28 @@ func (f *fakeNode) setChecks(all ...api.ServeCheck) {
 	f.checks = all
 }
 
-func (f *fakeNode) Doctor(context.Context) ([]doctor.Result, error) { return f.results, f.err }
+func (f *fakeNode) Doctor(context.Context, api.None) ([]doctor.Result, error) {
+	return f.results, f.err
+}
 
 // routes returns the routes, with the real workflows.
 func (f *fakeNode) routes() []apiserver.Route {
-	return append(peerapi.Routes(f, nil, nil, nil), publicapi.Routes(publicapi.Backend{
-		Datasets: f.datasets(),
-		Env:      workflow.Env{Cluster: f, Poll: time.Millisecond}, Issuer: f, Checker: f, Monitor: f, Leaders: f, Activity: f, Groups: f, Backups: f, Offsite: fakeOffsite{}, Recoverer: f,
-	})...)
+	env := workflow.Env{Cluster: f, Poll: time.Millisecond, OnLeader: f.onLeader}
+	return append(publicapi.Routes(publicapi.Backend{Env: env, Issuer: f, Checker: f, Backups: f, Repositories: fakeOffsite{}}),
+		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) { return f.State(ctx) }),
+		apiserver.Handle(peerapi.OpCommand, func(ctx context.Context, cmd cluster.Command) (cluster.Result, error) { return f.Do(ctx, "root", cmd) }),
+		apiserver.HandleNamed(api.OpSnapshots, func(context.Context, string, api.SnapshotOptions) ([]api.Snapshot, error) { return nil, nil }),
+		apiserver.Handle(api.OpEvents, f.Events),
+		apiserver.Handle(api.OpDoctor, f.Doctor),
+		apiserver.Handle(api.OpTop, f.Top),
+		apiserver.Handle(api.OpRecover, f.Recover),
+		apiserver.HandleNamed(api.OpReplicate, f.Replicate),
+		apiserver.HandleNamed(api.OpCheck, f.Check),
+		apiserver.HandleNamed(api.OpLocks, f.Locks),
+		apiserver.HandleNamed(api.OpRelease, f.Release),
+		apiserver.HandleNamed(api.OpExplain, f.Explain),
+		apiserver.HandleNamed(api.OpExplainGroup, f.ExplainGroup),
+	)
 }
 
 // context returns the context of a program on the node's machine, which is simulated in virtual
@@ -517,28 +531,30 @@ func runContext(ctx context.Context, in io.Reader, args ...string) (code int, ou
 	return code, o.String(), e.String()
 }
 
-func (f *fakeNode) ExplainGroup(_ context.Context, name string, without []string) (api.GroupExplanation, error) {
-	return api.GroupExplanation{Status: api.GroupStatus{Name: name}, Without: without}, f.err
+func (f *fakeNode) ExplainGroup(_ context.Context, name string, o api.ExplainOptions) (api.GroupExplanation, error) {
+	return api.GroupExplanation{Status: api.GroupStatus{Name: name}, Without: o.Without}, f.err
 }
 
-func (f *fakeNode) Recover(context.Context, string, api.RecoverRequest) (api.Recovery, error) {
+func (f *fakeNode) Recover(context.Context, api.RecoverRequest) (api.Recovery, error) {
 	return f.recovery, f.err
 }
 
-// datasets returns the steps of volumes without snapshots.
-func (f *fakeNode) datasets() workflow.Datasets {
-	return workflow.Datasets{
-		Snapshots:    func(context.Context, string, api.SnapshotOptions) ([]api.Snapshot, error) { return nil, nil },
-		CheckExports: func(context.Context, string, workflow.ExportsChange) (api.None, error) { return api.None{}, nil },
-		AwaitExport: func(ctx context.Context, volume string, q workflow.ExportRevision) (string, error) {
-			s := f.Status(ctx, false)
-			return s.Volume(volume).ExportProblem(q.Path), nil
-		},
+// onLeader takes the steps of workflows on volumes without snapshots.
+func (f *fakeNode) onLeader(ctx context.Context, op *api.Operation, volume string, options, result any) (err error) {
+	switch op {
+	case api.OpCheck.Operation:
+		*result.(*api.CheckResult), err = f.check, f.err
+	case peerapi.OpTransfer.Operation:
+		*result.(*api.TransferResult), err = f.Transfer(volume, options.(api.MoveRequest).To)
+	case peerapi.OpAwaitExport.Operation:
+		s := f.Status(ctx, false)
+		*result.(*string) = s.Volume(volume).ExportProblem(options.(peerapi.ExportRevision).Path)
 	}
+	return err
 }
 
 // fakeOffsite accepts every repository.
-type fakeOffsite struct{ publicapi.Offsite }
+type fakeOffsite struct{}
 
 func (fakeOffsite) CheckRepository(context.Context, *api.VolumeRequest, *config.Backup) ([]string, error) {
 	return nil, nil

@@ -54,7 +54,7 @@ Exit code: 4 if this node may write, 1 if it may not. DRBD expects these codes.`
 			c := o.machineClient()
 			defer c.Close()
 			for {
-				_, err := o.fencePeer(cmd.Context(), c.Client, name)
+				_, err := o.fencePeer(cmd.Context(), c, name)
 				var refused *api.Error
 				switch {
 				case err == nil:

@@ -7,6 +7,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/failover/failoverapi"
 	"holdfast/internal/failover/grouprunner"
 )
 
@@ -55,9 +56,9 @@ Exit code: 0 after a signal, 1 on failure (see the log).`,
 			c := o.machineClient()
 			defer c.Close()
 			r, err := grouprunner.New(grouprunner.Config{
-				Dir: dir, Ask: c.RunGroups, Pair: c.PairTurn, Publish: c.Publish, Log: newLogger(local.Log),
-				Events: c.Events, Storage: c.GroupStorage, VolumeMounts: volumeMounts,
-				Inspections: c.NextInspection, FenceAgents: fenceAgents, WatchdogPath: watchdog,
+				Dir: dir, Ask: failoverapi.OpLease.At(c.Conn), Pair: failoverapi.OpFence.At(c.Conn), Publish: failoverapi.OpPublish.At(c.Conn), Log: newLogger(local.Log),
+				Events: c.Events, Storage: failoverapi.OpStorage.NamedAt(c.Conn), VolumeMounts: volumeMounts,
+				Inspections: failoverapi.OpNextInspection.At(c.Conn), FenceAgents: fenceAgents, WatchdogPath: watchdog,
 				Watchdog: func() (grouprunner.Watchdog, error) { return grouprunner.OpenWatchdog(watchdog) },
 			})
 			if err != nil {

@@ -11,8 +11,6 @@ import (
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/admin/publicapi"
-	"holdfast/internal/cluster"
 	"holdfast/test/nodetest"
 )
 
@@ -45,7 +43,7 @@ func TestReadersSeeNoSecret(t *testing.T) {
 		}
 		configure("FIRSTSECRET")
 		time.Sleep(time.Minute)
-		events, err := api.Call[[]cluster.Event](f.Context(), (*api.Conn)(reader), http.MethodGet, "/v1/events", api.None{})
+		events, err := reader.Events(f.Context(), 0, false)
 		f.Must(err)
 		waited := make(chan string, 1)
 		go func() {
@@ -56,7 +54,7 @@ func TestReadersSeeNoSecret(t *testing.T) {
 		if text := <-waited; strings.Contains(text, "SECRET") || !strings.Contains(text, "[hidden]") {
 			t.Errorf("the waiting reader gets %s", text)
 		}
-		for _, rt := range publicapi.Routes(publicapi.Backend{}) {
+		for _, rt := range api.Operations() {
 			method, url, _ := strings.Cut(strings.NewReplacer("{volume}", "v", "{group}", "g", "{node}", "a").Replace(rt.Pattern), " ")
 			if text := ask(method, url); strings.Contains(text, "TSECRET") {
 				t.Errorf("%s: %s", rt.Pattern, text)

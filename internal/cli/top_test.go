@@ -19,8 +19,6 @@ func (f *fakeNode) Top(_ context.Context, o api.TopOptions) (api.Top, error) {
 	return f.top, nil
 }
 
-func (f *fakeNode) History(context.Context, string) (api.History, error) { return api.History{}, nil }
-
 func busyTop() api.Top {
 	busy := api.Load{Ops: 1234.4, ReadBytes: 80 << 20, WrittenBytes: 1500, Latency: 120 * time.Microsecond, MaxLatency: 35 * time.Millisecond}
 	slow := api.Load{Ops: 0.3, Latency: 1200 * time.Millisecond, MaxLatency: 12 * time.Second}

@@ -127,7 +127,9 @@ otherwise.`,
 		ValidArgsFunction: o.completeUsers,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			q.Name = args[0]
-			return o.setUser(cmd, q, password, (*client.Client).SetUser)
+			return o.setUser(cmd, q, password, func(c *client.Client, ctx context.Context, q api.UserRequest) (api.UserResult, error) {
+				return c.SetUser(ctx, q.Name, q)
+			})
 		},
 	}
 	roleFlag(cmd, &q.Role, "", string(cluster.UserProvisioner))

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"slices"
 
+	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/raft/replica"
 )
@@ -44,56 +45,36 @@ func (s *State) PartyOf(p identity.Peer) Party {
 	return PartyData
 }
 
-// Right is an action that only some parties may request.
-type Right string
-
-// The rights.
-const (
-	RightVote    Right = "take part in replication"
-	RightForward Right = "forward client connections"
-	RightStatus  Right = "query a node's status"
-	RightReport  Right = "report a node's own address and release"
-	RightRun     Right = "report the state of failover groups"
-	RightRenew   Right = "renew a node certificate"
-	RightVouch   Right = "act on behalf of other nodes"
-	RightCommand Right = "use the internal API"
-	RightRead    Right = "read the configuration and client activity"
-	RightChange  Right = "make changes"
-	RightData    Right = "read or write entire volumes"
-	RightMirror  Right = "send the changes of a mirror"
-	RightCertify Right = "grant access to the cluster"
-)
-
 // rights lists the rights of each party. A witness has only the rights that it needs to vote,
 // because access to its disk gives access to its key. Data nodes admit machines that present a
-// token (RightVouch), but only administrators decide on trust. Commands of the cluster's log
+// token (right.Vouch), but only administrators decide on trust. Commands of the cluster's log
 // bypass the public API's safety checks, so only data nodes and programs on their machines may send
-// them (RightCommand).
-var rights = map[Party][]Right{
-	PartyLocal:    {RightStatus, RightRun, RightCommand, RightRead, RightChange, RightData, RightCertify},
-	PartyAdmin:    {RightStatus, RightRead, RightChange, RightData, RightCertify},
-	PartyReader:   {RightStatus, RightRead},
-	PartyWebAdmin: {RightStatus, RightRead, RightChange},
-	PartyViewer:   {RightStatus, RightRead},
-	PartyMirror:   {RightMirror},
-	PartyData:     {RightVote, RightForward, RightStatus, RightReport, RightRun, RightRenew, RightVouch, RightCommand, RightRead, RightChange, RightData},
-	PartyWitness:  {RightVote, RightStatus, RightReport, RightRenew},
+// them (right.Command).
+var rights = map[Party][]right.Right{
+	PartyLocal:    {right.Local, right.Status, right.Run, right.Command, right.Read, right.Change, right.Data, right.Certify},
+	PartyAdmin:    {right.Status, right.Read, right.Change, right.Data, right.Certify},
+	PartyReader:   {right.Status, right.Read},
+	PartyWebAdmin: {right.Status, right.Read, right.Change},
+	PartyViewer:   {right.Status, right.Read},
+	PartyMirror:   {right.Mirror},
+	PartyData:     {right.Vote, right.Forward, right.Status, right.Report, right.Run, right.Renew, right.Vouch, right.Command, right.Read, right.Change, right.Data},
+	PartyWitness:  {right.Vote, right.Status, right.Report, right.Renew},
 }
 
 // May returns nil if the party has the right, and otherwise an error with code CodeDenied.
-func (p Party) May(r Right) error {
+func (p Party) May(r right.Right) error {
 	switch {
 	case slices.Contains(rights[p], r):
 		return nil
-	case r == RightMirror && p != PartyWitness:
+	case r == right.Mirror && p != PartyWitness:
 		return refuse(CodeDenied, "only a certificate from `holdfast cert create --mirror` may %s", r)
 	case p == PartyWitness:
 		return refuse(CodeDenied, "a witness only votes and may not %s. Run this command on a data node, or from another machine with --node DATA-NODE and an administrator's certificate", r)
-	case p == PartyReader && (r == RightChange || r == RightData || r == RightCertify):
+	case p == PartyReader && (r == right.Change || r == right.Data || r == right.Certify):
 		return refuse(CodeDenied, "your certificate is read-only and does not allow you to %s; you need an administrator's certificate (`holdfast cert create`)", r)
-	case (p == PartyViewer || p == PartyWebAdmin) && (r == RightData || r == RightCertify):
+	case (p == PartyViewer || p == PartyWebAdmin) && (r == right.Data || r == right.Certify):
 		return refuse(CodeDenied, "users may not %s; run the command on a node, or use a certificate (`holdfast cert create`)", r)
-	case r == RightReport, r == RightRun, r == RightRenew, r == RightVouch, r == RightVote, r == RightForward:
+	case r == right.Report, r == right.Run, r == right.Renew, r == right.Vouch, r == right.Vote, r == right.Forward:
 		return refuse(CodeDenied, "only nodes may %s; create a cluster with `holdfast init`, or join one with `holdfast join`", r)
 	}
 	return refuse(CodeDenied, "%s may not %s", cmp.Or(string(p), "an unknown caller"), r)
@@ -101,14 +82,14 @@ func (p Party) May(r Right) error {
 
 // RequiredRight returns the right that the command requires when the given node sends it. Node 0
 // stands for an administrator.
-func (c *Command) RequiredRight(node uint64) Right {
+func (c *Command) RequiredRight(node uint64) right.Right {
 	alone := Command{Time: c.Time, By: c.By, ID: c.ID, Count: c.Count, Description: c.Description, ReportNode: c.ReportNode}
 	switch {
 	case c.ReportNode != nil && c.ReportNode.Number == node && node != 0 && *c == alone:
-		return RightReport
+		return right.Report
 	case c.Init != nil, c.AddNode != nil, c.ReportNode != nil, c.AddCertificate != nil, c.SetUser != nil, c.SetKeys != nil, c.Recover != nil, c.SetSeal != nil, c.AssignGroup != nil, c.ManageGroup != nil,
 		c.VolumeBegun != nil, c.VolumeLeft != nil, c.Takeovers != nil, c.GroupStarted != nil, c.GroupEnded != nil && c.GroupEnded.How != EndingConfirmed:
-		return RightVouch
+		return right.Vouch
 	}
-	return RightCommand
+	return right.Command
 }

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 	"holdfast/internal/raft/replica"
 )
@@ -17,11 +18,11 @@ import (
 func TestRights(t *testing.T) {
 	const people, nodes, data, all = "LA", "DW", "D", "LARDWUV"
 	parties := map[byte]Party{'L': PartyLocal, 'A': PartyAdmin, 'R': PartyReader, 'D': PartyData, 'W': PartyWitness, 'U': PartyWebAdmin, 'V': PartyViewer, 'M': PartyMirror, '-': ""}
-	want := map[Right]string{
-		RightVote: nodes, RightReport: nodes, RightRenew: nodes, RightStatus: all,
-		RightForward: data, RightVouch: data, RightRun: "L" + data,
-		RightCommand: "L" + data, RightRead: people + "RUV" + data, RightChange: people + "U" + data, RightData: people + data, RightCertify: people,
-		RightMirror: "M",
+	want := map[right.Right]string{
+		right.Vote: nodes, right.Report: nodes, right.Renew: nodes, right.Status: all,
+		right.Forward: data, right.Vouch: data, right.Run: "L" + data,
+		right.Command: "L" + data, right.Read: people + "RUV" + data, right.Change: people + "U" + data, right.Data: people + data, right.Certify: people,
+		right.Mirror: "M", right.Local: "L",
 	}
 	for name, party := range parties {
 		for right, senders := range want {
@@ -68,16 +69,16 @@ func TestCommandNeeds(t *testing.T) {
 		name string
 		cmd  Command
 		node uint64
-		want Right
+		want right.Right
 	}{
-		{"of itself", Command{ID: "x", Time: time.Unix(1, 0), ReportNode: report}, 3, RightReport},
-		{"of another node", Command{ReportNode: report}, 4, RightVouch},
-		{"of nobody", Command{ReportNode: &ReportNode{}}, 0, RightVouch},
-		{"with a token beside it", Command{ReportNode: report, AddToken: &Token{ID: "x"}}, 3, RightVouch},
-		{"a machine that joins", Command{AddNode: &AddNode{}}, 3, RightVouch},
-		{"a certificate that was made", Command{AddCertificate: &Certificate{}}, 3, RightVouch},
-		{"anything else", Command{RemoveVolume: &RemoveVolume{}}, 3, RightCommand},
-		{"nothing", Command{}, 3, RightCommand},
+		{"of itself", Command{ID: "x", Time: time.Unix(1, 0), ReportNode: report}, 3, right.Report},
+		{"of another node", Command{ReportNode: report}, 4, right.Vouch},
+		{"of nobody", Command{ReportNode: &ReportNode{}}, 0, right.Vouch},
+		{"with a token beside it", Command{ReportNode: report, AddToken: &Token{ID: "x"}}, 3, right.Vouch},
+		{"a machine that joins", Command{AddNode: &AddNode{}}, 3, right.Vouch},
+		{"a certificate that was made", Command{AddCertificate: &Certificate{}}, 3, right.Vouch},
+		{"anything else", Command{RemoveVolume: &RemoveVolume{}}, 3, right.Command},
+		{"nothing", Command{}, 3, right.Command},
 	} {
 		if got := tt.cmd.RequiredRight(tt.node); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"bufio"
 	"context"
 	"io"
 	"net/http"
@@ -15,40 +16,95 @@ import (
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
 	"holdfast/internal/failover/failoverapi"
+	"holdfast/internal/node/leader"
+	"holdfast/internal/node/nodeport"
+	"holdfast/internal/node/volumeserver"
 )
 
-// publicRoutes returns the routes for users, which the node serves on all its ports.
-func (n *Node) publicRoutes() []apiserver.Route {
-	steps, _ := n.datasetSteps()
-	return publicapi.Routes(publicapi.Backend{
-		Datasets: steps, Tunnel: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer),
-		Env: workflow.Env{Cluster: n, Poll: workflow.DefaultPoll}, Monitor: n, Leaders: n, Activity: n.activity, Secrets: n.login, Keyring: n.keyring, Page: &n.page, Support: n, NotifyDir: n.local.NotifyDir(),
-		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Groups: n.groupController, Backups: n.backups, Offsite: offsiteJobs{n}, Recoverer: n.recoverer,
+// routes returns the routes of all operations.
+func (n *Node) routes() []apiserver.Route {
+	leaders := &leader.Router[*volumeserver.Server]{Self: n.id.Node, Cluster: n.cluster, Peers: n.peers, Server: n.server}
+	workflows := publicapi.Routes(publicapi.Backend{
+		Env:     workflow.Env{Cluster: n, Poll: workflow.DefaultPoll, OnLeader: leaders.Do, Record: n.recordEvent},
+		Secrets: n.login, Keyring: n.keyring, Page: &n.page, NotifyDir: n.local.NotifyDir(),
+		Pair: n.pair, Issuer: n.joinService, Checker: n.checker, Inspector: n.groupController, Backups: n.backups, Repositories: n,
 	})
+	own := []apiserver.Route{
+		apiserver.Handle(api.OpEvents, n.events),
+		apiserver.Handle(api.OpDoctor, n.doctor),
+		apiserver.Handle(api.OpTestAlerts, n.testAlerts),
+		apiserver.Handle(api.OpDiagnostic, n.diagnostic),
+		apiserver.HandleStream(api.OpRecover, n.recover),
+		leader.Handle(leaders, api.OpReplicate, n.replicate),
+		{Operation: api.OpTunnel.Operation, Serve: tunnel.Handler(n.id.Name, n.maxConns(), n.tunnelServer)},
+
+		apiserver.Handle(peerapi.OpState, func(ctx context.Context, _ api.None) (*cluster.State, error) { return n.State(ctx) }),
+		apiserver.Handle(peerapi.OpCommand, n.command),
+		apiserver.Handle(peerapi.OpRenew, func(ctx context.Context, request string) (api.CertificateResult, error) {
+			return n.joinService.NodeCertificate(ctx, apiserver.CallerOf(ctx).Node, request)
+		}),
+		apiserver.Handle(peerapi.OpCanServe, n.checker.CanServeHere),
+		apiserver.Handle(peerapi.OpCopies, func(context.Context, api.None) ([]api.LastCopy, error) { return n.lastCopies(), nil }),
+		apiserver.HandleNamed(peerapi.OpLeader, n.leaderOf),
+		apiserver.HandleStream(peerapi.OpBlocks, n.blocks),
+		apiserver.HandleNamed(peerapi.OpDeliver, func(ctx context.Context, channel string, m api.Notification) (api.Delivery, error) {
+			return n.deliver(ctx, channel, &m), nil
+		}),
+		apiserver.Handle(peerapi.OpCheckRepository, n.checkRepository),
+		apiserver.Handle(failoverapi.OpPublish, n.publish),
+		apiserver.HandleNamed(failoverapi.OpStorage, func(ctx context.Context, group string, o api.StorageOrder) (api.StorageStatus, error) {
+			return n.groupVolumes.Order(ctx, group, o), nil
+		}),
+	}
+	return slices.Concat(workflows, own, volumeserver.Routes(leaders), activity.Routes(n.activity), n.groupController.Routes(), n.pair.Routes(), n.mirrorRoutes())
 }
 
-// internalRoutes returns the routes for other nodes and for programs on this machine.
-func (n *Node) internalRoutes() []apiserver.Route {
-	_, steps := n.datasetSteps()
-	return slices.Concat(
-		steps,
-		activity.Routes(n.activity),
-		peerapi.Routes(n, n, n.checker, n.joinService),
-		[]apiserver.Route{peerapi.NotifyRoute(n.deliver), peerapi.RepositoryRoute(n.checkRepository)},
-		failoverapi.Routes(n.groupController, n.groupController, n.groupVolumes, n.pair, n),
-	)
+// recover implements api.OpRecover.
+func (n *Node) recover(w http.ResponseWriter, r *http.Request, q api.RecoverRequest) {
+	caller := apiserver.CallerOf(r.Context())
+	if caller.Node != 0 {
+		apiserver.Answer(w, nil, api.Errorf(http.StatusForbidden, "only an administrator can declare nodes permanently lost"))
+		return
+	}
+	result, err := n.recoverer.Recover(r.Context(), caller.Name, q)
+	apiserver.Answer(w, result, err)
+	_ = http.NewResponseController(w).Flush() // the node may be about to restart and close its connections
 }
 
-// Events implements publicapi.Monitor.
-func (n *Node) Events(ctx context.Context, after uint64, wait bool) ([]cluster.Event, error) {
+// command implements peerapi.OpCommand.
+func (n *Node) command(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
+	caller := apiserver.CallerOf(ctx)
+	if err := caller.Party.May(cmd.RequiredRight(caller.Node)); err != nil {
+		return cluster.Result{}, err
+	}
+	return n.Do(ctx, caller.Name, cmd)
+}
+
+// leaderOf implements peerapi.OpLeader.
+func (n *Node) leaderOf(ctx context.Context, name string, o peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
+	v, err := n.cluster.Volume(name)
+	if err != nil {
+		return peerapi.LeaderResult{}, err
+	}
+	s := n.server(v.ID)
+	if s == nil {
+		return peerapi.LeaderResult{}, api.Errorf(http.StatusConflict, "node %s holds no copy of volume %s", n.id.Name, name)
+	}
+	limited, cancel := context.WithTimeout(ctx, nodeport.LeaderHold)
+	defer cancel()
+	return s.AwaitLeader(limited, o)
+}
+
+// events implements api.OpEvents.
+func (n *Node) events(ctx context.Context, o api.EventOptions) ([]cluster.Event, error) {
 	for {
 		changed := n.cluster.Changes.Next()
 		all := n.state().Events
-		if i := slices.IndexFunc(all, func(e cluster.Event) bool { return e.Seq > after }); i >= 0 {
+		if i := slices.IndexFunc(all, func(e cluster.Event) bool { return e.Seq > o.After }); i >= 0 {
 			return all[i:], nil
 		}
-		if !wait {
-			return nil, nil
+		if !o.Wait {
+			return []cluster.Event{}, nil
 		}
 		select {
 		case <-changed:
@@ -83,18 +139,23 @@ func (n *Node) state() *cluster.State { return n.cluster.State() }
 // State implements workflow.Cluster.
 func (n *Node) State(context.Context) (*cluster.State, error) { return n.state().Public(), nil }
 
-// Blocks implements peerapi.Replicas.
-func (n *Node) Blocks(ctx context.Context, volume uint32, request io.Reader, w io.Writer) error {
-	for _, s := range n.ownServers() {
-		if s.Number() == volume {
-			return s.Supply(ctx, request, w)
+// blocks implements peerapi.OpBlocks.
+func (n *Node) blocks(w http.ResponseWriter, r *http.Request, o peerapi.BlocksOptions) {
+	apiserver.AnswerStream(w, func(out io.Writer) error {
+		s := n.server(uint32(o.Volume))
+		if s == nil {
+			return api.Errorf(http.StatusNotFound, "node %s has no open copy of volume %d", n.id.Name, o.Volume)
 		}
-	}
-	return api.Errorf(http.StatusNotFound, "node %s has no open copy of volume %d", n.nodeName(n.id.Node), volume)
+		buffered := bufio.NewWriterSize(out, 64<<10)
+		if err := s.Supply(r.Context(), http.MaxBytesReader(w, r.Body, api.MaxBodyBytes), buffered); err != nil {
+			return err
+		}
+		return buffered.Flush()
+	})
 }
 
-// Copies implements peerapi.Replicas.
-func (n *Node) Copies() []api.LastCopy {
+// lastCopies implements peerapi.OpCopies.
+func (n *Node) lastCopies() []api.LastCopy {
 	copies := []api.LastCopy{}
 	for _, s := range n.ownServers() {
 		copies = append(copies, s.LastCopy())

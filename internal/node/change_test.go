@@ -622,7 +622,7 @@ func TestCertificates(t *testing.T) {
 			return nodeDialer.Dial(ctx, c.Nodes[0].Peer, 0, link.ProtoAPI)
 		})
 		defer asNode.Close()
-		renewed, err := asNode.NodeCertificate(c.Context(), string(request))
+		renewed, err := peerapi.OpRenew.Call(c.Context(), asNode.Conn, string(request))
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/platform/platformtest"
 	"holdfast/internal/cluster"
-	"holdfast/internal/node"
 	"holdfast/test/nodetest"
 )
 
@@ -60,7 +60,7 @@ func TestIsolatedLeaderDecidesNothing(t *testing.T) {
 		time.Sleep(time.Second) // until the followers know that they vote
 		reconnect := c.Isolate(old)
 		for _, id := range []string{"lost", "refused"} {
-			if _, err := old.API().Do(c.Context(), addToken(id)); !node.HasStatus(err, http.StatusServiceUnavailable) {
+			if _, err := old.API().Do(c.Context(), addToken(id)); apiserver.StatusOf(err) != http.StatusServiceUnavailable {
 				t.Errorf("without a majority, the command %s got %v", id, err)
 			}
 		}

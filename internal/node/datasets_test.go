@@ -10,10 +10,10 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/node"
 	"holdfast/test/nodetest"
 )
 
@@ -139,7 +139,7 @@ func TestQuotasAndSchedules(t *testing.T) {
 				return admin.Apply(ctx, api.ApplyRequest{Base: cfg.Revision, Delete: true, Confirm: true})
 			},
 		} {
-			if _, err := destroy(); !node.HasStatus(err, http.StatusConflict) || !strings.Contains(err.Error(), "locked") {
+			if _, err := destroy(); apiserver.StatusOf(err) != http.StatusConflict || !strings.Contains(err.Error(), "locked") {
 				t.Errorf("deleting a locked snapshot through the %s: %v", name, err)
 			}
 		}

@@ -17,11 +17,12 @@ import (
 // peers.AnswerTimeout, which is too short for the overloaded nodes that such reports are about.
 const diagnosticDials = 10
 
-// Diagnostic implements publicapi.Support.
-func (n *Node) Diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error) {
+// diagnostic implements api.OpDiagnostic.
+func (n *Node) diagnostic(ctx context.Context, q api.DiagnosticRequest) (api.Diagnostic, error) {
 	if q.Node == "" || q.Node == n.id.Name {
 		source := diagnostics.Source{
-			Release: n.release, Local: n.local, Log: n.tail, State: n.state, Status: n.Status, Doctor: n.Doctor,
+			Release: n.release, Local: n.local, Log: n.tail, State: n.state, Status: n.Status,
+			Doctor:    func(ctx context.Context) ([]api.Finding, error) { return n.doctor(ctx, api.None{}) },
 			Failovers: func(context.Context) ([]api.Failover, error) { return n.recentFailovers(), nil },
 			Metrics:   func(w io.Writer) error { return metrics.Write(w, n.clients, &metrics.Status{Of: n.Status}) },
 		}

@@ -11,8 +11,8 @@ import (
 	"holdfast/internal/cluster"
 )
 
-// Doctor implements publicapi.Monitor.
-func (n *Node) Doctor(ctx context.Context) ([]doctor.Result, error) {
+// doctor implements api.OpDoctor.
+func (n *Node) doctor(ctx context.Context, _ api.None) ([]doctor.Result, error) {
 	limited, cancel := context.WithTimeout(ctx, 2*doctor.Limit+time.Second)
 	defer cancel()
 	s := n.state()

@@ -1,11 +1,5 @@
 package node
 
-const (
-	ReconcileRetry  = reconcileRetry
-	StatusNotLeader = statusNotLeader
-)
+const ReconcileRetry = reconcileRetry
 
-var (
-	ProtocolRights = protocolRights
-	HasStatus      = hasStatus
-)
+var ProtocolRights = protocolRights

@@ -184,7 +184,7 @@ func TestUnauthenticatedPeers(t *testing.T) {
 			s, err := c.Nodes[0].API().State(ctx)
 			return err == nil && s.NodeNamed("c") == nil
 		}, func() string { return "the node is not removed" })
-		if err := statusAs(ctx, id, c.Nodes[0].Peer); err == nil || !errors.Is(err, link.ErrRefused) {
+		if err := statusAs(ctx, id, c.Nodes[0].Peer); err == nil || !errors.Is(err, identity.ErrRefused) {
 			t.Errorf("a removed node was let in, or hears something else: %v", err)
 		}
 	})

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/node"
@@ -249,7 +250,7 @@ func testLifeOnFullDisks(t *testing.T, o nodetest.Options, rounds int) {
 		}
 	}
 	discard := func(path string) {
-		if _, err := admin.DestroyExport(c.Context(), "v", path); err != nil && !node.HasStatus(err, 404) {
+		if _, err := admin.DestroyExport(c.Context(), "v", path); err != nil && apiserver.StatusOf(err) != 404 {
 			t.Error(err)
 		}
 	}

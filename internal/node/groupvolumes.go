@@ -1,104 +1,64 @@
 package node
 
 import (
-	"cmp"
 	"context"
+	"io"
 	"net/http"
-	"strings"
-	"time"
+	"path"
+	"sync"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/base/wait"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/node/backupserver"
 	"holdfast/internal/node/volumeserver"
+	"holdfast/internal/storage/datadir"
 )
 
-// Replicate implements publicapi.Leaders.
-func (n *Node) Replicate(ctx context.Context, by, name string, q api.ReplicateRequest) (api.ReplicateResult, error) {
-	here := func(*volumeserver.Server) (api.ReplicateResult, error) {
-		v, err := n.cluster.Volume(name)
+// replicate implements api.OpReplicate.
+func (n *Node) replicate(s *volumeserver.Server, ctx context.Context, q api.ReplicateRequest) (api.ReplicateResult, error) {
+	v := n.state().VolumeByID(s.Number())
+	if v == nil {
+		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "the volume is being deleted")
+	}
+	if !v.OnGroup() {
+		return api.ReplicateResult{}, api.Errorf(http.StatusConflict, "volume %s is not on the storage of a failover group: use `holdfast volume set %[1]s --copies N` to change its number of copies", v.Spec.Name)
+	}
+	spec := v.Spec.Clone()
+	spec.Group, spec.Copies = "", q.Copies
+	if err := cluster.CheckVolume(&spec); err != nil {
+		return api.ReplicateResult{}, api.Errorf(http.StatusBadRequest, "%v", err)
+	}
+	g := n.state().FailoverGroup(v.Spec.Group)
+	if g == nil {
+		return api.ReplicateResult{}, api.Errorf(http.StatusNotFound, "group %s not found", v.Spec.Group)
+	}
+	kept := path.Join(g.Spec.VolumesDir(), datadir.Kept)
+	return api.ReplicateResult{Volume: v.Spec.Name, Node: n.id.Name, Kept: kept}, n.groupVolumes.Leave(ctx, apiserver.CallerOf(ctx).Name, v, q.Copies)
+}
+
+// receiveVolume implements backupserver.Config.Receive. For a volume on a group's storage, the
+// group must be on this node.
+func (n *Node) receiveVolume(ctx context.Context, spec *config.VolumeSpec, r io.Reader, store backupserver.StoreFunc) error {
+	if spec.Group == "" {
+		dir, err := n.diskDir(spec.Disk)
 		if err != nil {
-			return api.ReplicateResult{}, err
+			return err
 		}
-		return n.kindOf(&v.Spec).replicate(ctx, by, v, q.Copies)
+		return store(ctx, dir, r)
 	}
-	return onLeader(ctx, n, by, name, here, func(c *peerapi.Client) (api.ReplicateResult, error) { return c.Replicate(ctx, name, q) })
-}
-
-// movePoll is the interval between checks of whether a group has moved.
-const movePoll = 200 * time.Millisecond
-
-// move moves the group whose storage holds a volume, and waits until the volume is served.
-func (k groupVolume) move(ctx context.Context, by string, v *cluster.Volume, to string) (api.TransferResult, error) {
-	n := k.n
-	res := api.TransferResult{Volume: v.Spec.Name, To: to}
-	g, next, err := n.awaitSuccessor(ctx, v.Spec.Group, to)
-	if err != nil {
-		return res, err
-	}
-	if res.From = g.Node; res.From == "" {
-		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which is not running: %s", res.Volume, g.Name, g.Plan)
-	}
-	if to == g.Node {
-		return res, nil
-	}
-	if next == nil {
-		return res, api.Errorf(http.StatusConflict, "volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s --without %[5]s`",
-			res.Volume, g.Name, cmp.Or(to, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"), g.Node)
-	}
-	res.To = next.Name
-	began := time.Now()
-	r, err := n.cluster.Do(ctx, by, cluster.Command{EndGroup: &cluster.EndGroup{Name: g.Name, Next: next.Number, Why: "it is moving to node " + res.To}})
-	if err = cmp.Or(err, r.Err()); err == nil {
-		err = n.awaitMoved(ctx, res.Volume, res.To)
-	}
-	res.Seconds = time.Since(began).Seconds()
-	return res, err
-}
-
-// successorTimeout is how long a move waits for an obstacle to clear. A node reports every five
-// seconds whether it can run a group, so a reported obstacle may be up to five seconds old.
-const successorTimeout = 7 * time.Second
-
-// awaitSuccessor returns a group's status and the node to move it to. That is the requested node
-// or, if none was requested, the best candidate. The returned node is nil if the group cannot move.
-func (n *Node) awaitSuccessor(ctx context.Context, group, to string) (*api.GroupStatus, *cluster.Node, error) {
-	limited, cancel := context.WithTimeout(ctx, successorTimeout)
-	defer cancel()
-	for ; ; wait.Pause(limited, movePoll) {
-		x, err := n.groupController.ExplainGroup(ctx, group, nil)
-		if err != nil {
-			return nil, nil, err
-		}
-		g, state := &x.Status, n.state()
-		for _, name := range g.EligibleNodes {
-			if m := state.NodeNamed(name); m != nil && !m.Standby && !m.Leaving && name != g.Node && (to == "" || to == name) {
-				return g, m, nil
-			}
-		}
-		if g.Node == "" || g.Node == to || len(g.Obstacles) == 0 || limited.Err() != nil {
-			return g, nil, nil
-		}
-	}
-}
-
-// awaitMoved waits until a volume's group is running on the given node or the move is known to have
-// failed.
-func (n *Node) awaitMoved(ctx context.Context, volume, to string) error {
-	for ; ctx.Err() == nil; wait.Pause(ctx, movePoll) {
-		status := n.Status(ctx, false)
-		v := status.Volume(volume)
-		if v == nil {
-			return api.Errorf(http.StatusNotFound, "volume %s was deleted in the meantime", volume)
-		}
-		switch g := status.GroupOf(v); {
-		case g == nil:
-		case g.State == api.GroupRunning && g.Node == to:
-			return nil
-		case g.State == api.GroupRunning, g.State == api.GroupOff, g.Stuck, g.Problem != "":
-			return api.Errorf(http.StatusConflict, "group %s has not moved to node %s: %s", g.Name, to, cmp.Or(g.Problem, "`holdfast explain "+g.Name+"` shows why"))
-		}
-	}
-	return context.Cause(ctx)
+	// With a pipe in between, a slow sender cannot keep the group from leaving.
+	from, to := io.Pipe()
+	var receiving sync.WaitGroup
+	defer receiving.Wait()
+	defer from.Close()
+	return n.groupVolumes.Use(ctx, spec.Group, func(ctx context.Context, dir *datadir.Dir) error {
+		receiving.Go(func() {
+			_, err := io.Copy(to, r)
+			to.CloseWithError(err)
+		})
+		defer context.AfterFunc(ctx, func() { from.Close() })()
+		return store(ctx, dir, from)
+	})
 }

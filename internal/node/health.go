@@ -79,7 +79,7 @@ func (n *Node) volumeHealth() []health.Volume {
 		h := health.Volume{ID: uint64(v.ID), Name: v.Spec.Name, Why: backing.Of(&v.Spec).WhyAbsent()}
 		if svc := n.server(v.ID); svc != nil {
 			h.Serving = svc.IsServing()
-			leader := svc.Leader()
+			leader, _ := svc.Leader()
 			switch {
 			case h.Serving && v.Spec.NodePort != 0 && !n.nodePorts.IsOpen(v.ID):
 				h.Serving, h.Why = false, "the node port is not open"

@@ -27,6 +27,7 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/cluster/join"
+	"holdfast/internal/cluster/right"
 	"holdfast/internal/failover/groupcontrol"
 	"holdfast/internal/failover/paircontrol"
 	"holdfast/internal/network/address"
@@ -369,7 +370,7 @@ func (n *Node) assemble() {
 	})
 	status := func(ctx context.Context) api.Status { return n.Status(ctx, false) }
 	n.recoverer = recovery.New(recovery.Config{
-		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.Copies, ContinueAlone: n.continueAlone,
+		Self: n.id.Node, Name: n.id.Name, Cluster: n.cluster, Peers: n.peers, Status: status, Copies: n.lastCopies, ContinueAlone: n.continueAlone,
 	})
 	n.backups = backupserver.New(backupserver.Config{
 		Identity: n.id, Disk: n.diskDir, Disks: n.local.DiskNames(), SegmentBytes: int64(n.local.LogSegment), Cluster: n.cluster, Peers: n.peers, Log: n.log,
@@ -383,8 +384,7 @@ func (n *Node) serve() error {
 	if err != nil {
 		return err
 	}
-	public := n.publicRoutes()
-	routes := slices.Concat(public, n.internalRoutes(), n.mirrorRoutes())
+	routes := n.routes()
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, socket, routes, apiserver.LocalUser, n.log)) })
 	remote := n.mux.Listener(link.ProtoAPI)
 	n.work.Go(func() { n.fail(apiserver.Serve(n.ctx, remote, web.HideFromReaders(routes, n.state), n.caller, n.log)) })
@@ -393,7 +393,7 @@ func (n *Node) serve() error {
 		return err
 	}
 	n.serveMetrics()
-	n.servePage(public)
+	n.servePage(routes)
 	n.serveForwarded()
 	relayed := n.mux.Listener(link.ProtoRelay)
 	n.work.Go(func() { n.fail(link.ServeRelay(n.ctx, relayed, n.peers.Address, n.log)) })
@@ -430,14 +430,14 @@ func (n *Node) serve() error {
 }
 
 // protocolRights maps each protocol on the node's port to the right that it requires.
-var protocolRights = map[string]cluster.Right{
-	link.ProtoRaft: cluster.RightVote, link.ProtoNFS: cluster.RightForward, link.ProtoRelay: cluster.RightForward, link.ProtoAPI: cluster.RightStatus,
+var protocolRights = map[string]right.Right{
+	link.ProtoRaft: right.Vote, link.ProtoNFS: right.Forward, link.ProtoRelay: right.Forward, link.ProtoAPI: right.Status,
 }
 
 // authorize returns an error if the holder of a certificate may not use a protocol.
 func (n *Node) authorize(p identity.Peer, proto string) error {
 	party := n.state().PartyOf(p)
-	if proto == link.ProtoAPI && party.May(cluster.RightMirror) == nil {
+	if proto == link.ProtoAPI && party.May(right.Mirror) == nil {
 		return nil
 	}
 	return party.May(protocolRights[proto])

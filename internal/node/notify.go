@@ -7,6 +7,7 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/notify"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -37,7 +38,7 @@ func (n *Node) deliverFrom(ctx context.Context, node uint64, ch *config.Channel,
 	var d api.Delivery
 	c, err := n.peers.Client(node, "")
 	if err == nil {
-		d, err = c.Deliver(ctx, ch.Name, m)
+		d, err = peerapi.OpDeliver.CallNamed(ctx, c.Conn, ch.Name, *m)
 	}
 	if err != nil {
 		return api.Delivery{Channel: ch.Name, Node: n.nodeName(node), Error: err.Error()}
@@ -45,7 +46,7 @@ func (n *Node) deliverFrom(ctx context.Context, node uint64, ch *config.Channel,
 	return d
 }
 
-// deliver is a peerapi.Deliver.
+// deliver implements peerapi.OpDeliver.
 func (n *Node) deliver(ctx context.Context, channel string, m *api.Notification) api.Delivery {
 	d := api.Delivery{Channel: channel, Error: "the node does not know this channel yet"}
 	if ch := n.state().Channel(channel); n.id.Role != identity.RoleData {
@@ -61,8 +62,8 @@ func (n *Node) deliver(ctx context.Context, channel string, m *api.Notification)
 	return d
 }
 
-// TestAlerts implements publicapi.Support.
-func (n *Node) TestAlerts(ctx context.Context, q api.AlertTestRequest) ([]api.Delivery, error) {
+// testAlerts implements api.OpTestAlerts.
+func (n *Node) testAlerts(ctx context.Context, q api.AlertTestRequest) ([]api.Delivery, error) {
 	s := n.Status(ctx, false)
 	return n.notifier.Test(ctx, &s, q.Channel)
 }

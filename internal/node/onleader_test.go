@@ -2,11 +2,13 @@ package node_test
 
 import (
 	"errors"
+	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"holdfast/client/api"
-	"holdfast/internal/node"
+	"holdfast/internal/cluster"
 	"holdfast/test/nodetest"
 )
 
@@ -33,8 +35,64 @@ func TestOnLeader(t *testing.T) {
 			return err == nil && v.Leader == ""
 		}, func() string { return "it knows of a leader" })
 		var e *api.Error
-		if _, err := asked.API().Explain(c.Context(), "v"); !errors.As(err, &e) || e.Status != node.StatusNotLeader || !strings.Contains(e.Message, "has no leader") {
+		if _, err := asked.API().Explain(c.Context(), "v"); !errors.As(err, &e) || e.Status != http.StatusServiceUnavailable || !strings.Contains(e.Message, "has no leader") {
 			t.Errorf("without a leader: %v", err)
 		}
 	})
+}
+
+// TestFrozenLeader sends requests to a leader that has fallen silent without closing its
+// connections, through a follower and through a node that has no copy.
+func TestFrozenLeader(t *testing.T) {
+	for name, hasCopy := range map[string]bool{"follower": true, "outsider": false} {
+		t.Run(name, func(t *testing.T) { nodetest.Run(t, func(t *testing.T) { testFrozenLeader(t, hasCopy) }) })
+	}
+}
+
+func testFrozenLeader(t *testing.T, hasCopy bool) {
+	c := newCluster(t, nodetest.Options{}).startAll()
+	c.InSync(3)
+	outsider := c.NewNode("d")
+	c.Join(outsider, cluster.RoleData, "")
+	nodetest.Await(t, func() bool {
+		_, err := outsider.API().Exports(c.Context(), "v")
+		return err == nil
+	}, func() string { return "the new node does not know the volume" })
+	for _, tt := range []struct {
+		op      *api.Operation
+		options any
+		repeats bool
+	}{
+		{api.OpLocks.Operation, api.None{}, true},
+		{api.OpCheck.Operation, api.None{}, true},
+		{api.OpExplain.Operation, api.None{}, true},
+		{api.OpHealth.Operation, api.None{}, true},
+		{api.OpCreateSnapshot.Operation, api.SnapshotRequest{Name: "s"}, true},
+		{api.OpMoveVolume.Operation, api.MoveRequest{}, false},
+		{api.OpRelease.Operation, api.ReleaseRequest{Client: "ws1"}, false},
+	} {
+		leader, asked, limit := c.Leader(), outsider, 8*time.Second
+		if hasCopy {
+			asked = c.Other(leader)
+		}
+		// This is sooner than TCP would notice. A check also waits for the silent copy.
+		if hasCopy && tt.repeats {
+			if limit = 2 * time.Second; tt.op == api.OpCheck.Operation {
+				limit += 3 * time.Second
+			}
+		}
+		_, err := asked.API().Locks(c.Context(), "v") // leaves a connection to the leader
+		c.Must(err)
+		thaw, began := c.Isolate(leader), time.Now()
+		err = asked.API().Conn.Call(c.Context(), tt.op, "v", tt.options, new(any))
+		ok := err == nil
+		if !tt.repeats { // an outsider may learn of the successor before it has sent anything
+			ok = !hasCopy || err != nil && strings.Contains(err.Error(), "not known whether")
+		}
+		if took := time.Since(began); !ok || took > limit {
+			t.Errorf("%s: after %v: %v", tt.op.Pattern, took, err)
+		}
+		thaw()
+		c.InSync(3)
+	}
 }

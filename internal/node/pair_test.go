@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
@@ -24,10 +25,10 @@ func fakeFence(t *testing.T, n *nodetest.Node, hangs bool) <-chan string {
 	t.Cleanup(wg.Wait)
 	ctx := n.Machine.Context(t.Context())
 	wg.Go(func() {
-		c := failoverapi.Client{Client: n.API()}
+		c := n.API()
 		var r pair.Report
 		for ; ctx.Err() == nil; wait.Pause(ctx, 100*time.Millisecond) {
-			if o, err := c.PairTurn(ctx, r); err == nil && o.Fence != "" && !hangs {
+			if o, err := failoverapi.OpFence.Call(ctx, c.Conn, r); err == nil && o.Fence != "" && !hangs {
 				r = pair.Report{Order: o.Fence, Done: true}
 				orders <- o.Fence
 			}
@@ -156,7 +157,7 @@ func TestPairRecover(t *testing.T) {
 		c.MustWrite(c.Mount("4.1", "/data"), "both", []byte("kept"))
 		// A node that is locked out by a disk reservation keeps running, and cannot know what the
 		// other node has done since.
-		if copies, err := b.API().Copies(c.Context()); err != nil || copies[0].Complete {
+		if copies, err := peerapi.OpCopies.Call(c.Context(), b.API().Conn, api.None{}); err != nil || copies[0].Complete {
 			t.Errorf("a node of a pair is sure to have everything: %+v, %v", copies, err)
 		}
 		c.MustStop(b)

@@ -1,13 +1,14 @@
 package node
 
 import (
+	"context"
 	"slices"
 
 	"holdfast/internal/failover"
 )
 
-// Publish implements failoverapi.Addresses.
-func (n *Node) Publish(reports []failover.PublishReport) []failover.PublishOrder {
+// publish implements failoverapi.OpPublish.
+func (n *Node) publish(_ context.Context, reports []failover.PublishReport) ([]failover.PublishOrder, error) {
 	orders := []failover.PublishOrder{}
 	s := n.state()
 	for i := range s.Volumes {
@@ -22,5 +23,5 @@ func (n *Node) Publish(reports []failover.PublishReport) []failover.PublishOrder
 		}
 		orders = append(orders, o)
 	}
-	return orders
+	return orders, nil
 }

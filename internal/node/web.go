@@ -63,7 +63,7 @@ func (n *Node) pageNames(bound string) (names []string) {
 	return names
 }
 
-// servePage serves the web page and the given routes, if the node has a page.
+// servePage serves the web page and the routes below /v1, if the node has a page.
 func (n *Node) servePage(routes []apiserver.Route) {
 	if n.page.server != nil {
 		n.serveOptional(&n.page.port, "web.listen", n.local.WebAddress(), n.local.Web.Listen == "", func(ln net.Listener) error {

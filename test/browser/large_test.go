@@ -87,21 +87,21 @@ func largeRoutes() []apiserver.Route {
 		Phases: []api.FailoverPhase{{Name: "detection", Took: 7e8}, {Name: "election", Took: 3e8}},
 	}
 	return []apiserver.Route{
-		apiserver.Handle("GET /v1/status", cluster.RightRead, constant[api.StatusOptions](s)),
-		apiserver.Handle("GET /v1/events", cluster.RightRead, constant[api.EventOptions](events)),
-		apiserver.Handle("GET /v1/top", cluster.RightRead, constant[api.TopOptions](api.Top{Window: 10 * time.Second})),
-		apiserver.Handle("GET /v1/failovers", cluster.RightRead, constant[api.FailoverOptions]([]api.Failover{failover})),
-		apiserver.Handle("GET /v1/volumes/{volume}", cluster.RightRead, constant[api.None](api.Volume{Status: &crowded})),
-		apiserver.Handle("GET /v1/volumes/{volume}/datasets", cluster.RightRead, constant[api.None](datasets)),
-		apiserver.Handle("GET /v1/volumes/{volume}/history", cluster.RightRead, constant[api.None](history)),
-		apiserver.Handle("GET /v1/what-if", cluster.RightRead, func(_ context.Context, o api.ExplainOptions) (api.WhatIf, error) {
+		constant(api.OpStatus, s),
+		constant(api.OpEvents, events),
+		constant(api.OpTop, api.Top{Window: 10 * time.Second}),
+		constant(api.OpFailovers, []api.Failover{failover}),
+		constant(api.OpVolume, api.Volume{Status: &crowded}),
+		constant(api.OpDatasets, datasets),
+		constant(api.OpHistory, history),
+		apiserver.Handle(api.OpWhatIf, func(_ context.Context, o api.ExplainOptions) (api.WhatIf, error) {
 			return report.WhatIf(&s, o.Without), nil
 		}),
 	}
 }
 
-func constant[O, T any](v T) func(context.Context, O) (T, error) {
-	return func(context.Context, O) (T, error) { return v, nil }
+func constant[O, T any](op api.Op[O, T], v T) apiserver.Route {
+	return apiserver.Handle(op, func(context.Context, O) (T, error) { return v, nil })
 }
 
 // TestLargeCluster shows the page more than fits on this machine, and measures the first view.

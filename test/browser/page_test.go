@@ -52,7 +52,7 @@ func startSite(t *testing.T, tick string) *site {
 	_, err = c.Form(t.Context(), func(string, ...any) {})
 	s.check(err)
 	for i, zone := range []string{"east", "north", "west"} {
-		_, err := s.api.SetNode(t.Context(), c.Nodes[i].Name, client.NodeSettings{Zone: &zone})
+		_, err := s.api.SetNode(t.Context(), c.Nodes[i].Name, api.NodeSettings{Zone: &zone})
 		s.check(err)
 	}
 	var load sync.WaitGroup
@@ -87,7 +87,7 @@ func TestPage(t *testing.T) {
 	s := startSite(t, "100ms") // a busy machine must not cause elections
 	const password = "correct horse battery"
 	for name, role := range map[string]string{"alice": "administrator", "bob": "viewer"} {
-		_, err := s.api.AddUser(t.Context(), client.UserRequest{Name: name, Role: role, Password: password})
+		_, err := s.api.AddUser(t.Context(), api.UserRequest{Name: name, Role: role, Password: password})
 		s.check(err)
 	}
 	a, c := s.Nodes[0], s.Nodes[2]
@@ -143,7 +143,7 @@ func TestPage(t *testing.T) {
 	// A volume whose only copy is on a dead node is down.
 	v := client.NewVolume("scratch")
 	v.Address.Kind, v.Listen, v.Copies, v.Nodes = client.AddressListen, s.address(9), 1, []string{"b"}
-	_, err := s.api.CreateVolume(t.Context(), client.VolumeRequest{Spec: v})
+	_, err := s.api.CreateVolume(t.Context(), api.VolumeRequest{Spec: v})
 	s.check(err)
 	b.Await(".verdict", `One copy.*scratch`)
 	s.check(s.Kill(s.Nodes[1]))

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/test/lab"
 )
 
@@ -48,7 +48,7 @@ func (c cluster) helm(verb, release, flags string) {
 // awaitHealthy waits until a release's status is OK, and returns the pod and node of the leader.
 func (c cluster) awaitHealthy(release string) (pod, node string) {
 	c.Helper()
-	var s client.Status
+	var s api.Status
 	c.until("kubectl -n %s wait --for condition=Ready --timeout 20s pod %[1]s-{0,1,2}", release)
 	const status = "kubectl -n %[1]s exec %[1]s-0 -- holdfast status"
 	c.check(json.Unmarshal([]byte(c.until(status+" >&2; "+status+" -o json", release)), &s))

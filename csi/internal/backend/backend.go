@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"holdfast/client"
+	"holdfast/client/api"
 )
 
 // Config names a volume and the credentials for it. The files may change while they are in use.
@@ -64,9 +65,9 @@ func (c *Cluster) Close() {
 }
 
 // Tunnels returns a function for each node that calls client.Client.Tunnel there.
-func (c *Cluster) Tunnels() (all []func(context.Context) (*client.Tunnel, error)) {
+func (c *Cluster) Tunnels() (all []func(context.Context) (*api.Tunnel, error)) {
 	for _, n := range c.nodes {
-		all = append(all, func(ctx context.Context) (*client.Tunnel, error) {
+		all = append(all, func(ctx context.Context) (*api.Tunnel, error) {
 			api, err := n.client()
 			if err != nil {
 				return nil, err
@@ -172,7 +173,7 @@ func (n *node) repeat(ctx context.Context, op func(context.Context, *client.Clie
 
 // HTTPStatus returns the status with which a node has refused a request, or 0 for any other error.
 func HTTPStatus(err error) int {
-	if refused, ok := errors.AsType[*client.Error](err); ok {
+	if refused, ok := errors.AsType[*api.Error](err); ok {
 		return refused.Status
 	}
 	return 0

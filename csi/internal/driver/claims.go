@@ -15,6 +15,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/csi/internal/backend"
 )
 
@@ -28,8 +29,8 @@ type volume struct {
 // claim is what exists at a path. An operation that was interrupted leaves one part without the
 // other.
 type claim struct {
-	config  *client.ExportRequest
-	dataset *client.Dataset
+	config  *api.ExportRequest
+	dataset *api.Dataset
 }
 
 func again(format string, args ...any) error {
@@ -52,7 +53,7 @@ func (v volume) lookup(ctx context.Context, id string) (c claim, err error) {
 		return c, nil
 	}
 	// Datasets come from the leader, whereas a node's configuration may be out of date.
-	datasets, err := v.api.Datasets(ctx, v.name, client.DatasetOptions{Path: id})
+	datasets, err := v.api.Datasets(ctx, v.name, api.DatasetOptions{Path: id})
 	if err := unless(http.StatusNotFound, err); err != nil {
 		return c, err
 	}
@@ -108,7 +109,7 @@ func (v volume) abandon(ctx context.Context, e client.Export) error {
 }
 
 // add exports a new claim. left is the dataset at its path, if any.
-func (v volume) add(ctx context.Context, e client.Export, left *client.Dataset) error {
+func (v volume) add(ctx context.Context, e client.Export, left *api.Dataset) error {
 	switch {
 	case left != nil && (left.Snapshots > 0 || e.Claim.Source == ""):
 		return status.Errorf(codes.AlreadyExists, "%s holds the files or snapshots of an earlier claim: choose another name", e.Path)
@@ -166,7 +167,7 @@ func (v volume) clone(ctx context.Context, e client.Export) error {
 	if e.Quota.Files != 0 && source.Used.Files > e.Quota.Files {
 		return status.Errorf(codes.OutOfRange, "the source holds %d files: use a StorageClass whose parameter files allows that many", source.Used.Files)
 	}
-	_, err = v.api.Clone(ctx, v.name, client.CloneRequest{Path: id.path, Name: id.name, To: e.Path, Clients: e.Clients, Quota: e.Quota, Claim: e.Claim})
+	_, err = v.api.Clone(ctx, v.name, api.CloneRequest{Path: id.path, Name: id.name, To: e.Path, Clients: e.Clients, Quota: e.Quota, Claim: e.Claim})
 	return err
 }
 
@@ -219,7 +220,7 @@ func (v volume) delete(ctx context.Context, id string) error {
 	case !slices.ContainsFunc(held, isOwn):
 		_, err = v.api.DestroyExport(ctx, v.name, id)
 	case !slices.ContainsFunc(held, isTombstone):
-		if _, err = v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id, Name: tombstone}); err == nil {
+		if _, err = v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{Path: id, Name: tombstone}); err == nil {
 			err = again("%s is being deleted", id)
 		}
 	case c.config != nil:

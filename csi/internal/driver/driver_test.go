@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/csi/internal/backend"
 	"holdfast/internal/wire/nfsclient"
 )
@@ -82,7 +83,7 @@ func testFullClaim(f *fixture) {
 	if f.write(f.open(clone), block, size) == nil {
 		f.t.Error("the clone has no quota")
 	}
-	if left := must(f.admin().Snapshots(f.ctx, "main", client.SnapshotOptions{})); len(left) > 0 {
+	if left := must(f.admin().Snapshots(f.ctx, "main", api.SnapshotOptions{})); len(left) > 0 {
 		f.t.Errorf("temporary snapshots remain: %+v", left)
 	}
 	_, err = f.ControllerExpandVolume(f.ctx, &csi.ControllerExpandVolumeRequest{VolumeId: id, CapacityRange: &csi.CapacityRange{RequiredBytes: 2 << 30}})
@@ -131,7 +132,7 @@ func testAdministrators(f *fixture) {
 	own := client.NewExport("/claims/own")
 	own.Clients = []client.ExportClient{{Match: "*"}}
 	spec.Volumes[0].Exports = []client.Export{own}
-	must(admin.Apply(f.ctx, client.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: spec, Confirm: true}))
+	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: spec, Confirm: true}))
 	_, err := f.DeleteVolume(f.ctx, &csi.DeleteVolumeRequest{VolumeId: own.Path})
 	wantCode(f.t, err, codes.FailedPrecondition, "did not create")
 	must(admin.DestroyExport(f.ctx, "main", own.Path))
@@ -139,12 +140,12 @@ func testAdministrators(f *fixture) {
 	snapshot, saved := f.snapshot(id, "last"), must(admin.Config(f.ctx)).Spec
 	must(admin.DeleteExport(f.ctx, "main", id))
 	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
-	must(admin.Apply(f.ctx, client.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
+	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
 	f.wantContent(id, "data")
 
 	snapshot = f.snapshot(id, "rescue")
 	f.remove(id)
-	must(admin.Apply(f.ctx, client.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
+	must(admin.Apply(f.ctx, api.ApplyRequest{Base: must(admin.Config(f.ctx)).Revision, Spec: saved}))
 	must(f.DeleteSnapshot(f.ctx, &csi.DeleteSnapshotRequest{SnapshotId: snapshot}))
 	f.wantContent(id, "data")
 	f.remove(id)
@@ -155,18 +156,18 @@ func testAccess(f *fixture) {
 	if _, err := f.mountAt(f.net+"200:12049", id); err == nil || f.ctx.Err() != nil {
 		f.t.Errorf("a mount without the relay: %v", err)
 	}
-	_, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) ([]client.Snapshot, error) {
-		return v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
+	_, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) ([]api.Snapshot, error) {
+		return v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{LockedUntil: time.Now().Add(time.Hour)})
 	})
 	wantCode(f.t, err, codes.PermissionDenied, "cannot lock")
 	f.remove(id)
 
 	config := f.config
-	config.TokenFile = f.file("other", must(f.admin().AddUser(f.ctx, client.UserRequest{Name: "other", Role: "provisioner", Volume: "main", Token: true})).Token)
+	config.TokenFile = f.file("other", must(f.admin().AddUser(f.ctx, api.UserRequest{Name: "other", Role: "provisioner", Volume: "main", Token: true})).Token)
 	open := must(backend.Open(config)).Tunnels()[0]
 	tunnel := must(open(f.ctx))
 	defer tunnel.Close()
-	must(f.admin().SetUser(f.ctx, client.UserRequest{Name: "other", Role: "administrator"}))
+	must(f.admin().SetUser(f.ctx, "other", api.UserRequest{Role: "administrator"}))
 	check(tunnel.SetDeadline(time.Now().Add(8 * time.Second))) // before any idle timeout
 	if _, err := tunnel.Read(make([]byte, 1)); err == nil || os.IsTimeout(err) {
 		f.t.Errorf("the tunnel has outlived its right: %v", err)

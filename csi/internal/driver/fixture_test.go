@@ -22,6 +22,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/csi/internal/backend"
 	"holdfast/csi/internal/relay"
 	"holdfast/internal/wire/nfsclient"
@@ -165,7 +166,7 @@ func (f *fixture) awaitHealthy() (leader int) {
 	f.t.Helper()
 	admin := f.admin()
 	f.eventually(func() error {
-		h, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) (client.Health, error) { return v.api.Health(ctx, v.name) })
+		h, err := call(f.ctx, f.Controller, func(ctx context.Context, v volume) (api.Health, error) { return v.api.Health(ctx, v.name) })
 		if err != nil || h.Complete < len(f.nodes) {
 			return fmt.Errorf("%+v, %v", h, err)
 		}
@@ -208,7 +209,7 @@ func (f *fixture) wantContent(id, want string) {
 // wantEmpty checks that the volume has no datasets, and so no snapshots.
 func (f *fixture) wantEmpty() {
 	f.t.Helper()
-	if left := must(f.admin().Datasets(f.ctx, "main", client.DatasetOptions{Path: "/claims", Below: true})); len(left) > 0 {
+	if left := must(f.admin().Datasets(f.ctx, "main", api.DatasetOptions{Path: "/claims", Below: true})); len(left) > 0 {
 		f.t.Errorf("left over: %+v", left)
 	}
 }

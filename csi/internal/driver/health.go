@@ -9,7 +9,7 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 
-	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/csi/internal/backend"
 )
 
@@ -28,12 +28,12 @@ func inaccessible(id, reason string, err error) *csi.VolumeHealth {
 	}}
 }
 
-func assess(id string, h *client.Health) *csi.VolumeHealth {
+func assess(id string, h *api.Health) *csi.VolumeHealth {
 	result := &csi.VolumeHealth{VolumeId: id}
 	add := func(kind csi.VolumeHealthErrorType, reason, text string) {
 		result.HealthStatuses = append(result.HealthStatuses, &csi.VolumeHealth_VolumeHealthEntry{Status: kind, Reason: reason, Message: text + ": see `holdfast status`"})
 	}
-	if i := slices.IndexFunc(h.LostFiles, func(f client.LostFile) bool { return strings.HasPrefix(f.Path, id+"/") }); i >= 0 {
+	if i := slices.IndexFunc(h.LostFiles, func(f api.LostFile) bool { return strings.HasPrefix(f.Path, id+"/") }); i >= 0 {
 		add(csi.VolumeHealthErrorType_DATA_LOSS, "DamagedFiles", "no copy of "+h.LostFiles[i].Path+" is intact")
 	}
 	if len(h.Lagging) > 0 {

@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/status"
 	"google.golang.org/protobuf/types/known/timestamppb"
 
-	"holdfast/client"
+	"holdfast/client/api"
 )
 
 // snapshotPrefix tells the driver's snapshots from those of schedules, backups and people.
@@ -34,33 +34,33 @@ func parseSnapshotID(text string) (id snapshotID, ok bool) {
 
 func (id snapshotID) String() string { return id.path + "@" + id.name }
 
-func idOf(s client.Snapshot) string { return snapshotID{s.Path, s.Name}.String() }
+func idOf(s api.Snapshot) string { return snapshotID{s.Path, s.Name}.String() }
 
-func isOwn(s client.Snapshot) bool { return strings.HasPrefix(s.Name, snapshotPrefix) }
+func isOwn(s api.Snapshot) bool { return strings.HasPrefix(s.Name, snapshotPrefix) }
 
-func isTombstone(s client.Snapshot) bool { return s.Name == tombstone }
+func isTombstone(s api.Snapshot) bool { return s.Name == tombstone }
 
-func describeSnapshot(s client.Snapshot) *csi.Snapshot {
+func describeSnapshot(s api.Snapshot) *csi.Snapshot {
 	return &csi.Snapshot{SnapshotId: idOf(s), SourceVolumeId: s.Path, SizeBytes: int64(s.Used.Bytes), CreationTime: timestamppb.New(s.Time), ReadyToUse: true}
 }
 
-func (v volume) snapshots(ctx context.Context, filter snapshotID) ([]client.Snapshot, error) {
-	found, err := v.api.Snapshots(ctx, v.name, client.SnapshotOptions{Path: filter.path, Name: filter.name})
+func (v volume) snapshots(ctx context.Context, filter snapshotID) ([]api.Snapshot, error) {
+	found, err := v.api.Snapshots(ctx, v.name, api.SnapshotOptions{Path: filter.path, Name: filter.name})
 	return found, unless(http.StatusNotFound, err)
 }
 
-func (v volume) snapshot(ctx context.Context, id snapshotID) (client.Snapshot, error) {
+func (v volume) snapshot(ctx context.Context, id snapshotID) (api.Snapshot, error) {
 	switch found, err := v.snapshots(ctx, id); {
 	case err != nil:
-		return client.Snapshot{}, err
+		return api.Snapshot{}, err
 	case len(found) > 0:
 		return found[0], nil
 	}
-	return client.Snapshot{}, status.Errorf(codes.NotFound, "Holdfast volume %s has no snapshot %s: see `holdfast snapshot list %[1]s`", v.name, id)
+	return api.Snapshot{}, status.Errorf(codes.NotFound, "Holdfast volume %s has no snapshot %s: see `holdfast snapshot list %[1]s`", v.name, id)
 }
 
 // takeSnapshot makes sure that a snapshot exists. No other claim may have one of that name.
-func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none client.Snapshot, _ error) {
+func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none api.Snapshot, _ error) {
 	switch found, err := v.snapshots(ctx, snapshotID{name: id.name}); {
 	case err != nil:
 		return none, err
@@ -72,14 +72,14 @@ func (v volume) takeSnapshot(ctx context.Context, id snapshotID) (none client.Sn
 	if _, err := v.get(ctx, id.path); err != nil {
 		return none, err
 	}
-	if _, err := v.api.CreateSnapshot(ctx, v.name, client.SnapshotRequest{Path: id.path, Name: id.name, ForClone: strings.HasPrefix(id.name, clonePrefix)}); err != nil {
+	if _, err := v.api.CreateSnapshot(ctx, v.name, api.SnapshotRequest{Path: id.path, Name: id.name, ForClone: strings.HasPrefix(id.name, clonePrefix)}); err != nil {
 		return none, err
 	}
 	return v.snapshot(ctx, id)
 }
 
 func (v volume) dropSnapshot(ctx context.Context, id snapshotID) error {
-	_, err := v.api.DeleteSnapshots(ctx, v.name, client.DeleteSnapshotOptions{Path: id.path, Name: id.name})
+	_, err := v.api.DeleteSnapshots(ctx, v.name, api.DeleteSnapshotOptions{Path: id.path, Name: id.name})
 	return unless(http.StatusNotFound, err)
 }
 
@@ -154,11 +154,11 @@ func (c *Controller) ListSnapshots(ctx context.Context, req *csi.ListSnapshotsRe
 	if !ok || source != "" && source != filter.path {
 		return &csi.ListSnapshotsResponse{}, nil
 	}
-	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]client.Snapshot, error) { return v.snapshots(ctx, filter) })
+	all, err := call(ctx, c, func(ctx context.Context, v volume) ([]api.Snapshot, error) { return v.snapshots(ctx, filter) })
 	if err != nil {
 		return nil, err
 	}
-	all = slices.DeleteFunc(all, func(s client.Snapshot) bool { return filter.name == "" && !isOwn(s) })
+	all = slices.DeleteFunc(all, func(s api.Snapshot) bool { return filter.name == "" && !isOwn(s) })
 	part, next, err := page(req, all, idOf)
 	resp := &csi.ListSnapshotsResponse{NextToken: next}
 	for _, s := range part {

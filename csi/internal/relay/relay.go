@@ -23,7 +23,7 @@ import (
 
 	"golang.org/x/time/rate"
 
-	"holdfast/client"
+	"holdfast/client/api"
 )
 
 // DefaultPort is privileged, so that no user can take it while the relay restarts, and is below the
@@ -42,7 +42,7 @@ const (
 )
 
 // Open waits until a node serves the volume, and returns a tunnel to it.
-type Open = func(context.Context) (*client.Tunnel, error)
+type Open = func(context.Context) (*api.Tunnel, error)
 
 // Relay carries connections to the leader among some nodes.
 type Relay struct {
@@ -107,7 +107,7 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	opened := r.request(ctx, &work)
-	var leader *client.Tunnel
+	var leader *api.Tunnel
 	select {
 	case leader = <-opened:
 		defer leader.Close()
@@ -133,8 +133,8 @@ func (r *Relay) relay(ctx context.Context, local net.Conn) {
 }
 
 // request asks every node for one tunnel, until ctx is done.
-func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *client.Tunnel {
-	opened := make(chan *client.Tunnel)
+func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *api.Tunnel {
+	opened := make(chan *api.Tunnel)
 	for _, n := range r.nodes {
 		work.Go(func() { r.await(ctx, n, opened) })
 	}
@@ -142,7 +142,7 @@ func (r *Relay) request(ctx context.Context, work *sync.WaitGroup) <-chan *clien
 }
 
 // await sends a tunnel to a node on opened when that node serves the volume.
-func (r *Relay) await(ctx context.Context, n *node, opened chan<- *client.Tunnel) {
+func (r *Relay) await(ctx context.Context, n *node, opened chan<- *api.Tunnel) {
 	for ; ctx.Err() == nil; pause(ctx, redialPause) {
 		tunnel, err := n.open(ctx)
 		if err == nil {

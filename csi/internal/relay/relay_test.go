@@ -10,20 +10,20 @@ import (
 	"testing/fstest"
 	"testing/synctest"
 
-	"holdfast/client"
+	"holdfast/client/api"
 )
 
 // fakeNode opens a tunnel for each connection that is sent to it, and fails for nil.
 type fakeNode chan net.Conn
 
 func (n fakeNode) named(name string) Open {
-	return func(ctx context.Context) (*client.Tunnel, error) {
+	return func(ctx context.Context) (*api.Tunnel, error) {
 		select {
 		case nc := <-n:
 			if nc == nil {
 				return nil, errors.New("down")
 			}
-			return &client.Tunnel{Conn: nc, Node: name}, nil
+			return &api.Tunnel{Conn: nc, Node: name}, nil
 		case <-ctx.Done():
 			return nil, ctx.Err()
 		}
@@ -69,7 +69,7 @@ func TestFollowsLeader(t *testing.T) {
 
 func TestRefusesUsers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		open := func(context.Context) (*client.Tunnel, error) { panic("an unprivileged port was admitted") }
+		open := func(context.Context) (*api.Tunnel, error) { panic("an unprivileged port was admitted") }
 		_, local := net.Pipe()
 		New([]Open{open}, slog.New(slog.DiscardHandler)).relay(t.Context(), fromPort{local, 1024})
 	})

@@ -276,7 +276,7 @@ func TestHistory(t *testing.T) {
 		offsets := map[uint64]time.Duration{1: 0, 2: 3 * time.Hour, 3: -24*time.Hour - 3*time.Second}
 		check := func(number uint64, want string) {
 			t.Helper()
-			h, err := c.nodes[number].History(t.Context(), "main")
+			h, err := c.nodes[number].History(t.Context(), "main", api.None{})
 			var got []string
 			for _, p := range h.Points {
 				got = append(got, fmt.Sprintf("%.0f:%v", p.Time.Sub(began.Add(offsets[number])).Round(StepLength).Seconds(), p.Ops))
@@ -330,7 +330,7 @@ func TestHistoryArrivesInBatches(t *testing.T) {
 		}
 		b := c.start(2, 0, nil)
 		synctest.Wait()
-		if h, err := b.History(t.Context(), "main"); err != nil || len(h.Points) != len(e.Steps) {
+		if h, err := b.History(t.Context(), "main", api.None{}); err != nil || len(h.Points) != len(e.Steps) {
 			t.Errorf("%d points, %v", len(h.Points), err)
 		}
 	})

@@ -2,21 +2,25 @@ package activity
 
 import (
 	"context"
-	"net/http"
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/right"
 )
 
-const topPath, stepsPath = peerapi.Prefix + "/top", peerapi.Prefix + "/steps"
+var (
+	opTop   = api.Declare[api.TopOptions, api.Top]("GET "+peerapi.Prefix+"/top", right.Command)
+	opSteps = api.Declare[Cursor, Batch]("POST "+peerapi.Prefix+"/steps", right.Command)
+)
 
-// Routes returns the internal routes that a Client calls.
+// Routes returns the public routes, and those that a Client calls.
 func Routes(s *Service) []apiserver.Route {
 	return []apiserver.Route{
-		apiserver.Handle("GET "+topPath, cluster.RightCommand, s.LocalTop),
-		apiserver.Handle("POST "+stepsPath, cluster.RightCommand, s.Steps),
+		apiserver.Handle(api.OpTop, s.Top),
+		apiserver.HandleNamed(api.OpHistory, s.History),
+		apiserver.Handle(opTop, s.LocalTop),
+		apiserver.Handle(opSteps, s.Steps),
 	}
 }
 
@@ -25,10 +29,10 @@ type Client struct{ *peerapi.Client }
 
 // LocalTop implements Peer.
 func (c Client) LocalTop(ctx context.Context, o api.TopOptions) (api.Top, error) {
-	return api.Call[api.Top](ctx, c.Conn, http.MethodGet, topPath, o)
+	return opTop.Call(ctx, c.Conn, o)
 }
 
 // Steps implements Peer.
 func (c Client) Steps(ctx context.Context, after Cursor) (Batch, error) {
-	return api.Call[Batch](ctx, c.Conn, http.MethodPost, stepsPath, after)
+	return opSteps.Call(ctx, c.Conn, after)
 }

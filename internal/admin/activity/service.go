@@ -11,6 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/right"
 )
 
 const (
@@ -172,7 +173,7 @@ func (s *Service) Top(ctx context.Context, o api.TopOptions) (api.Top, error) {
 }
 
 // History returns a volume's load during the last hour.
-func (s *Service) History(_ context.Context, volume string) (api.History, error) {
+func (s *Service) History(_ context.Context, volume string, _ api.None) (api.History, error) {
 	id, err := s.volume(volume)
 	if err != nil {
 		return api.History{}, err
@@ -188,7 +189,7 @@ func (s *Service) volume(name string) (uint32, error) {
 	case self == nil:
 		return 0, api.Errorf(http.StatusServiceUnavailable, "this node has not joined the cluster yet, or was removed: ask another data node")
 	case self.Role != cluster.RoleData:
-		return 0, cluster.PartyWitness.May(cluster.RightRead)
+		return 0, cluster.PartyWitness.May(right.Read)
 	case name == "":
 		return 0, nil
 	}

@@ -6,40 +6,16 @@ import (
 	"io"
 	"net/http"
 	"net/url"
-	"reflect"
-	"strings"
+	"sync"
 
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 )
 
-// Route is one API endpoint.
+// Route is an operation and its handler.
 type Route struct {
-	Pattern string // http.ServeMux pattern, with at most one wildcard
-	Right   cluster.Right
-	Serve   http.HandlerFunc
-	// Options and Result are the types of the request's options and of the response. Result is nil
-	// if the response is a stream.
-	Options, Result reflect.Type
-	// Stream is set if the request body is a stream of unlimited size. The options are then in the
-	// query.
-	Stream bool
-	// Provisioner opens the route to the provisioner of the volume in its pattern.
-	Provisioner bool
-	// ID and Summary identify and describe a public route in the OpenAPI description.
-	ID, Summary string
-}
-
-// Doc returns the route with an ID and a summary.
-func (rt Route) Doc(id, summary string) Route {
-	rt.ID, rt.Summary = id, summary
-	return rt
-}
-
-// ForProvisioner returns the route with Provisioner set.
-func (rt Route) ForProvisioner() Route {
-	rt.Provisioner = true
-	return rt
+	*api.Operation
+	Serve http.HandlerFunc
 }
 
 // admit returns an error if the caller may not make the request.
@@ -47,44 +23,46 @@ func (rt Route) admit(c Caller, r *http.Request) error {
 	switch {
 	case c.Party != cluster.PartyProvisioner:
 		return c.Party.May(rt.Right)
-	case rt.Provisioner && r.PathValue("volume") == c.Volume:
+	case rt.Is(api.Provisioning) && r.PathValue("volume") == c.Volume:
 		return nil
 	}
 	return api.Errorf(http.StatusForbidden, "this token is limited to the exports and snapshots of volume %s", c.Volume)
 }
 
-// Wildcard returns the name of the pattern's wildcard, or "" if it has none.
-func (rt Route) Wildcard() string {
-	_, rest, _ := strings.Cut(rt.Pattern, "{")
-	name, _, _ := strings.Cut(rest, "}")
-	return name
-}
-
 // Handle returns a route that calls f with the request's options and responds with its result.
-func Handle[O, T any](pattern string, right cluster.Right, f func(ctx context.Context, o O) (T, error)) Route {
-	return HandleNamed(pattern, right, func(ctx context.Context, _ string, o O) (T, error) { return f(ctx, o) })
+func Handle[In, Out any](op api.Op[In, Out], f func(ctx context.Context, options In) (Out, error)) Route {
+	return HandleNamed(op, func(ctx context.Context, _ string, options In) (Out, error) { return f(ctx, options) })
 }
 
 // HandleNamed is like Handle, but also passes the value of the pattern's wildcard.
-func HandleNamed[O, T any](pattern string, right cluster.Right, f func(ctx context.Context, name string, o O) (T, error)) Route {
-	rt := Route{Pattern: pattern, Right: right, Options: reflect.TypeFor[O](), Result: reflect.TypeFor[T]()}
-	wildcard := rt.Wildcard()
-	rt.Serve = func(w http.ResponseWriter, r *http.Request) {
-		var o O
-		if err := decode(r, &o); err != nil {
+func HandleNamed[In, Out any](op api.Op[In, Out], f func(ctx context.Context, name string, options In) (Out, error)) Route {
+	if op.Is(api.Costly) {
+		f = paced(f)
+	}
+	return HandleStream(op, func(w http.ResponseWriter, r *http.Request, options In) {
+		var result Out
+		var err error
+		withProgress(w, r, func(ctx context.Context) { result, err = f(ctx, r.PathValue(op.Wildcard()), options) })
+		Answer(w, result, err)
+	})
+}
+
+// HandleStream is like Handle for a function that reads the body or writes the response itself.
+func HandleStream[In, Out any](op api.Op[In, Out], f func(w http.ResponseWriter, r *http.Request, options In)) Route {
+	return Route{op.Operation, func(w http.ResponseWriter, r *http.Request) {
+		var options In
+		if err := decode(op.Operation, r, &options); err != nil {
 			Answer(w, nil, err)
 			return
 		}
-		v, err := f(withProgress(w, r), r.PathValue(wildcard), o)
-		Answer(w, v, err)
-	}
-	return rt
+		f(w, r, options)
+	}}
 }
 
 // decode reads a request's options. It rejects keys that this release does not know, because they
 // would be silently lost. An empty body selects the defaults.
-func decode(r *http.Request, options any) error {
-	if api.InQuery(r.Method) {
+func decode(op *api.Operation, r *http.Request, options any) error {
+	if op.InQuery() {
 		return api.DecodeQuery(r.URL.Query(), options)
 	}
 	if r.URL.RawQuery != "" {
@@ -103,27 +81,39 @@ func decode(r *http.Request, options any) error {
 
 type progressKey struct{}
 
-// withProgress returns the context for a request's handler.
-func withProgress(w http.ResponseWriter, r *http.Request) context.Context {
+// progressBacklog is how many reports of progress may wait for a slow caller.
+const progressBacklog = 16
+
+// withProgress calls handle, and meanwhile sends its progress if the request asks for that.
+func withProgress(w http.ResponseWriter, r *http.Request, handle func(context.Context)) {
 	if r.Header.Get(api.HeaderProgress) == "" {
-		return r.Context()
+		handle(r.Context())
+		return
 	}
-	var last string
-	return context.WithValue(r.Context(), progressKey{}, func(text string) {
-		if text != last {
-			last = text
-			w.Header().Set(api.HeaderProgress, url.PathEscape(text))
-			w.WriteHeader(http.StatusProcessing)
-			w.Header().Del(api.HeaderProgress)
+	// The empty text ends the reports. Closing the channel would make a late report panic.
+	reports := make(chan string, progressBacklog)
+	var sending sync.WaitGroup
+	sending.Go(func() {
+		for last, text := "", <-reports; text != ""; last, text = text, <-reports {
+			if text != last {
+				w.Header().Set(api.HeaderProgress, url.PathEscape(text))
+				w.WriteHeader(http.StatusProcessing)
+				w.Header().Del(api.HeaderProgress)
+			}
 		}
 	})
+	defer func() { reports <- ""; sending.Wait() }()
+	handle(context.WithValue(r.Context(), progressKey{}, reports))
 }
 
 // Progress tells the caller what the request is waiting for, if the caller has asked for that. It
-// must be called from the handler's goroutine.
+// does not block, and any goroutine may call it.
 func Progress(ctx context.Context, text string) {
-	if report, ok := ctx.Value(progressKey{}).(func(string)); ok {
-		report(text)
+	if reports, ok := ctx.Value(progressKey{}).(chan string); ok && text != "" {
+		select {
+		case reports <- text:
+		default:
+		}
 	}
 }
 
@@ -162,7 +152,7 @@ func (rt Route) authorized(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	r = r.WithContext(WithCaller(r.Context(), c))
-	if !rt.Stream {
+	if !rt.Is(api.Upload) {
 		r.Body = http.MaxBytesReader(w, r.Body, most)
 	}
 	rt.Serve(w, r)

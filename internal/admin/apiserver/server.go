@@ -1,6 +1,6 @@
 // Package apiserver serves HTTP routes on a node's socket and port. It identifies the caller,
-// checks the route's right, decodes the request and encodes the response. The routes themselves are
-// in the packages publicapi, peerapi and failoverapi.
+// checks the route's right, decodes the request and encodes the response. The operations are
+// declared in the packages api, peerapi and failoverapi.
 package apiserver
 
 import (
@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"net"
 	"net/http"
@@ -21,6 +22,7 @@ import (
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/platform"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/right"
 )
 
 // maxSocketPath is the maximum length of a Unix socket's path: the size of sun_path less the
@@ -59,6 +61,11 @@ type Caller struct {
 	forwarded bool
 	// Mirror is the name in the certificate of a cluster.PartyMirror.
 	Mirror string
+}
+
+// ReadOnly reports whether the caller can change nothing.
+func (c Caller) ReadOnly() bool {
+	return c.Party != cluster.PartyProvisioner && c.Party.May(right.Change) != nil
 }
 
 // Listen opens the admin socket in the data directory.
@@ -154,6 +161,29 @@ func Answer(w http.ResponseWriter, v any, err error) {
 	}
 	// If this fails the client is gone, so the error cannot be reported.
 	_, _ = w.Write(append(body, '\n'))
+}
+
+// AnswerStream responds with what produce writes. An error after the first byte aborts the
+// connection in the middle of a chunk, so that the stream cannot be mistaken for a complete one.
+func AnswerStream(w http.ResponseWriter, produce func(io.Writer) error) {
+	w.Header().Set("Content-Type", "application/octet-stream")
+	out := &streamWriter{w: w}
+	switch err := produce(out); {
+	case err != nil && out.started:
+		panic(http.ErrAbortHandler)
+	case err != nil:
+		Answer(w, nil, err)
+	}
+}
+
+type streamWriter struct {
+	w       io.Writer
+	started bool
+}
+
+func (s *streamWriter) Write(p []byte) (int, error) {
+	s.started = true
+	return s.w.Write(p)
 }
 
 // StatusOf returns the HTTP status for an error.

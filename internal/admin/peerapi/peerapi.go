@@ -7,118 +7,88 @@
 package peerapi
 
 import (
-	"bufio"
 	"bytes"
 	"context"
-	"fmt"
 	"io"
 	"net/http"
-	"net/url"
-	"strconv"
 
 	"holdfast/client"
 	"holdfast/client/api"
-	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
 )
 
 // Prefix starts the path of every internal route.
 const Prefix = "/peer/v1"
 
-// Cluster is a node's access to the cluster's replicated state.
-type Cluster interface {
-	// State returns the state, without secrets.
-	State(ctx context.Context) (*cluster.State, error)
-	// Do executes a command and returns the result once this node has applied it. by names the
-	// caller in events.
-	Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error)
-}
+var (
+	// OpState returns the cluster's state, without secrets.
+	OpState = api.Declare[api.None, *cluster.State]("GET "+Prefix+"/state", right.Command)
+	// OpCommand executes a command, and returns once the node has applied it. It also needs the
+	// command's own right.
+	OpCommand = api.Declare[cluster.Command, cluster.Result]("POST "+Prefix+"/commands", right.Status)
+	// OpRenew renews the certificate of the calling node, given a signing request.
+	OpRenew = api.Declare[string, api.CertificateResult]("POST "+Prefix+"/certificate", right.Renew)
+	// OpCanServe reports whether the node could serve a volume with this configuration.
+	OpCanServe = api.Declare[config.VolumeSpec, []api.ServeCheck]("POST "+Prefix+"/can-serve", right.Command)
+	// OpCopies describes the node's replicas as candidates for continuing without the others.
+	OpCopies = api.Declare[api.None, []api.LastCopy]("GET "+Prefix+"/copies", right.Command)
+	// OpLeader returns the leader of a volume that has a replica on the node.
+	OpLeader = api.Declare[LeaderOptions, LeaderResult]("GET "+Prefix+"/volumes/{volume}/leader", right.Command)
+	// OpBlocks streams the file data that another replica asks for (heal.Healer.Supply).
+	OpBlocks = api.Declare[BlocksOptions, api.Stream]("POST "+Prefix+"/blocks", right.Command, api.Upload)
+	// OpDeliver sends a message to a channel in the node's own copy of the configuration.
+	OpDeliver = api.Declare[api.Notification, api.Delivery]("POST "+Prefix+"/channels/{channel}", right.Command)
+	// OpCheckRepository tries out a backup job's repository.
+	OpCheckRepository = api.Declare[api.RepositoryCheck, api.None]("POST "+Prefix+"/repository", right.Command)
+)
 
-// Replicas answers questions about a node's own replicas.
-type Replicas interface {
-	// Leader returns the leader of a volume that has a replica on this node. It blocks for up to a
-	// few seconds, until the leader's node ID differs from the known argument.
-	Leader(ctx context.Context, volume string, known uint64) (api.LeaderResult, error)
-	// Blocks writes the file data that another replica of a volume asks for (heal.Healer.Supply).
-	Blocks(ctx context.Context, volume uint32, request io.Reader, w io.Writer) error
-	// Copies describes the replicas as candidates for continuing without the other replicas.
-	Copies() []api.LastCopy
-}
+// The steps that workflows take on a volume's leader.
+var (
+	// OpTransfer moves the leadership, and returns once the new leader is serving.
+	OpTransfer = api.Declare[api.MoveRequest, api.TransferResult]("POST "+Prefix+"/volumes/{volume}/transfer", right.Command, api.Once)
+	// OpExec executes an encoded volume.Command.
+	OpExec = api.Declare[[]byte, api.None]("POST "+Prefix+"/volumes/{volume}/exec", right.Command)
+	// OpCheckExports refuses a change of exports that the volume's snapshots are in the way of.
+	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports", right.Command)
+	// OpAwaitExport waits until clients see an export as configured, or returns why they cannot.
+	OpAwaitExport = api.Declare[ExportRevision, string]("POST "+Prefix+"/volumes/{volume}/await-export", right.Command)
+)
 
-// Checker checks whether nodes could serve a volume.
-type Checker interface {
-	// CanServe asks a volume's current and potential replica nodes whether they could serve it as
-	// configured in spec. If here is set, it checks only this node.
-	CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]api.ServeCheck, error)
-}
-
-// Renewer renews the certificates of nodes.
-type Renewer interface {
-	NodeCertificate(ctx context.Context, node uint64, request string) (api.CertificateResult, error)
-}
-
-type leaderOptions struct {
+// LeaderOptions are the options of OpLeader.
+type LeaderOptions struct {
+	// Wait delays the response for up to a few seconds, while the leader is still Known.
+	Wait  bool   `json:"wait"`
 	Known uint64 `json:"known"`
 }
 
-// Routes returns the internal routes.
-func Routes(c Cluster, r Replicas, checker Checker, renewer Renewer) []apiserver.Route {
-	return []apiserver.Route{
-		apiserver.Handle("GET "+Prefix+"/state", cluster.RightCommand, func(ctx context.Context, _ api.None) (*cluster.State, error) {
-			return c.State(ctx)
-		}),
-		// The required right depends on the command.
-		apiserver.Handle("POST "+Prefix+"/commands", cluster.RightStatus, func(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
-			caller := apiserver.CallerOf(ctx)
-			if err := caller.Party.May(cmd.RequiredRight(caller.Node)); err != nil {
-				return cluster.Result{}, err
-			}
-			return c.Do(ctx, caller.Name, cmd)
-		}),
-		apiserver.Handle("POST "+Prefix+"/certificate", cluster.RightRenew, func(ctx context.Context, q api.CertificateRequest) (api.CertificateResult, error) {
-			return renewer.NodeCertificate(ctx, apiserver.CallerOf(ctx).Node, q.Request)
-		}),
-		apiserver.Handle("POST "+Prefix+"/can-serve", cluster.RightCommand, func(ctx context.Context, spec config.VolumeSpec) ([]api.ServeCheck, error) {
-			return checker.CanServe(ctx, spec, true)
-		}),
-		apiserver.Handle("GET "+Prefix+"/copies", cluster.RightCommand, func(context.Context, api.None) ([]api.LastCopy, error) {
-			return r.Copies(), nil
-		}),
-		apiserver.HandleNamed("GET "+Prefix+"/volumes/{volume}/leader", cluster.RightCommand, func(ctx context.Context, volume string, o leaderOptions) (api.LeaderResult, error) {
-			return r.Leader(ctx, volume, o.Known)
-		}),
-		{Pattern: "POST " + Prefix + "/blocks/{id}", Right: cluster.RightCommand, Serve: func(w http.ResponseWriter, req *http.Request) { serveBlocks(r, w, req) }},
-	}
+// LeaderResult identifies a volume's leader, as reported by a node that holds a replica.
+type LeaderResult struct {
+	ID   uint32 `json:"id"`   // volume ID
+	Node uint64 `json:"node"` // the leader's node ID, or 0 if there is none
+	Term uint64 `json:"term"` // the term that the answer applies to
 }
 
-// serveBlocks streams blocks. The caller notices an error after the first byte by the answers that
-// are missing.
-func serveBlocks(r Replicas, w http.ResponseWriter, req *http.Request) {
-	id, err := strconv.ParseUint(req.PathValue("id"), 10, 32)
-	if err != nil {
-		apiserver.Answer(w, nil, api.Errorf(http.StatusBadRequest, "invalid volume ID: %v", err))
-		return
-	}
-	w.Header().Set("Content-Type", "application/octet-stream")
-	out := &countingWriter{w: w}
-	buffered := bufio.NewWriterSize(out, 64<<10)
-	if err = r.Blocks(req.Context(), uint32(id), req.Body, buffered); err == nil {
-		_ = buffered.Flush() // a failure means that the caller is gone
-	} else if out.bytes == 0 {
-		apiserver.Answer(w, nil, err)
-	}
+// BlocksOptions are the options of OpBlocks.
+type BlocksOptions struct {
+	Volume uint64 `json:"volume"` // its ID
 }
 
-type countingWriter struct {
-	w     io.Writer
-	bytes int
+// ExportsChange lists the paths that are to be exported, and those that no longer are.
+type ExportsChange struct {
+	Add    []string `json:"add,omitempty"`
+	Remove []string `json:"remove,omitempty"`
 }
 
-func (c *countingWriter) Write(b []byte) (int, error) {
-	c.bytes += len(b)
-	return c.w.Write(b)
+// ExportRevision is an export as of a revision of the configuration.
+type ExportRevision struct {
+	Path     string `json:"path"`
+	Revision uint64 `json:"revision"`
 }
+
+// StatusBusy is the status of a step that will succeed once background work is done.
+const StatusBusy = http.StatusLocked
 
 // Client calls the internal and the public routes of one node.
 type Client struct {
@@ -139,40 +109,20 @@ func newClient(conn *api.Conn) *Client { return &Client{Client: (*client.Client)
 
 // State returns the cluster's state, without secrets.
 func (c *Client) State(ctx context.Context) (*cluster.State, error) {
-	return api.Call[*cluster.State](ctx, c.Conn, http.MethodGet, Prefix+"/state", nil)
+	return OpState.Call(ctx, c.Conn, api.None{})
 }
 
 // Do executes a cluster command and returns once the node has applied it. A command that the state
 // machine rejects yields a *cluster.Error.
 func (c *Client) Do(ctx context.Context, cmd cluster.Command) (cluster.Result, error) {
-	r, err := api.Call[cluster.Result](ctx, c.Conn, http.MethodPost, Prefix+"/commands", cmd)
+	r, err := OpCommand.Call(ctx, c.Conn, cmd)
 	if err == nil {
 		err = r.Err()
 	}
 	return r, err
 }
 
-// NodeCertificate renews the certificate of the calling node.
-func (c *Client) NodeCertificate(ctx context.Context, request string) (api.CertificateResult, error) {
-	return api.Call[api.CertificateResult](ctx, c.Conn, http.MethodPost, Prefix+"/certificate", api.CertificateRequest{Request: request})
-}
-
-// CanServe asks whether the node could serve a volume as configured in spec.
-func (c *Client) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.ServeCheck, error) {
-	return api.Call[[]api.ServeCheck](ctx, c.Conn, http.MethodPost, Prefix+"/can-serve", spec)
-}
-
-// Copies calls Replicas.Copies on the node.
-func (c *Client) Copies(ctx context.Context) ([]api.LastCopy, error) {
-	return api.Call[[]api.LastCopy](ctx, c.Conn, http.MethodGet, Prefix+"/copies", nil)
-}
-
-// Leader calls Replicas.Leader on the node.
-func (c *Client) Leader(ctx context.Context, volume string, known uint64) (api.LeaderResult, error) {
-	return api.Call[api.LeaderResult](ctx, c.Conn, http.MethodGet, Prefix+"/volumes/"+url.PathEscape(volume)+"/leader", leaderOptions{known})
-}
-
-// Blocks calls Replicas.Blocks on the node. The caller must close the result.
+// Blocks calls OpBlocks. The caller must close the result.
 func (c *Client) Blocks(ctx context.Context, volume uint32, request []byte) (io.ReadCloser, error) {
-	return c.Conn.Send(ctx, http.MethodPost, fmt.Sprintf("%s/blocks/%d", Prefix, volume), bytes.NewReader(request), nil)
+	return OpBlocks.Open(ctx, c.Conn, "", BlocksOptions{uint64(volume)}, bytes.NewReader(request), nil)
 }

@@ -2,7 +2,6 @@ package peerapi
 
 import (
 	"context"
-	"net/http"
 	"time"
 
 	"holdfast/client/api"
@@ -47,8 +46,8 @@ func (c *Client) Status(ctx context.Context, local bool) (api.Status, error) {
 	if !c.distrusted {
 		return c.Client.Status(ctx, local)
 	}
-	said, err := api.Call[witnessStatus](ctx, c.Conn, http.MethodGet, "/v1/status", api.StatusOptions{Local: local})
-	if err != nil {
+	var said witnessStatus
+	if err := c.Conn.Call(ctx, api.OpStatus.Operation, "", api.StatusOptions{Local: local}, &said); err != nil {
 		return api.Status{}, err
 	}
 	s := api.Status{Release: said.Release, Started: encodable(said.Started), Time: encodable(said.Time), ClusterLeader: said.ClusterLeader}

@@ -12,6 +12,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -27,8 +28,6 @@ import (
 
 // fakeNode echoes requests in its responses.
 type fakeNode struct {
-	Leaders // nil, like Monitor; covers the methods that no test calls
-	Monitor
 	err error
 }
 
@@ -39,12 +38,12 @@ func (f fakeNode) Status(_ context.Context, local bool) api.Status {
 	return api.Status{Node: "a", ID: 1, Nodes: []api.NodeStatus{{Name: "b"}}}
 }
 
-func (f fakeNode) Check(_ context.Context, by, volume string) (api.CheckResult, error) {
+func (f fakeNode) Check(_ context.Context, volume string, _ api.None) (api.CheckResult, error) {
 	return api.CheckResult{Volume: volume, Equal: true, Replicas: []api.ReplicaDigest{{Node: "a", Index: 7, Digest: "00"}}}, f.err
 }
 
-func (f fakeNode) Transfer(_ context.Context, by, volume, to string) (api.TransferResult, error) {
-	return api.TransferResult{Volume: volume, From: by, To: to, Seconds: 0.5}, f.err
+func (f fakeNode) Transfer(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
+	return api.TransferResult{Volume: volume, From: by(ctx), To: q.To, Seconds: 0.5}, f.err
 }
 
 func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
@@ -52,13 +51,6 @@ func (f fakeNode) Do(_ context.Context, by string, cmd cluster.Command) (cluster
 		return cluster.Result{Error: "that is not to be done", Code: cluster.CodeConflict}, f.err
 	}
 	return cluster.Result{Revision: 5, Number: uint64(len(by))}, f.err
-}
-
-func (f fakeNode) Events(_ context.Context, after uint64, wait bool) ([]cluster.Event, error) {
-	if after == 9 {
-		return nil, f.err
-	}
-	return []cluster.Event{{Seq: after + 1}}, f.err
 }
 
 func (f fakeNode) Backup(_ context.Context, _, volume string, o api.SaveOptions, w io.Writer) error {
@@ -82,7 +74,9 @@ func (f fakeNode) Restore(_ context.Context, _ string, spec config.VolumeSpec, o
 func (fakeNode) State(context.Context) (*cluster.State, error) { return &cluster.State{}, nil }
 
 func (f fakeNode) routes() []apiserver.Route {
-	return Routes(Backend{Env: workflow.Env{Cluster: f}, Leaders: f, Monitor: f, Backups: f})
+	routes := Routes(Backend{Env: workflow.Env{Cluster: f}, Backups: f})
+	routes = slices.DeleteFunc(routes, func(rt apiserver.Route) bool { return rt.Operation == api.OpMoveVolume.Operation })
+	return append(routes, apiserver.HandleNamed(api.OpCheck, f.Check), apiserver.HandleNamed(api.OpMoveVolume, f.Transfer))
 }
 
 func quiet() *slog.Logger { return slog.New(slog.NewTextHandler(io.Discard, nil)) }
@@ -160,11 +154,6 @@ func TestRequests(t *testing.T) {
 	if _, err := c.EndMaintenance(ctx); !errors.As(err, &e) || e.Status != http.StatusConflict {
 		t.Errorf("a refused change: %v", err)
 	}
-	for after, want := range map[uint64]int{3: 1, 9: 0} {
-		if list, err := c.Events(ctx, after, true); err != nil || len(list) != want || list == nil {
-			t.Errorf("events after %d: %v, %v", after, list, err)
-		}
-	}
 	r, err := c.SaveVolume(ctx, "v", api.SaveOptions{KeptDir: "7", Here: true})
 	if err != nil {
 		t.Fatal(err)
@@ -235,7 +224,7 @@ func TestRoutes(t *testing.T) {
 		{"POST", "/v1/volumes/v/move?to=b", 400},
 		{"GET", "/v1/status?local", 200},
 		{"GET", "/v1/status?locl", 400},
-		{"GET", "/v1/events?after=x", 400},
+		{"GET", "/v1/failovers?limit=x", 400},
 		{"GET", "/v1/openapi.json", 200},
 		{"GET", "/v1/volumes/v/move", 405},
 		{"GET", "/", 404},
@@ -255,18 +244,21 @@ func TestRoutes(t *testing.T) {
 // TestProvisioner tries every route with a token that is limited to one volume.
 func TestProvisioner(t *testing.T) {
 	ctx := apiserver.WithCaller(t.Context(), apiserver.Caller{Party: cluster.PartyProvisioner, Volume: "own"})
-	for volume, want := range map[string]string{
-		"own":   " Health Tunnel Exports Export AddExport DeleteExport UpdateExport Datasets Snapshots CreateSnapshot DeleteSnapshots Clone",
-		"other": "",
+	for volume, want := range map[string][]*api.Operation{
+		"own": {
+			api.OpHealth.Operation, api.OpTunnel.Operation, api.OpExports.Operation, api.OpExport.Operation, api.OpAddExport.Operation, api.OpDeleteExport.Operation,
+			api.OpUpdateExport.Operation, api.OpDatasets.Operation, api.OpSnapshots.Operation, api.OpCreateSnapshot.Operation, api.OpDeleteSnapshots.Operation, api.OpClone.Operation,
+		},
+		"other": nil,
 	} {
-		admitted := ""
-		for _, rt := range Routes(Backend{}) {
-			rt.Serve = func(http.ResponseWriter, *http.Request) { admitted += " " + rt.ID }
+		for _, op := range api.Operations() {
+			admitted := false
+			rt := apiserver.Route{Operation: op, Serve: func(http.ResponseWriter, *http.Request) { admitted = true }}
 			method, path, _ := strings.Cut(strings.Replace(rt.Pattern, "{"+rt.Wildcard()+"}", volume, 1), " ")
 			apiserver.Handler([]apiserver.Route{rt}).ServeHTTP(httptest.NewRecorder(), httptest.NewRequestWithContext(ctx, method, path, nil))
-		}
-		if admitted != want {
-			t.Errorf("volume %s: admitted%s", volume, admitted)
+			if admitted != slices.Contains(want, op) {
+				t.Errorf("volume %s: %s: admitted is %t", volume, op.Pattern, admitted)
+			}
 		}
 	}
 }

@@ -28,15 +28,10 @@ type sharedStatus struct {
 
 // Status implements workflow.Cluster. A caller that may act on the status gets a fresh one.
 func (b *sharedStatus) Status(ctx context.Context, local bool) api.Status {
-	if local || !readOnly(ctx) {
+	if local || !apiserver.CallerOf(ctx).ReadOnly() {
 		return b.Cluster.Status(ctx, local)
 	}
 	return b.get(ctx)
-}
-
-func readOnly(ctx context.Context) bool {
-	party := apiserver.CallerOf(ctx).Party
-	return party != cluster.PartyProvisioner && party.May(cluster.RightChange) != nil
 }
 
 func (b *sharedStatus) get(ctx context.Context) api.Status {

@@ -14,7 +14,6 @@ import (
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/network/identity"
-	"holdfast/internal/network/link"
 	"holdfast/internal/raft/replica"
 )
 
@@ -74,7 +73,7 @@ func (a *Asker) ask(ctx context.Context, nodes []uint64, timeout time.Duration, 
 				if !s.Time.IsZero() {
 					all.Clocks[number] = ReadClock(sent, received, s.Time)
 				}
-			case errors.Is(err, link.ErrCertificate):
+			case errors.Is(err, identity.ErrCertificate):
 				all.Refused = append(all.Refused, number)
 			case errors.Is(err, identity.ErrExpired):
 				all.Expired = append(all.Expired, number)

@@ -23,9 +23,6 @@ import (
 	"holdfast/internal/base/wait"
 )
 
-// Pattern is the route's pattern.
-const Pattern = "GET /v1/volumes/{volume}/tunnel"
-
 // writeTimeout limits each write before NFS begins.
 const writeTimeout = 10 * time.Second
 
@@ -53,8 +50,8 @@ func (c *Conn) Close() error {
 // there is no such volume.
 type Lookup func(volume string) (Server, error)
 
-// Handler returns the handler for Pattern on the named node, for at most limit tunnels at a time.
-// The caller must authorize the requests.
+// Handler returns the handler of api.OpTunnel on the named node, for at most limit tunnels at a
+// time. The caller must authorize the requests.
 func Handler(node string, limit int, lookup Lookup) http.HandlerFunc {
 	var open atomic.Int64
 	return func(w http.ResponseWriter, r *http.Request) {

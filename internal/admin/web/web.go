@@ -24,7 +24,6 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
-	"holdfast/internal/admin/tunnel"
 	"holdfast/internal/base/inbound"
 	"holdfast/internal/base/limit"
 	"holdfast/internal/base/wait"
@@ -125,7 +124,7 @@ func (s *Server) Handler(routes []apiserver.Route) http.Handler {
 	mux.HandleFunc("GET /v1/session", s.withSession(s.describe))
 	mux.HandleFunc("DELETE /v1/session", s.withSession(s.logOut))
 	public := s.authenticated(apiserver.Handler(routes))
-	mux.Handle(tunnel.Pattern, s.whileValid(public))
+	mux.Handle(api.OpTunnel.Pattern, s.whileValid(public))
 	mux.Handle("/v1/", gzhttp.GzipHandler(public))
 	mux.Handle("/", gzhttp.GzipHandler(files()))
 	sameOrigin := http.NewCrossOriginProtection()

@@ -24,9 +24,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/login"
-	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 )
 
@@ -40,9 +40,9 @@ type site struct {
 }
 
 func newSite(t *testing.T) *site {
-	s := &site{t: t, routes: publicapi.Routes(publicapi.Backend{}), state: &cluster.State{}}
-	for i := range s.routes {
-		s.routes[i].Serve = func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, apiserver.CallerOf(r.Context()).Name) }
+	s := &site{t: t, state: &cluster.State{}}
+	for _, op := range api.Operations() {
+		s.routes = append(s.routes, apiserver.Route{Operation: op, Serve: func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, apiserver.CallerOf(r.Context()).Name) }})
 	}
 	s.server = New(Config{
 		Login: login.New(identity.NewClusterKey(), func() *cluster.State { return s.state }), Certificates: newIssuer(t).node("10.0.0.1"), Port: "7423",
@@ -104,10 +104,10 @@ func TestEveryRoute(t *testing.T) {
 	admin, left := s.logIn(cluster.UserAdministrator), s.logIn(cluster.UserAdministrator)
 	s.send("DELETE /v1/session", "", left)
 	reads := func(rt apiserver.Route) bool {
-		return strings.HasPrefix(rt.Pattern, "GET ") && rt.Right != cluster.RightData
+		return strings.HasPrefix(rt.Pattern, "GET ") && rt.Right != right.Data
 	}
 	manages := func(rt apiserver.Route) bool {
-		return rt.Right != cluster.RightData && rt.Right != cluster.RightCertify
+		return rt.Right != right.Data && rt.Right != right.Certify
 	}
 	for name, tt := range map[string]struct {
 		header http.Header
@@ -147,12 +147,12 @@ func TestViewersSeeNoPasswords(t *testing.T) {
 		{Kind: cluster.EventMember, Text: `failed on node a: monitor "command mysqladmin -pSECRET ping": exit status 1`},
 	}
 	s.handler = s.server.Handler([]apiserver.Route{
-		apiserver.Handle("GET /v1/groups", cluster.RightRead, func(ctx context.Context, none api.None) (api.None, error) {
+		apiserver.Handle(api.Declare[api.None, api.None]("GET /v1/groups", right.Read), func(ctx context.Context, none api.None) (api.None, error) {
 			apiserver.Progress(ctx, s.state.Events[1].Text)
 			return none, api.Errorf(http.StatusConflict, "the group %s", s.state.Events[1].Text)
 		}),
-		apiserver.Handle("GET /v1/events", cluster.RightRead, func(context.Context, api.None) ([]cluster.Event, error) { return s.state.Events, nil }),
-		apiserver.Handle("GET /v1/config", cluster.RightRead, func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
+		apiserver.Handle(api.OpEvents, func(context.Context, api.EventOptions) ([]cluster.Event, error) { return s.state.Events, nil }),
+		apiserver.Handle(api.Declare[api.None, *config.Spec]("GET /v1/config", right.Read), func(context.Context, api.None) (*config.Spec, error) { return s.state.Spec(), nil }),
 	})
 	viewer, admin := s.send("GET /v1/config", "", s.token(cluster.UserViewer)), s.send("GET /v1/config", "", s.token(cluster.UserAdministrator))
 	if want := `{"name":"a","fence":{"agent":"fence_ipmilan","with":["ip=10.0.9.1","password=[hidden]","community=[hidden]"]}}`; !strings.Contains(viewer.Body.String(), want) {

@@ -25,6 +25,18 @@ type Access struct {
 	Issuer Issuer
 }
 
+// Routes returns the routes of the operations.
+func (a Access) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.Handle(api.OpTokens, a.Tokens),
+		apiserver.Handle(api.OpCreateToken, a.CreateToken),
+		apiserver.HandleNamed(api.OpDeleteToken, a.DeleteToken),
+		apiserver.Handle(api.OpCertificates, a.Certificates),
+		apiserver.Handle(api.OpCreateCertificate, a.CreateCertificate),
+		apiserver.HandleNamed(api.OpRevoke, a.Revoke),
+	}
+}
+
 // Tokens returns the unused tokens.
 func (a Access) Tokens(ctx context.Context, _ api.None) ([]api.Token, error) {
 	s, err := a.Cluster.State(ctx)

@@ -65,7 +65,7 @@ func (w Volumes) checkTakeOver(ctx context.Context, state *cluster.State, q *api
 	if q.Force {
 		return nil
 	}
-	all, err := w.Datasets.List(ctx, q.Spec.Name, api.DatasetOptions{})
+	all, err := onLeader(ctx, w.Env, api.OpDatasets, q.Spec.Name, api.DatasetOptions{})
 	filled := slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Used.Files > 1 })
 	if err == nil && (!filled || slices.ContainsFunc(all, func(d api.Dataset) bool { return d.Operation != nil && !d.Mirror })) {
 		return conflict("nothing was changed, because volume %s is empty or still being restored, and its backups would make the existing ones expire: finish `holdfast backup restore` first, or add --force", q.Spec.Name)

@@ -8,46 +8,11 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/volume"
 )
-
-// Step is a request to a volume's leader. After a failover, it is repeated on the next leader. It
-// fails with status 503 if no node serves the volume.
-type Step[O, T any] func(ctx context.Context, volume string, o O) (T, error)
-
-// Datasets holds the steps that read and change a volume's datasets.
-type Datasets struct {
-	Exec      Step[volume.Command, api.None]
-	List      Step[api.DatasetOptions, []api.Dataset]
-	Snapshots Step[api.SnapshotOptions, []api.Snapshot]
-	Owners    Step[api.UsageOptions, []api.OwnerUsage]
-	Diff      Step[api.DiffOptions, api.Diff]
-	Health    Step[api.None, api.Health]
-	// CheckExports refuses a change of exports that a volume's snapshots are in the way of.
-	CheckExports Step[ExportsChange, api.None]
-	// AwaitExport waits until clients see an export as configured, or returns why they cannot.
-	AwaitExport Step[ExportRevision, string]
-	// Record records an event in the background, because snapshots must not depend on the cluster's
-	// majority.
-	Record func(e cluster.Event)
-}
-
-// ExportsChange lists the paths that are to be exported, and those that no longer are.
-type ExportsChange struct {
-	Add    []string `json:"add,omitempty"`
-	Remove []string `json:"remove,omitempty"`
-}
-
-// ExportRevision is an export as of a revision of the configuration.
-type ExportRevision struct {
-	Path     string `json:"path"`
-	Revision uint64 `json:"revision"`
-}
-
-// StatusBusy is the status of a step that will succeed once background work is done.
-const StatusBusy = http.StatusLocked
 
 const (
 	// firstPoll is the first interval of a wait for background work. It doubles up to Env.Poll.
@@ -61,13 +26,13 @@ const (
 // exec executes a command on a volume, and waits while the volume is too busy for it.
 func (w Volumes) exec(ctx context.Context, name string, cmd volume.Command) error {
 	for began, pause := time.Now(), firstPoll; ; pause = min(2*pause, w.Poll) {
-		_, err := w.Datasets.Exec(ctx, name, cmd)
+		_, err := onLeader(ctx, w.Env, peerapi.OpExec, name, cmd.Encode())
 		switch {
 		case err == nil:
 			return nil
 		case apiserver.StatusOf(err) == http.StatusServiceUnavailable:
 			return fmt.Errorf("it is not known whether this took effect, because %w", err)
-		case apiserver.StatusOf(err) != StatusBusy || time.Since(began) > busyTimeout || ctx.Err() != nil:
+		case apiserver.StatusOf(err) != peerapi.StatusBusy || time.Since(began) > busyTimeout || ctx.Err() != nil:
 			return err
 		}
 		apiserver.Progress(ctx, "waiting: "+err.Error())
@@ -79,7 +44,7 @@ func (w Volumes) exec(ctx context.Context, name string, cmd volume.Command) erro
 func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) error {
 	moving := time.Now()
 	for pause := firstPoll; ; pause = min(2*pause, w.Poll) {
-		list, err := w.Datasets.List(ctx, name, api.DatasetOptions{Path: path})
+		list, err := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: path})
 		if err != nil {
 			return err
 		}
@@ -103,13 +68,5 @@ func (w Volumes) awaitOperation(ctx context.Context, name, path, id string) erro
 
 // record records what the caller did to a volume's data.
 func (w Volumes) record(ctx context.Context, name, format string, args ...any) {
-	w.Datasets.Record(cluster.Event{Kind: cluster.EventData, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
-}
-
-// Usage returns what each user and group stores in an export.
-func (w Volumes) Usage(ctx context.Context, name string, o api.UsageOptions) ([]api.OwnerUsage, error) {
-	if o.Path == "" {
-		return nil, invalid("specify the path of an export")
-	}
-	return w.Datasets.Owners(ctx, name, o)
+	w.Record(cluster.Event{Kind: cluster.EventData, Volume: name, By: by(ctx), Text: fmt.Sprintf(format, args...)})
 }

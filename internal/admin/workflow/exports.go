@@ -9,11 +9,23 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
 	"holdfast/internal/wire/exportfs"
 )
+
+// ExportRoutes returns the routes of the operations on exports.
+func (w Volumes) ExportRoutes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.HandleNamed(api.OpExports, w.Exports),
+		apiserver.HandleNamed(api.OpExport, w.Export),
+		apiserver.HandleNamed(api.OpAddExport, w.AddExport),
+		apiserver.HandleNamed(api.OpDeleteExport, w.DeleteExport),
+		apiserver.HandleNamed(api.OpUpdateExport, w.UpdateExport),
+	}
+}
 
 // Exports returns a volume's exports.
 func (w Volumes) Exports(ctx context.Context, name string, _ api.None) ([]config.Export, error) {
@@ -86,9 +98,9 @@ func (w Volumes) checkExport(ctx context.Context, spec *config.VolumeSpec, set *
 	case err != nil:
 		return err
 	case set.Add:
-		return w.checkDatasets(ctx, spec.Name, ExportsChange{Add: []string{set.Path}})
+		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Add: []string{set.Path}})
 	case set.Export == nil:
-		return w.checkDatasets(ctx, spec.Name, ExportsChange{Remove: []string{set.Path}})
+		return w.checkDatasets(ctx, spec.Name, peerapi.ExportsChange{Remove: []string{set.Path}})
 	}
 	return nil
 }
@@ -104,7 +116,7 @@ func (w Volumes) commitExport(ctx context.Context, before *config.VolumeSpec, se
 	}
 	limited, cancel := context.WithTimeout(ctx, effectTimeout)
 	defer cancel()
-	switch problem, err := w.Datasets.AwaitExport(limited, set.Volume, ExportRevision{Path: set.Path, Revision: c.Revision}); {
+	switch problem, err := onLeader(limited, w.Env, peerapi.OpAwaitExport, set.Volume, peerapi.ExportRevision{Path: set.Path, Revision: c.Revision}); {
 	case err != nil:
 		c.Warnings = []string{"volume " + set.Volume + ": the change is accepted, but clients do not see it yet; see `holdfast status`"}
 	case problem != "" && set.Add:
@@ -121,20 +133,20 @@ const checkTimeout = 2 * time.Second
 
 // checkDatasets refuses a change of exports that a volume's snapshots are in the way of. What it
 // misses, the status reports.
-func (w Volumes) checkDatasets(ctx context.Context, name string, c ExportsChange) error {
+func (w Volumes) checkDatasets(ctx context.Context, name string, c peerapi.ExportsChange) error {
 	if len(c.Add)+len(c.Remove) == 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	if _, err := w.Datasets.CheckExports(ctx, name, c); apiserver.StatusOf(err) == http.StatusConflict {
+	if _, err := onLeader(ctx, w.Env, peerapi.OpCheckExports, name, c); apiserver.StatusOf(err) == http.StatusConflict {
 		return conflict("nothing was changed in volume %s: %v", name, err)
 	}
 	return nil
 }
 
 // exportsChange compares the paths that two configurations export.
-func exportsChange(old, next *config.VolumeSpec) ExportsChange {
+func exportsChange(old, next *config.VolumeSpec) peerapi.ExportsChange {
 	only := func(in, notIn *config.VolumeSpec) []string {
 		others := notIn.ExportPaths()
 		slices.Sort(others)
@@ -143,7 +155,7 @@ func exportsChange(old, next *config.VolumeSpec) ExportsChange {
 			return found
 		})
 	}
-	return ExportsChange{Add: only(next, old), Remove: only(old, next)}
+	return peerapi.ExportsChange{Add: only(next, old), Remove: only(old, next)}
 }
 
 // checkUnlocked refuses the deletion of a volume that has a locked snapshot. A volume that no node
@@ -152,7 +164,7 @@ func (w Volumes) checkUnlocked(ctx context.Context, name string) error {
 	if v := w.status(ctx).Volume(name); v == nil || v.Leader == "" {
 		return nil
 	}
-	all, err := w.Datasets.Snapshots(ctx, name, api.SnapshotOptions{})
+	all, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{})
 	if apiserver.StatusOf(err) == http.StatusServiceUnavailable {
 		return ctx.Err()
 	}
@@ -186,7 +198,7 @@ func (w Volumes) destroy(ctx context.Context, name, path string) (api.Change, er
 	}
 	limited, cancel := context.WithTimeout(ctx, serveTimeout)
 	defer cancel()
-	if _, err = w.Datasets.AwaitExport(limited, name, ExportRevision{Path: path, Revision: c.Revision}); err == nil {
+	if _, err = onLeader(limited, w.Env, peerapi.OpAwaitExport, name, peerapi.ExportRevision{Path: path, Revision: c.Revision}); err == nil {
 		err = unlessGone(w.exec(ctx, name, volume.Command{Destroy: &volume.Destroy{Path: path}}))
 	}
 	if err != nil {
@@ -206,7 +218,7 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 			return conflict("nothing was deleted, because the export %s lies in %s: remove it first", inner, path)
 		}
 	}
-	held, err := w.Datasets.List(ctx, spec.Name, api.DatasetOptions{Path: path, Below: true})
+	held, err := onLeader(ctx, w.Env, api.OpDatasets, spec.Name, api.DatasetOptions{Path: path, Below: true})
 	if err != nil {
 		return err
 	}
@@ -221,7 +233,7 @@ func (w Volumes) checkDestroy(ctx context.Context, spec *config.VolumeSpec, path
 		if d.Snapshots == 0 {
 			continue
 		}
-		snapshots, err := w.Datasets.Snapshots(ctx, spec.Name, api.SnapshotOptions{Path: d.Path})
+		snapshots, err := onLeader(ctx, w.Env, api.OpSnapshots, spec.Name, api.SnapshotOptions{Path: d.Path})
 		if err == nil {
 			err = refuseLocked(snapshots)
 		}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
 )
@@ -22,6 +23,20 @@ const stuckAfter = 5 * time.Second
 
 // Groups implements the operations on failover groups.
 type Groups struct{ Env }
+
+// Routes returns the routes of the operations.
+func (w Groups) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.Handle(api.OpGroups, w.List),
+		apiserver.Handle(api.OpCreateGroup, w.Create),
+		apiserver.HandleNamed(api.OpGroup, w.Get),
+		apiserver.HandleNamed(api.OpUpdateGroup, w.Update),
+		apiserver.HandleNamed(api.OpDeleteGroup, w.Delete),
+		apiserver.HandleNamed(api.OpMoveGroup, w.Move),
+		apiserver.HandleNamed(api.OpRetryGroup, w.Retry),
+		apiserver.HandleNamed(api.OpRecoverGroup, w.Recover),
+	}
+}
 
 // List returns the failover groups.
 func (w Groups) List(ctx context.Context, _ api.None) ([]api.GroupStatus, error) {

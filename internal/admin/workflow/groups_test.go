@@ -73,7 +73,7 @@ func TestMoveThatEndsElsewhere(t *testing.T) {
 		for next, want := range map[uint64]string{2: "not running after 10m", 0: "on node a, not on node b"} {
 			f.state.Failover = []cluster.FailoverGroup{{Holder: 1, Next: next}}
 			f.state.Failover[0].Spec.Name = "nfs"
-			if _, err := (Groups{Env{f, DefaultPoll}}).awaitRunning(t.Context(), "nfs", "b"); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := (Groups{Env{Cluster: f, Poll: DefaultPoll}}).awaitRunning(t.Context(), "nfs", "b"); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("with next node %d: got %v, want %q", next, err, want)
 			}
 		}

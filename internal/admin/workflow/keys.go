@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 )
@@ -20,6 +21,14 @@ type Keyring interface {
 type Keys struct {
 	Env
 	Keyring Keyring
+}
+
+// Routes returns the routes of the operations.
+func (k Keys) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.HandleNamed(api.OpKeys, k.Get),
+		apiserver.HandleNamed(api.OpSetKeys, k.Set),
+	}
 }
 
 // Get describes the keys of a volume.

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 )
 
@@ -21,6 +22,18 @@ type Pair interface {
 type Nodes struct {
 	Env
 	Pair Pair
+}
+
+// Routes returns the routes of the operations.
+func (n Nodes) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.Handle(api.OpNodes, n.List),
+		apiserver.HandleNamed(api.OpSetNode, n.Set),
+		apiserver.HandleNamed(api.OpRemoveNode, n.Remove),
+		apiserver.HandleNamed(api.OpStandby, n.Standby),
+		apiserver.HandleNamed(api.OpResume, n.Resume),
+		apiserver.HandleNamed(api.OpConfirmOff, n.ConfirmOff),
+	}
 }
 
 // List returns the nodes.

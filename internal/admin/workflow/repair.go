@@ -1,6 +1,7 @@
 package workflow
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -9,32 +10,38 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/report"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/config"
 )
 
-// Leaders runs operations on a volume's leader, wherever it is. by names the caller.
-type Leaders interface {
-	// Check compares the replicas of a volume.
-	Check(ctx context.Context, by, volume string) (api.CheckResult, error)
-	// Transfer moves the leadership of a volume to the named node, or to the best node if to is
-	// empty. It returns once the new leader is serving.
-	Transfer(ctx context.Context, by, volume, to string) (api.TransferResult, error)
-}
-
 // Replicas implements the operations on a volume's replicas.
-type Replicas struct {
-	Env
-	Leaders Leaders
+type Replicas struct{ Env }
+
+// Routes returns the routes of the operations.
+func (r Replicas) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.HandleNamed(api.OpMoveVolume, r.Move),
+		apiserver.HandleNamed(api.OpDrill, r.Drill),
+		apiserver.HandleNamed(api.OpRepair, r.Repair),
+	}
 }
 
 // Move moves a volume's leadership.
 func (r Replicas) Move(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
-	res, err := r.move(ctx, volume, q)
+	_, v, err := r.volume(ctx, volume)
 	if err != nil {
-		return res, err
+		return api.TransferResult{}, err
 	}
-	if _, v, err := r.volume(ctx, volume); err != nil || v.Spec.Address.Agent == "" {
-		return res, nil
+	var res api.TransferResult
+	if v.OnGroup() {
+		res, err = r.moveWithGroup(ctx, &v.Spec, q)
+	} else {
+		res, err = onLeader(ctx, r.Env, peerapi.OpTransfer, volume, q)
+	}
+	if err != nil || v.Spec.Address.Agent == "" {
+		return res, err
 	}
 	began := time.Now()
 	err = r.await(ctx, func(s *api.Status) (string, error) {
@@ -48,18 +55,39 @@ func (r Replicas) Move(ctx context.Context, volume string, q api.MoveRequest) (a
 	return res, err
 }
 
-func (r Replicas) move(ctx context.Context, volume string, q api.MoveRequest) (api.TransferResult, error) {
-	return r.Leaders.Transfer(ctx, by(ctx), volume, q.To)
-}
+// successorTimeout is how long a move waits for an obstacle to clear. A node reports every five
+// seconds whether it can run a group, so a reported obstacle may be up to five seconds old.
+const successorTimeout = 7 * time.Second
 
-// Check compares a volume's replicas.
-func (r Replicas) Check(ctx context.Context, volume string, _ api.None) (api.CheckResult, error) {
-	return r.Leaders.Check(ctx, by(ctx), volume)
+// moveWithGroup moves the group whose storage holds a volume.
+func (r Replicas) moveWithGroup(ctx context.Context, spec *config.VolumeSpec, q api.MoveRequest) (api.TransferResult, error) {
+	res, asked := api.TransferResult{Volume: spec.Name}, time.Now()
+	err := r.await(ctx, func(s *api.Status) (string, error) {
+		g := cmp.Or(s.GroupNamed(spec.Group), &api.GroupStatus{})
+		res.From, res.To = g.Node, cmp.Or(q.To, bestNode(s, spec.Group))
+		switch {
+		case g.Node == "":
+			return "", conflict("volume %s moves with group %s, which is not running: %s", spec.Name, spec.Group, g.Plan)
+		case res.To == g.Node, slices.Contains(g.EligibleNodes, res.To) && !report.InStandby(s, res.To):
+			return "", nil
+		case len(g.Obstacles) > 0 && time.Since(asked) < successorTimeout:
+			return "waiting until another node can run group " + g.Name, nil
+		}
+		return "", conflict("volume %s moves with group %s, which cannot move to %s now: %s. See `holdfast explain %[2]s --without %[5]s`",
+			spec.Name, g.Name, cmp.Or(q.To, "another node"), cmp.Or(strings.Join(g.Obstacles, "; "), "it is in standby, or not among the group's nodes"), g.Node)
+	})
+	if err != nil || res.To == res.From {
+		return res, err
+	}
+	began := time.Now()
+	_, err = Groups(r).Move(ctx, spec.Group, api.MoveRequest{To: res.To})
+	res.Seconds = time.Since(began).Seconds()
+	return res, err
 }
 
 // Repair compares a volume's replicas, rebuilds the wrong ones one at a time, and compares again.
 func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest) (res api.Repair, err error) {
-	if res.Check, err = r.Check(ctx, volume, api.None{}); err != nil {
+	if res.Check, err = onLeader(ctx, r.Env, api.OpCheck, volume, api.None{}); err != nil {
 		return res, err
 	}
 	if res.Check.Equal {
@@ -104,7 +132,7 @@ func (r Replicas) Repair(ctx context.Context, volume string, q api.RepairRequest
 			}
 		}
 	}
-	res.Check, err = r.Check(ctx, volume, api.None{})
+	res.Check, err = onLeader(ctx, r.Env, api.OpCheck, volume, api.None{})
 	return res, err
 }
 

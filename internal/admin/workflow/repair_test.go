@@ -70,14 +70,14 @@ type rebuilder struct {
 
 const rebuildQueries = 5
 
-func (r *rebuilder) Check(context.Context, string, string) (api.CheckResult, error) {
+func (r *rebuilder) onLeader(_ context.Context, _ *api.Operation, _ string, options, result any) error {
+	if q, ok := options.(api.MoveRequest); ok {
+		r.steps, r.leader = append(r.steps, "move to "+q.To), q.To
+		return nil
+	}
 	r.steps = append(r.steps, "check")
-	return api.CheckResult{Volume: "v", Equal: r.queries >= rebuildQueries, Replicas: []api.ReplicaDigest{{Node: "a", Digest: "1"}, {Node: "b", Digest: "2"}}}, nil
-}
-
-func (r *rebuilder) Transfer(_ context.Context, _, _, to string) (api.TransferResult, error) {
-	r.steps, r.leader = append(r.steps, "move to "+to), to
-	return api.TransferResult{}, nil
+	*result.(*api.CheckResult) = api.CheckResult{Volume: "v", Equal: r.queries >= rebuildQueries, Replicas: []api.ReplicaDigest{{Node: "a", Digest: "1"}, {Node: "b", Digest: "2"}}}
+	return nil
 }
 
 func (r *rebuilder) Do(ctx context.Context, by string, cmd cluster.Command) (cluster.Result, error) {
@@ -96,7 +96,7 @@ func (r *rebuilder) Status(context.Context, bool) api.Status {
 func TestRepair(t *testing.T) {
 	r := &rebuilder{leader: "a"}
 	r.state.Volumes = []cluster.Volume{{Spec: config.NewVolume("v")}}
-	replicas := Replicas{Env{Cluster: r}, r}
+	replicas := Replicas{Env{Cluster: r, OnLeader: r.onLeader}}
 	_, err := replicas.Repair(t.Context(), "v", api.RepairRequest{})
 	if refusal, ok := errors.AsType[*api.Error](err); !ok || refusal.Check == nil {
 		t.Errorf("without a wrong copy: %v", err)

@@ -41,7 +41,7 @@ func (w Volumes) checkServe(ctx context.Context, force bool, specs ...*config.Vo
 }
 
 func (w Volumes) askServe(ctx context.Context, spec *config.VolumeSpec) (warnings []string, err error) {
-	all, err := w.Checker.CanServe(ctx, *spec, false)
+	all, err := w.Checker.CanServe(ctx, *spec)
 	if err != nil {
 		return nil, err
 	}

@@ -23,6 +23,17 @@ const (
 	maxLockYears = 30
 )
 
+// SnapshotRoutes returns the routes of the operations on snapshots.
+func (w Volumes) SnapshotRoutes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.HandleNamed(api.OpCreateSnapshot, w.CreateSnapshot),
+		apiserver.HandleNamed(api.OpDeleteSnapshots, w.DeleteSnapshots),
+		apiserver.HandleNamed(api.OpLockSnapshot, w.LockSnapshot),
+		apiserver.HandleNamed(api.OpRollback, w.Rollback),
+		apiserver.HandleNamed(api.OpClone, w.Clone),
+	}
+}
+
 // CreateSnapshot takes a snapshot of one export, or of all at one instant.
 func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.SnapshotRequest) ([]api.Snapshot, error) {
 	create := &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: q.Name, ID: rand.Text()}}
@@ -64,7 +75,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 		where = "all exports"
 	}
 	w.record(ctx, name, "snapshot %s of %s was taken%s", create.Name, where, lock)
-	taken, err := w.Datasets.Snapshots(ctx, name, api.SnapshotOptions{Path: q.Path, Name: create.Name})
+	taken, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: q.Path, Name: create.Name})
 	if err != nil {
 		return nil, fmt.Errorf("snapshot %s was taken, but %w", create.Name, err)
 	}
@@ -74,7 +85,7 @@ func (w Volumes) CreateSnapshot(ctx context.Context, name string, q api.Snapshot
 // refuseMirror returns an error for the read-only side of a mirror, whose next transfer must start
 // from the state that the other cluster has sent.
 func (w Volumes) refuseMirror(ctx context.Context, name, path string) error {
-	list, err := w.Datasets.List(ctx, name, api.DatasetOptions{Path: path})
+	list, err := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: path})
 	if err == nil && list[0].Mirror {
 		return conflict("%s is a mirror, which only the other cluster changes: clone one of its snapshots, or promote it", path)
 	}
@@ -98,7 +109,7 @@ func (w Volumes) named(ctx context.Context, name, path, snapshot string) ([]api.
 	if snapshot == "" {
 		return nil, invalid("specify the name of a snapshot")
 	}
-	found, err := w.Datasets.Snapshots(ctx, name, api.SnapshotOptions{Path: path, Name: snapshot})
+	found, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: path, Name: snapshot})
 	if err == nil && len(found) == 0 {
 		err = api.Errorf(http.StatusNotFound, "snapshot %q not found; see `%s`", snapshot, strings.TrimSpace("holdfast snapshot list "+name+" "+path))
 	}
@@ -149,7 +160,7 @@ func (w Volumes) DeleteSnapshots(ctx context.Context, name string, o api.DeleteS
 	if o.Older {
 		doomed = nil
 		for _, last := range found {
-			all, err := w.Datasets.Snapshots(ctx, name, api.SnapshotOptions{Path: last.Path})
+			all, err := onLeader(ctx, w.Env, api.OpSnapshots, name, api.SnapshotOptions{Path: last.Path})
 			if err != nil {
 				return nil, err
 			}
@@ -270,7 +281,7 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 	// The files come first, so that no client can write to the directory while it is empty.
 	id := rand.Text()
 	if err := w.exec(ctx, name, volume.Command{Clone: &volume.Clone{Path: q.Path, Name: q.Name, To: q.To, ID: id}}); err != nil {
-		if left, _ := w.Datasets.List(ctx, name, api.DatasetOptions{Path: q.To}); len(left) > 0 && !left[0].Exported {
+		if left, _ := onLeader(ctx, w.Env, api.OpDatasets, name, api.DatasetOptions{Path: q.To}); len(left) > 0 && !left[0].Exported {
 			err = fmt.Errorf("%w. Export what is at %s with `holdfast export add`, or delete it with `holdfast export remove %s %[2]s --delete-data`", err, q.To, name)
 		}
 		return api.Change{}, err
@@ -284,12 +295,4 @@ func (w Volumes) Clone(ctx context.Context, name string, q api.CloneRequest) (ap
 		return c, fmt.Errorf("the clone has begun, but %w", err)
 	}
 	return c, nil
-}
-
-// Diff compares a snapshot with another, or with the current files.
-func (w Volumes) Diff(ctx context.Context, name string, o api.DiffOptions) (api.Diff, error) {
-	if o.Path == "" || o.From == "" {
-		return api.Diff{}, invalid("specify the path of an export and the name of a snapshot")
-	}
-	return w.Datasets.Diff(ctx, name, o)
 }

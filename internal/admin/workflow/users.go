@@ -32,6 +32,18 @@ type Users struct {
 	Page    Page
 }
 
+// Routes returns the routes of the operations.
+func (u Users) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.Handle(api.OpUsers, u.List),
+		apiserver.Handle(api.OpAddUser, u.Add),
+		apiserver.HandleNamed(api.OpSetUser, u.Set),
+		apiserver.HandleNamed(api.OpRemoveUser, u.Remove),
+		apiserver.Handle(api.OpCreateLink, u.Link),
+		apiserver.Handle(api.OpEndSessions, u.EndSessions),
+	}
+}
+
 func describeUser(u cluster.User) api.User {
 	return api.User{Name: u.Name, Role: string(u.Role), Volume: u.Volume, Token: u.Token, Expires: u.Expires, Changed: u.Changed}
 }

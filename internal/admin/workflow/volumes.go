@@ -12,13 +12,14 @@ import (
 	"strings"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
 )
 
 // Checker asks a volume's current and potential nodes whether they could serve it.
 type Checker interface {
-	CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]api.ServeCheck, error)
+	CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.ServeCheck, error)
 }
 
 // Volumes implements the operations on the configuration of volumes and their exports.
@@ -26,7 +27,6 @@ type Volumes struct {
 	Env
 	Checker      Checker
 	Inspector    Inspector
-	Datasets     Datasets
 	Repositories Repositories
 	NotifyDir    string // see config.Local.NotifyDir
 }
@@ -35,6 +35,23 @@ type Volumes struct {
 type Inspector interface {
 	// Inspect returns the findings of all data nodes. It changes nothing.
 	Inspect(ctx context.Context, spec *config.Spec) []api.Finding
+}
+
+// Routes returns the routes of the operations.
+func (w Volumes) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.Handle(api.OpFailovers, w.Failovers),
+		apiserver.Handle(api.OpConfig, w.Config),
+		apiserver.Handle(api.OpApply, w.Apply),
+		apiserver.Handle(api.OpInspect, w.Inspect),
+		apiserver.Handle(api.OpStartMaintenance, w.StartMaintenance),
+		apiserver.Handle(api.OpEndMaintenance, w.EndMaintenance),
+		apiserver.Handle(api.OpVolumes, w.List),
+		apiserver.Handle(api.OpCreateVolume, w.Create),
+		apiserver.HandleNamed(api.OpVolume, w.Get),
+		apiserver.HandleNamed(api.OpUpdateVolume, w.Update),
+		apiserver.HandleNamed(api.OpDeleteVolume, w.Delete),
+	}
 }
 
 // List returns the volumes.

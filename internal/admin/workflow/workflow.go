@@ -35,6 +35,18 @@ type Cluster interface {
 type Env struct {
 	Cluster Cluster
 	Poll    time.Duration // the interval between status queries while an operation waits
+	// OnLeader runs an operation on a volume's leader, and stores what it returns in result. It
+	// fails with status 503 if no node serves the volume.
+	OnLeader func(ctx context.Context, op *api.Operation, volume string, options, result any) error
+	// Record records an event in the background, because snapshots must not depend on the cluster's
+	// majority.
+	Record func(e cluster.Event)
+}
+
+// onLeader is Env.OnLeader with static types.
+func onLeader[In, Out any](ctx context.Context, e Env, op api.Op[In, Out], volume string, options In) (result Out, err error) {
+	err = e.OnLeader(ctx, op.Operation, volume, options, &result)
+	return result, err
 }
 
 // DefaultPoll is a node's Env.Poll.

@@ -25,7 +25,7 @@ type Administered interface {
 	Config(ctx context.Context) (api.Config, error)
 	Apply(ctx context.Context, q api.ApplyRequest) (api.Change, error)
 	AddUser(ctx context.Context, q api.UserRequest) (api.UserResult, error)
-	SetUser(ctx context.Context, q api.UserRequest) (api.UserResult, error)
+	SetUser(ctx context.Context, user string, q api.UserRequest) (api.UserResult, error)
 }
 
 // Setup is what a cluster without an administrator starts with.
@@ -106,7 +106,7 @@ func (s *Setup) apply(ctx context.Context, node Administered, formed bool) error
 		return err
 	}
 	if _, err = node.AddUser(ctx, q); hasStatus(err, http.StatusConflict) {
-		_, err = node.SetUser(ctx, q)
+		_, err = node.SetUser(ctx, q.Name, q)
 	}
 	if err != nil {
 		return fmt.Errorf("set the token of user %s: %w", q.Name, err)

@@ -127,7 +127,23 @@ func (c *Controller) TurnedOff(node uint64) {
 	c.off = node
 }
 
-// RunGroups implements failoverapi.Leases.
+// Routes returns the routes of the controller.
+func (c *Controller) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.HandleNamed(api.OpExplainGroup, c.ExplainGroup),
+		apiserver.Handle(failoverapi.OpLease, func(ctx context.Context, r failover.Report) (failover.Answer, error) {
+			return c.RunGroups(ctx, apiserver.CallerOf(ctx).Node, r)
+		}),
+		apiserver.Handle(failoverapi.OpInspect, func(ctx context.Context, spec config.Spec) ([]api.Finding, error) {
+			return c.InspectHere(ctx, &spec), nil
+		}),
+		apiserver.Handle(failoverapi.OpNextInspection, func(ctx context.Context, last failover.Inspected) (failover.Inspection, error) {
+			return c.NextInspection(ctx, last), nil
+		}),
+	}
+}
+
+// RunGroups implements failoverapi.OpLease. node is the machine's node ID, or 0 for this node.
 func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover.Report) (failover.Answer, error) {
 	var answer failover.Answer
 	from := node
@@ -168,7 +184,7 @@ func (c *Controller) RunGroups(ctx context.Context, node uint64, report failover
 		return answer, err
 	}
 	report.Detached = c.cfg.Cluster.Leader() == 0
-	if answer, err = (failoverapi.Client{Client: peer}).RunGroups(ctx, report); err != nil {
+	if answer, err = failoverapi.OpLease.Call(ctx, peer.Conn, report); err != nil {
 		return failover.Answer{}, err
 	}
 	answer, err = ownDefinitions(c.cfg.Cluster.State(), &report, answer)
@@ -394,8 +410,9 @@ func groupState(g *cluster.FailoverGroup, silent bool, said failover.GroupReport
 	return api.GroupStarting
 }
 
-// ExplainGroup implements publicapi.Groups.
-func (c *Controller) ExplainGroup(ctx context.Context, name string, without []string) (api.GroupExplanation, error) {
+// ExplainGroup implements api.OpExplainGroup.
+func (c *Controller) ExplainGroup(ctx context.Context, name string, o api.ExplainOptions) (api.GroupExplanation, error) {
+	without := o.Without
 	x := api.GroupExplanation{Without: without, Events: []cluster.Event{}}
 	state := c.cfg.Cluster.State()
 	g := state.FailoverGroup(name)

@@ -51,7 +51,7 @@ func (c *Controller) inspectNode(ctx context.Context, n *cluster.Node, spec *con
 	if err != nil {
 		return notInspected(err.Error(), "")
 	}
-	found, err := failoverapi.Client{Client: peer}.Inspect(ctx, spec)
+	found, err := failoverapi.OpInspect.Call(ctx, peer.Conn, *spec)
 	if err != nil {
 		return notInspected(err.Error(), "Start the node.")
 	}
@@ -62,7 +62,7 @@ func notInspected(why, advice string) []api.Finding {
 	return []api.Finding{{ID: "inspection", Name: "machine", Status: api.FindingSkipped, Found: fmt.Sprintf("It was not checked: %s.", why), Advice: advice}}
 }
 
-// InspectHere implements failoverapi.Inspections.
+// InspectHere implements failoverapi.OpInspect.
 func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.Finding {
 	needed := len(spec.Nodes) > 0 || slices.ContainsFunc(spec.Groups, func(g config.GroupSpec) bool { return g.Allows(c.cfg.Name) })
 	if !needed {
@@ -98,7 +98,7 @@ func (c *Controller) InspectHere(ctx context.Context, spec *config.Spec) []api.F
 	}
 }
 
-// NextInspection implements failoverapi.Inspections.
+// NextInspection implements failoverapi.OpNextInspection.
 func (c *Controller) NextInspection(ctx context.Context, last failover.Inspected) failover.Inspection {
 	c.mu.Lock()
 	if result := c.inspected[last.ID]; result != nil {

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -186,12 +187,20 @@ func (c *Controller) ask(ctx context.Context, other uint64) {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	asked := c.now()
-	if w, err := (failoverapi.Client{Client: peer}).AskPartner(ctx, c.node.Question()); err == nil {
+	if w, err := failoverapi.OpAskPartner.Call(ctx, peer.Conn, c.node.Question()); err == nil {
 		c.decide(func(v *pair.View) pair.Reason { return c.node.HandleResponse(v, asked, w) })
 	}
 }
 
-// Answer implements failoverapi.Pair.
+// Routes returns the routes of the controller.
+func (c *Controller) Routes() []apiserver.Route {
+	return []apiserver.Route{
+		apiserver.Handle(failoverapi.OpAskPartner, func(_ context.Context, q pair.Question) (pair.Response, error) { return c.Answer(q), nil }),
+		apiserver.Handle(failoverapi.OpFence, func(_ context.Context, r pair.Report) (pair.Order, error) { return c.Turn(r), nil }),
+	}
+}
+
+// Answer implements failoverapi.OpAskPartner.
 func (c *Controller) Answer(q pair.Question) (w pair.Response) {
 	c.decide(func(v *pair.View) pair.Reason {
 		w = c.node.Answer(v, q)
@@ -206,7 +215,7 @@ func (c *Controller) Answer(q pair.Question) (w pair.Response) {
 	return w
 }
 
-// Turn implements failoverapi.Pair.
+// Turn implements failoverapi.OpFence.
 func (c *Controller) Turn(r pair.Report) (o pair.Order) {
 	c.decide(func(v *pair.View) (went pair.Reason) {
 		o, went = c.node.HandleReport(v, r)

@@ -49,11 +49,12 @@ func (c *Conn) UsesSmallSegments() bool { return c.wire.segment != 0 }
 // Proto returns the connection's protocol.
 func (c *Conn) Proto() string { return c.proto }
 
-// Read reads as tls.Conn does. If the peer refused the connection, the error wraps ErrRefused.
+// Read reads as tls.Conn does. If the peer refused the connection, the error wraps
+// identity.ErrRefused.
 func (c *Conn) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if err != nil {
-		err = explain(err, c.proto)
+		err = identity.Explain(err, c.proto)
 	}
 	return n, err
 }

@@ -8,6 +8,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"holdfast/internal/network/identity"
 )
 
 func TestFirstRoute(t *testing.T) {
@@ -45,7 +47,7 @@ func TestFirstRoute(t *testing.T) {
 		{"no route", []route{after(ms, false, syscall.EHOSTUNREACH), works}, true, nil, 11 * ms},
 		{"rejected by a firewall", []route{after(ms, false, refused), works}, true, nil, 11 * ms},
 		{"node down", []route{after(ms, false, refused), silent}, false, refused, ms + detourAfter},
-		{"wrong certificate", []route{after(ms, true, ErrCertificate), works}, false, ErrCertificate, ms},
+		{"wrong certificate", []route{after(ms, true, identity.ErrCertificate), works}, false, identity.ErrCertificate, ms},
 		{"all fail", []route{silent, after(ms, false, refused)}, false, errSilent, 5 * time.Second},
 	} {
 		t.Run(tt.name, func(t *testing.T) {

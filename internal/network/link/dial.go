@@ -136,12 +136,7 @@ func clientHandshake(ctx context.Context, conn net.Conn, cfg *tls.Config, s sock
 	w := newWire(conn)
 	c := tls.Client(w, cfg)
 	if err := c.HandshakeContext(ctx); err != nil {
-		err = explain(err, s.proto)
-		var header tls.RecordHeaderError
-		if errors.As(err, &header) {
-			err = fmt.Errorf("the peer does not speak TLS, so it is not a Holdfast node: %w", err)
-		}
-		return nil, errors.Join(err, closeError(conn))
+		return nil, errors.Join(identity.Explain(err, s.proto), closeError(conn))
 	}
 	link, err := newConn(c, w, s.proto, s.userTimeout)
 	if err != nil {

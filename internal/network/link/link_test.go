@@ -207,10 +207,10 @@ func TestRefusedConnections(t *testing.T) {
 				defer c.Close()
 				_, err = c.Read(make([]byte, 1))
 			}
-			if !errors.Is(err, ErrRefused) {
+			if !errors.Is(err, identity.ErrRefused) {
 				t.Errorf("the one refused sees: %v", err)
 			}
-			if errors.Is(err, ErrCertificate) != certificate[name] {
+			if errors.Is(err, identity.ErrCertificate) != certificate[name] {
 				t.Errorf("is it for the certificate? %v", err)
 			}
 			p.log.await(t, test.log)
@@ -287,7 +287,7 @@ func TestDialErrors(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, ErrRefused) {
+	if _, err := c.Read(make([]byte, 1)); !errors.Is(err, identity.ErrRefused) {
 		t.Errorf("an administrator reads from a raft connection: %v", err)
 	}
 }
@@ -461,7 +461,7 @@ func TestClosing(t *testing.T) {
 		t.Error("a connection that was never accepted outlives its listener")
 	}
 	d := Dialer{Creds: two}
-	if _, err := d.Dial(t.Context(), p.addr(), 1, ProtoRaft); !errors.Is(err, ErrRefused) {
+	if _, err := d.Dial(t.Context(), p.addr(), 1, ProtoRaft); !errors.Is(err, identity.ErrRefused) {
 		t.Errorf("connecting to a closed listener: %v", err)
 	}
 	again := p.Listener(ProtoRaft)

@@ -11,6 +11,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/cluster"
+	"holdfast/internal/cluster/right"
 	"holdfast/internal/network/identity"
 )
 
@@ -40,7 +41,9 @@ func (o *Service) NodeCertificate(ctx context.Context, number uint64, request st
 		return api.CertificateResult{}, api.Errorf(http.StatusForbidden, "only nodes of the cluster can renew a node's certificate")
 	}
 	if o.id.ClusterKey == nil {
-		return o.askDataNode(ctx, func(c *peerapi.Client) (api.CertificateResult, error) { return c.NodeCertificate(ctx, request) })
+		return o.askDataNode(ctx, func(c *peerapi.Client) (api.CertificateResult, error) {
+			return peerapi.OpRenew.Call(ctx, c.Conn, request)
+		})
 	}
 	cert, err := o.sign(request, number, member.Name)
 	if err != nil {
@@ -59,7 +62,7 @@ func (o *Service) AdminCertificate(ctx context.Context, by string, r api.Certifi
 		return api.CertificateResult{}, api.Errorf(http.StatusBadRequest, "a certificate's lifetime must be positive and at most %v", maxAdminLifetime)
 	}
 	if o.id.ClusterKey == nil {
-		return api.CertificateResult{}, cluster.PartyWitness.May(cluster.RightCertify)
+		return api.CertificateResult{}, cluster.PartyWitness.May(right.Certify)
 	}
 	ca, err := o.authority()
 	if err != nil {

@@ -9,6 +9,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"net/http"
 	"time"
 
 	"holdfast/client/api"
@@ -102,6 +103,9 @@ func unlessGone(err error) error {
 
 // Owners describes the users and groups that own files in an export.
 func Owners(_ context.Context, v Volume, o api.UsageOptions) ([]api.OwnerUsage, error) {
+	if o.Path == "" {
+		return nil, api.Errorf(http.StatusBadRequest, "specify the path of an export")
+	}
 	list := []api.OwnerUsage{}
 	err := v.Owners(o.Path, func(u volume.OwnerUsage) bool {
 		list = append(list, api.OwnerUsage{Kind: kindOf(u), ID: u.ID, Used: api.Usage(u.Usage), Limit: api.Usage(u.Limit)})
@@ -122,6 +126,9 @@ const defaultDifferences, maxDifferences = 10_000, 1_000_000
 
 // Diff compares two states of an export.
 func Diff(ctx context.Context, v Volume, o api.DiffOptions) (api.Diff, error) {
+	if o.Path == "" || o.From == "" {
+		return api.Diff{}, api.Errorf(http.StatusBadRequest, "specify the path of an export and the name of a snapshot")
+	}
 	found, more, err := v.Diff(ctx, o.Path, o.From, o.To, int(min(cmp.Or(o.Limit, defaultDifferences), maxDifferences)))
 	diff := api.Diff{Differences: make([]api.Difference, len(found)), More: more}
 	for i, d := range found {

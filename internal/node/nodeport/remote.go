@@ -7,7 +7,7 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/admin/peers"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
@@ -102,7 +102,7 @@ type reportedLeader struct {
 
 // record records a node's report. A node that was cut off or paused may still report an earlier
 // leader.
-func (r *reportedLeader) record(l api.LeaderResult) {
+func (r *reportedLeader) record(l peerapi.LeaderResult) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if l.Term >= r.term {
@@ -129,14 +129,14 @@ func (p *Ports) watchLeader(ctx context.Context, member uint64, volume string, i
 	}
 }
 
-func (p *Ports) askLeader(ctx context.Context, member uint64, volume string, id uint32, known uint64) (api.LeaderResult, error) {
+func (p *Ports) askLeader(ctx context.Context, member uint64, volume string, id uint32, known uint64) (peerapi.LeaderResult, error) {
 	limited, cancel := context.WithTimeout(ctx, LeaderHold+peers.AnswerTimeout)
 	defer cancel()
 	c, err := p.cfg.Peers.Client(member, "")
 	if err != nil {
-		return api.LeaderResult{}, err
+		return peerapi.LeaderResult{}, err
 	}
-	r, err := c.Leader(limited, volume, known)
+	r, err := peerapi.OpLeader.CallNamed(limited, c.Conn, volume, peerapi.LeaderOptions{Wait: true, Known: known})
 	if err == nil && r.ID != id {
 		err = fmt.Errorf("volume %s is a different volume on that node", volume)
 	}

@@ -3,7 +3,7 @@ package nodeport
 import (
 	"testing"
 
-	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 )
 
 // TestReported checks conflicting reports about the leader.
@@ -16,7 +16,7 @@ func TestReported(t *testing.T) {
 		{2, 6, 2},
 		{1, 7, 1}, // it leads again
 	} {
-		r.record(api.LeaderResult{Node: tt.node, Term: tt.term})
+		r.record(peerapi.LeaderResult{Node: tt.node, Term: tt.term})
 		if node, _ := r.Get(); node != tt.want {
 			t.Errorf("%d: node %d leads, want %d", i, node, tt.want)
 		}

@@ -31,6 +31,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
+	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/repository"
 )
@@ -527,3 +528,21 @@ func findSnapshot(all []volume.Snapshot, id string) *volume.Snapshot {
 func timeOf(s *volume.Snapshot) time.Time { return time.Unix(0, s.Time).UTC() }
 
 func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+// Explain gives an error its HTTP status.
+func Explain(err error) error {
+	status := http.StatusConflict
+	switch {
+	case err == nil || statusOf(err) != 0:
+		return err
+	case errors.Is(err, gateway.ErrNotServing):
+		return ErrInterrupted
+	case errors.Is(err, volume.ErrNotFound), errors.Is(err, repository.ErrNotFound), errors.Is(err, repository.ErrNone):
+		status = http.StatusNotFound
+	case errors.Is(err, volume.ErrBadCommand):
+		status = http.StatusBadRequest
+	case errors.Is(err, volume.ErrFull):
+		status = http.StatusInsufficientStorage
+	}
+	return api.Errorf(status, "%v", err)
+}

@@ -24,7 +24,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster"
 	"holdfast/internal/cluster/config"
-	"holdfast/internal/network/link"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
 	"holdfast/test/seed"
@@ -690,12 +690,12 @@ func TestOnlySilenceIsUnreachable(t *testing.T) {
 	}{
 		{&net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}, true},
 		{io.EOF, true},
-		{link.ErrCertificate, false},
+		{identity.ErrCertificate, false},
 		{x509.UnknownAuthorityError{}, false},
 		{api.Errorf(http.StatusServiceUnavailable, "starting"), false},
 	} {
 		conn := api.NewConn("the node", "", func(context.Context) (net.Conn, error) { return nil, c.err })
-		if _, err := findLeader(t.Context(), []peer{{conn: conn, url: "/"}}); err == nil || errors.Is(err, errUnreachable) != c.lost {
+		if _, err := findLeader(t.Context(), []peer{{conn: conn, volume: "/"}}); err == nil || errors.Is(err, errUnreachable) != c.lost {
 			t.Errorf("%v: %v", c.err, err)
 		}
 	}

@@ -9,23 +9,28 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"net/url"
 	"sync"
 	"time"
 
 	"github.com/klauspost/compress/zstd"
 
-	"holdfast/client"
 	"holdfast/client/api"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
+	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/volume"
 )
 
 // The protocol between the sides of a mirror consists of three requests to the leader of the other
 // volume. Clusters are upgraded separately, so a change needs a new prefix.
-const (
-	routePrefix = "/mirror/v1/"
+var (
+	opState  = api.Declare[stateOptions, peerState]("GET /mirror/v1/{volume}", right.Mirror)
+	opBegin  = api.Declare[beginRequest, beginResult]("POST /mirror/v1/{volume}", right.Mirror)
+	opStream = api.Declare[streamOptions, api.None]("PUT /mirror/v1/{volume}", right.Mirror, api.Upload)
+)
 
+const (
 	// answerTimeout limits the search for the other side's leader.
 	answerTimeout = 10 * time.Second
 	// stallTimeout ends a transfer that makes no progress.
@@ -87,9 +92,9 @@ type streamOptions struct {
 
 // peer is the leader of the other side.
 type peer struct {
-	conn        *api.Conn
-	url, export string
-	state       peerState
+	conn           *api.Conn
+	volume, export string
+	state          peerState
 }
 
 // errUnreachable means that no node of the other side responds, so that it may be lost.
@@ -104,20 +109,38 @@ func (m *mirrorJob) withPeer(ctx context.Context, f func(p *peer) error) error {
 	if err != nil {
 		return err
 	}
+	creds, err := identity.ParseBundle(bundle)
+	if err != nil {
+		return fmt.Errorf("%s: %w", m.spec.CertificateFile, err)
+	}
 	peers := make([]peer, len(m.spec.To))
 	for i, address := range m.spec.To {
-		c, err := client.Remote(address, bundle)
-		if err != nil {
-			return fmt.Errorf("%s: %w", m.spec.CertificateFile, err)
-		}
+		c := connect(config.WithPort(address), creds)
 		defer c.Close()
-		peers[i] = peer{conn: (*api.Conn)(c), url: routePrefix + url.PathEscape(cmp.Or(m.spec.ToVolume, m.Spec().Name)), export: cmp.Or(m.spec.ToExport, m.spec.Export)}
+		peers[i] = peer{conn: c, volume: cmp.Or(m.spec.ToVolume, m.Spec().Name), export: cmp.Or(m.spec.ToExport, m.spec.Export)}
 	}
 	p, err := findLeader(ctx, peers)
 	if err != nil {
 		return err
 	}
 	return f(p)
+}
+
+// connect uses package link, which unlike package client notices within seconds that a node has
+// died during an upload.
+func connect(address string, creds *identity.Credentials) *api.Conn {
+	dialer := &link.Dialer{Creds: creds}
+	return api.NewConn("the node at "+address, "", func(ctx context.Context) (net.Conn, error) {
+		conn, err := dialer.Dial(ctx, address, 0, link.ProtoAPI)
+		if err != nil {
+			return nil, err
+		}
+		if err := conn.Peer().RefuseWitness(); err != nil {
+			conn.Close()
+			return nil, err
+		}
+		return conn, nil
+	})
 }
 
 // findLeader asks all nodes at once, because a dead one does not refuse connections. During an
@@ -132,7 +155,7 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 		asking.Go(func() {
 			p := &peers[i]
 			_ = poll(ctx, func() (_ bool, err error) { // errs has the outcome
-				p.state, err = api.Call[peerState](ctx, p.conn, http.MethodGet, p.url, stateOptions{p.export})
+				p.state, err = opState.CallNamed(ctx, p.conn, p.volume, stateOptions{p.export})
 				if errs[i] == nil || ctx.Err() == nil {
 					errs[i] = err
 				}
@@ -163,7 +186,7 @@ func findLeader(ctx context.Context, peers []peer) (leader *peer, _ error) {
 // isSilence reports whether a request has failed without a sign of a running node. A failed TLS
 // handshake, for example, is such a sign.
 func isSilence(err error) bool {
-	if errors.Is(err, link.ErrRefused) || errors.Is(err, link.ErrCertificate) {
+	if errors.Is(err, identity.ErrRefused) || errors.Is(err, identity.ErrCertificate) {
 		return false
 	} else if op, ok := errors.AsType[*net.OpError](err); ok {
 		return op.Op != "remote error" && op.Op != "local error" // these are alerts of TLS
@@ -198,7 +221,7 @@ func remote(err error) error {
 func (p *peer) begin(ctx context.Context, base string, target *volume.Snapshot) (beginResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
-	res, err := api.Call[beginResult](ctx, p.conn, http.MethodPost, p.url, beginRequest{p.export, base, target.ID, target.Usage.Bytes, target.Usage.Files})
+	res, err := opBegin.CallNamed(ctx, p.conn, p.volume, beginRequest{p.export, base, target.ID, target.Usage.Bytes, target.Usage.Files})
 	if statusOf(err) == http.StatusInsufficientStorage {
 		return res, fmt.Errorf("%w: %v", errOverQuota, err)
 	}
@@ -215,7 +238,7 @@ func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce f
 	answer := make(chan error, 1)
 	go func() {
 		o := streamOptions{p.export, target.ID, target.Name, uint64(target.Time)}
-		body, err := p.conn.Send(ctx, http.MethodPut, p.url+api.EncodeQuery(o), from, nil)
+		body, err := opStream.Open(ctx, p.conn, p.volume, o, from, nil)
 		if err == nil {
 			body.Close()
 		}

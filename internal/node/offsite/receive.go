@@ -14,7 +14,6 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
-	"holdfast/internal/cluster"
 	"holdfast/internal/volume"
 )
 
@@ -23,8 +22,8 @@ import (
 const keptSnapshots = 2
 
 // Routes returns the routes for the other side of mirrors. find returns the jobs of a volume that
-// this node leads, and explain gives an error its HTTP status.
-func Routes(find func(volume string) (*Jobs, error), explain func(error) error) []apiserver.Route {
+// this node leads.
+func Routes(find func(volume string) (*Jobs, error)) []apiserver.Route {
 	serve := func(ctx context.Context, name, export string, f func(ctx context.Context, m *mirrorJob) error) error {
 		js, err := find(name)
 		if err != nil {
@@ -34,32 +33,27 @@ func Routes(find func(volume string) (*Jobs, error), explain func(error) error) 
 		if caller := apiserver.CallerOf(ctx); err != nil || m.spec.Accept == "" || caller.Mirror != m.spec.Accept {
 			return api.Errorf(http.StatusForbidden, "volume %s has no mirror of %s that accepts %s: run `holdfast mirror set --accept` there", name, export, caller.Name)
 		}
-		return explain(within(ctx, m.ctx, func(ctx context.Context) error { return f(ctx, m) }))
+		return Explain(within(ctx, m.ctx, func(ctx context.Context) error { return f(ctx, m) }))
 	}
-	const pattern = " " + routePrefix + "{volume}"
 	return []apiserver.Route{
-		apiserver.HandleNamed(http.MethodGet+pattern, cluster.RightMirror, func(ctx context.Context, name string, o stateOptions) (s peerState, err error) {
+		apiserver.HandleNamed(opState, func(ctx context.Context, name string, o stateOptions) (s peerState, err error) {
 			err = serve(ctx, name, o.Export, func(ctx context.Context, m *mirrorJob) (err error) {
 				s, err = m.describe(ctx)
 				return err
 			})
 			return s, err
 		}),
-		apiserver.HandleNamed(http.MethodPost+pattern, cluster.RightMirror, func(ctx context.Context, name string, q beginRequest) (res beginResult, err error) {
+		apiserver.HandleNamed(opBegin, func(ctx context.Context, name string, q beginRequest) (res beginResult, err error) {
 			err = serve(ctx, name, q.Export, func(ctx context.Context, m *mirrorJob) (err error) {
 				res, err = m.begin(ctx, &q)
 				return err
 			})
 			return res, err
 		}),
-		{Pattern: http.MethodPut + pattern, Right: cluster.RightMirror, Stream: true, Serve: func(w http.ResponseWriter, r *http.Request) {
-			var o streamOptions
-			err := api.DecodeQuery(r.URL.Query(), &o)
-			if err == nil {
-				err = serve(r.Context(), r.PathValue("volume"), o.Export, func(ctx context.Context, m *mirrorJob) error { return m.noteRoom(m.receive(ctx, &o, r.Body)) })
-			}
+		apiserver.HandleStream(opStream, func(w http.ResponseWriter, r *http.Request, o streamOptions) {
+			err := serve(r.Context(), r.PathValue("volume"), o.Export, func(ctx context.Context, m *mirrorJob) error { return m.noteRoom(m.receive(ctx, &o, r.Body)) })
 			apiserver.Answer(w, api.None{}, err)
-		}},
+		}),
 	}
 }
 

@@ -75,7 +75,7 @@ type Peers interface {
 // New returns the recoverer of a node.
 func New(c Config) *Recoverer { return &Recoverer{cfg: c} }
 
-// Recover implements publicapi.Recoverer.
+// Recover implements api.OpRecover.
 func (r *Recoverer) Recover(ctx context.Context, by string, q api.RecoverRequest) (api.Recovery, error) {
 	if replica.IsWitness(r.cfg.Self) {
 		return api.Recovery{}, api.Errorf(http.StatusConflict, "node %s is a witness and holds no data: run this on a remaining data node", r.cfg.Name)
@@ -155,7 +155,7 @@ func (r *Recoverer) askCopies(ctx context.Context, state *cluster.State) []api.L
 			continue
 		}
 		wg.Go(func() {
-			copies, err := c.Copies(limited)
+			copies, err := peerapi.OpCopies.Call(limited, c.Conn, api.None{})
 			if err != nil {
 				return // not responding
 			}

@@ -192,13 +192,18 @@ func (c *Checker) check(ctx context.Context, onLink bool, prefix netip.Prefix, d
 	return m.Check(ctx)
 }
 
-// CanServe implements workflow.Checker.
-func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here bool) ([]api.ServeCheck, error) {
+// CanServeHere implements peerapi.OpCanServe.
+func (c *Checker) CanServeHere(ctx context.Context, spec config.VolumeSpec) ([]api.ServeCheck, error) {
 	if err := cluster.CheckVolume(&spec); err != nil {
 		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
-	if here {
-		return []api.ServeCheck{c.canServe(ctx, &spec)}, nil
+	return []api.ServeCheck{c.canServe(ctx, &spec)}, nil
+}
+
+// CanServe implements workflow.Checker.
+func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec) ([]api.ServeCheck, error) {
+	if err := cluster.CheckVolume(&spec); err != nil {
+		return nil, api.Errorf(http.StatusBadRequest, "%v", err)
 	}
 	limited, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
@@ -212,7 +217,7 @@ func (c *Checker) CanServe(ctx context.Context, spec config.VolumeSpec, here boo
 				found = append(found, c.canServe(limited, &spec))
 			} else if peer, err := c.cfg.Peers.Client(number, ""); err == nil {
 				// A node that is not responding contributes no result.
-				found, _ = peer.CanServe(limited, spec)
+				found, _ = peerapi.OpCanServe.Call(limited, peer.Conn, spec)
 			}
 			mu.Lock()
 			defer mu.Unlock()

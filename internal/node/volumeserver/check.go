@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/netip"
 	"slices"
 	"sync"
@@ -17,6 +16,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/node/heal"
+	"holdfast/internal/node/leader"
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
@@ -31,8 +31,6 @@ const (
 	// checkPoll is how often the leader checks whether the digests have arrived. They come with
 	// heartbeats, so they cannot arrive sooner than a tick.
 	checkPoll = 20 * time.Millisecond
-	// CheckLimit is the total time after which a check is not started again on another leader.
-	CheckLimit = 5 * time.Minute
 	// checkPause is the delay before a mark is proposed again.
 	checkPause = 300 * time.Millisecond
 	// checkSilence is how long a member may be silent before a check continues without it.
@@ -164,11 +162,7 @@ func (ch *checker) marked(index uint64, entry []byte) {
 	})
 }
 
-// StatusLeadershipLost is the HTTP status that a node returns if it lost leadership during a check.
-// The check can be restarted on the next leader.
-const StatusLeadershipLost = http.StatusGone
-
-// check implements Server.Check.
+// check implements api.OpCheck.
 func (ch *checker) check(ctx context.Context) (api.CheckResult, error) {
 	ch.callers.Add(1)
 	defer func() {
@@ -201,7 +195,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 			return res, fmt.Errorf("volume %s: verify this node's copy: %w", ch.name, err)
 		}
 		if ok && own.Unreadable && ch.escape(errDigestDamaged) {
-			return res, api.Errorf(StatusLeadershipLost, "volume %s: this node's copy is damaged, and the node is no longer the leader: check again", ch.name)
+			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node's copy is damaged, and the node is no longer the leader", ch.name)
 		}
 		st := ch.replica.Status()
 		if own.Missing = ch.healer.Status().Missing; ok {
@@ -211,7 +205,7 @@ func (ch *checker) await(ctx context.Context, floor uint64) (res api.CheckResult
 			}
 		}
 		if st.Role != replica.RoleLeader || st.Term != term {
-			return res, api.Errorf(StatusLeadershipLost, "volume %s: this node stopped leading during the check: check again", ch.name)
+			return res, api.Errorf(leader.StatusNotLeader, "volume %s: this node stopped leading during the check", ch.name)
 		}
 		ch.showProgress(own, st.Peers)
 		if wait.Pause(ctx, min(max(time.Since(began)/20, checkPoll), time.Second)); ctx.Err() != nil {

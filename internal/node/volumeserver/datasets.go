@@ -5,7 +5,7 @@ import (
 	"slices"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/workflow"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/volume"
@@ -15,9 +15,14 @@ func (in *instance) execCommand(ctx context.Context, cmd volume.Command) error {
 	return in.gate.Exec(ctx, volume.EntryDataset, cmd.Encode())
 }
 
-// ReadAsLeader calls f while the replica is open. It fails with gateway.ErrNotServing unless the
+// exec implements peerapi.OpExec.
+func (s *Server) exec(ctx context.Context, command []byte) (api.None, error) {
+	return api.None{}, s.users.Do(ctx, func(ctx context.Context) error { return s.space.exec(ctx, volume.EntryDataset, command) })
+}
+
+// readAsLeader calls f while the replica is open. It fails with gateway.ErrNotServing unless the
 // replica had all acknowledged changes when f began.
-func (s *Server) ReadAsLeader(ctx context.Context, f func(ctx context.Context, v *volume.Volume) error) error {
+func (s *Server) readAsLeader(ctx context.Context, f func(ctx context.Context, v *volume.Volume) error) error {
 	return s.users.Do(ctx, func(ctx context.Context) error {
 		if !s.IsServing() {
 			return gateway.ErrNotServing
@@ -26,9 +31,9 @@ func (s *Server) ReadAsLeader(ctx context.Context, f func(ctx context.Context, v
 	})
 }
 
-// CheckExports calls Volume.CheckDatasets for the exports that a change would result in.
-func (s *Server) CheckExports(ctx context.Context, c workflow.ExportsChange) error {
-	return s.ReadAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
+// checkExports calls Volume.CheckDatasets for the exports that a change would result in.
+func (s *Server) checkExports(ctx context.Context, c peerapi.ExportsChange) (api.None, error) {
+	return api.None{}, s.readAsLeader(ctx, func(_ context.Context, v *volume.Volume) error {
 		slices.Sort(c.Remove)
 		paths := slices.DeleteFunc(s.spec.Load().ExportPaths(), func(path string) bool {
 			_, removed := slices.BinarySearch(c.Remove, path)
@@ -40,11 +45,11 @@ func (s *Server) CheckExports(ctx context.Context, c workflow.ExportsChange) err
 	})
 }
 
-// AwaitExport waits until clients see an export as the configuration has it at a revision or later,
+// awaitExport waits until clients see an export as the configuration has it at a revision or later,
 // or no longer see it if it is not configured. It returns why it cannot be exported, if so.
-func (s *Server) AwaitExport(ctx context.Context, q workflow.ExportRevision) (problem string, err error) {
+func (s *Server) awaitExport(ctx context.Context, q peerapi.ExportRevision) (problem string, err error) {
 	for done := false; !done && err == nil; {
-		err = s.ReadAsLeader(ctx, func(ctx context.Context, _ *volume.Volume) error {
+		err = s.readAsLeader(ctx, func(ctx context.Context, _ *volume.Volume) error {
 			if problem, done = s.exportInEffect(q); !done {
 				wait.Pause(ctx, publishPoll)
 				return ctx.Err()
@@ -55,7 +60,7 @@ func (s *Server) AwaitExport(ctx context.Context, q workflow.ExportRevision) (pr
 	return problem, err
 }
 
-func (s *Server) exportInEffect(q workflow.ExportRevision) (problem string, done bool) {
+func (s *Server) exportInEffect(q peerapi.ExportRevision) (problem string, done bool) {
 	state := s.host.State()
 	v := state.VolumeByID(s.number)
 	if v == nil || state.Revision < q.Revision {

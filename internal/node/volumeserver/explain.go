@@ -9,7 +9,7 @@ import (
 	"holdfast/internal/node/placement"
 )
 
-// explain implements Server.Explain.
+// explain implements api.OpExplain.
 func (mv *mover) explain() (api.Explanation, error) {
 	state := mv.host.State()
 	v := state.VolumeByID(mv.number)

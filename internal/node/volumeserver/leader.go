@@ -5,15 +5,16 @@ import (
 	"net/http"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/network/forward"
 )
 
-// AwaitLeader returns the leader as soon as it differs from known, or when ctx is done.
-func (s *Server) AwaitLeader(ctx context.Context, known uint64) (api.LeaderResult, error) {
+// AwaitLeader implements peerapi.OpLeader. It stops waiting when ctx is done.
+func (s *Server) AwaitLeader(ctx context.Context, o peerapi.LeaderOptions) (peerapi.LeaderResult, error) {
 	for {
 		leader, changed := s.leader.Get()
-		result := api.LeaderResult{ID: s.number, Node: leader, Term: s.replica.Status().Term}
-		if leader != known {
+		result := peerapi.LeaderResult{ID: s.number, Node: leader, Term: s.replica.Status().Term}
+		if !o.Wait || leader != o.Known {
 			return result, nil
 		}
 		select {
@@ -21,16 +22,13 @@ func (s *Server) AwaitLeader(ctx context.Context, known uint64) (api.LeaderResul
 		case <-ctx.Done():
 			return result, nil
 		case <-s.ctx.Done():
-			return api.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s", s.node.Name, s.name)
+			return peerapi.LeaderResult{}, api.Errorf(http.StatusServiceUnavailable, "node %s is releasing volume %s", s.node.Name, s.name)
 		}
 	}
 }
 
-// Leader returns the node that leads the volume according to this node, or 0.
-func (s *Server) Leader() uint64 {
-	leader, _ := s.leader.Get()
-	return leader
-}
+// Leader implements leader.Server.
+func (s *Server) Leader() (node uint64, changed <-chan struct{}) { return s.leader.Get() }
 
 // Serving reports whether this node serves the volume. The channel is closed when it may have begun
 // to.

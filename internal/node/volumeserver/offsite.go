@@ -5,13 +5,20 @@ import (
 	"errors"
 	"fmt"
 
+	"holdfast/client/api"
 	"holdfast/internal/cluster"
+	"holdfast/internal/node/leader"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/volume"
 )
 
-// Offsite returns the volume's backup jobs and mirrors, or nil unless this node leads it.
-func (s *Server) Offsite() *offsite.Jobs { return s.offsite.Load() }
+// Offsite returns the volume's backup jobs and mirrors, if this node serves it.
+func (s *Server) Offsite() (*offsite.Jobs, error) {
+	if jobs := s.offsite.Load(); jobs != nil && s.IsServing() {
+		return jobs, nil
+	}
+	return nil, api.Errorf(leader.StatusNotLeader, "the node does not lead volume %s", s.name)
+}
 
 // runOffsite runs the backup jobs and mirrors during a leadership.
 func (in *instance) runOffsite(ctx context.Context) {

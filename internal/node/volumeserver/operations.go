@@ -2,34 +2,78 @@ package volumeserver
 
 import (
 	"context"
+	"time"
+
+	"golang.org/x/time/rate"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/node/datasets"
+	"holdfast/internal/node/leader"
+	"holdfast/internal/node/offsite"
+	"holdfast/internal/volume"
 )
 
-// Transfer moves leadership to the named node, or to the best node if the name is empty. by
-// names the requesting user.
-func (s *Server) Transfer(ctx context.Context, by, to string) (api.TransferResult, error) {
-	return s.mover.transfer(ctx, by, to)
+// Routes returns the routes of the operations that run on a volume's leader.
+func Routes(r *leader.Router[*Server]) []apiserver.Route {
+	return []apiserver.Route{
+		leader.Handle(r, peerapi.OpTransfer, func(s *Server, ctx context.Context, q api.MoveRequest) (api.TransferResult, error) {
+			return s.mover.transfer(ctx, apiserver.CallerOf(ctx).Name, q.To)
+		}),
+		leader.Handle(r, api.OpRelease, func(s *Server, ctx context.Context, q api.ReleaseRequest) ([]api.ClientStatus, error) {
+			return s.clients.release(ctx, apiserver.CallerOf(ctx).Name, q.Client)
+		}),
+		leader.Handle(r, api.OpLocks, func(s *Server, ctx context.Context, _ api.None) ([]api.LockStatus, error) {
+			return s.clients.locks(ctx)
+		}),
+		leader.Handle(r, api.OpExplain, func(s *Server, _ context.Context, _ api.None) (api.Explanation, error) { return s.mover.explain() }),
+		leader.Handle(r, api.OpCheck, func(s *Server, ctx context.Context, _ api.None) (api.CheckResult, error) { return s.checker.check(ctx) }),
+		leader.Handle(r, api.OpHealth, (*Server).health),
+
+		leader.Handle(r, peerapi.OpExec, (*Server).exec),
+		leader.Handle(r, peerapi.OpCheckExports, (*Server).checkExports),
+		leader.Handle(r, peerapi.OpAwaitExport, (*Server).awaitExport),
+		leader.Handle(r, api.OpDatasets, reading(datasets.List)),
+		leader.Handle(r, api.OpSnapshots, reading(datasets.Snapshots)),
+		leader.Handle(r, api.OpUsage, reading(datasets.Owners)),
+		leader.Handle(r, api.OpDiff, reading(datasets.Diff)),
+
+		leader.Handle(r, api.OpBackups, onJobs((*offsite.Jobs).List)),
+		leader.Handle(r, api.OpRunBackup, onJobs((*offsite.Jobs).Backup)),
+		leader.Handle(r, api.OpVerifyBackup, onJobs((*offsite.Jobs).Verify)),
+		leader.Handle(r, api.OpRestoreBackup, onJobs((*offsite.Jobs).Restore)),
+		leader.Handle(r, api.OpMirror, onJobs((*offsite.Jobs).Mirror)),
+	}
+}
+
+// reading adapts an operation that only reads the volume's datasets.
+func reading[O, T any](read func(context.Context, datasets.Volume, O) (T, error)) func(*Server, context.Context, O) (T, error) {
+	return func(s *Server, ctx context.Context, o O) (result T, err error) {
+		err = s.readAsLeader(ctx, func(ctx context.Context, v *volume.Volume) (err error) {
+			result, err = read(ctx, v, o)
+			return err
+		})
+		return result, err
+	}
+}
+
+// onJobs adapts an operation on the backup jobs or mirrors. It reports their progress twice a
+// second.
+func onJobs[O, T any](f func(*offsite.Jobs, context.Context, O, func(string)) (T, error)) func(*Server, context.Context, O) (T, error) {
+	return func(s *Server, ctx context.Context, o O) (result T, err error) {
+		jobs, err := s.Offsite()
+		if err != nil {
+			return result, err
+		}
+		sometimes := rate.Sometimes{Interval: time.Second / 2}
+		result, err = f(jobs, ctx, o, func(text string) { sometimes.Do(func() { apiserver.Progress(ctx, text) }) })
+		return result, offsite.Explain(err)
+	}
 }
 
 // HandOver transfers leadership before the node stops, if this node leads and another node can.
 func (s *Server) HandOver(ctx context.Context) { s.mover.handOver(ctx) }
-
-// Explain reports why this node leads the volume, and the volume's events.
-func (s *Server) Explain() (api.Explanation, error) { return s.mover.explain() }
-
-// Check compares the volume's replicas. It must be called on the leader.
-func (s *Server) Check(ctx context.Context) (api.CheckResult, error) { return s.checker.check(ctx) }
-
-// Locks lists the locks, share reservations and delegations that clients hold, and the clients that
-// are waiting for locks.
-func (s *Server) Locks(ctx context.Context) ([]api.LockStatus, error) { return s.clients.locks(ctx) }
-
-// Release expires the clients with the given number, address or name and all their state, on behalf
-// of an administrator.
-func (s *Server) Release(ctx context.Context, by, which string) ([]api.ClientStatus, error) {
-	return s.clients.release(ctx, by, which)
-}
 
 // LowPriority reports whether this node should have low election priority in the volume's group.
 func (s *Server) LowPriority() bool { return s.reporter.lowPriority() }

@@ -290,7 +290,7 @@ func (s *Server) Configure(v *cluster.Volume) {
 	s.spec.Store(&spec)
 	s.setDurability(&spec)
 	s.space.account.Wake()
-	if jobs := s.Offsite(); jobs != nil {
+	if jobs := s.offsite.Load(); jobs != nil {
 		jobs.Configure()
 	}
 	s.leadership.mu.Lock()

@@ -83,7 +83,7 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	} else if kept := time.Duration(s.requests.stalls.total.Load()); kept >= serving.OldestTimeout && st.Role == replica.RoleLeader {
 		vs.WaitingFor = kept
 	}
-	if jobs := s.Offsite(); jobs != nil {
+	if jobs := s.offsite.Load(); jobs != nil {
 		vs.Backups, vs.Mirrors = jobs.Status()
 	}
 	vs.OneCopy, vs.Changing = st.OneCopy, st.Joint || len(st.Learners) > 0
@@ -103,10 +103,10 @@ func (s *Server) Describe(vs *api.VolumeStatus, state *cluster.State, v *cluster
 	vs.Safety = report.Safety(vs, v, state.IsPair())
 }
 
-// Health summarizes the volume's status. It fails with gateway.ErrNotServing on a follower.
-func (s *Server) Health(ctx context.Context, _ api.None) (h api.Health, err error) {
+// health summarizes the volume's status. It fails with gateway.ErrNotServing on a follower.
+func (s *Server) health(ctx context.Context, _ api.None) (h api.Health, err error) {
 	var vs api.VolumeStatus
-	err = s.ReadAsLeader(ctx, func(context.Context, *volume.Volume) error {
+	err = s.readAsLeader(ctx, func(context.Context, *volume.Volume) error {
 		state, st := s.host.State(), s.replica.Status()
 		v := state.VolumeByID(s.number)
 		if v == nil || st.Role != replica.RoleLeader {

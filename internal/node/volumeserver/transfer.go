@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"holdfast/client/api"
+	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
 	"holdfast/internal/node/monitor"
@@ -31,7 +32,7 @@ type mover struct {
 	stalls   *stalls
 }
 
-// transfer implements Server.Transfer.
+// transfer implements peerapi.OpTransfer. by names the requesting user.
 func (mv *mover) transfer(ctx context.Context, by, to string) (api.TransferResult, error) {
 	state := mv.host.State()
 	none := api.TransferResult{}
@@ -195,7 +196,7 @@ func (mv *mover) portOwner(ctx context.Context, node uint64) string {
 	}
 	limited, cancel := context.WithTimeout(ctx, servecheck.Timeout)
 	defer cancel()
-	checks, _ := c.CanServe(limited, *mv.spec.Load()) // ignore errors, because the result only adds detail to the refusal
+	checks, _ := peerapi.OpCanServe.Call(limited, c.Conn, *mv.spec.Load()) // ignore errors, because the result only adds detail to the refusal
 	for _, check := range checks {
 		for _, p := range check.Problems {
 			if p.Kind == api.ServePortTaken {

@@ -17,13 +17,6 @@ const (
 	minWorkRetry, maxWorkRetry = 20 * time.Millisecond, time.Second
 )
 
-// Exec proposes an EntryDataset or an EntryReceive, waits until it has been applied, and returns
-// its volume.Outcome. The error wraps gateway.ErrNotServing if this node does not lead the volume
-// or stops leading it, in which case the entry may still take effect. Calls may be concurrent.
-func (s *Server) Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error {
-	return s.users.Do(ctx, func(ctx context.Context) error { return s.space.exec(ctx, kind, payload) })
-}
-
 // worker proposes the steps of the volume's background work, one at a time, while this node leads.
 type worker struct {
 	hasWork func() bool

@@ -250,7 +250,7 @@ func TestUnauthenticatedPeersAreRejected(t *testing.T) {
 		"another cluster": {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(identitytest.New(c.t).Node(1)) }, identity.ErrForeign},
 		"another number":  {func(c *cluster, cfg *Config) { cfg.ID = 3 }, refusedIdentity},
 		"no peer":         {func(c *cluster, cfg *Config) { cfg.ID = 4; cfg.Dial = c.dialer(c.Node(4)) }, refusedUnknown},
-		"administrator":   {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(c.Admin("ada")) }, link.ErrRefused},
+		"administrator":   {func(c *cluster, cfg *Config) { cfg.Dial = c.dialer(c.Admin("ada")) }, identity.ErrRefused},
 	}
 	for name, test := range tests {
 		t.Run(name, func(t *testing.T) {

@@ -29,10 +29,10 @@ func main() {
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	c := failoverapi.Client{Client: peerapi.NewClient(*data)}
+	c := peerapi.NewClient(*data)
 	r, err := grouprunner.New(grouprunner.Config{
-		Dir: *state, Ask: c.RunGroups, Pair: c.PairTurn, Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
-		Events: c.Events, Inspections: c.NextInspection, Storage: c.GroupStorage,
+		Dir: *state, Ask: failoverapi.OpLease.At(c.Conn), Pair: failoverapi.OpFence.At(c.Conn), Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Events: c.Events, Inspections: failoverapi.OpNextInspection.At(c.Conn), Storage: failoverapi.OpStorage.NamedAt(c.Conn),
 		FenceAgents: *fences,
 		Watchdog: func() (grouprunner.Watchdog, error) {
 			if *dog == "" {

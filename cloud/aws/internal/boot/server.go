@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/client"
+	"holdfast/client/api"
 	"holdfast/cloud/aws/internal/amazon"
 	"holdfast/cloud/aws/internal/ebs"
 	"holdfast/cloud/aws/internal/publish"
@@ -190,12 +191,12 @@ func (s *Server) startNode(ctx context.Context, node *client.Client, v *ebs.Volu
 }
 
 // awaitNode waits until the node serves all its volumes.
-func (s *Server) awaitNode(ctx context.Context, node *client.Client) (status client.Status, err error) {
+func (s *Server) awaitNode(ctx context.Context, node *client.Client) (status api.Status, err error) {
 	err = s.retry(ctx, localPoll, func() (err error) {
 		if status, err = node.Status(ctx, false); err != nil {
 			return err
 		}
-		if status.ClusterLeader == "" || slices.ContainsFunc(status.Volumes, func(v client.VolumeStatus) bool { return !v.Serving }) {
+		if status.ClusterLeader == "" || slices.ContainsFunc(status.Volumes, func(v api.VolumeStatus) bool { return !v.Serving }) {
 			return errors.New("the node is still starting; see `journalctl -u holdfast`")
 		}
 		return nil
@@ -259,13 +260,13 @@ func (s *Server) publish(ctx context.Context, node *client.Client, nic publish.N
 		return err
 	}
 	err = s.retry(ctx, localPoll, func() error {
-		v, err := node.Volume(ctx, volumeName, client.VolumeOptions{})
+		v, err := node.Volume(ctx, volumeName, api.VolumeOptions{})
 		if err != nil {
 			return err
 		}
 		want := v.Spec.Clone()
 		if s.setAddress(&want, nic.IP, links[at].Name); !want.Address.Equal(&v.Spec.Address) || want.Listen != v.Spec.Listen {
-			_, err = node.UpdateVolume(ctx, volumeName, client.VolumeRequest{Spec: want, Force: true})
+			_, err = node.UpdateVolume(ctx, volumeName, api.VolumeRequest{Spec: want, Force: true})
 		} else if h := check(ctx, node); h.problem != "" {
 			err = errors.New(h.problem)
 		}

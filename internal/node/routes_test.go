@@ -1,4 +1,4 @@
-package apiserver_test
+package node
 
 import (
 	"context"
@@ -11,17 +11,16 @@ import (
 	"testing"
 
 	"holdfast/client/api"
-	"holdfast/internal/admin/activity"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/admin/peerapi"
-	"holdfast/internal/admin/publicapi"
 	"holdfast/internal/cluster"
-	"holdfast/internal/failover/failoverapi"
+	"holdfast/internal/cluster/config"
+	"holdfast/internal/cluster/right"
+	"holdfast/internal/network/identity"
 )
 
 // routes holds all routes of a node. Their backends are nil, so a request that reaches one panics.
-var routes = slices.Concat(publicapi.Routes(publicapi.Backend{}), activity.Routes(nil), peerapi.Routes(nil, nil, nil, nil), failoverapi.Routes(nil, nil, nil, nil, nil),
-	[]apiserver.Route{peerapi.NotifyRoute(nil)})
+var routes = (&Node{id: new(identity.Identity), local: new(config.Local)}).routes()
 
 const (
 	reached  = 0 // the status of a request that reached the backend
@@ -63,16 +62,15 @@ func checkCommands(t *testing.T, from apiserver.Caller) {
 	}
 }
 
-// TestWitnessSendsEverything has a witness call every route and send every command. Packages
-// replica and node have tests of this name for Raft messages and protocols.
-func TestWitnessSendsEverything(t *testing.T) {
+// TestWitnessCallsEverything has a witness call every route and send every command.
+func TestWitnessCallsEverything(t *testing.T) {
 	witness := apiserver.Caller{Name: "node 3", Node: 3, Party: cluster.PartyWitness}
 	for _, rt := range routes {
 		want := http.StatusForbidden
 		if rt.Pattern == "GET /v1/status" || rt.Pattern == "POST "+peerapi.Prefix+"/certificate" {
 			want = reached
 		}
-		check(t, witness, rt.Pattern, "{}", want)
+		check(t, witness, rt.Pattern, "", want)
 	}
 	checkCommands(t, witness)
 	check(t, witness, commands, `{"report_node":{"number":3}}`, reached)
@@ -80,7 +78,7 @@ func TestWitnessSendsEverything(t *testing.T) {
 	check(t, witness, commands, `{"report_node":{"number":3,"release":"`+strings.Repeat("x", 20_000)+`"}}`, http.StatusBadRequest)
 
 	var name string
-	send([]apiserver.Route{apiserver.Handle("GET /", cluster.RightStatus, func(ctx context.Context, none api.None) (api.None, error) {
+	send([]apiserver.Route{apiserver.Handle(api.Declare[api.None, api.None]("GET /", right.Status), func(ctx context.Context, none api.None) (api.None, error) {
 		name = apiserver.CallerOf(ctx).Name
 		return none, nil
 	})}, witness, "GET /", "")
@@ -98,10 +96,18 @@ func TestCertificatesStayPublic(t *testing.T) {
 		if internal {
 			check(t, admin, rt.Pattern, "{}", http.StatusForbidden)
 		}
-		if internal || !strings.HasPrefix(rt.Pattern, "GET ") || rt.ID == "SaveVolume" {
+		if internal || !strings.HasPrefix(rt.Pattern, "GET ") || rt.Operation == api.OpSaveVolume.Operation {
 			check(t, reader, rt.Pattern, "{}", http.StatusForbidden)
 		}
 	}
 	checkCommands(t, admin)
 	check(t, apiserver.Caller{Party: cluster.PartyLocal}, commands, `{"add_node":{}}`, http.StatusForbidden)
+}
+
+func TestEveryOperationHasARoute(t *testing.T) {
+	for _, op := range api.Operations() {
+		if !slices.ContainsFunc(routes, func(rt apiserver.Route) bool { return rt.Operation == op }) {
+			t.Errorf("%s is declared, but nothing handles it", op.Pattern)
+		}
+	}
 }

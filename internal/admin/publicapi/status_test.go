@@ -2,10 +2,8 @@ package publicapi
 
 import (
 	"context"
-	"net/http"
 	"net/http/httptest"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -15,23 +13,6 @@ import (
 	"holdfast/internal/admin/workflow"
 	"holdfast/internal/cluster"
 )
-
-func TestCostly(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		rt := costly(apiserver.Route{Serve: func(http.ResponseWriter, *http.Request) { time.Sleep(time.Second) }})
-		for party, want := range map[cluster.Party]time.Duration{cluster.PartyViewer: 11 * time.Second, cluster.PartyLocal: time.Second} {
-			began := time.Now()
-			var requests sync.WaitGroup
-			for range 3 {
-				r := httptest.NewRequestWithContext(apiserver.WithCaller(t.Context(), apiserver.Caller{Party: party}), "GET", "/", nil)
-				requests.Go(func() { rt.Serve(httptest.NewRecorder(), r) })
-			}
-			if requests.Wait(); time.Since(began) != want {
-				t.Errorf("three requests of %s took %v, want %v", party, time.Since(began), want)
-			}
-		}
-	})
-}
 
 // countingCluster counts the queries of the whole cluster's status.
 type countingCluster struct {

@@ -1,0 +1,119 @@
+package api
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"net/url"
+	"reflect"
+	"slices"
+	"strings"
+
+	"holdfast/internal/cluster/right"
+)
+
+// Op declares an operation whose options are an In and whose result is an Out.
+type Op[In, Out any] struct{ *Operation }
+
+// Operation is an Op without its static types.
+type Operation struct {
+	// Pattern is the method and the path, with at most one wildcard, as for http.ServeMux.
+	Pattern         string
+	Right           right.Right
+	Options, Result reflect.Type
+	traits          []Trait
+}
+
+// Stream is the result of an operation whose response is not JSON.
+type Stream struct{}
+
+// Trait is a property that only some operations have.
+type Trait int
+
+const (
+	// Costly marks an operation that loads the disks. Callers that may only read are paced.
+	Costly Trait = iota
+	// Provisioning opens an operation to the provisioner of the volume in its path.
+	Provisioning
+	// Upload means that the request's body is a stream of any size, and its options are in the
+	// query.
+	Upload
+	// Once means that a volume's next leader must not repeat what a failed one may have begun.
+	Once
+	// Prompt means that the operation waits only briefly for a volume to have a leader, because
+	// people use it to find out what is wrong.
+	Prompt
+)
+
+// Declare declares an operation that is not part of the public API.
+func Declare[In, Out any](pattern string, needs right.Right, traits ...Trait) Op[In, Out] {
+	return Op[In, Out]{&Operation{pattern, needs, reflect.TypeFor[In](), reflect.TypeFor[Out](), traits}}
+}
+
+var operations []*Operation
+
+// public declares an operation of the public API. The name and the comment of its variable become
+// those of its client method and its OpenAPI entry.
+func public[In, Out any](pattern string, needs right.Right, traits ...Trait) Op[In, Out] {
+	op := Declare[In, Out](pattern, needs, traits...)
+	operations = append(operations, op.Operation)
+	return op
+}
+
+// Operations returns the operations of the public API.
+func Operations() []*Operation { return slices.Clone(operations) }
+
+// Is reports whether the operation has a trait.
+func (op *Operation) Is(t Trait) bool { return slices.Contains(op.traits, t) }
+
+// Wildcard returns the name of the pattern's wildcard, or "" if it has none.
+func (op *Operation) Wildcard() string {
+	_, rest, _ := strings.Cut(op.Pattern, "{")
+	name, _, _ := strings.Cut(rest, "}")
+	return name
+}
+
+// InQuery reports whether the options are in the URL's query rather than in a JSON body.
+func (op *Operation) InQuery() bool {
+	method, _, _ := strings.Cut(op.Pattern, " ")
+	return method == http.MethodGet || method == http.MethodDelete || op.Is(Upload)
+}
+
+// target returns the method and the URL of a request. name replaces the wildcard.
+func (op *Operation) target(name string, options any) (method, path string) {
+	method, path, _ = strings.Cut(op.Pattern, " ")
+	path = strings.Replace(path, "{"+op.Wildcard()+"}", url.PathEscape(name), 1)
+	if op.InQuery() {
+		path += encodeQuery(options)
+	}
+	return method, path
+}
+
+// Call runs the operation on a node. A refusal yields an *Error.
+func (op Op[In, Out]) Call(ctx context.Context, c *Conn, options In) (Out, error) {
+	return op.CallNamed(ctx, c, "", options)
+}
+
+// CallNamed is like Call for a pattern with a wildcard, which name replaces.
+func (op Op[In, Out]) CallNamed(ctx context.Context, c *Conn, name string, options In) (result Out, err error) {
+	err = c.Call(ctx, op.Operation, name, options, &result)
+	return result, err
+}
+
+// Open is like CallNamed for an Upload or a Stream. The caller must close the response.
+func (op Op[In, Out]) Open(ctx context.Context, c *Conn, name string, options In, body io.Reader, header http.Header) (io.ReadCloser, error) {
+	method, path := op.target(name, options)
+	return c.Send(ctx, method, path, body, header)
+}
+
+// At returns a function that calls the operation on a node.
+func (op Op[In, Out]) At(c *Conn) func(context.Context, In) (Out, error) {
+	return func(ctx context.Context, options In) (Out, error) { return op.Call(ctx, c, options) }
+}
+
+// NamedAt is like At for a pattern with a wildcard.
+func (op Op[In, Out]) NamedAt(c *Conn) func(context.Context, string, In) (Out, error) {
+	return func(ctx context.Context, name string, options In) (Out, error) {
+		return op.CallNamed(ctx, c, name, options)
+	}
+}

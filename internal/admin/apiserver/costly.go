@@ -1,0 +1,38 @@
+package apiserver
+
+import (
+	"cmp"
+	"context"
+	"time"
+
+	"holdfast/internal/base/wait"
+)
+
+const (
+	// restFactor is the pause after a costly request, as a multiple of its duration.
+	restFactor = 4
+	maxRest    = 10 * time.Second
+)
+
+// paced paces a handler that loads the disks, for callers that may only read. Their requests run
+// one at a time and with pauses, so that they cannot slow NFS clients down.
+func paced[In, Out any](f func(context.Context, string, In) (Out, error)) func(context.Context, string, In) (Out, error) {
+	turn := make(chan time.Time, 1) // holds the time of the next turn
+	turn <- time.Time{}
+	return func(ctx context.Context, name string, options In) (result Out, err error) {
+		if !CallerOf(ctx).ReadOnly() {
+			return f(ctx, name, options)
+		}
+		select {
+		case <-ctx.Done():
+		case next := <-turn:
+			defer func() { turn <- next }()
+			if wait.Pause(ctx, time.Until(next)); ctx.Err() == nil {
+				began := time.Now()
+				result, err = f(ctx, name, options)
+				next = time.Now().Add(min(restFactor*time.Since(began), maxRest))
+			}
+		}
+		return result, cmp.Or(err, ctx.Err())
+	}
+}

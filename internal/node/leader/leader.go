@@ -1,0 +1,230 @@
+// Package leader runs operations on a volume's leader, wherever it is. A request waits while there
+// is none, and follows the successor of one that fails. An operation must therefore be safe to
+// repeat, unless it is declared with api.Once.
+package leader
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"net/http"
+	"sync"
+	"time"
+
+	"holdfast/client/api"
+	"holdfast/internal/admin/apiserver"
+	"holdfast/internal/admin/peerapi"
+	"holdfast/internal/admin/peers"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/cluster"
+	"holdfast/internal/nfs/gateway"
+	"holdfast/internal/node/backing"
+	"holdfast/internal/node/clustergroup"
+	"holdfast/internal/raft/replica"
+	"holdfast/internal/volume"
+)
+
+// StatusNotLeader is the status with which a node asks for an operation to be sent to the next
+// leader. For an operation with api.Once, it guarantees that nothing has been done.
+const StatusNotLeader = http.StatusMisdirectedRequest
+
+const (
+	// failoverTimeout is how long a request waits for a volume to be served again, and
+	// promptTimeout replaces it for api.Prompt. Both are many times the duration of an election.
+	failoverTimeout = 12 * time.Second
+	promptTimeout   = 3 * time.Second
+	// silenceTimeout is how long a node that no longer leads may be silent before a request that it
+	// is working on counts as lost.
+	silenceTimeout = 3 * time.Second
+	// maxInterruptions limits how often a request starts again with a fresh timeout.
+	maxInterruptions = 10
+	// askInterval is the pause between questions to other nodes, which send no signal.
+	askInterval = 200 * time.Millisecond
+)
+
+// Server is a node's replica of a volume.
+type Server interface {
+	comparable
+	// Leader returns the leader's node or 0, and a channel that is closed when that changes.
+	Leader() (node uint64, changed <-chan struct{})
+}
+
+// Router sends operations to the leaders of volumes.
+type Router[S Server] struct {
+	Self    uint64 // this node's number
+	Cluster *clustergroup.Member
+	Peers   *peers.Peers
+	// Server returns this node's replica of a volume, or the zero value.
+	Server func(id uint32) S
+
+	handlers map[*api.Operation]func(ctx context.Context, s S, options, result any) error
+}
+
+// Handle makes f the implementation of an operation on the leader, and returns its route for all
+// nodes. It must be called before the router is in use.
+func Handle[S Server, In, Out any](r *Router[S], op api.Op[In, Out], f func(S, context.Context, In) (Out, error)) apiserver.Route {
+	if r.handlers == nil {
+		r.handlers = map[*api.Operation]func(context.Context, S, any, any) error{}
+	}
+	r.handlers[op.Operation] = func(ctx context.Context, s S, options, result any) (err error) {
+		*result.(*Out), err = f(s, ctx, options.(In))
+		return withStatus(err)
+	}
+	return apiserver.HandleNamed(op, func(ctx context.Context, volume string, options In) (result Out, err error) {
+		err = r.Do(ctx, op.Operation, volume, options, &result)
+		return result, err
+	})
+}
+
+// Do runs an operation on a volume's leader, and stores what it returns in result. It fails with
+// status 503 if no node serves the volume.
+func (r *Router[S]) Do(ctx context.Context, op *api.Operation, volume string, options, result any) error {
+	if replica.IsWitness(r.Self) {
+		return cluster.PartyWitness.May(op.Right)
+	}
+	if apiserver.Forwarded(ctx) {
+		return r.here(ctx, op, volume, options, result)
+	}
+	timeout := failoverTimeout
+	if op.Is(api.Prompt) {
+		timeout = promptTimeout
+	}
+	var deadline time.Time
+	for interruptions, former := 0, uint64(0); ; {
+		v, err := r.Cluster.Volume(volume)
+		if err != nil {
+			return err
+		}
+		leader, changed := r.find(ctx, v)
+		began := time.Now()
+		switch leader {
+		case 0:
+			err = api.Errorf(StatusNotLeader, "%s", backing.Of(&v.Spec).WhyUnserved())
+		case r.Self:
+			err = r.here(ctx, op, volume, options, result)
+		default:
+			err = r.forward(ctx, op, v, leader, options, result)
+		}
+		if status := apiserver.StatusOf(err); status != StatusNotLeader && (status != http.StatusServiceUnavailable || op.Is(api.Once)) {
+			return err
+		}
+		// The wait starts anew if a leader has worked on the request since the last failure.
+		if deadline.IsZero() || leader != 0 && (leader != former || time.Since(began) > timeout) {
+			deadline, former, interruptions = time.Now().Add(timeout), leader, interruptions+1
+		}
+		if pause(ctx, changed); ctx.Err() != nil || time.Now().After(deadline) || interruptions > maxInterruptions {
+			return api.Errorf(http.StatusServiceUnavailable, "volume %s is not being served (see `holdfast status`): %v", volume, err)
+		}
+		apiserver.Progress(ctx, "waiting until volume "+volume+" is served")
+	}
+}
+
+// here runs an operation on this node, if it is the leader.
+func (r *Router[S]) here(ctx context.Context, op *api.Operation, volume string, options, result any) error {
+	if v := r.Cluster.State().Volume(volume); v != nil {
+		if s, ok := r.local(v); ok {
+			if leader, _ := s.Leader(); leader == r.Self {
+				return r.handlers[op](ctx, s, options, result)
+			}
+		}
+	}
+	return api.Errorf(StatusNotLeader, "the leader of volume %s is changing", volume)
+}
+
+func (r *Router[S]) local(v *cluster.Volume) (S, bool) {
+	var none S
+	s := r.Server(v.ID)
+	return s, s != none
+}
+
+// forward runs an operation on another node.
+func (r *Router[S]) forward(ctx context.Context, op *api.Operation, v *cluster.Volume, leader uint64, options, result any) error {
+	state := r.Cluster.State()
+	c, err := r.Peers.Client(leader, cmp.Or(apiserver.CallerOf(ctx).Name, state.NodeName(r.Self)))
+	if err != nil {
+		return api.Errorf(StatusNotLeader, "%v", err)
+	}
+	// A leader that hangs or has lost its power never closes the connection.
+	asking, cancel := context.WithCancel(ctx)
+	var watching sync.WaitGroup
+	defer watching.Wait()
+	defer cancel()
+	watching.Go(func() {
+		defer cancel()
+		r.awaitLoss(asking, op, v, leader)
+	})
+	err = c.Conn.Call(api.WithProgress(asking, func(text string) { apiserver.Progress(ctx, text) }), op, v.Spec.Name, options, result)
+	if _, answered := errors.AsType[*api.Error](err); answered || err == nil {
+		return err
+	}
+	if _, unsent := errors.AsType[*peers.UnreachableError](err); !unsent && op.Is(api.Once) {
+		return api.Errorf(http.StatusServiceUnavailable, "node %s stopped responding, so it is not known whether this took effect: see `holdfast status` before you repeat it", state.NodeName(leader))
+	}
+	return api.Errorf(StatusNotLeader, "%v", err)
+}
+
+// awaitLoss returns when a node's response is no longer worth waiting for, or ctx is done.
+func (r *Router[S]) awaitLoss(ctx context.Context, op *api.Operation, v *cluster.Volume, node uint64) {
+	wait.Pause(ctx, askInterval) // most requests are over by then
+	for heard := time.Now(); ctx.Err() == nil; {
+		leader, changed := r.find(ctx, v)
+		switch {
+		case leader != node && leader != 0 && !op.Is(api.Once):
+			return
+		// The node may win the next election, or the operation itself may have ended its
+		// leadership.
+		case leader == node || r.Peers.Answers(ctx, node):
+			heard = time.Now()
+		case time.Since(heard) > silenceTimeout:
+			return
+		}
+		pause(ctx, changed)
+	}
+}
+
+// find returns a volume's leader or 0, according to this node's replica or else to the other
+// nodes. In the first case, the channel is closed when the leader changes.
+func (r *Router[S]) find(ctx context.Context, v *cluster.Volume) (uint64, <-chan struct{}) {
+	if s, ok := r.local(v); ok {
+		return s.Leader()
+	}
+	for _, node := range r.Cluster.State().Servers(v) {
+		c, err := r.Peers.Client(node, "")
+		if err != nil {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, peers.AnswerTimeout)
+		found, err := peerapi.OpLeader.CallNamed(limited, c.Conn, v.Spec.Name, peerapi.LeaderOptions{})
+		cancel()
+		if err == nil && found.Node != 0 {
+			return found.Node, nil
+		}
+	}
+	return 0, nil
+}
+
+// pause waits for a change of the leader, or until it is time to ask other nodes again.
+func pause(ctx context.Context, changed <-chan struct{}) {
+	select {
+	case <-changed:
+	case <-time.After(askInterval):
+	case <-ctx.Done():
+	}
+}
+
+// withStatus gives the error of a volume its HTTP status.
+func withStatus(err error) error {
+	for kind, status := range map[error]int{
+		gateway.ErrNotServing: http.StatusServiceUnavailable,
+		volume.ErrBadCommand:  http.StatusBadRequest,
+		volume.ErrNotFound:    http.StatusNotFound,
+		volume.ErrConflict:    http.StatusConflict,
+		volume.ErrBusy:        peerapi.StatusBusy,
+		volume.ErrFull:        http.StatusInsufficientStorage,
+	} {
+		if errors.Is(err, kind) {
+			return api.Errorf(status, "%v", err)
+		}
+	}
+	return err
+}
