@@ -26,6 +26,7 @@ import (
 	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/repository"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/nfsclient"
 	"holdfast/test/miniotest"
 	"holdfast/test/nodetest"
@@ -472,19 +473,19 @@ func BenchmarkIncrementalBackup(b *testing.B) {
 	must(err)
 	s, err := r.Claim(ctx)
 	must(err)
-	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]volume.Change, []byte) error) (err error) {
-		dir, id := volume.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
-		changes := []volume.Change{{Kind: volume.ChangeInode, ID: id, Attr: dir}}
-		add := func(parent volume.FileID, name int, attr volume.FileAttr) volume.FileID {
+	_, err = s.Save(ctx, repository.Backup{Name: "seed", ID: "seed"}, []repository.Export{{Path: "/data", Send: func(_ string, _ []byte, yield func([]transfer.Change, []byte) error) (err error) {
+		dir, id := transfer.FileAttr{Type: volume.TypeDir, Mode: 0o777}, volume.RootID
+		changes := []transfer.Change{{Kind: transfer.ChangeInode, ID: id, Attr: dir}}
+		add := func(parent volume.FileID, name int, attr transfer.FileAttr) volume.FileID {
 			id++
-			changes = append(changes, volume.Change{Kind: volume.ChangeInode, ID: id, Attr: attr}, volume.Change{Kind: volume.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
+			changes = append(changes, transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: attr}, transfer.Change{Kind: transfer.ChangeLink, ID: parent, Name: fmt.Sprint(name), Child: id})
 			return id
 		}
 		for d := 0; d < dirs && err == nil; d++ {
 			parent := add(volume.RootID, d, dir)
 			for f := range perDir {
-				file := add(parent, f, volume.FileAttr{Type: volume.TypeFile, Mode: 0o666, Size: 16})
-				changes = append(changes, volume.Change{Kind: volume.ChangeData, ID: file, Data: binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())})
+				file := add(parent, f, transfer.FileAttr{Type: volume.TypeFile, Mode: 0o666, Size: 16})
+				changes = append(changes, transfer.Change{Kind: transfer.ChangeData, ID: file, Data: binary.BigEndian.AppendUint64(make([]byte, 8), rng.Uint64())})
 			}
 			err, changes = yield(changes, nil), nil
 		}

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/txn"
 )
 
 // TestAccessTimes reads a file at several times and checks which reads update its access time.
@@ -13,17 +15,17 @@ func TestAccessTimes(t *testing.T) {
 	root := h.root()
 	var f *Inode
 	write := func() {
-		h.do(func(tx *Tx) { f = must(t)(tx.Write(nil, f, 0, []byte("hello"))) })
+		h.do(func(tx *Tx) { f = must(t)(tx.Files.Write(nil, f, 0, []byte("hello"))) })
 	}
-	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 	write()
 	read := func(at int64) {
-		h.v.mu.RLock()
-		defer h.v.mu.RUnlock()
+		h.v.base.Mu.RLock()
+		defer h.v.base.Mu.RUnlock()
 		tx := h.v.readTx(at)
 		defer h.v.endRead(tx)
-		tx.updatesAtime = true
-		if _, _, errno := tx.Read(h.current(f), 0, make([]byte, 5)); errno != OK {
+		tx.meta.UpdatesAtime = true
+		if _, _, errno := tx.Files.Read(h.current(f), 0, make([]byte, 5)); errno != OK {
 			t.Fatal(errno)
 		}
 	}
@@ -66,7 +68,9 @@ func TestAccessTimes(t *testing.T) {
 	}
 	// tar --atime-preserve sets the time back after reading, before or after the leader collects
 	// it.
-	setBack := func() { h.do(func(tx *Tx) { must(t)(tx.SetAttr(nil, f, SetAttr{Atime: new(int64(5))}, false)) }) }
+	setBack := func() {
+		h.do(func(tx *Tx) { must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Atime: new(int64(5))}, false)) })
+	}
 	for _, overtakes := range []bool{false, true} {
 		setBack()
 		if read(h.current(f).Ctime); !overtakes {
@@ -84,9 +88,9 @@ func TestAccessTimes(t *testing.T) {
 		}
 	}
 	h.do(func(tx *Tx) {
-		if errno := tx.Remove(nil, root, "f", RemoveAny); errno != OK {
+		if errno := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); errno != OK {
 			t.Fatal(errno)
 		}
 	})
-	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, 8+atimeUpdateBytes)}) // for a deleted file
+	h.mustApply(Entry{Kind: EntryAccess, Payload: make([]byte, 8+txn.AtimeUpdateBytes)}) // for a deleted file
 }

@@ -2,11 +2,14 @@ package volume
 
 import (
 	"encoding/binary"
+	"encoding/json"
 	"errors"
 	"fmt"
 
 	"holdfast/internal/base/clusterversion"
-	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -20,30 +23,30 @@ var ErrUnknownEntry = errors.New("volume: log entry of an unknown kind or versio
 // example, after a disk failure), never that the request failed. An empty entry (internal to Raft)
 // only advances Applied. entry is not retained.
 func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
-	v.applyMu.Lock()
-	defer v.applyMu.Unlock()
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if !v.valid {
-		return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, ErrInvalid)
+	v.base.ApplyMu.Lock()
+	defer v.base.ApplyMu.Unlock()
+	v.base.Mu.Lock()
+	defer v.base.Mu.Unlock()
+	if !v.base.Valid {
+		return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, txn.ErrInvalid)
 	}
-	if index != v.state.applied+1 {
-		return nil, fmt.Errorf("volume %s: apply entry %d: the last applied entry is %d", v.name, index, v.state.applied)
+	if index != v.base.State.Applied+1 {
+		return nil, fmt.Errorf("volume %s: apply entry %d: the last applied entry is %d", v.base.Name, index, v.base.State.Applied)
 	}
 	var e Entry
 	if len(entry) > 0 {
 		if err := DecodeEntry(entry, &e); err != nil {
-			return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err)
+			return nil, fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err)
 		}
 	}
 	applied := false
 	defer func() { // runs after a panic too
 		if !applied {
-			v.failed.Store(true) // set before any reader can see the partial changes
+			v.base.Failed.Store(true) // set before any reader can see the partial changes
 			// A copy has watched writes that the metadata will never describe.
 			v.abortCopy(fmt.Errorf("entry %d could not be applied", index))
 		}
-		v.changing = false
+		v.base.Changing = false
 	}()
 	tx := &v.tx
 	tx.begin(v, index, &e, entry)
@@ -51,8 +54,8 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		reply, err = tx.run(&e)
 	}
 	if err == nil {
-		tx.flushObjects()
-		err = tx.err
+		tx.Files.FlushObjects()
+		err = tx.meta.Err
 	}
 	if err == nil {
 		err = tx.publish()
@@ -61,10 +64,10 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 		err = v.loadPrograms()
 	}
 	if err != nil {
-		return nil, v.reportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.name, index, err), true)
+		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: apply entry %d: %w", v.base.Name, index, err), true)
 	}
 	applied = true
-	if tx.damage != nil {
+	if tx.Files.Damage != nil {
 		// The read has gone on with zeros, because the state must not depend on this replica's
 		// disk.
 		var failed xdr.Encoder
@@ -77,20 +80,20 @@ func (v *Volume) Apply(index uint64, entry []byte) (reply []byte, err error) {
 // AdvanceTo marks the entries up to index as applied. It is for entries that do not concern the
 // volume (Raft configuration changes).
 func (v *Volume) AdvanceTo(index uint64) error {
-	v.applyMu.Lock()
-	defer v.applyMu.Unlock()
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if !v.valid {
-		return fmt.Errorf("volume %s: advance to %d: %w", v.name, index, ErrInvalid)
+	v.base.ApplyMu.Lock()
+	defer v.base.ApplyMu.Unlock()
+	v.base.Mu.Lock()
+	defer v.base.Mu.Unlock()
+	if !v.base.Valid {
+		return fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, txn.ErrInvalid)
 	}
-	if index <= v.state.applied {
+	if index <= v.base.State.Applied {
 		return nil
 	}
 	tx := &v.tx
 	tx.begin(v, index, &Entry{}, nil)
 	if err := tx.publish(); err != nil {
-		return v.reportDamage(fmt.Errorf("volume %s: advance to %d: %w", v.name, index, err), true)
+		return v.base.ReportDamage(fmt.Errorf("volume %s: advance to %d: %w", v.base.Name, index, err), true)
 	}
 	return nil
 }
@@ -101,7 +104,7 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 	case EntryCall:
 		return tx.call(e), nil
 	case EntryExports:
-		return nil, tx.setExports(e.Payload)
+		return nil, tx.datasets.SetExports(e.Payload)
 	case EntryCommand:
 		return nil, tx.command(e.Payload)
 	case EntryClient:
@@ -115,29 +118,29 @@ func (tx *Tx) run(e *Entry) ([]byte, error) {
 	case EntryLimit:
 		return nil, tx.setLimit(e.Payload)
 	case EntryAccess:
-		return nil, tx.setAtimes(e.Payload)
+		return nil, tx.meta.SetAtimes(e.Payload)
 	case EntryFold:
-		return nil, tx.applyFolds(e.Payload)
+		return nil, tx.Files.ApplyFolds(e.Payload)
 	case EntrySeal:
-		return nil, tx.applySeals(e.Payload)
+		return nil, tx.Files.ApplySeals(e.Payload)
 	case EntryRestored:
 		return nil, tx.applyRestored(e)
 	case EntryLoss:
 		tx.applyLoss()
 		return nil, nil
 	case EntryDataset:
-		return tx.applyCommand(e.Payload).reply(), nil
+		return tx.applyCommand(e.Payload).Reply(), nil
 	case EntryReceive:
-		return tx.applyBatch(e.Payload).reply(), nil
+		return tx.transfers.ApplyBatch(e.Payload).Reply(), nil
 	case EntryWork:
-		return tx.work().reply(), nil
+		return tx.work().Reply(), nil
 	}
 	return nil, fmt.Errorf("%w: kind %d", ErrUnknownEntry, e.Kind)
 }
 
 func (tx *Tx) call(e *Entry) []byte {
-	req := e.Request(tx.index)
-	req.Time = tx.now
+	req := e.Request(tx.meta.Index)
+	req.Time = tx.meta.Now
 	reply := xdr.NewEncoder(make([]byte, 0, 512))
 	tx.v.execute(tx, &req, reply)
 	return reply.Bytes()
@@ -145,7 +148,7 @@ func (tx *Tx) call(e *Entry) []byte {
 
 func (tx *Tx) command(payload []byte) error {
 	if len(payload) < 8 {
-		return fmt.Errorf("%w: command of %d bytes", ErrBadEntry, len(payload))
+		return fmt.Errorf("%w: command of %d bytes", schema.ErrBadEntry, len(payload))
 	}
 	prog, vers := binary.BigEndian.Uint32(payload), binary.BigEndian.Uint32(payload[4:])
 	for i := range tx.v.programs {
@@ -167,17 +170,17 @@ func CommandPayload(prog, vers uint32, payload []byte) []byte {
 
 func (tx *Tx) raiseVersion(payload []byte) error {
 	if len(payload) < 4 {
-		return fmt.Errorf("%w: cluster version of %d bytes", ErrBadEntry, len(payload))
+		return fmt.Errorf("%w: cluster version of %d bytes", schema.ErrBadEntry, len(payload))
 	}
 	vers := binary.BigEndian.Uint32(payload)
 	if vers > clusterversion.Newest {
 		return fmt.Errorf("%w: cluster version %d, supported up to %d", ErrUnknownEntry, vers, clusterversion.Newest)
 	}
-	tx.state.version = max(tx.state.version, vers)
-	if tx.handles.Keyed() {
+	tx.meta.State.Version = max(tx.meta.State.Version, vers)
+	if tx.Handles().Keyed() {
 		return nil
 	}
-	return tx.setSecret(payload[4:])
+	return tx.meta.SetSecret(payload[4:])
 }
 
 // VersionPayload returns the payload of an EntryVersion. The secret must be random. It becomes the
@@ -189,10 +192,10 @@ func VersionPayload(version uint32, secret Secret) []byte {
 func (tx *Tx) setSpace(payload []byte) error {
 	s, ok := decodeSpace(payload)
 	if !ok {
-		return fmt.Errorf("%w: space statistics of %d bytes", ErrBadEntry, len(payload))
+		return fmt.Errorf("%w: space statistics of %d bytes", schema.ErrBadEntry, len(payload))
 	}
 	tx.space = &s
-	tx.batch.Set(keySpace, payload)
+	tx.meta.Batch.Set(schema.KeySpace, payload)
 	return nil
 }
 
@@ -209,63 +212,12 @@ func SpacePayload(total, free, available uint64) []byte {
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, total), free), available)
 }
 
-// publish commits the entry's changes in one batch and makes them visible to readers. The order
-// within the batch does not matter, because its keys are distinct.
+// publish ends an entry.
 func (tx *Tx) publish() error {
-	b := &tx.batch
-	for ino, n := range tx.inodes {
-		if n == nil {
-			b.Delete(inodeKey(ino))
-		} else {
-			b.Set(inodeKey(ino), encodeInode(n))
-		}
+	if err := tx.meta.Commit(); err != nil {
+		return err
 	}
-	for id, d := range tx.dirents {
-		if d.gone {
-			b.Delete(direntKey(id.dir, id.cookie))
-		} else {
-			b.Set(direntKey(id.dir, id.cookie), d.encode())
-		}
-	}
-	for ino, data := range tx.inline {
-		if data == nil {
-			b.Delete(inlineKey(ino))
-		} else {
-			b.Set(inlineKey(ino), data)
-		}
-	}
-	for ino, orphan := range tx.orphans {
-		if orphan {
-			b.Set(orphanKey(ino), nil)
-		} else {
-			b.Delete(orphanKey(ino))
-		}
-	}
-	tx.publishXattrs(b)
-	tx.records.Publish(b)
-	tx.publishDatasets(b)
-	for key, u := range tx.counters {
-		key.set(b, u)
-	}
-	tx.blocks.Publish(b)
-	if len(tx.blocks.Ops) > 0 {
-		b.Set(effectsKey(tx.index), content.EncodeOps(tx.blocks.Ops, tx.entry))
-	}
-	b.Set(keyState, tx.state.encode())
 	v := tx.v
-	if err := v.store.Commit(b); err != nil {
-		return fmt.Errorf("commit metadata: %w", err)
-	}
-	v.state, v.exports, v.handles = tx.state, tx.exports, tx.handles
-	v.missing.Store(tx.blocks.Missing)
-	if tx.blocks.Patched {
-		v.patched.Store(true)
-	}
-	if tx.working != nil {
-		v.working.Store(*tx.working)
-	}
-	v.datasets.update(tx.datasets)
-	v.cacheCounters(tx.counters)
 	v.updateStatus()
 	if len(v.waiters) > 0 {
 		v.wakeWaiters()
@@ -273,12 +225,47 @@ func (tx *Tx) publish() error {
 	if tx.space != nil {
 		v.space = *tx.space
 	}
-	for ino, n := range tx.inodes {
-		if n == nil {
-			v.cache.remove(ino)
-		} else {
-			v.cache.put(n)
-		}
-	}
 	return nil
+}
+
+// Outcome decodes the reply that Apply returns for an EntryDataset or an EntryReceive.
+func Outcome(reply []byte) error {
+	switch {
+	case len(reply) == 0 || int(reply[0]) > len(schema.RefusalKinds):
+		return fmt.Errorf("volume: malformed outcome %.16x", reply)
+	case reply[0] == 0:
+		return nil
+	}
+	return &schema.Refusal{Kind: schema.RefusalKinds[reply[0]-1], Text: string(reply[1:])}
+}
+
+// applyCommand applies an EntryDataset.
+func (tx *Tx) applyCommand(payload []byte) *schema.Refusal {
+	var c dataset.Command
+	if err := json.Unmarshal(payload, &c); err != nil {
+		return schema.Refuse(ErrBadCommand, "the command is malformed")
+	}
+	switch {
+	case c.CreateSnapshot != nil:
+		return tx.datasets.CreateSnapshots(c.CreateSnapshot)
+	case c.DeleteSnapshot != nil:
+		return tx.datasets.DeleteSnapshot(c.DeleteSnapshot)
+	case c.LockSnapshot != nil:
+		return tx.datasets.LockSnapshot(c.LockSnapshot)
+	case c.Rollback != nil:
+		return tx.transfers.Rollback(c.Rollback)
+	case c.Clone != nil:
+		return tx.transfers.Clone(c.Clone)
+	case c.Destroy != nil:
+		return tx.datasets.Destroy(c.Destroy)
+	case c.SetMirror != nil:
+		return tx.transfers.SetMirror(c.SetMirror)
+	case c.BeginTransfer != nil:
+		return tx.transfers.Begin(c.BeginTransfer)
+	case c.FinishTransfer != nil:
+		return tx.transfers.Finish(c.FinishTransfer)
+	case c.Graft != nil:
+		return tx.datasets.Graft(c.Graft)
+	}
+	return schema.Refuse(ErrBadCommand, "the command is empty")
 }

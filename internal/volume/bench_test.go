@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
@@ -21,11 +23,11 @@ func benchHarness(b *testing.B) (h *harness, dir *Inode, files []*Inode) {
 		}
 	})
 	root := h.root()
-	h.do(func(tx *Tx) { dir = must(b)(tx.Mkdir(nil, root, "dir", SetAttr{})) })
+	h.do(func(tx *Tx) { dir = must(b)(tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{})) })
 	for i := range 1000 {
 		h.do(func(tx *Tx) {
-			f := must(b)(tx.Create(nil, dir, fmt.Sprint("file", i), TypeFile, CreateAttr{}))
-			files = append(files, must(b)(tx.Write(nil, f, 0, make([]byte, 8192))))
+			f := must(b)(tx.Tree.Create(nil, dir, fmt.Sprint("file", i), TypeFile, namespace.CreateAttr{}))
+			files = append(files, must(b)(tx.Files.Write(nil, f, 0, make([]byte, 8192))))
 		})
 	}
 	if _, err := h.v.Checkpoint(b.Context()); err != nil {
@@ -57,7 +59,7 @@ func BenchmarkLookup(b *testing.B) {
 	b.ResetTimer()
 	for i := range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, errno := tx.Lookup(rootCred, dir, names[i%len(names)]); errno != OK {
+			if _, errno := tx.Tree.Lookup(rootCred, dir, names[i%len(names)]); errno != OK {
 				b.Fatal(errno)
 			}
 		})
@@ -68,7 +70,7 @@ func BenchmarkLookupMissing(b *testing.B) {
 	h, dir, _ := benchHarness(b)
 	for range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, errno := tx.Lookup(rootCred, dir, "nothing"); errno != ErrNoEnt {
+			if _, errno := tx.Tree.Lookup(rootCred, dir, "nothing"); errno != ErrNoEnt {
 				b.Fatal(errno)
 			}
 		})
@@ -80,7 +82,7 @@ func BenchmarkRead4K(b *testing.B) {
 	buf := make([]byte, 4096)
 	for i := range b.N {
 		h.v.View(func(tx *Tx) {
-			if _, _, errno := tx.Read(files[i%len(files)], 4096, buf); errno != OK {
+			if _, _, errno := tx.Files.Read(files[i%len(files)], 4096, buf); errno != OK {
 				b.Fatal(errno)
 			}
 		})
@@ -92,7 +94,7 @@ func BenchmarkReadDir1000(b *testing.B) {
 	for range b.N {
 		h.v.View(func(tx *Tx) {
 			n := 0
-			if _, errno := tx.ReadDir(dir, 0, func(DirEntry) bool { n++; return true }); errno != OK || n != 1000 {
+			if _, errno := tx.Tree.ReadDir(dir, 0, func(DirEntry) bool { n++; return true }); errno != OK || n != 1000 {
 				b.Fatal(errno, n)
 			}
 		})
@@ -103,12 +105,14 @@ func BenchmarkReadDir1000(b *testing.B) {
 func BenchmarkReadDirPlus(b *testing.B) {
 	h, dir, _ := benchHarness(b)
 	for i := range 50_000 {
-		h.do(func(tx *Tx) { must(b)(tx.Create(nil, dir, fmt.Sprint("empty", i), TypeFile, CreateAttr{})) })
+		h.do(func(tx *Tx) {
+			must(b)(tx.Tree.Create(nil, dir, fmt.Sprint("empty", i), TypeFile, namespace.CreateAttr{}))
+		})
 	}
 	dir = h.current(dir)
 	for b.Loop() {
 		h.v.View(func(tx *Tx) {
-			eof, errno := tx.ReadDirPlus(dir, 0, func(e DirEntry) bool {
+			eof, errno := tx.Tree.ReadDirPlus(dir, 0, func(e DirEntry) bool {
 				n, errno := tx.Inode(e.Ino, 0)
 				return errno == OK && n.Ino == e.Ino
 			})
@@ -121,7 +125,7 @@ func BenchmarkReadDirPlus(b *testing.B) {
 
 // benchApply applies the entry that make returns b.N times.
 func benchApply(b *testing.B, h *harness, fn func(tx *Tx, i int, payload []byte)) {
-	payload := record(harnessProg, 1, 0, make([]byte, 4096))
+	payload := callRecord(harnessProg, 1, 0, make([]byte, 4096))
 	e := Entry{Kind: EntryCall, Time: h.now, Call: rpctest.MustParse(payload)}
 	entry := e.Encode()
 	data := entry[len(entry)-4096:]
@@ -140,7 +144,7 @@ func benchApply(b *testing.B, h *harness, fn func(tx *Tx, i int, payload []byte)
 func BenchmarkApplyWrite4K(b *testing.B) {
 	h, _, files := benchHarness(b)
 	benchApply(b, h, func(tx *Tx, i int, data []byte) {
-		if _, errno := tx.Write(aliceCred, files[i%len(files)], uint64(i%2)*4096, data); errno != OK {
+		if _, errno := tx.Files.Write(aliceCred, files[i%len(files)], uint64(i%2)*4096, data); errno != OK {
 			b.Fatal(errno)
 		}
 	})
@@ -150,9 +154,9 @@ func BenchmarkApplyWriteInline(b *testing.B) {
 	h, _, _ := benchHarness(b)
 	root := h.root()
 	var f *Inode
-	h.do(func(tx *Tx) { f = must(b)(tx.Create(nil, root, "small", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(b)(tx.Tree.Create(nil, root, "small", TypeFile, namespace.CreateAttr{})) })
 	benchApply(b, h, func(tx *Tx, i int, data []byte) {
-		if _, errno := tx.Write(aliceCred, f, 0, data[:512]); errno != OK {
+		if _, errno := tx.Files.Write(aliceCred, f, 0, data[:512]); errno != OK {
 			b.Fatal(errno)
 		}
 	})
@@ -165,7 +169,7 @@ func BenchmarkApplyCreate(b *testing.B) {
 		names[i] = fmt.Sprint("new", i)
 	}
 	benchApply(b, h, func(tx *Tx, i int, _ []byte) {
-		if _, errno := tx.Create(rootCred, dir, names[i], TypeFile, CreateAttr{}); errno != OK {
+		if _, errno := tx.Tree.Create(rootCred, dir, names[i], TypeFile, namespace.CreateAttr{}); errno != OK {
 			b.Fatal(errno)
 		}
 	})
@@ -177,9 +181,9 @@ func BenchmarkApplyRename(b *testing.B) {
 	for i := range names {
 		names[i] = fmt.Sprint("moved", i)
 	}
-	h.do(func(tx *Tx) { must(b)(tx.Create(nil, dir, names[0], TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { must(b)(tx.Tree.Create(nil, dir, names[0], TypeFile, namespace.CreateAttr{})) })
 	benchApply(b, h, func(tx *Tx, i int, _ []byte) {
-		if errno := tx.Rename(rootCred, dir, names[i], dir, names[i+1]); errno != OK {
+		if errno := tx.Tree.Rename(rootCred, dir, names[i], dir, names[i+1]); errno != OK {
 			b.Fatal(errno)
 		}
 	})
@@ -190,18 +194,18 @@ func benchLargeFile(b *testing.B) (h *harness, f *Inode, blocks int) {
 	h, _, files := benchHarness(b)
 	data := make([]byte, 1<<20)
 	for i := range uint64(64) {
-		h.do(func(tx *Tx) { tx.entry = data; f = must(b)(tx.Write(nil, files[0], i<<20, data)) })
+		h.do(func(tx *Tx) { tx.meta.Entry = data; f = must(b)(tx.Files.Write(nil, files[0], i<<20, data)) })
 	}
 	if _, err := h.v.Checkpoint(b.Context()); err != nil {
 		b.Fatal(err)
 	}
-	return h, f, 64 << 20 / blockBytes
+	return h, f, 64 << 20 / content.BlockBytes
 }
 
 func BenchmarkRandomWrite4K(b *testing.B) {
 	h, f, blocks := benchLargeFile(b)
 	benchApply(b, h, func(tx *Tx, i int, data []byte) {
-		if _, errno := tx.Write(aliceCred, f, uint64(i*7919%blocks)*blockBytes, data); errno != OK {
+		if _, errno := tx.Files.Write(aliceCred, f, uint64(i*7919%blocks)*content.BlockBytes, data); errno != OK {
 			b.Fatal(errno)
 		}
 	})
@@ -215,7 +219,7 @@ func BenchmarkRandomRead(b *testing.B) {
 			b.ReportAllocs()
 			for i := 0; b.Loop(); i++ {
 				h.v.View(func(tx *Tx) {
-					if _, _, errno := tx.Read(f, uint64(i*7919*size%(blocks*blockBytes)), buf); errno != OK {
+					if _, _, errno := tx.Files.Read(f, uint64(i*7919*size%(blocks*content.BlockBytes)), buf); errno != OK {
 						b.Fatal(errno)
 					}
 				})

@@ -11,7 +11,11 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/test/tier"
 )
@@ -48,7 +52,7 @@ func (s *strictStore) change(id uint64, off, end int64) error {
 		return fmt.Errorf("the log still holds pack %d", pack)
 	}
 	maps.DeleteFunc(s.reserved, func(b blockID, _ bool) bool {
-		return b.file == id && int64(b.block*blockBytes) >= off && int64(b.block*blockBytes) < end
+		return b.file == id && int64(b.block*content.BlockBytes) >= off && int64(b.block*content.BlockBytes) < end
 	})
 	return nil
 }
@@ -82,8 +86,8 @@ func (s *strictStore) RemoveObject(id uint64) error {
 }
 
 func (s *strictStore) AllocateObject(id uint64, off, length int64) error {
-	for ; length > 0; off, length = off+blockBytes, length-blockBytes {
-		s.reserved[blockID{id, uint64(off) / blockBytes}] = true
+	for ; length > 0; off, length = off+content.BlockBytes, length-content.BlockBytes {
+		s.reserved[blockID{id, uint64(off) / content.BlockBytes}] = true
 	}
 	return nil
 }
@@ -136,7 +140,7 @@ func (s *site) propose(e Entry, fn func(tx *Tx)) (reply []byte) {
 
 func (s *site) call(fn func(tx *Tx)) (reply []byte) {
 	s.t.Helper()
-	return s.propose(Entry{Kind: EntryCall, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}, fn)
+	return s.propose(Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))}, fn)
 }
 
 // on runs an operation on a file as one entry.
@@ -149,36 +153,40 @@ func (s *site) on(ino Ino, op func(tx *Tx, n *Inode) (*Inode, Errno)) (errno Err
 func (s *site) create(name string) (ino Ino) {
 	s.t.Helper()
 	s.call(func(tx *Tx) {
-		ino = must(s.t)(tx.Create(nil, s.inodeIn(tx, RootIno), name, TypeFile, CreateAttr{})).Ino
+		ino = must(s.t)(tx.Tree.Create(nil, s.inodeIn(tx, RootIno), name, TypeFile, namespace.CreateAttr{})).Ino
 	})
 	return ino
 }
 
 func (s *site) remove(name string) {
 	s.t.Helper()
-	s.call(func(tx *Tx) { must(s.t)(nil, tx.Remove(nil, s.inodeIn(tx, RootIno), name, RemoveAny)) })
+	s.call(func(tx *Tx) { must(s.t)(nil, tx.Tree.Remove(nil, s.inodeIn(tx, RootIno), name, namespace.RemoveAny)) })
 }
 
 func (s *site) write(ino Ino, off uint64, data []byte, bulk bool) (errno Errno) {
 	s.t.Helper()
-	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(record(harnessProg, 1, 0, data))}
+	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
 	if bulk {
 		e.Bulk = BulkOf(e.Call.Args, e.Call.Args, off)
 	}
-	s.propose(e, func(tx *Tx) { _, errno = tx.Write(nil, s.inodeIn(tx, ino), off, tx.entry[len(tx.entry)-len(data):]) })
+	s.propose(e, func(tx *Tx) {
+		_, errno = tx.Files.Write(nil, s.inodeIn(tx, ino), off, tx.meta.Entry[len(tx.meta.Entry)-len(data):])
+	})
 	return errno
 }
 
 func (s *site) truncate(ino Ino, size uint64) Errno {
-	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.SetAttr(nil, n, SetAttr{Size: &size}, false) })
+	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) {
+		return tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false)
+	})
 }
 
 func (s *site) allocate(ino Ino, off, length uint64) Errno {
-	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Allocate(nil, n, off, length) })
+	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Files.Allocate(nil, n, off, length) })
 }
 
 func (s *site) punch(ino Ino, off, length uint64) Errno {
-	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Deallocate(nil, n, off, length) })
+	return s.on(ino, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Files.Deallocate(nil, n, off, length) })
 }
 
 func (s *site) ok(errno Errno) { s.t.Helper(); must(s.t)(nil, errno) }
@@ -188,8 +196,8 @@ func (h *harness) read(ino Ino, off uint64, length int) (data []byte, errno Errn
 	h.v.View(func(tx *Tx) {
 		var count int
 		data = make([]byte, length)
-		count, _, errno = tx.Read(h.inodeIn(tx, ino), off, data)
-		data, err = data[:count], tx.failure()
+		count, _, errno = tx.Files.Read(h.inodeIn(tx, ino), off, data)
+		data, err = data[:count], tx.Files.Failure()
 	})
 	return data, errno, err
 }
@@ -208,9 +216,9 @@ func (h *harness) digest() Digest {
 	return sum
 }
 
-func (s *site) folds() Folding {
+func (s *site) folds() filedata.Folding {
 	s.t.Helper()
-	f, err := s.v.Folds(content.Patch{})
+	f, err := s.v.Blocks.Folds(content.Patch{})
 	check(s.t, err)
 	return f
 }
@@ -265,7 +273,7 @@ type plainFile struct {
 	ino             Ino
 	base, size      uint64
 	inline          bool
-	bytes           [modelBlocks * blockBytes]byte
+	bytes           [modelBlocks * content.BlockBytes]byte
 	data, allocated [modelBlocks]bool
 }
 
@@ -281,7 +289,7 @@ func (f *plainFile) grow(end uint64) {
 
 func (f *plainFile) mark(blocks *[modelBlocks]bool, off, end uint64) {
 	f.grow(end)
-	for b := off / blockBytes; b < content.BlocksTo(end) && !f.inline; b++ {
+	for b := off / content.BlockBytes; b < content.BlocksTo(end) && !f.inline; b++ {
 		blocks[b] = true
 	}
 }
@@ -289,7 +297,7 @@ func (f *plainFile) mark(blocks *[modelBlocks]bool, off, end uint64) {
 // drop zeroes [off, end) and frees the whole blocks in it.
 func (f *plainFile) drop(off, end uint64) {
 	clear(f.bytes[off:end])
-	for b := content.BlocksTo(off); b < end/blockBytes; b++ {
+	for b := content.BlocksTo(off); b < end/content.BlockBytes; b++ {
 		f.data[b], f.allocated[b] = false, false
 	}
 }
@@ -299,14 +307,14 @@ func (f *plainFile) length() uint64 { return max(f.size, f.base) - f.base }
 
 func (f *plainFile) space() (used, stored uint64) {
 	if f.inline {
-		return inlineUsed(f.size), 0
+		return filedata.InlineUsed(f.size), 0
 	}
 	for b := range modelBlocks {
 		if f.data[b] {
-			stored += blockBytes
+			stored += content.BlockBytes
 		}
 		if f.data[b] || f.allocated[b] {
-			used += blockBytes
+			used += content.BlockBytes
 		}
 	}
 	return used, stored
@@ -331,26 +339,26 @@ func newFileModel(t testing.TB, seed uint64) *fileModel {
 func (m *fileModel) renew(i int) {
 	m.files[i] = &plainFile{ino: m.create(fmt.Sprint(i)), inline: true}
 	if i == 0 {
-		m.files[i].base = maxGrowBytes - modelBlocks*blockBytes
+		m.files[i].base = schema.MaxGrowBytes - modelBlocks*content.BlockBytes
 	}
 }
 
 // span returns a range of the window, often at the boundary of a block, a chunk or the file.
 func (m *fileModel) span(f *plainFile) (off, end uint64) {
-	const window = modelBlocks * blockBytes
+	const window = modelBlocks * content.BlockBytes
 	pick := func(near, reach uint64) uint64 {
 		switch at := near + m.rnd.Uint64N(reach); m.rnd.IntN(6) {
 		case 0, 1:
-			return at / blockBytes * blockBytes
+			return at / content.BlockBytes * content.BlockBytes
 		case 2:
-			return at / (content.ChunkBlocks * blockBytes) * (content.ChunkBlocks * blockBytes)
+			return at / (content.ChunkBlocks * content.BlockBytes) * (content.ChunkBlocks * content.BlockBytes)
 		default:
 			return at
 		}
 	}
-	off = [...]uint64{pick(0, window), pick(0, window), pick(0, 3*blockBytes), f.length(), f.length() - min(f.length(), 100)}[m.rnd.IntN(5)]
+	off = [...]uint64{pick(0, window), pick(0, window), pick(0, 3*content.BlockBytes), f.length(), f.length() - min(f.length(), 100)}[m.rnd.IntN(5)]
 	off = min(off, window-1)
-	end = pick(off, [...]uint64{200, 200, 3 * blockBytes, 10 * blockBytes, 150 * blockBytes}[m.rnd.IntN(5)])
+	end = pick(off, [...]uint64{200, 200, 3 * content.BlockBytes, 10 * content.BlockBytes, 150 * content.BlockBytes}[m.rnd.IntN(5)])
 	return off, min(max(end, off+1), window)
 }
 
@@ -375,7 +383,7 @@ func (m *fileModel) step() *plainFile {
 	case k < 78:
 		m.ok(m.punch(f.ino, f.base+off, end-off))
 		if end >= f.length() {
-			end = roundUp(f.length(), blockBytes)
+			end = schema.RoundUp(f.length(), content.BlockBytes)
 		}
 		if off < f.length() {
 			f.drop(off, end)
@@ -415,17 +423,17 @@ func (m *fileModel) compare(s *site, f *plainFile) {
 	s.v.View(func(tx *Tx) {
 		for _, hole := range []bool{false, true} {
 			want := off
-			for want < f.length() && f.data[want/blockBytes] == hole {
-				want = roundUp(want+1, blockBytes)
+			for want < f.length() && f.data[want/content.BlockBytes] == hole {
+				want = schema.RoundUp(want+1, content.BlockBytes)
 			}
 			want = min(f.base+want, f.size)
-			if at, _, errno := tx.Seek(n, f.base+off, hole); at != want || errno != OK {
-				m.t.Fatalf("at %d: seek from %d, hole %t: %d, %v, want %d", tx.index, f.base+off, hole, at, errno, want)
+			if at, _, errno := tx.Files.Seek(n, f.base+off, hole); at != want || errno != OK {
+				m.t.Fatalf("at %d: seek from %d, hole %t: %d, %v, want %d", tx.meta.Index, f.base+off, hole, at, errno, want)
 			}
 		}
 	})
 	for b := range uint64(modelBlocks) {
-		if f.allocated[b] && !f.data[b] && !s.mem.reserved[blockID{uint64(f.ino), f.base/blockBytes + b}] {
+		if f.allocated[b] && !f.data[b] && !s.mem.reserved[blockID{uint64(f.ino), f.base/content.BlockBytes + b}] {
 			m.t.Fatalf("at %d: block %d of inode %d is allocated but not reserved", s.v.Applied(), b, f.ino)
 		}
 	}
@@ -435,16 +443,16 @@ func (m *fileModel) compare(s *site, f *plainFile) {
 // that it must store.
 func (m *fileModel) compareAll(s *site) (stored uint64) {
 	m.t.Helper()
-	want := uint64(inodeCost)
+	want := uint64(schema.InodeCost)
 	for _, f := range m.files {
 		m.compare(s, f)
 		used, data := f.space()
-		want, stored = want+inodeCost+nameCost+used, stored+data
+		want, stored = want+schema.InodeCost+schema.NameCost+used, stored+data
 	}
 	if used, _ := s.v.Usage(); used != want {
 		m.t.Fatalf("at %d: usage %d, want %d", s.v.Applied(), used, want)
 	}
-	_, err := checkStructure(s.mem, hashName)
+	_, err := audit.Structure(s.mem, schema.HashName)
 	check(m.t, err)
 	wantIntact(m.t, s.v)
 	return stored

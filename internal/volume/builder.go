@@ -10,6 +10,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/schema"
 )
 
 // Builder builds a volume's state from existing files. The caller must store the content of each
@@ -18,7 +19,7 @@ import (
 type Builder struct {
 	r     *Restorer
 	epoch Epoch
-	state state
+	state schema.State
 	hash  func(name string) uint64 // see Volume
 }
 
@@ -34,13 +35,13 @@ func NewBuilder(s store.Store, epoch Epoch) (*Builder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &Builder{r: r, epoch: epoch, state: state{applied: builtIndex, nextIno: RootIno + 1, version: clusterversion.Oldest}, hash: hashName}, nil
+	return &Builder{r: r, epoch: epoch, state: schema.State{Applied: builtIndex, NextIno: RootIno + 1, Version: clusterversion.Oldest}, hash: schema.HashName}, nil
 }
 
 // Next allocates an inode number.
 func (b *Builder) Next() Ino {
-	b.state.nextIno++
-	return b.state.nextIno - 1
+	b.state.NextIno++
+	return b.state.NextIno - 1
 }
 
 // Put adds an inode. It computes the generation, the change attribute and the space used; the
@@ -48,7 +49,7 @@ func (b *Builder) Next() Ino {
 // without holes.
 func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) error {
 	m := *n
-	m.Gen, m.Change = randomGeneration(b.epoch.Random, m.Ino), builtIndex
+	m.Gen, m.Change = schema.RandomGeneration(b.epoch.Random, m.Ino), builtIndex
 	switch {
 	case m.Type == TypeSymlink:
 		m.Size, m.Used = uint64(len(m.Target)), uint64(len(m.Target))
@@ -65,40 +66,40 @@ func (b *Builder) Put(n *Inode, data []DataRange, xattrs map[string][]byte) erro
 	}
 	for _, name := range slices.Sorted(maps.Keys(xattrs)) {
 		value := xattrs[name]
-		if len(name) > MaxXattrNameBytes || len(value) > MaxXattrBytes {
-			return fmt.Errorf("the extended attribute %s%s is too large", userPrefix, name)
+		if len(name) > schema.MaxXattrNameBytes || len(value) > MaxXattrBytes {
+			return fmt.Errorf("the extended attribute %s%s is too large", schema.UserPrefix, name)
 		}
-		m.xattrs.add(name, value)
-		if m.xattrs.bytes > maxXattrsBytes || m.xattrs.list > maxXattrList {
+		m.Xattrs.Add(name, value)
+		if m.Xattrs.Bytes > schema.MaxXattrsBytes || m.Xattrs.List > schema.MaxXattrList {
 			return errors.New("it has too many extended attributes")
 		}
-		if err := b.r.set(xattrKey(m.Ino, name), value); err != nil {
+		if err := b.r.set(schema.XattrKey(m.Ino, name), value); err != nil {
 			return err
 		}
 	}
-	return b.r.set(inodeKey(m.Ino), encodeInode(&m))
+	return b.r.set(schema.InodeKey(m.Ino), schema.EncodeInode(&m))
 }
 
 // PutNames adds all entries of a directory. Their cookies are ignored.
 func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 	byCookie := slices.Clone(entries)
 	for i := range byCookie {
-		byCookie[i].Cookie = firstCookie(b.hash(byCookie[i].Name))
+		byCookie[i].Cookie = schema.CookieOfHash(b.hash(byCookie[i].Name))
 	}
 	slices.SortFunc(byCookie, func(x, y DirEntry) int {
 		return cmp.Or(cmp.Compare(x.Cookie, y.Cookie), strings.Compare(x.Name, y.Name))
 	})
 	for i, ordinal := 0, uint64(0); i < len(byCookie); i++ {
 		e := &byCookie[i]
-		if checkName(e.Name) != OK || isDots(e.Name) {
+		if schema.CheckName(e.Name) != OK || schema.IsDots(e.Name) {
 			return fmt.Errorf("%q is not a valid file name", e.Name)
 		}
-		if ordinal > maxOrdinal {
+		if ordinal > schema.MaxOrdinal {
 			return fmt.Errorf("%q: too many names have the same hash", e.Name)
 		}
 		same := i+1 < len(byCookie) && byCookie[i+1].Cookie == e.Cookie
-		d := dirent{ino: e.Ino, typ: e.Type, name: e.Name, more: same && ordinal == 0}
-		if err := b.r.set(direntKey(dir, e.Cookie+ordinal), d.encode()); err != nil {
+		d := schema.Dirent{Ino: e.Ino, Typ: e.Type, Name: e.Name, More: same && ordinal == 0}
+		if err := b.r.set(schema.DirentKey(dir, e.Cookie+ordinal), d.Encode()); err != nil {
 			return err
 		}
 		if ordinal++; !same {
@@ -110,7 +111,7 @@ func (b *Builder) PutNames(dir Ino, entries []DirEntry) error {
 
 // Finish makes the state valid and durable, as Restorer.Finish does.
 func (b *Builder) Finish(cfg Config) (*Volume, error) {
-	if err := b.r.set(keyState, b.state.encode()); err != nil {
+	if err := b.r.set(schema.KeyState, b.state.Encode()); err != nil {
 		return nil, err
 	}
 	if err := b.r.EndPart(builtIndex); err != nil {

@@ -8,6 +8,8 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 // TestBuilder builds a volume from existing files and uses it like any other volume.
@@ -57,7 +59,7 @@ func TestBuilder(t *testing.T) {
 		t.Fatal(err)
 	}
 	h.open()
-	h.v.hash = b.hash
+	h.v.base.Hash = b.hash
 	if h.v.Version() != clusterversion.Newest || h.v.Applied() < 1<<40 {
 		t.Errorf("it is of version %d, at %d", h.v.Version(), h.v.Applied())
 	}
@@ -73,26 +75,26 @@ func TestBuilder(t *testing.T) {
 	}
 	h.v.View(func(tx *Tx) {
 		for _, e := range entries {
-			if n, errno := tx.Lookup(nil, h.root(), e.Name); errno != OK || n.Ino != e.Ino {
+			if n, errno := tx.Tree.Lookup(nil, h.root(), e.Name); errno != OK || n.Ino != e.Ino {
 				t.Errorf("%s: %+v, %v", e.Name, n, errno)
 			}
 		}
-		if value, errno := tx.Xattr(nil, h.inode(full), "color"); errno != OK || string(value) != "red" {
+		if value, errno := tx.Tree.Xattr(nil, h.inode(full), "color"); errno != OK || string(value) != "red" {
 			t.Errorf("attribute: %q, %v", value, errno)
 		}
 		buf := make([]byte, 10)
-		if n, eof, errno := tx.Read(h.inode(small), 0, buf); n != 5 || !eof || errno != OK || string(buf[:5]) != "hello" {
+		if n, eof, errno := tx.Files.Read(h.inode(small), 0, buf); n != 5 || !eof || errno != OK || string(buf[:5]) != "hello" {
 			t.Errorf("read %d bytes, %q, %v", n, buf, errno)
 		}
 	})
 	// Usage must match a recount of all inodes, even after they are changed and removed.
 	root, files := h.root(), []*Inode{h.inode(small), h.inode(empty), h.inode(holes)}
 	h.do(func(tx *Tx) {
-		must(t)(tx.Write(nil, files[0], 3, []byte("p me")))
-		must(t)(tx.Write(nil, files[1], 0, []byte("now")))
-		must(t)(tx.Write(nil, files[2], 1<<20, []byte("middle")))
+		must(t)(tx.Files.Write(nil, files[0], 3, []byte("p me")))
+		must(t)(tx.Files.Write(nil, files[1], 0, []byte("now")))
+		must(t)(tx.Files.Write(nil, files[2], 1<<20, []byte("middle")))
 		for _, e := range entries[5:] {
-			if errno := tx.Remove(nil, root, e.Name, RemoveAny); errno != OK {
+			if errno := tx.Tree.Remove(nil, root, e.Name, namespace.RemoveAny); errno != OK {
 				t.Errorf("remove %s: %v", e.Name, errno)
 			}
 		}
@@ -122,7 +124,7 @@ func TestBuilderRefuses(t *testing.T) {
 	}
 	b.hash = func(string) uint64 { return 9 }
 	var many []DirEntry
-	for i := range maxOrdinal + 2 {
+	for i := range schema.MaxOrdinal + 2 {
 		many = append(many, DirEntry{Name: fmt.Sprint(i), Ino: 5})
 	}
 	if err := b.PutNames(1, many); err == nil {

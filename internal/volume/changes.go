@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 
-	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // changes yields the pieces that take a copy of the metadata from an earlier state to that of a
@@ -70,7 +70,7 @@ func (c *changes) all(since func(ino Ino) uint64) error {
 			}
 		}
 		next = n.Ino + 1
-		if index := since(n.Ino); n.changedAfter(index) {
+		if index := since(n.Ino); n.ChangedAfter(index) {
 			return c.inode(n, index)
 		}
 		if seen++; seen%aliveInodes == 0 && c.alive != nil {
@@ -84,15 +84,15 @@ func (c *changes) all(since func(ino Ino) uint64) error {
 	if err != nil {
 		return err
 	}
-	return c.replaceAll(prefixClient, prefixJob, prefixOrigin, prefixDataset, prefixMeta, prefixSnapshot, prefixOrphan, prefixProgram, prefixChanged, prefixCounter)
+	return c.replaceAll(schema.PrefixClient, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset, schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixChanged, schema.PrefixCounter)
 }
 
 // inode yields an inode, followed by its records that may have changed after since.
 func (c *changes) inode(n *Inode, since uint64) error {
-	err := c.set(inodeKey(n.Ino), encodeInode(n))
+	err := c.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
 	// replace yields the inode's records with a prefix. some is false if it cannot have any.
 	replace := func(prefix byte, some bool) {
-		lo, hi := key9(prefix, uint64(n.Ino)), key9(prefix, uint64(n.Ino)+1)
+		lo, hi := schema.NumberKey(prefix, uint64(n.Ino)), schema.NumberKey(prefix, uint64(n.Ino)+1)
 		if err == nil && since > 0 {
 			err = c.delete(lo, hi)
 		}
@@ -101,23 +101,23 @@ func (c *changes) inode(n *Inode, since uint64) error {
 		}
 	}
 	if since == 0 || n.Change > since {
-		if n.xattrs.had {
-			replace(prefixXattr, n.xattrs.bytes > 0)
+		if n.Xattrs.Had {
+			replace(schema.PrefixXattr, n.Xattrs.Bytes > 0)
 		}
 		switch n.Type {
 		case TypeDir:
-			replace(prefixDirent, true)
+			replace(schema.PrefixDirent, true)
 		case TypeFile:
-			replace(prefixInline, n.Inline && n.Size > 0)
+			replace(schema.PrefixInline, n.Inline && n.Size > 0)
 		}
 	}
-	if n.versioned() {
-		replace(prefixVersion, true)
+	if n.Versioned() {
+		replace(schema.PrefixVersion, true)
 	}
 	if n.Type != TypeFile || n.Inline && since == 0 {
 		return err
 	}
-	replace(content.PrefixAllocated, n.unwritten > 0)
+	replace(content.PrefixAllocated, n.Unwritten > 0)
 	replace(content.PrefixPatch, !n.Inline)
 	if err != nil {
 		return err
@@ -128,8 +128,8 @@ func (c *changes) inode(n *Inode, since uint64) error {
 // scanInodes calls fn for every inode in order, until fn fails.
 func scanInodes(s content.Scanner, fn func(n *Inode) error) error {
 	var failed error
-	err := s.Scan([]byte{prefixInode}, []byte{prefixInode + 1}, func(key, value []byte) bool {
-		n, err := decodeInode(inoOfKey(key), value)
+	err := s.Scan([]byte{schema.PrefixInode}, []byte{schema.PrefixInode + 1}, func(key, value []byte) bool {
+		n, err := schema.DecodeInode(schema.InoOfKey(key), value)
 		if err == nil {
 			err = fn(n)
 		}
@@ -137,13 +137,4 @@ func scanInodes(s content.Scanner, fn func(n *Inode) error) error {
 		return err == nil
 	})
 	return errors.Join(failed, err)
-}
-
-// loadInode returns the stored inode, or nil if there is none.
-func loadInode(s store.Store, ino Ino) (*Inode, error) {
-	b, err := get(s, inodeKey(ino))
-	if b == nil || err != nil {
-		return nil, err
-	}
-	return decodeInode(ino, b)
 }

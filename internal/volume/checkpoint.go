@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // Checkpoint makes everything applied so far durable and returns the last index that may be dropped
@@ -21,35 +22,35 @@ func (v *Volume) Checkpoint(ctx context.Context) (index uint64, err error) {
 	defer v.checkpointMu.Unlock()
 	var last, logged uint64
 	var sweeps []content.Sweep
-	err = v.viewBlocks(func(t *content.Txn) {
-		logged = v.state.logged
-		last, index = v.checkpoint, v.state.applied // all object writes up to this index have completed
+	err = v.Blocks.ViewBlocks(func(t *content.Txn) {
+		logged = v.base.State.Logged
+		last, index = v.checkpoint, v.base.State.Applied // all object writes up to this index have completed
 		for _, pack := range t.Unswept(maxSweeps) {
 			sweeps = append(sweeps, t.Sweep(pack))
 		}
 	})
 	if err != nil {
-		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
 	}
 	if index == last && len(sweeps) == 0 {
 		return index, nil
 	}
-	if err := v.store.SyncObjects(ctx); err != nil {
-		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+	if err := v.base.Store.SyncObjects(ctx); err != nil {
+		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
 	}
 	var b store.Batch
-	b.Set(keyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
-	b.DeleteRange(effectsKey(last), effectsKey(index+1))
-	if err := v.store.Commit(&b); err != nil {
-		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+	b.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
+	b.DeleteRange(schema.EffectsKey(last), schema.EffectsKey(index+1))
+	if err := v.base.Store.Commit(&b); err != nil {
+		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
 	}
-	if err := v.store.FlushMeta(ctx); err != nil {
-		return 0, v.reportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.name, err), true)
+	if err := v.base.Store.FlushMeta(ctx); err != nil {
+		return 0, v.base.ReportDamage(fmt.Errorf("volume %s: checkpoint: %w", v.base.Name, err), true)
 	}
-	v.mu.Lock()
+	v.base.Mu.Lock()
 	v.checkpoint = index
 	v.checkpointed.Store(logged)
-	v.mu.Unlock()
+	v.base.Mu.Unlock()
 	return index, v.sweep(ctx, sweeps)
 }
 
@@ -58,7 +59,7 @@ const maxSweeps = 1024
 
 // Unswept reports whether a checkpoint would have packs to sweep.
 func (v *Volume) Unswept() (some bool) {
-	_ = v.viewBlocks(func(t *content.Txn) { some = len(t.Unswept(1)) > 0 }) // the next checkpoint reports any error
+	_ = v.Blocks.ViewBlocks(func(t *content.Txn) { some = len(t.Unswept(1)) > 0 }) // the next checkpoint reports any error
 	return some
 }
 
@@ -68,44 +69,22 @@ func (v *Volume) sweep(ctx context.Context, sweeps []content.Sweep) (err error) 
 		return nil
 	}
 	for i := 0; i < len(sweeps) && err == nil; i++ {
-		err = content.Apply(sweeps[i].Ops, v.store, v.packs)
+		err = content.Apply(sweeps[i].Ops, v.base.Store, v.base.Packs)
 	}
 	if err == nil {
-		err = v.store.SyncObjects(ctx) // or a crash could leak the space
+		err = v.base.Store.SyncObjects(ctx) // or a crash could leak the space
 	}
 	if err == nil {
-		v.applyMu.Lock()
-		defer v.applyMu.Unlock()
-		err = v.changeLocal(func(t *content.Txn) {
+		v.base.ApplyMu.Lock()
+		defer v.base.ApplyMu.Unlock()
+		err = v.Blocks.ChangeLocal(func(t *content.Txn) {
 			for i := range sweeps {
 				t.Swept(&sweeps[i])
 			}
 		})
 	}
 	if err != nil {
-		return v.reportDamage(fmt.Errorf("volume %s: free unused space: %w", v.name, err), true)
+		return v.base.ReportDamage(fmt.Errorf("volume %s: free unused space: %w", v.base.Name, err), true)
 	}
-	return nil
-}
-
-// changeLocal commits the changes that fn makes to the records that differ between replicas.
-// applyMu must be held.
-func (v *Volume) changeLocal(fn func(t *content.Txn)) error {
-	var b store.Batch
-	var missing uint64
-	err := v.viewBlocks(func(t *content.Txn) {
-		fn(t)
-		t.Publish(&b)
-		missing = t.Missing
-	})
-	if err != nil || len(b.Ops) == 0 {
-		return err
-	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if err := v.store.Commit(&b); err != nil {
-		return err
-	}
-	v.missing.Store(missing)
 	return nil
 }

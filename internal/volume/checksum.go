@@ -29,7 +29,7 @@ func (v *Volume) Checksum(ctx context.Context) (index uint64, sum Digest, err er
 func (s *Image) Digest(ctx context.Context) (Digest, error) {
 	sum, err := digest(ctx, s.meta)
 	if err != nil {
-		return sum, s.v.reportDamage(fmt.Errorf("volume %s: checksum: %w", s.v.name, err), false)
+		return sum, s.v.base.ReportDamage(fmt.Errorf("volume %s: checksum: %w", s.v.base.Name, err), false)
 	}
 	return sum, nil
 }

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // maxClients limits the number of tracked client connections. Beyond it, the oldest are dropped.
@@ -51,7 +53,7 @@ func (v *Volume) FormerClients() []byte {
 	if v.clients.len() == 0 {
 		return nil
 	}
-	return binary.BigEndian.AppendUint64([]byte{clientsFormer}, st.nextClient)
+	return binary.BigEndian.AppendUint64([]byte{clientsFormer}, st.NextClient)
 }
 
 func (c *clientSet) clear() {
@@ -63,9 +65,9 @@ func (c *clientSet) clear() {
 func (c *clientSet) load(s store.Store) error {
 	c.clear()
 	var bad error
-	err := s.Scan([]byte{prefixClient}, []byte{prefixClient + 1}, func(key, value []byte) bool {
+	err := s.Scan([]byte{schema.PrefixClient}, []byte{schema.PrefixClient + 1}, func(key, value []byte) bool {
 		if len(value) != clientBytes {
-			bad = fmt.Errorf("%w: client record of %d bytes", errCorrupt, len(value))
+			bad = fmt.Errorf("%w: client record of %d bytes", content.ErrCorrupt, len(value))
 			return false
 		}
 		addr := netip.AddrPortFrom(netip.AddrFrom16([16]byte(value)).Unmap(), binary.BigEndian.Uint16(value[16:]))
@@ -139,7 +141,7 @@ func (tx *Tx) applyClient(e *Entry) error {
 	case len(e.Payload) == 9 && e.Payload[0] == clientsFormer:
 		tx.dropClientsBefore(binary.BigEndian.Uint64(e.Payload[1:]))
 	default:
-		return fmt.Errorf("%w: client entry of %d bytes", ErrBadEntry, len(e.Payload))
+		return fmt.Errorf("%w: client entry of %d bytes", schema.ErrBadEntry, len(e.Payload))
 	}
 	return nil
 }
@@ -158,17 +160,17 @@ func (tx *Tx) clientOpened(addr netip.AddrPort) {
 	ip := addr.Addr().As16()
 	copy(value, ip[:])
 	binary.BigEndian.PutUint16(value[16:], addr.Port())
-	tx.batch.Set(clientKey(tx.state.nextClient), value)
-	c.add(tx.state.nextClient, addr)
-	tx.state.nextClient++
+	tx.meta.Batch.Set(schema.ClientKey(tx.meta.State.NextClient), value)
+	c.add(tx.meta.State.NextClient, addr)
+	tx.meta.State.NextClient++
 }
 
 func (tx *Tx) dropClient(e *list.Element) {
-	tx.batch.Delete(clientKey(e.Value.(client).sequence))
+	tx.meta.Batch.Delete(schema.ClientKey(e.Value.(client).sequence))
 	tx.v.clients.remove(e)
 }
 
 func (tx *Tx) dropClientsBefore(sequence uint64) {
-	tx.batch.DeleteRange(clientKey(0), clientKey(sequence))
+	tx.meta.Batch.DeleteRange(schema.ClientKey(0), schema.ClientKey(sequence))
 	tx.v.clients.removeBefore(sequence)
 }

@@ -9,6 +9,9 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 )
 
 // PieceKind is the type of a Piece.
@@ -36,7 +39,7 @@ type Piece struct {
 type Copy struct {
 	// Repair is called by Objects for blocks that this replica cannot deliver. If it returns nil,
 	// they are read again. By default it returns its argument.
-	Repair func(ctx context.Context, e *BlockError) error
+	Repair func(ctx context.Context, e *filedata.BlockError) error
 
 	v        *Volume
 	since    uint64
@@ -45,8 +48,8 @@ type Copy struct {
 	limit    Ino  // inodes with this or a higher number did not exist when the copy started
 	page     int  // number of inodes scanned per batch; Apply is blocked during a batch
 
-	cursor Ino   // the last inode that Objects has reached; guarded by v.applyMu
-	err    error // why the copy cannot continue; guarded by v.applyMu
+	cursor Ino   // the last inode that Objects has reached; guarded by v.ApplyMu
+	err    error // why the copy cannot continue; guarded by v.ApplyMu
 	meta   store.MetaSnapshot
 }
 
@@ -71,34 +74,34 @@ var (
 // would mix the two states. The caller must therefore first call WaitApplied with an index that was
 // committed after this replica last started or received an image.
 func (v *Volume) BeginCopy(since uint64, watch func(p *Piece)) (*Copy, error) {
-	v.applyMu.Lock()
-	defer v.applyMu.Unlock()
-	v.mu.RLock()
-	defer v.mu.RUnlock()
+	v.base.ApplyMu.Lock()
+	defer v.base.ApplyMu.Unlock()
+	v.base.Mu.RLock()
+	defer v.base.Mu.RUnlock()
 	switch {
-	case !v.valid:
-		return nil, fmt.Errorf("volume %s: copy: %w", v.name, ErrInvalid)
+	case !v.base.Valid:
+		return nil, fmt.Errorf("volume %s: copy: %w", v.base.Name, txn.ErrInvalid)
 	case v.copy != nil:
 		return nil, ErrCopyBusy
-	case since > v.state.applied:
-		return nil, fmt.Errorf("%w: it ends at entry %d, but this copy of volume %s ends at %d", ErrNotInHistory, since, v.name, v.state.applied)
+	case since > v.base.State.Applied:
+		return nil, fmt.Errorf("%w: it ends at entry %d, but this copy of volume %s ends at %d", ErrNotInHistory, since, v.base.Name, v.base.State.Applied)
 	}
-	history, err := loadHistory(v.store)
+	history, err := schema.LoadHistory(v.base.Store)
 	if err != nil {
-		return nil, v.reportDamage(fmt.Errorf("volume %s: copy: %w", v.name, err), false)
+		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: copy: %w", v.base.Name, err), false)
 	}
 	for _, h := range history {
-		if since > h.backup && since < h.restored {
-			return nil, fmt.Errorf("%w: it ends at entry %d, but volume %s was later restored or recovered to entry %d", ErrNotInHistory, since, v.name, h.backup)
+		if since > h.Backup && since < h.Restored {
+			return nil, fmt.Errorf("%w: it ends at entry %d, but volume %s was later restored or recovered to entry %d", ErrNotInHistory, since, v.base.Name, h.Backup)
 		}
 	}
-	anew := len(history) > 0 && since < history[len(history)-1].restored
-	c := &Copy{Repair: func(_ context.Context, e *BlockError) error { return e }, v: v, since: since, newEpoch: anew, watch: watch, limit: v.state.nextIno, page: copyPage}
+	anew := len(history) > 0 && since < history[len(history)-1].Restored
+	c := &Copy{Repair: func(_ context.Context, e *filedata.BlockError) error { return e }, v: v, since: since, newEpoch: anew, watch: watch, limit: v.base.State.NextIno, page: copyPage}
 	v.copy, v.onWrite = c, c.observe
 	return c, nil
 }
 
-// observe calls c.watch for a write that Copy.Objects may not see. v.applyMu must be held.
+// observe calls c.watch for a write that Copy.Objects may not see. v.ApplyMu must be held.
 func (c *Copy) observe(file, off uint64, data []byte) {
 	if ino := Ino(file); ino <= c.cursor || ino >= c.limit {
 		c.watch(&Piece{Kind: PieceData, Ino: ino, Off: off, Data: data})
@@ -112,15 +115,15 @@ const copyPage = 512
 // Later writes to files that it has already passed are reported to the watch function. A piece is
 // valid only during the call to yield.
 func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
-	buf := make([]byte, pieceBlocks*blockBytes)
+	buf := make([]byte, pieceBlocks*content.BlockBytes)
 	for {
 		page, more, err := c.nextPage()
 		if err != nil {
-			return c.v.reportDamage(fmt.Errorf("volume %s: copy objects: %w", c.v.name, err), false)
+			return c.v.base.ReportDamage(fmt.Errorf("volume %s: copy objects: %w", c.v.base.Name, err), false)
 		}
 		for _, ino := range page {
 			if err := c.object(ctx, ino, buf, yield); err != nil {
-				return c.v.reportDamage(fmt.Errorf("volume %s: copy object %d: %w", c.v.name, ino, err), false)
+				return c.v.base.ReportDamage(fmt.Errorf("volume %s: copy object %d: %w", c.v.base.Name, ino, err), false)
 			}
 		}
 		if !more {
@@ -133,20 +136,20 @@ func (c *Copy) Objects(ctx context.Context, yield func(p *Piece) error) error {
 // copied. It runs while no entry is being applied, so objects and metadata agree: every earlier
 // change to an object shows in its inode, and every later change is reported to watch.
 func (c *Copy) nextPage() (page []Ino, more bool, err error) {
-	c.v.applyMu.Lock()
-	defer c.v.applyMu.Unlock()
+	c.v.base.ApplyMu.Lock()
+	defer c.v.base.ApplyMu.Unlock()
 	if c.err != nil {
 		return nil, false, c.err
 	}
 	seen, last := 0, c.limit-1
 	var bad error
-	err = c.v.store.Scan(inodeKey(c.cursor+1), inodeKey(c.limit), func(key, value []byte) bool {
-		n, err := decodeInode(inoOfKey(key), value)
+	err = c.v.base.Store.Scan(schema.InodeKey(c.cursor+1), schema.InodeKey(c.limit), func(key, value []byte) bool {
+		n, err := schema.DecodeInode(schema.InoOfKey(key), value)
 		if err != nil {
 			bad = err
 			return false
 		}
-		if n.hasBlocks() && n.changedAfter(c.since) {
+		if n.HasBlocks() && n.ChangedAfter(c.since) {
 			page = append(page, n.Ino)
 		}
 		if seen++; seen == c.page {
@@ -168,30 +171,27 @@ func (c *Copy) object(ctx context.Context, ino Ino, buf []byte, yield func(p *Pi
 	rest := content.Range{File: uint64(ino), End: content.MaxBlocks}
 	// Blocks beyond the present size reach the copy through watch. Following them here would never
 	// end for a file that keeps growing.
-	n, err := loadInode(c.v.store, ino)
+	n, err := schema.LoadInode(c.v.base.Store, ino)
 	if n == nil || err != nil {
 		return err
 	}
-	for rest.End = content.BlocksTo(n.file().Size); rest.First < rest.End; {
+	for rest.End = content.BlocksTo(n.File().Size); rest.First < rest.End; {
 		var ranges []content.Range
-		if err := c.v.viewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, c.since, pieceBlocks) }); err != nil {
+		if err := c.v.Blocks.ViewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, c.since, pieceBlocks) }); err != nil {
 			return c.explain(err)
 		}
 		for _, r := range ranges {
 			if err := c.read(ctx, r, buf); err != nil {
 				return c.explain(err)
 			}
-			off := r.First * blockBytes
-			if err := yield(&Piece{Kind: PieceData, Ino: ino, Off: off, Data: buf[:min(r.Blocks()*blockBytes, MaxFileBytes-off)]}); err != nil {
+			off := r.First * content.BlockBytes
+			if err := yield(&Piece{Kind: PieceData, Ino: ino, Off: off, Data: buf[:min(r.Blocks()*content.BlockBytes, MaxFileBytes-off)]}); err != nil {
 				return err
 			}
 		}
 	}
 	return ctx.Err()
 }
-
-// repairTries is the number of repairs after which a range counts as unreadable.
-const repairTries = 3
 
 // read reads a range into buf, and has it repaired if necessary.
 func (c *Copy) read(ctx context.Context, r content.Range, buf []byte) error {
@@ -201,14 +201,14 @@ func (c *Copy) read(ctx context.Context, r content.Range, buf []byte) error {
 		return err
 	}
 	for try := 0; ; try++ {
-		_, faults, err := c.v.readBlocks(r, content.Cache, buf)
+		_, faults, err := c.v.Blocks.ReadBlocks(r, content.Cache, buf)
 		switch {
 		case err != nil || !faults.Any():
 			return cmp.Or(err, ctx.Err())
-		case try == repairTries:
-			return &BlockError{faults}
+		case try == filedata.RepairTries:
+			return &filedata.BlockError{Faults: faults}
 		}
-		if err := c.Repair(ctx, &BlockError{faults}); err != nil {
+		if err := c.Repair(ctx, &filedata.BlockError{Faults: faults}); err != nil {
 			return err
 		}
 	}
@@ -216,41 +216,41 @@ func (c *Copy) read(ctx context.Context, r content.Range, buf []byte) error {
 
 // explain returns the reason why the copy was aborted, or else err. It waits for Apply.
 func (c *Copy) explain(err error) error {
-	c.v.applyMu.Lock()
-	defer c.v.applyMu.Unlock()
+	c.v.base.ApplyMu.Lock()
+	defer c.v.base.ApplyMu.Unlock()
 	return cmp.Or(c.err, err)
 }
 
 // Finish stops watching and returns the index of the copy. Everything passed to watch so far is
 // part of the copy.
 func (c *Copy) Finish() (index uint64, err error) {
-	c.v.applyMu.Lock()
-	defer c.v.applyMu.Unlock()
+	c.v.base.ApplyMu.Lock()
+	defer c.v.base.ApplyMu.Unlock()
 	if c.err != nil {
-		return 0, fmt.Errorf("volume %s: copy: %w", c.v.name, c.err)
+		return 0, fmt.Errorf("volume %s: copy: %w", c.v.base.Name, c.err)
 	}
 	c.v.copy, c.v.onWrite = nil, nil
 	index = c.v.Applied()
-	if c.meta, err = c.v.store.SnapshotMeta(); err != nil {
-		return 0, fmt.Errorf("volume %s: copy: %w", c.v.name, err)
+	if c.meta, err = c.v.base.Store.SnapshotMeta(); err != nil {
+		return 0, fmt.Errorf("volume %s: copy: %w", c.v.base.Name, err)
 	}
 	return index, nil
 }
 
 // Close releases the copy, whether or not it is finished.
 func (c *Copy) Close() error {
-	c.v.applyMu.Lock()
+	c.v.base.ApplyMu.Lock()
 	if c.v.copy == c {
 		c.v.copy, c.v.onWrite = nil, nil
 	}
-	c.v.applyMu.Unlock()
+	c.v.base.ApplyMu.Unlock()
 	if c.meta == nil {
 		return nil
 	}
 	return c.meta.Close()
 }
 
-// abortCopy fails any running copy. applyMu must be held.
+// abortCopy fails any running copy. ApplyMu must be held.
 func (v *Volume) abortCopy(why error) {
 	if v.copy != nil {
 		v.copy.err = why
@@ -270,7 +270,7 @@ func (c *Copy) Metadata(ctx context.Context, yield func(p *Piece) error) (err er
 		err = out.all(func(Ino) uint64 { return c.since })
 	}
 	if err != nil {
-		return c.v.reportDamage(fmt.Errorf("volume %s: copy metadata: %w", c.v.name, err), false)
+		return c.v.base.ReportDamage(fmt.Errorf("volume %s: copy metadata: %w", c.v.base.Name, err), false)
 	}
 	return nil
 }
@@ -283,29 +283,29 @@ type applyWaiter struct {
 
 // WaitApplied returns when this replica has applied the entry at index.
 func (v *Volume) WaitApplied(ctx context.Context, index uint64) error {
-	v.mu.Lock()
-	if v.state.applied >= index {
-		v.mu.Unlock()
+	v.base.Mu.Lock()
+	if v.base.State.Applied >= index {
+		v.base.Mu.Unlock()
 		return nil
 	}
 	w := applyWaiter{index, make(chan struct{})}
 	v.waiters = append(v.waiters, w)
-	v.mu.Unlock()
+	v.base.Mu.Unlock()
 	select {
 	case <-w.done:
 		return nil
 	case <-ctx.Done():
-		v.mu.Lock()
+		v.base.Mu.Lock()
 		v.waiters = slices.DeleteFunc(v.waiters, func(o applyWaiter) bool { return o == w })
-		v.mu.Unlock()
-		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w", v.name, index, v.Applied(), context.Cause(ctx))
+		v.base.Mu.Unlock()
+		return fmt.Errorf("volume %s: wait until entry %d is applied (the last applied entry is %d): %w", v.base.Name, index, v.Applied(), context.Cause(ctx))
 	}
 }
 
-// wakeWaiters wakes the waiters whose index has been applied. mu must be held.
+// wakeWaiters wakes the waiters whose index has been applied. Mu must be held.
 func (v *Volume) wakeWaiters() {
 	v.waiters = slices.DeleteFunc(v.waiters, func(w applyWaiter) bool {
-		if w.index > v.state.applied {
+		if w.index > v.base.State.Applied {
 			return false
 		}
 		close(w.done)

@@ -12,6 +12,11 @@ import (
 	"time"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 )
 
 // copyLog is like randomLog, with more and longer-lived files.
@@ -32,8 +37,8 @@ func copyLog(t *testing.T, seed uint64, length int) (log [][]byte) {
 		}
 		call := entry != nil
 		if i%40 == 23 { // a file or directory is only read
-			payload := appendNumbers(nil, uint64(i), uint64(1+g.rnd.IntN(20)))
-			read := Entry{Kind: EntryAccess, Time: int64(i), Payload: binary.BigEndian.AppendUint64(payload, uint64(int64(i)*accessDay))}
+			payload := schema.AppendNumbers(nil, uint64(i), uint64(1+g.rnd.IntN(20)))
+			read := Entry{Kind: EntryAccess, Time: int64(i), Payload: binary.BigEndian.AppendUint64(payload, uint64(int64(i)*txn.AccessDay))}
 			entry, call = read.Encode(), false
 		}
 		log = append(log, entry)
@@ -235,7 +240,7 @@ func TestCopyNeedsWhatIsWatched(t *testing.T) {
 			t.Fatal(err)
 		}
 		s.step = nil
-		if err := out.eachFile(func(n *Inode) error { return out.verifyFile(ctx, n) }); errors.Is(err, ErrBadStructure) {
+		if err := out.eachFile(func(n *Inode) error { return out.verifyFile(ctx, n) }); errors.Is(err, audit.ErrBadStructure) {
 			missed++
 		}
 	}
@@ -247,7 +252,7 @@ func TestCopyNeedsWhatIsWatched(t *testing.T) {
 func TestCopyRefusals(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 	if _, err := h.v.BeginCopy(2, nil); !errors.Is(err, ErrNotInHistory) {
 		t.Errorf("a copy that continues the future: %v", err)
 	}
@@ -296,11 +301,11 @@ func TestRestorerRefusesPieces(t *testing.T) {
 	}
 	for _, p := range []Piece{
 		{Kind: 99},
-		{Kind: PieceSet, Key: keyValid, Data: []byte{1}},
-		{Kind: PieceSet, Key: effectsKey(1)},
+		{Kind: PieceSet, Key: schema.KeyValid, Data: []byte{1}},
+		{Kind: PieceSet, Key: schema.EffectsKey(1)},
 		{Kind: PieceSet},
-		{Kind: PieceDelete, Key: inodeKey(1)},
-		{Kind: PieceDelete, Key: inodeKey(1), Data: []byte{0xff}},
+		{Kind: PieceDelete, Key: schema.InodeKey(1)},
+		{Kind: PieceDelete, Key: schema.InodeKey(1), Data: []byte{0xff}},
 		{Kind: PieceGone, Ino: 5, Length: ^uint64(0)},
 		{Kind: PieceData, Off: 1 << 63, Data: []byte{1}},
 	} {
@@ -363,7 +368,7 @@ func TestRestoredVolume(t *testing.T) {
 	if err := errors.Join(img.Close(), other.v.Install(&stream)); err != nil {
 		t.Fatal(err)
 	}
-	other.v.hash = collidingHash
+	other.v.base.Hash = collidingHash
 	fill(t, other.v, next.v)
 	// An inode number that the previous epoch assigned after the backup is reused with another
 	// generation.
@@ -455,14 +460,14 @@ func (s *delayingStore) WriteObject(id uint64, off int64, data []byte) error {
 // TestCopyDuringEntry has a watched write wait for the disk. No later piece may have the block's
 // former content, because it would overwrite that write in a restore.
 func TestCopyDuringEntry(t *testing.T) {
-	const second = pieceBlocks * blockBytes // the offset of the second piece
+	const second = pieceBlocks * content.BlockBytes // the offset of the second piece
 	disk := &delayingStore{store.NewMem(), func() error { return nil }}
 	h := newHarness(t, disk)
 	root := h.root()
 	var file *Inode
 	h.do(func(tx *Tx) {
-		file = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-		file = must(t)(tx.Write(nil, file, 0, bytes.Repeat([]byte("o"), second+blockBytes)))
+		file = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
+		file = must(t)(tx.Files.Write(nil, file, 0, bytes.Repeat([]byte("o"), second+content.BlockBytes)))
 	})
 	watched, yielded := make(chan struct{}), make(chan struct{})
 	disk.wait = func() error {
@@ -485,7 +490,9 @@ func TestCopyDuringEntry(t *testing.T) {
 			close(yielded)
 			return nil
 		}
-		applying.Go(func() { h.do(func(tx *Tx) { tx.Write(nil, file, second, bytes.Repeat([]byte("n"), blockBytes)) }) })
+		applying.Go(func() {
+			h.do(func(tx *Tx) { tx.Files.Write(nil, file, second, bytes.Repeat([]byte("n"), content.BlockBytes)) })
+		})
 		<-watched
 		return nil
 	})

@@ -13,6 +13,7 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -112,13 +113,13 @@ func TestApplyDamaged(t *testing.T) {
 		s := &rottenStore{Mem: store.NewMem(), left: -1}
 		r := newReplica(t, s)
 		var damage damageReports
-		r.v.onDamage = damage.note
+		r.v.base.OnDamage = damage.note
 		s.left = n
 		var err error
 		index := uint64(0)
 		for err == nil && index < uint64(len(log)) {
 			// Simulate eviction of the whole cache.
-			r.v.cache.clear()
+			r.v.base.Cache.Clear()
 			var reply []byte
 			if reply, err = r.v.Apply(index+1, log[index]); err != nil {
 				break
@@ -150,11 +151,11 @@ func TestReadDamaged(t *testing.T) {
 	h := newHarness(t, s)
 	root := h.root()
 	h.do(func(tx *Tx) {
-		f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-		must(t)(tx.Write(nil, f, 0, make([]byte, InlineBytes+1)))
+		f := must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
+		must(t)(tx.Files.Write(nil, f, 0, make([]byte, InlineBytes+1)))
 	})
 	var damage damageReports
-	h.v.onDamage = damage.note
+	h.v.base.OnDamage = damage.note
 	ctx := context.Background()
 	copying := func(n int) error {
 		c, err := h.v.BeginCopy(0, func(*Piece) {})
@@ -180,18 +181,18 @@ func TestReadDamaged(t *testing.T) {
 	}{
 		{"read", func(int) error {
 			h.fn = func(tx *Tx) {
-				if _, errno := tx.Lookup(nil, root, "f"); errno != ErrIO {
+				if _, errno := tx.Tree.Lookup(nil, root, "f"); errno != ErrIO {
 					t.Errorf("lookup: %v", errno)
 				}
 			}
 			var req Request
-			if err := rpc.ParseCall(record(harnessProg, 1, 0, nil), &req.Call); err != nil {
+			if err := rpc.ParseCall(callRecord(harnessProg, 1, 0, nil), &req.Call); err != nil {
 				t.Fatal(err)
 			}
 			return h.v.Read(&req, &e)
 		}},
 		{"view", func(int) error {
-			h.v.View(func(tx *Tx) { _, _ = tx.Lookup(nil, root, "f") })
+			h.v.View(func(tx *Tx) { _, _ = tx.Tree.Lookup(nil, root, "f") })
 			return store.ErrUnreadable
 		}},
 		{"checksum", func(int) error { _, _, err := h.v.Checksum(ctx); return err }},
@@ -210,7 +211,7 @@ func TestReadDamaged(t *testing.T) {
 			for n := range 2 {
 				damage = damageReports{}
 				s.left = n
-				h.v.cache.clear()
+				h.v.base.Cache.Clear()
 				err := tt.do(n)
 				if n > 0 && (s.left > 0 || tt.name == "checksum") {
 					break // it needs one read only
@@ -253,11 +254,11 @@ func (unwritableStore) WriteObject(uint64, int64, []byte) error { return syscall
 // write's entry, which the log can replay, and not damage that calls for a rebuild.
 func TestReadMeetsFailedWrite(t *testing.T) {
 	s, _, f, data := twoSites(t)
-	s.v.store = store.NewWriteAhead(unwritableStore{s.mem}, &backloggedLog{})
-	check(t, s.v.store.WriteObject(uint64(f), 0, data))
-	s.fn = func(tx *Tx) { tx.Read(s.inodeIn(tx, f), 0, make([]byte, len(data))) }
+	s.v.base.Store = store.NewWriteAhead(unwritableStore{s.mem}, &backloggedLog{})
+	check(t, s.v.base.Store.WriteObject(uint64(f), 0, data))
+	s.fn = func(tx *Tx) { tx.Files.Read(s.inodeIn(tx, f), 0, make([]byte, len(data))) }
 	var req Request
-	check(t, rpc.ParseCall(record(harnessProg, 1, 0, nil), &req.Call))
+	check(t, rpc.ParseCall(callRecord(harnessProg, 1, 0, nil), &req.Call))
 	if err := s.v.Read(&req, &xdr.Encoder{}); !errors.Is(err, syscall.ENOSPC) || !s.v.Failed() {
 		t.Errorf("read: %v; failed %t", err, s.v.Failed())
 	}

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/namespace"
 )
 
 func TestSparseFiles(t *testing.T) {
@@ -16,15 +18,15 @@ func TestSparseFiles(t *testing.T) {
 		var f *Inode
 		const far = 1 << 49
 		h.do(func(tx *Tx) {
-			f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-			f = must(t)(tx.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
-			f = must(t)(tx.Write(nil, f, far, []byte("far")))
+			f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
+			f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
+			f = must(t)(tx.Files.Write(nil, f, far, []byte("far")))
 		})
-		if f.Size != far+3 || f.Used != 4*blockBytes {
+		if f.Size != far+3 || f.Used != 4*content.BlockBytes {
 			t.Errorf("size %d, used %d", f.Size, f.Used)
 		}
 		seek := func(off uint64, hole bool) (at uint64, eof bool, errno Errno) {
-			h.v.View(func(tx *Tx) { at, eof, errno = tx.Seek(h.inodeIn(tx, f.Ino), off, hole) })
+			h.v.View(func(tx *Tx) { at, eof, errno = tx.Files.Seek(h.inodeIn(tx, f.Ino), off, hole) })
 			return at, eof, errno
 		}
 		if at, eof, errno := seek(0, true); errno != OK || eof || at != 12288 {
@@ -41,22 +43,22 @@ func TestSparseFiles(t *testing.T) {
 		}
 		buf := make([]byte, 100)
 		h.v.View(func(tx *Tx) {
-			n, eof, errno := tx.Read(f, far-10, buf)
+			n, eof, errno := tx.Files.Read(f, far-10, buf)
 			if n != 13 || !eof || errno != OK || string(buf[10:13]) != "far" || !bytes.Equal(buf[:10], make([]byte, 10)) {
 				t.Errorf("read %d, %v, %v: %q", n, eof, errno, buf)
 			}
 		})
-		h.do(func(tx *Tx) { f = must(t)(tx.Deallocate(nil, f, 0, 5000)) })
-		if f.Size != far+3 || f.Used != 3*blockBytes {
+		h.do(func(tx *Tx) { f = must(t)(tx.Files.Deallocate(nil, f, 0, 5000)) })
+		if f.Size != far+3 || f.Used != 3*content.BlockBytes {
 			t.Errorf("after a deallocation size %d, used %d", f.Size, f.Used)
 		}
 		h.v.View(func(tx *Tx) {
-			n, _, errno := tx.Read(f, 4950, buf)
+			n, _, errno := tx.Files.Read(f, 4950, buf)
 			if n != 100 || errno != OK || buf[49] != 0 || buf[50] != 1 {
 				t.Errorf("read after deallocation: %d, %v, %v", n, errno, buf)
 			}
 		})
-		h.do(func(tx *Tx) { f = must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(0))}, false)) })
+		h.do(func(tx *Tx) { f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(0))}, false)) })
 		if f.Size != 0 || f.Used != 0 || !f.Inline {
 			t.Errorf("after truncation %+v", f)
 		}
@@ -78,7 +80,7 @@ func TestUsed(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
 	h.do(func(tx *Tx) {
-		f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
+		f := must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
 		step := func(detail string, n *Inode, errno Errno, want uint64) {
 			t.Helper()
 			f = must(t)(n, errno)
@@ -86,21 +88,21 @@ func TestUsed(t *testing.T) {
 				t.Errorf("%s: used %d, want %d", detail, f.Used, want)
 			}
 		}
-		n, errno := tx.Write(nil, f, 0, make([]byte, 100))
+		n, errno := tx.Files.Write(nil, f, 0, make([]byte, 100))
 		step("inline", n, errno, 512)
-		n, errno = tx.Write(nil, f, 100, make([]byte, 9000))
+		n, errno = tx.Files.Write(nil, f, 100, make([]byte, 9000))
 		step("object", n, errno, 12288)
-		n, errno = tx.Deallocate(nil, f, 0, 8192)
+		n, errno = tx.Files.Deallocate(nil, f, 0, 8192)
 		step("hole of two blocks", n, errno, 4096)
-		n, errno = tx.Write(nil, f, 0, make([]byte, 10))
+		n, errno = tx.Files.Write(nil, f, 0, make([]byte, 10))
 		step("written again", n, errno, 8192)
-		n, errno = tx.Allocate(nil, f, 0, 8192)
+		n, errno = tx.Files.Allocate(nil, f, 0, 8192)
 		step("allocated", n, errno, 12288)
-		n, errno = tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(1 << 40))}, false)
+		n, errno = tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(1 << 40))}, false)
 		step("grown", n, errno, 12288)
-		n, errno = tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(5000))}, false)
+		n, errno = tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(5000))}, false)
 		step("cut", n, errno, 8192)
-		n, errno = tx.Deallocate(nil, f, 0, 1<<30)
+		n, errno = tx.Files.Deallocate(nil, f, 0, 1<<30)
 		step("all a hole", n, errno, 0)
 	})
 }
@@ -110,20 +112,20 @@ func TestManyOpsOfOneEntry(t *testing.T) {
 	root := h.root()
 	var f *Inode
 	h.do(func(tx *Tx) {
-		f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-		f = must(t)(tx.Write(nil, f, 0, bytes.Repeat([]byte{1}, 5000)))
-		f = must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(100))}, false))
-		f = must(t)(tx.Write(nil, f, 8000, []byte{2}))
+		f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
+		f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, 5000)))
+		f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(100))}, false))
+		f = must(t)(tx.Files.Write(nil, f, 8000, []byte{2}))
 		buf := make([]byte, 9000)
-		if n, eof, errno := tx.Read(f, 0, buf); n != 8001 || !eof || errno != OK || buf[99] != 1 || buf[100] != 0 || buf[8000] != 2 {
+		if n, eof, errno := tx.Files.Read(f, 0, buf); n != 8001 || !eof || errno != OK || buf[99] != 1 || buf[100] != 0 || buf[8000] != 2 {
 			t.Errorf("read in the same entry: %d, %v, %v", n, eof, errno)
 		}
-		f = must(t)(tx.SetAttr(nil, f, SetAttr{Size: ptr(uint64(0))}, false))
-		f = must(t)(tx.Write(nil, f, 0, []byte("short")))
+		f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(uint64(0))}, false))
+		f = must(t)(tx.Files.Write(nil, f, 0, []byte("short")))
 	})
 	h.v.View(func(tx *Tx) {
 		buf := make([]byte, 10)
-		if n, eof, errno := tx.Read(f, 0, buf); n != 5 || !eof || errno != OK || string(buf[:5]) != "short" {
+		if n, eof, errno := tx.Files.Read(f, 0, buf); n != 5 || !eof || errno != OK || string(buf[:5]) != "short" {
 			t.Errorf("read %d, %v, %v: %q", n, eof, errno, buf)
 		}
 	})
@@ -139,8 +141,8 @@ func TestReadersSeeWholeFiles(t *testing.T) {
 		const size = 64 << 10
 		var f *Inode
 		h.do(func(tx *Tx) {
-			f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-			f = must(t)(tx.Write(nil, f, 0, bytes.Repeat([]byte{1}, size)))
+			f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
+			f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, size)))
 		})
 		var stop atomic.Bool
 		var reads atomic.Int64
@@ -157,7 +159,7 @@ func TestReadersSeeWholeFiles(t *testing.T) {
 							t.Error(errno)
 							return
 						}
-						count, _, errno := tx.Read(n, 0, buf)
+						count, _, errno := tx.Files.Read(n, 0, buf)
 						if errno != OK {
 							t.Error(errno)
 						}
@@ -176,10 +178,10 @@ func TestReadersSeeWholeFiles(t *testing.T) {
 			}
 			h.do(func(tx *Tx) {
 				cut := uint64(i%2) * 5000
-				f = must(t)(tx.SetAttr(nil, f, SetAttr{Size: &cut}, false))
+				f = must(t)(tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: &cut}, false))
 			})
 			h.do(func(tx *Tx) {
-				f = must(t)(tx.Write(nil, f, f.Size, bytes.Repeat([]byte{byte(1 + i%250)}, size-int(f.Size))))
+				f = must(t)(tx.Files.Write(nil, f, f.Size, bytes.Repeat([]byte{byte(1 + i%250)}, size-int(f.Size))))
 			})
 		}
 		stop.Store(true)
@@ -195,21 +197,21 @@ func TestReadOfRemovedFile(t *testing.T) {
 	root := h.root()
 	var f *Inode
 	h.do(func(tx *Tx) {
-		f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{}))
-		f = must(t)(tx.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
+		f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{}))
+		f = must(t)(tx.Files.Write(nil, f, 0, bytes.Repeat([]byte{1}, 10000)))
 	})
 	slow := &slowStore{Store: h.store}
-	h.v.store = slow
+	h.v.base.Store = slow
 	slow.during = func() {
 		slow.during = nil
 		h.do(func(tx *Tx) {
-			if errno := tx.Remove(nil, root, "f", RemoveAny); errno != OK {
+			if errno := tx.Tree.Remove(nil, root, "f", namespace.RemoveAny); errno != OK {
 				t.Error(errno)
 			}
 		})
 	}
 	h.v.View(func(tx *Tx) {
-		if n, _, errno := tx.Read(f, 0, make([]byte, 100)); errno != ErrStale {
+		if n, _, errno := tx.Files.Read(f, 0, make([]byte, 100)); errno != ErrStale {
 			t.Errorf("read of a file that is removed meanwhile: %d, %v", n, errno)
 		}
 	})
@@ -236,17 +238,17 @@ func TestPrivilegesOfChangedFiles(t *testing.T) {
 		change func(tx *Tx, f *Inode) (*Inode, Errno)
 		want   uint32 // the mode afterwards
 	}{
-		"punch":         {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(user, f, 1, 2) }, 0o775},
-		"allocate":      {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Allocate(user, f, 1, 2) }, 0o775},
-		"punch as root": {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Deallocate(&Cred{}, f, 1, 2) }, 0o6775},
+		"punch":         {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Files.Deallocate(user, f, 1, 2) }, 0o775},
+		"allocate":      {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Files.Allocate(user, f, 1, 2) }, 0o775},
+		"punch as root": {func(tx *Tx, f *Inode) (*Inode, Errno) { return tx.Files.Deallocate(&Cred{}, f, 1, 2) }, 0o6775},
 		"chown to -1": {func(tx *Tx, f *Inode) (*Inode, Errno) {
-			return tx.SetAttr(nil, f, SetAttr{UID: &nobody, GID: &nobody}, false)
+			return tx.Tree.SetAttr(nil, f, namespace.SetAttr{UID: &nobody, GID: &nobody}, false)
 		}, 0o6775},
 	} {
 		h := newHarness(t, store.NewMem())
 		root, mode := h.root(), uint32(0o6775)
 		h.do(func(tx *Tx) {
-			f := must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{SetAttr: SetAttr{Mode: &mode}}))
+			f := must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: &mode}}))
 			if got := must(t)(c.change(tx, f)).Mode; got != c.want {
 				t.Errorf("%s: mode %o, want %o", name, got, c.want)
 			}

@@ -13,6 +13,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -22,40 +27,40 @@ func (s *site) put(p string, uid uint32, data []byte) (errno Errno) {
 	return s.at("/", func(tx *Tx, n *Inode) Errno {
 		names := strings.Split(p[1:], "/")
 		for i, name := range names {
-			next, errno := tx.Lookup(nil, n, name)
+			next, errno := tx.Tree.Lookup(nil, n, name)
 			if errno == ErrNoEnt && i < len(names)-1 {
-				next, errno = tx.Mkdir(nil, n, name, SetAttr{})
+				next, errno = tx.Tree.Mkdir(nil, n, name, namespace.SetAttr{})
 			} else if errno == ErrNoEnt {
-				next, errno = tx.Create(nil, n, name, TypeFile, CreateAttr{SetAttr: SetAttr{UID: &uid, GID: &uid}})
+				next, errno = tx.Tree.Create(nil, n, name, TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{UID: &uid, GID: &uid}})
 			}
 			if n = next; errno != OK {
 				return errno
 			}
 		}
-		return second(tx.Write(nil, n, 0, data))
+		return second(tx.Files.Write(nil, n, 0, data))
 	})
 }
 
 func (s *site) unlink(p string) {
 	s.t.Helper()
-	s.ok(s.at(path.Dir(p), func(tx *Tx, dir *Inode) Errno { return tx.Remove(nil, dir, path.Base(p), RemoveAny) }))
+	s.ok(s.at(path.Dir(p), func(tx *Tx, dir *Inode) Errno { return tx.Tree.Remove(nil, dir, path.Base(p), namespace.RemoveAny) }))
 }
 
 func (s *site) move(from, to string) Errno {
 	s.t.Helper()
 	return s.at(path.Dir(from), func(tx *Tx, dir *Inode) Errno {
-		return tx.Rename(nil, dir, path.Base(from), must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
+		return tx.Tree.Rename(nil, dir, path.Base(from), must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
 	})
 }
 
 func (s *site) hardLink(from, to string) {
 	s.t.Helper()
 	s.ok(s.at(from, func(tx *Tx, n *Inode) Errno {
-		return tx.Link(nil, n, must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
+		return tx.Tree.Link(nil, n, must(s.t)(lookupPath(tx, path.Dir(to))), path.Base(to))
 	}))
 }
 
-func (s *site) dataset(p string) Dataset {
+func (s *site) dataset(p string) dataset.Info {
 	s.t.Helper()
 	d, err := s.v.Dataset(p)
 	check(s.t, err)
@@ -75,7 +80,7 @@ func (s *site) wantPaths(top string, want ...string) {
 	}
 }
 
-func (s *site) refuses(c Command, kind error, text string) {
+func (s *site) refuses(c dataset.Command, kind error, text string) {
 	s.t.Helper()
 	if err := s.patiently(EntryDataset, c.Encode()); !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {
 		s.t.Fatalf("%s: %v, want %v with %q", c.Encode(), err, kind, text)
@@ -83,16 +88,16 @@ func (s *site) refuses(c Command, kind error, text string) {
 }
 
 func TestQuotas(t *testing.T) {
-	const file = inodeCost + 2*blockBytes
-	data := make([]byte, 2*blockBytes)
+	const file = schema.InodeCost + 2*content.BlockBytes
+	data := make([]byte, 2*content.BlockBytes)
 	for _, tc := range []struct {
 		name  string
 		quota Quota
 		uid   uint32
 		want  Errno // for the third file
 	}{
-		{"the export's bytes", Quota{Total: Usage{Bytes: inodeCost + 3*(file+nameCost) - 1}}, 7, ErrNoSpace},
-		{"exactly enough", Quota{Total: Usage{Bytes: inodeCost + 3*(file+nameCost), Files: 4}}, 7, OK},
+		{"the export's bytes", Quota{Total: Usage{Bytes: schema.InodeCost + 3*(file+schema.NameCost) - 1}}, 7, ErrNoSpace},
+		{"exactly enough", Quota{Total: Usage{Bytes: schema.InodeCost + 3*(file+schema.NameCost), Files: 4}}, 7, OK},
 		{"the export's files", Quota{Total: Usage{Files: 3}}, 0, ErrNoSpace},
 		{"a user's bytes", Quota{Users: map[uint32]Usage{7: {Bytes: 3*file - 1}}}, 7, ErrDQuot},
 		{"another user's", Quota{Users: map[uint32]Usage{8: {Bytes: 1}}}, 7, OK},
@@ -136,28 +141,30 @@ func TestQuotaCoversEveryGrowth(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
 	s.ok(s.put("/x/small", 7, []byte("x")))
-	s.ok(s.put("/x/large", 7, make([]byte, 3*blockBytes)))
+	s.ok(s.put("/x/large", 7, make([]byte, 3*content.BlockBytes)))
 	used := s.dataset("/x").Usage
 	s.exportSpecs(ExportSpec{Path: "/x", Quota: Quota{Total: Usage{Bytes: used.Bytes}, Groups: map[uint32]Usage{9: {Bytes: 1}}}})
 	for name, op := range map[string]func(tx *Tx, dir, small, large *Inode) Errno{
-		"write":    func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Write(nil, n, n.Size, []byte("x"))) },
-		"allocate": func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Allocate(nil, n, n.Size, 1)) },
+		"write":    func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Files.Write(nil, n, n.Size, []byte("x"))) },
+		"allocate": func(tx *Tx, _, _, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, n.Size, 1)) },
 		"extend": func(tx *Tx, _, n, _ *Inode) Errno {
-			return second(tx.SetAttr(nil, n, SetAttr{Size: new(uint64(1000))}, false))
+			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: new(uint64(1000))}, false))
 		},
-		"xattr": func(tx *Tx, _, n, _ *Inode) Errno { return second(tx.SetXattr(nil, n, "a", nil, XattrEither)) },
-		"link":  func(tx *Tx, dir, n, _ *Inode) Errno { return tx.Link(nil, n, dir, "link") },
-		"mkdir": func(tx *Tx, dir, _, _ *Inode) Errno { return second(tx.Mkdir(nil, dir, "d", SetAttr{})) },
+		"xattr": func(tx *Tx, _, n, _ *Inode) Errno {
+			return second(tx.Tree.SetXattr(nil, n, "a", nil, namespace.XattrEither))
+		},
+		"link":  func(tx *Tx, dir, n, _ *Inode) Errno { return tx.Tree.Link(nil, n, dir, "link") },
+		"mkdir": func(tx *Tx, dir, _, _ *Inode) Errno { return second(tx.Tree.Mkdir(nil, dir, "d", namespace.SetAttr{})) },
 		"clone": func(tx *Tx, _, dst, src *Inode) Errno {
-			_, _, errno := tx.CloneRange(nil, dst, 0, src, 0, 0, false)
+			_, _, errno := tx.Files.CloneRange(nil, dst, 0, src, 0, 0, false)
 			return errno
 		},
 		"chgrp": func(tx *Tx, _, n, _ *Inode) Errno {
-			return second(tx.SetAttr(&Cred{UID: 7, GID: 9}, n, SetAttr{GID: new(uint32(9))}, false))
+			return second(tx.Tree.SetAttr(&Cred{UID: 7, GID: 9}, n, namespace.SetAttr{GID: new(uint32(9))}, false))
 		},
 	} {
 		errno := s.at("/x", func(tx *Tx, dir *Inode) Errno {
-			return op(tx, dir, must(t)(tx.Lookup(nil, dir, "small")), must(t)(tx.Lookup(nil, dir, "large")))
+			return op(tx, dir, must(t)(tx.Tree.Lookup(nil, dir, "small")), must(t)(tx.Tree.Lookup(nil, dir, "large")))
 		})
 		if got := s.dataset("/x").Usage; errno != ErrNoSpace && errno != ErrDQuot || got != used {
 			t.Errorf("%s: %v, and the usage is %v, was %v", name, errno, got, used)
@@ -174,7 +181,7 @@ func TestQuotaCoversEveryGrowth(t *testing.T) {
 func TestCountingUnderRenames(t *testing.T) {
 	for seed := range *seeds {
 		s, rnd := newSite(t), rand.New(rand.NewPCG(seed, 1))
-		s.v.stepRecords = 4
+		s.v.base.StepRecords = 4
 		s.export("/")
 		var dirs []string
 		for i := range 6 {
@@ -187,7 +194,7 @@ func TestCountingUnderRenames(t *testing.T) {
 			files   uint64
 		}{{[]string{"/", "/in"}, 1}, {[]string{"/"}, 32}} {
 			s.export(step.exports...)
-			if err := s.exec(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named("s")}}); !errors.Is(err, ErrBusy) || !s.dataset("/").Counting {
+			if err := s.exec(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("s")}}); !errors.Is(err, ErrBusy) || !s.dataset("/").Counting {
 				t.Fatalf("a snapshot while files are counted: %v", err)
 			}
 			for i := 0; s.v.HasWork(); i++ {
@@ -216,9 +223,9 @@ func TestNestedExports(t *testing.T) {
 	s.snapshot("/out", "second")
 	s.snapshot("/out/in", "inner")
 	s.wantPaths("/out/.snapshot/second", "/new", "/old", "/old/f")
-	s.refuses(Command{Rollback: &Rollback{"/out", "first", named("undo")}}, ErrConflict, "/out/new/in")
+	s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "first", Undo: named("undo")}}, ErrConflict, "/out/new/in")
 	s.unlink("/out/old/f")
-	s.run(Command{Rollback: &Rollback{"/out", "second", SnapshotSpec{ID: "undo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "second", Undo: SnapshotSpec{ID: "undo"}}})
 	s.settle()
 	s.wantPaths("/out", "/in", "/in/private", "/new", "/new/in", "/old", "/old/f")
 
@@ -238,32 +245,32 @@ func TestNestedExports(t *testing.T) {
 	if errno := s.move("/out/in/private", "/out/public"); errno != ErrXDev {
 		t.Errorf("a file leaves its snapshots: %v", errno)
 	}
-	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/out/in", "inner"}})
+	s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/out/in", Name: "inner"}})
 	s.settle()
 	s.snapshot("/out", "third")
-	s.refuses(Command{Rollback: &Rollback{"/out", "second", named("undo2")}}, ErrConflict, "would remove them")
+	s.refuses(dataset.Command{Rollback: &dataset.Rollback{Path: "/out", Name: "second", Undo: named("undo2")}}, ErrConflict, "would remove them")
 	s.wantDiff("/out", "second", "third", "added /in", "added /in/private", "added /new/in")
 	for _, name := range []string{"first", "second", "third"} {
-		s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/out", name}})
+		s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/out", Name: name}})
 	}
 	if s.settle(); s.dataset("/out").Problem != "" || s.dataset("/out/old").Usage.Files != 2 {
 		t.Errorf("in the end: %+v", s.dataset("/out"))
 	}
 	s.export()
-	s.run(Command{Destroy: &Destroy{Path: "/out"}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/out"}})
 	s.wantNoLeak()
 }
 
 func TestHardLinksBetweenExports(t *testing.T) {
 	s := newSite(t)
-	s.v.stepRecords = 2
+	s.v.base.StepRecords = 2
 	for _, p := range []string{"/a/f", "/a/g", "/b/d/x"} {
 		s.ok(s.put(p, 0, []byte("x")))
 	}
 	s.hardLink("/a/f", "/b/d/link")
 	s.hardLink("/a/g", "/a/inside")
 	s.export("/a", "/b")
-	all := Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named("s")}}
+	all := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("s")}}
 	s.refuses(all, ErrConflict, "is a hard link to a file of another export")
 	s.unlink("/b/d/link")
 	s.unlink("/a/f")
@@ -281,12 +288,12 @@ func TestSnapshotDirectory(t *testing.T) {
 	}
 	s.ok(s.put("/x/own/.snapshot/mine", 7, nil))
 	s.ok(s.at("/x/d", func(tx *Tx, n *Inode) Errno {
-		return second(tx.SetAttr(nil, n, SetAttr{Mode: new(uint32(0o700))}, false))
+		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Mode: new(uint32(0o700))}, false))
 	}))
 	s.snapshot("/x", "one")
 	s.ok(s.put("/x/later/f", 7, nil))
 	s.ok(s.at("/x/d", func(tx *Tx, n *Inode) Errno {
-		return second(tx.SetAttr(nil, n, SetAttr{Mode: new(uint32(0o777))}, false))
+		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Mode: new(uint32(0o777))}, false))
 	}))
 	s.snapshot("/x", "two")
 	s.wantPaths("/x/later/.snapshot", "/two", "/two/f")
@@ -295,7 +302,7 @@ func TestSnapshotDirectory(t *testing.T) {
 	var file *Inode
 	s.call(func(tx *Tx) {
 		get := func(p string) *Inode { return must(t)(lookupPath(tx, p)) }
-		if _, errno := tx.Lookup(&Cred{UID: 7}, get("/x/d/.snapshot/one"), "e"); errno != ErrAccess {
+		if _, errno := tx.Tree.Lookup(&Cred{UID: 7}, get("/x/d/.snapshot/one"), "e"); errno != ErrAccess {
 			t.Errorf("the permissions of that time give %v", errno)
 		}
 		file = get("/x/d/.snapshot/one/e/f")
@@ -314,19 +321,19 @@ func TestSnapshotDirectory(t *testing.T) {
 		}
 		dir := get("/x/.snapshot/one/d/e")
 		for i, errno := range []Errno{
-			second(tx.Write(nil, file, 0, []byte("x"))), second(tx.SetAttr(nil, file, SetAttr{Mode: new(uint32(0))}, true)),
-			second(tx.SetXattr(nil, file, "a", nil, XattrEither)), second(tx.Mkdir(nil, dir, "n", SetAttr{})), tx.Remove(nil, dir, "f", RemoveAny),
-			tx.Rename(nil, dir, "f", get("/x"), "f"), tx.Remove(nil, get("/x/.snapshot"), "one", RemoveAny), tx.MayOpen(nil, file, false, true),
+			second(tx.Files.Write(nil, file, 0, []byte("x"))), second(tx.Tree.SetAttr(nil, file, namespace.SetAttr{Mode: new(uint32(0))}, true)),
+			second(tx.Tree.SetXattr(nil, file, "a", nil, namespace.XattrEither)), second(tx.Tree.Mkdir(nil, dir, "n", namespace.SetAttr{})), tx.Tree.Remove(nil, dir, "f", namespace.RemoveAny),
+			tx.Tree.Rename(nil, dir, "f", get("/x"), "f"), tx.Tree.Remove(nil, get("/x/.snapshot"), "one", namespace.RemoveAny), tx.Tree.MayOpen(nil, file, false, true),
 		} {
 			if errno != ErrROFS {
 				t.Errorf("change %d of a snapshot gives %v", i, errno)
 			}
 		}
-		if errno := tx.Link(nil, file, get("/x"), "link"); errno != ErrXDev {
+		if errno := tx.Tree.Link(nil, file, get("/x"), "link"); errno != ErrXDev {
 			t.Errorf("a link to a file of a snapshot gives %v", errno)
 		}
 	})
-	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "one"}})
+	s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "one"}})
 	if _, errno := s.stat(file.Ino); errno != ErrStale {
 		t.Errorf("after the deletion: %v", errno)
 	}
@@ -346,7 +353,7 @@ func TestSnapshotInodeNumbers(t *testing.T) {
 			if was, ok := numbers[version]; ok && was != number || !ok && versions[number] != "" || number >= 1<<53 {
 				t.Errorf("%s has the number %x, that of %q; before, it had %x", p, number, versions[number], was)
 			}
-			if got := tx.EntryNumber(DirEntry{Ino: n.Ino, Type: n.Type}); got != number {
+			if got := tx.Tree.EntryNumber(DirEntry{Ino: n.Ino, Type: n.Type}); got != number {
 				t.Errorf("%s has the number %x, but is listed with %x", p, number, got)
 			}
 			numbers[version], versions[number] = number, version
@@ -355,10 +362,10 @@ func TestSnapshotInodeNumbers(t *testing.T) {
 	}
 	for i := range 6 {
 		if i%2 == 0 {
-			s.ok(s.at("/x/d/changed", func(tx *Tx, n *Inode) Errno { return second(tx.Write(nil, n, 0, []byte{byte(i)})) }))
+			s.ok(s.at("/x/d/changed", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Write(nil, n, 0, []byte{byte(i)})) }))
 		}
 		if s.snapshot("/x", fmt.Sprint(i)); i > 1 {
-			s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", fmt.Sprint(i - 2)}})
+			s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: fmt.Sprint(i - 2)}})
 		}
 		s.open()
 		for j := max(i-1, 0); j <= i; j++ {
@@ -378,11 +385,11 @@ func TestJobSnapshotsAreInvisible(t *testing.T) {
 	s.ok(s.put("/x/f", 7, []byte("secret")))
 	attributes := func(p string) (got Inode) {
 		s.ok(s.at(p, func(_ *Tx, n *Inode) Errno { got = *n; return OK }))
-		got.view = nil
+		got.View = nil
 		return got
 	}
 	take := func(name, owner string) {
-		s.run(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: name, ID: name, Owner: owner}}})
+		s.run(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: name, ID: name, Owner: owner}}})
 	}
 	root := attributes("/x")
 	take("backup", "backup:job")
@@ -400,7 +407,7 @@ func TestJobSnapshotsAreInvisible(t *testing.T) {
 		t.Errorf("a job has changed .snapshot, or is found in it: %v", errno)
 	}
 	for number, want := range []Errno{ErrStale, OK, ErrStale} {
-		if _, errno := s.stat(virtualIno(uint32(number+1), attributes("/x/f").Ino)); errno != want {
+		if _, errno := s.stat(schema.VirtualIno(uint32(number+1), attributes("/x/f").Ino)); errno != want {
 			t.Errorf("a handle for snapshot %d: %v, want %v", number+1, errno, want)
 		}
 	}
@@ -412,10 +419,10 @@ func TestSnapshotLinkCounts(t *testing.T) {
 	s.snapshot("/x", "without")
 	s.ok(s.put("/x/d/back/f", 7, nil))
 	s.snapshot("/x", "with")
-	s.run(Command{Rollback: &Rollback{"/x", "without", SnapshotSpec{ID: "undo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "without", Undo: SnapshotSpec{ID: "undo"}}})
 	s.settle()
 	s.snapshot("/x", "between")
-	s.run(Command{Rollback: &Rollback{"/x", "with", SnapshotSpec{ID: "redo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "with", Undo: SnapshotSpec{ID: "redo"}}})
 	s.settle()
 	s.ok(s.put("/x/late/f", 7, nil))
 	s.snapshot("/x", "last")
@@ -426,7 +433,7 @@ func TestSnapshotLinkCounts(t *testing.T) {
 	} {
 		s.ok(s.at(p, func(tx *Tx, n *Inode) Errno {
 			var entries uint32
-			_, errno := tx.ReadDir(n, 0, func(DirEntry) bool { entries++; return true })
+			_, errno := tx.Tree.ReadDir(n, 0, func(DirEntry) bool { entries++; return true })
 			if entries != want || n.Nlink != 2+want {
 				t.Errorf("%s has %d subdirectories and %d links, want %d and 2 more", p, entries, n.Nlink, want)
 			}
@@ -440,18 +447,18 @@ func TestSnapshotLock(t *testing.T) {
 	s.export("/x")
 	s.snapshot("/x", "s")
 	s.snapshot("/x", "s") // a repetition
-	s.refuses(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: "s", ID: "other"}}}, ErrConflict, "already has")
-	s.refuses(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named("a/b")}}, ErrBadCommand, "not a valid snapshot name")
-	s.run(Command{LockSnapshot: &LockSnapshot{"/x", "s", 50}})
+	s.refuses(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: SnapshotSpec{Name: "s", ID: "other"}}}, ErrConflict, "already has")
+	s.refuses(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named("a/b")}}, ErrBadCommand, "not a valid snapshot name")
+	s.run(dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: "/x", Name: "s", Until: 50}})
 	s.open()
 	s.export()
-	s.refuses(Command{LockSnapshot: &LockSnapshot{"/x", "s", 49}}, ErrConflict, "cannot be shortened")
-	s.refuses(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}}, ErrConflict, "locked until")
-	s.refuses(Command{Destroy: &Destroy{Path: "/x"}}, ErrConflict, "locked until")
+	s.refuses(dataset.Command{LockSnapshot: &dataset.LockSnapshot{Path: "/x", Name: "s", Until: 49}}, ErrConflict, "cannot be shortened")
+	s.refuses(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}, ErrConflict, "locked until")
+	s.refuses(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}}, ErrConflict, "locked until")
 	for range 50 { // each entry takes a nanosecond
 		s.step()
 	}
-	s.run(Command{Destroy: &Destroy{Path: "/x"}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 	s.wantNoLeak()
 }
 
@@ -460,8 +467,8 @@ func TestSnapshotSpace(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
 	for i, name := range []string{"a", "b", "c"} {
-		s.ok(s.put("/x/long", 0, noise(1, 100*blockBytes)[:(3-i)*30*blockBytes]))
-		s.ok(s.put("/x/"+name, 0, noise(2, (i+1)*10*blockBytes)))
+		s.ok(s.put("/x/long", 0, noise(1, 100*content.BlockBytes)[:(3-i)*30*content.BlockBytes]))
+		s.ok(s.put("/x/"+name, 0, noise(2, (i+1)*10*content.BlockBytes)))
 		s.snapshot("/x", name)
 		s.unlink("/x/" + name)
 	}
@@ -469,7 +476,7 @@ func TestSnapshotSpace(t *testing.T) {
 	if errno := s.put("/x/long", 0, []byte("x")); errno != ErrNoSpace {
 		t.Errorf("overwriting a snapshot's block on a full disk gives %v", errno)
 	}
-	if errno := s.at("/x/long", func(tx *Tx, n *Inode) Errno { return second(tx.Deallocate(nil, n, 1, 1)) }); errno != ErrNoSpace {
+	if errno := s.at("/x/long", func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, 1, 1)) }); errno != ErrNoSpace {
 		t.Errorf("zeroing a part of it gives %v", errno)
 	}
 	s.unlink("/x/long")
@@ -480,10 +487,10 @@ func TestSnapshotSpace(t *testing.T) {
 			t.Errorf("all snapshots hold %d bytes, but the list is %+v", total, all)
 		}
 		before, _ := s.v.Usage()
-		s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", all[i].Name}})
+		s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: all[i].Name}})
 		s.settle()
 		// The remnants of files go too, which no snapshot is charged for.
-		if after, _ := s.v.Usage(); before-after-all[i].UniqueBytes > 2*inodeCost {
+		if after, _ := s.v.Usage(); before-after-all[i].UniqueBytes > 2*schema.InodeCost {
 			t.Errorf("deleting %+v has freed %d bytes", all[i], before-after)
 		}
 	}
@@ -508,7 +515,7 @@ func TestDiff(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
 	for _, p := range []string{"/x/same", "/x/d/e/changed", "/x/d/moved", "/x/gone/f", "/x/linked"} {
-		s.ok(s.put(p, 0, noise(1, 2*blockBytes)))
+		s.ok(s.put(p, 0, noise(1, 2*content.BlockBytes)))
 	}
 	s.hardLink("/x/linked", "/x/d/link")
 	s.snapshot("/x", "a")
@@ -527,7 +534,7 @@ func TestDiff(t *testing.T) {
 	if found, more, err := s.v.Diff(t.Context(), "/x", "a", "b", 2); len(found) != 2 || !more || err != nil {
 		t.Errorf("with a limit: %v, %t, %v", found, more, err)
 	}
-	s.run(Command{Rollback: &Rollback{"/x", "a", SnapshotSpec{ID: "undo"}}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "a", Undo: SnapshotSpec{ID: "undo"}}})
 	s.settle()
 	s.wantDiff("/x", "a", "")
 }
@@ -535,14 +542,14 @@ func TestDiff(t *testing.T) {
 // mirrorTo transfers the changes from base to target, and returns before the end if stop says so.
 func (s *site) mirrorTo(to *site, base, target string, stop func() bool) {
 	s.t.Helper()
-	o, id := SendOptions{Path: "/x", Target: named(target).ID}, "to-"+target
+	o, id := transfer.SendOptions{Path: "/x", Target: named(target).ID}, "to-"+target
 	if base != "" {
 		o.Base = named(base).ID
 	}
-	to.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: id, Base: o.Base, Mirror: true}})
+	to.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: id, Base: o.Base, Mirror: true}})
 	if err := send(s, o, to, "/x", id, stop); !errors.Is(err, errInterrupted) {
 		check(s.t, err)
-		to.run(Command{FinishTransfer: &FinishTransfer{"/x", id, to.cursor("/x"), new(named(target))}})
+		to.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/x", ID: id, Cursor: to.cursor("/x"), Snapshot: new(named(target))}})
 		to.settle()
 	}
 }
@@ -553,8 +560,8 @@ func TestMirrorIsReversed(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	b.random = 1 << 40
 	a.export("/x")
-	a.ok(a.put("/x/d/large", 0, noise(1, 200*blockBytes)))
-	a.ok(a.put("/x/removed", 0, noise(2, 200*blockBytes)))
+	a.ok(a.put("/x/d/large", 0, noise(1, 200*content.BlockBytes)))
+	a.ok(a.put("/x/removed", 0, noise(2, 200*content.BlockBytes)))
 	a.snapshot("/x", "common")
 	a.mirrorTo(b, "", "common", nil)
 	b.export("/x")
@@ -562,19 +569,19 @@ func TestMirrorIsReversed(t *testing.T) {
 		t.Errorf("a mirror gives %v", errno)
 	}
 	a.unlink("/x/removed")
-	a.ok(a.put("/x/lost", 0, noise(3, 300*blockBytes)))
+	a.ok(a.put("/x/lost", 0, noise(3, 300*content.BlockBytes)))
 	a.snapshot("/x", "late")
 	a.mirrorTo(b, "common", "late", func() bool { return true })
-	b.run(Command{SetMirror: &SetMirror{"/x", false}})
+	b.run(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/x", Mirror: false}})
 	b.settle()
 	b.wantPaths("/x", "/d", "/d/large", "/removed")
 
 	b.ok(b.put("/x/d/large", 0, []byte("changed")))
 	b.ok(b.put("/x/d/new", 0, []byte("new")))
 	b.snapshot("/x", "back")
-	a.run(Command{SetMirror: &SetMirror{"/x", true}})
-	a.refuses(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "t", Base: named("common").ID}}, ErrConflict, "is not at the snapshot")
-	a.run(Command{Rollback: &Rollback{"/x", "common", named("diverged")}})
+	a.run(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/x", Mirror: true}})
+	a.refuses(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "t", Base: named("common").ID}}, ErrConflict, "is not at the snapshot")
+	a.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "common", Undo: named("diverged")}})
 	a.settle()
 	before := len(a.log)
 	b.mirrorTo(a, "common", "back", nil)
@@ -582,7 +589,7 @@ func TestMirrorIsReversed(t *testing.T) {
 	for _, e := range a.log[before:] {
 		sent += len(e.entry)
 	}
-	if a.wantListed("the former source", plain(a.list("/x"), true), plain(b.list("/x"), true)); sent > 3*blockBytes {
+	if a.wantListed("the former source", plain(a.list("/x"), true), plain(b.list("/x"), true)); sent > 3*content.BlockBytes {
 		t.Errorf("the reversal took %d bytes", sent)
 	}
 	a.wantPaths("/x/.snapshot/diverged", "/d", "/d/large", "/lost")
@@ -594,29 +601,29 @@ func TestMirrorIsReversed(t *testing.T) {
 func TestSharedBlocksAreRepaired(t *testing.T) {
 	s, other := newSite(t), newSite(t)
 	s.export("/x")
-	s.ok(s.put("/x/f", 0, noise(1, 8*blockBytes)))
+	s.ok(s.put("/x/f", 0, noise(1, 8*content.BlockBytes)))
 	s.snapshot("/x", "s")
-	s.run(Command{Clone: &Clone{"/x", "s", "/clone", "c"}})
+	s.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/clone", ID: "c"}})
 	s.settle()
 	var storage uint64
 	s.ok(s.at("/x/f", func(_ *Tx, n *Inode) Errno { storage = uint64(n.Ino); return OK }))
 	s.unlink("/x/f")
 	want := s.list("/clone")
 	rebuild(t, other, s)
-	s.mem.FlipObject(storage, 3*blockBytes, 0)
+	s.mem.FlipObject(storage, 3*content.BlockBytes, 0)
 	if damaged := scrubAll(t, s.v); !slices.Equal(damaged, []content.Range{{File: storage, First: 3, End: 4}}) {
 		t.Fatalf("the scrub finds %v", damaged)
 	}
 	if got, err := s.v.Holders(t.Context(), scrubAll(t, s.v)); err != nil || got[Ino(storage)] != "/clone/f, snapshots of /x" {
 		t.Errorf("the block is held by %v: %v", got, err)
 	}
-	o := SendOptions{Path: "/x", Target: named("s").ID}
-	ignore := func([]Change, []byte) error { return nil }
-	if _, ok := errors.AsType[*BlockError](s.v.Send(t.Context(), o, ignore)); !ok {
+	o := transfer.SendOptions{Path: "/x", Target: named("s").ID}
+	ignore := func([]transfer.Change, []byte) error { return nil }
+	if _, ok := errors.AsType[*filedata.BlockError](s.v.Send(t.Context(), o, ignore)); !ok {
 		t.Error("a damaged block was sent")
 	}
-	o.Repair = func(_ context.Context, e *BlockError) error {
-		_, err := other.v.Supply(e.Ranges(), func(b *content.Blocks) error { _, err := s.v.Take(b); return err })
+	o.Repair = func(_ context.Context, e *filedata.BlockError) error {
+		_, err := other.v.Blocks.Supply(e.Ranges(), func(b *content.Blocks) error { _, err := s.v.Blocks.Take(b); return err })
 		return err
 	}
 	check(t, s.v.Send(t.Context(), o, ignore))
@@ -626,11 +633,11 @@ func TestSharedBlocksAreRepaired(t *testing.T) {
 func TestCloneWaitsForSpace(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
-	s.ok(s.put("/x/f", 0, noise(1, 2*blockBytes)))
+	s.ok(s.put("/x/f", 0, noise(1, 2*content.BlockBytes)))
 	s.snapshot("/x", "s")
-	s.run(Command{Clone: &Clone{"/x", "s", "/clone", "c"}})
-	s.refuses(Command{Clone: &Clone{"/x", "s", "/x", "d"}}, ErrConflict, "not empty")
-	if err := s.exec(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}}); !errors.Is(err, ErrBusy) {
+	s.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/clone", ID: "c"}})
+	s.refuses(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/x", ID: "d"}}, ErrConflict, "not empty")
+	if err := s.exec(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}}); !errors.Is(err, ErrBusy) {
 		t.Errorf("deleting the source gives %v", err)
 	}
 	s.room.Full = true
@@ -639,8 +646,8 @@ func TestCloneWaitsForSpace(t *testing.T) {
 	}
 	s.room.Full = false
 	s.settle()
-	s.run(Command{Graft: &Graft{"/clone", "f", "/x/restored"}})
-	s.run(Command{Destroy: &Destroy{Path: "/clone"}})
+	s.run(dataset.Command{Graft: &dataset.Graft{Path: "/clone", Name: "f", To: "/x/restored"}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/clone"}})
 	s.settle()
 	s.wantDiff("/x", "s", "", "added /restored")
 	check(t, s.v.Audit())
@@ -648,33 +655,33 @@ func TestCloneWaitsForSpace(t *testing.T) {
 
 // TestFragmentedClone checks the limit on the work of one entry.
 func TestFragmentedClone(t *testing.T) {
-	const extents = requestExtents + 100
+	const extents = filedata.RequestExtents + 100
 	s := newSite(t)
 	s.export("/x")
-	s.ok(s.put("/x/src", 0, noise(1, 2*blockBytes)))
+	s.ok(s.put("/x/src", 0, noise(1, 2*content.BlockBytes)))
 	s.ok(s.put("/x/dst", 0, nil))
 	clone := func(dst string, to, from, length uint64, partial bool) (count uint64, errno Errno) {
 		errno = s.at(dst, func(tx *Tx, n *Inode) (errno Errno) {
-			_, count, errno = tx.CloneRange(nil, n, to, must(t)(lookupPath(tx, "/x/src")), from, length, partial)
+			_, count, errno = tx.Files.CloneRange(nil, n, to, must(t)(lookupPath(tx, "/x/src")), from, length, partial)
 			return errno
 		})
 		return count, errno
 	}
 	for i := range uint64(extents) {
-		_, errno := clone("/x/src", (i+2)*blockBytes, 0, blockBytes, false)
+		_, errno := clone("/x/src", (i+2)*content.BlockBytes, 0, content.BlockBytes, false)
 		s.ok(errno)
 	}
 	if _, errno := clone("/x/dst", 0, 0, 0, false); errno != ErrNotSupp {
 		t.Fatalf("an atomic clone gives %v", errno)
 	}
-	for off := uint64(0); off < (extents+2)*blockBytes; {
+	for off := uint64(0); off < (extents+2)*content.BlockBytes; {
 		count, errno := clone("/x/dst", off, off, 0, true)
 		s.ok(errno)
 		off += count
 	}
 	s.ok(s.at("/x/dst", func(tx *Tx, dst *Inode) Errno {
 		for range 3 {
-			if _, _, errno := tx.CloneRange(nil, dst, 0, must(t)(lookupPath(tx, "/x/src")), 0, 0, true); errno == ErrDelay {
+			if _, _, errno := tx.Files.CloneRange(nil, dst, 0, must(t)(lookupPath(tx, "/x/src")), 0, 0, true); errno == ErrDelay {
 				return OK
 			}
 		}
@@ -684,37 +691,37 @@ func TestFragmentedClone(t *testing.T) {
 		t.Error("the copy differs")
 	}
 	s.export()
-	s.run(Command{Destroy: &Destroy{Path: "/x"}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 	s.wantNoLeak()
 }
 
 // FuzzBatch checks that no changes can damage the dataset that receives them.
 func FuzzBatch(f *testing.F) {
-	dir, file := FileAttr{Type: TypeDir}, FileAttr{Type: TypeFile, Size: 9000, Xattrs: []Xattr{{"a", []byte("b")}}}
-	link := func(dir FileID, name string, child FileID) Change {
-		return Change{Kind: ChangeLink, ID: dir, Name: name, Child: child}
+	dir, file := transfer.FileAttr{Type: TypeDir}, transfer.FileAttr{Type: TypeFile, Size: 9000, Xattrs: []Xattr{{Name: "a", Value: []byte("b")}}}
+	link := func(dir FileID, name string, child FileID) transfer.Change {
+		return transfer.Change{Kind: transfer.ChangeLink, ID: dir, Name: name, Child: child}
 	}
-	tree := []Change{
-		{Kind: ChangeInode, ID: 2, Attr: dir}, {Kind: ChangeInode, ID: 3, Attr: dir}, {Kind: ChangeInode, ID: 4, Attr: file},
-		{Kind: ChangeData, ID: 4, Off: 4000, Data: []byte("data")}, link(2, "b", 3), link(3, "f", 4),
+	tree := []transfer.Change{
+		{Kind: transfer.ChangeInode, ID: 2, Attr: dir}, {Kind: transfer.ChangeInode, ID: 3, Attr: dir}, {Kind: transfer.ChangeInode, ID: 4, Attr: file},
+		{Kind: transfer.ChangeData, ID: 4, Off: 4000, Data: []byte("data")}, link(2, "b", 3), link(3, "f", 4),
 	}
-	for _, c := range []Change{
+	for _, c := range []transfer.Change{
 		link(RootID, "a", 2), link(3, "cycle", 2), link(RootID, "twice", 3), link(3, "root", RootID), link(3, "f", 2), link(4, "x", 2), link(2, "x", 9),
-		{Kind: ChangeInode, ID: 2, Attr: file}, {Kind: ChangeZero, ID: 4, Off: 1, Len: 9000}, {Kind: ChangeUnlink, ID: 2, Name: "b"}, {Kind: ChangeGone, ID: 4},
+		{Kind: transfer.ChangeInode, ID: 2, Attr: file}, {Kind: transfer.ChangeZero, ID: 4, Off: 1, Len: 9000}, {Kind: transfer.ChangeUnlink, ID: 2, Name: "b"}, {Kind: transfer.ChangeGone, ID: 4},
 	} {
-		f.Add((&Batch{Path: "/x", Transfer: "t", Changes: append(slices.Clip(tree), c)}).Encode())
+		f.Add((&transfer.Batch{Path: "/x", Transfer: "t", Changes: append(slices.Clip(tree), c)}).Encode())
 	}
 	f.Fuzz(func(t *testing.T, payload []byte) {
 		s := newSite(t)
-		s.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "t", Mirror: true}})
+		s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "t", Mirror: true}})
 		for range 2 {
 			_ = s.execEntry(EntryReceive, payload) // it may be refused
 			check(t, s.v.Audit())
 		}
-		s.run(Command{FinishTransfer: &FinishTransfer{"/x", "t", s.cursor("/x"), new(named("s"))}})
+		s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/x", ID: "t", Cursor: s.cursor("/x"), Snapshot: new(named("s"))}})
 		s.settle()
 		check(t, s.v.Audit())
-		s.run(Command{Destroy: &Destroy{Path: "/x"}})
+		s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 		s.wantNoLeak()
 	})
 }
@@ -724,15 +731,17 @@ func FuzzBatch(f *testing.F) {
 func TestEmptiedStorageIsRemoved(t *testing.T) {
 	s, follower := newSite(t), newSite(t)
 	s.export("/x")
-	s.ok(s.put("/x/f", 0, noise(1, 2*blockBytes)))
+	s.ok(s.put("/x/f", 0, noise(1, 2*content.BlockBytes)))
 	s.snapshot("/x", "s")
 	rebuild(t, follower, s)
-	s.ok(s.at("/x/f", func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: new(uint64(0))}, false)) }))
-	s.run(Command{DeleteSnapshot: &DeleteSnapshot{"/x", "s"}})
+	s.ok(s.at("/x/f", func(tx *Tx, n *Inode) Errno {
+		return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: new(uint64(0))}, false))
+	}))
+	s.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/x", Name: "s"}})
 	s.settle()
 	rebuild(t, follower, s)
 	s.export()
-	s.run(Command{Destroy: &Destroy{Path: "/x"}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x"}})
 	s.settle()
 	follower.follow(s.log, s.v.Applied())
 	follower.wantNoLeak()
@@ -741,22 +750,22 @@ func TestEmptiedStorageIsRemoved(t *testing.T) {
 // TestLargestFileInMirror checks that a storage cannot outgrow the addresses of blocks.
 func TestLargestFileInMirror(t *testing.T) {
 	s := newSite(t)
-	inode := Change{Kind: ChangeInode, ID: 2, Attr: FileAttr{Type: TypeFile, Size: MaxFileBytes}}
-	data := Change{Kind: ChangeData, ID: 2, Data: noise(1, blockBytes)}
-	receive := func(id string, changes ...Change) error {
-		return s.patiently(EntryReceive, (&Batch{Path: "/x", Transfer: id, Changes: changes}).Encode())
+	inode := transfer.Change{Kind: transfer.ChangeInode, ID: 2, Attr: transfer.FileAttr{Type: TypeFile, Size: MaxFileBytes}}
+	data := transfer.Change{Kind: transfer.ChangeData, ID: 2, Data: noise(1, content.BlockBytes)}
+	receive := func(id string, changes ...transfer.Change) error {
+		return s.patiently(EntryReceive, (&transfer.Batch{Path: "/x", Transfer: id, Changes: changes}).Encode())
 	}
-	s.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "a", Mirror: true}})
-	check(t, receive("a", inode, data, Change{Kind: ChangeLink, ID: RootID, Name: "f", Child: 2}))
-	s.run(Command{FinishTransfer: &FinishTransfer{"/x", "a", nil, new(named("s"))}})
-	s.run(Command{BeginTransfer: &BeginTransfer{Path: "/x", ID: "b", Base: named("s").ID}})
+	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "a", Mirror: true}})
+	check(t, receive("a", inode, data, transfer.Change{Kind: transfer.ChangeLink, ID: RootID, Name: "f", Child: 2}))
+	s.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/x", ID: "a", Cursor: nil, Snapshot: new(named("s"))}})
+	s.run(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/x", ID: "b", Base: named("s").ID}})
 	if err := receive("b", data); !errors.Is(err, ErrConflict) {
 		t.Errorf("a write gives %v", err)
 	}
 	inode.Attr.Size = 100
 	check(t, receive("b", inode))
 	s.fold()
-	s.run(Command{SetMirror: &SetMirror{"/x", false}})
+	s.run(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/x", Mirror: false}})
 	s.settle()
 	check(t, s.v.Audit())
 	s.v.View(func(tx *Tx) {
@@ -769,11 +778,11 @@ func TestLargestFileInMirror(t *testing.T) {
 func TestRollbackOfDeepTree(t *testing.T) {
 	s := newSite(t)
 	s.export("/x")
-	deep := "/x" + strings.Repeat("/d", maxRenameDepth+2)
+	deep := "/x" + strings.Repeat("/d", schema.MaxRenameDepth+2)
 	s.ok(s.put(deep+"/moved/f", 0, nil))
 	s.snapshot("/x", "s")
 	s.ok(s.move(deep+"/moved", "/x/moved"))
-	s.run(Command{Rollback: &Rollback{"/x", "s", named("undo")}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "s", Undo: named("undo")}})
 	s.settle()
 	s.wantPaths(deep, "/moved", "/moved/f")
 }
@@ -781,16 +790,18 @@ func TestRollbackOfDeepTree(t *testing.T) {
 // TestDestroyUnderCreates adds files to a directory through its handle while it is being deleted.
 func TestDestroyUnderCreates(t *testing.T) {
 	s := newSite(t)
-	s.v.stepRecords = 2
+	s.v.base.StepRecords = 2
 	var dir Ino
 	for i := range 20 {
 		s.ok(s.put(fmt.Sprint("/d/", i), 0, nil))
 	}
 	s.ok(s.at("/d", func(_ *Tx, n *Inode) Errno { dir = n.Ino; return OK }))
-	s.run(Command{Destroy: &Destroy{Path: "/d"}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/d"}})
 	for i := range 10 {
 		s.step()
-		s.ok(s.on(dir, func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Mkdir(nil, n, fmt.Sprint("new", i), SetAttr{}) }))
+		s.ok(s.on(dir, func(tx *Tx, n *Inode) (*Inode, Errno) {
+			return tx.Tree.Mkdir(nil, n, fmt.Sprint("new", i), namespace.SetAttr{})
+		}))
 	}
 	s.wantNoLeak()
 }
@@ -809,16 +820,16 @@ func TestDetachedDatasets(t *testing.T) {
 			t.Error("the clients of the outer export can reach its files")
 		}
 	}
-	s.run(Command{Clone: &Clone{"/x", "s", "/x/clone", "c"}})
+	s.run(dataset.Command{Clone: &dataset.Clone{Path: "/x", Name: "s", To: "/x/clone", ID: "c"}})
 	s.settle()
 	closed()
 	s.export("/x", "/x/clone")
 	s.wantPaths("/x/clone", "/f")
-	s.run(Command{Destroy: &Destroy{Path: "/x/clone", Prepare: true}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x/clone", Prepare: true}})
 	s.wantPaths("/x/clone", "/f")
 	closed()
-	s.run(Command{Destroy: &Destroy{Path: "/x/clone"}})
-	s.run(Command{Rollback: &Rollback{"/x", "s", named("undo")}})
+	s.run(dataset.Command{Destroy: &dataset.Destroy{Path: "/x/clone"}})
+	s.run(dataset.Command{Rollback: &dataset.Rollback{Path: "/x", Name: "s", Undo: named("undo")}})
 	s.settle()
 	s.wantPaths("/x", "/f")
 }

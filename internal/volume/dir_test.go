@@ -5,17 +5,19 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 func TestHashCollisions(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	h.v.hash = func(string) uint64 { return 0 }
+	h.v.base.Hash = func(string) uint64 { return 0 }
 	root := h.root()
 	name := func(i int) string { return fmt.Sprint("name", i) }
 	cookies := map[string]uint64{}
 	list := func() (names []string) {
 		h.v.View(func(tx *Tx) {
-			_, errno := tx.ReadDir(h.inodeIn(tx, RootIno), 0, func(e DirEntry) bool {
+			_, errno := tx.Tree.ReadDir(h.inodeIn(tx, RootIno), 0, func(e DirEntry) bool {
 				if was, ok := cookies[e.Name]; ok && was != e.Cookie {
 					t.Errorf("cookie of %s went from %d to %d", e.Name, was, e.Cookie)
 				}
@@ -30,62 +32,62 @@ func TestHashCollisions(t *testing.T) {
 		return names
 	}
 	h.do(func(tx *Tx) {
-		for i := range maxOrdinal + 1 {
-			must(t)(tx.Create(nil, root, name(i), TypeFile, CreateAttr{}))
+		for i := range schema.MaxOrdinal + 1 {
+			must(t)(tx.Tree.Create(nil, root, name(i), TypeFile, namespace.CreateAttr{}))
 		}
-		inodes := tx.state.inodes
-		if _, errno := tx.Create(nil, root, "one too many", TypeFile, CreateAttr{}); errno != ErrNoSpace || tx.state.inodes != inodes {
-			t.Errorf("%v, %d inodes", errno, tx.state.inodes-inodes)
+		inodes := tx.meta.State.Inodes
+		if _, errno := tx.Tree.Create(nil, root, "one too many", TypeFile, namespace.CreateAttr{}); errno != ErrNoSpace || tx.meta.State.Inodes != inodes {
+			t.Errorf("%v, %d inodes", errno, tx.meta.State.Inodes-inodes)
 		}
 		// Renaming within the same hash succeeds only if another ordinal is free.
-		if errno := tx.Rename(nil, root, name(0), root, "renamed"); errno != ErrNoSpace {
+		if errno := tx.Tree.Rename(nil, root, name(0), root, "renamed"); errno != ErrNoSpace {
 			t.Errorf("rename: %v", errno)
 		}
-		if _, errno := tx.Lookup(nil, root, name(0)); errno != OK {
+		if _, errno := tx.Tree.Lookup(nil, root, name(0)); errno != OK {
 			t.Errorf("after a rename that failed: %v", errno)
 		}
 	})
-	if n := len(list()); n != maxOrdinal+1 {
+	if n := len(list()); n != schema.MaxOrdinal+1 {
 		t.Fatalf("listed %d", n)
 	}
 	remove := func(i int) {
 		h.do(func(tx *Tx) {
-			if errno := tx.Remove(nil, root, name(i), RemoveFile); errno != OK {
+			if errno := tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile); errno != OK {
 				t.Fatal(errno)
 			}
 		})
 	}
 	remove(0) // leaves a tombstone
 	remove(7)
-	if n := len(list()); n != maxOrdinal-1 {
+	if n := len(list()); n != schema.MaxOrdinal-1 {
 		t.Fatalf("listed %d", n)
 	}
 	h.do(func(tx *Tx) {
 		for i := 1; i < 12; i++ {
-			_, errno := tx.Lookup(nil, root, name(i))
+			_, errno := tx.Tree.Lookup(nil, root, name(i))
 			if (errno == OK) != (i != 7) {
 				t.Errorf("%s: %v", name(i), errno)
 			}
 		}
-		must(t)(tx.Create(nil, root, "back", TypeFile, CreateAttr{}))
+		must(t)(tx.Tree.Create(nil, root, "back", TypeFile, namespace.CreateAttr{}))
 	})
 	delete(cookies, name(0))
 	list()
-	if cookies["back"] != FirstCookie {
+	if cookies["back"] != schema.FirstCookie {
 		t.Errorf("cookie %d is not the lowest that was free", cookies["back"])
 	}
 	h.do(func(tx *Tx) {
-		if errno := tx.Remove(nil, root, "back", RemoveFile); errno != OK {
+		if errno := tx.Tree.Remove(nil, root, "back", namespace.RemoveFile); errno != OK {
 			t.Fatal(errno)
 		}
 	})
-	for i := 1; i < maxOrdinal+1; i++ {
+	for i := 1; i < schema.MaxOrdinal+1; i++ {
 		if i != 7 {
 			remove(i)
 		}
 	}
 	left := 0
-	err := h.store.Scan([]byte{prefixDirent}, []byte{prefixDirent + 1}, func(_, _ []byte) bool { left++; return true })
+	err := h.store.Scan([]byte{schema.PrefixDirent}, []byte{schema.PrefixDirent + 1}, func(_, _ []byte) bool { left++; return true })
 	if err != nil || left > 0 || h.root().Entries != 0 {
 		t.Errorf("%d records left, %d entries, %v", left, h.root().Entries, err)
 	}

@@ -1,6 +1,19 @@
 // Package volume is the replicated state machine: a file system, and the store for the protocol
 // state above it. Its commands are NFS requests (entries of the Raft log), but it does not depend
 // on Raft.
+// # Parts
+//
+// This package has the log entries, the programs that execute them, checkpoints and full copies.
+// The file system is in these packages, each of which imports only those below it:
+//
+//	audit, locate  consistency checks; the paths of inodes
+//	transfer       changes between snapshots: rollbacks, clones, mirrors
+//	dataset        exports, snapshots and background work
+//	namespace      names, attributes and permissions (Tx.Tree)
+//	filedata       reads, writes and extents (Tx.Files); repair (Volume.Blocks)
+//	txn            the changes of one entry, with versions and space accounting
+//	schema         the records and their encodings
+//	content, acl   the checksums and places of blocks; ACLs
 //
 // # Applying an entry
 //
@@ -21,15 +34,15 @@
 //
 // # Damaged and missing data
 //
-// A read that meets a bad block returns a BlockError. The owner obtains the block from another
-// replica (Supply, Take, Settle). It does the same for the blocks that are missing after an Image
-// was installed, and for those that Scrub finds.
+// A read that meets a bad block returns a filedata.BlockError. The owner obtains the block from
+// another replica (Supply, Take, Settle). It does the same for the blocks that are missing after an
+// Image was installed, and for those that Scrub finds.
 //
 // # Datasets
 //
-// Each export is a Dataset with its own usage, quotas and snapshots. DESIGN.md explains how
-// snapshots and clones share records and blocks, and how Volume.Send and a Batch move them between
-// volumes.
+// Each export is a dataset with its own usage, quotas and snapshots. DESIGN.md explains how
+// snapshots and clones share records and blocks, and how Volume.Send and a transfer.Batch move them
+// between volumes.
 //
 // # Determinism
 //

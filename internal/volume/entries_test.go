@@ -11,6 +11,9 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -41,8 +44,8 @@ func TestCallsThatCannotRun(t *testing.T) {
 		record []byte
 		want   []byte
 	}{
-		{"unknown program", record(1, 1, 0, nil), reply(func(e *xdr.Encoder) { rpc.AppendAccepted(e, 99, rpc.ProgUnavail) })},
-		{"unknown version", record(harnessProg, 9, 0, nil), reply(func(e *xdr.Encoder) {
+		{"unknown program", callRecord(1, 1, 0, nil), reply(func(e *xdr.Encoder) { rpc.AppendAccepted(e, 99, rpc.ProgUnavail) })},
+		{"unknown version", callRecord(harnessProg, 9, 0, nil), reply(func(e *xdr.Encoder) {
 			rpc.AppendAccepted(e, 99, rpc.ProgMismatch)
 			e.Uint32(1)
 			e.Uint32(1)
@@ -67,17 +70,17 @@ func TestEntriesThatStopTheReplica(t *testing.T) {
 		{"unknown kind", Entry{Kind: 77}, ErrUnknownEntry},
 		{"version of the future", Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest+1, Secret{})}, ErrUnknownEntry},
 		{"command of an unknown program", Entry{Kind: EntryCommand, Payload: CommandPayload(1, 2, nil)}, ErrUnknownEntry},
-		{"short command", Entry{Kind: EntryCommand, Payload: []byte{1}}, ErrBadEntry},
-		{"bad exports", Entry{Kind: EntryExports, Payload: []byte{1}}, ErrBadEntry},
-		{"bad space", Entry{Kind: EntrySpace}, ErrBadEntry},
-		{"bad limit", Entry{Kind: EntryLimit, Payload: []byte{1}}, ErrBadEntry},
-		{"bad client", Entry{Kind: EntryClient}, ErrBadEntry},
+		{"short command", Entry{Kind: EntryCommand, Payload: []byte{1}}, schema.ErrBadEntry},
+		{"bad exports", Entry{Kind: EntryExports, Payload: []byte{1}}, schema.ErrBadEntry},
+		{"bad space", Entry{Kind: EntrySpace}, schema.ErrBadEntry},
+		{"bad limit", Entry{Kind: EntryLimit, Payload: []byte{1}}, schema.ErrBadEntry},
+		{"bad client", Entry{Kind: EntryClient}, schema.ErrBadEntry},
 	} {
 		if _, err := h.applyEntry(test.e); !errors.Is(err, test.want) {
 			t.Errorf("%s: %v, want %v", test.name, err, test.want)
 		}
 	}
-	if _, err := h.v.Apply(1, []byte("rubbish")); !errors.Is(err, ErrBadEntry) {
+	if _, err := h.v.Apply(1, []byte("rubbish")); !errors.Is(err, schema.ErrBadEntry) {
 		t.Errorf("rubbish: %v", err)
 	}
 	if _, err := h.v.Apply(5, nil); err == nil {
@@ -208,7 +211,7 @@ func BenchmarkClientOpened(b *testing.B) {
 func TestRootExport(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	for _, spec := range []ExportSpec{{Path: "/", UID: 5, Mode: 0o1777}, {Path: "/", UID: 6, Mode: 0o700}} {
-		h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{spec})})
+		h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{spec})})
 		if root := h.root(); root.UID != 5 || root.Mode != 0o1777 || len(h.v.Exports()) != 1 {
 			t.Errorf("after %+v the root has owner %d and mode %o", spec, root.UID, root.Mode)
 		}
@@ -218,9 +221,9 @@ func TestRootExport(t *testing.T) {
 func TestExports(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	root := h.root()
-	h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, "file", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "file", TypeFile, namespace.CreateAttr{})) })
 	set := func(specs ...ExportSpec) {
-		h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports(specs)})
+		h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs)})
 	}
 	set(ExportSpec{Path: "/b/deep", UID: 5, GID: 6, Mode: 0o2770}, ExportSpec{Path: "/a"}, ExportSpec{Path: "/file/x"}, ExportSpec{Path: "/file"})
 	for range 2 {
@@ -242,10 +245,10 @@ func TestExports(t *testing.T) {
 		h.open()
 	}
 	h.do(func(tx *Tx) {
-		if errno := tx.Remove(nil, root, "a", RemoveAny); errno != ErrAccess {
+		if errno := tx.Tree.Remove(nil, root, "a", namespace.RemoveAny); errno != ErrAccess {
 			t.Errorf("removed the root of an export: %v", errno)
 		}
-		if errno := tx.Rename(nil, root, "a", root, "z"); errno != ErrAccess {
+		if errno := tx.Tree.Rename(nil, root, "a", root, "z"); errno != ErrAccess {
 			t.Errorf("renamed the root of an export: %v", errno)
 		}
 	})
@@ -266,21 +269,21 @@ func TestExports(t *testing.T) {
 
 func TestCheckExports(t *testing.T) {
 	for _, path := range []string{"", "a", "/a/", "/a/../b", "//a", "/a\x00"} {
-		if err := CheckExports([]ExportSpec{{Path: path}}); !errors.Is(err, ErrBadExport) {
+		if err := schema.CheckExports([]ExportSpec{{Path: path}}); !errors.Is(err, schema.ErrBadExport) {
 			t.Errorf("%q: %v", path, err)
 		}
 	}
-	if err := CheckExports([]ExportSpec{{Path: "/a"}, {Path: "/a"}}); !errors.Is(err, ErrBadExport) {
+	if err := schema.CheckExports([]ExportSpec{{Path: "/a"}, {Path: "/a"}}); !errors.Is(err, schema.ErrBadExport) {
 		t.Errorf("twice the same: %v", err)
 	}
-	if err := CheckExports([]ExportSpec{{Path: "/"}, {Path: "/a b/ä"}}); err != nil {
+	if err := schema.CheckExports([]ExportSpec{{Path: "/"}, {Path: "/a b/ä"}}); err != nil {
 		t.Error(err)
 	}
 }
 
 func TestEntryRoundTrip(t *testing.T) {
 	e := Entry{
-		Kind: EntryCall, Proposal: 7<<48 | 9, Time: 1e18, Client: netip.MustParseAddrPort("10.1.2.3:700"), Room: Room{Full: true}, Notes: []byte("notes"), Random: 1 << 63,
+		Kind: EntryCall, Proposal: 7<<48 | 9, Time: 1e18, Client: netip.MustParseAddrPort("10.1.2.3:700"), Room: txn.Room{Full: true}, Notes: []byte("notes"), Random: 1 << 63,
 		Rules: []Rule{{Export: 5, ReadOnly: true, Squash: exportfs.SquashAll, AnonUID: 1, AnonGID: 2}, {Export: 6, NamedGroups: true, NoSnapshotDir: true}}, Groups: []uint32{7, 8, 9},
 		Call: rpc.Call{XID: 1, Prog: 2, Vers: 3, Proc: 4, Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: 5, GID: 6, Groups: []uint32{7}, Machine: "host1"}, Args: []byte("args")},
 	}
@@ -299,8 +302,8 @@ func TestEntryRoundTrip(t *testing.T) {
 }
 
 func FuzzDecodeEntry(f *testing.F) {
-	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Call: rpctest.MustParse(record(1, 2, 3, nil))}).Encode())
-	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Groups: []uint32{7}, Call: rpctest.MustParse(record(1, 2, 3, nil))}).Encode())
+	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Call: rpctest.MustParse(callRecord(1, 2, 3, nil))}).Encode())
+	f.Add((&Entry{Kind: EntryCall, Rules: []Rule{{Export: 5}}, Groups: []uint32{7}, Call: rpctest.MustParse(callRecord(1, 2, 3, nil))}).Encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		var e, again Entry
 		if DecodeEntry(b, &e) != nil {
@@ -313,10 +316,10 @@ func FuzzDecodeEntry(f *testing.F) {
 }
 
 func FuzzDecodeExports(f *testing.F) {
-	f.Add(EncodeExports([]ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c", NFS4Root: true}}))
+	f.Add(schema.EncodeExports([]ExportSpec{{Path: "/a", UID: 1}, {Path: "/b/c", NFS4Root: true}}))
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if specs, err := DecodeExports(b); err == nil && !bytes.Equal(EncodeExports(specs), b) {
-			t.Fatalf("%x became %x", b, EncodeExports(specs))
+		if specs, err := schema.DecodeExports(b); err == nil && !bytes.Equal(schema.EncodeExports(specs), b) {
+			t.Fatalf("%x became %x", b, schema.EncodeExports(specs))
 		}
 	})
 }

@@ -2,11 +2,12 @@ package volume
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"net/netip"
 
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -28,7 +29,7 @@ const (
 	// comes from restoredPayload.
 	EntryRestored EntryKind = 9
 	EntryAccess   EntryKind = 10 // sets access times: payload of Volume.Accessed
-	EntryFold     EntryKind = 11 // writes patches into their blocks: payload of Volume.Folds
+	EntryFold     EntryKind = 11 // writes patches into their blocks: payload of Blocks.Folds
 	EntrySeal     EntryKind = 12 // gives adopted blocks their checksums: payload of ScrubStep.Seals
 	EntryDataset  EntryKind = 13 // payload of Command.Encode; the reply is for Outcome
 	EntryReceive  EntryKind = 14 // payload of Batch.Encode; the reply is for Outcome
@@ -53,7 +54,7 @@ type Entry struct {
 	Time      int64
 	Client    netip.AddrPort
 	Transport exportfs.Transport
-	Room      Room
+	Room      txn.Room
 	Random    uint64
 	FormerXID *uint32 // Request.FormerXID
 	// Notes holds what the leader has decided or looked up for the programs, in their own encoding.
@@ -153,13 +154,6 @@ func appendWords(b []byte, words ...uint32) []byte {
 	return b
 }
 
-func bit(set bool) byte {
-	if set {
-		return 1
-	}
-	return 0
-}
-
 func appendText[T string | []byte](b []byte, tag uint32, text T) []byte {
 	return append(append(appendTag(b, tag, len(text)), text...), "\x00\x00\x00"[:-len(text)&3]...)
 }
@@ -167,12 +161,12 @@ func appendText[T string | []byte](b []byte, tag uint32, text T) []byte {
 // appendRule appends export u32, read-only u8, squash u8, named groups u8, refused transports u8,
 // UID, GID, a byte for each grant (flavor<<3 | squash<<1 | read-only), no .snapshot u8, padding.
 func appendRule(b []byte, r *Rule) []byte {
-	b = append(appendWords(b, r.Export), bit(r.ReadOnly), byte(r.Squash), bit(r.NamedGroups), byte(r.Security.Refused))
+	b = append(appendWords(b, r.Export), schema.Bit(r.ReadOnly), byte(r.Squash), schema.Bit(r.NamedGroups), byte(r.Security.Refused))
 	b = appendWords(b, r.AnonUID, r.AnonGID)
 	for _, g := range r.Security.Grants {
-		b = append(b, byte(g.Flavor)<<3|byte(g.Squash)<<1|bit(g.ReadOnly))
+		b = append(b, byte(g.Flavor)<<3|byte(g.Squash)<<1|schema.Bit(g.ReadOnly))
 	}
-	return append(b, bit(r.NoSnapshotDir), 0, 0)
+	return append(b, schema.Bit(r.NoSnapshotDir), 0, 0)
 }
 
 func decodeRule(v []byte, r *Rule) (ok bool) {
@@ -190,18 +184,18 @@ func decodeRule(v []byte, r *Rule) (ok bool) {
 
 // AppendHeader appends the encoding of everything but the payload to b.
 func (e *Entry) AppendHeader(b []byte) []byte {
-	b = append(b, byte(e.Kind), bit(e.Room.Full)*flagFull|bit(e.Room.Exhausted)*flagExhausted)
+	b = append(b, byte(e.Kind), schema.Bit(e.Room.Full)*flagFull|schema.Bit(e.Room.Exhausted)*flagExhausted)
 	b = binary.BigEndian.AppendUint16(b, e.Client.Port())
 	b = binary.BigEndian.AppendUint32(b, uint32(e.HeaderBytes()))
 	b = binary.BigEndian.AppendUint64(b, e.Proposal)
 	b = binary.BigEndian.AppendUint64(b, uint64(e.Time))
-	b = appendNumbers(b, uint64(e.Transport))
+	b = schema.AppendNumbers(b, uint64(e.Transport))
 	b = binary.BigEndian.AppendUint64(b, e.Random)
 	var addr [16]byte
 	if e.Client.Addr().IsValid() {
 		addr = e.Client.Addr().As16()
 	}
-	b = appendNumbers(append(b, addr[:]...), e.Room.Ceiling, e.Room.Brim, e.Room.Share)
+	b = schema.AppendNumbers(append(b, addr[:]...), e.Room.Ceiling, e.Room.Brim, e.Room.Share)
 
 	if e.Bulk.Len > 0 { // first, where BulkIn finds it
 		b = appendWords(appendTag(b, fieldBulk, bulkBytes), e.Bulk.Off, e.Bulk.Len)
@@ -237,23 +231,19 @@ func (e *Entry) Encode() []byte {
 	return append(append(e.AppendHeader(make([]byte, 0, e.HeaderBytes()+len(before)+len(after))), before...), after...)
 }
 
-// ErrBadEntry is returned for a malformed log entry, which no release of Holdfast could have
-// written.
-var ErrBadEntry = errors.New("volume: log entry is malformed")
-
 // DecodeEntry decodes b into e. e.Payload and e.Call.Args alias b. It returns ErrUnknownEntry if
 // the header has a field that only a newer release understands.
 func DecodeEntry(b []byte, e *Entry) error {
 	if len(b) < entryFixedBytes {
-		return fmt.Errorf("%w: %d bytes", ErrBadEntry, len(b))
+		return fmt.Errorf("%w: %d bytes", schema.ErrBadEntry, len(b))
 	}
 	header := uint64(binary.BigEndian.Uint32(b[4:]))
 	if header < entryFixedBytes || header > uint64(len(b)) || header%4 != 0 {
-		return fmt.Errorf("%w: header of %d bytes in an entry of %d", ErrBadEntry, header, len(b))
+		return fmt.Errorf("%w: header of %d bytes in an entry of %d", schema.ErrBadEntry, header, len(b))
 	}
 	*e = Entry{
 		Kind:      EntryKind(b[0]),
-		Room:      Room{b[1]&flagFull != 0, b[1]&flagExhausted != 0, binary.BigEndian.Uint64(b[56:]), binary.BigEndian.Uint64(b[64:]), binary.BigEndian.Uint64(b[72:])},
+		Room:      txn.Room{Full: b[1]&flagFull != 0, Exhausted: b[1]&flagExhausted != 0, Ceiling: binary.BigEndian.Uint64(b[56:]), Brim: binary.BigEndian.Uint64(b[64:]), Share: binary.BigEndian.Uint64(b[72:])},
 		Client:    netip.AddrPortFrom(Sender(b).Unmap(), binary.BigEndian.Uint16(b[2:])),
 		Proposal:  binary.BigEndian.Uint64(b[8:]),
 		Time:      int64(binary.BigEndian.Uint64(b[16:])),
@@ -268,7 +258,7 @@ func DecodeEntry(b []byte, e *Entry) error {
 	for fields := b[entryFixedBytes:header]; len(fields) > 0; {
 		tag, n := fields[0], int(binary.BigEndian.Uint32(fields)&(1<<24-1))
 		if n == 0 || fieldBytes(n) > len(fields) {
-			return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, n)
+			return fmt.Errorf("%w: field %d of %d bytes", schema.ErrBadEntry, tag, n)
 		}
 		if err := e.decodeField(tag, fields[fieldTagBytes:][:n]); err != nil {
 			return err
@@ -286,7 +276,7 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 		e.Rules = make([]Rule, len(v)/ruleBytes)
 		for i := range e.Rules {
 			if !decodeRule(v[i*ruleBytes:], &e.Rules[i]) {
-				return fmt.Errorf("%w: unknown security flavor", ErrBadEntry)
+				return fmt.Errorf("%w: unknown security flavor", schema.ErrBadEntry)
 			}
 		}
 	case tag == fieldCall && isCall && len(v) == 4*4:
@@ -313,7 +303,7 @@ func (e *Entry) decodeField(tag byte, v []byte) error {
 	case tag > lastField:
 		return fmt.Errorf("%w: header field %d", ErrUnknownEntry, tag)
 	default:
-		return fmt.Errorf("%w: field %d of %d bytes", ErrBadEntry, tag, len(v))
+		return fmt.Errorf("%w: field %d of %d bytes", schema.ErrBadEntry, tag, len(v))
 	}
 	return nil
 }
@@ -353,11 +343,11 @@ type Span struct{ Off, Len uint32 }
 // the whole blocks in data.
 func BulkOf(args, data []byte, off uint64) Span {
 	at, ok := content.OffsetIn(args, data)
-	skip := int(-off % blockBytes)
-	if !ok || len(data) < skip+blockBytes {
+	skip := int(-off % content.BlockBytes)
+	if !ok || len(data) < skip+content.BlockBytes {
 		return Span{}
 	}
-	return Span{uint32(at + skip), uint32((len(data) - skip) / blockBytes * blockBytes)}
+	return Span{uint32(at + skip), uint32((len(data) - skip) / content.BlockBytes * content.BlockBytes)}
 }
 
 // BulkIn returns the offset and length of Entry.Bulk within an encoded entry. It implements

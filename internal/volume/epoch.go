@@ -5,6 +5,8 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+
+	"holdfast/internal/volume/schema"
 )
 
 // A volume starts a new epoch when its state may be missing changes that clients and backups have
@@ -39,7 +41,7 @@ func restoredPayload(backup uint64, l *Epoch) []byte {
 // applyRestored applies an EntryRestored.
 func (tx *Tx) applyRestored(e *Entry) error {
 	if len(e.Payload) < 9 {
-		return fmt.Errorf("%w: restore entry of %d bytes", ErrBadEntry, len(e.Payload))
+		return fmt.Errorf("%w: restore entry of %d bytes", schema.ErrBadEntry, len(e.Payload))
 	}
 	backup, identity := e.Payload[:8], e.Payload[8:]
 	if err := tx.setIdentity(identity); err != nil {
@@ -48,16 +50,16 @@ func (tx *Tx) applyRestored(e *Entry) error {
 	// Keep the recorded connections in a takeover. Those clients' mounts survive, so they may still
 	// be waiting for the former leader and must be woken.
 	if takesOver := identity[0] != 0; !takesOver {
-		tx.dropClientsBefore(tx.state.nextClient)
+		tx.dropClientsBefore(tx.meta.State.NextClient)
 	}
-	for _, ino := range tx.Orphans() { // no client has anything open in the new epoch
-		tx.ReleaseOrphan(ino)
+	for _, ino := range tx.Tree.Orphans() { // no client has anything open in the new epoch
+		tx.Tree.ReleaseOrphan(ino)
 	}
-	old, err := get(tx.store, keyHistory)
+	old, err := schema.Get(tx.meta.Store, schema.KeyHistory)
 	if err != nil {
 		return err
 	}
-	tx.batch.Set(keyHistory, binary.BigEndian.AppendUint64(append(old, backup...), tx.index))
+	tx.meta.Batch.Set(schema.KeyHistory, binary.BigEndian.AppendUint64(append(old, backup...), tx.meta.Index))
 	return nil
 }
 
@@ -68,7 +70,7 @@ func (tx *Tx) setIdentity(b []byte) error {
 	if err := tx.raiseVersion(version); err != nil || takeOver {
 		return err
 	}
-	return tx.setSecret(version[4:])
+	return tx.meta.SetSecret(version[4:])
 }
 
 // StartEpoch continues a volume from a replica that may be missing the most recently acknowledged
@@ -76,8 +78,8 @@ func (tx *Tx) setIdentity(b []byte) error {
 // Afterwards, the new log must start at Applied. The volume must not be used concurrently. After an
 // error or a crash, reopen the volume and call StartEpoch again.
 func (v *Volume) StartEpoch(last uint64, epoch Epoch) error {
-	history, err := loadHistory(v.store)
-	if n := len(history); err == nil && (n == 0 || history[n-1].restored != v.Applied()) {
+	history, err := schema.LoadHistory(v.base.Store)
+	if n := len(history); err == nil && (n == 0 || history[n-1].Restored != v.Applied()) {
 		if err = v.dropProtocolState(); err == nil {
 			err = v.beginEpoch(last, &epoch)
 		}
@@ -86,14 +88,14 @@ func (v *Volume) StartEpoch(last uint64, epoch Epoch) error {
 		err = v.persistEpoch()
 	}
 	if err != nil {
-		return fmt.Errorf("volume %s: start a new epoch: %w", v.name, err)
+		return fmt.Errorf("volume %s: start a new epoch: %w", v.base.Name, err)
 	}
 	return nil
 }
 
 // dropProtocolState deletes the state of all clients, which have to start over in a new epoch.
 func (v *Volume) dropProtocolState() error {
-	w := metaWriter{store: v.store}
+	w := metaWriter{store: v.base.Store}
 	w.deleteProtocolState()
 	if err := w.commit(); err != nil {
 		return err
@@ -102,7 +104,7 @@ func (v *Volume) dropProtocolState() error {
 }
 
 func (w *metaWriter) deleteProtocolState() {
-	w.batch.DeleteRange([]byte{prefixProgram}, []byte{prefixProgram + 1})
+	w.batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
 }
 
 // beginEpoch starts a new epoch. Clients and backups may have seen entries of the previous epoch up
@@ -141,22 +143,35 @@ func (v *Volume) persistEpoch() error {
 // Regular files keep their change attributes, so the next backup can skip the data that it already
 // has.
 func (v *Volume) renewInodes(index uint64, epoch *Epoch) (err error) {
-	meta, err := v.store.SnapshotMeta()
+	meta, err := v.base.Store.SnapshotMeta()
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, meta.Close()) }()
-	defer v.cache.clear()
-	w := metaWriter{store: v.store}
+	defer v.base.Cache.Clear()
+	w := metaWriter{store: v.base.Store}
 	if err := scanInodes(meta, func(n *Inode) error {
 		if n.Type == TypeFile {
-			n.Gen = randomGeneration(epoch.Random, n.Ino)
+			n.Gen = schema.RandomGeneration(epoch.Random, n.Ino)
 		} else {
 			n.Change, n.Ctime = index, epoch.Now
 		}
-		return w.set(inodeKey(n.Ino), encodeInode(n))
+		return w.set(schema.InodeKey(n.Ino), schema.EncodeInode(n))
 	}); err != nil {
 		return fmt.Errorf("renew inodes: %w", err)
 	}
 	return w.commit()
+}
+
+// epochBits is log2 of the number of log indexes that restoredIndex reserves per second. That is
+// far more than any machine can use, even if one log entry makes several changes.
+const epochBits = 24
+
+// restoredIndex returns the first index of a new epoch, given the applied index and the time in
+// Unix nanoseconds. The result must exceed every index of the previous epoch, because change
+// attributes are derived from the index and clients remember the old values. That epoch's last
+// index may be unknown, so the result is an index that no log can have reached by now. In case the
+// clock is wrong, it is also far beyond applied.
+func restoredIndex(applied uint64, now int64) uint64 {
+	return max(uint64(max(now, 0))/1e9, applied>>epochBits+2) << epochBits
 }

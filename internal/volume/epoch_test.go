@@ -8,6 +8,7 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
 )
 
 // copyTo copies the changes after since into a Restorer and checks that the result has the volume's
@@ -71,10 +72,10 @@ func TestEpochs(t *testing.T) {
 	former.mustApply(Entry{Kind: EntryVersion, Payload: VersionPayload(clusterversion.Newest, Secret{1})})
 	var dir, file, large *Inode
 	former.do(func(tx *Tx) {
-		dir = must(t)(tx.Mkdir(nil, must(t)(tx.Inode(export.Root, 0)), "directory", SetAttr{}))
-		file = must(t)(tx.Create(nil, dir, "file", TypeFile, CreateAttr{}))
-		large = must(t)(tx.Create(nil, dir, "large", TypeFile, CreateAttr{}))
-		must(t)(tx.Write(nil, large, 0, make([]byte, 3*InlineBytes)))
+		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(export.Root, 0)), "directory", namespace.SetAttr{}))
+		file = must(t)(tx.Tree.Create(nil, dir, "file", TypeFile, namespace.CreateAttr{}))
+		large = must(t)(tx.Tree.Create(nil, dir, "large", TypeFile, namespace.CreateAttr{}))
+		must(t)(tx.Files.Write(nil, large, 0, make([]byte, 3*InlineBytes)))
 	})
 	give("root", former.inode(export.Root))
 	give("directory", dir)
@@ -110,7 +111,7 @@ func TestEpochs(t *testing.T) {
 			t.Errorf("%s: the identity was %s and is %s", test.name, identity, is)
 		}
 		// A chain of backups continues.
-		next.do(func(tx *Tx) { must(t)(tx.Write(nil, must(t)(tx.Inode(file.Ino, 0)), 0, []byte("more"))) })
+		next.do(func(tx *Tx) { must(t)(tx.Files.Write(nil, must(t)(tx.Inode(file.Ino, 0)), 0, []byte("more"))) })
 		last := restore(t, epoch, func(r *Restorer) {
 			full(r)
 			next.copyTo(r, backup)
@@ -128,8 +129,8 @@ func TestStartEpoch(t *testing.T) {
 	h.mustApply(Entry{Kind: EntryClient, Client: netip.MustParseAddrPort("10.0.0.9:700"), Payload: ClientOpened})
 	var dir, file *Inode
 	h.do(func(tx *Tx) {
-		dir = must(t)(tx.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", SetAttr{}))
-		file = must(t)(tx.Create(nil, dir, "file", TypeFile, CreateAttr{}))
+		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", namespace.SetAttr{}))
+		file = must(t)(tx.Tree.Create(nil, dir, "file", TypeFile, namespace.CreateAttr{}))
 	})
 	last := h.v.Applied()
 	if err := h.v.StartEpoch(last, takeOver); err != nil {

@@ -5,12 +5,14 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
 var testExports = []Export{{ID: exportfs.ID("/a"), Path: "/a", Root: 2, Since: 10}, {ID: exportfs.ID("/b"), Path: "/b", Root: 3, Since: 11}}
 
-func testHandles(secret Secret) *Handles { return newHandles(&secret, testExports) }
+func testHandles(secret Secret) *Handles { return schema.NewHandles(&secret, testExports) }
 
 func TestHandleRoundTrip(t *testing.T) {
 	s := testHandles(Secret{1})
@@ -70,14 +72,14 @@ func TestHandlesCannotBeForged(t *testing.T) {
 	stale("of no export", s.Append(nil, Handle{Export: 12345, Ino: 5, Gen: 4}))
 }
 
-// setExports sets the export table to the given paths.
+// SetExports sets the export table to the given paths.
 func (h *harness) setExports(paths ...string) {
 	h.t.Helper()
 	var specs []ExportSpec
 	for _, path := range paths {
 		specs = append(specs, ExportSpec{Path: path})
 	}
-	h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports(specs)})
+	h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs)})
 }
 
 // Handles follow the rules of the export that a file currently belongs to. Handles issued while it
@@ -160,14 +162,14 @@ func TestGenerationsAreRandom(t *testing.T) {
 		h.do(func(tx *Tx) {
 			root := must(t)(tx.Inode(RootIno, 0))
 			for i := range 5 {
-				seen[must(t)(tx.Create(nil, root, string(rune('a'+5*random+uint64(i))), TypeFile, CreateAttr{})).Gen] = true
+				seen[must(t)(tx.Tree.Create(nil, root, string(rune('a'+5*random+uint64(i))), TypeFile, namespace.CreateAttr{})).Gen] = true
 			}
 		})
 	}
 	if len(seen) != 100 || seen[0] || seen[1] {
 		t.Errorf("%d generations of 100 inodes differ: %v", len(seen), seen)
 	}
-	if randomGeneration(1, 9) == randomGeneration(2, 9) {
+	if schema.RandomGeneration(1, 9) == schema.RandomGeneration(2, 9) {
 		t.Error("the generation does not depend on the random number")
 	}
 }
@@ -175,9 +177,9 @@ func TestGenerationsAreRandom(t *testing.T) {
 func FuzzDecodeHandle(f *testing.F) {
 	s := testHandles(Secret{1})
 	f.Add(s.Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 5, Gen: 4}))
-	f.Add(newHandles(nil, nil).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 2, Gen: 4}))
+	f.Add(schema.NewHandles(nil, nil).Append(nil, Handle{Export: exportfs.ID("/a"), Ino: 2, Gen: 4}))
 	f.Fuzz(func(t *testing.T, in []byte) {
-		for _, s := range []*Handles{s, newHandles(nil, nil)} {
+		for _, s := range []*Handles{s, schema.NewHandles(nil, nil)} {
 			h, errno := s.Decode(in)
 			if errno != OK {
 				continue

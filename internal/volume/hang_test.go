@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/schema"
 )
 
 // hangingStore blocks metadata writes until it is released.
@@ -31,7 +32,7 @@ func TestStatusWhileDiskHangs(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e := Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{{Path: "/data", Mode: 0o755}})}
+	e := Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: "/data", Mode: 0o755}})}
 	applied := make(chan error, 1)
 	go func() {
 		_, err := v.Apply(1, e.Encode())

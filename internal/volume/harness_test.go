@@ -5,6 +5,8 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -20,7 +22,7 @@ type harness struct {
 	fn     func(tx *Tx)
 	inUse  map[Ino]bool
 	now    int64
-	room   Room
+	room   txn.Room
 	random uint64
 }
 
@@ -66,8 +68,8 @@ func (h *harness) open() {
 	h.v = v
 }
 
-// record is a call record of AUTH_NONE.
-func record(prog, vers, proc uint32, args []byte) []byte {
+// callRecord is a call record of AUTH_NONE.
+func callRecord(prog, vers, proc uint32, args []byte) []byte {
 	var e xdr.Encoder
 	for _, v := range []uint32{99, 0, 2, prog, vers, proc, 0, 0, 0, 0} {
 		e.Uint32(v)
@@ -81,7 +83,7 @@ func (h *harness) do(fn func(tx *Tx)) {
 	h.t.Helper()
 	h.now += 1e9
 	h.fn = fn
-	e := Entry{Kind: EntryCall, Time: h.now, Room: h.room, Random: h.random, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}
+	e := Entry{Kind: EntryCall, Time: h.now, Room: h.room, Random: h.random, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))}
 	if _, err := h.v.Apply(h.v.Applied()+1, e.Encode()); err != nil {
 		h.t.Fatal(err)
 	}
@@ -107,14 +109,14 @@ func TestSmoke(t *testing.T) {
 	var f *Inode
 	root := h.root()
 	h.do(func(tx *Tx) {
-		d := must(t)(tx.Mkdir(nil, root, "d", SetAttr{}))
-		f = must(t)(tx.Create(nil, d, "f", TypeFile, CreateAttr{}))
-		f = must(t)(tx.Write(nil, f, 0, []byte("hello")))
+		d := must(t)(tx.Tree.Mkdir(nil, root, "d", namespace.SetAttr{}))
+		f = must(t)(tx.Tree.Create(nil, d, "f", TypeFile, namespace.CreateAttr{}))
+		f = must(t)(tx.Files.Write(nil, f, 0, []byte("hello")))
 	})
-	h.do(func(tx *Tx) { f = must(t)(tx.Write(nil, f, 10000, []byte("world"))) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Files.Write(nil, f, 10000, []byte("world"))) })
 	h.v.View(func(tx *Tx) {
 		buf := make([]byte, 20000)
-		n, eof, errno := tx.Read(f, 0, buf)
+		n, eof, errno := tx.Files.Read(f, 0, buf)
 		if n != 10005 || !eof || errno != OK || string(buf[:5]) != "hello" || string(buf[10000:10005]) != "world" {
 			t.Fatalf("read %d %v %v", n, eof, errno)
 		}
@@ -129,7 +131,7 @@ func TestSmoke(t *testing.T) {
 func scrubAll(t testing.TB, v *Volume) (damaged []content.Range) {
 	t.Helper()
 	for at := []byte(nil); ; {
-		step, err := v.Scrub(at)
+		step, err := v.Blocks.Scrub(at)
 		check(t, err)
 		damaged = append(damaged, step.Damaged...)
 		if at = step.Next; at == nil {
@@ -141,12 +143,12 @@ func scrubAll(t testing.TB, v *Volume) (damaged []content.Range) {
 // wantIntact fails unless v has all of its blocks. Equal digests say nothing about that.
 func wantIntact(t testing.TB, v *Volume) {
 	t.Helper()
-	if damaged := scrubAll(t, v); len(damaged) > 0 || v.Missing() > 0 {
-		t.Fatalf("at %d, %d bytes are missing and these blocks are damaged: %v", v.Applied(), v.Missing(), damaged)
+	if damaged := scrubAll(t, v); len(damaged) > 0 || v.Blocks.Missing() > 0 {
+		t.Fatalf("at %d, %d bytes are missing and these blocks are damaged: %v", v.Applied(), v.Blocks.Missing(), damaged)
 	}
 }
 
 func fill(t testing.TB, v, from *Volume) {
 	t.Helper()
-	check(t, v.Fill(t.Context(), from, func(uint64) error { return nil }))
+	check(t, v.Blocks.Fill(t.Context(), from.Blocks, func(uint64) error { return nil }))
 }

@@ -10,6 +10,9 @@ import (
 	"slices"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 )
 
 // An image is a stream of pairs (store.StreamWriter). The key of a pair is a kind followed by a
@@ -26,7 +29,7 @@ const (
 var ErrBadImage = errors.New("volume: the full copy is damaged")
 
 // Image is the volume's metadata at Index, as a difference from the state of another replica. It
-// holds no file data; the receiver fetches that afterwards (Volume.NextMissing).
+// holds no file data; the receiver fetches that afterwards (Blocks.NextMissing).
 type Image struct {
 	Index uint64
 
@@ -44,36 +47,36 @@ func (v *Volume) Image(since uint64) (*Image, error) { return v.image(pointAt(si
 func (v *Volume) ResumeImage(point []byte) (*Image, error) {
 	base, ok := decodeResumePoint(point)
 	if !ok {
-		return nil, fmt.Errorf("volume %s: create full copy: the receiver's position %.64x is malformed", v.name, point)
+		return nil, fmt.Errorf("volume %s: create full copy: the receiver's position %.64x is malformed", v.base.Name, point)
 	}
 	return v.image(base)
 }
 
 func (v *Volume) image(base resumePoint) (*Image, error) {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
+	v.base.Mu.RLock()
+	defer v.base.Mu.RUnlock()
 	switch {
-	case !v.valid:
-		return nil, fmt.Errorf("volume %s: create full copy: %w", v.name, ErrInvalid)
-	case base.floor > v.state.applied:
-		return nil, fmt.Errorf("volume %s: create full copy: the receiver needs entry %d, but this node has applied only %d", v.name, base.floor, v.state.applied)
+	case !v.base.Valid:
+		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, txn.ErrInvalid)
+	case base.floor > v.base.State.Applied:
+		return nil, fmt.Errorf("volume %s: create full copy: the receiver needs entry %d, but this node has applied only %d", v.base.Name, base.floor, v.base.State.Applied)
 	}
-	history, err := loadHistory(v.store)
+	history, err := schema.LoadHistory(v.base.Store)
 	if err != nil {
-		return nil, v.reportDamage(fmt.Errorf("volume %s: create full copy: %w", v.name, err), false)
+		return nil, v.base.ReportDamage(fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err), false)
 	}
 	// A state from an earlier epoch is no base: it may include entries that were lost, and the
 	// start of an epoch changes inodes without noting it in them.
 	for i, s := range base.steps {
-		if n := len(history); n > 0 && s.index < history[n-1].restored {
+		if n := len(history); n > 0 && s.index < history[n-1].Restored {
 			base.steps[i].index = 0
 		}
 	}
-	meta, err := v.store.SnapshotMeta()
+	meta, err := v.base.Store.SnapshotMeta()
 	if err != nil {
-		return nil, fmt.Errorf("volume %s: create full copy: %w", v.name, err)
+		return nil, fmt.Errorf("volume %s: create full copy: %w", v.base.Name, err)
 	}
-	return &Image{Index: v.state.applied, v: v, base: base, meta: meta}, nil
+	return &Image{Index: v.base.State.Applied, v: v, base: base, meta: meta}, nil
 }
 
 // Close releases the image.
@@ -85,8 +88,8 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 	// This replica may have the only copy of the blocks that the receiver is about to lack. If a
 	// crash took it back before Index, and the receiver then led, a snapshot could replace its log
 	// before it had applied those entries again.
-	if err := s.v.store.FlushMeta(context.Background()); err != nil {
-		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.name, err)
+	if err := s.v.base.Store.FlushMeta(context.Background()); err != nil {
+		return 0, fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err)
 	}
 	out := store.NewStreamWriter(w)
 	errStopped := errors.New("the stream has failed")
@@ -118,7 +121,7 @@ func (s *Image) WriteTo(w io.Writer) (int64, error) {
 		_, err = out.Close() // returns the stream's error
 	}
 	if err != nil {
-		return out.Written, s.v.reportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.name, err), false)
+		return out.Written, s.v.base.ReportDamage(fmt.Errorf("volume %s: send full copy: %w", s.v.base.Name, err), false)
 	}
 	return out.Written, nil
 }
@@ -128,7 +131,7 @@ type resumePoint struct {
 	// floor is the highest index that any record may have. An image must not be older.
 	floor uint64
 	// steps gives the index of the inodes from the end of the previous step up to end. The last
-	// step ends at allInodes.
+	// step ends at AllInodes.
 	steps []resumeStep
 }
 
@@ -137,11 +140,9 @@ type resumeStep struct {
 	index uint64
 }
 
-const allInodes = ^Ino(0)
-
 // pointAt returns the state of a replica that has applied all entries up to index.
 func pointAt(index uint64) resumePoint {
-	return resumePoint{index, []resumeStep{{allInodes, index}}}
+	return resumePoint{index, []resumeStep{{schema.AllInodes, index}}}
 }
 
 // since returns the index at which the replica has an inode. Some of its records may be newer.
@@ -180,7 +181,7 @@ func decodeResumePoint(b []byte) (p resumePoint, ok bool) {
 		}
 		p.steps, end = append(p.steps, s), s.end
 	}
-	return p, end == allInodes
+	return p, end == schema.AllInodes
 }
 
 // ResumePoint returns the argument for ResumeImage if an Install is unfinished, and otherwise nil.
@@ -188,7 +189,7 @@ func (v *Volume) ResumePoint() []byte {
 	if v.Valid() {
 		return nil
 	}
-	b, _ := get(v.store, keyResume) // Install reports the error
+	b, _ := schema.Get(v.base.Store, schema.KeyResume) // Install reports the error
 	return b
 }
 
@@ -197,13 +198,13 @@ func (v *Volume) point() (resumePoint, error) {
 	if v.Valid() {
 		return pointAt(v.Applied()), nil
 	}
-	b, err := get(v.store, keyResume)
+	b, err := schema.Get(v.base.Store, schema.KeyResume)
 	if b == nil || err != nil {
 		return pointAt(0), err
 	}
 	p, ok := decodeResumePoint(b)
 	if !ok {
-		return p, fmt.Errorf("%w: the position of an unfinished copy", errCorrupt)
+		return p, fmt.Errorf("%w: the position of an unfinished copy", content.ErrCorrupt)
 	}
 	return p, nil
 }

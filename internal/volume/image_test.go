@@ -10,6 +10,8 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 )
 
 type pair struct{ key, value []byte }
@@ -51,8 +53,8 @@ func installFrom(t testing.TB, from, to *Volume) {
 
 func inodesIn(pairs []pair) (inos []Ino) {
 	for _, p := range pairs {
-		if bytes.HasPrefix(p.key, []byte{byte(PieceSet), prefixInode}) {
-			inos = append(inos, inoOfKey(p.key[1:]))
+		if bytes.HasPrefix(p.key, []byte{byte(PieceSet), schema.PrefixInode}) {
+			inos = append(inos, schema.InoOfKey(p.key[1:]))
 		}
 	}
 	return inos
@@ -109,8 +111,8 @@ func TestInterruptedImages(t *testing.T) {
 			}
 			r.packs.released.Store(m.v.Applied() + packEntries)
 			installFrom(t, m.v, r.v)
-			if r.sweep(); r.hostBytes() > 0 || r.v.Missing() > 0 {
-				t.Errorf("without files, %d bytes are stored and %d are missing", r.hostBytes(), r.v.Missing())
+			if r.sweep(); r.hostBytes() > 0 || r.v.Blocks.Missing() > 0 {
+				t.Errorf("without files, %d bytes are stored and %d are missing", r.hostBytes(), r.v.Blocks.Missing())
 			}
 		})
 	}
@@ -121,10 +123,10 @@ func TestImageIsNotResent(t *testing.T) {
 	var files []Ino
 	for i := range 6 {
 		files = append(files, s.create(fmt.Sprint(i)))
-		s.ok(s.write(files[i], 0, noise(1, 2*blockBytes), false))
+		s.ok(s.write(files[i], 0, noise(1, 2*content.BlockBytes), false))
 	}
 	pairs := imageFor(t, s.v, r.v)
-	cut := slices.IndexFunc(pairs, func(p pair) bool { return bytes.Equal(p.key[1:], inodeKey(files[4])) })
+	cut := slices.IndexFunc(pairs, func(p pair) bool { return bytes.Equal(p.key[1:], schema.InodeKey(files[4])) })
 	if err := r.v.Install(streamOf(pairs[:cut+1], false)); err == nil {
 		t.Fatal("installed part of an image")
 	}
@@ -143,7 +145,7 @@ func TestImageIsNotResent(t *testing.T) {
 func TestSenderKeepsTheOnlyCopy(t *testing.T) {
 	for seed := range uint64(8) {
 		s, r := newSite(t), newSite(t)
-		f, data := s.create("f"), noise(1, 2*blockBytes)
+		f, data := s.create("f"), noise(1, 2*content.BlockBytes)
 		s.ok(s.write(f, 0, data, false))
 		installFrom(t, s.v, r.v)
 		s.crash(rand.New(rand.NewPCG(seed, 1)))
@@ -154,24 +156,24 @@ func TestSenderKeepsTheOnlyCopy(t *testing.T) {
 
 func TestOnlyChangedBlocksAreMissing(t *testing.T) {
 	s, r := newSite(t), newSite(t)
-	f, other, data := s.create("f"), s.create("other"), noise(1, 200*blockBytes)
+	f, other, data := s.create("f"), s.create("other"), noise(1, 200*content.BlockBytes)
 	s.ok(s.write(f, 0, data, true))
 	s.ok(s.write(other, 0, data, false))
 	r.follow(s.log, s.v.Applied())
-	s.ok(s.write(f, 3*blockBytes, data[3*blockBytes:5*blockBytes], false)) // the same checksums
-	s.ok(s.write(f, 70*blockBytes+1, []byte("a patch needs no block"), false))
-	s.ok(s.punch(f, 100*blockBytes, 50*blockBytes))
-	s.ok(s.write(f, 199*blockBytes, data[:2*blockBytes], true))
+	s.ok(s.write(f, 3*content.BlockBytes, data[3*content.BlockBytes:5*content.BlockBytes], false)) // the same checksums
+	s.ok(s.write(f, 70*content.BlockBytes+1, []byte("a patch needs no block"), false))
+	s.ok(s.punch(f, 100*content.BlockBytes, 50*content.BlockBytes))
+	s.ok(s.write(f, 199*content.BlockBytes, data[:2*content.BlockBytes], true))
 	if got := inodesIn(imageFor(t, s.v, r.v)); !slices.Equal(got, []Ino{f}) {
 		t.Errorf("the image has the inodes %v", got)
 	}
 	installFrom(t, s.v, r.v)
-	got, err := r.v.NextMissing(content.Range{})
-	if want := []content.Range{blocksOf(f, 3, 5), blocksOf(f, 199, 201)}; err != nil || !slices.Equal(got, want) || r.v.Missing() != 4*blockBytes {
-		t.Errorf("missing %v (%d bytes, %v), want %v", got, r.v.Missing(), err, want)
+	got, err := r.v.Blocks.NextMissing(content.Range{})
+	if want := []content.Range{blocksOf(f, 3, 5), blocksOf(f, 199, 201)}; err != nil || !slices.Equal(got, want) || r.v.Blocks.Missing() != 4*content.BlockBytes {
+		t.Errorf("missing %v (%d bytes, %v), want %v", got, r.v.Blocks.Missing(), err, want)
 	}
-	var lacks *BlockError
-	if got, _, err := r.read(f, 0, len(data)); len(got) != 3*blockBytes || !errors.As(err, &lacks) || len(lacks.Damaged) > 0 {
+	var lacks *filedata.BlockError
+	if got, _, err := r.read(f, 0, len(data)); len(got) != 3*content.BlockBytes || !errors.As(err, &lacks) || len(lacks.Damaged) > 0 {
 		t.Errorf("read %d bytes: %v", len(got), err)
 	}
 }
@@ -180,31 +182,31 @@ func TestOnlyChangedBlocksAreMissing(t *testing.T) {
 func TestImageAcrossEpochs(t *testing.T) {
 	ahead, s := newSite(t), newSite(t)
 	f := ahead.create("f")
-	ahead.ok(ahead.write(f, 0, noise(1, 2*blockBytes), false))
+	ahead.ok(ahead.write(f, 0, noise(1, 2*content.BlockBytes), false))
 	s.follow(ahead.log, ahead.v.Applied())
-	ahead.ok(ahead.write(f, 0, noise(2, 2*blockBytes), false))
+	ahead.ok(ahead.write(f, 0, noise(2, 2*content.BlockBytes), false))
 	check(t, s.v.StartEpoch(s.v.Applied(), takeOver))
 	installFrom(t, s.v, ahead.v)
 	fill(t, ahead.v, s.v)
 	if ahead.digest() != s.digest() {
 		t.Error("the digests differ")
 	}
-	ahead.wantData(f, 0, noise(1, 2*blockBytes))
+	ahead.wantData(f, 0, noise(1, 2*content.BlockBytes))
 }
 
 // FuzzInstallPieces changes one piece of an incremental image. FuzzInstall rarely gets past the
 // checksums of the stream.
 func FuzzInstallPieces(f *testing.F) {
 	s, behind, file, _ := twoSites(f)
-	s.ok(s.write(file, 100, noise(2, 2*blockBytes), false))
-	s.ok(s.allocate(file, 1<<20, blockBytes))
+	s.ok(s.write(file, 100, noise(2, 2*content.BlockBytes), false))
+	s.ok(s.allocate(file, 1<<20, content.BlockBytes))
 	pairs := imageFor(f, s.v, behind.v)
 	for i, p := range pairs {
 		f.Add(uint8(i), p.key, p.value)
 	}
 	f.Fuzz(func(t *testing.T, i uint8, key, value []byte) {
 		r, _, _, _ := twoSites(t)
-		r.v.store = r.mem.Mem // which does not keep a record of each reserved block
+		r.v.base.Store = r.mem.Mem // which does not keep a record of each reserved block
 		changed := slices.Clone(pairs)
 		changed[int(i)%len(pairs)] = pair{key, value}
 		if err := r.v.Install(streamOf(changed, true)); err == nil && !r.v.Valid() {
@@ -233,17 +235,17 @@ func TestCompleteCopySurvivesCrash(t *testing.T) {
 	for seed := range uint64(8) {
 		s, r := newSite(t), newSite(t)
 		f := s.create("f")
-		s.ok(s.write(f, 0, noise(1, 8*blockBytes), false))
+		s.ok(s.write(f, 0, noise(1, 8*content.BlockBytes), false))
 		installFrom(t, s.v, r.v)
 		repair(t, r.v, s.v, blocksOf(f, 1, 8))
-		s.ok(s.write(f, 0, noise(2, blockBytes), false))
-		if r.follow(s.log, s.v.Applied()); r.v.Missing() > 0 {
-			check(t, r.v.Settle(t.Context()))
+		s.ok(s.write(f, 0, noise(2, content.BlockBytes), false))
+		if r.follow(s.log, s.v.Applied()); r.v.Blocks.Missing() > 0 {
+			check(t, r.v.Blocks.Settle(t.Context()))
 		}
-		before := r.v.Missing()
+		before := r.v.Blocks.Missing()
 		r.crash(rand.New(rand.NewPCG(seed, 1)))
-		if r.follow(s.log, s.v.Applied()); before > 0 || r.v.Missing() > 0 {
-			t.Errorf("seed %d: %d bytes are missing before the crash, and %d after it", seed, before, r.v.Missing())
+		if r.follow(s.log, s.v.Applied()); before > 0 || r.v.Blocks.Missing() > 0 {
+			t.Errorf("seed %d: %d bytes are missing before the crash, and %d after it", seed, before, r.v.Blocks.Missing())
 		}
 	}
 }

@@ -13,6 +13,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // Install brings this replica's metadata to the state of the image in r. File data that has changed
@@ -24,7 +25,7 @@ import (
 func (v *Volume) Install(r io.Reader) error {
 	v.checkpointMu.Lock()
 	defer v.checkpointMu.Unlock()
-	in := &installer{v: v, metaWriter: metaWriter{store: v.store}}
+	in := &installer{v: v, metaWriter: metaWriter{store: v.base.Store}}
 	var failed error
 	err := store.ReadStream(bufio.NewReaderSize(r, 256<<10), func(key, value []byte) error {
 		failed = in.put(key, value)
@@ -32,14 +33,14 @@ func (v *Volume) Install(r io.Reader) error {
 	})
 	switch {
 	case failed != nil:
-		err = v.reportDamage(failed, true)
+		err = v.base.ReportDamage(failed, true)
 	case in.index == 0:
 		err = fmt.Errorf("%w: no header: %w", ErrBadImage, cmp.Or(err, io.ErrUnexpectedEOF))
 	case err != nil:
 		if errors.Is(err, store.ErrBadStream) {
 			err = fmt.Errorf("%w: %w", ErrBadImage, err)
 		}
-		err = errors.Join(err, in.commit(), v.store.FlushMeta(context.Background())) // keep what has arrived
+		err = errors.Join(err, in.commit(), v.base.Store.FlushMeta(context.Background())) // keep what has arrived
 	default:
 		if err = in.commit(); err == nil {
 			// Entries that were applied before a crash, and not again, may have created objects.
@@ -50,7 +51,7 @@ func (v *Volume) Install(r io.Reader) error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("volume %s: install full copy: %w", v.name, err)
+		return fmt.Errorf("volume %s: install full copy: %w", v.base.Name, err)
 	}
 	return nil
 }
@@ -95,8 +96,8 @@ func (in *installer) put(key, value []byte) (err error) {
 		in.blocks.Uninstall(key, value)
 	case kind == PieceDelete:
 		err = in.deleteRange(key, bytes.Clone(value))
-	case key[0] == prefixInode && len(key) == 9:
-		err = in.beginInode(inoOfKey(key), value)
+	case key[0] == schema.PrefixInode && len(key) == 9:
+		err = in.beginInode(schema.InoOfKey(key), value)
 		fallthrough
 	default:
 		in.batch.Set(key, bytes.Clone(value))
@@ -133,7 +134,7 @@ func (in *installer) begin(header []byte) error {
 	}
 	missing, err := content.LoadMissing(in.store)
 	in.index, in.base = index, base
-	in.blocks.Begin(in.store, in.v.packs, index, missing)
+	in.blocks.Begin(in.store, in.v.base.Packs, index, missing)
 	return err
 }
 
@@ -154,32 +155,32 @@ func (in *installer) advance(ino Ino) error {
 
 // beginInode prepares for the records of an inode.
 func (in *installer) beginInode(ino Ino, record []byte) error {
-	n, err := decodeInode(ino, record)
+	n, err := schema.DecodeInode(ino, record)
 	if err != nil {
 		return fmt.Errorf("%w: %v", ErrBadImage, err)
 	}
 	if err := in.advance(ino); err != nil {
 		return err
 	}
-	in.reserving = n.unwritten > 0
-	switch old, err := loadInode(in.store, ino); {
+	in.reserving = n.Unwritten > 0
+	switch old, err := schema.LoadInode(in.store, ino); {
 	case old == nil:
 		return err
 	case in.base.since(ino) == 0: // the image does not say which of its records are gone
 		return in.removeInode(old)
-	case old.hasBlocks() && n.Inline:
+	case old.HasBlocks() && n.Inline:
 		in.blocks.Discard(uint64(ino))
-	case old.unwritten > 0:
+	case old.Unwritten > 0:
 		in.blocks.Unreserve(uint64(ino))
 	}
 	return nil
 }
 
 func (in *installer) removeInode(n *Inode) error {
-	if n.hasBlocks() {
+	if n.HasBlocks() {
 		in.blocks.Discard(uint64(n.Ino))
 	}
-	if err := in.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline, prefixVersion); err != nil {
+	if err := in.deleteInode(n.Ino, schema.PrefixXattr, schema.PrefixDirent, schema.PrefixInline, schema.PrefixVersion); err != nil {
 		return err
 	}
 	if n.Ino == in.done { // new records follow, and must not be overtaken by these deletions
@@ -212,7 +213,7 @@ func (in *installer) commit() error {
 		return err
 	}
 	for i := range in.blocks.Ops {
-		if err := in.blocks.Ops[i].Run(in.store, in.v.packs); err != nil {
+		if err := in.blocks.Ops[i].Run(in.store, in.v.base.Packs); err != nil {
 			return err
 		}
 	}
@@ -222,12 +223,12 @@ func (in *installer) commit() error {
 		}
 	}
 	in.blocks.Publish(&in.batch)
-	in.batch.Set(keyResume, in.base.advanced(in.done, in.index).encode())
+	in.batch.Set(schema.KeyResume, in.base.advanced(in.done, in.index).encode())
 	in.flushed += in.bytes
 	if err := in.metaWriter.commit(); err != nil {
 		return err
 	}
-	in.blocks.Begin(in.store, in.v.packs, in.index, in.blocks.Missing)
+	in.blocks.Begin(in.store, in.v.base.Packs, in.index, in.blocks.Missing)
 	if in.flushed < installFlushBytes {
 		return nil
 	}
@@ -237,25 +238,25 @@ func (in *installer) commit() error {
 
 // invalidate durably marks the state as incomplete and drops the in-memory state.
 func (v *Volume) invalidate(point resumePoint) error {
-	v.applyMu.Lock()
-	defer v.applyMu.Unlock()
+	v.base.ApplyMu.Lock()
+	defer v.base.ApplyMu.Unlock()
 	v.abortCopy(ErrCopyLost)
-	v.received, v.installs = nil, v.installs+1
+	v.Blocks.ForgetReceived()
 	// The blocks that the image leaves alone must be durable, because the log will not be replayed.
-	if err := v.store.SyncObjects(context.Background()); err != nil {
+	if err := v.base.Store.SyncObjects(context.Background()); err != nil {
 		return err
 	}
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	v.changes++
+	v.base.Mu.Lock()
+	defer v.base.Mu.Unlock()
+	v.base.Changes++
 	var b store.Batch
-	b.DeleteRange([]byte{prefixEffects}, []byte{prefixEffects + 1})
-	b.Set(keyValid, []byte{0})
-	b.Set(keyResume, point.encode())
-	if err := v.store.Commit(&b); err != nil {
+	b.DeleteRange([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1})
+	b.Set(schema.KeyValid, []byte{0})
+	b.Set(schema.KeyResume, point.encode())
+	if err := v.base.Store.Commit(&b); err != nil {
 		return err
 	}
-	if err := v.store.FlushMeta(context.Background()); err != nil {
+	if err := v.base.Store.FlushMeta(context.Background()); err != nil {
 		return err
 	}
 	return v.load(false)
@@ -263,32 +264,32 @@ func (v *Volume) invalidate(point resumePoint) error {
 
 // validate marks the state, which must be at index, as complete and loads it.
 func (v *Volume) validate(index uint64) error {
-	if err := v.store.SyncObjects(context.Background()); err != nil {
+	if err := v.base.Store.SyncObjects(context.Background()); err != nil {
 		return err
 	}
-	v.applyMu.Lock()
-	defer v.applyMu.Unlock()
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	stored, err := get(v.store, keyState)
+	v.base.ApplyMu.Lock()
+	defer v.base.ApplyMu.Unlock()
+	v.base.Mu.Lock()
+	defer v.base.Mu.Unlock()
+	stored, err := schema.Get(v.base.Store, schema.KeyState)
 	if err != nil {
 		return err
 	}
-	st, err := decodeState(stored)
+	st, err := schema.DecodeState(stored)
 	if err != nil {
 		return err
 	}
-	if st.applied != index {
-		return fmt.Errorf("%w: the metadata is at index %d, but %d was expected", ErrBadImage, st.applied, index)
+	if st.Applied != index {
+		return fmt.Errorf("%w: the metadata is at index %d, but %d was expected", ErrBadImage, st.Applied, index)
 	}
 	var b store.Batch
-	b.Delete(keyValid)
-	b.Delete(keyResume)
-	b.Set(keyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
-	if err := v.store.Commit(&b); err != nil {
+	b.Delete(schema.KeyValid)
+	b.Delete(schema.KeyResume)
+	b.Set(schema.KeyCheckpoint, binary.BigEndian.AppendUint64(nil, index))
+	if err := v.base.Store.Commit(&b); err != nil {
 		return err
 	}
-	if err := v.store.FlushMeta(context.Background()); err != nil {
+	if err := v.base.Store.FlushMeta(context.Background()); err != nil {
 		return err
 	}
 	if err := v.load(false); err != nil {

@@ -9,6 +9,12 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/test/tier"
 )
 
@@ -36,14 +42,16 @@ func TestLargeDirectory(t *testing.T) {
 			})
 		}
 	}
-	each(count, func(tx *Tx, i int) Errno { return second(tx.Create(nil, root, name(i), TypeFile, CreateAttr{})) })
+	each(count, func(tx *Tx, i int) Errno {
+		return second(tx.Tree.Create(nil, root, name(i), TypeFile, namespace.CreateAttr{}))
+	})
 	seen := make(map[string]bool, count)
 	cookie := uint64(0)
 	for eof, page := false, 0; !eof; page++ {
 		h.v.View(func(tx *Tx) {
 			n := 0
 			var errno Errno
-			eof, errno = tx.ReadDir(root, cookie, func(e DirEntry) bool {
+			eof, errno = tx.Tree.ReadDir(root, cookie, func(e DirEntry) bool {
 				if n == 1000 {
 					return false
 				}
@@ -59,9 +67,11 @@ func TestLargeDirectory(t *testing.T) {
 			}
 		})
 		if page%10 == 0 {
-			h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, fmt.Sprint("new-", page), TypeFile, CreateAttr{})) })
 			h.do(func(tx *Tx) {
-				if errno := tx.Remove(nil, root, fmt.Sprint("new-", page), RemoveFile); errno != OK {
+				must(t)(tx.Tree.Create(nil, root, fmt.Sprint("new-", page), TypeFile, namespace.CreateAttr{}))
+			})
+			h.do(func(tx *Tx) {
+				if errno := tx.Tree.Remove(nil, root, fmt.Sprint("new-", page), namespace.RemoveFile); errno != OK {
 					t.Fatal(errno)
 				}
 			})
@@ -75,9 +85,9 @@ func TestLargeDirectory(t *testing.T) {
 	if n := h.root(); n.Entries != uint64(count) {
 		t.Errorf("%d entries", n.Entries)
 	}
-	each(count, func(tx *Tx, i int) Errno { return tx.Remove(nil, root, name(i), RemoveFile) })
-	if n := h.root(); n.Entries != 0 || h.v.state.inodes != 1 {
-		t.Errorf("%d entries, %d inodes left", n.Entries, h.v.state.inodes)
+	each(count, func(tx *Tx, i int) Errno { return tx.Tree.Remove(nil, root, name(i), namespace.RemoveFile) })
+	if n := h.root(); n.Entries != 0 || h.v.base.State.Inodes != 1 {
+		t.Errorf("%d entries, %d inodes left", n.Entries, h.v.base.State.Inodes)
 	}
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
@@ -87,17 +97,17 @@ func TestLargeDirectory(t *testing.T) {
 // TestManyExtents keeps exact space for a file in which every other block is a hole, and
 // every block has its own place in a pack.
 func TestManyExtents(t *testing.T) {
-	const extents, perEntry = 200_000, packSlotBytes / blockBytes
+	const extents, perEntry = 200_000, packSlotBytes / content.BlockBytes
 	h := &harness{t: t, store: withoutData{store.NewMem()}, packs: &testPacks{}}
 	h.open()
 	root, bulk := h.root(), make([]byte, packSlotBytes)
 	var f *Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 	for first := uint64(0); first < extents; first += perEntry {
 		h.do(func(tx *Tx) {
-			tx.entry, tx.bulk = bulk, bulk
+			tx.meta.Entry, tx.Files.Bulk = bulk, bulk
 			for i := range min(perEntry, extents-first) {
-				f = must(t)(tx.Write(nil, f, (2*(first+i)+1)*blockBytes, bulk[i*blockBytes:][:blockBytes]))
+				f = must(t)(tx.Files.Write(nil, f, (2*(first+i)+1)*content.BlockBytes, bulk[i*content.BlockBytes:][:content.BlockBytes]))
 			}
 		})
 	}
@@ -106,14 +116,20 @@ func TestManyExtents(t *testing.T) {
 		change func(tx *Tx) (*Inode, Errno)
 		blocks uint64
 	}{
-		{"overwrite", func(tx *Tx) (*Inode, Errno) { return tx.Write(nil, f, 1001*blockBytes, bulk[:blockBytes]) }, extents},
-		{"punch", func(tx *Tx) (*Inode, Errno) { return tx.Deallocate(nil, f, 10*blockBytes, 100_000*blockBytes) }, extents - 50_000},
-		{"allocate", func(tx *Tx) (*Inode, Errno) { return tx.Allocate(nil, f, 0, f.Size) }, 2 * extents},
-		{"truncate", func(tx *Tx) (*Inode, Errno) { return tx.SetAttr(nil, f, SetAttr{Size: ptr(f.Size / 2)}, false) }, extents},
+		{"overwrite", func(tx *Tx) (*Inode, Errno) {
+			return tx.Files.Write(nil, f, 1001*content.BlockBytes, bulk[:content.BlockBytes])
+		}, extents},
+		{"punch", func(tx *Tx) (*Inode, Errno) {
+			return tx.Files.Deallocate(nil, f, 10*content.BlockBytes, 100_000*content.BlockBytes)
+		}, extents - 50_000},
+		{"allocate", func(tx *Tx) (*Inode, Errno) { return tx.Files.Allocate(nil, f, 0, f.Size) }, 2 * extents},
+		{"truncate", func(tx *Tx) (*Inode, Errno) {
+			return tx.Tree.SetAttr(nil, f, namespace.SetAttr{Size: ptr(f.Size / 2)}, false)
+		}, extents},
 	} {
 		h.do(func(tx *Tx) { f = must(t)(tt.change(tx)) })
-		if _, err := checkStructure(h.store, hashName); err != nil || f.Used != tt.blocks*blockBytes {
-			t.Errorf("%s: %d blocks, want %d; %v", tt.name, f.Used/blockBytes, tt.blocks, err)
+		if _, err := audit.Structure(h.store, schema.HashName); err != nil || f.Used != tt.blocks*content.BlockBytes {
+			t.Errorf("%s: %d blocks, want %d; %v", tt.name, f.Used/content.BlockBytes, tt.blocks, err)
 		}
 	}
 }
@@ -160,7 +176,7 @@ func TestSnapshotsMatchModel(t *testing.T) {
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := &snapshotModel{site: newSite(t), mirror: newSite(t), rnd: rand.New(rand.NewPCG(seed, 30))}
-			records, crashes := pick(m.rnd, []int{2, 6, 20, stepRecords}), seed%2 == 1
+			records, crashes := pick(m.rnd, []int{2, 6, 20, txn.StepRecords}), seed%2 == 1
 			m.inUse, m.orphans, m.mirror.random = map[Ino]bool{}, !crashes, 1<<40
 			follower := newSite(t)
 			for _, s := range []*site{m.site, m.mirror, follower} {
@@ -198,7 +214,7 @@ func TestSnapshotsMatchModel(t *testing.T) {
 			m.wantNoLeak()
 			rebuild(t, follower, m.site)
 			follower.wantNoLeak()
-			if m.mirror.exec(Command{Destroy: &Destroy{Path: "/copy"}}) == nil {
+			if m.mirror.exec(dataset.Command{Destroy: &dataset.Destroy{Path: "/copy"}}) == nil {
 				m.mirror.wantNoLeak()
 			}
 		})

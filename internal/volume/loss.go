@@ -1,6 +1,6 @@
 package volume
 
-import "math"
+import "holdfast/internal/volume/schema"
 
 // A volume with durability "memory" may lose its last acknowledged entries when most of its nodes
 // lose power. The log then continues with an EntryLoss. Clients see the same as in a new epoch with
@@ -20,28 +20,19 @@ func MayBuffer(entry []byte) bool {
 
 // applyLoss applies an EntryLoss. The programs must be loaded again afterward.
 func (tx *Tx) applyLoss() {
-	tx.state.losses++
-	for _, ino := range tx.Orphans() { // no client has anything open anymore
-		tx.ReleaseOrphan(ino)
+	tx.meta.State.Losses++
+	for _, ino := range tx.Tree.Orphans() { // no client has anything open anymore
+		tx.Tree.ReleaseOrphan(ino)
 	}
-	tx.batch.DeleteRange([]byte{prefixProgram}, []byte{prefixProgram + 1})
+	tx.meta.Batch.DeleteRange([]byte{schema.PrefixProgram}, []byte{schema.PrefixProgram + 1})
 }
 
 // Losses returns how often the volume has continued although acknowledged entries may be missing.
 func (v *Volume) Losses() uint32 {
 	_, st, _ := v.loadStatus()
-	return st.losses
-}
-
-// Generation returns the generation for the handles of n, which Tx.Inode expects. That of a regular
-// file changes with each EntryLoss.
-func (tx *Tx) Generation(n *Inode) uint32 {
-	if tx.state.losses == 0 || n.Type != TypeFile || n.Ino.isVirtual() {
-		return n.Gen
-	}
-	return uint32((uint64(n.Gen)-1+uint64(tx.state.losses))%math.MaxUint32) + 1 // never 0
+	return st.Losses
 }
 
 // ChangeAttr returns the change attribute that clients see for n. The indexes of lost entries are
 // used again, so each EntryLoss moves all change attributes beyond those that they have produced.
-func (tx *Tx) ChangeAttr(n *Inode) uint64 { return n.Change + uint64(tx.state.losses)<<epochBits }
+func (tx *Tx) ChangeAttr(n *Inode) uint64 { return n.Change + uint64(tx.meta.State.Losses)<<epochBits }

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 func TestLoss(t *testing.T) {
@@ -11,11 +13,11 @@ func TestLoss(t *testing.T) {
 	h := newHarness(t, st)
 	var dir, file *Inode
 	h.do(func(tx *Tx) {
-		dir = must(t)(tx.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", SetAttr{}))
-		file = must(t)(tx.Create(nil, dir, "file", TypeFile, CreateAttr{}))
+		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Inode(RootIno, 0)), "directory", namespace.SetAttr{}))
+		file = must(t)(tx.Tree.Create(nil, dir, "file", TypeFile, namespace.CreateAttr{}))
 	})
 	var clientState store.Batch
-	clientState.Set([]byte{prefixProgram, 4, 'x'}, []byte("session"))
+	clientState.Set([]byte{schema.PrefixProgram, 4, 'x'}, []byte("session"))
 	if err := st.Commit(&clientState); err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,9 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 // model is the simplest possible file system, against which the volume is compared.
@@ -108,12 +111,12 @@ func (n *modelNode) runXattr(c *opsCall) Errno {
 		return OK
 	case n.typ != TypeFile && n.typ != TypeDir:
 		return ErrPerm
-	case c.kind == opsRemoveXattr && !found, c.kind == opsSetXattr && !found && XattrMode(c.off%3) == XattrReplace:
+	case c.kind == opsRemoveXattr && !found, c.kind == opsSetXattr && !found && namespace.XattrMode(c.off%3) == namespace.XattrReplace:
 		return ErrNoXattr
 	case c.kind == opsRemoveXattr:
 		delete(n.xattrs, c.name)
 		return OK
-	case found && XattrMode(c.off%3) == XattrCreate:
+	case found && namespace.XattrMode(c.off%3) == namespace.XattrCreate:
 		return ErrExist
 	case n.xattrs == nil:
 		n.xattrs = map[string]string{}
@@ -238,7 +241,7 @@ func (m *model) rename(c *opsCall, from, to *modelNode) Errno {
 func (m *model) compare(t *testing.T, v *Volume) {
 	t.Helper()
 	v.View(func(tx *Tx) {
-		if got := tx.v.state.inodes; got != uint64(len(m.nodes)) {
+		if got := tx.v.base.State.Inodes; got != uint64(len(m.nodes)) {
 			t.Fatalf("%d inodes, want %d", got, len(m.nodes))
 		}
 		checkUsage(t, tx)
@@ -259,11 +262,11 @@ func (m *model) compare(t *testing.T, v *Volume) {
 					t.Fatalf("inode %d: size %d, want %d", ino, n.Size, len(want.data))
 				}
 				got := make([]byte, n.Size+10)
-				count, eof, errno := tx.Read(n, 0, got)
+				count, eof, errno := tx.Files.Read(n, 0, got)
 				if errno != OK || !eof || !bytes.Equal(got[:count], want.data) {
 					t.Fatalf("inode %d: content differs (%d bytes, eof %v, %v)", ino, count, eof, errno)
 				}
-				if n.Used < allocatedAtLeast(want.data, n) || n.Used > roundUp(n.Size, blockBytes) {
+				if n.Used < allocatedAtLeast(want.data, n) || n.Used > schema.RoundUp(n.Size, content.BlockBytes) {
 					t.Fatalf("inode %d: uses %d bytes for %d", ino, n.Used, n.Size)
 				}
 			}
@@ -276,9 +279,9 @@ func allocatedAtLeast(data []byte, n *Inode) (used uint64) {
 	if n.Inline {
 		return n.Size
 	}
-	for block := range slices.Chunk(data, blockBytes) {
+	for block := range slices.Chunk(data, content.BlockBytes) {
 		if len(bytes.Trim(block, "\x00")) > 0 {
-			used += blockBytes
+			used += content.BlockBytes
 		}
 	}
 	return used
@@ -286,12 +289,12 @@ func allocatedAtLeast(data []byte, n *Inode) (used uint64) {
 
 func compareXattrs(t *testing.T, tx *Tx, n *Inode, want map[string]string) {
 	t.Helper()
-	names, errno := tx.Xattrs(nil, n)
+	names, errno := tx.Tree.Xattrs(nil, n)
 	if errno != OK || !slices.Equal(names, slices.Sorted(maps.Keys(want))) {
 		t.Fatalf("inode %d: extended attributes %q, want %q, %v", n.Ino, names, want, errno)
 	}
 	for name, value := range want {
-		if got, errno := tx.Xattr(nil, n, name); errno != OK || string(got) != value {
+		if got, errno := tx.Tree.Xattr(nil, n, name); errno != OK || string(got) != value {
 			t.Fatalf("inode %d: extended attribute %s is %q, want %q, %v", n.Ino, name, got, value, errno)
 		}
 	}
@@ -308,12 +311,12 @@ func (m *model) compareDir(t *testing.T, tx *Tx, n *Inode, want *modelNode) {
 	for eof := false; !eof; {
 		count := 0
 		var errno Errno
-		eof, errno = tx.ReadDir(n, last, func(e DirEntry) bool {
+		eof, errno = tx.Tree.ReadDir(n, last, func(e DirEntry) bool {
 			if count == 2 {
 				return false
 			}
 			count++
-			if e.Cookie <= last || e.Cookie < FirstCookie || want.children[e.Name] != e.Ino || tx.mustType(t, e.Ino) != e.Type {
+			if e.Cookie <= last || e.Cookie < schema.FirstCookie || want.children[e.Name] != e.Ino || tx.mustType(t, e.Ino) != e.Type {
 				t.Fatalf("directory %d: entry %+v after %d", n.Ino, e, last)
 			}
 			last = e.Cookie
@@ -328,7 +331,7 @@ func (m *model) compareDir(t *testing.T, tx *Tx, n *Inode, want *modelNode) {
 		t.Fatalf("directory %d: listed %d of %d entries", n.Ino, seen, len(want.children))
 	}
 	for name, ino := range want.children {
-		if got, errno := tx.Lookup(nil, n, name); errno != OK || got.Ino != ino {
+		if got, errno := tx.Tree.Lookup(nil, n, name); errno != OK || got.Ino != ino {
 			t.Fatalf("lookup %q in %d: %v %v", name, n.Ino, got, errno)
 		}
 	}

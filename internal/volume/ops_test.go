@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -86,7 +88,7 @@ func (c *opsCall) decode(req *Request) error {
 }
 
 func (c *opsCall) entry(now int64) []byte {
-	e := Entry{Kind: EntryCall, Time: now, Call: rpctest.MustParse(record(opsProg, 2, c.kind, c.args()))}
+	e := Entry{Kind: EntryCall, Time: now, Call: rpctest.MustParse(callRecord(opsProg, 2, c.kind, c.args()))}
 	return e.Encode()
 }
 
@@ -103,7 +105,7 @@ func (p *opsProgram) Load(tx *Tx) error {
 	p.open = map[Ino]bool{}
 	return tx.ScanState(9, func(key, value []byte) error {
 		if len(key) == 8 {
-			p.open[inoOfKey(append([]byte{0}, key...))] = true
+			p.open[schema.InoOfKey(append([]byte{0}, key...))] = true
 		}
 		return nil
 	})
@@ -118,7 +120,7 @@ func (p *opsProgram) Execute(tx *Tx, req *Request, reply *xdr.Encoder) rpc.Accep
 	reply.Uint32(uint32(errno))
 	if errno == OK && n != nil {
 		reply.Uint64(uint64(n.Ino))
-		reply.Opaque(encodeInode(n))
+		reply.Opaque(schema.EncodeInode(n))
 	}
 	reply.Opaque(data)
 	return rpc.Success
@@ -145,35 +147,35 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno
 	}
 	switch c.kind {
 	case opsWriteFile:
-		n, errno = tx.Write(nil, n, c.off, c.data)
+		n, errno = tx.Files.Write(nil, n, c.off, c.data)
 	case opsResize:
-		n, errno = tx.SetAttr(nil, n, SetAttr{Size: &c.length}, false)
+		n, errno = tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &c.length}, false)
 	case opsDealloc:
-		n, errno = tx.Deallocate(nil, n, c.off, c.length)
+		n, errno = tx.Files.Deallocate(nil, n, c.off, c.length)
 	case opsAlloc:
-		n, errno = tx.Allocate(nil, n, c.off, c.length)
+		n, errno = tx.Files.Allocate(nil, n, c.off, c.length)
 	case opsChmod:
-		n, errno = tx.SetAttr(nil, n, SetAttr{Mode: ptr(uint32(c.length))}, false)
+		n, errno = tx.Tree.SetAttr(nil, n, namespace.SetAttr{Mode: ptr(uint32(c.length))}, false)
 	case opsOpen:
 		p.open[c.ino] = true
-		tx.Put(9, key9(0, uint64(c.ino))[1:], nil)
+		tx.Put(9, schema.NumberKey(0, uint64(c.ino))[1:], nil)
 	case opsClose:
 		delete(p.open, c.ino)
-		tx.Del(9, key9(0, uint64(c.ino))[1:])
-		tx.ReleaseOrphan(c.ino)
+		tx.Del(9, schema.NumberKey(0, uint64(c.ino))[1:])
+		tx.Tree.ReleaseOrphan(c.ino)
 	case opsSetXattr:
-		n, errno = tx.SetXattr(nil, n, c.name, c.data, XattrMode(c.off%3))
+		n, errno = tx.Tree.SetXattr(nil, n, c.name, c.data, namespace.XattrMode(c.off%3))
 	case opsRemoveXattr:
-		n, errno = tx.RemoveXattr(nil, n, c.name)
+		n, errno = tx.Tree.RemoveXattr(nil, n, c.name)
 	case opsXattrs:
 		var names []string
-		names, errno = tx.Xattrs(nil, n)
+		names, errno = tx.Tree.Xattrs(nil, n)
 		data = []byte(strings.Join(names, "\x00"))
 	case opsReadFile:
 		// A reply may contain only data that is the same on replicas that are catching up.
 		buf := make([]byte, min(c.length, 1<<20))
 		var count int
-		count, _, errno = tx.Read(n, c.off, buf)
+		count, _, errno = tx.Files.Read(n, c.off, buf)
 		data = []byte(fmt.Sprint(count))
 		if n.Inline {
 			data = buf[:count]
@@ -187,26 +189,26 @@ func (p *opsProgram) run(tx *Tx, c *opsCall) (n *Inode, data []byte, errno Errno
 func (p *opsProgram) runName(tx *Tx, c *opsCall, dir *Inode, obj func(Ino) *Inode) (n *Inode, data []byte, errno Errno) {
 	switch c.kind {
 	case opsCreate:
-		n, errno = tx.Create(nil, dir, c.name, TypeFile, CreateAttr{})
+		n, errno = tx.Tree.Create(nil, dir, c.name, TypeFile, namespace.CreateAttr{})
 	case opsMkdir:
-		n, errno = tx.Mkdir(nil, dir, c.name, SetAttr{})
+		n, errno = tx.Tree.Mkdir(nil, dir, c.name, namespace.SetAttr{})
 	case opsSymlink:
-		n, errno = tx.Create(nil, dir, c.name, TypeSymlink, CreateAttr{Target: c.name2})
+		n, errno = tx.Tree.Create(nil, dir, c.name, TypeSymlink, namespace.CreateAttr{Target: c.name2})
 	case opsLookup:
-		n, errno = tx.Lookup(nil, dir, c.name)
+		n, errno = tx.Tree.Lookup(nil, dir, c.name)
 	case opsRemove:
-		errno = tx.Remove(nil, dir, c.name, RemoveAny)
+		errno = tx.Tree.Remove(nil, dir, c.name, namespace.RemoveAny)
 	case opsLink:
 		if n = obj(c.ino); n == nil {
 			return nil, nil, ErrStale
 		}
-		errno = tx.Link(nil, n, dir, c.name)
+		errno = tx.Tree.Link(nil, n, dir, c.name)
 	case opsRename:
 		to := obj(c.dir2)
 		if to == nil {
 			return nil, nil, ErrStale
 		}
-		errno = tx.Rename(nil, dir, c.name, to, c.name2)
+		errno = tx.Tree.Rename(nil, dir, c.name, to, c.name2)
 	}
 	return n, data, errno
 }
@@ -235,7 +237,7 @@ func (r *replica) reopen() {
 	if err != nil {
 		r.t.Fatal(err)
 	}
-	v.hash = collidingHash
+	v.base.Hash = collidingHash
 	r.v = v
 }
 
@@ -276,7 +278,7 @@ func decodeResult(t testing.TB, kind uint32, reply []byte) result {
 	r := result{errno: Errno(d.Uint32())}
 	if r.errno == OK && d.Remaining() > 4 && kind != opsRemove && kind != opsRename {
 		ino := Ino(d.Uint64())
-		n, err := decodeInode(ino, d.Opaque(10000))
+		n, err := schema.DecodeInode(ino, d.Opaque(10000))
 		if err != nil {
 			t.Fatal(err)
 		}

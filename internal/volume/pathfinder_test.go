@@ -6,6 +6,9 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/txn"
 )
 
 func TestPathFinder(t *testing.T) {
@@ -15,23 +18,23 @@ func TestPathFinder(t *testing.T) {
 	var files []Ino
 	want := map[Ino]string{RootIno: "/"}
 	h.do(func(tx *Tx) {
-		dir = must(t)(tx.Mkdir(nil, must(t)(tx.Mkdir(nil, root, "a", SetAttr{})), "b", SetAttr{}))
-		for i := range 10 * searchBatch {
-			n := must(t)(tx.Create(nil, dir, fmt.Sprint(i), TypeFile, CreateAttr{}))
+		dir = must(t)(tx.Tree.Mkdir(nil, must(t)(tx.Tree.Mkdir(nil, root, "a", namespace.SetAttr{})), "b", namespace.SetAttr{}))
+		for i := range 10 * locate.SearchBatch {
+			n := must(t)(tx.Tree.Create(nil, dir, fmt.Sprint(i), TypeFile, namespace.CreateAttr{}))
 			if i%50 == 0 {
 				files, want[n.Ino] = append(files, n.Ino), fmt.Sprint("/a/b/", i)
 			}
 		}
-		gone = must(t)(tx.Create(nil, dir, "gone", TypeFile, CreateAttr{}))
-		if errno := tx.Remove(nil, dir, "gone", RemoveFile); errno != OK {
+		gone = must(t)(tx.Tree.Create(nil, dir, "gone", TypeFile, namespace.CreateAttr{}))
+		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != OK {
 			t.Fatal(errno)
 		}
 	})
-	var f PathFinder
+	var f locate.Finder
 	// find permits a number of steps of the search, and reports whether more were wanted.
 	find := func(steps int, inos ...Ino) (map[Ino]string, bool) {
 		t.Helper()
-		got, err := f.Find(h.v, inos, func() bool { steps--; return steps >= 0 })
+		got, err := h.v.FindPaths(&f, inos, func() bool { steps--; return steps >= 0 })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -50,7 +53,7 @@ func TestPathFinder(t *testing.T) {
 
 	rename := func(from, to string) {
 		h.do(func(tx *Tx) {
-			if errno := tx.Rename(nil, dir, from, root, to); errno != OK {
+			if errno := tx.Tree.Rename(nil, dir, from, root, to); errno != OK {
 				t.Fatal(errno)
 			}
 		})
@@ -63,12 +66,12 @@ func TestPathFinder(t *testing.T) {
 		t.Errorf("a name before the search's position: %v", got)
 	}
 
-	f, h.v.places = PathFinder{}, new(Places)
+	f, h.v.base.Places = locate.Finder{}, new(txn.Places)
 	rename("50", "hinted")
 	h.v.View(func(tx *Tx) {
 		n := root
 		for _, name := range []string{"a", "b", "100"} {
-			n = must(t)(tx.Lookup(nil, n, name))
+			n = must(t)(tx.Tree.Lookup(nil, n, name))
 		}
 	})
 	if got, searched := find(0, files[1:3]...); searched || got[files[1]] != "/hinted" || got[files[2]] != "/a/b/100" {

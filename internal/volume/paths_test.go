@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
 )
 
 func TestPaths(t *testing.T) {
@@ -15,13 +16,13 @@ func TestPaths(t *testing.T) {
 	h.do(func(tx *Tx) {
 		dir := root
 		for _, name := range []string{"a", "b", "c"} {
-			dir = must(t)(tx.Mkdir(nil, dir, name, SetAttr{}))
+			dir = must(t)(tx.Tree.Mkdir(nil, dir, name, namespace.SetAttr{}))
 		}
-		deep = must(t)(tx.Create(nil, dir, "deep", TypeFile, CreateAttr{}))
-		top = must(t)(tx.Create(nil, root, "top", TypeFile, CreateAttr{}))
-		linked = must(t)(tx.Create(nil, dir, "one", TypeFile, CreateAttr{}))
-		gone = must(t)(tx.Create(nil, dir, "gone", TypeFile, CreateAttr{}))
-		if errno := tx.Remove(nil, dir, "gone", RemoveFile); errno != OK {
+		deep = must(t)(tx.Tree.Create(nil, dir, "deep", TypeFile, namespace.CreateAttr{}))
+		top = must(t)(tx.Tree.Create(nil, root, "top", TypeFile, namespace.CreateAttr{}))
+		linked = must(t)(tx.Tree.Create(nil, dir, "one", TypeFile, namespace.CreateAttr{}))
+		gone = must(t)(tx.Tree.Create(nil, dir, "gone", TypeFile, namespace.CreateAttr{}))
+		if errno := tx.Tree.Remove(nil, dir, "gone", namespace.RemoveFile); errno != OK {
 			t.Fatal(errno)
 		}
 	})

@@ -1,6 +1,8 @@
 package volume
 
 import (
+	"slices"
+
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -73,10 +75,7 @@ func (tx *Tx) Notes() []byte { return tx.notes }
 func (tx *Tx) SetNotes(notes []byte) { tx.notes = notes }
 
 // NextIno returns the number that the next new file will get.
-func (tx *Tx) NextIno() Ino { return tx.v.state.nextIno }
-
-// CreatedSince reports whether the file was created after Tx.NextIno returned next.
-func (ino Ino) CreatedSince(next Ino) bool { return ino >= next && !ino.isVirtual() }
+func (tx *Tx) NextIno() Ino { return tx.v.base.State.NextIno }
 
 // execute appends the whole reply record of req to reply.
 func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
@@ -113,4 +112,17 @@ func (v *Volume) execute(tx *Tx, req *Request, reply *xdr.Encoder) {
 type registeredProgram struct {
 	Program
 	prog, vers uint32
+}
+
+// programClients implements txn.Clients by asking the programs.
+type programClients struct{ tx *Tx }
+
+func (c programClients) BreakDelegations(n *Inode) Errno { return c.tx.BreakDelegations(n) }
+
+func (c programClients) InUse(ino Ino) bool {
+	return slices.ContainsFunc(c.tx.v.programs, func(p registeredProgram) bool { return p.InUse(ino) })
+}
+
+func (c programClients) Retains(ino Ino) bool {
+	return c.tx.v.guard != nil && c.tx.v.guard.Retains(c.tx, ino)
 }

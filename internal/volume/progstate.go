@@ -1,25 +1,29 @@
 package volume
 
-import "fmt"
+import (
+	"fmt"
+
+	"holdfast/internal/volume/schema"
+)
 
 // programKey is the key of a program's own record.
 func programKey(prog byte, key []byte) []byte {
 	k := make([]byte, 0, 2+len(key))
-	return append(append(k, prefixProgram, prog), key...)
+	return append(append(k, schema.PrefixProgram, prog), key...)
 }
 
 // Put stores a record of a program's state. prog is a small number that gives each program its own
 // key space (4 for nfs4, 3 for nfs3). The caller must not modify key or value afterwards.
 func (tx *Tx) Put(prog byte, key, value []byte) {
-	if tx.writable {
-		tx.batch.Set(programKey(prog, key), value)
+	if tx.meta.Writable {
+		tx.meta.Batch.Set(programKey(prog, key), value)
 	}
 }
 
 // Del removes a record of a program's state.
 func (tx *Tx) Del(prog byte, key []byte) {
-	if tx.writable {
-		tx.batch.Delete(programKey(prog, key))
+	if tx.meta.Writable {
+		tx.meta.Batch.Delete(programKey(prog, key))
 	}
 }
 
@@ -27,7 +31,7 @@ func (tx *Tx) Del(prog byte, key []byte) {
 // Program.Load, and does not see records that the current entry has stored with Put.
 func (tx *Tx) ScanState(prog byte, fn func(key, value []byte) error) error {
 	var failed error
-	err := tx.store.Scan(programKey(prog, nil), programKey(prog+1, nil), func(key, value []byte) bool {
+	err := tx.meta.Store.Scan(programKey(prog, nil), programKey(prog+1, nil), func(key, value []byte) bool {
 		failed = fn(key[2:], value)
 		return failed == nil
 	})

@@ -9,6 +9,9 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
@@ -33,7 +36,7 @@ func randomLog(t testing.TB, seed uint64, length int) (log, replies [][]byte, r 
 		case 11:
 			entry = (&Entry{Kind: EntryCommand, Payload: CommandPayload(opsProg, 2, []byte{byte(i)})}).Encode()
 		case 13:
-			entry = (&Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
+			entry = (&Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: "/x/y"}, {Path: "/a", Mode: 0o700}})}).Encode()
 		case 17:
 			entry = (&Entry{Kind: EntrySpace, Payload: SpacePayload(1<<40, 1<<30+uint64(i), 1<<30)}).Encode()
 		case 19: // sometimes tight, and sometimes below the usage
@@ -343,10 +346,10 @@ func TestInstallFailure(t *testing.T) {
 		if r.v.Valid() || r.v.Applied() != 0 {
 			t.Fatalf("after a failed install valid is %v, applied %d", r.v.Valid(), r.v.Applied())
 		}
-		if _, err := r.v.Apply(1, nil); !errors.Is(err, ErrInvalid) {
+		if _, err := r.v.Apply(1, nil); !errors.Is(err, txn.ErrInvalid) {
 			t.Fatalf("apply on an invalid state: %v", err)
 		}
-		if _, err := r.v.Image(0); !errors.Is(err, ErrInvalid) {
+		if _, err := r.v.Image(0); !errors.Is(err, txn.ErrInvalid) {
 			t.Fatalf("snapshot of an invalid state: %v", err)
 		}
 		r.v.View(func(tx *Tx) {
@@ -357,7 +360,7 @@ func TestInstallFailure(t *testing.T) {
 		if err := r.v.Install(bytes.NewReader(whole.Bytes())); err != nil {
 			t.Fatal(err)
 		}
-		r.v.hash = collidingHash
+		r.v.base.Hash = collidingHash
 		fill(t, r.v, leader.v)
 		if r.checksum() != leader.checksum() {
 			t.Fatal("checksum differs after a second install")
@@ -397,7 +400,7 @@ func TestCheckpointWhileApplying(t *testing.T) {
 		t.Fatalf("checkpoint at %d: %v", index, err)
 	}
 	effects := 0
-	err := mem.Scan([]byte{prefixEffects}, []byte{prefixEffects + 1}, func(_, _ []byte) bool { effects++; return true })
+	err := mem.Scan([]byte{schema.PrefixEffects}, []byte{schema.PrefixEffects + 1}, func(_, _ []byte) bool { effects++; return true })
 	if err != nil || effects > 0 {
 		t.Fatalf("%d effects left after the checkpoint, %v", effects, err)
 	}
@@ -426,11 +429,11 @@ func TestDiskErrorStopsApply(t *testing.T) {
 	h := newHarness(t, s)
 	root := h.root()
 	var f *Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 	before := h.v.Applied()
 	s.err = errors.New("disk on fire")
-	h.fn = func(tx *Tx) { must(t)(tx.Write(nil, f, 0, make([]byte, 10000))) }
-	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(record(harnessProg, 1, 0, nil))}
+	h.fn = func(tx *Tx) { must(t)(tx.Files.Write(nil, f, 0, make([]byte, 10000))) }
+	e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, nil))}
 	if _, err := h.v.Apply(before+1, e.Encode()); !errors.Is(err, s.err) {
 		t.Fatalf("apply on a failing disk: %v", err)
 	}

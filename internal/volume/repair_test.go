@@ -13,7 +13,11 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 func blocksOf(ino Ino, first, end uint64) content.Range {
@@ -24,21 +28,21 @@ func blocksOf(ino Ino, first, end uint64) content.Range {
 // of the last.
 func repair(t testing.TB, v, from *Volume, ranges ...content.Range) (out content.Outcome) {
 	t.Helper()
-	_, err := from.Supply(ranges, func(b *content.Blocks) error {
+	_, err := from.Blocks.Supply(ranges, func(b *content.Blocks) error {
 		sent, _, err := content.DecodeBlocks(append(b.AppendHead(nil), b.Data...))
 		if err == nil {
-			out, err = v.Take(&sent)
+			out, err = v.Blocks.Take(&sent)
 		}
 		return err
 	})
-	check(t, errors.Join(err, v.Settle(t.Context())))
+	check(t, errors.Join(err, v.Blocks.Settle(t.Context())))
 	return out
 }
 
 // twoSites returns two replicas of a file of 7.5 blocks.
 func twoSites(t testing.TB) (s, good *site, f Ino, data []byte) {
 	s, good = newSite(t), newSite(t)
-	f, data = s.create("f"), noise(1, 7*blockBytes+blockBytes/2)
+	f, data = s.create("f"), noise(1, 7*content.BlockBytes+content.BlockBytes/2)
 	s.ok(s.write(f, 0, data, false))
 	good.follow(s.log, s.v.Applied())
 	return s, good, f, data
@@ -50,17 +54,17 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 		damage     func(s *site, id uint64, data []byte) error
 		first, end uint64
 	}{
-		{"flipped bit", func(s *site, id uint64, _ []byte) error { s.mem.FlipObject(id, 2*blockBytes+9, 3); return nil }, 2, 3},
-		{"truncated", func(s *site, id uint64, _ []byte) error { return s.mem.TruncateObject(id, 5*blockBytes+1) }, 5, 8},
+		{"flipped bit", func(s *site, id uint64, _ []byte) error { s.mem.FlipObject(id, 2*content.BlockBytes+9, 3); return nil }, 2, 3},
+		{"truncated", func(s *site, id uint64, _ []byte) error { return s.mem.TruncateObject(id, 5*content.BlockBytes+1) }, 5, 8},
 		{"deleted", func(s *site, id uint64, _ []byte) error { return s.mem.RemoveObject(id) }, 0, 8},
 		{"misdirected write", func(s *site, id uint64, data []byte) error {
-			return s.mem.WriteObject(id, 4*blockBytes, data[:blockBytes])
+			return s.mem.WriteObject(id, 4*content.BlockBytes, data[:content.BlockBytes])
 		}, 4, 5},
 		{"lost write", func(s *site, id uint64, data []byte) error {
-			old := bytes.Clone(data[blockBytes : 3*blockBytes])
-			copy(data[blockBytes:], noise(2, len(old)))
-			s.ok(s.write(Ino(id), blockBytes, noise(2, len(old)), false))
-			return s.mem.WriteObject(id, blockBytes, old)
+			old := bytes.Clone(data[content.BlockBytes : 3*content.BlockBytes])
+			copy(data[content.BlockBytes:], noise(2, len(old)))
+			s.ok(s.write(Ino(id), content.BlockBytes, noise(2, len(old)), false))
+			return s.mem.WriteObject(id, content.BlockBytes, old)
 		}, 1, 3},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -71,12 +75,12 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 			if got := scrubAll(t, s.v); !slices.Equal(got, want) {
 				t.Errorf("the scrub finds %v, want %v", got, want)
 			}
-			var bad *BlockError
+			var bad *filedata.BlockError
 			got, errno, err := s.read(f, 0, len(data))
-			if !bytes.Equal(got, data[:tt.first*blockBytes]) || (errno == ErrIO) != (tt.first == 0) || !errors.As(err, &bad) || !slices.Equal(bad.Damaged, want) {
+			if !bytes.Equal(got, data[:tt.first*content.BlockBytes]) || (errno == ErrIO) != (tt.first == 0) || !errors.As(err, &bad) || !slices.Equal(bad.Damaged, want) {
 				t.Fatalf("read %d bytes: %v, %v", len(got), errno, err)
 			}
-			if got, errno, _ := s.read(f, tt.first*blockBytes+7, 10); len(got) > 0 || errno != ErrIO {
+			if got, errno, _ := s.read(f, tt.first*content.BlockBytes+7, 10); len(got) > 0 || errno != ErrIO {
 				t.Errorf("read %d bytes of a damaged block: %v", len(got), errno)
 			}
 			if out := repair(t, good.v, s.v, want...); !slices.Equal(out.Lacking, want) || len(out.Written) > 0 {
@@ -92,11 +96,11 @@ func TestDamageIsFoundAndRepaired(t *testing.T) {
 
 // TestDamageIsNotLaundered changes part of a rotten block. The rest must not get a valid checksum.
 func TestDamageIsNotLaundered(t *testing.T) {
-	const last = 7 * blockBytes
+	const last = 7 * content.BlockBytes
 	for name, change := range map[string]func(s *site, f Ino) Errno{
 		"overwrite":         func(s *site, f Ino) Errno { return s.write(f, last+100, []byte("new"), false) },
-		"append":            func(s *site, f Ino) Errno { return s.write(f, last+blockBytes/2, []byte("new"), false) },
-		"append over a gap": func(s *site, f Ino) Errno { return s.write(f, last+3000, noise(2, 2*blockBytes), true) },
+		"append":            func(s *site, f Ino) Errno { return s.write(f, last+content.BlockBytes/2, []byte("new"), false) },
+		"append over a gap": func(s *site, f Ino) Errno { return s.write(f, last+3000, noise(2, 2*content.BlockBytes), true) },
 		"truncation":        func(s *site, f Ino) Errno { return s.truncate(f, last+100) },
 		"punch":             func(s *site, f Ino) Errno { return s.punch(f, last+100, 10) },
 	} {
@@ -119,13 +123,13 @@ func TestDamageIsNotLaundered(t *testing.T) {
 
 func TestWrongBlocksAreRefused(t *testing.T) {
 	s, behind, f, data := twoSites(t)
-	s.ok(s.write(f, 0, data[:blockBytes], false)) // another version with the same checksum
+	s.ok(s.write(f, 0, data[:content.BlockBytes], false)) // another version with the same checksum
 	if out := repair(t, s.v, behind.v, blocksOf(f, 0, 1)); len(out.Written) > 0 || len(out.Other) != 1 {
 		t.Errorf("another version: %+v", out)
 	}
-	_, err := behind.v.Supply([]content.Range{blocksOf(f, 1, 2)}, func(b *content.Blocks) error {
+	_, err := behind.v.Blocks.Supply([]content.Range{blocksOf(f, 1, 2)}, func(b *content.Blocks) error {
 		b.Data[0] ^= 1
-		out, err := s.v.Take(b)
+		out, err := s.v.Blocks.Take(b)
 		if len(out.Written) > 0 || len(out.Lacking) != 1 {
 			t.Errorf("damaged on the way: %+v", out)
 		}
@@ -150,9 +154,9 @@ func (s badSector) ReadObject(id uint64, off int64, buf []byte) error {
 
 func TestBadSectorSparesNeighbors(t *testing.T) {
 	s, _, f, data := twoSites(t)
-	s.v.store = badSector{s.mem, 3 * blockBytes}
-	var bad *BlockError
-	if got, _, err := s.read(f, 0, len(data)); len(got) != 3*blockBytes || !errors.As(err, &bad) || !slices.Equal(bad.Ranges(), []content.Range{blocksOf(f, 3, 4)}) || bad.Cause == nil {
+	s.v.base.Store = badSector{s.mem, 3 * content.BlockBytes}
+	var bad *filedata.BlockError
+	if got, _, err := s.read(f, 0, len(data)); len(got) != 3*content.BlockBytes || !errors.As(err, &bad) || !slices.Equal(bad.Ranges(), []content.Range{blocksOf(f, 3, 4)}) || bad.Cause == nil {
 		t.Errorf("read %d bytes: %v", len(got), err)
 	}
 }
@@ -160,11 +164,11 @@ func TestBadSectorSparesNeighbors(t *testing.T) {
 // TestReadInApplyIsDeterministic has the state depend on the results of a read of a damaged block.
 func TestReadInApplyIsDeterministic(t *testing.T) {
 	s, good, f, data := twoSites(t)
-	s.mem.FlipObject(uint64(f), blockBytes, 0)
+	s.mem.FlipObject(uint64(f), content.BlockBytes, 0)
 	failed := s.call(func(tx *Tx) {
 		n := s.inodeIn(tx, f)
-		count, eof, errno := tx.Read(n, 0, make([]byte, 2*len(data)))
-		must(t)(tx.Write(nil, n, 3*blockBytes, fmt.Append(nil, count, eof, errno)))
+		count, eof, errno := tx.Files.Read(n, 0, make([]byte, 2*len(data)))
+		must(t)(tx.Files.Write(nil, n, 3*content.BlockBytes, fmt.Append(nil, count, eof, errno)))
 	})
 	if reply := good.follow(s.log, s.v.Applied()); bytes.Equal(reply, failed) {
 		t.Error("the damaged replica gives the normal reply")
@@ -180,9 +184,9 @@ func TestReadDuringInstall(t *testing.T) {
 	s, leader, f, data := twoSites(t)
 	leader.ok(leader.write(f, 1<<20, data, false))
 	pairs := imageFor(t, leader.v, newSite(t).v)
-	cut := slices.IndexFunc(pairs, func(p pair) bool { return bytes.Equal(p.key[1:], inodeKey(f)) })
+	cut := slices.IndexFunc(pairs, func(p pair) bool { return bytes.Equal(p.key[1:], schema.InodeKey(f)) })
 	slow := &slowStore{Store: s.mem}
-	s.v.store = slow
+	s.v.base.Store = slow
 	slow.during = func() {
 		slow.during = nil
 		_ = s.v.Install(streamOf(pairs[:cut+1], false))
@@ -213,7 +217,7 @@ func adoptedPair(t *testing.T, data []byte) (h, other *harness, f Ino) {
 // seal makes one pass over the unsealed blocks of h, and applies the seals to all replicas.
 func seal(h *harness, others ...*harness) {
 	for at := []byte(nil); ; {
-		step, err := h.v.ScrubUnsealed(at)
+		step, err := h.v.Blocks.ScrubUnsealed(at)
 		check(h.t, err)
 		for _, r := range append(others, h) {
 			if step.Seals != nil {
@@ -227,12 +231,12 @@ func seal(h *harness, others ...*harness) {
 }
 
 func TestSeals(t *testing.T) {
-	data := noise(1, 300*blockBytes+100)
+	data := noise(1, 300*content.BlockBytes+100)
 	h, behind, f := adoptedPair(t, data)
-	stale, err := h.v.ScrubUnsealed(nil)
+	stale, err := h.v.Blocks.ScrubUnsealed(nil)
 	check(t, err)
-	for _, w := range []struct{ off, length int }{{blockBytes, blockBytes}, {5*blockBytes + 1, 10}, {len(data), 10}} {
-		h.do(func(tx *Tx) { must(t)(tx.Write(nil, h.inodeIn(tx, f), uint64(w.off), noise(2, w.length))) })
+	for _, w := range []struct{ off, length int }{{content.BlockBytes, content.BlockBytes}, {5*content.BlockBytes + 1, 10}, {len(data), 10}} {
+		h.do(func(tx *Tx) { must(t)(tx.Files.Write(nil, h.inodeIn(tx, f), uint64(w.off), noise(2, w.length))) })
 		data = append(data, make([]byte, max(0, w.off+w.length-len(data)))...)
 		copy(data[w.off:], noise(2, w.length))
 	}
@@ -240,16 +244,16 @@ func TestSeals(t *testing.T) {
 	h.mustApply(Entry{Kind: EntrySeal, Payload: stale.Seals})
 	installFrom(t, h.v, behind.v)
 	seal(h)
-	if step, err := h.v.ScrubUnsealed(nil); err != nil || step.Reads > 0 || !h.v.Unsealed() {
-		t.Errorf("after a pass: %+v, %v, flag %t", step, err, h.v.Unsealed())
+	if step, err := h.v.Blocks.ScrubUnsealed(nil); err != nil || step.Reads > 0 || !h.v.Blocks.Unsealed() {
+		t.Errorf("after a pass: %+v, %v, flag %t", step, err, h.v.Blocks.Unsealed())
 	}
 	h.mustApply(Entry{Kind: EntrySeal})
 	installFrom(t, h.v, behind.v)
-	if behind.digest() != h.digest() || behind.v.Missing() != blockBytes || behind.v.Unsealed() {
-		t.Errorf("after an image with the seals, %d bytes are missing and the flag is %t", behind.v.Missing(), behind.v.Unsealed())
+	if behind.digest() != h.digest() || behind.v.Blocks.Missing() != content.BlockBytes || behind.v.Blocks.Unsealed() {
+		t.Errorf("after an image with the seals, %d bytes are missing and the flag is %t", behind.v.Blocks.Missing(), behind.v.Blocks.Unsealed())
 	}
 	h.wantData(f, 0, data)
-	h.store.(*store.Mem).FlipObject(uint64(f), 299*blockBytes, 0)
+	h.store.(*store.Mem).FlipObject(uint64(f), 299*content.BlockBytes, 0)
 	if got := scrubAll(t, h.v); !slices.Equal(got, []content.Range{blocksOf(f, 299, 300)}) {
 		t.Errorf("damaged: %v", got)
 	}
@@ -258,7 +262,7 @@ func TestSeals(t *testing.T) {
 // TestLostAdoptedFile loses a host file whose blocks have no checksums, and then extends the object
 // again. The hole that this leaves must be neither served nor sealed.
 func TestLostAdoptedFile(t *testing.T) {
-	data := noise(1, 100*blockBytes)
+	data := noise(1, 100*content.BlockBytes)
 	change := func(op func(tx *Tx, n *Inode) (*Inode, Errno)) func(h, other *harness, f Ino) {
 		return func(h, other *harness, f Ino) {
 			for _, r := range []*harness{h, other} {
@@ -268,14 +272,18 @@ func TestLostAdoptedFile(t *testing.T) {
 	}
 	for name, extend := range map[string]func(h, other *harness, f Ino){
 		"repair": func(h, other *harness, f Ino) { repair(t, h.v, other.v, blocksOf(f, 90, 91)) },
-		"write":  change(func(tx *Tx, n *Inode) (*Inode, Errno) { return tx.Write(nil, n, 90*blockBytes, data[:blockBytes]) }),
+		"write": change(func(tx *Tx, n *Inode) (*Inode, Errno) {
+			return tx.Files.Write(nil, n, 90*content.BlockBytes, data[:content.BlockBytes])
+		}),
 		"truncation": change(func(tx *Tx, n *Inode) (*Inode, Errno) {
-			return tx.SetAttr(nil, n, SetAttr{Size: ptr(uint64(90 * blockBytes))}, false)
+			return tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: ptr(uint64(90 * content.BlockBytes))}, false)
 		}),
 		"image": func(h, other *harness, f Ino) {
-			other.do(func(tx *Tx) { must(t)(tx.Deallocate(nil, other.inodeIn(tx, f), 90*blockBytes, blockBytes)) })
+			other.do(func(tx *Tx) {
+				must(t)(tx.Files.Deallocate(nil, other.inodeIn(tx, f), 90*content.BlockBytes, content.BlockBytes))
+			})
 			installFrom(t, other.v, h.v)
-			check(t, h.store.TruncateObject(uint64(f), 91*blockBytes)) // as a punch does on disk
+			check(t, h.store.TruncateObject(uint64(f), 91*content.BlockBytes)) // as a punch does on disk
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -287,24 +295,27 @@ func TestLostAdoptedFile(t *testing.T) {
 			}
 			seal(h, other)
 			fill(t, h.v, other.v)
-			other.wantData(f, 0, data[:90*blockBytes])
-			h.wantData(f, 0, data[:90*blockBytes])
+			other.wantData(f, 0, data[:90*content.BlockBytes])
+			h.wantData(f, 0, data[:90*content.BlockBytes])
 		})
 	}
 }
 
 func TestCopyOfDamagedFile(t *testing.T) {
 	s, good, f, data := twoSites(t)
-	s.mem.FlipObject(uint64(f), blockBytes, 0)
+	s.mem.FlipObject(uint64(f), content.BlockBytes, 0)
 	var got []byte
 	keep := func(p *Piece) error { got = append(got, p.Data...); return nil }
 	for _, repairs := range []bool{false, true} {
 		c, err := s.v.BeginCopy(0, nil)
 		check(t, err)
 		if repairs {
-			c.Repair = func(_ context.Context, e *BlockError) error { repair(t, s.v, good.v, e.Ranges()...); return nil }
+			c.Repair = func(_ context.Context, e *filedata.BlockError) error {
+				repair(t, s.v, good.v, e.Ranges()...)
+				return nil
+			}
 		}
-		var bad *BlockError
+		var bad *filedata.BlockError
 		if err := c.Objects(t.Context(), keep); repairs && (err != nil || !bytes.HasPrefix(got, data)) || !repairs && (!errors.As(err, &bad) || got != nil) {
 			t.Errorf("with repairs %t: %d bytes, %v", repairs, len(got), err)
 		}
@@ -315,7 +326,7 @@ func TestCopyOfDamagedFile(t *testing.T) {
 func TestIncrementalCopyOfBlocks(t *testing.T) {
 	s := newSite(t)
 	f := s.create("f")
-	s.ok(s.write(f, 0, noise(1, 200*blockBytes), true))
+	s.ok(s.write(f, 0, noise(1, 200*content.BlockBytes), true))
 	pieces := func(since uint64) (all []Piece) {
 		c, err := s.v.BeginCopy(since, nil)
 		check(t, err)
@@ -329,25 +340,25 @@ func TestIncrementalCopyOfBlocks(t *testing.T) {
 		return all
 	}
 	full, since := pieces(0), s.v.Applied()
-	s.ok(s.write(f, 70*blockBytes, noise(2, blockBytes), false))
+	s.ok(s.write(f, 70*content.BlockBytes, noise(2, content.BlockBytes), false))
 	s.ok(s.write(f, 10, []byte("patch"), false))
-	s.ok(s.punch(f, 100*blockBytes, 50*blockBytes))
-	s.ok(s.allocate(f, 300*blockBytes, blockBytes))
+	s.ok(s.punch(f, 100*content.BlockBytes, 50*content.BlockBytes))
+	s.ok(s.allocate(f, 300*content.BlockBytes, content.BlockBytes))
 	next := pieces(since)
-	if p := next[0]; p.Kind != PieceData || p.Off != 70*blockBytes || len(p.Data) != blockBytes || next[1].Kind == PieceData {
+	if p := next[0]; p.Kind != PieceData || p.Off != 70*content.BlockBytes || len(p.Data) != content.BlockBytes || next[1].Kind == PieceData {
 		t.Fatalf("the copy starts with %d bytes at %d, and a piece of kind %d", len(p.Data), p.Off, next[1].Kind)
 	}
 	wrong := slices.Clone(next)
-	wrong[0].Data = noise(3, blockBytes)
+	wrong[0].Data = noise(3, content.BlockBytes)
 	for _, tt := range []struct {
 		name       string
 		full, next []Piece
 		want       error
 	}{
 		{"whole", full, next, nil},
-		{"missing data", full[1:], next, ErrBadStructure},
-		{"old data", full, next[1:], ErrBadStructure},
-		{"wrong data", full, wrong, ErrBadStructure},
+		{"missing data", full[1:], next, audit.ErrBadStructure},
+		{"old data", full, next[1:], audit.ErrBadStructure},
+		{"wrong data", full, wrong, audit.ErrBadStructure},
 	} {
 		to := newSite(t)
 		to.mem.Mem = store.NewMem()
@@ -361,7 +372,7 @@ func TestIncrementalCopyOfBlocks(t *testing.T) {
 		if err == nil {
 			want, _, _ := s.read(f, 0, 2<<20)
 			to.wantData(f, 0, want)
-			if to.hostBytes() != 150*blockBytes || !to.mem.reserved[blockID{uint64(f), 300}] {
+			if to.hostBytes() != 150*content.BlockBytes || !to.mem.reserved[blockID{uint64(f), 300}] {
 				t.Errorf("%d bytes are stored, and %v is reserved", to.hostBytes(), to.mem.reserved)
 			}
 		}
@@ -371,10 +382,10 @@ func TestIncrementalCopyOfBlocks(t *testing.T) {
 func TestUnpackReportsDamage(t *testing.T) {
 	s := newSite(t)
 	f := s.create("f")
-	s.ok(s.write(f, 0, noise(1, 8*blockBytes), true))
+	s.ok(s.write(f, 0, noise(1, 8*content.BlockBytes), true))
 	pack, off, _ := s.packs.Locate(s.v.Applied())
 	s.sweep()
-	s.mem.FlipObject(pack|1<<63, off+2*blockBytes, 0)
+	s.mem.FlipObject(pack|1<<63, off+2*content.BlockBytes, 0)
 	if lost, err := s.v.Unpack(t.Context(), func(uint64) {}); err != nil || !slices.Equal(lost[f], []content.Range{blocksOf(f, 2, 3)}) {
 		t.Errorf("lost %v, %v", lost, err)
 	}
@@ -383,7 +394,7 @@ func TestUnpackReportsDamage(t *testing.T) {
 // TestReadersAgainstWriters reads and scrubs a file whose bytes all change with each entry, by
 // patches, writes in place and writes to packs, while checkpoints free the old places.
 func TestReadersAgainstWriters(t *testing.T) {
-	const off, size = 100, 5 * blockBytes
+	const off, size = 100, 5 * content.BlockBytes
 	s := &site{packs: &testPacks{}}
 	s.harness = &harness{t: t, store: openDisk(t, t.TempDir()), packs: s.packs}
 	s.open()
@@ -395,7 +406,7 @@ func TestReadersAgainstWriters(t *testing.T) {
 		readers.Go(func() {
 			for !stop.Load() && !t.Failed() {
 				if i == 0 {
-					if faults, err := s.v.Verify(blocksOf(f, 0, 6), content.Disk); err != nil || faults.Any() {
+					if faults, err := s.v.Blocks.Verify(blocksOf(f, 0, 6), content.Disk); err != nil || faults.Any() {
 						t.Errorf("verify: %+v, %v", faults, err)
 					}
 				} else if got, errno, err := s.read(f, off, size); errno != OK || err != nil || len(got) != size || bytes.Count(got, got[:1]) != size {
@@ -435,10 +446,10 @@ func FuzzFoldsAndSeals(f *testing.F) {
 		if fold {
 			e.Kind = EntryFold
 		}
-		if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); errors.Is(err, ErrBadEntry) {
+		if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); errors.Is(err, schema.ErrBadEntry) {
 			return
 		}
-		_, err := checkStructure(s.mem, hashName)
+		_, err := audit.Structure(s.mem, schema.HashName)
 		check(t, err)
 		wantIntact(t, s.v)
 	})

@@ -10,7 +10,9 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
 )
 
 // Restorer rebuilds a volume's state in a store from the pieces of a full Copy and of subsequent
@@ -19,7 +21,7 @@ import (
 type Restorer struct {
 	metaWriter
 	index    uint64                   // log index of the last copy that was completed with EndPart
-	unsealed bool                     // keyUnsealed has been set
+	unsealed bool                     // KeyUnsealed has been set
 	hash     func(name string) uint64 // hashes file names; tests replace it to provoke collisions
 }
 
@@ -42,12 +44,12 @@ const restoreBatchBytes = 256 << 10
 // NewRestorer starts a restore into a store that is empty or holds only the remains of another
 // restore.
 func NewRestorer(s store.Store) (*Restorer, error) {
-	valid, err := get(s, keyValid)
+	valid, err := schema.Get(s, schema.KeyValid)
 	if err != nil {
 		return nil, fmt.Errorf("restore: %w", err)
 	}
 	if len(valid) != 1 || valid[0] != 0 {
-		some, err := get(s, keyState)
+		some, err := schema.Get(s, schema.KeyState)
 		if err != nil {
 			return nil, fmt.Errorf("restore: %w", err)
 		}
@@ -55,9 +57,9 @@ func NewRestorer(s store.Store) (*Restorer, error) {
 			return nil, fmt.Errorf("%w: restore into an empty directory", ErrOccupied)
 		}
 	}
-	r := &Restorer{metaWriter: metaWriter{store: s}, hash: hashName}
+	r := &Restorer{metaWriter: metaWriter{store: s}, hash: schema.HashName}
 	r.batch.DeleteRange([]byte{0}, []byte{0xff})
-	r.batch.Set(keyValid, []byte{0})
+	r.batch.Set(schema.KeyValid, []byte{0})
 	if err := r.commit(); err != nil {
 		return nil, err
 	}
@@ -123,8 +125,8 @@ func (r *Restorer) Put(p *Piece) error {
 
 // replicatedPrefixes lists the prefixes of the keys that are the same on all replicas.
 var replicatedPrefixes = []byte{
-	prefixXattr, content.PrefixChunk, prefixClient, prefixDirent, prefixInline, content.PrefixAllocated, content.PrefixPatch,
-	prefixInode, prefixJob, prefixOrigin, prefixDataset, prefixMeta, prefixSnapshot, prefixOrphan, prefixProgram, prefixVersion, prefixChanged, prefixCounter,
+	schema.PrefixXattr, content.PrefixChunk, schema.PrefixClient, schema.PrefixDirent, schema.PrefixInline, content.PrefixAllocated, content.PrefixPatch,
+	schema.PrefixInode, schema.PrefixJob, schema.PrefixOrigin, schema.PrefixDataset, schema.PrefixMeta, schema.PrefixSnapshot, schema.PrefixOrphan, schema.PrefixProgram, schema.PrefixVersion, schema.PrefixChanged, schema.PrefixCounter,
 }
 
 func isReplicatedKey(key []byte) bool {
@@ -176,10 +178,10 @@ func (w *metaWriter) deleteRange(lo, hi []byte) error {
 
 // deleteInode deletes an inode and its records with the given prefixes.
 func (w *metaWriter) deleteInode(ino Ino, prefixes ...byte) error {
-	w.batch.Delete(inodeKey(ino))
-	w.bytes += inodeFixedBytes
+	w.batch.Delete(schema.InodeKey(ino))
+	w.bytes += schema.InodeFixedBytes
 	for _, prefix := range prefixes {
-		if err := w.deleteRange(key9(prefix, uint64(ino)), key9(prefix, uint64(ino)+1)); err != nil {
+		if err := w.deleteRange(schema.NumberKey(prefix, uint64(ino)), schema.NumberKey(prefix, uint64(ino)+1)); err != nil {
 			return err
 		}
 	}
@@ -191,11 +193,11 @@ func eachInode(s store.Store, first, end Ino, fn func(n *Inode) error) error {
 	for first < end {
 		var page []*Inode
 		var bad error
-		err := s.Scan(inodeKey(first), inodeKey(end), func(key, value []byte) bool {
+		err := s.Scan(schema.InodeKey(first), schema.InodeKey(end), func(key, value []byte) bool {
 			var n *Inode
 			if len(key) != 9 {
-				bad = badStructure("the key %.32x has %d bytes", key, len(key))
-			} else if n, bad = decodeInode(inoOfKey(key), value); bad == nil {
+				bad = audit.BadStructure("the key %.32x has %d bytes", key, len(key))
+			} else if n, bad = schema.DecodeInode(schema.InoOfKey(key), value); bad == nil {
 				page = append(page, n)
 			}
 			return bad == nil && len(page) < copyPage
@@ -223,7 +225,7 @@ func (r *Restorer) removeInodes(first Ino, count uint64) error {
 		return fmt.Errorf("%w: %d inodes from %d", ErrBadPiece, count, first)
 	}
 	return eachInode(r.store, first, first+Ino(count), func(n *Inode) error {
-		err := r.deleteInode(n.Ino, prefixXattr, prefixDirent, prefixInline, prefixVersion, content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch)
+		err := r.deleteInode(n.Ino, schema.PrefixXattr, schema.PrefixDirent, schema.PrefixInline, schema.PrefixVersion, content.PrefixChunk, content.PrefixAllocated, content.PrefixPatch)
 		return cmp.Or(err, r.commitIfFull(0))
 	})
 }
@@ -233,16 +235,16 @@ func (r *Restorer) EndPart(index uint64) error {
 	if err := r.commit(); err != nil {
 		return err
 	}
-	b, err := get(r.store, keyState)
+	b, err := schema.Get(r.store, schema.KeyState)
 	if err != nil {
 		return fmt.Errorf("restore: %w", err)
 	}
-	s, err := decodeState(b)
+	s, err := schema.DecodeState(b)
 	if err != nil {
 		return fmt.Errorf("restore: %w", err)
 	}
-	if s.applied != index || index <= r.index {
-		return fmt.Errorf("%w: the state is at entry %d, but %d was expected, and the previous part is at %d", ErrBadPiece, s.applied, index, r.index)
+	if s.Applied != index || index <= r.index {
+		return fmt.Errorf("%w: the state is at entry %d, but %d was expected, and the previous part is at %d", ErrBadPiece, s.Applied, index, r.index)
 	}
 	r.index = index
 	return nil
@@ -268,13 +270,13 @@ func (r *Restorer) Finish(ctx context.Context, cfg Config, epoch Epoch) (*Volume
 func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_ *Volume, err error) {
 	defer func() { // programs may panic on bad records, which the structure check does not cover
 		if p := recover(); p != nil {
-			err = badStructure("%v", p)
+			err = audit.BadStructure("%v", p)
 		}
 	}()
 	if r.index == 0 {
 		return nil, fmt.Errorf("%w: no part is complete", ErrBadPiece)
 	}
-	checked, err := checkStructure(r.store, r.hash)
+	checked, err := audit.Structure(r.store, r.hash)
 	if err == nil && each != nil {
 		err = r.eachFile(each)
 	}
@@ -282,10 +284,10 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 		// The protocol state is dropped without being decoded, so that a backup stays restorable
 		// when the format of that state changes.
 		r.deleteProtocolState()
-		for key, u := range checked.counters {
-			key.set(&r.batch, u)
+		for key, u := range checked.Counters {
+			key.Set(&r.batch, u)
 		}
-		err = errors.Join(r.set(keyState, checked.state.encode()), r.commit())
+		err = errors.Join(r.set(schema.KeyState, checked.State.Encode()), r.commit())
 	}
 	if err != nil {
 		return nil, fmt.Errorf("volume %s: restore: %w", cfg.Name, err)
@@ -296,7 +298,7 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 		return nil, err
 	}
 	if has := v.Version(); has > max(epoch.Version, clusterversion.Oldest) {
-		return nil, fmt.Errorf("volume %s: restore: the backup is from a newer release and needs cluster version %d, but this cluster is at %d: upgrade all nodes", v.name, has, epoch.Version)
+		return nil, fmt.Errorf("volume %s: restore: the backup is from a newer release and needs cluster version %d, but this cluster is at %d: upgrade all nodes", v.base.Name, has, epoch.Version)
 	}
 	err = v.beginEpoch(r.index, &epoch)
 	if err == nil {
@@ -306,7 +308,7 @@ func (r *Restorer) finish(cfg Config, epoch Epoch, each func(n *Inode) error) (_
 		err = v.validate(v.Applied())
 	}
 	if err != nil {
-		return nil, fmt.Errorf("volume %s: restore: %w", v.name, err)
+		return nil, fmt.Errorf("volume %s: restore: %w", v.base.Name, err)
 	}
 	return v, nil
 }

@@ -5,13 +5,16 @@ import (
 	"context"
 	"errors"
 
+	"holdfast/internal/volume/audit"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 )
 
 // eachFile calls fn for each file that has blocks.
 func (r *Restorer) eachFile(fn func(n *Inode) error) error {
-	return eachInode(r.store, 0, allInodes, func(n *Inode) error {
-		if !n.hasBlocks() {
+	return eachInode(r.store, 0, schema.AllInodes, func(n *Inode) error {
+		if !n.HasBlocks() {
 			return nil
 		}
 		return fn(n)
@@ -21,21 +24,21 @@ func (r *Restorer) eachFile(fn func(n *Inode) error) error {
 // verifyFile checks the restored data of a file against its checksums, frees the data that the
 // copies left in its holes, and reserves its allocated ranges.
 func (r *Restorer) verifyFile(ctx context.Context, n *Inode) error {
-	buf := rangeBuffers.Get().(*rangeBuffer)
-	defer rangeBuffers.Put(buf)
+	buf := filedata.RangeBuffers.Get().(*filedata.RangeBuffer)
+	defer filedata.RangeBuffers.Put(buf)
 	var t content.Txn
 	t.Begin(r.store, content.NoPacks{}, r.index, 0)
-	f := n.file()
+	f := n.File()
 	for rest := (content.Range{File: f.ID, End: content.BlocksTo(f.Size)}); rest.First < rest.End; {
 		var ranges []content.Range
 		ranges, rest.First = t.Written(rest, 0, content.MaxRangeBlocks)
 		for _, blocks := range ranges {
-			faults, err := t.Plan(blocks, false).Read(r.store, content.Cache, buf[:blocks.Blocks()*blockBytes])
+			faults, err := t.Plan(blocks, false).Read(r.store, content.Cache, buf[:blocks.Blocks()*content.BlockBytes])
 			if err := cmp.Or(t.Err(), err, faults.Cause, ctx.Err()); err != nil {
 				return err
 			}
 			if faults.Any() {
-				return badStructure("%v", &BlockError{faults})
+				return audit.BadStructure("%v", &filedata.BlockError{Faults: faults})
 			}
 		}
 	}
@@ -75,10 +78,10 @@ func (r *Restorer) adopt(n *Inode, data []DataRange) error {
 			t.Begin(r.store, content.NoPacks{}, builtIndex, 0)
 		}
 	}
-	n.setFile(&f)
+	n.SetFile(&f)
 	if !r.unsealed && f.Blocks > 0 {
 		r.unsealed = true
-		r.batch.Set(keyUnsealed, []byte{1})
+		r.batch.Set(schema.KeyUnsealed, []byte{1})
 	}
 	return publish()
 }
@@ -87,19 +90,19 @@ func (r *Restorer) adopt(n *Inode, data []DataRange) error {
 // applied meanwhile.
 func (v *Volume) removeStrayObjects() error {
 	var failed error
-	err := v.store.ListObjects(func(id uint64) bool {
+	err := v.base.Store.ListObjects(func(id uint64) bool {
 		var used bool
 		if pack, ok := content.IsPack(id); ok {
 			var t content.Txn
-			t.Begin(v.store, v.packs, 0, 0)
+			t.Begin(v.base.Store, v.base.Packs, 0, 0)
 			used, failed = t.UsesPack(pack), t.Err()
 		} else {
 			var n *Inode
-			n, failed = loadInode(v.store, Ino(id))
-			used = n != nil && n.hasBlocks()
+			n, failed = schema.LoadInode(v.base.Store, Ino(id))
+			used = n != nil && n.HasBlocks()
 		}
 		if failed == nil && !used {
-			failed = v.store.RemoveObject(id)
+			failed = v.base.Store.RemoveObject(id)
 		}
 		return failed == nil
 	})

@@ -3,6 +3,8 @@ package volume
 import (
 	"cmp"
 	"slices"
+
+	"holdfast/internal/volume/schema"
 )
 
 // Scope is the set of export IDs, at most two, that a call refers to. Unused slots are 0.
@@ -60,11 +62,11 @@ type Target struct {
 
 // TargetOf returns the Target of a file handle, without verifying the seal.
 func TargetOf(handle []byte) Target {
-	ino, ok := HandleInode(handle)
+	ino, ok := schema.HandleInode(handle)
 	if !ok {
 		return Target{}
 	}
-	export, _ := HandleExport(handle)
+	export, _ := schema.HandleExport(handle)
 	return Target{Export: export, Ino: ino}
 }
 

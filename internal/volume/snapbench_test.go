@@ -9,6 +9,11 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store/diskstore"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/transfer"
 )
 
 // diskSite is a site on a disk store, which keeps no log.
@@ -24,14 +29,14 @@ func newDiskSite(b *testing.B, build func(vb *Builder) []DirEntry) diskSite {
 	entries := build(vb)
 	root := &Inode{Ino: RootIno, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno, Entries: uint64(len(entries))}
 	for _, e := range entries {
-		root.Nlink += uint32(bit(e.Type == TypeDir))
+		root.Nlink += uint32(schema.Bit(e.Type == TypeDir))
 	}
 	check(b, vb.Put(root, nil, nil))
 	check(b, vb.PutNames(RootIno, entries))
 	_, err = vb.Finish(Config{})
 	check(b, err)
 	d := diskSite{newHarness(b, s)}
-	d.apply(EntryExports, EncodeExports([]ExportSpec{{Path: "/"}}))
+	d.apply(EntryExports, schema.EncodeExports([]ExportSpec{{Path: "/"}}))
 	return d
 }
 
@@ -46,7 +51,7 @@ func (d diskSite) apply(kind EntryKind, payload []byte) time.Duration {
 }
 
 func (d diskSite) snapshot(name string) time.Duration {
-	return d.apply(EntryDataset, (&Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named(name)}}).Encode())
+	return d.apply(EntryDataset, (&dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named(name)}}).Encode())
 }
 
 // settle does all background work, and reports how long it and its longest step took.
@@ -69,15 +74,17 @@ func BenchmarkManySnapshots(b *testing.B) {
 		var ino Ino
 		data := noise(1, 1<<20)
 		write := func(block uint64, data []byte) {
-			d.do(func(tx *Tx) { must(b)(tx.Write(nil, d.inodeIn(tx, ino), block*blockBytes, data)) })
+			d.do(func(tx *Tx) { must(b)(tx.Files.Write(nil, d.inodeIn(tx, ino), block*content.BlockBytes, data)) })
 		}
-		d.do(func(tx *Tx) { ino = must(b)(tx.Create(nil, d.inodeIn(tx, RootIno), "f", TypeFile, CreateAttr{})).Ino })
+		d.do(func(tx *Tx) {
+			ino = must(b)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), "f", TypeFile, namespace.CreateAttr{})).Ino
+		})
 		for block := uint64(0); block < blocks; block += 256 {
 			write(block, data)
 		}
 		for i := range 1000 {
 			for range 8 {
-				write(rnd.Uint64N(blocks), data[:blockBytes])
+				write(rnd.Uint64N(blocks), data[:content.BlockBytes])
 			}
 			if i < snapshots {
 				d.snapshot(fmt.Sprint("s", i))
@@ -86,7 +93,7 @@ func BenchmarkManySnapshots(b *testing.B) {
 		read := func(path string, size uint64) func() {
 			return func() {
 				d.v.View(func(tx *Tx) {
-					_, _, errno := tx.Read(must(b)(lookupPath(tx, path)), rnd.Uint64N(blocks*blockBytes/size)*size, data[:size])
+					_, _, errno := tx.Files.Read(must(b)(lookupPath(tx, path)), rnd.Uint64N(blocks*content.BlockBytes/size)*size, data[:size])
 					must(b)(nil, errno)
 				})
 			}
@@ -96,14 +103,14 @@ func BenchmarkManySnapshots(b *testing.B) {
 			name string
 			run  func()
 		}{
-			{"read-4KiB", read("/f", blockBytes)},
+			{"read-4KiB", read("/f", content.BlockBytes)},
 			{"read-1MiB", read("/f", 1<<20)},
 			{"read-1MiB-oldest", read("/.snapshot/s0/f", 1<<20)},
-			{"write-4KiB", func() { write(rnd.Uint64N(blocks), data[:blockBytes]) }},
+			{"write-4KiB", func() { write(rnd.Uint64N(blocks), data[:content.BlockBytes]) }},
 			{"create", func() {
 				files++
 				d.do(func(tx *Tx) {
-					must(b)(tx.Create(nil, d.inodeIn(tx, RootIno), fmt.Sprint(files), TypeFile, CreateAttr{}))
+					must(b)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), fmt.Sprint(files), TypeFile, namespace.CreateAttr{}))
 				})
 			}},
 		} {
@@ -133,21 +140,21 @@ func BenchmarkLargeFile(b *testing.B) {
 		d.snapshot("s")
 		before, _ := d.v.Usage()
 		d.do(func(tx *Tx) {
-			must(b)(tx.Write(nil, must(b)(lookupPath(tx, "/f")), 5e9/blockBytes*blockBytes, noise(1, blockBytes)))
+			must(b)(tx.Files.Write(nil, must(b)(lookupPath(tx, "/f")), 5e9/content.BlockBytes*content.BlockBytes, noise(1, content.BlockBytes)))
 		})
 		after, _ := d.v.Usage()
 		b.ReportMetric(float64(after-before), "overwrite-bytes")
 		began := time.Now()
 		d.do(func(tx *Tx) {
-			dst := must(b)(tx.Create(nil, d.inodeIn(tx, RootIno), "copy", TypeFile, CreateAttr{}))
-			_, _, errno := tx.CloneRange(nil, dst, 0, must(b)(lookupPath(tx, "/f")), 0, 0, false)
+			dst := must(b)(tx.Tree.Create(nil, d.inodeIn(tx, RootIno), "copy", TypeFile, namespace.CreateAttr{}))
+			_, _, errno := tx.Files.CloneRange(nil, dst, 0, must(b)(lookupPath(tx, "/f")), 0, 0, false)
 			must(b)(nil, errno)
 		})
 		b.ReportMetric(time.Since(began).Seconds()*1e3, "clone-ms")
 		for _, name := range []string{"f", "copy"} {
-			d.do(func(tx *Tx) { must(b)(nil, tx.Remove(nil, d.inodeIn(tx, RootIno), name, RemoveAny)) })
+			d.do(func(tx *Tx) { must(b)(nil, tx.Tree.Remove(nil, d.inodeIn(tx, RootIno), name, namespace.RemoveAny)) })
 		}
-		d.apply(EntryDataset, (&Command{DeleteSnapshot: &DeleteSnapshot{"/", "s"}}).Encode())
+		d.apply(EntryDataset, (&dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/", Name: "s"}}).Encode())
 		d.settle(b, "free")
 	}
 }
@@ -174,26 +181,26 @@ func BenchmarkMillionFiles(b *testing.B) {
 		b.ReportMetric(d.snapshot("a").Seconds()*1e3, "snapshot-ms")
 		for i := range 10 {
 			d.do(func(tx *Tx) {
-				must(b)(tx.Write(nil, must(b)(lookupPath(tx, fmt.Sprint("/", i*99, "/7"))), 0, []byte("x")))
+				must(b)(tx.Files.Write(nil, must(b)(lookupPath(tx, fmt.Sprint("/", i*99, "/7"))), 0, []byte("x")))
 			})
 		}
 		d.snapshot("b")
 		began := time.Now()
-		check(b, d.v.Send(context.Background(), SendOptions{Path: "/", Base: named("a").ID, Target: named("b").ID}, func([]Change, []byte) error { return nil }))
+		check(b, d.v.Send(context.Background(), transfer.SendOptions{Path: "/", Base: named("a").ID, Target: named("b").ID}, func([]transfer.Change, []byte) error { return nil }))
 		b.ReportMetric(time.Since(began).Seconds()*1e3, "send-10-ms")
 
 		for i := range dirs * files / 50 {
 			d.do(func(tx *Tx) {
 				dir := must(b)(lookupPath(tx, fmt.Sprint("/", i*50/files)))
 				for j := range 50 {
-					must(b)(nil, tx.Remove(nil, dir, fmt.Sprint(i*50%files+j), RemoveAny))
+					must(b)(nil, tx.Tree.Remove(nil, dir, fmt.Sprint(i*50%files+j), namespace.RemoveAny))
 				}
 			})
 		}
-		d.apply(EntryDataset, (&Command{Clone: &Clone{"/", "b", "/clone", "c"}}).Encode())
+		d.apply(EntryDataset, (&dataset.Command{Clone: &dataset.Clone{Path: "/", Name: "b", To: "/clone", ID: "c"}}).Encode())
 		d.settle(b, "clone")
 		for _, name := range []string{"a", "b"} {
-			d.apply(EntryDataset, (&Command{DeleteSnapshot: &DeleteSnapshot{"/", name}}).Encode())
+			d.apply(EntryDataset, (&dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/", Name: name}}).Encode())
 		}
 		d.settle(b, "delete")
 	}

@@ -17,11 +17,17 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/rpc/rpctest"
 )
 
 // exec applies a command.
-func (s *site) exec(c Command) error {
+func (s *site) exec(c dataset.Command) error {
 	s.t.Helper()
 	return s.execEntry(EntryDataset, c.Encode())
 }
@@ -43,7 +49,7 @@ func (s *site) patiently(kind EntryKind, payload []byte) error {
 }
 
 // run applies a command that must succeed.
-func (s *site) run(c Command) {
+func (s *site) run(c dataset.Command) {
 	s.t.Helper()
 	check(s.t, s.patiently(EntryDataset, c.Encode()))
 }
@@ -74,14 +80,14 @@ func (s *site) export(paths ...string) {
 }
 
 func (s *site) exportSpecs(specs ...ExportSpec) {
-	s.propose(Entry{Kind: EntryExports, Payload: EncodeExports(specs), Random: s.random + uint64(len(s.log))}, nil)
+	s.propose(Entry{Kind: EntryExports, Payload: schema.EncodeExports(specs), Random: s.random + uint64(len(s.log))}, nil)
 }
 
 func named(name string) SnapshotSpec { return SnapshotSpec{Name: name, ID: "id-" + name} }
 
 func (s *site) snapshot(path, name string) {
 	s.t.Helper()
-	s.run(Command{CreateSnapshot: &CreateSnapshot{Paths: []string{path}, SnapshotSpec: named(name)}})
+	s.run(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{path}, SnapshotSpec: named(name)}})
 }
 
 // lookupPath looks up a path as a client would, with a new handle at each step.
@@ -89,7 +95,7 @@ func lookupPath(tx *Tx, p string) (*Inode, Errno) {
 	n, errno := tx.Inode(RootIno, 0)
 	for name := range strings.SplitSeq(p, "/") {
 		if errno == OK && name != "" {
-			if n, errno = tx.Lookup(nil, n, name); errno == OK {
+			if n, errno = tx.Tree.Lookup(nil, n, name); errno == OK {
 				n, errno = tx.Inode(n.Ino, n.Gen)
 			}
 		}
@@ -129,21 +135,21 @@ func (h *harness) list(top string) map[string]listed {
 	var walk func(tx *Tx, p string, n *Inode)
 	walk = func(tx *Tx, p string, n *Inode) {
 		l := listed{Type: n.Type, Mode: n.Mode, UID: n.UID, Size: n.Size, Mtime: n.Mtime, Ctime: n.Ctime, Used: n.Used, Links: n.Nlink, ACL: n.ACL, DefaultACL: n.DefaultACL}
-		value, _ := tx.Xattr(nil, n, "x")
+		value, _ := tx.Tree.Xattr(nil, n, "x")
 		switch l.Xattr = string(value); n.Type {
 		case TypeFile:
 			data := bytes.Repeat([]byte{0xee}, int(n.Size))
-			if count, _, errno := tx.Read(n, 0, data); errno != OK || count != len(data) {
-				h.t.Fatalf("at %d: read %s%s: %d bytes, %v, %v", tx.index, top, p, count, errno, tx.failure())
+			if count, _, errno := tx.Files.Read(n, 0, data); errno != OK || count != len(data) {
+				h.t.Fatalf("at %d: read %s%s: %d bytes, %v, %v", tx.meta.Index, top, p, count, errno, tx.Files.Failure())
 			}
 			l.Sum = crc32.ChecksumIEEE(data)
 			for off := uint64(0); off < n.Size; { // whatever SEEK skips must be zero
-				hole, _, _ := tx.Seek(n, off, true)
+				hole, _, _ := tx.Files.Seek(n, off, true)
 				if off = n.Size; hole < n.Size {
-					off, _, _ = tx.Seek(n, hole, false)
+					off, _, _ = tx.Files.Seek(n, hole, false)
 				}
 				if slices.Max(append(data[hole:off:off], 0)) != 0 || off == hole && off < n.Size {
-					h.t.Fatalf("at %d: %s%s has data in the hole from %d to %d", tx.index, top, p, hole, off)
+					h.t.Fatalf("at %d: %s%s has data in the hole from %d to %d", tx.meta.Index, top, p, hole, off)
 				}
 			}
 		case TypeSymlink:
@@ -154,19 +160,19 @@ func (h *harness) list(top string) map[string]listed {
 			for eof, cookie := false, uint64(0); !eof; {
 				room := 3
 				var errno Errno
-				if eof, errno = tx.ReadDir(n, cookie, func(e DirEntry) bool {
+				if eof, errno = tx.Tree.ReadDir(n, cookie, func(e DirEntry) bool {
 					if room--; room >= 0 {
 						entries, cookie = append(entries, e), e.Cookie
 					}
 					return room >= 0
 				}); errno != OK {
-					h.t.Fatalf("at %d: list %s%s: %v", tx.index, top, p, errno)
+					h.t.Fatalf("at %d: list %s%s: %v", tx.meta.Index, top, p, errno)
 				}
 			}
 			for _, e := range entries {
 				child := must(h.t)(tx.Inode(e.Ino, e.Gen))
-				if found := must(h.t)(tx.Lookup(nil, n, e.Name)); found.Ino != child.Ino || found.Gen != child.Gen {
-					h.t.Fatalf("at %d: %s%s/%s is listed as %x, and found as %x", tx.index, top, p, e.Name, child.Ino, found.Ino)
+				if found := must(h.t)(tx.Tree.Lookup(nil, n, e.Name)); found.Ino != child.Ino || found.Gen != child.Gen {
+					h.t.Fatalf("at %d: %s%s/%s is listed as %x, and found as %x", tx.meta.Index, top, p, e.Name, child.Ino, found.Ino)
 				}
 				walk(tx, p+"/"+e.Name, child)
 			}
@@ -275,8 +281,8 @@ func (m *snapshotModel) name(prefix string) string {
 
 // tune makes jobs stop at odd places, walks lose their outer levels, and names collide.
 func (m *snapshotModel) tune(s *site, records int) {
-	s.v.stepRecords, s.v.walkLevels = records, 1+records/10
-	s.v.hash = func(name string) uint64 { return hashName(name) % 5 << 20 }
+	s.v.base.StepRecords, s.v.base.WalkLevels = records, 1+records/10
+	s.v.base.Hash = func(name string) uint64 { return schema.HashName(name) % 5 << 20 }
 }
 
 func (m *snapshotModel) exportAll() {
@@ -314,9 +320,9 @@ func (m *snapshotModel) must(p string, op func(tx *Tx, n *Inode) Errno) {
 }
 
 func (m *snapshotModel) offset() uint64 {
-	at := m.rnd.Uint64N(pick(m.rnd, []uint64{3, 12, 12, 160}) * blockBytes)
+	at := m.rnd.Uint64N(pick(m.rnd, []uint64{3, 12, 12, 160}) * content.BlockBytes)
 	if m.rnd.IntN(2) == 0 {
-		return at / blockBytes * blockBytes
+		return at / content.BlockBytes * content.BlockBytes
 	}
 	return at
 }
@@ -334,7 +340,7 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 	switch k := m.rnd.IntN(100); {
 	case k < 45:
 		data := noise(m.rnd.Uint64(), int(length))
-		e := Entry{Kind: EntryCall, Call: rpctest.MustParse(record(harnessProg, 1, 0, data))}
+		e := Entry{Kind: EntryCall, Call: rpctest.MustParse(callRecord(harnessProg, 1, 0, data))}
 		if k < 20 {
 			e.Bulk = BulkOf(e.Call.Args, e.Call.Args, off)
 		}
@@ -342,7 +348,7 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 			m.propose(e, func(tx *Tx) {
 				var n *Inode
 				if n, errno = lookupPath(tx, full); errno == OK {
-					_, errno = tx.Write(nil, n, off, tx.entry[len(tx.entry)-len(data):])
+					_, errno = tx.Files.Write(nil, n, off, tx.meta.Entry[len(tx.meta.Entry)-len(data):])
 				}
 			})
 			return errno
@@ -350,30 +356,32 @@ func (m *snapshotModel) changeData(ds *modelDataset) {
 		f.grow(off + length)
 		copy(f.data[off:], data)
 	case k < 48: // more extents than a truncation drops at once
-		block := noise(m.rnd.Uint64(), blockBytes)
+		block := noise(m.rnd.Uint64(), content.BlockBytes)
 		m.must(full, func(tx *Tx, n *Inode) (errno Errno) {
-			for i := uint64(0); i < trimExtents+10 && errno == OK; i++ {
-				_, errno = tx.Write(nil, n, 2*i*blockBytes, block)
+			for i := uint64(0); i < filedata.TrimExtents+10 && errno == OK; i++ {
+				_, errno = tx.Files.Write(nil, n, 2*i*content.BlockBytes, block)
 			}
 			return errno
 		})
-		f.grow((2*(trimExtents+10) - 1) * blockBytes)
-		for i := range trimExtents + 10 {
-			copy(f.data[2*i*blockBytes:], block)
+		f.grow((2*(filedata.TrimExtents+10) - 1) * content.BlockBytes)
+		for i := range filedata.TrimExtents + 10 {
+			copy(f.data[2*i*content.BlockBytes:], block)
 		}
 	case k < 60:
 		size := off * uint64(min(m.rnd.IntN(3), 1))
-		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: &size}, false)) })
+		m.must(full, func(tx *Tx, n *Inode) Errno {
+			return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, false))
+		})
 		f.grow(size)
 		f.data = f.data[:size]
 	case k < 70:
-		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Deallocate(nil, n, off, length)) })
+		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Deallocate(nil, n, off, length)) })
 		clear(f.data[min(off, uint64(len(f.data))):min(off+length, uint64(len(f.data)))])
 	case k < 77:
-		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Allocate(nil, n, off, length)) })
+		m.must(full, func(tx *Tx, n *Inode) Errno { return second(tx.Files.Allocate(nil, n, off, length)) })
 		f.grow(off + length)
 	default:
-		m.cloneRange(full, f, off/blockBytes*blockBytes, length)
+		m.cloneRange(full, f, off/content.BlockBytes*content.BlockBytes, length)
 	}
 }
 
@@ -390,7 +398,7 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 		return
 	}
 	data := tree[p].data
-	off := min(m.offset(), uint64(len(data))) / blockBytes * blockBytes
+	off := min(m.offset(), uint64(len(data))) / content.BlockBytes * content.BlockBytes
 	if length = min(length, uint64(len(data))-off); m.rnd.IntN(3) == 0 {
 		dstOff, off, length = 0, 0, uint64(len(data))
 	}
@@ -402,17 +410,17 @@ func (m *snapshotModel) cloneRange(dst string, f *modelFile, dstOff, length uint
 		return m.at(dst, func(tx *Tx, n *Inode) Errno {
 			src, errno := lookupPath(tx, top+p)
 			if errno == OK {
-				_, count, errno = tx.CloneRange(nil, n, dstOff, src, off, length, true)
+				_, count, errno = tx.Files.CloneRange(nil, n, dstOff, src, off, length, true)
 			}
 			return errno
 		})
 	})
 	switch {
-	case errno == OK && count > 0 && count+blockBytes > length:
+	case errno == OK && count > 0 && count+content.BlockBytes > length:
 		part := bytes.Clone(data[off : off+count])
 		f.grow(dstOff + count)
 		copy(f.data[dstOff:], part)
-	case errno == ErrInval && tree[p] == f, errno == ErrNotSupp && length < blockBytes:
+	case errno == ErrInval && tree[p] == f, errno == ErrNotSupp && length < content.BlockBytes:
 	default:
 		m.t.Fatalf("at %d: cloned %d of %d bytes: %v", m.v.Applied(), count, length, errno)
 	}
@@ -429,7 +437,7 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 	switch k := m.rnd.IntN(100); {
 	case k < 35 && t[to] == nil && len(t) < 25:
 		f := &modelFile{typ: pick(m.rnd, []FileType{TypeFile, TypeFile, TypeFile, TypeDir, TypeDir, TypeSymlink}), mode: 0o777, uid: m.rnd.Uint32N(3)}
-		attr := CreateAttr{SetAttr: SetAttr{Mode: new(f.mode), UID: new(f.uid)}}
+		attr := namespace.CreateAttr{SetAttr: namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}}
 		if t[to] = f; f.typ == TypeSymlink {
 			attr.Target = m.name("target")
 			f.data = []byte(attr.Target)
@@ -440,20 +448,20 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 		}
 		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno {
 			if f.typ == TypeDir {
-				return second(tx.Mkdir(nil, n, name, attr.SetAttr))
+				return second(tx.Tree.Mkdir(nil, n, name, attr.SetAttr))
 			}
-			return second(tx.Create(nil, n, name, f.typ, attr))
+			return second(tx.Tree.Create(nil, n, name, f.typ, attr))
 		})
 	case k < 45 && t[to] == nil && f.typ != TypeDir:
 		t[to] = f
-		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno { return tx.Link(nil, must(m.t)(lookupPath(tx, ds.path+p)), n, name) })
+		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno { return tx.Tree.Link(nil, must(m.t)(lookupPath(tx, ds.path+p)), n, name) })
 	case k < 60 && p != "" && empty:
 		delete(t, p)
 		m.must(ds.path+path.Dir(p), func(tx *Tx, n *Inode) Errno {
-			if child, errno := tx.Lookup(nil, n, path.Base(p)); errno == OK && m.orphans && k%2 == 0 {
+			if child, errno := tx.Tree.Lookup(nil, n, path.Base(p)); errno == OK && m.orphans && k%2 == 0 {
 				m.inUse[child.Ino] = true
 			}
-			return tx.Remove(nil, n, path.Base(p), RemoveAny)
+			return tx.Tree.Remove(nil, n, path.Base(p), namespace.RemoveAny)
 		})
 	case k < 80 && p != "" && t[to] != f && !strings.HasPrefix(to, p+"/") && (t[to] == nil || t[to].typ != TypeDir && f.typ != TypeDir):
 		for q, f := range maps.Clone(t) {
@@ -463,7 +471,7 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 			}
 		}
 		m.must(ds.path+dir, func(tx *Tx, n *Inode) Errno {
-			return tx.Rename(nil, must(m.t)(lookupPath(tx, ds.path+path.Dir(p))), path.Base(p), n, name)
+			return tx.Tree.Rename(nil, must(m.t)(lookupPath(tx, ds.path+path.Dir(p))), path.Base(p), n, name)
 		})
 	case k < 88 && k%2 == 0 && f.typ != TypeSymlink:
 		if f.acl = *aclWith(m.t, f.mode, acl.Entry{Tag: acl.User, ID: m.rnd.Uint32N(99)}); m.rnd.IntN(4) == 0 {
@@ -472,16 +480,18 @@ func (m *snapshotModel) changeNames(ds *modelDataset) {
 		if f.typ == TypeDir {
 			f.defaultACL = f.acl.WithMode(m.rnd.Uint32())
 		}
-		attr := SetAttr{ACL: new(f.acl), DefaultACL: new(f.defaultACL)}
-		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, attr, false)) })
+		attr := namespace.SetAttr{ACL: new(f.acl), DefaultACL: new(f.defaultACL)}
+		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
 	case k < 88 && f.typ != TypeSymlink:
 		f.xattr = m.name("value")
 		value := []byte(f.xattr)
-		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.SetXattr(nil, n, "x", value, XattrEither)) })
+		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno {
+			return second(tx.Tree.SetXattr(nil, n, "x", value, namespace.XattrEither))
+		})
 	case k < 95:
 		f.mode, f.uid = m.rnd.Uint32N(0o777), m.rnd.Uint32N(3)
-		attr := SetAttr{Mode: new(f.mode), UID: new(f.uid)}
-		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.SetAttr(nil, n, attr, false)) })
+		attr := namespace.SetAttr{Mode: new(f.mode), UID: new(f.uid)}
+		m.must(ds.path+p, func(tx *Tx, n *Inode) Errno { return second(tx.Tree.SetAttr(nil, n, attr, false)) })
 	default:
 		m.closeAll()
 	}
@@ -492,7 +502,7 @@ func (m *snapshotModel) closeAll() {
 		clear(m.inUse)
 		m.call(func(tx *Tx) {
 			for _, ino := range open {
-				tx.ReleaseOrphan(ino)
+				tx.Tree.ReleaseOrphan(ino)
 			}
 		})
 	}
@@ -529,7 +539,7 @@ func (m *snapshotModel) administer(ds *modelDataset) {
 	switch k := m.rnd.IntN(100); {
 	case k < 8:
 		name := m.name("all")
-		m.run(Command{CreateSnapshot: &CreateSnapshot{SnapshotSpec: named(name)}})
+		m.run(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: named(name)}})
 		for _, ds := range m.datasets {
 			m.noteSnapshot(ds, name, ds.tree)
 		}
@@ -538,14 +548,14 @@ func (m *snapshotModel) administer(ds *modelDataset) {
 		m.snapshot(ds.path, name)
 		m.wantListed("a snapshot and its source", m.noteSnapshot(ds, name, ds.tree).listed, m.list(ds.path))
 	case k < 70 && s != m.mirrored:
-		m.run(Command{DeleteSnapshot: &DeleteSnapshot{ds.path, s.name}})
+		m.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: ds.path, Name: s.name}})
 		ds.snapshots = slices.DeleteFunc(ds.snapshots, func(o *modelSnapshot) bool { return o == s })
 	case k < 80:
 		undo := named(m.name("undo"))
 		if k%2 == 0 {
 			undo.Name = ""
 		}
-		m.run(Command{Rollback: &Rollback{ds.path, s.name, undo}})
+		m.run(dataset.Command{Rollback: &dataset.Rollback{Path: ds.path, Name: s.name, Undo: undo}})
 		if m.await(ds.path); undo.Name != "" {
 			m.noteSnapshot(ds, undo.Name, ds.tree)
 		}
@@ -553,7 +563,7 @@ func (m *snapshotModel) administer(ds *modelDataset) {
 		m.wantListed("after a rollback", plain(m.list(ds.path), true), plain(s.listed, true))
 	case k < 86 && len(m.datasets) < 4:
 		clone := &modelDataset{path: m.name("/clone"), tree: s.tree.clone()}
-		m.run(Command{Clone: &Clone{ds.path, s.name, clone.path, clone.path}})
+		m.run(dataset.Command{Clone: &dataset.Clone{Path: ds.path, Name: s.name, To: clone.path, ID: clone.path}})
 		m.datasets = append(m.datasets, clone)
 		m.exportAll()
 		m.await(clone.path)
@@ -568,16 +578,16 @@ func (m *snapshotModel) administer(ds *modelDataset) {
 func (m *snapshotModel) destroy(ds *modelDataset) {
 	m.datasets = slices.DeleteFunc(m.datasets, func(o *modelDataset) bool { return o == ds })
 	m.exportAll()
-	m.run(Command{Destroy: &Destroy{Path: ds.path}})
+	m.run(dataset.Command{Destroy: &dataset.Destroy{Path: ds.path}})
 }
 
 var errInterrupted = errors.New("interrupted")
 
 // send transfers the changes between two snapshots in batches of at most size changes. It stops, or
 // resumes, after each batch for which interrupt says so.
-func send(from *site, o SendOptions, to *site, path, id string, interrupt func() bool) error {
-	return from.v.Send(context.Background(), o, func(changes []Change, cursor []byte) error {
-		b := Batch{Path: path, Transfer: id, After: o.Cursor, Cursor: cursor, Changes: changes}
+func send(from *site, o transfer.SendOptions, to *site, path, id string, interrupt func() bool) error {
+	return from.v.Send(context.Background(), o, func(changes []transfer.Change, cursor []byte) error {
+		b := transfer.Batch{Path: path, Transfer: id, After: o.Cursor, Cursor: cursor, Changes: changes}
 		if err := to.patiently(EntryReceive, b.Encode()); err != nil {
 			return err
 		}
@@ -597,13 +607,13 @@ func (s *site) cursor(path string) []byte {
 // transfer brings the mirror to a snapshot, which may be older than its present one.
 func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
 	to, id := m.mirror, m.name("transfer")
-	o := SendOptions{Path: ds.path, Target: named(s.name).ID}
-	begin := BeginTransfer{Path: "/copy", ID: id, Mirror: true}
+	o := transfer.SendOptions{Path: ds.path, Target: named(s.name).ID}
+	begin := dataset.BeginTransfer{Path: "/copy", ID: id, Mirror: true}
 	if m.mirrored != nil {
 		d, _ := to.v.Dataset("/copy")
 		o.Base, begin.Base = named(m.mirrored.name).ID, d.Matches
 	}
-	to.run(Command{BeginTransfer: &begin})
+	to.run(dataset.Command{BeginTransfer: &begin})
 	before := to.list("/copy")
 	for {
 		err := send(m.site, o, to, "/copy", id, func() bool { return m.rnd.IntN(2) == 0 })
@@ -616,13 +626,13 @@ func (m *snapshotModel) transfer(ds *modelDataset, s *modelSnapshot) {
 			return // the next transfer abandons this one
 		}
 	}
-	to.run(Command{FinishTransfer: &FinishTransfer{"/copy", id, to.cursor("/copy"), new(named(id))}})
+	to.run(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/copy", ID: id, Cursor: to.cursor("/copy"), Snapshot: new(named(id))}})
 	to.await("/copy")
 	to.wantListed("a mirror", plain(to.list("/copy"), true), plain(s.listed, true))
 	snapshots, err := to.v.Snapshots("/copy")
 	check(m.t, err)
 	if m.mirrored = s; len(snapshots) > 2 {
-		to.run(Command{DeleteSnapshot: &DeleteSnapshot{"/copy", pick(m.rnd, snapshots[:len(snapshots)-1]).Name}})
+		to.run(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/copy", Name: pick(m.rnd, snapshots[:len(snapshots)-1]).Name}})
 	}
 }
 
@@ -665,12 +675,12 @@ func (s *site) wantNoLeak() {
 	s.settle()
 	s.sweep()
 	check(s.t, s.v.Audit())
-	if used, _ := s.v.Usage(); used != inodeCost {
+	if used, _ := s.v.Usage(); used != schema.InodeCost {
 		s.t.Errorf("%d bytes are used by an empty volume", used)
 	}
 	check(s.t, s.mem.ListObjects(func(id uint64) bool { s.t.Errorf("object %x is left", id); return true }))
 	check(s.t, s.mem.Scan([]byte{0}, []byte{0xff}, func(key, _ []byte) bool {
-		if !strings.ContainsRune("emux", rune(key[0])) && (key[0] != prefixInode && key[0] != prefixCounter || inoOfKey(key) != RootIno) {
+		if !strings.ContainsRune("emux", rune(key[0])) && (key[0] != schema.PrefixInode && key[0] != schema.PrefixCounter || schema.InoOfKey(key) != RootIno) {
 			s.t.Errorf("record %c %x is left", key[0], key[1:])
 		}
 		return true

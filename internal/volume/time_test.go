@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
 )
 
 // TestTimes applies entries stamped by skewed clocks and by a stepped clock.
@@ -30,15 +31,15 @@ func TestTimes(t *testing.T) {
 			h := newHarness(t, store.NewMem())
 			root := h.root()
 			h.now = at - 3*sec
-			h.do(func(tx *Tx) { must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+			h.do(func(tx *Tx) { must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 			for i, now := range test.stamped {
 				h.now = now - sec // do adds it
 				h.do(func(tx *Tx) {
-					f := must(t)(tx.Lookup(nil, root, "f"))
-					must(t)(tx.Write(nil, f, 0, []byte("x")))
+					f := must(t)(tx.Tree.Lookup(nil, root, "f"))
+					must(t)(tx.Files.Write(nil, f, 0, []byte("x")))
 				})
 				h.v.View(func(tx *Tx) {
-					f := must(t)(tx.Lookup(nil, root, "f"))
+					f := must(t)(tx.Tree.Lookup(nil, root, "f"))
 					if f.Mtime != test.becomes[i] || f.Ctime != test.becomes[i] {
 						t.Errorf("entry %d, of %d: modified at %+d, changed at %+d, want %+d (to the first)", i, now-at, f.Mtime-at, f.Ctime-at, test.becomes[i]-at)
 					}

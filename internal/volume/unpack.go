@@ -7,6 +7,8 @@ import (
 	"slices"
 
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
 )
 
 // unpackStep is the amount of data that Unpack copies before it frees the originals.
@@ -18,11 +20,11 @@ const unpackStep = 16 << 20
 //
 // Nothing else may change the volume meanwhile. Unpack can be repeated after a crash.
 func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost map[Ino][]content.Range, err error) {
-	u := unpacker{v: v, lost: map[Ino][]content.Range{}, buf: new(rangeBuffer)}
+	u := unpacker{v: v, lost: map[Ino][]content.Range{}, buf: new(filedata.RangeBuffer)}
 	// Replaying the log would write to the old places.
 	if _, err = v.Checkpoint(ctx); err == nil {
-		err = eachInode(v.store, 0, allInodes, func(n *Inode) error {
-			if !n.hasBlocks() {
+		err = eachInode(v.base.Store, 0, schema.AllInodes, func(n *Inode) error {
+			if !n.HasBlocks() {
 				return nil
 			}
 			return u.file(ctx, n, progress)
@@ -32,28 +34,28 @@ func (v *Volume) Unpack(ctx context.Context, progress func(bytes uint64)) (lost 
 		err = u.free(ctx)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("volume %s: gather the file data: %w", v.name, err)
+		return nil, fmt.Errorf("volume %s: gather the file data: %w", v.base.Name, err)
 	}
 	return u.lost, nil
 }
 
 type unpacker struct {
 	v        *Volume
-	buf      *rangeBuffer
+	buf      *filedata.RangeBuffer
 	lost     map[Ino][]content.Range
 	copied   []content.Range // since the last call of free
 	verified uint64
 }
 
 func (u *unpacker) file(ctx context.Context, n *Inode, progress func(bytes uint64)) error {
-	v, f := u.v, n.file()
+	v, f := u.v, n.File()
 	for rest := (content.Range{File: f.ID, End: content.BlocksTo(f.Size)}); rest.First < rest.End; {
 		var ranges []content.Range
-		if err := v.viewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, 0, content.MaxRangeBlocks) }); err != nil {
+		if err := v.Blocks.ViewBlocks(func(t *content.Txn) { ranges, rest.First = t.Written(rest, 0, content.MaxRangeBlocks) }); err != nil {
 			return err
 		}
 		for _, r := range ranges {
-			plan, faults, err := v.readBlocks(r, content.Cache, u.buf[:])
+			plan, faults, err := v.Blocks.ReadBlocks(r, content.Cache, u.buf[:])
 			if err := cmp.Or(err, ctx.Err()); err != nil {
 				return err
 			}
@@ -61,42 +63,38 @@ func (u *unpacker) file(ctx context.Context, n *Inode, progress func(bytes uint6
 				u.lost[n.Ino] = slices.Concat(u.lost[n.Ino], faults.Damaged, faults.Missing)
 			}
 			ops, copied := plan.CopyHome(u.buf[:], &faults)
-			if u.copied, err = append(u.copied, copied...), content.Apply(ops, v.store, v.packs); err == nil && content.Bytes(u.copied) >= unpackStep {
+			if u.copied, err = append(u.copied, copied...), content.Apply(ops, v.base.Store, v.base.Packs); err == nil && content.Bytes(u.copied) >= unpackStep {
 				err = u.free(ctx)
 			}
 			if err != nil {
 				return err
 			}
-			u.verified += r.Blocks() * blockBytes
+			u.verified += r.Blocks() * content.BlockBytes
 			progress(u.verified)
 		}
 	}
 	var ops []content.Op
-	if err := v.viewBlocks(func(t *content.Txn) { t.Trim(&f); ops = t.Ops }); err != nil {
+	if err := v.Blocks.ViewBlocks(func(t *content.Txn) { t.Trim(&f); ops = t.Ops }); err != nil {
 		return err
 	}
-	return content.Apply(ops, v.store, v.packs)
+	return content.Apply(ops, v.base.Store, v.base.Packs)
 }
 
 // free frees the originals of the blocks that have been copied.
 func (u *unpacker) free(ctx context.Context) error {
 	v := u.v
-	if err := v.store.SyncObjects(ctx); err != nil {
+	if err := v.base.Store.SyncObjects(ctx); err != nil {
 		return err
 	}
-	v.applyMu.Lock()
-	err := v.changeLocal(func(t *content.Txn) {
+	v.base.ApplyMu.Lock()
+	err := v.Blocks.ChangeLocal(func(t *content.Txn) {
 		for _, r := range u.copied {
 			t.MovedHome(r)
 		}
 	})
-	v.applyMu.Unlock()
+	v.base.ApplyMu.Unlock()
 	if u.copied = nil; err == nil {
 		_, err = v.Checkpoint(ctx)
 	}
 	return err
 }
-
-// Plain reports whether the object with the number of n is a copy of the file after Unpack.
-// Otherwise n is inline, or shares or has shared blocks, and must be read with Tx.Read.
-func (n *Inode) Plain() bool { return n.hasBlocks() && !n.mapped && n.view == nil }

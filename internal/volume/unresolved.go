@@ -40,7 +40,7 @@ func (d *UnresolvedRule) Affects(req *Request, now Rule, writes bool) bool {
 		return true
 	}
 	a, b := req.Cred(now), req.Cred(then)
-	return a.noSnapshotDir != b.noSnapshotDir || a.UID != b.UID || a.GID != b.GID || !slices.Equal(a.Groups, b.Groups)
+	return a.NoSnapshotDir != b.NoSnapshotDir || a.UID != b.UID || a.GID != b.GID || !slices.Equal(a.Groups, b.Groups)
 }
 
 // Has reports whether an export is in s.

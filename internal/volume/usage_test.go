@@ -6,6 +6,9 @@ import (
 
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 )
 
 // checkUsage compares the usage in the state with the cost of its inodes. tx must have no pending
@@ -13,10 +16,10 @@ import (
 func checkUsage(t *testing.T, tx *Tx) {
 	t.Helper()
 	want := uint64(0)
-	if err := scanInodes(tx.store, func(n *Inode) error { want += n.cost(); return nil }); err != nil {
+	if err := scanInodes(tx.meta.Store, func(n *Inode) error { want += n.Cost(); return nil }); err != nil {
 		t.Fatal(err)
 	}
-	if got := tx.v.state.used; got != want {
+	if got := tx.v.base.State.Used; got != want {
 		t.Fatalf("%d bytes are used, want %d", got, want)
 	}
 }
@@ -41,31 +44,34 @@ func TestLimit(t *testing.T) {
 	root := h.root()
 	var small, large, sparse *Inode
 	h.do(func(tx *Tx) {
-		small = must(t)(tx.Create(nil, root, "small", TypeFile, CreateAttr{}))
-		small = must(t)(tx.Write(nil, small, 0, make([]byte, 500)))
-		large = must(t)(tx.Create(nil, root, "large", TypeFile, CreateAttr{}))
-		large = must(t)(tx.Write(nil, large, 0, make([]byte, 64<<10)))
-		sparse = must(t)(tx.Create(nil, root, "sparse", TypeFile, CreateAttr{}))
-		sparse = must(t)(tx.Write(nil, sparse, 1<<30, make([]byte, 4096)))
+		small = must(t)(tx.Tree.Create(nil, root, "small", TypeFile, namespace.CreateAttr{}))
+		small = must(t)(tx.Files.Write(nil, small, 0, make([]byte, 500)))
+		large = must(t)(tx.Tree.Create(nil, root, "large", TypeFile, namespace.CreateAttr{}))
+		large = must(t)(tx.Files.Write(nil, large, 0, make([]byte, 64<<10)))
+		sparse = must(t)(tx.Tree.Create(nil, root, "sparse", TypeFile, namespace.CreateAttr{}))
+		sparse = must(t)(tx.Files.Write(nil, sparse, 1<<30, make([]byte, 4096)))
 	})
 	used, limit := h.v.Usage()
-	if want := uint64(4*inodeCost + 3*nameCost + 512 + 64<<10 + 4096); used != want || limit != 0 {
+	if want := uint64(4*schema.InodeCost + 3*schema.NameCost + 512 + 64<<10 + 4096); used != want || limit != 0 {
 		t.Fatalf("uses %d of %d, want %d of 0", used, limit, want)
 	}
 	write := func(n *Inode, off uint64, length int) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Write(nil, n, off, make([]byte, length)); return errno }
+		return func(tx *Tx) Errno { _, errno := tx.Files.Write(nil, n, off, make([]byte, length)); return errno }
 	}
 	resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.SetAttr(nil, n, SetAttr{Size: &size}, true); return errno }
+		return func(tx *Tx) Errno {
+			_, errno := tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true)
+			return errno
+		}
 	}
 	allocate := func(n *Inode, off, length uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Allocate(nil, n, off, length); return errno }
+		return func(tx *Tx) Errno { _, errno := tx.Files.Allocate(nil, n, off, length); return errno }
 	}
-	create := func(name string, typ FileType, attr CreateAttr) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { _, errno := tx.Create(nil, root, name, typ, attr); return errno }
+	create := func(name string, typ FileType, attr namespace.CreateAttr) func(tx *Tx) Errno {
+		return func(tx *Tx) Errno { _, errno := tx.Tree.Create(nil, root, name, typ, attr); return errno }
 	}
 	remove := func(name string) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { return tx.Remove(nil, root, name, RemoveAny) }
+		return func(tx *Tx) Errno { return tx.Tree.Remove(nil, root, name, namespace.RemoveAny) }
 	}
 
 	h.setLimit(used)
@@ -81,27 +87,27 @@ func TestLimit(t *testing.T) {
 	h.expect("extend a small file beyond inline", ErrNoSpace, resize(small, 1<<20))
 	h.expect("allocate", ErrNoSpace, allocate(large, 64<<10, 4096))
 	h.expect("allocate what is there", OK, allocate(large, 0, 64<<10))
-	h.expect("create", ErrNoSpace, create("new", TypeFile, CreateAttr{}))
-	h.expect("link", ErrNoSpace, func(tx *Tx) Errno { return tx.Link(nil, large, root, "link") })
-	h.expect("mkdir", ErrNoSpace, func(tx *Tx) Errno { _, errno := tx.Mkdir(nil, root, "dir", SetAttr{}); return errno })
-	h.expect("rename", OK, func(tx *Tx) Errno { return tx.Rename(nil, root, "large", root, "big") })
-	h.mustApply(Entry{Kind: EntryExports, Payload: EncodeExports([]ExportSpec{{Path: "/export"}})})
+	h.expect("create", ErrNoSpace, create("new", TypeFile, namespace.CreateAttr{}))
+	h.expect("link", ErrNoSpace, func(tx *Tx) Errno { return tx.Tree.Link(nil, large, root, "link") })
+	h.expect("mkdir", ErrNoSpace, func(tx *Tx) Errno { _, errno := tx.Tree.Mkdir(nil, root, "dir", namespace.SetAttr{}); return errno })
+	h.expect("rename", OK, func(tx *Tx) Errno { return tx.Tree.Rename(nil, root, "large", root, "big") })
+	h.mustApply(Entry{Kind: EntryExports, Payload: schema.EncodeExports([]ExportSpec{{Path: "/export"}})})
 	if len(h.v.Exports()) != 1 {
 		t.Error("an export of a full volume was not made")
 	}
 
 	// There is space for a name, but not for the rest of the new file.
 	used, _ = h.v.Usage()
-	h.setLimit(used + inodeCost + nameCost + 100)
-	h.expect("long symlink", ErrNoSpace, create("s", TypeSymlink, CreateAttr{Target: strings.Repeat("x", 101)}))
-	h.expect("create with a size", ErrNoSpace, create("s", TypeFile, CreateAttr{SetAttr: SetAttr{Size: ptr(uint64(4000))}}))
-	h.expect("short symlink", OK, create("s", TypeSymlink, CreateAttr{Target: "x"}))
+	h.setLimit(used + schema.InodeCost + schema.NameCost + 100)
+	h.expect("long symlink", ErrNoSpace, create("s", TypeSymlink, namespace.CreateAttr{Target: strings.Repeat("x", 101)}))
+	h.expect("create with a size", ErrNoSpace, create("s", TypeFile, namespace.CreateAttr{SetAttr: namespace.SetAttr{Size: ptr(uint64(4000))}}))
+	h.expect("short symlink", OK, create("s", TypeSymlink, namespace.CreateAttr{Target: "x"}))
 
 	h.setLimit(1)
 	h.expect("write over beyond the limit", OK, write(large, 0, 100))
 	h.expect("append beyond the limit", ErrNoSpace, write(large, 64<<10, 1))
 	h.expect("truncate beyond the limit", OK, resize(large, 4096))
-	h.expect("punch beyond the limit", OK, func(tx *Tx) Errno { _, errno := tx.Deallocate(nil, sparse, 0, 1<<31); return errno })
+	h.expect("punch beyond the limit", OK, func(tx *Tx) Errno { _, errno := tx.Files.Deallocate(nil, sparse, 0, 1<<31); return errno })
 	h.expect("remove beyond the limit", OK, remove("big"))
 	for _, name := range []string{"small", "sparse", "s", "export"} {
 		want := OK
@@ -110,13 +116,13 @@ func TestLimit(t *testing.T) {
 		}
 		h.expect("remove "+name, want, remove(name))
 	}
-	if used, limit := h.v.Usage(); used != 2*inodeCost+nameCost || limit != 1 {
+	if used, limit := h.v.Usage(); used != 2*schema.InodeCost+schema.NameCost || limit != 1 {
 		t.Errorf("an empty volume uses %d of %d", used, limit)
 	}
 	h.setLimit(0)
-	h.expect("create without a limit", OK, create("new", TypeFile, CreateAttr{}))
+	h.expect("create without a limit", OK, create("new", TypeFile, namespace.CreateAttr{}))
 	h.open()
-	if used, limit := h.v.Usage(); used != 3*inodeCost+2*nameCost || limit != 0 {
+	if used, limit := h.v.Usage(); used != 3*schema.InodeCost+2*schema.NameCost || limit != 0 {
 		t.Errorf("after reopening it uses %d of %d", used, limit)
 	}
 	h.v.View(func(tx *Tx) { checkUsage(t, tx) })
@@ -162,7 +168,7 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 		{host * 8, host * 8, host*8 - used, host},
 	} {
 		h.setLimit(test.limit)
-		want := FSStat{TotalBytes: test.total, FreeBytes: test.free, AvailBytes: test.avail, TotalFiles: maxFiles, FreeFiles: maxFiles - 1}
+		want := FSStat{TotalBytes: test.total, FreeBytes: test.free, AvailBytes: test.avail, TotalFiles: schema.MaxFiles, FreeFiles: schema.MaxFiles - 1}
 		h.v.View(func(tx *Tx) {
 			if got := tx.FSStat(); got != want {
 				t.Errorf("limit %d: %+v, want %+v", test.limit, got, want)
@@ -182,17 +188,17 @@ func TestSpaceOfALimitedVolume(t *testing.T) {
 // apply depends only on the log.
 func TestCapacity(t *testing.T) {
 	h := newHarness(t, store.NewMem())
-	free, total, err := h.v.store.Space()
+	free, total, err := h.v.base.Store.Space()
 	if err != nil {
 		t.Fatal(err)
 	}
 	for _, tt := range []struct {
-		room               Capacity
+		room               txn.Capacity
 		total, free, avail uint64
 	}{
-		{Capacity{Free: 1000, Total: 5000, Available: 700}, 5000, 1000, 700},
-		{Capacity{Free: 200, Total: 5000, Available: 0}, 5000, 200, 0},
-		{Capacity{Free: 2 * total, Total: 4 * total, Available: free - 300}, total, free, free - 300},
+		{txn.Capacity{Free: 1000, Total: 5000, Available: 700}, 5000, 1000, 700},
+		{txn.Capacity{Free: 200, Total: 5000, Available: 0}, 5000, 200, 0},
+		{txn.Capacity{Free: 2 * total, Total: 4 * total, Available: free - 300}, total, free, free - 300},
 	} {
 		h.v.SetCapacity(tt.room)
 		h.v.View(func(tx *Tx) {
@@ -214,12 +220,12 @@ func TestCapacity(t *testing.T) {
 func TestCapacityForFiles(t *testing.T) {
 	h := newHarness(t, store.NewMem())
 	for _, tt := range []struct {
-		room        Capacity
+		room        txn.Capacity
 		total, free uint64
 	}{
-		{Capacity{}, maxFiles, maxFiles - 1},
-		{Capacity{Inodes: 300, FewInodes: true}, 301, 300},
-		{Capacity{FewInodes: true}, 1, 0},
+		{txn.Capacity{}, schema.MaxFiles, schema.MaxFiles - 1},
+		{txn.Capacity{Inodes: 300, FewInodes: true}, 301, 300},
+		{txn.Capacity{FewInodes: true}, 1, 0},
 	} {
 		h.v.SetCapacity(tt.room)
 		h.v.View(func(tx *Tx) {
@@ -231,24 +237,24 @@ func TestCapacityForFiles(t *testing.T) {
 }
 
 func TestStateRecords(t *testing.T) {
-	good := state{applied: 1, version: clusterversion.Oldest, used: 3, limit: 4}
+	good := schema.State{Applied: 1, Version: clusterversion.Oldest, Used: 3, Limit: 4}
 	for _, test := range []struct {
 		name string
 		b    []byte
 		ok   bool
 	}{
-		{"the oldest version", good.encode(), true},
-		{"too old", (&state{version: clusterversion.Oldest - 1}).encode(), false},
-		{"cut off", good.encode()[:stateBytes-1], false},
-		{"too long", append(good.encode(), 0), false},
-		{"of the future", (&state{version: clusterversion.Newest + 1}).encode(), false},
+		{"the oldest version", good.Encode(), true},
+		{"too old", (&schema.State{Version: clusterversion.Oldest - 1}).Encode(), false},
+		{"cut off", good.Encode()[:schema.StateBytes-1], false},
+		{"too long", append(good.Encode(), 0), false},
+		{"of the future", (&schema.State{Version: clusterversion.Newest + 1}).Encode(), false},
 		{"empty", nil, false},
 	} {
-		if _, err := decodeState(test.b); (err == nil) != test.ok {
+		if _, err := schema.DecodeState(test.b); (err == nil) != test.ok {
 			t.Errorf("%s: %v", test.name, err)
 		}
 	}
-	if got, err := decodeState(good.encode()); err != nil || got != good {
+	if got, err := schema.DecodeState(good.Encode()); err != nil || got != good {
 		t.Errorf("%+v, %v", got, err)
 	}
 }
@@ -259,13 +265,13 @@ func TestFullRefusesToSpill(t *testing.T) {
 	root := h.root()
 	var small, empty *Inode
 	h.do(func(tx *Tx) {
-		small = must(t)(tx.Create(nil, root, "small", TypeFile, CreateAttr{}))
-		small = must(t)(tx.Write(nil, small, 0, make([]byte, 500)))
-		empty = must(t)(tx.Create(nil, root, "empty", TypeFile, CreateAttr{}))
+		small = must(t)(tx.Tree.Create(nil, root, "small", TypeFile, namespace.CreateAttr{}))
+		small = must(t)(tx.Files.Write(nil, small, 0, make([]byte, 500)))
+		empty = must(t)(tx.Tree.Create(nil, root, "empty", TypeFile, namespace.CreateAttr{}))
 	})
 	h.room.Full = true
 	resize := func(n *Inode, size uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { return second(tx.SetAttr(nil, n, SetAttr{Size: &size}, true)) }
+		return func(tx *Tx) Errno { return second(tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &size}, true)) }
 	}
 	h.expect("a small file that stays small", OK, resize(small, 510))
 	h.expect("an empty file", OK, resize(empty, 1<<20))
@@ -280,9 +286,9 @@ func TestFullOverwrites(t *testing.T) {
 	const part = 64 << 10
 	var f *Inode
 	write := func(at uint64) func(tx *Tx) Errno {
-		return func(tx *Tx) Errno { return second(tx.Write(nil, f, at*part, make([]byte, part))) }
+		return func(tx *Tx) Errno { return second(tx.Files.Write(nil, f, at*part, make([]byte, part))) }
 	}
-	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 	for _, at := range []uint64{1, 0, 3} {
 		h.expect("a write with room", OK, write(at))
 	}

@@ -1,6 +1,7 @@
 package volume
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -8,17 +9,17 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/transfer"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
-
-// ErrInvalid is returned when the replica's state is unusable because an Install did not finish.
-// Another Install repairs it.
-var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it needs a full copy")
 
 // Config holds the parameters of Open.
 type Config struct {
@@ -29,9 +30,9 @@ type Config struct {
 	Programs []Program
 	// Inodes is the cache of decoded inodes, which volumes can share. If it is nil, the volume has
 	// a private cache.
-	Inodes *Inodes
-	// Places, if not nil, receives hints for PathFinder.
-	Places *Places
+	Inodes *txn.Inodes
+	// Places, if not nil, receives hints for Finder.
+	Places *txn.Places
 	// Packs is the log, if it stores large writes in packs.
 	Packs content.Packs
 	// OnDamage, if not nil, is called whenever a read of this replica's metadata fails while
@@ -39,105 +40,63 @@ type Config struct {
 	// replica cannot continue. Damaged runs on the goroutine that found the damage, so it must not
 	// block or use the volume.
 	OnDamage func(err error, stops bool)
-	// OnIO, if not nil, is called with the number of bytes that each Tx.Read and Tx.Write has
+	// OnIO, if not nil, is called with the number of bytes that each Files.Read and Files.Write has
 	// transferred. It must not block or use the volume.
 	OnIO func(read, written int)
 }
 
 // Volume is one replica's copy of the state machine.
 //
-// Locking: mu is held shared by readers and exclusively by apply, per request; it is released
-// around the I/O of file data, and while a client's request reads metadata (yielder). Apply,
+// txn.Base has its locks. Apply,
 // AdvanceTo, Redo and Install are called from one goroutine at a time; everything else may be
 // called at any time. Valid, Applied, Version, Exports, Clients and Usage never wait for the disk.
 type Volume struct {
-	id          uint32
-	name        string
-	store       store.Store
-	packs       content.Packs
-	programs    []registeredProgram
-	guard       Guard                    // the program that is a Guard, or nil
-	hash        func(name string) uint64 // hashes file names; tests replace it to provoke collisions
-	stepRecords int                      // the constant of that name; tests lower it to interrupt jobs everywhere
-	walkLevels  int                      // likewise
-	onDamage    func(err error, stops bool)
-	onIO        func(read, written int)
-	places      *Places // may be nil
-	failed      atomic.Bool
+	// Blocks verifies and repairs the file data.
+	Blocks *filedata.Blocks
 
-	// applyMu is the lock held while an entry is applied. Any other holder therefore sees objects
-	// and metadata at the same index. It is acquired before mu.
-	applyMu wait.Mutex
-	copy    *Copy                               // the copy in progress, or nil; guarded by applyMu
-	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by applyMu
-	// received lists the missing blocks that Take has written since the last Settle, and installs
-	// counts the calls to Install. Both are guarded by applyMu.
-	received []content.Range
-	installs uint64
-	// missing is the number of blocks that this replica has not received. It changes under applyMu
-	// and mu.
-	missing atomic.Uint64
-	// patched is false if no block has a patch.
-	patched atomic.Bool
-	// unsealed is set while keyUnsealed exists.
-	unsealed atomic.Bool
-	// working is false if there is no job.
-	working atomic.Bool
+	base     txn.Base
+	catalog  dataset.Catalog
+	programs []registeredProgram
+	guard    Guard // the program that is a Guard, or nil
 
-	// capacity is the value set by SetCapacity.
-	capacity     atomic.Pointer[Capacity]
-	claim        atomic.Uint64 // see TakeClaim
+	copy    *Copy                               // the copy in progress, or nil; guarded by ApplyMu
+	onWrite func(file, off uint64, data []byte) // copy.observe, or nil; guarded by ApplyMu
+
 	checkpointed atomic.Uint64 // see Footprint
 
-	// settleMu serializes Settle, so that no call returns before its blocks are recorded.
-	settleMu wait.Mutex
-	// unsaved is set, under settleMu, while a crash could make received blocks missing again.
-	unsaved atomic.Bool
 	// checkpointMu serializes Checkpoint and Install.
 	checkpointMu wait.Mutex
 
-	cachedStatus  cachedStatus
-	pendingAtimes atimeUpdates
+	cachedStatus cachedStatus
 
-	mu         stateLock // guards the following fields
-	valid      bool
-	state      state
+	// base.Mu guards the following fields.
 	checkpoint uint64
-	// changes counts the times that an entry has begun to change objects. changing is set from then
-	// until the entry is published.
-	changes  uint64
-	changing bool
-	exports  []Export
-	handles  *Handles // handle codec for the current exports
-	datasets datasets
-	counters map[counterKey]Usage // a cache that only Apply fills
-	space    FSStat
-	clients  clientSet
-	cache    inodeCache
-	tx       Tx // transaction for the entry being applied
-	waiters  []applyWaiter
+	space      FSStat
+	clients    clientSet
+	tx         Tx // transaction for the entry being applied
+	waiters    []applyWaiter
 }
 
-// cachedStatus is the part of the state that can be read without taking mu. Apply holds mu during
+// cachedStatus is the part of the state that can be read without taking Mu. Apply holds Mu during
 // disk I/O, which may hang. Even then, this node must be able to release the volume's address and
 // report the problem.
 type cachedStatus struct {
 	mu      sync.Mutex
 	valid   bool
-	state   state
+	state   schema.State
 	exports []Export
 }
 
-// updateStatus updates the cached status. mu must be held.
+// updateStatus updates the cached status. Mu must be held.
 func (v *Volume) updateStatus() {
 	s := &v.cachedStatus
 	s.mu.Lock()
-	s.valid, s.state, s.exports = v.valid, v.state, v.exports
+	s.valid, s.state, s.exports = v.base.Valid, v.base.State, v.base.Exports
 	s.mu.Unlock()
 }
 
 // loadStatus returns the cached status.
-func (v *Volume) loadStatus() (valid bool, st state, exports []Export) {
+func (v *Volume) loadStatus() (valid bool, st schema.State, exports []Export) {
 	s := &v.cachedStatus
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,15 +110,19 @@ func Open(cfg Config) (*Volume, error) { return open(cfg, false) }
 // open implements Open. If restoring is set, the state is treated as valid even if it is marked
 // invalid.
 func open(cfg Config, restoring bool) (*Volume, error) {
-	v := &Volume{id: cfg.ID, name: cfg.Name, store: cfg.Store, hash: hashName, stepRecords: stepRecords, walkLevels: walkLevels, onDamage: cfg.OnDamage, onIO: cfg.OnIO, places: cfg.Places}
-	if v.packs = cfg.Packs; v.packs == nil {
-		v.packs = content.NoPacks{}
+	v := &Volume{base: txn.Base{
+		ID: cfg.ID, Name: cfg.Name, Store: cfg.Store, Hash: schema.HashName, StepRecords: txn.StepRecords, WalkLevels: transfer.WalkLevels,
+		OnDamage: cfg.OnDamage, OnIO: cfg.OnIO, Places: cfg.Places,
+	}}
+	v.Blocks, v.catalog = filedata.NewBlocks(&v.base), dataset.NewCatalog(&v.base)
+	if v.base.Packs = cfg.Packs; v.base.Packs == nil {
+		v.base.Packs = content.NoPacks{}
 	}
-	if v.onIO == nil {
-		v.onIO = func(int, int) {}
+	if v.base.OnIO == nil {
+		v.base.OnIO = func(int, int) {}
 	}
-	if v.cache.Inodes = cfg.Inodes; v.cache.Inodes == nil {
-		v.cache.Inodes = NewInodes(defaultInodesBytes)
+	if v.base.Cache.Inodes = cfg.Inodes; v.base.Cache.Inodes == nil {
+		v.base.Cache.Inodes = txn.NewInodes(txn.DefaultInodesBytes)
 	}
 	for _, p := range cfg.Programs {
 		prog, vers := p.Number()
@@ -169,44 +132,32 @@ func open(cfg Config, restoring bool) (*Volume, error) {
 		}
 	}
 	if err := v.load(restoring); err != nil {
-		return nil, fmt.Errorf("volume %s: %w", v.name, err)
+		return nil, fmt.Errorf("volume %s: %w", v.base.Name, err)
 	}
 	return v, nil
 }
 
-// get is like Store.Get, but returns nil for a missing key.
-func get(s store.Store, key []byte) ([]byte, error) {
-	b, err := s.Get(key)
-	if errors.Is(err, store.ErrNotFound) {
-		return nil, nil
-	}
-	return b, err
-}
-
-// load reads all state that is kept in memory. It is called by Open, and by Install with mu held.
+// load reads all state that is kept in memory. It is called by Open, and by Install with Mu held.
 // restoring means that the state is complete although it is not yet marked valid.
 func (v *Volume) load(restoring bool) error {
 	defer v.updateStatus()
-	v.cache.clear()
-	v.state, v.checkpoint, v.valid = state{}, 0, false
-	v.exports, v.handles, v.space = nil, newHandles(nil, nil), FSStat{}
-	v.datasets, v.counters = newDatasets(), map[counterKey]Usage{}
-	v.working.Store(false)
+	v.base.Reset()
+	v.checkpoint, v.space = 0, FSStat{}
 	v.clients.clear()
-	b, err := get(v.store, keyValid)
+	b, err := schema.Get(v.base.Store, schema.KeyValid)
 	if err != nil {
 		return err
 	}
 	if len(b) == 1 && b[0] == 0 && !restoring {
 		return nil
 	}
-	if b, err = get(v.store, keyState); err != nil {
+	if b, err = schema.Get(v.base.Store, schema.KeyState); err != nil {
 		return err
 	}
 	if b == nil {
-		err = v.format()
+		err = v.base.Format()
 	} else {
-		v.state, err = decodeState(b)
+		v.base.State, err = schema.DecodeState(b)
 	}
 	if err != nil {
 		return err
@@ -214,7 +165,7 @@ func (v *Volume) load(restoring bool) error {
 	if err := v.loadRecords(); err != nil {
 		return err
 	}
-	v.valid = true
+	v.base.Valid = true
 	return v.loadPrograms()
 }
 
@@ -230,76 +181,26 @@ func (v *Volume) loadPrograms() error {
 }
 
 func (v *Volume) loadRecords() error {
-	b, err := get(v.store, keyCheckpoint)
+	b, err := schema.Get(v.base.Store, schema.KeyCheckpoint)
 	if err != nil {
 		return err
 	}
 	if len(b) == 8 {
 		v.checkpoint = binary.BigEndian.Uint64(b)
 	}
-	v.checkpointed.Store(v.state.logged)
-	missing, err := content.LoadMissing(v.store)
-	if err != nil {
-		return err
-	}
-	v.missing.Store(missing)
-	v.patched.Store(true)
-	if b, err = get(v.store, keyUnsealed); err != nil {
-		return err
-	}
-	v.unsealed.Store(b != nil)
-	if b, err = get(v.store, keySpace); err != nil {
+	v.checkpointed.Store(v.base.State.Logged)
+	if b, err = schema.Get(v.base.Store, schema.KeySpace); err != nil {
 		return err
 	}
 	v.space, _ = decodeSpace(b)
-	if b, err = get(v.store, keyExports); err != nil {
-		return err
-	}
-	if b != nil {
-		if v.exports, err = decodeExportTable(b); err != nil {
-			return err
-		}
-	}
-	secret, err := loadSecret(v.store)
-	if err != nil {
-		return err
-	}
-	v.handles = newHandles(secret, v.exports)
-	if err := v.datasets.load(v.store); err != nil {
-		return err
-	}
-	err = v.store.Scan(jobKey{}.encode(), jobKey{kind: firstQueue}.encode(), func(_, _ []byte) bool {
-		v.working.Store(true)
-		return false
-	})
-	if err != nil {
-		return err
-	}
-	return v.clients.load(v.store)
-}
-
-// format creates the empty file system. It has no inputs, so replicas that start empty are
-// identical.
-func (v *Volume) format() error {
-	root := &Inode{Ino: RootIno, Gen: 1, Type: TypeDir, Mode: 0o755, Nlink: 2, Parent: RootIno, dataset: RootIno}
-	v.state = state{nextIno: RootIno + 1, inodes: 1, version: clusterversion.Oldest, used: root.cost()}
-	var b store.Batch
-	b.Set(inodeKey(RootIno), encodeInode(root))
-	for _, key := range countersOf(root) {
-		key.set(&b, root.usage())
-	}
-	b.Set(keyState, v.state.encode())
-	if err := v.store.Commit(&b); err != nil {
-		return fmt.Errorf("format: %w", err)
-	}
-	return nil
+	return cmp.Or(v.base.LoadTables(), v.clients.load(v.base.Store))
 }
 
 // ID returns the volume's number.
-func (v *Volume) ID() uint32 { return v.id }
+func (v *Volume) ID() uint32 { return v.base.ID }
 
 // Name returns the volume's name.
-func (v *Volume) Name() string { return v.name }
+func (v *Volume) Name() string { return v.base.Name }
 
 // Valid reports whether the state is usable. It is false after a failed Install.
 func (v *Volume) Valid() bool {
@@ -310,26 +211,26 @@ func (v *Volume) Valid() bool {
 // Failed reports whether an Apply has failed and left an entry half applied. For example, file data
 // may be truncated although the inode does not show it, or protocol state may refer to missing
 // files. Callers must check Failed after Read and discard the reply if it is true.
-func (v *Volume) Failed() bool { return v.failed.Load() }
+func (v *Volume) Failed() bool { return v.base.Failed.Load() }
 
 // Applied returns the index of the last applied entry; 0 if the state is invalid.
 func (v *Volume) Applied() uint64 {
 	_, st, _ := v.loadStatus()
-	return st.applied
+	return st.Applied
 }
 
 // ReplayFrom returns the first log index whose object writes may be missing after a crash. The log
 // must still hold the entries from there up to Applied.
 func (v *Volume) ReplayFrom() uint64 {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
+	v.base.Mu.RLock()
+	defer v.base.Mu.RUnlock()
 	return v.checkpoint + 1
 }
 
 // Version returns the cluster version.
 func (v *Volume) Version() uint32 {
 	_, st, _ := v.loadStatus()
-	return st.version
+	return st.Version
 }
 
 // Exports returns the replicated export table, sorted by path. The slice is never changed.
@@ -340,9 +241,9 @@ func (v *Volume) Exports() []Export {
 
 // Handles returns the current codec for the volume's file handles.
 func (v *Volume) Handles() *Handles {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	return v.handles
+	v.base.Mu.RLock()
+	defer v.base.Mu.RUnlock()
+	return v.base.Handles
 }
 
 // Clients returns the addresses of the open client connections according to the log, oldest first.
@@ -365,19 +266,19 @@ func (v *Volume) Read(req *Request, reply *xdr.Encoder) error {
 	start := reply.Len()
 	err := v.readYielding(req.Time, func(tx *Tx) {
 		reply.Truncate(start)
-		if !v.valid {
+		if !v.base.Valid {
 			rpc.AppendAccepted(reply, req.Call.XID, rpc.SystemErr)
 			return
 		}
-		tx.updatesAtime = true
+		tx.meta.UpdatesAtime = true
 		req.NeedsLog = false
 		v.execute(tx, req, reply)
-		req.BytesRead = tx.bytesRead
+		req.BytesRead = tx.Files.BytesRead
 	})
 	if errors.Is(err, store.ErrNotWritten) {
-		v.failed.Store(true) // the pending flush of the log meets the error too, and stops the replica
+		v.base.Failed.Store(true) // the pending flush of the log meets the error too, and stops the replica
 	}
-	return v.reportDamage(err, false)
+	return v.base.ReportDamage(err, false)
 }
 
 // Peek is like View, but does not hold up Apply while it waits for the disk. It may call fn more
@@ -389,29 +290,37 @@ func (v *Volume) Peek(fn func(tx *Tx)) {
 // View runs fn with a read-only Tx on the applied state. If the state is invalid, the Tx finds
 // nothing.
 func (v *Volume) View(fn func(tx *Tx)) {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
+	v.base.Mu.RLock()
+	defer v.base.Mu.RUnlock()
 	tx := v.readTx(0)
 	defer v.endRead(tx)
 	fn(tx)
-	tx.recordsErrno()
-	_ = v.reportDamage(tx.err, false) // fn has already seen the error
+	tx.meta.Status()
+	_ = v.base.ReportDamage(tx.meta.Err, false) // fn has already seen the error
 }
 
-// inspect runs fn with a read-only Tx for the volume's own purposes, and returns its error or that
-// of the disk.
-func (v *Volume) inspect(fn func(tx *Tx) error) error {
-	v.mu.RLock()
-	defer v.mu.RUnlock()
-	if !v.valid {
-		return fmt.Errorf("volume %s: %w", v.name, ErrInvalid)
+// Accessed returns the payload of an EntryAccess for the reads since the last call, or nil if no
+// access time needs updating. It starts with the applied index.
+func (v *Volume) Accessed() []byte {
+	return v.base.TakeAtimes(v.Applied())
+}
+
+// readYielding calls fn with a read-only Tx until a call is not interrupted, and returns the
+// failure of that Tx.
+func (v *Volume) readYielding(now int64, fn func(tx *Tx)) (err error) {
+	v.base.Mu.RLock()
+	defer v.base.Mu.RUnlock()
+	attempt := func(warm int) (accesses int, done bool) {
+		tx := v.readTx(now)
+		defer v.endRead(tx)
+		tx.meta.Yield(warm)
+		fn(tx)
+		err = tx.Files.Failure()
+		return tx.meta.Yielded()
 	}
-	tx := v.readTx(0)
-	defer v.endRead(tx)
-	tx.internal = true
-	err := fn(tx)
-	if tx.recordsErrno() != OK {
-		return v.reportDamage(fmt.Errorf("volume %s: %w", v.name, tx.err), false)
+	// The margin keeps the total work of a read with many accesses linear.
+	for accesses, done := attempt(0); !done; {
+		accesses, done = attempt(accesses + accesses/4)
 	}
 	return err
 }

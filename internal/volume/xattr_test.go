@@ -6,18 +6,20 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 )
 
 func TestXattrRules(t *testing.T) {
-	set := func(c *Cred, path, name string, size int, mode XattrMode) func(w *world, tx *Tx) Errno {
+	set := func(c *Cred, path, name string, size int, mode namespace.XattrMode) func(w *world, tx *Tx) Errno {
 		return func(w *world, tx *Tx) Errno {
-			_, errno := tx.SetXattr(c, w.at(path), name, make([]byte, size), mode)
+			_, errno := tx.Tree.SetXattr(c, w.at(path), name, make([]byte, size), mode)
 			return errno
 		}
 	}
 	get := func(c *Cred, path, name string) func(w *world, tx *Tx) Errno {
 		return func(w *world, tx *Tx) Errno {
-			_, errno := tx.Xattr(c, w.at(path), name)
+			_, errno := tx.Tree.Xattr(c, w.at(path), name)
 			return errno
 		}
 	}
@@ -26,18 +28,18 @@ func TestXattrRules(t *testing.T) {
 		want Errno
 		do   func(w *world, tx *Tx) Errno
 	}{
-		{"the owner sets it", OK, set(aliceCred, "open/file", "a", 1, XattrEither)},
-		{"others may not write", ErrAccess, set(bobCred, "open/file", "a", 1, XattrEither)},
+		{"the owner sets it", OK, set(aliceCred, "open/file", "a", 1, namespace.XattrEither)},
+		{"others may not write", ErrAccess, set(bobCred, "open/file", "a", 1, namespace.XattrEither)},
 		{"others may read", ErrNoXattr, get(bobCred, "open/file", "a")},
-		{"a directory that all may write to", OK, set(bobCred, "open", "a", 1, XattrEither)},
-		{"a sticky directory", ErrPerm, set(bobCred, "sticky", "a", 1, XattrEither)},
+		{"a directory that all may write to", OK, set(bobCred, "open", "a", 1, namespace.XattrEither)},
+		{"a sticky directory", ErrPerm, set(bobCred, "sticky", "a", 1, namespace.XattrEither)},
 		{"a directory that is closed", ErrAccess, get(bobCred, "closed", "a")},
-		{"one that is not there cannot be replaced", ErrNoXattr, set(nil, "open/file", "a", 1, XattrReplace)},
-		{"no name", ErrInval, set(nil, "open/file", "", 1, XattrEither)},
-		{"the longest name", OK, set(nil, "open/file", strings.Repeat("n", 250), 1, XattrEither)},
-		{"a longer name", ErrNameTooLong, set(nil, "open/file", strings.Repeat("n", 251), 1, XattrEither)},
-		{"the largest value", OK, set(nil, "open/file", "a", 64<<10, XattrCreate)},
-		{"a larger value", ErrXattrTooBig, set(nil, "open/file", "a", 64<<10+1, XattrCreate)},
+		{"one that is not there cannot be replaced", ErrNoXattr, set(nil, "open/file", "a", 1, namespace.XattrReplace)},
+		{"no name", ErrInval, set(nil, "open/file", "", 1, namespace.XattrEither)},
+		{"the longest name", OK, set(nil, "open/file", strings.Repeat("n", 250), 1, namespace.XattrEither)},
+		{"a longer name", ErrNameTooLong, set(nil, "open/file", strings.Repeat("n", 251), 1, namespace.XattrEither)},
+		{"the largest value", OK, set(nil, "open/file", "a", 64<<10, namespace.XattrCreate)},
+		{"a larger value", ErrXattrTooBig, set(nil, "open/file", "a", 64<<10+1, namespace.XattrCreate)},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			w := newWorld(t)
@@ -56,11 +58,11 @@ func TestXattrsCount(t *testing.T) {
 	root := h.root()
 	before, _ := h.v.Usage()
 	var f *Inode
-	h.do(func(tx *Tx) { f = must(t)(tx.Create(nil, root, "f", TypeFile, CreateAttr{})) })
+	h.do(func(tx *Tx) { f = must(t)(tx.Tree.Create(nil, root, "f", TypeFile, namespace.CreateAttr{})) })
 	fill := func(size int) (set int) {
 		for errno := OK; errno == OK; set++ {
 			h.do(func(tx *Tx) {
-				_, errno = tx.SetXattr(nil, f, fmt.Sprint(size, "/", set), make([]byte, size), XattrCreate)
+				_, errno = tx.Tree.SetXattr(nil, f, fmt.Sprint(size, "/", set), make([]byte, size), namespace.XattrCreate)
 			})
 			if errno != OK && errno != ErrXattrTooBig {
 				t.Fatal(errno)
@@ -72,31 +74,31 @@ func TestXattrsCount(t *testing.T) {
 		t.Errorf("%d values of 64 KiB, want 15", set)
 	}
 	h.expect("a smaller value", OK, func(tx *Tx) Errno {
-		_, errno := tx.SetXattr(nil, f, "65536/3", nil, XattrReplace)
+		_, errno := tx.Tree.SetXattr(nil, f, "65536/3", nil, namespace.XattrReplace)
 		return errno
 	})
 	fill(0)
-	if n := h.current(f); n.xattrs.list > maxXattrList || n.xattrs.bytes > maxXattrsBytes || n.Change <= f.Change || n.Ctime <= f.Ctime || n.Mtime != f.Mtime {
+	if n := h.current(f); n.Xattrs.List > schema.MaxXattrList || n.Xattrs.Bytes > schema.MaxXattrsBytes || n.Change <= f.Change || n.Ctime <= f.Ctime || n.Mtime != f.Mtime {
 		t.Errorf("%+v", n)
 	}
 	h.v.View(func(tx *Tx) { checkUsage(t, tx) })
 	used, _ := h.v.Usage()
 	h.setLimit(used + 1000)
 	h.expect("beyond the volume's limit", ErrNoSpace, func(tx *Tx) Errno {
-		_, errno := tx.SetXattr(nil, root, "a", make([]byte, 1000), XattrEither)
+		_, errno := tx.Tree.SetXattr(nil, root, "a", make([]byte, 1000), namespace.XattrEither)
 		return errno
 	})
 	h.room.Full = true
 	h.expect("on a full disk", ErrNoSpace, func(tx *Tx) Errno {
-		_, errno := tx.SetXattr(nil, root, "a", nil, XattrEither)
+		_, errno := tx.Tree.SetXattr(nil, root, "a", nil, namespace.XattrEither)
 		return errno
 	})
-	h.do(func(tx *Tx) { tx.Remove(nil, root, "f", RemoveAny) })
+	h.do(func(tx *Tx) { tx.Tree.Remove(nil, root, "f", namespace.RemoveAny) })
 	if after, _ := h.v.Usage(); after != before {
 		t.Errorf("%d bytes are used, before there were %d", after, before)
 	}
 	left := 0
-	if err := h.store.Scan([]byte{prefixXattr}, []byte{prefixXattr + 1}, func(_, _ []byte) bool { left++; return true }); err != nil || left > 0 {
+	if err := h.store.Scan([]byte{schema.PrefixXattr}, []byte{schema.PrefixXattr + 1}, func(_, _ []byte) bool { left++; return true }); err != nil || left > 0 {
 		t.Errorf("%d extended attributes are left, %v", left, err)
 	}
 }

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/txn"
 )
 
 // coldStore calls wait wherever a real store might wait for its disk.
@@ -42,8 +44,8 @@ func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *h
 	root := h.root()
 	for i := range n {
 		h.do(func(tx *Tx) {
-			f := must(t)(tx.Create(nil, root, fmt.Sprint(i), TypeFile, CreateAttr{}))
-			must(t)(tx.Write(nil, f, 0, fmt.Append(nil, i)))
+			f := must(t)(tx.Tree.Create(nil, root, fmt.Sprint(i), TypeFile, namespace.CreateAttr{}))
+			must(t)(tx.Files.Write(nil, f, 0, fmt.Append(nil, i)))
 		})
 	}
 	h.open()
@@ -54,9 +56,9 @@ func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *h
 		}
 		nested = true
 		defer func() { nested = false }()
-		unlocked := h.v.mu.TryLock()
+		unlocked := h.v.base.Mu.TryLock()
 		if unlocked {
-			h.v.mu.Unlock()
+			h.v.base.Mu.Unlock()
 		}
 		during(h, unlocked)
 	}
@@ -67,13 +69,13 @@ func coldHarness(t *testing.T, n int, during func(h *harness, unlocked bool)) *h
 func readByName(tx *Tx, name string) (string, Errno) {
 	n, errno := tx.Inode(RootIno, 0)
 	if errno == OK {
-		n, errno = tx.Lookup(nil, n, name)
+		n, errno = tx.Tree.Lookup(nil, n, name)
 	}
 	if errno != OK {
 		return "", errno
 	}
 	buf := make([]byte, 100)
-	count, _, errno := tx.Read(n, 0, buf)
+	count, _, errno := tx.Files.Read(n, 0, buf)
 	return string(buf[:count]), errno
 }
 
@@ -84,7 +86,7 @@ func listRoot(tx *Tx) (names []string, errno Errno) {
 		return nil, errno
 	}
 	var failed Errno
-	_, errno = tx.ReadDirPlus(root, 0, func(e DirEntry) bool {
+	_, errno = tx.Tree.ReadDirPlus(root, 0, func(e DirEntry) bool {
 		_, failed = tx.Inode(e.Ino, e.Gen)
 		names = append(names, e.Name)
 		return failed == OK
@@ -94,7 +96,7 @@ func listRoot(tx *Tx) (names []string, errno Errno) {
 
 func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 	waits := 0
-	h := coldHarness(t, 3*listAhead, func(_ *harness, unlocked bool) {
+	h := coldHarness(t, 3*txn.ListAhead, func(_ *harness, unlocked bool) {
 		if waits++; !unlocked {
 			t.Error("a reader waits for the disk under the volume's lock")
 		}
@@ -103,7 +105,7 @@ func TestColdReadsDoNotHoldUpApply(t *testing.T) {
 		if got, errno := readByName(tx, "1"); got != "1" || errno != OK {
 			t.Errorf("read %q, %v", got, errno)
 		}
-		if names, errno := listRoot(tx); len(names) != 3*listAhead || errno != OK {
+		if names, errno := listRoot(tx); len(names) != 3*txn.ListAhead || errno != OK {
 			t.Errorf("listed %d names, %v", len(names), errno)
 		}
 	})
@@ -121,7 +123,7 @@ func replaceAt(t *testing.T, wait int, replaced *bool) func(*harness, bool) {
 		*replaced = true
 		h.do(func(tx *Tx) {
 			root := must(t)(tx.Inode(RootIno, 0))
-			if errno := tx.Rename(nil, root, "1", root, "0"); errno != OK {
+			if errno := tx.Tree.Rename(nil, root, "1", root, "0"); errno != OK {
 				t.Fatal(errno)
 			}
 		})
@@ -160,7 +162,7 @@ func TestListingKeepsReplacedName(t *testing.T) {
 
 // TestReadsFinishUnderConstantChange applies an entry whenever a reader lets it.
 func TestReadsFinishUnderConstantChange(t *testing.T) {
-	const files = 4 * listAhead
+	const files = 4 * txn.ListAhead
 	removed := 0
 	h := coldHarness(t, files, func(h *harness, unlocked bool) {
 		if !unlocked {
@@ -168,7 +170,7 @@ func TestReadsFinishUnderConstantChange(t *testing.T) {
 		}
 		h.do(func(tx *Tx) {
 			if removed < files/2 {
-				if errno := tx.Remove(nil, must(t)(tx.Inode(RootIno, 0)), fmt.Sprint(removed), RemoveAny); errno != OK {
+				if errno := tx.Tree.Remove(nil, must(t)(tx.Inode(RootIno, 0)), fmt.Sprint(removed), namespace.RemoveAny); errno != OK {
 					t.Fatal(errno)
 				}
 				removed++

@@ -13,6 +13,9 @@ import (
 
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -53,7 +56,7 @@ type administrator struct {
 	// takenAt holds the index of each snapshot of the export.
 	takenAt map[string]uint64
 	// batches holds the changes of each transfer, and results what they lead to.
-	batches map[string][][]volume.Change
+	batches map[string][][]transfer.Change
 	results map[string]listing
 	// based holds the ID of the export's snapshot that each clone is equal to, if any.
 	based    map[string]string
@@ -65,7 +68,7 @@ type administrator struct {
 func (w *World) drawAdministrator() {
 	a := &administrator{
 		w: w, rng: w.stream("administrator"), snapshots: map[string]map[string]listing{}, clones: map[string]listing{}, takenAt: map[string]uint64{},
-		batches: map[string][][]volume.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{},
+		batches: map[string][][]transfer.Change{}, results: map[string]listing{}, based: map[string]string{}, targets: map[string]string{},
 	}
 	switch m := w.cfg.Mutation; {
 	case m == ForgetVersions, m == SkipReclaim, m == MiscountUsage, w.administered && w.rack == nil && a.rng.chance(administerChance):
@@ -80,19 +83,19 @@ func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]l
 	var walk func(tx *volume.Tx, p string, n *volume.Inode) bool
 	walk = func(tx *volume.Tx, p string, n *volume.Inode) bool {
 		f := listedFile{typ: n.Type, mode: n.Mode, size: n.Size, mtime: n.Mtime}
-		names, errno := tx.Xattrs(nil, n)
+		names, errno := tx.Tree.Xattrs(nil, n)
 		for _, name := range names {
-			value, failed := tx.Xattr(nil, n, name)
+			value, failed := tx.Tree.Xattr(nil, n, name)
 			f.attr, errno = f.attr+name+string(value), max(errno, failed)
 		}
 		var entries []volume.DirEntry
 		var failed volume.Errno
 		if n.Type == volume.TypeDir {
-			_, failed = tx.ReadDir(n, 0, func(e volume.DirEntry) bool { entries = append(entries, e); return true })
+			_, failed = tx.Tree.ReadDir(n, 0, func(e volume.DirEntry) bool { entries = append(entries, e); return true })
 		} else {
 			buf := make([]byte, min(n.Size, 1<<20))
 			count := 0
-			if count, _, failed = tx.Read(n, 0, buf); count < len(buf) {
+			if count, _, failed = tx.Files.Read(n, 0, buf); count < len(buf) {
 				return false
 			}
 			f.data = string(buf)
@@ -112,7 +115,7 @@ func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]l
 		n, errno := tx.Inode(volume.RootIno, 0)
 		for name := range strings.SplitSeq(top[1:], "/") {
 			if errno == volume.OK {
-				n, errno = tx.Lookup(nil, n, name)
+				n, errno = tx.Tree.Lookup(nil, n, name)
 			}
 		}
 		ok = errno == volume.OK && walk(tx, "", n)
@@ -123,7 +126,7 @@ func (a *administrator) list(v *volume.Volume, top string, numbered map[uint64]l
 // applied updates the model for an entry that the reference has just applied.
 func (a *administrator) applied(entry, reply []byte) {
 	var e volume.Entry
-	var c volume.Command
+	var c dataset.Command
 	if volume.DecodeEntry(entry, &e) != nil || e.Kind != volume.EntryDataset || volume.Outcome(reply) != nil || json.Unmarshal(e.Payload, &c) != nil {
 		return
 	}
@@ -237,29 +240,29 @@ func (a *administrator) anySnapshot(p string) string {
 }
 
 // next chooses an entry for a dataset.
-func (a *administrator) next(d *volume.Dataset, datasets int) (volume.EntryKind, []byte) {
-	var c volume.Command
+func (a *administrator) next(d *dataset.Info, datasets int) (volume.EntryKind, []byte) {
+	var c dataset.Command
 	some, isClone := a.anySnapshot(d.Path), d.Path != exportPath
 	switch k, t := a.rng.IntN(100), d.Transfer; {
 	case isClone && (a.cleaning || k < 3):
-		c.Destroy = &volume.Destroy{Path: d.Path}
+		c.Destroy = &dataset.Destroy{Path: d.Path}
 	case a.cleaning:
-		c.DeleteSnapshot = &volume.DeleteSnapshot{Path: d.Path, Name: some}
+		c.DeleteSnapshot = &dataset.DeleteSnapshot{Path: d.Path, Name: some}
 	case t != nil && t.Kind == volume.TransferReceive && !t.Finishing && k >= 6:
 		return a.continueTransfer(d)
 	case isClone && some != "" && k < 15:
-		c.Rollback = &volume.Rollback{Path: d.Path, Name: some, Undo: volume.SnapshotSpec{ID: a.name("undo")}}
+		c.Rollback = &dataset.Rollback{Path: d.Path, Name: some, Undo: volume.SnapshotSpec{ID: a.name("undo")}}
 	case isClone && !d.Mirror:
-		c.SetMirror = &volume.SetMirror{Path: d.Path, Mirror: true}
+		c.SetMirror = &dataset.SetMirror{Path: d.Path, Mirror: true}
 	case isClone && d.Matches != "" && t == nil && k < 70:
 		c.BeginTransfer = a.beginTransfer(d)
 	case some != "" && k < 80 && k >= 65 && datasets <= maxClones:
 		to := a.name("/clone")
-		c.Clone = &volume.Clone{Path: d.Path, Name: some, To: to, ID: to}
+		c.Clone = &dataset.Clone{Path: d.Path, Name: some, To: to, ID: to}
 	case d.Snapshots < maxSnapshots && k%3 == 0, some == "":
-		c.CreateSnapshot = &volume.CreateSnapshot{Paths: []string{d.Path}, SnapshotSpec: a.spec()}
+		c.CreateSnapshot = &dataset.CreateSnapshot{Paths: []string{d.Path}, SnapshotSpec: a.spec()}
 	case k%5 == 0:
-		c.DeleteSnapshot = &volume.DeleteSnapshot{Path: d.Path, Name: some}
+		c.DeleteSnapshot = &dataset.DeleteSnapshot{Path: d.Path, Name: some}
 	default:
 		return 0, nil
 	}
@@ -267,13 +270,13 @@ func (a *administrator) next(d *volume.Dataset, datasets int) (volume.EntryKind,
 }
 
 // beginTransfer prepares the changes that take a clone to a snapshot of the export.
-func (a *administrator) beginTransfer(d *volume.Dataset) *volume.BeginTransfer {
+func (a *administrator) beginTransfer(d *dataset.Info) *dataset.BeginTransfer {
 	id, base, target := a.name("transfer"), a.based[d.Path], a.anySnapshot(exportPath)
 	if a.snapshots[exportPath][base] == nil || !maps.Equal(a.snapshots[exportPath][base], a.snapshots[d.Path][d.Matches]) {
 		return nil
 	}
-	batches, room := [][]volume.Change{nil}, batchBytes
-	err := a.w.oracle.reference.Send(context.Background(), volume.SendOptions{Path: exportPath, Base: base, Target: target}, func(changes []volume.Change, _ []byte) error {
+	batches, room := [][]transfer.Change{nil}, batchBytes
+	err := a.w.oracle.reference.Send(context.Background(), transfer.SendOptions{Path: exportPath, Base: base, Target: target}, func(changes []transfer.Change, _ []byte) error {
 		for _, c := range changes {
 			for data, first := slices.Clone(c.Data), true; first || len(data) > 0; first = false {
 				c.Data, data = data[:min(len(data), batchBytes/2)], data[min(len(data), batchBytes/2):]
@@ -290,17 +293,17 @@ func (a *administrator) beginTransfer(d *volume.Dataset) *volume.BeginTransfer {
 		a.w.fail("the changes between two snapshots cannot be read: %v", err)
 	}
 	a.batches[id], a.results[id], a.targets[id] = batches, a.snapshots[exportPath][target], target
-	return &volume.BeginTransfer{Path: d.Path, ID: id, Base: d.Matches}
+	return &dataset.BeginTransfer{Path: d.Path, ID: id, Base: d.Matches}
 }
 
 // continueTransfer returns the next entry of a transfer, whose cursor has one byte for each batch.
-func (a *administrator) continueTransfer(d *volume.Dataset) (volume.EntryKind, []byte) {
+func (a *administrator) continueTransfer(d *dataset.Info) (volume.EntryKind, []byte) {
 	t := d.Transfer
 	if batches := a.batches[t.ID]; len(t.Cursor) < len(batches) {
-		b := volume.Batch{Path: d.Path, Transfer: t.ID, After: t.Cursor, Cursor: make([]byte, len(t.Cursor)+1), Changes: batches[len(t.Cursor)]}
+		b := transfer.Batch{Path: d.Path, Transfer: t.ID, After: t.Cursor, Cursor: make([]byte, len(t.Cursor)+1), Changes: batches[len(t.Cursor)]}
 		return volume.EntryReceive, b.Encode()
 	}
-	c := volume.Command{FinishTransfer: &volume.FinishTransfer{Path: d.Path, ID: t.ID, Cursor: t.Cursor, Snapshot: &volume.SnapshotSpec{Name: t.ID, ID: t.ID}}}
+	c := dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: d.Path, ID: t.ID, Cursor: t.Cursor, Snapshot: &volume.SnapshotSpec{Name: t.ID, ID: t.ID}}}
 	return volume.EntryDataset, c.Encode()
 }
 
@@ -356,7 +359,7 @@ func (p *process) useSnapshot(then func()) {
 			then()
 		case st != stOK:
 			p.unexpected("LOOKUP in a snapshot", st)
-		case !p.c.v3 && !p.c.v40 && p.slot != slotCount-1 && f.blockBytes%volume.CloneBlockBytes == 0:
+		case !p.c.v3 && !p.c.v40 && p.slot != slotCount-1 && f.blockBytes%filedata.CloneBlockBytes == 0:
 			p.cloneBlock(fh, f, block, want, gone, then)
 		default:
 			p.readAnonymously(fh, uint64(off), len(want), func(b []byte, st status) {

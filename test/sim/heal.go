@@ -12,6 +12,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 )
 
 // This file gives package heal a simulated network and disk. Both take time, so that entries,
@@ -58,7 +59,7 @@ func newHealer(l *serverProcess) *healer {
 		l.n.store.healFiles = simdisk.New(0)
 	}
 	h.Healer = heal.New(heal.Config{
-		Volume: healedVolume{l.volume, h}, Owner: h, FS: l.n.store.healFiles, File: "scrub.json", Log: quiet,
+		Volume: l.volume, Blocks: healedBlocks{l.volume.Blocks, h}, Owner: h, FS: l.n.store.healFiles, File: "scrub.json", Log: quiet,
 		Scheduler: &h.tasks, ScrubInterval: time.Duration(scarredInterval * taskSpeed), OnLost: h.lost,
 	})
 	return h
@@ -81,7 +82,7 @@ func (h *healer) tick() {
 }
 
 // incomplete reports whether the replica lacks blocks, even if the healer has given them up.
-func (l *serverProcess) incomplete() bool { return l.volume != nil && l.volume.Missing() > 0 }
+func (l *serverProcess) incomplete() bool { return l.volume != nil && l.volume.Blocks.Missing() > 0 }
 
 // rebuilding implements replica.Config.Incomplete.
 func (l *serverProcess) rebuilding() bool { return l.healer != nil && l.healer.Incomplete() }
@@ -103,7 +104,7 @@ func (h *healer) Rates() (scrub, rebuild uint64) {
 }
 
 func (h *healer) HasSpace() bool {
-	d, size := h.l.n.shared, min(h.l.volume.Missing(), 3*rebuildBlocks*content.BlockBytes) // with those in flight
+	d, size := h.l.n.shared, min(h.l.volume.Blocks.Missing(), 3*rebuildBlocks*content.BlockBytes) // with those in flight
 	return d == nil || d.room(size, size/content.BlockBytes)
 }
 
@@ -181,7 +182,7 @@ func (h *healer) lost(ranges []content.Range) {
 		return
 	}
 	for _, r := range ranges {
-		if faults, err := h.l.volume.Verify(r, content.Disk); err == nil {
+		if faults, err := h.l.volume.Blocks.Verify(r, content.Disk); err == nil {
 			h.l.w.lose(h.l.n, slices.Concat(faults.Damaged, faults.Missing), state.began)
 		}
 	}
@@ -192,19 +193,19 @@ func (h *healer) useDisk(most int64) {
 	h.tasks.sleep(context.Background(), h.l.onDisk, h.rng.Int64N(most))
 }
 
-// healedVolume delays and observes a healer's calls of its volume.
-type healedVolume struct {
-	*volume.Volume
+// healedBlocks delays and observes a healer's calls of its volume.
+type healedBlocks struct {
+	*filedata.Blocks
 	h *healer
 }
 
-func (v healedVolume) NextMissing(after content.Range) ([]content.Range, error) {
+func (v healedBlocks) NextMissing(after content.Range) ([]content.Range, error) {
 	most := msec
 	if after != (content.Range{}) {
 		most += int64(v.h.l.w.faults.RebuildPause)
 	}
 	v.h.useDisk(most)
-	ranges, err := v.Volume.NextMissing(after)
+	ranges, err := v.Blocks.NextMissing(after)
 	return firstBlocks(ranges, rebuildBlocks), err
 }
 
@@ -220,53 +221,53 @@ func firstBlocks(ranges []content.Range, n uint64) []content.Range {
 	return ranges
 }
 
-func (v healedVolume) Supply(ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error) {
-	damaged, err := v.Volume.Supply(ranges, yield)
+func (v healedBlocks) Supply(ranges []content.Range, yield func(*content.Blocks) error) ([]content.Range, error) {
+	damaged, err := v.Blocks.Supply(ranges, yield)
 	v.h.found(damaged)
 	return damaged, err
 }
 
-func (v healedVolume) Take(b *content.Blocks) (content.Outcome, error) {
+func (v healedBlocks) Take(b *content.Blocks) (content.Outcome, error) {
 	h, l, state := v.h, v.h.l, &v.h.tasks.current.fetch
 	h.useDisk(msec / 4)
 	l.n.store.repairing = true
 	defer func() { l.n.store.repairing = false }()
-	out, err := v.Volume.Take(b)
+	out, err := v.Blocks.Take(b)
 	h.unsynced, state.inconclusive = h.unsynced || len(out.Written) > 0, state.inconclusive || len(out.Other) > 0
 	l.w.stats.Fetched += int(content.Bytes(out.Written) / content.BlockBytes)
 	l.w.note("accept", l.n.id, b.File, b.First, b.End, content.Bytes(out.Written))
 	return out, err
 }
 
-func (v healedVolume) Settle(ctx context.Context) error { return v.sync(ctx, v.Volume.Settle) }
-func (v healedVolume) SaveProgress(ctx context.Context) error {
-	return v.sync(ctx, v.Volume.SaveProgress)
+func (v healedBlocks) Settle(ctx context.Context) error { return v.sync(ctx, v.Blocks.Settle) }
+func (v healedBlocks) SaveProgress(ctx context.Context) error {
+	return v.sync(ctx, v.Blocks.SaveProgress)
 }
 
-func (v healedVolume) sync(ctx context.Context, settle func(context.Context) error) error {
+func (v healedBlocks) sync(ctx context.Context, settle func(context.Context) error) error {
 	l := v.h.l
 	v.h.useDisk(5 * msec)
 	l.n.store.settling = true
 	err := settle(ctx)
 	l.n.store.settling, v.h.unsynced = false, err != nil
-	l.w.note("settle blocks", l.n.id, v.Missing())
+	l.w.note("settle blocks", l.n.id, v.Blocks.Missing())
 	return err
 }
 
-func (v healedVolume) Folds(after content.Patch) (volume.Folding, error) {
-	f, err := v.Volume.Folds(after)
+func (v healedBlocks) Folds(after content.Patch) (filedata.Folding, error) {
+	f, err := v.Blocks.Folds(after)
 	v.h.useDisk(30 * msec) // the patches may change before the folds are proposed
 	return f, err
 }
 
 // Scrub counts the store as healed when a whole pass has found no damage, and the repairs are
 // durable.
-func (v healedVolume) Scrub(from []byte) (volume.ScrubStep, error) {
+func (v healedBlocks) Scrub(from []byte) (filedata.ScrubStep, error) {
 	h, st := v.h, v.h.l.n.store
 	if h.useDisk(20 * msec); from == nil {
 		h.cleared = st.scars
 	}
-	step, err := v.Volume.Scrub(from)
+	step, err := v.Blocks.Scrub(from)
 	h.found(step.Damaged)
 	switch {
 	case err != nil || len(step.Damaged) > 0 || h.unsynced && st.scarred():

@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -264,7 +265,7 @@ func (w *World) checkNotesReleased() {
 		}
 		lead.volume.View(func(tx *volume.Tx) {
 			for fh := range maps.Keys(w.oracle.notes.values) {
-				if ino, _ := volume.HandleInode([]byte(fh)); match(lead.nfs4, tx, ino) {
+				if ino, _ := schema.HandleInode([]byte(fh)); match(lead.nfs4, tx, ino) {
 					n++
 				}
 			}

@@ -18,7 +18,7 @@ func (l *serverProcess) monotonic() time.Time { return time.Unix(0, l.n.clock())
 func (l *serverProcess) fitness() peerreport.Report {
 	r := peerreport.Report{View: string(l.view.Encode()), Damaged: l.n.marked, Obstacles: uint64(l.clientPathState.obstacles)}
 	if l.rebuilding() {
-		r.Missing = l.volume.Missing()
+		r.Missing = l.volume.Blocks.Missing()
 	}
 	return r
 }

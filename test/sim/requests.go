@@ -9,6 +9,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/filedata"
 )
 
 // serverRequest is a request that a process has received, and its serving.Driver.
@@ -122,7 +123,7 @@ func (r *serverRequest) await(next gateway.Wait) {
 		l.healer.found(r.FaultyBlocks().Damaged)
 		l.healer.tasks.start(func() {
 			r.RepairErr = l.healer.Repair(context.Background(), r.FaultyBlocks())
-			if errors.Is(r.RepairErr, volume.ErrBlockLost) { // healer.lost has judged that
+			if errors.Is(r.RepairErr, filedata.ErrBlockLost) { // healer.lost has judged that
 				r.conn.unrepaired = append(r.conn.unrepaired, r.Call.XID)
 			}
 			l.after(0, r.resume)

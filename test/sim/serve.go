@@ -10,6 +10,7 @@ import (
 	"holdfast/internal/nfs/serving"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // service holds the client connections, the address and the waiting requests, as in package node.
@@ -83,7 +84,7 @@ func (h host) Prepare(term uint64) {
 		default:
 			if !proposed {
 				spec := []volume.ExportSpec{{Path: exportPath, Mode: 0o777, NFS4Root: l.w.exportIsRoot()}}
-				proposed = l.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(spec)) == nil
+				proposed = l.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(spec)) == nil
 			}
 			l.after(msec, look)
 		}

@@ -15,9 +15,9 @@ import (
 
 var errTransferCut = errors.New("sim: the snapshot's connection is gone")
 
-// transfer is a snapshot in transit between two processes. Sending and installing are coroutines,
+// fullCopy is a snapshot in transit between two processes. Sending and installing are coroutines,
 // so that both nodes keep applying entries, as they do in reality.
-type transfer struct {
+type fullCopy struct {
 	w        *World
 	from, to *serverProcess
 	work     core.SnapshotWork
@@ -72,14 +72,14 @@ const snapshotChunk = 1 << 10
 
 // sendSnapshot executes a SnapshotWork.
 func (l *serverProcess) sendSnapshot(work core.SnapshotWork) {
-	t := &transfer{w: l.w, from: l, work: work}
+	t := &fullCopy{w: l.w, from: l, work: work}
 	l.w.note("snapshot", l.n.id, work.To, work.Index)
 	l.stops = append(l.stops, t.fromEnded)
 	t.hop(func() { t.arriveOffer() })
 }
 
 // hop runs fn after one message delay if both ends are still running and connected.
-func (t *transfer) hop(fn func()) {
+func (t *fullCopy) hop(fn func()) {
 	a, b := station(t.from.n.id), station(t.work.To)
 	t.w.after(t.w.net.delay(a, b), func() {
 		if t.ended {
@@ -95,7 +95,7 @@ func (t *transfer) hop(fn func()) {
 }
 
 // arriveOffer starts the transfer on the receiver.
-func (t *transfer) arriveOffer() {
+func (t *fullCopy) arriveOffer() {
 	to := t.w.byID[t.work.To].up
 	if to == nil || to.failed != nil {
 		t.abort()
@@ -133,7 +133,7 @@ func (t *transfer) arriveOffer() {
 }
 
 // accepted makes the sender take the snapshot.
-func (t *transfer) accepted() {
+func (t *fullCopy) accepted() {
 	t.from.run(func() {
 		if t.ended {
 			return
@@ -166,7 +166,7 @@ func (t *transfer) accepted() {
 }
 
 // capture takes the snapshot and returns its index.
-func (t *transfer) capture() (uint64, error) {
+func (t *fullCopy) capture() (uint64, error) {
 	if replica.IsWitness(t.work.To) {
 		t.snap = durable.SnapshotForWitness(t.work.Index)
 		return t.work.Index, nil
@@ -189,7 +189,7 @@ func (t *transfer) capture() (uint64, error) {
 }
 
 // chunks streams the snapshot. The sender keeps applying entries between chunks.
-func (t *transfer) chunks() iter.Seq[[]byte] {
+func (t *fullCopy) chunks() iter.Seq[[]byte] {
 	return func(yield func([]byte) bool) {
 		w := &chunkWriter{yield: yield}
 		_, err := t.snap.WriteTo(w)
@@ -217,7 +217,7 @@ func (c *chunkWriter) Write(p []byte) (int, error) {
 }
 
 // install starts the installation on the receiver.
-func (t *transfer) install() {
+func (t *fullCopy) install() {
 	t.resume, t.stopTake = iter.Pull(func(yield func(struct{}) bool) {
 		defer t.to.catch()
 		defer t.to.waitIn(yield)()
@@ -232,7 +232,7 @@ func (t *transfer) install() {
 
 // chunkReader is the receiver's input.
 type chunkReader struct {
-	t     *transfer
+	t     *fullCopy
 	yield func(struct{}) bool
 }
 
@@ -255,7 +255,7 @@ func (r *chunkReader) Read(p []byte) (int, error) {
 }
 
 // take lets the receiver install the data that has arrived, and requests more.
-func (t *transfer) take() {
+func (t *fullCopy) take() {
 	t.to.onDisk(0, func() {
 		if t.ended {
 			return
@@ -276,7 +276,7 @@ func (t *transfer) take() {
 }
 
 // sendChunk performs the sender's next step.
-func (t *transfer) sendChunk() {
+func (t *fullCopy) sendChunk() {
 	t.from.onDisk(0, func() {
 		if t.ended {
 			return
@@ -299,7 +299,7 @@ func (t *transfer) sendChunk() {
 }
 
 // interrupt breaks the connection, and sometimes cuts the receiver's power too.
-func (t *transfer) interrupt() {
+func (t *fullCopy) interrupt() {
 	if n := t.to.n; n.rng.chance(0.3) {
 		n.crash()
 		t.w.after(n.rng.between(5*msec, 100*msec), n.start)
@@ -308,10 +308,10 @@ func (t *transfer) interrupt() {
 }
 
 // abort ends a transfer that cannot continue.
-func (t *transfer) abort() { t.done(false) }
+func (t *fullCopy) abort() { t.done(false) }
 
 // done ends the transfer and notifies both cores.
-func (t *transfer) done(ok bool) {
+func (t *fullCopy) done(ok bool) {
 	if t.ended {
 		return
 	}
@@ -330,7 +330,7 @@ func (t *transfer) done(ok bool) {
 	}
 }
 
-func (t *transfer) tellReceiver() {
+func (t *fullCopy) tellReceiver() {
 	if t.begun && !t.to.ended {
 		to, meta := t.to, t.meta
 		to.after(0, func() {
@@ -340,7 +340,7 @@ func (t *transfer) tellReceiver() {
 }
 
 // breakOff stops the coroutines.
-func (t *transfer) breakOff() {
+func (t *fullCopy) breakOff() {
 	if t.stopTake != nil {
 		t.cut = true
 		t.stopTake()
@@ -354,10 +354,10 @@ func (t *transfer) breakOff() {
 }
 
 // fromEnded handles the exit of the sender's process.
-func (t *transfer) fromEnded() { t.done(false) }
+func (t *fullCopy) fromEnded() { t.done(false) }
 
 // toEnded handles the exit of the receiver's process and aborts its pending write.
-func (t *transfer) toEnded() { t.done(false) }
+func (t *fullCopy) toEnded() { t.done(false) }
 
 func boolean(b bool) uint64 {
 	if b {

@@ -48,7 +48,7 @@ var (
 var (
 	// OpTransfer moves the leadership, and returns once the new leader is serving.
 	OpTransfer = api.Declare[api.MoveRequest, api.TransferResult]("POST "+Prefix+"/volumes/{volume}/transfer", right.Command, api.Once)
-	// OpExec executes an encoded volume.Command.
+	// OpExec executes an encoded dataset.Command.
 	OpExec = api.Declare[[]byte, api.None]("POST "+Prefix+"/volumes/{volume}/exec", right.Command)
 	// OpCheckExports refuses a change of exports that the volume's snapshots are in the way of.
 	OpCheckExports = api.Declare[ExportsChange, api.None]("POST "+Prefix+"/volumes/{volume}/check-exports", right.Command)

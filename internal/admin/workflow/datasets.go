@@ -11,7 +11,7 @@ import (
 	"holdfast/internal/admin/peerapi"
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 )
 
 const (
@@ -24,7 +24,7 @@ const (
 )
 
 // exec executes a command on a volume, and waits while the volume is too busy for it.
-func (w Volumes) exec(ctx context.Context, name string, cmd volume.Command) error {
+func (w Volumes) exec(ctx context.Context, name string, cmd dataset.Command) error {
 	for began, pause := time.Now(), firstPoll; ; pause = min(2*pause, w.Poll) {
 		_, err := onLeader(ctx, w.Env, peerapi.OpExec, name, cmd.Encode())
 		switch {

@@ -39,7 +39,7 @@ func TestACL(t *testing.T) {
 			n, errno := tx.Inode(volume.RootIno, 0)
 			for _, name := range []string{"srv", "files", "team", "large"} {
 				if errno == volume.OK {
-					n, errno = tx.Lookup(nil, n, name)
+					n, errno = tx.Tree.Lookup(nil, n, name)
 				}
 			}
 			if errno != volume.OK || n.Mode != 0o770 || n.ACL.String() != "u::rwx,u:1000:rwx,g::r--,m::rwx,o::---" {

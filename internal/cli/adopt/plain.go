@@ -220,7 +220,7 @@ func create(path string, data []byte) error {
 // read reads a directory of the volume, including all metadata of its entries.
 func (w *releaser) read(dir *volume.Inode) (entries []entry, err error) {
 	w.v.View(func(tx *volume.Tx) {
-		_, errno := tx.ReadDir(dir, 0, func(e volume.DirEntry) bool {
+		_, errno := tx.Tree.ReadDir(dir, 0, func(e volume.DirEntry) bool {
 			entries = append(entries, entry{name: e.Name, n: &volume.Inode{Ino: e.Ino}})
 			return true
 		})
@@ -241,7 +241,7 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 	if e.n, errno = tx.Inode(e.n.Ino, 0); errno != volume.OK {
 		return errno
 	}
-	names, errno := tx.Xattrs(nil, e.n)
+	names, errno := tx.Tree.Xattrs(nil, e.n)
 	if e.incomplete = errno == volume.ErrDelay || errno == volume.ErrAccess; e.incomplete {
 		return volume.OK
 	}
@@ -249,13 +249,13 @@ func (e *entry) read(tx *volume.Tx) (errno volume.Errno) {
 		if e.xattrs == nil {
 			e.xattrs = map[string][]byte{}
 		}
-		if e.xattrs[name], errno = tx.Xattr(nil, e.n, name); errno != volume.OK {
+		if e.xattrs[name], errno = tx.Tree.Xattr(nil, e.n, name); errno != volume.OK {
 			return errno
 		}
 	}
 	if errno == volume.OK && e.n.Type == volume.TypeFile && e.n.Inline {
 		e.content = make([]byte, e.n.Size)
-		_, _, errno = tx.Read(e.n, 0, e.content)
+		_, _, errno = tx.Files.Read(e.n, 0, e.content)
 	}
 	return errno
 }
@@ -349,8 +349,8 @@ func (w *releaser) copy(path, short string, n *volume.Inode) (err error) {
 		var count int
 		var errno volume.Errno
 		w.v.View(func(tx *volume.Tx) {
-			if off, _, errno = tx.Seek(n, off, false); errno == volume.OK {
-				count, _, errno = tx.Read(n, off, buf)
+			if off, _, errno = tx.Files.Seek(n, off, false); errno == volume.OK {
+				count, _, errno = tx.Files.Read(n, off, buf)
 			}
 		})
 		if block := off / content.BlockBytes; errno != volume.OK {

@@ -16,6 +16,9 @@ import (
 	"holdfast/internal/storage/datadir"
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/transfer"
 )
 
 // plainCopy is a replica with an empty log.
@@ -206,23 +209,23 @@ func TestReleaseSharedFile(t *testing.T) {
 			apply(volume.EntryWork, nil)
 		}
 	}
-	apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/"}}))
-	for _, c := range []volume.Command{
-		{SetMirror: &volume.SetMirror{Path: "/", Mirror: true}},
-		{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{"/"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}},
-		{BeginTransfer: &volume.BeginTransfer{Path: "/", ID: "t", Base: "s"}},
+	apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/"}}))
+	for _, c := range []dataset.Command{
+		{SetMirror: &dataset.SetMirror{Path: "/", Mirror: true}},
+		{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}},
+		{BeginTransfer: &dataset.BeginTransfer{Path: "/", ID: "t", Base: "s"}},
 	} {
 		apply(volume.EntryDataset, c.Encode())
 	}
-	b := volume.Batch{Path: "/", Transfer: "t"}
-	must(t, v.Send(t.Context(), volume.SendOptions{Path: "/", Target: "s"}, func(changes []volume.Change, _ []byte) error {
-		if i := slices.IndexFunc(changes, func(c volume.Change) bool { return c.Name == "shared" }); i >= 0 {
-			b.Changes = []volume.Change{{Kind: volume.ChangeData, ID: changes[i].Child, Off: 100, Data: bytes.Repeat([]byte("x"), 9000)}}
+	b := transfer.Batch{Path: "/", Transfer: "t"}
+	must(t, v.Send(t.Context(), transfer.SendOptions{Path: "/", Target: "s"}, func(changes []transfer.Change, _ []byte) error {
+		if i := slices.IndexFunc(changes, func(c transfer.Change) bool { return c.Name == "shared" }); i >= 0 {
+			b.Changes = []transfer.Change{{Kind: transfer.ChangeData, ID: changes[i].Child, Off: 100, Data: bytes.Repeat([]byte("x"), 9000)}}
 		}
 		return nil
 	}))
 	apply(volume.EntryReceive, b.Encode())
-	apply(volume.EntryDataset, (&volume.Command{FinishTransfer: &volume.FinishTransfer{Path: "/", ID: "t", Snapshot: &volume.SnapshotSpec{Name: "t", ID: "t"}}}).Encode())
+	apply(volume.EntryDataset, (&dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/", ID: "t", Snapshot: &volume.SnapshotSpec{Name: "t", ID: "t"}}}).Encode())
 	settle()
 	_, err = v.Checkpoint(t.Context())
 	must(t, err, st.Close())

@@ -5,11 +5,12 @@ import (
 
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/txn"
 )
 
 // Budget is what the replicas' disks have room for. The zero value admits everything.
 type Budget struct {
-	volume.Room
+	txn.Room
 	// LogEnd is the position (volume.Footprint.Logged) up to which entries may be proposed.
 	LogEnd uint64
 }
@@ -41,7 +42,7 @@ func (g *Gateway) reserve(b *Budget, bytes int) error {
 // divide decides where the data of a WRITE goes: into a pack, nowhere because the WRITE will be
 // refused, or else into the entry. On a full disk data is overwritten in place, because a pack
 // frees the old space only later.
-func (g *Gateway) divide(req *Request, room volume.Room) (packed, omitted volume.Span) {
+func (g *Gateway) divide(req *Request, room txn.Room) (packed, omitted volume.Span) {
 	least := cmp.Or(g.cfg.MinPackBytes, DefaultMinPackBytes)
 	if !room.Full && len(req.Call.Args) < int(least) {
 		return packed, omitted

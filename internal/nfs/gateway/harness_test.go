@@ -19,6 +19,8 @@ import (
 	"holdfast/internal/nfs/rquota"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -143,11 +145,11 @@ func newHarness(t testing.TB) *harness {
 	h.rules = []volume.Rule{{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}}
 	h.g = New(Config{
 		Volume: h.volume, Raft: h.raft, NFS4: p4, Programs: programs, Clock: h.clock, Node: testNode,
-		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: volume.Room{Full: h.full}} },
+		Rules: func(netip.AddrPort) []volume.Rule { return h.rules }, Budget: func() Budget { return Budget{Room: txn.Room{Full: h.full}} },
 	})
 	h.g.Lead(1, h.g.NewLeader())
 	h.must(h.g.Command(volume.EntryVersion, netip.AddrPort{}, volume.VersionPayload(clusterversion.Newest, volume.Secret{1})))
-	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})))
+	h.must(h.g.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})))
 	h.applyAll()
 	root := h.volume.Exports()[0].Root
 	h.volume.View(func(tx *volume.Tx) {

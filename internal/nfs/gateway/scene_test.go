@@ -9,6 +9,7 @@ import (
 
 	"holdfast/internal/nfs/export"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -89,7 +90,7 @@ func newScene(t *testing.T, minor int, auth rpc.Auth) *scene {
 	s.auth = auth
 	s.dir, s.file, s.link = create(9, s.root, "d", mode(0o777)), create(8, s.root, "f", 0, mode(0o666)), create(10, s.root, "l", noSattr, "f")
 	s.ok(s.call3(7, s.file, zero, 5000, 0, strings.Repeat("x", 5000)))
-	take := volume.Command{CreateSnapshot: &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}}
+	take := dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}}
 	s.must(s.g.Command(volume.EntryDataset, netip.AddrPort{}, take.Encode()))
 	s.applyAll()
 	s.old = s.root

@@ -54,7 +54,7 @@ func (m *Manager) BreakDelegations(tx *volume.Tx, ino volume.Ino) volume.Errno {
 	}
 	out, dropped := m.Table.Delegations.BreakDelegations(&TxKV{tx}, ClientID(tx.Client()), ino, tx.Now())
 	for _, ino := range dropped.Closed {
-		tx.ReleaseOrphan(ino)
+		tx.Tree.ReleaseOrphan(ino)
 	}
 	m.observer.DelegationsChanged()
 	if out {
@@ -141,7 +141,7 @@ func (m *Manager) RevokeGrantV3(tx *volume.Tx, id uint64) {
 // since the given time.
 func (m *Manager) RemovedV3(v *volume.Volume, since int64) (out []volume.Ino) {
 	v.View(func(tx *volume.Tx) {
-		for _, ino := range tx.Orphans() {
+		for _, ino := range tx.Tree.Orphans() {
 			if m.removedV3(tx, ino, since) {
 				out = append(out, ino)
 			}
@@ -182,7 +182,7 @@ func (m *Manager) serveV3(tx *volume.Tx, client string, fn func(kv KV) (DropResu
 		all.Add(d)
 	}
 	for _, ino := range all.Closed {
-		tx.ReleaseOrphan(ino)
+		tx.Tree.ReleaseOrphan(ino)
 	}
 	m.observer.LimitHit(addr, tx.Now())
 	m.observer.Offered(all.Notify)

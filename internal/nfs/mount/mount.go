@@ -209,12 +209,12 @@ func walk(tx *volume.Tx, req *volume.Request, rule volume.Rule, export volume.Ex
 // lookup finds a name with no more rights than NFS would give the caller. Root on a client mounts
 // the private directories of its users, and without Kerberos it could claim to be their owner.
 func lookup(tx *volume.Tx, req *volume.Request, rule volume.Rule, dir *volume.Inode, name string) (*volume.Inode, volume.Errno) {
-	n, errno := tx.Lookup(new(req.Cred(rule)), dir, name)
+	n, errno := tx.Tree.Lookup(new(req.Cred(rule)), dir, name)
 	if a := &req.Call.Auth; errno != volume.ErrAccess || a.Principal != "" || a.HasUser() && a.UID != 0 {
 		return n, errno
 	}
 	owner := volume.Request{Call: rpc.Call{Auth: rpc.Auth{Flavor: rpc.AuthSys, UID: dir.UID, GID: dir.GID}}}
-	return tx.Lookup(new(owner.Cred(rule)), dir, name)
+	return tx.Tree.Lookup(new(owner.Cred(rule)), dir, name)
 }
 
 // statusOf converts a volume error to a mountstat3.

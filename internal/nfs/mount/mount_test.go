@@ -13,6 +13,8 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -37,13 +39,13 @@ func (seeder) Number() (prog, vers uint32) { return 1, 1 }
 func (seeder) Command(tx *volume.Tx, _ []byte) error {
 	data, _ := tx.Inode(tx.Exports()[0].Root, 0)
 	mode := uint32(0o700)
-	sub, _ := tx.Mkdir(nil, data, "sub", volume.SetAttr{})
-	tx.Mkdir(nil, sub, "below", volume.SetAttr{})
-	tx.Mkdir(nil, data, "private", volume.SetAttr{Mode: &mode})
-	tx.Create(nil, data, "file", volume.TypeFile, volume.CreateAttr{})
-	tx.Create(nil, data, "loop", volume.TypeSymlink, volume.CreateAttr{Target: "/data/loop"})
-	tx.Create(nil, data, "escape", volume.TypeSymlink, volume.CreateAttr{Target: "../hidden"})
-	_, errno := tx.Create(nil, data, "link", volume.TypeSymlink, volume.CreateAttr{Target: "sub"})
+	sub, _ := tx.Tree.Mkdir(nil, data, "sub", namespace.SetAttr{})
+	tx.Tree.Mkdir(nil, sub, "below", namespace.SetAttr{})
+	tx.Tree.Mkdir(nil, data, "private", namespace.SetAttr{Mode: &mode})
+	tx.Tree.Create(nil, data, "file", volume.TypeFile, namespace.CreateAttr{})
+	tx.Tree.Create(nil, data, "loop", volume.TypeSymlink, namespace.CreateAttr{Target: "/data/loop"})
+	tx.Tree.Create(nil, data, "escape", volume.TypeSymlink, namespace.CreateAttr{Target: "../hidden"})
+	_, errno := tx.Tree.Create(nil, data, "link", volume.TypeSymlink, namespace.CreateAttr{Target: "sub"})
 	if errno != volume.OK {
 		return errno
 	}
@@ -62,7 +64,7 @@ func newServer(t testing.TB) *server {
 	specs := []volume.ExportSpec{{Path: "/data"}, {Path: "/deep/er"}, {Path: "/hidden"}}
 	for i, e := range []volume.Entry{
 		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})},
-		{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)},
+		{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)},
 		{Kind: volume.EntryCommand, Payload: volume.CommandPayload(1, 1, nil)},
 	} {
 		if _, err := v.Apply(uint64(i+1), e.Encode()); err != nil {
@@ -115,7 +117,7 @@ func (s *server) handle(names ...string) []byte {
 	s.v.View(func(tx *volume.Tx) {
 		n, _ := tx.Inode(tx.Exports()[0].Root, 0)
 		for _, name := range names {
-			n, _ = tx.Lookup(nil, n, name)
+			n, _ = tx.Tree.Lookup(nil, n, name)
 		}
 		h = tx.Handles().Append(nil, volume.Handle{Export: exportfs.ID("/data"), Ino: n.Ino, Gen: n.Gen})
 	})
@@ -249,7 +251,7 @@ func FuzzCall(f *testing.F) {
 func TestClosedInnerExportIsNotListed(t *testing.T) {
 	s := newServer(t)
 	specs := []volume.ExportSpec{{Path: "/data"}, {Path: "/data/sub"}, {Path: "/database"}}
-	e := volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)}
+	e := volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)}
 	if _, err := s.v.Apply(s.v.Applied()+1, e.Encode()); err != nil {
 		t.Fatal(err)
 	}

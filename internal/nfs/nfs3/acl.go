@@ -7,6 +7,8 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/namespace"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -82,7 +84,7 @@ func (ACLProgram) InUse(volume.Ino) bool { return false }
 
 // Scope implements volume.Scoped.
 func (ACLProgram) Scope(req *volume.Request) (s volume.Scope, ok bool) {
-	if export, ok := volume.HandleExport(firstHandle(req)); ok {
+	if export, ok := schema.HandleExport(firstHandle(req)); ok {
 		s.Add(export)
 	}
 	return s, true
@@ -175,7 +177,7 @@ func (c *call) setACL() bool {
 	if st := cmp.Or(c.resolveForChange(handle, &o), badAccess, badDefaults); st != stOK {
 		return c.fail(st, &o)
 	}
-	after, errno := c.tx.SetAttr(&o.cred, o.n, volume.SetAttr{ACL: access, DefaultACL: defaults}, false)
+	after, errno := c.tx.Tree.SetAttr(&o.cred, o.n, namespace.SetAttr{ACL: access, DefaultACL: defaults}, false)
 	if errno != volume.OK {
 		return c.fail(statusOf(errno), &o)
 	}

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 )
 
 // fattrBytes is the length of an encoded fattr3 (RFC 1813 section 2.6).
@@ -101,7 +102,7 @@ const (
 
 // sattr reads sattr3. It fails the decoder on values that the protocol does not define. st is
 // NFS3ERR_INVAL for an invalid time.
-func (c *call) sattr(a *volume.SetAttr) (st status) {
+func (c *call) sattr(a *namespace.SetAttr) (st status) {
 	if mode := c.optional32(); mode != nil {
 		*mode &= 0o7777
 		a.Mode = mode
@@ -160,7 +161,7 @@ func (c *call) getAttr() bool {
 
 // setAttr is NFSPROC3_SETATTR (RFC 1813 section 3.3.2).
 func (c *call) setAttr() bool {
-	var attr volume.SetAttr
+	var attr namespace.SetAttr
 	var guard [8]byte
 	handle := c.handle()
 	bad := c.sattr(&attr)
@@ -196,23 +197,23 @@ func (c *call) setAttr() bool {
 
 // applyAttr sets attributes of n. As with WRITE, the owner of a file may truncate it regardless of
 // its mode, because version 3 has no open that could have checked the permission earlier.
-func (c *call) applyAttr(o *object, n *volume.Inode, attr volume.SetAttr) (*volume.Inode, volume.Errno) {
+func (c *call) applyAttr(o *object, n *volume.Inode, attr namespace.SetAttr) (*volume.Inode, volume.Errno) {
 	if attr.Size != nil {
 		if n.Type != volume.TypeFile {
 			return nil, volume.ErrInval
 		}
-		if errno := c.tx.MayOpen(&o.cred, n, false, true); errno != volume.OK {
+		if errno := c.tx.Tree.MayOpen(&o.cred, n, false, true); errno != volume.OK {
 			return nil, errno
 		}
 	}
-	return c.tx.SetAttr(&o.cred, n, attr, attr.Size != nil)
+	return c.tx.Tree.SetAttr(&o.cred, n, attr, attr.Size != nil)
 }
 
 // accessChanges holds the ACCESS bits that a read-only export never grants.
-const accessChanges = volume.AccessModify | volume.AccessExtend | volume.AccessDelete
+const accessChanges = namespace.AccessModify | namespace.AccessExtend | namespace.AccessDelete
 
 // accessAll holds the ACCESS bits that version 3 defines (RFC 1813 section 3.3.4).
-const accessAll = volume.AccessRead | volume.AccessLookup | accessChanges | volume.AccessExecute
+const accessAll = namespace.AccessRead | namespace.AccessLookup | accessChanges | namespace.AccessExecute
 
 // access is NFSPROC3_ACCESS (RFC 1813 section 3.3.4).
 func (c *call) access() bool {
@@ -230,6 +231,6 @@ func (c *call) access() bool {
 	}
 	c.e.Uint32(uint32(stOK))
 	c.postOp(&o, o.n)
-	c.e.Uint32(c.tx.Access(&o.cred, o.n, want))
+	c.e.Uint32(c.tx.Tree.Access(&o.cred, o.n, want))
 	return true
 }

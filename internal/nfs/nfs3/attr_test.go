@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -132,9 +133,9 @@ func TestAccess(t *testing.T) {
 		uid, gid uint32
 		want     uint32
 	}{
-		{1, 9, volume.AccessRead | volume.AccessModify | volume.AccessExtend | volume.AccessExecute},
-		{9, 2, volume.AccessRead | volume.AccessExecute},
-		{9, 9, volume.AccessRead},
+		{1, 9, namespace.AccessRead | namespace.AccessModify | namespace.AccessExtend | namespace.AccessExecute},
+		{9, 2, namespace.AccessRead | namespace.AccessExecute},
+		{9, 9, namespace.AccessRead},
 	} {
 		s.as(c.uid, c.gid, func() {
 			if got := access(file); got != c.want {
@@ -142,7 +143,7 @@ func TestAccess(t *testing.T) {
 			}
 		})
 	}
-	if got := access(s.root("/ro")); got != volume.AccessRead|volume.AccessLookup {
+	if got := access(s.root("/ro")); got != namespace.AccessRead|namespace.AccessLookup {
 		t.Errorf("root on a read-only export: access %#x", got)
 	}
 }

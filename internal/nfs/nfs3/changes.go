@@ -46,7 +46,7 @@ func peekName(tx *volume.Tx, d *xdr.Decoder) *volume.Inode {
 	if dir == nil || d.Err() != nil || dir.Type != volume.TypeDir {
 		return nil
 	}
-	n, _ := tx.Lookup(nil, dir, string(name))
+	n, _ := tx.Tree.Lookup(nil, dir, string(name))
 	return n
 }
 
@@ -59,7 +59,7 @@ func (p *Program) Preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 		peekHandle(tx, d)
 	case procWrite:
 		if n := peekHandle(tx, d); n != nil {
-			tx.PreviewWrite(n, d.Uint64(), int(min(d.Uint32(), uint32(len(req.Call.Args)))))
+			tx.Files.PreviewWrite(n, d.Uint64(), int(min(d.Uint32(), uint32(len(req.Call.Args)))))
 		}
 	case procLink:
 		peekHandle(tx, d)

@@ -1,6 +1,9 @@
 package nfs3
 
-import "holdfast/internal/volume"
+import (
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
+)
 
 // How CREATE treats an existing name (createmode3, RFC 1813 section 3.3.8).
 const (
@@ -19,7 +22,7 @@ const (
 )
 
 // setDefaultMode sets the mode of a new object if the client specified none.
-func setDefaultMode(a *volume.SetAttr, mode uint32) {
+func setDefaultMode(a *namespace.SetAttr, mode uint32) {
 	if a.Mode == nil {
 		a.Mode = &mode
 	}
@@ -55,7 +58,7 @@ func (c *call) makeObject(arg dirOp, bad status, create func(dir *object, name s
 
 // create is NFSPROC3_CREATE (RFC 1813 section 3.3.8).
 func (c *call) create() bool {
-	var attr volume.CreateAttr
+	var attr namespace.CreateAttr
 	var bad status
 	arg := c.dirOp()
 	how := c.d.Uint32()
@@ -74,22 +77,22 @@ func (c *call) create() bool {
 }
 
 // openOrCreate creates a file, or returns the existing file if the create mode allows.
-func (c *call) openOrCreate(dir *object, name string, how uint32, attr volume.CreateAttr) (*volume.Inode, volume.Errno) {
-	n, errno := c.tx.Lookup(&dir.cred, dir.n, name)
+func (c *call) openOrCreate(dir *object, name string, how uint32, attr namespace.CreateAttr) (*volume.Inode, volume.Errno) {
+	n, errno := c.tx.Tree.Lookup(&dir.cred, dir.n, name)
 	switch {
 	case errno == volume.ErrNoEnt:
 		if how == createExclusive {
 			setDefaultMode(&attr.SetAttr, defaultExclusiveMode)
 		}
 		setDefaultMode(&attr.SetAttr, defaultFileMode)
-		return c.tx.Create(&dir.cred, dir.n, name, volume.TypeFile, attr)
+		return c.tx.Tree.Create(&dir.cred, dir.n, name, volume.TypeFile, attr)
 	case errno != volume.OK:
 		return nil, errno
 	case n.Type != volume.TypeFile:
 		return nil, volume.ErrExist
 	case how == createUnchecked && attr.Size != nil:
 		// For an existing file only the size applies, as in an open with O_CREAT and O_TRUNC.
-		return c.applyAttr(dir, n, volume.SetAttr{Size: attr.Size})
+		return c.applyAttr(dir, n, namespace.SetAttr{Size: attr.Size})
 	case how == createUnchecked:
 		return n, volume.OK
 	case how == createExclusive && n.HasVerifier && n.Verifier == *attr.Verifier:
@@ -100,19 +103,19 @@ func (c *call) openOrCreate(dir *object, name string, how uint32, attr volume.Cr
 
 // mkdir is NFSPROC3_MKDIR (RFC 1813 section 3.3.9).
 func (c *call) mkdir() bool {
-	var attr volume.SetAttr
+	var attr namespace.SetAttr
 	arg := c.dirOp()
 	bad := c.sattr(&attr)
 	attr.Size = nil
 	setDefaultMode(&attr, defaultDirMode)
 	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
-		return c.tx.Mkdir(&dir.cred, dir.n, name, attr)
+		return c.tx.Tree.Mkdir(&dir.cred, dir.n, name, attr)
 	})
 }
 
 // symlink is NFSPROC3_SYMLINK (RFC 1813 section 3.3.10).
 func (c *call) symlink() bool {
-	var attr volume.CreateAttr
+	var attr namespace.CreateAttr
 	arg := c.dirOp()
 	bad := c.sattr(&attr.SetAttr)
 	target := c.text()
@@ -123,7 +126,7 @@ func (c *call) symlink() bool {
 	setDefaultMode(&attr.SetAttr, defaultSymlinkMode)
 	attr.Target = string(target)
 	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
-		return c.tx.Create(&dir.cred, dir.n, name, volume.TypeSymlink, attr)
+		return c.tx.Tree.Create(&dir.cred, dir.n, name, volume.TypeSymlink, attr)
 	})
 }
 
@@ -139,7 +142,7 @@ func checkTarget(target []byte) status {
 
 // mknod is NFSPROC3_MKNOD (RFC 1813 section 3.3.11).
 func (c *call) mknod() bool {
-	var attr volume.CreateAttr
+	var attr namespace.CreateAttr
 	var bad status
 	arg := c.dirOp()
 	typ := c.d.Uint32()
@@ -155,6 +158,6 @@ func (c *call) mknod() bool {
 	attr.Size = nil
 	setDefaultMode(&attr.SetAttr, defaultFileMode)
 	return c.makeObject(arg, bad, func(dir *object, name string) (*volume.Inode, volume.Errno) {
-		return c.tx.Create(&dir.cred, dir.n, name, volume.FileType(typ), attr)
+		return c.tx.Tree.Create(&dir.cred, dir.n, name, volume.FileType(typ), attr)
 	})
 }

@@ -64,7 +64,7 @@ func (s *server) snapshot() string {
 		if n.Type != volume.TypeDir {
 			return
 		}
-		tx.ReadDir(n, 0, func(e volume.DirEntry) bool {
+		tx.Tree.ReadDir(n, 0, func(e volume.DirEntry) bool {
 			child, errno := tx.Inode(e.Ino, 0)
 			if errno != volume.OK {
 				s.t.Fatalf("%s/%s: %v", path, e.Name, errno)

@@ -47,7 +47,7 @@ func (c *call) fsInfo() bool {
 	c.e.Uint32(maxIOBytes) // wtpref
 	c.e.Uint32(ioMultiple) // wtmult
 	c.e.Uint32(preferredDirIO)
-	c.e.Uint64(c.tx.MaxFile())
+	c.e.Uint64(c.tx.Files.MaxFile())
 	c.e.Uint32(0) // time_delta: one nanosecond
 	c.e.Uint32(1)
 	c.e.Uint32(fsfLink | fsfSymlink | fsfHomogeneous | fsfCanSetTime)

@@ -12,6 +12,8 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -53,7 +55,7 @@ func newServer(t testing.TB) *server {
 	for _, path := range []string{"/data", "/other", "/ro", "/squashed", "/hidden"} {
 		specs = append(specs, volume.ExportSpec{Path: path, Mode: 0o777})
 	}
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)})
+	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
 	s.rules = []volume.Rule{
 		{Export: exportfs.ID("/data"), Squash: exportfs.SquashNone},
 		{Export: exportfs.ID("/other"), Squash: exportfs.SquashNone},
@@ -117,7 +119,7 @@ func (s *server) record(xid, proc uint32, args []byte) []byte {
 // returns the reply record.
 func (s *server) send(record []byte) []byte {
 	s.t.Helper()
-	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Room: volume.Room{Full: s.full}, Call: rpctest.MustParse(record)}
+	entry := volume.Entry{Kind: volume.EntryCall, Client: s.client, Rules: s.rules, Room: txn.Room{Full: s.full}, Call: rpctest.MustParse(record)}
 	req := entry.Request(0)
 	if req.Call.Prog == rpc.ProgNFS && s.p.Mutates(&req) || req.Call.Prog == rpc.ProgNFSACL && s.p.ACL().Mutates(&req) {
 		return s.apply(&entry)

@@ -44,7 +44,7 @@ func (c *call) read() bool {
 	got, eof := 0, off >= o.n.Size
 	if n := readLength(o.n.Size, off, count); n > 0 {
 		var errno volume.Errno
-		got, eof, errno = c.tx.Read(o.n, off, c.e.Extend(n))
+		got, eof, errno = c.tx.Files.Read(o.n, off, c.e.Extend(n))
 		if errno != volume.OK {
 			c.e.Truncate(base)
 			return c.fail(statusOf(errno), &o)
@@ -78,7 +78,7 @@ func (c *call) mayRead(o *object) status {
 	if o.n.Type != volume.TypeFile {
 		return stInval
 	}
-	return statusOf(c.tx.MayOpen(&o.cred, o.n, true, false))
+	return statusOf(c.tx.Tree.MayOpen(&o.cred, o.n, true, false))
 }
 
 // write is NFSPROC3_WRITE (RFC 1813 section 3.3.7). The data aliases the request's record.
@@ -100,7 +100,7 @@ func (c *call) write() bool {
 	after := o.n
 	if len(data) > 0 {
 		var errno volume.Errno
-		if after, errno = c.tx.Write(&o.cred, o.n, off, data); errno != volume.OK {
+		if after, errno = c.tx.Files.Write(&o.cred, o.n, off, data); errno != volume.OK {
 			return c.failWcc(statusOf(errno), &o)
 		}
 	}
@@ -119,7 +119,7 @@ func (c *call) mayWrite(o *object, off uint64, count uint32, data []byte) status
 	case off > volume.MaxFileBytes || uint64(len(data)) > volume.MaxFileBytes-off:
 		return stFBig
 	}
-	return statusOf(c.tx.MayOpen(&o.cred, o.n, false, true))
+	return statusOf(c.tx.Tree.MayOpen(&o.cred, o.n, false, true))
 }
 
 // commit is NFSPROC3_COMMIT (RFC 1813 section 3.3.21). It has nothing to do, because every WRITE is

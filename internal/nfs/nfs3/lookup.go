@@ -52,9 +52,9 @@ func (c *call) find(dir *object, name []byte) (*volume.Inode, volume.Errno) {
 		if c.isExportRoot(dir) {
 			return dir.n, volume.OK
 		}
-		return c.tx.Parent(&dir.cred, dir.n)
+		return c.tx.Tree.Parent(&dir.cred, dir.n)
 	}
-	return c.tx.Lookup(&dir.cred, dir.n, string(name))
+	return c.tx.Tree.Lookup(&dir.cred, dir.n, string(name))
 }
 
 // readlink is NFSPROC3_READLINK (RFC 1813 section 3.3.5).

@@ -4,6 +4,7 @@ import (
 	"path"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -15,7 +16,7 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 		return false
 	}
 	d := xdr.NewDecoder(req.Call.Args)
-	export, ok := volume.HandleExport(d.Opaque(maxHandleBytes))
+	export, ok := schema.HandleExport(d.Opaque(maxHandleBytes))
 	return ok && string(d.Opaque(^uint32(0))) == path.Base(target.Path) && volume.Within(exports, export, target)
 }
 

@@ -7,6 +7,7 @@ import (
 	"sync"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -101,7 +102,7 @@ func (p *Program) Mutates(req *volume.Request) bool { return p.Writes(req) && ma
 // mayChange reports whether the request's rules allow changes in the export of its first handle. A
 // mutating procedure that they refuse need not be logged, because it fails regardless of the state.
 func mayChange(req *volume.Request) bool {
-	export, ok := volume.HandleExport(firstHandle(req))
+	export, ok := schema.HandleExport(firstHandle(req))
 	if !ok {
 		return false
 	}
@@ -118,7 +119,7 @@ func firstHandle(req *volume.Request) []byte {
 func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	d := xdr.NewDecoder(req.Call.Args)
 	add := func() {
-		if export, ok := volume.HandleExport(d.Opaque(maxHandleBytes)); ok {
+		if export, ok := schema.HandleExport(d.Opaque(maxHandleBytes)); ok {
 			s.Add(export)
 		}
 	}

@@ -2,6 +2,7 @@ package nfs3
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -78,7 +79,7 @@ func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plu
 	base := c.e.Len()
 	c.e.Uint32(uint32(stOK))
 	l := listing{
-		c: c, dir: &dir, plus: plus, mayLookUp: c.tx.Access(&dir.cred, dir.n, volume.AccessLookup) != 0,
+		c: c, dir: &dir, plus: plus, mayLookUp: c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessLookup) != 0,
 		limit: c.e.Len() + int(min(maxCount, maxReaddirBytes)) - listingTailBytes,
 		names: int(min(dirCount, maxReaddirBytes)),
 	}
@@ -100,7 +101,7 @@ func (c *call) list(handle []byte, cookie uint64, dirCount, maxCount uint32, plu
 
 // mayList checks permission and that the cookie could have come from this server.
 func (c *call) mayList(dir *object, cookie uint64) status {
-	if c.tx.Access(&dir.cred, dir.n, volume.AccessRead) == 0 {
+	if c.tx.Tree.Access(&dir.cred, dir.n, namespace.AccessRead) == 0 {
 		return stAccess
 	}
 	if cookie > cookieDotDot && cookie < firstCookie {
@@ -123,9 +124,9 @@ func (l *listing) fill(cookie uint64) (eof bool, errno volume.Errno) {
 		cookie = 0
 	}
 	if l.plus {
-		return l.c.tx.ReadDirPlus(l.dir.n, cookie, l.add)
+		return l.c.tx.Tree.ReadDirPlus(l.dir.n, cookie, l.add)
 	}
-	return l.c.tx.ReadDir(l.dir.n, cookie, l.add)
+	return l.c.tx.Tree.ReadDir(l.dir.n, cookie, l.add)
 }
 
 // add appends one entry, or returns false if there is no space for it.
@@ -153,7 +154,7 @@ func (l *listing) add(e volume.DirEntry) bool {
 	l.names -= info
 	l.count++
 	l.c.e.Bool(true)
-	l.c.e.Uint64(l.c.tx.EntryNumber(e))
+	l.c.e.Uint64(l.c.tx.Tree.EntryNumber(e))
 	l.c.e.String(e.Name)
 	l.c.e.Uint64(e.Cookie)
 	if l.plus {

@@ -10,6 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -183,7 +184,7 @@ func TestNestedExport(t *testing.T) {
 	for _, path := range []string{"/data", "/data/closed", "/data/ro"} {
 		specs = append(specs, volume.ExportSpec{Path: path, Mode: 0o777})
 	}
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)})
+	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
 	s.rules = append(s.rules, volume.Rule{Export: exportfs.ID("/data/ro"), ReadOnly: true})
 	data := s.root("/data")
 	wantStatus(t, "LOOKUP of one that is for others", s.lookup(data, "closed"), stAccess)

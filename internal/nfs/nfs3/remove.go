@@ -1,14 +1,17 @@
 package nfs3
 
-import "holdfast/internal/volume"
+import (
+	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
+)
 
 // remove is NFSPROC3_REMOVE (RFC 1813 section 3.3.12).
-func (c *call) remove() bool { return c.removeKind(volume.RemoveFile) }
+func (c *call) remove() bool { return c.removeKind(namespace.RemoveFile) }
 
 // rmdir is NFSPROC3_RMDIR (RFC 1813 section 3.3.13).
-func (c *call) rmdir() bool { return c.removeKind(volume.RemoveDir) }
+func (c *call) rmdir() bool { return c.removeKind(namespace.RemoveDir) }
 
-func (c *call) removeKind(kind volume.RemoveKind) bool {
+func (c *call) removeKind(kind namespace.RemoveKind) bool {
 	arg := c.dirOp()
 	if c.d.Err() != nil {
 		return false
@@ -19,18 +22,18 @@ func (c *call) removeKind(kind volume.RemoveKind) bool {
 		st = checkRemoveName(arg.name, kind)
 	}
 	if st == stOK {
-		st = statusOf(c.tx.Remove(&dir.cred, dir.n, string(arg.name), kind))
+		st = statusOf(c.tx.Tree.Remove(&dir.cred, dir.n, string(arg.name), kind))
 	}
 	return c.failWcc(st, &dir) // a successful reply has the same form
 }
 
 // checkRemoveName is like checkName, but returns the statuses that RFC 1813 section 3.3.13 requires
 // for "." and "..".
-func checkRemoveName(name []byte, kind volume.RemoveKind) status {
+func checkRemoveName(name []byte, kind namespace.RemoveKind) status {
 	switch {
 	case !isDots(name):
 		return checkName(name)
-	case kind == volume.RemoveFile:
+	case kind == namespace.RemoveFile:
 		return stIsDir
 	case len(name) == 1:
 		return stInval
@@ -53,7 +56,7 @@ func (c *call) rename() bool {
 		st = checkRename(&from, &to, oldArg.name, newArg.name)
 	}
 	if st == stOK {
-		st = statusOf(c.tx.Rename(&from.cred, from.n, string(oldArg.name), to.n, string(newArg.name)))
+		st = statusOf(c.tx.Tree.Rename(&from.cred, from.n, string(oldArg.name), to.n, string(newArg.name)))
 	}
 	c.e.Uint32(uint32(st))
 	c.wcc(&from)
@@ -95,7 +98,7 @@ func (c *call) link() bool {
 		st = checkNewName(arg.name)
 	}
 	if st == stOK {
-		st = statusOf(c.tx.Link(&dir.cred, file.n, dir.n, string(arg.name)))
+		st = statusOf(c.tx.Tree.Link(&dir.cred, file.n, dir.n, string(arg.name)))
 	}
 	c.e.Uint32(uint32(st))
 	var after *volume.Inode

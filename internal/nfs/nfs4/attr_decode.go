@@ -6,11 +6,12 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/xdr"
 )
 
 // setAttrs holds the decoded fattr4 of a SETATTR, CREATE or OPEN. When it is converted to a
-// volume.SetAttr, the result points to these fields.
+// namespace.SetAttr, the result points to these fields.
 type setAttrs struct {
 	owners              *Owners // has the IDs of names
 	mask                bitmap
@@ -99,8 +100,8 @@ func checkMode(mode uint32) status {
 }
 
 // toSetAttr returns the changes to apply to an object with the given current mode (0 at creation).
-func (s *setAttrs) toSetAttr(mode uint32) volume.SetAttr {
-	out := volume.SetAttr{Umask: s.umask}
+func (s *setAttrs) toSetAttr(mode uint32) namespace.SetAttr {
+	out := namespace.SetAttr{Umask: s.umask}
 	if s.mask.has(attrACL) {
 		out.ACL, out.DefaultACL = &s.acl, &s.defaultACL
 	}

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -89,7 +90,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 		e.Uint64(uint64(c.tx.Volume().ID()))
 		e.Uint64(uint64(o.fh.h.Export))
 	case attrMaxFileSize:
-		e.Uint64(c.tx.MaxFile())
+		e.Uint64(c.tx.Files.MaxFile())
 	case attrMaxLink:
 		e.Uint32(volume.MaxLinks)
 	case attrMaxName:
@@ -97,7 +98,7 @@ func (c *compound) encodeServerAttr(e *xdr.Encoder, attr uint, o *object) bool {
 	case attrMaxRead, attrMaxWrite:
 		e.Uint64(MaxIOBytes)
 	case attrCloneBlksize:
-		e.Uint32(volume.CloneBlockBytes)
+		e.Uint32(filedata.CloneBlockBytes)
 	case attrTimeDelta:
 		encodeTime(e, 1)
 	case attrFSCharsetCap:

@@ -170,7 +170,7 @@ func (c *compound) run() rpc.AcceptStat {
 // its changes to the tables.
 func (c *compound) finish() {
 	for _, ino := range c.closedFiles {
-		c.tx.ReleaseOrphan(ino)
+		c.tx.Tree.ReleaseOrphan(ino)
 	}
 	if len(c.notify) > 0 {
 		c.p.notifyWaiters(c.notify)
@@ -324,5 +324,5 @@ func (c *compound) checkIO(n *volume.Inode, sid locks.StateID, access uint32) st
 	if st != statusOK {
 		return st
 	}
-	return c.tx.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, access&locks.AccessWrite != 0)
+	return c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, access&locks.AccessRead != 0, access&locks.AccessWrite != 0)
 }

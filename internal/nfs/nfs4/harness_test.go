@@ -14,6 +14,8 @@ import (
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -77,7 +79,7 @@ func (s *server) open() {
 
 func (s *server) setExports(specs ...volume.ExportSpec) {
 	s.t.Helper()
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)})
+	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)})
 	s.rules = nil
 	for _, spec := range specs {
 		s.rules = append(s.rules, volume.Rule{Export: exportfs.ID(spec.Path), Squash: exportfs.SquashNone, AnonUID: 65534, AnonGID: 65534})
@@ -140,7 +142,7 @@ func (s *server) raw(args []byte) []byte {
 		s.v.Peek(func(tx *volume.Tx) { sum.Notes.source = s.p.readCopySource(tx, &req, MaxIOBytes) })
 	}
 	if s.logged || sum.Mutates {
-		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, Room: volume.Room{Full: s.full}, Random: cmp.Or(s.random, 42), Call: logged, Notes: sum.Notes.Encode()})
+		reply = s.apply(&volume.Entry{Kind: volume.EntryCall, Client: cmp.Or(s.from, testClient), Rules: s.rules, Room: txn.Room{Full: s.full}, Random: cmp.Or(s.random, 42), Call: logged, Notes: sum.Notes.Encode()})
 	} else {
 		var e xdr.Encoder
 		s.v.Read(&req, &e)

@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // resolveHeld handles a PUTFH that resolve has rejected with status why. A handle can become
@@ -14,7 +15,7 @@ func (c *compound) resolveHeld(b []byte, why status) (filehandle, status) {
 	if c.tx.ReadOnly() {
 		return filehandle{}, why
 	}
-	ino, ok := volume.HandleInode(b)
+	ino, ok := schema.HandleInode(b)
 	if !ok || !c.p.table.Opens.HasOpen(c.client, ino) && !c.p.table.Delegations.Delegated(c.client, ino) {
 		return filehandle{}, why
 	}

@@ -193,6 +193,6 @@ func (c *compound) peekName(fh *filehandle, name []byte) *volume.Inode {
 	if dir == nil || dir.Type != volume.TypeDir || checkName(name) != statusOK {
 		return nil
 	}
-	n, _ := c.tx.Lookup(c.cred(fh.rule), dir, string(name))
+	n, _ := c.tx.Tree.Lookup(c.cred(fh.rule), dir, string(name))
 	return n
 }

@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 )
 
 // ACCESS4_* bits (RFC 8881 section 18.1.1).
@@ -17,7 +18,7 @@ const (
 	accessExecute = 0x20
 
 	accessDirBits   = accessRead | accessLookup | accessModify | accessExtend | accessDelete
-	accessWriteBits = accessModify | accessExtend | accessDelete | volume.AccessXattrWrite
+	accessWriteBits = accessModify | accessExtend | accessDelete | namespace.AccessXattrWrite
 )
 
 // opAccess is ACCESS (RFC 8881 section 18.1).
@@ -35,12 +36,12 @@ func opAccess(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	means := volume.AccessSupported(n.Type)
+	means := namespace.AccessSupported(n.Type)
 	if c.minor >= 2 {
-		means |= volume.AccessXattrRead | volume.AccessXattrWrite | volume.AccessXattrList
+		means |= namespace.AccessXattrRead | namespace.AccessXattrWrite | namespace.AccessXattrList
 	}
 	want &= means
-	granted := c.tx.Access(c.cred(c.cur.rule), n, want)
+	granted := c.tx.Tree.Access(c.cred(c.cur.rule), n, want)
 	if c.cur.rule.ReadOnly {
 		granted &^= accessWriteBits
 	}
@@ -97,7 +98,7 @@ func opSetattr(c *compound) status {
 			return st
 		}
 	}
-	if _, st := c.tx.SetAttr(c.cred(c.cur.rule), n, c.set.toSetAttr(n.Mode), canWrite); st != statusOK {
+	if _, st := c.tx.Tree.SetAttr(c.cred(c.cur.rule), n, c.set.toSetAttr(n.Mode), canWrite); st != statusOK {
 		return st
 	}
 	c.set.mask.encode(c.e)

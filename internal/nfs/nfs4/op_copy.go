@@ -5,6 +5,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -81,7 +82,7 @@ func (c *compound) cloneRange(partial bool) (count uint64, st status) {
 		st = c.checkIO(dst, sid, locks.AccessWrite)
 	}
 	if st == statusOK {
-		_, count, st = c.tx.CloneRange(c.cred(c.cur.rule), dst, c.a.offset, src, c.a.source.offset, c.a.length, partial)
+		_, count, st = c.tx.Files.CloneRange(c.cred(c.cur.rule), dst, c.a.offset, src, c.a.source.offset, c.a.length, partial)
 	}
 	source := c.notes.source
 	c.notes.source = sourceData{} // it is for the first COPY only
@@ -93,7 +94,7 @@ func (c *compound) cloneRange(partial bool) (count uint64, st status) {
 	case source.ino != src.Ino:
 		return 0, volume.ErrXDev // the client then copies this one range itself
 	}
-	_, st = c.tx.Write(c.cred(c.cur.rule), dst, c.a.offset, source.data)
+	_, st = c.tx.Files.Write(c.cred(c.cur.rule), dst, c.a.offset, source.data)
 	return uint64(len(source.data)), st
 }
 
@@ -104,7 +105,7 @@ func (s *Summary) LimitCopy(argBytes int, full bool) int {
 	switch {
 	case s.Operation != opnumCopy:
 	case full:
-		s.copyBytes = volume.CloneBlockBytes
+		s.copyBytes = filedata.CloneBlockBytes
 	default:
 		s.copyBytes = max(MaxIOBytes-argBytes, 0)
 	}
@@ -115,7 +116,7 @@ func (s *Summary) LimitCopy(argBytes int, full bool) int {
 // not atomic, so the source may change before the entry is applied. If the read fails, the client's
 // own READ gets the block repaired.
 func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) (source sourceData) {
-	const block = volume.CloneBlockBytes
+	const block = filedata.CloneBlockBytes
 	first := true
 	p.peek(tx, req, func(c *compound, op uint32) {
 		if op != opnumCopy || !first {
@@ -124,7 +125,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 		first = false
 		src, dst, from := c.peekFile(&c.saved), c.peekFile(&c.cur), c.a.source.offset
 		if src == nil || dst == nil || from >= src.Size || c.saved.unprotected || c.cur.rule.ReadOnly ||
-			tx.MayOpen(c.cred(c.saved.rule), src, true, false) != statusOK || tx.MayOpen(c.cred(c.cur.rule), dst, false, true) != statusOK {
+			tx.Tree.MayOpen(c.cred(c.saved.rule), src, true, false) != statusOK || tx.Tree.MayOpen(c.cred(c.cur.rule), dst, false, true) != statusOK {
 			return
 		}
 		length := min(cmp.Or(c.a.length, src.Size), src.Size-from)
@@ -134,7 +135,7 @@ func (p *Program) readCopySource(tx *volume.Tx, req *volume.Request, limit int) 
 			}
 		}
 		data := make([]byte, min(length, uint64(limit)))
-		if count, _, st := tx.Read(src, from, data); st == statusOK && count > 0 {
+		if count, _, st := tx.Files.Read(src, from, data); st == statusOK && count > 0 {
 			source = sourceData{src.Ino, data[:count]}
 		}
 	})

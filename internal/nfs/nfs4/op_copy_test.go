@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -136,7 +137,7 @@ func TestReadPlus(t *testing.T) {
 	}
 }
 
-func (s *server) administer(c volume.Command) {
+func (s *server) administer(c dataset.Command) {
 	s.t.Helper()
 	if err := volume.Outcome(s.apply(&volume.Entry{Kind: volume.EntryDataset, Payload: c.Encode()})); err != nil {
 		s.t.Fatal(err)
@@ -149,12 +150,12 @@ func TestRollbackAndClientState(t *testing.T) {
 	s := newServer(t)
 	c := s.newClient("a")
 	root, fh := c.data(), c.create("f", "before")
-	s.administer(volume.Command{CreateSnapshot: &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+	s.administer(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
 	sid := openOf(c.ok(putfh(root), open("o", "f", 3, 0, noCreate()))[1]).Stateid
 	c.ok(putfh(fh), write(sid, 0, "after!"))
 	c.want(volume.ErrROFS, putfh(root), lookup(volume.SnapshotDir), lookup("s"), open("o", "f", 3, 0, noCreate()))
 
-	s.administer(volume.Command{Rollback: &volume.Rollback{Path: testDir, Name: "s", Undo: volume.SnapshotSpec{ID: "undo"}}})
+	s.administer(dataset.Command{Rollback: &dataset.Rollback{Path: testDir, Name: "s", Undo: volume.SnapshotSpec{ID: "undo"}}})
 	c.want(errDelay, putfh(root), lookup("f"))
 	for s.v.HasWork() {
 		s.apply(&volume.Entry{Kind: volume.EntryWork})

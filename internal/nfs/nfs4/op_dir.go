@@ -2,6 +2,7 @@ package nfs4
 
 import (
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 )
 
 // changeInfo appends a change_info4 (RFC 8881 section 3.3.3). It is always atomic, because a
@@ -46,9 +47,9 @@ func opCreate(c *compound) status {
 	cred := c.cred(c.cur.rule)
 	var n *volume.Inode
 	if typ == volume.TypeDir {
-		n, st = c.tx.Mkdir(cred, dir, string(c.a.name), c.set.toSetAttr(0))
+		n, st = c.tx.Tree.Mkdir(cred, dir, string(c.a.name), c.set.toSetAttr(0))
 	} else {
-		n, st = c.tx.Create(cred, dir, string(c.a.name), typ, volume.CreateAttr{SetAttr: c.set.toSetAttr(0), Rdev: c.a.rdev, Target: string(c.a.link)})
+		n, st = c.tx.Tree.Create(cred, dir, string(c.a.name), typ, namespace.CreateAttr{SetAttr: c.set.toSetAttr(0), Rdev: c.a.rdev, Target: string(c.a.link)})
 	}
 	if st != statusOK {
 		return st
@@ -93,7 +94,7 @@ func opRemove(c *compound) status {
 	if st := checkName(c.a.name); st != statusOK {
 		return st
 	}
-	if st := c.tx.Remove(c.cred(c.cur.rule), dir, string(c.a.name), volume.RemoveAny); st != statusOK {
+	if st := c.tx.Tree.Remove(c.cred(c.cur.rule), dir, string(c.a.name), namespace.RemoveAny); st != statusOK {
 		return st
 	}
 	c.changeInfo(dir)
@@ -122,7 +123,7 @@ func opRename(c *compound) status {
 	if st := checkName(c.a.newName); st != statusOK {
 		return st
 	}
-	if st := c.tx.Rename(c.cred(c.cur.rule), from, string(c.a.name), to, string(c.a.newName)); st != statusOK {
+	if st := c.tx.Tree.Rename(c.cred(c.cur.rule), from, string(c.a.name), to, string(c.a.newName)); st != statusOK {
 		return st
 	}
 	c.changeInfo(from)
@@ -152,7 +153,7 @@ func opLink(c *compound) status {
 	if st := checkName(c.a.name); st != statusOK {
 		return st
 	}
-	if st := c.tx.Link(c.cred(c.cur.rule), n, dir, string(c.a.name)); st != statusOK {
+	if st := c.tx.Tree.Link(c.cred(c.cur.rule), n, dir, string(c.a.name)); st != statusOK {
 		return st
 	}
 	c.changeInfo(dir)

@@ -113,7 +113,7 @@ func (c *compound) entry(name []byte) (*volume.Inode, status) {
 	if st := checkName(name); st != statusOK {
 		return nil, st
 	}
-	return c.tx.Lookup(c.cred(c.cur.rule), dir, string(name))
+	return c.tx.Tree.Lookup(c.cred(c.cur.rule), dir, string(name))
 }
 
 // opLookupP is LOOKUPP (RFC 8881 section 18.14).
@@ -158,7 +158,7 @@ func (c *compound) parent() (filehandle, status) {
 			return outer, statusOK // only its rule is used
 		}
 	}
-	up, st := c.tx.Parent(c.cred(rule), dir)
+	up, st := c.tx.Tree.Parent(c.cred(rule), dir)
 	if st != statusOK {
 		return filehandle{}, st
 	}

@@ -43,7 +43,7 @@ func opReadPlus(c *compound) status {
 	off, end := c.a.offset, c.a.offset+count
 	data := off
 	if count > 0 && n.Used < n.Size {
-		if data, _, st = c.tx.Seek(n, off, false); st != statusOK {
+		if data, _, st = c.tx.Files.Seek(n, off, false); st != statusOK {
 			return st
 		}
 		data = min(data, end)
@@ -95,7 +95,7 @@ func (c *compound) readData(n *volume.Inode, off, count uint64) (eof bool, st st
 	if c.e.Uint32(0); count == 0 {
 		return off >= n.Size, statusOK
 	}
-	got, eof, st := c.tx.Read(n, off, c.e.Extend(int(count)))
+	got, eof, st := c.tx.Files.Read(n, off, c.e.Extend(int(count)))
 	c.e.Truncate(at + 4 + got)
 	c.e.PadTo(got)
 	c.e.PutUint32(at, uint32(got))
@@ -130,7 +130,7 @@ func opWrite(c *compound) status {
 	}
 	data := c.a.data[:min(len(c.a.data), MaxIOBytes)]
 	if len(data) > 0 {
-		if _, st := c.tx.Write(c.cred(c.cur.rule), n, c.a.offset, data); st != statusOK {
+		if _, st := c.tx.Files.Write(c.cred(c.cur.rule), n, c.a.offset, data); st != statusOK {
 			return st
 		}
 	}
@@ -169,7 +169,7 @@ func opSeek(c *compound) status {
 	if st := c.checkIO(n, sid, locks.AccessRead); st != statusOK {
 		return st
 	}
-	at, eof, st := c.tx.Seek(n, c.a.offset, c.a.typ == contentHole)
+	at, eof, st := c.tx.Files.Seek(n, c.a.offset, c.a.typ == contentHole)
 	if st != statusOK {
 		return st
 	}
@@ -184,7 +184,7 @@ func opAllocate(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	_, st = c.tx.Allocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
+	_, st = c.tx.Files.Allocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
 	return st
 }
 
@@ -194,7 +194,7 @@ func opDeallocate(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	_, st = c.tx.Deallocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
+	_, st = c.tx.Files.Deallocate(c.cred(c.cur.rule), n, c.a.offset, c.a.length)
 	return st
 }
 

@@ -13,7 +13,7 @@ func opLock(c *compound) status {
 	}
 	l := &c.a.lock
 	writes := l.typ == locks.LockWrite || l.typ == locks.LockWriteW
-	if st := c.tx.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != statusOK {
+	if st := c.tx.Tree.MayOpen(c.cred(c.cur.rule), n, !writes, writes); st != statusOK {
 		return st
 	}
 	var handle [volume.HandleBytes]byte
@@ -62,7 +62,7 @@ func opLockT(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if !c.tx.MayOpenAtAll(c.cred(c.cur.rule), n, c.cur.rule) {
+	if !c.tx.Tree.MayOpenAtAll(c.cred(c.cur.rule), n, c.cur.rule) {
 		return volume.ErrAccess
 	}
 	d, st := c.p.table.Opens.TestLock(c.client, n.Ino, c.a.lock.typ, c.a.offset, c.a.length, c.a.lock.owner)

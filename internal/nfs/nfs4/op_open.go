@@ -3,6 +3,7 @@ package nfs4
 import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 )
 
 // Bits of share_access other than the access mode (RFC 8881 section 18.16.1).
@@ -201,12 +202,12 @@ func (g *opener) createFile() status {
 	if st := c.checkOpen(g.stateArgs(0)); st != statusOK {
 		return st
 	}
-	attr := volume.CreateAttr{SetAttr: c.set.toSetAttr(0)}
+	attr := namespace.CreateAttr{SetAttr: c.set.toSetAttr(0)}
 	if o.mode == createExclusive || o.mode == createExclusive41 {
 		verifier := [8]byte(o.verifier)
 		attr.Verifier = &verifier
 	}
-	n, st := c.tx.Create(c.cred(c.cur.rule), g.dir, string(o.name), volume.TypeFile, attr)
+	n, st := c.tx.Tree.Create(c.cred(c.cur.rule), g.dir, string(o.name), volume.TypeFile, attr)
 	if st != statusOK {
 		return st
 	}
@@ -294,7 +295,7 @@ func (g *opener) openFile() (locks.StateID, status) {
 	}
 	if g.truncate {
 		var zero uint64
-		if _, st := c.tx.SetAttr(c.cred(g.fh.rule), g.n, volume.SetAttr{Size: &zero}, true); st != statusOK {
+		if _, st := c.tx.Tree.SetAttr(c.cred(g.fh.rule), g.n, namespace.SetAttr{Size: &zero}, true); st != statusOK {
 			return locks.StateID{}, st
 		}
 	}
@@ -314,19 +315,19 @@ func (g *opener) mayOpen(writes bool) status {
 	cred := c.cred(g.fh.rule)
 	switch g.args.claim {
 	case claimPrevious, claimDelegateCur, claimDelegCurFH: // checked at the original open; the mode may have changed since
-		return c.tx.MayOpen(cred, g.n, g.args.access&locks.AccessRead != 0, writes)
+		return c.tx.Tree.MayOpen(cred, g.n, g.args.access&locks.AccessRead != 0, writes)
 	default:
 		if g.created {
 			return statusOK
 		}
 	}
-	if g.args.access&locks.AccessRead != 0 && c.tx.Access(cred, g.n, accessRead|accessExecute) == 0 {
+	if g.args.access&locks.AccessRead != 0 && c.tx.Tree.Access(cred, g.n, accessRead|accessExecute) == 0 {
 		return volume.ErrAccess
 	}
-	if writes && c.tx.Access(cred, g.n, accessModify) == 0 {
+	if writes && c.tx.Tree.Access(cred, g.n, accessModify) == 0 {
 		return volume.ErrAccess
 	}
-	if writes && g.args.access&locks.AccessRead != 0 && !c.tx.MayReadAndWrite(cred, g.n) {
+	if writes && g.args.access&locks.AccessRead != 0 && !c.tx.Tree.MayReadAndWrite(cred, g.n) {
 		return volume.ErrAccess
 	}
 	return statusOK

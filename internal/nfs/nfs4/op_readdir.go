@@ -75,22 +75,22 @@ func (r *readdir) list() (eof bool, st status) {
 	if st := wantDir(dir); st != statusOK {
 		return false, st
 	}
-	if c.tx.Access(c.cred(c.cur.rule), dir, accessRead) == 0 {
+	if c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessRead) == 0 {
 		return false, volume.ErrAccess
 	}
 	needsInodes := !c.a.bits.without(attrsFromEntry).and(c.supported()).empty()
-	if needsInodes && c.tx.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 { // handles would bypass LOOKUP
-		return c.tx.ReadDir(dir, c.a.length, r.addBare)
+	if needsInodes && c.tx.Tree.Access(c.cred(c.cur.rule), dir, accessLookup) == 0 { // handles would bypass LOOKUP
+		return c.tx.Tree.ReadDir(dir, c.a.length, r.addBare)
 	}
 	if needsInodes || c.tx.Handles().Nested() {
-		return c.tx.ReadDirPlus(dir, c.a.length, r.addInode)
+		return c.tx.Tree.ReadDirPlus(dir, c.a.length, r.addInode)
 	}
-	return c.tx.ReadDir(dir, c.a.length, r.addEntry)
+	return c.tx.Tree.ReadDir(dir, c.a.length, r.addEntry)
 }
 
 // addEntry appends an entry whose requested attributes are all stored in the directory.
 func (r *readdir) addEntry(ent volume.DirEntry) bool {
-	n := volume.Inode{Ino: volume.Ino(r.c.tx.EntryNumber(ent)), Type: ent.Type}
+	n := volume.Inode{Ino: volume.Ino(r.c.tx.Tree.EntryNumber(ent)), Type: ent.Type}
 	fh := r.c.atInode(&n, r.c.cur.rule)
 	return r.add(ent.Cookie, ent.Name, &object{fh: &fh, n: &n})
 }

@@ -7,13 +7,14 @@ import (
 	"slices"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/xdr"
 )
 
 // Extended attributes (RFC 8276). On the wire, names do not have the "user." prefix.
 
 func decodeSetXattr(a *args, d *xdr.Decoder) {
-	if a.typ = d.Uint32(); a.typ > uint32(volume.XattrReplace) {
+	if a.typ = d.Uint32(); a.typ > uint32(namespace.XattrReplace) {
 		d.Fail(errBadEnum)
 	}
 	a.name = d.Opaque(maxNameOnWire)
@@ -41,7 +42,7 @@ func opGetXattr(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	value, st := c.tx.Xattr(c.cred(c.cur.rule), n, string(c.a.name))
+	value, st := c.tx.Tree.Xattr(c.cred(c.cur.rule), n, string(c.a.name))
 	if st != statusOK {
 		return st
 	}
@@ -55,7 +56,7 @@ func opSetXattr(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if _, st := c.tx.SetXattr(c.cred(c.cur.rule), n, string(c.a.name), c.a.data, volume.XattrMode(c.a.typ)); st != statusOK {
+	if _, st := c.tx.Tree.SetXattr(c.cred(c.cur.rule), n, string(c.a.name), c.a.data, namespace.XattrMode(c.a.typ)); st != statusOK {
 		return st
 	}
 	c.changeInfo(n)
@@ -76,7 +77,7 @@ func opListXattrs(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	names, st := c.tx.Xattrs(c.cred(c.cur.rule), n)
+	names, st := c.tx.Tree.Xattrs(c.cred(c.cur.rule), n)
 	if st != statusOK {
 		return st
 	}
@@ -112,7 +113,7 @@ func opRemoveXattr(c *compound) status {
 	if st != statusOK {
 		return st
 	}
-	if _, st := c.tx.RemoveXattr(c.cred(c.cur.rule), n, string(c.a.name)); st != statusOK {
+	if _, st := c.tx.Tree.RemoveXattr(c.cred(c.cur.rule), n, string(c.a.name)); st != statusOK {
 		return st
 	}
 	c.changeInfo(n)

@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/xdr"
 )
@@ -20,7 +21,7 @@ func (p *Program) Enters(req *volume.Request, exports []volume.Export, target vo
 	walk(req, func(op uint32, _ *opInfo, a *args) bool {
 		switch op {
 		case opnumPutFH:
-			from, _ = volume.HandleExport(a.fh)
+			from, _ = schema.HandleExport(a.fh)
 			enters = from == target.ID
 		case opnumSaveFH:
 			saved = from
@@ -47,7 +48,7 @@ func decidingComponent(req *volume.Request, exports []volume.Export, target volu
 		return path.Base(target.Path)
 	}
 	names, shared := strings.Split(target.Path[1:], "/"), 0
-	if root := volume.NFS4Root(exports); root != pseudoRoot && exportfs.IsBelow(target.Path, root) {
+	if root := schema.NFS4Root(exports); root != pseudoRoot && exportfs.IsBelow(target.Path, root) {
 		shared = strings.Count(root, "/") // clients do not look up the components of the root
 	}
 	for _, x := range exports {

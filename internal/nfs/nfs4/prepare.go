@@ -272,7 +272,7 @@ func (p *Program) preview(tx *volume.Tx, req *volume.Request, fn func(n *volume.
 		case op == opnumOpen:
 			opens(cur.Ino, a.open.owner)
 		case op == opnumWrite:
-			tx.PreviewWrite(cur, a.offset, len(a.data))
+			tx.Files.PreviewWrite(cur, a.offset, len(a.data))
 		case op == opnumCreate, op == opnumLink:
 			c.peekName(&c.cur, a.name)
 		case op == opnumRemove:
@@ -300,5 +300,5 @@ func (c *compound) mightOpen(n *volume.Inode) bool {
 func (c *compound) mayHaveOpen(fh *filehandle, n *volume.Inode, access uint32) bool {
 	writes := access&locks.AccessWrite != 0
 	return n.Type == volume.TypeFile && !(writes && fh.rule.ReadOnly) &&
-		c.tx.MayOpen(c.cred(fh.rule), n, access&locks.AccessRead != 0, writes) == statusOK
+		c.tx.Tree.MayOpen(c.cred(fh.rule), n, access&locks.AccessRead != 0, writes) == statusOK
 }

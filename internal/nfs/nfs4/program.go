@@ -225,7 +225,7 @@ func (p *Program) Command(tx *volume.Tx, payload []byte) error {
 		return fmt.Errorf("nfs4: command of kind %d: %w", kind, d.Err())
 	}
 	for _, ino := range dropped.Closed {
-		tx.ReleaseOrphan(ino)
+		tx.Tree.ReleaseOrphan(ino)
 	}
 	p.notifyWaiters(dropped.Notify)
 	p.locks.Signal()

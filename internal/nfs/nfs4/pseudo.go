@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -26,7 +27,7 @@ type pseudoFS struct {
 }
 
 // root returns the path of the root filehandle. No lookup from there leads outside it.
-func (fs *pseudoFS) root() string { return volume.NFS4Root(fs.tx.Exports()) }
+func (fs *pseudoFS) root() string { return schema.NFS4Root(fs.tx.Exports()) }
 
 // pseudoIno returns the inode number of the pseudo node at path. It has 63 bits, because some
 // clients treat fileids as signed.

@@ -8,6 +8,7 @@ import (
 	"github.com/buildbarn/go-xdr/pkg/protocols/nfsv4"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 )
@@ -172,7 +173,7 @@ func TestReadOnlyExport(t *testing.T) {
 	c.want(volume.ErrROFS, putfh(fh), savefh(), putfh(dir), &nfsv4.NfsArgop4_OP_LINK{Oplink: nfsv4.Link4args{Newname: "l"}})
 	c.ok(putfh(dir), open("o", "f", 1, 0, noCreate()))
 	access := c.ok(putfh(fh), &nfsv4.NfsArgop4_OP_ACCESS{Opaccess: nfsv4.Access4args{Access: 0x3f}})
-	if got := access[1].(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4; got.Access != accessRead || got.Supported != volume.AccessSupported(volume.TypeFile) {
+	if got := access[1].(*nfsv4.NfsResop4_OP_ACCESS).Opaccess.(*nfsv4.Access4res_NFS4_OK).Resok4; got.Access != accessRead || got.Supported != namespace.AccessSupported(volume.TypeFile) {
 		t.Errorf("ACCESS: %+v", got)
 	}
 }

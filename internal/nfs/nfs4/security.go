@@ -76,7 +76,7 @@ func (c *compound) nestedExport(name []byte) (filehandle, bool) {
 	if st != statusOK || dir.Type != volume.TypeDir || checkName(name) != statusOK {
 		return filehandle{}, false
 	}
-	n, st := c.tx.Lookup(&volume.Cred{}, dir, string(name))
+	n, st := c.tx.Tree.Lookup(&volume.Cred{}, dir, string(name))
 	if st != statusOK {
 		return filehandle{}, false
 	}

@@ -110,7 +110,7 @@ func (p *Program) applySettlement(tx *volume.Tx, d *xdr.Decoder) {
 	}
 	tx.SetNotes(locks.AppendSettled(nil, s.released))
 	for _, ino := range s.released {
-		tx.ReleaseOrphan(ino)
+		tx.Tree.ReleaseOrphan(ino)
 	}
 	if s.begin {
 		p.table.Opens.BeginUnlogged(kv)
@@ -197,7 +197,7 @@ func (f *Leader) findOrphans(nowNS int64) {
 		return
 	}
 	var found []volume.Ino
-	f.v.Peek(func(tx *volume.Tx) { found = slices.DeleteFunc(tx.Orphans(), f.p.InUse) })
+	f.v.Peek(func(tx *volume.Tx) { found = slices.DeleteFunc(tx.Tree.Orphans(), f.p.InUse) })
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	u.orphans = append(u.orphans, slices.DeleteFunc(found, func(ino volume.Ino) bool { return !u.knowsAll(ino) })...)

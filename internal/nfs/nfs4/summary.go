@@ -4,6 +4,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs4/state"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 )
 
 // Summary holds the information that the leader needs about a compound before it is executed. The
@@ -108,7 +109,7 @@ func (s *Summary) fill(w *walker, req *volume.Request) {
 		}
 		switch op {
 		case opnumPutFH:
-			export, ok := volume.HandleExport(a.fh)
+			export, ok := schema.HandleExport(a.fh)
 			if !ok {
 				return false // Execute fails here
 			}
@@ -191,7 +192,7 @@ func (s *Summary) recordOperation(op uint32, info *opInfo, a *args, current volu
 	}
 	switch op {
 	case opnumPutFH:
-		s.open.ino, _ = volume.HandleInode(a.fh)
+		s.open.ino, _ = schema.HandleInode(a.fh)
 	case opnumOpen:
 		s.open.client, s.opensToRead = s.client(), a.open.readOnly()
 		if a.open.claim == claimNull {

@@ -14,6 +14,7 @@ import (
 
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/nfsstatus"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -326,7 +327,7 @@ func TestV40UnconfirmedOpen(t *testing.T) {
 	c.failOver()
 	c.confirmed("o", "g", 3)
 	c.want40(errBadStateid, putfh(fh), confirmOp(2, sid))
-	if ino, _ := volume.HandleInode(fh); c.p.InUse(ino) {
+	if ino, _ := schema.HandleInode(fh); c.p.InUse(ino) {
 		t.Error("the open that was never confirmed remains")
 	}
 }

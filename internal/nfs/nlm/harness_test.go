@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
@@ -60,7 +61,7 @@ func newServer(t *testing.T) *server {
 	}
 	s.rule = volume.Rule{Export: exportfs.ID(testExport), Squash: exportfs.SquashNone}
 	s.apply(&volume.Entry{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})})
-	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: volume.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})})
+	s.apply(&volume.Entry{Kind: volume.EntryExports, Payload: schema.EncodeExports([]volume.ExportSpec{{Path: testExport, Mode: 0o777}})})
 	s.v.View(func(tx *volume.Tx) {
 		x := tx.Exports()[0]
 		n, _ := tx.Inode(x.Root, 0)
@@ -93,7 +94,7 @@ func (s *server) remove() {
 
 // ino is the file's number.
 func (s *server) ino() volume.Ino {
-	ino, ok := volume.HandleInode(s.fh)
+	ino, ok := schema.HandleInode(s.fh)
 	if !ok {
 		s.t.Fatal("the handle names no inode")
 	}

@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/nfs/locks"
 	"holdfast/internal/nfs/nfs3"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -125,7 +126,7 @@ func (p *Program) Mutates(req *volume.Request) bool {
 	if !a.decode(proc, req.Call.Args) {
 		return false
 	}
-	export, ok := volume.HandleExport(a.handle)
+	export, ok := schema.HandleExport(a.handle)
 	if ok {
 		_, ok = ruleFor(req, proc, export)
 	}
@@ -156,7 +157,7 @@ func (p *Program) Scope(req *volume.Request) (s volume.Scope, ok bool) {
 	var a args
 	proc, _ := syncProc(req.Call.Proc)
 	if proc != procFreeAll && a.decode(proc, req.Call.Args) {
-		if export, ok := volume.HandleExport(a.handle); ok {
+		if export, ok := schema.HandleExport(a.handle); ok {
 			s.Add(export)
 		}
 	}
@@ -310,7 +311,7 @@ func (c *call) file() (*volume.Inode, status) {
 		return nil, failed
 	case rule.ReadOnly && write:
 		return nil, readOnlyFS
-	case c.tx.MayOpen(&cred, n, read, write) != volume.OK, !c.tx.MayOpenAtAll(&cred, n, rule):
+	case c.tx.Tree.MayOpen(&cred, n, read, write) != volume.OK, !c.tx.Tree.MayOpenAtAll(&cred, n, rule):
 		return nil, failed // NLM has no status for EACCES; knfsd answers the same
 	}
 	return n, granted
@@ -344,7 +345,7 @@ func (c *call) fileToRelease() (volume.Ino, status) {
 			return 0, failed
 		}
 	}
-	ino, ok := volume.HandleInode(c.a.handle)
+	ino, ok := schema.HandleInode(c.a.handle)
 	if !ok || c.tx.ReadOnly() {
 		return 0, staleHandle
 	}

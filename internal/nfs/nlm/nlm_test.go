@@ -179,7 +179,7 @@ func TestRemovedFile(t *testing.T) {
 	s.remove()
 	c := s.newCaller(0, make(chan byte, 8))
 	kept := func() (n int) {
-		s.v.View(func(tx *volume.Tx) { n = len(tx.Orphans()) })
+		s.v.View(func(tx *volume.Tx) { n = len(tx.Tree.Orphans()) })
 		return n
 	}
 	c.forgetRemoved(time.Unix(0, int64(removedFileTTL)))

@@ -15,6 +15,7 @@ import (
 
 	"holdfast/internal/nfs/mount"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
 )
@@ -133,7 +134,7 @@ func exportOf(exports []volume.Export, dir string) (volume.Export, bool) {
 			return x, true
 		}
 	}
-	x, _, ok := mount.Find(exports, path.Join(volume.NFS4Root(exports), path.Clean("/"+dir)))
+	x, _, ok := mount.Find(exports, path.Join(schema.NFS4Root(exports), path.Clean("/"+dir)))
 	return x, ok
 }
 

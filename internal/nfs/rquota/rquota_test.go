@@ -7,6 +7,7 @@ import (
 	"holdfast/internal/base/clusterversion"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/xdr"
@@ -33,7 +34,7 @@ func newVolume(t testing.TB) *volume.Volume {
 	specs := []volume.ExportSpec{{Path: "/srv", NFS4Root: true, Quota: volume.Quota{EachUser: volume.Usage{Files: 30}}}, {Path: "/srv/home", UID: 1000, Quota: home}, {Path: "/hidden"}}
 	for i, e := range []volume.Entry{
 		{Kind: volume.EntryVersion, Payload: volume.VersionPayload(clusterversion.Newest, volume.Secret{1})},
-		{Kind: volume.EntryExports, Payload: volume.EncodeExports(specs)},
+		{Kind: volume.EntryExports, Payload: schema.EncodeExports(specs)},
 	} {
 		if _, err := v.Apply(uint64(i+1), e.Encode()); err != nil {
 			t.Fatal(err)

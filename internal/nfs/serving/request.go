@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/replica"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -92,8 +92,8 @@ const (
 
 // FaultyBlocks returns the blocks that the last read could not deliver, or nil if the damage is of
 // another kind.
-func (r *Request) FaultyBlocks() *volume.BlockError {
-	e, _ := errors.AsType[*volume.BlockError](r.Damage)
+func (r *Request) FaultyBlocks() *filedata.BlockError {
+	e, _ := errors.AsType[*filedata.BlockError](r.Damage)
 	return e
 }
 
@@ -248,7 +248,7 @@ func (r *Request) afterRepair(d Driver) gateway.Wait {
 	switch r.stage = reading; {
 	case r.RepairErr == nil:
 		r.repairs++
-	case errors.Is(r.RepairErr, volume.ErrBlockLost) && d.IsServing():
+	case errors.Is(r.RepairErr, filedata.ErrBlockLost) && d.IsServing():
 		r.stage = replying
 	default:
 		return gateway.AwaitSource

@@ -8,7 +8,7 @@ import (
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/raft/replica"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/filedata"
 )
 
 type conn struct {
@@ -127,14 +127,14 @@ func TestWaitsOfAnOpen(t *testing.T) {
 }
 
 func TestDamagedReads(t *testing.T) {
-	damaged := errors.Join(gateway.ErrDamaged, &volume.BlockError{})
+	damaged := errors.Join(gateway.ErrDamaged, &filedata.BlockError{})
 	t.Run("only a leader with its lease reports a lost block", func(t *testing.T) {
 		d := newDriver(t, damaged)
 		d.expect("begin, read", gateway.AwaitRepair)
 		d.RepairErr = errors.New("the source is silent")
 		d.expect("", gateway.AwaitSource)
 		d.expect("read", gateway.AwaitRepair)
-		d.RepairErr = volume.ErrBlockLost
+		d.RepairErr = filedata.ErrBlockLost
 		d.happen(replica.LeaseLapsed)
 		d.expect("", gateway.AwaitSource)
 		d.happen(replica.LeaseRegained)

@@ -120,7 +120,7 @@ type claim struct {
 }
 
 // Claim asks to set bytes aside for an ALLOCATE. If they fit, they become part of the replica's
-// volume.Room.Share, and the other replicas no longer count on them.
+// txn.Room.Share, and the other replicas no longer count on them.
 func (a *Account) Claim(bytes uint64) {
 	a.wanted.Store(bytes)
 	a.Wake()

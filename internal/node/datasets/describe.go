@@ -14,21 +14,23 @@ import (
 
 	"holdfast/client/api"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/transfer"
 )
 
 // Volume is the part of a volume.Volume that this package reads.
 type Volume interface {
 	Applied() uint64
-	Dataset(path string) (volume.Dataset, error)
-	DatasetsIn(dir string) ([]volume.Dataset, error)
-	Snapshots(path string) ([]volume.Snapshot, error)
+	Dataset(path string) (dataset.Info, error)
+	DatasetsIn(dir string) ([]dataset.Info, error)
+	Snapshots(path string) ([]dataset.Snapshot, error)
 	Frees(ctx context.Context, path string, names []string, enough uint64) (uint64, error)
 	Owners(path string, fn func(u volume.OwnerUsage) bool) error
-	Diff(ctx context.Context, path, from, to string, limit int) ([]volume.Difference, bool, error)
+	Diff(ctx context.Context, path, from, to string, limit int) ([]transfer.Difference, bool, error)
 }
 
 // selected returns the dataset at path, or all if path is empty.
-func selected(v Volume, path string) ([]volume.Dataset, error) {
+func selected(v Volume, path string) ([]dataset.Info, error) {
 	if path == "" {
 		return v.DatasetsIn("/")
 	}
@@ -36,12 +38,12 @@ func selected(v Volume, path string) ([]volume.Dataset, error) {
 	if err != nil {
 		return nil, err
 	}
-	return []volume.Dataset{d}, nil
+	return []dataset.Info{d}, nil
 }
 
 // List describes datasets.
 func List(_ context.Context, v Volume, o api.DatasetOptions) ([]api.Dataset, error) {
-	var all []volume.Dataset
+	var all []dataset.Info
 	var err error
 	if o.Below {
 		all, err = v.DatasetsIn(cmp.Or(o.Path, "/"))

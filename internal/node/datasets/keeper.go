@@ -15,6 +15,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 )
 
 const (
@@ -40,7 +41,7 @@ type Config struct {
 	// Spec returns the volume's configuration, which is replaced as a whole when it changes.
 	Spec func() *config.VolumeSpec
 	// Exec executes a command through the volume's log.
-	Exec func(ctx context.Context, cmd volume.Command) error
+	Exec func(ctx context.Context, cmd dataset.Command) error
 	// Lacks returns the bytes that must be freed to end an alert about space, or 0.
 	Lacks func() uint64
 	// Now reads the wall clock.
@@ -165,7 +166,7 @@ func (s *scheduler) step(ctx context.Context) {
 	for _, e := range changed {
 		_, drop := s.plan(ctx, e, now)
 		for _, name := range drop {
-			s.fail(e.Path, unlessGone(s.Exec(ctx, volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: e.Path, Name: name}})))
+			s.fail(e.Path, unlessGone(s.Exec(ctx, dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: e.Path, Name: name}})))
 		}
 	}
 	if len(s.failures) > 0 && ctx.Err() == nil && s.failing.Equal(read) {
@@ -181,7 +182,7 @@ func (s *scheduler) plan(ctx context.Context, e *config.Export, now time.Time) (
 	if errors.Is(err, volume.ErrNotFound) {
 		err = errors.New("the export is not in effect yet")
 	}
-	var existing []volume.Snapshot
+	var existing []dataset.Snapshot
 	if err == nil {
 		existing, err = s.Volume.Snapshots(e.Path)
 	}
@@ -205,7 +206,7 @@ func (s *scheduler) take(ctx context.Context, exports []*config.Export, now time
 	}
 	create := func(spec volume.SnapshotSpec, paths ...string) error {
 		spec.ID = rand.Text()
-		return s.Exec(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
+		return s.Exec(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
 	}
 	for _, spec := range slices.SortedFunc(maps.Keys(due), func(a, b volume.SnapshotSpec) int { return cmp.Compare(b.Name, a.Name) }) {
 		if len(due[spec]) > 1 && create(spec, due[spec]...) == nil {

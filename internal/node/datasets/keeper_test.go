@@ -16,6 +16,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 )
 
 func at(text string) time.Time {
@@ -27,23 +28,23 @@ func at(text string) time.Time {
 }
 
 // scheduled returns the snapshot that a schedule has taken under a name.
-func scheduled(name string) volume.Snapshot {
+func scheduled(name string) dataset.Snapshot {
 	period, start, _ := strings.Cut(name, ".")
-	return volume.Snapshot{SnapshotSpec: volume.SnapshotSpec{Name: name, Owner: "schedule:" + period, Time: at(start).UnixNano()}}
+	return dataset.Snapshot{SnapshotSpec: volume.SnapshotSpec{Name: name, Owner: "schedule:" + period, Time: at(start).UnixNano()}}
 }
 
 func TestPlan(t *testing.T) {
 	const h9, h10, h11, h12 = "hourly.2030-01-02_0900", "hourly.2030-01-02_1000", "hourly.2030-01-02_1100", "hourly.2030-01-02_1200"
 	const future = "hourly.2099-01-01_0000"
-	lock := func(until string) func([]volume.Snapshot) {
-		return func(all []volume.Snapshot) { all[0].LockedUntil = at(until).UnixNano() }
+	lock := func(until string) func([]dataset.Snapshot) {
+		return func(all []dataset.Snapshot) { all[0].LockedUntil = at(until).UnixNano() }
 	}
 	two := config.SnapshotSchedule{Hourly: 2}
 	for _, tc := range []struct {
 		name, now        string
 		schedule         config.SnapshotSchedule
 		have, take, drop []string
-		edit             func([]volume.Snapshot)
+		edit             func([]dataset.Snapshot)
 	}{
 		{name: "first", now: "2030-01-02_1130", schedule: config.SnapshotSchedule{Hourly: 1, Daily: 1, Weekly: 1}, take: []string{h11, "daily.2030-01-02_0000", "weekly.2029-12-31_0000"}},
 		{name: "not due", now: "2030-01-02_1159", schedule: two, have: []string{h10, h11}},
@@ -55,13 +56,13 @@ func TestPlan(t *testing.T) {
 		{name: "1970", now: "1970-01-01_0000", schedule: two, have: []string{h10, h11}, take: []string{"hourly.1970-01-01_0000"}},
 		{name: "back from 2099", now: "2030-01-02_1200", schedule: two, have: []string{h11, future}, take: []string{h12}},
 		{name: "2099 is retired in its turn", now: "2030-01-02_1200", schedule: two, have: []string{future, h11, h12}, drop: []string{future}},
-		{name: "foreign", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: func(all []volume.Snapshot) { all[0].Owner = "" }},
+		{name: "foreign", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: func(all []dataset.Snapshot) { all[0].Owner = "" }},
 		{name: "locked", now: "2030-01-02_1200", schedule: two, have: []string{h9, h10, h11, h12}, edit: lock("2031-01-01_0000"), drop: []string{h10}},
 		{name: "locked, in 2099", now: "2099-01-01_0000", schedule: two, have: []string{h10, h11, future}, edit: lock("2031-01-01_0000")},
 		{name: "lock expired", now: "2030-01-02_1200", schedule: two, have: []string{h10, h11, h12}, edit: lock("2030-01-02_1030"), drop: []string{h10}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			var have []volume.Snapshot
+			var have []dataset.Snapshot
 			for _, name := range tc.have {
 				have = append(have, scheduled(name))
 			}
@@ -87,13 +88,13 @@ type fakeVolume struct {
 	offset atomic.Int64 // of the wall clock
 
 	mu              sync.Mutex
-	snapshots       map[string][]volume.Snapshot
+	snapshots       map[string][]dataset.Snapshot
 	refused         string // a path
 	commands, reads int
 }
 
 func newFakeVolume(exports int, s config.SnapshotSchedule) *fakeVolume {
-	f := &fakeVolume{snapshots: map[string][]volume.Snapshot{}}
+	f := &fakeVolume{snapshots: map[string][]dataset.Snapshot{}}
 	for i := range exports {
 		f.spec.Exports = append(f.spec.Exports, config.Export{Path: fmt.Sprint("/", i), Snapshots: s})
 	}
@@ -114,19 +115,19 @@ func (f *fakeVolume) Applied() (n uint64) {
 	return n
 }
 
-func (f *fakeVolume) Dataset(path string) (volume.Dataset, error) {
-	return volume.Dataset{Path: path}, nil
+func (f *fakeVolume) Dataset(path string) (dataset.Info, error) {
+	return dataset.Info{Path: path}, nil
 }
 
-func (f *fakeVolume) DatasetsIn(string) (all []volume.Dataset, _ error) {
+func (f *fakeVolume) DatasetsIn(string) (all []dataset.Info, _ error) {
 	f.with(func() { f.reads++ })
 	for i, e := range f.spec.Exports {
-		all = append(all, volume.Dataset{Path: e.Path, Usage: volume.Usage{Bytes: uint64(i)}, Limit: volume.Usage{Bytes: uint64(len(f.spec.Exports))}})
+		all = append(all, dataset.Info{Path: e.Path, Usage: volume.Usage{Bytes: uint64(i)}, Limit: volume.Usage{Bytes: uint64(len(f.spec.Exports))}})
 	}
 	return all, nil
 }
 
-func (f *fakeVolume) Snapshots(path string) (all []volume.Snapshot, _ error) {
+func (f *fakeVolume) Snapshots(path string) (all []dataset.Snapshot, _ error) {
 	f.with(func() { all, f.reads = slices.Clone(f.snapshots[path]), f.reads+1 })
 	return all, nil
 }
@@ -139,12 +140,12 @@ func (f *fakeVolume) names(path string) (names []string) {
 	return names
 }
 
-func (f *fakeVolume) exec(_ context.Context, cmd volume.Command) error {
+func (f *fakeVolume) exec(_ context.Context, cmd dataset.Command) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.commands++
 	if d := cmd.DeleteSnapshot; d != nil {
-		f.snapshots[d.Path] = slices.DeleteFunc(f.snapshots[d.Path], func(s volume.Snapshot) bool { return s.Name == d.Name })
+		f.snapshots[d.Path] = slices.DeleteFunc(f.snapshots[d.Path], func(s dataset.Snapshot) bool { return s.Name == d.Name })
 		return nil
 	}
 	c := cmd.CreateSnapshot
@@ -153,7 +154,7 @@ func (f *fakeVolume) exec(_ context.Context, cmd volume.Command) error {
 	}
 	c.Time = cmp.Or(c.Time, f.now().UnixNano())
 	for _, path := range c.Paths {
-		f.snapshots[path] = append(f.snapshots[path], volume.Snapshot{SnapshotSpec: c.SnapshotSpec})
+		f.snapshots[path] = append(f.snapshots[path], dataset.Snapshot{SnapshotSpec: c.SnapshotSpec})
 	}
 	return nil
 }
@@ -250,7 +251,7 @@ func TestReclaim(t *testing.T) {
 		{name: "shared", unique: []uint64{1, 0, 2, 3}, cumulative: []uint64{1, 1, 90, 95}, want: "[[0 1 2] [0 1 2 3]]"},
 		{name: "locked", unique: []uint64{1, 50, 2}, cumulative: []uint64{1, 52, 95}, locked: 2, want: "[]"},
 	} {
-		all := make([]volume.Snapshot, len(tc.unique))
+		all := make([]dataset.Snapshot, len(tc.unique))
 		for i := range all {
 			all[i].Name, all[i].UniqueBytes, all[i].CumulativeBytes = fmt.Sprint(i), tc.unique[i], tc.cumulative[i]
 			if i+1 == tc.locked {

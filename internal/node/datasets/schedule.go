@@ -6,6 +6,7 @@ import (
 
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 )
 
 // periods holds the lengths of config.SnapshotPeriods. Time.Truncate counts from a Monday.
@@ -20,15 +21,15 @@ const maxSkew = 30 * time.Minute
 // Names identify periods, so every leader agrees on whether a snapshot is due. Retention counts
 // snapshots and ignores their age, so a clock that jumps costs only one for each kind of period.
 // Only existing snapshots count, so none is deleted for a successor that cannot be taken.
-func plan(s config.SnapshotSchedule, existing []volume.Snapshot, now time.Time) (take []volume.SnapshotSpec, drop []string) {
+func plan(s config.SnapshotSchedule, existing []dataset.Snapshot, now time.Time) (take []volume.SnapshotSpec, drop []string) {
 	for i, keep := range s.Keeps() {
 		if keep == 0 {
 			continue
 		}
 		period := config.SnapshotPeriods[i]
 		next := volume.SnapshotSpec{Owner: volume.ScheduleOwner + period, Name: period + "." + now.UTC().Truncate(periods[i]).Format("2006-01-02_1504")}
-		own := slices.DeleteFunc(slices.Clone(existing), func(s volume.Snapshot) bool { return s.Owner != next.Owner })
-		if !slices.ContainsFunc(own, func(s volume.Snapshot) bool {
+		own := slices.DeleteFunc(slices.Clone(existing), func(s dataset.Snapshot) bool { return s.Owner != next.Owner })
+		if !slices.ContainsFunc(own, func(s dataset.Snapshot) bool {
 			ahead := time.Unix(0, s.Time).Sub(now)
 			return s.Name == next.Name || ahead > 0 && ahead <= maxSkew
 		}) {

@@ -9,6 +9,7 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 )
 
 // survey summarizes the datasets. It reads one record for each, and those of users and groups only
@@ -27,7 +28,7 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 			s.NearLimit++
 		}
 	}
-	var holders []*volume.Dataset
+	var holders []*dataset.Info
 	for i := range all {
 		d := &all[i]
 		s.Snapshots, s.SnapshotBytes = s.Snapshots+d.Snapshots, s.SnapshotBytes+d.SnapshotBytes
@@ -62,7 +63,7 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 			s.ExportQuotas[i].Claim = e.Claim.Name
 		}
 	}
-	slices.SortStableFunc(holders, func(a, b *volume.Dataset) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) })
+	slices.SortStableFunc(holders, func(a, b *dataset.Info) int { return cmp.Compare(b.SnapshotBytes, a.SnapshotBytes) })
 	for _, d := range holders[:min(len(holders), api.MaxSummarized)] {
 		snapshots, err := v.Snapshots(d.Path)
 		if err = unlessGone(err); err != nil {
@@ -84,8 +85,8 @@ func survey(ctx context.Context, v Volume, spec *config.VolumeSpec, now time.Tim
 // of them, so then come the fewest of the oldest that may be enough, and all that can be deleted.
 // needed is the ID of a snapshot that must stay, as must a mirror's, any of which may be the only
 // one that its other side has.
-func candidates(snapshots []volume.Snapshot, needed string, now time.Time, lacks uint64) (sets [][]string) {
-	locked := func(s volume.Snapshot) bool {
+func candidates(snapshots []dataset.Snapshot, needed string, now time.Time, lacks uint64) (sets [][]string) {
+	locked := func(s dataset.Snapshot) bool {
 		return s.LockedUntil > now.UnixNano() || needed != "" && s.ID == needed || s.Owner == volume.MirrorOwner
 	}
 	most := lacks - 1

@@ -11,8 +11,9 @@ import (
 	"sync"
 	"time"
 
-	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/txn"
 )
 
 const (
@@ -86,7 +87,7 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 				return content.ErrBadMessage
 			}
 			var out content.Outcome
-			if out, local = h.Volume.Take(b); local != nil {
+			if out, local = h.Blocks.Take(b); local != nil {
 				return local
 			}
 			asked, left = asked[1:], slices.Concat(left, out.Lacking, out.Other)
@@ -109,7 +110,7 @@ func (h *Healer) fetch(ctx context.Context, ranges []content.Range, timeout time
 
 // failed stops the replica if err means that its disk has refused a write. It returns err.
 func (h *Healer) failed(err error) error {
-	if err != nil && !errors.Is(err, volume.ErrInvalid) && !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded) {
+	if err != nil && !errors.Is(err, txn.ErrInvalid) && !errors.Is(err, context.Canceled) && !errors.Is(err, context.DeadlineExceeded) {
 		h.Owner.Fail(err)
 	}
 	return err
@@ -128,8 +129,8 @@ const (
 
 // Repair obtains the blocks that a read could not deliver. If it returns nil, the read can be
 // repeated. It does so as soon as the first of the blocks is right, because a read may be short.
-// If no replica supplies that block, the error wraps volume.ErrBlockLost or ErrUnavailable.
-func (h *Healer) Repair(ctx context.Context, e *volume.BlockError) error {
+// If no replica supplies that block, the error wraps filedata.ErrBlockLost or ErrUnavailable.
+func (h *Healer) Repair(ctx context.Context, e *filedata.BlockError) error {
 	if len(e.Damaged) > 0 {
 		h.Log.Warn("a block on this node's disk is damaged", "err", e)
 	}
@@ -150,7 +151,7 @@ func (h *Healer) Repair(ctx context.Context, e *volume.BlockError) error {
 				failure = fmt.Errorf("%w: %w", e, ErrUnavailable)
 				h.Log.Warn("a read is waiting for a node that has the data", "err", e)
 			default:
-				failure = fmt.Errorf("%w: %w", e, volume.ErrBlockLost)
+				failure = fmt.Errorf("%w: %w", e, filedata.ErrBlockLost)
 			}
 		}
 	}
@@ -185,7 +186,7 @@ func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing boo
 		switch written += content.Bytes(got) / content.BlockBytes; {
 		case len(got) == 0:
 		case missing:
-			err = h.failed(h.Volume.Settle(ctx))
+			err = h.failed(h.Blocks.Settle(ctx))
 		default:
 			h.noteRepaired(got)
 		}
@@ -210,9 +211,9 @@ func (h *Healer) repair(ctx context.Context, ranges []content.Range, missing boo
 // overwritten or deleted the others.
 func (h *Healer) stillFaulty(ranges []content.Range) (faulty []content.Range, err error) {
 	for _, r := range ranges {
-		faults, err := h.Volume.Verify(r, content.Disk)
+		faults, err := h.Blocks.Verify(r, content.Disk)
 		if err == nil && !faults.Any() {
-			faults, err = h.Volume.Verify(r, content.Cache)
+			faults, err = h.Blocks.Verify(r, content.Cache)
 		}
 		if err != nil {
 			return nil, err
@@ -229,7 +230,7 @@ func batches(ranges []content.Range) (all [][]content.Range) {
 		for r.First < r.End {
 			part := content.Range{File: r.File, First: r.First, End: min(r.End, r.First+content.MaxRangeBlocks)}
 			if part.Blocks() > room {
-				all, room = append(all, nil), volume.MaxSupplyBlocks
+				all, room = append(all, nil), filedata.MaxSupplyBlocks
 			}
 			all[len(all)-1] = append(all[len(all)-1], part)
 			room, r.First = room-part.Blocks(), part.End
@@ -253,12 +254,12 @@ func (h *Healer) Supply(in []byte, w io.Writer) error {
 		}
 		ranges, in = append(ranges, r), rest
 	}
-	if content.Bytes(ranges) > volume.MaxSupplyBlocks*content.BlockBytes {
+	if content.Bytes(ranges) > filedata.MaxSupplyBlocks*content.BlockBytes {
 		return content.ErrBadMessage
 	}
 	replayed := h.Owner.Replayed()
 	var head []byte
-	damaged, err := h.Volume.Supply(ranges, func(b *content.Blocks) error {
+	damaged, err := h.Blocks.Supply(ranges, func(b *content.Blocks) error {
 		if !replayed { // a block that fails now may be right in a moment
 			for i := range b.Versions {
 				if !b.Intact[i] {
@@ -281,7 +282,7 @@ func (h *Healer) Supply(in []byte, w io.Writer) error {
 }
 
 // MaxRequestBytes bounds the size of a request for blocks.
-const MaxRequestBytes = 32 * volume.MaxSupplyBlocks
+const MaxRequestBytes = 32 * filedata.MaxSupplyBlocks
 
 // answerBytes bounds the size of the answer for one range.
 const answerBytes = (content.MaxRangeBlocks + 1) * content.BlockBytes

@@ -16,6 +16,8 @@ import (
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/txn"
 )
 
 // Source is another replica of the volume.
@@ -55,6 +57,11 @@ type Owner interface {
 type Volume interface {
 	Valid() bool
 	Applied() uint64
+	Holders(ctx context.Context, blocks []content.Range) (map[volume.Ino]string, error)
+}
+
+// Blocks is the part of filedata.Blocks that a Healer uses.
+type Blocks interface {
 	Missing() uint64
 	Patched() bool
 	Unsealed() bool
@@ -64,15 +71,15 @@ type Volume interface {
 	Settle(ctx context.Context) error
 	SaveProgress(ctx context.Context) error
 	Verify(r content.Range, from content.Source) (content.Faults, error)
-	Scrub(from []byte) (volume.ScrubStep, error)
-	ScrubUnsealed(from []byte) (volume.ScrubStep, error)
-	Folds(after content.Patch) (volume.Folding, error)
-	Holders(ctx context.Context, blocks []content.Range) (map[volume.Ino]string, error)
+	Scrub(from []byte) (filedata.ScrubStep, error)
+	ScrubUnsealed(from []byte) (filedata.ScrubStep, error)
+	Folds(after content.Patch) (filedata.Folding, error)
 }
 
 // Config holds the dependencies of a Healer.
 type Config struct {
 	Volume Volume
+	Blocks Blocks
 	Owner  Owner
 	// File is the path in FS at which the progress of the scrub and the known damage are kept.
 	FS   vfs.FS
@@ -175,7 +182,7 @@ func (h *Healer) serve(ctx context.Context, wake signal, work func(context.Conte
 		began := h.now()
 		switch err := work(ctx); {
 		case err == nil, ctx.Err() != nil:
-		case errors.Is(err, volume.ErrInvalid): // another Tick follows the snapshot that replaces the state
+		case errors.Is(err, txn.ErrInvalid): // another Tick follows the snapshot that replaces the state
 		case errors.Is(err, errFruitless):
 			h.Scheduler.Pause(ctx, min(restFactor*h.since(began), maxRest))
 		default:
@@ -195,10 +202,10 @@ func (h *Healer) Tick() {
 	defer h.mu.Unlock()
 	h.meter.sample(now)
 	retry := len(h.state.Lost) > 0 && !now.Before(h.retryAt)
-	if missing := h.Volume.Missing(); missing > h.unobtainable.Load() || missing > 0 && retry {
+	if missing := h.Blocks.Missing(); missing > h.unobtainable.Load() || missing > 0 && retry {
 		h.rebuilds.send()
 	}
-	if h.Volume.Patched() && h.Owner.IsServing() {
+	if h.Blocks.Patched() && h.Owner.IsServing() {
 		h.folds.send()
 	}
 	if rate, _ := h.Owner.Rates(); rate > 0 && (h.scrubDueLocked(now) || h.sealDueLocked(now)) {
@@ -222,7 +229,7 @@ func (h *Healer) Installing() {
 }
 
 // Incomplete reports whether the replica lacks data that another replica may have. It is cheap.
-func (h *Healer) Incomplete() bool { return h.Volume.Missing() > h.unobtainable.Load() }
+func (h *Healer) Incomplete() bool { return h.Blocks.Missing() > h.unobtainable.Load() }
 
 // Status describes the file data of a replica.
 type Status struct {
@@ -251,7 +258,7 @@ func (h *Healer) Status() Status {
 		Repaired: h.state.Repaired, RepairedAt: h.state.RepairedAt, Lost: h.state.lostFiles(),
 	}
 	if h.Incomplete() {
-		s.Missing, s.Fetched, s.Rate = h.Volume.Missing(), h.meter.total, h.meter.rate()
+		s.Missing, s.Fetched, s.Rate = h.Blocks.Missing(), h.meter.total, h.meter.rate()
 	}
 	return s
 }
@@ -260,7 +267,7 @@ func (h *Healer) Status() Status {
 func (h *Healer) fold(ctx context.Context) error {
 	outcome := errFruitless
 	for at := (content.Patch{}); ctx.Err() == nil; {
-		f, err := h.Volume.Folds(at)
+		f, err := h.Blocks.Folds(at)
 		if err != nil {
 			return err
 		}

@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/storage/vfs/simdisk"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 )
 
 const fileIno = 2
@@ -85,7 +86,7 @@ func (r *testReplica) Fail(err error)                 { panic(err) }
 
 func (r *testReplica) open(v *volume.Volume) {
 	r.Volume = v
-	r.Healer = New(Config{Volume: v, Owner: r, FS: r.disk, File: "scrub.json", Log: slog.New(slog.DiscardHandler)})
+	r.Healer = New(Config{Volume: v, Blocks: v.Blocks, Owner: r, FS: r.disk, File: "scrub.json", Log: slog.New(slog.DiscardHandler)})
 }
 
 // runFor runs the healer for a while, as its server does.
@@ -129,7 +130,7 @@ func adopted(t *testing.T, size int) *testReplica {
 // sealed is like adopted after the first scrub.
 func sealed(t *testing.T, size int) *testReplica {
 	r := adopted(t, size)
-	if r.runFor(t, time.Minute); r.Volume.Unsealed() {
+	if r.runFor(t, time.Minute); r.Volume.Blocks.Unsealed() {
 		t.Fatal("the first scrub has not sealed the file")
 	}
 	return r
@@ -150,12 +151,12 @@ func (r *testReplica) follower(t *testing.T) *testReplica {
 }
 
 // firstBlock returns the error of reading the first block.
-func (r *testReplica) firstBlock(t *testing.T) *volume.BlockError {
-	faults, err := r.Volume.Verify(content.Range{File: fileIno, End: 1}, content.Cache)
+func (r *testReplica) firstBlock(t *testing.T) *filedata.BlockError {
+	faults, err := r.Volume.Blocks.Verify(content.Range{File: fileIno, End: 1}, content.Cache)
 	if must(t, err); !faults.Any() {
 		return nil
 	}
-	return &volume.BlockError{Faults: faults}
+	return &filedata.BlockError{Faults: faults}
 }
 
 func TestScrubKeepsItsPaceAndPlace(t *testing.T) {
@@ -168,8 +169,8 @@ func TestScrubKeepsItsPaceAndPlace(t *testing.T) {
 		r.open(r.Volume) // a restart
 		r.runFor(t, 10*time.Second)
 		first := r.Status()
-		if first.Scrubbing || first.Scrubbed.IsZero() || r.Volume.Unsealed() {
-			t.Fatalf("the pass has not continued: %+v, unsealed %t", first, r.Volume.Unsealed())
+		if first.Scrubbing || first.Scrubbed.IsZero() || r.Volume.Blocks.Unsealed() {
+			t.Fatalf("the pass has not continued: %+v, unsealed %t", first, r.Volume.Blocks.Unsealed())
 		}
 		for _, due := range []bool{false, true} {
 			wait.Pause(t.Context(), ScrubInterval/2)
@@ -220,9 +221,9 @@ func TestRepair(t *testing.T) {
 	}{
 		{name: "damaged"},
 		{name: "missing", missing: true},
-		{name: "damaged on both", damaged: true, want: volume.ErrBlockLost},
-		{name: "damaged, and the other is silent", silent: true, want: volume.ErrBlockLost},
-		{name: "missing, and damaged on the other", missing: true, damaged: true, want: volume.ErrBlockLost},
+		{name: "damaged on both", damaged: true, want: filedata.ErrBlockLost},
+		{name: "damaged, and the other is silent", silent: true, want: filedata.ErrBlockLost},
+		{name: "missing, and damaged on the other", missing: true, damaged: true, want: filedata.ErrBlockLost},
 		{name: "missing, and the other is silent", missing: true, silent: true, want: ErrUnavailable},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -241,7 +242,7 @@ func TestRepair(t *testing.T) {
 					t.Fatalf("got %v, want %v; the block now gives %v", err, tt.want, r.firstBlock(t))
 				}
 				r.runFor(t, 3*time.Second)
-				if lost := r.Status().Lost; tt.want == volume.ErrBlockLost != slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) {
+				if lost := r.Status().Lost; tt.want == filedata.ErrBlockLost != slices.Equal(lost, []LostFile{{Ino: fileIno, Path: "/f", Bytes: 4096}}) {
 					t.Errorf("lost: %+v", lost)
 				}
 				if r.Incomplete() != (tt.want == ErrUnavailable) {
@@ -253,7 +254,7 @@ func TestRepair(t *testing.T) {
 					other.store.FlipObject(fileIno, 9, 0)
 				}
 				r.open(r.Volume)
-				if r.runFor(t, 5*time.Minute); r.firstBlock(t) != nil || len(r.Status().Lost) > 0 || r.Volume.Missing() > 0 {
+				if r.runFor(t, 5*time.Minute); r.firstBlock(t) != nil || len(r.Status().Lost) > 0 || r.Volume.Blocks.Missing() > 0 {
 					t.Errorf("the block gives %v; %+v", r.firstBlock(t), r.Status())
 				}
 			})
@@ -329,6 +330,6 @@ func FuzzSupply(f *testing.F) {
 		r := adopted(t, 8192)
 		_ = r.Supply(in, io.Discard)
 		ask := func(context.Context, []byte) (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(in)), nil }
-		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error { _, err := r.Volume.Take(b); return err })
+		_ = Remote(ask)(t.Context(), nil, func(b *content.Blocks) error { _, err := r.Volume.Blocks.Take(b); return err })
 	})
 }

@@ -20,7 +20,7 @@ const (
 
 // rebuild makes one pass over the missing blocks.
 func (h *Healer) rebuild(ctx context.Context) error {
-	began, before := h.now(), h.Volume.Missing()
+	began, before := h.now(), h.Blocks.Missing()
 	var (
 		unobtainable atomic.Uint64
 		silent       atomic.Bool
@@ -30,7 +30,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 	var err error
 	for at, settled := (content.Range{}), began; running.Err() == nil && !silent.Load() && h.Owner.HasSpace(); {
 		var ranges []content.Range
-		if ranges, err = h.Volume.NextMissing(at); len(ranges) == 0 {
+		if ranges, err = h.Blocks.NextMissing(at); len(ranges) == 0 {
 			break
 		}
 		at = ranges[len(ranges)-1]
@@ -60,7 +60,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		_, rate := h.Owner.Rates()
 		pace.wait(running, content.Bytes(ranges), rate)
 		if h.since(settled) >= progressInterval {
-			if err = h.failed(h.Volume.SaveProgress(ctx)); err != nil {
+			if err = h.failed(h.Blocks.SaveProgress(ctx)); err != nil {
 				break
 			}
 			settled = h.now()
@@ -69,7 +69,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 	if err := cmp.Or(requests.Wait(), err, ctx.Err()); err != nil {
 		return err
 	}
-	if err := h.failed(h.Volume.SaveProgress(ctx)); err != nil {
+	if err := h.failed(h.Blocks.SaveProgress(ctx)); err != nil {
 		return err
 	}
 	was := h.unobtainable.Swap(unobtainable.Load())
@@ -79,7 +79,7 @@ func (h *Healer) rebuild(ctx context.Context) error {
 		h.meter = meter{}
 		h.mu.Unlock()
 		h.Owner.Changed()
-	} else if h.Volume.Missing() >= before {
+	} else if h.Blocks.Missing() >= before {
 		return errFruitless
 	}
 	return nil

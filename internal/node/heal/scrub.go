@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 )
 
 const (
@@ -31,7 +32,7 @@ type Findings struct {
 // pass verifies the replica with step from a position to the end, and repairs it. rate returns the
 // current limit. progress is called after each step with the next position, and ends the pass by
 // returning false.
-func (h *Healer) pass(ctx context.Context, step func([]byte) (volume.ScrubStep, error), at []byte, rate func() uint64, progress func(next []byte, f *Findings, bytes uint64) bool) (f Findings, err error) {
+func (h *Healer) pass(ctx context.Context, step func([]byte) (filedata.ScrubStep, error), at []byte, rate func() uint64, progress func(next []byte, f *Findings, bytes uint64) bool) (f Findings, err error) {
 	pace := pacer{clock: h.Scheduler}
 	for {
 		began := h.now()
@@ -68,7 +69,7 @@ func (h *Healer) scrubRate() uint64 {
 }
 
 func (h *Healer) sealDueLocked(now time.Time) bool {
-	return h.Volume.Unsealed() && h.Owner.IsServing() && !now.Before(h.state.sealAt)
+	return h.Blocks.Unsealed() && h.Owner.IsServing() && !now.Before(h.state.sealAt)
 }
 
 // scrub continues or starts the periodic pass if it is due, and otherwise seals adopted blocks.
@@ -82,11 +83,11 @@ func (h *Healer) scrub(ctx context.Context) error {
 		return h.seal(ctx)
 	case !due || h.Incomplete(): // the rebuild needs the disk, and verifies what it writes
 		return nil
-	case h.Volume.Unsealed() && at == nil && now.Sub(h.started) < leaderWait && !h.Owner.IsServing():
+	case h.Blocks.Unsealed() && at == nil && now.Sub(h.started) < leaderWait && !h.Owner.IsServing():
 		return nil // the first pass can seal only if this replica leads
 	}
 	saved := now
-	_, err := h.pass(ctx, h.Volume.Scrub, at, h.scrubRate, func(next []byte, _ *Findings, bytes uint64) bool {
+	_, err := h.pass(ctx, h.Blocks.Scrub, at, h.scrubRate, func(next []byte, _ *Findings, bytes uint64) bool {
 		h.mu.Lock()
 		defer h.mu.Unlock()
 		if h.state.Position == nil {
@@ -110,7 +111,7 @@ const leaderWait = 10 * time.Second
 // seal gives their checksums to the blocks that the periodic pass has left without.
 func (h *Healer) seal(ctx context.Context) error {
 	whole := false
-	f, err := h.pass(ctx, h.Volume.ScrubUnsealed, nil, h.scrubRate, func(next []byte, _ *Findings, _ uint64) bool {
+	f, err := h.pass(ctx, h.Blocks.ScrubUnsealed, nil, h.scrubRate, func(next []byte, _ *Findings, _ uint64) bool {
 		whole = next == nil
 		return h.Owner.IsServing() && h.scrubRate() > 0
 	})
@@ -132,12 +133,12 @@ func (h *Healer) seal(ctx context.Context) error {
 func (h *Healer) Check(ctx context.Context, progress func(f Findings)) (Findings, error) {
 	began := h.now()
 	rate := func() uint64 { _, rebuild := h.Owner.Rates(); return rebuild }
-	f, err := h.pass(ctx, h.Volume.Scrub, nil, rate, func(_ []byte, f *Findings, _ uint64) bool { progress(*f); return true })
+	f, err := h.pass(ctx, h.Blocks.Scrub, nil, rate, func(_ []byte, f *Findings, _ uint64) bool { progress(*f); return true })
 	if err == nil {
 		err = h.retryLost(ctx)
 	}
 	if err == nil {
-		err = h.failed(h.Volume.Settle(ctx))
+		err = h.failed(h.Blocks.Settle(ctx))
 	}
 	if err != nil {
 		return f, err

@@ -196,7 +196,7 @@ func (h *Healer) tidy(ctx context.Context) error {
 		err = h.retryLost(ctx)
 	}
 	if err == nil && h.unsynced.Swap(false) {
-		err = h.failed(h.Volume.Settle(ctx))
+		err = h.failed(h.Blocks.Settle(ctx))
 	}
 	return err
 }

@@ -20,7 +20,10 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
 	"holdfast/internal/volume/repository"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -191,7 +194,7 @@ func (b *backupJob) owner() repository.Owner {
 // isUnreadable reports whether a snapshot has a block of which no copy is intact. Resuming its
 // transfer may never succeed, but a new snapshot does once the file has been restored or deleted.
 func isUnreadable(err error) bool {
-	_, ok := errors.AsType[*volume.BlockError](err)
+	_, ok := errors.AsType[*filedata.BlockError](err)
 	return ok
 }
 
@@ -211,12 +214,12 @@ func (b *backupJob) noteNewest(s *repository.Session) (newest repository.Backup)
 }
 
 // snapshots returns the job's snapshots for each export that it covers.
-func (b *backupJob) snapshots() (map[string][]volume.Snapshot, error) {
+func (b *backupJob) snapshots() (map[string][]dataset.Snapshot, error) {
 	all, err := b.Volume.Datasets()
 	if err != nil {
 		return nil, err
 	}
-	own := map[string][]volume.Snapshot{}
+	own := map[string][]dataset.Snapshot{}
 	for _, d := range all {
 		// An export that is being restored or cloned would hold up the others for hours.
 		incoming := d.Mirror || d.Transfer != nil && d.Transfer.Kind != volume.TransferRollback
@@ -246,7 +249,7 @@ func (b *backupJob) keepOnly(ctx context.Context, id string) error {
 	all, err := b.Volume.Datasets()
 	for i := 0; i < len(all) && err == nil; i++ {
 		if all[i].Snapshots > 0 {
-			err = b.dropSnapshots(ctx, all[i].Path, func(s *volume.Snapshot) bool { return s.Owner == backupOwner+b.spec.Name && s.ID != id })
+			err = b.dropSnapshots(ctx, all[i].Path, func(s *dataset.Snapshot) bool { return s.Owner == backupOwner+b.spec.Name && s.ID != id })
 		}
 	}
 	return err
@@ -274,7 +277,7 @@ func (b *backupJob) saveNew(ctx context.Context, s *repository.Session, base str
 	b.say("taking snapshots")
 	spec := volume.SnapshotSpec{Name: "backup-" + b.spec.Name + "-" + next.Name, ID: next.ID, Owner: backupOwner + b.spec.Name}
 	if err := b.withRemaining(paths, next.ID, func(paths []string) error {
-		return b.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
+		return b.command(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: paths, SnapshotSpec: spec}})
 	}); err != nil {
 		return next, fmt.Errorf("take a snapshot: %w", err)
 	}
@@ -308,7 +311,7 @@ func (b *backupJob) omitted(paths []string) (omitted []string, _ error) {
 
 // remaining returns the paths of a backup that are still keys of own. It returns none if another
 // one has become part of such an export, whose snapshot lacks its files.
-func (b *backupJob) remaining(own map[string][]volume.Snapshot, paths []string, id string) (kept []string) {
+func (b *backupJob) remaining(own map[string][]dataset.Snapshot, paths []string, id string) (kept []string) {
 	var removed []string
 	for _, p := range paths {
 		if _, ok := own[p]; ok {
@@ -393,8 +396,8 @@ func (b *backupJob) sources(ctx context.Context, paths []string, base, id string
 		}
 		exports = append(exports, repository.Export{
 			Path: path, Usage: target.Usage, HasBase: findSnapshot(own, base) != nil,
-			Send: func(base string, cursor []byte, yield func([]volume.Change, []byte) error) error {
-				return b.Volume.Send(ctx, volume.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor}, func(changes []volume.Change, cursor []byte) error {
+			Send: func(base string, cursor []byte, yield func([]transfer.Change, []byte) error) error {
+				return b.Volume.Send(ctx, transfer.SendOptions{Path: path, Base: base, Target: id, Cursor: cursor}, func(changes []transfer.Change, cursor []byte) error {
 					b.count("saving "+path, sent, changes)
 					return yield(changes, cursor)
 				})

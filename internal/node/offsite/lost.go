@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/repository"
 )
 
@@ -40,7 +40,7 @@ func newestTime(all []repository.Backup) time.Time {
 
 // checkHistory returns a lostError if the repository ends before the last backup that this leader
 // has seen, or of which the job has a snapshot.
-func (b *backupJob) checkHistory(own map[string][]volume.Snapshot, s *repository.Session) error {
+func (b *backupJob) checkHistory(own map[string][]dataset.Snapshot, s *repository.Session) error {
 	expected, suffix := b.state(0).Newest, b.idSuffix()
 	for _, all := range own {
 		for i := range all {

@@ -18,6 +18,8 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/transfer"
 )
 
 // mirrorOwner owns a mirror's snapshots on both sides.
@@ -39,7 +41,7 @@ func (m *mirrorJob) status() api.MirrorStatus {
 }
 
 // look returns the export's dataset and the mirror's snapshots, and updates the status from them.
-func (m *mirrorJob) look() (d volume.Dataset, own []volume.Snapshot, err error) {
+func (m *mirrorJob) look() (d dataset.Info, own []dataset.Snapshot, err error) {
 	if d, err = m.Volume.Dataset(m.spec.Export); err == nil {
 		own, err = m.owned(m.spec.Export, mirrorOwner)
 	}
@@ -74,7 +76,7 @@ func (m *mirrorJob) step(ctx context.Context) (time.Duration, error) {
 func (m *mirrorJob) origin() string { return fmt.Sprintf("%.8x-", sha256.Sum256([]byte(m.ID))) }
 
 // newestCommon returns the newest snapshot that both sides have, or nil.
-func newestCommon(own []volume.Snapshot, theirs []string) *volume.Snapshot {
+func newestCommon(own []dataset.Snapshot, theirs []string) *dataset.Snapshot {
 	for i := range slices.Backward(own) {
 		if slices.Contains(theirs, own[i].ID) {
 			return &own[i]
@@ -114,7 +116,7 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 	}
 	now := time.Now()
 	next := volume.SnapshotSpec{Name: mirrorOwner + "-" + now.UTC().Format("2006-01-02T15:04:05.000Z"), ID: m.origin() + rand.Text(), Owner: mirrorOwner, Time: now.UnixNano()}
-	if err := m.command(ctx, volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{m.spec.Export}, SnapshotSpec: next}}); err != nil {
+	if err := m.command(ctx, dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{m.spec.Export}, SnapshotSpec: next}}); err != nil {
 		return fmt.Errorf("take a snapshot: %w", err)
 	}
 	if err := m.transfer(ctx, p, base, next); err != nil {
@@ -127,7 +129,7 @@ func (m *mirrorJob) send(ctx context.Context, p *peer, current bool) error {
 // keepOnly deletes the mirror's other snapshots. Without a common one, it keeps the oldest, so that
 // pointing a mirror at the wrong export does not cost a full copy.
 func (m *mirrorJob) keepOnly(ctx context.Context, id string) error {
-	return m.dropSnapshots(ctx, m.spec.Export, func(s *volume.Snapshot) bool {
+	return m.dropSnapshots(ctx, m.spec.Export, func(s *dataset.Snapshot) bool {
 		if s.Owner == mirrorOwner && id == "" {
 			id = s.ID
 		}
@@ -144,11 +146,11 @@ func (m *mirrorJob) transfer(ctx context.Context, p *peer, base string, target v
 	begun, err := p.begin(ctx, base, findSnapshot(own, target.ID))
 	if err == nil && !begun.Complete {
 		var sent tally
-		err = p.stream(ctx, target, func(ctx context.Context, write func(*volume.Batch) error) error {
+		err = p.stream(ctx, target, func(ctx context.Context, write func(*transfer.Batch) error) error {
 			after := begun.Cursor
-			return m.Volume.Send(ctx, volume.SendOptions{Path: m.spec.Export, Base: base, Target: target.ID, Cursor: after}, func(changes []volume.Change, cursor []byte) error {
+			return m.Volume.Send(ctx, transfer.SendOptions{Path: m.spec.Export, Base: base, Target: target.ID, Cursor: after}, func(changes []transfer.Change, cursor []byte) error {
 				m.count("sending", &sent, changes)
-				b := &volume.Batch{After: after, Cursor: slices.Clone(cursor), Changes: changes}
+				b := &transfer.Batch{After: after, Cursor: slices.Clone(cursor), Changes: changes}
 				after = b.Cursor
 				return write(b)
 			})
@@ -204,7 +206,7 @@ func (m *mirrorJob) sync(ctx context.Context, _ bool) (string, error) {
 // setRole makes the export read-only or writable.
 func (m *mirrorJob) setRole(ctx context.Context, readOnly bool) error {
 	m.role.Lock()
-	err := m.command(ctx, volume.Command{SetMirror: &volume.SetMirror{Path: m.spec.Export, Mirror: readOnly}})
+	err := m.command(ctx, dataset.Command{SetMirror: &dataset.SetMirror{Path: m.spec.Export, Mirror: readOnly}})
 	m.role.Unlock()
 	if err == nil {
 		m.update(func() { m.refused = nil })

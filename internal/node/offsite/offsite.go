@@ -33,17 +33,19 @@ import (
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/repository"
+	"holdfast/internal/volume/transfer"
 )
 
 // Volume is a volume on its leader. The methods are those of volume.Volume and volumeserver.Server.
 type Volume interface {
-	Datasets() ([]volume.Dataset, error)
-	Dataset(path string) (volume.Dataset, error)
-	Snapshots(path string) ([]volume.Snapshot, error)
+	Datasets() ([]dataset.Info, error)
+	Dataset(path string) (dataset.Info, error)
+	Snapshots(path string) ([]dataset.Snapshot, error)
 	CheckVacant(path string) error
-	Diff(ctx context.Context, path, from, to string, limit int) ([]volume.Difference, bool, error)
-	Send(ctx context.Context, o volume.SendOptions, yield func(changes []volume.Change, cursor []byte) error) error
+	Diff(ctx context.Context, path, from, to string, limit int) ([]transfer.Difference, bool, error)
+	Send(ctx context.Context, o transfer.SendOptions, yield func(changes []transfer.Change, cursor []byte) error) error
 	Exec(ctx context.Context, kind volume.EntryKind, payload []byte) error
 }
 
@@ -190,7 +192,7 @@ func (js *Jobs) dropOrphans(spec *config.VolumeSpec, unmirrored []string) error 
 		if d.Snapshots == 0 || err != nil {
 			continue
 		}
-		err = js.dropSnapshots(js.ctx, d.Path, func(s *volume.Snapshot) bool {
+		err = js.dropSnapshots(js.ctx, d.Path, func(s *dataset.Snapshot) bool {
 			if name, ok := strings.CutPrefix(s.Owner, backupOwner); ok {
 				b := js.Spec().Backup(name)
 				return b == nil || len(b.Exports) > 0 && d.Exported && !slices.Contains(b.Exports, d.Path)
@@ -392,7 +394,7 @@ func (j *job) say(text string) { j.update(func() { j.progress = text }) }
 
 // triedSince notes that the job took a snapshot at some time, so that a failover does not reset its
 // age.
-func (j *job) triedSince(all []volume.Snapshot) {
+func (j *job) triedSince(all []dataset.Snapshot) {
 	j.update(func() {
 		if len(all) > 0 && timeOf(&all[0]).Before(j.since) {
 			j.since = timeOf(&all[0])
@@ -417,9 +419,9 @@ func (j *job) state(limit time.Duration) api.JobState {
 type tally struct{ files, bytes uint64 }
 
 // add returns the bytes of data in the changes.
-func (t *tally) add(changes []volume.Change) (bytes uint64) {
+func (t *tally) add(changes []transfer.Change) (bytes uint64) {
 	for i := range changes {
-		if bytes += uint64(len(changes[i].Data)); changes[i].Kind == volume.ChangeInode {
+		if bytes += uint64(len(changes[i].Data)); changes[i].Kind == transfer.ChangeInode {
 			t.files++
 		}
 	}
@@ -432,7 +434,7 @@ func (t *tally) String() string {
 }
 
 // count adds changes to the job's progress.
-func (j *job) count(doing string, t *tally, changes []volume.Change) {
+func (j *job) count(doing string, t *tally, changes []transfer.Change) {
 	n := t.add(changes)
 	j.update(func() { j.sent, j.progress = j.sent+n, doing+": "+t.String() })
 }
@@ -471,12 +473,12 @@ func (js *Jobs) exec(ctx context.Context, kind volume.EntryKind, payload []byte)
 	})
 }
 
-func (js *Jobs) command(ctx context.Context, c volume.Command) error {
+func (js *Jobs) command(ctx context.Context, c dataset.Command) error {
 	return js.exec(ctx, volume.EntryDataset, c.Encode())
 }
 
 // settled returns a dataset once it has no transfer, or one that waits for more changes.
-func (js *Jobs) settled(ctx context.Context, path string) (d volume.Dataset, err error) {
+func (js *Jobs) settled(ctx context.Context, path string) (d dataset.Info, err error) {
 	err = poll(ctx, func() (_ bool, err error) {
 		d, err = js.Volume.Dataset(path)
 		t := d.Transfer
@@ -489,21 +491,21 @@ func (js *Jobs) settled(ctx context.Context, path string) (d volume.Dataset, err
 }
 
 // owned returns an owner's snapshots of a dataset, oldest first.
-func (js *Jobs) owned(path, owner string) ([]volume.Snapshot, error) {
+func (js *Jobs) owned(path, owner string) ([]dataset.Snapshot, error) {
 	all, err := js.Volume.Snapshots(path)
-	return slices.DeleteFunc(all, func(s volume.Snapshot) bool { return s.Owner != owner }), err
+	return slices.DeleteFunc(all, func(s dataset.Snapshot) bool { return s.Owner != owner }), err
 }
 
 // dropSnapshots deletes the snapshots of a dataset that drop selects, unless they are locked or in
 // use. The dataset need not exist.
-func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *volume.Snapshot) bool) error {
+func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *dataset.Snapshot) bool) error {
 	all, err := js.Volume.Snapshots(path)
 	if errors.Is(err, volume.ErrNotFound) {
 		return nil
 	}
 	for i := 0; i < len(all) && err == nil; i++ {
 		if drop(&all[i]) {
-			c := volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: path, Name: all[i].Name}}
+			c := dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: all[i].Name}}
 			if err = js.Volume.Exec(ctx, volume.EntryDataset, c.Encode()); errors.Is(err, volume.ErrConflict) || errors.Is(err, volume.ErrBusy) || errors.Is(err, volume.ErrNotFound) {
 				err = nil
 			}
@@ -515,17 +517,17 @@ func (js *Jobs) dropSnapshots(ctx context.Context, path string, drop func(s *vol
 // dropEmptySnapshots deletes what schedules and jobs have taken of an export that has never had
 // files, because a first transfer requires a dataset without snapshots.
 func (js *Jobs) dropEmptySnapshots(ctx context.Context, path string) error {
-	return js.dropSnapshots(ctx, path, func(s *volume.Snapshot) bool { return s.Owner != "" && s.Usage.Files <= 1 })
+	return js.dropSnapshots(ctx, path, func(s *dataset.Snapshot) bool { return s.Owner != "" && s.Usage.Files <= 1 })
 }
 
-func findSnapshot(all []volume.Snapshot, id string) *volume.Snapshot {
-	if i := slices.IndexFunc(all, func(s volume.Snapshot) bool { return s.ID == id }); i >= 0 {
+func findSnapshot(all []dataset.Snapshot, id string) *dataset.Snapshot {
+	if i := slices.IndexFunc(all, func(s dataset.Snapshot) bool { return s.ID == id }); i >= 0 {
 		return &all[i]
 	}
 	return nil
 }
 
-func timeOf(s *volume.Snapshot) time.Time { return time.Unix(0, s.Time).UTC() }
+func timeOf(s *dataset.Snapshot) time.Time { return time.Unix(0, s.Time).UTC() }
 
 func timeText(t time.Time) string { return t.UTC().Format(time.RFC3339) }
 

@@ -27,6 +27,10 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/transfer"
 	"holdfast/test/seed"
 )
 
@@ -61,7 +65,7 @@ func newTestVolume(t *testing.T, exports ...string) *testVolume {
 	for _, path := range exports {
 		specs, tv.spec.Exports = append(specs, volume.ExportSpec{Path: path}), append(tv.spec.Exports, config.NewExport(path))
 	}
-	tv.apply(volume.EntryExports, volume.EncodeExports(specs))
+	tv.apply(volume.EntryExports, schema.EncodeExports(specs))
 	return tv
 }
 
@@ -110,46 +114,46 @@ func (v *testVolume) Exec(ctx context.Context, kind volume.EntryKind, payload []
 	}
 }
 
-func (v *testVolume) Send(ctx context.Context, o volume.SendOptions, yield func([]volume.Change, []byte) error) error {
-	return v.Volume.Send(ctx, o, func(changes []volume.Change, cursor []byte) error {
+func (v *testVolume) Send(ctx context.Context, o transfer.SendOptions, yield func([]transfer.Change, []byte) error) error {
+	return v.Volume.Send(ctx, o, func(changes []transfer.Change, cursor []byte) error {
 		if err := v.step(ctx); err != nil {
 			return err
 		}
 		if o.Target == v.unreadable {
-			return &volume.BlockError{}
+			return &filedata.BlockError{}
 		}
 		return yield(changes, cursor)
 	})
 }
 
-func (v *testVolume) do(c volume.Command) {
+func (v *testVolume) do(c dataset.Command) {
 	v.t.Helper()
 	check(v.t, volume.Outcome(v.apply(volume.EntryDataset, c.Encode())))
 }
 
 // fill creates the files f0, f1 and so on in an empty export.
 func (v *testVolume) fill(path string, files, size int) {
-	v.do(volume.Command{BeginTransfer: &volume.BeginTransfer{Path: path, ID: "fill"}})
+	v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: path, ID: "fill"}})
 	for i := range files {
 		id := volume.FileID(2 + i)
-		b := volume.Batch{Path: path, Transfer: "fill", Changes: []volume.Change{
-			{Kind: volume.ChangeInode, ID: id, Attr: volume.FileAttr{Type: volume.TypeFile, Mode: 0o644, Size: uint64(size)}},
-			{Kind: volume.ChangeLink, ID: volume.RootID, Name: fmt.Sprint("f", i), Child: id},
-			{Kind: volume.ChangeData, ID: id, Data: bytes.Repeat([]byte{byte(i + len(path))}, size)},
+		b := transfer.Batch{Path: path, Transfer: "fill", Changes: []transfer.Change{
+			{Kind: transfer.ChangeInode, ID: id, Attr: transfer.FileAttr{Type: volume.TypeFile, Mode: 0o644, Size: uint64(size)}},
+			{Kind: transfer.ChangeLink, ID: volume.RootID, Name: fmt.Sprint("f", i), Child: id},
+			{Kind: transfer.ChangeData, ID: id, Data: bytes.Repeat([]byte{byte(i + len(path))}, size)},
 		}}
 		check(v.t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
 	}
-	v.do(volume.Command{FinishTransfer: &volume.FinishTransfer{Path: path, ID: "fill"}})
+	v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: path, ID: "fill"}})
 }
 
 // contents returns the sum of the bytes of each file of an export, by name.
 func (v *testVolume) contents(path string) map[string]int {
-	v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{path}, SnapshotSpec: volume.SnapshotSpec{Name: "look", ID: "look"}}})
-	defer v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: path, Name: "look"}})
+	v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{path}, SnapshotSpec: volume.SnapshotSpec{Name: "look", ID: "look"}}})
+	defer v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: path, Name: "look"}})
 	sums, names := map[volume.FileID]int{}, map[volume.FileID]string{}
-	check(v.t, v.Volume.Send(v.t.Context(), volume.SendOptions{Path: path, Target: "look"}, func(changes []volume.Change, _ []byte) error {
+	check(v.t, v.Volume.Send(v.t.Context(), transfer.SendOptions{Path: path, Target: "look"}, func(changes []transfer.Change, _ []byte) error {
 		for _, c := range changes {
-			if c.Kind == volume.ChangeLink {
+			if c.Kind == transfer.ChangeLink {
 				names[c.Child] = names[c.ID] + "/" + c.Name
 			} else if len(c.Data) > 0 {
 				sums[c.ID] += int(c.Data[0]) * bytes.Count(c.Data, c.Data[:1])
@@ -273,7 +277,7 @@ func TestInterruptions(t *testing.T) {
 		}
 
 		w := newTestVolume(t, "/a", "/b")
-		w.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}}})
+		w.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{SnapshotSpec: volume.SnapshotSpec{Name: "hourly", ID: "1", Owner: "schedule"}}})
 		w.pace = time.Second
 		q := api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}
 		js, stop = w.lead()
@@ -315,8 +319,8 @@ func TestDeletedExports(t *testing.T) {
 			}
 			last := remaining[len(remaining)-1]
 			remaining = remaining[:len(remaining)-1]
-			v.apply(volume.EntryExports, volume.EncodeExports(remaining))
-			v.do(volume.Command{Destroy: &volume.Destroy{Path: last.Path}})
+			v.apply(volume.EntryExports, schema.EncodeExports(remaining))
+			v.do(dataset.Command{Destroy: &dataset.Destroy{Path: last.Path}})
 		}
 		for s := backupState(js); s.Newest.IsZero(); s = backupState(js) {
 			if time.Sleep(v.pace / 7); s.Error != "" {
@@ -352,16 +356,16 @@ func TestRemovedNestedExport(t *testing.T) {
 				js, _ := v.lead()
 				all, err := v.Snapshots("/a/b")
 				check(t, err)
-				v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
+				v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
 				if kept {
-					v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: "/a/b", Name: all[0].Name}})
+					v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a/b", Name: all[0].Name}})
 				} else {
-					v.do(volume.Command{Destroy: &volume.Destroy{Path: "/a/b"}})
+					v.do(dataset.Command{Destroy: &dataset.Destroy{Path: "/a/b"}})
 				}
 				if name == "renamed" { // a graft renames, but not within an export
-					v.apply(volume.EntryExports, volume.EncodeExports(nil))
-					v.do(volume.Command{Graft: &volume.Graft{Path: "/a", Name: "b", To: "/a/c"}})
-					v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
+					v.apply(volume.EntryExports, schema.EncodeExports(nil))
+					v.do(dataset.Command{Graft: &dataset.Graft{Path: "/a", Name: "b", To: "/a/c"}})
+					v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}}))
 				}
 				time.Sleep(time.Hour)
 				got, err := verifyNewest(t, js)
@@ -377,15 +381,15 @@ func TestRemovedNestedExport(t *testing.T) {
 // user can create one, and must not stop the backups of all others with it.
 func TestDeepTree(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const levels = volume.MaxCursorBytes/16 + 100
+		const levels = transfer.MaxCursorBytes/16 + 100
 		v := newTestVolume(t, "/a")
-		v.do(volume.Command{BeginTransfer: &volume.BeginTransfer{Path: "/a", ID: "fill"}})
+		v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/a", ID: "fill"}})
 		last := volume.RootID
 		mkdir := func(dir volume.FileID, name string) {
 			last++
-			b := volume.Batch{Path: "/a", Transfer: "fill", Changes: []volume.Change{
-				{Kind: volume.ChangeInode, ID: last, Attr: volume.FileAttr{Type: volume.TypeDir}},
-				{Kind: volume.ChangeLink, ID: dir, Name: name, Child: last},
+			b := transfer.Batch{Path: "/a", Transfer: "fill", Changes: []transfer.Change{
+				{Kind: transfer.ChangeInode, ID: last, Attr: transfer.FileAttr{Type: volume.TypeDir}},
+				{Kind: transfer.ChangeLink, ID: dir, Name: name, Child: last},
 			}}
 			check(t, volume.Outcome(v.apply(volume.EntryReceive, b.Encode())))
 		}
@@ -395,8 +399,8 @@ func TestDeepTree(t *testing.T) {
 		for i := range 400 { // several pages in each of the outer directories
 			mkdir(volume.RootID+volume.FileID(i%2), fmt.Sprint(i))
 		}
-		v.do(volume.Command{FinishTransfer: &volume.FinishTransfer{Path: "/a", ID: "fill", Snapshot: &volume.SnapshotSpec{Name: "s", ID: "s"}}})
-		v.do(volume.Command{Clone: &volume.Clone{Path: "/a", Name: "s", To: "/clone", ID: "clone"}})
+		v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/a", ID: "fill", Snapshot: &volume.SnapshotSpec{Name: "s", ID: "s"}}})
+		v.do(dataset.Command{Clone: &dataset.Clone{Path: "/a", Name: "s", To: "/clone", ID: "clone"}})
 		v.addJob()
 		js, _ := v.lead()
 		_, err := js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/a", To: "/restored"}, quiet)
@@ -418,7 +422,7 @@ func TestDeletedSnapshot(t *testing.T) {
 		js, _ := v.lead()
 		all, err := v.Snapshots("/a")
 		check(t, err)
-		v.do(volume.Command{DeleteSnapshot: &volume.DeleteSnapshot{Path: "/a", Name: all[0].Name}})
+		v.do(dataset.Command{DeleteSnapshot: &dataset.DeleteSnapshot{Path: "/a", Name: all[0].Name}})
 		_, err = js.Backup(t.Context(), api.BackupRequest{}, quiet)
 		check(t, err)
 		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 15000 || len(names(t, js)) != 2 {
@@ -432,7 +436,7 @@ func TestRestore(t *testing.T) {
 		v := newTestVolume(t, "/a")
 		v.fill("/a", 2, 5000)
 		v.spec.Exports = append(v.spec.Exports, config.NewExport("/a/inner"))
-		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+		v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
 		v.fill("/a/inner", 1, 10)
 		job := v.addJob()
 		js, _ := v.lead()
@@ -462,7 +466,7 @@ func TestRestore(t *testing.T) {
 			w := newTestVolume(t, "/a")
 			if exported {
 				w.spec.Exports = v.spec.Exports
-				w.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+				w.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
 			}
 			other, _ := w.lead()
 			res, err := other.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: api.BackupSource{Repository: job.Repository}}, quiet)
@@ -499,7 +503,7 @@ func TestRepeatedRestore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTestVolume(t, "/a")
 		v.fill("/a", 1, 10)
-		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
+		v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a"}, {Path: "/a/inner"}}))
 		v.fill("/a/inner", 1, 10)
 		from := api.BackupSource{Repository: v.addJob().Repository}
 		source, _ := v.lead()
@@ -590,7 +594,7 @@ func TestFailingBackups(t *testing.T) {
 func TestBackupOfEmptyMirror(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		v := newTestVolume(t, "/m")
-		v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
+		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
 		v.addJob().Exports, v.spec.Mirrors = []string{"/m"}, []config.Mirror{{Export: "/m", Accept: "a"}}
 		js, _ := v.lead()
 		m, err := js.findMirror(t.Context(), "/m")
@@ -616,8 +620,8 @@ func TestMirrorQuota(t *testing.T) {
 	for _, limit := range []volume.Usage{{Bytes: 5 << 16}, {Files: 5}} {
 		synctest.Test(t, func(t *testing.T) {
 			v := newTestVolume(t, "/m")
-			v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/m", Quota: volume.Quota{Total: limit}}}))
-			v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
+			v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/m", Quota: volume.Quota{Total: limit}}}))
+			v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
 			v.spec.Mirrors = []config.Mirror{{Export: "/m", Accept: "a"}}
 			js, _ := v.lead()
 			m, err := js.findMirror(t.Context(), "/m")
@@ -627,18 +631,18 @@ func TestMirrorQuota(t *testing.T) {
 				add, remove volume.FileID
 				fits        bool
 			}{{12, 0, false}, {5, 0, false}, {4, 0, true}, {4, 4, true}, {1, 0, false}, {12, 4, false}, {0, 1, true}} {
-				var b volume.Batch
+				var b transfer.Batch
 				for id := first; id < first+c.remove; id++ {
-					b.Changes = append(b.Changes, volume.Change{Kind: volume.ChangeUnlink, ID: volume.RootID, Name: fmt.Sprint(id)})
+					b.Changes = append(b.Changes, transfer.Change{Kind: transfer.ChangeUnlink, ID: volume.RootID, Name: fmt.Sprint(id)})
 				}
 				for id := next; id < next+c.add; id++ {
 					b.Changes = append(b.Changes,
-						volume.Change{Kind: volume.ChangeInode, ID: id, Attr: volume.FileAttr{Type: volume.TypeFile, Size: 1 << 16}},
-						volume.Change{Kind: volume.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
-						volume.Change{Kind: volume.ChangeData, ID: id, Data: bytes.Repeat([]byte{1}, 1<<16)})
+						transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: transfer.FileAttr{Type: volume.TypeFile, Size: 1 << 16}},
+						transfer.Change{Kind: transfer.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
+						transfer.Change{Kind: transfer.ChangeData, ID: id, Data: bytes.Repeat([]byte{1}, 1<<16)})
 				}
 				var stream bytes.Buffer
-				check(t, writeBatches(&stream, func(write func(*volume.Batch) error) error { return write(&b) }))
+				check(t, writeBatches(&stream, func(write func(*transfer.Batch) error) error { return write(&b) }))
 				id := fmt.Sprint("s", i)
 				_, err := m.begin(t.Context(), &beginRequest{Export: "/m", Base: base, Target: id})
 				check(t, err)
@@ -664,7 +668,7 @@ func TestRestoreQuota(t *testing.T) {
 			w := newTestVolume(t, "/a")
 			js, _ := w.lead()
 			for _, files := range []uint64{4, 6} {
-				w.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/a", Quota: volume.Quota{Total: volume.Usage{Files: files}}}}))
+				w.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/a", Quota: volume.Quota{Total: volume.Usage{Files: files}}}}))
 				if _, err := js.Restore(t.Context(), api.BackupRestoreRequest{BackupSource: from, Path: "/a", To: to}, quiet); (err == nil) != (files == 6) {
 					t.Errorf("to %s with room for %d files: %v", to, files, err)
 				}
@@ -730,9 +734,9 @@ func TestUnusualExports(t *testing.T) {
 		v := newTestVolume(t, "/", "/former", "/m")
 		v.fill("/former", 1, 10)
 		v.fill("/m", 2, 10)
-		v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
-		v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{"/former", "/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
-		v.apply(volume.EntryExports, volume.EncodeExports([]volume.ExportSpec{{Path: "/"}, {Path: "/m"}}))
+		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
+		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/former", "/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+		v.apply(volume.EntryExports, schema.EncodeExports([]volume.ExportSpec{{Path: "/"}, {Path: "/m"}}))
 		v.addJob().Exports = []string{"/", "/m"}
 		js, _ := v.lead()
 		if got, err := verifyNewest(t, js); err != nil || got.ReadBytes != 30 {
@@ -788,11 +792,11 @@ func TestUntilDue(t *testing.T) {
 
 func FuzzReadBatches(f *testing.F) {
 	var stream bytes.Buffer
-	check(f, writeBatches(&stream, func(write func(*volume.Batch) error) error {
-		return write(&volume.Batch{Cursor: []byte("c"), Changes: []volume.Change{{Kind: volume.ChangeData, ID: 2, Data: []byte("data")}}})
+	check(f, writeBatches(&stream, func(write func(*transfer.Batch) error) error {
+		return write(&transfer.Batch{Cursor: []byte("c"), Changes: []transfer.Change{{Kind: transfer.ChangeData, ID: 2, Data: []byte("data")}}})
 	}))
 	count := func(b []byte) (n int, err error) {
-		err = readBatches(bytes.NewReader(b), func(*volume.Batch) error { n++; return nil })
+		err = readBatches(bytes.NewReader(b), func(*transfer.Batch) error { n++; return nil })
 		return n, err
 	}
 	if n, err := count(stream.Bytes()); n != 1 || err != nil {
@@ -803,9 +807,9 @@ func FuzzReadBatches(f *testing.F) {
 	}
 	f.Add(bytes.Clone(stream.Bytes()))
 	stream.Reset()
-	large := volume.Change{Kind: volume.ChangeData, ID: 2, Data: make([]byte, volume.MaxBatchData)}
-	check(f, writeBatches(&stream, func(write func(*volume.Batch) error) error {
-		return write(&volume.Batch{Changes: []volume.Change{large, large}})
+	large := transfer.Change{Kind: transfer.ChangeData, ID: 2, Data: make([]byte, transfer.MaxBatchData)}
+	check(f, writeBatches(&stream, func(write func(*transfer.Batch) error) error {
+		return write(&transfer.Batch{Changes: []transfer.Change{large, large}})
 	}))
 	if n, _ := count(stream.Bytes()); n > 0 {
 		f.Fatal("a batch that may not fit the log is accepted")

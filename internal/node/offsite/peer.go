@@ -20,6 +20,8 @@ import (
 	"holdfast/internal/network/identity"
 	"holdfast/internal/network/link"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/transfer"
 )
 
 // The protocol between the sides of a mirror consists of three requests to the leader of the other
@@ -218,7 +220,7 @@ func remote(err error) error {
 	return api.Errorf(http.StatusBadGateway, "the other cluster: %v", err)
 }
 
-func (p *peer) begin(ctx context.Context, base string, target *volume.Snapshot) (beginResult, error) {
+func (p *peer) begin(ctx context.Context, base string, target *dataset.Snapshot) (beginResult, error) {
 	ctx, cancel := context.WithTimeout(ctx, stallTimeout)
 	defer cancel()
 	res, err := opBegin.CallNamed(ctx, p.conn, p.volume, beginRequest{p.export, base, target.ID, target.Usage.Bytes, target.Usage.Files})
@@ -229,7 +231,7 @@ func (p *peer) begin(ctx context.Context, base string, target *volume.Snapshot) 
 }
 
 // stream sends the batches that produce writes, and returns when the other side has the snapshot.
-func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce func(ctx context.Context, write func(*volume.Batch) error) error) error {
+func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce func(ctx context.Context, write func(*transfer.Batch) error) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	stalled := time.AfterFunc(stallTimeout, func() { cancel(fmt.Errorf("no progress for %v", stallTimeout)) })
@@ -246,8 +248,8 @@ func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce f
 		answer <- err
 	}()
 	defer context.AfterFunc(ctx, func() { from.Close() })()
-	err := writeBatches(to, func(write func(*volume.Batch) error) error {
-		return produce(ctx, func(b *volume.Batch) error {
+	err := writeBatches(to, func(write func(*transfer.Batch) error) error {
+		return produce(ctx, func(b *transfer.Batch) error {
 			stalled.Reset(stallTimeout)
 			return write(b)
 		})
@@ -262,7 +264,7 @@ func (p *peer) stream(ctx context.Context, target volume.SnapshotSpec, produce f
 	return err
 }
 
-func writeBatches(w io.Writer, produce func(write func(*volume.Batch) error) error) error {
+func writeBatches(w io.Writer, produce func(write func(*transfer.Batch) error) error) error {
 	z, err := zstd.NewWriter(w, zstd.WithEncoderConcurrency(1), zstd.WithWindowSize(windowBytes), zstd.WithEncoderLevel(zstd.SpeedFastest))
 	if err != nil {
 		return err
@@ -274,14 +276,14 @@ func writeBatches(w io.Writer, produce func(write func(*volume.Batch) error) err
 		}
 		return cmp.Or(err, z.Flush())
 	}
-	if err = produce(func(b *volume.Batch) error { return frame(b.Encode()) }); err == nil {
+	if err = produce(func(b *transfer.Batch) error { return frame(b.Encode()) }); err == nil {
 		err = cmp.Or(frame(nil), z.Close())
 	}
 	return err
 }
 
 // readBatches returns nil only if the stream was complete.
-func readBatches(r io.Reader, yield func(*volume.Batch) error) error {
+func readBatches(r io.Reader, yield func(*transfer.Batch) error) error {
 	z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxWindow(8*windowBytes))
 	if err != nil {
 		return err
@@ -290,7 +292,7 @@ func readBatches(r io.Reader, yield func(*volume.Batch) error) error {
 	for {
 		var n uint32
 		var b []byte
-		var batch *volume.Batch
+		var batch *transfer.Batch
 		if err = binary.Read(z, binary.BigEndian, &n); err == nil && n == 0 {
 			return nil
 		}
@@ -302,7 +304,7 @@ func readBatches(r io.Reader, yield func(*volume.Batch) error) error {
 			_, err = io.ReadFull(z, b)
 		}
 		if err == nil {
-			batch, err = volume.DecodeBatch(b)
+			batch, err = transfer.DecodeBatch(b)
 		}
 		if err != nil {
 			return api.Errorf(http.StatusBadRequest, "read the changes: %v", err)

@@ -14,25 +14,27 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/transfer"
 )
 
 // image is an export as Volume.Send yields it from nothing.
 type image struct {
-	attrs map[volume.FileID]volume.FileAttr
+	attrs map[volume.FileID]transfer.FileAttr
 	data  map[volume.FileID][]byte
-	links []volume.Change
+	links []transfer.Change
 }
 
 func (v *testVolume) image(path, snapshot string) image {
-	m := image{attrs: map[volume.FileID]volume.FileAttr{}, data: map[volume.FileID][]byte{}}
-	check(v.t, v.Volume.Send(v.t.Context(), volume.SendOptions{Path: path, Target: snapshot}, func(changes []volume.Change, _ []byte) error {
+	m := image{attrs: map[volume.FileID]transfer.FileAttr{}, data: map[volume.FileID][]byte{}}
+	check(v.t, v.Volume.Send(v.t.Context(), transfer.SendOptions{Path: path, Target: snapshot}, func(changes []transfer.Change, _ []byte) error {
 		for _, c := range changes {
 			switch c.Kind {
-			case volume.ChangeInode:
+			case transfer.ChangeInode:
 				m.attrs[c.ID], m.data[c.ID] = c.Attr, make([]byte, c.Attr.Size)
-			case volume.ChangeData:
+			case transfer.ChangeData:
 				copy(m.data[c.ID][c.Off:], c.Data)
-			case volume.ChangeLink:
+			case transfer.ChangeLink:
 				m.links = append(m.links, c)
 			}
 		}
@@ -51,11 +53,11 @@ func (m image) entries() map[string]string {
 }
 
 // randomChanges returns changes that fit an image. Directories are never moved or removed.
-func randomChanges(r *rand.Rand, m image, round int) (changes []volume.Change) {
+func randomChanges(r *rand.Rand, m image, round int) (changes []transfer.Change) {
 	ids := slices.Sorted(maps.Keys(m.attrs))
 	dirs := slices.DeleteFunc(slices.Clone(ids), func(id volume.FileID) bool { return m.attrs[id].Type != volume.TypeDir })
 	link := func(id volume.FileID) {
-		changes = append(changes, volume.Change{Kind: volume.ChangeLink, ID: dirs[r.IntN(len(dirs))], Name: fmt.Sprint(round, "-", len(changes)), Child: id})
+		changes = append(changes, transfer.Change{Kind: transfer.ChangeLink, ID: dirs[r.IntN(len(dirs))], Name: fmt.Sprint(round, "-", len(changes)), Child: id})
 	}
 	for i := range volume.FileID(3) {
 		ids = append(ids, volume.FileID(10*round+10)+i)
@@ -65,15 +67,15 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []volume.Change) {
 		if exists && (attr.Type != volume.TypeFile || r.IntN(2) == 0) {
 			continue
 		}
-		attr = volume.FileAttr{Type: volume.TypeFile, Mode: 0o644, Mtime: r.Int64(), Size: 1 + r.Uint64N([]uint64{4096, 40000}[r.IntN(2)])}
+		attr = transfer.FileAttr{Type: volume.TypeFile, Mode: 0o644, Mtime: r.Int64(), Size: 1 + r.Uint64N([]uint64{4096, 40000}[r.IntN(2)])}
 		if !exists && r.IntN(4) == 0 {
 			attr.Type, attr.Size = volume.TypeDir, 0
 		}
-		changes = append(changes, volume.Change{Kind: volume.ChangeInode, ID: id, Attr: attr, Fresh: r.IntN(8) == 0})
+		changes = append(changes, transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: attr, Fresh: r.IntN(8) == 0})
 		for i := r.IntN(4); i > 0 && attr.Size > 0; i-- {
-			c := volume.Change{Kind: volume.ChangeZero, ID: id, Off: r.Uint64N(attr.Size)}
+			c := transfer.Change{Kind: transfer.ChangeZero, ID: id, Off: r.Uint64N(attr.Size)}
 			if c.Len = 1 + r.Uint64N(attr.Size-c.Off); r.IntN(3) > 0 {
-				c.Kind, c.Data = volume.ChangeData, slices.Repeat([]byte{byte(r.Uint32()), 1}, int(c.Len))[:c.Len]
+				c.Kind, c.Data = transfer.ChangeData, slices.Repeat([]byte{byte(r.Uint32()), 1}, int(c.Len))[:c.Len]
 			}
 			changes = append(changes, c)
 		}
@@ -83,7 +85,7 @@ func randomChanges(r *rand.Rand, m image, round int) (changes []volume.Change) {
 	}
 	for _, l := range m.links {
 		if m.attrs[l.Child].Type == volume.TypeFile && r.IntN(8) == 0 {
-			changes = append(changes, volume.Change{Kind: volume.ChangeUnlink, ID: l.ID, Name: l.Name})
+			changes = append(changes, transfer.Change{Kind: transfer.ChangeUnlink, ID: l.ID, Name: l.Name})
 		}
 	}
 	return changes
@@ -95,9 +97,9 @@ func TestRandomBackups(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		const rounds = 13
 		r, v := rand.New(rand.NewPCG(1, 2)), newTestVolume(t, "/m")
-		v.do(volume.Command{SetMirror: &volume.SetMirror{Path: "/m", Mirror: true}})
-		v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "0", ID: "0"}}})
-		v.do(volume.Command{Rollback: &volume.Rollback{Path: "/m", Name: "0", Undo: volume.SnapshotSpec{ID: "undo"}}})
+		v.do(dataset.Command{SetMirror: &dataset.SetMirror{Path: "/m", Mirror: true}})
+		v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{"/m"}, SnapshotSpec: volume.SnapshotSpec{Name: "0", ID: "0"}}})
+		v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: "0", Undo: volume.SnapshotSpec{ID: "undo"}}})
 		job := v.addJob()
 		job.Exports, job.Keep = []string{"/m"}, config.Retention{Last: 2}
 		js, _ := v.lead()
@@ -105,19 +107,19 @@ func TestRandomBackups(t *testing.T) {
 			base, id := fmt.Sprint(round-1), fmt.Sprint(round)
 			if round%6 == 0 {
 				base = fmt.Sprint(round - 4)
-				v.do(volume.Command{Rollback: &volume.Rollback{Path: "/m", Name: base, Undo: volume.SnapshotSpec{ID: "undo" + id}}})
+				v.do(dataset.Command{Rollback: &dataset.Rollback{Path: "/m", Name: base, Undo: volume.SnapshotSpec{ID: "undo" + id}}})
 			}
-			v.do(volume.Command{BeginTransfer: &volume.BeginTransfer{Path: "/m", ID: id, Base: base}})
-			batch := volume.Batch{Path: "/m", Transfer: id, Changes: randomChanges(r, v.image("/m", base), round)}
+			v.do(dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: "/m", ID: id, Base: base}})
+			batch := transfer.Batch{Path: "/m", Transfer: id, Changes: randomChanges(r, v.image("/m", base), round)}
 			check(t, v.Exec(t.Context(), volume.EntryReceive, batch.Encode()))
-			v.do(volume.Command{FinishTransfer: &volume.FinishTransfer{Path: "/m", ID: id, Snapshot: &volume.SnapshotSpec{Name: id, ID: id}}})
+			v.do(dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: "/m", ID: id, Snapshot: &volume.SnapshotSpec{Name: id, ID: id}}})
 
 			_, err := js.Backup(t.Context(), api.BackupRequest{}, quiet)
 			check(t, err)
 			to := "/restored" + id
 			_, err = js.Restore(t.Context(), api.BackupRestoreRequest{Path: "/m", To: to}, quiet)
 			check(t, err)
-			v.do(volume.Command{CreateSnapshot: &volume.CreateSnapshot{Paths: []string{to}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
+			v.do(dataset.Command{CreateSnapshot: &dataset.CreateSnapshot{Paths: []string{to}, SnapshotSpec: volume.SnapshotSpec{Name: "s", ID: "s"}}})
 			want := v.image("/m", id).entries()
 			if diff := cmp.Diff(want, v.image(to, "s").entries()); diff != "" || len(want) == 0 {
 				t.Fatalf("round %d (-want +got):\n%s", round, diff)

@@ -15,6 +15,8 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/admin/apiserver"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/transfer"
 )
 
 // keptSnapshots is how many of its snapshots a mirror's read-only side keeps. The newest is enough,
@@ -71,13 +73,13 @@ func (m *mirrorJob) describe(ctx context.Context) (peerState, error) {
 	return s, err
 }
 
-func (m *mirrorJob) changedSince(ctx context.Context, s *volume.Snapshot) (bool, error) {
+func (m *mirrorJob) changedSince(ctx context.Context, s *dataset.Snapshot) (bool, error) {
 	found, more, err := m.Volume.Diff(ctx, m.spec.Export, s.Name, "", 1)
 	return len(found) > 0 || more, err
 }
 
 // whileReadOnly executes a command unless the export has been promoted.
-func (m *mirrorJob) whileReadOnly(ctx context.Context, c volume.Command) error {
+func (m *mirrorJob) whileReadOnly(ctx context.Context, c dataset.Command) error {
 	m.role.Lock()
 	defer m.role.Unlock()
 	if d, err := m.Volume.Dataset(m.spec.Export); err != nil {
@@ -107,7 +109,7 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 		err = m.dropEmptySnapshots(ctx, q.Export)
 	}
 	if err == nil {
-		err = m.whileReadOnly(ctx, volume.Command{BeginTransfer: &volume.BeginTransfer{Path: q.Export, ID: q.Target, Base: q.Base, Mirror: true}})
+		err = m.whileReadOnly(ctx, dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: q.Export, ID: q.Target, Base: q.Base, Mirror: true}})
 	}
 	if err == nil {
 		d, err = m.Volume.Dataset(q.Export)
@@ -120,9 +122,9 @@ func (m *mirrorJob) begin(ctx context.Context, q *beginRequest) (res beginResult
 
 // checkQuota refuses a snapshot that will not fit. The state machine enforces the quota whatever
 // the other side has announced.
-func (m *mirrorJob) checkQuota(d *volume.Dataset, next volume.Usage) error {
+func (m *mirrorJob) checkQuota(d *dataset.Info, next volume.Usage) error {
 	own, err := m.owned(d.Path, mirrorOwner)
-	if err != nil || !d.Mirror || d.Limit.Allows(cmp.Or(findSnapshot(own, d.Matches), &volume.Snapshot{}).Usage, next) {
+	if err != nil || !d.Mirror || d.Limit.Allows(cmp.Or(findSnapshot(own, d.Matches), &dataset.Snapshot{}).Usage, next) {
 		return err
 	}
 	flag := "--size SIZE"
@@ -143,7 +145,7 @@ func (m *mirrorJob) noteRoom(err error) error {
 }
 
 // rollBack returns the export to the snapshot with the given ID, and keeps what that would lose.
-func (m *mirrorJob) rollBack(ctx context.Context, d *volume.Dataset, id string) error {
+func (m *mirrorJob) rollBack(ctx context.Context, d *dataset.Info, id string) error {
 	own, err := m.owned(d.Path, mirrorOwner)
 	if err != nil {
 		return err
@@ -166,7 +168,7 @@ func (m *mirrorJob) rollBack(ctx context.Context, d *volume.Dataset, id string) 
 			undo.Name = "unsent-" + timeText(time.Now())
 		}
 	}
-	if err := m.whileReadOnly(ctx, volume.Command{Rollback: &volume.Rollback{Path: d.Path, Name: base.Name, Undo: undo}}); err != nil {
+	if err := m.whileReadOnly(ctx, dataset.Command{Rollback: &dataset.Rollback{Path: d.Path, Name: base.Name, Undo: undo}}); err != nil {
 		return err
 	}
 	if undo.Name != "" {
@@ -187,7 +189,7 @@ func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) 
 	}
 	defer m.say("")
 	cursor, got := d.Transfer.Cursor, tally{d.Transfer.Files, d.Transfer.Bytes}
-	if err := readBatches(r, func(b *volume.Batch) error {
+	if err := readBatches(r, func(b *transfer.Batch) error {
 		b.Path, b.Transfer, cursor = o.Export, o.Target, b.Cursor
 		m.count("receiving", &got, b.Changes)
 		return m.exec(ctx, volume.EntryReceive, b.Encode())
@@ -195,7 +197,7 @@ func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) 
 		return err
 	}
 	snapshot := &volume.SnapshotSpec{Name: o.Name, ID: o.Target, Owner: mirrorOwner, Time: int64(o.Time)}
-	if err := m.whileReadOnly(ctx, volume.Command{FinishTransfer: &volume.FinishTransfer{Path: o.Export, ID: o.Target, Cursor: cursor, Snapshot: snapshot}}); err != nil {
+	if err := m.whileReadOnly(ctx, dataset.Command{FinishTransfer: &dataset.FinishTransfer{Path: o.Export, ID: o.Target, Cursor: cursor, Snapshot: snapshot}}); err != nil {
 		return err
 	}
 	if _, err := m.settled(ctx, o.Export); err != nil {
@@ -209,5 +211,5 @@ func (m *mirrorJob) receive(ctx context.Context, o *streamOptions, r io.Reader) 
 		return conflict("the transfer to %s was abandoned, because the export was promoted or the files exceed its quota", o.Export)
 	}
 	old := own[:max(0, len(own)-keptSnapshots)]
-	return m.dropSnapshots(ctx, o.Export, func(s *volume.Snapshot) bool { return s.ID != o.Target && findSnapshot(old, s.ID) != nil })
+	return m.dropSnapshots(ctx, o.Export, func(s *dataset.Snapshot) bool { return s.ID != o.Target && findSnapshot(old, s.ID) != nil })
 }

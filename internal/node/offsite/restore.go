@@ -15,7 +15,9 @@ import (
 	"holdfast/client/api"
 	"holdfast/internal/cluster/config"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 	"holdfast/internal/volume/repository"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -97,7 +99,7 @@ func (js *Jobs) Restore(ctx context.Context, q api.BackupRestoreRequest, say fun
 				res.Unexported = append(res.Unexported, p.to)
 			}
 			if p.dataset == p.to {
-				err = js.dropSnapshots(ctx, p.to, func(s *volume.Snapshot) bool { return s.Owner == restoreOwner })
+				err = js.dropSnapshots(ctx, p.to, func(s *dataset.Snapshot) bool { return s.Owner == restoreOwner })
 			} else {
 				js.discard(ctx, p)
 			}
@@ -252,7 +254,7 @@ func (js *Jobs) grafted(p *part) bool {
 
 // discard deletes a part's scratch dataset.
 func (js *Jobs) discard(ctx context.Context, p *part) {
-	js.warn("failed to clean up after a restore", js.command(ctx, volume.Command{Destroy: &volume.Destroy{Path: p.dataset}}))
+	js.warn("failed to clean up after a restore", js.command(ctx, dataset.Command{Destroy: &dataset.Destroy{Path: p.dataset}}))
 }
 
 // claim marks a dataset as being restored. It returns nil if it already is.
@@ -289,7 +291,7 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 		return err
 	}
 	if err == nil {
-		err = js.command(ctx, volume.Command{Graft: &volume.Graft{Path: p.dataset, Name: scratchName, To: p.to}})
+		err = js.command(ctx, dataset.Command{Graft: &dataset.Graft{Path: p.dataset, Name: scratchName, To: p.to}})
 	}
 	if errors.Is(err, repository.ErrDamageChanged) || errors.Is(err, volume.ErrFull) || errors.Is(err, volume.ErrConflict) {
 		js.discard(ctx, p)
@@ -299,7 +301,7 @@ func (js *Jobs) restore(ctx context.Context, rd *repository.Reader, p *part, say
 
 // reread finds the losses of a part that was restored before an interruption.
 func reread(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
-	return rd.Changes(ctx, p.from, func([]volume.Change, repository.Position) error {
+	return rd.Changes(ctx, p.from, func([]transfer.Change, repository.Position) error {
 		say("checking the backup of " + p.to + ", which is restored already")
 		return context.Cause(ctx)
 	})
@@ -307,7 +309,7 @@ func reread(ctx context.Context, rd *repository.Reader, p *part, say func(string
 
 // receiveBackup fills a part's dataset, or continues to.
 func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *part, say func(string)) error {
-	if err := cmp.Or(js.dropEmptySnapshots(ctx, p.dataset), js.command(ctx, volume.Command{BeginTransfer: &volume.BeginTransfer{Path: p.dataset, ID: p.id}})); err != nil {
+	if err := cmp.Or(js.dropEmptySnapshots(ctx, p.dataset), js.command(ctx, dataset.Command{BeginTransfer: &dataset.BeginTransfer{Path: p.dataset, ID: p.id}})); err != nil {
 		return fmt.Errorf("restore %s: %w", p.to, err)
 	}
 	d, err := js.Volume.Dataset(p.dataset)
@@ -318,8 +320,8 @@ func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *par
 	if len(cursor) == 16 {
 		from.After = repository.Position{Changes: binary.BigEndian.Uint64(cursor), Losses: binary.BigEndian.Uint64(cursor[8:])}
 	}
-	err = rd.Changes(ctx, from, func(changes []volume.Change, done repository.Position) error {
-		b := volume.Batch{Path: p.dataset, Transfer: p.id, After: cursor, Cursor: binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, done.Changes), done.Losses), Changes: changes}
+	err = rd.Changes(ctx, from, func(changes []transfer.Change, done repository.Position) error {
+		b := transfer.Batch{Path: p.dataset, Transfer: p.id, After: cursor, Cursor: binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, done.Changes), done.Losses), Changes: changes}
 		cursor = b.Cursor
 		sent.add(changes)
 		say("restoring " + p.to + ": " + sent.String())
@@ -333,11 +335,11 @@ func (js *Jobs) receiveBackup(ctx context.Context, rd *repository.Reader, p *par
 		}
 		return err
 	}
-	finish := &volume.FinishTransfer{Path: p.dataset, ID: p.id, Cursor: cursor}
+	finish := &dataset.FinishTransfer{Path: p.dataset, ID: p.id, Cursor: cursor}
 	if p.dataset == p.to {
 		finish.Snapshot = &volume.SnapshotSpec{Name: "restored-" + rd.Name, ID: p.id, Owner: restoreOwner}
 	}
-	if err = js.command(ctx, volume.Command{FinishTransfer: finish}); err == nil {
+	if err = js.command(ctx, dataset.Command{FinishTransfer: finish}); err == nil {
 		_, err = js.settled(ctx, p.dataset)
 	}
 	return err
@@ -351,7 +353,7 @@ func (js *Jobs) dropScratch() error {
 			continue
 		}
 		if release := js.claim(d.Path); release != nil {
-			err = errors.Join(err, js.command(js.ctx, volume.Command{Destroy: &volume.Destroy{Path: d.Path}}))
+			err = errors.Join(err, js.command(js.ctx, dataset.Command{Destroy: &dataset.Destroy{Path: d.Path}}))
 			release()
 		}
 	}

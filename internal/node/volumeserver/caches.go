@@ -3,17 +3,17 @@ package volumeserver
 import (
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/wal"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/txn"
 )
 
 // Caches holds the in-memory caches of on-disk data that all replicas on a node share.
 type Caches struct {
 	blocks *diskstore.Cache
 	recent uint64 // bytes for each volume's newest metadata, taken from blocks
-	inodes *volume.Inodes
+	inodes *txn.Inodes
 	log    *wal.Memory
 	// places and searches serve to find the paths of busy files.
-	places   *volume.Places
+	places   *txn.Places
 	searches searchBudget
 }
 
@@ -24,8 +24,8 @@ func NewCaches(bytes int64) *Caches {
 	return &Caches{
 		blocks: diskstore.NewCache(bytes / 2),
 		recent: uint64(min(max(bytes/12, 4<<20), 16<<20)),
-		inodes: volume.NewInodes(bytes / 3),
-		places: new(volume.Places),
+		inodes: txn.NewInodes(bytes / 3),
+		places: new(txn.Places),
 		log:    wal.NewMemory(bytes / 6),
 	}
 }

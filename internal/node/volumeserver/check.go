@@ -21,6 +21,7 @@ import (
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/txn"
 )
 
 // A check writes a marker entry to the log. Each replica computes a digest of its metadata at that
@@ -78,7 +79,7 @@ func (d *digests) advance(index, bytes uint64) {
 func (d *digests) end(index uint64, sum volume.Digest, found heal.Findings, err error) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	damaged := volume.IsDamage(err)
+	damaged := txn.IsDamage(err)
 	if err != nil && !damaged && index == d.last.DigestIndex {
 		d.failedIndex, d.err = max(d.failedIndex, index), err
 	}

@@ -12,7 +12,7 @@ import (
 	"holdfast/internal/storage/store/diskstore"
 	"holdfast/internal/storage/vfs"
 	"holdfast/internal/storage/wal"
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/txn"
 )
 
 // A replica is marked as damaged when its disk returns bad data or no data. While it is marked,
@@ -105,7 +105,7 @@ func (s *Server) Corrupt() bool { return s.damage.marked() }
 // damaged. Other causes, such as a bug or files of another member, are left to an administrator.
 func IsCorrupt(err error) bool {
 	_, marked := errors.AsType[*stoppedError](err)
-	return marked || errors.Is(err, wal.ErrCorrupt) || volume.IsDamage(err) || diskstore.IsCorrupt(err)
+	return marked || errors.Is(err, wal.ErrCorrupt) || txn.IsDamage(err) || diskstore.IsCorrupt(err)
 }
 
 // errStopped returns the error that prevents opening a replica that was stopped by damage.

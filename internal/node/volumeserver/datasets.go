@@ -9,9 +9,10 @@ import (
 	"holdfast/internal/base/wait"
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
 )
 
-func (in *instance) execCommand(ctx context.Context, cmd volume.Command) error {
+func (in *instance) execCommand(ctx context.Context, cmd dataset.Command) error {
 	return in.gate.Exec(ctx, volume.EntryDataset, cmd.Encode())
 }
 

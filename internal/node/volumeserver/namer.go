@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/locate"
 )
 
 const (
@@ -55,7 +56,7 @@ type namer struct {
 	budget *searchBudget
 
 	busy   chan struct{} // holds a token while finder is in use
-	finder volume.PathFinder
+	finder locate.Finder
 	last   atomic.Pointer[map[uint64]string] // the latest result, never modified
 }
 
@@ -108,7 +109,7 @@ func (n *namer) find(ctx context.Context, files []uint64) map[uint64]string {
 	// Files without a path are shown by number. Requests and the scrub report unreadable metadata.
 	_ = n.users.Do(ctx, func(ctx context.Context) (err error) {
 		var began time.Time // of the search, if one is needed
-		found, err = n.finder.Find(n.volume, inos, func() bool {
+		found, err = n.volume.FindPaths(&n.finder, inos, func() bool {
 			if began.IsZero() && n.budget.reserve() {
 				began = time.Now()
 			}

@@ -10,6 +10,9 @@ import (
 	"holdfast/internal/node/leader"
 	"holdfast/internal/node/offsite"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/transfer"
 )
 
 // Offsite returns the volume's backup jobs and mirrors, if this node serves it.
@@ -48,15 +51,15 @@ func whileOpen[T any](in *instance, f func(path string) (T, error), path string)
 	return v, err
 }
 
-func (o openVolume) Datasets() ([]volume.Dataset, error) {
-	return whileOpen(o.in, func(string) ([]volume.Dataset, error) { return o.in.volume.Datasets() }, "")
+func (o openVolume) Datasets() ([]dataset.Info, error) {
+	return whileOpen(o.in, func(string) ([]dataset.Info, error) { return o.in.volume.Datasets() }, "")
 }
 
-func (o openVolume) Dataset(path string) (volume.Dataset, error) {
+func (o openVolume) Dataset(path string) (dataset.Info, error) {
 	return whileOpen(o.in, o.in.volume.Dataset, path)
 }
 
-func (o openVolume) Snapshots(path string) ([]volume.Snapshot, error) {
+func (o openVolume) Snapshots(path string) ([]dataset.Snapshot, error) {
 	return whileOpen(o.in, o.in.volume.Snapshots, path)
 }
 
@@ -64,7 +67,7 @@ func (o openVolume) CheckVacant(path string) error {
 	return o.in.users.Do(o.in.ctx, func(context.Context) error { return o.in.volume.CheckVacant(path) })
 }
 
-func (o openVolume) Diff(ctx context.Context, path, from, to string, limit int) (found []volume.Difference, more bool, err error) {
+func (o openVolume) Diff(ctx context.Context, path, from, to string, limit int) (found []transfer.Difference, more bool, err error) {
 	err = o.in.users.Do(ctx, func(ctx context.Context) (err error) {
 		found, more, err = o.in.volume.Diff(ctx, path, from, to, limit)
 		return err
@@ -72,10 +75,10 @@ func (o openVolume) Diff(ctx context.Context, path, from, to string, limit int) 
 	return found, more, err
 }
 
-func (o openVolume) Send(ctx context.Context, options volume.SendOptions, yield func([]volume.Change, []byte) error) error {
+func (o openVolume) Send(ctx context.Context, options transfer.SendOptions, yield func([]transfer.Change, []byte) error) error {
 	options.Repair = o.in.healer.Repair
 	err := o.in.users.Do(ctx, func(ctx context.Context) error { return o.in.volume.Send(ctx, options, yield) })
-	if _, ok := errors.AsType[*volume.BlockError](err); ok {
+	if _, ok := errors.AsType[*filedata.BlockError](err); ok {
 		// The status is visible to the witness, so this error names no file.
 		return fmt.Errorf("a file has no intact copy: restore or delete the files that `holdfast volume check %s` lists, then run `holdfast backup run` or `holdfast mirror sync`: %w", o.in.name, err)
 	}

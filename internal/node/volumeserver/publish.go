@@ -17,6 +17,7 @@ import (
 	"holdfast/internal/nfs/gateway"
 	"holdfast/internal/nfs/nfs4"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/schema"
 	"holdfast/internal/wire/exportfs"
 )
 
@@ -90,7 +91,7 @@ func (rc *reconciler) publishExports(term uint64) error {
 			// its file handles. Proposals fail while the lease is interrupted.
 			err := rc.publishVersion()
 			if err == nil {
-				err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, volume.EncodeExports(want))
+				err = rc.gate.Command(volume.EntryExports, netip.AddrPort{}, schema.EncodeExports(want))
 			}
 			if err != nil && !errors.Is(err, gateway.ErrNotServing) {
 				return fmt.Errorf("propose the export table: %w", err)

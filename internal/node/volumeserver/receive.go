@@ -24,6 +24,7 @@ import (
 	"holdfast/internal/storage/wal"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
 )
 
 // spaceCheckBytes is how many bytes of a copy are received between checks of the free space.
@@ -151,9 +152,9 @@ func (in *intake) awaitSpace(bytes int64) {
 // They may take most of the reserve, because a full volume must fit on a disk of the same size. How
 // much they will take is unknown, since they may lie in older data or in allocated ranges.
 func (in *intake) mayFetch() bool {
-	need := max(in.disk.Kept()+2*volume.MaxSupplyBlocks*content.BlockBytes, in.space.own.Load().Reserve/4)
+	need := max(in.disk.Kept()+2*filedata.MaxSupplyBlocks*content.BlockBytes, in.space.own.Load().Reserve/4)
 	have, err := in.disk.Usage()
-	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), volume.MaxSupplyBlocks))
+	fits := err != nil || have.Free >= need && have.Inodes.Enough(min(have.Inodes.Reserved(), filedata.MaxSupplyBlocks))
 	if in.spaceWait.stalled.Swap(!fits) == fits {
 		if !fits {
 			in.log.Error("not enough disk space for this volume's copy, which is waiting for more. Free space, enlarge the disk, or move the copy to another node", "free", humanize.IBytes(have.Free), "needed", humanize.IBytes(need))

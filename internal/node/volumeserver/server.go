@@ -213,7 +213,7 @@ func (s *Server) openFiles(v *cluster.Volume, c *Config, programs []volume.Progr
 		return err
 	}
 	s.healer = heal.New(heal.Config{
-		Volume: s.volume, Owner: &healOwner{s.instance, s.reporter, s.intake, s.wal.LastIndex()}, FS: vfs.OS(), File: filepath.Join(c.Dir, healFile), Log: s.log,
+		Volume: s.volume, Blocks: s.volume.Blocks, Owner: &healOwner{s.instance, s.reporter, s.intake, s.wal.LastIndex()}, FS: vfs.OS(), File: filepath.Join(c.Dir, healFile), Log: s.log,
 	})
 	return nil
 }

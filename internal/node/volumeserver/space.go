@@ -19,6 +19,7 @@ import (
 	"holdfast/internal/node/peerreport"
 	"holdfast/internal/raft/replica"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/txn"
 )
 
 // firstSegmentBytes is the size of a log's first two segments, unless the regular segment size is
@@ -133,7 +134,7 @@ func (sp *space) decide(st replica.Status) *capacity.Verdict {
 		sp.log.Warn("free space crossed the reserve", "growth_refused", v.Full, "overwriting_refused", v.Exhausted, "fullest", sp.nodeName(v.Least.Node))
 	}
 	if v.Least.Total > 0 {
-		sp.volume.SetCapacity(volume.Capacity{
+		sp.volume.SetCapacity(txn.Capacity{
 			Free: v.Least.Free, Total: v.Least.Total, Available: v.Available(),
 			Inodes: v.Inodes.Free - min(v.Inodes.Free, v.Inodes.Reserved()), FewInodes: v.Inodes.Total > 0,
 		})

@@ -102,7 +102,7 @@ func (k *openCopy) fold(ctx context.Context) error {
 		}
 	}
 	for at := (content.Patch{}); ; {
-		f, err := v.Folds(at)
+		f, err := v.Blocks.Folds(at)
 		if err == nil && f.Payload != nil {
 			err = apply(volume.EntryFold, f.Payload)
 		}

@@ -53,7 +53,7 @@ func (t *Twin) Precopy(ctx context.Context, s *Server) (bytes int64, err error) 
 func (t *Twin) Complete(ctx context.Context, c *StoredCopy) error {
 	return c.Read(ctx, func(ctx context.Context, v *volume.Volume, _ time.Time) error {
 		_, err := t.copy(ctx, v)
-		if lost := t.volume.Missing(); err == nil && lost > 0 {
+		if lost := t.volume.Blocks.Missing(); err == nil && lost > 0 {
 			err = fmt.Errorf("%s of the volume's file data is damaged: `holdfast volume check %s` lists the files; restore or delete them first", humanize.IBytes(lost), c.Volume)
 		}
 		return err
@@ -69,7 +69,7 @@ func (t *Twin) copy(ctx context.Context, from *volume.Volume) (bytes int64, err 
 			return bytes, err
 		}
 	}
-	err = t.volume.Fill(ctx, from, func(n uint64) error {
+	err = t.volume.Blocks.Fill(ctx, from.Blocks, func(n uint64) error {
 		bytes += int64(n)
 		return t.guard.Admit(int(n))
 	})

@@ -12,6 +12,7 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -48,29 +49,29 @@ func (p *script) operate(tx *volume.Tx, rnd *rand.Rand) {
 		dir = root
 	}
 	name := fmt.Sprint(rnd.IntN(40))
-	n, errno := tx.Lookup(nil, dir, name)
+	n, errno := tx.Tree.Lookup(nil, dir, name)
 	off := uint64(rnd.IntN(5)) * 20_000
 	switch kind := rnd.IntN(20); {
 	case kind == 0:
-		tx.Mkdir(nil, dir, name, volume.SetAttr{})
+		tx.Tree.Mkdir(nil, dir, name, namespace.SetAttr{})
 	case errno != volume.OK:
-		tx.Create(nil, dir, name, volume.TypeFile, volume.CreateAttr{})
+		tx.Tree.Create(nil, dir, name, volume.TypeFile, namespace.CreateAttr{})
 	case kind == 1:
-		tx.Remove(nil, dir, name, volume.RemoveAny)
+		tx.Tree.Remove(nil, dir, name, namespace.RemoveAny)
 	case kind == 2:
-		tx.Rename(nil, dir, name, root, fmt.Sprint(rnd.IntN(40)))
+		tx.Tree.Rename(nil, dir, name, root, fmt.Sprint(rnd.IntN(40)))
 	case kind == 3:
-		tx.Link(nil, n, root, fmt.Sprint(rnd.IntN(40)))
+		tx.Tree.Link(nil, n, root, fmt.Sprint(rnd.IntN(40)))
 	case kind == 4:
-		tx.SetAttr(nil, n, volume.SetAttr{Size: &off}, true)
+		tx.Tree.SetAttr(nil, n, namespace.SetAttr{Size: &off}, true)
 	case kind == 6:
-		tx.SetXattr(nil, n, fmt.Sprint(rnd.IntN(3)), []byte(fmt.Sprint(rnd.Uint32())), volume.XattrEither)
+		tx.Tree.SetXattr(nil, n, fmt.Sprint(rnd.IntN(3)), []byte(fmt.Sprint(rnd.Uint32())), namespace.XattrEither)
 	case kind == 7:
-		tx.RemoveXattr(nil, n, fmt.Sprint(rnd.IntN(3)))
+		tx.Tree.RemoveXattr(nil, n, fmt.Sprint(rnd.IntN(3)))
 	case kind == 5:
-		tx.Deallocate(nil, n, off, 10_000)
+		tx.Files.Deallocate(nil, n, off, 10_000)
 	default:
-		tx.Write(nil, n, off+uint64(rnd.IntN(9000)), bytes.Repeat([]byte{byte(rnd.Uint32())}, 1+rnd.IntN(12_000)))
+		tx.Files.Write(nil, n, off+uint64(rnd.IntN(9000)), bytes.Repeat([]byte{byte(rnd.Uint32())}, 1+rnd.IntN(12_000)))
 	}
 }
 

@@ -7,6 +7,7 @@ import (
 	"io"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/audit"
 )
 
 // Target specifies where and how a volume is restored.
@@ -51,7 +52,7 @@ func Restore(ctx context.Context, to Target, r io.Reader) (*volume.Volume, Summa
 		last = in.Summary()
 	}
 	v, err := out.Finish(ctx, to.Config, to.Epoch)
-	if errors.Is(err, volume.ErrBadStructure) {
+	if errors.Is(err, audit.ErrBadStructure) {
 		return nil, Summary{}, fmt.Errorf("backup: %w; restore another backup", err)
 	}
 	if err != nil {

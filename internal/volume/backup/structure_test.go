@@ -10,6 +10,8 @@ import (
 
 	"holdfast/internal/storage/store"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/namespace"
 	"holdfast/internal/wire/rpc"
 	"holdfast/internal/wire/rpc/rpctest"
 	"holdfast/internal/wire/xdr"
@@ -51,14 +53,14 @@ func sample(t testing.TB) pieces {
 	t.Helper()
 	fill := func(tx *volume.Tx) {
 		root, _ := tx.Inode(volume.RootIno, 0)
-		outer, _ := tx.Mkdir(nil, root, "outer", volume.SetAttr{})
-		tx.Mkdir(nil, outer, "inner", volume.SetAttr{})
-		small, _ := tx.Create(nil, root, "1", volume.TypeFile, volume.CreateAttr{})
-		tx.Write(nil, small, 0, []byte("content"))
-		tx.SetXattr(nil, small, "0", []byte("value"), volume.XattrEither)
-		tx.Create(nil, root, "2", volume.TypeSymlink, volume.CreateAttr{Target: "1"})
-		large, _ := tx.Create(nil, root, "3", volume.TypeFile, volume.CreateAttr{})
-		tx.Write(nil, large, 20_000, []byte("content"))
+		outer, _ := tx.Tree.Mkdir(nil, root, "outer", namespace.SetAttr{})
+		tx.Tree.Mkdir(nil, outer, "inner", namespace.SetAttr{})
+		small, _ := tx.Tree.Create(nil, root, "1", volume.TypeFile, namespace.CreateAttr{})
+		tx.Files.Write(nil, small, 0, []byte("content"))
+		tx.Tree.SetXattr(nil, small, "0", []byte("value"), namespace.XattrEither)
+		tx.Tree.Create(nil, root, "2", volume.TypeSymlink, namespace.CreateAttr{Target: "1"})
+		large, _ := tx.Tree.Create(nil, root, "3", volume.TypeFile, namespace.CreateAttr{})
+		tx.Files.Write(nil, large, 20_000, []byte("content"))
 	}
 	cfg := config(store.NewMem())
 	cfg.Programs = []volume.Program{&once{run: fill}}
@@ -177,7 +179,7 @@ func TestRestoreChecksStructure(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			ps := sample(t)
 			edit(ps)
-			if _, err := ps.restore(t); !errors.Is(err, volume.ErrBadStructure) {
+			if _, err := ps.restore(t); !errors.Is(err, audit.ErrBadStructure) {
 				t.Errorf("restore: %v", err)
 			}
 		})

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/filedata"
 )
 
 // DefaultSpoolBytes is the default of Options.SpoolBytes.
@@ -41,7 +42,7 @@ type Options struct {
 	// See Header.AsIs.
 	AsIs time.Time
 	// Repair, if not nil, is volume.Copy.Repair.
-	Repair func(ctx context.Context, e *volume.BlockError) error
+	Repair func(ctx context.Context, e *filedata.BlockError) error
 	// SpoolDir is the directory for unsent changes, on a disk with SpoolBytes to spare. The default
 	// is the system's temporary directory.
 	SpoolDir string
@@ -86,7 +87,7 @@ func Write(ctx context.Context, v *volume.Volume, w io.Writer, o Options) (s Sum
 		}
 		return sp.drain(drainBytes, out.write)
 	})
-	if bad, ok := errors.AsType[*volume.BlockError](err); ok {
+	if bad, ok := errors.AsType[*filedata.BlockError](err); ok {
 		paths, _ := v.Paths(ctx, []volume.Ino{bad.Ino()}) // the error has the inode number anyway
 		return s, fmt.Errorf("backup: no intact copy of %s is available: restore or delete that file, then back up again: %w", cmp.Or(paths[bad.Ino()], "a file"), bad)
 	}

@@ -1,5 +1,5 @@
 // Package repository keeps the backups of one job in a bucket. It stores the changes that
-// volume.Send yields, and yields any backup again as changes that start from nothing.
+// transfer.Send yields, and yields any backup again as changes that start from nothing.
 //
 // # Objects
 //

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/transfer"
 )
 
 // Reader reads one backup. It is not safe for concurrent use.
@@ -94,7 +95,7 @@ type Loss struct {
 
 // Changes yields the changes that create a selection from nothing, in batches. done is the value of
 // Selection.After that continues after a batch. A batch is valid only during the call.
-func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes []volume.Change, done Position) error) error {
+func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes []transfer.Change, done Position) error) error {
 	w, top, err := rd.find(ctx, sel)
 	if err != nil {
 		return err
@@ -102,7 +103,7 @@ func (rd *Reader) Changes(ctx context.Context, sel Selection, yield func(changes
 	w.yield = yield
 	if w.path = []string{sel.Export, sel.Path}; sel.As == "" {
 		err = w.file(ctx, top, 0, "")
-	} else if err = w.emit(ctx, volume.Change{Kind: volume.ChangeInode, ID: volume.RootID, Attr: volume.FileAttr{Type: volume.TypeDir, Mode: 0o700}}, nil); err == nil {
+	} else if err = w.emit(ctx, transfer.Change{Kind: transfer.ChangeInode, ID: volume.RootID, Attr: transfer.FileAttr{Type: volume.TypeDir, Mode: 0o700}}, nil); err == nil {
 		w.shift = 1 // makes room for that directory
 		err = w.file(ctx, top, volume.RootID, sel.As)
 	}
@@ -187,9 +188,9 @@ type walker struct {
 	holes  map[volume.FileID][]Loss // for the other names of the files that have lost data
 
 	after, done Position
-	batch       []volume.Change
+	batch       []transfer.Change
 	batchBytes  int
-	yield       func([]volume.Change, Position) error
+	yield       func([]transfer.Change, Position) error
 }
 
 // directory is what remains to be visited of a directory.
@@ -208,7 +209,7 @@ type entry struct {
 // file sends a file and its name in the directory parent, if there is one. It leaves a directory's
 // entries to step.
 func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string) error {
-	link := volume.Change{Kind: volume.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
+	link := transfer.Change{Kind: transfer.ChangeLink, ID: parent, Name: name, Child: id + w.shift}
 	n, records, err := w.inode(ctx, id)
 	if err != nil {
 		return w.lose(Loss{Kind: LostFile, Err: err})
@@ -221,7 +222,7 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 		}
 		return w.emit(ctx, link, nil)
 	}
-	err = w.emit(ctx, volume.Change{Kind: volume.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == volume.TypeFile}, nil)
+	err = w.emit(ctx, transfer.Change{Kind: transfer.ChangeInode, ID: id + w.shift, Attr: *n.attr, Fresh: n.attr.Type == volume.TypeFile}, nil)
 	if err == nil && parent != 0 {
 		err = w.emit(ctx, link, nil)
 	}
@@ -247,7 +248,7 @@ func (w *walker) file(ctx context.Context, id, parent volume.FileID, name string
 			return damaged("the file has a stray record")
 		}
 		end = r.end()
-		return loseData(r.off, end, w.emit(ctx, volume.Change{Kind: volume.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r))
+		return loseData(r.off, end, w.emit(ctx, transfer.Change{Kind: transfer.ChangeData, ID: id + w.shift, Off: r.off, Len: r.len}, r))
 	})
 	return loseData(end, n.attr.Size, err)
 }
@@ -317,7 +318,7 @@ func (w *walker) step(ctx context.Context) error {
 }
 
 // emit adds a change to the batch, with the data of an extent if there is one.
-func (w *walker) emit(ctx context.Context, c volume.Change, extent *record) (err error) {
+func (w *walker) emit(ctx context.Context, c transfer.Change, extent *record) (err error) {
 	applied := w.done.Changes < w.after.Changes
 	// Data that has been applied is read only to find the losses in it again.
 	if extent != nil && (!applied || w.losses < w.after.Losses) && (w.intact == nil || int(extent.at.Off) >= w.intact[extent.at.Pack.in(packsDir)]) {
@@ -332,7 +333,7 @@ func (w *walker) emit(ctx context.Context, c volume.Change, extent *record) (err
 		return nil
 	}
 	size := len(c.Data) + c.Attr.Bytes()
-	if len(w.batch) == volume.MaxBatchChanges || w.batchBytes+size > volume.MaxBatchData {
+	if len(w.batch) == transfer.MaxBatchChanges || w.batchBytes+size > transfer.MaxBatchData {
 		if err := w.flush(); err != nil {
 			return err
 		}

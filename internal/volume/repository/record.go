@@ -7,6 +7,7 @@ import (
 
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -40,7 +41,7 @@ type record struct {
 
 	// An inode hides the data of older tables from the offset cut on. If cut is 0 and wipe is set,
 	// it also hides their entries. attr is nil for a deleted file.
-	attr *volume.FileAttr
+	attr *transfer.FileAttr
 	cut  uint64
 	wipe bool
 
@@ -131,8 +132,8 @@ func (r *record) encode(e *xdr.Encoder) {
 // withACLs is added to the type of a file whose attributes end with ACLs.
 const withACLs = 1 << 8
 
-// encodeAttr does not share its code with volume.Batch, whose format may change.
-func encodeAttr(e *xdr.Encoder, a *volume.FileAttr) {
+// encodeAttr does not share its code with transfer.Batch, whose format may change.
+func encodeAttr(e *xdr.Encoder, a *transfer.FileAttr) {
 	typ := uint32(a.Type)
 	if a.ACL != "" || a.DefaultACL != "" {
 		typ |= withACLs
@@ -155,9 +156,9 @@ func encodeAttr(e *xdr.Encoder, a *volume.FileAttr) {
 	}
 }
 
-func decodeAttr(d *xdr.Decoder) *volume.FileAttr {
+func decodeAttr(d *xdr.Decoder) *transfer.FileAttr {
 	typ := d.Uint32()
-	a := &volume.FileAttr{
+	a := &transfer.FileAttr{
 		Type: volume.FileType(typ &^ withACLs), Mode: d.Uint32(), UID: d.Uint32(), GID: d.Uint32(), Size: d.Uint64(), Rdev: d.Uint64(),
 		Atime: d.Int64(), Mtime: d.Int64(), Ctime: d.Int64(), Btime: d.Int64(), Target: d.String(volume.MaxSymlinkBytes),
 	}

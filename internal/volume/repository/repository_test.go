@@ -22,6 +22,7 @@ import (
 	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
 	"holdfast/internal/volume/acl"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -99,15 +100,15 @@ func (m *memory) size() (n int) {
 type model map[volume.FileID]*modelFile
 
 type modelFile struct {
-	attr    volume.FileAttr
+	attr    transfer.FileAttr
 	data    []byte
 	entries map[string]volume.FileID
 }
 
-func (m model) apply(c volume.Change) {
+func (m model) apply(c transfer.Change) {
 	f := m[c.ID]
 	switch c.Kind {
-	case volume.ChangeInode:
+	case transfer.ChangeInode:
 		if f == nil {
 			f = &modelFile{entries: map[string]volume.FileID{}}
 			m[c.ID] = f
@@ -116,15 +117,15 @@ func (m model) apply(c volume.Change) {
 			f.data = nil
 		}
 		f.attr, f.data = c.Attr, append(f.data[:min(len(f.data), int(c.Attr.Size))], make([]byte, max(0, int(c.Attr.Size)-len(f.data)))...)
-	case volume.ChangeData:
+	case transfer.ChangeData:
 		copy(f.data[c.Off:c.Off+uint64(len(c.Data))], c.Data)
-	case volume.ChangeZero:
+	case transfer.ChangeZero:
 		clear(f.data[c.Off : c.Off+c.Len])
-	case volume.ChangeLink:
+	case transfer.ChangeLink:
 		f.entries[c.Name] = c.Child
-	case volume.ChangeUnlink:
+	case transfer.ChangeUnlink:
 		delete(f.entries, c.Name)
-	case volume.ChangeGone:
+	case transfer.ChangeGone:
 		delete(m, c.ID)
 	}
 }
@@ -145,7 +146,7 @@ func (m model) tree() map[string]string { return m.paths(volume.RootID, "", map[
 type history struct {
 	rand    *rand.Rand
 	model   model
-	changes []volume.Change
+	changes []transfer.Change
 	ends    map[string]int
 	states  map[string]map[string]string
 	sent    int // changes that were passed to a session
@@ -154,11 +155,11 @@ type history struct {
 
 func newHistory(seed uint64) *history {
 	h := &history{rand: rand.New(rand.NewPCG(seed, 0)), model: model{}, ends: map[string]int{}, states: map[string]map[string]string{}}
-	h.do(volume.Change{Kind: volume.ChangeInode, ID: volume.RootID, Attr: volume.FileAttr{Type: volume.TypeDir}})
+	h.do(transfer.Change{Kind: transfer.ChangeInode, ID: volume.RootID, Attr: transfer.FileAttr{Type: volume.TypeDir}})
 	return h
 }
 
-func (h *history) do(changes ...volume.Change) {
+func (h *history) do(changes ...transfer.Change) {
 	for _, c := range changes {
 		h.model.apply(c)
 		h.changes = append(h.changes, c)
@@ -177,11 +178,11 @@ func (h *history) remove(id volume.FileID) {
 	for _, dir := range slices.Sorted(maps.Keys(h.model)) {
 		for _, name := range slices.Sorted(maps.Keys(h.model[dir].entries)) {
 			if h.model[dir].entries[name] == id {
-				h.do(volume.Change{Kind: volume.ChangeUnlink, ID: dir, Name: name})
+				h.do(transfer.Change{Kind: transfer.ChangeUnlink, ID: dir, Name: name})
 			}
 		}
 	}
-	h.do(volume.Change{Kind: volume.ChangeGone, ID: id})
+	h.do(transfer.Change{Kind: transfer.ChangeGone, ID: id})
 }
 
 // churn uses few IDs, so that files return after they were deleted, as after a rollback.
@@ -191,8 +192,8 @@ func (h *history) churn(steps int) {
 		if h.model[dir] == nil {
 			dir = volume.RootID
 		}
-		attr := volume.FileAttr{Type: volume.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []volume.Xattr{{Name: "x", Value: h.bytes(3)}}}
-		link := volume.Change{Kind: volume.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
+		attr := transfer.FileAttr{Type: volume.TypeFile, Size: 1 + h.rand.Uint64N(2000), Mtime: int64(len(h.changes)), Xattrs: []volume.Xattr{{Name: "x", Value: h.bytes(3)}}}
+		link := transfer.Change{Kind: transfer.ChangeLink, ID: dir, Name: fmt.Sprint(id, "-", h.rand.IntN(2)), Child: id}
 		if id <= 4 {
 			attr.Type, attr.Size = volume.TypeDir, 0
 		}
@@ -202,18 +203,18 @@ func (h *history) churn(steps int) {
 		f := h.model[id]
 		switch choice := h.rand.IntN(20); {
 		case f == nil:
-			h.do(volume.Change{Kind: volume.ChangeInode, ID: id, Attr: attr}, link)
+			h.do(transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: attr}, link)
 		case choice == 0 && len(f.entries) == 0:
 			h.remove(id)
 		case id <= 4:
 		case choice == 1:
 			h.do(link)
 		case choice < 6:
-			h.do(volume.Change{Kind: volume.ChangeInode, ID: id, Attr: attr, Fresh: choice == 2})
+			h.do(transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: attr, Fresh: choice == 2})
 		default:
-			c := volume.Change{Kind: volume.ChangeZero, ID: id, Off: h.rand.Uint64N(f.attr.Size)}
+			c := transfer.Change{Kind: transfer.ChangeZero, ID: id, Off: h.rand.Uint64N(f.attr.Size)}
 			if c.Len = 1 + h.rand.Uint64N(f.attr.Size-c.Off); choice > 8 {
-				c.Kind, c.Data = volume.ChangeData, h.bytes(c.Len)
+				c.Kind, c.Data = transfer.ChangeData, h.bytes(c.Len)
 			}
 			h.do(c)
 		}
@@ -227,7 +228,7 @@ func (h *history) snapshot() string {
 }
 
 func (h *history) export(id string) Export {
-	x := Export{Path: "/x", HasBase: true, Send: func(base string, cursor []byte, yield func([]volume.Change, []byte) error) error {
+	x := Export{Path: "/x", HasBase: true, Send: func(base string, cursor []byte, yield func([]transfer.Change, []byte) error) error {
 		at := h.ends[base]
 		if cursor != nil {
 			fmt.Sscan(string(cursor), &at)
@@ -301,7 +302,7 @@ func restore(ctx context.Context, r *Repository, name string, sel Selection, m m
 	if err != nil {
 		return err
 	}
-	return rd.Changes(ctx, sel, func(changes []volume.Change, _ Position) error {
+	return rd.Changes(ctx, sel, func(changes []transfer.Change, _ Position) error {
 		for _, c := range changes {
 			m.apply(c)
 		}
@@ -362,8 +363,8 @@ func TestResumesWhereItStopped(t *testing.T) {
 	id := h.snapshot()
 	x := h.export(id)
 	send := x.Send
-	x.Send = func(base string, cursor []byte, yield func([]volume.Change, []byte) error) error {
-		return send(base, cursor, func(c []volume.Change, cursor []byte) error {
+	x.Send = func(base string, cursor []byte, yield func([]transfer.Change, []byte) error) error {
+		return send(base, cursor, func(c []transfer.Change, cursor []byte) error {
 			if h.sent > len(h.changes)*3/4 {
 				return errAway
 			}
@@ -421,9 +422,9 @@ func TestFormerWriter(t *testing.T) {
 func TestRetentionFreesSpace(t *testing.T) {
 	h, b := newHistory(3), newMemory()
 	for id := volume.FileID(2); id < 202; id++ {
-		h.do(volume.Change{Kind: volume.ChangeInode, ID: id, Attr: volume.FileAttr{Type: volume.TypeFile, Size: 600}},
-			volume.Change{Kind: volume.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
-			volume.Change{Kind: volume.ChangeData, ID: id, Data: h.bytes(600)})
+		h.do(transfer.Change{Kind: transfer.ChangeInode, ID: id, Attr: transfer.FileAttr{Type: volume.TypeFile, Size: 600}},
+			transfer.Change{Kind: transfer.ChangeLink, ID: volume.RootID, Name: fmt.Sprint(id), Child: id},
+			transfer.Change{Kind: transfer.ChangeData, ID: id, Data: h.bytes(600)})
 	}
 	check(t, h.save(t.Context(), b, nil, h.snapshot(), 2))
 	full := b.size()
@@ -444,9 +445,9 @@ func TestRetentionFreesSpace(t *testing.T) {
 func TestDamageIsFound(t *testing.T) {
 	for _, key := range [][]byte{nil, testKey} {
 		h, b := newHistory(4), newMemory()
-		h.do(volume.Change{Kind: volume.ChangeInode, ID: 2, Attr: volume.FileAttr{Type: volume.TypeFile, Size: 9000}},
-			volume.Change{Kind: volume.ChangeLink, ID: volume.RootID, Name: "a secret name", Child: 2},
-			volume.Change{Kind: volume.ChangeData, ID: 2, Data: h.bytes(9000)})
+		h.do(transfer.Change{Kind: transfer.ChangeInode, ID: 2, Attr: transfer.FileAttr{Type: volume.TypeFile, Size: 9000}},
+			transfer.Change{Kind: transfer.ChangeLink, ID: volume.RootID, Name: "a secret name", Child: 2},
+			transfer.Change{Kind: transfer.ChangeData, ID: 2, Data: h.bytes(9000)})
 		check(t, h.save(t.Context(), b, key, h.snapshot(), 1))
 		verify := func() error {
 			v, _ := verifyAll(t, b, key)
@@ -529,7 +530,7 @@ func TestDeepTree(t *testing.T) {
 	defer debug.SetMaxStack(debug.SetMaxStack(1 << 20))
 	h, b := newHistory(9), newMemory()
 	for id := volume.RootID; id <= depth; id++ {
-		h.do(volume.Change{Kind: volume.ChangeInode, ID: id + 1, Attr: volume.FileAttr{Type: volume.TypeDir}}, volume.Change{Kind: volume.ChangeLink, ID: id, Name: "d", Child: id + 1})
+		h.do(transfer.Change{Kind: transfer.ChangeInode, ID: id + 1, Attr: transfer.FileAttr{Type: volume.TypeDir}}, transfer.Change{Kind: transfer.ChangeLink, ID: id, Name: "d", Child: id + 1})
 	}
 	h.ends["b"] = len(h.changes)
 	r, m := ok(OpenAs(t.Context(), b, nil, testOwner))(t), model{}
@@ -586,7 +587,7 @@ func TestSelection(t *testing.T) {
 		t.Errorf("a missing file: %v", err)
 	}
 	half := model{}
-	check(t, ok(r.Read(t.Context(), ""))(t).Changes(t.Context(), Selection{Export: "/x"}, func(changes []volume.Change, _ Position) error {
+	check(t, ok(r.Read(t.Context(), ""))(t).Changes(t.Context(), Selection{Export: "/x"}, func(changes []transfer.Change, _ Position) error {
 		for _, c := range changes[:40] {
 			half.apply(c)
 		}
@@ -625,7 +626,7 @@ func TestFormat1(t *testing.T) {
 
 func FuzzDecode(f *testing.F) {
 	e := xdr.NewEncoder(nil)
-	(&record{key: key{id: 1, kind: kindInode}, attr: &volume.FileAttr{Xattrs: []volume.Xattr{{Name: "a"}}}}).encode(e)
+	(&record{key: key{id: 1, kind: kindInode}, attr: &transfer.FileAttr{Xattrs: []volume.Xattr{{Name: "a"}}}}).encode(e)
 	(&record{key: key{id: 1, kind: kindEntry, name: "a"}, child: 2}).encode(e)
 	(&record{key: key{id: 2, kind: kindExtent}, len: 5}).encode(e)
 	r := ok(newRepository(newMemory(), format{}, nil))(f)

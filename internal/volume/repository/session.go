@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/transfer"
 )
 
 // ErrSuperseded means that another writer has claimed the repository.
@@ -192,8 +193,8 @@ type Export struct {
 	Usage volume.Usage
 	// HasBase means that the snapshot of the newest backup still exists, and is to be used.
 	HasBase bool
-	// Send is volume.Send for this export and snapshot.
-	Send func(base string, cursor []byte, yield func(changes []volume.Change, cursor []byte) error) error
+	// Send is transfer.Send for this export and snapshot.
+	Send func(base string, cursor []byte, yield func(changes []transfer.Change, cursor []byte) error) error
 }
 
 // Save adds a backup, of which b gives the name, the ID and the time. If the unfinished backup has
@@ -256,7 +257,7 @@ func (s *Session) saveTree(ctx context.Context, t *tree, x *Export) error {
 	if !t.Done {
 		w := &treeWriter{s: s, tree: t, data: s.newDataWriter()}
 		defer w.data.wait() // flush reports it, unless there is another error
-		err := x.Send(t.Base, t.Cursor, func(changes []volume.Change, cursor []byte) error { return w.add(ctx, changes, cursor) })
+		err := x.Send(t.Base, t.Cursor, func(changes []transfer.Change, cursor []byte) error { return w.add(ctx, changes, cursor) })
 		if err == nil {
 			err = w.flush(ctx)
 		}
@@ -279,19 +280,19 @@ type treeWriter struct {
 	records memtable
 }
 
-func (w *treeWriter) add(ctx context.Context, changes []volume.Change, cursor []byte) (err error) {
+func (w *treeWriter) add(ctx context.Context, changes []transfer.Change, cursor []byte) (err error) {
 	for i := 0; i < len(changes) && err == nil; i++ {
 		c := &changes[i]
 		switch extent := (key{id: c.ID, kind: kindExtent, off: c.Off}); c.Kind {
-		case volume.ChangeInode, volume.ChangeGone:
+		case transfer.ChangeInode, transfer.ChangeGone:
 			w.records.setInode(c)
-		case volume.ChangeLink:
+		case transfer.ChangeLink:
 			w.records.setEntry(c.ID, c.Name, c.Child)
-		case volume.ChangeUnlink:
+		case transfer.ChangeUnlink:
 			w.records.setEntry(c.ID, c.Name, 0)
-		case volume.ChangeZero:
+		case transfer.ChangeZero:
 			err = w.records.setExtent(record{key: extent, len: c.Len})
-		case volume.ChangeData:
+		case transfer.ChangeData:
 			err = w.data.write(ctx, extent, c.Data, w.records.setExtent)
 		default:
 			err = fmt.Errorf("unknown kind of change %d", c.Kind)

@@ -9,6 +9,7 @@ import (
 	"sort"
 
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/transfer"
 	"holdfast/internal/wire/xdr"
 )
 
@@ -284,8 +285,8 @@ func (m *memtable) file(id volume.FileID) *fileRecords {
 }
 
 // setInode records a ChangeInode or a ChangeGone.
-func (m *memtable) setInode(c *volume.Change) {
-	f, r := m.file(c.ID), &record{key: key{id: c.ID, kind: kindInode}, wipe: c.Kind == volume.ChangeGone}
+func (m *memtable) setInode(c *transfer.Change) {
+	f, r := m.file(c.ID), &record{key: key{id: c.ID, kind: kindInode}, wipe: c.Kind == transfer.ChangeGone}
 	if r.wipe {
 		f.entries = nil
 	} else {

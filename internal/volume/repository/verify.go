@@ -8,7 +8,7 @@ import (
 	"maps"
 	"slices"
 
-	"holdfast/internal/volume"
+	"holdfast/internal/volume/transfer"
 )
 
 // Verification is the result of Repository.Verify.
@@ -143,13 +143,13 @@ func (v *verifier) backup(ctx context.Context, b *Backup) error {
 	rd := Reader{Backup: *b, trees: m.Exports, f: needs.f, intact: v.intact}
 	res.Exports = rd.Exports()
 	for _, export := range res.Exports {
-		err := rd.Changes(ctx, Selection{Export: export, Lost: lose}, func(changes []volume.Change, _ Position) error {
+		err := rd.Changes(ctx, Selection{Export: export, Lost: lose}, func(changes []transfer.Change, _ Position) error {
 			for i := range changes {
-				if res.DataBytes += changes[i].Len; changes[i].Kind == volume.ChangeLink {
+				if res.DataBytes += changes[i].Len; changes[i].Kind == transfer.ChangeLink {
 					res.Names++
 				}
 			}
-			if _, err := volume.DecodeBatch((&volume.Batch{Changes: changes}).Encode()); err != nil {
+			if _, err := transfer.DecodeBatch((&transfer.Batch{Changes: changes}).Encode()); err != nil {
 				lose(Loss{Kind: LostEntries, Path: export, Err: damaged("%v", err)})
 			}
 			return context.Cause(ctx)

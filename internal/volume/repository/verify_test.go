@@ -13,6 +13,7 @@ import (
 
 	"holdfast/internal/storage/bucket"
 	"holdfast/internal/volume"
+	"holdfast/internal/volume/transfer"
 )
 
 func lossText(l Loss) string { return fmt.Sprint(l.Kind, " ", l.Path, " ", l.Off, l.Len) }
@@ -102,9 +103,9 @@ func TestFormatIsRepaired(t *testing.T) {
 // TestResumesPastDamage lists the losses from before an interruption, or refuses to continue.
 func TestResumesPastDamage(t *testing.T) {
 	h, intact := newHistory(11), newMemory()
-	h.do(volume.Change{Kind: volume.ChangeInode, ID: 2, Attr: volume.FileAttr{Type: volume.TypeFile, Size: 9000}},
-		volume.Change{Kind: volume.ChangeLink, ID: volume.RootID, Name: "f", Child: 2},
-		volume.Change{Kind: volume.ChangeData, ID: 2, Data: h.bytes(9000)})
+	h.do(transfer.Change{Kind: transfer.ChangeInode, ID: 2, Attr: transfer.FileAttr{Type: volume.TypeFile, Size: 9000}},
+		transfer.Change{Kind: transfer.ChangeLink, ID: volume.RootID, Name: "f", Child: 2},
+		transfer.Change{Kind: transfer.ChangeData, ID: 2, Data: h.bytes(9000)})
 	check(t, h.save(t.Context(), intact, nil, h.snapshot(), 1))
 	b := intact.flipped(100, packsDir+"/"+ok(intact.List(t.Context(), packsDir))(t)[0])
 	var lost []string
@@ -112,7 +113,7 @@ func TestResumesPastDamage(t *testing.T) {
 	read := func(b *memory, meanwhile func()) error {
 		rd := ok(ok(Open(t.Context(), b, nil))(t).Read(t.Context(), ""))(t)
 		meanwhile()
-		return rd.Changes(t.Context(), sel, func(_ []volume.Change, done Position) error { sel.After = done; return nil })
+		return rd.Changes(t.Context(), sel, func(_ []transfer.Change, done Position) error { sel.After = done; return nil })
 	}
 	if check(t, errors.Join(read(b, func() {}), read(b, func() {}))); !slices.Equal(lost, []string{"data /x/f 0 700", "data /x/f 0 700"}) {
 		t.Errorf("the losses of both attempts: %q", lost)

@@ -1,0 +1,2 @@
+// Package audit checks that the records of a volume form a consistent file system.
+package audit

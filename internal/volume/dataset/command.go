@@ -1,0 +1,111 @@
+package dataset
+
+import "holdfast/internal/volume/schema"
+
+// Command is an administrator's operation on datasets, and the payload of an EntryDataset. Exactly
+// one field is set. A command takes effect completely or not at all. If it is repeated after its
+// reply was lost, it succeeds again or fails with ErrNotFound. Times are Unix nanoseconds.
+type Command struct {
+	CreateSnapshot *CreateSnapshot `json:"createSnapshot,omitempty"`
+	DeleteSnapshot *DeleteSnapshot `json:"deleteSnapshot,omitempty"`
+	LockSnapshot   *LockSnapshot   `json:"lockSnapshot,omitempty"`
+	Rollback       *Rollback       `json:"rollback,omitempty"`
+	Clone          *Clone          `json:"clone,omitempty"`
+	Destroy        *Destroy        `json:"destroy,omitempty"`
+	SetMirror      *SetMirror      `json:"setMirror,omitempty"`
+	BeginTransfer  *BeginTransfer  `json:"beginTransfer,omitempty"`
+	FinishTransfer *FinishTransfer `json:"finishTransfer,omitempty"`
+	Graft          *Graft          `json:"graft,omitempty"`
+}
+
+// CreateSnapshot takes a snapshot of several datasets at one instant.
+type CreateSnapshot struct {
+	// Paths lists the datasets. If it is empty, they are all exports except mirrors.
+	Paths []string `json:"paths,omitempty"`
+	schema.SnapshotSpec
+}
+
+// DeleteSnapshot deletes a snapshot. Its space is reclaimed in the background.
+type DeleteSnapshot struct {
+	Path string `json:"path"`
+	Name string `json:"name"`
+}
+
+// LockSnapshot extends the lock of a snapshot. A lock cannot be shortened.
+type LockSnapshot struct {
+	Path  string `json:"path"`
+	Name  string `json:"name"`
+	Until int64  `json:"until"`
+}
+
+// Rollback returns a dataset to the state of a snapshot, and keeps all snapshots. The handles of
+// all its files become stale. Clients wait until Dataset.Transfer is nil again. A transfer that a
+// mirror is receiving is abandoned.
+type Rollback struct {
+	Path string `json:"path"`
+	Name string `json:"name"`
+	// Undo is the snapshot of the state before the rollback. Its ID is required, and becomes that
+	// of the transfer. If it has no name, it is hidden and deleted at the end.
+	Undo schema.SnapshotSpec `json:"undo"`
+}
+
+// Clone creates a dataset that shares the data of a snapshot. Clients wait until its
+// Dataset.Transfer is nil.
+type Clone struct {
+	Path string `json:"path"`
+	Name string `json:"name"`
+	// To must not exist, or be an empty dataset. It need not be exported.
+	To string `json:"to"`
+	// ID becomes the ID of the transfer.
+	ID string `json:"id"`
+}
+
+// Destroy deletes a directory with all its files, datasets and snapshots. No export may lie at or
+// below it. The space is reclaimed in the background.
+type Destroy struct {
+	Path string `json:"path"`
+	// Prepare deletes nothing. It keeps the dataset at Path apart from an enclosing export, and
+	// closed to its clients, once the dataset's own export has been removed.
+	Prepare bool `json:"prepare,omitempty"`
+}
+
+// SetMirror makes a dataset read-only, or writable again. A mirror that becomes writable in the
+// middle of a transfer is first rolled back to Dataset.Matches.
+type SetMirror struct {
+	Path   string `json:"path"`
+	Mirror bool   `json:"mirror"`
+}
+
+// BeginTransfer prepares a dataset for the changes of an EntryReceive. The clients of a mirror
+// continue to see its previous state. Other clients wait.
+type BeginTransfer struct {
+	Path string `json:"path"`
+	// ID identifies the transfer. Beginning a transfer that is in progress keeps its progress.
+	ID string `json:"id"`
+	// Base must be Dataset.Matches. If it is empty, Path must not exist or be an empty dataset. It
+	// need not be exported.
+	Base string `json:"base,omitempty"`
+	// Mirror makes the dataset a mirror.
+	Mirror bool `json:"mirror,omitempty"`
+}
+
+// FinishTransfer ends a transfer. The result is visible when Dataset.Transfer is nil.
+type FinishTransfer struct {
+	Path string `json:"path"`
+	ID   string `json:"id"`
+	// Cursor must be that of the last batch, which proves that all batches were applied.
+	Cursor []byte `json:"cursor"`
+	// Snapshot is taken of the result. A mirror requires it.
+	Snapshot *schema.SnapshotSpec `json:"snapshot,omitempty"`
+}
+
+// Graft moves an entry from the top of a dataset without export and snapshots to a new path, whose
+// directory must exist.
+type Graft struct {
+	Path string `json:"path"`
+	Name string `json:"name"`
+	To   string `json:"to"`
+}
+
+// Encode returns the payload of an EntryDataset.
+func (c *Command) Encode() []byte { return schema.MustMarshal(c) }

@@ -1,0 +1,185 @@
+package locate
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+	"strings"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
+)
+
+const (
+	// maxKnownPlaces limits the memory of a Finder.
+	maxKnownPlaces = 2048
+	// maxFoundDepth is the depth from which a Finder gives up on a file.
+	maxFoundDepth = 256
+	// SearchBatch is the number of entries that a search reads before it asks whether to continue.
+	SearchBatch = 64
+	// maxSiblings is the number of entries among which a directory is sought in its parent.
+	maxSiblings = 4096
+)
+
+// Finder finds the paths of files repeatedly and at limited cost. It serves one volume and one
+// caller at a time. The zero value is ready for use.
+type Finder struct {
+	known map[schema.Ino]schema.DirentID
+	next  []byte // the key at which the search continues; nil for the first
+}
+
+// Find returns the current paths of some of the inodes. It reads a snapshot, so it delays
+// writes only while the store takes that.
+//
+// Files that were recently used by name or found before cost a few reads. For the others, Find
+// searches the volume's directories for as long as search returns true, and the next call continues
+// that search.
+func (f *Finder) Find(base *txn.Base, inos []schema.Ino, search func() bool) (map[schema.Ino]string, error) {
+	meta, err := base.Store.SnapshotMeta()
+	if err != nil {
+		return nil, fmt.Errorf("volume: look for paths: %w", err)
+	}
+	defer meta.Close()
+	if f.known == nil || len(f.known) > maxKnownPlaces {
+		f.known = map[schema.Ino]schema.DirentID{}
+	}
+	s := pathSearch{Finder: f, base: base, meta: meta, search: search, names: map[schema.Ino]placedName{}, wanted: map[schema.Ino]bool{}}
+	paths := make(map[schema.Ino]string, len(inos))
+	for {
+		for _, ino := range inos {
+			if path := s.path(ino); path != "" {
+				paths[ino] = path
+			}
+		}
+		if s.err != nil {
+			return nil, fmt.Errorf("volume: look for paths: %w", s.err)
+		}
+		if !s.continueSearch() {
+			return paths, nil
+		}
+	}
+}
+
+// pathSearch is one call of Finder.Find.
+type pathSearch struct {
+	*Finder
+	base   *txn.Base
+	meta   store.MetaSnapshot
+	search func() bool
+	names  map[schema.Ino]placedName // the zero value if the inode was sought in vain
+	wanted map[schema.Ino]bool       // inodes whose name only a search can find
+	err    error
+}
+
+type placedName struct {
+	dir  schema.Ino
+	name string
+}
+
+// path returns the path of ino, or "" if a name in it is unknown.
+func (s *pathSearch) path(ino schema.Ino) string {
+	var names []string
+	for ino != schema.RootIno {
+		at, tried := s.names[ino]
+		if !tried {
+			s.names[ino] = placedName{}
+			s.locate(ino)
+			at = s.names[ino]
+		}
+		if at.name == "" || len(names) == maxFoundDepth {
+			return ""
+		}
+		ino, names = at.dir, append(names, at.name)
+	}
+	slices.Reverse(names)
+	return "/" + strings.Join(names, "/")
+}
+
+// locate finds the name of ino in a likely place, or else leaves it to the search.
+func (s *pathSearch) locate(ino schema.Ino) {
+	found := false
+	check := func(at schema.DirentID, d *schema.Dirent) bool {
+		if found = d.Ino == ino; found {
+			s.record(at, d)
+		}
+		return !found
+	}
+	for _, at := range []schema.DirentID{s.known[ino], s.base.NotedPlace(ino)} {
+		if at.Dir == 0 {
+			continue
+		}
+		if s.scan(schema.DirentKey(at.Dir, at.Cookie), schema.DirentKey(at.Dir, at.Cookie+1), check); found {
+			return
+		}
+	}
+	var n *schema.Inode
+	s.fail(s.meta.Scan(schema.InodeKey(ino), append(schema.InodeKey(ino), 0), func(_, value []byte) bool {
+		var err error
+		n, err = schema.DecodeInode(ino, value)
+		s.fail(err)
+		return false
+	}))
+	if n == nil || n.Nlink == 0 {
+		return // it has no name
+	}
+	if n.Type == schema.TypeDir && s.search() {
+		siblings := 0
+		s.scan(schema.DirentKey(n.Parent, 0), schema.DirentKey(n.Parent+1, 0), func(at schema.DirentID, d *schema.Dirent) bool {
+			siblings++
+			return check(at, d) && siblings < maxSiblings
+		})
+	}
+	if !found {
+		s.wanted[ino] = true
+	}
+}
+
+// continueSearch looks for the wanted inodes, once around the volume at most. It reports whether it
+// has found any.
+func (s *pathSearch) continueSearch() (found bool) {
+	first, end := []byte{schema.PrefixDirent}, []byte{schema.PrefixDirent + 1}
+	if s.next == nil {
+		s.next = first
+	}
+	stopped, read := len(s.wanted) == 0 || !s.search(), 0
+	for _, span := range [][2][]byte{{s.next, end}, {first, s.next}} {
+		if stopped || bytes.Equal(span[0], span[1]) {
+			break
+		}
+		s.scan(span[0], span[1], func(at schema.DirentID, d *schema.Dirent) bool {
+			if s.wanted[d.Ino] {
+				s.record(at, d)
+				found = true
+			}
+			read++
+			if stopped = len(s.wanted) == 0 || read%SearchBatch == 0 && !s.search(); stopped {
+				s.next = schema.DirentKey(at.Dir, at.Cookie+1)
+			}
+			return !stopped
+		})
+	}
+	return found || s.err != nil
+}
+
+func (s *pathSearch) record(at schema.DirentID, d *schema.Dirent) {
+	s.known[d.Ino], s.names[d.Ino] = at, placedName{at.Dir, d.Name}
+	delete(s.wanted, d.Ino)
+}
+
+// scan calls fn for the directory entries with keys in [lo, hi), until it returns false.
+func (s *pathSearch) scan(lo, hi []byte, fn func(at schema.DirentID, d *schema.Dirent) bool) {
+	var d schema.Dirent
+	s.fail(s.meta.Scan(lo, hi, func(key, value []byte) bool {
+		var err error
+		d, err = schema.DecodeDirent(value)
+		s.fail(err)
+		return err == nil && fn(schema.DirentID{Dir: schema.InoOfKey(key), Cookie: schema.CookieOfKey(key)}, &d)
+	}))
+}
+
+func (s *pathSearch) fail(err error) {
+	if s.err == nil {
+		s.err = err
+	}
+}

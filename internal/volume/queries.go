@@ -1,0 +1,99 @@
+package volume
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"holdfast/internal/volume/audit"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/dataset"
+	"holdfast/internal/volume/locate"
+	"holdfast/internal/volume/transfer"
+)
+
+// Datasets returns all datasets; see dataset.Catalog.
+func (v *Volume) Datasets() ([]dataset.Info, error) { return v.catalog.Datasets() }
+
+// DatasetsIn returns the datasets at or below dir; see dataset.Catalog.
+func (v *Volume) DatasetsIn(dir string) (out []dataset.Info, err error) {
+	return v.catalog.DatasetsIn(dir)
+}
+
+// Dataset returns one dataset; see dataset.Catalog.
+func (v *Volume) Dataset(path string) (d dataset.Info, err error) { return v.catalog.Dataset(path) }
+
+// Snapshots returns the snapshots of a dataset; see dataset.Catalog.
+func (v *Volume) Snapshots(path string) (all []dataset.Snapshot, err error) {
+	return v.catalog.Snapshots(path)
+}
+
+// Owners lists the users and groups that own files in a dataset; see dataset.Catalog.
+func (v *Volume) Owners(path string, fn func(u OwnerUsage) bool) error {
+	return v.catalog.Owners(path, fn)
+}
+
+// Frees returns the bytes that deleting snapshots would free; see dataset.Catalog.
+func (v *Volume) Frees(ctx context.Context, path string, names []string, enough uint64) (bytes uint64, err error) {
+	return v.catalog.Frees(ctx, path, names, enough)
+}
+
+// CheckDatasets checks an export table against the snapshots; see dataset.Catalog.
+func (v *Volume) CheckDatasets(exports []string) error { return v.catalog.CheckDatasets(exports) }
+
+// CheckVacant checks that a path could be created; see dataset.Catalog.
+func (v *Volume) CheckVacant(p string) error { return v.catalog.CheckVacant(p) }
+
+// Send yields the changes between two snapshots; see transfer.Send.
+func (v *Volume) Send(ctx context.Context, o transfer.SendOptions, yield func(changes []transfer.Change, cursor []byte) error) error {
+	return transfer.Send(ctx, &v.base, o, yield)
+}
+
+// Diff lists the paths that differ between two snapshots; see transfer.Diff.
+func (v *Volume) Diff(ctx context.Context, path, from, to string, limit int) (found []transfer.Difference, more bool, err error) {
+	return transfer.Diff(ctx, &v.base, path, from, to, limit)
+}
+
+// Paths finds a path for each of the inodes; see locate.Paths.
+func (v *Volume) Paths(ctx context.Context, inos []Ino) (map[Ino]string, error) {
+	return locate.Paths(ctx, &v.base, inos)
+}
+
+// Holders says what needs the given blocks; see locate.Holders.
+func (v *Volume) Holders(ctx context.Context, blocks []content.Range) (map[Ino]string, error) {
+	return locate.Holders(ctx, &v.base, blocks)
+}
+
+// Audit verifies all records, for tests; see audit.All.
+func (v *Volume) Audit() error { return audit.All(&v.base) }
+
+// FindPaths is like Paths, at limited cost; see locate.Finder.Find.
+func (v *Volume) FindPaths(f *locate.Finder, inos []Ino, search func() bool) (map[Ino]string, error) {
+	return f.Find(&v.base, inos, search)
+}
+
+// CheckExportPath returns an error if an export with that path would be left out of the table,
+// because a component of the path exists and is not a directory.
+func (v *Volume) CheckExportPath(p string) (err error) {
+	v.View(func(tx *Tx) {
+		tx.meta.Internal = true
+		at := ""
+		dir, errno := tx.meta.Newest(RootIno)
+		for name := range strings.SplitSeq(strings.Trim(p, "/"), "/") {
+			if errno != OK || name == "" {
+				return
+			}
+			at += "/" + name
+			switch dir, errno = tx.Tree.Lookup(nil, dir, name); {
+			case errno != OK || dir.Type == TypeDir:
+			case dir.Type == TypeSymlink:
+				err = fmt.Errorf("%s is a symbolic link; export the directory that it points to", at)
+				return
+			default:
+				err = fmt.Errorf("%s is not a directory", at)
+				return
+			}
+		}
+	})
+	return err
+}

@@ -1,0 +1,112 @@
+package volume
+
+import (
+	"net/netip"
+
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/rpc"
+)
+
+// Rule returns the rule for an export, and false if the client has no access to it or the request
+// lacks the protection that the export demands.
+func (r *Request) Rule(export uint32) (Rule, bool) {
+	listed, ok := r.Listed(export)
+	if !ok {
+		return Rule{}, false
+	}
+	return r.Apply(listed)
+}
+
+// Apply returns a result of Listed as it applies to the request, and false if the request lacks the
+// protection that it demands.
+func (r *Request) Apply(listed Rule) (Rule, bool) {
+	if rule, ok := listed.For(r.Call.Auth.Flavor); ok && !listed.Security.Refused.Has(r.Transport) {
+		return rule, true
+	}
+	return Rule{}, false
+}
+
+// Listed returns the rule for an export whose client list has the client, regardless of the
+// request's protection. It gives no right to the export's files. A long list of rules must be
+// sorted by export, as the leader's are.
+func (r *Request) Listed(export uint32) (Rule, bool) {
+	rules := r.Rules
+	for len(rules) > 16 {
+		if half := len(rules) / 2; rules[half].Export <= export {
+			rules = rules[half:]
+		} else {
+			rules = rules[:half]
+		}
+	}
+	for i := range rules {
+		if rules[i].Export == export {
+			return rules[i], true
+		}
+	}
+	return Rule{}, false
+}
+
+// Request is one RPC call as a Program sees it. It holds everything that the outcome may depend on,
+// apart from the volume's state.
+type Request struct {
+	Call   rpc.Call
+	Client netip.AddrPort
+	// Transport is the protection of the client's connection.
+	Transport exportfs.Transport
+	Time      int64  // nanoseconds since the epoch, stamped by the leader
+	Index     uint64 // log index; 0 for a read-only request
+	Rules     []Rule // for the exports that the client may use
+	// Groups lists all of the caller's groups if the leader has looked them up. If it is nil, the
+	// groups in the call apply.
+	Groups []uint32
+
+	// Decoded is what the Program has already made of the call on the leader. It is nil in Apply.
+	Decoded any
+	// FormerXID, if set, is the XID with which the client has sent the same call before.
+	FormerXID *uint32
+	// Bypass asks Volume.Read to try a mutating call that may change only the leader's memory. Read
+	// sets NeedsLog if the call has to be logged after all. It has then had no effect, and its
+	// reply must be discarded.
+	Bypass, NeedsLog bool
+	// Random is entropy drawn by the leader, for confirm verifiers and the like.
+	Random uint64
+	// Unprotected is set by a Program to an export that has refused the request for its flavor or
+	// transport.
+	Unprotected uint32
+	// BytesRead is set by Volume.Read to the amount of file data in the reply.
+	BytesRead uint32
+}
+
+// Cred returns the identity that the request runs as within an export: that of the caller,
+// squashed according to the rule.
+func (r *Request) Cred(rule Rule) Cred {
+	a := &r.Call.Auth
+	if !a.HasUser() || rule.Squash == exportfs.SquashAll {
+		return Cred{UID: rule.AnonUID, GID: rule.AnonGID, NoSnapshotDir: rule.NoSnapshotDir}
+	}
+	c := Cred{UID: a.UID, GID: a.GID, Groups: a.Groups, NoSnapshotDir: rule.NoSnapshotDir}
+	if r.Groups != nil && !rule.NamedGroups {
+		c.Groups = r.Groups
+	}
+	if rule.Squash == exportfs.SquashNone {
+		return c
+	}
+	if c.UID == 0 {
+		c.UID = rule.AnonUID
+	}
+	if c.GID == 0 {
+		c.GID = rule.AnonGID
+	}
+	for i, g := range c.Groups {
+		if g == 0 {
+			c.Groups = append([]uint32(nil), c.Groups...)
+			for j := i; j < len(c.Groups); j++ {
+				if c.Groups[j] == 0 {
+					c.Groups[j] = rule.AnonGID
+				}
+			}
+			break
+		}
+	}
+	return c
+}

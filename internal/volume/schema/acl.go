@@ -1,0 +1,46 @@
+package schema
+
+import "holdfast/internal/volume/acl"
+
+// ACLs are part of the inode's record, so a permission check reads nothing else, and whatever keeps
+// or copies an inode does the same for its ACLs.
+
+// AccessACL returns the ACL of n, or the one that is equivalent to its mode.
+func (n *Inode) AccessACL() acl.ACL {
+	if n.ACL == "" {
+		return acl.FromMode(n.Mode)
+	}
+	return n.ACL
+}
+
+// ACLBytes returns the space that the ACLs of n take.
+func (n *Inode) ACLBytes() uint64 { return uint64(len(n.ACL) + len(n.DefaultACL)) }
+
+// SetACL replaces the access ACL of an unpublished inode, and with it the permission bits. The
+// empty ACL leaves those alone.
+func (n *Inode) SetACL(a acl.ACL) {
+	if n.ACL = ""; a != "" {
+		n.Mode = n.Mode&^modePerms | a.Mode()
+	}
+	if a.Extended() {
+		n.ACL = a
+	}
+}
+
+// Inherit restricts a new inode, which has the mode that its creator asked for, by the default ACL
+// of its directory. The umask applies only if there is none.
+func (n *Inode) Inherit(defaults acl.ACL, umask uint32) {
+	if defaults == "" {
+		n.Mode &^= umask & modePerms
+		return
+	}
+	if n.SetACL(defaults.WithMode(defaults.Mode() & n.Mode)); n.Type == TypeDir {
+		n.DefaultACL = defaults
+	}
+}
+
+// validACLs reports whether the ACLs of n are well-formed, and fit its type and its mode.
+func (n *Inode) validACLs() bool {
+	return (n.ACL == "" || n.Type != TypeSymlink && n.ACL.Valid() && n.ACL.Extended() && n.ACL.Mode() == n.Mode&modePerms) &&
+		(n.DefaultACL == "" || n.Type == TypeDir && n.DefaultACL.Valid())
+}

@@ -1,0 +1,50 @@
+package schema
+
+import "holdfast/internal/volume/acl"
+
+// Permission bits of a mode.
+const (
+	modeSetUID = 0o4000
+	ModeSetGID = 0o2000
+	ModeSticky = 0o1000
+	modeGroupX = 0o010
+	ModeBits   = 0o7777
+	ModeGroup  = 0o070
+	modePerms  = 0o777
+
+	PermRead  = acl.Read
+	PermWrite = acl.Write
+	PermExec  = acl.Execute
+)
+
+// WithoutPrivileges returns the mode after a user other than the superuser has changed the content.
+// Like Linux, it clears setuid, and clears setgid if the file is group-executable or the user is
+// not in its group.
+func WithoutPrivileges(c *Cred, mode, gid uint32) uint32 {
+	mode &^= modeSetUID
+	if mode&modeGroupX != 0 || c != nil && c.UID != 0 && !c.InGroup(gid) {
+		mode &^= ModeSetGID
+	}
+	return mode
+}
+
+// Cred is the identity that an operation runs as, after squashing.
+type Cred struct {
+	UID, GID uint32
+	Groups   []uint32
+
+	NoSnapshotDir bool // that of the caller's Rule
+}
+
+// InGroup reports whether the caller belongs to gid.
+func (c *Cred) InGroup(gid uint32) bool {
+	if c.GID == gid {
+		return true
+	}
+	for _, g := range c.Groups {
+		if g == gid {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,208 @@
+package schema
+
+import (
+	"cmp"
+	"slices"
+
+	"holdfast/internal/wire/exportfs"
+)
+
+// Files that existed before their exports may have hard links in several of them. Such a file
+// belongs to one dataset, and the snapshots of the others would lack it.
+type linkState uint8
+
+// The values of Dataset.Links.
+const (
+	LinksOwn      linkState = 0 // all entries name inodes of the dataset, or nested datasets
+	LinksSuspect  linkState = 1
+	LinksChecking linkState = 2
+)
+
+// ForeignLink is an entry that names a file of another dataset.
+type ForeignLink struct {
+	Dir  Ino    `json:"dir"`
+	Name []byte `json:"name"`
+}
+
+// Dataset is the record of a Dataset, in JSON. A published one is immutable. A dataset without a
+// record, such as that of the files outside all exports, has only counters.
+type Dataset struct {
+	Root Ino    `json:"root"`
+	Path string `json:"path"`
+	// Salt is added to an inode's number to give its FileID.
+	Salt    uint64 `json:"salt"`
+	Created uint64 `json:"created"` // log index
+	// The snapshots with indexes in [MergedFrom, Merged) may lack the files of a nested dataset
+	// that this one has taken over since.
+	MergedFrom uint64 `json:"mergedFrom,omitempty"`
+	Merged     uint64 `json:"merged,omitempty"`
+	// Detached keeps a dataset without an export out of an enclosing one, because it is about to be
+	// exported, grafted or destroyed.
+	Detached bool   `json:"detached,omitempty"`
+	Problem  string `json:"problem,omitempty"`
+
+	// Number is that of the last snapshot taken. Listed and ListChange are the time and the index
+	// of the last change to .snapshot.
+	Number     uint32 `json:"number,omitempty"`
+	Listed     int64  `json:"listed,omitempty"`
+	ListChange uint64 `json:"listChange,omitempty"`
+
+	Links   linkState    `json:"links,omitempty"`
+	Foreign *ForeignLink `json:"foreign,omitempty"`
+
+	Mirror       bool            `json:"mirror,omitempty"`
+	Matches      uint64          `json:"matches,omitempty"` // index of a snapshot
+	Transfer     *TransferRecord `json:"transfer,omitempty"`
+	LastTransfer string          `json:"lastTransfer,omitempty"` // ID of the last one that ended
+
+	Snapshots []*Snapshot `json:"-"` // sorted by index
+}
+
+// OriginKey returns the key that maps the ID of a transferred file to its inode.
+func OriginKey(dataset Ino, id FileID) []byte {
+	return KeyOf(PrefixOrigin, uint64(dataset), uint64(id))
+}
+
+// TransferKind says where the changes of a Transfer come from.
+type TransferKind string
+
+// The values of TransferKind.
+const (
+	TransferRollback TransferKind = "rollback"
+	TransferClone    TransferKind = "clone"
+	TransferReceive  TransferKind = "receive"
+)
+
+// Transfer is a rollback, a clone or a stream of changes that is being applied to a dataset.
+type Transfer struct {
+	Kind   TransferKind `json:"kind"`
+	ID     string       `json:"id"`
+	Cursor []byte       `json:"cursor,omitempty"` // of the last Batch
+	// Files and Bytes count what has been applied so far.
+	Files uint64 `json:"files,omitempty"`
+	Bytes uint64 `json:"bytes,omitempty"`
+	// Finishing means that all changes have been applied.
+	Finishing bool `json:"finishing,omitempty"`
+	// Stalled says why a rollback or a clone cannot continue for now, such as a lack of space.
+	Stalled string `json:"stalled,omitempty"`
+}
+
+// TransferRecord is the record of a Transfer.
+type TransferRecord struct {
+	Transfer
+	// A rollback or a clone applies the changes between the snapshots with the indexes Base and
+	// Target of the dataset Source.
+	Source Ino    `json:"source,omitempty"`
+	Base   uint64 `json:"base,omitempty"`
+	Target uint64 `json:"target,omitempty"`
+	// Snapshot is taken at the end.
+	Snapshot *SnapshotSpec `json:"snapshot,omitempty"`
+}
+
+// FileID returns the ID of an inode of the dataset.
+func (ds *Dataset) FileID(n *Inode) FileID {
+	switch {
+	case n.Ino.Real() == ds.Root:
+		return RootID
+	case n.Origin != 0:
+		return n.Origin
+	}
+	return FileID(ds.Salt + uint64(n.Ino.Real()))
+}
+
+// BaseUsage returns the usage of a mirror before its current transfer.
+func (ds *Dataset) BaseUsage() exportfs.Usage {
+	if s := ds.WithIndex(ds.Matches); s != nil {
+		return s.Usage
+	}
+	return exportfs.Usage{}
+}
+
+// HasPublic reports whether clients see any snapshot. ds may be nil.
+func (ds *Dataset) HasPublic() bool { return ds.Find((*Snapshot).Public) != nil }
+
+// Latest returns the index of the newest snapshot, or 0. ds may be nil.
+func (ds *Dataset) Latest() uint64 {
+	if ds == nil || len(ds.Snapshots) == 0 {
+		return 0
+	}
+	return ds.Snapshots[len(ds.Snapshots)-1].Index
+}
+
+// Sees reports whether a snapshot sees a current record that dates from the index born. ds may be
+// nil.
+func (ds *Dataset) Sees(born uint64) bool {
+	latest := ds.Latest()
+	return latest != 0 && born <= latest
+}
+
+// Position returns the position of the oldest snapshot that is not older than index.
+func (ds *Dataset) Position(index uint64) int {
+	i, _ := slices.BinarySearchFunc(ds.Snapshots, index, func(s *Snapshot, index uint64) int { return cmp.Compare(s.Index, index) })
+	return i
+}
+
+// Before returns the index of the newest snapshot that is older than index, or 0. ds may be nil.
+func (ds *Dataset) Before(index uint64) uint64 {
+	if ds == nil || ds.Position(index) == 0 {
+		return 0
+	}
+	return ds.Snapshots[ds.Position(index)-1].Index
+}
+
+// Find returns the oldest snapshot that matches, or nil. ds may be nil.
+func (ds *Dataset) Find(match func(s *Snapshot) bool) *Snapshot {
+	if ds == nil {
+		return nil
+	}
+	if i := slices.IndexFunc(ds.Snapshots, match); i >= 0 {
+		return ds.Snapshots[i]
+	}
+	return nil
+}
+
+// WithIndex returns the snapshot that was taken at a log index, or nil.
+func (ds *Dataset) WithIndex(index uint64) *Snapshot {
+	return ds.Find(func(s *Snapshot) bool { return s.Index == index })
+}
+
+// WithID returns the snapshot with an ID, or nil.
+func (ds *Dataset) WithID(id string) *Snapshot {
+	return ds.Find(func(s *Snapshot) bool { return s.ID == id })
+}
+
+// Named returns the snapshot with a name, or nil.
+func (ds *Dataset) Named(name string) *Snapshot {
+	return ds.Find(func(s *Snapshot) bool { return s.Name == name && !s.Hidden() })
+}
+
+// HasRoom checks that a snapshot can be added. Hidden ones do not count against the limit.
+func (ds *Dataset) HasRoom(s *SnapshotSpec) *Refusal {
+	switch {
+	case ds.Named(s.Name) != nil || ds.WithID(s.ID) != nil:
+		return Refuse(ErrConflict, "%s already has a snapshot %q: choose another name, or delete that one", ds.Path, s.Name)
+	case s.Name != "" && len(ds.Snapshots) >= MaxSnapshots:
+		return Refuse(ErrConflict, "%s has %d snapshots, which is the limit: delete some", ds.Path, len(ds.Snapshots))
+	}
+	return nil
+}
+
+// Idle checks that no transfer is changing the dataset.
+func (ds *Dataset) Idle() *Refusal {
+	if t := ds.Transfer; t != nil {
+		what := map[TransferKind]string{TransferRollback: "being rolled back", TransferClone: "being cloned", TransferReceive: "receiving data"}
+		return Refuse(ErrBusy, "%s is %s", ds.Path, what[t.Kind])
+	}
+	return nil
+}
+
+// Repeats reports whether the transfer with the given ID is running or was the last to end. ds may
+// be nil.
+func (ds *Dataset) Repeats(id string) bool {
+	return ds != nil && (ds.LastTransfer == id || ds.Transfer != nil && ds.Transfer.ID == id)
+}
+
+// Receiving reports whether the dataset is in the middle of a stream of changes.
+func (ds *Dataset) Receiving() bool {
+	return ds.Transfer != nil && ds.Transfer.Kind == TransferReceive && !ds.Transfer.Finishing
+}

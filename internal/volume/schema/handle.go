@@ -1,0 +1,216 @@
+package schema
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/dchest/siphash"
+
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// HandleBytes is the maximum size of an encoded Handle. NFSv3 allows 64 bytes and NFSv4 allows 128.
+const HandleBytes = 32
+
+// The layout of a handle, with all numbers big-endian, is version u8, three zero bytes, export u32,
+// inode u64, generation u32, four zero bytes and seal u64. The zero bytes are reserved; a release
+// that assigns them a meaning can use them to recognize older handles.
+const (
+	handleVersion    = 2
+	handleSealOffset = 24 // bytes before the seal
+)
+
+// Secret is the key that makes a volume's file handles unforgeable. The volume's identity, which
+// clients use to distinguish servers, is also derived from it. The leader generates it, and all
+// replicas and backups contain it.
+type Secret [16]byte
+
+// Handles encodes and decodes the file handles of a volume. It is immutable and is replaced when
+// the secret or the exports change.
+//
+// Each handle ends with a seal: a SipHash-2-4 MAC over the handle's other bytes and Export.Since,
+// the log index at which the export's scope last changed. A handle therefore opens only the inode
+// it was issued for, and only through the same export, volume and cluster. It becomes stale when a
+// nested export with its own rules is created, or when the export is removed and recreated.
+//
+// The seal of an export's root handle omits Export.Since, so that mounts survive such changes. This
+// is safe because that handle grants no more than a new mount would grant the same client.
+type Handles struct {
+	keyed   bool
+	k0, k1  uint64
+	exports []Export // sorted by ID
+	// inner holds the nested exports, keyed by the inode of their directory.
+	inner map[Ino]Export
+	// Quotas holds the quotas of the exports that have one, keyed by the inode of their directory.
+	Quotas map[Ino]*exportfs.Quota
+}
+
+// NewHandles returns the Handles of a volume. secret is nil if the volume has none yet.
+func NewHandles(secret *Secret, exports []Export) *Handles {
+	s := &Handles{}
+	if secret != nil {
+		s.keyed = true
+		s.k0, s.k1 = binary.LittleEndian.Uint64(secret[:]), binary.LittleEndian.Uint64(secret[8:])
+	}
+	return s.With(exports)
+}
+
+// Keyed reports whether the volume has its secret. A new volume gets it from its first
+// EntryVersion, which the leader must propose before it serves clients.
+func (s *Handles) Keyed() bool { return s.keyed }
+
+// With returns the Handles for another export table.
+func (s *Handles) With(exports []Export) *Handles {
+	t := *s
+	order := make([]uint64, len(exports)) // an Export is too large to be moved around by a sort
+	for i := range exports {
+		order[i] = uint64(exports[i].ID)<<32 | uint64(i)
+	}
+	slices.Sort(order)
+	t.exports = make([]Export, len(exports))
+	for i, key := range order {
+		t.exports[i] = exports[uint32(key)]
+	}
+	t.inner, t.Quotas = innerExports(exports), map[Ino]*exportfs.Quota{}
+	for i := range t.exports {
+		if x := &t.exports[i]; !x.Quota.Equal(&exportfs.Quota{}) {
+			t.Quotas[x.Root] = &x.Quota
+		}
+	}
+	return &t
+}
+
+func innerExports(exports []Export) map[Ino]Export {
+	paths := make(map[string]bool, len(exports))
+	for _, x := range exports {
+		paths[x.Path] = true
+	}
+	inner := make(map[Ino]Export)
+	for _, x := range exports {
+		for dir := range Ancestors(x.Path) {
+			if paths[dir] {
+				inner[x.Root] = x
+				break
+			}
+		}
+	}
+	return inner
+}
+
+// Nested reports whether any export is nested in another.
+func (s *Handles) Nested() bool { return len(s.inner) > 0 }
+
+// Inner returns the nested export whose directory is ino, if any. A client that enters it from the
+// outer export is subject to the inner export's rules, and has no access if none of them matches
+// the client.
+func (s *Handles) Inner(ino Ino) (Export, bool) {
+	x, ok := s.inner[ino]
+	return x, ok
+}
+
+// Append appends the encoding of h to b.
+func (s *Handles) Append(b []byte, h Handle) []byte {
+	at := len(b)
+	b = append(b, handleVersion, 0, 0, 0)
+	b = binary.BigEndian.AppendUint32(b, h.Export)
+	b = binary.BigEndian.AppendUint64(b, uint64(h.Ino))
+	b = binary.BigEndian.AppendUint32(b, h.Gen)
+	b = append(b, 0, 0, 0, 0)
+	since, _ := s.since(h)
+	return binary.BigEndian.AppendUint64(b, s.seal(b[at:], since))
+}
+
+// Decode is the inverse of Append. The caller must check whether the inode exists. Decode returns
+// ErrStale for any handle that this volume did not issue or no longer honors. The choice of error
+// matters: a client that copies between two servers presents one server's handles to the other, and
+// falls back automatically only on ErrStale.
+func (s *Handles) Decode(b []byte) (Handle, nfsstatus.Status) {
+	if len(b) != HandleBytes || b[0] != handleVersion || b[1]|b[2]|b[3]|b[20]|b[21]|b[22]|b[23] != 0 {
+		return Handle{}, nfsstatus.ErrStale
+	}
+	h := Handle{
+		Export: binary.BigEndian.Uint32(b[4:]),
+		Ino:    Ino(binary.BigEndian.Uint64(b[8:])),
+		Gen:    binary.BigEndian.Uint32(b[16:]),
+	}
+	since, ok := s.since(h)
+	if !ok || h.Gen == 0 && h.Export != 0 || s.seal(b[:handleSealOffset], since) != binary.BigEndian.Uint64(b[handleSealOffset:]) {
+		return Handle{}, nfsstatus.ErrStale
+	}
+	return h, nfsstatus.OK
+}
+
+// HandleExport returns the export ID in the handle b without verifying the seal. Use it only to
+// reject a request early if it would be rejected anyway.
+func HandleExport(b []byte) (export uint32, ok bool) {
+	if len(b) < 8 {
+		return 0, false
+	}
+	return binary.BigEndian.Uint32(b[4:]), true
+}
+
+// HandleInode returns the inode that b claims to identify, without verifying the seal. It is only
+// for finding state that a client already holds.
+func HandleInode(b []byte) (Ino, bool) {
+	if len(b) != HandleBytes || b[0] != handleVersion {
+		return 0, false
+	}
+	return Ino(binary.BigEndian.Uint64(b[8:])), true
+}
+
+// since returns the value of Export.Since that goes into the seal of h. It returns false if h's
+// export does not exist.
+func (s *Handles) since(h Handle) (uint64, bool) {
+	if h.Export == 0 {
+		return 0, true
+	}
+	x, ok := s.Export(h.Export)
+	if !ok || x.Root == h.Ino {
+		return 0, ok
+	}
+	return x.Since, true
+}
+
+// Export returns the export with the given ID, and false if there is none.
+func (s *Handles) Export(id uint32) (Export, bool) {
+	i, ok := slices.BinarySearchFunc(s.exports, id, func(x Export, id uint32) int { return cmp.Compare(x.ID, id) })
+	if !ok {
+		return Export{}, false
+	}
+	return s.exports[i], true
+}
+
+func (s *Handles) seal(fields []byte, since uint64) uint64 {
+	var in [handleSealOffset + 8]byte
+	copy(in[:handleSealOffset], fields)
+	binary.BigEndian.PutUint64(in[handleSealOffset:], since)
+	return siphash.Hash(s.k0, s.k1, in[:])
+}
+
+// Identity returns a string that distinguishes this volume from all others in any cluster. It is
+// not secret.
+func (s *Handles) Identity() string {
+	// The input differs in length from that of any seal, so the result never matches a handle's
+	// seal.
+	a, b := siphash.Hash128(s.k0, s.k1, []byte("identity"))
+	return fmt.Sprintf("%016x%016x", a, b)
+}
+
+// Digest returns a hash of x that only the volume's replicas can compute. Each use has a purpose of
+// its own.
+func (s *Handles) Digest(purpose byte, x uint64) uint64 {
+	var in [9]byte // differs in length from the inputs of seal and Identity
+	in[0] = purpose
+	binary.BigEndian.PutUint64(in[1:], x)
+	return siphash.Hash(s.k0, s.k1, in[:])
+}
+
+// Handle identifies an inode of a volume to clients. Handles encodes it as an NFS file handle.
+type Handle struct {
+	Export uint32 // 0: the pseudo file system above the exports (Ino is then a pseudo node, not an inode)
+	Ino    Ino
+	Gen    uint32
+}

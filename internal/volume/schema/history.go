@@ -1,0 +1,42 @@
+package schema
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+)
+
+// epochStart records the start of a new epoch. The indexes from backup+1 to restored-1 are not part
+// of this volume's history. If a client or a backup has seen entries with those indexes, they came
+// from an earlier epoch and were lost.
+type epochStart struct {
+	Backup   uint64 // the last entry of the previous epoch that the state includes
+	Restored uint64 // the first index of the new epoch
+}
+
+// LoadHistory returns the start of each recorded epoch, oldest first.
+func LoadHistory(s store.Store) ([]epochStart, error) {
+	b, err := Get(s, KeyHistory)
+	if err != nil {
+		return nil, err
+	}
+	if len(b)%16 != 0 {
+		return nil, fmt.Errorf("%w: history of %d bytes", content.ErrCorrupt, len(b))
+	}
+	var all []epochStart
+	for ; len(b) > 0; b = b[16:] {
+		all = append(all, epochStart{Backup: binary.BigEndian.Uint64(b), Restored: binary.BigEndian.Uint64(b[8:])})
+	}
+	return all, nil
+}
+
+// RandomGeneration derives an inode's generation from the entry's random number. It is
+// unpredictable, never 0, and differs for each inode of an entry.
+func RandomGeneration(random uint64, ino Ino) uint32 {
+	x := random + uint64(ino)*0x9e3779b97f4a7c15 // the finalizer of SplitMix64 follows
+	x = (x ^ x>>30) * 0xbf58476d1ce4e5b9
+	x = (x ^ x>>27) * 0x94d049bb133111eb
+	return max(uint32((x^x>>31)>>32), 1)
+}

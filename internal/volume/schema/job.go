@@ -1,0 +1,55 @@
+package schema
+
+// LooseKey returns the key that lists a loose inode, which has no name and is not an orphan. A
+// loose directory has the parent 0.
+func LooseKey(dataset, ino Ino) JobKey { return JobKey{Kind: QueueLoose, Dataset: dataset, ID: ino} }
+
+// Work that is too large for one entry is recorded as a job, and done in the steps of EntryWork.
+
+// JobKind is the type of a job or of a queue.
+type JobKind uint8
+
+const (
+	// JobTrim drops the extents beyond the end of the file dataset. It comes first, because writes
+	// to that file wait for it.
+	JobTrim     JobKind = 0
+	JobReclaim  JobKind = 1 // frees or passes on the versions of the deleted snapshot n
+	JobAssign   JobKind = 2 // empties the dataset's QueueAssign
+	JobLinks    JobKind = 3 // looks for hard links to the files of other datasets
+	JobTransfer JobKind = 4 // makes the changes of a rollback or a clone
+	JobSweep    JobKind = 5 // empties the dataset's QueueLoose, and then ends its transfer
+
+	// The other kinds are the items of queues.
+	FirstQueue  JobKind = 16
+	QueueAssign JobKind = 16 // the entries of the directory id must join the dataset
+	QueueLoose  JobKind = 17 // the inode id has no name, and a transfer may give it one
+	QueuePatch  JobKind = 18 // the extent at block n of the file id has a patch; dataset is 0
+)
+
+// JobKey identifies a job or an item of a queue.
+type JobKey struct {
+	Kind        JobKind
+	Dataset, ID Ino
+	N           uint64
+}
+
+// DecodeJobKey is the inverse of JobKey.Encode.
+func DecodeJobKey(b []byte) (k JobKey, ok bool) {
+	if len(b) < 2 {
+		return k, false
+	}
+	k.Kind = JobKind(b[1])
+	ok = ReadNumbers(b[2:], (*uint64)(&k.Dataset), (*uint64)(&k.ID), &k.N)
+	return k, ok
+}
+
+// Encode returns the key in the store.
+func (k JobKey) Encode() []byte {
+	return AppendNumbers(append(make([]byte, 0, 26), PrefixJob, byte(k.Kind)), uint64(k.Dataset), uint64(k.ID), k.N)
+}
+
+// Group returns the first key of the same kind and dataset.
+func (k JobKey) Group() JobKey { return JobKey{Kind: k.Kind, Dataset: k.Dataset} }
+
+// NextGroup returns the first key after those of the same kind and dataset.
+func (k JobKey) NextGroup() JobKey { return JobKey{Kind: k.Kind, Dataset: k.Dataset + 1} }

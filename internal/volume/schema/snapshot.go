@@ -1,0 +1,127 @@
+package schema
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/xdr"
+)
+
+// SnapshotSpec holds the properties of a snapshot that its creator chooses.
+type SnapshotSpec struct {
+	// Name is the snapshot's directory in .snapshot. See CheckSnapshotName.
+	Name string `json:"name"`
+	// ID identifies the snapshot in all clusters and backups. It must be random, and at most 64
+	// bytes.
+	ID string `json:"id"`
+	// Owner names the schedule, backup or mirror that manages the snapshot, or is empty. Clients
+	// see only the snapshots of schedules and those without an owner.
+	Owner string `json:"owner,omitempty"`
+	// Time is the instant that the snapshot shows. Zero means the time of the entry.
+	Time int64 `json:"time,omitempty"`
+	// LockedUntil is the time before which the snapshot cannot be deleted.
+	LockedUntil int64 `json:"lockedUntil,omitempty"`
+}
+
+const (
+	// MaxSnapshots is the number of snapshots that a dataset can have. Reading an old snapshot of a
+	// file takes a lookup for each later snapshot after which the file has changed.
+	MaxSnapshots = 4096
+
+	// MirrorOwner is the SnapshotSpec.Owner of the snapshots from which a mirror's transfers start.
+	MirrorOwner = "mirror"
+	// ScheduleOwner starts the SnapshotSpec.Owner of the snapshots that a schedule takes.
+	ScheduleOwner = "schedule:"
+
+	MaxIDBytes           = 64
+	maxSnapshotNameBytes = 128
+)
+
+// Snapshot is the state of a dataset after the entry at index. It is immutable.
+type Snapshot struct {
+	SnapshotSpec
+	Index  uint64
+	Number uint32 // part of the inode numbers in .snapshot
+	Usage  exportfs.Usage
+	// Nested counts, for each directory, the subdirectories that the snapshot lacks because they
+	// were other exports.
+	Nested map[Ino]uint32
+}
+
+// DecodeSnapshot is the inverse of Snapshot.Encode. root is that of the dataset.
+func DecodeSnapshot(key, value []byte) (root Ino, s *Snapshot, ok bool) {
+	d := xdr.NewDecoder(value)
+	s = &Snapshot{Number: d.Uint32()}
+	s.Time, s.LockedUntil, s.Usage = d.Int64(), d.Int64(), exportfs.Usage{Bytes: d.Uint64(), Files: d.Uint64()}
+	s.Name, s.ID, s.Owner = d.String(maxSnapshotNameBytes), d.String(MaxIDBytes), d.String(MaxSymlinkBytes)
+	for s.Nested = map[Ino]uint32{}; d.Err() == nil && d.Remaining() > 0; {
+		dir := Ino(d.Uint64())
+		s.Nested[dir] = d.Uint32()
+	}
+	ok = ReadNumbers(key[1:], (*uint64)(&root), &s.Index)
+	return root, s, ok && d.Err() == nil
+}
+
+// CheckSnapshotName returns an error unless name has 1 to 128 letters, digits and "._-+:@", and
+// starts with a letter or a digit.
+func CheckSnapshotName(name string) error {
+	const alphanumeric = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+	if name == "" || len(name) > maxSnapshotNameBytes || !strings.Contains(alphanumeric, name[:1]) || strings.Trim(name, alphanumeric+"._-+:@") != "" {
+		return fmt.Errorf("%.200q is not a valid snapshot name: use up to %d letters, digits and ._-+:@, starting with a letter or a digit", name, maxSnapshotNameBytes)
+	}
+	return nil
+}
+
+// CheckID checks the ID of a snapshot or a transfer.
+func CheckID(id string) *Refusal {
+	if id == "" || len(id) > MaxIDBytes {
+		return Refuse(ErrBadCommand, "an ID must have 1 to %d bytes", MaxIDBytes)
+	}
+	return nil
+}
+
+// Public reports whether clients see the snapshot. One that a job takes for itself would give them
+// access that has been revoked since, although no administrator asked for a snapshot.
+func (s *Snapshot) Public() bool {
+	return !s.Hidden() && (s.Owner == "" || strings.HasPrefix(s.Owner, ScheduleOwner))
+}
+
+// Hidden reports whether the snapshot exists only for a transfer.
+func (s *Snapshot) Hidden() bool { return s.Name == "" }
+
+// Encode returns the record of the snapshot.
+func (s *Snapshot) Encode() []byte {
+	var e xdr.Encoder
+	e.Uint32(s.Number)
+	e.Raw(AppendNumbers(nil, uint64(s.Time), uint64(s.LockedUntil), s.Usage.Bytes, s.Usage.Files))
+	e.String(s.Name)
+	e.String(s.ID)
+	e.String(s.Owner)
+	for _, dir := range slices.Sorted(maps.Keys(s.Nested)) {
+		e.Uint64(uint64(dir))
+		e.Uint32(s.Nested[dir])
+	}
+	return e.Bytes()
+}
+
+// Check checks the name, the owner and the ID.
+func (s *SnapshotSpec) Check() *Refusal {
+	if err := CheckSnapshotName(s.Name); err != nil {
+		return Refuse(ErrBadCommand, "%v", err)
+	}
+	if len(s.Owner) > MaxSymlinkBytes {
+		return Refuse(ErrBadCommand, "the owner of the snapshot is too long")
+	}
+	return CheckID(s.ID)
+}
+
+// Ino returns the number under which the snapshot shows an inode.
+func (s *Snapshot) Ino(real Ino) Ino {
+	if s.Number == 0 {
+		return real
+	}
+	return VirtualIno(s.Number, real)
+}

@@ -1,0 +1,24 @@
+package schema
+
+// clockSkew is the maximum expected difference between node clocks, in nanoseconds. If an entry's
+// time is behind the previous entry's by at most this much, the cause is assumed to be a new
+// leader's clock, and file times keep moving forward. Later changes thus look newer, and tools such
+// as make are not misled. A larger difference means that the clock was stepped back, and the
+// entry's time is used as is.
+const clockSkew = 60e9
+
+// TimeOf returns the time of an entry. Every timestamped entry gets a distinct time, because NFSv3
+// clients detect changes from times alone. An entry without a timestamp does not advance the time.
+// Otherwise replicas would diverge, because one may apply such entries individually while another
+// skips them with AdvanceTo.
+func (s *State) TimeOf(stamp int64) int64 {
+	switch behind := s.LastTime - stamp; {
+	case behind < 0:
+		return stamp
+	case stamp == 0:
+		return s.LastTime
+	case behind <= clockSkew:
+		return s.LastTime + 1
+	}
+	return stamp
+}

@@ -1,0 +1,47 @@
+package schema
+
+import "math"
+
+// When a record that a snapshot sees is changed, the old version is kept under the inode's number
+// and the index of the newest snapshot. DESIGN.md explains how snapshots are read and deleted.
+
+// VersionKind says which of an inode's records a version is of.
+type VersionKind uint8
+
+// The values of VersionKind.
+const (
+	VersionInode  VersionKind = 0 // n is 0: the inode record, inline content and extended attributes
+	VersionDirent VersionKind = 1 // n is the cookie
+	VersionExtent VersionKind = 2 // n is the end block
+	VersionShare  VersionKind = 3 // n is the end block in the storage; only in LiveEpoch
+)
+
+// LiveEpoch is the epoch of the current extents and shares.
+const LiveEpoch = math.MaxUint64
+
+// VersionKey is the key of a version. Every value starts with the uvarint index at which the
+// version was born.
+type VersionKey struct {
+	Ino Ino
+	// Epoch is the index of the newest snapshot that sees the version.
+	Epoch uint64
+	Kind  VersionKind
+	N     uint64
+}
+
+// ChangedKey returns the key that marks an inode as changed after the snapshot epoch.
+func ChangedKey(dataset Ino, epoch uint64, ino Ino) []byte {
+	return KeyOf(PrefixChanged, uint64(dataset), epoch, uint64(ino))
+}
+
+// Present is the value of a record that has only a key.
+var Present = []byte{1}
+
+// VersionCost returns the bytes charged to the volume for the version of an inode or an entry.
+func VersionCost(body []byte) uint64 { return ExtentCost + uint64(len(body)) }
+
+// Encode returns the key in the store.
+func (k VersionKey) Encode() []byte {
+	b := AppendNumbers(append(make([]byte, 0, 26), PrefixVersion), uint64(k.Ino), k.Epoch)
+	return AppendNumbers(append(b, byte(k.Kind)), k.N)
+}

@@ -1,0 +1,152 @@
+package transfer
+
+import (
+	"context"
+	"fmt"
+
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/filedata"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/volume/txn"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// SendOptions are the arguments of Volume.Send.
+type SendOptions struct {
+	Path string
+	// Base and Target are the IDs of two snapshots, in any order of age. Without a Base, the
+	// changes start from nothing.
+	Base, Target string
+	// Cursor is that of an earlier batch for the same snapshots, from any replica, or nil.
+	Cursor []byte
+	// Repair is called for blocks that this replica cannot deliver. If it returns nil, they are
+	// read again.
+	Repair func(ctx context.Context, e *filedata.BlockError) error
+}
+
+// Send yields the changes between two snapshots in batches, each with the cursor that follows it.
+// It yields at least one batch, which may be empty. A batch is valid only during the call. The work
+// is proportional to the changed files and directories. If a snapshot is deleted meanwhile, the
+// error wraps ErrNotFound.
+//
+// The ChangeInode of a file precedes its data and its new names. Without a Base, the order is depth
+// first, and a file with several names may be sent again after a resumption.
+func Send(ctx context.Context, base *txn.Base, o SendOptions, yield func(changes []Change, cursor []byte) error) error {
+	s := sender{base: base, SendOptions: &o, buf: make([]byte, MaxBatchData)}
+	d := differ{sent: map[schema.Ino]bool{}, emit: s.add}
+	if !d.at.decode(o.Cursor) {
+		return schema.Refuse(schema.ErrBadCommand, "the position in the snapshot is malformed")
+	}
+	for done := false; !done; {
+		s.changes, s.room, s.full = s.changes[:0], MaxBatchData, false
+		for !done && !s.full {
+			var err error
+			done, err = differStep(ctx, base, &d, o.Path, func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool) {
+				base, target = ds.WithID(o.Base), ds.WithID(o.Target)
+				return base, target, target != nil && (base != nil || o.Base == "")
+			})
+			if err != nil {
+				return err
+			}
+		}
+		if err := s.read(ctx); err != nil {
+			return err
+		}
+		if err := yield(s.changes, d.at.encode()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// differStep runs a differ for as long as Apply can wait. choose returns its snapshots.
+func differStep(ctx context.Context, base *txn.Base, d *differ, path string, choose func(ds *schema.Dataset) (base, target *schema.Snapshot, ok bool)) (done bool, err error) {
+	err = filedata.Inspect(base, func(tx *txn.Tx, files *filedata.Files) error {
+		var ok bool
+		if d.ds, d.refused = tx.Datasets.At(path); d.refused != nil {
+			return d.refused
+		}
+		if d.base, d.target, ok = choose(d.ds); !ok {
+			return schema.Refuse(schema.ErrNotFound, "%s has no such snapshot", path)
+		}
+		d.tx, d.files, d.budget = tx, files, base.StepRecords
+		if done = d.run(); d.refused != nil {
+			return d.refused
+		}
+		return ctx.Err()
+	})
+	return done, err
+}
+
+// sender collects one batch.
+type sender struct {
+	base *txn.Base
+	*SendOptions
+	changes []Change
+	room    uint64 // bytes that the batch can still take
+	full    bool
+	buf     []byte
+}
+
+func (s *sender) add(c *Change) bool {
+	if c.source != nil && c.Len > s.room && s.room >= content.BlockBytes {
+		c.Len = s.room / content.BlockBytes * content.BlockBytes
+	}
+	size := uint64(c.Attr.Bytes())
+	if c.Kind == ChangeData {
+		size = c.Len
+	}
+	if s.full = len(s.changes) == MaxBatchChanges || len(s.changes) > 0 && size > s.room; s.full {
+		return false
+	}
+	c.before, c.after = nil, nil
+	s.changes, s.room = append(s.changes, *c), s.room-min(size, s.room)
+	return true
+}
+
+// read fills in the data of the batch.
+func (s *sender) read(ctx context.Context) error {
+	buf := s.buf
+	for i := range s.changes {
+		if c := &s.changes[i]; c.source != nil {
+			c.Data, buf = buf[:c.Len:c.Len], buf[c.Len:]
+			if err := s.readFull(ctx, c.source.Ino, c.Off, c.Data); err != nil {
+				return err
+			}
+			c.source = nil
+		}
+	}
+	return nil
+}
+
+// readFull fills buf from a file in a snapshot, and has its blocks repaired if necessary.
+func (s *sender) readFull(ctx context.Context, ino schema.Ino, off uint64, buf []byte) error {
+	for tries := 0; len(buf) > 0; {
+		var count int
+		var damage *filedata.BlockError
+		err := filedata.Inspect(s.base, func(tx *txn.Tx, files *filedata.Files) error {
+			n, errno := tx.Inode(ino, 0)
+			if errno == nfsstatus.OK {
+				count, _, errno = files.Read(n, off, buf)
+			}
+			if damage = files.Damage; damage == nil && (errno != nfsstatus.OK || count == 0) {
+				return schema.Refuse(schema.ErrNotFound, "the snapshot of %s has been deleted", s.Path)
+			}
+			return ctx.Err()
+		})
+		if off, buf = off+uint64(count), buf[count:]; count > 0 {
+			tries = 0
+		}
+		switch tries++; {
+		case err != nil || damage == nil:
+		case s.Repair == nil || tries > filedata.RepairTries:
+			err = damage
+		default:
+			err = s.Repair(ctx, damage)
+		}
+		if err != nil {
+			return fmt.Errorf("read inode %d in a snapshot of %s: %w", ino.Real(), s.Path, err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,201 @@
+package txn
+
+import (
+	"errors"
+	"fmt"
+	"sync/atomic"
+
+	"holdfast/internal/base/clusterversion"
+	"holdfast/internal/base/wait"
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// Base is the published state of a volume, which all its transactions start from.
+//
+// Mu is held shared by readers and exclusively while an entry is applied. It is released around the
+// I/O of file data, and while a client's request reads metadata (yielder).
+type Base struct {
+	ID          uint32
+	Name        string
+	Store       store.Store
+	Packs       content.Packs
+	Hash        func(name string) uint64 // hashes file names; tests replace it to provoke collisions
+	StepRecords int                      // the constant of that name; tests lower it to interrupt jobs everywhere
+	WalkLevels  int                      // likewise
+	OnDamage    func(err error, stops bool)
+	OnIO        func(read, written int)
+	Places      *Places // may be nil
+
+	// ApplyMu is the lock held while an entry is applied. Any other holder therefore sees objects
+	// and metadata at the same index. It is acquired before Mu.
+	ApplyMu wait.Mutex
+	Failed  atomic.Bool
+	// Missing is the number of blocks that this replica has not received. It changes under ApplyMu
+	// and Mu.
+	Missing atomic.Uint64
+	// Patched is false if no block has a patch.
+	Patched atomic.Bool
+	// Unsealed is set while KeyUnsealed exists.
+	Unsealed atomic.Bool
+	// Working is false if there is no job.
+	Working atomic.Bool
+	// Capacity is the value set by SetCapacity.
+	Capacity      atomic.Pointer[Capacity]
+	Claim         atomic.Uint64 // see TakeClaim
+	PendingAtimes atimeUpdates
+
+	Mu    stateLock // guards the following fields
+	Valid bool
+	State schema.State
+	// Changes counts the times that an entry has begun to change objects. Changing is set from then
+	// until the entry is published.
+	Changes  uint64
+	Changing bool
+	Exports  []schema.Export
+	Handles  *schema.Handles // handle codec for the current exports
+	Datasets datasetTable
+	counters map[schema.CounterKey]exportfs.Usage // a cache that only Apply fills
+	Cache    inodeCache
+}
+
+// IsDamage reports whether err means that the replica's own metadata is corrupt or unreadable.
+// Another replica may have an intact copy. Damaged file data gives a BlockError instead.
+func IsDamage(err error) bool {
+	return errors.Is(err, store.ErrUnreadable) || errors.Is(err, content.ErrCorrupt)
+}
+
+// ReportDamage calls Config.OnDamage if err indicates damage, and returns err. The stops argument
+// is true if the replica cannot continue.
+func (base *Base) ReportDamage(err error, stops bool) error {
+	if err != nil && base.OnDamage != nil && IsDamage(err) {
+		base.OnDamage(err, stops)
+	}
+	return err
+}
+
+// loadSecret returns the volume's secret, or nil if no EntryVersion has set it yet.
+func loadSecret(s store.Store) (*schema.Secret, error) {
+	b, err := schema.Get(s, schema.KeySecret)
+	if err != nil || b == nil {
+		return nil, err
+	}
+	if len(b) != len(schema.Secret{}) {
+		return nil, fmt.Errorf("%w: the file handle secret has %d bytes", content.ErrCorrupt, len(b))
+	}
+	return (*schema.Secret)(b), nil
+}
+
+// ListPage is the number of items that a listing reads while it holds off Apply.
+const ListPage = 128
+
+// Capacity describes the space available on the other replicas. The fullest replica limits growth.
+type Capacity struct {
+	Free, Total uint64 // bytes on the replica with the least free space
+	// Available is the number of bytes by which the volume can grow.
+	Available uint64
+	// Inodes is the number of additional non-inline files that the hosts can store. It is valid
+	// only if FewInodes is set, which means that the hosts have an inode limit.
+	Inodes    uint64
+	FewInodes bool
+}
+
+// ErrInvalid is returned when the replica's state is unusable because an Install did not finish.
+// Another Install repairs it.
+var ErrInvalid = errors.New("volume: the state of this replica is incomplete; it needs a full copy")
+
+// FirstCookie returns the lowest cookie (ordinal 0) for a name's hash.
+func (base *Base) FirstCookie(name string) uint64 { return schema.CookieOfHash(base.Hash(name)) }
+
+// ChangeMark returns the argument for ChangedSince. Mu must be held.
+func (base *Base) ChangeMark() uint64 {
+	if base.Changing {
+		return base.Changes - 1
+	}
+	return base.Changes
+}
+
+// ChangedSince reports whether objects may have differed from the records at any time since the
+// mark. A block without a checksum cannot tell by itself. Mu must be held.
+func (base *Base) ChangedSince(mark uint64) bool { return base.Changes != mark }
+
+// Reset drops everything that was read from the store, and leaves the state invalid.
+func (base *Base) Reset() {
+	base.Cache.Clear()
+	base.State, base.Valid = schema.State{}, false
+	base.Exports, base.Handles = nil, schema.NewHandles(nil, nil)
+	base.Datasets, base.counters = newDatasets(), map[schema.CounterKey]exportfs.Usage{}
+	base.Working.Store(false)
+}
+
+// LoadTables reads what is kept in memory, apart from the state record.
+func (base *Base) LoadTables() error {
+	missing, err := content.LoadMissing(base.Store)
+	if err != nil {
+		return err
+	}
+	base.Missing.Store(missing)
+	base.Patched.Store(true)
+	b, err := schema.Get(base.Store, schema.KeyUnsealed)
+	if err != nil {
+		return err
+	}
+	base.Unsealed.Store(b != nil)
+	if b, err = schema.Get(base.Store, schema.KeyExports); err != nil {
+		return err
+	}
+	if b != nil {
+		if base.Exports, err = schema.DecodeExportTable(b); err != nil {
+			return err
+		}
+	}
+	secret, err := loadSecret(base.Store)
+	if err != nil {
+		return err
+	}
+	base.Handles = schema.NewHandles(secret, base.Exports)
+	if err := base.Datasets.load(base.Store); err != nil {
+		return err
+	}
+	return base.Store.Scan(schema.JobKey{}.Encode(), schema.JobKey{Kind: schema.FirstQueue}.Encode(), func(_, _ []byte) bool {
+		base.Working.Store(true)
+		return false
+	})
+}
+
+// Format creates the empty file system. It has no inputs, so replicas that start empty are
+// identical.
+func (base *Base) Format() error {
+	root := &schema.Inode{Ino: schema.RootIno, Gen: 1, Type: schema.TypeDir, Mode: 0o755, Nlink: 2, Parent: schema.RootIno, Dataset: schema.RootIno}
+	base.State = schema.State{NextIno: schema.RootIno + 1, Inodes: 1, Version: clusterversion.Oldest, Used: root.Cost()}
+	var b store.Batch
+	b.Set(schema.InodeKey(schema.RootIno), schema.EncodeInode(root))
+	for _, key := range schema.CountersOf(root) {
+		key.Set(&b, root.Usage())
+	}
+	b.Set(schema.KeyState, base.State.Encode())
+	if err := base.Store.Commit(&b); err != nil {
+		return fmt.Errorf("format: %w", err)
+	}
+	return nil
+}
+
+// Inspect runs fn with a read-only Tx for the volume's own purposes, and returns its error or that
+// of the disk.
+func (base *Base) Inspect(fn func(tx *Tx) error) error {
+	base.Mu.RLock()
+	defer base.Mu.RUnlock()
+	if !base.Valid {
+		return fmt.Errorf("volume %s: %w", base.Name, ErrInvalid)
+	}
+	tx := &Tx{Internal: true}
+	tx.BeginRead(base, 0)
+	err := fn(tx)
+	if tx.Status() != nfsstatus.OK {
+		return base.ReportDamage(fmt.Errorf("volume %s: %w", base.Name, tx.Err), false)
+	}
+	return err
+}

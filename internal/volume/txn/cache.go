@@ -1,0 +1,209 @@
+package txn
+
+import (
+	"math/bits"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"unsafe"
+
+	"holdfast/internal/volume/schema"
+)
+
+// Inodes is a cache of decoded inodes, which several volumes may share (Config.Inodes). Inodes that
+// have not been used recently are evicted first.
+type Inodes struct {
+	shards [cacheShards]cacheShard
+	views  atomic.Uint32 // last view number assigned
+}
+
+const (
+	cacheShards = 16
+	// inodeOverhead is the approximate per-inode overhead in a shard, in bytes.
+	inodeOverhead = 60
+	// DefaultInodesBytes is the cache size of a volume that does not share its cache.
+	DefaultInodesBytes = 16 << 20
+)
+
+// NewInodes returns a cache of the given size.
+func NewInodes(bytes int64) *Inodes {
+	c := new(Inodes)
+	for i := range c.shards {
+		c.shards[i].limit = bytes / cacheShards
+	}
+	return c
+}
+
+// inodeCache is a volume's view of Inodes. It always holds the published state, because readers
+// fill it under the shared volume lock and Apply updates it under the exclusive lock.
+type inodeCache struct {
+	*Inodes
+	view uint32 // identifies this volume's inodes in the cache
+}
+
+// cacheShard is a hash table with linear probing and CLOCK eviction: the hand skips inodes used
+// since its last visit and evicts the others. It is not a Go map because CPU cache misses dominate
+// a large listing, and here an inode's slot can be computed without incurring one.
+type cacheShard struct {
+	limit int64
+
+	mu    sync.Mutex
+	bytes int64
+	slots []cacheSlot // length is zero or a power of two; at least a quarter are empty
+	count int
+	hand  uint64
+}
+
+type cacheSlot struct {
+	inode *schema.Inode // nil: empty
+	ino   schema.Ino
+	view  uint32
+	used  bool
+}
+
+// golden is 2^64 divided by the golden ratio. Its consecutive multiples are evenly distributed
+// modulo 2^64 (Knuth, TAOCP 3, section 6.4).
+const golden = 0x9e3779b97f4a7c15
+
+// slotFor maps a 64-bit value, taken as a fraction of 2^64, to a slot index.
+func (s *cacheShard) slotFor(fraction uint64) int {
+	i, _ := bits.Mul64(fraction, uint64(len(s.slots)))
+	return int(i)
+}
+
+// home returns the first slot to probe for an inode.
+func (s *cacheShard) home(view uint32, ino schema.Ino) int {
+	return s.slotFor((uint64(ino/cacheShards) + uint64(view)<<32) * golden)
+}
+
+// find returns an inode's slot, or the empty slot where it belongs. slots must not be empty.
+func (s *cacheShard) find(view uint32, ino schema.Ino) int {
+	for i := s.home(view, ino); ; i = (i + 1) & (len(s.slots) - 1) {
+		if slot := &s.slots[i]; slot.inode == nil || slot.ino == ino && slot.view == view {
+			return i
+		}
+	}
+}
+
+func cachedBytes(n *schema.Inode) int64 {
+	return int64(unsafe.Sizeof(*n)) + inodeOverhead + int64(len(n.Target)) + int64(n.ACLBytes())
+}
+
+func (c *inodeCache) shard(ino schema.Ino) *cacheShard { return &c.shards[ino%cacheShards] }
+
+func (c *inodeCache) get(ino schema.Ino) *schema.Inode {
+	s := c.shard(ino)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.count == 0 {
+		return nil
+	}
+	slot := &s.slots[s.find(c.view, ino)]
+	slot.used = true
+	return slot.inode
+}
+
+// prefetch loads the inodes of up to ListAhead entries into the CPU cache. The inodes of a large
+// directory are scattered in memory, so get incurs two cache misses for each. The tight loops here,
+// which take no lock per entry, let the CPU overlap those misses.
+func (c *inodeCache) prefetch(entries []schema.DirEntry) {
+	for i := range c.shards {
+		c.shards[i].mu.Lock()
+	}
+	likely := make([]*schema.Inode, 0, ListAhead)
+	for _, e := range entries {
+		if s := c.shard(e.Ino); s.count > 0 {
+			likely = append(likely, s.slots[s.home(c.view, e.Ino)].inode)
+		}
+	}
+	for i := range c.shards {
+		c.shards[i].mu.Unlock()
+	}
+	var sum uint64
+	for _, n := range likely {
+		if n != nil {
+			sum += uint64(n.Ino) + uint64(n.Mtime) + n.Change
+		}
+	}
+	runtime.KeepAlive(sum)
+}
+
+func (c *inodeCache) put(n *schema.Inode) {
+	s := c.shard(n.Ino)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	known := s.remove(c.view, n.Ino)
+	s.bytes += cachedBytes(n)
+	for s.bytes > s.limit && s.count > 0 {
+		s.evict()
+	}
+	if s.count++; s.count > len(s.slots)/4*3 {
+		s.grow()
+	}
+	s.slots[s.find(c.view, n.Ino)] = cacheSlot{inode: n, ino: n.Ino, view: c.view, used: known}
+}
+
+func (s *cacheShard) grow() {
+	old := s.slots
+	s.slots = make([]cacheSlot, max(2*len(old), 16))
+	for _, slot := range old {
+		if slot.inode != nil {
+			s.slots[s.find(slot.view, slot.ino)] = slot
+		}
+	}
+}
+
+// evict advances the hand to the next inode that was not used recently and drops it. The hand jumps
+// around the table, because a sequential sweep would leave the slots ahead of it crowded and
+// lengthen the probes there.
+func (s *cacheShard) evict() {
+	for {
+		s.hand += golden
+		i := s.slotFor(s.hand)
+		switch slot := &s.slots[i]; {
+		case slot.inode == nil:
+		case slot.used:
+			slot.used = false
+		default:
+			s.clearSlot(i)
+			return
+		}
+	}
+}
+
+// remove drops an inode, and reports whether it was there.
+func (s *cacheShard) remove(view uint32, ino schema.Ino) bool {
+	if s.count == 0 {
+		return false
+	}
+	i := s.find(view, ino)
+	if s.slots[i].inode == nil {
+		return false
+	}
+	s.clearSlot(i)
+	return true
+}
+
+// clearSlot clears a slot and shifts back the inodes whose probe would now stop at the gap.
+func (s *cacheShard) clearSlot(gap int) {
+	s.bytes -= cachedBytes(s.slots[gap].inode)
+	s.count--
+	mask := len(s.slots) - 1
+	for i := (gap + 1) & mask; s.slots[i].inode != nil; i = (i + 1) & mask {
+		if slot := s.slots[i]; (i-s.home(slot.view, slot.ino))&mask >= (i-gap)&mask {
+			s.slots[gap], gap = slot, i
+		}
+	}
+	s.slots[gap] = cacheSlot{}
+}
+
+func (c *inodeCache) remove(ino schema.Ino) {
+	s := c.shard(ino)
+	s.mu.Lock()
+	s.remove(c.view, ino)
+	s.mu.Unlock()
+}
+
+// Clear invalidates the volume's inodes. Entries under the old view number are never used again and
+// are eventually evicted.
+func (c *inodeCache) Clear() { c.view = c.views.Add(1) }

@@ -1,0 +1,38 @@
+package txn
+
+import (
+	"sync/atomic"
+
+	"holdfast/internal/volume/schema"
+)
+
+// Places remembers the directory entries through which files were last found or named, in 1 MiB
+// for all volumes of a node. Its contents are only hints for a Finder, which verifies them, so
+// collisions and torn updates do no harm. The zero value is empty.
+type Places [1 << 16]struct{ dir, cookie atomic.Uint64 }
+
+func (p *Places) index(volume uint32, ino schema.Ino) uint64 {
+	const spread = 40503 // the length divided by the golden ratio
+	return (uint64(ino) + uint64(volume)*spread) % uint64(len(p))
+}
+
+// NotePlace records that a directory entry names ino.
+func (base *Base) NotePlace(ino schema.Ino, dir schema.Ino, cookie uint64) {
+	if base.Places == nil {
+		return
+	}
+	// Most lookups repeat an earlier one, and should not write to shared memory.
+	if p := &base.Places[base.Places.index(base.ID, ino)]; p.cookie.Load() != cookie || p.dir.Load() != uint64(dir) {
+		p.dir.Store(uint64(dir))
+		p.cookie.Store(cookie)
+	}
+}
+
+// NotedPlace returns a directory entry that may name ino, or the zero value.
+func (base *Base) NotedPlace(ino schema.Ino) schema.DirentID {
+	if base.Places == nil {
+		return schema.DirentID{}
+	}
+	p := &base.Places[base.Places.index(base.ID, ino)]
+	return schema.DirentID{Dir: schema.Ino(p.dir.Load()), Cookie: p.cookie.Load()}
+}

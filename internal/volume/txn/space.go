@@ -1,0 +1,224 @@
+package txn
+
+import (
+	"maps"
+
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// Space is the part of a Tx that counts usage, and checks growth against disks, limit and quotas.
+type Space struct {
+	tx       *Tx
+	Room     Room
+	Counters map[schema.CounterKey]exportfs.Usage // those that have changed
+}
+
+// Room is what the leader knows of the replicas' disks when it proposes an entry. It travels in the
+// entry, so that all replicas refuse the same requests. The zero value refuses nothing.
+//
+// Every change is one of three kinds. Growth stops first. Overwriting leaves only garbage, and goes
+// on as long as the disks can collect it. Removal always goes on.
+type Room struct {
+	// Full refuses growth, because a replica is down to its reserve.
+	Full bool
+	// Exhausted refuses overwriting too, because something else has used up the reserve.
+	Exhausted bool
+	// Ceiling is the largest usage (Volume.Usage) that leaves every replica its reserve. Unlike the
+	// free space, it does not change as files grow, so it holds however many entries are in flight.
+	// Brim is the same for removals and rollbacks, which may use a part of the reserve for what
+	// they must copy. 0 means no limit.
+	Ceiling, Brim uint64
+	// Share is the usage up to which the space is safe from the other volumes on the same disks. A
+	// write takes too little at once to need it. An ALLOCATE beyond it claims the space
+	// (TakeClaim), and its client retries. 0 means no limit.
+	Share uint64
+}
+
+// Within reports whether used may grow by bytes under a limit in which 0 means none.
+func Within(limit, used, bytes uint64) bool { return limit == 0 || bytes <= limit-min(used, limit) }
+
+// Admit checks that the volume may grow by bytes, and by the old versions of the changing inodes
+// that snapshots will keep. Every change other than a removal calls it first.
+func (sp *Space) Admit(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
+	if bytes += sp.versionBytes(changing...); !sp.DisksHold(bytes) || !Within(sp.tx.State.Limit, sp.tx.State.Used, bytes) {
+		return nfsstatus.ErrNoSpace
+	}
+	return nfsstatus.OK
+}
+
+// DisksHold is like Admit, but ignores the volume's limit.
+func (sp *Space) DisksHold(bytes uint64) bool {
+	return !sp.Room.Exhausted && (bytes == 0 || !sp.Room.Full) && Within(sp.Room.Ceiling, sp.tx.State.Used, bytes)
+}
+
+// AdmitTrim is like Admit for a change that gives up a part of an inode.
+func (sp *Space) AdmitTrim(bytes uint64, changing ...*schema.Inode) nfsstatus.Status {
+	if !Within(sp.Room.Brim, sp.tx.State.Used, bytes+sp.versionBytes(changing...)) {
+		return nfsstatus.ErrNoSpace
+	}
+	return nfsstatus.OK
+}
+
+// removalSlack is the space beyond Room.Brim that only removals may use, so that truncations and
+// rebuilds cannot take it from them.
+const removalSlack = 16 << 20
+
+// AdmitRemoval admits the removal of a name. What goes away only moves to the snapshots, and the
+// reserve allows for the records. The inodes that stay are copied with their extended attributes
+// and inline content, and only that can be refused.
+func (sp *Space) AdmitRemoval(staying ...*schema.Inode) nfsstatus.Status {
+	bytes, used := sp.versionBytes(staying...), sp.tx.State.Used
+	if bytes <= 2*schema.InodeCost*uint64(len(staying)) || !sp.Room.Exhausted && used+bytes <= sp.Room.Brim+removalSlack {
+		return nfsstatus.OK
+	}
+	return sp.AdmitTrim(0, staying...)
+}
+
+// versionBytes returns about what preserveInode takes if the inodes change. They may be nil.
+func (sp *Space) versionBytes(changing ...*schema.Inode) (bytes uint64) {
+	for _, n := range changing {
+		if n == nil || !sp.tx.Datasets.Get(n.Dataset).Sees(n.Born) {
+			continue
+		}
+		if bytes += schema.InodeCost + uint64(n.Xattrs.Bytes) + n.ACLBytes(); n.Inline || n.Type == schema.TypeSymlink {
+			bytes += n.Size
+		}
+	}
+	return bytes
+}
+
+// CheckRoom is like Admit for the volume's own work.
+func (sp *Space) CheckRoom(bytes uint64) *schema.Refusal {
+	switch {
+	case !sp.DisksHold(bytes):
+		return schema.Refuse(schema.ErrFull, "a disk of volume %s is full", sp.tx.Base.Name)
+	case sp.Admit(bytes) != nfsstatus.OK:
+		return schema.Refuse(schema.ErrFull, "volume %s has reached its size limit", sp.tx.Base.Name)
+	}
+	return nil
+}
+
+// maxCachedCounters bounds the cache, because clients can invent any number of owners.
+const maxCachedCounters = 1 << 14
+
+// Charge is the growth of an inode.
+type Charge struct {
+	N *schema.Inode
+	exportfs.Usage
+}
+
+// Counter returns the value of a counter. Disk errors are in tx.Err.
+func (sp *Space) Counter(key schema.CounterKey) (u exportfs.Usage) {
+	if u, ok := sp.Counters[key]; ok {
+		return u
+	}
+	if u, ok := sp.tx.Base.counters[key]; ok {
+		return u
+	}
+	if b := sp.tx.Records.Get(key.Encode()); b != nil {
+		if _, ok := schema.CutUvarints(b, &u.Bytes, &u.Files); !ok {
+			sp.tx.Corrupt("a counter", key.Encode())
+		}
+	}
+	return u
+}
+
+// ScanCounters calls fn for the published counters in [lo, hi), until it returns false.
+func (sp *Space) ScanCounters(lo, hi schema.CounterKey, fn func(key schema.CounterKey, u exportfs.Usage) bool) {
+	sp.tx.Records.Scan(lo.Encode(), hi.Encode(), func(key, value []byte) bool {
+		var k schema.CounterKey
+		var u exportfs.Usage
+		if _, ok := schema.CutUvarints(value, &u.Bytes, &u.Files); !ok || len(key) < 10 || !schema.ReadNumbers(key[10:], &k.ID, &k.Oldest) {
+			return sp.tx.Corrupt("a counter", key) == nfsstatus.OK
+		}
+		k.Dataset, k.Kind = schema.InoOfKey(key), schema.CounterKind(key[9])
+		return fn(k, u)
+	})
+}
+
+// cacheCounters keeps the counters that an entry has changed, since the next one is likely to
+// change them too. Mu must be held.
+func (base *Base) cacheCounters(changed map[schema.CounterKey]exportfs.Usage) {
+	if len(base.counters)+len(changed) > maxCachedCounters {
+		clear(base.counters)
+	}
+	maps.Copy(base.counters, changed)
+}
+
+// Quota returns the quota that limits the growth of n, or nil.
+func (sp *Space) Quota(n *schema.Inode) *exportfs.Quota {
+	if sp.tx.Internal {
+		return nil
+	}
+	return sp.tx.Handles().Quotas[n.Dataset]
+}
+
+// Exceeds reports whether a counter may not grow by more. What does not grow is never refused, even
+// if the limit has been lowered below it.
+func (sp *Space) Exceeds(q *exportfs.Quota, key schema.CounterKey, more exportfs.Usage) bool {
+	limit := schema.LimitOf(q, key)
+	if limit == (exportfs.Usage{}) {
+		return false
+	}
+	used := sp.Counter(key)
+	return !Within(limit.Bytes, used.Bytes, more.Bytes) || !Within(limit.Files, used.Files, more.Files)
+}
+
+// CheckTotal checks a mirror's or a restore's change of usage against the export's own limit.
+func (sp *Space) CheckTotal(ds *schema.Dataset, from, to exportfs.Usage) *schema.Refusal {
+	if ds == nil || schema.LimitOf(sp.tx.Handles().Quotas[ds.Root], schema.CounterKey{Dataset: ds.Root}).Allows(from, to) {
+		return nil
+	}
+	return schema.Refuse(schema.ErrFull, "the files exceed the quota of %s: raise it with `holdfast quota set`", ds.Path)
+}
+
+// CheckQuota checks charges in one dataset against its quota. As for a project quota in XFS, the
+// export's own limit gives ErrNoSpace.
+func (sp *Space) CheckQuota(charges ...Charge) nfsstatus.Status {
+	q := sp.Quota(charges[0].N)
+	if q == nil {
+		return nfsstatus.OK
+	}
+	for i, errno := range [...]nfsstatus.Status{nfsstatus.ErrNoSpace, nfsstatus.ErrDQuot, nfsstatus.ErrDQuot} {
+		for _, c := range charges {
+			key, sum := schema.CountersOf(c.N)[i], exportfs.Usage{}
+			for _, other := range charges {
+				if schema.CountersOf(other.N)[i] == key {
+					sum = sum.Plus(other.Usage)
+				}
+			}
+			if sp.Exceeds(q, key, sum) {
+				return errno
+			}
+		}
+	}
+	return nfsstatus.OK
+}
+
+// account updates all totals for an inode that changes from old to n. Either may be nil.
+func (sp *Space) account(old, n *schema.Inode) {
+	if old != nil {
+		sp.tx.State.Used -= old.Cost()
+	}
+	if n != nil {
+		sp.tx.State.Used += n.Cost()
+	}
+	existed, exists := old != nil && !old.Remnant, n != nil && !n.Remnant
+	if existed && exists && old.Usage() == n.Usage() && schema.CountersOf(old) == schema.CountersOf(n) {
+		return
+	}
+	if existed {
+		sp.tx.State.Inodes--
+		for _, key := range schema.CountersOf(old) {
+			sp.Counters[key] = sp.Counter(key).Minus(old.Usage())
+		}
+	}
+	if exists {
+		sp.tx.State.Inodes++
+		for _, key := range schema.CountersOf(n) {
+			sp.Counters[key] = sp.Counter(key).Plus(n.Usage())
+		}
+	}
+}

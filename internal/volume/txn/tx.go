@@ -1,0 +1,193 @@
+package txn
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"holdfast/internal/storage/store"
+	"holdfast/internal/volume/content"
+	"holdfast/internal/volume/schema"
+	"holdfast/internal/wire/exportfs"
+	"holdfast/internal/wire/nfsstatus"
+)
+
+// Tx reads the records of a volume, and collects the changes of one log entry. It is not safe
+// for concurrent use.
+type Tx struct {
+	Dirents  Dirents
+	Datasets Datasets
+	Space    Space
+	Jobs     Jobs
+
+	Base         *Base
+	Store        store.Store
+	Writable     bool
+	Now          int64
+	Index        uint64
+	UpdatesAtime bool // the Tx serves a client's read, which updates access times
+	// Internal is set for the volume's own work, to which quotas and mirrors do not apply.
+	Internal bool
+	yielder  yielder // the store of a Tx that serves a client's read
+	// Records holds those under PrefixVersion, PrefixChanged, PrefixJob and PrefixOrigin.
+	Records store.Overlay
+	Blocks  content.Txn
+	Err     error // see Fail
+
+	// The following fields are used only for a log entry. They hold its inputs, and the changes so
+	// far, which shadow the published state.
+	Clients Clients
+	Entry   []byte
+	Random  uint64 // the entry's random number
+	State   schema.State
+	Inodes  map[schema.Ino]*schema.Inode // nil: gone
+	Inline  map[schema.Ino][]byte        // nil: gone
+	Orphans map[schema.Ino]bool          // false: no longer an orphan
+	Xattrs  map[XattrID][]byte           // nil: gone
+	exports []schema.Export
+	handles *schema.Handles
+	Batch   store.Batch // everything else
+}
+
+func (tx *Tx) connect() { tx.Dirents.tx, tx.Datasets.tx, tx.Space.tx, tx.Jobs.tx = tx, tx, tx, tx }
+
+// Clients is the protocol state that a change to a file must respect.
+type Clients interface {
+	// BreakDelegations is called before n, which may be nil, changes. Any result other than OK
+	// means that the request must change nothing, and be retried.
+	BreakDelegations(n *schema.Inode) nfsstatus.Status
+	// InUse reports whether a client has the file open.
+	InUse(ino schema.Ino) bool
+	// Retains reports whether a file that has lost its last name must stay although it is not
+	// known to be in use.
+	Retains(ino schema.Ino) bool
+}
+
+// noStore is the empty store that is read while a volume has no valid state.
+var noStore store.Store = store.NewMem()
+
+// PutExports replaces the export table.
+func (tx *Tx) PutExports(table []schema.Export) {
+	tx.exports, tx.handles = table, tx.handles.With(table)
+	tx.Batch.Set(schema.KeyExports, schema.EncodeExportTable(table))
+	tx.Base.Datasets.pinned = nil
+}
+
+// SetSecret makes b the volume's secret. All earlier file handles become stale.
+func (tx *Tx) SetSecret(b []byte) error {
+	if len(b) != len(schema.Secret{}) {
+		return fmt.Errorf("%w: a secret of %d bytes", schema.ErrBadEntry, len(b))
+	}
+	secret := schema.Secret(b)
+	tx.Batch.Set(schema.KeySecret, secret[:])
+	tx.handles = schema.NewHandles(&secret, tx.exports)
+	return nil
+}
+
+// BeginRead makes a zero Tx a read-only one. If now is 0, its time is that of the last entry.
+func (tx *Tx) BeginRead(base *Base, now int64) {
+	tx.connect()
+	tx.Base, tx.Index, tx.Now = base, base.State.Applied, cmp.Or(now, base.State.LastTime)
+	tx.State.Losses = base.State.Losses
+	if base.Valid {
+		tx.readFrom(base.Store)
+	} else {
+		tx.readFrom(noStore)
+	}
+}
+
+func (tx *Tx) readFrom(s store.Store) {
+	tx.Store = s
+	tx.Records.Reset(s)
+	tx.Blocks.Begin(s, tx.Base.Packs, tx.Index, tx.Base.Missing.Load())
+}
+
+// BeginApply drops all changes, and prepares for an encoded entry with the leader's timestamp.
+func (tx *Tx) BeginApply(base *Base, index uint64, stamp int64, entry []byte) {
+	tx.connect()
+	if tx.Inodes == nil {
+		tx.Inodes, tx.Dirents.changed = map[schema.Ino]*schema.Inode{}, map[schema.DirentID]direntChange{}
+		tx.Inline, tx.Orphans = map[schema.Ino][]byte{}, map[schema.Ino]bool{}
+		tx.Dirents.cache, tx.Xattrs = map[schema.DirentID]direntChange{}, map[XattrID][]byte{}
+		tx.Datasets.Changed, tx.Space.Counters = map[schema.Ino]*schema.Dataset{}, map[schema.CounterKey]exportfs.Usage{}
+	}
+	clear(tx.Inodes)
+	clear(tx.Dirents.changed)
+	clear(tx.Dirents.cache)
+	clear(tx.Inline)
+	clear(tx.Orphans)
+	clear(tx.Xattrs)
+	clear(tx.Datasets.Changed)
+	clear(tx.Space.Counters)
+	tx.Records.Reset(base.Store)
+	tx.Blocks.Begin(base.Store, base.Packs, index, base.Missing.Load())
+	tx.Batch.Reset()
+	tx.Base, tx.Store, tx.Writable, tx.Index = base, base.Store, true, index
+	tx.State, tx.Entry = base.State, entry
+	tx.State.Logged += uint64(len(entry))
+	tx.State.Applied = index
+	tx.State.LastTime = tx.State.TimeOf(stamp)
+	tx.Now = tx.State.LastTime
+	tx.exports, tx.handles = base.Exports, base.Handles
+	tx.Jobs.Working, tx.Err = nil, nil
+}
+
+// Fail records a disk error. In Apply it stops the replica; a reader gets ErrIO.
+func (tx *Tx) Fail(doing string, err error) nfsstatus.Status {
+	if tx.Err == nil {
+		tx.Err = fmt.Errorf("%s: %w", doing, err)
+	}
+	return nfsstatus.ErrIO
+}
+
+// Status returns the outcome of the preceding calls to package content and to tx.Records.
+func (tx *Tx) Status() nfsstatus.Status {
+	if err := cmp.Or(tx.Err, tx.Blocks.Err(), tx.Records.Err()); err != nil {
+		return tx.Fail("map file data", err)
+	}
+	return nfsstatus.OK
+}
+
+// Corrupt records that a record cannot be decoded, or contradicts another.
+func (tx *Tx) Corrupt(what string, key []byte) nfsstatus.Status {
+	return tx.Fail("read "+what, fmt.Errorf("%w: key %x", content.ErrCorrupt, key))
+}
+
+// Unlocked calls wait with the volume's lock released; it is used for blocking I/O on file data. It
+// reacquires the lock even after a panic, because the caller's deferred unlock would otherwise
+// crash the process.
+func (tx *Tx) Unlocked(wait func()) {
+	if mu := &tx.Base.Mu; tx.Writable {
+		mu.Unlock()
+		defer mu.Lock()
+	} else {
+		mu.RUnlock()
+		defer mu.RLock()
+	}
+	wait()
+}
+
+// Exports returns the replicated export table, sorted by path. It must not be changed.
+func (tx *Tx) Exports() []schema.Export {
+	if tx.Writable {
+		return tx.exports
+	}
+	return tx.Base.Exports
+}
+
+// Handles returns the codec for the volume's file handles.
+func (tx *Tx) Handles() *schema.Handles {
+	if tx.Writable {
+		return tx.handles
+	}
+	return tx.Base.Handles
+}
+
+// CheckWritable returns ErrROFS in a read-only Tx, or if one of the inodes is immutable. A request
+// runs in a read-only Tx if Program.Mutates reported that it changes nothing.
+func (tx *Tx) CheckWritable(inodes ...*schema.Inode) nfsstatus.Status {
+	if !tx.Writable || slices.ContainsFunc(inodes, tx.Immutable) {
+		return nfsstatus.ErrROFS
+	}
+	return nfsstatus.OK
+}
